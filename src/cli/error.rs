@@ -4,6 +4,7 @@ use overlay_core::api::failure::Failure;
 pub use overlay_core::api::reason::Exit;
 use overlay_core::api::reason::{FailureKind, Reason};
 use overlay_core::plural::{agree, plural};
+use overlay_export::ExportError;
 
 /// An error with its exit code, causes and hint.
 #[derive(Debug)]
@@ -63,6 +64,12 @@ impl CliError {
     pub fn from_import(error: overlay_import::Error) -> CliError {
         let exit = if error.is_usage() { Exit::USAGE } else { Exit::FAILED };
         CliError { hint: error.hint, ..CliError::new(exit, error.message) }
+    }
+
+    /// Converts the error of a backup or a Delta table.
+    pub fn from_export(ExportError { message, causes, hint, is_usage }: ExportError) -> CliError {
+        let exit = if is_usage { Exit::USAGE } else { Exit::FAILED };
+        CliError { causes, hint: hint.map(str::to_owned), ..CliError::new(exit, message) }
     }
 
     /// Adds a hint, usually a command to run.

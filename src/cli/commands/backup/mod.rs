@@ -1,9 +1,8 @@
-//! `overlay backup`: adds a snapshot of all tables to an [`archive`], which [`restore`] loads.
+//! `overlay backup`: adds a snapshot of all tables to an [`Archive`], which [`restore`] loads.
 //!
 //! Partitions are immutable, so one listing of the catalog defines a consistent snapshot, and the cluster holds no state
 //! for a backup. If a listed partition is merged away or a node fails, the backup continues from a new listing.
 
-mod archive;
 pub mod restore;
 
 use std::collections::BTreeSet;
@@ -15,14 +14,14 @@ use overlay_cluster::datasets::{DatasetEntry, Origin};
 use overlay_core::PartitionId;
 use overlay_core::api::failure::Failure;
 use overlay_core::plural::plural;
+use overlay_export::archive::{Archive, Snapshot, Table};
 
-use self::archive::{Archive, Snapshot, Table};
 pub use self::restore::RestoreArgs;
 use super::dataset::export::check_complete;
 use super::dataset::{hidden_table_message, to_cli_error};
 use crate::cli::arguments::GlobalArgs;
 use crate::cli::error::{CliError, Exit};
-use crate::cli::output::table::format_bytes;
+use crate::cli::output::table::{format_bytes, format_count};
 use crate::cli::output::unassigned_days;
 use crate::cli::target;
 
@@ -47,17 +46,17 @@ pub fn run(global: &GlobalArgs, arguments: &BackupArgs) -> Result<Exit, CliError
     let runtime = target::io_runtime()?;
     let client = target::leader_client(global, &runtime)?;
     runtime.block_on(async {
-        let backup =
-            Backup { client: &client, archive: Archive::create(&arguments.location)?, verify: arguments.verify };
+        let archive = Archive::create(&arguments.location).map_err(CliError::from_export)?;
+        let backup = Backup { client: &client, archive, verify: arguments.verify };
         // Report an inaccessible location before anything is downloaded.
-        backup.archive.snapshot_numbers().await?;
+        backup.archive.snapshot_numbers().await.map_err(CliError::from_export)?;
         let mut progress = Progress::default();
         let snapshot = backup.take_snapshot(&mut progress).await?;
-        let number = backup.archive.write_snapshot(&snapshot).await?;
+        let number = backup.archive.write_snapshot(&snapshot).await.map_err(CliError::from_export)?;
         let copied = plural(progress.copied, "partition");
         let bytes = format_bytes(progress.copied_bytes);
-        println!("snapshot {number} in {}: {}; copied {copied}, {bytes}", arguments.location, snapshot.summary());
-        Ok(snapshot.report_omissions())
+        println!("snapshot {number} in {}: {}; copied {copied}, {bytes}", arguments.location, summarize(&snapshot));
+        Ok(report_omissions(&snapshot))
     })
 }
 
@@ -207,7 +206,7 @@ impl Backup<'_> {
             self.classify(Failure { message: format!("cannot copy partition {id}: {}", failure.message), ..failure })
         })?;
         let bytes = replica.entry().file_bytes;
-        self.archive.write_partition(replica).await.map_err(AttemptError::Permanent)?;
+        self.archive.write_partition(replica).await.map_err(CliError::from_export).map_err(AttemptError::Permanent)?;
         Ok(Some(bytes))
     }
 
@@ -216,4 +215,19 @@ impl Backup<'_> {
         // A dying node causes failures of many kinds, but never a usage error such as a lack of permission.
         if error.exit == Exit::USAGE { AttemptError::Permanent(error) } else { AttemptError::Transient(error) }
     }
+}
+
+/// Formats the numbers of tables and rows.
+fn summarize(snapshot: &Snapshot) -> String {
+    let partitions = snapshot.tables.iter().flat_map(|table| &table.partitions);
+    let rows = partitions.map(|partition| partition.rows).fold(0, u64::saturating_add);
+    format!("{}, {}", plural(snapshot.tables.len(), "table"), plural(format_count(rows), "row"))
+}
+
+/// Prints the omissions and returns the exit code that they imply.
+fn report_omissions(snapshot: &Snapshot) -> Exit {
+    for omission in &snapshot.omissions {
+        eprintln!("not in the snapshot: {omission}");
+    }
+    if snapshot.omissions.is_empty() { Exit::OK } else { Exit::PARTIAL }
 }

@@ -13,11 +13,11 @@ use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
 use overlay_core::plural::plural;
 use overlay_core::{PartitionId, Team};
+use overlay_export::archive::{Archive, Snapshot, Table};
 use overlay_transport::services::{DatasetAddition, DatasetEdit};
 use xxhash_rust::xxh3::Xxh3;
 
-use super::CONCURRENT_COPIES;
-use super::archive::{Archive, Snapshot, Table};
+use super::{CONCURRENT_COPIES, report_omissions, summarize};
 use crate::cli::arguments::GlobalArgs;
 use crate::cli::commands::dataset::to_cli_error;
 use crate::cli::error::{CliError, Exit};
@@ -46,15 +46,15 @@ pub fn run(global: &GlobalArgs, arguments: &RestoreArgs) -> Result<Exit, CliErro
     let runtime = target::io_runtime()?;
     let client = (!arguments.dry_run).then(|| target::leader_client(global, &runtime)).transpose()?;
     runtime.block_on(async {
-        let archive = Archive::open(&arguments.location)?;
-        let (number, mut snapshot) = archive.read_snapshot(arguments.snapshot).await?;
+        let archive = Archive::open(&arguments.location).map_err(CliError::from_export)?;
+        let (number, mut snapshot) = archive.read_snapshot(arguments.snapshot).await.map_err(CliError::from_export)?;
         if arguments.no_retention {
             snapshot.tables.iter_mut().for_each(|table| table.retention = None);
         }
         let Some(client) = &client else {
             verify(&archive, &snapshot).await?;
-            println!("snapshot {number} is intact: {}", snapshot.summary());
-            return Ok(snapshot.report_omissions());
+            println!("snapshot {number} is intact: {}", summarize(&snapshot));
+            return Ok(report_omissions(&snapshot));
         };
         let entries = client.list_for_write().await.map_err(to_cli_error(client))?;
         check_empty(&entries, &snapshot)?;
@@ -67,8 +67,8 @@ pub fn run(global: &GlobalArgs, arguments: &RestoreArgs) -> Result<Exit, CliErro
             })?;
             eprintln!("restored {}", table.name);
         }
-        println!("restored snapshot {number}: {}", snapshot.summary());
-        let exit = snapshot.report_omissions();
+        println!("restored snapshot {number}: {}", summarize(&snapshot));
+        let exit = report_omissions(&snapshot);
         let entries = client.list_for_write().await.map_err(to_cli_error(client))?;
         Ok(if report_expired(&entries, &snapshot) { Exit::PARTIAL } else { exit })
     })
@@ -95,7 +95,7 @@ fn report_expired(entries: &[(String, DatasetEntry)], snapshot: &Snapshot) -> bo
 
 async fn verify(archive: &Archive, snapshot: &Snapshot) -> Result<(), CliError> {
     let reads = stream::iter(snapshot.partition_ids()).map(|id| archive.read_partition(id));
-    reads.buffered(CONCURRENT_COPIES).map_ok(drop).try_collect().await
+    reads.buffered(CONCURRENT_COPIES).map_ok(drop).try_collect().await.map_err(CliError::from_export)
 }
 
 /// Fails if the cluster has anything that an earlier restore of this snapshot would not have left.
@@ -169,7 +169,10 @@ impl Restore<'_> {
 
     async fn add_partitions(&self, name: &str, table: &Table) -> Result<(), Failure> {
         let read = async |id: PartitionId| {
-            self.archive.read_partition(id).await.map_err(|error| Failure::new(Reason::Storage, error.to_single_line()))
+            self.archive
+                .read_partition(id)
+                .await
+                .map_err(|error| Failure::new(Reason::Storage, CliError::from_export(error).to_single_line()))
         };
         let mut batches = batches(table).into_iter().peekable();
         while let Some(Batch { team, partitions, .. }) = batches.next() {

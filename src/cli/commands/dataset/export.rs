@@ -3,6 +3,7 @@
 use std::fs;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
+use std::time::SystemTime;
 
 use futures::{StreamExt, stream};
 use overlay_client::Client;
@@ -12,10 +13,10 @@ use overlay_core::api::request::{QueryKind, QuerySpec};
 use overlay_core::api::response::UnassignedDays;
 use overlay_core::plural::plural;
 use overlay_core::{TableSchema, observations};
+use overlay_export::delta::DeltaTable;
 use overlay_ingest::rows::concat_rows;
 use overlay_ingest::{CacheBuilder, CsvExporter, Error, PartitionReplica};
 
-use super::delta::DeltaTable;
 use super::{fetch_entry, to_cli_error};
 use crate::cli::error::{CliError, Exit};
 use crate::cli::output::destination::{self, PartFile};
@@ -56,7 +57,10 @@ impl Export {
             ExportFormat::Parquet => CacheBuilder::create(output, name, schema).map(Box::new).map(Export::Parquet),
             ExportFormat::Csv if observations::is_table(schema) => CsvExporter::create(output).map(Export::AirNow),
             ExportFormat::Csv => CsvFile::create(output, name, schema).map(Export::Csv),
-            ExportFormat::Delta => return DeltaTable::create(&location, name, schema).await.map(Export::Delta),
+            ExportFormat::Delta => {
+                let table = DeltaTable::create(&location, name, schema, SystemTime::now()).await;
+                return table.map(Export::Delta).map_err(CliError::from_export);
+            }
         };
         export.map_err(write_error)
     }
@@ -67,7 +71,7 @@ impl Export {
             Export::Parquet(cache) => cache.add(partition).map(|()| partition.file().len() as u64),
             Export::AirNow(exporter) => exporter.add(partition),
             Export::Csv(file) => file.add(partition),
-            Export::Delta(table) => return table.add(partition).await,
+            Export::Delta(table) => return table.add(partition).await.map_err(CliError::from_export),
         };
         bytes.map_err(write_error)
     }
@@ -77,7 +81,7 @@ impl Export {
             Export::Parquet(cache) => cache.commit(),
             Export::AirNow(exporter) => exporter.commit(),
             Export::Csv(CsvFile { part, path, .. }) => part.map_or(Ok(()), PartFile::commit).map_err(io_error(&path)),
-            Export::Delta(table) => return table.commit().await,
+            Export::Delta(table) => return table.commit().await.map_err(CliError::from_export),
         };
         committed.map_err(write_error)
     }

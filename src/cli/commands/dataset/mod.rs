@@ -1,9 +1,8 @@
 //! `overlay dataset`: lists, edits and removes the datasets of a running cluster.
 //!
 //! - [`describe`] prints catalog entries.
-//! - [`export`] downloads a dataset, and [`delta`] writes it as a Delta table.
+//! - [`export`] downloads a dataset and writes it to files.
 
-pub(super) mod delta;
 mod describe;
 pub(super) mod export;
 

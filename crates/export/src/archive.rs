@@ -17,16 +17,14 @@ use bytes::Bytes;
 use futures::TryStreamExt;
 use object_store::{ObjectStore, ObjectStoreExt, PutMode};
 use overlay_cluster::datasets::{DatasetEntry, DatasetPartition, Retention};
-use overlay_core::plural::plural;
 use overlay_core::{PartitionId, TableSchema, Team};
 use overlay_ingest::{Disk, Error, PartitionReplica, ReplicaManifest};
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use xxhash_rust::xxh3::xxh3_128;
 
-use crate::cli::commands::dataset::delta::{access_error, open_store};
-use crate::cli::error::{CliError, Exit};
-use crate::cli::output::table::format_count;
+use crate::ExportError;
+use crate::store::{access_error, open_store};
 
 /// The version of the snapshot format.
 const FORMAT: u32 = 1;
@@ -76,21 +74,6 @@ impl Snapshot {
     pub fn partition_ids(&self) -> BTreeSet<PartitionId> {
         self.tables.iter().flat_map(|table| &table.partitions).map(|partition| partition.id).collect()
     }
-
-    /// Formats the numbers of tables and rows.
-    pub fn summary(&self) -> String {
-        let partitions = self.tables.iter().flat_map(|table| &table.partitions);
-        let rows = partitions.map(|partition| partition.rows).fold(0, u64::saturating_add);
-        format!("{}, {}", plural(self.tables.len(), "table"), plural(format_count(rows), "row"))
-    }
-
-    /// Prints the omissions and returns the exit code that they imply.
-    pub fn report_omissions(&self) -> Exit {
-        for omission in &self.omissions {
-            eprintln!("not in the snapshot: {omission}");
-        }
-        if self.omissions.is_empty() { Exit::OK } else { Exit::PARTIAL }
-    }
 }
 
 impl Table {
@@ -124,16 +107,16 @@ pub struct Archive {
 
 impl Archive {
     /// Opens a backup, and creates its directory if necessary.
-    pub fn create(location: &str) -> Result<Archive, CliError> {
+    pub fn create(location: &str) -> Result<Archive, ExportError> {
         if location.contains("://") && !is_s3(location) {
-            let error = CliError::new(Exit::USAGE, format!("invalid backup location {location:?}"));
+            let error = ExportError::usage(format!("invalid backup location {location:?}"));
             return Err(error.hint("give a directory or s3://BUCKET/PREFIX"));
         }
         Ok(Archive { store: open_store(location)?, location: location.to_owned() })
     }
 
     /// Opens an existing backup.
-    pub fn open(location: &str) -> Result<Archive, CliError> {
+    pub fn open(location: &str) -> Result<Archive, ExportError> {
         if is_s3(location) || Path::new(location).is_dir() {
             Archive::create(location)
         } else {
@@ -142,37 +125,37 @@ impl Archive {
     }
 
     /// Returns the numbers of the snapshots.
-    pub async fn snapshot_numbers(&self) -> Result<BTreeSet<u32>, CliError> {
+    pub async fn snapshot_numbers(&self) -> Result<BTreeSet<u32>, ExportError> {
         let files = self.store.list(Some(&"snapshots".into())).try_collect::<Vec<_>>().await;
         let files = files.map_err(|error| access_error("list", &self.location, &error))?;
         Ok(files.iter().filter_map(|file| file.location.filename()?.strip_suffix(".json")?.parse().ok()).collect())
     }
 
     /// Adds a snapshot whose partitions have all been written, and returns its number.
-    pub async fn write_snapshot(&self, snapshot: &Snapshot) -> Result<u32, CliError> {
-        let failed = |error: serde_json::Error| CliError::from_error(Exit::FAILED, &error);
-        let snapshot = serde_json::value::to_raw_value(snapshot).map_err(failed)?;
+    pub async fn write_snapshot(&self, snapshot: &Snapshot) -> Result<u32, ExportError> {
+        let snapshot = serde_json::value::to_raw_value(snapshot).map_err(ExportError::other)?;
         let file = SnapshotFile { format: FORMAT, checksum: checksum(&snapshot), snapshot };
         let number = self.snapshot_numbers().await?.last().map_or(1, |last| last.saturating_add(1));
-        self.write(&snapshot_name(number), serde_json::to_vec(&file).map_err(failed)?, PutMode::Create).await?;
+        self.write(&snapshot_name(number), serde_json::to_vec(&file).map_err(ExportError::other)?, PutMode::Create)
+            .await?;
         Ok(number)
     }
 
     /// Reads and verifies a snapshot, by default the latest, and returns it with its number.
-    pub async fn read_snapshot(&self, number: Option<u32>) -> Result<(u32, Snapshot), CliError> {
+    pub async fn read_snapshot(&self, number: Option<u32>) -> Result<(u32, Snapshot), ExportError> {
         let numbers = self.snapshot_numbers().await?;
         let latest = *numbers.last().ok_or_else(|| no_backup(&self.location))?;
         let number = number.unwrap_or(latest);
         if !numbers.contains(&number) {
             let message = format!("{} has no snapshot {number}; the latest is {latest}", self.location);
-            return Err(CliError::new(Exit::USAGE, message));
+            return Err(ExportError::usage(message));
         }
         let name = snapshot_name(number);
         let malformed = |error: serde_json::Error| self.corrupt(&name, error);
         let file: SnapshotFile = serde_json::from_slice(&self.read(&name).await?).map_err(malformed)?;
         if file.format != FORMAT {
             let message = format!("{} has format {}; expected {FORMAT}", self.path(&name), file.format);
-            return Err(CliError::new(Exit::FAILED, message).hint("restore it with the release that wrote it"));
+            return Err(ExportError::new(message).hint("restore it with the release that wrote it"));
         }
         if file.checksum != checksum(&file.snapshot) {
             return Err(self.corrupt(&name, "its checksum does not match"));
@@ -187,7 +170,7 @@ impl Archive {
     }
 
     /// Writes a partition, replacing any damaged copy.
-    pub async fn write_partition(&self, replica: PartitionReplica) -> Result<(), CliError> {
+    pub async fn write_partition(&self, replica: PartitionReplica) -> Result<(), ExportError> {
         let id = replica.id();
         let manifest = replica.header().to_bytes();
         self.write(&file_name(id), replica.into_file(), PutMode::Overwrite).await?;
@@ -195,13 +178,13 @@ impl Archive {
     }
 
     /// Reads and verifies a partition.
-    pub async fn read_partition(&self, id: PartitionId) -> Result<PartitionReplica, CliError> {
+    pub async fn read_partition(&self, id: PartitionId) -> Result<PartitionReplica, ExportError> {
         let manifest = self.read_manifest(id).await?;
         let name = file_name(id);
         manifest.with_file(self.read(&name).await?.into()).map_err(|error| self.corrupt(&name, cause(error)))
     }
 
-    async fn read_manifest(&self, id: PartitionId) -> Result<ReplicaManifest, CliError> {
+    async fn read_manifest(&self, id: PartitionId) -> Result<ReplicaManifest, ExportError> {
         let name = manifest_name(id);
         match ReplicaManifest::read(&self.read(&name).await?) {
             Ok(manifest) if manifest.entry().id == id => Ok(manifest),
@@ -210,7 +193,7 @@ impl Archive {
         }
     }
 
-    async fn read(&self, name: &str) -> Result<Bytes, CliError> {
+    async fn read(&self, name: &str) -> Result<Bytes, ExportError> {
         let content = async { self.store.get(&name.into()).await?.bytes().await };
         content.await.map_err(|error| match error {
             object_store::Error::NotFound { .. } => self.corrupt(name, "it is missing"),
@@ -218,7 +201,7 @@ impl Archive {
         })
     }
 
-    async fn write(&self, name: &str, content: Vec<u8>, mode: PutMode) -> Result<(), CliError> {
+    async fn write(&self, name: &str, content: Vec<u8>, mode: PutMode) -> Result<(), ExportError> {
         let path = self.path(name);
         let stored = self.store.put_opts(&name.into(), content.into(), mode.into()).await;
         stored.map_err(|error| access_error("write", &path, &error))?;
@@ -237,8 +220,8 @@ impl Archive {
         format!("{}/{name}", self.location.trim_end_matches('/'))
     }
 
-    fn corrupt(&self, name: &str, cause: impl Display) -> CliError {
-        CliError::new(Exit::FAILED, format!("the backup is corrupt: {}: {cause}", self.path(name))).hint(
+    fn corrupt(&self, name: &str, cause: impl Display) -> ExportError {
+        ExportError::new(format!("the backup is corrupt: {}: {cause}", self.path(name))).hint(
             "replace the file from another copy, run `overlay backup --verify` on the original cluster, or restore an \
              earlier --snapshot",
         )
@@ -273,7 +256,7 @@ fn cause(error: Error) -> String {
     }
 }
 
-fn no_backup(location: &str) -> CliError {
-    CliError::new(Exit::USAGE, format!("{location} has no snapshots"))
+fn no_backup(location: &str) -> ExportError {
+    ExportError::usage(format!("{location} has no snapshots"))
         .hint("give the directory or s3:// URL to which `overlay backup` wrote")
 }

@@ -7,7 +7,6 @@
 //! Invariant: the commit is written last and names only files of this export, so readers see a whole table or none.
 
 use std::collections::HashSet;
-use std::fs;
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -17,11 +16,8 @@ use arrow::datatypes::{DataType, Field, FieldRef, Fields, Schema, SchemaRef, Tim
 use arrow::temporal_conversions::timestamp_ms_to_datetime;
 use arrow::util::display::array_value_to_string;
 use futures::TryStreamExt;
-use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
-use object_store::local::LocalFileSystem;
 use object_store::path::Path;
-use object_store::prefix::PrefixStore;
-use object_store::{ClientConfigKey, ObjectStore, ObjectStoreExt, PutMode};
+use object_store::{ObjectStore, ObjectStoreExt, PutMode};
 use overlay_columnar::ordered;
 use overlay_columnar::parquet_writer::ParquetRowWriter;
 use overlay_core::TableSchema;
@@ -30,12 +26,10 @@ use overlay_ingest::rows::concat_rows;
 use serde_json::{Value, json};
 use uuid::Uuid;
 
-use crate::cli::error::{CliError, Exit};
+use crate::ExportError;
+use crate::store::{open_store, store_error};
 
 const COMMIT_PATH: &str = "_delta_log/00000000000000000000.json";
-
-/// The time limit for uploading one file. The default of 30 s is too short for a large partition on a slow link.
-const UPLOAD_TIMEOUT: &str = "30min";
 
 /// A table that has not been committed yet.
 pub struct DeltaTable {
@@ -56,11 +50,16 @@ impl DeltaTable {
     ///
     /// # Errors
     /// Fails if the location is not empty or not accessible, or if Delta has no type for a column.
-    pub async fn create(location: &str, name: &str, table: &TableSchema) -> Result<DeltaTable, CliError> {
+    pub async fn create(
+        location: &str,
+        name: &str,
+        table: &TableSchema,
+        now: SystemTime,
+    ) -> Result<DeltaTable, ExportError> {
         let (fields, delta_schema) = convert_fields(table.arrow().fields())?;
         let store = open_store(location)?;
         if store.list(None).try_next().await.map_err(|error| store_error(location, &error))?.is_some() {
-            let error = CliError::new(Exit::FAILED, format!("{location} is not empty"));
+            let error = ExportError::new(format!("{location} is not empty"));
             return Err(error.hint("export to a new directory or prefix"));
         }
         let file_schema = Arc::new(Schema::new(fields));
@@ -73,7 +72,7 @@ impl DeltaTable {
             false => json!({ "minReaderVersion": 1, "minWriterVersion": 2 }),
         };
         let id = Uuid::new_v4();
-        let created_ms = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64;
+        let created_ms = now.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64;
         let metadata = json!({
             "id": id.to_string(), "name": name, "createdTime": created_ms, "schemaString": delta_schema.to_string(),
             "format": { "provider": "parquet", "options": {} }, "partitionColumns": [], "configuration": {},
@@ -85,14 +84,15 @@ impl DeltaTable {
     }
 
     /// Writes one partition and returns the size of its file in bytes.
-    pub async fn add(&mut self, partition: &PartitionReplica) -> Result<u64, CliError> {
+    pub async fn add(&mut self, partition: &PartitionReplica) -> Result<u64, ExportError> {
         // An older partition lacks the columns that were added later.
-        let rows = concat_rows(&self.table, &[partition.rows().map_err(failed)?]).map_err(failed)?;
+        let rows =
+            concat_rows(&self.table, &[partition.rows().map_err(ExportError::other)?]).map_err(ExportError::other)?;
         let columns = rows.columns().iter().zip(self.file_schema.fields());
         let columns = columns.map(|(values, field)| cast_exactly(values, field)).collect::<Result<_, _>>()?;
-        let rows = RecordBatch::try_new(Arc::clone(&self.file_schema), columns).map_err(failed)?;
-        let mut writer = ParquetRowWriter::new(Vec::new(), &self.file_schema).map_err(failed)?;
-        let file = writer.write(&rows).and_then(|()| writer.finish()).map_err(failed)?;
+        let rows = RecordBatch::try_new(Arc::clone(&self.file_schema), columns).map_err(ExportError::other)?;
+        let mut writer = ParquetRowWriter::new(Vec::new(), &self.file_schema).map_err(ExportError::other)?;
+        let file = writer.write(&rows).and_then(|()| writer.finish()).map_err(ExportError::other)?;
 
         let path = Path::from(format!("part-{:05}-{}.parquet", self.files.len(), self.id));
         let bytes = file.len();
@@ -106,7 +106,7 @@ impl DeltaTable {
     }
 
     /// Makes the table visible. Fails if another writer has created one there in the meantime.
-    pub async fn commit(self) -> Result<(), CliError> {
+    pub async fn commit(self) -> Result<(), ExportError> {
         let lines: String = self.actions.iter().map(|action| format!("{action}\n")).collect();
         // The files are kept after an error, because the commit may have been stored nevertheless.
         let stored = self.store.put_opts(&COMMIT_PATH.into(), lines.into(), PutMode::Create.into()).await;
@@ -149,64 +149,28 @@ fn time_bounds(times: &ArrayRef) -> Option<[String; 2]> {
     Some([text(first)?, text(last.checked_add(999)?)?])
 }
 
-/// Opens an `s3://` URL, or a directory, which is created if necessary.
-pub fn open_store(location: &str) -> Result<Box<dyn ObjectStore>, CliError> {
-    let Some(rest) = location.strip_prefix("s3://") else {
-        fs::create_dir_all(location).map_err(|error| store_error(location, &error))?;
-        return Ok(Box::new(
-            LocalFileSystem::new_with_prefix(location).map_err(|error| store_error(location, &error))?,
-        ));
-    };
-    let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
-    let Some(prefix) = Path::parse(prefix).ok().filter(|_| !bucket.is_empty()) else {
-        return Err(CliError::new(Exit::USAGE, format!("invalid URL {location:?}; expected s3://BUCKET/PREFIX")));
-    };
-    let timeout = AmazonS3ConfigKey::Client(ClientConfigKey::Timeout);
-    let store = AmazonS3Builder::from_env().with_bucket_name(bucket).with_config(timeout, UPLOAD_TIMEOUT).build();
-    Ok(Box::new(PrefixStore::new(store.map_err(|error| store_error(location, &error))?, prefix)))
-}
-
-fn store_error(location: &str, error: &dyn std::error::Error) -> CliError {
-    access_error("write to", location, error)
-}
-
-/// Describes a failed `action` on a directory or an `s3://` URL.
-pub fn access_error(action: &str, location: &str, error: &dyn std::error::Error) -> CliError {
-    let error = CliError::new(Exit::FAILED, format!("cannot {action} {location}: {error}"));
-    match location.starts_with("s3://") {
-        true => error.hint(
-            "check AWS_REGION, AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, and AWS_ENDPOINT for another provider",
-        ),
-        false => error,
-    }
-}
-
-fn failed(error: impl std::error::Error) -> CliError {
-    CliError::from_error(Exit::FAILED, &error)
-}
-
-fn not_representable(message: String) -> CliError {
-    CliError::new(Exit::FAILED, message).hint("use --format parquet, which keeps every type")
+fn not_representable(message: String) -> ExportError {
+    ExportError::new(message).hint("use --format parquet, which keeps every type")
 }
 
 /// Casts a column to the type of `field`. Fails if that would change a value, such as a timestamp with nanoseconds.
-fn cast_exactly(values: &ArrayRef, field: &Field) -> Result<ArrayRef, CliError> {
-    let converted = cast(values, field.data_type()).map_err(failed)?;
+fn cast_exactly(values: &ArrayRef, field: &Field) -> Result<ArrayRef, ExportError> {
+    let converted = cast(values, field.data_type()).map_err(ExportError::other)?;
     if field.data_type() == values.data_type() || field.data_type().is_string() {
         return Ok(converted);
     }
-    let restored = cast(&converted, values.data_type()).map_err(failed)?;
+    let restored = cast(&converted, values.data_type()).map_err(ExportError::other)?;
     if restored == Arc::clone(values) {
         return Ok(converted);
     }
     let row = (0..values.len()).find(|row| restored.slice(*row, 1) != values.slice(*row, 1)).unwrap_or(0);
-    let value = array_value_to_string(values, row).map_err(failed)?;
+    let value = array_value_to_string(values, row).map_err(ExportError::other)?;
     let name = field.name();
     Err(not_representable(format!("Delta cannot store the value {value} of column {name:?} exactly")))
 }
 
 /// Returns the fields as they are written, and their Delta struct type.
-fn convert_fields(fields: &Fields) -> Result<(Fields, Value), CliError> {
+fn convert_fields(fields: &Fields) -> Result<(Fields, Value), ExportError> {
     let mut names = HashSet::new();
     if let Some(field) = fields.iter().find(|field| !names.insert(field.name().to_lowercase())) {
         return Err(not_representable(format!(
@@ -220,12 +184,12 @@ fn convert_fields(fields: &Fields) -> Result<(Fields, Value), CliError> {
             json!({ "name": field.name(), "type": delta_type, "nullable": field.is_nullable(), "metadata": {} });
         Ok((field, entry))
     };
-    let (fields, entries): (Vec<_>, Vec<_>) = fields.iter().map(convert).collect::<Result<_, CliError>>()?;
+    let (fields, entries): (Vec<_>, Vec<_>) = fields.iter().map(convert).collect::<Result<_, ExportError>>()?;
     Ok((fields.into(), json!({ "type": "struct", "fields": entries })))
 }
 
 /// Returns a field as it is written, and its Delta type.
-fn convert_field(field: &Field) -> Result<(FieldRef, Value), CliError> {
+fn convert_field(field: &Field) -> Result<(FieldRef, Value), ExportError> {
     use DataType::*;
     let (data_type, delta_type) = match field.data_type() {
         Boolean => (Boolean, json!("boolean")),

@@ -1,0 +1,54 @@
+//! Writes partitions to a directory or to S3, as a backup or as a table for other programs.
+//!
+//! This crate does not know the cluster. Its caller downloads the partitions, and uploads them to restore a backup.
+//!
+//! - [`archive`] writes and reads the files of a backup.
+//! - [`delta`] writes a Delta Lake table.
+//! - `store` opens the location of either.
+//!
+//! # Example
+//!
+//! ```
+//! use overlay_export::archive::{Archive, Snapshot};
+//!
+//! let directory = tempfile::tempdir()?;
+//! let archive = Archive::create(&directory.path().to_string_lossy())?;
+//! let runtime = tokio::runtime::Builder::new_current_thread().build()?;
+//! let number = runtime.block_on(archive.write_snapshot(&Snapshot::default()))?;
+//! assert_eq!(number, 1);
+//! # Ok::<(), Box<dyn std::error::Error>>(())
+//! ```
+
+pub mod archive;
+pub mod delta;
+mod store;
+
+/// An error with its causes and its remedy.
+#[derive(Debug, thiserror::Error)]
+#[error("{message}")]
+pub struct ExportError {
+    pub message: String,
+    pub causes: Vec<String>,
+    pub hint: Option<&'static str>,
+    /// Whether an argument is invalid, as opposed to the data or the store.
+    pub is_usage: bool,
+}
+
+impl ExportError {
+    fn new(message: String) -> ExportError {
+        ExportError { message, causes: Vec::new(), hint: None, is_usage: false }
+    }
+
+    fn usage(message: String) -> ExportError {
+        ExportError { is_usage: true, ..ExportError::new(message) }
+    }
+
+    fn other(error: impl std::error::Error) -> ExportError {
+        let causes = std::iter::successors(error.source(), |&cause| cause.source()).map(ToString::to_string).collect();
+        ExportError { causes, ..ExportError::new(error.to_string()) }
+    }
+
+    fn hint(self, hint: &'static str) -> ExportError {
+        ExportError { hint: Some(hint), ..self }
+    }
+}
