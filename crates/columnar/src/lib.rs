@@ -9,8 +9,8 @@
 //!   frame-of-reference encoded); other clients use Arrow IPC or JSON.
 //! - A [`RowSlice`] holds result rows, either decoded or still packed, and a [`Chunk`] groups such slices.
 //!   [`footprint`] measures their memory, and [`schema_check`] verifies their columns.
-//! - [`text`] writes rows as CSV and JSON, and [`parquet_writer`] as Parquet. [`plain_strings`] and
-//!   [`growing_dictionaries`] convert rows to types that every Arrow reader supports.
+//! - [`row_writer`] writes results for users: CSV and JSON with [`text`], Parquet with [`parquet_writer`], and Arrow.
+//!   [`plain_strings`] and [`growing_dictionaries`] convert rows to types that every Arrow reader supports.
 //! - [`sql_type`] returns the SQL names of types, and [`interval_text`] formats intervals.
 //! - [`ordered`] maps the values of all ordered types to sortable integers, using [`float_order`] for floats.
 //!
@@ -49,6 +49,7 @@ pub mod ordered;
 pub mod parquet_writer;
 pub mod plain_strings;
 mod row_slice;
+pub mod row_writer;
 pub mod schema_check;
 pub mod sql_type;
 pub mod text;

@@ -23,7 +23,7 @@ use super::local_state;
 use crate::cli::access::TLS_SCHEME;
 
 pub use import::{AIRNOW_FEED, FeedArgs, ImportArgs, ImportOptions, SpecArgs};
-pub use query::{GetArgs, RangeArgs, ResultArgs, RowFormat, SqlArgs, encoding_help, parse_encoding, parse_seconds};
+pub use query::{GetArgs, RangeArgs, ResultArgs, SqlArgs, encoding_help, parse_encoding, parse_seconds};
 pub use sql_help::sql_help;
 pub use strategies::{OverrideArgs, chunking_help, fairness_help, forwarding_help};
 

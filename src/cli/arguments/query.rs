@@ -2,31 +2,14 @@
 
 use std::path::PathBuf;
 
-use clap::{Args, ValueEnum};
+use clap::Args;
 use overlay_columnar::encoding::ENCODINGS;
 use overlay_core::Date;
 use overlay_core::api::request::BoundingBox;
 use overlay_core::time_zone::TimeZone;
 
 use super::strategies::strategy_help;
-
-/// The output format of result rows.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub enum RowFormat {
-    /// Human-readable; shows the first 40 rows on a terminal unless selected explicitly
-    Table,
-    /// Comma-separated, with a header; NULL is an empty cell and an empty string is ""
-    Csv,
-    /// Like csv, but tab-separated
-    Tsv,
-    /// One array of objects; NaN and infinity are null
-    Json,
-    /// One JSON object per line
-    Jsonl,
-    /// Arrow IPC stream, or the IPC file format if the output file ends in .arrow
-    Arrow,
-    Parquet,
-}
+use crate::cli::output::OutputFormat;
 
 #[derive(Debug, Args)]
 pub struct RangeArgs {
@@ -126,7 +109,7 @@ pub struct SqlArgs {
 pub struct ResultArgs {
     /// Output format [default: by the extension of -o, else table on a terminal and csv in a pipe]
     #[arg(long, value_enum)]
-    pub format: Option<RowFormat>,
+    pub format: Option<OutputFormat>,
     /// Write the result to a file
     ///
     /// The file appears only when the result is complete. Extensions: .csv, .tsv, .json, .jsonl (each also .gz),

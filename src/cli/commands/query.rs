@@ -24,13 +24,13 @@ use overlay_node::runtime::host_cache;
 
 use super::get::KeySearch;
 use super::local::{self, LocalTables};
-use crate::cli::arguments::{GlobalArgs, OverrideArgs, RangeArgs, ResultArgs, RowFormat, SqlArgs};
+use crate::cli::arguments::{GlobalArgs, OverrideArgs, RangeArgs, ResultArgs, SqlArgs};
 use crate::cli::error::{CliError, Exit};
 use crate::cli::interrupt::{Interrupt, interrupted_error};
 use crate::cli::output::chunk_sizes::ChunkSizes;
 use crate::cli::output::empty_result::{self, QueryExecutor};
 use crate::cli::output::footer::{self, ClientTiming};
-use crate::cli::output::{OutputFileFormat, RowWriter, WriteError, destination};
+use crate::cli::output::{OutputFileFormat, OutputFormat, RowOutput, WriteError, destination};
 use crate::cli::target::{self, Target};
 
 /// Time allowed after Ctrl-C to cancel the query on the Leader and flush the output.
@@ -126,7 +126,7 @@ pub fn run_until(
         let validation =
             destination::check(output).and_then(|()| OutputFileFormat::resolve(options.format, Some(output)).map(drop));
         validation.map_err(|message| CliError::new(Exit::USAGE, message))?;
-    } else if matches!(options.format, Some(RowFormat::Arrow | RowFormat::Parquet)) && std::io::stdout().is_terminal() {
+    } else if options.format.is_some_and(OutputFormat::is_binary) && std::io::stdout().is_terminal() {
         let message = "cannot write binary output (Arrow or Parquet) to a terminal";
         return Err(CliError::new(Exit::USAGE, message).hint("use -o FILE"));
     }
@@ -234,7 +234,7 @@ async fn build_note(
 struct Printer<'a> {
     options: &'a ResultArgs,
     interrupt: &'a Interrupt,
-    writer: Option<RowWriter>,
+    writer: Option<RowOutput>,
     /// With `--wide`, the rows so far. They are written at the end.
     wide: Option<WideTable>,
 }
@@ -262,20 +262,20 @@ impl Printer<'_> {
         writer.finish()
     }
 
-    fn open(&mut self, schema: &SchemaRef) -> Result<&mut RowWriter, WriteError> {
+    fn open(&mut self, schema: &SchemaRef) -> Result<&mut RowOutput, WriteError> {
         if let Some(ref mut writer) = self.writer {
             return Ok(writer);
         }
         let output = self.options.output.as_deref();
         let format = OutputFileFormat::resolve(self.options.format, output).map_err(WriteError::Failed)?;
-        let writer = RowWriter::new(schema, format, output)?;
+        let writer = RowOutput::new(schema, format, output)?;
         self.interrupt.remove_on_exit(writer.temporary_path());
         Ok(self.writer.insert(writer))
     }
 
     /// Discards the unfinished output, and adds the number of rows already printed to `error`.
     fn discard_output(&mut self, error: CliError) -> CliError {
-        match self.writer.take().map(RowWriter::abandon) {
+        match self.writer.take().map(RowOutput::abandon) {
             Some(rows) if rows > 0 => error.with_printed_rows(rows),
             _ => error,
         }
@@ -391,7 +391,7 @@ async fn query_leader(
             }
             Some(Err(failure)) if may_restart && is_leader_lost(&failure) => {
                 eprintln!("{failure}; restarting the query on the current Leader");
-                printer.writer.take().map(RowWriter::abandon);
+                printer.writer.take().map(RowOutput::abandon);
                 printer.wide = None;
                 *chunks = ChunkSizes::default();
                 may_restart = false;
@@ -442,7 +442,7 @@ fn timeout_error(client: &Client) -> CliError {
 
 /// Verifies the row count against the footer, then finishes the output and moves the file into place.
 fn finish_output(mut printer: Printer<'_>, footer: Option<Footer>) -> Result<Option<Footer>, CliError> {
-    let rows = printer.writer.as_ref().map(RowWriter::rows).or(printer.wide.as_ref().map(WideTable::rows)).unwrap_or(0);
+    let rows = printer.writer.as_ref().map(RowOutput::rows).or(printer.wide.as_ref().map(WideTable::rows)).unwrap_or(0);
     if let Some(footer_rows) = footer.as_ref().map(|footer| footer.rows).filter(|footer_rows| *footer_rows != rows) {
         let error = CliError::new(
             Exit::FAILED,

@@ -2,87 +2,115 @@
 
 use std::path::Path;
 
-use super::super::arguments::RowFormat;
+use clap::ValueEnum;
+use clap::builder::PossibleValue;
+use overlay_columnar::row_writer::RowFormat::{self, ArrowFile, ArrowStream, Csv, Json, JsonLines, Parquet, Tsv};
 
-/// The encoding in which rows are written. Unlike `RowFormat`, it distinguishes Arrow streams from Arrow files.
+use OutputFormat::{Rows, Table};
+
+/// The value of `--format`: an aligned table for people, or a format for programs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum RowEncoding {
+pub enum OutputFormat {
     Table,
-    Csv,
-    Tsv,
-    Json,
-    JsonLines,
-    ArrowStream,
-    /// The Arrow IPC file format, which supports random access.
-    ArrowFile,
-    Parquet,
+    Rows(RowFormat),
 }
 
-/// A row encoding, optionally compressed with gzip.
+/// An output format, optionally compressed with gzip.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct OutputFileFormat {
-    pub encoding: RowEncoding,
+    pub format: OutputFormat,
     pub is_gzip: bool,
 }
 
-/// The known file extensions, each with its encoding and `--format` value. `.arrow` and `.arrows` follow the Arrow
-/// documentation.
-const EXTENSIONS: [(&str, RowEncoding, RowFormat); 12] = [
-    ("csv", RowEncoding::Csv, RowFormat::Csv),
-    ("tsv", RowEncoding::Tsv, RowFormat::Tsv),
-    ("json", RowEncoding::Json, RowFormat::Json),
-    ("jsonl", RowEncoding::JsonLines, RowFormat::Jsonl),
-    ("ndjson", RowEncoding::JsonLines, RowFormat::Jsonl),
-    ("parquet", RowEncoding::Parquet, RowFormat::Parquet),
-    ("pq", RowEncoding::Parquet, RowFormat::Parquet),
-    ("arrow", RowEncoding::ArrowFile, RowFormat::Arrow),
-    ("feather", RowEncoding::ArrowFile, RowFormat::Arrow),
-    ("ipc", RowEncoding::ArrowFile, RowFormat::Arrow),
-    ("arrows", RowEncoding::ArrowStream, RowFormat::Arrow),
-    ("txt", RowEncoding::Table, RowFormat::Table),
+/// The known file extensions. `.arrow` and `.arrows` follow the Arrow documentation.
+const EXTENSIONS: [(&str, OutputFormat); 12] = [
+    ("csv", Rows(Csv)),
+    ("tsv", Rows(Tsv)),
+    ("json", Rows(Json)),
+    ("jsonl", Rows(JsonLines)),
+    ("ndjson", Rows(JsonLines)),
+    ("parquet", Rows(Parquet)),
+    ("pq", Rows(Parquet)),
+    ("arrow", Rows(ArrowFile)),
+    ("feather", Rows(ArrowFile)),
+    ("ipc", Rows(ArrowFile)),
+    ("arrows", Rows(ArrowStream)),
+    ("txt", Table),
 ];
 
-impl From<RowFormat> for RowEncoding {
-    fn from(format: RowFormat) -> RowEncoding {
-        match format {
-            RowFormat::Table => RowEncoding::Table,
-            RowFormat::Csv => RowEncoding::Csv,
-            RowFormat::Tsv => RowEncoding::Tsv,
-            RowFormat::Json => RowEncoding::Json,
-            RowFormat::Jsonl => RowEncoding::JsonLines,
-            RowFormat::Arrow => RowEncoding::ArrowStream,
-            RowFormat::Parquet => RowEncoding::Parquet,
+impl OutputFormat {
+    /// Returns whether the output is not text.
+    pub fn is_binary(self) -> bool {
+        matches!(self, Rows(ArrowStream | ArrowFile | Parquet))
+    }
+
+    /// Returns the value of `--format`, which the two Arrow formats share.
+    fn name(self) -> &'static str {
+        match self {
+            Table => "table",
+            Rows(Csv) => "csv",
+            Rows(Tsv) => "tsv",
+            Rows(Json) => "json",
+            Rows(JsonLines) => "jsonl",
+            Rows(ArrowStream | ArrowFile) => "arrow",
+            Rows(Parquet) => "parquet",
         }
     }
 }
 
+impl ValueEnum for OutputFormat {
+    fn value_variants<'a>() -> &'a [OutputFormat] {
+        &[Table, Rows(Csv), Rows(Tsv), Rows(Json), Rows(JsonLines), Rows(ArrowStream), Rows(Parquet)]
+    }
+
+    fn to_possible_value(&self) -> Option<PossibleValue> {
+        let value = PossibleValue::new(self.name());
+        Some(match self {
+            Table => value.help("Human-readable; shows the first 40 rows on a terminal unless selected explicitly"),
+            Rows(Csv) => {
+                value.help(r#"Comma-separated, with a header; NULL is an empty cell and an empty string is """#)
+            }
+            Rows(Tsv) => value.help("Like csv, but tab-separated"),
+            Rows(Json) => value.help("One array of objects; NaN and infinity are null"),
+            Rows(JsonLines) => value.help("One JSON object per line"),
+            Rows(ArrowStream | ArrowFile) => {
+                value.help("Arrow IPC stream, or the IPC file format if the output file ends in .arrow")
+            }
+            Rows(Parquet) => value,
+        })
+    }
+}
+
 impl OutputFileFormat {
+    /// Uncompressed CSV.
+    pub const CSV: OutputFileFormat = OutputFileFormat { format: Rows(Csv), is_gzip: false };
+
     /// Determines the format from the `--format` value and the file name. Returns `None` if neither specifies one.
     ///
     /// # Errors
     ///
     /// Fails if the two conflict, if the extension is unknown and no format is given, or if a binary format is combined
     /// with `.gz`.
-    pub fn resolve(requested: Option<RowFormat>, output: Option<&Path>) -> Result<Option<OutputFileFormat>, String> {
+    pub fn resolve(requested: Option<OutputFormat>, output: Option<&Path>) -> Result<Option<OutputFileFormat>, String> {
         let name = output.and_then(|path| path.file_name()?.to_str()).unwrap_or_default().to_ascii_lowercase();
         let (name, is_gzip) = name.strip_suffix(".gz").map_or((name.as_str(), false), |name| (name, true));
         // A leading dot marks a hidden file, not an extension.
         let suffix = name.rsplit_once('.').filter(|(stem, _)| !stem.is_empty()).map(|(_, suffix)| suffix);
         let table_entry = suffix.and_then(|suffix| EXTENSIONS.iter().find(|(name, ..)| *name == suffix));
-        let encoding = match (table_entry, requested) {
-            (Some((_, encoding, format)), requested) if requested.is_none_or(|requested| requested == *format) => {
-                *encoding
+        let format = match (table_entry, requested) {
+            (Some((_, format)), requested) if requested.is_none_or(|requested| requested.name() == format.name()) => {
+                *format
             }
             (Some((suffix, ..)), Some(requested)) => {
-                let name = format_name(requested);
+                let name = requested.name();
                 let supported = supported_extensions();
                 return Err(format!(
                     "--format {name} conflicts with the file extension .{suffix}; supported extensions: {supported}"
                 ));
             }
-            (_, Some(requested)) => requested.into(),
+            (_, Some(requested)) => requested,
             (_, None) => match suffix {
-                None if is_gzip => RowEncoding::Csv,
+                None if is_gzip => Rows(Csv),
                 None => return Ok(None),
                 Some(suffix) => {
                     let supported = supported_extensions();
@@ -90,11 +118,11 @@ impl OutputFileFormat {
                 }
             },
         };
-        if is_gzip && matches!(encoding, RowEncoding::ArrowStream | RowEncoding::ArrowFile | RowEncoding::Parquet) {
+        if is_gzip && format.is_binary() {
             let message = "Arrow and Parquet output cannot be compressed with gzip; remove .gz from the file name";
             return Err(message.to_owned());
         }
-        Ok(Some(OutputFileFormat { encoding, is_gzip }))
+        Ok(Some(OutputFileFormat { format, is_gzip }))
     }
 }
 
@@ -103,23 +131,19 @@ fn supported_extensions() -> String {
     format!("{} (text formats also with .gz)", names.join(", "))
 }
 
-fn format_name(format: RowFormat) -> String {
-    clap::ValueEnum::to_possible_value(&format).map(|value| value.get_name().to_owned()).unwrap_or_default()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
     fn extension_selects_format_and_must_match_flag() {
-        let check = |requested, name: &str, expected: Result<Option<(RowEncoding, bool)>, &str>| {
+        let check = |requested, name: &str, expected: Result<Option<(OutputFormat, bool)>, &str>| {
             let actual = OutputFileFormat::resolve(requested, (!name.is_empty()).then(|| Path::new(name)));
             match (actual, expected) {
                 (Err(found), Err(expected)) => assert!(found.contains(expected), "{name}: {found}"),
                 (found, expected) => {
                     assert_eq!(
-                        found.map(|format| format.map(|format| (format.encoding, format.is_gzip))),
+                        found.map(|format| format.map(|format| (format.format, format.is_gzip))),
                         expected.map_err(str::to_owned)
                     );
                 }
@@ -128,19 +152,19 @@ mod tests {
         check(None, "", Ok(None));
         check(None, "rows", Ok(None));
         check(None, "a.b/rows", Ok(None));
-        check(Some(RowFormat::Json), "rows", Ok(Some((RowEncoding::Json, false))));
-        check(None, "a.b/rows.CSV", Ok(Some((RowEncoding::Csv, false))));
-        check(None, "rows.csv.gz", Ok(Some((RowEncoding::Csv, true))));
-        check(Some(RowFormat::Csv), "rows.csv.gz", Ok(Some((RowEncoding::Csv, true))));
-        check(None, "rows.arrow", Ok(Some((RowEncoding::ArrowFile, false))));
-        check(Some(RowFormat::Arrow), "rows.arrow", Ok(Some((RowEncoding::ArrowFile, false))));
-        check(Some(RowFormat::Arrow), "rows.arrows", Ok(Some((RowEncoding::ArrowStream, false))));
-        check(Some(RowFormat::Csv), "rows.2020", Ok(Some((RowEncoding::Csv, false))));
+        check(Some(Rows(Json)), "rows", Ok(Some((Rows(Json), false))));
+        check(None, "a.b/rows.CSV", Ok(Some((Rows(Csv), false))));
+        check(None, "rows.csv.gz", Ok(Some((Rows(Csv), true))));
+        check(Some(Rows(Csv)), "rows.csv.gz", Ok(Some((Rows(Csv), true))));
+        check(None, "rows.arrow", Ok(Some((Rows(ArrowFile), false))));
+        check(Some(Rows(ArrowStream)), "rows.arrow", Ok(Some((Rows(ArrowFile), false))));
+        check(Some(Rows(ArrowStream)), "rows.arrows", Ok(Some((Rows(ArrowStream), false))));
+        check(Some(Rows(Csv)), "rows.2020", Ok(Some((Rows(Csv), false))));
         check(None, "rows.xlsx", Err("use one of .csv, .tsv, .json"));
-        check(None, "rows.gz", Ok(Some((RowEncoding::Csv, true))));
+        check(None, "rows.gz", Ok(Some((Rows(Csv), true))));
         check(None, "rows.parquet.gz", Err("remove .gz"));
-        check(Some(RowFormat::Parquet), "rows.gz", Err("remove .gz"));
-        check(Some(RowFormat::Arrow), "rows.2020.gz", Err("remove .gz"));
-        check(Some(RowFormat::Csv), "rows.json", Err("--format csv conflicts with the file extension .json"));
+        check(Some(Rows(Parquet)), "rows.gz", Err("remove .gz"));
+        check(Some(Rows(ArrowStream)), "rows.2020.gz", Err("remove .gz"));
+        check(Some(Rows(Csv)), "rows.json", Err("--format csv conflicts with the file extension .json"));
     }
 }

@@ -3,30 +3,22 @@
 //! A file appears only once it is complete. If a result fails midway on stdout, JSON is left unclosed and Arrow lacks
 //! its end-of-stream marker, so that readers do not mistake it for a complete result.
 //!
-//! - `format` and [`destination`] select the encoding and open the output.
+//! - `format` and [`destination`] select the format and open the output.
 //! - [`table`] renders aligned tables, and [`snapshot`] the live view of a cluster.
 //! - [`footer`], [`empty_result`] and [`unassigned_days`] produce the summary and notes for stderr.
 
-use std::io::{self, BufWriter, IsTerminal, Write};
+use std::io::{self, BufWriter, IntoInnerError, IsTerminal, Write};
 use std::path::Path;
-use std::sync::Arc;
 
 use arrow::array::RecordBatch;
 use arrow::datatypes::SchemaRef;
 use arrow::error::ArrowError;
-use arrow::ipc::writer::{FileWriter, StreamWriter};
-use arrow::json::writer::LineDelimited;
 use console::Term;
 use flate2::Compression;
 use flate2::write::GzEncoder;
-use overlay_columnar::growing_dictionaries::GrowingDictionaries;
-use overlay_columnar::parquet_writer::ParquetRowWriter;
-use overlay_columnar::plain_strings::{cast_to_schema, with_plain_strings};
-use overlay_columnar::text::csv::CsvRowWriter;
-use overlay_columnar::text::json::JsonRowWriter;
+use overlay_columnar::row_writer::RowWriter;
 use overlay_columnar::text::values;
 use overlay_core::plural::plural;
-use parquet::errors::ParquetError;
 use serde::Serialize;
 
 use super::error::{CliError, Exit};
@@ -42,7 +34,7 @@ pub(crate) mod snapshot;
 pub(crate) mod table;
 pub(crate) mod unassigned_days;
 
-pub use format::{OutputFileFormat, RowEncoding};
+pub use format::{OutputFileFormat, OutputFormat};
 
 /// Maximum number of rows printed to a terminal if no format was specified.
 const TERMINAL_ROWS_MAX: usize = 40;
@@ -76,12 +68,6 @@ impl From<io::Error> for WriteError {
     }
 }
 
-impl From<ParquetError> for WriteError {
-    fn from(error: ParquetError) -> WriteError {
-        ArrowError::from(error).into()
-    }
-}
-
 impl From<ArrowError> for WriteError {
     fn from(error: ArrowError) -> WriteError {
         match error {
@@ -91,32 +77,18 @@ impl From<ArrowError> for WriteError {
     }
 }
 
-/// Writes the batches of one result in the selected format.
-pub struct RowWriter {
-    encoder: OutputEncoder,
+/// Writes the batches of one result to stdout or a file.
+pub struct RowOutput {
+    writer: Writer,
     rows: u64,
     /// The temporary output file, until it is committed.
     part_file: Option<PartFile>,
 }
 
-enum OutputEncoder {
-    Table {
-        schema: SchemaRef,
-        batches: Vec<RecordBatch>,
-        rows_max: Option<usize>,
-        out: Box<OutputStream>,
-    },
-    Csv(Box<CsvRowWriter<Sink>>),
-    Json(Box<JsonRowWriter<Sink>>),
-    JsonLines(Box<JsonRowWriter<Sink, LineDelimited>>),
-    ArrowStream(Box<StreamWriter<Sink>>, GrowingDictionaries),
-    /// Strings are written without dictionary encoding. The file format allows only one dictionary per column, and its
-    /// contents would not be known until the last batch.
-    ArrowFile(Box<FileWriter<Sink>>, SchemaRef),
-    Parquet(Box<ParquetRowWriter<Sink>>),
+enum Writer {
+    Table { schema: SchemaRef, batches: Vec<RecordBatch>, rows_max: Option<usize>, out: OutputStream },
+    Rows(RowWriter<BufWriter<OutputStream>>),
 }
-
-type Sink = BufWriter<OutputStream>;
 
 /// The output stream, optionally compressed.
 enum OutputStream {
@@ -152,24 +124,34 @@ impl Write for OutputStream {
     }
 }
 
-impl RowWriter {
-    /// Opens the destination and writes the header, if the format has one.
+impl RowOutput {
+    /// Opens the destination for the result of a query. The default format is a short table on a terminal, or else CSV.
     pub fn new(
         schema: &SchemaRef,
         requested: Option<OutputFileFormat>,
         output: Option<&Path>,
-    ) -> Result<RowWriter, WriteError> {
-        let is_terminal = output.is_none() && io::stdout().is_terminal();
-        let default = if is_terminal { RowEncoding::Table } else { RowEncoding::Csv };
-        let (encoding, is_gzip) = requested.map_or((default, false), |format| (format.encoding, format.is_gzip));
-        if matches!(encoding, RowEncoding::Csv | RowEncoding::Tsv)
-            && let Some(field) = schema.fields().iter().find(|field| field.data_type().is_nested())
-        {
-            let name = field.name();
-            let data_type = field.data_type();
-            let message = format!("CSV cannot represent column {name:?} of type {data_type}; use --format json");
-            return Err(WriteError::Failed(message));
+    ) -> Result<RowOutput, WriteError> {
+        if requested.is_none() && output.is_none() && io::stdout().is_terminal() {
+            let out = OutputStream::Plain(Box::new(io::stdout()));
+            let schema = SchemaRef::clone(schema);
+            let writer = Writer::Table { schema, batches: Vec::new(), rows_max: Some(TERMINAL_ROWS_MAX), out };
+            return Ok(RowOutput { writer, rows: 0, part_file: None });
         }
+        let file_format = requested.unwrap_or(OutputFileFormat::CSV);
+        if let OutputFormat::Rows(format) = file_format.format {
+            format
+                .check_columns(schema)
+                .map_err(|problem| WriteError::Failed(format!("{problem}; use --format json")))?;
+        }
+        RowOutput::open(schema, file_format, output)
+    }
+
+    /// Opens the destination and writes the header, if the format has one.
+    pub fn open(
+        schema: &SchemaRef,
+        OutputFileFormat { format, is_gzip }: OutputFileFormat,
+        output: Option<&Path>,
+    ) -> Result<RowOutput, WriteError> {
         let (out, part_file) = destination::open(output).map_err(|error| {
             let name = output.map_or("stdout".to_owned(), |path| path.display().to_string());
             WriteError::Failed(format!("cannot write to {name}: {error}"))
@@ -178,29 +160,15 @@ impl RowWriter {
             true => OutputStream::Gzip(Box::new(GzEncoder::new(out, Compression::default()))),
             false => OutputStream::Plain(out),
         };
-        let sink = |out| BufWriter::with_capacity(1 << 16, out);
-        let encoder = match encoding {
-            RowEncoding::Table => {
-                let rows_max = (is_terminal && requested.is_none()).then_some(TERMINAL_ROWS_MAX);
-                let schema = SchemaRef::clone(schema);
-                OutputEncoder::Table { schema, batches: Vec::new(), rows_max, out: Box::new(out) }
+        let writer = match format {
+            OutputFormat::Table => {
+                Writer::Table { schema: SchemaRef::clone(schema), batches: Vec::new(), rows_max: None, out }
             }
-            RowEncoding::Csv => OutputEncoder::Csv(Box::new(CsvRowWriter::new(sink(out), schema)?)),
-            RowEncoding::Tsv => OutputEncoder::Csv(Box::new(CsvRowWriter::with_separator('\t', sink(out), schema)?)),
-            RowEncoding::Json => OutputEncoder::Json(Box::new(JsonRowWriter::new(sink(out)))),
-            RowEncoding::JsonLines => OutputEncoder::JsonLines(Box::new(JsonRowWriter::new(sink(out)))),
-            RowEncoding::ArrowStream => {
-                let dictionaries = GrowingDictionaries::new(schema);
-                let writer = StreamWriter::try_new(sink(out), dictionaries.schema())?;
-                OutputEncoder::ArrowStream(Box::new(writer), dictionaries)
+            OutputFormat::Rows(format) => {
+                Writer::Rows(RowWriter::new(format, BufWriter::with_capacity(1 << 16, out), schema)?)
             }
-            RowEncoding::ArrowFile => {
-                let plain_schema = Arc::new(with_plain_strings(schema));
-                OutputEncoder::ArrowFile(Box::new(FileWriter::try_new(sink(out), &plain_schema)?), plain_schema)
-            }
-            RowEncoding::Parquet => OutputEncoder::Parquet(Box::new(ParquetRowWriter::new(sink(out), schema)?)),
         };
-        Ok(RowWriter { encoder, rows: 0, part_file })
+        Ok(RowOutput { writer, rows: 0, part_file })
     }
 
     /// Returns the number of rows written so far.
@@ -215,114 +183,53 @@ impl RowWriter {
 
     /// Returns a note if the result contained values that this format cannot represent.
     pub fn warning(&self) -> Option<&'static str> {
-        match &self.encoder {
-            OutputEncoder::Json(writer) => writer.warning(),
-            OutputEncoder::JsonLines(writer) => writer.warning(),
-            _ => None,
+        match &self.writer {
+            Writer::Table { .. } => None,
+            Writer::Rows(writer) => writer.warning(),
         }
     }
 
-    /// Writes a batch. The table format buffers batches until [`RowWriter::finish`].
+    /// Writes a batch. The table format buffers batches until [`RowOutput::finish`].
     pub fn write(&mut self, batch: &RecordBatch) -> Result<(), WriteError> {
-        if batch.num_rows() == 0 {
-            return Ok(());
-        }
         self.rows += batch.num_rows() as u64;
-        match &mut self.encoder {
-            OutputEncoder::Table { batches, rows_max, .. } => {
+        match &mut self.writer {
+            Writer::Table { batches, rows_max, .. } => {
                 let buffered: usize = batches.iter().map(RecordBatch::num_rows).sum();
-                if rows_max.is_none_or(|max| buffered < max) {
+                if batch.num_rows() > 0 && rows_max.is_none_or(|max| buffered < max) {
                     batches.push(batch.clone());
                 }
             }
-            OutputEncoder::Csv(writer) => writer.write(batch)?,
-            OutputEncoder::Json(writer) => writer.write(batch)?,
-            OutputEncoder::JsonLines(writer) => writer.write(batch)?,
-            OutputEncoder::ArrowStream(writer, dictionaries) => {
-                for batch in dictionaries.push(batch)? {
-                    writer.write(&batch)?;
-                }
-            }
-            OutputEncoder::ArrowFile(writer, plain_schema) => writer.write(&cast_to_schema(batch, plain_schema)?)?,
-            OutputEncoder::Parquet(writer) => writer.write(batch)?,
+            Writer::Rows(writer) => writer.write(batch)?,
         }
         Ok(())
     }
 
     /// Completes the output and, for a file, moves it into place.
-    pub fn finish(mut self) -> Result<(), WriteError> {
-        let rows = self.rows;
-        let out = match self.encoder {
-            OutputEncoder::Table { schema, batches, rows_max, mut out } => {
-                write_table(&mut *out, &schema, &batches, rows_max, rows)?;
-                *out
-            }
-            OutputEncoder::Csv(writer) => flush_and_unwrap(writer.into_inner())?,
-            OutputEncoder::JsonLines(mut writer) => {
-                writer.finish()?;
-                flush_and_unwrap(writer.into_inner())?
-            }
-            OutputEncoder::Json(mut writer) => {
-                writer.finish()?;
-                let mut out = flush_and_unwrap(writer.into_inner())?;
-                out.write_all(b"\n")?;
+    pub fn finish(self) -> Result<(), WriteError> {
+        let out = match self.writer {
+            Writer::Table { schema, batches, rows_max, mut out } => {
+                write_table(&mut out, &schema, &batches, rows_max, self.rows)?;
                 out
             }
-            OutputEncoder::ArrowStream(mut writer, mut dictionaries) => {
-                for batch in dictionaries.finish()? {
-                    writer.write(&batch)?;
-                }
-                // Some readers treat a stream without any batch as truncated.
-                if rows == 0 {
-                    writer.write(&RecordBatch::new_empty(SchemaRef::clone(dictionaries.schema())))?;
-                }
-                writer.finish()?;
-                flush_and_unwrap(writer.into_inner()?)?
-            }
-            OutputEncoder::ArrowFile(mut writer, plain_schema) => {
-                if rows == 0 {
-                    writer.write(&RecordBatch::new_empty(plain_schema))?;
-                }
-                writer.finish()?;
-                flush_and_unwrap(writer.into_inner()?)?
-            }
-            OutputEncoder::Parquet(writer) => flush_and_unwrap(writer.finish()?)?,
+            Writer::Rows(writer) => writer.finish()?.into_inner().map_err(IntoInnerError::into_error)?,
         };
         out.finish()?;
-        if let Some(part) = self.part_file.take() {
-            part.commit()?;
-        }
-        Ok(())
+        Ok(self.part_file.map_or(Ok(()), PartFile::commit)?)
     }
 
     /// Abandons an incomplete result. Output on stdout is left unterminated, and a file is deleted. Returns the number
     /// of rows printed.
     pub fn abandon(self) -> u64 {
-        // Dropping the guard deletes the temporary file.
-        if self.part_file.is_some() {
-            return 0;
-        }
-        // Flush the rows that were counted as printed, but omit the closing markers.
-        let _ = match self.encoder {
-            // A table is buffered, so nothing was printed yet.
-            OutputEncoder::Table { .. } => return 0,
-            OutputEncoder::Csv(writer) => flush_and_unwrap(writer.into_inner()).map(drop),
-            OutputEncoder::Json(writer) => flush_and_unwrap(writer.into_inner()).map(drop),
-            OutputEncoder::JsonLines(writer) => flush_and_unwrap(writer.into_inner()).map(drop),
-            OutputEncoder::ArrowStream(mut writer, _) => {
-                writer.flush().map_err(WriteError::from).map(|()| std::mem::forget(writer))
+        match self.writer {
+            Writer::Rows(writer) if self.part_file.is_none() => {
+                // The caller reports the error that ended the result.
+                let _ = writer.abandon();
+                self.rows
             }
-            // These formats are unreadable without their footers.
-            OutputEncoder::ArrowFile(..) | OutputEncoder::Parquet(_) => Ok(()),
-        };
-        self.rows
+            // A table is buffered, so nothing was printed yet. Dropping the guard of a temporary file deletes it.
+            _ => 0,
+        }
     }
-}
-
-fn flush_and_unwrap(sink: Sink) -> Result<OutputStream, WriteError> {
-    let mut out = sink.into_inner().map_err(|error| WriteError::from(error.into_error()))?;
-    out.flush()?;
-    Ok(out)
 }
 
 /// Writes a table of at most `rows_max` rows, fitted to the terminal. `rows` is the row count of the whole result. If
@@ -387,19 +294,21 @@ mod tests {
     };
     use arrow::buffer::OffsetBuffer;
     use arrow::datatypes::{Field, IntervalMonthDayNano};
+    use overlay_columnar::row_writer::RowFormat::{Csv, Json, Parquet};
 
+    use super::OutputFormat::{Rows, Table};
     use super::*;
 
     /// 2020-08-10T01:00:00Z
     const TIMESTAMP_S: i64 = 1_597_021_200;
 
-    fn write_to_string(encoding: RowEncoding, columns: Vec<(&str, ArrayRef)>) -> Result<String, WriteError> {
+    fn write_to_string(format: OutputFormat, columns: Vec<(&str, ArrayRef)>) -> Result<String, WriteError> {
         let columns = columns.into_iter().map(|(name, column)| (name, column, true));
         let batch = RecordBatch::try_from_iter_with_nullable(columns).unwrap();
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("rows");
         let mut writer =
-            RowWriter::new(&batch.schema(), Some(OutputFileFormat { encoding, is_gzip: false }), Some(&path))?;
+            RowOutput::new(&batch.schema(), Some(OutputFileFormat { format, is_gzip: false }), Some(&path))?;
         writer.write(&batch)?;
         writer.finish()?;
         Ok(std::fs::read_to_string(path).unwrap())
@@ -408,10 +317,10 @@ mod tests {
     /// Asserts that the column's only value is written as `expected` in table, CSV and JSON format.
     fn check(column: impl arrow::array::Array + 'static, expected: &str) {
         let column: ArrayRef = Arc::new(column);
-        let write = |encoding| write_to_string(encoding, vec![("t", Arc::clone(&column))]).unwrap();
-        assert_eq!(write(RowEncoding::Table), format!("t\n{expected}\n"));
-        assert_eq!(write(RowEncoding::Csv), format!("t\n{expected}\n"));
-        assert_eq!(write(RowEncoding::Json), format!("[{{\"t\":\"{expected}\"}}]\n"));
+        let write = |format| write_to_string(format, vec![("t", Arc::clone(&column))]).unwrap();
+        assert_eq!(write(Table), format!("t\n{expected}\n"));
+        assert_eq!(write(Rows(Csv)), format!("t\n{expected}\n"));
+        assert_eq!(write(Rows(Json)), format!("[{{\"t\":\"{expected}\"}}]\n"));
     }
 
     #[test]
@@ -462,7 +371,7 @@ mod tests {
         check(IntervalYearMonthArray::from(vec![14]), "1 year 2 mons");
         let hours = IntervalMonthDayNanoArray::from(vec![IntervalMonthDayNano::new(0, 0, 74 * 3_600_000_000_000)]);
         check(hours.clone(), "74:00:00");
-        let error = write_to_string(RowEncoding::Parquet, vec![("t", Arc::new(hours))]).unwrap_err().to_string();
+        let error = write_to_string(Rows(Parquet), vec![("t", Arc::new(hours))]).unwrap_err().to_string();
         assert!(error.contains("column \"t\" has intervals"), "{error}");
     }
 
@@ -474,25 +383,19 @@ mod tests {
             Arc::new(ListArray::new(field, OffsetBuffer::from_lengths([values.len()]), values, None))
         };
         let times = vec![("t", list(Arc::new(zoned)))];
-        assert_eq!(
-            write_to_string(RowEncoding::Table, times.clone()).unwrap(),
-            "t\n[2020-08-09T18:00:00-07:00, null]\n"
-        );
-        assert_eq!(
-            write_to_string(RowEncoding::Json, times).unwrap(),
-            "[{\"t\":[\"2020-08-09T18:00:00-07:00\",null]}]\n"
-        );
+        assert_eq!(write_to_string(Table, times.clone()).unwrap(), "t\n[2020-08-09T18:00:00-07:00, null]\n");
+        assert_eq!(write_to_string(Rows(Json), times).unwrap(), "[{\"t\":[\"2020-08-09T18:00:00-07:00\",null]}]\n");
         let strings = vec![(">9", list(Arc::new(StringArray::from(vec!["a, b", ""]))))];
-        assert_eq!(write_to_string(RowEncoding::Table, strings).unwrap(), ">9\n[\"a, b\", \"\"]\n");
+        assert_eq!(write_to_string(Table, strings).unwrap(), ">9\n[\"a, b\", \"\"]\n");
     }
 
     #[test]
     fn out_of_range_timestamp_is_an_error() {
-        for encoding in [RowEncoding::Table, RowEncoding::Csv, RowEncoding::Json] {
+        for format in [Table, Rows(Csv), Rows(Json)] {
             for out_of_range in [TimestampSecondArray::from(vec![i64::MAX]).with_timezone("UTC"), vec![i64::MAX].into()]
             {
-                let error = write_to_string(encoding, vec![("t", Arc::new(out_of_range))]).unwrap_err().to_string();
-                assert!(error.contains("9223372036854775807"), "{encoding:?}: {error}");
+                let error = write_to_string(format, vec![("t", Arc::new(out_of_range))]).unwrap_err().to_string();
+                assert!(error.contains("9223372036854775807"), "{format:?}: {error}");
             }
         }
     }
@@ -504,8 +407,8 @@ mod tests {
             let batch = RecordBatch::try_from_iter([("n", column)]).unwrap();
             let directory = tempfile::tempdir().unwrap();
             let path = directory.path().join("rows");
-            let json = Some(OutputFileFormat { encoding: RowEncoding::Json, is_gzip: false });
-            let mut writer = RowWriter::new(&batch.schema(), json, Some(&path)).unwrap();
+            let json = Some(OutputFileFormat { format: Rows(Json), is_gzip: false });
+            let mut writer = RowOutput::new(&batch.schema(), json, Some(&path)).unwrap();
             writer.write(&batch).unwrap();
             assert_eq!(writer.warning().is_some(), has_note, "{value}");
             writer.finish().unwrap();

@@ -20,13 +20,8 @@ pub struct CsvRowWriter<W> {
 }
 
 impl<W: Write> CsvRowWriter<W> {
-    /// Creates a CSV writer and writes the header immediately, so that an empty result also has one.
-    pub fn new(out: W, schema: &Schema) -> io::Result<CsvRowWriter<W>> {
-        CsvRowWriter::with_separator(',', out, schema)
-    }
-
-    /// Like [`Self::new`], but with the given separator.
-    pub fn with_separator(separator: char, mut out: W, schema: &Schema) -> io::Result<CsvRowWriter<W>> {
+    /// Creates a writer and writes the header immediately, so that an empty result also has one.
+    pub fn new(separator: char, mut out: W, schema: &Schema) -> io::Result<CsvRowWriter<W>> {
         let mut buffer = String::with_capacity(BUFFER_BYTES);
         for (index, field) in schema.fields().iter().enumerate() {
             push_separator(&mut buffer, index, separator);
@@ -109,7 +104,7 @@ mod tests {
     fn write_csv(columns: Vec<(&str, ArrayRef)>) -> (RecordBatch, String) {
         let columns = columns.into_iter().map(|(name, column)| (name, column, true));
         let batch = RecordBatch::try_from_iter_with_nullable(columns).unwrap();
-        let mut writer = CsvRowWriter::new(Vec::new(), &batch.schema()).unwrap();
+        let mut writer = CsvRowWriter::new(',', Vec::new(), &batch.schema()).unwrap();
         writer.write(&batch).unwrap();
         (batch, String::from_utf8(writer.into_inner()).unwrap())
     }

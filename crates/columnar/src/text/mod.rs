@@ -1,6 +1,6 @@
-//! Text output formats, for people and for programs without Arrow support. [`csv`] and [`json`] write rows, and
+//! Text output formats, for people and for programs without Arrow support. `csv` and `json` write rows, and
 //! [`values`] formats individual values consistently for both.
 
-pub mod csv;
-pub mod json;
+pub(crate) mod csv;
+pub(crate) mod json;
 pub mod values;

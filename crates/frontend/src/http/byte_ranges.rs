@@ -19,14 +19,13 @@ use std::time::Duration;
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, Method, header};
 use bytes::Bytes;
+use overlay_columnar::row_writer::RowFormat;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
 use parking_lot::Mutex;
 use parquet::file::metadata::ParquetMetaDataReader;
 use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_128;
-
-use super::formats::HttpFormat;
 
 /// The maximum number of clients tracked. An evicted client has to open the result again.
 const READERS_MAX: usize = 1024;
@@ -135,8 +134,8 @@ pub struct FileLayout {
 }
 
 impl FileLayout {
-    pub fn new(tag: u64, format: HttpFormat, body: &Bytes) -> FileLayout {
-        let footer = (format == HttpFormat::Parquet).then(|| ParquetMetaDataReader::new().parse_and_finish(body));
+    pub fn new(tag: u64, format: RowFormat, body: &Bytes) -> FileLayout {
+        let footer = (format == RowFormat::Parquet).then(|| ParquetMetaDataReader::new().parse_and_finish(body));
         let footer = footer.and_then(Result::ok);
         let chunks = footer.iter().flat_map(|footer| footer.row_groups()).flat_map(|group| group.columns());
         let chunks = chunks.map(|chunk| chunk.byte_range()).map(|(start, length)| start..start + length);
@@ -283,7 +282,7 @@ mod tests {
     async fn rejects_ranges_of_a_client_that_was_evicted() {
         let readers = RangeReaders::default();
         let headers = HeaderMap::new();
-        let result = Arc::new(FileLayout::new(1, HttpFormat::Csv, &Bytes::from_static(b"n\n1\n")));
+        let result = Arc::new(FileLayout::new(1, RowFormat::Csv, &Bytes::from_static(b"n\n1\n")));
         for client in 0..=READERS_MAX {
             readers.open(ReaderKey(client as u128), ByteSelection::Length, &result);
         }

@@ -4,9 +4,8 @@ use std::io::{self, Write};
 
 use flate2::Compression;
 use flate2::write::GzEncoder;
+use overlay_columnar::row_writer::RowFormat;
 use zstd::stream::write::Encoder as ZstdEncoder;
-
-use super::formats::HttpFormat;
 
 /// The fastest level, which suits a response that is read only once.
 const ZSTD_LEVEL: i32 = 1;
@@ -21,12 +20,12 @@ pub enum BodyCoding {
 
 impl BodyCoding {
     /// Selects the coding that `Accept-Encoding` prefers, or the faster one in case of a tie.
-    pub fn from_accept_encoding(accept: &str, format: HttpFormat) -> BodyCoding {
+    pub fn from_accept_encoding(accept: &str, format: RowFormat) -> BodyCoding {
         let supported = [(BodyCoding::Zstd, "zstd"), (BodyCoding::Gzip, "gzip")];
         let acceptable = supported.into_iter().filter_map(|(coding, name)| Some((coding, quality(accept, name)?)));
         let best = acceptable.reduce(|best, next| if next.1 > best.1 { next } else { best });
         match (format, best) {
-            (HttpFormat::Parquet, _) | (_, None) => BodyCoding::Identity,
+            (RowFormat::Parquet, _) | (_, None) => BodyCoding::Identity,
             (_, Some((coding, _))) => coding,
         }
     }
@@ -119,8 +118,8 @@ mod tests {
             ("gzip;q=1.0, zstd;q=0.5", Gzip),
             ("gzip;q=0", Identity),
         ] {
-            assert_eq!(BodyCoding::from_accept_encoding(accept, HttpFormat::Csv), expected, "{accept}");
-            assert_eq!(BodyCoding::from_accept_encoding(accept, HttpFormat::Parquet), Identity, "{accept}");
+            assert_eq!(BodyCoding::from_accept_encoding(accept, RowFormat::Csv), expected, "{accept}");
+            assert_eq!(BodyCoding::from_accept_encoding(accept, RowFormat::Parquet), Identity, "{accept}");
         }
     }
 

@@ -37,6 +37,7 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::{MethodRouter, get, post};
 use bytes::Bytes;
 use futures::{StreamExt, stream};
+use overlay_columnar::row_writer::RowFormat;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::prometheus::{self, ScrapeFormat};
 use overlay_core::api::query_id::QueryId;
@@ -55,7 +56,7 @@ use super::result_rows::{FrontendBatch, ResultRowReader, conversion_failure, pre
 use super::{Operator, Service, Uploads};
 use byte_ranges::{ByteSelection, RangeReaders, ReaderKey, has_if_match, range_failure};
 use compression::BodyCoding;
-use formats::{HttpFormat, RowEncoder};
+use formats::RowEncoder;
 use parameters::Parameters;
 use retained_results::{RETAINED_BYTES_MAX, RetainedResult, RetainedResults};
 
@@ -131,7 +132,7 @@ fn handlers() -> impl Iterator<Item = (String, MethodRouter<Arc<HttpFrontend>>)>
         ("/api/v1/health", get(health::cluster_health)),
     ];
     // Some programs infer the format from the file extension.
-    let extension_routes = HttpFormat::names().map(|name| (format!("{QUERY_PATH}.{name}"), get(query).post(query)));
+    let extension_routes = formats::names().map(|name| (format!("{QUERY_PATH}.{name}"), get(query).post(query)));
     fixed_routes
         .into_iter()
         .chain(cluster::routes())
@@ -197,16 +198,14 @@ async fn serve_query(frontend: &HttpFrontend, request: Request) -> Result<Respon
     let mut parameters = Parameters::parse(query_string, header_value(header::CONTENT_TYPE), &body)?;
     let principal = Principal::of(&head.extensions);
     parameters.spec = principal.restrict_query(parameters.spec);
-    let path_format: Option<HttpFormat> = head.uri.path().rsplit_once('.').and_then(|(_, name)| name.parse().ok());
+    let path_format = head.uri.path().rsplit_once('.').and_then(|(_, name)| formats::from_name(name).ok());
     if parameters.format.zip(path_format).is_some_and(|(from_parameter, from_path)| from_parameter != from_path) {
         let message = format!("the format parameter contradicts the path {}; remove one of them", head.uri.path());
         return Err(Failure::new(Reason::InvalidQuery, message));
     }
-    let format = parameters
-        .format
-        .or(path_format)
-        .unwrap_or_else(|| HttpFormat::from_accept_header(header_value(header::ACCEPT)));
-    if parameters.spec.allow_partial && format != HttpFormat::JsonLines {
+    let format =
+        parameters.format.or(path_format).unwrap_or_else(|| formats::from_accept_header(header_value(header::ACCEPT)));
+    if parameters.spec.allow_partial && format != RowFormat::JsonLines {
         let message = "allow_partial needs format=jsonl, whose last line names what is missing";
         return Err(Failure::new(Reason::InvalidQuery, message));
     }
@@ -214,8 +213,11 @@ async fn serve_query(frontend: &HttpFrontend, request: Request) -> Result<Respon
     let client = parameters.client.or(caller.map(|host| host.to_string())).unwrap_or_default();
     let selection = ByteSelection::from_request(&head)?;
     let QuerySpec { team, tables, .. } = &parameters.spec;
-    let request_key =
-        format!("{team:?} {tables:?} {} {query_string} {}", format.media_type(), String::from_utf8_lossy(&body));
+    let request_key = format!(
+        "{team:?} {tables:?} {} {query_string} {}",
+        formats::media_type(format),
+        String::from_utf8_lossy(&body)
+    );
     let reader = ReaderKey::new(caller, &head.headers, &request_key);
     // A GET that follows a HEAD must have the length and ETag that the HEAD announced.
     let needs_complete_result =
@@ -245,7 +247,7 @@ async fn serve_query(frontend: &HttpFrontend, request: Request) -> Result<Respon
     if selection == ByteSelection::Length {
         // An empty body would send `Content-Length: 0`, which the client would take for an empty result.
         let body = Body::from_stream(stream::empty::<Result<Bytes, Failure>>());
-        return Ok(([(header::CONTENT_TYPE, format.media_type())], body).into_response());
+        return Ok(([(header::CONTENT_TYPE, formats::media_type(format))], body).into_response());
     }
     let coding = BodyCoding::from_accept_encoding(header_value(header::ACCEPT_ENCODING).unwrap_or_default(), format);
     let id = frontend.service.submit(parameters.spec, &client).await?.id;
@@ -294,7 +296,7 @@ impl HttpFrontend {
         request_key: String,
         spec: &QuerySpec,
         client: &str,
-        format: HttpFormat,
+        format: RowFormat,
         may_reuse: bool,
     ) -> Result<Option<RetainedResult>, Failure> {
         if may_reuse && let Some(retained) = self.retained_if_current(&request_key, spec, client).await? {
@@ -348,13 +350,13 @@ impl HttpFrontend {
         &self,
         mut response: Response,
         id: QueryId,
-        format: HttpFormat,
+        format: RowFormat,
         stale: Option<String>,
         principal: &Principal,
     ) -> Response {
         let value = |text: String| HeaderValue::try_from(text).unwrap_or(HeaderValue::from_static(""));
         let headers = response.headers_mut();
-        headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(format.media_type()));
+        headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(formats::media_type(format)));
         headers.insert(QUERY_ID_HEADER, value(id.to_string()));
         headers.extend(stale.map(|reason| (STALE_HEADER, value(reason))));
         // A proxy cannot detect data changes, so it must revalidate.
@@ -407,7 +409,7 @@ async fn expire_results(State(frontend): State<Arc<HttpFrontend>>, request: Requ
 
 /// Encodes the rows of a result as they arrive.
 struct EncodedResult {
-    format: HttpFormat,
+    format: RowFormat,
     coding: BodyCoding,
     rows: ResultRowReader,
     /// `None` until the first message provides the schema.
@@ -424,7 +426,7 @@ struct EncodedResult {
 }
 
 impl EncodedResult {
-    fn open(service: &Service, id: QueryId, format: HttpFormat, coding: BodyCoding) -> EncodedResult {
+    fn open(service: &Service, id: QueryId, format: RowFormat, coding: BodyCoding) -> EncodedResult {
         EncodedResult {
             format,
             coding,

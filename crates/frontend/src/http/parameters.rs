@@ -7,13 +7,13 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use overlay_columnar::encoding::row_block;
+use overlay_columnar::row_writer::RowFormat;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
 use overlay_core::api::request::{Circle, QueryKind, QuerySpec, RangeFilter};
 use overlay_core::time_zone::TimeZone;
 use overlay_core::{Date, DateRange, Team};
 
-use super::formats::HttpFormat;
 use crate::upload::invalid_option as invalid;
 
 /// All supported parameters.
@@ -67,7 +67,7 @@ pub struct Parameters {
     pub spec: QuerySpec,
     /// The client's self-chosen name.
     pub client: Option<String>,
-    pub format: Option<HttpFormat>,
+    pub format: Option<RowFormat>,
 }
 
 impl Parameters {
@@ -125,7 +125,7 @@ impl Parameters {
                 "timeout" => parsed.spec.time_left = Some(parse_timeout(&value)?),
                 "allow_partial" => parsed.spec.allow_partial = parse_value("allow_partial", &value)?,
                 "require_current" => parsed.spec.require_current = parse_value("require_current", &value)?,
-                "format" => parsed.format = Some(parse_value("format", &value)?),
+                "format" => parsed.format = Some(parse_format(&value)?),
                 other => {
                     let truncated_name: String = other.chars().take(64).collect();
                     let message =
@@ -200,6 +200,10 @@ fn percent_decode(text: &str) -> Option<String> {
 
 pub fn parse_value<T: FromStr<Err: Display>>(name: &str, value: &str) -> Result<T, Failure> {
     value.trim().parse().map_err(|error| invalid(name, value, &error))
+}
+
+fn parse_format(value: &str) -> Result<RowFormat, Failure> {
+    super::formats::from_name(value.trim()).map_err(|error| invalid("format", value, &error))
 }
 
 fn parse_hour(value: &str) -> Result<u8, Failure> {

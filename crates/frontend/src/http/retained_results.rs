@@ -11,6 +11,7 @@ use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use overlay_columnar::encoding::checksum;
+use overlay_columnar::row_writer::RowFormat;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::query_id::QueryId;
 use overlay_core::api::reason::Reason;
@@ -18,7 +19,6 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::byte_ranges::{ByteSelection, FileLayout};
-use super::formats::HttpFormat;
 
 /// The limit on the total size of all entries, and therefore on each one.
 pub const RETAINED_BYTES_MAX: usize = 64 << 20;
@@ -84,7 +84,7 @@ impl RetainedResults {
 }
 
 impl RetainedResult {
-    pub fn new(id: QueryId, data_version: String, format: HttpFormat, body: Bytes) -> RetainedResult {
+    pub fn new(id: QueryId, data_version: String, format: RowFormat, body: Bytes) -> RetainedResult {
         RetainedResult {
             id,
             data_version,
@@ -130,7 +130,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn evicts_results_that_do_not_fit_or_are_not_used() {
         let half = Bytes::from(vec![b'x'; RETAINED_BYTES_MAX / 2]);
-        let result = RetainedResult::new(QueryId(1), String::new(), HttpFormat::Csv, half);
+        let result = RetainedResult::new(QueryId(1), String::new(), RowFormat::Csv, half);
         let retained = RetainedResults::default();
         retained.insert("a".to_owned(), result.clone());
         assert!(retained.find("a").is_some() && retained.find("b").is_none());

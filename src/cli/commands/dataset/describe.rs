@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use arrow::array::{ArrayRef, RecordBatch, StringArray};
 use overlay_cluster::datasets::{DatasetEntry, DatasetVersion, Origin, side_names};
+use overlay_columnar::row_writer::{RowFormat, RowWriter};
 use overlay_columnar::sql_type::sql_type;
-use overlay_columnar::text::csv::CsvRowWriter;
 use overlay_core::TableSchema;
 use serde_json::{Value, json};
 
@@ -177,7 +177,7 @@ fn columns_csv(columns: &[[String; 3]]) -> Result<String, arrow::error::ArrowErr
     let cells =
         |index: usize| Arc::new(StringArray::from_iter_values(columns.iter().map(|row| &row[index]))) as ArrayRef;
     let batch = RecordBatch::try_from_iter(COLUMN_HEADINGS.into_iter().zip((0..).map(cells)))?;
-    let mut writer = CsvRowWriter::new(Vec::new(), &batch.schema())?;
+    let mut writer = RowWriter::new(RowFormat::Csv, Vec::new(), &batch.schema())?;
     writer.write(&batch)?;
-    Ok(String::from_utf8_lossy(&writer.into_inner()).into_owned())
+    Ok(String::from_utf8_lossy(&writer.finish()?).into_owned())
 }

@@ -1,14 +1,13 @@
 //! `overlay dataset export`: writes a dataset as CSV, a Delta table, or a Parquet cache that can be imported again.
 
 use std::fs;
-use std::io::{self, Write};
+use std::io;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use futures::{StreamExt, stream};
 use overlay_client::Client;
 use overlay_cluster::datasets::Origin;
-use overlay_columnar::text::csv::CsvRowWriter;
 use overlay_core::api::request::{QueryKind, QuerySpec};
 use overlay_core::api::response::UnassignedDays;
 use overlay_core::plural::plural;
@@ -19,9 +18,8 @@ use overlay_ingest::{CacheBuilder, CsvExporter, Error, PartitionReplica};
 
 use super::{fetch_entry, to_cli_error};
 use crate::cli::error::{CliError, Exit};
-use crate::cli::output::destination::{self, PartFile};
 use crate::cli::output::table::{format_bytes, format_count};
-use crate::cli::output::unassigned_days;
+use crate::cli::output::{OutputFileFormat, RowOutput, unassigned_days};
 
 /// Maximum number of partitions downloaded concurrently.
 const CONCURRENT_FETCHES_MAX: usize = 2;
@@ -42,7 +40,7 @@ pub enum ExportFormat {
 enum Export {
     Parquet(Box<CacheBuilder>),
     AirNow(CsvExporter),
-    Csv(CsvFile),
+    Csv(Box<CsvFile>),
     Delta(DeltaTable),
 }
 
@@ -56,7 +54,7 @@ impl Export {
         let export = match format {
             ExportFormat::Parquet => CacheBuilder::create(output, name, schema).map(Box::new).map(Export::Parquet),
             ExportFormat::Csv if observations::is_table(schema) => CsvExporter::create(output).map(Export::AirNow),
-            ExportFormat::Csv => CsvFile::create(output, name, schema).map(Export::Csv),
+            ExportFormat::Csv => CsvFile::create(output, name, schema).map(Box::new).map(Export::Csv),
             ExportFormat::Delta => {
                 let table = DeltaTable::create(&location, name, schema, SystemTime::now()).await;
                 return table.map(Export::Delta).map_err(CliError::from_export);
@@ -80,7 +78,7 @@ impl Export {
         let committed = match self {
             Export::Parquet(cache) => cache.commit(),
             Export::AirNow(exporter) => exporter.commit(),
-            Export::Csv(CsvFile { part, path, .. }) => part.map_or(Ok(()), PartFile::commit).map_err(io_error(&path)),
+            Export::Csv(file) => file.output.finish().map_err(io_error(&file.path)),
             Export::Delta(table) => return table.commit().await.map_err(CliError::from_export),
         };
         committed.map_err(write_error)
@@ -95,8 +93,7 @@ fn write_error(error: Error) -> CliError {
 struct CsvFile {
     schema: TableSchema,
     path: PathBuf,
-    writer: CsvRowWriter<Box<dyn Write + Send>>,
-    part: Option<PartFile>,
+    output: RowOutput,
     bytes: u64,
 }
 
@@ -106,24 +103,23 @@ impl CsvFile {
             return Err(Error::NotEmpty(dir.to_owned()));
         }
         let path = dir.join(format!("{name}.csv"));
-        let (file, part) =
-            fs::create_dir_all(dir).and_then(|()| destination::open(Some(&path))).map_err(io_error(&path))?;
-        let writer = CsvRowWriter::new(file, schema.arrow()).map_err(io_error(&path))?;
-        Ok(CsvFile { schema: schema.clone(), path, writer, part, bytes: 0 })
+        fs::create_dir_all(dir).map_err(io_error(&path))?;
+        let output = RowOutput::open(schema.arrow(), OutputFileFormat::CSV, Some(&path)).map_err(io_error(&path))?;
+        Ok(CsvFile { schema: schema.clone(), path, output, bytes: 0 })
     }
 
     fn add(&mut self, partition: &PartitionReplica) -> Result<u64, Error> {
         // An older partition lacks the columns that were added later.
-        let rows = concat_rows(&self.schema, &[partition.rows()?]);
-        rows.and_then(|rows| self.writer.write(&rows)).map_err(io::Error::other).map_err(io_error(&self.path))?;
-        let written = self.part.as_ref().map_or(self.path.as_path(), PartFile::temporary_path);
+        let rows = concat_rows(&self.schema, &[partition.rows()?]).map_err(io_error(&self.path))?;
+        self.output.write(&rows).map_err(io_error(&self.path))?;
+        let written = self.output.temporary_path().unwrap_or(&self.path);
         let before = std::mem::replace(&mut self.bytes, fs::metadata(written).map_err(io_error(written))?.len());
         Ok(self.bytes.saturating_sub(before))
     }
 }
 
-fn io_error(path: &Path) -> impl Fn(io::Error) -> Error {
-    move |source| Error::Io { action: "write", path: path.to_owned(), source }
+fn io_error<E: std::error::Error + Send + Sync + 'static>(path: &Path) -> impl Fn(E) -> Error {
+    move |error| Error::Io { action: "write", path: path.to_owned(), source: io::Error::other(error) }
 }
 
 /// Exports the current version into a new or empty directory. A failed export leaves no dataset there.

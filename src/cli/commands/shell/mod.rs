@@ -15,9 +15,10 @@ use rustyline::history::FileHistory;
 use rustyline::{CompletionType, Config, Editor};
 
 use super::query;
-use crate::cli::arguments::{GlobalArgs, ResultArgs, RowFormat};
+use crate::cli::arguments::{GlobalArgs, ResultArgs};
 use crate::cli::error::{CliError, Exit};
 use crate::cli::interrupt::Interrupt;
+use crate::cli::output::OutputFormat;
 use completion::Completion;
 
 /// The number of statements in the history.
@@ -32,7 +33,7 @@ const HELP: &str = r"End a statement with a semicolon.
 pub struct ShellArgs {
     /// Output format [default: table on a terminal and csv in a pipe]
     #[arg(long, value_enum)]
-    format: Option<RowFormat>,
+    format: Option<OutputFormat>,
     /// Session time zone, such as America/Los_Angeles
     #[arg(long = "tz", env = "OVERLAY_TZ", value_name = "ZONE", default_value_t)]
     time_zone: TimeZone,
