@@ -187,7 +187,7 @@ OVERLAY_TOKEN=$token check $second 0 "overlay --leader tls://192.168.1.2:60051 q
 stop_capture
 assert_equal "$exposed" "" "clear text with TLS"
 
-held() { on $first "overlay partitions --format csv" | awk -F, -v nodes="[$1]" '$6 ~ nodes {print $1}' | sort | tr '\n' ' '; }
+held() { on $first "overlay partitions --format csv" | awk -F, -v nodes="[$1]" '$6 ~ nodes {print $1}' | tr -d - | sort | tr '\n' ' '; }
 days=$(cd "$work_dir/all/data" && echo * '')
 # Each host replicates the other's partitions.
 for _ in $(seq 60); do

@@ -196,7 +196,7 @@ impl DirScanner<'_> {
             let path = entry.path();
             let relative = format!("data/{name}");
             // A day has one directory name. With two spellings, its rows could be read twice.
-            let date = name.parse::<Date>().ok().filter(|date| date.to_string() == name);
+            let date = name.parse::<Date>().ok().filter(|date| date.compact() == name);
             if is_link(&entry) && self.leads_outside(&path) {
                 match date {
                     Some(date) => self.days.entry(date).or_default().push(rejected_link(relative, &path)?),
@@ -297,7 +297,7 @@ fn source_file(path: String, metadata: &Metadata, rejection: Option<FileRejectio
 }
 
 fn is_hourly_name(name: &str, date: Date) -> bool {
-    let hour = name.strip_prefix(&date.to_string()).and_then(|rest| rest.strip_prefix('-')?.strip_suffix(".csv"));
+    let hour = name.strip_prefix(&date.compact()).and_then(|rest| rest.strip_prefix('-')?.strip_suffix(".csv"));
     hour.is_some_and(|hour| hour.len() == 2 && hour.bytes().all(|b| b.is_ascii_digit()) && hour < "24")
 }
 

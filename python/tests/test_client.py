@@ -419,7 +419,7 @@ class ClientBehaviour(unittest.TestCase):
             overlay_client.TimeIsOver,
             overlay_client.Unavailable,
         ]:
-            error = kind("missing", reason="MISSING_PARTITIONS", dates=["20200815"])
+            error = kind("missing", reason="MISSING_PARTITIONS", dates=["2020-08-15"])
             again = pickle.loads(pickle.dumps(error))
             self.assertEqual((type(again), str(again)), (kind, str(error)))
 

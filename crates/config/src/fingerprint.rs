@@ -43,7 +43,7 @@ impl Fingerprint {
             add(format!("{path}.table"), &dataset.table);
         }
         for (name, range) in config.team_ranges() {
-            add(format!("teams.{name}"), &format!("{}..{}", range.from, range.to));
+            add(format!("teams.{name}"), &format!("{}..{}", range.from.compact(), range.to.compact()));
         }
         let replicas = match config.replicas {
             Replicas::Count(count) => count.to_string(),

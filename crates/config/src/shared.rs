@@ -48,8 +48,8 @@ impl Config {
         let team = |(name, team): (&overlay_core::Team, &super::TeamConfig)| {
             let mut object = json!({ "weight": team.weight });
             if let Some(range) = team.range {
-                object["from"] = json!(range.from.to_string());
-                object["to"] = json!(range.to.to_string());
+                object["from"] = json!(range.from.compact());
+                object["to"] = json!(range.to.compact());
             }
             (name.to_string(), object)
         };

@@ -296,7 +296,7 @@ fn reports_invalid_values_with_remedy() {
     check(r#""observations""#, r#""Observations; drop""#, "dataset.table", "a lower-case letter");
     check(r#""20200810""#, r#""2020/08/10""#, "teams.green.from", r#"a date such as "2020-08-10" or "20200810""#);
     check(r#""20200810""#, "20200810", "teams.green.from", "(got 20200810)");
-    check(r#""20200820""#, r#""20200809""#, "teams.green.to", "20200809 is before 20200810");
+    check(r#""20200820""#, r#""20200809""#, "teams.green.to", "2020-08-09 is before 2020-08-10");
     check(r#""weight": 1"#, r#""weight": 0"#, "teams.green.weight", "(got 0)");
     check(r#""id": "A""#, r#""id": "Z""#, "processes.A.id", r#"must equal the process's key, "A" (got "Z")"#);
     check(r#""role": "leader""#, r#""role": "lead""#, "processes.A.role", "did you mean leader?");

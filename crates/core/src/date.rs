@@ -10,7 +10,7 @@ const SECONDS_PER_DAY: i64 = 86_400;
 
 /// A UTC day, stored as the number of days since 1970-01-01.
 ///
-/// It is formatted as `YYYYMMDD`, like the directory names of a dataset. Parsing also accepts `YYYY-MM-DD`.
+/// It is formatted as `YYYY-MM-DD`. Parsing also accepts the [compact](Date::compact) form.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Date(i32);
 
@@ -56,12 +56,18 @@ impl Date {
         let date = NaiveDate::from_epoch_days(self.0).expect("chrono's range exceeds four-digit years");
         (date.year() as u16, date.month() as u8, date.day() as u8)
     }
+
+    /// Formats the date as `YYYYMMDD`, the form used in file names, partition ids, digests and stored state.
+    pub fn compact(self) -> String {
+        let (year, month, day) = self.ymd();
+        format!("{year:04}{month:02}{day:02}")
+    }
 }
 
 impl fmt::Display for Date {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (year, month, day) = self.ymd();
-        write!(f, "{year:04}{month:02}{day:02}")
+        write!(f, "{year:04}-{month:02}-{day:02}")
     }
 }
 
@@ -154,7 +160,8 @@ mod tests {
 
     #[test]
     fn parses_valid_dates_with_or_without_hyphens() {
-        assert_eq!("20200229".parse::<Date>().unwrap().to_string(), "20200229");
+        assert_eq!("20200229".parse::<Date>().unwrap().to_string(), "2020-02-29");
+        assert_eq!("2020-02-29".parse::<Date>().unwrap().compact(), "20200229");
         assert_eq!("2020-02-29".parse::<Date>(), "20200229".parse());
         for text in ["2021-02-29", "2020-0229", "202002-29", "2020/02/29", "+020-02-29", "2020-02-29T00", "2020-02-2x"]
         {

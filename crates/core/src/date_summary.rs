@@ -19,7 +19,7 @@ pub fn ranges(days: impl IntoIterator<Item = Date>) -> Vec<DateRange> {
     ranges
 }
 
-/// Formats ranges for display, for example `20200925 20201001 to 20201009`.
+/// Formats ranges for display, for example `2020-09-25 2020-10-01 to 2020-10-09`.
 pub fn format_ranges(ranges: &[DateRange]) -> String {
     let day_count = |range: &DateRange| range.to.days() - range.from.days() + 1;
     let mut parts = Vec::new();
@@ -49,12 +49,15 @@ mod tests {
             assert_eq!(format_ranges(&ranges(days)), expected);
         };
         check(&[], "");
-        check(&["20200925", "20201001"], "20200925 20201001");
-        check(&["20200929", "20200930", "20201001"], "20200929 20200930 20201001");
-        check(&["20200925", "20200929", "20200930", "20201001", "20201002"], "20200925 20200929 to 20201002");
-        let first: Date = "20200101".parse().unwrap();
+        check(&["2020-09-25", "2020-10-01"], "2020-09-25 2020-10-01");
+        check(&["2020-09-29", "2020-09-30", "2020-10-01"], "2020-09-29 2020-09-30 2020-10-01");
+        check(
+            &["2020-09-25", "2020-09-29", "2020-09-30", "2020-10-01", "2020-10-02"],
+            "2020-09-25 2020-09-29 to 2020-10-02",
+        );
+        let first: Date = "2020-01-01".parse().unwrap();
         let alternate_days = std::iter::successors(Some(first), |date| Some(date.next().next()));
         let text = format_ranges(&ranges(alternate_days.take(23)));
-        assert!(text.starts_with("20200101 20200103 ") && text.ends_with(" 20200208 and 3 more"), "{text}");
+        assert!(text.starts_with("2020-01-01 2020-01-03 ") && text.ends_with(" 2020-02-08 and 3 more"), "{text}");
     }
 }

@@ -18,7 +18,7 @@
 //!
 //! let from: Date = "2020-08-10".parse().unwrap();
 //! let range = DateRange { from, to: from.next() };
-//! assert_eq!(range.to.to_string(), "20200811");
+//! assert_eq!(range.to.to_string(), "2020-08-11");
 //! assert!(!range.contains(range.to.next()));
 //! ```
 

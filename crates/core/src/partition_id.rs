@@ -31,7 +31,7 @@ pub struct PartitionId {
 pub struct BadPartitionId(pub String);
 
 impl PartitionId {
-    /// Returns the date for a message: `YYYYMMDD`, or `undated` in a table without a time column.
+    /// Returns the date for a message: `YYYY-MM-DD`, or `undated` in a table without a time column.
     pub fn date_label(&self) -> String {
         if self.date == Date::NONE { "undated".to_owned() } else { self.date.to_string() }
     }
@@ -39,7 +39,7 @@ impl PartitionId {
 
 impl fmt::Display for PartitionId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}-{:032x}", self.date, self.digest)
+        write!(f, "{}-{:032x}", self.date.compact(), self.digest)
     }
 }
 

@@ -52,6 +52,9 @@ fn code_to_kind(code: Code) -> FailureKind {
     }
 }
 
+/// The number of dates in a status. They take 3.6 KB of its headers.
+const DATES_MAX: usize = 325;
+
 /// Converts a failure to a status. Long messages are truncated to keep the headers within their size limit.
 pub fn to_status(failure: Failure) -> Status {
     let mut metadata = HashMap::new();
@@ -62,7 +65,8 @@ pub fn to_status(failure: Failure) -> Status {
         metadata.insert("route".to_owned(), overlay_core::ids::join_ids(&failure.route, " "));
     }
     if !failure.dates.is_empty() {
-        metadata.insert("dates".to_owned(), failure.dates.iter().take(400).cloned().collect::<Vec<_>>().join(" "));
+        metadata
+            .insert("dates".to_owned(), failure.dates.iter().take(DATES_MAX).cloned().collect::<Vec<_>>().join(" "));
     }
     let mut details = ErrorDetails::with_error_info(failure.reason_code(), ERROR_DOMAIN, metadata);
     if let Some(delay) = failure.retry_after {

@@ -45,13 +45,13 @@ impl CsvExporter {
     /// Writes one file for each hour of the partition that has rows. Returns the number of bytes written.
     pub fn add(&self, replica: &PartitionReplica) -> Result<u64, Error> {
         let date = replica.id().date;
-        let day_dir = self.staging.join(date.to_string());
+        let day_dir = self.staging.join(date.compact());
         fs::create_dir_all(&day_dir).map_err(Error::io("create the directory", &day_dir))?;
         let mut bytes = 0;
         for (hour, text) in
             hourly_files(&replica.rows()?, date).into_iter().enumerate().filter(|(_, text)| !text.is_empty())
         {
-            let path = day_dir.join(format!("{date}-{hour:02}.csv"));
+            let path = day_dir.join(format!("{}-{hour:02}.csv", date.compact()));
             // A day may have several partitions.
             let file = fs::File::options().create(true).append(true).open(&path);
             file.and_then(|mut file| file.write_all(&text)).map_err(Error::io("write", &path))?;

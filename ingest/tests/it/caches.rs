@@ -112,7 +112,7 @@ fn partial_run_leaves_other_days_unchanged() {
     let dates: Vec<String> = outcome.manifest.partitions.iter().map(|entry| entry.id.date.to_string()).collect();
     assert_eq!(
         dates,
-        ["20200811", "20200812", "20200813"],
+        ["2020-08-11", "2020-08-12", "2020-08-13"],
         "a day outside the range is retained even if its directory is gone"
     );
     let check_freshness = |days| outcome.manifest.check_fresh(&tree.dataset(), days).map_err(|error| error.to_string());

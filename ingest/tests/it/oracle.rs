@@ -89,7 +89,7 @@ fn parsed_and_cached_rows_match_csv_text() {
         let key = |row: &Vec<String>| (row[3].clone(), row[12].clone(), row[2].clone());
         assert!(actual.is_sorted_by_key(key), "rows are sorted by parameter, full_aqs_id, utc");
         actual.sort();
-        assert_eq!(actual, rows_from_csv(&tree, &entry.id.date.to_string()));
+        assert_eq!(actual, rows_from_csv(&tree, &entry.id.date.compact()));
 
         // The zones must cover the partition exactly.
         assert_eq!(loaded.zone_count(), actual.len().div_ceil(64));
@@ -98,7 +98,7 @@ fn parsed_and_cached_rows_match_csv_text() {
         assert!(zones[..zones.len() - 1].iter().all(|zone| zone.num_rows() == 64));
 
         // Compare the statistics with values computed from the CSV text.
-        let rows = rows_from_csv(&tree, &entry.id.date.to_string());
+        let rows = rows_from_csv(&tree, &entry.id.date.compact());
         let values: Vec<f64> = rows.iter().filter(|row| row[4] != "null").map(|row| row[4].parse().unwrap()).collect();
         let stats = loaded.stats;
         let Some(ColumnStats::Floats(bounds)) = stats.column(4) else { panic!("no bounds in {stats:?}") };

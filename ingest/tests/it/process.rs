@@ -51,7 +51,7 @@ fn generate_ingest_and_count() {
     let rows_per_day = ["20200810", "20200811", "20200812"].map(count_lines);
 
     let report = run_and_check(&[path_str(&root), "--config", path_str(&config), "--threads", "2"], 0, &[]);
-    for fragment in ["36   ", " ok + 0 rejected", "rows/s", "green", "pink", "20200812 to 20200924", "3 written"] {
+    for fragment in ["36   ", " ok + 0 rejected", "rows/s", "green", "pink", "2020-08-12 to 2020-09-24", "3 written"] {
         assert!(report.contains(fragment), "{fragment}: {report}");
     }
     assert!(root.join(".overlay/_manifest.json").exists());
@@ -77,9 +77,9 @@ fn generate_ingest_and_count() {
 
     fs::write(&config, r#"{"teams": {"green": {"from": "20200810", "to": "20200811"}, "billed": {"weight": 2}}}"#)
         .unwrap();
-    assert_eq!(json_report(&[])["totals"]["no_team"], serde_json::json!({ "20200812": rows_per_day[2] }));
+    assert_eq!(json_report(&[])["totals"]["no_team"], serde_json::json!({ "2020-08-12": rows_per_day[2] }));
     let report = run_and_check(&[path_str(&root), "--config", path_str(&config)], 0, &[]);
-    assert!(report.lines().any(|line| line.contains("no team") && line.ends_with(" rows   20200812")), "{report}");
+    assert!(report.lines().any(|line| line.contains("no team") && line.ends_with(" rows   2020-08-12")), "{report}");
 }
 
 #[test]
@@ -152,7 +152,7 @@ fn usage_and_configuration_errors_exit_with_2() {
     assert_usage_error(&["--config", path_str(&config), "--team", "gren"], "configured teams: green, pink");
     assert_usage_error(
         &["--config", path_str(&config), "--team", "green", "--from", "20200812"],
-        "the date range from 20200812 to 20200811 is empty",
+        "the date range from 2020-08-12 to 2020-08-11 is empty",
     );
     fs::write(&config, r#"{"teams": {"green": {"from": "2020/08/10", "to": "20200811"}}}"#).unwrap();
     assert_usage_error(&["--config", path_str(&config)], "caused by: \"2020/08/10\" is not a date");

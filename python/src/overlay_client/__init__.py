@@ -3,7 +3,7 @@
     import overlay_client
 
     with overlay_client.connect("127.0.0.1:60051") as overlay:
-        smoke = overlay.query("PM2.5", 35, 500, dates=("20200815", "20200915")).to_pandas()
+        smoke = overlay.query("PM2.5", 35, 500, dates=("2020-08-15", "2020-09-15")).to_pandas()
         means = overlay.sql("SELECT utc, avg(concentration) FROM observations WHERE parameter = ? GROUP BY utc", "PM2.5")
         print(means.to_polars())
 

@@ -25,7 +25,7 @@ class OverlayError(Exception):
     #: The node that failed, and the route to it.
     node: str = ""
     route: list[str] = field(default_factory=list)
-    #: The missing dates, as `YYYYMMDD`.
+    #: The missing dates, as `YYYY-MM-DD`.
     dates: list[str] = field(default_factory=list)
     #: Seconds to wait before retrying.
     retry_after: float | None = None

@@ -116,7 +116,7 @@ pub enum Command {
     /// Find observations by parameter, value, date and area
     #[command(after_help = "Examples:
   overlay query PM2.5 5 35
-  overlay query no2 -5 0 --from 20200901 --columns utc,site_name,concentration")]
+  overlay query no2 -5 0 --from 2020-09-01 --columns utc,site_name,concentration")]
     Query(RangeArgs),
     /// Fetch observations by site id or prefix, or fetch all of them
     #[command(after_help = "Examples:

@@ -191,7 +191,7 @@ impl ValueBounds {
         let sql = format!("SELECT {} FROM {table}{where_clause}", bounds.join(", "));
         let row: [String; 8] = executor.query_rows(QueryKind::Sql(sql), 1).await?.pop()?.try_into().ok()?;
         let [first, last, south, north, west, east, min, max] = row;
-        let format_day = |time: String| time.chars().take(10).filter(|character| *character != '-').collect::<String>();
+        let format_day = |time: String| time.chars().take(10).collect::<String>();
         let concentrations = if min.is_empty() { "none".to_owned() } else { format!("{min} to {max}") };
         Some(ValueBounds {
             date_coverage: format!("the data covers {} to {}", format_day(first), format_day(last)),

@@ -43,9 +43,9 @@ mod tests {
             team: team.map(Team::from),
             rows,
         };
-        let first = days("20200925", "20200925", None, Some(5));
-        let second = days("20201001", "20201009", None, Some(1_000));
-        let green_days = days("20200811", "20200811", Some("green"), None);
+        let first = days("2020-09-25", "2020-09-25", None, Some(5));
+        let second = days("2020-10-01", "2020-10-09", None, Some(1_000));
+        let green_days = days("2020-08-11", "2020-08-11", Some("green"), None);
         let other_table_days = UnassignedDays { table: Some("other".to_owned()), ..second.clone() };
         let render = |unassigned: &[UnassignedDays]| {
             summary_lines(unassigned).into_iter().map(|(_, line)| line).collect::<Vec<_>>()
@@ -54,9 +54,9 @@ mod tests {
         assert_eq!(
             render(&[green_days, first, second, other_table_days]),
             [
-                "outside every team's date range: 20200925 20201001 to 20201009, 1,005 rows",
-                "in the date range of team green, but none of its nodes has the files: 20200811, row count unknown",
-                "outside every team's date range: 20201001 to 20201009 of other, 1,000 rows",
+                "outside every team's date range: 2020-09-25 2020-10-01 to 2020-10-09, 1,005 rows",
+                "in the date range of team green, but none of its nodes has the files: 2020-08-11, row count unknown",
+                "outside every team's date range: 2020-10-01 to 2020-10-09 of other, 1,000 rows",
             ]
         );
     }

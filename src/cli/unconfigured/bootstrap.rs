@@ -46,7 +46,7 @@ pub fn create(arguments: &NodeArgs) -> Result<NodeAddress, CliError> {
     set_address(&mut process, &own_address);
     let document = json!({
         "dataset": { "name": DEFAULT_TABLE, "root": root, "table": DEFAULT_TABLE },
-        "teams": { team: { "from": DateRange::ALL.from.to_string(), "to": DateRange::ALL.to.to_string() } },
+        "teams": { team: { "from": DateRange::ALL.from.compact(), "to": DateRange::ALL.to.compact() } },
         "strategies": {
             "forwarding_strategy": "parallel",
             "async_forwarding": true,

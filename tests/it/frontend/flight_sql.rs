@@ -344,7 +344,7 @@ async fn time_zone_header_applies_to_statements_and_prepared_statements() {
         times.sort();
         times
     };
-    let zones = [("UTC", times(|row| row.date == "20200820")), ("America/Los_Angeles", times(Row::is_on_local_day))];
+    let zones = [("UTC", times(|row| row.date == "2020-08-20")), ("America/Los_Angeles", times(Row::is_on_local_day))];
     for (zone, expected) in zones {
         // B forwards to the Leader.
         let mut driver = driver(&cluster, "B").await;

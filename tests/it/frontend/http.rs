@@ -266,7 +266,7 @@ async fn tz_selects_local_days_in_streamed_and_ranged_results() {
     // B forwards to the Leader.
     let address = cluster.node("B").address().to_owned();
     let statement = "sql=SELECT+utc+FROM+observations+WHERE+utc::date+=+DATE+'2020-08-20'";
-    let in_utc = cluster.oracle.rows.iter().filter(|row| row.date == "20200820").count();
+    let in_utc = cluster.oracle.rows.iter().filter(|row| row.date == "2020-08-20").count();
     let in_los_angeles = cluster.oracle.rows.iter().filter(|row| row.is_on_local_day()).count();
     for query in [statement, "from=2020-08-20&to=20200820&columns=utc"] {
         let mut tags = Vec::new();

@@ -103,7 +103,7 @@ async fn dead_worker_is_reported_until_it_restarts() {
     let result = check_lost(&cluster, &lost_dates, "F", "AEF", "after failure detection").await;
     assert!(result.footer.coverage.gaps.iter().all(|gap| gap.node == Some("F".into()) && gap.route == ids("AEF")));
     // A query that does not need F is complete.
-    let green_query = OracleQuery { dates: Some(("20200810", "20200820")), ..OracleQuery::default() };
+    let green_query = OracleQuery { dates: Some(("2020-08-10", "2020-08-20")), ..OracleQuery::default() };
     let result = cluster.query(range(&green_query)).await.expect("green's partitions are available");
     assert_same(&result.rows, &cluster.oracle.expected_rows(&green_query), "green");
     assert_eq!(result.footer.state, QueryState::Ready);
@@ -143,12 +143,7 @@ async fn dead_cut_vertex_loses_partitions_and_reroutes_others() {
     assert_same(&result.rows, &rows_without(&cluster, &lost_dates), "after failure detection");
     assert_eq!(route_to_d(&result), Some(ids("ABD")));
     for date in &d_dates {
-        let statement = format!(
-            "SELECT count(*) FROM observations WHERE date_trunc('day', utc) = '{}-{}-{}'",
-            &date[..4],
-            &date[4..6],
-            &date[6..]
-        );
+        let statement = format!("SELECT count(*) FROM observations WHERE date_trunc('day', utc) = '{date}'");
         let expected = cluster.oracle.rows.iter().filter(|row| row.date == *date).count();
         let result = cluster
             .query(QuerySpec { allow_partial: true, ..sql(&statement) })

@@ -109,7 +109,7 @@ async fn short_deadline_holds_before_any_announcement() {
         .err()
         .expect("no worker is reachable");
     assert!(matches!(failure.kind, FailureKind::Unavailable | FailureKind::DeadlineExceeded), "{failure:?}");
-    let one_day = OracleQuery { dates: Some(("20200815", "20200815")), ..OracleQuery::default() };
+    let one_day = OracleQuery { dates: Some(("2020-08-15", "2020-08-15")), ..OracleQuery::default() };
     cluster.start_node(&"B".into()).await;
     let result = cluster.query(range(&one_day)).await.expect("the query waits for B");
     assert_same(&result.rows, &cluster.oracle.expected_rows(&one_day), "one of green's partitions");

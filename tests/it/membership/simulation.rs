@@ -194,7 +194,7 @@ const QUERIES: [OracleQuery; 4] = [
         parameter: None,
         min: Some(10.0),
         max: None,
-        dates: Some(("20200817", "20200820")),
+        dates: Some(("2020-08-17", "2020-08-20")),
         bbox: None,
         columns: &["utc", "aqs_id", "concentration"],
     },
@@ -222,8 +222,7 @@ fn expected_groups(oracle: &Oracle) -> Vec<(String, String)> {
     }
     let format_group = |((day, parameter), (count, max)): ((&str, &str), (usize, Option<f64>))| {
         let max = max.map_or("null".to_owned(), |max| max.to_string());
-        let date = format!("{}-{}-{}", &day[..4], &day[4..6], &day[6..]);
-        (day.to_owned(), format!("{date}|{parameter}|{count}|{max}"))
+        (day.to_owned(), format!("{day}|{parameter}|{count}|{max}"))
     };
     groups.into_iter().map(format_group).collect()
 }
@@ -236,7 +235,7 @@ fn expected_rows(oracle: &Oracle, query: &OracleQuery) -> Vec<(String, String)> 
 /// Panics if a result has wrong rows, or lacks rows of a partition that it does not report as missing.
 fn assert_result_correct(result: &CollectedResult, expected: Vec<(String, String)>) {
     let coverage = &result.footer.coverage;
-    let missing: BTreeSet<String> = coverage.gaps.iter().map(|gap| gap.date.replace('-', "")).collect();
+    let missing: BTreeSet<String> = coverage.gaps.iter().map(|gap| gap.date.clone()).collect();
     assert_eq!(result.footer.state == QueryState::Ready, coverage.is_complete(), "{:?}", result.footer);
     let mut row_counts: BTreeMap<&str, usize> = BTreeMap::new();
     for row in &result.rows {

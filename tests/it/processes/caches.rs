@@ -144,7 +144,7 @@ fn corrupt_partition_is_reported_until_reingested() {
     let dates: Vec<String> = corrupt_entries.iter().map(|entry| entry.id.date.to_string()).collect();
     let patterns: Vec<&str> = dates.iter().map(String::as_str).collect();
     let available_rows = csv_text::parse_result(&sandbox.run_expecting(&["query", "--allow-partial"], 3, &patterns));
-    let is_corrupt = |row: &[String]| dates.contains(&row[csv_text::UTC][..10].replace('-', ""));
+    let is_corrupt = |row: &[String]| dates.contains(&row[csv_text::UTC][..10].to_owned());
     csv_text::assert_same(
         &available_rows,
         &csv_text::select(&sandbox.dataset_dir(), |row| !is_corrupt(row)),

@@ -89,12 +89,12 @@ fn leading_number(text: &str) -> usize {
 /// Counts the rows that match the demo's query from the date `from` on, except those of the `excluded` dates.
 fn count_matching_rows(dataset_dir: &Path, from: &str, excluded: &[&str]) -> usize {
     let predicate = |row: &[String]| {
-        let date = row[UTC][..10].replace('-', "");
+        let date = &row[UTC][..10];
         let value = concentration(row);
         row[PARAMETER] == "PM2.5"
             && value.is_some_and(|value| (5.0..=35.0).contains(&value))
-            && date.as_str() >= from
-            && !excluded.contains(&date.as_str())
+            && date >= from
+            && !excluded.contains(&date)
     };
     csv_text::select(dataset_dir, predicate).len()
 }
@@ -129,7 +129,7 @@ fn demo_output_matches_data_and_suggested_commands_work() {
     let (before, after) = stdout.split_once(" had both replicas of").unwrap();
     let victims: Vec<&str> = before.split_whitespace().rev().take(3).filter(|word| *word != "and").collect();
     let after = after.split_once("$ overlay").unwrap().0.split_whitespace();
-    let lost_dates: Vec<&str> = after.filter(|word| word.len() == 8 && word.starts_with("2020")).collect();
+    let lost_dates: Vec<&str> = after.filter(|word| word.len() == 10 && word.starts_with("2020")).collect();
     assert!(!lost_dates.is_empty(), "{stdout}");
     for victim in victims {
         let pid = pids(&stdout).into_iter().find(|(id, _)| id == victim).unwrap().1;
@@ -156,7 +156,7 @@ fn demo_output_matches_data_and_suggested_commands_work() {
             .unwrap()
             .0;
         let listed_dates: Vec<&str> =
-            section.split_whitespace().filter(|word| word.len() == 8 && word.starts_with("2020")).collect();
+            section.split_whitespace().filter(|word| word.len() == 10 && word.starts_with("2020")).collect();
         assert_eq!(listed_dates, lost_dates, "{section}");
     }
     assert_eq!(labeled_value(&stdout, "Accept a partial result", "exit code"), "3");
@@ -165,7 +165,7 @@ fn demo_output_matches_data_and_suggested_commands_work() {
         count_matching_rows(&dataset_dir, from, &lost_dates)
     );
     assert!(labeled_value(&stdout, "Kill the Leader", "resumed").starts_with("on B; "), "{stdout}");
-    let all_days_rows = count_matching_rows(&dataset_dir, "20200101", &[]);
+    let all_days_rows = count_matching_rows(&dataset_dir, "2020-01-01", &[]);
     for (heading, expected_count) in [
         ("Kill a worker", expected_rows),
         ("Wait for repair", expected_rows),

@@ -33,7 +33,7 @@ fn healthy_cluster_has_no_findings() {
             ("ok", "overlay.json: 6 processes, 6 links, teams green, pink"),
             ("ok", "all processes are on this host: A B C D E F (127.0.0.1)"),
             ("ok", "A is not running; it will use any free port"),
-            ("ok", "green (B C): 11 of 11 days are on this host, 20200810 to 20200820 … cache cache is up to date"),
+            ("ok", "green (B C): 11 of 11 days are on this host, 2020-08-10 to 2020-08-20 … cache cache is up to date"),
             ("ok", "pink: verified … of Parquet; all digests match"),
             ("ok", "state_dir state is writable … free"),
         ],
@@ -195,12 +195,12 @@ fn detects_corrupt_stale_and_missing_data() {
         &sandbox,
         1,
         &[
-            ("problem", "green: the cache is corrupt for 20200810: … digest"),
+            ("problem", "green: the cache is corrupt for 2020-08-10: … digest"),
             ("hint:", "overlay-ingest data-set --config overlay.json --force"),
         ],
     );
     fs::remove_file(&parquet[0]).unwrap();
-    check_doctor(&sandbox, 1, &[("problem", "green: the cache is corrupt for 20200810")]);
+    check_doctor(&sandbox, 1, &[("problem", "green: the cache is corrupt for 2020-08-10")]);
     fs::write(&parquet[0], intact).unwrap();
     check_doctor(&sandbox, 0, &[]);
 

@@ -15,9 +15,9 @@ fn stored_dates(sandbox: &TestSandbox, id: &str) -> Vec<String> {
     rows.map(|cells| cells[0].clone()).collect()
 }
 
-/// Returns the rows of all dates except `dates`, which have the format `YYYYMMDD`.
+/// Returns the rows of all dates except `dates`, which have the format `YYYY-MM-DD`.
 fn rows_except(sandbox: &TestSandbox, dates: &[String]) -> Vec<String> {
-    csv_text::select(&sandbox.dataset_dir(), |row| !dates.contains(&row[UTC][..10].replace('-', "")))
+    csv_text::select(&sandbox.dataset_dir(), |row| !dates.contains(&row[UTC][..10].to_owned()))
 }
 
 #[test]

@@ -84,7 +84,7 @@ fn up_lists_its_nodes_and_stops_them_gracefully() {
                 ["C", "B", "D", "E", "F"].contains(&cells[5].as_str()),
                 "{cells:?} should be stored on a node other than the Leader"
             );
-            assert_eq!(cells[2], if cells[0].as_str() <= "20200820" { "green" } else { "pink" });
+            assert_eq!(cells[2], if cells[0].as_str() <= "2020-08-20" { "green" } else { "pink" });
         })
         .map(|cells| (cells[0].clone(), cells[3].parse().unwrap()))
         .collect();

@@ -17,10 +17,11 @@ const STEP_TIMEOUT: Duration = Duration::from_secs(900);
 /// Writes one row for each of `count` days, beginning `offset` days after 1990-01-01.
 fn write_days(root: &Path, offset: usize, count: usize) {
     let days = std::iter::successors("19900101".parse::<Date>().ok(), |date| Some(date.next()));
-    for day in days.skip(offset).take(count).map(|date| date.to_string()) {
+    for date in days.skip(offset).take(count) {
+        let day = date.compact();
         let directory = root.join("data").join(&day);
         std::fs::create_dir_all(&directory).unwrap();
-        let utc = format!("{}-{}-{}T01:00", &day[..4], &day[4..6], &day[6..]);
+        let utc = format!("{date}T01:00");
         let row = |parameter| {
             let fields =
                 ["41.7", "-124.2", &utc, parameter, "17.3", "UG/M3", "18.0", "1", "2", "Harbor", "North Shore"];

@@ -315,7 +315,7 @@ fn empty_result_explains_unmatched_condition() {
     check(&["lead"], "no rows have parameter \"lead\"; the valid names are CO, NO2, OZONE, PM10, PM2.5, SO2");
     check(
         &["PM2.5", "--from", "20300101"],
-        "for PM2.5, there is no data from 20300101 on; the data covers 20200810 to 2020",
+        "for PM2.5, there is no data from 2030-01-01 on; the data covers 2020-08-10 to 2020",
     );
     check(&["PM2.5", "90000", "90001"], "no concentration from 90000 up to 90001; observed values: ");
     check(

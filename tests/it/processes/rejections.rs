@@ -54,7 +54,7 @@ fn usage_errors_exit_with_2_before_connecting() {
         (&["query", "PM2.5", "five", "35"], &["five"]),
         (&["query", "PM2.5", "35", "5"], &["the range is empty", "overlay query PM2.5 5 35"]),
         (&["query", "--from", "2020/08/10"], &["2020/08/10", "YYYY-MM-DD"]),
-        (&["query", "--from", "20200811", "--to", "20200810"], &["--from 20200811 is after --to 20200810"]),
+        (&["query", "--from", "20200811", "--to", "20200810"], &["--from 2020-08-11 is after --to 2020-08-10"]),
         (&["query", "--bbox", "1,2,3"], &["south,west,north,east"]),
         (&["query", "--bbox", "40,-120,30,-90"], &["south"]),
         (&["query", "--timeout", "0"], &["seconds"]),

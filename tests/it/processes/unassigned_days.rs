@@ -39,22 +39,26 @@ fn reports_unassigned_days_only_when_queried() {
     let sandbox =
         TestSandbox::with_data_and_config("one_host.json", |config| config["teams"]["pink"]["to"] = json!("20200823"));
     let up = sandbox.up(&[]);
-    assert!(up.stdout_text().contains("outside every team's date range: 20200824 20200825, "), "{}", up.stdout_text());
-    check_unassigned_days(&sandbox, &["sql", COUNT_ALL_SQL], "20200824 20200825");
+    assert!(
+        up.stdout_text().contains("outside every team's date range: 2020-08-24 2020-08-25, "),
+        "{}",
+        up.stdout_text()
+    );
+    check_unassigned_days(&sandbox, &["sql", COUNT_ALL_SQL], "2020-08-24 2020-08-25");
     check_unassigned_days(
         &sandbox,
         &["sql", "SELECT count(*) AS n FROM observations WHERE utc >= '2020-08-25'"],
-        "20200825",
+        "2020-08-25",
     );
     check_unassigned_days(&sandbox, &["sql", "SELECT max(aqi) FROM observations WHERE utc < '2020-08-24'"], "");
     check_unassigned_days(&sandbox, &["sql", "SELECT 1"], "");
-    check_unassigned_days(&sandbox, &["query", "PM2.5", "--from", "20200824"], "20200824 20200825");
-    check_unassigned_days(&sandbox, &["query", "PM2.5", "--to", "20200823"], "");
+    check_unassigned_days(&sandbox, &["query", "PM2.5", "--from", "2020-08-24"], "2020-08-24 2020-08-25");
+    check_unassigned_days(&sandbox, &["query", "PM2.5", "--to", "2020-08-23"], "");
 
     sandbox.run_expecting(
         &["dataset", "export", "observations", "-o", "out"],
         3,
-        &["not exported: ", "20200824 20200825"],
+        &["not exported: ", "2020-08-24 2020-08-25"],
     );
     sandbox.run_expecting(&["dataset", "tag", "observations", "raw"], 2, &["stored by no team"]);
 
@@ -62,16 +66,19 @@ fn reports_unassigned_days_only_when_queried() {
     sandbox.ingest();
     let status = eventually("the Leader lists the new day", || {
         Some(sandbox.run_expecting(&["status"], 0, &[]))
-            .filter(|status| status.contains("20200824 20200825 20201001, "))
+            .filter(|status| status.contains("2020-08-24 2020-08-25 2020-10-01, "))
     });
     assert!(status.contains(" rows in 14 partitions; all are available\n"), "{status}");
     let status: Value = serde_json::from_str(&sandbox.run_expecting(&["status", "--format", "json"], 0, &[])).unwrap();
     let rows = |days: &Value| days["rows"].as_u64().unwrap();
     let unassigned = status["left_out"].as_array().unwrap();
-    assert_eq!((&unassigned[1]["from"], &unassigned[1]["to"]), (&json!("20201001"), &json!("20201001")));
+    assert_eq!((&unassigned[1]["from"], &unassigned[1]["to"]), (&json!("2020-10-01"), &json!("2020-10-01")));
     assert!(rows(&unassigned[0]) > rows(&unassigned[1]) && rows(&unassigned[1]) > 0, "{unassigned:?}");
     let doctor = sandbox.run_expecting(&["doctor"], 0, &[]);
-    assert!(doctor.contains("warning  outside every team's date range: 20200824 20200825 20201001, "), "{doctor}");
+    assert!(
+        doctor.contains("warning  outside every team's date range: 2020-08-24 2020-08-25 2020-10-01, "),
+        "{doctor}"
+    );
     up.terminate().assert_exit(0, &[]);
 }
 
@@ -82,11 +89,11 @@ fn doctor_suggests_team_dates_if_no_day_is_assigned() {
     });
     let doctor = sandbox.run_expecting(&["doctor"], 0, &[]);
     assert!(
-        doctor.contains("hint: this host has data for 20200810 to 20200825; correct teams.all.from and .to"),
+        doctor.contains("hint: this host has data for 2020-08-10 to 2020-08-25; correct teams.all.from and .to"),
         "{doctor}"
     );
-    assert!(doctor.contains("warning  outside every team's date range: 20200810 to 20200825, "), "{doctor}");
+    assert!(doctor.contains("warning  outside every team's date range: 2020-08-10 to 2020-08-25, "), "{doctor}");
     let up = sandbox.up(&[]);
-    check_unassigned_days(&sandbox, &["sql", COUNT_ALL_SQL], "20200810 to 20200825");
+    check_unassigned_days(&sandbox, &["sql", COUNT_ALL_SQL], "2020-08-10 to 2020-08-25");
     up.terminate().assert_exit(0, &[]);
 }

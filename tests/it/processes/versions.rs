@@ -21,7 +21,7 @@ use crate::support::program::TestSandbox;
 pub fn write_hour(sandbox: &TestSandbox, hour: usize, sites: usize) -> String {
     let days = (18..=31).map(|day| (8, day)).chain((1..=24).map(|day| (9, day)));
     let (month, day) = days.into_iter().nth(hour / 24).expect("an hour within the dates of the teams");
-    let date = Date::new(2020, month, day).expect("the date is valid");
+    let date = Date::new(2020, month, day).expect("the date is valid").compact();
     let hour_of_day = hour % 24;
     let mut rows = String::new();
     for site in 0..sites {

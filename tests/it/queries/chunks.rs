@@ -263,7 +263,7 @@ async fn unacknowledged_results_do_not_starve_another_team() {
     let for_team = |team: &str, query: &OracleQuery| QuerySpec { team: Some(Team::from(team)), ..range(query) };
     let large_query = QuerySpec { encoding: "arrow_ipc", ..for_team("green", &OracleQuery::default()) };
     let small_query =
-        OracleQuery { parameter: Some("PM2.5"), dates: Some(("20200815", "20200815")), ..OracleQuery::default() };
+        OracleQuery { parameter: Some("PM2.5"), dates: Some(("2020-08-15", "2020-08-15")), ..OracleQuery::default() };
     let expected = cluster.oracle.expected_rows(&small_query);
     let mut completed = 0;
     let small_queries = async {

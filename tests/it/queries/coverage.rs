@@ -192,13 +192,7 @@ async fn check_all_corruptions(topology: TestTopology, node_id: &str) {
     store.insert_as(ids[0], with_zones(&second, second.zones.clone()));
     store.insert_as(ids[1], with_zones(&first, first.zones.clone()));
     for id in &ids[..2] {
-        let date = id.date.to_string();
-        let day_filter = format!(
-            "utc >= '{0}-{1}-{2}T00:00:00' AND utc <= '{0}-{1}-{2}T23:59:59'",
-            &date[..4],
-            &date[4..6],
-            &date[6..]
-        );
+        let day_filter = format!("utc >= '{0}T00:00:00' AND utc <= '{0}T23:59:59'", id.date);
         for columns in ["count(*)", "*", "max(concentration)"] {
             let query = sql(&format!("SELECT {columns} FROM observations WHERE {day_filter}"));
             check_fails(&cluster, query, "two partitions are swapped").await;

@@ -55,7 +55,7 @@ pub fn range_on_table(table: &str, query: &OracleQuery) -> QuerySpec {
 }
 
 fn expected_rows(oracle: &Oracle) -> Vec<String> {
-    let is_assigned = |date: &str| date <= "20200924";
+    let is_assigned = |date: &str| date <= "2020-09-24";
     let rows = oracle.matching(&PM25_QUERY).filter(|row| is_assigned(&row.date));
     let mut row_strings: Vec<String> = rows.map(|row| row.canonical(PM25_QUERY.columns())).collect();
     row_strings.sort();

@@ -36,7 +36,7 @@ async fn repeated_query_is_served_from_cache() {
         OracleQuery { min: Some(20.0), ..pm25_query },
         OracleQuery { max: Some(20.0), ..pm25_query },
         OracleQuery { min: Some(f64::INFINITY), ..pm25_query },
-        OracleQuery { dates: Some(("20200817", "20200822")), ..pm25_query },
+        OracleQuery { dates: Some(("2020-08-17", "2020-08-22")), ..pm25_query },
         OracleQuery { bbox: Some([30.0, -125.0, 42.0, -110.0]), ..pm25_query },
         OracleQuery { columns: &["aqs_id", "utc"], ..pm25_query },
     ];
@@ -75,7 +75,7 @@ async fn repeated_query_is_served_from_cache() {
 async fn results_are_cached_per_time_zone() {
     let cluster = start_with_host_cache().await;
     let rows = &cluster.oracle.rows;
-    let in_utc = rows.iter().filter(|row| row.date == "20200820").count();
+    let in_utc = rows.iter().filter(|row| row.date == "2020-08-20").count();
     let in_los_angeles = rows.iter().filter(|row| row.is_on_local_day()).count();
     let range_query = range(&OracleQuery { dates: Some(("2020-08-20", "2020-08-20")), ..OracleQuery::default() });
     for spec in [range_query, sql("SELECT utc FROM observations WHERE utc::date = DATE '2020-08-20'")] {
@@ -156,7 +156,7 @@ async fn different_statement_reuses_cached_scan() {
 async fn cached_result_of_a_minority_is_marked_as_stale() {
     let mut cluster = start_with_host_cache().await;
     let cache = host_cache::open(&parse_config(&cluster.config_json)).expect("the host cache is enabled");
-    let spec = range(&OracleQuery { dates: Some(("20200817", "20200818")), ..OracleQuery::default() });
+    let spec = range(&OracleQuery { dates: Some(("2020-08-17", "2020-08-18")), ..OracleQuery::default() });
     let current = run_query(&cluster, &spec).await;
     assert_eq!(current.footer.stale, None);
     ["D", "E", "F"].into_iter().for_each(|id| cluster.kill(id));

@@ -56,9 +56,9 @@ fn cases() -> Vec<OracleQuery> {
         OracleQuery { min: Some(-999.0), max: Some(-999.0), ..unfiltered.clone() },
         OracleQuery { parameter: Some("RADON"), ..unfiltered.clone() },
         OracleQuery { min: Some(8.0), max: Some(3.0), ..unfiltered.clone() },
-        OracleQuery { dates: Some(("20200820", "20200821")), ..unfiltered.clone() },
-        OracleQuery { dates: Some(("20200821", "20200821")), parameter: Some("CO"), ..unfiltered.clone() },
-        OracleQuery { dates: Some(("20190101", "20190102")), ..unfiltered.clone() },
+        OracleQuery { dates: Some(("2020-08-20", "2020-08-21")), ..unfiltered.clone() },
+        OracleQuery { dates: Some(("2020-08-21", "2020-08-21")), parameter: Some("CO"), ..unfiltered.clone() },
+        OracleQuery { dates: Some(("2019-01-01", "2019-01-02")), ..unfiltered.clone() },
         OracleQuery { bbox: Some([30.0, -115.0, 42.0, -90.0]), ..unfiltered.clone() },
         OracleQuery {
             bbox: Some([30.0, -115.0, 42.0, -90.0]),

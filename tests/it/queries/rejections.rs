@@ -46,7 +46,7 @@ async fn rejects_invalid_range_queries() {
     check_rejected(&cluster, range(&OracleQuery { min: Some(f64::NAN), ..unfiltered.clone() }), "not a number").await;
     check_rejected(
         &cluster,
-        range(&OracleQuery { dates: Some(("20200820", "20200819")), ..unfiltered.clone() }),
+        range(&OracleQuery { dates: Some(("2020-08-20", "2020-08-19")), ..unfiltered.clone() }),
         "before",
     )
     .await;

@@ -21,7 +21,7 @@ fn dates_of_f(sandbox: &TestSandbox) -> Vec<String> {
 
 /// Returns the rows of the reference query, except those of `dates`. The cells of a row are separated by U+001F.
 fn reference_rows_except(dates: &[String]) -> Vec<String> {
-    let date = |row: &str| row.split('\u{1f}').nth(UTC).unwrap()[..10].replace('-', "");
+    let date = |row: &str| row.split('\u{1f}').nth(UTC).unwrap()[..10].to_owned();
     reference_rows().iter().filter(|row| !dates.contains(&date(row))).cloned().collect()
 }
 

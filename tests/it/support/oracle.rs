@@ -28,7 +28,7 @@ const MEASURED_COLUMNS: [&str; 4] = ["concentration", "raw_concentration", "aqi"
 /// One CSV record.
 #[derive(Debug, Clone)]
 pub struct Row {
-    /// The date of the record's directory, as `YYYYMMDD`.
+    /// The date of the record's directory, as `YYYY-MM-DD`.
     pub date: String,
     fields: Vec<String>,
 }
@@ -69,7 +69,7 @@ pub struct OracleQuery {
     pub parameter: Option<&'static str>,
     pub min: Option<f64>,
     pub max: Option<f64>,
-    /// An inclusive range of `YYYYMMDD` dates.
+    /// An inclusive range of `YYYY-MM-DD` dates.
     pub dates: Option<(&'static str, &'static str)>,
     /// Inclusive bounds: south, west, north, east. The box crosses the antimeridian if west is greater than east.
     pub bbox: Option<[f64; 4]>,
@@ -113,7 +113,8 @@ impl Oracle {
         let mut rows = Vec::new();
         for day in fs::read_dir(root.join("data")).expect("the dataset has a data directory") {
             let day = day.expect("the directory entry is readable").path();
-            let date = day.file_name().expect("a valid name").to_string_lossy().into_owned();
+            let name = day.file_name().expect("a valid name").to_string_lossy();
+            let date = format!("{}-{}-{}", &name[..4], &name[4..6], &name[6..]);
             for file in fs::read_dir(&day).expect("the day's directory is readable") {
                 let text =
                     fs::read_to_string(file.expect("the directory entry is readable").path()).expect("valid UTF-8");
@@ -179,7 +180,7 @@ fn oracle_parses_quoted_fields() {
         |name: &str| format!("\"1.50\",\"-2.0\",\"t\",\"CO\",\"-999.0\",\"u\",\"-3.5\",\"-999\",\"1\",{name},b,c,d\n");
     for (text, name) in [("\"a, b\"", "a, b"), ("\"say \"\"x\"\" \"", "say \"x\" "), ("plain", "plain"), ("\"\"", "")] {
         let fields = parse_records(&line(text)).remove(0);
-        let row = Row { date: "20200810".into(), fields };
+        let row = Row { date: "2020-08-10".into(), fields };
         assert_eq!(row.text("site_name"), name);
         let numbers = row.canonical(&["latitude", "longitude", "concentration", "raw_concentration", "aqi"]);
         assert_eq!(numbers, "1.5|-2|null|-3.5|null");

@@ -349,7 +349,10 @@ async fn conflicting_writes_across_split_are_kept_until_resolved() {
 
     let resolve = |keep: Option<&str>| DatasetEdit::Resolve { keep: keep.map(str::to_owned), replace: false };
     let rejected = edit(&cluster_client, "smoke", resolve(None)).await.expect_err("one row differs");
-    assert_eq!((rejected.reason_code(), rejected.dates.as_slice()), ("DATASET_CONFLICT", &["20200812".to_owned()][..]));
+    assert_eq!(
+        (rejected.reason_code(), rejected.dates.as_slice()),
+        ("DATASET_CONFLICT", &["2020-08-12".to_owned()][..])
+    );
     edit(&cluster_client, "smoke", resolve(Some("E"))).await.expect("keeping E's side resolves the conflict");
     let merged = collect_result(&cluster_client, sql("SELECT count(*), min(latitude) FROM smoke"))
         .await

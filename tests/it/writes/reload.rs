@@ -20,13 +20,14 @@ use crate::support::csv_text::{CONCENTRATION, cells};
 use crate::support::oracle::OracleQuery;
 
 /// Two days of the green team that change together, with an unchanged day between them.
-const CHANGED_DAYS: [&str; 2] = ["20200816", "20200818"];
+const CHANGED_DAYS: [&str; 2] = ["2020-08-16", "2020-08-18"];
 const VERSION_COUNT: u32 = 5;
 
 /// Sets the concentration of every row of the changed days to `version`, without ingesting the files.
 fn write_version(root: &Path, version: u32) {
     for day in CHANGED_DAYS {
-        for file in fs::read_dir(root.join("data").join(day)).expect("the day's directory is readable") {
+        for file in fs::read_dir(root.join("data").join(day.replace('-', ""))).expect("the day's directory is readable")
+        {
             let path = file.expect("the file is readable").path();
             let text = fs::read_to_string(&path).expect("valid UTF-8");
             let rewrite_line = |line: &str| {
@@ -67,7 +68,7 @@ impl VersionProbe {
                     ..OracleQuery::default()
                 };
                 let rows = collect_result(client, range(&days)).await?.rows;
-                let is_changed = |row: &&String| CHANGED_DAYS.iter().any(|day| row.replace('-', "").starts_with(day));
+                let is_changed = |row: &&String| CHANGED_DAYS.iter().any(|day| row.starts_with(day));
                 let changed: Vec<&String> = rows.iter().filter(is_changed).collect();
                 assert_eq!(changed.len(), self.rows, "all rows of both days");
                 changed.iter().map(|row| row.split_once('|').expect("the row has two columns").1.to_owned()).collect()
@@ -157,7 +158,7 @@ async fn check_results_have_one_version(topology: TestTopology) {
         assert!(versions.len() as u32 > VERSION_COUNT, "too few queries ran: {versions:?}");
     }
     // The other days are unchanged.
-    let unchanged_days = OracleQuery { dates: Some(("20200819", "20200924")), ..OracleQuery::default() };
+    let unchanged_days = OracleQuery { dates: Some(("2020-08-19", "2020-09-24")), ..OracleQuery::default() };
     let result = cluster.query(range(&unchanged_days)).await.expect("the query succeeds");
     crate::support::rows::assert_same(&result.rows, &cluster.oracle.expected_rows(&unchanged_days), "unchanged days");
     cluster.wait_until_complete().await;
@@ -235,7 +236,7 @@ async fn node_with_different_files_is_reported_as_conflict() {
     let days = OracleQuery { dates: Some((CHANGED_DAYS[0], CHANGED_DAYS[1])), ..OracleQuery::default() };
     let partial = cluster.query(QuerySpec { allow_partial: true, ..range(&days) }).await;
     assert_eq!(partial.err().map(|failure| failure.reason_code()), Some("CONFLICT"));
-    let unchanged_days = OracleQuery { dates: Some(("20200819", "20200924")), ..OracleQuery::default() };
+    let unchanged_days = OracleQuery { dates: Some(("2020-08-19", "2020-09-24")), ..OracleQuery::default() };
     let result = cluster.query(range(&unchanged_days)).await.expect("the other days have no conflict");
     crate::support::rows::assert_same(&result.rows, &cluster.oracle.expected_rows(&unchanged_days), "unchanged days");
 

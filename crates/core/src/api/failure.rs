@@ -21,7 +21,7 @@ pub struct Failure {
     pub node: Option<NodeId>,
     /// The route to that node.
     pub route: Vec<NodeId>,
-    /// The dates of the affected partitions, as `YYYYMMDD`.
+    /// The dates of the affected partitions, as `YYYY-MM-DD`.
     pub dates: Vec<String>,
     /// The delay after which a retry may succeed.
     pub retry_after: Option<Duration>,

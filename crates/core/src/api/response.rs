@@ -73,7 +73,7 @@ pub struct QueryHandle {
 /// A partition that is missing from a result.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MissingPartition {
-    /// The time range: `YYYYMMDD` for a day or an hour of it, `YYYYMM`, `YYYY`, or `undated`.
+    /// The time range: `YYYY-MM-DD` for a day or an hour of it, `YYYY-MM`, `YYYY`, or `undated`.
     pub date: String,
     pub partition: String,
     /// The node that failed to scan the partition, if known.

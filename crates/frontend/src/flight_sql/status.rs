@@ -54,9 +54,10 @@ mod tests {
     fn message_includes_reason_route_and_hint() {
         let route = ["A", "E", "F"].map(Into::into);
         let missing =
-            Failure::new(Reason::MissingPartitions, "20200901 is missing").with_node(&"F".into()).with_route(&route);
+            Failure::new(Reason::MissingPartitions, "2020-09-01 is missing").with_node(&"F".into()).with_route(&route);
         let status = to_status(missing);
-        let expected = "20200901 is missing\nMISSING_PARTITIONS at F (route A → E → F)\nhint: start the missing nodes";
+        let expected =
+            "2020-09-01 is missing\nMISSING_PARTITIONS at F (route A → E → F)\nhint: start the missing nodes";
         assert!(status.message().starts_with(expected), "{}", status.message());
         let info = status.get_details_error_info().expect("the status has error details");
         assert_eq!((info.reason.as_str(), info.metadata["route"].as_str()), ("MISSING_PARTITIONS", "A E F"));

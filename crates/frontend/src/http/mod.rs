@@ -367,7 +367,7 @@ impl HttpFrontend {
         if !unassigned.is_empty() {
             let format_range = |days: &UnassignedDays| {
                 let table = days.table.as_ref().map(|table| format!("{table} ")).unwrap_or_default();
-                format!("{table}{}-{}", days.from, days.to)
+                format!("{table}{}/{}", days.from, days.to)
             };
             let days = unassigned.iter().map(format_range).collect::<Vec<_>>().join(", ");
             headers.insert(UNASSIGNED_DAYS_HEADER, value(days));

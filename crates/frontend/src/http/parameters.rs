@@ -240,7 +240,7 @@ mod tests {
         };
         assert_eq!(filter.table.as_deref(), Some("other"));
         assert_eq!((filter.parameter.as_deref(), filter.min, filter.max), (Some("PM2.5"), Some(5.0), Some(35.0)));
-        assert_eq!(filter.dates.map(|dates| dates.from.to_string()).as_deref(), Some("20200815"));
+        assert_eq!(filter.dates.map(|dates| dates.from.to_string()).as_deref(), Some("2020-08-15"));
         assert_eq!(RANGE_PARAMETER_NAMES, PARAMETER_NAMES[1..=RANGE_PARAMETER_NAMES.len()]);
         let sql = "SELECT 1 + 1";
         for (query, body) in [("sql=SELECT%201+%2B+1", ""), ("", "sql=SELECT+1+%2B+1"), ("format=csv", sql)] {

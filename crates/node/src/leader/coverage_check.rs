@@ -85,12 +85,12 @@ fn partition_ids(dataset: DatasetId, tables: &[PinnedTable]) -> impl Iterator<It
     dataset.get_in(tables).into_iter().flat_map(|table| table.partitions.iter().map(|partition| partition.id))
 }
 
-/// Converts a gap to the form reported to clients. A month is written `YYYYMM` and a year `YYYY`.
+/// Converts a gap to the form reported to clients. A month is written `YYYY-MM` and a year `YYYY`.
 fn missing_partition(id: &PartitionId, granularity: Option<Granularity>, gap: &Gap) -> MissingPartition {
     let mut date = id.date_label();
     date.truncate(match granularity {
         Some(Granularity::Year) => "YYYY".len(),
-        Some(Granularity::Month) => "YYYYMM".len(),
+        Some(Granularity::Month) => "YYYY-MM".len(),
         _ => date.len(),
     });
     MissingPartition {

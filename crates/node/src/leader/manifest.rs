@@ -281,7 +281,7 @@ fn manifest_digest(partitions: &BTreeMap<PartitionId, ManifestEntry>, expected: 
         text.push_str(&format!("{}\n", entry.partition.id));
     }
     for (team, range) in &expected.ranges {
-        text.push_str(&format!("{team} {}..{}\n", range.from, range.to));
+        text.push_str(&format!("{team} {}..{}\n", range.from.compact(), range.to.compact()));
     }
     xxh3_128(text.as_bytes())
 }

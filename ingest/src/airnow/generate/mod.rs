@@ -111,7 +111,7 @@ fn write_days(data_dir: &Path, options: &GenerateOptions, progress: &dyn Progres
     let mut date = options.from;
     let mut hour_index = 0;
     for _ in 0..options.days {
-        let day_dir = data_dir.join(date.to_string());
+        let day_dir = data_dir.join(date.compact());
         fs::create_dir_all(&day_dir).map_err(Error::io("create the directory", &day_dir))?;
         let (year, month, day_of_month) = date.ymd();
         let standard = Standard::in_effect_on(date, Pollutant::Pm25).unwrap_or(Standard::Revision2012);
@@ -125,7 +125,7 @@ fn write_days(data_dir: &Path, options: &GenerateOptions, progress: &dyn Progres
                 rows += site.write_hour(hour, &regions, random, &mut text);
             }
             hour_index += 1;
-            let path = day_dir.join(format!("{date}-{hour:02}.csv"));
+            let path = day_dir.join(format!("{}-{hour:02}.csv", date.compact()));
             fs::write(&path, &text).map_err(Error::io("write", &path))?;
             generated.files += 1;
             generated.rows += rows;

@@ -19,7 +19,7 @@ use crate::cli::output::to_json;
 /// The properties of a column that [`describe_columns`] returns.
 const COLUMN_HEADINGS: [&str; 3] = ["column", "type", "role"];
 
-/// Formats the version's date range, such as `20200810 to 20200924`, or its only date.
+/// Formats the version's date range, such as `2020-08-10 to 2020-09-24`, or its only date.
 fn format_dates(version: &DatasetVersion) -> String {
     match version.dates() {
         Some((from, to)) if from != to => format!("{from} to {to}"),

@@ -141,7 +141,9 @@ impl Feed<'_> {
     async fn import_hour(&mut self, hour: i64, bar: &ProgressBar) -> Result<Option<RowCounts>, CliError> {
         let day = date_of(hour);
         let mut etags = self.etags.get(&hour).cloned().unwrap_or_default();
-        let paths = FILES.map(|(name, _)| format!("{}/{day}/{name}_{day}{:02}.dat", day.ymd().0, hour.rem_euclid(24)));
+        let digits = day.compact();
+        let paths =
+            FILES.map(|(name, _)| format!("{}/{digits}/{name}_{digits}{:02}.dat", day.ymd().0, hour.rem_euclid(24)));
         let get = |file: usize| self.downloader.get(&paths[file], etags[file].as_ref());
         let downloads: [Download; 2] = tokio::try_join!(get(0), get(1))?.into();
         if !downloads.iter().any(|download| matches!(download, Download::File { .. })) {

@@ -96,7 +96,6 @@ export function ReplicaMatrix({ table }: { table: TableSnapshot }) {
 
 function Matrix({ partitions }: { partitions: PartitionStatus[] }) {
   const { nodes } = snapshot.value!;
-  const dateOf = ({ date }: PartitionStatus) => date.replace(/^(\d{4})(\d\d)(\d\d)/, "$1-$2-$3");
   return (
     <table class="matrix">
       <thead>
@@ -104,7 +103,7 @@ function Matrix({ partitions }: { partitions: PartitionStatus[] }) {
           <td />
           {partitions.map((partition, index) => (
             <th key={partition.partition} scope="col">
-              <span class={index % 6 === 0 ? "date" : "visually-hidden"}>{dateOf(partition)}</span>
+              <span class={index % 6 === 0 ? "date" : "visually-hidden"}>{partition.date}</span>
             </th>
           ))}
         </tr>
@@ -119,7 +118,7 @@ function Matrix({ partitions }: { partitions: PartitionStatus[] }) {
               </th>
               {partitions.map((partition) => {
                 const state = replicaState(partition, node.id, tone === "bad");
-                const text = state && `${STATES[state].label}: ${dateOf(partition)}, ${count(partition.rows, "row")}`;
+                const text = state && `${STATES[state].label}: ${partition.date}, ${count(partition.rows, "row")}`;
                 return (
                   <td key={partition.partition} title={text}>
                     {state ? (
