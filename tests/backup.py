@@ -243,7 +243,7 @@ def check_hidden_table(bin_dir, root):
         for command in ["backup", backup], ["restore", backup, "--dry-run"]:
             cluster.run(*command, code=3, message="not in the snapshot: the configured table air")
         for command in ["retain", "air", "90d"], ["export", "air", "-o", "out"]:
-            cluster.run("dataset", *command, code=2, message="overlay dataset rename air")
+            cluster.run("dataset", *command, code=2, message="overlay table rename air")
         cluster.run("dataset", "rename", "air", "imported")
         assert cluster.ids("imported") == [7]
         cluster.run("backup", backup, message=f"2 tables, {len(cluster.rows('air')) + 1} rows")

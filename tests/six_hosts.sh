@@ -62,14 +62,14 @@ END
     ) || exit 1
     ((days >= $2))
 }
-partitions() { on A overlay partitions --format csv; }
+partitions() { on A overlay inspect partitions --format csv; }
 is_healthy() {
     local id
     for id in $all; do
         on A overlay --leader "${address[$id]}:60051" peers >"$work_dir/output" 2>&1 || true
         [ "$(grep -c 'alive .*\(responds to probes *$\|the reporting node\)' "$work_dir/output")" = 6 ] || return 1
     done
-    on A overlay partitions >"$work_dir/output" 2>&1 && grep -q '32 of 32' "$work_dir/output" && ! grep -q surplus "$work_dir/output" && returns_days F 16
+    on A overlay inspect partitions >"$work_dir/output" 2>&1 && grep -q '32 of 32' "$work_dir/output" && ! grep -q surplus "$work_dir/output" && returns_days F 16
 }
 await_recovery() {
     local started=$SECONDS

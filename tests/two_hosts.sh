@@ -91,7 +91,7 @@ pm25_rows=$(cat "$work_dir"/all/data/*/*.csv | grep -c '"PM2.5"')
 printf '%s rows: %s on %s, %s on %s\n' "$all" "$first_half" $first "$second_half" $second
 
 # Nodes do not listen beyond loopback without certificates. A function stands in for scp.
-check $first 2 "overlay up --detach" "overlay tls init" "plaintext"
+check $first 2 "overlay up --detach" "overlay cluster tls init" "plaintext"
 scp() { cp "$1" "${2/192.168.1.2:\/path\/to\/overlay/../oh2}" "$3"; }
 export -f scp
 mapfile -t steps < <(documented_commands 2)
@@ -120,7 +120,7 @@ stop_capture() {
     on $second "printf 'place,n\nConfidential Valley,1\n' >places.csv"
     check $second 0 "overlay import places.csv --replace"
     check $second 0 "overlay sql 'SELECT place FROM places'" "Confidential Valley"
-    check $second 0 "overlay dataset remove places"
+    check $second 0 "overlay table remove places"
     on $second "echo 'end of capture' >/dev/udp/192.168.1.2/9"
     wait "$capture_pid"
     exposed=$(grep -aoE 'Confidential Valley|PM2\.5|Bearer ovl_|HTTP/2' "$work_dir/packets" | sort -u | xargs || true)
@@ -147,17 +147,17 @@ while read -r line; do check $first 0 "$line"; done < <(documented_commands 3)
 grep -qF 'not running yet: C E F on 192.168.1.1; run `overlay' <<<"$output" || { echo "$output"; exit 1; }
 check $first 1 "overlay status" "host 192.168.1.1: C E F; 0 of 3 ready" "; incomplete"
 check $first 1 "overlay query --quiet" "C, E, F" "hint: "
-check $first 4 "overlay logs C" "cannot reach C on 192.168.1.1"
+check $first 4 "overlay inspect logs C" "cannot reach C on 192.168.1.1"
 check $first 2 "overlay up --only C" "C is configured to run on 192.168.1.1, not on this host"
 check $first 2 "overlay down --only C" "C is configured to run on 192.168.1.1, not on this host"
 
 # A host cannot join without the cluster key.
 check $second 2 "overlay up --detach" "does not have the cluster key: .overlay/cluster.key is missing" \
     "copy it here: mkdir -p .overlay && scp -p 192.168.1.2:"
-check $second 2 "overlay logs A" "requires an access token"
+check $second 2 "overlay inspect logs A" "requires an access token"
 mkdir -p "$work_dir/$second/.overlay"
 (umask 077; printf 'ab%.0s' {1..32} >"$work_dir/$second/.overlay/cluster.key")
-check $second 2 "overlay logs A" "the call has the key of another cluster"
+check $second 2 "overlay inspect logs A" "the call has the key of another cluster"
 cp -p "$work_dir/$first/.overlay/cluster.key" "$work_dir/$second/.overlay/"
 chmod 644 "$work_dir/$second/.overlay/cluster.key"
 check $second 2 "overlay up --detach" "is readable by users other than its owner" "chmod 600 .overlay/cluster.key"
@@ -174,20 +174,20 @@ for host in $first $second; do
     check $host 0 "overlay query PM2.5 --format csv -o rows.csv"
     assert_equal $(($(wc -l <"$work_dir/$host/rows.csv") - 1)) "$pm25_rows" "rows of PM2.5 queried from $host"
     check $host 0 "overlay query PM2.5 5 35 --limit 5" "5 rows"
-    check $host 0 "overlay logs C" "ready"
-    check $host 0 "overlay logs A --lines 3"
-    check $host 130 "timeout --preserve-status -s INT 2 overlay logs A --follow" "serving"
+    check $host 0 "overlay inspect logs C" "ready"
+    check $host 0 "overlay inspect logs A --lines 3"
+    check $host 130 "timeout --preserve-status -s INT 2 overlay inspect logs A --follow" "serving"
 done
 
 # A host of the cluster needs a token too. Nothing so far has crossed the link in clear text.
-token=$(on $first "overlay token create --team pink --role read")
+token=$(on $first "overlay cluster token create --team pink --role read")
 check $second 0 "python3 http_status.py 'https://192.168.1.2:60051/api/v1/query?parameter=PM2.5'" 401 ACCESS_TOKEN
 OVERLAY_TOKEN=$token check $second 0 "python3 http_status.py 'https://192.168.1.2:61051/api/v1/query?parameter=PM2.5'" 200
 OVERLAY_TOKEN=$token check $second 0 "overlay --leader tls://192.168.1.2:60051 query PM2.5 5 35 --limit 5" "5 rows"
 stop_capture
 assert_equal "$exposed" "" "clear text with TLS"
 
-held() { on $first "overlay partitions --format csv" | awk -F, -v nodes="[$1]" '$6 ~ nodes {print $1}' | tr -d - | sort | tr '\n' ' '; }
+held() { on $first "overlay inspect partitions --format csv" | awk -F, -v nodes="[$1]" '$6 ~ nodes {print $1}' | tr -d - | sort | tr '\n' ' '; }
 days=$(cd "$work_dir/all/data" && echo * '')
 # Each host replicates the other's partitions.
 for _ in $(seq 60); do
@@ -202,7 +202,7 @@ for pid in $(ip netns pids $second); do kill -9 "$pid"; done
 check $first 0 "overlay query --format csv -o rows.csv"
 assert_equal $(($(wc -l <"$work_dir/$first/rows.csv") - 1)) "$all" "rows of $first alone"
 check $first 0 "overlay doctor" "C E F are not running"
-check $second 0 "overlay logs C" "C is not running; these are the last lines of logs/C.log"
+check $second 0 "overlay inspect logs C" "C is not running; these are the last lines of logs/C.log"
 check $second 0 "overlay up --detach"
 check $first 0 "overlay status --wait 30"
 check $first 0 "overlay query --format csv -o rows.csv"
@@ -256,7 +256,7 @@ done
 
 # One host has only its cache and the other only its CSV files. The partitions and rows must not change.
 # From here on, the cluster runs in plain text.
-ids() { on $first "overlay partitions --format csv" | cut -d, -f1-5 | sort; }
+ids() { on $first "overlay inspect partitions --format csv" | cut -d, -f1-5 | sort; }
 before=$(ids)
 check $first 0 "overlay down"
 check $second 0 "overlay down"
@@ -271,7 +271,7 @@ assert_equal "$(ids)" "$before" "partitions"
 check $first 0 "overlay query --format csv -o rows.csv"
 assert_equal $(($(wc -l <"$work_dir/$first/rows.csv") - 1)) "$all" "rows with a cache on one host and CSV files on the other"
 check $first 0 "overlay doctor" "using only the cache datasets/2020-fire/.overlay," "rows from CSV" "rows from cache without CSV"
-check $second 0 "overlay logs C" "no cache in datasets/2020-fire/.overlay: parsing the CSV files"
+check $second 0 "overlay inspect logs C" "no cache in datasets/2020-fire/.overlay: parsing the CSV files"
 
 # A client at an unknown address is rejected, and the error names the address. A node that calls from that address has
 # the key, so it can forward its own clients' queries.

@@ -6,7 +6,7 @@
 #   docker compose -f packaging/container/compose.yaml up --detach
 #   overlay --leader 127.0.0.1:60051 status
 #
-# The cluster key authenticates members. A node uses OVERLAY_KEY only if it has no stored key. After `overlay key
+# The cluster key authenticates members. A node uses OVERLAY_KEY only if it has no stored key. After `overlay cluster key
 # rotate`, put the new key in .env so that new nodes can join.
 name: overlay
 

@@ -25,7 +25,7 @@ groups:
           severity: critical
         annotations:
           summary: Queries of {{ or $labels.table "some tables" }} in {{ $labels.job }} cannot read all partitions.
-          description: Start the nodes that are down, and check `overlay dataset conflicts`. `overlay partitions` shows which nodes last had each partition.
+          description: Start the nodes that are down, and check `overlay table conflicts`. `overlay inspect partitions` shows which nodes last had each partition.
 
       - alert: OverlayUnderReplicated
         expr: |
@@ -48,7 +48,7 @@ groups:
           severity: warning
         annotations:
           summary: The Leader of {{ $labels.job }} cannot reach {{ $value }} of its members.
-          description: Run `overlay peers`, then restart the members or repair the network.
+          description: Run `overlay inspect peers`, then restart the members or repair the network.
 
       # The minimum count keeps a single query from raising the following alerts on a quiet cluster.
       - alert: OverlayQueriesFailing
@@ -71,4 +71,4 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $value | humanizePercentage }} of the queries in {{ $labels.job }} are rejected."
-          description: Run `overlay check` to see which team causes the load.
+          description: Run `overlay inspect queue` to see which team causes the load.

@@ -41,7 +41,7 @@ impl ClusterAccess {
         let credential = variable(TOKEN_VARIABLE).map_or(Some(key.into()), |secret| Credential::token(secret.trim()));
         let credential = credential.ok_or_else(|| {
             let message = format!("{TOKEN_VARIABLE} is not a token: expected {TOKEN_PREFIX} and 64 hexadecimal digits");
-            CliError::new(Exit::USAGE, message).hint("use the line that `overlay token create` printed")
+            CliError::new(Exit::USAGE, message).hint("use the line that `overlay cluster token create` printed")
         })?;
         Ok(ClusterAccess { connector: Arc::new(tls), credential })
     }

@@ -344,7 +344,7 @@ class Security(unittest.TestCase):
         config["processes"] = hosts | {"C": hosts["C"] | {"host": "192.0.2.1", "port": 1}}
         (self.cluster.dir / "other.json").write_text(json.dumps(config))
         for start in [["up", "--detach"], ["node", "--id", "A"]]:
-            self.assertRegex(self.cluster.run("--config", "other.json", *start, code=2), "overlay tls init.*plaintext")
+            self.assertRegex(self.cluster.run("--config", "other.json", *start, code=2), "overlay cluster tls init.*plaintext")
 
     def test_malformed_requests_and_slow_handshakes(self):
         """Set REQUESTS=10000 for the full run."""

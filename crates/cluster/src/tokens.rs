@@ -129,7 +129,7 @@ impl TokenTable {
         next.merge([token.clone()]);
         if next.get(&token.hash).is_none() {
             return Err("the token would expire long before the newest one was created; compare the Leader's clock \
-                        with `overlay token list`, or choose a longer lifetime"
+                        with `overlay cluster token list`, or choose a longer lifetime"
                 .to_owned());
         }
         match next.tokens.len() {

@@ -75,8 +75,8 @@ impl NodeError {
                     .to_owned(),
             ),
             NodeError::Tls(_) => Some(
-                "listening beyond loopback requires TLS: run `overlay tls init` on one host and copy the files that it \
-                 names; on a trusted network, you can set \"plaintext\": true instead"
+                "listening beyond loopback requires TLS: run `overlay cluster tls init` on one host and copy the \
+                 files that it names; on a trusted network, you can set \"plaintext\": true instead"
                     .to_owned(),
             ),
             NodeError::Key(error) => Some(error.hint()),

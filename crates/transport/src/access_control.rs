@@ -248,7 +248,8 @@ async fn authorize_token(
     if permission == Permission::Admin && !reads_log(path) {
         authenticator.authority.confirm(&token).await?;
     }
-    let malformed = || Failure::new(Reason::AccessToken, "the access token is malformed; use `overlay token create`");
+    let malformed =
+        || Failure::new(Reason::AccessToken, "the access token is malformed; use `overlay cluster token create`");
     head.extensions.insert(secret.as_deref().and_then(Credential::token).ok_or_else(malformed)?);
     head.extensions.insert(AppendCheck(require(AccessRole::Append)));
     head.extensions.insert(Principal::Token(token));

@@ -114,7 +114,7 @@ class Connection:
         elif token or ca_file:
             raise ValueError(f"token and ca_file require TLS; connect to tls://{address}")
         if token and not re.fullmatch(r"ovl_[0-9a-f]{64}", token.strip()):
-            raise ValueError("invalid token; expected the line that `overlay token create` printed")
+            raise ValueError("invalid token; expected the line that `overlay cluster token create` printed")
         self._token_headers = [(b"authorization", f"Bearer {token.strip()}".encode())] if token else []
         self._authorities = pathlib.Path(ca_file).read_bytes() if ca_file else None
         self._location = f"grpc+{'tls' if uses_tls else 'tcp'}://{address}"

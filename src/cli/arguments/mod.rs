@@ -105,8 +105,8 @@ pub struct NodeArgs {
     pub id: Option<String>,
     /// Join the cluster of the node at this address; needs no configuration
     ///
-    /// The host name may resolve to several nodes. `overlay join-token` prints the value. The token is optional only
-    /// for the same user on loopback, on Linux. Pass a token in the environment, where other users cannot see it.
+    /// The host name may resolve to several nodes. `overlay cluster join-token` prints the value. The token is optional
+    /// only for the same user on loopback, on Linux. Pass a token in the environment, where other users cannot see it.
     #[arg(long, env = "OVERLAY_JOIN", hide_env_values = true, value_name = "HOST:PORT#TOKEN")]
     pub join: Option<String>,
     /// Address that other nodes connect to, if it differs from the listening address

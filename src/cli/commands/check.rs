@@ -1,4 +1,4 @@
-//! `overlay check`: shows the Leader's admission queue, with statistics per team.
+//! `overlay inspect queue`: shows the Leader's admission queue, with statistics per team.
 
 use std::time::Duration;
 

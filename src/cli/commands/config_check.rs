@@ -93,5 +93,6 @@ fn check_token_teams(global: &GlobalArgs, next: &Target) -> Result<(), CliError>
     let mut valid = tokens.iter().filter(|token| token.invalid_state(os::unix_time().as_secs()).is_none());
     let Some(token) = valid.find(|token| !next.config.teams.contains_key(&token.team)) else { return Ok(()) };
     let message = format!("this change removes team {}, to which the token {} belongs", token.team, token.name);
-    Err(CliError::new(Exit::USAGE, message).hint("keep the team, or revoke its tokens first; see `overlay token list`"))
+    Err(CliError::new(Exit::USAGE, message)
+        .hint("keep the team, or revoke its tokens first; see `overlay cluster token list`"))
 }

@@ -41,7 +41,8 @@ pub fn run(global: &GlobalArgs) -> Result<Exit, CliError> {
     let token = key.session_token(os::unix_time() + Duration::from_secs(SESSION_HOURS * 3600));
     println!("{url}#session={token}");
     eprintln!(
-        "anyone with this link can operate the cluster for {SESSION_HOURS} hours; `overlay key rotate` revokes it"
+        "anyone with this link can operate the cluster for {SESSION_HOURS} hours; `overlay cluster key rotate` \
+         revokes it"
     );
     Ok(Exit::OK)
 }

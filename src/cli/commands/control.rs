@@ -1,4 +1,4 @@
-//! `overlay control`: switches a strategy of the running cluster.
+//! `overlay cluster control`: switches a strategy of the running cluster.
 
 use std::time::Duration;
 

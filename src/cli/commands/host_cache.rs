@@ -1,4 +1,4 @@
-//! `overlay host-cache`: shows or clears the cache that this host's processes share. It contacts no node.
+//! `overlay cluster host-cache`: shows or clears the cache that this host's processes share. It contacts no node.
 
 use overlay_host::{CacheReport, EntryKind};
 use overlay_node::runtime::host_cache;

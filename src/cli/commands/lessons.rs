@@ -1,4 +1,5 @@
-//! `overlay kill`, `pause`, `resume`, `restart`, `slow`, `cut` and `heal`: fault injection for a cluster on one host.
+//! `overlay fault kill`, `pause`, `resume`, `restart`, `slow`, `cut` and `heal`: fault injection for a cluster on one
+//! host.
 //!
 //! The help calls these commands "lessons", and they require `"lessons": true` in the configuration. Nodes are killed
 //! and paused with signals. Delays and cut links are recorded in a file that the nodes read; see [`InjectedFaults`].
@@ -46,7 +47,7 @@ pub fn active_faults(config: &Config) -> Option<String> {
 /// Returns a note that lists the active faults and the command that removes them.
 pub fn active_faults_note(config: &Config, config_flag: &str) -> Option<String> {
     active_faults(config)
-        .map(|faults| format!("injected faults: {faults}; remove them with `overlay{config_flag} heal`"))
+        .map(|faults| format!("injected faults: {faults}; remove them with `overlay{config_flag} fault heal`"))
 }
 
 /// Returns the process id of a running local node.
@@ -73,10 +74,10 @@ fn kill(target: &Target, id: &NodeId, config_flag: &str) -> Result<String, CliEr
     }
     if target.config.process(id).is_some_and(|process| process.holds_data) {
         message.push_str(&format!(
-            "\nits partitions are re-replicated in {repair_delay_s} s; see `overlay{config_flag} partitions`"
+            "\nits partitions are re-replicated in {repair_delay_s} s; see `overlay{config_flag} inspect partitions`"
         ));
     }
-    message.push_str(&format!("\nstart it again with `overlay{config_flag} restart {id}`"));
+    message.push_str(&format!("\nstart it again with `overlay{config_flag} fault restart {id}`"));
     Ok(message)
 }
 
@@ -85,7 +86,7 @@ fn pause(target: &Target, id: &NodeId, config_flag: &str) -> Result<String, CliE
     update_faults(target, |faults| faults.pause(id, true))?;
     Ok(format!(
         "paused {id}: it no longer responds, and requests to it time out in a few seconds\nresume it with \
-             `overlay{config_flag} resume {id}`"
+             `overlay{config_flag} fault resume {id}`"
     ))
 }
 
@@ -114,7 +115,7 @@ fn update_faults(target: &Target, change: impl FnOnce(&mut InjectedFaults)) -> R
     });
     result.map_err(|error| {
         CliError::with_cause(Exit::FAILED, "cannot update the list of injected faults", &error)
-            .hint("reset it with `overlay heal`")
+            .hint("reset it with `overlay fault heal`")
     })
 }
 
@@ -123,8 +124,8 @@ fn slow(target: &Target, id: &NodeId, delay: Duration, config_flag: &str) -> Res
     Ok(match delay.as_millis() {
         0 => format!("removed the delay of {id}"),
         delay => format!(
-            "messages to and from {id} are delayed by {delay} ms; see `overlay{config_flag} trace`\nremove the delay \
-                 with `overlay{config_flag} heal`"
+            "messages to and from {id} are delayed by {delay} ms; see `overlay{config_flag} inspect trace`\nremove \
+             the delay with `overlay{config_flag} fault heal`"
         ),
     })
 }
@@ -146,8 +147,8 @@ fn cut(target: &Target, link: &str, config_flag: &str) -> Result<String, CliErro
         return Ok(format!("{a} and {b} have no configured link, and now cannot adopt one either"));
     }
     Ok(format!(
-        "cut the link between {a} and {b}; `overlay{config_flag} peers` shows it in a few seconds\nrestore it with \
-             `overlay{config_flag} heal`"
+        "cut the link between {a} and {b}; `overlay{config_flag} inspect peers` shows it in a few seconds\nrestore it \
+         with `overlay{config_flag} fault heal`"
     ))
 }
 
@@ -175,7 +176,7 @@ fn heal(target: &Target, config_flag: &str) -> Result<String, CliError> {
         message.push_str(&format!("; removed faults: {faults}"));
     }
     for id in stopped_nodes {
-        message.push_str(&format!("\n{id} is not running; start it with `overlay{config_flag} restart {id}`"));
+        message.push_str(&format!("\n{id} is not running; start it with `overlay{config_flag} fault restart {id}`"));
     }
     Ok(message)
 }

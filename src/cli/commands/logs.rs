@@ -1,4 +1,5 @@
-//! `overlay logs ID`: streams a node's log from that node, or reads the log file if a local node is not running.
+//! `overlay inspect logs ID`: streams a node's log from that node, or reads the log file if a local node is not
+//! running.
 
 use std::io::{self, Write};
 use std::time::Duration;
@@ -69,7 +70,7 @@ async fn stream_log(
             Ok(_) => return Ok(Exit::OK),
             Err(failure) if is_unreachable(&failure) => {
                 let message = format!("lost the connection to {id} at {address}");
-                let hint = format!("run `overlay logs {id}` on its host to see the end of its log");
+                let hint = format!("run `overlay inspect logs {id}` on its host to see the end of its log");
                 return Err(CliError::with_cause(Exit::UNREACHABLE, message, &failure).hint(hint));
             }
             Err(failure) => return Err(CliError::from_failure(&failure, address)),
@@ -86,7 +87,7 @@ fn print_log_file(target: &Target, id: &NodeId, arguments: &LogsArgs) -> Result<
     let host = target.config.process(id).map(|process| process.host.clone()).unwrap_or_default();
     if !spawn::local_ids(target).contains(id) {
         return Err(CliError::new(Exit::UNREACHABLE, format!("cannot reach {id} on {host}"))
-            .hint(format!("run `overlay logs {id}` on {host}, or `overlay doctor` on this host")));
+            .hint(format!("run `overlay inspect logs {id}` on {host}, or `overlay doctor` on this host")));
     }
     let path = local_state::project().directory.join(log::log_path(id));
     let mut reader = LogReader::open(&path, arguments.lines).map_err(|error| {

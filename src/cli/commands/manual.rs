@@ -1,5 +1,5 @@
-//! `overlay completions` and `overlay man`: shell completions and manual pages, generated from the same definitions as
-//! `--help`.
+//! `overlay generate completions` and `overlay generate man`: shell completions and manual pages, generated from the
+//! same definitions as `--help`.
 
 use std::fs;
 use std::path::Path;

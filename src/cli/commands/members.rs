@@ -1,4 +1,5 @@
-//! `overlay join-token`, `leave`, `force-majority` and `key rotate`: manage the membership of a running cluster.
+//! `overlay cluster join-token`, `leave`, `force-majority` and `key rotate`: manage the membership of a running
+//! cluster.
 
 use arrow::temporal_conversions::timestamp_s_to_datetime;
 use overlay_core::NodeId;

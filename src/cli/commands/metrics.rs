@@ -1,4 +1,4 @@
-//! `overlay metrics`: shows the metrics of one node or of all nodes.
+//! `overlay inspect metrics`: shows the metrics of one node or of all nodes.
 
 use std::time::Duration;
 
@@ -75,7 +75,7 @@ fn scalar_fields(metrics: &Metrics) -> Result<Vec<(String, String)>, CliError> {
         other => other.to_string(),
     };
     let map = value.as_object().cloned().unwrap_or_default();
-    // Lists and histograms are omitted; `overlay check` shows the per-team statistics.
+    // Lists and histograms are omitted; `overlay inspect queue` shows the per-team statistics.
     let is_scalar = |value: &serde_json::Value| !value.is_array() && !value.is_object();
     let scalars = map.iter().filter(|(_, value)| is_scalar(value));
     let mut fields: Vec<_> = scalars.map(|(name, value)| (name.clone(), format_value(value))).collect();

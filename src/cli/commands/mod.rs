@@ -103,7 +103,10 @@ pub enum Command {
   overlay down
   overlay down --only C")]
     Down(DownArgs),
-    /// Show the state, rows and links of every node
+    /// Show the current state, rows and links of every node
+    ///
+    /// To find the cause of a problem, use `overlay doctor`. To test queries end to end, use `overlay cluster
+    /// self-test`.
     #[command(after_help = "Examples:
   overlay status
   overlay status --watch
@@ -169,9 +172,11 @@ pub enum Command {
   overlay restore /mnt/backups/overlay
   overlay restore s3://my-bucket/overlay --snapshot 12 --dry-run")]
     Restore(backup::RestoreArgs),
-    /// Check the configuration, ports, peers, clocks, data and disks
+    /// Diagnose problems with configuration, network, data and disks
     ///
-    /// Each warning or problem comes with a remedy. Exit codes: 0 no problem, 1 at least one problem.
+    /// Also checks ports and clocks, and works while nodes are down. Each warning or problem comes with a remedy.
+    ///
+    /// Exit codes: 0 no problem, 1 at least one problem.
     Doctor(DoctorArgs),
     /// Validate a configuration file
     #[command(subcommand)]
@@ -257,7 +262,7 @@ pub enum ClusterCommand {
     /// wrong result; rejections are counted separately. Ctrl-C stops the run and reports the requests so far.
     #[command(verbatim_doc_comment)]
     Bench(Box<BenchArgs>),
-    /// Run end-to-end checks against a running Leader
+    /// Run test queries on a running cluster and verify their results
     #[command(alias = "test")]
     SelfTest(TestArgs),
 }

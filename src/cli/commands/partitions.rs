@@ -1,4 +1,4 @@
-//! `overlay partitions`: lists every partition and the state of its replica on each member.
+//! `overlay inspect partitions`: lists every partition and the state of its replica on each member.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

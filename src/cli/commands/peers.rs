@@ -1,5 +1,5 @@
-//! `overlay peers`: shows the liveness of every member and the state of every link. A link is either configured, or was
-//! adopted at run time by a node that was cut off from the Leader.
+//! `overlay inspect peers`: shows the liveness of every member and the state of every link. A link is either
+//! configured, or was adopted at run time by a node that was cut off from the Leader.
 
 use std::time::Duration;
 

@@ -21,7 +21,7 @@ use crate::cli::target::{self, Target};
 
 /// Timeout for one status request.
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
-/// Maximum number of lines about partitions without a replica. `overlay partitions` lists all of them.
+/// Maximum number of lines about partitions without a replica. `overlay inspect partitions` lists all of them.
 const MISSING_LINES_MAX: usize = 20;
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const WATCH_INTERVAL: Duration = Duration::from_secs(1);
@@ -29,7 +29,8 @@ const WATCH_INTERVAL: Duration = Duration::from_secs(1);
 /// Prints the cluster's status. With `--wait`, first waits until the cluster is ready.
 pub fn run(global_args: &GlobalArgs, arguments: &StatusArgs) -> Result<Exit, CliError> {
     if arguments.format == Some(ListFormat::Csv) {
-        let hint = "use table or json; `overlay partitions`, `peers` and `metrics --all` support csv";
+        let hint =
+            "use table or json; `overlay inspect partitions`, `inspect peers` and `inspect metrics --all` support csv";
         return Err(CliError::new(Exit::USAGE, "`overlay status` does not support --format csv").hint(hint));
     }
     let runtime = target::io_runtime()?;
@@ -198,7 +199,10 @@ fn render_missing_partitions(status: &NodeStatus) -> String {
     }
     let omitted: usize = groups.values().skip(MISSING_LINES_MAX).map(Vec::len).sum();
     if omitted > 0 {
-        text.push_str(&format!("missing: {} more; `overlay partitions` lists them\n", format_count(omitted as u64)));
+        text.push_str(&format!(
+            "missing: {} more; `overlay inspect partitions` lists them\n",
+            format_count(omitted as u64)
+        ));
     }
     text
 }

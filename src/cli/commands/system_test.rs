@@ -1,4 +1,4 @@
-//! `overlay test HOST:PORT`: end-to-end consistency checks against a running Leader.
+//! `overlay cluster self-test HOST:PORT`: end-to-end consistency checks against a running Leader.
 //!
 //! The checks compare results with each other: row counts with the reported total, individually fetched chunks with the
 //! stream, and concurrent queries with a single one. Each check prints one line. The exit code is 0 if all pass, and 1

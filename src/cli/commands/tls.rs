@@ -1,4 +1,4 @@
-//! `overlay tls init`: creates a certificate authority (CA), and a certificate for each host.
+//! `overlay cluster tls init`: creates a certificate authority (CA), and a certificate for each host.
 //!
 //! Keys are ECDSA P-256, which every supported client accepts. `STATE_DIR/ca` holds the CA's key and the directories
 //! to copy to other hosts. Nodes read only `STATE_DIR/tls`.
@@ -40,8 +40,8 @@ pub enum TlsCommand {
     /// Always run it on the same host, which keeps the authority's key. Certificates are valid for two years. Running
     /// nodes load a new certificate within a second.
     #[command(after_help = "Examples:
-  overlay tls init
-  overlay tls init 192.168.1.2,air.example.org 192.168.1.1")]
+  overlay cluster tls init
+  overlay cluster tls init 192.168.1.2,air.example.org 192.168.1.1")]
     Init {
         /// The names and addresses of one host, separated by commas [default: the hosts of the configuration]
         ///
@@ -126,7 +126,7 @@ pub fn prepare_host(target: &Target, host: &str) -> Result<(), CliError> {
             authority.issue(names, &dir).map_err(|error| creation_error(&dir, &*error))?;
             let ca_file = dir.join(CA_FILE);
             eprintln!(
-                "created a TLS certificate; clients need {} and a token from `overlay token create`",
+                "created a TLS certificate; clients need {} and a token from `overlay cluster token create`",
                 ca_file.display()
             );
         }
@@ -136,10 +136,10 @@ pub fn prepare_host(target: &Target, host: &str) -> Result<(), CliError> {
         match (is_missing(), config.joined.is_some()) {
             (true, false) => error,
             (true, true) => error.hint(format!(
-                "run `overlay tls init {host}` on the first host, or restart the first node with --plaintext"
+                "run `overlay cluster tls init {host}` on the first host, or restart the first node with --plaintext"
             )),
             (false, _) => error.hint(format!(
-                "correct the files, or if Overlay created them, run `overlay tls init {host}` on the first host"
+                "correct the files, or if Overlay created them, run `overlay cluster tls init {host}` on the first host"
             )),
         }
     })

@@ -1,4 +1,4 @@
-//! `overlay token`: creates, lists and revokes access tokens.
+//! `overlay cluster token`: creates, lists and revokes access tokens.
 
 use std::time::Duration;
 
@@ -24,8 +24,8 @@ const COLUMNS: [&str; 7] = ["name", "team", "role", "state", "created", "expires
 pub enum TokenCommand {
     /// Create a token and print its secret, which cannot be shown again
     #[command(after_help = "Examples:
-  overlay token create --team green --role read --expires 30d
-  overlay token create --team pink --role append --table readings --name logger")]
+  overlay cluster token create --team green --role read --expires 30d
+  overlay cluster token create --team pink --role append --table readings --name logger")]
     Create {
         /// The team that is billed for the token's requests
         #[arg(long)]
@@ -47,7 +47,7 @@ pub enum TokenCommand {
     List(ListArgs),
     /// Revoke a token on all nodes
     Revoke {
-        /// The token's name, as shown by `overlay token list`
+        /// The token's name, as shown by `overlay cluster token list`
         name: String,
     },
 }
@@ -86,7 +86,9 @@ pub fn run(global_args: &GlobalArgs, command: TokenCommand) -> Result<Exit, CliE
         }
         // A secret that is passed by mistake must not reach the node's log.
         TokenCommand::Revoke { name } if !is_name(&name) => {
-            return Err(CliError::new(Exit::USAGE, "expected the name of a token").hint("see `overlay token list`"));
+            return Err(
+                CliError::new(Exit::USAGE, "expected the name of a token").hint("see `overlay cluster token list`")
+            );
         }
         TokenCommand::Revoke { name } => {
             call_members(global_args, async |members| members.revoke_access_token(&name).await)?;

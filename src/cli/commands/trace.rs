@@ -1,4 +1,4 @@
-//! `overlay trace`: shows the tree of hops along which a query is forwarded, with the latency of each link.
+//! `overlay inspect trace`: shows the tree of hops along which a query is forwarded, with the latency of each link.
 
 use std::time::Duration;
 

@@ -70,7 +70,7 @@ pub fn start_new(arguments: &NodeArgs) -> Result<(Config, NodeId), CliError> {
     let (config, id) = load_config()?;
     eprintln!("{id} starts a new cluster; its generated configuration is {}", generated_config_path().display());
     match address.bind_address {
-        Some(_) => eprintln!("to add a node, create a token with `overlay join-token`"),
+        Some(_) => eprintln!("to add a node, create a token with `overlay cluster join-token`"),
         None => {
             eprintln!("to add a node on this host, run `overlay node --join {}`", address.host_port());
             eprintln!("to accept nodes from other hosts, restart with --advertise HOST:PORT");

@@ -47,7 +47,9 @@ pub fn join(arguments: &NodeArgs, invitation: Option<&str>) -> Result<(Config, N
     let peer_address = peer_address.trim_start_matches(TLS_SCHEME);
     if requires_tls && tls_dir.is_none() {
         let error = CliError::new(Exit::USAGE, "the cluster uses TLS, but there is no certificate in .overlay/tls");
-        return Err(error.hint("run `overlay tls init HOST` on the first host, and copy the files that it names"));
+        return Err(
+            error.hint("run `overlay cluster tls init HOST` on the first host, and copy the files that it names")
+        );
     }
     let resolved = if peer_address.is_empty() { Ok(Vec::new()) } else { resolve(peer_address) };
     let key = ClusterKey::parse(secret).unwrap_or_else(local_state::key);
@@ -81,7 +83,8 @@ pub fn join(arguments: &NodeArgs, invitation: Option<&str>) -> Result<(Config, N
         let address = choose_address(arguments, &peers, previous.as_ref())?;
         if let Some(dir) = &tls_dir {
             // Checked before the node becomes a member and its token is used up.
-            let hint = format!("run `overlay tls init {}` on the first host, or change --advertise", address.host);
+            let hint =
+                format!("run `overlay cluster tls init {}` on the first host, or change --advertise", address.host);
             NodeTls::open(dir, &address.host).map_err(|error| CliError::from_error(Exit::USAGE, &error).hint(hint))?;
         }
         let application = JoinApplication {
@@ -229,7 +232,7 @@ fn resolve(name: &str) -> std::io::Result<Vec<SocketAddr>> {
 
 fn invalid_address_error(name: &str, error: &std::io::Error) -> CliError {
     CliError::with_cause(Exit::USAGE, format!("invalid node address {name:?}"), error)
-        .hint("use HOST:PORT, or HOST:PORT#TOKEN as printed by `overlay join-token`")
+        .hint("use HOST:PORT, or HOST:PORT#TOKEN as printed by `overlay cluster join-token`")
 }
 
 /// Chooses the address at which other nodes reach this one. Uses `--advertise` if given. Otherwise uses the local

@@ -8,7 +8,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use crate::support::csv_text::{self, UTC, assert_same};
 use crate::support::program::{TestSandbox, eventually};
 
-/// Returns the dates that a node stores, according to `overlay partitions`.
+/// Returns the dates that a node stores, according to `overlay inspect partitions`.
 fn stored_dates(sandbox: &TestSandbox, id: &str) -> Vec<String> {
     let listing = sandbox.run_expecting(&["partitions", "--format", "csv"], 0, &[]);
     let rows = listing.lines().skip(1).map(csv_text::cells).filter(|cells| cells[5] == id);

@@ -1,4 +1,4 @@
-//! Tests `overlay bench`, `overlay test`, and the CLI's retries of rejected queries.
+//! Tests `overlay cluster bench`, `overlay cluster self-test`, and the CLI's retries of rejected queries.
 
 use rustix::process::Signal;
 use serde_json::{Value, json};

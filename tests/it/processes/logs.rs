@@ -1,4 +1,4 @@
-//! Tests `overlay logs` for nodes that are running, have stopped or do not exist.
+//! Tests `overlay inspect logs` for nodes that are running, have stopped or do not exist.
 
 use std::fs;
 
@@ -30,7 +30,7 @@ fn shows_and_follows_log_tail() {
         (!e_follower.stdout_text().is_empty() && !d_follower.stdout_text().is_empty()).then_some(())
     });
     sandbox.kill("D");
-    d_follower.wait().assert_exit(4, &["lost the connection to D", "overlay logs D"]);
+    d_follower.wait().assert_exit(4, &["lost the connection to D", "overlay inspect logs D"]);
     assert_eq!(sandbox.run_expecting(&["down", "--only", "E"], 0, &[]), "E stopped\n");
     let output = e_follower.wait();
     output.assert_exit(0, &["E has stopped"]);

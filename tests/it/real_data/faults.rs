@@ -10,7 +10,7 @@ use super::{REFERENCE_QUERY, lock_real_data, reference_rows};
 use crate::support::csv_text::{UTC, assert_same, cells, parse_result};
 use crate::support::program::{ProcessOutput, TestSandbox, eventually};
 
-/// Returns the dates that F stores, according to `overlay partitions`.
+/// Returns the dates that F stores, according to `overlay inspect partitions`.
 fn dates_of_f(sandbox: &TestSandbox) -> Vec<String> {
     let listing = sandbox.run_expecting(&["partitions", "--format", "csv"], 0, &[]);
     let rows_on_f = listing.lines().skip(1).map(cells).filter(|row| row[5] == "F");

@@ -21,7 +21,7 @@ export function SignIn() {
     <form class="sign-in" onSubmit={submit}>
       <Empty icon={KeyRound} title="Sign in to this cluster">
         <span>
-          An administrator creates tokens with <code>overlay token create</code>.
+          An administrator creates tokens with <code>overlay cluster token create</code>.
         </span>
       </Empty>
       {sessionToken.value && <Notice tone="bad">Not signed in: {streamError.value?.message}.</Notice>}

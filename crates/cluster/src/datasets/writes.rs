@@ -31,7 +31,7 @@ const TAG_BYTES_MAX: usize = 64;
 /// The reason why a write is rejected.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum DatasetError {
-    #[error("dataset {0:?} does not exist; see `overlay dataset list`")]
+    #[error("dataset {0:?} does not exist; see `overlay table list`")]
     Unknown(String),
     #[error("dataset {0:?} already exists")]
     AlreadyExists(String),

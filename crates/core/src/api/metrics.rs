@@ -1,7 +1,7 @@
 //! Metric definitions.
 //!
 //! Each row of a table defines the name, type, kind, unit and description of one metric. The structs, the wire
-//! conversions, `overlay metrics` and the Prometheus output are all generated from these tables.
+//! conversions, `overlay inspect metrics` and the Prometheus output are all generated from these tables.
 //!
 //! To add a metric, add a row here, assign it a field number in `overlay.proto`, and fill in its value where metrics
 //! are collected. Omitting any of these steps is a compile error. A row's description must fit on one line.

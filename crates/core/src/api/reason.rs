@@ -168,7 +168,7 @@ reasons! {
     /// The message is malformed, for example because a number is out of range or a field is missing.
     Malformed = "MALFORMED", InvalidArgument, 400, "08P01", USAGE;
     /// The dataset was never added, its name is already in use, or the change to it is invalid.
-    InvalidDatasetRequest = "DATASET", InvalidArgument, 400, "42P01", USAGE, "see `overlay dataset list`";
+    InvalidDatasetRequest = "DATASET", InvalidArgument, 400, "42P01", USAGE, "see `overlay table list`";
     /// The uploaded data is unreadable, has invalid rows, or does not fit the table.
     InvalidRows = "INVALID_ROWS", InvalidArgument, 400, "22000", USAGE;
     /// The strategy name is unknown.
@@ -247,10 +247,10 @@ reasons! {
     NotSynchronized = "NOT_SYNCHRONIZED", Unavailable, 503, "57P03", FAILED, "check `overlay status`, then retry";
     /// Too few members are reachable to make a change, or to confirm that a result is current.
     NoMajority = "NO_MAJORITY", Unavailable, 503, "57P03", FAILED,
-        "start or reconnect the other members; if they are lost for good, see `overlay force-majority`";
+        "start or reconnect the other members; if they are lost for good, see `overlay cluster force-majority`";
     /// A write was interrupted and may or may not have taken effect.
     OutcomeUnknown = "OUTCOME_UNKNOWN", Unavailable, 503, "40003", FAILED,
-        "check `overlay dataset list`; repeating `overlay import` is safe";
+        "check `overlay table list`; repeating `overlay import` is safe";
     /// A link failed while it was in use.
     NoLink = "NO_LINK", Unavailable, 503, "08006", FAILED;
     /// A node that computed a part of the statement stopped responding.
@@ -271,7 +271,7 @@ reasons! {
     Conflict = "CONFLICT", FailedPrecondition, 409, "55000", FAILED;
     /// A dataset was changed on both sides of a network split.
     DatasetConflict = "DATASET_CONFLICT", FailedPrecondition, 409, "55000", FAILED,
-        "list the conflicts with `overlay dataset conflicts`, then run `overlay dataset resolve NAME`, \
+        "list the conflicts with `overlay table conflicts`, then run `overlay table resolve NAME`, \
              optionally with `--keep NODE`";
     /// The configurations of two nodes differ.
     Fingerprint = "FINGERPRINT", FailedPrecondition, 409, "55000", FAILED;
@@ -284,14 +284,16 @@ reasons! {
              configuration";
     /// The access token is missing, unknown, expired or revoked.
     AccessToken = "ACCESS_TOKEN", Unauthenticated, 401, "28P01", USAGE,
-        "get a token from an administrator (`overlay token create`); the CLI and Python read it from OVERLAY_TOKEN";
+        "get a token from an administrator (`overlay cluster token create`); the CLI and Python read it from \
+         OVERLAY_TOKEN";
     /// The role, the team or the tables of the access token do not allow the request.
     Forbidden = "FORBIDDEN", PermissionDenied, 403, "42501", USAGE;
     /// An access token cannot be created, listed or revoked as requested.
     TokenRequest = "TOKEN_REQUEST", FailedPrecondition, 409, "55000", USAGE;
     /// The join token is invalid or has already been used.
     JoinToken = "JOIN_TOKEN", FailedPrecondition, 401, "28000", USAGE,
-        "create a token by running `overlay join-token` in the directory that contains the cluster's configuration";
+        "create a token by running `overlay cluster join-token` in the directory that contains the cluster's \
+         configuration";
     /// A node tried to join with the identity of a node that has left the cluster.
     HasLeft = "HAS_LEFT", FailedPrecondition, 409, "55000", FAILED;
     /// Removing the node would lose partitions that no other live member has.

@@ -1,4 +1,4 @@
-//! The live view of a cluster that the console, `overlay status --watch` and `overlay bench` display.
+//! The live view of a cluster that the console, `overlay status --watch` and `overlay cluster bench` display.
 //!
 //! The JSON form of these types is part of the HTTP API; see `docs/reference/snapshot.md`. The size of a snapshot
 //! depends on the numbers of nodes, teams and tables, but not on the load or the number of partitions.
@@ -56,9 +56,9 @@ pub struct NodeSnapshot {
     pub partitions: u64,
     pub rows: u64,
     pub cores: u32,
-    /// Whether `overlay pause` has suspended the process.
+    /// Whether `overlay fault pause` has suspended the process.
     pub paused: bool,
-    /// The delay that `overlay slow` adds to the node's messages.
+    /// The delay that `overlay fault slow` adds to the node's messages.
     pub delay_ms: u64,
     /// `None` if the node did not respond to the reporting node.
     pub metrics: Option<NodeMetrics>,
@@ -101,7 +101,7 @@ pub enum LinkState {
     /// Both ends report the link.
     Up,
     Down,
-    /// `overlay cut` has disabled the link.
+    /// `overlay fault cut` has disabled the link.
     Cut,
 }
 

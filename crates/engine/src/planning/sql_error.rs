@@ -288,7 +288,7 @@ pub fn unknown_table_message(name: &str, tables: &[&str]) -> String {
     }
     format!(
         "table \"{name}\" was modified on both sides of a network split and has conflicting versions {}; run \
-             `overlay dataset resolve` to choose one",
+             `overlay table resolve` to choose one",
         versions.join(", ")
     )
 }

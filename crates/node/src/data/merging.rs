@@ -209,7 +209,7 @@ impl DatasetWriter {
         }
         let message = format!(
             "nothing was changed: {expired} of {} {} expired; the retention period of table {:?} begins on {}; omit \
-             the older rows, or extend the period with `overlay dataset retain`",
+             the older rows, or extend the period with `overlay table retain`",
             plural(total, "row"),
             agree(expired, "has", "have"),
             request.name,

@@ -73,7 +73,7 @@ impl DatasetWriter {
         let Some((sides, retry_delay)) = self.due_merge(name)? else { return Ok(()) };
         self.commit_merge(name).await.inspect_err(|failure| {
             if retry_delay == RETRY_DELAY_MIN {
-                let hint = "see `overlay dataset conflicts`";
+                let hint = "see `overlay table conflicts`";
                 tracing::warn!(dataset = name, error = %failure, hint, "cannot merge the sides of a network split");
             }
             let failed = FailedMerge { sides, failure: failure.clone(), failed_at: Instant::now(), retry_delay };

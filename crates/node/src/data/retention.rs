@@ -108,7 +108,7 @@ impl DatasetWriter {
                 tracing::warn!(
                     dataset = name,
                     hours_since_last_pass = unix_ms.saturating_sub(entry.expiry.unix_ms) / 3_600_000,
-                    hint = format!("if the clocks are right, run `overlay dataset retain {name} {retention}`"),
+                    hint = format!("if the clocks are right, run `overlay table retain {name} {retention}`"),
                     "retention is paused: the clock has advanced further than the elapsed time explains"
                 );
                 ((catalog.pause_expiry(name, &author), BTreeSet::new()), Ok(()))
@@ -120,7 +120,7 @@ impl DatasetWriter {
         trimming
     }
 
-    /// Plans `overlay dataset retain`. The operator vouches for the time, so this also ends a pause.
+    /// Plans `overlay table retain`. The operator vouches for the time, so this also ends a pause.
     pub(super) async fn plan_retention(
         &self,
         catalog: &DatasetCatalog,

@@ -78,7 +78,7 @@ impl Membership {
 /// Returns all tokens. Fails unless this node leads a cluster with authentication.
 pub async fn list(node: &NodeContext) -> Result<Vec<AccessToken>, Failure> {
     if !node.membership.config().uses_tls() {
-        let message = "this cluster has no authentication; run `overlay tls init` and follow its instructions";
+        let message = "this cluster has no authentication; run `overlay cluster tls init` and follow its instructions";
         return Err(node.fail(Reason::TokenRequest, message));
     }
     node.ensure_synchronized_leader(OPERATION).await?;
@@ -115,7 +115,9 @@ pub async fn revoke(node: &NodeContext, name: &str) -> Result<(), Failure> {
     let named = list(node).await?.into_iter().filter(|token| token.name == name);
     let revoked: Vec<_> = named.map(|token| AccessToken { is_revoked: true, ..token }).collect();
     if revoked.is_empty() {
-        return Err(node.fail(Reason::TokenRequest, format!("no token is named {name}; see `overlay token list`")));
+        return Err(
+            node.fail(Reason::TokenRequest, format!("no token is named {name}; see `overlay cluster token list`"))
+        );
     }
     replicate(node, revoked).await
 }

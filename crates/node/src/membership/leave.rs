@@ -102,7 +102,7 @@ impl DepartureManager {
             if !is_running && may_write_alone {
                 let message = format!(
                     "{id} is unreachable, and in the write mode `available` it may have acknowledged writes that no other \
-                     member has; start it again, or abandon them with `overlay leave {id} --force`"
+                     member has; start it again, or abandon them with `overlay cluster leave {id} --force`"
                 );
                 return Err(self.node.fail(Reason::LastReplica, message));
             }
@@ -174,7 +174,7 @@ impl DepartureManager {
             "is not a member of this cluster; see `overlay status`"
         } else if !membership.config().is_removable(id) {
             "is defined in the configuration file. To remove it, delete it from the configuration file on every \
-                 host and restart the nodes; first check with `overlay partitions` that other nodes hold its \
+                 host and restart the nodes; first check with `overlay inspect partitions` that other nodes hold its \
                  partitions"
         } else if topology.members.len() == 1 {
             "is the only member of this cluster"
@@ -244,7 +244,7 @@ impl DepartureManager {
             ),
             false => format!(
                 "{id} is unreachable, and {count} of its partitions would lose the last replica; start it again, or \
-                 abandon them with `overlay leave {id} --force`"
+                 abandon them with `overlay cluster leave {id} --force`"
             ),
         };
         let dates = lost.iter().take(DATES_MAX).map(|partition| partition.date_label()).collect();

@@ -143,7 +143,7 @@ impl Backup<'_> {
         for sides in entries.chunk_by(|a, b| a.0 == b.0) {
             let (name, entry) = &sides[0];
             if sides.len() > 1 {
-                snapshot.omissions.push(format!("table {name}, which has a conflict; see `overlay dataset conflicts`"));
+                snapshot.omissions.push(format!("table {name}, which has a conflict; see `overlay table conflicts`"));
                 continue;
             }
             match self.add_table(name, entry, &mut snapshot, progress).await {

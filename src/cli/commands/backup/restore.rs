@@ -104,7 +104,7 @@ fn check_empty(entries: &[(String, DatasetEntry)], snapshot: &Snapshot) -> Resul
     for (name, entry) in entries.iter().filter(|(name, _)| !staging_names.contains(name)) {
         if !snapshot.tables.iter().any(|table| table.name == *name && is_restored(table, entry)) {
             let message = format!("the cluster is not empty: its table {name:?} does not match the snapshot");
-            let hint = format!("restore into a new cluster, or discard the table with `overlay dataset remove {name}`");
+            let hint = format!("restore into a new cluster, or discard the table with `overlay table remove {name}`");
             return Err(CliError::new(Exit::FAILED, message).hint(hint));
         }
     }

@@ -1,4 +1,4 @@
-//! `overlay dataset list`, `show` and `conflicts`: print catalog entries.
+//! `overlay table list`, `show` and `conflicts`: print catalog entries.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -143,7 +143,7 @@ pub fn show(name: String, entry: DatasetEntry, format: ListFormat) -> Result<Exi
     }
     if let Some(retention) = entry.paused_retention() {
         println!("retention is paused: {PAUSE_CAUSE}");
-        println!("if the clocks are right, run `overlay dataset retain {name} {retention}`");
+        println!("if the clocks are right, run `overlay table retain {name} {retention}`");
     }
     if entry.origin == Origin::Configured {
         println!("configured: it follows its directory until it is first changed");

@@ -1,4 +1,4 @@
-//! `overlay dataset export`: writes a dataset as CSV, a Delta table, or a Parquet cache that can be imported again.
+//! `overlay table export`: writes a dataset as CSV, a Delta table, or a Parquet cache that can be imported again.
 
 use std::fs;
 use std::io;

@@ -1,4 +1,4 @@
-//! `overlay dataset`: lists, edits and removes the datasets of a running cluster.
+//! `overlay table`: lists, edits and removes the datasets of a running cluster.
 //!
 //! - [`describe`] prints catalog entries.
 //! - [`export`] downloads a dataset and writes it to files.
@@ -31,7 +31,7 @@ type NamedEntries = Vec<(String, DatasetEntry)>;
 /// Explains why the retention of a table is paused.
 pub(super) const PAUSE_CAUSE: &str = "the clock has advanced further than the elapsed time explains";
 
-/// Runs a `dataset` subcommand.
+/// Runs a `table` subcommand.
 pub fn run(global: &GlobalArgs, command: DatasetCommand) -> Result<Exit, CliError> {
     let runtime = target::io_runtime()?;
     let client = target::leader_client(global, &runtime)?;
@@ -150,7 +150,7 @@ pub(super) fn adoption_note(name: &str) -> String {
 pub(super) fn hidden_table_message(name: &str) -> String {
     format!(
         "a configured and an imported table are both named {name}; rename the imported one with \
-         `overlay dataset rename {name} NEW_NAME`"
+         `overlay table rename {name} NEW_NAME`"
     )
 }
 
@@ -174,6 +174,6 @@ pub(super) fn find_entry<'a>(entries: &'a NamedEntries, name: &str) -> Result<Op
         }
         (entry, None) => Ok(entry),
         _ => Err(CliError::new(Exit::FAILED, format!("dataset {name:?} was changed on both sides of a network split"))
-            .hint("list the sides with `overlay dataset conflicts`, then run `overlay dataset resolve`")),
+            .hint("list the sides with `overlay table conflicts`, then run `overlay table resolve`")),
     }
 }

@@ -46,10 +46,10 @@ impl Invocation {
         ];
         if let [.., previous, node] = route {
             let note = format!(
-                "{node} served the range query through {previous}. Cut that link and repeat the query. `heal` restores \
-                 it. Also try `pause {node}`, `slow {node} 200ms` or `kill {node}`."
+                "{node} served the range query through {previous}. Cut that link and repeat the query. `fault heal` \
+                 restores it. Also try `fault pause {node}`, `fault slow {node} 200ms` or `fault kill {node}`."
             );
-            commands.push(entry(&note, &format!("cut {previous}-{node}")));
+            commands.push(entry(&note, &format!("fault cut {previous}-{node}")));
         }
         commands.push(entry("Stop the cluster:", "down"));
         commands.push((

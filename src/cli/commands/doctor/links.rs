@@ -24,7 +24,10 @@ pub fn check_links(config: &Config, probes: &[Probe]) -> Vec<Finding> {
             (Some(false), Some(true)) => findings.push(one_way_finding(config, probes, b, a)),
             (Some(false), Some(false)) => {
                 let text = format!("{a} and {b} are both running, but neither can reach the other");
-                findings.push(Finding::problem(text, format!("see `overlay logs {a}` and `overlay logs {b}`")));
+                findings.push(Finding::problem(
+                    text,
+                    format!("see `overlay inspect logs {a}` and `overlay inspect logs {b}`"),
+                ));
             }
             _ => unchecked_links.push(format!("{a}–{b}")),
         }
@@ -70,7 +73,7 @@ fn one_way_finding(config: &Config, probes: &[Probe], from: &NodeId, to: &NodeId
     let text = format!("one-way link: {from} reaches {to}, but {to} cannot reach {from}");
     let endpoint = config.process(from).map(|process| format!("TCP port {} on {}", process.port, process.host));
     let endpoint = endpoint.unwrap_or_default();
-    let hint = format!("allow connections from {to} to {endpoint}; for the error, see `overlay logs {to}`");
+    let hint = format!("allow connections from {to} to {endpoint}; for the error, see `overlay inspect logs {to}`");
     Finding::problem(text, hint)
 }
 

@@ -57,13 +57,14 @@ pub fn check_configuration(global_args: &GlobalArgs, target: &Target, local_ids:
     findings.extend(check_cluster_key(config, local_nodes.iter().any(|process| process.id == config.leader().id)));
     findings.extend(local_nodes.first().filter(|_| config.uses_tls()).map(|process| {
         match NodeTls::open(&config.tls_dir(), &process.host).map(|tls| tls.renewal_warning()) {
-            Ok(Some(warning)) => {
-                Finding::warning(warning, "renew it; `overlay tls init` renews the certificates that it created")
-            }
+            Ok(Some(warning)) => Finding::warning(
+                warning,
+                "renew it; `overlay cluster tls init` renews the certificates that it created",
+            ),
             Ok(None) => Finding::ok(format!("the TLS certificate is valid for {}", process.host)),
             Err(error) => Finding::warning(
                 error.to_string(),
-                "run `overlay tls init` on one host, and copy the files that it names",
+                "run `overlay cluster tls init` on one host, and copy the files that it names",
             ),
         }
     }));
@@ -126,7 +127,10 @@ fn check_port(target: &Target, probe: &Probe) -> Finding {
         }
         _ if is_running => {
             let message = format!("{id} is running{pid}, but does not respond at {address}");
-            Finding::problem(message, format!("see `overlay logs {id}`; if it hangs, run `overlay down --only {id}`"))
+            Finding::problem(
+                message,
+                format!("see `overlay inspect logs {id}`; if it hangs, run `overlay down --only {id}`"),
+            )
         }
         _ => match try_bind(address) {
             Ok(()) => Finding::ok(format!("{id}: {address} is free; {id} is not running")),

@@ -90,7 +90,7 @@ fn run_checks(global_args: &GlobalArgs, report: &mut DoctorReport) -> Result<(),
     node_findings.extend(nodes::check_majority(&probes));
     report.add("nodes", node_findings);
     let fault_warning = lessons::active_faults(&target.config).map(|faults| {
-        Finding::warning(format!("injected faults: {faults}"), format!("remove them with `overlay{flag} heal`"))
+        Finding::warning(format!("injected faults: {faults}"), format!("remove them with `overlay{flag} fault heal`"))
     });
     report.add("links", fault_warning.into_iter().chain(links::check_links(&target.config, &probes)).collect());
     report.add("this host", host_sharing::check_host_sharing(&target.config, &local_ids, &probes));

@@ -13,7 +13,7 @@ pub fn check(probes: &[Probe], config_flag: &str) -> Vec<Finding> {
     for id in full_members.map(|member| &member.process_id).collect::<BTreeSet<_>>() {
         findings.push(Finding::problem(
             format!("the disk of {id} is full or read-only, so {id} stores no new partitions"),
-            format!("free space in its state directory, or run `overlay{config_flag} dataset remove TABLE`"),
+            format!("free space in its state directory, or run `overlay{config_flag} table remove TABLE`"),
         ));
     }
     for status in statuses() {

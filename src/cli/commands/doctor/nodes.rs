@@ -20,7 +20,7 @@ pub fn check_majority(probes: &[Probe]) -> Vec<Finding> {
     let statuses = probes.iter().filter_map(Probe::status);
     let by_leader: BTreeMap<_, _> =
         statuses.filter_map(|status| Some((&status.leader, status.no_majority.as_ref()?))).collect();
-    let hint = "start or reconnect the unreachable members; if they are lost, see `overlay force-majority`";
+    let hint = "start or reconnect the unreachable members; if they are lost, see `overlay cluster force-majority`";
     // Like a stopped node, this is normal while the hosts are started one after another.
     by_leader.into_values().map(|reason| Finding::warning(describe_no_majority(reason), hint)).collect()
 }
@@ -78,7 +78,9 @@ pub fn check_joined_nodes(target: &Target, probes: &[Probe], config_flag: &str) 
     let unreachable = joined_members.filter(|member| !status.can_reach(&member.process_id));
     let finding = |member: &MemberStatus| {
         let id = &member.process_id;
-        let hint = format!("restart it with its original command, or remove it with `overlay{config_flag} leave {id}`");
+        let hint = format!(
+            "restart it with its original command, or remove it with `overlay{config_flag} cluster leave {id}`"
+        );
         Finding::warning(format!("{id} (joined at run time) is {} at {}", member.state, member.address), hint)
     };
     unreachable.map(finding).collect()
@@ -147,7 +149,10 @@ fn check_status(target: &Target, probe: &Probe, status: &NodeStatus, clock: &Clo
     }
     if status.state == "waiting" || !status.waiting_for.is_empty() {
         let message = format!("{id} {location} is {} (blocked by: {})", status.state, status.waiting_for);
-        return Finding::warning(message, format!("start the nodes that it is waiting for; see `overlay logs {id}`"));
+        return Finding::warning(
+            message,
+            format!("start the nodes that it is waiting for; see `overlay inspect logs {id}`"),
+        );
     }
     let own_version = env!("CARGO_PKG_VERSION");
     if status.version != own_version {

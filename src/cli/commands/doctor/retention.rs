@@ -12,7 +12,7 @@ pub async fn check(client: &Client, config_flag: &str) -> Vec<Finding> {
     let Ok(Ok(entries)) = tokio::time::timeout(PROBE_TIMEOUT, list).await else { return Vec::new() };
     let findings = entries.iter().filter_map(|(name, entry)| {
         let period = entry.paused_retention()?;
-        let hint = format!("if the clocks are right, run `overlay{config_flag} dataset retain {name} {period}`");
+        let hint = format!("if the clocks are right, run `overlay{config_flag} table retain {name} {period}`");
         Some(Finding::warning(format!("retention of {name} is paused: {PAUSE_CAUSE}"), hint))
     });
     findings.collect()

@@ -1,4 +1,4 @@
-//! Imports the two kinds of directory whose schema is known: hourly AirNow files, and the output of `dataset export`.
+//! Imports the two kinds of directory whose schema is known: hourly AirNow files, and the output of `table export`.
 
 use std::collections::BTreeSet;
 use std::io::ErrorKind;

@@ -124,7 +124,7 @@ impl Import<'_> {
                 );
                 tokio::time::timeout(COMMIT_TIMEOUT, write).await.map_err(|_| {
                     CliError::new(Exit::INTERRUPTED, "interrupted; the import may still take effect as a whole")
-                        .hint("check `overlay dataset list`; repeating the import is safe")
+                        .hint("check `overlay table list`; repeating the import is safe")
                 })?
             }
         };
