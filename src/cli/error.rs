@@ -47,8 +47,8 @@ impl CliError {
         let exit = reason_of(failure).map_or(Exit::FAILED, |reason| reason.row().exit);
         let mut causes = Vec::new();
         let node = failure.node.as_ref().map(|node| format!("node {node}"));
-        let route = (!failure.route.is_empty())
-            .then(|| format!("route {}", overlay_core::ids::join_ids(&failure.route, " → ")));
+        let route =
+            (failure.route.len() > 1).then(|| format!("route {}", overlay_core::ids::join_ids(&failure.route, " → ")));
         let location = node.into_iter().chain(route).collect::<Vec<_>>().join(", ");
         if !location.is_empty() {
             causes.push(format!("{} at {location} (request sent to {address})", failure.kind.name()));

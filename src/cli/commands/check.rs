@@ -8,7 +8,7 @@ use super::call_leader;
 use crate::cli::arguments::{GlobalArgs, ListArgs, ListFormat};
 use crate::cli::error::{CliError, Exit};
 use crate::cli::output::table::format_count;
-use crate::cli::output::{Column, tabulate, to_json};
+use crate::cli::output::{Column, NO_TEAM, tabulate, to_json};
 
 /// Prints the admission statistics. Exits with 1 if the Leader is not healthy.
 pub fn run(global: &GlobalArgs, arguments: &ListArgs) -> Result<Exit, CliError> {
@@ -59,7 +59,10 @@ fn render(metrics: &Metrics) -> String {
         (">wait p99", |flow| flow.wait_p99_us.map(millis).unwrap_or_default()),
         (">charged", |flow| format!("{:.3} s", flow.charged_us as f64 / 1e6)),
     ];
-    text + &tabulate(&metrics.flows, &columns).render()
+    let mut table = tabulate(&metrics.flows, &columns);
+    // A single node can still divide its queue between teams.
+    table.omit_cluster_columns(metrics.members == 1 && metrics.flows.iter().all(|flow| flow.flow == NO_TEAM));
+    text + &table.render()
 }
 
 fn millis(us: u64) -> String {

@@ -35,9 +35,12 @@ pub fn run(global: &GlobalArgs, file: Option<PathBuf>, rolling: bool) -> Result<
             node.neighbors.iter().map(|id| id.as_str()).collect::<Vec<_>>().join(" "),
         ]);
     }
+    let is_single_node = config.processes.len() == 1;
+    table.omit_cluster_columns(is_single_node);
     print!("{}", table.render());
     for (team, settings) in &config.teams {
         match settings.range {
+            Some(DateRange::ALL) if is_single_node && config.teams.len() == 1 => {}
             Some(DateRange::ALL) => println!("team {team}: all dates, weight {}", settings.weight),
             Some(range) => println!("team {team}: {} to {}, weight {}", range.from, range.to, settings.weight),
             None => println!("team {team}: no date range (accounting only), weight {}", settings.weight),

@@ -11,7 +11,7 @@ use overlay_core::api::prometheus::{self, ScrapeFormat};
 use super::metrics_table;
 use crate::cli::arguments::{GlobalArgs, MetricsArgs, MetricsFormat, OverrideArgs};
 use crate::cli::error::{CliError, Exit};
-use crate::cli::output::table::TextTable;
+use crate::cli::output::table::{CLUSTER_COLUMNS, TextTable};
 use crate::cli::output::to_json;
 use crate::cli::target::{self, Target};
 
@@ -101,7 +101,9 @@ fn render(snapshots: &[Metrics], format: MetricsFormat, all_nodes: bool) -> Resu
         MetricsFormat::Table => {
             let mut table = TextTable::new(&["metric", "value"]);
             for metrics in snapshots {
-                scalar_fields(metrics)?.into_iter().for_each(|(name, value)| table.add_row(vec![name, value]));
+                let mut fields = scalar_fields(metrics)?;
+                fields.retain(|(name, _)| metrics.members != 1 || !CLUSTER_COLUMNS.contains(&name.as_str()));
+                fields.into_iter().for_each(|(name, value)| table.add_row(vec![name, value]));
             }
             Ok(table.render())
         }

@@ -41,7 +41,9 @@ fn render_nodes(snapshots: &[Metrics]) -> String {
         (">rows", |metrics| format_count(metrics.rows_held)),
         (">data", |metrics| format_bytes(metrics.data_bytes_held)),
     ];
-    tabulate(snapshots, &columns).render()
+    let mut table = tabulate(snapshots, &columns);
+    table.omit_cluster_columns(snapshots.iter().all(|metrics| metrics.members == 1));
+    table.render()
 }
 
 /// Renders each node's current load and recent output rate. A "turn" in a metric's name is a CPU time slice.

@@ -72,6 +72,7 @@ fn render_matrix(status: &NodeStatus) -> String {
         assigned_count += partition.target_nodes.len();
         present_count += partition.target_nodes.iter().filter(|node| partition.replica_nodes.contains(node)).count();
     }
+    table.omit_cluster_columns(status.is_single_node());
     format!(
         "{}{present_count} of {} {} in place\n",
         table.render(),

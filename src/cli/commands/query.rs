@@ -169,7 +169,7 @@ pub fn run_until(
     if !options.quiet {
         // A closed stderr is no reason to fail.
         let mut stderr = std::io::stderr();
-        let _ = stderr.write_all(footer::render(&footer, options.local).as_bytes());
+        let _ = stderr.write_all(footer::render(&footer).as_bytes());
         if options.verbose {
             let _ = stderr.write_all(chunks.render().as_bytes());
             let client_timing = (!options.local).then_some(timing);

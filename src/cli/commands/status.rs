@@ -137,6 +137,7 @@ pub fn render(status: &NodeStatus, target: Option<&Target>) -> String {
             pid.map(|pid| pid.to_string()).unwrap_or_default(),
         ]);
     }
+    table.omit_cluster_columns(status.is_single_node());
     let mut text = table.render();
     // Count each partition once, regardless of how many replicas, datasets or versions contain it.
     let available = status.partitions.iter().filter(|partition| !partition.replica_nodes.is_empty());

@@ -67,6 +67,7 @@ fn render(trace: &Trace) -> String {
     let mut table = TextTable::new(&["node", "role", "team", "state", ">partitions", ">rows", ">link", ">elapsed"]);
     let mut failures = Vec::new();
     add_subtree(&mut table, &mut failures, &trace.root, "", "", None);
+    table.omit_cluster_columns(trace.root.branches.is_empty() && trace.unreachable_nodes.is_empty());
     let mut text = table.render();
     text.extend(failures.into_iter().map(|failure| failure + "\n"));
     for node in &trace.unreachable_nodes {

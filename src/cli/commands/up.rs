@@ -311,6 +311,7 @@ fn render(target: &Target, statuses: &[NodeStatus]) -> String {
             status.pid.to_string(),
         ]);
     }
+    table.omit_cluster_columns(statuses.iter().all(NodeStatus::is_single_node));
     table.render()
 }
 

@@ -12,7 +12,7 @@ use super::table::{TextTable, format_bytes, format_count, terminal_width};
 use super::unassigned_days;
 
 /// Renders the row count, elapsed time, scan volume, routes, coverage and query id.
-pub fn render(footer: &Footer, is_local: bool) -> String {
+pub fn render(footer: &Footer) -> String {
     let coverage = &footer.coverage;
     let source = match footer.is_cached {
         true => "cached".to_owned(),
@@ -30,14 +30,12 @@ pub fn render(footer: &Footer, is_local: bool) -> String {
         text.push_str(&format!("; queued {:.3} s", footer.queue_time.as_secs_f64()));
     }
     text.push('\n');
-    if !is_local {
+    if has_routes(footer) {
         let mut routes: Vec<String> = footer.work.iter().map(|work| format_route(footer, &work.route)).collect();
         routes.sort();
         routes.dedup();
-        if !routes.is_empty() {
-            let legend = if footer.adopted_links.is_empty() { "" } else { "   (⇢ marks an adopted link)" };
-            text.push_str(&format!("routes: {}{legend}\n", routes.join(", ")));
-        }
+        let legend = if footer.adopted_links.is_empty() { "" } else { "   (⇢ marks an adopted link)" };
+        text.push_str(&format!("routes: {}{legend}\n", routes.join(", ")));
     }
     text.push_str(&format!("coverage: {}", coverage_counts(coverage)));
     // A result that did not involve a Leader has no query id.
@@ -51,6 +49,11 @@ pub fn render(footer: &Footer, is_local: bool) -> String {
         text.push_str("PARTIAL: this result omits the rows of the missing partitions\n");
     }
     text
+}
+
+/// Returns whether any node but the Leader has worked on the query.
+fn has_routes(footer: &Footer) -> bool {
+    footer.work.iter().any(|work| work.route.len() > 1)
 }
 
 /// Prints the warning for a result that is possibly stale. `--quiet` does not suppress it, because no exit code shows it.
@@ -134,6 +137,7 @@ pub fn render_work(footer: &Footer, timing: Option<&ClientTiming>) -> String {
             String::new(),
         ]);
     }
+    table.omit_cluster_columns(!has_routes(footer));
     if !work.is_empty() {
         text.push('\n');
         text.push_str(&table.render_within(width));

@@ -36,6 +36,8 @@ pub(crate) mod unassigned_days;
 
 pub use format::{OutputFileFormat, OutputFormat};
 
+/// The name under which queries without a team are counted.
+pub const NO_TEAM: &str = "none";
 /// Maximum number of rows printed to a terminal if no format was specified.
 const TERMINAL_ROWS_MAX: usize = 40;
 /// The hint printed when the default table omits rows, columns or text.

@@ -6,6 +6,7 @@ use overlay_core::api::snapshot::{ClusterSnapshot, LinkState, NodeMetrics, NodeS
 use overlay_core::ids::join_ids;
 use overlay_core::plural::plural;
 
+use super::NO_TEAM;
 use super::table::{TextTable, format_count};
 
 /// Moves the cursor home and clears the screen.
@@ -38,6 +39,7 @@ pub fn render_nodes(snapshot: &ClusterSnapshot) -> String {
         let (partitions, rows) = hosts.entry(host).or_default();
         (*partitions, *rows) = (*partitions + node.partitions, *rows + node.rows);
     }
+    table.omit_cluster_columns(snapshot.nodes.len() == 1);
     let mut text = table.render();
     for link in snapshot.links.iter().filter(|link| link.state != LinkState::Up) {
         text +=
@@ -65,12 +67,18 @@ fn activity(node: &NodeSnapshot) -> String {
     }
 }
 
+/// Returns whether teams matter. On a single node, they do only once a query has named one.
+fn has_teams(snapshot: &ClusterSnapshot) -> bool {
+    snapshot.nodes.len() > 1
+        || snapshot.teams.iter().any(|team| team.team != NO_TEAM && team.admitted + team.rejected > 0)
+}
+
 /// Renders the queue, the share and the latency of each team.
 pub fn render_teams(snapshot: &ClusterSnapshot) -> String {
     let header = ["team", ">running", ">queued", ">rejected", ">share %", ">due %", ">p50 ms", ">p99 ms"];
     let mut table = TextTable::new(&header);
     let number = |value: Option<f64>, scale: f64| value.map_or("-".to_owned(), |value| format!("{:.1}", value * scale));
-    for team in &snapshot.teams {
+    for team in snapshot.teams.iter().filter(|team| has_teams(snapshot) || team.team == NO_TEAM) {
         table.add_row(vec![
             team.team.clone(),
             team.running.to_string(),
@@ -82,6 +90,7 @@ pub fn render_teams(snapshot: &ClusterSnapshot) -> String {
             number(team.latency_p99_ms, 1.0),
         ]);
     }
+    table.omit_cluster_columns(!has_teams(snapshot));
     table.render()
 }
 
@@ -104,6 +113,7 @@ pub fn render_tables_and_queries(snapshot: &ClusterSnapshot) -> String {
             statement.take(STATEMENT_COLUMNS).collect(),
         ]);
     }
+    queries.omit_cluster_columns(!has_teams(snapshot));
     format!("{}\n{}", tables.render(), queries.render())
 }
 

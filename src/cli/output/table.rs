@@ -22,6 +22,8 @@ const NAME_WIDTH_MIN: usize = 20;
 const DIGITS_WIDTH_MIN: usize = 40;
 /// Maximum number of omitted columns that are listed by name.
 const OMITTED_NAMES_MAX: usize = 10;
+/// The columns of reports that describe a node's place among others.
+pub const CLUSTER_COLUMNS: [&str; 6] = ["role", "team", "route", "link", "links", "neighbors"];
 
 /// A table with a header.
 pub struct TextTable {
@@ -52,6 +54,16 @@ impl TextTable {
     pub fn add_row(&mut self, cells: Vec<String>) {
         debug_assert_eq!(cells.len(), self.is_right_aligned.len());
         self.rows.push(cells);
+    }
+
+    /// Removes the columns that say nothing about a node without peers, if `is_single_node` is true.
+    pub fn omit_cluster_columns(&mut self, is_single_node: bool) {
+        for index in (0..self.is_right_aligned.len()).rev() {
+            if is_single_node && CLUSTER_COLUMNS.contains(&self.rows[0][index].as_str()) {
+                self.is_right_aligned.remove(index);
+                self.rows.iter_mut().for_each(|row| drop(row.remove(index)));
+            }
+        }
     }
 
     /// Renders the table for stdout.

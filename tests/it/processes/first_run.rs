@@ -46,6 +46,14 @@ fn up_without_configuration_starts_a_node_that_keeps_its_data() {
     let added = Process::start(add.env_remove("OVERLAY_CONFIG"), "import".to_owned()).wait();
     added.assert_exit(0, &[]);
     assert!(!added.stderr.contains("other node"), "{}", added.stderr);
+    assert!(!stdout.contains("team"), "{stdout}");
+    for command in ["status", "inspect trace", "inspect partitions", "inspect metrics", "query --limit 1 -v"] {
+        let mut process = sandbox.command(&command.split(' ').collect::<Vec<_>>());
+        let output = Process::start(process.env_remove("OVERLAY_CONFIG"), command.to_owned()).wait();
+        output.assert_exit(0, &[]);
+        let text = output.stdout_text() + &output.stderr;
+        assert!(!text.split_whitespace().any(|word| ["team", "route", "routes:"].contains(&word)), "{text}");
+    }
     let count_rows = |arguments: &[&str]| run_in_subdir(arguments, 0, &[]).lines().count() - 1;
     let total_rows = count_rows(&["query", "--table", "fire"]);
     assert!(total_rows > 0);

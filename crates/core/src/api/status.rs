@@ -61,6 +61,11 @@ pub struct NodeStatus {
 }
 
 impl NodeStatus {
+    /// Returns whether this node is the only member of its cluster.
+    pub fn is_single_node(&self) -> bool {
+        self.members.len() == 1
+    }
+
     /// Returns whether this node can reach `id`, directly or through other nodes.
     pub fn can_reach(&self, id: &NodeId) -> bool {
         self.members.iter().any(|member| member.process_id == *id && member.is_reachable())

@@ -64,15 +64,19 @@ fn check_team(
             || format!("copy the files for {} to {} into {}/data", range.from, range.to, dataset.root.display());
         return vec![Finding::warning(text, date_range_hint(team, unassigned).unwrap_or_else(default_hint))];
     }
-    let days = range.to.days() - range.from.days() + 1;
     let present = local_data.dates.len();
-    let mut text =
-        format!("{team} ({ids}): {present} of {} {} on this host", plural(days, "day"), agree(present, "is", "are"));
+    // The only team of a node without a configuration owns all dates, so none of them is expected.
+    let is_unbounded = range == DateRange::ALL;
+    let days = match is_unbounded {
+        true => format!("{ids}: {}", plural(present, "day")),
+        false => format!("{team} ({ids}): {present} of {}", plural(range.to.days() - range.from.days() + 1, "day")),
+    };
+    let mut text = format!("{days} {} on this host", agree(present, "is", "are"));
     if let (Some(first), Some(last)) = (local_data.dates.first(), local_data.dates.last()) {
         text.push_str(&format!(", {first} to {last}"));
     }
-    let all_dates =
-        std::iter::successors(Some(range.from), |date| Some(date.next())).take_while(|date| *date <= range.to);
+    let all_dates = std::iter::successors(Some(range.from), |date| Some(date.next()))
+        .take_while(|date| !is_unbounded && *date <= range.to);
     let missing = all_dates.filter(|date| local_data.dates.binary_search(date).is_err());
     let missing: Vec<Date> = missing.collect();
     if !missing.is_empty() {

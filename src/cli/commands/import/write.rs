@@ -69,7 +69,7 @@ impl Import<'_> {
         self.print_outcome(schema, &outcome, &uploaded, started.elapsed());
         if outcome.nodes_notified == 1 && outcome.replicas > 0 && !outcome.summary.is_unchanged() {
             let status = self.interrupt.guard(self.client.status(Duration::from_secs(2))).await;
-            if status.is_ok_and(|status| !status.is_ok_and(|status| status.members.len() == 1)) {
+            if status.is_ok_and(|status| !status.is_ok_and(|status| status.is_single_node())) {
                 eprintln!("no other node has received this change yet; check `overlay{flag} status`");
             }
         }
