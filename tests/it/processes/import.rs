@@ -128,7 +128,7 @@ fn imports_append_update_and_replace_rows() {
     assert!(import(&sandbox, "sites.jsonl", 0, [1, 0, 0]).contains("version 1: 1 row\n"));
     for command in ["dataset list", "dataset list --format csv", "dataset show sites", "partitions"] {
         let stdout = run(&sandbox, command, 0, &[]);
-        assert!(stdout.contains("sites") && !stdout.contains("0000-01-01"), "{stdout}");
+        assert!(stdout.contains("sites") && !stdout.replace('-', "").contains("00000101"), "{stdout}");
     }
     assert_eq!(
         run(&sandbox, "dataset show sites --format csv", 0, &[]),

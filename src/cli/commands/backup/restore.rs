@@ -95,7 +95,7 @@ fn report_expired(entries: &[(String, DatasetEntry)], snapshot: &Snapshot) -> bo
 
 async fn verify(archive: &Archive, snapshot: &Snapshot) -> Result<(), CliError> {
     let reads = stream::iter(snapshot.partition_ids()).map(|id| archive.read_partition(id));
-    reads.buffered(CONCURRENT_COPIES).map_ok(drop).try_collect().await.map_err(CliError::from_export)
+    reads.buffered(CONCURRENT_COPIES).map_ok(drop).try_collect::<()>().await.map_err(CliError::from_export)
 }
 
 /// Fails if the cluster has anything that an earlier restore of this snapshot would not have left.
