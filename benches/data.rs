@@ -8,7 +8,7 @@ use overlay_core::{Date, DateRange};
 use overlay_ingest::airnow::generate::{GenerateOptions, generate};
 use overlay_ingest::run::{RunOptions, run};
 use overlay_ingest::schema::Layout;
-use overlay_ingest::{Cache, Dataset, Partition, progress};
+use overlay_ingest::{Cache, Dataset, progress};
 use serde_json::json;
 
 /// A dataset and its Parquet cache.
@@ -34,45 +34,26 @@ impl CachedDataset {
         dates.max_by_key(|date| self.dataset.csv_bytes(*date)).expect("the dataset has at least one day")
     }
 
-    /// Loads the partition of the largest day.
-    pub fn partition(&self) -> Partition {
-        let cache = Cache::open(&self.cache).expect("the cache was built by `open`");
-        let entry = cache.manifest().partition(self.largest_day()).expect("the cache contains every day");
-        cache.load(entry).expect("the partition file is intact")
-    }
-
     /// Returns the total number of rows.
     pub fn rows(&self) -> u64 {
         let cache = Cache::open(&self.cache).expect("the cache was built by `open`");
         cache.manifest().partitions.iter().map(|entry| entry.rows).sum()
     }
 
-    /// Returns the configuration of a chain of nodes: a Leader followed by `workers` more, the first of which is the
-    /// team leader. With no workers, the Leader stores all data.
-    pub fn config(&self, state_dir: &Path, workers: usize) -> Arc<Config> {
+    /// Returns the configuration of one node that stores all data.
+    pub fn config(&self, state_dir: &Path) -> Arc<Config> {
         let dates: Vec<Date> = self.dataset.dates(DateRange::ALL).collect();
         let first = dates[0].to_string();
         let last = dates[dates.len() - 1].to_string();
-        let mut ids = vec!["A".to_owned()];
-        ids.extend((1..=workers).map(|number| format!("W{number}")));
-        let processes = ids.iter().enumerate().map(|(index, id)| {
-            let neighbors: Vec<&String> =
-                [index.checked_sub(1), Some(index + 1)].into_iter().flatten().filter_map(|n| ids.get(n)).collect();
-            let role = ["leader", "team_leader", "worker"][index.min(2)];
-            let mut process = json!({ "id": id, "role": role, "team": "all", "host": "127.0.0.1", "port": 0,
-                "neighbors": neighbors });
-            if index == 0 && workers == 0 {
-                process["holds_data"] = json!(true);
-            }
-            (id.clone(), process)
-        });
+        let leader = json!({ "id": "A", "role": "leader", "team": "all", "host": "127.0.0.1", "port": 0,
+            "neighbors": [], "holds_data": true });
         let config = json!({
             "dataset": { "name": self.dataset.name, "root": self.root, "cache": self.cache },
             "teams": { "all": { "from": first, "to": last, "weight": 1 } },
             "strategies": { "forwarding_strategy": "parallel", "async_forwarding": true, "chunking_strategy": "adaptive" },
             "limits": { "data_bytes_max": "16GiB", "result_bytes_max": "4GiB" },
             "state_dir": state_dir,
-            "processes": processes.collect::<serde_json::Map<_, _>>(),
+            "processes": { "A": leader },
         });
         Arc::new(Config::parse(config.to_string(), "the benchmark configuration").expect("the configuration is valid"))
     }

@@ -12,12 +12,9 @@
 mod arrow_to_parquet;
 mod csv_to_arrow;
 mod data;
-mod delivery;
 mod load;
 mod range_scan;
 mod sql_group_by;
-mod transport;
-mod whole_cluster;
 
 use criterion::{criterion_group, criterion_main};
 
@@ -31,9 +28,6 @@ criterion_group!(
     arrow_to_parquet::bench,
     load::bench,
     range_scan::bench,
-    sql_group_by::bench,
-    delivery::bench,
-    transport::bench,
-    whole_cluster::bench
+    sql_group_by::bench
 );
 criterion_main!(benches);

@@ -7,7 +7,6 @@
 //! - `local_state` and `unconfigured` support clusters without a configuration file.
 //! - `spawn` starts and stops node processes.
 //! - `output`, `error` and `interrupt` handle results, errors and Ctrl-C.
-//! - [`support`] exports helpers for `overlay-devbench`.
 
 #[macro_use]
 mod stdout;
@@ -21,7 +20,6 @@ mod interrupt;
 mod local_state;
 mod output;
 mod spawn;
-pub mod support;
 mod target;
 mod unconfigured;
 

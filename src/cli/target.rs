@@ -12,7 +12,6 @@ use overlay_ingest::config_file::BUNDLED_CONFIG_PATH;
 use overlay_node::runtime::state_dir;
 use overlay_node::{NodeError, dial_address, fingerprint};
 use overlay_transport::cluster_key::ClusterKey;
-use overlay_transport::connector::{SharedConnector, Tcp};
 use overlay_transport::unix_sockets::UnixSocketFirst;
 use tokio::runtime::Runtime;
 
@@ -218,11 +217,6 @@ impl Target {
             }
         }
     }
-}
-
-/// Returns a connector that prefers Unix sockets and falls back to TCP without TLS.
-pub fn connector(config: &Config) -> SharedConnector {
-    UnixSocketFirst::with_fallback(Arc::new(Tcp), &config.state_dir)
 }
 
 /// Applies command-line overrides to the configuration.

@@ -12,7 +12,7 @@ fn project_dir() -> &'static Path {
 fn sources() -> BTreeMap<String, String> {
     fn visit(path: &Path, sources: &mut BTreeMap<String, String>) {
         let name = path.strip_prefix(project_dir()).unwrap().to_string_lossy().replace('\\', "/");
-        if name == "crates/devbench" || name.trim_end_matches(".rs").ends_with("tests") {
+        if name.trim_end_matches(".rs").ends_with("tests") {
             return;
         }
         if path.is_dir() {

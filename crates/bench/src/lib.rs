@@ -1,9 +1,11 @@
 //! Building blocks for load tests, independent of the system under test.
 //!
+//! - [`workload`] defines the file format that describes several sources of requests.
 //! - [`schedule`] computes when each request is due, before any is sent.
 //! - [`record`] defines the measurement of one request and its file format.
 //! - [`live_stats`] tracks statistics during a run.
 //! - [`latency`] and [`summary`] compute percentiles and throughput; [`breakdown`] groups them by team and query.
+//! - [`shares`] computes how fairly the teams were served.
 //!
 //! This crate depends on no other Overlay crate, and never sends requests, sleeps or reads a clock. `overlay bench`
 //! does that, so every statistic can be recomputed from a file of records.
@@ -24,4 +26,6 @@ pub mod latency;
 pub mod live_stats;
 pub mod record;
 pub mod schedule;
+pub mod shares;
 pub mod summary;
+pub mod workload;

@@ -61,7 +61,7 @@ impl Status {
 /// The measurement of one request.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Record {
-    /// The name of the run, such as `fair_queue/equal_10x`.
+    /// The name of the run, such as `load`.
     pub run: Arc<str>,
     /// The team that was charged, or `none`.
     pub team: Arc<str>,

@@ -4,9 +4,11 @@
 use std::time::Duration;
 
 use fastrand::Rng;
+use serde::Deserialize;
 
 /// The arrival process of a request source.
-#[derive(Debug, Clone, Copy, PartialEq)]
+#[derive(Debug, Clone, Copy, PartialEq, Deserialize)]
+#[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub enum Pace {
     /// Open loop with independent random arrivals, at `rate` requests per second on average.
     Poisson { rate: f64 },
@@ -102,6 +104,11 @@ impl<T> WeightedChoice<T> {
     /// Returns all items.
     pub fn items(&self) -> impl Iterator<Item = &T> {
         self.items.iter().map(|(item, _)| item)
+    }
+
+    /// Returns all items for modification.
+    pub fn items_mut(&mut self) -> impl Iterator<Item = &mut T> {
+        self.items.iter_mut().map(|(item, _)| item)
     }
 }
 

@@ -114,11 +114,28 @@ fn invalid_bench_is_rejected_before_it_starts() {
 }
 
 #[test]
-fn developer_benchmarks_point_to_overlay_devbench() {
-    let sandbox = TestSandbox::new("embedded.json");
-    sandbox.run_expecting(&["bench", "engine", "--dataset", "data", "--json"], 2, &["`overlay-devbench engine`"]);
-    sandbox.run_expecting(&["bench", "host", "--help"], 2, &["`overlay-devbench host`"]);
-    sandbox.run_expecting(&["bench", "fairness"], 2, &["`overlay-devbench fairness`"]);
+fn workload_runs_each_source_and_shares_are_computed_from_its_records() {
+    let teams = |config: &mut Value| config["teams"]["guest"] = json!({ "weight": 1 });
+    let sandbox = TestSandbox::with_data_and_config("embedded.json", teams);
+    let _up = sandbox.up(&[]);
+    let workload = json!({ "sources": [
+        { "team": "all", "kind": "rows", "query": ["no2 --limit 7"], "pace": { "steady": { "rate": 4 } }, "until_s": 0.9 },
+        { "team": "guest", "sql": ["SELECT 1"], "pace": { "closed": { "concurrency": 2, "requests": 5 } }, "until_s": 60 },
+    ] });
+    std::fs::write(sandbox.path("load.json"), workload.to_string()).unwrap();
+    let run =
+        |arguments: &[&str]| -> Value { serde_json::from_str(&sandbox.run_expecting(arguments, 0, &[])).unwrap() };
+
+    let report = run(&["bench", "--json", "--workload", "load.json", "--warm-up", "0", "--raw", "requests.csv"]);
+    let figures = &report["figures"];
+    assert_eq!(figures["teams"]["all"]["ok"], 3, "{figures}");
+    assert_eq!(figures["teams"]["guest"]["ok"], 5, "{figures}");
+    assert_eq!(figures["queries"]["rows"]["records"], 21, "{figures}");
+
+    let shares = run(&["bench", "shares", "requests.csv", "--cost", "rows=0.5", "--weight", "guest=2"]);
+    assert!(shares["received"]["guest"].is_number() && shares["by_demand"]["jain"].is_number(), "{shares}");
+    sandbox.run_expecting(&["bench", "shares", "load.json"], 2, &["load.json: line 1"]);
+    sandbox.run_expecting(&["bench", "--workload", "requests.csv"], 2, &["cannot read requests.csv as a workload"]);
 }
 
 #[test]

@@ -37,7 +37,7 @@ use crate::result_rows::{FrontendBatch, ResultRowReader, encoding_failure, prefe
 const BATCH_BYTES: usize = 2 << 20;
 
 /// The billed cost of a byte sent over Flight, as a percentage of the cost over HTTP. Drivers accept frames of at most
-/// 16 KiB, so sending takes a third more CPU time. `overlay-devbench fairness --only protocols` shows the effect on
+/// 16 KiB, so sending takes a third more CPU time. `benches/fairness.py --only protocols` shows the effect on
 /// team shares.
 const BILLED_PERCENT: usize = 133;
 

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use clap::{Args, Parser};
 use overlay_bench::schedule::WeightedChoice;
+use overlay_bench::workload::REQUESTS_MAX;
 use overlay_core::Team;
 use overlay_core::api::request::QueryKind;
 use overlay_core::time_zone::TimeZone;
@@ -14,8 +15,6 @@ use crate::cli::arguments::{RangeArgs, SqlArgs, encoding_help, parse_encoding, p
 use crate::cli::commands::query::range_query;
 use crate::cli::error::{CliError, Exit};
 
-/// The maximum number of requests in a run. All are kept in memory to compute exact percentiles.
-pub const REQUESTS_MAX: u64 = 1_000_000;
 /// The query to run if none is specified.
 const DEFAULT_QUERY: &str = "PM2.5 5 35";
 
@@ -33,6 +32,9 @@ pub struct LoadArgs {
     /// Open loop: duration of the run [default: 10]
     #[arg(long, value_name = "SECONDS", requires = "rate", value_parser = parse_seconds)]
     pub duration: Option<f64>,
+    /// JSON file with several sources of requests, each with its own team, queries and pace
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["requests", "concurrency", "rate", "duration", "teams", "query", "sql", "expect"])]
+    pub workload: Option<PathBuf>,
     /// Team to bill, with its relative share of the requests; may be repeated [default: none]
     #[arg(long = "as", value_name = "TEAM[=WEIGHT]", value_parser = parse_team)]
     pub teams: Vec<(String, f64)>,
@@ -91,11 +93,21 @@ impl LoadArgs {
 
     /// Returns the queries, each named after its text.
     pub fn queries(&self) -> Result<Vec<MixQuery>, CliError> {
+        self.parse_queries(&self.query, &self.sql, self.expect)
+    }
+
+    /// Parses the given values of `--query`, `--sql` and `--expect`.
+    pub fn parse_queries(
+        &self,
+        ranges: &[String],
+        statements: &[String],
+        expected_rows: Option<u64>,
+    ) -> Result<Vec<MixQuery>, CliError> {
         let default_queries = [DEFAULT_QUERY.to_owned()];
-        let use_default = self.query.is_empty() && self.sql.is_empty();
-        let texts = if use_default { &default_queries[..] } else { &self.query[..] };
+        let use_default = ranges.is_empty() && statements.is_empty();
+        let texts = if use_default { &default_queries[..] } else { ranges };
         let mut queries = texts.iter().map(|text| parse_range_query(text)).collect::<Result<Vec<_>, _>>()?;
-        for sql in &self.sql {
+        for sql in statements {
             // Apply the argument validation of `overlay sql`, with the same error messages.
             parse::<SqlArgs>("sql", &[sql])?;
             let name = query_name(sql);
@@ -104,7 +116,7 @@ impl LoadArgs {
             queries.push(MixQuery { name, kind, time_zone, limit: None, allow_partial: false, expected_rows: None });
         }
         for query in &mut queries {
-            query.expected_rows = self.expect;
+            query.expected_rows = expected_rows;
         }
         Ok(queries)
     }
@@ -152,14 +164,16 @@ fn query_name(text: &str) -> Arc<str> {
     text.split_whitespace().collect::<Vec<_>>().join(" ").replace(',', ";").into()
 }
 
-fn parse_positive(text: &str) -> Result<f64, String> {
+/// Parses a finite number above 0.
+pub fn parse_positive(text: &str) -> Result<f64, String> {
     match text.parse::<f64>() {
         Ok(number) if number.is_finite() && number > 0.0 => Ok(number),
         _ => Err("expected a number above 0".to_owned()),
     }
 }
 
-fn parse_team(text: &str) -> Result<(String, f64), String> {
+/// Parses `TEAM` or `TEAM=WEIGHT`.
+pub fn parse_team(text: &str) -> Result<(String, f64), String> {
     match text.split_once('=') {
         Some((team, weight)) if !team.is_empty() => Ok((team.to_owned(), parse_positive(weight)?)),
         None if !text.is_empty() => Ok((text.to_owned(), 1.0)),
@@ -210,6 +224,7 @@ mod tests {
         for (args, expected) in [
             (&["--rate", "5", "--requests", "3"][..], "cannot be used with"),
             (&["--duration", "5"], "required"),
+            (&["--workload", "load.json", "--as", "green"], "cannot be used with"),
             (&["--rate", "0"], "above 0"),
             (&["--requests", "0"], "0"),
             (&["--requests", "1000001"], "1000001"),

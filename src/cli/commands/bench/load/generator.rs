@@ -39,6 +39,7 @@ const BATCH_WINDOW: Duration = Duration::from_millis(1);
 const REQUESTS_PER_CONNECTION_MAX: usize = 100;
 
 /// A stream of requests with one schedule and one mix of teams and queries.
+#[derive(Clone)]
 pub struct RequestSource {
     /// Sources with the same number act as one client.
     pub client: usize,
@@ -51,6 +52,7 @@ pub struct RequestSource {
 }
 
 /// A run of several sources.
+#[derive(Clone)]
 pub struct LoadRun {
     /// The name stored in each record.
     pub name: Arc<str>,
@@ -66,12 +68,8 @@ pub struct LoadRun {
 pub type StopSignal = watch::Receiver<bool>;
 
 /// Runs the load against a Leader. Dropping the future cancels all requests.
-pub async fn run(run: LoadRun, address: &str, stats: &Arc<LiveStats>) -> Vec<Record> {
-    let (_stop_sender, stop) = watch::channel(false);
-    run_until(run, &Client::new(address), stats, stop).await
-}
-
-/// Like [`run`], but returns early when `stop` becomes true. The records then cover finished and in-flight requests.
+///
+/// Returns early when `stop` becomes true. The records then cover finished and in-flight requests.
 pub async fn run_until(run: LoadRun, leader: &Client, stats: &Arc<LiveStats>, mut stop: StopSignal) -> Vec<Record> {
     let origin = Instant::now() + STARTUP_DELAY;
     let last_source_end = run.sources.iter().map(|source| source.timing.until).max().unwrap_or_default();

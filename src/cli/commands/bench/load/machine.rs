@@ -1,4 +1,4 @@
-//! Measures the CPU usage of processes, on systems that report it.
+//! Measures the generator's CPU usage, on systems that report it.
 
 use std::time::{Duration, Instant};
 
@@ -9,40 +9,21 @@ pub fn cores() -> usize {
     std::thread::available_parallelism().map_or(1, usize::from)
 }
 
-/// Measures the CPU usage of the generator and the nodes over a period, in cores.
+/// Measures the CPU usage of this process over a period.
 pub struct CpuMeter {
     started: Instant,
-    generator_cpu_at_start: Option<Duration>,
-    nodes_cpu_at_start: Option<Duration>,
-    pids: Vec<u32>,
+    cpu_at_start: Option<Duration>,
 }
 
 impl CpuMeter {
-    /// Starts measuring this process, which is the generator, and the nodes with the given process ids.
-    pub fn start(pids: Vec<u32>) -> CpuMeter {
-        let started = Instant::now();
-        CpuMeter {
-            started,
-            generator_cpu_at_start: os::cpu_time(std::process::id()),
-            nodes_cpu_at_start: total_cpu_time(&pids),
-            pids,
-        }
+    /// Starts measuring.
+    pub fn start() -> CpuMeter {
+        CpuMeter { started: Instant::now(), cpu_at_start: os::cpu_time(std::process::id()) }
     }
 
-    /// Returns the average number of cores used by the generator and by the nodes since the start, or `None` if
-    /// unavailable.
-    pub fn cores_used(&self) -> Option<(f64, f64)> {
-        let seconds = self.started.elapsed().as_secs_f64();
-        let average = |now: Option<Duration>, at_start: Option<Duration>| {
-            Some((now?.checked_sub(at_start?)?).as_secs_f64() / seconds)
-        };
-        Some((
-            average(os::cpu_time(std::process::id()), self.generator_cpu_at_start)?,
-            average(total_cpu_time(&self.pids), self.nodes_cpu_at_start)?,
-        ))
+    /// Returns the average number of cores used since the start, or `None` if unavailable.
+    pub fn cores_used(&self) -> Option<f64> {
+        let used = os::cpu_time(std::process::id())?.checked_sub(self.cpu_at_start?)?;
+        Some(used.as_secs_f64() / self.started.elapsed().as_secs_f64())
     }
-}
-
-fn total_cpu_time(pids: &[u32]) -> Option<Duration> {
-    pids.iter().map(|pid| os::cpu_time(*pid)).sum()
 }

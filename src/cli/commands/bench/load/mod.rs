@@ -1,6 +1,7 @@
 //! Load testing against a running Leader. Latency is measured from each request's due time to its last chunk.
 //!
 //! - [`arguments`]: the command-line arguments.
+//! - [`plan`]: turns them into sources of requests.
 //! - [`request`]: sends one request and checks its result.
 //! - [`generator`]: sends requests according to an [`overlay_bench::schedule`] and keeps a
 //!   [record](overlay_bench::record) of each.
@@ -13,11 +14,12 @@
 
 mod arguments;
 mod compare;
-pub mod generator;
+mod generator;
 mod live;
-pub mod machine;
+mod machine;
+mod plan;
 mod report;
-pub mod request;
+mod request;
 
 use std::fs;
 use std::path::Path;
@@ -25,17 +27,16 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use generator::{LoadRun, RequestSource, StopSignal};
+use generator::{LoadRun, StopSignal};
 use live::LiveDisplay;
 use overlay_bench::breakdown::{Breakdown, failure_counts};
 use overlay_bench::live_stats::LiveStats;
 use overlay_bench::record::{self, Record, Status};
-use overlay_bench::schedule::{Pace, Timing, WeightedChoice};
+use overlay_bench::schedule::WeightedChoice;
 use overlay_client::Client;
 use overlay_core::Team;
-use overlay_core::api::failure::Failure;
-use overlay_core::api::request::{QueryKind, QuerySpec};
 use overlay_node::runtime::os;
+use plan::{DEFAULT_CONCURRENCY, DEFAULT_DURATION_S, DEFAULT_REQUESTS};
 use report::LoadReport;
 use request::{MixQuery, SendOptions, send};
 use serde_json::{Map, Value, json};
@@ -44,28 +45,18 @@ use tokio::sync::watch;
 use crate::cli::arguments::GlobalArgs;
 use crate::cli::error::{CliError, Exit};
 use crate::cli::interrupt::{Interrupt, interrupted_error};
-use crate::cli::output::format_cells;
-use crate::cli::output::table::{format_count, terminal_width};
+use crate::cli::output::table::terminal_width;
 use crate::cli::target;
 
-pub use arguments::LoadArgs;
+pub use arguments::{LoadArgs, parse_positive, parse_team};
 pub use compare::CompareArgs;
 pub use compare::run as compare;
 
-const DEFAULT_REQUESTS: u64 = 100;
-const DEFAULT_CONCURRENCY: u64 = 10;
-const DEFAULT_DURATION_S: f64 = 10.0;
 const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Runs `overlay bench` without a subcommand.
 pub fn run(global: &GlobalArgs, arguments: &LoadArgs) -> Result<Exit, CliError> {
-    if let (Some(rate), duration) = (arguments.rate, arguments.duration.unwrap_or(DEFAULT_DURATION_S))
-        && rate * (duration + arguments.warm_up) > arguments::REQUESTS_MAX as f64
-    {
-        let max = format_count(arguments::REQUESTS_MAX);
-        return Err(CliError::new(Exit::USAGE, format!("the run would exceed the limit of {max} requests"))
-            .hint("use a lower --rate or a shorter --duration, or split the load into several runs"));
-    }
+    let run = plan::load_run(arguments)?;
     // Use one thread, so that the generator takes as little of the machine as possible.
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
@@ -76,7 +67,7 @@ pub fn run(global: &GlobalArgs, arguments: &LoadArgs) -> Result<Exit, CliError> 
     let interrupt = Interrupt::listen(Duration::MAX)?;
     runtime.block_on(async {
         let (stop_sender, stop) = watch::channel(false);
-        let mut measuring = pin!(measure(global, arguments, &client, stop));
+        let mut measuring = pin!(measure(global, arguments, run, &client, stop));
         tokio::select! {
             result = &mut measuring => return result,
             () = interrupt.wait() => stop_sender.send_replace(true),
@@ -88,28 +79,24 @@ pub fn run(global: &GlobalArgs, arguments: &LoadArgs) -> Result<Exit, CliError> 
 async fn measure(
     global: &GlobalArgs,
     arguments: &LoadArgs,
+    mut run: LoadRun,
     client: &Client,
     mut stop: StopSignal,
 ) -> Result<Exit, CliError> {
-    let mut queries = arguments.queries()?;
-    let teams = arguments.team_mix();
-    let options = SendOptions {
-        deadline: Duration::from_secs_f64(arguments.timeout),
-        retry: arguments.retry,
-        encoding: arguments.encoding,
-    };
-    for query in queries.iter_mut().filter(|query| query.expected_rows.is_none() && !query.allow_partial) {
-        let row_count = tokio::select! {
-            result = expected_rows(client, query, &teams, options) => result?,
-            _ = stop.wait_for(|stopped| *stopped) => return Err(interrupted_error()),
-        };
-        query.expected_rows = Some(row_count);
+    for source in &mut run.sources {
+        for query in source.queries.items_mut().filter(|query| query.expected_rows.is_none() && !query.allow_partial) {
+            let row_count = tokio::select! {
+                result = expected_rows(client, query, &source.teams, source.options) => result?,
+                _ = stop.wait_for(|stopped| *stopped) => return Err(interrupted_error()),
+            };
+            Arc::make_mut(query).expected_rows = Some(row_count);
+        }
     }
-    let queries: Vec<Arc<MixQuery>> = queries.into_iter().map(Arc::new).collect();
+    let settings = settings(arguments, client.address(), &run);
 
     let stats = Arc::new(LiveStats::default());
-    let meter = machine::CpuMeter::start(Vec::new());
-    let records = run_load(arguments, client, &queries, options, &stats, &stop).await;
+    let meter = machine::CpuMeter::start();
+    let records = run_load(arguments, run, client, &stats, &stop).await;
     let is_interrupted = *stop.borrow();
     if is_interrupted && records.is_empty() {
         return Err(interrupted_error());
@@ -120,11 +107,11 @@ async fn measure(
     }
     let report = LoadReport {
         metadata,
-        settings: settings(arguments, client.address(), &queries),
+        settings,
         nodes: node_metrics(client).await,
         config: read_config(global),
         statistics: Breakdown::from_records(&records),
-        generator_cores: meter.cores_used().map(|(generator, _)| generator),
+        generator_cores: meter.cores_used(),
         failures: failure_counts(&stats.snapshot()),
     };
     let text = report.render(terminal_width(&console::Term::stdout()));
@@ -169,52 +156,24 @@ async fn expected_rows(
 /// Runs the warm-up and then the measured requests.
 async fn run_load(
     arguments: &LoadArgs,
+    run: LoadRun,
     client: &Client,
-    queries: &[Arc<MixQuery>],
-    options: SendOptions,
     stats: &Arc<LiveStats>,
     stop: &StopSignal,
 ) -> Vec<Record> {
-    let warm_up = Duration::from_secs_f64(arguments.warm_up);
-    let source = |pace, until| RequestSource {
-        client: 0,
-        timing: Timing { pace, from: Duration::ZERO, until },
-        teams: arguments.team_mix(),
-        queries: WeightedChoice::new(queries.iter().map(|query| (Arc::clone(query), 1.0)).collect()),
-        options,
-        outstanding_max: arguments.outstanding.max(arguments.concurrency.unwrap_or(0)) as usize,
-    };
-    let run = |source, warm_up| LoadRun {
-        name: "load".into(),
-        sources: vec![source],
-        warm_up,
-        grace: options.deadline + Duration::from_secs(5),
-        seed: arguments.seed,
-    };
-    let interval = Duration::from_secs_f64(arguments.update_interval);
-    let show = || LiveDisplay::start(client.clone(), Arc::clone(stats), interval);
-    if let Some(rate) = arguments.rate {
-        let duration = Duration::from_secs_f64(arguments.duration.unwrap_or(DEFAULT_DURATION_S));
-        let source = source(Pace::Poisson { rate }, warm_up + duration);
-        let _live = show();
-        return generator::run_until(run(source, warm_up), client, stats, stop.clone()).await;
-    }
-    let concurrency = arguments.concurrency.unwrap_or(DEFAULT_CONCURRENCY) as usize;
-    if !warm_up.is_zero() {
-        let source = source(Pace::Closed { concurrency, requests: None }, warm_up);
-        generator::run_until(run(source, Duration::ZERO), client, &Arc::default(), stop.clone()).await;
+    if let Some(warm_up) = plan::separate_warm_up(arguments, &run) {
+        generator::run_until(warm_up, client, &Arc::default(), stop.clone()).await;
         if *stop.borrow() {
             return Vec::new();
         }
     }
-    let requests = Some(arguments.requests.unwrap_or(DEFAULT_REQUESTS));
-    let source = source(Pace::Closed { concurrency, requests }, Duration::MAX);
-    let _live = show();
-    generator::run_until(run(source, Duration::ZERO), client, stats, stop.clone()).await
+    let interval = Duration::from_secs_f64(arguments.update_interval);
+    let _live = LiveDisplay::start(client.clone(), Arc::clone(stats), interval);
+    generator::run_until(run, client, stats, stop.clone()).await
 }
 
 /// Returns the metadata of a run: version, build, system, cores, command line, seed and time.
-pub fn run_metadata(seed: u64) -> Map<String, Value> {
+fn run_metadata(seed: u64) -> Map<String, Value> {
     let command: Vec<String> = std::env::args().skip(1).collect();
     Map::from_iter([
         ("version".to_owned(), json!(env!("CARGO_PKG_VERSION"))),
@@ -227,16 +186,19 @@ pub fn run_metadata(seed: u64) -> Map<String, Value> {
     ])
 }
 
-fn settings(arguments: &LoadArgs, leader: &str, mix: &[Arc<MixQuery>]) -> Map<String, Value> {
+fn settings(arguments: &LoadArgs, leader: &str, run: &LoadRun) -> Map<String, Value> {
     let mut settings = Map::new();
     let mut add = |name: &str, value: Value| settings.insert(name.to_owned(), value);
     add("leader", json!(leader));
-    match arguments.rate {
-        Some(rate) => {
+    match (&arguments.workload, arguments.rate) {
+        (Some(path), _) => {
+            add("workload", json!(path.display().to_string()));
+        }
+        (None, Some(rate)) => {
             add("rate", json!(rate));
             add("duration_s", json!(arguments.duration.unwrap_or(DEFAULT_DURATION_S)));
         }
-        None => {
+        (None, None) => {
             add("requests", json!(arguments.requests.unwrap_or(DEFAULT_REQUESTS)));
             add("concurrency", json!(arguments.concurrency.unwrap_or(DEFAULT_CONCURRENCY)));
         }
@@ -246,7 +208,8 @@ fn settings(arguments: &LoadArgs, leader: &str, mix: &[Arc<MixQuery>]) -> Map<St
     add("retry", json!(arguments.retry));
     add("encoding", json!(arguments.encoding));
     add("teams", json!(arguments.teams.iter().cloned().collect::<std::collections::BTreeMap<_, _>>()));
-    let queries = mix.iter().map(|query| (query.name.to_string(), json!(query.expected_rows)));
+    let queries = run.sources.iter().flat_map(|source| source.queries.items());
+    let queries = queries.map(|query| (query.name.to_string(), json!(query.expected_rows)));
     add("queries and their rows", Value::Object(queries.collect()));
     settings
 }
@@ -283,20 +246,4 @@ fn write_reports(arguments: &LoadArgs, text: &str, json: &str, records: &[Record
     let Some(path) = &arguments.raw else { return Ok(()) };
     let result = fs::File::create(path).and_then(|file| record::write(records, file));
     result.map_err(|error| write_error(path, &error))
-}
-
-/// Runs a query with a small result and returns its rows as strings.
-pub async fn query_as_strings(client: &Client, kind: QueryKind) -> Result<Vec<Vec<String>>, CliError> {
-    let spec =
-        QuerySpec { time_left: Some(Duration::from_secs(60)), cancel_on_disconnect: true, ..QuerySpec::new(kind) };
-    let to_cli_error = |failure: Failure| CliError::from_failure(&failure, client.address());
-    let mut reader = client.open(spec).await.map_err(to_cli_error)?;
-    let mut rows = Vec::new();
-    while let Some(batch) = reader.next().await {
-        let batch = batch.map_err(to_cli_error)?;
-        let format_error = |error| CliError::with_cause(Exit::FAILED, "cannot format the benchmark result", &error);
-        rows.extend(format_cells(&batch).map_err(format_error)?);
-    }
-    reader.cancel().await;
-    Ok(rows)
 }

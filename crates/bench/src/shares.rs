@@ -10,21 +10,67 @@
 //!
 //! A team with low demand is thus measured against its demand, and a greedy team against the remaining capacity. Window
 //! boundaries and long requests do not show up as unfairness. Whether the total is high enough is checked separately,
-//! by the `conservation` scenario.
+//! by the `conservation` scenario of `benches/fairness.py`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use overlay_bench::record::{Record, Status};
+use serde::Serialize;
+
+use crate::record::{Record, Status};
+use crate::workload::SECONDS_MAX;
 
 const STEPS_PER_WINDOW: usize = 1000;
 const WINDOW_US: f64 = 1e6;
 
 /// One value per team and one-second window.
-pub type PerWindow = BTreeMap<Arc<str>, Vec<f64>>;
+type PerWindow = BTreeMap<Arc<str>, Vec<f64>>;
+
+/// How the service of a run was divided between its teams.
+#[derive(Debug, Clone, PartialEq, Serialize)]
+pub struct Shares {
+    /// Each team's mean service per second, in seconds of the whole machine.
+    pub received: BTreeMap<Arc<str>, f64>,
+    /// Received service compared with that of the fluid server.
+    pub by_demand: FairnessIndices,
+    /// Received service compared with the teams' weights. Use this if all teams are always backlogged.
+    pub by_weight: FairnessIndices,
+}
+
+impl Shares {
+    /// Computes the shares. `costs` has the seconds of the whole machine that each kind of query takes, and `weights`
+    /// the weight of each team. Both default to 1.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the measurement period is longer than a day.
+    pub fn from_records(
+        records: &[Record],
+        costs: &BTreeMap<&str, f64>,
+        weights: &BTreeMap<&str, f64>,
+    ) -> Result<Shares, String> {
+        let last_due_us = records.iter().map(|record| record.due_us).max().unwrap_or(0).max(0);
+        let seconds = (last_due_us as f64 / WINDOW_US).ceil();
+        if seconds > SECONDS_MAX {
+            return Err(format!("the requests span {seconds} s, but the limit is {SECONDS_MAX} s"));
+        }
+        let windows = seconds as usize;
+        let records: Vec<&Record> = records.iter().collect();
+        let cost = |record: &Record| costs.get(&*record.kind).copied().unwrap_or(1.0);
+        let received = received_service(&records, cost, windows);
+        let weight = |team: &str| weights.get(team).copied().unwrap_or(1.0);
+        let weighted = received.keys().map(|team| (Arc::clone(team), vec![weight(team); windows])).collect();
+        let mean = |service: &[f64]| service.iter().sum::<f64>() / seconds.max(1.0);
+        Ok(Shares {
+            received: received.iter().map(|(team, service)| (Arc::clone(team), mean(service))).collect(),
+            by_demand: fairness_indices(&received, &fair_service(&records, cost, weights, &received)),
+            by_weight: fairness_indices(&received, &weighted),
+        })
+    }
+}
 
 /// Returns the service that each team received. `cost` returns the cost of a request in seconds of the whole machine.
-pub fn received_service(records: &[&Record], cost: impl Fn(&Record) -> f64, windows: usize) -> PerWindow {
+fn received_service(records: &[&Record], cost: impl Fn(&Record) -> f64, windows: usize) -> PerWindow {
     let mut received = PerWindow::new();
     for record in records {
         let shares = received.entry(Arc::clone(&record.team)).or_insert_with(|| vec![0.0; windows]);
@@ -44,7 +90,7 @@ pub fn received_service(records: &[&Record], cost: impl Fn(&Record) -> f64, wind
 }
 
 /// Returns the service that the fluid server would have provided. Teams missing from `weights` have weight 1.
-pub fn fair_service(
+fn fair_service(
     records: &[&Record],
     cost: impl Fn(&Record) -> f64,
     weights: &BTreeMap<&str, f64>,
@@ -108,7 +154,7 @@ fn max_min_shares(amount: f64, demands: &[f64], weights: &[f64]) -> Vec<f64> {
 }
 
 /// Fairness indices over all windows: the mean and the worst value of each.
-#[derive(Debug, Clone, Copy, PartialEq)]
+#[derive(Debug, Clone, Copy, PartialEq, Serialize)]
 pub struct FairnessIndices {
     pub jain: f64,
     pub jain_worst: f64,
@@ -118,7 +164,7 @@ pub struct FairnessIndices {
 
 /// Computes fairness indices from each team's ratio of received to fair service per window. Windows without any fair
 /// service are skipped; if all are, the indices are 0.
-pub fn fairness_indices(received: &PerWindow, ideal: &PerWindow) -> FairnessIndices {
+fn fairness_indices(received: &PerWindow, ideal: &PerWindow) -> FairnessIndices {
     let windows = ideal.values().map(Vec::len).max().unwrap_or(0);
     let ratios = (0..windows).filter_map(|window| {
         let ratio_for = |team: &Arc<str>| {
@@ -161,7 +207,7 @@ fn min_max_ratio(shares: &[f64]) -> f64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::fairness::test_records::ok_record;
+    use crate::record::tests::ok_record;
 
     fn assert_close(actual: &[f64], expected: &[f64]) {
         let is_close = actual.len() == expected.len() && actual.iter().zip(expected).all(|(a, b)| (a - b).abs() < 1e-6);
@@ -268,6 +314,19 @@ mod tests {
         assert_close(&service["light"], &[2.0]);
         assert_close(&service["heavy"], &[6.0]);
         assert!(fairness_indices(&received, &service).jain > 0.999_999);
+    }
+
+    #[test]
+    fn shares_account_for_costs_and_weights() {
+        // In each of two seconds, `a` completes 50 cheap queries and `b` completes 25 that cost twice as much.
+        let cheap = (0..100).map(|n| ok_record("a", "cheap", n * 20, n * 20 + 20));
+        let costly = (0..50).map(|n| ok_record("b", "costly", n * 40, n * 40 + 40));
+        let records: Vec<Record> = cheap.chain(costly).collect();
+        let costs = BTreeMap::from([("cheap", 0.01), ("costly", 0.02)]);
+        let equal = Shares::from_records(&records, &costs, &BTreeMap::new()).unwrap();
+        assert_close(&[equal.received["a"], equal.received["b"], equal.by_weight.min_max], &[0.5, 0.5, 1.0]);
+        let weighted = Shares::from_records(&records, &costs, &BTreeMap::from([("b", 2.0)])).unwrap();
+        assert_close(&[weighted.by_weight.min_max, weighted.by_weight.jain], &[0.5, 0.9]);
     }
 
     #[test]
