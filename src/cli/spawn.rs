@@ -1,4 +1,5 @@
-//! Starts and stops node processes on this host.
+//! Starts and stops node processes on this host. `overlay up`, the demo and the lessons all use it, and tests and
+//! benchmarks run those commands.
 
 use std::fmt;
 use std::fs::File;
@@ -26,6 +27,14 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(25);
 pub struct NodeProcess {
     pub id: NodeId,
     pub child: Child,
+}
+
+impl NodeProcess {
+    /// Kills the process without a graceful shutdown, and waits until it has exited.
+    pub fn kill(&mut self) -> std::io::Result<()> {
+        self.child.kill()?;
+        self.child.wait().map(drop)
+    }
 }
 
 /// Whether a node outlives the program that started it, even if that program is killed with `kill -9`.
@@ -96,20 +105,32 @@ pub fn start(
         command.arg(flag).arg(value);
     }
     os::use_own_process_group(&mut command);
-    set_lifetime(&mut command, lifetime);
-    command.stdout(Stdio::null()).stderr(stderr);
-    let child = command.spawn().map_err(|error| to_cli_error("cannot start the node", &error))?;
-    Ok(NodeProcess { id: id.clone(), child })
-}
-
-/// Sets up stdin for the node's lifetime. Also removes the advertised address from the environment, because it applies
-/// to a single node and several may be started.
-pub fn set_lifetime(command: &mut Command, lifetime: Lifetime) {
+    // The advertised address applies to a single node, and several may be started.
     command.env_remove(ADVERTISE_VARIABLE);
     match lifetime {
         Lifetime::Detached => command.stdin(Stdio::null()),
         Lifetime::TiedToParent => command.arg("--while-stdin-open").stdin(Stdio::piped()),
     };
+    command.stdout(Stdio::null()).stderr(stderr);
+    let child = command.spawn().map_err(|error| to_cli_error("cannot start the node", &error))?;
+    Ok(NodeProcess { id: id.clone(), child })
+}
+
+/// Kills the processes that are still running.
+pub fn kill_all(processes: &mut [NodeProcess]) {
+    for process in processes {
+        // An error means that the process has already exited.
+        let _ = process.kill();
+    }
+}
+
+/// Describes the first process that has exited, with its last lines of stderr. `when` follows the word "exited".
+pub fn first_exit(processes: &mut [NodeProcess], when: &str) -> Option<String> {
+    processes.iter_mut().find_map(|process| {
+        let status = process.child.try_wait().ok()??;
+        let message = format!("{} exited {when} ({status})\n  {}", process.id, stderr_tail(&process.id));
+        Some(message.trim_end().to_owned())
+    })
 }
 
 fn override_flags(overrides: &OverrideArgs) -> Vec<(&'static str, String)> {

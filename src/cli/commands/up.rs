@@ -256,16 +256,7 @@ pub async fn wait_until_serving(target: &Target, started: &mut [NodeProcess]) ->
 
 /// Fails if one of the processes has exited.
 fn check_running(started: &mut [NodeProcess]) -> Result<(), CliError> {
-    for process in started {
-        if let Ok(Some(exit_status)) = process.child.try_wait() {
-            let stderr_tail = spawn::stderr_tail(&process.id);
-            return Err(CliError::new(
-                Exit::FAILED,
-                format!("{} exited during startup ({exit_status})\n  {stderr_tail}", process.id),
-            ));
-        }
-    }
-    Ok(())
+    spawn::first_exit(started, "during startup").map_or(Ok(()), |message| Err(CliError::new(Exit::FAILED, message)))
 }
 
 /// Returns the status of the configured Leader, or `None` if it is unreachable.
@@ -409,11 +400,8 @@ async fn stop_all(target: &Target, started: &mut [NodeProcess]) {
             eprintln!("{id} {outcome}");
         }
     }
-    for process in started {
-        // `spawn::stop` misses a process that has not locked its state directory yet.
-        let _ = process.child.kill();
-        let _ = process.child.wait();
-    }
+    // `spawn::stop` misses a process that has not locked its state directory yet.
+    spawn::kill_all(started);
 }
 
 /// Stops the nodes that are running on this host.

@@ -55,11 +55,7 @@ struct DemoProcesses(Vec<NodeProcess>);
 
 impl Drop for DemoProcesses {
     fn drop(&mut self) {
-        for process in &mut self.0 {
-            // An error means that the process has already exited.
-            let _ = process.child.kill();
-            let _ = process.child.wait();
-        }
+        spawn::kill_all(&mut self.0);
     }
 }
 
@@ -243,8 +239,7 @@ impl Sandbox {
         let index = self.processes.0.iter().position(|process| process.id == *id);
         let index = index.ok_or_else(|| CliError::new(Exit::FAILED, format!("node {id} is not running")))?;
         let mut process = self.processes.0.remove(index);
-        let result = process.child.kill().and_then(|()| process.child.wait());
-        result.map_err(|error| CliError::with_cause(Exit::FAILED, format!("cannot kill node {id}"), &error))?;
+        process.kill().map_err(|error| CliError::with_cause(Exit::FAILED, format!("cannot kill node {id}"), &error))?;
         Ok(process.child.id())
     }
 
@@ -263,11 +258,8 @@ impl Sandbox {
 
     /// Fails with the last log lines of the first node that exited unexpectedly.
     pub fn check_alive(&mut self) -> Result<(), CliError> {
-        let exited =
-            |process: &mut NodeProcess| process.child.try_wait().ok().flatten().map(|code| (process.id.clone(), code));
-        let Some((id, code)) = self.processes.0.iter_mut().find_map(exited) else { return Ok(()) };
-        let log = spawn::stderr_tail(&id);
-        Err(CliError::new(Exit::FAILED, format!("node {id} exited unexpectedly ({code})\n  {log}").trim_end()))
+        let Some(message) = spawn::first_exit(&mut self.processes.0, "unexpectedly") else { return Ok(()) };
+        Err(CliError::new(Exit::FAILED, format!("node {message}")))
     }
 
     /// Stops all nodes gracefully and returns their names.
