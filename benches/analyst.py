@@ -19,28 +19,21 @@ Prints the median and range in milliseconds, and the best peer's median divided 
 """
 
 import argparse
-import contextlib
-import glob
 import json
 import math
 import os
 import pathlib
 import random
-import re
 import statistics
-import subprocess
 import sys
 import tempfile
 import time
-import urllib.error
-import urllib.parse
 
-import chdb.session
 import duckdb
 import pyarrow.ipc
 
 import importing
-import protocols
+from nodes import Cluster, dataset_config
 
 THREADS = 2
 # The columns and values of each table that take the roles in the queries.
@@ -118,6 +111,8 @@ def open_duckdb(directory, files, roles, in_place):
 
 
 def open_clickhouse(directory, files, roles):
+    import chdb.session
+
     session = chdb.session.Session(f"{directory}/clickhouse")
     session.query(f"SET max_threads = {THREADS}, session_timezone = 'UTC'")
     table, names = roles["table"], ", ".join(roles[role] for role in COLUMN_TYPES)
@@ -128,14 +123,6 @@ def open_clickhouse(directory, files, roles):
         # Otherwise, background merges would compete with the queries.
         session.query(f"OPTIMIZE TABLE {table} FINAL")
     return lambda sql: pyarrow.ipc.open_stream(session.query(sql, "ArrowStream").bytes()).read_all()
-
-
-def overlay_query(address, sql):
-    try:
-        body = protocols.body(f"http://{address}/api/v1/query?format=arrow&sql={urllib.parse.quote(sql)}")
-    except urllib.error.HTTPError as response:
-        sys.exit(f"{sql}\n{response.read().decode()}")
-    return pyarrow.ipc.open_stream(body).read_all()
 
 
 def are_equal(table, expected):
@@ -152,18 +139,26 @@ def are_equal(table, expected):
     return table.shape == expected.shape and all(is_close(a, b) for pair in pairs for a, b in zip(*pair))
 
 
+def new_literals(rng, round_index, sites):
+    """Returns the literals of a round. The lowest position excludes no site. It only makes each statement new to the caches."""
+    literals = {"lowest": -90 - round_index, "low": round_index + rng.randrange(10) / 10, "one_site": rng.choice(sites)}
+    return literals | {"letters": ["ar", "an", "er", "on", "or", "in", "en", "le"][round_index % 8]}
+
+
+def statement(template, roles, literals, dialect=STANDARD):
+    return template.format(**roles, **literals, **dialect).format(**roles)
+
+
 def measure(systems, roles, rounds, seed):
     """Returns the milliseconds of each query and system."""
     rng, times = random.Random(seed), {name: {system: [] for system in systems} for name in QUERIES}
     sites = systems["DuckDB"]("SELECT DISTINCT {site} FROM {table} ORDER BY 1".format(**roles)).column(0).to_pylist()
     for round_index in range(rounds + 1):
-        # The lowest position excludes no site. It only makes each statement new to the caches.
-        literals = {"lowest": -90 - round_index, "low": round_index + rng.randrange(10) / 10, "one_site": rng.choice(sites)}
-        literals["letters"] = ["ar", "an", "er", "on", "or", "in", "en", "le"][round_index % 8]
+        literals = new_literals(rng, round_index, sites)
         for name, template in QUERIES.items():
             expected = None
             for system, query in systems.items():
-                sql = template.format(**roles, **literals, **(CLICKHOUSE if system == "ClickHouse" else STANDARD)).format(**roles)
+                sql = statement(template, roles, literals, CLICKHOUSE if system == "ClickHouse" else STANDARD)
                 start = time.perf_counter()
                 result = query(sql)
                 if round_index > 0:
@@ -190,64 +185,24 @@ def show(times):
     print(f"\ngeometric mean {statistics.geometric_mean(speedups):.2f}, minimum {min(speedups):.2f}")
 
 
-def resident(state):
-    """Returns the current and peak resident memory in bytes of the node with this state directory."""
-    [pid] = pathlib.Path(state).glob("nodes/*/pid")
-    status = pathlib.Path("/proc", pid.read_text().split()[0], "status").read_text()
-    return [int(re.search(rf"{name}:\s*(\d+)", status)[1]) << 10 for name in ("VmRSS", "VmHWM")]
-
-
-def wait_until_loaded(address):
-    """Waits until the node's memory stops growing, because it serves partitions from disk while it loads them."""
-    held = lambda: re.search(rb"data_bytes_held\S* (\d+)", protocols.body(f"http://{address}/metrics"))[1]
-    before = None
-    while before != (before := held()):
-        time.sleep(5)
-
-
-@contextlib.contextmanager
-def default_node(binary, directory):
-    """Runs the node that `overlay up` starts in a directory without a configuration. Yields it and its address."""
-    node = importing.Node(binary, directory)
-    node.run("up", "--detach")
-    try:
-        [address] = pathlib.Path(directory).glob(".overlay/nodes/*/address")
-        yield node, address.read_text().strip()
-    finally:
-        node.run("down")
-
-
 def prepare_air(arguments, directory):
-    """Ingests the dataset. Returns the Parquet files, the node's state directory, and a context that runs the node."""
-    subprocess.run([f"{arguments.overlay}-ingest", arguments.dataset, "--cache", f"{directory}/cache"], check=True, capture_output=True)
-    files = f"{directory}/cache/**/*.parquet"
-    days = sorted(day.name for day in pathlib.Path(arguments.dataset, "data").iterdir())
-    changes = {"dataset": {"name": pathlib.Path(arguments.dataset).resolve().name}, "teams": {"all": {"from": days[0], "to": days[-1]}}}
+    """Ingests the dataset. Returns the Parquet files, and the node that serves them."""
+    config = dataset_config("embedded.json", arguments.dataset)
+    Cluster(config, arguments.overlay, directory).ingest()
     if arguments.disk:
-        changes["limits"] = {"data_bytes_max": sum(map(os.path.getsize, glob.glob(files, recursive=True))) // 10}
-
-    @contextlib.contextmanager
-    def node():
-        with protocols.overlay(arguments.overlay, arguments.dataset, "embedded.json", directory, changes) as (address, _):
-            yield address
-
-    return files, f"{directory}/state", node()
+        config["limits"] = {"data_bytes_max": sum(map(os.path.getsize, pathlib.Path(directory).glob("cache/**/*.parquet"))) // 10}
+    return f"{directory}/cache/**/*.parquet", Cluster(config, arguments.overlay, directory)
 
 
 def prepare_metrics(arguments, directory):
     """Like `prepare_air`, but generates the rows and imports them with no options."""
     file = f"{directory}/disks.parquet"
+    node = importing.new_node(arguments.overlay, directory)
     if not os.path.exists(file):
         importing.run_duckdb(f"COPY ({metrics_rows(0, arguments.metrics)}) TO '{file}'")
-        with default_node(arguments.overlay, directory) as (importer, _):
-            importer.run("import", file)
-
-    @contextlib.contextmanager
-    def node():
-        with default_node(arguments.overlay, directory) as (_, address):
-            yield address
-
-    return file, f"{directory}/.overlay", node()
+        with node:
+            node.run("import", file)
+    return file, node
 
 
 def main():
@@ -268,19 +223,19 @@ def main():
         directory = os.path.abspath(arguments.keep or temporary)
         os.makedirs(directory, exist_ok=True)
         roles, prepare = (METRICS, prepare_metrics) if arguments.metrics else (AIR, prepare_air)
-        files, state, node = prepare(arguments, directory)
+        files, node = prepare(arguments, directory)
         systems = {"DuckDB": open_duckdb(directory, files, roles, arguments.disk)}
         if not arguments.disk:
             systems["ClickHouse"] = open_clickhouse(directory, files, roles)
         start = time.perf_counter()
-        with node as address:
-            rows = overlay_query(address, f"SELECT count(*) FROM {roles['table']}").column(0)[0].as_py()
+        with node:
+            rows = node.count(roles["table"])
             print(f"{rows:,} rows, counted {time.perf_counter() - start:.1f} s after the start; seed {arguments.seed}")
-            wait_until_loaded(address)
-            print(f"{resident(state)[0] / rows:.1f} resident bytes per row\n")
-            times = measure(systems | {"Overlay": lambda sql: overlay_query(address, sql)}, roles, arguments.rounds, arguments.seed)
+            node.wait_until_loaded()
+            print(f"{node.resident() / rows:.1f} resident bytes per row\n")
+            times = measure(systems | {"Overlay": node.table}, roles, arguments.rounds, arguments.seed)
             show(times)
-            print(f"at most {resident(state)[1] >> 20:,} MiB resident")
+            print(f"at most {node.resident('VmHWM') >> 20:,} MiB resident")
         if arguments.json:
             arguments.json.write_text(json.dumps({name: speedup(by_system) for name, by_system in times.items()}))
 

@@ -19,28 +19,25 @@ import subprocess
 import tempfile
 import time
 import urllib.parse
-import urllib.request
+
+from nodes import Cluster, body, spread
 
 CONSOLES = 30
 IDLE_SECONDS = 5
 QUERIES = 1500
 
 
-def get(url):
-    with urllib.request.urlopen(url) as response:
-        return response.read()
-
-
 @contextlib.contextmanager
 def cluster(program):
     """Starts six nodes, and yields the Leader's URL."""
     with tempfile.TemporaryDirectory() as directory:
-        demo = subprocess.run([program, "demo", "--keep"], env={**os.environ, "TMPDIR": directory}, check=True, stdout=subprocess.PIPE, text=True)
+        launcher = Cluster(program=program, directory=directory, TMPDIR=directory)
+        output = launcher.run("demo", "--keep")
         try:
-            yield re.search(r"http://[^/]+", demo.stdout)[0]
+            yield re.search(r"http://[^/]+", output)[0]
         finally:
-            [config] = pathlib.Path(directory).glob("*/overlay.json")
-            subprocess.run([program, "--config", config, "down"], capture_output=True)
+            [config] = launcher.dir.glob("*/overlay.json")
+            launcher.call("--config", config, "down")
 
 
 @contextlib.contextmanager
@@ -68,7 +65,7 @@ def p99_ms(url):
     for index in range(QUERIES):
         sql = f"SELECT count(*) FROM observations WHERE utc < '2020-08-11' AND concentration > {index / 100}"
         start = time.perf_counter()
-        get(f"{url}/api/v1/query?sql={urllib.parse.quote(sql)}")
+        body(f"{url}/api/v1/query?sql={urllib.parse.quote(sql)}")
         latencies.append(1e3 * (time.perf_counter() - start))
     return statistics.quantiles(latencies, n=100)[-1]
 
@@ -80,7 +77,7 @@ def main():
     arguments = parser.parse_args()
     cpu, latency = {0: [], CONSOLES: []}, {0: [], CONSOLES: []}
     with cluster(arguments.overlay) as url:
-        pid = json.loads(get(f"{url}/api/v1/status"))["pid"]
+        pid = json.loads(body(f"{url}/api/v1/status"))["pid"]
         # Fill the log of queries, so that snapshots have their full size.
         p99_ms(url)
         for round_index in range(arguments.rounds):
@@ -88,7 +85,6 @@ def main():
                 with consoles(url, count):
                     cpu[count].append(cpu_percent(pid))
                     latency[count].append(p99_ms(url))
-    spread = lambda values: f"{statistics.median(values):.2f} ({min(values):.2f} to {max(values):.2f})"
     for count in cpu:
         print(f"{count:2} consoles: the idle Leader uses {spread(cpu[count])} % of a core; small-query p99 is {spread(latency[count])} ms")
     print(f"p99 ratio {statistics.median(latency[CONSOLES]) / statistics.median(latency[0]):.2f}")

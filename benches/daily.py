@@ -14,18 +14,14 @@ Method:
 
 import argparse
 import random
-import re
 import statistics
-import sys
 import time
-import urllib.parse
-import urllib.request
 from pathlib import Path
 
-import pyarrow.ipc
+from nodes import Cluster
 
-sys.path.append(str(Path(__file__).parents[1] / "tests/air_quality"))
-from support import DAILY_COLUMNS, DAILY_SQL, Node, comparable, connect
+# `nodes` has added tests/ to the path.
+from air_quality.support import DAILY_COLUMNS, DAILY_SQL, comparable, connect
 
 HOURS = 87_672
 ROWS = """
@@ -44,13 +40,13 @@ QUERIES = {
 }
 
 
-def measure(address, db, arguments, ours, theirs):
+def measure(node, db, arguments, ours, theirs):
     """Returns the milliseconds of each system."""
     rng, times = random.Random(arguments.seed), {}
     for site in rng.sample(range(arguments.sites), arguments.rounds + 1):
         year = rng.randrange(2016, 2025)
         days = f"day BETWEEN '{year}-01-01' AND '{year}-12-31'"
-        url = f"{address}api/v1/query?format=arrow&sql=" + urllib.parse.quote(f"{ours} site_id = '{site:05}' AND {days}")
+        sql = f"{ours} site_id = '{site:05}' AND {days}"
 
         def duckdb(table):
             hours = f"utc BETWEEN '{year}-01-01' AND '{year + 1}-01-02'"
@@ -59,7 +55,7 @@ def measure(address, db, arguments, ours, theirs):
 
         results = []
         for system, query in {
-            "Overlay": lambda: pyarrow.ipc.open_stream(urllib.request.urlopen(url).read()).read_all(),
+            "Overlay": lambda: node.table(sql),
             "DuckDB, in time order": lambda: duckdb("by_time"),
             "DuckDB, sorted by site": lambda: duckdb("by_site"),
         }.items():
@@ -78,11 +74,11 @@ def main():
     parser.add_argument("--rounds", type=int, default=25)
     parser.add_argument("--seed", type=int, default=1)
     arguments = parser.parse_args()
-    with Node(arguments.bin_dir) as node:
-        db, rows = connect(str(node.directory / "duckdb")), HOURS * 4 * arguments.sites
+    with Cluster(program=Path(arguments.bin_dir, "overlay")) as node:
+        db, rows = connect(str(node.dir / "duckdb")), HOURS * 4 * arguments.sites
         db.execute(f"SET enable_progress_bar = false; CREATE TABLE by_time AS {ROWS.format(sites=arguments.sites, rows=rows)}")
-        db.execute(f"COPY by_time TO '{node.directory}/t.parquet'")
-        (node.directory / "spec.toml").write_text(SPEC)
+        db.execute(f"COPY by_time TO '{node.dir}/t.parquet'")
+        (node.dir / "spec.toml").write_text(SPEC)
         start = time.perf_counter()
         node.run("import", "t.parquet", "--spec", "spec.toml")
         print(f"imported {rows:,} rows in {time.perf_counter() - start:.0f} s; seed {arguments.seed}", flush=True)
@@ -90,7 +86,7 @@ def main():
         for table in ("by_time", "by_site"):
             db.execute(f"SELECT sum(hash(COLUMNS(*))) FROM {table}").fetchall()
         for name, statements in QUERIES.items():
-            times = measure(re.search(r"http://\S+", node.announcement)[0], db, arguments, *statements)
+            times = measure(node, db, arguments, *statements)
             for system, ms in times.items():
                 ratio = statistics.median(ms) / statistics.median(times["Overlay"])
                 print(f"{name:24}{system:24}{statistics.median(ms):7.1f} ms ({min(ms):.1f} to {max(ms):.1f}) {ratio:5.1f}x")

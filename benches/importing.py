@@ -10,19 +10,16 @@ Each measurement uses one new node and two threads. Rounds alternate between the
 """
 
 import argparse
-import contextlib
 import csv
 import io
-import json
 import os
 import pathlib
 import statistics
 import subprocess
 import sys
 import tempfile
-import time
-import urllib.parse
-import urllib.request
+
+from nodes import Cluster, spread, timed
 
 THREADS = 2
 SENSORS = 5000
@@ -47,56 +44,17 @@ STATEMENTS = {
 }
 
 
-class Node:
-    """The node that `overlay up` starts in an empty directory."""
-
-    def __init__(self, program, directory):
-        self.program, self.directory = program, directory
-
-    def run(self, *arguments):
-        """Runs a command, and returns its output and its peak resident memory in bytes."""
-        environment = {**os.environ, "RAYON_NUM_THREADS": str(THREADS)}
-        environment.pop("OVERLAY_CONFIG", None)
-        with tempfile.TemporaryFile() as output, tempfile.TemporaryFile() as errors:
-            process = subprocess.Popen([self.program, *arguments], cwd=self.directory, env=environment, stdout=output, stderr=errors)
-            _, status, usage = os.wait4(process.pid, 0)
-            output.seek(0), errors.seek(0)
-            if status:
-                sys.exit(errors.read().decode())
-            return output.read().decode(), usage.ru_maxrss << 10
-
-    def query(self, sql, format="csv"):
-        [address] = pathlib.Path(self.directory).glob(".overlay/nodes/*/address")
-        url = f"http://{address.read_text().strip()}/api/v1/query?format={format}&sql={urllib.parse.quote(sql)}"
-        with urllib.request.urlopen(url) as response:
-            return response.read()
-
-    def count(self, rows):
-        return int(self.query(f"SELECT count(*) FROM {rows}").split()[-1])
-
-    def data_bytes(self):
-        return json.loads(self.run("metrics", "--all", "--format", "json")[0])[0]["data_bytes_held"]
+def new_node(program, directory=None):
+    """Returns the node that `overlay up` starts without a configuration. Its commands have no time limit."""
+    return Cluster(None, program, directory, timeout=None, RAYON_NUM_THREADS=str(THREADS))
 
 
-@contextlib.contextmanager
-def new_node(program):
-    with tempfile.TemporaryDirectory(prefix="overlay-node-") as directory:
-        node = Node(program, directory)
-        node.run("up", "--detach")
-        try:
-            yield node
-        finally:
-            node.run("down")
-
-
-def timed(call):
-    start = time.perf_counter()
-    result = call()
-    return time.perf_counter() - start, result
-
-
-def spread(values):
-    return f"{statistics.median(values):.2f} ({min(values):.2f} to {max(values):.2f})"
+def peak_resident(node, *words):
+    """Runs a command, and returns its peak resident memory in bytes."""
+    with node.start(*words, stdout=subprocess.DEVNULL, stderr=None) as process:
+        _, status, usage = os.wait4(process.pid, 0)
+    assert status == 0, f"{words} failed"
+    return usage.ru_maxrss << 10
 
 
 def run_duckdb(sql, database=":memory:"):
@@ -141,7 +99,7 @@ def large(arguments, directory):
     path, hours = directory / "readings.csv", 10**10 // HOUR_BYTES
     rows = write_readings(path, 0, hours)
     with new_node(arguments.overlay) as node:
-        seconds, (_, peak) = timed(lambda: node.run("import", path, "--key", "sensor"))
+        seconds, peak = timed(lambda: peak_resident(node, "import", path, "--key", "sensor"))
         assert node.count("readings") == rows
         print(f"{rows:,} rows, {path.stat().st_size / 1e9:.2f} GB: {seconds:.0f} s, at most {peak >> 20} MiB in the importing process")
         latencies = []
@@ -158,11 +116,12 @@ def generic(arguments, directory):
     names = {"builtin": {name: name for name in RENAMED}, "renamed": RENAMED}
     with new_node(arguments.overlay) as node:
         node.run("import", arguments.dataset, "--table", "builtin")
-        rows, builtin_bytes = node.count("builtin"), node.data_bytes()
+        rows = node.count("builtin")
+        [builtin_bytes] = node.metric("data_bytes_held")
         columns = ", ".join(f"{old} AS {new}" for old, new in RENAMED.items())
         path.write_bytes(node.query(f"SELECT {columns} FROM builtin ORDER BY utc, latitude"))
         node.run("import", path)
-        print(f"bytes per row in memory: built-in {builtin_bytes / rows:.1f}, generic {(node.data_bytes() - builtin_bytes) / rows:.1f}")
+        print(f"bytes per row in memory: built-in {builtin_bytes / rows:.1f}, generic {(node.metric('data_bytes_held')[0] - builtin_bytes) / rows:.1f}")
         for name, template in STATEMENTS.items():
             statement = lambda table, literal: template.format(table=table, literal=literal, **names[table])
             # `SELECT *` returns the columns in different orders.

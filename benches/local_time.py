@@ -8,13 +8,9 @@ The variants of a statement run alternately. Prints the median and the quartiles
 """
 
 import argparse
-import os
 import statistics
-import tempfile
-import time
-import urllib.parse
 
-from protocols import body, overlay
+from nodes import Cluster, dataset_config, timed
 
 ZONE = "America/Los_Angeles"
 STATEMENTS = {
@@ -27,12 +23,9 @@ VARIANTS = {"UTC": ("utc", "UTC"), "AT TIME ZONE": (f"utc AT TIME ZONE '{ZONE}'"
 WARM_UP_ROUNDS = 5
 
 
-def milliseconds(address, statement, variant):
+def milliseconds(cluster, statement, variant):
     expression, zone = VARIANTS[variant]
-    query = urllib.parse.urlencode({"sql": statement.format(time=expression), "tz": zone, "format": "arrow"})
-    start = time.perf_counter()
-    body(f"http://{address}/api/v1/query?{query}")
-    return (time.perf_counter() - start) * 1000
+    return timed(lambda: cluster.query(statement.format(time=expression), "arrow", tz=zone))[0] * 1000
 
 
 def main():
@@ -41,15 +34,13 @@ def main():
     parser.add_argument("--overlay", default="target/release/overlay")
     parser.add_argument("--rounds", type=int, default=100)
     arguments = parser.parse_args()
-    binary, uncached = os.path.abspath(arguments.overlay), {"host_cache": {"bytes_max": 0}}
-    with tempfile.TemporaryDirectory() as directory:
-        with overlay(binary, arguments.dataset, "one_host.json", directory, uncached) as (address, _):
-            for name, statement in STATEMENTS.items():
-                count = WARM_UP_ROUNDS + arguments.rounds
-                rounds = [[milliseconds(address, statement, variant) for variant in VARIANTS] for _ in range(count)]
-                quartiles = [statistics.quantiles(times) for times in zip(*rounds[WARM_UP_ROUNDS:])]
-                for variant, (low, median, high) in zip(VARIANTS, quartiles):
-                    print(f"{name:14} {variant:13} {median:7.2f} ({low:.2f} to {high:.2f})  {median / quartiles[0][1]:.2f}x")
+    with Cluster(dataset_config("one_host.json", arguments.dataset, host_cache={"bytes_max": 0}), arguments.overlay) as cluster:
+        for name, statement in STATEMENTS.items():
+            count = WARM_UP_ROUNDS + arguments.rounds
+            rounds = [[milliseconds(cluster, statement, variant) for variant in VARIANTS] for _ in range(count)]
+            quartiles = [statistics.quantiles(times) for times in zip(*rounds[WARM_UP_ROUNDS:])]
+            for variant, (low, median, high) in zip(VARIANTS, quartiles):
+                print(f"{name:14} {variant:13} {median:7.2f} ({low:.2f} to {high:.2f})  {median / quartiles[0][1]:.2f}x")
 
 
 if __name__ == "__main__":

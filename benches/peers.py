@@ -1,8 +1,8 @@
 #!/usr/bin/env python3
 """Compares Overlay with other engines on the same files in the same run.
 
-    python3 -m pip install -r benches/requirements.txt
-    cargo build --profile dist --workspace
+    python3 -m pip install -r benches/requirements.txt ./python
+    cargo build --profile dist
     python3 benches/peers.py datasets/2020-fire --overlay target/dist/overlay --rounds 7
 
 Method:
@@ -10,15 +10,16 @@ Method:
 - All engines use --threads threads (default 2). The machine should otherwise be idle.
 - Each round draws a new range query and point query from --seed and runs them on every engine, so that a slowdown of the
   machine affects all engines equally. Round 0 is a warm-up and is not counted.
-- A time counts only if the result matches DuckDB's in the same round. The row count is compared and, for queries that
-  return rows, also the sum of the concentrations in tenths.
-- Overlay is measured by `overlay-devbench engine`, in a new process each round. crates/devbench/ documents its workloads.
+- A time counts only if the row count matches DuckDB's in the same round. For Overlay's range results and Parquet files, the
+  sum of the concentrations in tenths is also compared.
+- The peers run in process. Overlay runs as one node and as six, and its Python package queries them over Flight SQL.
+  `cold_count` starts `overlay sql --local`, and `csv_to_parquet` starts `overlay-ingest`.
 
 Prints the median in milliseconds, the spread (minimum to maximum), and the ratio of the best peer's median to Overlay's.
 """
 
 import argparse
-import json
+import contextlib
 import os
 import pathlib
 import platform
@@ -29,6 +30,8 @@ import sys
 import tempfile
 import time
 
+from nodes import Cluster, dataset_config
+
 THREADS = 2
 SIX = "ours, six processes"
 FLOATS = ("latitude", "longitude", "concentration", "raw_concentration")
@@ -38,6 +41,7 @@ COLUMNS = (
     "full_aqs_id"
 ).split()
 MAY_BE_MISSING = ("concentration", "raw_concentration", "aqi", "category")
+TOTALS = "count(*), coalesce(cast(sum(round(concentration * 10)) AS BIGINT), 0)"
 # The typical range of values for each parameter.
 SPANS = {"PM2.5": (0, 60), "PM10": (0, 120), "OZONE": (5, 70), "NO2": (0, 40)}
 
@@ -99,13 +103,7 @@ class DuckDb:
         self.database.execute(f"CREATE TABLE observations AS SELECT * FROM '{self.parquet}'")
 
     def truth(self, where="true"):
-        sums = "count(*), coalesce(cast(sum(round(concentration * 10)) AS BIGINT), 0)"
-        return self.database.cursor().execute(f"SELECT {sums} FROM observations WHERE {where}").fetchone()
-
-    def csv_to_memory(self):
-        connection = self.connect()
-        connection.execute(f"CREATE TABLE t AS {self.csv_rows()}")
-        return connection.execute("SELECT count(*) FROM t").fetchone()[0]
+        return self.database.cursor().execute(f"SELECT {TOTALS} FROM observations WHERE {where}").fetchone()
 
     def csv_to_parquet(self, directory):
         self.write(f"{directory}/duckdb.parquet")
@@ -145,9 +143,6 @@ class Polars:
     def matches(self, query):
         name, low, high = query
         return (self.pl.col("parameter") == name) & self.pl.col("concentration").is_between(low, high)
-
-    def csv_to_memory(self):
-        return self.csv_rows().collect().height
 
     def csv_to_parquet(self, directory):
         self.csv_rows().sort("parameter", "utc").sink_parquet(f"{directory}/polars.parquet", compression="zstd")
@@ -237,6 +232,51 @@ class ClickHouse:
         return int(self.execute(f"SELECT count() FROM d.o WHERE {condition(query)}"))
 
 
+class OverlayCluster:
+    """Running nodes of Overlay, and a connection to them."""
+
+    def __init__(self, name, cluster, stack):
+        import overlay_client
+
+        self.name = name
+        self.cluster = stack.enter_context(cluster)
+        self.connection = stack.enter_context(overlay_client.connect(cluster.address))
+
+    def load(self):
+        self.cluster.wait_until_loaded()
+
+    def table(self, statement):
+        return self.connection.sql(statement).to_arrow()
+
+    def warm_count(self, query):
+        return self.table(f"SELECT count(*) FROM observations WHERE {condition(query)}").column(0)[0].as_py()
+
+    def warm_sql(self, statement):
+        return self.table(statement).num_rows
+
+    def warm_rows(self, query):
+        return self.warm_sql(f"SELECT * FROM observations WHERE {condition(query)}")
+
+
+class OverlayFiles:
+    """The commands of Overlay that need no node."""
+
+    name = "ours"
+
+    def __init__(self, cluster):
+        self.cluster = cluster
+
+    def load(self):
+        self.cluster.ingest()
+
+    def csv_to_parquet(self, _directory):
+        self.cluster.ingest("--force")
+
+    def cold_count(self, query):
+        statement = f"SELECT count(*) FROM observations WHERE {condition(query)}"
+        return int(self.cluster.run("sql", "--local", "--format", "csv", statement).split()[-1])
+
+
 FLIGHT_SERVER = """
 import sys, duckdb, pyarrow.flight as flight
 engine = duckdb.connect(config={"threads": int(sys.argv[2])})
@@ -300,43 +340,18 @@ class Times:
             self.samples.setdefault(workload, {}).setdefault(system, []).append(ms)
 
 
-def ours(binary, dataset, query, point, statements, literal):
-    program = pathlib.Path(binary)
-    command = [os.fspath(program.with_stem("overlay-devbench").absolute()), "engine", "--dataset", dataset, "--json"]
-    command += ["--range", ",".join(map(str, query)), "--point", ",".join(point)]
-    command += [f"--literal={literal}"] + ["--sql=" + statement for statement in statements.values()]
-    environment = {**os.environ, "RAYON_NUM_THREADS": str(THREADS)}
-    done = subprocess.run(command, capture_output=True, text=True, env=environment)
-    if done.returncode:
-        sys.exit(f"{' '.join(command)} failed:\n{done.stderr}")
-    return json.loads(done.stdout)
-
-
-def check_ours(report, duck, all_rows, all_tenths, reference):
-    """Exits with a message if any Overlay result is wrong. Returns the total size of its Parquet files."""
-    rows, tenths = reference
-    expected = {name: (rows, None) for name in ("cold_count", "warm_count", "warm_count_scan")}
-    expected |= {name: (rows, tenths) for name in ("warm_rows", "remote_rows")}
-    expected |= {"csv_to_memory": (all_rows, all_tenths), "csv_to_parquet": (all_rows, None), "remote_point": (1, None)}
-    for name, (rows, tenths) in expected.items():
-        result = report.get(name)
-        if result is None:
-            continue
-        if result["rows"] != rows or (tenths is not None and result.get("tenths") != tenths):
-            sys.exit(f"{name}: Overlay returned {result}, expected {rows} rows and {tenths} tenths")
-    files = [str(path) for path in pathlib.Path(report["csv_to_parquet"]["path"]).glob("**/*.parquet")]
-    sums = "count(*), cast(sum(round(concentration * 10)) AS BIGINT)"
-    back = duck.database.cursor().execute(f"SELECT {sums} FROM read_parquet({files})").fetchone()
-    if back != (all_rows, all_tenths):
-        sys.exit(f"csv_to_parquet: Overlay's files contain {back}, expected {(all_rows, all_tenths)}")
-    return sum(os.path.getsize(path) for path in files)
+def check_ours(label, rows, expected):
+    """Exits with a message unless the DuckDB relation `rows` has the expected count and sum."""
+    actual = rows.aggregate(TOTALS).fetchone()
+    if actual != expected:
+        sys.exit(f"{label}: Overlay has {actual}, expected {expected}")
 
 
 def main():
     global THREADS
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("dataset")
-    parser.add_argument("--overlay", default="target/dist/overlay", help="the overlay program; overlay-devbench must be in the same directory (default: %(default)s)")
+    parser.add_argument("--overlay", default="target/dist/overlay", help="the program (default: %(default)s)")
     parser.add_argument("--rounds", type=int, default=7)
     parser.add_argument("--seed", type=int, default=1)
     parser.add_argument("--threads", type=int, default=2)
@@ -346,23 +361,24 @@ def main():
     # Polars reads this variable when it is first imported.
     os.environ["POLARS_MAX_THREADS"] = str(THREADS)
     rng = random.Random(arguments.seed)
-    with tempfile.TemporaryDirectory(prefix="overlay-peers-") as directory:
+    with tempfile.TemporaryDirectory(prefix="overlay-peers-") as directory, contextlib.ExitStack() as stack:
         csv, parquet = f"{arguments.dataset.rstrip('/')}/data/*/*.csv", f"{directory}/all.parquet"
         duck = DuckDb(csv, parquet)
         duck.write(parquet)
-        engines = [duck, Polars(csv, parquet), StockDataFusion(csv, parquet), ClickHouse(csv, parquet)]
+        cluster = lambda shipped: Cluster(dataset_config(shipped, arguments.dataset), arguments.overlay, RAYON_NUM_THREADS=str(THREADS))
+        engines = [duck, Polars(csv, parquet), StockDataFusion(csv, parquet), ClickHouse(csv, parquet), OverlayFiles(cluster("embedded.json"))]
+        engines += [OverlayCluster("ours", cluster("embedded.json"), stack), OverlayCluster(SIX, cluster("one_host.json"), stack)]
         for engine in engines:
             engine.load()
         flight = Flight(parquet)
-        try:
-            times, sizes = measure(arguments, rng, directory, duck, engines, flight)
-        finally:
-            flight.end()
+        stack.callback(flight.end)
+        times, sizes = measure(arguments, rng, directory, duck, engines, flight)
     show(arguments, times, sizes)
 
 
 def measure(arguments, rng, directory, duck, engines, flight):
-    times, sizes = Times(), {}
+    times = Times()
+    *_, files, one_node, six_nodes = engines
     statements = dict(STATEMENTS)
     if arguments.statements:
         statements |= {path.stem: path.read_text() for path in sorted(arguments.statements.glob("*.sql"))}
@@ -378,13 +394,12 @@ def measure(arguments, rng, directory, duck, engines, flight):
 
         def run(workload, expected, *inputs):
             for engine in engines:
-                call = getattr(engine, workload.removesuffix("_scan").split(" ")[0], None)
+                call = getattr(engine, workload.split(" ")[0], None)
                 if call:
                     times.measure(workload, engine.name, expected, lambda: call(*inputs), counts)
 
-        run("csv_to_memory", all_rows)
         run("csv_to_parquet", None, directory)
-        for workload in ("cold_count", "warm_count", "warm_count_scan", "warm_rows"):
+        for workload in ("cold_count", "warm_count", "warm_rows"):
             run(workload, rows, query)
         literal = round(rng.uniform(0, 3), 2)
         expected_rows = {name: duck.warm_sql(sql.replace("{literal}", str(literal))) for name, sql in statements.items()}
@@ -399,19 +414,14 @@ def measure(arguments, rng, directory, duck, engines, flight):
         times.measure("remote_rows", "flight, rows ready", rows, lambda: flight.get("cached", text), counts)
         one = f"SELECT * FROM observations WHERE full_aqs_id = '{point[0]}' AND parameter = '{point[1]}' AND utc = '{point[2]}'"
         times.measure("remote_point", "flight+duckdb", 1, lambda: flight.get("run", one), counts)
-
-        report = ours(arguments.overlay, arguments.dataset, query, point, statements, literal)
-        sizes["ours, Parquet bytes"] = check_ours(report, duck, all_rows, all_tenths, (rows, tenths))
-        sizes["ours, resident bytes per row"] = report.pop("resident_bytes_per_row", None)
-        for workload, system in (("warm_sql", "ours"), ("remote_sql", SIX)):
-            for (name, expected), result in zip(expected_rows.items(), report.pop(workload)):
-                if result["rows"] != expected:
-                    sys.exit(f"{workload} {name}: Overlay returned {result['rows']} rows, expected {expected}")
-                if counts:
-                    times.samples[f"warm_sql {name}"].setdefault(system, []).append(result["ms"])
-        for workload, result in report.items():
-            if counts:
-                times.samples.setdefault(workload, {}).setdefault("ours", []).append(result["ms"])
+        times.measure("remote_rows", "ours", rows, lambda: six_nodes.warm_sql(text), counts)
+        times.measure("remote_point", "ours", 1, lambda: six_nodes.warm_sql(one), counts)
+        for engine in (one_node, six_nodes):
+            check_ours(text, duck.database.from_arrow(engine.table(text)), (rows, tenths))
+    paths = [str(path) for path in files.cluster.dir.glob("cache/**/*.parquet")]
+    check_ours("csv_to_parquet", duck.database.read_parquet(paths), (all_rows, all_tenths))
+    sizes = {"ours, Parquet bytes": sum(map(os.path.getsize, paths))}
+    sizes["ours, bytes in memory per row"] = round(one_node.cluster.metric("data_bytes_held")[0] / all_rows)
     for peer in ("duckdb", "polars"):
         sizes[f"{peer}, Parquet bytes"] = os.path.getsize(f"{directory}/{peer}.parquet")
     used = duck.database.execute("SELECT sum(memory_usage_bytes) FROM duckdb_memory()").fetchone()[0]

@@ -25,7 +25,7 @@ from peers import STATEMENTS
 TESTS = Path(__file__).resolve().parent.parent / "tests"
 sys.path[:0] = [str(TESTS), str(TESTS / "postgres")]
 from ask_oracle import temporary_postgresql
-from support import Cluster
+from support import Cluster, configuration
 
 ROWS = "SELECT * FROM observations WHERE parameter = 'PM2.5' AND concentration BETWEEN 5 AND 35 + {literal}"
 # The name, the statement, and whether the result is binary.
@@ -37,9 +37,9 @@ def copy_table(cluster, overlay, postgresql):
     columns = overlay.execute("SELECT * FROM observations LIMIT 0").description
     postgresql.execute("SET statement_timeout = 0; SET work_mem = '256MB'")
     postgresql.execute(f"CREATE UNLOGGED TABLE observations ({', '.join(f'{c.name} {c.type_display}' for c in columns)})")
-    cluster.overlay("sql", "SELECT * FROM observations", "-o", "rows.csv")
+    cluster.run("sql", "SELECT * FROM observations", "-o", "rows.csv")
     with postgresql.cursor().copy("COPY observations FROM STDIN (FORMAT csv, HEADER)") as copy:
-        with open(cluster.directory / "rows.csv", "rb") as file:
+        with open(cluster.dir / "rows.csv", "rb") as file:
             while block := file.read(1 << 16):
                 copy.write(block)
     postgresql.execute("CREATE INDEX ON observations (parameter, concentration)")
@@ -64,8 +64,8 @@ def main():
     parser.add_argument("--bin-dir", default="target/dist")
     parser.add_argument("--rounds", type=int, default=7)
     arguments = parser.parse_args()
-    cluster = Cluster(arguments.bin_dir).start(arguments.dataset)
-    with cluster.connect() as overlay, temporary_postgresql() as postgresql:
+    cluster = Cluster(configuration(arguments.dataset), Path(arguments.bin_dir, "overlay"))
+    with cluster, cluster.connect() as overlay, temporary_postgresql() as postgresql:
         copy_table(cluster, overlay, postgresql)
         print(f"{'':32}{'rows':>8}{'Overlay':>28}{f'PostgreSQL {postgresql.info.server_version // 10000}':>28}")
         for name, template, binary in WORKLOADS:

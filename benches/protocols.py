@@ -23,15 +23,14 @@ import argparse
 import contextlib
 import io
 import json
-import os
-import pathlib
 import statistics
 import subprocess
 import sys
 import tempfile
-import urllib.request
+import urllib.parse
 
 import peers
+from nodes import Cluster, body, dataset_config
 
 QUERY = ("PM2.5", 5, 35)
 POINTS = 1000
@@ -71,41 +70,14 @@ def clickhouse(parquet):
         process.wait()
 
 
-@contextlib.contextmanager
-def overlay(binary, dataset, shipped, directory, changes=None):
-    """Starts the nodes of a shipped configuration. Yields the Leader's address and the environment for the CLI."""
-    project = pathlib.Path(__file__).resolve().parent.parent
-    config = json.loads((project / "configs" / shipped).read_text()) | (changes or {})
-    root = os.path.abspath(dataset)
-    config["dataset"] |= {"root": root, "cache": f"{directory}/cache"}
-    config["state_dir"] = f"{directory}/state"
-    for process in config["processes"].values():
-        process["port"] = 0
-    path = pathlib.Path(directory, "overlay.json")
-    path.write_text(json.dumps(config))
-    environment = {**os.environ, "OVERLAY_CONFIG": str(path)}
-    run = lambda *arguments: subprocess.run([binary, *arguments], env=environment, cwd=directory, check=True, capture_output=True)
-    run("up", "--detach")
-    try:
-        run("status", "--wait", "60")
-        [address] = pathlib.Path(directory, "state", "nodes").glob("A*/address")
-        yield address.read_text().strip(), environment
-    finally:
-        run("down")
-
-
-def body(url):
-    with urllib.request.urlopen(url) as response:
-        return response.read()
-
-
-def clients(address, binary, environment, databases, flight, clickhouse_url):
+def clients(cluster, databases, flight, clickhouse_url):
     """Returns (protocol, server, call) for each combination to measure. Each call returns its row count."""
     import overlay_client
     import pandas
     import pyarrow as pa
     import pyarrow.parquet
 
+    address = cluster.address
     name, low, high = QUERY
     sql = f"SELECT * FROM {{}} WHERE {peers.condition(QUERY)}"
     ours = f"http://{address}/api/v1/query?parameter={name}&min={low}&max={high}&format="
@@ -117,9 +89,11 @@ def clients(address, binary, environment, databases, flight, clickhouse_url):
             return cursor.fetch_arrow_table().num_rows
 
     def by_program():
-        command = [binary, "--leader", address, "query", name, str(low), str(high), "--format", "arrow", "--quiet"]
-        with subprocess.Popen(command, stdout=subprocess.PIPE, env=environment) as process:
-            return pa.ipc.open_stream(process.stdout).read_all().num_rows
+        words = ["--leader", address, "query", name, str(low), str(high), "--format", "arrow", "--quiet"]
+        with cluster.start(*words, text=False) as process:
+            rows = pa.ipc.open_stream(process.stdout).read_all().num_rows
+            process.wait()
+            return rows
 
     arrow = lambda url: pa.ipc.open_stream(body(url)).read_all().num_rows
     parquet = lambda url: pyarrow.parquet.read_table(io.BytesIO(body(url))).num_rows
@@ -140,7 +114,7 @@ def clients(address, binary, environment, databases, flight, clickhouse_url):
     ]
 
 
-def points(address, binary, environment, directory, duck):
+def points(cluster, duck):
     """Returns median point-query latencies: `overlay bench`, then Python with the native protocol and with Flight SQL."""
     import grpc
     import pyarrow as pa
@@ -150,12 +124,9 @@ def points(address, binary, environment, directory, duck):
     rows = duck.database.execute(sample).fetchall()
     text = "SELECT * FROM observations WHERE full_aqs_id = '{}' AND parameter = '{}' AND utc = '{}'"
     requests = [text.format(*row) for row in rows]
-    load = [binary, "--leader", address, "bench", "--requests", str(POINTS), "--concurrency", "1", "--output-dir", "load"]
-    load += [f"--sql={statement}" for statement in requests]
-    subprocess.run(load, env=environment, cwd=directory, check=True, capture_output=True)
-    [report] = pathlib.Path(directory, "load").glob("*.json")
-    own = json.loads(report.read_text())["figures"]["all"]["p50_ms"]
-    channel, flight = grpc.insecure_channel(address), "/arrow.flight.protocol.FlightService"
+    load = ["--leader", cluster.address, "bench", "--json", "--requests", str(POINTS), "--concurrency", "1"]
+    own = json.loads(cluster.run(*load, *(f"--sql={statement}" for statement in requests)))["figures"]["all"]["p50_ms"]
+    channel, flight = grpc.insecure_channel(cluster.address), "/arrow.flight.protocol.FlightService"
     native_call, info_of, rows_of = (
         channel.unary_stream("/overlay.v1.Overlay/Ask"),
         channel.unary_unary(f"{flight}/GetFlightInfo"),
@@ -186,7 +157,6 @@ def main():
     parser.add_argument("--overlay", default="target/dist/overlay", help="the overlay program (default: %(default)s)")
     parser.add_argument("--rounds", type=int, default=7)
     arguments = parser.parse_args()
-    binary = os.path.abspath(arguments.overlay)
     with contextlib.ExitStack() as stack:
         directory = stack.enter_context(tempfile.TemporaryDirectory(prefix="overlay-protocols-"))
         parquet = f"{directory}/all.parquet"
@@ -198,22 +168,20 @@ def main():
         flight = peers.Flight(parquet)
         stack.callback(flight.end)
         for shipped in ("one_host.json", "embedded.json"):
-            node_dir = f"{directory}/{shipped}"
-            os.mkdir(node_dir)
-            with overlay(binary, arguments.dataset, shipped, node_dir) as (address, environment):
-                measure(arguments.rounds, rows, shipped, (address, binary, environment), flight, clickhouse_url)
-                program, own, flight_sql = points(address, binary, environment, node_dir, duck)
+            with Cluster(dataset_config(shipped, arguments.dataset), arguments.overlay) as cluster:
+                measure(arguments.rounds, rows, shipped, cluster, flight, clickhouse_url)
+                program, own, flight_sql = points(cluster, duck)
                 print(f"  one row: {own:.2f} ms by the native protocol, {flight_sql:.2f} ms by Flight SQL, {flight_sql / own:.2f} times; "
                       f"{program:.2f} ms by `overlay bench`, {flight_sql / program:.2f} times")
 
 
-def measure(rounds, rows, shipped, nodes, flight, clickhouse_url):
+def measure(rounds, rows, shipped, cluster, flight, clickhouse_url):
     import adbc_driver_flightsql.dbapi
 
     times = peers.Times()
     connect = lambda address: adbc_driver_flightsql.dbapi.connect(address, autocommit=True)
-    with connect(f"grpc://{nodes[0]}") as ours, connect(flight.address) as theirs:
-        requests = clients(*nodes, (ours, theirs), flight, clickhouse_url)
+    with connect(f"grpc://{cluster.address}") as ours, connect(flight.address) as theirs:
+        requests = clients(cluster, (ours, theirs), flight, clickhouse_url)
         for round_index in range(rounds + 1):
             for protocol, server, call in requests:
                 times.measure(protocol, server, rows, call, round_index > 0)

@@ -14,12 +14,12 @@ import argparse
 import os
 import statistics
 import sys
-import tempfile
 
 import duckdb
 
 import analyst
 import importing
+from nodes import spread, timed
 
 # 87 whole days.
 SLICE_ROWS = 87 * 288 * 4000
@@ -34,19 +34,19 @@ QUERIES = {
 }
 
 
-def measure(address, database, rounds):
+def measure(node, database, rounds):
     """Returns the median milliseconds of each query."""
     medians = {}
     for index, (name, template) in enumerate(QUERIES.items()):
-        run = lambda literal: importing.timed(lambda: analyst.overlay_query(address, template.format(literal=literal)))
-        (_, result), *timed = map(run, range(rounds + 1))
+        run = lambda literal: timed(lambda: node.table(template.format(literal=literal)))
+        (_, result), *runs = map(run, range(rounds + 1))
         key, *totals = database.table(f"slices_{index}").columns
         sums = ", ".join(f'sum("{total}")::DOUBLE' for total in totals)
         if not analyst.are_equal(result, database.sql(f'SELECT "{key}", {sums} FROM slices_{index} GROUP BY 1').to_arrow_table()):
             sys.exit(f"{name}: the result differs from DuckDB's\n{result}")
-        ms = [seconds * 1e3 for seconds, _ in timed]
+        ms = [seconds * 1e3 for seconds, _ in runs]
         medians[name] = statistics.median(ms)
-        print(f"  {name:26} {importing.spread(ms)} ms", flush=True)
+        print(f"  {name:26} {spread(ms)} ms", flush=True)
     return medians
 
 
@@ -58,20 +58,20 @@ def main():
     arguments = parser.parse_args()
     database, medians = duckdb.connect(config={"threads": analyst.THREADS}), []
     database.execute("SET TimeZone = 'UTC'; SET enable_progress_bar = false")
-    with tempfile.TemporaryDirectory(prefix="overlay-scale-") as directory, analyst.default_node(arguments.overlay, directory) as (node, address):
-        file = f"{directory}/disks.parquet"
+    with importing.new_node(arguments.overlay) as node:
+        file = f"{node.dir}/disks.parquet"
         for number in range(arguments.slices):
             rows = analyst.metrics_rows(number * SLICE_ROWS, SLICE_ROWS)
             database.execute(f"COPY (SELECT ts, host, device, team, busy, queue FROM ({rows})) TO '{file}'")
             for index, template in enumerate(QUERIES.values()):
                 query = template.format(literal=0).replace("FROM disks", f"FROM '{file}'")
                 database.execute(f"INSERT INTO slices_{index} {query}" if number else f"CREATE TABLE slices_{index} AS {query}")
-            seconds, _ = importing.timed(lambda: node.run("import", file))
+            seconds, _ = timed(lambda: node.run("import", file))
             print(f"{node.count('disks'):,} rows after an import of {seconds:.0f} s", flush=True)
             if number in (0, arguments.slices - 1):
-                analyst.wait_until_loaded(address)
-                medians.append(measure(address, database, arguments.rounds))
-        print(f"\nat most {analyst.resident(f'{directory}/.overlay')[1] >> 20:,} MiB resident; times grew by these factors:")
+                node.wait_until_loaded()
+                medians.append(measure(node, database, arguments.rounds))
+        print(f"\nat most {node.resident('VmHWM') >> 20:,} MiB resident; times grew by these factors:")
     for name in QUERIES:
         print(f"  {name:26} {medians[-1][name] / medians[0][name]:.1f}")
 

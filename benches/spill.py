@@ -13,7 +13,6 @@ import argparse
 import contextlib
 import os
 import pathlib
-import subprocess
 import sys
 import tempfile
 import time
@@ -22,7 +21,7 @@ from concurrent.futures import ThreadPoolExecutor
 import duckdb
 
 import analyst
-import protocols
+from nodes import Cluster, dataset_config, generate
 
 TEXT = "site_name || agency"
 STATEMENTS = {
@@ -36,9 +35,9 @@ STATEMENTS = {
 }
 
 
-def spilled_bytes(state):
+def spilled_bytes(node):
     total = 0
-    for file in pathlib.Path(state).glob("nodes/*/spill/*"):
+    for file in node.dir.glob(".overlay/nodes/*/spill/*"):
         with contextlib.suppress(FileNotFoundError):
             total += file.stat().st_size
     return total
@@ -47,26 +46,25 @@ def spilled_bytes(state):
 def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--overlay", type=os.path.abspath, default="target/release/overlay", help="the program (default: %(default)s)")
-    parser.add_argument("--days", default="400", help="days of 28,000 rows (default: %(default)s)")
+    parser.add_argument("--days", type=int, default=400, help="days of 28,000 rows (default: %(default)s)")
     parser.add_argument("--memory", default="64MiB", help="memory_bytes_max (default: %(default)s)")
     arguments = parser.parse_args()
     with tempfile.TemporaryDirectory(prefix="overlay-spill-") as directory, ThreadPoolExecutor() as pool:
-        data, state = f"{directory}/2020-fire", f"{directory}/state"
-        subprocess.run([f"{arguments.overlay}-ingest", "generate", data, "--days", arguments.days, "--sites", "1500"], check=True)
-        subprocess.run([f"{arguments.overlay}-ingest", data, "--cache", f"{directory}/cache"], check=True, capture_output=True)
+        data = generate(arguments.overlay, pathlib.Path(directory, "generated"), arguments.days, 1500)
+        limits = {"memory_bytes_max": arguments.memory, "deadline_s": 600}
+        node = Cluster(dataset_config("embedded.json", data, limits=limits), arguments.overlay, directory)
+        node.ingest()
         duckdb.execute("SET enable_progress_bar = false")
         duckdb.execute(f"CREATE VIEW observations AS FROM read_parquet('{directory}/cache/**/*.parquet', hive_partitioning = false)")
         [(half,)] = duckdb.sql("SELECT count(*) // 2 FROM observations").fetchall()
-        days = sorted(os.listdir(f"{data}/data"))
-        changes = {"teams": {"all": {"from": days[0], "to": days[-1]}}, "limits": {"memory_bytes_max": arguments.memory, "deadline_s": 600}}
-        with protocols.overlay(arguments.overlay, data, "embedded.json", directory, changes) as (address, _):
-            analyst.wait_until_loaded(address)
-            idle, _ = analyst.resident(state)
+        with node:
+            node.wait_until_loaded()
+            idle = node.resident()
             for name, template in STATEMENTS.items():
                 sql, start, disk, memory = template.format(half=half), time.perf_counter(), 0, 0
-                result = pool.submit(analyst.overlay_query, address, sql)
+                result = pool.submit(node.table, sql)
                 while not result.done():
-                    disk, memory = max(disk, spilled_bytes(state)), max(memory, analyst.resident(state)[0] - idle)
+                    disk, memory = max(disk, spilled_bytes(node)), max(memory, node.resident() - idle)
                     time.sleep(0.02)
                 print(f"{name:20} {time.perf_counter() - start:5.1f} s, {disk >> 20:5,} MiB on disk, {memory >> 20:4,} MiB more memory", flush=True)
                 if not analyst.are_equal(result.result(), duckdb.sql(sql).to_arrow_table()):

@@ -13,8 +13,8 @@ import statistics
 import sys
 import time
 
-sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[1] / "tests/operations"))
-from support import Cluster
+sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[1] / "tests"))
+from operations.support import Cluster
 
 import numpy as np
 import overlay_client
