@@ -1,4 +1,4 @@
-# Alert rules for Overlay. docs/operate/monitoring.md explains them, and tests/alerts.py tests them.
+# Alert rules for Overlay. docs/operate/monitoring.md explains them, and tests/test_alerts.py tests them.
 #
 # Scrape all nodes of a cluster in one job whose name starts with "overlay". Every node reports its own view of the
 # cluster. The rules use the Leader's, because that view decides whether queries succeed.
