@@ -19,7 +19,6 @@ import http.client
 import json
 import math
 import re
-import subprocess
 import sys
 import tempfile
 from pathlib import Path
@@ -28,6 +27,7 @@ import psycopg
 import pyarrow as pa
 
 from ask_oracle import temporary_postgresql
+from launcher import Cluster, generate_dataset, shipped_config
 
 STRING = r"'(?:[^']|'')*'"
 TIMESTAMP = r"(\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d)(\.\d+)?(Z|[+-]\d\d:\d\d)?"
@@ -414,20 +414,9 @@ def ask_postgresql(connection, sql):
 def temporary_node(overlay):
     """Starts a one-node cluster on a generated dataset, and yields its HTTP address."""
     with tempfile.TemporaryDirectory() as directory:
-        def run(*command):
-            subprocess.run(command, cwd=directory, stdout=subprocess.DEVNULL, check=True)
-
-        config = json.loads((Path(__file__).parents[1] / "configs/embedded.json").read_text())
-        config["dataset"] |= {"name": "data", "root": "../data", "cache": "../data/.overlay"}
-        config["processes"]["A"]["port"] = 0
-        Path(directory, "configs").mkdir()
-        Path(directory, "configs/one_host.json").write_text(json.dumps(config))
-        run(overlay.with_name("overlay-ingest"), "generate", "data", "--days", "1", "--sites", "2")
-        run(overlay, "up", "--detach")
-        try:
-            yield next(Path(directory).glob(".overlay/nodes/*/http_address")).read_text().strip()
-        finally:
-            run(overlay, "down")
+        dataset = generate_dataset(Path(directory, "data"), days=1, sites=2, program=overlay)
+        with Cluster(shipped_config("embedded.json", dataset), overlay) as cluster:
+            yield cluster.state("A", "http_address")
 
 
 def describe(case):

@@ -1,41 +1,27 @@
-#!/usr/bin/env python3
 """Causes the condition of each alert on a real cluster, and checks that exactly the expected alerts fire.
 
 The nodes are scraped before and after each fault. `promtool test rules` holds each scrape for 20 simulated minutes.
 The same cluster is used to check the health endpoint, the query log and the dashboard. Requires `promtool`.
 """
 
-import argparse
 import json
-import os
 import re
 import subprocess
-import tempfile
 import time
 from collections import Counter
 from contextlib import ExitStack, closing
 from datetime import datetime, timedelta, timezone
 from http.client import HTTPConnection
-from pathlib import Path
 from urllib.parse import urlencode
 
-PACKAGING = Path(__file__).resolve().parent.parent / "packaging"
+import launcher
+
+PACKAGING = launcher.PROJECT / "packaging"
 RULES = PACKAGING / "prometheus/alerts.yml"
 HOLD_MINUTES = 20
 TIMEOUT_S = 60
-NODES = {"A": "leader", "B": "team_leader", "C": "worker"}
-CONFIG = {
-    "teams": {"all": {"from": "20000101", "to": "20991231", "weight": 1}},
-    "replicas": 2,
-    "query_log": True,
-    "limits": {"concurrent_max": 1, "team_concurrent_max": 1, "queue_capacity": 1, "memory_bytes_max": "4MiB"},
-    "strategies": {"exchange": "tree"},
-    "processes": {
-        id: {"id": id, "role": role, "team": "all", "host": "127.0.0.1", "port": 0, "holds_data": id != "A",
-             "neighbors": [other for other in NODES if other != id]}
-        for id, role in NODES.items()
-    },
-}
+NODES = "ABC"
+LIMITS = {"concurrent_max": 1, "team_concurrent_max": 1, "queue_capacity": 1, "memory_bytes_max": "4MiB"}
 TIMES = [datetime(2024, 1, 1, 0, 0, 7, tzinfo=timezone.utc) + timedelta(days=day) for day in range(1000)]
 SCAN = "SELECT sum(level)\nFROM readings"
 SPILLING = "SELECT count(*) FROM (SELECT DISTINCT a.level, b.at FROM readings a, readings b WHERE b.level < 500) t"
@@ -50,28 +36,26 @@ def wait_for(read, expected):
         time.sleep(0.02)
 
 
-class Cluster:
-    def __init__(self, program, directory):
-        self.program, self.directory, self.processes = program, directory, {}
-        environment = {name: value for name, value in os.environ.items() if not name.startswith("OVERLAY_")}
-        self.options = {"cwd": directory, "env": environment}
-        (directory / "overlay.json").write_text(json.dumps(CONFIG))
+class Cluster(launcher.Cluster):
+    """Starts and kills its nodes one by one."""
 
-    def run(self, *words):
-        result = subprocess.run([self.program, *words], capture_output=True, text=True, timeout=TIMEOUT_S, **self.options)
-        assert result.returncode == 0, result
-        return result.stdout
+    def __init__(self):
+        config = launcher.linked_config(NODES, "all", replicas=2, query_log=True, limits=LIMITS, strategies={"exchange": "tree"})
+        config["processes"]["A"]["holds_data"] = False
+        super().__init__(config, timeout=TIMEOUT_S)
+        self.processes = {}
+        self.cleanup = ExitStack()
 
-    def start(self, id):
-        with open(self.directory / "nodes.log", "a") as log:
-            self.processes[id] = subprocess.Popen([self.program, "node", "--id", id], stdout=log, stderr=log, **self.options)
+    def start_node(self, id):
+        with open(self.dir / "nodes.log", "a") as log:
+            self.processes[id] = self.cleanup.enter_context(self.start("node", "--id", id, stdout=log, stderr=log))
 
     def kill(self, id):
         with self.processes.pop(id) as process:
             process.kill()
 
     def state_file(self, id, name):
-        return (self.directory / ".overlay/nodes" / id / name).read_text()
+        return (self.dir / ".overlay/nodes" / id / name).read_text()
 
     def send(self, id, path, **parameters):
         connection = HTTPConnection(self.state_file(id, "address").strip(), timeout=TIMEOUT_S)
@@ -89,7 +73,7 @@ class Cluster:
 
     def wait_for_health(self, id, **expected):
         def health():
-            assert self.processes[id].poll() is None, (self.directory / "nodes.log").read_text()
+            assert self.processes[id].poll() is None, (self.dir / "nodes.log").read_text()
             try:
                 code, body = self.get(id, "/api/v1/health")
             except OSError as error:
@@ -119,15 +103,15 @@ def parse(text):
 
 def cause_conditions(cluster):
     """Yields a description of each condition while it holds, and the alerts that it must raise."""
-    cluster.start("A")
-    cluster.start("B")
+    cluster.start_node("A")
+    cluster.start_node("B")
     cluster.wait_for_health("A", code=503, has_leader=True, members_unreported=1)
     yield "a member has never started", ["OverlayDataUnavailable", "OverlayMemberDown"]
 
-    cluster.start("C")
+    cluster.start_node("C")
     cluster.wait_for_health("A", code=200, status="ok")
     rows = "".join(f"{at.isoformat()},{level}\n" for level, at in enumerate(TIMES))
-    (cluster.directory / "readings.csv").write_text("at,level\n" + rows)
+    (cluster.dir / "readings.csv").write_text("at,level\n" + rows)
     cluster.run("import", "readings.csv", "--table", "readings", "--time", "at")
     for id in NODES:
         cluster.wait_for_health(id, code=200, status="ok")
@@ -167,12 +151,12 @@ def cause_conditions(cluster):
     yield "all nodes are down", ["OverlayNoLeader"]
 
     # A starting node waits five seconds for the Leader before it takes over.
-    cluster.start("B")
+    cluster.start_node("B")
     cluster.wait_for_health("B", code=503, has_leader=False)
     yield "a node waits for the Leader", ["OverlayNoLeader"]
 
-    cluster.start("A")
-    cluster.start("C")
+    cluster.start_node("A")
+    cluster.start_node("C")
     cluster.wait_for_health("A", code=200, status="ok")
     yield "the cluster has recovered", []
 
@@ -221,28 +205,20 @@ def rule_test(name, before, after, alerts):
     return {"name": name, "interval": "1m", "input_series": series, "promql_expr_test": checks}
 
 
-def main():
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("bin_dir", type=Path)
-    program = parser.parse_args().bin_dir.resolve() / "overlay"
-    with tempfile.TemporaryDirectory() as directory:
-        cluster, tests, tested, before = Cluster(program, Path(directory)), [], set(), {}
-        start = time.monotonic()
-        try:
-            for name, alerts in cause_conditions(cluster):
-                after = cluster.scrape()
-                print(f"{time.monotonic() - start:4.1f} s  {name}: expecting {', '.join(alerts) or 'no alert'}", flush=True)
-                tests.append(rule_test(name, before, after, alerts))
-                tested.update(alerts)
-                before = after
-        finally:
-            for id in list(cluster.processes):
-                cluster.kill(id)
-        assert tested == set(re.findall(r"- alert: (\w+)", RULES.read_text())), "every alert needs a condition"
-        file = Path(directory) / "tests.json"
-        file.write_text(json.dumps({"rule_files": [str(RULES)], "tests": tests}))
-        subprocess.run(["promtool", "test", "rules", file], check=True)
-
-
-if __name__ == "__main__":
-    main()
+def test_exactly_the_expected_alerts_fire():
+    cluster = Cluster()
+    tests = []
+    tested = set()
+    before = {}
+    start = time.monotonic()
+    with cluster.cleanup:
+        for name, alerts in cause_conditions(cluster):
+            after = cluster.scrape()
+            print(f"{time.monotonic() - start:4.1f} s  {name}: expecting {', '.join(alerts) or 'no alert'}", flush=True)
+            tests.append(rule_test(name, before, after, alerts))
+            tested.update(alerts)
+            before = after
+    assert tested == set(re.findall(r"- alert: (\w+)", RULES.read_text())), "every alert needs a condition"
+    file = cluster.dir / "tests.json"
+    file.write_text(json.dumps({"rule_files": [str(RULES)], "tests": tests}))
+    subprocess.run(["promtool", "test", "rules", file], check=True)

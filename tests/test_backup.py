@@ -1,71 +1,45 @@
-#!/usr/bin/env python3
 """Tests backup, restore and retention with real processes, against the rows that were imported.
 
 The retention test is idle for most of its 90 s, because nodes delete a file 70 s after its partition was dropped. The
-header of `delta_export.py` shows how to run a server for `--s3`.
+backup test also uses the prefix in S3_URL, if it is set. The header of `test_delta_export.py` shows how to run a server.
 """
 
-import argparse
+import functools
 import json
 import os
-import subprocess
 import tempfile
 import threading
-import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from datetime import datetime, timedelta, timezone
 from pathlib import Path
 
+import launcher
+import pytest
+
 TIMEOUT_S = 180
-POLL_INTERVAL_S = 0.2
 NOON = datetime.now(timezone.utc).replace(hour=12, minute=0, second=0, microsecond=0)
-ENVIRONMENT = {name: value for name, value in os.environ.items() if not name.startswith("OVERLAY_")}
+
+wait_until = functools.partial(launcher.wait_until, seconds=TIMEOUT_S, interval=0.2)
 
 
-class Cluster:
+@pytest.fixture
+def root():
+    # The paths of `tmp_path` are too long for Unix sockets.
+    with tempfile.TemporaryDirectory() as directory:
+        yield Path(directory)
+
+
+class Cluster(launcher.Cluster):
     """Fully linked nodes of one team, in a directory of their own. The first is the Leader."""
 
-    def __init__(self, bin_dir, directory, nodes, team="green", **settings):
-        self.program, self.directory = bin_dir / "overlay", directory
-        roles = ["leader", "team_leader"] + ["worker"] * len(nodes)
-        common = {"team": team, "host": "127.0.0.1", "port": 0, "holds_data": True}
-        config = {
-            "teams": {team: {"from": "20000101", "to": "20991231", "weight": 1}},
-            "replicas": min(2, len(nodes)),
-            "lessons": True,
-            "membership": {"down_after_ms": 3000},
-            "processes": {
-                id: {"id": id, "role": role, "neighbors": list(nodes.replace(id, "")), **common} for id, role in zip(nodes, roles)
-            },
-        }
-        directory.mkdir()
-        (directory / "overlay.json").write_text(json.dumps(config | settings))
-
-    @contextmanager
-    def running(self):
-        try:
-            self.run("up", "--detach")
-            yield self
-        finally:
-            self.run("down")
-
-    @contextmanager
-    def start(self, *words):
-        pipes = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE, "text": True}
-        with subprocess.Popen([self.program, *words], cwd=self.directory, env=ENVIRONMENT, **pipes) as process:
-            try:
-                yield process
-            finally:
-                process.kill()
-
-    def run(self, *words, **expected):
-        with self.start(*words) as process:
-            return finish(process, **expected)
+    def __init__(self, directory, nodes, team="green", **settings):
+        defaults = {"replicas": min(2, len(nodes)), "lessons": True, "membership": {"down_after_ms": 3000}}
+        super().__init__(launcher.linked_config(nodes, team, **defaults | settings), directory=directory, timeout=TIMEOUT_S)
 
     def load(self, table, rows, *flags, header="at,id", **expected):
         lines = [header, *(",".join(map(str, row)) for row in rows)]
-        (self.directory / f"{table}.csv").write_text("\n".join(lines) + "\n")
+        (self.dir / f"{table}.csv").write_text("\n".join(lines) + "\n")
         self.run("import", f"{table}.csv", "--table", table, *flags, **expected)
 
     def rows(self, table, columns="*"):
@@ -86,20 +60,7 @@ class Cluster:
 
     def stored(self, kind="*"):
         """Returns the partition of each replica and upload on the disk of any node."""
-        return [path.name for path in self.directory.glob(f".overlay/nodes/*/{kind}/????????-*")]
-
-
-def finish(process, code=0, message=""):
-    output, errors = process.communicate(timeout=TIMEOUT_S)
-    assert process.returncode == code and message in output + errors, (process, output, errors)
-    return output
-
-
-def wait_until(condition):
-    deadline = time.monotonic() + TIMEOUT_S
-    while not condition():
-        assert time.monotonic() < deadline, "timed out"
-        time.sleep(POLL_INTERVAL_S)
+        return [path.name for path in self.dir.glob(f".overlay/nodes/*/{kind}/????????-*")]
 
 
 def days_ago(days):
@@ -122,7 +83,7 @@ def stalled_backup(cluster, backup, partition, **expected):
         yield
         assert process.poll() is None, process.communicate()
         with open(pipe, "r+b", buffering=0):
-            finish(process, **expected)
+            cluster.finish(process, **expected)
 
 
 def back_up_during_appends_and_failover(cluster, backup):
@@ -175,16 +136,15 @@ def check_detects_corruption(empty, backup, partition):
     assert not empty.datasets() and not empty.stored()
 
 
-def generate_dataset(bin_dir, files):
+def generate_dataset(files):
     """Returns the configuration of a dataset with two days of 2020."""
-    subprocess.run([bin_dir / "overlay-ingest", "generate", files, "--days", "2", "--sites", "3"], check=True, capture_output=True)
-    return {"name": "airnow", "root": str(files), "cache": str(files / ".overlay")}
+    return launcher.generate_dataset(files, days=2, sites=3) | {"name": "airnow"}
 
 
-def check_backup(bin_dir, root, s3):
-    backup, dataset = root / "backup", generate_dataset(bin_dir, root / "airnow")
+def test_backup(root):
+    backup, dataset = root / "backup", generate_dataset(root / "airnow")
     events = [(days_ago(5), 0), (days_ago(5), 0), (days_ago(4), 1)]
-    with Cluster(bin_dir, root / "source", "ABC", dataset=dataset).running() as source:
+    with Cluster(root / "source", "ABC", dataset=dataset) as source:
         source.load("events", events, "--granularity", "day", "--tag", "raw")
         source.load("events", [(days_ago(3), 2, "new")], "--team", "green", header="at,id,added")
         source.load("names", [(1, "north"), (2, "south")], header="id,name")
@@ -214,17 +174,17 @@ def check_backup(bin_dir, root, s3):
         assert {table: cluster.rows(table) for table in expected} == expected
         assert all(cluster.stored("copies").count(id) >= replicas for id in cluster.partitions("live"))
 
-    with Cluster(bin_dir, root / "one", "A").running() as one:
+    with Cluster(root / "one", "A") as one:
         check_detects_corruption(one, backup, partition)
         for _ in range(2):
             one.run("restore", backup, "--snapshot", "1")
         check_restored(one, replicas=1)
-        if s3:
+        if s3 := os.environ.get("S3_URL"):
             backup = f"{s3}/{root.name}"
             one.run("backup", backup)
             one.run("backup", backup, message="copied 0 partitions")
 
-    with Cluster(bin_dir, root / "six", "ABCDEF", team="pink").running() as six:
+    with Cluster(root / "six", "ABCDEF", team="pink") as six:
         # This note appears between the two writes of table `events`. Leaving the block kills the process.
         with six.start("restore", backup, "--snapshot", "1") as interrupted:
             assert any("team green" in line for line in interrupted.stderr)
@@ -232,14 +192,14 @@ def check_backup(bin_dir, root, s3):
         check_restored(six, replicas=2)
 
 
-def check_hidden_table(bin_dir, root):
+def test_hidden_table(root):
     """Adds a dataset to the configuration under the name of an imported table."""
-    cluster, backup = Cluster(bin_dir, root / "hidden", "A"), root / "hidden_backup"
-    with cluster.running():
+    cluster, backup = Cluster(root / "hidden", "A"), root / "hidden_backup"
+    with cluster:
         cluster.load("air", [(days_ago(100), 7)])
-    file, dataset = cluster.directory / "overlay.json", generate_dataset(bin_dir, root / "air") | {"table": "air"}
+    file, dataset = cluster.dir / "overlay.json", generate_dataset(root / "air") | {"table": "air"}
     file.write_text(json.dumps(json.loads(file.read_text()) | {"dataset": dataset}))
-    with cluster.running():
+    with cluster:
         for command in ["backup", backup], ["restore", backup, "--dry-run"]:
             cluster.run(*command, code=3, message="not in the snapshot: the configured table air")
         for command in ["retain", "air", "90d"], ["export", "air", "-o", "out"]:
@@ -249,9 +209,9 @@ def check_hidden_table(bin_dir, root):
         cluster.run("backup", backup, message=f"2 tables, {len(cluster.rows('air')) + 1} rows")
 
 
-def check_isolated_node(bin_dir, root):
+def check_isolated_node(root):
     """Leaves one of three nodes, which lacks most partitions of one table."""
-    with Cluster(bin_dir, root / "isolated", "ABC", replicas=1, write_mode="available").running() as cluster:
+    with Cluster(root / "isolated", "ABC", replicas=1, write_mode="available") as cluster:
         cluster.load("lost", [(days_ago(day), day) for day in range(20)], "--granularity", "day")
         cluster.load("readings", [(days_ago(100), 100)], "--granularity", "day")
         cluster.run("dataset", "retain", "readings", "90d")
@@ -268,14 +228,14 @@ def check_isolated_node(bin_dir, root):
         assert cluster.ids("readings") == [1, 90]
         cluster.run("restart", "B")
         wait_until(lambda: len(cluster.partitions("readings")) == 1)
-    with Cluster(bin_dir, root / "restored", "A").running() as cluster:
+    with Cluster(root / "restored", "A") as cluster:
         for _ in range(2):
             cluster.run("restore", backup, code=3, message="dropped 1 expired row of readings")
 
 
-def check_retention(bin_dir, root):
-    dataset = generate_dataset(bin_dir, root / "airnow")
-    with Cluster(bin_dir, root / "cluster", "ABC", replicas="all", dataset=dataset).running() as cluster:
+def check_retention(root):
+    dataset = generate_dataset(root / "airnow")
+    with Cluster(root / "cluster", "ABC", replicas="all", dataset=dataset) as cluster:
         wait_until(lambda: len(cluster.stored()) == 6)
         cluster.run("dataset", "retain", "observations", "90d")
         cluster.load("kept", [(days_ago(1), 0)], "--granularity", "day")
@@ -312,7 +272,7 @@ def check_retention(bin_dir, root):
         cluster.run("restore", root / "backup", "--dry-run", message="4 tables, 5 rows")
 
     # The period survives a restart, a rename and a failover.
-    with cluster.running():
+    with cluster:
         cluster.run("dataset", "rename", "readings", "renamed")
         cluster.run("dataset", "show", "renamed", message="retention: 90d")
         cluster.run("kill", "A")
@@ -322,22 +282,6 @@ def check_retention(bin_dir, root):
         assert not cluster.rows("observations") and list((root / "airnow").rglob("*.csv"))
 
 
-def main():
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("bin_dir", type=Path)
-    parser.add_argument("test", choices=["backup", "retention"])
-    parser.add_argument("--s3", metavar="URL", help="also back up and restore below this prefix")
-    arguments = parser.parse_args()
-    with tempfile.TemporaryDirectory() as directory:
-        bin_dir, root = arguments.bin_dir.resolve(), Path(directory)
-        if arguments.test == "backup":
-            check_hidden_table(bin_dir, root)
-            check_backup(bin_dir, root, arguments.s3)
-        else:
-            with ThreadPoolExecutor() as threads:
-                list(threads.map(lambda check: check(bin_dir, root), [check_retention, check_isolated_node]))
-    print(f"{arguments.test}: ok")
-
-
-if __name__ == "__main__":
-    main()
+def test_retention(root):
+    with ThreadPoolExecutor() as threads:
+        list(threads.map(lambda check: check(root), [check_retention, check_isolated_node]))

@@ -1,4 +1,3 @@
-#!/usr/bin/env python3
 """Exports tables in the Delta format, and compares what other libraries read with the rows that were imported.
 
 Requires `deltalake`, `duckdb`, `polars` and `pyarrow`. DuckDB reads through `deltalake`, because its own Delta
@@ -8,16 +7,12 @@ extension is a download. To test S3 with SeaweedFS:
     export AWS_ACCESS_KEY_ID=test AWS_SECRET_ACCESS_KEY=test
     weed mini -dir="$(mktemp -d)" -ip=127.0.0.1 -ip.bind=127.0.0.1 &
     echo 's3.bucket.create -name exports' | weed shell -master=127.0.0.1:9333
-    tests/delta_export.py target/debug --s3 s3://exports
+    S3_URL=s3://exports .ci/run delta-export
 """
 
-import argparse
 import os
-import subprocess
-import tempfile
 from datetime import date, datetime, time, timedelta, timezone
 from decimal import Decimal
-from pathlib import Path
 
 import duckdb
 import polars
@@ -68,7 +63,13 @@ def check_readers(location, expected):
         assert polars.scan_delta(location).filter(polars.col("at") == row["at"]).collect()["id"].to_list() == [row["id"]]
 
 
-def check(overlay, directory, root):
+def test_other_libraries_read_the_exported_rows(cluster):
+    directory = cluster.dir
+    root = f"{s3}/{directory.name}" if (s3 := os.environ.get("S3_URL")) else directory
+
+    def overlay(*words, code=0, message=""):
+        assert message in cluster.run(*words, code=code)
+
     def load(name, rows, *flags):
         pyarrow.parquet.write_table(rows, f"{directory}/rows.parquet")
         overlay("import", "rows.parquet", "--table", name, *flags)
@@ -95,28 +96,3 @@ def check(overlay, directory, root):
     load("cases", pa.table({"pair": [{"t": 1, "T": 2}], "id": [0]}))
     export("cases", "fourth", code=1, message="only in case")
     overlay("dataset", "export", "readings", "-o", "s3://bucket/key", code=2, message="--format delta")
-
-
-def main():
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("bin_dir", type=Path)
-    parser.add_argument("--s3", metavar="URL", help="export below this prefix instead of to a temporary directory")
-    arguments = parser.parse_args()
-    environment = {name: value for name, value in os.environ.items() if not name.startswith("OVERLAY_")}
-    with tempfile.TemporaryDirectory() as directory:
-
-        def overlay(*words, code=0, message=""):
-            command = [arguments.bin_dir.resolve() / "overlay", *words]
-            result = subprocess.run(command, cwd=directory, env=environment, capture_output=True, text=True, timeout=300)
-            assert result.returncode == code and message in result.stderr, result
-
-        try:
-            overlay("up", "--detach")
-            check(overlay, directory, f"{arguments.s3}/{Path(directory).name}" if arguments.s3 else directory)
-        finally:
-            overlay("down")
-    print("deltalake, Polars and DuckDB read the exported rows")
-
-
-if __name__ == "__main__":
-    main()

@@ -9,8 +9,8 @@ whose built-in `tpch` extension supplies the text of the queries. It exits with 
 import argparse
 import contextlib
 import decimal
+import functools
 import itertools
-import json
 import math
 import os
 import subprocess
@@ -21,39 +21,23 @@ from pathlib import Path
 
 import duckdb
 import pyarrow as pa
+from launcher import Cluster, shipped_config
 
 TABLES = "region nation supplier customer part partsupp orders lineitem".split()
 
 
 def configuration(shipped, exchange):
     """Returns a shipped configuration without its dataset and ports."""
-    config = json.loads((Path(__file__).resolve().parent.parent / "configs" / shipped).read_text())
-    del config["dataset"]
-    config["state_dir"] = "state"
+    config = shipped_config(shipped, state_dir="state")
     config["strategies"]["exchange"] = exchange
-    for process in config["processes"].values():
-        process["port"] = 0
     return config
 
 
 @contextlib.contextmanager
 def cluster(program, config, directory):
     """Starts the nodes of a configuration, and yields a function that runs a command."""
-    directory.mkdir(exist_ok=True)
-    (directory / "overlay.json").write_text(json.dumps(config))
-    environment = {**os.environ, "OVERLAY_CONFIG": "overlay.json"}
-
-    def run(*arguments):
-        done = subprocess.run([program, *arguments], cwd=directory, env=environment, capture_output=True)
-        if done.returncode:
-            raise RuntimeError(done.stderr.decode())
-        return done.stdout
-
-    run("up", "--detach")
-    try:
-        yield run
-    finally:
-        run("down")
+    with Cluster(config, program, directory, timeout=None) as nodes:
+        yield functools.partial(nodes.run, text=False)
 
 
 def generate(directory, scale, file_format):

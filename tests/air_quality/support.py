@@ -1,11 +1,10 @@
 """A node in a temporary directory, and TABLE_daily in DuckDB."""
 
-import os
 import subprocess
-import tempfile
 from pathlib import Path
 
 import duckdb
+from launcher import PROGRAM, Cluster
 
 TIMEOUT_S = 600
 DAILY_SQL = (Path(__file__).parent / "daily.sql").read_text()
@@ -45,40 +44,24 @@ def comparable(rows):
     return sorted((tuple(round(cell + 3.1e-10, 7) + 0.0 if isinstance(cell, float) else cell for cell in row) for row in rows), key=repr)
 
 
-class Node:
-    """A node without a configuration. Use it as a context manager."""
+class Node(Cluster):
+    """A node without a configuration, whose results are read into DuckDB."""
 
-    def __init__(self, bin_dir):
-        self.program = Path(bin_dir).resolve() / "overlay"
-        self.temporary = tempfile.TemporaryDirectory()
-        self.directory = Path(self.temporary.name)
+    def __init__(self, program=PROGRAM):
+        super().__init__(program=program, timeout=TIMEOUT_S)
         self.db = connect()
 
-    def __enter__(self):
-        self.announcement = self.run("up", "--detach")
-        return self
-
-    def __exit__(self, *_):
-        self.run("down")
-        self.temporary.cleanup()
-
-    def start(self, *words):
-        environment = {name: value for name, value in os.environ.items() if not name.startswith("OVERLAY_")}
-        pipes = {"stdout": subprocess.PIPE, "stderr": subprocess.STDOUT, "text": True}
-        return subprocess.Popen([self.program, *words], cwd=self.directory, env=environment, **pipes)
+    def start(self, *words, **options):
+        return super().start(*words, stderr=subprocess.STDOUT, **options)
 
     def run(self, *words, code=0):
-        """Runs a command, checks its exit code, and returns its output."""
-        with self.start(*words) as process:
-            try:
-                output, _ = process.communicate(timeout=TIMEOUT_S)
-            finally:
-                process.kill()
-        assert process.returncode == code, f"exit code {process.returncode} of {words}: {output}"
-        return output
+        """Runs a command, checks its exit code, and returns its output together with its errors."""
+        result = self.call(*words)
+        assert result.returncode == code, f"exit code {result.returncode} of {words}: {result.stdout}"
+        return result.stdout
 
     def query(self, sql):
         """Returns the result of a statement as a DuckDB relation, which is valid until the next query."""
         self.run("sql", sql, "-o", "result.parquet")
-        self.db.execute(f"CREATE OR REPLACE TABLE result AS FROM '{self.directory}/result.parquet'")
+        self.db.execute(f"CREATE OR REPLACE TABLE result AS FROM '{self.dir}/result.parquet'")
         return self.db.table("result")

@@ -1,6 +1,5 @@
 """Runs `--preset airnow` against a local server that replays the samples, with delays, errors and truncated downloads."""
 
-import os
 import signal
 import threading
 import unittest
@@ -8,11 +7,11 @@ import zlib
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
-from pathlib import Path
 
-from support import TIMEOUT_S, Node
+from . import required_directory
+from .support import TIMEOUT_S, Node
 
-SAMPLES = Path(os.environ["SAMPLES"])
+SAMPLES = required_directory("SAMPLES")
 HOUR = datetime(2024, 4, 10, 18)
 # The figures of the HourlyData sample, and one of its readings.
 READINGS, TOTAL = 2589, 215703.82
@@ -49,7 +48,7 @@ class Handler(BaseHTTPRequestHandler):
 
 class Feed(unittest.TestCase):
     def setUp(self):
-        self.node = self.enterContext(Node(os.environ["BIN_DIR"]))
+        self.node = self.enterContext(Node())
         self.server = server = self.enterContext(ThreadingHTTPServer(("127.0.0.1", 0), Handler))
         server.files, server.faults, server.requests, server.delivered = {}, {}, [], threading.Event()
         threading.Thread(target=server.serve_forever).start()

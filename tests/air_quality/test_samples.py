@@ -5,12 +5,13 @@ import random
 import re
 import unittest
 from datetime import datetime, timedelta
-from pathlib import Path
 from zoneinfo import ZoneInfo
 
-from support import DAILY_COLUMNS, DAILY_SQL, Node, comparable
+from . import required_directory
+from .support import DAILY_COLUMNS, DAILY_SQL, Node, comparable
 
-SAMPLES = Path(os.environ["SAMPLES"]).resolve()
+SAMPLES = required_directory("SAMPLES")
+FIRE = required_directory("FIRE")
 # The preset of each sample, and the standard offset of its sites in hours.
 LAYOUTS = {
     "airnow-hourlydata": ("airnow-hourlydata", None),
@@ -46,8 +47,8 @@ def standard_offset_s(zone, time):
 class Samples(unittest.TestCase):
     @classmethod
     def setUpClass(cls):
-        cls.node = cls.enterClassContext(Node(os.environ["BIN_DIR"]))
-        cls.node.run("import", Path(os.environ["FIRE"]).resolve(), "--table", "fire")
+        cls.node = cls.enterClassContext(Node())
+        cls.node.run("import", FIRE, "--table", "fire")
 
     def check_daily(self, view, readings, offset, hours_min=18):
         db = self.node.db
@@ -100,6 +101,6 @@ class Samples(unittest.TestCase):
             damaged = [*lines[:line], re.sub(rb"\d", b"x", lines[line]), *lines[line + 1 :], b""]
             for content in (truncated, damaged):
                 with self.subTest(path.name, seed=seed, line=content[line]):
-                    (self.node.directory / "bad.csv").write_bytes(b"\n".join(content))
+                    (self.node.dir / "bad.csv").write_bytes(b"\n".join(content))
                     self.assertRegex(self.node.run("import", "bad.csv", code=1), rf'\(preset {preset}\): bad.csv:{line + 1}: .*: ".')
         self.assertNotIn(("bad",), self.node.query("SHOW TABLES").fetchall())

@@ -1,6 +1,6 @@
 """Compares the package's results with those of ADBC, of HTTP, and of pandas on the CSV files.
 
-Start these tests with `run`, which provides a configuration in the working directory and puts the programs on PATH.
+`conftest.py` runs a cluster in the working directory and puts the programs on PATH.
 """
 
 from __future__ import annotations
@@ -38,8 +38,7 @@ import pyarrow.parquet
 import overlay_client
 import overlay_client.upload
 
-DATA = Path(json.loads(Path("configs/one_host.json").read_text())["dataset"]["root"])
-ORACLE = os.environ.get("OVERLAY_SHARED_ORACLE")
+ORACLE = os.environ.get("ORACLE") and Path(os.environ["ORACLE"]).resolve()
 DOCS = Path(__file__).resolve().parents[2] / "docs"
 
 
@@ -50,7 +49,7 @@ def node(name: str, filename: str) -> str:
 
 
 def start(*only: str) -> None:
-    """Starts the selected nodes, or all of them."""
+    """Starts the selected nodes again."""
     subprocess.run(["overlay", "up", "--detach", *only], check=True, stdout=subprocess.DEVNULL)
 
 
@@ -60,14 +59,6 @@ def kill(name: str) -> None:
     os.kill(process, signal.SIGKILL)
     while Path(f"/proc/{process}").exists():
         time.sleep(0.01)
-
-
-def setUpModule() -> None:
-    start()
-
-
-def tearDownModule() -> None:
-    subprocess.run(["overlay", "down"], check=True, stdout=subprocess.DEVNULL)
 
 
 def formatted_rows(table: pa.Table) -> list[list[str]]:
@@ -226,7 +217,8 @@ class Queries(unittest.TestCase):
     def setUpClass(cls) -> None:
         names = ["latitude", "longitude", "utc", "parameter", "concentration", "unit", "raw_concentration"]
         names += ["aqi", "category", "site_name", "agency", "aqs_id", "full_aqs_id"]
-        days = (path for path in (DATA / "data").rglob("*.csv") if "20200825" <= path.parent.name <= "20200826")
+        root = Path(json.loads(Path("overlay.json").read_text())["dataset"]["root"])
+        days = (path for path in (root / "data").rglob("*.csv") if "20200825" <= path.parent.name <= "20200826")
         texts = {"aqs_id": str, "full_aqs_id": str}
         frames = [pandas.read_csv(day, header=None, names=names, dtype=texts, na_values=["-999", "-999.0"]) for day in days]
         cls.rows = pandas.concat(frames)
@@ -489,7 +481,3 @@ class NodeFailures(unittest.TestCase):
         with urllib.request.urlopen(url(address, statement, "csv")) as reply:
             while fragment := reply.read(1 << 16):
                 yield fragment
-
-
-if __name__ == "__main__":
-    unittest.main()

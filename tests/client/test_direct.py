@@ -1,4 +1,4 @@
-"""Compares direct reads through Dask, PySpark and ADBC with ordinary queries. Start these tests with `run`."""
+"""Compares direct reads through Dask, PySpark and ADBC with ordinary queries."""
 
 from __future__ import annotations
 
@@ -13,9 +13,10 @@ from typing import Any
 
 import adbc_driver_flightsql.dbapi
 import pyarrow as pa
-from test_client import node, start
 
 import overlay_client
+
+from .test_client import node
 
 SEPTEMBER = datetime.datetime(2020, 9, 1, tzinfo=datetime.timezone.utc)
 TOTALS = "SELECT parameter, count(aqi), sum(aqi) FROM observations WHERE {} GROUP BY 1"
@@ -31,10 +32,6 @@ class DirectReads(unittest.TestCase):
         self.address = node("A", "address")
         self.overlay = overlay_client.connect(self.address)
         self.addCleanup(self.overlay.close)
-
-    @classmethod
-    def setUpClass(cls) -> None:
-        start()
 
     def totals(self, condition: str) -> list[tuple[Any, ...]]:
         return rows(self.overlay.sql(TOTALS.format(condition)).to_arrow())

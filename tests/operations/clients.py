@@ -4,7 +4,7 @@ import os
 import pathlib
 import unittest
 
-from support import Cluster
+from .support import Cluster
 
 os.environ["GRPC_ENABLE_FORK_SUPPORT"] = "0"
 

@@ -1,21 +1,12 @@
-"""Runs a three-node cluster for the tests of this directory.
-
-    pip install grpcio pyarrow adbc-driver-flightsql 'psycopg[binary]'
-    BIN_DIR=target/debug python -B -m unittest discover -s tests/operations
-"""
+"""Runs a three-node cluster for the tests of this directory."""
 
 import http.client
-import json
-import os
-import pathlib
 import ssl
-import subprocess
 import sys
-import tempfile
-import time
 
-PROJECT = pathlib.Path(__file__).resolve().parents[2]
-PROGRAM = pathlib.Path(os.environ.get("BIN_DIR", PROJECT / "target/debug")).resolve() / "overlay"
+import launcher
+from launcher import PROGRAM, PROJECT
+
 sys.path.insert(0, str(PROJECT / "python/src"))
 
 NODES = "ABC"
@@ -25,33 +16,13 @@ TOTAL_SQL, TOTAL = "SELECT sum(value) AS total FROM readings", sum(range(ROWS))
 LARGE_SQL = f"SELECT '{'x' * 1000}' AS text FROM readings a, readings b WHERE b.value < 40"
 
 
-def wait_until(condition, seconds=30):
-    """Polls until `condition` returns a true value."""
-    deadline = time.monotonic() + seconds
-    while not condition():
-        assert time.monotonic() < deadline, f"the condition did not hold within {seconds} s"
-        time.sleep(0.02)
-
-
-class Cluster:
+class Cluster(launcher.Cluster):
     """Has the table `readings`. Nodes connect over TCP, as they would between hosts."""
 
     def __init__(self, add_cleanup, program=PROGRAM, node_settings={}, **settings):
-        temporary = tempfile.TemporaryDirectory()
-        add_cleanup(temporary.cleanup)
-        self.dir, self.program = pathlib.Path(temporary.name), program
-        node = {"team": "green", "host": "127.0.0.1", "port": 0, "holds_data": True, **node_settings}
-        self.config = {
-            "teams": {"green": {"from": "20000101", "to": "20991231"}, "pink": {}},
-            "replicas": 2,
-            "unix_sockets": False,
-            "processes": {
-                name: {"id": name, "role": role, "neighbors": sorted(set(NODES) - {name}), **node}
-                for name, role in zip(NODES, ["leader", "team_leader", "worker"])
-            },
-            **settings,
-        }
-        (self.dir / "overlay.json").write_text(json.dumps(self.config))
+        config = launcher.linked_config(NODES, "green", node_settings, replicas=2, unix_sockets=False) | settings
+        config["teams"]["pink"] = {}
+        super().__init__(config, program, timeout=120)
         self.ca_file = str(self.dir / ".overlay/tls/ca.crt") if settings.get("tls") else None
         if self.ca_file:
             self.run("tls", "init")
@@ -61,24 +32,8 @@ class Cluster:
         (self.dir / "readings.csv").write_text("time,value\n" + rows)
         self.run("import", "readings.csv", "--granularity", "day")
 
-    def run(self, *arguments, code=0, cwd=None, **variables):
-        """Runs a command, checks its exit code, and returns its output or its error."""
-        result = subprocess.run(
-            [self.program, *arguments], cwd=cwd or self.dir, env=os.environ | variables, capture_output=True, text=True, timeout=120
-        )
-        assert result.returncode == code, f"{arguments}: exit {result.returncode}\n{result.stdout}{result.stderr}"
-        return result.stderr if code else result.stdout.strip()
-
     def token(self, name, role="read", team="green", *options):
         return self.run("token", "create", "--name", name, "--role", role, "--team", team, *options)
-
-    def state(self, node, name="address"):
-        """Reads a file of a node's state directory."""
-        [file] = self.dir.glob(f".overlay/nodes/{node}*/{name}")
-        return file.read_text().strip()
-
-    def log(self, node):
-        return (self.dir / f"logs/{node}.log").read_text()
 
     def tls_context(self):
         context = ssl.create_default_context(cafile=self.ca_file)

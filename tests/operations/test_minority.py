@@ -3,11 +3,12 @@
 import json
 import os
 import signal
-import subprocess
 from concurrent.futures import ThreadPoolExecutor
 
-from clients import ClientTest, call_options, statement
-from support import PROGRAM, TOTAL, TOTAL_SQL, wait_until
+from launcher import wait_until
+
+from .clients import ClientTest, call_options, statement
+from .support import TOTAL, TOTAL_SQL
 
 import grpc
 import overlay_client
@@ -103,6 +104,6 @@ class Minority(ClientTest):
             (["status"], False, "stdout"),
             (["doctor"], True, "stdout"),
         ]:
-            result = subprocess.run([PROGRAM, *arguments], cwd=self.cluster.dir, capture_output=True, text=True, timeout=60)
+            result = self.cluster.call(*arguments)
             self.assertEqual(result.returncode == 0, succeeds, result)
             self.assertIn(REASON, " ".join(getattr(result, stream).split()), arguments)

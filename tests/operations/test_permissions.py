@@ -3,8 +3,8 @@
 import datetime
 import json
 
-from clients import ClientTest, call_options, statement
-from support import TOTAL, TOTAL_SQL
+from .clients import ClientTest, call_options, statement
+from .support import TOTAL, TOTAL_SQL
 
 import grpc
 import overlay_client

@@ -11,7 +11,9 @@ import signal
 import threading
 import unittest
 
-from support import LARGE_SQL, NODES, PROGRAM, ROWS, TOTAL, TOTAL_SQL, Cluster, wait_until
+from launcher import PROGRAM, wait_until
+
+from .support import LARGE_SQL, NODES, ROWS, TOTAL, TOTAL_SQL, Cluster
 
 import overlay_client
 

@@ -15,7 +15,9 @@ import subprocess
 import tempfile
 import unittest
 
-from support import LARGE_SQL, NODES, PROGRAM, PROJECT, ROWS, TOTAL, TOTAL_SQL, Cluster, wait_until
+from launcher import PROJECT, wait_until
+
+from .support import LARGE_SQL, NODES, ROWS, TOTAL, TOTAL_SQL, Cluster
 
 os.environ["GRPC_ENABLE_FORK_SUPPORT"] = "0"
 
@@ -299,9 +301,8 @@ class Security(unittest.TestCase):
         shutil.copytree(cluster.dir / ".overlay/tls", host / ".overlay/tls")
         wrong_name = cluster.run("node", "--advertise", "other.example:1", code=2, cwd=host, **invitation)
         self.assertIn("other nodes would reject it", wrong_name)
-        arguments = [PROGRAM, "node", "--id", "J", "--while-stdin-open"]
-        pipes = {"stdin": subprocess.PIPE, "stderr": subprocess.PIPE, "text": True}
-        with subprocess.Popen(arguments, cwd=host, env=os.environ | invitation, **pipes) as node:
+        arguments = ["node", "--id", "J", "--while-stdin-open"]
+        with cluster.start(*arguments, cwd=host, variables=invitation, stdin=subprocess.PIPE) as node:
             address = next(line for line in node.stderr if "serves at" in line).split()[-1]
             wait_until(lambda: cluster.total(address, self.pink) == TOTAL)
             cluster.run("leave", "J")

@@ -1,13 +1,14 @@
 """A cluster in a temporary directory whose nodes serve the PostgreSQL protocol."""
 
 import atexit
+import contextlib
 import functools
-import json
 import os
 import subprocess
 import tempfile
 from pathlib import Path
 
+import launcher
 import psycopg
 
 TIMEOUT_S = 300
@@ -22,45 +23,23 @@ def run(*command, **options):
     return subprocess.run(command, env=environment, capture_output=True, text=True, timeout=TIMEOUT_S, **options)
 
 
-class Cluster:
-    """A working directory for `overlay`. Its nodes stop when Python exits."""
+def configuration(dataset):
+    """Configures the Leader A, which stores the dataset, and B, which forwards queries. The dataset is only read."""
+    config = launcher.linked_config(
+        "AB",
+        "all",
+        {"postgres_port": 0},
+        dataset={"name": "data", "root": str(Path(dataset).resolve()), "cache": "cache", "table": "observations"},
+        strategies={"forwarding_strategy": "parallel", "async_forwarding": True, "chunking_strategy": "adaptive", "fairness_strategy": "fair_queue"},
+        state_dir=".overlay",
+    )
+    config["processes"]["B"]["holds_data"] = False
+    return config
 
-    def __init__(self, bin_dir):
-        self.bin_dir = Path(bin_dir).resolve()
-        self.temporary = tempfile.TemporaryDirectory()
-        self.directory = Path(self.temporary.name)
-        self.options = []
-        atexit.register(self.stop)
 
-    def start(self, dataset):
-        """Starts the Leader A, which stores the dataset, and B, which forwards queries. The dataset is only read."""
-        common = {"team": "all", "host": "127.0.0.1", "port": 0, "postgres_port": 0}
-        config = {
-            "dataset": {"name": "data", "root": str(Path(dataset).resolve()), "cache": "cache", "table": "observations"},
-            "teams": {"all": {"from": "20000101", "to": "20991231"}},
-            "strategies": {"forwarding_strategy": "parallel", "async_forwarding": True, "chunking_strategy": "adaptive", "fairness_strategy": "fair_queue"},
-            "state_dir": ".overlay",
-            "processes": {
-                "A": {"id": "A", "role": "leader", "neighbors": ["B"], "holds_data": True, **common},
-                "B": {"id": "B", "role": "team_leader", "neighbors": ["A"], "holds_data": False, **common},
-            },
-        }
-        (self.directory / "config.json").write_text(json.dumps(config))
-        self.options = ["--config", "config.json"]
-        self.overlay("up", "--detach")
-        return self
-
-    def stop(self):
-        run(self.bin_dir / "overlay", *self.options, "down", cwd=self.directory)
-
-    def overlay(self, *words):
-        result = run(self.bin_dir / "overlay", *self.options, *words, cwd=self.directory)
-        assert result.returncode == 0, result.stderr
-        return result.stdout
-
+class Cluster(launcher.Cluster):
     def address(self, node="A"):
-        [file] = self.directory.glob(f".overlay/nodes/{node}*/postgres_address")
-        host, port = file.read_text().split(":")
+        host, port = self.state(node, "postgres_address").split(":")
         return host, int(port)
 
     def url(self, node="A"):
@@ -72,9 +51,12 @@ class Cluster:
 
 @functools.cache
 def cluster():
-    """Returns the cluster that all tests share."""
-    shared, dataset = Cluster(os.environ["BIN_DIR"]), os.environ.get("FIRE")
+    """Returns the cluster that all tests share. Its nodes stop when Python exits."""
+    stack = contextlib.ExitStack()
+    dataset = os.environ.get("FIRE")
     if not dataset:
-        dataset = shared.directory / "data"
-        run(shared.bin_dir / "overlay-ingest", "generate", dataset, "--days", "3", "--sites", "20", check=True)
-    return shared.start(dataset)
+        dataset = Path(stack.enter_context(tempfile.TemporaryDirectory()), "data")
+        launcher.generate_dataset(dataset, days=3, sites=20)
+    shared = stack.enter_context(Cluster(configuration(dataset)))
+    atexit.register(stack.close)
+    return shared

@@ -12,7 +12,8 @@ from pathlib import Path
 
 import psycopg
 import psycopg2
-from support import FAILS_LATE, SLOW, cluster, run
+
+from .support import FAILS_LATE, SLOW, cluster, run
 
 HERE = Path(__file__).parent
 ORACLE = os.environ.get("ORACLE")

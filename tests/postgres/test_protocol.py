@@ -9,7 +9,7 @@ import struct
 import time
 import unittest
 
-from support import FAILS_LATE, SLOW, cluster
+from .support import FAILS_LATE, SLOW, cluster
 
 TIMEOUT_S = 30
 
@@ -142,7 +142,7 @@ class Protocol(unittest.TestCase):
         for connection in slow:
             wait_until_closed(connection)
         self.check(query("SELECT 1"), "TDCZ")
-        logs = list(cluster().directory.glob("logs/*"))
+        logs = list(cluster().dir.glob("logs/*"))
         self.assertTrue(logs)
         for log in logs:
             self.assertNotIn("panicked", log.read_text())

@@ -3,13 +3,13 @@
 import concurrent.futures
 import csv
 import math
-import os
 import unittest
 from datetime import date, datetime, time, timedelta, timezone
 from decimal import Decimal
 
 import psycopg
-from support import SLOW, Cluster, cluster
+
+from .support import SLOW, Cluster, cluster
 
 
 class Session(unittest.TestCase):
@@ -123,15 +123,16 @@ class Session(unittest.TestCase):
             self.assertEqual((len(columns), columns[0]), (13, ("latitude", "double precision")))
         panel = """SELECT floor(extract(epoch from utc)/21600)*21600 AS "time", max(aqi) FROM observations
             WHERE utc BETWEEN '2020-08-10T00:00:00Z' AND '2020-08-11T23:59:59.999Z' GROUP BY 1 ORDER BY 1"""
-        _, *expected = csv.reader(cluster().overlay("sql", panel, "--format", "csv").splitlines())
+        _, *expected = csv.reader(cluster().run("sql", panel, "--format", "csv").splitlines())
         self.assertTrue(expected)
         self.assertEqual(self.rows(panel), [tuple(map(float, row)) for row in expected])
 
     def test_flag_opens_port_and_shutdown_ends_sessions(self):
-        single = Cluster(os.environ["BIN_DIR"])
-        single.overlay("up", "--detach", "--postgres-port", "0")
+        single = Cluster()
+        self.addCleanup(single.call, "down")
+        single.run("up", "--detach", "--postgres-port", "0")
         with single.connect("N1") as connection:
             self.assertEqual(connection.execute("SELECT 1").fetchone(), (1,))
-            single.overlay("down")
+            single.run("down")
             self.assertRaises(psycopg.OperationalError, connection.execute, "SELECT 1")
-        self.assertEqual(list(single.directory.rglob("postgres_address")), [])
+        self.assertEqual(list(single.dir.rglob("postgres_address")), [])

@@ -1,0 +1,1 @@
+"""Tests of TLS, tokens, restarts and a node without a majority."""
