@@ -17,6 +17,15 @@ fn state(sandbox: &TestSandbox, id: &str) -> String {
     member["state"].as_str().expect("the member has a state").to_owned()
 }
 
+/// Returns the round-trip time of the link from the Leader to a node, or `None` if `overlay trace` does not cross it.
+fn round_trip(sandbox: &TestSandbox, id: &str) -> Option<Duration> {
+    let output = sandbox.run(&["trace", "--format", "json", "--timeout", "10"]);
+    let trace: Value = serde_json::from_str(&output.stdout_text()).ok()?;
+    let branch = trace["root"]["branches"].as_array()?.iter().find(|branch| branch["next"] == id)?;
+    let link_us = branch["link_us"].as_u64()?;
+    branch["failure"].is_null().then_some(Duration::from_micros(link_us))
+}
+
 #[test]
 fn injected_faults_are_reported_and_healed() {
     let sandbox = TestSandbox::with_data_and_config("one_host.json", |config| {
@@ -46,15 +55,15 @@ fn injected_faults_are_reported_and_healed() {
     watch.wait().assert_exit(130, &[]);
 
     let delay = Duration::from_millis(400);
-    let baseline_latency = sandbox.run(&["query", "--limit", "1", "--from", "20200821"]).elapsed;
+    eventually("the link to E is fast", || round_trip(&sandbox, "E").filter(|time| *time < delay));
     assert!(sandbox.run_expecting(&["slow", "E", "400ms"], 0, &[]).contains("delayed by 400 ms"));
+    eventually("the link to E is slow", || round_trip(&sandbox, "E").filter(|time| *time >= delay));
     eventually("E is slow", || {
         // The pink team's partitions are now reached through E.
         let slow_output = sandbox.run(&["query", "PM2.5", "--from", "20200821", "--format", "csv"]);
         slow_output.assert_exit(0, &[]);
         (slow_output.elapsed >= delay).then_some(())
     });
-    assert!(baseline_latency < delay, "{baseline_latency:?}");
 
     sandbox.run_expecting(&["pause", "C"], 0, &[]);
     eventually("C is no longer ready", || (state(&sandbox, "C") != "ready").then_some(()));
