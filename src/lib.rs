@@ -4,8 +4,6 @@
 //! `ARCHITECTURE.md` describes the crates and follows a query through them. Programs that only send queries should
 //! depend on `overlay-client` instead, which does not compile DataFusion.
 
-#![warn(clippy::self_named_module_files)]
-
 // Like the node, the command line owns clocks, tasks and threads.
 #[allow(clippy::disallowed_methods)]
 pub mod cli;

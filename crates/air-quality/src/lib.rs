@@ -8,7 +8,6 @@
 //! - `range_query` translates the filters of `overlay query` into a query on a table.
 //! - `wide` turns the parameters of a result into columns.
 
-#![warn(clippy::self_named_module_files)]
 #![cfg_attr(test, allow(clippy::disallowed_methods))]
 
 mod averaging;

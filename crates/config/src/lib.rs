@@ -20,7 +20,6 @@
 //! # Ok::<(), overlay_config::ConfigError>(())
 //! ```
 
-#![warn(clippy::self_named_module_files)]
 #![cfg_attr(test, allow(clippy::disallowed_methods))]
 
 mod environment;

@@ -11,7 +11,6 @@
 //!
 //! Invariant: each appended row is in exactly one chunk, and a delivered chunk is identical on every later read.
 
-#![warn(clippy::self_named_module_files)]
 #![cfg_attr(test, allow(clippy::disallowed_methods))]
 
 mod chunk;

@@ -10,7 +10,6 @@
 //! - [`postgres`] serves psql, Grafana, R and PostgreSQL drivers.
 //! - `result_rows` reads result rows for all of them.
 
-#![warn(clippy::self_named_module_files)]
 #![cfg_attr(test, allow(clippy::disallowed_methods))]
 
 use std::sync::Arc;

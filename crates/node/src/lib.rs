@@ -17,7 +17,6 @@
 //! - [`start`]: assembles these components and spawns their tasks.
 //! - [`error`]: fatal errors.
 
-#![warn(clippy::self_named_module_files)]
 // The node owns the clocks, tasks and threads, and passes them to the other crates.
 #![allow(clippy::disallowed_methods)]
 
