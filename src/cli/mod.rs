@@ -32,7 +32,7 @@ pub use error::{CliError, Exit};
 
 use arguments::{GlobalArgs, NodeArgs};
 use commands::{Arguments, ClusterCommand, Command, ConfigCommand, GenerateCommand, InspectCommand, KeyCommand};
-use overlay_node::runtime::os;
+use overlay_host::os;
 
 /// Parses the command line, runs the command and returns its exit code.
 pub fn run() -> ExitCode {

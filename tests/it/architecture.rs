@@ -115,13 +115,8 @@ fn datafusion_distributed_stays_in_one_module() {
 
 #[test]
 fn platform_specific_code_stays_in_few_files() {
-    let allowed = [
-        "crates/host/",
-        "crates/node/src/runtime/os.rs",
-        "src/cli/output/destination.rs",
-        "ingest/src/cache_writer.rs",
-        "ingest/src/config_file.rs",
-    ];
+    let allowed =
+        ["crates/host/", "src/cli/output/destination.rs", "ingest/src/cache_writer.rs", "ingest/src/config_file.rs"];
     let patterns = [
         "rustix",
         "libc::",

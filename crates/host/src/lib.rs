@@ -1,13 +1,14 @@
-//! Unix sockets and a shared-memory cache for the processes of one user on one host.
+//! Operating system calls, and Unix sockets and a shared-memory cache for the processes of one user on one host.
 //!
 //! This crate handles opaque bytes. It deliberately depends on no other Overlay crate and has no notion of queries.
 //!
 //! - [`HostDirectory`]: the directory in which processes find each other's sockets and the cache.
 //! - [`cache`]: a cache that stores each entry once for all processes.
+//! - [`os`]: signals, processes, memory, disks and thread priorities.
 //! - `memory`, `slots` (private): sealed shared memory, and the lock-free index that locates entries.
-//! - `system` (private): the system calls.
+//! - `system` (private): the system calls of the sockets and the cache.
 //!
-//! Only Linux is supported. On other systems, opening a [`HostDirectory`] fails, and every other feature requires one.
+//! The sockets and the cache support only Linux. They require a [`HostDirectory`], which other systems cannot open.
 //!
 //! Invariant: a process may be killed or suspended between any two instructions without causing another process to
 //! block, to read unwritten data, or to lose memory that it is reading.
@@ -36,6 +37,7 @@
 pub mod cache;
 mod host_directory;
 mod memory;
+pub mod os;
 mod slots;
 #[cfg_attr(target_os = "linux", path = "system/linux.rs")]
 #[cfg_attr(not(target_os = "linux"), path = "system/elsewhere.rs")]

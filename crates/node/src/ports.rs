@@ -12,8 +12,8 @@ use overlay_transport::unix_sockets;
 use super::NodeError;
 use super::runtime::context::NodeContext;
 use super::runtime::environment::Environment;
-use super::runtime::os;
 use super::runtime::state_dir::StateDir;
+use overlay_host::os;
 
 /// The maximum number of incoming connections, whose memory is not otherwise accounted for. The limit is also capped at
 /// half of the process's file descriptors, leaving the rest for files and outgoing connections.

@@ -73,7 +73,6 @@ use super::runtime::memory_pressure::MemoryMonitor;
 use super::runtime::sql_threads::SqlThreads;
 use super::runtime::state_dir::StateDir;
 use super::runtime::threads::{BackgroundRuntime, thread_budget};
-use super::runtime::{os, periodic};
 use super::services::client::ClientApi;
 use super::services::peer::PeerApi;
 use super::services::status::StatusView;
@@ -82,6 +81,8 @@ use super::{Node, NodeError, fingerprint, ports};
 use crate::leader::query_registry::QueryRegistry;
 use crate::rpc::peer_link::PeerLinks;
 use crate::rpc::server;
+use crate::runtime::periodic;
+use overlay_host::os;
 
 /// How often to check for overdue queries.
 const EXPIRE_INTERVAL: Duration = Duration::from_millis(100);

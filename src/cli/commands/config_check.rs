@@ -6,8 +6,8 @@ use std::time::Duration;
 use overlay_config::fingerprint::{Fingerprint, is_program_key};
 use overlay_config::join_host_port;
 use overlay_core::DateRange;
+use overlay_host::os;
 use overlay_node::fingerprint;
-use overlay_node::runtime::os;
 use overlay_transport::members::MemberConnection;
 
 use super::call_leader;

@@ -5,7 +5,7 @@ use std::time::Duration;
 use overlay_config::HttpPort;
 use overlay_core::api::snapshot::StrategyChange;
 use overlay_core::api::status::NodeStatus;
-use overlay_node::runtime::os;
+use overlay_host::os;
 use overlay_transport::credential::Credential;
 
 use super::call_leader;

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use clap::Subcommand;
 use overlay_config::{Config, TLS_DIR};
-use overlay_node::runtime::os;
+use overlay_host::os;
 use overlay_transport::tls::{CA_FILE, CERTIFICATE_FILE, KEY_FILE, NodeTls};
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose,

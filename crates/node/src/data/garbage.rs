@@ -24,7 +24,8 @@ use super::local_datasets::HostData;
 use super::uploads::Uploads;
 use crate::membership::Membership;
 use crate::runtime::environment::Threads;
-use crate::runtime::{os, periodic};
+use crate::runtime::memory_account::release_freed_memory;
+use crate::runtime::periodic;
 
 const PASS_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a partition is still served after the catalog has dropped it, for reads that began earlier.
@@ -236,7 +237,7 @@ impl GarbageCollector {
             }
         }
         if has_evicted {
-            os::release_freed_memory();
+            release_freed_memory();
             self.membership.set_served_partitions(store, self.membership.node_state().0);
         }
         deletions

@@ -38,7 +38,7 @@ use tokio::sync::{Semaphore, oneshot};
 use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
 use super::writes::DatasetWriter;
-use crate::runtime::os;
+use overlay_host::os;
 
 /// The maximum number of uploads in progress. Each holds a temporary file of up to [`UPLOAD_BYTES_MAX`].
 pub const UPLOADS_MAX: usize = 32;

@@ -30,7 +30,8 @@ use super::reload::DatasetReloader;
 use super::replicas::{ObtainError, ReplicaExchange, quarantine};
 use super::source::estimate_memory_bytes;
 use crate::membership::Membership;
-use crate::runtime::{os, periodic};
+use crate::runtime::memory_account::release_freed_memory;
+use crate::runtime::periodic;
 
 /// The interval between checks for a newer cache.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -336,7 +337,7 @@ impl Loader {
             self.exchange.threads.run_blocking(move || load_partitions(&store, &*files, &partitions, bytes_max)).await;
         let outcome = result.map_err(|error| LoadError::Interrupted(error.to_string()))??;
         // Decoding temporarily needs several times the memory of the loaded data.
-        os::release_freed_memory();
+        release_freed_memory();
         self.membership.add_partition_stats(&outcome.stats);
         Ok(outcome.failed)
     }
@@ -392,7 +393,7 @@ impl Loader {
             }
         }
         if has_dropped {
-            os::release_freed_memory();
+            release_freed_memory();
             membership.set_served_partitions(store, NodeState::Ready);
         }
     }

@@ -28,7 +28,7 @@ use super::read_partitions::{LoadError, load_partitions};
 use super::source::ROW_BYTES_MAX;
 use crate::membership::Membership;
 use crate::runtime::environment::Threads;
-use crate::runtime::os;
+use crate::runtime::memory_account::release_freed_memory;
 
 /// How long a replaced partition is retained for queries that were planned earlier. With sequential forwarding, a query
 /// may reach this node long after it was planned. A longer time helps such queries, but uses memory for longer.
@@ -116,7 +116,7 @@ impl DatasetReloader {
         });
         let newer = load_task.await.map_err(|error| LoadError::Interrupted(error.to_string()))??;
         // Decoding temporarily uses several times the memory of the loaded data.
-        os::release_freed_memory();
+        release_freed_memory();
         self.old_partitions = stored;
         self.data.adopt(newer);
         self.membership.set_source_partitions(|previous| self.host_data.all_partitions(previous), &self.store);
@@ -165,7 +165,7 @@ impl DatasetReloader {
             }
         }
         if has_evicted {
-            os::release_freed_memory();
+            release_freed_memory();
             self.membership.set_source_partitions(|previous| self.host_data.all_partitions(previous), &self.store);
         }
     }

@@ -13,8 +13,8 @@ use super::Membership;
 use crate::data::writes::check_table_name;
 use crate::runtime::context::NodeContext;
 use crate::runtime::journal::Journal;
-use crate::runtime::os;
 use crate::runtime::state_dir::{StateDir, StateError, TOKENS_FILE};
+use overlay_host::os;
 
 const OPERATION: &str = "access tokens are managed";
 

@@ -12,7 +12,7 @@ use overlay_config::Config;
 use overlay_ingest::Disk;
 use overlay_transport::cluster_key::ClusterKey;
 
-use crate::runtime::os;
+use overlay_host::os;
 
 const FILE_NAME: &str = "cluster.key";
 /// The maximum number of bytes read from the file.

@@ -18,7 +18,7 @@ use tokio::net::lookup_host;
 use tokio::time::timeout;
 
 use crate::runtime::context::NodeContext;
-use crate::runtime::os;
+use overlay_host::os;
 
 /// How long a resolved address is trusted. A longer time reduces DNS lookups, but lets a removed host query for longer.
 const POSITIVE_TTL: Duration = Duration::from_secs(60);

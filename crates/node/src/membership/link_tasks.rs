@@ -17,7 +17,8 @@ use super::Membership;
 use crate::rpc::peer_link::{PeerLink, PeerLinks};
 use crate::runtime::context::NodeContext;
 use crate::runtime::injected_faults::ActiveFaults;
-use crate::runtime::{os, periodic};
+use crate::runtime::periodic;
+use overlay_host::os;
 
 /// The heartbeat interval.
 pub const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(1);

@@ -13,7 +13,7 @@ use overlay_transport::node_connection::NodeConnection;
 
 use super::AGREEMENT_TIMEOUT;
 use crate::runtime::context::NodeContext;
-use crate::runtime::os;
+use overlay_host::os;
 
 const OPERATION: &str = "access tokens are confirmed";
 

@@ -34,9 +34,9 @@ use tokio::runtime::Handle;
 
 use super::runtime::context::NodeContext;
 use super::runtime::injected_faults::InjectedFaults;
-use super::runtime::os;
 use super::services::status::StatusView;
 use crate::leader::query_log::{Now, Record};
+use overlay_host::os;
 use team_shares::TeamShares;
 
 /// How long a snapshot is reused.

@@ -33,7 +33,7 @@ use super::tickets::{TICKET_LIFETIME, Ticket};
 use crate::leader::coverage_check::verify;
 use crate::membership::link_tasks::Dialer;
 use crate::runtime::context::ScanGuard;
-use crate::runtime::os;
+use overlay_host::os;
 
 /// The maximum number of concurrent direct reads of one team on a node. Each buffers a few megabytes.
 const READS_MAX: usize = 32;

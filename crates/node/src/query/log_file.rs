@@ -17,7 +17,7 @@ use serde_json::json;
 use crate::leader::query_log::{EndedQuery, Now, TEXT_BYTES_MAX};
 use crate::runtime::context::NodeContext;
 use crate::runtime::log::{LOG_BYTES_MAX, ROTATED_FILES_MAX};
-use crate::runtime::os;
+use overlay_host::os;
 
 /// The name of the file in the node's state directory.
 pub const FILE_NAME: &str = "queries.jsonl";

@@ -22,8 +22,8 @@ use overlay_ingest::disk::{Disk, FileChange};
 use tokio::runtime::Handle;
 use tokio::sync::Mutex;
 
-use crate::runtime::os;
 use crate::runtime::state_dir::StateError;
+use overlay_host::os;
 
 /// The size at which a new file is started.
 const FILE_BYTES_MAX: u64 = 64 << 20;

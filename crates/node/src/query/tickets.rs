@@ -22,7 +22,7 @@ use serde::{Deserialize, Serialize};
 
 use super::planner::ReadyPlan;
 use crate::runtime::context::NodeContext;
-use crate::runtime::os;
+use overlay_host::os;
 
 /// How long a ticket is valid, and how long one read may take. Engines read lazily and repeat failed tasks.
 pub const TICKET_LIFETIME: Duration = Duration::from_secs(3600);

@@ -19,9 +19,9 @@ use overlay_host::{CacheKey, CacheLimits, CacheReader, CacheWriter, HostDirector
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, watch};
 
-use super::os;
 use crate::fingerprint;
 use crate::rpc::cached_scan;
+use overlay_host::os;
 
 /// The maximum number of concurrent inserts; further entries are dropped. Inserts bypass the CPU pool and hold their
 /// rows in memory.

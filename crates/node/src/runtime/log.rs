@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 
 use overlay_core::NodeId;
 
-use super::os::file_identity;
+use overlay_host::os::file_identity;
 
 /// The log directory, relative to the working directory.
 pub const LOG_DIR: &str = "logs";

@@ -14,7 +14,7 @@ use std::time::Duration;
 use overlay_config::Limits;
 use overlay_core::moment::Moment;
 
-use super::os;
+use overlay_host::os;
 
 /// The allowance for memory other than rows, plans and results. An idle process uses about 60 MiB, and a few dozen
 /// batches of long strings add several hundred.
@@ -131,6 +131,13 @@ fn pressure(used: u64, budget: u64) -> Pressure {
         (true, _) => Pressure::High,
         _ => Pressure::None,
     }
+}
+
+/// Returns freed memory to the system after a burst of work. Does nothing unless mimalloc is the allocator.
+#[allow(unsafe_code)]
+pub fn release_freed_memory() {
+    // SAFETY: the function takes no pointer, may be called by any thread at any time, and releases only unused memory.
+    unsafe { libmimalloc_sys::mi_collect(true) }
 }
 
 #[cfg(test)]

@@ -11,9 +11,10 @@ use overlay_scheduler::guarded_state::GuardedState;
 use overlay_scheduler::share::Flow;
 
 use super::context::NodeContext;
-use super::memory_account::MemoryAccount;
-use super::{host_cache, os};
+use super::host_cache;
+use super::memory_account::{MemoryAccount, release_freed_memory};
 use crate::leader::query_registry::QueryRegistry;
+use overlay_host::os;
 
 /// The retry delay for rejected clients. Memory is checked ten times per second, and aborted statements stop within a
 /// second.
@@ -48,7 +49,7 @@ impl MemoryMonitor {
         let mut registry = self.registry.lock();
         if account.should_release(used, data_bytes, registry.load() == (0, 0), now) {
             // This can take tens of milliseconds, so run it in the background.
-            drop(tokio::task::spawn_blocking(os::release_freed_memory));
+            drop(tokio::task::spawn_blocking(release_freed_memory));
         }
         let Some(budget) = exceeded_budget else { return };
         let Some((id, held)) = registry.largest_memory_user() else { return };

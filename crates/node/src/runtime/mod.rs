@@ -9,7 +9,6 @@
 //! - [`log`], [`log_stream`]: reading the log file and streaming it to clients.
 //! - [`traffic`]: the rate of outgoing rows and bytes.
 //! - [`injected_faults`]: simulated network faults for lessons.
-//! - [`os`]: platform-specific calls.
 
 pub(crate) mod context;
 pub mod environment;
@@ -20,7 +19,6 @@ pub mod log;
 pub(crate) mod log_stream;
 pub(crate) mod memory_account;
 pub(crate) mod memory_pressure;
-pub mod os;
 pub(crate) mod sql_threads;
 pub mod state_dir;
 pub mod state_disk;

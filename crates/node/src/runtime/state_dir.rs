@@ -38,8 +38,8 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::journal::{Journal, JournalFiles, file_paths};
-use super::os;
 use super::state_disk::StateDisk;
+use overlay_host::os;
 
 const INCARNATION_FILE: &str = "incarnation";
 const ADDRESS_FILE: &str = "address";

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use overlay_ingest::disk::{Disk, FileChange};
 use parking_lot::Mutex;
 
-use super::os;
+use overlay_host::os;
 
 const RESERVE_FILE: &str = "reserve";
 const PROBE_FILE: &str = ".probe";

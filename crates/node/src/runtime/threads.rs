@@ -12,7 +12,7 @@ use overlay_scheduler::cpu_pool::JobRunner;
 use overlay_scheduler::executor::Clock;
 use tokio::runtime::Handle;
 
-use super::os;
+use overlay_host::os;
 
 /// The minimum number of plan threads, however small the budget. An operator that computes without yielding, such as a
 /// nested loop join, blocks its thread; spare threads let other queries continue.

@@ -20,7 +20,7 @@ use super::table_health::TableHealth;
 use crate::data::local_datasets::HostData;
 use crate::leader::catalog_snapshot::CatalogSnapshot;
 use crate::query::runner::QueryRunner;
-use crate::runtime::os;
+use overlay_host::os;
 
 /// The sources of a node's status and metrics.
 #[derive(Clone)]

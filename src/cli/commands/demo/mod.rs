@@ -17,7 +17,7 @@ use std::io;
 use std::time::Instant;
 
 use next_commands::Invocation;
-use overlay_node::runtime::os;
+use overlay_host::os;
 use printer::{Printer, Style};
 use sandbox::Sandbox;
 use steps::Demo;

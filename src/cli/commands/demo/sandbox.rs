@@ -10,11 +10,11 @@ use std::{env, fs};
 use overlay_client::Client;
 use overlay_core::api::status::{NodeStatus, PartitionStatus};
 use overlay_core::{Date, DateRange, NodeId};
+use overlay_host::os;
 use overlay_ingest::airnow::generate::{GenerateOptions, GeneratedSize, generate};
 use overlay_ingest::progress::NoProgress;
 use overlay_ingest::run::{RunOptions, run};
 use overlay_ingest::{Dataset, Layout};
-use overlay_node::runtime::os;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 

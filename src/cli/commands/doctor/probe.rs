@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use overlay_config::Config;
 use overlay_core::NodeId;
 use overlay_core::api::status::NodeStatus;
-use overlay_node::runtime::os;
+use overlay_host::os;
 use overlay_transport::connector::dial;
 use overlay_transport::grpc_status::micros;
 

@@ -27,8 +27,8 @@ use overlay_core::plural::plural;
 use overlay_core::row_counts::RowCounts;
 use overlay_core::table::Granularity;
 use overlay_core::{Date, TableSchema, readings};
+use overlay_host::os;
 use overlay_import::{ExistingTable, Input, Options, Prepared, PresetChoice};
-use overlay_node::runtime::os;
 
 use super::download::{Download, Downloader};
 use super::write::Rows;

@@ -23,9 +23,9 @@ use std::time::Duration;
 use overlay_client::Client;
 use overlay_cluster::datasets::DatasetEntry;
 use overlay_core::TableSchema;
+use overlay_host::os;
 use overlay_import::{Options, is_url, preset_text};
 use overlay_node::data::writes::check_table_name;
-use overlay_node::runtime::os;
 use tokio::task::JoinHandle;
 
 use super::dataset::{find_entry, to_cli_error};

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use overlay_node::runtime::os;
+use overlay_host::os;
 
 /// Returns the number of cores of this machine.
 pub fn cores() -> usize {

@@ -1,5 +1,8 @@
 //! Calls that differ between operating systems.
 
+// This module provides the real clock.
+#![allow(clippy::disallowed_methods)]
+
 use std::fs::File;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -398,13 +401,6 @@ pub fn disk_identity(path: &Path) -> Option<String> {
         let _ = path;
         None
     }
-}
-
-/// Returns freed memory to the system after a burst of work. Does nothing unless mimalloc is the allocator.
-#[allow(unsafe_code)]
-pub fn release_freed_memory() {
-    // SAFETY: the function takes no pointer, may be called by any thread at any time, and releases only unused memory.
-    unsafe { libmimalloc_sys::mi_collect(true) }
 }
 
 /// Disables transparent huge pages for this process and its children.
