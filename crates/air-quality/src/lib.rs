@@ -26,8 +26,8 @@ mod wide;
 mod zones;
 
 use overlay_core::api::request::QueryKind;
+use overlay_core::pinned_table::PinnedTable;
 use overlay_core::time_zone::TimeZone;
-use overlay_engine::exchange::leaf_reader::PinnedTable;
 use overlay_engine::planning::extension::Extension;
 use overlay_engine::planning::session::{PlanError, Query};
 

@@ -40,6 +40,14 @@ pub fn join_ids<'a>(nodes: impl IntoIterator<Item = &'a NodeId>, separator: &str
     nodes.into_iter().map(NodeId::as_str).collect::<Vec<_>>().join(separator)
 }
 
+/// Identifies one run of a node process.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct NodeInstance {
+    pub id: NodeId,
+    /// A number that increases each time the node starts.
+    pub incarnation: u64,
+}
+
 /// The name of a team, such as `green`. Cheap to clone.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]

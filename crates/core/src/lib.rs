@@ -7,6 +7,7 @@
 //! - [`ids`], [`partition_id`]: identifiers of nodes, teams, links and partitions.
 //! - [`date`], [`moment`], [`time_zone`]: calendar dates, monotonic time and session time zones.
 //! - [`table`]: the schema of a table. [`observations`] is the schema of the AirNow data.
+//! - [`pinned_table`]: the snapshot of a table that a query reads.
 //! - [`stats`], [`row_counts`]: partition statistics and the row counts of writes.
 //! - [`date_summary`], [`plural`], [`suggestion`]: helpers for formatting messages.
 //! - [`lengths`]: checked integer narrowing.
@@ -32,6 +33,7 @@ pub mod lengths;
 pub mod moment;
 pub mod observations;
 pub mod partition_id;
+pub mod pinned_table;
 pub mod plural;
 pub mod readings;
 pub mod row_counts;
@@ -43,6 +45,6 @@ pub mod upsert;
 pub mod widening;
 
 pub use date::{Date, DateRange};
-pub use ids::{Link, NodeId, Role, Team};
+pub use ids::{Link, NodeId, NodeInstance, Role, Team};
 pub use partition_id::PartitionId;
 pub use table::TableSchema;

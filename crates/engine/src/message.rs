@@ -13,19 +13,11 @@ use overlay_columnar::zone_rows::gather::SelectedRows;
 use overlay_core::api::query_id::QueryId;
 use overlay_core::api::reason::FailureKind;
 use overlay_core::api::response::NodeWork;
-use overlay_core::{NodeId, PartitionId, TableSchema, Team};
+use overlay_core::{NodeId, NodeInstance, PartitionId, TableSchema, Team};
 use overlay_scheduler::share::{Flow, Share};
 
 use crate::aggregation::PartialAggregate;
 use crate::wire_predicate::WirePredicate;
-
-/// Identifies one run of a node process.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct NodeInstance {
-    pub id: NodeId,
-    /// A number that increases each time the node starts.
-    pub incarnation: u64,
-}
 
 /// The access methods that a scan may use. All of them return the same rows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]

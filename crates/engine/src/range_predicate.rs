@@ -23,6 +23,7 @@ use datafusion::physical_expr::expressions::{
 };
 use overlay_columnar::float_order::order_key;
 use overlay_columnar::ordered;
+use overlay_core::pinned_table::PinnedPartition;
 use overlay_core::stats::{Bounds, ColumnStats, PartitionStats};
 
 /// A condition on one column.
@@ -169,6 +170,11 @@ impl RangePredicate {
             }
             (Term::Text { any_of, .. }, _) => !any_of.is_empty(),
         })
+    }
+
+    /// Returns `false` if the partition has statistics, and they prove that none of its rows matches.
+    pub fn may_match_partition(&self, partition: &PinnedPartition) -> bool {
+        partition.stats.as_ref().is_none_or(|stats| self.may_match(stats))
     }
 }
 

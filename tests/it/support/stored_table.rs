@@ -9,7 +9,7 @@ use arrow::compute::take_record_batch;
 use arrow::util::display::{ArrayFormatter, FormatOptions};
 use fastrand::Rng;
 use overlay_core::TableSchema;
-use overlay_engine::exchange::leaf_reader::{PinnedPartition, PinnedTable};
+use overlay_core::pinned_table::{PinnedPartition, PinnedTable};
 use overlay_engine::storage::disk_partition::PartitionOnDisk;
 use overlay_engine::storage::store::{MemoryPartition, Store};
 use overlay_ingest::rows::sort_rows;

@@ -35,11 +35,12 @@ use super::sql::column_scope::normalize_ident;
 use super::sql::in_lists;
 use super::sql_policy;
 use super::time_ranges::to_time_ranges;
-use crate::exchange::leaf_reader::{LeafSpec, PinnedPartition, PinnedTable, QueryContext};
+use crate::exchange::leaf_reader::{LeafSpec, QueryContext};
 use crate::message::ZoneScan;
 use crate::planning::sql::analysis;
 use crate::range_predicate::RangePredicate;
 use crate::wire_predicate::WirePredicate;
+use overlay_core::pinned_table::{PinnedPartition, PinnedTable};
 
 /// A query that the fast path has recognized.
 #[derive(Debug)]
@@ -166,7 +167,7 @@ impl FastPathPlanner {
         if projection.len() < columns.len() {
             return None;
         }
-        let may_match = |partition: &&PinnedPartition| partition.may_match(&conjunction);
+        let may_match = |partition: &&PinnedPartition| conjunction.may_match_partition(partition);
 
         let (remaining, pruned): (Vec<&PinnedPartition>, Vec<&PinnedPartition>) =
             table.partitions.iter().partition(may_match);

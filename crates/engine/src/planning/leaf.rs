@@ -29,9 +29,10 @@ use overlay_core::{NodeId, PartitionId, TableSchema};
 use super::estimate::{LeafFilter, leaf_statistics};
 use super::unary_operator::single_partition;
 use crate::aggregation::{BoundAggregate, PartialAggregate};
-use crate::exchange::leaf_reader::{LeafReader, LeafRows, LeafSpec, PinnedPartition, QueryContext};
+use crate::exchange::leaf_reader::{LeafReader, LeafRows, LeafSpec, QueryContext};
 use crate::message::{PartialStage, ScanPath, ZoneScan};
 use crate::range_predicate::RangePredicate;
+use overlay_core::pinned_table::PinnedPartition;
 
 /// A distributed table scan.
 #[derive(Debug)]

@@ -17,8 +17,8 @@ use datafusion::physical_expr::expressions::{BinaryExpr, CastExpr, Column, Liter
 use datafusion::physical_expr::{PhysicalExpr, ScalarFunctionExpr};
 use overlay_core::stats::ColumnStats;
 
-use crate::exchange::leaf_reader::PinnedPartition;
 use crate::scan::predicate::project_expr;
+use overlay_core::pinned_table::PinnedPartition;
 
 /// Returns an IN list that is equivalent to `condition` within `partitions`. Returns `None` for other kinds of
 /// condition, or if no string matches.

@@ -22,12 +22,13 @@ use super::estimate::{LeafFilter, estimate_matching_rows};
 use super::leaf::OverlayScanExec;
 use super::string_in_list::to_in_list;
 use super::time_ranges::to_time_ranges;
-use crate::exchange::leaf_reader::{LeafSpec, PinnedPartition, PinnedTable, QueryContext};
+use crate::exchange::leaf_reader::{LeafSpec, QueryContext};
 use crate::message::{ScanPath, ZoneScan};
 use crate::range_predicate::RangePredicate;
 use crate::scan::predicate;
 use crate::storage::statistics::PartitionBounds;
 use crate::wire_predicate::{self, WirePredicate};
+use overlay_core::pinned_table::{PinnedPartition, PinnedTable};
 
 /// A table as seen by one query.
 #[derive(Debug)]
@@ -121,7 +122,7 @@ impl OverlayTable {
         let Some(predicate) = predicate else { return (candidates.cloned().collect(), Vec::new()) };
         let ranges = RangePredicate::from_expr(predicate, &self.schema);
         if let Some(ranges) = ranges.filter(|_| self.context.scan_path != ScanPath::Reference) {
-            return candidates.cloned().partition(|partition| partition.may_match(&ranges));
+            return candidates.cloned().partition(|partition| ranges.may_match_partition(partition));
         }
         let partitions = candidates.clone().map(|partition| partition.stats.as_ref()).collect();
         let bounds = PartitionBounds { schema: &self.schema, partitions };

@@ -11,8 +11,8 @@ use overlay_cluster::datasets::{DatasetCatalog, DatasetPartition, DatasetVersion
 use overlay_cluster::routing::inventory::KnownPartition;
 use overlay_cluster::routing::{Announcement, DatasetId};
 use overlay_core::api::response::UnassignedDays;
+use overlay_core::pinned_table::{PinnedPartition, PinnedTable};
 use overlay_core::{Date, NodeId, PartitionId, observations};
-use overlay_engine::exchange::leaf_reader::{PinnedPartition, PinnedTable};
 use xxhash_rust::xxh3::Xxh3;
 
 use super::manifest::{ExpectedData, Manifest, ManifestEntry, StoredManifest};

@@ -9,10 +9,10 @@ use overlay_cluster::routing::DatasetId;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
 use overlay_core::api::response::{CoverageSummary, MissingPartition, NodeWork};
+use overlay_core::pinned_table::{PinnedPartition, PinnedTable};
 use overlay_core::table::Granularity;
 use overlay_core::{NodeId, PartitionId};
 use overlay_engine::exchange::coverage::{CoverageSink, Gap, LeafEnd, LeafReport, PartitionOutcome};
-use overlay_engine::exchange::leaf_reader::{PinnedPartition, PinnedTable};
 
 /// Verifies and summarizes the coverage of a query that finished without error.
 ///

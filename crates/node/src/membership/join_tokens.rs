@@ -13,11 +13,10 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use overlay_core::NodeId;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
 use overlay_core::moment::Moment;
-use overlay_engine::message::NodeInstance;
+use overlay_core::{NodeId, NodeInstance};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 

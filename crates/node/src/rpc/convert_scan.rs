@@ -6,16 +6,16 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use overlay_cluster::routing::assignment::ScanOrder;
-use overlay_core::PartitionId;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::query_id::QueryId;
 use overlay_core::api::reason::FailureKind;
 use overlay_core::api::response::NodeWork;
 use overlay_core::lengths::to_u32;
+use overlay_core::{NodeInstance, PartitionId};
 use overlay_engine::aggregation::{PartialAggregate, PartialState, StateKind, WireExpression};
 use overlay_engine::message::{
-    BranchFailure, ColumnOrder, NodeInstance, PartialStage, ScanMessage, ScanPath, ScanRequest, TopRows, ZoneAccess,
-    ZonePayload, ZoneResult, ZoneScan,
+    BranchFailure, ColumnOrder, PartialStage, ScanMessage, ScanPath, ScanRequest, TopRows, ZoneAccess, ZonePayload,
+    ZoneResult, ZoneScan,
 };
 use overlay_engine::wire_predicate::WirePredicate;
 use overlay_scheduler::meter::Usage;

@@ -35,7 +35,7 @@ use super::zone_deduplication::{ZoneDisposition, ZoneTracker};
 use crate::message::{BranchFailure, PartialStage, ScanMessage, ScanRequest, ZoneAccess, ZonePayload, ZoneResult};
 use crate::scan::Output;
 
-pub use query::{ClusterStateSource, LeafSpec, PinnedPartition, PinnedTable, QueryContext, ReadError};
+pub use query::{ClusterStateSource, LeafSpec, QueryContext, ReadError};
 
 /// The maximum time to wait for nodes that were cut off by a failed node. They look for another route after one second,
 /// and take longer if the first nodes that they contact decline the link.

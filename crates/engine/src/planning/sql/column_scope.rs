@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use datafusion::sql::sqlparser::ast::{Expr, Ident, Query, Select, SelectItem, SetExpr, TableFactor, TableWithJoins};
 use overlay_core::api::request::SCHEMA;
 
-use crate::exchange::leaf_reader::PinnedTable;
+use overlay_core::pinned_table::PinnedTable;
 
 /// Separates the name of an output column from its position; see [`super::output_names`]. U+2063 is invisible, so it
 /// does not occur in aliases.

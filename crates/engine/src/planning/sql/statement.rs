@@ -12,8 +12,8 @@ use super::{
     output_names, precedence, quantified, row_values, similar_to, table_functions, time_syntax, unsupported,
     volatile_copies,
 };
-use crate::exchange::leaf_reader::PinnedTable;
 use crate::planning::sql_rejection::SqlRejection;
+use overlay_core::pinned_table::PinnedTable;
 
 /// Rejects clauses that DataFusion would ignore, and rewrites syntax that it would misinterpret.
 pub fn rewrite(statement: &mut Statement, tables: &[PinnedTable]) -> Result<(), SqlRejection> {

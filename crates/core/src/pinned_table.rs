@@ -1,0 +1,77 @@
+//! The snapshot of a table that a query reads. The membership builds it, and the engine plans with it.
+
+use std::sync::Arc;
+
+use crate::stats::PartitionStats;
+use crate::{Date, PartitionId, TableSchema};
+
+/// A partition of the manifest that a query is pinned to.
+#[derive(Debug, Clone)]
+pub struct PinnedPartition {
+    pub id: PartitionId,
+    /// The statistics, or `None` if they have not been computed yet.
+    pub stats: Option<PartitionStats>,
+}
+
+impl PinnedPartition {
+    /// Creates a partition of which at most the row count is known. A leaf verifies that count.
+    pub fn with_rows(id: PartitionId, rows: Option<u64>) -> PinnedPartition {
+        PinnedPartition { id, stats: rows.map(|rows| PartitionStats::new(rows, Vec::new())) }
+    }
+
+    /// Returns the row count, if it is known.
+    pub fn rows(&self) -> Option<u64> {
+        self.stats.as_ref().map(|stats| stats.rows)
+    }
+}
+
+/// The snapshot of a table that a query is pinned to. Cheap to clone.
+#[derive(Debug, Clone)]
+pub struct PinnedTable {
+    /// The name by which queries refer to the table.
+    pub name: Arc<str>,
+    pub schema: TableSchema,
+    /// Whether a range query that names no table reads this one.
+    pub is_default: bool,
+    /// The version number, if the dataset was added at run time.
+    pub version: Option<u32>,
+    /// The pinned manifest.
+    pub partitions: Arc<Vec<PinnedPartition>>,
+    /// Placeholders for the dataset's days that have no partition. They are pruned like real partitions.
+    pub unassigned_days: Arc<Vec<PinnedPartition>>,
+}
+
+impl PinnedTable {
+    /// Creates a pinned table. Only the time range of an unassigned day is known, so only a time filter can prune it.
+    pub fn new(
+        name: &str,
+        schema: TableSchema,
+        partitions: Vec<PinnedPartition>,
+        unassigned: impl IntoIterator<Item = Date>,
+    ) -> PinnedTable {
+        let placeholder = |date: Date| PinnedPartition {
+            id: PartitionId { date, digest: 0 },
+            stats: Some(PartitionStats::for_date(date)),
+        };
+        let unassigned_days = Arc::new(unassigned.into_iter().map(placeholder).collect());
+        PinnedTable {
+            name: name.into(),
+            schema,
+            is_default: false,
+            version: None,
+            partitions: Arc::new(partitions),
+            unassigned_days,
+        }
+    }
+
+    /// Returns whether this is a placeholder without a name, which queries can neither list nor read.
+    pub fn is_hidden(&self) -> bool {
+        self.name.is_empty()
+    }
+
+    /// Returns whether `name` in a range query refers to this table. `NAME@2` matches version 2, even if that is the
+    /// current version.
+    pub fn matches_name(&self, name: &str) -> bool {
+        *self.name == *name || self.version.is_some_and(|version| format!("{}@{version}", self.name) == name)
+    }
+}
