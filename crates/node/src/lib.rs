@@ -40,12 +40,11 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use overlay_config::Config;
 use overlay_config::fingerprint::Fingerprint;
-use overlay_config::{Config, join_host_port};
 use overlay_core::NodeId;
 use overlay_engine::storage::store::Store;
 use overlay_host::HostDirectory;
-use overlay_ingest::schema::{LAYOUT_VERSION, observations};
 use overlay_scheduler::admission::AdmissionCounters;
 use overlay_scheduler::cpu_pool::CpuPool;
 use overlay_transport::connector::{SharedConnector, Tcp};
@@ -54,64 +53,43 @@ use overlay_transport::tls::TlsClient;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-use crate::rpc::peer_link::PeerLink;
-use crate::rpc::server;
-
 pub use data::local_partitions::{DataSource, LocalDataset, LocalDates, local_row_counts};
 pub use error::NodeError;
-pub use runtime::threads::{THREADS_VARIABLE, init_io_thread, io_threads};
 
-use query::runner::QueryRunner;
-use runtime::context::NodeContext;
-use runtime::log_stream::LogStreams;
-use runtime::threads::BackgroundRuntime;
+use crate::membership::adopted_links::AdoptedLinks;
+use crate::membership::identity::is_id_in_use;
+use crate::membership::key_file;
+use crate::membership::retirement::RetiredDirectory;
+use crate::query::runner::QueryRunner;
+use crate::rpc::peer_link::PeerLink;
+use crate::rpc::server;
+use crate::runtime::context::NodeContext;
+use crate::runtime::log_stream::LogStreams;
+use crate::runtime::state_dir::dial_address;
+use crate::runtime::threads::BackgroundRuntime;
 
-use membership::adopted_links::AdoptedLinks;
-use membership::retirement::RetiredDirectory;
-
-/// The protocol version. Incremented for every wire change that older nodes cannot handle.
-pub const PROTOCOL_VERSION: u32 = 11;
-
-/// The oldest release that this one can link with. Raise it if a function changes its meaning, because plans refer to
-/// functions by name. Releases must also share a version of DataFusion, whose serialized plans are not portable.
-const COMPATIBLE_SINCE: &str = "0.1.0";
 /// How long a draining node waits for running queries to finish.
 pub const DRAIN_MAX: Duration = Duration::from_secs(20);
 /// How long connections may take to close after draining. Idle connections could otherwise keep the server open
 /// forever.
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
+
 /// Returns the fingerprint of a configuration combined with this build.
 pub fn fingerprint(config: &Config) -> Fingerprint {
-    let release = format!("{} with DataFusion {}", COMPATIBLE_SINCE, datafusion::DATAFUSION_VERSION);
-    Fingerprint::new(config, PROTOCOL_VERSION, LAYOUT_VERSION, &format!("{:?}", observations().fields()))
-        .with_release(&release)
-}
-
-/// Returns the address at which a configured process can be dialled. For port 0, this is the address that the process
-/// wrote to `state_dir` after binding.
-pub fn dial_address(config: &Config, id: &NodeId) -> Option<String> {
-    let process = config.process(id)?;
-    match process.port {
-        0 => runtime::state_dir::local_address(config, id),
-        port => Some(join_host_port(&process.host, port)),
-    }
+    crate::runtime::version::fingerprint(config, datafusion::DATAFUSION_VERSION)
 }
 
 /// Fails with `ID_IN_USE` if the node is already running at its configured address. Call this before starting it.
 pub async fn check_not_running(config: &Config, id: &NodeId) -> Result<(), NodeError> {
     let Some(address) = dial_address(config, id) else { return Ok(()) };
-    let key = membership::key_file::read(config)?.unwrap_or_default();
+    let key = key_file::read(config)?.unwrap_or_default();
     let link_address = address.clone();
     let connector: SharedConnector =
         if config.uses_tls() { Arc::new(TlsClient::for_directory(&config.tls_dir())?) } else { Arc::new(Tcp) };
     let link = PeerLink::new(connector, Arc::new(move || Some(link_address.clone())), key);
     let fingerprint = fingerprint(config).keys().clone();
     let hello = Hello { process_id: id.clone(), incarnation: 0, nonce: 0, fingerprint, kind: LinkKind::Configured };
-    if membership::identity::is_id_in_use(&link, hello).await {
-        Err(NodeError::already_running(id, &address))
-    } else {
-        Ok(())
-    }
+    if is_id_in_use(&link, hello).await { Err(NodeError::already_running(id, &address)) } else { Ok(()) }
 }
 
 /// A running node. Dropping it stops it immediately; [`Node::drain`] shuts it down gracefully.

@@ -46,9 +46,9 @@ use super::membership::key_rotation::KeyRotator;
 use super::membership::known_hosts::KnownHosts;
 use super::membership::leave::DepartureManager;
 use super::membership::link_tasks::{Dialer, maintain_link, run_membership_ticks};
-use super::membership::probing::{GossipPort, Prober};
+use super::membership::probing::{BindError, GossipPort, Prober};
 use super::membership::token_authority::LeaderAuthority;
-use super::membership::{self, Membership, ProcessProperties, key_file};
+use super::membership::{Membership, ProcessProperties, has_stored_list, key_file};
 use super::mesh::{self, Mesh};
 use super::monitor::Monitor;
 use super::monitor::operator::Operator;
@@ -72,7 +72,7 @@ use super::runtime::log_stream::LogStreams;
 use super::runtime::memory_pressure::MemoryMonitor;
 use super::runtime::sql_threads::SqlThreads;
 use super::runtime::state_dir::StateDir;
-use super::runtime::threads::{BackgroundRuntime, thread_budget};
+use super::runtime::threads::{BackgroundRuntime, colocated_nodes, thread_budget};
 use super::services::client::ClientApi;
 use super::services::peer::PeerApi;
 use super::services::status::StatusView;
@@ -96,7 +96,7 @@ impl Node {
             return Err(NodeError::UnknownProcess { id: id.clone(), configured_ids });
         };
         let fingerprint = fingerprint(&config);
-        let state_dir = StateDir::open(&config, id, &environment.disk)?;
+        let state_dir = StateDir::open(&config, fingerprint.clone(), id, &environment.disk)?;
         let key = key_file::read_or_create(&config, config.leader().host == process.host)?;
         let tls = config.uses_tls().then(|| NodeTls::open(&config.tls_dir(), &process.host)).transpose()?;
         if let Some(tls) = &tls {
@@ -109,7 +109,9 @@ impl Node {
             environment.connector = UnixSocketFirst::with_fallback(environment.connector, &config.state_dir);
         }
         let probe_runtime = environment.threads.probe_runtime().map_err(|error| startup_error(&error))?;
-        let gossip = GossipPort::open(&process, port.number, &environment, probe_runtime.handle()).await?;
+        let gossip = GossipPort::open(&process, port.number, &environment, probe_runtime.handle())
+            .await
+            .map_err(|BindError { address, source }| NodeError::Listen { id: id.clone(), address, source })?;
         let data = open_data(&config, &process, &state_dir, &environment).await?;
 
         let clock = environment.clock();
@@ -341,7 +343,7 @@ async fn open_data(
     let range = config.teams.get(&process.team).and_then(|team| team.range).unwrap_or(DateRange::ALL);
     let config = Arc::clone(config);
     let dir = state_dir.replicas_dir();
-    let has_stored_list = membership::has_stored_list(state_dir, &process.id)?;
+    let has_stored_list = has_stored_list(state_dir, &process.id)?;
     let disk = environment.disk.clone();
     let state_disk = Arc::clone(state_dir.disk());
     let open_task = environment.threads.run_blocking(move || {
@@ -411,11 +413,7 @@ fn query_runner(
         chunking::by_name(&config.strategies.chunking_strategy).ok_or_else(|| unknown_strategy("chunking"))?;
     let sql = sql.map_err(|error| startup_error(&error))?;
     let holds_data = node.membership.own_role().holds_data;
-    let colocated = if environment.shares_host_resources {
-        super::runtime::threads::colocated_nodes(config, node.me())
-    } else {
-        [].into()
-    };
+    let colocated = if environment.shares_host_resources { colocated_nodes(config, node.me()) } else { [].into() };
     let cores = CoreMonitor::new(Arc::clone(node), pool.clone(), holds_data, !colocated.is_empty());
     let work_clock = Arc::clone(&relay.work_clock);
     let runtimes = Arc::new(QueryRuntimes::new(plan_runtime.handle().clone(), sql, holds_data));

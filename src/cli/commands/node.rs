@@ -13,7 +13,8 @@ use overlay_host::os;
 use overlay_node::monitor::operator::CommandLine;
 use overlay_node::runtime::environment::Environment;
 use overlay_node::runtime::log::{self, LOG_BYTES_MAX, ROTATED_FILES_MAX};
-use overlay_node::{DRAIN_MAX, Node, init_io_thread, io_threads};
+use overlay_node::runtime::threads::{init_io_thread, io_threads};
+use overlay_node::{DRAIN_MAX, Node};
 use tokio::runtime::Runtime;
 use tracing_subscriber::EnvFilter;
 

@@ -416,8 +416,12 @@ async fn forged_announcement_raises_incarnation() {
 async fn node_with_exhausted_incarnation_fails_to_start() {
     let cluster = Cluster::prepare(&Setup::default());
     let config = crate::support::cluster::parse_config(&cluster.config_json);
-    let state =
-        overlay_node::runtime::state_dir::StateDir::open(&config, &"A".into(), &overlay_ingest::Disk::default());
+    let state = overlay_node::runtime::state_dir::StateDir::open(
+        &config,
+        overlay_node::fingerprint(&config),
+        &"A".into(),
+        &overlay_ingest::Disk::default(),
+    );
     state.expect("the state directory opens").set_incarnation(MAX).expect("the write succeeds");
     let mut cluster = cluster;
     let error = cluster.start_node_with_config(&"A".into(), config).await.expect_err("the incarnation cannot increase");

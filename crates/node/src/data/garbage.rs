@@ -21,6 +21,7 @@ use overlay_ingest::ReplicaStore;
 use tokio::time::Instant;
 
 use super::local_datasets::HostData;
+use super::served_partitions;
 use super::uploads::Uploads;
 use crate::membership::Membership;
 use crate::runtime::environment::Threads;
@@ -238,7 +239,7 @@ impl GarbageCollector {
         }
         if has_evicted {
             release_freed_memory();
-            self.membership.set_served_partitions(store, self.membership.node_state().0);
+            self.membership.set_served_partitions(|| served_partitions(store), self.membership.node_state().0);
         }
         deletions
     }

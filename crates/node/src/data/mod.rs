@@ -28,3 +28,12 @@ pub(crate) mod retention;
 pub(crate) mod source;
 pub(crate) mod uploads;
 pub mod writes;
+
+use overlay_engine::storage::store::Store;
+
+use crate::membership::ServedPartitions;
+
+/// Lists the partitions in `store` for an announcement.
+fn served_partitions(store: &Store) -> ServedPartitions {
+    ServedPartitions { all: store.ids(), on_disk: store.ids_on_disk() }
+}

@@ -28,6 +28,7 @@ use super::local_partitions::LocalDataset;
 use super::read_partitions::{LoadError, PartitionFiles, load_partitions, serve_from_disk};
 use super::reload::DatasetReloader;
 use super::replicas::{ObtainError, ReplicaExchange, quarantine};
+use super::served_partitions;
 use super::source::estimate_memory_bytes;
 use crate::membership::Membership;
 use crate::runtime::memory_account::release_freed_memory;
@@ -200,7 +201,7 @@ impl Loader {
         let (node_state, _) = membership.node_state();
         if missing.is_empty() {
             if matches!(node_state, NodeState::Waiting | NodeState::Loading) {
-                membership.set_served_partitions(store, NodeState::Ready);
+                membership.set_served_partitions(|| served_partitions(store), NodeState::Ready);
             }
             return Ok(BTreeMap::new());
         }
@@ -215,7 +216,7 @@ impl Loader {
         // Retries do not put the node in the loading state; they are announced only if they succeed.
         let has_first_attempts = !missing.iter().all(|id| retries.contains_key(id));
         if has_first_attempts {
-            membership.set_served_partitions(store, NodeState::Loading);
+            membership.set_served_partitions(|| served_partitions(store), NodeState::Loading);
         }
         let mut failures = BTreeMap::new();
         if csv_memory_bytes() > bytes_max {
@@ -246,13 +247,13 @@ impl Loader {
         self.load_replicas(&mut missing, &mut failures, bytes_max).await?;
         failures.retain(|id, _| missing.contains(id));
         if missing.len() > failures.len() {
-            membership.set_served_partitions(store, NodeState::Loading);
+            membership.set_served_partitions(|| served_partitions(store), NodeState::Loading);
             return Ok(failures);
         }
         if !has_first_attempts && store.ids().len() == loaded.len() {
             return Ok(failures);
         }
-        membership.set_served_partitions(store, NodeState::Ready);
+        membership.set_served_partitions(|| served_partitions(store), NodeState::Ready);
         tracing::info!(
             partitions = store.ids().len(),
             on_disk = store.ids_on_disk().len(),
@@ -394,7 +395,7 @@ impl Loader {
         }
         if has_dropped {
             release_freed_memory();
-            membership.set_served_partitions(store, NodeState::Ready);
+            membership.set_served_partitions(|| served_partitions(store), NodeState::Ready);
         }
     }
 }

@@ -25,6 +25,7 @@ use tokio::time::Instant;
 use super::local_datasets::HostData;
 use super::local_partitions::{LocalDataset, NewerSnapshot};
 use super::read_partitions::{LoadError, load_partitions};
+use super::served_partitions;
 use super::source::ROW_BYTES_MAX;
 use crate::membership::Membership;
 use crate::runtime::environment::Threads;
@@ -119,7 +120,10 @@ impl DatasetReloader {
         release_freed_memory();
         self.old_partitions = stored;
         self.data.adopt(newer);
-        self.membership.set_source_partitions(|previous| self.host_data.all_partitions(previous), &self.store);
+        self.membership.set_source_partitions(
+            |previous| self.host_data.all_partitions(previous),
+            || served_partitions(&self.store),
+        );
         tracing::info!(replaced = replacement_count, "reloaded the re-ingested dataset");
         Ok(true)
     }
@@ -166,7 +170,10 @@ impl DatasetReloader {
         }
         if has_evicted {
             release_freed_memory();
-            self.membership.set_source_partitions(|previous| self.host_data.all_partitions(previous), &self.store);
+            self.membership.set_source_partitions(
+                |previous| self.host_data.all_partitions(previous),
+                || served_partitions(&self.store),
+            );
         }
     }
 

@@ -16,7 +16,6 @@ use overlay_transport::services::{
     ForceOutcome, Hello, JoinAcceptance, JoinApplication, KeyRotation, LeaveOutcome, MemberService,
 };
 
-use super::access_tokens;
 use super::adopted_links::AdoptedLinks;
 use super::identity::is_id_in_use;
 use super::key_file;
@@ -24,6 +23,7 @@ use super::key_rotation::KeyRotator;
 use super::leave::DepartureManager;
 use super::link_tasks::Dialer;
 use super::token_authority::confirm_on_leader;
+use super::token_requests;
 use crate::runtime::context::NodeContext;
 
 /// The maximum number of joined members at any one time.
@@ -135,11 +135,11 @@ impl MemberService for MemberManager {
     }
 
     async fn create_access_token(&self, token: AccessToken) -> Result<(), Failure> {
-        access_tokens::create(&self.node, token).await
+        token_requests::create(&self.node, token).await
     }
 
     async fn list_access_tokens(&self) -> Result<Vec<AccessToken>, Failure> {
-        access_tokens::list(&self.node).await
+        token_requests::list(&self.node).await
     }
 
     async fn confirm_access_token(&self, token: &AccessToken) -> Result<(), Failure> {
@@ -147,7 +147,7 @@ impl MemberService for MemberManager {
     }
 
     async fn revoke_access_token(&self, name: &str) -> Result<(), Failure> {
-        access_tokens::revoke(&self.node, name).await
+        token_requests::revoke(&self.node, name).await
     }
 
     async fn join(&self, application: JoinApplication) -> Result<JoinAcceptance, Failure> {

@@ -9,7 +9,6 @@ use overlay_cluster::routing::inventory::{KnownPartition, UNLISTED, partition_li
 use overlay_core::moment::Moment;
 use overlay_core::stats::PartitionStats;
 use overlay_core::{NodeId, PartitionId};
-use overlay_engine::storage::store::Store;
 
 use super::{Membership, MembershipState, ProcessProperties};
 
@@ -95,9 +94,9 @@ impl LocalState {
         self.draft.sequence
     }
 
-    fn set_served_partitions(&mut self, store: &Store) {
-        self.draft.loaded_partitions = Arc::new(store.ids());
-        self.draft.on_disk = Arc::new(store.ids_on_disk());
+    fn set_served_partitions(&mut self, served: ServedPartitions) {
+        self.draft.loaded_partitions = Arc::new(served.all);
+        self.draft.on_disk = Arc::new(served.on_disk);
     }
 
     /// Replaces the partition list with the result of `update_list`. Returns false if that result is `None`.
@@ -144,6 +143,13 @@ impl LocalState {
             self.draft.disk_bytes_free = free_bytes;
         }
     }
+}
+
+/// The partitions that a node serves, in ascending order.
+pub struct ServedPartitions {
+    pub all: Vec<PartitionId>,
+    /// Those that are read from disk.
+    pub on_disk: Vec<PartitionId>,
 }
 
 impl Membership {
@@ -198,29 +204,30 @@ impl Membership {
         is_new
     }
 
-    /// Announces that this node serves the partitions in `store`.
-    pub fn set_served_partitions(&self, store: &Store, node_state: NodeState) {
+    /// Announces that this node serves the listed partitions. `list_served` is called under the lock, so that an older
+    /// list cannot replace a newer one.
+    pub fn set_served_partitions(&self, list_served: impl FnOnce() -> ServedPartitions, node_state: NodeState) {
         {
             let own = &mut self.lock().own;
-            own.set_served_partitions(store);
+            own.set_served_partitions(list_served());
             own.set_node_state(node_state);
         }
         self.announce_self();
     }
 
-    /// Publishes a new list of source partitions and the contents of `store` in one announcement. `update_list`
+    /// Publishes a new list of source partitions and the served partitions in one announcement. `update_list`
     /// receives the previously announced list and returns the new one.
     pub fn set_source_partitions(
         &self,
         update_list: impl FnOnce(Option<&[KnownPartition]>) -> Option<Vec<KnownPartition>>,
-        store: &Store,
+        list_served: impl FnOnce() -> ServedPartitions,
     ) {
         {
             let own = &mut self.lock().own;
             if !own.set_source_partitions(update_list) {
                 return;
             }
-            own.set_served_partitions(store);
+            own.set_served_partitions(list_served());
         }
         self.announce_self();
     }

@@ -11,7 +11,7 @@ use overlay_core::api::reason::Reason;
 use overlay_core::{NodeId, PartitionId};
 
 use super::{Membership, MembershipState};
-use crate::dial_address;
+use crate::runtime::state_dir::dial_address;
 use crate::runtime::state_dir::{JOINED_FILE, StateDir, StateError};
 
 /// This node's replica of the member table.

@@ -56,6 +56,7 @@ pub(crate) mod probing;
 pub mod retirement;
 mod synchronization;
 pub(crate) mod token_authority;
+mod token_requests;
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, MutexGuard};
@@ -89,8 +90,8 @@ use lease::Lease;
 use liveness::LivenessTable;
 pub use liveness::ProbeTarget;
 use local_state::LocalState;
+pub use local_state::ServedPartitions;
 use member_table::MemberTable;
-pub use overview::MembershipView;
 use pinned_partitions::SnapshotReaders;
 use placement::Placer;
 pub use synchronization::AGREEMENT_TIMEOUT;

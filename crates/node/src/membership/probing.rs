@@ -23,7 +23,6 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use super::{Membership, ProbeTarget};
-use crate::NodeError;
 use crate::runtime::context::NodeContext;
 use crate::runtime::environment::Environment;
 use crate::runtime::injected_faults::ActiveFaults;
@@ -46,6 +45,13 @@ pub struct GossipPort {
     pub advertised: Option<u16>,
 }
 
+/// The socket for probes cannot be bound.
+#[derive(Debug)]
+pub struct BindError {
+    pub address: String,
+    pub source: io::Error,
+}
+
 impl GossipPort {
     /// Binds the configured gossip port. If none is configured, binds the UDP port with the same number as `grpc_port`,
     /// or any free port if that one is in use.
@@ -54,7 +60,7 @@ impl GossipPort {
         grpc_port: u16,
         environment: &Environment,
         runtime: &Handle,
-    ) -> Result<GossipPort, NodeError> {
+    ) -> Result<GossipPort, BindError> {
         let address = |port| join_host_port(process.bind_address().0, port);
         let bind = async |port| {
             let network = Arc::clone(&environment.datagrams);
@@ -72,7 +78,7 @@ impl GossipPort {
             bind_result => bind_result,
         };
         let address = format!("{} (UDP, gossip_port)", address(preferred));
-        bind_result.map_err(|source| NodeError::Listen { id: process.id.clone(), address, source })
+        bind_result.map_err(|source| BindError { address, source })
     }
 }
 
@@ -86,9 +92,9 @@ pub struct Prober {
 
 impl Prober {
     /// Probes on `runtime` until `shutdown` completes, and then notifies the other members that this node is leaving.
-    pub fn start(
+    pub fn start<E: Send + 'static>(
         self,
-        tasks: &mut JoinSet<Result<(), NodeError>>,
+        tasks: &mut JoinSet<Result<(), E>>,
         runtime: &Handle,
         shutdown: impl Future<Output = ()> + Send + 'static,
     ) {

@@ -13,6 +13,7 @@ use overlay_core::{NodeId, PartitionId};
 use overlay_ingest::{Disk, ReplicaStore};
 
 use crate::data::replicas::{log_deletion, read_replica};
+use crate::fingerprint;
 use crate::runtime::state_dir::StateDir;
 
 /// The subdirectory of the state directory that holds the directories of removed nodes.
@@ -40,7 +41,7 @@ impl RetiredDirectory {
     /// Finds the directory of a node that was removed while it was not running. Such a node could not confirm that
     /// other members hold its replicas, so all of them are kept.
     pub fn for_stopped_node(config: &Config, id: &NodeId) -> io::Result<RetiredDirectory> {
-        let state = StateDir::open(config, id, &Disk::default()).map_err(io::Error::other)?;
+        let state = StateDir::open(config, fingerprint(config), id, &Disk::default()).map_err(io::Error::other)?;
         Ok(RetiredDirectory::new(config, &state, BTreeSet::new()))
     }
 
@@ -84,7 +85,7 @@ pub fn restore_replicas(config: &Config, id: &NodeId) -> io::Result<usize> {
     let open = |directory: &Path| {
         ReplicaStore::open(directory, &disk, log_deletion).map(|(replicas, _)| replicas).map_err(io::Error::other)
     };
-    let state = StateDir::open(config, id, &disk).map_err(io::Error::other)?;
+    let state = StateDir::open(config, fingerprint(config), id, &disk).map_err(io::Error::other)?;
     let own_store = open(&state.replicas_dir())?;
     for entry in archived {
         let node_dir = entry?.path();

@@ -36,10 +36,11 @@ use overlay_scheduler::executor::Clock;
 use rayon::prelude::*;
 
 use super::failure::{execution_failure, plan_failure};
+use crate::NodeError;
 use crate::data::local_partitions::LocalDataset;
 use crate::leader::coverage_check::verify;
 use crate::leader::unassigned_days::{UnassignedDay, UnassignedDaySet};
-use crate::{NodeError, PROTOCOL_VERSION};
+use crate::runtime::version::PROTOCOL_VERSION;
 
 /// A query engine over the data of all configured teams, loaded into this process.
 pub struct LocalQueryEngine {

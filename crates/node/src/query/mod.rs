@@ -24,6 +24,7 @@ pub(crate) mod failure;
 pub(crate) mod forwarding;
 pub mod local;
 pub(crate) mod log_file;
+mod membership_view;
 pub(crate) mod operator_files;
 pub(crate) mod planner;
 pub(crate) mod result_cache;

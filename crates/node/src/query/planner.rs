@@ -36,9 +36,10 @@ use parking_lot::Mutex;
 
 use super::billing::Billing;
 use super::failure::{deadline_failure, plan_failure};
+use super::membership_view::MembershipView;
 use super::operator_files::OperatorFiles;
 use crate::leader::catalog_snapshot::CatalogSnapshot;
-use crate::membership::{AGREEMENT_TIMEOUT, MembershipView, STARTUP_GRACE};
+use crate::membership::{AGREEMENT_TIMEOUT, STARTUP_GRACE};
 use crate::mesh::StagedPlan;
 use crate::runtime::context::NodeContext;
 

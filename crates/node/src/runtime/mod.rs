@@ -22,8 +22,9 @@ pub(crate) mod memory_pressure;
 pub(crate) mod sql_threads;
 pub mod state_dir;
 pub mod state_disk;
-pub(crate) mod threads;
+pub mod threads;
 pub(crate) mod traffic;
+pub mod version;
 
 use std::time::Duration;
 

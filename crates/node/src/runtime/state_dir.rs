@@ -28,8 +28,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use overlay_cluster::routing::JoinedNodes;
 use overlay_cluster::routing::announcements::incarnation_max;
-use overlay_config::Config;
 use overlay_config::fingerprint::Fingerprint;
+use overlay_config::{Config, join_host_port};
 use overlay_core::NodeId;
 use overlay_core::plural::{agree, plural};
 use overlay_ingest::disk::{Disk, FileChange};
@@ -39,6 +39,7 @@ use serde::de::DeserializeOwned;
 
 use super::journal::{Journal, JournalFiles, file_paths};
 use super::state_disk::StateDisk;
+use super::version::data_fingerprint;
 use overlay_host::os;
 
 const INCARNATION_FILE: &str = "incarnation";
@@ -112,7 +113,7 @@ fn node_dir(config: &Config, id: &NodeId) -> PathBuf {
         return default_dir;
     }
     // If the port changed, identify the node by its data digest: a node of another cluster has other members or dates.
-    let data_digest = crate::fingerprint(config).data_subset().to_string();
+    let data_digest = data_fingerprint(config).to_string();
     let has_node_id = |name: &str| name.split('@').next() == Some(id.as_str());
     let candidates = fs::read_dir(&nodes).into_iter().flatten().flatten();
     let candidates =
@@ -130,8 +131,8 @@ impl Drop for StateDir {
 
 impl StateDir {
     /// Creates the node's directory if necessary, locks it, and migrates the state of earlier versions.
-    pub fn open(config: &Config, id: &NodeId, disk: &Disk) -> Result<StateDir, StateError> {
-        let fingerprint = crate::fingerprint(config);
+    /// `fingerprint` must be that of `config`.
+    pub fn open(config: &Config, fingerprint: Fingerprint, id: &NodeId, disk: &Disk) -> Result<StateDir, StateError> {
         let dir = node_dir(config, id);
         let data_dir = dir.join(fingerprint.data_subset().to_string());
         let create_result =
@@ -414,6 +415,16 @@ pub fn local_address(config: &Config, id: &NodeId) -> Option<String> {
     read_bounded(&path).ok().flatten().map(|text| text.trim().to_owned())
 }
 
+/// Returns the address at which a configured process can be dialled. For port 0, this is the address that the process
+/// wrote to `state_dir` after binding.
+pub fn dial_address(config: &Config, id: &NodeId) -> Option<String> {
+    let process = config.process(id)?;
+    match process.port {
+        0 => local_address(config, id),
+        port => Some(join_host_port(&process.host, port)),
+    }
+}
+
 /// Returns the process id that a local node published, or `None` if it is not running.
 pub fn local_pid(config: &Config, id: &NodeId) -> Option<u32> {
     let path = node_dir(config, id).join(PID_FILE);
@@ -468,6 +479,14 @@ mod tests {
         }
     }
 
+    fn fingerprint(config: &Config) -> Fingerprint {
+        crate::runtime::version::fingerprint(config, "1.0.0")
+    }
+
+    fn open(config: &Config, id: &NodeId, disk: &Disk) -> Result<StateDir, StateError> {
+        StateDir::open(config, fingerprint(config), id, disk)
+    }
+
     /// Returns a configuration of six processes with its state in `root`.
     fn config(root: &TempDir) -> Config {
         let mut config = Config::parse(include_str!("../../../../configs/one_host.json"), "one_host.json").unwrap();
@@ -481,18 +500,18 @@ mod tests {
         let config = config(&root);
         let id = NodeId::from("A");
         for start in 1..=3 {
-            let state = StateDir::open(&config, &id, &Disk::default()).unwrap();
+            let state = open(&config, &id, &Disk::default()).unwrap();
             assert_eq!(state.next_incarnation().unwrap(), start);
-            assert!(matches!(StateDir::open(&config, &id, &Disk::default()), Err(StateError::Locked { .. })));
+            assert!(matches!(open(&config, &id, &Disk::default()), Err(StateError::Locked { .. })));
             assert!(is_locked(&config, &id));
             let half_written = state.data_dir.join(".manifest.json.x1Y2z3");
             fs::write(&half_written, "{").unwrap();
             drop(state);
-            drop(StateDir::open(&config, &id, &Disk::default()).unwrap());
+            drop(open(&config, &id, &Disk::default()).unwrap());
             assert!(!half_written.exists());
         }
         assert!(!is_locked(&config, &id));
-        let other = StateDir::open(&config, &NodeId::from("B"), &Disk::default()).unwrap();
+        let other = open(&config, &NodeId::from("B"), &Disk::default()).unwrap();
         assert_eq!(other.next_incarnation().unwrap(), 1);
     }
 
@@ -505,7 +524,7 @@ mod tests {
         let start = |change: &dyn Fn(&mut Config)| {
             let mut config = config(&root);
             change(&mut config);
-            let state = StateDir::open(&config, &id, &Disk::default()).unwrap();
+            let state = open(&config, &id, &Disk::default()).unwrap();
             let manifest = state.load::<u32>("manifest.json").unwrap();
             state.store("manifest.json", &7).unwrap();
             (state.next_incarnation().unwrap(), manifest)
@@ -527,7 +546,7 @@ mod tests {
         let root = tempfile::tempdir().unwrap();
         let config = config(&root);
         let id = NodeId::from("A");
-        let fingerprint = crate::fingerprint(&config).to_string();
+        let fingerprint = fingerprint(&config).to_string();
         let own_dir = root.path().join(fingerprint).join("A");
         let other_dir = root.path().join("0123456789abcdef/A");
         for (dir, incarnation, manifest) in [(&own_dir, "5", "1"), (&other_dir, "9\n", "2")] {
@@ -536,9 +555,9 @@ mod tests {
             fs::write(dir.join("manifest.json"), manifest).unwrap();
         }
         let legacy_lock = lock(&own_dir, &id).unwrap();
-        assert!(matches!(StateDir::open(&config, &id, &Disk::default()), Err(StateError::Locked { .. })));
+        assert!(matches!(open(&config, &id, &Disk::default()), Err(StateError::Locked { .. })));
         drop(legacy_lock);
-        let state = StateDir::open(&config, &id, &Disk::default()).unwrap();
+        let state = open(&config, &id, &Disk::default()).unwrap();
         assert_eq!((state.next_incarnation().unwrap(), state.load::<u32>("manifest.json").unwrap()), (10, Some(1)));
         assert!(
             !own_dir.exists() && other_dir.join("manifest.json").exists(),
@@ -549,7 +568,7 @@ mod tests {
     #[test]
     fn continues_from_highest_accepted_incarnation() {
         let root = tempfile::tempdir().unwrap();
-        let state = StateDir::open(&config(&root), &NodeId::from("A"), &Disk::default()).unwrap();
+        let state = open(&config(&root), &NodeId::from("A"), &Disk::default()).unwrap();
         let now = os::unix_time();
         // The highest incarnation that a peer could claim for this node, plus the increment that supersedes it.
         state.set_incarnation(incarnation_max(now) + 1).unwrap();
@@ -570,7 +589,7 @@ mod tests {
             let step = gate_steps_left.fetch_update(Ordering::SeqCst, Ordering::SeqCst, |left| left.checked_sub(1));
             step.map(drop).map_err(|_| io::Error::other("simulated power failure"))
         });
-        let state = StateDir::open(&config(&root), &NodeId::from("A"), &failing_disk).unwrap();
+        let state = open(&config(&root), &NodeId::from("A"), &failing_disk).unwrap();
         let mut previous = None;
         let mut failure_count = 0;
         for value in 0..80 {
@@ -589,7 +608,7 @@ mod tests {
     #[test]
     fn round_trips_values_and_reports_corruption() {
         let root = tempfile::tempdir().unwrap();
-        let state = StateDir::open(&config(&root), &NodeId::from("A"), &Disk::default()).unwrap();
+        let state = open(&config(&root), &NodeId::from("A"), &Disk::default()).unwrap();
         assert_eq!(state.load::<Vec<u32>>("list.json").unwrap(), None);
         state.store("list.json", &vec![1, 2, 3]).unwrap();
         assert_eq!(state.load::<Vec<u32>>("list.json").unwrap(), Some(vec![1, 2, 3]));

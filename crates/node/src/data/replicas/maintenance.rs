@@ -19,6 +19,7 @@ use tokio::time::Instant;
 use super::super::local_datasets::HostData;
 use super::scrubber::Scrubber;
 use super::transfer::ReplicaExchange;
+use crate::data::served_partitions;
 use crate::membership::Membership;
 use crate::runtime::periodic;
 
@@ -97,7 +98,7 @@ impl ReplicaMaintainer {
             self.store.remove(id);
         }
         if !corrupt.is_empty() {
-            self.membership.set_served_partitions(&self.store, NodeState::Loading);
+            self.membership.set_served_partitions(|| served_partitions(&self.store), NodeState::Loading);
         }
     }
 
