@@ -12,9 +12,9 @@ use overlay_config::ProcessConfig;
 use overlay_core::NodeId;
 use overlay_core::api::reason::Reason;
 use overlay_host::os;
-use overlay_node::runtime::log::LOG_DIR;
-use overlay_node::runtime::state_dir;
-use overlay_node::runtime::threads::THREADS_VARIABLE;
+use overlay_runtime::log::LOG_DIR;
+use overlay_runtime::state_dir;
+use overlay_runtime::threads::THREADS_VARIABLE;
 
 use super::arguments::{ADVERTISE_VARIABLE, GlobalArgs, ID_VARIABLE, OverrideArgs};
 use super::error::{CliError, Exit};

@@ -6,9 +6,9 @@ use std::path::{Path, PathBuf};
 use overlay_core::NodeId;
 
 use super::data::read_partitions;
-use super::membership::key_file;
-use super::runtime::state_dir;
 use crate::rpc::server;
+use overlay_runtime::key_file;
+use overlay_runtime::state_dir;
 
 /// An error that prevents a node from starting or continuing. Every variant requires operator action.
 #[derive(Debug, thiserror::Error)]

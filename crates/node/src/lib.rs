@@ -1,38 +1,38 @@
 //! The node: builds a server process from its configuration, then joins the cluster, loads data, runs queries and
 //! drains.
 //!
-//! Tasks, timers and connections live here and in the client and transport crates. The policies that they apply are in
-//! the other library crates.
+//! Tasks, timers and connections live here and in the runtime, membership, client and transport crates. The policies
+//! that they apply are in the other library crates.
 //!
-//! - [`data`]: local partitions, replicas, uploads and dataset writes.
-//! - [`leader`]: catalog snapshots, the registry of queries, and the coverage check.
-//! - [`rpc`]: the gRPC server and the calls between neighbors.
-//! - [`membership`]: the node's view of the cluster, and the tasks that maintain it.
-//! - `mesh`: joins, windows, sorts and groupings that run on all members.
-//! - `monitor`: snapshots of the cluster, and the other requests of the console.
-//! - `ports`: the listening sockets.
-//! - [`query`]: planning, execution and result delivery on the Leader.
-//! - [`runtime`]: threads, memory, the state directory, logs and operating system calls.
-//! - [`services`]: the handlers for calls from clients and peers.
-//! - [`start`]: assembles these components and spawns their tasks.
-//! - [`error`]: fatal errors.
+//! The node builds on `overlay_runtime` and `overlay_membership`. Each of its modules imports only those that precede it
+//! in this list, which `tests/it/architecture.rs` checks:
+//!
+//! 1. [`rpc`]: the gRPC server and the calls between neighbors.
+//! 2. `links`: the tasks that maintain the links to neighbors.
+//! 3. [`results`]: the registry of queries, their stored results and their log.
+//! 4. `billing`: measures the cost of queries and writes, and charges it to teams.
+//! 5. [`data`]: local partitions, replicas, uploads and dataset writes.
+//! 6. `error`: fatal errors.
+//! 7. [`members`]: joining and leaving.
+//! 8. [`query`]: planning, execution and result delivery.
+//! 9. [`services`] and [`monitor`]: the handlers for calls from clients, peers and the console.
+//! 10. `ports`: the listening sockets.
+//! 11. `start`: assembles these components and spawns their tasks.
 
 // The node owns the clocks, tasks and threads, and passes them to the other crates.
 #![allow(clippy::disallowed_methods)]
 
-mod change_signal;
+mod billing;
 pub mod data;
 mod error;
-#[cfg_attr(not(test), warn(clippy::disallowed_methods))]
-pub mod leader;
-pub mod membership;
-pub(crate) mod mesh;
+mod links;
+pub mod members;
 pub mod monitor;
 mod ports;
 pub mod query;
+pub mod results;
 #[cfg_attr(not(test), warn(clippy::disallowed_methods))]
 pub mod rpc;
-pub mod runtime;
 pub mod services;
 mod start;
 
@@ -56,17 +56,17 @@ use tokio::task::JoinSet;
 pub use data::local_partitions::{DataSource, LocalDataset, LocalDates, local_row_counts};
 pub use error::NodeError;
 
-use crate::membership::adopted_links::AdoptedLinks;
-use crate::membership::identity::is_id_in_use;
-use crate::membership::key_file;
-use crate::membership::retirement::RetiredDirectory;
+use crate::links::adopted_links::AdoptedLinks;
+use crate::members::identity::is_id_in_use;
+use crate::members::retirement::RetiredDirectory;
 use crate::query::runner::QueryRunner;
 use crate::rpc::peer_link::PeerLink;
 use crate::rpc::server;
-use crate::runtime::context::NodeContext;
-use crate::runtime::log_stream::LogStreams;
-use crate::runtime::state_dir::dial_address;
-use crate::runtime::threads::BackgroundRuntime;
+use overlay_membership::context::NodeContext;
+use overlay_runtime::key_file;
+use overlay_runtime::log_stream::LogStreams;
+use overlay_runtime::state_dir::dial_address;
+use overlay_runtime::threads::BackgroundRuntime;
 
 /// How long a draining node waits for running queries to finish.
 pub const DRAIN_MAX: Duration = Duration::from_secs(20);
@@ -76,7 +76,7 @@ const CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Returns the fingerprint of a configuration combined with this build.
 pub fn fingerprint(config: &Config) -> Fingerprint {
-    crate::runtime::version::fingerprint(config, datafusion::DATAFUSION_VERSION)
+    overlay_runtime::version::fingerprint(config, datafusion::DATAFUSION_VERSION)
 }
 
 /// Fails with `ID_IN_USE` if the node is already running at its configured address. Call this before starting it.
@@ -235,8 +235,8 @@ impl Drop for Node {
 
 #[cfg(test)]
 mod tests {
-    use super::runtime::environment::Environment;
     use super::*;
+    use overlay_runtime::environment::Environment;
 
     /// A registry whose invariant has failed may be inconsistent, so the node must stop serving.
     #[tokio::test(flavor = "multi_thread")]

@@ -10,10 +10,10 @@ use overlay_transport::connector::Incoming;
 use overlay_transport::unix_sockets;
 
 use super::NodeError;
-use super::runtime::context::NodeContext;
-use super::runtime::environment::Environment;
-use super::runtime::state_dir::StateDir;
 use overlay_host::os;
+use overlay_membership::context::NodeContext;
+use overlay_runtime::environment::Environment;
+use overlay_runtime::state_dir::StateDir;
 
 /// The maximum number of incoming connections, whose memory is not otherwise accounted for. The limit is also capped at
 /// half of the process's file descriptors, leaving the rest for files and outgoing connections.

@@ -1,7 +1,7 @@
 //! `overlay cluster host-cache`: shows or clears the cache that this host's processes share. It contacts no node.
 
 use overlay_host::{CacheReport, EntryKind};
-use overlay_node::runtime::host_cache;
+use overlay_node::query::host_cache;
 use serde_json::json;
 
 use super::HostCacheCommand;

@@ -10,8 +10,8 @@ use std::time::Duration;
 use overlay_config::Config;
 use overlay_core::{Link, NodeId};
 use overlay_host::os;
-use overlay_node::runtime::injected_faults::InjectedFaults;
-use overlay_node::runtime::state_dir;
+use overlay_runtime::injected_faults::InjectedFaults;
+use overlay_runtime::state_dir;
 
 use super::{FaultCommand, up};
 use crate::cli::arguments::{GlobalArgs, OverrideArgs};

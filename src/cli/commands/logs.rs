@@ -9,7 +9,7 @@ use overlay_client::Client;
 use overlay_core::NodeId;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::{FailureKind, Reason};
-use overlay_node::runtime::log::{self, LogReader};
+use overlay_runtime::log::{self, LogReader};
 use overlay_transport::services::LogRequest;
 
 use crate::cli::arguments::{GlobalArgs, LogsArgs, OverrideArgs};

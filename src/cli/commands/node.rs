@@ -11,10 +11,10 @@ use file_rotate::{ContentLimit, FileRotate};
 use overlay_core::NodeId;
 use overlay_host::os;
 use overlay_node::monitor::operator::CommandLine;
-use overlay_node::runtime::environment::Environment;
-use overlay_node::runtime::log::{self, LOG_BYTES_MAX, ROTATED_FILES_MAX};
-use overlay_node::runtime::threads::{init_io_thread, io_threads};
 use overlay_node::{DRAIN_MAX, Node};
+use overlay_runtime::environment::Environment;
+use overlay_runtime::log::{self, LOG_BYTES_MAX, ROTATED_FILES_MAX};
+use overlay_runtime::threads::{init_io_thread, io_threads};
 use tokio::runtime::Runtime;
 use tracing_subscriber::EnvFilter;
 

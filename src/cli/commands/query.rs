@@ -20,7 +20,7 @@ use overlay_core::{DateRange, Team};
 use overlay_engine::message::ScanPath;
 use overlay_engine::planning::plan_cache::RowSelection;
 use overlay_engine::planning::sql_rejection::SQL_BYTES_MAX;
-use overlay_node::runtime::host_cache;
+use overlay_node::query::host_cache;
 
 use super::get::KeySearch;
 use super::local::{self, LocalTables};

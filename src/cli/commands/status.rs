@@ -9,7 +9,7 @@ use overlay_core::api::failure::Failure;
 use overlay_core::api::status::{MemberStatus, NodeStatus};
 use overlay_core::plural::plural;
 use overlay_core::{Date, NodeId, Role, date_summary};
-use overlay_node::runtime::state_dir;
+use overlay_runtime::state_dir;
 
 use crate::cli::arguments::{GlobalArgs, ListFormat, OverrideArgs, StatusArgs};
 use crate::cli::error::{CliError, Exit};

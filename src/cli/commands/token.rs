@@ -7,7 +7,7 @@ use overlay_cluster::tokens::{AccessRole, AccessToken};
 use overlay_config::is_name;
 use overlay_core::api::table_scope::TableScope;
 use overlay_host::os;
-use overlay_node::membership::key_file;
+use overlay_runtime::key_file;
 use overlay_transport::credential::{TOKEN_PREFIX, token_hash};
 use overlay_transport::members::MemberConnection;
 use serde_json::{Map, Value};

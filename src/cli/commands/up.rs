@@ -8,8 +8,8 @@ use overlay_core::NodeId;
 use overlay_core::api::status::{CONFIGURATIONS_DIFFER, NodeStatus};
 use overlay_core::plural::plural;
 use overlay_host::os;
-use overlay_node::membership::key_file::{self, KeyError};
-use overlay_node::runtime::state_dir;
+use overlay_runtime::key_file::{self, KeyError};
+use overlay_runtime::state_dir;
 
 use super::tls;
 use super::{lessons, status};

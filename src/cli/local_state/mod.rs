@@ -13,9 +13,9 @@ use overlay_cluster::routing::JoinedNodes;
 use overlay_config::{Config, TLS_DIR, is_loopback, join_host_port};
 use overlay_core::NodeId;
 use overlay_ingest::config_file::{Project, STATE_DIR};
-use overlay_node::membership::key_file::{self, KeyError};
-use overlay_node::membership::retirement::RetiredDirectory;
-use overlay_node::runtime::state_dir;
+use overlay_node::members::retirement::RetiredDirectory;
+use overlay_runtime::key_file::{self, KeyError};
+use overlay_runtime::state_dir;
 use overlay_transport::cluster_key::ClusterKey;
 use overlay_transport::tls::CERTIFICATE_FILE;
 

@@ -10,9 +10,9 @@ use std::sync::Arc;
 
 use overlay_config::{Config, HttpPort, JoiningProcess, ProcessConfig, join_host_port};
 use overlay_core::{NodeId, Role, Team};
-use overlay_node::membership::key_file;
-use overlay_node::runtime::journal::{COPY_SUFFIX, Journal, JournalFiles, file_paths};
-use overlay_node::runtime::state_dir;
+use overlay_runtime::journal::{COPY_SUFFIX, Journal, JournalFiles, file_paths};
+use overlay_runtime::key_file;
+use overlay_runtime::state_dir;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 

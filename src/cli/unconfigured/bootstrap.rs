@@ -12,7 +12,7 @@ use overlay_core::{DateRange, NodeId};
 use overlay_ingest::Disk;
 use overlay_ingest::config_file::STATE_DIR;
 use overlay_node::check_not_running;
-use overlay_node::runtime::state_dir;
+use overlay_runtime::state_dir;
 use serde_json::{Value, json};
 
 use crate::cli::arguments::{NodeArgs, OverrideArgs};

@@ -12,7 +12,7 @@ use overlay_core::api::reason::{FailureKind, Reason};
 use overlay_core::plural::plural;
 use overlay_core::{NodeId, Team};
 use overlay_node::check_not_running;
-use overlay_node::membership::retirement::{RetiredDirectory, restore_replicas};
+use overlay_node::members::retirement::{RetiredDirectory, restore_replicas};
 use overlay_transport::cluster_key::ClusterKey;
 use overlay_transport::services::{JoinAcceptance, JoinApplication};
 use overlay_transport::tls::NodeTls;

@@ -30,7 +30,7 @@ use overlay_ingest::airnow::generate::{GenerateOptions, generate};
 use overlay_ingest::run::{RunOptions, run};
 use overlay_ingest::schema::Layout;
 use overlay_ingest::{Cache, Dataset, Partition, batch_stats, parse_date, progress};
-use overlay_node::leader::coverage_check::verify;
+use overlay_node::query::coverage_check::verify;
 use overlay_node::rpc::peer_link::PeerLinks;
 use overlay_scheduler::cancellation::CancelToken;
 use overlay_scheduler::executor::InlinePool;

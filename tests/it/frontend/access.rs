@@ -11,7 +11,7 @@ use overlay_client::Client;
 use overlay_core::api::reason::Reason;
 use overlay_host::HostDirectory;
 use overlay_node::Node;
-use overlay_node::runtime::environment::Environment;
+use overlay_runtime::environment::Environment;
 use overlay_transport::access_policy::{GRPC_METHODS, HTTP_ROUTES, Permission};
 use overlay_transport::cluster_key::{ClusterKey, KeyStep};
 use overlay_transport::connection_limiter::ConnectionLimiter;

@@ -416,7 +416,7 @@ async fn forged_announcement_raises_incarnation() {
 async fn node_with_exhausted_incarnation_fails_to_start() {
     let cluster = Cluster::prepare(&Setup::default());
     let config = crate::support::cluster::parse_config(&cluster.config_json);
-    let state = overlay_node::runtime::state_dir::StateDir::open(
+    let state = overlay_runtime::state_dir::StateDir::open(
         &config,
         overlay_node::fingerprint(&config),
         &"A".into(),

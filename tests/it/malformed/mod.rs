@@ -71,7 +71,7 @@ impl TargetCluster {
 
     /// Connects to a node with the cluster key, so that messages reach their handlers.
     fn channel(&self, id: &str) -> raw::Channel {
-        let key = overlay_node::membership::key_file::read(&self.sandbox.config())
+        let key = overlay_runtime::key_file::read(&self.sandbox.config())
             .expect("the key file is readable")
             .expect("the cluster has a key");
         raw::keyed_channel(&self.sandbox.address(id), key)

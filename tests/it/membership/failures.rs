@@ -283,10 +283,10 @@ async fn rejects_second_process_with_same_id() {
     // first is alive. Both processes have the same incarnation number.
     let other_state_dir = cluster.dir().join("elsewhere");
     let config = modified_config(&cluster, |json| json["state_dir"] = other_state_dir.to_string_lossy().into());
-    let key = overlay_node::membership::key_file::read_hex(&parse_config(&cluster.config_json))
+    let key = overlay_runtime::key_file::read_hex(&parse_config(&cluster.config_json))
         .expect("the key file is readable")
         .expect("the cluster has a key");
-    overlay_node::membership::key_file::store_if_absent(&other_state_dir, &key).expect("the key is copied");
+    overlay_runtime::key_file::store_if_absent(&other_state_dir, &key).expect("the key is copied");
     let original_node = cluster.take_node("F");
     cluster.start_node_with_config(&"F".into(), config).await.expect("the node starts");
     wait_until_link_rejected(&cluster, "E rejected the link: another node is already running as F").await;

@@ -12,7 +12,7 @@ use overlay_core::api::reason::Reason;
 use overlay_core::api::status::NodeStatus;
 use overlay_core::{NodeId, Role};
 use overlay_node::NodeError;
-use overlay_node::membership::key_file;
+use overlay_runtime::key_file;
 use overlay_transport::services::JoinApplication;
 use serde_json::json;
 

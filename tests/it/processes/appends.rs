@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use arrow::array::RecordBatch;
 use futures::TryStreamExt;
-use overlay_node::runtime::state_dir::local_address;
+use overlay_runtime::state_dir::local_address;
 use serde_json::{Value, json};
 use tokio::runtime::{Builder, Runtime};
 use tonic::transport::Endpoint;

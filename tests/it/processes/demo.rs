@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use overlay_config::Config;
-use overlay_node::runtime::state_dir::is_locked;
+use overlay_runtime::state_dir::is_locked;
 use rustix::process::{Pid, Signal, kill_process, test_kill_process};
 use tempfile::TempDir;
 

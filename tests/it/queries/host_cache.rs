@@ -7,7 +7,7 @@ use arrow::datatypes::{DataType, TimeUnit};
 use overlay_core::api::request::QuerySpec;
 use overlay_core::api::response::QueryState;
 use overlay_host::EntryKind;
-use overlay_node::runtime::host_cache;
+use overlay_node::query::host_cache;
 use serde_json::json;
 
 use crate::support::client::{CollectedResult, range, sql};

@@ -15,7 +15,7 @@ use overlay_core::Link;
 use overlay_core::api::query_id::QueryId;
 use overlay_core::api::reason::Reason;
 use overlay_core::api::request::QuerySpec;
-use overlay_node::runtime::injected_faults::InjectedFaults;
+use overlay_runtime::injected_faults::InjectedFaults;
 use overlay_transport::wire::{self, mesh_client::MeshClient};
 use serde_json::json;
 

@@ -9,7 +9,7 @@ use std::task::{Context, Poll, ready};
 use futures::future::BoxFuture;
 use overlay_client::Client;
 use overlay_node::Node;
-use overlay_node::runtime::environment::Environment;
+use overlay_runtime::environment::Environment;
 use overlay_transport::connector::{Connection, Connector};
 use tokio::io::{AsyncRead, ReadBuf};
 use tokio::net::TcpStream;

@@ -421,7 +421,7 @@ async fn exported_files_are_byte_identical() {
 #[tokio::test(flavor = "multi_thread")]
 async fn host_cache_never_returns_stale_version() {
     let cluster = crate::queries::host_cache::start_with_host_cache().await;
-    let cache = overlay_node::runtime::host_cache::open(&crate::support::cluster::parse_config(&cluster.config_json))
+    let cache = overlay_node::query::host_cache::open(&crate::support::cluster::parse_config(&cluster.config_json))
         .expect("the host cache is enabled");
     let client = cluster.client();
     let spec = sql("SELECT count(utc) FROM fire");

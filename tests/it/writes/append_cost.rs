@@ -13,7 +13,7 @@ use overlay_cluster::consensus::WriteMode;
 use overlay_cluster::datasets::ChangeId;
 use overlay_ingest::airnow::generate::{GenerateOptions, generate};
 use overlay_ingest::{Cache, Layout};
-use overlay_node::runtime::environment::Environment;
+use overlay_runtime::environment::Environment;
 use overlay_transport::connector::{Connection, Connector};
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};

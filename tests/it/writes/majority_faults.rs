@@ -14,7 +14,7 @@ use overlay_client::datasets::UploadCount;
 use overlay_cluster::datasets::{ChangeId, IdempotencyKey, Retention};
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::FailureKind;
-use overlay_node::runtime::environment::Environment;
+use overlay_runtime::environment::Environment;
 use overlay_transport::services::{DatasetAddition, DatasetEdit};
 use parking_lot::Mutex;
 use serde_json::json;

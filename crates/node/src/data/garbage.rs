@@ -23,10 +23,10 @@ use tokio::time::Instant;
 use super::local_datasets::HostData;
 use super::served_partitions;
 use super::uploads::Uploads;
-use crate::membership::Membership;
-use crate::runtime::environment::Threads;
-use crate::runtime::memory_account::release_freed_memory;
-use crate::runtime::periodic;
+use overlay_membership::Membership;
+use overlay_runtime::environment::Threads;
+use overlay_runtime::memory_account::release_freed_memory;
+use overlay_runtime::periodic;
 
 const PASS_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a partition is still served after the catalog has dropped it, for reads that began earlier.

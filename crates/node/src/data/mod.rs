@@ -31,7 +31,7 @@ pub mod writes;
 
 use overlay_engine::storage::store::Store;
 
-use crate::membership::ServedPartitions;
+use overlay_membership::ServedPartitions;
 
 /// Lists the partitions in `store` for an announcement.
 fn served_partitions(store: &Store) -> ServedPartitions {

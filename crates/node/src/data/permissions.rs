@@ -18,7 +18,7 @@ use overlay_transport::services::{DatasetAddition, UploadFragment};
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::writes::DatasetWriter;
-use crate::membership::token_authority::check_valid;
+use overlay_membership::token_authority::check_valid;
 
 /// The number of proofs that are retained, at about 150 bytes each. One request has room for fewer partitions.
 const PROOFS_MAX: usize = 50_000;

@@ -30,9 +30,9 @@ use super::reload::DatasetReloader;
 use super::replicas::{ObtainError, ReplicaExchange, quarantine};
 use super::served_partitions;
 use super::source::estimate_memory_bytes;
-use crate::membership::Membership;
-use crate::runtime::memory_account::release_freed_memory;
-use crate::runtime::periodic;
+use overlay_membership::Membership;
+use overlay_runtime::memory_account::release_freed_memory;
+use overlay_runtime::periodic;
 
 /// The interval between checks for a newer cache.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);

@@ -11,7 +11,7 @@ use overlay_engine::storage::disk_partition::PartitionOnDisk;
 use overlay_engine::storage::store::{MemoryPartition, Store};
 use overlay_ingest::{Partition, ReplicaStore};
 
-use crate::runtime::threads::init_scan_thread;
+use overlay_runtime::threads::init_scan_thread;
 
 /// The most values (rows times columns) and partitions that are encoded together. A larger group shares more, but is
 /// held in full before it is charged to the memory limit: about 60 MB per thread for air-quality data.

@@ -27,9 +27,9 @@ use super::local_partitions::{LocalDataset, NewerSnapshot};
 use super::read_partitions::{LoadError, load_partitions};
 use super::served_partitions;
 use super::source::ROW_BYTES_MAX;
-use crate::membership::Membership;
-use crate::runtime::environment::Threads;
-use crate::runtime::memory_account::release_freed_memory;
+use overlay_membership::Membership;
+use overlay_runtime::environment::Threads;
+use overlay_runtime::memory_account::release_freed_memory;
 
 /// How long a replaced partition is retained for queries that were planned earlier. With sequential forwarding, a query
 /// may reach this node long after it was planned. A longer time helps such queries, but uses memory for longer.

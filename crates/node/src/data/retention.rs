@@ -14,7 +14,7 @@ use tokio::time::Instant;
 
 use super::merging::Merging;
 use super::writes::{DatasetWriter, Plan, log_deletion};
-use crate::runtime::periodic;
+use overlay_runtime::periodic;
 
 /// The interval between checks. A check reads only the catalog in memory.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);

@@ -20,10 +20,10 @@ use tokio::time::Instant;
 
 use super::local_datasets::HostData;
 use super::replicas::{open_store, read_replica};
-use crate::membership::Membership;
-use crate::query::billing::Billing;
-use crate::runtime::environment::Threads;
-use crate::runtime::state_disk::StateDisk;
+use crate::billing::Billing;
+use overlay_membership::Membership;
+use overlay_runtime::environment::Threads;
+use overlay_runtime::state_disk::StateDisk;
 
 /// How long an incomplete upload waits for its next fragment.
 const FRAGMENT_TIMEOUT: Duration = Duration::from_secs(60);

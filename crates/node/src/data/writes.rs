@@ -44,12 +44,12 @@ use super::replicas::ReplicaExchange;
 use super::resolution::FailedMerge;
 use super::retention::LastPasses;
 use super::uploads;
-use crate::leader::catalog_snapshot::CatalogSnapshot;
-use crate::leader::manifest::Manifest;
-use crate::membership::{AGREEMENT_TIMEOUT, Membership};
-use crate::query::billing::Billing;
-use crate::runtime::context::{CONFIRMATION_TIMEOUT, NodeContext};
-use crate::runtime::periodic;
+use crate::billing::Billing;
+use overlay_membership::catalog_snapshot::CatalogSnapshot;
+use overlay_membership::context::{CONFIRMATION_TIMEOUT, NodeContext};
+use overlay_membership::manifest::Manifest;
+use overlay_membership::{AGREEMENT_TIMEOUT, Membership};
+use overlay_runtime::periodic;
 
 /// How long replication may continue without completing another partition.
 const REPLICATION_STALL_TIMEOUT: Duration = Duration::from_secs(30);

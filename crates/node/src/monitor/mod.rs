@@ -32,11 +32,11 @@ use overlay_transport::node_connection::NodeConnection;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 
-use super::runtime::context::NodeContext;
-use super::runtime::injected_faults::InjectedFaults;
 use super::services::status::StatusView;
-use crate::leader::query_log::{Now, Record};
+use crate::results::query_log::{Now, Record};
 use overlay_host::os;
+use overlay_membership::context::NodeContext;
+use overlay_runtime::injected_faults::InjectedFaults;
 use team_shares::TeamShares;
 
 /// How long a snapshot is reused.

@@ -20,7 +20,7 @@ use tokio::process::Command;
 use tokio::sync::Semaphore;
 
 use super::Monitor;
-use crate::runtime::log_stream::LogStreams;
+use overlay_runtime::log_stream::LogStreams;
 
 /// The number of log lines in a response.
 const LOG_LINES: u32 = 200;

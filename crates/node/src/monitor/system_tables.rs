@@ -23,7 +23,7 @@ use overlay_core::ids::join_ids;
 use serde_json::{Value, json};
 
 use super::Monitor;
-use crate::leader::query_log::TEXT_BYTES_MAX;
+use crate::results::query_log::TEXT_BYTES_MAX;
 
 const NAMES: [&str; 3] = ["nodes", "partitions", "queries"];
 

@@ -15,7 +15,7 @@ use overlay_core::moment::Moment;
 use overlay_scheduler::admission::FlowCounters;
 use overlay_scheduler::share::Flow;
 
-use crate::leader::query_log::millis;
+use crate::results::query_log::millis;
 
 /// The period that shares and latencies cover.
 pub const WINDOW: Duration = Duration::from_secs(3);

@@ -8,7 +8,7 @@ use overlay_core::moment::Moment;
 use overlay_scheduler::cpu_pool::CpuPool;
 use overlay_scheduler::executor::ScanPool;
 
-use crate::runtime::context::NodeContext;
+use overlay_membership::context::NodeContext;
 
 /// The approximate delay between starting a query and sending its scan requests. With a lower value, several queries
 /// start for the same idle core. With a higher one, cores stay idle for longer.

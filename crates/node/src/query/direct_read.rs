@@ -27,14 +27,14 @@ use overlay_transport::principal::Principal;
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, mpsc};
 
+use super::coverage_check::verify;
 use super::failure::{execution_failure, plan_failure};
 use super::planner::scan_context;
 use super::runner::QueryRunner;
 use super::tickets::{TICKET_LIFETIME, Ticket};
-use crate::leader::coverage_check::verify;
-use crate::membership::link_tasks::Dialer;
-use crate::runtime::context::ScanGuard;
+use crate::links::link_tasks::Dialer;
 use overlay_host::os;
+use overlay_membership::context::ScanGuard;
 
 /// The maximum number of concurrent direct reads of one team on a node. Each buffers a few megabytes.
 const READS_MAX: usize = 32;

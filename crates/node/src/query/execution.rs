@@ -24,10 +24,10 @@ use overlay_engine::execution::scheduled_plan::PlanScheduling;
 use overlay_engine::planning::query_plan::QueryPlan;
 
 use super::failure::{deadline_failure, execution_failure};
+use super::mesh::Attempt;
 use super::operator_files::OperatorFiles;
 use super::result_cache::ResultRecorder;
 use super::runner::QueryRunner;
-use crate::mesh::Attempt;
 
 /// `auto` starts on the mesh if the Leader would receive more than `memory_bytes_max` divided by this. Hash tables and
 /// sorts need several times the size of their input.

@@ -20,7 +20,7 @@ use overlay_transport::connector::SharedConnector;
 use overlay_transport::node_connection::NodeConnection;
 use parking_lot::Mutex;
 
-use crate::runtime::context::NodeContext;
+use overlay_membership::context::NodeContext;
 
 /// The number of queries whose accepting node is remembered. Older queries are looked up at the current Leader.
 const TRACKED_QUERIES_MAX: usize = 10_000;

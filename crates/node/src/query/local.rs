@@ -35,12 +35,12 @@ use overlay_scheduler::cpu_pool::CpuPool;
 use overlay_scheduler::executor::Clock;
 use rayon::prelude::*;
 
+use super::coverage_check::verify;
 use super::failure::{execution_failure, plan_failure};
 use crate::NodeError;
 use crate::data::local_partitions::LocalDataset;
-use crate::leader::coverage_check::verify;
-use crate::leader::unassigned_days::{UnassignedDay, UnassignedDaySet};
-use crate::runtime::version::PROTOCOL_VERSION;
+use overlay_membership::unassigned_days::{UnassignedDay, UnassignedDaySet};
+use overlay_runtime::version::PROTOCOL_VERSION;
 
 /// A query engine over the data of all configured teams, loaded into this process.
 pub struct LocalQueryEngine {
@@ -102,7 +102,7 @@ impl LocalQueryEngine {
             store,
             remote: Arc::new(NoLinks),
             pool: Arc::new(CpuPool::new(threads, Arc::clone(&clock)).map_err(|error| engine_error(&error))?),
-            work_clock: crate::runtime::threads::work_clock(Arc::clone(&clock)),
+            work_clock: overlay_runtime::threads::work_clock(Arc::clone(&clock)),
             clock,
 
             functions: engine.functions(),

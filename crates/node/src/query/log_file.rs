@@ -14,10 +14,10 @@ use file_rotate::suffix::AppendCount;
 use file_rotate::{ContentLimit, FileRotate};
 use serde_json::json;
 
-use crate::leader::query_log::{EndedQuery, Now, TEXT_BYTES_MAX};
-use crate::runtime::context::NodeContext;
-use crate::runtime::log::{LOG_BYTES_MAX, ROTATED_FILES_MAX};
+use crate::results::query_log::{EndedQuery, Now, TEXT_BYTES_MAX};
 use overlay_host::os;
+use overlay_membership::context::NodeContext;
+use overlay_runtime::log::{LOG_BYTES_MAX, ROTATED_FILES_MAX};
 
 /// The name of the file in the node's state directory.
 pub const FILE_NAME: &str = "queries.jsonl";

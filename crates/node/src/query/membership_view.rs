@@ -10,7 +10,7 @@ use overlay_core::{NodeId, PartitionId};
 use overlay_engine::exchange::leaf_reader::ClusterStateSource;
 use overlay_engine::exchange::scan_relay::ScanRelay;
 
-use crate::membership::Membership;
+use overlay_membership::Membership;
 
 /// The [`ClusterStateSource`] backed by this node's membership state.
 pub struct MembershipView {

@@ -4,33 +4,38 @@
 //! - [`runner`]: starts admitted queries and drives each to completion.
 //! - [`planner`]: plans a query once the partitions that it needs are available.
 //! - [`execution`]: runs a plan on the tree, on the mesh or with spilling.
+//! - [`mesh`]: joins, windows, sorts and groupings that run on all members.
+//! - [`membership_view`]: the state of the cluster by which scans are assigned.
+//! - [`coverage_check`]: verifies that a result accounts for every partition.
 //! - [`tickets`], [`direct_read`]: let other engines read from the replica nodes.
 //! - [`runtimes`]: chooses the threads for each stage of a query.
 //! - [`core_monitor`]: estimates idle cores for admission.
-//! - [`billing`]: measures the cost of queries and charges it to teams.
 //! - [`result_cache`]: looks up and records results in the host cache.
-//! - [`spill`], [`spill_files`]: store result rows in memory and on disk.
+//! - [`host_cache`]: access to the cache shared by the processes of a host.
+//! - [`memory_pressure`]: rejects and aborts statements when memory is low.
 //! - [`operator_files`]: the files to which sorts and groupings spill.
 //! - [`log_file`]: writes a line of JSON for each ended query.
 //! - [`failure`]: converts engine errors into client failures.
 //! - [`forwarding`]: forwards queries from other nodes to the Leader.
 //! - [`local`]: runs queries without a cluster, for `--local`.
 
-pub(crate) mod billing;
 pub(crate) mod core_monitor;
+#[cfg_attr(not(test), warn(clippy::disallowed_methods))]
+pub mod coverage_check;
 pub(crate) mod direct_read;
 pub(crate) mod execution;
 pub(crate) mod failure;
 pub(crate) mod forwarding;
+pub mod host_cache;
 pub mod local;
 pub(crate) mod log_file;
 mod membership_view;
+pub(crate) mod memory_pressure;
+pub(crate) mod mesh;
 pub(crate) mod operator_files;
 pub(crate) mod planner;
 pub(crate) mod result_cache;
 pub(crate) mod runner;
 pub(crate) mod runtimes;
 pub(crate) mod service;
-pub(crate) mod spill;
-pub(crate) mod spill_files;
 pub(crate) mod tickets;

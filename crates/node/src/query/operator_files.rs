@@ -19,7 +19,7 @@ use overlay_delivery::spill::SpillFile as _;
 use overlay_scheduler::meter::{Meter, Usage};
 use parking_lot::Mutex;
 
-use super::spill_files::{DiskSpillFile, SpillDirectory, write_error_reason};
+use crate::results::spill_files::{DiskSpillFile, SpillDirectory, write_error_reason};
 
 /// The size of a block. A merge holds one for each of its files, outside the memory limit.
 const BLOCK_BYTES: usize = 128 << 10;

@@ -34,14 +34,14 @@ use overlay_scheduler::cancellation::{CancelReason, CancelToken};
 use overlay_scheduler::share::Share;
 use parking_lot::Mutex;
 
-use super::billing::Billing;
 use super::failure::{deadline_failure, plan_failure};
 use super::membership_view::MembershipView;
+use super::mesh::StagedPlan;
 use super::operator_files::OperatorFiles;
-use crate::leader::catalog_snapshot::CatalogSnapshot;
-use crate::membership::{AGREEMENT_TIMEOUT, STARTUP_GRACE};
-use crate::mesh::StagedPlan;
-use crate::runtime::context::NodeContext;
+use crate::billing::Billing;
+use overlay_membership::catalog_snapshot::CatalogSnapshot;
+use overlay_membership::context::NodeContext;
+use overlay_membership::{AGREEMENT_TIMEOUT, STARTUP_GRACE};
 
 /// The maximum time that a query waits for the cluster to settle. Nodes check for new data every second. A longer wait
 /// tolerates slower disks, but delays the error for a conflict that needs an operator.

@@ -14,7 +14,7 @@ use overlay_core::api::response::CoverageSummary;
 use overlay_engine::exchange::scan_cache::{RecordingReservation, ScanCache};
 use overlay_host::CacheKey;
 
-use crate::runtime::host_cache::{FlightGuard, HostCache};
+use super::host_cache::{FlightGuard, HostCache};
 
 /// The maximum wait for an identical running query. The wait is also limited to the remaining time divided by
 /// [`IN_FLIGHT_WAIT_DIVISOR`], because the other query may be stalled while the waiting one occupies an admission slot.

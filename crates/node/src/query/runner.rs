@@ -6,7 +6,7 @@
 //! A *pass-through* plan only relays the rows that scans return. Work is assigned to threads as follows:
 //!
 //! - Planning, and all other plans, run on the plan threads. SQL is planned and executed on separate threads
-//!   ([`crate::runtime::sql_threads`]), because a statement may block them.
+//!   ([`overlay_runtime::sql_threads`]), because a statement may block them.
 //! - A pass-through range query runs on the I/O threads that receive its rows. Inspecting a block once and passing it
 //!   on costs less than two thread switches.
 //! - On a node that also scans, the query's task itself runs on the plan threads, because I/O must not wait for scans.
@@ -43,22 +43,22 @@ use overlay_transport::cluster_key::ClusterKey;
 use tokio::runtime::Handle;
 use tokio::task::JoinSet;
 
-use super::billing::Billing;
 use super::core_monitor::CoreMonitor;
+use super::coverage_check::verify;
 use super::execution::Execution;
 use super::failure::deadline_failure;
+use super::host_cache::HostCache;
+use super::memory_pressure::MemoryMonitor;
+use super::mesh::Mesh;
 use super::planner::{QueryPlanner, ReadyPlan};
 use super::result_cache::{self, ResultLookup, ResultRecorder};
 use super::runtimes::QueryRuntimes;
-use super::spill::ResultSpiller;
-use super::spill_files::SpillDirectory;
 use super::tickets;
-use crate::leader::coverage_check::verify;
-use crate::leader::query_registry::QueryRegistry;
-use crate::mesh::Mesh;
-use crate::runtime::context::{CONFIRMATION_TIMEOUT, NodeContext};
-use crate::runtime::host_cache::HostCache;
-use crate::runtime::memory_pressure::MemoryMonitor;
+use crate::billing::Billing;
+use crate::results::query_registry::QueryRegistry;
+use crate::results::spill::ResultSpiller;
+use crate::results::spill_files::SpillDirectory;
+use overlay_membership::context::{CONFIRMATION_TIMEOUT, NodeContext};
 
 /// The time after a deadline in which leaves report their gaps. A plan that is still running afterwards is dropped.
 const DEADLINE_GRACE: Duration = Duration::from_millis(500);

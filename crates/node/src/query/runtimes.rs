@@ -2,7 +2,7 @@
 
 use tokio::runtime::Handle;
 
-use crate::runtime::sql_threads::SqlThreads;
+use overlay_runtime::sql_threads::SqlThreads;
 
 /// The runtimes on which queries are planned and executed.
 ///

@@ -34,8 +34,8 @@ use tokio::sync::{oneshot, watch};
 use tokio::task::JoinSet;
 
 use super::runner::QueryRunner;
-use crate::leader::query_registry::{ChunkLookup, ReadyChunks};
-use crate::runtime::context::NodeContext;
+use crate::results::query_registry::{ChunkLookup, ReadyChunks};
+use overlay_membership::context::NodeContext;
 
 /// How often a waiting reader marks its query as active. Well below `idle_s`.
 const TOUCH_INTERVAL: Duration = Duration::from_secs(2);

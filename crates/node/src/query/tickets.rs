@@ -22,8 +22,8 @@ use overlay_transport::cluster_key::ClusterKey;
 use serde::{Deserialize, Serialize};
 
 use super::planner::ReadyPlan;
-use crate::runtime::context::NodeContext;
 use overlay_host::os;
+use overlay_membership::context::NodeContext;
 
 /// How long a ticket is valid, and how long one read may take. Engines read lazily and repeat failed tasks.
 pub const TICKET_LIFETIME: Duration = Duration::from_secs(3600);

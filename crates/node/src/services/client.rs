@@ -27,8 +27,8 @@ use super::trace::Tracer;
 use crate::monitor::Monitor;
 use crate::query::forwarding::QueryForwarder;
 use crate::query::service::QueryService;
-use crate::runtime::context::{CONFIRMATION_TIMEOUT, NodeContext};
-use crate::runtime::log_stream::LogStreams;
+use overlay_membership::context::{CONFIRMATION_TIMEOUT, NodeContext};
+use overlay_runtime::log_stream::LogStreams;
 
 /// How long the Leader may take to respond to a forwarded call, other than a query.
 const FORWARD_TIMEOUT: Duration = Duration::from_secs(5);

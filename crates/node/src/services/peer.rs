@@ -24,12 +24,12 @@ use overlay_transport::services::{
 };
 
 use super::trace::Tracer;
+use crate::billing::Billing;
 use crate::data::replicas::ReplicaExchange;
-use crate::membership::adopted_links::AdoptedLinks;
-use crate::query::billing::Billing;
+use crate::links::adopted_links::AdoptedLinks;
 use crate::rpc::peer_link::PeerLinks;
 use crate::rpc::peer_service::PeerService;
-use crate::runtime::context::{NodeContext, ScanGuard};
+use overlay_membership::context::{NodeContext, ScanGuard};
 
 /// How long the process at the other end of an existing link has to prove that it is still running.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(700);

@@ -18,9 +18,9 @@ use overlay_transport::grpc_status::micros;
 
 use super::table_health::TableHealth;
 use crate::data::local_datasets::HostData;
-use crate::leader::catalog_snapshot::CatalogSnapshot;
 use crate::query::runner::QueryRunner;
 use overlay_host::os;
+use overlay_membership::catalog_snapshot::CatalogSnapshot;
 
 /// The sources of a node's status and metrics.
 #[derive(Clone)]

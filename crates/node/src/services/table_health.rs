@@ -11,8 +11,8 @@ use overlay_core::api::metrics::TableMetrics;
 use overlay_core::{PartitionId, Team};
 use parking_lot::Mutex;
 
-use crate::leader::catalog_snapshot::CatalogSnapshot;
-use crate::membership::Membership;
+use overlay_membership::Membership;
+use overlay_membership::catalog_snapshot::CatalogSnapshot;
 
 /// A cache of the metrics of all tables.
 #[derive(Default)]

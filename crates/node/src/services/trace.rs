@@ -20,7 +20,7 @@ use overlay_engine::storage::store::Store;
 use overlay_transport::grpc_status::micros;
 
 use crate::rpc::peer_link::PeerLinks;
-use crate::runtime::context::NodeContext;
+use overlay_membership::context::NodeContext;
 
 /// The time that each hop reserves for itself, so that it can report a stalled branch before its caller times out.
 const HOP_MARGIN: Duration = Duration::from_millis(100);

@@ -4,7 +4,7 @@ use overlay_config::{Config, DatasetConfig};
 use overlay_core::plural::{agree, plural};
 use overlay_core::{Date, DateRange, NodeId, Team};
 use overlay_ingest::{Cache, Error};
-use overlay_node::leader::unassigned_days::UnassignedDaySet;
+use overlay_membership::unassigned_days::UnassignedDaySet;
 use overlay_node::{DataSource, LocalDates};
 use rayon::prelude::*;
 

@@ -5,7 +5,7 @@ use std::io::ErrorKind;
 use overlay_config::Config;
 use overlay_core::NodeId;
 use overlay_host::HostDirectory;
-use overlay_node::runtime::host_cache;
+use overlay_node::query::host_cache;
 
 use super::finding::Finding;
 use super::probe::Probe;

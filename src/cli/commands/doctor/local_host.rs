@@ -10,8 +10,8 @@ use overlay_config::{Config, ProcessConfig};
 use overlay_core::NodeId;
 use overlay_core::plural::{agree, plural};
 use overlay_host::os::{DiskSpace, disk_space};
-use overlay_node::membership::key_file::{self, KeyError};
-use overlay_node::runtime::{log, state_dir};
+use overlay_runtime::key_file::{self, KeyError};
+use overlay_runtime::{log, state_dir};
 use overlay_transport::tls::NodeTls;
 
 use super::finding::Finding;

@@ -8,7 +8,7 @@ use overlay_config::Config;
 use overlay_core::NodeId;
 use overlay_core::api::status::PartitionStatus;
 use overlay_core::plural::{agree, plural};
-use overlay_node::runtime::log;
+use overlay_runtime::log;
 
 use super::finding::Finding;
 use super::probe::{Probe, is_gone, leader_status};

@@ -5,7 +5,7 @@ use overlay_cluster::routing::DatasetId;
 use overlay_config::Config;
 use overlay_core::api::response::UnassignedDays;
 use overlay_core::{Date, Team, date_summary};
-use overlay_node::leader::unassigned_days::{UnassignedDay, UnassignedDaySet};
+use overlay_membership::unassigned_days::{UnassignedDay, UnassignedDaySet};
 use overlay_node::local_row_counts;
 
 use super::finding::Finding;

@@ -20,8 +20,8 @@ use super::super::local_datasets::HostData;
 use super::scrubber::Scrubber;
 use super::transfer::ReplicaExchange;
 use crate::data::served_partitions;
-use crate::membership::Membership;
-use crate::runtime::periodic;
+use overlay_membership::Membership;
+use overlay_runtime::periodic;
 
 /// The interval between maintenance passes.
 const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(1);

@@ -16,7 +16,7 @@ use std::path::Path;
 use overlay_core::PartitionId;
 use overlay_ingest::{Disk, Error, PartitionReplica, ReplicaStore};
 
-use crate::runtime::state_disk::StateDisk;
+use overlay_runtime::state_disk::StateDisk;
 
 pub use maintenance::maintain_replicas;
 pub use transfer::{ObtainError, ReplicaExchange, transfer_slots};

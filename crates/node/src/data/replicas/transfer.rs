@@ -27,8 +27,8 @@ use super::super::local_datasets::HostData;
 use super::super::uploads::Uploads;
 use super::quarantine;
 use crate::rpc::peer_link::PeerLinks;
-use crate::runtime::context::NodeContext;
-use crate::runtime::environment::Threads;
+use overlay_membership::context::NodeContext;
+use overlay_runtime::environment::Threads;
 
 /// The fragment size: a few milliseconds on a fast link, and one second at 2 Mbit/s.
 const FRAGMENT_BYTES: usize = 256 << 10;

@@ -21,7 +21,7 @@ use overlay_bench::record::{Record, Status};
 use overlay_bench::schedule::{Pace, Schedule, Timing, WeightedChoice};
 use overlay_client::Client;
 use overlay_core::Team;
-use overlay_node::runtime::threads::init_io_thread;
+use overlay_runtime::threads::init_io_thread;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, oneshot, watch};

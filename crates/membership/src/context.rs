@@ -1,0 +1,148 @@
+//! The state that all components of a node share: membership, the clock and counters.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use overlay_cluster::consensus::WriteMode;
+use overlay_config::fingerprint::Fingerprint;
+use overlay_core::NodeId;
+use overlay_core::api::failure::Failure;
+use overlay_core::api::query_id::QueryId;
+use overlay_core::api::reason::Reason;
+use overlay_core::moment::Moment;
+use overlay_scheduler::executor::Clock;
+use parking_lot::Mutex;
+use tokio::sync::watch;
+
+use crate::{AGREEMENT_TIMEOUT, Membership};
+use overlay_runtime::environment::Entropy;
+use overlay_runtime::traffic::Traffic;
+
+/// The maximum number of concurrent scans on a node: the Leader's 100 running queries with ten leaves each.
+const SCANS_MAX: usize = 1000;
+
+/// How long a read waits for a majority before it counts as possibly stale: the timeout of one exchange between nodes.
+pub const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The context shared by all of a node's tasks.
+pub struct NodeContext {
+    pub membership: Arc<Membership>,
+    pub clock: Clock,
+    /// The source of randomness for unguessable ids.
+    pub entropy: Entropy,
+    /// The node's address.
+    pub address: String,
+    pub fingerprint: Fingerprint,
+    /// The number of scans for neighbours, mesh sessions and direct reads.
+    pub running_scans: AtomicUsize,
+    /// Cloned by each call that relays a result from the Leader, so that draining can wait for them.
+    pub forwarded_calls: Arc<()>,
+    /// The rate of outgoing rows and bytes.
+    pub traffic: Mutex<Traffic>,
+    /// Set to `Some(graceful)` when shutdown is requested.
+    pub shutdown: watch::Sender<Option<bool>>,
+}
+
+impl NodeContext {
+    /// Returns this node's id.
+    pub fn me(&self) -> &NodeId {
+        self.membership.me()
+    }
+
+    pub fn now(&self) -> Moment {
+        (self.clock)()
+    }
+
+    /// Creates a failure attributed to this node.
+    pub fn fail(&self, reason: Reason, message: impl Into<String>) -> Failure {
+        Failure::new(reason, message).with_node(self.me())
+    }
+
+    /// Fails with the Leader's id and address unless this node is the Leader. `action` describes the operation in the
+    /// passive voice, such as `datasets are changed`.
+    pub fn ensure_leader(&self, action: &str) -> Result<(), Failure> {
+        if self.membership.is_leader() {
+            return Ok(());
+        }
+        let leader = self.membership.leader().id;
+        let message = format!("{action} only by the Leader, which is {leader} at {}", self.address_of(&leader));
+        Err(self.fail(Reason::NotTheLeader, message))
+    }
+
+    /// Like [`NodeContext::ensure_leader`], but also waits until this node has synchronised with the cluster.
+    pub async fn ensure_synchronized_leader(&self, action: &str) -> Result<(), Failure> {
+        self.ensure_leader(action)?;
+        self.membership.wait_until_synchronized(AGREEMENT_TIMEOUT).await?;
+        self.ensure_leader(action)
+    }
+
+    /// Like [`NodeContext::ensure_leader`], but also waits until enough members support this node for a change.
+    pub async fn ensure_writable(&self, action: &str) -> Result<(), Failure> {
+        let outcome = self.membership.wait_until_writable().await;
+        self.ensure_leader(action)?;
+        outcome.map_err(|failure| match failure.reason {
+            Some(Reason::NoMajority) => {
+                self.fail(Reason::NoMajority, format!("{action} only with a majority, but {}", failure.message))
+            }
+            _ => failure,
+        })
+    }
+
+    /// Returns the reason why this node's side of the cluster has no majority, if it has none.
+    pub fn no_majority(&self) -> Option<String> {
+        let failure = self.membership.check_majority().err()?;
+        (failure.reason == Some(Reason::NoMajority)).then_some(failure.message)
+    }
+
+    /// Fails with `NO_MAJORITY` if this node may write alone only because the cluster has two members.
+    pub async fn ensure_pair_is_complete(&self, action: &str) -> Result<(), Failure> {
+        if self.membership.config().write_mode.is_some() || self.membership.write_mode() == WriteMode::Majority {
+            return Ok(());
+        }
+        self.membership.confirm_current(AGREEMENT_TIMEOUT).await.map_err(|failure| {
+            let remedy = "start it, or remove it with `overlay cluster leave --force` and the cluster key";
+            self.fail(Reason::NoMajority, format!("{action} only by both members, but {}; {remedy}", failure.message))
+        })
+    }
+
+    /// Returns whether shutdown has been requested.
+    pub fn is_shutting_down(&self) -> bool {
+        self.shutdown.borrow().is_some()
+    }
+
+    /// Generates an unguessable id.
+    pub fn new_query_id(&self) -> Result<QueryId, Failure> {
+        let mut bytes = [0; 16];
+        let fill_result = (self.entropy)(&mut bytes);
+        fill_result.map_err(|error| self.fail(Reason::Random, format!("cannot obtain random bytes: {error}")))?;
+        Ok(QueryId(u128::from_be_bytes(bytes)))
+    }
+
+    /// Returns a node's address, or `unknown`. With port 0, only the addresses of local nodes are known.
+    pub fn address_of(&self, id: &NodeId) -> String {
+        self.membership.dial_address(id).unwrap_or_else(|| "unknown".to_owned())
+    }
+}
+
+/// Counts work in [`NodeContext::running_scans`] until it is dropped. A draining node waits for that work.
+pub struct ScanGuard(Arc<NodeContext>);
+
+impl ScanGuard {
+    /// Fails with `SCANS` if the node is at its limit.
+    pub fn begin(node: &Arc<NodeContext>) -> Result<ScanGuard, Failure> {
+        match node.running_scans.fetch_update(Ordering::AcqRel, Ordering::Acquire, |n| (n < SCANS_MAX).then_some(n + 1))
+        {
+            Ok(_) => Ok(ScanGuard(Arc::clone(node))),
+            Err(_) => {
+                Err(node.fail(Reason::TooManyScans, format!("the limit of {SCANS_MAX} concurrent scans is reached")))
+            }
+        }
+    }
+}
+
+impl Drop for ScanGuard {
+    fn drop(&mut self) {
+        self.0.running_scans.fetch_sub(1, Ordering::AcqRel);
+    }
+}

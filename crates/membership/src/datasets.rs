@@ -1,0 +1,284 @@
+//! This node's replica of the dataset catalog: its journal, the Leader's proposals, and the exchange with neighbours.
+//! The rules for merging are in [`overlay_cluster::datasets`]; [`super::majority`] decides when a proposal is
+//! committed.
+
+use std::sync::Arc;
+
+use overlay_cluster::consensus::Ledger;
+use overlay_cluster::datasets::{Author, ChangeId, DatasetCatalog, EntryPatch, Proposal, WriterId};
+use overlay_core::NodeId;
+use overlay_transport::services::SharedStateUpdate;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use super::Membership;
+use overlay_runtime::journal::Journal;
+use overlay_runtime::state_dir::{DATASETS_FILE, StateDir, StateError};
+
+/// This node's replica of the dataset catalog, and the identity under which this process writes to it.
+///
+/// Invariant: `digest` is the digest of `catalog`.
+pub(crate) struct CatalogReplica {
+    catalog: Arc<DatasetCatalog>,
+    digest: u64,
+    journal: Journal,
+    /// The state that the journal holds.
+    saved_catalog: Arc<DatasetCatalog>,
+    saved_ledger: Ledger,
+    /// Set after a failed write until the next tick, so that a failing disk is not tried for every announcement.
+    is_save_delayed: bool,
+    /// The numeric part of this process's [`WriterId`]. It starts at a random value.
+    writer_number: u64,
+    last_proposal: Option<Proposal>,
+    /// The catalog that will be proposed once its new partitions have reached the nodes they are placed on.
+    pending_catalog: Option<Arc<DatasetCatalog>>,
+}
+
+/// One line of the journal. The ledger shares it with the catalog, so that both change atomically.
+#[derive(Default, Serialize, Deserialize)]
+struct Record {
+    /// The entries that were committed since the previous line.
+    entries: Vec<EntryPatch>,
+    /// The content of the ledger's proposal.
+    proposal: Vec<EntryPatch>,
+    ledger: Ledger,
+}
+
+impl Record {
+    fn new(catalog: &DatasetCatalog, earlier: &DatasetCatalog, ledger: &Ledger) -> Record {
+        Record {
+            entries: catalog.patches_since(earlier),
+            proposal: catalog.proposal_for(&catalog.summary()),
+            ledger: ledger.clone(),
+        }
+    }
+
+    /// Parses a line. Earlier releases stored a list of patches, and before that a map from names to entries.
+    fn parse(line: Value) -> Result<Record, serde_json::Error> {
+        let entries = match line {
+            Value::Array(_) => serde_json::from_value(line)?,
+            _ if line["ledger"].is_object() => return serde_json::from_value(line),
+            _ => DatasetCatalog::from_legacy(line)?.patches_since(&DatasetCatalog::default()),
+        };
+        Ok(Record { entries, ..Record::default() })
+    }
+}
+
+impl CatalogReplica {
+    /// Reads the catalog, the proposal and the ledger.
+    pub(crate) fn open(state_dir: &StateDir, writer_number: u64) -> Result<CatalogReplica, StateError> {
+        let path = state_dir.path().join(DATASETS_FILE);
+        let (journal, replay) = Journal::open::<Value, Value>(path, state_dir.disk())?;
+        let mut catalog = DatasetCatalog::default();
+        let mut record = Record::default();
+        for line in replay.into_iter().flat_map(|(snapshot, changes)| std::iter::once(snapshot).chain(changes)) {
+            record = Record::parse(line).map_err(|error| journal.corruption_error(error.to_string()))?;
+            if let Some(patch) = record.entries.iter().find(|patch| !catalog.merge_patch(patch)) {
+                let message = format!("a change of dataset {:?} does not follow the previous one", patch.name);
+                return Err(journal.corruption_error(message));
+            }
+        }
+        catalog.set_proposal(catalog.decode_proposal(&record.proposal));
+        if catalog.proposal().map(Proposal::stamp) != record.ledger.proposal() {
+            return Err(journal.corruption_error("the accepted proposal is missing".to_owned()));
+        }
+        let catalog = Arc::new(catalog);
+        Ok(CatalogReplica {
+            digest: catalog.digest(),
+            saved_catalog: Arc::clone(&catalog),
+            saved_ledger: record.ledger,
+            is_save_delayed: false,
+            catalog,
+            journal,
+            writer_number,
+            last_proposal: None,
+            pending_catalog: None,
+        })
+    }
+
+    pub(crate) fn catalog(&self) -> &Arc<DatasetCatalog> {
+        &self.catalog
+    }
+
+    pub(crate) fn digest(&self) -> u64 {
+        self.digest
+    }
+
+    pub(crate) fn pending_catalog(&self) -> Option<&Arc<DatasetCatalog>> {
+        self.pending_catalog.as_ref()
+    }
+
+    /// Returns the id under which to write the next change.
+    fn next_writer(&mut self, me: &NodeId) -> WriterId {
+        // Another Leader may still commit a proposal that was discarded here. Switch to a new writer id, because later
+        // changes under the old id would wrongly claim to include that proposal.
+        if self.last_proposal.take().is_some_and(|proposal| !self.catalog.has_committed(&proposal)) {
+            self.writer_number = self.writer_number.wrapping_add(1);
+        }
+        WriterId::new(me, self.writer_number)
+    }
+
+    /// Adds this process's proposal.
+    pub(crate) fn propose(&mut self, proposal: Proposal) {
+        self.last_proposal = Some(proposal.clone());
+        self.set_proposal(Some(proposal));
+    }
+
+    pub(crate) fn set_proposal(&mut self, proposal: Option<Proposal>) {
+        if self.catalog.proposal().map(Proposal::stamp) != proposal.as_ref().map(Proposal::stamp) {
+            Arc::make_mut(&mut self.catalog).set_proposal(proposal);
+        }
+    }
+
+    /// Commits the proposal. It is discarded instead if the other side of a split has changed its datasets meanwhile.
+    pub(crate) fn commit(&mut self) {
+        if let Some(proposal) = self.catalog.proposal().filter(|proposal| self.catalog.is_committable(proposal)) {
+            self.replace(self.catalog.with_committed(proposal));
+        }
+        self.set_proposal(None);
+    }
+
+    /// Merges a neighbour's committed entries.
+    fn merge(&mut self, entries: &[EntryPatch]) {
+        let mut next = DatasetCatalog::clone(&self.catalog);
+        if entries.iter().filter(|patch| next.merge_patch(patch)).count() > 0 {
+            self.replace(next);
+        }
+    }
+
+    fn replace(&mut self, next: DatasetCatalog) {
+        self.digest = next.digest();
+        self.catalog = Arc::new(next);
+    }
+
+    pub(crate) fn saved_ledger(&self) -> &Ledger {
+        &self.saved_ledger
+    }
+
+    /// Returns whether the journal holds the catalog and `ledger`.
+    pub(crate) fn is_saved(&self, ledger: &Ledger) -> bool {
+        Arc::ptr_eq(&self.saved_catalog, &self.catalog) && self.saved_ledger == *ledger
+    }
+
+    /// Journals the catalog and `ledger` if they have changed. If the write fails, the node continues with them in
+    /// memory, and its vote does not count.
+    pub(crate) fn save(&mut self, ledger: &Ledger) {
+        if self.is_saved(ledger) || self.is_save_delayed {
+            return;
+        }
+        let is_retry = self.journal.last_write_failed();
+        let change = Record::new(&self.catalog, &self.saved_catalog, ledger);
+        match self.journal.record(&change, || Record::new(&self.catalog, &DatasetCatalog::default(), ledger)) {
+            Ok(()) => {
+                self.saved_catalog = Arc::clone(&self.catalog);
+                self.saved_ledger = change.ledger;
+                if is_retry {
+                    tracing::info!("the dataset catalog is stored again");
+                }
+            }
+            Err(error) => {
+                self.is_save_delayed = true;
+                if !is_retry {
+                    tracing::warn!(
+                        error = &error as &dyn std::error::Error,
+                        "cannot store the dataset catalog; retrying"
+                    );
+                }
+            }
+        }
+    }
+
+    /// Lets the next [`CatalogReplica::save`] repeat a failed write.
+    pub(crate) fn allow_retry(&mut self) {
+        self.is_save_delayed = false;
+    }
+}
+
+impl Membership {
+    /// Returns the catalog.
+    pub fn datasets(&self) -> Arc<DatasetCatalog> {
+        Arc::clone(self.lock().datasets.catalog())
+    }
+
+    /// Returns the catalog and the identity with which to write `change` to it.
+    pub fn begin_change(&self, change: ChangeId) -> (Arc<DatasetCatalog>, Author) {
+        let datasets = &mut self.lock().datasets;
+        let writer = datasets.next_writer(&self.me);
+        (Arc::clone(datasets.catalog()), Author { node: self.me.clone(), writer, change, unix_ms: self.unix_ms() })
+    }
+
+    /// Includes the partitions of `next` in the placement, in addition to those of the catalog. `None` removes them
+    /// again.
+    pub fn set_pending_catalog(&self, next: Option<DatasetCatalog>) {
+        self.lock().datasets.pending_catalog = next.map(Arc::new);
+        self.announce_self();
+    }
+
+    /// Returns whether the neighbour announced a different catalog, proposal, member table or partition lists.
+    pub fn shared_state_differs_from(&self, neighbor: &NodeId) -> bool {
+        let state = self.lock();
+        state.announcements.get(neighbor).is_some_and(|announcement| {
+            announcement.shared_digest != state.shared_digest()
+                || announcement.sync.vote.ledger.proposal() != state.consensus.ledger().proposal()
+                || announcement.sync.lists_digest != self.lists_digest(&state)
+        })
+    }
+
+    /// Returns the other live nodes, each with whether it has the same catalog and member table as this node.
+    pub fn peer_agreement(&self) -> Vec<(NodeId, bool)> {
+        let state = self.lock();
+        let peers = state.announcements.iter().filter(|peer| peer.origin != self.me);
+        peers.map(|peer| (peer.origin.clone(), peer.shared_digest == state.shared_digest())).collect()
+    }
+
+    /// Returns the message that opens an exchange: summaries only.
+    pub fn shared_summary(&self) -> SharedStateUpdate {
+        let state = self.lock();
+        let catalog = state.datasets.catalog().summary();
+        let list_versions = state.inventories.manifest().list_versions();
+        SharedStateUpdate {
+            catalog,
+            list_versions,
+            wanted_proposal: state.wanted_proposal().cloned(),
+            joined_nodes: state.members.nodes().clone(),
+            tokens_digest: state.tokens.digest(),
+            ..SharedStateUpdate::default()
+        }
+    }
+
+    /// Merges a neighbour's message and returns the response.
+    ///
+    /// The response carries one kind of payload, which keeps it within the message limit: access tokens, else
+    /// committed entries, else the proposal, else partition lists.
+    pub fn exchange_shared(&self, mut incoming: SharedStateUpdate) -> SharedStateUpdate {
+        self.merge_member_table(std::mem::take(&mut incoming.joined_nodes));
+        self.merge_access_tokens(incoming.tokens);
+        self.merge_datasets(&incoming.entries, &incoming.proposal);
+        self.merge_inventories(incoming.inventories);
+        let mut response = self.shared_summary();
+        let catalog = self.datasets();
+        if response.tokens_digest != incoming.tokens_digest {
+            response.tokens = self.access_tokens().read().to_vec();
+        }
+        if !response.has_payload() {
+            response.entries = catalog.patches_for(&incoming.catalog);
+        }
+        if !response.has_payload() && incoming.wanted_proposal.as_ref() == catalog.proposal().map(Proposal::stamp) {
+            response.proposal = catalog.proposal_for(&incoming.catalog);
+        }
+        if !response.has_payload() {
+            response.inventories = self.inventories_for(&incoming.list_versions);
+        }
+        response
+    }
+
+    fn merge_datasets(&self, entries: &[EntryPatch], proposal: &[EntryPatch]) {
+        if entries.is_empty() && proposal.is_empty() {
+            return;
+        }
+        let state = &mut *self.lock();
+        state.datasets.merge(entries);
+        state.learn_votes(state.datasets.catalog().decode_proposal(proposal));
+        self.announce_locked(state, (self.clock)());
+    }
+}

@@ -1,0 +1,416 @@
+//! Tracks which announcements each neighbour still needs and which links are live. This module records handshakes and
+//! the outcome of each exchange; the node's `link_tasks` decides when to send.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use overlay_cluster::routing::{Announcement, Announcements};
+use overlay_core::NodeId;
+use overlay_core::moment::Moment;
+use overlay_transport::services::{AnnounceResponse, AnnouncementBatch, HelloResponse};
+use tokio::sync::Notify;
+
+use super::Membership;
+
+/// How long a link counts as live after its last successful exchange.
+const LINK_TIMEOUT: Duration = Duration::from_secs(4);
+/// How long digests may differ because announcements are in flight.
+const DIGEST_MISMATCH_MAX: Duration = Duration::from_millis(500);
+/// No more announcements are added to a message once its [`partition_entry_count`] reaches this limit, which is about 3
+/// MB. Without it, the announcements of a few nodes with 10,000 partitions each would exceed the message size limit.
+const UPDATE_ENTRIES_MAX: usize = 100_000;
+
+/// The state of this node's links, and the announcements that are queued for each.
+///
+/// Invariant: no queued announcement is lost. It leaves a neighbour's queue only to be sent in an [`OutgoingBatch`],
+/// and is queued again if that exchange fails.
+pub(crate) struct NeighborTable {
+    links: BTreeMap<NodeId, Neighbor>,
+    /// The message with which a neighbour last rejected a link, for `status`.
+    rejection: Option<String>,
+    /// A neighbour that rejected this process because it is linked to another one with the same id.
+    id_rejected_by: Option<NodeId>,
+}
+
+#[derive(Default)]
+struct Neighbor {
+    /// Wakes the link's task. Each link has its own, because a shared watch channel wakes its waiters in random order.
+    wakeup: Arc<Notify>,
+    /// The time of the last successful exchange.
+    last_success_at: Option<Moment>,
+    /// The time of the last incoming call.
+    last_call_at: Option<Moment>,
+    /// The round-trip time, as a moving average over about the last four exchanges.
+    round_trip: Option<Duration>,
+    /// The nonce of the process that responded last.
+    process_nonce: Option<u64>,
+    is_over_unix_socket: bool,
+    /// The time since which the neighbour's digest of all announcements has differed from this node's.
+    differs_since: Option<Moment>,
+    /// The origins whose newest announcement has not been sent to the neighbour.
+    unsent: BTreeSet<NodeId>,
+    /// By origin, the digest of the partition list that was last sent to the neighbour.
+    sent_list_digests: BTreeMap<NodeId, u64>,
+    /// The last announcement of each origin that was sent (`sent`) or received (`received`) over this link. The next
+    /// announcement is delta-encoded against it, so that a change to one partition does not resend whole lists.
+    sent: BTreeMap<NodeId, Announcement>,
+    received: BTreeMap<NodeId, Announcement>,
+    /// The time of the last failed call to the neighbour.
+    last_failure_at: Option<Moment>,
+}
+
+/// A message for a neighbour, with the information needed to queue it again if sending fails.
+pub struct OutgoingBatch {
+    pub update: AnnouncementBatch,
+    /// The origins in the message, each with the digest of the partition list that the neighbour will then have.
+    origins: Vec<(NodeId, Option<u64>)>,
+}
+
+impl NeighborTable {
+    pub(crate) fn new<'a>(neighbors: impl Iterator<Item = &'a NodeId>) -> NeighborTable {
+        let links = neighbors.map(|id| (id.clone(), Neighbor::default())).collect();
+        NeighborTable { links, rejection: None, id_rejected_by: None }
+    }
+
+    /// Returns the notification that wakes the task of a link.
+    pub(crate) fn notifier(&self, neighbor: &NodeId) -> Arc<Notify> {
+        self.links.get(neighbor).map(|entry| Arc::clone(&entry.wakeup)).unwrap_or_default()
+    }
+
+    /// Wakes the task of every link that has announcements queued.
+    pub(crate) fn notify_pending(&self) {
+        self.links.values().filter(|entry| !entry.unsent.is_empty()).for_each(|entry| entry.wakeup.notify_one());
+    }
+
+    /// Queues the announcement of `origin` for one neighbour.
+    pub(crate) fn enqueue(&mut self, neighbor: &NodeId, origin: NodeId) {
+        if let Some(entry) = self.links.get_mut(neighbor) {
+            entry.unsent.insert(origin);
+        }
+    }
+
+    /// Dequeues as many announcements for a neighbour as fit in one message.
+    fn next_outgoing(
+        &mut self,
+        neighbor: &NodeId,
+        me: &NodeId,
+        incarnation: u64,
+        all_announcements: &Announcements,
+    ) -> OutgoingBatch {
+        let (announcements, bases) = Default::default();
+        let mut update = AnnouncementBatch { from: me.clone(), incarnation, announcements, bases };
+        let mut origins = Vec::new();
+        if let Some(entry) = self.links.get_mut(neighbor) {
+            let mut entry_count = 0;
+            while entry_count < UPDATE_ENTRIES_MAX
+                && let Some(origin) = entry.unsent.pop_first()
+            {
+                let Some(mut announcement) = all_announcements.get_including_expired(&origin).cloned() else {
+                    continue;
+                };
+                let list_digest = (!announcement.lacks_partition_list()).then_some(announcement.partition_list_digest);
+                if entry.sent_list_digests.get(&origin) == Some(&announcement.partition_list_digest) {
+                    announcement.partition_list = None;
+                }
+                // A failed exchange is followed by a hello, which clears `sent`.
+                let base = entry.sent.insert(origin.clone(), announcement.clone());
+                if let Some(base) = base.filter(|base| base.nonce == announcement.nonce) {
+                    update.bases.insert(origin.clone(), base.sequence);
+                    announcement = announcement.symmetric_diff(&base);
+                }
+                origins.push((origin, list_digest));
+                entry_count += partition_entry_count(&announcement);
+                update.announcements.push(announcement);
+            }
+            if !entry.unsent.is_empty() {
+                entry.wakeup.notify_one();
+            }
+        }
+        OutgoingBatch { update, origins }
+    }
+
+    /// Records an incoming call. Returns whether it is the first within [`LINK_TIMEOUT`], or `None` if there is no
+    /// link.
+    pub(crate) fn record_call(&mut self, neighbor: &NodeId, now: Moment) -> Option<bool> {
+        let entry = self.links.get_mut(neighbor)?;
+        let has_reconnected = !entry.has_called_recently(now);
+        entry.last_call_at = Some(now);
+        Some(has_reconnected)
+    }
+
+    /// Records a handshake, and queues all announcements for the neighbour in full.
+    fn record_hello(&mut self, neighbor: &NodeId, response: &HelloResponse, all_announcements: &Announcements) {
+        self.rejection = None;
+        if let Some(entry) = self.links.get_mut(neighbor) {
+            entry.process_nonce = Some(response.nonce);
+            entry.is_over_unix_socket = response.is_over_unix_socket;
+            entry.sent_list_digests.clear();
+            entry.sent.clear();
+            entry.unsent.extend(all_announcements.iter().map(|announcement| announcement.origin.clone()));
+        }
+    }
+
+    /// Records a successful exchange. Returns whether the link came up, or `None` if there is no link.
+    fn record_success(
+        &mut self,
+        neighbor: &NodeId,
+        outgoing: &OutgoingBatch,
+        response: &AnnounceResponse,
+        elapsed: Duration,
+        all_announcements: &Announcements,
+        now: Moment,
+    ) -> Option<bool> {
+        let entry = self.links.get_mut(neighbor)?;
+        let was_live = entry.is_live(now);
+        entry.last_success_at = Some(now);
+        entry.process_nonce = Some(response.nonce);
+        entry.round_trip = Some(entry.round_trip.map_or(elapsed, |average| (average * 3 + elapsed) / 4));
+        entry
+            .sent_list_digests
+            .extend(outgoing.origins.iter().filter_map(|(origin, list)| Some((origin.clone(), (*list)?))));
+        entry.compare_digest(all_announcements, response.digest, now);
+        for origin in &response.resend {
+            entry.sent_list_digests.remove(origin);
+            entry.sent.remove(origin);
+            // Queue the announcement again only if it was sent as a delta, or without a partition list that this node
+            // has. If this node lacks the list too, it forwards the list when it arrives. If the list was just sent,
+            // the neighbour needs a different one, so resending would not help.
+            let was_omitted = |sent: &Announcement| sent.origin == *origin && sent.partition_list.is_none();
+            let has_list =
+                all_announcements.get(origin).is_some_and(|announcement| announcement.partition_list.is_some());
+            let was_delta = outgoing.update.bases.contains_key(origin);
+            if was_delta || has_list && outgoing.update.announcements.iter().any(was_omitted) {
+                entry.unsent.insert(origin.clone());
+            }
+        }
+        Some(!was_live)
+    }
+
+    /// Records a failed exchange and queues its announcements again. Returns whether the link went down.
+    fn record_failure(
+        &mut self,
+        neighbor: &NodeId,
+        outgoing: Option<OutgoingBatch>,
+        is_down: bool,
+        now: Moment,
+    ) -> bool {
+        let Some(entry) = self.links.get_mut(neighbor) else { return false };
+        if let Some(outgoing) = outgoing {
+            entry.unsent.extend(outgoing.origins.into_iter().map(|(origin, _)| origin));
+        }
+        entry.last_failure_at = Some(now);
+        let was_live = entry.last_success_at.is_some();
+        if is_down || !entry.is_live(now) {
+            entry.last_success_at = None;
+        }
+        let went_down = was_live && entry.last_success_at.is_none();
+        entry.last_call_at.take_if(|_| went_down);
+        went_down
+    }
+
+    /// Returns whether a call to the neighbour has failed at or after `since`, or `None` if there is no link.
+    pub(crate) fn has_failed_since(&self, neighbor: &NodeId, since: Moment) -> Option<bool> {
+        self.links.get(neighbor).map(|entry| entry.last_failure_at >= Some(since))
+    }
+
+    pub(crate) fn rejection(&self) -> Option<&str> {
+        self.rejection.as_deref()
+    }
+
+    pub(crate) fn record_id_rejection(&mut self, neighbor: &NodeId) {
+        self.id_rejected_by = Some(neighbor.clone());
+    }
+
+    pub(crate) fn id_rejected_by(&self) -> Option<&NodeId> {
+        self.id_rejected_by.as_ref()
+    }
+
+    pub(crate) fn is_over_unix_socket(&self, neighbor: &NodeId) -> bool {
+        self.links.get(neighbor).is_some_and(|entry| entry.is_over_unix_socket)
+    }
+
+    fn round_trips(&self, now: Moment) -> Vec<(NodeId, Duration)> {
+        let live = self.links.iter().filter(|(_, entry)| entry.is_live(now));
+        live.filter_map(|(id, entry)| Some((id.clone(), entry.round_trip?))).collect()
+    }
+
+    fn live_process_nonce(&self, neighbor: &NodeId, now: Moment) -> Option<u64> {
+        self.links.get(neighbor).filter(|entry| entry.is_live(now)).and_then(|entry| entry.process_nonce)
+    }
+
+    /// Decodes an announcement that `sender` delta-encoded against the announcement with sequence number `base`.
+    /// Returns `None` if this node does not have that base announcement.
+    pub(crate) fn decode(
+        &mut self,
+        sender: &NodeId,
+        encoded: Announcement,
+        base: Option<&u64>,
+        all_announcements: &Announcements,
+    ) -> Option<Announcement> {
+        let received = &mut self.links.get_mut(sender)?.received;
+        let decoded = match (base, received.remove(&encoded.origin)) {
+            (None, _) => encoded,
+            (Some(base), Some(last)) if (last.nonce, last.sequence) == (encoded.nonce, *base) => {
+                encoded.symmetric_diff(&last)
+            }
+            (Some(_), _) => return None,
+        };
+        if all_announcements.accepts(&decoded.origin) {
+            received.insert(decoded.origin.clone(), Announcement { partition_list: None, ..decoded.clone() });
+        }
+        Some(decoded)
+    }
+
+    /// Returns the neighbours that respond.
+    ///
+    /// A neighbour is excluded if it has not called recently but its last announcement still lists a link to this node.
+    /// Including it would make the link count as live at both ends, which would revive the outdated announcements of
+    /// that neighbour and of the nodes behind it.
+    pub(crate) fn live_links(&self, me: &NodeId, all_announcements: &Announcements, now: Moment) -> Vec<NodeId> {
+        let claims_link = |id: &NodeId| {
+            all_announcements.get_including_expired(id).is_some_and(|announcement| announcement.links.contains(me))
+        };
+        let live = self
+            .links
+            .iter()
+            .filter(|(id, entry)| entry.is_live(now) && (entry.has_called_recently(now) || !claims_link(id)));
+        live.map(|(id, _)| id.clone()).collect()
+    }
+
+    /// Returns the time of the last response from any neighbour through which `node` is reachable.
+    pub(crate) fn last_response_towards(
+        &self,
+        me: &NodeId,
+        node: &NodeId,
+        all_announcements: &Announcements,
+    ) -> Option<Moment> {
+        let graph = all_announcements.graph();
+        let reachable_from_node = graph.subgraph(&|other| other != me).reachable(node);
+        let next_hops =
+            graph.neighbors(me).filter(|neighbor| *neighbor == node || reachable_from_node.contains(*neighbor));
+        next_hops.filter_map(|neighbor| self.links.get(neighbor)?.last_success_at).max()
+    }
+
+    /// Queues the announcement of `origin` for every neighbour except `sender` and the origin itself.
+    pub(crate) fn enqueue_for_all(&mut self, origin: &NodeId, sender: Option<&NodeId>) {
+        for (id, entry) in &mut self.links {
+            if Some(id) != sender && id != origin {
+                entry.unsent.insert(origin.clone());
+            }
+        }
+    }
+}
+
+impl Membership {
+    /// Returns the next message for a neighbour. If nothing is queued, the empty message serves as a heartbeat.
+    pub fn next_outgoing(&self, neighbor: &NodeId) -> OutgoingBatch {
+        let state = &mut *self.lock();
+        state.neighbors.next_outgoing(neighbor, &self.me, state.own.incarnation(), &state.announcements)
+    }
+
+    /// Registers a link that is not in the configuration.
+    pub fn add_neighbor(&self, peer: &NodeId) {
+        self.lock().neighbors.links.entry(peer.clone()).or_default();
+    }
+
+    /// Removes a link that is not in the configuration.
+    pub fn remove_neighbor(&self, peer: &NodeId) {
+        self.lock().neighbors.links.remove(peer);
+        self.announce_self();
+    }
+
+    /// Records that the neighbour accepted a message and responded after `elapsed`.
+    pub fn exchange_succeeded(
+        &self,
+        neighbor: &NodeId,
+        outgoing: &OutgoingBatch,
+        response: &AnnounceResponse,
+        elapsed: Duration,
+    ) {
+        let now = (self.clock)();
+        let came_up = {
+            let state = &mut *self.lock();
+            let recorded =
+                state.neighbors.record_success(neighbor, outgoing, response, elapsed, &state.announcements, now);
+            let Some(came_up) = recorded else { return };
+            if let Some(load) = response.load {
+                state.loads.record_report(neighbor, load, now);
+            }
+            came_up
+        };
+        if came_up {
+            tracing::info!(%neighbor, "link up");
+            self.announce_self();
+        } else if !response.resend.is_empty() {
+            self.notify_changed(&self.lock());
+        }
+    }
+
+    /// Records a completed handshake, and queues the announcements of all live nodes for the neighbour.
+    pub fn handshake_succeeded(&self, neighbor: &NodeId, response: &HelloResponse) {
+        let state = &mut *self.lock();
+        state.neighbors.record_hello(neighbor, response, &state.announcements);
+    }
+
+    /// Records a failed exchange. If `is_down` is set, the neighbour's process is not running and the link goes down
+    /// immediately.
+    pub fn exchange_failed(&self, neighbor: &NodeId, outgoing: Option<OutgoingBatch>, is_down: bool) {
+        let now = (self.clock)();
+        let went_down = self.lock().neighbors.record_failure(neighbor, outgoing, is_down, now);
+        if went_down {
+            tracing::warn!(%neighbor, "link down");
+            self.announce_self();
+        }
+    }
+
+    /// Returns the round-trip time of each live link.
+    pub fn round_trips(&self) -> Vec<(NodeId, Duration)> {
+        let now = (self.clock)();
+        self.lock().neighbors.round_trips(now)
+    }
+
+    /// Records the message with which a neighbour rejected the link.
+    pub fn link_rejected(&self, rejection: String) {
+        self.lock().neighbors.rejection = Some(rejection);
+    }
+
+    /// Returns the nonce of the neighbour's process at the last exchange, or `None` if the link is not live.
+    pub fn live_process_nonce(&self, neighbor: &NodeId) -> Option<u64> {
+        let now = (self.clock)();
+        self.lock().neighbors.live_process_nonce(neighbor, now)
+    }
+}
+
+/// Estimates the size of an announcement in partition ids. A partition with its statistics counts as ten.
+fn partition_entry_count(announcement: &Announcement) -> usize {
+    let listed_count = announcement.partition_list.as_ref().map_or(0, |partitions| partitions.len());
+    let placed_count = announcement.placement.as_ref().map_or(0, |placement| placement.replica_nodes.len());
+    10 * listed_count
+        + 2 * placed_count
+        + announcement.loaded_partitions.len()
+        + announcement.on_disk.len()
+        + announcement.quarantined.len()
+        + announcement.pinned_partitions.len()
+        + announcement.stored_replicas.len()
+}
+
+impl Neighbor {
+    /// Performs anti-entropy: queues all announcements for a neighbour whose digest has differed for too long. The
+    /// neighbour does likewise.
+    fn compare_digest(&mut self, own_announcements: &Announcements, digest: u64, now: Moment) {
+        self.differs_since = (own_announcements.digest() != digest).then(|| self.differs_since.unwrap_or(now));
+        if self.differs_since.take_if(|since| now.since(*since) >= DIGEST_MISMATCH_MAX).is_some() {
+            self.unsent.extend(own_announcements.iter().map(|announcement| announcement.origin.clone()));
+            self.wakeup.notify_one();
+        }
+    }
+
+    fn has_called_recently(&self, now: Moment) -> bool {
+        self.last_call_at.is_some_and(|called_at| now.since(called_at) <= LINK_TIMEOUT)
+    }
+
+    fn is_live(&self, now: Moment) -> bool {
+        self.last_success_at.is_some_and(|at| now.since(at) <= LINK_TIMEOUT)
+    }
+}

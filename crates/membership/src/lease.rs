@@ -1,0 +1,190 @@
+//! Proves that a Leader's state is current, without a round trip for each query.
+//!
+//! The Leader announces a numbered *poll*, and its followers repeat the number. Once enough of them have, no other
+//! Leader was established when the poll was sent. A new Leader acknowledges nothing until [`LEASE`] has passed, so
+//! the proof holds for that long (Gray and Cheriton, "Leases", 1989). Only the rates of the clocks matter.
+//!
+//! Polls are sent on demand, so an idle cluster sends none. Each response also carries a clock reading.
+
+use std::time::Duration;
+
+use overlay_cluster::consensus::{Ballot, View, Vote, WriteMode};
+use overlay_cluster::routing::announcements::Poll;
+use overlay_core::api::failure::Failure;
+use overlay_core::api::reason::Reason;
+use overlay_core::moment::Moment;
+
+use super::{Membership, MembershipState};
+
+/// A longer lease delays the first write after a failover, and a shorter one needs more polls.
+const LEASE: Duration = Duration::from_secs(2);
+/// The age at which a query renews the lease, so that later queries need not wait.
+const RENEW_AFTER: Duration = Duration::from_secs(1);
+/// The lease plus 10% for clocks that run at different rates.
+const TAKEOVER_DELAY: Duration = Duration::from_millis(2_200);
+/// How long to wait for the clocks of all reachable members before using those of a majority.
+const CLOCKS_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The state of polling in the current ballot.
+#[derive(Default)]
+pub(crate) struct Lease {
+    ballot: Ballot,
+    /// The last poll that this node has sent or answered.
+    poll: Poll,
+    /// When the poll that awaits its responses was sent.
+    pending_since: Option<Moment>,
+    /// When the last successful poll was sent.
+    confirmed_at: Option<Moment>,
+    /// When the leases of all earlier ballots have ended.
+    exclusive_from: Option<Moment>,
+}
+
+impl Lease {
+    pub(crate) fn poll(&self) -> Poll {
+        self.poll
+    }
+
+    /// Ends the lease, because the monotonic clock may have stopped.
+    pub(crate) fn revoke(&mut self) {
+        self.pending_since = None;
+        self.confirmed_at = None;
+    }
+
+    fn send_poll(&mut self, now: Moment, unix_ms: u64) {
+        self.poll = Poll { number: self.poll.number + 1, unix_ms };
+        self.pending_since = Some(now);
+    }
+}
+
+impl MembershipState {
+    /// Returns the votes of the members that have answered this poll of the current ballot, or a later one.
+    fn respondents(&self, number: u64) -> View<'_> {
+        self.view(|peer| peer.sync.vote.ledger.promised == self.lease.ballot && peer.sync.poll.number >= number)
+    }
+
+    fn is_poll_successful(&self) -> bool {
+        let respondents = self.respondents(self.lease.poll.number);
+        let consensus = &self.consensus;
+        // If all members respond, they need not have stored anything, so full disks do not affect queries. They must
+        // have the same commits, because each side of an earlier split may have made its own.
+        let is_unanimous =
+            consensus.is_unanimous(&respondents, |_| true) && self.reachable().all(|peer| self.has_same_commits(peer));
+        let is_majority = consensus.mode(&respondents) == WriteMode::Majority
+            && consensus.is_established()
+            && consensus.is_majority(&respondents, |_| true);
+        is_unanimous || is_majority
+    }
+}
+
+impl Membership {
+    /// Answers the Leader's poll or, on the Leader, counts the responses.
+    pub(crate) fn update_lease(&self, state: &mut MembershipState, now: Moment) {
+        let ballot = state.consensus.ledger().promised;
+        let has_promised = |vote: &Vote| vote.ledger.promised == ballot;
+        if state.lease.ballot != ballot {
+            state.lease = Lease { ballot, ..Lease::default() };
+        }
+        if !self.is_leader() {
+            let leader = state.announcements.get(&self.leader().id).filter(|leader| has_promised(&leader.sync.vote));
+            let number = leader.map_or(0, |leader| leader.sync.poll.number);
+            if number > state.lease.poll.number {
+                state.lease.poll = Poll { number, unix_ms: self.unix_ms() };
+            }
+            return;
+        }
+        if state.lease.pending_since.is_some() && state.is_poll_successful() {
+            state.lease.confirmed_at = state.lease.pending_since.take();
+        }
+        if state.lease.exclusive_from.is_none() && state.consensus.is_established() {
+            // A node gives up its own lease when it promises another ballot.
+            let is_unanimous = state.consensus.is_unanimous(&state.view(|_| true), has_promised);
+            state.lease.exclusive_from = Some(if is_unanimous { now } else { now + TAKEOVER_DELAY });
+        }
+    }
+
+    /// Waits until no earlier Leader can regard its state as current. Call it after this node was established.
+    pub(crate) async fn wait_for_earlier_leases(&self) {
+        let exclusive_from = self.lock().lease.exclusive_from;
+        let remaining = exclusive_from.map_or(TAKEOVER_DELAY, |from| from.since((self.clock)()));
+        if !remaining.is_zero() {
+            tokio::time::sleep(remaining).await;
+        }
+    }
+
+    /// Returns whether [`Membership::confirm_current`] would succeed at once. Sends no poll.
+    pub fn holds_lease(&self) -> bool {
+        let state = self.lock();
+        let now = (self.clock)();
+        state.sync.is_synchronized(now) && state.lease.confirmed_at.is_some_and(|at| now < at + LEASE)
+    }
+
+    /// Confirms that this Leader has every change that was acknowledged before the call.
+    ///
+    /// # Errors
+    /// `NO_MAJORITY` at once if too few members are reachable, and after `timeout` if too few respond.
+    pub async fn confirm_current(&self, timeout: Duration) -> Result<(), Failure> {
+        let called_at = (self.clock)();
+        let outcome = |state: &mut MembershipState, now: Moment| {
+            let is_younger = |state: &MembershipState, age: Duration| {
+                state.sync.is_synchronized(now) && state.lease.confirmed_at.is_some_and(|at| called_at < at + age)
+            };
+            if !is_younger(state, RENEW_AFTER) && state.lease.pending_since.is_none() && state.sync.is_synchronized(now)
+            {
+                self.send_poll(state, now);
+            }
+            if is_younger(state, LEASE) {
+                return Some(Ok(()));
+            }
+            if !self.is_leader() {
+                let message = format!("{} has replaced {} as the Leader", self.leader().id, self.me);
+                return Some(Err(Failure::new(Reason::NoMajority, message).with_node(&self.me)));
+            }
+            let reachable = state.view(|_| true);
+            let can_succeed = state.consensus.intersects_every_quorum(&reachable, |_| true);
+            (!can_succeed).then(|| Err(self.no_majority(state, &reachable)))
+        };
+        self.wait_for(timeout, outcome).await.unwrap_or_else(|_| {
+            let state = self.lock();
+            Err(self.no_majority(&state, &state.respondents(state.lease.poll.number)))
+        })
+    }
+
+    /// Returns the lower median of the reachable members' clocks, in Unix milliseconds. One clock that is ahead cannot
+    /// advance it, except on a single node.
+    ///
+    /// # Errors
+    /// `NO_MAJORITY` or `NOT_SYNCHRONIZED` unless this node leads and a majority responds.
+    pub async fn confirmed_unix_ms(&self) -> Result<u64, Failure> {
+        let deadline = (self.clock)() + CLOCKS_TIMEOUT;
+        let mut sent: Option<(Ballot, u64)> = None;
+        let outcome = |state: &mut MembershipState, now: Moment| {
+            let reachable = state.view(|_| true);
+            let is_enough = |state: &MembershipState, view: &View| {
+                state.consensus.is_majority(view, |_| true) || state.consensus.is_unanimous(view, |_| true)
+            };
+            if !self.is_leader() || !is_enough(state, &reachable) {
+                return Some(Err(self.no_majority(state, &reachable)));
+            }
+            let reachable_count = reachable.votes.len();
+            if sent.is_none_or(|(ballot, _)| ballot != state.lease.ballot) {
+                self.send_poll(state, now);
+                sent = Some((state.lease.ballot, state.lease.poll.number));
+            }
+            let respondents = state.respondents(sent?.1.max(1));
+            let responses = state.reachable().filter(|peer| respondents.votes.contains_key(&peer.origin));
+            let mut clocks: Vec<u64> = responses.map(|peer| peer.sync.poll.unix_ms).collect();
+            clocks.sort_unstable();
+            let is_complete = is_enough(state, &respondents) && (clocks.len() == reachable_count || now >= deadline);
+            is_complete.then(|| Ok(clocks[(clocks.len() - 1) / 2]))
+        };
+        self.wait_for(super::AGREEMENT_TIMEOUT, outcome).await?
+    }
+
+    fn send_poll(&self, state: &mut MembershipState, now: Moment) {
+        // Poll numbers are unique only if the owner of the ballot issues them.
+        if self.is_leader() && state.lease.ballot.process == self.nonce {
+            state.lease.send_poll(now, self.unix_ms());
+            self.announce_locked(state, now);
+        }
+    }
+}

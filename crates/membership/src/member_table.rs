@@ -1,0 +1,238 @@
+//! This node's replica of the table of joined members. It is stored on disk, changed by Leaders and reconciled with
+//! neighbours. Announcements, placement and links treat joined members like configured ones.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use overlay_cluster::routing::{Announcements, JoinState, JoinedNode, JoinedNodes, Placement, Topology};
+use overlay_config::{Config, join_host_port};
+use overlay_core::api::failure::Failure;
+use overlay_core::api::reason::Reason;
+use overlay_core::{NodeId, PartitionId};
+
+use super::{Membership, MembershipState};
+use overlay_runtime::state_dir::dial_address;
+use overlay_runtime::state_dir::{JOINED_FILE, StateDir, StateError};
+
+/// This node's replica of the member table.
+///
+/// Invariant: `digest` is the digest of `nodes`, and `handed_over` is empty until this process learns of its removal.
+pub(crate) struct MemberTable {
+    nodes: JoinedNodes,
+    digest: u64,
+    /// The partitions that other members held when this node learned of its removal.
+    handed_over: BTreeSet<PartitionId>,
+    has_unsaved_changes: bool,
+}
+
+impl MemberTable {
+    /// Reads the stored table and merges the one in the configuration into it.
+    pub(crate) fn open(state_dir: &StateDir, config: &Config) -> Result<MemberTable, StateError> {
+        let mut nodes: JoinedNodes = state_dir.load_value(JOINED_FILE)?.unwrap_or_default();
+        nodes.merge_all(&config.members);
+        Ok(MemberTable { digest: nodes.digest(), nodes, handed_over: BTreeSet::new(), has_unsaved_changes: false })
+    }
+
+    pub(crate) fn nodes(&self) -> &JoinedNodes {
+        &self.nodes
+    }
+
+    pub(crate) fn digest(&self) -> u64 {
+        self.digest
+    }
+
+    pub(crate) fn has_unsaved_changes(&self) -> bool {
+        self.has_unsaved_changes
+    }
+
+    pub(crate) fn save(&mut self, state_dir: &StateDir) {
+        let result = state_dir.store_value(JOINED_FILE, &self.nodes);
+        if let Err(error) = &result
+            && !self.has_unsaved_changes
+        {
+            tracing::warn!(%error, "cannot store the member table; retrying");
+        }
+        self.has_unsaved_changes = result.is_err();
+    }
+
+    /// Replaces the table and logs the changes. Calls `held_by_others` if `next` removes this node.
+    fn replace(
+        &mut self,
+        next: JoinedNodes,
+        me: &NodeId,
+        held_by_others: impl FnOnce(&JoinedNodes) -> BTreeSet<PartitionId>,
+    ) {
+        if next.has_state(me, JoinState::Left) && !self.nodes.has_state(me, JoinState::Left) {
+            // This cannot be done later: the node's links close, and it would then compute a placement of its own.
+            self.handed_over = held_by_others(&next);
+        }
+        for (id, node) in next.members().filter(|(id, _)| self.nodes.member(id).is_none()) {
+            tracing::info!(%id, team = %node.team, host = node.host, port = node.port, "a node joined the cluster");
+        }
+        for (id, _) in self.nodes.members().filter(|(id, _)| next.has_state(id, JoinState::Left)) {
+            tracing::info!(%id, "a node left the cluster");
+        }
+        self.digest = next.digest();
+        self.nodes = next;
+    }
+}
+
+impl Membership {
+    /// Returns the member table, including members that have left.
+    pub fn joined_nodes(&self) -> JoinedNodes {
+        self.lock().members.nodes().clone()
+    }
+
+    /// Returns whether any node has ever joined.
+    pub fn has_joined_nodes(&self) -> bool {
+        !self.lock().members.nodes().is_empty()
+    }
+
+    /// Returns this node's entry in the member table.
+    pub fn own_entry(&self) -> Option<JoinedNode> {
+        self.lock().members.nodes().get(&self.me).cloned()
+    }
+
+    /// Returns the address at which a node can be dialled. A configuration file takes precedence over the member table,
+    /// but the member table takes precedence over the configuration that a node received when it joined.
+    pub fn dial_address(&self, id: &NodeId) -> Option<String> {
+        let published = || self.lock().members.nodes().get(id).map(|node| join_host_port(&node.host, node.port));
+        match self.config.joined.is_some() || self.config.process(id).is_none() {
+            true => published().or_else(|| dial_address(&self.config, id)),
+            false => dial_address(&self.config, id),
+        }
+    }
+
+    /// Returns whether this node is handing its partitions over, or has been removed.
+    pub fn is_leaving(&self) -> bool {
+        self.own_entry().is_some_and(|entry| matches!(entry.state, JoinState::Leaving | JoinState::Left))
+    }
+
+    /// Returns whether this node was removed from the cluster.
+    pub fn has_left(&self) -> bool {
+        self.config.is_removable(&self.me) && self.lock().members.nodes().has_state(&self.me, JoinState::Left)
+    }
+
+    /// Returns the partitions that other members held when this node learned of its removal.
+    pub fn handed_over_partitions(&self) -> BTreeSet<PartitionId> {
+        self.lock().members.handed_over.clone()
+    }
+
+    /// Records that a neighbour is linked to another process with this node's id. Ignored while this process has a link
+    /// of its own: the member table then decides between the two processes, so that only one of them stops.
+    pub fn record_id_rejection(&self, neighbor: &NodeId) {
+        let now = (self.clock)();
+        let state = &mut *self.lock();
+        if state.neighbors.live_links(&self.me, &state.announcements, now).is_empty() {
+            state.neighbors.record_id_rejection(neighbor);
+        }
+    }
+
+    /// Returns the evidence that another process has this node's id, if there is any.
+    pub fn id_conflict(&self) -> Option<String> {
+        let state = self.lock();
+        let admitted_ms = self.config.members.get(&self.me).map(|own_entry| own_entry.admitted_ms);
+        let entry = state.members.nodes().member(&self.me);
+        match entry.filter(|entry| admitted_ms.is_some_and(|own| own < entry.admitted_ms)) {
+            Some(later_entry) => Some(format!(
+                "it was admitted later, at {}; start this node with --join and without --id to rejoin with its replicas",
+                join_host_port(&later_entry.host, later_entry.port)
+            )),
+            None => state.neighbors.id_rejected_by().map(|neighbor| format!("{neighbor} has a link to it")),
+        }
+    }
+
+    /// Returns the partitions that are placed on a member, or that it last announced.
+    pub fn partitions_attributed_to(&self, id: &NodeId) -> BTreeSet<PartitionId> {
+        let state = self.lock();
+        let placed = state.placer.current().into_iter().flat_map(|placement| placement.partitions_on(id));
+        let announced = state.announcements.get_including_expired(id).into_iter();
+        let announced = announced
+            .flat_map(|announcement| announcement.loaded_partitions.iter().chain(announcement.stored_replicas.iter()));
+        announced.chain(state.inventories.manifest().served_by(id)).copied().chain(placed).collect()
+    }
+
+    /// Returns the partitions that a live member other than `id` can supply.
+    pub fn partitions_available_without(&self, id: &NodeId) -> BTreeSet<PartitionId> {
+        let state = self.lock();
+        let mut available = BTreeSet::new();
+        for announcement in state.announcements.iter().filter(|announcement| announcement.origin != *id) {
+            available.extend(announcement.loaded_partitions.iter().chain(announcement.stored_replicas.iter()).copied());
+            available.extend(announcement.partition_list.iter().flat_map(|known| known.iter().map(|known| known.id)));
+        }
+        available
+    }
+
+    /// Updates a member's entry. The change is on this node's disk when the call returns.
+    pub fn update_member(&self, id: NodeId, node: JoinedNode) -> Result<(), Failure> {
+        {
+            let mut state = self.lock();
+            let mut next = state.members.nodes().clone();
+            next.update(id, self.unix_ms(), node);
+            let result = self.state_dir.store_value(JOINED_FILE, &next);
+            result.map_err(|error| Failure::new(Reason::Storage, error.to_string()).with_node(&self.me))?;
+            self.set_member_table(&mut state, next);
+        }
+        self.announce_self();
+        Ok(())
+    }
+
+    /// Merges a neighbour's member table into this node's.
+    pub fn merge_member_table(&self, neighbor_table: JoinedNodes) {
+        {
+            let mut state = self.lock();
+            let mut next = state.members.nodes().clone();
+            if !next.merge_all(&neighbor_table) {
+                return;
+            }
+            self.set_member_table(&mut state, next);
+            state.members.save(&self.state_dir);
+        }
+        self.announce_self();
+    }
+
+    fn set_member_table(&self, state: &mut MembershipState, next: JoinedNodes) {
+        let topology = build_topology(&self.config, &next, &self.me, self.topology().version + 1);
+        state
+            .members
+            .replace(next, &self.me, |next| held_by_others(state.placer.current(), &state.announcements, next));
+        state.announcements.configure(topology.members.keys().cloned().collect());
+        self.topology.send_replace(Arc::new(topology));
+    }
+
+    /// Subscribes to changes of the topology.
+    pub fn topology_changes(&self) -> tokio::sync::watch::Receiver<Arc<Topology>> {
+        self.topology.subscribe()
+    }
+}
+
+/// Builds the topology. A removed node stays in its own topology until it has stopped.
+pub(crate) fn build_topology(config: &Config, joined: &JoinedNodes, me: &NodeId, version: u64) -> Topology {
+    let configured = config.topology();
+    let mut topology = joined.extend_topology(&configured, version);
+    topology.members.extend(configured.members.into_iter().filter(|(id, _)| id == me));
+    topology
+}
+
+/// Returns the partitions that are held by all the members they are placed on, none of which is leaving or removed.
+fn held_by_others(
+    placement: Option<&Arc<Placement>>,
+    announcements: &Announcements,
+    joined: &JoinedNodes,
+) -> BTreeSet<PartitionId> {
+    let is_held = |id: &PartitionId, node: &NodeId| {
+        let is_staying = !joined.has_state(node, JoinState::Leaving) && !joined.has_state(node, JoinState::Left);
+        is_staying
+            && announcements
+                .get(node)
+                .is_some_and(|announcement| announcement.loaded_partitions.binary_search(id).is_ok())
+    };
+    let placed = placement.into_iter().flat_map(|placement| &placement.replica_nodes);
+    let held = placed.filter(|(id, nodes)| !nodes.is_empty() && nodes.iter().all(|node| is_held(id, node)));
+    held.map(|(id, _)| *id).collect()
+}
+
+/// Returns the members that are handing their partitions over.
+pub(crate) fn leaving_members(joined: &JoinedNodes) -> impl Iterator<Item = &NodeId> {
+    joined.members().filter(|(_, node)| node.state == JoinState::Leaving).map(|(id, _)| id)
+}

@@ -1,0 +1,232 @@
+//! Decides when this node knows the cluster's state well enough to serve queries and commit writes.
+//!
+//! The members *agree* with this node when every reachable member announces the same catalog, member table and
+//! partition lists. If this node is the Leader, every member must also echo its ledger and term. It echoes the term
+//! only after it has accepted this node as Leader, which proves that its announcement is recent and that it has stopped
+//! committing changes of its own.
+//!
+//! A new term begins when the process starts, takes over as Leader, or resumes after a pause. The node is
+//! *synchronised* from the first agreement in a term. Agreement keeps the reachable members up to date, however few
+//! they are; [`super::majority`] decides whether they are enough for a change.
+
+use std::time::Duration;
+
+use overlay_cluster::routing::announcements::SyncReport;
+use overlay_cluster::routing::{Announcement, NodeState};
+use overlay_core::NodeId;
+use overlay_core::api::failure::Failure;
+use overlay_core::api::reason::Reason;
+use overlay_core::moment::Moment;
+use tokio::time::Instant;
+
+use super::{Membership, MembershipState, STARTUP_GRACE};
+use overlay_runtime::environment::WallClock;
+
+/// The shortest gap between two ticks that counts as a pause; ticks are normally 1 s apart. It must be less than the
+/// time after which the other nodes replace a silent Leader: 3 s for an exchange to time out, plus 1 s without links.
+const PAUSE_MIN: Duration = Duration::from_millis(2_500);
+/// How long a request waits for agreement. An unreachable member stops counting within about 10 s.
+pub const AGREEMENT_TIMEOUT: Duration = Duration::from_secs(20);
+/// How long a restarting member waits for its address to reach the others.
+const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// This node's progress towards agreement.
+///
+/// Invariant: `is_synchronized` is set only by an agreement in the current term.
+pub(crate) struct Synchronization {
+    /// Starts at a random number, so that it differs from the terms of other processes.
+    term: u64,
+    is_synchronized: bool,
+    /// When the process started or last resumed.
+    awake_since: Moment,
+    /// The last tick, also in Unix time: the monotonic clock stops while a machine is suspended.
+    last_tick: (Moment, Duration),
+    wall_clock: WallClock,
+}
+
+impl Synchronization {
+    pub(crate) fn new(initial_term: u64, now: Moment, wall_clock: WallClock) -> Synchronization {
+        Synchronization {
+            term: initial_term,
+            is_synchronized: false,
+            awake_since: now,
+            last_tick: (now, wall_clock()),
+            wall_clock,
+        }
+    }
+
+    pub(crate) fn begin_term(&mut self) {
+        self.term = self.term.wrapping_add(1);
+        self.is_synchronized = false;
+    }
+
+    /// Records a tick, and begins a new term if it follows a pause. Returns whether it does.
+    fn tick(&mut self, now: Moment) -> bool {
+        let was_paused = self.was_paused(now);
+        if was_paused {
+            tracing::warn!("this node was paused; it synchronises with the cluster before it serves requests");
+            self.begin_term();
+            self.awake_since = now;
+        }
+        self.last_tick = (now, (self.wall_clock)());
+        was_paused
+    }
+
+    pub(crate) fn is_followed_by(&self, peer: &Announcement) -> bool {
+        peer.sync.leader_term == self.term
+    }
+
+    fn was_paused(&self, now: Moment) -> bool {
+        let (tick_at, tick_unix_time) = self.last_tick;
+        now.since(tick_at).max((self.wall_clock)().saturating_sub(tick_unix_time)) >= PAUSE_MIN
+    }
+
+    pub(crate) fn is_synchronized(&self, now: Moment) -> bool {
+        self.is_synchronized && !self.was_paused(now)
+    }
+}
+
+impl Membership {
+    /// Performs the periodic work. Call it every second from the runtime that serves the links, so that a stall of that
+    /// runtime is detected as a pause.
+    pub fn tick(&self) {
+        let now = (self.clock)();
+        {
+            let mut state = self.lock();
+            if state.sync.tick(now) {
+                state.consensus.resign();
+                state.lease.revoke();
+            }
+            state.datasets.allow_retry();
+            if state.members.has_unsaved_changes() {
+                state.members.save(&self.state_dir);
+            }
+            if state.tokens.has_unsaved_changes() {
+                state.tokens.save();
+            }
+        }
+        self.announce_self();
+    }
+
+    /// Returns whether this node has caught up with the members that it could reach in its current term.
+    pub fn is_synchronized(&self) -> bool {
+        self.lock().sync.is_synchronized((self.clock)())
+    }
+
+    /// Waits until [`Membership::is_synchronized`].
+    ///
+    /// # Errors
+    /// `NOT_SYNCHRONIZED` after `timeout`, naming the members that do not agree.
+    pub async fn wait_until_synchronized(&self, timeout: Duration) -> Result<(), Failure> {
+        self.wait_for(timeout, |state, now| state.sync.is_synchronized(now).then_some(())).await
+    }
+
+    /// Waits briefly until the live members other than `except` have this node's member table.
+    pub async fn wait_until_propagated(&self, except: &NodeId) {
+        let has_arrived = |state: &mut MembershipState, _| {
+            state.announcements.iter().all(|peer| peer.origin == *except || state.has_same_commits(peer)).then_some(())
+        };
+        // The remaining members receive it later.
+        let _ = self.wait_for(PROPAGATION_TIMEOUT, has_arrived).await;
+    }
+
+    /// Calls `outcome` after each change until it returns a value. Fails with `NOT_SYNCHRONIZED` after `timeout`.
+    pub(crate) async fn wait_for<T>(
+        &self,
+        timeout: Duration,
+        mut outcome: impl FnMut(&mut MembershipState, Moment) -> Option<T>,
+    ) -> Result<T, Failure> {
+        let deadline = Instant::now() + timeout;
+        loop {
+            let mut changes = {
+                let mut state = self.lock();
+                if let Some(value) = outcome(&mut state, (self.clock)()) {
+                    return Ok(value);
+                }
+                // Changes are signalled under the lock, so none is missed.
+                self.changes()
+            };
+            if tokio::time::timeout_at(deadline, changes.changed()).await.is_err() {
+                let members =
+                    overlay_core::ids::join_ids(&self.disagreeing_members(&self.lock(), (self.clock)()), ", ");
+                let me = &self.me;
+                let seconds = timeout.as_secs_f64();
+                let message = format!("{me} could not synchronise within {seconds:.1} s; it is waiting for {members}");
+                return Err(Failure::new(Reason::NotSynchronized, message).with_node(me));
+            }
+        }
+    }
+
+    /// Marks this node as synchronised if the members agree. A Leader then takes its next step towards a commit.
+    pub(crate) fn act_on_agreement(&self, state: &mut MembershipState, now: Moment) {
+        let has_work = self.is_leader() || !state.sync.is_synchronized;
+        if !has_work || state.sync.was_paused(now) || !self.disagreeing_members(state, now).is_empty() {
+            return;
+        }
+        if self.is_leader() {
+            self.advance_ledger(state);
+        }
+        state.sync.is_synchronized = true;
+    }
+
+    /// Returns what this node announces about its synchronisation.
+    pub(crate) fn sync_report(&self, state: &MembershipState) -> SyncReport {
+        let leader_term = match self.is_leader() {
+            true => Some(state.sync.term),
+            false => state.announcements.get(&self.leader().id).map(|leader| leader.sync.term),
+        };
+        SyncReport {
+            term: state.sync.term,
+            leader_term: leader_term.unwrap_or_default(),
+            lists_digest: self.lists_digest(state),
+            down: state.liveness.ended_members().cloned().collect(),
+            vote: state.vote(),
+            poll: state.lease.poll(),
+        }
+    }
+
+    pub(crate) fn lists_digest(&self, state: &MembershipState) -> u64 {
+        state.inventories.manifest().lists_digest(self.topology().members.keys())
+    }
+
+    /// Returns the members that must agree and do not.
+    pub(crate) fn disagreeing_members(&self, state: &MembershipState, now: Moment) -> Vec<NodeId> {
+        let announcements = &state.announcements;
+        let sync = &state.sync;
+        let lists_digest = self.lists_digest(state);
+        let is_leader = self.is_leader();
+        let disagrees = |peer: &Announcement| {
+            let is_equal = peer.shared_digest == state.shared_digest() && peer.sync.lists_digest == lists_digest;
+            let follows = sync.is_followed_by(peer) && peer.sync.vote.ledger.matches(state.consensus.ledger());
+            match peer.state {
+                // A draining peer commits nothing more and synchronises when it restarts, but this node may lack its
+                // last commits.
+                NodeState::Draining => !is_equal && !sync.is_synchronized && announcements.is_reachable(&peer.origin),
+                _ => !is_equal || (is_leader && !follows),
+            }
+        };
+        // After a start or a pause the links come up one by one, so a member's absence proves nothing yet.
+        let is_connecting = !sync.is_synchronized && now < sync.awake_since + STARTUP_GRACE;
+        let unlinked = state.liveness.unlinked_members(now);
+        let is_awaited = |member: &&NodeId| match announcements.get(member) {
+            _ if **member == self.me => false,
+            Some(peer) if announcements.is_reachable(member) => disagrees(peer),
+            _ if is_connecting => !self.is_known_down(state, member),
+            // The member is cut off behind a failed node and will adopt a link.
+            Some(peer) => !unlinked.contains(*member) && disagrees(peer),
+            None => false,
+        };
+        self.topology().members.keys().filter(is_awaited).cloned().collect()
+    }
+
+    /// Returns whether all reachable members report `member` as down and, if this node has a link to `member`, a call
+    /// over it has failed. This spares a restarted node the grace period when a member has been down for a while.
+    fn is_known_down(&self, state: &MembershipState, member: &NodeId) -> bool {
+        let is_reachable_peer =
+            |peer: &&Announcement| peer.origin != self.me && state.announcements.is_reachable(&peer.origin);
+        let mut peers = state.announcements.iter().filter(is_reachable_peer).peekable();
+        peers.peek().is_some()
+            && peers.all(|peer| peer.sync.down.contains(member))
+            && state.neighbors.has_failed_since(member, state.sync.awake_since).unwrap_or(true)
+    }
+}

@@ -1,0 +1,11 @@
+//! Admits and removes members. A member that leaves hands over its replicas, so this module is above `data`.
+//!
+//! - `join` admits nodes and serves the other requests about members, and `identity` keeps their ids unique.
+//! - `leave` removes nodes, and [`retirement`] disposes of their files.
+//! - `token_requests` lists, creates and revokes access tokens.
+
+pub(crate) mod identity;
+pub(crate) mod join;
+pub(crate) mod leave;
+pub mod retirement;
+mod token_requests;

@@ -1,0 +1,65 @@
+//! Lists, creates and revokes access tokens on the Leader.
+
+use overlay_cluster::tokens::AccessToken;
+use overlay_config::is_name;
+use overlay_core::api::failure::Failure;
+use overlay_core::api::reason::Reason;
+use overlay_host::os;
+
+use crate::data::writes::check_table_name;
+use overlay_membership::context::NodeContext;
+
+const OPERATION: &str = "access tokens are managed";
+
+/// Returns all tokens. Fails unless this node leads a cluster with authentication.
+pub async fn list(node: &NodeContext) -> Result<Vec<AccessToken>, Failure> {
+    if !node.membership.config().uses_tls() {
+        let message = "this cluster has no authentication; run `overlay cluster tls init` and follow its instructions";
+        return Err(node.fail(Reason::TokenRequest, message));
+    }
+    node.ensure_synchronized_leader(OPERATION).await?;
+    Ok(node.membership.access_tokens().read().to_vec())
+}
+
+/// Adds a token. Its lifetime is kept, but starts now by this node's clock.
+pub async fn create(node: &NodeContext, token: AccessToken) -> Result<(), Failure> {
+    node.ensure_writable(OPERATION).await?;
+    list(node).await?;
+    let invalid = |message: String| node.fail(Reason::TokenRequest, message);
+    if !is_name(&token.name) {
+        return Err(invalid(format!(
+            "invalid token name {:?}: use 1 to 32 characters from A-Z a-z 0-9 _ -",
+            token.name
+        )));
+    }
+    token.tables.names().iter().try_for_each(|name| check_table_name(name)).map_err(invalid)?;
+    let teams = &node.membership.config().teams;
+    if !teams.contains_key(&token.team) {
+        let names = teams.keys().map(|team| team.as_str()).collect::<Vec<_>>().join(", ");
+        return Err(invalid(format!("team {} does not exist; available teams: {names}", token.team)));
+    }
+    let created_s = os::unix_time().as_secs();
+    let expires_s = token.expires_s.map(|end_s| created_s.saturating_add(end_s.saturating_sub(token.created_s)));
+    let token = AccessToken { created_s, expires_s, ..token };
+    node.membership.access_tokens().read().check_new(&token).map_err(invalid)?;
+    replicate(node, vec![token]).await
+}
+
+/// Revokes every token with this name. Both sides of a network split may have created one.
+pub async fn revoke(node: &NodeContext, name: &str) -> Result<(), Failure> {
+    node.ensure_writable(OPERATION).await?;
+    let named = list(node).await?.into_iter().filter(|token| token.name == name);
+    let revoked: Vec<_> = named.map(|token| AccessToken { is_revoked: true, ..token }).collect();
+    if revoked.is_empty() {
+        return Err(
+            node.fail(Reason::TokenRequest, format!("no token is named {name}; see `overlay cluster token list`"))
+        );
+    }
+    replicate(node, revoked).await
+}
+
+/// Applies a change and waits until a quorum has stored it and every reachable member has it.
+async fn replicate(node: &NodeContext, tokens: Vec<AccessToken>) -> Result<(), Failure> {
+    node.membership.merge_access_tokens(tokens);
+    node.membership.wait_until_durable().await.map(drop)
+}

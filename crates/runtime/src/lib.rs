@@ -1,0 +1,53 @@
+//! The process-level infrastructure of a node. It knows nothing about other nodes or queries, and does not depend on
+//! DataFusion.
+//!
+//! - [`environment`]: the network, randomness, threads and disk, which simulations replace.
+//! - [`threads`], [`sql_threads`]: thread counts, priorities and runtimes.
+//! - [`change_signal`]: wakes waiting tasks in a repeatable order.
+//! - [`memory_account`]: the process's memory budget.
+//! - [`state_dir`], [`state_disk`], [`journal`]: state that persists across restarts.
+//! - [`key_file`]: stores the cluster key.
+//! - [`version`]: the protocol version and the fingerprint of a build.
+//! - [`log`], [`log_stream`]: reading the log file and streaming it to clients.
+//! - [`traffic`]: the rate of outgoing rows and bytes.
+//! - [`injected_faults`]: simulated network faults for lessons.
+//!
+//! # Example
+//!
+//! ```
+//! use overlay_runtime::change_signal::ChangeSignal;
+//!
+//! let signal = ChangeSignal::default();
+//! let changes = signal.subscribe();
+//! signal.notify();
+//! assert!(changes.has_changed().unwrap());
+//! ```
+
+// This crate provides the real clocks, randomness and threads.
+#![allow(clippy::disallowed_methods)]
+
+pub mod change_signal;
+pub mod environment;
+pub mod injected_faults;
+pub mod journal;
+pub mod key_file;
+pub mod log;
+pub mod log_stream;
+pub mod memory_account;
+pub mod sql_threads;
+pub mod state_dir;
+pub mod state_disk;
+pub mod threads;
+pub mod traffic;
+pub mod version;
+
+use std::time::Duration;
+
+use tokio::time::{Interval, MissedTickBehavior};
+
+/// Returns a timer for periodic work. After a late tick it waits a whole period, instead of catching up in a burst.
+pub fn periodic(period: Duration) -> Interval {
+    let mut ticks = tokio::time::interval(period);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    ticks
+}

@@ -1,0 +1,622 @@
+//! The directory in which a node stores state across restarts:
+//!
+//! ```text
+//! STATE_DIR/nodes/ID@PORT/         incarnation, lock; while running: pid, address, fingerprint, http_address
+//!                         DIGEST/  manifest and placement for the datasets, members and dates with that digest
+//!                         copies/  replicas of the node's partitions
+//!                         uploads/ uploaded partitions, until their replica nodes have stored them
+//!                         imports/ temporary files of uploads over HTTP and Flight SQL; emptied at every start
+//!                         datasets.json  the catalog of added datasets
+//!                         tokens.json, joined.json  the access tokens and the member table
+//!                         reserve  space for these files on a full disk
+//!                         lost     exists while state without an intact copy has not been recovered
+//! ```
+//!
+//! A node's identity does not depend on its configuration, so a running node can still be found and stopped after the
+//! file is edited. The port distinguishes it from a node of another cluster with the same state directory; with port 0
+//! the suffix is omitted.
+//!
+//! Files are replaced atomically (write a temporary file, sync, rename), so a crash leaves either the old or the new
+//! version. All state that outlives the process is in journals (`super::journal`), which have checksums and a second
+//! copy. A lock on the directory prevents a second process with the same id on this host.
+
+use std::fs::{self, File, TryLockError};
+use std::io::{self, Read};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use overlay_cluster::routing::JoinedNodes;
+use overlay_cluster::routing::announcements::incarnation_max;
+use overlay_config::fingerprint::Fingerprint;
+use overlay_config::{Config, join_host_port};
+use overlay_core::NodeId;
+use overlay_core::plural::{agree, plural};
+use overlay_ingest::disk::{Disk, FileChange};
+use parking_lot::Mutex;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use super::journal::{Journal, JournalFiles, file_paths};
+use super::state_disk::StateDisk;
+use super::version::data_fingerprint;
+use overlay_host::os;
+
+const INCARNATION_FILE: &str = "incarnation";
+const ADDRESS_FILE: &str = "address";
+/// The address of the HTTP-only port, if there is one.
+const HTTP_ADDRESS_FILE: &str = "http_address";
+/// The address of the PostgreSQL port, if there is one.
+const POSTGRES_ADDRESS_FILE: &str = "postgres_address";
+const PID_FILE: &str = "pid";
+const FINGERPRINT_FILE: &str = "fingerprint";
+const LOCK_FILE: &str = "lock";
+/// The member table.
+pub const JOINED_FILE: &str = "joined.json";
+/// The catalog.
+pub const DATASETS_FILE: &str = "datasets.json";
+/// The access tokens.
+pub const TOKENS_FILE: &str = "tokens.json";
+/// Lists the files that had no intact copy, until the node has recovered their content.
+const LOST_FILE: &str = "lost";
+const REPLICAS_DIR: &str = "copies";
+const UPLOADS_DIR: &str = "uploads";
+const IMPORTS_DIR: &str = "imports";
+/// The parent of the nodes' directories.
+const NODES_DIR: &str = "nodes";
+
+/// The maximum number of bytes read from a file. All of these files are small.
+const FILE_BYTES_MAX: u64 = 64 << 20;
+
+/// An error in accessing the state directory or a file in it.
+#[derive(Debug, thiserror::Error)]
+pub enum StateError {
+    #[error("cannot read or write {path}")]
+    Io { path: PathBuf, source: io::Error },
+    #[error("{path} cannot be used: {what}; run the release that wrote it, or see docs/operate/disks.md")]
+    Corrupt { path: PathBuf, what: String },
+    #[error(
+        "{dir} has no intact copy of {files}, and no other member is known; all data files are kept. Restore the state \
+         (see docs/operate/disks.md), or remove {dir}/{LOST_FILE} to start with its intact part, which may lack \
+         tables, rows, tokens or members"
+    )]
+    Lost { dir: PathBuf, files: String },
+    #[error("another node with id {id} is running on this host (pid {pid}) and holds the lock {path}")]
+    Locked { id: NodeId, pid: String, path: PathBuf },
+}
+
+fn io_error(path: &Path) -> impl FnOnce(io::Error) -> StateError + '_ {
+    move |source| StateError::Io { path: path.to_owned(), source }
+}
+
+/// One node's directory, locked for as long as this value exists.
+#[derive(Debug)]
+pub struct StateDir {
+    dir: PathBuf,
+    /// The subdirectory for partition metadata.
+    data_dir: PathBuf,
+    fingerprint: Fingerprint,
+    disk: Arc<StateDisk>,
+    lock: File,
+    has_lost_state: AtomicBool,
+    /// The directories of the partitions that are kept although the catalog does not refer to them.
+    orphans: Mutex<Vec<PathBuf>>,
+}
+
+fn node_dir(config: &Config, id: &NodeId) -> PathBuf {
+    let nodes = config.state_dir.join(NODES_DIR);
+    let default_dir = nodes.join(match config.process(id).map_or(0, |process| process.bind_address().1) {
+        0 => id.to_string(),
+        port => format!("{id}@{port}"),
+    });
+    if default_dir.exists() {
+        return default_dir;
+    }
+    // If the port changed, identify the node by its data digest: a node of another cluster has other members or dates.
+    let data_digest = data_fingerprint(config).to_string();
+    let has_node_id = |name: &str| name.split('@').next() == Some(id.as_str());
+    let candidates = fs::read_dir(&nodes).into_iter().flatten().flatten();
+    let candidates =
+        candidates.filter(|entry| entry.file_name().to_str().is_some_and(has_node_id)).map(|entry| entry.path());
+    candidates.filter(|dir| dir.join(&data_digest).is_dir()).min().unwrap_or(default_dir)
+}
+
+impl Drop for StateDir {
+    fn drop(&mut self) {
+        // Closing is not enough, because a child process also holds the open file between fork and exec. If unlocking
+        // fails, closing releases the lock.
+        let _ = self.lock.unlock();
+    }
+}
+
+impl StateDir {
+    /// Creates the node's directory if necessary, locks it, and migrates the state of earlier versions.
+    /// `fingerprint` must be that of `config`.
+    pub fn open(config: &Config, fingerprint: Fingerprint, id: &NodeId, disk: &Disk) -> Result<StateDir, StateError> {
+        let dir = node_dir(config, id);
+        let data_dir = dir.join(fingerprint.data_subset().to_string());
+        let create_result =
+            disk.check_allowed(FileChange::CreateDir, &data_dir).and_then(|()| fs::create_dir_all(&data_dir));
+        create_result.map_err(io_error(&data_dir))?;
+        let lock = lock(&dir, id)?;
+        remove_temporary_files(&dir);
+        remove_temporary_files(&data_dir);
+        // Remove these so that the previous process is not mistaken for this one.
+        let _ = fs::remove_file(dir.join(PID_FILE));
+        let _ = fs::remove_file(dir.join(FINGERPRINT_FILE));
+        let disk = Arc::new(StateDisk::new(disk.clone(), &dir));
+        let state = StateDir {
+            dir,
+            data_dir,
+            fingerprint,
+            disk,
+            lock,
+            has_lost_state: AtomicBool::new(false),
+            orphans: Mutex::default(),
+        };
+        let [incarnation, incarnation_copy] = file_paths(&state.dir.join(INCARNATION_FILE));
+        state.repair_replicated_state(incarnation_copy.exists())?;
+        if !incarnation.exists() && !incarnation_copy.exists() {
+            state.migrate_legacy_state(&config.state_dir, id)?;
+        }
+        state.disk.check();
+        Ok(state)
+    }
+
+    /// Repairs or creates the journals that the node cannot rebuild by itself, and records whether any is lost. They are
+    /// created before the incarnation gets its second copy, so they `must_exist` once that does.
+    fn repair_replicated_state(&self, must_exist: bool) -> Result<(), StateError> {
+        let mut journals = Vec::new();
+        let mut lost_names = Vec::new();
+        for name in [DATASETS_FILE, TOKENS_FILE, JOINED_FILE] {
+            let files = JournalFiles::read(&self.dir.join(name))?;
+            if !files.is_recoverable() && (must_exist || files.exist()) {
+                lost_names.push(name);
+            }
+            journals.push(files);
+        }
+        // The repair removes the evidence, so the loss must be durable first.
+        if !lost_names.is_empty() {
+            self.write(LOST_FILE, lost_names.join(", ").as_bytes())?;
+        }
+        if let Some(names) = self.lost_files() {
+            self.record_loss();
+            let dir = self.dir.display();
+            self.disk.report_recovery(format!(
+                "{dir} had no intact copy of {names}; the node recovers it from other members"
+            ));
+        }
+        journals.iter().try_for_each(|files| files.repair(&self.disk))
+    }
+
+    fn lost_files(&self) -> Option<String> {
+        let path = self.dir.join(LOST_FILE);
+        path.exists().then(|| read_bounded(&path).ok().flatten().unwrap_or_default())
+    }
+
+    /// Fails with [`StateError::Lost`] if state was lost, until it is recovered or the operator has accepted the loss.
+    pub fn check_not_lost(&self) -> Result<(), StateError> {
+        self.lost_files().map_or(Ok(()), |files| Err(StateError::Lost { dir: self.dir.clone(), files }))
+    }
+
+    /// Records that the node has stored the cluster's current state, so that its next start is an ordinary one.
+    pub fn finish_recovery(&self) {
+        if self.has_lost_state() && fs::remove_file(self.dir.join(LOST_FILE)).is_ok() {
+            tracing::info!("recovered the lost state from the other members");
+        }
+    }
+
+    /// Records the directories of the partitions that are kept although the catalog does not refer to them.
+    pub fn set_orphans(&self, mut orphans: Vec<PathBuf>) {
+        orphans.sort();
+        let mut known = self.orphans.lock();
+        for path in orphans.iter().filter(|path| known.binary_search(path).is_err()) {
+            tracing::warn!(path = %path.display(), "keeping a partition that the catalog does not know");
+        }
+        *known = orphans;
+    }
+
+    /// Describes the files that were recovered since the start, and those that belong to no table.
+    pub fn warnings(&self) -> Vec<String> {
+        let mut warnings = self.disk.recoveries();
+        let orphans = self.orphans.lock();
+        if let Some(first) = orphans.first() {
+            let count = plural(orphans.len(), "partition");
+            let verb = agree(orphans.len(), "is", "are");
+            warnings
+                .push(format!("{count} that the catalog does not know {verb} kept, starting with {}", first.display()));
+        }
+        warnings
+    }
+
+    /// Migrates from versions before 0.1.0, which stored a node's state in `STATE_DIR/FINGERPRINT/ID`. Continues from
+    /// the highest incarnation, with the manifest and placement of this configuration. The directories of other
+    /// fingerprints may belong to another cluster, and are left in place.
+    fn migrate_legacy_state(&self, state_dir: &Path, id: &NodeId) -> Result<(), StateError> {
+        let legacy_dir = state_dir.join(self.fingerprint.to_string()).join(id.as_str());
+        // A process of the earlier version may still be running.
+        let legacy_lock = legacy_dir.is_dir().then(|| lock(&legacy_dir, id)).transpose()?;
+        let read_incarnation = |dir: PathBuf| {
+            let text = read_bounded(&dir.join(INCARNATION_FILE)).ok().flatten()?;
+            text.trim().parse::<u64>().ok()
+        };
+        let Some(incarnation) = legacy_dirs(state_dir, id).filter_map(read_incarnation).max() else { return Ok(()) };
+        for file in fs::read_dir(&legacy_dir).into_iter().flatten().flatten() {
+            if Path::new(&file.file_name()).extension().is_some_and(|extension| extension == "json") {
+                // A file that cannot be moved is rebuilt.
+                let _ = fs::rename(file.path(), self.data_dir.join(file.file_name()));
+            }
+        }
+        self.set_incarnation(incarnation)?;
+        drop(legacy_lock);
+        // Leftover files only waste disk space.
+        let _ = fs::remove_dir_all(legacy_dir);
+        tracing::info!(incarnation, "migrated the state of an earlier version");
+        Ok(())
+    }
+
+    /// Records that replicated state could not be read, so that the node does not vote until it has recovered.
+    pub fn record_loss(&self) {
+        self.has_lost_state.store(true, Ordering::Relaxed);
+    }
+
+    /// Returns whether [`StateDir::record_loss`] was called.
+    pub fn has_lost_state(&self) -> bool {
+        self.has_lost_state.load(Ordering::Relaxed)
+    }
+
+    /// Returns the directory's path.
+    pub fn path(&self) -> &Path {
+        &self.dir
+    }
+
+    /// Returns the port of the previous run, unless that run shut down cleanly.
+    pub fn previous_port(&self) -> Option<u16> {
+        self.read_port(ADDRESS_FILE)
+    }
+
+    /// Returns the HTTP-only port of the previous run, unless that run shut down cleanly.
+    pub fn previous_http_port(&self) -> Option<u16> {
+        self.read_port(HTTP_ADDRESS_FILE)
+    }
+
+    fn read_port(&self, file: &str) -> Option<u16> {
+        let address = read_bounded(&self.dir.join(file)).ok().flatten()?;
+        address.trim().rsplit_once(':')?.1.parse().ok()
+    }
+
+    /// Returns the directory for replicas.
+    pub fn replicas_dir(&self) -> PathBuf {
+        self.dir.join(REPLICAS_DIR)
+    }
+
+    /// Returns the directory for uploaded partitions.
+    pub fn uploads_dir(&self) -> PathBuf {
+        self.dir.join(UPLOADS_DIR)
+    }
+
+    /// Returns the directory for the temporary files of imports.
+    pub fn imports_dir(&self) -> PathBuf {
+        self.dir.join(IMPORTS_DIR)
+    }
+
+    /// Increments, stores and returns the incarnation number.
+    pub fn next_incarnation(&self) -> Result<u64, StateError> {
+        let path = self.dir.join(INCARNATION_FILE);
+        // A lost number is harmless, because neighbours report the highest one that they have seen.
+        let previous: u64 = self.load_value(INCARNATION_FILE)?.unwrap_or(0);
+        // The stored number may exceed the highest accepted incarnation by one.
+        if previous > incarnation_max(os::unix_time()) + 1 {
+            let what = format!("{previous} is not a number in the valid range for incarnations");
+            return Err(StateError::Corrupt { path, what });
+        }
+        let next = previous + 1;
+        self.set_incarnation(next)?;
+        Ok(next)
+    }
+
+    /// Stores the incarnation, for example when the cluster has seen a higher one than this directory.
+    pub fn set_incarnation(&self, incarnation: u64) -> Result<(), StateError> {
+        self.store_value(INCARNATION_FILE, &incarnation)
+    }
+
+    /// Publishes this node's address, process id and configuration fingerprint to local processes.
+    pub fn write_address(&self, address: &str, pid: u32) -> Result<(), StateError> {
+        self.write(FINGERPRINT_FILE, self.fingerprint.to_string().as_bytes())?;
+        self.write(ADDRESS_FILE, address.as_bytes())?;
+        self.write(PID_FILE, format!("{pid}\n").as_bytes())
+    }
+
+    /// Publishes the address of the HTTP-only port.
+    pub fn write_http_address(&self, address: &str) -> Result<(), StateError> {
+        self.write(HTTP_ADDRESS_FILE, address.as_bytes())
+    }
+
+    /// Publishes the address of the PostgreSQL port.
+    pub fn write_postgres_address(&self, address: &str) -> Result<(), StateError> {
+        self.write(POSTGRES_ADDRESS_FILE, address.as_bytes())
+    }
+
+    /// Removes the published addresses and process id.
+    pub fn remove_address(&self) {
+        for file in [ADDRESS_FILE, HTTP_ADDRESS_FILE, POSTGRES_ADDRESS_FILE, PID_FILE] {
+            // Errors are harmless, because the lock determines whether the node is running.
+            let _ = fs::remove_file(self.dir.join(file));
+        }
+        // On a full disk, the next start needs the space of these files.
+        self.disk.check();
+    }
+
+    /// Returns the path of a file that is valid only for the configured datasets, members and dates.
+    pub fn data_file(&self, name: &str) -> PathBuf {
+        self.data_dir.join(name)
+    }
+
+    /// Returns the disk that the directory is on.
+    pub fn disk(&self) -> &Arc<StateDisk> {
+        &self.disk
+    }
+
+    /// Stores a value that is valid for any configuration.
+    pub fn store_value<T: Serialize>(&self, name: &str, value: &T) -> Result<(), StateError> {
+        Journal::store(self.dir.join(name), &self.disk, value)
+    }
+
+    /// Returns the value that [`StateDir::store_value`] stored under a file name, if there is one.
+    pub fn load_value<T: DeserializeOwned>(&self, name: &str) -> Result<Option<T>, StateError> {
+        Ok(Journal::open::<T, ()>(self.dir.join(name), &self.disk)?.1.map(|(value, _)| value))
+    }
+
+    fn write(&self, name: &str, bytes: &[u8]) -> Result<(), StateError> {
+        let path = self.dir.join(name);
+        self.disk.replace(&path, bytes).map_err(io_error(&path))
+    }
+}
+
+fn load_from<T: DeserializeOwned>(path: PathBuf) -> Result<Option<T>, StateError> {
+    JournalFiles::read(&path)?.value()
+}
+
+/// Locks a directory. Fails if another process holds the lock.
+fn lock(dir: &Path, id: &NodeId) -> Result<File, StateError> {
+    let path = dir.join(LOCK_FILE);
+    let lock = File::create(&path).map_err(io_error(&path))?;
+    match lock.try_lock() {
+        Ok(()) => Ok(lock),
+        Err(TryLockError::WouldBlock) => {
+            let pid = fs::read_to_string(dir.join(PID_FILE)).unwrap_or_default().trim().to_owned();
+            Err(StateError::Locked { id: id.clone(), pid, path })
+        }
+        Err(TryLockError::Error(source)) => Err(StateError::Io { path, source }),
+    }
+}
+
+/// Returns the directories in which versions before 0.1.0 stored a node's state, one per fingerprint.
+fn legacy_dirs(state_dir: &Path, id: &NodeId) -> impl Iterator<Item = PathBuf> {
+    let is_fingerprint = |name: &str| name.len() == 16 && name.bytes().all(|byte| byte.is_ascii_hexdigit());
+    let entries = fs::read_dir(state_dir).into_iter().flatten().flatten();
+    let fingerprint_dirs = entries.filter(move |entry| entry.file_name().to_str().is_some_and(is_fingerprint));
+    let node_dirs = fingerprint_dirs.map(move |entry| entry.path().join(id.as_str()));
+    node_dirs.filter(|dir| dir.join(INCARNATION_FILE).is_file())
+}
+
+/// Removes the temporary files of a killed process, whose names begin with a dot. Errors are ignored, because such
+/// files only waste disk space.
+fn remove_temporary_files(dir: &Path) {
+    let files = fs::read_dir(dir).into_iter().flatten().flatten();
+    for file in files.filter(|file| file.file_name().to_string_lossy().starts_with('.')) {
+        let _ = fs::remove_file(file.path());
+    }
+}
+
+/// Returns the address that a local node published, or `None` if it is not running.
+pub fn local_address(config: &Config, id: &NodeId) -> Option<String> {
+    let path = node_dir(config, id).join(ADDRESS_FILE);
+    read_bounded(&path).ok().flatten().map(|text| text.trim().to_owned())
+}
+
+/// Returns the address at which a configured process can be dialled. For port 0, this is the address that the process
+/// wrote to `state_dir` after binding.
+pub fn dial_address(config: &Config, id: &NodeId) -> Option<String> {
+    let process = config.process(id)?;
+    match process.port {
+        0 => local_address(config, id),
+        port => Some(join_host_port(&process.host, port)),
+    }
+}
+
+/// Returns the process id that a local node published, or `None` if it is not running.
+pub fn local_pid(config: &Config, id: &NodeId) -> Option<u32> {
+    let path = node_dir(config, id).join(PID_FILE);
+    read_bounded(&path).ok().flatten().and_then(|text| text.trim().parse().ok())
+}
+
+/// Returns the configuration fingerprint of a local node, or `None` if it is not running.
+pub fn local_fingerprint(config: &Config, id: &NodeId) -> Option<String> {
+    let path = node_dir(config, id).join(FINGERPRINT_FILE);
+    read_bounded(&path).ok().flatten().filter(|_| is_locked(config, id))
+}
+
+/// Returns the member table that a local node stored last.
+pub fn local_joined_nodes(config: &Config, id: &NodeId) -> JoinedNodes {
+    load_from(node_dir(config, id).join(JOINED_FILE)).ok().flatten().unwrap_or_default()
+}
+
+/// Returns whether a process holds the lock on the node's directory.
+pub fn is_locked(config: &Config, id: &NodeId) -> bool {
+    let path = node_dir(config, id).join(LOCK_FILE);
+    File::open(path).is_ok_and(|lock| matches!(lock.try_lock(), Err(TryLockError::WouldBlock)))
+}
+
+fn read_bounded(path: &Path) -> Result<Option<String>, StateError> {
+    let file = match File::open(path) {
+        Ok(file) => file,
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        Err(error) => return Err(io_error(path)(error)),
+    };
+    let mut text = String::new();
+    file.take(FILE_BYTES_MAX).read_to_string(&mut text).map_err(io_error(path))?;
+    Ok(Some(text))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::AtomicUsize;
+    use std::time::Duration;
+
+    use overlay_cluster::routing::Replicas;
+    use tempfile::TempDir;
+
+    use super::*;
+
+    impl StateDir {
+        fn store<T: Serialize>(&self, name: &str, value: &T) -> Result<(), StateError> {
+            Journal::store(self.data_file(name), &self.disk, value)
+        }
+
+        fn load<T: DeserializeOwned>(&self, name: &str) -> Result<Option<T>, StateError> {
+            load_from(self.data_file(name))
+        }
+    }
+
+    fn fingerprint(config: &Config) -> Fingerprint {
+        crate::version::fingerprint(config, "1.0.0")
+    }
+
+    fn open(config: &Config, id: &NodeId, disk: &Disk) -> Result<StateDir, StateError> {
+        StateDir::open(config, fingerprint(config), id, disk)
+    }
+
+    /// Returns a configuration of six processes with its state in `root`.
+    fn config(root: &TempDir) -> Config {
+        let mut config = Config::parse(include_str!("../../../configs/one_host.json"), "one_host.json").unwrap();
+        config.state_dir = root.path().to_owned();
+        config
+    }
+
+    #[test]
+    fn counts_starts_and_rejects_second_process() {
+        let root = tempfile::tempdir().unwrap();
+        let config = config(&root);
+        let id = NodeId::from("A");
+        for start in 1..=3 {
+            let state = open(&config, &id, &Disk::default()).unwrap();
+            assert_eq!(state.next_incarnation().unwrap(), start);
+            assert!(matches!(open(&config, &id, &Disk::default()), Err(StateError::Locked { .. })));
+            assert!(is_locked(&config, &id));
+            let half_written = state.data_dir.join(".manifest.json.x1Y2z3");
+            fs::write(&half_written, "{").unwrap();
+            drop(state);
+            drop(open(&config, &id, &Disk::default()).unwrap());
+            assert!(!half_written.exists());
+        }
+        assert!(!is_locked(&config, &id));
+        let other = open(&config, &NodeId::from("B"), &Disk::default()).unwrap();
+        assert_eq!(other.next_incarnation().unwrap(), 1);
+    }
+
+    /// The incarnation survives changes to the configuration. The manifest survives only if the dates and members stay
+    /// the same.
+    #[test]
+    fn identity_survives_configuration_change() {
+        let root = tempfile::tempdir().unwrap();
+        let id = NodeId::from("A");
+        let start = |change: &dyn Fn(&mut Config)| {
+            let mut config = config(&root);
+            change(&mut config);
+            let state = open(&config, &id, &Disk::default()).unwrap();
+            let manifest = state.load::<u32>("manifest.json").unwrap();
+            state.store("manifest.json", &7).unwrap();
+            (state.next_incarnation().unwrap(), manifest)
+        };
+        assert_eq!(start(&|_| {}), (1, None));
+        assert_eq!(start(&|config| config.replicas = Replicas::All), (2, Some(7)));
+        let change_port = |config: &mut Config| config.processes.get_mut(&id).unwrap().port = 60_066;
+        assert_eq!(start(&change_port), (3, Some(7)), "a different port");
+        assert_eq!(start(&|config| config.teams.retain(|team, _| team.as_str() == "green")), (4, None));
+        let other_cluster = |config: &mut Config| {
+            change_port(config);
+            config.processes.retain(|other, _| *other == id);
+        };
+        assert_eq!(start(&other_cluster), (1, None), "a node of another cluster on the same host");
+    }
+
+    #[test]
+    fn migrates_state_of_earlier_version() {
+        let root = tempfile::tempdir().unwrap();
+        let config = config(&root);
+        let id = NodeId::from("A");
+        let fingerprint = fingerprint(&config).to_string();
+        let own_dir = root.path().join(fingerprint).join("A");
+        let other_dir = root.path().join("0123456789abcdef/A");
+        for (dir, incarnation, manifest) in [(&own_dir, "5", "1"), (&other_dir, "9\n", "2")] {
+            fs::create_dir_all(dir.join("spool")).unwrap();
+            fs::write(dir.join("incarnation"), incarnation).unwrap();
+            fs::write(dir.join("manifest.json"), manifest).unwrap();
+        }
+        let legacy_lock = lock(&own_dir, &id).unwrap();
+        assert!(matches!(open(&config, &id, &Disk::default()), Err(StateError::Locked { .. })));
+        drop(legacy_lock);
+        let state = open(&config, &id, &Disk::default()).unwrap();
+        assert_eq!((state.next_incarnation().unwrap(), state.load::<u32>("manifest.json").unwrap()), (10, Some(1)));
+        assert!(
+            !own_dir.exists() && other_dir.join("manifest.json").exists(),
+            "the other directory may belong to another cluster"
+        );
+    }
+
+    #[test]
+    fn continues_from_highest_accepted_incarnation() {
+        let root = tempfile::tempdir().unwrap();
+        let state = open(&config(&root), &NodeId::from("A"), &Disk::default()).unwrap();
+        let now = os::unix_time();
+        // The highest incarnation that a peer could claim for this node, plus the increment that supersedes it.
+        state.set_incarnation(incarnation_max(now) + 1).unwrap();
+        let next = state.next_incarnation().unwrap();
+        assert!(
+            next <= incarnation_max(now + Duration::from_secs(2)),
+            "neighbours accept the incarnation two seconds later"
+        );
+    }
+
+    /// Simulates a power failure at each step of a write.
+    #[test]
+    fn interrupted_write_leaves_old_or_new_value() {
+        let root = tempfile::tempdir().unwrap();
+        let steps_left = Arc::new(AtomicUsize::new(usize::MAX));
+        let gate_steps_left = Arc::clone(&steps_left);
+        let failing_disk = Disk::gated(move |_, _| {
+            let step = gate_steps_left.fetch_update(Ordering::SeqCst, Ordering::SeqCst, |left| left.checked_sub(1));
+            step.map(drop).map_err(|_| io::Error::other("simulated power failure"))
+        });
+        let state = open(&config(&root), &NodeId::from("A"), &failing_disk).unwrap();
+        let mut previous = None;
+        let mut failure_count = 0;
+        for value in 0..80 {
+            steps_left.store(value % 8, Ordering::SeqCst);
+            let store_result = state.store_value("datasets.json", &vec![value; 999]);
+            failure_count += usize::from(store_result.is_err());
+            steps_left.store(usize::MAX, Ordering::SeqCst);
+            let loaded = state.load_value::<Vec<usize>>("datasets.json").unwrap();
+            let new = Some(vec![value; 999]);
+            assert!(loaded == new || (store_result.is_err() && loaded == previous), "{value}");
+            previous = loaded;
+        }
+        assert_eq!(failure_count, 40, "half of the failure points precede the end of the write");
+    }
+
+    #[test]
+    fn round_trips_values_and_reports_corruption() {
+        let root = tempfile::tempdir().unwrap();
+        let state = open(&config(&root), &NodeId::from("A"), &Disk::default()).unwrap();
+        assert_eq!(state.load::<Vec<u32>>("list.json").unwrap(), None);
+        state.store("list.json", &vec![1, 2, 3]).unwrap();
+        assert_eq!(state.load::<Vec<u32>>("list.json").unwrap(), Some(vec![1, 2, 3]));
+        fs::write(state.data_dir.join("list.json"), "[1, 2").unwrap();
+        assert_eq!(state.load::<Vec<u32>>("list.json").unwrap(), Some(vec![1, 2, 3]));
+        let error = state.load::<String>("list.json").unwrap_err();
+        assert!(error.to_string().contains("list.json"), "{error}");
+        state.set_incarnation(u64::MAX).unwrap();
+        assert!(state.next_incarnation().unwrap_err().to_string().contains("not a number"));
+    }
+}
