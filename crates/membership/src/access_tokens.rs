@@ -45,24 +45,37 @@ impl TokenReplica {
     }
 }
 
+/// Reads and changes the access tokens. Each call takes the membership lock; the handle does not hold it.
+#[derive(Clone, Copy)]
+pub struct TokensHandle<'a> {
+    membership: &'a Membership,
+}
+
 impl Membership {
+    /// Returns the handle to the access tokens.
+    pub fn tokens(&self) -> TokensHandle<'_> {
+        TokensHandle { membership: self }
+    }
+}
+
+impl TokensHandle<'_> {
     /// Returns the live table of access tokens.
-    pub fn access_tokens(&self) -> Arc<RwLock<TokenTable>> {
-        Arc::clone(&self.lock().tokens.table)
+    pub fn table(&self) -> Arc<RwLock<TokenTable>> {
+        Arc::clone(&self.membership.lock().tokens.table)
     }
 
     /// Applies new tokens and revocations. They take effect even if they cannot be stored yet.
-    pub fn merge_access_tokens(&self, tokens: Vec<AccessToken>) {
+    pub fn merge(&self, tokens: Vec<AccessToken>) {
         if tokens.is_empty() {
             return;
         }
         {
-            let replica = &mut self.lock().tokens;
+            let replica = &mut self.membership.lock().tokens;
             if !replica.table.write().merge(tokens) {
                 return;
             }
             replica.save();
         }
-        self.announce_self();
+        self.membership.announce_self();
     }
 }

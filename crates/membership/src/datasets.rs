@@ -5,7 +5,7 @@
 use std::sync::Arc;
 
 use overlay_cluster::consensus::Ledger;
-use overlay_cluster::datasets::{Author, ChangeId, DatasetCatalog, EntryPatch, Proposal, WriterId};
+use overlay_cluster::datasets::{DatasetCatalog, EntryPatch, Proposal, WriterId};
 use overlay_core::NodeId;
 use overlay_transport::services::SharedStateUpdate;
 use serde::{Deserialize, Serialize};
@@ -31,7 +31,7 @@ pub(crate) struct CatalogReplica {
     writer_number: u64,
     last_proposal: Option<Proposal>,
     /// The catalog that will be proposed once its new partitions have reached the nodes they are placed on.
-    pending_catalog: Option<Arc<DatasetCatalog>>,
+    pub(crate) pending_catalog: Option<Arc<DatasetCatalog>>,
 }
 
 /// One line of the journal. The ledger shares it with the catalog, so that both change atomically.
@@ -109,7 +109,7 @@ impl CatalogReplica {
     }
 
     /// Returns the id under which to write the next change.
-    fn next_writer(&mut self, me: &NodeId) -> WriterId {
+    pub(crate) fn next_writer(&mut self, me: &NodeId) -> WriterId {
         // Another Leader may still commit a proposal that was discarded here. Switch to a new writer id, because later
         // changes under the old id would wrongly claim to include that proposal.
         if self.last_proposal.take().is_some_and(|proposal| !self.catalog.has_committed(&proposal)) {
@@ -195,25 +195,6 @@ impl CatalogReplica {
 }
 
 impl Membership {
-    /// Returns the catalog.
-    pub fn datasets(&self) -> Arc<DatasetCatalog> {
-        Arc::clone(self.lock().datasets.catalog())
-    }
-
-    /// Returns the catalog and the identity with which to write `change` to it.
-    pub fn begin_change(&self, change: ChangeId) -> (Arc<DatasetCatalog>, Author) {
-        let datasets = &mut self.lock().datasets;
-        let writer = datasets.next_writer(&self.me);
-        (Arc::clone(datasets.catalog()), Author { node: self.me.clone(), writer, change, unix_ms: self.unix_ms() })
-    }
-
-    /// Includes the partitions of `next` in the placement, in addition to those of the catalog. `None` removes them
-    /// again.
-    pub fn set_pending_catalog(&self, next: Option<DatasetCatalog>) {
-        self.lock().datasets.pending_catalog = next.map(Arc::new);
-        self.announce_self();
-    }
-
     /// Returns whether the neighbour announced a different catalog, proposal, member table or partition lists.
     pub fn shared_state_differs_from(&self, neighbor: &NodeId) -> bool {
         let state = self.lock();
@@ -252,13 +233,13 @@ impl Membership {
     /// committed entries, else the proposal, else partition lists.
     pub fn exchange_shared(&self, mut incoming: SharedStateUpdate) -> SharedStateUpdate {
         self.merge_member_table(std::mem::take(&mut incoming.joined_nodes));
-        self.merge_access_tokens(incoming.tokens);
+        self.tokens().merge(incoming.tokens);
         self.merge_datasets(&incoming.entries, &incoming.proposal);
         self.merge_inventories(incoming.inventories);
         let mut response = self.shared_summary();
-        let catalog = self.datasets();
+        let catalog = self.catalog().current();
         if response.tokens_digest != incoming.tokens_digest {
-            response.tokens = self.access_tokens().read().to_vec();
+            response.tokens = self.tokens().table().read().to_vec();
         }
         if !response.has_payload() {
             response.entries = catalog.patches_for(&incoming.catalog);

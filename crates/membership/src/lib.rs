@@ -4,6 +4,9 @@
 //! component of `MembershipState` has its own module. That module also defines the methods that use the component: they
 //! take the lock, update the state and announce the result. The crate does not depend on DataFusion.
 //!
+//! [`Membership`] itself covers the members, their links and the Leader. Three handles cover the rest:
+//! [`Membership::catalog`], [`Membership::tokens`] and [`Membership::placement`].
+//!
 //! State:
 //!
 //! - `local_state`: this node's own announcement.
@@ -50,6 +53,7 @@
 #![cfg_attr(test, allow(clippy::disallowed_methods))]
 
 mod access_tokens;
+mod catalog;
 pub mod catalog_snapshot;
 pub mod context;
 mod datasets;
@@ -69,6 +73,7 @@ mod peer_state;
 mod pinned_partitions;
 mod placement;
 pub mod probing;
+mod replica_locations;
 mod synchronization;
 pub mod token_authority;
 pub mod unassigned_days;
@@ -100,6 +105,8 @@ use overlay_runtime::change_signal::ChangeSignal;
 use overlay_runtime::environment::WallClock;
 use overlay_runtime::state_dir::{StateDir, StateError};
 
+pub use access_tokens::TokensHandle;
+pub use catalog::CatalogHandle;
 pub use inventories::has_stored_list;
 use lease::Lease;
 use liveness::LivenessTable;
@@ -109,6 +116,7 @@ pub use local_state::ServedPartitions;
 use member_table::MemberTable;
 use pinned_partitions::SnapshotReaders;
 use placement::Placer;
+pub use replica_locations::PlacementHandle;
 pub use synchronization::AGREEMENT_TIMEOUT;
 use synchronization::Synchronization;
 
@@ -302,11 +310,6 @@ impl Membership {
     /// Returns a handle that is notified whenever announcements may be queued for the neighbour.
     pub fn link_notifier(&self, neighbor: &NodeId) -> Arc<Notify> {
         self.lock().neighbors.notifier(neighbor)
-    }
-
-    /// Subscribes to changes of the placement.
-    pub fn placement_changes(&self) -> watch::Receiver<Option<Arc<Placement>>> {
-        self.placement.subscribe()
     }
 
     /// Subscribes to changes of the membership state.

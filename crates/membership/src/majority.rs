@@ -41,7 +41,7 @@ impl MembershipState {
     }
 
     /// Returns the votes that a decision may rest on.
-    fn deciding_view(&self) -> View<'_> {
+    pub(crate) fn deciding_view(&self) -> View<'_> {
         self.view(|peer| self.has_same_commits(peer))
     }
 
@@ -106,24 +106,6 @@ impl Membership {
             _ => {}
         }
         state.consensus = consensus;
-    }
-
-    /// Starts replicating a proposal. Returns false if this node no longer leads, or if another change came first.
-    pub fn propose(&self, proposal: Proposal) -> bool {
-        {
-            let mut state = self.lock();
-            let mut consensus = state.consensus.clone();
-            if !self.is_leader()
-                || !state.datasets.catalog().is_committable(&proposal)
-                || !consensus.propose(proposal.stamp().clone(), &state.deciding_view())
-            {
-                return false;
-            }
-            state.consensus = consensus;
-            state.datasets.propose(proposal);
-        }
-        self.announce_self();
-        true
     }
 
     /// Waits until this Leader has every acknowledged change, a quorum has stored its state, and the reachable members
@@ -210,17 +192,6 @@ impl Membership {
             }
         }
         Failure::new(Reason::NoMajority, message).with_node(&self.me)
-    }
-
-    /// Returns whether no later change can be based on an older catalog than this node's. Until then, partitions that
-    /// this catalog has dropped may be needed again.
-    pub fn is_catalog_final(&self) -> bool {
-        let state = self.lock();
-        let ledger = state.consensus.ledger();
-        let has_stored = |vote: &Vote| vote.is_stored && vote.ledger.position == ledger.position;
-        state.sync.is_synchronized((self.clock)())
-            && ledger.can_vote()
-            && state.consensus.intersects_every_quorum(&state.deciding_view(), has_stored)
     }
 
     /// Returns whether the majority depends on members that can store votes but no partitions.

@@ -21,7 +21,7 @@ pub(crate) struct MemberTable {
     nodes: JoinedNodes,
     digest: u64,
     /// The partitions that other members held when this node learned of its removal.
-    handed_over: BTreeSet<PartitionId>,
+    pub(crate) handed_over: BTreeSet<PartitionId>,
     has_unsaved_changes: bool,
 }
 
@@ -113,11 +113,6 @@ impl Membership {
         self.config.is_removable(&self.me) && self.lock().members.nodes().has_state(&self.me, JoinState::Left)
     }
 
-    /// Returns the partitions that other members held when this node learned of its removal.
-    pub fn handed_over_partitions(&self) -> BTreeSet<PartitionId> {
-        self.lock().members.handed_over.clone()
-    }
-
     /// Records that a neighbour is linked to another process with this node's id. Ignored while this process has a link
     /// of its own: the member table then decides between the two processes, so that only one of them stops.
     pub fn record_id_rejection(&self, neighbor: &NodeId) {
@@ -140,27 +135,6 @@ impl Membership {
             )),
             None => state.neighbors.id_rejected_by().map(|neighbor| format!("{neighbor} has a link to it")),
         }
-    }
-
-    /// Returns the partitions that are placed on a member, or that it last announced.
-    pub fn partitions_attributed_to(&self, id: &NodeId) -> BTreeSet<PartitionId> {
-        let state = self.lock();
-        let placed = state.placer.current().into_iter().flat_map(|placement| placement.partitions_on(id));
-        let announced = state.announcements.get_including_expired(id).into_iter();
-        let announced = announced
-            .flat_map(|announcement| announcement.loaded_partitions.iter().chain(announcement.stored_replicas.iter()));
-        announced.chain(state.inventories.manifest().served_by(id)).copied().chain(placed).collect()
-    }
-
-    /// Returns the partitions that a live member other than `id` can supply.
-    pub fn partitions_available_without(&self, id: &NodeId) -> BTreeSet<PartitionId> {
-        let state = self.lock();
-        let mut available = BTreeSet::new();
-        for announcement in state.announcements.iter().filter(|announcement| announcement.origin != *id) {
-            available.extend(announcement.loaded_partitions.iter().chain(announcement.stored_replicas.iter()).copied());
-            available.extend(announcement.partition_list.iter().flat_map(|known| known.iter().map(|known| known.id)));
-        }
-        available
     }
 
     /// Updates a member's entry. The change is on this node's disk when the call returns.

@@ -38,6 +38,14 @@ impl SnapshotReaders {
         self.pinned = None;
     }
 
+    /// Keeps a snapshot in use for [`HOLD_TIME`].
+    pub(crate) fn hold(&mut self, snapshot: Arc<CatalogSnapshot>, now: Moment) {
+        self.held.retain(|(other, _)| !Arc::ptr_eq(other, &snapshot));
+        if self.held.len() < HELD_MAX {
+            self.held.push((snapshot, now + HOLD_TIME));
+        }
+    }
+
     fn forget_unused(&mut self, now: Moment) {
         self.held.retain(|(_, until)| now < *until);
         if self.snapshots.extract_if(.., |snapshot| snapshot.strong_count() == 0).count() > 0 {
@@ -61,16 +69,6 @@ impl SnapshotReaders {
 }
 
 impl Membership {
-    /// Treats a snapshot as being in use for a while. This serves clients that read its partitions in separate calls.
-    pub fn hold_snapshot(&self, snapshot: Arc<CatalogSnapshot>) {
-        let until = (self.clock)() + HOLD_TIME;
-        let held = &mut self.lock().readers.held;
-        held.retain(|(other, _)| !Arc::ptr_eq(other, &snapshot));
-        if held.len() < HELD_MAX {
-            held.push((snapshot, until));
-        }
-    }
-
     /// Returns the partitions that only older snapshots contain, in ascending order.
     pub(crate) fn pinned_partitions(&self, state: &mut MembershipState, now: Moment) -> Arc<Vec<PartitionId>> {
         state.readers.forget_unused(now);

@@ -321,14 +321,4 @@ impl Membership {
         };
         CatalogSnapshot::build(&expected, state.announcements.iter(), state.inventories.manifest(), added_datasets)
     }
-
-    /// Returns the current catalog of all partitions.
-    pub fn catalog(&self) -> Arc<CatalogSnapshot> {
-        self.catalog_snapshot(&mut self.lock())
-    }
-
-    /// Returns the current placement.
-    pub fn placement(&self) -> Option<Arc<Placement>> {
-        self.lock().placer.current().cloned()
-    }
 }

@@ -58,5 +58,5 @@ pub async fn confirm_on_leader(node: &NodeContext, token: &AccessToken) -> Resul
 
 /// Fails unless the token is valid in this node's replica, which the caller must know to be current.
 pub fn check_valid(node: &NodeContext, token: &AccessToken) -> Result<(), Failure> {
-    valid_token(&node.membership.access_tokens().read(), &token.hash, os::unix_time()).map(drop)
+    valid_token(&node.membership.tokens().table().read(), &token.hash, os::unix_time()).map(drop)
 }

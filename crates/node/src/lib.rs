@@ -158,8 +158,13 @@ impl Node {
     /// Returns the state directory to dispose of after shutdown, if this node was removed from the cluster.
     pub fn retired_directory(&self) -> Option<RetiredDirectory> {
         let membership = &self.context.membership;
-        let retired =
-            || RetiredDirectory::new(membership.config(), membership.state_dir(), membership.handed_over_partitions());
+        let retired = || {
+            RetiredDirectory::new(
+                membership.config(),
+                membership.state_dir(),
+                membership.placement().handed_over_partitions(),
+            )
+        };
         membership.has_left().then(retired)
     }
 

@@ -242,7 +242,7 @@ impl Node {
         let access = Arc::new(AccessControl {
             key: key.clone(),
             authenticator: tls.as_ref().map(|_| Authenticator {
-                tokens: context.membership.access_tokens(),
+                tokens: context.membership.tokens().table(),
                 authority: Arc::new(LeaderAuthority {
                     node: Arc::clone(&context),
                     connector: Arc::clone(&environment.connector),

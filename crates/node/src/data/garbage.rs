@@ -83,7 +83,7 @@ struct Unreferenced {
 impl GarbageCollector {
     /// Starts from the stored catalog. Call it before the node exchanges catalogs, so that it sees what they drop.
     pub fn new(membership: Arc<Membership>, uploads: Arc<Uploads>, data: Option<Arc<HostData>>) -> GarbageCollector {
-        let catalog = membership.datasets();
+        let catalog = membership.catalog().current();
         let mut shared = catalog.referenced_partitions();
         let is_catalog_lost = membership.state_dir().has_lost_state() || catalog.iter().next().is_none();
         for files in data.iter().map(|data| &**data.replicas()).chain([uploads.files()]) {
@@ -117,7 +117,7 @@ impl GarbageCollector {
                 _ = ticks.tick() => {}
                 // Frequent appends supersede a partition in less than one interval.
                 Ok(()) = changes.changed() => {
-                    if Arc::ptr_eq(&self.catalog, &self.membership.datasets()) && was_agreed == self.is_agreed() {
+                    if Arc::ptr_eq(&self.catalog, &self.membership.catalog().current()) && was_agreed == self.is_agreed() {
                         continue;
                     }
                 }
@@ -132,16 +132,16 @@ impl GarbageCollector {
 
     /// Returns whether all reachable members have stored this node's catalog.
     fn is_agreed(&self) -> bool {
-        self.membership.members_lacking_catalog().is_empty() && self.membership.is_synchronized()
+        self.membership.catalog().lacking_members().is_empty() && self.membership.is_synchronized()
     }
 
     /// Updates the marks and the set of unreferenced files.
     fn follow_catalog(&mut self) {
-        let catalog = self.membership.datasets();
-        let is_final = self.membership.is_catalog_final();
+        let catalog = self.membership.catalog().current();
+        let is_final = self.membership.catalog().is_final();
         let is_agreed = self.is_agreed();
         // Both must describe `catalog`, and not a later one.
-        let is_current = Arc::ptr_eq(&catalog, &self.membership.datasets());
+        let is_current = Arc::ptr_eq(&catalog, &self.membership.catalog().current());
         let referenced = catalog.referenced_partitions();
         let committed = committed_partitions(&catalog);
 
@@ -154,7 +154,7 @@ impl GarbageCollector {
             self.shared.extend(referenced.iter().chain(&stored));
         }
 
-        let placement = self.membership.placement();
+        let placement = self.membership.placement().current();
         let now = Instant::now();
         let mut previous = std::mem::take(&mut self.unreferenced);
         let mut unreferenced = BTreeMap::new();
@@ -186,7 +186,7 @@ impl GarbageCollector {
             }
             unreferenced.insert((kind, id), file);
         }
-        if is_final && is_current && !self.membership.members_lacking_catalog().contains(self.membership.me()) {
+        if is_final && is_current && !self.membership.catalog().lacking_members().contains(self.membership.me()) {
             self.membership.state_dir().finish_recovery();
             self.membership.state_dir().set_orphans(orphans);
         }
@@ -268,8 +268,8 @@ impl GarbageCollector {
 
     async fn delete(&mut self, kind: FileKind, id: PartitionId, reason: &'static str, threads: Threads) {
         // A write may have begun during the previous deletion. The next pass takes it into account.
-        if !Arc::ptr_eq(&self.catalog, &self.membership.datasets())
-            || is_placed(self.membership.placement().as_deref(), &id)
+        if !Arc::ptr_eq(&self.catalog, &self.membership.catalog().current())
+            || is_placed(self.membership.placement().current().as_deref(), &id)
         {
             return;
         }

@@ -103,7 +103,7 @@ impl DatasetWriter {
     fn is_known(&self, id: &PartitionId) -> bool {
         let membership = &self.node.membership;
         self.exchange.uploads.entry(id).is_some()
-            || membership.catalog().entry(id).is_some()
+            || membership.catalog().snapshot().entry(id).is_some()
             || membership.with_announcements(|nodes| {
                 nodes.iter().any(|node| nodes.is_reachable(&node.origin) && node.stored_replicas.contains(id))
             })
@@ -112,7 +112,7 @@ impl DatasetWriter {
     /// Fails unless the partition belongs to a table that the caller may use.
     pub(super) fn check_download(&self, caller: &Principal, id: &PartitionId) -> Result<(), Failure> {
         let Some(token) = caller.token().filter(|token| !token.tables.is_unrestricted()) else { return Ok(()) };
-        let catalog = self.node.membership.catalog();
+        let catalog = self.node.membership.catalog().snapshot();
         let mut tables = catalog.tables().iter().zip(catalog.manifests());
         match tables.any(|(table, manifest)| token.tables.includes(&table.name) && manifest.entry(id).is_some()) {
             true => Ok(()),

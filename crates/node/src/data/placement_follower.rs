@@ -71,7 +71,7 @@ pub async fn follow_placement(
     data: Arc<HostData>,
 ) -> Result<Infallible, LoadError> {
     let membership = Arc::clone(&exchange.node.membership);
-    let mut placements = membership.placement_changes();
+    let mut placements = membership.placement().changes();
     let mut changes = membership.changes();
     let mut reloaders = DatasetReloader::for_each_dataset(&membership, &store, &data, exchange.threads);
     let loader = Loader { exchange, membership, store, data, deferred: Mutex::default() };
@@ -162,7 +162,7 @@ impl Loader {
     fn required_partitions(&self, placement: &Placement) -> BTreeSet<PartitionId> {
         let local: BTreeSet<PartitionId> =
             self.data.datasets().iter().flat_map(|dataset| partition_ids(dataset)).collect();
-        let catalog = self.membership.catalog();
+        let catalog = self.membership.catalog().snapshot();
         let must_fetch = |id: &PartitionId| {
             // Partitions of added datasets have no source files on any host.
             if placement.added.contains(id) {
@@ -183,7 +183,7 @@ impl Loader {
 
     /// Returns whether all nodes on which the partition is placed are serving it.
     fn is_fully_replicated(&self, placement: &Placement, id: &PartitionId) -> bool {
-        placement.replica_nodes.get(id).is_some_and(|nodes| self.membership.is_held_by_all(id, nodes))
+        placement.replica_nodes.get(id).is_some_and(|nodes| self.membership.placement().is_held_by_all(id, nodes))
     }
 
     /// Loads the partitions in `due` that are not loaded yet. Returns those that could not be obtained, with the cause.

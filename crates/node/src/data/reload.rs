@@ -180,7 +180,7 @@ impl DatasetReloader {
     /// Returns whether the cluster no longer needs this partition: either all replica nodes store its date under
     /// another id, or the date no longer exists.
     fn is_replaced(&self, id: &PartitionId, placement: &Placement) -> bool {
-        let catalog = self.membership.catalog();
+        let catalog = self.membership.catalog().snapshot();
         // A partition that is not in the catalog yet may belong to this dataset.
         let is_in_dataset =
             |other: &PartitionId| catalog.entry(other).is_none_or(|entry| entry.partition.dataset == self.dataset);
@@ -189,7 +189,7 @@ impl DatasetReloader {
             return false;
         }
         let is_stored_successor = |(placed, replica_nodes): (&PartitionId, &Vec<NodeId>)| {
-            placed != id && self.membership.is_held_by_all(placed, replica_nodes)
+            placed != id && self.membership.placement().is_held_by_all(placed, replica_nodes)
         };
         let same_date = PartitionId { digest: 0, ..*id }..=PartitionId { digest: u128::MAX, ..*id };
         placement.replica_nodes.range(same_date).filter(|(placed, _)| has_same_date(placed)).all(is_stored_successor)

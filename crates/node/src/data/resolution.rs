@@ -56,7 +56,7 @@ pub async fn merge_concurrent_changes(writer: Arc<DatasetWriter>) -> Infallible 
 impl DatasetWriter {
     /// Merges every table that has several sides and needs no decision.
     pub(super) async fn merge_tables(&self) {
-        let catalog = self.node.membership.datasets();
+        let catalog = self.node.membership.catalog().current();
         self.failed_merges.lock().retain(|name, _| catalog.get(name).is_err());
         for (name, _) in catalog.iter() {
             // The failure has been logged.
@@ -83,7 +83,7 @@ impl DatasetWriter {
 
     /// Returns the sides to merge and the delay if that fails, or else the failure of a recent attempt.
     fn due_merge(&self, name: &str) -> Result<Option<(Vec<Stamp>, Duration)>, Failure> {
-        let catalog = self.node.membership.datasets();
+        let catalog = self.node.membership.catalog().current();
         if catalog.get(name).is_ok() || !self.node.membership.is_leader() {
             return Ok(None);
         }
@@ -215,7 +215,7 @@ impl DatasetWriter {
             conflicts = changed_keys.saturating_sub(count_rows(&to_add) + count_rows(&deleted));
         }
         // Without the ancestor, an update by one side looks like a conflict, and `--keep` could revert it.
-        if let Some(failure) = missing.filter(|_| conflicts > 0 && !self.node.membership.is_catalog_final()) {
+        if let Some(failure) = missing.filter(|_| conflicts > 0 && !self.node.membership.catalog().is_final()) {
             return Err(failure);
         }
         merged.extend(self.subtract(merging, values, &preferred, &to_remove).await?);

@@ -47,7 +47,7 @@ pub async fn apply_retention(writer: Arc<DatasetWriter>) -> Infallible {
 impl DatasetWriter {
     async fn check_retention(&self, round: &mut Round) {
         let membership = &self.node.membership;
-        let catalog = membership.datasets();
+        let catalog = membership.catalog().current();
         self.last_passes.lock().retain(|name, _| !matches!(catalog.get(name), Ok(None)));
         for (name, _) in catalog.iter() {
             let Some(entry) = catalog.get(name).ok().flatten().filter(|entry| entry.retention.is_some()) else {

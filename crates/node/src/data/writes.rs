@@ -79,14 +79,14 @@ struct PendingPlacementGuard<'a>(&'a Membership);
 
 impl<'a> PendingPlacementGuard<'a> {
     fn begin(membership: &'a Membership, next: DatasetCatalog) -> PendingPlacementGuard<'a> {
-        membership.set_pending_catalog(Some(next));
+        membership.catalog().set_pending(Some(next));
         PendingPlacementGuard(membership)
     }
 }
 
 impl Drop for PendingPlacementGuard<'_> {
     fn drop(&mut self) {
-        self.0.set_pending_catalog(None);
+        self.0.catalog().set_pending(None);
     }
 }
 
@@ -100,8 +100,8 @@ impl DatasetService for DatasetWriter {
     async fn list(&self) -> Result<Vec<(String, DatasetEntry)>, Failure> {
         self.node.membership.wait_until_synchronized(AGREEMENT_TIMEOUT).await?;
         let membership = &self.node.membership;
-        let datasets = membership.datasets();
-        let snapshot = membership.catalog();
+        let datasets = membership.catalog().current();
+        let snapshot = membership.catalog().snapshot();
         let author =
             Author { node: self.node.me().clone(), writer: "configuration".into(), change: ChangeId(0), unix_ms: 0 };
         let configured = membership.config().datasets.iter().filter_map(|DatasetConfig { table, .. }| {
@@ -167,7 +167,7 @@ impl DatasetService for DatasetWriter {
         self.merge_table(&addition.name).await?;
         let mut change = addition.change;
         let _guard = self.write_lock.lock().await;
-        let before = membership.datasets();
+        let before = membership.catalog().current();
         if let Some((catalog, author)) = self.begin_write(addition.change).await? {
             self.check_addition(caller, &addition)?;
             self.check_not_hidden(&catalog, &addition.name)?;
@@ -186,7 +186,7 @@ impl DatasetService for DatasetWriter {
         let (summary, nodes_notified) = self.acknowledge(change).await?;
         self.discard_uploads(&before, &addition.partitions);
 
-        let catalog = membership.datasets();
+        let catalog = membership.catalog().current();
         let current = catalog.get(&addition.name).ok().flatten().and_then(DatasetEntry::current);
         let dates: BTreeSet<Date> = addition.partitions.iter().map(|id| id.date).collect();
         let written_partitions =
@@ -211,7 +211,7 @@ impl DatasetService for DatasetWriter {
             self.merge_table(name).await?;
         }
         let _guard = self.write_lock.lock().await;
-        let before = self.node.membership.datasets();
+        let before = self.node.membership.catalog().current();
         if let Some((catalog, author)) = self.begin_write(change).await? {
             self.check_token(caller)?;
             let without_partitions = |proposed: Result<Proposal, DatasetError>| {
@@ -251,7 +251,7 @@ impl DatasetService for DatasetWriter {
     async fn download(&self, partition: PartitionId, caller: &Principal) -> Result<ReplicaStream, Failure> {
         self.check_download(caller, &partition)?;
         // A backup or an export goes on to download the other partitions of this version.
-        self.node.membership.hold_snapshot(self.node.membership.catalog());
+        self.node.membership.catalog().hold_snapshot(self.node.membership.catalog().snapshot());
         self.exchange.download(partition).await
     }
 }
@@ -263,7 +263,7 @@ impl DatasetWriter {
     /// Returns the catalog to plan against, or `None` if this is a retry of a change that was committed.
     pub(super) async fn begin_write(&self, change: ChangeId) -> Result<Option<(Arc<DatasetCatalog>, Author)>, Failure> {
         self.node.ensure_writable(WRITE_OPERATION).await?;
-        let (catalog, author) = self.node.membership.begin_change(change);
+        let (catalog, author) = self.node.membership.catalog().begin_change(change);
         Ok(catalog.receipt(change).is_none().then_some((catalog, author)))
     }
 
@@ -275,7 +275,7 @@ impl DatasetWriter {
         let _placement_guard = PendingPlacementGuard::begin(membership, catalog.with_committed(&proposal));
         self.wait_until_replicated(&partitions).await?;
         self.node.ensure_writable(WRITE_OPERATION).await?;
-        if !membership.propose(proposal) {
+        if !membership.catalog().propose(proposal) {
             self.node.ensure_leader(WRITE_OPERATION)?;
             let message = "another Leader changed the catalog during the write; nothing was changed";
             return Err(self.node.fail(Reason::NotSynchronized, message));
@@ -286,7 +286,7 @@ impl DatasetWriter {
     /// Deletes the uploads that an acknowledged change has dropped from `before`, or has `received` and merged into
     /// other partitions. They would otherwise stay for up to an hour.
     pub(super) fn discard_uploads(&self, before: &DatasetCatalog, received: &[PartitionId]) {
-        let referenced = self.node.membership.datasets().referenced_partitions();
+        let referenced = self.node.membership.catalog().current().referenced_partitions();
         for id in received.iter().chain(&before.referenced_partitions()).filter(|id| !referenced.contains(id)) {
             self.exchange.uploads.remove(id, "a committed change merged, removed or replaced the upload");
         }
@@ -296,7 +296,7 @@ impl DatasetWriter {
     pub(super) async fn acknowledge(&self, change: ChangeId) -> Result<(ChangeSummary, u32), Failure> {
         let membership = &self.node.membership;
         // A receipt that arrives during the wait might not be durable yet.
-        let catalog = membership.datasets();
+        let catalog = membership.catalog().current();
         let stored = membership.wait_until_durable().await?;
         let receipt = catalog.receipt(change).ok_or_else(|| membership.unknown_outcome("another Leader intervened"))?;
         Ok((receipt.summary.clone(), to_u32(stored)))
@@ -304,7 +304,7 @@ impl DatasetWriter {
 
     /// Commits a plan, without the ancestors that no merge can need any more.
     pub(super) async fn apply(&self, catalog: &DatasetCatalog, mut plan: Plan) -> Result<(), Failure> {
-        if self.node.membership.is_catalog_final() {
+        if self.node.membership.catalog().is_final() {
             plan.0.forget_ancestors();
         }
         self.commit(catalog, plan).await
@@ -364,7 +364,7 @@ impl DatasetWriter {
         keeps_rows: bool,
         author: &Author,
     ) -> Result<DatasetCatalog, Failure> {
-        let snapshot = self.node.membership.catalog();
+        let snapshot = self.node.membership.catalog().snapshot();
         let Some(dataset) = self.adoptable_dataset(catalog, &snapshot, name) else { return Ok(catalog.clone()) };
         let version = snapshot.configured_version(dataset, author.unix_ms);
         // A partition that is unknown now would be missing from the dataset for good.
@@ -393,7 +393,7 @@ impl DatasetWriter {
     }
 
     fn check_not_configured(&self, catalog: &DatasetCatalog, name: &str) -> Result<(), Failure> {
-        if self.configured_dataset(catalog, &self.node.membership.catalog(), name).is_none() {
+        if self.configured_dataset(catalog, &self.node.membership.catalog().snapshot(), name).is_none() {
             return Ok(());
         }
         let message = format!(
@@ -423,8 +423,8 @@ impl DatasetWriter {
     /// Fails if full disks leave one of the partitions with fewer than `replicas_min` nodes.
     fn check_disk_space(&self, ids: &[&PartitionId], replicas_min: usize) -> Result<(), Failure> {
         let membership = &self.node.membership;
-        let full = membership.full_members();
-        let Some(placement) = membership.placement().filter(|_| !full.is_empty()) else { return Ok(()) };
+        let full = membership.placement().full_members();
+        let Some(placement) = membership.placement().current().filter(|_| !full.is_empty()) else { return Ok(()) };
         let can_store = |node: &&NodeId| membership.is_alive(node) && !full.contains(*node);
         let mut placed = ids.iter().filter_map(|id| placement.replica_nodes.get(id));
         if !membership.is_majority_out_of_space()
@@ -447,15 +447,15 @@ impl DatasetWriter {
             return Some(uploads::to_known_partition(&entry));
         }
         let membership = &self.node.membership;
-        let metadata = membership.catalog().entry(id)?.partition.clone();
-        let is_available = metadata.stats.is_some() && !membership.replica_nodes(id).is_empty();
+        let metadata = membership.catalog().snapshot().entry(id)?.partition.clone();
+        let is_available = metadata.stats.is_some() && !membership.placement().replica_nodes(id).is_empty();
         is_available.then_some(KnownPartition { dataset: Default::default(), ..metadata })
     }
 
     /// Counts the partition's replicas, ignoring those on nodes where it is not placed.
     fn count_placed_replicas(&self, id: &PartitionId) -> usize {
-        let placement = self.node.membership.placement();
-        let replica_nodes = self.node.membership.replica_nodes(id);
+        let placement = self.node.membership.placement().current();
+        let replica_nodes = self.node.membership.placement().replica_nodes(id);
         let placed = placement.iter().filter_map(|placement| placement.replica_nodes.get(id)).flatten();
         placed.filter(|node| replica_nodes.contains(node)).count()
     }
@@ -472,7 +472,7 @@ impl DatasetWriter {
             changes.mark_unchanged();
             // Another Leader would not place these partitions.
             self.node.ensure_leader(WRITE_OPERATION)?;
-            let placement = membership.placement();
+            let placement = membership.placement().current();
             let is_pending = |id: &&PartitionId| {
                 let placed = placement.iter().filter_map(|placement| placement.replica_nodes.get(id)).flatten();
                 let alive_count = placed.filter(|node| membership.is_alive(node)).count();
@@ -540,7 +540,8 @@ pub async fn expire_uploads(exchange: Arc<ReplicaExchange>) -> Infallible {
         checks.tick().await;
         uploads.expire_partial();
         let ids = uploads.ids();
-        let referenced = if ids.is_empty() { BTreeSet::new() } else { membership.datasets().referenced_partitions() };
+        let referenced =
+            if ids.is_empty() { BTreeSet::new() } else { membership.catalog().current().referenced_partitions() };
         for id in ids.into_iter().filter(|id| referenced.contains(id)) {
             if exchange.is_confirmed_by_replica_nodes(id).await {
                 uploads.remove(&id, "the replica nodes have verified their copies of the upload");

@@ -79,7 +79,7 @@ impl DepartureManager {
             let stored_replicas = self.list_replicas(id).await;
             self.node.ensure_leader("members are added and removed")?;
             affected.extend(stored_replicas.iter().flatten());
-            affected.extend(membership.partitions_attributed_to(id));
+            affected.extend(membership.placement().partitions_attributed_to(id));
             let required = self.required_partitions(&affected);
             let outcome = LeaveOutcome { partitions: to_u32(required.len()), abandoned: 0 };
             if membership.joined_nodes().has_state(id, JoinState::Left) {
@@ -203,8 +203,8 @@ impl DepartureManager {
     /// Selects the partitions that belong to a retained version or to a write in progress, each with its team if it has one.
     fn required_partitions(&self, partitions: &PartitionSet) -> BTreeMap<PartitionId, Option<Team>> {
         let membership = &self.node.membership;
-        let catalog = membership.catalog();
-        let placement = membership.placement();
+        let catalog = membership.catalog().snapshot();
+        let placement = membership.placement().current();
         let topology = membership.topology();
         let team_of = |id: &PartitionId| {
             let first = placement.as_ref().and_then(|placement| placement.replica_nodes.get(id)?.first());
@@ -217,8 +217,8 @@ impl DepartureManager {
     /// Returns the partitions that no handover can save if the member is removed.
     fn partitions_lost_by_removal(&self, id: &NodeId, is_running: bool, affected: &PartitionSet) -> PartitionSet {
         let membership = &self.node.membership;
-        let catalog = membership.catalog();
-        let available = membership.partitions_available_without(id);
+        let catalog = membership.catalog().snapshot();
+        let available = membership.placement().partitions_available_without(id);
         let lost = catalog.entries().filter(|entry| {
             let partition = &entry.partition.id;
             // A partition of a configured dataset exists only while a member has its source files.
@@ -304,7 +304,7 @@ impl DepartureManager {
     ) -> usize {
         let membership = &self.node.membership;
         let joined = membership.joined_nodes();
-        let placement = membership.placement();
+        let placement = membership.placement().current();
         let mut served: Vec<(&PartitionId, &Vec<NodeId>)> = Vec::new();
         for (id, team) in required {
             let Some(nodes) = placement.as_ref().and_then(|placement| placement.replica_nodes.get(id)) else {
@@ -312,7 +312,7 @@ impl DepartureManager {
             };
             if nodes.len() >= replicas_per_team.get(team).copied().unwrap_or(1)
                 && nodes.iter().all(|node| !joined.has_state(node, JoinState::Leaving))
-                && membership.is_held_by_all(id, nodes)
+                && membership.placement().is_held_by_all(id, nodes)
             {
                 served.push((id, nodes));
             }

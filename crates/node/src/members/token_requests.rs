@@ -18,7 +18,7 @@ pub async fn list(node: &NodeContext) -> Result<Vec<AccessToken>, Failure> {
         return Err(node.fail(Reason::TokenRequest, message));
     }
     node.ensure_synchronized_leader(OPERATION).await?;
-    Ok(node.membership.access_tokens().read().to_vec())
+    Ok(node.membership.tokens().table().read().to_vec())
 }
 
 /// Adds a token. Its lifetime is kept, but starts now by this node's clock.
@@ -41,7 +41,7 @@ pub async fn create(node: &NodeContext, token: AccessToken) -> Result<(), Failur
     let created_s = os::unix_time().as_secs();
     let expires_s = token.expires_s.map(|end_s| created_s.saturating_add(end_s.saturating_sub(token.created_s)));
     let token = AccessToken { created_s, expires_s, ..token };
-    node.membership.access_tokens().read().check_new(&token).map_err(invalid)?;
+    node.membership.tokens().table().read().check_new(&token).map_err(invalid)?;
     replicate(node, vec![token]).await
 }
 
@@ -60,6 +60,6 @@ pub async fn revoke(node: &NodeContext, name: &str) -> Result<(), Failure> {
 
 /// Applies a change and waits until a quorum has stored it and every reachable member has it.
 async fn replicate(node: &NodeContext, tokens: Vec<AccessToken>) -> Result<(), Failure> {
-    node.membership.merge_access_tokens(tokens);
+    node.membership.tokens().merge(tokens);
     node.membership.wait_until_durable().await.map(drop)
 }

@@ -222,13 +222,13 @@ impl Monitor {
     /// Summarizes the current version of each table.
     fn tables(&self) -> Vec<TableSnapshot> {
         let membership = &self.node().membership;
-        let catalog = membership.catalog();
-        let placement = membership.placement();
+        let catalog = membership.catalog().snapshot();
+        let placement = membership.placement().current();
         let mut tables = Vec::new();
         for pinned in catalog.tables().iter().filter(|table| !table.is_hidden() && !table.name.contains('@')) {
             let mut table = TableSnapshot { name: pinned.name.to_string(), ..TableSnapshot::default() };
             for partition in pinned.partitions.iter() {
-                let replica_nodes = membership.replica_nodes(&partition.id);
+                let replica_nodes = membership.placement().replica_nodes(&partition.id);
                 let placed = placement.as_ref().and_then(|placement| placement.replica_nodes.get(&partition.id));
                 table.rows += partition.stats.as_ref().map_or(0, |stats| stats.rows);
                 table.partitions += 1;

@@ -157,7 +157,7 @@ impl Read {
     fn explain_gaps(&self, failure: Failure) -> Failure {
         let node = &self.runner.node;
         let table = &self.context.tables[0];
-        let catalog = node.membership.catalog();
+        let catalog = node.membership.catalog().snapshot();
         let is_dropped = table.partitions.iter().any(|partition| catalog.entry(&partition.id).is_none());
         match failure.reason {
             Some(Reason::MissingPartitions) if is_dropped => {

@@ -38,12 +38,12 @@ impl ClusterStateSource for MembershipView {
     }
 
     fn may_reconnect(&self, id: &PartitionId, failed_node: Option<&NodeId>) -> bool {
-        self.membership.may_reconnect(id, failed_node)
+        self.membership.placement().may_reconnect(id, failed_node)
     }
 
     fn last_replica_node(&self, id: &PartitionId) -> Option<(NodeId, Vec<NodeId>)> {
-        let replica_node = self.membership.last_replica_nodes(id).into_iter().next().or_else(|| {
-            let placement = self.membership.placement()?;
+        let replica_node = self.membership.placement().last_replica_nodes(id).into_iter().next().or_else(|| {
+            let placement = self.membership.placement().current()?;
             placement.replica_nodes.get(id).and_then(|replica_nodes| replica_nodes.first().cloned())
         })?;
         let topology = self.membership.topology();

@@ -139,7 +139,7 @@ impl QueryPlanner {
         let mut changes = self.node.membership.changes();
         loop {
             changes.mark_unchanged();
-            let catalog = self.node.membership.catalog();
+            let catalog = self.node.membership.catalog().snapshot();
             let is_wait_over = self.node.now() >= wait_deadline;
             if let Some((failure, is_transient)) = self.unannounced_failure(catalog.unreported_nodes()) {
                 if is_transient && !is_wait_over {
@@ -301,14 +301,14 @@ impl QueryPlanner {
         let snapshot = self.cluster_view().snapshot();
         let reachable = snapshot.graph.reachable(self.node.me());
         let is_up = |node: &NodeId| node == self.node.me() || reachable.contains(node);
-        let placement = self.node.membership.placement();
+        let placement = self.node.membership.placement().current();
         let is_available_soon = |id: &PartitionId| {
             let replica_nodes =
                 || snapshot.nodes.iter().filter(|(_, view)| view.is_alive && view.loaded_partitions.contains(id));
             if replica_nodes().any(|(node, _)| is_up(node)) {
                 return false;
             }
-            if self.node.membership.may_reconnect(id, None) {
+            if self.node.membership.placement().may_reconnect(id, None) {
                 return true;
             }
             let placed = placement.as_ref().and_then(|placement| placement.replica_nodes.get(id));

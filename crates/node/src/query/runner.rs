@@ -327,7 +327,9 @@ impl QueryRunner {
 
     async fn look_up_cached_result(&self, spec: &QuerySpec, deadline: Moment) -> ResultLookup {
         let Some(cache) = &self.cache else { return ResultLookup::Miss(None) };
-        let Some(version) = self.node.membership.catalog().data_version() else { return ResultLookup::Miss(None) };
+        let Some(version) = self.node.membership.catalog().snapshot().data_version() else {
+            return ResultLookup::Miss(None);
+        };
         // An idle Leader has no lease, so this query may have just obtained one.
         self.publish_version(cache);
         result_cache::look_up(cache, spec, version, deadline.since(self.node.now())).await
@@ -372,7 +374,7 @@ impl QueryRunner {
     fn publish_version(&self, cache: &HostCache) {
         let membership = &self.node.membership;
         if membership.is_leader() && membership.holds_lease() {
-            cache.writer.confirm_version(|| membership.catalog().data_version());
+            cache.writer.confirm_version(|| membership.catalog().snapshot().data_version());
         }
     }
 

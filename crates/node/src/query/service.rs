@@ -273,7 +273,7 @@ impl QueryService {
 
     /// Returns the tables that a statement can refer to, with their schemas.
     pub fn tables(&self) -> Vec<(String, TableSchema)> {
-        let catalog = self.runner.node.membership.catalog();
+        let catalog = self.runner.node.membership.catalog().snapshot();
         let tables = catalog.tables().iter().filter(|table| !table.is_hidden());
         tables.map(|table| (table.name.to_string(), table.schema.clone())).collect()
     }

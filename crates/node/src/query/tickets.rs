@@ -125,7 +125,7 @@ pub fn issue(
             endpoints.push(Endpoint { ticket: ticket.sign(key), addresses });
         }
     }
-    node.membership.hold_snapshot(Arc::clone(&catalog));
+    node.membership.catalog().hold_snapshot(Arc::clone(&catalog));
     let batch = endpoints_to_batch(&endpoints, &plan.schema())?;
     let schema = batch.schema();
     let statement = Arc::clone(plan.root());

@@ -163,14 +163,14 @@ impl ClientService for ClientApi {
     }
 
     fn unassigned_days(&self) -> Vec<UnassignedDays> {
-        self.node.membership.catalog().unassigned_days(|_, _| true)
+        self.node.membership.catalog().snapshot().unassigned_days(|_, _| true)
     }
 
     async fn data_version(&self) -> Result<Option<u128>, Failure> {
         self.node.ensure_leader("the data version is reported")?;
         // Without a version, the client runs the query instead of reading the host cache, and so learns that it is stale.
         let is_current = self.node.membership.confirm_current(CONFIRMATION_TIMEOUT).await.is_ok();
-        Ok(is_current.then(|| self.node.membership.catalog().data_version()).flatten())
+        Ok(is_current.then(|| self.node.membership.catalog().snapshot().data_version()).flatten())
     }
 
     fn metrics(&self) -> Metrics {

@@ -36,7 +36,7 @@ impl StatusView {
         let node = &self.runner.node;
         let membership = &node.membership;
         let me = membership.me().clone();
-        let catalog = membership.catalog();
+        let catalog = membership.catalog().snapshot();
         let (state, waiting_for) = membership.node_state();
         let own_member = membership.own_role();
 
@@ -73,15 +73,15 @@ impl StatusView {
     pub fn members(&self) -> Vec<MemberStatus> {
         let membership = &self.runner.node.membership;
         let topology = membership.topology();
-        let catalog = membership.catalog();
+        let catalog = membership.catalog().snapshot();
         topology.members.iter().map(|(id, member)| self.member_status(id, member, &topology, &catalog)).collect()
     }
 
     /// Returns the status of every partition.
     pub fn partitions(&self) -> Vec<PartitionStatus> {
         let membership = &self.runner.node.membership;
-        let catalog = membership.catalog();
-        let placement = membership.placement();
+        let catalog = membership.catalog().snapshot();
+        let placement = membership.placement().current();
         // A partition that several versions or datasets share is stored, and listed, once.
         let mut listed_ids = BTreeSet::new();
         catalog
@@ -89,7 +89,7 @@ impl StatusView {
             .filter(|entry| listed_ids.insert(entry.partition.id))
             .map(|entry| {
                 let id = entry.partition.id;
-                let replica_nodes = membership.replica_nodes(&id);
+                let replica_nodes = membership.placement().replica_nodes(&id);
                 let placed = placement.as_ref().and_then(|placement| placement.replica_nodes.get(&id));
                 PartitionStatus {
                     table: catalog.table_name(entry.partition.dataset).to_owned(),
@@ -99,7 +99,7 @@ impl StatusView {
                     rows: entry.partition.stats.as_ref().map(|stats| stats.rows),
                     csv_bytes: entry.partition.csv_bytes,
                     last_replica_nodes: if replica_nodes.is_empty() {
-                        membership.last_replica_nodes(&id)
+                        membership.placement().last_replica_nodes(&id)
                     } else {
                         Vec::new()
                     },
@@ -197,14 +197,14 @@ impl StatusView {
         let (host_cache_hits, host_cache_misses) =
             runner.cache.as_ref().map_or((0, 0), |cache| cache.hits_and_misses());
         let topology = membership.topology();
-        let catalog = membership.catalog();
+        let catalog = membership.catalog().snapshot();
         let leader = membership.leader().id;
         let (members_dead, is_leader_serving) = membership.with_announcements(|announcements| {
             let dead = topology.members.keys().filter(|member| !announcements.is_reachable(member)).count();
             let is_serving = announcements.get(&leader).is_some_and(|leader| leader.state != NodeState::Draining);
             (dead, is_serving && announcements.is_reachable(&leader))
         });
-        let datasets = membership.datasets();
+        let datasets = membership.catalog().current();
         let conflicting_writes = datasets.iter().filter(|(name, _)| datasets.get(name).is_err()).count();
         let conflicting_files = catalog.manifests().iter().filter(|manifest| !manifest.conflicts.is_empty()).count();
         let has_leader = is_leader_serving && membership.is_synchronized();
@@ -265,11 +265,12 @@ impl StatusView {
             has_majority: node.no_majority().is_none(),
             members: to_u32(topology.members.len()),
             members_dead: to_u32(members_dead),
-            members_disk_full: to_u32(membership.full_members().len()),
+            members_disk_full: to_u32(membership.placement().full_members().len()),
             tables_in_conflict: to_u32(conflicting_writes + conflicting_files),
             tables_retention_paused: to_u32(
                 membership
-                    .datasets()
+                    .catalog()
+                    .current()
                     .existing_datasets()
                     .iter()
                     .filter_map(|(_, entry)| entry.paused_retention())

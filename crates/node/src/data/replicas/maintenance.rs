@@ -104,7 +104,7 @@ impl ReplicaMaintainer {
 
     /// Returns the partitions that are placed on this node and whose only local replica is corrupt.
     fn quarantined_partitions(&self) -> Vec<PartitionId> {
-        let Some(placement) = self.membership.placement() else { return Vec::new() };
+        let Some(placement) = self.membership.placement().current() else { return Vec::new() };
         let placed = placement.replica_nodes.iter().filter(|(_, nodes)| nodes.contains(self.membership.me()));
         let replicas = self.data.replicas();
         placed.map(|(id, _)| *id).filter(|id| replicas.get(id).is_none() && replicas.is_quarantined(id)).collect()
@@ -128,7 +128,7 @@ impl ReplicaMaintainer {
 
     /// Returns whether the replica nodes of a partition, or of its successor, have confirmed their replicas.
     async fn is_confirmed_elsewhere(&self, id: PartitionId) -> bool {
-        let catalog = self.membership.catalog();
+        let catalog = self.membership.catalog().snapshot();
         if catalog.entry(&id).is_some() {
             return self.exchange.is_redundant(id).await;
         }

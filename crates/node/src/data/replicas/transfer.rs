@@ -84,7 +84,8 @@ impl ReplicaExchange {
     async fn serve_local(&self, request: FetchRequest, permit: Permit) -> Result<ReplicaStream, Failure> {
         if request.confirm_only {
             // A node that has stopped serving a partition may be about to delete it, and must not vouch for it.
-            let is_served = || self.node.membership.replica_nodes(&request.partition).contains(self.node.me());
+            let is_served =
+                || self.node.membership.placement().replica_nodes(&request.partition).contains(self.node.me());
             return match self.verify(request.partition).await > 0 && is_served() {
                 true => Ok(stream::empty().boxed()),
                 false => Err(self.no_replica("it does not serve a valid replica")),
@@ -135,11 +136,11 @@ impl ReplicaExchange {
     pub async fn is_confirmed_by_replica_nodes(&self, id: PartitionId) -> bool {
         let membership = &self.node.membership;
         let me = self.node.me();
-        let placed = membership.placement().and_then(|placement| placement.replica_nodes.get(&id).cloned());
-        let Some(placed) = placed.filter(|placed| membership.is_held_by_all(&id, placed)) else {
+        let placed = membership.placement().current().and_then(|placement| placement.replica_nodes.get(&id).cloned());
+        let Some(placed) = placed.filter(|placed| membership.placement().is_held_by_all(&id, placed)) else {
             return false;
         };
-        if placed.len() < membership.replicas_required(&placed[0]) {
+        if placed.len() < membership.placement().replicas_required(&placed[0]) {
             return false;
         }
         let graph = membership.with_announcements(|announcements| announcements.graph());
@@ -163,8 +164,10 @@ impl ReplicaExchange {
     /// with different placements could each rely on the other's replica, and both delete their own.
     pub async fn is_redundant(&self, id: PartitionId) -> bool {
         let membership = &self.node.membership;
-        let is_released =
-            || membership.is_held_elsewhere(&id) && !membership.replica_nodes(&id).contains(self.node.me());
+        let is_released = || {
+            membership.placement().is_held_elsewhere(&id)
+                && !membership.placement().replica_nodes(&id).contains(self.node.me())
+        };
         is_released() && self.is_confirmed_by_replica_nodes(id).await && is_released()
     }
 
@@ -250,6 +253,7 @@ impl ReplicaExchange {
             .node
             .membership
             .catalog()
+            .snapshot()
             .entry(&id)
             .is_none_or(|entry| entry.team.as_ref().is_some_and(|owner| *owner != team))
         {
@@ -257,7 +261,7 @@ impl ReplicaExchange {
                 .node
                 .fail(Reason::ReplicaUnavailable, format!("partition {id} does not belong to team {team}")));
         }
-        if self.node.membership.is_held_elsewhere(&id) {
+        if self.node.membership.placement().is_held_elsewhere(&id) {
             let message =
                 format!("partition {id} is already fully replicated on other nodes; see the replicas setting");
             return Err(self.node.fail(Reason::ReplicaUnavailable, message));
@@ -390,7 +394,7 @@ impl ReplicaExchange {
     fn parse_header(&self, encoded: &[u8], id: PartitionId) -> Result<ReplicaManifest, Failure> {
         let header = ReplicaManifest::read(encoded).map_err(|error| self.corruption_failure(&error.to_string()))?;
         let entry = header.entry();
-        let catalog = self.node.membership.catalog();
+        let catalog = self.node.membership.catalog().snapshot();
         let expected_rows = catalog.entry(&id).and_then(|entry| entry.partition.stats.as_ref()).map(|stats| stats.rows);
         if entry.id != id || expected_rows.is_some_and(|rows| rows != entry.rows) || entry.file_bytes > DAY_BYTES_MAX {
             let actual = format!("{} with {} and {} bytes", entry.id, plural(entry.rows, "row"), entry.file_bytes);

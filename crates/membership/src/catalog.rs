@@ -1,0 +1,94 @@
+//! The interface to the catalog of datasets. The replica is in `datasets`, and `majority` decides each change.
+
+use std::sync::Arc;
+
+use overlay_cluster::consensus::Vote;
+use overlay_cluster::datasets::{Author, ChangeId, DatasetCatalog, Proposal};
+use overlay_core::NodeId;
+
+use crate::Membership;
+use crate::catalog_snapshot::CatalogSnapshot;
+
+/// Reads and changes the catalog. Each call takes the membership lock; the handle does not hold it.
+#[derive(Clone, Copy)]
+pub struct CatalogHandle<'a> {
+    membership: &'a Membership,
+}
+
+impl Membership {
+    /// Returns the handle to the catalog of datasets.
+    pub fn catalog(&self) -> CatalogHandle<'_> {
+        CatalogHandle { membership: self }
+    }
+}
+
+impl CatalogHandle<'_> {
+    /// Returns the catalog.
+    pub fn current(&self) -> Arc<DatasetCatalog> {
+        Arc::clone(self.membership.lock().datasets.catalog())
+    }
+
+    /// Returns the current catalog of all partitions.
+    pub fn snapshot(&self) -> Arc<CatalogSnapshot> {
+        self.membership.catalog_snapshot(&mut self.membership.lock())
+    }
+
+    /// Treats a snapshot as being in use for a while. This serves clients that read its partitions in separate calls.
+    pub fn hold_snapshot(&self, snapshot: Arc<CatalogSnapshot>) {
+        let now = (self.membership.clock)();
+        self.membership.lock().readers.hold(snapshot, now);
+    }
+
+    /// Returns the catalog and the identity with which to write `change` to it.
+    pub fn begin_change(&self, change: ChangeId) -> (Arc<DatasetCatalog>, Author) {
+        let datasets = &mut self.membership.lock().datasets;
+        let writer = datasets.next_writer(&self.membership.me);
+        (
+            Arc::clone(datasets.catalog()),
+            Author { node: self.membership.me.clone(), writer, change, unix_ms: self.membership.unix_ms() },
+        )
+    }
+
+    /// Includes the partitions of `next` in the placement, in addition to those of the catalog. `None` removes them
+    /// again.
+    pub fn set_pending(&self, next: Option<DatasetCatalog>) {
+        self.membership.lock().datasets.pending_catalog = next.map(Arc::new);
+        self.membership.announce_self();
+    }
+
+    /// Starts replicating a proposal. Returns false if this node no longer leads, or if another change came first.
+    pub fn propose(&self, proposal: Proposal) -> bool {
+        {
+            let mut state = self.membership.lock();
+            let mut consensus = state.consensus.clone();
+            if !self.membership.is_leader()
+                || !state.datasets.catalog().is_committable(&proposal)
+                || !consensus.propose(proposal.stamp().clone(), &state.deciding_view())
+            {
+                return false;
+            }
+            state.consensus = consensus;
+            state.datasets.propose(proposal);
+        }
+        self.membership.announce_self();
+        true
+    }
+
+    /// Returns whether no later change can be based on an older catalog than this node's. Until then, partitions that
+    /// this catalog has dropped may be needed again.
+    pub fn is_final(&self) -> bool {
+        let state = self.membership.lock();
+        let ledger = state.consensus.ledger();
+        let has_stored = |vote: &Vote| vote.is_stored && vote.ledger.position == ledger.position;
+        state.sync.is_synchronized((self.membership.clock)())
+            && ledger.can_vote()
+            && state.consensus.intersects_every_quorum(&state.deciding_view(), has_stored)
+    }
+
+    /// Returns the reachable members, possibly including this node, that do not have this node's catalog on disk.
+    pub fn lacking_members(&self) -> Vec<NodeId> {
+        let state = self.membership.lock();
+        let lacking = state.reachable().filter(|peer| !state.has_same_commits(peer) || !peer.sync.vote.is_stored);
+        lacking.map(|peer| peer.origin.clone()).collect()
+    }
+}

@@ -1,0 +1,126 @@
+//! The interface to the placement: where replicas belong, and which members have them.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use overlay_cluster::routing::{Placement, Replicas};
+use overlay_core::{NodeId, PartitionId};
+use tokio::sync::watch;
+
+use crate::Membership;
+use crate::member_table::leaving_members;
+
+/// Reads the placement and the locations of replicas. Each call takes the membership lock; the handle does not hold it.
+#[derive(Clone, Copy)]
+pub struct PlacementHandle<'a> {
+    membership: &'a Membership,
+}
+
+impl Membership {
+    /// Returns the handle to the placement of partitions.
+    pub fn placement(&self) -> PlacementHandle<'_> {
+        PlacementHandle { membership: self }
+    }
+}
+
+impl PlacementHandle<'_> {
+    /// Returns the current placement.
+    pub fn current(&self) -> Option<Arc<Placement>> {
+        self.membership.lock().placer.current().cloned()
+    }
+
+    /// Subscribes to changes of the placement.
+    pub fn changes(&self) -> watch::Receiver<Option<Arc<Placement>>> {
+        self.membership.placement.subscribe()
+    }
+
+    /// Returns the live nodes that currently serve a partition.
+    pub fn replica_nodes(&self, id: &PartitionId) -> Vec<NodeId> {
+        let state = self.membership.lock();
+        let serving = state.announcements.iter().filter(|peer| peer.loaded_partitions.binary_search(id).is_ok());
+        serving.map(|peer| peer.origin.clone()).collect()
+    }
+
+    /// Returns the nodes that last announced a partition, whether or not they are alive.
+    pub fn last_replica_nodes(&self, id: &PartitionId) -> Vec<NodeId> {
+        self.membership.lock().inventories.manifest().last_replica_nodes(id)
+    }
+
+    /// Returns whether all of `nodes` serve the partition. Returns false if `nodes` is empty.
+    pub fn is_held_by_all(&self, id: &PartitionId, nodes: &[NodeId]) -> bool {
+        let serving = self.replica_nodes(id);
+        !nodes.is_empty() && nodes.iter().all(|node| serving.contains(node))
+    }
+
+    /// Returns whether the partition is placed only on other nodes and all of them serve it. Always false while this
+    /// node is leaving, because it keeps its replicas until the Leader has confirmed the handover.
+    pub fn is_held_elsewhere(&self, id: &PartitionId) -> bool {
+        if self.membership.is_leaving() {
+            return false;
+        }
+        let placed = self.current().and_then(|placement| placement.replica_nodes.get(id).cloned());
+        placed.is_some_and(|placed| !placed.contains(&self.membership.me) && self.is_held_by_all(id, &placed))
+    }
+
+    /// Returns how many nodes of `node`'s team must have a partition before one of its replicas may be deleted.
+    pub fn replicas_required(&self, node: &NodeId) -> usize {
+        let members = self.membership.topology().data_members();
+        let joined = self.membership.joined_nodes();
+        let leaving: Vec<&NodeId> = leaving_members(&joined).collect();
+        let team_members = members.iter().filter(|(id, team)| members.get(node) == Some(team) && !leaving.contains(id));
+        match self.membership.config.effective_replicas(&joined) {
+            Replicas::Count(count) => team_members.count().min(count as usize),
+            // If every member were required, one dead member would prevent any upload from being deleted.
+            Replicas::All => team_members.count().min(2),
+        }
+    }
+
+    /// Returns whether a node that stores the partition may be healthy but cut off behind unreachable nodes, including
+    /// `failed_node`. Such a node adopts a link within seconds. If the node itself were down, its reachable neighbours
+    /// would have detected it.
+    pub fn may_reconnect(&self, id: &PartitionId, failed_node: Option<&NodeId>) -> bool {
+        let topology = self.membership.topology();
+        let state = self.membership.lock();
+        let reachable = state.announcements.graph().reachable(&self.membership.me);
+        let is_reachable =
+            |node: &NodeId| Some(node) != failed_node && (*node == self.membership.me || reachable.contains(node));
+        let is_cut_off =
+            |node: &NodeId| *node != self.membership.me && !topology.links.neighbors(node).any(is_reachable);
+        self.membership.config.adopt_links
+            && state
+                .announcements
+                .iter()
+                .any(|peer| peer.loaded_partitions.binary_search(id).is_ok() && is_cut_off(&peer.origin))
+    }
+
+    /// Returns the live members whose disks are full.
+    pub fn full_members(&self) -> BTreeSet<NodeId> {
+        self.membership.lock().announcements.full_nodes()
+    }
+
+    /// Returns the partitions that are placed on a member, or that it last announced.
+    pub fn partitions_attributed_to(&self, id: &NodeId) -> BTreeSet<PartitionId> {
+        let state = self.membership.lock();
+        let placed = state.placer.current().into_iter().flat_map(|placement| placement.partitions_on(id));
+        let announced = state.announcements.get_including_expired(id).into_iter();
+        let announced = announced
+            .flat_map(|announcement| announcement.loaded_partitions.iter().chain(announcement.stored_replicas.iter()));
+        announced.chain(state.inventories.manifest().served_by(id)).copied().chain(placed).collect()
+    }
+
+    /// Returns the partitions that a live member other than `id` can supply.
+    pub fn partitions_available_without(&self, id: &NodeId) -> BTreeSet<PartitionId> {
+        let state = self.membership.lock();
+        let mut available = BTreeSet::new();
+        for announcement in state.announcements.iter().filter(|announcement| announcement.origin != *id) {
+            available.extend(announcement.loaded_partitions.iter().chain(announcement.stored_replicas.iter()).copied());
+            available.extend(announcement.partition_list.iter().flat_map(|known| known.iter().map(|known| known.id)));
+        }
+        available
+    }
+
+    /// Returns the partitions that other members held when this node learned of its removal.
+    pub fn handed_over_partitions(&self) -> BTreeSet<PartitionId> {
+        self.membership.lock().members.handed_over.clone()
+    }
+}
