@@ -8,7 +8,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::{StreamExt, TryStreamExt, stream};
+use futures::{StreamExt, TryFutureExt, TryStreamExt, stream};
 use overlay_cluster::datasets::{ChangeId, DatasetEntry};
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
@@ -62,9 +62,10 @@ pub struct UploadCount {
 
 impl Client {
     /// Makes a call that only the Leader serves, searching for the current Leader if necessary.
-    pub async fn call_leader<T>(
-        &self,
-        call: impl AsyncFn(&NodeConnection) -> Result<T, Failure>,
+    // With an `AsyncFn`, the compiler could not prove that the future is `Send`.
+    pub async fn call_leader<'a, T, F: Future<Output = Result<T, Failure>>>(
+        &'a self,
+        call: impl Fn(&'a NodeConnection) -> F,
     ) -> Result<T, Failure> {
         // Start the search timeout at the first failure, because the call itself may be a long upload.
         let mut search = None;
@@ -82,7 +83,7 @@ impl Client {
 
     /// Lists the datasets. Also returns the reason why the list may lack acknowledged writes, if there is one.
     pub async fn list_datasets(&self) -> Result<(Vec<(String, DatasetEntry)>, Option<String>), Failure> {
-        let stale = match self.call_leader(async |node| node.datasets().list_current().await).await {
+        let stale = match self.call_leader(|node| node.datasets().list_current()).await {
             Ok(entries) => return Ok((entries, None)),
             Err(failure) if failure.reason == Some(Reason::NoMajority) => Some(failure.message),
             // The client was not given the Leader's address.
@@ -91,19 +92,13 @@ impl Client {
             }
             Err(failure) => return Err(failure),
         };
-        Ok((self.call_leader(async |node| node.datasets().list().await).await?, stale))
+        Ok((self.call_leader(|node| node.datasets().list()).await?, stale))
     }
 
     /// Lists the datasets before a write. Waits for a Leader and fails as the write would, but changes nothing.
     pub async fn list_for_write(&self) -> Result<Vec<(String, DatasetEntry)>, Failure> {
         let entries = OnceLock::new();
-        let list = async |datasets: &DatasetConnection| {
-            datasets.offer(&[]).await?;
-            let listed = datasets.list().await?;
-            entries.get_or_init(|| listed);
-            Ok(())
-        };
-        self.write(list, async |_| Ok(())).await?;
+        self.write(|datasets| list_if_writable(datasets, &entries), |_| async { Ok(()) }).await?;
         Ok(entries.into_inner().unwrap_or_default())
     }
 
@@ -114,59 +109,45 @@ impl Client {
         addition: DatasetAddition,
         uploaded: &UploadCount,
     ) -> Result<AddOutcome, Failure> {
-        let entries = &cache.manifest().partitions;
-        let file_bytes_max = entries.iter().map(|entry| entry.file_bytes).max().unwrap_or(0).max(1);
-        let concurrency = (UPLOADING_BYTES_MAX / file_bytes_max).clamp(1, CONCURRENT_UPLOADS) as usize;
-        let upload = async |datasets: &DatasetConnection| {
-            let missing = datasets.offer(&addition.partitions).await?;
-            let missing = entries.iter().filter_map(|entry| Some((entry, *missing.get(&entry.id)?)));
-            let remaining = missing.clone().map(|(entry, received)| entry.file_bytes.saturating_sub(received));
-            let total = uploaded.bytes.load(Ordering::Relaxed) + remaining.sum::<u64>();
-            uploaded.bytes_total.store(total, Ordering::Relaxed);
-            let team = if addition.billed_team.is_some() { &addition.billed_team } else { &addition.team };
-            let uploads =
-                missing.map(|(entry, received)| upload_partition(datasets, cache, entry, received, team, uploaded));
-            stream::iter(uploads).buffer_unordered(concurrency).try_collect::<()>().await?;
-            uploaded.is_complete.store(true, Ordering::Relaxed);
-            Ok(())
-        };
-        self.write(upload, async |datasets| datasets.add(&addition).await).await
+        self.write(|datasets| upload_missing(datasets, cache, &addition, uploaded), |datasets| datasets.add(&addition))
+            .await
     }
 
     /// Like [`Client::add_dataset`], but calls `read` for each partition that the cluster lacks.
-    pub async fn add_replicas(
-        &self,
+    pub async fn add_replicas<'a>(
+        &'a self,
         addition: &DatasetAddition,
         read: impl AsyncFn(PartitionId) -> Result<PartitionReplica, Failure>,
     ) -> Result<AddOutcome, Failure> {
-        let upload = async |datasets: &DatasetConnection| {
+        let read = &read;
+        let upload = |datasets: &'a DatasetConnection| async move {
             for (id, received) in datasets.offer(&addition.partitions).await? {
                 upload_replica(datasets, read(id).await?, received, &addition.team, &UploadCount::default()).await?;
             }
             Ok(())
         };
-        self.write(upload, async |datasets| datasets.add(addition).await).await
+        self.write(upload, |datasets| datasets.add(addition)).await
     }
 
     /// Edits a dataset. Returns how many nodes have stored the change.
     pub async fn edit_dataset(&self, name: &str, edit: &DatasetEdit, change: ChangeId) -> Result<u32, Failure> {
         // Find the Leader first, by offering no partitions. If connecting fails at that point, the edit was certainly
         // not applied.
-        let find_leader = async |datasets: &DatasetConnection| datasets.offer(&[]).await.map(drop);
-        self.write(find_leader, async |datasets| datasets.edit(name, edit.clone(), change).await).await
+        self.write(|datasets| datasets.offer(&[]).map_ok(drop), |datasets| datasets.edit(name, edit.clone(), change))
+            .await
     }
 
     /// Calls `prepare` and then `commit` on the Leader, and repeats both after a transient failure.
     ///
     /// # Errors
     /// `OUTCOME_UNKNOWN` if an attempt may have been committed. After any other error nothing was changed.
-    async fn write<T>(
-        &self,
-        prepare: impl AsyncFn(&DatasetConnection) -> Result<(), Failure>,
-        commit: impl AsyncFn(&DatasetConnection) -> Result<T, Failure>,
+    async fn write<'a, T, P: Future<Output = Result<(), Failure>>, C: Future<Output = Result<T, Failure>>>(
+        &'a self,
+        prepare: impl Fn(&'a DatasetConnection) -> P,
+        commit: impl Fn(&'a DatasetConnection) -> C,
     ) -> Result<T, Failure> {
         let is_uncertain = AtomicBool::new(false);
-        let attempt = async |node: &NodeConnection| {
+        let attempt = |node: &'a NodeConnection| {
             self.unless_leader_replaced(self.candidates.current_index(), async {
                 prepare(node.datasets()).await?;
                 let was_uncertain = is_uncertain.swap(true, Ordering::Relaxed);
@@ -178,7 +159,6 @@ impl Client {
                 }
                 outcome
             })
-            .await
         };
         let mut first_failure = None;
         loop {
@@ -206,7 +186,7 @@ impl Client {
 
     /// Downloads and verifies a partition's file.
     pub async fn download_partition(&self, id: &PartitionId) -> Result<PartitionReplica, Failure> {
-        self.call_leader(async |node| {
+        self.call_leader(|node| async move {
             let corruption_error = |error: overlay_ingest::Error| Failure::new(Reason::Corrupt, error.to_string());
             let mut fragments = node.datasets().download(id).await?;
             let mut manifest = None;
@@ -225,6 +205,40 @@ impl Client {
         })
         .await
     }
+}
+
+async fn list_if_writable(
+    datasets: &DatasetConnection,
+    entries: &OnceLock<Vec<(String, DatasetEntry)>>,
+) -> Result<(), Failure> {
+    datasets.offer(&[]).await?;
+    let listed = datasets.list().await?;
+    entries.get_or_init(|| listed);
+    Ok(())
+}
+
+/// Uploads the partitions of `addition` that the cluster lacks.
+async fn upload_missing(
+    datasets: &DatasetConnection,
+    cache: &Arc<Cache>,
+    addition: &DatasetAddition,
+    uploaded: &UploadCount,
+) -> Result<(), Failure> {
+    let entries = &cache.manifest().partitions;
+    let file_bytes_max = entries.iter().map(|entry| entry.file_bytes).max().unwrap_or(0).max(1);
+    let concurrency = (UPLOADING_BYTES_MAX / file_bytes_max).clamp(1, CONCURRENT_UPLOADS) as usize;
+    let missing = datasets.offer(&addition.partitions).await?;
+    let missing = entries.iter().filter_map(|entry| Some((entry, *missing.get(&entry.id)?)));
+    let remaining = missing.clone().map(|(entry, received)| entry.file_bytes.saturating_sub(received));
+    let total = uploaded.bytes.load(Ordering::Relaxed) + remaining.sum::<u64>();
+    uploaded.bytes_total.store(total, Ordering::Relaxed);
+    let team = if addition.billed_team.is_some() { &addition.billed_team } else { &addition.team };
+    // Collected, because a stream over a borrowing closure is not provably `Send`.
+    let uploads: Vec<_> =
+        missing.map(|(entry, received)| upload_partition(datasets, cache, entry, received, team, uploaded)).collect();
+    stream::iter(uploads).buffer_unordered(concurrency).try_collect::<()>().await?;
+    uploaded.is_complete.store(true, Ordering::Relaxed);
+    Ok(())
 }
 
 async fn upload_partition(

@@ -29,7 +29,7 @@ impl Client {
             None => {
                 // Results are cached only on the Leader's host; stop if no Leader has ever run here.
                 cache.confirmed_version(Duration::MAX)?;
-                let request = self.candidates.call_any(async |node| node.data_version().await);
+                let request = self.candidates.call_any(|node| node.data_version());
                 tokio::time::timeout(VERSION_TIMEOUT, request).await.ok()?.ok()??
             }
         };

@@ -144,9 +144,9 @@ impl Candidates {
     }
 
     /// Makes a call that any node can serve. Returns the first failure if no candidate responds.
-    pub(super) async fn call_any<T>(
-        &self,
-        call: impl AsyncFn(&NodeConnection) -> Result<T, Failure>,
+    pub(super) async fn call_any<'a, T, F: Future<Output = Result<T, Failure>>>(
+        &'a self,
+        call: impl Fn(&'a NodeConnection) -> F,
     ) -> Result<T, Failure> {
         let mut first_failure = None;
         for _ in &self.nodes {

@@ -257,27 +257,27 @@ impl Client {
 
     /// Returns the cluster status as seen by the first reachable node.
     pub async fn status(&self, timeout: Duration) -> Result<NodeStatus, Failure> {
-        self.candidates.call_any(async |node| node.node_status(timeout).await).await
+        self.candidates.call_any(|node| node.node_status(timeout)).await
     }
 
     /// Returns the metrics of the first reachable node.
     pub async fn metrics(&self, timeout: Duration) -> Result<Metrics, Failure> {
-        self.candidates.call_any(async |node| node.metrics(timeout).await).await
+        self.candidates.call_any(|node| node.metrics(timeout)).await
     }
 
     /// Returns the Leader's snapshot of the cluster, through the first reachable node.
     pub async fn snapshot(&self, timeout: Duration) -> Result<ClusterSnapshot, Failure> {
-        self.candidates.call_any(async |node| node.snapshot(false, timeout).await).await
+        self.candidates.call_any(|node| node.snapshot(false, timeout)).await
     }
 
     /// Switches the Leader's strategies, and returns those in effect. Requires the cluster key.
     pub async fn control(&self, change: StrategyChange, timeout: Duration) -> Result<Strategies, Failure> {
-        self.candidates.call_any(async |node| node.control(change.clone(), timeout).await).await
+        self.candidates.call_any(|node| node.control(change.clone(), timeout)).await
     }
 
     /// Traces the routes from the first reachable node to all others.
     pub async fn trace(&self, time_left: Duration) -> Result<Trace, Failure> {
-        self.candidates.call_any(async |node| node.trace_routes(time_left).await).await
+        self.candidates.call_any(|node| node.trace_routes(time_left)).await
     }
 }
 

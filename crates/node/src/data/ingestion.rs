@@ -33,8 +33,7 @@ use overlay_transport::connector::SharedConnector;
 use overlay_transport::credential::Credential;
 use overlay_transport::services::DatasetAddition;
 use tokio::io::{AsyncWriteExt, BufWriter};
-use tokio::runtime::Handle;
-use tokio::sync::{Semaphore, oneshot};
+use tokio::sync::Semaphore;
 use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
 use super::writes::DatasetWriter;
@@ -148,11 +147,7 @@ impl Ingestion {
                 skips_expired_rows: upload.skips_invalid_rows,
                 unstated_columns: prepared.unstated_columns.clone(),
             };
-            let cache = Arc::clone(&prepared.cache);
-            let commit = move |client: Client| async move {
-                client.add_dataset(&cache, addition, &UploadCount::default()).await
-            };
-            let failure = match call_on_thread(&client, commit).await {
+            let failure = match client.add_dataset(&prepared.cache, addition, &UploadCount::default()).await {
                 Ok(added) => {
                     let expired = added.summary.rows_expired;
                     if expired > 0 {
@@ -281,39 +276,18 @@ async fn receive(mut body: UploadBody, dir: &Path, bytes_max: u64) -> Result<(Fi
 
 /// Returns the version that the upload appends to or replaces, or `None` if it creates the table.
 async fn base_version(client: &Client, upload: &Upload) -> Result<Option<DatasetVersion>, Failure> {
-    let list = |client: Client| async move { client.call_leader(async |node| node.datasets().list().await).await };
-    let tables = call_on_thread(client, list).await?;
+    let tables = client.call_leader(|node| node.datasets().list()).await?;
     let current = tables.iter().find(|(name, _)| *name == upload.table).and_then(|(_, entry)| entry.current());
     let refuse = |state| Failure::new(Reason::InvalidDatasetRequest, format!("table {:?} {state}", upload.table));
     match (current, upload.if_exists) {
         (None, _) if !upload.may_create => {
             // Without a majority, the list may merely lack the table. This call then fails as the write would.
-            call_on_thread(client, |client: Client| async move { client.list_for_write().await }).await?;
+            client.list_for_write().await?;
             Err(refuse("does not exist"))
         }
         (Some(_), IfExists::Fail) => Err(refuse("already exists")),
         _ => Ok(current.cloned()),
     }
-}
-
-/// Makes a call on a thread of its own, because the client's futures are not `Send`. Dropping this future ends it.
-async fn call_on_thread<T: Send + 'static, F: Future<Output = Result<T, Failure>>>(
-    client: &Client,
-    call: impl FnOnce(Client) -> F + Send + 'static,
-) -> Result<T, Failure> {
-    let client = client.clone();
-    let runtime = Handle::current();
-    let (_waiting, abandoned) = oneshot::channel::<()>();
-    let thread = tokio::task::spawn_blocking(move || {
-        runtime.block_on(async {
-            tokio::select! {
-                biased;
-                _ = abandoned => Err(Failure::new(Reason::Cancelled, "the client disconnected")),
-                result = call(client) => result,
-            }
-        })
-    });
-    thread.await.map_err(|error| Failure::new(Reason::OutcomeUnknown, format!("the write was interrupted: {error}")))?
 }
 
 /// Fails if rows were rejected, unless the client accepts that and some rows remain. A client has no rejects file from
