@@ -74,6 +74,8 @@ fn heavy_dependencies_stay_in_their_layers() {
         ("overlay-config", &["datafusion-common", "tonic"]),
         ("overlay-delivery", &["datafusion-common", "tonic"]),
         ("overlay-frontend", &["datafusion-common"]),
+        ("overlay-runtime", &["datafusion-common", "overlay-membership"]),
+        ("overlay-membership", &["datafusion-common"]),
     ] {
         let dependencies = dependencies(package);
         for name in forbidden {
@@ -82,16 +84,39 @@ fn heavy_dependencies_stay_in_their_layers() {
     }
 }
 
+/// Each module of the node may import only its own layer and those before it.
 #[test]
-fn leader_and_rpc_do_not_import_the_rest_of_the_node() {
+fn imports_in_the_node_point_one_way() {
+    let layers =
+        ["rpc", "links", "results", "billing", "data", "error", "members", "query", "services", "ports", "start"];
+    let layer = |name: &str| {
+        let module = match name {
+            "monitor" => "services",
+            "NodeError" => "error",
+            // The one function of the crate root that the modules use. It imports none of them.
+            "fingerprint" => "rpc",
+            "Node" | "CLOSE_TIMEOUT" | "DRAIN_MAX" => "start",
+            module => module,
+        };
+        layers.iter().position(|layer| *layer == module)
+    };
+    let mut violations = Vec::new();
     for (path, code) in sources() {
-        for module in
-            ["leader", "rpc"].into_iter().filter(|module| path.starts_with(&format!("crates/node/src/{module}/")))
-        {
-            let is_allowed = |import: &str| import.starts_with(module) || import.starts_with("change_signal");
-            assert!(code.split("crate::").skip(1).all(is_allowed), "{path}");
+        let Some(file) = path.strip_prefix("crates/node/src/").filter(|file| *file != "lib.rs") else { continue };
+        let modules: Vec<&str> = file.trim_end_matches(".rs").trim_end_matches("/mod").split('/').collect();
+        let own_layer = layer(modules[0]).unwrap_or_else(|| panic!("{path} is in no layer"));
+        let code = code.replace(&"super::".repeat(modules.len()), "crate::");
+        for import in code.split("crate::").skip(1) {
+            let list = import.strip_prefix('{').and_then(|list| list.split('}').next());
+            for item in list.map_or_else(|| vec![import], |list| list.split(',').collect()) {
+                let name = item.trim().split(|c: char| !c.is_alphanumeric() && c != '_').next().unwrap();
+                if !name.is_empty() && layer(name).is_none_or(|layer| layer > own_layer) {
+                    violations.push(format!("{path} imports {name}"));
+                }
+            }
         }
     }
+    assert!(violations.is_empty(), "{violations:#?}");
 }
 
 #[test]
@@ -100,7 +125,7 @@ fn wire_types_stay_in_the_transport_layer() {
     let allowed = [
         "crates/transport/",
         "crates/node/src/rpc/",
-        "crates/node/src/mesh/rpc.rs",
+        "crates/node/src/query/mesh/rpc.rs",
         "crates/frontend/src/flight_sql/",
         "crates/engine/src/wire_predicate.rs",
     ];
@@ -110,7 +135,7 @@ fn wire_types_stay_in_the_transport_layer() {
 /// Its API changes with every major release.
 #[test]
 fn datafusion_distributed_stays_in_one_module() {
-    assert_confined(&["datafusion_distributed"], &["crates/node/src/mesh/"]);
+    assert_confined(&["datafusion_distributed"], &["crates/node/src/query/mesh/"]);
 }
 
 #[test]
