@@ -43,10 +43,8 @@ impl CatalogHandle<'_> {
     pub fn begin_change(&self, change: ChangeId) -> (Arc<DatasetCatalog>, Author) {
         let datasets = &mut self.membership.lock().datasets;
         let writer = datasets.next_writer(&self.membership.me);
-        (
-            Arc::clone(datasets.catalog()),
-            Author { node: self.membership.me.clone(), writer, change, unix_ms: self.membership.unix_ms() },
-        )
+        let author = Author { node: self.membership.me.clone(), writer, change, unix_ms: self.membership.unix_ms() };
+        (Arc::clone(datasets.catalog()), author)
     }
 
     /// Includes the partitions of `next` in the placement, in addition to those of the catalog. `None` removes them

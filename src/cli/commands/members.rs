@@ -18,7 +18,7 @@ pub(super) fn call_members<T>(
     call: impl AsyncFn(&MemberConnection) -> Result<T, Failure>,
 ) -> Result<(T, String), CliError> {
     super::call_leader(global_args, async |client| {
-        let response = client.call_leader(async |node| call(node.members()).await).await?;
+        let response = client.call_leader(|node| call(node.members())).await?;
         Ok((response, format!("{}{}", if client.uses_tls() { TLS_SCHEME } else { "" }, client.address())))
     })
 }

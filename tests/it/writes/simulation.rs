@@ -320,7 +320,7 @@ impl WriteSimulation {
             port: PORT,
             token: None,
         };
-        let Ok(acceptance) = client.call_leader(async |node| node.members().join(offer.clone()).await).await else {
+        let Ok(acceptance) = client.call_leader(|node| node.members().join(offer.clone())).await else {
             return Ok(());
         };
         let process = ProcessConfig {
@@ -343,7 +343,7 @@ impl WriteSimulation {
         let leaving = async {
             loop {
                 sleep(Duration::from_millis(rng.u64(500..15_000))).await;
-                let _ = client.call_leader(async |node| node.members().leave(&acceptance.id).await).await;
+                let _ = client.call_leader(|node| node.members().leave(&acceptance.id)).await;
             }
         };
         tokio::select! {

@@ -8,7 +8,7 @@ use crate::cli::commands::dataset::PAUSE_CAUSE;
 
 /// Returns a warning for each such table. Other checks report a Leader that does not respond.
 pub async fn check(client: &Client, config_flag: &str) -> Vec<Finding> {
-    let list = client.call_leader(async |node| node.datasets().list().await);
+    let list = client.call_leader(|node| node.datasets().list());
     let Ok(Ok(entries)) = tokio::time::timeout(PROBE_TIMEOUT, list).await else { return Vec::new() };
     let findings = entries.iter().filter_map(|(name, entry)| {
         let period = entry.paused_retention()?;

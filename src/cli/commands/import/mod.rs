@@ -86,7 +86,7 @@ pub fn run(global: &GlobalArgs, ImportArgs { paths, table, options, feed }: Impo
         if options.dry_run {
             let entry = async {
                 let client = client.ok()?;
-                let entries = client.call_leader(async |node| node.datasets().list().await).await.ok()?;
+                let entries = client.call_leader(|node| node.datasets().list()).await.ok()?;
                 find_entry(&entries, &table).ok()?.cloned()
             };
             let entry = interrupt.guard(tokio::time::timeout(LOOKUP_TIMEOUT, entry)).await?.ok().flatten();
