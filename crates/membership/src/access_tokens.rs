@@ -4,11 +4,11 @@
 use std::sync::Arc;
 
 use overlay_cluster::tokens::{AccessToken, TokenTable};
+use overlay_runtime::journal::Journal;
+use overlay_runtime::state_dir::{StateDir, StateError, TOKENS_FILE};
 use parking_lot::RwLock;
 
 use super::Membership;
-use overlay_runtime::journal::Journal;
-use overlay_runtime::state_dir::{StateDir, StateError, TOKENS_FILE};
 
 /// Invariant: the file holds `table` unless [`TokenReplica::has_unsaved_changes`].
 pub(crate) struct TokenReplica {

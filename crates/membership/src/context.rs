@@ -11,13 +11,13 @@ use overlay_core::api::failure::Failure;
 use overlay_core::api::query_id::QueryId;
 use overlay_core::api::reason::Reason;
 use overlay_core::moment::Moment;
+use overlay_runtime::environment::Entropy;
+use overlay_runtime::traffic::Traffic;
 use overlay_scheduler::executor::Clock;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use crate::{AGREEMENT_TIMEOUT, Membership};
-use overlay_runtime::environment::Entropy;
-use overlay_runtime::traffic::Traffic;
 
 /// The maximum number of concurrent scans on a node: the Leader's 100 running queries with ten leaves each.
 const SCANS_MAX: usize = 1000;

@@ -8,11 +8,11 @@ use std::collections::BTreeMap;
 use overlay_cluster::routing::inventory::{Inventory, ListVersion, UNLISTED};
 use overlay_cluster::routing::{Announcement, Announcements};
 use overlay_core::NodeId;
+use overlay_runtime::journal::Journal;
+use overlay_runtime::state_dir::{StateDir, StateError};
 
 use super::Membership;
 use crate::manifest::{StoredChange, StoredManifest};
-use overlay_runtime::journal::Journal;
-use overlay_runtime::state_dir::{StateDir, StateError};
 
 const MANIFEST_FILE: &str = "manifest.json";
 /// No more inventories are added to a message once it has this many partitions, which is about 5 MB.

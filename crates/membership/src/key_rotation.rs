@@ -11,6 +11,7 @@ use futures::future::join_all;
 use overlay_core::NodeId;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
+use overlay_runtime::key_file;
 use overlay_transport::cluster_key::{ClusterKey, KeyStep};
 use overlay_transport::connector::SharedConnector;
 use overlay_transport::node_connection::NodeConnection;
@@ -19,7 +20,6 @@ use tokio::time::timeout;
 
 use super::join_tokens::JoinTokens;
 use crate::context::NodeContext;
-use overlay_runtime::key_file;
 
 /// How long a member may take to acknowledge a step.
 const STEP_TIMEOUT: Duration = Duration::from_secs(5);

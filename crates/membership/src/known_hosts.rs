@@ -11,6 +11,7 @@ use futures::future::join_all;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
 use overlay_core::moment::Moment;
+use overlay_host::os;
 use overlay_transport::access_control::CallerTrust;
 use overlay_transport::connector::Caller;
 use parking_lot::Mutex;
@@ -18,7 +19,6 @@ use tokio::net::lookup_host;
 use tokio::time::timeout;
 
 use crate::context::NodeContext;
-use overlay_host::os;
 
 /// How long a resolved address is trusted. A longer time reduces DNS lookups, but lets a removed host query for longer.
 const POSITIVE_TTL: Duration = Duration::from_secs(60);

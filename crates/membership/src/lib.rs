@@ -96,14 +96,13 @@ use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
 use overlay_core::moment::Moment;
 use overlay_core::{NodeId, NodeInstance};
+use overlay_runtime::change_signal::ChangeSignal;
+use overlay_runtime::environment::WallClock;
+use overlay_runtime::state_dir::{StateDir, StateError};
 use overlay_scheduler::executor::Clock;
 use overlay_scheduler::guarded_state::GuardedState;
 use overlay_transport::services::{AnnounceResponse, AnnouncementBatch};
 use tokio::sync::{Notify, watch};
-
-use overlay_runtime::change_signal::ChangeSignal;
-use overlay_runtime::environment::WallClock;
-use overlay_runtime::state_dir::{StateDir, StateError};
 
 pub use access_tokens::TokensHandle;
 pub use catalog::CatalogHandle;

@@ -9,10 +9,9 @@ use overlay_config::{Config, join_host_port};
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
 use overlay_core::{NodeId, PartitionId};
+use overlay_runtime::state_dir::{JOINED_FILE, StateDir, StateError, dial_address};
 
 use super::{Membership, MembershipState};
-use overlay_runtime::state_dir::dial_address;
-use overlay_runtime::state_dir::{JOINED_FILE, StateDir, StateError};
 
 /// This node's replica of the member table.
 ///

@@ -12,14 +12,14 @@ use overlay_cluster::routing::inventory::KnownPartition;
 use overlay_cluster::routing::placement::{PartitionToPlace, Placement, PlacementInput, place};
 use overlay_core::moment::Moment;
 use overlay_core::{NodeId, PartitionId};
+use overlay_runtime::journal::Journal;
+use overlay_runtime::state_dir::{StateDir, StateError};
 
 use super::liveness::LivenessTable;
 use super::member_table::leaving_members;
 use super::{Membership, MembershipState};
 use crate::catalog_snapshot::CatalogSnapshot;
 use crate::manifest::ExpectedData;
-use overlay_runtime::journal::Journal;
-use overlay_runtime::state_dir::{StateDir, StateError};
 
 const PLACEMENT_FILE: &str = "placement.json";
 

@@ -16,6 +16,8 @@ use overlay_cluster::liveness::{FailureDetector, ProbeVerdict};
 use overlay_config::{ProcessConfig, join_host_port};
 use overlay_core::NodeId;
 use overlay_core::moment::Moment;
+use overlay_runtime::environment::Environment;
+use overlay_runtime::injected_faults::ActiveFaults;
 use overlay_transport::cluster_key::{ClusterKey, SIGNATURE_BYTES};
 use overlay_transport::datagrams::DatagramSocket;
 use tokio::runtime::Handle;
@@ -24,8 +26,6 @@ use tokio::task::JoinSet;
 
 use super::{Membership, ProbeTarget};
 use crate::context::NodeContext;
-use overlay_runtime::environment::Environment;
-use overlay_runtime::injected_faults::ActiveFaults;
 
 /// The timeout for a DNS lookup. A failed lookup is retried on the next membership change.
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(1);

@@ -17,10 +17,10 @@ use overlay_core::NodeId;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
 use overlay_core::moment::Moment;
+use overlay_runtime::environment::WallClock;
 use tokio::time::Instant;
 
 use super::{Membership, MembershipState, STARTUP_GRACE};
-use overlay_runtime::environment::WallClock;
 
 /// The shortest gap between two ticks that counts as a pause; ticks are normally 1 s apart. It must be less than the
 /// time after which the other nodes replace a silent Leader: 3 s for an exchange to time out, plus 1 s without links.

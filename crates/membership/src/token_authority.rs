@@ -6,6 +6,7 @@ use async_trait::async_trait;
 use overlay_cluster::tokens::AccessToken;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
+use overlay_host::os;
 use overlay_transport::authentication::{TokenAuthority, valid_token};
 use overlay_transport::cluster_key::ClusterKey;
 use overlay_transport::connector::SharedConnector;
@@ -13,7 +14,6 @@ use overlay_transport::node_connection::NodeConnection;
 
 use super::AGREEMENT_TIMEOUT;
 use crate::context::NodeContext;
-use overlay_host::os;
 
 const OPERATION: &str = "access tokens are confirmed";
 

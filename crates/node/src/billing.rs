@@ -19,6 +19,7 @@ use overlay_core::api::request::QuerySpec;
 use overlay_core::api::response::NodeWork;
 use overlay_core::{NodeId, PartitionId, Team};
 use overlay_engine::exchange::coverage::CoverageSink;
+use overlay_membership::context::NodeContext;
 use overlay_scheduler::cpu_pool::CpuPool;
 use overlay_scheduler::executor::Clock;
 use overlay_scheduler::fairness::{Cost, CpuOrder};
@@ -27,7 +28,6 @@ use overlay_scheduler::meter::{Meter, Usage};
 use overlay_scheduler::share::{Flow, Share};
 
 use crate::results::query_registry::QueryRegistry;
-use overlay_membership::context::NodeContext;
 
 /// The cost of receiving and rejecting a request: the server's HTTP/2 and gRPC work, which runs outside the CPU pool.
 /// At thousands of requests per second, it measured 0.08 ms on one machine and 0.05 ms on another that is twice as

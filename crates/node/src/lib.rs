@@ -45,6 +45,11 @@ use overlay_config::fingerprint::Fingerprint;
 use overlay_core::NodeId;
 use overlay_engine::storage::store::Store;
 use overlay_host::HostDirectory;
+use overlay_membership::context::NodeContext;
+use overlay_runtime::key_file;
+use overlay_runtime::log_stream::LogStreams;
+use overlay_runtime::state_dir::dial_address;
+use overlay_runtime::threads::BackgroundRuntime;
 use overlay_scheduler::admission::AdmissionCounters;
 use overlay_scheduler::cpu_pool::CpuPool;
 use overlay_transport::connector::{SharedConnector, Tcp};
@@ -62,11 +67,6 @@ use crate::members::retirement::RetiredDirectory;
 use crate::query::runner::QueryRunner;
 use crate::rpc::peer_link::PeerLink;
 use crate::rpc::server;
-use overlay_membership::context::NodeContext;
-use overlay_runtime::key_file;
-use overlay_runtime::log_stream::LogStreams;
-use overlay_runtime::state_dir::dial_address;
-use overlay_runtime::threads::BackgroundRuntime;
 
 /// How long a draining node waits for running queries to finish.
 pub const DRAIN_MAX: Duration = Duration::from_secs(20);
@@ -240,8 +240,9 @@ impl Drop for Node {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use overlay_runtime::environment::Environment;
+
+    use super::*;
 
     /// A registry whose invariant has failed may be inconsistent, so the node must stop serving.
     #[tokio::test(flavor = "multi_thread")]

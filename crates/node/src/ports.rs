@@ -5,15 +5,15 @@ use std::sync::Arc;
 
 use overlay_config::{Config, HttpPort, ProcessConfig, join_host_port};
 use overlay_host::HostDirectory;
+use overlay_host::os;
+use overlay_membership::context::NodeContext;
+use overlay_runtime::environment::Environment;
+use overlay_runtime::state_dir::StateDir;
 use overlay_transport::connection_limiter::ConnectionLimiter;
 use overlay_transport::connector::Incoming;
 use overlay_transport::unix_sockets;
 
 use super::NodeError;
-use overlay_host::os;
-use overlay_membership::context::NodeContext;
-use overlay_runtime::environment::Environment;
-use overlay_runtime::state_dir::StateDir;
 
 /// The maximum number of incoming connections, whose memory is not otherwise accounted for. The limit is also capped at
 /// half of the process's file descriptors, leaving the rest for files and outgoing connections.

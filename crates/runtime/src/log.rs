@@ -10,7 +10,6 @@ use std::io::{self, Read, Seek, SeekFrom};
 use std::path::{Path, PathBuf};
 
 use overlay_core::NodeId;
-
 use overlay_host::os::file_identity;
 
 /// The log directory, relative to the working directory.

@@ -13,7 +13,6 @@ use std::time::Duration;
 
 use overlay_config::Limits;
 use overlay_core::moment::Moment;
-
 use overlay_host::os;
 
 /// The allowance for memory other than rows, plans and results. An idle process uses about 60 MiB, and a few dozen

@@ -18,13 +18,13 @@ use datafusion::physical_expr::expressions::{CaseExpr, Column};
 use overlay_columnar::float_order::float_from_key;
 use overlay_columnar::ordered;
 use overlay_core::TableSchema;
+use overlay_core::pinned_table::PinnedPartition;
 use overlay_core::stats::{Bounds, ColumnStats, PartitionStats, unix_seconds};
 use overlay_core::table::ColumnRole;
 
 use crate::aggregation::{BoundAggregate, encode_as_integers};
 use crate::range_predicate::{RangePredicate, Term, key_bounds};
 use crate::scan::predicate::project_expr;
-use overlay_core::pinned_table::PinnedPartition;
 
 /// The selectivity of an unrecognized condition. This is DataFusion's default.
 const DEFAULT_SELECTIVITY: f64 = 0.2;

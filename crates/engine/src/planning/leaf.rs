@@ -23,6 +23,7 @@ use overlay_cluster::routing::DatasetId;
 use overlay_cluster::routing::assignment::{FailedPaths, ScanOrder};
 use overlay_columnar::RowSlice;
 use overlay_core::api::response::NodeWork;
+use overlay_core::pinned_table::PinnedPartition;
 use overlay_core::plural::plural;
 use overlay_core::{NodeId, PartitionId, TableSchema};
 
@@ -32,7 +33,6 @@ use crate::aggregation::{BoundAggregate, PartialAggregate};
 use crate::exchange::leaf_reader::{LeafReader, LeafRows, LeafSpec, QueryContext};
 use crate::message::{PartialStage, ScanPath, ZoneScan};
 use crate::range_predicate::RangePredicate;
-use overlay_core::pinned_table::PinnedPartition;
 
 /// A distributed table scan.
 #[derive(Debug)]

@@ -21,6 +21,7 @@ use datafusion::sql::sqlparser::ast;
 use datafusion::sql::sqlparser::dialect::GenericDialect;
 use datafusion::sql::sqlparser::keywords::Keyword;
 use datafusion::sql::sqlparser::tokenizer::Token;
+use overlay_core::pinned_table::PinnedTable;
 
 use crate::planning::extension::Extension;
 use crate::planning::sql::aggregate_order::COLLECTING_AGGREGATES;
@@ -33,7 +34,6 @@ use crate::planning::sql_rejection::{
 };
 use crate::planning::{allow_list, information_schema};
 use crate::wire_predicate::{has_fixed_size, is_regex};
-use overlay_core::pinned_table::PinnedTable;
 
 /// The parser's stack budget per operator or nesting level. Up to 40 KiB was measured in unoptimized builds.
 const STACK_BYTES_PER_OPERATOR: usize = 64 << 10;

@@ -27,6 +27,7 @@ use overlay_core::plural::{agree, plural};
 use overlay_frontend::upload::{
     IfExists, UPLOAD_BYTES_MAX, Upload, UploadBody, UploadOutcome, UploadService, too_large,
 };
+use overlay_host::os;
 use overlay_import::{ErrorKind, ExistingTable, Identity, Input, Options, Prepared, PresetChoice, Report, UNNAMED};
 use overlay_transport::cluster_key::ClusterKey;
 use overlay_transport::connector::SharedConnector;
@@ -37,7 +38,6 @@ use tokio::sync::Semaphore;
 use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
 use super::writes::DatasetWriter;
-use overlay_host::os;
 
 /// The maximum number of uploads in progress. Each holds a temporary file of up to [`UPLOAD_BYTES_MAX`].
 pub const UPLOADS_MAX: usize = 32;

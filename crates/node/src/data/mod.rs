@@ -30,7 +30,6 @@ pub(crate) mod uploads;
 pub mod writes;
 
 use overlay_engine::storage::store::Store;
-
 use overlay_membership::ServedPartitions;
 
 /// Lists the partitions in `store` for an announcement.

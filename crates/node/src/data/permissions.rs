@@ -13,12 +13,12 @@ use overlay_core::api::reason::Reason;
 use overlay_core::plural::plural;
 use overlay_core::table::SchemaError;
 use overlay_core::{PartitionId, TableSchema};
+use overlay_membership::token_authority::check_valid;
 use overlay_transport::principal::Principal;
 use overlay_transport::services::{DatasetAddition, UploadFragment};
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::writes::DatasetWriter;
-use overlay_membership::token_authority::check_valid;
 
 /// The number of proofs that are retained, at about 150 bytes each. One request has room for fewer partitions.
 const PROOFS_MAX: usize = 50_000;

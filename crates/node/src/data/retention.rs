@@ -10,11 +10,11 @@ use std::time::Duration;
 
 use overlay_cluster::datasets::{Author, DatasetCatalog, DatasetEntry, ExpiryStep, Retention};
 use overlay_core::api::failure::Failure;
+use overlay_runtime::periodic;
 use tokio::time::Instant;
 
 use super::merging::Merging;
 use super::writes::{DatasetWriter, Plan, log_deletion};
-use overlay_runtime::periodic;
 
 /// The interval between checks. A check reads only the catalog in memory.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);

@@ -11,6 +11,8 @@ use std::time::Duration;
 
 use overlay_cluster::routing::adoption::{Adoption, AdoptionStep};
 use overlay_core::NodeId;
+use overlay_membership::Membership;
+use overlay_runtime::periodic;
 use overlay_scheduler::executor::Clock;
 use overlay_transport::services::LinkKind;
 use parking_lot::Mutex;
@@ -18,8 +20,6 @@ use tokio::task::AbortHandle;
 
 use super::link_tasks::{Dialer, maintain_link};
 use crate::rpc::peer_link::PeerLinks;
-use overlay_membership::Membership;
-use overlay_runtime::periodic;
 
 /// How often a node checks whether it is cut off from the Leader.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);

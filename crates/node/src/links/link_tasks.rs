@@ -7,6 +7,11 @@ use std::time::Duration;
 use futures::FutureExt;
 use overlay_core::NodeId;
 use overlay_core::api::reason::{FailureKind, Reason};
+use overlay_host::os;
+use overlay_membership::Membership;
+use overlay_membership::context::NodeContext;
+use overlay_runtime::injected_faults::ActiveFaults;
+use overlay_runtime::periodic;
 use overlay_transport::channel::AddressResolver;
 use overlay_transport::cluster_key::ClusterKey;
 use overlay_transport::connector::SharedConnector;
@@ -14,11 +19,6 @@ use overlay_transport::services::{Hello, LinkKind};
 use tokio::time::Instant;
 
 use crate::rpc::peer_link::{PeerLink, PeerLinks};
-use overlay_host::os;
-use overlay_membership::Membership;
-use overlay_membership::context::NodeContext;
-use overlay_runtime::injected_faults::ActiveFaults;
-use overlay_runtime::periodic;
 
 /// The heartbeat interval.
 pub const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(1);

@@ -10,12 +10,12 @@ use overlay_cluster::routing::{JoinState, JoinedNode};
 use overlay_config::{Config, join_host_port};
 use overlay_core::NodeId;
 use overlay_core::api::reason::Reason;
+use overlay_membership::context::NodeContext;
 use overlay_transport::services::Hello;
 
 use crate::error::NodeError;
 use crate::links::link_tasks::Dialer;
 use crate::rpc::peer_link::PeerLink;
-use overlay_membership::context::NodeContext;
 
 /// How long a process has to respond. A slower one is detected later, when its neighbours reject the second process.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);

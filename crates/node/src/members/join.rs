@@ -11,6 +11,10 @@ use overlay_config::{is_loopback, is_name};
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
 use overlay_core::{NodeId, Team};
+use overlay_membership::context::NodeContext;
+use overlay_membership::key_rotation::KeyRotator;
+use overlay_membership::token_authority::confirm_on_leader;
+use overlay_runtime::key_file;
 use overlay_transport::cluster_key::KeyStep;
 use overlay_transport::services::{
     ForceOutcome, Hello, JoinAcceptance, JoinApplication, KeyRotation, LeaveOutcome, MemberService,
@@ -21,10 +25,6 @@ use super::leave::DepartureManager;
 use super::token_requests;
 use crate::links::adopted_links::AdoptedLinks;
 use crate::links::link_tasks::Dialer;
-use overlay_membership::context::NodeContext;
-use overlay_membership::key_rotation::KeyRotator;
-use overlay_membership::token_authority::confirm_on_leader;
-use overlay_runtime::key_file;
 
 /// The maximum number of joined members at any one time.
 const MEMBERS_MAX: usize = 500;

@@ -21,14 +21,14 @@ use overlay_core::api::reason::Reason;
 use overlay_core::lengths::to_u32;
 use overlay_core::plural::{agree, plural};
 use overlay_core::{NodeId, PartitionId, Team};
+use overlay_membership::Membership;
+use overlay_membership::context::NodeContext;
 use overlay_transport::services::{Hello, LeaveOutcome};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::data::local_datasets::HostData;
 use crate::links::link_tasks::Dialer;
-use overlay_membership::Membership;
-use overlay_membership::context::NodeContext;
 
 /// How long a handover may continue without another partition being confirmed.
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(60);

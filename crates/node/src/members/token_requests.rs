@@ -5,9 +5,9 @@ use overlay_config::is_name;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
 use overlay_host::os;
+use overlay_membership::context::NodeContext;
 
 use crate::data::writes::check_table_name;
-use overlay_membership::context::NodeContext;
 
 const OPERATION: &str = "access tokens are managed";
 

@@ -15,12 +15,12 @@ use overlay_core::NodeId;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
 use overlay_frontend::operator::{Fault, Load, OperatorService};
+use overlay_runtime::log_stream::LogStreams;
 use overlay_transport::services::LogRequest;
 use tokio::process::Command;
 use tokio::sync::Semaphore;
 
 use super::Monitor;
-use overlay_runtime::log_stream::LogStreams;
 
 /// The number of log lines in a response.
 const LOG_LINES: u32 = 200;

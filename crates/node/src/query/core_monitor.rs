@@ -5,10 +5,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use overlay_core::moment::Moment;
+use overlay_membership::context::NodeContext;
 use overlay_scheduler::cpu_pool::CpuPool;
 use overlay_scheduler::executor::ScanPool;
-
-use overlay_membership::context::NodeContext;
 
 /// The approximate delay between starting a query and sending its scan requests. With a lower value, several queries
 /// start for the same idle core. With a higher one, cores stay idle for longer.

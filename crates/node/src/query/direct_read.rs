@@ -20,6 +20,8 @@ use overlay_engine::execution::scheduled_plan::PlanScheduling;
 use overlay_engine::planning::plan_cache::RowSelection;
 use overlay_engine::planning::session::Query;
 use overlay_frontend::direct_read::{DirectReadService, Encoder};
+use overlay_host::os;
+use overlay_membership::context::ScanGuard;
 use overlay_scheduler::fairness::Cost;
 use overlay_scheduler::meter::Usage;
 use overlay_scheduler::share::{Flow, Share};
@@ -33,8 +35,6 @@ use super::planner::scan_context;
 use super::runner::QueryRunner;
 use super::tickets::{TICKET_LIFETIME, Ticket};
 use crate::links::link_tasks::Dialer;
-use overlay_host::os;
-use overlay_membership::context::ScanGuard;
 
 /// The maximum number of concurrent direct reads of one team on a node. Each buffers a few megabytes.
 const READS_MAX: usize = 32;

@@ -15,12 +15,11 @@ use overlay_core::api::reason::FailureKind;
 use overlay_core::api::reason::Reason;
 use overlay_core::api::request::QuerySpec;
 use overlay_core::api::response::QueryHandle;
+use overlay_membership::context::NodeContext;
 use overlay_transport::cluster_key::ClusterKey;
 use overlay_transport::connector::SharedConnector;
 use overlay_transport::node_connection::NodeConnection;
 use parking_lot::Mutex;
-
-use overlay_membership::context::NodeContext;
 
 /// The number of queries whose accepting node is remembered. Older queries are looked up at the current Leader.
 const TRACKED_QUERIES_MAX: usize = 10_000;

@@ -15,13 +15,13 @@ use overlay_config::Config;
 use overlay_core::{PartitionId, Team};
 use overlay_engine::exchange::scan_cache::{RecordingReservation, ScanCache, ScanRecording};
 use overlay_engine::message::ZoneScan;
+use overlay_host::os;
 use overlay_host::{CacheKey, CacheLimits, CacheReader, CacheWriter, HostDirectory};
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, watch};
 
 use crate::fingerprint;
 use crate::rpc::cached_scan;
-use overlay_host::os;
 
 /// The maximum number of concurrent inserts; further entries are dropped. Inserts bypass the CPU pool and hold their
 /// rows in memory.

@@ -9,7 +9,6 @@ use overlay_cluster::routing::path::shortest;
 use overlay_core::{NodeId, PartitionId};
 use overlay_engine::exchange::leaf_reader::ClusterStateSource;
 use overlay_engine::exchange::scan_relay::ScanRelay;
-
 use overlay_membership::Membership;
 
 /// The [`ClusterStateSource`] backed by this node's membership state.

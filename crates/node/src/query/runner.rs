@@ -34,6 +34,7 @@ use overlay_core::lengths::to_u32;
 use overlay_core::moment::Moment;
 use overlay_engine::exchange::scan_relay::ScanRelay;
 use overlay_engine::execution::scheduled_plan::PlanScheduling;
+use overlay_membership::context::{CONFIRMATION_TIMEOUT, NodeContext};
 use overlay_scheduler::cancellation::{CancelReason, CancelToken};
 use overlay_scheduler::cpu_pool::CpuPool;
 use overlay_scheduler::executor::ScanPool;
@@ -58,7 +59,6 @@ use crate::billing::Billing;
 use crate::results::query_registry::QueryRegistry;
 use crate::results::spill::ResultSpiller;
 use crate::results::spill_files::SpillDirectory;
-use overlay_membership::context::{CONFIRMATION_TIMEOUT, NodeContext};
 
 /// The time after a deadline in which leaves report their gaps. A plan that is still running afterwards is dropped.
 const DEADLINE_GRACE: Duration = Duration::from_millis(500);

@@ -1,8 +1,7 @@
 //! Chooses the runtime for each stage of a query. [`super::runner`] explains the choices.
 
-use tokio::runtime::Handle;
-
 use overlay_runtime::sql_threads::SqlThreads;
+use tokio::runtime::Handle;
 
 /// The runtimes on which queries are planned and executed.
 ///

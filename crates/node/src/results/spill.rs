@@ -18,6 +18,7 @@ use overlay_delivery::spill::SpillRows;
 use overlay_delivery::store::SpillCandidate;
 use overlay_delivery::{ChunkPlan, SpillReadCache};
 use overlay_engine::execution::result_reservations::{Reservation, ResultReservations};
+use overlay_membership::context::NodeContext;
 use overlay_scheduler::chunking::Chunking;
 use overlay_scheduler::guarded_state::GuardedState;
 use overlay_scheduler::meter::{Meter, Usage};
@@ -26,7 +27,6 @@ use parking_lot::Mutex;
 
 use super::query_registry::QueryRegistry;
 use super::spill_files::{SpillDirectory, SpillFileWriter, write_error_reason};
-use overlay_membership::context::NodeContext;
 
 /// Stores the rows of results in the registry, and spills them to disk when memory is full.
 ///

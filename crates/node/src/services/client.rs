@@ -17,6 +17,8 @@ use overlay_core::api::request::QuerySpec;
 use overlay_core::api::response::{QueryHandle, QueryState, QueryStatus, ResultHeader, UnassignedDays};
 use overlay_core::api::snapshot::{ClusterSnapshot, QueryDetail, Strategies, StrategyChange};
 use overlay_core::api::status::NodeStatus;
+use overlay_membership::context::{CONFIRMATION_TIMEOUT, NodeContext};
+use overlay_runtime::log_stream::LogStreams;
 use overlay_transport::chunk_message::ChunkMessage;
 use overlay_transport::node_connection::NodeConnection;
 use overlay_transport::services::{ClientService, LogRequest};
@@ -27,8 +29,6 @@ use super::trace::Tracer;
 use crate::monitor::Monitor;
 use crate::query::forwarding::QueryForwarder;
 use crate::query::service::QueryService;
-use overlay_membership::context::{CONFIRMATION_TIMEOUT, NodeContext};
-use overlay_runtime::log_stream::LogStreams;
 
 /// How long the Leader may take to respond to a forwarded call, other than a query.
 const FORWARD_TIMEOUT: Duration = Duration::from_secs(5);

@@ -15,6 +15,7 @@ use overlay_core::{NodeId, PartitionId};
 use overlay_engine::exchange::scan_relay::{ScanRelay, ScanStream};
 use overlay_engine::message::{BranchFailure, ScanMessage, ScanRequest};
 use overlay_engine::scan::Output;
+use overlay_membership::context::{NodeContext, ScanGuard};
 use overlay_scheduler::cancellation::{CancelReason, CancelToken};
 use overlay_scheduler::cpu_pool::CpuPool;
 use overlay_scheduler::fairness::{Cost, Share};
@@ -29,7 +30,6 @@ use crate::data::replicas::ReplicaExchange;
 use crate::links::adopted_links::AdoptedLinks;
 use crate::rpc::peer_link::PeerLinks;
 use crate::rpc::peer_service::PeerService;
-use overlay_membership::context::{NodeContext, ScanGuard};
 
 /// How long the process at the other end of an existing link has to prove that it is still running.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(700);

@@ -12,6 +12,8 @@ use overlay_core::NodeId;
 use overlay_core::api::metrics::{FlowMetrics, Metrics, PeerMetrics};
 use overlay_core::api::status::{MemberStatus, NodeStatus, PartitionStatus};
 use overlay_core::lengths::to_u32;
+use overlay_host::os;
+use overlay_membership::catalog_snapshot::CatalogSnapshot;
 use overlay_scheduler::admission::FlowCounters;
 use overlay_scheduler::fairness::Flow;
 use overlay_transport::grpc_status::micros;
@@ -19,8 +21,6 @@ use overlay_transport::grpc_status::micros;
 use super::table_health::TableHealth;
 use crate::data::local_datasets::HostData;
 use crate::query::runner::QueryRunner;
-use overlay_host::os;
-use overlay_membership::catalog_snapshot::CatalogSnapshot;
 
 /// The sources of a node's status and metrics.
 #[derive(Clone)]

@@ -9,10 +9,9 @@ use std::sync::{Arc, Weak};
 use overlay_cluster::routing::Replicas;
 use overlay_core::api::metrics::TableMetrics;
 use overlay_core::{PartitionId, Team};
-use parking_lot::Mutex;
-
 use overlay_membership::Membership;
 use overlay_membership::catalog_snapshot::CatalogSnapshot;
+use parking_lot::Mutex;
 
 /// A cache of the metrics of all tables.
 #[derive(Default)]

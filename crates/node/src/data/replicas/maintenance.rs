@@ -14,14 +14,14 @@ use std::time::Duration;
 use overlay_cluster::routing::announcements::NodeState;
 use overlay_core::PartitionId;
 use overlay_engine::storage::store::{PartitionStorage, Store};
+use overlay_membership::Membership;
+use overlay_runtime::periodic;
 use tokio::time::Instant;
 
 use super::super::local_datasets::HostData;
 use super::scrubber::Scrubber;
 use super::transfer::ReplicaExchange;
 use crate::data::served_partitions;
-use overlay_membership::Membership;
-use overlay_runtime::periodic;
 
 /// The interval between maintenance passes.
 const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(1);

@@ -15,7 +15,6 @@ use std::path::Path;
 
 use overlay_core::PartitionId;
 use overlay_ingest::{Disk, Error, PartitionReplica, ReplicaStore};
-
 use overlay_runtime::state_disk::StateDisk;
 
 pub use maintenance::maintain_replicas;

@@ -22,6 +22,7 @@ use overlay_delivery::result::ChunkingParams;
 use overlay_delivery::spill::SpilledBatch;
 use overlay_delivery::store::{ExpiryReason, ResultStore, RowPlacement, SpillCandidate, StoreCounters, StoreError};
 use overlay_delivery::{ChunkPlan, ChunkState, GoneReason};
+use overlay_runtime::change_signal::ChangeSignal;
 use overlay_scheduler::admission::{Admission, AdmissionCounters, AdmissionRejection, ExpiredQuery};
 use overlay_scheduler::cancellation::{CancelReason, CancelToken};
 use overlay_scheduler::fairness::{Cost, Share};
@@ -30,7 +31,6 @@ use overlay_scheduler::share::Flow;
 use tokio::sync::watch;
 
 use super::query_log::QueryLog;
-use overlay_runtime::change_signal::ChangeSignal;
 
 mod billing;
 
