@@ -14,9 +14,10 @@ use arrow::array::{
     new_null_array,
 };
 use arrow::compute::{SortOptions, concat, take, take_record_batch};
-use arrow::datatypes::{ArrowNativeTypeOp, ArrowPrimitiveType, DataType, Float32Type, Float64Type, Int32Type};
+use arrow::datatypes::{DataType, Int32Type};
 use arrow::error::ArrowError;
 use arrow::row::{RowConverter, SortField};
+use overlay_columnar::float_order::canonical_floats;
 use overlay_columnar::ordered;
 use overlay_core::TableSchema;
 use overlay_core::lengths::to_u32;
@@ -77,21 +78,6 @@ pub(crate) fn combine_rows<'a>(
         take(column, &UInt32Array::from_iter_values(sources), None)
     });
     RecordBatch::try_new(rows.schema(), columns.collect::<Result<_, _>>()?)
-}
-
-/// Removes the sign of zeros, and the sign and payload of NaNs. Returns a column of another type unchanged.
-pub fn canonical_floats(column: &ArrayRef) -> ArrayRef {
-    fn canonical<T: ArrowPrimitiveType>(column: &ArrayRef, nan: T::Native) -> ArrayRef {
-        let floats = column.as_primitive::<T>();
-        // Only NaN is unordered, and adding 0.0 changes nothing but -0.0.
-        let is_nan = |value: T::Native| value.partial_cmp(&value).is_none();
-        Arc::new(floats.unary::<_, T>(|value| if is_nan(value) { nan } else { value.add_wrapping(T::Native::ZERO) }))
-    }
-    match column.data_type() {
-        DataType::Float32 => canonical::<Float32Type>(column, f32::NAN),
-        DataType::Float64 => canonical::<Float64Type>(column, f64::NAN),
-        _ => Arc::clone(column),
-    }
 }
 
 /// Concatenates batches. Columns that a batch lacks at the end of `schema` are null in its rows.

@@ -69,6 +69,8 @@ fn heavy_dependencies_stay_in_their_layers() {
         ("overlay-scheduler", &["datafusion-common", "arrow-array", "tonic"]),
         ("overlay-examples", &["datafusion-common", "arrow-array", "tonic"]),
         ("overlay-ingest", &["datafusion-common", "tokio"]),
+        ("overlay-functions", &["overlay-sql", "overlay-engine", "overlay-cluster"]),
+        ("overlay-sql", &["overlay-engine", "overlay-cluster"]),
         ("overlay-engine", &["tonic"]),
         ("overlay-air-quality", &["tonic"]),
         ("overlay-config", &["datafusion-common", "tonic"]),
@@ -172,7 +174,7 @@ fn only_air_quality_code_names_columns() {
         "crates/core/src/observations.rs",
         "crates/core/src/readings.rs",
         "crates/import/src/preset/",
-        "crates/engine/src/planning/sql/table_functions.rs",
+        "crates/sql/src/syntax/table_functions.rs",
     ];
     assert_confined(&names.iter().map(String::as_str).collect::<Vec<_>>(), &allowed);
 }

@@ -4,8 +4,8 @@ use arrow::array::{BooleanArray, RecordBatch};
 use arrow::datatypes::SchemaRef;
 use overlay_engine::planning::row_select::RowSelect;
 use overlay_engine::planning::session::Engine;
-use overlay_engine::planning::sql_error::planner_message;
 use overlay_import::{Select, SelectPlanner};
+use overlay_sql::error::planner_message;
 
 /// Plans the `select` of a spec with the SQL engine.
 pub struct EnginePlanner;

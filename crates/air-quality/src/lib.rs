@@ -30,6 +30,7 @@ use overlay_core::pinned_table::PinnedTable;
 use overlay_core::time_zone::TimeZone;
 use overlay_engine::planning::extension::Extension;
 use overlay_engine::planning::session::{PlanError, Query};
+use overlay_sql::extension::SqlExtension;
 
 pub use daily_rules::Rules;
 pub use import_select::EnginePlanner;
@@ -37,12 +38,12 @@ pub use wide::WideTable;
 
 /// Returns the air-quality functions and views, for [`Engine::new`](overlay_engine::planning::session::Engine::new).
 pub fn extension() -> Extension {
-    Extension {
+    let sql = SqlExtension {
         scalar_functions: functions::functions(),
         window_functions: vec![nowcast::function()],
         rewrites: &[nowcast_arguments::rewrite],
-        views: &views::VIEWS,
-    }
+    };
+    Extension { sql, views: &views::VIEWS }
 }
 
 /// Converts a client's query for the engine. The dates and the hour of a range query are in `zone`.

@@ -10,12 +10,12 @@ use overlay_core::api::request::{RangeFilter, default_table};
 use overlay_core::pinned_table::PinnedTable;
 use overlay_core::time_zone::TimeZone;
 use overlay_core::{Date, readings};
-use overlay_engine::functions::datetime::calendar::SECOND;
-use overlay_engine::functions::datetime::call;
-use overlay_engine::functions::datetime::zone_rules::ZoneRules;
-use overlay_engine::functions::distance;
 use overlay_engine::planning::session::{PlanError, TableQuery};
-use overlay_engine::planning::sql_error::unknown_table_message;
+use overlay_functions::datetime::calendar::SECOND;
+use overlay_functions::datetime::call;
+use overlay_functions::datetime::zone_rules::ZoneRules;
+use overlay_functions::distance;
+use overlay_sql::error::unknown_table_message;
 
 /// Resolves a range query against the tables. Dates and the hour are in `zone`.
 ///

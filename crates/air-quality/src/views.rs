@@ -7,10 +7,10 @@ use datafusion::common::ScalarValue;
 use datafusion::logical_expr::{Case, Expr, cast, ident, lit};
 use overlay_core::table::{ColumnDef, ColumnRole, Granularity, TableDefinition, dictionary_type};
 use overlay_core::{TableSchema, observations, readings};
-use overlay_engine::planning::query_tables::NamedSchema;
 use overlay_engine::planning::series_view::SeriesView;
 use overlay_engine::planning::views::{View, ViewArguments, ViewDefinition};
 use overlay_engine::series::reduction::Reducer;
+use overlay_sql::NamedSchema;
 
 use super::averaging::{ARGUMENTS, Daily, Hourly};
 use super::daily_rules::HOURS_MIN_DEFAULT;

@@ -5,8 +5,8 @@ use std::sync::LazyLock;
 
 use arrow::array::ArrayRef;
 use datafusion::common::Result;
-use overlay_engine::functions::datetime::calendar::SECOND;
-use overlay_engine::functions::datetime::zone_rules::ZoneRules;
+use overlay_functions::datetime::calendar::SECOND;
+use overlay_functions::datetime::zone_rules::ZoneRules;
 use tzf_rs::EmbeddedFinder;
 
 use super::scalar::Strings;

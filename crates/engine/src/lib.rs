@@ -1,7 +1,7 @@
 //! Overlay's query engine: stores partitions, scans them, and plans and executes queries across the cluster.
 //!
-//! This is the only library crate that depends on DataFusion. It does not depend on gRPC or on the transport crate; it
-//! reaches other nodes through the [`exchange::scan_relay::RemoteScan`] trait.
+//! The SQL dialect is in [`overlay_sql`], and its functions are in [`overlay_functions`]. The engine does not depend on
+//! gRPC or on the transport crate; it reaches other nodes through the [`exchange::scan_relay::RemoteScan`] trait.
 //!
 //! - [`storage`] stores partitions in memory or on disk, divided into zones, with zone maps and an index.
 //! - [`scan`] evaluates scans on local zones as many small jobs on a caller-supplied executor.
@@ -10,7 +10,6 @@
 //! - [`planning`] plans queries. All plans read tables through the same leaf operator.
 //! - [`series`] computes windows, groupings and joins one series at a time.
 //! - [`execution`] runs plans in fair time slices and accounts for their memory.
-//! - [`functions`] defines the SQL functions that supplement or replace DataFusion's.
 //! - [`range_predicate`] evaluates simple predicates without DataFusion, and [`wire_predicate`] serializes arbitrary
 //!   ones.
 //! - [`message`] defines the scan requests and responses that nodes exchange.
@@ -43,7 +42,6 @@
 pub mod aggregation;
 pub mod exchange;
 pub mod execution;
-pub mod functions;
 pub mod message;
 pub mod planning;
 pub mod range_predicate;

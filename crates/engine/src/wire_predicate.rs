@@ -7,12 +7,11 @@
 
 use std::sync::{Arc, OnceLock};
 
-use arrow::datatypes::{DataType, Schema};
+use arrow::datatypes::Schema;
 use datafusion::common::plan_err;
 use datafusion::common::tree_node::{TreeNode, TreeNodeRecursion};
 use datafusion::error::{DataFusionError, Result};
 use datafusion::execution::TaskContext;
-use datafusion::logical_expr::Operator;
 use datafusion::physical_expr::expressions::{BinaryExpr, CastExpr, Literal, TryCastExpr};
 use datafusion::physical_expr::utils::collect_columns;
 use datafusion::physical_expr::{PhysicalExpr, ScalarFunctionExpr};
@@ -20,6 +19,7 @@ use datafusion_proto::physical_plan::DefaultPhysicalExtensionCodec;
 use datafusion_proto::physical_plan::from_proto::parse_physical_expr;
 use datafusion_proto::physical_plan::to_proto::serialize_physical_expr;
 use datafusion_proto::protobuf::PhysicalExprNode;
+use overlay_sql::policy::{has_fixed_size, is_regex};
 use prost::Message;
 
 use crate::range_predicate::RangePredicate;
@@ -117,19 +117,4 @@ fn forbidden_construct(expr: &Arc<dyn PhysicalExpr>) -> Option<&'static str> {
         .or_else(|| expr.downcast_ref::<TryCastExpr>().map(|cast| cast.cast_type().clone()))
         .or_else(|| expr.downcast_ref::<Literal>().map(|literal| literal.value().data_type()));
     result_type.is_some_and(|data_type| has_fixed_size(&data_type)).then_some("a fixed-size type")
-}
-
-/// Returns whether the operator is a regular expression match.
-pub fn is_regex(op: Operator) -> bool {
-    use Operator::{RegexIMatch, RegexMatch, RegexNotIMatch, RegexNotMatch};
-    matches!(op, RegexMatch | RegexIMatch | RegexNotMatch | RegexNotIMatch)
-}
-
-/// Returns whether every value of the type occupies its declared size, regardless of content.
-pub fn has_fixed_size(data_type: &DataType) -> bool {
-    match data_type {
-        DataType::FixedSizeBinary(_) | DataType::FixedSizeList(..) => true,
-        DataType::List(inner) | DataType::LargeList(inner) => has_fixed_size(inner.data_type()),
-        _ => false,
-    }
 }

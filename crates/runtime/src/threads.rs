@@ -117,7 +117,7 @@ impl BackgroundRuntime {
             .worker_threads(threads.max(PLAN_THREADS_MIN))
             .thread_name("plan")
             .on_thread_start(init_io_thread)
-            // Deep plans recurse deeply; `sql_policy` limits the depth.
+            // Deep plans recurse deeply; `overlay_sql::policy` limits the depth.
             .thread_stack_size(16 << 20)
             .enable_time()
             .build()?;

@@ -6,9 +6,9 @@ use std::time::Duration;
 use overlay_config::{DEADLINE_S_DEFAULT, MEMORY_BYTES_DEFAULT};
 use overlay_core::api::request::QueryKind;
 use overlay_core::plural::plural;
-use overlay_engine::planning::table_references::TableReferences;
 use overlay_import::Options;
 use overlay_node::query::local::LocalQueryEngine;
+use overlay_sql::table_references::TableReferences;
 
 use super::import::files::stage;
 use crate::cli::arguments::{GlobalArgs, OverrideArgs};

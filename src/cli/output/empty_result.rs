@@ -14,10 +14,10 @@ use overlay_core::api::request::{BoundingBox, QueryKind, QuerySpec, RangeFilter,
 use overlay_core::suggestion::suggestion;
 use overlay_core::time_zone::TimeZone;
 use overlay_engine::message::ScanPath;
-use overlay_engine::planning::compared_strings::strings_compared_with;
 use overlay_engine::planning::plan_cache::RowSelection;
-use overlay_engine::planning::table_references::TableReferences;
 use overlay_node::query::local::LocalQueryEngine;
+use overlay_sql::compared_strings::strings_compared_with;
+use overlay_sql::table_references::TableReferences;
 
 use super::format_cells;
 use crate::cli::commands::get::KeySearch;

@@ -4,8 +4,8 @@ use std::process::Command;
 
 use datafusion::sql::sqlparser::keywords::ALL_KEYWORDS;
 use overlay_engine::message::ScanPath;
-use overlay_engine::planning::sql_policy::parse;
-use overlay_engine::planning::sql_rejection::{SQL_BYTES_MAX, SQL_OPERATORS_MAX};
+use overlay_sql::policy::parse;
+use overlay_sql::rejection::{SQL_BYTES_MAX, SQL_OPERATORS_MAX};
 
 use crate::engine::scan_paths::SingleNodeFixture;
 

@@ -16,8 +16,7 @@ pub mod merge;
 
 use std::sync::Arc;
 
-use arrow::array::{Array, ArrayRef, Int64Array};
-use arrow::compute::{CastOptions, cast_with_options};
+use arrow::array::{ArrayRef, Int64Array};
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use arrow::error::ArrowError;
 use datafusion::common::tree_node::{TreeNode, TreeNodeRecursion};
@@ -281,9 +280,4 @@ fn state_schema(keys: &[Arc<dyn PhysicalExpr>], states: &[BoundState], table: &S
 pub fn encode_as_integers(values: &ArrayRef) -> Result<Int64Array, ArrowError> {
     let unsupported = || ArrowError::CastError(format!("cannot aggregate values of type {}", values.data_type()));
     ordered::keys(values).ok_or_else(unsupported)
-}
-
-/// Casts `values`, failing if one is out of range for `data_type`.
-pub(crate) fn exact_cast(values: &dyn Array, data_type: &DataType) -> Result<ArrayRef, ArrowError> {
-    cast_with_options(values, data_type, &CastOptions { safe: false, ..CastOptions::default() })
 }

@@ -19,6 +19,7 @@ use datafusion::physical_expr::expressions::{CaseExpr, CastExpr, Column, IsNotNu
 use datafusion::physical_plan::ExecutionPlan;
 use datafusion::physical_plan::aggregates::{AggregateExec, AggregateMode};
 use datafusion::physical_plan::projection::ProjectionExec;
+use overlay_functions::checked_sum::{self, SUMMED_TYPE};
 
 use super::aggregate_merge::{AggregateMergeExec, MergeInput};
 use super::estimate::groups_per_row;
@@ -27,7 +28,6 @@ use crate::aggregation::merge::{ExtraKeyAggregate, FinalAggregate, ResultColumn}
 use crate::aggregation::{
     BoundAggregate, PartialAggregate, PartialState, WireExpression, is_supported_argument, is_supported_key,
 };
-use crate::functions::checked_sum::{self, SUMMED_TYPE};
 use crate::message::PartialStage;
 use crate::scan::zone_groups::ZoneGroups;
 use crate::series;
@@ -273,7 +273,8 @@ fn as_state_aggregate(function: &AggregateFunctionExpr, source: &Source<'_>) -> 
     Ok(Some((kind, Some(argument))))
 }
 
-/// Returns the mean of decimals, without the exact cast that [`super::sql::decimals`] adds to obtain more digits.
+/// Returns the mean of decimals, without the exact cast that [`overlay_sql::semantics::decimals`] adds to obtain more
+/// digits.
 fn decimal_mean(argument: Arc<dyn PhysicalExpr>, table: &Schema) -> Result<Option<AggregateWithArg>> {
     let Some(cast) = argument.downcast_ref::<CastExpr>() else { return Ok(None) };
     Ok(match (cast.expr().data_type(table)?, cast.cast_type()) {
@@ -306,7 +307,8 @@ fn case_when(condition: Arc<dyn PhysicalExpr>, value: Option<Arc<dyn PhysicalExp
     Ok(Arc::new(CaseExpr::try_new(None, vec![(condition, value)], None)?))
 }
 
-/// Returns whether `value` is already NULL unless `condition` holds, as after [`super::sql::aggregate_filters`].
+/// Returns whether `value` is already NULL unless `condition` holds, as after
+/// [`overlay_sql::semantics::aggregate_filters`].
 fn is_guarded(value: &Arc<dyn PhysicalExpr>, condition: &Arc<dyn PhysicalExpr>) -> bool {
     if let Some(cast) = value.downcast_ref::<CastExpr>() {
         return is_guarded(cast.expr(), condition);

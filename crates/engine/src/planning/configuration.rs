@@ -12,25 +12,26 @@ use datafusion::prelude::SessionConfig;
 use object_store::ObjectStore;
 use overlay_core::api::request::{CATALOG, SCHEMA};
 use overlay_core::time_zone::TimeZone;
+use overlay_functions::checked_sum::exact_sum;
+use overlay_functions::interval_multiply::IntervalMultiplyPlanner;
+use overlay_functions::sliding_window::MovingAggregate;
+use overlay_functions::string_limits;
+use overlay_sql::limits::allow_list;
+use overlay_sql::limits::bounded_rules::{LogicalRule, UNGUARDED, bounded};
+use overlay_sql::parameter_types::ParameterOperands;
+use overlay_sql::semantics::decimals::DecimalOperators;
+use overlay_sql::semantics::number_types::WideOperands;
+use overlay_sql::semantics::signed_results::SignedResults;
+use overlay_sql::semantics::times::TimePlanner;
+use overlay_sql::semantics::{common_types, output_names, range_frames};
+use overlay_sql::upstream::join_using::MergedColumnPlanner;
+use overlay_sql::upstream::semi_joins::DeduplicateSemiJoins;
+use overlay_sql::upstream::{in_subqueries, unique_keys};
+use overlay_sql::{aggregates, analysis};
 
-use super::allow_list;
 use super::exchange_strategy::{ExchangeStrategy, physical_rule};
 use super::extension::Extension;
-use super::parameter_types::ParameterOperands;
-use crate::functions::checked_sum::exact_sum;
-use crate::functions::interval_multiply::IntervalMultiplyPlanner;
-use crate::functions::sliding_window::MovingAggregate;
-use crate::functions::string_limits;
-use crate::planning::sql::bounded_rules::{LogicalRule, UNGUARDED, bounded};
-use crate::planning::sql::decimals::DecimalOperators;
-use crate::planning::sql::join_using::MergedColumnPlanner;
-use crate::planning::sql::number_types::WideOperands;
-use crate::planning::sql::semi_joins::DeduplicateSemiJoins;
-use crate::planning::sql::signed_results::SignedResults;
-use crate::planning::sql::times::TimePlanner;
-use crate::planning::sql::{
-    aggregates, analysis, common_types, in_subqueries, output_names, plan_properties, range_frames, unique_keys,
-};
+use super::plan_properties;
 use crate::series;
 
 /// Returns the template for sessions: the options, functions and rules, but no tables.
@@ -54,7 +55,7 @@ pub(super) fn session_state(
     options.execution.skip_physical_aggregate_schema_check = true;
     // With work stealing, a partition that is polled alone would drain its siblings.
     options.execution.enable_file_stream_work_stealing = false;
-    // The first of these extracts the keys that `sql::join_keys` has held back.
+    // The first of these extracts the keys that `upstream::join_keys` has held back.
     let last_rules: [LogicalRule; 2] = [Arc::new(ExtractEquijoinPredicate), Arc::new(DeduplicateSemiJoins)];
     let rules = allow_list::physical_rules().flat_map(|rule| match rule.name() {
         "join_selection" => vec![rule, physical_rule("fewer_claims", |plan, _| plan_properties::optimize(plan))],
@@ -77,10 +78,10 @@ pub(super) fn session_state(
             Arc::new(unique_keys::TablesWithoutKeys),
         ])
         .with_physical_optimizer_rules(exchange.rules(std::iter::once(by_series).chain(rules).collect()));
-    // DataFusion's table functions can generate unlimited rows. See `sql::table_functions` for the bounded
+    // DataFusion's table functions can generate unlimited rows. See `syntax::table_functions` for the bounded
     // replacements.
     *state.table_functions() = None;
-    state.window_functions().get_or_insert_default().extend(extension.window_functions.iter().cloned());
+    state.window_functions().get_or_insert_default().extend(extension.sql.window_functions.iter().cloned());
     let mut functions = string_limits::with_size_limits(state.scalar_functions().take().unwrap_or_default());
     // The first planner that handles an expression wins.
     let planners: Vec<Arc<dyn ExprPlanner>> = vec![
@@ -94,13 +95,13 @@ pub(super) fn session_state(
     ];
     state.expr_planners().get_or_insert_default().splice(0..0, planners);
     functions.extend(allow_list::overlay_scalar_functions().chain([common_types::coalesce()]));
-    functions.extend(extension.scalar_functions.iter().cloned());
+    functions.extend(extension.sql.scalar_functions.iter().cloned());
     let aggregates = aggregates::functions(state.aggregate_functions().take().unwrap_or_default());
     state
         .with_type_planner(Arc::new(TimePlanner))
         .with_scalar_functions(functions)
         .with_aggregate_functions(aggregates)
-        .with_analyzer_rules(analysis::rules(extension.rewrites))
+        .with_analyzer_rules(analysis::rules(extension.sql.rewrites))
         .with_optimizer_rules(
             allow_list::logical_rules().chain(last_rules.map(|rule| bounded(rule, UNGUARDED))).collect(),
         )
@@ -110,7 +111,7 @@ pub(super) fn session_state(
 /// Returns the context for decoding expressions from other nodes, which contains only the allowed functions. Planning
 /// sessions also register the denied ones, in order to report them as unavailable.
 pub(super) fn allowed_functions_context(state: &SessionState, extension: &Extension) -> TaskContext {
-    let is_allowed = |name: &str| allow_list::is_function_allowed(name, extension);
+    let is_allowed = |name: &str| allow_list::is_function_allowed(name, &extension.sql);
     let mut scalars = state.scalar_functions().clone();
     scalars.retain(|_, function| is_allowed(function.name()));
     let mut windows = state.window_functions().clone();

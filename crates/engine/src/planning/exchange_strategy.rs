@@ -9,12 +9,10 @@ use datafusion::common::Result;
 use datafusion::common::config::ConfigOptions;
 use datafusion::physical_optimizer::PhysicalOptimizerRule;
 use datafusion::physical_plan::ExecutionPlan;
+use overlay_sql::limits::allow_list::PhysicalRule;
 
 use super::leaf::OverlayScanExec;
 use super::{aggregate_pushdown, top_k_pushdown};
-
-/// A physical optimizer rule.
-pub type PhysicalRule = Arc<dyn PhysicalOptimizerRule + Send + Sync>;
 
 type Optimize = fn(Arc<dyn ExecutionPlan>, &ConfigOptions) -> Result<Arc<dyn ExecutionPlan>>;
 

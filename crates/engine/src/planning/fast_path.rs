@@ -26,21 +26,20 @@ use datafusion::physical_plan::projection::ProjectionExec;
 use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast;
 use overlay_cluster::routing::DatasetId;
+use overlay_core::pinned_table::{PinnedPartition, PinnedTable};
 use overlay_core::time_zone::TimeZone;
+use overlay_sql::syntax::column_scope::normalize_ident;
+use overlay_sql::time_ranges::to_time_ranges;
+use overlay_sql::upstream::in_lists;
+use overlay_sql::{analysis, policy};
 
 use super::leaf::OverlayScanExec;
 use super::row_count::RowCountExec;
 use super::session::TableQuery;
-use super::sql::column_scope::normalize_ident;
-use super::sql::in_lists;
-use super::sql_policy;
-use super::time_ranges::to_time_ranges;
 use crate::exchange::leaf_reader::{LeafSpec, QueryContext};
 use crate::message::ZoneScan;
-use crate::planning::sql::analysis;
 use crate::range_predicate::RangePredicate;
 use crate::wire_predicate::WirePredicate;
-use overlay_core::pinned_table::{PinnedPartition, PinnedTable};
 
 /// A query that the fast path has recognized.
 #[derive(Debug)]
@@ -80,7 +79,7 @@ pub struct FastPathPlanner {
 impl Default for FastPathPlanner {
     fn default() -> FastPathPlanner {
         let template = |columns: &str| {
-            let mut statement = sql_policy::parse(&format!("SELECT {columns} FROM t"), &[]).ok()?;
+            let mut statement = policy::parse(&format!("SELECT {columns} FROM t"), &[]).ok()?;
             take_table_name(as_select_mut(&mut statement)?).map(|_| statement)
         };
         FastPathPlanner {

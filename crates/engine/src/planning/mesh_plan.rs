@@ -11,14 +11,15 @@ use datafusion::execution::SessionState;
 use datafusion::logical_expr::{Expr, FetchType, LogicalPlan};
 use datafusion::physical_plan::ExecutionPlan;
 use datafusion::physical_plan::limit::LocalLimitExec;
+use overlay_sql::limits::allow_list::PhysicalRule;
+use overlay_sql::plan_search::{any_expr, any_node};
+use overlay_sql::upstream::offsets::UNREACHABLE_LIMIT;
 
 use super::configuration::session_state;
-use super::exchange_strategy::{ExchangeStrategy, PhysicalRule, physical_rule};
+use super::exchange_strategy::{ExchangeStrategy, physical_rule};
 use super::extension::Extension;
 use super::leaf::OverlayScanExec;
-use super::plan_search::{any_expr, any_node};
 use super::series_view::has_series_view;
-use super::sql::limits::UNREACHABLE_LIMIT;
 use super::{aggregate_pushdown, top_k_pushdown};
 
 /// The maximum parallelism of a stage on one node. Each stream needs a buffer for every other node.

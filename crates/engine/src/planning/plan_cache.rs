@@ -17,10 +17,11 @@ use datafusion::error::{DataFusionError, Result};
 use datafusion::logical_expr::builder::LogicalTableSource;
 use datafusion::logical_expr::{Expr, LogicalPlan, TableScan, TableSource, Volatility};
 use overlay_core::time_zone::TimeZone;
+use overlay_sql::NamedSchema;
+use overlay_sql::plan_search::{any_expr, any_node};
 use parking_lot::Mutex;
 
-use super::plan_search::{any_expr, any_node};
-use super::query_tables::{NamedSchema, QueryTable, QueryTables, reads_stored_table};
+use super::query_tables::{QueryTable, QueryTables, reads_stored_table};
 use super::series_view::reads_series_view;
 use crate::storage::cache_metrics::{CacheMetrics, LookupCounters};
 
@@ -43,11 +44,11 @@ const NODE_BYTES: usize = 512;
 pub struct RowSelection {
     /// The maximum number of rows to return.
     pub limit: Option<u64>,
-    /// Whether to sort the result deterministically. See [`super::deterministic_order`].
+    /// Whether to sort the result deterministically. See [`overlay_sql::deterministic_order`].
     pub fixed_order: bool,
     /// The session time zone.
     pub time_zone: TimeZone,
-    /// Whether to return no rows and one column per parameter. See [`super::parameter_types::describe`].
+    /// Whether to return no rows and one column per parameter. See [`overlay_sql::parameter_types::describe`].
     pub parameters_only: bool,
 }
 

@@ -23,10 +23,10 @@ use overlay_columnar::plain_strings::cast_to_schema;
 use overlay_core::PartitionId;
 use overlay_core::api::snapshot::PlanOperator;
 use overlay_scheduler::meter::Meter;
+use overlay_sql::upstream::offsets::UNREACHABLE_LIMIT;
 
 use super::leaf::OverlayScanExec;
 use super::outline::outline;
-use super::sql::limits::UNREACHABLE_LIMIT;
 use crate::exchange::leaf_reader::QueryContext;
 use crate::execution::scheduled_plan::{PlanScheduling, with_scheduling, without_scheduling};
 use crate::series::SeriesExec;

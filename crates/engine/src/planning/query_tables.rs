@@ -10,14 +10,11 @@ use datafusion::datasource::{provider_as_source, source_as_provider};
 use datafusion::error::Result;
 use datafusion::logical_expr::{LogicalPlan, TableScan, TableSource};
 use overlay_cluster::routing::DatasetId;
-use overlay_core::TableSchema;
+use overlay_sql::NamedSchema;
 
 use super::series_view::with_series_view;
 use super::table::OverlayTable;
 use crate::exchange::leaf_reader::QueryContext;
-
-/// The name and schema of a table.
-pub type NamedSchema = (Arc<str>, TableSchema);
 
 /// The tables of one query, in dataset order.
 pub struct QueryTables(Vec<QueryTable>);

@@ -21,11 +21,11 @@ use datafusion::physical_expr::{PhysicalExpr, create_physical_expr};
 use futures::FutureExt;
 use overlay_columnar::decode_dictionaries::plain_schema;
 use overlay_core::api::request::{CATALOG, SCHEMA};
+use overlay_sql::plan_search::any_node;
+use overlay_sql::policy;
+use overlay_sql::semantics::output_names::with_unique_names;
 
-use super::plan_search::any_node;
 use super::session::{Engine, PlanError, plan_sql};
-use super::sql::output_names::with_unique_names;
-use super::sql_policy;
 
 /// The name of the only table.
 const INPUT: &str = "input";
@@ -53,7 +53,7 @@ impl RowSelect {
         let input = plain_schema(input);
         let state = session(engine, &input)?;
         let names = [INPUT.to_owned()];
-        let planned = plan_sql(&state, &engine.extension, &names, sql, sql_policy::parse(sql, &[])?).now_or_never();
+        let planned = plan_sql(&state, &engine.extension.sql, &names, sql, policy::parse(sql, &[])?).now_or_never();
         let logical = planned.ok_or_else(|| PlanError::Failed("the catalog did not respond at once".to_owned()))??;
         if any_node(&logical, |node| Ok(!is_row_by_row(node)))? {
             return Err(not_row_by_row());

@@ -23,10 +23,10 @@ use overlay_columnar::ordered;
 use overlay_core::TableSchema;
 use overlay_core::stats::unix_seconds;
 use overlay_core::table::ColumnDef;
+use overlay_sql::plan_search::any_node;
+use overlay_sql::time_ranges::{IN_LIST_LEN_MAX, to_time_ranges};
 
-use super::plan_search::any_node;
 use super::table::OverlayTable;
-use super::time_ranges::{IN_LIST_LEN_MAX, to_time_ranges};
 use crate::series::reduction::{Reducer, SeriesReduction};
 
 /// The definition of such a view. The view and the table must have a time column. Expressions are not coerced.

@@ -29,32 +29,36 @@ use futures::FutureExt;
 use overlay_cluster::routing::DatasetId;
 use overlay_columnar::decode_dictionaries::plain_schema;
 use overlay_columnar::plain_strings::with_plain_strings;
+use overlay_functions::string_reservations::FunctionMemory;
+use overlay_sql::deterministic_order::with_deterministic_order;
+use overlay_sql::error::{StatementError, planner_message};
+use overlay_sql::extension::SqlExtension;
+use overlay_sql::limits::bounded_rules::with_cancellation;
+use overlay_sql::output_types::{in_time_zone, with_integer_fields};
+use overlay_sql::plan_search::any_node;
+use overlay_sql::rejection::SqlRejection;
+use overlay_sql::semantics::output_names;
+use overlay_sql::syntax::lowering;
+use overlay_sql::upstream::cast_labels;
+use overlay_sql::{NamedSchema, information_schema, parameter_types, policy};
 use parking_lot::Mutex;
 
 use super::aggregate_pushdown::PUSHDOWN_FUNCTIONS;
 use super::configuration::{EmptyStoreRegistry, allowed_functions_context, session_state};
-use super::deterministic_order::with_deterministic_order;
 use super::exchange_strategy::TreeExchange;
 use super::extension::Extension;
 use super::fast_path::{FastPathPlanner, FastPathQuery};
-use super::output_types::{in_time_zone, with_integer_fields};
 use super::plan_cache::{PlanCache, PlanKey, RowSelection, is_repeatable};
-use super::plan_search::any_node;
 use super::query_plan::{EarlyStopCauses, QueryPlan, register_leaves, unwrap_lone_leaf};
-use super::query_tables::{NamedSchema, QueryTables};
+use super::query_tables::QueryTables;
 use super::series_view::has_series_view;
-use super::sql_error::{StatementError, planner_message};
-use super::sql_rejection::SqlRejection;
 use super::string_views::{with_dictionaries, with_views};
-use super::{information_schema, mesh_plan, parameter_types, spilling, sql_policy, views};
+use super::{mesh_plan, spilling, views};
 use crate::exchange::leaf_reader::QueryContext;
 use crate::execution::memory_grant::MemoryGrant;
 use crate::execution::metered_memory::with_metered_pool;
 use crate::execution::window_memory::with_window_reservation;
-use crate::functions::string_reservations::FunctionMemory;
 use crate::message::ScanPath;
-use crate::planning::sql::bounded_rules::with_cancellation;
-use crate::planning::sql::{cast_labels, lowering, output_names};
 use crate::storage::cache_metrics::CacheMetrics;
 
 /// The minimum total row count of the leaves for parallel execution. Below it, repartitioning and merging cost as much
@@ -82,7 +86,7 @@ impl Query<'_> {
     fn parse(&self, context: &QueryContext) -> Result<Option<Statement>, PlanError> {
         match self {
             Query::Table(_) => Ok(None),
-            Query::Sql(sql) => Ok(Some(sql_policy::parse(sql, &context.tables)?)),
+            Query::Sql(sql) => Ok(Some(policy::parse(sql, &context.tables)?)),
         }
     }
 }
@@ -292,7 +296,7 @@ impl Engine {
     ) -> Result<QueryPlan, PlanError> {
         let mut statement = query.parse(context)?;
         let selection = without_huge_limit(selection);
-        if let Some(statement) = statement.as_mut().and_then(sql_policy::query_of) {
+        if let Some(statement) = statement.as_mut().and_then(policy::query_of) {
             cast_labels::label(statement);
         }
         let template = spilling::session(&self.state, grant, files)?;
@@ -376,13 +380,13 @@ impl Engine {
             catch_panic(self.plan_once(purpose, context, query, statement, representation, selection))
         };
         let Some(mut statement) = statement else { return attempt(None, StringRepresentation::Dictionary).await };
-        if !sql_policy::query_of(&mut statement).is_some_and(|query| cast_labels::groups_by_value_and_cast(query)) {
+        if !policy::query_of(&mut statement).is_some_and(|query| cast_labels::groups_by_value_and_cast(query)) {
             let first = attempt(Some(statement.clone()), StringRepresentation::Dictionary).await;
             if first.is_ok() || matches!(first, Err(PlanError::Rejected(_))) {
                 return first;
             }
         }
-        if let Some(statement) = sql_policy::query_of(&mut statement) {
+        if let Some(statement) = policy::query_of(&mut statement) {
             cast_labels::label(statement);
         }
         // An error from this attempt does not mention internal dictionary types.
@@ -424,7 +428,7 @@ impl Engine {
                             state.schema_for_ref(TableReference::bare(&*name))?.register_table(name, view)?;
                             key = None;
                         }
-                        plan_sql(&state, &self.extension, &tables.names(), sql, statement).await?
+                        plan_sql(&state, &self.extension.sql, &tables.names(), sql, statement).await?
                     }
                     (Query::Sql(_), None) => {
                         return Err(PlanError::Failed("SQL query has no parsed statement".to_owned()));
@@ -527,7 +531,7 @@ impl Engine {
 /// Builds and validates the logical plan of a parsed statement. `sql` is used only in error messages.
 pub(super) async fn plan_sql(
     session: &SessionState,
-    extension: &Extension,
+    extension: &SqlExtension,
     table_names: &[String],
     sql: &str,
     statement: Statement,
@@ -542,7 +546,7 @@ pub(super) async fn plan_sql(
     let logical = lowering::lower(logical)?;
     let read_only = SQLOptions::new().with_allow_ddl(false).with_allow_dml(false).with_allow_statements(false);
     read_only.verify_plan(&logical)?;
-    sql_policy::check_plan(&logical, extension)?;
+    policy::check_plan(&logical, extension)?;
     Ok(with_integer_fields(logical)?)
 }
 

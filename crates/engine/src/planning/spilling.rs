@@ -20,7 +20,7 @@ use datafusion::physical_plan::limit::GlobalLimitExec;
 use datafusion::physical_plan::sorts::sort::SortExec;
 
 use super::exchange_strategy::physical_rule;
-use super::sql::plan_properties;
+use super::plan_properties;
 use crate::execution::memory_grant::MemoryGrant;
 use crate::series;
 

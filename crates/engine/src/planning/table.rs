@@ -17,18 +17,18 @@ use datafusion::logical_expr::{Expr, TableProviderFilterPushDown, TableType};
 use datafusion::physical_expr::{PhysicalExpr, conjunction, conjunction_opt, create_physical_expr};
 use datafusion::physical_plan::ExecutionPlan;
 use overlay_cluster::routing::DatasetId;
+use overlay_core::pinned_table::{PinnedPartition, PinnedTable};
+use overlay_sql::time_ranges::to_time_ranges;
 
 use super::estimate::{LeafFilter, estimate_matching_rows};
 use super::leaf::OverlayScanExec;
 use super::string_in_list::to_in_list;
-use super::time_ranges::to_time_ranges;
 use crate::exchange::leaf_reader::{LeafSpec, QueryContext};
 use crate::message::{ScanPath, ZoneScan};
 use crate::range_predicate::RangePredicate;
 use crate::scan::predicate;
 use crate::storage::statistics::PartitionBounds;
 use crate::wire_predicate::{self, WirePredicate};
-use overlay_core::pinned_table::{PinnedPartition, PinnedTable};
 
 /// A table as seen by one query.
 #[derive(Debug)]

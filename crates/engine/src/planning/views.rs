@@ -16,14 +16,14 @@ use datafusion::sql::sqlparser::ast::{
 };
 use overlay_core::TableSchema;
 use overlay_core::api::request::SCHEMA;
+use overlay_sql::syntax::column_scope::normalize_ident;
+use overlay_sql::syntax::subqueries::table_alias;
+use overlay_sql::{NamedSchema, policy};
 
 use super::extension::Extension;
-use super::query_tables::{NamedSchema, QueryTable, QueryTables};
+use super::query_tables::{QueryTable, QueryTables};
 use super::series_view::{SeriesView, SeriesViewProvider};
 use super::session::{PlanError, plan_sql};
-use super::sql::column_scope::normalize_ident;
-use super::sql::subqueries::table_alias;
-use super::sql_policy;
 
 /// The constant arguments of a view, as in `FROM t_daily(hours_min => 9)`, by name.
 pub type ViewArguments = BTreeMap<String, String>;
@@ -68,7 +68,7 @@ pub(super) async fn create(
     extension: &Extension,
 ) -> Result<Vec<(String, Arc<dyn TableProvider>)>, PlanError> {
     let mut finder = Finder { tables, views: extension.views, found: BTreeMap::new() };
-    if let Some(ControlFlow::Break(message)) = sql_policy::query_of(statement).map(|query| query.visit(&mut finder)) {
+    if let Some(ControlFlow::Break(message)) = policy::query_of(statement).map(|query| query.visit(&mut finder)) {
         return Err(PlanError::Invalid(message));
     }
     let mut created = Vec::new();
@@ -80,7 +80,7 @@ pub(super) async fn create(
                 Arc::new(SeriesViewProvider { definition, schema: (view.schema)(), table: Arc::clone(&table.table) })
             }
             ViewDefinition::Sql(sql) => {
-                let plan = plan_sql(session, extension, &[], &sql, sql_policy::parse(&sql, &[])?).await?;
+                let plan = plan_sql(session, &extension.sql, &[], &sql, policy::parse(&sql, &[])?).await?;
                 Arc::new(ViewTable::new(plan, None))
             }
         };

@@ -20,10 +20,10 @@ use overlay_columnar::encoding::EncodeError;
 use overlay_columnar::encoding::row_block::RowBlock;
 use overlay_columnar::zone_rows::ZoneRows;
 use overlay_core::TableSchema;
+use overlay_sql::display::display_condition;
 
 use super::run_predicate::RunPredicate;
 use super::short_circuit;
-use crate::functions::display_condition;
 use crate::message::ScanPath;
 use crate::range_predicate::RangePredicate;
 use crate::storage::zone_index::{ResolvedTerms, ZoneIndex};

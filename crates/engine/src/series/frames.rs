@@ -2,7 +2,7 @@
 //!
 //! DataFusion calls an accumulator for each row, with freshly sliced arrays. This module covers counts, and sums, means
 //! and extremes of floats, over `ROWS` frames and over `RANGE` frames of integers and timestamps. It uses the two-stacks
-//! algorithm of [`crate::functions::sliding_window`], which never subtracts.
+//! algorithm of [`overlay_functions::sliding_window`], which never subtracts.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -18,7 +18,7 @@ use overlay_columnar::ordered;
 /// Evaluates `function` on the sorted rows of one series. Returns `None` if this module does not cover it.
 ///
 /// The planner has moved any `FILTER` of these functions into their argument; see
-/// [`crate::planning::sql::aggregate_filters`].
+/// [`overlay_sql::semantics::aggregate_filters`].
 pub fn evaluate(function: &dyn WindowExpr, series: &RecordBatch) -> Result<Option<ArrayRef>> {
     let any = function.as_any();
     let sliding = any.downcast_ref().map(SlidingAggregateWindowExpr::get_aggregate_expr);

@@ -30,7 +30,7 @@ use overlay_core::api::reason::Reason;
 use overlay_core::lengths::to_u32;
 use overlay_core::plural::{agree, plural};
 use overlay_core::{Date, NodeId, PartitionId};
-use overlay_engine::planning::sql_policy;
+use overlay_sql::policy;
 use overlay_transport::principal::Principal;
 use overlay_transport::services::{
     AddOutcome, DatasetAddition, DatasetEdit, DatasetService, ReplicaStream, UploadFragment,
@@ -523,7 +523,7 @@ pub(super) fn log_deletion(catalog: &DatasetCatalog, proposal: &Proposal, name: 
 pub fn check_table_name(name: &str) -> Result<(), String> {
     let reason = if !is_table_name(name) {
         "expected a lower-case letter followed by up to 62 characters from a-z, 0-9 and _"
-    } else if sql_policy::parse(&format!("SELECT count(*) FROM {name}"), &[]).is_err() {
+    } else if policy::parse(&format!("SELECT count(*) FROM {name}"), &[]).is_err() {
         "it is a reserved SQL keyword"
     } else {
         return Ok(());

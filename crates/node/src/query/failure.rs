@@ -6,7 +6,7 @@ use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::{FailureKind, Reason};
 use overlay_engine::exchange::leaf_reader::ReadError;
 use overlay_engine::planning::session::PlanError;
-use overlay_engine::planning::sql_error::{planner_message, without_internals};
+use overlay_sql::error::{planner_message, without_internals};
 
 /// Converts a planning error.
 pub(crate) fn plan_failure(error: PlanError, me: &NodeId) -> Failure {

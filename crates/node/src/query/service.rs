@@ -23,11 +23,11 @@ use overlay_core::api::response::{QueryHandle, QueryState, QueryStatus, ResultHe
 use overlay_core::api::snapshot::{Strategies, StrategyChange};
 use overlay_core::{TableSchema, Team};
 use overlay_delivery::SpillReadCache;
-use overlay_engine::planning::sql_parameters;
-use overlay_engine::planning::sql_rejection::{SQL_BYTES_MAX, SqlRejection};
 use overlay_scheduler::chunking;
 use overlay_scheduler::executor::ScanPool;
 use overlay_scheduler::fairness::{self, Cost, Flow, Share};
+use overlay_sql::parameters;
+use overlay_sql::rejection::{SQL_BYTES_MAX, SqlRejection};
 use overlay_transport::chunk_message::ChunkMessage;
 use overlay_transport::principal::bind_to_owner;
 use tokio::sync::{oneshot, watch};
@@ -280,12 +280,12 @@ impl QueryService {
 
     /// Returns the statement with its parameters written as `$n`, for [`QuerySpec::parameters_only`], and their number.
     pub fn number_parameters(&self, sql: &str) -> Result<(String, usize), Failure> {
-        sql_parameters::number_parameters(sql).map_err(|rejection| self.rejection(&rejection))
+        parameters::number_parameters(sql).map_err(|rejection| self.rejection(&rejection))
     }
 
     /// Returns the statement with its parameters replaced by the values in the row.
     pub fn bind_parameters(&self, sql: &str, values: &RecordBatch) -> Result<String, Failure> {
-        sql_parameters::bind(sql, values).map_err(|rejection| self.rejection(&rejection))
+        parameters::bind(sql, values).map_err(|rejection| self.rejection(&rejection))
     }
 
     fn rejection(&self, rejection: &SqlRejection) -> Failure {

@@ -16,8 +16,8 @@ use overlay_core::api::request::{QueryKind, QuerySpec};
 use overlay_core::pinned_table::{PinnedPartition, PinnedTable};
 use overlay_core::{NodeId, PartitionId, TableSchema, Team};
 use overlay_engine::exchange::leaf_reader::QueryContext;
-use overlay_engine::planning::table_references::TableReferences;
 use overlay_frontend::direct_read::{Endpoint, endpoints_to_batch};
+use overlay_sql::table_references::TableReferences;
 use overlay_transport::cluster_key::ClusterKey;
 use serde::{Deserialize, Serialize};
 

@@ -7,7 +7,7 @@ use datafusion::sql::sqlparser::keywords::{ALL_KEYWORDS, ALL_KEYWORDS_INDEX, RES
 use overlay_client::Client;
 use overlay_core::api::request::QueryKind;
 use overlay_core::time_zone::TimeZone;
-use overlay_engine::planning::allow_list;
+use overlay_sql::limits::allow_list;
 use rustyline::completion::Completer;
 use rustyline::highlight::Highlighter;
 use rustyline::hint::Hinter;
@@ -95,7 +95,7 @@ fn candidates(line: &str, position: usize, columns: &[Vec<String>]) -> (usize, V
         // Without a prefix, the columns would be lost among hundreds of other words.
         if !prefix.is_empty() {
             let extension = overlay_air_quality::extension();
-            let functions = allow_list::listed_function_names().chain(extension.function_names());
+            let functions = allow_list::listed_function_names().chain(extension.sql.function_names());
             names.extend(functions.filter(has_prefix).map(|function| format!("{function}(")));
             let is_lower_case = line[before.len()..position].starts_with(char::is_lowercase);
             let in_typed_case = |word: &str| if is_lower_case { word.to_lowercase() } else { word.to_owned() };

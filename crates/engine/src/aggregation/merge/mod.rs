@@ -23,9 +23,10 @@ use arrow::error::ArrowError;
 use datafusion::common::HashMap;
 use datafusion::common::hash_map::{Entry, EntryRef};
 use overlay_columnar::ordered;
+use overlay_functions::exact_cast;
 
 use super::exact_float_sum::ExactFloatSum;
-use super::{BoundState, StateKind, exact_cast};
+use super::{BoundState, StateKind};
 use pairs::{PairInterner, slots_needed};
 
 pub use regroup::{ExtraKeyAggregate, ResultColumn};

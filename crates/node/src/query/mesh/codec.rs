@@ -11,7 +11,7 @@ use datafusion_proto::bytes::{
 use datafusion_proto::physical_plan::{PhysicalExtensionCodec, PhysicalProtoConverterExtension};
 use overlay_engine::exchange::leaf_reader::QueryContext;
 use overlay_engine::planning::leaf::OverlayScanExec;
-use overlay_engine::planning::sql::plan_properties::{FewerClaimsExec, TrustedProperties};
+use overlay_engine::planning::plan_properties::{FewerClaimsExec, TrustedProperties};
 use overlay_engine::wire_predicate;
 
 use super::Plan;

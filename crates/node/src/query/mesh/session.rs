@@ -29,7 +29,7 @@ use overlay_engine::exchange::leaf_reader::QueryContext;
 use overlay_engine::execution::metered_memory::with_metered_pool;
 use overlay_engine::execution::scheduled_plan::{PlanScheduling, schedule_operator};
 use overlay_engine::execution::window_memory::with_window_reservation;
-use overlay_engine::functions::string_reservations::FunctionMemory;
+use overlay_functions::string_reservations::FunctionMemory;
 use overlay_scheduler::cancellation::CancelReason;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;

@@ -1,0 +1,83 @@
+//! SQL functions that supplement or replace DataFusion's. They are available on the Leader and on the scanning nodes.
+//!
+//! This crate has the code that runs for every row. The rewrites that insert calls of it are in `overlay-sql`.
+//!
+//! - [`checked_arithmetic`] and [`checked_sum`] detect integer overflow.
+//! - [`datetime`] provides date and time functions, and [`interval_multiply`] multiplies intervals.
+//! - [`distance`] computes great-circle distances.
+//! - [`sliding_window`] aggregates over moving window frames.
+//! - [`moments`] computes variances, correlations and regressions.
+//! - [`percentile`] and [`ordered_sets`] compute percentiles and the mode, and [`extremes`] minima and maxima.
+//! - [`canonical`] converts equal values to one representation.
+//! - [`string_limits`] bounds the output of string functions, and [`string_reservations`] charges it to the query's
+//!   memory.
+//! - [`opaque`] hides an expression from the optimizer.
+//! - [`wrapped_function`], [`finalized_accumulator`] and `strict` are helpers for defining functions.
+//!
+//! # Example
+//!
+//! ```
+//! use datafusion::prelude::{col, lit};
+//! use overlay_functions::distance;
+//!
+//! let distance = distance::function().call(vec![col("lat"), col("lon"), lit(37.5), lit(-122.5)]);
+//! assert!(distance.to_string().starts_with("distance_km(lat"));
+//! ```
+
+#![cfg_attr(test, allow(clippy::disallowed_methods))]
+
+pub mod canonical;
+pub mod checked_arithmetic;
+pub mod checked_sum;
+pub mod datetime;
+pub mod distance;
+pub mod extremes;
+pub mod finalized_accumulator;
+pub mod interval_multiply;
+pub mod moments;
+pub mod opaque;
+pub mod ordered_sets;
+pub mod percentile;
+pub mod sliding_window;
+mod strict;
+pub mod string_limits;
+pub mod string_reservations;
+pub mod wrapped_function;
+
+use std::sync::Arc;
+
+use arrow::array::{Array, ArrayRef};
+use arrow::compute::{CastOptions, cast_with_options};
+use arrow::datatypes::{DataType, Field, FieldRef};
+use arrow::error::ArrowError;
+use datafusion::common::Result;
+use datafusion::logical_expr::{ReturnFieldArgs, ScalarUDFImpl};
+
+/// Implements trait methods by calling the method of the same name on `$inner`.
+#[macro_export]
+macro_rules! delegate {
+    (to $inner:expr; $(fn $method:ident(&$self:ident $(, $arg:ident: $type:ty)*) -> $result:ty;)*) => {
+        $(fn $method(&$self $(, $arg: $type)*) -> $result {
+            $inner.$method($($arg),*)
+        })*
+    };
+}
+
+/// Returns the result field of a function that is NULL only if one of `strict_args` is NULL.
+///
+/// DataFusion assumes that every function is nullable. Inserting a call would then change the plan's schema, which
+/// DataFusion rejects.
+fn strict_return_field(
+    function: &dyn ScalarUDFImpl,
+    args: &ReturnFieldArgs<'_>,
+    strict_args: &[FieldRef],
+) -> Result<FieldRef> {
+    let types: Vec<DataType> = args.arg_fields.iter().map(|field| field.data_type().clone()).collect();
+    let is_nullable = strict_args.iter().any(|field| field.is_nullable());
+    Ok(Arc::new(Field::new(function.name(), function.return_type(&types)?, is_nullable)))
+}
+
+/// Casts `values`, failing if one is out of range for `data_type`.
+pub fn exact_cast(values: &dyn Array, data_type: &DataType) -> Result<ArrayRef, ArrowError> {
+    cast_with_options(values, data_type, &CastOptions { safe: false, ..CastOptions::default() })
+}

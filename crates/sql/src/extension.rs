@@ -1,0 +1,25 @@
+//! The functions and rewrites that a subject area, such as air quality, adds to SQL.
+
+use std::sync::Arc;
+
+use datafusion::logical_expr::{ScalarUDF, WindowUDF};
+
+use crate::analysis::Rewrite;
+
+/// Additional functions. Every node of a cluster must have the same ones. They are allowed in every statement and scan,
+/// so their time and output must be proportional to their input.
+#[derive(Debug, Clone, Default)]
+pub struct SqlExtension {
+    pub scalar_functions: Vec<Arc<ScalarUDF>>,
+    pub window_functions: Vec<Arc<WindowUDF>>,
+    /// Applied bottom-up to every expression of a plan, once its operands have been coerced.
+    pub rewrites: &'static [Rewrite],
+}
+
+impl SqlExtension {
+    /// Returns the names of the functions.
+    pub fn function_names(&self) -> impl Iterator<Item = &str> {
+        let scalars = self.scalar_functions.iter().map(|function| function.name());
+        scalars.chain(self.window_functions.iter().map(|function| function.name()))
+    }
+}

@@ -1,0 +1,147 @@
+//! Calls of `random()` and `uuid()` that DataFusion's SQL planner would copy or merge.
+//!
+//! - It plans a `WITH` query once per reference, so each reference would see other values. PostgreSQL evaluates the
+//!   query once. Such a statement is rejected.
+//! - It replaces an output name in `HAVING` or `QUALIFY` by its expression, which would be evaluated again. PostgreSQL
+//!   allows no output names there. Such a statement is rejected.
+//! - It computes equal aggregates, window functions and group keys once. Repeated ones in a select list are labelled,
+//!   so that `sum(random()) - sum(random())` is not zero.
+
+use std::collections::HashSet;
+use std::ops::ControlFlow;
+
+use datafusion::sql::sqlparser::ast::{
+    Expr, Ident, ObjectName, Query, Select, SelectItem, Statement, Value, Visit, VisitMut, VisitorMut,
+    visit_expressions, visit_expressions_mut, visit_relations,
+};
+
+use crate::rejection::SqlRejection;
+use crate::syntax::function_call;
+use crate::upstream::{cast_labels, ignored_clauses};
+
+const VOLATILE_FUNCTIONS: [&str; 3] = ["random", "rand", "uuid"];
+
+/// Rejects a statement whose volatile calls the planner would copy, and labels the calls that it would merge.
+pub fn rewrite(statement: &mut Statement) -> Result<(), SqlRejection> {
+    if !has_volatile_call(statement) {
+        return Ok(());
+    }
+    VisitMut::visit(statement, &mut VolatileCopies::default()).break_value().map_or(Ok(()), Err)
+}
+
+fn is_named(name: &ObjectName, expected: &str) -> bool {
+    matches!(name.0.as_slice(), [name] if name.as_ident().is_some_and(|name| name.value.eq_ignore_ascii_case(expected)))
+}
+
+fn is_volatile_call(expr: &Expr) -> bool {
+    matches!(expr, Expr::Function(function) if VOLATILE_FUNCTIONS.iter().any(|name| is_named(&function.name, name)))
+}
+
+fn has_volatile_call(node: &impl Visit) -> bool {
+    visit_expressions(
+        node,
+        |expr| if is_volatile_call(expr) { ControlFlow::Break(()) } else { ControlFlow::Continue(()) },
+    )
+    .is_break()
+}
+
+/// Returns whether the expression is a call of an aggregate or window function.
+fn is_aggregate(expr: &Expr) -> bool {
+    matches!(expr, Expr::Function(function) if !ignored_clauses::is_scalar_function(&function.name))
+}
+
+/// Returns whether the expression has a volatile call outside aggregates and window functions, whose results are
+/// computed once.
+fn has_direct_call(expr: &Expr) -> bool {
+    let mut without_aggregates = expr.clone();
+    let _ = visit_expressions_mut(&mut without_aggregates, |part| {
+        if is_aggregate(part) {
+            *part = Expr::value(Value::Null);
+        }
+        ControlFlow::<()>::Continue(())
+    });
+    has_volatile_call(&without_aggregates)
+}
+
+fn mentions(condition: &Option<Expr>, column: &Ident) -> bool {
+    let found = visit_expressions(condition, |part| match part {
+        Expr::Identifier(name) if name.value.eq_ignore_ascii_case(&column.value) => ControlFlow::Break(()),
+        _ => ControlFlow::Continue(()),
+    });
+    found.is_break()
+}
+
+/// Counts the references to a table. Ignores case and shadowing, so it may count too many but never too few.
+fn count_references(query: &Query, table: &Ident) -> usize {
+    let mut count = 0;
+    let _ = visit_relations(query, |name| {
+        count += usize::from(is_named(name, &table.value));
+        ControlFlow::<()>::Continue(())
+    });
+    count
+}
+
+#[derive(Default)]
+struct VolatileCopies {
+    /// The `WITH` queries visited so far that call a volatile function, directly or through another `WITH` query.
+    volatile_ctes: Vec<Ident>,
+    label_count: usize,
+}
+
+impl VolatileCopies {
+    /// Labels the volatile calls in `expr` if an equal expression is already in `seen`.
+    fn label_if_repeated(&mut self, expr: &mut Expr, seen: &mut HashSet<String>) {
+        if !has_volatile_call(expr) || seen.insert(expr.to_string().to_lowercase()) {
+            return;
+        }
+        let _ = visit_expressions_mut(expr, |call| {
+            if is_volatile_call(call) {
+                self.label_count += 1;
+                let label = Value::SingleQuotedString(format!("{call}_{}", self.label_count));
+                *call = function_call::call(cast_labels::NAME, vec![call.clone(), Expr::value(label)]);
+            }
+            ControlFlow::<()>::Continue(())
+        });
+    }
+}
+
+impl VisitorMut for VolatileCopies {
+    type Break = SqlRejection;
+
+    fn pre_visit_query(&mut self, query: &mut Query) -> ControlFlow<SqlRejection> {
+        for table in query.with.iter().flat_map(|with| &with.cte_tables) {
+            if has_volatile_call(&table.query)
+                || self.volatile_ctes.iter().any(|other| count_references(&table.query, other) > 0)
+            {
+                let name = &table.alias.name;
+                if count_references(query, name) - count_references(&table.query, name) > 1 {
+                    return ControlFlow::Break(SqlRejection::VolatileWith(name.value.clone()));
+                }
+                self.volatile_ctes.push(name.clone());
+            }
+        }
+        ControlFlow::Continue(())
+    }
+
+    fn post_visit_select(&mut self, select: &mut Select) -> ControlFlow<SqlRejection> {
+        let mut items = HashSet::new();
+        let mut aggregates = HashSet::new();
+        for item in &mut select.projection {
+            if let SelectItem::ExprWithAlias { expr, alias } = item
+                && has_direct_call(expr)
+                && (mentions(&select.having, alias) || mentions(&select.qualify, alias))
+            {
+                return ControlFlow::Break(SqlRejection::VolatileAlias(alias.value.clone()));
+            }
+            let (SelectItem::UnnamedExpr(expr) | SelectItem::ExprWithAlias { expr, .. }) = item else { continue };
+            let _ = visit_expressions_mut(expr, |part| {
+                if is_aggregate(part) {
+                    self.label_if_repeated(part, &mut aggregates);
+                }
+                ControlFlow::<()>::Continue(())
+            });
+            self.label_if_repeated(expr, &mut items);
+        }
+        ControlFlow::Continue(())
+    }
+}

@@ -1,0 +1,124 @@
+//! Applies the syntax rewrites to a parsed statement, so that DataFusion's planner interprets it correctly.
+
+use std::ops::ControlFlow;
+
+use datafusion::sql::sqlparser::ast::{
+    Expr, Query, Select, Statement, TableFactor, Value, ValueWithSpan, VisitMut, VisitorMut,
+};
+use overlay_core::pinned_table::PinnedTable;
+
+use crate::rejection::SqlRejection;
+use crate::semantics::{decimal_literals, output_names, volatile_copies};
+use crate::syntax::column_scope::NamedQueries;
+use crate::syntax::{
+    asof_join, distinct_on, fetch, like_escape, quantified, row_values, table_functions, time_syntax, unsupported,
+};
+use crate::upstream::{ignored_clauses, join_using, named_windows, precedence, similar_to};
+
+/// Rejects clauses that DataFusion would ignore, and rewrites syntax that it would misinterpret.
+pub fn rewrite(statement: &mut Statement, tables: &[PinnedTable]) -> Result<(), SqlRejection> {
+    ignored_clauses::check(statement)?;
+    statement.visit(&mut DesugarPass).break_value().map_or(Ok(()), Err)?;
+    match statement.visit(&mut SyntaxRewritePass { ctes: NamedQueries::new(tables), uses_named_windows: false }) {
+        ControlFlow::Continue(()) => volatile_copies::rewrite(statement),
+        ControlFlow::Break(rejection) => Err(rejection),
+    }
+}
+
+/// The first pass, which sees each part of the statement as the user wrote it.
+struct DesugarPass;
+
+impl VisitorMut for DesugarPass {
+    type Break = SqlRejection;
+
+    fn pre_visit_query(&mut self, query: &mut Query) -> ControlFlow<SqlRejection> {
+        output_names::assign_names(query);
+        break_on_error(fetch::rewrite(query))
+    }
+
+    fn post_visit_query(&mut self, query: &mut Query) -> ControlFlow<SqlRejection> {
+        break_on_error(output_names::resolve_names(query))
+    }
+
+    fn pre_visit_select(&mut self, select: &mut Select) -> ControlFlow<SqlRejection> {
+        break_on_error(unsupported::check_joins(select).and_then(|()| asof_join::mark_joins(select)))
+    }
+
+    fn pre_visit_table_factor(&mut self, table: &mut TableFactor) -> ControlFlow<SqlRejection> {
+        break_on_error(unsupported::check_table(table))
+    }
+
+    fn pre_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<SqlRejection> {
+        break_on_error(quantified::rewrite(expr).and_then(|()| unsupported::check_expr(expr)))
+    }
+}
+
+/// The second pass, which applies the remaining rewrites.
+struct SyntaxRewritePass<'a> {
+    ctes: NamedQueries<'a>,
+    /// Whether any expression visited so far refers to a named window.
+    uses_named_windows: bool,
+}
+
+fn break_on_error(result: Result<(), SqlRejection>) -> ControlFlow<SqlRejection> {
+    match result {
+        Ok(()) => ControlFlow::Continue(()),
+        Err(rejection) => ControlFlow::Break(rejection),
+    }
+}
+
+impl VisitorMut for SyntaxRewritePass<'_> {
+    type Break = SqlRejection;
+
+    /// Runs top-down, so that an operator chain is regrouped as a whole before its operands are visited.
+    fn pre_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<SqlRejection> {
+        if let Expr::Function(function) = expr {
+            let name = function.name.to_string().to_lowercase();
+            // Internal functions are reserved for rewrites; a direct call could violate their preconditions.
+            if crate::internal_functions().any(|internal| internal.name() == name) {
+                return ControlFlow::Break(SqlRejection::DeniedFunction(name));
+            }
+        }
+        self.uses_named_windows |= named_windows::uses_named_window(expr);
+        precedence::regroup_operators(expr);
+        row_values::rewrite(expr);
+        break_on_error(like_escape::rewrite(expr).and_then(|()| similar_to::rewrite(expr)))
+    }
+
+    fn pre_visit_query(&mut self, query: &mut Query) -> ControlFlow<SqlRejection> {
+        self.ctes.register(query);
+        ControlFlow::Continue(())
+    }
+
+    fn post_visit_table_factor(&mut self, table: &mut TableFactor) -> ControlFlow<SqlRejection> {
+        break_on_error(table_functions::rewrite(table))
+    }
+
+    fn pre_visit_value(&mut self, value: &mut ValueWithSpan) -> ControlFlow<SqlRejection> {
+        match &value.value {
+            // The planner would parse it as a float and change its value.
+            Value::Number(digits, _)
+                if digits.bytes().all(|digit| digit.is_ascii_digit()) && digits.parse::<u64>().is_err() =>
+            {
+                ControlFlow::Break(SqlRejection::LargeInteger(digits.clone()))
+            }
+            _ => ControlFlow::Continue(()),
+        }
+    }
+
+    /// Runs bottom-up, so that parenthesized arithmetic has already been folded to a literal.
+    fn post_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<SqlRejection> {
+        decimal_literals::rewrite(expr);
+        time_syntax::rewrite(expr);
+        break_on_error(table_functions::rewrite_call(expr))
+    }
+
+    fn post_visit_query(&mut self, query: &mut Query) -> ControlFlow<SqlRejection> {
+        if self.uses_named_windows {
+            break_on_error(named_windows::rewrite(query))?;
+        }
+        break_on_error(join_using::rewrite(query, &self.ctes))?;
+        distinct_on::encode(query);
+        ControlFlow::Continue(())
+    }
+}

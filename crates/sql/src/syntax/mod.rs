@@ -1,0 +1,30 @@
+//! Syntax that DataFusion 55 lacks or plans differently. A module belongs here if it adds a feature by expressing it in
+//! what DataFusion has.
+//!
+//! Handled in the parsed statement and then in the plan ([`lowering`]):
+//! - [`asof_join`], [`distinct_on`], and [`quantified`] for `ANY` and `ALL`.
+//!
+//! Expanded to simpler syntax:
+//! - [`pivot`] with [`pivot_tokens`], [`fetch`], [`like_escape`], and [`row_values`] for row comparisons;
+//! - [`time_syntax`] turns `AT TIME ZONE` into a call, and [`table_functions`] turns series into subqueries;
+//! - [`aggregate_macros`] defines aggregates in terms of others.
+//!
+//! [`unsupported`] rejects other syntax by name. [`column_scope`], [`function_call`] and [`subqueries`] read and build
+//! syntax trees for the rewrites of all groups.
+
+pub mod aggregate_macros;
+pub mod asof_join;
+pub mod column_scope;
+pub mod distinct_on;
+pub mod fetch;
+pub mod function_call;
+pub mod like_escape;
+pub mod lowering;
+pub mod pivot;
+pub mod pivot_tokens;
+pub mod quantified;
+pub mod row_values;
+pub mod subqueries;
+pub mod table_functions;
+pub mod time_syntax;
+pub mod unsupported;

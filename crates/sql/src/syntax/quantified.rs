@@ -1,0 +1,258 @@
+//! Implements comparisons with `ANY`, `SOME` and `ALL`, with PostgreSQL's handling of NULL.
+//!
+//! Over an array, DataFusion 55 calls array functions, which are not allowed here and ignore NULL elements. An array
+//! literal is therefore expanded to `IN` or to single comparisons, which can also prune partitions.
+//!
+//! Over a subquery, DataFusion compares every row with every value, and only in WHERE and HAVING. An uncorrelated
+//! subquery is therefore reduced to scalar subqueries.
+
+use std::ops::ControlFlow;
+use std::sync::Arc;
+
+use datafusion::common::tree_node::{Transformed, TreeNode};
+use datafusion::common::{Column, DFSchema, ExprSchema, Result, ScalarValue};
+use datafusion::functions_aggregate::expr_fn::{bool_or, max, min};
+use datafusion::logical_expr::expr::{InSubquery, SetComparison, SetQuantifier};
+use datafusion::logical_expr::expr_rewriter::NamePreserver;
+use datafusion::logical_expr::{
+    Expr, LogicalPlan, LogicalPlanBuilder, Operator, Subquery, binary_expr, lit, scalar_subquery,
+};
+use datafusion::sql::sqlparser::ast::{self, ArrayElemTypeDef, BinaryOperator, Value};
+
+use super::subqueries::combine_balanced;
+use crate::rejection::SqlRejection;
+
+/// Returns how many copies of an operand of `expr` the rewrites in this module make, at most.
+pub fn operand_copy_count(expr: &ast::Expr) -> u64 {
+    match split_comparison(expr) {
+        Some((_, _, ast::Expr::Subquery(_), _)) => 4,
+        Some((_, op, array, is_any)) if !is_membership(op, is_any) => {
+            array_elements(array).map_or(1, |elements| elements.len().max(1) as u64)
+        }
+        _ => 1,
+    }
+}
+
+/// Returns the left operand, the operator, the right operand, and whether the quantifier is ANY.
+fn split_comparison(expr: &ast::Expr) -> Option<(&ast::Expr, &BinaryOperator, &ast::Expr, bool)> {
+    match expr {
+        ast::Expr::AnyOp { left, compare_op, right, .. } => Some((left, compare_op, right, true)),
+        ast::Expr::AllOp { left, compare_op, right } => Some((left, compare_op, right, false)),
+        _ => None,
+    }
+}
+
+/// Tests for `= ANY` and `<> ALL`, which are `IN` and `NOT IN`.
+fn is_membership(op: &BinaryOperator, is_any: bool) -> bool {
+    *op == if is_any { BinaryOperator::Eq } else { BinaryOperator::NotEq }
+}
+
+/// Rewrites a comparison with an array, and a test for membership in a subquery.
+pub fn rewrite(expr: &mut ast::Expr) -> Result<(), SqlRejection> {
+    let Some((left, op, right, is_any)) = split_comparison(expr) else { return Ok(()) };
+    let is_membership = is_membership(op, is_any);
+    let negated = !is_any;
+    let left = Box::new(ast::Expr::Nested(Box::new(left.clone())));
+    if let ast::Expr::Subquery(subquery) = right {
+        if is_membership {
+            *expr = ast::Expr::InSubquery { expr: left, subquery: subquery.clone(), negated };
+        }
+        return Ok(());
+    }
+    let alternative = "use a subquery, ARRAY[a, b] or '{a,b}' of one dimension";
+    let list =
+        array_elements(right).ok_or_else(|| SqlRejection::unsupported("this operand of ANY or ALL", alternative))?;
+    if is_membership && !list.is_empty() {
+        *expr = ast::Expr::InList { expr: left, list, negated };
+        return Ok(());
+    }
+    if list.len() > 1 && calls_random(&left) {
+        return Err(SqlRejection::unsupported("random() before ANY or ALL", "compute the value in a subquery"));
+    }
+    let compare = |element| {
+        let right = Box::new(ast::Expr::Nested(Box::new(element)));
+        ast::Expr::BinaryOp { left: left.clone(), op: op.clone(), right }
+    };
+    let connective = if is_any { BinaryOperator::Or } else { BinaryOperator::And };
+    let combined = combine_balanced(list.into_iter().map(compare).collect(), &connective);
+    *expr = combined.unwrap_or_else(|| ast::Expr::value(Value::Boolean(!is_any)));
+    Ok(())
+}
+
+fn calls_random(expr: &ast::Expr) -> bool {
+    let found = ast::visit_expressions(expr, |expr| match expr {
+        ast::Expr::Function(call) if ["random", "rand", "uuid"].contains(&&*call.name.to_string().to_lowercase()) => {
+            ControlFlow::Break(())
+        }
+        _ => ControlFlow::Continue(()),
+    });
+    found.is_break()
+}
+
+/// Returns the elements of an array literal. A NULL array compares like an array of one NULL.
+fn array_elements(array: &ast::Expr) -> Option<Vec<ast::Expr>> {
+    match array {
+        ast::Expr::Nested(inner) => array_elements(inner),
+        ast::Expr::Array(array) => Some(array.elem.clone()),
+        ast::Expr::Value(value) => match &value.value {
+            Value::Null => Some(vec![array.clone()]),
+            Value::SingleQuotedString(text) => Some(parse_array(text)?.into_iter().map(ast::Expr::value).collect()),
+            _ => None,
+        },
+        ast::Expr::Cast { kind, expr, data_type, array: false, format: None } => {
+            let ast::DataType::Array(ArrayElemTypeDef::SquareBracket(data_type, _)) = data_type else { return None };
+            let cast = |element| ast::Expr::Cast {
+                kind: kind.clone(),
+                expr: Box::new(element),
+                data_type: data_type.as_ref().clone(),
+                array: false,
+                format: None,
+            };
+            Some(array_elements(expr)?.into_iter().map(cast).collect())
+        }
+        _ => None,
+    }
+}
+
+/// Parses PostgreSQL's text format for a one-dimensional array, such as `{a, "b c", NULL}`.
+fn parse_array(text: &str) -> Option<Vec<Value>> {
+    let mut rest = text.trim().strip_prefix('{')?.strip_suffix('}')?.trim();
+    let mut values = Vec::new();
+    while !rest.is_empty() {
+        if !values.is_empty() {
+            rest = rest.strip_prefix(',')?.trim_start();
+        }
+        if let Some(quoted) = rest.strip_prefix('"') {
+            let mut value = String::new();
+            let mut chars = quoted.chars();
+            loop {
+                match chars.next()? {
+                    '"' => break,
+                    '\\' => value.push(chars.next()?),
+                    other => value.push(other),
+                }
+            }
+            values.push(Value::SingleQuotedString(value));
+            rest = chars.as_str().trim_start();
+        } else {
+            let (value, after) = rest.split_at(rest.find(',').unwrap_or(rest.len()));
+            values.push(match value.trim_end() {
+                value if value.is_empty() || value.contains(['{', '}', '"', '\\']) => return None,
+                value if value.eq_ignore_ascii_case("null") => Value::Null,
+                value => Value::SingleQuotedString(value.to_owned()),
+            });
+            rest = after;
+        }
+    }
+    Some(values)
+}
+
+/// Rewrites the uncorrelated ANY and ALL subqueries of a plan node, and IN subqueries in a select list, into forms
+/// that DataFusion evaluates correctly.
+pub fn lower(plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
+    let is_projection = matches!(plan, LogicalPlan::Projection(_));
+    let is_reducible = |expr: &Expr| match expr {
+        Expr::SetComparison(comparison) => comparison.subquery.outer_ref_columns.is_empty(),
+        Expr::InSubquery(test) => is_projection && test.subquery.outer_ref_columns.is_empty(),
+        _ => false,
+    };
+    let inputs: Vec<_> = plan.inputs().into_iter().map(|input| Arc::clone(input.schema())).collect();
+    let names = NamePreserver::new(&plan);
+    plan.map_expressions(|expr| {
+        if !expr.exists(|expr| Ok(is_reducible(expr)))? {
+            return Ok(Transformed::no(expr));
+        }
+        let name = names.save(&expr);
+        let reduced = expr.transform_up(|expr| match (is_reducible(&expr), expr, inputs.first()) {
+            (true, Expr::SetComparison(comparison), _) => compare_with_extremes(comparison).map(Transformed::yes),
+            (true, Expr::InSubquery(test), Some(input)) => lower_in_subquery(test, input).map(Transformed::yes),
+            (_, other, _) => Ok(Transformed::no(other)),
+        })?;
+        Ok(reduced.update_data(|expr| name.restore(expr)))
+    })
+}
+
+/// Rewrites a comparison to use the subquery's minimum and maximum. `x < ANY (values)` holds if it holds for either of
+/// them, and `x < ALL (values)` if it holds for both.
+fn compare_with_extremes(SetComparison { expr, subquery, op, quantifier }: SetComparison) -> Result<Expr> {
+    let compare = |extreme: fn(Expr) -> Expr| -> Result<Expr> {
+        Ok(binary_expr(
+            expr.as_ref().clone(),
+            op,
+            aggregate_subquery(subquery_values(&subquery)?, extreme(value_column()))?,
+        ))
+    };
+    let is_any = quantifier == SetQuantifier::Any;
+    let outcome = match (op, is_any) {
+        (Operator::Gt | Operator::GtEq, true) | (Operator::Lt | Operator::LtEq, false) => compare(min)?,
+        (Operator::Lt | Operator::LtEq, true) | (Operator::Gt | Operator::GtEq, false) => compare(max)?,
+        (Operator::NotEq, true) => compare(min)?.or(compare(max)?),
+        (Operator::Eq, false) => compare(min)?.and(compare(max)?),
+        _ => return Ok(Expr::SetComparison(SetComparison { expr, subquery, op, quantifier })),
+    };
+    Ok(if is_any { with_any_semantics(outcome, &subquery)? } else { !with_any_semantics(!outcome, &subquery)? })
+}
+
+/// Rewrites `x IN (values)` with a correlated scalar subquery, which DataFusion turns into a hash join.
+fn lower_in_subquery(InSubquery { expr, subquery, negated }: InSubquery, input: &DFSchema) -> Result<Expr> {
+    let outcome = if is_ungrouped_aggregate(&subquery.subquery) {
+        // DataFusion cannot decorrelate a condition on an ungrouped aggregate.
+        (*expr).eq(aggregate_subquery(subquery_values(&subquery)?, max(value_column()))?)
+    } else {
+        let outer = expr.as_ref().clone().transform_up(|expr| match expr {
+            Expr::Column(column) => {
+                Ok(Transformed::yes(Expr::OuterReferenceColumn(Arc::clone(input.field_from_column(&column)?), column)))
+            }
+            other => Ok(Transformed::no(other)),
+        })?;
+        let is_found = aggregate_subquery(
+            subquery_values(&subquery)?.filter(value_column().eq(outer.data))?,
+            max(value_column()),
+        )?
+        .is_not_null();
+        is_found.or(expr.is_null().and(null_boolean()))
+    };
+    let is_in = with_any_semantics(outcome, &subquery)?;
+    Ok(if negated { !is_in } else { is_in })
+}
+
+/// Returns whether the plan is an ungrouped aggregate. `LogicalPlan::max_rows` is unsuitable here, because it reports
+/// zero rows for a `SELECT` without `FROM`.
+fn is_ungrouped_aggregate(plan: &LogicalPlan) -> bool {
+    use LogicalPlan::{Aggregate, Distinct, Filter, Limit, Projection, Sort, SubqueryAlias};
+    match plan {
+        Aggregate(aggregate) => aggregate.group_expr.is_empty(),
+        Projection(_) | SubqueryAlias(_) | Filter(_) | Sort(_) | Limit(_) | Distinct(_) => {
+            plan.inputs().into_iter().all(is_ungrouped_aggregate)
+        }
+        _ => false,
+    }
+}
+
+/// Applies the NULL rules of ANY to `outcome`, the result of comparing with the non-NULL values. False becomes NULL if
+/// the subquery contains a NULL, and an empty subquery always yields false.
+fn with_any_semantics(outcome: Expr, subquery: &Subquery) -> Result<Expr> {
+    let has_null = aggregate_subquery(subquery_values(subquery)?, bool_or(value_column().is_null()))?;
+    Ok(outcome.or(has_null.clone().and(null_boolean())).and(has_null.is_not_null()))
+}
+
+/// Renames the subquery's column to [`value_column`], which cannot collide with an outer column.
+fn subquery_values(subquery: &Subquery) -> Result<LogicalPlanBuilder> {
+    let column = subquery.subquery.schema().columns().into_iter().take(1);
+    let column = column.map(|column| Expr::Column(column).alias("__value"));
+    LogicalPlanBuilder::from(Arc::clone(&subquery.subquery)).project(column)?.alias("__values")
+}
+
+fn value_column() -> Expr {
+    Expr::Column(Column::new(Some("__values"), "__value"))
+}
+
+fn aggregate_subquery(values: LogicalPlanBuilder, aggregate: Expr) -> Result<Expr> {
+    let aggregated = values.aggregate(Vec::<Expr>::new(), [aggregate])?;
+    let column = aggregated.schema().columns().into_iter().map(Expr::Column);
+    Ok(scalar_subquery(Arc::new(aggregated.project(column)?.build()?)))
+}
+
+fn null_boolean() -> Expr {
+    lit(ScalarValue::Boolean(None))
+}

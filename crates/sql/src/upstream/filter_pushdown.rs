@@ -1,0 +1,41 @@
+//! Keeps a condition above the operators that DataFusion 55 would incorrectly push it through.
+//!
+//! - An aggregate with a grand total returns a row even for empty input, so `source = 'b'` over `'a' AS source,
+//!   max(aqi)` would return one row instead of none.
+//! - A cast has the name of its column, so a condition on `x` would pass a window that is partitioned by `x::int`.
+
+use datafusion::common::Result;
+use datafusion::common::tree_node::Transformed;
+use datafusion::logical_expr::{Aggregate, Expr, LogicalPlan};
+
+use crate::limits::bounded_rules::Rule;
+use crate::plan_search::any_expr;
+
+/// Guards the rule that pushes conditions down.
+pub fn guard(plan: LogicalPlan, rule: Rule) -> Result<Transformed<LogicalPlan>> {
+    let mut conditions = Vec::new();
+    let mut input = &plan;
+    // The rule merges adjacent filters and pushes them in one step.
+    while let LogicalPlan::Filter(filter) = input {
+        conditions.push(&filter.predicate);
+        input = &filter.input;
+    }
+    let resembles_column = |key: &Expr| {
+        let mut columns = conditions.iter().flat_map(|condition| condition.column_refs());
+        !matches!(key, Expr::Column(_)) && columns.any(|column| column.flat_name() == key.schema_name().to_string())
+    };
+    let must_stay = match input {
+        LogicalPlan::Aggregate(aggregate) => has_grand_total(aggregate),
+        LogicalPlan::Window(_) => any_expr(
+            input,
+            |expr| matches!(expr, Expr::WindowFunction(call) if call.params.partition_by.iter().any(resembles_column)),
+        )?,
+        _ => false,
+    };
+    if must_stay { Ok(Transformed::no(plan)) } else { rule.apply(plan) }
+}
+
+/// Returns whether the aggregate may produce a row even for empty input.
+pub fn has_grand_total(aggregate: &Aggregate) -> bool {
+    aggregate.group_expr.is_empty() || aggregate.group_expr.iter().any(|key| matches!(key, Expr::GroupingSet(_)))
+}
