@@ -9,7 +9,7 @@ use std::sync::{Arc, OnceLock};
 
 use arrow::datatypes::Schema;
 use datafusion::common::plan_err;
-use datafusion::common::tree_node::{TreeNode, TreeNodeRecursion};
+use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::error::{DataFusionError, Result};
 use datafusion::execution::TaskContext;
 use datafusion::physical_expr::expressions::{BinaryExpr, CastExpr, Literal, TryCastExpr};
@@ -20,6 +20,7 @@ use datafusion_proto::physical_plan::from_proto::parse_physical_expr;
 use datafusion_proto::physical_plan::to_proto::serialize_physical_expr;
 use datafusion_proto::protobuf::PhysicalExprNode;
 use overlay_sql::policy::{has_fixed_size, is_regex};
+use overlay_sql::walk::Walk;
 use prost::Message;
 
 use crate::range_predicate::RangePredicate;

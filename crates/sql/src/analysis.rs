@@ -7,7 +7,7 @@
 use std::fmt;
 use std::sync::Arc;
 
-use datafusion::common::tree_node::{Transformed, TreeNode};
+use datafusion::common::tree_node::Transformed;
 use datafusion::common::{DFSchema, Result, plan_datafusion_err};
 use datafusion::config::ConfigOptions;
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
@@ -28,6 +28,7 @@ use crate::upstream::{
     aggregate_order, aggregate_subqueries, boolean_tests, cast_equalities, in_lists, in_subqueries, join_using,
     multiset_operations, offsets, running_extrema, simplifications, string_arguments,
 };
+use crate::walk::{PlanWalk, Walk};
 
 /// The name of DataFusion's type coercion rule.
 const TYPE_COERCION: &str = "type_coercion";
@@ -194,7 +195,7 @@ pub fn map_named_expressions(
             false => rewritten,
         })
     };
-    plan.map_expressions(|expr| match expr {
+    plan.map_exprs(|expr| match expr {
         // Each key of a grouping set is a column with a name of its own.
         Expr::GroupingSet(_) => expr.map_children(rewrite),
         _ => rewrite(expr),
@@ -212,7 +213,7 @@ impl AnalyzerRule for RewritePass {
         let zone = options.execution.time_zone.as_deref().map_or(Ok(TimeZone::UTC), str::parse);
         let zone = zone.map_err(|error| plan_datafusion_err!("{error}"))?;
         let mut is_changed = false;
-        let rewritten = plan.transform_up_with_subqueries(|plan| {
+        let rewritten = plan.transform_up_deep(|plan| {
             let apply = |rewrite: &RewriteNode, plan| rewrite(plan);
             let after_first_rewrites = apply_in_sequence(plan, self.nodes_first, apply)?;
             let after_expressions = self.rewrite_expressions(after_first_rewrites.data, zone)?;

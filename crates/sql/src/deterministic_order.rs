@@ -5,9 +5,11 @@
 //! which rows a LIMIT without ORDER BY returns.
 
 use datafusion::common::Column;
-use datafusion::common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
+use datafusion::common::tree_node::{Transformed, TreeNodeRecursion};
 use datafusion::error::Result;
 use datafusion::logical_expr::{Expr, LogicalPlan, LogicalPlanBuilder, SortExpr};
+
+use crate::walk::Walk;
 
 /// Adds the sort keys that make the order of `plan` deterministic.
 pub fn with_deterministic_order(plan: LogicalPlan) -> Result<LogicalPlan> {

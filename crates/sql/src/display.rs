@@ -2,11 +2,13 @@
 
 use std::sync::Arc;
 
-use datafusion::common::tree_node::{Transformed, TreeNode};
+use datafusion::common::tree_node::Transformed;
 use datafusion::logical_expr::ScalarUDF;
 use datafusion::physical_expr::{PhysicalExpr, ScalarFunctionExpr};
 use datafusion::physical_expr_common::physical_expr::fmt_sql;
 use overlay_functions::{canonical, opaque};
+
+use crate::walk::Walk;
 
 /// Formats a condition as SQL, omitting the internal functions that only pass a value through.
 pub fn display_condition(condition: &Arc<dyn PhysicalExpr>) -> String {

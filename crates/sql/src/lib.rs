@@ -19,7 +19,7 @@
 //! - [`compared_strings`] helps explain why a result is empty.
 //! - [`time_ranges`] lets filters on local dates prune partitions, and [`output_types`] labels results with the time
 //!   zone.
-//! - [`plan_search`] searches logical plans.
+//! - [`walk`] traverses plans and expressions.
 //!
 //! Invariant: no code in this crate runs once per row of a table, so it needs little optimization. Functions and
 //! accumulators belong in [`overlay_functions`]. This crate knows nothing about scans or nodes.
@@ -48,7 +48,6 @@ pub mod limits;
 pub mod output_types;
 pub mod parameter_types;
 pub mod parameters;
-pub mod plan_search;
 pub mod policy;
 pub mod rejection;
 pub mod semantics;
@@ -57,6 +56,7 @@ pub mod syntax;
 pub mod table_references;
 pub mod time_ranges;
 pub mod upstream;
+pub mod walk;
 
 use std::sync::Arc;
 

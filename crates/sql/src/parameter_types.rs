@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use arrow::datatypes::{DataType, Field, Schema, TimeUnit};
 use datafusion::common::config::ConfigOptions;
-use datafusion::common::tree_node::{TreeNode, TreeNodeRecursion};
+use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::common::{DFSchema, Result};
 use datafusion::logical_expr::expr::Placeholder;
 use datafusion::logical_expr::planner::{ExprPlanner, PlannerResult, RawBinaryExpr};
@@ -21,6 +21,8 @@ use datafusion::optimizer::analyzer::type_coercion::TypeCoercion;
 use datafusion::sql::sqlparser::ast::BinaryOperator;
 use overlay_functions::datetime::signatures::INTERVAL;
 
+use crate::walk::{PlanWalk, Walk};
+
 /// Returns a plan without rows that has a column `$n` for each parameter of `plan` whose type is known.
 ///
 /// Unlike `LogicalPlan::get_parameter_types`, this accepts a parameter that is used with two types, and reports the
@@ -29,8 +31,8 @@ pub fn describe(plan: LogicalPlan, options: &ConfigOptions) -> Result<LogicalPla
     // Coercion fails for some untyped arguments, but the other parameters still have their types.
     let plan = TypeCoercion::new().analyze(plan.clone(), options).unwrap_or(plan);
     let mut types = BTreeMap::new();
-    plan.apply_with_subqueries(|node| {
-        node.apply_expressions(|expr| {
+    plan.apply_deep(|node| {
+        node.apply_exprs(|expr| {
             expr.apply(|expr| {
                 if let Some((id, data_type)) = typed_parameter(expr).filter(|(_, data_type)| !data_type.is_null()) {
                     types.entry(id.to_owned()).or_insert_with(|| to_client_type(data_type));

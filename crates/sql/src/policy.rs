@@ -11,7 +11,7 @@
 use std::collections::VecDeque;
 
 use arrow::datatypes::DataType;
-use datafusion::common::tree_node::{TreeNode, TreeNodeRecursion};
+use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::logical_expr::expr::WindowFunction;
 use datafusion::logical_expr::{
     BinaryExpr, Cast, Expr, LogicalPlan, Operator, TryCast, WindowFrame, WindowFrameBound, WindowFrameUnits,
@@ -32,6 +32,7 @@ use crate::semantics::session_time::literal_str;
 use crate::syntax::{asof_join, pivot, pivot_tokens, unsupported};
 use crate::upstream::aggregate_order::COLLECTING_AGGREGATES;
 use crate::upstream::in_lists::is_null;
+use crate::walk::{PlanWalk, Walk};
 use crate::{information_schema, statement};
 
 /// The parser's stack budget per operator or nesting level. Up to 40 KiB was measured in unoptimized builds.
@@ -198,7 +199,7 @@ fn first_word(text: &str) -> String {
 /// Checks the logical plan, including subqueries, against the allow-list and the cost limits.
 pub fn check_plan(plan: &LogicalPlan, extension: &SqlExtension) -> Result<(), SqlRejection> {
     let mut rejection = None;
-    let walked = plan.apply_with_subqueries(|node| {
+    let walked = plan.apply_deep(|node| {
         if !allow_list::is_node_allowed(node) {
             rejection = Some(match node {
                 LogicalPlan::RecursiveQuery(_) => SqlRejection::Recursive,
@@ -206,7 +207,7 @@ pub fn check_plan(plan: &LogicalPlan, extension: &SqlExtension) -> Result<(), Sq
             });
             return Ok(TreeNodeRecursion::Stop);
         }
-        node.apply_expressions(|expr| {
+        node.apply_exprs(|expr| {
             expr.apply(|expr| {
                 if let Some(name) = function_name(expr).filter(|name| !allow_list::is_function_allowed(name, extension))
                 {

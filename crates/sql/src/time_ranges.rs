@@ -6,7 +6,7 @@
 
 use arrow::datatypes::{DataType, TimeUnit};
 use chrono::NaiveDate;
-use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNode};
+use datafusion::common::tree_node::{Transformed, TransformedResult};
 use datafusion::common::{DFSchema, Result, ScalarValue};
 use datafusion::logical_expr::utils::disjunction;
 use datafusion::logical_expr::{BinaryExpr, Cast, Expr, ExprSchemable, Operator, lit};
@@ -15,6 +15,7 @@ use overlay_functions::datetime::signatures::is_instant;
 use overlay_functions::datetime::zone_rules::ZoneRules;
 
 use crate::semantics::session_time::literal_str;
+use crate::walk::Walk;
 
 /// The longest `IN` list that becomes ranges. A longer one is faster as a hash lookup.
 pub const IN_LIST_LEN_MAX: usize = 64;

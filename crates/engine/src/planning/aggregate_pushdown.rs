@@ -11,7 +11,7 @@
 use std::sync::Arc;
 
 use arrow::datatypes::{DataType, Schema};
-use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNode};
+use datafusion::common::tree_node::{Transformed, TransformedResult};
 use datafusion::common::{Result, ScalarValue};
 use datafusion::physical_expr::PhysicalExpr;
 use datafusion::physical_expr::aggregate::AggregateFunctionExpr;
@@ -20,6 +20,7 @@ use datafusion::physical_plan::ExecutionPlan;
 use datafusion::physical_plan::aggregates::{AggregateExec, AggregateMode};
 use datafusion::physical_plan::projection::ProjectionExec;
 use overlay_functions::checked_sum::{self, SUMMED_TYPE};
+use overlay_sql::walk::Walk;
 
 use super::aggregate_merge::{AggregateMergeExec, MergeInput};
 use super::estimate::groups_per_row;
@@ -139,7 +140,7 @@ impl<'a> Source<'a> {
     /// Rewrites an expression over the aggregate's input in terms of the table's columns.
     fn to_table_columns(&self, expr: &Arc<dyn PhysicalExpr>) -> Result<Arc<dyn PhysicalExpr>> {
         let replace_columns = |expr: Arc<dyn PhysicalExpr>, replacement: &dyn Fn(&Column) -> Arc<dyn PhysicalExpr>| {
-            let rewritten = expr.transform(|part| {
+            let rewritten = expr.transform_up(|part| {
                 Ok(part.downcast_ref::<Column>().map(replacement).map_or(Transformed::no(part), Transformed::yes))
             });
             rewritten.data()

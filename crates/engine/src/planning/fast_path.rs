@@ -9,7 +9,6 @@
 use std::sync::Arc;
 
 use arrow::datatypes::Schema;
-use datafusion::common::tree_node::TreeNode;
 use datafusion::common::{DFSchemaRef, ToDFSchema};
 use datafusion::execution::SessionState;
 use datafusion::execution::context::ExecutionProps;
@@ -31,6 +30,7 @@ use overlay_core::time_zone::TimeZone;
 use overlay_sql::syntax::column_scope::normalize_ident;
 use overlay_sql::time_ranges::to_time_ranges;
 use overlay_sql::upstream::in_lists;
+use overlay_sql::walk::Walk;
 use overlay_sql::{analysis, policy};
 
 use super::leaf::OverlayScanExec;

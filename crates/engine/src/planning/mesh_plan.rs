@@ -5,15 +5,15 @@
 
 use std::sync::Arc;
 
-use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNode};
+use datafusion::common::tree_node::{Transformed, TransformedResult};
 use datafusion::common::{Result, plan_err};
 use datafusion::execution::SessionState;
 use datafusion::logical_expr::{Expr, FetchType, LogicalPlan};
 use datafusion::physical_plan::ExecutionPlan;
 use datafusion::physical_plan::limit::LocalLimitExec;
 use overlay_sql::limits::allow_list::PhysicalRule;
-use overlay_sql::plan_search::{any_expr, any_node};
 use overlay_sql::upstream::offsets::UNREACHABLE_LIMIT;
+use overlay_sql::walk::{Walk, any_expr, any_node};
 
 use super::configuration::session_state;
 use super::exchange_strategy::{ExchangeStrategy, physical_rule};

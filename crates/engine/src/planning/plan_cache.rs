@@ -12,13 +12,13 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use datafusion::common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
+use datafusion::common::tree_node::{Transformed, TreeNodeRecursion};
 use datafusion::error::{DataFusionError, Result};
 use datafusion::logical_expr::builder::LogicalTableSource;
 use datafusion::logical_expr::{Expr, LogicalPlan, TableScan, TableSource, Volatility};
 use overlay_core::time_zone::TimeZone;
 use overlay_sql::NamedSchema;
-use overlay_sql::plan_search::{any_expr, any_node};
+use overlay_sql::walk::{PlanWalk, Walk, any_expr, any_node};
 use parking_lot::Mutex;
 
 use super::query_tables::{QueryTable, QueryTables, reads_stored_table};
@@ -105,7 +105,7 @@ impl PlanCache {
         let empty = |scan: &TableScan| Some(Arc::new(LogicalTableSource::new(scan.source.schema())) as _);
         let Ok(plan) = bind_tables(optimized.clone(), empty) else { return };
         let mut read_tables = Vec::new();
-        let walk = unoptimized.apply_with_subqueries(|node| {
+        let walk = unoptimized.apply_deep(|node| {
             if let LogicalPlan::TableScan(scan) = node {
                 read_tables.extend(tables.by_name(&scan.table_name).map(QueryTable::named_schema));
             }
@@ -138,9 +138,9 @@ fn total_bytes(plans: &VecDeque<CachedPlan>) -> usize {
 /// planning.
 fn estimate_bytes(plan: &LogicalPlan) -> usize {
     let mut bytes = 0;
-    let walk = plan.apply_with_subqueries(|node| {
+    let walk = plan.apply_deep(|node| {
         bytes += NODE_BYTES;
-        node.apply_expressions(|expr| {
+        node.apply_exprs(|expr| {
             expr.apply(|expr| {
                 bytes += NODE_BYTES;
                 if let Expr::Literal(value, _) = expr {
@@ -158,7 +158,7 @@ fn bind_tables(
     plan: LogicalPlan,
     source_for: impl Fn(&TableScan) -> Option<Arc<dyn TableSource>>,
 ) -> Result<LogicalPlan> {
-    let rebound = plan.transform_up_with_subqueries(|node| {
+    let rebound = plan.transform_up_deep(|node| {
         Ok(match node {
             LogicalPlan::TableScan(mut scan) => {
                 let unknown = || DataFusionError::Plan(format!("table {} does not exist", scan.table_name));

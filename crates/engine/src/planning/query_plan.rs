@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use arrow::array::{AsArray, RecordBatch, StringArray};
 use arrow::datatypes::SchemaRef;
-use datafusion::common::tree_node::TreeNode;
 use datafusion::error::{DataFusionError, Result};
 use datafusion::execution::TaskContext;
 use datafusion::physical_plan::coop::CooperativeExec;
@@ -24,6 +23,7 @@ use overlay_core::PartitionId;
 use overlay_core::api::snapshot::PlanOperator;
 use overlay_scheduler::meter::Meter;
 use overlay_sql::upstream::offsets::UNREACHABLE_LIMIT;
+use overlay_sql::walk::Walk;
 
 use super::leaf::OverlayScanExec;
 use super::outline::outline;

@@ -11,6 +11,7 @@ use datafusion::error::Result;
 use datafusion::logical_expr::{LogicalPlan, TableScan, TableSource};
 use overlay_cluster::routing::DatasetId;
 use overlay_sql::NamedSchema;
+use overlay_sql::walk::PlanWalk;
 
 use super::series_view::with_series_view;
 use super::table::OverlayTable;
@@ -85,7 +86,7 @@ impl QueryTables {
     /// Estimates the total number of rows that the scans of `plan` return. Returns `None` if statistics are missing.
     pub fn estimate_scanned_rows(&self, plan: &LogicalPlan) -> Option<f64> {
         let mut total_rows = Some(0.0);
-        let walk = plan.apply_with_subqueries(|node| {
+        let walk = plan.apply_deep(|node| {
             let LogicalPlan::TableScan(scan) = node else { return Ok(TreeNodeRecursion::Continue) };
             let rows = match self.by_name(&scan.table_name).filter(|_| reads_stored_table(scan)) {
                 Some(entry) => Some(entry.table.estimate_scan_rows(&scan.filters, scan.fetch)),

@@ -21,9 +21,9 @@ use datafusion::physical_expr::{PhysicalExpr, create_physical_expr};
 use futures::FutureExt;
 use overlay_columnar::decode_dictionaries::plain_schema;
 use overlay_core::api::request::{CATALOG, SCHEMA};
-use overlay_sql::plan_search::any_node;
 use overlay_sql::policy;
 use overlay_sql::semantics::output_names::with_unique_names;
+use overlay_sql::walk::any_node;
 
 use super::session::{Engine, PlanError, plan_sql};
 

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use arrow::datatypes::SchemaRef;
 use async_trait::async_trait;
 use datafusion::catalog::{Session, TableProvider};
-use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNode};
+use datafusion::common::tree_node::{Transformed, TransformedResult};
 use datafusion::common::{Result, ScalarValue, ToDFSchema, internal_datafusion_err};
 use datafusion::datasource::source_as_provider;
 use datafusion::logical_expr::expr_rewriter::unnormalize_col;
@@ -23,8 +23,8 @@ use overlay_columnar::ordered;
 use overlay_core::TableSchema;
 use overlay_core::stats::unix_seconds;
 use overlay_core::table::ColumnDef;
-use overlay_sql::plan_search::any_node;
 use overlay_sql::time_ranges::{IN_LIST_LEN_MAX, to_time_ranges};
+use overlay_sql::walk::{Walk, any_node};
 
 use super::table::OverlayTable;
 use crate::series::reduction::{Reducer, SeriesReduction};

@@ -11,7 +11,6 @@ use datafusion::catalog::{
     CatalogProvider, CatalogProviderList, MemoryCatalogProvider, MemoryCatalogProviderList, MemorySchemaProvider,
     SchemaProvider, TableProvider,
 };
-use datafusion::common::tree_node::TreeNode;
 use datafusion::common::{Column, TableReference};
 use datafusion::datasource::{ViewTable, provider_as_source};
 use datafusion::error::{DataFusionError, Result};
@@ -35,11 +34,11 @@ use overlay_sql::error::{StatementError, planner_message};
 use overlay_sql::extension::SqlExtension;
 use overlay_sql::limits::bounded_rules::with_cancellation;
 use overlay_sql::output_types::{in_time_zone, with_integer_fields};
-use overlay_sql::plan_search::any_node;
 use overlay_sql::rejection::SqlRejection;
 use overlay_sql::semantics::output_names;
 use overlay_sql::syntax::lowering;
 use overlay_sql::upstream::cast_labels;
+use overlay_sql::walk::{Walk, any_node};
 use overlay_sql::{NamedSchema, information_schema, parameter_types, policy};
 use parking_lot::Mutex;
 

@@ -11,11 +11,11 @@ use arrow::array::{AsArray, RecordBatch, StringArray};
 use arrow::compute::cast;
 use arrow::datatypes::SchemaRef;
 use datafusion::common::ScalarValue;
-use datafusion::common::tree_node::TreeNode;
 use datafusion::logical_expr::Operator;
 use datafusion::physical_expr::expressions::{BinaryExpr, CastExpr, Column, Literal, in_list, lit};
 use datafusion::physical_expr::{PhysicalExpr, ScalarFunctionExpr};
 use overlay_core::stats::ColumnStats;
+use overlay_sql::walk::Walk;
 
 use crate::scan::predicate::project_expr;
 use overlay_core::pinned_table::PinnedPartition;

@@ -9,13 +9,14 @@
 use std::sync::Arc;
 
 use arrow::datatypes::{DataType, Schema};
-use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNode, TreeNodeRecursion};
+use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNodeRecursion};
 use datafusion::common::{DFSchema, Result};
 use datafusion::logical_expr::{Expr, ExprSchemable, LogicalPlan, Projection, cast};
 use datafusion::physical_expr::expressions::{self, Column};
 use datafusion::physical_plan::ExecutionPlan;
 use datafusion::physical_plan::projection::ProjectionExec;
 use overlay_columnar::decode_dictionaries::{is_string_dictionary, plain_schema};
+use overlay_sql::walk::Walk;
 
 use super::aggregate_pushdown::PUSHDOWN_FUNCTIONS;
 

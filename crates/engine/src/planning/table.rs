@@ -7,7 +7,6 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use arrow::datatypes::SchemaRef;
 use async_trait::async_trait;
 use datafusion::catalog::{Session, TableProvider};
-use datafusion::common::tree_node::TreeNode;
 use datafusion::common::{DFSchema, ToDFSchema};
 use datafusion::error::Result;
 use datafusion::execution::context::ExecutionProps;
@@ -19,6 +18,7 @@ use datafusion::physical_plan::ExecutionPlan;
 use overlay_cluster::routing::DatasetId;
 use overlay_core::pinned_table::{PinnedPartition, PinnedTable};
 use overlay_sql::time_ranges::to_time_ranges;
+use overlay_sql::walk::Walk;
 
 use super::estimate::{LeafFilter, estimate_matching_rows};
 use super::leaf::OverlayScanExec;

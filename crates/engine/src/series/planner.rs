@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use arrow::datatypes::DataType;
-use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNode};
+use datafusion::common::tree_node::{Transformed, TransformedResult};
 use datafusion::common::{JoinSide, JoinType, NullEquality, Result};
 use datafusion::physical_expr::PhysicalExpr;
 use datafusion::physical_expr::expressions::{CastExpr, Column};
@@ -16,6 +16,7 @@ use datafusion::physical_plan::joins::utils::ColumnIndex;
 use datafusion::physical_plan::projection::ProjectionExec;
 use overlay_columnar::ordered;
 use overlay_core::table::dictionary_type;
+use overlay_sql::walk::Walk;
 
 use super::aggregate::{AggregateCall, GroupKey, SeriesAggregate};
 use super::buffer::SeriesInput;
@@ -164,7 +165,7 @@ impl Source {
         };
         let below = Source::of_leaf(projection.input())?;
         let substitute = |expr: Arc<dyn PhysicalExpr>| {
-            let rewritten = expr.transform(|part| {
+            let rewritten = expr.transform_up(|part| {
                 let column = part.downcast_ref::<Column>().map(|column| &below.input.columns[column.index()]);
                 Ok(column.cloned().map_or(Transformed::no(part), Transformed::yes))
             });

@@ -8,11 +8,13 @@
 use std::cell::RefCell;
 use std::sync::Arc;
 
-use datafusion::common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
+use datafusion::common::tree_node::{Transformed, TreeNodeRecursion};
 use datafusion::common::{Result, plan_err};
 use datafusion::logical_expr::{Expr, LogicalPlan};
 use datafusion::optimizer::{ApplyOrder, OptimizerConfig, OptimizerRule};
 use overlay_scheduler::cancellation::CancelToken;
+
+use crate::walk::{PlanWalk, Walk};
 
 /// The maximum number of column references in the expressions of one plan node, not counting bare columns. An accepted
 /// statement has a few hundred in total.
@@ -100,7 +102,7 @@ impl OptimizerRule for BoundedRule {
 /// Returns whether the expressions of this node contain too many column references.
 fn is_too_large(plan: &LogicalPlan) -> bool {
     let mut references = 0;
-    let walked = plan.apply_expressions(|expr| {
+    let walked = plan.apply_exprs(|expr| {
         if matches!(expr, Expr::Column(_)) {
             return Ok(TreeNodeRecursion::Continue);
         }

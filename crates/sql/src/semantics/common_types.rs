@@ -9,13 +9,15 @@
 use std::sync::Arc;
 
 use arrow::datatypes::{DataType, Field};
-use datafusion::common::tree_node::{Transformed, TreeNode};
+use datafusion::common::tree_node::Transformed;
 use datafusion::common::{DFSchema, JoinType, NullEquality, Result, ScalarValue, plan_err};
 use datafusion::logical_expr::{
     BinaryExpr, Expr, ExprSchemable, LogicalPlan, Operator, Projection, ScalarUDF, cast, lit, when,
 };
 use overlay_functions::datetime::signatures::{INTERVAL, common_type, in_micros, is_string};
 use overlay_functions::wrapped_function::with_prepared_types;
+
+use crate::walk::Walk;
 
 /// Functions whose arguments must have a common type.
 const COMMON_TYPE_FUNCTIONS: [&str; 5] = ["coalesce", "greatest", "least", "nullif", "nvl"];

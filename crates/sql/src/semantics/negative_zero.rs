@@ -8,7 +8,7 @@
 //! infinities gives a NaN with its sign bit set, which Arrow orders below all numbers. The same normalization clears it.
 
 use arrow::datatypes::DataType;
-use datafusion::common::tree_node::{Transformed, TreeNode};
+use datafusion::common::tree_node::Transformed;
 use datafusion::common::{Column, DFSchema, Result, ScalarValue};
 use datafusion::logical_expr::{
     BinaryExpr, Cast, Expr, ExprSchemable, LogicalPlan, Operator, TryCast, WindowFunctionDefinition, lit,
@@ -17,6 +17,7 @@ use overlay_functions::canonical::CanonicalForm;
 
 use crate::analysis::map_named_expressions;
 use crate::upstream::cast_labels;
+use crate::walk::Walk;
 
 /// Functions that return a negative zero only if an argument is one.
 const ZERO_PRESERVING_FUNCTIONS: [&str; 11] = [

@@ -6,14 +6,16 @@
 
 use std::sync::Arc;
 
-use datafusion::common::tree_node::{Transformed, TreeNode};
+use datafusion::common::tree_node::Transformed;
 use datafusion::common::{DFSchema, Result};
 use datafusion::logical_expr::expr::{Exists, InSubquery};
 use datafusion::logical_expr::{Expr, LogicalPlan, Subquery};
 
+use crate::walk::{PlanWalk, Walk};
+
 /// Updates the outer references in this node's subqueries to the types in `columns`.
 pub fn refresh(plan: LogicalPlan, columns: &DFSchema) -> Result<Transformed<LogicalPlan>> {
-    plan.map_expressions(|expr| {
+    plan.map_exprs(|expr| {
         expr.transform_up(|expr| {
             let (subquery, wrap): (Subquery, Box<dyn FnOnce(Subquery) -> Expr>) = match expr {
                 Expr::ScalarSubquery(subquery) => (subquery, Box::new(Expr::ScalarSubquery)),
@@ -34,8 +36,8 @@ fn refresh_subquery(subquery: Subquery, columns: &DFSchema) -> Result<Transforme
     if subquery.outer_ref_columns.is_empty() {
         return Ok(Transformed::no(subquery));
     }
-    let refreshed = subquery.subquery.as_ref().clone().transform_up_with_subqueries(|node| {
-        let node = node.map_expressions(|expr| expr.transform_up(|expr| with_current_type(expr, columns)))?;
+    let refreshed = subquery.subquery.as_ref().clone().transform_up_deep(|node| {
+        let node = node.map_exprs(|expr| expr.transform_up(|expr| with_current_type(expr, columns)))?;
         if node.transformed { node.map_data(LogicalPlan::recompute_schema) } else { Ok(node) }
     })?;
     let outer = subquery.outer_ref_columns.into_iter().map(|column| Ok(with_current_type(column, columns)?.data));

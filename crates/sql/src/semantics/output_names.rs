@@ -13,7 +13,6 @@ use std::sync::Arc;
 
 use arrow::datatypes::{Field, Fields, Schema, SchemaRef};
 use datafusion::common::Result;
-use datafusion::common::tree_node::TreeNode;
 use datafusion::logical_expr as logical;
 use datafusion::logical_expr::LogicalPlanBuilder;
 use datafusion::logical_expr::planner::{PlannedRelation, RelationPlanner, RelationPlannerContext, RelationPlanning};
@@ -25,6 +24,7 @@ use datafusion::sql::sqlparser::ast::{
 use crate::rejection::SqlRejection;
 use crate::syntax::column_scope::{POSITION_TAG, normalize_ident, strip_position_tag};
 use crate::syntax::subqueries;
+use crate::walk::Walk;
 
 /// Returns the schema with unique, untagged names. A number is skipped if another column already has that name.
 pub fn with_unique_names(schema: &SchemaRef) -> SchemaRef {

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use arrow::datatypes::DataType::{self, Date32, Date64, Duration, Interval, Time32, Time64, Timestamp};
 use arrow::datatypes::TimeUnit;
-use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNode};
+use datafusion::common::tree_node::{Transformed, TransformedResult};
 use datafusion::common::{DFSchema, Result, ScalarValue, plan_err};
 use datafusion::logical_expr::expr::WindowFunctionParams;
 use datafusion::logical_expr::{Expr, ExprSchemable, WindowFrameBound, WindowFrameUnits, cast};
@@ -18,6 +18,8 @@ use overlay_functions::canonical::interval_to_nanos;
 use overlay_functions::datetime::call;
 use overlay_functions::datetime::signatures::is_instant;
 use overlay_functions::datetime::text::parse_interval;
+
+use crate::walk::Walk;
 
 /// Parses the offsets and casts the sort key to a type precise enough for them. Runs before type coercion, and before
 /// [`super::intervals::rewrite_windows`] converts an interval key to nanoseconds.

@@ -10,7 +10,7 @@
 
 use std::sync::Arc;
 
-use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNode};
+use datafusion::common::tree_node::{Transformed, TransformedResult};
 use datafusion::common::{Column, JoinType, Result, plan_err};
 use datafusion::config::ConfigOptions;
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
@@ -18,7 +18,7 @@ use datafusion::logical_expr::{Expr, Filter, LogicalPlan, LogicalPlanBuilder, li
 use datafusion::optimizer::AnalyzerRule;
 use overlay_functions::opaque::opaque;
 
-use crate::plan_search::{any_expr, any_node};
+use crate::walk::{PlanWalk, Walk, any_expr, any_node};
 
 /// An analyzer rule that extracts volatile calls into columns. It must be the first analyzer rule.
 #[derive(Debug)]
@@ -34,7 +34,7 @@ impl AnalyzerRule for VolatileCalls {
             return Ok(plan);
         }
         let mut calls = ExtractedCalls::default();
-        plan.transform_up_with_subqueries(|node| calls.rewrite(node)).data()
+        plan.transform_up_deep(|node| calls.rewrite(node)).data()
     }
 }
 
@@ -80,7 +80,7 @@ impl ExtractedCalls {
         let output = node.schema().columns().into_iter().map(Expr::Column);
         let names = NamePreserver::new(&node);
         let is_distinct_on = matches!(node, LogicalPlan::Distinct(_));
-        let node = node.map_expressions(|expr| {
+        let node = node.map_exprs(|expr| {
             let name = names.save(&expr);
             let expr = if is_distinct_on { self.extract_key(expr) } else { self.extract(expr) }?;
             Ok(Transformed::yes(name.restore(expr)))

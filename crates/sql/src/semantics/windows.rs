@@ -12,6 +12,7 @@ use datafusion::logical_expr::utils::generate_sort_key;
 use datafusion::logical_expr::{Expr, LogicalPlan, LogicalPlanBuilder, Window};
 
 use crate::limits::bounded_rules::Rule;
+use crate::walk::PlanWalk;
 
 /// Sort keys, each with a flag that is true for a PARTITION BY key.
 type WindowSortKeys = Vec<(Sort, bool)>;
@@ -20,7 +21,7 @@ type WindowSortKeys = Vec<(Sort, bool)>;
 pub fn guard(plan: LogicalPlan, rule: Rule) -> Result<Transformed<LogicalPlan>> {
     let rewritten = rule.apply(plan)?;
     match rewritten.transformed {
-        true => rewritten.map_data(|plan| Ok(plan.transform_up_with_subqueries(regroup)?.data)),
+        true => rewritten.map_data(|plan| Ok(plan.transform_up_deep(regroup)?.data)),
         false => Ok(rewritten),
     }
 }

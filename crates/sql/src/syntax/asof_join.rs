@@ -11,7 +11,7 @@
 use std::sync::Arc;
 
 use arrow::datatypes::Field;
-use datafusion::common::tree_node::{Transformed, TreeNode};
+use datafusion::common::tree_node::Transformed;
 use datafusion::common::{Column, DFSchema, JoinConstraint, JoinType, Result, ScalarValue, plan_err};
 use datafusion::functions_aggregate::first_last::last_value_udaf;
 use datafusion::logical_expr::expr::WindowFunction;
@@ -28,6 +28,7 @@ use super::column_scope::ASOF_MARKER;
 use super::subqueries;
 use crate::rejection::SqlRejection;
 use crate::upstream::join_using;
+use crate::walk::Walk;
 
 /// Turns `ASOF` into the keyword `GLOBAL`, and `GLOBAL` into an ordinary word. Spellings and positions do not change.
 pub fn mark_tokens(tokens: &mut [TokenWithSpan]) {

@@ -9,7 +9,7 @@
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
-use datafusion::common::tree_node::{Transformed, TreeNode};
+use datafusion::common::tree_node::Transformed;
 use datafusion::common::{Column, DFSchema, ExprSchema, Result, ScalarValue};
 use datafusion::functions_aggregate::expr_fn::{bool_or, max, min};
 use datafusion::logical_expr::expr::{InSubquery, SetComparison, SetQuantifier};
@@ -21,6 +21,7 @@ use datafusion::sql::sqlparser::ast::{self, ArrayElemTypeDef, BinaryOperator, Va
 
 use super::subqueries::combine_balanced;
 use crate::rejection::SqlRejection;
+use crate::walk::{PlanWalk, Walk};
 
 /// Returns how many copies of an operand of `expr` the rewrites in this module make, at most.
 pub fn operand_copy_count(expr: &ast::Expr) -> u64 {
@@ -158,7 +159,7 @@ pub fn lower(plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
     };
     let inputs: Vec<_> = plan.inputs().into_iter().map(|input| Arc::clone(input.schema())).collect();
     let names = NamePreserver::new(&plan);
-    plan.map_expressions(|expr| {
+    plan.map_exprs(|expr| {
         if !expr.exists(|expr| Ok(is_reducible(expr)))? {
             return Ok(Transformed::no(expr));
         }

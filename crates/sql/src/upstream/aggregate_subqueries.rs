@@ -6,10 +6,12 @@
 //! returns one row, EXISTS becomes a constant and IN becomes a comparison with a scalar subquery, which DataFusion
 //! computes correctly. A correlated subquery is rejected if HAVING or OFFSET may remove the row.
 
-use datafusion::common::tree_node::{Transformed, TreeNode};
+use datafusion::common::tree_node::Transformed;
 use datafusion::common::{Result, not_impl_err};
 use datafusion::logical_expr::expr::{Exists, InSubquery};
 use datafusion::logical_expr::{Expr, FetchType, LogicalPlan, SkipType, lit};
+
+use crate::walk::Walk;
 
 /// Rewrites `EXISTS` and `IN` over an ungrouped aggregate in the predicate of a filter.
 pub fn rewrite(plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {

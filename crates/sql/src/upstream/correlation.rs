@@ -10,7 +10,7 @@
 use std::sync::Arc;
 
 use datafusion::common::alias::AliasGenerator;
-use datafusion::common::tree_node::{Transformed, TreeNode};
+use datafusion::common::tree_node::Transformed;
 use datafusion::common::{Column, DFSchema, JoinType, Result, plan_err};
 use datafusion::functions_window::expr_fn::row_number;
 use datafusion::logical_expr::expr::{Exists, InSubquery};
@@ -24,12 +24,12 @@ use overlay_functions::opaque::opaque;
 use super::filter_pushdown::has_grand_total;
 use crate::error::UNSUPPORTED_SUBQUERY;
 use crate::limits::bounded_rules::Rule;
-use crate::plan_search::any_expr;
+use crate::walk::{PlanWalk, Walk, any_expr};
 
 /// Guards the rule that turns `EXISTS` and `IN` into joins.
 pub fn guard_predicates(plan: LogicalPlan, rule: Rule) -> Result<Transformed<LogicalPlan>> {
     // The rule would descend into subqueries without this guard.
-    let plan = plan.map_subqueries(|subquery| subquery.transform_down(|node| guard_predicates(node, rule)))?.data;
+    let plan = plan.map_subplans(|subquery| subquery.transform_down(|node| guard_predicates(node, rule)))?.data;
     if !matches!(plan, LogicalPlan::Filter(_)) {
         return Ok(Transformed::no(plan));
     }
@@ -92,7 +92,7 @@ fn rewrite_subqueries(
         }
         Ok(Transformed::yes(expr))
     };
-    Ok(plan.map_expressions(|expr| expr.transform_up(rewrite))?.data)
+    Ok(plan.map_exprs(|expr| expr.transform_up(rewrite))?.data)
 }
 
 /// How the outer query uses the rows of a subquery.

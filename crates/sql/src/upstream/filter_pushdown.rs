@@ -9,7 +9,7 @@ use datafusion::common::tree_node::Transformed;
 use datafusion::logical_expr::{Aggregate, Expr, LogicalPlan};
 
 use crate::limits::bounded_rules::Rule;
-use crate::plan_search::any_expr;
+use crate::walk::any_expr;
 
 /// Guards the rule that pushes conditions down.
 pub fn guard(plan: LogicalPlan, rule: Rule) -> Result<Transformed<LogicalPlan>> {

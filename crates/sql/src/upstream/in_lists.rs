@@ -7,7 +7,7 @@
 //! If the merged list is empty, it becomes a constant, although the result is NULL if `x` is (datafusion#24246). Lists
 //! also arise from equalities and from inlined subqueries, so they are hidden during every simplification.
 
-use datafusion::common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
+use datafusion::common::tree_node::{Transformed, TreeNodeRecursion};
 use datafusion::common::{Column, DFSchema, Result, ScalarValue};
 use datafusion::logical_expr::expr::InList;
 use datafusion::logical_expr::{BinaryExpr, Expr, LogicalPlan, Operator, lit};
@@ -15,9 +15,9 @@ use overlay_functions::opaque::opaque;
 
 use crate::analysis::map_named_expressions;
 use crate::limits::bounded_rules::Rule;
-use crate::plan_search::any_expr;
 use crate::policy::is_regex;
 use crate::semantics::session_time::literal_str;
+use crate::walk::{Walk, any_expr};
 
 /// Distinguishes the calls of `opaque` that [`reveal`] removes.
 const MARKER: &str = "hidden list";

@@ -1,13 +1,14 @@
 //! Replaces expressions that DataFusion 55 would simplify incorrectly with equivalent ones that it leaves alone.
 
 use arrow::datatypes::DataType;
-use datafusion::common::tree_node::{Transformed, TreeNode};
+use datafusion::common::tree_node::Transformed;
 use datafusion::common::{DFSchema, Result};
 use datafusion::logical_expr::{BinaryExpr, Expr, ExprSchemable, LogicalPlan, Operator, case, lit, when};
 use overlay_functions::opaque::opaque;
 
 use crate::policy::is_regex;
 use crate::semantics::session_time::literal_str;
+use crate::walk::Walk;
 
 /// Rewrites one expression. Runs before type coercion.
 pub fn rewrite(mut expr: Expr, columns: &DFSchema) -> Result<Transformed<Expr>> {

@@ -8,14 +8,14 @@
 
 use std::sync::Arc;
 
-use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNode};
+use datafusion::common::tree_node::{Transformed, TransformedResult};
 use datafusion::common::{DFSchema, FunctionalDependencies, Result};
 use datafusion::logical_expr::planner::{PlannedRelation, RelationPlanner, RelationPlannerContext, RelationPlanning};
 use datafusion::logical_expr::{Distinct, LogicalPlan};
 use datafusion::sql::sqlparser::ast::TableFactor;
 
 use crate::limits::bounded_rules::Rule;
-use crate::plan_search::any_node;
+use crate::walk::{PlanWalk, Walk, any_node};
 
 /// Guards the rule that removes unused columns, including keys of GROUP BY.
 pub fn guard_groupings(plan: LogicalPlan, rule: Rule) -> Result<Transformed<LogicalPlan>> {
@@ -69,7 +69,7 @@ impl RelationPlanner for TablesWithoutKeys {
 
 /// Removes all functional dependencies from a plan.
 pub fn forget(plan: LogicalPlan) -> Result<LogicalPlan> {
-    plan.transform_up_with_subqueries(forget_in_node).data()
+    plan.transform_up_deep(forget_in_node).data()
 }
 
 fn forget_in_node(mut node: LogicalPlan) -> Result<Transformed<LogicalPlan>> {

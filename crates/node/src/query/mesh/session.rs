@@ -8,7 +8,6 @@ use std::ops::{Deref, Range};
 use std::sync::Arc;
 use std::time::Duration;
 
-use datafusion::common::tree_node::TreeNode;
 use datafusion::common::{DataFusionError, Result, internal_err, plan_err};
 use datafusion::execution::TaskContext;
 use datafusion::execution::runtime_env::RuntimeEnv;
@@ -31,6 +30,7 @@ use overlay_engine::execution::scheduled_plan::{PlanScheduling, schedule_operato
 use overlay_engine::execution::window_memory::with_window_reservation;
 use overlay_functions::string_reservations::FunctionMemory;
 use overlay_scheduler::cancellation::CancelReason;
+use overlay_sql::walk::Walk;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, oneshot};
