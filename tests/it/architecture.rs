@@ -140,6 +140,15 @@ fn datafusion_distributed_stays_in_one_module() {
     assert_confined(&["datafusion_distributed"], &["crates/node/src/query/mesh/"]);
 }
 
+/// Each direct call compiles the whole walk again, which is a large part of the build time.
+#[test]
+fn generic_tree_walks_stay_in_two_files() {
+    let imports = ["TreeNode,", "TreeNode}", "TreeNode;"];
+    let methods = ["_with_subqueries(", ".map_subqueries(", ".map_expressions(", ".apply_expressions(|"];
+    assert_confined(&[&imports[..], &methods].concat(), &["crates/sql/src/walk.rs"]);
+    assert_confined(&["visit_expressions", "visit_relations", ".visit(&mut "], &["crates/sql/src/ast_walk.rs"]);
+}
+
 #[test]
 fn platform_specific_code_stays_in_few_files() {
     let allowed =

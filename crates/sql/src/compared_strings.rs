@@ -1,9 +1,9 @@
 //! Finds the string literals that a statement compares a column with.
 
-use std::ops::ControlFlow;
-
 use datafusion::sql::parser::{DFParser, Statement};
-use datafusion::sql::sqlparser::ast::{BinaryOperator, Expr, Value, ValueWithSpan, visit_expressions};
+use datafusion::sql::sqlparser::ast::{BinaryOperator, Expr, Value, ValueWithSpan};
+
+use crate::ast_walk;
 
 /// Returns the literals in every `column = 'text'` and `column IN ('text', …)` of the statement. Returns nothing if
 /// `sql` does not parse.
@@ -16,7 +16,7 @@ pub fn strings_compared_with(column: &str, sql: &str) -> Vec<String> {
     let mut strings = Vec::new();
     for statement in DFParser::parse_sql(sql).unwrap_or_default() {
         let Statement::Statement(statement) = statement else { continue };
-        let _ = visit_expressions(&statement, |expr| {
+        ast_walk::for_each_expr(&statement, |expr| {
             let operands: Vec<&Expr> = match expr {
                 Expr::BinaryOp { left, op: BinaryOperator::Eq, right } if is_column(left) => vec![right],
                 Expr::BinaryOp { left, op: BinaryOperator::Eq, right } if is_column(right) => vec![left],
@@ -27,7 +27,6 @@ pub fn strings_compared_with(column: &str, sql: &str) -> Vec<String> {
                 Expr::Value(ValueWithSpan { value: Value::SingleQuotedString(text), .. }) => Some(text.clone()),
                 _ => None,
             }));
-            ControlFlow::<()>::Continue(())
         });
     }
     strings

@@ -19,7 +19,7 @@
 //! - [`compared_strings`] helps explain why a result is empty.
 //! - [`time_ranges`] lets filters on local dates prune partitions, and [`output_types`] labels results with the time
 //!   zone.
-//! - [`walk`] traverses plans and expressions.
+//! - [`walk`] traverses plans and expressions, and [`ast_walk`] syntax trees.
 //!
 //! Invariant: no code in this crate runs once per row of a table, so it needs little optimization. Functions and
 //! accumulators belong in [`overlay_functions`]. This crate knows nothing about scans or nodes.
@@ -38,6 +38,7 @@
 
 pub mod aggregates;
 pub mod analysis;
+pub mod ast_walk;
 pub mod compared_strings;
 pub mod deterministic_order;
 pub mod display;

@@ -2,11 +2,10 @@
 
 use std::ops::ControlFlow;
 
-use datafusion::sql::sqlparser::ast::{
-    Expr, Query, Select, Statement, TableFactor, Value, ValueWithSpan, VisitMut, VisitorMut,
-};
+use datafusion::sql::sqlparser::ast::{Expr, Query, Select, Statement, TableFactor, Value, ValueWithSpan, VisitorMut};
 use overlay_core::pinned_table::PinnedTable;
 
+use crate::ast_walk;
 use crate::rejection::SqlRejection;
 use crate::semantics::{decimal_literals, output_names, volatile_copies};
 use crate::syntax::column_scope::NamedQueries;
@@ -18,8 +17,9 @@ use crate::upstream::{ignored_clauses, join_using, named_windows, precedence, si
 /// Rejects clauses that DataFusion would ignore, and rewrites syntax that it would misinterpret.
 pub fn rewrite(statement: &mut Statement, tables: &[PinnedTable]) -> Result<(), SqlRejection> {
     ignored_clauses::check(statement)?;
-    statement.visit(&mut DesugarPass).break_value().map_or(Ok(()), Err)?;
-    match statement.visit(&mut SyntaxRewritePass { ctes: NamedQueries::new(tables), uses_named_windows: false }) {
+    ast_walk::visit_mut(statement, &mut DesugarPass).break_value().map_or(Ok(()), Err)?;
+    let mut second_pass = SyntaxRewritePass { ctes: NamedQueries::new(tables), uses_named_windows: false };
+    match ast_walk::visit_mut(statement, &mut second_pass) {
         ControlFlow::Continue(()) => volatile_copies::rewrite(statement),
         ControlFlow::Break(rejection) => Err(rejection),
     }

@@ -1,16 +1,14 @@
 //! Lists the tables that a statement refers to, so that a local query can load them before it is planned.
 
 use std::collections::BTreeSet;
-use std::ops::ControlFlow;
 
-use datafusion::sql::sqlparser::ast::visit_relations;
 use datafusion::sql::sqlparser::keywords::Keyword;
 use datafusion::sql::sqlparser::tokenizer::Token;
 
 use crate::error::tokenize;
-use crate::policy;
 use crate::rejection::SqlRejection;
 use crate::syntax::column_scope::normalize_ident;
+use crate::{ast_walk, policy};
 
 /// The tables of a statement, by the names under which the planner looks them up.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -27,12 +25,9 @@ impl TableReferences {
         let mut statement = policy::parse(sql, &[])?;
         let mut references = TableReferences::default();
         if let Some(query) = policy::query_of(&mut statement) {
-            let _ = visit_relations(&*query, |relation| {
-                match relation.0.last().and_then(|part| part.as_ident()) {
-                    Some(name) if name.quote_style == Some('\'') => references.files.extend([name.value.clone()]),
-                    name => references.names.extend(name.map(normalize_ident)),
-                }
-                ControlFlow::<()>::Continue(())
+            ast_walk::for_each_relation(&*query, |relation| match relation.0.last().and_then(|part| part.as_ident()) {
+                Some(name) if name.quote_style == Some('\'') => references.files.extend([name.value.clone()]),
+                name => references.names.extend(name.map(normalize_ident)),
             });
         }
         // Parsing has replaced DESCRIBE with a query of the information schema.

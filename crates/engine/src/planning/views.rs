@@ -12,13 +12,13 @@ use datafusion::datasource::ViewTable;
 use datafusion::execution::SessionState;
 use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast::{
-    Expr, FunctionArg, FunctionArgExpr, Ident, ObjectNamePart, TableFactor, VisitMut, VisitorMut,
+    Expr, FunctionArg, FunctionArgExpr, Ident, ObjectNamePart, TableFactor, VisitorMut,
 };
 use overlay_core::TableSchema;
 use overlay_core::api::request::SCHEMA;
 use overlay_sql::syntax::column_scope::normalize_ident;
 use overlay_sql::syntax::subqueries::table_alias;
-use overlay_sql::{NamedSchema, policy};
+use overlay_sql::{NamedSchema, ast_walk, policy};
 
 use super::extension::Extension;
 use super::query_tables::{QueryTable, QueryTables};
@@ -68,8 +68,8 @@ pub(super) async fn create(
     extension: &Extension,
 ) -> Result<Vec<(String, Arc<dyn TableProvider>)>, PlanError> {
     let mut finder = Finder { tables, views: extension.views, found: BTreeMap::new() };
-    if let Some(ControlFlow::Break(message)) = policy::query_of(statement).map(|query| query.visit(&mut finder)) {
-        return Err(PlanError::Invalid(message));
+    if let Some(query) = policy::query_of(statement) {
+        ast_walk::rewrite_statement(query, &mut finder).map_err(PlanError::Invalid)?;
     }
     let mut created = Vec::new();
     for (name, (view, table, arguments)) in finder.found {

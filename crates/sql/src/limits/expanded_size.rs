@@ -7,8 +7,9 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::ControlFlow;
 
-use datafusion::sql::sqlparser::ast::{Expr, GroupByExpr, Ident, ObjectName, Query, Select, Statement, Visit, Visitor};
+use datafusion::sql::sqlparser::ast::{Expr, GroupByExpr, Ident, ObjectName, Query, Select, Statement, Visitor};
 
+use crate::ast_walk;
 use crate::rejection::{GROUPINGS_MAX, SqlRejection, TABLES_MAX};
 use crate::syntax::quantified;
 
@@ -17,7 +18,7 @@ const COPIES_MAX: u64 = 20_000;
 
 /// Rejects a statement whose expansion exceeds a limit.
 pub fn check(statement: &Statement) -> Result<(), SqlRejection> {
-    statement.visit(&mut ExpansionCounter::default()).break_value().map_or(Ok(()), Err)
+    ast_walk::visit(statement, &mut ExpansionCounter::default()).break_value().map_or(Ok(()), Err)
 }
 
 #[derive(Default)]

@@ -8,7 +8,6 @@
 //! same name. A name that may collide therefore carries a tag during planning, which [`with_unique_names`] removes.
 
 use std::collections::{HashMap, HashSet};
-use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use arrow::datatypes::{Field, Fields, Schema, SchemaRef};
@@ -18,9 +17,10 @@ use datafusion::logical_expr::LogicalPlanBuilder;
 use datafusion::logical_expr::planner::{PlannedRelation, RelationPlanner, RelationPlannerContext, RelationPlanning};
 use datafusion::sql::sqlparser::ast::{
     Distinct, Expr, GroupByExpr, Ident, ObjectNamePart, OrderBy, OrderByKind, Query, Select, SelectItem, SetExpr,
-    SetQuantifier, TableFactor, Visit, visit_expressions, visit_expressions_mut,
+    SetQuantifier, TableFactor, Visit,
 };
 
+use crate::ast_walk;
 use crate::rejection::SqlRejection;
 use crate::syntax::column_scope::{POSITION_TAG, normalize_ident, strip_position_tag};
 use crate::syntax::subqueries;
@@ -209,13 +209,10 @@ fn known_inputs(select: &Select) -> HashSet<String> {
 }
 
 fn collect_names(clause: &impl Visit, unqualified: &mut HashSet<String>, qualified: &mut HashSet<String>) {
-    let _ = visit_expressions(clause, |expr| {
-        match expr {
-            Expr::Identifier(name) => unqualified.extend([normalize_ident(name)]),
-            Expr::CompoundIdentifier(names) => qualified.extend(names.last().map(normalize_ident)),
-            _ => {}
-        }
-        ControlFlow::<()>::Continue(())
+    ast_walk::for_each_expr(clause, |expr| match expr {
+        Expr::Identifier(name) => unqualified.extend([normalize_ident(name)]),
+        Expr::CompoundIdentifier(names) => qualified.extend(names.last().map(normalize_ident)),
+        _ => {}
     });
 }
 
@@ -224,18 +221,15 @@ pub fn default_name(expr: &Expr) -> String {
     inherited_name(expr).unwrap_or_else(|| {
         let fold = |name: &mut Ident| name.value = normalize_ident(name);
         let mut expr = expr.clone();
-        let _ = visit_expressions_mut(&mut expr, |expr| {
-            match expr {
-                Expr::Identifier(name) => fold(name),
-                Expr::CompoundIdentifier(names) => names.iter_mut().for_each(fold),
-                Expr::Function(function) => {
-                    if let Some(ObjectNamePart::Identifier(name)) = function.name.0.last_mut() {
-                        fold(name);
-                    }
+        ast_walk::rewrite_exprs(&mut expr, |expr| match expr {
+            Expr::Identifier(name) => fold(name),
+            Expr::CompoundIdentifier(names) => names.iter_mut().for_each(fold),
+            Expr::Function(function) => {
+                if let Some(ObjectNamePart::Identifier(name)) = function.name.0.last_mut() {
+                    fold(name);
                 }
-                _ => {}
             }
-            ControlFlow::<()>::Continue(())
+            _ => {}
         });
         expr.to_string()
     })

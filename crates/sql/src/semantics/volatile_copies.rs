@@ -11,10 +11,10 @@ use std::collections::HashSet;
 use std::ops::ControlFlow;
 
 use datafusion::sql::sqlparser::ast::{
-    Expr, Ident, ObjectName, Query, Select, SelectItem, Statement, Value, Visit, VisitMut, VisitorMut,
-    visit_expressions, visit_expressions_mut, visit_relations,
+    Expr, Ident, ObjectName, Query, Select, SelectItem, Statement, Value, Visit, VisitorMut,
 };
 
+use crate::ast_walk;
 use crate::rejection::SqlRejection;
 use crate::syntax::function_call;
 use crate::upstream::{cast_labels, ignored_clauses};
@@ -26,7 +26,7 @@ pub fn rewrite(statement: &mut Statement) -> Result<(), SqlRejection> {
     if !has_volatile_call(statement) {
         return Ok(());
     }
-    VisitMut::visit(statement, &mut VolatileCopies::default()).break_value().map_or(Ok(()), Err)
+    ast_walk::visit_mut(statement, &mut VolatileCopies::default()).break_value().map_or(Ok(()), Err)
 }
 
 fn is_named(name: &ObjectName, expected: &str) -> bool {
@@ -38,11 +38,7 @@ fn is_volatile_call(expr: &Expr) -> bool {
 }
 
 fn has_volatile_call(node: &impl Visit) -> bool {
-    visit_expressions(
-        node,
-        |expr| if is_volatile_call(expr) { ControlFlow::Break(()) } else { ControlFlow::Continue(()) },
-    )
-    .is_break()
+    ast_walk::any_expr(node, is_volatile_call)
 }
 
 /// Returns whether the expression is a call of an aggregate or window function.
@@ -54,29 +50,26 @@ fn is_aggregate(expr: &Expr) -> bool {
 /// computed once.
 fn has_direct_call(expr: &Expr) -> bool {
     let mut without_aggregates = expr.clone();
-    let _ = visit_expressions_mut(&mut without_aggregates, |part| {
+    ast_walk::rewrite_exprs(&mut without_aggregates, |part| {
         if is_aggregate(part) {
             *part = Expr::value(Value::Null);
         }
-        ControlFlow::<()>::Continue(())
     });
     has_volatile_call(&without_aggregates)
 }
 
 fn mentions(condition: &Option<Expr>, column: &Ident) -> bool {
-    let found = visit_expressions(condition, |part| match part {
-        Expr::Identifier(name) if name.value.eq_ignore_ascii_case(&column.value) => ControlFlow::Break(()),
-        _ => ControlFlow::Continue(()),
-    });
-    found.is_break()
+    ast_walk::any_expr(condition, |part| match part {
+        Expr::Identifier(name) => name.value.eq_ignore_ascii_case(&column.value),
+        _ => false,
+    })
 }
 
 /// Counts the references to a table. Ignores case and shadowing, so it may count too many but never too few.
 fn count_references(query: &Query, table: &Ident) -> usize {
     let mut count = 0;
-    let _ = visit_relations(query, |name| {
+    ast_walk::for_each_relation(query, |name| {
         count += usize::from(is_named(name, &table.value));
-        ControlFlow::<()>::Continue(())
     });
     count
 }
@@ -94,13 +87,12 @@ impl VolatileCopies {
         if !has_volatile_call(expr) || seen.insert(expr.to_string().to_lowercase()) {
             return;
         }
-        let _ = visit_expressions_mut(expr, |call| {
+        ast_walk::rewrite_exprs(expr, |call| {
             if is_volatile_call(call) {
                 self.label_count += 1;
                 let label = Value::SingleQuotedString(format!("{call}_{}", self.label_count));
                 *call = function_call::call(cast_labels::NAME, vec![call.clone(), Expr::value(label)]);
             }
-            ControlFlow::<()>::Continue(())
         });
     }
 }
@@ -134,11 +126,10 @@ impl VisitorMut for VolatileCopies {
                 return ControlFlow::Break(SqlRejection::VolatileAlias(alias.value.clone()));
             }
             let (SelectItem::UnnamedExpr(expr) | SelectItem::ExprWithAlias { expr, .. }) = item else { continue };
-            let _ = visit_expressions_mut(expr, |part| {
+            ast_walk::rewrite_exprs(expr, |part| {
                 if is_aggregate(part) {
                     self.label_if_repeated(part, &mut aggregates);
                 }
-                ControlFlow::<()>::Continue(())
             });
             self.label_if_repeated(expr, &mut items);
         }

@@ -8,20 +8,21 @@ use std::ops::ControlFlow;
 
 use datafusion::sql::sqlparser::ast::{
     BinaryOperator, ExcludeSelectItem, Expr, ExprWithAlias, Function, FunctionArg, FunctionArgExpr, FunctionArguments,
-    GroupByExpr, Ident, PivotValueSource, Query, SelectItem, Statement, TableFactor, Value, VisitMut, VisitorMut,
-    WildcardAdditionalOptions, visit_expressions_mut,
+    GroupByExpr, Ident, PivotValueSource, Query, SelectItem, Statement, TableFactor, Value, VisitorMut,
+    WildcardAdditionalOptions,
 };
 
 use super::column_scope::normalize_ident;
 use super::subqueries::binary;
 use super::{pivot_tokens, subqueries};
+use crate::ast_walk;
 use crate::limits::allow_list;
 use crate::rejection::{PIVOT_BYTES_MAX, SqlRejection};
 use crate::semantics::output_names::default_name;
 
 /// Rewrites every PIVOT of a statement. Must run before [`crate::limits::expanded_size`] measures it.
 pub fn rewrite(statement: &mut Statement) -> Result<(), SqlRejection> {
-    statement.visit(&mut PivotExpansion { bytes: 0 }).break_value().map_or(Ok(()), Err)
+    ast_walk::visit_mut(statement, &mut PivotExpansion { bytes: 0 }).break_value().map_or(Ok(()), Err)
 }
 
 struct PivotExpansion {
@@ -48,7 +49,9 @@ impl PivotExpansion {
             return Err(SqlRejection::unsupported("PIVOT without a list of values", "write FOR column IN ('a', 'b')"));
         };
         let mut used_columns = UsedColumns::default();
-        if aggregate_functions.visit(&mut used_columns).is_break() || value_column.visit(&mut used_columns).is_break() {
+        if ast_walk::visit_mut(aggregate_functions, &mut used_columns).is_break()
+            || ast_walk::visit_mut(value_column, &mut used_columns).is_break()
+        {
             return Err(SqlRejection::unsupported("a subquery inside PIVOT (...)", "compute it in the pivoted table"));
         }
         let mut columns = match default_on_null {
@@ -83,7 +86,7 @@ impl PivotExpansion {
     fn add_filter(&mut self, mut expr: Expr, condition: &Expr) -> Result<Expr, SqlRejection> {
         self.bytes += expr.to_string().len();
         let mut has_aggregate = false;
-        let _ = visit_expressions_mut(&mut expr, |expr| {
+        ast_walk::rewrite_exprs(&mut expr, |expr| {
             if let Expr::Function(function) = expr
                 && allow_list::is_aggregate(&function.name.to_string().to_lowercase())
                 && self.bytes <= PIVOT_BYTES_MAX
@@ -95,7 +98,6 @@ impl PivotExpansion {
                     None => condition.clone(),
                 }));
             }
-            ControlFlow::<()>::Continue(())
         });
         if self.bytes > PIVOT_BYTES_MAX {
             return Err(SqlRejection::PivotTooLarge);

@@ -6,7 +6,6 @@
 //! Over a subquery, DataFusion compares every row with every value, and only in WHERE and HAVING. An uncorrelated
 //! subquery is therefore reduced to scalar subqueries.
 
-use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use datafusion::common::tree_node::Transformed;
@@ -20,6 +19,7 @@ use datafusion::logical_expr::{
 use datafusion::sql::sqlparser::ast::{self, ArrayElemTypeDef, BinaryOperator, Value};
 
 use super::subqueries::combine_balanced;
+use crate::ast_walk;
 use crate::rejection::SqlRejection;
 use crate::walk::{PlanWalk, Walk};
 
@@ -81,13 +81,10 @@ pub fn rewrite(expr: &mut ast::Expr) -> Result<(), SqlRejection> {
 }
 
 fn calls_random(expr: &ast::Expr) -> bool {
-    let found = ast::visit_expressions(expr, |expr| match expr {
-        ast::Expr::Function(call) if ["random", "rand", "uuid"].contains(&&*call.name.to_string().to_lowercase()) => {
-            ControlFlow::Break(())
-        }
-        _ => ControlFlow::Continue(()),
-    });
-    found.is_break()
+    ast_walk::any_expr(expr, |expr| match expr {
+        ast::Expr::Function(call) => ["random", "rand", "uuid"].contains(&&*call.name.to_string().to_lowercase()),
+        _ => false,
+    })
 }
 
 /// Returns the elements of an array literal. A NULL array compares like an array of one NULL.

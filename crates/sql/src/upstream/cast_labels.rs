@@ -13,7 +13,9 @@ use datafusion::logical_expr::simplify::{ExprSimplifyResult, SimplifyContext};
 use datafusion::logical_expr::{
     ColumnarValue, Expr, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, Volatility,
 };
-use datafusion::sql::sqlparser::ast::{self, Visit, Visitor};
+use datafusion::sql::sqlparser::ast::{self, Visitor};
+
+use crate::ast_walk;
 
 /// The name of the function.
 pub const NAME: &str = "labelled";
@@ -29,20 +31,19 @@ pub fn function() -> Arc<ScalarUDF> {
 
 /// Labels every cast in the statement.
 pub fn label(statement: &mut ast::Statement) {
-    let _ = ast::visit_expressions_mut(statement, |expr| {
+    ast_walk::rewrite_exprs(statement, |expr| {
         if matches!(expr, ast::Expr::Cast { .. }) {
             let label = ast::Value::SingleQuotedString(expr.to_string());
             let cast = std::mem::replace(expr, ast::Expr::value(ast::Value::Null));
             *expr = crate::syntax::function_call::call(NAME, vec![cast, ast::Expr::value(label)]);
         }
-        ControlFlow::<()>::Continue(())
     });
 }
 
 /// Returns whether any SELECT groups by both a value and a cast of it, as in `GROUP BY utc, utc::date`. The two keys
 /// have the same name, so DataFusion confuses them, silently if their types are comparable.
 pub fn groups_by_value_and_cast(statement: &ast::Statement) -> bool {
-    statement.visit(&mut CastKeyFinder).is_break()
+    ast_walk::visit(statement, &mut CastKeyFinder).is_break()
 }
 
 struct CastKeyFinder;

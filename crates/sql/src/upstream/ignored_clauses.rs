@@ -11,15 +11,17 @@ use std::sync::LazyLock;
 use datafusion::execution::SessionStateDefaults;
 use datafusion::sql::sqlparser::ast::{
     Cte, Expr, Function, FunctionArgumentClause, FunctionArgumentList, FunctionArguments, GroupByExpr, ObjectName,
-    Query, Select, SelectFlavor, Statement, TableAlias, TableFactor, Visit, Visitor,
+    Query, Select, SelectFlavor, Statement, TableAlias, TableFactor, Visitor,
 };
 use overlay_functions::datetime;
 
+use crate::ast_walk;
 use crate::rejection::SqlRejection;
 
 /// Rejects a statement that contains an ignored clause.
 pub fn check(statement: &Statement) -> Result<(), SqlRejection> {
-    statement.visit(&mut IgnoredClauseFinder).break_value().map(SqlRejection::IgnoredClause).map_or(Ok(()), Err)
+    let clause = ast_walk::visit(statement, &mut IgnoredClauseFinder).break_value();
+    clause.map(SqlRejection::IgnoredClause).map_or(Ok(()), Err)
 }
 
 struct IgnoredClauseFinder;

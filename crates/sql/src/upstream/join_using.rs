@@ -19,10 +19,11 @@ use datafusion::logical_expr::{ExprSchemable, Join, LogicalPlan, cast};
 use datafusion::sql::sqlparser::ast::{
     BinaryOperator, ExcludeSelectItem, Expr, Ident, JoinConstraint, JoinOperator, ObjectName, OrderByKind, Query,
     ReplaceSelectElement, ReplaceSelectItem, Select, SelectItem, SelectItemQualifiedWildcardKind, SetExpr, TableFactor,
-    TableWithJoins, VisitMut, VisitorMut, WildcardAdditionalOptions,
+    TableWithJoins, VisitorMut, WildcardAdditionalOptions,
 };
 use overlay_functions::datetime::signatures::common_type;
 
+use crate::ast_walk;
 use crate::rejection::SqlRejection;
 use crate::syntax::column_scope::{ASOF_MARKER, NamedQueries, normalize_ident, table_name, tables_of};
 use crate::syntax::function_call::call;
@@ -46,7 +47,7 @@ pub fn rewrite(query: &mut Query, ctes: &NamedQueries<'_>) -> Result<(), SqlReje
         for key in keys {
             // A bare name refers to the output column of that name, if there is one.
             if !matches!(&key.expr, Expr::Identifier(name) if outputs.iter().any(|output| is_same_name(output, name))) {
-                let _ = key.expr.visit(&mut UsingColumnExpander::new(&merged, ctes));
+                let _ = ast_walk::visit_mut(&mut key.expr, &mut UsingColumnExpander::new(&merged, ctes));
             }
         }
     }
@@ -145,13 +146,13 @@ pub fn expand_wildcard(select: &mut Select) -> Option<()> {
 
 /// Visits every clause of a SELECT that can refer to the columns of its FROM.
 fn visit_clauses(select: &mut Select, visitor: &mut UsingColumnExpander<'_>) -> ControlFlow<()> {
-    select.projection.visit(visitor)?;
-    select.distinct.visit(visitor)?;
-    select.selection.visit(visitor)?;
-    select.group_by.visit(visitor)?;
-    select.having.visit(visitor)?;
-    select.named_window.visit(visitor)?;
-    select.qualify.visit(visitor)
+    ast_walk::visit_mut(&mut select.projection, visitor)?;
+    ast_walk::visit_mut(&mut select.distinct, visitor)?;
+    ast_walk::visit_mut(&mut select.selection, visitor)?;
+    ast_walk::visit_mut(&mut select.group_by, visitor)?;
+    ast_walk::visit_mut(&mut select.having, visitor)?;
+    ast_walk::visit_mut(&mut select.named_window, visitor)?;
+    ast_walk::visit_mut(&mut select.qualify, visitor)
 }
 
 /// Prepares a select item for expansion: aliases a merged column to preserve its name, and adds REPLACE to `*`.

@@ -9,6 +9,7 @@ use datafusion::sql::sqlparser::ast::{
     Expr, Ident, NamedWindowDefinition, NamedWindowExpr, Query, SetExpr, VisitMut, VisitorMut, WindowSpec, WindowType,
 };
 
+use crate::ast_walk;
 use crate::rejection::SqlRejection;
 
 /// The window definitions of one SELECT. A definition may refer to earlier ones.
@@ -83,7 +84,7 @@ impl WindowDefinitions {
     }
 
     fn inline(&self, node: &mut impl VisitMut) -> Result<(), SqlRejection> {
-        node.visit(&mut WindowInliner(self)).break_value().map_or(Ok(()), Err)
+        ast_walk::visit_mut(node, &mut WindowInliner(self)).break_value().map_or(Ok(()), Err)
     }
 }
 

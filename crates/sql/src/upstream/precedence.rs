@@ -165,13 +165,11 @@ fn flatten_terms(expr: Expr, chain: &mut Chain) {
 
 #[cfg(test)]
 mod tests {
-    use std::ops::ControlFlow;
-
-    use datafusion::sql::sqlparser::ast::visit_expressions_mut;
     use datafusion::sql::sqlparser::dialect::GenericDialect;
     use datafusion::sql::sqlparser::parser::Parser;
 
     use super::*;
+    use crate::ast_walk;
 
     fn parse(text: &str) -> Expr {
         let dialect = GenericDialect {};
@@ -180,11 +178,10 @@ mod tests {
 
     /// Removes parentheses, so that only the tree structure is compared.
     fn without_parentheses(mut expr: Expr) -> Expr {
-        let _ = visit_expressions_mut(&mut expr, |expr| {
+        ast_walk::rewrite_exprs(&mut expr, |expr| {
             if let Expr::Nested(inner) = expr {
                 *expr = take(inner);
             }
-            ControlFlow::<()>::Continue(())
         });
         expr
     }
