@@ -19,7 +19,8 @@
 //! - [`compared_strings`] helps explain why a result is empty.
 //! - [`time_ranges`] lets filters on local dates prune partitions, and [`output_types`] labels results with the time
 //!   zone.
-//! - [`walk`] traverses plans and expressions, and [`ast_walk`] syntax trees.
+//! - [`walk`] traverses plans and expressions, and [`ast_walk`] syntax trees. Like [`out_of_line`], they exist to
+//!   compile large generic code only once.
 //!
 //! Invariant: no code in this crate runs once per row of a table, so it needs little optimization. Functions and
 //! accumulators belong in [`overlay_functions`]. This crate knows nothing about scans or nodes.
@@ -46,6 +47,7 @@ pub mod error;
 pub mod extension;
 pub mod information_schema;
 pub mod limits;
+pub mod out_of_line;
 pub mod output_types;
 pub mod parameter_types;
 pub mod parameters;

@@ -27,6 +27,7 @@ use datafusion::sql::sqlparser::ast;
 use overlay_cluster::routing::DatasetId;
 use overlay_core::pinned_table::{PinnedPartition, PinnedTable};
 use overlay_core::time_zone::TimeZone;
+use overlay_sql::out_of_line::{clone_statement, is_same_statement};
 use overlay_sql::syntax::column_scope::normalize_ident;
 use overlay_sql::time_ranges::to_time_ranges;
 use overlay_sql::upstream::in_lists;
@@ -100,7 +101,7 @@ impl FastPathPlanner {
         tables: &[PinnedTable],
         state: &SessionState,
     ) -> Option<FastPathQuery> {
-        let mut remainder = statement.clone();
+        let mut remainder = clone_statement(statement);
         let select = as_select_mut(&mut remainder)?;
         let condition = select.selection.take();
         let name = take_table_name(select)?;
@@ -115,18 +116,18 @@ impl FastPathPlanner {
 
     /// Returns the selection if `statement`, whose table and condition have been removed, matches a template.
     fn match_template(&self, schema: &Schema, statement: &Statement) -> Option<FastPathSelection> {
-        if self.select_counts.contains(statement) {
+        if self.select_counts.iter().any(|count| is_same_statement(count, statement)) {
             return Some(FastPathSelection::Count);
         }
         let select_all = self.select_all.as_ref()?;
-        if select_all == statement {
+        if is_same_statement(select_all, statement) {
             return Some(FastPathSelection::Columns((0..schema.fields().len()).collect()));
         }
-        let mut template = select_all.clone();
-        let mut remainder = statement.clone();
+        let mut template = clone_statement(select_all);
+        let mut remainder = clone_statement(statement);
         let names = std::mem::take(&mut as_select_mut(&mut remainder)?.projection);
         as_select_mut(&mut template)?.projection.clear();
-        if template != remainder {
+        if !is_same_statement(&template, &remainder) {
             return None;
         }
         Some(FastPathSelection::Columns(

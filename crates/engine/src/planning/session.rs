@@ -25,6 +25,7 @@ use datafusion::physical_plan::ExecutionPlan;
 use datafusion::physical_plan::analyze::AnalyzeExec;
 use datafusion::sql::parser::Statement;
 use futures::FutureExt;
+use futures::future::BoxFuture;
 use overlay_cluster::routing::DatasetId;
 use overlay_columnar::decode_dictionaries::plain_schema;
 use overlay_columnar::plain_strings::with_plain_strings;
@@ -33,6 +34,7 @@ use overlay_sql::deterministic_order::with_deterministic_order;
 use overlay_sql::error::{StatementError, planner_message};
 use overlay_sql::extension::SqlExtension;
 use overlay_sql::limits::bounded_rules::with_cancellation;
+use overlay_sql::out_of_line::{clone_statement, statement_to_plan};
 use overlay_sql::output_types::{in_time_zone, with_integer_fields};
 use overlay_sql::rejection::SqlRejection;
 use overlay_sql::semantics::output_names;
@@ -235,28 +237,33 @@ impl Engine {
     }
 
     /// Plans a query over the partitions that `context` is pinned to. No request is sent yet.
-    pub async fn plan(
-        &self,
-        context: &Arc<QueryContext>,
-        query: &Query<'_>,
+    ///
+    /// The planning methods box their futures. As an `async fn`, each would be compiled again by every calling crate.
+    pub fn plan<'a>(
+        &'a self,
+        context: &'a Arc<QueryContext>,
+        query: &'a Query<'_>,
         selection: RowSelection,
-    ) -> Result<QueryPlan, PlanError> {
-        let statement = query.parse(context)?;
-        let selection = without_huge_limit(selection);
-        let allows_fast_path = !selection.fixed_order && !selection.parameters_only;
-        let fast_plan = self.plan_fast_path(context, query, statement.as_ref(), selection).filter(|_| allows_fast_path);
-        let is_fast_path = fast_plan.is_some();
-        let physical = match fast_plan {
-            // The fast path accepts only columns and literals, so its result is always repeatable.
-            Some(plan) => PhysicalPlan {
-                plan,
-                explained: None,
-                task_context: Arc::clone(&self.task_context),
-                is_repeatable: true,
-            },
-            None => self.plan_full(Purpose::Tree, context, query, statement, selection).await?,
-        };
-        Ok(QueryPlan { is_fast_path, ..Self::finish_plan(physical, context, query, selection)? })
+    ) -> BoxFuture<'a, Result<QueryPlan, PlanError>> {
+        Box::pin(async move {
+            let statement = query.parse(context)?;
+            let selection = without_huge_limit(selection);
+            let allows_fast_path = !selection.fixed_order && !selection.parameters_only;
+            let fast_plan =
+                self.plan_fast_path(context, query, statement.as_ref(), selection).filter(|_| allows_fast_path);
+            let is_fast_path = fast_plan.is_some();
+            let physical = match fast_plan {
+                // The fast path accepts only columns and literals, so its result is always repeatable.
+                Some(plan) => PhysicalPlan {
+                    plan,
+                    explained: None,
+                    task_context: Arc::clone(&self.task_context),
+                    is_repeatable: true,
+                },
+                None => self.plan_full(Purpose::Tree, context, query, statement, selection).await?,
+            };
+            Ok(QueryPlan { is_fast_path, ..Self::finish_plan(physical, context, query, selection)? })
+        })
     }
 
     /// Plans a query, or the query below EXPLAIN, for the mesh. `context` must have an empty coverage.
@@ -265,16 +272,18 @@ impl Engine {
     ///
     /// # Errors
     /// Also fails for a valid query that would have a wrong result on the mesh.
-    pub async fn plan_for_mesh(
-        &self,
-        context: &Arc<QueryContext>,
-        query: &Query<'_>,
+    pub fn plan_for_mesh<'a>(
+        &'a self,
+        context: &'a Arc<QueryContext>,
+        query: &'a Query<'_>,
         selection: RowSelection,
-    ) -> Result<QueryPlan, PlanError> {
-        let statement = query.parse(context)?;
-        let selection = without_huge_limit(selection);
-        let physical = self.plan_full(Purpose::Mesh, context, query, statement, selection).await?;
-        Ok(Self::finish_plan(physical, context, query, selection)?)
+    ) -> BoxFuture<'a, Result<QueryPlan, PlanError>> {
+        Box::pin(async move {
+            let statement = query.parse(context)?;
+            let selection = without_huge_limit(selection);
+            let physical = self.plan_full(Purpose::Mesh, context, query, statement, selection).await?;
+            Ok(Self::finish_plan(physical, context, query, selection)?)
+        })
     }
 
     /// Waits until the memory for a spilling plan is free, and reserves it. The caller must limit the wait.
@@ -284,30 +293,32 @@ impl Engine {
 
     /// Plans a query again after it ran out of memory, so that its sorts and groupings spill to `files`. `schema` is
     /// the result schema of its first plan. `context` must have an empty coverage.
-    pub async fn plan_spilling(
-        &self,
-        context: &Arc<QueryContext>,
-        query: &Query<'_>,
+    pub fn plan_spilling<'a>(
+        &'a self,
+        context: &'a Arc<QueryContext>,
+        query: &'a Query<'_>,
         selection: RowSelection,
         schema: SchemaRef,
         grant: MemoryGrant,
         files: Arc<dyn TempFileFactory>,
-    ) -> Result<QueryPlan, PlanError> {
-        let mut statement = query.parse(context)?;
-        let selection = without_huge_limit(selection);
-        if let Some(statement) = statement.as_mut().and_then(policy::query_of) {
-            cast_labels::label(statement);
-        }
-        let template = spilling::session(&self.state, grant, files)?;
-        let planning = self.plan_once(
-            Purpose::Spilling(&template),
-            context,
-            query,
-            statement,
-            StringRepresentation::Contiguous,
-            selection,
-        );
-        Ok(QueryPlan { schema, ..Self::finish_plan(catch_panic(planning).await?, context, query, selection)? })
+    ) -> BoxFuture<'a, Result<QueryPlan, PlanError>> {
+        Box::pin(async move {
+            let mut statement = query.parse(context)?;
+            let selection = without_huge_limit(selection);
+            if let Some(statement) = statement.as_mut().and_then(policy::query_of) {
+                cast_labels::label(statement);
+            }
+            let template = spilling::session(&self.state, grant, files)?;
+            let planning = self.plan_once(
+                Purpose::Spilling(&template),
+                context,
+                query,
+                statement,
+                StringRepresentation::Contiguous,
+                selection,
+            );
+            Ok(QueryPlan { schema, ..Self::finish_plan(catch_panic(planning).await?, context, query, selection)? })
+        })
     }
 
     /// Registers the leaves of a plan with the query's coverage, and describes its result.
@@ -380,7 +391,7 @@ impl Engine {
         };
         let Some(mut statement) = statement else { return attempt(None, StringRepresentation::Dictionary).await };
         if !policy::query_of(&mut statement).is_some_and(|query| cast_labels::groups_by_value_and_cast(query)) {
-            let first = attempt(Some(statement.clone()), StringRepresentation::Dictionary).await;
+            let first = attempt(Some(clone_statement(&statement)), StringRepresentation::Dictionary).await;
             if first.is_ok() || matches!(first, Err(PlanError::Rejected(_))) {
                 return first;
             }
@@ -535,7 +546,7 @@ pub(super) async fn plan_sql(
     sql: &str,
     statement: Statement,
 ) -> Result<LogicalPlan, PlanError> {
-    let planned = session.statement_to_plan(statement).await;
+    let planned = statement_to_plan(session, statement).await;
     let logical = planned.map_err(|error| {
         match StatementError::from_planner_error(error.find_root(), table_names, extension) {
             Some(statement_error) => PlanError::Invalid(statement_error.with_excerpt(sql)),
