@@ -16,8 +16,7 @@
 //! The files, manifests and replicas serve tables of any schema. [`rows`] sorts a table's rows, [`replicas`] encodes
 //! them as a partition and stores it, and [`merge`] combines partitions for writes to a running cluster.
 //! All changes to caches and replicas go through [`disk`]. [`config_file`] and
-//! [`commented_json`] locate and preprocess the configuration file. [`airnow::air_quality`] computes the Air Quality
-//! Index for generated rows and for SQL functions.
+//! [`commented_json`] locate and preprocess the configuration file.
 //!
 //! Invariants: every record is either a row of a partition or a rejected row with a reason, never both. A day has at
 //! most one row for each site, parameter and timestamp.

@@ -11,9 +11,9 @@ use arrow::array::{
 use arrow::datatypes::{Int32Type, Int64Type, TimestampSecondType};
 use datafusion::common::{Result, internal_err};
 use overlay_core::Date;
+use overlay_core::aqi::{Standard, category};
 use overlay_core::lengths::to_u32;
 use overlay_engine::series::reduction::{Reduced, Reducer};
-use overlay_ingest::airnow::air_quality::{Standard, category};
 
 use super::daily_rules::{Hours, MARGIN_HOURS, Rules, Statistic};
 use super::scalar::finite;

@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use overlay_ingest::airnow::air_quality::{Parameter, Pollutant, Standard};
+use overlay_core::aqi::{Parameter, Pollutant, Standard};
 
 use super::units::Unit;
 

@@ -12,9 +12,7 @@ use arrow::datatypes::{DataType, Float64Type, TimestampSecondType};
 use datafusion::common::{DataFusionError, Result, exec_datafusion_err, exec_err};
 use datafusion::logical_expr::ScalarUDF;
 use overlay_core::Date;
-use overlay_ingest::airnow::air_quality::{
-    Parameter, Pollutant, Standard, category, category_color, category_name, is_mobile,
-};
+use overlay_core::aqi::{Parameter, Pollutant, Standard, category, category_color, category_name, is_mobile};
 
 use super::indices::{self, Index};
 use super::names::{parameter_name, unit_name};

@@ -16,7 +16,7 @@ use datafusion::common::{Result, exec_err, internal_err, plan_err};
 use datafusion::logical_expr::function::{PartitionEvaluatorArgs, WindowUDFFieldArgs};
 use datafusion::logical_expr::{LimitEffect, PartitionEvaluator, Signature, Volatility, WindowUDF, WindowUDFImpl};
 use datafusion::physical_expr::PhysicalExpr;
-use overlay_ingest::airnow::air_quality::{Parameter, Pollutant};
+use overlay_core::aqi::{Parameter, Pollutant};
 
 /// The SQL name of the function.
 pub const NAME: &str = "nowcast";

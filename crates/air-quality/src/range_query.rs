@@ -158,16 +158,16 @@ mod tests {
     use overlay_core::DateRange;
     use overlay_core::api::request::{BoundingBox, RangeFilter};
     use overlay_core::pinned_table::PinnedPartition;
+    use overlay_core::observations;
     use overlay_core::stats::{Bounds, ColumnStats, PartitionStats};
     use overlay_engine::scan::predicate::build_pruning_predicate;
     use overlay_engine::storage::statistics::PartitionBounds;
-    use overlay_ingest::schema::observations;
 
     use super::*;
 
     fn physical_predicate(filter: &RangeFilter, partitions: &[PinnedPartition]) -> Arc<dyn PhysicalExpr> {
-        let schema = Arc::clone(&observations()).to_dfschema().unwrap();
-        let table = PinnedTable::new("t", overlay_core::observations::table(), partitions.to_vec(), []);
+        let schema = Arc::clone(observations::table().arrow()).to_dfschema().unwrap();
+        let table = PinnedTable::new("t", observations::table(), partitions.to_vec(), []);
         let expr = filter_expr(filter, &table, Default::default()).unwrap().unwrap();
         SessionContext::new().create_physical_expr(expr, &schema).unwrap()
     }
@@ -194,7 +194,7 @@ mod tests {
         ];
         let check = |filter: &RangeFilter, partitions: &[PinnedPartition], expected: &[bool]| {
             let predicate = physical_predicate(filter, partitions);
-            let schema = observations();
+            let schema = Arc::clone(observations::table().arrow());
             let pruning = build_pruning_predicate(&predicate, &schema).expect("the predicate supports pruning");
             let partitions = partitions.iter().map(|partition| partition.stats.as_ref()).collect();
             let bounds = PartitionBounds { schema: &schema, partitions };
@@ -225,7 +225,7 @@ mod tests {
         });
         let bbox = BoundingBox { south: 50.0, west: 170.0, north: 55.0, east: -170.0 };
         let predicate = physical_predicate(&RangeFilter { bbox: Some(bbox), ..RangeFilter::default() }, &partitions);
-        let schema = observations();
+        let schema = Arc::clone(observations::table().arrow());
         let partitions = partitions.iter().map(|partition| partition.stats.as_ref()).collect();
         let bounds = PartitionBounds { schema: &schema, partitions };
         let pruning = build_pruning_predicate(&predicate, &schema).expect("the predicate supports pruning");

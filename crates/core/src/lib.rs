@@ -8,6 +8,7 @@
 //! - [`date`], [`moment`], [`time_zone`]: calendar dates, monotonic time and session time zones.
 //! - [`table`]: the schema of a table. [`observations`] is the schema of the AirNow data.
 //! - [`pinned_table`]: the snapshot of a table that a query reads.
+//! - [`aqi`]: the breakpoints of the Air Quality Index, for SQL functions and generated data.
 //! - [`stats`], [`row_counts`]: partition statistics and the row counts of writes.
 //! - [`date_summary`], [`plural`], [`suggestion`]: helpers for formatting messages.
 //! - [`lengths`]: checked integer narrowing.
@@ -26,6 +27,7 @@
 #![cfg_attr(test, allow(clippy::disallowed_methods))]
 
 pub mod api;
+pub mod aqi;
 pub mod date;
 pub mod date_summary;
 pub mod ids;

@@ -8,10 +8,8 @@
 //! - `sorted` sorts the rows and converts them to Arrow.
 //! - `file_diagnosis` identifies files that contain no valid row.
 //!
-//! [`air_quality`] computes the Air Quality Index, [`csv_export`] writes partitions as CSV files, and [`generate`]
-//! creates synthetic datasets.
+//! [`csv_export`] writes partitions as CSV files, and [`generate`] creates synthetic datasets.
 
-pub mod air_quality;
 pub(crate) mod csv;
 pub mod csv_export;
 pub(crate) mod day_files;

@@ -29,7 +29,7 @@ async fn check_statements(statements: &[(&str, &str)]) {
     assert!(mismatches.is_empty(), "{}", mismatches.join("\n"));
 }
 
-/// The breakpoint tables have their own test vectors in `overlay_ingest`.
+/// The breakpoint tables have their own test vectors in `overlay_core::aqi`.
 #[tokio::test]
 async fn aqi_follows_selected_standard() {
     let aqi_at = |time: &str| format!("SELECT aqi('PM2.5', 12.1, TIMESTAMP '{time}')");

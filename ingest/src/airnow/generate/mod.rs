@@ -25,8 +25,8 @@ use std::path::Path;
 
 use fastrand::Rng;
 use overlay_core::Date;
+use overlay_core::aqi::{Pollutant, Standard};
 
-use crate::airnow::air_quality::{Pollutant, Standard};
 use crate::airnow::csv_export::CsvExporter;
 use crate::error::Error;
 use crate::progress::{NoProgress, Progress};

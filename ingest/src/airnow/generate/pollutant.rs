@@ -6,8 +6,7 @@
 //! the unit.
 
 use fastrand::Rng;
-
-use crate::airnow::air_quality::{self, Standard};
+use overlay_core::aqi::{self, Standard};
 
 /// The highest rank.
 pub const RANK_MAX: i32 = 1_000_000;
@@ -32,7 +31,7 @@ pub struct Pollutant {
     /// raw value.
     missing_rates: [u32; 2],
     /// The pollutant whose AQI breakpoints apply, if hourly files have an AQI for this parameter.
-    aqi_pollutant: Option<air_quality::Pollutant>,
+    aqi_pollutant: Option<aqi::Pollutant>,
     /// The amplitude of the daily cycle, in ranks.
     pub daily_amplitude: i32,
 }
@@ -45,7 +44,7 @@ pub static POLLUTANTS: [Pollutant; 6] = [
         raw: Some([-220, -30, 0, 0, 40, 80, 170, 280, 400, 530, 600, 700, 770, 850, 1050, 1420, 1680, 1730]),
         is_integral: true,
         missing_rates: [165, 188],
-        aqi_pollutant: Some(air_quality::Pollutant::Ozone),
+        aqi_pollutant: Some(aqi::Pollutant::Ozone),
         daily_amplitude: 220_000,
     },
     Pollutant {
@@ -55,7 +54,7 @@ pub static POLLUTANTS: [Pollutant; 6] = [
         raw: Some([-249, -91, -42, -10, 18, 30, 50, 86, 150, 360, 710, 1420, 2426, 3646, 5993, 13250, 53740, 58630]),
         is_integral: false,
         missing_rates: [24, 64],
-        aqi_pollutant: Some(air_quality::Pollutant::Pm25),
+        aqi_pollutant: Some(aqi::Pollutant::Pm25),
         daily_amplitude: 30_000,
     },
     Pollutant {
@@ -67,7 +66,7 @@ pub static POLLUTANTS: [Pollutant; 6] = [
         ]),
         is_integral: true,
         missing_rates: [18, 40],
-        aqi_pollutant: Some(air_quality::Pollutant::Pm10),
+        aqi_pollutant: Some(aqi::Pollutant::Pm10),
         daily_amplitude: 40_000,
     },
     Pollutant {
@@ -77,7 +76,7 @@ pub static POLLUTANTS: [Pollutant; 6] = [
         raw: None,
         is_integral: false,
         missing_rates: [0, 0],
-        aqi_pollutant: Some(air_quality::Pollutant::No2),
+        aqi_pollutant: Some(aqi::Pollutant::No2),
         daily_amplitude: 100_000,
     },
     Pollutant {
@@ -87,7 +86,7 @@ pub static POLLUTANTS: [Pollutant; 6] = [
         raw: None,
         is_integral: false,
         missing_rates: [0, 0],
-        aqi_pollutant: Some(air_quality::Pollutant::So2),
+        aqi_pollutant: Some(aqi::Pollutant::So2),
         daily_amplitude: 0,
     },
     Pollutant {

@@ -6,10 +6,10 @@
 //! proportions. The first site measures every parameter.
 
 use fastrand::Rng;
+use overlay_core::aqi::{Standard, category};
 
 use super::identity::{choose_agency, format_degrees, random_coordinates, region_of, site_ids, site_name};
 use super::pollutant::{Pollutant, RANK_MAX, reflect_rank};
-use crate::airnow::air_quality::{Standard, category};
 
 /// The limits of the random walks, in ranks: the maximum hourly step and the maximum total offset. `DRIFT_*` applies to
 /// each series, and `REGION_*` to each region.

@@ -7,7 +7,7 @@
 //! The breakpoints for PM2.5 changed on 18 March 2013 and 6 May 2024, and those for ozone on 28 December 2015. An index
 //! is therefore relative to a [`Standard`].
 
-use overlay_core::Date;
+use crate::Date;
 
 /// A revision of the AQI breakpoints.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
