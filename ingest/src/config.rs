@@ -7,9 +7,8 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
+use overlay_config_file::{PathBase, Project, to_plain_json};
 use overlay_core::{Date, DateRange};
-use overlay_ingest::commented_json::to_plain_json;
-use overlay_ingest::config_file::{PathBase, Project};
 use overlay_ingest::report::Team;
 use serde::Deserialize;
 

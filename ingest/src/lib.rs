@@ -15,8 +15,7 @@
 //!
 //! The files, manifests and replicas serve tables of any schema. [`rows`] sorts a table's rows, [`replicas`] encodes
 //! them as a partition and stores it, and [`merge`] combines partitions for writes to a running cluster.
-//! All changes to caches and replicas go through [`disk`]. [`config_file`] and
-//! [`commented_json`] locate and preprocess the configuration file.
+//! All changes to caches and replicas go through [`disk`].
 //!
 //! Invariants: every record is either a row of a partition or a rejected row with a reason, never both. A day has at
 //! most one row for each site, parameter and timestamp.
@@ -43,8 +42,6 @@ mod background_sync;
 pub mod batch_stats;
 pub mod cache;
 mod cache_writer;
-pub mod commented_json;
-pub mod config_file;
 pub mod dataset;
 mod dictionary_pages;
 pub mod disk;

@@ -151,8 +151,12 @@ fn generic_tree_walks_stay_in_two_files() {
 
 #[test]
 fn platform_specific_code_stays_in_few_files() {
-    let allowed =
-        ["crates/host/", "src/cli/output/destination.rs", "ingest/src/cache_writer.rs", "ingest/src/config_file.rs"];
+    let allowed = [
+        "crates/host/",
+        "src/cli/output/destination.rs",
+        "ingest/src/cache_writer.rs",
+        "crates/config-file/src/lib.rs",
+    ];
     let patterns = [
         "rustix",
         "libc::",

@@ -157,8 +157,8 @@ mod tests {
     use datafusion::prelude::SessionContext;
     use overlay_core::DateRange;
     use overlay_core::api::request::{BoundingBox, RangeFilter};
-    use overlay_core::pinned_table::PinnedPartition;
     use overlay_core::observations;
+    use overlay_core::pinned_table::PinnedPartition;
     use overlay_core::stats::{Bounds, ColumnStats, PartitionStats};
     use overlay_engine::scan::predicate::build_pruning_predicate;
     use overlay_engine::storage::statistics::PartitionBounds;

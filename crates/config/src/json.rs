@@ -3,7 +3,7 @@
 
 use std::fmt;
 
-use overlay_ingest::commented_json::to_plain_json;
+use overlay_config_file::to_plain_json;
 use serde::de::{Deserialize, Deserializer, MapAccess, SeqAccess, Visitor};
 
 use super::ConfigError;

@@ -40,8 +40,8 @@ use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use overlay_config_file::PathBase;
 use overlay_core::{Date, DateRange};
-use overlay_ingest::config_file::PathBase;
 
 pub use error::{ConfigError, ConfigFault, Problem};
 pub use fingerprint::Fingerprint;

@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use clap::{Args, ValueEnum};
 use overlay_config::join_host_port;
-use overlay_ingest::config_file::BUNDLED_CONFIG_PATH;
+use overlay_config_file::BUNDLED_CONFIG_PATH;
 use overlay_runtime::log::LINES_MAX;
 
 use super::local_state;

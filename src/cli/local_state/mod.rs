@@ -11,8 +11,8 @@ use std::time::Duration;
 
 use overlay_cluster::routing::JoinedNodes;
 use overlay_config::{Config, TLS_DIR, is_loopback, join_host_port};
+use overlay_config_file::{Project, STATE_DIR};
 use overlay_core::NodeId;
-use overlay_ingest::config_file::{Project, STATE_DIR};
 use overlay_node::members::retirement::RetiredDirectory;
 use overlay_runtime::key_file::{self, KeyError};
 use overlay_runtime::state_dir;

@@ -1,12 +1,28 @@
 //! Locates a cluster's configuration file and the base directory of its relative paths.
 //!
-//! Both `overlay` and `overlay-ingest` use this module, so that they agree on where the data and the cache are.
+//! Both `overlay` and `overlay-ingest` use this crate, so that they agree on where the data and the cache are. The
+//! settings themselves are read by `overlay-config`, which needs most of the cluster's types.
+//!
+//! # Example
+//!
+//! ```
+//! use std::path::Path;
+//!
+//! use overlay_config_file::{PathBase, to_plain_json};
+//!
+//! assert_eq!(to_plain_json(b"[1,] # one"), b"[1 ]      ");
+//!
+//! let base = PathBase::for_file(Path::new("configs/lab.json"), b"{}");
+//! assert_eq!(base.resolve(Path::new("../data")), Path::new("data"));
+//! ```
+
+mod commented_json;
 
 use std::path::{Component, Path, PathBuf};
 
 use serde_json::Value;
 
-use crate::commented_json::to_plain_json;
+pub use crate::commented_json::to_plain_json;
 
 /// The configuration that the source tree and the release archive include.
 pub const BUNDLED_CONFIG_PATH: &str = "configs/one_host.json";
