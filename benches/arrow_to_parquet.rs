@@ -5,7 +5,7 @@ use criterion::{BenchmarkId, Criterion, Throughput};
 use overlay_core::DateRange;
 use overlay_ingest::progress;
 use overlay_ingest::run::{RunOptions, run};
-use overlay_ingest::schema::Layout;
+use overlay_storage::Layout;
 
 pub fn bench(criterion: &mut Criterion) {
     let mut group = criterion.benchmark_group("csv to parquet");

@@ -3,7 +3,7 @@
 
 use criterion::{BenchmarkId, Criterion, Throughput};
 use overlay_ingest::parse_date;
-use overlay_ingest::schema::Layout;
+use overlay_storage::Layout;
 
 pub fn bench(criterion: &mut Criterion) {
     let mut group = criterion.benchmark_group("csv to arrow");

@@ -7,8 +7,8 @@ use overlay_config::Config;
 use overlay_core::{Date, DateRange};
 use overlay_ingest::airnow::generate::{GenerateOptions, generate};
 use overlay_ingest::run::{RunOptions, run};
-use overlay_ingest::schema::Layout;
-use overlay_ingest::{Cache, Dataset, progress};
+use overlay_ingest::{Dataset, progress};
+use overlay_storage::{Cache, Layout};
 use serde_json::json;
 
 /// A dataset and its Parquet cache.

@@ -3,7 +3,7 @@
 
 use criterion::{BenchmarkId, Criterion, Throughput};
 use overlay_engine::storage::store::MemoryPartition;
-use overlay_ingest::Cache;
+use overlay_storage::Cache;
 
 pub fn bench(criterion: &mut Criterion) {
     let mut group = criterion.benchmark_group("load from parquet");

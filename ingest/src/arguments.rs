@@ -4,10 +4,10 @@ use std::path::PathBuf;
 
 use clap::{Args, Parser, Subcommand};
 use overlay_core::{Date, DateRange};
-use overlay_ingest::Layout;
 use overlay_ingest::airnow::generate::GenerateOptions;
 use overlay_ingest::report::Team;
 use overlay_ingest::run::RunOptions;
+use overlay_storage::Layout;
 
 use crate::config::{Config, ConfigError};
 

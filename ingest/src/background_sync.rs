@@ -9,10 +9,9 @@ use std::panic::resume_unwind;
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::thread;
 
+use overlay_storage::Error;
+use overlay_storage::cache_writer::UnsyncedFile;
 use parking_lot::Mutex;
-
-use crate::cache_writer::UnsyncedFile;
-use crate::error::Error;
 
 /// The number of sync threads.
 const SYNC_THREADS: usize = 4;

@@ -17,61 +17,8 @@ use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
 use overlay_core::{Date, DateRange};
-use serde::{Deserialize, Serialize};
-
-use crate::error::Error;
-
-/// The reason why a file that looks like data was rejected as a whole.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum FileRejection {
-    /// The file has a `.csv` name but is gzip-compressed.
-    Gzip,
-    /// The directory's name is not a valid date.
-    BadDirectoryName,
-    /// The file or directory is a symbolic link that is dangling or leads outside the dataset's directory.
-    SymlinkOutside,
-    /// The file has no rows, valid or invalid.
-    Empty,
-    /// The file is an HTML page.
-    Html,
-    /// The file is an error response from a web service.
-    ApiError,
-    /// The file is JSON other than an error response.
-    Json,
-    /// The file is XML other than an HTML page or an error response.
-    Xml,
-    /// The file is encoded as UTF-16.
-    Utf16,
-    /// All rows have the same number of fields, but the delimiter is not a comma.
-    OtherDelimiter,
-    /// All rows have the same number of fields, but it is not 13.
-    OtherColumns,
-}
-
-impl FileRejection {
-    /// Returns the name used in JSON.
-    pub fn name(self) -> &'static str {
-        match self {
-            FileRejection::Gzip => "gzip",
-            FileRejection::BadDirectoryName => "bad_directory_name",
-            FileRejection::SymlinkOutside => "symlink_outside",
-            FileRejection::Empty => "empty",
-            FileRejection::Html => "html",
-            FileRejection::ApiError => "api_error",
-            FileRejection::Json => "json",
-            FileRejection::Xml => "xml",
-            FileRejection::Utf16 => "utf16",
-            FileRejection::OtherDelimiter => "other_delimiter",
-            FileRejection::OtherColumns => "other_columns",
-        }
-    }
-
-    /// Returns whether this reason is found only by parsing the file, rather than from its name or first bytes.
-    pub(crate) fn requires_parsing(self) -> bool {
-        !matches!(self, FileRejection::Gzip | FileRejection::BadDirectoryName | FileRejection::SymlinkOutside)
-    }
-}
+use overlay_storage::sources::{FileRejection, SourceEntry};
+use overlay_storage::{Error, Manifest};
 
 /// A CSV file or a rejected entry, as found by the directory scan.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -86,6 +33,12 @@ pub struct SourceFile {
 }
 
 impl SourceFile {
+    /// Returns the manifest's entry for this file before it is read.
+    pub(crate) fn to_entry(&self) -> SourceEntry {
+        let SourceFile { path, bytes, modified_ns, rejection } = self.clone();
+        SourceEntry { path, bytes, modified_ns, rejection, ..SourceEntry::default() }
+    }
+
     /// Returns the hour of the day in the file's name, or `None` for a rejected directory.
     pub(crate) fn hour(&self) -> Option<u16> {
         self.path.strip_suffix(".csv")?.rsplit_once('-')?.1.parse().ok()
@@ -172,6 +125,30 @@ impl Dataset {
     /// Returns the sorted paths of the ignored files, relative to the dataset's directory.
     pub fn ignored(&self) -> &[String] {
         &self.ignored
+    }
+
+    /// Checks that the files in `range` match those that `manifest` records, by name, size and modification time. Fails
+    /// with [`Error::StaleCache`] for the first file, by date and path, that differs.
+    pub fn check_fresh(&self, manifest: &Manifest, range: DateRange) -> Result<(), Error> {
+        let recorded = manifest.partitions(range).flat_map(|entry| &entry.sources);
+        let recorded =
+            recorded.map(|entry| (entry.path.as_str(), (entry.bytes, entry.modified_ns))).collect::<BTreeMap<_, _>>();
+        let current = self.dates(range).flat_map(|date| self.files(date));
+        let current =
+            current.map(|file| (file.path.as_str(), (file.bytes, file.modified_ns))).collect::<BTreeMap<_, _>>();
+        let difference = |path: &str| match (recorded.get(path), current.get(path)) {
+            (Some(_), None) => Some("was removed"),
+            (None, Some(_)) => Some("is new"),
+            (Some(old), Some(new)) if old.0 != new.0 => Some("has a different size"),
+            (Some(old), Some(new)) if old.1 != new.1 => Some("was modified"),
+            _ => None,
+        };
+        let mut paths: Vec<&str> = recorded.keys().chain(current.keys()).copied().collect();
+        paths.sort_unstable();
+        match paths.into_iter().find_map(|path| Some((path, difference(path)?))) {
+            Some((path, difference)) => Err(Error::StaleCache { path: path.to_owned(), difference }),
+            None => Ok(()),
+        }
     }
 }
 

@@ -15,11 +15,12 @@ use std::time::Instant;
 
 use clap::Parser;
 use overlay_core::plural::plural;
+use overlay_ingest::Dataset;
 use overlay_ingest::airnow::generate::generate_with_progress;
 use overlay_ingest::progress::TerminalProgress;
 use overlay_ingest::report::IngestReport;
 use overlay_ingest::run::run;
-use overlay_ingest::{Dataset, Error};
+use overlay_storage::Error;
 
 use crate::arguments::{Arguments, Command, Job};
 

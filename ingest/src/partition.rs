@@ -3,49 +3,16 @@
 //! The row order depends only on the rows (see [`crate::airnow::sorted`]), so all hosts that read the same files get
 //! the same zones under the same ID.
 
-use arrow::array::RecordBatch;
 use overlay_core::partition_id::DAY_BYTES_MAX;
-use overlay_core::stats::PartitionStats;
-use overlay_core::{Date, PartitionId, TableSchema, observations};
+use overlay_core::{Date, PartitionId, observations};
+use overlay_storage::sources::{FileRejection, SourceEntry};
+use overlay_storage::{Error, LAYOUT_VERSION, Layout, Partition, PartitionReplica, batch_stats};
 
 use crate::airnow::day_files::{DayFiles, digest_file};
 use crate::airnow::sorted::sorted_batch;
-use crate::batch_stats::batch_stats;
-use crate::dataset::{Dataset, FileRejection};
-use crate::error::Error;
-use crate::manifest::SourceEntry;
+use crate::dataset::Dataset;
 use crate::rejects::Reject;
-use crate::schema::{LAYOUT_VERSION, Layout, schema_text};
-
-/// The rows of a partition, in memory.
-#[derive(Debug, Clone)]
-pub struct Partition {
-    pub id: PartitionId,
-    pub schema: TableSchema,
-    /// All rows, sorted. Empty if the day's files had no valid rows.
-    pub batch: RecordBatch,
-    /// The number of rows in every zone except the last.
-    pub zone_rows: usize,
-    /// The total size of the source CSV files in bytes.
-    pub csv_bytes: u64,
-    pub stats: PartitionStats,
-}
-
-impl Partition {
-    /// Returns the number of zones, which is 0 for an empty partition.
-    pub fn zone_count(&self) -> usize {
-        self.batch.num_rows().div_ceil(self.zone_rows)
-    }
-
-    /// Returns the rows of a zone without copying them.
-    ///
-    /// # Panics
-    /// Panics if `index` is out of bounds.
-    pub fn zone(&self, index: usize) -> RecordBatch {
-        let start = index * self.zone_rows;
-        self.batch.slice(start, self.zone_rows.min(self.batch.num_rows() - start))
-    }
-}
+use crate::schema::schema_text;
 
 /// The result of parsing one day's CSV files.
 #[derive(Debug, Clone)]
@@ -92,6 +59,12 @@ pub(crate) fn parse_date_with_progress(
     })
 }
 
+/// Parses the files of a day and encodes them as a replica.
+pub fn encode_date(dataset: &Dataset, date: Date) -> Result<PartitionReplica, Error> {
+    let parsed = parse_date(dataset, date, Layout::default())?;
+    PartitionReplica::from_partition(&dataset.name, &parsed.partition, parsed.sources)
+}
+
 /// Returns the partition ID and CSV size that [`parse_date`] would produce, without parsing any rows.
 pub fn identify_date(dataset: &Dataset, date: Date, layout: Layout) -> Result<(PartitionId, u64), Error> {
     let mut sources = Vec::new();
@@ -102,7 +75,7 @@ pub fn identify_date(dataset: &Dataset, date: Date, layout: Layout) -> Result<(P
         if file.rejection.is_none() && !summary.is_gzip {
             csv_bytes += summary.bytes;
         }
-        sources.push(SourceEntry { digest: summary.digest, ..SourceEntry::new(file) });
+        sources.push(SourceEntry { digest: summary.digest, ..file.to_entry() });
     }
     Ok((partition_id(&dataset.name, date, layout, &sources), csv_bytes))
 }

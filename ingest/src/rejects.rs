@@ -13,52 +13,13 @@
 //! found in the CSV file.
 
 use std::collections::BTreeMap;
-use std::fmt::{self, Write};
+use std::fmt::Write;
 
-use serde::{Deserialize, Serialize};
-
-/// The reason why a row was rejected. If several apply, the first in this order is reported.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Reason {
-    /// The record is longer than any row with valid fields can be.
-    RecordTooLong,
-    /// A quoted field is never closed, or has text after its closing quote.
-    UnterminatedQuote,
-    /// A field has more than [`FIELD_BYTES_MAX`] bytes.
-    FieldTooLong,
-    NulByte,
-    InvalidUtf8,
-    /// The row has fewer than 13 fields.
-    MissingFields,
-    /// The row has more than 13 fields.
-    ExtraFields,
-    /// The first field is the word "latitude".
-    Header,
-    /// `utc` is not a valid time in the format `yyyy-MM-ddTHH:mm`.
-    BadTimestamp,
-    /// `utc` is not on the day that the directory is named after.
-    WrongDay,
-    /// A numeric field is empty or malformed, or `aqi` or `category` is not an integer.
-    BadNumber,
-    /// A number is infinite, NaN or too large for a 64-bit float.
-    NotFinite,
-    /// The latitude exceeds ±90, the longitude exceeds ±180, `aqi` does not fit in 16 bits, or `category` does not fit
-    /// in 8 bits.
-    OutOfRange,
-    /// An accepted row of the same day has the same `full_aqs_id`, `parameter` and `utc`.
-    Duplicate,
-}
+use overlay_storage::sources::Reason;
+use serde::Serialize;
 
 /// The maximum length of a field in bytes, excluding its enclosing quotes and counting `""` as one byte.
 pub const FIELD_BYTES_MAX: usize = 1 << 20;
-
-impl fmt::Display for Reason {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // A formatter is a serializer that writes the serde name of a unit variant.
-        self.serialize(f)
-    }
-}
 
 /// The maximum number of bytes recorded for a rejected row. The longest row of the 2020 data has 219 bytes.
 pub const RAW_BYTES_MAX: usize = 4096;

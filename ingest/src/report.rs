@@ -8,11 +8,10 @@ use std::path::{Path, PathBuf};
 use indicatif::HumanCount;
 use overlay_core::plural::{agree, plural};
 use overlay_core::{Date, DateRange, date_summary};
+use overlay_storage::sources::{FileRejection, Reason, SourceEntry, is_zero};
 use serde::Serialize;
 
-use crate::dataset::{Dataset, FileRejection};
-use crate::manifest::{SourceEntry, is_zero};
-use crate::rejects::Reason;
+use crate::dataset::Dataset;
 use crate::run::Outcome;
 
 /// The maximum number of paths per list in the text report. The JSON report lists all of them.

@@ -14,22 +14,19 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use overlay_core::{Date, DateRange};
+use overlay_storage::cache_writer::{CacheWriter, encode_partition};
+use overlay_storage::manifest::{FORMAT_VERSION, RejectsSpan, manifest_path, read_dataset_name};
+use overlay_storage::sources::{FileRejection, SourceEntry};
+use overlay_storage::{Disk, Error, LAYOUT_VERSION, Layout, Manifest, PartitionEntry};
 use parking_lot::Mutex;
 use rayon::prelude::*;
 
 use crate::airnow::day_files::digest_file;
 use crate::background_sync::{SyncQueue, with_background_sync};
-use crate::cache_writer::{CacheWriter, encode_partition};
-use crate::dataset::{Dataset, FileRejection, SourceFile};
-use crate::disk::Disk;
-use crate::error::Error;
-use crate::manifest::{
-    FORMAT_VERSION, Manifest, PartitionEntry, RejectsSpan, SourceEntry, manifest_path, read_dataset_name,
-};
+use crate::dataset::{Dataset, SourceFile};
 use crate::partition::parse_date_with_progress;
 use crate::progress::Progress;
 use crate::rejects::write_lines;
-use crate::schema::{LAYOUT_VERSION, Layout};
 
 /// The options of a run.
 #[derive(Debug, Clone)]
@@ -283,5 +280,5 @@ fn build_day(
 }
 
 fn undated_entry(dataset: &Dataset, file: &SourceFile) -> Result<SourceEntry, Error> {
-    Ok(SourceEntry { digest: digest_file(&dataset.root, file, &mut Vec::new())?.digest, ..SourceEntry::new(file) })
+    Ok(SourceEntry { digest: digest_file(&dataset.root, file, &mut Vec::new())?.digest, ..file.to_entry() })
 }

@@ -302,8 +302,8 @@ pub fn ingest_command(root: &Path, flag: &str) -> String {
 }
 
 /// Returns the variant of the `ingest` command that fixes `error`, if there is one.
-pub fn repair_command(error: &overlay_ingest::Error, ingest: &str) -> Option<String> {
-    use overlay_ingest::Error;
+pub fn repair_command(error: &overlay_storage::Error, ingest: &str) -> Option<String> {
+    use overlay_storage::Error;
     match error {
         // A cache that is older than its files or this program is rebuilt without `--force`.
         Error::StaleCache { .. } | Error::NoCache(_) | Error::LayoutMismatch { .. } => Some(ingest.to_owned()),

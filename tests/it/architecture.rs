@@ -151,12 +151,7 @@ fn generic_tree_walks_stay_in_two_files() {
 
 #[test]
 fn platform_specific_code_stays_in_few_files() {
-    let allowed = [
-        "crates/host/",
-        "src/cli/output/destination.rs",
-        "ingest/src/cache_writer.rs",
-        "crates/config-file/src/lib.rs",
-    ];
+    let allowed = ["crates/host/", "src/cli/output/destination.rs", "crates/config-file/src/lib.rs"];
     let patterns = [
         "rustix",
         "libc::",

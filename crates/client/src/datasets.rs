@@ -13,7 +13,7 @@ use overlay_cluster::datasets::{ChangeId, DatasetEntry};
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
 use overlay_core::{PartitionId, Team};
-use overlay_ingest::{Cache, PartitionEntry, PartitionReplica, ReplicaManifest};
+use overlay_storage::{Cache, PartitionEntry, PartitionReplica, ReplicaManifest};
 use overlay_transport::datasets::DatasetConnection;
 use overlay_transport::node_connection::NodeConnection;
 use overlay_transport::services::{AddOutcome, DatasetAddition, DatasetEdit, UploadFragment};
@@ -187,7 +187,7 @@ impl Client {
     /// Downloads and verifies a partition's file.
     pub async fn download_partition(&self, id: &PartitionId) -> Result<PartitionReplica, Failure> {
         self.call_leader(|node| async move {
-            let corruption_error = |error: overlay_ingest::Error| Failure::new(Reason::Corrupt, error.to_string());
+            let corruption_error = |error: overlay_storage::Error| Failure::new(Reason::Corrupt, error.to_string());
             let mut fragments = node.datasets().download(id).await?;
             let mut manifest = None;
             let mut file = Vec::new();

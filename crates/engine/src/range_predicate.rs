@@ -262,7 +262,7 @@ mod tests {
 
     #[test]
     fn prunes_partition_only_with_usable_statistics() {
-        let schema = overlay_ingest::observations();
+        let schema = Arc::clone(overlay_core::observations::table().arrow());
         let column = schema.index_of("concentration").unwrap();
         let stats_with_bounds = |min, max| {
             let mut columns = vec![None; schema.fields().len()];

@@ -18,7 +18,7 @@ use futures::TryStreamExt;
 use object_store::{ObjectStore, ObjectStoreExt, PutMode};
 use overlay_cluster::datasets::{DatasetEntry, DatasetPartition, Retention};
 use overlay_core::{PartitionId, TableSchema, Team};
-use overlay_ingest::{Disk, Error, PartitionReplica, ReplicaManifest};
+use overlay_storage::{Disk, Error, PartitionReplica, ReplicaManifest};
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use xxhash_rust::xxh3::xxh3_128;

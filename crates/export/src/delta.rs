@@ -21,8 +21,8 @@ use object_store::{ObjectStore, ObjectStoreExt, PutMode};
 use overlay_columnar::ordered;
 use overlay_columnar::parquet_writer::ParquetRowWriter;
 use overlay_core::TableSchema;
-use overlay_ingest::PartitionReplica;
-use overlay_ingest::rows::concat_rows;
+use overlay_storage::PartitionReplica;
+use overlay_storage::rows::concat_rows;
 use serde_json::{Value, json};
 use uuid::Uuid;
 

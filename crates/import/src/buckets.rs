@@ -10,8 +10,8 @@ use arrow::compute::take;
 use overlay_core::TableSchema;
 use overlay_core::table::{ColumnDef, ColumnRole, TableDefinition};
 use overlay_core::upsert::UnstatedColumns;
-use overlay_ingest::rows::{concat_rows, sort_partial_rows};
-use overlay_ingest::{CacheBuilder, PARTITION_BYTES_MAX, PARTITION_ROWS_MAX, PartitionReplica};
+use overlay_storage::rows::{concat_rows, sort_partial_rows};
+use overlay_storage::{CacheBuilder, PARTITION_BYTES_MAX, PARTITION_ROWS_MAX, PartitionReplica};
 use xxhash_rust::xxh3::xxh3_128_with_seed;
 
 use crate::convert::{Tally, convert};

@@ -72,8 +72,8 @@ use std::sync::atomic::Ordering;
 
 use overlay_core::TableSchema;
 use overlay_core::upsert::UnstatedColumns;
-use overlay_ingest::replicas::ADDED_DATASET_NAME;
-use overlay_ingest::{Cache, CacheBuilder};
+use overlay_storage::replicas::ADDED_DATASET_NAME;
+use overlay_storage::{Cache, CacheBuilder};
 use xxhash_rust::xxh3::Xxh3;
 
 use crate::buckets::Buckets;

@@ -12,7 +12,7 @@ use arrow::array::{Array, ArrayRef};
 use arrow::datatypes::DataType;
 use arrow::row::{RowConverter, SortField};
 use overlay_core::table::Granularity;
-use overlay_ingest::{PARTITION_BYTES_MAX, PARTITION_ROWS_MAX};
+use overlay_storage::{PARTITION_BYTES_MAX, PARTITION_ROWS_MAX};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::convert::{TIME_RANGE, seconds};

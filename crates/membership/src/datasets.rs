@@ -7,13 +7,13 @@ use std::sync::Arc;
 use overlay_cluster::consensus::Ledger;
 use overlay_cluster::datasets::{DatasetCatalog, EntryPatch, Proposal, WriterId};
 use overlay_core::NodeId;
+use overlay_runtime::journal::Journal;
+use overlay_runtime::state_dir::{DATASETS_FILE, StateDir, StateError};
 use overlay_transport::services::SharedStateUpdate;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::Membership;
-use overlay_runtime::journal::Journal;
-use overlay_runtime::state_dir::{DATASETS_FILE, StateDir, StateError};
 
 /// This node's replica of the dataset catalog, and the identity under which this process writes to it.
 ///

@@ -4,11 +4,11 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use overlay_core::NodeId;
+use overlay_runtime::key_file;
+use overlay_runtime::state_dir;
 
 use super::data::read_partitions;
 use crate::rpc::server;
-use overlay_runtime::key_file;
-use overlay_runtime::state_dir;
 
 /// An error that prevents a node from starting or continuing. Every variant requires operator action.
 #[derive(Debug, thiserror::Error)]
@@ -20,7 +20,7 @@ pub enum NodeError {
     #[error("ID_IN_USE: another node has the id {id}: {evidence}")]
     IdInUse { id: NodeId, evidence: String },
     #[error("cannot open the dataset files of team {team}")]
-    Data { team: String, dataset_root: PathBuf, source: overlay_ingest::Error },
+    Data { team: String, dataset_root: PathBuf, source: overlay_storage::Error },
     #[error(transparent)]
     State(#[from] state_dir::StateError),
     #[error(transparent)]
@@ -44,7 +44,7 @@ impl NodeError {
     }
 
     /// Returns the underlying data error, if there is one.
-    pub fn data_error(&self) -> Option<&overlay_ingest::Error> {
+    pub fn data_error(&self) -> Option<&overlay_storage::Error> {
         match self {
             NodeError::Data { source, .. } | NodeError::Load(read_partitions::LoadError::Data(source)) => Some(source),
             _ => None,

@@ -10,9 +10,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use overlay_core::moment::Moment;
-use overlay_ingest::Disk;
 use overlay_scheduler::cpu_pool::{CpuPool, Workers, timed_runner};
 use overlay_scheduler::executor::Clock;
+use overlay_storage::Disk;
 use overlay_transport::connector::{SharedConnector, Tcp};
 use overlay_transport::datagrams::{DatagramNetwork, Udp};
 use overlay_transport::listener::Listener;

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use overlay_config::Config;
 use overlay_core::{Link, NodeId};
-use overlay_ingest::Disk;
+use overlay_storage::Disk;
 use overlay_transport::connector::SharedConnector;
 use overlay_transport::fault_injection::{FaultyConnector, LinkFault};
 use parking_lot::Mutex;

@@ -319,7 +319,7 @@ mod tests {
     use std::fs;
     use std::sync::atomic::{AtomicBool, Ordering};
 
-    use overlay_ingest::Disk;
+    use overlay_storage::Disk;
 
     use super::*;
 

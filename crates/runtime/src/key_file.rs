@@ -9,10 +9,9 @@ use std::io::{self, ErrorKind, Read, Write};
 use std::path::{Path, PathBuf};
 
 use overlay_config::Config;
-use overlay_ingest::Disk;
-use overlay_transport::cluster_key::ClusterKey;
-
 use overlay_host::os;
+use overlay_storage::Disk;
+use overlay_transport::cluster_key::ClusterKey;
 
 const FILE_NAME: &str = "cluster.key";
 /// The maximum number of bytes read from the file.

@@ -32,7 +32,8 @@ use overlay_config::fingerprint::Fingerprint;
 use overlay_config::{Config, join_host_port};
 use overlay_core::NodeId;
 use overlay_core::plural::{agree, plural};
-use overlay_ingest::disk::{Disk, FileChange};
+use overlay_host::os;
+use overlay_storage::disk::{Disk, FileChange};
 use parking_lot::Mutex;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -40,7 +41,6 @@ use serde::de::DeserializeOwned;
 use super::journal::{Journal, JournalFiles, file_paths};
 use super::state_disk::StateDisk;
 use super::version::data_fingerprint;
-use overlay_host::os;
 
 const INCARNATION_FILE: &str = "incarnation";
 const ADDRESS_FILE: &str = "address";

@@ -7,10 +7,9 @@ use std::fs::{self, File};
 use std::io::{self, ErrorKind, Read};
 use std::path::{Path, PathBuf};
 
-use overlay_ingest::disk::{Disk, FileChange};
-use parking_lot::Mutex;
-
 use overlay_host::os;
+use overlay_storage::disk::{Disk, FileChange};
+use parking_lot::Mutex;
 
 const RESERVE_FILE: &str = "reserve";
 const PROBE_FILE: &str = ".probe";
@@ -102,8 +101,8 @@ impl StateDisk {
     }
 
     /// Marks the disk as full if that is why a data file of `bytes` could not be written.
-    pub fn record_failed_write(&self, error: &overlay_ingest::Error, bytes: u64) {
-        if matches!(error, overlay_ingest::Error::Io { source, .. } if is_unwritable(source)) {
+    pub fn record_failed_write(&self, error: &overlay_storage::Error, bytes: u64) {
+        if matches!(error, overlay_storage::Error::Io { source, .. } if is_unwritable(source)) {
             self.record_shortage(bytes);
         }
     }

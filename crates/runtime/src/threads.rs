@@ -8,11 +8,10 @@ use std::time::Duration;
 use overlay_config::Config;
 use overlay_core::NodeId;
 use overlay_core::moment::Moment;
+use overlay_host::os;
 use overlay_scheduler::cpu_pool::JobRunner;
 use overlay_scheduler::executor::Clock;
 use tokio::runtime::Handle;
-
-use overlay_host::os;
 
 /// The minimum number of plan threads, however small the budget. An operator that computes without yielding, such as a
 /// nested loop join, blocks its thread; spare threads let other queries continue.

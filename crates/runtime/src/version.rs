@@ -2,7 +2,8 @@
 
 use overlay_config::Config;
 use overlay_config::fingerprint::Fingerprint;
-use overlay_ingest::schema::{LAYOUT_VERSION, observations};
+use overlay_core::observations;
+use overlay_storage::LAYOUT_VERSION;
 
 /// The protocol version. Incremented for every wire change that older nodes cannot handle.
 pub const PROTOCOL_VERSION: u32 = 11;
@@ -22,5 +23,5 @@ pub(crate) fn data_fingerprint(config: &Config) -> Fingerprint {
 }
 
 fn without_release(config: &Config) -> Fingerprint {
-    Fingerprint::new(config, PROTOCOL_VERSION, LAYOUT_VERSION, &format!("{:?}", observations().fields()))
+    Fingerprint::new(config, PROTOCOL_VERSION, LAYOUT_VERSION, &format!("{:?}", observations::table().arrow().fields()))
 }

@@ -9,8 +9,9 @@
 //! simple reference implementation.
 
 use memchr::{memchr, memchr3};
+use overlay_storage::sources::Reason;
 
-use crate::rejects::{FIELD_BYTES_MAX, Reason};
+use crate::rejects::FIELD_BYTES_MAX;
 use crate::schema::COLUMN_COUNT;
 
 /// The maximum length of a record: 13 quoted fields of maximum length that consist entirely of escaped quotes.

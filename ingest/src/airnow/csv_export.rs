@@ -10,10 +10,9 @@ use std::path::{Path, PathBuf};
 use arrow::array::{Array, AsArray, RecordBatch, StringArray};
 use arrow::datatypes::{DataType, Float64Type, Int8Type, Int16Type, Int32Type, TimestampSecondType};
 use overlay_core::Date;
+use overlay_storage::{Error, PartitionReplica};
 
 use crate::airnow::row::MISSING;
-use crate::error::Error;
-use crate::replicas::PartitionReplica;
 
 const SECONDS_PER_HOUR: i64 = 3600;
 /// The directory that holds the files until the export is complete.

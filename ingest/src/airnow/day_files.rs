@@ -9,15 +9,15 @@ use std::path::Path;
 
 use overlay_core::Date;
 use overlay_core::lengths::to_u32;
+use overlay_storage::Error;
+use overlay_storage::sources::{FileRejection, Reason, SourceEntry};
 
 use crate::airnow::file_diagnosis::{PREFIX_BYTES, diagnose};
 use crate::airnow::file_window::{FileDigest, FileWindow};
 use crate::airnow::records::{RawRecord, Records};
 use crate::airnow::row::{DayRows, FilePass, NotAccepted};
-use crate::dataset::{Dataset, FileRejection, SourceFile};
-use crate::error::Error;
-use crate::manifest::SourceEntry;
-use crate::rejects::{RAW_BYTES_MAX, Reason, Reject, RejectList, RowLocation};
+use crate::dataset::{Dataset, SourceFile};
+use crate::rejects::{RAW_BYTES_MAX, Reject, RejectList, RowLocation};
 
 /// The files of one day and the rows parsed from them.
 pub(crate) struct DayFiles<'a> {
@@ -78,7 +78,7 @@ impl<'a> DayFiles<'a> {
 
     fn read_file(&mut self, file_index: usize) -> Result<FileResult, Error> {
         let file = &self.files[file_index];
-        let entry = SourceEntry::new(file);
+        let entry = file.to_entry();
         let rejects = RejectList::new(&file.path);
         let mut result = FileResult { entry, rejects, deferred_records: Vec::new() };
         if file.rejection.is_some() {

@@ -4,10 +4,10 @@
 //! is conservative: a file with even one valid row, or whose lines have no common format, keeps its individual rejected
 //! rows.
 
+use overlay_storage::sources::{FileRejection, Reason};
 use serde_json::Value;
 
-use crate::dataset::FileRejection;
-use crate::rejects::{Reason, Reject};
+use crate::rejects::Reject;
 use crate::schema::COLUMN_COUNT;
 
 /// The number of bytes to inspect at the start of a file.

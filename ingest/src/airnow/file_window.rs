@@ -7,10 +7,10 @@ use std::path::{Path, PathBuf};
 
 use memchr::memchr2;
 use overlay_core::partition_id::DAY_BYTES_MAX;
+use overlay_storage::Error;
 
 use crate::airnow::csv::RECORD_BYTES_MAX;
 use crate::dataset::SourceFile;
-use crate::error::Error;
 
 /// The size of a window. It must hold two records of maximum length; a larger one would only waste memory.
 const WINDOW_BYTES: usize = 64 << 20;

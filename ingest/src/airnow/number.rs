@@ -9,7 +9,7 @@
 //! -0 and 0 compare equal, but they sort, group and print differently. Adding 0 turns -0 into 0 and leaves all other
 //! numbers unchanged.
 
-use crate::rejects::Reason;
+use overlay_storage::sources::Reason;
 
 const POWERS_OF_TEN: [f64; 16] = [1e0, 1e1, 1e2, 1e3, 1e4, 1e5, 1e6, 1e7, 1e8, 1e9, 1e10, 1e11, 1e12, 1e13, 1e14, 1e15];
 

@@ -12,10 +12,10 @@
 use std::ops::Range;
 
 use memchr::{memchr, memchr2};
+use overlay_storage::sources::Reason;
 
 use crate::airnow::csv::{Fields, RECORD_BYTES_MAX, Record, split_any, split_plain};
 use crate::airnow::series::UTC_BYTES;
-use crate::rejects::Reason;
 use crate::schema::COLUMN_COUNT;
 
 /// The lookahead limit. It exceeds the column count so that a multi-line row with a few extra fields is still one

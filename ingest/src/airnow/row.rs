@@ -15,12 +15,12 @@
 use std::collections::hash_map::Entry;
 
 use overlay_core::Date;
+use overlay_storage::sources::Reason;
 
 use crate::airnow::csv::Record;
 use crate::airnow::key_hasher::KeyMap;
 use crate::airnow::number::{ShortDecimal, parse_integer, parse_number};
 use crate::airnow::series::{SeriesTable, UTC_BYTES};
-use crate::rejects::Reason;
 
 /// The marker for a missing value, both in the CSV text and in [`Row`]. It applies only to the measured columns.
 pub(crate) const MISSING: i16 = -999;

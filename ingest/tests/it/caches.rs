@@ -5,10 +5,11 @@ use std::time::{Duration, SystemTime};
 
 use arrow::datatypes::{DataType, TimeUnit};
 use overlay_core::DateRange;
-use overlay_ingest::manifest::PartitionEntry;
 use overlay_ingest::progress::NoProgress;
 use overlay_ingest::run::{RunOptions, run};
-use overlay_ingest::{Cache, Error, LAYOUT_VERSION, Layout, identify_date, parse_date};
+use overlay_ingest::{identify_date, parse_date};
+use overlay_storage::manifest::PartitionEntry;
+use overlay_storage::{Cache, Error, LAYOUT_VERSION, Layout};
 use parquet::arrow::ArrowWriter;
 use parquet::arrow::arrow_reader::{ArrowReaderOptions, ParquetRecordBatchReaderBuilder};
 use parquet::file::properties::WriterProperties;
@@ -57,12 +58,12 @@ fn second_run_rebuilds_only_changed_days() {
     let manifest_modified = fs::metadata(&manifest_file).unwrap().modified().unwrap();
     let check = |case: &str, rebuilt: &[&str], committed: bool| {
         let before = tree.dataset();
-        let freshness = Cache::open(tree.cache()).unwrap().manifest().check_fresh(&before, DateRange::ALL);
+        let freshness = before.check_fresh(Cache::open(tree.cache()).unwrap().manifest(), DateRange::ALL);
         assert_eq!(freshness.is_err(), committed, "{case}: {freshness:?}");
         let outcome = tree.run();
         let rebuilt: Vec<_> = rebuilt.iter().map(|text| date(text)).collect();
         assert_eq!((outcome.rebuilt_dates, outcome.committed), (rebuilt, committed), "{case}");
-        assert!(outcome.manifest.check_fresh(&tree.dataset(), DateRange::ALL).is_ok(), "{case}");
+        assert!(tree.dataset().check_fresh(&outcome.manifest, DateRange::ALL).is_ok(), "{case}");
         assert_eq!(tree.cache_files().len(), outcome.manifest.partitions.len() + 1, "{case}: swept");
         assert_eq!(*Cache::open(tree.cache()).unwrap().manifest(), outcome.manifest, "{case}: reads back");
         outcome.manifest
@@ -115,7 +116,7 @@ fn partial_run_leaves_other_days_unchanged() {
         ["2020-08-11", "2020-08-12", "2020-08-13"],
         "a day outside the range is retained even if its directory is gone"
     );
-    let check_freshness = |days| outcome.manifest.check_fresh(&tree.dataset(), days).map_err(|error| error.to_string());
+    let check_freshness = |days| tree.dataset().check_fresh(&outcome.manifest, days).map_err(|error| error.to_string());
     assert_eq!(check_freshness(range("20200812", "20200813")), Ok(()));
     assert!(
         check_freshness(range("20200810", "20200810")).unwrap_err().contains("data/20200810/20200810-01.csv is new")

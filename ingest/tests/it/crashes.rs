@@ -8,10 +8,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use overlay_core::PartitionId;
-use overlay_ingest::disk::FileChange;
 use overlay_ingest::progress::NoProgress;
 use overlay_ingest::run::run_with_disk;
-use overlay_ingest::{Cache, Disk, Error, Manifest, PartitionReplica, ReplicaStore};
+use overlay_storage::disk::FileChange;
+use overlay_storage::{Cache, Disk, Error, Manifest, PartitionReplica, ReplicaStore};
 
 use crate::tree::{Tree, row};
 

@@ -1,7 +1,8 @@
 //! Tests that exported CSV files parse back to the same rows.
 
 use overlay_core::{Date, DateRange};
-use overlay_ingest::{CsvExporter, Dataset, Error, Layout, PartitionReplica, parse_date};
+use overlay_ingest::{CsvExporter, Dataset, encode_date, parse_date};
+use overlay_storage::{Error, Layout, PartitionReplica};
 
 use crate::tree::Tree;
 
@@ -17,8 +18,7 @@ fn csv_export_round_trips() {
     let dir = tree.dir.path().join("out");
     let export = CsvExporter::create(&dir).unwrap();
     let dates: Vec<Date> = dataset.dates(DateRange::ALL).collect();
-    let replicas: Vec<PartitionReplica> =
-        dates.iter().map(|date| PartitionReplica::from_csv(&dataset, *date).unwrap()).collect();
+    let replicas: Vec<PartitionReplica> = dates.iter().map(|date| encode_date(&dataset, *date).unwrap()).collect();
     for replica in &replicas {
         export.add(replica).unwrap();
     }

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::Path;
 
-use overlay_ingest::Error;
 use overlay_ingest::airnow::generate::{GenerateOptions, GeneratedSize, generate};
+use overlay_storage::Error;
 
 const OPTIONS: fn(u32, u32, u64) -> GenerateOptions =
     |days, sites, seed| GenerateOptions { days, sites, seed, ..GenerateOptions::default() };

@@ -7,7 +7,8 @@ use arrow::array::{Array, AsArray, RecordBatch};
 use arrow::datatypes::{Float64Type, Int8Type, Int16Type, Int32Type, TimestampSecondType};
 use overlay_core::DateRange;
 use overlay_core::stats::ColumnStats;
-use overlay_ingest::{Cache, observations, parse_date};
+use overlay_ingest::{observations, parse_date};
+use overlay_storage::Cache;
 
 use crate::tree::{LAYOUT, Tree, date};
 

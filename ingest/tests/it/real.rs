@@ -5,9 +5,10 @@ use std::path::Path;
 use arrow::array::{AsArray, RecordBatch};
 use arrow::datatypes::{Float64Type, Int32Type};
 use overlay_core::DateRange;
+use overlay_ingest::Dataset;
 use overlay_ingest::progress::NoProgress;
 use overlay_ingest::run::{RunOptions, run};
-use overlay_ingest::{Cache, Dataset, Layout, PartitionEntry};
+use overlay_storage::{Cache, Layout, PartitionEntry};
 
 use crate::tree::range;
 

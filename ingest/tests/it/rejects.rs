@@ -4,8 +4,10 @@ use std::fs;
 
 use overlay_core::DateRange;
 use overlay_ingest::airnow::generate::{GenerateOptions, generate};
+use overlay_ingest::parse_date;
 use overlay_ingest::rejects::RAW_BYTES_MAX;
-use overlay_ingest::{Cache, FileRejection, parse_date};
+use overlay_storage::Cache;
+use overlay_storage::sources::FileRejection;
 
 use crate::tree::{LAYOUT, Tree, date, row};
 
@@ -259,7 +261,7 @@ fn follows_symlinks_only_within_dataset() {
         (manifest.rejected_files[0].path.as_str(), manifest.rejected_files[0].rejection),
         ("data/strange", outside_rejection)
     );
-    assert!(manifest.check_fresh(&tree.dataset(), DateRange::ALL).is_ok());
+    assert!(tree.dataset().check_fresh(&manifest, DateRange::ALL).is_ok());
     // The link is read once it points into the dataset.
     fs::remove_file(day_dir.join("20200810-05.csv")).unwrap();
     symlink(&inside, day_dir.join("20200810-05.csv")).unwrap();

@@ -4,10 +4,11 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use overlay_core::{Date, DateRange};
+use overlay_ingest::Dataset;
 use overlay_ingest::airnow::generate::{GenerateOptions, generate};
 use overlay_ingest::progress::NoProgress;
 use overlay_ingest::run::{Outcome, RunOptions, run};
-use overlay_ingest::{Cache, Dataset, Error, Layout};
+use overlay_storage::{Cache, Error, Layout};
 use tempfile::TempDir;
 
 /// Uses small zones, so that even a small partition has several.

@@ -10,9 +10,9 @@ use std::path::Path;
 use overlay_config::{Config, DEFAULT_TABLE, DEFAULT_TEAM, join_host_port};
 use overlay_config_file::STATE_DIR;
 use overlay_core::{DateRange, NodeId};
-use overlay_ingest::Disk;
 use overlay_node::check_not_running;
 use overlay_runtime::state_dir;
+use overlay_storage::Disk;
 use serde_json::{Value, json};
 
 use crate::cli::arguments::{NodeArgs, OverrideArgs};

@@ -13,7 +13,7 @@ use overlay_core::table::{ColumnDef, ColumnRole, TableDefinition, TableSchema, d
 use overlay_engine::exchange::coverage::PartitionOutcome;
 use overlay_engine::message::ScanPath;
 use overlay_engine::storage::store::MemoryPartition;
-use overlay_ingest::Layout;
+use overlay_storage::Layout;
 
 use super::scan_paths::SingleNodeFixture;
 use crate::membership::simulation::seeds;

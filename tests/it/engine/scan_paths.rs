@@ -28,12 +28,12 @@ use overlay_engine::storage::disk_partition::PartitionOnDisk;
 use overlay_engine::storage::store::{MemoryPartition, Store};
 use overlay_ingest::airnow::generate::{GenerateOptions, generate};
 use overlay_ingest::run::{RunOptions, run};
-use overlay_ingest::schema::Layout;
-use overlay_ingest::{Cache, Dataset, Partition, batch_stats, parse_date, progress};
+use overlay_ingest::{Dataset, parse_date, progress};
 use overlay_node::query::coverage_check::verify;
 use overlay_node::rpc::peer_link::PeerLinks;
 use overlay_scheduler::cancellation::CancelToken;
 use overlay_scheduler::executor::InlinePool;
+use overlay_storage::{Cache, Layout, Partition, batch_stats};
 
 use crate::support::random_cluster::FixedClusterView;
 use crate::support::stored_table::format_rows;

@@ -10,7 +10,7 @@ use overlay_core::table::{ColumnDef, ColumnRole, TableDefinition};
 use overlay_engine::message::ScanPath;
 use overlay_engine::planning::session::Engine;
 use overlay_ingest::airnow::generate::{GenerateOptions, generate};
-use overlay_ingest::schema::Layout;
+use overlay_storage::Layout;
 
 use super::scan_paths::{IngestedDataset, SingleNodeFixture};
 use super::stages::{check_against_reference, explain};

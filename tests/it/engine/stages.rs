@@ -10,7 +10,7 @@ use overlay_core::TableSchema;
 use overlay_core::table::{ColumnDef, ColumnRole, TableDefinition};
 use overlay_engine::message::ScanPath;
 use overlay_ingest::airnow::generate::{GenerateOptions, generate};
-use overlay_ingest::schema::Layout;
+use overlay_storage::Layout;
 use serde_json::json;
 
 use crate::engine::scan_paths::{IngestedDataset, SingleNodeFixture};

@@ -420,7 +420,7 @@ async fn node_with_exhausted_incarnation_fails_to_start() {
         &config,
         overlay_node::fingerprint(&config),
         &"A".into(),
-        &overlay_ingest::Disk::default(),
+        &overlay_storage::Disk::default(),
     );
     state.expect("the state directory opens").set_incarnation(MAX).expect("the write succeeds");
     let mut cluster = cluster;

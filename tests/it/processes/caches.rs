@@ -5,9 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 
 use overlay_core::DateRange;
+use overlay_ingest::Dataset;
 use overlay_ingest::progress::NoProgress;
 use overlay_ingest::run::{RunOptions, run};
-use overlay_ingest::{Cache, Dataset, LAYOUT_VERSION, Layout};
+use overlay_storage::{Cache, LAYOUT_VERSION, Layout};
 use serde_json::{Value, json};
 
 use crate::support::csv_text;

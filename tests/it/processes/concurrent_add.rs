@@ -3,10 +3,11 @@
 use std::time::Instant;
 
 use overlay_core::DateRange;
+use overlay_ingest::Dataset;
 use overlay_ingest::airnow::generate::{GenerateOptions, generate};
 use overlay_ingest::progress::NoProgress;
 use overlay_ingest::run::{RunOptions, run};
-use overlay_ingest::{Dataset, Layout};
+use overlay_storage::Layout;
 use rustix::process::Signal;
 use serde_json::{Value, json};
 

@@ -99,7 +99,7 @@ fn up_fails_if_a_node_dies_while_loading() {
     assert!(Command::new("mkfifo").arg(&partition).status().unwrap().success());
     // The loader checks the file size first, so record the pipe's size of 0. An empty digest marks the manifest as
     // edited by hand.
-    let path = sandbox.path("cache").join(overlay_ingest::manifest::FILE_NAME);
+    let path = sandbox.path("cache").join(overlay_storage::manifest::FILE_NAME);
     let mut manifest: Value = serde_json::from_slice(&std::fs::read(&path).unwrap()).unwrap();
     manifest["digest"] = json!("");
     manifest["partitions"][0]["file_bytes"] = json!(0);

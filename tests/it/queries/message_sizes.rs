@@ -7,7 +7,7 @@ use std::path::Path;
 
 use fastrand::Rng;
 use futures::StreamExt;
-use overlay_ingest::Layout;
+use overlay_storage::Layout;
 use serde_json::json;
 use tonic::client::Grpc;
 use tonic::codegen::http::uri::PathAndQuery;

@@ -11,8 +11,9 @@ use overlay_core::api::request::QuerySpec;
 use overlay_core::{NodeId, NodeInstance};
 use overlay_engine::exchange::scan_relay::RemoteScan;
 use overlay_engine::message::{ScanMessage, ScanRequest, ZonePayload, ZoneScan};
-use overlay_ingest::{Layout, observations};
+use overlay_ingest::observations;
 use overlay_node::rpc::peer_link::{PeerLink, PeerLinks};
+use overlay_storage::Layout;
 use overlay_transport::connector::Tcp;
 use serde_json::json;
 

@@ -13,9 +13,10 @@ use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 
 use overlay_core::DateRange;
+use overlay_ingest::Dataset;
 use overlay_ingest::progress::NoProgress;
 use overlay_ingest::run::{RunOptions, run};
-use overlay_ingest::{Dataset, Layout, Manifest};
+use overlay_storage::{Layout, Manifest};
 use serde_json::{Value, json};
 
 use crate::support::csv_text::{self, CONCENTRATION, PARAMETER, concentration};

@@ -16,7 +16,8 @@ use arrow::datatypes::{DataType, Int32Type, IntervalMonthDayNano, TimeUnit};
 use arrow::util::display::{ArrayFormatter, FormatOptions};
 use fastrand::Rng;
 use overlay_core::{Date, PartitionId};
-use overlay_ingest::{Partition, batch_stats, observations};
+use overlay_ingest::observations;
+use overlay_storage::{Partition, batch_stats};
 
 use super::scope::{ColumnNames, EXTRA_COLUMNS, Kind, OBSERVATION_COLUMNS};
 use crate::support::random_table::TableDraft;

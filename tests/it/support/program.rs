@@ -12,11 +12,12 @@ use std::time::{Duration, Instant};
 
 use overlay_config::Config;
 use overlay_core::{DateRange, NodeId};
+use overlay_ingest::Dataset;
 use overlay_ingest::airnow::generate::{GenerateOptions, generate};
 use overlay_ingest::progress::NoProgress;
 use overlay_ingest::run::{RunOptions, run};
-use overlay_ingest::{Dataset, Layout};
 use overlay_runtime::state_dir::{is_locked, local_address, local_pid};
+use overlay_storage::Layout;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 use tempfile::TempDir;

@@ -12,8 +12,8 @@ use overlay_core::TableSchema;
 use overlay_core::pinned_table::{PinnedPartition, PinnedTable};
 use overlay_engine::storage::disk_partition::PartitionOnDisk;
 use overlay_engine::storage::store::{MemoryPartition, Store};
-use overlay_ingest::rows::sort_rows;
-use overlay_ingest::{Cache, CacheBuilder, Layout, Partition, PartitionReplica};
+use overlay_storage::rows::sort_rows;
+use overlay_storage::{Cache, CacheBuilder, Layout, Partition, PartitionReplica};
 use tempfile::TempDir;
 
 use super::random_table::{RandomTable, range_starts};

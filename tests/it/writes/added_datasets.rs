@@ -11,8 +11,9 @@ use overlay_client::Client;
 use overlay_client::datasets::{UploadCount, new_change_id};
 use overlay_cluster::datasets::DatasetEntry;
 use overlay_core::api::failure::Failure;
+use overlay_ingest::Dataset;
 use overlay_ingest::airnow::generate::{GenerateOptions, generate};
-use overlay_ingest::{Cache, Dataset, PartitionReplica};
+use overlay_storage::{Cache, PartitionReplica};
 use overlay_transport::services::{AddOutcome, DatasetAddition, DatasetEdit, UploadFragment};
 use serde_json::json;
 

@@ -10,7 +10,7 @@ use overlay_client::datasets::UploadCount;
 use overlay_cluster::datasets::ChangeId;
 use overlay_core::row_counts::RowCounts;
 use overlay_core::table::{ColumnDef, ColumnRole, TableDefinition, TableSchema};
-use overlay_ingest::Layout;
+use overlay_storage::Layout;
 
 use super::simulated_table::addition;
 use crate::support::client::sql;

@@ -11,7 +11,7 @@ use overlay_client::Client;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::FailureKind;
 use overlay_core::api::request::QuerySpec;
-use overlay_ingest::Layout;
+use overlay_storage::Layout;
 use serde_json::json;
 
 use crate::support::client::{collect_result, range, sql};

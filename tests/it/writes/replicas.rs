@@ -10,8 +10,8 @@ use std::sync::Arc;
 
 use overlay_core::PartitionId;
 use overlay_core::api::response::QueryState;
-use overlay_ingest::Cache;
 use overlay_node::rpc::peer_link::PeerLink;
+use overlay_storage::Cache;
 use overlay_transport::connector::Tcp;
 use serde_json::{Value, json};
 

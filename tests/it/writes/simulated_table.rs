@@ -9,7 +9,7 @@ use arrow::array::{Int32Array, RecordBatch};
 use fastrand::Rng;
 use overlay_cluster::datasets::ChangeId;
 use overlay_core::Date;
-use overlay_ingest::{Cache, Layout};
+use overlay_storage::{Cache, Layout};
 use overlay_transport::services::DatasetAddition;
 use parking_lot::Mutex;
 

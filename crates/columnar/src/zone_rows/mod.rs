@@ -302,7 +302,8 @@ mod tests {
     use overlay_core::observations;
     use overlay_core::table::{ColumnRole, TableDefinition};
     use overlay_ingest::airnow::generate::{GenerateOptions, generate};
-    use overlay_ingest::{Dataset, Layout, parse_date};
+    use overlay_ingest::{Dataset, parse_date};
+    use overlay_storage::Layout;
 
     use super::*;
     use crate::encoding::row_block::RowBlock;

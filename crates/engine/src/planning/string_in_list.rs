@@ -14,11 +14,11 @@ use datafusion::common::ScalarValue;
 use datafusion::logical_expr::Operator;
 use datafusion::physical_expr::expressions::{BinaryExpr, CastExpr, Column, Literal, in_list, lit};
 use datafusion::physical_expr::{PhysicalExpr, ScalarFunctionExpr};
+use overlay_core::pinned_table::PinnedPartition;
 use overlay_core::stats::ColumnStats;
 use overlay_sql::walk::Walk;
 
 use crate::scan::predicate::project_expr;
-use overlay_core::pinned_table::PinnedPartition;
 
 /// Returns an IN list that is equivalent to `condition` within `partitions`. Returns `None` for other kinds of
 /// condition, or if no string matches.

@@ -92,7 +92,7 @@ impl ScanJobs {
         let (mut outcomes, earlier_cpu) = match scanned {
             Ok(scanned) => scanned,
             Err(error) => {
-                if error.downcast_ref().is_some_and(overlay_ingest::Error::is_corruption) {
+                if error.downcast_ref().is_some_and(overlay_storage::Error::is_corruption) {
                     file.on_disk.mark_corrupt();
                 }
                 let first = file.zones.first().copied().unwrap_or(0);

@@ -13,8 +13,8 @@ use std::sync::{Arc, OnceLock};
 use arrow::array::{Array, AsArray};
 use overlay_columnar::ordered;
 use overlay_core::{PartitionId, TableSchema};
-use overlay_ingest::partition_file::ZoneBounds;
-use overlay_ingest::{Cache, Error, PartitionFile};
+use overlay_storage::partition_file::ZoneBounds;
+use overlay_storage::{Cache, Error, PartitionFile};
 
 use super::cache_metrics::{CacheMetrics, LookupCounters};
 

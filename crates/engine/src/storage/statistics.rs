@@ -12,7 +12,7 @@ use datafusion::common::pruning::PruningStatistics;
 use datafusion::common::{Column, ScalarValue};
 use overlay_columnar::ordered;
 use overlay_core::stats::{Bounds, ColumnStats, PartitionStats};
-use overlay_ingest::PartitionFile;
+use overlay_storage::PartitionFile;
 
 use super::zone::Zone;
 use super::zone_index::{Bounds as ZoneBounds, ZoneIndex};

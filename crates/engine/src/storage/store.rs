@@ -12,7 +12,7 @@ use overlay_columnar::zone_rows::ZoneRows;
 use overlay_core::lengths::to_u32;
 use overlay_core::stats::PartitionStats;
 use overlay_core::{PartitionId, TableSchema};
-use overlay_ingest::Partition;
+use overlay_storage::Partition;
 use parking_lot::RwLock;
 
 use super::disk_partition::{FooterBudget, PartitionOnDisk};

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use arrow::array::{AsArray, Int32Array, StringArray, TimestampSecondArray};
 use arrow::datatypes::{DataType, Int32Type};
 use overlay_core::table::{Granularity, dictionary_type};
-use overlay_ingest::PARTITION_ROWS_MAX;
+use overlay_storage::PARTITION_ROWS_MAX;
 
 use super::*;
 

@@ -17,16 +17,16 @@ use overlay_cluster::datasets::DatasetCatalog;
 use overlay_cluster::routing::{Announcements, Placement};
 use overlay_core::{NodeId, PartitionId};
 use overlay_engine::storage::store::Store;
-use overlay_ingest::ReplicaStore;
+use overlay_membership::Membership;
+use overlay_runtime::environment::Threads;
+use overlay_runtime::memory_account::release_freed_memory;
+use overlay_runtime::periodic;
+use overlay_storage::ReplicaStore;
 use tokio::time::Instant;
 
 use super::local_datasets::HostData;
 use super::served_partitions;
 use super::uploads::Uploads;
-use overlay_membership::Membership;
-use overlay_runtime::environment::Threads;
-use overlay_runtime::memory_account::release_freed_memory;
-use overlay_runtime::periodic;
 
 const PASS_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a partition is still served after the catalog has dropped it, for reads that began earlier.

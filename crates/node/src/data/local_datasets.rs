@@ -7,7 +7,7 @@ use overlay_cluster::routing::inventory::{DatasetId, KnownPartition};
 use overlay_config::{Config, DatasetConfig};
 use overlay_core::{DateRange, PartitionId};
 use overlay_engine::storage::disk_partition::PartitionOnDisk;
-use overlay_ingest::{Error, PartitionReplica, ReplicaStore};
+use overlay_storage::{Error, PartitionReplica, ReplicaStore};
 
 use super::local_partitions::LocalDataset;
 use super::read_partitions::PartitionFiles;

@@ -20,9 +20,9 @@ use std::time::SystemTime;
 
 use overlay_core::partition_id::DAY_BYTES_MAX;
 use overlay_core::{DateRange, PartitionId};
-use overlay_ingest::manifest::FILE_NAME;
-use overlay_ingest::schema::Layout;
-use overlay_ingest::{Cache, Dataset, Error, Partition, PartitionReplica, identify_date, parse_date};
+use overlay_ingest::{Dataset, encode_date, identify_date, parse_date};
+use overlay_storage::manifest::FILE_NAME;
+use overlay_storage::{Cache, Error, Layout, Partition, PartitionReplica};
 use parking_lot::{Mutex, RwLock};
 use rayon::prelude::*;
 
@@ -234,7 +234,7 @@ impl LocalSnapshot {
                 entry.map(|entry| PartitionReplica::from_cache(cache, entry)).transpose()
             }
             RowSource::Csv { dataset, .. } if self.csv_file_counts.contains_key(id) => {
-                let replica = PartitionReplica::from_csv(dataset, id.date)?;
+                let replica = encode_date(dataset, id.date)?;
                 if replica.id() == *id { Ok(Some(replica)) } else { Err(Error::FilesChanged { date: id.date }) }
             }
             RowSource::Csv { .. } | RowSource::Absent => Ok(None),

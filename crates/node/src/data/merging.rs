@@ -16,9 +16,9 @@ use overlay_core::plural::{agree, plural};
 use overlay_core::row_counts::RowCounts;
 use overlay_core::upsert::UnstatedColumns;
 use overlay_core::{Date, PartitionId, TableSchema};
-use overlay_ingest::merge::{self, Merge, MergedPartition};
-use overlay_ingest::widening::widen;
-use overlay_ingest::{PARTITION_BYTES_MAX, PARTITION_ROWS_MAX, PartitionReplica};
+use overlay_storage::merge::{self, Merge, MergedPartition};
+use overlay_storage::widening::widen;
+use overlay_storage::{PARTITION_BYTES_MAX, PARTITION_ROWS_MAX, PartitionReplica};
 use overlay_transport::principal::Principal;
 use overlay_transport::services::DatasetAddition;
 use parking_lot::Mutex;
@@ -440,7 +440,7 @@ impl DatasetWriter {
         &self,
         merging: &Merging<'_>,
         incoming: &DatasetPartition,
-        step: impl FnOnce() -> Result<T, overlay_ingest::Error> + Send + 'static,
+        step: impl FnOnce() -> Result<T, overlay_storage::Error> + Send + 'static,
     ) -> Result<T, Failure> {
         let work = self.exchange.threads.run_blocking(step);
         let outcome = self

@@ -20,6 +20,9 @@ use overlay_cluster::routing::announcements::NodeState;
 use overlay_cluster::routing::placement::Placement;
 use overlay_core::PartitionId;
 use overlay_engine::storage::store::{PartitionStorage, Store};
+use overlay_membership::Membership;
+use overlay_runtime::memory_account::release_freed_memory;
+use overlay_runtime::periodic;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -30,9 +33,6 @@ use super::reload::DatasetReloader;
 use super::replicas::{ObtainError, ReplicaExchange, quarantine};
 use super::served_partitions;
 use super::source::estimate_memory_bytes;
-use overlay_membership::Membership;
-use overlay_runtime::memory_account::release_freed_memory;
-use overlay_runtime::periodic;
 
 /// The interval between checks for a newer cache.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -291,7 +291,7 @@ impl Loader {
         partitions: Vec<PartitionId>,
         files: Arc<impl PartitionFiles + Send + 'static>,
         bytes_max: u64,
-    ) -> Result<BTreeMap<PartitionId, overlay_ingest::Error>, LoadError> {
+    ) -> Result<BTreeMap<PartitionId, overlay_storage::Error>, LoadError> {
         let groups = serve_from_disk(&self.store, &*files, &partitions, LOAD_ROWS);
         if groups.is_empty() {
             return self.load_now(partitions, files, bytes_max).await;
@@ -329,7 +329,7 @@ impl Loader {
         partitions: Vec<PartitionId>,
         files: SharedFiles,
         bytes_max: u64,
-    ) -> Result<BTreeMap<PartitionId, overlay_ingest::Error>, LoadError> {
+    ) -> Result<BTreeMap<PartitionId, overlay_storage::Error>, LoadError> {
         if partitions.is_empty() {
             return Ok(BTreeMap::new());
         }

@@ -9,9 +9,8 @@ use overlay_core::PartitionId;
 use overlay_core::stats::PartitionStats;
 use overlay_engine::storage::disk_partition::PartitionOnDisk;
 use overlay_engine::storage::store::{MemoryPartition, Store};
-use overlay_ingest::{Partition, ReplicaStore};
-
 use overlay_runtime::threads::init_scan_thread;
+use overlay_storage::{Partition, ReplicaStore};
 
 /// The most values (rows times columns) and partitions that are encoded together. A larger group shares more, but is
 /// held in full before it is charged to the memory limit: about 60 MB per thread for air-quality data.
@@ -24,7 +23,7 @@ pub(crate) trait PartitionFiles: Sync {
     fn on_disk(&self, id: &PartitionId) -> Option<PartitionOnDisk>;
 
     /// Loads a partition's rows. Returns `None` if this source does not have it.
-    fn load(&self, id: &PartitionId) -> Result<Option<Partition>, overlay_ingest::Error>;
+    fn load(&self, id: &PartitionId) -> Result<Option<Partition>, overlay_storage::Error>;
 }
 
 impl PartitionFiles for ReplicaStore {
@@ -32,7 +31,7 @@ impl PartitionFiles for ReplicaStore {
         PartitionOnDisk::new(&self.get(id)?, *id)
     }
 
-    fn load(&self, id: &PartitionId) -> Result<Option<Partition>, overlay_ingest::Error> {
+    fn load(&self, id: &PartitionId) -> Result<Option<Partition>, overlay_storage::Error> {
         let Some(cache) = self.get(id) else { return Ok(None) };
         cache.manifest().partition(id.date).map(|entry| cache.load(entry)).transpose()
     }
@@ -42,7 +41,7 @@ impl PartitionFiles for ReplicaStore {
 #[derive(Debug, thiserror::Error)]
 pub enum LoadError {
     #[error(transparent)]
-    Data(#[from] overlay_ingest::Error),
+    Data(#[from] overlay_storage::Error),
     /// The partitions do not fit in memory. Occurs only without a Parquet cache.
     #[error("the partitions placed on this node need about {needed} bytes of memory, but data_bytes_max is {max}")]
     TooLarge { needed: u64, max: u64 },
@@ -56,7 +55,7 @@ pub(crate) struct LoadOutcome {
     /// The statistics of the partitions that were read.
     pub stats: BTreeMap<PartitionId, PartitionStats>,
     /// The partitions that are unreadable or whose CSV files have changed. They are not in the store.
-    pub failed: BTreeMap<PartitionId, overlay_ingest::Error>,
+    pub failed: BTreeMap<PartitionId, overlay_storage::Error>,
 }
 
 /// Registers the partitions to be scanned from their files, so that they can be served before they are loaded. Returns
@@ -170,7 +169,7 @@ fn group<'a>(files: &dyn PartitionFiles, ids: &'a [PartitionId], thread_count: u
 }
 
 /// The statistics of partitions, or the reasons why they could not be read.
-type ReadResults = Vec<(PartitionId, Result<PartitionStats, overlay_ingest::Error>)>;
+type ReadResults = Vec<(PartitionId, Result<PartitionStats, overlay_storage::Error>)>;
 
 /// Reads and encodes a group of partitions. Also returns the errors of those that are unreadable.
 ///

@@ -20,6 +20,9 @@ use overlay_cluster::routing::DatasetId;
 use overlay_cluster::routing::placement::Placement;
 use overlay_core::{Date, NodeId, PartitionId};
 use overlay_engine::storage::store::Store;
+use overlay_membership::Membership;
+use overlay_runtime::environment::Threads;
+use overlay_runtime::memory_account::release_freed_memory;
 use tokio::time::Instant;
 
 use super::local_datasets::HostData;
@@ -27,9 +30,6 @@ use super::local_partitions::{LocalDataset, NewerSnapshot};
 use super::read_partitions::{LoadError, load_partitions};
 use super::served_partitions;
 use super::source::ROW_BYTES_MAX;
-use overlay_membership::Membership;
-use overlay_runtime::environment::Threads;
-use overlay_runtime::memory_account::release_freed_memory;
 
 /// How long a replaced partition is retained for queries that were planned earlier. With sequential forwarding, a query
 /// may reach this node long after it was planned. A longer time helps such queries, but uses memory for longer.

@@ -10,8 +10,9 @@ use overlay_config::DatasetConfig;
 use overlay_core::partition_id::DAY_BYTES_MAX;
 use overlay_core::stats::PartitionStats;
 use overlay_core::{Date, DateRange, PartitionId};
-use overlay_ingest::manifest::FILE_NAME;
-use overlay_ingest::{Cache, Dataset, Error};
+use overlay_ingest::Dataset;
+use overlay_storage::manifest::FILE_NAME;
+use overlay_storage::{Cache, Error};
 
 /// The maximum size of a row in memory: 5 columns of 8 bytes, 6 dictionary keys of 4 bytes, and 3 bytes of small
 /// integers. If a site's rows are contiguous and have few distinct values, a row takes about an eighth of this; see
@@ -120,7 +121,7 @@ impl RowSource {
                 Ok(RowSource::Csv { dataset, is_fallback: false })
             }
             (Ok(dataset), Some(cache)) if has_dates(&dataset) || !cache_has_dates(&cache) => {
-                cache.manifest().check_fresh(&dataset, range)?;
+                dataset.check_fresh(cache.manifest(), range)?;
                 Ok(RowSource::Cache { cache: Arc::new(cache), is_verified: true })
             }
             (_, Some(cache)) => Ok(RowSource::Cache { cache: Arc::new(cache), is_verified: false }),

@@ -13,7 +13,10 @@ use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
 use overlay_core::partition_id::DAY_BYTES_MAX;
 use overlay_core::{PartitionId, TableSchema, Team};
-use overlay_ingest::{Disk, Error, PartitionEntry, PartitionReplica, ReplicaManifest, ReplicaStore};
+use overlay_membership::Membership;
+use overlay_runtime::environment::Threads;
+use overlay_runtime::state_disk::StateDisk;
+use overlay_storage::{Disk, Error, PartitionEntry, PartitionReplica, ReplicaManifest, ReplicaStore};
 use overlay_transport::services::UploadFragment;
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -21,9 +24,6 @@ use tokio::time::Instant;
 use super::local_datasets::HostData;
 use super::replicas::{open_store, read_replica};
 use crate::billing::Billing;
-use overlay_membership::Membership;
-use overlay_runtime::environment::Threads;
-use overlay_runtime::state_disk::StateDisk;
 
 /// How long an incomplete upload waits for its next fragment.
 const FRAGMENT_TIMEOUT: Duration = Duration::from_secs(60);

@@ -30,6 +30,11 @@ use overlay_core::api::reason::Reason;
 use overlay_core::lengths::to_u32;
 use overlay_core::plural::{agree, plural};
 use overlay_core::{Date, NodeId, PartitionId};
+use overlay_membership::catalog_snapshot::CatalogSnapshot;
+use overlay_membership::context::{CONFIRMATION_TIMEOUT, NodeContext};
+use overlay_membership::manifest::Manifest;
+use overlay_membership::{AGREEMENT_TIMEOUT, Membership};
+use overlay_runtime::periodic;
 use overlay_sql::policy;
 use overlay_transport::principal::Principal;
 use overlay_transport::services::{
@@ -45,11 +50,6 @@ use super::resolution::FailedMerge;
 use super::retention::LastPasses;
 use super::uploads;
 use crate::billing::Billing;
-use overlay_membership::catalog_snapshot::CatalogSnapshot;
-use overlay_membership::context::{CONFIRMATION_TIMEOUT, NodeContext};
-use overlay_membership::manifest::Manifest;
-use overlay_membership::{AGREEMENT_TIMEOUT, Membership};
-use overlay_runtime::periodic;
 
 /// How long replication may continue without completing another partition.
 const REPLICATION_STALL_TIMEOUT: Duration = Duration::from_secs(30);

@@ -10,11 +10,11 @@ use std::{fs, io};
 
 use overlay_config::Config;
 use overlay_core::{NodeId, PartitionId};
-use overlay_ingest::{Disk, ReplicaStore};
+use overlay_runtime::state_dir::StateDir;
+use overlay_storage::{Disk, ReplicaStore};
 
 use crate::data::replicas::{log_deletion, read_replica};
 use crate::fingerprint;
-use overlay_runtime::state_dir::StateDir;
 
 /// The subdirectory of the state directory that holds the directories of removed nodes.
 const ARCHIVE_DIR: &str = "removed";

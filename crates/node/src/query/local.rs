@@ -29,18 +29,18 @@ use overlay_engine::message::{ScanMessage, ScanPath, ScanRequest};
 use overlay_engine::planning::plan_cache::RowSelection;
 use overlay_engine::planning::session::Engine;
 use overlay_engine::storage::store::{MemoryPartition, Store};
-use overlay_ingest::Cache;
+use overlay_membership::unassigned_days::{UnassignedDay, UnassignedDaySet};
+use overlay_runtime::version::PROTOCOL_VERSION;
 use overlay_scheduler::cancellation::CancelToken;
 use overlay_scheduler::cpu_pool::CpuPool;
 use overlay_scheduler::executor::Clock;
+use overlay_storage::Cache;
 use rayon::prelude::*;
 
 use super::coverage_check::verify;
 use super::failure::{execution_failure, plan_failure};
 use crate::NodeError;
 use crate::data::local_partitions::LocalDataset;
-use overlay_membership::unassigned_days::{UnassignedDay, UnassignedDaySet};
-use overlay_runtime::version::PROTOCOL_VERSION;
 
 /// A query engine over the data of all configured teams, loaded into this process.
 pub struct LocalQueryEngine {
@@ -112,7 +112,7 @@ impl LocalQueryEngine {
     }
 
     /// Loads the partitions of a cache as another table.
-    pub fn add_table(&mut self, name: &str, cache: &Cache) -> Result<(), overlay_ingest::Error> {
+    pub fn add_table(&mut self, name: &str, cache: &Cache) -> Result<(), overlay_storage::Error> {
         let load_partition = |entry| {
             let partition = cache.load(entry)?;
             self.relay.store.insert(MemoryPartition::new(&partition));
@@ -120,7 +120,7 @@ impl LocalQueryEngine {
         };
         let manifest = cache.manifest();
         let partitions =
-            manifest.partitions.par_iter().map(load_partition).collect::<Result<_, overlay_ingest::Error>>()?;
+            manifest.partitions.par_iter().map(load_partition).collect::<Result<_, overlay_storage::Error>>()?;
         Arc::make_mut(&mut self.tables).push(PinnedTable::new(name, manifest.schema.clone(), partitions, []));
         Ok(())
     }
@@ -212,7 +212,7 @@ impl LocalQueryEngine {
 }
 
 /// Loads all partitions of a range into the store.
-fn load_all_partitions(data: &LocalDataset, store: &Store) -> Result<Vec<PinnedPartition>, overlay_ingest::Error> {
+fn load_all_partitions(data: &LocalDataset, store: &Store) -> Result<Vec<PinnedPartition>, overlay_storage::Error> {
     let load_partition = |entry: &KnownPartition| {
         let Some(partition) = data.load(&entry.id)? else { return Ok(None) };
         store.insert(MemoryPartition::new(&partition));

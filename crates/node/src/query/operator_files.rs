@@ -153,7 +153,7 @@ mod tests {
     use std::path::Path;
 
     use futures::TryStreamExt;
-    use overlay_ingest::disk::{Disk, FileChange};
+    use overlay_storage::disk::{Disk, FileChange};
     use tokio::runtime::Handle;
 
     use super::*;

@@ -30,6 +30,9 @@ use overlay_engine::message::ScanPath;
 use overlay_engine::planning::plan_cache::RowSelection;
 use overlay_engine::planning::query_plan::QueryPlan;
 use overlay_engine::planning::session::{Engine, PlanError, catch_panic};
+use overlay_membership::catalog_snapshot::CatalogSnapshot;
+use overlay_membership::context::NodeContext;
+use overlay_membership::{AGREEMENT_TIMEOUT, STARTUP_GRACE};
 use overlay_scheduler::cancellation::{CancelReason, CancelToken};
 use overlay_scheduler::share::Share;
 use parking_lot::Mutex;
@@ -39,9 +42,6 @@ use super::membership_view::MembershipView;
 use super::mesh::StagedPlan;
 use super::operator_files::OperatorFiles;
 use crate::billing::Billing;
-use overlay_membership::catalog_snapshot::CatalogSnapshot;
-use overlay_membership::context::NodeContext;
-use overlay_membership::{AGREEMENT_TIMEOUT, STARTUP_GRACE};
 
 /// The maximum time that a query waits for the cluster to settle. Nodes check for new data every second. A longer wait
 /// tolerates slower disks, but delays the error for a conflict that needs an operator.

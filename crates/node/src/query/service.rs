@@ -23,6 +23,7 @@ use overlay_core::api::response::{QueryHandle, QueryState, QueryStatus, ResultHe
 use overlay_core::api::snapshot::{Strategies, StrategyChange};
 use overlay_core::{TableSchema, Team};
 use overlay_delivery::SpillReadCache;
+use overlay_membership::context::NodeContext;
 use overlay_scheduler::chunking;
 use overlay_scheduler::executor::ScanPool;
 use overlay_scheduler::fairness::{self, Cost, Flow, Share};
@@ -35,7 +36,6 @@ use tokio::task::JoinSet;
 
 use super::runner::QueryRunner;
 use crate::results::query_registry::{ChunkLookup, ReadyChunks};
-use overlay_membership::context::NodeContext;
 
 /// How often a waiting reader marks its query as active. Well below `idle_s`.
 const TOUCH_INTERVAL: Duration = Duration::from_secs(2);

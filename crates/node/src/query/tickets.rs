@@ -17,13 +17,13 @@ use overlay_core::pinned_table::{PinnedPartition, PinnedTable};
 use overlay_core::{NodeId, PartitionId, TableSchema, Team};
 use overlay_engine::exchange::leaf_reader::QueryContext;
 use overlay_frontend::direct_read::{Endpoint, endpoints_to_batch};
+use overlay_host::os;
+use overlay_membership::context::NodeContext;
 use overlay_sql::table_references::TableReferences;
 use overlay_transport::cluster_key::ClusterKey;
 use serde::{Deserialize, Serialize};
 
 use super::planner::ReadyPlan;
-use overlay_host::os;
-use overlay_membership::context::NodeContext;
 
 /// How long a ticket is valid, and how long one read may take. Engines read lazily and repeat failed tasks.
 pub const TICKET_LIFETIME: Duration = Duration::from_secs(3600);

@@ -18,12 +18,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use overlay_core::api::query_id::QueryId;
 use overlay_core::api::reason::Reason;
 use overlay_delivery::spill::{SpillBudget, SpillFile, SpillRows, SpilledBatch};
-use overlay_ingest::disk::{Disk, FileChange};
-use tokio::runtime::Handle;
-use tokio::sync::Mutex;
-
 use overlay_host::os;
 use overlay_runtime::state_dir::StateError;
+use overlay_storage::disk::{Disk, FileChange};
+use tokio::runtime::Handle;
+use tokio::sync::Mutex;
 
 /// The size at which a new file is started.
 const FILE_BYTES_MAX: u64 = 64 << 20;

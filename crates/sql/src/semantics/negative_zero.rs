@@ -1,7 +1,7 @@
 //! Ensures that no value in a query is -0.0 or a negative NaN.
 //!
 //! In SQL, -0.0 equals 0. DataFusion 55 respects this only in comparisons; NULLIF, IN, CASE, `count(DISTINCT)`, ORDER
-//! BY and joins treat the two as different. `overlay_ingest::rows` never stores -0.0, so it can only be computed, as by
+//! BY and joins treat the two as different. `overlay_storage::rows` never stores -0.0, so it can only be computed, as by
 //! `ceil(-0.4)` or `-1 * 0.0`. This rewrite normalizes the result of each outermost arithmetic expression.
 //!
 //! In PostgreSQL, NaN is greater than every number. On x86, an invalid operation such as the difference of two

@@ -26,9 +26,9 @@ use std::path::Path;
 use fastrand::Rng;
 use overlay_core::Date;
 use overlay_core::aqi::{Pollutant, Standard};
+use overlay_storage::Error;
 
 use crate::airnow::csv_export::CsvExporter;
-use crate::error::Error;
 use crate::progress::{NoProgress, Progress};
 use site::{Hour, Region, Site};
 

@@ -13,8 +13,9 @@ use overlay_core::api::response::UnassignedDays;
 use overlay_core::plural::plural;
 use overlay_core::{TableSchema, observations};
 use overlay_export::delta::DeltaTable;
-use overlay_ingest::rows::concat_rows;
-use overlay_ingest::{CacheBuilder, CsvExporter, Error, PartitionReplica};
+use overlay_ingest::CsvExporter;
+use overlay_storage::rows::concat_rows;
+use overlay_storage::{CacheBuilder, Error, PartitionReplica};
 
 use super::{fetch_entry, to_cli_error};
 use crate::cli::error::{CliError, Exit};

@@ -11,10 +11,11 @@ use overlay_client::Client;
 use overlay_core::api::status::{NodeStatus, PartitionStatus};
 use overlay_core::{Date, DateRange, NodeId};
 use overlay_host::os;
+use overlay_ingest::Dataset;
 use overlay_ingest::airnow::generate::{GenerateOptions, GeneratedSize, generate};
 use overlay_ingest::progress::NoProgress;
 use overlay_ingest::run::{RunOptions, run};
-use overlay_ingest::{Dataset, Layout};
+use overlay_storage::Layout;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
@@ -315,7 +316,7 @@ impl Drop for Sandbox {
     }
 }
 
-fn generate_and_ingest(directory: &Path, days: u32, seed: u64) -> Result<DemoData, overlay_ingest::Error> {
+fn generate_and_ingest(directory: &Path, days: u32, seed: u64) -> Result<DemoData, overlay_storage::Error> {
     let root = directory.join(DATASET);
     let options = GenerateOptions { days, sites: SITES, seed, from: first_day(days), ..GenerateOptions::default() };
     let generated = generate(&root, &options)?;

@@ -3,9 +3,9 @@
 use overlay_config::{Config, DatasetConfig};
 use overlay_core::plural::{agree, plural};
 use overlay_core::{Date, DateRange, NodeId, Team};
-use overlay_ingest::{Cache, Error};
 use overlay_membership::unassigned_days::UnassignedDaySet;
 use overlay_node::{DataSource, LocalDates};
+use overlay_storage::{Cache, Error};
 use rayon::prelude::*;
 
 use super::finding::Finding;

@@ -7,10 +7,11 @@ use std::sync::Arc;
 
 use overlay_core::plural::plural;
 use overlay_core::{DateRange, PartitionId};
+use overlay_ingest::Dataset;
 use overlay_ingest::progress::TerminalProgress;
-use overlay_ingest::replicas::ADDED_DATASET_NAME;
 use overlay_ingest::run::{RunOptions, run as ingest};
-use overlay_ingest::{Cache, Dataset, Error, Layout};
+use overlay_storage::replicas::ADDED_DATASET_NAME;
+use overlay_storage::{Cache, Error, Layout};
 use tempfile::TempDir;
 use xxhash_rust::xxh3::xxh3_64;
 

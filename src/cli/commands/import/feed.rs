@@ -199,7 +199,7 @@ impl Feed<'_> {
         )
         .await?;
         let partitions = prepared.cache.manifest().partitions.iter().map(|entry| Ok(prepared.cache.load(entry)?.batch));
-        let batches = partitions.collect::<Result<Vec<_>, overlay_ingest::Error>>().map_err(failed)?;
+        let batches = partitions.collect::<Result<Vec<_>, overlay_storage::Error>>().map_err(failed)?;
         let rows = concat_readings(&batches).map_err(failed)?;
         // Such a file would withdraw every reading of this hour.
         if !rows["utc"].as_primitive::<TimestampSecondType>().values().iter().any(|utc| utc.div_euclid(3600) == hour) {

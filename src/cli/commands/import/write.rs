@@ -11,7 +11,7 @@ use overlay_core::plural::{agree, plural};
 use overlay_core::table::Granularity;
 use overlay_core::upsert::UnstatedColumns;
 use overlay_core::{PartitionId, TableSchema, Team, observations, readings};
-use overlay_ingest::Cache;
+use overlay_storage::Cache;
 use overlay_transport::services::{AddOutcome, DatasetAddition};
 
 use super::Import;

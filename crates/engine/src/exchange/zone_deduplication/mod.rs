@@ -23,7 +23,7 @@ use overlay_core::lengths::to_u32;
 use overlay_core::partition_id::DAY_BYTES_MAX;
 use overlay_core::plural::{agree, plural};
 use overlay_core::{NodeId, PartitionId};
-use overlay_ingest::ZONE_ROWS;
+use overlay_storage::ZONE_ROWS;
 
 use super::partition_map::PartitionMap;
 use crate::message::{ZoneAccess, ZoneResult};

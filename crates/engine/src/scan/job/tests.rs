@@ -10,10 +10,11 @@ use overlay_core::moment::Moment;
 use overlay_core::{DateRange, NodeId};
 use overlay_ingest::airnow::generate::{GenerateOptions, generate};
 use overlay_ingest::run::{RunOptions, run};
-use overlay_ingest::{Cache, Dataset, Layout, parse_date, progress};
+use overlay_ingest::{Dataset, parse_date, progress};
 use overlay_scheduler::cancellation::{CancelReason, CancelToken};
 use overlay_scheduler::executor::{InlinePool, Job, ScanPool};
 use overlay_scheduler::share::{Flow, Share};
+use overlay_storage::{Cache, Layout};
 use tempfile::TempDir;
 
 use super::super::{JOBS_PER_THREAD, Output, PART_BYTES_MAX, RowBudget};

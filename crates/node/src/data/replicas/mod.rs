@@ -14,8 +14,8 @@ mod transfer;
 use std::path::Path;
 
 use overlay_core::PartitionId;
-use overlay_ingest::{Disk, Error, PartitionReplica, ReplicaStore};
 use overlay_runtime::state_disk::StateDisk;
+use overlay_storage::{Disk, Error, PartitionReplica, ReplicaStore};
 
 pub use maintenance::maintain_replicas;
 pub use transfer::{ObtainError, ReplicaExchange, transfer_slots};

@@ -17,9 +17,11 @@ use overlay_core::api::query_id::QueryId;
 use overlay_core::api::reason::Reason;
 use overlay_core::partition_id::DAY_BYTES_MAX;
 use overlay_core::plural::plural;
-use overlay_ingest::{PartitionReplica, ReplicaManifest};
+use overlay_membership::context::NodeContext;
+use overlay_runtime::environment::Threads;
 use overlay_scheduler::cpu_pool::CpuPool;
 use overlay_scheduler::share::{Flow, Share};
+use overlay_storage::{PartitionReplica, ReplicaManifest};
 use overlay_transport::services::{FetchRequest, ReplicaFragment, ReplicaStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
@@ -27,8 +29,6 @@ use super::super::local_datasets::HostData;
 use super::super::uploads::Uploads;
 use super::quarantine;
 use crate::rpc::peer_link::PeerLinks;
-use overlay_membership::context::NodeContext;
-use overlay_runtime::environment::Threads;
 
 /// The fragment size: a few milliseconds on a fast link, and one second at 2 Mbit/s.
 const FRAGMENT_BYTES: usize = 256 << 10;
@@ -44,7 +44,7 @@ const BACKGROUND_SHARE: Share = Share { flow: Flow(None), client: 0, query: Quer
 #[derive(Debug, thiserror::Error)]
 pub enum ObtainError {
     #[error(transparent)]
-    Local(#[from] overlay_ingest::Error),
+    Local(#[from] overlay_storage::Error),
     #[error("{0}")]
     Remote(Failure),
 }

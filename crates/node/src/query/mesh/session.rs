@@ -29,6 +29,7 @@ use overlay_engine::execution::metered_memory::with_metered_pool;
 use overlay_engine::execution::scheduled_plan::{PlanScheduling, schedule_operator};
 use overlay_engine::execution::window_memory::with_window_reservation;
 use overlay_functions::string_reservations::FunctionMemory;
+use overlay_membership::context::ScanGuard;
 use overlay_scheduler::cancellation::CancelReason;
 use overlay_sql::walk::Walk;
 use parking_lot::Mutex;
@@ -46,7 +47,6 @@ use super::stages::rewrite_operators;
 use super::{Mesh, Plan, codec, with_mesh_options};
 use crate::query::failure::execution_failure;
 use crate::query::planner::scan_context;
-use overlay_membership::context::ScanGuard;
 
 /// The interval at which the Leader learns a session's costs. It charges teams equally often.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);

@@ -1,4 +1,6 @@
-//! Errors of ingest runs and cache reads. An invalid row is not an error; it is recorded in the rejects file.
+//! Errors of reading and writing caches, and of finding their source files.
+//!
+//! An invalid row is not an error; it is recorded in the rejects file.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -6,7 +8,7 @@ use std::path::{Path, PathBuf};
 use overlay_core::Date;
 use overlay_core::plural::plural;
 
-/// An error from an ingest run or from loading a partition. [`Error::hint`] suggests a remedy.
+/// An error from building, storing or loading a partition. [`Error::hint`] suggests a remedy.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error("the dataset directory {} does not exist", .0.display())]
@@ -63,7 +65,8 @@ pub enum Error {
 }
 
 impl Error {
-    pub(crate) fn io(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Error {
+    /// Returns a function that wraps the error of an attempt to `action` the file at `path`.
+    pub fn io(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Error {
         move |source| Error::Io { action, path: path.to_owned(), source }
     }
 

@@ -7,7 +7,7 @@
 //! Like every file in the directory except the partitions, its name starts with an underscore. pyarrow, Spark and other
 //! tools skip such files when they read a directory of Parquet files.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::fs;
 use std::io::ErrorKind;
 use std::ops::Range;
@@ -19,10 +19,9 @@ use overlay_core::{Date, DateRange, PartitionId, TableSchema, observations};
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::Xxh3;
 
-use crate::dataset::{Dataset, FileRejection, SourceFile};
 use crate::error::Error;
-use crate::rejects::Reason;
 use crate::schema::{LAYOUT_VERSION, Layout};
+use crate::sources::SourceEntry;
 
 /// The version of the cache's on-disk format.
 pub const FORMAT_VERSION: u32 = 2;
@@ -81,34 +80,6 @@ pub struct PartitionEntry {
     pub stats: PartitionStats,
 }
 
-/// The state of a CSV file at the time it was read.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-pub struct SourceEntry {
-    /// The path relative to the dataset's directory.
-    pub path: String,
-    pub bytes: u64,
-    pub modified_ns: i64,
-    /// The BLAKE3 digest in hexadecimal. For a rejected link, it covers the target path instead of the content.
-    pub digest: String,
-    /// The number of records, excluding blank lines: `accepted + rejected`.
-    pub rows_in: u64,
-    /// The number of accepted rows.
-    #[serde(rename = "ok")]
-    pub accepted: u64,
-    /// The number of accepted rows whose hour differs from the one in the file's name.
-    #[serde(default, skip_serializing_if = "is_zero")]
-    pub other_hour: u64,
-    pub rejected: u64,
-    /// The number of rejected rows for each reason.
-    pub reasons: BTreeMap<Reason, u64>,
-    /// The reason why the whole file was rejected, if it was.
-    #[serde(rename = "refused")]
-    pub rejection: Option<FileRejection>,
-    /// Details about a rejection that was caused by the file's content, such as the error message of a web service.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub refused_for: Option<String>,
-}
-
 /// The rejects file of the cache.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct RejectsFile {
@@ -145,7 +116,7 @@ struct ManifestHeader {
 }
 
 /// Returns the dataset name from a cache's manifest, whatever its version.
-pub(crate) fn read_dataset_name(dir: &Path) -> Option<String> {
+pub fn read_dataset_name(dir: &Path) -> Option<String> {
     let text = [FILE_NAME, LEGACY_FILE_NAME].iter().find_map(|name| fs::read(dir.join(name)).ok())?;
     serde_json::from_slice::<ManifestHeader>(&text).ok()?.dataset
 }
@@ -159,7 +130,7 @@ pub(crate) fn has_legacy_manifest(dir: &Path) -> bool {
 }
 
 /// Returns the path of a cache's manifest, under its current or older name.
-pub(crate) fn manifest_path(dir: &Path) -> PathBuf {
+pub fn manifest_path(dir: &Path) -> PathBuf {
     let current_path = dir.join(FILE_NAME);
     if current_path.exists() || !has_legacy_manifest(dir) { current_path } else { dir.join(LEGACY_FILE_NAME) }
 }
@@ -174,10 +145,6 @@ fn compute_digest(text: &[u8], stored_digest: &str) -> Option<(String, Range<usi
     hash.update(&text[..range.start]);
     hash.update(&text[range.end..]);
     Some((format!("{:016x}", hash.digest()), range))
-}
-
-pub(crate) fn is_zero(number: &u64) -> bool {
-    *number == 0
 }
 
 impl PartitionEntry {
@@ -201,16 +168,9 @@ impl PartitionEntry {
     }
 }
 
-impl SourceEntry {
-    /// Creates the entry for a file that has not been read yet.
-    pub(crate) fn new(file: &SourceFile) -> SourceEntry {
-        let SourceFile { path, bytes, modified_ns, rejection } = file.clone();
-        SourceEntry { path, bytes, modified_ns, rejection, ..SourceEntry::default() }
-    }
-}
-
 impl Manifest {
-    pub(crate) fn new(dataset: &str, layout: Layout) -> Manifest {
+    /// Creates the manifest of an empty cache of AirNow observations.
+    pub fn new(dataset: &str, layout: Layout) -> Manifest {
         Manifest {
             digest: DIGEST_PLACEHOLDER.to_owned(),
             format_version: FORMAT_VERSION,
@@ -289,7 +249,7 @@ impl Manifest {
     }
 
     /// Serializes the manifest, including its digest.
-    pub(crate) fn to_bytes(&self) -> Vec<u8> {
+    pub fn to_bytes(&self) -> Vec<u8> {
         let mut text = serde_json::to_vec_pretty(self).expect("serializing plain values to memory cannot fail");
         text.push(b'\n');
         if let Some((digest, range)) = compute_digest(&text, DIGEST_PLACEHOLDER) {
@@ -313,30 +273,6 @@ impl Manifest {
     /// Returns the entries for the days in `range`.
     pub fn partitions(&self, range: DateRange) -> impl Iterator<Item = &PartitionEntry> {
         self.partitions.iter().filter(move |entry| range.contains(entry.id.date))
-    }
-
-    /// Checks that the source files in `range` are unchanged, by name, size and modification time. Fails with
-    /// [`Error::StaleCache`] for the first file, by date and path, that differs.
-    pub fn check_fresh(&self, dataset: &Dataset, range: DateRange) -> Result<(), Error> {
-        let recorded = self.partitions(range).flat_map(|entry| &entry.sources);
-        let recorded =
-            recorded.map(|entry| (entry.path.as_str(), (entry.bytes, entry.modified_ns))).collect::<BTreeMap<_, _>>();
-        let current = dataset.dates(range).flat_map(|date| dataset.files(date));
-        let current =
-            current.map(|file| (file.path.as_str(), (file.bytes, file.modified_ns))).collect::<BTreeMap<_, _>>();
-        let difference = |path: &str| match (recorded.get(path), current.get(path)) {
-            (Some(_), None) => Some("was removed"),
-            (None, Some(_)) => Some("is new"),
-            (Some(old), Some(new)) if old.0 != new.0 => Some("has a different size"),
-            (Some(old), Some(new)) if old.1 != new.1 => Some("was modified"),
-            _ => None,
-        };
-        let mut paths: Vec<&str> = recorded.keys().chain(current.keys()).copied().collect();
-        paths.sort_unstable();
-        match paths.into_iter().find_map(|path| Some((path, difference(path)?))) {
-            Some((path, difference)) => Err(Error::StaleCache { path: path.to_owned(), difference }),
-            None => Ok(()),
-        }
     }
 
     /// Returns the names of the cache's files.

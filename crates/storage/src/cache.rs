@@ -1,4 +1,4 @@
-//! Loads partitions from a committed cache. Use [`Manifest::check_fresh`] to test whether the cache is up to date.
+//! Loads partitions from a committed cache.
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -16,9 +16,10 @@ use overlay_core::PartitionId;
 
 use crate::disk::{Disk, FileChange};
 use crate::error::Error;
-use crate::manifest::{FILE_NAME, Manifest, PartitionEntry, RejectsFile, SourceEntry, has_legacy_manifest};
+use crate::manifest::{FILE_NAME, Manifest, PartitionEntry, RejectsFile, has_legacy_manifest};
 use crate::parquet_file::encode;
 use crate::partition::Partition;
+use crate::sources::SourceEntry;
 
 const LOCK_NAME: &str = "_lock";
 /// The names of the metadata files in older caches, which had no underscore prefix.
@@ -26,7 +27,7 @@ const LEGACY_FILE_NAMES: [&str; 2] = ["manifest.json", "lock"];
 const TEMPORARY_SUFFIX: &str = ".tmp";
 
 /// Exclusive write access to a cache, across all processes. Dropping it releases the lock.
-pub(crate) struct CacheWriter {
+pub struct CacheWriter {
     dir: PathBuf,
     disk: Disk,
     /// The locked file. The operating system releases the lock when the process exits, even after a crash.
@@ -43,7 +44,7 @@ impl Drop for CacheWriter {
 
 impl CacheWriter {
     /// Creates the directory if necessary and locks it. Fails with [`Error::CacheInUse`] if another run holds the lock.
-    pub(crate) fn open(dir: &Path, disk: &Disk) -> Result<CacheWriter, Error> {
+    pub fn open(dir: &Path, disk: &Disk) -> Result<CacheWriter, Error> {
         create_dir(dir, disk)?;
         let path = dir.join(LOCK_NAME);
         let lock = disk.check_allowed(FileChange::Write, &path).and_then(|()| File::create(&path));
@@ -56,7 +57,7 @@ impl CacheWriter {
     }
 
     /// Writes a file under a temporary name. Call [`UnsyncedFile::finish`] before committing a manifest that lists it.
-    pub(crate) fn write(&self, name: &str, bytes: &[u8]) -> Result<UnsyncedFile, Error> {
+    pub fn write(&self, name: &str, bytes: &[u8]) -> Result<UnsyncedFile, Error> {
         let path = self.dir.join(name);
         let temporary = self.dir.join(format!("{name}{TEMPORARY_SUFFIX}"));
         let write = || {
@@ -70,7 +71,7 @@ impl CacheWriter {
     }
 
     /// Writes the rejects file. Writes nothing and returns `None` if `bytes` is empty.
-    pub(crate) fn write_rejects(&self, rows: u64, bytes: &[u8]) -> Result<Option<RejectsFile>, Error> {
+    pub fn write_rejects(&self, rows: u64, bytes: &[u8]) -> Result<Option<RejectsFile>, Error> {
         if bytes.is_empty() {
             return Ok(None);
         }
@@ -82,7 +83,7 @@ impl CacheWriter {
 
     /// Commits the cache by replacing its manifest. Every file that it lists must have been finished, in this run or an
     /// earlier one.
-    pub(crate) fn commit(&self, manifest: &Manifest) -> Result<(), Error> {
+    pub fn commit(&self, manifest: &Manifest) -> Result<(), Error> {
         sync_dir(&self.dir, &self.disk)?;
         let path = self.dir.join(FILE_NAME);
         self.disk.replace(&path, &manifest.to_bytes()).map_err(Error::io("write", &path))
@@ -90,7 +91,7 @@ impl CacheWriter {
 
     /// Removes files that the committed manifest does not list. Only names that this program generates are removed,
     /// because the directory may also contain the user's files.
-    pub(crate) fn sweep(&self, manifest: &Manifest) -> Result<(), Error> {
+    pub fn sweep(&self, manifest: &Manifest) -> Result<(), Error> {
         let list_error = || Error::io("list", &self.dir);
         let has_legacy = has_legacy_manifest(&self.dir);
         let listed_files = manifest.file_names();
@@ -113,7 +114,7 @@ impl CacheWriter {
 
 /// A file that still has its temporary name and may not be durable yet.
 #[must_use = "the file is not durable or visible until `finish` is called"]
-pub(crate) struct UnsyncedFile {
+pub struct UnsyncedFile {
     file: File,
     temporary: PathBuf,
     path: PathBuf,
@@ -122,7 +123,7 @@ pub(crate) struct UnsyncedFile {
 
 impl UnsyncedFile {
     /// Syncs the file and renames it to its final name.
-    pub(crate) fn finish(self) -> Result<(), Error> {
+    pub fn finish(self) -> Result<(), Error> {
         let finish = || {
             self.disk.check_allowed(FileChange::Sync, &self.path)?;
             self.file.sync_all()?;
@@ -140,10 +141,7 @@ fn discard_failed_write(temporary: &Path, path: &Path, error: io::Error) -> Erro
 }
 
 /// Encodes a partition as Parquet. Returns its manifest entry, without rejects, and the file's bytes.
-pub(crate) fn encode_partition(
-    partition: &Partition,
-    sources: Vec<SourceEntry>,
-) -> Result<(PartitionEntry, Vec<u8>), Error> {
+pub fn encode_partition(partition: &Partition, sources: Vec<SourceEntry>) -> Result<(PartitionEntry, Vec<u8>), Error> {
     let Partition { id, schema, batch, zone_rows, csv_bytes, stats } = partition;
     let file = encode(schema, batch, *zone_rows).map_err(|source| Error::Encode { date: id.date, source })?;
     let entry = PartitionEntry::new(*id, file.len(), blake3::hash(&file), *csv_bytes, stats.clone());

@@ -30,14 +30,14 @@ use parking_lot::RwLock;
 use crate::batch_stats::batch_stats;
 use crate::cache::{Cache, check_file};
 use crate::cache_writer::{CacheWriter, create_dir, encode_partition, sync_dir};
-use crate::dataset::Dataset;
 use crate::disk::{Disk, FileChange};
 use crate::error::Error;
 use crate::manifest::{FILE_NAME, Manifest, PartitionEntry};
 use crate::parquet_file::{decode, encode};
-use crate::partition::parse_date;
+use crate::partition::Partition;
 use crate::rows::{concat_rows, text_bytes};
 use crate::schema::{LAYOUT_VERSION, Layout};
+use crate::sources::SourceEntry;
 
 /// The directory suffix of a quarantined replica.
 const CORRUPT_SUFFIX: &str = ".damaged";
@@ -74,12 +74,15 @@ impl PartitionReplica {
         ))
     }
 
-    /// Parses and encodes one day of a dataset's CSV files.
-    pub fn from_csv(dataset: &Dataset, date: Date) -> Result<PartitionReplica, Error> {
-        let layout = Layout::default();
-        let parsed = parse_date(dataset, date, layout)?;
-        let (entry, file) = encode_partition(&parsed.partition, parsed.sources)?;
-        Ok(PartitionReplica::new(&dataset.name, &parsed.partition.schema, layout, entry, file))
+    /// Encodes a partition of the named dataset that was built from `sources`.
+    pub fn from_partition(
+        dataset: &str,
+        partition: &Partition,
+        sources: Vec<SourceEntry>,
+    ) -> Result<PartitionReplica, Error> {
+        let (entry, file) = encode_partition(partition, sources)?;
+        let layout = Layout { zone_rows: partition.zone_rows };
+        Ok(PartitionReplica::new(dataset, &partition.schema, layout, entry, file))
     }
 
     fn new(
@@ -515,129 +518,4 @@ fn rename_dir(from: &Path, to: &Path, disk: &Disk) -> Result<(), Error> {
 fn list(dir: &Path) -> Result<BTreeSet<PathBuf>, Error> {
     let paths = fs::read_dir(dir).and_then(|entries| entries.map(|entry| Ok(entry?.path())).collect());
     paths.map_err(Error::io("list", dir))
-}
-
-#[cfg(test)]
-mod tests {
-    use overlay_core::DateRange;
-
-    use super::*;
-    use crate::airnow::generate::{GenerateOptions, generate};
-    use crate::progress::NoProgress;
-    use crate::run::{RunOptions, run};
-
-    struct Fixture {
-        dir: tempfile::TempDir,
-        dataset: Dataset,
-        cache: Cache,
-    }
-
-    fn new_fixture() -> Fixture {
-        let dir = tempfile::tempdir().unwrap();
-        let root = dir.path().join("set");
-        let cache = dir.path().join("cache");
-        generate(&root, &GenerateOptions { days: 2, sites: 10, ..GenerateOptions::default() }).unwrap();
-        let dataset = Dataset::open(&root).unwrap();
-        let options =
-            RunOptions { cache: cache.clone(), range: DateRange::ALL, layout: Layout::default(), force: false };
-        run(&dataset, &options, &NoProgress).unwrap();
-        Fixture { cache: Cache::open(&cache).unwrap(), dataset, dir }
-    }
-
-    impl Fixture {
-        fn open_store(&self) -> ReplicaStore {
-            let (replicas, unusable) =
-                ReplicaStore::open(self.dir.path().join("copies"), &Disk::default(), |_, _| {}).unwrap();
-            assert!(unusable.is_empty(), "{unusable:?}");
-            replicas
-        }
-
-        fn entry(&self, day: usize) -> &PartitionEntry {
-            &self.cache.manifest().partitions[day]
-        }
-
-        fn replica(&self, day: usize) -> PartitionReplica {
-            PartitionReplica::from_cache(&self.cache, self.entry(day)).unwrap()
-        }
-    }
-
-    #[test]
-    fn replica_is_identical_from_every_source() {
-        let fixture = new_fixture();
-        for day in 0..2 {
-            let from_csv = PartitionReplica::from_csv(&fixture.dataset, fixture.entry(day).id.date).unwrap();
-            assert_eq!(from_csv, fixture.replica(day));
-            let received = ReplicaManifest::read(&from_csv.header().to_bytes()).unwrap();
-            assert_eq!(received.with_file(from_csv.file().to_vec()).unwrap(), from_csv);
-        }
-        let replicas = fixture.open_store();
-        replicas.store(&fixture.replica(1)).unwrap();
-        let cache = replicas.get(&fixture.entry(1).id).unwrap();
-        let reloaded = PartitionReplica::from_cache(&cache, &cache.manifest().partitions[0]).unwrap();
-        assert_eq!(reloaded, fixture.replica(1));
-        assert_eq!(
-            cache.load(&cache.manifest().partitions[0]).unwrap().batch,
-            fixture.cache.load(fixture.entry(1)).unwrap().batch
-        );
-    }
-
-    #[test]
-    fn replica_exists_from_commit_until_removal() {
-        let fixture = new_fixture();
-        let first = fixture.entry(0).id;
-        let second = fixture.entry(1).id;
-        let replicas = fixture.open_store();
-        replicas.store(&fixture.replica(0)).unwrap();
-        replicas.store(&fixture.replica(0)).unwrap();
-        replicas.store(&fixture.replica(1)).unwrap();
-        // Simulate a crash after the file was written but before the commit.
-        fs::remove_file(replicas.replica_dir(&second).join(crate::manifest::FILE_NAME)).unwrap();
-        let replicas = fixture.open_store();
-        assert_eq!(replicas.ids(), [first]);
-        assert!(replicas.quarantine_dir(&second).join(&fixture.entry(1).file).exists());
-        assert_eq!(
-            (replicas.verify(&first).unwrap(), replicas.verify(&second).unwrap()),
-            (fixture.entry(0).file_bytes, 0)
-        );
-        replicas.remove(&first, "test").unwrap();
-        replicas.remove(&first, "test").unwrap();
-        assert!(replicas.ids().is_empty() && fixture.open_store().ids().is_empty());
-    }
-
-    #[test]
-    fn corrupt_replica_is_quarantined_until_replaced() {
-        let fixture = new_fixture();
-        let id = fixture.entry(0).id;
-        let replicas = fixture.open_store();
-        replicas.store(&fixture.replica(0)).unwrap();
-        let path = replicas.replica_dir(&id).join(&fixture.entry(0).file);
-        let original = fs::read(&path).unwrap();
-        let mut random = fastrand::Rng::with_seed(3);
-        for _ in 0..50 {
-            let mut corrupt = original.clone();
-            corrupt[random.usize(..original.len())] ^= 1 << random.u8(..8);
-            fs::write(&path, &corrupt).unwrap();
-            assert!(matches!(replicas.verify(&id), Err(Error::CorruptPartition { .. })));
-            let header = fixture.replica(0).header();
-            assert!(matches!(header.with_file(corrupt), Err(Error::CorruptPartition { .. })));
-        }
-        replicas.quarantine(&id).unwrap();
-        assert!(replicas.is_quarantined(&id) && replicas.ids().is_empty() && fixture.open_store().is_quarantined(&id));
-        replicas.store(&fixture.replica(0)).unwrap();
-        assert!(!replicas.is_quarantined(&id));
-        assert_eq!(replicas.verify(&id).unwrap(), fixture.entry(0).file_bytes);
-    }
-
-    #[test]
-    fn rejects_invalid_replica_manifest() {
-        let fixture = new_fixture();
-        let text = fixture.replica(0).header().to_bytes();
-        let mut corrupt = text.clone();
-        let offset = text.len() / 2;
-        corrupt[offset] ^= 1;
-        let multi_partition = fixture.cache.manifest().to_bytes();
-        for text in [&b""[..], b"{}", &text[..text.len() / 2], &corrupt, &multi_partition] {
-            assert!(matches!(ReplicaManifest::read(text), Err(Error::BadManifest { .. })));
-        }
-    }
 }
