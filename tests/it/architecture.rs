@@ -71,9 +71,10 @@ fn heavy_dependencies_stay_in_their_layers() {
         ("overlay-ingest", &["datafusion-common", "tokio"]),
         ("overlay-functions", &["overlay-sql", "overlay-engine", "overlay-cluster"]),
         ("overlay-sql", &["overlay-engine", "overlay-cluster"]),
+        ("overlay-storage", &["datafusion-common", "tokio"]),
         ("overlay-engine", &["tonic"]),
         ("overlay-air-quality", &["tonic"]),
-        ("overlay-config", &["datafusion-common", "tonic"]),
+        ("overlay-config", &["datafusion-common", "arrow-array", "tonic"]),
         ("overlay-delivery", &["datafusion-common", "tonic"]),
         ("overlay-frontend", &["datafusion-common"]),
         ("overlay-runtime", &["datafusion-common", "overlay-membership"]),
@@ -83,6 +84,18 @@ fn heavy_dependencies_stay_in_their_layers() {
         for name in forbidden {
             assert!(!dependencies.contains(*name), "{package} depends on {name}");
         }
+    }
+}
+
+/// Tests may use the parser and its generator anywhere. A node needs it for configured directories without a cache.
+#[test]
+fn only_programs_and_configured_directories_use_the_airnow_parser() {
+    let allowed = ["ingest/", "src/cli/", "crates/node/src/data/source.rs", "crates/node/src/data/local_partitions.rs"];
+    assert_confined(&["overlay_ingest"], &allowed);
+    for name in ["air-quality", "client", "columnar", "config", "engine", "frontend", "import", "storage"] {
+        let manifest = fs::read_to_string(project_dir().join("crates").join(name).join("Cargo.toml")).unwrap();
+        let without_tests = manifest.split("[dev-dependencies]").next().unwrap_or_default();
+        assert!(!without_tests.contains("overlay-ingest"), "crates/{name} depends on overlay-ingest");
     }
 }
 
