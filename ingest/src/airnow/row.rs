@@ -16,9 +16,9 @@ use std::collections::hash_map::Entry;
 
 use overlay_core::Date;
 use overlay_storage::sources::Reason;
+use rustc_hash::FxHashMap;
 
 use crate::airnow::csv::Record;
-use crate::airnow::key_hasher::KeyMap;
 use crate::airnow::number::{ShortDecimal, parse_integer, parse_number};
 use crate::airnow::series::{SeriesTable, UTC_BYTES};
 
@@ -209,7 +209,7 @@ struct SeenKeys {
     /// For each site and parameter, the index plus one of the last row at `first_minute`, or 0 if there is none.
     last_rows: Vec<u32>,
     /// The rows at all other minutes.
-    other_minutes: KeyMap<(u32, u32), u32>,
+    other_minutes: FxHashMap<(u32, u32), u32>,
 }
 
 impl SeenKeys {

@@ -20,11 +20,11 @@ use std::ops::Range;
 
 use memchr::memchr_iter;
 use overlay_core::lengths::to_u32;
+use rustc_hash::FxHashMap;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use crate::airnow::csv::{Fields, Record};
 use crate::airnow::dictionary::Interner;
-use crate::airnow::key_hasher::KeyMap;
 use crate::airnow::number::{ShortDecimal, parse_short_decimal};
 
 /// The maximum total size of one day's templates. Further series take the slow path, so that a day without repetition
@@ -77,12 +77,12 @@ pub(crate) struct SiteParameter {
 pub(crate) struct SeriesTable {
     pub(crate) interners: ColumnInterners,
     series: Vec<Series>,
-    site_parameters: KeyMap<(u32, u32), u32>,
+    site_parameters: FxHashMap<(u32, u32), u32>,
     templates: Vec<u8>,
     /// One pattern per series.
     patterns: Vec<Pattern>,
     /// Maps the hash of the coordinate and parameter text to the most recently added series with that text.
-    by_text: KeyMap<u64, u32>,
+    by_text: FxHashMap<u64, u32>,
     /// The series of the previous row in the current file.
     previous: Option<u32>,
     /// The predicted next series, assuming that this file has the same order as the previous one.
