@@ -44,7 +44,6 @@ pub mod run;
 pub mod schema;
 
 pub use airnow::csv_export::CsvExporter;
-pub use dataset::{Dataset, SourceFile};
-pub use partition::{ParsedDay, encode_date, identify_date, parse_date};
-pub use rejects::{Reject, RowLocation};
+pub use dataset::Dataset;
+pub use partition::{encode_date, identify_date, parse_date};
 pub use schema::observations;
