@@ -11,7 +11,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     let directory = "../../proto";
     println!("cargo:rerun-if-changed={directory}");
     let files =
-        protox::compile(["overlay.proto", "peer.proto", "datasets.proto", "members.proto", "mesh.proto"], [directory])?;
+        protox::compile(["overlay.proto", "peer.proto", "tables.proto", "members.proto", "mesh.proto"], [directory])?;
     // The descriptors are served by gRPC reflection.
     fs::write(Path::new(&env::var("OUT_DIR")?).join("descriptors.bin"), files.encode_to_vec())?;
     // Use `Bytes` for row data, so that it is forwarded without being copied out of the message.

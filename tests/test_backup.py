@@ -48,15 +48,15 @@ class Cluster(launcher.Cluster):
     def ids(self, table):
         return sorted(map(int, self.rows(table, "id")))
 
-    def datasets(self):
-        return {dataset["name"]: dataset for dataset in json.loads(self.run("dataset", "list", "--format", "json"))}
+    def entries(self):
+        return {entry["name"]: entry for entry in json.loads(self.run("table", "list", "--format", "json"))}
 
     def definitions(self):
         layout = lambda version: [version[key] for key in ("columns", "key", "granularity")]
-        return {name: (d["tags"], d["retention_hours"], layout(d["versions"][-1])) for name, d in self.datasets().items()}
+        return {name: (d["tags"], d["retention_hours"], layout(d["versions"][-1])) for name, d in self.entries().items()}
 
     def partitions(self, table):
-        return [partition["partition"] for partition in self.datasets()[table]["versions"][-1]["partitions"]]
+        return [partition["partition"] for partition in self.entries()[table]["versions"][-1]["partitions"]]
 
     def stored(self, kind="*"):
         """Returns the partition of each replica and upload on the disk of any node."""
@@ -133,7 +133,7 @@ def check_detects_corruption(empty, backup, partition):
             (backup / name).unlink()
             empty.run("restore", backup, code=1, message=f"{name}: it is missing")
         (backup / name).write_bytes(intact)
-    assert not empty.datasets() and not empty.stored()
+    assert not empty.entries() and not empty.stored()
 
 
 def generate_dataset(files):
@@ -150,8 +150,8 @@ def test_backup(root):
         source.load("names", [(1, "north"), (2, "south")], header="id,name")
         source.load("emptied", [(days_ago(100), 0)])
         for table in "events", "emptied":
-            source.run("dataset", "retain", table, "90d")
-        source.run("dataset", "retain", "names", "90d", code=2, message="no time column")
+            source.run("table", "retain", table, "90d")
+        source.run("table", "retain", "names", "90d", code=2, message="no time column")
         expected = {table: source.rows(table) for table in ("observations", "events", "names", "emptied")}
         assert expected["observations"] and len(expected["events"]) == 4 and not expected["emptied"]
 
@@ -203,8 +203,8 @@ def test_hidden_table(root):
         for command in ["backup", backup], ["restore", backup, "--dry-run"]:
             cluster.run(*command, code=3, message="not in the snapshot: the configured table air")
         for command in ["retain", "air", "90d"], ["export", "air", "-o", "out"]:
-            cluster.run("dataset", *command, code=2, message="overlay table rename air")
-        cluster.run("dataset", "rename", "air", "imported")
+            cluster.run("table", *command, code=2, message="overlay table rename air")
+        cluster.run("table", "rename", "air", "imported")
         assert cluster.ids("imported") == [7]
         cluster.run("backup", backup, message=f"2 tables, {len(cluster.rows('air')) + 1} rows")
 
@@ -214,7 +214,7 @@ def check_isolated_node(root):
     with Cluster(root / "isolated", "ABC", replicas=1, write_mode="available") as cluster:
         cluster.load("lost", [(days_ago(day), day) for day in range(20)], "--granularity", "day")
         cluster.load("readings", [(days_ago(100), 100)], "--granularity", "day")
-        cluster.run("dataset", "retain", "readings", "90d")
+        cluster.run("table", "retain", "readings", "90d")
         wait_until(lambda: not cluster.stored("uploads"))
         for node in "BC":
             cluster.run("kill", node)
@@ -237,25 +237,25 @@ def check_retention(root):
     dataset = generate_dataset(root / "airnow")
     with Cluster(root / "cluster", "ABC", replicas="all", dataset=dataset) as cluster:
         wait_until(lambda: len(cluster.stored()) == 6)
-        cluster.run("dataset", "retain", "observations", "90d")
+        cluster.run("table", "retain", "observations", "90d")
         cluster.load("kept", [(days_ago(1), 0)], "--granularity", "day")
         for period in "0d", "3m", "90":
-            cluster.run("dataset", "retain", "kept", period, code=2, message="invalid retention period")
+            cluster.run("table", "retain", "kept", period, code=2, message="invalid retention period")
         for period in "90d", "off":
-            cluster.run("dataset", "retain", "kept", period)
+            cluster.run("table", "retain", "kept", period)
         cluster.load("kept", [(days_ago(200), 1)])
         # A date lasts until the end of its day, and the file of an emptied table can be imported again.
         hours_since_midnight = 60 + (datetime.now(timezone.utc) - NOON) // timedelta(hours=1)
         for hours, ids in (1, []), (hours_since_midnight - 12, [0]):
             cluster.load("dates", [(days_ago(2).date(), 0)])
             for period in f"{hours}h", "off":
-                cluster.run("dataset", "retain", "dates", period)
+                cluster.run("table", "retain", "dates", period)
             assert cluster.ids("dates") == ids
-        cluster.run("dataset", "remove", "dates")
+        cluster.run("table", "remove", "dates")
         # The limit falls between two rows of one partition.
         march, november = (datetime(2020, month, 1, tzinfo=timezone.utc) for month in (3, 11))
         cluster.load("yearly", [(march, 0), (november, 1)], "--granularity", "year")
-        cluster.run("dataset", "retain", "yearly", f"{(NOON - march).days - 100}d")
+        cluster.run("table", "retain", "yearly", f"{(NOON - march).days - 100}d")
 
         cluster.load("readings", [(days_ago(day), day) for day in (88, 92, 100)], "--granularity", "day")
         cluster.load("readings", [(days_ago(1), 1)])
@@ -263,18 +263,18 @@ def check_retention(root):
         assert cluster.stored("copies").count(oldest) == 3
         # A backup must also survive the deletion of a partition that it has listed.
         with stalled_backup(cluster, root / "backup", oldest, message="retrying"):
-            cluster.run("dataset", "retain", "readings", "90d", message="had 4 rows and now has 2")
+            cluster.run("table", "retain", "readings", "90d", message="had 4 rows and now has 2")
             assert (cluster.ids("readings"), cluster.ids("readings@1")) == ([1, 88], [88])
             cluster.load("readings", [(soon_expired(), 90)])
             wait_until(lambda: len(cluster.partitions("readings")) == 2)
-            remaining = [id for table in cluster.datasets() for id in cluster.partitions(table)]
+            remaining = [id for table in cluster.entries() for id in cluster.partitions(table)]
             wait_until(lambda: sorted(cluster.stored()) == sorted(3 * remaining))
         cluster.run("restore", root / "backup", "--dry-run", message="4 tables, 5 rows")
 
     # The period survives a restart, a rename and a failover.
     with cluster:
-        cluster.run("dataset", "rename", "readings", "renamed")
-        cluster.run("dataset", "show", "renamed", message="retention: 90d")
+        cluster.run("table", "rename", "readings", "renamed")
+        cluster.run("table", "show", "renamed", message="retention: 90d")
         cluster.run("kill", "A")
         cluster.load("renamed", [(soon_expired(), 90)])
         wait_until(lambda: len(cluster.partitions("renamed")) == 2)

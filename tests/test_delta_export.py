@@ -75,7 +75,7 @@ def test_other_libraries_read_the_exported_rows(cluster):
         overlay("import", "rows.parquet", "--table", name, *flags)
 
     def export(name, to, **expected):
-        overlay("dataset", "export", name, "-o", f"{root}/{to}", "--format", "delta", **expected)
+        overlay("table", "export", name, "-o", f"{root}/{to}", "--format", "delta", **expected)
 
     as_exported = lambda rows: [row | {"clock": row["clock"] and str(row["clock"])} for row in rows.to_pylist()]
     first, later = make_rows(range(90)), make_rows(range(90, 99))
@@ -95,4 +95,4 @@ def test_other_libraries_read_the_exported_rows(cluster):
     export("readings", "third")
     load("cases", pa.table({"pair": [{"t": 1, "T": 2}], "id": [0]}))
     export("cases", "fourth", code=1, message="only in case")
-    overlay("dataset", "export", "readings", "-o", "s3://bucket/key", code=2, message="--format delta")
+    overlay("table", "export", "readings", "-o", "s3://bucket/key", code=2, message="--format delta")

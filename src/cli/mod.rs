@@ -72,7 +72,7 @@ pub fn run() -> ExitCode {
         Command::Shell(shell) => commands::shell::run(common, &shell),
         Command::Import(import) => commands::import::run(common, *import),
         Command::Console => commands::console::run(common),
-        Command::Table(dataset) => commands::dataset::run(common, dataset),
+        Command::Table(command) => commands::table::run(common, command),
         Command::Backup(backup) => commands::backup::run(common, &backup),
         Command::Restore(restore) => commands::backup::restore::run(common, &restore),
         Command::Doctor(doctor) => commands::doctor::run(common, &doctor),

@@ -294,7 +294,7 @@ class Uploads(unittest.TestCase):
         # B is not the Leader. The key is found in the working directory.
         self.overlay = overlay_client.connect(node("B", "address"))
         self.addCleanup(self.overlay.close)
-        self.addCleanup(subprocess.run, ["overlay", "dataset", "remove", "uploaded"], capture_output=True)
+        self.addCleanup(subprocess.run, ["overlay", "table", "remove", "uploaded"], capture_output=True)
         self.key = Path(".overlay/cluster.key").read_text().strip()
 
     def rows(self, columns: str = "*") -> list[tuple[Any, ...]]:

@@ -46,7 +46,7 @@ class Minority(ClientTest):
                 attempt.result()
         wait_until(lambda: self.http("query?require_current=true", self.reader, "SELECT * FROM missed")[0] == 200)
         self.assertIsNone(self.stale_header())
-        self.assertNotIn("late", cluster.run("dataset", "list"))
+        self.assertNotIn("late", cluster.run("table", "list"))
 
     def repeat_until_rejected(self, path, token, body):
         def is_rejected():
@@ -100,7 +100,7 @@ class Minority(ClientTest):
         for arguments, succeeds, stream in [
             (["sql", "-q", TOTAL_SQL], True, "stderr"),
             (["sql", "--require-current", TOTAL_SQL], False, "stderr"),
-            (["dataset", "export", "readings", "-o", "exported"], True, "stderr"),
+            (["table", "export", "readings", "-o", "exported"], True, "stderr"),
             (["status"], False, "stdout"),
             (["doctor"], True, "stdout"),
         ]:

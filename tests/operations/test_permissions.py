@@ -43,7 +43,7 @@ class Permissions(ClientTest):
         for options in ["--replace"], ["--tag", "x"], ["--team", "green"]:
             self.assert_denied(sensor, "import", "log.csv", "--table", "log", *options)
         for edit in ["remove", "log"], ["rename", "log", "other"], ["retain", "log", "9999d"]:
-            self.assert_denied(sensor, "dataset", *edit)
+            self.assert_denied(sensor, "table", *edit)
         self.cluster.run("import", "log.csv", "--table", "log", OVERLAY_TOKEN=sensor)
         self.assertEqual(self.http("query", sensor, "SELECT sum(value) AS n FROM log"), (200, "n\n3\n"))
 
@@ -72,7 +72,7 @@ class Permissions(ClientTest):
         info = client.get_flight_info(flight.FlightDescriptor.for_command(command("CommandGetTables")), options)
         listings = [str(client.do_get(info.endpoints[0].ticket, options).read_all())]
         listings += [self.http(path, self.restricted)[1] for path in ["tables", "status", "query?sql=SHOW+TABLES"]]
-        listings += [str(self.grpc(method, self.restricted)) for method in ["Datasets/ListDatasets", "Overlay/GetStatus"]]
+        listings += [str(self.grpc(method, self.restricted)) for method in ["Tables/ListTables", "Overlay/GetStatus"]]
         for listing in listings:
             self.assertIn("mine", listing)
             self.assertNotIn("readings", listing)
@@ -97,14 +97,14 @@ class Permissions(ClientTest):
         date, digest = next(row["partition"] for row in partitions if row["table"] == "keyed").split("-")
         day = (datetime.datetime.strptime(date, "%Y%m%d") - datetime.datetime(1970, 1, 1)).days
         partition = integer(1, 2 * day) + field(2, bytes.fromhex(digest))
-        self.assertTrue(first(self.grpc("Datasets/DownloadPartition", self.writer, partition)[0], 1))
-        self.assertRaisesRegex(grpc.RpcError, "PERMISSION_DENIED", self.grpc, "Datasets/DownloadPartition", self.restricted, partition)
+        self.assertTrue(first(self.grpc("Tables/DownloadPartition", self.writer, partition)[0], 1))
+        self.assertRaisesRegex(grpc.RpcError, "PERMISSION_DENIED", self.grpc, "Tables/DownloadPartition", self.restricted, partition)
         addition = field(1, b"copy") + field(2, partition) + b"\x31" + b"changeid"
-        self.assertRaisesRegex(grpc.RpcError, "with this token", self.grpc, "Datasets/AddPartitions", self.restricted, addition)
+        self.assertRaisesRegex(grpc.RpcError, "with this token", self.grpc, "Tables/AddPartitions", self.restricted, addition)
         # Having the same rows is allowed.
         for arguments in [
             ["import", "readings.csv", "--table", "copy", "--key", "time,value"],
-            ["dataset", "rename", "copy", "moved"],
+            ["table", "rename", "copy", "moved"],
             ["backup", "backup"],
         ]:
             cluster.run(*arguments, OVERLAY_TOKEN=self.restricted)
@@ -114,9 +114,9 @@ class Permissions(ClientTest):
         self.assertEqual(self.http("tables/readings", self.restricted, reading(0, 1))[0], 403)
         for arguments in [
             "import readings.csv --table readings --replace",
-            "dataset remove readings",
-            "dataset rename readings copy",
-            "dataset rename mine other",
+            "table remove readings",
+            "table rename readings copy",
+            "table rename mine other",
             "token create --team green --role admin",
             "join-token",
             "key rotate",

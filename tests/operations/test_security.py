@@ -189,7 +189,7 @@ class Security(unittest.TestCase):
         self.assertEqual(upload(self.pink), 1)
         self.assertEqual(cluster.http(address, "/api/v1/tables/by_http", self.pink, "value\n1\n")[0], 200)
         cluster.run("import", "readings.csv", "--table", "by_cli", OVERLAY_TOKEN=self.pink)
-        cluster.run("dataset", "remove", "by_cli", OVERLAY_TOKEN=self.pink)
+        cluster.run("table", "remove", "by_cli", OVERLAY_TOKEN=self.pink)
         cluster.run("join-token", "--revoke", OVERLAY_TOKEN=self.tokens["admin"])
         cluster.run("token", "revoke", self.pink, code=2)
         for action in ["upload to by_flight", "upload to by_http", "write to by_cli", "edit by_cli: remove"]:
@@ -253,7 +253,7 @@ class Security(unittest.TestCase):
             self.assertRaisesRegex(overlay_client.OverlayError, "is revoked", python.upload, "late_flight", rows)
         request.send(b"0\r\n\r\n")
         self.assertEqual(request.getresponse().status, 401)
-        self.assertNotIn("late_", cluster.run("dataset", "list"))
+        self.assertNotIn("late_", cluster.run("table", "list"))
 
     def test_rejection_reaches_a_client_that_is_still_sending(self):
         for path, status in [("/api/v1/query", 413), ("/api/v1/tables/large", 403)] * 5:

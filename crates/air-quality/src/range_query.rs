@@ -5,7 +5,7 @@ use datafusion::common::Result;
 use datafusion::functions::string::expr_fn::{btrim, contains, lower};
 use datafusion::logical_expr::{Expr, col, lit};
 use datafusion::scalar::ScalarValue;
-use overlay_cluster::routing::inventory::DatasetId;
+use overlay_cluster::routing::inventory::TableId;
 use overlay_core::api::request::{RangeFilter, default_table};
 use overlay_core::pinned_table::PinnedTable;
 use overlay_core::time_zone::TimeZone;
@@ -22,7 +22,7 @@ use overlay_sql::error::unknown_table_message;
 /// # Errors
 /// [`PlanError::Invalid`] if the table or a column does not exist, or a column is listed twice.
 pub fn table_query(filter: &RangeFilter, tables: &[PinnedTable], zone: TimeZone) -> Result<TableQuery, PlanError> {
-    let (dataset, table) = resolve_table(filter, tables)?;
+    let (table_id, table) = resolve_table(filter, tables)?;
     let schema = table.schema.arrow();
     let condition = filter_expr(filter, table, zone)?;
     let used_columns = condition.iter().flat_map(Expr::column_refs).map(|column| &column.name);
@@ -46,18 +46,15 @@ pub fn table_query(filter: &RangeFilter, tables: &[PinnedTable], zone: TimeZone)
     if columns.is_empty() {
         columns.extend(0..schema.fields().len());
     }
-    Ok(TableQuery { dataset, condition, columns })
+    Ok(TableQuery { table_id, condition, columns })
 }
 
 /// Returns the table that a range query reads.
 ///
-/// If the query names no table, this is the first configured dataset. If none is configured, it is the only dataset
+/// If the query names no table, this is the first configured table. If none is configured, it is the only table
 /// added at run time or, if there are several, the one named `observations`.
-fn resolve_table<'a>(
-    filter: &RangeFilter,
-    tables: &'a [PinnedTable],
-) -> Result<(DatasetId, &'a PinnedTable), PlanError> {
-    let visible_tables = || DatasetId::enumerate(tables).filter(|(_, table)| !table.is_hidden());
+fn resolve_table<'a>(filter: &RangeFilter, tables: &'a [PinnedTable]) -> Result<(TableId, &'a PinnedTable), PlanError> {
+    let visible_tables = || TableId::enumerate(tables).filter(|(_, table)| !table.is_hidden());
     let table_names = || visible_tables().map(|(_, table)| &*table.name).collect::<Vec<_>>();
     let find = |name: &str| visible_tables().find(|(_, table)| table.matches_name(name));
     match &filter.table {

@@ -1,4 +1,4 @@
-//! The Rust client for Overlay. It submits queries, reads and decodes their chunks in order, and writes datasets.
+//! The Rust client for Overlay. It submits queries, reads and decodes their chunks in order, and writes tables.
 //!
 //! The client recovers from three kinds of failure:
 //!
@@ -8,7 +8,7 @@
 //!   again and skips the rows already delivered (`delivered_rows`).
 //! - After a rejection, [`Client::open_with_retry`] retries with exponential backoff (`retry`).
 //!
-//! [`datasets`] uploads and downloads partitions. [`cached_result`] and `host_results` read results from the host
+//! [`tables`] uploads and downloads partitions. [`cached_result`] and `host_results` read results from the host
 //! cache.
 //!
 //! The crate does not depend on the query engine or on DataFusion.
@@ -32,13 +32,13 @@
 
 mod activity_monitor;
 pub mod cached_result;
-pub mod datasets;
 mod delivered_rows;
 mod host_results;
 mod leader_search;
 mod leader_watch;
 mod result_reader;
 mod retry;
+pub mod tables;
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Failure detection, replica placement, routing and the replicated dataset catalog.
+//! Failure detection, replica placement, routing and the replicated table catalog.
 //!
 //! The algorithms are synchronous and deterministic: the caller passes in messages, the time and random seeds, and
 //! receives decisions. This crate performs no I/O and deliberately does not depend on Tokio, gRPC or DataFusion, so
@@ -7,7 +7,7 @@
 //! - [`liveness`]: detects failed members with the SWIM protocol.
 //! - [`routing`]: link-state routing, replica placement, Leader succession, and the assignment of scans to replicas.
 //! - [`consensus`]: decides the order of changes by majority.
-//! - [`datasets`]: the catalog of datasets, replicated with version vectors.
+//! - [`tables`]: the catalog of tables, replicated with version vectors.
 //! - [`tokens`]: the replicated table of access tokens.
 //!
 //! # Example
@@ -30,7 +30,7 @@
 #![cfg_attr(test, allow(clippy::disallowed_methods))]
 
 pub mod consensus;
-pub mod datasets;
 pub mod liveness;
 pub mod routing;
+pub mod tables;
 pub mod tokens;

@@ -105,7 +105,7 @@ pub struct Config {
     pub replicas: Replicas,
     /// Whether the file omits `replicas`; see [`Config::effective_replicas`].
     pub is_replicas_default: bool,
-    /// The number of replicas that each partition of an added dataset must have before the write is acknowledged; at
+    /// The number of replicas that each partition of an imported table must have before the write is acknowledged; at
     /// most `replicas`.
     ///
     /// The default, `None`, waits for all live nodes that should store it. A lower value acknowledges sooner and
@@ -114,7 +114,7 @@ pub struct Config {
     pub replicas_min: Option<u32>,
     /// The sides of a network split that accept changes. By default, it depends on the number of members.
     pub write_mode: Option<WriteMode>,
-    /// The number of versions retained per added dataset, including the current one; 1 to 100, default 2. An old
+    /// The number of versions retained per imported table, including the current one; 1 to 100, default 2. An old
     /// version uses memory and disk for the partitions that the next version lacks.
     pub versions_kept: usize,
     /// Seconds that a data node may be down before its partitions are re-replicated; default 15. The time counts from

@@ -33,11 +33,11 @@ pub struct PinnedTable {
     pub schema: TableSchema,
     /// Whether a range query that names no table reads this one.
     pub is_default: bool,
-    /// The version number, if the dataset was added at run time.
+    /// The version number, if the table was imported.
     pub version: Option<u32>,
     /// The pinned manifest.
     pub partitions: Arc<Vec<PinnedPartition>>,
-    /// Placeholders for the dataset's days that have no partition. They are pruned like real partitions.
+    /// Placeholders for the days that have no partition. They are pruned like real partitions.
     pub unassigned_days: Arc<Vec<PinnedPartition>>,
 }
 

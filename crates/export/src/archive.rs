@@ -16,7 +16,7 @@ use std::path::Path;
 use bytes::Bytes;
 use futures::TryStreamExt;
 use object_store::{ObjectStore, ObjectStoreExt, PutMode};
-use overlay_cluster::datasets::{DatasetEntry, DatasetPartition, Retention};
+use overlay_cluster::tables::{Retention, TableEntry, TablePartition};
 use overlay_core::{PartitionId, TableSchema, Team};
 use overlay_storage::{Disk, Error, PartitionReplica, ReplicaManifest};
 use serde::{Deserialize, Serialize};
@@ -37,7 +37,7 @@ pub struct Snapshot {
     pub omissions: Vec<String>,
 }
 
-/// One version of a table, with the settings of its [`DatasetEntry`].
+/// One version of a table, with the settings of its [`TableEntry`].
 #[derive(Serialize, Deserialize)]
 pub struct Table {
     pub name: String,
@@ -50,7 +50,7 @@ pub struct Table {
     pub partitions: Vec<Partition>,
 }
 
-/// The part of a [`DatasetPartition`] that a restore needs.
+/// The part of a [`TablePartition`] that a restore needs.
 #[derive(Serialize, Deserialize)]
 pub struct Partition {
     pub id: PartitionId,
@@ -77,10 +77,10 @@ impl Snapshot {
 }
 
 impl Table {
-    /// Describes the current version of a dataset. Returns `None` if it was removed.
-    pub fn new(name: &str, entry: &DatasetEntry) -> Option<Table> {
+    /// Describes the current version of a table. Returns `None` if it was removed.
+    pub fn new(name: &str, entry: &TableEntry) -> Option<Table> {
         let version = entry.current()?;
-        let partition = |partition: &DatasetPartition| Partition {
+        let partition = |partition: &TablePartition| Partition {
             id: partition.metadata.id,
             rows: partition.rows(),
             csv_bytes: partition.metadata.csv_bytes,

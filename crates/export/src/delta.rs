@@ -1,4 +1,4 @@
-//! Writes a dataset as a Delta table, in a directory or on S3.
+//! Exports a table in the Delta format, in a directory or on S3.
 //!
 //! The table has one Parquet file per partition and one commit; see "Actions" and "Schema Serialization Format" in the
 //! [Delta protocol](https://github.com/delta-io/delta/blob/master/PROTOCOL.md). The files are encoded again, because

@@ -72,7 +72,7 @@ use std::sync::atomic::Ordering;
 
 use overlay_core::TableSchema;
 use overlay_core::upsert::UnstatedColumns;
-use overlay_storage::replicas::ADDED_DATASET_NAME;
+use overlay_storage::replicas::IMPORTED_DATASET_NAME;
 use overlay_storage::{Cache, CacheBuilder};
 use xxhash_rust::xxh3::Xxh3;
 
@@ -170,7 +170,7 @@ fn prepare_with(
 
     let mut summary = import.summary;
     let unstated_columns = buckets.as_ref().map(|buckets| buckets.unstated.clone()).unwrap_or_default();
-    let mut builder = CacheBuilder::create(dir.path(), ADDED_DATASET_NAME, &schema).map_err(Error::storage)?;
+    let mut builder = CacheBuilder::create(dir.path(), IMPORTED_DATASET_NAME, &schema).map_err(Error::storage)?;
     if let Some(buckets) = buckets.filter(|_| !options.dry_run) {
         let written = buckets.write(&schema, origin(&inputs, options.identity), &mut builder, options)?;
         summary.report.partitions = written.partitions;

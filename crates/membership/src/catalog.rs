@@ -1,9 +1,9 @@
-//! The interface to the catalog of datasets. The replica is in `datasets`, and `majority` decides each change.
+//! The interface to the catalog of tables. The replica is in `tables`, and `majority` decides each change.
 
 use std::sync::Arc;
 
 use overlay_cluster::consensus::Vote;
-use overlay_cluster::datasets::{Author, ChangeId, DatasetCatalog, Proposal};
+use overlay_cluster::tables::{Author, ChangeId, Proposal, TableCatalog};
 use overlay_core::NodeId;
 
 use crate::Membership;
@@ -16,7 +16,7 @@ pub struct CatalogHandle<'a> {
 }
 
 impl Membership {
-    /// Returns the handle to the catalog of datasets.
+    /// Returns the handle to the catalog of tables.
     pub fn catalog(&self) -> CatalogHandle<'_> {
         CatalogHandle { membership: self }
     }
@@ -24,8 +24,8 @@ impl Membership {
 
 impl CatalogHandle<'_> {
     /// Returns the catalog.
-    pub fn current(&self) -> Arc<DatasetCatalog> {
-        Arc::clone(self.membership.lock().datasets.catalog())
+    pub fn current(&self) -> Arc<TableCatalog> {
+        Arc::clone(self.membership.lock().tables.catalog())
     }
 
     /// Returns the current catalog of all partitions.
@@ -40,17 +40,17 @@ impl CatalogHandle<'_> {
     }
 
     /// Returns the catalog and the identity with which to write `change` to it.
-    pub fn begin_change(&self, change: ChangeId) -> (Arc<DatasetCatalog>, Author) {
-        let datasets = &mut self.membership.lock().datasets;
-        let writer = datasets.next_writer(&self.membership.me);
+    pub fn begin_change(&self, change: ChangeId) -> (Arc<TableCatalog>, Author) {
+        let tables = &mut self.membership.lock().tables;
+        let writer = tables.next_writer(&self.membership.me);
         let author = Author { node: self.membership.me.clone(), writer, change, unix_ms: self.membership.unix_ms() };
-        (Arc::clone(datasets.catalog()), author)
+        (Arc::clone(tables.catalog()), author)
     }
 
     /// Includes the partitions of `next` in the placement, in addition to those of the catalog. `None` removes them
     /// again.
-    pub fn set_pending(&self, next: Option<DatasetCatalog>) {
-        self.membership.lock().datasets.pending_catalog = next.map(Arc::new);
+    pub fn set_pending(&self, next: Option<TableCatalog>) {
+        self.membership.lock().tables.pending_catalog = next.map(Arc::new);
         self.membership.announce_self();
     }
 
@@ -60,13 +60,13 @@ impl CatalogHandle<'_> {
             let mut state = self.membership.lock();
             let mut consensus = state.consensus.clone();
             if !self.membership.is_leader()
-                || !state.datasets.catalog().is_committable(&proposal)
+                || !state.tables.catalog().is_committable(&proposal)
                 || !consensus.propose(proposal.stamp().clone(), &state.deciding_view())
             {
                 return false;
             }
             state.consensus = consensus;
-            state.datasets.propose(proposal);
+            state.tables.propose(proposal);
         }
         self.membership.announce_self();
         true

@@ -1,15 +1,15 @@
-//! A snapshot of the manifests of all datasets.
+//! A snapshot of the manifests of all tables.
 //!
-//! Invariant: there is one manifest per configured dataset, in configuration order, followed by one per table of the
-//! added datasets. All are built from the same announcements. A dataset's index is therefore valid within one snapshot,
-//! and a configured dataset has the same index in all snapshots.
+//! Invariant: there is one manifest per configured table, in configuration order, followed by one per version of each
+//! imported table. All are built from the same announcements. A table's index is therefore valid within one snapshot,
+//! and a configured table has the same index in all snapshots.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use overlay_cluster::datasets::{DatasetCatalog, DatasetPartition, DatasetVersion};
 use overlay_cluster::routing::inventory::KnownPartition;
-use overlay_cluster::routing::{Announcement, DatasetId};
+use overlay_cluster::routing::{Announcement, TableId};
+use overlay_cluster::tables::{TableCatalog, TablePartition, TableVersion};
 use overlay_core::api::response::UnassignedDays;
 use overlay_core::pinned_table::{PinnedPartition, PinnedTable};
 use overlay_core::{Date, NodeId, PartitionId, observations};
@@ -18,7 +18,7 @@ use xxhash_rust::xxh3::Xxh3;
 use super::manifest::{ExpectedData, Manifest, ManifestEntry, StoredManifest};
 use super::unassigned_days::UnassignedDaySet;
 
-/// The partitions of all datasets at one point in time.
+/// The partitions of all tables at one point in time.
 #[derive(Debug, Clone)]
 pub struct CatalogSnapshot {
     manifests: Vec<Manifest>,
@@ -26,22 +26,22 @@ pub struct CatalogSnapshot {
 }
 
 impl CatalogSnapshot {
-    /// Builds the manifest of each configured dataset with [`Manifest::build`], followed by those of the `added`
-    /// datasets.
+    /// Builds the manifest of each configured table with [`Manifest::build`], followed by those of the `added`
+    /// tables.
     pub fn build<'a>(
         expected: &ExpectedData,
         alive: impl IntoIterator<Item = &'a Announcement>,
         stored: &StoredManifest,
-        added: &DatasetCatalog,
+        added: &TableCatalog,
     ) -> CatalogSnapshot {
         let alive: Vec<&Announcement> = alive.into_iter().collect();
-        let configured = DatasetId::enumerate(&expected.tables);
-        let build = |(dataset, _)| Manifest::build(expected, dataset, alive.iter().copied(), stored);
+        let configured = TableId::enumerate(&expected.tables);
+        let build = |(table_id, _)| Manifest::build(expected, table_id, alive.iter().copied(), stored);
         let mut manifests: Vec<Manifest> = configured.map(build).collect();
         let mut names = expected.tables.clone();
         let mut versions = vec![None; names.len()];
-        // A configured dataset that was written to or removed is hidden by clearing its name. It cannot be omitted, because
-        // the index distinguishes configured datasets from added ones.
+        // A configured table that was written to or removed is hidden by clearing its name. It cannot be omitted,
+        // because the index distinguishes configured tables from added ones.
         for (name, manifest) in names.iter_mut().zip(&mut manifests).filter(|(name, _)| added.is_adopted(name)) {
             name.clear();
             manifest.unassigned_days = UnassignedDaySet::default();
@@ -51,7 +51,7 @@ impl CatalogSnapshot {
         }
         let added = added.tables();
         let mut default_name = expected.tables.first();
-        // The empty placeholder dataset is hidden in the same way.
+        // The empty placeholder table is hidden in the same way.
         if expected.has_only_placeholder_dataset
             && !added.is_empty()
             && manifests.iter().all(|manifest| manifest.partitions.is_empty())
@@ -61,19 +61,19 @@ impl CatalogSnapshot {
         }
         let replica_nodes = if added.is_empty() { Default::default() } else { stored.replica_nodes_by_partition() };
         for (name, version) in added {
-            // If a configured dataset has the same name, it takes precedence. The added one is hidden until it is
+            // If a configured table has the same name, it takes precedence. The added one is hidden until it is
             // renamed.
             if names.contains(&name) {
                 continue;
             }
-            let dataset = DatasetId(u32::try_from(names.len()).unwrap_or(u32::MAX));
+            let table_id = TableId(u32::try_from(names.len()).unwrap_or(u32::MAX));
             names.push(name);
             versions.push(Some(version));
-            manifests.push(Manifest::for_added_dataset(expected, dataset, &names, version, &replica_nodes));
+            manifests.push(Manifest::for_imported_table(expected, table_id, &names, version, &replica_nodes));
         }
         let pin_partition =
             |entry: &ManifestEntry| PinnedPartition { id: entry.partition.id, stats: entry.partition.stats.clone() };
-        let table = |((name, manifest), version): ((&String, &Manifest), Option<&DatasetVersion>)| {
+        let table = |((name, manifest), version): ((&String, &Manifest), Option<&TableVersion>)| {
             let schema = version.map_or_else(observations::table, |version| version.schema.clone());
             let partitions = manifest.partitions.values().map(pin_partition).collect();
             PinnedTable {
@@ -86,26 +86,26 @@ impl CatalogSnapshot {
         CatalogSnapshot { manifests, tables }
     }
 
-    /// Returns the manifests, indexed by dataset.
+    /// Returns the manifests, indexed by table id.
     pub fn manifests(&self) -> &[Manifest] {
         &self.manifests
     }
 
-    /// Returns the tables to which a query is pinned, indexed by dataset.
+    /// Returns the tables to which a query is pinned, indexed by table id.
     pub fn tables(&self) -> &Arc<Vec<PinnedTable>> {
         &self.tables
     }
 
-    /// Returns the partitions of a configured dataset as its first version.
-    pub fn configured_version(&self, dataset: DatasetId, created_at: u64) -> DatasetVersion {
-        let entries = dataset.get_in(&self.manifests).into_iter().flat_map(|manifest| manifest.partitions.values());
+    /// Returns the partitions of a configured table as its first version.
+    pub fn configured_version(&self, table_id: TableId, created_at: u64) -> TableVersion {
+        let entries = table_id.get_in(&self.manifests).into_iter().flat_map(|manifest| manifest.partitions.values());
         let with_rows = entries.filter(|entry| entry.partition.stats.as_ref().is_none_or(|stats| stats.rows > 0));
-        let partition = |entry: &ManifestEntry| DatasetPartition {
-            metadata: KnownPartition { dataset: DatasetId::default(), ..entry.partition.clone() },
+        let partition = |entry: &ManifestEntry| TablePartition {
+            metadata: KnownPartition { table_id: TableId::default(), ..entry.partition.clone() },
             team: None,
             stamp: None,
         };
-        DatasetVersion {
+        TableVersion {
             number: 1,
             created_at,
             schema: observations::table(),
@@ -113,27 +113,27 @@ impl CatalogSnapshot {
         }
     }
 
-    /// Returns the name under which a dataset is queried.
-    pub fn table_name(&self, dataset: DatasetId) -> &str {
-        dataset.get_in(&self.tables).map_or("", |table| &table.name)
+    /// Returns the name under which a table is queried.
+    pub fn table_name(&self, table_id: TableId) -> &str {
+        table_id.get_in(&self.tables).map_or("", |table| &table.name)
     }
 
-    /// Returns a digest of the data, its division between teams and the table names. With a single dataset, this is its
+    /// Returns a digest of the data, its division between teams and the table names. With a single table, this is its
     /// manifest's version.
     pub fn version(&self) -> u128 {
         if let [only] = self.manifests.as_slice() {
             return only.version;
         }
-        self.version_of(&DatasetId::enumerate(&self.manifests).map(|(dataset, _)| dataset).collect())
+        self.version_of(&TableId::enumerate(&self.manifests).map(|(table_id, _)| table_id).collect())
     }
 
     /// Returns a digest of the names and contents of these tables. Version numbers are not part of it: they start again
-    /// when a dataset is removed and re-created.
-    pub fn version_of(&self, datasets: &BTreeSet<DatasetId>) -> u128 {
+    /// when a table is removed and re-created.
+    pub fn version_of(&self, table_ids: &BTreeSet<TableId>) -> u128 {
         let mut hash = Xxh3::new();
-        for dataset in datasets {
-            hash.update(&dataset.get_in(&self.manifests).map_or(0, |manifest| manifest.version).to_be_bytes());
-            hash.update(self.table_name(*dataset).as_bytes());
+        for table_id in table_ids {
+            hash.update(&table_id.get_in(&self.manifests).map_or(0, |manifest| manifest.version).to_be_bytes());
+            hash.update(self.table_name(*table_id).as_bytes());
             hash.update(&[0]);
         }
         hash.digest128()
@@ -157,7 +157,7 @@ impl CatalogSnapshot {
         self.manifests.first().map_or(&[], |manifest| &manifest.unreported_nodes)
     }
 
-    /// Returns all partitions, ordered by dataset.
+    /// Returns all partitions, ordered by table id.
     pub fn entries(&self) -> impl Iterator<Item = &ManifestEntry> {
         self.manifests.iter().flat_map(|manifest| manifest.partitions.values())
     }
@@ -173,10 +173,10 @@ impl CatalogSnapshot {
         entries.filter_map(|entry| entry.partition.stats.as_ref()).map(|stats| stats.rows).sum()
     }
 
-    /// Returns the unassigned days of all datasets that match `filter`.
-    pub fn unassigned_days(&self, filter: impl Fn(DatasetId, &Date) -> bool) -> Vec<UnassignedDays> {
+    /// Returns the unassigned days of all tables that match `filter`.
+    pub fn unassigned_days(&self, filter: impl Fn(TableId, &Date) -> bool) -> Vec<UnassignedDays> {
         let days_of =
-            |(dataset, manifest): (DatasetId, &Manifest)| manifest.unassigned_days.ranges(|date| filter(dataset, date));
-        DatasetId::enumerate(&self.manifests).flat_map(days_of).collect()
+            |(table_id, manifest): (TableId, &Manifest)| manifest.unassigned_days.ranges(|date| filter(table_id, date));
+        TableId::enumerate(&self.manifests).flat_map(days_of).collect()
     }
 }

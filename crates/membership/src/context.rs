@@ -60,7 +60,7 @@ impl NodeContext {
     }
 
     /// Fails with the Leader's id and address unless this node is the Leader. `action` describes the operation in the
-    /// passive voice, such as `datasets are changed`.
+    /// passive voice, such as `tables are changed`.
     pub fn ensure_leader(&self, action: &str) -> Result<(), Failure> {
         if self.membership.is_leader() {
             return Ok(());

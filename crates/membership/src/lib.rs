@@ -1,4 +1,4 @@
-//! This node's view of the cluster: members, announcements, links, the dataset catalog and placement.
+//! This node's view of the cluster: members, announcements, links, the table catalog and placement.
 //!
 //! The state is synchronous and behind one lock; the node's link tasks and its placement follower act on it. Each
 //! component of `MembershipState` has its own module. That module also defines the methods that use the component: they
@@ -13,7 +13,7 @@
 //! - `exchange`: link state and the announcements queued for each neighbour.
 //! - `liveness`: which members are alive.
 //! - `member_table`: the members that joined at run time.
-//! - `datasets`: the replica of the dataset catalog.
+//! - `tables`: the replica of the table catalog.
 //! - `access_tokens`: the replica of the access tokens.
 //! - `inventories`: the stored partition list of every member.
 //! - `pinned_partitions`: the dropped partitions that running queries still read.
@@ -25,7 +25,7 @@
 //!
 //! Partition lists:
 //!
-//! - [`manifest`] lists the partitions of one dataset, and [`catalog_snapshot`] those of all datasets. A query is
+//! - [`manifest`] lists the partitions of one table, and [`catalog_snapshot`] those of all tables. A query is
 //!   pinned to one snapshot.
 //! - [`unassigned_days`] tracks the days of a dataset that no node can serve.
 //!
@@ -56,7 +56,6 @@ mod access_tokens;
 mod catalog;
 pub mod catalog_snapshot;
 pub mod context;
-mod datasets;
 mod exchange;
 mod inventories;
 pub mod join_tokens;
@@ -75,6 +74,7 @@ mod placement;
 pub mod probing;
 mod replica_locations;
 mod synchronization;
+mod tables;
 pub mod token_authority;
 pub mod unassigned_days;
 
@@ -83,7 +83,6 @@ use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
 use access_tokens::TokenReplica;
-use datasets::CatalogReplica;
 use exchange::NeighborTable;
 use inventories::InventoryStore;
 use overlay_cluster::consensus::{Consensus, Standing};
@@ -102,6 +101,7 @@ use overlay_runtime::state_dir::{StateDir, StateError};
 use overlay_scheduler::executor::Clock;
 use overlay_scheduler::guarded_state::GuardedState;
 use overlay_transport::services::{AnnounceResponse, AnnouncementBatch};
+use tables::CatalogReplica;
 use tokio::sync::{Notify, watch};
 
 pub use access_tokens::TokensHandle;
@@ -150,7 +150,7 @@ struct MembershipState {
     neighbors: NeighborTable,
     liveness: LivenessTable,
     members: MemberTable,
-    datasets: CatalogReplica,
+    tables: CatalogReplica,
     tokens: TokenReplica,
     inventories: InventoryStore,
     placer: Placer,
@@ -164,7 +164,7 @@ struct MembershipState {
 impl MembershipState {
     /// Returns the digest of the state that all nodes must agree on: the catalog, the member table and the tokens.
     fn shared_digest(&self) -> u64 {
-        self.datasets.digest().rotate_left(1) ^ self.members.digest() ^ self.tokens.digest()
+        self.tables.digest().rotate_left(1) ^ self.members.digest() ^ self.tokens.digest()
     }
 
     /// Queues the current announcement of `origin` for every neighbour but `sender`, and stores its partition list.
@@ -202,12 +202,12 @@ impl Membership {
         let nonce = process.nonce;
         let inventories = InventoryStore::open(&state_dir)?;
         let placer = Placer::open(&state_dir)?;
-        let datasets = CatalogReplica::open(&state_dir, nonce)?;
+        let tables = CatalogReplica::open(&state_dir, nonce)?;
         let members = MemberTable::open(&state_dir, &config)?;
         let tokens = TokenReplica::open(&state_dir)?;
-        let mut ledger = datasets.saved_ledger().clone();
+        let mut ledger = tables.saved_ledger().clone();
         // A node that has just joined knows that the cluster is not new. One with tables but no ledger was upgraded.
-        let has_tables = datasets.catalog().iter().next().is_some();
+        let has_tables = tables.catalog().iter().next().is_some();
         let is_joining = config.joined.is_some() && ledger.standing == Standing::Blank && !has_tables;
         if state_dir.has_lost_state() || is_joining {
             ledger.standing = Standing::Recovering;
@@ -224,7 +224,7 @@ impl Membership {
             neighbors: NeighborTable::new(topology.links.neighbors(&me)),
             liveness: LivenessTable::new(now),
             members,
-            datasets,
+            tables,
             tokens,
             inventories,
             placer,

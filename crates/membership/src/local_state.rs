@@ -238,7 +238,7 @@ impl Membership {
         self.lock().own.add_stats(stats);
     }
 
-    /// Announces the partitions of added datasets that other nodes can fetch from this one.
+    /// Announces the partitions of imported tables that other nodes can fetch from this one.
     pub fn set_fetchable_partitions(&self, partitions: Vec<PartitionId>) {
         let is_changed = self.lock().own.set_fetchable_partitions(partitions);
         if is_changed {

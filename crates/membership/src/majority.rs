@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use overlay_cluster::consensus::{Change, View, Vote, WriteMode};
-use overlay_cluster::datasets::{Proposal, Stamp};
 use overlay_cluster::routing::Announcement;
+use overlay_cluster::tables::{Proposal, Stamp};
 use overlay_core::NodeId;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
@@ -54,27 +54,27 @@ impl MembershipState {
 
     /// Copies later positions and proposals from the other members. `received` is the content of a proposal.
     pub(crate) fn learn_votes(&mut self, received: Option<Proposal>) {
-        let held = self.datasets.catalog().proposal().cloned();
+        let held = self.tables.catalog().proposal().cloned();
         let available = received.as_ref().or(held.as_ref()).map(Proposal::stamp);
         let mut consensus = self.consensus.clone();
         for peer in self.reachable().filter(|peer| self.has_same_commits(peer)) {
             consensus.learn(&peer.sync.vote.ledger, available);
         }
         let is_accepted = |proposal: &Proposal| Some(proposal.stamp()) == consensus.ledger().proposal();
-        self.datasets.set_proposal(received.into_iter().chain(held).find(is_accepted));
+        self.tables.set_proposal(received.into_iter().chain(held).find(is_accepted));
         self.consensus = consensus;
     }
 
     /// Stores the catalog and the ledger. A position vouches for the tokens and the member table, so it waits for them.
     pub(crate) fn store_vote(&mut self) {
         if !self.tokens.has_unsaved_changes() && !self.members.has_unsaved_changes() {
-            self.datasets.save(self.consensus.ledger());
+            self.tables.save(self.consensus.ledger());
         }
     }
 
     pub(crate) fn vote(&self) -> Vote {
         let has_unsaved_tables = self.tokens.has_unsaved_changes() || self.members.has_unsaved_changes();
-        self.consensus.vote(!has_unsaved_tables && self.datasets.is_saved(self.consensus.ledger()))
+        self.consensus.vote(!has_unsaved_tables && self.tables.is_saved(self.consensus.ledger()))
     }
 }
 
@@ -99,7 +99,7 @@ impl Membership {
     pub(crate) fn advance_ledger(&self, state: &mut MembershipState) {
         let mut consensus = state.consensus.clone();
         match consensus.advance(&state.deciding_view()) {
-            Some(Change::Catalog(_)) => state.datasets.commit(),
+            Some(Change::Catalog(_)) => state.tables.commit(),
             Some(Change::Voters(voters)) if voters != state.consensus.ledger().position.voters => {
                 tracing::info!(voters = join_ids(&voters, " "), "the voting members changed");
             }
@@ -243,7 +243,7 @@ impl Membership {
 
 fn force_outcome(state: &MembershipState) -> ForceOutcome {
     let view = state.view(|_| true);
-    let catalog = state.datasets.catalog();
+    let catalog = state.tables.catalog();
     let files = state.reachable().flat_map(|peer| peer.loaded_partitions.iter().chain(peer.stored_replicas.iter()));
     let available: BTreeSet<_> = files.collect();
     let unavailable_rows = catalog.tables().into_iter().map(|(name, version)| {

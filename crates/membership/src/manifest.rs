@@ -1,4 +1,4 @@
-//! The Leader's list of a dataset's partitions, with the team of each and the nodes that have its source files.
+//! The Leader's list of a table's partitions, with the team of each and the nodes that have its source files.
 //!
 //! It is built from the announcements of live nodes and the stored last announcements of dead ones. It does not record
 //! which nodes currently serve a partition (`routing::assignment`) or how a query handles missing data (coverage).
@@ -17,9 +17,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use overlay_cluster::datasets::{DatasetPartition, DatasetVersion};
 use overlay_cluster::routing::inventory::{Inventory, ListVersion, UNLISTED, symmetric_difference};
-use overlay_cluster::routing::{Announcement, DatasetId, KnownPartition};
+use overlay_cluster::routing::{Announcement, KnownPartition, TableId};
+use overlay_cluster::tables::{TablePartition, TableVersion};
 use overlay_core::stats::PartitionStats;
 use overlay_core::{Date, DateRange, NodeId, PartitionId, Team};
 use serde::{Deserialize, Serialize};
@@ -38,9 +38,9 @@ pub struct ExpectedData {
     pub members: BTreeMap<NodeId, Team>,
     /// The date range of each team. Ranges are disjoint.
     pub ranges: BTreeMap<Team, DateRange>,
-    /// The table names of the configured datasets.
+    /// The names of the configured tables.
     pub tables: Vec<String>,
-    /// Whether the only configured dataset is a placeholder, which is hidden once a dataset has been added.
+    /// Whether the only configured table is a placeholder, which is hidden once a table has been added.
     pub has_only_placeholder_dataset: bool,
     /// Members that joined later. They are not considered missing before their first report.
     pub joined_members: BTreeSet<NodeId>,
@@ -53,13 +53,13 @@ impl ExpectedData {
     }
 }
 
-/// All partitions of a dataset at one point in time.
+/// All partitions of a table at one point in time.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Manifest {
     /// A digest of the sorted ids and the teams' date ranges. Equal versions mean the same data, divided between teams
     /// in the same way.
     pub version: u128,
-    /// A configured dataset has one partition per day.
+    /// A configured table has one partition per day.
     pub partitions: BTreeMap<PartitionId, ManifestEntry>,
     /// Configured data nodes whose partition list is unknown, ordered by id.
     pub unreported_nodes: Vec<NodeId>,
@@ -87,17 +87,17 @@ impl Manifest {
         self.partitions.get(id)
     }
 
-    /// Returns the partition of a day in a configured dataset.
+    /// Returns the partition of a day in a configured table.
     pub fn day(&self, date: Date) -> Option<&ManifestEntry> {
         let ids = PartitionId { date, digest: 0 }..=PartitionId { date, digest: u128::MAX };
         self.partitions.range(ids).next().map(|(_, entry)| entry)
     }
 
-    /// Builds the manifest of a configured dataset. `alive` holds the latest announcement of each live node, in any
+    /// Builds the manifest of a configured table. `alive` holds the latest announcement of each live node, in any
     /// order.
     pub fn build<'a>(
         expected: &ExpectedData,
-        dataset: DatasetId,
+        table_id: TableId,
         alive: impl IntoIterator<Item = &'a Announcement>,
         stored: &StoredManifest,
     ) -> Manifest {
@@ -111,7 +111,7 @@ impl Manifest {
                 continue;
             };
             let Some(range) = expected.ranges.get(team) else { continue };
-            for partition in inventory.partitions.iter().filter(|partition| partition.dataset == dataset) {
+            for partition in inventory.partitions.iter().filter(|partition| partition.table_id == table_id) {
                 if !range.contains(partition.id.date) {
                     foreign_reports.push((partition, inventory.is_alive));
                     continue;
@@ -138,7 +138,7 @@ impl Manifest {
         }
         foreign_reports.sort_by_key(|(_, alive)| !alive);
         let foreign = foreign_reports.iter().map(|(known, _)| *known);
-        let unassigned_days = find_unassigned(expected, dataset, foreign, &partitions, &unreported_nodes);
+        let unassigned_days = find_unassigned(expected, table_id, foreign, &partitions, &unreported_nodes);
         let partitions = partitions.into_values().map(|entry| (entry.partition.id, entry)).collect();
         Manifest {
             version: manifest_digest(&partitions, expected),
@@ -149,23 +149,23 @@ impl Manifest {
         }
     }
 
-    /// Builds the manifest of an added dataset, whose partitions are listed in the catalog regardless of which nodes
+    /// Builds the manifest of an imported table, whose partitions are listed in the catalog regardless of which nodes
     /// store them.
     ///
     /// `names` are the names of all tables. `replica_nodes` lists the nodes that last stored each partition.
-    pub fn for_added_dataset(
+    pub fn for_imported_table(
         expected: &ExpectedData,
-        dataset: DatasetId,
+        table_id: TableId,
         names: &[String],
-        version: &DatasetVersion,
+        version: &TableVersion,
         replica_nodes: &BTreeMap<PartitionId, Vec<NodeId>>,
     ) -> Manifest {
         let is_on_every_node = version.schema.time_column().is_none() && version.csv_bytes() <= EVERY_NODE_BYTES_MAX;
-        let entry = |partition: &DatasetPartition| {
+        let entry = |partition: &TablePartition| {
             let id = partition.metadata.id;
             let team = partition.team.as_ref().filter(|team| expected.ranges.contains_key(*team));
             let entry = ManifestEntry {
-                partition: KnownPartition { dataset, ..partition.metadata.clone() },
+                partition: KnownPartition { table_id, ..partition.metadata.clone() },
                 team: team.or_else(|| expected.team_of(id.date)).cloned(),
                 is_on_every_node,
                 source_nodes: replica_nodes.get(&partition.metadata.id).cloned().unwrap_or_default(),
@@ -178,7 +178,7 @@ impl Manifest {
             partitions,
             unreported_nodes: Vec::new(),
             conflicts: BTreeMap::new(),
-            unassigned_days: UnassignedDaySet::new(dataset, names),
+            unassigned_days: UnassignedDaySet::new(table_id, names),
         }
     }
 }
@@ -187,13 +187,13 @@ impl Manifest {
 /// skipped while a member of its own team has not reported, because that member may have it.
 fn find_unassigned<'a>(
     expected: &ExpectedData,
-    dataset: DatasetId,
+    table_id: TableId,
     foreign: impl Iterator<Item = &'a KnownPartition>,
     partitions: &BTreeMap<Date, ManifestEntry>,
     unreported: &[NodeId],
 ) -> UnassignedDaySet {
     let has_unreported_member = |team: &Team| unreported.iter().any(|node| expected.members.get(node) == Some(team));
-    let mut unassigned = UnassignedDaySet::new(dataset, &expected.tables);
+    let mut unassigned = UnassignedDaySet::new(table_id, &expected.tables);
     for partition in foreign.filter(|partition| !partitions.contains_key(&partition.id.date)) {
         let date = partition.id.date;
         let team = expected.team_of(date);

@@ -5,7 +5,7 @@ use overlay_cluster::routing::{Load, NodeState};
 
 use super::*;
 
-const FIRST_DATASET: DatasetId = DatasetId(0);
+const FIRST_TABLE: TableId = TableId(0);
 
 /// Green (B, C) owns 20200810..20200812, pink (D) 20200813..20200814.
 fn expected_data() -> ExpectedData {
@@ -37,7 +37,7 @@ fn announce(node: &str, partition_ids: &str) -> Announcement {
     let loaded_partitions = Arc::new(ids(partition_ids));
     let known = loaded_partitions
         .iter()
-        .map(|id| KnownPartition { id: *id, dataset: DatasetId::default(), csv_bytes: 5, stats: None })
+        .map(|id| KnownPartition { id: *id, table_id: TableId::default(), csv_bytes: 5, stats: None })
         .collect::<Vec<_>>();
     Announcement {
         address: "".into(),
@@ -97,7 +97,7 @@ fn describe(manifest: &Manifest) -> String {
 }
 
 fn check(alive: &[Announcement], dead: &[Announcement], description: &str) {
-    assert_eq!(describe(&Manifest::build(&expected_data(), FIRST_DATASET, alive, &stored_manifest(dead))), description);
+    assert_eq!(describe(&Manifest::build(&expected_data(), FIRST_TABLE, alive, &stored_manifest(dead))), description);
 }
 
 #[test]
@@ -152,7 +152,7 @@ fn stored_list_of_live_node_is_used_only_if_digest_matches() {
 #[test]
 fn version_depends_on_ids_and_date_ranges() {
     let version = |expected: &ExpectedData, alive: &[Announcement]| {
-        Manifest::build(expected, FIRST_DATASET, alive, &StoredManifest::default()).version
+        Manifest::build(expected, FIRST_TABLE, alive, &StoredManifest::default()).version
     };
     let base = version(&expected_data(), &[announce("B", "10:1 11:1")]);
     assert_eq!(
@@ -174,7 +174,7 @@ fn uses_statistics_from_any_node() {
     let stats = PartitionStats::from_row_count(9);
     with_stats.partition_list = Some(Arc::new(vec![KnownPartition { stats: Some(stats.clone()), ..known }]));
     let alive = [announce("B", "10:1"), with_stats, announce("D", "")];
-    let manifest = Manifest::build(&expected_data(), FIRST_DATASET, &alive, &StoredManifest::default());
+    let manifest = Manifest::build(&expected_data(), FIRST_TABLE, &alive, &StoredManifest::default());
     let entry = manifest.partitions.values().next().unwrap();
     assert_eq!(entry.partition.stats, Some(stats));
     assert_eq!((manifest.partitions.len(), entry.team.clone()), (1, Some("green".into())));
@@ -197,6 +197,6 @@ fn announcement_replaces_stored_inventory() {
     assert!(stored.last_replica_nodes(&id("11:1")).is_empty());
     let text = serde_json::to_string(&stored).unwrap();
     assert_eq!(serde_json::from_str::<StoredManifest>(&text).unwrap(), stored);
-    let manifest = Manifest::build(&expected_data(), FIRST_DATASET, [], &stored);
+    let manifest = Manifest::build(&expected_data(), FIRST_TABLE, [], &stored);
     assert_eq!(describe(&manifest), "10:1 C | 12:1 B; unreported D");
 }

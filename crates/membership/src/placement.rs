@@ -5,11 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use overlay_cluster::datasets::DatasetCatalog;
 use overlay_cluster::routing::Topology;
 use overlay_cluster::routing::announcements::Announcements;
 use overlay_cluster::routing::inventory::KnownPartition;
 use overlay_cluster::routing::placement::{PartitionToPlace, Placement, PlacementInput, place};
+use overlay_cluster::tables::TableCatalog;
 use overlay_core::moment::Moment;
 use overlay_core::{NodeId, PartitionId};
 use overlay_runtime::journal::Journal;
@@ -99,7 +99,7 @@ impl Placer {
     fn changed_inputs(
         &mut self,
         catalog: &Arc<CatalogSnapshot>,
-        pending_catalog: Option<Arc<DatasetCatalog>>,
+        pending_catalog: Option<Arc<TableCatalog>>,
         absent: BTreeSet<NodeId>,
         incarnation: u64,
         announcements: &Announcements,
@@ -143,7 +143,7 @@ struct CatalogKey {
 struct PlacementKey {
     /// Also covers the topology, the joined nodes and the partition lists; see [`CatalogKey`].
     catalog: Weak<CatalogSnapshot>,
-    pending_catalog: Option<Arc<DatasetCatalog>>,
+    pending_catalog: Option<Arc<TableCatalog>>,
     gone: BTreeSet<NodeId>,
     absent: BTreeSet<NodeId>,
     full: BTreeSet<NodeId>,
@@ -221,7 +221,7 @@ impl Membership {
         self.update_absent_members(state, now);
         let unreachable_members: BTreeSet<NodeId> =
             topology.members.keys().filter(|member| !state.announcements.is_reachable(member)).cloned().collect();
-        let pending_catalog = state.datasets.pending_catalog().cloned();
+        let pending_catalog = state.tables.pending_catalog().cloned();
         let incarnation = state.own.incarnation();
         let key = state.placer.changed_inputs(
             &catalog,
@@ -237,7 +237,7 @@ impl Membership {
             pending_snapshot.iter().flat_map(|next| next.entries()).map(|entry| entry.partition.id);
         let pending_partitions = pending_snapshot_ids.filter(|id| catalog.entry(id).is_none()).collect();
         let mut seen_ids = BTreeSet::new();
-        // Versions of a dataset share most of their partitions.
+        // Versions of a table share most of their partitions.
         let entries = catalog.entries().chain(pending_snapshot.iter().flat_map(|next| next.entries()));
         let partitions = entries.filter(|entry| seen_ids.insert(entry.partition.id)).map(|entry| PartitionToPlace {
             id: entry.partition.id,
@@ -246,7 +246,7 @@ impl Membership {
             is_on_every_member: entry.is_on_every_node,
             nodes_with_files: entry.source_nodes.clone(),
             is_fetchable: is_available(&state.announcements, &entry.partition.id),
-            added_at_runtime: entry.partition.dataset.get_in(&self.config.datasets).is_none(),
+            added_at_runtime: entry.partition.table_id.get_in(&self.config.datasets).is_none(),
         });
         let partitions: Vec<PartitionToPlace> = partitions.collect();
         state.placer.record_inputs(key, &partitions, &state.announcements);
@@ -299,7 +299,7 @@ impl Membership {
             shared_digest: state.shared_digest(),
         };
         state.placer.cached_catalog(&key).unwrap_or_else(|| {
-            let catalog = self.build_catalog(state, &topology, state.datasets.catalog());
+            let catalog = self.build_catalog(state, &topology, state.tables.catalog());
             let catalog = state.placer.cache_catalog(key, catalog);
             state.readers.track(&catalog);
             catalog
@@ -310,7 +310,7 @@ impl Membership {
         &self,
         state: &MembershipState,
         topology: &Topology,
-        added_datasets: &DatasetCatalog,
+        imported_tables: &TableCatalog,
     ) -> CatalogSnapshot {
         let expected = ExpectedData {
             members: topology.data_members(),
@@ -319,6 +319,6 @@ impl Membership {
             has_only_placeholder_dataset: self.config.has_only_placeholder_dataset(),
             joined_members: state.members.nodes().members().map(|(id, _)| id.clone()).collect(),
         };
-        CatalogSnapshot::build(&expected, state.announcements.iter(), state.inventories.manifest(), added_datasets)
+        CatalogSnapshot::build(&expected, state.announcements.iter(), state.inventories.manifest(), imported_tables)
     }
 }

@@ -97,7 +97,7 @@ impl Membership {
                 state.consensus.resign();
                 state.lease.revoke();
             }
-            state.datasets.allow_retry();
+            state.tables.allow_retry();
             if state.members.has_unsaved_changes() {
                 state.members.save(&self.state_dir);
             }

@@ -6,14 +6,14 @@
 
 use std::collections::BTreeMap;
 
-use overlay_cluster::routing::DatasetId;
+use overlay_cluster::routing::TableId;
 use overlay_core::api::response::UnassignedDays;
 use overlay_core::{Date, Team};
 
-/// The unassigned days of one dataset, by date.
+/// The unassigned days of one table, by date.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct UnassignedDaySet {
-    /// The dataset's table name, or `None` for the default dataset.
+    /// The table's name, or `None` for the default table.
     table: Option<String>,
     days: BTreeMap<Date, UnassignedDay>,
 }
@@ -28,13 +28,13 @@ pub struct UnassignedDay {
 }
 
 impl UnassignedDaySet {
-    /// Creates an empty set for a dataset. `tables` are the names of all datasets.
-    pub fn new(dataset: DatasetId, tables: &[String]) -> UnassignedDaySet {
-        let table = dataset.get_in(tables).filter(|_| dataset != DatasetId::default()).cloned();
+    /// Creates an empty set for a table. `tables` are the names of all tables.
+    pub fn new(table_id: TableId, tables: &[String]) -> UnassignedDaySet {
+        let table = table_id.get_in(tables).filter(|_| table_id != TableId::default()).cloned();
         UnassignedDaySet { table, days: BTreeMap::new() }
     }
 
-    /// Returns the dataset's table name, or `None` for the default dataset.
+    /// Returns the table's name, or `None` for the default table.
     pub fn table(&self) -> &Option<String> {
         &self.table
     }

@@ -34,7 +34,7 @@ use crate::results::query_registry::QueryRegistry;
 /// fast. The cost is small, but during a flood it would otherwise reduce every team's share.
 const REJECTION_COST: Duration = Duration::from_micros(70);
 
-/// The client id under which a team's dataset writes are billed.
+/// The client id under which a team's table writes are billed.
 const WRITES_CLIENT_ID: u64 = 0;
 
 /// Measures the work done on the Leader and charges it to the registry and the CPU pool.

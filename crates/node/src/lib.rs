@@ -11,7 +11,7 @@
 //! 2. `links`: the tasks that maintain the links to neighbors.
 //! 3. [`results`]: the registry of queries, their stored results and their log.
 //! 4. `billing`: measures the cost of queries and writes, and charges it to teams.
-//! 5. [`data`]: local partitions, replicas, uploads and dataset writes.
+//! 5. [`data`]: local partitions, replicas, uploads and table writes.
 //! 6. `error`: fatal errors.
 //! 7. [`members`]: joining and leaving.
 //! 8. [`query`]: planning, execution and result delivery.

@@ -53,7 +53,7 @@ use super::data::replicas::{ReplicaExchange, maintain_replicas, open_store, tran
 use super::data::resolution::merge_concurrent_changes;
 use super::data::retention::apply_retention;
 use super::data::uploads::{self, Uploads};
-use super::data::writes::{DatasetWriter, expire_uploads};
+use super::data::writes::{TableWriter, expire_uploads};
 use super::monitor::Monitor;
 use super::monitor::operator::Operator;
 use super::monitor::system_tables::SystemTables;
@@ -202,7 +202,7 @@ impl Node {
             Arc::clone(&environment.connector),
             key.clone(),
         )));
-        let datasets = DatasetWriter {
+        let tables = TableWriter {
             node: Arc::clone(&context),
             exchange: Arc::clone(&exchange),
             billing: Arc::clone(&runner.billing),
@@ -221,14 +221,14 @@ impl Node {
             dialer: dialer.clone(),
             admission_lock: Default::default(),
         };
-        let datasets = Arc::new(datasets);
+        let tables = Arc::new(tables);
         let members = Arc::new(members);
-        let merges = merge_concurrent_changes(Arc::clone(&datasets));
-        let retention = apply_retention(Arc::clone(&datasets));
+        let merges = merge_concurrent_changes(Arc::clone(&tables));
+        let retention = apply_retention(Arc::clone(&tables));
         let ingestion: overlay_frontend::Uploads =
-            Arc::new(Ingestion::new(Arc::clone(&datasets), Arc::clone(&environment.connector), key.clone()));
+            Arc::new(Ingestion::new(Arc::clone(&tables), Arc::clone(&environment.connector), key.clone()));
         let departures = Arc::clone(&members.departures).resume_handovers();
-        let clients = ClientServices { leader_only, any_node: Arc::new(any_node), datasets, members };
+        let clients = ClientServices { leader_only, any_node: Arc::new(any_node), tables, members };
         let http = match process.http_port {
             HttpPort::Off => Router::new(),
             HttpPort::Default | HttpPort::Fixed(_) => {

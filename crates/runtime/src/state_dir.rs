@@ -6,7 +6,7 @@
 //!                         copies/  replicas of the node's partitions
 //!                         uploads/ uploaded partitions, until their replica nodes have stored them
 //!                         imports/ temporary files of uploads over HTTP and Flight SQL; emptied at every start
-//!                         datasets.json  the catalog of added datasets
+//!                         datasets.json  the catalog of imported tables
 //!                         tokens.json, joined.json  the access tokens and the member table
 //!                         reserve  space for these files on a full disk
 //!                         lost     exists while state without an intact copy has not been recovered
@@ -54,7 +54,7 @@ const LOCK_FILE: &str = "lock";
 /// The member table.
 pub const JOINED_FILE: &str = "joined.json";
 /// The catalog.
-pub const DATASETS_FILE: &str = "datasets.json";
+pub const CATALOG_FILE: &str = "datasets.json";
 /// The access tokens.
 pub const TOKENS_FILE: &str = "tokens.json";
 /// Lists the files that had no intact copy, until the node has recovered their content.
@@ -168,7 +168,7 @@ impl StateDir {
     fn repair_replicated_state(&self, must_exist: bool) -> Result<(), StateError> {
         let mut journals = Vec::new();
         let mut lost_names = Vec::new();
-        for name in [DATASETS_FILE, TOKENS_FILE, JOINED_FILE] {
+        for name in [CATALOG_FILE, TOKENS_FILE, JOINED_FILE] {
             let files = JournalFiles::read(&self.dir.join(name))?;
             if !files.is_recoverable() && (must_exist || files.exist()) {
                 lost_names.push(name);

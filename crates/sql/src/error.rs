@@ -278,10 +278,10 @@ fn exposes_internals(text: &str) -> bool {
         || words_before_paren.any(|word| is_variant(word) && !is_type(word))
 }
 
-/// Returns the error message for a table that is not in `tables`. A dataset that was modified on both sides of a
+/// Returns the error message for a table that is not in `tables`. A table that was modified on both sides of a
 /// network split is listed as `name@NODE`.
 pub fn unknown_table_message(name: &str, tables: &[&str]) -> String {
-    let is_version = |table: &&str| table.split_once('@').is_some_and(|(dataset, _)| dataset == name);
+    let is_version = |table: &&str| table.split_once('@').is_some_and(|(base, _)| base == name);
     let versions: Vec<&str> = tables.iter().copied().filter(is_version).collect();
     if versions.is_empty() {
         return format!("table \"{name}\" does not exist; {}", suggestion(name, tables));

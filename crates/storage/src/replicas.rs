@@ -49,9 +49,9 @@ const MANIFEST_COPY: &str = "_manifest.copy";
 /// The empty file behind [`ReplicaStore::is_marked_unreferenced`].
 const UNREFERENCED_MARK: &str = "_unreferenced";
 
-/// The placeholder dataset name stored in replicas of datasets that were added to a running cluster. The real name is
-/// not stored, because one replica can belong to several such datasets. No configured dataset can have this name.
-pub const ADDED_DATASET_NAME: &str = "@added";
+/// The placeholder dataset name stored in replicas of imported tables. The real name is
+/// not stored, because one replica can belong to several such tables. No configured dataset can have this name.
+pub const IMPORTED_DATASET_NAME: &str = "@added";
 
 /// A replica in memory, for transfer between hosts or directories: the Parquet file and its manifest.
 #[derive(Debug, Clone, PartialEq)]
@@ -148,7 +148,7 @@ impl PartitionReplica {
         hasher.finalize_xof().fill(&mut digest);
         let id = PartitionId { date, digest: u128::from_be_bytes(digest) };
         let entry = PartitionEntry::new(id, file.len(), file_hash, csv_bytes, stats);
-        Ok(PartitionReplica::new(ADDED_DATASET_NAME, schema, layout, entry, file))
+        Ok(PartitionReplica::new(IMPORTED_DATASET_NAME, schema, layout, entry, file))
     }
 
     /// Decodes the partition's rows.
@@ -169,9 +169,9 @@ impl PartitionReplica {
         Ok(self)
     }
 
-    /// Marks the replica as belonging to a dataset that was added to a running cluster.
+    /// Marks the replica as belonging to an imported table.
     pub fn into_added(mut self) -> PartitionReplica {
-        self.manifest.dataset = ADDED_DATASET_NAME.to_owned();
+        self.manifest.dataset = IMPORTED_DATASET_NAME.to_owned();
         self
     }
 
@@ -364,7 +364,7 @@ impl ReplicaStore {
 
     /// Writes the copy of a manifest. Errors are ignored and nothing is synced, because every start checks the copy.
     fn copy_manifest(&self, dir: &Path, manifest: &Manifest) {
-        if manifest.dataset != ADDED_DATASET_NAME {
+        if manifest.dataset != IMPORTED_DATASET_NAME {
             return;
         }
         let path = dir.join(MANIFEST_COPY);
@@ -379,7 +379,7 @@ impl ReplicaStore {
         &self.recoveries
     }
 
-    /// Returns whether a replica is marked as belonging to no table. A new replica of an added dataset has this mark.
+    /// Returns whether a replica is marked as belonging to no table. A new replica of an imported table has this mark.
     pub fn is_marked_unreferenced(&self, id: &PartitionId) -> bool {
         self.unreferenced.read().contains(id)
     }
@@ -400,12 +400,12 @@ impl ReplicaStore {
         self.healthy.read().keys().copied().collect()
     }
 
-    /// Returns the IDs of the replicas of added datasets in ascending order.
-    pub fn added_dataset_ids(&self) -> Vec<PartitionId> {
+    /// Returns the IDs of the replicas of imported tables in ascending order.
+    pub fn imported_ids(&self) -> Vec<PartitionId> {
         self.healthy
             .read()
             .iter()
-            .filter(|(_, cache)| cache.manifest().dataset == ADDED_DATASET_NAME)
+            .filter(|(_, cache)| cache.manifest().dataset == IMPORTED_DATASET_NAME)
             .map(|(id, _)| *id)
             .collect()
     }
@@ -427,7 +427,7 @@ impl ReplicaStore {
         let dir = self.replica_dir(&entry.id);
         let writer = CacheWriter::open(&dir, &self.disk)?;
         let is_new = !dir.join(&entry.file).exists() && !dir.join(FILE_NAME).exists();
-        if is_new && replica.manifest.dataset == ADDED_DATASET_NAME {
+        if is_new && replica.manifest.dataset == IMPORTED_DATASET_NAME {
             self.mark_unreferenced(&entry.id, true);
         }
         let written = writer.write(&entry.file, &replica.file).and_then(|file| file.finish());

@@ -7,7 +7,7 @@
 //! | Area | Modules |
 //! |---|---|
 //! | Protocol | [`wire`] (generated), `convert`, `grpc_status`, `codec`, `chunk_batch`, [`chunk_message`] |
-//! | Services and clients | [`services`], [`node_connection`], [`datasets`], [`members`] |
+//! | Services and clients | [`services`], [`node_connection`], [`tables`], [`members`] |
 //! | Connections | [`connector`], [`listener`], [`tls`], [`channel`], [`unix_sockets`], [`datagrams`], `coalescing` |
 //! | Access control | [`access_policy`], [`access_control`], [`principal`], `cross_site` |
 //! | Credentials | [`credential`], [`cluster_key`], [`authentication`] |
@@ -44,7 +44,6 @@ pub mod convert;
 pub mod credential;
 mod cross_site;
 pub mod datagrams;
-pub mod datasets;
 pub mod fault_injection;
 pub mod grpc_status;
 pub mod listener;
@@ -54,6 +53,7 @@ pub mod principal;
 mod request_buffers;
 mod response_buffers;
 pub mod services;
+pub mod tables;
 pub mod tls;
 pub mod unix_sockets;
 

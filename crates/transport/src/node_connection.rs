@@ -29,10 +29,10 @@ use crate::convert::Wire;
 use crate::convert::query::{batch_from_wire, chunk_from_wire, parse_query_id, parse_query_state, spec_to_wire};
 use crate::convert::snapshot::json_from_wire;
 use crate::credential::Credential;
-use crate::datasets::DatasetConnection;
 use crate::grpc_status::{call_with_timeout, malformed, millis, to_failure};
 use crate::members::MemberConnection;
 use crate::services::LogRequest;
+use crate::tables::TableConnection;
 use crate::wire::overlay_client::OverlayClient;
 use crate::{MESSAGE_BYTES_MAX, wire};
 
@@ -57,7 +57,7 @@ pub struct NodeConnection {
     client: OverlayClient<InterceptedService<Channel, CallHeaders>>,
     /// Sent with privileged calls.
     credential: Credential,
-    datasets: DatasetConnection,
+    tables: TableConnection,
     members: MemberConnection,
 }
 
@@ -78,12 +78,12 @@ impl NodeConnection {
 
     fn with_headers(connector: SharedConnector, address: String, credential: Credential, headers: CallHeaders) -> Self {
         let channel = channel(connector, Arc::new(move || Some(address.clone())));
-        let datasets = DatasetConnection::new(channel.clone(), credential.clone());
+        let tables = TableConnection::new(channel.clone(), credential.clone());
         let members = MemberConnection::new(channel.clone(), credential.clone());
         let client = OverlayClient::with_interceptor(channel, headers)
             .max_decoding_message_size(MESSAGE_BYTES_MAX)
             .max_encoding_message_size(MESSAGE_BYTES_MAX);
-        NodeConnection { client, credential, datasets, members }
+        NodeConnection { client, credential, tables, members }
     }
 
     /// Returns the membership client, which shares this connection.
@@ -91,9 +91,9 @@ impl NodeConnection {
         &self.members
     }
 
-    /// Returns the dataset client, which shares this connection.
-    pub fn datasets(&self) -> &DatasetConnection {
-        &self.datasets
+    /// Returns the table client, which shares this connection.
+    pub fn tables(&self) -> &TableConnection {
+        &self.tables
     }
 
     /// Submits a query. `timeout` applies only to this call.

@@ -11,14 +11,14 @@ use arrow::array::RecordBatch;
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::stream::BoxStream;
-use overlay_cluster::datasets::{
-    CatalogSummary, ChangeId, ChangeSummary, DatasetEntry, EntryPatch, IdempotencyKey, Retention, Stamp,
-};
 use overlay_cluster::routing::JoinedNodes;
 use overlay_cluster::routing::announcements::{Announcement, Load};
 use overlay_cluster::routing::inventory::{Inventory, ListVersion};
 use overlay_cluster::routing::path::Path;
 use overlay_cluster::routing::trace::Trace;
+use overlay_cluster::tables::{
+    CatalogSummary, ChangeId, ChangeSummary, EntryPatch, IdempotencyKey, Retention, Stamp, TableEntry,
+};
 use overlay_cluster::tokens::AccessToken;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::metrics::Metrics;
@@ -117,7 +117,7 @@ pub struct ReplicaFragment {
 /// A request or response with which two neighbours reconcile their replicated state.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct SharedStateUpdate {
-    /// The sender's dataset catalog.
+    /// The sender's table catalog.
     pub catalog: CatalogSummary,
     /// The announced proposal whose content the sender lacks.
     pub wanted_proposal: Option<Stamp>,
@@ -160,23 +160,23 @@ pub struct UploadFragment {
     pub team: Option<Team>,
 }
 
-/// A request to add previously uploaded partitions to a dataset.
+/// A request to add previously uploaded partitions to a table.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct DatasetAddition {
+pub struct TableWrite {
     pub name: String,
-    /// The schema of the partitions. Unless `replace` is set, it may differ from the dataset's only by nullable columns
+    /// The schema of the partitions. Unless `replace` is set, it may differ from the table's only by nullable columns
     /// at the end, and by [wider types](overlay_core::widening).
     pub schema: TableSchema,
     /// If the schema has a unique key, no key may be in two of these partitions.
     pub partitions: Vec<PartitionId>,
-    /// The digests of the imported files; see [`DatasetEntry::sources`].
+    /// The digests of the imported files; see [`TableEntry::sources`].
     pub sources: BTreeSet<u64>,
     pub tags: BTreeSet<String>,
     /// The team whose nodes store the partitions. If `None`, each partition's date determines the team.
     pub team: Option<Team>,
     /// The team that is billed for the write, instead of `team`. An access token overrides it.
     pub billed_team: Option<Team>,
-    /// Removes all rows of the dataset that are not in `partitions`.
+    /// Removes all rows of the table that are not in `partitions`.
     pub replace: bool,
     /// Identifies this write across retries.
     pub change: ChangeId,
@@ -188,7 +188,7 @@ pub struct DatasetAddition {
     pub unstated_columns: UnstatedColumns,
 }
 
-/// The outcome of a [`DatasetAddition`].
+/// The outcome of a [`TableWrite`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AddOutcome {
     pub summary: ChangeSummary,
@@ -198,20 +198,20 @@ pub struct AddOutcome {
     pub nodes_notified: u32,
 }
 
-/// A change to a dataset other than adding partitions.
+/// A change to a table other than adding partitions.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum DatasetEdit {
+pub enum TableEdit {
     Remove,
     Rename(String),
     /// Sets or clears the retention period, and drops the rows that have expired.
     Retain(Option<Retention>),
-    /// Creates the dataset without rows.
+    /// Creates the table without rows.
     Create(TableSchema),
     Tag {
         added: BTreeSet<String>,
         removed: BTreeSet<String>,
     },
-    /// Resolves a conflict between concurrent versions of the dataset (its *sides*) by merging their rows.
+    /// Resolves a conflict between concurrent versions of the table (its *sides*) by merging their rows.
     Resolve {
         /// The side whose values win where several sides changed a row.
         keep: Option<String>,
@@ -220,22 +220,22 @@ pub enum DatasetEdit {
     },
 }
 
-impl fmt::Display for DatasetEdit {
+impl fmt::Display for TableEdit {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            DatasetEdit::Remove => write!(f, "remove"),
-            DatasetEdit::Rename(to) => write!(f, "rename to {to}"),
-            DatasetEdit::Retain(Some(period)) => write!(f, "retain for {period}"),
-            DatasetEdit::Retain(None) => write!(f, "retain all rows"),
-            DatasetEdit::Create(_) => write!(f, "create"),
-            DatasetEdit::Tag { added, removed } => {
+            TableEdit::Remove => write!(f, "remove"),
+            TableEdit::Rename(to) => write!(f, "rename to {to}"),
+            TableEdit::Retain(Some(period)) => write!(f, "retain for {period}"),
+            TableEdit::Retain(None) => write!(f, "retain all rows"),
+            TableEdit::Create(_) => write!(f, "create"),
+            TableEdit::Tag { added, removed } => {
                 write!(f, "tag")?;
                 added.iter().try_for_each(|tag| write!(f, " +{tag}"))?;
                 removed.iter().try_for_each(|tag| write!(f, " -{tag}"))
             }
-            DatasetEdit::Resolve { keep: None, .. } => write!(f, "resolve"),
-            DatasetEdit::Resolve { keep: Some(side), replace: false } => write!(f, "resolve, preferring {side}"),
-            DatasetEdit::Resolve { keep: Some(side), replace: true } => write!(f, "resolve, keeping only {side}"),
+            TableEdit::Resolve { keep: None, .. } => write!(f, "resolve"),
+            TableEdit::Resolve { keep: Some(side), replace: false } => write!(f, "resolve, preferring {side}"),
+            TableEdit::Resolve { keep: Some(side), replace: true } => write!(f, "resolve, keeping only {side}"),
         }
     }
 }
@@ -337,14 +337,14 @@ pub trait MemberService: Send + Sync + 'static {
     fn change_key(&self, step: KeyStep, key: &str) -> Result<(), Failure>;
 }
 
-/// Lists, uploads, changes and downloads datasets. Only the Leader accepts changes.
+/// Lists, uploads, changes and downloads tables. Only the Leader accepts changes.
 #[async_trait]
-pub trait DatasetService: Send + Sync + 'static {
+pub trait TableService: Send + Sync + 'static {
     /// Fails unless this node is the Leader and its catalog includes every write acknowledged before the call.
     async fn confirm_current(&self) -> Result<(), Failure>;
 
-    /// Returns the configured and added datasets with their names, excluding removed ones.
-    async fn list(&self) -> Result<Vec<(String, DatasetEntry)>, Failure>;
+    /// Returns the configured and imported tables with their names, excluding removed ones.
+    async fn list(&self) -> Result<Vec<(String, TableEntry)>, Failure>;
 
     /// Returns the partitions that must be uploaded, each with the number of bytes already received.
     async fn offer(
@@ -357,11 +357,11 @@ pub trait DatasetService: Send + Sync + 'static {
     /// uploaded.
     async fn upload(&self, fragment: UploadFragment, caller: &Principal) -> Result<u64, Failure>;
 
-    /// Creates or extends a dataset from uploaded partitions, once all their replica nodes store them.
-    async fn add(&self, addition: DatasetAddition, caller: &Principal) -> Result<AddOutcome, Failure>;
+    /// Creates or extends a table from uploaded partitions, once all their replica nodes store them.
+    async fn add(&self, addition: TableWrite, caller: &Principal) -> Result<AddOutcome, Failure>;
 
     /// Applies an edit and returns the number of nodes that have stored the change.
-    async fn edit(&self, name: &str, edit: DatasetEdit, change: ChangeId, caller: &Principal) -> Result<u32, Failure>;
+    async fn edit(&self, name: &str, edit: TableEdit, change: ChangeId, caller: &Principal) -> Result<u32, Failure>;
 
     /// Streams a partition's file from any node that stores it.
     async fn download(&self, partition: PartitionId, caller: &Principal) -> Result<ReplicaStream, Failure>;
@@ -386,8 +386,8 @@ pub struct ClientServices {
     pub leader_only: Arc<dyn ClientService>,
     /// Serves clients that accept any node.
     pub any_node: Arc<dyn ClientService>,
-    /// Serves dataset requests.
-    pub datasets: Arc<dyn DatasetService>,
+    /// Serves table requests.
+    pub tables: Arc<dyn TableService>,
     /// Serves requests to join or leave the cluster.
     pub members: Arc<dyn MemberService>,
 }

@@ -8,7 +8,6 @@ pub(crate) mod check;
 pub(crate) mod config_check;
 pub(crate) mod console;
 pub(crate) mod control;
-pub(crate) mod dataset;
 pub(crate) mod demo;
 pub(crate) mod doctor;
 pub(crate) mod get;
@@ -28,6 +27,7 @@ pub(crate) mod query;
 pub(crate) mod shell;
 pub(crate) mod status;
 pub(crate) mod system_test;
+pub(crate) mod table;
 pub(crate) mod tls;
 pub(crate) mod token;
 pub(crate) mod trace;
@@ -154,7 +154,7 @@ pub enum Command {
   overlay table show sensors
   overlay table export sensors -o exported"#)]
     #[command(subcommand, alias = "dataset")]
-    Table(DatasetCommand),
+    Table(TableCommand),
     /// Copy all tables to a directory or to S3
     ///
     /// Adds a snapshot of the current version of every table, while the cluster runs. Only partitions that the backup
@@ -382,7 +382,7 @@ pub enum ControlCommand {
 }
 
 #[derive(Debug, Subcommand)]
-pub enum DatasetCommand {
+pub enum TableCommand {
     /// List the configured and imported tables
     List {
         /// List only tables with this tag; repeat to require several
@@ -407,7 +407,7 @@ pub enum DatasetCommand {
         output: PathBuf,
         /// Output format
         #[arg(long, value_enum, default_value_t)]
-        format: dataset::ExportFormat,
+        format: table::ExportFormat,
         /// Short for --format csv
         #[arg(long, conflicts_with = "format")]
         csv: bool,

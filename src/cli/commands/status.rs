@@ -139,7 +139,7 @@ pub fn render(status: &NodeStatus, target: Option<&Target>) -> String {
     }
     table.omit_cluster_columns(status.is_single_node());
     let mut text = table.render();
-    // Count each partition once, regardless of how many replicas, datasets or versions contain it.
+    // Count each partition once, regardless of how many replicas, tables or versions contain it.
     let available = status.partitions.iter().filter(|partition| !partition.replica_nodes.is_empty());
     let rows_by_partition: BTreeMap<&str, u64> =
         available.map(|partition| (partition.partition.as_str(), partition.rows.unwrap_or(0))).collect();

@@ -11,11 +11,11 @@ use arrow_flight::sql::{CommandStatementIngest, DoPutUpdateResult, ProstMessageE
 use arrow_flight::utils::batches_to_flight_data;
 use arrow_flight::{FlightData, FlightDescriptor};
 use futures::{Stream, StreamExt, future, stream};
-use overlay_client::datasets::new_change_id;
+use overlay_client::tables::new_change_id;
 use overlay_frontend::upload::UPLOAD_BYTES_MAX;
 use overlay_node::data::ingestion::UPLOADS_MAX;
 use overlay_transport::MESSAGE_BYTES_MAX;
-use overlay_transport::services::DatasetEdit;
+use overlay_transport::services::TableEdit;
 use prost::Message;
 use serde_json::json;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -84,12 +84,12 @@ impl Fixture {
         self.cluster.query(sql(statement)).await.expect(statement).rows
     }
 
-    async fn edit(&self, table: &str, edit: DatasetEdit) {
-        self.cluster.client().edit_dataset(table, &edit, new_change_id().unwrap()).await.expect("the edit succeeds");
+    async fn edit(&self, table: &str, edit: TableEdit) {
+        self.cluster.client().edit_table(table, &edit, new_change_id().unwrap()).await.expect("the edit succeeds");
     }
 
     async fn has_table(&self, table: &str) -> bool {
-        let tables = self.cluster.client().node().datasets().list().await.expect("the tables can be listed");
+        let tables = self.cluster.client().node().tables().list().await.expect("the tables can be listed");
         tables.iter().any(|(name, _)| name == table)
     }
 }
@@ -178,9 +178,9 @@ async fn idempotency_key_ends_with_its_rows() {
         assert_eq!(fixture.rows(&format!("SELECT count(*) FROM {table}")).await, [total]);
     };
     load("t", "2").await;
-    fixture.edit("t", DatasetEdit::Remove).await;
+    fixture.edit("t", TableEdit::Remove).await;
     load("t", "2").await;
-    fixture.edit("t", DatasetEdit::Rename("renamed".into())).await;
+    fixture.edit("t", TableEdit::Rename("renamed".into())).await;
     load("t", "2").await;
     load("renamed", "2").await;
     counts(&fixture.post("t?replace=true", "", CSV).await);
@@ -195,7 +195,7 @@ async fn idempotency_key_ends_with_its_rows() {
 async fn expired_rows_are_rejected() {
     let fixture = Fixture::start().await;
     counts(&fixture.post("t", "", CSV).await);
-    fixture.edit("t", DatasetEdit::Retain("7d".parse().ok())).await;
+    fixture.edit("t", TableEdit::Retain("7d".parse().ok())).await;
     let mixed = format!("{CSV}2099-01-01T00:00:00Z,c,3.5\n");
     for (target, body) in [("t", &*mixed), ("t?replace=true&skip_invalid=true", CSV)] {
         let response = fixture.post(target, "", body).await;
@@ -216,7 +216,7 @@ async fn rejected_http_uploads_change_nothing() {
     send_request(&fixture.address, &unsigned).await.assert_rejected(401, "CLUSTER_KEY");
     fixture.post("levels", "Origin: http://example.org\r\n", CSV).await.assert_rejected(403, "FOREIGN_PAGE");
     fixture.post("levels?select=SELECT+1", "", CSV).await.assert_rejected(400, "QUERY");
-    fixture.post("Levels", "", CSV).await.assert_rejected(400, "DATASET");
+    fixture.post("Levels", "", CSV).await.assert_rejected(400, "INVALID_TABLE_REQUEST");
     assert_eq!(fixture.post("levels/more", "", CSV).await.status, 404);
     let mut arrow = StreamWriter::try_new(Vec::new(), &numbers([]).schema()).unwrap();
     arrow.write(&numbers(0..4)).unwrap();
@@ -272,7 +272,10 @@ async fn flight_ingest_follows_the_table_options() {
     let must_exist = TableNotExistOption::Fail;
     let must_be_new = TableExistsOption::Fail;
     for if_exists in [must_be_new, Append, Replace] {
-        assert_eq!(reason(fixture.ingest(command("t", must_exist, if_exists), &[numbers([0])]).await), "DATASET");
+        assert_eq!(
+            reason(fixture.ingest(command("t", must_exist, if_exists), &[numbers([0])]).await),
+            "INVALID_TABLE_REQUEST"
+        );
     }
     for (value, if_not_exist, if_exists, expected) in [
         (1, Create, must_be_new, "1"),
@@ -286,7 +289,7 @@ async fn flight_ingest_follows_the_table_options() {
     }
     let append = || command("t", Create, Append);
     for (command, expected) in [
-        (command("t", Create, must_be_new), "DATASET"),
+        (command("t", Create, must_be_new), "INVALID_TABLE_REQUEST"),
         (command("t", Create, TableExistsOption::Unspecified), "MALFORMED"),
         (CommandStatementIngest { temporary: true, ..append() }, "Unimplemented"),
         (CommandStatementIngest { transaction_id: Some("1".into()), ..append() }, "Unimplemented"),

@@ -21,7 +21,7 @@ fill
 test "$("$0" sql 'SELECT count(*) AS n FROM large' | tail -n 1)" = 60000
 "$0" doctor | grep 'the disk of A is full'
 "$0" import ../later.csv --table later 2>&1 | grep 'No space left'
-"$0" dataset remove large
+"$0" table remove large
 for attempt in $(seq 200); do grep 'deleted a partition file.*copies' logs/A.log && break; sleep 0.1; done
 "$0" import ../later.csv --table later
 "#;

@@ -1,4 +1,4 @@
-//! Tests `overlay import`, `dataset` and `--local` on tables of any schema, with real processes.
+//! Tests `overlay import`, `table` and `--local` on tables of any schema, with real processes.
 
 use std::fs;
 use std::io::Write;
@@ -56,7 +56,7 @@ fn file_is_queryable_in_an_empty_directory() {
     write(&sandbox, "Bad.csv", "n,m\n1,2\n3\n4,5\n6,7\n");
     check(&["import", "sensors.csv"], 2, &["overlay up --detach"]);
     check(&["import", "-"], 2, &["--table"]);
-    check(&["import", "missing.csv", "--table", "No"], 2, &["invalid dataset name"]);
+    check(&["import", "missing.csv", "--table", "No"], 2, &["invalid table name"]);
     assert!(check(&["import", "sensors.csv", "--dry-run"], 0, &["3 read = 3 accepted"]).contains("time = "));
     assert_eq!(check(&["sql", "SELECT sum(pm25) AS s FROM 'sensors.csv'", "--local"], 0, &[]), "s\n11.5\n");
     assert!(check(&["sql", "DESCRIBE 'sensors.csv'", "--local"], 0, &[]).contains("pm25,DOUBLE"));
@@ -89,9 +89,9 @@ fn imports_append_update_and_replace_rows() {
     import(&sandbox, "sensors.csv", 0, [3, 0, 0]);
     import(&sandbox, "more.csv --table sensors", 0, [3, 0, 0]);
     assert!(run(&sandbox, "import sensors.csv --tag raw", 0, &[]).contains("already up to date"));
-    assert!(run(&sandbox, "dataset list --tag raw", 0, &[]).contains("sensors"));
+    assert!(run(&sandbox, "table list --tag raw", 0, &[]).contains("sensors"));
     assert_eq!(rows(&sandbox, "SELECT count(*), sum(pm25) FROM sensors"), "6,33.0");
-    run(&sandbox, "dataset export sensors -o backup", 0, &[]);
+    run(&sandbox, "table export sensors -o backup", 0, &[]);
     run(&sandbox, "import backup --key sensor", 2, &["is an export"]);
     import(&sandbox, "backup --table copy", 0, [6, 0, 0]);
     write(&sandbox, "one.csv", "Time,Sensor,PM25\n2024-01-01 02:00,012,0.5\n");
@@ -114,7 +114,7 @@ fn imports_append_update_and_replace_rows() {
     let expected = "007,3.5, 012,8.0, 007,4.5, 012,9.0, 007,1.5,40";
     assert_eq!(rows(&sandbox, all_rows), expected);
     assert_eq!(rows(&sandbox, "SELECT count(*) FROM keyed WHERE rh IS NULL"), "4");
-    run(&sandbox, "dataset export keyed -o text --csv", 0, &[]);
+    run(&sandbox, "table export keyed -o text --csv", 0, &[]);
     let text = fs::read_to_string(sandbox.path("text/keyed.csv")).unwrap();
     assert!(text.starts_with("time,sensor,pm25,rh\n2024-01-01T00:00:00Z,007,3.5,\n"), "{text}");
     import(&sandbox, "text --table keyed", 0, [0, 0, 5]);
@@ -126,12 +126,12 @@ fn imports_append_update_and_replace_rows() {
     // A table without a time column has no dates.
     write(&sandbox, "sites.jsonl", "{\"sensor\":\"007\",\"site\":\"Roof\"}\n");
     assert!(import(&sandbox, "sites.jsonl", 0, [1, 0, 0]).contains("version 1: 1 row\n"));
-    for command in ["dataset list", "dataset list --format csv", "dataset show sites", "partitions"] {
+    for command in ["dataset list", "table list --format csv", "table show sites", "partitions"] {
         let stdout = run(&sandbox, command, 0, &[]);
         assert!(stdout.contains("sites") && !stdout.replace('-', "").contains("00000101"), "{stdout}");
     }
     assert_eq!(
-        run(&sandbox, "dataset show sites --format csv", 0, &[]),
+        run(&sandbox, "table show sites --format csv", 0, &[]),
         "column,type,role\nsensor,VARCHAR,field\nsite,VARCHAR,field\n"
     );
 
@@ -146,7 +146,7 @@ fn imports_append_update_and_replace_rows() {
     assert!(run(&sandbox, "import more.csv --table sensors", 0, &[]).contains("already up to date"));
     run(&sandbox, "import sensors.csv --table keyed --replace --type pm25=VARCHAR", 0, &[]);
     assert_eq!(rows(&sandbox, "SELECT pm25 FROM keyed ORDER BY time, sensor"), "3.5 8 NA");
-    let shown: Value = serde_json::from_str(&run(&sandbox, "dataset show keyed --format json", 0, &[])).unwrap();
+    let shown: Value = serde_json::from_str(&run(&sandbox, "table show keyed --format json", 0, &[])).unwrap();
     assert_eq!(shown["versions"].as_array().unwrap().last().unwrap()["key"], json!(["sensor", "time"]));
 }
 
@@ -162,7 +162,7 @@ fn spec_unpivots_and_selects() {
     write(&sandbox, "uk-air.toml", block("# uk-air.toml"));
     let spec =
         run(&sandbox, "import dundee.csv --spec uk-air.toml --dry-run", 0, &["3 accepted + 0 rejected + 1 filtered"]);
-    run(&sandbox, "dataset show dundee", 2, &["not found"]);
+    run(&sandbox, "table show dundee", 2, &["not found"]);
     write(&sandbox, "complete.toml", &spec);
     import(&sandbox, "dundee.csv --spec complete.toml", 0, [3, 0, 0]);
     assert_eq!(
@@ -180,7 +180,7 @@ fn configured_table_is_listed_appended_to_exported_and_removed() {
     let _up = sandbox.up(&[]);
     let count = |table: &str| rows(&sandbox, &format!("SELECT count(*) FROM {table}")).parse::<u64>().unwrap();
     let before = count("observations");
-    assert!(run(&sandbox, "dataset list", 0, &[]).contains("configured"));
+    assert!(run(&sandbox, "table list", 0, &[]).contains("configured"));
     write(&sandbox, "names.csv", "name,rank\nOZONE,1\n");
     let joined = "SELECT count(*) FROM observations JOIN 'names.csv' ON parameter = name";
     let local = sandbox.run_expecting(&["sql", joined, "--local", "--format", "csv"], 0, &[]);
@@ -193,8 +193,8 @@ fn configured_table_is_listed_appended_to_exported_and_removed() {
     run(&sandbox, "import later --table observations", 0, &["no longer follows"]);
     let repeated = sandbox.run(&["import", "later", "--table", "observations"]);
     assert!(repeated.code == Some(0) && !repeated.stderr.contains("no longer follows"), "{repeated}");
-    run(&sandbox, "dataset export observations -o backup", 0, &[]);
-    run(&sandbox, "dataset remove observations", 0, &[]);
+    run(&sandbox, "table export observations -o backup", 0, &[]);
+    run(&sandbox, "table remove observations", 0, &[]);
     sandbox.run_expecting(&["sql", "SELECT count(*) FROM observations"], 2, &["does not exist"]);
     run(&sandbox, "import backup", 0, &[]);
     assert_eq!(count("backup"), before + 1);

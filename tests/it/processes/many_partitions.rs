@@ -114,7 +114,7 @@ fn up_fails_if_a_node_dies_while_loading() {
 
 #[test]
 #[ignore = "takes several minutes; see CONTRIBUTING.md"]
-fn configured_dataset_works_at_the_partition_limit() {
+fn configured_table_works_at_the_partition_limit() {
     let sandbox = timed("ingest", || new_sandbox("one_host.json", PARTITIONS_MAX - 1, 2));
     timed("start", || {
         sandbox.run_expecting(&["up", "--detach"], 0, &[]);
@@ -141,7 +141,7 @@ fn configured_dataset_works_at_the_partition_limit() {
 
 #[test]
 #[ignore = "takes several minutes; see CONTRIBUTING.md"]
-fn added_dataset_works_at_the_partition_limit() {
+fn imported_table_works_at_the_partition_limit() {
     let sandbox = new_sandbox("one_host.json", 1, 2);
     sandbox.run_expecting(&["up", "--detach"], 0, &[]);
     // Add the days in several steps, so that no command exceeds its timeout.

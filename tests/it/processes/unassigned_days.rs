@@ -56,11 +56,11 @@ fn reports_unassigned_days_only_when_queried() {
     check_unassigned_days(&sandbox, &["query", "PM2.5", "--to", "2020-08-23"], "");
 
     sandbox.run_expecting(
-        &["dataset", "export", "observations", "-o", "out"],
+        &["table", "export", "observations", "-o", "out"],
         3,
         &["not exported: ", "2020-08-24 2020-08-25"],
     );
-    sandbox.run_expecting(&["dataset", "tag", "observations", "raw"], 2, &["stored by no team"]);
+    sandbox.run_expecting(&["table", "tag", "observations", "raw"], 2, &["stored by no team"]);
 
     add_day(&sandbox, "20200825", "20201001");
     sandbox.ingest();

@@ -59,7 +59,7 @@ impl Host {
         self.start_node(&[arguments, &["--advertise", &address]].concat(), &variables)
     }
 
-    /// Adds generated days to the dataset `fire`; returns the output of [`SUM_SQL`] for them.
+    /// Adds generated days to the table `fire`; returns the output of [`SUM_SQL`] for them.
     #[track_caller]
     fn add_days(&self, days: u32, seed: u64) -> String {
         let name = format!("files-{seed}");
@@ -277,10 +277,10 @@ fn single_node_forms_cluster_that_others_join() {
     assert!(second_node.stderr_text().contains("NODE_ID is set: this node is west"), "{}", second_node.stderr_text());
     first.wait_until_replicated(2);
     let third_host = Host::new();
-    third_host.run_expecting(&["--leader", &address, "dataset", "remove", "fire"], 2, &["the call has no key"]);
+    third_host.run_expecting(&["--leader", &address, "table", "remove", "fire"], 2, &["the call has no key"]);
     third_host.run_expecting(&["node", "--join", &address, "--id", "west"], 2, &["west is already in use"]);
 
-    // Simulate a power failure on all hosts. The first node to restart remembers the members and the datasets.
+    // Simulate a power failure on all hosts. The first node to restart remembers the members and the tables.
     for node in [founder, second_node] {
         node.signal(Signal::KILL);
         node.wait();
@@ -292,7 +292,7 @@ fn single_node_forms_cluster_that_others_join() {
     first.wait_until_replicated(2);
     assert_eq!(second.run_expecting(&["sql", COUNT_SQL], 0, &[]), rows);
 
-    first.run_expecting(&["dataset", "export", "fire", "-o", "out", "--csv"], 0, &[]);
+    first.run_expecting(&["table", "export", "fire", "-o", "out", "--csv"], 0, &[]);
     first.run_expecting(&["import", "--table", "copy", "out"], 0, &[]);
     let difference_sql = "SELECT count(*) AS rows FROM (SELECT * FROM fire EXCEPT SELECT * FROM copy)";
     assert_eq!(first.run_expecting(&["sql", difference_sql], 0, &[]), "rows\n0\n");

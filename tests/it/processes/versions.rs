@@ -125,13 +125,13 @@ async fn byte_ranges_never_mix_or_outlive_table_versions() {
 
         // The new table has the same name, version number and result length.
         let etag = first.head().await.header("etag");
-        sandbox.run_expecting(&["dataset", "remove", "live"], 0, &[]);
+        sandbox.run_expecting(&["table", "remove", "live"], 0, &[]);
         add_day(&sandbox, "live", 0, 10);
         add_day(&sandbox, "live", 2, 10);
         first.get("Range: bytes=10-19").await.assert_rejected(412, "RESULT_CHANGED");
         assert_ne!(first.head().await.header("etag"), etag);
 
-        sandbox.run_expecting(&["dataset", "remove", "live"], 0, &[]);
+        sandbox.run_expecting(&["table", "remove", "live"], 0, &[]);
         first.get("Range: bytes=10-19").await.assert_rejected(400, "QUERY");
         assert_eq!(first.head().await.status, 400);
     }
@@ -168,7 +168,7 @@ async fn resumes_a_result_only_if_its_tables_are_unchanged() {
     }
     add_day(&sandbox, "appended", 1, 10);
     // Recreate the table, so that its version is 1 again, with all the old rows and some that sort before them.
-    sandbox.run_expecting(&["dataset", "remove", "recreated"], 0, &[]);
+    sandbox.run_expecting(&["table", "remove", "recreated"], 0, &[]);
     let old_dir = write_hour(&sandbox, 0, SITES);
     let new_dir = write_hour(&sandbox, 24, 10);
     fs::rename(sandbox.path(&new_dir).join("data/20200819"), sandbox.path(&old_dir).join("data/20200819"))

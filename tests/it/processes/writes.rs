@@ -62,7 +62,7 @@ fn add_merges_by_key_and_removes_rows_only_with_replace() {
         write_hour(&sandbox, "watched", 4, &[(1, 50)]);
         (aqi_values(&sandbox, "live") == "10 20 40").then_some(())
     });
-    eventually("the directory replaces the dataset", || (aqi_values(&sandbox, "live") == "40 50").then_some(()));
+    eventually("the directory replaces the table", || (aqi_values(&sandbox, "live") == "40 50").then_some(()));
     watcher.terminate();
 }
 
@@ -121,5 +121,5 @@ fn reads_the_catalog_of_release_0_1_0() {
     sandbox.run_expecting(&["down"], 0, &[]);
     sandbox.run_expecting(&["up", "--detach"], 0, &[]);
     assert_eq!([aqi_values(&sandbox, "live"), aqi_values(&sandbox, "live@7")], ["10 20", "10"]);
-    assert!(sandbox.run_expecting(&["dataset", "list", "--tag", "old"], 0, &[]).contains("live"));
+    assert!(sandbox.run_expecting(&["table", "list", "--tag", "old"], 0, &[]).contains("live"));
 }

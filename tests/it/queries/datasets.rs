@@ -123,7 +123,7 @@ async fn each_dataset_is_queried_by_its_table_name() {
     }
 
     // Reingesting the second dataset replaces its partitions and none of the first's.
-    let before = partition_ids_by_dataset(&cluster.status("A").await);
+    let before = partition_ids_by_table(&cluster.status("A").await);
     write_second_dataset(&root, 9);
     let second_rows = expected_rows(&Oracle::read(&root));
     wait_until("queries return the new version", async || {
@@ -142,12 +142,12 @@ async fn each_dataset_is_queried_by_its_table_name() {
         cluster.query(range(&PM25_QUERY)).await.expect("the first dataset can still be queried").rows,
         first_rows
     );
-    let after = partition_ids_by_dataset(&cluster.status("A").await);
+    let after = partition_ids_by_table(&cluster.status("A").await);
     assert_eq!((&after.0, after.1 == before.1), (&before.0, false));
 }
 
 /// Returns the partition ids of the first dataset and of the second.
-fn partition_ids_by_dataset(status: &NodeStatus) -> (Vec<String>, Vec<String>) {
+fn partition_ids_by_table(status: &NodeStatus) -> (Vec<String>, Vec<String>) {
     let (first, second): (Vec<_>, Vec<_>) =
         status.partitions.iter().partition(|partition| partition.table == "observations");
     let names = |partitions: Vec<&overlay_core::api::status::PartitionStatus>| {

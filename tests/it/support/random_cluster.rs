@@ -14,7 +14,7 @@ use futures::stream::BoxStream;
 use futures::{FutureExt, StreamExt};
 use overlay_cluster::routing::assignment::{FailedPaths, NodeView, ScanOrder, Snapshot, assign};
 use overlay_cluster::routing::forwarding::{self, Forwarding};
-use overlay_cluster::routing::{DatasetId, Graph, Load};
+use overlay_cluster::routing::{Graph, Load, TableId};
 use overlay_core::api::query_id::QueryId;
 use overlay_core::moment::Moment;
 use overlay_core::pinned_table::{PinnedPartition, PinnedTable};
@@ -333,7 +333,7 @@ impl ClusterStateSource for FixedClusterView {
 impl SimulatedCluster {
     pub fn context(&self, allow_partial: bool) -> Arc<QueryContext> {
         let coverage = Arc::new(CoverageSink::default());
-        coverage.register_leaf(0, DatasetId::default(), false, &[]);
+        coverage.register_leaf(0, TableId::default(), false, &[]);
         Arc::new(QueryContext {
             query: QueryId(1),
             team: None,
@@ -388,7 +388,7 @@ impl SimulatedCluster {
         let schema = Arc::clone(row_table().arrow());
         LeafSpec {
             scan: Arc::new(row_scan()),
-            dataset: DatasetId::default(),
+            table_id: TableId::default(),
             partitions: self.pinned_partitions(),
             schema,
             limit,

@@ -1,4 +1,4 @@
-//! Measures the bytes that an append to a large dataset writes and sends on the simulated cluster.
+//! Measures the bytes that an append to a large table writes and sends on the simulated cluster.
 
 use std::collections::BTreeMap;
 use std::pin::Pin;
@@ -8,9 +8,9 @@ use std::time::Duration;
 use std::{fs, io};
 
 use futures::future::BoxFuture;
-use overlay_client::datasets::UploadCount;
+use overlay_client::tables::UploadCount;
 use overlay_cluster::consensus::WriteMode;
-use overlay_cluster::datasets::ChangeId;
+use overlay_cluster::tables::ChangeId;
 use overlay_ingest::airnow::generate::{GenerateOptions, generate};
 use overlay_runtime::environment::Environment;
 use overlay_storage::{Cache, Layout};
@@ -83,7 +83,7 @@ impl AsyncWrite for CountingStream {
 /// - The bytes that all six nodes write to disk, excluding the partition's Parquet files. Each stores the proposal and
 ///   the commit in both copies of its journal.
 #[test]
-fn append_to_a_large_dataset_costs_at_most_64_kib_per_node() {
+fn append_to_a_large_table_costs_at_most_64_kib_per_node() {
     let template = template_cluster();
     let state_dir = tempfile::tempdir().unwrap();
     let days = std::env::var("OVERLAY_PARTITIONS").map_or(200, |days| days.parse().unwrap());
@@ -103,7 +103,7 @@ fn append_to_a_large_dataset_costs_at_most_64_kib_per_node() {
     sim.client("loader", async move {
         let cache = Arc::new(Cache::open(root.join(".overlay"))?);
         let addition = addition("fire", &cache, ChangeId(1));
-        client.client(0).add_dataset(&cache, addition, &UploadCount::default()).await?;
+        client.client(0).write_table(&cache, addition, &UploadCount::default()).await?;
         while fs::read_dir(client.directory("a").join("uploads"))?.next().is_some() {
             sleep(Duration::from_secs(1)).await;
         }

@@ -13,8 +13,8 @@ use std::{fs, io};
 use arrow::array::{Int64Array, RecordBatch};
 use arrow::datatypes::DataType;
 use overlay_client::Client;
-use overlay_client::datasets::UploadCount;
-use overlay_cluster::datasets::ChangeId;
+use overlay_client::tables::UploadCount;
+use overlay_cluster::tables::ChangeId;
 use overlay_config::Config;
 use overlay_core::PartitionId;
 use overlay_core::api::failure::Failure;
@@ -27,7 +27,7 @@ use overlay_runtime::key_file;
 use overlay_runtime::state_dir::StateError;
 use overlay_storage::disk::FileChange;
 use overlay_storage::{Disk, Layout};
-use overlay_transport::services::DatasetEdit;
+use overlay_transport::services::TableEdit;
 use serde_json::{Map, json};
 use tempfile::TempDir;
 use turmoil::Sim;
@@ -142,12 +142,12 @@ impl World {
         let dir = self.dir.path().join(format!("write{}", self.calls));
         let cache = write_cache(&dir, &schema, &rows, self.calls.into(), Layout::default());
         let request = addition(table, &cache, ChangeId(self.calls + 1));
-        self.call(async move |client| client.add_dataset(&cache, request, &UploadCount::default()).await.map(drop))
+        self.call(async move |client| client.write_table(&cache, request, &UploadCount::default()).await.map(drop))
     }
 
     fn remove(&mut self, table: &'static str) {
         let change = ChangeId(self.calls + 1);
-        self.call(async move |client| client.edit_dataset(table, &DatasetEdit::Remove, change).await).unwrap();
+        self.call(async move |client| client.edit_table(table, &TableEdit::Remove, change).await).unwrap();
     }
 
     fn count(&mut self, table: &str) -> Result<u64, Failure> {

@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use arrow::array::{Int64Array, RecordBatch};
 use arrow::datatypes::DataType;
-use overlay_client::datasets::UploadCount;
-use overlay_cluster::datasets::ChangeId;
+use overlay_client::tables::UploadCount;
+use overlay_cluster::tables::ChangeId;
 use overlay_core::row_counts::RowCounts;
 use overlay_core::table::{ColumnDef, ColumnRole, TableDefinition, TableSchema};
 use overlay_storage::Layout;
@@ -45,14 +45,14 @@ async fn appends_merge_partitions_of_similar_size_and_updates_reach_large_ones()
         let rows = RecordBatch::try_new(Arc::clone(schema.arrow()), vec![ids, amounts]).unwrap();
         let cache = write_cache(&cluster.dir().join(format!("write{change}")), &schema, &rows, 0, Layout::default());
         let request = addition("large", &cache, ChangeId(change));
-        let outcome = client.add_dataset(&cache, request, &UploadCount::default()).await.unwrap();
+        let outcome = client.write_table(&cache, request, &UploadCount::default()).await.unwrap();
         assert_eq!(outcome.summary.written, expected, "write {change}");
 
         let totals = cluster.query(sql("SELECT count(*), sum(id * amount) FROM large")).await.unwrap().rows;
         let sum: i64 = model.iter().map(|(id, amount)| id * amount).sum();
         assert_eq!(totals, [format!("{}|{sum}", model.len())], "write {change}");
-        let datasets = client.node().datasets().list().await.unwrap();
-        let (_, entry) = datasets.iter().find(|(name, _)| name == "large").unwrap();
+        let tables = client.node().tables().list().await.unwrap();
+        let (_, entry) = tables.iter().find(|(name, _)| name == "large").unwrap();
         let partitions = entry.current().unwrap().partitions.iter();
         let mut partitions: Vec<_> = partitions.map(|partition| (partition.rows(), partition.metadata.id)).collect();
         partitions.sort();

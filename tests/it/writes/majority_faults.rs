@@ -10,12 +10,12 @@ use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::time::Duration;
 
 use fastrand::Rng;
-use overlay_client::datasets::UploadCount;
-use overlay_cluster::datasets::{ChangeId, IdempotencyKey, Retention};
+use overlay_client::tables::UploadCount;
+use overlay_cluster::tables::{ChangeId, IdempotencyKey, Retention};
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::FailureKind;
 use overlay_runtime::environment::Environment;
-use overlay_transport::services::{DatasetAddition, DatasetEdit};
+use overlay_transport::services::{TableEdit, TableWrite};
 use parking_lot::Mutex;
 use serde_json::json;
 use turmoil::Sim;
@@ -159,14 +159,14 @@ fn damage(path: &Path, rng: &mut Rng) {
 async fn upload(world: &WriteSimulation, name: &str, row: Row, change: ChangeId) -> Result<(), Failure> {
     let cache = world.table.cache(&world.uploads, row, change);
     let idempotency_key = Some(IdempotencyKey { digest: row.0.0.into(), content: 0 });
-    let request = DatasetAddition { idempotency_key, ..addition(name, &cache, change) };
-    world.client(0).add_dataset(&cache, request, &UploadCount::default()).await.map(drop)
+    let request = TableWrite { idempotency_key, ..addition(name, &cache, change) };
+    world.client(0).write_table(&cache, request, &UploadCount::default()).await.map(drop)
 }
 
 async fn create_table_with_retention(world: WriteSimulation) -> turmoil::Result {
     world.eventually("kept", || upload(&world, "kept", RETAINED_ROW, ChangeId(1))).await;
-    let edit = DatasetEdit::Retain(Retention::from_hours(RETENTION_HOURS));
-    world.client(0).edit_dataset("kept", &edit, ChangeId(2)).await?;
+    let edit = TableEdit::Retain(Retention::from_hours(RETENTION_HOURS));
+    world.client(0).edit_table("kept", &edit, ChangeId(2)).await?;
     let failure = upload(&world, "kept", EXPIRED_ROW, ChangeId(3)).await.expect_err("an expired row is rejected");
     assert_ne!(failure.kind, FailureKind::Unavailable, "{failure:?}");
     Ok(())

@@ -1,7 +1,7 @@
 //! Tests the three-way merge of tables that were written on several sides of a network split.
 
-use overlay_cluster::datasets::IdempotencyKey;
-use overlay_transport::services::{DatasetAddition, DatasetEdit};
+use overlay_cluster::tables::IdempotencyKey;
+use overlay_transport::services::{TableEdit, TableWrite};
 
 use super::scripted_cluster::{Row, ScriptedCluster};
 
@@ -10,8 +10,8 @@ fn rows(text: &str) -> Vec<Row> {
     text.split(' ').map(|row| (0, row.as_bytes()[0].into(), row[1..].parse().unwrap())).collect()
 }
 
-fn resolve(keep: Option<&str>, replace: bool) -> DatasetEdit {
-    DatasetEdit::Resolve { keep: keep.map(str::to_owned), replace }
+fn resolve(keep: Option<&str>, replace: bool) -> TableEdit {
+    TableEdit::Resolve { keep: keep.map(str::to_owned), replace }
 }
 
 #[test]
@@ -24,7 +24,7 @@ fn updates_of_different_keys_merge_after_many_writes_and_restarts() {
         cluster.write("a", &[(0, 'a', value)]);
         cluster.write("b", &[(0, 'b', value)]);
     }
-    cluster.edit("b", DatasetEdit::Tag { added: [].into(), removed: ["raw".into()].into() }).unwrap();
+    cluster.edit("b", TableEdit::Tag { added: [].into(), removed: ["raw".into()].into() }).unwrap();
     // Files that nothing needs are deleted in this time.
     cluster.advance(80);
     cluster.restart("a");
@@ -62,7 +62,7 @@ fn keep_decides_only_keys_that_both_sides_changed() {
         cluster.set_isolated("a", false);
         cluster.advance(80);
         let failure = cluster.edit("a", resolve(None, false)).unwrap_err();
-        assert!(failure.reason_code() == "DATASET_CONFLICT" && failure.message.contains("3 rows"), "{failure}");
+        assert!(failure.reason_code() == "TABLE_CONFLICT" && failure.message.contains("3 rows"), "{failure}");
         cluster.edit("a", resolve(Some(keep), false)).unwrap();
         assert_eq!(cluster.rows("t"), expected);
     }
@@ -74,7 +74,7 @@ fn keys_end_with_the_rows_that_a_merge_discards() {
     cluster.has_key = false;
     let upload = |cluster: &mut ScriptedCluster, host, text: &str| {
         let key = IdempotencyKey { digest: text.as_bytes()[0].into(), content: 0 };
-        let with_key = |request: &mut DatasetAddition| request.idempotency_key = Some(key);
+        let with_key = |request: &mut TableWrite| request.idempotency_key = Some(key);
         cluster.write_with(host, &rows(text), with_key).unwrap();
     };
     upload(&mut cluster, "a", "a1 a1");
@@ -88,7 +88,7 @@ fn keys_end_with_the_rows_that_a_merge_discards() {
     assert_eq!(cluster.rows("t"), "a1 a1 a1 b1 c1");
 
     cluster.set_isolated("a", true);
-    cluster.edit("a", DatasetEdit::Remove).unwrap();
+    cluster.edit("a", TableEdit::Remove).unwrap();
     upload(&mut cluster, "b", "d1");
     cluster.set_isolated("a", false);
     cluster.edit("a", resolve(Some("A"), true)).unwrap();

@@ -1,6 +1,6 @@
 //! Tests of changes to stored data.
 //!
-//! - `added_datasets`, `append_cost`: datasets written through the cluster.
+//! - `imported_tables`, `append_cost`: tables written through the cluster.
 //! - `disks`: damaged state files, full disks and the deletion of superseded files.
 //! - `large_partitions`: which partitions a write rewrites.
 //! - `merges`, `retention`: network splits and wrong clocks, on a `scripted_cluster`.
@@ -9,10 +9,10 @@
 //! - `simulation`: writes under random faults, checked against a model. `simulated_table` provides its rows.
 //! - `majority_faults`: the same model on three nodes, under splits, power cuts, wrong clocks and disk faults.
 
-pub mod added_datasets;
 #[cfg(target_os = "linux")]
 pub mod append_cost;
 pub mod disks;
+pub mod imported_tables;
 pub mod large_partitions;
 pub mod majority_faults;
 pub mod merges;

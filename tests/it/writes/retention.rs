@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use overlay_cluster::datasets::IdempotencyKey;
-use overlay_transport::services::DatasetAddition;
+use overlay_cluster::tables::IdempotencyKey;
+use overlay_transport::services::TableWrite;
 
 use super::scripted_cluster::ScriptedCluster;
 
@@ -70,9 +70,8 @@ fn rows_of_a_yearly_partition_expire_in_all_versions() {
 fn keys_and_file_digests_expire_with_their_rows() {
     let mut cluster = ScriptedCluster::start(&["a"], "majority");
     cluster.has_key = false;
-    let key = |digest| {
-        move |request: &mut DatasetAddition| request.idempotency_key = Some(IdempotencyKey { digest, content: 0 })
-    };
+    let key =
+        |digest| move |request: &mut TableWrite| request.idempotency_key = Some(IdempotencyKey { digest, content: 0 });
     let load = |cluster: &mut ScriptedCluster| {
         cluster.write_with("a", &[(200, 'a', 1)], key(1)).unwrap();
         cluster.write_with("a", &[(0, 'b', 1)], key(2)).unwrap();

@@ -9,8 +9,8 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
 use overlay_client::Client;
-use overlay_client::datasets::UploadCount;
-use overlay_cluster::datasets::{ChangeId, ChangeSummary, DatasetEntry};
+use overlay_client::tables::UploadCount;
+use overlay_cluster::tables::{ChangeId, ChangeSummary, TableEntry};
 use overlay_config::Config;
 use overlay_core::TableSchema;
 use overlay_core::api::failure::Failure;
@@ -19,7 +19,7 @@ use overlay_import::{ExistingTable, Identity, ImportSpec, Input, Options};
 use overlay_node::Node;
 use overlay_runtime::environment::Environment;
 use overlay_runtime::key_file;
-use overlay_transport::services::{DatasetAddition, DatasetEdit};
+use overlay_transport::services::{TableEdit, TableWrite};
 use serde_json::json;
 use tempfile::TempDir;
 use turmoil::Sim;
@@ -136,7 +136,7 @@ impl ScriptedCluster {
         &mut self,
         host: &str,
         rows: &[Row],
-        adjust: impl FnOnce(&mut DatasetAddition),
+        adjust: impl FnOnce(&mut TableWrite),
     ) -> Result<ChangeSummary, Failure> {
         let lines = rows
             .iter()
@@ -158,20 +158,20 @@ impl ScriptedCluster {
         let mut request = addition("t", &cache, ChangeId(self.calls + 1));
         adjust(&mut request);
         self.call(host, async move |client| {
-            Ok(client.add_dataset(&cache, request, &UploadCount::default()).await?.summary)
+            Ok(client.write_table(&cache, request, &UploadCount::default()).await?.summary)
         })
     }
 
-    pub fn edit(&mut self, host: &str, edit: DatasetEdit) -> Result<u32, Failure> {
+    pub fn edit(&mut self, host: &str, edit: TableEdit) -> Result<u32, Failure> {
         let change = ChangeId(self.calls + 1);
-        self.call(host, async move |client| client.edit_dataset("t", &edit, change).await)
+        self.call(host, async move |client| client.edit_table("t", &edit, change).await)
     }
 
     pub fn retain(&mut self, period: &str) {
-        self.edit("a", DatasetEdit::Retain(period.parse().ok())).unwrap();
+        self.edit("a", TableEdit::Retain(period.parse().ok())).unwrap();
     }
 
-    pub fn entry(&mut self) -> DatasetEntry {
+    pub fn entry(&mut self) -> TableEntry {
         self.call("a", async |client| client.list_for_write().await.unwrap().remove(0).1)
     }
 

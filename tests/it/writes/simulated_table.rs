@@ -7,10 +7,10 @@ use std::sync::{Arc, LazyLock};
 
 use arrow::array::{Int32Array, RecordBatch};
 use fastrand::Rng;
-use overlay_cluster::datasets::ChangeId;
+use overlay_cluster::tables::ChangeId;
 use overlay_core::Date;
 use overlay_storage::{Cache, Layout};
-use overlay_transport::services::DatasetAddition;
+use overlay_transport::services::TableWrite;
 use parking_lot::Mutex;
 
 use crate::support::cluster::ingest;
@@ -136,8 +136,8 @@ fn observation_cache(directory: &Path, ((day, hour), value): Row) -> Arc<Cache> 
 }
 
 /// Returns a request that appends all partitions of a cache.
-pub fn addition(name: &str, cache: &Cache, change: ChangeId) -> DatasetAddition {
-    DatasetAddition {
+pub fn addition(name: &str, cache: &Cache, change: ChangeId) -> TableWrite {
+    TableWrite {
         name: name.into(),
         schema: cache.manifest().schema.clone(),
         partitions: cache.manifest().partitions.iter().map(|entry| entry.id).collect(),

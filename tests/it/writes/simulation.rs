@@ -1,15 +1,15 @@
-//! Checks dataset writes on the simulated cluster against a model of acknowledged writes.
+//! Checks table writes on the simulated cluster against a model of acknowledged writes.
 //!
 //! The seed selects one of two scenarios. In the first, the network stays connected, and one node at a time is killed,
 //! restarted gracefully, wiped, or restored from a backup. One client appends, updates, replaces, renames and removes
-//! datasets, and abandons some of its writes. Every reported outcome and every query result must match the model, and
+//! tables, and abandons some of its writes. Every reported outcome and every query result must match the model, and
 //! no conflict may occur.
 //!
 //! In the second, with `write_mode: available`, the network also splits, and sometimes the Leader on one side has been restored from a backup. The
 //! client appends rows with new keys through any node. After the conflicts are resolved, every acknowledged row must be
 //! present.
 //!
-//! In both scenarios, a seventh node joins and leaves. The datasets hold observations, or rows of a random schema that
+//! In both scenarios, a seventh node joins and leaves. The tables hold observations, or rows of a random schema that
 //! gains columns.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -23,9 +23,9 @@ use std::time::Duration;
 
 use fastrand::Rng;
 use overlay_client::Client;
-use overlay_client::datasets::UploadCount;
+use overlay_client::tables::UploadCount;
 use overlay_cluster::consensus::WriteMode;
-use overlay_cluster::datasets::ChangeId;
+use overlay_cluster::tables::ChangeId;
 use overlay_config::{Config, HttpPort, JoiningProcess, ProcessConfig};
 use overlay_core::Role;
 use overlay_core::api::failure::Failure;
@@ -35,7 +35,7 @@ use overlay_core::row_counts::RowCounts;
 use overlay_node::Node;
 use overlay_runtime::environment::Environment;
 use overlay_runtime::key_file;
-use overlay_transport::services::{DatasetAddition, DatasetEdit, JoinApplication};
+use overlay_transport::services::{JoinApplication, TableEdit, TableWrite};
 use parking_lot::Mutex;
 use tokio::time::{sleep, timeout};
 use turmoil::Sim;
@@ -47,12 +47,12 @@ use crate::writes::simulated_table::{DAYS, Key, Row, SimulatedTable, addition};
 
 /// The configured nodes, in the order of succession.
 const HOSTS: [&str; 6] = ["a", "b", "e", "c", "d", "f"];
-const DATASET_NAMES: [&str; 2] = ["fire", "smoke"];
+const TABLE_NAMES: [&str; 2] = ["fire", "smoke"];
 pub const FAULT_PERIOD: Duration = Duration::from_secs(40);
 
-/// The rows of a dataset, sorted.
+/// The rows of a table, sorted.
 type Rows = Vec<Row>;
-type Datasets = BTreeMap<&'static str, Rows>;
+type Tables = BTreeMap<&'static str, Rows>;
 
 #[derive(Debug, Clone, Copy)]
 pub enum Write {
@@ -65,7 +65,7 @@ pub enum Write {
 pub enum Outcome {
     Added(RowCounts),
     Edited,
-    /// The dataset does not exist, or the new name is already in use.
+    /// The table does not exist, or the new name is already in use.
     Rejected,
 }
 
@@ -81,8 +81,8 @@ impl Outcome {
 impl Write {
     fn random(rng: &mut Rng) -> Write {
         let name_index = rng.usize(..4) / 3;
-        let name = DATASET_NAMES[name_index];
-        let to = DATASET_NAMES[1 - name_index];
+        let name = TABLE_NAMES[name_index];
+        let to = TABLE_NAMES[1 - name_index];
         match rng.u8(..12) {
             0 => Write::Remove { name },
             1 => Write::Rename { name, to },
@@ -94,10 +94,10 @@ impl Write {
     }
 
     /// Applies the write to the model.
-    fn apply(self, table: &SimulatedTable, mut datasets: Datasets) -> (Datasets, Outcome) {
+    fn apply(self, table: &SimulatedTable, mut tables: Tables) -> (Tables, Outcome) {
         let outcome = match self {
             Write::Add { name, key, value, replace } => {
-                let rows = datasets.entry(name).or_default();
+                let rows = tables.entry(name).or_default();
                 let is_match = |other: &Key| table.has_unique_key() && *other == key;
                 let before = rows.iter().find(|(other, _)| is_match(other)).map(|(_, value)| *value);
                 rows.retain(|(other, _)| !replace && !is_match(other));
@@ -107,37 +107,37 @@ impl Write {
                 let unchanged = (before == Some(value)).into();
                 Outcome::added(table, replace, RowCounts { inserted, unchanged, updated: 1 - inserted - unchanged })
             }
-            Write::Rename { to, .. } if datasets.contains_key(to) => Outcome::Rejected,
-            Write::Rename { name, to } => datasets.remove(name).map_or(Outcome::Rejected, |rows| {
-                datasets.insert(to, rows);
+            Write::Rename { to, .. } if tables.contains_key(to) => Outcome::Rejected,
+            Write::Rename { name, to } => tables.remove(name).map_or(Outcome::Rejected, |rows| {
+                tables.insert(to, rows);
                 Outcome::Edited
             }),
-            Write::Remove { name } => datasets.remove(name).map_or(Outcome::Rejected, |_| Outcome::Edited),
+            Write::Remove { name } => tables.remove(name).map_or(Outcome::Rejected, |_| Outcome::Edited),
         };
-        (datasets, outcome)
+        (tables, outcome)
     }
 
     pub async fn send(self, client: &Client, world: &WriteSimulation, change: ChangeId) -> Result<Outcome, Failure> {
-        let edit = async |name, edit| client.edit_dataset(name, &edit, change).await.map(|_| Outcome::Edited);
+        let edit = async |name, edit| client.edit_table(name, &edit, change).await.map(|_| Outcome::Edited);
         let outcome = match self {
             Write::Add { name, key, value, replace } => {
                 let cache = world.table.cache(&world.uploads, (key, value), change);
-                let addition = DatasetAddition { replace, ..addition(name, &cache, change) };
-                let added = client.add_dataset(&cache, addition, &UploadCount::default()).await;
+                let addition = TableWrite { replace, ..addition(name, &cache, change) };
+                let added = client.write_table(&cache, addition, &UploadCount::default()).await;
                 added.map(|added| Outcome::added(&world.table, replace, added.summary.written))
             }
-            Write::Rename { name, to } => edit(name, DatasetEdit::Rename(to.into())).await,
-            Write::Remove { name } => edit(name, DatasetEdit::Remove).await,
+            Write::Rename { name, to } => edit(name, TableEdit::Rename(to.into())).await,
+            Write::Remove { name } => edit(name, TableEdit::Remove).await,
         };
         outcome.or_else(|failure| {
-            if failure.reason == Some(Reason::InvalidDatasetRequest) { Ok(Outcome::Rejected) } else { Err(failure) }
+            if failure.reason == Some(Reason::InvalidTableRequest) { Ok(Outcome::Rejected) } else { Err(failure) }
         })
     }
 }
 
 /// The states that a reader may see over time. Each element is a set, because the outcome of a write is uncertain while
 /// it runs and if it was interrupted.
-type Timeline = Arc<Mutex<Vec<BTreeSet<Datasets>>>>;
+type Timeline = Arc<Mutex<Vec<BTreeSet<Tables>>>>;
 
 #[derive(Debug, Default)]
 pub struct SimulationCounters {
@@ -227,7 +227,7 @@ impl WriteSimulation {
 
     /// Adds a writer and a reader that check every outcome against the model.
     pub fn start_checked_clients(&self, sim: &mut Sim<'static>) {
-        let timeline = Timeline::new(Mutex::new(vec![BTreeSet::from([Datasets::new()])]));
+        let timeline = Timeline::new(Mutex::new(vec![BTreeSet::from([Tables::new()])]));
         sim.client("writer", self.clone().write_and_check(Arc::clone(&timeline)));
         sim.client("reader", self.clone().read_and_check(timeline));
     }
@@ -357,13 +357,13 @@ impl WriteSimulation {
 
     async fn write_and_check(self, timeline: Timeline) -> turmoil::Result {
         let mut rng = Rng::with_seed(self.seed + 1);
-        let mut possible_states = BTreeSet::from([Datasets::new()]);
+        let mut possible_states = BTreeSet::from([Tables::new()]);
         let mut is_settled = false;
         while turmoil::elapsed() < FAULT_PERIOD || !is_settled {
             let write = Write::random(&mut rng);
             let client = self.client(rng.usize(..3));
             let candidates: Vec<_> =
-                possible_states.iter().map(|datasets| write.apply(&self.table, datasets.clone())).collect();
+                possible_states.iter().map(|tables| write.apply(&self.table, tables.clone())).collect();
             let before_or_after: BTreeSet<_> =
                 candidates.iter().map(|(after, _)| after).chain(&possible_states).cloned().collect();
             timeline.lock().push(before_or_after.clone());
@@ -394,7 +394,7 @@ impl WriteSimulation {
             timeline.lock().push(possible_states.clone());
             sleep(Duration::from_millis(rng.u64(..1_000))).await;
         }
-        for name in DATASET_NAMES {
+        for name in TABLE_NAMES {
             let rows = self.rows_eventually(name).await;
             assert!(
                 possible_states.iter().any(|state| state.get(name) == rows.as_ref()),
@@ -407,7 +407,7 @@ impl WriteSimulation {
     async fn read_and_check(self, timeline: Timeline) -> turmoil::Result {
         let mut rng = Rng::with_seed(self.seed + 2);
         while turmoil::elapsed() < FAULT_PERIOD {
-            let name = DATASET_NAMES[rng.usize(..4) / 3];
+            let name = TABLE_NAMES[rng.usize(..4) / 3];
             let first_state = timeline.lock().len() - 1;
             if let Ok(rows) = self.rows_of(name, rng.usize(..3)).await {
                 let allowed = &timeline.lock()[first_state..];
@@ -435,9 +435,7 @@ impl WriteSimulation {
             attempted.insert(key);
             match timeout(Duration::from_secs(8), write.send(&client, &self, ChangeId(rng.u64(1..)))).await {
                 Ok(Ok(_)) => drop(acknowledged.insert(key)),
-                Ok(Err(failure)) if failure.reason == Some(Reason::DatasetConflict) => {
-                    drop(self.resolve(&mut rng).await)
-                }
+                Ok(Err(failure)) if failure.reason == Some(Reason::TableConflict) => drop(self.resolve(&mut rng).await),
                 _ => {}
             }
             sleep(Duration::from_millis(rng.u64(..1_000))).await;
@@ -454,16 +452,16 @@ impl WriteSimulation {
     }
 
     async fn resolve(&self, rng: &mut Rng) -> Result<(), Failure> {
-        let edit = DatasetEdit::Resolve { keep: None, replace: false };
-        match self.client(0).edit_dataset("fire", &edit, ChangeId(rng.u64(1..))).await {
+        let edit = TableEdit::Resolve { keep: None, replace: false };
+        match self.client(0).edit_table("fire", &edit, ChangeId(rng.u64(1..))).await {
             Ok(_) => self.totals.lock().conflicts += 1,
-            Err(failure) if failure.reason == Some(Reason::InvalidDatasetRequest) => {}
+            Err(failure) if failure.reason == Some(Reason::InvalidTableRequest) => {}
             Err(failure) => return Err(failure),
         }
         Ok(())
     }
 
-    /// Reads a dataset once the cluster has recovered.
+    /// Reads a table once the cluster has recovered.
     async fn rows_eventually(&self, name: &str) -> Option<Rows> {
         let rows = self.eventually(name, || self.rows_of(name, 0)).await?;
         self.check_fast_paths(name, &rows).await;
@@ -481,7 +479,7 @@ impl WriteSimulation {
         }
     }
 
-    /// Returns the rows of a dataset, or `None` if it does not exist. Fails if the result is marked as stale.
+    /// Returns the rows of a table, or `None` if it does not exist. Fails if the result is marked as stale.
     pub async fn rows_of(&self, name: &str, first: usize) -> Result<Option<Rows>, Failure> {
         let text = format!("SELECT {} FROM {name}", self.table.select_list());
         let client = self.client(first);
@@ -513,7 +511,7 @@ impl WriteSimulation {
         Ok(Some(rows))
     }
 
-    /// Asserts that scanning nodes filter and aggregate a dataset, and that their totals match its rows.
+    /// Asserts that scanning nodes filter and aggregate a table, and that their totals match its rows.
     async fn check_fast_paths(&self, name: &str, rows: &Rows) {
         let text = format!("SELECT count(*), sum({0}) FROM {name} WHERE {0} >= 0", self.table.value_column());
         let mut results = Vec::new();
@@ -647,7 +645,7 @@ pub fn run_seeds(default_seeds: Range<u64>, run_seed: impl Fn(u64, &Arc<Mutex<Si
     assert!(totals.lock().acknowledged > 0);
 }
 
-/// One side of a long network split removes a dataset, while the other appends to it. The replicas must survive the
+/// One side of a long network split removes a table, while the other appends to it. The replicas must survive the
 /// split, and may be deleted only after all members have acknowledged a removal.
 #[test]
 fn replicas_are_deleted_only_after_every_member_acknowledged_the_removal() {

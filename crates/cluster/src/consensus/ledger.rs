@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use overlay_core::NodeId;
 use serde::{Deserialize, Serialize};
 
-use crate::datasets::Stamp;
+use crate::tables::Stamp;
 
 /// The durable state of one node.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -48,7 +48,7 @@ pub struct Accepted {
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Change {
-    /// The [`crate::datasets::Proposal`] with this stamp.
+    /// The [`crate::tables::Proposal`] with this stamp.
     Catalog(Stamp),
     /// A new set of voters.
     Voters(BTreeSet<NodeId>),

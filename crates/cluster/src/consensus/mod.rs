@@ -25,7 +25,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use overlay_core::NodeId;
 
-use crate::datasets::Stamp;
+use crate::tables::Stamp;
 pub use ledger::{Accepted, Ballot, Change, Ledger, Position, Standing, Vote};
 
 /// The sides of a network split that accept changes.

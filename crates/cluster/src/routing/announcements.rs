@@ -126,9 +126,9 @@ pub struct Announcement {
     pub on_disk: Arc<Vec<PartitionId>>,
     /// The partitions whose corrupt replica was quarantined and not yet rebuilt. For display only.
     pub quarantined: Arc<Vec<PartitionId>>,
-    /// The partitions of added datasets for which the node has a file, loaded or not. Other nodes can fetch them.
+    /// The partitions of imported tables for which the node has a file, loaded or not. Other nodes can fetch them.
     pub stored_replicas: Arc<Vec<PartitionId>>,
-    /// A digest of the state that all nodes replicate: the dataset catalog and the member table.
+    /// A digest of the state that all nodes replicate: the table catalog and the member table.
     pub shared_digest: u64,
     /// The node's baseline load, as if it were idle. The current load is sent with scan responses; see
     /// [`super::live_load`].

@@ -1,13 +1,13 @@
 use super::super::graph::tests::random_connected;
 use super::super::inventory::partition_list_digest;
 use super::*;
-use crate::routing::DatasetId;
+use crate::routing::TableId;
 
 const SECOND: Duration = Duration::from_secs(1);
 
 fn partition_list(csv_bytes: u64) -> Arc<Vec<KnownPartition>> {
     let id = PartitionId { date: "20200810".parse().unwrap(), digest: 7 };
-    Arc::new(vec![KnownPartition { id, dataset: DatasetId::default(), csv_bytes, stats: None }])
+    Arc::new(vec![KnownPartition { id, table_id: TableId::default(), csv_bytes, stats: None }])
 }
 
 fn full_announcement(

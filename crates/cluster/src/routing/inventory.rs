@@ -16,20 +16,21 @@ use xxhash_rust::xxh3::xxh3_64;
 /// The digest that a node announces until it has listed its files.
 pub const UNLISTED: u64 = 0;
 
-/// The index of a dataset in the configuration. Defaults to the first dataset.
+/// The index of a table in a catalog snapshot. Configured tables come first, in the order of the configuration.
+/// Defaults to the first table.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
-pub struct DatasetId(pub u32);
+pub struct TableId(pub u32);
 
-impl DatasetId {
-    /// Returns this dataset's element of a list that has one element per dataset.
+impl TableId {
+    /// Returns this table's element of a list that has one element per table.
     pub fn get_in<T>(self, list: &[T]) -> Option<&T> {
         list.get(usize::try_from(self.0).ok()?)
     }
 
-    /// Pairs each element of a per-dataset list with its dataset id.
-    pub fn enumerate<T>(list: &[T]) -> impl Iterator<Item = (DatasetId, &T)> {
-        (0..).map(DatasetId).zip(list)
+    /// Pairs each element of a per-table list with its id.
+    pub fn enumerate<T>(list: &[T]) -> impl Iterator<Item = (TableId, &T)> {
+        (0..).map(TableId).zip(list)
     }
 
     fn is_first(&self) -> bool {
@@ -41,8 +42,8 @@ impl DatasetId {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct KnownPartition {
     pub id: PartitionId,
-    #[serde(default, skip_serializing_if = "DatasetId::is_first")]
-    pub dataset: DatasetId,
+    #[serde(rename = "dataset", default, skip_serializing_if = "TableId::is_first")]
+    pub table_id: TableId,
     /// The size of the source CSV files, in bytes. Placement uses it as the weight because it is known before parsing.
     pub csv_bytes: u64,
     /// The statistics, or `None` until the partition has been parsed or its Parquet manifest has been read.
@@ -67,7 +68,7 @@ pub struct Inventory {
     /// The digest of the partition list.
     #[serde(rename = "known_digest")]
     pub partition_list_digest: u64,
-    /// The partitions of configured datasets whose files the node had.
+    /// The partitions of configured tables whose files the node had.
     #[serde(rename = "known")]
     pub partition_list: Vec<KnownPartition>,
     /// The partitions that the node served, sorted by id.

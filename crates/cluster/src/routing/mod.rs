@@ -36,7 +36,7 @@ pub use announcements::{Announcement, Announcements, Load, NodeState, ReceiveOut
 pub use assignment::{Assignment, FailedPaths, ScanOrder, Snapshot};
 pub use forwarding::Forwarding;
 pub use graph::Graph;
-pub use inventory::{DatasetId, KnownPartition};
+pub use inventory::{KnownPartition, TableId};
 pub use live_load::{Cores, LiveLoads};
 pub use member_table::{JoinState, JoinedNode, JoinedNodes};
 pub use path::Path;

@@ -73,7 +73,7 @@ pub struct PartitionToPlace {
     pub nodes_with_files: Vec<NodeId>,
     /// Whether a live node has the partition, so that other nodes can fetch it.
     pub is_fetchable: bool,
-    /// Whether the partition belongs to a dataset that was added at run time. No host has source files for it.
+    /// Whether the partition belongs to an imported table. No host has source files for it.
     pub added_at_runtime: bool,
 }
 
@@ -120,10 +120,10 @@ pub struct Placement {
     /// The partitions that cannot be placed because no member of their team has their files.
     #[serde(rename = "homeless")]
     pub unplaceable_partitions: Vec<PartitionId>,
-    /// The partitions of datasets that were added at run time.
+    /// The partitions of imported tables.
     #[serde(default)]
     pub added: BTreeSet<PartitionId>,
-    /// Digest of the input without the partitions of added datasets. Partitions are rebalanced when it changes.
+    /// Digest of the input without the partitions of imported tables. Partitions are rebalanced when it changes.
     #[serde(default)]
     pub basis: u64,
 }
@@ -156,7 +156,7 @@ pub fn place(input: &PlacementInput) -> Placement {
     let teams: BTreeSet<Option<&Team>> = input.members.values().map(Some).chain([None]).collect();
     let fair_shares: BTreeMap<_, u64> = teams.into_iter().map(|team| (team, fair_share(input, team))).collect();
     let mut partitions: Vec<&PartitionToPlace> = input.partitions.iter().collect();
-    // The sort is stable, so partitions with the same date stay in dataset order regardless of their digests.
+    // The sort is stable, so partitions with the same date stay in table order regardless of their digests.
     partitions.sort_by_cached_key(|partition| hash(partition.id.date, ""));
     let basis = input_digest(input);
     let previous = input.previous_placement.as_deref().filter(|previous| previous.basis == basis);
@@ -246,7 +246,7 @@ pub fn place(input: &PlacementInput) -> Placement {
     }
 }
 
-/// Computes the digest of the input, without datasets added at run time. The digest may differ between platforms, so a
+/// Computes the digest of the input, without imported tables. The digest may differ between platforms, so a
 /// failover to a Leader on another platform can trigger one extra rebalancing.
 fn input_digest(input: &PlacementInput) -> u64 {
     let mut hasher = Xxh3::new();

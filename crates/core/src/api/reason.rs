@@ -167,8 +167,8 @@ reasons! {
     InvalidQueryId = "BAD_UID", InvalidArgument, 400, "22023", USAGE;
     /// The message is malformed, for example because a number is out of range or a field is missing.
     Malformed = "MALFORMED", InvalidArgument, 400, "08P01", USAGE;
-    /// The dataset was never added, its name is already in use, or the change to it is invalid.
-    InvalidDatasetRequest = "DATASET", InvalidArgument, 400, "42P01", USAGE, "see `overlay table list`";
+    /// The table does not exist, its name is already in use, or the change to it is invalid.
+    InvalidTableRequest = "INVALID_TABLE_REQUEST", InvalidArgument, 400, "42P01", USAGE, "see `overlay table list`";
     /// The uploaded data is unreadable, has invalid rows, or does not fit the table.
     InvalidRows = "INVALID_ROWS", InvalidArgument, 400, "22000", USAGE;
     /// The strategy name is unknown.
@@ -207,8 +207,8 @@ reasons! {
     Memory = "MEMORY", ResourceExhausted, 507, "53200", FAILED;
     /// The result exceeds the total size limit for results.
     ResultBytes = "RESULT_BYTES", ResourceExhausted, 507, "53400", FAILED;
-    /// A limit on the number or size of datasets, or on the number of joined nodes, was reached.
-    CatalogLimit = "DATASETS", ResourceExhausted, 507, "53400", FAILED;
+    /// A limit on the number or size of tables, or on the number of joined nodes, was reached.
+    CatalogLimit = "CATALOG_LIMIT", ResourceExhausted, 507, "53400", FAILED;
     /// The disk that contains `state_dir` has no space left for spilled rows, or `spill_bytes_max` is used up.
     SpillFull = "SPOOL_FULL", ResourceExhausted, 507, "53100", FAILED;
     /// A node reached its limit on concurrent scans.
@@ -269,8 +269,8 @@ reasons! {
     ResultChanged = "RESULT_CHANGED", FailedPrecondition, 412, "55000", FAILED;
     /// Nodes have different data for the same date.
     Conflict = "CONFLICT", FailedPrecondition, 409, "55000", FAILED;
-    /// A dataset was changed on both sides of a network split.
-    DatasetConflict = "DATASET_CONFLICT", FailedPrecondition, 409, "55000", FAILED,
+    /// A table was changed on both sides of a network split.
+    TableConflict = "TABLE_CONFLICT", FailedPrecondition, 409, "55000", FAILED,
         "list the conflicts with `overlay table conflicts`, then run `overlay table resolve NAME`, \
              optionally with `--keep NODE`";
     /// The configurations of two nodes differ.

@@ -111,7 +111,7 @@ impl Circle {
 /// no bound.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct RangeFilter {
-    /// The table to query, or `None` for the first dataset.
+    /// The table to query, or `None` for the first table.
     pub table: Option<String>,
     /// The pollutant, compared case-insensitively.
     pub parameter: Option<String>,
@@ -225,7 +225,7 @@ impl QuerySpec {
     }
 }
 
-/// Returns the default table of a cluster that has no configured dataset. If there is exactly one table, it is the
+/// Returns the default table of a cluster that has no configured table. If there is exactly one table, it is the
 /// default; otherwise the default is `observations`.
 ///
 /// Tables named `NAME@…`, which are earlier versions or the sides of a conflict, are not counted.

@@ -223,7 +223,7 @@ impl NodeWork {
 /// result.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UnassignedDays {
-    /// The table name of the dataset, or `None` for the first dataset.
+    /// The name of the table, or `None` for the first table.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub table: Option<String>,
     pub from: Date,

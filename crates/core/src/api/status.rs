@@ -176,7 +176,7 @@ impl LinkStatus {
 /// The status of a partition, according to the reporting node.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct PartitionStatus {
-    /// The table name of the partition's dataset.
+    /// The name of the partition's table.
     pub table: String,
     pub date: String,
     pub partition: String,

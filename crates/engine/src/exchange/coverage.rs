@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use overlay_cluster::routing::DatasetId;
+use overlay_cluster::routing::TableId;
 use overlay_core::api::reason::FailureKind;
 use overlay_core::api::response::NodeWork;
 use overlay_core::{Date, NodeId, PartitionId};
@@ -64,8 +64,8 @@ pub enum LeafEnd {
 /// The coverage and resource usage of one leaf.
 #[derive(Debug, Clone)]
 pub struct LeafReport {
-    /// The dataset that the leaf reads.
-    pub dataset: DatasetId,
+    /// The table that the leaf reads.
+    pub table_id: TableId,
     /// Whether the leaf is below a limit, fetch or join that can finish early. Only such a leaf may leave data unread.
     pub may_stop_early: bool,
     pub end: LeafEnd,
@@ -92,7 +92,7 @@ impl CoverageSink {
     }
 
     /// Returns the unassigned days that the leaves of the final plan need.
-    pub fn unassigned_days(&self) -> BTreeSet<(DatasetId, Date)> {
+    pub fn unassigned_days(&self) -> BTreeSet<(TableId, Date)> {
         let unassigned = self.unassigned_days.lock();
         if unassigned.is_empty() {
             return BTreeSet::new();
@@ -100,15 +100,15 @@ impl CoverageSink {
         let leaves = self.leaves.lock();
         unassigned
             .iter()
-            .filter_map(|(leaf, days)| Some((leaves.get(leaf)?.dataset, days)))
-            .flat_map(|(dataset, days)| days.iter().map(move |date| (dataset, *date)))
+            .filter_map(|(leaf, days)| Some((leaves.get(leaf)?.table_id, days)))
+            .flat_map(|(table_id, days)| days.iter().map(move |date| (table_id, *date)))
             .collect()
     }
 
     /// Registers a leaf of the final plan before execution. `pruned` lists the partitions excluded by statistics.
-    pub fn register_leaf(&self, leaf: u32, dataset: DatasetId, may_stop_early: bool, pruned: &[PartitionId]) {
+    pub fn register_leaf(&self, leaf: u32, table_id: TableId, may_stop_early: bool, pruned: &[PartitionId]) {
         let outcomes = pruned.iter().map(|id| (*id, PartitionOutcome::Pruned)).collect();
-        let report = LeafReport { dataset, may_stop_early, end: LeafEnd::NotExecuted, outcomes, work: Vec::new() };
+        let report = LeafReport { table_id, may_stop_early, end: LeafEnd::NotExecuted, outcomes, work: Vec::new() };
         self.leaves.lock().insert(leaf, report);
     }
 
@@ -147,9 +147,9 @@ impl CoverageSink {
         self.leaves.lock().values().any(|leaf| leaf.outcomes.values().any(is_missing))
     }
 
-    /// Returns the datasets that the leaves of the final plan read.
-    pub fn datasets(&self) -> BTreeSet<DatasetId> {
-        self.leaves.lock().values().map(|leaf| leaf.dataset).collect()
+    /// Returns the tables that the leaves of the final plan read.
+    pub fn table_ids(&self) -> BTreeSet<TableId> {
+        self.leaves.lock().values().map(|leaf| leaf.table_id).collect()
     }
 
     /// Returns the current reports by leaf id.

@@ -24,7 +24,7 @@ use datafusion::physical_plan::limit::GlobalLimitExec;
 use datafusion::physical_plan::projection::ProjectionExec;
 use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast;
-use overlay_cluster::routing::DatasetId;
+use overlay_cluster::routing::TableId;
 use overlay_core::pinned_table::{PinnedPartition, PinnedTable};
 use overlay_core::time_zone::TimeZone;
 use overlay_sql::out_of_line::{clone_statement, is_same_statement};
@@ -45,7 +45,7 @@ use crate::wire_predicate::WirePredicate;
 /// A query that the fast path has recognized.
 #[derive(Debug)]
 pub struct FastPathQuery {
-    dataset: DatasetId,
+    table_id: TableId,
     columns: DFSchemaRef,
     selection: FastPathSelection,
     condition: Option<Expr>,
@@ -54,10 +54,10 @@ pub struct FastPathQuery {
 impl FastPathQuery {
     /// Converts a query on one of `tables`.
     pub fn from_table_query(query: &TableQuery, tables: &[PinnedTable]) -> Option<FastPathQuery> {
-        let TableQuery { dataset, condition, columns } = query.clone();
+        let TableQuery { table_id, condition, columns } = query.clone();
         let selection = FastPathSelection::Columns(columns);
-        let columns = Arc::clone(dataset.get_in(tables)?.schema.arrow()).to_dfschema_ref().ok()?;
-        Some(FastPathQuery { dataset, columns, selection, condition })
+        let columns = Arc::clone(table_id.get_in(tables)?.schema.arrow()).to_dfschema_ref().ok()?;
+        Some(FastPathQuery { table_id, columns, selection, condition })
     }
 }
 
@@ -105,13 +105,13 @@ impl FastPathPlanner {
         let select = as_select_mut(&mut remainder)?;
         let condition = select.selection.take();
         let name = take_table_name(select)?;
-        let (dataset, table) = DatasetId::enumerate(tables).find(|(_, table)| *table.name == name)?;
+        let (table_id, table) = TableId::enumerate(tables).find(|(_, table)| *table.name == name)?;
         let selection = self.match_template(table.schema.arrow(), &remainder)?;
         let columns = Arc::clone(table.schema.arrow()).to_dfschema_ref().ok()?;
         let to_logical =
             |expr| state.create_logical_expr_from_sql_expr(ast::ExprWithAlias { expr, alias: None }, &columns);
         let condition = condition.map(to_logical).transpose().ok()?;
-        Some(FastPathQuery { dataset, columns, selection, condition })
+        Some(FastPathQuery { table_id, columns, selection, condition })
     }
 
     /// Returns the selection if `statement`, whose table and condition have been removed, matches a template.
@@ -144,7 +144,7 @@ impl FastPathPlanner {
         limit: Option<u64>,
         zone: TimeZone,
     ) -> Option<Arc<dyn ExecutionPlan>> {
-        let table = query.dataset.get_in(&context.tables).filter(|table| !table.is_hidden())?;
+        let table = query.table_id.get_in(&context.tables).filter(|table| !table.is_hidden())?;
         let table_schema = table.schema.arrow();
         let (predicate, conjunction) = match &query.condition {
             None => (None, RangePredicate::default()),
@@ -183,7 +183,7 @@ impl FastPathPlanner {
         let unassigned_days = table.unassigned_days.iter().filter(may_match).map(|day| day.id.date).collect();
         context.coverage.record_unassigned_days(scan.leaf, unassigned_days);
         let partitions = remaining.into_iter().cloned().collect();
-        let spec = LeafSpec { scan: Arc::new(scan), dataset: query.dataset, partitions, schema, limit };
+        let spec = LeafSpec { scan: Arc::new(scan), table_id: query.table_id, partitions, schema, limit };
         let pruned = pruned.into_iter().map(|partition| partition.id).collect();
         let mut plan: Arc<dyn ExecutionPlan> =
             Arc::new(OverlayScanExec::new(Arc::clone(context), spec, predicate, pruned));

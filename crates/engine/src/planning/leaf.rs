@@ -19,7 +19,7 @@ use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
 use datafusion::physical_plan::{DisplayAs, DisplayFormatType, ExecutionPlan, Partitioning, PlanProperties};
 use futures::stream::{self, BoxStream};
 use futures::{Stream, StreamExt, TryStreamExt};
-use overlay_cluster::routing::DatasetId;
+use overlay_cluster::routing::TableId;
 use overlay_cluster::routing::assignment::{FailedPaths, ScanOrder};
 use overlay_columnar::RowSlice;
 use overlay_core::api::response::NodeWork;
@@ -157,9 +157,9 @@ impl OverlayScanExec {
         self.table().arrow()
     }
 
-    /// Returns the dataset that the leaf reads.
-    pub fn dataset(&self) -> DatasetId {
-        self.spec.dataset
+    /// Returns the table that the leaf reads.
+    pub fn table_id(&self) -> TableId {
+        self.spec.table_id
     }
 
     /// Returns the id of the leaf within the plan.
@@ -201,8 +201,8 @@ impl OverlayScanExec {
             Some(PartialStage::Aggregate(_)) => f.write_str(", stage=partial aggregate")?,
             Some(PartialStage::Top(top)) => write!(f, ", stage=top {}", top.count)?,
         }
-        if self.spec.dataset != DatasetId::default() {
-            write!(f, ", dataset={}", self.spec.dataset.0)?;
+        if self.spec.table_id != TableId::default() {
+            write!(f, ", table_id={}", self.spec.table_id.0)?;
         }
         self.predicate.iter().try_for_each(|predicate| write!(f, ", predicate={predicate}"))
     }
@@ -340,11 +340,11 @@ impl ExecutionPlan for OverlayScanExec {
         if partition >= self.streams() {
             return Err(DataFusionError::Internal(format!("OverlayScanExec has no output {partition}")));
         }
-        let LeafSpec { scan, dataset, partitions, schema, limit } = &self.spec;
+        let LeafSpec { scan, table_id, partitions, schema, limit } = &self.spec;
         let partitions = partitions.iter().skip(partition).step_by(self.streams()).cloned().collect();
         let scan = Arc::clone(scan);
         let schema = Arc::clone(schema);
-        let spec = LeafSpec { scan, dataset: *dataset, partitions, schema, limit: *limit };
+        let spec = LeafSpec { scan, table_id: *table_id, partitions, schema, limit: *limit };
         let reader = LeafReader::new(Arc::clone(&self.context), spec);
         let reader = if self.spec.scan.stage.is_some() { reader.with_stored_rows() } else { reader };
         let metrics = BaselineMetrics::new(&self.metrics, partition);

@@ -209,7 +209,7 @@ pub(super) fn register_leaves(
 ) -> Result<()> {
     if let Some(leaf) = plan.downcast_ref::<OverlayScanExec>() {
         let leaf_may_stop = may_stop.limit || may_stop.branch || leaf.fetch().is_some();
-        context.coverage.register_leaf(leaf.leaf_id(), leaf.dataset(), leaf_may_stop, leaf.pruned_partitions());
+        context.coverage.register_leaf(leaf.leaf_id(), leaf.table_id(), leaf_may_stop, leaf.pruned_partitions());
         on_leaf(leaf);
     }
     if plan.is::<SortExec>() || plan.is::<SeriesExec>() {

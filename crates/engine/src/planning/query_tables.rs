@@ -1,4 +1,4 @@
-//! The tables that a query can refer to, one per dataset.
+//! The tables that a query can refer to.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU32;
@@ -9,7 +9,7 @@ use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::datasource::{provider_as_source, source_as_provider};
 use datafusion::error::Result;
 use datafusion::logical_expr::{LogicalPlan, TableScan, TableSource};
-use overlay_cluster::routing::DatasetId;
+use overlay_cluster::routing::TableId;
 use overlay_sql::NamedSchema;
 use overlay_sql::walk::PlanWalk;
 
@@ -17,14 +17,14 @@ use super::series_view::with_series_view;
 use super::table::OverlayTable;
 use crate::exchange::leaf_reader::QueryContext;
 
-/// The tables of one query, in dataset order.
+/// The tables of one query, ordered by id.
 pub struct QueryTables(Vec<QueryTable>);
 
 /// A table of one query.
 pub struct QueryTable {
     pub name: Arc<str>,
     pub table: Arc<OverlayTable>,
-    dataset: DatasetId,
+    table_id: TableId,
 }
 
 impl QueryTable {
@@ -51,9 +51,9 @@ impl QueryTables {
     pub fn try_new(context: &Arc<QueryContext>) -> Result<QueryTables> {
         let next_leaf_id = Arc::new(AtomicU32::new(0));
         let tables =
-            DatasetId::enumerate(&context.tables).filter(|(_, pinned)| !pinned.is_hidden()).map(|(dataset, pinned)| {
-                let table = Arc::new(OverlayTable::try_new(context, dataset, pinned, &next_leaf_id)?);
-                Ok(QueryTable { name: Arc::clone(&pinned.name), table, dataset })
+            TableId::enumerate(&context.tables).filter(|(_, pinned)| !pinned.is_hidden()).map(|(table_id, pinned)| {
+                let table = Arc::new(OverlayTable::try_new(context, table_id, pinned, &next_leaf_id)?);
+                Ok(QueryTable { name: Arc::clone(&pinned.name), table, table_id })
             });
         Ok(QueryTables(tables.collect::<Result<_>>()?))
     }
@@ -73,9 +73,9 @@ impl QueryTables {
         self.0.iter().map(QueryTable::named_schema).collect()
     }
 
-    /// Returns the table of `dataset`.
-    pub fn by_dataset(&self, dataset: DatasetId) -> Option<&QueryTable> {
-        self.0.iter().find(|table| table.dataset == dataset)
+    /// Returns the table with this id.
+    pub fn by_id(&self, table_id: TableId) -> Option<&QueryTable> {
+        self.0.iter().find(|table| table.table_id == table_id)
     }
 
     /// Returns the table that a plan refers to by `name`.

@@ -26,7 +26,7 @@ use datafusion::physical_plan::analyze::AnalyzeExec;
 use datafusion::sql::parser::Statement;
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use overlay_cluster::routing::DatasetId;
+use overlay_cluster::routing::TableId;
 use overlay_columnar::decode_dictionaries::plain_schema;
 use overlay_columnar::plain_strings::with_plain_strings;
 use overlay_functions::string_reservations::FunctionMemory;
@@ -95,7 +95,7 @@ impl Query<'_> {
 /// Selects rows and columns of one table, without SQL.
 #[derive(Debug, Clone)]
 pub struct TableQuery {
-    pub dataset: DatasetId,
+    pub table_id: TableId,
     /// A condition on the table's columns, or `None` for all rows.
     pub condition: Option<Expr>,
     /// The indices of distinct columns, in the order of the result.
@@ -561,7 +561,7 @@ pub(super) async fn plan_sql(
 }
 
 fn plan_table_query(tables: &QueryTables, query: &TableQuery) -> Result<LogicalPlan, PlanError> {
-    let entry = tables.by_dataset(query.dataset).ok_or_else(|| PlanError::Failed("dataset has no table".to_owned()))?;
+    let entry = tables.by_id(query.table_id).ok_or_else(|| PlanError::Failed("the table does not exist".to_owned()))?;
     let mut builder = LogicalPlanBuilder::scan(&*entry.name, entry.source(), None)?;
     if let Some(condition) = &query.condition {
         builder = builder.filter(condition.clone())?;

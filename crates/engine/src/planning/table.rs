@@ -15,7 +15,7 @@ use datafusion::logical_expr::physical_planning_context::PhysicalPlanningContext
 use datafusion::logical_expr::{Expr, TableProviderFilterPushDown, TableType};
 use datafusion::physical_expr::{PhysicalExpr, conjunction, conjunction_opt, create_physical_expr};
 use datafusion::physical_plan::ExecutionPlan;
-use overlay_cluster::routing::DatasetId;
+use overlay_cluster::routing::TableId;
 use overlay_core::pinned_table::{PinnedPartition, PinnedTable};
 use overlay_sql::time_ranges::to_time_ranges;
 use overlay_sql::walk::Walk;
@@ -34,7 +34,7 @@ use crate::wire_predicate::{self, WirePredicate};
 #[derive(Debug)]
 pub struct OverlayTable {
     context: Arc<QueryContext>,
-    dataset: DatasetId,
+    table_id: TableId,
     pinned: PinnedTable,
     schema: SchemaRef,
     df_schema: DFSchema,
@@ -43,10 +43,10 @@ pub struct OverlayTable {
 }
 
 impl OverlayTable {
-    /// Creates the table for a dataset, over the partitions that the query has pinned.
+    /// Creates a table over the partitions that the query has pinned.
     pub fn try_new(
         context: &Arc<QueryContext>,
-        dataset: DatasetId,
+        table_id: TableId,
         pinned: &PinnedTable,
         next_leaf_id: &Arc<AtomicU32>,
     ) -> Result<OverlayTable> {
@@ -54,7 +54,7 @@ impl OverlayTable {
         let df_schema = Arc::clone(&schema).to_dfschema()?;
         let context = Arc::clone(context);
         let next_leaf_id = Arc::clone(next_leaf_id);
-        Ok(OverlayTable { context, dataset, pinned: pinned.clone(), schema, df_schema, next_leaf_id })
+        Ok(OverlayTable { context, table_id, pinned: pinned.clone(), schema, df_schema, next_leaf_id })
     }
 
     /// Returns the version of the table that the query has pinned.
@@ -178,7 +178,7 @@ impl TableProvider for OverlayTable {
         };
         let leaf = scan.leaf;
         let limit = limit.map(|limit| limit as u64);
-        let spec = LeafSpec { scan: Arc::new(scan), dataset: self.dataset, partitions, schema, limit };
+        let spec = LeafSpec { scan: Arc::new(scan), table_id: self.table_id, partitions, schema, limit };
         if !self.pinned.unassigned_days.is_empty() {
             let (unassigned, _) = self.prune(&self.pinned.unassigned_days, conjunction_opt(filters).as_ref());
             self.context

@@ -13,8 +13,8 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use overlay_cluster::datasets::DatasetCatalog;
 use overlay_cluster::routing::{Announcements, Placement};
+use overlay_cluster::tables::TableCatalog;
 use overlay_core::{NodeId, PartitionId};
 use overlay_engine::storage::store::Store;
 use overlay_membership::Membership;
@@ -54,7 +54,7 @@ pub struct GarbageCollector {
     uploads: Arc<Uploads>,
     data: Option<Arc<HostData>>,
     /// The catalog of the last pass, and the partitions of its committed entries.
-    catalog: Arc<DatasetCatalog>,
+    catalog: Arc<TableCatalog>,
     committed: BTreeSet<PartitionId>,
     /// The partitions that an absent member may refer to, or that merging with it may need: all that existed
     /// when the catalog was last final, and whenever such a member was seen since.
@@ -164,8 +164,8 @@ impl GarbageCollector {
                 files.mark_unreferenced(&id, false);
                 continue;
             }
-            // The entry of an adopted dataset is itself the evidence that its other partitions were dropped.
-            let is_adopted = self.data.as_ref().is_some_and(|data| data.dataset_of_replica(&id).is_some());
+            // The entry of an adopted table is itself the evidence that its other partitions were dropped.
+            let is_adopted = self.data.as_ref().is_some_and(|data| data.table_of_replica(&id).is_some());
             let was_committed = self.committed.contains(&id) || (kind == FileKind::Replica && is_adopted);
             if was_committed {
                 files.mark_unreferenced(&id, true);
@@ -196,16 +196,16 @@ impl GarbageCollector {
         self.absent = absent;
     }
 
-    /// Returns the uploads, and the replicas of added and adopted datasets. The catalog decides how long they are kept.
-    fn catalog_files(&self, catalog: &DatasetCatalog) -> Vec<(FileKind, &ReplicaStore, PartitionId)> {
+    /// Returns the uploads, and the replicas of added and adopted tables. The catalog decides how long they are kept.
+    fn catalog_files(&self, catalog: &TableCatalog) -> Vec<(FileKind, &ReplicaStore, PartitionId)> {
         let mut files: Vec<_> =
             self.uploads.ids().into_iter().map(|id| (FileKind::Upload, self.uploads.files(), id)).collect();
         if let Some(data) = &self.data {
             let is_adopted = |id: &PartitionId| {
-                let dataset = data.dataset_of_replica(id).and_then(|id| id.get_in(&self.membership.config().datasets));
+                let dataset = data.table_of_replica(id).and_then(|id| id.get_in(&self.membership.config().datasets));
                 dataset.is_some_and(|dataset| catalog.is_adopted(&dataset.table))
             };
-            let ids = data.replicas().ids().into_iter().filter(is_adopted).chain(data.replicas().added_dataset_ids());
+            let ids = data.replicas().ids().into_iter().filter(is_adopted).chain(data.replicas().imported_ids());
             files.extend(ids.map(|id| (FileKind::Replica, &**data.replicas(), id)));
         }
         files
@@ -283,7 +283,7 @@ impl GarbageCollector {
     }
 }
 
-fn committed_partitions(catalog: &DatasetCatalog) -> BTreeSet<PartitionId> {
+fn committed_partitions(catalog: &TableCatalog) -> BTreeSet<PartitionId> {
     let entries = catalog.iter().flat_map(|(_, entries)| entries);
     entries.flat_map(|entry| entry.partitions()).map(|partition| partition.metadata.id).collect()
 }

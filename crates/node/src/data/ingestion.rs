@@ -19,8 +19,8 @@ use async_trait::async_trait;
 use futures::TryStreamExt;
 use overlay_air_quality::EnginePlanner;
 use overlay_client::Client;
-use overlay_client::datasets::UploadCount;
-use overlay_cluster::datasets::{DatasetVersion, IdempotencyKey};
+use overlay_client::tables::UploadCount;
+use overlay_cluster::tables::{IdempotencyKey, TableVersion};
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
 use overlay_core::plural::{agree, plural};
@@ -32,12 +32,12 @@ use overlay_import::{ErrorKind, ExistingTable, Identity, Input, Options, Prepare
 use overlay_transport::cluster_key::ClusterKey;
 use overlay_transport::connector::SharedConnector;
 use overlay_transport::credential::Credential;
-use overlay_transport::services::DatasetAddition;
+use overlay_transport::services::TableWrite;
 use tokio::io::{AsyncWriteExt, BufWriter};
 use tokio::sync::Semaphore;
 use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
-use super::writes::DatasetWriter;
+use super::writes::TableWriter;
 
 /// The maximum number of uploads in progress. Each holds a temporary file of up to [`UPLOAD_BYTES_MAX`].
 pub const UPLOADS_MAX: usize = 32;
@@ -53,7 +53,7 @@ const RETRY_AFTER: Duration = Duration::from_secs(1);
 
 /// Serves the uploads of the frontends.
 pub(crate) struct Ingestion {
-    writer: Arc<DatasetWriter>,
+    writer: Arc<TableWriter>,
     connector: SharedConnector,
     key: ClusterKey,
     temp_dir: PathBuf,
@@ -98,7 +98,7 @@ impl UploadService for Ingestion {
 
 impl Ingestion {
     /// Creates the service, and deletes the temporary files of earlier runs.
-    pub fn new(writer: Arc<DatasetWriter>, connector: SharedConnector, key: ClusterKey) -> Ingestion {
+    pub fn new(writer: Arc<TableWriter>, connector: SharedConnector, key: ClusterKey) -> Ingestion {
         let temp_dir = writer.node.membership.state_dir().imports_dir();
         if let Err(error) = fs::remove_dir_all(&temp_dir)
             && error.kind() != io::ErrorKind::NotFound
@@ -133,7 +133,7 @@ impl Ingestion {
                 let version = base.filter(|_| upload.if_exists == IfExists::Append).ok_or_else(no_rows)?.number;
                 return Ok(UploadOutcome { version: Some(version), written: Default::default(), report });
             }
-            let addition = DatasetAddition {
+            let addition = TableWrite {
                 name: upload.table.clone(),
                 schema: prepared.schema.clone(),
                 partitions: prepared.cache.manifest().partitions.iter().map(|entry| entry.id).collect(),
@@ -147,7 +147,7 @@ impl Ingestion {
                 skips_expired_rows: upload.skips_invalid_rows,
                 unstated_columns: prepared.unstated_columns.clone(),
             };
-            let failure = match client.add_dataset(&prepared.cache, addition, &UploadCount::default()).await {
+            let failure = match client.write_table(&prepared.cache, addition, &UploadCount::default()).await {
                 Ok(added) => {
                     let expired = added.summary.rows_expired;
                     if expired > 0 {
@@ -162,7 +162,7 @@ impl Ingestion {
                         report,
                     });
                 }
-                Err(failure) if failure.reason == Some(Reason::InvalidDatasetRequest) => failure,
+                Err(failure) if failure.reason == Some(Reason::InvalidTableRequest) => failure,
                 Err(failure) => return Err(failure),
             };
             let current = base_version(&client, upload).await?;
@@ -207,7 +207,7 @@ impl Ingestion {
     }
 
     /// Converts the file to partitions that can be appended to `base`, or replace it.
-    async fn convert(&self, upload: &Upload, file: &File, base: Option<&DatasetVersion>) -> Result<Prepared, Failure> {
+    async fn convert(&self, upload: &Upload, file: &File, base: Option<&TableVersion>) -> Result<Prepared, Failure> {
         let job = self.writer.node.new_query_id()?;
         let cancel = CancelGuard::default();
         let replaces = upload.if_exists == IfExists::Replace;
@@ -275,10 +275,10 @@ async fn receive(mut body: UploadBody, dir: &Path, bytes_max: u64) -> Result<(Fi
 }
 
 /// Returns the version that the upload appends to or replaces, or `None` if it creates the table.
-async fn base_version(client: &Client, upload: &Upload) -> Result<Option<DatasetVersion>, Failure> {
-    let tables = client.call_leader(|node| node.datasets().list()).await?;
+async fn base_version(client: &Client, upload: &Upload) -> Result<Option<TableVersion>, Failure> {
+    let tables = client.call_leader(|node| node.tables().list()).await?;
     let current = tables.iter().find(|(name, _)| *name == upload.table).and_then(|(_, entry)| entry.current());
-    let refuse = |state| Failure::new(Reason::InvalidDatasetRequest, format!("table {:?} {state}", upload.table));
+    let refuse = |state| Failure::new(Reason::InvalidTableRequest, format!("table {:?} {state}", upload.table));
     match (current, upload.if_exists) {
         (None, _) if !upload.may_create => {
             // Without a majority, the list may merely lack the table. This call then fails as the write would.

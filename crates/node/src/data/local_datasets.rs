@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use overlay_cluster::routing::inventory::{DatasetId, KnownPartition};
+use overlay_cluster::routing::inventory::{KnownPartition, TableId};
 use overlay_config::{Config, DatasetConfig};
 use overlay_core::{DateRange, PartitionId};
 use overlay_engine::storage::disk_partition::PartitionOnDisk;
@@ -80,11 +80,11 @@ impl HostData {
         self.replicas.on_disk(id).or_else(|| self.datasets.iter().find_map(|data| data.snapshot().on_disk(id)))
     }
 
-    /// Returns the dataset of a replica; `None` if there is no such replica or its dataset is no longer configured.
-    pub fn dataset_of_replica(&self, id: &PartitionId) -> Option<DatasetId> {
+    /// Returns the table of a replica; `None` if there is no such replica or its dataset is no longer configured.
+    pub fn table_of_replica(&self, id: &PartitionId) -> Option<TableId> {
         let replica = self.replicas.get(id)?;
         let name = &replica.manifest().dataset;
-        DatasetId::enumerate(&self.datasets).find(|(_, data)| data.name() == name).map(|(dataset, _)| dataset)
+        TableId::enumerate(&self.datasets).find(|(_, data)| data.name() == name).map(|(table_id, _)| table_id)
     }
 
     /// Returns all partitions of all datasets, ordered by id; see [`LocalDataset::all_partitions`]. `previous` is the
@@ -99,14 +99,15 @@ impl HostData {
         }
         let previous = previous.or_else(|| self.files_are_optional.then_some(&[]));
         let mut partitions = Vec::new();
-        for (dataset, data) in DatasetId::enumerate(&self.datasets) {
+        for (table_id, data) in TableId::enumerate(&self.datasets) {
             match data.is_absent() {
-                true => partitions.extend(previous?.iter().filter(|partition| partition.dataset == dataset).cloned()),
-                false => partitions
-                    .extend(data.all_partitions().into_iter().map(|partition| KnownPartition { dataset, ..partition })),
+                true => partitions.extend(previous?.iter().filter(|partition| partition.table_id == table_id).cloned()),
+                false => partitions.extend(
+                    data.all_partitions().into_iter().map(|partition| KnownPartition { table_id, ..partition }),
+                ),
             }
         }
-        partitions.sort_by_key(|partition| (partition.id, partition.dataset));
+        partitions.sort_by_key(|partition| (partition.id, partition.table_id));
         Some(partitions)
     }
 

@@ -27,7 +27,7 @@ use parking_lot::{Mutex, RwLock};
 use rayon::prelude::*;
 
 pub use super::source::{DataSource, LocalDates, local_row_counts};
-use overlay_cluster::routing::inventory::{DatasetId, KnownPartition};
+use overlay_cluster::routing::inventory::{KnownPartition, TableId};
 use overlay_engine::storage::disk_partition::PartitionOnDisk;
 
 use super::read_partitions::PartitionFiles;
@@ -207,7 +207,7 @@ impl LocalSnapshot {
         let csv_file_counts = ids_and_sizes.iter().map(|(id, _)| (*id, dataset.files(id.date).len() as u64)).collect();
         let partitions = ids_and_sizes.into_iter().map(|(id, csv_bytes)| KnownPartition {
             id,
-            dataset: DatasetId::default(),
+            table_id: TableId::default(),
             // A partition too large to load must still be listed, and peers reject larger sizes.
             csv_bytes: csv_bytes.min(DAY_BYTES_MAX),
             stats: None,

@@ -1,4 +1,4 @@
-//! Plans the partitions that result from adding rows to a dataset, and subtracts rows from partitions.
+//! Plans the partitions that result from adding rows to a table, and subtracts rows from partitions.
 //!
 //! A time range may have several partitions, as in a size-tiered log-structured merge tree (O'Neil et al., 1996).
 //! Incoming rows *absorb* the small partitions of their range, and any that are no larger than they have become. Other
@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use overlay_cluster::datasets::{Addition, Author, DatasetCatalog, DatasetEntry, DatasetPartition};
+use overlay_cluster::tables::{Addition, Author, TableCatalog, TableEntry, TablePartition};
 use overlay_core::Team;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
@@ -20,12 +20,12 @@ use overlay_storage::merge::{self, Merge, MergedPartition};
 use overlay_storage::widening::widen;
 use overlay_storage::{PARTITION_BYTES_MAX, PARTITION_ROWS_MAX, PartitionReplica};
 use overlay_transport::principal::Principal;
-use overlay_transport::services::DatasetAddition;
+use overlay_transport::services::TableWrite;
 use parking_lot::Mutex;
 
 use super::permissions::{check_effect, permitted_schema};
 use super::uploads::{Uploads, to_failure};
-use super::writes::{DatasetWriter, Plan};
+use super::writes::{Plan, TableWriter};
 
 /// The number of rows up to which a partition is absorbed by any append. Rewriting it takes about 0.1 s.
 const SMALL_PARTITION_ROWS: u64 = 1 << 17;
@@ -64,7 +64,7 @@ impl<'a> Merging<'a> {
     }
 
     /// Matches and updates rows only by what `request` states.
-    fn for_request(schema: &'a TableSchema, uploads: &'a Uploads, request: &'a DatasetAddition) -> Merging<'a> {
+    fn for_request(schema: &'a TableSchema, uploads: &'a Uploads, request: &'a TableWrite) -> Merging<'a> {
         let mut merging = Merging::by_key(schema, uploads, request.billed_team.as_ref());
         if !request.replace {
             merging.unstated = request.unstated_columns.clone();
@@ -75,7 +75,7 @@ impl<'a> Merging<'a> {
     }
 
     /// Deletes a superseded partition if it was only an intermediate result.
-    fn discard(&self, partition: &DatasetPartition) {
+    fn discard(&self, partition: &TablePartition) {
         if self.computed.lock().remove(&partition.metadata.id) {
             self.uploads.remove(&partition.metadata.id, "it was an intermediate result of a write");
         }
@@ -87,27 +87,27 @@ impl<'a> Merging<'a> {
     }
 
     /// Returns the start of the partition's time range in Unix seconds.
-    fn range_start(&self, partition: &DatasetPartition) -> Option<i64> {
+    fn range_start(&self, partition: &TablePartition) -> Option<i64> {
         self.schema.granularity?.start(partition.metadata.stats.as_ref()?.time_bounds(self.schema)?.min)
     }
 
-    fn may_match(&self, columns: &[usize], existing: &DatasetPartition, incoming: &DatasetPartition) -> bool {
+    fn may_match(&self, columns: &[usize], existing: &TablePartition, incoming: &TablePartition) -> bool {
         let stats = existing.metadata.stats.as_ref().zip(incoming.metadata.stats.as_ref());
         !columns.is_empty() && stats.is_none_or(|(a, b)| a.may_overlap(b, self.schema, columns))
     }
 }
 
-impl DatasetWriter {
-    /// Plans a change that adds the uploaded partitions of `request` to a dataset.
+impl TableWriter {
+    /// Plans a change that adds the uploaded partitions of `request` to a table.
     pub(super) async fn plan_addition(
         &self,
-        catalog: &DatasetCatalog,
-        request: &DatasetAddition,
+        catalog: &TableCatalog,
+        request: &TableWrite,
         author: &Author,
         caller: &Principal,
     ) -> Result<Plan, Failure> {
         let entry = catalog.get(&request.name).map_err(|error| self.rejection_failure(&error))?;
-        let current = entry.and_then(DatasetEntry::current);
+        let current = entry.and_then(TableEntry::current);
         let appended = current.filter(|_| !request.replace);
         let schema = match appended {
             None => request.schema.clone(),
@@ -135,7 +135,7 @@ impl DatasetWriter {
         addition.oldest_unix_s = incoming.iter().filter_map(|partition| partition.oldest_unix_s(&schema)).min();
         addition.newest_unix_s = incoming.iter().filter_map(|partition| partition.newest_unix_s(&schema)).max();
         let incoming_ids = incoming.iter().map(|partition| partition.metadata.id).collect();
-        let mut by_date: BTreeMap<Date, Vec<DatasetPartition>> = BTreeMap::new();
+        let mut by_date: BTreeMap<Date, Vec<TablePartition>> = BTreeMap::new();
         for partition in incoming {
             by_date.entry(partition.metadata.id.date).or_default().push(partition);
         }
@@ -162,9 +162,7 @@ impl DatasetWriter {
                 }
             }
             let team = stated_team.or_else(|| existing.first()?.team.as_ref());
-            addition
-                .partitions
-                .extend(partitions.into_iter().map(|new| DatasetPartition { team: team.cloned(), ..new }));
+            addition.partitions.extend(partitions.into_iter().map(|new| TablePartition { team: team.cloned(), ..new }));
         }
         check_effect(caller, &request.name, current, &addition)?;
         let ids = addition.partitions.iter().map(|partition| partition.metadata.id).collect();
@@ -174,11 +172,7 @@ impl DatasetWriter {
     }
 
     /// Rewrites the partitions that have narrower types than the table.
-    pub(super) async fn widen(
-        &self,
-        merging: &Merging<'_>,
-        partitions: &mut [DatasetPartition],
-    ) -> Result<(), Failure> {
+    pub(super) async fn widen(&self, merging: &Merging<'_>, partitions: &mut [TablePartition]) -> Result<(), Failure> {
         for partition in partitions {
             let replica = self.read(partition.metadata.id).await?;
             if !merging.schema.extends(replica.schema()) {
@@ -194,8 +188,8 @@ impl DatasetWriter {
     async fn omit_expired(
         &self,
         merging: &Merging<'_>,
-        request: &DatasetAddition,
-        incoming: &mut Vec<DatasetPartition>,
+        request: &TableWrite,
+        incoming: &mut Vec<TablePartition>,
         limit_s: i64,
     ) -> Result<u64, Failure> {
         let total = count_rows(incoming);
@@ -222,9 +216,9 @@ impl DatasetWriter {
     pub(super) async fn trim(
         &self,
         merging: &Merging<'_>,
-        partition: &DatasetPartition,
+        partition: &TablePartition,
         limit_s: i64,
-    ) -> Result<Option<DatasetPartition>, Failure> {
+    ) -> Result<Option<TablePartition>, Failure> {
         if partition.ends_before(merging.schema, limit_s) {
             return Ok(None);
         }
@@ -243,11 +237,11 @@ impl DatasetWriter {
         &self,
         merging: &Merging<'_>,
         columns: &[usize],
-        partitions: &[DatasetPartition],
-        known: &[DatasetPartition],
-    ) -> Result<Vec<DatasetPartition>, Failure> {
+        partitions: &[TablePartition],
+        known: &[TablePartition],
+    ) -> Result<Vec<TablePartition>, Failure> {
         let mut partitions = partitions.to_vec();
-        let is_in = |list: &[DatasetPartition], id| list.iter().any(|other| other.metadata.id == id);
+        let is_in = |list: &[TablePartition], id| list.iter().any(|other| other.metadata.id == id);
         let unshared = Vec::from_iter(known.iter().filter(|known| !is_in(&partitions, known.metadata.id)));
         partitions.retain(|partition| !is_in(known, partition.metadata.id));
         for known in unshared {
@@ -267,7 +261,7 @@ impl DatasetWriter {
                     Some(rows) if rows.id() == candidate.metadata.id => partitions.push(candidate),
                     Some(rows) => {
                         let remainder = self.store(merging, known, rows).await?;
-                        partitions.push(DatasetPartition { team: candidate.team, ..remainder });
+                        partitions.push(TablePartition { team: candidate.team, ..remainder });
                     }
                     None => {}
                 }
@@ -276,8 +270,8 @@ impl DatasetWriter {
         Ok(partitions)
     }
 
-    /// Returns whether the dataset already has the files of the request, because a concurrent import has added them.
-    fn has_sources(&self, entry: Option<&DatasetEntry>, request: &DatasetAddition) -> Result<bool, Failure> {
+    /// Returns whether the table already has the files of the request, because a concurrent import has added them.
+    fn has_sources(&self, entry: Option<&TableEntry>, request: &TableWrite) -> Result<bool, Failure> {
         match entry.map_or(0, |entry| entry.source_digests().intersection(&request.sources).count()) {
             0 => Ok(false),
             count if count == request.sources.len() => Ok(true),
@@ -287,17 +281,17 @@ impl DatasetWriter {
         }
     }
 
-    fn incoming_partitions(&self, request: &DatasetAddition) -> Result<Vec<DatasetPartition>, Failure> {
+    fn incoming_partitions(&self, request: &TableWrite) -> Result<Vec<TablePartition>, Failure> {
         let mut partitions = Vec::new();
         for id in &request.partitions {
             let metadata = self.partition_metadata(id).ok_or_else(|| {
-                let message = format!("partition {id} was not uploaded; add the dataset again");
+                let message = format!("partition {id} was not uploaded; add the table again");
                 self.node.fail(Reason::ReplicaUnavailable, message)
             })?;
             if self.exchange.uploads.schema(id).is_some_and(|schema| !request.schema.extends(&schema)) {
                 return Err(self.invalid_request(format!("partition {id} does not have the schema of the request")));
             }
-            partitions.push(DatasetPartition { metadata, team: request.team.clone(), stamp: None });
+            partitions.push(TablePartition { metadata, team: request.team.clone(), stamp: None });
         }
         Ok(partitions)
     }
@@ -308,8 +302,8 @@ impl DatasetWriter {
         &self,
         merging: &Merging<'_>,
         is_comparable: bool,
-        partitions: &mut Vec<DatasetPartition>,
-        incoming: Vec<DatasetPartition>,
+        partitions: &mut Vec<TablePartition>,
+        incoming: Vec<TablePartition>,
     ) -> Result<RowCounts, Failure> {
         let mut counts = RowCounts::default();
         for partition in &incoming {
@@ -338,15 +332,15 @@ impl DatasetWriter {
     async fn append(
         &self,
         merging: &Merging<'_>,
-        partitions: &mut Vec<DatasetPartition>,
-        incoming: DatasetPartition,
+        partitions: &mut Vec<TablePartition>,
+        incoming: TablePartition,
         siblings: &BTreeSet<PartitionId>,
     ) -> Result<RowCounts, Failure> {
         if partitions.iter().any(|existing| existing.metadata.id == incoming.metadata.id) {
             return Ok(RowCounts { unchanged: incoming.rows(), ..RowCounts::default() });
         }
         partitions.sort_by_key(|partition| (partition.rows(), partition.metadata.id));
-        let is_in_range = |existing: &DatasetPartition| merging.range_start(existing) == merging.range_start(&incoming);
+        let is_in_range = |existing: &TablePartition| merging.range_start(existing) == merging.range_start(&incoming);
         let mut candidates: Vec<usize> = (0..partitions.len()).collect();
         candidates
             .retain(|index| is_in_range(&partitions[*index]) && !siblings.contains(&partitions[*index].metadata.id));
@@ -382,7 +376,7 @@ impl DatasetWriter {
             MergedPartition::New(replica) => self.store(merging, &incoming, *replica).await?,
         };
         absorbed.iter().rev().for_each(|index| merging.discard(&partitions.remove(*index)));
-        partitions.push(DatasetPartition { team, ..merged });
+        partitions.push(TablePartition { team, ..merged });
         Ok(counts)
     }
 
@@ -390,7 +384,7 @@ impl DatasetWriter {
         &self,
         merging: &Merging<'_>,
         columns: &[usize],
-        incoming: &DatasetPartition,
+        incoming: &TablePartition,
     ) -> Result<Merge, Failure> {
         let schema = merging.schema.clone();
         let columns = columns.to_vec();
@@ -411,35 +405,35 @@ impl DatasetWriter {
     async fn store(
         &self,
         merging: &Merging<'_>,
-        incoming: &DatasetPartition,
+        incoming: &TablePartition,
         replica: PartitionReplica,
-    ) -> Result<DatasetPartition, Failure> {
+    ) -> Result<TablePartition, Failure> {
         let uploads = Arc::clone(&self.exchange.uploads);
         if uploads.entry(&replica.id()).is_none() {
             merging.computed.lock().insert(replica.id());
         }
         let metadata = self.compute(merging, incoming, move || Ok(uploads.insert(&replica))).await??;
-        Ok(DatasetPartition { metadata, team: None, stamp: None })
+        Ok(TablePartition { metadata, team: None, stamp: None })
     }
 
     /// Stores the rows that replace those of `old`.
     async fn supersede(
         &self,
         merging: &Merging<'_>,
-        old: &DatasetPartition,
-        incoming: &DatasetPartition,
+        old: &TablePartition,
+        incoming: &TablePartition,
         replica: PartitionReplica,
-    ) -> Result<DatasetPartition, Failure> {
+    ) -> Result<TablePartition, Failure> {
         let new = self.store(merging, incoming, replica).await?;
         merging.discard(old);
-        Ok(DatasetPartition { team: old.team.clone(), ..new })
+        Ok(TablePartition { team: old.team.clone(), ..new })
     }
 
     /// Runs one step of the work for `incoming` on a blocking thread, and bills it.
     async fn compute<T: Send + 'static>(
         &self,
         merging: &Merging<'_>,
-        incoming: &DatasetPartition,
+        incoming: &TablePartition,
         step: impl FnOnce() -> Result<T, overlay_storage::Error> + Send + 'static,
     ) -> Result<T, Failure> {
         let work = self.exchange.threads.run_blocking(step);
@@ -451,20 +445,20 @@ impl DatasetWriter {
     }
 
     pub(super) fn invalid_request(&self, reason: String) -> Failure {
-        self.node.fail(Reason::InvalidDatasetRequest, format!("nothing was changed: {reason}"))
+        self.node.fail(Reason::InvalidTableRequest, format!("nothing was changed: {reason}"))
     }
 }
 
-pub(super) fn count_rows(partitions: &[DatasetPartition]) -> u64 {
-    partitions.iter().map(DatasetPartition::rows).sum()
+pub(super) fn count_rows(partitions: &[TablePartition]) -> u64 {
+    partitions.iter().map(TablePartition::rows).sum()
 }
 
 /// Returns how many partitions `incoming` absorbs, given those of its time range in ascending size. The result stays
 /// within half of the limits of a partition, so that partitions of about the intended size are left alone.
-fn absorbed_count<'a>(incoming: &DatasetPartition, ascending: impl Iterator<Item = &'a DatasetPartition>) -> usize {
+fn absorbed_count<'a>(incoming: &TablePartition, ascending: impl Iterator<Item = &'a TablePartition>) -> usize {
     let mut rows = incoming.rows();
     let mut bytes = incoming.metadata.csv_bytes;
-    let is_absorbed = |existing: &&DatasetPartition| {
+    let is_absorbed = |existing: &&TablePartition| {
         let is_small = existing.rows() <= rows.max(SMALL_PARTITION_ROWS);
         (rows, bytes) = (rows + existing.rows(), bytes + existing.metadata.csv_bytes);
         is_small && rows <= PARTITION_ROWS_MAX as u64 / 2 && bytes <= PARTITION_BYTES_MAX as u64

@@ -1,4 +1,4 @@
-//! A node's data: finding, loading and replicating partitions, and serving dataset writes.
+//! A node's data: finding, loading and replicating partitions, and serving table writes.
 //!
 //! - `source` determines whether rows come from a Parquet cache or from CSV files.
 //! - `local_partitions` lists one dataset's partitions on this host, and `local_datasets` those of all datasets.
@@ -6,7 +6,7 @@
 //! - `placement_follower` loads and drops partitions as the placement changes.
 //! - `reload` switches to a dataset that was ingested again.
 //! - `replicas` copies partitions between nodes.
-//! - `uploads` and `writes` handle clients' uploads and dataset changes, and `merging` plans the partitions.
+//! - `uploads` and `writes` handle clients' uploads and table changes, and `merging` plans the partitions.
 //! - `retention` drops rows that have expired.
 //! - `resolution` merges the sides of a network split.
 //! - `permissions` confines the writes and downloads of access tokens.

@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
-use overlay_cluster::datasets::{Addition, DatasetVersion};
+use overlay_cluster::tables::{Addition, TableVersion};
 use overlay_cluster::tokens::{AccessRole, AccessToken};
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
@@ -15,10 +15,10 @@ use overlay_core::table::SchemaError;
 use overlay_core::{PartitionId, TableSchema};
 use overlay_membership::token_authority::check_valid;
 use overlay_transport::principal::Principal;
-use overlay_transport::services::{DatasetAddition, UploadFragment};
+use overlay_transport::services::{TableWrite, UploadFragment};
 use xxhash_rust::xxh3::xxh3_128;
 
-use super::writes::DatasetWriter;
+use super::writes::TableWriter;
 
 /// The number of proofs that are retained, at about 150 bytes each. One request has room for fewer partitions.
 const PROOFS_MAX: usize = 50_000;
@@ -52,14 +52,14 @@ pub(super) fn required_proof(caller: &Principal, id: PartitionId) -> Option<Proo
     caller.token().filter(is_limited).map(|token| (xxh3_128(token.hash.as_bytes()), id))
 }
 
-impl DatasetWriter {
+impl TableWriter {
     /// Fails if the caller's token is no longer valid. Call it once the write has begun, when the tokens are current.
     pub(super) fn check_token(&self, caller: &Principal) -> Result<(), Failure> {
         caller.token().map_or(Ok(()), |token| check_valid(&self.node, token))
     }
 
     /// Like [`Self::check_token`], but also fails if the caller may not make this request.
-    pub(super) fn check_addition(&self, caller: &Principal, request: &DatasetAddition) -> Result<(), Failure> {
+    pub(super) fn check_addition(&self, caller: &Principal, request: &TableWrite) -> Result<(), Failure> {
         self.check_token(caller)?;
         if caller.role() < AccessRole::Write && request.replace {
             return Err(caller.deny(&format!("replace the table {}", request.name)));
@@ -140,7 +140,7 @@ pub(super) fn permitted_schema(
 pub(super) fn check_effect(
     caller: &Principal,
     name: &str,
-    current: Option<&DatasetVersion>,
+    current: Option<&TableVersion>,
     addition: &Addition,
 ) -> Result<(), Failure> {
     if caller.role() >= AccessRole::Write {

@@ -164,11 +164,11 @@ impl Loader {
             self.data.datasets().iter().flat_map(|dataset| partition_ids(dataset)).collect();
         let catalog = self.membership.catalog().snapshot();
         let must_fetch = |id: &PartitionId| {
-            // Partitions of added datasets have no source files on any host.
+            // Partitions of imported tables have no source files on any host.
             if placement.added.contains(id) {
                 return true;
             }
-            let dataset = catalog.entry(id).and_then(|entry| entry.partition.dataset.get_in(self.data.datasets()));
+            let dataset = catalog.entry(id).and_then(|entry| entry.partition.table_id.get_in(self.data.datasets()));
             dataset.is_some_and(|dataset| {
                 dataset.partitions().binary_search_by_key(&id.date, |partition| partition.id.date).is_err()
             })

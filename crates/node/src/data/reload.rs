@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use overlay_cluster::routing::DatasetId;
+use overlay_cluster::routing::TableId;
 use overlay_cluster::routing::placement::Placement;
 use overlay_core::{Date, NodeId, PartitionId};
 use overlay_engine::storage::store::Store;
@@ -41,7 +41,7 @@ pub struct DatasetReloader {
     store: Arc<Store>,
     /// All datasets on this host, because one announcement covers them all.
     host_data: Arc<HostData>,
-    dataset: DatasetId,
+    table_id: TableId,
     data: Arc<LocalDataset>,
     threads: Threads,
     /// Partitions of the dataset that may still be in the store but are no longer in the source files.
@@ -58,17 +58,17 @@ impl DatasetReloader {
         host_data: &Arc<HostData>,
         threads: Threads,
     ) -> Vec<DatasetReloader> {
-        let new_reloader = |(dataset, data): (DatasetId, &Arc<LocalDataset>)| DatasetReloader {
+        let new_reloader = |(table_id, data): (TableId, &Arc<LocalDataset>)| DatasetReloader {
             membership: Arc::clone(membership),
             store: Arc::clone(store),
             host_data: Arc::clone(host_data),
-            dataset,
+            table_id,
             data: Arc::clone(data),
             threads,
             old_partitions: BTreeSet::new(),
             replaced_at: BTreeMap::new(),
         };
-        DatasetId::enumerate(host_data.datasets()).map(new_reloader).collect()
+        TableId::enumerate(host_data.datasets()).map(new_reloader).collect()
     }
 
     /// Returns the partitions of this dataset that are in the store.
@@ -78,7 +78,7 @@ impl DatasetReloader {
         let is_in_dataset = |id: &PartitionId| {
             current_ids.contains(id)
                 || self.old_partitions.contains(id)
-                || self.host_data.dataset_of_replica(id) == Some(self.dataset)
+                || self.host_data.table_of_replica(id) == Some(self.table_id)
         };
         self.store.ids().into_iter().filter(is_in_dataset).collect()
     }
@@ -154,9 +154,9 @@ impl DatasetReloader {
         let current_ids: BTreeSet<PartitionId> = self.data.partitions().iter().map(|partition| partition.id).collect();
         let mut replaced = self.stored_partitions();
         self.old_partitions.retain(|id| replaced.contains(id));
-        // A partition that also belongs to a dataset from `overlay import` must not be evicted here.
-        let in_added_dataset = |id: &PartitionId| placement.added.contains(id);
-        replaced.retain(|id| !current_ids.contains(id) && !in_added_dataset(id) && self.is_replaced(id, placement));
+        // A partition that also belongs to an imported table must not be evicted here.
+        let in_imported_table = |id: &PartitionId| placement.added.contains(id);
+        replaced.retain(|id| !current_ids.contains(id) && !in_imported_table(id) && self.is_replaced(id, placement));
         self.replaced_at.retain(|id, _| replaced.contains(id));
         let now = Instant::now();
         let mut has_evicted = false;
@@ -183,7 +183,7 @@ impl DatasetReloader {
         let catalog = self.membership.catalog().snapshot();
         // A partition that is not in the catalog yet may belong to this dataset.
         let is_in_dataset =
-            |other: &PartitionId| catalog.entry(other).is_none_or(|entry| entry.partition.dataset == self.dataset);
+            |other: &PartitionId| catalog.entry(other).is_none_or(|entry| entry.partition.table_id == self.table_id);
         let has_same_date = |other: &PartitionId| other.date == id.date && is_in_dataset(other);
         if placement.unplaceable_partitions.iter().any(has_same_date) {
             return false;

@@ -9,8 +9,8 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use overlay_cluster::datasets::ancestry::common_ancestor;
-use overlay_cluster::datasets::{Author, DatasetCatalog, DatasetPartition, Stamp};
+use overlay_cluster::tables::ancestry::common_ancestor;
+use overlay_cluster::tables::{Author, Stamp, TableCatalog, TablePartition};
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
 use overlay_core::plural::plural;
@@ -19,7 +19,7 @@ use tokio::time::Instant;
 
 use super::merging::{Merging, count_rows};
 use super::uploads::to_known_partition;
-use super::writes::{DatasetWriter, Plan};
+use super::writes::{Plan, TableWriter};
 
 /// The delay after a failed merge. It doubles with each failure, because only an operator ends a real conflict.
 const RETRY_DELAY_MIN: Duration = Duration::from_secs(1);
@@ -40,12 +40,12 @@ pub struct FailedMerge {
 struct Sides {
     ancestor: Vec<PartitionId>,
     /// The side that wins a conflict.
-    preferred: Vec<DatasetPartition>,
-    other: Vec<DatasetPartition>,
+    preferred: Vec<TablePartition>,
+    other: Vec<TablePartition>,
 }
 
 /// Merges concurrent changes whenever this node leads, until it stops.
-pub async fn merge_concurrent_changes(writer: Arc<DatasetWriter>) -> Infallible {
+pub async fn merge_concurrent_changes(writer: Arc<TableWriter>) -> Infallible {
     let mut changes = writer.node.membership.changes();
     loop {
         let _ = tokio::time::timeout(RETRY_DELAY_MIN, changes.changed()).await;
@@ -53,7 +53,7 @@ pub async fn merge_concurrent_changes(writer: Arc<DatasetWriter>) -> Infallible 
     }
 }
 
-impl DatasetWriter {
+impl TableWriter {
     /// Merges every table that has several sides and needs no decision.
     pub(super) async fn merge_tables(&self) {
         let catalog = self.node.membership.catalog().current();
@@ -74,7 +74,7 @@ impl DatasetWriter {
         self.commit_merge(name).await.inspect_err(|failure| {
             if retry_delay == RETRY_DELAY_MIN {
                 let hint = "see `overlay table conflicts`";
-                tracing::warn!(dataset = name, error = %failure, hint, "cannot merge the sides of a network split");
+                tracing::warn!(table = name, error = %failure, hint, "cannot merge the sides of a network split");
             }
             let failed = FailedMerge { sides, failure: failure.clone(), failed_at: Instant::now(), retry_delay };
             self.failed_merges.lock().insert(name.to_owned(), failed);
@@ -91,7 +91,7 @@ impl DatasetWriter {
         match self.failed_merges.lock().get(name).filter(|last| last.sides == sides) {
             Some(last) if last.failed_at.elapsed() < last.retry_delay => Err(last.failure.clone()),
             Some(last) => {
-                let is_conflict = last.failure.reason == Some(Reason::DatasetConflict);
+                let is_conflict = last.failure.reason == Some(Reason::TableConflict);
                 let delay_max = if is_conflict { RETRY_DELAY_MAX } else { TRANSIENT_RETRY_DELAY_MAX };
                 Ok(Some((sides, delay_max.min(2 * last.retry_delay))))
             }
@@ -103,21 +103,21 @@ impl DatasetWriter {
         let Some((catalog, author)) = self.begin_write(self.new_change_id()?).await? else { return Ok(()) };
         let Ok(sides) = catalog.conflict(name, None) else { return Ok(()) };
         if sides.iter().any(|side| side.current().is_none()) {
-            let message = format!("dataset {name:?} was removed or renamed on one side, and changed on another");
-            return Err(self.node.fail(Reason::DatasetConflict, message));
+            let message = format!("table {name:?} was removed or renamed on one side, and changed on another");
+            return Err(self.node.fail(Reason::TableConflict, message));
         }
         let plan = self.plan_resolution(&catalog, name, None, false, &author).await?;
         self.apply(&catalog, plan).await?;
         self.acknowledge(author.change).await?;
         self.discard_uploads(&catalog, &[]);
-        tracing::info!(dataset = name, sides = sides.len(), "merged the sides of a network split");
+        tracing::info!(table = name, sides = sides.len(), "merged the sides of a network split");
         Ok(())
     }
 
     /// Plans a change that merges all sides of a conflict. With `replace`, keeps only the side named `keep`.
     pub(super) async fn plan_resolution(
         &self,
-        catalog: &DatasetCatalog,
+        catalog: &TableCatalog,
         name: &str,
         keep: Option<&str>,
         replace: bool,
@@ -132,13 +132,14 @@ impl DatasetWriter {
         let first_schema = schemas.next().cloned().unwrap_or_else(overlay_core::observations::table);
         let schema = schemas.try_fold(first_schema, |merged, next| merged.merged_with(next)).map_err(|difference| {
             let message = format!(
-                "the sides of dataset {name:?} have incompatible schemas: {difference}; choose one with --keep and --replace"
+                "the sides of table {name:?} have incompatible schemas: {difference}; \
+                 choose one with --keep and --replace"
             );
-            self.node.fail(Reason::DatasetConflict, message)
+            self.node.fail(Reason::TableConflict, message)
         })?;
         let merging = Merging::by_key(&schema, &self.exchange.uploads, None);
         let is_widened = sides.iter().filter_map(|side| side.current()).any(|version| !schema.extends(&version.schema));
-        let mut partitions: Vec<DatasetPartition> = Vec::new();
+        let mut partitions: Vec<TablePartition> = Vec::new();
         let mut conflicts: BTreeMap<Date, u64> = BTreeMap::new();
         for (index, side) in sides.iter().enumerate() {
             let mut dates: BTreeMap<Date, Sides> = BTreeMap::new();
@@ -162,11 +163,11 @@ impl DatasetWriter {
             let dates: Vec<_> =
                 conflicts.keys().map(|date| PartitionId { date: *date, digest: 0 }.date_label()).collect();
             let message = format!(
-                "the sides of dataset {name:?} changed {} in different ways, first on {}; choose one with --keep",
+                "the sides of table {name:?} changed {} in different ways, first on {}; choose one with --keep",
                 plural(conflicts.values().sum::<u64>(), "row"),
                 dates[0]
             );
-            return Err(Failure { dates, ..self.node.fail(Reason::DatasetConflict, message) });
+            return Err(Failure { dates, ..self.node.fail(Reason::TableConflict, message) });
         }
         if is_widened {
             self.widen(&merging, &mut partitions).await?;
@@ -177,7 +178,7 @@ impl DatasetWriter {
     }
 
     /// Returns the merged partitions of one date, and the number of keys in conflict.
-    async fn merge_date(&self, merging: &Merging<'_>, sides: Sides) -> Result<(Vec<DatasetPartition>, u64), Failure> {
+    async fn merge_date(&self, merging: &Merging<'_>, sides: Sides) -> Result<(Vec<TablePartition>, u64), Failure> {
         let Sides { mut ancestor, preferred, other } = sides;
         let ancestor_ids: BTreeSet<PartitionId> = ancestor.iter().copied().collect();
         if ids(&other) == ancestor_ids || ids(&other) == ids(&preferred) {
@@ -229,7 +230,7 @@ impl DatasetWriter {
         merging: &Merging<'_>,
         key: &[usize],
         ids: Vec<PartitionId>,
-    ) -> Result<(Vec<DatasetPartition>, Option<Failure>), Failure> {
+    ) -> Result<(Vec<TablePartition>, Option<Failure>), Failure> {
         let mut ancestor = Vec::new();
         let mut missing = None;
         for id in ids {
@@ -244,7 +245,7 @@ impl DatasetWriter {
                     continue;
                 }
             };
-            let mut partition = [DatasetPartition { metadata, team: None, stamp: None }];
+            let mut partition = [TablePartition { metadata, team: None, stamp: None }];
             self.widen(merging, &mut partition).await?;
             let rows = self.subtract(merging, key, &partition, &ancestor).await?;
             ancestor.extend(rows);
@@ -253,6 +254,6 @@ impl DatasetWriter {
     }
 }
 
-fn ids<'a>(partitions: impl IntoIterator<Item = &'a DatasetPartition>) -> BTreeSet<PartitionId> {
+fn ids<'a>(partitions: impl IntoIterator<Item = &'a TablePartition>) -> BTreeSet<PartitionId> {
     partitions.into_iter().map(|partition| partition.metadata.id).collect()
 }

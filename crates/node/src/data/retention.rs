@@ -1,4 +1,4 @@
-//! Applies the retention periods of datasets on the Leader. [`overlay_cluster::datasets::retention`] has the rules.
+//! Applies the retention periods of tables on the Leader. [`overlay_cluster::tables::retention`] has the rules.
 //!
 //! Expiry is an ordinary write, and replica maintenance later deletes the files. Rows are dropped or rejected only by
 //! a time that a majority of the members has confirmed. This node's clock only decides when to ask them.
@@ -8,13 +8,13 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use overlay_cluster::datasets::{Author, DatasetCatalog, DatasetEntry, ExpiryStep, Retention};
+use overlay_cluster::tables::{Author, ExpiryStep, Retention, TableCatalog, TableEntry};
 use overlay_core::api::failure::Failure;
 use overlay_runtime::periodic;
 use tokio::time::Instant;
 
 use super::merging::Merging;
-use super::writes::{DatasetWriter, Plan, log_deletion};
+use super::writes::{Plan, TableWriter, log_deletion};
 
 /// The interval between checks. A check reads only the catalog in memory.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
@@ -33,7 +33,7 @@ struct Round {
 }
 
 /// Drops expired rows whenever this node leads, until it stops.
-pub async fn apply_retention(writer: Arc<DatasetWriter>) -> Infallible {
+pub async fn apply_retention(writer: Arc<TableWriter>) -> Infallible {
     let mut checks = periodic(CHECK_INTERVAL);
     loop {
         let mut round = Round { started: Instant::now(), clock_offset_ms: None, failed_tables: BTreeSet::new() };
@@ -44,7 +44,7 @@ pub async fn apply_retention(writer: Arc<DatasetWriter>) -> Infallible {
     }
 }
 
-impl DatasetWriter {
+impl TableWriter {
     async fn check_retention(&self, round: &mut Round) {
         let membership = &self.node.membership;
         let catalog = membership.catalog().current();
@@ -68,14 +68,14 @@ impl DatasetWriter {
             }
             round.clock_offset_ms = None;
             if let Err(error) = self.expire(name).await {
-                tracing::warn!(dataset = name, %error, "cannot drop expired rows; the Leader will try again");
+                tracing::warn!(table = name, %error, "cannot drop expired rows; the Leader will try again");
                 round.failed_tables.insert(name.to_owned());
             }
         }
     }
 
     /// Returns the time that has certainly passed since the table's last pass, by the monotonic clock.
-    fn time_since_pass(&self, name: &str, entry: &DatasetEntry) -> Duration {
+    fn time_since_pass(&self, name: &str, entry: &TableEntry) -> Duration {
         let latest = (entry.expiry.unix_ms, Instant::now());
         let mut passes = self.last_passes.lock();
         let known = passes.entry(name.to_owned()).or_insert(latest);
@@ -86,7 +86,7 @@ impl DatasetWriter {
     }
 
     /// Returns the Unix time in seconds before which incoming rows have expired, if the table has a retention period.
-    pub(super) async fn incoming_limit_s(&self, name: &str, entry: Option<&DatasetEntry>) -> Option<i64> {
+    pub(super) async fn incoming_limit_s(&self, name: &str, entry: Option<&TableEntry>) -> Option<i64> {
         let entry = entry?;
         let retention = entry.retention?;
         let confirmed_ms = self.node.membership.confirmed_unix_ms().await.ok();
@@ -97,7 +97,7 @@ impl DatasetWriter {
         let _guard = self.write_lock.lock().await;
         let Some((catalog, author)) = self.begin_write(self.new_change_id()?).await? else { return Ok(()) };
         // Another write may have changed the table in the meantime.
-        let Ok(Some(entry @ DatasetEntry { retention: Some(retention), .. })) = catalog.get(name) else {
+        let Ok(Some(entry @ TableEntry { retention: Some(retention), .. })) = catalog.get(name) else {
             return Ok(());
         };
         let unix_ms = self.node.membership.confirmed_unix_ms().await?;
@@ -106,7 +106,7 @@ impl DatasetWriter {
             Some(ExpiryStep::Pass) => self.plan_pass(&catalog, name, *retention, unix_ms, &author).await?,
             Some(ExpiryStep::Pause) => {
                 tracing::warn!(
-                    dataset = name,
+                    table = name,
                     hours_since_last_pass = unix_ms.saturating_sub(entry.expiry.unix_ms) / 3_600_000,
                     hint = format!("if the clocks are right, run `overlay table retain {name} {retention}`"),
                     "retention is paused: the clock has advanced further than the elapsed time explains"
@@ -123,7 +123,7 @@ impl DatasetWriter {
     /// Plans `overlay table retain`. The operator vouches for the time, so this also ends a pause.
     pub(super) async fn plan_retention(
         &self,
-        catalog: &DatasetCatalog,
+        catalog: &TableCatalog,
         name: &str,
         retention: Option<Retention>,
         author: &Author,
@@ -139,7 +139,7 @@ impl DatasetWriter {
     /// is returned with the plan, so that a lost file or a full disk does not keep the other partitions from expiring.
     async fn plan_pass(
         &self,
-        catalog: &DatasetCatalog,
+        catalog: &TableCatalog,
         name: &str,
         retention: Retention,
         unix_ms: u64,

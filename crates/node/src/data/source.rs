@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
-use overlay_cluster::routing::inventory::{DatasetId, KnownPartition};
+use overlay_cluster::routing::inventory::{KnownPartition, TableId};
 use overlay_config::DatasetConfig;
 use overlay_core::partition_id::DAY_BYTES_MAX;
 use overlay_core::stats::PartitionStats;
@@ -139,7 +139,7 @@ impl RowSource {
                 let stats_from_rows = |rows| Some(PartitionStats::from_row_count(rows));
                 let partitions = entries.map(|entry| KnownPartition {
                     id: entry.id,
-                    dataset: DatasetId::default(),
+                    table_id: TableId::default(),
                     csv_bytes: entry.csv_bytes,
                     stats: stats_from_rows(entry.rows),
                 });
@@ -148,7 +148,7 @@ impl RowSource {
             RowSource::Csv { dataset, .. } => {
                 let unread_partition = |date: Date| KnownPartition {
                     id: PartitionId { date, digest: 0 },
-                    dataset: DatasetId::default(),
+                    table_id: TableId::default(),
                     // A partition that is too large to ingest still exists.
                     csv_bytes: dataset.csv_bytes(date).min(DAY_BYTES_MAX),
                     stats: None,

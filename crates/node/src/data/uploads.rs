@@ -1,6 +1,6 @@
-//! Receives the partitions that clients upload in fragments when they add a dataset.
+//! Receives the partitions that clients upload in fragments when they add a table.
 //!
-//! A complete upload stays on disk until its replica nodes have stored it, or for an hour if no dataset refers to it.
+//! A complete upload stays on disk until its replica nodes have stored it, or for an hour if no table refers to it.
 //! An incomplete upload is held in memory and discarded when the client stops sending.
 
 use std::collections::BTreeMap;
@@ -205,16 +205,16 @@ pub fn to_failure(error: Error) -> Failure {
     }
 }
 
-/// Returns the catalog metadata of a partition of an added dataset.
+/// Returns the catalog metadata of a partition of an imported table.
 pub fn to_known_partition(entry: &PartitionEntry) -> KnownPartition {
     let stats = Some(entry.stats.clone());
-    KnownPartition { id: entry.id, dataset: Default::default(), csv_bytes: entry.csv_bytes, stats }
+    KnownPartition { id: entry.id, table_id: Default::default(), csv_bytes: entry.csv_bytes, stats }
 }
 
-/// Announces the partitions of added datasets that other nodes can fetch from this node.
+/// Announces the partitions of imported tables that other nodes can fetch from this node.
 pub fn announce_available(uploads: &Uploads, membership: &Membership, data: Option<&HostData>) {
     let mut ids = uploads.ids();
-    ids.extend(data.into_iter().flat_map(|data| data.replicas().added_dataset_ids()));
+    ids.extend(data.into_iter().flat_map(|data| data.replicas().imported_ids()));
     ids.sort_unstable();
     ids.dedup();
     membership.set_fetchable_partitions(ids);

@@ -1,4 +1,4 @@
-//! Executes dataset writes on the Leader, one at a time.
+//! Executes table writes on the Leader, one at a time.
 //!
 //! A write takes these steps; `docs/design/consistency.md` explains why.
 //!
@@ -8,8 +8,8 @@
 //! 4. Propose the change. It is committed once a quorum has stored the proposal.
 //! 5. Acknowledge it once a quorum has stored the commit, and all reachable members have it.
 //!
-//! The first write to a configured dataset adopts it: its partitions become version 1 in the catalog, and from then on
-//! it is like any other dataset.
+//! The first write to a configured table adopts it: its partitions become version 1 in the catalog, and from then on
+//! it is like any other table.
 //!
 //! A failure before step 4 changes nothing. A later one is reported as `OUTCOME_UNKNOWN`, and the client retries.
 
@@ -19,11 +19,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use overlay_cluster::datasets::{
-    Author, ChangeId, ChangeSummary, DatasetCatalog, DatasetEntry, DatasetError, Origin, Proposal,
-};
 use overlay_cluster::routing::KnownPartition;
-use overlay_cluster::routing::inventory::DatasetId;
+use overlay_cluster::routing::inventory::TableId;
+use overlay_cluster::tables::{
+    Author, ChangeId, ChangeSummary, Origin, Proposal, TableCatalog, TableEntry, TableError,
+};
 use overlay_config::{DatasetConfig, is_table_name};
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
@@ -37,9 +37,7 @@ use overlay_membership::{AGREEMENT_TIMEOUT, Membership};
 use overlay_runtime::periodic;
 use overlay_sql::policy;
 use overlay_transport::principal::Principal;
-use overlay_transport::services::{
-    AddOutcome, DatasetAddition, DatasetEdit, DatasetService, ReplicaStream, UploadFragment,
-};
+use overlay_transport::services::{AddOutcome, ReplicaStream, TableEdit, TableService, TableWrite, UploadFragment};
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
@@ -57,8 +55,8 @@ const REPLICATION_STALL_TIMEOUT: Duration = Duration::from_secs(30);
 const FULL_DISK_TIMEOUT: Duration = Duration::from_secs(2);
 const UPLOAD_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Serves the dataset calls of clients.
-pub struct DatasetWriter {
+/// Serves the table calls of clients.
+pub struct TableWriter {
     pub node: Arc<NodeContext>,
     pub exchange: Arc<ReplicaExchange>,
     /// Schedules and bills the CPU time of writes together with that of queries.
@@ -78,7 +76,7 @@ pub(super) type Plan = (Proposal, BTreeSet<PartitionId>);
 struct PendingPlacementGuard<'a>(&'a Membership);
 
 impl<'a> PendingPlacementGuard<'a> {
-    fn begin(membership: &'a Membership, next: DatasetCatalog) -> PendingPlacementGuard<'a> {
+    fn begin(membership: &'a Membership, next: TableCatalog) -> PendingPlacementGuard<'a> {
         membership.catalog().set_pending(Some(next));
         PendingPlacementGuard(membership)
     }
@@ -91,26 +89,26 @@ impl Drop for PendingPlacementGuard<'_> {
 }
 
 #[async_trait]
-impl DatasetService for DatasetWriter {
+impl TableService for TableWriter {
     async fn confirm_current(&self) -> Result<(), Failure> {
         self.node.ensure_synchronized_leader("the catalog is confirmed").await?;
         self.node.membership.confirm_current(CONFIRMATION_TIMEOUT).await
     }
 
-    async fn list(&self) -> Result<Vec<(String, DatasetEntry)>, Failure> {
+    async fn list(&self) -> Result<Vec<(String, TableEntry)>, Failure> {
         self.node.membership.wait_until_synchronized(AGREEMENT_TIMEOUT).await?;
         let membership = &self.node.membership;
-        let datasets = membership.catalog().current();
+        let tables = membership.catalog().current();
         let snapshot = membership.catalog().snapshot();
         let author =
             Author { node: self.node.me().clone(), writer: "configuration".into(), change: ChangeId(0), unix_ms: 0 };
         let configured = membership.config().datasets.iter().filter_map(|DatasetConfig { table, .. }| {
-            let version = snapshot.configured_version(self.adoptable_dataset(&datasets, &snapshot, table)?, 0);
-            Some((table.clone(), datasets.initial_entry(table, version, Origin::Configured, &author)))
+            let version = snapshot.configured_version(self.adoptable_table(&tables, &snapshot, table)?, 0);
+            Some((table.clone(), tables.initial_entry(table, version, Origin::Configured, &author)))
         });
-        let added = datasets.existing_datasets().into_iter().map(|(name, entry)| {
-            let origin = self.configured_dataset(&datasets, &snapshot, name).map_or(entry.origin, |_| Origin::Hidden);
-            (name.to_owned(), DatasetEntry { origin, ..entry.clone() })
+        let added = tables.existing_tables().into_iter().map(|(name, entry)| {
+            let origin = self.configured_table(&tables, &snapshot, name).map_or(entry.origin, |_| Origin::Hidden);
+            (name.to_owned(), TableEntry { origin, ..entry.clone() })
         });
         Ok(configured.chain(added).collect())
     }
@@ -150,7 +148,7 @@ impl DatasetService for DatasetWriter {
         received.map_err(|failure| self.redirect_if_full(failure).with_node(self.node.me()))
     }
 
-    async fn add(&self, addition: DatasetAddition, caller: &Principal) -> Result<AddOutcome, Failure> {
+    async fn add(&self, addition: TableWrite, caller: &Principal) -> Result<AddOutcome, Failure> {
         self.node.ensure_leader(WRITE_OPERATION)?;
         self.check_name(&addition.name)?;
         let membership = &self.node.membership;
@@ -162,7 +160,7 @@ impl DatasetService for DatasetWriter {
             ));
         }
         if addition.partitions.is_empty() {
-            return Err(self.node.fail(Reason::InvalidDatasetRequest, "a dataset must have at least one partition"));
+            return Err(self.node.fail(Reason::InvalidTableRequest, "a table must have at least one partition"));
         }
         self.merge_table(&addition.name).await?;
         let mut change = addition.change;
@@ -187,64 +185,64 @@ impl DatasetService for DatasetWriter {
         self.discard_uploads(&before, &addition.partitions);
 
         let catalog = membership.catalog().current();
-        let current = catalog.get(&addition.name).ok().flatten().and_then(DatasetEntry::current);
+        let current = catalog.get(&addition.name).ok().flatten().and_then(TableEntry::current);
         let dates: BTreeSet<Date> = addition.partitions.iter().map(|id| id.date).collect();
         let written_partitions =
             current.into_iter().flat_map(|version| dates.iter().flat_map(|date| version.partitions_of(*date)));
         let replicas =
             written_partitions.map(|partition| self.count_placed_replicas(&partition.metadata.id)).min().unwrap_or(0);
         tracing::info!(
-            dataset = addition.name,
+            table = addition.name,
             version = summary.version,
             rows = summary.rows,
-            "added partitions to the dataset"
+            "added partitions to the table"
         );
         Ok(AddOutcome { summary, replicas: to_u32(replicas), nodes_notified })
     }
 
-    async fn edit(&self, name: &str, edit: DatasetEdit, change: ChangeId, caller: &Principal) -> Result<u32, Failure> {
+    async fn edit(&self, name: &str, edit: TableEdit, change: ChangeId, caller: &Principal) -> Result<u32, Failure> {
         self.node.ensure_leader(WRITE_OPERATION)?;
-        if let DatasetEdit::Rename(to) = &edit {
+        if let TableEdit::Rename(to) = &edit {
             self.check_name(to)?;
         }
-        if !matches!(edit, DatasetEdit::Resolve { .. }) {
+        if !matches!(edit, TableEdit::Resolve { .. }) {
             self.merge_table(name).await?;
         }
         let _guard = self.write_lock.lock().await;
         let before = self.node.membership.catalog().current();
         if let Some((catalog, author)) = self.begin_write(change).await? {
             self.check_token(caller)?;
-            let without_partitions = |proposed: Result<Proposal, DatasetError>| {
+            let without_partitions = |proposed: Result<Proposal, TableError>| {
                 proposed.map(|proposal| (proposal, BTreeSet::new())).map_err(|error| self.rejection_failure(&error))
             };
-            let adopted = self.with_adopted(&catalog, name, !matches!(edit, DatasetEdit::Remove), &author)?;
+            let adopted = self.with_adopted(&catalog, name, !matches!(edit, TableEdit::Remove), &author)?;
             let plan = match &edit {
-                DatasetEdit::Remove => without_partitions(adopted.remove(name, &author)),
-                DatasetEdit::Rename(to) => {
+                TableEdit::Remove => without_partitions(adopted.remove(name, &author)),
+                TableEdit::Rename(to) => {
                     self.check_not_configured(&catalog, to)?;
                     without_partitions(adopted.rename(name, to, &author))
                 }
-                DatasetEdit::Retain(retention) => {
+                TableEdit::Retain(retention) => {
                     self.check_not_hidden(&catalog, name)?;
                     self.plan_retention(&adopted, name, *retention, &author).await
                 }
-                DatasetEdit::Create(schema) => {
+                TableEdit::Create(schema) => {
                     self.check_name(name)?;
                     without_partitions(adopted.create(name, schema.clone(), &author))
                 }
-                DatasetEdit::Tag { added, removed } => without_partitions(adopted.tag(name, added, removed, &author)),
-                DatasetEdit::Resolve { keep, replace } => {
+                TableEdit::Tag { added, removed } => without_partitions(adopted.tag(name, added, removed, &author)),
+                TableEdit::Resolve { keep, replace } => {
                     self.plan_resolution(&catalog, name, keep.as_deref(), *replace, &author).await
                 }
             }?;
-            if matches!(edit, DatasetEdit::Remove | DatasetEdit::Resolve { keep: Some(_), .. }) {
+            if matches!(edit, TableEdit::Remove | TableEdit::Resolve { keep: Some(_), .. }) {
                 log_deletion(&adopted, &plan.0, name, &edit.to_string());
             }
             self.apply(&catalog, plan).await?;
         }
         let (_, nodes_notified) = self.acknowledge(change).await?;
         self.discard_uploads(&before, &[]);
-        tracing::info!(dataset = name, %edit, "changed the dataset");
+        tracing::info!(table = name, %edit, "changed the table");
         Ok(nodes_notified)
     }
 
@@ -256,19 +254,19 @@ impl DatasetService for DatasetWriter {
     }
 }
 
-/// Describes writes in the error that a node other than the Leader returns: "datasets are changed by the Leader".
-const WRITE_OPERATION: &str = "datasets are changed";
+/// Describes writes in the error that a node other than the Leader returns: "tables are changed by the Leader".
+const WRITE_OPERATION: &str = "tables are changed";
 
-impl DatasetWriter {
+impl TableWriter {
     /// Returns the catalog to plan against, or `None` if this is a retry of a change that was committed.
-    pub(super) async fn begin_write(&self, change: ChangeId) -> Result<Option<(Arc<DatasetCatalog>, Author)>, Failure> {
+    pub(super) async fn begin_write(&self, change: ChangeId) -> Result<Option<(Arc<TableCatalog>, Author)>, Failure> {
         self.node.ensure_writable(WRITE_OPERATION).await?;
         let (catalog, author) = self.node.membership.catalog().begin_change(change);
         Ok(catalog.receipt(change).is_none().then_some((catalog, author)))
     }
 
     /// Replicates the plan's partitions, proposes it, and waits for the commit.
-    pub(super) async fn commit(&self, catalog: &DatasetCatalog, (proposal, partitions): Plan) -> Result<(), Failure> {
+    pub(super) async fn commit(&self, catalog: &TableCatalog, (proposal, partitions): Plan) -> Result<(), Failure> {
         let membership = &self.node.membership;
         // Replica nodes can fetch only partitions that have been announced.
         uploads::announce_available(&self.exchange.uploads, membership, self.exchange.data.as_deref());
@@ -285,7 +283,7 @@ impl DatasetWriter {
 
     /// Deletes the uploads that an acknowledged change has dropped from `before`, or has `received` and merged into
     /// other partitions. They would otherwise stay for up to an hour.
-    pub(super) fn discard_uploads(&self, before: &DatasetCatalog, received: &[PartitionId]) {
+    pub(super) fn discard_uploads(&self, before: &TableCatalog, received: &[PartitionId]) {
         let referenced = self.node.membership.catalog().current().referenced_partitions();
         for id in received.iter().chain(&before.referenced_partitions()).filter(|id| !referenced.contains(id)) {
             self.exchange.uploads.remove(id, "a committed change merged, removed or replaced the upload");
@@ -303,7 +301,7 @@ impl DatasetWriter {
     }
 
     /// Commits a plan, without the ancestors that no merge can need any more.
-    pub(super) async fn apply(&self, catalog: &DatasetCatalog, mut plan: Plan) -> Result<(), Failure> {
+    pub(super) async fn apply(&self, catalog: &TableCatalog, mut plan: Plan) -> Result<(), Failure> {
         if self.node.membership.catalog().is_final() {
             plan.0.forget_ancestors();
         }
@@ -316,11 +314,7 @@ impl DatasetWriter {
     }
 
     /// Returns the change that has already written the rows of `addition`, according to its idempotency key.
-    fn earlier_upload(
-        &self,
-        catalog: &DatasetCatalog,
-        addition: &DatasetAddition,
-    ) -> Result<Option<ChangeId>, Failure> {
+    fn earlier_upload(&self, catalog: &TableCatalog, addition: &TableWrite) -> Result<Option<ChangeId>, Failure> {
         let Some(key) = addition.idempotency_key else { return Ok(None) };
         catalog.get(&addition.name).map_err(|error| self.rejection_failure(&error))?;
         let mut uploads = catalog.entries(&addition.name).iter().flat_map(|entry| &entry.uploads);
@@ -336,77 +330,72 @@ impl DatasetWriter {
             .invalid_request(format!("an earlier upload to {:?} with this Idempotency-Key {problem}", addition.name)))
     }
 
-    /// Returns the configured dataset of this name if queries still read its files.
-    fn configured_dataset(
-        &self,
-        catalog: &DatasetCatalog,
-        snapshot: &CatalogSnapshot,
-        name: &str,
-    ) -> Option<DatasetId> {
+    /// Returns the configured table of this name if queries still read its files.
+    fn configured_table(&self, catalog: &TableCatalog, snapshot: &CatalogSnapshot, name: &str) -> Option<TableId> {
         let config = self.node.membership.config();
-        let (dataset, _) = DatasetId::enumerate(&config.datasets).find(|(_, dataset)| dataset.table == name)?;
+        let (table_id, _) = TableId::enumerate(&config.datasets).find(|(_, dataset)| dataset.table == name)?;
         let is_placeholder =
-            config.has_only_placeholder_dataset() && dataset.get_in(snapshot.manifests())?.partitions.is_empty();
-        (!is_placeholder && !catalog.is_adopted(name)).then_some(dataset)
+            config.has_only_placeholder_dataset() && table_id.get_in(snapshot.manifests())?.partitions.is_empty();
+        (!is_placeholder && !catalog.is_adopted(name)).then_some(table_id)
     }
 
-    /// Like [`Self::configured_dataset`], but only if it does not hide a dataset that was added under its name earlier.
-    fn adoptable_dataset(&self, catalog: &DatasetCatalog, snapshot: &CatalogSnapshot, name: &str) -> Option<DatasetId> {
-        self.configured_dataset(catalog, snapshot, name).filter(|_| matches!(catalog.get(name), Ok(None)))
+    /// Like [`Self::configured_table`], but only if it does not hide a table that was added under its name earlier.
+    fn adoptable_table(&self, catalog: &TableCatalog, snapshot: &CatalogSnapshot, name: &str) -> Option<TableId> {
+        self.configured_table(catalog, snapshot, name).filter(|_| matches!(catalog.get(name), Ok(None)))
     }
 
-    /// Returns the catalog against which a write to `name` is planned, adopting the dataset if it is a configured one.
+    /// Returns the catalog against which a write to `name` is planned, adopting the table if it is a configured one.
     /// `keeps_rows` is false if the write discards the existing rows.
     fn with_adopted(
         &self,
-        catalog: &DatasetCatalog,
+        catalog: &TableCatalog,
         name: &str,
         keeps_rows: bool,
         author: &Author,
-    ) -> Result<DatasetCatalog, Failure> {
+    ) -> Result<TableCatalog, Failure> {
         let snapshot = self.node.membership.catalog().snapshot();
-        let Some(dataset) = self.adoptable_dataset(catalog, &snapshot, name) else { return Ok(catalog.clone()) };
-        let version = snapshot.configured_version(dataset, author.unix_ms);
-        // A partition that is unknown now would be missing from the dataset for good.
+        let Some(table_id) = self.adoptable_table(catalog, &snapshot, name) else { return Ok(catalog.clone()) };
+        let version = snapshot.configured_version(table_id, author.unix_ms);
+        // A partition that is unknown now would be missing from the table for good.
         let is_known = |manifest: &Manifest| manifest.unreported_nodes.is_empty() && manifest.conflicts.is_empty();
         let is_loaded = version.partitions.iter().all(|partition| partition.metadata.stats.is_some());
-        if !is_loaded || !dataset.get_in(snapshot.manifests()).is_some_and(is_known) {
+        if !is_loaded || !table_id.get_in(snapshot.manifests()).is_some_and(is_known) {
             let message = format!(
-                "nothing was changed: not all nodes have loaded the same files of dataset {name:?}; see `overlay status`"
+                "nothing was changed: not all nodes have loaded the same files of table {name:?}; see `overlay status`"
             );
             return Err(self.node.fail(Reason::NotSynchronized, message));
         }
-        let unassigned = dataset.get_in(snapshot.manifests()).map(|manifest| manifest.unassigned_days.dates());
+        let unassigned = table_id.get_in(snapshot.manifests()).map(|manifest| manifest.unassigned_days.dates());
         if keeps_rows && unassigned.is_some_and(|mut dates| dates.next().is_some()) {
             let message = format!(
-                "nothing was changed: some days of dataset {name:?} are stored by no team, and would be left out of it \
+                "nothing was changed: some days of table {name:?} are stored by no team, and would be left out of it \
                  permanently; `overlay doctor` lists them and the remedy"
             );
-            return Err(self.node.fail(Reason::InvalidDatasetRequest, message));
+            return Err(self.node.fail(Reason::InvalidTableRequest, message));
         }
         Ok(catalog.with_adopted(name, version, author))
     }
 
-    /// Fails if an added dataset of this name is hidden by a configured one, so that no query would see a write to it.
-    pub(super) fn check_not_hidden(&self, catalog: &DatasetCatalog, name: &str) -> Result<(), Failure> {
+    /// Fails if an imported table of this name is hidden by a configured one, so that no query would see a write to it.
+    pub(super) fn check_not_hidden(&self, catalog: &TableCatalog, name: &str) -> Result<(), Failure> {
         if matches!(catalog.get(name), Ok(None)) { Ok(()) } else { self.check_not_configured(catalog, name) }
     }
 
-    fn check_not_configured(&self, catalog: &DatasetCatalog, name: &str) -> Result<(), Failure> {
-        if self.configured_dataset(catalog, &self.node.membership.catalog().snapshot(), name).is_none() {
+    fn check_not_configured(&self, catalog: &TableCatalog, name: &str) -> Result<(), Failure> {
+        if self.configured_table(catalog, &self.node.membership.catalog().snapshot(), name).is_none() {
             return Ok(());
         }
         let message = format!(
-            "the name {name:?} belongs to a dataset in the configuration file; give the added dataset another name"
+            "the name {name:?} belongs to a dataset in the configuration file; give the imported table another name"
         );
-        Err(self.node.fail(Reason::InvalidDatasetRequest, message))
+        Err(self.node.fail(Reason::InvalidTableRequest, message))
     }
 
-    pub(super) fn rejection_failure(&self, error: &DatasetError) -> Failure {
+    pub(super) fn rejection_failure(&self, error: &TableError) -> Failure {
         let reason = match error {
-            DatasetError::Conflict { .. } => Reason::DatasetConflict,
-            DatasetError::LimitExceeded(_) => Reason::CatalogLimit,
-            _ => Reason::InvalidDatasetRequest,
+            TableError::Conflict { .. } => Reason::TableConflict,
+            TableError::LimitExceeded(_) => Reason::CatalogLimit,
+            _ => Reason::InvalidTableRequest,
         };
         self.node.fail(reason, error.to_string())
     }
@@ -438,7 +427,7 @@ impl DatasetWriter {
     }
 
     pub(super) fn check_name(&self, name: &str) -> Result<(), Failure> {
-        check_table_name(name).map_err(|message| self.node.fail(Reason::InvalidDatasetRequest, message))
+        check_table_name(name).map_err(|message| self.node.fail(Reason::InvalidTableRequest, message))
     }
 
     /// Returns the metadata of a partition that was uploaded to this node or has a replica in the cluster.
@@ -449,7 +438,7 @@ impl DatasetWriter {
         let membership = &self.node.membership;
         let metadata = membership.catalog().snapshot().entry(id)?.partition.clone();
         let is_available = metadata.stats.is_some() && !membership.placement().replica_nodes(id).is_empty();
-        is_available.then_some(KnownPartition { dataset: Default::default(), ..metadata })
+        is_available.then_some(KnownPartition { table_id: Default::default(), ..metadata })
     }
 
     /// Counts the partition's replicas, ignoring those on nodes where it is not placed.
@@ -509,17 +498,17 @@ impl DatasetWriter {
 
 /// Logs that `proposal` deletes rows of a table, counting those of all sides. This precedes the commit, because another
 /// Leader may complete it.
-pub(super) fn log_deletion(catalog: &DatasetCatalog, proposal: &Proposal, name: &str, reason: &str) {
-    let rows = |catalog: &DatasetCatalog| -> u64 {
+pub(super) fn log_deletion(catalog: &TableCatalog, proposal: &Proposal, name: &str, reason: &str) {
+    let rows = |catalog: &TableCatalog| -> u64 {
         catalog.entries(name).iter().map(|entry| count_rows(entry.current_partitions())).sum()
     };
     if !matches!(catalog.get(name), Ok(None)) {
         let rows_after = rows(&catalog.with_committed(proposal));
-        tracing::info!(dataset = name, reason, rows_before = rows(catalog), rows_after, "deleting rows");
+        tracing::info!(table = name, reason, rows_before = rows(catalog), rows_after, "deleting rows");
     }
 }
 
-/// Checks that a dataset may have this name, which SQL can then use without quotes.
+/// Checks that a table may have this name, which SQL can then use without quotes.
 pub fn check_table_name(name: &str) -> Result<(), String> {
     let reason = if !is_table_name(name) {
         "expected a lower-case letter followed by up to 62 characters from a-z, 0-9 and _"
@@ -528,7 +517,7 @@ pub fn check_table_name(name: &str) -> Result<(), String> {
     } else {
         return Ok(());
     };
-    Err(format!("invalid dataset name {:?}: {reason}", name.chars().take(64).collect::<String>()))
+    Err(format!("invalid table name {:?}: {reason}", name.chars().take(64).collect::<String>()))
 }
 
 /// Deletes uploads that their replica nodes have confirmed and incomplete ones that were abandoned, until the node stops.

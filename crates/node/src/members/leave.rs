@@ -130,7 +130,7 @@ impl DepartureManager {
                 (min_pending, last_progress_at) = (pending_count, Instant::now());
             }
             self.wait_for_next_poll(last_progress_at, || match pending_count {
-                0 => "the members have not agreed on the dataset catalog".to_owned(),
+                0 => "the members have not agreed on the table catalog".to_owned(),
                 _ => format!(
                     "{pending_count} of the {} of {id} {} not confirmed elsewhere",
                     plural(required.len(), "partition"),
@@ -221,8 +221,8 @@ impl DepartureManager {
         let available = membership.placement().partitions_available_without(id);
         let lost = catalog.entries().filter(|entry| {
             let partition = &entry.partition.id;
-            // A partition of a configured dataset exists only while a member has its source files.
-            let is_configured = entry.partition.dataset.get_in(&membership.config().datasets).is_some();
+            // A partition of a configured table exists only while a member has its source files.
+            let is_configured = entry.partition.table_id.get_in(&membership.config().datasets).is_some();
             if is_configured && entry.source_nodes.as_slice() == std::slice::from_ref(id) {
                 return true;
             }

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use overlay_cluster::routing::DatasetId;
+use overlay_cluster::routing::TableId;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
 use overlay_core::api::response::{CoverageSummary, MissingPartition, NodeWork};
@@ -16,8 +16,8 @@ use overlay_engine::exchange::coverage::{CoverageSink, Gap, LeafEnd, LeafReport,
 
 /// Verifies and summarizes the coverage of a query that finished without error.
 ///
-/// `tables` are the query's pinned tables, indexed by dataset. `unreported_nodes` lists the members whose partitions
-/// are unknown. Datasets that no leaf reads are not counted.
+/// `tables` is the query's catalog snapshot, indexed by [`TableId`]. `unreported_nodes` lists the members whose
+/// partitions are unknown. Tables that the plan does not scan are ignored.
 pub fn verify(
     sink: &CoverageSink,
     tables: &[PinnedTable],
@@ -26,13 +26,13 @@ pub fn verify(
 ) -> Result<(CoverageSummary, Vec<NodeWork>), Failure> {
     let leaves = sink.leaves();
     // A partition counts with its worst outcome in any leaf. From worst to best: missing, answered, not needed, pruned.
-    // The outcomes of a dataset are in the order of its partitions.
-    let mut worst_outcomes: BTreeMap<DatasetId, Vec<&PartitionOutcome>> = BTreeMap::new();
+    // The outcomes of a table are in the order of its partitions.
+    let mut worst_outcomes: BTreeMap<TableId, Vec<&PartitionOutcome>> = BTreeMap::new();
     let mut work: Vec<NodeWork> = Vec::new();
     for (leaf, report) in &leaves {
-        let worst = worst_outcomes.entry(report.dataset).or_default();
+        let worst = worst_outcomes.entry(report.table_id).or_default();
         let mut in_order = report.outcomes.iter();
-        for (index, id) in partition_ids(report.dataset, tables).enumerate() {
+        for (index, id) in partition_ids(report.table_id, tables).enumerate() {
             // A complete report needs no search.
             let next = in_order.next().filter(|(next_id, _)| **next_id == id).map(|(_, outcome)| outcome);
             let outcome = checked_outcome(*leaf, report, &id, next.or_else(|| report.outcomes.get(&id)))?;
@@ -54,16 +54,17 @@ pub fn verify(
             }
         }
     }
-    // A plan without leaves reads nothing. Report the partitions of the first dataset as not needed.
+    // A plan without leaves reads nothing. Report the partitions of the first table as not needed.
     if worst_outcomes.is_empty() {
-        worst_outcomes.insert(DatasetId::default(), Vec::new());
+        worst_outcomes.insert(TableId::default(), Vec::new());
     }
     let mut summary = CoverageSummary {
         manifest_version: format!("{manifest_version:032x}"),
         unannounced_nodes: unreported_nodes,
         ..CoverageSummary::default()
     };
-    let tables_read = worst_outcomes.iter().filter_map(|(dataset, outcomes)| Some((dataset.get_in(tables)?, outcomes)));
+    let tables_read =
+        worst_outcomes.iter().filter_map(|(table_id, outcomes)| Some((table_id.get_in(tables)?, outcomes)));
     for (table, outcomes) in tables_read {
         for (index, PinnedPartition { id, .. }) in table.partitions.iter().enumerate() {
             summary.partitions += 1;
@@ -80,9 +81,9 @@ pub fn verify(
     Ok((summary, work))
 }
 
-/// Returns the ids of a dataset's pinned partitions.
-fn partition_ids(dataset: DatasetId, tables: &[PinnedTable]) -> impl Iterator<Item = PartitionId> {
-    dataset.get_in(tables).into_iter().flat_map(|table| table.partitions.iter().map(|partition| partition.id))
+/// Returns the ids of a table's pinned partitions.
+fn partition_ids(table_id: TableId, tables: &[PinnedTable]) -> impl Iterator<Item = PartitionId> {
+    table_id.get_in(tables).into_iter().flat_map(|table| table.partitions.iter().map(|partition| partition.id))
 }
 
 /// Converts a gap to the form reported to clients. A month is written `YYYY-MM` and a year `YYYY`.
@@ -147,7 +148,7 @@ mod tests {
         PartitionId { date: Date::new(2020, 8, day).unwrap(), digest: 0 }
     }
 
-    const SECOND_DATASET: DatasetId = DatasetId(1);
+    const SECOND_TABLE: TableId = TableId(1);
 
     fn table(days: &[u8]) -> PinnedTable {
         PinnedTable::new(
@@ -169,12 +170,12 @@ mod tests {
         expected: Result<(u64, u64, u64), &str>,
     ) {
         let sink = CoverageSink::default();
-        sink.register_leaf(0, SECOND_DATASET, may_stop, &[id(3)]);
+        sink.register_leaf(0, SECOND_TABLE, may_stop, &[id(3)]);
         if let Some(end) = end {
             let outcomes = outcomes.iter().map(|(day, outcome)| (id(*day), outcome.clone())).collect();
             sink.finish_leaf(0, end, outcomes, Vec::new());
         }
-        // The first dataset is not read, so it is not counted.
+        // The first table is not read, so it is not counted.
         let verified = verify(&sink, &[table(&[4]), table(&[1, 2, 3])], 7, Vec::new());
         match (verified, expected) {
             (Ok((summary, _)), Ok((answered, pruned, not_needed))) => {
@@ -215,7 +216,7 @@ mod tests {
         let gap = Gap { node: None, route: Vec::new(), code: FailureKind::Unavailable, message: "gone".into() };
         let sink = CoverageSink::default();
         for (leaf, outcome) in [(0, answered(1)), (1, PartitionOutcome::Missing(gap)), (2, answered(1))] {
-            sink.register_leaf(leaf, SECOND_DATASET, false, &[]);
+            sink.register_leaf(leaf, SECOND_TABLE, false, &[]);
             sink.finish_leaf(leaf, LeafEnd::Completed, BTreeMap::from([(id(1), outcome)]), Vec::new());
         }
         let (summary, _) = verify(&sink, &[table(&[]), table(&[1])], 7, Vec::new()).unwrap();

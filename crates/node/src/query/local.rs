@@ -12,7 +12,7 @@ use futures::stream::BoxStream;
 use futures::{FutureExt, StreamExt};
 use overlay_cluster::routing::assignment::{NodeView, Snapshot};
 use overlay_cluster::routing::graph::Graph;
-use overlay_cluster::routing::inventory::{DatasetId, KnownPartition};
+use overlay_cluster::routing::inventory::{KnownPartition, TableId};
 use overlay_cluster::routing::{Load, forwarding};
 use overlay_config::Config;
 use overlay_core::api::failure::Failure;
@@ -46,7 +46,7 @@ use crate::data::local_partitions::LocalDataset;
 pub struct LocalQueryEngine {
     relay: Arc<ScanRelay>,
     engine: Engine,
-    /// Indexed by dataset, as is `unassigned`.
+    /// Indexed by table id, as is `unassigned`.
     tables: Arc<Vec<PinnedTable>>,
     unassigned: Vec<UnassignedDaySet>,
     data_warning: Option<String>,
@@ -60,7 +60,7 @@ impl LocalQueryEngine {
         let mut tables = Vec::new();
         let mut all_unassigned = Vec::new();
         let mut data_warning = None;
-        for (id, dataset) in DatasetId::enumerate(&config.datasets) {
+        for (id, dataset) in TableId::enumerate(&config.datasets) {
             let mut partitions = Vec::new();
             let mut unassigned = UnassignedDaySet::new(id, &table_names);
             for (team, range) in &config.team_ranges() {
@@ -191,10 +191,10 @@ impl LocalQueryEngine {
         drop(plan);
         let (mut coverage, work) = verify(&context.coverage, &self.tables, 0, Vec::new())?;
         let queried_unassigned_days = context.coverage.unassigned_days();
-        let unassigned_days = |(dataset, unassigned): (DatasetId, &UnassignedDaySet)| {
-            unassigned.ranges(|date| queried_unassigned_days.contains(&(dataset, *date)))
+        let unassigned_days = |(table_id, unassigned): (TableId, &UnassignedDaySet)| {
+            unassigned.ranges(|date| queried_unassigned_days.contains(&(table_id, *date)))
         };
-        coverage.unassigned_days = DatasetId::enumerate(&self.unassigned).flat_map(unassigned_days).collect();
+        coverage.unassigned_days = TableId::enumerate(&self.unassigned).flat_map(unassigned_days).collect();
         Ok(Footer {
             id: QueryId(0),
             state: QueryState::Ready,

@@ -267,7 +267,7 @@ impl QueryRunner {
         let recorder =
             recorder.filter(|recorder| plan.is_repeatable && Some(recorder.data_version) == catalog.data_version());
         let estimated_rows = plan.rows_estimate.unwrap_or_else(|| catalog.total_rows(&plan.partitions));
-        let tables_version = plan.is_repeatable.then(|| catalog.version_of(&context.coverage.datasets()));
+        let tables_version = plan.is_repeatable.then(|| catalog.version_of(&context.coverage.table_ids()));
         self.registry().record_plan(id, estimated_rows, Arc::clone(&context.meter), tables_version);
         // Held until the last row is stored or the query ends otherwise.
         let _reservation = self.results.reserve(spec, plan.rows_estimate, &plan.schema(), deadline).await;
@@ -295,7 +295,7 @@ impl QueryRunner {
         let (mut coverage, work) = verify(&context.coverage, &context.tables, catalog.version(), unannounced)?;
         let queried_unassigned_days = context.coverage.unassigned_days();
         coverage.unassigned_days =
-            catalog.unassigned_days(|dataset, date| queried_unassigned_days.contains(&(dataset, *date)));
+            catalog.unassigned_days(|table_id, date| queried_unassigned_days.contains(&(table_id, *date)));
         if let Some((recorder, tables_version)) = recorder.zip(tables_version) {
             recorder.finish(schema, &coverage, tables_version);
         }

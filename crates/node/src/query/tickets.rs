@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use datafusion::datasource::memory::MemorySourceConfig;
-use overlay_cluster::routing::DatasetId;
+use overlay_cluster::routing::TableId;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
 use overlay_core::api::request::{QueryKind, QuerySpec};
@@ -139,10 +139,9 @@ pub fn issue(
 /// Returns the table of the statement, unless it names none or several.
 fn only_table<'a>(sql: &str, context: &'a QueryContext) -> Option<&'a PinnedTable> {
     let references = TableReferences::of(sql).ok()?;
-    let scanned = context.coverage.datasets();
+    let scanned = context.coverage.table_ids();
     let is_named = |table: &PinnedTable| references.names.contains(&*table.name);
-    let mut tables =
-        DatasetId::enumerate(&context.tables).filter(|(id, table)| scanned.contains(id) || is_named(table));
+    let mut tables = TableId::enumerate(&context.tables).filter(|(id, table)| scanned.contains(id) || is_named(table));
     tables.next().filter(|_| tables.next().is_none()).map(|(_, table)| table)
 }
 

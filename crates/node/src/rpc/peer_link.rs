@@ -120,7 +120,7 @@ impl PeerLink {
         Ok(call_with_timeout(timeout, self.client.clone().delete_partition(request)).await?.changed)
     }
 
-    /// Exchanges replicated state, such as the dataset catalog: sends one update and returns the neighbour's response.
+    /// Exchanges replicated state, such as the table catalog: sends one update and returns the neighbour's response.
     pub async fn exchange_shared(
         &self,
         update: SharedStateUpdate,

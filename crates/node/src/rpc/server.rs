@@ -36,7 +36,7 @@ use overlay_transport::wire::overlay_server::{Overlay, OverlayServer};
 use overlay_transport::wire::peer_server::{Peer, PeerServer};
 use overlay_transport::{
     CLIENT_MESSAGE_BYTES_MAX, CONNECTION_WINDOW_BYTES, FRAME_BYTES_MAX, MESSAGE_BYTES_MAX, REQUEST_BYTES_MAX,
-    STREAM_WINDOW_BYTES, STREAMS_MAX, WireStream, datasets, members, wire,
+    STREAM_WINDOW_BYTES, STREAMS_MAX, WireStream, members, tables, wire,
 };
 use prost::Message;
 use tonic::metadata::MetadataMap;
@@ -99,7 +99,7 @@ pub fn serve(
     let peers = PeerServer::new(PeerServiceAdapter(peers))
         .max_decoding_message_size(MESSAGE_BYTES_MAX)
         .max_encoding_message_size(MESSAGE_BYTES_MAX);
-    let datasets = datasets::server(Arc::clone(&clients.datasets));
+    let tables = tables::server(Arc::clone(&clients.tables));
     let members = members::server(Arc::clone(&clients.members));
     let clients = OverlayServer::new(ClientServiceAdapter { clients })
         .max_decoding_message_size(REQUEST_BYTES_MAX)
@@ -117,7 +117,7 @@ pub fn serve(
         .add_service(health)
         .add_service(peers)
         .add_service(clients)
-        .add_service(datasets)
+        .add_service(tables)
         .add_service(members);
     let serving =
         serve_routes(incoming, routes.add_service(reflection).add_service(reflection_alpha), access, shutdown);

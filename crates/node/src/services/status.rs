@@ -82,7 +82,7 @@ impl StatusView {
         let membership = &self.runner.node.membership;
         let catalog = membership.catalog().snapshot();
         let placement = membership.placement().current();
-        // A partition that several versions or datasets share is stored, and listed, once.
+        // A partition that several versions or tables share is stored, and listed, once.
         let mut listed_ids = BTreeSet::new();
         catalog
             .entries()
@@ -92,7 +92,7 @@ impl StatusView {
                 let replica_nodes = membership.placement().replica_nodes(&id);
                 let placed = placement.as_ref().and_then(|placement| placement.replica_nodes.get(&id));
                 PartitionStatus {
-                    table: catalog.table_name(entry.partition.dataset).to_owned(),
+                    table: catalog.table_name(entry.partition.table_id).to_owned(),
                     date: id.date_label(),
                     partition: id.to_string(),
                     team: entry.team.clone(),
@@ -204,8 +204,8 @@ impl StatusView {
             let is_serving = announcements.get(&leader).is_some_and(|leader| leader.state != NodeState::Draining);
             (dead, is_serving && announcements.is_reachable(&leader))
         });
-        let datasets = membership.catalog().current();
-        let conflicting_writes = datasets.iter().filter(|(name, _)| datasets.get(name).is_err()).count();
+        let tables = membership.catalog().current();
+        let conflicting_writes = tables.iter().filter(|(name, _)| tables.get(name).is_err()).count();
         let conflicting_files = catalog.manifests().iter().filter(|manifest| !manifest.conflicts.is_empty()).count();
         let has_leader = is_leader_serving && membership.is_synchronized();
         let spill = runner.operator_spill.budget();
@@ -271,7 +271,7 @@ impl StatusView {
                 membership
                     .catalog()
                     .current()
-                    .existing_datasets()
+                    .existing_tables()
                     .iter()
                     .filter_map(|(_, entry)| entry.paused_retention())
                     .count(),

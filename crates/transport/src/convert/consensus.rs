@@ -3,8 +3,8 @@
 use overlay_cluster::consensus::{Accepted, Ballot, Change, Ledger, Position, Standing, Vote};
 use overlay_core::api::failure::Failure;
 
-use super::dataset::COUNTER_MAX;
 use super::membership::wire_code;
+use super::table::COUNTER_MAX;
 use super::{Wire, message, representation, required};
 use crate::grpc_status::malformed;
 use crate::wire;

@@ -7,7 +7,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use overlay_cluster::routing::ScanOrder;
 use overlay_cluster::routing::announcements::{Announcement, Load, NodeState, Poll, SyncReport, incarnation_max};
-use overlay_cluster::routing::inventory::{DatasetId, KnownPartition};
+use overlay_cluster::routing::inventory::{KnownPartition, TableId};
 use overlay_cluster::routing::placement::Placement;
 use overlay_core::api::failure::Failure;
 use overlay_core::lengths::to_u32;
@@ -146,7 +146,7 @@ fn announcement_to_wire(announcement: Announcement) -> wire::Announcement {
 fn known_partition_to_wire(known: &KnownPartition) -> wire::KnownPartition {
     wire::KnownPartition {
         partition: known.id.into_wire(),
-        dataset: known.dataset.0,
+        table_id: known.table_id.0,
         csv_bytes: known.csv_bytes,
         stats: known.stats.as_ref().map(stats_to_wire),
     }
@@ -233,7 +233,7 @@ fn known_partition_from_wire(known: wire::KnownPartition) -> Result<KnownPartiti
     if let Some(stats) = stats.as_ref().filter(|stats| stats.rows > csv_bytes) {
         return Err(malformed(format!("partition {id} cannot have {} rows in {csv_bytes} bytes of CSV", stats.rows)));
     }
-    Ok(KnownPartition { id, dataset: DatasetId(known.dataset), csv_bytes, stats })
+    Ok(KnownPartition { id, table_id: TableId(known.table_id), csv_bytes, stats })
 }
 
 fn stats_to_wire(stats: &PartitionStats) -> wire::Stats {

@@ -3,17 +3,17 @@
 //! [`Wire`] defines how each field type is represented, and `message!` derives both directions of a struct from one
 //! list of fields. The compiler rejects a list that omits a field of either side.
 //!
-//! The submodules convert [`dataset`], [`membership`], [`node_status`], [`query`], [`replica`], [`snapshot`] and [`trace`]
-//! messages. [`bounds`] checks received numbers.
+//! The submodules convert [`table`], [`membership`], [`node_status`], [`query`], [`replica`], [`snapshot`] and
+//! [`trace`] messages. [`bounds`] checks received numbers.
 
 pub mod bounds;
 mod consensus;
-pub mod dataset;
 pub mod membership;
 pub mod node_status;
 pub mod query;
 pub mod replica;
 pub mod snapshot;
+pub mod table;
 pub mod trace;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -10,15 +10,15 @@ use std::time::Duration;
 
 use futures::{StreamExt, stream};
 use overlay_client::Client;
-use overlay_cluster::datasets::{DatasetEntry, Origin};
+use overlay_cluster::tables::{Origin, TableEntry};
 use overlay_core::PartitionId;
 use overlay_core::api::failure::Failure;
 use overlay_core::plural::plural;
 use overlay_export::archive::{Archive, Snapshot, Table};
 
 pub use self::restore::RestoreArgs;
-use super::dataset::export::check_complete;
-use super::dataset::{hidden_table_message, to_cli_error};
+use super::table::export::check_complete;
+use super::table::{hidden_table_message, to_cli_error};
 use crate::cli::arguments::GlobalArgs;
 use crate::cli::error::{CliError, Exit};
 use crate::cli::output::table::{format_bytes, format_count};
@@ -126,7 +126,7 @@ impl Backup<'_> {
 
     /// Lists the tables and copies their partitions.
     async fn attempt(&self, progress: &mut Progress) -> Result<Attempt, AttemptError> {
-        let (entries, stale) = self.client.list_datasets().await.map_err(|failure| self.classify(failure))?;
+        let (entries, stale) = self.client.list_tables().await.map_err(|failure| self.classify(failure))?;
         let members = self.client.status(STATUS_TIMEOUT).await.map_err(|failure| self.classify(failure))?.members;
         progress.has_reached_cluster = true;
         let mut snapshot = Snapshot::default();
@@ -158,7 +158,7 @@ impl Backup<'_> {
     async fn add_table(
         &self,
         name: &str,
-        entry: &DatasetEntry,
+        entry: &TableEntry,
         snapshot: &mut Snapshot,
         progress: &mut Progress,
     ) -> Result<(), AttemptError> {

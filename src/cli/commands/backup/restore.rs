@@ -7,19 +7,19 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use futures::{StreamExt, TryStreamExt, stream};
 use overlay_client::Client;
-use overlay_client::datasets::new_change_id;
-use overlay_cluster::datasets::DatasetEntry;
+use overlay_client::tables::new_change_id;
+use overlay_cluster::tables::TableEntry;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
 use overlay_core::plural::plural;
 use overlay_core::{PartitionId, Team};
 use overlay_export::archive::{Archive, Snapshot, Table};
-use overlay_transport::services::{DatasetAddition, DatasetEdit};
+use overlay_transport::services::{TableEdit, TableWrite};
 use xxhash_rust::xxh3::Xxh3;
 
 use super::{CONCURRENT_COPIES, report_omissions, summarize};
 use crate::cli::arguments::GlobalArgs;
-use crate::cli::commands::dataset::to_cli_error;
+use crate::cli::commands::table::to_cli_error;
 use crate::cli::error::{CliError, Exit};
 use crate::cli::target;
 
@@ -75,7 +75,7 @@ pub fn run(global: &GlobalArgs, arguments: &RestoreArgs) -> Result<Exit, CliErro
 }
 
 /// Warns about the rows of the snapshot that retention has dropped. Returns whether there are any.
-fn report_expired(entries: &[(String, DatasetEntry)], snapshot: &Snapshot) -> bool {
+fn report_expired(entries: &[(String, TableEntry)], snapshot: &Snapshot) -> bool {
     let mut has_expired_rows = false;
     for table in snapshot.tables.iter().filter(|table| table.retention.is_some()) {
         let version = entries.iter().find(|(name, _)| *name == table.name).and_then(|(_, entry)| entry.current());
@@ -99,7 +99,7 @@ async fn verify(archive: &Archive, snapshot: &Snapshot) -> Result<(), CliError> 
 }
 
 /// Fails if the cluster has anything that an earlier restore of this snapshot would not have left.
-fn check_empty(entries: &[(String, DatasetEntry)], snapshot: &Snapshot) -> Result<(), CliError> {
+fn check_empty(entries: &[(String, TableEntry)], snapshot: &Snapshot) -> Result<(), CliError> {
     let staging_names: BTreeSet<String> = snapshot.tables.iter().map(staging_name).collect();
     for (name, entry) in entries.iter().filter(|(name, _)| !staging_names.contains(name)) {
         if !snapshot.tables.iter().any(|table| table.name == *name && is_restored(table, entry)) {
@@ -112,7 +112,7 @@ fn check_empty(entries: &[(String, DatasetEntry)], snapshot: &Snapshot) -> Resul
 }
 
 /// Returns whether `entry` has exactly the partitions of `table`, apart from any rows that have expired.
-fn is_restored(table: &Table, entry: &DatasetEntry) -> bool {
+fn is_restored(table: &Table, entry: &TableEntry) -> bool {
     let Some(version) = entry.current() else { return false };
     let limit_s = entry.retention.map(|retention| retention.limit_s(entry.expiry.unix_ms));
     // A partition that has lost some rows has another id, but still has its newest row.
@@ -144,8 +144,8 @@ fn staging_name(table: &Table) -> String {
 struct Restore<'a> {
     client: &'a Client,
     archive: Archive,
-    /// The datasets of the cluster before this run.
-    existing: BTreeMap<String, DatasetEntry>,
+    /// The tables of the cluster before this run.
+    existing: BTreeMap<String, TableEntry>,
 }
 
 impl Restore<'_> {
@@ -153,16 +153,16 @@ impl Restore<'_> {
         if !self.existing.contains_key(&table.name) {
             let staging = staging_name(table);
             if table.partitions.is_empty() && !self.existing.contains_key(&staging) {
-                self.edit(&staging, DatasetEdit::Create(table.schema.clone())).await?;
+                self.edit(&staging, TableEdit::Create(table.schema.clone())).await?;
             }
             self.add_partitions(&staging, table).await?;
-            self.edit(&staging, DatasetEdit::Rename(table.name.clone())).await?;
+            self.edit(&staging, TableEdit::Rename(table.name.clone())).await?;
         }
         if !table.tags.is_empty() {
-            self.edit(&table.name, DatasetEdit::Tag { added: table.tags.clone(), removed: BTreeSet::new() }).await?;
+            self.edit(&table.name, TableEdit::Tag { added: table.tags.clone(), removed: BTreeSet::new() }).await?;
         }
         if table.retention.is_some() {
-            self.edit(&table.name, DatasetEdit::Retain(table.retention)).await?;
+            self.edit(&table.name, TableEdit::Retain(table.retention)).await?;
         }
         Ok(())
     }
@@ -176,7 +176,7 @@ impl Restore<'_> {
         };
         let mut batches = batches(table).into_iter().peekable();
         while let Some(Batch { team, partitions, .. }) = batches.next() {
-            let mut addition = DatasetAddition {
+            let mut addition = TableWrite {
                 name: name.to_owned(),
                 schema: table.schema.clone(),
                 partitions,
@@ -203,8 +203,8 @@ impl Restore<'_> {
         Ok(())
     }
 
-    async fn edit(&self, name: &str, edit: DatasetEdit) -> Result<(), Failure> {
-        self.client.edit_dataset(name, &edit, new_change_id()?).await.map(drop)
+    async fn edit(&self, name: &str, edit: TableEdit) -> Result<(), Failure> {
+        self.client.edit_table(name, &edit, new_change_id()?).await.map(drop)
     }
 }
 

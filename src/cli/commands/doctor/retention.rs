@@ -4,11 +4,11 @@ use overlay_client::Client;
 
 use super::finding::Finding;
 use super::probe::PROBE_TIMEOUT;
-use crate::cli::commands::dataset::PAUSE_CAUSE;
+use crate::cli::commands::table::PAUSE_CAUSE;
 
 /// Returns a warning for each such table. Other checks report a Leader that does not respond.
 pub async fn check(client: &Client, config_flag: &str) -> Vec<Finding> {
-    let list = client.call_leader(|node| node.datasets().list());
+    let list = client.call_leader(|node| node.tables().list());
     let Ok(Ok(entries)) = tokio::time::timeout(PROBE_TIMEOUT, list).await else { return Vec::new() };
     let findings = entries.iter().filter_map(|(name, entry)| {
         let period = entry.paused_retention()?;

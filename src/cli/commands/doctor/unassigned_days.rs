@@ -1,7 +1,7 @@
 //! Reports unassigned days: days that have data but that no node serves, so no query result includes them. They are
 //! found in this host's files and in the Leader's status.
 
-use overlay_cluster::routing::DatasetId;
+use overlay_cluster::routing::TableId;
 use overlay_config::Config;
 use overlay_core::api::response::UnassignedDays;
 use overlay_core::{Date, Team, date_summary};
@@ -24,7 +24,7 @@ pub fn find_local(config: &Config) -> Vec<UnassignedDaySet> {
         }
         unassigned
     };
-    DatasetId::enumerate(&config.datasets).map(for_dataset).collect()
+    TableId::enumerate(&config.datasets).map(for_dataset).collect()
 }
 
 /// Returns one warning per cause. `local_days` is the result of [`find_local`].
@@ -36,7 +36,7 @@ pub fn check(config: &Config, local_days: &[UnassignedDaySet], probes: &[Probe])
         unassigned.iter().any(|days| days.table == *table && days.range().contains(date))
     };
     let unreported: Vec<UnassignedDays> =
-        local_days.iter().flat_map(|dataset| dataset.ranges(|date| !is_reported(dataset.table(), *date))).collect();
+        local_days.iter().flat_map(|days| days.ranges(|date| !is_reported(days.table(), *date))).collect();
     unassigned.extend(unreported);
     unassigned.sort_by_key(|days| days.from);
     let hint = |team: Option<&Team>| match team {

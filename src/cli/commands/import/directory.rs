@@ -10,7 +10,7 @@ use overlay_core::{DateRange, PartitionId};
 use overlay_ingest::Dataset;
 use overlay_ingest::progress::TerminalProgress;
 use overlay_ingest::run::{RunOptions, run as ingest};
-use overlay_storage::replicas::ADDED_DATASET_NAME;
+use overlay_storage::replicas::IMPORTED_DATASET_NAME;
 use overlay_storage::{Cache, Error, Layout};
 use tempfile::TempDir;
 use xxhash_rust::xxh3::xxh3_64;
@@ -135,7 +135,7 @@ impl ParsedDirectory {
     }
 
     fn parse_blocking(dataset: Dataset) -> Result<ParsedDirectory, Error> {
-        let dataset = dataset.with_name(ADDED_DATASET_NAME);
+        let dataset = dataset.with_name(IMPORTED_DATASET_NAME);
         let (cache, temp_dir) = match build_cache(&dataset, &dataset.root.join(CACHE_DIR)) {
             Err(Error::Io { source, .. })
                 if matches!(source.kind(), ErrorKind::PermissionDenied | ErrorKind::ReadOnlyFilesystem) =>

@@ -20,7 +20,7 @@ use bytes::Bytes;
 use indicatif::{ProgressBar, ProgressStyle};
 use object_store::HeaderValue;
 use overlay_air_quality::EnginePlanner;
-use overlay_client::datasets::UploadCount;
+use overlay_client::tables::UploadCount;
 use overlay_columnar::plain_strings::{cast_to_schema, with_plain_strings};
 use overlay_core::api::request::{QueryKind, QuerySpec};
 use overlay_core::plural::plural;
@@ -34,7 +34,7 @@ use super::download::{Download, Downloader};
 use super::write::Rows;
 use super::{Import, parser_stopped, spawn_parser};
 use crate::cli::arguments::{AIRNOW_FEED, FeedArgs};
-use crate::cli::commands::dataset::to_cli_error;
+use crate::cli::commands::table::to_cli_error;
 use crate::cli::error::{CliError, Exit};
 use crate::cli::output::table::format_count;
 
@@ -251,7 +251,7 @@ impl Feed<'_> {
             unstated_columns: prepared.unstated_columns.clone(),
         })?;
         let outcome =
-            client.add_dataset(cache, addition, &UploadCount::default()).await.map_err(to_cli_error(client))?;
+            client.write_table(cache, addition, &UploadCount::default()).await.map_err(to_cli_error(client))?;
         self.import.warn_if_expired(&outcome);
         Ok(outcome.summary.written)
     }

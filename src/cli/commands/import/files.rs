@@ -7,16 +7,16 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use overlay_air_quality::EnginePlanner;
-use overlay_client::datasets::new_change_id;
-use overlay_cluster::datasets::DatasetEntry;
+use overlay_client::tables::new_change_id;
+use overlay_cluster::tables::TableEntry;
 use overlay_import::{ExistingTable, Input, Options, Prepared, Report};
-use overlay_transport::services::DatasetEdit;
+use overlay_transport::services::TableEdit;
 use tempfile::TempDir;
 
 use super::progress::ImportProgress;
 use super::write::Rows;
 use super::{Import, STDIN, parser_stopped, spawn_parser};
-use crate::cli::commands::dataset::to_cli_error;
+use crate::cli::commands::table::to_cli_error;
 use crate::cli::error::{CliError, Exit};
 use crate::cli::interrupt::Interrupt;
 
@@ -76,7 +76,7 @@ fn temp_dir() -> Result<TempDir, CliError> {
 }
 
 /// Returns the options for importing into the table of `entry`, which is `None` for a new table.
-pub(super) fn options_for(given: &Options, entry: Option<&DatasetEntry>, replace: bool) -> Options {
+pub(super) fn options_for(given: &Options, entry: Option<&TableEntry>, replace: bool) -> Options {
     let mut options = Options { cancel: Arc::default(), ..given.clone() };
     let Some((entry, version)) = entry.and_then(|entry| Some((entry, entry.current()?))) else { return options };
     let schema = version.schema.clone();
@@ -92,7 +92,7 @@ pub(super) fn options_for(given: &Options, entry: Option<&DatasetEntry>, replace
 pub(super) async fn dry_run(
     locations: &[String],
     given: &Options,
-    entry: Option<&DatasetEntry>,
+    entry: Option<&TableEntry>,
     replace: bool,
     interrupt: &Interrupt,
 ) -> Result<Exit, CliError> {
@@ -175,10 +175,10 @@ impl Import<'_> {
     async fn add_tags(&self) -> Result<(), CliError> {
         let added: BTreeSet<String> = self.options.tags.iter().cloned().collect();
         if self.entry.as_ref().is_some_and(|entry| !added.is_subset(&entry.tags)) {
-            let edit = DatasetEdit::Tag { added, removed: BTreeSet::new() };
+            let edit = TableEdit::Tag { added, removed: BTreeSet::new() };
             let failed = to_cli_error(self.client);
             let change = new_change_id().map_err(&failed)?;
-            self.interrupt.guard(self.client.edit_dataset(&self.table, &edit, change)).await?.map_err(failed)?;
+            self.interrupt.guard(self.client.edit_table(&self.table, &edit, change)).await?.map_err(failed)?;
         }
         Ok(())
     }

@@ -21,14 +21,14 @@ mod write;
 use std::time::Duration;
 
 use overlay_client::Client;
-use overlay_cluster::datasets::DatasetEntry;
+use overlay_cluster::tables::TableEntry;
 use overlay_core::TableSchema;
 use overlay_host::os;
 use overlay_import::{Options, is_url, preset_text};
 use overlay_node::data::writes::check_table_name;
 use tokio::task::JoinHandle;
 
-use super::dataset::{find_entry, to_cli_error};
+use super::table::{find_entry, to_cli_error};
 use crate::cli::arguments::{AIRNOW_FEED, GlobalArgs, ImportArgs, ImportOptions, SpecArgs};
 use crate::cli::error::{CliError, Exit};
 use crate::cli::interrupt::Interrupt;
@@ -54,7 +54,7 @@ struct Import<'a> {
     /// See [`target::config_flag`].
     config_flag: String,
     /// The table's catalog entry when it was last fetched, or `None` if the table is new.
-    entry: Option<DatasetEntry>,
+    entry: Option<TableEntry>,
 }
 
 /// Runs `overlay import`.
@@ -86,7 +86,7 @@ pub fn run(global: &GlobalArgs, ImportArgs { paths, table, options, feed }: Impo
         if options.dry_run {
             let entry = async {
                 let client = client.ok()?;
-                let entries = client.call_leader(|node| node.datasets().list()).await.ok()?;
+                let entries = client.call_leader(|node| node.tables().list()).await.ok()?;
                 find_entry(&entries, &table).ok()?.cloned()
             };
             let entry = interrupt.guard(tokio::time::timeout(LOOKUP_TIMEOUT, entry)).await?.ok().flatten();

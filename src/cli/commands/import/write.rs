@@ -5,18 +5,18 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use overlay_client::datasets::{UploadCount, new_change_id};
-use overlay_cluster::datasets::Origin;
+use overlay_client::tables::{UploadCount, new_change_id};
+use overlay_cluster::tables::Origin;
 use overlay_core::plural::{agree, plural};
 use overlay_core::table::Granularity;
 use overlay_core::upsert::UnstatedColumns;
 use overlay_core::{PartitionId, TableSchema, Team, observations, readings};
 use overlay_storage::Cache;
-use overlay_transport::services::{AddOutcome, DatasetAddition};
+use overlay_transport::services::{AddOutcome, TableWrite};
 
 use super::Import;
 use super::progress::ImportProgress;
-use crate::cli::commands::dataset::{adoption_note, to_cli_error};
+use crate::cli::commands::table::{adoption_note, to_cli_error};
 use crate::cli::error::{CliError, Exit};
 use crate::cli::output::table::{format_bytes, format_count};
 
@@ -29,7 +29,7 @@ pub struct Rows<'a> {
     pub cache: &'a Arc<Cache>,
     /// The partitions of `cache` to write.
     pub partitions: Vec<PartitionId>,
-    /// See [`DatasetAddition::sources`].
+    /// See [`TableWrite::sources`].
     pub sources: BTreeSet<u64>,
     pub replace: bool,
     pub unstated_columns: UnstatedColumns,
@@ -40,8 +40,8 @@ impl Import<'_> {
     pub(super) fn addition(
         &self,
         Rows { cache, partitions, sources, replace, unstated_columns }: Rows<'_>,
-    ) -> Result<DatasetAddition, CliError> {
-        Ok(DatasetAddition {
+    ) -> Result<TableWrite, CliError> {
+        Ok(TableWrite {
             name: self.table.clone(),
             schema: cache.manifest().schema.clone(),
             partitions,
@@ -93,7 +93,7 @@ impl Import<'_> {
     async fn upload(
         &self,
         cache: &Arc<Cache>,
-        addition: DatasetAddition,
+        addition: TableWrite,
         uploaded: &UploadCount,
     ) -> Result<AddOutcome, CliError> {
         let entries = &cache.manifest().partitions;
@@ -107,7 +107,7 @@ impl Import<'_> {
                 progress.show_step("uploading", sent, Some(total), (sent as f64 * rows_per_byte) as u64);
             }
         };
-        let mut write = std::pin::pin!(self.client.add_dataset(cache, addition, uploaded));
+        let mut write = std::pin::pin!(self.client.write_table(cache, addition, uploaded));
         let outcome = tokio::select! {
             outcome = self.interrupt.guard(&mut write) => outcome.ok(),
             () = show_progress => None,

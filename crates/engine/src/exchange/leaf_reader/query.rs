@@ -7,7 +7,7 @@ use std::sync::Arc;
 use arrow::datatypes::SchemaRef;
 use overlay_cluster::routing::assignment::{Assignment, FailedPaths, ScanOrder, Snapshot, assign};
 use overlay_cluster::routing::forwarding::Forwarding;
-use overlay_cluster::routing::{DatasetId, Load};
+use overlay_cluster::routing::{Load, TableId};
 use overlay_core::api::query_id::QueryId;
 use overlay_core::api::reason::FailureKind;
 use overlay_core::moment::Moment;
@@ -56,7 +56,7 @@ pub struct QueryContext {
     pub leader: NodeInstance,
     pub relay: Arc<ScanRelay>,
     pub cluster: Arc<dyn ClusterStateSource>,
-    /// The readable tables, indexed by dataset.
+    /// The readable tables, indexed by table id.
     pub tables: Arc<Vec<PinnedTable>>,
     /// Whether the query may read the schema `system`, which describes all tables and queries.
     pub has_system_tables: bool,
@@ -94,8 +94,8 @@ impl QueryContext {
 pub struct LeafSpec {
     /// The scan that is sent to the scanning nodes.
     pub scan: Arc<ZoneScan>,
-    /// The dataset to read.
-    pub dataset: DatasetId,
+    /// The table to read.
+    pub table_id: TableId,
     /// The partitions that were not pruned.
     pub partitions: Vec<PinnedPartition>,
     /// The schema that scanning nodes return: the projected columns, or the output of the scan's stage.

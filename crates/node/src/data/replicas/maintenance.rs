@@ -132,7 +132,7 @@ impl ReplicaMaintainer {
         if catalog.entry(&id).is_some() {
             return self.exchange.is_redundant(id).await;
         }
-        let manifest = self.data.dataset_of_replica(&id).and_then(|dataset| dataset.get_in(catalog.manifests()));
+        let manifest = self.data.table_of_replica(&id).and_then(|table_id| table_id.get_in(catalog.manifests()));
         match manifest.and_then(|manifest| manifest.day(id.date)) {
             Some(successor) => self.exchange.is_confirmed_by_replica_nodes(successor.partition.id).await,
             None => false,

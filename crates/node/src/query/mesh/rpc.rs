@@ -253,7 +253,7 @@ fn leaf_from_wire(leaf: wire::MeshLeaf) -> Result<LeafSpec, Failure> {
     let partitions = leaf.partitions.iter().map(pin).collect::<Result<_, Failure>>()?;
     Ok(LeafSpec {
         scan: Arc::new(scan),
-        dataset: Default::default(),
+        table_id: Default::default(),
         partitions,
         schema: Arc::new(schema),
         limit: None,

@@ -203,7 +203,7 @@ impl Session {
     async fn decode_and_add(self: &Arc<Self>, task: Task) -> Result<()> {
         for leaf in &task.leaves {
             // The Leader decides whether the leaf may stop early.
-            self.context.coverage.register_leaf(leaf.scan.leaf, leaf.dataset, true, &[]);
+            self.context.coverage.register_leaf(leaf.scan.leaf, leaf.table_id, true, &[]);
             let unread = leaf.partitions.iter().map(|partition| (partition.id, PartitionOutcome::NotNeeded)).collect();
             self.context.coverage.finish_leaf(leaf.scan.leaf, LeafEnd::NotExecuted, unread, Vec::new());
         }

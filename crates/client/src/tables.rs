@@ -1,4 +1,4 @@
-//! Writes datasets through the Leader, and downloads their partitions.
+//! Writes tables through the Leader, and downloads their partitions.
 //!
 //! Only partitions that the cluster lacks are uploaded. An interrupted write is repeated with the same change id, so
 //! the next Leader either applies it or returns the outcome of the earlier attempt.
@@ -9,14 +9,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::{StreamExt, TryFutureExt, TryStreamExt, stream};
-use overlay_cluster::datasets::{ChangeId, DatasetEntry};
+use overlay_cluster::tables::{ChangeId, TableEntry};
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
 use overlay_core::{PartitionId, Team};
 use overlay_storage::{Cache, PartitionEntry, PartitionReplica, ReplicaManifest};
-use overlay_transport::datasets::DatasetConnection;
 use overlay_transport::node_connection::NodeConnection;
-use overlay_transport::services::{AddOutcome, DatasetAddition, DatasetEdit, UploadFragment};
+use overlay_transport::services::{AddOutcome, TableEdit, TableWrite, UploadFragment};
+use overlay_transport::tables::TableConnection;
 use tokio::time::Instant;
 
 use crate::Client;
@@ -48,7 +48,7 @@ pub fn new_change_id() -> Result<ChangeId, Failure> {
     Ok(ChangeId(random.max(1)))
 }
 
-/// Counts the data uploaded while adding a dataset.
+/// Counts the data uploaded while adding a table.
 #[derive(Debug, Default)]
 pub struct UploadCount {
     /// Partitions that the cluster did not have yet.
@@ -81,9 +81,9 @@ impl Client {
         }
     }
 
-    /// Lists the datasets. Also returns the reason why the list may lack acknowledged writes, if there is one.
-    pub async fn list_datasets(&self) -> Result<(Vec<(String, DatasetEntry)>, Option<String>), Failure> {
-        let stale = match self.call_leader(|node| node.datasets().list_current()).await {
+    /// Lists the tables. Also returns the reason why the list may lack acknowledged writes, if there is one.
+    pub async fn list_tables(&self) -> Result<(Vec<(String, TableEntry)>, Option<String>), Failure> {
+        let stale = match self.call_leader(|node| node.tables().list_current()).await {
             Ok(entries) => return Ok((entries, None)),
             Err(failure) if failure.reason == Some(Reason::NoMajority) => Some(failure.message),
             // The client was not given the Leader's address.
@@ -92,49 +92,47 @@ impl Client {
             }
             Err(failure) => return Err(failure),
         };
-        Ok((self.call_leader(|node| node.datasets().list()).await?, stale))
+        Ok((self.call_leader(|node| node.tables().list()).await?, stale))
     }
 
-    /// Lists the datasets before a write. Waits for a Leader and fails as the write would, but changes nothing.
-    pub async fn list_for_write(&self) -> Result<Vec<(String, DatasetEntry)>, Failure> {
+    /// Lists the tables before a write. Waits for a Leader and fails as the write would, but changes nothing.
+    pub async fn list_for_write(&self) -> Result<Vec<(String, TableEntry)>, Failure> {
         let entries = OnceLock::new();
-        self.write(|datasets| list_if_writable(datasets, &entries), |_| async { Ok(()) }).await?;
+        self.write(|tables| list_if_writable(tables, &entries), |_| async { Ok(()) }).await?;
         Ok(entries.into_inner().unwrap_or_default())
     }
 
-    /// Uploads the partitions of `cache` that `addition` names, and creates the dataset or merges them into it.
-    pub async fn add_dataset(
+    /// Uploads the partitions of `cache` that `addition` names, and creates the table or merges them into it.
+    pub async fn write_table(
         &self,
         cache: &Arc<Cache>,
-        addition: DatasetAddition,
+        addition: TableWrite,
         uploaded: &UploadCount,
     ) -> Result<AddOutcome, Failure> {
-        self.write(|datasets| upload_missing(datasets, cache, &addition, uploaded), |datasets| datasets.add(&addition))
-            .await
+        self.write(|tables| upload_missing(tables, cache, &addition, uploaded), |tables| tables.add(&addition)).await
     }
 
-    /// Like [`Client::add_dataset`], but calls `read` for each partition that the cluster lacks.
+    /// Like [`Client::write_table`], but calls `read` for each partition that the cluster lacks.
     pub async fn add_replicas<'a>(
         &'a self,
-        addition: &DatasetAddition,
+        addition: &TableWrite,
         read: impl AsyncFn(PartitionId) -> Result<PartitionReplica, Failure>,
     ) -> Result<AddOutcome, Failure> {
         let read = &read;
-        let upload = |datasets: &'a DatasetConnection| async move {
-            for (id, received) in datasets.offer(&addition.partitions).await? {
-                upload_replica(datasets, read(id).await?, received, &addition.team, &UploadCount::default()).await?;
+        let upload = |tables: &'a TableConnection| async move {
+            for (id, received) in tables.offer(&addition.partitions).await? {
+                upload_replica(tables, read(id).await?, received, &addition.team, &UploadCount::default()).await?;
             }
             Ok(())
         };
-        self.write(upload, |datasets| datasets.add(addition)).await
+        self.write(upload, |tables| tables.add(addition)).await
     }
 
-    /// Edits a dataset. Returns how many nodes have stored the change.
-    pub async fn edit_dataset(&self, name: &str, edit: &DatasetEdit, change: ChangeId) -> Result<u32, Failure> {
+    /// Edits a table. Returns how many nodes have stored the change.
+    pub async fn edit_table(&self, name: &str, edit: &TableEdit, change: ChangeId) -> Result<u32, Failure> {
         // Find the Leader first, by offering no partitions. If connecting fails at that point, the edit was certainly
         // not applied.
-        self.write(|datasets| datasets.offer(&[]).map_ok(drop), |datasets| datasets.edit(name, edit.clone(), change))
-            .await
+        self.write(|tables| tables.offer(&[]).map_ok(drop), |tables| tables.edit(name, edit.clone(), change)).await
     }
 
     /// Calls `prepare` and then `commit` on the Leader, and repeats both after a transient failure.
@@ -143,15 +141,15 @@ impl Client {
     /// `OUTCOME_UNKNOWN` if an attempt may have been committed. After any other error nothing was changed.
     async fn write<'a, T, P: Future<Output = Result<(), Failure>>, C: Future<Output = Result<T, Failure>>>(
         &'a self,
-        prepare: impl Fn(&'a DatasetConnection) -> P,
-        commit: impl Fn(&'a DatasetConnection) -> C,
+        prepare: impl Fn(&'a TableConnection) -> P,
+        commit: impl Fn(&'a TableConnection) -> C,
     ) -> Result<T, Failure> {
         let is_uncertain = AtomicBool::new(false);
         let attempt = |node: &'a NodeConnection| {
             self.unless_leader_replaced(self.candidates.current_index(), async {
-                prepare(node.datasets()).await?;
+                prepare(node.tables()).await?;
                 let was_uncertain = is_uncertain.swap(true, Ordering::Relaxed);
-                let outcome = commit(node.datasets()).await;
+                let outcome = commit(node.tables()).await;
                 // A reason code other than `OUTCOME_UNKNOWN` means that this attempt changed nothing.
                 let reason = outcome.as_ref().err().and_then(|failure| failure.reason);
                 if reason.is_some_and(|reason| reason != Reason::OutcomeUnknown) {
@@ -188,7 +186,7 @@ impl Client {
     pub async fn download_partition(&self, id: &PartitionId) -> Result<PartitionReplica, Failure> {
         self.call_leader(|node| async move {
             let corruption_error = |error: overlay_storage::Error| Failure::new(Reason::Corrupt, error.to_string());
-            let mut fragments = node.datasets().download(id).await?;
+            let mut fragments = node.tables().download(id).await?;
             let mut manifest = None;
             let mut file = Vec::new();
             while let Some(fragment) = fragments.next().await {
@@ -208,26 +206,26 @@ impl Client {
 }
 
 async fn list_if_writable(
-    datasets: &DatasetConnection,
-    entries: &OnceLock<Vec<(String, DatasetEntry)>>,
+    tables: &TableConnection,
+    entries: &OnceLock<Vec<(String, TableEntry)>>,
 ) -> Result<(), Failure> {
-    datasets.offer(&[]).await?;
-    let listed = datasets.list().await?;
+    tables.offer(&[]).await?;
+    let listed = tables.list().await?;
     entries.get_or_init(|| listed);
     Ok(())
 }
 
 /// Uploads the partitions of `addition` that the cluster lacks.
 async fn upload_missing(
-    datasets: &DatasetConnection,
+    tables: &TableConnection,
     cache: &Arc<Cache>,
-    addition: &DatasetAddition,
+    addition: &TableWrite,
     uploaded: &UploadCount,
 ) -> Result<(), Failure> {
     let entries = &cache.manifest().partitions;
     let file_bytes_max = entries.iter().map(|entry| entry.file_bytes).max().unwrap_or(0).max(1);
     let concurrency = (UPLOADING_BYTES_MAX / file_bytes_max).clamp(1, CONCURRENT_UPLOADS) as usize;
-    let missing = datasets.offer(&addition.partitions).await?;
+    let missing = tables.offer(&addition.partitions).await?;
     let missing = entries.iter().filter_map(|entry| Some((entry, *missing.get(&entry.id)?)));
     let remaining = missing.clone().map(|(entry, received)| entry.file_bytes.saturating_sub(received));
     let total = uploaded.bytes.load(Ordering::Relaxed) + remaining.sum::<u64>();
@@ -235,14 +233,14 @@ async fn upload_missing(
     let team = if addition.billed_team.is_some() { &addition.billed_team } else { &addition.team };
     // Collected, because a stream over a borrowing closure is not provably `Send`.
     let uploads: Vec<_> =
-        missing.map(|(entry, received)| upload_partition(datasets, cache, entry, received, team, uploaded)).collect();
+        missing.map(|(entry, received)| upload_partition(tables, cache, entry, received, team, uploaded)).collect();
     stream::iter(uploads).buffer_unordered(concurrency).try_collect::<()>().await?;
     uploaded.is_complete.store(true, Ordering::Relaxed);
     Ok(())
 }
 
 async fn upload_partition(
-    datasets: &DatasetConnection,
+    tables: &TableConnection,
     cache: &Arc<Cache>,
     entry: &PartitionEntry,
     resume_offset: u64,
@@ -254,11 +252,11 @@ async fn upload_partition(
     let task_result = tokio::task::spawn_blocking(move || PartitionReplica::from_cache(&cache, &owned_entry)).await;
     let read_result = task_result.map_err(|error| Failure::new(Reason::ShuttingDown, error.to_string()))?;
     let replica = read_result.map_err(|error| Failure::new(Reason::Storage, error.to_string()))?;
-    upload_replica(datasets, replica, resume_offset, team, uploaded).await
+    upload_replica(tables, replica, resume_offset, team, uploaded).await
 }
 
 async fn upload_replica(
-    datasets: &DatasetConnection,
+    tables: &TableConnection,
     replica: PartitionReplica,
     resume_offset: u64,
     team: &Option<Team>,
@@ -279,7 +277,7 @@ async fn upload_replica(
             data: file.slice(offset as usize..end as usize),
             team: team.clone(),
         };
-        let acknowledged = datasets.upload(fragment).await?;
+        let acknowledged = tables.upload(fragment).await?;
         uploaded.bytes.fetch_add(end - offset, Ordering::Relaxed);
         if acknowledged < end {
             restarts += 1;

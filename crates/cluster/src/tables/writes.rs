@@ -7,10 +7,9 @@ use overlay_core::row_counts::RowCounts;
 use overlay_core::{NodeId, PartitionId, TableSchema};
 
 use super::ancestry::LastChanges;
-use super::catalog::{DatasetCatalog, Proposal, effective_entry, is_removed, side_names};
+use super::catalog::{Proposal, TableCatalog, effective_entry, is_removed, side_names};
 use super::entry::{
-    ChangeId, ChangeSummary, DatasetEntry, DatasetPartition, DatasetVersion, Origin, Receipt, by_date,
-    have_same_content,
+    ChangeId, ChangeSummary, Origin, Receipt, TableEntry, TablePartition, TableVersion, by_date, have_same_content,
 };
 use super::patch::RETAINED_PARTITIONS_MAX;
 use super::retention::{Expiry, Retention};
@@ -18,9 +17,9 @@ use super::sources::{IdempotencyKey, KeyedUpload, SOURCE_BYTES, Source};
 use super::version_vector::{Stamp, WriterId};
 use crate::routing::KnownPartition;
 
-/// The maximum number of datasets. Every query takes a snapshot of all of them.
-pub(super) const DATASETS_MAX: usize = 1000;
-/// The maximum number of partitions in the current versions of all datasets. The placement and the announcements list
+/// The maximum number of tables. Every query takes a snapshot of all of them.
+pub(super) const TABLES_MAX: usize = 1000;
+/// The maximum number of partitions in the current versions of all tables. The placement and the announcements list
 /// all of these partitions.
 pub(super) const PARTITIONS_MAX: usize = 10_000;
 /// The maximum size of the metadata of all retained partitions, in bytes. Every entry must fit in one 16 MiB message.
@@ -30,18 +29,18 @@ const TAG_BYTES_MAX: usize = 64;
 
 /// The reason why a write is rejected.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum DatasetError {
-    #[error("dataset {0:?} does not exist; see `overlay table list`")]
+pub enum TableError {
+    #[error("table {0:?} does not exist; see `overlay table list`")]
     Unknown(String),
-    #[error("dataset {0:?} already exists")]
+    #[error("table {0:?} already exists")]
     AlreadyExists(String),
-    #[error("dataset {name:?} has conflicting changes by {sides}")]
+    #[error("table {name:?} has conflicting changes by {sides}")]
     Conflict { name: String, sides: String },
-    #[error("dataset {0:?} has no conflict to resolve")]
+    #[error("table {0:?} has no conflict to resolve")]
     NoConflict(String),
-    #[error("the conflict in dataset {name:?} has no side {side:?}; its sides are {sides}")]
+    #[error("the conflict in table {name:?} has no side {side:?}; its sides are {sides}")]
     UnknownSide { name: String, side: String, sides: String },
-    #[error("dataset {0:?} has no time column, so its rows have no age; import it with --time")]
+    #[error("table {0:?} has no time column, so its rows have no age; import it with --time")]
     NoTimeColumn(String),
     #[error("{0}")]
     LimitExceeded(String),
@@ -60,12 +59,12 @@ pub struct Author {
 /// The partitions that an addition writes.
 #[derive(Debug, Clone)]
 pub struct Addition {
-    /// The dataset's schema after the addition.
+    /// The table's schema after the addition.
     pub schema: TableSchema,
-    /// The digests of the imported files; see [`DatasetEntry::sources`].
+    /// The digests of the imported files; see [`TableEntry::sources`].
     pub sources: BTreeSet<u64>,
     pub idempotency_key: Option<IdempotencyKey>,
-    /// The time of the oldest incoming row; see [`DatasetPartition::oldest_unix_s`].
+    /// The time of the oldest incoming row; see [`TablePartition::oldest_unix_s`].
     pub oldest_unix_s: Option<i64>,
     /// The time of the newest incoming row.
     pub newest_unix_s: Option<i64>,
@@ -73,7 +72,7 @@ pub struct Addition {
     pub rows_expired: u64,
     /// The partitions of each date that is written. They replace all partitions of that date, so they must include any
     /// existing rows that should remain.
-    pub partitions: Vec<DatasetPartition>,
+    pub partitions: Vec<TablePartition>,
     /// The effect of the addition on individual rows, as reported in the receipt.
     pub written: RowCounts,
     pub tags: BTreeSet<String>,
@@ -102,11 +101,11 @@ impl Addition {
     }
 }
 
-impl DatasetCatalog {
-    /// Returns the entry that makes `version` the only version of a dataset.
-    pub fn initial_entry(&self, name: &str, version: DatasetVersion, origin: Origin, author: &Author) -> DatasetEntry {
+impl TableCatalog {
+    /// Returns the entry that makes `version` the only version of a table.
+    pub fn initial_entry(&self, name: &str, version: TableVersion, origin: Origin, author: &Author) -> TableEntry {
         // The partitions get no stamp, so that two sides that adopt the same files have them as their ancestor.
-        DatasetEntry {
+        TableEntry {
             origin,
             versions: vec![version],
             last_changes: LastChanges::default(),
@@ -114,40 +113,40 @@ impl DatasetCatalog {
         }
     }
 
-    /// Returns the catalog with the configured dataset `name` in it, against which the first write to that dataset is
+    /// Returns the catalog with the configured table `name` in it, against which the first write to that table is
     /// planned. The write's entry includes the added one, so the adoption takes effect only together with the write.
-    pub fn with_adopted(&self, name: &str, version: DatasetVersion, author: &Author) -> DatasetCatalog {
+    pub fn with_adopted(&self, name: &str, version: TableVersion, author: &Author) -> TableCatalog {
         let mut next = self.clone();
         next.merge(name, Arc::new(self.initial_entry(name, version, Origin::Adopted, author)));
         next
     }
 
-    /// Returns the entry of a dataset, or `None` if it does not exist.
+    /// Returns the entry of a table, or `None` if it does not exist.
     ///
     /// # Errors
-    /// Returns [`DatasetError::Conflict`] if the dataset has an unresolved conflict.
-    pub fn get(&self, name: &str) -> Result<Option<&DatasetEntry>, DatasetError> {
+    /// Returns [`TableError::Conflict`] if the table has an unresolved conflict.
+    pub fn get(&self, name: &str) -> Result<Option<&TableEntry>, TableError> {
         match self.entries(name) {
             entries if is_removed(entries) => Ok(None),
             entries => match effective_entry(entries) {
                 Some(entry) => Ok(Some(entry)),
-                None => Err(DatasetError::Conflict { name: name.to_owned(), sides: self.sides(name).join(", ") }),
+                None => Err(TableError::Conflict { name: name.to_owned(), sides: self.sides(name).join(", ") }),
             },
         }
     }
 
-    /// Returns the entry of a dataset that must exist and have no conflict.
-    pub fn get_existing(&self, name: &str) -> Result<&DatasetEntry, DatasetError> {
-        self.get(name)?.ok_or_else(|| DatasetError::Unknown(name.to_owned()))
+    /// Returns the entry of a table that must exist and have no conflict.
+    pub fn get_existing(&self, name: &str) -> Result<&TableEntry, TableError> {
+        self.get(name)?.ok_or_else(|| TableError::Unknown(name.to_owned()))
     }
 
     fn sides(&self, name: &str) -> Vec<String> {
         side_names(self.entries(name).iter().map(Arc::as_ref))
     }
 
-    /// Proposes to create a dataset or to write partitions to it. No version is created if nothing changes.
-    pub fn add(&self, name: &str, addition: Addition, author: &Author) -> Result<Proposal, DatasetError> {
-        let previous_version = self.get(name)?.and_then(DatasetEntry::current);
+    /// Proposes to create a table or to write partitions to it. No version is created if nothing changes.
+    pub fn add(&self, name: &str, addition: Addition, author: &Author) -> Result<Proposal, TableError> {
+        let previous_version = self.get(name)?.and_then(TableEntry::current);
         let mut entry = self.successor(name, author);
         let mut summary = ChangeSummary {
             written: addition.written,
@@ -195,7 +194,7 @@ impl DatasetCatalog {
             summary.version += 1;
             let schema = addition.schema;
             let partitions = partitions.into_values().flatten().collect();
-            entry.versions.push(DatasetVersion {
+            entry.versions.push(TableVersion {
                 number: summary.version,
                 created_at: author.unix_ms,
                 schema,
@@ -204,7 +203,7 @@ impl DatasetCatalog {
             entry.versions.drain(..entry.versions.len().saturating_sub(addition.versions_kept.max(1)));
             self.check_limits(name, &entry)?;
         }
-        summary.rows = entry.current().map_or(0, DatasetVersion::rows);
+        summary.rows = entry.current().map_or(0, TableVersion::rows);
         if !addition.tags.is_subset(&entry.tags) {
             entry.last_changes.tags = Some(entry.stamp.clone());
         }
@@ -213,19 +212,19 @@ impl DatasetCatalog {
         Ok(self.build_proposal([(name, entry)], author, summary))
     }
 
-    /// Proposes to create a dataset without rows.
-    pub fn create(&self, name: &str, schema: TableSchema, author: &Author) -> Result<Proposal, DatasetError> {
+    /// Proposes to create a table without rows.
+    pub fn create(&self, name: &str, schema: TableSchema, author: &Author) -> Result<Proposal, TableError> {
         if self.get(name)?.is_some() {
-            return Err(DatasetError::AlreadyExists(name.to_owned()));
+            return Err(TableError::AlreadyExists(name.to_owned()));
         }
-        let version = DatasetVersion { number: 1, created_at: author.unix_ms, schema, partitions: Vec::new() };
-        let entry = DatasetEntry { versions: vec![version], ..self.tombstone(name, author) };
+        let version = TableVersion { number: 1, created_at: author.unix_ms, schema, partitions: Vec::new() };
+        let entry = TableEntry { versions: vec![version], ..self.tombstone(name, author) };
         self.check_limits(name, &entry)?;
         Ok(self.build_proposal([(name, entry)], author, ChangeSummary::default()))
     }
 
-    /// Proposes to remove a dataset with all its versions.
-    pub fn remove(&self, name: &str, author: &Author) -> Result<Proposal, DatasetError> {
+    /// Proposes to remove a table with all its versions.
+    pub fn remove(&self, name: &str, author: &Author) -> Result<Proposal, TableError> {
         self.get_existing(name)?;
         Ok(self.build_proposal([(name, self.tombstone(name, author))], author, ChangeSummary::default()))
     }
@@ -237,7 +236,7 @@ impl DatasetCatalog {
         added: &BTreeSet<String>,
         removed: &BTreeSet<String>,
         author: &Author,
-    ) -> Result<Proposal, DatasetError> {
+    ) -> Result<Proposal, TableError> {
         self.get_existing(name)?;
         let mut entry = self.successor(name, author);
         entry.tags = &(&entry.tags | added) - removed;
@@ -249,10 +248,10 @@ impl DatasetCatalog {
     }
 
     /// Proposes to set or clear the retention period, without dropping rows.
-    pub fn retain(&self, name: &str, retention: Option<Retention>, author: &Author) -> Result<Proposal, DatasetError> {
+    pub fn retain(&self, name: &str, retention: Option<Retention>, author: &Author) -> Result<Proposal, TableError> {
         let time_column = self.get_existing(name)?.current().and_then(|version| version.schema.time_column());
         if retention.is_some() && time_column.is_none() {
-            return Err(DatasetError::NoTimeColumn(name.to_owned()));
+            return Err(TableError::NoTimeColumn(name.to_owned()));
         }
         Ok(self.build_proposal(
             [(name, self.with_retention(name, retention, author))],
@@ -273,8 +272,8 @@ impl DatasetCatalog {
     ) -> Proposal {
         let mut entry = self.with_retention(name, Some(retention), author);
         entry.expiry = Expiry { unix_ms, is_paused: false };
-        let remainder = |old: DatasetPartition| match remainders.get(&old.metadata.id) {
-            Some(rest) => Some(DatasetPartition { metadata: rest.clone()?, stamp: Some(entry.stamp.clone()), ..old }),
+        let remainder = |old: TablePartition| match remainders.get(&old.metadata.id) {
+            Some(rest) => Some(TablePartition { metadata: rest.clone()?, stamp: Some(entry.stamp.clone()), ..old }),
             None => Some(old),
         };
         for version in &mut entry.versions {
@@ -292,7 +291,7 @@ impl DatasetCatalog {
         self.build_proposal([(name, entry)], author, ChangeSummary::default())
     }
 
-    fn with_retention(&self, name: &str, retention: Option<Retention>, author: &Author) -> DatasetEntry {
+    fn with_retention(&self, name: &str, retention: Option<Retention>, author: &Author) -> TableEntry {
         let mut entry = self.successor(name, author);
         if entry.retention != retention {
             entry.retention = retention;
@@ -301,15 +300,15 @@ impl DatasetCatalog {
         entry
     }
 
-    /// Proposes to rename a dataset to a name that is not in use.
-    pub fn rename(&self, name: &str, new_name: &str, author: &Author) -> Result<Proposal, DatasetError> {
+    /// Proposes to rename a table to a name that is not in use.
+    pub fn rename(&self, name: &str, new_name: &str, author: &Author) -> Result<Proposal, TableError> {
         self.get_existing(name)?;
         if self.get(new_name)?.is_some() {
-            return Err(DatasetError::AlreadyExists(new_name.to_owned()));
+            return Err(TableError::AlreadyExists(new_name.to_owned()));
         }
-        let DatasetEntry { tags, retention, expiry, sources, uploads, versions, receipts, .. } =
+        let TableEntry { tags, retention, expiry, sources, uploads, versions, receipts, .. } =
             self.successor(name, author);
-        let mut renamed = DatasetEntry { tags, retention, expiry, versions, ..self.tombstone(new_name, author) };
+        let mut renamed = TableEntry { tags, retention, expiry, versions, ..self.tombstone(new_name, author) };
         // The existing stamps and counters belong to the history of the old name.
         for partition in renamed.versions.iter_mut().flat_map(|version| &mut version.partitions) {
             partition.stamp = Some(renamed.stamp.clone());
@@ -330,16 +329,16 @@ impl DatasetCatalog {
 
     /// Returns the sides of a conflict in the order in which they are merged: by the time of their last change, with
     /// the side named `keep` last.
-    pub fn conflict(&self, name: &str, keep: Option<&str>) -> Result<Vec<&DatasetEntry>, DatasetError> {
+    pub fn conflict(&self, name: &str, keep: Option<&str>) -> Result<Vec<&TableEntry>, TableError> {
         match self.get(name) {
-            Ok(None) => return Err(DatasetError::Unknown(name.to_owned())),
-            Ok(Some(_)) => return Err(DatasetError::NoConflict(name.to_owned())),
+            Ok(None) => return Err(TableError::Unknown(name.to_owned())),
+            Ok(Some(_)) => return Err(TableError::NoConflict(name.to_owned())),
             Err(_) => {}
         }
         let names = self.sides(name);
         if let Some(side) = keep.filter(|keep| !names.iter().any(|name| name == keep)) {
             let side = side.chars().take(64).collect();
-            return Err(DatasetError::UnknownSide { name: name.to_owned(), side, sides: names.join(", ") });
+            return Err(TableError::UnknownSide { name: name.to_owned(), side, sides: names.join(", ") });
         }
         let mut sides: Vec<_> = names.iter().zip(self.entries(name)).collect();
         sides.sort_by_key(|(side, entry)| (Some(side.as_str()) == keep, entry.changed_at));
@@ -347,14 +346,14 @@ impl DatasetCatalog {
     }
 
     /// Proposes to resolve a conflict with the given partitions, and the settings and sources of `sides`, which must not
-    /// be tombstones. Without sides and partitions, the dataset is removed. Limits are not checked, because the sides
+    /// be tombstones. Without sides and partitions, the table is removed. Limits are not checked, because the sides
     /// already exist and a conflict must always be resolvable.
     pub fn resolve(
         &self,
         name: &str,
-        sides: &[&DatasetEntry],
+        sides: &[&TableEntry],
         schema: TableSchema,
-        mut partitions: Vec<DatasetPartition>,
+        mut partitions: Vec<TablePartition>,
         author: &Author,
     ) -> Proposal {
         let mut entry = self.tombstone(name, author);
@@ -362,7 +361,7 @@ impl DatasetCatalog {
             entry.inherit(sides);
             for partition in &mut partitions {
                 let id = partition.metadata.id;
-                let has_it = |side: &Arc<DatasetEntry>| {
+                let has_it = |side: &Arc<TableEntry>| {
                     side.current_partitions().binary_search_by_key(&id, |other| other.metadata.id).is_ok()
                 };
                 // A partition that one side has removed counts as written again.
@@ -374,13 +373,13 @@ impl DatasetCatalog {
             let numbers = self.entries(name).iter().filter_map(|entry| Some(entry.current()?.number));
             let number = numbers.max().unwrap_or(0).saturating_add(1);
             partitions.sort_by_key(|partition| partition.metadata.id);
-            entry.versions.push(DatasetVersion { number, created_at: author.unix_ms, schema, partitions });
+            entry.versions.push(TableVersion { number, created_at: author.unix_ms, schema, partitions });
         }
         self.build_proposal([(name, entry)], author, ChangeSummary::default())
     }
 
-    /// Returns an entry that includes all entries of the dataset and has its current content.
-    fn successor(&self, name: &str, author: &Author) -> DatasetEntry {
+    /// Returns an entry that includes all entries of the table and has its current content.
+    fn successor(&self, name: &str, author: &Author) -> TableEntry {
         let mut entry = self.tombstone(name, author);
         if let Ok(Some(current)) = self.get(name) {
             entry.versions = current.versions.clone();
@@ -389,14 +388,14 @@ impl DatasetCatalog {
         entry
     }
 
-    /// Returns an empty entry that includes all entries of the dataset.
-    fn tombstone(&self, name: &str, author: &Author) -> DatasetEntry {
-        // Counting across all datasets keeps a writer's stamps unique after a tombstone has been dropped.
+    /// Returns an empty entry that includes all entries of the table.
+    fn tombstone(&self, name: &str, author: &Author) -> TableEntry {
+        // Counting across all tables keeps a writer's stamps unique after a tombstone has been dropped.
         let stamps = self.iter().flat_map(|(_, entries)| entries).flat_map(|entry| entry.clock.stamps());
         let counter = stamps.map(|stamp| stamp.counter).max().unwrap_or(0) + 1;
         let stamp = Stamp { counter, writer: author.writer.clone() };
         let parents = self.entries(name);
-        let mut entry = DatasetEntry {
+        let mut entry = TableEntry {
             clock: parents.iter().flat_map(|parent| parent.clock.stamps()).chain([stamp.clone()]).collect(),
             last_changes: LastChanges {
                 tags: Some(stamp.clone()),
@@ -422,11 +421,11 @@ impl DatasetCatalog {
 
     fn build_proposal<const N: usize>(
         &self,
-        entries: [(&str, DatasetEntry); N],
+        entries: [(&str, TableEntry); N],
         author: &Author,
         summary: ChangeSummary,
     ) -> Proposal {
-        let complete = |(name, mut entry): (&str, DatasetEntry)| {
+        let complete = |(name, mut entry): (&str, TableEntry)| {
             entry.add_receipts([Receipt { change: author.change, summary: summary.clone() }]);
             entry.uploads.retain(|upload| entry.receipts.iter().any(|receipt| receipt.change == upload.change));
             entry.record_superseded(self.entries(name));
@@ -435,34 +434,34 @@ impl DatasetCatalog {
         Proposal(entries.map(complete).into())
     }
 
-    /// Checks that the catalog would stay within its limits if `entry` replaced the dataset's entries.
-    fn check_limits(&self, name: &str, entry: &DatasetEntry) -> Result<(), DatasetError> {
-        let other_datasets = || self.iter().filter(|(other, entries)| *other != name && !is_removed(entries));
-        let entries = || other_datasets().flat_map(|(_, entries)| entries).map(Arc::as_ref).chain([entry]);
-        let retained_partitions = || entries().flat_map(DatasetEntry::partitions);
+    /// Checks that the catalog would stay within its limits if `entry` replaced the table's entries.
+    fn check_limits(&self, name: &str, entry: &TableEntry) -> Result<(), TableError> {
+        let other_tables = || self.iter().filter(|(other, entries)| *other != name && !is_removed(entries));
+        let entries = || other_tables().flat_map(|(_, entries)| entries).map(Arc::as_ref).chain([entry]);
+        let retained_partitions = || entries().flat_map(TableEntry::partitions);
         let schema_bytes = entries().flat_map(|entry| &entry.versions).map(|version| version.schema.json().len());
         let source_bytes = entries().map(|entry| entry.sources.len() * SOURCE_BYTES);
         let metadata_bytes =
-            retained_partitions().map(DatasetPartition::encoded_bytes).chain(schema_bytes).chain(source_bytes);
+            retained_partitions().map(TablePartition::encoded_bytes).chain(schema_bytes).chain(source_bytes);
         let limits = [
-            (other_datasets().count() + 1, DATASETS_MAX, "datasets"),
+            (other_tables().count() + 1, TABLES_MAX, "tables"),
             (entries().map(|entry| entry.current_partitions().len()).sum(), PARTITIONS_MAX, "partitions"),
             (retained_partitions().count(), RETAINED_PARTITIONS_MAX, "partitions in all versions (see versions_kept)"),
             (metadata_bytes.sum(), METADATA_BYTES_MAX, "bytes of metadata"),
         ];
         match limits.into_iter().find(|(count, max, _)| count > max) {
-            Some((count, max, unit)) => Err(DatasetError::LimitExceeded(format!(
-                "the catalog would have {count} {unit}, and the limit is {max}; remove a dataset first"
+            Some((count, max, unit)) => Err(TableError::LimitExceeded(format!(
+                "the catalog would have {count} {unit}, and the limit is {max}; remove a table first"
             ))),
             None => Ok(()),
         }
     }
 }
 
-fn check_tags(tags: &BTreeSet<String>) -> Result<(), DatasetError> {
+fn check_tags(tags: &BTreeSet<String>) -> Result<(), TableError> {
     if tags.len() > TAGS_MAX || tags.iter().any(|tag| tag.is_empty() || tag.len() > TAG_BYTES_MAX) {
-        return Err(DatasetError::LimitExceeded(format!(
-            "a dataset can have at most {TAGS_MAX} tags, each 1 to {TAG_BYTES_MAX} bytes long"
+        return Err(TableError::LimitExceeded(format!(
+            "a table can have at most {TAGS_MAX} tags, each 1 to {TAG_BYTES_MAX} bytes long"
         )));
     }
     Ok(())

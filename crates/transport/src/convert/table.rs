@@ -1,12 +1,12 @@
-//! Wire representation of dataset operations and of the replicated cluster state: the catalog, inventories and joined
+//! Wire representation of table operations and of the replicated cluster state: the catalog, inventories and joined
 //! nodes.
 
-use overlay_cluster::datasets::{
-    CatalogSummary, ChangeId, ChangeSummary, DatasetEntry, DatasetPartition, EntryPatch, Expiry, IdempotencyKey,
-    KeyedUpload, LastChanges, Origin, Receipt, Retention, Source, Stamp, SupersededPartition, VersionPatch, WriterId,
-};
 use overlay_cluster::routing::inventory::{Inventory, KnownPartition, ListVersion, UNLISTED};
 use overlay_cluster::routing::{JoinState, JoinedNode, JoinedNodes};
+use overlay_cluster::tables::{
+    CatalogSummary, ChangeId, ChangeSummary, EntryPatch, Expiry, IdempotencyKey, KeyedUpload, LastChanges, Origin,
+    Receipt, Retention, Source, Stamp, SupersededPartition, TableEntry, TablePartition, VersionPatch, WriterId,
+};
 use overlay_cluster::tokens::{AccessRole, AccessToken};
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
@@ -19,21 +19,23 @@ use super::bounds::check_unique;
 use super::membership::{check_incarnation, is_plausible_address, sorted_partition_ids, wire_code};
 use super::{Wire, list_to_wire, message, representation, required};
 use crate::grpc_status::malformed;
-use crate::services::{AddOutcome, DatasetAddition, DatasetEdit, SharedStateUpdate, UploadFragment};
+use crate::services::{AddOutcome, SharedStateUpdate, TableEdit, TableWrite, UploadFragment};
 use crate::wire;
 
 /// The maximum change counter. No writer reaches it, and incrementing it cannot overflow.
 pub(super) const COUNTER_MAX: u64 = 1 << 62;
 
 message! {
-    EntryPatch as wire::DatasetEntry {
+    EntryPatch as wire::TableEntry {
         name, base, stamp, clock, changed_by, changed_at: changed_at_ms, tags, origin, toggled_sources, versions, receipts,
         retention: retention_hours, expiry, last_changes, toggled_uploads, toggled_superseded,
     }
 }
-message! { VersionPatch as wire::DatasetVersion { number, created_at: made_at_ms, from, schema, written: partitions, removed } }
-message! { DatasetPartition as wire::DatasetPartition { metadata: known, team, stamp } }
-message! { Source as wire::DatasetSource { digest, counter, newest_unix_s } }
+message! {
+    VersionPatch as wire::TableVersion { number, created_at: made_at_ms, from, schema, written: partitions, removed }
+}
+message! { TablePartition as wire::TablePartition { metadata: known, team, stamp } }
+message! { Source as wire::TableSource { digest, counter, newest_unix_s } }
 message! { KeyedUpload as wire::KeyedUpload { source, content, change, oldest_unix_s, is_partly_expired } }
 message! { IdempotencyKey as wire::IdempotencyKey { digest, content } }
 message! { SupersededPartition as wire::SupersededPartition { id, stamp, removed_by } }
@@ -42,17 +44,17 @@ message! { LastChanges as wire::LastChanges { tags, retention, discard } }
 message! { Receipt as wire::Receipt { change, summary } }
 message! { Stamp as wire::Stamp { counter, writer } checked by check_counter }
 message! {
-    DatasetAddition as wire::DatasetAddRequest {
+    TableWrite as wire::TableWriteRequest {
         name, schema, partitions, sources, tags, team, billed_team, replace, change, idempotency_key, skips_expired_rows,
         unstated_columns
     }
     checked by check_addition
 }
-message! { AddOutcome as wire::DatasetAddReply { summary, replicas: copies, nodes_notified: nodes_told } }
+message! { AddOutcome as wire::TableWriteReply { summary, replicas: copies, nodes_notified: nodes_told } }
 
-required!(Stamp as wire::Stamp, "a dataset entry has no stamp");
-required!(Source as wire::DatasetSource, "an upload has no idempotency key");
-required!(KnownPartition as wire::KnownPartition, "a dataset partition has no id");
+required!(Stamp as wire::Stamp, "a table entry has no stamp");
+required!(Source as wire::TableSource, "an upload has no idempotency key");
+required!(KnownPartition as wire::KnownPartition, "a table partition has no id");
 representation!(WriterId as String, |writer| writer.as_str().to_owned(), |name| Ok(name.as_str().into()));
 representation!(
     TableSchema as String,
@@ -64,7 +66,7 @@ representation!(
 );
 const ORIGINS: [Origin; 4] = [Origin::Added, Origin::Configured, Origin::Adopted, Origin::Hidden];
 representation!(Origin as u32, |origin| wire_code(&ORIGINS, &origin), |code| {
-    ORIGINS.get(code as usize).copied().ok_or_else(|| malformed(format!("unknown dataset origin {code}")))
+    ORIGINS.get(code as usize).copied().ok_or_else(|| malformed(format!("unknown table origin {code}")))
 });
 representation!(Option<Retention> as u32, |retention| retention.map_or(0, Retention::hours), |hours| {
     Ok(Retention::from_hours(hours))
@@ -79,9 +81,9 @@ representation!(ChangeSummary as Option<wire::ChangeSummary>, |summary| Some(sum
     Ok(summary_from_wire(summary.unwrap_or_default()))
 });
 representation!(
-    (String, Vec<Stamp>) as wire::DatasetStamps,
-    |(name, stamps)| wire::DatasetStamps { name, stamps: stamps.into_wire() },
-    |dataset| Ok((dataset.name, Wire::from_wire(dataset.stamps)?))
+    (String, Vec<Stamp>) as wire::TableStamps,
+    |(name, stamps)| wire::TableStamps { name, stamps: stamps.into_wire() },
+    |table| Ok((table.name, Wire::from_wire(table.stamps)?))
 );
 representation!(
     (PartitionId, u64) as wire::PartitionWant,
@@ -96,18 +98,18 @@ fn check_counter(stamp: &Stamp) -> Result<(), Failure> {
     Ok(())
 }
 
-fn check_addition(addition: &DatasetAddition) -> Result<(), Failure> {
+fn check_addition(addition: &TableWrite) -> Result<(), Failure> {
     check_unique(&addition.partitions, "partition")?;
     change_from_wire(addition.change.0).map(drop)
 }
 
-pub(crate) fn entry_to_wire((name, entry): (String, DatasetEntry)) -> wire::DatasetEntry {
+pub(crate) fn entry_to_wire((name, entry): (String, TableEntry)) -> wire::TableEntry {
     EntryPatch::new(&name, &entry, None).into_wire()
 }
 
-pub(crate) fn entry_from_wire(entry: wire::DatasetEntry) -> Result<(String, DatasetEntry), Failure> {
+pub(crate) fn entry_from_wire(entry: wire::TableEntry) -> Result<(String, TableEntry), Failure> {
     let patch = EntryPatch::from_wire(entry)?;
-    let entry = patch.apply(None).ok_or_else(|| malformed("a dataset entry is incomplete"))?;
+    let entry = patch.apply(None).ok_or_else(|| malformed("a table entry is incomplete"))?;
     Ok((patch.name, entry))
 }
 
@@ -298,38 +300,38 @@ fn summary_from_wire(summary: wire::ChangeSummary) -> ChangeSummary {
     }
 }
 
-pub(crate) fn edit_to_wire(name: &str, edit: DatasetEdit, change: ChangeId) -> wire::DatasetEditRequest {
-    use wire::dataset_edit_request::Edit;
+pub(crate) fn edit_to_wire(name: &str, edit: TableEdit, change: ChangeId) -> wire::TableEditRequest {
+    use wire::table_edit_request::Edit;
     let edit = match edit {
-        DatasetEdit::Remove => Edit::Remove(true),
-        DatasetEdit::Rename(to) => Edit::Rename(to),
-        DatasetEdit::Retain(retention) => Edit::RetentionHours(retention.into_wire()),
-        DatasetEdit::Create(schema) => Edit::Create(schema.into_wire()),
-        DatasetEdit::Tag { added, removed } => {
-            Edit::Tags(wire::DatasetTags { added: added.into_wire(), removed: removed.into_wire() })
+        TableEdit::Remove => Edit::Remove(true),
+        TableEdit::Rename(to) => Edit::Rename(to),
+        TableEdit::Retain(retention) => Edit::RetentionHours(retention.into_wire()),
+        TableEdit::Create(schema) => Edit::Create(schema.into_wire()),
+        TableEdit::Tag { added, removed } => {
+            Edit::Tags(wire::TableTags { added: added.into_wire(), removed: removed.into_wire() })
         }
-        DatasetEdit::Resolve { keep, replace } => {
-            Edit::Resolve(wire::DatasetResolution { keep: keep.unwrap_or_default(), replace })
+        TableEdit::Resolve { keep, replace } => {
+            Edit::Resolve(wire::TableResolution { keep: keep.unwrap_or_default(), replace })
         }
     };
-    wire::DatasetEditRequest { name: name.to_owned(), edit: Some(edit), change: change.0 }
+    wire::TableEditRequest { name: name.to_owned(), edit: Some(edit), change: change.0 }
 }
 
-pub(crate) fn edit_from_wire(request: wire::DatasetEditRequest) -> Result<(String, DatasetEdit, ChangeId), Failure> {
-    use wire::dataset_edit_request::Edit;
+pub(crate) fn edit_from_wire(request: wire::TableEditRequest) -> Result<(String, TableEdit, ChangeId), Failure> {
+    use wire::table_edit_request::Edit;
     let missing = || {
-        malformed("the request specifies no dataset edit; set remove, rename, retention_hours, create, tags or resolve")
+        malformed("the request specifies no table edit; set remove, rename, retention_hours, create, tags or resolve")
     };
     let edit = match request.edit.ok_or_else(missing)? {
-        Edit::Remove(_) => DatasetEdit::Remove,
-        Edit::Rename(to) => DatasetEdit::Rename(to),
-        Edit::RetentionHours(hours) => DatasetEdit::Retain(Wire::from_wire(hours)?),
-        Edit::Create(schema) => DatasetEdit::Create(Wire::from_wire(schema)?),
-        Edit::Tags(wire::DatasetTags { added, removed }) => {
-            DatasetEdit::Tag { added: Wire::from_wire(added)?, removed: Wire::from_wire(removed)? }
+        Edit::Remove(_) => TableEdit::Remove,
+        Edit::Rename(to) => TableEdit::Rename(to),
+        Edit::RetentionHours(hours) => TableEdit::Retain(Wire::from_wire(hours)?),
+        Edit::Create(schema) => TableEdit::Create(Wire::from_wire(schema)?),
+        Edit::Tags(wire::TableTags { added, removed }) => {
+            TableEdit::Tag { added: Wire::from_wire(added)?, removed: Wire::from_wire(removed)? }
         }
-        Edit::Resolve(wire::DatasetResolution { keep, replace }) => {
-            DatasetEdit::Resolve { keep: (!keep.is_empty()).then_some(keep), replace }
+        Edit::Resolve(wire::TableResolution { keep, replace }) => {
+            TableEdit::Resolve { keep: (!keep.is_empty()).then_some(keep), replace }
         }
     };
     Ok((request.name, edit, change_from_wire(request.change)?))

@@ -1,11 +1,11 @@
-//! The gRPC server adapter and client for managing datasets in a running cluster.
+//! The gRPC server adapter and client for managing tables in a running cluster.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use async_trait::async_trait;
 use futures::{StreamExt, TryStreamExt, stream};
-use overlay_cluster::datasets::{ChangeId, DatasetEntry};
+use overlay_cluster::tables::{ChangeId, TableEntry};
 use overlay_core::PartitionId;
 use overlay_core::api::failure::Failure;
 use tonic::service::interceptor::InterceptedService;
@@ -13,40 +13,40 @@ use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
 
 use crate::convert::bounds::check_unique;
-use crate::convert::dataset::{
+use crate::convert::replica::{replica_fragment_from_wire, replica_fragment_to_wire};
+use crate::convert::table::{
     edit_from_wire, edit_to_wire, entry_from_wire, entry_to_wire, upload_fragment_from_wire, upload_fragment_to_wire,
 };
-use crate::convert::replica::{replica_fragment_from_wire, replica_fragment_to_wire};
 use crate::convert::{Wire, list_to_wire};
 use crate::credential::Credential;
 use crate::grpc_status::{to_failure, to_status};
 use crate::principal::Principal;
-use crate::services::{AddOutcome, DatasetAddition, DatasetEdit, DatasetService, ReplicaStream, UploadFragment};
-use crate::wire::datasets_client::DatasetsClient;
-use crate::wire::datasets_server::{Datasets, DatasetsServer};
+use crate::services::{AddOutcome, ReplicaStream, TableEdit, TableService, TableWrite, UploadFragment};
+use crate::wire::tables_client::TablesClient;
+use crate::wire::tables_server::{Tables, TablesServer};
 use crate::{MESSAGE_BYTES_MAX, WireStream, wire};
 
 /// The maximum request size. It fits one upload fragment, or a list of several decades of partitions.
 const REQUEST_BYTES_MAX: usize = 1 << 20;
 
-/// Wraps a dataset service as a gRPC server.
-pub fn server(datasets: Arc<dyn DatasetService>) -> DatasetsServer<DatasetAdapter> {
-    DatasetsServer::new(DatasetAdapter(datasets))
+/// Wraps a table service as a gRPC server.
+pub fn server(tables: Arc<dyn TableService>) -> TablesServer<TableAdapter> {
+    TablesServer::new(TableAdapter(tables))
         .max_decoding_message_size(REQUEST_BYTES_MAX)
         .max_encoding_message_size(MESSAGE_BYTES_MAX)
 }
 
-/// Exposes a [`DatasetService`] as the generated gRPC service.
-pub struct DatasetAdapter(Arc<dyn DatasetService>);
+/// Exposes a [`TableService`] as the generated gRPC service.
+pub struct TableAdapter(Arc<dyn TableService>);
 
 #[async_trait]
-impl Datasets for DatasetAdapter {
-    type ListDatasetsStream = WireStream<wire::DatasetEntry>;
+impl Tables for TableAdapter {
+    type ListTablesStream = WireStream<wire::TableEntry>;
 
-    async fn list_datasets(
+    async fn list_tables(
         &self,
-        request: Request<wire::DatasetListRequest>,
-    ) -> Result<Response<Self::ListDatasetsStream>, Status> {
+        request: Request<wire::TableListRequest>,
+    ) -> Result<Response<Self::ListTablesStream>, Status> {
         if request.get_ref().require_current {
             self.0.confirm_current().await.map_err(to_status)?;
         }
@@ -58,13 +58,13 @@ impl Datasets for DatasetAdapter {
 
     async fn offer_partitions(
         &self,
-        request: Request<wire::DatasetOffer>,
-    ) -> Result<Response<wire::DatasetWants>, Status> {
+        request: Request<wire::PartitionOffer>,
+    ) -> Result<Response<wire::PartitionWants>, Status> {
         let (_, extensions, offer) = request.into_parts();
         let partitions: Vec<PartitionId> = Wire::from_wire(offer.partitions).map_err(to_status)?;
         check_unique(&partitions, "partition").map_err(to_status)?;
         let progress = self.0.offer(partitions, Principal::of(&extensions)).await.map_err(to_status)?;
-        Ok(Response::new(wire::DatasetWants { partitions: progress.into_wire() }))
+        Ok(Response::new(wire::PartitionWants { partitions: progress.into_wire() }))
     }
 
     async fn upload_piece(&self, request: Request<wire::PartitionPiece>) -> Result<Response<wire::PieceReply>, Status> {
@@ -77,30 +77,30 @@ impl Datasets for DatasetAdapter {
 
     async fn add_partitions(
         &self,
-        request: Request<wire::DatasetAddRequest>,
-    ) -> Result<Response<wire::DatasetAddReply>, Status> {
+        request: Request<wire::TableWriteRequest>,
+    ) -> Result<Response<wire::TableWriteReply>, Status> {
         let principal = Principal::of(request.extensions()).clone();
-        let mut addition = DatasetAddition::from_wire(request.into_inner()).map_err(to_status)?;
+        let mut addition = TableWrite::from_wire(request.into_inner()).map_err(to_status)?;
         addition.billed_team = principal.billed_team(addition.billed_team);
         principal.check_table(&addition.name).map_err(to_status)?;
         principal.audit(&format!("write to {}", addition.name));
         Ok(Response::new(self.0.add(addition, &principal).await.map_err(to_status)?.into_wire()))
     }
 
-    async fn edit_dataset(
+    async fn edit_table(
         &self,
-        request: Request<wire::DatasetEditRequest>,
-    ) -> Result<Response<wire::DatasetEditReply>, Status> {
+        request: Request<wire::TableEditRequest>,
+    ) -> Result<Response<wire::TableEditReply>, Status> {
         let (_, extensions, request) = request.into_parts();
         let (name, edit, change) = edit_from_wire(request).map_err(to_status)?;
         let principal = Principal::of(&extensions);
         principal.check_table(&name).map_err(to_status)?;
-        if let DatasetEdit::Rename(to) = &edit {
+        if let TableEdit::Rename(to) = &edit {
             principal.check_table(to).map_err(to_status)?;
         }
         principal.audit(&format!("edit {name}: {edit}"));
         let nodes_told = self.0.edit(&name, edit, change, principal).await.map_err(to_status)?;
-        Ok(Response::new(wire::DatasetEditReply { nodes_told }))
+        Ok(Response::new(wire::TableEditReply { nodes_told }))
     }
 
     type DownloadPartitionStream = WireStream<wire::CopyPiece>;
@@ -116,39 +116,39 @@ impl Datasets for DatasetAdapter {
     }
 }
 
-/// A client for the dataset calls of one node. Cheap to clone.
+/// A client for the table calls of one node. Cheap to clone.
 #[derive(Clone)]
-pub struct DatasetConnection {
-    client: DatasetsClient<InterceptedService<Channel, Credential>>,
+pub struct TableConnection {
+    client: TablesClient<InterceptedService<Channel, Credential>>,
 }
 
-impl DatasetConnection {
+impl TableConnection {
     /// Creates a client on an existing channel.
-    pub(super) fn new(channel: Channel, credential: Credential) -> DatasetConnection {
-        let client = DatasetsClient::with_interceptor(channel, credential)
+    pub(super) fn new(channel: Channel, credential: Credential) -> TableConnection {
+        let client = TablesClient::with_interceptor(channel, credential)
             .max_decoding_message_size(MESSAGE_BYTES_MAX)
             .max_encoding_message_size(MESSAGE_BYTES_MAX);
-        DatasetConnection { client }
+        TableConnection { client }
     }
 
-    /// Lists the datasets with their names. Several entries with one name are conflicting versions.
-    pub async fn list(&self) -> Result<Vec<(String, DatasetEntry)>, Failure> {
-        self.request_list(wire::DatasetListRequest { require_current: false }).await
+    /// Lists the tables with their names. Several entries with one name are conflicting versions.
+    pub async fn list(&self) -> Result<Vec<(String, TableEntry)>, Failure> {
+        self.request_list(wire::TableListRequest { require_current: false }).await
     }
 
-    /// Like [`DatasetConnection::list`], but fails with `NOT_THE_LEADER` or `NO_MAJORITY` if the list may be stale.
-    pub async fn list_current(&self) -> Result<Vec<(String, DatasetEntry)>, Failure> {
-        self.request_list(wire::DatasetListRequest { require_current: true }).await
+    /// Like [`TableConnection::list`], but fails with `NOT_THE_LEADER` or `NO_MAJORITY` if the list may be stale.
+    pub async fn list_current(&self) -> Result<Vec<(String, TableEntry)>, Failure> {
+        self.request_list(wire::TableListRequest { require_current: true }).await
     }
 
-    async fn request_list(&self, request: wire::DatasetListRequest) -> Result<Vec<(String, DatasetEntry)>, Failure> {
-        let entries = self.client.clone().list_datasets(request).await.map_err(to_failure)?;
+    async fn request_list(&self, request: wire::TableListRequest) -> Result<Vec<(String, TableEntry)>, Failure> {
+        let entries = self.client.clone().list_tables(request).await.map_err(to_failure)?;
         entries.into_inner().map(|entry| entry_from_wire(entry.map_err(to_failure)?)).try_collect().await
     }
 
     /// Offers partitions for upload. Returns those that the node needs, each with the number of bytes it already has.
     pub async fn offer(&self, partitions: &[PartitionId]) -> Result<BTreeMap<PartitionId, u64>, Failure> {
-        let offer = wire::DatasetOffer { partitions: list_to_wire(partitions) };
+        let offer = wire::PartitionOffer { partitions: list_to_wire(partitions) };
         Wire::from_wire(self.client.clone().offer_partitions(offer).await.map_err(to_failure)?.into_inner().partitions)
     }
 
@@ -158,15 +158,15 @@ impl DatasetConnection {
         Ok(reply.into_inner().received)
     }
 
-    /// Creates a dataset from the uploaded partitions, or adds them to an existing one.
-    pub async fn add(&self, addition: &DatasetAddition) -> Result<AddOutcome, Failure> {
+    /// Creates a table from the uploaded partitions, or adds them to an existing one.
+    pub async fn add(&self, addition: &TableWrite) -> Result<AddOutcome, Failure> {
         let reply = self.client.clone().add_partitions(addition.clone().into_wire()).await.map_err(to_failure)?;
         Wire::from_wire(reply.into_inner())
     }
 
-    /// Edits a dataset. Returns the number of nodes that have stored the change.
-    pub async fn edit(&self, name: &str, edit: DatasetEdit, change: ChangeId) -> Result<u32, Failure> {
-        let reply = self.client.clone().edit_dataset(edit_to_wire(name, edit, change)).await.map_err(to_failure)?;
+    /// Edits a table. Returns the number of nodes that have stored the change.
+    pub async fn edit(&self, name: &str, edit: TableEdit, change: ChangeId) -> Result<u32, Failure> {
+        let reply = self.client.clone().edit_table(edit_to_wire(name, edit, change)).await.map_err(to_failure)?;
         Ok(reply.into_inner().nodes_told)
     }
 

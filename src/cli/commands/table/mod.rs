@@ -1,7 +1,7 @@
-//! `overlay table`: lists, edits and removes the datasets of a running cluster.
+//! `overlay table`: lists, edits and removes the tables of a running cluster.
 //!
 //! - [`describe`] prints catalog entries.
-//! - [`export`] downloads a dataset and writes it to files.
+//! - [`export`] downloads a table and writes it to files.
 
 mod describe;
 pub(super) mod export;
@@ -9,75 +9,75 @@ pub(super) mod export;
 use std::collections::BTreeSet;
 
 use overlay_client::Client;
-use overlay_client::datasets::new_change_id;
-use overlay_cluster::datasets::{DatasetEntry, DatasetVersion, Origin, Retention};
+use overlay_client::tables::new_change_id;
+use overlay_cluster::tables::{Origin, Retention, TableEntry, TableVersion};
 use overlay_core::api::failure::Failure;
 use overlay_core::plural::{agree, plural};
-use overlay_transport::services::DatasetEdit;
+use overlay_transport::services::TableEdit;
 
 use self::describe::{list, show};
 pub use self::export::ExportFormat;
-use super::DatasetCommand;
+use super::TableCommand;
 use crate::cli::arguments::{GlobalArgs, ListFormat};
 use crate::cli::error::{CliError, Exit};
 use crate::cli::output::footer::warn_if_stale;
 use crate::cli::output::table::format_count;
 use crate::cli::target;
 
-/// Catalog entries with their dataset names. A dataset that was changed on both sides of a network split has one entry
+/// Catalog entries with their table names. A table that was changed on both sides of a network split has one entry
 /// per side.
-type NamedEntries = Vec<(String, DatasetEntry)>;
+type NamedEntries = Vec<(String, TableEntry)>;
 
 /// Explains why the retention of a table is paused.
 pub(super) const PAUSE_CAUSE: &str = "the clock has advanced further than the elapsed time explains";
 
 /// Runs a `table` subcommand.
-pub fn run(global: &GlobalArgs, command: DatasetCommand) -> Result<Exit, CliError> {
+pub fn run(global: &GlobalArgs, command: TableCommand) -> Result<Exit, CliError> {
     let runtime = target::io_runtime()?;
     let client = target::leader_client(global, &runtime)?;
     let task = async {
         match command {
-            DatasetCommand::Export { name, output, format, csv } => {
+            TableCommand::Export { name, output, format, csv } => {
                 export::run(&client, &name, &output, if csv { ExportFormat::Csv } else { format }).await
             }
-            DatasetCommand::List { tags, format } => {
+            TableCommand::List { tags, format } => {
                 let entries = fetch_entries(&client).await?;
-                let has_all_tags = |entry: &DatasetEntry| tags.iter().all(|tag| entry.tags.contains(tag));
+                let has_all_tags = |entry: &TableEntry| tags.iter().all(|tag| entry.tags.contains(tag));
                 let matching = entries.into_iter().filter(|(_, entry)| has_all_tags(entry)).collect();
                 let empty_message = match tags.is_empty() {
-                    true => "no datasets; add one with `overlay import FILE`",
-                    false => "no dataset has all of these tags",
+                    true => "no tables; add one with `overlay import FILE`",
+                    false => "no table has all of these tags",
                 };
                 list(&matching, format.unwrap_or(ListFormat::Table), empty_message)
             }
-            DatasetCommand::Conflicts { format } => {
+            TableCommand::Conflicts { format } => {
                 let all_entries = fetch_entries(&client).await?;
                 let has_conflict = |name: &String| all_entries.iter().filter(|(other, _)| other == name).count() > 1;
                 let conflicts = all_entries.iter().filter(|(name, _)| has_conflict(name)).cloned().collect();
                 list(&conflicts, format.unwrap_or(ListFormat::Table), "no conflicts")
             }
-            DatasetCommand::Show { name, format } => {
+            TableCommand::Show { name, format } => {
                 let entry = fetch_entry(&client, &name).await?;
                 show(name, entry, format.unwrap_or(ListFormat::Table))
             }
-            DatasetCommand::Remove { name } => edit(&client, &name, DatasetEdit::Remove, "removed").await,
-            DatasetCommand::Retain { name, period } => retain(&client, &name, &period).await,
-            DatasetCommand::Rename { name, to } => {
+            TableCommand::Remove { name } => edit(&client, &name, TableEdit::Remove, "removed").await,
+            TableCommand::Retain { name, period } => retain(&client, &name, &period).await,
+            TableCommand::Rename { name, to } => {
                 let outcome = format!("renamed to {to}");
-                edit(&client, &name, DatasetEdit::Rename(to), &outcome).await
+                edit(&client, &name, TableEdit::Rename(to), &outcome).await
             }
-            DatasetCommand::Tag { name, tags } => {
+            TableCommand::Tag { name, tags } => {
                 let added = tags.into_iter().collect();
                 let removed = BTreeSet::new();
-                edit(&client, &name, DatasetEdit::Tag { added, removed }, "tagged").await
+                edit(&client, &name, TableEdit::Tag { added, removed }, "tagged").await
             }
-            DatasetCommand::Untag { name, tags } => {
+            TableCommand::Untag { name, tags } => {
                 let added = BTreeSet::new();
                 let removed = tags.into_iter().collect();
-                edit(&client, &name, DatasetEdit::Tag { added, removed }, "untagged").await
+                edit(&client, &name, TableEdit::Tag { added, removed }, "untagged").await
             }
-            DatasetCommand::Resolve { name, keep, replace } => {
-                edit(&client, &name, DatasetEdit::Resolve { keep, replace }, "resolved").await
+            TableCommand::Resolve { name, keep, replace } => {
+                edit(&client, &name, TableEdit::Resolve { keep, replace }, "resolved").await
             }
         }
     };
@@ -89,20 +89,20 @@ pub(super) fn to_cli_error(client: &Client) -> impl Fn(Failure) -> CliError + '_
 }
 
 async fn fetch_entries(client: &Client) -> Result<NamedEntries, CliError> {
-    let (entries, stale) = client.list_datasets().await.map_err(to_cli_error(client))?;
+    let (entries, stale) = client.list_tables().await.map_err(to_cli_error(client))?;
     warn_if_stale(stale.as_deref());
     Ok(entries)
 }
 
-async fn edit(client: &Client, name: &str, edit: DatasetEdit, outcome: &str) -> Result<Exit, CliError> {
+async fn edit(client: &Client, name: &str, edit: TableEdit, outcome: &str) -> Result<Exit, CliError> {
     let entries = client.list_for_write().await.map_err(to_cli_error(client))?;
     let change = new_change_id().map_err(to_cli_error(client))?;
-    let nodes = client.edit_dataset(name, &edit, change).await.map_err(to_cli_error(client))?;
+    let nodes = client.edit_table(name, &edit, change).await.map_err(to_cli_error(client))?;
     println!("{name} {outcome}; {} {} the change", plural(nodes, "node"), agree(nodes, "has", "have"));
     if entries.iter().any(|(other, entry)| other == name && entry.origin == Origin::Configured) {
         let note = match &edit {
-            DatasetEdit::Remove => format!("note: the files of {name} are untouched; only its replicas are deleted"),
-            DatasetEdit::Rename(to) => adoption_note(to),
+            TableEdit::Remove => format!("note: the files of {name} are untouched; only its replicas are deleted"),
+            TableEdit::Rename(to) => adoption_note(to),
             _ => adoption_note(name),
         };
         eprintln!("{note}");
@@ -115,17 +115,17 @@ async fn retain(client: &Client, name: &str, period: &str) -> Result<Exit, CliEr
     let retention = retention.map_err(|message| CliError::new(Exit::USAGE, message))?;
     let entry = fetch_entry(client, name).await?;
     let outcome = retention.map_or("keeps all rows".to_owned(), |period| format!("keeps rows for {period}"));
-    // An edit would adopt the dataset for nothing.
+    // An edit would adopt the table for nothing.
     if retention.is_none() && entry.origin == Origin::Configured {
         println!("{name} {outcome}");
         return Ok(Exit::OK);
     }
-    edit(client, name, DatasetEdit::Retain(retention), &outcome).await?;
+    edit(client, name, TableEdit::Retain(retention), &outcome).await?;
     // The change is committed, so a failure to describe it is not an error.
     if retention.is_some()
         && let Ok(after) = fetch_entry(client, name).await
     {
-        let rows = |entry: &DatasetEntry| format_count(entry.current().map_or(0, DatasetVersion::rows));
+        let rows = |entry: &TableEntry| format_count(entry.current().map_or(0, TableVersion::rows));
         println!("{name} had {} and now has {}", plural(rows(&entry), "row"), rows(&after));
         if after.has_expired_rows(after.expiry.unix_ms) {
             eprintln!(
@@ -139,7 +139,7 @@ async fn retain(client: &Client, name: &str, period: &str) -> Result<Exit, CliEr
     Ok(Exit::OK)
 }
 
-/// Returns the note that follows the first change to a configured dataset.
+/// Returns the note that follows the first change to a configured table.
 pub(super) fn adoption_note(name: &str) -> String {
     format!(
         "note: {name} no longer follows its configured directory; add new files with `overlay import --table {name}`"
@@ -154,26 +154,26 @@ pub(super) fn hidden_table_message(name: &str) -> String {
     )
 }
 
-/// Returns the catalog entry of a dataset. Fails if the dataset does not exist, is hidden or has a conflict.
-async fn fetch_entry(client: &Client, name: &str) -> Result<DatasetEntry, CliError> {
+/// Returns the catalog entry of a table. Fails if the table does not exist, is hidden or has a conflict.
+async fn fetch_entry(client: &Client, name: &str) -> Result<TableEntry, CliError> {
     let entries = fetch_entries(client).await?;
     find_entry(&entries, name)?.cloned().ok_or_else(|| {
         let names: Vec<&str> = entries.iter().map(|(name, _)| name.as_str()).collect();
         let available =
-            if names.is_empty() { "there are none".to_owned() } else { format!("datasets: {}", names.join(", ")) };
-        CliError::new(Exit::USAGE, format!("dataset {name:?} not found; {available}"))
+            if names.is_empty() { "there are none".to_owned() } else { format!("tables: {}", names.join(", ")) };
+        CliError::new(Exit::USAGE, format!("table {name:?} not found; {available}"))
     })
 }
 
-/// Returns the entry of a dataset if it exists. Fails if it is hidden or has a conflict.
-pub(super) fn find_entry<'a>(entries: &'a NamedEntries, name: &str) -> Result<Option<&'a DatasetEntry>, CliError> {
+/// Returns the entry of a table if it exists. Fails if it is hidden or has a conflict.
+pub(super) fn find_entry<'a>(entries: &'a NamedEntries, name: &str) -> Result<Option<&'a TableEntry>, CliError> {
     let mut sides = entries.iter().filter(|(other, _)| other == name).map(|(_, entry)| entry);
     match (sides.next(), sides.next()) {
         (Some(entry), None) if entry.origin == Origin::Hidden => {
             Err(CliError::new(Exit::USAGE, hidden_table_message(name)))
         }
         (entry, None) => Ok(entry),
-        _ => Err(CliError::new(Exit::FAILED, format!("dataset {name:?} was changed on both sides of a network split"))
+        _ => Err(CliError::new(Exit::FAILED, format!("table {name:?} was changed on both sides of a network split"))
             .hint("list the sides with `overlay table conflicts`, then run `overlay table resolve`")),
     }
 }

@@ -1,29 +1,29 @@
-//! This node's replica of the dataset catalog: its journal, the Leader's proposals, and the exchange with neighbours.
-//! The rules for merging are in [`overlay_cluster::datasets`]; [`super::majority`] decides when a proposal is
+//! This node's replica of the table catalog: its journal, the Leader's proposals, and the exchange with neighbours.
+//! The rules for merging are in [`overlay_cluster::tables`]; [`super::majority`] decides when a proposal is
 //! committed.
 
 use std::sync::Arc;
 
 use overlay_cluster::consensus::Ledger;
-use overlay_cluster::datasets::{DatasetCatalog, EntryPatch, Proposal, WriterId};
+use overlay_cluster::tables::{EntryPatch, Proposal, TableCatalog, WriterId};
 use overlay_core::NodeId;
 use overlay_runtime::journal::Journal;
-use overlay_runtime::state_dir::{DATASETS_FILE, StateDir, StateError};
+use overlay_runtime::state_dir::{CATALOG_FILE, StateDir, StateError};
 use overlay_transport::services::SharedStateUpdate;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::Membership;
 
-/// This node's replica of the dataset catalog, and the identity under which this process writes to it.
+/// This node's replica of the table catalog, and the identity under which this process writes to it.
 ///
 /// Invariant: `digest` is the digest of `catalog`.
 pub(crate) struct CatalogReplica {
-    catalog: Arc<DatasetCatalog>,
+    catalog: Arc<TableCatalog>,
     digest: u64,
     journal: Journal,
     /// The state that the journal holds.
-    saved_catalog: Arc<DatasetCatalog>,
+    saved_catalog: Arc<TableCatalog>,
     saved_ledger: Ledger,
     /// Set after a failed write until the next tick, so that a failing disk is not tried for every announcement.
     is_save_delayed: bool,
@@ -31,7 +31,7 @@ pub(crate) struct CatalogReplica {
     writer_number: u64,
     last_proposal: Option<Proposal>,
     /// The catalog that will be proposed once its new partitions have reached the nodes they are placed on.
-    pub(crate) pending_catalog: Option<Arc<DatasetCatalog>>,
+    pub(crate) pending_catalog: Option<Arc<TableCatalog>>,
 }
 
 /// One line of the journal. The ledger shares it with the catalog, so that both change atomically.
@@ -45,7 +45,7 @@ struct Record {
 }
 
 impl Record {
-    fn new(catalog: &DatasetCatalog, earlier: &DatasetCatalog, ledger: &Ledger) -> Record {
+    fn new(catalog: &TableCatalog, earlier: &TableCatalog, ledger: &Ledger) -> Record {
         Record {
             entries: catalog.patches_since(earlier),
             proposal: catalog.proposal_for(&catalog.summary()),
@@ -58,7 +58,7 @@ impl Record {
         let entries = match line {
             Value::Array(_) => serde_json::from_value(line)?,
             _ if line["ledger"].is_object() => return serde_json::from_value(line),
-            _ => DatasetCatalog::from_legacy(line)?.patches_since(&DatasetCatalog::default()),
+            _ => TableCatalog::from_legacy(line)?.patches_since(&TableCatalog::default()),
         };
         Ok(Record { entries, ..Record::default() })
     }
@@ -67,14 +67,14 @@ impl Record {
 impl CatalogReplica {
     /// Reads the catalog, the proposal and the ledger.
     pub(crate) fn open(state_dir: &StateDir, writer_number: u64) -> Result<CatalogReplica, StateError> {
-        let path = state_dir.path().join(DATASETS_FILE);
+        let path = state_dir.path().join(CATALOG_FILE);
         let (journal, replay) = Journal::open::<Value, Value>(path, state_dir.disk())?;
-        let mut catalog = DatasetCatalog::default();
+        let mut catalog = TableCatalog::default();
         let mut record = Record::default();
         for line in replay.into_iter().flat_map(|(snapshot, changes)| std::iter::once(snapshot).chain(changes)) {
             record = Record::parse(line).map_err(|error| journal.corruption_error(error.to_string()))?;
             if let Some(patch) = record.entries.iter().find(|patch| !catalog.merge_patch(patch)) {
-                let message = format!("a change of dataset {:?} does not follow the previous one", patch.name);
+                let message = format!("a change of table {:?} does not follow the previous one", patch.name);
                 return Err(journal.corruption_error(message));
             }
         }
@@ -96,7 +96,7 @@ impl CatalogReplica {
         })
     }
 
-    pub(crate) fn catalog(&self) -> &Arc<DatasetCatalog> {
+    pub(crate) fn catalog(&self) -> &Arc<TableCatalog> {
         &self.catalog
     }
 
@@ -104,7 +104,7 @@ impl CatalogReplica {
         self.digest
     }
 
-    pub(crate) fn pending_catalog(&self) -> Option<&Arc<DatasetCatalog>> {
+    pub(crate) fn pending_catalog(&self) -> Option<&Arc<TableCatalog>> {
         self.pending_catalog.as_ref()
     }
 
@@ -130,7 +130,7 @@ impl CatalogReplica {
         }
     }
 
-    /// Commits the proposal. It is discarded instead if the other side of a split has changed its datasets meanwhile.
+    /// Commits the proposal. It is discarded instead if the other side of a split has changed its tables meanwhile.
     pub(crate) fn commit(&mut self) {
         if let Some(proposal) = self.catalog.proposal().filter(|proposal| self.catalog.is_committable(proposal)) {
             self.replace(self.catalog.with_committed(proposal));
@@ -140,13 +140,13 @@ impl CatalogReplica {
 
     /// Merges a neighbour's committed entries.
     fn merge(&mut self, entries: &[EntryPatch]) {
-        let mut next = DatasetCatalog::clone(&self.catalog);
+        let mut next = TableCatalog::clone(&self.catalog);
         if entries.iter().filter(|patch| next.merge_patch(patch)).count() > 0 {
             self.replace(next);
         }
     }
 
-    fn replace(&mut self, next: DatasetCatalog) {
+    fn replace(&mut self, next: TableCatalog) {
         self.digest = next.digest();
         self.catalog = Arc::new(next);
     }
@@ -168,12 +168,12 @@ impl CatalogReplica {
         }
         let is_retry = self.journal.last_write_failed();
         let change = Record::new(&self.catalog, &self.saved_catalog, ledger);
-        match self.journal.record(&change, || Record::new(&self.catalog, &DatasetCatalog::default(), ledger)) {
+        match self.journal.record(&change, || Record::new(&self.catalog, &TableCatalog::default(), ledger)) {
             Ok(()) => {
                 self.saved_catalog = Arc::clone(&self.catalog);
                 self.saved_ledger = change.ledger;
                 if is_retry {
-                    tracing::info!("the dataset catalog is stored again");
+                    tracing::info!("the table catalog is stored again");
                 }
             }
             Err(error) => {
@@ -181,7 +181,7 @@ impl CatalogReplica {
                 if !is_retry {
                     tracing::warn!(
                         error = &error as &dyn std::error::Error,
-                        "cannot store the dataset catalog; retrying"
+                        "cannot store the table catalog; retrying"
                     );
                 }
             }
@@ -215,7 +215,7 @@ impl Membership {
     /// Returns the message that opens an exchange: summaries only.
     pub fn shared_summary(&self) -> SharedStateUpdate {
         let state = self.lock();
-        let catalog = state.datasets.catalog().summary();
+        let catalog = state.tables.catalog().summary();
         let list_versions = state.inventories.manifest().list_versions();
         SharedStateUpdate {
             catalog,
@@ -234,7 +234,7 @@ impl Membership {
     pub fn exchange_shared(&self, mut incoming: SharedStateUpdate) -> SharedStateUpdate {
         self.merge_member_table(std::mem::take(&mut incoming.joined_nodes));
         self.tokens().merge(incoming.tokens);
-        self.merge_datasets(&incoming.entries, &incoming.proposal);
+        self.merge_tables(&incoming.entries, &incoming.proposal);
         self.merge_inventories(incoming.inventories);
         let mut response = self.shared_summary();
         let catalog = self.catalog().current();
@@ -253,13 +253,13 @@ impl Membership {
         response
     }
 
-    fn merge_datasets(&self, entries: &[EntryPatch], proposal: &[EntryPatch]) {
+    fn merge_tables(&self, entries: &[EntryPatch], proposal: &[EntryPatch]) {
         if entries.is_empty() && proposal.is_empty() {
             return;
         }
         let state = &mut *self.lock();
-        state.datasets.merge(entries);
-        state.learn_votes(state.datasets.catalog().decode_proposal(proposal));
+        state.tables.merge(entries);
+        state.learn_votes(state.tables.catalog().decode_proposal(proposal));
         self.announce_locked(state, (self.clock)());
     }
 }

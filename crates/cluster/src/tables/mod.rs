@@ -1,11 +1,11 @@
-//! The replicated catalog of datasets that are added at run time.
+//! The replicated catalog of imported tables.
 //!
 //! Every node stores the whole [`catalog`]. The Leader turns a write into a [`Proposal`], replicates it, and then
 //! commits it; `docs/design/consistency.md` describes the protocol. In the write mode `available`, two
 //! writes can be concurrent. The [`version_vector`] detects that, and both results are retained until they are
 //! merged.
 //!
-//! - [`entry`]: the state of one dataset after a change.
+//! - [`entry`]: the state of one table after a change.
 //! - [`writes`]: validates a write and builds its proposal.
 //! - [`retention`]: decides when rows expire.
 //! - [`sources`]: recognises repeated files and uploads.
@@ -24,13 +24,13 @@ pub mod version_vector;
 pub mod writes;
 
 pub use ancestry::{LastChanges, SupersededPartition};
-pub use catalog::{CatalogSummary, DatasetCatalog, Proposal, side_names};
-pub use entry::{ChangeId, ChangeSummary, DatasetEntry, DatasetPartition, DatasetVersion, Origin, Receipt};
+pub use catalog::{CatalogSummary, Proposal, TableCatalog, side_names};
+pub use entry::{ChangeId, ChangeSummary, Origin, Receipt, TableEntry, TablePartition, TableVersion};
 pub use patch::{EntryPatch, VersionPatch};
 pub use retention::{Expiry, ExpiryStep, Retention};
 pub use sources::{IdempotencyKey, KeyedUpload, Source};
 pub use version_vector::{Stamp, VersionVector, WriterId};
-pub use writes::{Addition, Author, DatasetError};
+pub use writes::{Addition, Author, TableError};
 
 #[cfg(test)]
 mod tests;

@@ -1,5 +1,5 @@
-//! Encodes a [`DatasetEntry`] as its difference from an earlier entry, so that storing or sending a change costs space
-//! in proportion to the change and not to the dataset. A patch without a base encodes the whole entry.
+//! Encodes a [`TableEntry`] as its difference from an earlier entry, so that storing or sending a change costs space
+//! in proportion to the change and not to the table. A patch without a base encodes the whole entry.
 
 use std::collections::BTreeSet;
 
@@ -7,19 +7,19 @@ use overlay_core::{Date, NodeId, PartitionId, TableSchema, observations};
 use serde::{Deserialize, Serialize};
 
 use super::ancestry::{LastChanges, SupersededPartition};
-use super::entry::{DatasetEntry, DatasetPartition, DatasetVersion, Origin, Receipt, have_same_content};
+use super::entry::{Origin, Receipt, TableEntry, TablePartition, TableVersion, have_same_content};
 use super::retention::{Expiry, Retention};
 use super::sources::{KeyedUpload, SOURCE_BYTES, Source};
 use super::version_vector::Stamp;
 
-/// The maximum number of partitions in all retained versions of all datasets, counted once per version. It is twice the
-/// limit for current versions, so that every dataset can retain one previous version.
+/// The maximum number of partitions in all retained versions of all tables, counted once per version. It is twice the
+/// limit for current versions, so that every table can retain one previous version.
 pub(super) const RETAINED_PARTITIONS_MAX: usize = 20_000;
 
-/// An entry, encoded relative to an earlier entry `base` of the same dataset.
+/// An entry, encoded relative to an earlier entry `base` of the same table.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct EntryPatch {
-    /// The name of the dataset.
+    /// The name of the table.
     pub name: String,
     /// The stamp of the base entry, or `None` if the patch encodes the whole entry.
     pub base: Option<Stamp>,
@@ -33,7 +33,7 @@ pub struct EntryPatch {
     pub origin: Origin,
     #[serde(default, rename = "retention_hours", skip_serializing_if = "Option::is_none")]
     pub retention: Option<Retention>,
-    /// `None` if the dataset never had a retention period, and in catalogs of earlier releases.
+    /// `None` if the table never had a retention period, and in catalogs of earlier releases.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expiry: Option<Expiry>,
     /// `None` if they are those of the base.
@@ -66,16 +66,16 @@ pub struct VersionPatch {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub schema: Option<TableSchema>,
     /// All partitions of the dates that have changed.
-    pub written: Vec<DatasetPartition>,
+    pub written: Vec<TablePartition>,
     /// The partitions whose dates are no longer in the version.
     pub removed: Vec<PartitionId>,
 }
 
 impl EntryPatch {
     /// Encodes `entry` relative to `base`, which must precede it.
-    pub fn new(name: &str, entry: &DatasetEntry, base: Option<&DatasetEntry>) -> EntryPatch {
+    pub fn new(name: &str, entry: &TableEntry, base: Option<&TableEntry>) -> EntryPatch {
         let base_versions = base.map_or(&[][..], |base| &base.versions);
-        let version = |(index, version): (usize, &DatasetVersion)| {
+        let version = |(index, version): (usize, &TableVersion)| {
             let same_number = base_versions.iter().find(|other| other.number == version.number);
             VersionPatch::new(version, same_number.or(entry.versions[..index].last()).or(base_versions.last()))
         };
@@ -102,11 +102,11 @@ impl EntryPatch {
     }
 
     /// Decodes the entry. Returns `None` if `base` is not the patch's base, or if the patch is malformed.
-    pub fn apply(&self, base: Option<&DatasetEntry>) -> Option<DatasetEntry> {
+    pub fn apply(&self, base: Option<&TableEntry>) -> Option<TableEntry> {
         if self.base.as_ref() != base.map(|base| &base.stamp) {
             return None;
         }
-        let mut entry = DatasetEntry {
+        let mut entry = TableEntry {
             stamp: self.stamp.clone(),
             clock: base.map(|base| base.clock.clone()).unwrap_or_default(),
             changed_by: self.changed_by.clone(),
@@ -157,7 +157,7 @@ impl EntryPatch {
         let version_items: usize = self.versions.iter().map(|version| 1 + version.removed.len()).sum();
         let written_partitions = self.versions.iter().flat_map(|version| &version.written);
         ITEM_BYTES * (6 + self.clock.len() + self.receipts.len() + self.tags.len() + version_items)
-            + written_partitions.map(DatasetPartition::encoded_bytes).sum::<usize>()
+            + written_partitions.map(TablePartition::encoded_bytes).sum::<usize>()
             + self.versions.iter().flat_map(|version| &version.schema).map(|schema| schema.json().len()).sum::<usize>()
             + self.toggled_sources.len() * SOURCE_BYTES
             + ITEM_BYTES * (self.toggled_uploads.len() + 2 * self.toggled_superseded.len())
@@ -169,13 +169,13 @@ fn toggle<T: Ord + Clone>(items: &BTreeSet<T>, base: Option<&BTreeSet<T>>) -> BT
     base.map_or_else(|| items.clone(), |base| items ^ base)
 }
 
-fn schema_of(version: Option<&DatasetVersion>) -> TableSchema {
+fn schema_of(version: Option<&TableVersion>) -> TableSchema {
     version.map_or_else(observations::table, |version| version.schema.clone())
 }
 
 impl VersionPatch {
-    fn new(version: &DatasetVersion, from: Option<&DatasetVersion>) -> VersionPatch {
-        let has_changed = |after: &&[DatasetPartition]| {
+    fn new(version: &TableVersion, from: Option<&TableVersion>) -> VersionPatch {
+        let has_changed = |after: &&[TablePartition]| {
             let before = from.map_or(&[][..], |from| from.partitions_of(after[0].metadata.id.date));
             !have_same_content(before, after)
                 || before.iter().zip(*after).any(|(before, after)| before.stamp != after.stamp)
@@ -192,15 +192,15 @@ impl VersionPatch {
         }
     }
 
-    fn apply(&self, from: Option<&DatasetVersion>) -> DatasetVersion {
+    fn apply(&self, from: Option<&TableVersion>) -> TableVersion {
         let written_ids = self.written.iter().map(|partition| &partition.metadata.id);
         let changed_dates: BTreeSet<Date> = written_ids.chain(&self.removed).map(|id| id.date).collect();
         let previous = from.into_iter().flat_map(|from| &from.partitions);
         let kept = previous.filter(|partition| !changed_dates.contains(&partition.metadata.id.date));
-        let mut partitions: Vec<DatasetPartition> = kept.chain(&self.written).cloned().collect();
+        let mut partitions: Vec<TablePartition> = kept.chain(&self.written).cloned().collect();
         partitions.sort_by_key(|partition| partition.metadata.id);
         partitions.dedup_by_key(|partition| partition.metadata.id);
         let schema = self.schema.clone().unwrap_or_else(|| schema_of(from));
-        DatasetVersion { number: self.number, created_at: self.created_at, schema, partitions }
+        TableVersion { number: self.number, created_at: self.created_at, schema, partitions }
     }
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use arrow::array::{ArrayRef, RecordBatch, StringArray};
-use overlay_cluster::datasets::{DatasetEntry, DatasetVersion, Origin, side_names};
+use overlay_cluster::tables::{Origin, TableEntry, TableVersion, side_names};
 use overlay_columnar::row_writer::{RowFormat, RowWriter};
 use overlay_columnar::sql_type::sql_type;
 use overlay_core::TableSchema;
@@ -20,7 +20,7 @@ use crate::cli::output::to_json;
 const COLUMN_HEADINGS: [&str; 3] = ["column", "type", "role"];
 
 /// Formats the version's date range, such as `2020-08-10 to 2020-09-24`, or its only date.
-fn format_dates(version: &DatasetVersion) -> String {
+fn format_dates(version: &TableVersion) -> String {
     match version.dates() {
         Some((from, to)) if from != to => format!("{from} to {to}"),
         Some((date, _)) => date.to_string(),
@@ -33,9 +33,9 @@ fn format_tags(tags: &BTreeSet<String>) -> String {
 }
 
 /// Converts a catalog entry for `--format json`.
-fn dataset_json((name, entry): &(String, DatasetEntry)) -> Value {
-    let version = |version: &DatasetVersion| {
-        let partition = |partition: &overlay_cluster::datasets::DatasetPartition| {
+fn table_json((name, entry): &(String, TableEntry)) -> Value {
+    let version = |version: &TableVersion| {
+        let partition = |partition: &overlay_cluster::tables::TablePartition| {
             let info = &partition.metadata;
             let rows = info.stats.as_ref().map(|stats| stats.rows);
             json!({ "date": version.schema.granularity.map(|_| info.id.date.to_string()), "partition": info.id.to_string(), "rows": rows,
@@ -60,15 +60,15 @@ fn print_json(value: &Value) -> Result<Exit, CliError> {
 /// Prints the entries. In table format, prints `empty_message` instead if there are none.
 pub fn list(entries: &NamedEntries, format: ListFormat, empty_message: &str) -> Result<Exit, CliError> {
     if format == ListFormat::Json {
-        return print_json(&Value::Array(entries.iter().map(dataset_json).collect()));
+        return print_json(&Value::Array(entries.iter().map(table_json).collect()));
     }
     let has_conflict = |name: &String| entries.iter().filter(|(other, _)| other == name).count() > 1;
     let mut table = TextTable::new(&["name", ">partitions", "dates", ">rows", ">csv", ">version", "origin", "tags"]);
     if format == ListFormat::Csv {
         println!("name,days,from,to,rows,csv_bytes,version,tags,changed_by,partitions,origin");
     }
-    let datasets = entries.chunk_by(|previous, next| previous.0 == next.0);
-    let sides = datasets.flat_map(|entries| side_names(entries.iter().map(|(_, entry)| entry)));
+    let tables = entries.chunk_by(|previous, next| previous.0 == next.0);
+    let sides = tables.flat_map(|entries| side_names(entries.iter().map(|(_, entry)| entry)));
     for ((name, entry), side) in entries.iter().zip(sides) {
         let changed_by = &entry.changed_by;
         let Some(version) = entry.current() else {
@@ -115,10 +115,10 @@ pub fn list(entries: &NamedEntries, format: ListFormat, empty_message: &str) -> 
     Ok(Exit::OK)
 }
 
-/// Prints a dataset's versions, columns and layout. CSV has only the columns.
-pub fn show(name: String, entry: DatasetEntry, format: ListFormat) -> Result<Exit, CliError> {
+/// Prints a table's versions, columns and layout. CSV has only the columns.
+pub fn show(name: String, entry: TableEntry, format: ListFormat) -> Result<Exit, CliError> {
     if format == ListFormat::Json {
-        return print_json(&dataset_json(&(name, entry)));
+        return print_json(&table_json(&(name, entry)));
     }
     let columns = entry.current().map(|version| describe_columns(&version.schema)).unwrap_or_default();
     if format == ListFormat::Csv {
@@ -148,7 +148,7 @@ pub fn show(name: String, entry: DatasetEntry, format: ListFormat) -> Result<Exi
     if entry.origin == Origin::Configured {
         println!("configured: it follows its directory until it is first changed");
     }
-    let Some(DatasetVersion { schema, .. }) = entry.current() else { return Ok(Exit::OK) };
+    let Some(TableVersion { schema, .. }) = entry.current() else { return Ok(Exit::OK) };
     let mut table = TextTable::new(&COLUMN_HEADINGS);
     columns.into_iter().for_each(|column| table.add_row(column.into()));
     print!("\n{}", table.render());

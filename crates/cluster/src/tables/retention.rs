@@ -1,4 +1,4 @@
-//! The retention period of a dataset, and the rules by which its rows expire.
+//! The retention period of a table, and the rules by which its rows expire.
 //!
 //! A *pass* drops all expired rows and records its time in the catalog. Passes are regular, even if nothing expires, so
 //! a time far beyond the last one means either a long outage or a wrong clock. Only an operator can tell which.
@@ -11,7 +11,7 @@ use std::time::Duration;
 use overlay_core::TableSchema;
 use serde::{Deserialize, Serialize};
 
-use super::entry::{DatasetEntry, DatasetPartition};
+use super::entry::{TableEntry, TablePartition};
 
 /// The longest unexplained advance of the clock that does not pause expiry: an outage over a weekend.
 const TOLERANCE_MAX: Duration = Duration::from_secs(72 * 3600);
@@ -19,7 +19,7 @@ const TOLERANCE_MAX: Duration = Duration::from_secs(72 * 3600);
 /// an expired row stays visible and how often a partition is rewritten.
 const PASSES_PER_TOLERANCE: u32 = 8;
 
-/// The progress of a dataset's expiry.
+/// The progress of a table's expiry.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Expiry {
     /// The confirmed time of the last pass, or 0 if there was none.
@@ -62,7 +62,7 @@ impl Retention {
     }
 }
 
-impl DatasetPartition {
+impl TablePartition {
     /// Returns whether the statistics prove that some row is older than `limit_s`.
     pub fn has_rows_before(&self, schema: &TableSchema, limit_s: i64) -> bool {
         self.oldest_unix_s(schema).is_some_and(|oldest| oldest < limit_s)
@@ -74,7 +74,7 @@ impl DatasetPartition {
     }
 }
 
-impl DatasetEntry {
+impl TableEntry {
     /// Returns the step that is due at `unix_ms`, given that at least `elapsed` has passed since the last pass.
     pub fn expiry_step(&self, unix_ms: u64, elapsed: Duration) -> Option<ExpiryStep> {
         let retention = self.retention?;
@@ -84,7 +84,7 @@ impl DatasetEntry {
         let advance = Duration::from_millis(unix_ms.saturating_sub(self.expiry.unix_ms));
         let is_due = self.expiry.is_paused
             || advance.max(elapsed) >= retention.tolerance() / PASSES_PER_TOLERANCE
-            || self.any_partition(DatasetPartition::ends_before, retention.limit_s(unix_ms))
+            || self.any_partition(TablePartition::ends_before, retention.limit_s(unix_ms))
             // The last pass was incomplete, or a merge has added old rows.
             || self.has_expired_rows(self.expiry.unix_ms.min(unix_ms));
         is_due.then_some(ExpiryStep::Pass)
@@ -101,7 +101,7 @@ impl DatasetEntry {
     /// Returns whether any version has a row that is older than the retention period at `unix_ms`.
     pub fn has_expired_rows(&self, unix_ms: u64) -> bool {
         self.retention
-            .is_some_and(|period| self.any_partition(DatasetPartition::has_rows_before, period.limit_s(unix_ms)))
+            .is_some_and(|period| self.any_partition(TablePartition::has_rows_before, period.limit_s(unix_ms)))
     }
 
     /// Returns the retention period if expiry is paused.
@@ -109,7 +109,7 @@ impl DatasetEntry {
         self.retention.filter(|_| self.expiry.is_paused)
     }
 
-    fn any_partition(&self, test: fn(&DatasetPartition, &TableSchema, i64) -> bool, limit_s: i64) -> bool {
+    fn any_partition(&self, test: fn(&TablePartition, &TableSchema, i64) -> bool, limit_s: i64) -> bool {
         let mut versions = self.versions.iter();
         versions.any(|version| version.partitions.iter().any(|partition| test(partition, &version.schema, limit_s)))
     }

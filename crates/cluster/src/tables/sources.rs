@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use super::entry::{ChangeId, DatasetEntry};
+use super::entry::{ChangeId, TableEntry};
 
 /// The encoded size of a [`Source`], in bytes.
 pub(super) const SOURCE_BYTES: usize = 24;
@@ -67,7 +67,7 @@ pub struct KeyedUpload {
     pub is_partly_expired: bool,
 }
 
-impl DatasetEntry {
+impl TableEntry {
     /// Returns the digests of the imported files.
     pub fn source_digests(&self) -> BTreeSet<u64> {
         self.sources.iter().map(|source| source.digest).collect()

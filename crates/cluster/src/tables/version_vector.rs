@@ -10,7 +10,7 @@ use std::sync::Arc;
 use overlay_core::NodeId;
 use serde::{Deserialize, Serialize};
 
-/// The maximum number of writers recorded per dataset. Beyond it, the least recent writer is dropped. A state produced
+/// The maximum number of writers recorded per table. Beyond it, the least recent writer is dropped. A state produced
 /// by that writer then appears concurrent, which can cause a conflict but never loses a change.
 const WRITERS_MAX: usize = 1000;
 

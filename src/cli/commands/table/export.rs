@@ -1,4 +1,4 @@
-//! `overlay table export`: writes a dataset as CSV, a Delta table, or a Parquet cache that can be imported again.
+//! `overlay table export`: writes a table as CSV, a Delta table, or a Parquet cache that can be imported again.
 
 use std::fs;
 use std::io;
@@ -7,7 +7,7 @@ use std::time::SystemTime;
 
 use futures::{StreamExt, stream};
 use overlay_client::Client;
-use overlay_cluster::datasets::Origin;
+use overlay_cluster::tables::Origin;
 use overlay_core::api::request::{QueryKind, QuerySpec};
 use overlay_core::api::response::UnassignedDays;
 use overlay_core::plural::plural;
@@ -28,7 +28,7 @@ const CONCURRENT_FETCHES_MAX: usize = 2;
 /// The format of an export.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, clap::ValueEnum)]
 pub enum ExportFormat {
-    /// The dataset's own files, unchanged
+    /// The table's own files, unchanged
     #[default]
     Parquet,
     /// DIR/NAME.csv, or for AirNow data DIR/data/YYYYMMDD/YYYYMMDD-HH.csv
@@ -123,11 +123,12 @@ fn io_error<E: std::error::Error + Send + Sync + 'static>(path: &Path) -> impl F
     move |error| Error::Io { action: "write", path: path.to_owned(), source: io::Error::other(error) }
 }
 
-/// Exports the current version into a new or empty directory. A failed export leaves no dataset there.
+/// Exports the current version into a new or empty directory. A failed export leaves nothing there that could be
+/// imported.
 pub async fn run(client: &Client, name: &str, output: &Path, format: ExportFormat) -> Result<Exit, CliError> {
     let entry = fetch_entry(client, name).await?;
     let Some(version) = entry.current() else {
-        return Err(CliError::new(Exit::USAGE, format!("dataset {name:?} was removed, so it cannot be exported")));
+        return Err(CliError::new(Exit::USAGE, format!("table {name:?} was removed, so it cannot be exported")));
     };
     let unassigned = match entry.origin {
         Origin::Configured => check_complete(client, name, version.rows()).await?,
@@ -164,7 +165,7 @@ pub async fn run(client: &Client, name: &str, output: &Path, format: ExportForma
     Ok(Exit::PARTIAL)
 }
 
-/// Checks that the listed partitions of a configured dataset are all that it has, and returns its unassigned days. The
+/// Checks that the listed partitions of a configured table are all that it has, and returns its unassigned days. The
 /// list shows only what nodes have reported so far, whereas a query verifies its coverage.
 pub async fn check_complete(client: &Client, name: &str, listed_rows: u64) -> Result<Vec<UnassignedDays>, CliError> {
     let count =
@@ -173,6 +174,6 @@ pub async fn check_complete(client: &Client, name: &str, listed_rows: u64) -> Re
     while reader.next().await.transpose().map_err(to_cli_error(client))?.is_some() {}
     match reader.footer().filter(|footer| footer.rows == 1) {
         Some(footer) => Ok(footer.coverage.unassigned_days.clone()),
-        None => Err(CliError::new(Exit::FAILED, format!("nodes are still loading dataset {name:?}; try again later"))),
+        None => Err(CliError::new(Exit::FAILED, format!("nodes are still loading table {name:?}; try again later"))),
     }
 }

@@ -12,7 +12,7 @@ use overlay_core::PartitionId;
 use serde::{Deserialize, Serialize};
 
 use super::catalog::Proposal;
-use super::entry::{DatasetEntry, DatasetPartition};
+use super::entry::{TableEntry, TablePartition};
 use super::sources::Source;
 use super::version_vector::Stamp;
 
@@ -25,7 +25,7 @@ pub(super) const SUPERSEDED_MAX: usize = super::writes::PARTITIONS_MAX;
 pub struct SupersededPartition {
     pub removed_by: Stamp,
     pub id: PartitionId,
-    /// See [`DatasetPartition::stamp`].
+    /// See [`TablePartition::stamp`].
     pub stamp: Option<Stamp>,
 }
 
@@ -41,14 +41,14 @@ pub struct LastChanges {
 /// Identifies one period in which a partition was current. The same rows can be written again later.
 type Written<'a> = (&'a Option<Stamp>, PartitionId);
 
-fn written(partition: &DatasetPartition) -> Written<'_> {
+fn written(partition: &TablePartition) -> Written<'_> {
     (&partition.stamp, partition.metadata.id)
 }
 
 /// Returns the partitions of the latest state that both `theirs` and some of `ours` include, the latest first.
 ///
 /// After merges between three or more sides, the result can also have earlier partitions with the same keys.
-pub fn common_ancestor(ours: &[&DatasetEntry], theirs: &DatasetEntry) -> Vec<PartitionId> {
+pub fn common_ancestor(ours: &[&TableEntry], theirs: &TableEntry) -> Vec<PartitionId> {
     let is_shared = |stamp: &Stamp| theirs.clock.includes(stamp) && ours.iter().any(|side| side.clock.includes(stamp));
     let superseded = ours.iter().flat_map(|side| &side.superseded).chain(&theirs.superseded);
     let removed: BTreeSet<Written<'_>> =
@@ -74,13 +74,13 @@ impl Proposal {
     }
 }
 
-impl DatasetEntry {
+impl TableEntry {
     fn known_partitions(&self) -> impl Iterator<Item = Written<'_>> {
         self.current_partitions().iter().map(written).chain(self.superseded.iter().map(|old| (&old.stamp, old.id)))
     }
 
     /// Records the partitions of `parents` that this entry supersedes, if they can belong to a common ancestor.
-    pub(super) fn record_superseded(&mut self, parents: &[Arc<DatasetEntry>]) {
+    pub(super) fn record_superseded(&mut self, parents: &[Arc<TableEntry>]) {
         let kept: BTreeSet<_> = self.current_partitions().iter().map(written).collect();
         let has_writer_changed_since = |stamp: &Stamp| {
             self.clock.stamps().any(|later| later.writer != stamp.writer && later.counter > stamp.counter)
@@ -95,7 +95,7 @@ impl DatasetEntry {
     }
 
     /// Takes over the settings and sources of `sides`, which must not be tombstones.
-    pub(super) fn inherit(&mut self, sides: &[&DatasetEntry]) {
+    pub(super) fn inherit(&mut self, sides: &[&TableEntry]) {
         let (tagged, tags) = self.latest_sides(sides, |changes| &changes.tags);
         let (retained, retention) = self.latest_sides(sides, |changes| &changes.retention);
         let (_, discard) = self.latest_sides(sides, |changes| &changes.discard);
@@ -114,7 +114,7 @@ impl DatasetEntry {
     }
 
     /// Returns the counter of the last shared change, if `other` has discarded all rows since then.
-    fn discarded_by(&self, other: &DatasetEntry) -> Option<u64> {
+    fn discarded_by(&self, other: &TableEntry) -> Option<u64> {
         other.last_changes.discard.as_ref().filter(|stamp| !self.clock.includes(stamp))?;
         let stamps = self.clock.stamps().chain(other.clock.stamps());
         stamps
@@ -126,9 +126,9 @@ impl DatasetEntry {
     /// Returns the sides whose last change of one kind no other side has overridden, and the stamp of their combination.
     fn latest_sides<'a>(
         &self,
-        sides: &[&'a DatasetEntry],
+        sides: &[&'a TableEntry],
         kind: fn(&LastChanges) -> &Option<Stamp>,
-    ) -> (Vec<&'a DatasetEntry>, Option<Stamp>) {
+    ) -> (Vec<&'a TableEntry>, Option<Stamp>) {
         let is_overridden = |stamp: &Option<Stamp>| {
             let mut others = sides.iter().filter(|other| kind(&other.last_changes) > stamp);
             others.any(|other| stamp.as_ref().is_none_or(|stamp| other.clock.includes(stamp)))

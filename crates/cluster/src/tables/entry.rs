@@ -1,4 +1,4 @@
-//! The state of one dataset after a change: its versions, its tags, and the receipts of recent changes.
+//! The state of one table after a change: its versions, its tags, and the receipts of recent changes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,12 +13,12 @@ use super::sources::{KeyedUpload, Source};
 use super::version_vector::{Stamp, VersionVector};
 use crate::routing::KnownPartition;
 
-/// The number of receipts retained per dataset. A retry is no longer recognized after this many later changes.
+/// The number of receipts retained per table. A retry is no longer recognized after this many later changes.
 pub(super) const RECEIPTS_MAX: usize = 256;
 
-/// The state of a dataset after one change.
+/// The state of a table after one change.
 #[derive(Debug, Clone, PartialEq)]
-pub struct DatasetEntry {
+pub struct TableEntry {
     /// The change that produced this entry.
     pub stamp: Stamp,
     /// All changes that this entry includes, `stamp` among them.
@@ -41,8 +41,8 @@ pub struct DatasetEntry {
     pub superseded: BTreeSet<SupersededPartition>,
     pub last_changes: LastChanges,
     /// The retained versions in ascending order; the last is current. Empty in a tombstone, which prevents older
-    /// entries from restoring a removed dataset.
-    pub versions: Vec<DatasetVersion>,
+    /// entries from restoring a removed table.
+    pub versions: Vec<TableVersion>,
     /// The receipts of recent changes, oldest first.
     pub receipts: Vec<Receipt>,
 }
@@ -56,15 +56,15 @@ pub enum Origin {
     Added,
     /// The entry describes the dataset as its files define it now. It is listed, but is not in the catalog.
     Configured,
-    /// The dataset was written to or removed. The entry hides it, so later changes to its files have no effect.
+    /// The table was written to or removed. The entry hides it, so later changes to its files have no effect.
     Adopted,
     /// An added entry that the dataset currently hides from queries. Only listings use this value.
     Hidden,
 }
 
-/// A snapshot of a dataset's partitions. It changes only when rows expire.
+/// A snapshot of a table's partitions. It changes only when rows expire.
 #[derive(Debug, Clone, PartialEq, Deserialize)]
-pub struct DatasetVersion {
+pub struct TableVersion {
     /// The version number, starting at 1.
     pub number: u32,
     /// The creation time, in Unix milliseconds.
@@ -74,19 +74,19 @@ pub struct DatasetVersion {
     #[serde(default = "observations::table")]
     pub schema: TableSchema,
     /// The partitions, sorted by id.
-    pub partitions: Vec<DatasetPartition>,
+    pub partitions: Vec<TablePartition>,
 }
 
-/// One partition of a dataset version.
+/// One partition of a table version.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct DatasetPartition {
+pub struct TablePartition {
     /// The partition's id, source size and statistics.
     #[serde(rename = "known")]
     pub metadata: KnownPartition,
     /// The team that stores the partition, if one was specified. Otherwise the date determines the team.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub team: Option<Team>,
-    /// The change that wrote the partition. `None` before it is written, if it comes from a configured dataset, and in
+    /// The change that wrote the partition. `None` before it is written, if it comes from a configured table, and in
     /// catalogs of earlier releases.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stamp: Option<Stamp>,
@@ -105,7 +105,7 @@ pub struct Receipt {
     pub summary: ChangeSummary,
 }
 
-/// The effect of an addition, that is, of a write that adds rows to a dataset (`overlay import`).
+/// The effect of an addition, that is, of a write that adds rows to a table (`overlay import`).
 ///
 /// A *day* here is a date on which partitions start, so it stands for a month or a year in a coarser table.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -116,10 +116,10 @@ pub struct ChangeSummary {
     /// Days whose rows or team changed.
     pub days_replaced: u64,
     pub days_removed: u64,
-    /// The number of days in the dataset after the addition.
+    /// The number of days in the table after the addition.
     pub days: u64,
     pub rows_before: u64,
-    /// The number of rows in the dataset after the addition.
+    /// The number of rows in the table after the addition.
     pub rows: u64,
     /// The effect of the addition on individual rows.
     pub written: RowCounts,
@@ -140,7 +140,7 @@ impl ChangeSummary {
     }
 }
 
-impl DatasetPartition {
+impl TablePartition {
     /// Returns the number of rows, or 0 if it is unknown.
     pub fn rows(&self) -> u64 {
         self.metadata.stats.as_ref().map_or(0, |stats| stats.rows)
@@ -158,7 +158,7 @@ impl DatasetPartition {
     }
 
     /// Returns whether both partitions have the same rows and team, regardless of which change wrote them.
-    pub(super) fn has_same_content(&self, other: &DatasetPartition) -> bool {
+    pub(super) fn has_same_content(&self, other: &TablePartition) -> bool {
         self.metadata.id == other.metadata.id && self.team == other.team
     }
 
@@ -175,10 +175,10 @@ impl DatasetPartition {
     }
 }
 
-impl DatasetVersion {
+impl TableVersion {
     /// Returns the number of rows in all partitions.
     pub fn rows(&self) -> u64 {
-        self.partitions.iter().map(DatasetPartition::rows).fold(0, u64::saturating_add)
+        self.partitions.iter().map(TablePartition::rows).fold(0, u64::saturating_add)
     }
 
     /// Returns the size of the rows as CSV, in bytes; estimated for merged partitions.
@@ -202,7 +202,7 @@ impl DatasetVersion {
     }
 
     /// Returns the partitions that start on a day.
-    pub fn partitions_of(&self, date: Date) -> &[DatasetPartition] {
+    pub fn partitions_of(&self, date: Date) -> &[TablePartition] {
         let start = self.partitions.partition_point(|partition| partition.metadata.id.date < date);
         let count = self.partitions[start..].partition_point(|partition| partition.metadata.id.date == date);
         &self.partitions[start..start + count]
@@ -211,37 +211,37 @@ impl DatasetVersion {
 
 /// Groups partitions by the day on which they start. Each group is sorted by id and has no duplicates.
 pub(super) fn by_date<'a>(
-    partitions: impl IntoIterator<Item = &'a DatasetPartition>,
-) -> BTreeMap<Date, Vec<DatasetPartition>> {
+    partitions: impl IntoIterator<Item = &'a TablePartition>,
+) -> BTreeMap<Date, Vec<TablePartition>> {
     let by_id: BTreeMap<_, _> = partitions.into_iter().map(|partition| (partition.metadata.id, partition)).collect();
-    let mut groups: BTreeMap<Date, Vec<DatasetPartition>> = BTreeMap::new();
+    let mut groups: BTreeMap<Date, Vec<TablePartition>> = BTreeMap::new();
     by_id.into_iter().for_each(|(id, partition)| groups.entry(id.date).or_default().push(partition.clone()));
     groups
 }
 
 /// Returns whether two sorted lists have the same rows and teams.
-pub(super) fn have_same_content(left: &[DatasetPartition], right: &[DatasetPartition]) -> bool {
+pub(super) fn have_same_content(left: &[TablePartition], right: &[TablePartition]) -> bool {
     left.len() == right.len() && left.iter().zip(right).all(|(left, right)| left.has_same_content(right))
 }
 
-impl DatasetEntry {
+impl TableEntry {
     /// Returns the current version, or `None` for a tombstone.
-    pub fn current(&self) -> Option<&DatasetVersion> {
+    pub fn current(&self) -> Option<&TableVersion> {
         self.versions.last()
     }
 
     /// Returns the partitions of all retained versions. A partition appears once for each version that has it.
-    pub fn partitions(&self) -> impl Iterator<Item = &DatasetPartition> {
+    pub fn partitions(&self) -> impl Iterator<Item = &TablePartition> {
         self.versions.iter().flat_map(|version| &version.partitions)
     }
 
     /// Returns the partitions of the current version.
-    pub fn current_partitions(&self) -> &[DatasetPartition] {
+    pub fn current_partitions(&self) -> &[TablePartition] {
         self.current().map_or(&[], |version| &version.partitions)
     }
 
     /// Returns whether both entries have the same settings and current partitions, regardless of their histories.
-    pub(super) fn has_same_content(&self, other: &DatasetEntry) -> bool {
+    pub(super) fn has_same_content(&self, other: &TableEntry) -> bool {
         self.tags == other.tags
             && self.retention == other.retention
             && self.versions.is_empty() == other.versions.is_empty()

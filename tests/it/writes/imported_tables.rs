@@ -1,4 +1,4 @@
-//! Tests datasets that are added to a running cluster. They are queried, changed, exported and removed during queries
+//! Tests tables that are added to a running cluster. They are queried, changed, exported and removed during queries
 //! and node failures, and changed on both sides of a split.
 
 use std::collections::BTreeSet;
@@ -8,13 +8,13 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use overlay_client::Client;
-use overlay_client::datasets::{UploadCount, new_change_id};
-use overlay_cluster::datasets::DatasetEntry;
+use overlay_client::tables::{UploadCount, new_change_id};
+use overlay_cluster::tables::TableEntry;
 use overlay_core::api::failure::Failure;
 use overlay_ingest::Dataset;
 use overlay_ingest::airnow::generate::{GenerateOptions, generate};
 use overlay_storage::{Cache, PartitionReplica};
-use overlay_transport::services::{AddOutcome, DatasetAddition, DatasetEdit, UploadFragment};
+use overlay_transport::services::{AddOutcome, TableEdit, TableWrite, UploadFragment};
 use serde_json::json;
 
 use crate::membership::succession::{client, wait_until_led_by};
@@ -42,9 +42,9 @@ fn generate_dataset(dir: &Path, name: &str, from: &str, days: u32, seed: u64) ->
     GeneratedDataset { root, oracle }
 }
 
-fn addition(name: &str, tags: &[&str]) -> DatasetAddition {
+fn addition(name: &str, tags: &[&str]) -> TableWrite {
     let tags = tags.iter().map(|tag| (*tag).to_owned()).collect();
-    DatasetAddition {
+    TableWrite {
         name: name.to_owned(),
         schema: overlay_core::observations::table(),
         partitions: Vec::new(),
@@ -63,23 +63,23 @@ fn addition(name: &str, tags: &[&str]) -> DatasetAddition {
 async fn add(
     client: &Client,
     dataset: &GeneratedDataset,
-    addition: DatasetAddition,
+    addition: TableWrite,
 ) -> Result<(AddOutcome, UploadCount), Failure> {
     let cache = Arc::new(Cache::open(dataset.root.join(".overlay")).expect("the cache can be opened"));
     let partitions = cache.manifest().partitions.iter().map(|entry| entry.id).collect();
     let upload_count = UploadCount::default();
-    let addition = DatasetAddition { partitions, ..addition };
-    client.add_dataset(&cache, addition, &upload_count).await.map(|outcome| (outcome, upload_count))
+    let addition = TableWrite { partitions, ..addition };
+    client.write_table(&cache, addition, &upload_count).await.map(|outcome| (outcome, upload_count))
 }
 
-async fn edit(client: &Client, name: &str, edit: DatasetEdit) -> Result<u32, Failure> {
-    client.edit_dataset(name, &edit, new_change_id()?).await
+async fn edit(client: &Client, name: &str, edit: TableEdit) -> Result<u32, Failure> {
+    client.edit_table(name, &edit, new_change_id()?).await
 }
 
-/// Returns the entries other than that of the configured dataset.
-async fn list(client: &Client) -> Vec<(String, DatasetEntry)> {
-    let entries = client.node().datasets().list().await.expect("the node lists its datasets");
-    entries.into_iter().filter(|(_, entry)| entry.origin != overlay_cluster::datasets::Origin::Configured).collect()
+/// Returns the entries other than that of the configured table.
+async fn list(client: &Client) -> Vec<(String, TableEntry)> {
+    let entries = client.node().tables().list().await.expect("the node lists its tables");
+    entries.into_iter().filter(|(_, entry)| entry.origin != overlay_cluster::tables::Origin::Configured).collect()
 }
 
 /// Asserts that the table has exactly the oracles' rows, by range query and by SQL.
@@ -96,13 +96,12 @@ async fn check_rows(client: &Client, table: &str, oracles: &[&Oracle], label: &s
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn adds_changes_and_removes_dataset_in_running_cluster() {
+async fn imports_changes_and_removes_table_in_running_cluster() {
     let mut cluster = Cluster::start(Setup { replicas: json!(2), ..Setup::default() }).await;
     let cluster_client = client(&cluster, "ABECDF");
     // The added days lie before, within and after the teams' date ranges.
     let first = generate_dataset(cluster.dir(), "first", "20200808", 4, 3);
-    let (outcome, sent) =
-        add(&cluster_client, &first, addition("fire", &["smoke"])).await.expect("the dataset is added");
+    let (outcome, sent) = add(&cluster_client, &first, addition("fire", &["smoke"])).await.expect("the table is added");
     assert_eq!((outcome.summary.days_added, outcome.summary.version, outcome.nodes_notified), (4, 1, 6));
     assert!(outcome.replicas == 2 && sent.partitions.load(Ordering::Relaxed) == 4, "{outcome:?}");
     check_rows(&cluster_client, "fire", &[&first.oracle], "immediately after adding").await;
@@ -111,7 +110,7 @@ async fn adds_changes_and_removes_dataset_in_running_cluster() {
         add(&cluster_client, &first, addition("fire", &["smoke"])).await.expect("repeating the addition succeeds");
     assert!(outcome.summary.is_unchanged() && sent.bytes.load(Ordering::Relaxed) == 0, "{outcome:?}");
     let second = generate_dataset(cluster.dir(), "more", "20200920", 8, 4);
-    let (outcome, _) = add(&cluster_client, &second, addition("fire", &[])).await.expect("the dataset is added");
+    let (outcome, _) = add(&cluster_client, &second, addition("fire", &[])).await.expect("the table is added");
     assert_eq!((outcome.summary.days, outcome.summary.version), (12, 2));
     check_rows(&cluster_client, "fire", &[&first.oracle, &second.oracle], "with more days").await;
     check_rows(&cluster_client, "fire@1", &[&first.oracle], "the version before").await;
@@ -129,16 +128,16 @@ async fn adds_changes_and_removes_dataset_in_running_cluster() {
         [total_rows.to_string()]
     );
     let (outcome, _) =
-        add(&cluster_client, &second, DatasetAddition { replace: true, ..addition("fire", &[]) }).await.unwrap();
+        add(&cluster_client, &second, TableWrite { replace: true, ..addition("fire", &[]) }).await.unwrap();
     assert_eq!((outcome.summary.days_removed, outcome.summary.days, outcome.summary.version), (4, 8, 3));
     check_rows(&cluster_client, "fire", &[&second.oracle], "only the days of the new directory").await;
 
     let tags = |text: &str| text.split_whitespace().map(str::to_owned).collect::<BTreeSet<String>>();
-    edit(&cluster_client, "fire", DatasetEdit::Tag { added: tags("west"), removed: tags("smoke") })
+    edit(&cluster_client, "fire", TableEdit::Tag { added: tags("west"), removed: tags("smoke") })
         .await
         .expect("the tags are changed");
     assert_eq!(
-        edit(&cluster_client, "fire", DatasetEdit::Rename("smoke".into())).await.expect("the dataset is renamed"),
+        edit(&cluster_client, "fire", TableEdit::Rename("smoke".into())).await.expect("the table is renamed"),
         6
     );
     // Every node has the full catalog, and has persisted it.
@@ -148,13 +147,16 @@ async fn adds_changes_and_removes_dataset_in_running_cluster() {
     }
     for (name, pattern) in [("Fire!", "expected a lower-case letter"), ("select@2", "expected a lower-case letter")] {
         let rejected = add(&cluster_client, &first, addition(name, &[])).await.expect_err("the request is rejected");
-        assert!(rejected.reason_code() == "DATASET" && rejected.message.contains(pattern), "{rejected:?}");
+        assert!(
+            rejected.reason_code() == "INVALID_TABLE_REQUEST" && rejected.message.contains(pattern),
+            "{rejected:?}"
+        );
     }
-    let rename = DatasetEdit::Rename("observations".into());
+    let rename = TableEdit::Rename("observations".into());
     let rejected = edit(&cluster_client, "smoke", rename).await.expect_err("the name is taken");
     assert!(rejected.message.contains("in the configuration"), "{rejected:?}");
-    let rejected = edit(&cluster_client, "fire", DatasetEdit::Remove).await.expect_err("the dataset was renamed");
-    assert_eq!(rejected.reason_code(), "DATASET");
+    let rejected = edit(&cluster_client, "fire", TableEdit::Remove).await.expect_err("the table was renamed");
+    assert_eq!(rejected.reason_code(), "INVALID_TABLE_REQUEST");
 
     // Restart all nodes.
     for id in cluster.ids() {
@@ -167,22 +169,20 @@ async fn adds_changes_and_removes_dataset_in_running_cluster() {
     let cluster_client = client(&cluster, "ABECDF");
     check_rows(&cluster_client, "smoke", &[&second.oracle], "after a restart").await;
 
-    edit(&cluster_client, "smoke", DatasetEdit::Remove).await.expect("the dataset is removed");
-    let failure = collect_result(&cluster_client, sql("SELECT count(*) FROM smoke"))
-        .await
-        .err()
-        .expect("the dataset was removed");
+    edit(&cluster_client, "smoke", TableEdit::Remove).await.expect("the table is removed");
+    let failure =
+        collect_result(&cluster_client, sql("SELECT count(*) FROM smoke")).await.err().expect("the table was removed");
     assert!(failure.message.contains("smoke"), "{failure:?}");
     assert!(list(&cluster_client).await.is_empty());
 }
 
 /// An acknowledged write survives the loss of the Leader that accepted it, and of any other node.
 #[tokio::test(flavor = "multi_thread")]
-async fn added_dataset_survives_loss_of_leader() {
+async fn imported_table_survives_loss_of_leader() {
     let mut cluster = Cluster::start(Setup { replicas: json!(2), ..Setup::default() }).await;
     let cluster_client = client(&cluster, "ABECDF");
     let fire = generate_dataset(cluster.dir(), "fire", "20200818", 6, 5);
-    add(&cluster_client, &fire, addition("fire", &[])).await.expect("the dataset is added");
+    add(&cluster_client, &fire, addition("fire", &[])).await.expect("the table is added");
     cluster.kill("A");
     check_rows(&cluster_client, "fire", &[&fire.oracle], "the Leader is gone").await;
     wait_until_led_by(&cluster, "B", "BCDEF").await;
@@ -198,7 +198,7 @@ async fn added_dataset_survives_loss_of_leader() {
     check_rows(&cluster_client, "fire", &[&fire.oracle, &later.oracle], "a replica node is gone").await;
 }
 
-/// A writer keeps replacing a dataset with one of two sets of rows. Each result must match exactly one of the sets.
+/// A writer keeps replacing a table with one of two sets of rows. Each result must match exactly one of the sets.
 #[tokio::test(flavor = "multi_thread")]
 async fn result_never_mixes_versions() {
     let cluster = Cluster::start(Setup { replicas: json!(2), ..Setup::default() }).await;
@@ -207,7 +207,7 @@ async fn result_never_mixes_versions() {
     let second_data = generate_dataset(cluster.dir(), "other", "20200818", 5, 8);
     let counts = [first_data.oracle.rows.len(), second_data.oracle.rows.len()];
     assert_ne!(counts[0], counts[1]);
-    add(&cluster_client, &first_data, addition("fire", &[])).await.expect("the dataset is added");
+    add(&cluster_client, &first_data, addition("fire", &[])).await.expect("the table is added");
     let mut counts_seen = BTreeSet::new();
     let mut completed = 0;
     let queries = async {
@@ -225,10 +225,9 @@ async fn result_never_mixes_versions() {
     };
     let writer = async {
         for dataset in [&second_data, &first_data].into_iter().cycle() {
-            let (outcome, _) =
-                add(&cluster.client(), dataset, DatasetAddition { replace: true, ..addition("fire", &[]) })
-                    .await
-                    .expect("the dataset is added");
+            let (outcome, _) = add(&cluster.client(), dataset, TableWrite { replace: true, ..addition("fire", &[]) })
+                .await
+                .expect("the table is added");
             assert_eq!(outcome.summary.days_replaced, 5);
         }
     };
@@ -246,20 +245,20 @@ async fn resumed_upload_skips_data_already_sent() {
     let fire = generate_dataset(cluster.dir(), "fire", "20200818", 10, 9);
     let cache = Cache::open(fire.root.join(".overlay")).expect("the cache can be opened");
     let entries = &cache.manifest().partitions;
-    let datasets = cluster_client.node().datasets().clone();
+    let tables = cluster_client.node().tables().clone();
     let send = async |day: usize, divisor: usize| {
         let replica = PartitionReplica::from_cache(&cache, &entries[day]).expect("the replica is readable");
         let file = replica.file()[..replica.file().len() / divisor].to_vec();
         let partition = replica.id();
         let manifest = Some(replica.header().to_bytes());
         let fragment = UploadFragment { partition, manifest, offset: 0, data: file.into(), team: None };
-        datasets.upload(fragment).await
+        tables.upload(fragment).await
     };
     for day in 0..9 {
         send(day, 1).await.expect("the upload is accepted");
     }
     send(9, 2).await.expect("half of the partition is accepted");
-    let (_, sent) = add(&cluster_client, &fire, addition("fire", &[])).await.expect("the dataset is added");
+    let (_, sent) = add(&cluster_client, &fire, addition("fire", &[])).await.expect("the table is added");
     let sent_bytes = sent.bytes.load(Ordering::Relaxed);
     let total_bytes = entries.iter().map(|entry| entry.file_bytes).sum::<u64>();
     println!("of {total_bytes} bytes, 95% of which were already uploaded, {sent_bytes} were sent");
@@ -273,24 +272,24 @@ async fn resumed_upload_skips_data_already_sent() {
     let mismatched =
         UploadFragment { partition: existing_id, manifest, offset: 0, data: Default::default(), team: None };
     assert_eq!(
-        datasets.upload(mismatched.clone()).await.err().map(|failure| failure.reason_code()),
+        tables.upload(mismatched.clone()).await.err().map(|failure| failure.reason_code()),
         None,
         "the partition already exists"
     );
     let unknown_id = overlay_core::PartitionId { digest: 7, ..existing_id };
-    let rejected = datasets
+    let rejected = tables
         .upload(UploadFragment { partition: unknown_id, ..mismatched.clone() })
         .await
         .expect_err("the request is rejected");
     assert_eq!(rejected.reason_code(), "MALFORMED");
     let rejected =
-        datasets.upload(UploadFragment { manifest: Some(b"{}".to_vec()), partition: unknown_id, ..mismatched }).await;
+        tables.upload(UploadFragment { manifest: Some(b"{}".to_vec()), partition: unknown_id, ..mismatched }).await;
     assert_eq!(rejected.expect_err("the request is rejected").reason_code(), "MALFORMED");
-    let missing = DatasetAddition { partitions: vec![unknown_id], ..addition("other", &[]) };
-    assert_eq!(datasets.add(&missing).await.expect_err("the partition was never uploaded").reason_code(), "NO_COPY");
+    let missing = TableWrite { partitions: vec![unknown_id], ..addition("other", &[]) };
+    assert_eq!(tables.add(&missing).await.expect_err("the partition was never uploaded").reason_code(), "NO_COPY");
 }
 
-/// During a network split, each side has its own Leader and adds partitions to the same dataset. Nothing is lost, and
+/// During a network split, each side has its own Leader and adds partitions to the same table. Nothing is lost, and
 /// only a row that differs needs an operator.
 #[tokio::test(flavor = "multi_thread")]
 async fn conflicting_writes_across_split_are_kept_until_resolved() {
@@ -310,7 +309,7 @@ async fn conflicting_writes_across_split_are_kept_until_resolved() {
     add(&cluster.client_of("E"), &east, addition("fire", &[]))
         .await
         .expect("E accepts the write as Leader of its side");
-    // Both sides also write one day of another dataset, and disagree about some of its rows.
+    // Both sides also write one day of another table, and disagree about some of its rows.
     let ours = generate_dataset(cluster.dir(), "ours", "20200812", 1, 14);
     let theirs = cluster.dir().join("theirs");
     let read_csv = |root: &Path| {
@@ -324,9 +323,9 @@ async fn conflicting_writes_across_split_are_kept_until_resolved() {
         .expect("the write succeeds");
     ingest(&theirs, TEST_LAYOUT);
     let theirs = GeneratedDataset { oracle: Oracle::read(&theirs), root: theirs };
-    add(&cluster.client_of("C"), &ours, addition("smoke", &[])).await.expect("the dataset is added");
-    let on_pink = DatasetAddition { team: Some("pink".into()), ..addition("smoke", &[]) };
-    add(&cluster.client_of("E"), &theirs, on_pink).await.expect("the dataset is added");
+    add(&cluster.client_of("C"), &ours, addition("smoke", &[])).await.expect("the table is added");
+    let on_pink = TableWrite { team: Some("pink".into()), ..addition("smoke", &[]) };
+    add(&cluster.client_of("E"), &theirs, on_pink).await.expect("the table is added");
     cluster.start_node(&"B".into()).await;
     cluster.start_node(&"A".into()).await;
     wait_until_led_by(&cluster, "A", "ABCDEF").await;
@@ -339,7 +338,7 @@ async fn conflicting_writes_across_split_are_kept_until_resolved() {
     })
     .await;
     let rejected = add(&cluster_client, &west, addition("smoke", &[])).await.expect_err("the conflict is unresolved");
-    assert_eq!(rejected.reason_code(), "DATASET_CONFLICT");
+    assert_eq!(rejected.reason_code(), "TABLE_CONFLICT");
     assert_eq!(cluster_client.metrics(Duration::from_secs(5)).await.unwrap().tables_in_conflict, 1);
     check_rows(&cluster_client, "smoke@C", &[&ours.oracle], "one side").await;
     check_rows(&cluster_client, "smoke@E", &[&theirs.oracle], "the other").await;
@@ -348,12 +347,9 @@ async fn conflicting_writes_across_split_are_kept_until_resolved() {
     assert!(failure.message.contains("smoke@"), "{failure:?}");
     check_rows(&cluster_client, "fire", &[&west.oracle, &east.oracle], "both").await;
 
-    let resolve = |keep: Option<&str>| DatasetEdit::Resolve { keep: keep.map(str::to_owned), replace: false };
+    let resolve = |keep: Option<&str>| TableEdit::Resolve { keep: keep.map(str::to_owned), replace: false };
     let rejected = edit(&cluster_client, "smoke", resolve(None)).await.expect_err("one row differs");
-    assert_eq!(
-        (rejected.reason_code(), rejected.dates.as_slice()),
-        ("DATASET_CONFLICT", &["2020-08-12".to_owned()][..])
-    );
+    assert_eq!((rejected.reason_code(), rejected.dates.as_slice()), ("TABLE_CONFLICT", &["2020-08-12".to_owned()][..]));
     edit(&cluster_client, "smoke", resolve(Some("E"))).await.expect("keeping E's side resolves the conflict");
     let merged = collect_result(&cluster_client, sql("SELECT count(*), min(latitude) FROM smoke"))
         .await
@@ -367,7 +363,7 @@ async fn write_gets_all_its_replicas_while_a_member_is_down() {
     let mut cluster = Cluster::start(Setup { replicas: json!(2), ..Setup::default() }).await;
     let fire = generate_dataset(cluster.dir(), "fire", "20200901", 8, 15);
     cluster.kill("F");
-    let (outcome, _) = add(&cluster.client(), &fire, addition("fire", &[])).await.expect("the dataset is added");
+    let (outcome, _) = add(&cluster.client(), &fire, addition("fire", &[])).await.expect("the table is added");
     assert_eq!((outcome.replicas, outcome.nodes_notified), (2, 5));
 }
 
@@ -378,21 +374,21 @@ async fn retry_at_the_next_leader_returns_the_original_outcome() {
     let cluster_client = client(&cluster, "ABECDF");
     let fire = generate_dataset(cluster.dir(), "fire", "20200818", 2, 13);
     let original_addition = addition("fire", &[]);
-    let rename = DatasetEdit::Rename("smoke".into());
+    let rename = TableEdit::Rename("smoke".into());
     let [rename_id, remove_id] = [(); 2].map(|()| new_change_id().expect("a change id can be generated"));
-    let (first, _) = add(&cluster_client, &fire, original_addition.clone()).await.expect("the dataset is added");
-    cluster_client.edit_dataset("fire", &rename, rename_id).await.expect("the dataset is renamed");
-    cluster_client.edit_dataset("smoke", &DatasetEdit::Remove, remove_id).await.expect("the dataset is removed");
-    add(&cluster_client, &fire, addition("smoke", &[])).await.expect("the dataset is created again");
+    let (first, _) = add(&cluster_client, &fire, original_addition.clone()).await.expect("the table is added");
+    cluster_client.edit_table("fire", &rename, rename_id).await.expect("the table is renamed");
+    cluster_client.edit_table("smoke", &TableEdit::Remove, remove_id).await.expect("the table is removed");
+    add(&cluster_client, &fire, addition("smoke", &[])).await.expect("the table is created again");
     cluster.kill("A");
 
     assert_eq!(
         add(&cluster_client, &fire, original_addition).await.expect("the next Leader recognizes the retry").0.summary,
         first.summary
     );
-    cluster_client.edit_dataset("fire", &rename, rename_id).await.expect("the next Leader recognizes the retry");
+    cluster_client.edit_table("fire", &rename, rename_id).await.expect("the next Leader recognizes the retry");
     cluster_client
-        .edit_dataset("smoke", &DatasetEdit::Remove, remove_id)
+        .edit_table("smoke", &TableEdit::Remove, remove_id)
         .await
         .expect("the next Leader recognizes the retry");
     let names: Vec<String> = list(&cluster_client).await.into_iter().map(|(name, _)| name).collect();
@@ -405,7 +401,7 @@ async fn exported_files_are_byte_identical() {
     let cluster = Cluster::start(Setup::default()).await;
     let cluster_client = cluster.client();
     let fire = generate_dataset(cluster.dir(), "fire", "20200818", 3, 12);
-    add(&cluster_client, &fire, addition("fire", &[])).await.expect("the dataset is added");
+    add(&cluster_client, &fire, addition("fire", &[])).await.expect("the table is added");
     let cache = Cache::open(fire.root.join(".overlay")).expect("the cache can be opened");
     for entry in &cache.manifest().partitions {
         let replica = cluster_client.download_partition(&entry.id).await.expect("the replica is readable");
@@ -429,7 +425,7 @@ async fn host_cache_never_returns_stale_version() {
     let [acknowledged, completed, hits] = [0; 3].map(AtomicUsize::new);
     let add_day = async |day: usize| {
         let day_data = generate_dataset(cluster.dir(), &format!("day {day}"), &format!("202008{}", 15 + day), 1, 7);
-        add(&client, &day_data, addition("fire", &[])).await.expect("the dataset is added");
+        add(&client, &day_data, addition("fire", &[])).await.expect("the table is added");
         acknowledged.fetch_add(day_data.oracle.rows.len(), Ordering::SeqCst);
     };
     add_day(0).await;

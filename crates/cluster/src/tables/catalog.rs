@@ -2,7 +2,7 @@
 //!
 //! An entry *includes* a change if the change is in its version vector.
 //!
-//! Invariant: no entry of a dataset includes another. A dataset has several entries only after concurrent changes.
+//! Invariant: no entry of a table includes another. A table has several entries only after concurrent changes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -11,35 +11,35 @@ use overlay_core::{NodeId, PartitionId};
 use serde::Deserialize;
 use xxhash_rust::xxh3::Xxh3;
 
-use super::entry::{ChangeId, DatasetEntry, DatasetVersion, Origin, Receipt};
+use super::entry::{ChangeId, Origin, Receipt, TableEntry, TableVersion};
 use super::patch::EntryPatch;
 use super::version_vector::{Stamp, VersionVector, WriterId};
 
 /// The maximum number of tombstones. Beyond it, the oldest is dropped, and a node that has been offline since that
-/// removal would restore the dataset.
+/// removal would restore the table.
 pub(super) const TOMBSTONES_MAX: usize = 10_000;
 /// The maximum size of the patches in one message to a neighbor, in bytes. The rest follow in the next message.
 const EXCHANGED_BYTES_MAX: usize = 8 << 20;
 
-/// All datasets added at run time, by name. Clones share their entries.
+/// All imported tables, by name. Clones share their entries.
 #[derive(Debug, Clone, Default)]
-pub struct DatasetCatalog {
+pub struct TableCatalog {
     /// Committed entries, sorted by node and stamp.
-    entries: BTreeMap<String, Vec<Arc<DatasetEntry>>>,
-    /// The previous entry of each dataset. It is kept as a patch base for neighbors that are one change behind.
-    replaced: BTreeMap<String, Arc<DatasetEntry>>,
+    entries: BTreeMap<String, Vec<Arc<TableEntry>>>,
+    /// The previous entry of each table. It is kept as a patch base for neighbors that are one change behind.
+    replaced: BTreeMap<String, Arc<TableEntry>>,
     /// The uncommitted change that [`crate::consensus`] has accepted, if any. It is invisible to queries.
     proposal: Option<Proposal>,
 }
 
-/// A change that is not committed yet: the new entry of each dataset that it affects. Never empty.
+/// A change that is not committed yet: the new entry of each table that it affects. Never empty.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Proposal(pub(super) Vec<(String, Arc<DatasetEntry>)>);
+pub struct Proposal(pub(super) Vec<(String, Arc<TableEntry>)>);
 
 /// A summary of a catalog replica, from which a neighbor determines the entries to send.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct CatalogSummary {
-    /// The stamps of each dataset's entries.
+    /// The stamps of each table's entries.
     pub stamps: BTreeMap<String, Vec<Stamp>>,
 }
 
@@ -50,37 +50,37 @@ impl Proposal {
     }
 }
 
-impl DatasetCatalog {
-    /// Returns each dataset with its committed entries, including tombstones.
-    pub fn iter(&self) -> impl Iterator<Item = (&str, &[Arc<DatasetEntry>])> {
+impl TableCatalog {
+    /// Returns each table with its committed entries, including tombstones.
+    pub fn iter(&self) -> impl Iterator<Item = (&str, &[Arc<TableEntry>])> {
         self.entries.iter().map(|(name, entries)| (name.as_str(), entries.as_slice()))
     }
 
-    /// Returns the committed entries of a dataset, including tombstones.
-    pub fn entries(&self, name: &str) -> &[Arc<DatasetEntry>] {
+    /// Returns the committed entries of a table, including tombstones.
+    pub fn entries(&self, name: &str) -> &[Arc<TableEntry>] {
         self.entries.get(name).map_or(&[], Vec::as_slice)
     }
 
-    /// Returns whether the configured dataset of this name was written to or removed; see [`Origin::Adopted`].
+    /// Returns whether the configured table of this name was written to or removed; see [`Origin::Adopted`].
     pub fn is_adopted(&self, name: &str) -> bool {
         self.entries(name).iter().any(|entry| entry.origin == Origin::Adopted)
     }
 
-    /// Returns the datasets that exist. A dataset in conflict appears once for each side.
-    pub fn existing_datasets(&self) -> Vec<(&str, &DatasetEntry)> {
-        let mut datasets = Vec::new();
+    /// Returns the tables that exist. A table in conflict appears once for each side.
+    pub fn existing_tables(&self) -> Vec<(&str, &TableEntry)> {
+        let mut tables = Vec::new();
         for (name, entries) in self.iter().filter(|(_, entries)| !is_removed(entries)) {
             match effective_entry(entries) {
-                Some(entry) => datasets.push((name, entry)),
-                None => datasets.extend(entries.iter().map(|entry| (name, &**entry))),
+                Some(entry) => tables.push((name, entry)),
+                None => tables.extend(entries.iter().map(|entry| (name, &**entry))),
             }
         }
-        datasets
+        tables
     }
 
     /// Returns the tables that can be queried: `name` for a current version, `name@2` for an older one, and
     /// `name@SIDE` for each side of a conflict (see [`side_names`]).
-    pub fn tables(&self) -> Vec<(String, &DatasetVersion)> {
+    pub fn tables(&self) -> Vec<(String, &TableVersion)> {
         let mut tables = Vec::new();
         for (name, entries) in self.iter() {
             if let Some(entry) = effective_entry(entries) {
@@ -141,7 +141,7 @@ impl DatasetCatalog {
     }
 
     /// Returns the catalog with `proposal` committed.
-    pub fn with_committed(&self, proposal: &Proposal) -> DatasetCatalog {
+    pub fn with_committed(&self, proposal: &Proposal) -> TableCatalog {
         let mut next = self.clone();
         for (name, entry) in &proposal.0 {
             next.merge(name, Arc::clone(entry));
@@ -156,7 +156,7 @@ impl DatasetCatalog {
 
     /// Returns whether `proposal` can still be committed without a conflict.
     pub fn is_committable(&self, proposal: &Proposal) -> bool {
-        let is_compatible = |(name, entry): &(String, Arc<DatasetEntry>)| {
+        let is_compatible = |(name, entry): &(String, Arc<TableEntry>)| {
             self.includes(name, &entry.stamp)
                 || self.entries(name).iter().all(|committed| entry.clock.includes(&committed.stamp))
         };
@@ -168,7 +168,7 @@ impl DatasetCatalog {
     }
 
     /// Adds a committed entry, which replaces the entries that it includes. Returns whether it was new.
-    pub(super) fn merge(&mut self, name: &str, entry: Arc<DatasetEntry>) -> bool {
+    pub(super) fn merge(&mut self, name: &str, entry: Arc<TableEntry>) -> bool {
         if self.includes(name, &entry.stamp) {
             return false;
         }
@@ -204,7 +204,7 @@ impl DatasetCatalog {
 
     /// Returns the summary of this replica.
     pub fn summary(&self) -> CatalogSummary {
-        let stamps = |entries: &[Arc<DatasetEntry>]| entries.iter().map(|entry| entry.stamp.clone()).collect();
+        let stamps = |entries: &[Arc<TableEntry>]| entries.iter().map(|entry| entry.stamp.clone()).collect();
         CatalogSummary { stamps: self.iter().map(|(name, entries)| (name.to_owned(), stamps(entries))).collect() }
     }
 
@@ -218,7 +218,7 @@ impl DatasetCatalog {
         };
         // If the neighbor has a later entry that is unknown here, that entry may already include `entry`. Send nothing
         // until the neighbor's entry has arrived.
-        let is_missing = |name: &str, entry: &DatasetEntry| {
+        let is_missing = |name: &str, entry: &TableEntry| {
             let may_include = |stamp: &Stamp| {
                 *stamp == entry.stamp || (stamp.counter > entry.stamp.counter && !self.includes(name, stamp))
             };
@@ -236,10 +236,10 @@ impl DatasetCatalog {
     }
 
     /// Returns patches for all committed entries that `earlier`, a previous state of this replica, does not have.
-    pub fn patches_since(&self, earlier: &DatasetCatalog) -> Vec<EntryPatch> {
+    pub fn patches_since(&self, earlier: &TableCatalog) -> Vec<EntryPatch> {
         let all_entries = self.iter().flat_map(|(name, entries)| entries.iter().map(move |entry| (name, entry)));
-        let patch = |(name, entry): (&str, &Arc<DatasetEntry>)| {
-            // Use a base only if the dataset has a single entry. With several entries, applying the first patch could
+        let patch = |(name, entry): (&str, &Arc<TableEntry>)| {
+            // Use a base only if the table has a single entry. With several entries, applying the first patch could
             // remove the base that the next one needs.
             let base = earlier.entries(name).iter().find(|base| entry.clock.includes(&base.stamp));
             EntryPatch::new(name, entry, base.filter(|_| self.entries(name).len() == 1).map(Arc::as_ref))
@@ -247,17 +247,17 @@ impl DatasetCatalog {
         all_entries.filter(|(name, entry)| !earlier.includes(name, &entry.stamp)).map(patch).collect()
     }
 
-    fn patch(&self, name: &str, entry: &DatasetEntry, peer_summary: &CatalogSummary) -> EntryPatch {
+    fn patch(&self, name: &str, entry: &TableEntry, peer_summary: &CatalogSummary) -> EntryPatch {
         let stamps = peer_summary.stamps.get(name).into_iter().flatten();
         let base = stamps.filter(|stamp| entry.clock.includes(stamp)).find_map(|stamp| self.find(name, stamp));
         EntryPatch::new(name, entry, base)
     }
 
-    fn find(&self, name: &str, stamp: &Stamp) -> Option<&DatasetEntry> {
+    fn find(&self, name: &str, stamp: &Stamp) -> Option<&TableEntry> {
         self.entries(name).iter().chain(self.replaced.get(name)).map(Arc::as_ref).find(|entry| entry.stamp == *stamp)
     }
 
-    fn decode(&self, patch: &EntryPatch) -> Option<Arc<DatasetEntry>> {
+    fn decode(&self, patch: &EntryPatch) -> Option<Arc<TableEntry>> {
         patch.apply(patch.base.as_ref().and_then(|base| self.find(&patch.name, base))).map(Arc::new)
     }
 
@@ -268,7 +268,7 @@ impl DatasetCatalog {
             && self.decode(patch).is_some_and(|entry| self.merge(&patch.name, entry))
     }
 
-    /// Decodes the result of [`DatasetCatalog::proposal_for`]. Returns `None` if it is empty or malformed.
+    /// Decodes the result of [`TableCatalog::proposal_for`]. Returns `None` if it is empty or malformed.
     pub fn decode_proposal(&self, patches: &[EntryPatch]) -> Option<Proposal> {
         let entries: Option<Vec<_>> =
             patches.iter().map(|patch| Some((patch.name.clone(), self.decode(patch)?))).collect();
@@ -276,16 +276,16 @@ impl DatasetCatalog {
     }
 
     /// Reads the catalog format of release 0.1.0, in which each node was one writer.
-    pub fn from_legacy(json: serde_json::Value) -> Result<DatasetCatalog, serde_json::Error> {
+    pub fn from_legacy(json: serde_json::Value) -> Result<TableCatalog, serde_json::Error> {
         #[derive(Deserialize)]
         struct LegacyEntry {
             clock: VersionVector,
             changed_by: NodeId,
             changed_at: u64,
             tags: BTreeSet<String>,
-            versions: Vec<DatasetVersion>,
+            versions: Vec<TableVersion>,
         }
-        let mut catalog = DatasetCatalog::default();
+        let mut catalog = TableCatalog::default();
         for (name, entries) in serde_json::from_value::<BTreeMap<String, Vec<LegacyEntry>>>(json)? {
             let clocks: Vec<VersionVector> = entries.iter().map(|entry| entry.clock.clone()).collect();
             for LegacyEntry { mut clock, changed_by, changed_at, tags, versions } in entries {
@@ -298,7 +298,7 @@ impl DatasetCatalog {
                     stamp.writer = WriterId::new(&changed_by, changed_at);
                     clock.extend([stamp.clone()]);
                 }
-                let entry = DatasetEntry {
+                let entry = TableEntry {
                     stamp,
                     clock,
                     changed_by,
@@ -323,22 +323,22 @@ impl DatasetCatalog {
 
 /// Names each side of a conflict after the node that wrote it. A node that was restored from a backup can have written
 /// several sides, which are then named `A`, `A.2` and so on.
-pub fn side_names<'a>(entries: impl IntoIterator<Item = &'a DatasetEntry>) -> Vec<String> {
+pub fn side_names<'a>(entries: impl IntoIterator<Item = &'a TableEntry>) -> Vec<String> {
     let mut counts: BTreeMap<&NodeId, u32> = BTreeMap::new();
-    let name = |entry: &'a DatasetEntry| match *counts.entry(&entry.changed_by).and_modify(|n| *n += 1).or_insert(1) {
+    let name = |entry: &'a TableEntry| match *counts.entry(&entry.changed_by).and_modify(|n| *n += 1).or_insert(1) {
         1 => entry.changed_by.to_string(),
         count => format!("{}.{count}", entry.changed_by),
     };
     entries.into_iter().map(name).collect()
 }
 
-/// Returns the entry that represents a dataset, or `None` if the dataset is unknown or in conflict. Concurrent changes
+/// Returns the entry that represents a table, or `None` if the table is unknown or in conflict. Concurrent changes
 /// with identical results are not a conflict.
-pub(super) fn effective_entry(entries: &[Arc<DatasetEntry>]) -> Option<&DatasetEntry> {
+pub(super) fn effective_entry(entries: &[Arc<TableEntry>]) -> Option<&TableEntry> {
     let latest = entries.iter().max_by_key(|entry| &entry.stamp)?;
     entries.iter().all(|entry| Arc::ptr_eq(entry, latest) || entry.has_same_content(latest)).then_some(latest)
 }
 
-pub(super) fn is_removed(entries: &[Arc<DatasetEntry>]) -> bool {
+pub(super) fn is_removed(entries: &[Arc<TableEntry>]) -> bool {
     entries.iter().all(|entry| entry.versions.is_empty())
 }

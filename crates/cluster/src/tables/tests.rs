@@ -7,28 +7,28 @@ use overlay_core::{Date, PartitionId, observations};
 use super::ancestry::{SUPERSEDED_MAX, common_ancestor};
 use super::catalog::TOMBSTONES_MAX;
 use super::entry::RECEIPTS_MAX;
-use super::writes::{DATASETS_MAX, PARTITIONS_MAX};
+use super::writes::{PARTITIONS_MAX, TABLES_MAX};
 use super::*;
 use crate::routing::KnownPartition;
 
 /// Returns a partition for the given day, where day 1 is 2020-08-01. The constant 18,474 is 2020-07-31 in days since
 /// 1970.
-fn day(day: i64, digest: u128) -> DatasetPartition {
+fn day(day: i64, digest: u128) -> TablePartition {
     let id = PartitionId { date: Date::from_unix_seconds((18_474 + day) * 86_400).unwrap(), digest };
     let metadata = KnownPartition {
         id,
-        dataset: Default::default(),
+        table_id: Default::default(),
         csv_bytes: 99,
         stats: Some(PartitionStats::from_row_count(10)),
     };
-    DatasetPartition { metadata, team: None, stamp: None }
+    TablePartition { metadata, team: None, stamp: None }
 }
 
 fn tags(names: &str) -> BTreeSet<String> {
     names.split_whitespace().map(str::to_owned).collect()
 }
 
-fn format_partitions<'a>(partitions: impl IntoIterator<Item = &'a DatasetPartition>) -> String {
+fn format_partitions<'a>(partitions: impl IntoIterator<Item = &'a TablePartition>) -> String {
     let labels = partitions
         .into_iter()
         .map(|partition| format!("{}:{}", partition.metadata.id.date.ymd().2, partition.metadata.id.digest));
@@ -38,7 +38,7 @@ fn format_partitions<'a>(partitions: impl IntoIterator<Item = &'a DatasetPartiti
 /// A process with its replica of the catalog and its journal.
 #[derive(Clone)]
 struct Replica {
-    catalog: DatasetCatalog,
+    catalog: TableCatalog,
     journal: Vec<EntryPatch>,
     author: Author,
 }
@@ -47,13 +47,13 @@ impl Replica {
     fn new(node: &str) -> Replica {
         let change = ChangeId(u64::from(node.as_bytes()[0] - b'A') << 16);
         let author = Author { node: node.into(), writer: node.into(), change, unix_ms: 0 };
-        Replica { catalog: DatasetCatalog::default(), journal: Vec::new(), author }
+        Replica { catalog: TableCatalog::default(), journal: Vec::new(), author }
     }
 
     /// Starts a process on `node` from a copy of this replica's journal.
     fn restarted(&self, node: &str, process: u64) -> Replica {
         let journal: Vec<EntryPatch> = serde_json::from_str(&serde_json::to_string(&self.journal).unwrap()).unwrap();
-        let mut catalog = DatasetCatalog::default();
+        let mut catalog = TableCatalog::default();
         assert!(journal.iter().all(|patch| catalog.merge_patch(patch)));
         assert!(catalog.iter().map(stamps).eq(self.catalog.iter().map(stamps)));
         let node = node.into();
@@ -61,21 +61,21 @@ impl Replica {
         Replica { catalog, journal, author: Author { writer: WriterId::new(&node, process), node, change, unix_ms: 0 } }
     }
 
-    fn replace_catalog(&mut self, next: DatasetCatalog) {
+    fn replace_catalog(&mut self, next: TableCatalog) {
         self.journal.extend(next.patches_since(&self.catalog));
         self.catalog = next;
     }
 
     fn commit(
         &mut self,
-        write: impl FnOnce(&DatasetCatalog, &Author) -> Result<Proposal, DatasetError>,
-    ) -> Result<ChangeSummary, DatasetError> {
+        write: impl FnOnce(&TableCatalog, &Author) -> Result<Proposal, TableError>,
+    ) -> Result<ChangeSummary, TableError> {
         self.author.change.0 += 1;
         self.replace_catalog(self.catalog.with_committed(&write(&self.catalog, &self.author)?));
         Ok(self.catalog.receipt(self.author.change).unwrap().summary.clone())
     }
 
-    fn add(&mut self, name: &str, partitions: Vec<DatasetPartition>) -> Result<ChangeSummary, DatasetError> {
+    fn add(&mut self, name: &str, partitions: Vec<TablePartition>) -> Result<ChangeSummary, TableError> {
         self.commit(|catalog, author| catalog.add(name, addition(partitions), author))
     }
 
@@ -99,7 +99,7 @@ impl Replica {
 
     /// Returns all entries with their receipts sorted, because replicas can order the receipts differently after a
     /// conflict is resolved.
-    fn entries(&self) -> Vec<DatasetEntry> {
+    fn entries(&self) -> Vec<TableEntry> {
         let mut entries: Vec<_> = self.catalog.iter().flat_map(|(_, all)| all).map(|entry| (**entry).clone()).collect();
         entries.iter_mut().for_each(|entry| entry.receipts.sort_by_key(|receipt| receipt.change.0));
         entries
@@ -115,15 +115,15 @@ impl Replica {
     }
 }
 
-fn stamps<'a>((name, entries): (&'a str, &[std::sync::Arc<DatasetEntry>])) -> (&'a str, Vec<Stamp>) {
+fn stamps<'a>((name, entries): (&'a str, &[std::sync::Arc<TableEntry>])) -> (&'a str, Vec<Stamp>) {
     (name, entries.iter().map(|entry| entry.stamp.clone()).collect())
 }
 
-fn addition(partitions: Vec<DatasetPartition>) -> Addition {
+fn addition(partitions: Vec<TablePartition>) -> Addition {
     Addition { partitions, versions_kept: 2, ..Addition::new(observations::table()) }
 }
 
-/// Returns two replicas that share the dataset `fire` with two days.
+/// Returns two replicas that share the table `fire` with two days.
 fn replica_pair() -> (Replica, Replica) {
     let mut a = Replica::new("A");
     a.add("fire", vec![day(1, 1), day(2, 1)]).unwrap();
@@ -147,8 +147,8 @@ fn writes_create_versions_and_retain_the_previous_one() {
     a.commit(|catalog, author| catalog.rename("fire", "smoke", author)).unwrap();
     assert_eq!(a.tables(), "smoke [3:1] smoke@2 [1:1 2:2 3:1]");
     assert_eq!(a.catalog.get("smoke").unwrap().unwrap().tags, tags("west 2020"));
-    assert_eq!(a.catalog.rename("fire", "x", &a.author), Err(DatasetError::Unknown("fire".into())));
-    assert_eq!(a.catalog.conflict("smoke", None), Err(DatasetError::NoConflict("smoke".into())));
+    assert_eq!(a.catalog.rename("fire", "x", &a.author), Err(TableError::Unknown("fire".into())));
+    assert_eq!(a.catalog.conflict("smoke", None), Err(TableError::NoConflict("smoke".into())));
     a.commit(|catalog, author| catalog.remove("smoke", author)).unwrap();
     assert_eq!((a.tables(), a.catalog.iter().count()), (String::new(), 2), "both names have a tombstone");
 }
@@ -163,8 +163,8 @@ fn write_after_a_restore_conflicts_with_the_lost_history() {
     restored.add("fire", vec![day(5, 1)]).unwrap();
     d.sync(&mut restored);
     assert_eq!(d.tables(), "fire@A [1:1 2:1 3:1] fire@A.2 [1:1 2:1 4:1 5:1]");
-    assert_eq!(d.add("fire", vec![]), Err(DatasetError::Conflict { name: "fire".into(), sides: "A, A.2".into() }));
-    assert!(matches!(d.catalog.conflict("fire", Some("C")), Err(DatasetError::UnknownSide { .. })));
+    assert_eq!(d.add("fire", vec![]), Err(TableError::Conflict { name: "fire".into(), sides: "A, A.2".into() }));
+    assert!(matches!(d.catalog.conflict("fire", Some("C")), Err(TableError::UnknownSide { .. })));
 }
 
 #[test]
@@ -238,7 +238,7 @@ fn proposal_is_invisible_and_yields_to_a_committed_change() {
 }
 
 #[test]
-fn patch_size_does_not_depend_on_the_size_of_the_dataset() {
+fn patch_size_does_not_depend_on_the_size_of_the_table() {
     for versions_kept in [1, 2, 5] {
         let mut a = Replica::new("A");
         a.add("fire", (0..1100).map(|n| day(n, 1)).collect()).unwrap();
@@ -315,7 +315,7 @@ fn replicas_converge_on_latest_concurrent_changes() {
             assert_eq!(other.catalog.digest(), hub.catalog.digest(), "seed {seed}");
         }
         for name in ["fire", "smoke"] {
-            let changes = || histories.iter().filter(|((dataset, _), _)| *dataset == name);
+            let changes = || histories.iter().filter(|((table, _), _)| *table == name);
             let latest =
                 changes().map(|((_, stamp), _)| stamp).filter(|stamp| !changes().any(|(_, past)| past.contains(stamp)));
             let actual: BTreeSet<&Stamp> = hub.catalog.entries(name).iter().map(|entry| &entry.stamp).collect();
@@ -343,9 +343,9 @@ fn accepts_appends_at_the_partition_limit_and_rejects_growth() {
     let last = PARTITIONS_MAX as i64 - 1;
     a.add("fire", (0..=last).map(|n| day(n, 1)).collect()).unwrap();
     a.add("fire", vec![day(last, 2)]).unwrap();
-    assert!(matches!(a.add("fire", vec![day(last + 1, 1)]), Err(DatasetError::LimitExceeded(_))));
+    assert!(matches!(a.add("fire", vec![day(last + 1, 1)]), Err(TableError::LimitExceeded(_))));
     let third_version = Addition { versions_kept: 3, ..addition(vec![day(last, 3)]) };
-    assert!(matches!(a.catalog.add("fire", third_version, &a.author), Err(DatasetError::LimitExceeded(_))));
+    assert!(matches!(a.catalog.add("fire", third_version, &a.author), Err(TableError::LimitExceeded(_))));
     a.commit(|catalog, author| catalog.rename("fire", "smoke", author)).unwrap();
     assert_eq!(a.restarted("A", 1).tables(), a.tables());
 }
@@ -357,15 +357,15 @@ fn legacy_replica(count: usize, versions: serde_json::Value) -> Replica {
             "changed_by": "A", "changed_at": 7, "tags": [], "versions": versions }]);
         (format!("d{n}"), entry)
     };
-    let catalog = DatasetCatalog::from_legacy(serde_json::Value::Object((0..count).map(entry).collect())).unwrap();
+    let catalog = TableCatalog::from_legacy(serde_json::Value::Object((0..count).map(entry).collect())).unwrap();
     Replica { catalog, ..Replica::new("C") }
 }
 
 #[test]
-fn limits_datasets_and_drops_the_oldest_tombstone() {
+fn limits_tables_and_drops_the_oldest_tombstone() {
     let mut full =
-        legacy_replica(DATASETS_MAX, serde_json::json!([{ "number": 1, "made_at": 7, "partitions": [day(1, 1)] }]));
-    assert!(matches!(full.add("fire", vec![day(1, 1)]), Err(DatasetError::LimitExceeded(_))));
+        legacy_replica(TABLES_MAX, serde_json::json!([{ "number": 1, "made_at": 7, "partitions": [day(1, 1)] }]));
+    assert!(matches!(full.add("fire", vec![day(1, 1)]), Err(TableError::LimitExceeded(_))));
     assert_eq!(full.add("d0", vec![day(2, 1)]).unwrap().version, 2);
 
     let mut removed = legacy_replica(TOMBSTONES_MAX, serde_json::json!([]));
@@ -383,6 +383,6 @@ fn upgrade_retains_both_sides_of_a_conflict_by_one_node() {
     let before_wipe = serde_json::json!({ "A": 100, "B": 50 });
     let after_wipe = serde_json::json!({ "A": 300 });
     let json = serde_json::json!({ "fire": [entry(before_wipe, 1), entry(after_wipe, 2)] });
-    let upgraded = Replica { catalog: DatasetCatalog::from_legacy(json).unwrap(), ..Replica::new("A") };
+    let upgraded = Replica { catalog: TableCatalog::from_legacy(json).unwrap(), ..Replica::new("A") };
     assert_eq!(upgraded.tables(), "fire@A [1:1] fire@A.2 [1:2]");
 }
