@@ -100,7 +100,7 @@ class Permissions(ClientTest):
         self.assertTrue(first(self.grpc("Tables/DownloadPartition", self.writer, partition)[0], 1))
         self.assertRaisesRegex(grpc.RpcError, "PERMISSION_DENIED", self.grpc, "Tables/DownloadPartition", self.restricted, partition)
         addition = field(1, b"copy") + field(2, partition) + b"\x31" + b"changeid"
-        self.assertRaisesRegex(grpc.RpcError, "with this token", self.grpc, "Tables/AddPartitions", self.restricted, addition)
+        self.assertRaisesRegex(grpc.RpcError, "with this token", self.grpc, "Tables/WriteTable", self.restricted, addition)
         # Having the same rows is allowed.
         for arguments in [
             ["import", "readings.csv", "--table", "copy", "--key", "time,value"],

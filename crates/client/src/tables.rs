@@ -15,7 +15,7 @@ use overlay_core::api::reason::Reason;
 use overlay_core::{PartitionId, Team};
 use overlay_storage::{Cache, PartitionEntry, PartitionReplica, ReplicaManifest};
 use overlay_transport::node_connection::NodeConnection;
-use overlay_transport::services::{AddOutcome, TableEdit, TableWrite, UploadFragment};
+use overlay_transport::services::{TableEdit, TableWrite, UploadFragment, WriteOutcome};
 use overlay_transport::tables::TableConnection;
 use tokio::time::Instant;
 
@@ -48,7 +48,7 @@ pub fn new_change_id() -> Result<ChangeId, Failure> {
     Ok(ChangeId(random.max(1)))
 }
 
-/// Counts the data uploaded while adding a table.
+/// Counts the data uploaded for a write.
 #[derive(Debug, Default)]
 pub struct UploadCount {
     /// Partitions that the cluster did not have yet.
@@ -102,30 +102,30 @@ impl Client {
         Ok(entries.into_inner().unwrap_or_default())
     }
 
-    /// Uploads the partitions of `cache` that `addition` names, and creates the table or merges them into it.
+    /// Uploads the partitions of `cache` that `write` names, and creates the table or merges them into it.
     pub async fn write_table(
         &self,
         cache: &Arc<Cache>,
-        addition: TableWrite,
+        write: TableWrite,
         uploaded: &UploadCount,
-    ) -> Result<AddOutcome, Failure> {
-        self.write(|tables| upload_missing(tables, cache, &addition, uploaded), |tables| tables.add(&addition)).await
+    ) -> Result<WriteOutcome, Failure> {
+        self.write(|tables| upload_missing(tables, cache, &write, uploaded), |tables| tables.write(&write)).await
     }
 
     /// Like [`Client::write_table`], but calls `read` for each partition that the cluster lacks.
     pub async fn add_replicas<'a>(
         &'a self,
-        addition: &TableWrite,
+        write: &TableWrite,
         read: impl AsyncFn(PartitionId) -> Result<PartitionReplica, Failure>,
-    ) -> Result<AddOutcome, Failure> {
+    ) -> Result<WriteOutcome, Failure> {
         let read = &read;
         let upload = |tables: &'a TableConnection| async move {
-            for (id, received) in tables.offer(&addition.partitions).await? {
-                upload_replica(tables, read(id).await?, received, &addition.team, &UploadCount::default()).await?;
+            for (id, received) in tables.offer(&write.partitions).await? {
+                upload_replica(tables, read(id).await?, received, &write.team, &UploadCount::default()).await?;
             }
             Ok(())
         };
-        self.write(upload, |tables| tables.add(addition)).await
+        self.write(upload, |tables| tables.write(write)).await
     }
 
     /// Edits a table. Returns how many nodes have stored the change.
@@ -215,22 +215,22 @@ async fn list_if_writable(
     Ok(())
 }
 
-/// Uploads the partitions of `addition` that the cluster lacks.
+/// Uploads the partitions of `write` that the cluster lacks.
 async fn upload_missing(
     tables: &TableConnection,
     cache: &Arc<Cache>,
-    addition: &TableWrite,
+    write: &TableWrite,
     uploaded: &UploadCount,
 ) -> Result<(), Failure> {
     let entries = &cache.manifest().partitions;
     let file_bytes_max = entries.iter().map(|entry| entry.file_bytes).max().unwrap_or(0).max(1);
     let concurrency = (UPLOADING_BYTES_MAX / file_bytes_max).clamp(1, CONCURRENT_UPLOADS) as usize;
-    let missing = tables.offer(&addition.partitions).await?;
+    let missing = tables.offer(&write.partitions).await?;
     let missing = entries.iter().filter_map(|entry| Some((entry, *missing.get(&entry.id)?)));
     let remaining = missing.clone().map(|(entry, received)| entry.file_bytes.saturating_sub(received));
     let total = uploaded.bytes.load(Ordering::Relaxed) + remaining.sum::<u64>();
     uploaded.bytes_total.store(total, Ordering::Relaxed);
-    let team = if addition.billed_team.is_some() { &addition.billed_team } else { &addition.team };
+    let team = if write.billed_team.is_some() { &write.billed_team } else { &write.team };
     // Collected, because a stream over a borrowing closure is not provably `Send`.
     let uploads: Vec<_> =
         missing.map(|(entry, received)| upload_partition(tables, cache, entry, received, team, uploaded)).collect();

@@ -2,7 +2,7 @@
 //!
 //! Each frontend translates its protocol into [`ClientService`] calls and never bypasses that service, so admission,
 //! fairness, coverage and deadlines apply as for any other client. Rows are written through
-//! [`upload::UploadService`], and an operator's commands go to [`operator::OperatorService`]. The tickets that
+//! [`upload::ImportService`], and an operator's commands go to [`operator::OperatorService`]. The tickets that
 //! the Leader has issued are read through [`direct_read::DirectReadService`].
 //!
 //! - [`http`] serves curl, pandas, browsers and Prometheus.
@@ -30,16 +30,16 @@ pub mod upload;
 type Service = Arc<dyn ClientService>;
 type DirectReads = Arc<dyn direct_read::DirectReadService>;
 type Operator = Arc<dyn operator::OperatorService>;
-pub type Uploads = Arc<dyn upload::UploadService>;
+pub type Imports = Arc<dyn upload::ImportService>;
 
 /// Returns the HTTP routes.
-pub fn http_routes(clients: &Service, uploads: &Uploads, operator: Operator, uses_tls: bool) -> Router {
-    http::routes(Arc::clone(clients), Arc::clone(uploads), operator, uses_tls)
+pub fn http_routes(clients: &Service, imports: &Imports, operator: Operator, uses_tls: bool) -> Router {
+    http::routes(Arc::clone(clients), Arc::clone(imports), operator, uses_tls)
 }
 
 /// Returns the Flight SQL routes.
-pub fn grpc_routes(clients: &Service, uploads: &Uploads, direct_reads: DirectReads, uses_tls: bool) -> Router {
-    flight_sql::routes(Arc::clone(clients), Arc::clone(uploads), direct_reads, uses_tls)
+pub fn grpc_routes(clients: &Service, imports: &Imports, direct_reads: DirectReads, uses_tls: bool) -> Router {
+    flight_sql::routes(Arc::clone(clients), Arc::clone(imports), direct_reads, uses_tls)
 }
 
 /// Formats an access failure for the frontend that serves `path`. Returns `None` if no frontend does.

@@ -50,18 +50,18 @@ pub type UploadBody = BoxStream<'static, Result<Bytes, Failure>>;
 
 /// Writes uploads to tables.
 #[async_trait]
-pub trait UploadService: Send + Sync + 'static {
+pub trait ImportService: Send + Sync + 'static {
     /// Writes the rows of `body` as one change. Dropping the future cancels the write, unless it is being committed.
     /// The write has the permissions of `token`, or without one those of the cluster key.
     ///
     /// # Errors
     /// After any error except `OUTCOME_UNKNOWN`, nothing was changed.
-    async fn upload(
+    async fn import(
         &self,
         upload: Upload,
         body: UploadBody,
         token: Option<Credential>,
-    ) -> Result<UploadOutcome, Failure>;
+    ) -> Result<ImportOutcome, Failure>;
 }
 
 /// The destination and the options of an upload.
@@ -97,7 +97,7 @@ pub enum IfExists {
 
 /// The result of a successful upload.
 #[derive(Debug)]
-pub struct UploadOutcome {
+pub struct ImportOutcome {
     /// The version of the table after the write; `None` for a dry run.
     pub version: Option<u32>,
     pub written: RowCounts,

@@ -41,7 +41,7 @@ impl CatalogSnapshot {
         let mut names = expected.tables.clone();
         let mut versions = vec![None; names.len()];
         // A configured table that was written to or removed is hidden by clearing its name. It cannot be omitted,
-        // because the index distinguishes configured tables from added ones.
+        // because the index distinguishes configured tables from imported ones.
         for (name, manifest) in names.iter_mut().zip(&mut manifests).filter(|(name, _)| added.is_adopted(name)) {
             name.clear();
             manifest.unassigned_days = UnassignedDaySet::default();
@@ -61,7 +61,7 @@ impl CatalogSnapshot {
         }
         let replica_nodes = if added.is_empty() { Default::default() } else { stored.replica_nodes_by_partition() };
         for (name, version) in added {
-            // If a configured table has the same name, it takes precedence. The added one is hidden until it is
+            // If a configured table has the same name, it takes precedence. The imported one is hidden until it is
             // renamed.
             if names.contains(&name) {
                 continue;

@@ -40,7 +40,7 @@ pub struct ExpectedData {
     pub ranges: BTreeMap<Team, DateRange>,
     /// The names of the configured tables.
     pub tables: Vec<String>,
-    /// Whether the only configured table is a placeholder, which is hidden once a table has been added.
+    /// Whether the only configured table is a placeholder, which is hidden once a table has been imported.
     pub has_only_placeholder_dataset: bool,
     /// Members that joined later. They are not considered missing before their first report.
     pub joined_members: BTreeSet<NodeId>,

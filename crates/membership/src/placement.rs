@@ -246,7 +246,7 @@ impl Membership {
             is_on_every_member: entry.is_on_every_node,
             nodes_with_files: entry.source_nodes.clone(),
             is_fetchable: is_available(&state.announcements, &entry.partition.id),
-            added_at_runtime: entry.partition.table_id.get_in(&self.config.datasets).is_none(),
+            is_imported: entry.partition.table_id.get_in(&self.config.datasets).is_none(),
         });
         let partitions: Vec<PartitionToPlace> = partitions.collect();
         state.placer.record_inputs(key, &partitions, &state.announcements);

@@ -46,7 +46,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use super::data::garbage::GarbageCollector;
-use super::data::ingestion::Ingestion;
+use super::data::importer::Importer;
 use super::data::local_datasets::HostData;
 use super::data::placement_follower;
 use super::data::replicas::{ReplicaExchange, maintain_replicas, open_store, transfer_slots};
@@ -225,18 +225,18 @@ impl Node {
         let members = Arc::new(members);
         let merges = merge_concurrent_changes(Arc::clone(&tables));
         let retention = apply_retention(Arc::clone(&tables));
-        let ingestion: overlay_frontend::Uploads =
-            Arc::new(Ingestion::new(Arc::clone(&tables), Arc::clone(&environment.connector), key.clone()));
+        let importer: overlay_frontend::Imports =
+            Arc::new(Importer::new(Arc::clone(&tables), Arc::clone(&environment.connector), key.clone()));
         let departures = Arc::clone(&members.departures).resume_handovers();
         let clients = ClientServices { leader_only, any_node: Arc::new(any_node), tables, members };
         let http = match process.http_port {
             HttpPort::Off => Router::new(),
             HttpPort::Default | HttpPort::Fixed(_) => {
-                overlay_frontend::http_routes(&clients.any_node, &ingestion, Arc::clone(&operator) as _, tls.is_some())
+                overlay_frontend::http_routes(&clients.any_node, &importer, Arc::clone(&operator) as _, tls.is_some())
             }
         };
         let direct_reads = Arc::new(DirectReads::new(Arc::clone(&runner), dialer.clone()));
-        let frontends = overlay_frontend::grpc_routes(&clients.any_node, &ingestion, direct_reads, tls.is_some())
+        let frontends = overlay_frontend::grpc_routes(&clients.any_node, &importer, direct_reads, tls.is_some())
             .merge(http.clone());
         let routes = frontends.merge(mesh::routes(&runner.mesh));
         let access = Arc::new(AccessControl {

@@ -170,7 +170,7 @@ impl PartitionReplica {
     }
 
     /// Marks the replica as belonging to an imported table.
-    pub fn into_added(mut self) -> PartitionReplica {
+    pub fn into_imported(mut self) -> PartitionReplica {
         self.manifest.dataset = IMPORTED_DATASET_NAME.to_owned();
         self
     }

@@ -190,7 +190,7 @@ pub struct TableWrite {
 
 /// The outcome of a [`TableWrite`].
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct AddOutcome {
+pub struct WriteOutcome {
     pub summary: ChangeSummary,
     /// The minimum number of replicas of any added partition.
     pub replicas: u32,
@@ -358,7 +358,7 @@ pub trait TableService: Send + Sync + 'static {
     async fn upload(&self, fragment: UploadFragment, caller: &Principal) -> Result<u64, Failure>;
 
     /// Creates or extends a table from uploaded partitions, once all their replica nodes store them.
-    async fn add(&self, addition: TableWrite, caller: &Principal) -> Result<AddOutcome, Failure>;
+    async fn write(&self, write: TableWrite, caller: &Principal) -> Result<WriteOutcome, Failure>;
 
     /// Applies an edit and returns the number of nodes that have stored the change.
     async fn edit(&self, name: &str, edit: TableEdit, change: ChangeId, caller: &Principal) -> Result<u32, Failure>;

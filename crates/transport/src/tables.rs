@@ -21,7 +21,7 @@ use crate::convert::{Wire, list_to_wire};
 use crate::credential::Credential;
 use crate::grpc_status::{to_failure, to_status};
 use crate::principal::Principal;
-use crate::services::{AddOutcome, ReplicaStream, TableEdit, TableService, TableWrite, UploadFragment};
+use crate::services::{ReplicaStream, TableEdit, TableService, TableWrite, UploadFragment, WriteOutcome};
 use crate::wire::tables_client::TablesClient;
 use crate::wire::tables_server::{Tables, TablesServer};
 use crate::{MESSAGE_BYTES_MAX, WireStream, wire};
@@ -75,16 +75,16 @@ impl Tables for TableAdapter {
         Ok(Response::new(wire::PieceReply { received }))
     }
 
-    async fn add_partitions(
+    async fn write_table(
         &self,
         request: Request<wire::TableWriteRequest>,
     ) -> Result<Response<wire::TableWriteReply>, Status> {
         let principal = Principal::of(request.extensions()).clone();
-        let mut addition = TableWrite::from_wire(request.into_inner()).map_err(to_status)?;
-        addition.billed_team = principal.billed_team(addition.billed_team);
-        principal.check_table(&addition.name).map_err(to_status)?;
-        principal.audit(&format!("write to {}", addition.name));
-        Ok(Response::new(self.0.add(addition, &principal).await.map_err(to_status)?.into_wire()))
+        let mut write = TableWrite::from_wire(request.into_inner()).map_err(to_status)?;
+        write.billed_team = principal.billed_team(write.billed_team);
+        principal.check_table(&write.name).map_err(to_status)?;
+        principal.audit(&format!("write to {}", write.name));
+        Ok(Response::new(self.0.write(write, &principal).await.map_err(to_status)?.into_wire()))
     }
 
     async fn edit_table(
@@ -159,8 +159,8 @@ impl TableConnection {
     }
 
     /// Creates a table from the uploaded partitions, or adds them to an existing one.
-    pub async fn add(&self, addition: &TableWrite) -> Result<AddOutcome, Failure> {
-        let reply = self.client.clone().add_partitions(addition.clone().into_wire()).await.map_err(to_failure)?;
+    pub async fn write(&self, write: &TableWrite) -> Result<WriteOutcome, Failure> {
+        let reply = self.client.clone().write_table(write.clone().into_wire()).await.map_err(to_failure)?;
         Wire::from_wire(reply.into_inner())
     }
 

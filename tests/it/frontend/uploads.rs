@@ -13,7 +13,7 @@ use arrow_flight::{FlightData, FlightDescriptor};
 use futures::{Stream, StreamExt, future, stream};
 use overlay_client::tables::new_change_id;
 use overlay_frontend::upload::UPLOAD_BYTES_MAX;
-use overlay_node::data::ingestion::UPLOADS_MAX;
+use overlay_node::data::importer::UPLOADS_MAX;
 use overlay_transport::MESSAGE_BYTES_MAX;
 use overlay_transport::services::TableEdit;
 use prost::Message;

@@ -21,7 +21,7 @@ use tokio::time::sleep;
 use turmoil::net::TcpStream;
 
 use crate::support::cluster::ingest;
-use crate::writes::simulated_table::{DAYS, addition};
+use crate::writes::simulated_table::{DAYS, table_write};
 use crate::writes::simulation::{Write, WriteSimulation, run_for, template_cluster};
 
 /// Bytes that each node has sent to other nodes, by host.
@@ -102,8 +102,8 @@ fn append_to_a_large_table_costs_at_most_64_kib_per_node() {
     run_for(&mut sim, 2_000);
     sim.client("loader", async move {
         let cache = Arc::new(Cache::open(root.join(".overlay"))?);
-        let addition = addition("fire", &cache, ChangeId(1));
-        client.client(0).write_table(&cache, addition, &UploadCount::default()).await?;
+        let table_write = table_write("fire", &cache, ChangeId(1));
+        client.client(0).write_table(&cache, table_write, &UploadCount::default()).await?;
         while fs::read_dir(client.directory("a").join("uploads"))?.next().is_some() {
             sleep(Duration::from_secs(1)).await;
         }

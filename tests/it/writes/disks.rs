@@ -32,7 +32,7 @@ use serde_json::{Map, json};
 use tempfile::TempDir;
 use turmoil::Sim;
 
-use super::simulated_table::addition;
+use super::simulated_table::table_write;
 use super::simulation::run_for;
 use crate::membership::simulation::{PORT, SimulatedNetwork, environment, simulated_config};
 use crate::support::client::{collect_result, sql};
@@ -141,7 +141,7 @@ impl World {
         let rows = RecordBatch::try_new(Arc::clone(schema.arrow()), vec![Arc::new(values)]).unwrap();
         let dir = self.dir.path().join(format!("write{}", self.calls));
         let cache = write_cache(&dir, &schema, &rows, self.calls.into(), Layout::default());
-        let request = addition(table, &cache, ChangeId(self.calls + 1));
+        let request = table_write(table, &cache, ChangeId(self.calls + 1));
         self.call(async move |client| client.write_table(&cache, request, &UploadCount::default()).await.map(drop))
     }
 

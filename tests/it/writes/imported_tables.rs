@@ -1,5 +1,5 @@
-//! Tests tables that are added to a running cluster. They are queried, changed, exported and removed during queries
-//! and node failures, and changed on both sides of a split.
+//! Tests tables that are imported into a running cluster. They are queried, changed, exported and removed during
+//! queries and node failures, and changed on both sides of a split.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -14,7 +14,7 @@ use overlay_core::api::failure::Failure;
 use overlay_ingest::Dataset;
 use overlay_ingest::airnow::generate::{GenerateOptions, generate};
 use overlay_storage::{Cache, PartitionReplica};
-use overlay_transport::services::{AddOutcome, TableEdit, TableWrite, UploadFragment};
+use overlay_transport::services::{TableEdit, TableWrite, UploadFragment, WriteOutcome};
 use serde_json::json;
 
 use crate::membership::succession::{client, wait_until_led_by};
@@ -42,7 +42,7 @@ fn generate_dataset(dir: &Path, name: &str, from: &str, days: u32, seed: u64) ->
     GeneratedDataset { root, oracle }
 }
 
-fn addition(name: &str, tags: &[&str]) -> TableWrite {
+fn table_write(name: &str, tags: &[&str]) -> TableWrite {
     let tags = tags.iter().map(|tag| (*tag).to_owned()).collect();
     TableWrite {
         name: name.to_owned(),
@@ -63,13 +63,13 @@ fn addition(name: &str, tags: &[&str]) -> TableWrite {
 async fn add(
     client: &Client,
     dataset: &GeneratedDataset,
-    addition: TableWrite,
-) -> Result<(AddOutcome, UploadCount), Failure> {
+    table_write: TableWrite,
+) -> Result<(WriteOutcome, UploadCount), Failure> {
     let cache = Arc::new(Cache::open(dataset.root.join(".overlay")).expect("the cache can be opened"));
     let partitions = cache.manifest().partitions.iter().map(|entry| entry.id).collect();
     let upload_count = UploadCount::default();
-    let addition = TableWrite { partitions, ..addition };
-    client.write_table(&cache, addition, &upload_count).await.map(|outcome| (outcome, upload_count))
+    let table_write = TableWrite { partitions, ..table_write };
+    client.write_table(&cache, table_write, &upload_count).await.map(|outcome| (outcome, upload_count))
 }
 
 async fn edit(client: &Client, name: &str, edit: TableEdit) -> Result<u32, Failure> {
@@ -101,16 +101,17 @@ async fn imports_changes_and_removes_table_in_running_cluster() {
     let cluster_client = client(&cluster, "ABECDF");
     // The added days lie before, within and after the teams' date ranges.
     let first = generate_dataset(cluster.dir(), "first", "20200808", 4, 3);
-    let (outcome, sent) = add(&cluster_client, &first, addition("fire", &["smoke"])).await.expect("the table is added");
+    let (outcome, sent) =
+        add(&cluster_client, &first, table_write("fire", &["smoke"])).await.expect("the table is imported");
     assert_eq!((outcome.summary.days_added, outcome.summary.version, outcome.nodes_notified), (4, 1, 6));
     assert!(outcome.replicas == 2 && sent.partitions.load(Ordering::Relaxed) == 4, "{outcome:?}");
     check_rows(&cluster_client, "fire", &[&first.oracle], "immediately after adding").await;
 
     let (outcome, sent) =
-        add(&cluster_client, &first, addition("fire", &["smoke"])).await.expect("repeating the addition succeeds");
+        add(&cluster_client, &first, table_write("fire", &["smoke"])).await.expect("repeating the write succeeds");
     assert!(outcome.summary.is_unchanged() && sent.bytes.load(Ordering::Relaxed) == 0, "{outcome:?}");
     let second = generate_dataset(cluster.dir(), "more", "20200920", 8, 4);
-    let (outcome, _) = add(&cluster_client, &second, addition("fire", &[])).await.expect("the table is added");
+    let (outcome, _) = add(&cluster_client, &second, table_write("fire", &[])).await.expect("the table is imported");
     assert_eq!((outcome.summary.days, outcome.summary.version), (12, 2));
     check_rows(&cluster_client, "fire", &[&first.oracle, &second.oracle], "with more days").await;
     check_rows(&cluster_client, "fire@1", &[&first.oracle], "the version before").await;
@@ -128,7 +129,7 @@ async fn imports_changes_and_removes_table_in_running_cluster() {
         [total_rows.to_string()]
     );
     let (outcome, _) =
-        add(&cluster_client, &second, TableWrite { replace: true, ..addition("fire", &[]) }).await.unwrap();
+        add(&cluster_client, &second, TableWrite { replace: true, ..table_write("fire", &[]) }).await.unwrap();
     assert_eq!((outcome.summary.days_removed, outcome.summary.days, outcome.summary.version), (4, 8, 3));
     check_rows(&cluster_client, "fire", &[&second.oracle], "only the days of the new directory").await;
 
@@ -146,7 +147,7 @@ async fn imports_changes_and_removes_table_in_running_cluster() {
         assert_eq!((entries.len(), entries[0].0.as_str(), &entries[0].1.tags), (1, "smoke", &tags("west")));
     }
     for (name, pattern) in [("Fire!", "expected a lower-case letter"), ("select@2", "expected a lower-case letter")] {
-        let rejected = add(&cluster_client, &first, addition(name, &[])).await.expect_err("the request is rejected");
+        let rejected = add(&cluster_client, &first, table_write(name, &[])).await.expect_err("the request is rejected");
         assert!(
             rejected.reason_code() == "INVALID_TABLE_REQUEST" && rejected.message.contains(pattern),
             "{rejected:?}"
@@ -182,12 +183,12 @@ async fn imported_table_survives_loss_of_leader() {
     let mut cluster = Cluster::start(Setup { replicas: json!(2), ..Setup::default() }).await;
     let cluster_client = client(&cluster, "ABECDF");
     let fire = generate_dataset(cluster.dir(), "fire", "20200818", 6, 5);
-    add(&cluster_client, &fire, addition("fire", &[])).await.expect("the table is added");
+    add(&cluster_client, &fire, table_write("fire", &[])).await.expect("the table is imported");
     cluster.kill("A");
     check_rows(&cluster_client, "fire", &[&fire.oracle], "the Leader is gone").await;
     wait_until_led_by(&cluster, "B", "BCDEF").await;
     let later = generate_dataset(cluster.dir(), "later", "20200828", 2, 6);
-    add(&cluster_client, &later, addition("fire", &[])).await.expect("the next Leader accepts writes");
+    add(&cluster_client, &later, table_write("fire", &[])).await.expect("the next Leader accepts writes");
     // The original Leader learns of the write when it returns.
     cluster.start_node(&"A".into()).await;
     wait_until_led_by(&cluster, "A", "ABCDEF").await;
@@ -207,7 +208,7 @@ async fn result_never_mixes_versions() {
     let second_data = generate_dataset(cluster.dir(), "other", "20200818", 5, 8);
     let counts = [first_data.oracle.rows.len(), second_data.oracle.rows.len()];
     assert_ne!(counts[0], counts[1]);
-    add(&cluster_client, &first_data, addition("fire", &[])).await.expect("the table is added");
+    add(&cluster_client, &first_data, table_write("fire", &[])).await.expect("the table is imported");
     let mut counts_seen = BTreeSet::new();
     let mut completed = 0;
     let queries = async {
@@ -225,9 +226,10 @@ async fn result_never_mixes_versions() {
     };
     let writer = async {
         for dataset in [&second_data, &first_data].into_iter().cycle() {
-            let (outcome, _) = add(&cluster.client(), dataset, TableWrite { replace: true, ..addition("fire", &[]) })
-                .await
-                .expect("the table is added");
+            let (outcome, _) =
+                add(&cluster.client(), dataset, TableWrite { replace: true, ..table_write("fire", &[]) })
+                    .await
+                    .expect("the table is imported");
             assert_eq!(outcome.summary.days_replaced, 5);
         }
     };
@@ -258,7 +260,7 @@ async fn resumed_upload_skips_data_already_sent() {
         send(day, 1).await.expect("the upload is accepted");
     }
     send(9, 2).await.expect("half of the partition is accepted");
-    let (_, sent) = add(&cluster_client, &fire, addition("fire", &[])).await.expect("the table is added");
+    let (_, sent) = add(&cluster_client, &fire, table_write("fire", &[])).await.expect("the table is imported");
     let sent_bytes = sent.bytes.load(Ordering::Relaxed);
     let total_bytes = entries.iter().map(|entry| entry.file_bytes).sum::<u64>();
     println!("of {total_bytes} bytes, 95% of which were already uploaded, {sent_bytes} were sent");
@@ -285,8 +287,8 @@ async fn resumed_upload_skips_data_already_sent() {
     let rejected =
         tables.upload(UploadFragment { manifest: Some(b"{}".to_vec()), partition: unknown_id, ..mismatched }).await;
     assert_eq!(rejected.expect_err("the request is rejected").reason_code(), "MALFORMED");
-    let missing = TableWrite { partitions: vec![unknown_id], ..addition("other", &[]) };
-    assert_eq!(tables.add(&missing).await.expect_err("the partition was never uploaded").reason_code(), "NO_COPY");
+    let missing = TableWrite { partitions: vec![unknown_id], ..table_write("other", &[]) };
+    assert_eq!(tables.write(&missing).await.expect_err("the partition was never uploaded").reason_code(), "NO_COPY");
 }
 
 /// During a network split, each side has its own Leader and adds partitions to the same table. Nothing is lost, and
@@ -303,10 +305,10 @@ async fn conflicting_writes_across_split_are_kept_until_resolved() {
     cluster.kill("B");
     wait_until_led_by(&cluster, "C", "C").await;
     wait_until_led_by(&cluster, "E", "DEF").await;
-    add(&cluster.client_of("C"), &west, addition("fire", &[]))
+    add(&cluster.client_of("C"), &west, table_write("fire", &[]))
         .await
         .expect("C accepts the write as Leader of its side");
-    add(&cluster.client_of("E"), &east, addition("fire", &[]))
+    add(&cluster.client_of("E"), &east, table_write("fire", &[]))
         .await
         .expect("E accepts the write as Leader of its side");
     // Both sides also write one day of another table, and disagree about some of its rows.
@@ -323,9 +325,9 @@ async fn conflicting_writes_across_split_are_kept_until_resolved() {
         .expect("the write succeeds");
     ingest(&theirs, TEST_LAYOUT);
     let theirs = GeneratedDataset { oracle: Oracle::read(&theirs), root: theirs };
-    add(&cluster.client_of("C"), &ours, addition("smoke", &[])).await.expect("the table is added");
-    let on_pink = TableWrite { team: Some("pink".into()), ..addition("smoke", &[]) };
-    add(&cluster.client_of("E"), &theirs, on_pink).await.expect("the table is added");
+    add(&cluster.client_of("C"), &ours, table_write("smoke", &[])).await.expect("the table is imported");
+    let on_pink = TableWrite { team: Some("pink".into()), ..table_write("smoke", &[]) };
+    add(&cluster.client_of("E"), &theirs, on_pink).await.expect("the table is imported");
     cluster.start_node(&"B".into()).await;
     cluster.start_node(&"A".into()).await;
     wait_until_led_by(&cluster, "A", "ABCDEF").await;
@@ -337,7 +339,8 @@ async fn conflicting_writes_across_split_are_kept_until_resolved() {
         if names == ["fire", "smoke", "smoke"] { Ok(()) } else { Err(format!("{names:?}")) }
     })
     .await;
-    let rejected = add(&cluster_client, &west, addition("smoke", &[])).await.expect_err("the conflict is unresolved");
+    let rejected =
+        add(&cluster_client, &west, table_write("smoke", &[])).await.expect_err("the conflict is unresolved");
     assert_eq!(rejected.reason_code(), "TABLE_CONFLICT");
     assert_eq!(cluster_client.metrics(Duration::from_secs(5)).await.unwrap().tables_in_conflict, 1);
     check_rows(&cluster_client, "smoke@C", &[&ours.oracle], "one side").await;
@@ -363,7 +366,7 @@ async fn write_gets_all_its_replicas_while_a_member_is_down() {
     let mut cluster = Cluster::start(Setup { replicas: json!(2), ..Setup::default() }).await;
     let fire = generate_dataset(cluster.dir(), "fire", "20200901", 8, 15);
     cluster.kill("F");
-    let (outcome, _) = add(&cluster.client(), &fire, addition("fire", &[])).await.expect("the table is added");
+    let (outcome, _) = add(&cluster.client(), &fire, table_write("fire", &[])).await.expect("the table is imported");
     assert_eq!((outcome.replicas, outcome.nodes_notified), (2, 5));
 }
 
@@ -373,17 +376,17 @@ async fn retry_at_the_next_leader_returns_the_original_outcome() {
     let mut cluster = Cluster::start(Setup { replicas: json!(2), ..Setup::default() }).await;
     let cluster_client = client(&cluster, "ABECDF");
     let fire = generate_dataset(cluster.dir(), "fire", "20200818", 2, 13);
-    let original_addition = addition("fire", &[]);
+    let original_write = table_write("fire", &[]);
     let rename = TableEdit::Rename("smoke".into());
     let [rename_id, remove_id] = [(); 2].map(|()| new_change_id().expect("a change id can be generated"));
-    let (first, _) = add(&cluster_client, &fire, original_addition.clone()).await.expect("the table is added");
+    let (first, _) = add(&cluster_client, &fire, original_write.clone()).await.expect("the table is imported");
     cluster_client.edit_table("fire", &rename, rename_id).await.expect("the table is renamed");
     cluster_client.edit_table("smoke", &TableEdit::Remove, remove_id).await.expect("the table is removed");
-    add(&cluster_client, &fire, addition("smoke", &[])).await.expect("the table is created again");
+    add(&cluster_client, &fire, table_write("smoke", &[])).await.expect("the table is created again");
     cluster.kill("A");
 
     assert_eq!(
-        add(&cluster_client, &fire, original_addition).await.expect("the next Leader recognizes the retry").0.summary,
+        add(&cluster_client, &fire, original_write).await.expect("the next Leader recognizes the retry").0.summary,
         first.summary
     );
     cluster_client.edit_table("fire", &rename, rename_id).await.expect("the next Leader recognizes the retry");
@@ -401,7 +404,7 @@ async fn exported_files_are_byte_identical() {
     let cluster = Cluster::start(Setup::default()).await;
     let cluster_client = cluster.client();
     let fire = generate_dataset(cluster.dir(), "fire", "20200818", 3, 12);
-    add(&cluster_client, &fire, addition("fire", &[])).await.expect("the table is added");
+    add(&cluster_client, &fire, table_write("fire", &[])).await.expect("the table is imported");
     let cache = Cache::open(fire.root.join(".overlay")).expect("the cache can be opened");
     for entry in &cache.manifest().partitions {
         let replica = cluster_client.download_partition(&entry.id).await.expect("the replica is readable");
@@ -425,7 +428,7 @@ async fn host_cache_never_returns_stale_version() {
     let [acknowledged, completed, hits] = [0; 3].map(AtomicUsize::new);
     let add_day = async |day: usize| {
         let day_data = generate_dataset(cluster.dir(), &format!("day {day}"), &format!("202008{}", 15 + day), 1, 7);
-        add(&client, &day_data, addition("fire", &[])).await.expect("the table is added");
+        add(&client, &day_data, table_write("fire", &[])).await.expect("the table is imported");
         acknowledged.fetch_add(day_data.oracle.rows.len(), Ordering::SeqCst);
     };
     add_day(0).await;

@@ -12,7 +12,7 @@ use overlay_core::row_counts::RowCounts;
 use overlay_core::table::{ColumnDef, ColumnRole, TableDefinition, TableSchema};
 use overlay_storage::Layout;
 
-use super::simulated_table::addition;
+use super::simulated_table::table_write;
 use crate::support::client::sql;
 use crate::support::cluster::{Cluster, Setup, TestTopology};
 use crate::support::stored_table::write_cache;
@@ -44,7 +44,7 @@ async fn appends_merge_partitions_of_similar_size_and_updates_reach_large_ones()
         let ids = Arc::new(Int64Array::from_iter_values(ids));
         let rows = RecordBatch::try_new(Arc::clone(schema.arrow()), vec![ids, amounts]).unwrap();
         let cache = write_cache(&cluster.dir().join(format!("write{change}")), &schema, &rows, 0, Layout::default());
-        let request = addition("large", &cache, ChangeId(change));
+        let request = table_write("large", &cache, ChangeId(change));
         let outcome = client.write_table(&cache, request, &UploadCount::default()).await.unwrap();
         assert_eq!(outcome.summary.written, expected, "write {change}");
 

@@ -21,7 +21,7 @@ use serde_json::json;
 use turmoil::Sim;
 
 use crate::membership::simulation::{fillable_disk, simulated_unix_time};
-use crate::writes::simulated_table::{Row, addition};
+use crate::writes::simulated_table::{Row, table_write};
 use crate::writes::simulation::{FAULT_PERIOD, SimulationCounters, Write, WriteSimulation, run_for, run_seeds};
 
 const HOSTS: [&str; 3] = ["a", "b", "c"];
@@ -159,7 +159,7 @@ fn damage(path: &Path, rng: &mut Rng) {
 async fn upload(world: &WriteSimulation, name: &str, row: Row, change: ChangeId) -> Result<(), Failure> {
     let cache = world.table.cache(&world.uploads, row, change);
     let idempotency_key = Some(IdempotencyKey { digest: row.0.0.into(), content: 0 });
-    let request = TableWrite { idempotency_key, ..addition(name, &cache, change) };
+    let request = TableWrite { idempotency_key, ..table_write(name, &cache, change) };
     world.client(0).write_table(&cache, request, &UploadCount::default()).await.map(drop)
 }
 

@@ -24,7 +24,7 @@ use serde_json::json;
 use tempfile::TempDir;
 use turmoil::Sim;
 
-use super::simulated_table::addition;
+use super::simulated_table::table_write;
 use super::simulation::run_for;
 use crate::membership::simulation::{PORT, SimulatedNetwork, environment, simulated_config, simulator};
 use crate::support::client::{collect_result, sql};
@@ -155,7 +155,7 @@ impl ScriptedCluster {
         let prepared = overlay_import::prepare(vec![input], &options).unwrap();
         self.schema = Some(prepared.schema.clone());
         let cache = Arc::clone(&prepared.cache);
-        let mut request = addition("t", &cache, ChangeId(self.calls + 1));
+        let mut request = table_write("t", &cache, ChangeId(self.calls + 1));
         adjust(&mut request);
         self.call(host, async move |client| {
             Ok(client.write_table(&cache, request, &UploadCount::default()).await?.summary)

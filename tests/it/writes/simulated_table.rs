@@ -136,7 +136,7 @@ fn observation_cache(directory: &Path, ((day, hour), value): Row) -> Arc<Cache> 
 }
 
 /// Returns a request that appends all partitions of a cache.
-pub fn addition(name: &str, cache: &Cache, change: ChangeId) -> TableWrite {
+pub fn table_write(name: &str, cache: &Cache, change: ChangeId) -> TableWrite {
     TableWrite {
         name: name.into(),
         schema: cache.manifest().schema.clone(),

@@ -43,7 +43,7 @@ use turmoil::Sim;
 use crate::membership::simulation::{PORT, SimulatedNetwork, environment, seeds, simulated_config, simulator};
 use crate::support::client::{collect_result, sql};
 use crate::support::cluster::{Cluster, Setup};
-use crate::writes::simulated_table::{DAYS, Key, Row, SimulatedTable, addition};
+use crate::writes::simulated_table::{DAYS, Key, Row, SimulatedTable, table_write};
 
 /// The configured nodes, in the order of succession.
 const HOSTS: [&str; 6] = ["a", "b", "e", "c", "d", "f"];
@@ -122,8 +122,8 @@ impl Write {
         let outcome = match self {
             Write::Add { name, key, value, replace } => {
                 let cache = world.table.cache(&world.uploads, (key, value), change);
-                let addition = TableWrite { replace, ..addition(name, &cache, change) };
-                let added = client.write_table(&cache, addition, &UploadCount::default()).await;
+                let table_write = TableWrite { replace, ..table_write(name, &cache, change) };
+                let added = client.write_table(&cache, table_write, &UploadCount::default()).await;
                 added.map(|added| Outcome::added(&world.table, replace, added.summary.written))
             }
             Write::Rename { name, to } => edit(name, TableEdit::Rename(to.into())).await,

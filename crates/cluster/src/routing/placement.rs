@@ -74,7 +74,7 @@ pub struct PartitionToPlace {
     /// Whether a live node has the partition, so that other nodes can fetch it.
     pub is_fetchable: bool,
     /// Whether the partition belongs to an imported table. No host has source files for it.
-    pub added_at_runtime: bool,
+    pub is_imported: bool,
 }
 
 /// All inputs that determine a placement.
@@ -234,7 +234,7 @@ pub fn place(input: &PlacementInput) -> Placement {
     }
     unplaceable_partitions.sort();
     let added =
-        input.partitions.iter().filter(|partition| partition.added_at_runtime).map(|partition| partition.id).collect();
+        input.partitions.iter().filter(|partition| partition.is_imported).map(|partition| partition.id).collect();
     Placement {
         leader: input.leader.clone(),
         incarnation: input.incarnation,
@@ -255,7 +255,7 @@ fn input_digest(input: &PlacementInput) -> u64 {
     input
         .partitions
         .iter()
-        .filter(|partition| !partition.added_at_runtime)
+        .filter(|partition| !partition.is_imported)
         .for_each(|partition| partition.hash(&mut hasher));
     hasher.finish()
 }

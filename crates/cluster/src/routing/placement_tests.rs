@@ -18,7 +18,7 @@ fn input(links: &str, leader: &str, members: &str, days: u32, replicas: Replicas
         is_on_every_member: false,
         nodes_with_files: nodes_with_files.clone(),
         is_fetchable: true,
-        added_at_runtime: false,
+        is_imported: false,
     });
     PlacementInput {
         leader: leader.into(),
@@ -269,7 +269,7 @@ fn membership_churn_moves_close_to_minimum() {
 #[test]
 fn a_write_moves_no_other_partition() {
     let mut full_input = input(DENSE_TOPOLOGY, "A", "B C D E", 300, Replicas::Count(2));
-    full_input.partitions.iter_mut().for_each(|partition| partition.added_at_runtime = true);
+    full_input.partitions.iter_mut().for_each(|partition| partition.is_imported = true);
     let mut growing_input = PlacementInput { partitions: Vec::new(), ..full_input.clone() };
     let mut placement = place(&growing_input);
     for partition in &full_input.partitions {
@@ -296,7 +296,7 @@ fn input_without_owner(count: u32, replicas: Replicas) -> PlacementInput {
     let mut input = input(DENSE_TOPOLOGY, "A", "B C D E F", count, replicas);
     input.members.insert("F".into(), "other".into());
     for partition in &mut input.partitions {
-        (partition.team, partition.id.date, partition.added_at_runtime) = (None, Date::NONE, true);
+        (partition.team, partition.id.date, partition.is_imported) = (None, Date::NONE, true);
     }
     input
 }

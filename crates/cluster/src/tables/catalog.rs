@@ -304,7 +304,7 @@ impl TableCatalog {
                     changed_by,
                     changed_at,
                     tags,
-                    origin: Origin::Added,
+                    origin: Origin::Imported,
                     retention: None,
                     sources: BTreeSet::new(),
                     uploads: BTreeSet::new(),

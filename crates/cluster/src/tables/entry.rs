@@ -53,12 +53,13 @@ pub struct TableEntry {
 pub enum Origin {
     /// The entry is unrelated to it. If such a dataset exists, it hides the entry.
     #[default]
-    Added,
+    #[serde(rename = "added")]
+    Imported,
     /// The entry describes the dataset as its files define it now. It is listed, but is not in the catalog.
     Configured,
     /// The table was written to or removed. The entry hides it, so later changes to its files have no effect.
     Adopted,
-    /// An added entry that the dataset currently hides from queries. Only listings use this value.
+    /// An imported entry that the dataset currently hides from queries. Only listings use this value.
     Hidden,
 }
 
@@ -101,27 +102,27 @@ pub struct ChangeId(pub u64);
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Receipt {
     pub change: ChangeId,
-    /// The effect of the write. All counts are zero unless the write was an addition.
+    /// The effect of the write. All counts are zero if the write was an edit.
     pub summary: ChangeSummary,
 }
 
-/// The effect of an addition, that is, of a write that adds rows to a table (`overlay import`).
+/// The effect of a write of rows to a table (`overlay import`).
 ///
 /// A *day* here is a date on which partitions start, so it stands for a month or a year in a coarser table.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChangeSummary {
-    /// The current version after the addition.
+    /// The current version after the write.
     pub version: u32,
     pub days_added: u64,
     /// Days whose rows or team changed.
     pub days_replaced: u64,
     pub days_removed: u64,
-    /// The number of days in the table after the addition.
+    /// The number of days in the table after the write.
     pub days: u64,
     pub rows_before: u64,
-    /// The number of rows in the table after the addition.
+    /// The number of rows in the table after the write.
     pub rows: u64,
-    /// The effect of the addition on individual rows.
+    /// The effect of the write on individual rows.
     pub written: RowCounts,
     /// The number of rows that were not written because they are older than the retention period.
     #[serde(default)]
@@ -129,7 +130,7 @@ pub struct ChangeSummary {
 }
 
 impl ChangeSummary {
-    /// Returns whether the addition left every partition as it was.
+    /// Returns whether the write left every partition as it was.
     pub fn is_unchanged(&self) -> bool {
         self.days_added + self.days_replaced + self.days_removed == 0
     }

@@ -30,7 +30,7 @@ pub use patch::{EntryPatch, VersionPatch};
 pub use retention::{Expiry, ExpiryStep, Retention};
 pub use sources::{IdempotencyKey, KeyedUpload, Source};
 pub use version_vector::{Stamp, VersionVector, WriterId};
-pub use writes::{Addition, Author, TableError};
+pub use writes::{Author, PartitionWrite, TableError};
 
 #[cfg(test)]
 mod tests;

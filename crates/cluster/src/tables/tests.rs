@@ -76,7 +76,7 @@ impl Replica {
     }
 
     fn add(&mut self, name: &str, partitions: Vec<TablePartition>) -> Result<ChangeSummary, TableError> {
-        self.commit(|catalog, author| catalog.add(name, addition(partitions), author))
+        self.commit(|catalog, author| catalog.write(name, table_write(partitions), author))
     }
 
     /// Receives one message from `other`.
@@ -119,8 +119,8 @@ fn stamps<'a>((name, entries): (&'a str, &[std::sync::Arc<TableEntry>])) -> (&'a
     (name, entries.iter().map(|entry| entry.stamp.clone()).collect())
 }
 
-fn addition(partitions: Vec<TablePartition>) -> Addition {
-    Addition { partitions, versions_kept: 2, ..Addition::new(observations::table()) }
+fn table_write(partitions: Vec<TablePartition>) -> PartitionWrite {
+    PartitionWrite { partitions, versions_kept: 2, ..PartitionWrite::new(observations::table()) }
 }
 
 /// Returns two replicas that share the table `fire` with two days.
@@ -139,8 +139,8 @@ fn writes_create_versions_and_retain_the_previous_one() {
     let second = a.add("fire", vec![day(2, 2), day(3, 1)]).unwrap();
     assert_eq!((second.version, second.days_added, second.days_replaced, second.days), (2, 1, 1, 3));
     assert_eq!(a.tables(), "fire [1:1 2:2 3:1] fire@1 [1:1 2:1]");
-    let replacing = Addition { replace: true, tags: tags("smoke"), ..addition(vec![day(3, 1)]) };
-    let third = a.commit(|catalog, author| catalog.add("fire", replacing, author)).unwrap();
+    let replacing = PartitionWrite { replace: true, tags: tags("smoke"), ..table_write(vec![day(3, 1)]) };
+    let third = a.commit(|catalog, author| catalog.write("fire", replacing, author)).unwrap();
     assert_eq!((third.version, third.days_added, third.days_removed, third.rows_removed()), (3, 0, 2, 20));
 
     a.commit(|catalog, author| catalog.tag("fire", &tags("west 2020"), &tags("smoke"), author)).unwrap();
@@ -191,7 +191,7 @@ fn remembers_superseded_partitions_up_to_the_limit() {
         a.add("fire", (0..=SUPERSEDED_MAX as i64 / 2).map(|n| day(n, process.into())).collect()).unwrap();
     }
     assert_eq!(a.catalog.superseded_partitions().len(), SUPERSEDED_MAX);
-    let mut proposal = a.catalog.add("fire", addition(Vec::new()), &a.author).unwrap();
+    let mut proposal = a.catalog.write("fire", table_write(Vec::new()), &a.author).unwrap();
     proposal.forget_ancestors();
     assert!(a.catalog.with_committed(&proposal).superseded_partitions().is_empty());
 }
@@ -223,7 +223,7 @@ fn concurrent_changes_with_equal_results_do_not_conflict() {
 fn proposal_is_invisible_and_yields_to_a_committed_change() {
     let (mut a, mut d) = replica_pair();
     let mut successor = d.restarted("B", 2);
-    let proposal = a.catalog.add("fire", addition(vec![day(3, 1)]), &a.author).unwrap();
+    let proposal = a.catalog.write("fire", table_write(vec![day(3, 1)]), &a.author).unwrap();
     assert!(a.catalog.is_committable(&proposal));
     a.catalog.set_proposal(Some(proposal.clone()));
     successor.pull(&a);
@@ -244,8 +244,8 @@ fn patch_size_does_not_depend_on_the_size_of_the_table() {
         a.add("fire", (0..1100).map(|n| day(n, 1)).collect()).unwrap();
         for hour in 2..300 {
             let before = a.catalog.summary();
-            let write = Addition { versions_kept, ..addition(vec![day(1099, hour)]) };
-            a.commit(|catalog, author| catalog.add("fire", write, author)).unwrap();
+            let write = PartitionWrite { versions_kept, ..table_write(vec![day(1099, hour)]) };
+            a.commit(|catalog, author| catalog.write("fire", write, author)).unwrap();
             for patch in [a.journal.last().unwrap(), &a.catalog.patches_for(&before)[0]] {
                 assert!(serde_json::to_vec(patch).unwrap().len() < 1500, "{patch:?}");
             }
@@ -283,7 +283,11 @@ fn replicas_converge_on_latest_concurrent_changes() {
                         1 => catalog
                             .conflict(name, None)
                             .map(|_| catalog.resolve(name, &[], observations::table(), partitions, author)),
-                        _ => catalog.add(name, Addition { replace: random.bool(), ..addition(partitions) }, author),
+                        _ => catalog.write(
+                            name,
+                            PartitionWrite { replace: random.bool(), ..table_write(partitions) },
+                            author,
+                        ),
                     });
                     if result.is_ok() {
                         let stamp = replica.catalog.entries(name)[0].stamp.clone();
@@ -344,8 +348,8 @@ fn accepts_appends_at_the_partition_limit_and_rejects_growth() {
     a.add("fire", (0..=last).map(|n| day(n, 1)).collect()).unwrap();
     a.add("fire", vec![day(last, 2)]).unwrap();
     assert!(matches!(a.add("fire", vec![day(last + 1, 1)]), Err(TableError::LimitExceeded(_))));
-    let third_version = Addition { versions_kept: 3, ..addition(vec![day(last, 3)]) };
-    assert!(matches!(a.catalog.add("fire", third_version, &a.author), Err(TableError::LimitExceeded(_))));
+    let third_version = PartitionWrite { versions_kept: 3, ..table_write(vec![day(last, 3)]) };
+    assert!(matches!(a.catalog.write("fire", third_version, &a.author), Err(TableError::LimitExceeded(_))));
     a.commit(|catalog, author| catalog.rename("fire", "smoke", author)).unwrap();
     assert_eq!(a.restarted("A", 1).tables(), a.tables());
 }

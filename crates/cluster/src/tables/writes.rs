@@ -56,10 +56,10 @@ pub struct Author {
     pub unix_ms: u64,
 }
 
-/// The partitions that an addition writes.
+/// The partitions of a write.
 #[derive(Debug, Clone)]
-pub struct Addition {
-    /// The table's schema after the addition.
+pub struct PartitionWrite {
+    /// The table's schema after the write.
     pub schema: TableSchema,
     /// The digests of the imported files; see [`TableEntry::sources`].
     pub sources: BTreeSet<u64>,
@@ -73,7 +73,7 @@ pub struct Addition {
     /// The partitions of each date that is written. They replace all partitions of that date, so they must include any
     /// existing rows that should remain.
     pub partitions: Vec<TablePartition>,
-    /// The effect of the addition on individual rows, as reported in the receipt.
+    /// The effect of the write on individual rows, as reported in the receipt.
     pub written: RowCounts,
     pub tags: BTreeSet<String>,
     /// Whether to remove the partitions of all other dates.
@@ -82,10 +82,10 @@ pub struct Addition {
     pub versions_kept: usize,
 }
 
-impl Addition {
-    /// Creates an addition that writes nothing yet and retains one version.
-    pub fn new(schema: TableSchema) -> Addition {
-        Addition {
+impl PartitionWrite {
+    /// Creates a write that has no partitions yet and retains one version.
+    pub fn new(schema: TableSchema) -> PartitionWrite {
+        PartitionWrite {
             schema,
             sources: BTreeSet::new(),
             idempotency_key: None,
@@ -145,18 +145,15 @@ impl TableCatalog {
     }
 
     /// Proposes to create a table or to write partitions to it. No version is created if nothing changes.
-    pub fn add(&self, name: &str, addition: Addition, author: &Author) -> Result<Proposal, TableError> {
+    pub fn write(&self, name: &str, write: PartitionWrite, author: &Author) -> Result<Proposal, TableError> {
         let previous_version = self.get(name)?.and_then(TableEntry::current);
         let mut entry = self.successor(name, author);
-        let mut summary = ChangeSummary {
-            written: addition.written,
-            rows_expired: addition.rows_expired,
-            ..ChangeSummary::default()
-        };
+        let mut summary =
+            ChangeSummary { written: write.written, rows_expired: write.rows_expired, ..ChangeSummary::default() };
         let previous = by_date(previous_version.iter().flat_map(|version| &version.partitions));
         let previous_days = previous.len() as u64;
-        let mut partitions = if addition.replace { BTreeMap::new() } else { previous };
-        for (date, mut written) in by_date(&addition.partitions) {
+        let mut partitions = if write.replace { BTreeMap::new() } else { previous };
+        for (date, mut written) in by_date(&write.partitions) {
             let existing = previous_version.map_or(&[][..], |version| version.partitions_of(date));
             summary.days_added += u64::from(existing.is_empty());
             summary.days_replaced += u64::from(!existing.is_empty() && !have_same_content(existing, &written));
@@ -167,20 +164,19 @@ impl TableCatalog {
             }
             partitions.insert(date, written);
         }
-        if addition.replace {
+        if write.replace {
             entry.forget_sources();
         }
-        if !addition.partitions.is_empty() {
-            let source =
-                |digest| Source { digest, counter: entry.stamp.counter, newest_unix_s: addition.newest_unix_s };
-            entry.sources.extend((&addition.sources - &entry.source_digests()).into_iter().map(source));
-            if let Some(IdempotencyKey { digest, content }) = addition.idempotency_key {
+        if !write.partitions.is_empty() {
+            let source = |digest| Source { digest, counter: entry.stamp.counter, newest_unix_s: write.newest_unix_s };
+            entry.sources.extend((&write.sources - &entry.source_digests()).into_iter().map(source));
+            if let Some(IdempotencyKey { digest, content }) = write.idempotency_key {
                 entry.uploads.retain(|upload| upload.source.digest != digest);
                 entry.uploads.insert(KeyedUpload {
                     source: source(digest),
                     content,
                     change: author.change,
-                    oldest_unix_s: addition.oldest_unix_s,
+                    oldest_unix_s: write.oldest_unix_s,
                     is_partly_expired: false,
                 });
             }
@@ -190,9 +186,9 @@ impl TableCatalog {
             summary.days_removed = previous_days + summary.days_added - summary.days;
             (summary.version, summary.rows_before) = (previous_version.number, previous_version.rows());
         }
-        if !summary.is_unchanged() || previous_version.is_some_and(|version| version.schema != addition.schema) {
+        if !summary.is_unchanged() || previous_version.is_some_and(|version| version.schema != write.schema) {
             summary.version += 1;
-            let schema = addition.schema;
+            let schema = write.schema;
             let partitions = partitions.into_values().flatten().collect();
             entry.versions.push(TableVersion {
                 number: summary.version,
@@ -200,14 +196,14 @@ impl TableCatalog {
                 schema,
                 partitions,
             });
-            entry.versions.drain(..entry.versions.len().saturating_sub(addition.versions_kept.max(1)));
+            entry.versions.drain(..entry.versions.len().saturating_sub(write.versions_kept.max(1)));
             self.check_limits(name, &entry)?;
         }
         summary.rows = entry.current().map_or(0, TableVersion::rows);
-        if !addition.tags.is_subset(&entry.tags) {
+        if !write.tags.is_subset(&entry.tags) {
             entry.last_changes.tags = Some(entry.stamp.clone());
         }
-        entry.tags.extend(addition.tags);
+        entry.tags.extend(write.tags);
         check_tags(&entry.tags)?;
         Ok(self.build_proposal([(name, entry)], author, summary))
     }

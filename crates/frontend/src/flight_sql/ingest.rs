@@ -20,11 +20,11 @@ use overlay_transport::principal::Principal;
 use tonic::{Code, Status};
 
 use super::{malformed, reject_transaction, to_status, unsupported};
-use crate::upload::{IfExists, Upload, UploadService};
+use crate::upload::{IfExists, ImportService, Upload};
 
 /// Writes the rows of `messages` to the table that `command` names.
 pub async fn ingest(
-    uploads: &dyn UploadService,
+    imports: &dyn ImportService,
     principal: &Principal,
     token: Option<Credential>,
     command: CommandStatementIngest,
@@ -34,7 +34,7 @@ pub async fn ingest(
     upload.billed_team = principal.billed_team(None);
     let framed = messages.map(|message| frame(message.map_err(|status| stream_failure(&status))?));
     let body = framed.map_ok(|parts| stream::iter(parts.map(Ok))).try_flatten().boxed();
-    let outcome = uploads.upload(upload, body, token).await.map_err(to_status)?;
+    let outcome = imports.import(upload, body, token).await.map_err(to_status)?;
     Ok(DoPutUpdateResult { record_count: i64::try_from(outcome.report.rows_accepted).unwrap_or(i64::MAX) })
 }
 

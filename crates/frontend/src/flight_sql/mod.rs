@@ -67,7 +67,7 @@ use tonic::{Request, Response, Status, Streaming};
 use tower::ServiceExt;
 
 use super::result_rows::conversion_failure;
-use super::{DirectReads, Service, Uploads};
+use super::{DirectReads, Imports, Service};
 use call_options::CallOptions;
 use prepared::PreparedStatement;
 use rows::QueryTicket;
@@ -95,8 +95,8 @@ const PART_ROWS_MIN: u64 = 50_000;
 const PARTS_MAX: u64 = 8;
 
 /// Returns the routes of the Flight SQL service.
-pub fn routes(service: Service, uploads: Uploads, direct_reads: DirectReads, uses_tls: bool) -> Router {
-    let flight = FlightSql { queries: service, uploads, direct_reads, uses_tls };
+pub fn routes(service: Service, imports: Imports, direct_reads: DirectReads, uses_tls: bool) -> Router {
+    let flight = FlightSql { queries: service, imports, direct_reads, uses_tls };
     let do_get_route = post(do_get::do_get).with_state(flight.clone());
     let other_methods = FlightServiceServer::new(flight)
         .max_decoding_message_size(REQUEST_BYTES_MAX)
@@ -124,7 +124,7 @@ pub(super) fn rejection(path: &str, failure: &Failure) -> Option<axum::response:
 #[derive(Clone)]
 struct FlightSql {
     queries: Service,
-    uploads: Uploads,
+    imports: Imports,
     direct_reads: DirectReads,
     uses_tls: bool,
 }
@@ -481,7 +481,7 @@ impl FlightService for FlightSql {
             Some(Command::CommandStatementIngest(command)) => {
                 let token = authorize_upload(&extensions, &command.table).map_err(to_status)?;
                 let result = ingest::ingest(
-                    &*self.uploads,
+                    &*self.imports,
                     Principal::of(&extensions),
                     token,
                     command,

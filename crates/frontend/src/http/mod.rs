@@ -53,7 +53,7 @@ use serde_json::json;
 use tokio::sync::Semaphore;
 
 use super::result_rows::{FrontendBatch, ResultRowReader, conversion_failure, prefetch_one};
-use super::{Operator, Service, Uploads};
+use super::{Imports, Operator, Service};
 use byte_ranges::{ByteSelection, RangeReaders, ReaderKey, has_if_match, range_failure};
 use compression::BodyCoding;
 use formats::RowEncoder;
@@ -79,7 +79,7 @@ const CONCURRENT_RANGE_QUERIES_MAX: usize = 2;
 /// The state shared by all requests.
 struct HttpFrontend {
     service: Service,
-    uploads: Uploads,
+    imports: Imports,
     operator: Operator,
     uses_tls: bool,
     event_streams: Arc<Semaphore>,
@@ -89,10 +89,10 @@ struct HttpFrontend {
 }
 
 /// Builds the router.
-pub fn routes(service: Service, uploads: Uploads, operator: Operator, uses_tls: bool) -> Router {
+pub fn routes(service: Service, imports: Imports, operator: Operator, uses_tls: bool) -> Router {
     let frontend = Arc::new(HttpFrontend {
         service,
-        uploads,
+        imports,
         operator,
         uses_tls,
         event_streams: Arc::new(Semaphore::new(EVENT_STREAMS_MAX)),

@@ -20,7 +20,7 @@ use serde_json::json;
 
 use super::parameters::{decode_pair, parse_value};
 use super::{HttpFrontend, body_failure, error_response, json_response, last_segment};
-use crate::upload::{IfExists, UPLOAD_BYTES_MAX, Upload, UploadOutcome, invalid_option, too_large};
+use crate::upload::{IfExists, ImportOutcome, UPLOAD_BYTES_MAX, Upload, invalid_option, too_large};
 
 pub const PATH: &str = "/api/v1/tables/{name}";
 
@@ -62,7 +62,7 @@ async fn serve_upload(frontend: &HttpFrontend, request: Request) -> Result<Respo
     }
     let table = upload.table.clone();
     let body = body.into_data_stream().map_err(|error| body_failure(&error)).boxed();
-    let UploadOutcome { version, written, report } = frontend.uploads.upload(upload, body, token).await?;
+    let ImportOutcome { version, written, report } = frontend.imports.import(upload, body, token).await?;
     Ok(json_response(&json!({
         "table": table,
         "version": version,

@@ -196,7 +196,8 @@ impl GarbageCollector {
         self.absent = absent;
     }
 
-    /// Returns the uploads, and the replicas of added and adopted tables. The catalog decides how long they are kept.
+    /// Returns the uploads, and the replicas of imported and adopted tables. The catalog decides how long they are
+    /// kept.
     fn catalog_files(&self, catalog: &TableCatalog) -> Vec<(FileKind, &ReplicaStore, PartitionId)> {
         let mut files: Vec<_> =
             self.uploads.ids().into_iter().map(|id| (FileKind::Upload, self.uploads.files(), id)).collect();

@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use overlay_cluster::tables::{Addition, Author, TableCatalog, TableEntry, TablePartition};
+use overlay_cluster::tables::{Author, PartitionWrite, TableCatalog, TableEntry, TablePartition};
 use overlay_core::Team;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
@@ -99,7 +99,7 @@ impl<'a> Merging<'a> {
 
 impl TableWriter {
     /// Plans a change that adds the uploaded partitions of `request` to a table.
-    pub(super) async fn plan_addition(
+    pub(super) async fn plan_write(
         &self,
         catalog: &TableCatalog,
         request: &TableWrite,
@@ -115,13 +115,13 @@ impl TableWriter {
                 self.invalid_request(format!("the rows do not fit table {:?}: {difference}", request.name))
             })?,
         };
-        let mut addition = Addition {
+        let mut write = PartitionWrite {
             sources: request.sources.clone(),
             idempotency_key: request.idempotency_key,
             tags: request.tags.clone(),
             replace: request.replace,
             versions_kept: self.node.membership.config().versions_kept,
-            ..Addition::new(schema.clone())
+            ..PartitionWrite::new(schema.clone())
         };
         let is_repeated = !schema.has_unique_key && self.has_sources(entry.filter(|_| !request.replace), request)?;
         let merging = Merging::for_request(&schema, &self.exchange.uploads, request);
@@ -130,10 +130,10 @@ impl TableWriter {
             self.widen(&merging, &mut incoming).await?;
         }
         if let Some(limit_s) = self.incoming_limit_s(&request.name, entry).await {
-            addition.rows_expired = self.omit_expired(&merging, request, &mut incoming, limit_s).await?;
+            write.rows_expired = self.omit_expired(&merging, request, &mut incoming, limit_s).await?;
         }
-        addition.oldest_unix_s = incoming.iter().filter_map(|partition| partition.oldest_unix_s(&schema)).min();
-        addition.newest_unix_s = incoming.iter().filter_map(|partition| partition.newest_unix_s(&schema)).max();
+        write.oldest_unix_s = incoming.iter().filter_map(|partition| partition.oldest_unix_s(&schema)).min();
+        write.newest_unix_s = incoming.iter().filter_map(|partition| partition.newest_unix_s(&schema)).max();
         let incoming_ids = incoming.iter().map(|partition| partition.metadata.id).collect();
         let mut by_date: BTreeMap<Date, Vec<TablePartition>> = BTreeMap::new();
         for partition in incoming {
@@ -152,21 +152,21 @@ impl TableWriter {
             }
             let stated_team = request.team.as_ref().filter(|_| !incoming.is_empty());
             if is_repeated {
-                addition.written.unchanged += count_rows(&incoming);
+                write.written.unchanged += count_rows(&incoming);
             } else if request.replace {
                 let is_comparable = schema.has_unique_key && current.is_some_and(|version| version.schema == schema);
-                addition.written += self.replace(&merging, is_comparable, &mut partitions, incoming).await?;
+                write.written += self.replace(&merging, is_comparable, &mut partitions, incoming).await?;
             } else {
                 for partition in incoming {
-                    addition.written += self.append(&merging, &mut partitions, partition, &incoming_ids).await?;
+                    write.written += self.append(&merging, &mut partitions, partition, &incoming_ids).await?;
                 }
             }
             let team = stated_team.or_else(|| existing.first()?.team.as_ref());
-            addition.partitions.extend(partitions.into_iter().map(|new| TablePartition { team: team.cloned(), ..new }));
+            write.partitions.extend(partitions.into_iter().map(|new| TablePartition { team: team.cloned(), ..new }));
         }
-        check_effect(caller, &request.name, current, &addition)?;
-        let ids = addition.partitions.iter().map(|partition| partition.metadata.id).collect();
-        let proposal = catalog.add(&request.name, addition, author).map_err(|error| self.rejection_failure(&error))?;
+        check_effect(caller, &request.name, current, &write)?;
+        let ids = write.partitions.iter().map(|partition| partition.metadata.id).collect();
+        let proposal = catalog.write(&request.name, write, author).map_err(|error| self.rejection_failure(&error))?;
         merging.finish(&ids);
         Ok((proposal, ids))
     }
@@ -285,7 +285,7 @@ impl TableWriter {
         let mut partitions = Vec::new();
         for id in &request.partitions {
             let metadata = self.partition_metadata(id).ok_or_else(|| {
-                let message = format!("partition {id} was not uploaded; add the table again");
+                let message = format!("partition {id} was not uploaded; repeat the import");
                 self.node.fail(Reason::ReplicaUnavailable, message)
             })?;
             if self.exchange.uploads.schema(id).is_some_and(|schema| !request.schema.extends(&schema)) {

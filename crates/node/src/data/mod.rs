@@ -11,10 +11,10 @@
 //! - `resolution` merges the sides of a network split.
 //! - `permissions` confines the writes and downloads of access tokens.
 //! - `garbage` deletes the files that no table needs.
-//! - `ingestion` imports the files that arrive over HTTP and Flight SQL.
+//! - `importer` imports the files that arrive over HTTP and Flight SQL.
 
 pub(crate) mod garbage;
-pub mod ingestion;
+pub mod importer;
 pub(crate) mod local_datasets;
 pub(crate) mod local_partitions;
 mod merging;

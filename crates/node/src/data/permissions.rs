@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
-use overlay_cluster::tables::{Addition, TableVersion};
+use overlay_cluster::tables::{PartitionWrite, TableVersion};
 use overlay_cluster::tokens::{AccessRole, AccessToken};
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
@@ -59,7 +59,7 @@ impl TableWriter {
     }
 
     /// Like [`Self::check_token`], but also fails if the caller may not make this request.
-    pub(super) fn check_addition(&self, caller: &Principal, request: &TableWrite) -> Result<(), Failure> {
+    pub(super) fn check_write(&self, caller: &Principal, request: &TableWrite) -> Result<(), Failure> {
         self.check_token(caller)?;
         if caller.role() < AccessRole::Write && request.replace {
             return Err(caller.deny(&format!("replace the table {}", request.name)));
@@ -135,20 +135,20 @@ pub(super) fn permitted_schema(
     }
 }
 
-/// Fails if the caller may only append, and the planned `addition` would update rows or add columns to the table `name`.
+/// Fails if the caller may only append, and the planned `write` would update rows or add columns to the table `name`.
 /// Widening a type is permitted: it changes no value, and a sensor's first fraction must not be refused.
 pub(super) fn check_effect(
     caller: &Principal,
     name: &str,
     current: Option<&TableVersion>,
-    addition: &Addition,
+    write: &PartitionWrite,
 ) -> Result<(), Failure> {
     if caller.role() >= AccessRole::Write {
         Ok(())
-    } else if current.is_some_and(|version| version.schema.columns.len() != addition.schema.columns.len()) {
+    } else if current.is_some_and(|version| version.schema.columns.len() != write.schema.columns.len()) {
         Err(caller.deny(&format!("change the columns of {name}")))
-    } else if addition.written.updated > 0 {
-        Err(caller.deny(&format!("update {} of {name}", plural(addition.written.updated, "existing row"))))
+    } else if write.written.updated > 0 {
+        Err(caller.deny(&format!("update {} of {name}", plural(write.written.updated, "existing row"))))
     } else {
         Ok(())
     }

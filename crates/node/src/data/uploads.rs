@@ -1,4 +1,4 @@
-//! Receives the partitions that clients upload in fragments when they add a table.
+//! Receives the partitions that clients upload in fragments when they import rows.
 //!
 //! A complete upload stays on disk until its replica nodes have stored it, or for an hour if no table refers to it.
 //! An incomplete upload is held in memory and discarded when the client stops sending.
@@ -113,7 +113,7 @@ impl Uploads {
         let id = complete.header.entry().id;
         let uploads = Arc::clone(self);
         let store = move || {
-            let replica = complete.header.with_file(complete.file)?.with_recomputed_stats()?.into_added();
+            let replica = complete.header.with_file(complete.file)?.with_recomputed_stats()?.into_imported();
             uploads.write_file(&replica)
         };
         let store_task = async move { threads.run_blocking(store).await };

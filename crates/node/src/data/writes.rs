@@ -37,7 +37,7 @@ use overlay_membership::{AGREEMENT_TIMEOUT, Membership};
 use overlay_runtime::periodic;
 use overlay_sql::policy;
 use overlay_transport::principal::Principal;
-use overlay_transport::services::{AddOutcome, ReplicaStream, TableEdit, TableService, TableWrite, UploadFragment};
+use overlay_transport::services::{ReplicaStream, TableEdit, TableService, TableWrite, UploadFragment, WriteOutcome};
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
@@ -148,56 +148,56 @@ impl TableService for TableWriter {
         received.map_err(|failure| self.redirect_if_full(failure).with_node(self.node.me()))
     }
 
-    async fn add(&self, addition: TableWrite, caller: &Principal) -> Result<AddOutcome, Failure> {
+    async fn write(&self, write: TableWrite, caller: &Principal) -> Result<WriteOutcome, Failure> {
         self.node.ensure_leader(WRITE_OPERATION)?;
-        self.check_name(&addition.name)?;
+        self.check_name(&write.name)?;
         let membership = &self.node.membership;
         let teams = membership.config().team_ranges();
-        if let Some(team) = addition.team.as_ref().filter(|team| !teams.contains_key(*team)) {
+        if let Some(team) = write.team.as_ref().filter(|team| !teams.contains_key(*team)) {
             return Err(self.node.fail(
                 Reason::InvalidQuery,
                 format!("team {team:?} does not exist or stores no data; see `overlay status` for the teams"),
             ));
         }
-        if addition.partitions.is_empty() {
+        if write.partitions.is_empty() {
             return Err(self.node.fail(Reason::InvalidTableRequest, "a table must have at least one partition"));
         }
-        self.merge_table(&addition.name).await?;
-        let mut change = addition.change;
+        self.merge_table(&write.name).await?;
+        let mut change = write.change;
         let _guard = self.write_lock.lock().await;
         let before = membership.catalog().current();
-        if let Some((catalog, author)) = self.begin_write(addition.change).await? {
-            self.check_addition(caller, &addition)?;
-            self.check_not_hidden(&catalog, &addition.name)?;
-            let adopted = self.with_adopted(&catalog, &addition.name, !addition.replace, &author)?;
-            if let Some(earlier) = self.earlier_upload(&catalog, &addition)? {
+        if let Some((catalog, author)) = self.begin_write(write.change).await? {
+            self.check_write(caller, &write)?;
+            self.check_not_hidden(&catalog, &write.name)?;
+            let adopted = self.with_adopted(&catalog, &write.name, !write.replace, &author)?;
+            if let Some(earlier) = self.earlier_upload(&catalog, &write)? {
                 change = earlier;
             } else {
-                let plan = self.plan_addition(&adopted, &addition, &author, caller).await;
+                let plan = self.plan_write(&adopted, &write, &author, caller).await;
                 let plan = plan.map_err(|failure| self.redirect_if_full(failure))?;
-                if addition.replace {
-                    log_deletion(&adopted, &plan.0, &addition.name, "replace");
+                if write.replace {
+                    log_deletion(&adopted, &plan.0, &write.name, "replace");
                 }
                 self.apply(&catalog, plan).await?;
             }
         }
         let (summary, nodes_notified) = self.acknowledge(change).await?;
-        self.discard_uploads(&before, &addition.partitions);
+        self.discard_uploads(&before, &write.partitions);
 
         let catalog = membership.catalog().current();
-        let current = catalog.get(&addition.name).ok().flatten().and_then(TableEntry::current);
-        let dates: BTreeSet<Date> = addition.partitions.iter().map(|id| id.date).collect();
+        let current = catalog.get(&write.name).ok().flatten().and_then(TableEntry::current);
+        let dates: BTreeSet<Date> = write.partitions.iter().map(|id| id.date).collect();
         let written_partitions =
             current.into_iter().flat_map(|version| dates.iter().flat_map(|date| version.partitions_of(*date)));
         let replicas =
             written_partitions.map(|partition| self.count_placed_replicas(&partition.metadata.id)).min().unwrap_or(0);
         tracing::info!(
-            table = addition.name,
+            table = write.name,
             version = summary.version,
             rows = summary.rows,
             "added partitions to the table"
         );
-        Ok(AddOutcome { summary, replicas: to_u32(replicas), nodes_notified })
+        Ok(WriteOutcome { summary, replicas: to_u32(replicas), nodes_notified })
     }
 
     async fn edit(&self, name: &str, edit: TableEdit, change: ChangeId, caller: &Principal) -> Result<u32, Failure> {
@@ -313,21 +313,20 @@ impl TableWriter {
         Ok(ChangeId((self.node.new_query_id()?.0 as u64).max(1)))
     }
 
-    /// Returns the change that has already written the rows of `addition`, according to its idempotency key.
-    fn earlier_upload(&self, catalog: &TableCatalog, addition: &TableWrite) -> Result<Option<ChangeId>, Failure> {
-        let Some(key) = addition.idempotency_key else { return Ok(None) };
-        catalog.get(&addition.name).map_err(|error| self.rejection_failure(&error))?;
-        let mut uploads = catalog.entries(&addition.name).iter().flat_map(|entry| &entry.uploads);
+    /// Returns the change that has already written the rows of `write`, according to its idempotency key.
+    fn earlier_upload(&self, catalog: &TableCatalog, write: &TableWrite) -> Result<Option<ChangeId>, Failure> {
+        let Some(key) = write.idempotency_key else { return Ok(None) };
+        catalog.get(&write.name).map_err(|error| self.rejection_failure(&error))?;
+        let mut uploads = catalog.entries(&write.name).iter().flat_map(|entry| &entry.uploads);
         let problem = match uploads.find(|upload| upload.source.digest == key.digest) {
             None => return Ok(None),
             Some(upload) if upload.content != key.content => "had another body or other options; use a new key",
             Some(upload) if !upload.is_partly_expired => return Ok(Some(upload.change)),
             // Writing the remaining rows again does not duplicate them.
-            Some(_) if addition.replace || addition.schema.has_unique_key => return Ok(None),
+            Some(_) if write.replace || write.schema.has_unique_key => return Ok(None),
             Some(_) => "was applied, but some of its rows have expired since; send only those, with a new key",
         };
-        Err(self
-            .invalid_request(format!("an earlier upload to {:?} with this Idempotency-Key {problem}", addition.name)))
+        Err(self.invalid_request(format!("an earlier upload to {:?} with this Idempotency-Key {problem}", write.name)))
     }
 
     /// Returns the configured table of this name if queries still read its files.
@@ -339,7 +338,7 @@ impl TableWriter {
         (!is_placeholder && !catalog.is_adopted(name)).then_some(table_id)
     }
 
-    /// Like [`Self::configured_table`], but only if it does not hide a table that was added under its name earlier.
+    /// Like [`Self::configured_table`], but only if it does not hide a table that was imported under its name earlier.
     fn adoptable_table(&self, catalog: &TableCatalog, snapshot: &CatalogSnapshot, name: &str) -> Option<TableId> {
         self.configured_table(catalog, snapshot, name).filter(|_| matches!(catalog.get(name), Ok(None)))
     }

@@ -19,7 +19,7 @@ use super::bounds::check_unique;
 use super::membership::{check_incarnation, is_plausible_address, sorted_partition_ids, wire_code};
 use super::{Wire, list_to_wire, message, representation, required};
 use crate::grpc_status::malformed;
-use crate::services::{AddOutcome, SharedStateUpdate, TableEdit, TableWrite, UploadFragment};
+use crate::services::{SharedStateUpdate, TableEdit, TableWrite, UploadFragment, WriteOutcome};
 use crate::wire;
 
 /// The maximum change counter. No writer reaches it, and incrementing it cannot overflow.
@@ -48,9 +48,9 @@ message! {
         name, schema, partitions, sources, tags, team, billed_team, replace, change, idempotency_key, skips_expired_rows,
         unstated_columns
     }
-    checked by check_addition
+    checked by check_write
 }
-message! { AddOutcome as wire::TableWriteReply { summary, replicas: copies, nodes_notified: nodes_told } }
+message! { WriteOutcome as wire::TableWriteReply { summary, replicas: copies, nodes_notified: nodes_told } }
 
 required!(Stamp as wire::Stamp, "a table entry has no stamp");
 required!(Source as wire::TableSource, "an upload has no idempotency key");
@@ -64,7 +64,7 @@ representation!(
         false => TableSchema::from_json(&json).map_err(|error| malformed(error.to_string())),
     }
 );
-const ORIGINS: [Origin; 4] = [Origin::Added, Origin::Configured, Origin::Adopted, Origin::Hidden];
+const ORIGINS: [Origin; 4] = [Origin::Imported, Origin::Configured, Origin::Adopted, Origin::Hidden];
 representation!(Origin as u32, |origin| wire_code(&ORIGINS, &origin), |code| {
     ORIGINS.get(code as usize).copied().ok_or_else(|| malformed(format!("unknown table origin {code}")))
 });
@@ -98,9 +98,9 @@ fn check_counter(stamp: &Stamp) -> Result<(), Failure> {
     Ok(())
 }
 
-fn check_addition(addition: &TableWrite) -> Result<(), Failure> {
-    check_unique(&addition.partitions, "partition")?;
-    change_from_wire(addition.change.0).map(drop)
+fn check_write(write: &TableWrite) -> Result<(), Failure> {
+    check_unique(&write.partitions, "partition")?;
+    change_from_wire(write.change.0).map(drop)
 }
 
 pub(crate) fn entry_to_wire((name, entry): (String, TableEntry)) -> wire::TableEntry {

@@ -174,7 +174,7 @@ impl Backup<'_> {
             Origin::Hidden => {
                 snapshot.omissions.push(format!("the configured table {name}: {}", hidden_table_message(name)))
             }
-            Origin::Added | Origin::Adopted => {}
+            Origin::Imported | Origin::Adopted => {}
         }
         // Start with the newest partitions, which appends replace soonest.
         let ids = version.partitions.iter().rev().map(|partition| partition.metadata.id);

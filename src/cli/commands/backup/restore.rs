@@ -176,7 +176,7 @@ impl Restore<'_> {
         };
         let mut batches = batches(table).into_iter().peekable();
         while let Some(Batch { team, partitions, .. }) = batches.next() {
-            let mut addition = TableWrite {
+            let mut table_write = TableWrite {
                 name: name.to_owned(),
                 schema: table.schema.clone(),
                 partitions,
@@ -191,12 +191,12 @@ impl Restore<'_> {
                 replace: false,
                 change: new_change_id()?,
             };
-            let mut outcome = self.client.add_replicas(&addition, &read).await;
+            let mut outcome = self.client.add_replicas(&table_write, &read).await;
             if outcome.as_ref().is_err_and(|failure| failure.reason == Some(Reason::InvalidQuery))
-                && let Some(team) = addition.team.take()
+                && let Some(team) = table_write.team.take()
             {
                 eprintln!("note: team {team} stores no data here, so its part of {} is placed by date", table.name);
-                outcome = self.client.add_replicas(&addition, &read).await;
+                outcome = self.client.add_replicas(&table_write, &read).await;
             }
             outcome?;
         }

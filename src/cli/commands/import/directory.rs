@@ -24,9 +24,9 @@ use crate::cli::output::table::format_count;
 
 /// Maximum number of skipped files that are listed by name.
 const SKIPPED_FILES_SHOWN: usize = 10;
-/// Name of the Parquet cache inside the added directory. Nodes that serve the same files keep a separate cache, because
-/// their partition ids depend on the dataset name. The ids in this cache depend only on content, so identical files
-/// produce identical partitions in any location.
+/// Name of the Parquet cache inside the imported directory. Nodes that serve the same files keep a separate cache,
+/// because their partition ids depend on the dataset name. The ids in this cache depend only on content, so identical
+/// files produce identical partitions in any location.
 const CACHE_DIR: &str = ".overlay-added";
 
 /// A directory that needs no inference.

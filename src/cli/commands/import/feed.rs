@@ -243,7 +243,7 @@ impl Feed<'_> {
         let client = self.import.client;
         let cache = &prepared.cache;
         let partitions = cache.manifest().partitions.iter().map(|entry| entry.id).collect();
-        let addition = self.import.addition(Rows {
+        let table_write = self.import.table_write(Rows {
             cache,
             partitions,
             sources: BTreeSet::new(),
@@ -251,7 +251,7 @@ impl Feed<'_> {
             unstated_columns: prepared.unstated_columns.clone(),
         })?;
         let outcome =
-            client.write_table(cache, addition, &UploadCount::default()).await.map_err(to_cli_error(client))?;
+            client.write_table(cache, table_write, &UploadCount::default()).await.map_err(to_cli_error(client))?;
         self.import.warn_if_expired(&outcome);
         Ok(outcome.summary.written)
     }

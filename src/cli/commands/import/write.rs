@@ -12,7 +12,7 @@ use overlay_core::table::Granularity;
 use overlay_core::upsert::UnstatedColumns;
 use overlay_core::{PartitionId, TableSchema, Team, observations, readings};
 use overlay_storage::Cache;
-use overlay_transport::services::{AddOutcome, TableWrite};
+use overlay_transport::services::{TableWrite, WriteOutcome};
 
 use super::Import;
 use super::progress::ImportProgress;
@@ -37,7 +37,7 @@ pub struct Rows<'a> {
 
 impl Import<'_> {
     /// Returns the request that writes the rows.
-    pub(super) fn addition(
+    pub(super) fn table_write(
         &self,
         Rows { cache, partitions, sources, replace, unstated_columns }: Rows<'_>,
     ) -> Result<TableWrite, CliError> {
@@ -60,12 +60,12 @@ impl Import<'_> {
     /// Writes the rows in one atomic change. Returns whether some were omitted because they have expired.
     pub(super) async fn write(&mut self, rows: Rows<'_>) -> Result<bool, CliError> {
         let cache = rows.cache;
-        let addition = self.addition(rows)?;
+        let table_write = self.table_write(rows)?;
         let schema = &cache.manifest().schema;
         let flag = &self.config_flag;
         let uploaded = UploadCount::default();
         let started = Instant::now();
-        let outcome = self.upload(cache, addition, &uploaded).await?;
+        let outcome = self.upload(cache, table_write, &uploaded).await?;
         self.print_outcome(schema, &outcome, &uploaded, started.elapsed());
         if outcome.nodes_notified == 1 && outcome.replicas > 0 && !outcome.summary.is_unchanged() {
             let status = self.interrupt.guard(self.client.status(Duration::from_secs(2))).await;
@@ -82,20 +82,20 @@ impl Import<'_> {
     }
 
     /// Warns about the rows that the Leader has omitted.
-    pub(super) fn warn_if_expired(&self, outcome: &AddOutcome) {
+    pub(super) fn warn_if_expired(&self, outcome: &WriteOutcome) {
         if outcome.summary.rows_expired > 0 {
             let rows = plural(format_count(outcome.summary.rows_expired), "expired row");
             eprintln!("warning: rejected {rows}, older than the retention period of {}", self.table);
         }
     }
 
-    /// Sends the addition and shows its progress. An error after Ctrl-C states whether the table may have changed.
+    /// Sends the write and shows its progress. An error after Ctrl-C states whether the table may have changed.
     async fn upload(
         &self,
         cache: &Arc<Cache>,
-        addition: TableWrite,
+        table_write: TableWrite,
         uploaded: &UploadCount,
-    ) -> Result<AddOutcome, CliError> {
+    ) -> Result<WriteOutcome, CliError> {
         let entries = &cache.manifest().partitions;
         let (rows, bytes) = entries.iter().fold((0, 0), |sum, entry| (sum.0 + entry.rows, sum.1 + entry.file_bytes));
         let progress = ImportProgress::new();
@@ -107,7 +107,7 @@ impl Import<'_> {
                 progress.show_step("uploading", sent, Some(total), (sent as f64 * rows_per_byte) as u64);
             }
         };
-        let mut write = std::pin::pin!(self.client.write_table(cache, addition, uploaded));
+        let mut write = std::pin::pin!(self.client.write_table(cache, table_write, uploaded));
         let outcome = tokio::select! {
             outcome = self.interrupt.guard(&mut write) => outcome.ok(),
             () = show_progress => None,
@@ -131,7 +131,7 @@ impl Import<'_> {
         outcome.map_err(to_cli_error(self.client))
     }
 
-    fn print_outcome(&self, schema: &TableSchema, outcome: &AddOutcome, uploaded: &UploadCount, elapsed: Duration) {
+    fn print_outcome(&self, schema: &TableSchema, outcome: &WriteOutcome, uploaded: &UploadCount, elapsed: Duration) {
         let name = &self.table;
         let summary = &outcome.summary;
         let is_air_quality = observations::is_table(schema);

@@ -81,7 +81,7 @@ pub fn list(entries: &NamedEntries, format: ListFormat, empty_message: &str) -> 
         let count = version.partitions.len();
         let origin = match entry.origin {
             Origin::Configured => "configured",
-            Origin::Added | Origin::Adopted => "imported",
+            Origin::Imported | Origin::Adopted => "imported",
             Origin::Hidden => "hidden",
         };
         if format == ListFormat::Csv {

@@ -45,7 +45,7 @@ pub fn run(global: &GlobalArgs, command: TableCommand) -> Result<Exit, CliError>
                 let has_all_tags = |entry: &TableEntry| tags.iter().all(|tag| entry.tags.contains(tag));
                 let matching = entries.into_iter().filter(|(_, entry)| has_all_tags(entry)).collect();
                 let empty_message = match tags.is_empty() {
-                    true => "no tables; add one with `overlay import FILE`",
+                    true => "no tables; create one with `overlay import FILE`",
                     false => "no table has all of these tags",
                 };
                 list(&matching, format.unwrap_or(ListFormat::Table), empty_message)
@@ -133,7 +133,7 @@ async fn retain(client: &Client, name: &str, period: &str) -> Result<Exit, CliEr
             );
         }
     }
-    if retention.is_some() && entry.origin != Origin::Added {
+    if retention.is_some() && entry.origin != Origin::Imported {
         eprintln!("note: retention deletes the replicas of {name}, but no files in its configured directory");
     }
     Ok(Exit::OK)

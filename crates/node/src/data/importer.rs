@@ -25,7 +25,7 @@ use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
 use overlay_core::plural::{agree, plural};
 use overlay_frontend::upload::{
-    IfExists, UPLOAD_BYTES_MAX, Upload, UploadBody, UploadOutcome, UploadService, too_large,
+    IfExists, ImportOutcome, ImportService, UPLOAD_BYTES_MAX, Upload, UploadBody, too_large,
 };
 use overlay_host::os;
 use overlay_import::{ErrorKind, ExistingTable, Identity, Input, Options, Prepared, PresetChoice, Report, UNNAMED};
@@ -52,7 +52,7 @@ const REJECTS_SHOWN: usize = 5;
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 
 /// Serves the uploads of the frontends.
-pub(crate) struct Ingestion {
+pub(crate) struct Importer {
     writer: Arc<TableWriter>,
     connector: SharedConnector,
     key: ClusterKey,
@@ -72,13 +72,13 @@ impl Drop for CancelGuard {
 }
 
 #[async_trait]
-impl UploadService for Ingestion {
-    async fn upload(
+impl ImportService for Importer {
+    async fn import(
         &self,
         upload: Upload,
         body: UploadBody,
         token: Option<Credential>,
-    ) -> Result<UploadOutcome, Failure> {
+    ) -> Result<ImportOutcome, Failure> {
         let node = &self.writer.node;
         self.writer.check_name(&upload.table)?;
         if node.is_shutting_down() {
@@ -96,9 +96,9 @@ impl UploadService for Ingestion {
     }
 }
 
-impl Ingestion {
+impl Importer {
     /// Creates the service, and deletes the temporary files of earlier runs.
-    pub fn new(writer: Arc<TableWriter>, connector: SharedConnector, key: ClusterKey) -> Ingestion {
+    pub fn new(writer: Arc<TableWriter>, connector: SharedConnector, key: ClusterKey) -> Importer {
         let temp_dir = writer.node.membership.state_dir().imports_dir();
         if let Err(error) = fs::remove_dir_all(&temp_dir)
             && error.kind() != io::ErrorKind::NotFound
@@ -107,7 +107,7 @@ impl Ingestion {
         }
         let upload_slots = Semaphore::new(UPLOADS_MAX);
         let conversion_slots = Arc::new(Semaphore::new(CONVERSIONS_MAX));
-        Ingestion { writer, connector, key, temp_dir, upload_slots, conversion_slots }
+        Importer { writer, connector, key, temp_dir, upload_slots, conversion_slots }
     }
 
     async fn write(
@@ -116,7 +116,7 @@ impl Ingestion {
         upload: &Upload,
         file: &File,
         idempotency_key: Option<IdempotencyKey>,
-    ) -> Result<UploadOutcome, Failure> {
+    ) -> Result<ImportOutcome, Failure> {
         let change = self.writer.new_change_id()?;
         let mut base = base_version(&client, upload).await?;
         let mut attempts = 1;
@@ -124,16 +124,16 @@ impl Ingestion {
             let prepared = self.convert(upload, file, base.as_ref()).await?;
             let mut report = prepared.report.clone();
             if upload.is_dry_run {
-                return Ok(UploadOutcome { version: None, written: Default::default(), report });
+                return Ok(ImportOutcome { version: None, written: Default::default(), report });
             }
             check_rejects(&report, upload)?;
             if report.rows_accepted == 0 {
-                // An addition needs at least one partition.
+                // A write needs at least one partition.
                 let no_rows = || Failure::new(Reason::InvalidRows, "nothing was changed: the upload has no rows");
                 let version = base.filter(|_| upload.if_exists == IfExists::Append).ok_or_else(no_rows)?.number;
-                return Ok(UploadOutcome { version: Some(version), written: Default::default(), report });
+                return Ok(ImportOutcome { version: Some(version), written: Default::default(), report });
             }
-            let addition = TableWrite {
+            let write = TableWrite {
                 name: upload.table.clone(),
                 schema: prepared.schema.clone(),
                 partitions: prepared.cache.manifest().partitions.iter().map(|entry| entry.id).collect(),
@@ -147,7 +147,7 @@ impl Ingestion {
                 skips_expired_rows: upload.skips_invalid_rows,
                 unstated_columns: prepared.unstated_columns.clone(),
             };
-            let failure = match client.write_table(&prepared.cache, addition, &UploadCount::default()).await {
+            let failure = match client.write_table(&prepared.cache, write, &UploadCount::default()).await {
                 Ok(added) => {
                     let expired = added.summary.rows_expired;
                     if expired > 0 {
@@ -156,7 +156,7 @@ impl Ingestion {
                         let rows = plural(expired, "expired row");
                         report.notes.push(format!("Rejected {rows}, older than the retention period of the table."));
                     }
-                    return Ok(UploadOutcome {
+                    return Ok(ImportOutcome {
                         version: Some(added.summary.version),
                         written: added.summary.written,
                         report,
