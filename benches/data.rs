@@ -8,7 +8,7 @@ use overlay_core::{Date, DateRange};
 use overlay_ingest::airnow::generate::{GenerateOptions, generate};
 use overlay_ingest::run::{RunOptions, run};
 use overlay_ingest::{Dataset, progress};
-use overlay_storage::{Cache, Layout};
+use overlay_storage::{Layout, PartitionDir};
 use serde_json::json;
 
 /// A dataset and its Parquet cache.
@@ -36,7 +36,7 @@ impl CachedDataset {
 
     /// Returns the total number of rows.
     pub fn rows(&self) -> u64 {
-        let cache = Cache::open(&self.cache).expect("the cache was built by `open`");
+        let cache = PartitionDir::open(&self.cache).expect("the cache was built by `open`");
         cache.manifest().partitions.iter().map(|entry| entry.rows).sum()
     }
 

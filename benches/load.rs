@@ -3,12 +3,12 @@
 
 use criterion::{BenchmarkId, Criterion, Throughput};
 use overlay_engine::storage::store::MemoryPartition;
-use overlay_storage::Cache;
+use overlay_storage::PartitionDir;
 
 pub fn bench(criterion: &mut Criterion) {
     let mut group = criterion.benchmark_group("load from parquet");
     for data in super::data::datasets() {
-        let cache = Cache::open(&data.cache).expect("the cache was built during setup");
+        let cache = PartitionDir::open(&data.cache).expect("the cache was built during setup");
         let entry = cache.manifest().partition(data.largest_day()).expect("the cache contains every day");
         group.throughput(Throughput::Elements(entry.rows));
         group.bench_function(BenchmarkId::new("decode", data.name), |bencher| {

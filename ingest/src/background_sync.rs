@@ -10,7 +10,7 @@ use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::thread;
 
 use overlay_storage::Error;
-use overlay_storage::cache_writer::UnsyncedFile;
+use overlay_storage::locked_dir::UnsyncedFile;
 use parking_lot::Mutex;
 
 /// The number of sync threads.

@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use overlay_core::{Date, DateRange};
-use overlay_storage::cache_writer::{CacheWriter, encode_partition};
+use overlay_storage::locked_dir::{LockedDir, encode_partition};
 use overlay_storage::manifest::{FORMAT_VERSION, RejectsSpan, manifest_path, read_dataset_name};
 use overlay_storage::sources::{FileRejection, SourceEntry};
 use overlay_storage::{Disk, Error, LAYOUT_VERSION, Layout, Manifest, PartitionEntry};
@@ -67,7 +67,7 @@ pub fn run_with_disk(
     options: &RunOptions,
     progress: &dyn Progress,
 ) -> Result<Outcome, Error> {
-    let writer = CacheWriter::open(&options.cache, disk)?;
+    let writer = LockedDir::open(&options.cache, disk)?;
     let (old, rebuild_reason) = old_cache(dataset, options)?;
     let mut reused = BTreeMap::new();
     let mut stale_dates = Vec::new();
@@ -237,7 +237,7 @@ struct BuiltDay {
 fn build_all(
     dataset: &Dataset,
     options: &RunOptions,
-    writer: &CacheWriter,
+    writer: &LockedDir,
     dates: &[Date],
     progress: &dyn Progress,
 ) -> Result<Vec<BuiltDay>, Error> {
@@ -261,7 +261,7 @@ fn build_all(
 fn build_day(
     dataset: &Dataset,
     options: &RunOptions,
-    writer: &CacheWriter,
+    writer: &LockedDir,
     date: Date,
     progress: &dyn Progress,
     sync_queue: &SyncQueue,

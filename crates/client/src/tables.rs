@@ -13,7 +13,7 @@ use overlay_cluster::tables::{ChangeId, TableEntry};
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
 use overlay_core::{PartitionId, Team};
-use overlay_storage::{Cache, PartitionEntry, PartitionReplica, ReplicaManifest};
+use overlay_storage::{PartitionDir, PartitionEntry, PartitionReplica, ReplicaManifest};
 use overlay_transport::node_connection::NodeConnection;
 use overlay_transport::services::{TableEdit, TableWrite, UploadFragment, WriteOutcome};
 use overlay_transport::tables::TableConnection;
@@ -102,14 +102,15 @@ impl Client {
         Ok(entries.into_inner().unwrap_or_default())
     }
 
-    /// Uploads the partitions of `cache` that `write` names, and creates the table or merges them into it.
+    /// Uploads the partitions of `partition_dir` that `write` names, and creates the table or merges them into it.
     pub async fn write_table(
         &self,
-        cache: &Arc<Cache>,
+        partition_dir: &Arc<PartitionDir>,
         write: TableWrite,
         uploaded: &UploadCount,
     ) -> Result<WriteOutcome, Failure> {
-        self.write(|tables| upload_missing(tables, cache, &write, uploaded), |tables| tables.write(&write)).await
+        self.write(|tables| upload_missing(tables, partition_dir, &write, uploaded), |tables| tables.write(&write))
+            .await
     }
 
     /// Like [`Client::write_table`], but calls `read` for each partition that the cluster lacks.
@@ -218,11 +219,11 @@ async fn list_if_writable(
 /// Uploads the partitions of `write` that the cluster lacks.
 async fn upload_missing(
     tables: &TableConnection,
-    cache: &Arc<Cache>,
+    partition_dir: &Arc<PartitionDir>,
     write: &TableWrite,
     uploaded: &UploadCount,
 ) -> Result<(), Failure> {
-    let entries = &cache.manifest().partitions;
+    let entries = &partition_dir.manifest().partitions;
     let file_bytes_max = entries.iter().map(|entry| entry.file_bytes).max().unwrap_or(0).max(1);
     let concurrency = (UPLOADING_BYTES_MAX / file_bytes_max).clamp(1, CONCURRENT_UPLOADS) as usize;
     let missing = tables.offer(&write.partitions).await?;
@@ -232,8 +233,9 @@ async fn upload_missing(
     uploaded.bytes_total.store(total, Ordering::Relaxed);
     let team = if write.billed_team.is_some() { &write.billed_team } else { &write.team };
     // Collected, because a stream over a borrowing closure is not provably `Send`.
-    let uploads: Vec<_> =
-        missing.map(|(entry, received)| upload_partition(tables, cache, entry, received, team, uploaded)).collect();
+    let uploads: Vec<_> = missing
+        .map(|(entry, received)| upload_partition(tables, partition_dir, entry, received, team, uploaded))
+        .collect();
     stream::iter(uploads).buffer_unordered(concurrency).try_collect::<()>().await?;
     uploaded.is_complete.store(true, Ordering::Relaxed);
     Ok(())
@@ -241,15 +243,16 @@ async fn upload_missing(
 
 async fn upload_partition(
     tables: &TableConnection,
-    cache: &Arc<Cache>,
+    partition_dir: &Arc<PartitionDir>,
     entry: &PartitionEntry,
     resume_offset: u64,
     team: &Option<Team>,
     uploaded: &UploadCount,
 ) -> Result<(), Failure> {
-    let cache = Arc::clone(cache);
+    let partition_dir = Arc::clone(partition_dir);
     let owned_entry = entry.clone();
-    let task_result = tokio::task::spawn_blocking(move || PartitionReplica::from_cache(&cache, &owned_entry)).await;
+    let task_result =
+        tokio::task::spawn_blocking(move || PartitionReplica::from_dir(&partition_dir, &owned_entry)).await;
     let read_result = task_result.map_err(|error| Failure::new(Reason::ShuttingDown, error.to_string()))?;
     let replica = read_result.map_err(|error| Failure::new(Reason::Storage, error.to_string()))?;
     upload_replica(tables, replica, resume_offset, team, uploaded).await

@@ -11,7 +11,7 @@ use overlay_core::TableSchema;
 use overlay_core::table::{ColumnDef, ColumnRole, TableDefinition};
 use overlay_core::upsert::UnstatedColumns;
 use overlay_storage::rows::{concat_rows, sort_partial_rows};
-use overlay_storage::{CacheBuilder, PARTITION_BYTES_MAX, PARTITION_ROWS_MAX, PartitionReplica};
+use overlay_storage::{PARTITION_BYTES_MAX, PARTITION_ROWS_MAX, PartitionDirWriter, PartitionReplica};
 use xxhash_rust::xxh3::xxh3_128_with_seed;
 
 use crate::convert::{Tally, convert};
@@ -120,12 +120,12 @@ impl Buckets {
         parts.swap_remove(position).1.map(Some)
     }
 
-    /// Adds the partitions to a cache. `origin` distinguishes the import from all others into the table.
+    /// Adds the partitions to a directory. `origin` distinguishes the import from all others into the table.
     pub fn write(
         self,
         schema: &TableSchema,
         origin: u128,
-        builder: &mut CacheBuilder,
+        builder: &mut PartitionDirWriter,
         options: &Options,
     ) -> Result<Written, Error> {
         let mut groups: Vec<Vec<Stored>> = Vec::new();

@@ -1,4 +1,4 @@
-//! Turns CSV, JSON, Excel, Parquet and Arrow data of any schema into a temporary cache of sorted partitions.
+//! Turns CSV, JSON, Excel, Parquet and Arrow data of any schema into a temporary directory of sorted partitions.
 //!
 //! This crate deliberately knows nothing of clusters, and has no SQL engine. [`prepare`] runs these steps:
 //!
@@ -32,7 +32,7 @@
 //! let types: Vec<_> = prepared.report.columns.iter().map(|column| column.sql_type.as_str()).collect();
 //! assert_eq!(types, ["TIMESTAMP", "VARCHAR", "DOUBLE"]);
 //! assert_eq!((prepared.report.rows_accepted, prepared.report.rows_rejected), (2, 1));
-//! assert_eq!(prepared.cache.manifest().partitions.len(), 1);
+//! assert_eq!(prepared.partition_dir.manifest().partitions.len(), 1);
 //! # Ok::<(), overlay_import::Error>(())
 //! ```
 
@@ -73,7 +73,7 @@ use std::sync::atomic::Ordering;
 use overlay_core::TableSchema;
 use overlay_core::upsert::UnstatedColumns;
 use overlay_storage::replicas::IMPORTED_DATASET_NAME;
-use overlay_storage::{Cache, CacheBuilder};
+use overlay_storage::{PartitionDir, PartitionDirWriter};
 use xxhash_rust::xxh3::Xxh3;
 
 use crate::buckets::Buckets;
@@ -97,13 +97,13 @@ pub use report::{ColumnReport, Reject, Report};
 pub use source::files::{is_url, list_files};
 pub use spec::{Format, ImportSpec, Labels, NO_TIME, Preset, Readings, Stamp, Unpivot};
 
-/// The result of an import, ready to be uploaded. Dropping it deletes the files of the cache.
+/// The result of an import, ready to be uploaded. Dropping it deletes the partition files.
 #[derive(Debug)]
 pub struct Prepared {
     /// The schema of the table. It includes that of the existing table.
     pub schema: TableSchema,
     /// The partitions. There are none after a dry run, or if no row was accepted.
-    pub cache: Arc<Cache>,
+    pub partition_dir: Arc<PartitionDir>,
     /// The columns in which an update keeps the stored values.
     pub unstated_columns: UnstatedColumns,
     /// The digests by which later imports recognize these files. Empty for [`Identity::Unique`].
@@ -170,14 +170,14 @@ fn prepare_with(
 
     let mut summary = import.summary;
     let unstated_columns = buckets.as_ref().map(|buckets| buckets.unstated.clone()).unwrap_or_default();
-    let mut builder = CacheBuilder::create(dir.path(), IMPORTED_DATASET_NAME, &schema).map_err(Error::storage)?;
+    let mut builder = PartitionDirWriter::create(dir.path(), IMPORTED_DATASET_NAME, &schema).map_err(Error::storage)?;
     if let Some(buckets) = buckets.filter(|_| !options.dry_run) {
         let written = buckets.write(&schema, origin(&inputs, options.identity), &mut builder, options)?;
         summary.report.partitions = written.partitions;
         summary.report.rows_duplicate = summary.report.rows_accepted - written.rows;
     }
     builder.commit().map_err(Error::storage)?;
-    let cache = Arc::new(Cache::open(dir.path()).map_err(Error::storage)?);
+    let partition_dir = Arc::new(PartitionDir::open(dir.path()).map_err(Error::storage)?);
     log.finish(&mut summary.report)?;
     summary.add_table(&schema, existing);
     summary.add_warnings();
@@ -185,7 +185,7 @@ fn prepare_with(
     // What was inferred from these files need not hold for others of the layout.
     let spec = if spec.preset.is_some() { settings.spec.clone() } else { spec };
     debug_assert_eq!(report.rows_read, report.rows_accepted + report.rows_rejected + report.rows_filtered);
-    Ok(Prepared { schema, unstated_columns, cache, sources: inputs.digests, spec, report, _dir: dir })
+    Ok(Prepared { schema, unstated_columns, partition_dir, sources: inputs.digests, spec, report, _dir: dir })
 }
 
 /// The state that the steps after reading share.

@@ -1,8 +1,8 @@
-//! A snapshot of the manifests of all tables.
+//! A snapshot of the partitions of all tables.
 //!
-//! Invariant: there is one manifest per configured table, in configuration order, followed by one per version of each
-//! imported table. All are built from the same announcements. A table's index is therefore valid within one snapshot,
-//! and a configured table has the same index in all snapshots.
+//! Invariant: there is one [`TablePartitions`] per configured table, in configuration order, followed by one per
+//! version of each imported table. All are built from the same announcements. A table's index is therefore valid within
+//! one snapshot, and a configured table has the same index in all snapshots.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -15,46 +15,48 @@ use overlay_core::pinned_table::{PinnedPartition, PinnedTable};
 use overlay_core::{Date, NodeId, PartitionId, observations};
 use xxhash_rust::xxh3::Xxh3;
 
-use super::manifest::{ExpectedData, Manifest, ManifestEntry, StoredManifest};
+use super::table_partitions::{ExpectedData, ListedPartition, StoredInventories, TablePartitions};
 use super::unassigned_days::UnassignedDaySet;
 
 /// The partitions of all tables at one point in time.
 #[derive(Debug, Clone)]
 pub struct CatalogSnapshot {
-    manifests: Vec<Manifest>,
+    partitions_by_table: Vec<TablePartitions>,
     tables: Arc<Vec<PinnedTable>>,
 }
 
 impl CatalogSnapshot {
-    /// Builds the manifest of each configured table with [`Manifest::build`], followed by those of the `added`
+    /// Lists the partitions of each configured table with [`TablePartitions::build`], followed by those of the `added`
     /// tables.
     pub fn build<'a>(
         expected: &ExpectedData,
         alive: impl IntoIterator<Item = &'a Announcement>,
-        stored: &StoredManifest,
+        stored: &StoredInventories,
         added: &TableCatalog,
     ) -> CatalogSnapshot {
         let alive: Vec<&Announcement> = alive.into_iter().collect();
         let configured = TableId::enumerate(&expected.tables);
-        let build = |(table_id, _)| Manifest::build(expected, table_id, alive.iter().copied(), stored);
-        let mut manifests: Vec<Manifest> = configured.map(build).collect();
+        let build = |(table_id, _)| TablePartitions::build(expected, table_id, alive.iter().copied(), stored);
+        let mut partitions_by_table: Vec<TablePartitions> = configured.map(build).collect();
         let mut names = expected.tables.clone();
         let mut versions = vec![None; names.len()];
         // A configured table that was written to or removed is hidden by clearing its name. It cannot be omitted,
         // because the index distinguishes configured tables from imported ones.
-        for (name, manifest) in names.iter_mut().zip(&mut manifests).filter(|(name, _)| added.is_adopted(name)) {
+        for (name, table_partitions) in
+            names.iter_mut().zip(&mut partitions_by_table).filter(|(name, _)| added.is_adopted(name))
+        {
             name.clear();
-            manifest.unassigned_days = UnassignedDaySet::default();
+            table_partitions.unassigned_days = UnassignedDaySet::default();
             // Partitions that have expired or were replaced are no longer placed, so that nodes release them.
             let referenced = added.referenced_partitions();
-            manifest.partitions.retain(|id, _| referenced.contains(id));
+            table_partitions.partitions.retain(|id, _| referenced.contains(id));
         }
         let added = added.tables();
         let mut default_name = expected.tables.first();
         // The empty placeholder table is hidden in the same way.
         if expected.has_only_placeholder_dataset
             && !added.is_empty()
-            && manifests.iter().all(|manifest| manifest.partitions.is_empty())
+            && partitions_by_table.iter().all(|table_partitions| table_partitions.partitions.is_empty())
         {
             names.fill(String::new());
             default_name = None;
@@ -69,26 +71,32 @@ impl CatalogSnapshot {
             let table_id = TableId(u32::try_from(names.len()).unwrap_or(u32::MAX));
             names.push(name);
             versions.push(Some(version));
-            manifests.push(Manifest::for_imported_table(expected, table_id, &names, version, &replica_nodes));
+            partitions_by_table.push(TablePartitions::for_imported_table(
+                expected,
+                table_id,
+                &names,
+                version,
+                &replica_nodes,
+            ));
         }
         let pin_partition =
-            |entry: &ManifestEntry| PinnedPartition { id: entry.partition.id, stats: entry.partition.stats.clone() };
-        let table = |((name, manifest), version): ((&String, &Manifest), Option<&TableVersion>)| {
+            |entry: &ListedPartition| PinnedPartition { id: entry.partition.id, stats: entry.partition.stats.clone() };
+        let table = |((name, table_partitions), version): ((&String, &TablePartitions), Option<&TableVersion>)| {
             let schema = version.map_or_else(observations::table, |version| version.schema.clone());
-            let partitions = manifest.partitions.values().map(pin_partition).collect();
+            let partitions = table_partitions.partitions.values().map(pin_partition).collect();
             PinnedTable {
                 version: version.map(|version| version.number),
                 is_default: Some(name) == default_name,
-                ..PinnedTable::new(name, schema, partitions, manifest.unassigned_days.dates())
+                ..PinnedTable::new(name, schema, partitions, table_partitions.unassigned_days.dates())
             }
         };
-        let tables = Arc::new(names.iter().zip(&manifests).zip(versions).map(table).collect());
-        CatalogSnapshot { manifests, tables }
+        let tables = Arc::new(names.iter().zip(&partitions_by_table).zip(versions).map(table).collect());
+        CatalogSnapshot { partitions_by_table, tables }
     }
 
-    /// Returns the manifests, indexed by table id.
-    pub fn manifests(&self) -> &[Manifest] {
-        &self.manifests
+    /// Returns the partitions, indexed by table id.
+    pub fn partitions_by_table(&self) -> &[TablePartitions] {
+        &self.partitions_by_table
     }
 
     /// Returns the tables to which a query is pinned, indexed by table id.
@@ -98,9 +106,12 @@ impl CatalogSnapshot {
 
     /// Returns the partitions of a configured table as its first version.
     pub fn configured_version(&self, table_id: TableId, created_at: u64) -> TableVersion {
-        let entries = table_id.get_in(&self.manifests).into_iter().flat_map(|manifest| manifest.partitions.values());
+        let entries = table_id
+            .get_in(&self.partitions_by_table)
+            .into_iter()
+            .flat_map(|table_partitions| table_partitions.partitions.values());
         let with_rows = entries.filter(|entry| entry.partition.stats.as_ref().is_none_or(|stats| stats.rows > 0));
-        let partition = |entry: &ManifestEntry| TablePartition {
+        let partition = |entry: &ListedPartition| TablePartition {
             metadata: KnownPartition { table_id: TableId::default(), ..entry.partition.clone() },
             team: None,
             stamp: None,
@@ -118,13 +129,13 @@ impl CatalogSnapshot {
         table_id.get_in(&self.tables).map_or("", |table| &table.name)
     }
 
-    /// Returns a digest of the data, its division between teams and the table names. With a single table, this is its
-    /// manifest's version.
+    /// Returns a digest of the data, its division between teams and the table names. With a single table, this is the
+    /// version of its partitions.
     pub fn version(&self) -> u128 {
-        if let [only] = self.manifests.as_slice() {
+        if let [only] = self.partitions_by_table.as_slice() {
             return only.version;
         }
-        self.version_of(&TableId::enumerate(&self.manifests).map(|(table_id, _)| table_id).collect())
+        self.version_of(&TableId::enumerate(&self.partitions_by_table).map(|(table_id, _)| table_id).collect())
     }
 
     /// Returns a digest of the names and contents of these tables. Version numbers are not part of it: they start again
@@ -132,7 +143,12 @@ impl CatalogSnapshot {
     pub fn version_of(&self, table_ids: &BTreeSet<TableId>) -> u128 {
         let mut hash = Xxh3::new();
         for table_id in table_ids {
-            hash.update(&table_id.get_in(&self.manifests).map_or(0, |manifest| manifest.version).to_be_bytes());
+            hash.update(
+                &table_id
+                    .get_in(&self.partitions_by_table)
+                    .map_or(0, |table_partitions| table_partitions.version)
+                    .to_be_bytes(),
+            );
             hash.update(self.table_name(*table_id).as_bytes());
             hash.update(&[0]);
         }
@@ -142,7 +158,9 @@ impl CatalogSnapshot {
     /// Returns a digest of everything that a result and its footer depend on. Returns `None` while a node has not
     /// reported its partitions, or while the nodes' reports conflict.
     pub fn data_version(&self) -> Option<u128> {
-        if !self.unreported_nodes().is_empty() || self.manifests.iter().any(|manifest| !manifest.conflicts.is_empty()) {
+        if !self.unreported_nodes().is_empty()
+            || self.partitions_by_table.iter().any(|table_partitions| !table_partitions.conflicts.is_empty())
+        {
             return None;
         }
         let mut hash = Xxh3::new();
@@ -154,17 +172,17 @@ impl CatalogSnapshot {
 
     /// Returns the configured data nodes whose partition list is unknown, ordered by id. A list covers all datasets.
     pub fn unreported_nodes(&self) -> &[NodeId] {
-        self.manifests.first().map_or(&[], |manifest| &manifest.unreported_nodes)
+        self.partitions_by_table.first().map_or(&[], |table_partitions| &table_partitions.unreported_nodes)
     }
 
     /// Returns all partitions, ordered by table id.
-    pub fn entries(&self) -> impl Iterator<Item = &ManifestEntry> {
-        self.manifests.iter().flat_map(|manifest| manifest.partitions.values())
+    pub fn entries(&self) -> impl Iterator<Item = &ListedPartition> {
+        self.partitions_by_table.iter().flat_map(|table_partitions| table_partitions.partitions.values())
     }
 
     /// Returns the partition with this id.
-    pub fn entry(&self, id: &PartitionId) -> Option<&ManifestEntry> {
-        self.manifests.iter().find_map(|manifest| manifest.entry(id))
+    pub fn entry(&self, id: &PartitionId) -> Option<&ListedPartition> {
+        self.partitions_by_table.iter().find_map(|table_partitions| table_partitions.entry(id))
     }
 
     /// Returns the total rows of those partitions that have statistics.
@@ -175,8 +193,9 @@ impl CatalogSnapshot {
 
     /// Returns the unassigned days of all tables that match `filter`.
     pub fn unassigned_days(&self, filter: impl Fn(TableId, &Date) -> bool) -> Vec<UnassignedDays> {
-        let days_of =
-            |(table_id, manifest): (TableId, &Manifest)| manifest.unassigned_days.ranges(|date| filter(table_id, date));
-        TableId::enumerate(&self.manifests).flat_map(days_of).collect()
+        let days_of = |(table_id, table_partitions): (TableId, &TablePartitions)| {
+            table_partitions.unassigned_days.ranges(|date| filter(table_id, date))
+        };
+        TableId::enumerate(&self.partitions_by_table).flat_map(days_of).collect()
     }
 }

@@ -12,31 +12,31 @@ use overlay_runtime::journal::Journal;
 use overlay_runtime::state_dir::{StateDir, StateError};
 
 use super::Membership;
-use crate::manifest::{StoredChange, StoredManifest};
+use crate::table_partitions::{StoredChange, StoredInventories};
 
-const MANIFEST_FILE: &str = "manifest.json";
+const INVENTORIES_FILE: &str = "manifest.json";
 /// No more inventories are added to a message once it has this many partitions, which is about 5 MB.
 const EXCHANGED_PARTITIONS_MAX: usize = 20_000;
 
 /// The stored partition list of every member.
 ///
-/// Invariant: every change to the manifest is passed to the journal. A failed write is logged and not fatal.
+/// Invariant: every change to the inventories is passed to the journal. A failed write is logged and not fatal.
 pub(crate) struct InventoryStore {
-    manifest: StoredManifest,
+    stored: StoredInventories,
     journal: Journal,
 }
 
 impl InventoryStore {
     pub(crate) fn open(state_dir: &StateDir) -> Result<InventoryStore, StateError> {
         let (journal, replay) =
-            Journal::open::<StoredManifest, StoredChange>(state_dir.data_file(MANIFEST_FILE), state_dir.disk())?;
-        let (mut manifest, changes) = replay.unwrap_or_default();
-        changes.iter().for_each(|change| manifest.apply(change));
-        Ok(InventoryStore { manifest, journal })
+            Journal::open::<StoredInventories, StoredChange>(state_dir.data_file(INVENTORIES_FILE), state_dir.disk())?;
+        let (mut stored, changes) = replay.unwrap_or_default();
+        changes.iter().for_each(|change| stored.apply(change));
+        Ok(InventoryStore { stored, journal })
     }
 
-    pub(crate) fn manifest(&self) -> &StoredManifest {
-        &self.manifest
+    pub(crate) fn stored(&self) -> &StoredInventories {
+        &self.stored
     }
 
     /// Stores the partition list and the served partitions from a member's current announcement, if there is one.
@@ -44,26 +44,26 @@ impl InventoryStore {
         // A list that has not arrived yet must not replace the stored one.
         let change = announcement
             .filter(|current| !current.lacks_partition_list())
-            .and_then(|current| self.manifest.replace(current));
+            .and_then(|current| self.stored.replace(current));
         self.journal_change(change);
     }
 
     /// Stores an inventory that a neighbour passed on.
     fn import(&mut self, node: NodeId, inventory: Inventory) {
-        let change = self.manifest.import(node, inventory);
+        let change = self.stored.import(node, inventory);
         self.journal_change(change);
     }
 
     fn journal_change(&mut self, change: Option<StoredChange>) {
-        if let Some(Err(error)) = change.map(|change| self.journal.record(&change, || &self.manifest)) {
-            tracing::warn!(%error, "the manifest could not be stored");
+        if let Some(Err(error)) = change.map(|change| self.journal.record(&change, || &self.stored)) {
+            tracing::warn!(%error, "the inventories could not be stored");
         }
     }
 }
 
 /// Returns whether this node has announced a partition list before, in the same cluster.
 pub fn has_stored_list(state_dir: &StateDir, me: &NodeId) -> Result<bool, StateError> {
-    Ok(InventoryStore::open(state_dir)?.manifest().reported_by(me).is_some())
+    Ok(InventoryStore::open(state_dir)?.stored().reported_by(me).is_some())
 }
 
 impl Membership {
@@ -86,7 +86,7 @@ impl Membership {
             partition_count += inventory.partition_list.len() + inventory.loaded_partitions.len();
             fits
         };
-        let missing = state.inventories.manifest().inventories().into_iter().filter(is_missing).take_while(fits);
+        let missing = state.inventories.stored().inventories().into_iter().filter(is_missing).take_while(fits);
         missing.map(|(node, inventory)| (node.clone(), inventory.clone())).collect()
     }
 

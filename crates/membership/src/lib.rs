@@ -25,7 +25,7 @@
 //!
 //! Partition lists:
 //!
-//! - [`manifest`] lists the partitions of one table, and [`catalog_snapshot`] those of all tables. A query is
+//! - [`table_partitions`] lists the partitions of one table, and [`catalog_snapshot`] those of all tables. A query is
 //!   pinned to one snapshot.
 //! - [`unassigned_days`] tracks the days of a dataset that no node can serve.
 //!
@@ -66,7 +66,6 @@ mod liveness;
 mod loads;
 mod local_state;
 mod majority;
-pub mod manifest;
 mod member_table;
 mod peer_state;
 mod pinned_partitions;
@@ -74,6 +73,7 @@ mod placement;
 pub mod probing;
 mod replica_locations;
 mod synchronization;
+pub mod table_partitions;
 mod tables;
 pub mod token_authority;
 pub mod unassigned_days;
@@ -213,7 +213,7 @@ impl Membership {
             ledger.standing = Standing::Recovering;
         }
         let topology = member_table::build_topology(&config, members.nodes(), &me, 0);
-        let source_partitions = update_list(inventories.manifest().reported_by(&me));
+        let source_partitions = update_list(inventories.stored().reported_by(&me));
         let ids = topology.members.keys().cloned().collect();
         let placement = placer.current().cloned();
         let now = clock();

@@ -19,7 +19,7 @@ use super::liveness::LivenessTable;
 use super::member_table::leaving_members;
 use super::{Membership, MembershipState};
 use crate::catalog_snapshot::CatalogSnapshot;
-use crate::manifest::ExpectedData;
+use crate::table_partitions::ExpectedData;
 
 const PLACEMENT_FILE: &str = "placement.json";
 
@@ -134,7 +134,7 @@ struct CatalogKey {
     topology_version: u64,
     /// For each live member, the digest of its partition list and whether the list has arrived.
     lists: Vec<(NodeId, u64, bool)>,
-    manifest_changes: u64,
+    inventory_changes: u64,
     shared_digest: u64,
 }
 
@@ -295,7 +295,7 @@ impl Membership {
         let key = CatalogKey {
             topology_version: topology.version,
             lists: lists.collect(),
-            manifest_changes: state.inventories.manifest().change_count(),
+            inventory_changes: state.inventories.stored().change_count(),
             shared_digest: state.shared_digest(),
         };
         state.placer.cached_catalog(&key).unwrap_or_else(|| {
@@ -319,6 +319,6 @@ impl Membership {
             has_only_placeholder_dataset: self.config.has_only_placeholder_dataset(),
             joined_members: state.members.nodes().members().map(|(id, _)| id.clone()).collect(),
         };
-        CatalogSnapshot::build(&expected, state.announcements.iter(), state.inventories.manifest(), imported_tables)
+        CatalogSnapshot::build(&expected, state.announcements.iter(), state.inventories.stored(), imported_tables)
     }
 }

@@ -43,7 +43,7 @@ impl PlacementHandle<'_> {
 
     /// Returns the nodes that last announced a partition, whether or not they are alive.
     pub fn last_replica_nodes(&self, id: &PartitionId) -> Vec<NodeId> {
-        self.membership.lock().inventories.manifest().last_replica_nodes(id)
+        self.membership.lock().inventories.stored().last_replica_nodes(id)
     }
 
     /// Returns whether all of `nodes` serve the partition. Returns false if `nodes` is empty.
@@ -105,7 +105,7 @@ impl PlacementHandle<'_> {
         let announced = state.announcements.get_including_expired(id).into_iter();
         let announced = announced
             .flat_map(|announcement| announcement.loaded_partitions.iter().chain(announcement.stored_replicas.iter()));
-        announced.chain(state.inventories.manifest().served_by(id)).copied().chain(placed).collect()
+        announced.chain(state.inventories.stored().served_by(id)).copied().chain(placed).collect()
     }
 
     /// Returns the partitions that a live member other than `id` can supply.

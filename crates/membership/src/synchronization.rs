@@ -186,7 +186,7 @@ impl Membership {
     }
 
     pub(crate) fn lists_digest(&self, state: &MembershipState) -> u64 {
-        state.inventories.manifest().lists_digest(self.topology().members.keys())
+        state.inventories.stored().lists_digest(self.topology().members.keys())
     }
 
     /// Returns the members that must agree and do not.

@@ -216,7 +216,7 @@ impl Membership {
     pub fn shared_summary(&self) -> SharedStateUpdate {
         let state = self.lock();
         let catalog = state.tables.catalog().summary();
-        let list_versions = state.inventories.manifest().list_versions();
+        let list_versions = state.inventories.stored().list_versions();
         SharedStateUpdate {
             catalog,
             list_versions,

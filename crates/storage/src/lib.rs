@@ -4,9 +4,9 @@
 //! queries.
 //!
 //! - [`rows`] sorts a table's rows, and [`replicas`] encodes them as a partition and stores it.
-//! - [`cache_writer`] writes a directory of partitions. Replacing its [`manifest`] is the single commit point.
+//! - [`locked_dir`] writes a directory of partitions. Replacing its [`manifest`] is the single commit point.
 //!   [`sources`] is the manifest's record of the files that a partition was built from.
-//! - [`cache`] loads committed partitions, and [`partition_file`] reads parts of them.
+//! - [`partition_dir`] loads committed partitions, and [`partition_file`] reads parts of them.
 //! - [`merge`] and [`widening`] rewrite partitions for writes to a running cluster.
 //!
 //! All changes to caches and replicas go through [`disk`].
@@ -20,33 +20,33 @@
 //! use arrow::datatypes::DataType;
 //! use overlay_core::TableSchema;
 //! use overlay_core::table::{ColumnDef, ColumnRole, TableDefinition};
-//! use overlay_storage::{Cache, CacheBuilder, PartitionReplica};
+//! use overlay_storage::{PartitionDir, PartitionDirWriter, PartitionReplica};
 //!
 //! let columns = vec![ColumnDef::new("n", DataType::Int64, ColumnRole::Field)];
 //! let schema = TableSchema::new(TableDefinition { columns, ..Default::default() }).unwrap();
 //! let rows = RecordBatch::try_new(Arc::clone(schema.arrow()), vec![Arc::new(Int64Array::from(vec![1, 2, 3]))])?;
 //!
 //! let dir = tempfile::tempdir()?;
-//! let mut builder = CacheBuilder::create(dir.path(), "numbers", &schema)?;
+//! let mut builder = PartitionDirWriter::create(dir.path(), "numbers", &schema)?;
 //! builder.add(&PartitionReplica::from_rows(&schema, &rows, 0)?)?;
 //! builder.commit()?;
 //!
-//! let cache = Cache::open(dir.path())?;
+//! let cache = PartitionDir::open(dir.path())?;
 //! let partition = cache.load(&cache.manifest().partitions[0])?;
 //! assert_eq!(partition.batch.columns(), rows.columns());
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 
 mod batch_stats;
-pub mod cache;
-pub mod cache_writer;
 mod dictionary_pages;
 pub mod disk;
 mod error;
+pub mod locked_dir;
 pub mod manifest;
 pub mod merge;
 mod parquet_file;
 mod partition;
+pub mod partition_dir;
 pub mod partition_file;
 pub mod replicas;
 pub mod rows;
@@ -55,11 +55,11 @@ pub mod sources;
 pub mod widening;
 
 pub use batch_stats::batch_stats;
-pub use cache::Cache;
 pub use disk::Disk;
 pub use error::Error;
 pub use manifest::{Manifest, PartitionEntry};
 pub use partition::Partition;
+pub use partition_dir::PartitionDir;
 pub use partition_file::PartitionFile;
-pub use replicas::{CacheBuilder, PartitionReplica, ReplicaManifest, ReplicaStore};
+pub use replicas::{PartitionDirWriter, PartitionReplica, ReplicaManifest, ReplicaStore};
 pub use schema::{LAYOUT_VERSION, Layout, PARTITION_BYTES_MAX, PARTITION_ROWS_MAX, ZONE_ROWS};

@@ -28,13 +28,13 @@ use overlay_core::{Date, PartitionId, TableSchema};
 use parking_lot::RwLock;
 
 use crate::batch_stats::batch_stats;
-use crate::cache::{Cache, check_file};
-use crate::cache_writer::{CacheWriter, create_dir, encode_partition, sync_dir};
 use crate::disk::{Disk, FileChange};
 use crate::error::Error;
+use crate::locked_dir::{LockedDir, create_dir, encode_partition, sync_dir};
 use crate::manifest::{FILE_NAME, Manifest, PartitionEntry};
 use crate::parquet_file::{decode, encode};
 use crate::partition::Partition;
+use crate::partition_dir::{PartitionDir, check_file};
 use crate::rows::{concat_rows, text_bytes};
 use crate::schema::{LAYOUT_VERSION, Layout};
 use crate::sources::SourceEntry;
@@ -62,7 +62,7 @@ pub struct PartitionReplica {
 
 impl PartitionReplica {
     /// Reads and verifies a partition of a cache.
-    pub fn from_cache(cache: &Cache, entry: &PartitionEntry) -> Result<PartitionReplica, Error> {
+    pub fn from_dir(cache: &PartitionDir, entry: &PartitionEntry) -> Result<PartitionReplica, Error> {
         let file = cache.read(entry)?;
         let source = cache.manifest();
         Ok(PartitionReplica::new(
@@ -240,21 +240,21 @@ impl ReplicaManifest {
 }
 
 /// Builds a cache from the partitions of one table in an empty directory. The cache does not exist until it is committed.
-pub struct CacheBuilder {
-    writer: CacheWriter,
+pub struct PartitionDirWriter {
+    writer: LockedDir,
     manifest: Manifest,
 }
 
-impl CacheBuilder {
-    /// Starts a cache for the named dataset in `dir`, which must be empty or not exist.
-    pub fn create(dir: &Path, dataset: &str, schema: &TableSchema) -> Result<CacheBuilder, Error> {
+impl PartitionDirWriter {
+    /// Starts writing partitions of the named dataset to `dir`, which must be empty or not exist.
+    pub fn create(dir: &Path, dataset: &str, schema: &TableSchema) -> Result<PartitionDirWriter, Error> {
         if fs::read_dir(dir).is_ok_and(|mut files| files.next().is_some()) {
             return Err(Error::NotEmpty(dir.to_owned()));
         }
-        let writer = CacheWriter::open(dir, &Disk::default())?;
+        let writer = LockedDir::open(dir, &Disk::default())?;
         let mut manifest = Manifest::new(dataset, Layout::default());
         manifest.schema = schema.clone();
-        Ok(CacheBuilder { writer, manifest })
+        Ok(PartitionDirWriter { writer, manifest })
     }
 
     /// Writes a partition, in any order. One that lacks the table's last columns is rewritten with nulls in them, so that
@@ -286,7 +286,7 @@ impl CacheBuilder {
 pub struct ReplicaStore {
     dir: PathBuf,
     disk: Disk,
-    healthy: RwLock<BTreeMap<PartitionId, Arc<Cache>>>,
+    healthy: RwLock<BTreeMap<PartitionId, Arc<PartitionDir>>>,
     /// The quarantined replicas. They are tracked in memory because nodes check every missing replica once a second,
     /// which must not touch the disk.
     quarantined: RwLock<BTreeSet<PartitionId>>,
@@ -331,7 +331,7 @@ impl ReplicaStore {
                 .extend(name.strip_suffix(CORRUPT_SUFFIX).and_then(|id| id.parse::<PartitionId>().ok()));
             let Ok(id) = name.parse::<PartitionId>() else { continue };
             let is_parquet = |file: &PathBuf| file.extension().is_some_and(|extension| extension == "parquet");
-            match Cache::open(&path).or_else(|error| store.recover_manifest(&path).ok_or(error)) {
+            match PartitionDir::open(&path).or_else(|error| store.recover_manifest(&path).ok_or(error)) {
                 Ok(cache) if cache.manifest().entry(&id).is_some() => {
                     store.copy_manifest(&path, cache.manifest());
                     store.unreferenced.get_mut().extend(path.join(UNREFERENCED_MARK).exists().then_some(id));
@@ -351,7 +351,7 @@ impl ReplicaStore {
     }
 
     /// Restores a replica's manifest from its copy, if that is intact.
-    fn recover_manifest(&mut self, dir: &Path) -> Option<Cache> {
+    fn recover_manifest(&mut self, dir: &Path) -> Option<PartitionDir> {
         let text = fs::read(dir.join(MANIFEST_COPY)).ok()?;
         let ReplicaManifest(manifest) = ReplicaManifest::read(&text).ok()?;
         let path = dir.join(FILE_NAME);
@@ -359,7 +359,7 @@ impl ReplicaStore {
         let _ = self.disk.replace(&path, &text);
         self.recoveries
             .push(format!("{} was damaged or missing; recovered it without loss from its other copy", path.display()));
-        Some(Cache { dir: dir.to_owned(), manifest })
+        Some(PartitionDir { dir: dir.to_owned(), manifest })
     }
 
     /// Writes the copy of a manifest. Errors are ignored and nothing is synced, because every start checks the copy.
@@ -417,7 +417,7 @@ impl ReplicaStore {
     }
 
     /// Returns a replica as a cache of one partition. Its file is verified when it is read.
-    pub fn get(&self, id: &PartitionId) -> Option<Arc<Cache>> {
+    pub fn get(&self, id: &PartitionId) -> Option<Arc<PartitionDir>> {
         self.healthy.read().get(id).cloned()
     }
 
@@ -425,7 +425,7 @@ impl ReplicaStore {
     pub fn store(&self, replica: &PartitionReplica) -> Result<(), Error> {
         let entry = replica.entry();
         let dir = self.replica_dir(&entry.id);
-        let writer = CacheWriter::open(&dir, &self.disk)?;
+        let writer = LockedDir::open(&dir, &self.disk)?;
         let is_new = !dir.join(&entry.file).exists() && !dir.join(FILE_NAME).exists();
         if is_new && replica.manifest.dataset == IMPORTED_DATASET_NAME {
             self.mark_unreferenced(&entry.id, true);
@@ -442,7 +442,7 @@ impl ReplicaStore {
         self.copy_manifest(&dir, &replica.manifest);
         writer.sweep(&replica.manifest)?;
         sync_dir(&self.dir, &self.disk)?;
-        let cache = Cache::open(&dir)?;
+        let cache = PartitionDir::open(&dir)?;
         self.healthy.write().insert(entry.id, Arc::new(cache));
         self.quarantined.write().remove(&entry.id);
         self.delete(&self.quarantine_dir(&entry.id), "it is damaged, and an intact replica has replaced it")

@@ -9,7 +9,7 @@ use overlay_ingest::progress::NoProgress;
 use overlay_ingest::run::{RunOptions, run};
 use overlay_ingest::{identify_date, parse_date};
 use overlay_storage::manifest::PartitionEntry;
-use overlay_storage::{Cache, Error, LAYOUT_VERSION, Layout};
+use overlay_storage::{Error, LAYOUT_VERSION, Layout, PartitionDir};
 use parquet::arrow::ArrowWriter;
 use parquet::arrow::arrow_reader::{ArrowReaderOptions, ParquetRecordBatchReaderBuilder};
 use parquet::file::properties::WriterProperties;
@@ -37,7 +37,7 @@ fn loads_cache_with_obsolete_count_index_and_removes_the_index() {
     fs::write(&path, json.to_string()).unwrap();
     fs::write(tree.cache().join(INDEX), "ovcount1").unwrap();
 
-    let cache = Cache::open(tree.cache()).unwrap();
+    let cache = PartitionDir::open(tree.cache()).unwrap();
     assert_eq!(*cache.manifest(), manifest);
     for entry in &manifest.partitions {
         cache.load(entry).unwrap();
@@ -58,14 +58,14 @@ fn second_run_rebuilds_only_changed_days() {
     let manifest_modified = fs::metadata(&manifest_file).unwrap().modified().unwrap();
     let check = |case: &str, rebuilt: &[&str], committed: bool| {
         let before = tree.dataset();
-        let freshness = before.check_fresh(Cache::open(tree.cache()).unwrap().manifest(), DateRange::ALL);
+        let freshness = before.check_fresh(PartitionDir::open(tree.cache()).unwrap().manifest(), DateRange::ALL);
         assert_eq!(freshness.is_err(), committed, "{case}: {freshness:?}");
         let outcome = tree.run();
         let rebuilt: Vec<_> = rebuilt.iter().map(|text| date(text)).collect();
         assert_eq!((outcome.rebuilt_dates, outcome.committed), (rebuilt, committed), "{case}");
         assert!(tree.dataset().check_fresh(&outcome.manifest, DateRange::ALL).is_ok(), "{case}");
         assert_eq!(tree.cache_files().len(), outcome.manifest.partitions.len() + 1, "{case}: swept");
-        assert_eq!(*Cache::open(tree.cache()).unwrap().manifest(), outcome.manifest, "{case}: reads back");
+        assert_eq!(*PartitionDir::open(tree.cache()).unwrap().manifest(), outcome.manifest, "{case}: reads back");
         outcome.manifest
     };
     check("nothing", &[], false);
@@ -97,7 +97,7 @@ fn rebuilds_missing_partition_file() {
     fs::remove_file(tree.cache().join(&first.manifest.partitions[1].file)).unwrap();
     let outcome = tree.run();
     assert_eq!((outcome.rebuilt_dates, outcome.manifest == first.manifest), (vec![date("20200811")], true));
-    assert!(Cache::open(tree.cache()).unwrap().load(&first.manifest.partitions[1]).is_ok());
+    assert!(PartitionDir::open(tree.cache()).unwrap().load(&first.manifest.partitions[1]).is_ok());
 }
 
 #[test]
@@ -157,7 +157,7 @@ fn ignores_and_removes_leftovers_of_killed_run() {
     }
     fs::write(tree.cache().join("mine.txt"), "the user's").unwrap();
     // A run that was killed before the rename leaves the old cache intact.
-    let cache = Cache::open(tree.cache()).unwrap();
+    let cache = PartitionDir::open(tree.cache()).unwrap();
     assert_eq!(*cache.manifest(), first.manifest);
     assert!(cache.load(&first.manifest.partitions[0]).is_ok());
     assert!(!tree.run().committed);
@@ -184,7 +184,7 @@ fn a_corrupt_partition_is_never_decoded() {
     let original = fs::read(&path).unwrap();
     let check = |bytes: &[u8], expected: &str| {
         fs::write(&path, bytes).unwrap();
-        let error = Cache::open(tree.cache()).unwrap().load(entry).unwrap_err();
+        let error = PartitionDir::open(tree.cache()).unwrap().load(entry).unwrap_err();
         assert!(matches!(error, Error::CorruptPartition { .. }) && error.to_string().contains(expected), "{error}");
         assert!(error.hint().unwrap().contains("--force"));
     };
@@ -201,17 +201,17 @@ fn a_corrupt_partition_is_never_decoded() {
     let mut forged = entry.clone();
     forged.rows += 1;
     fs::write(&path, &original).unwrap();
-    assert!(matches!(Cache::open(tree.cache()).unwrap().load(&forged), Err(Error::CorruptPartition { .. })));
+    assert!(matches!(PartitionDir::open(tree.cache()).unwrap().load(&forged), Err(Error::CorruptPartition { .. })));
     fs::write(&path, b"PAR1PAR1PAR1").unwrap();
     forged.file_bytes = 12;
     forged.file_digest = blake3::hash(b"PAR1PAR1PAR1").to_hex().to_string();
-    assert!(matches!(Cache::open(tree.cache()).unwrap().load(&forged), Err(Error::CorruptPartition { .. })));
+    assert!(matches!(PartitionDir::open(tree.cache()).unwrap().load(&forged), Err(Error::CorruptPartition { .. })));
 }
 
 #[test]
 fn invalid_manifest_fails_until_forced() {
     let tree = Tree::generated(1, 5);
-    assert!(matches!(Cache::open(tree.cache()), Err(Error::NoCache(_))));
+    assert!(matches!(PartitionDir::open(tree.cache()), Err(Error::NoCache(_))));
     tree.write("20200810/20200810-02.csv", "bad\n");
     let original = tree.run().manifest;
     let path = tree.cache().join("_manifest.json");
@@ -250,7 +250,7 @@ fn detects_bit_flips_in_manifest() {
         let mut corrupt = bytes.clone();
         corrupt[random.usize(0..bytes.len())] ^= 1 << random.u8(0..8);
         fs::write(&path, corrupt).unwrap();
-        match Cache::open(tree.cache()) {
+        match PartitionDir::open(tree.cache()) {
             // A flip in the name of the digest field goes undetected, because the digest is optional. The content must
             // then be intact.
             Ok(cache) => assert_eq!(*cache.manifest(), original),
@@ -270,7 +270,7 @@ fn rebuilds_older_layout_without_force() {
     // An older manifest may also have a different structure.
     for text in [older.clone(), older.replace("\"stats\"", "\"statistics\"")] {
         fs::write(&path, text).unwrap();
-        let error = Cache::open(tree.cache()).unwrap_err();
+        let error = PartitionDir::open(tree.cache()).unwrap_err();
         assert!(
             error.to_string().contains("built for layout version 2, but this run requires layout version"),
             "{error}"
@@ -290,7 +290,7 @@ fn rebuilds_older_layout_without_force() {
 
 /// Converts the cache to format version 1, with names without underscores and timestamps in seconds.
 fn downgrade_cache(tree: &Tree) {
-    let cache = Cache::open(tree.cache()).unwrap();
+    let cache = PartitionDir::open(tree.cache()).unwrap();
     let mut manifest = cache.manifest().clone();
     let path = |name: &str| tree.cache().join(name);
     for entry in &mut manifest.partitions {
@@ -326,10 +326,10 @@ fn reads_and_rebuilds_previous_format() {
     tree.write("20200811/20200811-22.csv", "bad\n");
     let original = tree.run().manifest;
     let names = tree.cache_files();
-    let rows = |entry: &PartitionEntry| Cache::open(tree.cache()).unwrap().load(entry).unwrap().batch;
+    let rows = |entry: &PartitionEntry| PartitionDir::open(tree.cache()).unwrap().load(entry).unwrap().batch;
     let expected: Vec<_> = original.partitions.iter().map(rows).collect();
     downgrade_cache(&tree);
-    let older = Cache::open(tree.cache()).unwrap();
+    let older = PartitionDir::open(tree.cache()).unwrap();
     let actual: Vec<_> = older.manifest().partitions.iter().map(rows).collect();
     assert_eq!((actual, older.manifest().format_version), (expected, 1));
     let partial_run = RunOptions { range: range("20200810", "20200810"), ..tree.options() };
@@ -373,7 +373,7 @@ fn replacing_another_datasets_cache_requires_force() {
     for range in [DateRange::ALL, range("20200810", "20200810")] {
         let error = tree.try_run(&RunOptions { range, ..options.clone() }).unwrap_err();
         assert!(matches!(error, Error::DatasetMismatch { .. }), "{error}");
-        assert_eq!(*Cache::open(&shared_cache).unwrap().manifest(), their_manifest);
+        assert_eq!(*PartitionDir::open(&shared_cache).unwrap().manifest(), their_manifest);
     }
     assert_eq!(tree.try_run(&RunOptions { force: true, ..options }).unwrap().manifest.dataset, "set");
 }

@@ -11,7 +11,7 @@ use overlay_core::PartitionId;
 use overlay_ingest::progress::NoProgress;
 use overlay_ingest::run::run_with_disk;
 use overlay_storage::disk::FileChange;
-use overlay_storage::{Cache, Disk, Error, Manifest, PartitionReplica, ReplicaStore};
+use overlay_storage::{Disk, Error, Manifest, PartitionDir, PartitionReplica, ReplicaStore};
 
 use crate::tree::{Tree, row};
 
@@ -45,7 +45,7 @@ fn crash_at_every_change(mut attempt: impl FnMut(&Disk, &str)) -> usize {
 
 /// Asserts that every partition of the cache loads, and returns its manifest. Returns `None` if there is no cache.
 fn verified_manifest(cache: &Path, when: &str) -> Option<Manifest> {
-    match Cache::open(cache) {
+    match PartitionDir::open(cache) {
         Ok(cache) => {
             for entry in &cache.manifest().partitions {
                 cache.load(entry).unwrap_or_else(|error| panic!("{when}: {error}"));
@@ -90,8 +90,8 @@ fn crash_leaves_old_or_new_cache() {
 fn crash_leaves_replica_complete_or_absent() {
     let tree = Tree::generated(1, 15);
     tree.run();
-    let cache = Cache::open(tree.cache()).unwrap();
-    let replica = PartitionReplica::from_cache(&cache, &cache.manifest().partitions[0]).unwrap();
+    let cache = PartitionDir::open(tree.cache()).unwrap();
+    let replica = PartitionReplica::from_dir(&cache, &cache.manifest().partitions[0]).unwrap();
     let id = replica.id();
     let dir = tree.dir.path().join("copies");
     let open = |disk: &Disk| {

@@ -8,7 +8,7 @@ use arrow::datatypes::{Float64Type, Int8Type, Int16Type, Int32Type, TimestampSec
 use overlay_core::DateRange;
 use overlay_core::stats::ColumnStats;
 use overlay_ingest::{observations, parse_date};
-use overlay_storage::Cache;
+use overlay_storage::PartitionDir;
 
 use crate::tree::{LAYOUT, Tree, date};
 
@@ -70,7 +70,7 @@ fn rows_from_batch(batch: &RecordBatch) -> Vec<Vec<String>> {
 fn parsed_and_cached_rows_match_csv_text() {
     let tree = Tree::generated(3, 60);
     let outcome = tree.run();
-    let cache = Cache::open(tree.cache()).unwrap();
+    let cache = PartitionDir::open(tree.cache()).unwrap();
     let dataset = tree.dataset();
     let mut nulls = [0; 13];
     assert_eq!(outcome.manifest.partitions.len(), 3);

@@ -11,11 +11,11 @@ use overlay_core::DateRange;
 use overlay_ingest::airnow::generate::{GenerateOptions, generate};
 use overlay_ingest::run::{RunOptions, run};
 use overlay_ingest::{Dataset, observations, progress};
-use overlay_storage::{Cache, Error, Layout, PartitionEntry, PartitionFile};
+use overlay_storage::{Error, Layout, PartitionDir, PartitionEntry, PartitionFile};
 
 struct Fixture {
     dir: tempfile::TempDir,
-    cache: Cache,
+    cache: PartitionDir,
 }
 
 impl Fixture {
@@ -27,7 +27,7 @@ impl Fixture {
         let layout = Layout { zone_rows };
         let options = RunOptions { cache: cache.clone(), range: DateRange::ALL, layout, force: false };
         run(&Dataset::open(&root).unwrap(), &options, &progress::NoProgress).unwrap();
-        Fixture { cache: Cache::open(&cache).unwrap(), dir }
+        Fixture { cache: PartitionDir::open(&cache).unwrap(), dir }
     }
 
     fn entry(&self) -> &PartitionEntry {

@@ -188,7 +188,7 @@ fn configured_name_overrides_directory_name() {
     let ingested_name = |dataset: Value| {
         fs::write(&config, serde_json::json!({ "dataset": dataset }).to_string()).unwrap();
         run_and_check(&[path_str(&root), "--config", path_str(&config)], 0, &[]);
-        overlay_storage::Cache::open(root.join(".overlay")).unwrap().manifest().dataset.clone()
+        overlay_storage::PartitionDir::open(root.join(".overlay")).unwrap().manifest().dataset.clone()
     };
     assert_eq!(
         ingested_name(serde_json::json!({ "name": "fire", "root": dir.path() })),

@@ -8,7 +8,7 @@ use overlay_core::DateRange;
 use overlay_ingest::Dataset;
 use overlay_ingest::progress::NoProgress;
 use overlay_ingest::run::{RunOptions, run};
-use overlay_storage::{Cache, Layout, PartitionEntry};
+use overlay_storage::{Layout, PartitionDir, PartitionEntry};
 
 use crate::tree::range;
 
@@ -31,7 +31,7 @@ fn real_dataset_matches_published_totals() {
     assert_eq!(rows(range("20200821", "20200924")), 952_889);
 
     // Read the partition files instead of the manifest: count PM2.5 values from 5 to 35, and average all PM2.5 values.
-    let cache = Cache::open(dir.path()).unwrap();
+    let cache = PartitionDir::open(dir.path()).unwrap();
     let batches: Vec<RecordBatch> = manifest.partitions.iter().map(|entry| load(&cache, entry)).collect();
     let values: Vec<f64> = batches.iter().flat_map(pm25_values).collect();
     assert_eq!(values.iter().filter(|&&value| (5.0..=35.0).contains(&value)).count(), 225_521);
@@ -39,7 +39,7 @@ fn real_dataset_matches_published_totals() {
     assert!((mean - 20.149064).abs() < 1e-6, "{mean}");
 }
 
-fn load(cache: &Cache, entry: &PartitionEntry) -> RecordBatch {
+fn load(cache: &PartitionDir, entry: &PartitionEntry) -> RecordBatch {
     cache.load(entry).unwrap().batch
 }
 

@@ -6,7 +6,7 @@ use overlay_core::DateRange;
 use overlay_ingest::airnow::generate::{GenerateOptions, generate};
 use overlay_ingest::parse_date;
 use overlay_ingest::rejects::RAW_BYTES_MAX;
-use overlay_storage::Cache;
+use overlay_storage::PartitionDir;
 use overlay_storage::sources::FileRejection;
 
 use crate::tree::{LAYOUT, Tree, date, row};
@@ -33,7 +33,7 @@ fn check_ingest(contents: impl AsRef<[u8]>, accepted_rows: u64, expected: &[(u64
     assert!(rejects.iter().all(|reject| reject["file"] == format!("data/{FILE}")));
     assert_eq!(outcome.manifest.has_rejects(), !expected.is_empty());
     // A partition must be loadable even if it is empty.
-    let loaded = Cache::open(tree.cache()).unwrap().load(&outcome.manifest.partitions[0]).unwrap();
+    let loaded = PartitionDir::open(tree.cache()).unwrap().load(&outcome.manifest.partitions[0]).unwrap();
     assert_eq!(loaded.batch, parse_date(&tree.dataset(), date("20200810"), LAYOUT).unwrap().partition.batch);
     assert_eq!(loaded.stats.rows, accepted_rows);
     rejects
@@ -60,7 +60,7 @@ fn reports_file_without_rows() {
             (0, Some(FileRejection::Empty))
         );
         // A partition must be loadable even if it is empty.
-        Cache::open(tree.cache()).unwrap().load(&manifest.partitions[0]).unwrap();
+        PartitionDir::open(tree.cache()).unwrap().load(&manifest.partitions[0]).unwrap();
     }
 }
 
@@ -125,7 +125,7 @@ fn duplicate_key_prefers_file_of_matching_hour() {
     write_hour("01", &[("a", "20"), ("a", "21")]);
     write_hour("02", &[("c", "30"), ("b", "31"), ("a", "32")]);
     let outcome = tree.run();
-    let partition = Cache::open(tree.cache()).unwrap().load(&outcome.manifest.partitions[0]).unwrap();
+    let partition = PartitionDir::open(tree.cache()).unwrap().load(&outcome.manifest.partitions[0]).unwrap();
     let values: &arrow::array::Float64Array = partition.batch.column(4).as_any().downcast_ref().unwrap();
     assert_eq!(values.values().as_ref(), [20.0, 11.0, 30.0]);
     let counts = outcome.manifest.partitions[0].sources.iter();

@@ -8,12 +8,14 @@ use overlay_ingest::progress::NoProgress;
 use overlay_ingest::run::{RunOptions, run};
 use overlay_ingest::{Dataset, encode_date};
 use overlay_storage::manifest::FILE_NAME;
-use overlay_storage::{Cache, Disk, Error, Layout, PartitionEntry, PartitionReplica, ReplicaManifest, ReplicaStore};
+use overlay_storage::{
+    Disk, Error, Layout, PartitionDir, PartitionEntry, PartitionReplica, ReplicaManifest, ReplicaStore,
+};
 
 struct Fixture {
     dir: tempfile::TempDir,
     dataset: Dataset,
-    cache: Cache,
+    cache: PartitionDir,
 }
 
 fn new_fixture() -> Fixture {
@@ -24,7 +26,7 @@ fn new_fixture() -> Fixture {
     let dataset = Dataset::open(&root).unwrap();
     let options = RunOptions { cache: cache.clone(), range: DateRange::ALL, layout: Layout::default(), force: false };
     run(&dataset, &options, &NoProgress).unwrap();
-    Fixture { cache: Cache::open(&cache).unwrap(), dataset, dir }
+    Fixture { cache: PartitionDir::open(&cache).unwrap(), dataset, dir }
 }
 
 impl Fixture {
@@ -40,7 +42,7 @@ impl Fixture {
     }
 
     fn replica(&self, day: usize) -> PartitionReplica {
-        PartitionReplica::from_cache(&self.cache, self.entry(day)).unwrap()
+        PartitionReplica::from_dir(&self.cache, self.entry(day)).unwrap()
     }
 }
 
@@ -56,7 +58,7 @@ fn replica_is_identical_from_every_source() {
     let replicas = fixture.open_store();
     replicas.store(&fixture.replica(1)).unwrap();
     let cache = replicas.get(&fixture.entry(1).id).unwrap();
-    let reloaded = PartitionReplica::from_cache(&cache, &cache.manifest().partitions[0]).unwrap();
+    let reloaded = PartitionReplica::from_dir(&cache, &cache.manifest().partitions[0]).unwrap();
     assert_eq!(reloaded, fixture.replica(1));
     assert_eq!(
         cache.load(&cache.manifest().partitions[0]).unwrap().batch,

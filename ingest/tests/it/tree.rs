@@ -8,7 +8,7 @@ use overlay_ingest::Dataset;
 use overlay_ingest::airnow::generate::{GenerateOptions, generate};
 use overlay_ingest::progress::NoProgress;
 use overlay_ingest::run::{Outcome, RunOptions, run};
-use overlay_storage::{Cache, Error, Layout};
+use overlay_storage::{Error, Layout, PartitionDir};
 use tempfile::TempDir;
 
 /// Uses small zones, so that even a small partition has several.
@@ -78,7 +78,7 @@ impl Tree {
     }
 
     pub fn rejects(&self) -> Vec<serde_json::Value> {
-        match &Cache::open(self.cache()).unwrap().manifest().rejects {
+        match &PartitionDir::open(self.cache()).unwrap().manifest().rejects {
             Some(file) => read_json_lines(&self.cache().join(&file.file)),
             None => Vec::new(),
         }

@@ -57,7 +57,7 @@ pub async fn open(global: &GlobalArgs, query: &QueryKind, interrupt: &Interrupt)
             }
         })?;
         let report = &staged.prepared.report;
-        let cache = &staged.prepared.cache;
+        let partition_dir = &staged.prepared.partition_dir;
         if let Some(first) = report.rejects.first() {
             eprintln!(
                 "warning: the query omits {} of {file}; the first is {first}",
@@ -65,7 +65,7 @@ pub async fn open(global: &GlobalArgs, query: &QueryKind, interrupt: &Interrupt)
             );
             tables.has_rejects = true;
         }
-        tables.engine.add_table(file, cache).map_err(|error| CliError::from_error(Exit::FAILED, &error))?;
+        tables.engine.add_table(file, partition_dir).map_err(|error| CliError::from_error(Exit::FAILED, &error))?;
     }
     Ok(tables)
 }

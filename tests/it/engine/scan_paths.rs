@@ -33,7 +33,7 @@ use overlay_node::query::coverage_check::verify;
 use overlay_node::rpc::peer_link::PeerLinks;
 use overlay_scheduler::cancellation::CancelToken;
 use overlay_scheduler::executor::InlinePool;
-use overlay_storage::{Cache, Layout, Partition, batch_stats};
+use overlay_storage::{Layout, Partition, PartitionDir, batch_stats};
 
 use crate::support::random_cluster::FixedClusterView;
 use crate::support::stored_table::format_rows;
@@ -155,7 +155,7 @@ impl SingleNodeFixture {
 
     /// Creates a node over the unmodified dataset. The first `in_memory_count` of its three partitions are in memory,
     /// and the others on disk.
-    fn partly_on_disk(dataset: &Dataset, cache: &Arc<Cache>, in_memory_count: usize) -> SingleNodeFixture {
+    fn partly_on_disk(dataset: &Dataset, cache: &Arc<PartitionDir>, in_memory_count: usize) -> SingleNodeFixture {
         let store = Arc::new(Store::default());
         let mut partitions = Vec::new();
         for (day, date) in dataset.dates(DateRange::ALL).enumerate() {
@@ -391,7 +391,7 @@ fn random_query(random: &mut Rng) -> String {
 pub(crate) struct IngestedDataset {
     directory: tempfile::TempDir,
     dataset: Dataset,
-    cache: Arc<Cache>,
+    cache: Arc<PartitionDir>,
 }
 
 impl IngestedDataset {
@@ -404,7 +404,11 @@ impl IngestedDataset {
         let dataset = Dataset::open(&root).expect("the dataset was just generated");
         let options = RunOptions { cache: cache.clone(), range: DateRange::ALL, layout: LAYOUT, force: false };
         run(&dataset, &options, &progress::NoProgress).expect("the dataset can be ingested");
-        IngestedDataset { directory, dataset, cache: Arc::new(Cache::open(&cache).expect("the cache was just built")) }
+        IngestedDataset {
+            directory,
+            dataset,
+            cache: Arc::new(PartitionDir::open(&cache).expect("the cache was just built")),
+        }
     }
 
     pub(crate) fn node(&self, in_memory: usize) -> SingleNodeFixture {

@@ -8,7 +8,7 @@ use overlay_core::DateRange;
 use overlay_ingest::Dataset;
 use overlay_ingest::progress::NoProgress;
 use overlay_ingest::run::{RunOptions, run};
-use overlay_storage::{Cache, LAYOUT_VERSION, Layout};
+use overlay_storage::{LAYOUT_VERSION, Layout, PartitionDir};
 use serde_json::{Value, json};
 
 use crate::support::csv_text;
@@ -37,7 +37,7 @@ fn write_config(sandbox: &TestSandbox, file: &str, root: &str, cache: &str) {
 fn hosts_with_and_without_cache_return_same_rows() {
     let sandbox = new_sandbox();
     let expected = csv_text::select(&sandbox.dataset_dir(), |_| true);
-    let cache = Cache::open(sandbox.path("cache")).unwrap();
+    let cache = PartitionDir::open(sandbox.path("cache")).unwrap();
     let partition_ids: BTreeSet<String> =
         cache.manifest().partitions.iter().map(|entry| entry.id.to_string()).collect();
     write_config(&sandbox, "csv.json", "data-set", "no-cache");
@@ -126,7 +126,7 @@ fn team_without_cache_parses_csv_files() {
 #[test]
 fn corrupt_partition_is_reported_until_reingested() {
     let sandbox = new_sandbox();
-    let cache = Cache::open(sandbox.path("cache")).unwrap();
+    let cache = PartitionDir::open(sandbox.path("cache")).unwrap();
     let corrupt_entries: Vec<_> = cache.manifest().partitions.iter().take(3).collect();
     let paths: Vec<_> = corrupt_entries.iter().map(|entry| sandbox.path("cache").join(&entry.file)).collect();
     let mut bytes = fs::read(&paths[0]).unwrap();

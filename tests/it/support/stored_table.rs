@@ -13,7 +13,7 @@ use overlay_core::pinned_table::{PinnedPartition, PinnedTable};
 use overlay_engine::storage::disk_partition::PartitionOnDisk;
 use overlay_engine::storage::store::{MemoryPartition, Store};
 use overlay_storage::rows::sort_rows;
-use overlay_storage::{Cache, CacheBuilder, Layout, Partition, PartitionReplica};
+use overlay_storage::{Layout, Partition, PartitionDir, PartitionDirWriter, PartitionReplica};
 use tempfile::TempDir;
 
 use super::random_table::{RandomTable, range_starts};
@@ -25,7 +25,7 @@ pub struct StoredTable {
     /// The rows of each partition as they were before they were stored, with all columns of the table.
     pub original_rows: Vec<RecordBatch>,
     /// The file of each partition, if it has one.
-    files: Vec<Option<Arc<Cache>>>,
+    files: Vec<Option<Arc<PartitionDir>>>,
     _directory: Option<TempDir>,
 }
 
@@ -63,7 +63,7 @@ impl StoredTable {
         let write = |((schema, rows), number): (&(&TableSchema, RecordBatch), u128)| {
             write_cache(&directory.path().join(number.to_string()), schema, rows, number, layout)
         };
-        let caches: Vec<Arc<Cache>> = parts.iter().zip(0..).map(write).collect();
+        let caches: Vec<Arc<PartitionDir>> = parts.iter().zip(0..).map(write).collect();
         StoredTable {
             schema: schema.clone(),
             partitions: caches.iter().map(|cache| cache.load(&cache.manifest().partitions[0]).unwrap()).collect(),
@@ -100,12 +100,18 @@ impl StoredTable {
 }
 
 /// Sorts rows and writes them as a cache of one partition. See [`PartitionReplica::from_rows`] for `origin`.
-pub fn write_cache(dir: &Path, schema: &TableSchema, rows: &RecordBatch, origin: u128, layout: Layout) -> Arc<Cache> {
+pub fn write_cache(
+    dir: &Path,
+    schema: &TableSchema,
+    rows: &RecordBatch,
+    origin: u128,
+    layout: Layout,
+) -> Arc<PartitionDir> {
     let sorted = sort_rows(schema, std::slice::from_ref(rows)).unwrap();
-    let mut builder = CacheBuilder::create(dir, "test", schema).unwrap();
+    let mut builder = PartitionDirWriter::create(dir, "test", schema).unwrap();
     builder.add(&PartitionReplica::from_rows_with_layout(schema, &sorted, origin, layout).unwrap()).unwrap();
     builder.commit().unwrap();
-    Arc::new(Cache::open(dir).unwrap())
+    Arc::new(PartitionDir::open(dir).unwrap())
 }
 
 /// Returns some rows of a batch, with only the columns that `schema` has.

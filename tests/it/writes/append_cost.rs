@@ -13,7 +13,7 @@ use overlay_cluster::consensus::WriteMode;
 use overlay_cluster::tables::ChangeId;
 use overlay_ingest::airnow::generate::{GenerateOptions, generate};
 use overlay_runtime::environment::Environment;
-use overlay_storage::{Cache, Layout};
+use overlay_storage::{Layout, PartitionDir};
 use overlay_transport::connector::{Connection, Connector};
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -101,7 +101,7 @@ fn append_to_a_large_table_costs_at_most_64_kib_per_node() {
     sim.host("n", || async { Ok(()) });
     run_for(&mut sim, 2_000);
     sim.client("loader", async move {
-        let cache = Arc::new(Cache::open(root.join(".overlay"))?);
+        let cache = Arc::new(PartitionDir::open(root.join(".overlay"))?);
         let table_write = table_write("fire", &cache, ChangeId(1));
         client.client(0).write_table(&cache, table_write, &UploadCount::default()).await?;
         while fs::read_dir(client.directory("a").join("uploads"))?.next().is_some() {

@@ -13,7 +13,7 @@ use overlay_cluster::tables::TableEntry;
 use overlay_core::api::failure::Failure;
 use overlay_ingest::Dataset;
 use overlay_ingest::airnow::generate::{GenerateOptions, generate};
-use overlay_storage::{Cache, PartitionReplica};
+use overlay_storage::{PartitionDir, PartitionReplica};
 use overlay_transport::services::{TableEdit, TableWrite, UploadFragment, WriteOutcome};
 use serde_json::json;
 
@@ -65,7 +65,7 @@ async fn add(
     dataset: &GeneratedDataset,
     table_write: TableWrite,
 ) -> Result<(WriteOutcome, UploadCount), Failure> {
-    let cache = Arc::new(Cache::open(dataset.root.join(".overlay")).expect("the cache can be opened"));
+    let cache = Arc::new(PartitionDir::open(dataset.root.join(".overlay")).expect("the cache can be opened"));
     let partitions = cache.manifest().partitions.iter().map(|entry| entry.id).collect();
     let upload_count = UploadCount::default();
     let table_write = TableWrite { partitions, ..table_write };
@@ -245,11 +245,11 @@ async fn resumed_upload_skips_data_already_sent() {
     let cluster = Cluster::start(Setup::default()).await;
     let cluster_client = cluster.client();
     let fire = generate_dataset(cluster.dir(), "fire", "20200818", 10, 9);
-    let cache = Cache::open(fire.root.join(".overlay")).expect("the cache can be opened");
+    let cache = PartitionDir::open(fire.root.join(".overlay")).expect("the cache can be opened");
     let entries = &cache.manifest().partitions;
     let tables = cluster_client.node().tables().clone();
     let send = async |day: usize, divisor: usize| {
-        let replica = PartitionReplica::from_cache(&cache, &entries[day]).expect("the replica is readable");
+        let replica = PartitionReplica::from_dir(&cache, &entries[day]).expect("the replica is readable");
         let file = replica.file()[..replica.file().len() / divisor].to_vec();
         let partition = replica.id();
         let manifest = Some(replica.header().to_bytes());
@@ -268,7 +268,7 @@ async fn resumed_upload_skips_data_already_sent() {
     check_rows(&cluster_client, "fire", &[&fire.oracle], "after the resumed upload").await;
 
     // A malformed upload is rejected, and existing partitions are unaffected.
-    let replica = PartitionReplica::from_cache(&cache, &entries[0]).expect("the replica is readable");
+    let replica = PartitionReplica::from_dir(&cache, &entries[0]).expect("the replica is readable");
     let existing_id = entries[1].id;
     let manifest = Some(replica.header().to_bytes());
     let mismatched =
@@ -405,13 +405,10 @@ async fn exported_files_are_byte_identical() {
     let cluster_client = cluster.client();
     let fire = generate_dataset(cluster.dir(), "fire", "20200818", 3, 12);
     add(&cluster_client, &fire, table_write("fire", &[])).await.expect("the table is imported");
-    let cache = Cache::open(fire.root.join(".overlay")).expect("the cache can be opened");
+    let cache = PartitionDir::open(fire.root.join(".overlay")).expect("the cache can be opened");
     for entry in &cache.manifest().partitions {
         let replica = cluster_client.download_partition(&entry.id).await.expect("the replica is readable");
-        assert_eq!(
-            replica.file(),
-            PartitionReplica::from_cache(&cache, entry).expect("the replica is readable").file()
-        );
+        assert_eq!(replica.file(), PartitionReplica::from_dir(&cache, entry).expect("the replica is readable").file());
     }
     assert!(Dataset::open(&fire.root).is_ok());
 }

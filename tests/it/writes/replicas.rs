@@ -11,7 +11,7 @@ use std::sync::Arc;
 use overlay_core::PartitionId;
 use overlay_core::api::response::QueryState;
 use overlay_node::rpc::peer_link::PeerLink;
-use overlay_storage::Cache;
+use overlay_storage::PartitionDir;
 use overlay_transport::connector::Tcp;
 use serde_json::{Value, json};
 
@@ -36,7 +36,7 @@ fn replicas_on_disk(cluster: &Cluster, id: &str) -> BTreeMap<PartitionId, bool> 
     let replicas = fs::read_dir(replicas_dir(cluster, id)).into_iter().flatten().flatten();
     let inspect_replica = |entry: fs::DirEntry| {
         let id = entry.file_name().to_str()?.parse().ok()?;
-        let cache = Cache::open(entry.path()).ok()?;
+        let cache = PartitionDir::open(entry.path()).ok()?;
         Some((id, cache.manifest().partitions.iter().all(|partition| cache.verify(partition).is_ok())))
     };
     replicas.filter_map(inspect_replica).collect()
@@ -220,7 +220,7 @@ async fn two_hundred_flipped_bits_are_found_and_repaired_on_request() {
             "an intact replica is kept"
         );
         let dir = replicas_dir(&cluster, "C").join(id.to_string());
-        let path = dir.join(&Cache::open(&dir).expect("the replica is readable").manifest().partitions[0].file);
+        let path = dir.join(&PartitionDir::open(&dir).expect("the replica is readable").manifest().partitions[0].file);
         let intact = fs::read(&path).expect("the replica file is readable");
         let mut corrupted = intact.clone();
         let bit = rng.usize(..intact.len() * 8);

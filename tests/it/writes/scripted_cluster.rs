@@ -154,7 +154,7 @@ impl ScriptedCluster {
         let input = Input::Reader { name: "rows.csv".into(), reader: Box::new(Cursor::new(csv)) };
         let prepared = overlay_import::prepare(vec![input], &options).unwrap();
         self.schema = Some(prepared.schema.clone());
-        let cache = Arc::clone(&prepared.cache);
+        let cache = Arc::clone(&prepared.partition_dir);
         let mut request = table_write("t", &cache, ChangeId(self.calls + 1));
         adjust(&mut request);
         self.call(host, async move |client| {

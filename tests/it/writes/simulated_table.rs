@@ -9,7 +9,7 @@ use arrow::array::{Int32Array, RecordBatch};
 use fastrand::Rng;
 use overlay_cluster::tables::ChangeId;
 use overlay_core::Date;
-use overlay_storage::{Cache, Layout};
+use overlay_storage::{Layout, PartitionDir};
 use overlay_transport::services::TableWrite;
 use parking_lot::Mutex;
 
@@ -75,7 +75,7 @@ impl SimulatedTable {
     }
 
     /// Returns a cache that has one row, in a subdirectory of `directory`.
-    pub fn cache(&self, directory: &Path, row: Row, change: ChangeId) -> Arc<Cache> {
+    pub fn cache(&self, directory: &Path, row: Row, change: ChangeId) -> Arc<PartitionDir> {
         let SimulatedTable::Random { table, .. } = self else { return observation_cache(directory, row) };
         let schema = if row.1 == 0 { &table.older_schema } else { &table.schema };
         fs::create_dir_all(directory).unwrap();
@@ -122,7 +122,7 @@ fn written_row(table: &RandomTable, row: Row) -> RecordBatch {
 
 /// Returns the Parquet cache of a dataset with one observation. All seeds share these caches, since building them is
 /// most of a seed's run time.
-fn observation_cache(directory: &Path, ((day, hour), value): Row) -> Arc<Cache> {
+fn observation_cache(directory: &Path, ((day, hour), value): Row) -> Arc<PartitionDir> {
     static PARSE_LOCK: LazyLock<Mutex<()>> = LazyLock::new(Mutex::default);
     let root = directory.join(format!("{day}-{hour}-{value}"));
     let _guard = PARSE_LOCK.lock();
@@ -132,11 +132,11 @@ fn observation_cache(directory: &Path, ((day, hour), value): Row) -> Arc<Cache> 
         fs::write(root.join(format!("data/202008{day}/202008{day}-{hour:02}.csv")), row).unwrap();
         ingest(&root, Layout::default());
     }
-    Arc::new(Cache::open(root.join(".overlay")).unwrap())
+    Arc::new(PartitionDir::open(root.join(".overlay")).unwrap())
 }
 
 /// Returns a request that appends all partitions of a cache.
-pub fn table_write(name: &str, cache: &Cache, change: ChangeId) -> TableWrite {
+pub fn table_write(name: &str, cache: &PartitionDir, change: ChangeId) -> TableWrite {
     TableWrite {
         name: name.into(),
         schema: cache.manifest().schema.clone(),

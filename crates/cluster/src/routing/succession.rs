@@ -6,7 +6,7 @@
 //!
 //! Each node determines the Leader locally from the announcements it has received. There are no elections or leases, so
 //! two nodes may lead for a few seconds, and each side of a split has its own Leader. This cannot produce a wrong
-//! result, because every result is checked against the manifest it was planned with and reports missing partitions. It
+//! result, because every result is checked against the snapshot it was planned with and reports missing partitions. It
 //! does reduce fairness, because each Leader admits queries as if it were the only one.
 //!
 //! Invariant: nodes agree on the Leader once they have been connected for longer than the failure timeout.

@@ -14,7 +14,7 @@ use arrow::array::{Array, AsArray};
 use overlay_columnar::ordered;
 use overlay_core::{PartitionId, TableSchema};
 use overlay_storage::partition_file::ZoneBounds;
-use overlay_storage::{Cache, Error, PartitionFile};
+use overlay_storage::{Error, PartitionDir, PartitionFile};
 
 use super::cache_metrics::{CacheMetrics, LookupCounters};
 
@@ -28,7 +28,7 @@ pub const FOOTER_BYTES_MAX: u64 = 128 << 20;
 /// A partition in its Parquet file.
 #[derive(Debug)]
 pub struct PartitionOnDisk {
-    cache: Arc<Cache>,
+    cache: Arc<PartitionDir>,
     id: PartitionId,
     rows: u64,
     zone_rows: usize,
@@ -145,7 +145,7 @@ impl OpenPartition {
 
 impl PartitionOnDisk {
     /// Looks up partition `id` in the Parquet cache. Returns `None` if the cache does not have it.
-    pub fn new(cache: &Arc<Cache>, id: PartitionId) -> Option<PartitionOnDisk> {
+    pub fn new(cache: &Arc<PartitionDir>, id: PartitionId) -> Option<PartitionOnDisk> {
         let entry = cache.manifest().entry(&id)?;
         Some(PartitionOnDisk {
             cache: Arc::clone(cache),
@@ -202,7 +202,7 @@ impl PartitionOnDisk {
         self.is_corrupt.load(Ordering::Relaxed)
     }
 
-    /// Opens the file, using cached metadata if available. Fails like [`Cache::open_partition`].
+    /// Opens the file, using cached metadata if available. Fails like [`PartitionDir::open_partition`].
     pub fn open(&self) -> Result<Arc<OpenPartition>, Error> {
         if let Some(cached) = self.cached_file.get() {
             self.footers.lookups.record_hit();

@@ -91,7 +91,7 @@ fn skips_known_content_with_its_columns_and_rejects() {
 #[test]
 fn equal_rows_of_different_imports_get_different_partitions() {
     let id = |text: &str, identity| {
-        import_with(text, &Options { identity, ..options("") }).cache.manifest().partitions[0].id
+        import_with(text, &Options { identity, ..options("") }).partition_dir.manifest().partitions[0].id
     };
     assert_ne!(id("a\n1\n", Identity::Digest), id("a\r\n1\r\n", Identity::Digest));
     assert_ne!(id("a\n1\n", Identity::Unique(1)), id("a\n1\n", Identity::Unique(2)));

@@ -78,7 +78,7 @@ fn spilled_rows_match_a_map_of_keys() {
     let spilled = run(100_000);
     assert_eq!((spilled.report.partitions, spilled.report.rows_duplicate), (24, 210_000 - expected.len() as u64));
     assert!(rows(&spilled) == expected.into_values().collect::<Vec<_>>());
-    assert_eq!(spilled.cache.manifest().partitions, run(usize::MAX).cache.manifest().partitions);
+    assert_eq!(spilled.partition_dir.manifest().partitions, run(usize::MAX).partition_dir.manifest().partitions);
 }
 
 #[test]
@@ -126,6 +126,6 @@ fn oversized_range_is_cut_and_equal_keys_meet() {
 fn wide_rows_are_cut_by_bytes() {
     let values = StringArray::from_iter_values((0..1100).map(|row| format!("{row}{}", "x".repeat(100_000))));
     let prepared = prepare(vec![batches(vec![("s", Arc::new(values))])], &options("")).unwrap();
-    let ids: BTreeSet<_> = prepared.cache.manifest().partitions.iter().map(|entry| entry.id).collect();
+    let ids: BTreeSet<_> = prepared.partition_dir.manifest().partitions.iter().map(|entry| entry.id).collect();
     assert_eq!((ids.len(), prepared.report.rows_accepted, prepared.schema.granularity), (2, 1100, None));
 }

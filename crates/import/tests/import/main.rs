@@ -39,14 +39,14 @@ fn import_with(bytes: impl AsRef<[u8]>, options: &Options) -> Prepared {
     let prepared = prepare(vec![file("data", &bytes)], options).unwrap();
     let report = &prepared.report;
     assert_eq!(report.rows_read, report.rows_accepted + report.rows_rejected + report.rows_filtered);
-    let stored: u64 = prepared.cache.manifest().partitions.iter().map(|entry| entry.rows).sum();
+    let stored: u64 = prepared.partition_dir.manifest().partitions.iter().map(|entry| entry.rows).sum();
     assert_eq!(stored, report.rows_accepted - report.rows_duplicate);
 
     let spec = ImportSpec::from_toml(&prepared.spec.to_toml()).unwrap();
     let again = prepare(vec![file("data", &bytes)], &Options { spec, ..options.clone() }).unwrap();
     // The table stores the options that were stated, and the ids of its partitions cover them.
     let content = |prepared: &Prepared| {
-        let partitions = prepared.cache.manifest().partitions.iter();
+        let partitions = prepared.partition_dir.manifest().partitions.iter();
         (
             prepared.schema.with_reader_options([].into()),
             Vec::from_iter(partitions.map(|entry| entry.file_digest.clone())),
@@ -67,7 +67,7 @@ fn failure(bytes: impl AsRef<[u8]>, options: &Options) -> Error {
 }
 
 fn partitions(prepared: &Prepared) -> impl Iterator<Item = RecordBatch> {
-    prepared.cache.manifest().partitions.iter().map(|entry| prepared.cache.load(entry).unwrap().batch)
+    prepared.partition_dir.manifest().partitions.iter().map(|entry| prepared.partition_dir.load(entry).unwrap().batch)
 }
 
 /// Returns the stored rows with `|` between values and `~` for null.

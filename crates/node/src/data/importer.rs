@@ -136,7 +136,7 @@ impl Importer {
             let write = TableWrite {
                 name: upload.table.clone(),
                 schema: prepared.schema.clone(),
-                partitions: prepared.cache.manifest().partitions.iter().map(|entry| entry.id).collect(),
+                partitions: prepared.partition_dir.manifest().partitions.iter().map(|entry| entry.id).collect(),
                 sources: BTreeSet::new(),
                 tags: BTreeSet::new(),
                 team: None,
@@ -147,7 +147,7 @@ impl Importer {
                 skips_expired_rows: upload.skips_invalid_rows,
                 unstated_columns: prepared.unstated_columns.clone(),
             };
-            let failure = match client.write_table(&prepared.cache, write, &UploadCount::default()).await {
+            let failure = match client.write_table(&prepared.partition_dir, write, &UploadCount::default()).await {
                 Ok(added) => {
                     let expired = added.summary.rows_expired;
                     if expired > 0 {

@@ -22,7 +22,7 @@ use overlay_core::partition_id::DAY_BYTES_MAX;
 use overlay_core::{DateRange, PartitionId};
 use overlay_ingest::{Dataset, encode_date, identify_date, parse_date};
 use overlay_storage::manifest::FILE_NAME;
-use overlay_storage::{Cache, Error, Layout, Partition, PartitionReplica};
+use overlay_storage::{Error, Layout, Partition, PartitionDir, PartitionReplica};
 use parking_lot::{Mutex, RwLock};
 use rayon::prelude::*;
 
@@ -170,7 +170,7 @@ impl LocalDataset {
             }
             *checked_stamp = stamp;
         }
-        let cache = match Cache::open(&self.config.cache) {
+        let cache = match PartitionDir::open(&self.config.cache) {
             Ok(cache) => cache,
             Err(Error::NoCache { .. }) => return Ok(None),
             Err(error) => return Err(error),
@@ -192,7 +192,7 @@ impl LocalDataset {
 }
 
 impl LocalSnapshot {
-    fn from_cache(cache: Arc<Cache>, range: DateRange, is_verified: bool) -> LocalSnapshot {
+    fn from_cache(cache: Arc<PartitionDir>, range: DateRange, is_verified: bool) -> LocalSnapshot {
         let entries = || cache.manifest().partitions(range);
         let in_range = Arc::new(entries().map(to_known_partition).collect());
         let csv_file_counts = entries().map(|entry| (entry.id, entry.sources.len() as u64)).collect();
@@ -231,7 +231,7 @@ impl LocalSnapshot {
         match &self.source {
             RowSource::Cache { cache, .. } => {
                 let entry = cache.manifest().entry(id);
-                entry.map(|entry| PartitionReplica::from_cache(cache, entry)).transpose()
+                entry.map(|entry| PartitionReplica::from_dir(cache, entry)).transpose()
             }
             RowSource::Csv { dataset, .. } if self.csv_file_counts.contains_key(id) => {
                 let replica = encode_date(dataset, id.date)?;

@@ -192,7 +192,7 @@ fn corrupt_file_does_not_affect_the_partitions_loaded_with_it() {
     let ids: Vec<PartitionId> = cached.partitions().iter().map(|entry| entry.id).collect();
     let store = Store::default();
     serve_from_disk(&store, &*cached.snapshot(), &ids, 1);
-    let file = cache.join(&Cache::open(&cache).unwrap().manifest().partitions[0].file);
+    let file = cache.join(&PartitionDir::open(&cache).unwrap().manifest().partitions[0].file);
     let mut bytes = fs::read(&file).unwrap();
     bytes[100] ^= 1;
     fs::write(&file, bytes).unwrap();

@@ -113,8 +113,10 @@ impl TableWriter {
     pub(super) fn check_download(&self, caller: &Principal, id: &PartitionId) -> Result<(), Failure> {
         let Some(token) = caller.token().filter(|token| !token.tables.is_unrestricted()) else { return Ok(()) };
         let catalog = self.node.membership.catalog().snapshot();
-        let mut tables = catalog.tables().iter().zip(catalog.manifests());
-        match tables.any(|(table, manifest)| token.tables.includes(&table.name) && manifest.entry(id).is_some()) {
+        let mut tables = catalog.tables().iter().zip(catalog.partitions_by_table());
+        match tables
+            .any(|(table, table_partitions)| token.tables.includes(&table.name) && table_partitions.entry(id).is_some())
+        {
             true => Ok(()),
             false => Err(caller.deny(&format!("download partition {id}, which is in none of its tables"))),
         }

@@ -12,7 +12,7 @@ use overlay_core::stats::PartitionStats;
 use overlay_core::{Date, DateRange, PartitionId};
 use overlay_ingest::Dataset;
 use overlay_storage::manifest::FILE_NAME;
-use overlay_storage::{Cache, Error};
+use overlay_storage::{Error, PartitionDir};
 
 /// The maximum size of a row in memory: 5 columns of 8 bytes, 6 dictionary keys of 4 bytes, and 3 bytes of small
 /// integers. If a site's rows are contiguous and have few distinct values, a row takes about an eighth of this; see
@@ -32,7 +32,7 @@ pub fn estimate_memory_bytes(rows: Option<u64>, csv_bytes: u64) -> u64 {
 /// An opened source of rows. [`DataSource`] describes it without the open files.
 pub(crate) enum RowSource {
     /// A Parquet cache. `is_verified` is true if it was validated against the CSV files it was created from.
-    Cache { cache: Arc<Cache>, is_verified: bool },
+    Cache { cache: Arc<PartitionDir>, is_verified: bool },
     /// CSV files. `is_fallback` is true if a cache exists but its manifest is unusable.
     Csv { dataset: Dataset, is_fallback: bool },
     /// Neither a cache nor CSV files exist.
@@ -103,7 +103,7 @@ impl RowSource {
             Err(error) => return Err(error),
         };
         let has_dates = |dataset: &Dataset| dataset.dates(range).next().is_some();
-        let cache = match (Cache::open(&config.cache), &dataset) {
+        let cache = match (PartitionDir::open(&config.cache), &dataset) {
             (Ok(cache), _) => Some(cache),
             (Err(Error::NoCache(_)), _) => None,
             // The CSV files contain the same rows as the cache.
@@ -115,7 +115,7 @@ impl RowSource {
         if let Some(cache) = &cache {
             check_dataset_name(cache, config)?;
         }
-        let cache_has_dates = |cache: &Cache| cache.manifest().partitions(range).next().is_some();
+        let cache_has_dates = |cache: &PartitionDir| cache.manifest().partitions(range).next().is_some();
         match (dataset, cache) {
             (Ok(dataset), Some(cache)) if has_dates(&dataset) && !cache_has_dates(&cache) => {
                 Ok(RowSource::Csv { dataset, is_fallback: false })
@@ -179,7 +179,7 @@ pub fn local_row_counts(config: &DatasetConfig) -> BTreeMap<Date, Option<u64>> {
         row_counts
             .extend(dataset.dates(DateRange::ALL).filter(|date| dataset.csv_bytes(*date) > 0).map(|date| (date, None)));
     }
-    if let Ok(cache) = Cache::open(&config.cache)
+    if let Ok(cache) = PartitionDir::open(&config.cache)
         && check_dataset_name(&cache, config).is_ok()
     {
         row_counts.extend(cache.manifest().partitions(DateRange::ALL).map(|entry| (entry.id.date, Some(entry.rows))));
@@ -223,7 +223,7 @@ impl LocalDates {
 }
 
 /// Checks that the cache belongs to the configured dataset.
-pub(crate) fn check_dataset_name(cache: &Cache, config: &DatasetConfig) -> Result<(), Error> {
+pub(crate) fn check_dataset_name(cache: &PartitionDir, config: &DatasetConfig) -> Result<(), Error> {
     if cache.manifest().dataset == config.name {
         return Ok(());
     }

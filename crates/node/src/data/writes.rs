@@ -32,7 +32,7 @@ use overlay_core::plural::{agree, plural};
 use overlay_core::{Date, NodeId, PartitionId};
 use overlay_membership::catalog_snapshot::CatalogSnapshot;
 use overlay_membership::context::{CONFIRMATION_TIMEOUT, NodeContext};
-use overlay_membership::manifest::Manifest;
+use overlay_membership::table_partitions::TablePartitions;
 use overlay_membership::{AGREEMENT_TIMEOUT, Membership};
 use overlay_runtime::periodic;
 use overlay_sql::policy;
@@ -333,8 +333,8 @@ impl TableWriter {
     fn configured_table(&self, catalog: &TableCatalog, snapshot: &CatalogSnapshot, name: &str) -> Option<TableId> {
         let config = self.node.membership.config();
         let (table_id, _) = TableId::enumerate(&config.datasets).find(|(_, dataset)| dataset.table == name)?;
-        let is_placeholder =
-            config.has_only_placeholder_dataset() && table_id.get_in(snapshot.manifests())?.partitions.is_empty();
+        let is_placeholder = config.has_only_placeholder_dataset()
+            && table_id.get_in(snapshot.partitions_by_table())?.partitions.is_empty();
         (!is_placeholder && !catalog.is_adopted(name)).then_some(table_id)
     }
 
@@ -356,15 +356,19 @@ impl TableWriter {
         let Some(table_id) = self.adoptable_table(catalog, &snapshot, name) else { return Ok(catalog.clone()) };
         let version = snapshot.configured_version(table_id, author.unix_ms);
         // A partition that is unknown now would be missing from the table for good.
-        let is_known = |manifest: &Manifest| manifest.unreported_nodes.is_empty() && manifest.conflicts.is_empty();
+        let is_known = |table_partitions: &TablePartitions| {
+            table_partitions.unreported_nodes.is_empty() && table_partitions.conflicts.is_empty()
+        };
         let is_loaded = version.partitions.iter().all(|partition| partition.metadata.stats.is_some());
-        if !is_loaded || !table_id.get_in(snapshot.manifests()).is_some_and(is_known) {
+        if !is_loaded || !table_id.get_in(snapshot.partitions_by_table()).is_some_and(is_known) {
             let message = format!(
                 "nothing was changed: not all nodes have loaded the same files of table {name:?}; see `overlay status`"
             );
             return Err(self.node.fail(Reason::NotSynchronized, message));
         }
-        let unassigned = table_id.get_in(snapshot.manifests()).map(|manifest| manifest.unassigned_days.dates());
+        let unassigned = table_id
+            .get_in(snapshot.partitions_by_table())
+            .map(|table_partitions| table_partitions.unassigned_days.dates());
         if keeps_rows && unassigned.is_some_and(|mut dates| dates.next().is_some()) {
             let message = format!(
                 "nothing was changed: some days of table {name:?} are stored by no team, and would be left out of it \

@@ -1,6 +1,6 @@
 //! Verifies that a result accounts for all data.
 //!
-//! In every leaf, every partition of the pinned manifest must have an outcome that the plan allows. A partition that is
+//! In every leaf, every partition of the pinned table must have an outcome that the plan allows. A partition that is
 //! not accounted for fails the query.
 
 use std::collections::BTreeMap;

@@ -34,7 +34,7 @@ use overlay_runtime::version::PROTOCOL_VERSION;
 use overlay_scheduler::cancellation::CancelToken;
 use overlay_scheduler::cpu_pool::CpuPool;
 use overlay_scheduler::executor::Clock;
-use overlay_storage::Cache;
+use overlay_storage::PartitionDir;
 use rayon::prelude::*;
 
 use super::coverage_check::verify;
@@ -111,14 +111,14 @@ impl LocalQueryEngine {
         Ok(LocalQueryEngine { relay, engine, tables: Arc::new(tables), unassigned: Vec::new(), data_warning: None })
     }
 
-    /// Loads the partitions of a cache as another table.
-    pub fn add_table(&mut self, name: &str, cache: &Cache) -> Result<(), overlay_storage::Error> {
+    /// Loads the partitions of a directory as another table.
+    pub fn add_table(&mut self, name: &str, partition_dir: &PartitionDir) -> Result<(), overlay_storage::Error> {
         let load_partition = |entry| {
-            let partition = cache.load(entry)?;
+            let partition = partition_dir.load(entry)?;
             self.relay.store.insert(MemoryPartition::new(&partition));
             Ok(PinnedPartition { id: partition.id, stats: Some(partition.stats) })
         };
-        let manifest = cache.manifest();
+        let manifest = partition_dir.manifest();
         let partitions =
             manifest.partitions.par_iter().map(load_partition).collect::<Result<_, overlay_storage::Error>>()?;
         Arc::make_mut(&mut self.tables).push(PinnedTable::new(name, manifest.schema.clone(), partitions, []));

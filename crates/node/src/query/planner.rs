@@ -5,7 +5,7 @@
 //! - while a partition is being loaded on the node where it was placed.
 //!
 //! This module decides only when to plan. When the wait expires, the query is rejected if the set of partitions is
-//! unknown; otherwise the leaf reader reports the missing partitions. A query is pinned to the manifest of its final
+//! unknown; otherwise the leaf reader reports the missing partitions. A query is pinned to the snapshot of its final
 //! plan, and its result includes no later changes.
 
 use std::collections::BTreeSet;
@@ -284,11 +284,12 @@ impl QueryPlanner {
 
     /// Returns the reason for the query to wait, if there is one that may clear soon.
     fn wait_reason(&self, catalog: &CatalogSnapshot, read_partitions: &[PartitionId]) -> Option<WaitReason> {
-        let conflict = catalog.manifests().iter().find_map(|manifest| {
-            let is_read =
-                |date: &Date| manifest.day(*date).is_some_and(|entry| read_partitions.contains(&entry.partition.id));
-            let (date, reports) = manifest.conflicts.iter().find(|(date, _)| is_read(date))?;
-            Some((manifest.unassigned_days.table(), date, reports))
+        let conflict = catalog.partitions_by_table().iter().find_map(|table_partitions| {
+            let is_read = |date: &Date| {
+                table_partitions.day(*date).is_some_and(|entry| read_partitions.contains(&entry.partition.id))
+            };
+            let (date, reports) = table_partitions.conflicts.iter().find(|(date, _)| is_read(date))?;
+            Some((table_partitions.unassigned_days.table(), date, reports))
         });
         if let Some((table, date, reports)) = conflict {
             let table_suffix = table.as_ref().map(|table| format!(" of {table}")).unwrap_or_default();

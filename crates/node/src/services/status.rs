@@ -206,7 +206,11 @@ impl StatusView {
         });
         let tables = membership.catalog().current();
         let conflicting_writes = tables.iter().filter(|(name, _)| tables.get(name).is_err()).count();
-        let conflicting_files = catalog.manifests().iter().filter(|manifest| !manifest.conflicts.is_empty()).count();
+        let conflicting_files = catalog
+            .partitions_by_table()
+            .iter()
+            .filter(|table_partitions| !table_partitions.conflicts.is_empty())
+            .count();
         let has_leader = is_leader_serving && membership.is_synchronized();
         let spill = runner.operator_spill.budget();
         Metrics {

@@ -65,12 +65,12 @@ fn count(
     let mut replicas: Vec<&PartitionId> = served.iter().flat_map(|ids| ids.iter()).collect();
     // The stable sort merges the nodes' sorted lists.
     replicas.sort();
-    let tables = catalog.tables().iter().zip(catalog.manifests());
+    let tables = catalog.tables().iter().zip(catalog.partitions_by_table());
     let current = tables.filter(|(table, _)| !table.is_hidden() && !table.name.contains('@'));
-    let metrics = current.map(|(table, manifest)| {
+    let metrics = current.map(|(table, table_partitions)| {
         let mut metrics = TableMetrics { table: table.name.to_string(), ..TableMetrics::default() };
         let mut newest_s = None;
-        for (id, entry) in &manifest.partitions {
+        for (id, entry) in &table_partitions.partitions {
             let first = replicas.partition_point(|replica| *replica < id);
             let found = replicas[first..].iter().take_while(|replica| **replica == id).count();
             metrics.partitions += 1;

@@ -5,7 +5,7 @@ use overlay_core::plural::{agree, plural};
 use overlay_core::{Date, DateRange, NodeId, Team};
 use overlay_membership::unassigned_days::UnassignedDaySet;
 use overlay_node::{DataSource, LocalDates};
-use overlay_storage::{Cache, Error};
+use overlay_storage::{Error, PartitionDir};
 use rayon::prelude::*;
 
 use super::finding::Finding;
@@ -97,7 +97,7 @@ fn check_team(
         }
         DataSource::Replicas => Finding::ok(text),
         DataSource::CsvFallback => {
-            let reason = Cache::open(&dataset.cache).err().map(|error| error.to_string()).unwrap_or_default();
+            let reason = PartitionDir::open(&dataset.cache).err().map(|error| error.to_string()).unwrap_or_default();
             let text = format!("{text}; {reason}, so every start parses {} of CSV", format_bytes(local_data.csv_bytes));
             Finding::problem(text, format!("{ingest} --force"))
         }
@@ -116,7 +116,7 @@ fn unusable_data(team: &Team, ids: &str, error: &Error, ingest: &str) -> Finding
 
 /// Verifies the cache's files against the digests in its manifest.
 fn verify_cache(dataset: &DatasetConfig, team: &Team, range: DateRange, ingest: &str) -> Vec<Finding> {
-    let cache = match Cache::open(&dataset.cache) {
+    let cache = match PartitionDir::open(&dataset.cache) {
         Ok(cache) => cache,
         Err(error) => return vec![Finding::problem(format!("{team}: {error}"), ingest)],
     };

@@ -11,7 +11,7 @@ use overlay_ingest::Dataset;
 use overlay_ingest::progress::TerminalProgress;
 use overlay_ingest::run::{RunOptions, run as ingest};
 use overlay_storage::replicas::IMPORTED_DATASET_NAME;
-use overlay_storage::{Cache, Error, Layout};
+use overlay_storage::{Error, Layout, PartitionDir};
 use tempfile::TempDir;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -32,7 +32,7 @@ const CACHE_DIR: &str = ".overlay-added";
 /// A directory that needs no inference.
 pub enum Directory {
     AirNow(Dataset),
-    Export(Box<Cache>),
+    Export(Box<PartitionDir>),
 }
 
 /// Returns the directory that `locations` name, or `None` if they are ordinary files.
@@ -41,9 +41,9 @@ pub enum Directory {
 /// Fails if such a directory is combined with other paths, or with options for ordinary files.
 pub fn recognize(locations: &[String], options: &ImportOptions) -> Result<Option<Directory>, CliError> {
     for location in locations.iter().filter(|location| Path::new(location).is_dir()) {
-        let opened = match Cache::open(location) {
+        let opened = match PartitionDir::open(location) {
             Err(error) if error.is_not_found() => Dataset::open(location).map(Directory::AirNow),
-            cache => cache.map(Box::new).map(Directory::Export),
+            partition_dir => partition_dir.map(Box::new).map(Directory::Export),
         };
         let (directory, kind) = match opened {
             Ok(Directory::AirNow(dataset)) if dataset.dates(DateRange::ALL).next().is_none() => continue,
@@ -69,12 +69,17 @@ impl Import<'_> {
         self.add_directory(&source).await
     }
 
-    pub(super) async fn add_export(&mut self, root: &str, cache: Cache) -> Result<Exit, CliError> {
-        self.add_directory(&ParsedDirectory { root: root.into(), cache: Arc::new(cache), _temp_dir: None }).await
+    pub(super) async fn add_export(&mut self, root: &str, partition_dir: PartitionDir) -> Result<Exit, CliError> {
+        self.add_directory(&ParsedDirectory {
+            root: root.into(),
+            partition_dir: Arc::new(partition_dir),
+            _temp_dir: None,
+        })
+        .await
     }
 
     async fn add_directory(&mut self, source: &ParsedDirectory) -> Result<Exit, CliError> {
-        let schema = &source.cache.manifest().schema;
+        let schema = &source.partition_dir.manifest().schema;
         let replace = self.options.replace;
         if let Some(Err(difference)) = self.appended_schema(replace).map(|table| table.merged_with(schema)) {
             let message = format!("nothing was added: the rows do not fit table {:?}: {difference}", self.table);
@@ -100,12 +105,18 @@ impl Import<'_> {
             return Err(error.hint("repair or delete those files, or omit --replace"));
         }
         let mut sources = BTreeSet::new();
-        if !source.cache.manifest().schema.has_unique_key {
+        if !source.partition_dir.manifest().schema.has_unique_key {
             // The table may merge these partitions with others, after which only this digest identifies the export.
             sources.insert(xxh3_64(&partitions.iter().flat_map(|id| id.digest.to_le_bytes()).collect::<Vec<_>>()));
         }
         let has_expired_rows = self
-            .write(Rows { cache: &source.cache, partitions, sources, replace, unstated_columns: Default::default() })
+            .write(Rows {
+                partition_dir: &source.partition_dir,
+                partitions,
+                sources,
+                replace,
+                unstated_columns: Default::default(),
+            })
             .await?;
         Ok(if has_problems || has_expired_rows { Exit::PARTIAL } else { Exit::OK })
     }
@@ -122,7 +133,7 @@ pub fn ingest_error(error: &Error) -> CliError {
 /// The parsed contents of a directory.
 pub struct ParsedDirectory {
     root: PathBuf,
-    cache: Arc<Cache>,
+    partition_dir: Arc<PartitionDir>,
     /// Holds the cache if the directory is read-only.
     _temp_dir: Option<TempDir>,
 }
@@ -136,7 +147,7 @@ impl ParsedDirectory {
 
     fn parse_blocking(dataset: Dataset) -> Result<ParsedDirectory, Error> {
         let dataset = dataset.with_name(IMPORTED_DATASET_NAME);
-        let (cache, temp_dir) = match build_cache(&dataset, &dataset.root.join(CACHE_DIR)) {
+        let (partition_dir, temp_dir) = match build_cache(&dataset, &dataset.root.join(CACHE_DIR)) {
             Err(Error::Io { source, .. })
                 if matches!(source.kind(), ErrorKind::PermissionDenied | ErrorKind::ReadOnlyFilesystem) =>
             {
@@ -144,19 +155,19 @@ impl ParsedDirectory {
                 let temporary = tempfile::tempdir().map_err(failed)?;
                 (build_cache(&dataset, temporary.path())?, Some(temporary))
             }
-            cache => (cache?, None),
+            partition_dir => (partition_dir?, None),
         };
-        Ok(ParsedDirectory { root: dataset.root, cache: Arc::new(cache), _temp_dir: temp_dir })
+        Ok(ParsedDirectory { root: dataset.root, partition_dir: Arc::new(partition_dir), _temp_dir: temp_dir })
     }
 
     /// Returns the partitions that have rows.
     pub fn partitions(&self) -> impl Iterator<Item = PartitionId> {
-        self.cache.manifest().partitions.iter().filter(|entry| entry.rows > 0).map(|entry| entry.id)
+        self.partition_dir.manifest().partitions.iter().filter(|entry| entry.rows > 0).map(|entry| entry.id)
     }
 
     /// Returns the path of each file without a valid row, and the reason.
     pub fn skipped_files(&self) -> Vec<(&str, &'static str)> {
-        let manifest = self.cache.manifest();
+        let manifest = self.partition_dir.manifest();
         let files = manifest.partitions.iter().flat_map(|entry| &entry.sources).chain(&manifest.rejected_files);
         let skipped = files.filter(|file| file.accepted == 0);
         skipped
@@ -171,7 +182,7 @@ impl ParsedDirectory {
         for (path, reason) in skipped.iter().take(SKIPPED_FILES_SHOWN) {
             eprintln!("skipped {}: {reason}", directory.join(path).display());
         }
-        let rejected = self.cache.manifest().rejects.as_ref().map_or(0, |rejects| rejects.rows);
+        let rejected = self.partition_dir.manifest().rejects.as_ref().map_or(0, |rejects| rejects.rows);
         let has_problems = !skipped.is_empty() || rejected > 0;
         if has_problems {
             let files = plural(skipped.len(), "file");
@@ -183,7 +194,7 @@ impl ParsedDirectory {
 }
 
 /// Brings the Parquet cache in `directory` up to date and opens it.
-fn build_cache(dataset: &Dataset, directory: &Path) -> Result<Cache, Error> {
+fn build_cache(dataset: &Dataset, directory: &Path) -> Result<PartitionDir, Error> {
     let range = DateRange::ALL;
     let layout = Layout::default();
     ingest(
@@ -191,5 +202,5 @@ fn build_cache(dataset: &Dataset, directory: &Path) -> Result<Cache, Error> {
         &RunOptions { cache: directory.to_owned(), range, layout, force: false },
         &TerminalProgress::new(),
     )?;
-    Cache::open(directory)
+    PartitionDir::open(directory)
 }

@@ -198,7 +198,12 @@ impl Feed<'_> {
             },
         )
         .await?;
-        let partitions = prepared.cache.manifest().partitions.iter().map(|entry| Ok(prepared.cache.load(entry)?.batch));
+        let partitions = prepared
+            .partition_dir
+            .manifest()
+            .partitions
+            .iter()
+            .map(|entry| Ok(prepared.partition_dir.load(entry)?.batch));
         let batches = partitions.collect::<Result<Vec<_>, overlay_storage::Error>>().map_err(failed)?;
         let rows = concat_readings(&batches).map_err(failed)?;
         // Such a file would withdraw every reading of this hour.
@@ -241,17 +246,19 @@ impl Feed<'_> {
         let existing = Some(ExistingTable { schema: self.schema.clone(), sources: BTreeSet::new() });
         let prepared = prepare(input, Options { existing, ..Options::default() }).await?;
         let client = self.import.client;
-        let cache = &prepared.cache;
-        let partitions = cache.manifest().partitions.iter().map(|entry| entry.id).collect();
+        let partition_dir = &prepared.partition_dir;
+        let partitions = partition_dir.manifest().partitions.iter().map(|entry| entry.id).collect();
         let table_write = self.import.table_write(Rows {
-            cache,
+            partition_dir,
             partitions,
             sources: BTreeSet::new(),
             replace: false,
             unstated_columns: prepared.unstated_columns.clone(),
         })?;
-        let outcome =
-            client.write_table(cache, table_write, &UploadCount::default()).await.map_err(to_cli_error(client))?;
+        let outcome = client
+            .write_table(partition_dir, table_write, &UploadCount::default())
+            .await
+            .map_err(to_cli_error(client))?;
         self.import.warn_if_expired(&outcome);
         Ok(outcome.summary.written)
     }

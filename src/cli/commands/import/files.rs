@@ -156,9 +156,9 @@ impl Import<'_> {
         more_sources: BTreeSet<u64>,
         replace: bool,
     ) -> Result<bool, CliError> {
-        let partitions = prepared.cache.manifest().partitions.iter().map(|entry| entry.id).collect();
+        let partitions = prepared.partition_dir.manifest().partitions.iter().map(|entry| entry.id).collect();
         self.write(Rows {
-            cache: &prepared.cache,
+            partition_dir: &prepared.partition_dir,
             partitions,
             sources: &prepared.sources | &more_sources,
             replace,

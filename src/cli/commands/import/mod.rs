@@ -102,7 +102,7 @@ pub fn run(global: &GlobalArgs, ImportArgs { paths, table, options, feed }: Impo
         }
         match directory {
             // An export is complete and does not change, so there is nothing to watch.
-            Some(directory::Directory::Export(cache)) => import.add_export(&paths[0], *cache).await,
+            Some(directory::Directory::Export(partition_dir)) => import.add_export(&paths[0], *partition_dir).await,
             _ if options.watch => watch::run(&mut import, &paths).await,
             Some(directory::Directory::AirNow(dataset)) => import.add_airnow(dataset).await,
             None => import.add_files(&paths).await,

@@ -11,7 +11,7 @@ use overlay_core::plural::{agree, plural};
 use overlay_core::table::Granularity;
 use overlay_core::upsert::UnstatedColumns;
 use overlay_core::{PartitionId, TableSchema, Team, observations, readings};
-use overlay_storage::Cache;
+use overlay_storage::PartitionDir;
 use overlay_transport::services::{TableWrite, WriteOutcome};
 
 use super::Import;
@@ -26,8 +26,8 @@ const COMMIT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The content of one write.
 pub struct Rows<'a> {
-    pub cache: &'a Arc<Cache>,
-    /// The partitions of `cache` to write.
+    pub partition_dir: &'a Arc<PartitionDir>,
+    /// The partitions of `partition_dir` to write.
     pub partitions: Vec<PartitionId>,
     /// See [`TableWrite::sources`].
     pub sources: BTreeSet<u64>,
@@ -39,11 +39,11 @@ impl Import<'_> {
     /// Returns the request that writes the rows.
     pub(super) fn table_write(
         &self,
-        Rows { cache, partitions, sources, replace, unstated_columns }: Rows<'_>,
+        Rows { partition_dir, partitions, sources, replace, unstated_columns }: Rows<'_>,
     ) -> Result<TableWrite, CliError> {
         Ok(TableWrite {
             name: self.table.clone(),
-            schema: cache.manifest().schema.clone(),
+            schema: partition_dir.manifest().schema.clone(),
             partitions,
             sources,
             tags: self.options.tags.iter().cloned().collect(),
@@ -59,13 +59,13 @@ impl Import<'_> {
 
     /// Writes the rows in one atomic change. Returns whether some were omitted because they have expired.
     pub(super) async fn write(&mut self, rows: Rows<'_>) -> Result<bool, CliError> {
-        let cache = rows.cache;
+        let partition_dir = rows.partition_dir;
         let table_write = self.table_write(rows)?;
-        let schema = &cache.manifest().schema;
+        let schema = &partition_dir.manifest().schema;
         let flag = &self.config_flag;
         let uploaded = UploadCount::default();
         let started = Instant::now();
-        let outcome = self.upload(cache, table_write, &uploaded).await?;
+        let outcome = self.upload(partition_dir, table_write, &uploaded).await?;
         self.print_outcome(schema, &outcome, &uploaded, started.elapsed());
         if outcome.nodes_notified == 1 && outcome.replicas > 0 && !outcome.summary.is_unchanged() {
             let status = self.interrupt.guard(self.client.status(Duration::from_secs(2))).await;
@@ -92,11 +92,11 @@ impl Import<'_> {
     /// Sends the write and shows its progress. An error after Ctrl-C states whether the table may have changed.
     async fn upload(
         &self,
-        cache: &Arc<Cache>,
+        partition_dir: &Arc<PartitionDir>,
         table_write: TableWrite,
         uploaded: &UploadCount,
     ) -> Result<WriteOutcome, CliError> {
-        let entries = &cache.manifest().partitions;
+        let entries = &partition_dir.manifest().partitions;
         let (rows, bytes) = entries.iter().fold((0, 0), |sum, entry| (sum.0 + entry.rows, sum.1 + entry.file_bytes));
         let progress = ImportProgress::new();
         let rows_per_byte = rows as f64 / bytes.max(1) as f64;
@@ -107,7 +107,7 @@ impl Import<'_> {
                 progress.show_step("uploading", sent, Some(total), (sent as f64 * rows_per_byte) as u64);
             }
         };
-        let mut write = std::pin::pin!(self.client.write_table(cache, table_write, uploaded));
+        let mut write = std::pin::pin!(self.client.write_table(partition_dir, table_write, uploaded));
         let outcome = tokio::select! {
             outcome = self.interrupt.guard(&mut write) => outcome.ok(),
             () = show_progress => None,

@@ -1,4 +1,4 @@
-//! `overlay table export`: writes a table as CSV, a Delta table, or a Parquet cache that can be imported again.
+//! `overlay table export`: writes a table as CSV, a Delta table, or partitions that can be imported again.
 
 use std::fs;
 use std::io;
@@ -15,7 +15,7 @@ use overlay_core::{TableSchema, observations};
 use overlay_export::delta::DeltaTable;
 use overlay_ingest::CsvExporter;
 use overlay_storage::rows::concat_rows;
-use overlay_storage::{CacheBuilder, Error, PartitionReplica};
+use overlay_storage::{Error, PartitionDirWriter, PartitionReplica};
 
 use super::{fetch_entry, to_cli_error};
 use crate::cli::error::{CliError, Exit};
@@ -39,7 +39,7 @@ pub enum ExportFormat {
 
 /// The writer for the selected output format.
 enum Export {
-    Parquet(Box<CacheBuilder>),
+    Parquet(Box<PartitionDirWriter>),
     AirNow(CsvExporter),
     Csv(Box<CsvFile>),
     Delta(DeltaTable),
@@ -53,7 +53,9 @@ impl Export {
             return Err(error.hint("give a directory, or an s3:// URL with --format delta"));
         }
         let export = match format {
-            ExportFormat::Parquet => CacheBuilder::create(output, name, schema).map(Box::new).map(Export::Parquet),
+            ExportFormat::Parquet => {
+                PartitionDirWriter::create(output, name, schema).map(Box::new).map(Export::Parquet)
+            }
             ExportFormat::Csv if observations::is_table(schema) => CsvExporter::create(output).map(Export::AirNow),
             ExportFormat::Csv => CsvFile::create(output, name, schema).map(Box::new).map(Export::Csv),
             ExportFormat::Delta => {
@@ -67,7 +69,7 @@ impl Export {
     /// Writes one partition and returns the number of bytes written.
     async fn add(&mut self, partition: &PartitionReplica) -> Result<u64, CliError> {
         let bytes = match self {
-            Export::Parquet(cache) => cache.add(partition).map(|()| partition.file().len() as u64),
+            Export::Parquet(writer) => writer.add(partition).map(|()| partition.file().len() as u64),
             Export::AirNow(exporter) => exporter.add(partition),
             Export::Csv(file) => file.add(partition),
             Export::Delta(table) => return table.add(partition).await.map_err(CliError::from_export),
@@ -77,7 +79,7 @@ impl Export {
 
     async fn commit(self) -> Result<(), CliError> {
         let committed = match self {
-            Export::Parquet(cache) => cache.commit(),
+            Export::Parquet(writer) => writer.commit(),
             Export::AirNow(exporter) => exporter.commit(),
             Export::Csv(file) => file.output.finish().map_err(io_error(&file.path)),
             Export::Delta(table) => return table.commit().await.map_err(CliError::from_export),

@@ -14,7 +14,7 @@ use overlay_ingest::{Dataset, parse_date, progress};
 use overlay_scheduler::cancellation::{CancelReason, CancelToken};
 use overlay_scheduler::executor::{InlinePool, Job, ScanPool};
 use overlay_scheduler::share::{Flow, Share};
-use overlay_storage::{Cache, Layout};
+use overlay_storage::{Layout, PartitionDir};
 use tempfile::TempDir;
 
 use super::super::{JOBS_PER_THREAD, Output, PART_BYTES_MAX, RowBudget};
@@ -49,7 +49,7 @@ fn partitions_on_disk(dir: &TempDir, zone_rows: usize) -> ScanTargets {
     let path = dir.path().join("cache");
     let options = RunOptions { cache: path.clone(), range: DateRange::ALL, layout: Layout { zone_rows }, force: false };
     run(&dataset, &options, &progress::NoProgress).unwrap();
-    let cache = Arc::new(Cache::open(&path).unwrap());
+    let cache = Arc::new(PartitionDir::open(&path).unwrap());
     let on_disk = |id| PartitionStorage::OnDisk(Arc::new(PartitionOnDisk::new(&cache, id).unwrap()));
     cache.manifest().partitions.iter().map(|entry| (entry.id, on_disk(entry.id), None)).collect()
 }

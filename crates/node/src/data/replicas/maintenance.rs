@@ -132,8 +132,9 @@ impl ReplicaMaintainer {
         if catalog.entry(&id).is_some() {
             return self.exchange.is_redundant(id).await;
         }
-        let manifest = self.data.table_of_replica(&id).and_then(|table_id| table_id.get_in(catalog.manifests()));
-        match manifest.and_then(|manifest| manifest.day(id.date)) {
+        let table_partitions =
+            self.data.table_of_replica(&id).and_then(|table_id| table_id.get_in(catalog.partitions_by_table()));
+        match table_partitions.and_then(|table_partitions| table_partitions.day(id.date)) {
             Some(successor) => self.exchange.is_confirmed_by_replica_nodes(successor.partition.id).await,
             None => false,
         }

@@ -45,5 +45,5 @@ pub fn quarantine(replicas: &ReplicaStore, id: &PartitionId, cause: &Error) {
 /// Reads the file of a replica. Returns `None` if `store` does not have the partition.
 pub fn read_replica(store: &ReplicaStore, id: &PartitionId) -> Result<Option<PartitionReplica>, Error> {
     let Some(cache) = store.get(id) else { return Ok(None) };
-    cache.manifest().partition(id.date).map(|entry| PartitionReplica::from_cache(&cache, entry)).transpose()
+    cache.manifest().partition(id.date).map(|entry| PartitionReplica::from_dir(&cache, entry)).transpose()
 }

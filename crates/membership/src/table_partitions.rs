@@ -31,7 +31,7 @@ use super::unassigned_days::{UnassignedDay, UnassignedDaySet};
 /// usually joined with larger ones, and the Leader then reads it locally.
 const EVERY_NODE_BYTES_MAX: u64 = 16 << 20;
 
-/// The configuration settings that determine the manifests.
+/// The configuration settings that determine the partitions of each table.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ExpectedData {
     /// The members that hold data, and their teams.
@@ -55,12 +55,12 @@ impl ExpectedData {
 
 /// All partitions of a table at one point in time.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Manifest {
+pub struct TablePartitions {
     /// A digest of the sorted ids and the teams' date ranges. Equal versions mean the same data, divided between teams
     /// in the same way.
     pub version: u128,
     /// A configured table has one partition per day.
-    pub partitions: BTreeMap<PartitionId, ManifestEntry>,
+    pub partitions: BTreeMap<PartitionId, ListedPartition>,
     /// Configured data nodes whose partition list is unknown, ordered by id.
     pub unreported_nodes: Vec<NodeId>,
     /// Days for which live nodes report more than one id, with each node's id.
@@ -71,7 +71,7 @@ pub struct Manifest {
 
 /// One partition.
 #[derive(Debug, Clone, PartialEq)]
-pub struct ManifestEntry {
+pub struct ListedPartition {
     pub partition: KnownPartition,
     /// The team that stores the partition, or `None` if it is placed among all nodes.
     pub team: Option<Team>,
@@ -81,26 +81,26 @@ pub struct ManifestEntry {
     pub source_nodes: Vec<NodeId>,
 }
 
-impl Manifest {
+impl TablePartitions {
     /// Returns the partition with this id.
-    pub fn entry(&self, id: &PartitionId) -> Option<&ManifestEntry> {
+    pub fn entry(&self, id: &PartitionId) -> Option<&ListedPartition> {
         self.partitions.get(id)
     }
 
     /// Returns the partition of a day in a configured table.
-    pub fn day(&self, date: Date) -> Option<&ManifestEntry> {
+    pub fn day(&self, date: Date) -> Option<&ListedPartition> {
         let ids = PartitionId { date, digest: 0 }..=PartitionId { date, digest: u128::MAX };
         self.partitions.range(ids).next().map(|(_, entry)| entry)
     }
 
-    /// Builds the manifest of a configured table. `alive` holds the latest announcement of each live node, in any
+    /// Lists the partitions of a configured table. `alive` holds the latest announcement of each live node, in any
     /// order.
     pub fn build<'a>(
         expected: &ExpectedData,
         table_id: TableId,
         alive: impl IntoIterator<Item = &'a Announcement>,
-        stored: &StoredManifest,
-    ) -> Manifest {
+        stored: &StoredInventories,
+    ) -> TablePartitions {
         let alive: BTreeMap<&NodeId, &Announcement> = alive.into_iter().map(|a| (&a.origin, a)).collect();
         let mut unreported_nodes = Vec::new();
         let mut reports_by_date: BTreeMap<Date, Vec<PartitionReport>> = BTreeMap::new();
@@ -140,8 +140,8 @@ impl Manifest {
         let foreign = foreign_reports.iter().map(|(known, _)| *known);
         let unassigned_days = find_unassigned(expected, table_id, foreign, &partitions, &unreported_nodes);
         let partitions = partitions.into_values().map(|entry| (entry.partition.id, entry)).collect();
-        Manifest {
-            version: manifest_digest(&partitions, expected),
+        TablePartitions {
+            version: partitions_digest(&partitions, expected),
             partitions,
             unreported_nodes,
             conflicts,
@@ -149,7 +149,7 @@ impl Manifest {
         }
     }
 
-    /// Builds the manifest of an imported table, whose partitions are listed in the catalog regardless of which nodes
+    /// Lists the partitions of an imported table, which are in the catalog regardless of which nodes
     /// store them.
     ///
     /// `names` are the names of all tables. `replica_nodes` lists the nodes that last stored each partition.
@@ -159,12 +159,12 @@ impl Manifest {
         names: &[String],
         version: &TableVersion,
         replica_nodes: &BTreeMap<PartitionId, Vec<NodeId>>,
-    ) -> Manifest {
+    ) -> TablePartitions {
         let is_on_every_node = version.schema.time_column().is_none() && version.csv_bytes() <= EVERY_NODE_BYTES_MAX;
         let entry = |partition: &TablePartition| {
             let id = partition.metadata.id;
             let team = partition.team.as_ref().filter(|team| expected.ranges.contains_key(*team));
-            let entry = ManifestEntry {
+            let entry = ListedPartition {
                 partition: KnownPartition { table_id, ..partition.metadata.clone() },
                 team: team.or_else(|| expected.team_of(id.date)).cloned(),
                 is_on_every_node,
@@ -173,8 +173,8 @@ impl Manifest {
             (id, entry)
         };
         let partitions = version.partitions.iter().map(entry).collect();
-        Manifest {
-            version: manifest_digest(&partitions, expected),
+        TablePartitions {
+            version: partitions_digest(&partitions, expected),
             partitions,
             unreported_nodes: Vec::new(),
             conflicts: BTreeMap::new(),
@@ -189,7 +189,7 @@ fn find_unassigned<'a>(
     expected: &ExpectedData,
     table_id: TableId,
     foreign: impl Iterator<Item = &'a KnownPartition>,
-    partitions: &BTreeMap<Date, ManifestEntry>,
+    partitions: &BTreeMap<Date, ListedPartition>,
     unreported: &[NodeId],
 ) -> UnassignedDaySet {
     let has_unreported_member = |team: &Team| unreported.iter().any(|node| expected.members.get(node) == Some(team));
@@ -218,7 +218,7 @@ struct PartitionReport<'a> {
 struct NodeInventory<'a> {
     partitions: &'a [KnownPartition],
     is_alive: bool,
-    /// The stored manifest's change count when this list last changed. Compared only between dead nodes.
+    /// The change count of the stored inventories when this list last changed. Compared only between dead nodes.
     last_change: u64,
 }
 
@@ -254,7 +254,7 @@ fn inventory_of<'a>(
 }
 
 /// Merges the reports for one day into its entry. `reports` must not be empty.
-fn merge_reports(reports: &[PartitionReport]) -> ManifestEntry {
+fn merge_reports(reports: &[PartitionReport]) -> ListedPartition {
     let live_votes =
         |id: PartitionId| reports.iter().filter(|report| report.is_alive && report.partition.id == id).count();
     let chosen = reports
@@ -267,7 +267,7 @@ fn merge_reports(reports: &[PartitionReport]) -> ManifestEntry {
     // Include dead nodes only if they agree. Otherwise their files must be assumed to be a different partition.
     let source_reports = reports.iter().filter(|report| report.is_alive || report.partition.id == id);
     let source_nodes: BTreeSet<&NodeId> = source_reports.map(|report| report.node).collect();
-    ManifestEntry {
+    ListedPartition {
         partition: KnownPartition { stats: stats.cloned(), ..*chosen.partition },
         team: Some(chosen.team.clone()),
         is_on_every_node: false,
@@ -275,7 +275,7 @@ fn merge_reports(reports: &[PartitionReport]) -> ManifestEntry {
     }
 }
 
-fn manifest_digest(partitions: &BTreeMap<PartitionId, ManifestEntry>, expected: &ExpectedData) -> u128 {
+fn partitions_digest(partitions: &BTreeMap<PartitionId, ListedPartition>, expected: &ExpectedData) -> u128 {
     let mut text = String::new();
     for entry in partitions.values() {
         text.push_str(&format!("{}\n", entry.partition.id));
@@ -292,7 +292,7 @@ fn manifest_digest(partitions: &BTreeMap<PartitionId, ManifestEntry>, expected: 
 /// It is valid for one set of datasets, members and date ranges; start with an empty one if those change. It has at
 /// most one entry per member, provided that the caller passes only accepted announcements.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-pub struct StoredManifest {
+pub struct StoredInventories {
     /// The number of changes applied.
     changes: u64,
     nodes: BTreeMap<NodeId, StoredNode>,
@@ -306,7 +306,7 @@ struct StoredNode {
     inventory: Inventory,
 }
 
-/// One change of a [`StoredManifest`], as it is journalled.
+/// One change of a [`StoredInventories`], as it is journalled.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum StoredChange {
@@ -317,7 +317,7 @@ pub enum StoredChange {
     Holds { node: NodeId, toggled: Vec<PartitionId> },
 }
 
-impl StoredManifest {
+impl StoredInventories {
     /// Replaces a node's inventory by the one that it announces, and returns the change, if there is one. An
     /// announcement whose list has not arrived changes nothing.
     pub fn replace(&mut self, announcement: &Announcement) -> Option<StoredChange> {
@@ -353,7 +353,7 @@ impl StoredManifest {
         change.inspect(|change| self.apply(change))
     }
 
-    /// Applies a change that [`StoredManifest::replace`] or [`StoredManifest::import`] returned.
+    /// Applies a change that [`StoredInventories::replace`] or [`StoredInventories::import`] returned.
     pub fn apply(&mut self, change: &StoredChange) {
         self.changes += 1;
         match change {
@@ -428,5 +428,5 @@ impl StoredManifest {
 }
 
 #[cfg(test)]
-#[path = "manifest_tests.rs"]
+#[path = "table_partitions_tests.rs"]
 mod tests;

@@ -12,26 +12,27 @@ use crate::partition::Partition;
 use crate::partition_file::PartitionFile;
 use crate::schema::LAYOUT_VERSION;
 
-/// The Parquet cache of a dataset, as of its last commit.
+/// A directory of partition files with their manifest, as of its last commit. It is the Parquet cache of a dataset, a
+/// replica, or the output of an import or export.
 #[derive(Debug, Clone)]
-pub struct Cache {
+pub struct PartitionDir {
     pub(crate) dir: PathBuf,
     pub(crate) manifest: Manifest,
 }
 
-impl Cache {
-    /// Opens a cache by reading only its manifest.
+impl PartitionDir {
+    /// Opens a directory by reading only its manifest.
     ///
     /// # Errors
     /// [`Error::NoCache`] if nothing was committed in this directory; [`Error::LayoutMismatch`] if the cache has
     /// another layout version.
-    pub fn open(dir: impl Into<PathBuf>) -> Result<Cache, Error> {
+    pub fn open(dir: impl Into<PathBuf>) -> Result<PartitionDir, Error> {
         let dir = dir.into();
         let manifest = Manifest::read(&dir)?;
         if manifest.layout_version != LAYOUT_VERSION {
             return Err(layout_version_error(manifest_path(&dir), manifest.layout_version));
         }
-        Ok(Cache { dir, manifest })
+        Ok(PartitionDir { dir, manifest })
     }
 
     pub fn manifest(&self) -> &Manifest {
@@ -69,8 +70,8 @@ impl Cache {
         Ok(Partition { id: entry.id, schema, batch, zone_rows, csv_bytes: entry.csv_bytes, stats: entry.stats.clone() })
     }
 
-    /// Opens a partition for partial reads. Like [`Cache::load`], this reads the whole file once to verify it, but it
-    /// decodes only the footer.
+    /// Opens a partition for partial reads. Like [`PartitionDir::load`], this reads the whole file once to verify it,
+    /// but it decodes only the footer.
     pub fn open_partition(&self, entry: &PartitionEntry) -> Result<PartitionFile, Error> {
         let file = self.read(entry)?;
         PartitionFile::new(

@@ -27,14 +27,14 @@ const LEGACY_FILE_NAMES: [&str; 2] = ["manifest.json", "lock"];
 const TEMPORARY_SUFFIX: &str = ".tmp";
 
 /// Exclusive write access to a cache, across all processes. Dropping it releases the lock.
-pub struct CacheWriter {
+pub struct LockedDir {
     dir: PathBuf,
     disk: Disk,
     /// The locked file. The operating system releases the lock when the process exits, even after a crash.
     lock: File,
 }
 
-impl Drop for CacheWriter {
+impl Drop for LockedDir {
     fn drop(&mut self) {
         // Closing is not enough, because a child process between fork and exec shares the open file. If unlocking
         // fails, closing still releases the lock eventually.
@@ -42,15 +42,15 @@ impl Drop for CacheWriter {
     }
 }
 
-impl CacheWriter {
+impl LockedDir {
     /// Creates the directory if necessary and locks it. Fails with [`Error::CacheInUse`] if another run holds the lock.
-    pub fn open(dir: &Path, disk: &Disk) -> Result<CacheWriter, Error> {
+    pub fn open(dir: &Path, disk: &Disk) -> Result<LockedDir, Error> {
         create_dir(dir, disk)?;
         let path = dir.join(LOCK_NAME);
         let lock = disk.check_allowed(FileChange::Write, &path).and_then(|()| File::create(&path));
         let lock = lock.map_err(Error::io("create", &path))?;
         match lock.try_lock() {
-            Ok(()) => Ok(CacheWriter { dir: dir.to_owned(), disk: disk.clone(), lock }),
+            Ok(()) => Ok(LockedDir { dir: dir.to_owned(), disk: disk.clone(), lock }),
             Err(TryLockError::WouldBlock) => Err(Error::CacheInUse(dir.to_owned())),
             Err(TryLockError::Error(source)) => Err(Error::Io { action: "lock", path, source }),
         }

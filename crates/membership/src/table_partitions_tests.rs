@@ -65,8 +65,8 @@ fn announce(node: &str, partition_ids: &str) -> Announcement {
     }
 }
 
-fn stored_manifest(announcements: &[Announcement]) -> StoredManifest {
-    let mut stored = StoredManifest::default();
+fn stored_inventories(announcements: &[Announcement]) -> StoredInventories {
+    let mut stored = StoredInventories::default();
     for announcement in announcements {
         assert!(stored.replace(announcement).is_some());
     }
@@ -74,22 +74,22 @@ fn stored_manifest(announcements: &[Announcement]) -> StoredManifest {
 }
 
 /// Formats the entries as `"10:1 BC | 13:1 D"`, followed by unreported nodes, conflicts and unassigned days.
-fn describe(manifest: &Manifest) -> String {
+fn describe(table_partitions: &TablePartitions) -> String {
     let join = |nodes: &[NodeId]| nodes.iter().map(NodeId::as_str).collect::<String>();
-    let entries: Vec<String> = manifest
+    let entries: Vec<String> = table_partitions
         .partitions
         .values()
         .map(|e| format!("{}:{} {}", e.partition.id.date.ymd().2, e.partition.id.digest, join(&e.source_nodes)))
         .collect();
     let mut description = entries.join(" | ");
-    if !manifest.unreported_nodes.is_empty() {
-        description += &format!("; unreported {}", join(&manifest.unreported_nodes));
+    if !table_partitions.unreported_nodes.is_empty() {
+        description += &format!("; unreported {}", join(&table_partitions.unreported_nodes));
     }
-    for (date, reports) in &manifest.conflicts {
+    for (date, reports) in &table_partitions.conflicts {
         let reports: Vec<String> = reports.iter().map(|(node, id)| format!("{node}={}", id.digest)).collect();
         description += &format!("; conflict {} {}", date.ymd().2, reports.join(" "));
     }
-    for days in manifest.unassigned_days.ranges(|_| true) {
+    for days in table_partitions.unassigned_days.ranges(|_| true) {
         let team_suffix = days.team.map(|team| format!(" of {team}")).unwrap_or_default();
         description += &format!("; unassigned {} to {}{team_suffix}", days.from.ymd().2, days.to.ymd().2);
     }
@@ -97,11 +97,14 @@ fn describe(manifest: &Manifest) -> String {
 }
 
 fn check(alive: &[Announcement], dead: &[Announcement], description: &str) {
-    assert_eq!(describe(&Manifest::build(&expected_data(), FIRST_TABLE, alive, &stored_manifest(dead))), description);
+    assert_eq!(
+        describe(&TablePartitions::build(&expected_data(), FIRST_TABLE, alive, &stored_inventories(dead))),
+        description
+    );
 }
 
 #[test]
-fn manifest_is_union_of_member_reports() {
+fn partitions_are_union_of_member_reports() {
     let announcements = [announce("B", "10:1 11:1"), announce("C", "10:1 11:1 12:1"), announce("D", "13:1")];
     check(&announcements, &[], "10:1 BC | 11:1 BC | 12:1 C | 13:1 D");
     check(&announcements[..2], &announcements[2..], "10:1 BC | 11:1 BC | 12:1 C | 13:1 D");
@@ -152,7 +155,7 @@ fn stored_list_of_live_node_is_used_only_if_digest_matches() {
 #[test]
 fn version_depends_on_ids_and_date_ranges() {
     let version = |expected: &ExpectedData, alive: &[Announcement]| {
-        Manifest::build(expected, FIRST_TABLE, alive, &StoredManifest::default()).version
+        TablePartitions::build(expected, FIRST_TABLE, alive, &StoredInventories::default()).version
     };
     let base = version(&expected_data(), &[announce("B", "10:1 11:1")]);
     assert_eq!(
@@ -174,15 +177,15 @@ fn uses_statistics_from_any_node() {
     let stats = PartitionStats::from_row_count(9);
     with_stats.partition_list = Some(Arc::new(vec![KnownPartition { stats: Some(stats.clone()), ..known }]));
     let alive = [announce("B", "10:1"), with_stats, announce("D", "")];
-    let manifest = Manifest::build(&expected_data(), FIRST_TABLE, &alive, &StoredManifest::default());
-    let entry = manifest.partitions.values().next().unwrap();
+    let table_partitions = TablePartitions::build(&expected_data(), FIRST_TABLE, &alive, &StoredInventories::default());
+    let entry = table_partitions.partitions.values().next().unwrap();
     assert_eq!(entry.partition.stats, Some(stats));
-    assert_eq!((manifest.partitions.len(), entry.team.clone()), (1, Some("green".into())));
+    assert_eq!((table_partitions.partitions.len(), entry.team.clone()), (1, Some("green".into())));
 }
 
 #[test]
 fn announcement_replaces_stored_inventory() {
-    let mut stored = stored_manifest(&[announce("B", "10:1 11:1"), announce("C", "10:1")]);
+    let mut stored = stored_inventories(&[announce("B", "10:1 11:1"), announce("C", "10:1")]);
     assert_eq!(stored.last_replica_nodes(&id("10:1")), ["B", "C"].map(NodeId::from));
     let later = Announcement { sequence: 9, ..announce("B", "10:1 11:1") };
     assert!(stored.replace(&later).is_none(), "a heartbeat alone causes no write");
@@ -196,7 +199,7 @@ fn announcement_replaces_stored_inventory() {
     assert!(stored.replace(&announce("B", "12:1")).is_some());
     assert!(stored.last_replica_nodes(&id("11:1")).is_empty());
     let text = serde_json::to_string(&stored).unwrap();
-    assert_eq!(serde_json::from_str::<StoredManifest>(&text).unwrap(), stored);
-    let manifest = Manifest::build(&expected_data(), FIRST_TABLE, [], &stored);
-    assert_eq!(describe(&manifest), "10:1 C | 12:1 B; unreported D");
+    assert_eq!(serde_json::from_str::<StoredInventories>(&text).unwrap(), stored);
+    let table_partitions = TablePartitions::build(&expected_data(), FIRST_TABLE, [], &stored);
+    assert_eq!(describe(&table_partitions), "10:1 C | 12:1 B; unreported D");
 }
