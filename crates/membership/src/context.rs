@@ -22,7 +22,7 @@ use crate::{AGREEMENT_TIMEOUT, Membership};
 /// The maximum number of concurrent scans on a node: the Leader's 100 running queries with ten leaves each.
 const SCANS_MAX: usize = 1000;
 
-/// How long a read waits for a majority before it counts as possibly stale: the timeout of one exchange between nodes.
+/// How long a read waits for a majority before it counts as possibly stale: the timeout of one call between nodes.
 pub const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The context shared by all of a node's tasks.

@@ -16,7 +16,7 @@ use crate::table_partitions::{StoredChange, StoredInventories};
 
 const INVENTORIES_FILE: &str = "manifest.json";
 /// No more inventories are added to a message once it has this many partitions, which is about 5 MB.
-const EXCHANGED_PARTITIONS_MAX: usize = 20_000;
+const RECONCILED_PARTITIONS_MAX: usize = 20_000;
 
 /// The stored partition list of every member.
 ///
@@ -82,7 +82,7 @@ impl Membership {
         };
         let mut partition_count = 0;
         let fits = |(_, inventory): &(&NodeId, &Inventory)| {
-            let fits = partition_count < EXCHANGED_PARTITIONS_MAX;
+            let fits = partition_count < RECONCILED_PARTITIONS_MAX;
             partition_count += inventory.partition_list.len() + inventory.loaded_partitions.len();
             fits
         };

@@ -10,7 +10,7 @@
 //! State:
 //!
 //! - `local_state`: this node's own announcement.
-//! - `exchange`: link state and the announcements queued for each neighbour.
+//! - `flooding`: link state and the announcements queued for each neighbour.
 //! - `liveness`: which members are alive.
 //! - `member_table`: the members that joined at run time.
 //! - `tables`: the replica of the table catalog.
@@ -56,7 +56,7 @@ mod access_tokens;
 mod catalog;
 pub mod catalog_snapshot;
 pub mod context;
-mod exchange;
+mod flooding;
 mod inventories;
 pub mod join_tokens;
 pub mod key_rotation;
@@ -83,7 +83,7 @@ use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
 use access_tokens::TokenReplica;
-use exchange::NeighborTable;
+use flooding::NeighborTable;
 use inventories::InventoryStore;
 use overlay_cluster::consensus::{Consensus, Standing};
 use overlay_cluster::routing::announcements::{Announcement, Announcements, NodeState, ReceiveOutcome};

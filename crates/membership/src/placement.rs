@@ -139,7 +139,7 @@ struct CatalogKey {
 }
 
 /// The inputs of the last placement. The Leader checks its placement every second under the membership lock, and
-/// computing one for 10,000 partitions takes long enough to delay the exchanges that keep links up.
+/// computing one for 10,000 partitions takes long enough to delay the heartbeats that keep links up.
 struct PlacementKey {
     /// Also covers the topology, the joined nodes and the partition lists; see [`CatalogKey`].
     catalog: Weak<CatalogSnapshot>,

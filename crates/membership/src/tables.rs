@@ -1,5 +1,5 @@
-//! This node's replica of the table catalog: its journal, the Leader's proposals, and the exchange with neighbours.
-//! The rules for merging are in [`overlay_cluster::tables`]; [`super::majority`] decides when a proposal is
+//! This node's replica of the table catalog: its journal, the Leader's proposals, and its reconciliation with
+//! neighbours. The rules for merging are in [`overlay_cluster::tables`]; [`super::majority`] decides when a proposal is
 //! committed.
 
 use std::sync::Arc;
@@ -212,7 +212,7 @@ impl Membership {
         peers.map(|peer| (peer.origin.clone(), peer.shared_digest == state.shared_digest())).collect()
     }
 
-    /// Returns the message that opens an exchange: summaries only.
+    /// Returns the message that opens a reconciliation: summaries only.
     pub fn shared_summary(&self) -> SharedStateUpdate {
         let state = self.lock();
         let catalog = state.tables.catalog().summary();
@@ -231,7 +231,7 @@ impl Membership {
     ///
     /// The response carries one kind of payload, which keeps it within the message limit: access tokens, else
     /// committed entries, else the proposal, else partition lists.
-    pub fn exchange_shared(&self, mut incoming: SharedStateUpdate) -> SharedStateUpdate {
+    pub fn reconcile(&self, mut incoming: SharedStateUpdate) -> SharedStateUpdate {
         self.merge_member_table(std::mem::take(&mut incoming.joined_nodes));
         self.tokens().merge(incoming.tokens);
         self.merge_tables(&incoming.entries, &incoming.proposal);

@@ -49,7 +49,7 @@ use super::data::garbage::GarbageCollector;
 use super::data::importer::Importer;
 use super::data::local_datasets::HostData;
 use super::data::placement_follower;
-use super::data::replicas::{ReplicaExchange, maintain_replicas, open_store, transfer_slots};
+use super::data::replicas::{ReplicaTransfers, maintain_replicas, open_store, transfer_slots};
 use super::data::resolution::merge_concurrent_changes;
 use super::data::retention::apply_retention;
 use super::data::uploads::{self, Uploads};
@@ -158,7 +158,7 @@ impl Node {
             Arc::new(AdoptedLinks::new(Arc::clone(&context.membership), Arc::clone(&links), dialer.clone()));
         let tracer =
             Tracer { node: Arc::clone(&context), links: Arc::clone(&links), store: Arc::clone(&runner.relay.store) };
-        let exchange = Arc::new(ReplicaExchange {
+        let transfers = Arc::new(ReplicaTransfers {
             node: Arc::clone(&context),
             links: Arc::clone(&links),
             data: data.clone(),
@@ -169,7 +169,7 @@ impl Node {
             client_transfers: transfer_slots(),
         });
         let peer_api = PeerApi {
-            exchange: Arc::clone(&exchange),
+            transfers: Arc::clone(&transfers),
             node: Arc::clone(&context),
             relay: Arc::clone(&runner.relay),
             links: Arc::clone(&links),
@@ -204,7 +204,7 @@ impl Node {
         )));
         let tables = TableWriter {
             node: Arc::clone(&context),
-            exchange: Arc::clone(&exchange),
+            transfers: Arc::clone(&transfers),
             billing: Arc::clone(&runner.billing),
             upload_proofs: Default::default(),
             write_lock: Default::default(),
@@ -298,14 +298,14 @@ impl Node {
         tasks.spawn(async move { match retention.await {} });
         tasks.spawn(async move { match merges.await {} });
         tasks.spawn(garbage.run(Arc::clone(&runner.relay.store), environment.threads).map(|never| match never {}));
-        let expiry = expire_uploads(Arc::clone(&exchange));
+        let expiry = expire_uploads(Arc::clone(&transfers));
         tasks.spawn(async move { match expiry.await {} });
         if let Some(data) = &data {
             let store = &runner.relay.store;
             let loader =
-                placement_follower::follow_placement(Arc::clone(&exchange), Arc::clone(store), Arc::clone(data));
+                placement_follower::follow_placement(Arc::clone(&transfers), Arc::clone(store), Arc::clone(data));
             tasks.spawn(async move { Ok(loader.await.map(|never| match never {})?) });
-            let maintenance = maintain_replicas(exchange, Arc::clone(store), Arc::clone(data));
+            let maintenance = maintain_replicas(transfers, Arc::clone(store), Arc::clone(data));
             tasks.spawn(async move { match maintenance.await {} });
         }
         health.set_serving(true).await;

@@ -75,7 +75,7 @@ pub const GRPC_METHODS: &[(&str, Permission)] = &[
     ("/overlay.v1.Peer/ListPartitions", Peer),
     ("/overlay.v1.Peer/ReplicatePartition", Peer),
     ("/overlay.v1.Peer/DeletePartition", Peer),
-    ("/overlay.v1.Peer/ExchangeShared", Peer),
+    ("/overlay.v1.Peer/Reconcile", Peer),
     ("/overlay.v1.Peer/Charge", Peer),
     ("/overlay.v1.Mesh/Probe", Peer),
     ("/overlay.v1.Mesh/OpenSession", Peer),

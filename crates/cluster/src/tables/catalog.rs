@@ -19,7 +19,7 @@ use super::version_vector::{Stamp, VersionVector, WriterId};
 /// removal would restore the table.
 pub(super) const TOMBSTONES_MAX: usize = 10_000;
 /// The maximum size of the patches in one message to a neighbor, in bytes. The rest follow in the next message.
-const EXCHANGED_BYTES_MAX: usize = 8 << 20;
+const RECONCILED_BYTES_MAX: usize = 8 << 20;
 
 /// All imported tables, by name. Clones share their entries.
 #[derive(Debug, Clone, Default)]
@@ -214,7 +214,7 @@ impl TableCatalog {
         let fits = |patch: &EntryPatch| {
             let is_first = bytes == 0;
             bytes += patch.encoded_bytes();
-            is_first || bytes <= EXCHANGED_BYTES_MAX
+            is_first || bytes <= RECONCILED_BYTES_MAX
         };
         // If the neighbor has a later entry that is unknown here, that entry may already include `entry`. Send nothing
         // until the neighbor's entry has arrived.

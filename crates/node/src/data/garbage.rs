@@ -81,7 +81,7 @@ struct Unreferenced {
 }
 
 impl GarbageCollector {
-    /// Starts from the stored catalog. Call it before the node exchanges catalogs, so that it sees what they drop.
+    /// Starts from the stored catalog. Call it before the node reconciles catalogs, so that it sees what they drop.
     pub fn new(membership: Arc<Membership>, uploads: Arc<Uploads>, data: Option<Arc<HostData>>) -> GarbageCollector {
         let catalog = membership.catalog().current();
         let mut shared = catalog.referenced_partitions();

@@ -234,7 +234,7 @@ impl Importer {
         let input = Input::Reader { name: upload.file_name.clone(), reader: Box::new(file) };
         let slot = Arc::clone(&self.conversion_slots).acquire_owned().await;
         // The thread owns the slot, because it outlives a cancelled request.
-        let work = self.writer.exchange.threads.run_blocking(move || {
+        let work = self.writer.transfers.threads.run_blocking(move || {
             let _slot = slot;
             overlay_import::prepare(vec![input], &options)
         });

@@ -124,7 +124,7 @@ impl TableWriter {
             ..PartitionWrite::new(schema.clone())
         };
         let is_repeated = !schema.has_unique_key && self.has_sources(entry.filter(|_| !request.replace), request)?;
-        let merging = Merging::for_request(&schema, &self.exchange.uploads, request);
+        let merging = Merging::for_request(&schema, &self.transfers.uploads, request);
         let mut incoming = self.incoming_partitions(request)?;
         if !schema.extends(&request.schema) {
             self.widen(&merging, &mut incoming).await?;
@@ -288,7 +288,7 @@ impl TableWriter {
                 let message = format!("partition {id} was not uploaded; repeat the import");
                 self.node.fail(Reason::ReplicaUnavailable, message)
             })?;
-            if self.exchange.uploads.schema(id).is_some_and(|schema| !request.schema.extends(&schema)) {
+            if self.transfers.uploads.schema(id).is_some_and(|schema| !request.schema.extends(&schema)) {
                 return Err(self.invalid_request(format!("partition {id} does not have the schema of the request")));
             }
             partitions.push(TablePartition { metadata, team: request.team.clone(), stamp: None });
@@ -394,7 +394,7 @@ impl TableWriter {
     }
 
     pub(super) async fn read(&self, id: PartitionId) -> Result<PartitionReplica, Failure> {
-        self.exchange.read(id).await.map_err(|failure| {
+        self.transfers.read(id).await.map_err(|failure| {
             let message =
                 format!("nothing was changed: cannot read the existing rows of {}: {failure}", id.date_label());
             Failure { dates: vec![id.date_label()], ..self.node.fail(Reason::ReplicaUnavailable, message) }
@@ -408,7 +408,7 @@ impl TableWriter {
         incoming: &TablePartition,
         replica: PartitionReplica,
     ) -> Result<TablePartition, Failure> {
-        let uploads = Arc::clone(&self.exchange.uploads);
+        let uploads = Arc::clone(&self.transfers.uploads);
         if uploads.entry(&replica.id()).is_none() {
             merging.computed.lock().insert(replica.id());
         }
@@ -436,7 +436,7 @@ impl TableWriter {
         incoming: &TablePartition,
         step: impl FnOnce() -> Result<T, overlay_storage::Error> + Send + 'static,
     ) -> Result<T, Failure> {
-        let work = self.exchange.threads.run_blocking(step);
+        let work = self.transfers.threads.run_blocking(step);
         let outcome = self
             .billing
             .run_write_job(&incoming.metadata.id, merging.billed_team.or(incoming.team.as_ref()), work)

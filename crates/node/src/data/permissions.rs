@@ -86,13 +86,13 @@ impl TableWriter {
         caller: &Principal,
     ) -> Result<u64, Failure> {
         let id = fragment.partition;
-        let uploads = &self.exchange.uploads;
+        let uploads = &self.transfers.uploads;
         let team = fragment.team.clone();
         let (received, complete) = uploads.append(fragment)?;
         let Some(complete) = complete else { return Ok(received) };
         if !self.is_known(&id) {
-            uploads.store(complete, team, self.exchange.threads, &self.billing).await?;
-        } else if self.exchange.read(id).await?.file() != complete.file {
+            uploads.store(complete, team, self.transfers.threads, &self.billing).await?;
+        } else if self.transfers.read(id).await?.file() != complete.file {
             return Err(caller.deny(&format!("upload another file as the existing partition {id}")));
         }
         self.upload_proofs.lock().insert(proof);
@@ -102,7 +102,7 @@ impl TableWriter {
     /// Returns whether an id is in use. That includes a partition that was dropped but is still on some disk.
     fn is_known(&self, id: &PartitionId) -> bool {
         let membership = &self.node.membership;
-        self.exchange.uploads.entry(id).is_some()
+        self.transfers.uploads.entry(id).is_some()
             || membership.catalog().snapshot().entry(id).is_some()
             || membership.with_announcements(|nodes| {
                 nodes.iter().any(|node| nodes.is_reachable(&node.origin) && node.stored_replicas.contains(id))

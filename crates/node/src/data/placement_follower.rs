@@ -30,7 +30,7 @@ use super::local_datasets::HostData;
 use super::local_partitions::LocalDataset;
 use super::read_partitions::{LoadError, PartitionFiles, load_partitions, serve_from_disk};
 use super::reload::DatasetReloader;
-use super::replicas::{ObtainError, ReplicaExchange, quarantine};
+use super::replicas::{ObtainError, ReplicaTransfers, quarantine};
 use super::served_partitions;
 use super::source::estimate_memory_bytes;
 
@@ -66,15 +66,15 @@ struct Retry {
 
 /// Follows the placement until the node stops or loading fails.
 pub async fn follow_placement(
-    exchange: Arc<ReplicaExchange>,
+    transfers: Arc<ReplicaTransfers>,
     store: Arc<Store>,
     data: Arc<HostData>,
 ) -> Result<Infallible, LoadError> {
-    let membership = Arc::clone(&exchange.node.membership);
+    let membership = Arc::clone(&transfers.node.membership);
     let mut placements = membership.placement().changes();
     let mut changes = membership.changes();
-    let mut reloaders = DatasetReloader::for_each_dataset(&membership, &store, &data, exchange.threads);
-    let loader = Loader { exchange, membership, store, data, deferred: Mutex::default() };
+    let mut reloaders = DatasetReloader::for_each_dataset(&membership, &store, &data, transfers.threads);
+    let loader = Loader { transfers, membership, store, data, deferred: Mutex::default() };
     let mut retries = Retries::new();
     let mut polls = periodic(POLL_INTERVAL);
     loop {
@@ -142,7 +142,7 @@ fn schedule_retry(retries: &mut Retries, id: PartitionId, cause: &ObtainError) {
 
 /// Loads and drops the partitions of one node.
 struct Loader {
-    exchange: Arc<ReplicaExchange>,
+    transfers: Arc<ReplicaTransfers>,
     membership: Arc<Membership>,
     store: Arc<Store>,
     data: Arc<HostData>,
@@ -335,7 +335,7 @@ impl Loader {
         }
         let store = Arc::clone(&self.store);
         let result =
-            self.exchange.threads.run_blocking(move || load_partitions(&store, &*files, &partitions, bytes_max)).await;
+            self.transfers.threads.run_blocking(move || load_partitions(&store, &*files, &partitions, bytes_max)).await;
         let outcome = result.map_err(|error| LoadError::Interrupted(error.to_string()))??;
         // Decoding temporarily needs several times the memory of the loaded data.
         release_freed_memory();
@@ -351,7 +351,7 @@ impl Loader {
         failures: &mut BTreeMap<PartitionId, ObtainError>,
     ) {
         let fetches = stream::iter(partitions)
-            .map(|id| async move { (id, self.exchange.obtain(id).await) })
+            .map(|id| async move { (id, self.transfers.obtain(id).await) })
             .buffer_unordered(CONCURRENT_FETCHES);
         for (id, outcome) in fetches.collect::<Vec<_>>().await {
             if let Err(error) = outcome {

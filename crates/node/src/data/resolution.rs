@@ -137,7 +137,7 @@ impl TableWriter {
             );
             self.node.fail(Reason::TableConflict, message)
         })?;
-        let merging = Merging::by_key(&schema, &self.exchange.uploads, None);
+        let merging = Merging::by_key(&schema, &self.transfers.uploads, None);
         let is_widened = sides.iter().filter_map(|side| side.current()).any(|version| !schema.extends(&version.schema));
         let mut partitions: Vec<TablePartition> = Vec::new();
         let mut conflicts: BTreeMap<Date, u64> = BTreeMap::new();
@@ -238,7 +238,7 @@ impl TableWriter {
                 Ok(replica) if merging.schema.includes(replica.schema()) => to_known_partition(replica.entry()),
                 // All sides have replaced these rows.
                 Ok(_) => continue,
-                Err(failure) if self.exchange.is_fetchable(&id) => return Err(failure),
+                Err(failure) if self.transfers.is_fetchable(&id) => return Err(failure),
                 Err(failure) => {
                     tracing::warn!(partition = %id, "no reachable node has a partition from before the network split");
                     missing = Some(failure);

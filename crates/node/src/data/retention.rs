@@ -152,7 +152,7 @@ impl TableWriter {
         let mut computed = BTreeSet::new();
         let mut trimming = Ok(());
         for version in &entry.versions {
-            let merging = Merging::by_key(&version.schema, &self.exchange.uploads, None);
+            let merging = Merging::by_key(&version.schema, &self.transfers.uploads, None);
             for partition in &version.partitions {
                 let id = partition.metadata.id;
                 if !partition.has_rows_before(&version.schema, limit_s) || remainders.contains_key(&id) {

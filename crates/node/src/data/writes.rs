@@ -43,7 +43,7 @@ use tokio::time::Instant;
 
 use super::merging::count_rows;
 use super::permissions::{UploadProofs, required_proof};
-use super::replicas::ReplicaExchange;
+use super::replicas::ReplicaTransfers;
 use super::resolution::FailedMerge;
 use super::retention::LastPasses;
 use super::uploads;
@@ -58,7 +58,7 @@ const UPLOAD_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Serves the table calls of clients.
 pub struct TableWriter {
     pub node: Arc<NodeContext>,
-    pub exchange: Arc<ReplicaExchange>,
+    pub transfers: Arc<ReplicaTransfers>,
     /// Schedules and bills the CPU time of writes together with that of queries.
     pub billing: Arc<Billing>,
     pub upload_proofs: parking_lot::Mutex<UploadProofs>,
@@ -127,7 +127,7 @@ impl TableService for TableWriter {
         self.merge_tables().await;
         let missing =
             partitions.into_iter().filter(|id| self.lacks_proof(caller, *id) || self.partition_metadata(id).is_none());
-        Ok(missing.map(|id| (id, self.exchange.uploads.received_bytes(&id))).collect())
+        Ok(missing.map(|id| (id, self.transfers.uploads.received_bytes(&id))).collect())
     }
 
     async fn upload(&self, fragment: UploadFragment, caller: &Principal) -> Result<u64, Failure> {
@@ -138,13 +138,13 @@ impl TableService for TableWriter {
                 .await
                 .map_err(|failure| self.redirect_if_full(failure));
         }
-        if self.exchange.uploads.entry(&fragment.partition).is_none()
+        if self.transfers.uploads.entry(&fragment.partition).is_none()
             && self.partition_metadata(&fragment.partition).is_some()
         {
             // The cluster already has this partition. The maximum offset makes the client skip the rest of the upload.
             return Ok(u64::MAX);
         }
-        let received = self.exchange.uploads.receive(fragment, self.exchange.threads, &self.billing).await;
+        let received = self.transfers.uploads.receive(fragment, self.transfers.threads, &self.billing).await;
         received.map_err(|failure| self.redirect_if_full(failure).with_node(self.node.me()))
     }
 
@@ -250,7 +250,7 @@ impl TableService for TableWriter {
         self.check_download(caller, &partition)?;
         // A backup or an export goes on to download the other partitions of this version.
         self.node.membership.catalog().hold_snapshot(self.node.membership.catalog().snapshot());
-        self.exchange.download(partition).await
+        self.transfers.download(partition).await
     }
 }
 
@@ -269,7 +269,7 @@ impl TableWriter {
     pub(super) async fn commit(&self, catalog: &TableCatalog, (proposal, partitions): Plan) -> Result<(), Failure> {
         let membership = &self.node.membership;
         // Replica nodes can fetch only partitions that have been announced.
-        uploads::announce_available(&self.exchange.uploads, membership, self.exchange.data.as_deref());
+        uploads::announce_available(&self.transfers.uploads, membership, self.transfers.data.as_deref());
         let _placement_guard = PendingPlacementGuard::begin(membership, catalog.with_committed(&proposal));
         self.wait_until_replicated(&partitions).await?;
         self.node.ensure_writable(WRITE_OPERATION).await?;
@@ -286,7 +286,7 @@ impl TableWriter {
     pub(super) fn discard_uploads(&self, before: &TableCatalog, received: &[PartitionId]) {
         let referenced = self.node.membership.catalog().current().referenced_partitions();
         for id in received.iter().chain(&before.referenced_partitions()).filter(|id| !referenced.contains(id)) {
-            self.exchange.uploads.remove(id, "a committed change merged, removed or replaced the upload");
+            self.transfers.uploads.remove(id, "a committed change merged, removed or replaced the upload");
         }
     }
 
@@ -435,7 +435,7 @@ impl TableWriter {
 
     /// Returns the metadata of a partition that was uploaded to this node or has a replica in the cluster.
     pub(super) fn partition_metadata(&self, id: &PartitionId) -> Option<KnownPartition> {
-        if let Some(entry) = self.exchange.uploads.entry(id) {
+        if let Some(entry) = self.transfers.uploads.entry(id) {
             return Some(uploads::to_known_partition(&entry));
         }
         let membership = &self.node.membership;
@@ -524,9 +524,9 @@ pub fn check_table_name(name: &str) -> Result<(), String> {
 }
 
 /// Deletes uploads that their replica nodes have confirmed and incomplete ones that were abandoned, until the node stops.
-pub async fn expire_uploads(exchange: Arc<ReplicaExchange>) -> Infallible {
-    let uploads = &exchange.uploads;
-    let membership = &exchange.node.membership;
+pub async fn expire_uploads(transfers: Arc<ReplicaTransfers>) -> Infallible {
+    let uploads = &transfers.uploads;
+    let membership = &transfers.node.membership;
     let mut checks = periodic(UPLOAD_CHECK_INTERVAL);
     loop {
         checks.tick().await;
@@ -535,10 +535,10 @@ pub async fn expire_uploads(exchange: Arc<ReplicaExchange>) -> Infallible {
         let referenced =
             if ids.is_empty() { BTreeSet::new() } else { membership.catalog().current().referenced_partitions() };
         for id in ids.into_iter().filter(|id| referenced.contains(id)) {
-            if exchange.is_confirmed_by_replica_nodes(id).await {
+            if transfers.is_confirmed_by_replica_nodes(id).await {
                 uploads.remove(&id, "the replica nodes have verified their copies of the upload");
             }
         }
-        uploads::announce_available(uploads, membership, exchange.data.as_deref());
+        uploads::announce_available(uploads, membership, transfers.data.as_deref());
     }
 }

@@ -22,13 +22,13 @@ use crate::rpc::peer_link::{PeerLink, PeerLinks};
 
 /// The heartbeat interval.
 pub const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(1);
-/// The timeout for one exchange. It is generous because a process on a busy machine may wait for the CPU.
-const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(3);
-/// The delay after a failed exchange.
+/// The timeout for one call. It is generous because a process on a busy machine may wait for the CPU.
+const CALL_TIMEOUT: Duration = Duration::from_secs(3);
+/// The delay after a failed call.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 /// The delay after a rejection, which usually requires operator action.
 const REJECTION_RETRY_DELAY: Duration = Duration::from_secs(2);
-/// The maximum number of round trips in one catalog exchange. More would delay the link's heartbeat.
+/// The maximum number of round trips in one reconciliation. More would delay the link's heartbeat.
 const SHARED_ROUNDS_MAX: usize = 4;
 
 /// Creates connections to other members, and this node's handshake messages.
@@ -113,7 +113,7 @@ pub async fn maintain_link(
     let mut timed_out_link: Option<PeerLink> = None;
     'greet: loop {
         let hello = Hello { incarnation: membership.instance().incarnation, ..hello.clone() };
-        let handshake = match link.hello(hello, EXCHANGE_TIMEOUT).await {
+        let handshake = match link.hello(hello, CALL_TIMEOUT).await {
             Ok(response) if response.process_id == neighbor => response,
             Ok(response) => {
                 let rejection = format!("found node {} at the address of {neighbor}", response.process_id);
@@ -131,7 +131,7 @@ pub async fn maintain_link(
                     Some(Reason::IdInUse) => membership.record_id_rejection(&neighbor),
                     // The member tables differ: one of the two nodes has missed a join or a removal.
                     Some(Reason::NotANeighbor | Reason::NotAdopted) if membership.has_joined_nodes() => {
-                        exchange_shared_state(&membership, &link, &neighbor).await;
+                        reconcile_shared_state(&membership, &link, &neighbor).await;
                     }
                     _ => {}
                 }
@@ -142,7 +142,7 @@ pub async fn maintain_link(
                     tracing::error!(%neighbor, %failure, "the neighbour rejected the link");
                     membership.link_rejected(format!("{neighbor} rejected the link: {failure}"));
                 }
-                membership.exchange_failed(&neighbor, None, failure.kind == FailureKind::Unavailable);
+                membership.announce_failed(&neighbor, None, failure.kind == FailureKind::Unavailable);
                 // A new connection failed too. Abort the old one so that its scans fail over to other nodes now.
                 if let Some(previous) = timed_out_link.take() {
                     previous.abandon();
@@ -163,10 +163,10 @@ pub async fn maintain_link(
             let _ = wakeup.notified().now_or_never();
             let outgoing = membership.next_outgoing(&neighbor);
             let sent_at = Instant::now();
-            match link.announce(outgoing.update.clone(), EXCHANGE_TIMEOUT).await {
+            match link.announce(outgoing.update.clone(), CALL_TIMEOUT).await {
                 Ok(response) => {
                     let has_peer_restarted = response.nonce != handshake.nonce;
-                    membership.exchange_succeeded(&neighbor, &outgoing, &response, sent_at.elapsed());
+                    membership.announce_succeeded(&neighbor, &outgoing, &response, sent_at.elapsed());
                     last_success_at = Instant::now();
                     if has_peer_restarted {
                         continue 'greet;
@@ -174,12 +174,12 @@ pub async fn maintain_link(
                     // A neighbour that never calls back may be dialling this node's previous address.
                     let is_silent = membership.has_joined_nodes() && !membership.is_alive(&neighbor);
                     if is_silent || membership.shared_state_differs_from(&neighbor) {
-                        exchange_shared_state(&membership, &link, &neighbor).await;
+                        reconcile_shared_state(&membership, &link, &neighbor).await;
                     }
                 }
                 Err(failure) => {
                     let is_down = failure.kind == FailureKind::Unavailable;
-                    membership.exchange_failed(&neighbor, Some(outgoing), is_down);
+                    membership.announce_failed(&neighbor, Some(outgoing), is_down);
                     if failure.kind == FailureKind::DeadlineExceeded {
                         timed_out_link = Some(replace_connection(&mut link, &neighbor, &links));
                     }
@@ -193,17 +193,17 @@ pub async fn maintain_link(
     }
 }
 
-/// Reconciles the catalog, the member table and the partition lists with a neighbour. Whatever remains is exchanged
+/// Reconciles the catalog, the member table and the partition lists with a neighbour. Whatever remains is sent
 /// after the next announcement.
-async fn exchange_shared_state(membership: &Membership, link: &PeerLink, neighbor: &NodeId) {
+async fn reconcile_shared_state(membership: &Membership, link: &PeerLink, neighbor: &NodeId) {
     let mut request = membership.shared_summary();
     for _ in 0..SHARED_ROUNDS_MAX {
-        let response = match link.exchange_shared(request, EXCHANGE_TIMEOUT).await {
+        let response = match link.reconcile(request, CALL_TIMEOUT).await {
             Ok(response) => response,
-            Err(failure) => return tracing::debug!(%neighbor, %failure, "cannot exchange the catalog"),
+            Err(failure) => return tracing::debug!(%neighbor, %failure, "cannot reconcile the catalog"),
         };
         let may_have_more = response.has_payload();
-        request = membership.exchange_shared(response);
+        request = membership.reconcile(response);
         if !may_have_more && !request.has_payload() {
             return;
         }

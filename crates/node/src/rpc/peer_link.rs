@@ -120,13 +120,9 @@ impl PeerLink {
         Ok(call_with_timeout(timeout, self.client.clone().delete_partition(request)).await?.changed)
     }
 
-    /// Exchanges replicated state, such as the table catalog: sends one update and returns the neighbour's response.
-    pub async fn exchange_shared(
-        &self,
-        update: SharedStateUpdate,
-        timeout: Duration,
-    ) -> Result<SharedStateUpdate, Failure> {
-        Wire::from_wire(call_with_timeout(timeout, self.client.clone().exchange_shared(update.into_wire())).await?)
+    /// Reconciles replicated state, such as the table catalog: sends one update and returns the neighbour's response.
+    pub async fn reconcile(&self, update: SharedStateUpdate, timeout: Duration) -> Result<SharedStateUpdate, Failure> {
+        Wire::from_wire(call_with_timeout(timeout, self.client.clone().reconcile(update.into_wire())).await?)
     }
 
     /// Reports the cost of a direct read to the Leader.

@@ -40,7 +40,7 @@ pub trait PeerService: Send + Sync + 'static {
     async fn delete_replica(&self, partition: PartitionId) -> Result<bool, Failure>;
 
     /// Merges the neighbour's replicated state and returns the state that the neighbour lacks.
-    fn exchange_shared(&self, update: SharedStateUpdate) -> SharedStateUpdate;
+    fn reconcile(&self, update: SharedStateUpdate) -> SharedStateUpdate;
 
     /// Charges a team for a direct read that the caller has served.
     fn charge(&self, share: &Share, usage: Usage);

@@ -235,8 +235,8 @@ impl Peer for PeerServiceAdapter {
         Ok(Response::new(wire::ChargeReply {}))
     }
 
-    async fn exchange_shared(&self, request: Request<wire::SharedNews>) -> Result<Response<wire::SharedNews>, Status> {
-        Ok(Response::new(self.0.exchange_shared(parse(request)?).into_wire()))
+    async fn reconcile(&self, request: Request<wire::SharedNews>) -> Result<Response<wire::SharedNews>, Status> {
+        Ok(Response::new(self.0.reconcile(parse(request)?).into_wire()))
     }
 }
 

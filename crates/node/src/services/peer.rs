@@ -26,7 +26,7 @@ use overlay_transport::services::{
 
 use super::trace::Tracer;
 use crate::billing::Billing;
-use crate::data::replicas::ReplicaExchange;
+use crate::data::replicas::ReplicaTransfers;
 use crate::links::adopted_links::AdoptedLinks;
 use crate::rpc::peer_link::PeerLinks;
 use crate::rpc::peer_service::PeerService;
@@ -39,7 +39,7 @@ const SCHEDULED_BYTES_MIN: u64 = 16 << 10;
 
 /// The implementation of [`PeerService`].
 pub struct PeerApi {
-    pub exchange: Arc<ReplicaExchange>,
+    pub transfers: Arc<ReplicaTransfers>,
     pub node: Arc<NodeContext>,
     pub relay: Arc<ScanRelay>,
     pub links: Arc<PeerLinks>,
@@ -149,23 +149,23 @@ impl PeerService for PeerApi {
     }
 
     async fn fetch(&self, request: FetchRequest) -> Result<ReplicaStream, Failure> {
-        self.exchange.serve_fetch(request).await
+        self.transfers.serve_fetch(request).await
     }
 
     fn list_replicas(&self) -> Vec<PartitionId> {
-        self.exchange.data.as_ref().map(|data| data.replicas().ids()).unwrap_or_default()
+        self.transfers.data.as_ref().map(|data| data.replicas().ids()).unwrap_or_default()
     }
 
     async fn replicate(&self, partition: PartitionId) -> Result<bool, Failure> {
-        self.exchange.replicate(partition).await
+        self.transfers.replicate(partition).await
     }
 
     async fn delete_replica(&self, partition: PartitionId) -> Result<bool, Failure> {
-        self.exchange.delete(partition).await
+        self.transfers.delete(partition).await
     }
 
-    fn exchange_shared(&self, update: SharedStateUpdate) -> SharedStateUpdate {
-        self.node.membership.exchange_shared(update)
+    fn reconcile(&self, update: SharedStateUpdate) -> SharedStateUpdate {
+        self.node.membership.reconcile(update)
     }
 
     fn charge(&self, share: &Share, usage: Usage) {

@@ -20,14 +20,14 @@ use tokio::time::Instant;
 
 use super::super::local_datasets::HostData;
 use super::scrubber::Scrubber;
-use super::transfer::ReplicaExchange;
+use super::transfer::ReplicaTransfers;
 use crate::data::served_partitions;
 
 /// The interval between maintenance passes.
 const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(1);
 
 struct ReplicaMaintainer {
-    exchange: Arc<ReplicaExchange>,
+    transfers: Arc<ReplicaTransfers>,
     membership: Arc<Membership>,
     store: Arc<Store>,
     data: Arc<HostData>,
@@ -37,10 +37,10 @@ struct ReplicaMaintainer {
 }
 
 /// Runs replica maintenance until the node stops.
-pub async fn maintain_replicas(exchange: Arc<ReplicaExchange>, store: Arc<Store>, data: Arc<HostData>) -> Infallible {
-    let membership = Arc::clone(&exchange.node.membership);
-    let scrubber = Scrubber::new(exchange.node.now());
-    let mut maintainer = ReplicaMaintainer { exchange, membership, store, data, retry_at: BTreeMap::new(), scrubber };
+pub async fn maintain_replicas(transfers: Arc<ReplicaTransfers>, store: Arc<Store>, data: Arc<HostData>) -> Infallible {
+    let membership = Arc::clone(&transfers.node.membership);
+    let scrubber = Scrubber::new(transfers.node.now());
+    let mut maintainer = ReplicaMaintainer { transfers, membership, store, data, retry_at: BTreeMap::new(), scrubber };
     let mut ticks = periodic(MAINTENANCE_INTERVAL);
     loop {
         ticks.tick().await;
@@ -69,7 +69,7 @@ impl ReplicaMaintainer {
             if !is_due || self.data.replicas().get(&id).is_some() {
                 continue;
             }
-            if let Err(error) = self.exchange.obtain(id).await {
+            if let Err(error) = self.transfers.obtain(id).await {
                 // A full disk or an unreachable node is unlikely to recover immediately.
                 let delay = Duration::from_secs(self.membership.config().repair_interval_s);
                 if self.retry_at.insert(id, Instant::now() + delay).is_none() {
@@ -94,7 +94,7 @@ impl ReplicaMaintainer {
         let corrupt = self.store.corrupt_ids();
         for id in &corrupt {
             // The corrupt file may belong to the dataset's cache instead of the replica.
-            self.exchange.verify(*id).await;
+            self.transfers.verify(*id).await;
             self.store.remove(id);
         }
         if !corrupt.is_empty() {
@@ -130,20 +130,20 @@ impl ReplicaMaintainer {
     async fn is_confirmed_elsewhere(&self, id: PartitionId) -> bool {
         let catalog = self.membership.catalog().snapshot();
         if catalog.entry(&id).is_some() {
-            return self.exchange.is_redundant(id).await;
+            return self.transfers.is_redundant(id).await;
         }
         let table_partitions =
             self.data.table_of_replica(&id).and_then(|table_id| table_id.get_in(catalog.partitions_by_table()));
         match table_partitions.and_then(|table_partitions| table_partitions.day(id.date)) {
-            Some(successor) => self.exchange.is_confirmed_by_replica_nodes(successor.partition.id).await,
+            Some(successor) => self.transfers.is_confirmed_by_replica_nodes(successor.partition.id).await,
             None => false,
         }
     }
 
     /// Verifies the next replica if one is due.
     async fn scrub_next(&mut self) {
-        let Some(id) = self.scrubber.next(&self.data.replicas().ids(), self.exchange.node.now()) else { return };
-        let bytes = self.exchange.verify(id).await;
-        self.scrubber.record_read(bytes, self.exchange.node.now());
+        let Some(id) = self.scrubber.next(&self.data.replicas().ids(), self.transfers.node.now()) else { return };
+        let bytes = self.transfers.verify(id).await;
+        self.scrubber.record_read(bytes, self.transfers.node.now());
     }
 }

@@ -18,7 +18,7 @@ use overlay_runtime::state_disk::StateDisk;
 use overlay_storage::{Disk, Error, PartitionReplica, ReplicaStore};
 
 pub use maintenance::maintain_replicas;
-pub use transfer::{ObtainError, ReplicaExchange, transfer_slots};
+pub use transfer::{ObtainError, ReplicaTransfers, transfer_slots};
 
 /// Opens a directory of replicas or uploads, and reports the damage in it.
 pub fn open_store(dir: &Path, disk: &Disk, state_disk: &StateDisk) -> Result<ReplicaStore, Error> {

@@ -50,7 +50,7 @@ pub enum ObtainError {
 }
 
 /// Sends replicas to other nodes and clients, and fetches them from other nodes.
-pub struct ReplicaExchange {
+pub struct ReplicaTransfers {
     pub node: Arc<NodeContext>,
     pub links: Arc<PeerLinks>,
     /// `None` on a node that stores no data.
@@ -65,7 +65,7 @@ pub struct ReplicaExchange {
     pub client_transfers: Arc<Semaphore>,
 }
 
-impl ReplicaExchange {
+impl ReplicaTransfers {
     /// Streams a local replica, or relays one from a node further along the path.
     pub async fn serve_fetch(&self, request: FetchRequest) -> Result<ReplicaStream, Failure> {
         let me = self.node.me();

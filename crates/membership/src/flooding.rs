@@ -1,5 +1,5 @@
 //! Tracks which announcements each neighbour still needs and which links are live. This module records handshakes and
-//! the outcome of each exchange; the node's `link_tasks` decides when to send.
+//! the outcome of each call; the node's `link_tasks` decides when to send.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use tokio::sync::Notify;
 
 use super::Membership;
 
-/// How long a link counts as live after its last successful exchange.
+/// How long a link counts as live after its last successful call.
 const LINK_TIMEOUT: Duration = Duration::from_secs(4);
 /// How long digests may differ because announcements are in flight.
 const DIGEST_MISMATCH_MAX: Duration = Duration::from_millis(500);
@@ -24,7 +24,7 @@ const UPDATE_ENTRIES_MAX: usize = 100_000;
 /// The state of this node's links, and the announcements that are queued for each.
 ///
 /// Invariant: no queued announcement is lost. It leaves a neighbour's queue only to be sent in an [`OutgoingBatch`],
-/// and is queued again if that exchange fails.
+/// and is queued again if that call fails.
 pub(crate) struct NeighborTable {
     links: BTreeMap<NodeId, Neighbor>,
     /// The message with which a neighbour last rejected a link, for `status`.
@@ -37,11 +37,11 @@ pub(crate) struct NeighborTable {
 struct Neighbor {
     /// Wakes the link's task. Each link has its own, because a shared watch channel wakes its waiters in random order.
     wakeup: Arc<Notify>,
-    /// The time of the last successful exchange.
+    /// The time of the last successful call.
     last_success_at: Option<Moment>,
     /// The time of the last incoming call.
     last_call_at: Option<Moment>,
-    /// The round-trip time, as a moving average over about the last four exchanges.
+    /// The round-trip time, as a moving average over about the last four calls.
     round_trip: Option<Duration>,
     /// The nonce of the process that responded last.
     process_nonce: Option<u64>,
@@ -113,7 +113,7 @@ impl NeighborTable {
                 if entry.sent_list_digests.get(&origin) == Some(&announcement.partition_list_digest) {
                     announcement.partition_list = None;
                 }
-                // A failed exchange is followed by a hello, which clears `sent`.
+                // A failed call is followed by a hello, which clears `sent`.
                 let base = entry.sent.insert(origin.clone(), announcement.clone());
                 if let Some(base) = base.filter(|base| base.nonce == announcement.nonce) {
                     update.bases.insert(origin.clone(), base.sequence);
@@ -151,7 +151,7 @@ impl NeighborTable {
         }
     }
 
-    /// Records a successful exchange. Returns whether the link came up, or `None` if there is no link.
+    /// Records a successful call. Returns whether the link came up, or `None` if there is no link.
     fn record_success(
         &mut self,
         neighbor: &NodeId,
@@ -187,7 +187,7 @@ impl NeighborTable {
         Some(!was_live)
     }
 
-    /// Records a failed exchange and queues its announcements again. Returns whether the link went down.
+    /// Records a failed call and queues its announcements again. Returns whether the link went down.
     fn record_failure(
         &mut self,
         neighbor: &NodeId,
@@ -321,7 +321,7 @@ impl Membership {
     }
 
     /// Records that the neighbour accepted a message and responded after `elapsed`.
-    pub fn exchange_succeeded(
+    pub fn announce_succeeded(
         &self,
         neighbor: &NodeId,
         outgoing: &OutgoingBatch,
@@ -353,9 +353,9 @@ impl Membership {
         state.neighbors.record_hello(neighbor, response, &state.announcements);
     }
 
-    /// Records a failed exchange. If `is_down` is set, the neighbour's process is not running and the link goes down
+    /// Records a failed call. If `is_down` is set, the neighbour's process is not running and the link goes down
     /// immediately.
-    pub fn exchange_failed(&self, neighbor: &NodeId, outgoing: Option<OutgoingBatch>, is_down: bool) {
+    pub fn announce_failed(&self, neighbor: &NodeId, outgoing: Option<OutgoingBatch>, is_down: bool) {
         let now = (self.clock)();
         let went_down = self.lock().neighbors.record_failure(neighbor, outgoing, is_down, now);
         if went_down {
@@ -375,7 +375,7 @@ impl Membership {
         self.lock().neighbors.rejection = Some(rejection);
     }
 
-    /// Returns the nonce of the neighbour's process at the last exchange, or `None` if the link is not live.
+    /// Returns the nonce of the neighbour's process at the last call, or `None` if the link is not live.
     pub fn live_process_nonce(&self, neighbor: &NodeId) -> Option<u64> {
         let now = (self.clock)();
         self.lock().neighbors.live_process_nonce(neighbor, now)
