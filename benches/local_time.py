@@ -12,20 +12,20 @@ import statistics
 
 from nodes import Cluster, dataset_config, timed
 
-ZONE = "America/Los_Angeles"
+TIME_ZONE = "America/Los_Angeles"
 STATEMENTS = {
     "day filter": "SELECT count(*), avg(concentration) FROM observations WHERE ({time})::date = '2020-09-10'",
     "hour grouping": "SELECT extract(hour FROM {time}) AS h, avg(concentration) FROM observations GROUP BY h",
     "day grouping": "SELECT date_trunc('day', {time}) AS d, avg(concentration) FROM observations GROUP BY d",
 }
 # The time expression and the session time zone.
-VARIANTS = {"UTC": ("utc", "UTC"), "AT TIME ZONE": (f"utc AT TIME ZONE '{ZONE}'", "UTC"), "session zone": ("utc", ZONE)}
+VARIANTS = {"UTC": ("utc", "UTC"), "AT TIME ZONE": (f"utc AT TIME ZONE '{TIME_ZONE}'", "UTC"), "session time zone": ("utc", TIME_ZONE)}
 WARM_UP_ROUNDS = 5
 
 
 def milliseconds(cluster, statement, variant):
-    expression, zone = VARIANTS[variant]
-    return timed(lambda: cluster.query(statement.format(time=expression), "arrow", tz=zone))[0] * 1000
+    expression, time_zone = VARIANTS[variant]
+    return timed(lambda: cluster.query(statement.format(time=expression), "arrow", tz=time_zone))[0] * 1000
 
 
 def main():

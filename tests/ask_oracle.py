@@ -1,10 +1,10 @@
 """Runs SQL in a reference database over a table `observations` loaded from a CSV file.
 
-    ask_oracle.py postgresql|duckdb|duckdb-without-zones
+    ask_oracle.py postgresql|duckdb|duckdb-without-time-zones
 
 Each input line is a JSON array of a session time zone and a statement, or an object that replaces the table: `columns`
 is its column list in SQL, and `rows` is the path of the file. Each output line is a JSON array of rows, or a string with
-the error. In `duckdb-without-zones`, every TIMESTAMPTZ column is a TIMESTAMP.
+the error. In `duckdb-without-time-zones`, every TIMESTAMPTZ column is a TIMESTAMP.
 PostgreSQL needs Debian's package `postgresql` and the Python package `psycopg`. DuckDB needs `duckdb` and `pytz`.
 """
 import contextlib
@@ -98,19 +98,19 @@ def to_json(value):
 
 
 def serve(connection, error_type, translate, load):
-    session_zone = "UTC"
+    session_time_zone = "UTC"
     for line in sys.stdin:
         request = json.loads(line)
         if isinstance(request, dict):
-            session_zone = "UTC"
+            session_time_zone = "UTC"
             connection.execute("SET TimeZone = 'UTC'; DROP TABLE IF EXISTS observations")
             load(**request)
             print("[]", flush=True)
             continue
-        zone, sql = request
-        if zone != session_zone:
-            connection.execute(f"SET TimeZone = '{zone}'")
-            session_zone = zone
+        time_zone, sql = request
+        if time_zone != session_time_zone:
+            connection.execute(f"SET TimeZone = '{time_zone}'")
+            session_time_zone = time_zone
         try:
             response = [[to_json(value) for value in row] for row in connection.execute(translate(sql)).fetchall()]
         except error_type as error:

@@ -130,7 +130,7 @@ def calls_spark_function(case):
 RULES = {
     "matches": matches,
     "matches: both reject it": lambda case: case.error and isinstance(case.expected, str),
-    "same values: an instant written in another zone, or a number that differs after 14 digits":
+    "same values: an instant written in another time zone, or a number that differs after 14 digits":
         lambda case: case.agrees(case.expected, by_value),
     "same values: only the Arrow types that arrow_typeof names differ":
         lambda case: case.uses("arrow_typeof") and case.agrees(case.expected, without_arrow_types),
@@ -159,7 +159,7 @@ RULES = {
         and case.agrees(sorted({row.replace("-Infinity", "Infinity") for row in case.expected})),
     "we reject a comparison of constant rows, or DISTINCT ON with unnest":
         lambda case: re.search(r"^a row value|^DISTINCT ON is not supported with unnest", case.error),
-    "we reject months in date_bin and a number in to_date, as PostgreSQL does, and a zone in from_unixtime":
+    "we reject months in date_bin and a number in to_date, as PostgreSQL does, and a time zone in from_unixtime":
         lambda case: re.search(r"cannot be binned into intervals|^to_date requires a string", case.error)
         or case.error and case.uses(r"from_unixtime\([^)]*,"),
     "a series has at most 100,000 rows, and an average of decimals at most 18 integer digits":

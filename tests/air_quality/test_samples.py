@@ -38,10 +38,10 @@ def samples():
             yield SAMPLES / name, *next(layout for part, layout in LAYOUTS.items() if part in name), figures.split(" | ")
 
 
-def standard_offset_s(zone, time):
-    if fixed := re.match(r"<([-+])(\d\d)(\d\d)>", zone):
+def standard_offset_s(time_zone, time):
+    if fixed := re.match(r"<([-+])(\d\d)(\d\d)>", time_zone):
         return int(fixed[1] + "60") * (int(fixed[2]) * 60 + int(fixed[3]))
-    return int((ZoneInfo(zone).utcoffset(time) - ZoneInfo(zone).dst(time)).total_seconds())
+    return int((ZoneInfo(time_zone).utcoffset(time) - ZoneInfo(time_zone).dst(time)).total_seconds())
 
 
 class Samples(unittest.TestCase):
@@ -52,8 +52,8 @@ class Samples(unittest.TestCase):
 
     def check_daily(self, view, readings, offset, hours_min=18):
         db = self.node.db
-        zones = self.node.query(readings).aggregate("time_zone, min(utc)::TIMESTAMP").fetchall()
-        offsets = " ".join(f"WHEN '{zone}' THEN {standard_offset_s(zone, time)}" for zone, time in zones)
+        time_zones = self.node.query(readings).aggregate("time_zone, min(utc)::TIMESTAMP").fetchall()
+        offsets = " ".join(f"WHEN '{time_zone}' THEN {standard_offset_s(time_zone, time)}" for time_zone, time in time_zones)
         offset_s = f"CASE time_zone {offsets} END" if offset is None else int(offset * 3600)
         expected = db.sql(DAILY_SQL.format(readings=f"(SELECT *, {offset_s} AS offset_s FROM result)", hours_min=hours_min)).fetchall()
         actual = self.node.query(f"SELECT {DAILY_COLUMNS} FROM {view}").fetchall()

@@ -66,9 +66,9 @@ class Session(unittest.TestCase):
 
     def test_time_zone_decides_dates_and_offsets(self):
         instant = "SELECT '2020-08-10T01:00:00Z'::timestamptz"
-        for zone, expected in [("Asia/Kolkata", "2020-08-10 06:30:00+05:30"), ("America/Los_Angeles", "2020-08-09 18:00:00-07")]:
-            self.connection.execute(f"SET TIME ZONE '{zone}'")
-            self.assertEqual(self.connection.info.parameter_status("TimeZone"), zone)
+        for time_zone, expected in [("Asia/Kolkata", "2020-08-10 06:30:00+05:30"), ("America/Los_Angeles", "2020-08-09 18:00:00-07")]:
+            self.connection.execute(f"SET TIME ZONE '{time_zone}'")
+            self.assertEqual(self.connection.info.parameter_status("TimeZone"), time_zone)
             self.assertEqual((self.text(instant), self.text(f"{instant}::date")), (expected, expected[:10]))
         self.connection.execute("RESET timezone; BEGIN; SET timezone TO 'Asia/Tokyo'; ROLLBACK")
         self.assertEqual(self.text(instant), "2020-08-10 01:00:00+00")

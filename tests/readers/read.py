@@ -193,8 +193,8 @@ def mismatch(name, found, expected):
         return None if expected is None and is_missing(found) else "missing"
     if name == "utc":
         if isinstance(found, datetime.datetime):
-            zone = found if found.tzinfo else found.replace(tzinfo=datetime.UTC)
-            return (None if found.tzinfo else "no zone") if zone == expected else "wrong time"
+            instant = found if found.tzinfo else found.replace(tzinfo=datetime.UTC)
+            return (None if found.tzinfo else "no time zone") if instant == expected else "wrong time"
         return "a string" if isinstance(found, str) else "a number"
     if isinstance(expected, float):
         return None if not isinstance(found, str) and float(found) == expected else "wrong number"

@@ -17,7 +17,7 @@ use overlay_engine::series::reduction::{Reduced, Reducer};
 
 use super::daily_rules::{Hours, MARGIN_HOURS, Rules, Statistic};
 use super::scalar::finite;
-use super::zones::{DAY_S, HOUR_S, StandardTime};
+use super::time_zones::{DAY_S, HOUR_S, StandardTime};
 
 /// The columns of [`overlay_core::readings`] that both reducers take as arguments, in order.
 pub const ARGUMENTS: [&str; 8] = ["utc", "duration", "value", "time_zone", "parameter", "unit", "statistic", "flag"];
@@ -132,7 +132,7 @@ impl Reducer for Daily {
 impl Daily {
     /// Appends a day for each date that has one of `hours`.
     fn summarize(&self, mut hours: Vec<Hour>, rules: &Rules, days: &mut Vec<Day<'_>>) {
-        // Local time can go back if a site moves or its zone changes.
+        // Local time can go back if a site moves or its time zone changes.
         hours.sort_by_key(|hour| hour.local);
         for same_day in hours.chunk_by(|a, b| a.local.div_euclid(DAY_S) == b.local.div_euclid(DAY_S)) {
             let day = same_day[0].local.div_euclid(DAY_S);
@@ -189,7 +189,7 @@ struct Readings<'a> {
     utc: &'a [i64],
     duration: &'a [i64],
     value: &'a Float64Array,
-    zone: StandardTime,
+    time_zone: StandardTime,
     parameter: &'a ArrayRef,
     unit: &'a ArrayRef,
     statistic: &'a ArrayRef,
@@ -198,13 +198,22 @@ struct Readings<'a> {
 
 impl<'a> Readings<'a> {
     fn new(arguments: &'a [ArrayRef]) -> Result<Readings<'a>> {
-        let [utc, duration, value, zone, parameter, unit, statistic, flag] = arguments else {
+        let [utc, duration, value, time_zone, parameter, unit, statistic, flag] = arguments else {
             return internal_err!("expected the arguments {ARGUMENTS:?}");
         };
         let utc = utc.as_primitive::<TimestampSecondType>().values();
         let duration = duration.as_primitive::<Int64Type>().values();
         let value = value.as_primitive();
-        Ok(Readings { utc, duration, value, zone: StandardTime::new(zone)?, parameter, unit, statistic, flag })
+        Ok(Readings {
+            utc,
+            duration,
+            value,
+            time_zone: StandardTime::new(time_zone)?,
+            parameter,
+            unit,
+            statistic,
+            flag,
+        })
     }
 
     fn rules(&self, row: usize) -> Rules {
@@ -213,7 +222,7 @@ impl<'a> Readings<'a> {
 
     #[inline(always)]
     fn local(&mut self, row: usize) -> Result<i64> {
-        Ok(self.zone.local(row, self.utc[row])?.unwrap_or(self.utc[row]))
+        Ok(self.time_zone.local(row, self.utc[row])?.unwrap_or(self.utc[row]))
     }
 
     /// Averages the readings of one series that are shorter than a day, by the local hour in which they start.

@@ -18,8 +18,8 @@ use super::indices::{self, Index};
 use super::names::{parameter_name, unit_name};
 use super::scalar::Argument::{self, Instant, Number, Text, WallClock};
 use super::scalar::{Strings, WALL_CLOCK_TYPE, each_row, finite, function, instant_type};
+use super::time_zones::{self, StandardTime};
 use super::units::{self, Unit};
-use super::zones::{self, StandardTime};
 
 /// The function `time_zone_at`.
 pub static TIME_ZONE_AT: LazyLock<Arc<ScalarUDF>> =
@@ -81,19 +81,19 @@ pub fn functions() -> Vec<Arc<ScalarUDF>> {
         Arc::clone(&TIME_ZONE_AT),
         function("time_zone_of_offset(hours_ahead_of_utc)", &[Number], Utf8, |args| {
             each_row::<StringArray, _>(args, |row| {
-                number(&args[0], row).map(zones::of_offset).transpose().map_err(DataFusionError::Execution)
+                number(&args[0], row).map(time_zones::of_offset).transpose().map_err(DataFusionError::Execution)
             })
         }),
         function("standard_time(utc, time_zone)", &[Instant, Text], WALL_CLOCK_TYPE, |args| {
-            let (times, mut zone) = (args[0].as_primitive::<TimestampSecondType>(), StandardTime::new(&args[1])?);
+            let (times, mut time_zone) = (args[0].as_primitive::<TimestampSecondType>(), StandardTime::new(&args[1])?);
             each_row::<TimestampSecondArray, _>(args, |row| {
-                if times.is_valid(row) { zone.local(row, times.value(row)) } else { Ok(None) }
+                if times.is_valid(row) { time_zone.local(row, times.value(row)) } else { Ok(None) }
             })
         }),
         function("from_standard_time(timestamp, time_zone)", &[WallClock, Text], instant_type(), |args| {
-            let (times, mut zone) = (args[0].as_primitive::<TimestampSecondType>(), StandardTime::new(&args[1])?);
+            let (times, mut time_zone) = (args[0].as_primitive::<TimestampSecondType>(), StandardTime::new(&args[1])?);
             let instants =
-                times.iter().enumerate().map(|(row, time)| time.map_or(Ok(None), |time| zone.instant(row, time)));
+                times.iter().enumerate().map(|(row, time)| time.map_or(Ok(None), |time| time_zone.instant(row, time)));
             Ok(Arc::new(instants.collect::<Result<TimestampSecondArray>>()?.with_timezone("UTC")))
         }),
     ]
@@ -214,7 +214,7 @@ fn time_zone_at(args: &[ArrayRef]) -> Result<ArrayRef> {
     each_row::<StringArray, _>(args, |row| {
         let position = numbers(args, row);
         if position != previous.0 {
-            previous = (position, position.map_or(Ok(None), zones::at).map_err(DataFusionError::Execution)?);
+            previous = (position, position.map_or(Ok(None), time_zones::at).map_err(DataFusionError::Execution)?);
         }
         Ok(previous.1)
     })

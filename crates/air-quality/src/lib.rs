@@ -1,7 +1,7 @@
 //! Air quality as a module on top of the engine, which knows nothing about pollutants or sites.
 //!
 //! - `functions` lists the scalar SQL functions, which `scalar` defines. Their rules are in `indices`, `units`, `names`
-//!   and `zones`.
+//!   and `time_zones`.
 //! - `nowcast` is a window function, to which `nowcast_arguments` passes the window's keys.
 //! - `views` defines the sites, hours and days of a table. `averaging` computes the latter two by the `daily_rules`.
 //! - `import_select` evaluates the statements of presets for the importer.
@@ -20,10 +20,10 @@ mod nowcast;
 mod nowcast_arguments;
 mod range_query;
 mod scalar;
+mod time_zones;
 mod units;
 mod views;
 mod wide;
-mod zones;
 
 use overlay_core::api::request::QueryKind;
 use overlay_core::pinned_table::PinnedTable;
@@ -46,13 +46,17 @@ pub fn extension() -> Extension {
     Extension { sql, views: &views::VIEWS }
 }
 
-/// Converts a client's query for the engine. The dates and the hour of a range query are in `zone`.
+/// Converts a client's query for the engine. The dates and the hour of a range query are in `time_zone`.
 ///
 /// # Errors
 /// [`PlanError::Invalid`] if a range query does not fit `tables`.
-pub fn engine_query<'a>(kind: &'a QueryKind, tables: &[PinnedTable], zone: TimeZone) -> Result<Query<'a>, PlanError> {
+pub fn engine_query<'a>(
+    kind: &'a QueryKind,
+    tables: &[PinnedTable],
+    time_zone: TimeZone,
+) -> Result<Query<'a>, PlanError> {
     Ok(match kind {
         QueryKind::Sql(sql) => Query::Sql(sql),
-        QueryKind::Range(filter) => Query::Table(Box::new(range_query::table_query(filter, tables, zone)?)),
+        QueryKind::Range(filter) => Query::Table(Box::new(range_query::table_query(filter, tables, time_zone)?)),
     })
 }

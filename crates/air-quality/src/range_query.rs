@@ -13,18 +13,18 @@ use overlay_core::{Date, readings};
 use overlay_engine::planning::session::{PlanError, TableQuery};
 use overlay_functions::datetime::calendar::SECOND;
 use overlay_functions::datetime::call;
-use overlay_functions::datetime::zone_rules::ZoneRules;
+use overlay_functions::datetime::time_zone_rules::TimeZoneRules;
 use overlay_functions::distance;
 use overlay_sql::error::unknown_table_message;
 
-/// Resolves a range query against the tables. Dates and the hour are in `zone`.
+/// Resolves a range query against the tables. Dates and the hour are in `time_zone`.
 ///
 /// # Errors
 /// [`PlanError::Invalid`] if the table or a column does not exist, or a column is listed twice.
-pub fn table_query(filter: &RangeFilter, tables: &[PinnedTable], zone: TimeZone) -> Result<TableQuery, PlanError> {
+pub fn table_query(filter: &RangeFilter, tables: &[PinnedTable], time_zone: TimeZone) -> Result<TableQuery, PlanError> {
     let (table_id, table) = resolve_table(filter, tables)?;
     let schema = table.schema.arrow();
-    let condition = filter_expr(filter, table, zone)?;
+    let condition = filter_expr(filter, table, time_zone)?;
     let used_columns = condition.iter().flat_map(Expr::column_refs).map(|column| &column.name);
     if let Some(column) = used_columns.filter(|column| schema.index_of(column).is_err()).min() {
         let name = &table.name;
@@ -71,8 +71,8 @@ fn resolve_table<'a>(filter: &RangeFilter, tables: &'a [PinnedTable]) -> Result<
     }
 }
 
-/// Returns the conditions as one expression, or `None` when every row matches. Dates and the hour are in `zone`.
-fn filter_expr(filter: &RangeFilter, table: &PinnedTable, zone: TimeZone) -> Result<Option<Expr>> {
+/// Returns the conditions as one expression, or `None` when every row matches. Dates and the hour are in `time_zone`.
+fn filter_expr(filter: &RangeFilter, table: &PinnedTable, time_zone: TimeZone) -> Result<Option<Expr>> {
     let mut conditions = Vec::new();
     let value = || col(if readings::is_table(&table.schema) { "value" } else { "concentration" });
     if let Some(parameter) = &filter.parameter {
@@ -89,7 +89,7 @@ fn filter_expr(filter: &RangeFilter, table: &PinnedTable, zone: TimeZone) -> Res
     }
     if let Some(dates) = filter.dates {
         let start_of = |date: Date| {
-            let seconds = ZoneRules::from(zone).to_first_instant(date.unix_seconds() * SECOND) / SECOND;
+            let seconds = TimeZoneRules::from(time_zone).to_first_instant(date.unix_seconds() * SECOND) / SECOND;
             lit(ScalarValue::TimestampSecond(Some(seconds), Some("UTC".into())))
         };
         conditions.push(col("utc").gt_eq(start_of(dates.from)));
@@ -115,7 +115,8 @@ fn filter_expr(filter: &RangeFilter, table: &PinnedTable, zone: TimeZone) -> Res
         conditions.push(contains(lower(col("site_name")), lit(substring.to_lowercase())));
     }
     if let Some(hour) = filter.hour {
-        conditions.push(call("date_part", vec![lit("hour"), col("utc"), lit(zone.name())])?.eq(lit(f64::from(hour))));
+        conditions
+            .push(call("date_part", vec![lit("hour"), col("utc"), lit(time_zone.name())])?.eq(lit(f64::from(hour))));
     }
     if let Some(min) = filter.aqi_min {
         conditions.push(col("aqi").gt_eq(lit(min)));

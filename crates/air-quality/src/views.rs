@@ -16,7 +16,7 @@ use super::averaging::{ARGUMENTS, Daily, Hourly};
 use super::daily_rules::HOURS_MIN_DEFAULT;
 use super::functions::{TIME_ZONE_AT, parse_standard};
 use super::scalar::{WALL_CLOCK_TYPE, instant_type};
-use super::zones::{DAY_S, HOUR_S};
+use super::time_zones::{DAY_S, HOUR_S};
 
 pub static VIEWS: [View; 3] = [
     View { suffix: "_sites", applies_to, schema: || SITES.clone(), parameters: &[], define: sites },
@@ -76,7 +76,7 @@ fn applies_to(table: &TableSchema) -> bool {
 
 /// Groups twice, so that the nodes compute the first step. A site has its latest coordinates and name.
 fn sites((name, table): &NamedSchema, _: &ViewArguments) -> Result<ViewDefinition, String> {
-    let (stored, value, source, zone) = match readings::is_table(table) {
+    let (stored, value, source, time_zone) = match readings::is_table(table) {
         true => ("source, site_id, time_zone, valid", "value", "source".to_owned(), "time_zone"),
         false => {
             ("full_aqs_id AS site_id", "raw_concentration", format!("'{AIRNOW}'"), "time_zone_at(latitude, longitude)")
@@ -88,7 +88,8 @@ fn sites((name, table): &NamedSchema, _: &ViewArguments) -> Result<ViewDefinitio
     Ok(ViewDefinition::Sql(format!(
         r#"SELECT {source} AS source, site_id, last_value(site_name::text {latest}) AS site_name,
             last_value(latitude {latest}) AS latitude, last_value(longitude {latest}) AS longitude,
-            last_value({zone}::text {latest}) AS time_zone, string_agg(DISTINCT measured, ',' ORDER BY measured) AS parameters,
+            last_value({time_zone}::text {latest}) AS time_zone,
+            string_agg(DISTINCT measured, ',' ORDER BY measured) AS parameters,
             min(first_utc) AS first_utc, max(last_utc) AS last_utc, sum(readings)::bigint AS readings
         FROM (
             SELECT *, {counted} AS readings, CASE WHEN {counted} > 0 THEN parameter::text END AS measured
@@ -114,7 +115,7 @@ fn daily((_, table): &NamedSchema, arguments: &ViewArguments) -> Result<ViewDefi
     let standard = arguments
         .get("standard")
         .map(|name| parse_standard(name).map_err(|_| format!("standard must be '2012' or '2024', not {name}")));
-    // The last 8-hour mean ends 31 hours after midnight, and a zone is less than a day from UTC.
+    // The last 8-hour mean ends 31 hours after midnight, and a time zone is less than a day from UTC.
     Ok(series_view(table, Daily { hours_min, standard: standard.transpose()? }, 31 * HOUR_S + DAY_S))
 }
 

@@ -30,7 +30,7 @@ pub struct WideTable {
     /// A number for each parameter, unit and variant.
     column_numbers: BTreeMap<[String; 3], usize>,
     readings: Vec<Reading>,
-    zone: Option<Arc<str>>,
+    time_zone: Option<Arc<str>>,
 }
 
 struct Site {
@@ -63,15 +63,15 @@ impl WideTable {
             return Err(format!("--wide needs a column named {}", names.join(" or ")).into());
         }
         check_size(self.readings.len() + batch.num_rows())?;
-        if let Some(DataType::Timestamp(_, zone)) = find(TIME).map(Array::data_type) {
-            self.zone.clone_from(zone);
+        if let Some(DataType::Timestamp(_, time_zone)) = find(TIME).map(Array::data_type) {
+            self.time_zone.clone_from(time_zone);
         }
         let read = |names: &[&str], to: DataType| {
             find(names).map_or(Ok(new_null_array(&to, batch.num_rows())), |column| cast(column, &to))
         };
         let text = |names| read(names, DataType::Utf8).map(|column| column.as_string::<i32>().clone());
         let number = |names| read(names, DataType::Float64).map(|column| column.as_primitive::<Float64Type>().clone());
-        let times = read(TIME, DataType::Timestamp(TimeUnit::Second, self.zone.clone()))?;
+        let times = read(TIME, DataType::Timestamp(TimeUnit::Second, self.time_zone.clone()))?;
         let keys = [text(ID)?, text(&["source"])?, text(&["parameter"])?, text(&["unit"])?, text(&["variant"])?];
         let names = text(&["site_name"])?;
         let values = number(VALUE)?;
@@ -112,7 +112,7 @@ impl WideTable {
         let sites = || rows.iter().map(|row| &self.sites[row[0].site]);
         let times = TimestampSecondArray::from_iter_values(rows.iter().map(|row| row[0].time));
         let mut columns: Vec<(String, ArrayRef)> = vec![
-            ("date".to_owned(), Arc::new(times.with_timezone(self.zone.clone().unwrap_or_else(|| "UTC".into())))),
+            ("date".to_owned(), Arc::new(times.with_timezone(self.time_zone.clone().unwrap_or_else(|| "UTC".into())))),
             ("site".to_owned(), Arc::new(StringArray::from_iter_values(sites().map(|site| &site.name)))),
             ("code".to_owned(), Arc::new(StringArray::from_iter_values(sites().map(|site| &site.id)))),
             ("latitude".to_owned(), Arc::new(sites().map(|site| site.position[0]).collect::<Float64Array>())),

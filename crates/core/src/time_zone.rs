@@ -28,7 +28,7 @@ impl TimeZone {
         self.0.name()
     }
 
-    /// Returns the rules of the zone.
+    /// Returns the rules of the time zone.
     pub fn rules(self) -> Tz {
         self.0
     }
@@ -52,19 +52,20 @@ impl FromStr for TimeZone {
     /// Parses an IANA name, ignoring case. Offsets such as `-08:00` are rejected: PostgreSQL and ISO 8601 give their
     /// signs opposite meanings.
     fn from_str(name: &str) -> Result<TimeZone, UnknownTimeZone> {
-        let find_ignoring_case = || TZ_VARIANTS.iter().copied().find(|zone| zone.name().eq_ignore_ascii_case(name));
+        let find_ignoring_case =
+            || TZ_VARIANTS.iter().copied().find(|time_zone| time_zone.name().eq_ignore_ascii_case(name));
         name.parse().ok().or_else(find_ignoring_case).map(TimeZone).ok_or_else(|| UnknownTimeZone::new(name))
     }
 }
 
 impl UnknownTimeZone {
     fn new(name: &str) -> UnknownTimeZone {
-        let names: Vec<&str> = TZ_VARIANTS.iter().map(|zone| zone.name()).collect();
+        let names: Vec<&str> = TZ_VARIANTS.iter().map(|time_zone| time_zone.name()).collect();
         let city = format!("/{}", name.replace(' ', "_").to_lowercase());
-        let by_city = names.iter().copied().find(|zone_name| zone_name.to_lowercase().ends_with(&city));
+        let by_city = names.iter().copied().find(|time_zone_name| time_zone_name.to_lowercase().ends_with(&city));
         let is_offset = name.contains(|c: char| c.is_ascii_digit());
         let remedy = match by_city.or_else(|| closest_name(name, &names)).filter(|_| !is_offset) {
-            Some(zone_name) => format!("did you mean {zone_name}?"),
+            Some(time_zone_name) => format!("did you mean {time_zone_name}?"),
             None => "use an IANA name such as America/Los_Angeles, or Etc/GMT+8 for 8 hours behind UTC".to_owned(),
         };
         UnknownTimeZone { name: name.chars().take(64).collect(), remedy }

@@ -23,7 +23,7 @@ use crate::sql_types::{is_string, is_time, type_name};
 use crate::staged::Loaded;
 use crate::strings::{as_text, display_value, to_text, without_unused_values};
 use crate::values::number::{parse_double, parse_real, parse_scaled, with_decimal_point};
-use crate::values::time::{self, DAY_SECONDS, DateOrder, Moment, Zone};
+use crate::values::time::{self, DAY_SECONDS, DateOrder, Moment, SourceTimeZone};
 use crate::values::{is_null_marker, parse_boolean};
 use crate::{Error, Reject};
 
@@ -273,8 +273,8 @@ impl Parser<'_> {
             }
             DataType::Boolean => Arc::new(self.each::<_, BooleanArray>(|text| parse_boolean(text).ok_or(INVALID))),
             DataType::Date32 => Arc::new(self.each::<_, PrimitiveArray<Date32Type>>(|text| days(moment(text)?))),
-            DataType::Timestamp(unit, zone) => {
-                let parse = |text: &str| ticks(moment(text)?, *unit, zone.is_some(), settings);
+            DataType::Timestamp(unit, time_zone) => {
+                let parse = |text: &str| ticks(moment(text)?, *unit, time_zone.is_some(), settings);
                 let times: Vec<_> = self.each(parse);
                 self.repeated = times.iter().map(|time| time.and_then(|(_, repeated)| repeated)).collect();
                 let times = times.iter().map(|time| time.map(|(ticks, _)| ticks));
@@ -320,17 +320,17 @@ fn days(moment: Moment) -> Result<i32, &'static str> {
     i32::try_from(moment.seconds / DAY_SECONDS).map_err(|_| INVALID)
 }
 
-/// Converts a time to a number of units. In a column without a zone, a local time is stored as it is.
+/// Converts a time to a number of units. In a column without a time zone, a local time is stored as it is.
 fn ticks(
     moment: Moment,
     unit: TimeUnit,
-    is_zoned: bool,
+    has_time_zone: bool,
     settings: &Settings,
 ) -> Result<(i64, Option<Repeated>), &'static str> {
     let (seconds, repeated) = match moment.offset_seconds {
         Some(offset) => (moment.seconds - i64::from(offset), None),
-        None if !is_zoned => (moment.seconds, None),
-        None => to_utc(moment.seconds, settings.zone)?,
+        None if !has_time_zone => (moment.seconds, None),
+        None => to_utc(moment.seconds, settings.time_zone)?,
     };
     let tick_nanoseconds: u32 = match unit {
         TimeUnit::Second => 1_000_000_000,
@@ -349,10 +349,10 @@ fn ticks(
 }
 
 /// Converts local seconds to Unix seconds. Of two instants it returns the later, as PostgreSQL does.
-fn to_utc(local: i64, zone: Zone) -> Result<(i64, Option<Repeated>), &'static str> {
+fn to_utc(local: i64, time_zone: SourceTimeZone) -> Result<(i64, Option<Repeated>), &'static str> {
     // A file that labels intervals by their end has the very time at which the clock is changed, a full quarter hour.
-    let second_before = (local % 900 == 0).then(|| zone.to_utc(local - 1));
-    match (zone.to_utc(local), second_before) {
+    let second_before = (local % 900 == 0).then(|| time_zone.to_utc(local - 1));
+    match (time_zone.to_utc(local), second_before) {
         (Ambiguous(earlier, later), _) => Ok((later, Some(Repeated { ticks: later - earlier, is_end: false }))),
         (Single(seconds), Some(Ambiguous(earlier, later))) => {
             Ok((seconds, Some(Repeated { ticks: later - earlier, is_end: true })))

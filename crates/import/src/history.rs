@@ -95,9 +95,9 @@ impl<'a> History<'a> {
     /// Fails if a file was imported with other times, because its rows would now get other keys.
     fn check_times(&mut self, file: &SourceFile, first_row: u64, settings: &Settings) -> Result<(), Error> {
         let spec = &settings.spec;
-        let uses_zone = spec.readings.is_none() || settings.select_mentions(preset::readings::LOCAL_TIME);
+        let uses_time_zone = spec.readings.is_none() || settings.select_mentions(preset::readings::LOCAL_TIME);
         let times = ImportSpec {
-            time_zone: spec.time_zone.clone().filter(|zone| uses_zone && zone != "UTC"),
+            time_zone: spec.time_zone.clone().filter(|time_zone| uses_time_zone && time_zone != "UTC"),
             time_format: self.own_options(settings).time_format,
             stamp: spec.readings.map(|readings| readings.stamp),
             ..ImportSpec::default()

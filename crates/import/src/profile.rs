@@ -160,7 +160,7 @@ impl Profile {
         !self.types.is_empty() || self.classes.any(Classes::VALUES)
     }
 
-    /// Returns whether some timestamp states no zone.
+    /// Returns whether some timestamp states no time zone.
     pub fn has_local_times(&self) -> bool {
         self.classes.any(Classes::NAIVE)
             || self.types.iter().any(|stated| matches!(stated, DataType::Timestamp(_, None)))

@@ -11,7 +11,7 @@ use crate::pipeline::map_in_order;
 use crate::settings::Settings;
 use crate::staged::{Slice, Staged};
 use crate::values::Classes;
-use crate::values::time::{DAY_SECONDS, Zone};
+use crate::values::time::{DAY_SECONDS, SourceTimeZone};
 use crate::{Error, Options, names};
 
 /// A row whose local time has two instants.
@@ -43,7 +43,7 @@ pub fn resolve(
     settings: &Arc<Settings>,
     options: &Options,
 ) -> Result<Option<String>, Error> {
-    if !matches!(settings.zone, Zone::Named(_)) {
+    if !matches!(settings.time_zone, SourceTimeZone::Named(_)) {
         return Ok(None);
     }
     let series = series_columns(targets, key, staged);

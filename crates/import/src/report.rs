@@ -29,7 +29,7 @@ pub struct Report {
     pub columns: Vec<ColumnReport>,
     /// The name of the time column.
     pub time: Option<String>,
-    /// The zone that was assumed for times without one. `None` if there were no such times.
+    /// The time zone that was assumed for times without one. `None` if there were no such times.
     pub assumed_time_zone: Option<String>,
     /// The unique key, including the time column. Empty if the table has none.
     pub key: Vec<String>,
@@ -108,8 +108,11 @@ impl fmt::Display for Report {
             );
         }
         if !self.columns.is_empty() {
-            let zone = self.assumed_time_zone.as_ref().map(|zone| format!("; times without a zone are read as {zone}"));
-            add("Time:", format!("{}{}", self.time.as_deref().unwrap_or("none"), zone.unwrap_or_default()));
+            let time_zone = self
+                .assumed_time_zone
+                .as_ref()
+                .map(|time_zone| format!("; times without a time zone are read as {time_zone}"));
+            add("Time:", format!("{}{}", self.time.as_deref().unwrap_or("none"), time_zone.unwrap_or_default()));
             match (self.key.is_empty(), self.sort.is_empty()) {
                 (false, _) => add("Key:", self.key.join(", ")),
                 (true, true) => add("Key:", "none".to_owned()),

@@ -6,7 +6,7 @@ use encoding_rs::Encoding;
 
 use crate::preset::columns::Patterns;
 use crate::sql_types::parse_type;
-use crate::values::time::{TimeFormat, Zone};
+use crate::values::time::{SourceTimeZone, TimeFormat};
 use crate::{Error, ImportSpec, NO_TIME, Options, stored_options};
 
 /// The name of a time column that is joined from several columns.
@@ -25,7 +25,7 @@ pub struct Settings {
     pub encoding: Option<&'static Encoding>,
     pub quote: Option<u8>,
     pub time_format: Option<TimeFormat>,
-    pub zone: Zone,
+    pub time_zone: SourceTimeZone,
     /// The columns that the time is joined from. Empty unless there are several.
     pub time_parts: Vec<String>,
     /// The name of the column that joins `time_parts`. It replaces an input column of that name.
@@ -86,13 +86,13 @@ impl Settings {
         let existing_time = existing.and_then(|schema| Some(schema.columns[schema.time_column()?].name.as_str()));
         let time_parts = spec.time.iter().filter(|time| time.contains(',')).flat_map(|time| time.split(','));
         let listed = spec.unpivot.iter().flat_map(|unpivot| unpivot.columns.iter().chain(&unpivot.keep));
-        let zone = spec.time_zone.as_deref().map(Zone::new).transpose()?;
+        let time_zone = spec.time_zone.as_deref().map(SourceTimeZone::new).transpose()?;
         Ok(Settings {
             patterns: Patterns::new(&spec)?,
             encoding: encoding.transpose()?,
             quote: quote.bytes().next(),
             time_format: spec.time_format.as_deref().map(TimeFormat::new).transpose()?,
-            zone: zone.filter(|_| spec.readings.is_none()).unwrap_or(Zone::Offset(0)),
+            time_zone: time_zone.filter(|_| spec.readings.is_none()).unwrap_or(SourceTimeZone::Offset(0)),
             time_parts: time_parts.map(|part| part.trim().to_owned()).collect(),
             joined_time_name: existing_time.unwrap_or(JOINED_TIME_NAME).to_owned(),
             has_unique_key: existing

@@ -55,8 +55,8 @@ pub struct ImportSpec {
     pub time_format: Option<String>,
     /// Whether the day is first in a date column whose values allow both orders.
     pub day_first: Option<bool>,
-    /// The zone of times that state none: an IANA name, or an ISO 8601 offset such as `+05:30`. The default is UTC.
-    /// With `readings`, it is instead the zone of sites that have no other.
+    /// The time zone of times that state none: an IANA name, or an ISO 8601 offset such as `+05:30`. The default is
+    /// UTC. With `readings`, it is instead the time zone of sites that have no other.
     pub time_zone: Option<String>,
     /// Overrides [`Readings::stamp`].
     pub stamp: Option<Stamp>,

@@ -92,8 +92,8 @@ pub fn common_type(a: DataType, b: &DataType) -> DataType {
     };
     match (&a, b) {
         _ if a == *b => a,
-        (Timestamp(a_unit, a_zone), Timestamp(b_unit, b_zone)) => {
-            Timestamp(*a_unit.max(b_unit), a_zone.clone().or(b_zone.clone()))
+        (Timestamp(a_unit, a_time_zone), Timestamp(b_unit, b_time_zone)) => {
+            Timestamp(*a_unit.max(b_unit), a_time_zone.clone().or(b_time_zone.clone()))
         }
         (time @ Timestamp(..), Date32) | (Date32, time @ Timestamp(..)) => time.clone(),
         _ if a.is_integer() && b.is_integer() => Int64,

@@ -145,22 +145,24 @@ impl<'a> Summary<'a> {
     pub fn add_times(&mut self, targets: &[Target], profiles: &[Profile]) {
         let times = || with_profiles(targets, profiles).filter(|(_, target, _)| is_time(&target.data_type));
         for (_, target, profile) in times().filter(|_| self.spec.readings.is_none()) {
-            let is_zoned = matches!(target.data_type, DataType::Timestamp(_, Some(_)));
-            if profile.has_local_times() && (is_zoned || target.is_time) {
-                let zone = self.spec.time_zone.as_deref().filter(|_| is_zoned).unwrap_or("UTC");
-                self.report.assumed_time_zone = Some(zone.to_owned());
+            let has_time_zone = matches!(target.data_type, DataType::Timestamp(_, Some(_)));
+            if profile.has_local_times() && (has_time_zone || target.is_time) {
+                let time_zone = self.spec.time_zone.as_deref().filter(|_| has_time_zone).unwrap_or("UTC");
+                self.report.assumed_time_zone = Some(time_zone.to_owned());
             }
         }
-        let zone = targets.iter().find(|target| {
+        let offset_column = targets.iter().find(|target| {
             names::mentions(
                 &target.name,
                 &["TIMEZONE", "TIME_ZONE", "TZ_", "UTC_OFFSET", "GMT+", "GMT-", "UTC+", "UTC-"],
             )
         });
-        if let Some(zone) = zone.filter(|_| self.report.assumed_time_zone.is_some() && self.spec.time_zone.is_none()) {
+        if let Some(column) =
+            offset_column.filter(|_| self.report.assumed_time_zone.is_some() && self.spec.time_zone.is_none())
+        {
             self.report.notes.push(format!(
                 "Warning: times are read as UTC, whatever {} says. --time-zone changes that.",
-                zone.name
+                column.name
             ));
         }
         for (order, first) in [(DateOrder::Day, "day"), (DateOrder::Month, "month")] {

@@ -126,13 +126,13 @@ pub fn rules(extension: &'static [Rewrite]) -> Vec<Arc<dyn AnalyzerRule + Send +
 pub fn rewrite_expression(
     expr: Expr,
     schema: &DFSchema,
-    zone: TimeZone,
+    time_zone: TimeZone,
     coerce: impl Fn(Expr) -> Result<Expr>,
 ) -> Result<Expr> {
-    let typed = coerce(BEFORE_COERCION.rewrite(expr, schema, zone)?.data)?;
-    let rewritten = TYPE_DEPENDENT.rewrite(typed, schema, zone)?;
+    let typed = coerce(BEFORE_COERCION.rewrite(expr, schema, time_zone)?.data)?;
+    let rewritten = TYPE_DEPENDENT.rewrite(typed, schema, time_zone)?;
     let typed = if rewritten.transformed { coerce(rewritten.data)? } else { rewritten.data };
-    Ok(AFTER_COERCION.rewrite(typed, schema, zone)?.data)
+    Ok(AFTER_COERCION.rewrite(typed, schema, time_zone)?.data)
 }
 
 /// A group of rewrites that share one traversal of the plan, because planning dominates the time of a small query.
@@ -155,7 +155,7 @@ struct RewritePass {
 }
 
 impl RewritePass {
-    fn rewrite(&self, expr: Expr, columns: &DFSchema, zone: TimeZone) -> Result<Transformed<Expr>> {
+    fn rewrite(&self, expr: Expr, columns: &DFSchema, time_zone: TimeZone) -> Result<Transformed<Expr>> {
         if matches!(expr, Expr::Column(_)) {
             return Ok(Transformed::no(expr));
         }
@@ -163,7 +163,7 @@ impl RewritePass {
             |expr| apply_in_sequence(expr, self.top_down, |rewrite, expr| rewrite(expr, columns)),
             |expr| {
                 let zoned = match self.applies_time_zone {
-                    true => session_time::rewrite(expr, columns, zone)?,
+                    true => session_time::rewrite(expr, columns, time_zone)?,
                     false => Transformed::no(expr),
                 };
                 let apply = |rewrites| {
@@ -175,9 +175,9 @@ impl RewritePass {
     }
 
     /// Rewrites the expressions of one node, preserving output column names.
-    fn rewrite_expressions(&self, plan: LogicalPlan, zone: TimeZone) -> Result<Transformed<LogicalPlan>> {
+    fn rewrite_expressions(&self, plan: LogicalPlan, time_zone: TimeZone) -> Result<Transformed<LogicalPlan>> {
         let columns = input_columns(&plan)?;
-        map_named_expressions(plan, |expr| self.rewrite(expr, &columns, zone))
+        map_named_expressions(plan, |expr| self.rewrite(expr, &columns, time_zone))
     }
 }
 
@@ -210,13 +210,13 @@ impl fmt::Debug for RewritePass {
 
 impl AnalyzerRule for RewritePass {
     fn analyze(&self, plan: LogicalPlan, options: &ConfigOptions) -> Result<LogicalPlan> {
-        let zone = options.execution.time_zone.as_deref().map_or(Ok(TimeZone::UTC), str::parse);
-        let zone = zone.map_err(|error| plan_datafusion_err!("{error}"))?;
+        let time_zone = options.execution.time_zone.as_deref().map_or(Ok(TimeZone::UTC), str::parse);
+        let time_zone = time_zone.map_err(|error| plan_datafusion_err!("{error}"))?;
         let mut is_changed = false;
         let rewritten = plan.transform_up_deep(|plan| {
             let apply = |rewrite: &RewriteNode, plan| rewrite(plan);
             let after_first_rewrites = apply_in_sequence(plan, self.nodes_first, apply)?;
-            let after_expressions = self.rewrite_expressions(after_first_rewrites.data, zone)?;
+            let after_expressions = self.rewrite_expressions(after_first_rewrites.data, time_zone)?;
             let after_last_rewrites = apply_in_sequence(after_expressions.data, self.nodes_last, apply)?;
             // DataFusion's own coercion may also have changed a column's type, so refresh even if nothing was
             // rewritten.

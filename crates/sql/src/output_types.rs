@@ -15,13 +15,13 @@ use overlay_functions::datetime::calendar::TimeField;
 
 use crate::semantics::session_time::literal_str;
 
-/// Sets the session time zone on the result's `timestamptz` columns, so that clients display them in that zone.
-pub fn in_time_zone(plan: Arc<dyn ExecutionPlan>, zone: TimeZone) -> Result<Arc<dyn ExecutionPlan>> {
+/// Sets the session time zone on the result's `timestamptz` columns, so that clients display them in that time zone.
+pub fn in_time_zone(plan: Arc<dyn ExecutionPlan>, time_zone: TimeZone) -> Result<Arc<dyn ExecutionPlan>> {
     let schema = plan.schema();
     let mut is_changed = false;
     let columns = schema.fields().iter().enumerate().map(|(index, field)| {
         let mut column: Arc<dyn PhysicalExpr> = Arc::new(Column::new(field.name(), index));
-        let zoned_type = with_time_zone(field.data_type(), zone);
+        let zoned_type = with_time_zone(field.data_type(), time_zone);
         if zoned_type != *field.data_type() {
             column = Arc::new(CastExpr::new(column, zoned_type, None));
             is_changed = true;
@@ -32,11 +32,11 @@ pub fn in_time_zone(plan: Arc<dyn ExecutionPlan>, zone: TimeZone) -> Result<Arc<
     Ok(if is_changed { Arc::new(ProjectionExec::try_new(columns, plan)?) } else { plan })
 }
 
-fn with_time_zone(data_type: &DataType, zone: TimeZone) -> DataType {
+fn with_time_zone(data_type: &DataType, time_zone: TimeZone) -> DataType {
     match data_type {
-        DataType::Timestamp(unit, Some(_)) => DataType::Timestamp(*unit, Some(zone.name().into())),
+        DataType::Timestamp(unit, Some(_)) => DataType::Timestamp(*unit, Some(time_zone.name().into())),
         DataType::List(item) => {
-            DataType::List(Arc::new(Field::clone(item).with_data_type(with_time_zone(item.data_type(), zone))))
+            DataType::List(Arc::new(Field::clone(item).with_data_type(with_time_zone(item.data_type(), time_zone))))
         }
         other => other.clone(),
     }

@@ -12,7 +12,7 @@ use datafusion::logical_expr::utils::disjunction;
 use datafusion::logical_expr::{BinaryExpr, Cast, Expr, ExprSchemable, Operator, lit};
 use overlay_functions::datetime::calendar::{DAY, HOUR, SECOND, TimeField, check_range, midnight};
 use overlay_functions::datetime::signatures::is_instant;
-use overlay_functions::datetime::zone_rules::ZoneRules;
+use overlay_functions::datetime::time_zone_rules::TimeZoneRules;
 
 use crate::semantics::session_time::literal_str;
 use crate::walk::Walk;
@@ -47,10 +47,11 @@ fn comparison_to_range(value: &Expr, op: Operator, constant: &Expr, columns: &DF
         (_, ScalarValue::TimestampMillisecond(Some(millis), _)) => (value, millis.checked_mul(1000)?, None),
         (_, ScalarValue::TimestampMicrosecond(Some(micros), _)) => (value, *micros, None),
         (Expr::ScalarFunction(call), ScalarValue::Float64(Some(year))) if call.name() == "date_part" => {
-            let [field, time, zone @ ..] = call.args.as_slice() else { return None };
+            let [field, time, time_zone @ ..] = call.args.as_slice() else { return None };
             let is_year = literal_str(field)?.parse().ok() == Some(TimeField::Year) && year.fract() == 0.0;
-            let start_of =
-                |year: f64| parse_zone_argument(zone)?.threshold(midnight(NaiveDate::from_ymd_opt(year as i32, 1, 1)?));
+            let start_of = |year: f64| {
+                parse_time_zone_argument(time_zone)?.threshold(midnight(NaiveDate::from_ymd_opt(year as i32, 1, 1)?))
+            };
             (is_year.then_some(time)?, start_of(*year)?, Some(start_of(year + 1.0)?))
         }
         _ => return None,
@@ -108,14 +109,15 @@ fn threshold<'a>(time: &'a Expr, bound: i64, columns: &DFSchema) -> Option<(&'a 
         },
         Expr::ScalarFunction(call) => match (call.name(), call.args.as_slice()) {
             ("opaque" | "in_microseconds", [inner, ..]) => (inner, bound),
-            ("timezone", [zone, inner]) => match literal_str(zone)?.parse().ok()? {
-                ZoneRules::UTC => (inner, bound),
-                zone if is_instant(&type_of(inner)?) => (inner, zone.threshold(bound)?),
+            ("timezone", [time_zone, inner]) => match literal_str(time_zone)?.parse().ok()? {
+                TimeZoneRules::UTC => (inner, bound),
+                time_zone if is_instant(&type_of(inner)?) => (inner, time_zone.threshold(bound)?),
                 _ => return None,
             },
-            ("date_trunc", [unit, inner, zone @ ..]) => {
-                (inner, truncation_threshold(literal_str(unit)?.parse().ok()?, bound, parse_zone_argument(zone)?)?)
-            }
+            ("date_trunc", [unit, inner, time_zone @ ..]) => (
+                inner,
+                truncation_threshold(literal_str(unit)?.parse().ok()?, bound, parse_time_zone_argument(time_zone)?)?,
+            ),
             _ => return None,
         },
         _ => return None,
@@ -124,10 +126,10 @@ fn threshold<'a>(time: &'a Expr, bound: i64, columns: &DFSchema) -> Option<(&'a 
 }
 
 /// Returns the earliest instant `t` for which `date_trunc(unit, t) >= bound`.
-fn truncation_threshold(unit: TimeField, bound: i64, zone: ZoneRules) -> Option<i64> {
+fn truncation_threshold(unit: TimeField, bound: i64, time_zone: TimeZoneRules) -> Option<i64> {
     // Adding this step to the start of one unit always lands inside the next unit.
     let step = match unit {
-        TimeField::SubDay(length) if zone == ZoneRules::UTC => length,
+        TimeField::SubDay(length) if time_zone == TimeZoneRules::UTC => length,
         TimeField::Day => 36 * HOUR,
         TimeField::Week => 10 * DAY,
         TimeField::Month => 45 * DAY,
@@ -135,12 +137,12 @@ fn truncation_threshold(unit: TimeField, bound: i64, zone: ZoneRules) -> Option<
         TimeField::Year => 540 * DAY,
         _ => return None,
     };
-    let start = unit.truncate(bound, zone).ok()?;
-    let start = if start >= bound { start } else { unit.truncate(start + step, zone).ok()? };
-    zone.threshold(zone.to_local(start))
+    let start = unit.truncate(bound, time_zone).ok()?;
+    let start = if start >= bound { start } else { unit.truncate(start + step, time_zone).ok()? };
+    time_zone.threshold(time_zone.to_local(start))
 }
 
 /// Parses a function's optional time zone argument, which defaults to UTC.
-fn parse_zone_argument(argument: &[Expr]) -> Option<ZoneRules> {
-    argument.first().map_or(Some(ZoneRules::UTC), |zone| literal_str(zone)?.parse().ok())
+fn parse_time_zone_argument(argument: &[Expr]) -> Option<TimeZoneRules> {
+    argument.first().map_or(Some(TimeZoneRules::UTC), |time_zone| literal_str(time_zone)?.parse().ok())
 }

@@ -177,7 +177,7 @@ class Answer:
         return pa.Table.from_batches(batches, schema=self.schema)
 
     def to_pandas(self) -> pandas.DataFrame:
-        """Returns all rows as a pandas DataFrame, with zone-aware timestamps and nullable integer and Boolean types."""
+        """Returns all rows as a pandas DataFrame, with time-zone-aware timestamps and nullable integer and Boolean types."""
         import pandas
 
         nullable = {

@@ -67,7 +67,7 @@ def connect(
     `require_current`, it raises `Unavailable` instead.
 
     `tz` is the session time zone, an IANA name such as "America/Los_Angeles"; the default is UTC. It determines where
-    days begin, both in SQL and in `query(dates=...)`, and it is the zone of the timestamps in a result.
+    days begin, both in SQL and in `query(dates=...)`, and it is the time zone of the timestamps in a result.
 
     `cluster_key` is the content of the cluster's `cluster.key` file, which `upload` requires. The default is the variable
     `OVERLAY_KEY`. Without it, and only for a loopback address, the key is read from `.overlay` in the working directory
@@ -149,7 +149,7 @@ class Connection:
     def sql(self, statement: str, *values: Any) -> Answer:
         """Runs a SQL statement. `values` are bound to its `?` or `$1` placeholders: strings, numbers, None or `datetime` types.
 
-        A `datetime` with a zone is an instant; one without is a wall-clock time. A `timedelta` is an interval.
+        A `datetime` with a time zone is an instant; one without is a wall-clock time. A `timedelta` is an interval.
         """
 
         def execute() -> Answer:
@@ -287,7 +287,7 @@ class Connection:
         - `time`: the time column of a new table, or "none". It is inferred by default.
         - `key`: the columns that, with the time, identify a row of a new table. Writing such a row again updates it.
         - `time_format`: the `strftime` format of times that are strings.
-        - `time_zone`: the zone of times that have none; the default is that of the table's first import, or UTC.
+        - `time_zone`: the time zone of times that have none; the default is that of the table's first import, or UTC.
         - `granularity`: the time range of a partition: "hour", "day", "month" or "year".
         - `preset`: the layout of a publisher's data, or "none" to keep its own columns. It is recognised by default.
         - `stamp`: with a preset, whether a time is the "start" or the "end" of its interval.

@@ -95,9 +95,9 @@ def _parts(options: Mapping[str, str], columns: list[str], filters: list[Filter]
 
 
 def _arrow_schema(schema: Any) -> pa.Schema:
-    # Newer releases require a zone. Older ones assume UTC, and lack the parameter.
-    takes_zone = "timezone" in inspect.signature(to_arrow_schema).parameters
-    return to_arrow_schema(schema, **({"timezone": "UTC"} if takes_zone else {}))
+    # Newer releases require a time zone. Older ones assume UTC, and lack the parameter.
+    takes_time_zone = "timezone" in inspect.signature(to_arrow_schema).parameters
+    return to_arrow_schema(schema, **({"timezone": "UTC"} if takes_time_zone else {}))
 
 
 def _spark_type(kind: pa.DataType) -> pa.DataType:

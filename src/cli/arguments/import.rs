@@ -100,9 +100,10 @@ pub struct SpecArgs {
     /// Format of times, such as '%d/%m/%Y %H:%M', or epoch, epoch_ms, epoch_us or epoch_ns
     #[arg(long, value_name = "FORMAT")]
     time_format: Option<String>,
-    /// Zone of times that state none, such as Europe/London or +05:30 [default: as in the table's first import, or UTC]
+    /// Time zone of times that state none, such as Europe/London or +05:30 [default: as in the table's first import, or
+    /// UTC]
     ///
-    /// With a preset, it is the zone of the sites that have neither coordinates nor a UTC offset.
+    /// With a preset, it is the time zone of the sites that have neither coordinates nor a UTC offset.
     #[arg(long, value_name = "ZONE", allow_hyphen_values = true)]
     time_zone: Option<String>,
     /// Columns that, with the time, identify a row; importing the same key again updates the row

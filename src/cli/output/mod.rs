@@ -327,22 +327,23 @@ mod tests {
 
     #[test]
     fn timestamps_include_their_utc_offset() {
-        let seconds = |seconds: i64, zone: &str| TimestampSecondArray::from(vec![seconds]).with_timezone(zone);
+        let seconds =
+            |seconds: i64, time_zone: &str| TimestampSecondArray::from(vec![seconds]).with_timezone(time_zone);
         check(seconds(TIMESTAMP_S, "UTC"), "2020-08-10T01:00:00Z");
         check(seconds(TIMESTAMP_S, "+00:00"), "2020-08-10T01:00:00Z");
         check(seconds(TIMESTAMP_S, "America/Los_Angeles"), "2020-08-09T18:00:00-07:00");
         check(seconds(TIMESTAMP_S, "Asia/Kathmandu"), "2020-08-10T06:45:00+05:45");
         check(seconds(TIMESTAMP_S, "+05:30"), "2020-08-10T06:30:00+05:30");
-        // Summer and winter time in one zone, and a historical offset with seconds.
+        // Summer and winter time in one time zone, and a historical offset with seconds.
         check(seconds(TIMESTAMP_S, "Europe/London"), "2020-08-10T02:00:00+01:00");
         check(seconds(TIMESTAMP_S + 150 * 86_400, "Europe/London"), "2021-01-07T01:00:00Z");
         check(seconds(-2_840_140_800, "America/Los_Angeles"), "1879-12-31T16:07:02-07:52:58");
-        let zone = "America/New_York";
-        let millis = TimestampMillisecondArray::from(vec![TIMESTAMP_S * 1000 + 5]).with_timezone(zone);
+        let time_zone = "America/New_York";
+        let millis = TimestampMillisecondArray::from(vec![TIMESTAMP_S * 1000 + 5]).with_timezone(time_zone);
         check(millis, "2020-08-09T21:00:00.005-04:00");
-        let micros = TimestampMicrosecondArray::from(vec![TIMESTAMP_S * 1_000_000 + 5]).with_timezone(zone);
+        let micros = TimestampMicrosecondArray::from(vec![TIMESTAMP_S * 1_000_000 + 5]).with_timezone(time_zone);
         check(micros, "2020-08-09T21:00:00.000005-04:00");
-        let nanos = TimestampNanosecondArray::from(vec![TIMESTAMP_S * 1_000_000_000 + 5]).with_timezone(zone);
+        let nanos = TimestampNanosecondArray::from(vec![TIMESTAMP_S * 1_000_000_000 + 5]).with_timezone(time_zone);
         check(nanos, "2020-08-09T21:00:00.000000005-04:00");
         check(TimestampSecondArray::from(vec![TIMESTAMP_S]), "2020-08-10T01:00:00");
         check(TimestampMillisecondArray::from(vec![TIMESTAMP_S * 1000 + 50]), "2020-08-10T01:00:00.050");

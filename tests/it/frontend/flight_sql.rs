@@ -344,14 +344,15 @@ async fn time_zone_header_applies_to_statements_and_prepared_statements() {
         times.sort();
         times
     };
-    let zones = [("UTC", times(|row| row.date == "2020-08-20")), ("America/Los_Angeles", times(Row::is_on_local_day))];
-    for (zone, expected) in zones {
+    let time_zones =
+        [("UTC", times(|row| row.date == "2020-08-20")), ("America/Los_Angeles", times(Row::is_on_local_day))];
+    for (time_zone, expected) in time_zones {
         // B forwards to the Leader.
         let mut driver = driver(&cluster, "B").await;
-        driver.set_header("overlay-tz", zone);
-        assert_same(&query_rows(&mut driver, statement).await, &expected, zone);
+        driver.set_header("overlay-tz", time_zone);
+        assert_same(&query_rows(&mut driver, statement).await, &expected, time_zone);
         let mut prepared = driver.prepare(statement.to_owned(), None).await.expect("the statement can be prepared");
-        let timestamp_type = DataType::Timestamp(TimeUnit::Second, Some(zone.into()));
+        let timestamp_type = DataType::Timestamp(TimeUnit::Second, Some(time_zone.into()));
         assert_eq!(prepared.dataset_schema().expect("a schema").field(0).data_type(), &timestamp_type);
         let info = prepared.execute().await.expect("the query starts");
         // The prepared statement keeps its time zone, even for a client that does not send the header.
@@ -366,7 +367,7 @@ async fn time_zone_header_applies_to_statements_and_prepared_statements() {
                 .flat_map(row_strings)
                 .collect();
             actual_rows.sort();
-            assert_same(&actual_rows, &expected, zone);
+            assert_same(&actual_rows, &expected, time_zone);
         }
     }
     let mut driver = driver(&cluster, "A").await;

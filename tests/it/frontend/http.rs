@@ -270,9 +270,9 @@ async fn tz_selects_local_days_in_streamed_and_ranged_results() {
     let in_los_angeles = cluster.oracle.rows.iter().filter(|row| row.is_on_local_day()).count();
     for query in [statement, "from=2020-08-20&to=20200820&columns=utc"] {
         let mut tags = Vec::new();
-        for (zone, offset, count) in [("UTC", "Z", in_utc), ("America/Los_Angeles", "-07:00", in_los_angeles)] {
-            let streamed = get(&format!("/api/v1/query.csv?{query}&tz={zone}"));
-            let form = format!("tz={zone}&{query}");
+        for (time_zone, offset, count) in [("UTC", "Z", in_utc), ("America/Los_Angeles", "-07:00", in_los_angeles)] {
+            let streamed = get(&format!("/api/v1/query.csv?{query}&tz={time_zone}"));
+            let form = format!("tz={time_zone}&{query}");
             let posted = get("/api/v1/query.csv").replacen("GET", "POST", 1);
             let posted = with_headers(&posted, &format!("Content-Length: {}", form.len())) + &form;
             let ranged = with_headers(&streamed, "Range: bytes=0-9999999");

@@ -43,16 +43,16 @@ fn tz_selects_local_days_with_the_host_cache_and_locally() {
     let _up = sandbox.up(&["--host-cache", "32MiB"]);
     let range_query = ["query", "--from", "2020-08-20", "--to", "2020-08-20", "--columns", "utc"];
     let sql_query = ["sql", "SELECT utc FROM observations WHERE utc::date = DATE '2020-08-20'"];
-    for (zone, offset, day) in [
+    for (time_zone, offset, day) in [
         ("UTC", "Z", "2020-08-20T00".."2020-08-21T00"),
         ("America/Los_Angeles", "-07:00", "2020-08-20T07".."2020-08-21T07"),
     ] {
         let count = csv_text::select(&sandbox.dataset_dir(), |row| day.contains(&row[UTC].as_str())).len();
         for query in [&range_query[..], &sql_query] {
             for (flags, footer) in [(&[][..], &[][..]), (&[], &["cached"]), (&["--local"], &[])] {
-                let text = sandbox.run_expecting(&[query, &["--tz", zone], flags].concat(), 0, footer);
+                let text = sandbox.run_expecting(&[query, &["--tz", time_zone], flags].concat(), 0, footer);
                 let times: Vec<&str> = text.lines().skip(1).collect();
-                assert_eq!(times.len(), count, "{query:?} {zone} {flags:?}");
+                assert_eq!(times.len(), count, "{query:?} {time_zone} {flags:?}");
                 assert!(
                     times.iter().all(|time| time.starts_with("2020-08-20T") && time.ends_with(offset)),
                     "{times:?}"

@@ -81,12 +81,17 @@ async fn results_are_cached_per_time_zone() {
     for spec in [range_query, sql("SELECT utc FROM observations WHERE utc::date = DATE '2020-08-20'")] {
         for is_cached in [false, true] {
             let mut results = Vec::new();
-            for (zone, expected) in [("UTC", in_utc), ("America/Los_Angeles", in_los_angeles)] {
+            for (time_zone, expected) in [("UTC", in_utc), ("America/Los_Angeles", in_los_angeles)] {
                 let result =
-                    run_query(&cluster, &QuerySpec { time_zone: zone.parse().expect(zone), ..spec.clone() }).await;
-                assert_eq!((result.rows.len(), result.footer.is_cached), (expected, is_cached), "{zone}: {spec:?}");
+                    run_query(&cluster, &QuerySpec { time_zone: time_zone.parse().expect(time_zone), ..spec.clone() })
+                        .await;
+                assert_eq!(
+                    (result.rows.len(), result.footer.is_cached),
+                    (expected, is_cached),
+                    "{time_zone}: {spec:?}"
+                );
                 let utc = result.schema.field_with_name("utc").expect("the result has a utc column");
-                assert_eq!(utc.data_type(), &DataType::Timestamp(TimeUnit::Second, Some(zone.into())));
+                assert_eq!(utc.data_type(), &DataType::Timestamp(TimeUnit::Second, Some(time_zone.into())));
                 results.push(result.rows);
             }
             assert_ne!(results[0], results[1]);

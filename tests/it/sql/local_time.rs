@@ -43,15 +43,15 @@ async fn local_day_reads_two_partitions() {
 async fn ranges_select_the_same_rows_as_the_filter() {
     for day in ["2020-03-08", "2020-11-01"] {
         let mut node = node_around_transition(&day.replace('-', ""));
-        for zone in ["America/Los_Angeles", "America/Havana"] {
-            node.time_zone = zone.parse().unwrap();
+        for time_zone in ["America/Los_Angeles", "America/Havana"] {
+            node.time_zone = time_zone.parse().unwrap();
             let values = ["utc", "utc::timestamp", "utc::date", "date_trunc('day', utc)", "date_trunc('month', utc)"];
             let times = ["00:00", "00:00:00.5", "01:00", "01:30", "02:00", "02:30"];
             for (value, time) in values.iter().flat_map(|value| times.map(|time| (value, time))) {
                 for op in ["=", ">", ">="] {
                     let sql = format!("SELECT count(*) FROM observations WHERE {value} {op} TIMESTAMP '{day} {time}'");
                     let expected = node.query(&sql, ScanPath::Reference).await.unwrap();
-                    assert_eq!(node.query(&sql, ScanPath::Any).await.unwrap(), expected, "{zone}: {sql}");
+                    assert_eq!(node.query(&sql, ScanPath::Any).await.unwrap(), expected, "{time_zone}: {sql}");
                 }
             }
         }

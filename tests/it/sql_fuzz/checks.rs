@@ -77,14 +77,14 @@ pub fn unexpected_error(statement: &str, error: String) -> Verdict {
 /// Runs a statement in its time zone on Overlay and on an oracle. Compares the values, and also the column types of
 /// dates and times.
 pub fn check_with_oracle(statement: &Statement, engine: &mut EngineUnderTest, oracle: &mut SqlOracle) -> Verdict {
-    let Statement { sql, is_ordered, zone, topic, tolerance } = statement;
+    let Statement { sql, is_ordered, time_zone, topic, tolerance } = statement;
     let name = oracle.name;
-    let expected = match oracle.query(zone, sql) {
+    let expected = match oracle.query(time_zone, sql) {
         Ok(expected) => expected,
         Err(error) => return Verdict::Inconclusive(format!("{name}: {}", error.split('"').next().unwrap_or_default())),
     };
-    let replay_sql = if *zone == "UTC" { sql.clone() } else { format!("SET TIME ZONE '{zone}'; {sql}") };
-    let actual = match engine.query_in_zone(zone, sql) {
+    let replay_sql = if *time_zone == "UTC" { sql.clone() } else { format!("SET TIME ZONE '{time_zone}'; {sql}") };
+    let actual = match engine.query_in_time_zone(time_zone, sql) {
         Ok(actual) => actual,
         Err(error) => return unexpected_error(&replay_sql, error),
     };

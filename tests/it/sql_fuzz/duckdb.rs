@@ -4,17 +4,17 @@
 
 use super::choices::Choices;
 use super::queries::Statement;
-use super::times::zone_name;
+use super::times::time_zone_name;
 
 pub fn statement(choices: &mut Choices) -> Statement {
-    let zone = zone_name(choices);
+    let time_zone = time_zone_name(choices);
     let (topic, sql) = match choices.below(10) {
         0..4 => ("time function", time_function(choices)),
         4 | 5 => ("aggregate", aggregate(choices)),
         6..9 => ("ASOF JOIN", asof_join(choices)),
         _ => ("PIVOT", pivot(choices)),
     };
-    Statement::new(topic, zone, sql)
+    Statement::new(topic, time_zone, sql)
 }
 
 fn time_function(choices: &mut Choices) -> String {
@@ -73,7 +73,7 @@ fn time(choices: &mut Choices) -> String {
 fn wall_clock(choices: &mut Choices) -> String {
     match choices.one_in(3) {
         true => "CAST(t.utc AS TIMESTAMP)".to_owned(),
-        false => format!("(t.utc AT TIME ZONE '{}')", zone_name(choices)),
+        false => format!("(t.utc AT TIME ZONE '{}')", time_zone_name(choices)),
     }
 }
 

@@ -73,9 +73,9 @@ impl EngineUnderTest {
     }
 
     /// Runs a statement in a session time zone. The result keeps the types of its dates and times.
-    pub fn query_in_zone(&mut self, zone: &str, sql: &str) -> Result<ComparableResult, String> {
+    pub fn query_in_time_zone(&mut self, time_zone: &str, sql: &str) -> Result<ComparableResult, String> {
         self.last_query.take();
-        self.node.time_zone = zone.parse().expect("the time zone is valid");
+        self.node.time_zone = time_zone.parse().expect("the time zone is valid");
         self.execute(sql)
     }
 

@@ -56,7 +56,7 @@ fn check(seeds: &[u64]) -> Report {
                 (_, 0) => duckdb::statement(choices),
                 _ => postgresql::statement(choices),
             };
-            let expected = match reference.query_in_zone(statement.zone, &statement.sql) {
+            let expected = match reference.query_in_time_zone(statement.time_zone, &statement.sql) {
                 Ok(expected) => expected,
                 Err(error) => return Verdict::Inconclusive(error),
             };
@@ -104,13 +104,14 @@ async fn replace_table(cluster: &Cluster, table: &StoredTable) {
 }
 
 async fn starts_on_mesh(cluster: &Cluster, statement: &Statement) -> bool {
-    let spec = QuerySpec { time_zone: statement.zone.parse().unwrap(), ..sql(&format!("EXPLAIN {}", statement.sql)) };
+    let spec =
+        QuerySpec { time_zone: statement.time_zone.parse().unwrap(), ..sql(&format!("EXPLAIN {}", statement.sql)) };
     cluster.query(spec).await.is_ok_and(|plan| plan.rows.iter().any(|row| row.starts_with("exchange|mesh")))
 }
 
 /// Returns the result, and the number of nodes that ran its stages.
 async fn query(client: overlay_client::Client, statement: &Statement) -> Result<(ComparableResult, usize), Failure> {
-    let spec = QuerySpec { time_zone: statement.zone.parse().unwrap(), ..sql(&statement.sql) };
+    let spec = QuerySpec { time_zone: statement.time_zone.parse().unwrap(), ..sql(&statement.sql) };
     let mut reader = client.open(spec).await?;
     let mut batches = Vec::new();
     while let Some(batch) = reader.next().await {

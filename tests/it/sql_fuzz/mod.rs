@@ -117,7 +117,7 @@ fn for_each_table(
 /// `with_duckdb` is set.
 fn run_checks(schemas: Schemas, seeds: &[u64], with_duckdb: bool) -> Report {
     let engine = engine();
-    let mut duckdb = with_duckdb.then(SqlOracle::duckdb_without_zones);
+    let mut duckdb = with_duckdb.then(SqlOracle::duckdb_without_time_zones);
     for_each_table(schemas, &data::days(), seeds, |Round { table, names, seeds, shrink_time }| {
         let engine_under_test = Rc::new(EngineUnderTest::new(table));
         let rules = RuleCheck::new(Rc::clone(&engine_under_test), &engine.rules());
@@ -268,12 +268,12 @@ fn print_all_results() {
     let mut oracles = [SqlOracle::postgresql(), SqlOracle::duckdb()];
     oracles.iter_mut().for_each(|oracle| oracle.load(&table));
     for line in std::env::var("OVERLAY_SQL").expect("a statement in OVERLAY_SQL").lines() {
-        let zone_and_sql = line.trim().strip_prefix("SET TIME ZONE '").and_then(|rest| rest.split_once("'; "));
-        let (zone, sql) = zone_and_sql.unwrap_or(("UTC", line));
-        let actual = engine_under_test.query_in_zone(zone, sql);
+        let time_zone_and_sql = line.trim().strip_prefix("SET TIME ZONE '").and_then(|rest| rest.split_once("'; "));
+        let (time_zone, sql) = time_zone_and_sql.unwrap_or(("UTC", line));
+        let actual = engine_under_test.query_in_time_zone(time_zone, sql);
         println!("{line}\n    Overlay: {}", summarize(&actual));
         for oracle in &mut oracles {
-            let expected = oracle.query(zone, sql);
+            let expected = oracle.query(time_zone, sql);
             println!("    {}: {}", oracle.name, summarize(&expected));
             if let (Ok(expected), Ok(actual)) = (expected, &actual) {
                 let difference = expected.difference(actual, sql.to_uppercase().contains("ORDER BY"));

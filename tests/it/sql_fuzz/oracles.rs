@@ -29,8 +29,8 @@ impl SqlOracle {
 
     /// Starts DuckDB with all timestamps stored without time zone, because its arithmetic on zoned timestamps
     /// differs from PostgreSQL's.
-    pub fn duckdb_without_zones() -> SqlOracle {
-        SqlOracle::start("DuckDB", "duckdb-without-zones")
+    pub fn duckdb_without_time_zones() -> SqlOracle {
+        SqlOracle::start("DuckDB", "duckdb-without-time-zones")
     }
 
     /// Starts the script with the Python interpreter named by `OVERLAY_PYTHON`, or else `python3`.
@@ -55,8 +55,8 @@ impl SqlOracle {
     }
 
     /// Runs a statement in a session time zone, and returns its rows or its error.
-    pub fn query(&mut self, zone: &str, sql: &str) -> Result<ComparableResult, String> {
-        self.ask(&json!([zone, sql]))
+    pub fn query(&mut self, time_zone: &str, sql: &str) -> Result<ComparableResult, String> {
+        self.ask(&json!([time_zone, sql]))
     }
 
     fn ask(&mut self, request: &Value) -> Result<ComparableResult, String> {

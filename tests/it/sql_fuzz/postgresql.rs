@@ -17,7 +17,7 @@ const ROW_ORDER: &str = "t.utc, t.full_aqs_id, t.parameter";
 
 pub fn statement(choices: &mut Choices) -> Statement {
     choices.is_postgresql = true;
-    let zone = times::zone_name(choices);
+    let time_zone = times::time_zone_name(choices);
     let scope = columns_of(choices, "t");
     let (topic, sql) = match choices.below(28) {
         0..5 => ("time expression", time_expression(choices, &scope)),
@@ -25,13 +25,18 @@ pub fn statement(choices: &mut Choices) -> Statement {
         8 | 9 => ("local grouping", local_time_grouping(choices, &scope)),
         10 => ("aggregate", aggregate(choices, &scope)),
         11 if choices.one_in(2) => ("rank division", rank_division(choices, &scope)),
-        11 => return Statement { tolerance: 1e-6, ..Statement::new("statistics", zone, statistics(choices, &scope)) },
+        11 => {
+            return Statement {
+                tolerance: 1e-6,
+                ..Statement::new("statistics", time_zone, statistics(choices, &scope))
+            };
+        }
         12 => ("generate_series", series(choices)),
-        13 => return Statement { zone, ..distinct_on(choices, &scope) },
-        20.. => return Statement { zone, ..nesting::statement(choices) },
-        _ => return Statement { zone, ..any_query(choices) },
+        13 => return Statement { time_zone, ..distinct_on(choices, &scope) },
+        20.. => return Statement { time_zone, ..nesting::statement(choices) },
+        _ => return Statement { time_zone, ..any_query(choices) },
     };
-    Statement::new(topic, zone, sql)
+    Statement::new(topic, time_zone, sql)
 }
 
 fn time_expression(choices: &mut Choices, scope: &[Column]) -> String {

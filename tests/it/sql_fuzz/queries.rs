@@ -12,7 +12,7 @@ pub struct Statement {
     /// Whether the row order is fully specified.
     pub is_ordered: bool,
     /// The session time zone.
-    pub zone: &'static str,
+    pub time_zone: &'static str,
     /// The feature under test, by which the report groups failures.
     pub topic: &'static str,
     /// The relative error that is allowed in floats.
@@ -21,8 +21,8 @@ pub struct Statement {
 
 impl Statement {
     /// Returns a statement whose rows come in any order.
-    pub fn new(topic: &'static str, zone: &'static str, sql: String) -> Statement {
-        Statement { sql, is_ordered: false, zone, topic, tolerance: TOLERANCE }
+    pub fn new(topic: &'static str, time_zone: &'static str, sql: String) -> Statement {
+        Statement { sql, is_ordered: false, time_zone, topic, tolerance: TOLERANCE }
     }
 }
 

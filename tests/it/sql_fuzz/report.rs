@@ -144,7 +144,7 @@ fn print_by_kind(findings: &[Finding], shown_max: usize) {
     }
 }
 
-/// Returns the keywords, functions and units of the statement, without columns, aliases, numbers and zones.
+/// Returns the keywords, functions and units of the statement, without columns, aliases, numbers and time zones.
 fn keywords(failure: &Failure) -> BTreeSet<String> {
     let is_word = |word: &&str| word.len() > 1 && word.chars().all(|c| c.is_ascii_alphabetic() || c == '_');
     let is_column = |word: &&str| OBSERVATION_COLUMNS.iter().any(|(column, _)| column == word);

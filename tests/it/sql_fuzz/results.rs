@@ -145,7 +145,7 @@ fn cells(column: &ArrayRef) -> Vec<Cell> {
     let convert = |to: &DataType| cast(column, to).expect("a cast that cannot fail");
     let values = match column.data_type() {
         DataType::Dictionary(_, values) => return cells(&convert(values)),
-        // Dropping the zone leaves the time in UTC.
+        // Dropping the time zone leaves the time in UTC.
         DataType::Timestamp(unit, Some(_)) => convert(&DataType::Timestamp(*unit, None)),
         DataType::Interval(_) | DataType::Duration(_) => convert(&DataType::Interval(IntervalUnit::MonthDayNano)),
         _ => column.clone(),

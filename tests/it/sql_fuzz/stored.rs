@@ -63,12 +63,12 @@ fn results_match_stored_duckdb_results() {
 #[test]
 #[ignore = "rewrites expected.txt with DuckDB's results; needs a Python with duckdb"]
 fn regenerate() {
-    let mut duckdb = SqlOracle::duckdb_without_zones();
+    let mut duckdb = SqlOracle::duckdb_without_time_zones();
     duckdb.load(&days());
     let mut text = test_data_digest() + "\n";
     let lines = (0..).filter_map(|seed| {
         let generated = statement(&mut Choices::seeded(seed));
-        let result = duckdb.query(generated.zone, &generated.sql).ok()?.without_time_types();
+        let result = duckdb.query(generated.time_zone, &generated.sql).ok()?.without_time_types();
         Some(format_line(seed, &generated.sql, &result, generated.is_ordered))
     });
     for line in lines.take(STATEMENT_COUNT) {

@@ -9,7 +9,7 @@ use super::values::{simple_value, value};
 
 /// Time zones with edge cases: Havana changes its offset at midnight, Lord Howe changes it by 30 minutes, and Kolkata
 /// is 5:30 ahead of UTC. Repeated entries in these lists are chosen more often.
-const ZONES: [&str; 7] = [
+const TIME_ZONES: [&str; 7] = [
     "UTC",
     "America/Los_Angeles",
     "America/Havana",
@@ -19,7 +19,7 @@ const ZONES: [&str; 7] = [
     "America/Los_Angeles",
 ];
 
-/// The days on which these zones change to or from daylight saving time, adjacent days, and a leap day.
+/// The days on which these time zones change to or from daylight saving time, adjacent days, and a leap day.
 const DATES: [&str; 11] = [
     "2020-03-08",
     "2020-11-01",
@@ -59,7 +59,7 @@ pub fn expression(choices: &mut Choices, scope: &[Column], kind: Kind, depth: us
         Kind::Time => timestamp(choices, scope, depth),
         Kind::Date => match choices.below(7) {
             0..3 => format!("CAST({} AS DATE)", time(choices)),
-            3 => format!("({} AT TIME ZONE {})::date", time(choices), zone(choices, scope)),
+            3 => format!("({} AT TIME ZONE {})::date", time(choices), time_zone(choices, scope)),
             4 => format!("({} {} {})", date(choices), sign(choices), choices.pick(&["1", "2", "30"])),
             5 => format!("({} + CAST({} % 40 AS INTEGER))", date(choices), simple_value(choices, scope, Kind::Integer)),
             _ => format!("CAST(CAST({} AS TEXT) AS DATE)", time_or_date(choices, scope, depth)),
@@ -92,10 +92,10 @@ fn timestamp(choices: &mut Choices, scope: &[Column], depth: usize) -> String {
         |choices: &mut Choices| choices.pick(&["day", "hour", "day", "month", "week", "quarter", "year", "minute"]);
     let timestamp_type = |choices: &mut Choices| choices.pick(&["TIMESTAMP", "TIMESTAMPTZ"]);
     match choices.below(20) {
-        0..4 => format!("({} AT TIME ZONE {})", time(choices), zone(choices, scope)),
+        0..4 => format!("({} AT TIME ZONE {})", time(choices), time_zone(choices, scope)),
         4..7 => format!("({} {} {})", temporal(choices), sign(choices), interval(choices)),
         7 | 8 => format!("date_trunc('{}', {})", unit(choices), temporal(choices)),
-        9 => format!("date_trunc('{}', {}, {})", unit(choices), time(choices), zone(choices, scope)),
+        9 => format!("date_trunc('{}', {}, {})", unit(choices), time(choices), time_zone(choices, scope)),
         10 | 11 => format!("CAST({} AS {})", temporal(choices), timestamp_type(choices)),
         12 => {
             let stride = choices.pick(&["1 day", "6 hours", "45 minutes", "7 days"]);
@@ -159,14 +159,14 @@ pub fn comparison(choices: &mut Choices, scope: &[Column], depth: usize) -> Stri
 
 /// Generates the local day, time or hour of `utc`, in the forms that the engine turns into ranges of `utc`.
 pub fn local_value(choices: &mut Choices, utc: &str) -> Column {
-    let zone = zone_name(choices);
-    let time = if choices.one_in(2) { format!("({utc} AT TIME ZONE '{zone}')") } else { utc.to_owned() };
+    let time_zone = time_zone_name(choices);
+    let time = if choices.one_in(2) { format!("({utc} AT TIME ZONE '{time_zone}')") } else { utc.to_owned() };
     let (text, kind) = match choices.below(10) {
         0..3 => (format!("{time}::date"), Kind::Date),
         3 | 4 => {
             (format!("date_trunc('{}', {time})", choices.pick(&["day", "day", "hour", "month", "week"])), Kind::Time)
         }
-        5 => (format!("date_trunc('day', {utc}, '{zone}')"), Kind::Time),
+        5 => (format!("date_trunc('day', {utc}, '{time_zone}')"), Kind::Time),
         6 => (format!("{time}::timestamp"), Kind::Time),
         7 => (format!("extract({} FROM {time})", choices.pick(&["hour", "day", "year"])), Kind::ExactFloat),
         _ => (time, Kind::Time),
@@ -249,20 +249,20 @@ fn operand(choices: &mut Choices, scope: &[Column], depth: usize) -> String {
     if choices.one_in(2) { time_or_date(choices, scope, depth) } else { constant(choices) }
 }
 
-pub fn zone_name(choices: &mut Choices) -> &'static str {
-    choices.pick(&ZONES)
+pub fn time_zone_name(choices: &mut Choices) -> &'static str {
+    choices.pick(&TIME_ZONES)
 }
 
-/// Generates a constant zone, or one that depends on the row.
-fn zone(choices: &mut Choices, scope: &[Column]) -> String {
-    let first = zone_name(choices);
+/// Generates a constant time zone, or one that depends on the row.
+fn time_zone(choices: &mut Choices, scope: &[Column]) -> String {
+    let first = time_zone_name(choices);
     if !choices.one_in(5) {
         return format!("'{first}'");
     }
     format!(
         "CASE WHEN {} THEN '{first}' ELSE '{}' END",
         simple_value(choices, scope, Kind::Boolean),
-        zone_name(choices)
+        time_zone_name(choices)
     )
 }
 

@@ -11,7 +11,7 @@ const RESULT_BYTES_MAX = 512 * 2 ** 20;
 const ID_LENGTH = 12;
 
 export interface QueryOptions {
-  zone: string;
+  timeZone: string;
   limit?: number;
   signal?: AbortSignal;
   /** Receives the number of bytes that have arrived. */
@@ -42,8 +42,8 @@ export async function runQuery(sql: string, options: QueryOptions): Promise<Resu
 }
 
 /** Returns the encoded result in the pieces in which it arrived. */
-export async function fetchResult(sql: string, format: string, { zone, limit, signal, onProgress }: QueryOptions) {
-  const params = { format, tz: zone, limit, client: "console" };
+export async function fetchResult(sql: string, format: string, { timeZone, limit, signal, onProgress }: QueryOptions) {
+  const params = { format, tz: timeZone, limit, client: "console" };
   const response = await request("POST", "query", { params, body: sql, signal });
   const id = response.headers.get("overlay-query-id")?.slice(0, ID_LENGTH) ?? "";
   const reader = response.body!.getReader();

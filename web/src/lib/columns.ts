@@ -69,18 +69,18 @@ function converter(type: DataType): Converter {
 
 const SECOND_NS = 1_000_000_000n;
 
-function timestamp(unit: number, zone: string | null): Converter {
+function timestamp(unit: number, timeZone: string | null): Converter {
   const split = (value: bigint) => {
     const ns = nanoseconds(value, unit);
     const rest = ((ns % SECOND_NS) + SECOND_NS) % SECOND_NS;
     const ms = Number((ns - rest) / 1_000_000n);
-    return { ms, rest, local: zone ? wallClock(ms, zone) : ms };
+    return { ms, rest, local: timeZone ? wallClock(ms, timeZone) : ms };
   };
   return {
     kind: "time",
     text(value) {
       const { ms, rest, local } = split(value);
-      return isoText(local) + fraction(rest) + (zone ? offsetLabel(local - ms) : "");
+      return isoText(local) + fraction(rest) + (timeZone ? offsetLabel(local - ms) : "");
     },
     number(value) {
       const { rest, local } = split(value);

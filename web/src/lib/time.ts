@@ -6,13 +6,13 @@ const OFFSET_PERIOD_MS = 900_000;
 const OFFSETS_MAX = 100_000;
 
 /** Looking up an offset takes microseconds, which adds up in a chart. */
-let cache: { zone: string; format: Intl.DateTimeFormat; offsets: Map<number, number> } | undefined;
+let cache: { timeZone: string; format: Intl.DateTimeFormat; offsets: Map<number, number> } | undefined;
 
-export function wallClock(ms: number, zone: string): number {
-  if (zone === "UTC") return ms;
-  if (cache?.zone !== zone || cache.offsets.size > OFFSETS_MAX) {
-    const format = new Intl.DateTimeFormat("en-US", { timeZone: zone, timeZoneName: "longOffset" });
-    cache = { zone, format, offsets: new Map() };
+export function wallClock(ms: number, timeZone: string): number {
+  if (timeZone === "UTC") return ms;
+  if (cache?.timeZone !== timeZone || cache.offsets.size > OFFSETS_MAX) {
+    const format = new Intl.DateTimeFormat("en-US", { timeZone, timeZoneName: "longOffset" });
+    cache = { timeZone, format, offsets: new Map() };
   }
   const period = Math.floor(ms / OFFSET_PERIOD_MS);
   let offset = cache.offsets.get(period);

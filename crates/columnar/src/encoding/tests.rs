@@ -74,10 +74,10 @@ fn every_encoding_preserves_temporal_values() {
     let micros: Int64Array = seconds.unary(|seconds| seconds * 1_000_000 + 5);
     let intervals = [(0, 0, 0), (14, 3, 1), (-13, 2, -10_500_000_000), (1, -1, 5_400_000_000_000), (0, 0, -1_000)];
     let intervals = intervals.map(|(months, days, nanos)| Some(IntervalMonthDayNano::new(months, days, nanos)));
-    let zone = || Some("America/Los_Angeles".into());
+    let time_zone = || Some("America/Los_Angeles".into());
     let columns = [
-        cast(&seconds, &DataType::Timestamp(TimeUnit::Second, zone())),
-        cast(&micros, &DataType::Timestamp(TimeUnit::Microsecond, zone())),
+        cast(&seconds, &DataType::Timestamp(TimeUnit::Second, time_zone())),
+        cast(&micros, &DataType::Timestamp(TimeUnit::Microsecond, time_zone())),
         cast(&micros, &DataType::Timestamp(TimeUnit::Microsecond, None)),
         cast(&seconds, &DataType::Duration(TimeUnit::Second)),
         cast(&micros, &DataType::Duration(TimeUnit::Microsecond)),

@@ -1,8 +1,8 @@
 //! Formats individual values for tables and CSV, and temporal values for JSON.
 //!
 //! Timestamps follow RFC 3339 as in Arrow: with the offset of their time zone, with `Z` for UTC, and with neither if
-//! they have no zone. Intervals and durations are formatted as in PostgreSQL. A value that cannot be formatted, such as
-//! an out-of-range timestamp, is an error and is never replaced by placeholder text.
+//! they have no time zone. Intervals and durations are formatted as in PostgreSQL. A value that cannot be formatted,
+//! such as an out-of-range timestamp, is an error and is never replaced by placeholder text.
 
 use std::fmt::Write;
 
@@ -87,10 +87,10 @@ impl DisplayIndex for IntervalFormat<'_> {
     }
 }
 
-/// Returns whether the type is a timestamp in a named time zone other than UTC. Historical offsets of such zones may
-/// include seconds.
+/// Returns whether the type is a timestamp in a named time zone other than UTC. Historical offsets of such time zones
+/// may include seconds.
 pub fn has_named_time_zone(data_type: &DataType) -> bool {
-    matches!(data_type, DataType::Timestamp(_, Some(zone)) if &**zone != "UTC" && !zone.starts_with(['+', '-']))
+    matches!(data_type, DataType::Timestamp(_, Some(name)) if &**name != "UTC" && !name.starts_with(['+', '-']))
 }
 
 /// Formats timestamps with exact UTC offsets, omitting the offset's seconds if they are zero.

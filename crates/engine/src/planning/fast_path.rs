@@ -142,14 +142,14 @@ impl FastPathPlanner {
         context: &Arc<QueryContext>,
         state: &SessionState,
         limit: Option<u64>,
-        zone: TimeZone,
+        time_zone: TimeZone,
     ) -> Option<Arc<dyn ExecutionPlan>> {
         let table = query.table_id.get_in(&context.tables).filter(|table| !table.is_hidden())?;
         let table_schema = table.schema.arrow();
         let (predicate, conjunction) = match &query.condition {
             None => (None, RangePredicate::default()),
             Some(condition) => {
-                let predicate = to_physical(condition, &query.columns, state, zone)?;
+                let predicate = to_physical(condition, &query.columns, state, time_zone)?;
                 let conjunction = RangePredicate::from_expr(&predicate, table_schema)?;
                 (Some(predicate), conjunction)
             }
@@ -211,7 +211,7 @@ fn to_physical(
     condition: &Expr,
     columns: &DFSchemaRef,
     state: &SessionState,
-    zone: TimeZone,
+    time_zone: TimeZone,
 ) -> Option<Arc<dyn PhysicalExpr>> {
     // Simplification folds constants, so accept only expressions that are cheap to evaluate.
     let is_plain = |expr: &Expr| {
@@ -226,7 +226,7 @@ fn to_physical(
         .build();
     let simplifier = ExprSimplifier::new(context);
     let coerce = |expr| simplifier.coerce(expr, columns);
-    let typed = analysis::rewrite_expression(condition.clone(), columns, zone, coerce).ok()?;
+    let typed = analysis::rewrite_expression(condition.clone(), columns, time_zone, coerce).ok()?;
     let simplified = simplifier.simplify(in_lists::hide(typed, true).ok()?.data).and_then(in_lists::reveal);
     let simplified = to_time_ranges(simplified.ok()?.data, columns).ok()?;
     let planning = PhysicalPlanningContext::default();

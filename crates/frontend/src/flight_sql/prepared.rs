@@ -43,7 +43,11 @@ pub struct PreparedStatement {
 
 impl PreparedStatement {
     pub fn new(statement: String, time_zone: Option<TimeZone>) -> PreparedStatement {
-        PreparedStatement { statement, bound_statement: None, time_zone: time_zone.map(|zone| zone.to_string()) }
+        PreparedStatement {
+            statement,
+            bound_statement: None,
+            time_zone: time_zone.map(|time_zone| time_zone.to_string()),
+        }
     }
 
     pub fn from_handle(handle: &Bytes) -> Result<PreparedStatement, Failure> {
@@ -57,8 +61,9 @@ impl PreparedStatement {
 
     /// Returns the time zone that applies if the call that executes the statement names none.
     pub fn default_time_zone(&self) -> Result<Option<TimeZone>, Failure> {
-        let zone = self.time_zone.as_deref().map(str::parse::<TimeZone>).transpose();
-        zone.map_err(|error| Failure::new(Reason::Malformed, format!("invalid prepared statement handle: {error}")))
+        let time_zone = self.time_zone.as_deref().map(str::parse::<TimeZone>).transpose();
+        time_zone
+            .map_err(|error| Failure::new(Reason::Malformed, format!("invalid prepared statement handle: {error}")))
     }
 
     /// Returns the statement with a sample value for each parameter, for determining its result schema.

@@ -194,7 +194,7 @@ fn value_writer(column: &ArrayRef, is_binary: bool) -> Result<ValueWriter<'_>, A
             infallible(move |row, out| out.put_i64(micros.as_primitive::<Int64Type>().value(row)))
         }
         _ => match column.data_type() {
-            DataType::Timestamp(unit, zone) => timestamp_writer(column, *unit, zone.as_deref(), is_binary)?,
+            DataType::Timestamp(unit, time_zone) => timestamp_writer(column, *unit, time_zone.as_deref(), is_binary)?,
             _ => from_text(column, |text, out| out.extend_from_slice(text.as_bytes()))?,
         },
     })
@@ -213,11 +213,11 @@ fn from_text<'a>(column: &'a ArrayRef, write: impl Fn(&str, &mut Vec<u8>) + 'a) 
 fn timestamp_writer(
     column: &ArrayRef,
     unit: TimeUnit,
-    zone: Option<&str>,
+    time_zone: Option<&str>,
     is_binary: bool,
 ) -> Result<ValueWriter<'static>, ArrowError> {
     let counts = cast(column, &DataType::Int64)?.as_primitive::<Int64Type>().clone();
-    let zone = zone.map(str::parse::<Tz>).transpose()?;
+    let time_zone = time_zone.map(str::parse::<Tz>).transpose()?;
     // Consecutive rows often have the same time.
     let mut previous = None;
     let mut text = String::new();
@@ -230,7 +230,7 @@ fn timestamp_writer(
             out.put_i64(micros.checked_sub(EPOCH_MICROS)?);
         } else {
             if previous.replace(micros) != Some(micros) {
-                text = timestamp_text(micros, zone)?;
+                text = timestamp_text(micros, time_zone)?;
             }
             out.extend_from_slice(text.as_bytes());
         }
@@ -240,9 +240,9 @@ fn timestamp_writer(
 }
 
 /// Formats a timestamp as `2020-08-10 01:00:00.5-07`. Several clients misread RFC 3339 without an error.
-fn timestamp_text(micros: i64, zone: Option<Tz>) -> Option<String> {
+fn timestamp_text(micros: i64, time_zone: Option<Tz>) -> Option<String> {
     let instant = DateTime::from_timestamp_micros(micros)?.naive_utc();
-    let offset = zone.map(|zone| zone.offset_from_utc_datetime(&instant).fix());
+    let offset = time_zone.map(|time_zone| time_zone.offset_from_utc_datetime(&instant).fix());
     let local = offset.map_or(Some(instant), |offset| instant.checked_add_offset(offset))?;
     let (is_common_era, year) = local.year_ce();
     let mut text = String::with_capacity(32);

@@ -114,9 +114,9 @@ impl Settings {
 }
 
 /// Converts a POSIX offset in whole hours, such as JDBC's `GMT+08:00`. The IANA name has the same sign.
-fn iana_name(zone: &str) -> String {
-    let hours = zone.strip_prefix("GMT").and_then(|offset| offset.trim_end_matches(":00").parse::<i8>().ok());
-    hours.map_or_else(|| zone.to_owned(), |hours| format!("Etc/GMT{hours:+}"))
+fn iana_name(time_zone: &str) -> String {
+    let hours = time_zone.strip_prefix("GMT").and_then(|offset| offset.trim_end_matches(":00").parse::<i8>().ok());
+    hours.map_or_else(|| time_zone.to_owned(), |hours| format!("Etc/GMT{hours:+}"))
 }
 
 fn parse_duration(text: &str) -> Option<Duration> {

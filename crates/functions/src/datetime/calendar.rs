@@ -1,13 +1,14 @@
 //! Calendar arithmetic with PostgreSQL's definitions (manual, section 9.9).
 //!
-//! All times are microseconds since 1970-01-01 00:00. A wall-clock time is handled as an instant in [`ZoneRules::UTC`].
+//! All times are microseconds since 1970-01-01 00:00. A wall-clock time is handled as an instant in
+//! [`TimeZoneRules::UTC`].
 
 use std::str::FromStr;
 
 use chrono::{DateTime, Datelike, Months, NaiveDate, NaiveDateTime};
 use datafusion::common::{DataFusionError, Result, exec_datafusion_err, exec_err, plan_err};
 
-use super::zone_rules::ZoneRules;
+use super::time_zone_rules::TimeZoneRules;
 
 pub const SECOND: i64 = 1_000_000;
 pub const MINUTE: i64 = 60 * SECOND;
@@ -95,8 +96,8 @@ impl TimeField {
     }
 
     /// Extracts the field from an instant in a time zone.
-    pub fn extract_from_time(self, instant: i64, zone: ZoneRules) -> Result<f64> {
-        let offset = zone.offset_at(instant);
+    pub fn extract_from_time(self, instant: i64, time_zone: TimeZoneRules) -> Result<f64> {
+        let offset = time_zone.offset_at(instant);
         let local = instant + offset;
         let date = to_datetime(local)?.date();
         let number: i64 = match self {
@@ -145,8 +146,8 @@ impl TimeField {
 
     /// Truncates an instant in a time zone. Units below a day preserve the UTC offset, so the two occurrences of a
     /// repeated hour stay distinct.
-    pub fn truncate(self, instant: i64, zone: ZoneRules) -> Result<i64> {
-        let local = zone.to_local(instant);
+    pub fn truncate(self, instant: i64, time_zone: TimeZoneRules) -> Result<i64> {
+        let local = time_zone.to_local(instant);
         let date = to_datetime(local)?.date();
         let first_of = |year, month| NaiveDate::from_ymd_opt(year, month, 1);
         let start = match self {
@@ -161,7 +162,7 @@ impl TimeField {
             TimeField::Millennium => first_of((date.year() - 1).div_euclid(1000) * 1000 + 1, 1),
             _ => return exec_err!("unit not supported by date_trunc; use hour, day, week, month or year"),
         };
-        Ok(zone.to_instant(midnight(start.ok_or_else(out_of_range)?)))
+        Ok(time_zone.to_instant(midnight(start.ok_or_else(out_of_range)?)))
     }
 }
 
@@ -181,19 +182,19 @@ impl CalendarInterval {
         CalendarInterval { months: 0, days: (micros / DAY) as i32, micros: micros % DAY }
     }
 
-    /// Adds the interval to an instant. Months and then days are added to the local time in `zone`, so a day may have
-    /// 23 or 25 hours. Microseconds are added as elapsed time.
-    pub fn add_to(self, mut instant: i64, zone: ZoneRules) -> Result<i64> {
+    /// Adds the interval to an instant. Months and then days are added to the local time in `time_zone`, so a day may
+    /// have 23 or 25 hours. Microseconds are added as elapsed time.
+    pub fn add_to(self, mut instant: i64, time_zone: TimeZoneRules) -> Result<i64> {
         if self.months != 0 {
-            let local = to_datetime(zone.to_local(instant))?;
+            let local = to_datetime(time_zone.to_local(instant))?;
             let months = Months::new(self.months.unsigned_abs());
             let shifted =
                 if self.months < 0 { local.checked_sub_months(months) } else { local.checked_add_months(months) };
-            instant = zone.to_instant(check_range(shifted.map(|shifted| shifted.and_utc().timestamp_micros()))?);
+            instant = time_zone.to_instant(check_range(shifted.map(|shifted| shifted.and_utc().timestamp_micros()))?);
         }
         if self.days != 0 {
             let days = check_range(i64::from(self.days).checked_mul(DAY))?;
-            instant = zone.to_instant(check_range(Some(zone.to_local(instant) + days))?);
+            instant = time_zone.to_instant(check_range(Some(time_zone.to_local(instant) + days))?);
         }
         check_range(instant.checked_add(self.micros))
     }

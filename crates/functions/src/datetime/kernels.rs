@@ -19,7 +19,7 @@ use overlay_columnar::interval_text::interval_text;
 use super::calendar::{CalendarInterval, DAY, HOUR, SECOND, TimeField, check_range};
 use super::signatures::{INTERVAL, in_micros, is_instant};
 use super::text::{format_float, format_time_of_day, format_timestamp, parse_interval, parse_timestamp};
-use super::zone_rules::ZoneRules;
+use super::time_zone_rules::TimeZoneRules;
 
 /// The maximum number of values in one series, enough for more than eleven years of hours.
 const SERIES_ROWS_MAX: usize = 100_000;
@@ -31,16 +31,18 @@ const BUCKET_ORIGIN: i64 = 10_959 * DAY;
 /// The values of one argument.
 type ArgumentValues<T> = Vec<Option<T>>;
 
-/// `timezone(zone, time)`.
+/// `timezone(time_zone, time)`.
 pub fn timezone(args: &[ArrayRef], result: &DataType) -> Result<ArrayRef> {
-    let convert = if is_instant(result) { ZoneRules::to_instant } else { ZoneRules::to_local };
+    let convert = if is_instant(result) { TimeZoneRules::to_instant } else { TimeZoneRules::to_local };
     to_array(
-        try_zip_with(read_time_zones(args, 0)?, read_micros(&args[1])?, |zone, time| Ok(convert(zone, time)))?,
+        try_zip_with(read_time_zones(args, 0)?, read_micros(&args[1])?, |time_zone, time| {
+            Ok(convert(time_zone, time))
+        })?,
         result,
     )
 }
 
-/// `date_part(field, value [, zone])`.
+/// `date_part(field, value [, time_zone])`.
 pub fn date_part(args: &[ArrayRef], _: &DataType) -> Result<ArrayRef> {
     let fields = parse_cached::<TimeField>(&args[0], |error| error)?;
     let data_type = args[1].data_type();
@@ -48,14 +50,14 @@ pub fn date_part(args: &[ArrayRef], _: &DataType) -> Result<ArrayRef> {
         DataType::Timestamp(..) => try_zip_with(
             fields,
             zip_non_null(read_micros(&args[1])?, read_time_zones(args, 2)?),
-            |field, (time, zone)| {
+            |field, (time, time_zone)| {
                 if field.needs_offset() && field != TimeField::Epoch && !is_instant(data_type) {
                     return exec_err!(
                         "UTC offset is not defined for type timestamp without time zone; extract it from a timestamp \
                      with time zone"
                     );
                 }
-                field.extract_from_time(time, zone)
+                field.extract_from_time(time, time_zone)
             },
         )?,
         _ => try_zip_with(fields, read_intervals(&args[1])?, TimeField::extract_from_interval)?,
@@ -63,11 +65,11 @@ pub fn date_part(args: &[ArrayRef], _: &DataType) -> Result<ArrayRef> {
     Ok(Arc::new(Float64Array::from(parts)))
 }
 
-/// `date_trunc(unit, time [, zone])`.
+/// `date_trunc(unit, time [, time_zone])`.
 pub fn date_trunc(args: &[ArrayRef], result: &DataType) -> Result<ArrayRef> {
     let units = parse_cached::<TimeField>(&args[0], |error| error)?;
     let times = zip_non_null(read_micros(&args[1])?, read_time_zones(args, 2)?);
-    to_array(try_zip_with(units, times, |unit, (time, zone)| unit.truncate(time, zone))?, result)
+    to_array(try_zip_with(units, times, |unit, (time, time_zone)| unit.truncate(time, time_zone))?, result)
 }
 
 /// `date_bin(width, time [, origin])`.
@@ -88,35 +90,36 @@ pub fn date_bin(args: &[ArrayRef], result: &DataType) -> Result<ArrayRef> {
     to_array(bins, result)
 }
 
-/// `time_bucket(width, time [, origin | offset | zone])`.
+/// `time_bucket(width, time [, origin | offset | time_zone])`.
 pub fn time_bucket(args: &[ArrayRef], result: &DataType) -> Result<ArrayRef> {
     let rows = zip_non_null(read_intervals(&args[0])?, read_micros(&args[1])?);
     let buckets = match args.get(2).map(Array::data_type) {
         None | Some(DataType::Utf8) => {
-            try_zip_with(rows, read_time_zones(args, 2)?, |(width, time), zone| {
-                let local = width.bucket(zone.to_local(time), BUCKET_ORIGIN)?;
-                let start = if width.micros == 0 { zone.to_first_instant(local) } else { zone.to_instant(local) };
+            try_zip_with(rows, read_time_zones(args, 2)?, |(width, time), time_zone| {
+                let local = width.bucket(time_zone.to_local(time), BUCKET_ORIGIN)?;
+                let start =
+                    if width.micros == 0 { time_zone.to_first_instant(local) } else { time_zone.to_instant(local) };
                 // A repeated or skipped start can lie after the time. TimescaleDB then steps back by whole widths.
                 if start > time { width.bucket(time, start) } else { Ok(start) }
             })
         }
         Some(DataType::Interval(_)) => try_zip_with(rows, read_intervals(&args[2])?, |(width, time), offset| {
-            let shifted = negated(offset).add_to(time, ZoneRules::UTC)?;
-            offset.add_to(width.bucket(shifted, BUCKET_ORIGIN)?, ZoneRules::UTC)
+            let shifted = negated(offset).add_to(time, TimeZoneRules::UTC)?;
+            offset.add_to(width.bucket(shifted, BUCKET_ORIGIN)?, TimeZoneRules::UTC)
         }),
         Some(_) => try_zip_with(rows, read_micros(&args[2])?, |(width, time), origin| width.bucket(time, origin)),
     };
     to_array(buckets?, result)
 }
 
-/// `add_interval(instant, interval, is_subtracted, zone)`.
+/// `add_interval(instant, interval, is_subtracted, time_zone)`.
 pub fn add_interval(args: &[ArrayRef], result: &DataType) -> Result<ArrayRef> {
     let signed_intervals = zip_non_null(read_intervals(&args[1])?, args[2].as_boolean().iter().collect());
     let sums = try_zip_with(
         zip_non_null(read_micros(&args[0])?, read_time_zones(args, 3)?),
         signed_intervals,
-        |(time, zone), (interval, is_subtracted)| {
-            if is_subtracted { negated(interval) } else { interval }.add_to(time, zone)
+        |(time, time_zone), (interval, is_subtracted)| {
+            if is_subtracted { negated(interval) } else { interval }.add_to(time, time_zone)
         },
     )?;
     to_array(sums, result)
@@ -151,11 +154,11 @@ pub fn in_microseconds(args: &[ArrayRef], result: &DataType) -> Result<ArrayRef>
     }
 }
 
-/// `parse_timestamp(string, is_strict [, zone])`. Unless `is_strict` is set, an invalid string yields NULL.
+/// `parse_timestamp(string, is_strict [, time_zone])`. Unless `is_strict` is set, an invalid string yields NULL.
 pub fn timestamp_from_text(args: &[ArrayRef], result: &DataType) -> Result<ArrayRef> {
     let strings = zip_non_null(args[0].as_string::<i32>().iter().collect(), args[1].as_boolean().iter().collect());
-    let times = try_zip_with(strings, read_time_zones(args, 2)?, |(text, is_strict), zone| {
-        or_null(parse_timestamp(text, is_instant(result).then_some(zone)), is_strict)
+    let times = try_zip_with(strings, read_time_zones(args, 2)?, |(text, is_strict), time_zone| {
+        or_null(parse_timestamp(text, is_instant(result).then_some(time_zone)), is_strict)
     })?;
     to_array(times.into_iter().map(Option::flatten).collect(), result)
 }
@@ -172,14 +175,14 @@ fn or_null<T>(parsed: Result<T>, is_strict: bool) -> Result<Option<T>> {
     if is_strict { parsed.map(Some) } else { Ok(parsed.ok()) }
 }
 
-/// `to_text(value [, zone])`.
+/// `to_text(value [, time_zone])`.
 pub fn to_text(args: &[ArrayRef], _: &DataType) -> Result<ArrayRef> {
     let values = &args[0];
     let data_type = args[0].data_type();
     let strings: ArgumentValues<String> = match data_type {
         DataType::Float64 => values.as_primitive::<Float64Type>().iter().map(|value| value.map(format_float)).collect(),
-        DataType::Timestamp(..) => try_zip_with(read_micros(values)?, read_time_zones(args, 1)?, |time, zone| {
-            format_timestamp(time, is_instant(data_type).then_some(zone))
+        DataType::Timestamp(..) => try_zip_with(read_micros(values)?, read_time_zones(args, 1)?, |time, time_zone| {
+            format_timestamp(time, is_instant(data_type).then_some(time_zone))
         })?,
         DataType::Time32(_) | DataType::Time64(_) => {
             read_micros(values)?.iter().map(|time| time.map(format_time_of_day)).collect()
@@ -193,7 +196,7 @@ pub fn to_text(args: &[ArrayRef], _: &DataType) -> Result<ArrayRef> {
     Ok(Arc::new(StringArray::from(strings)))
 }
 
-/// `generate_series(first, last [, step [, zone]])` as one list per row.
+/// `generate_series(first, last [, step [, time_zone]])` as one list per row.
 pub fn generate_series(args: &[ArrayRef], result: &DataType) -> Result<ArrayRef> {
     let bounds = zip_non_null(micros_or_integers(&args[0])?, micros_or_integers(&args[1])?);
     if args[0].data_type().is_integer() {
@@ -205,11 +208,11 @@ pub fn generate_series(args: &[ArrayRef], result: &DataType) -> Result<ArrayRef>
     build_lists(
         zip_non_null(bounds, zip_non_null(read_intervals(&args[2])?, read_time_zones(args, 3)?)),
         result,
-        |((first, last), (step, zone))| {
+        |((first, last), (step, time_zone))| {
             // PostgreSQL derives the direction from the length of the step, assuming 30-day months.
             let length =
                 (i128::from(step.months) * 30 + i128::from(step.days)) * i128::from(DAY) + i128::from(step.micros);
-            series(first, last, length.signum() as i64, |time| step.add_to(time, zone).map(Some))
+            series(first, last, length.signum() as i64, |time| step.add_to(time, time_zone).map(Some))
         },
     )
 }
@@ -316,16 +319,16 @@ fn read_intervals(values: &ArrayRef) -> Result<ArgumentValues<CalendarInterval>>
         .collect())
 }
 
-/// Reads an optional argument of zone names or offsets; UTC if it is absent.
-fn read_time_zones(args: &[ArrayRef], index: usize) -> Result<ArgumentValues<ZoneRules>> {
+/// Reads an optional argument of time zone names or offsets; UTC if it is absent.
+fn read_time_zones(args: &[ArrayRef], index: usize) -> Result<ArgumentValues<TimeZoneRules>> {
     let fixed = |offset: CalendarInterval| match offset {
         CalendarInterval { months: 0, days: 0, micros } if micros.abs() < DAY => {
-            Ok(ZoneRules::Fixed(micros / SECOND * SECOND))
+            Ok(TimeZoneRules::Fixed(micros / SECOND * SECOND))
         }
         _ => exec_err!("interval time zone must be shorter than one day"),
     };
     match args.get(index) {
-        None => Ok(vec![Some(ZoneRules::UTC); args[0].len()]),
+        None => Ok(vec![Some(TimeZoneRules::UTC); args[0].len()]),
         Some(names) if names.data_type() == &DataType::Utf8 => {
             parse_cached(names, |error| plan_datafusion_err!("{error}"))
         }

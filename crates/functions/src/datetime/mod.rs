@@ -4,7 +4,7 @@
 //! fail in skipped and repeated hours. No function reads a session setting. The planner passes the session time zone as
 //! the last argument, so a plan has the same meaning on every node and in every cache.
 //!
-//! - [`calendar`] implements calendar arithmetic, and [`zone_rules`] time zone conversion.
+//! - [`calendar`] implements calendar arithmetic, and [`time_zone_rules`] time zone conversion.
 //! - [`text`] parses and formats values.
 //! - [`signatures`] defines argument and result types.
 //! - `kernels` evaluates the functions on arrays, and `distinct_times` avoids evaluating repeated times.
@@ -14,7 +14,7 @@ mod distinct_times;
 mod kernels;
 pub mod signatures;
 pub mod text;
-pub mod zone_rules;
+pub mod time_zone_rules;
 
 use std::hash::{Hash, Hasher};
 use std::sync::{Arc, LazyLock};
@@ -64,9 +64,9 @@ pub fn functions() -> impl Iterator<Item = Arc<ScalarUDF>> {
             ("timezone", "'America/Los_Angeles', utc", s::timezone, Some(k::timezone)),
             ("date_part", "'hour', utc", s::date_part, Some(k::date_part)),
             ("extract", "hour FROM utc", s::date_part, None),
-            ("date_trunc", "'day', utc [, zone]", s::date_trunc, Some(k::date_trunc)),
+            ("date_trunc", "'day', utc [, time_zone]", s::date_trunc, Some(k::date_trunc)),
             ("date_bin", "INTERVAL '3 hours', utc, origin", s::date_bin, Some(k::date_bin)),
-            ("time_bucket", "INTERVAL '3 hours', utc [, origin | offset | zone]", s::time_bucket, Some(k::time_bucket)),
+            ("time_bucket", "INTERVAL '1 hour', utc [, origin|offset|time_zone]", s::time_bucket, Some(k::time_bucket)),
             ("to_timestamp", "seconds since 1970", s::to_timestamp, Some(k::to_timestamp)),
             ("generate_series", "first, last, step", s::generate_series, Some(k::generate_series)),
             ("hours", "'2020-08-10', '2020-08-12T23:00'", s::hours, Some(k::hours)),

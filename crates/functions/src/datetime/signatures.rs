@@ -97,17 +97,17 @@ fn coerce_field_source(data_type: &DataType) -> Option<DataType> {
 }
 
 pub fn timezone(types: &[DataType]) -> CallTypes {
-    let [zone, value] = types else { return None };
+    let [time_zone, value] = types else { return None };
     let value @ Timestamp(unit, _) = coerce_time(value)? else { return None };
     let result = Timestamp(unit, (!is_instant(&value)).then(|| "UTC".into()));
-    Some((vec![coerce_string(zone).or_else(|| coerce_interval(zone))?, value], result))
+    Some((vec![coerce_string(time_zone).or_else(|| coerce_interval(time_zone))?, value], result))
 }
 
 pub fn date_part(types: &[DataType]) -> CallTypes {
     match types {
         [field, value] => Some((vec![coerce_string(field)?, coerce_field_source(value)?], Float64)),
-        [field, value, zone] => {
-            Some((vec![coerce_string(field)?, coerce_instant(value)?, coerce_string(zone)?], Float64))
+        [field, value, time_zone] => {
+            Some((vec![coerce_string(field)?, coerce_instant(value)?, coerce_string(time_zone)?], Float64))
         }
         _ => None,
     }
@@ -125,9 +125,10 @@ pub fn date_trunc(types: &[DataType]) -> CallTypes {
             Some((vec![coerce_string(unit)?, value.clone()], value.clone()))
         }
         [unit, value] => Some((vec![coerce_string(unit)?, coerce_time(value)?], coerce_time(value)?)),
-        [unit, value, zone] => {
-            Some((vec![coerce_string(unit)?, coerce_instant(value)?, coerce_string(zone)?], coerce_instant(value)?))
-        }
+        [unit, value, time_zone] => Some((
+            vec![coerce_string(unit)?, coerce_instant(value)?, coerce_string(time_zone)?],
+            coerce_instant(value)?,
+        )),
         _ => None,
     }
 }
@@ -143,7 +144,7 @@ pub fn date_bin(types: &[DataType]) -> CallTypes {
 
 pub fn time_bucket(types: &[DataType]) -> CallTypes {
     match types {
-        [width, value, zone] if is_string(zone) => {
+        [width, value, time_zone] if is_string(time_zone) => {
             Some((vec![coerce_interval(width)?, coerce_instant(value)?, Utf8], timestamptz()))
         }
         [width, Date32] | [width, Date32, Date32] => {

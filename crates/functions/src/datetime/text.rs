@@ -6,38 +6,40 @@ use chrono::NaiveDate;
 use datafusion::common::{Result, plan_datafusion_err};
 
 use super::calendar::{DAY, HOUR, MINUTE, SECOND, midnight, to_datetime};
-use super::zone_rules::{ZoneRules, parse_offset};
+use super::time_zone_rules::{TimeZoneRules, parse_offset};
 
-/// Parses `2020-09-10[ 01:00[:00[.5]][ zone]]`. The date may also be written `20200910`, and `T` may precede the time.
+/// Parses `2020-09-10[ 01:00[:00[.5]][ time_zone]]`. The date may also be written `20200910`, and `T` may precede the
+/// time.
 ///
-/// If `session` is set, returns an instant and interprets a string without a zone in the session time zone. Otherwise,
-/// returns the wall-clock time as written and ignores any zone in the string, as PostgreSQL does.
-pub fn parse_timestamp(text: &str, session: Option<ZoneRules>) -> Result<i64> {
-    let (local, zone) = split_timestamp(text.trim()).ok_or_else(|| {
+/// If `session` is set, returns an instant and interprets a string without a time zone in the session time zone.
+/// Otherwise, returns the wall-clock time as written and ignores any time zone in the string, as PostgreSQL does.
+pub fn parse_timestamp(text: &str, session: Option<TimeZoneRules>) -> Result<i64> {
+    let (local, time_zone) = split_timestamp(text.trim()).ok_or_else(|| {
         let excerpt: String = text.chars().take(64).collect();
         plan_datafusion_err!(
             "invalid input syntax for date or timestamp: {excerpt:?}; use 2020-09-10, 2020-09-10T01:00, \
                  2020-09-10 01:00:00 or 2020-09-10T01:00:00Z"
         )
     })?;
-    Ok(session.map_or(local, |session| zone.unwrap_or(session).to_instant(local)))
+    Ok(session.map_or(local, |session| time_zone.unwrap_or(session).to_instant(local)))
 }
 
-fn split_timestamp(text: &str) -> Option<(i64, Option<ZoneRules>)> {
+fn split_timestamp(text: &str) -> Option<(i64, Option<TimeZoneRules>)> {
     let (date, rest) = text.split_once([' ', 'T', 't']).unwrap_or((text, ""));
     let rest = rest.trim_start();
-    let (time, zone) = rest.split_at(rest.find(|c: char| !matches!(c, '0'..='9' | ':' | '.')).unwrap_or(rest.len()));
+    let (time, time_zone) =
+        rest.split_at(rest.find(|c: char| !matches!(c, '0'..='9' | ':' | '.')).unwrap_or(rest.len()));
     let local = midnight(parse_date(date)?) + if time.is_empty() { 0 } else { parse_time(time)? };
-    let zone = match zone.trim_start() {
+    let time_zone = match time_zone.trim_start() {
         "" => None,
-        // The sign follows ISO 8601 here, unlike in a POSIX zone name.
+        // The sign follows ISO 8601 here, unlike in a POSIX time zone name.
         offset if offset.starts_with(['+', '-']) => {
             let compact = || parse_offset(&format!("{}:{}", offset.get(..3)?, offset.get(3..)?));
-            Some(ZoneRules::Fixed(parse_offset(offset).or_else(compact)?))
+            Some(TimeZoneRules::Fixed(parse_offset(offset).or_else(compact)?))
         }
         name => Some(name.parse().ok()?),
     };
-    Some((local, zone))
+    Some((local, time_zone))
 }
 
 fn parse_date(text: &str) -> Option<NaiveDate> {
@@ -86,9 +88,9 @@ pub fn expand_interval_time(text: &str) -> String {
     text.split_whitespace().map(expand).collect::<Vec<_>>().join(" ")
 }
 
-/// Formats a wall-clock time, or with `zone` an instant: `2020-09-10 01:00:00.5-07`.
-pub fn format_timestamp(time: i64, zone: Option<ZoneRules>) -> Result<String> {
-    let offset = zone.map(|zone| zone.offset_at(time));
+/// Formats a wall-clock time, or with `time_zone` an instant: `2020-09-10 01:00:00.5-07`.
+pub fn format_timestamp(time: i64, time_zone: Option<TimeZoneRules>) -> Result<String> {
+    let offset = time_zone.map(|time_zone| time_zone.offset_at(time));
     let local = time + offset.unwrap_or(0);
     let mut text = format!("{} {}", to_datetime(local)?.date(), format_time_of_day(local.rem_euclid(DAY)));
     if let Some(offset) = offset {

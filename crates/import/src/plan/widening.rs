@@ -11,7 +11,7 @@ use crate::settings::Settings;
 use crate::sql_types::{common_type, is_string, is_time};
 use crate::staged::Staged;
 use crate::values::Classes;
-use crate::values::time::Zone;
+use crate::values::time::SourceTimeZone;
 
 /// Returns the type that `column` has after appending `input`, whose profile is at `source`.
 ///
@@ -39,12 +39,14 @@ pub fn widened_type(
     let wider =
         if input.is_declared { input.data_type.clone() } else { types.iter().fold(stored.clone(), common_type) };
     let wider = match (wider, stored) {
-        (DataType::Timestamp(unit, _), DataType::Timestamp(_, zone)) => DataType::Timestamp(unit, zone.clone()),
+        (DataType::Timestamp(unit, _), DataType::Timestamp(_, time_zone)) => {
+            DataType::Timestamp(unit, time_zone.clone())
+        }
         (DataType::Decimal128(..), _) if stored.is_integer() && input.data_type.is_floating() => DataType::Float64,
         (wider, _) => wider,
     };
-    // Stored dates would become midnights in UTC instead of the table's zone.
-    let is_local_date = *stored == DataType::Date32 && !matches!(settings.zone, Zone::Offset(0));
+    // Stored dates would become midnights in UTC instead of the table's time zone.
+    let is_local_date = *stored == DataType::Date32 && !matches!(settings.time_zone, SourceTimeZone::Offset(0));
     if !is_widening(stored, &wider) || is_local_date {
         return Ok(stored.clone());
     }

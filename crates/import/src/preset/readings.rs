@@ -8,7 +8,7 @@ use overlay_core::{TableSchema, readings};
 use crate::convert::Target;
 use crate::profile::Profile;
 use crate::settings::Settings;
-use crate::values::time::Zone;
+use crate::values::time::SourceTimeZone;
 use crate::{Error, ImportSpec, Readings, Stamp};
 
 /// The name of the time if it is in the site's standard time. It is used where `utc` is null.
@@ -65,14 +65,14 @@ pub fn complete(select: &str, output: &Schema, spec: &ImportSpec, rules: Reading
     };
     let others = output.fields().iter().filter(|field| !is_known(field.name()));
     let others: String = others.map(|field| format!(", \"{}\"", field.name().replace('"', "\"\""))).collect();
-    let default_zone = match Zone::new(spec.time_zone.as_deref().unwrap_or("UTC"))? {
-        Zone::Offset(seconds) => format!("time_zone_of_offset({})", f64::from(seconds) / 3600.0),
-        Zone::Named(zone) => format!("'{zone}'"),
+    let default_time_zone = match SourceTimeZone::new(spec.time_zone.as_deref().unwrap_or("UTC"))? {
+        SourceTimeZone::Offset(seconds) => format!("time_zone_of_offset({})", f64::from(seconds) / 3600.0),
+        SourceTimeZone::Named(time_zone) => format!("'{time_zone}'"),
     };
     let select = select.trim_end().trim_end_matches(';');
     let shift = if rules.stamp == Stamp::End { "length_s" } else { "0" };
     let has_value = if rules.keeps_invalid_values { "true" } else { "is_valid" };
-    // The zone at the coordinates has the better name, so it replaces a stated offset with which it agrees.
+    // The time zone at the coordinates has the better name, so it replaces a stated offset with which it agrees.
     let agrees = "(time_zone LIKE 'Etc/%' OR time_zone LIKE '<%') \
         AND from_standard_time(near_time, time_zone) = from_standard_time(near_time, found_zone)";
     let agrees = if has("time_zone") && !has("source") { agrees } else { "false" };
@@ -88,7 +88,8 @@ pub fn complete(select: &str, output: &Schema, spec: &ImportSpec, rules: Reading
             CASE WHEN duration IS NULL THEN true END AS {INFERRED_DURATION},
             CASE WHEN abs(latitude) > 90 OR abs(longitude) > 180 THEN true END AS {BAD_POSITION}
         FROM (
-            SELECT *, CASE WHEN {agrees} THEN found_zone ELSE coalesce(time_zone, found_zone, {default_zone}) END AS site_zone
+            SELECT *, CASE WHEN {agrees} THEN found_zone
+                ELSE coalesce(time_zone, found_zone, {default_time_zone}) END AS site_zone
             FROM (
                 SELECT *, time_zone_at(north, east) AS found_zone, coalesce(utc::timestamp, local_time::timestamp) AS near_time
                 FROM (
@@ -141,11 +142,12 @@ impl Findings {
 /// Describes how times are interpreted.
 pub fn assumptions(spec: &ImportSpec, stamp: Stamp) -> [String; 2] {
     let (used, other) = if stamp == Stamp::End { ("end", "start") } else { ("start", "end") };
-    let zone = spec.time_zone.as_deref().unwrap_or("UTC");
+    let time_zone = spec.time_zone.as_deref().unwrap_or("UTC");
     [
         format!("A time in the file is the {used} of its interval; --stamp {other} changes that. utc is the start."),
         format!(
-            "A site's time zone is the file's, or else that of its coordinates, or else {zone}, which --time-zone changes."
+            "A site's time zone is the file's, or else that of its coordinates, or else {time_zone}, \
+             which --time-zone changes."
         ),
     ]
 }

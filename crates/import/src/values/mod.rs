@@ -43,7 +43,7 @@ impl Classes {
     pub const MATCHES_FORMAT: Classes = Classes(1 << 16);
     pub const DIFFERS_FROM_FORMAT: Classes = Classes(1 << 17);
     pub const HAS_TIME: Classes = Classes(1 << 18);
-    /// A timestamp that states no zone.
+    /// A timestamp that states no time zone.
     pub const NAIVE: Classes = Classes(1 << 19);
     pub const HAS_NANOSECONDS: Classes = Classes(1 << 20);
     /// A time that 64 bits of nanoseconds cannot hold.

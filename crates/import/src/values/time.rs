@@ -214,29 +214,31 @@ fn parse_pattern(text: &str, items: &[Item<'static>]) -> Option<Moment> {
 
 /// The `time_zone` of a spec.
 #[derive(Debug, Clone, Copy)]
-pub enum Zone {
+pub enum SourceTimeZone {
     /// The seconds east of UTC.
     Offset(i32),
     Named(TimeZone),
 }
 
-impl Zone {
-    pub fn new(name: &str) -> Result<Zone, Error> {
+impl SourceTimeZone {
+    pub fn new(name: &str) -> Result<SourceTimeZone, Error> {
         let mut cursor = Cursor(name.as_bytes());
         match cursor.offset().filter(|_| cursor.0.is_empty()) {
-            Some(seconds) => Ok(Zone::Offset(seconds)),
-            None => name.parse::<TimeZone>().map(Zone::Named).map_err(|error| Error::usage(error.to_string())),
+            Some(seconds) => Ok(SourceTimeZone::Offset(seconds)),
+            None => {
+                name.parse::<TimeZone>().map(SourceTimeZone::Named).map_err(|error| Error::usage(error.to_string()))
+            }
         }
     }
 
     /// Converts seconds on the local clock to Unix seconds.
     pub fn to_utc(self, seconds: i64) -> MappedLocalTime<i64> {
         match (self, DateTime::from_timestamp(seconds, 0)) {
-            (Zone::Offset(offset), _) => MappedLocalTime::Single(seconds - i64::from(offset)),
-            (Zone::Named(zone), Some(local)) => {
-                zone.rules().from_local_datetime(&local.naive_utc()).map(|time| time.timestamp())
+            (SourceTimeZone::Offset(offset), _) => MappedLocalTime::Single(seconds - i64::from(offset)),
+            (SourceTimeZone::Named(time_zone), Some(local)) => {
+                time_zone.rules().from_local_datetime(&local.naive_utc()).map(|time| time.timestamp())
             }
-            (Zone::Named(_), None) => MappedLocalTime::None,
+            (SourceTimeZone::Named(_), None) => MappedLocalTime::None,
         }
     }
 }

@@ -239,7 +239,7 @@ Format:     CSV, delimiter ',', header
 Columns:    time    TIMESTAMP  time
             sensor  VARCHAR    tag
             value   DOUBLE     field
-Time:       time; times without a zone are read as UTC
+Time:       time; times without a time zone are read as UTC
 Key:        sensor, time
 Partitions: 1, by year
 Rows:       3 read = 2 accepted + 1 rejected

@@ -42,7 +42,7 @@ fn normalizes_types() {
     let numbers: ArrayRef = Arc::new(Int32Array::from(vec![0, 1]));
     let list: ArrayRef = Arc::new(ListArray::from_iter_primitive::<Int32Type, _, _>([Some([Some(1)]), None]));
     let tagged = Field::new("element", DataType::Int32, true).with_metadata(HashMap::from([("a".into(), "b".into())]));
-    let timestamp = |zone: Option<&str>| DataType::Timestamp(TimeUnit::Millisecond, zone.map(Into::into));
+    let timestamp = |time_zone: Option<&str>| DataType::Timestamp(TimeUnit::Millisecond, time_zone.map(Into::into));
     let zoned: ArrayRef = Arc::new(TimestampMillisecondArray::from(vec![0, 1]).with_timezone("Asia/Tokyo"));
     for (source, from, to, expected) in [
         (&numbers, DataType::Utf8View, dictionary_type(), "0 1"),
@@ -75,7 +75,7 @@ fn wide_decimal_becomes_double_only_if_every_value_survives() {
 }
 
 #[test]
-fn naive_times_move_to_the_given_zone_and_distant_ones_are_rejected() {
+fn naive_times_move_to_the_given_time_zone_and_distant_ones_are_rejected() {
     let times: ArrayRef = Arc::new(TimestampSecondArray::from(vec![3600, 253_402_300_800 + 3600, i64::MAX]));
     for (spec, expected) in [("time = 't'", "1970-01-01T01:00:00"), ("time_zone = '+01:00'", "1970-01-01T00:00:00Z")] {
         let prepared = prepare(vec![batches(vec![("t", Arc::clone(&times))])], &options(spec)).unwrap();

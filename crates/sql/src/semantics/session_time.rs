@@ -1,9 +1,10 @@
 //! Writes the session time zone into every expression that depends on it.
 //!
-//! An *instant* is a TIMESTAMPTZ value, and a *wall-clock time* is a TIMESTAMP without a zone. Within a plan, the Arrow
-//! type of an instant always has the zone UTC. After type coercion every conversion is a cast, and this rule replaces
-//! the casts between instants, wall-clock times and strings by the functions of [`overlay_functions::datetime`].
-//! Nothing coerces types afterwards, so the expressions written here must be well typed.
+//! An *instant* is a TIMESTAMPTZ value, and a *wall-clock time* is a TIMESTAMP without a time zone. Within a plan, the
+//! Arrow type of an instant always has the time zone UTC. After type coercion every conversion is a cast, and this rule
+//! replaces the casts between instants, wall-clock times and strings by the functions of
+//! [`overlay_functions::datetime`]. Nothing coerces types afterwards, so the expressions written here must be well
+//! typed.
 
 use std::sync::{Arc, LazyLock};
 
@@ -21,7 +22,7 @@ use overlay_functions::canonical::CanonicalForm;
 use overlay_functions::datetime::calendar::{SECOND, TimeField};
 use overlay_functions::datetime::signatures::{TIMESTAMP, in_micros, is_instant, is_string, timestamptz};
 use overlay_functions::datetime::text::{parse_interval, parse_timestamp};
-use overlay_functions::datetime::zone_rules::ZoneRules;
+use overlay_functions::datetime::time_zone_rules::TimeZoneRules;
 use overlay_functions::datetime::{FIELD_FUNCTIONS, call};
 use overlay_functions::string_limits;
 
@@ -32,14 +33,14 @@ static TO_CHAR: LazyLock<Arc<ScalarUDF>> =
     LazyLock::new(|| string_limits::with_size_limits(vec![to_char()]).swap_remove(0));
 
 /// Rewrites one expression whose operands have been rewritten.
-pub fn rewrite(expr: Expr, columns: &DFSchema, zone: TimeZone) -> Result<Transformed<Expr>> {
-    let session = SessionTime { columns, zone };
+pub fn rewrite(expr: Expr, columns: &DFSchema, time_zone: TimeZone) -> Result<Transformed<Expr>> {
+    let session = SessionTime { columns, time_zone };
     let rewritten = match &expr {
         Expr::Cast(Cast { expr, field }) => session.rewrite_cast(expr, field.data_type(), true)?,
         Expr::TryCast(TryCast { expr, field }) => session.rewrite_cast(expr, field.data_type(), false)?,
-        Expr::BinaryExpr(binary) if zone != TimeZone::UTC => session.rewrite_addition(binary)?,
+        Expr::BinaryExpr(binary) if time_zone != TimeZone::UTC => session.rewrite_addition(binary)?,
         Expr::ScalarFunction(function) => session.rewrite_call(function)?,
-        Expr::WindowFunction(window) if zone != TimeZone::UTC => {
+        Expr::WindowFunction(window) if time_zone != TimeZone::UTC => {
             range_frames::check_local_days(&window.params, columns).map(|()| None)?
         }
         _ => None,
@@ -54,12 +55,12 @@ pub fn literal_str(expr: &Expr) -> Option<&str> {
 
 struct SessionTime<'a> {
     columns: &'a DFSchema,
-    zone: TimeZone,
+    time_zone: TimeZone,
 }
 
 impl SessionTime<'_> {
-    fn zone_name(&self) -> Expr {
-        lit(self.zone.name())
+    fn time_zone_name(&self) -> Expr {
+        lit(self.time_zone.name())
     }
 
     /// Returns the replacement for a cast, if it needs one. A non-strict cast returns NULL for an invalid string.
@@ -84,7 +85,7 @@ impl SessionTime<'_> {
                 None => call("parse_interval", vec![cast(value.clone(), DataType::Utf8), lit(is_strict)])?,
             },
             (Timestamp(_, Some(_)), string) if is_string(string) => {
-                call("to_text", vec![value.clone(), self.zone_name()])?
+                call("to_text", vec![value.clone(), self.time_zone_name()])?
             }
             (Timestamp(..) | Time32(_) | Time64(_) | Duration(_) | Interval(_) | DataType::Float64, string)
                 if is_string(string) =>
@@ -117,14 +118,14 @@ impl SessionTime<'_> {
     /// Converts an instant to the session's wall clock. In UTC the cast that follows is enough.
     fn to_wall_clock(&self, instant: Expr) -> Result<Expr> {
         match instant.get_type(self.columns)? {
-            Timestamp(_, Some(label)) if self.zone == TimeZone::UTC && &*label == "UTC" => Ok(instant),
-            Timestamp(_, Some(_)) => call("timezone", vec![self.zone_name(), instant]),
+            Timestamp(_, Some(label)) if self.time_zone == TimeZone::UTC && &*label == "UTC" => Ok(instant),
+            Timestamp(_, Some(_)) => call("timezone", vec![self.time_zone_name(), instant]),
             _ => Ok(instant),
         }
     }
 
     fn to_instant(&self, wall_clock: Expr) -> Result<Expr> {
-        call("timezone", vec![self.zone_name(), wall_clock])
+        call("timezone", vec![self.time_zone_name(), wall_clock])
     }
 
     /// Prepares a timestamp for a cast to another unit.
@@ -149,11 +150,11 @@ impl SessionTime<'_> {
     /// read.
     fn parse(&self, string: &Expr, is_instant: bool, is_strict: bool) -> Result<Expr> {
         if let Some(text) = literal_str(string).filter(|_| is_strict) {
-            let time = parse_timestamp(text, is_instant.then(|| self.zone.into()))?;
+            let time = parse_timestamp(text, is_instant.then(|| self.time_zone.into()))?;
             return Ok(lit(ScalarValue::TimestampMicrosecond(Some(time), is_instant.then(|| "UTC".into()))));
         }
         let args = [cast(string.clone(), DataType::Utf8), lit(is_strict)];
-        call("parse_timestamp", args.into_iter().chain(is_instant.then(|| self.zone_name())).collect())
+        call("parse_timestamp", args.into_iter().chain(is_instant.then(|| self.time_zone_name())).collect())
     }
 
     /// Adds days and months to an instant on the session's wall clock.
@@ -170,7 +171,7 @@ impl SessionTime<'_> {
         {
             return Ok(None);
         }
-        let args = vec![Expr::clone(time), Expr::clone(interval), lit(*op == Operator::Minus), self.zone_name()];
+        let args = vec![Expr::clone(time), Expr::clone(interval), lit(*op == Operator::Minus), self.time_zone_name()];
         call("add_interval", args).map(Some)
     }
 
@@ -178,11 +179,11 @@ impl SessionTime<'_> {
     fn rewrite_call(&self, function: &ScalarFunction) -> Result<Option<Expr>> {
         let has_instant = |expr: &Expr| expr.get_type(self.columns).is_ok_and(|data_type| is_instant(&data_type));
         let has_string = |expr: &Expr| expr.get_type(self.columns).is_ok_and(|data_type| is_string(&data_type));
-        let local_now = || call("timezone", vec![self.zone_name(), call("now", Vec::new())?]);
+        let local_now = || call("timezone", vec![self.time_zone_name(), call("now", Vec::new())?]);
         let with_args = |args: Vec<Expr>| function.func.call(args);
         Ok(Some(match (function.name(), function.args.as_slice()) {
-            ("timezone", [zone, _]) | ("date_part" | "date_trunc" | "time_bucket", [_, _, zone]) => {
-                let parsed = literal_str(zone).map(str::parse::<ZoneRules>).transpose();
+            ("timezone", [time_zone, _]) | ("date_part" | "date_trunc" | "time_bucket", [_, _, time_zone]) => {
+                let parsed = literal_str(time_zone).map(str::parse::<TimeZoneRules>).transpose();
                 return parsed.map(|_| None).map_err(|error| plan_datafusion_err!("{error}"));
             }
             ("date_part" | "extract", [field, time]) => self.date_part(field.clone(), time)?,
@@ -190,10 +191,10 @@ impl SessionTime<'_> {
             (name, [time]) if FIELD_FUNCTIONS.contains(&name) => self.date_part(lit(name), time)?,
             ("date_trunc", [unit, time]) => {
                 literal_str(unit).map(str::parse::<TimeField>).transpose()?;
-                with_args(self.with_zone_argument(vec![unit.clone(), time.clone()], has_instant(time)))
+                with_args(self.with_time_zone_argument(vec![unit.clone(), time.clone()], has_instant(time)))
             }
             ("generate_series", args @ [first, _, _]) => {
-                with_args(self.with_zone_argument(args.to_vec(), has_instant(first)))
+                with_args(self.with_time_zone_argument(args.to_vec(), has_instant(first)))
             }
             ("date", [date]) => date.clone(),
             ("localtimestamp", []) => local_now()?,
@@ -228,14 +229,14 @@ impl SessionTime<'_> {
                     }
                     _ => with_args(args.to_vec()),
                 };
-                self.correct_parsed_zone(parsed, formats)?
+                self.correct_parsed_time_zone(parsed, formats)?
             }
             _ => return Ok(None),
         }))
     }
 
-    fn with_zone_argument(&self, mut args: Vec<Expr>, is_instant: bool) -> Vec<Expr> {
-        args.extend((is_instant && self.zone != TimeZone::UTC).then(|| self.zone_name()));
+    fn with_time_zone_argument(&self, mut args: Vec<Expr>, is_instant: bool) -> Vec<Expr> {
+        args.extend((is_instant && self.time_zone != TimeZone::UTC).then(|| self.time_zone_name()));
         args
     }
 
@@ -252,29 +253,29 @@ impl SessionTime<'_> {
             {
                 vec![field, inner.args[1].clone(), inner.args[0].clone()]
             }
-            _ => self.with_zone_argument(vec![field, time.clone()], is_instant),
+            _ => self.with_time_zone_argument(vec![field, time.clone()], is_instant),
         };
         call("date_part", args)
     }
 
     /// Formats a time. Arrow formats an instant in the time zone of its type, so it is first cast to the session's
-    /// zone.
+    /// time zone.
     fn format(&self, time: &Expr, format: Expr) -> Result<Expr> {
         let labelled = match time.get_type(self.columns)? {
-            Timestamp(unit, Some(_)) => cast(time.clone(), Timestamp(unit, Some(self.zone.name().into()))),
+            Timestamp(unit, Some(_)) => cast(time.clone(), Timestamp(unit, Some(self.time_zone.name().into()))),
             _ => time.clone(),
         };
         Ok(TO_CHAR.call(vec![labelled, format]))
     }
 
     /// Corrects an instant that DataFusion parsed as UTC because the format has no offset.
-    fn correct_parsed_zone(&self, parsed: Expr, formats: &[Expr]) -> Result<Expr> {
+    fn correct_parsed_time_zone(&self, parsed: Expr, formats: &[Expr]) -> Result<Expr> {
         let has_offset = |format| {
             literal_str(format).map(|format| ["%z", ":z", "%#z", "%+", "%s"].iter().any(|part| format.contains(part)))
         };
         let offsets: Option<Vec<bool>> = formats.iter().map(has_offset).collect();
         match offsets.filter(|offsets| offsets.iter().all(|has_offset| *has_offset == offsets[0])) {
-            _ if self.zone == TimeZone::UTC => Ok(parsed),
+            _ if self.time_zone == TimeZone::UTC => Ok(parsed),
             Some(offsets) if offsets[0] => Ok(parsed),
             Some(_) if !formats.iter().filter_map(literal_str).any(|format| format.contains("%Z")) => {
                 self.to_instant(call("timezone", vec![lit("UTC"), parsed])?)
@@ -299,7 +300,9 @@ fn chrono_format(format: Option<&str>) -> Result<String> {
             Some('n') => translated.push_str("9f"),
             Some('c') => translated.push_str("F %T"),
             Some('x') => translated.push('F'),
-            Some(zone @ ('z' | 'Z')) => return plan_err!("strftime does not support %{zone}; use to_char with %:z"),
+            Some(specifier @ ('z' | 'Z')) => {
+                return plan_err!("strftime does not support %{specifier}; use to_char with %:z");
+            }
             other => translated.extend(other),
         }
     }

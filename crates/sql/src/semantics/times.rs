@@ -31,8 +31,8 @@ pub struct TimePlanner;
 impl TypePlanner for TimePlanner {
     fn plan_type_field(&self, sql_type: &ast::DataType) -> Result<Option<FieldRef>> {
         let (precision, is_instant) = match sql_type {
-            ast::DataType::Timestamp(precision, zone) => {
-                (precision, matches!(zone, TimezoneInfo::Tz | TimezoneInfo::WithTimeZone))
+            ast::DataType::Timestamp(precision, time_zone) => {
+                (precision, matches!(time_zone, TimezoneInfo::Tz | TimezoneInfo::WithTimeZone))
             }
             ast::DataType::Datetime(precision) => (precision, false),
             _ => return Ok(None),

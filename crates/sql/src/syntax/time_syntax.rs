@@ -1,7 +1,7 @@
 //! Rewrites date and time expressions in the parsed statement.
 //!
-//! - DataFusion 55 plans `AT TIME ZONE` as a cast that only changes the zone in the type (datafusion#12218). It is
-//!   rewritten to `timezone(zone, time)`.
+//! - DataFusion 55 plans `AT TIME ZONE` as a cast that only changes the time zone in the type (datafusion#12218). It is
+//!   rewritten to `timezone(time_zone, time)`.
 //! - DataFusion's interval literals accept neither `02:00:00` nor, in a window frame, an unquoted number. Both are
 //!   rewritten to strings that it accepts.
 //! - DataFusion applies a minus sign before an interval literal to the first field only, so the literal is

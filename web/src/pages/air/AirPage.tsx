@@ -50,7 +50,7 @@ function TableView({ table, names }: { table: TableDescription; names: string[] 
     choices.find(({ name }) => /^pm.?2/i.test(name)) ??
     choices[0];
 
-  const selection = parameter && { source, parameter, zone: timeZone.value };
+  const selection = parameter && { source, parameter, timeZone: timeZone.value };
   const key = selection ? JSON.stringify(selection) : null;
   const overview = useRequest(key, (signal) => loadOverview(selection!, signal));
   const hasAqi = useMemo(() => overview.data?.steps.some(({ aqi }) => !Number.isNaN(aqi)), [overview.data]);

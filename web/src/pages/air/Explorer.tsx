@@ -31,14 +31,14 @@ interface ExplorerProps {
 
 export function Explorer({ selection, overview, scale, focus, onFocus }: ExplorerProps) {
   const { sites, steps } = overview;
-  const { parameter, source, zone } = selection;
+  const { parameter, source, timeZone } = selection;
   const worst = useMemo(() => worstStep(overview), [overview]);
   const { time_ms = steps[worst]!.key } = focus;
   const step = Math.max(
     0,
     steps.findLastIndex(({ key }) => key <= time_ms),
   );
-  const label = dateTime(wallClock(steps[step]!.key, zone)).slice(0, LABEL_LENGTHS[source.step]);
+  const label = dateTime(wallClock(steps[step]!.key, timeZone)).slice(0, LABEL_LENGTHS[source.step]);
 
   // The previous frame stays on the map while the next one loads, which avoids flicker.
   const loaded = useFrame(selection, overview, step);

@@ -29,7 +29,7 @@ interface SitePanelProps {
 }
 
 export function SitePanel({ selection, scale, site, time_ms, onClose, children }: SitePanelProps) {
-  const { parameter, zone } = selection;
+  const { parameter, timeZone } = selection;
   const request = useRequest("site", async (signal) => {
     const [means, { Chart }] = await Promise.all([loadSite(selection, site, signal), import("../../ui/Chart")]);
     return { ...means, Chart };
@@ -39,7 +39,7 @@ export function SitePanel({ selection, scale, site, time_ms, onClose, children }
     () => data && { series: seriesOption(data.series, selection), hours: hoursOption(data.hours, selection) },
     [data, theme.value],
   );
-  const today = Math.floor(wallClock(time_ms, zone) / DAY_MS) * DAY_MS;
+  const today = Math.floor(wallClock(time_ms, timeZone) / DAY_MS) * DAY_MS;
   const calendar = useMemo(
     () => data && <Calendar days={data.days} today={today} scale={scale} selection={selection} />,
     [data, today, scale],
@@ -79,7 +79,7 @@ export function SitePanel({ selection, scale, site, time_ms, onClose, children }
               {calendar}
               {data.official && (
                 <p class="hint">
-                  Days and hours are in the standard time of {data.official.zone}. * marks an incomplete day, by a
+                  Days and hours are in the standard time of {data.official.timeZone}. * marks an incomplete day, by a
                   threshold of {data.official.hoursMin} hours.
                 </p>
               )}
@@ -154,7 +154,7 @@ function seriesOption(series: Point[], selection: Selection): EChartsOption {
   const intervals = Float64Array.from(series.slice(1), ({ key }, index) => key - series[index]!.key);
   const usual = intervals.toSorted()[intervals.length >> 1] ?? 0;
   const data = series.flatMap(({ key, value }, index) => {
-    const point = [wallClock(key, selection.zone), value];
+    const point = [wallClock(key, selection.timeZone), value];
     return intervals[index]! > 3 * usual ? [point, [point[0]! + usual, NaN]] : [point];
   });
   const style = { lineStyle: { width: 1.4 }, areaStyle: { opacity: 0.15 }, showSymbol: series.length < 50 };

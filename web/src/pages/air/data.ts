@@ -29,7 +29,7 @@ export interface Selection {
   source: Source;
   /** The value of the parameter column, or the name of the value column if there is none. */
   parameter: Parameter;
-  zone: string;
+  timeZone: string;
 }
 
 export interface Site {
@@ -82,14 +82,14 @@ function unitText(source: Source): string {
 }
 
 export async function loadOverview(selection: Selection, signal: AbortSignal): Promise<Overview> {
-  const { source, zone } = selection;
+  const { source, timeZone } = selection;
   const { position, value, step, reading, from } = clauses(selection);
   const name = source.name ? `min(${identifier(source.name)})::text` : "''";
   const [sites, steps] = await Promise.all([
     select(
       `SELECT ${position}, ${name}, min(${value}), max(${value}) ${from}
       GROUP BY 1, 2 ORDER BY 1, 2 LIMIT ${SITES_MAX}`,
-      zone,
+      timeZone,
       signal,
       (row) => {
         const [latitude, longitude] = [row.number(0), row.number(1)];
@@ -99,7 +99,7 @@ export async function loadOverview(selection: Selection, signal: AbortSignal): P
     ),
     select(
       `SELECT ${step}, ${reading}, count(*) ${from} GROUP BY 1 ORDER BY 1 DESC LIMIT ${STEPS_MAX}`,
-      zone,
+      timeZone,
       signal,
       (row) => ({ ...point(row, 1000), rows: row.number(3) }),
     ),
@@ -124,7 +124,7 @@ export async function loadFrames(
 
   const sql = `SELECT ${step}, ${position}, ${reading} ${from}
     ${bound(">=", start)} ${bound("<", end)} GROUP BY 1, 2, 3`;
-  await select(sql, selection.zone, signal, (row) => {
+  await select(sql, selection.timeZone, signal, (row) => {
     const frame = frames.get(row.number(0) * 1000);
     const site = siteIndexes.get(row.number(1))?.get(row.number(2));
     if (!frame || site === undefined) return;
@@ -141,7 +141,7 @@ export interface SiteDetails {
   /** The means by hour of the day. */
   hours: Point[];
   /** Describes days and hours that come from the table's views. Otherwise they are means in the session time zone. */
-  official?: { zone: string; statistic: string; hoursMin: number };
+  official?: { timeZone: string; statistic: string; hoursMin: number };
 }
 
 export async function loadSite(selection: Selection, site: Site, signal: AbortSignal): Promise<SiteDetails> {
@@ -150,7 +150,7 @@ export async function loadSite(selection: Selection, site: Site, signal: AbortSi
   const rows = `${from} AND ${latitude} = ${site.latitude} AND ${longitude} = ${site.longitude}`;
   const meansBy = async (key: string, factor: number) => {
     const sql = `SELECT ${key}, ${reading} ${rows} GROUP BY 1 ORDER BY 1 DESC LIMIT ${STEPS_MAX}`;
-    return (await select(sql, selection.zone, signal, (row) => point(row, factor))).reverse();
+    return (await select(sql, selection.timeZone, signal, (row) => point(row, factor))).reverse();
   };
   const [series, fromViews] = await Promise.all([meansBy(step, 1000), loadViews(selection, rows, signal)]);
   if (fromViews) return { series, ...fromViews };
@@ -175,7 +175,7 @@ async function loadViews({ source, parameter }: Selection, rows: string, signal:
   const ofSite = `WHERE site_id IN (${ids})`;
   const unit = parameter.storedUnit ? `AND unit = ${literal(parameter.storedUnit)}` : "";
   const ofSeries = `${ofSite} AND parameter = ${literal(parameter.name)} ${unit} AND value IS NOT NULL`;
-  const [[zone = ""], hours] = await Promise.all([
+  const [[timeZone = ""], hours] = await Promise.all([
     run(`SELECT min(time_zone) FROM ${sites} ${ofSite}`, (row) => row.text(0)),
     run(`SELECT hour(local_time), avg(value), NULL::float8 FROM ${hourly} ${ofSeries} GROUP BY 1`, (row) =>
       point(row, 1),
@@ -188,7 +188,7 @@ async function loadViews({ source, parameter }: Selection, rows: string, signal:
     ${ofSeries} ORDER BY day DESC, complete DESC, value DESC LIMIT ${STEPS_MAX}`,
     (row) => ({ ...point(row, 1), isIncomplete: !row.number(3), statistic: row.text(4) }),
   );
-  return { days: days.reverse(), hours, official: { zone, statistic: days[0]?.statistic ?? "mean", hoursMin } };
+  return { days: days.reverse(), hours, official: { timeZone, statistic: days[0]?.statistic ?? "mean", hoursMin } };
 }
 
 function clauses({ source, parameter }: Selection) {
@@ -226,8 +226,8 @@ function point(row: Row, keyFactor: number): Point {
   return { key: row.number(0) * keyFactor, value: row.number(1), aqi: row.number(2) };
 }
 
-async function select<T>(sql: string, zone: string, signal: AbortSignal, convert: (row: Row) => T): Promise<T[]> {
-  const { rows, columns } = await runQuery(sql, { zone, signal });
+async function select<T>(sql: string, timeZone: string, signal: AbortSignal, convert: (row: Row) => T): Promise<T[]> {
+  const { rows, columns } = await runQuery(sql, { timeZone, signal });
   let index = 0;
   const row: Row = { text: (at) => columns[at]!.text(index) ?? "", number: (at) => columns[at]!.number(index) };
   const converted: T[] = [];

@@ -88,7 +88,7 @@ function Downloads({ done }: { done: Done }) {
   const [isBusy, setBusy] = useState(false);
   async function save() {
     setBusy(true);
-    await report(() => download(done.statement, done.zone, format));
+    await report(() => download(done.statement, done.timeZone, format));
     setBusy(false);
   }
   return (

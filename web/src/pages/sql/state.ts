@@ -13,7 +13,7 @@ export type Run =
   | { state: "none" | "cancelled" }
   | { state: "running"; controller: AbortController; bytes: number }
   | { state: "failed"; error: Error }
-  | { state: "done"; result: Result; isCut: boolean; statement: string; zone: string; elapsed_ms: number };
+  | { state: "done"; result: Result; isCut: boolean; statement: string; timeZone: string; elapsed_ms: number };
 
 export const statement = stored("statement", "");
 /** Newest first. */
@@ -28,22 +28,35 @@ export async function execute() {
 
   const controller = new AbortController();
   const onProgress = (bytes: number) => (run.value = { state: "running", controller, bytes });
-  const [zone, start_ms] = [timeZone.value, performance.now()];
+  const queryTimeZone = timeZone.value;
+  const start_ms = performance.now();
   onProgress(0);
   try {
     // One more row reveals whether the limit has cut the result.
-    const all = await runQuery(text, { zone, limit: ROWS_MAX + 1, signal: controller.signal, onProgress });
+    const all = await runQuery(text, {
+      timeZone: queryTimeZone,
+      limit: ROWS_MAX + 1,
+      signal: controller.signal,
+      onProgress,
+    });
     const result = { ...all, rows: Math.min(all.rows, ROWS_MAX) };
     const elapsed_ms = performance.now() - start_ms;
-    run.value = { state: "done", result, isCut: all.rows > ROWS_MAX, statement: text, zone, elapsed_ms };
+    run.value = {
+      state: "done",
+      result,
+      isCut: all.rows > ROWS_MAX,
+      statement: text,
+      timeZone: queryTimeZone,
+      elapsed_ms,
+    };
   } catch (error) {
     run.value = controller.signal.aborted ? { state: "cancelled" } : { state: "failed", error: error as Error };
   }
 }
 
 /** Runs a statement again, without a row limit, and saves the result once it is complete. Returns a message. */
-export async function download(text: string, zone: string, format: string): Promise<string> {
-  const { parts, size, stale } = await fetchResult(text, format, { zone });
+export async function download(text: string, timeZone: string, format: string): Promise<string> {
+  const { parts, size, stale } = await fetchResult(text, format, { timeZone });
   const link = document.createElement("a");
   // `.arrow` denotes the file format, and the node sends the stream format.
   link.download = `result.${format === "arrow" ? "arrows" : format}`;

@@ -100,7 +100,7 @@ export function ImportDialog({ file, onClose }: { file: File; onClose: () => voi
               {textField("table", "Table")}
               {textField("time", "Time column", preview.data?.time ?? "Inferred")}
               {textField("time_format", "Time format", "Such as %m/%d/%Y %H:%M")}
-              {textField("time_zone", "Zone of local times", "UTC")}
+              {textField("time_zone", "Time zone of local times", "UTC")}
               {textField("key", "Key columns", preview.data?.key.join() || "None")}
               {textField("null", "Mark for missing values", "Such as -999")}
               {/\.xls.?$/i.test(file.name) && textField("sheet", "Sheet", "The largest")}

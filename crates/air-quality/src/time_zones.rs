@@ -6,7 +6,7 @@ use std::sync::LazyLock;
 use arrow::array::ArrayRef;
 use datafusion::common::Result;
 use overlay_functions::datetime::calendar::SECOND;
-use overlay_functions::datetime::zone_rules::ZoneRules;
+use overlay_functions::datetime::time_zone_rules::TimeZoneRules;
 use tzf_rs::EmbeddedFinder;
 
 use super::scalar::Strings;
@@ -27,7 +27,7 @@ pub fn at([latitude, longitude]: [f64; 2]) -> Result<Option<&'static str>, Strin
     Ok(Some(FINDER.get_tz_name(longitude, latitude)).filter(|name| !name.is_empty()))
 }
 
-/// Names the zone that is always `hours` ahead of UTC, in a form that `AT TIME ZONE` reads with the right sign.
+/// Names the time zone that is always `hours` ahead of UTC, in a form that `AT TIME ZONE` reads with the right sign.
 ///
 /// # Errors
 /// Fails unless `hours` is from -12 to 14.
@@ -44,17 +44,18 @@ pub fn of_offset(hours: f64) -> Result<String, String> {
     })
 }
 
-/// Converts times, in seconds since 1970, by a column of zone names. A NULL zone gives `None`.
+/// Converts times, in seconds since 1970, by a column of time zone names. A NULL time zone gives `None`.
 pub struct StandardTime {
-    zones: Strings<ZoneRules>,
-    /// The key of a zone, a range of instants, and the offset in seconds that the zone has throughout them.
+    time_zones: Strings<TimeZoneRules>,
+    /// The key of a time zone, a range of instants, and the offset in seconds that the time zone has throughout them.
     cached: (Option<usize>, Range<i64>, i64),
 }
 
 impl StandardTime {
-    pub fn new(zones: &ArrayRef) -> Result<StandardTime> {
-        let zones = Strings::new(zones, |name| name.parse::<ZoneRules>().map_err(|error| error.to_string()))?;
-        Ok(StandardTime { zones, cached: (None, 0..0, 0) })
+    pub fn new(time_zones: &ArrayRef) -> Result<StandardTime> {
+        let time_zones =
+            Strings::new(time_zones, |name| name.parse::<TimeZoneRules>().map_err(|error| error.to_string()))?;
+        Ok(StandardTime { time_zones, cached: (None, 0..0, 0) })
     }
 
     /// Returns the local standard time of an instant.
@@ -72,7 +73,7 @@ impl StandardTime {
     #[inline(always)]
     fn offset(&mut self, row: usize, instant: i64) -> Result<Option<i64>> {
         let (key, instants, offset) = &self.cached;
-        if *key == self.zones.key(row) && instants.contains(&instant) {
+        if *key == self.time_zones.key(row) && instants.contains(&instant) {
             Ok(Some(*offset))
         } else {
             self.look_up(row, instant)
@@ -81,13 +82,13 @@ impl StandardTime {
 
     #[cold]
     fn look_up(&mut self, row: usize, instant: i64) -> Result<Option<i64>> {
-        let Some(zone) = self.zones.get(row)? else { return Ok(None) };
-        let offset_at = |instant: i64| zone.standard_offset_at(instant.saturating_mul(SECOND)) / SECOND;
-        // No zone has two transitions within two days.
+        let Some(time_zone) = self.time_zones.get(row)? else { return Ok(None) };
+        let offset_at = |instant: i64| time_zone.standard_offset_at(instant.saturating_mul(SECOND)) / SECOND;
+        // No time zone has two transitions within two days.
         let offset = offset_at(instant);
         let end = instant.saturating_add(2 * DAY_S);
         if offset == offset_at(end) {
-            self.cached = (self.zones.key(row), instant..end, offset);
+            self.cached = (self.time_zones.key(row), instant..end, offset);
         }
         Ok(Some(offset))
     }
@@ -100,6 +101,6 @@ mod tests {
     #[test]
     fn every_boundary_has_rules() {
         let names = FINDER.timezonenames().into_iter();
-        assert_eq!(names.filter(|name| name.parse::<ZoneRules>().is_err()).collect::<Vec<_>>(), [""; 0]);
+        assert_eq!(names.filter(|name| name.parse::<TimeZoneRules>().is_err()).collect::<Vec<_>>(), [""; 0]);
     }
 }

@@ -11,41 +11,41 @@ use overlay_core::time_zone::{TimeZone, UnknownTimeZone};
 use super::calendar::{DAY, HOUR, MINUTE, SECOND};
 
 /// Time zone abbreviations and their offsets in hours ahead of UTC. As in PostgreSQL, the offsets are fixed even if the
-/// IANA database has a zone of the same name with daylight saving time.
+/// IANA database has a time zone of the same name with daylight saving time.
 const ABBREVIATIONS: &str = "UTC 0 GMT 0 Z 0 WET 0 BST 1 CET 1 MET 1 CEST 2 EET 2 EEST 3 JST 9 KST 9 AEST 10 AEDT 11 \
     NZST 12 NZDT 13 ADT -3 AST -4 EDT -4 EST -5 CDT -5 CST -6 MDT -6 MST -7 PDT -7 PST -8 AKDT -8 AKST -9 HST -10";
 
 /// A time zone in a SQL expression.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum ZoneRules {
+pub enum TimeZoneRules {
     Named(Tz),
     /// Microseconds ahead of UTC; less than a day.
     Fixed(i64),
 }
 
-impl ZoneRules {
-    pub const UTC: ZoneRules = ZoneRules::Fixed(0);
+impl TimeZoneRules {
+    pub const UTC: TimeZoneRules = TimeZoneRules::Fixed(0);
 
     /// Returns the offset of local time ahead of UTC at an instant.
     pub fn offset_at(self, instant: i64) -> i64 {
         match self {
-            ZoneRules::Fixed(offset) => offset,
-            ZoneRules::Named(zone) => {
+            TimeZoneRules::Fixed(offset) => offset,
+            TimeZoneRules::Named(time_zone) => {
                 let utc = DateTime::from_timestamp_micros(instant).unwrap_or_default().naive_utc();
-                i64::from(zone.offset_from_utc_datetime(&utc).fix().local_minus_utc()) * SECOND
+                i64::from(time_zone.offset_from_utc_datetime(&utc).fix().local_minus_utc()) * SECOND
             }
         }
     }
 
-    /// Like [`ZoneRules::offset_at`], but without daylight saving time.
+    /// Like [`TimeZoneRules::offset_at`], but without daylight saving time.
     pub fn standard_offset_at(self, instant: i64) -> i64 {
         match self {
-            ZoneRules::Fixed(offset) => offset,
+            TimeZoneRules::Fixed(offset) => offset,
             // Irish law calls summer time the standard, and the IANA database gives winter a negative saving.
-            ZoneRules::Named(Tz::Europe__Dublin | Tz::Eire) => 0,
-            ZoneRules::Named(zone) => {
+            TimeZoneRules::Named(Tz::Europe__Dublin | Tz::Eire) => 0,
+            TimeZoneRules::Named(time_zone) => {
                 let utc = DateTime::from_timestamp_micros(instant).unwrap_or_default().naive_utc();
-                zone.offset_from_utc_datetime(&utc).base_utc_offset().num_seconds() * SECOND
+                time_zone.offset_from_utc_datetime(&utc).base_utc_offset().num_seconds() * SECOND
             }
         }
     }
@@ -62,7 +62,7 @@ impl ZoneRules {
         if self.to_local(after) == local { after } else { before }
     }
 
-    /// Returns the first occurrence of a wall-clock time; otherwise like [`ZoneRules::to_instant`].
+    /// Returns the first occurrence of a wall-clock time; otherwise like [`TimeZoneRules::to_instant`].
     pub fn to_first_instant(self, local: i64) -> i64 {
         let (before, _) = self.candidates(local);
         if self.to_local(before) == local { before } else { self.to_instant(local) }
@@ -80,24 +80,24 @@ impl ZoneRules {
     }
 
     /// Returns the two instants that a wall-clock time may denote, using the UTC offsets of the previous and of the
-    /// next day. No zone has two transitions within two days.
+    /// next day. No time zone has two transitions within two days.
     fn candidates(self, local: i64) -> (i64, i64) {
         (local - self.offset_at(local - DAY), local - self.offset_at(local + DAY))
     }
 }
 
-impl From<TimeZone> for ZoneRules {
-    fn from(zone: TimeZone) -> ZoneRules {
-        if zone == TimeZone::UTC { ZoneRules::UTC } else { ZoneRules::Named(zone.rules()) }
+impl From<TimeZone> for TimeZoneRules {
+    fn from(time_zone: TimeZone) -> TimeZoneRules {
+        if time_zone == TimeZone::UTC { TimeZoneRules::UTC } else { TimeZoneRules::Named(time_zone.rules()) }
     }
 }
 
-impl FromStr for ZoneRules {
+impl FromStr for TimeZoneRules {
     type Err = UnknownTimeZone;
 
     /// Parses an abbreviation, an IANA name, or a POSIX offset such as `UTC+8`, `<-08>+8` or `+08:00`, all 8 hours
     /// *behind* UTC.
-    fn from_str(name: &str) -> Result<ZoneRules, UnknownTimeZone> {
+    fn from_str(name: &str) -> Result<TimeZoneRules, UnknownTimeZone> {
         let mut words = ABBREVIATIONS.split_whitespace().skip_while(|word| !word.eq_ignore_ascii_case(name));
         let abbreviation_offset = words.nth(1).and_then(|hours| hours.parse::<i64>().ok()).map(|hours| hours * HOUR);
         let posix = match name.strip_prefix('<').and_then(|rest| rest.split_once('>')) {
@@ -105,8 +105,8 @@ impl FromStr for ZoneRules {
             None => name.trim_start_matches(|c: char| c.is_ascii_alphabetic()),
         };
         match abbreviation_offset.or_else(|| parse_offset(posix).map(|behind| -behind)) {
-            Some(offset) => Ok(ZoneRules::Fixed(offset)),
-            None => name.parse::<TimeZone>().map(ZoneRules::from),
+            Some(offset) => Ok(TimeZoneRules::Fixed(offset)),
+            None => name.parse::<TimeZone>().map(TimeZoneRules::from),
         }
     }
 }
@@ -143,17 +143,17 @@ mod tests {
             ("Australia/Lord_Howe", 1_586_012_400),
         ];
         for (name, transition) in transitions {
-            let zone: ZoneRules = name.parse().unwrap();
+            let time_zone: TimeZoneRules = name.parse().unwrap();
             let transition: i64 = transition * SECOND;
-            assert_ne!(zone.offset_at(transition - 1), zone.offset_at(transition), "{name}");
+            assert_ne!(time_zone.offset_at(transition - 1), time_zone.offset_at(transition), "{name}");
             let quarter_hours_around = |time: i64| (-16..16).map(move |quarter| time + quarter * 15 * MINUTE);
-            let thresholds = quarter_hours_around(zone.to_local(transition))
-                .filter_map(|local| Some((local, zone.threshold(local)?)));
+            let thresholds = quarter_hours_around(time_zone.to_local(transition))
+                .filter_map(|local| Some((local, time_zone.threshold(local)?)));
             let thresholds: Vec<(i64, i64)> = thresholds.collect();
             assert!(thresholds.len() >= 29, "{name}: {}", thresholds.len());
             for (local, threshold) in thresholds {
                 for instant in quarter_hours_around(transition).flat_map(|instant| [instant - 1, instant]) {
-                    assert_eq!(zone.to_local(instant) >= local, instant >= threshold, "{name} {local} {instant}");
+                    assert_eq!(time_zone.to_local(instant) >= local, instant >= threshold, "{name} {local} {instant}");
                 }
             }
         }
