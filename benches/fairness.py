@@ -276,7 +276,7 @@ class Scenarios:
     def cancel(self):
         """Cancels up to six scans at a random moment, or disconnects. The time ends with a poll, so it is an upper bound."""
         held = ["active_requests", "queue_size", "results", "result_bytes", "result_disk_bytes", "result_bytes_reserved"]
-        held += ["scans_running", "plan_tasks", "turns_given", "turns_waiting"]
+        held += ["scans_running", "plan_tasks", "cpu_slots_busy", "cpu_jobs_waiting"]
         rng = random.Random(self.seed)
 
         def release(client, scans, is_explicit):

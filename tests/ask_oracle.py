@@ -82,7 +82,7 @@ def for_duckdb(sql):
 
 
 def to_json(value):
-    """Converts a value as `Answer::of_json` expects it. A date or time becomes its type name and its text."""
+    """Converts a value as `ComparableResult::from_json` expects it. A date or time becomes its type name and its text."""
     if isinstance(value, decimal.Decimal):
         return int(value) if value == value.to_integral_value() else float(value)
     if isinstance(value, float) and not math.isfinite(value):

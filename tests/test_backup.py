@@ -34,7 +34,7 @@ class Cluster(launcher.Cluster):
     """Fully linked nodes of one team, in a directory of their own. The first is the Leader."""
 
     def __init__(self, directory, nodes, team="green", **settings):
-        defaults = {"replicas": min(2, len(nodes)), "lessons": True, "membership": {"down_after_ms": 3000}}
+        defaults = {"replicas": min(2, len(nodes)), "faults": True, "membership": {"down_after_ms": 3000}}
         super().__init__(launcher.linked_config(nodes, team, **defaults | settings), directory=directory, timeout=TIMEOUT_S)
 
     def load(self, table, rows, *flags, header="at,id", **expected):

@@ -79,7 +79,7 @@ pub fn run() -> ExitCode {
         Command::Cluster(command) | Command::UngroupedCluster(command) => run_cluster(common, command),
         Command::Inspect(command) | Command::UngroupedInspect(command) => run_inspect(common, command),
         Command::Generate(command) | Command::UngroupedGenerate(command) => run_generate(command),
-        Command::Fault(fault) | Command::UngroupedFault(fault) => commands::lessons::run(common, &fault),
+        Command::Fault(fault) | Command::UngroupedFault(fault) => commands::faults::run(common, &fault),
         Command::Config(ConfigCommand::Check { file, rolling }) => commands::config_check::run(common, file, rolling),
     };
     match outcome {

@@ -1,5 +1,5 @@
-//! Starts and stops node processes on this host. `overlay up`, the demo and the lessons all use it, and tests and
-//! benchmarks run those commands.
+//! Starts and stops node processes on this host. `overlay up`, the demo and the fault commands all use it, and tests
+//! and benchmarks run those commands.
 
 use std::fmt;
 use std::fs::File;
@@ -230,7 +230,7 @@ pub async fn stop(target: &Target, ids: &[NodeId]) -> Vec<(NodeId, StopOutcome)>
         }
         let read_pid = || state_dir::local_pid(&target.config, id);
         let original_pid = read_pid();
-        if target.config.lessons {
+        if target.config.faults {
             // A paused node cannot handle the shutdown request.
             let _ = original_pid.map(|pid| os::pause(pid, false));
         }

@@ -405,7 +405,7 @@ class ClientBehaviour(unittest.TestCase):
     def test_errors_can_be_pickled(self) -> None:
         for kind in [
             overlay_client.OverlayError,
-            overlay_client.IncompleteAnswer,
+            overlay_client.IncompleteResult,
             overlay_client.InvalidRequest,
             overlay_client.Refused,
             overlay_client.TimeIsOver,

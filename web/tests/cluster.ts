@@ -38,7 +38,7 @@ export class Cluster {
 
   private async start(exchange: string, settings: object) {
     const config = JSON.parse(await readFile(join(REPOSITORY, "configs/one_host.json"), "utf8"));
-    Object.assign(config, { state_dir: "state", lessons: true, repair_after_s: 2 }, settings);
+    Object.assign(config, { state_dir: "state", faults: true, repair_after_s: 2 }, settings);
     Object.assign(config.strategies, { exchange });
     Object.assign(config.dataset, { name: "generated", root: "generated", cache: "cache" });
     for (const node of Object.values<{ port: number }>(config.processes)) node.port = 0;

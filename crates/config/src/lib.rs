@@ -149,7 +149,7 @@ pub struct Config {
     pub http_origins: Vec<String>,
     /// Whether commands may inject faults, such as cutting a link; default false. Allowed only if all processes are on
     /// this machine.
-    pub lessons: bool,
+    pub faults: bool,
     /// The directory for state that must survive a restart; default `.overlay`.
     pub state_dir: PathBuf,
     /// Whether the paths were resolved against the working directory instead of the file. Not a key of the file.

@@ -37,7 +37,7 @@ pub(super) struct Draft {
     pub clients_insecure: Option<bool>,
     pub http_hosts: Option<Vec<String>>,
     pub http_origins: Option<Vec<String>>,
-    pub lessons: Option<bool>,
+    pub faults: Option<bool>,
     pub state_dir: Option<PathBuf>,
     pub processes: Option<BTreeMap<NodeId, DraftProcess>>,
 }
@@ -101,7 +101,7 @@ impl Draft {
             clients_insecure: self.clients_insecure?,
             http_hosts: self.http_hosts?,
             http_origins: self.http_origins?,
-            lessons: self.lessons?,
+            faults: self.faults?,
             state_dir: self.state_dir?,
             processes: self.processes?.into_iter().map(process).collect::<Option<_>>()?,
             has_legacy_paths: false,
@@ -149,7 +149,8 @@ pub(super) fn read(document: &ConfigValue, problems: &Problems) -> Option<Draft>
         clients_insecure: root.optional("clients_insecure", false, boolean),
         http_hosts: optional_list("http_hosts", host_name),
         http_origins: optional_list("http_origins", origin),
-        lessons: root.optional("lessons", false, boolean),
+        // `lessons` is the earlier name of the key.
+        faults: root.optional("lessons", false, boolean).and_then(|default| root.optional("faults", default, boolean)),
         state_dir,
         processes: processes.map(|section| read_processes(section, is_alone, problems)),
     };

@@ -285,12 +285,12 @@ fn reports_invalid_values_with_remedy() {
     succession(r#""E", "E""#, "succession[1]", "listed twice");
     succession(r#""E", "A""#, "succession[1]", "A is the leader");
     succession("5", "succession[0]", "5");
-    let with_lessons = r#""adopt_links": true, "lessons": true"#;
+    let with_faults = r#""adopt_links": true, "faults": true"#;
     let text = ONE_HOST
-        .replace(r#""adopt_links": true"#, with_lessons)
+        .replace(r#""adopt_links": true"#, with_faults)
         .replace(r#""host": "127.0.0.1", "port": 60053"#, r#""host": "10.0.0.1", "port": 60053"#);
     let error = Config::parse(&text, "x").expect_err("C is reachable from other hosts").to_string();
-    assert!(error.contains("lessons") && error.contains("C uses the non-loopback host 10.0.0.1"), "{error}");
+    assert!(error.contains("faults") && error.contains("C uses the non-loopback host 10.0.0.1"), "{error}");
     check(r#""state_dir": "../.overlay""#, r#""state_dir": """#, "state_dir", "a non-empty string");
     check(r#""name": "2020-fire""#, r#""name": "a/b""#, "dataset.name", r#"(got "a/b")"#);
     check(r#""observations""#, r#""Observations; drop""#, "dataset.table", "a lower-case letter");
@@ -497,4 +497,10 @@ fn warns_about_suspicious_settings() {
             .join("\n")
             .starts_with("clients_insecure: any host that can reach")
     );
+}
+
+#[test]
+fn accepts_lessons_as_the_earlier_name_of_faults() {
+    let text = ONE_HOST.replace(r#""adopt_links": true"#, r#""adopt_links": true, "lessons": true"#);
+    assert!(Config::parse(&text, "x").expect("the key is known").faults);
 }

@@ -39,8 +39,8 @@ pub(super) fn check(draft: &Draft, problems: &Problems) {
         check_addresses(processes, problems);
         check_neighbors(processes, problems);
         check_succession(draft.succession.as_deref().unwrap_or_default(), processes, problems);
-        if draft.lessons == Some(true) {
-            check_lessons(processes, problems);
+        if draft.faults == Some(true) {
+            check_faults(processes, problems);
         }
         if let Some(teams) = &draft.teams {
             check_teams(teams, processes, problems);
@@ -145,7 +145,7 @@ fn check_leader(processes: &ProcessTable, problems: &Problems) {
     }
 }
 
-fn check_lessons(processes: &ProcessTable, problems: &Problems) {
+fn check_faults(processes: &ProcessTable, problems: &Problems) {
     let non_loopback = |(id, draft): (&NodeId, &DraftProcess)| {
         let mut hosts = draft.host.iter().chain(draft.listen_address.iter().map(|(host, _)| host));
         hosts
@@ -153,8 +153,8 @@ fn check_lessons(processes: &ProcessTable, problems: &Problems) {
             .map(|host| format!("cannot be enabled because {id} uses the non-loopback host {host}"))
     };
     if let Some(message) = processes.iter().find_map(non_loopback) {
-        let hint = "lessons inject faults, so use 127.0.0.1 for every node or remove `lessons`";
-        problems.add("lessons", ConfigFault::new(message).hint(hint));
+        let hint = "faults can be injected only on one machine, so use 127.0.0.1 for every node or remove `faults`";
+        problems.add("faults", ConfigFault::new(message).hint(hint));
     }
 }
 

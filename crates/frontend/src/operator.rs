@@ -11,7 +11,7 @@ pub trait OperatorService: Send + Sync + 'static {
     /// Returns the last lines of a member's log.
     async fn log(&self, node: &NodeId) -> Result<Vec<String>, Failure>;
 
-    /// Injects or removes a fault, and describes the effect. Fails unless the configuration enables `lessons`.
+    /// Injects or removes a fault, and describes the effect. Fails unless the configuration enables `faults`.
     async fn inject(&self, fault: Fault) -> Result<String, Failure>;
 
     /// Runs a load to its end, and returns the JSON report of `overlay cluster bench`. Dropping the future stops the

@@ -80,7 +80,7 @@ use crate::query::host_cache::HostCache;
 use crate::query::memory_pressure::MemoryMonitor;
 use crate::query::mesh::{self, Mesh};
 use crate::results::query_registry::QueryRegistry;
-use crate::results::spill::ResultSpiller;
+use crate::results::spill::ResultWriter;
 use crate::results::spill_files::{OPERATORS_DIR, RESULTS_DIR, SpillDirectory};
 use crate::rpc::peer_link::PeerLinks;
 use crate::rpc::server;
@@ -151,7 +151,7 @@ impl Node {
         let links = Arc::new(PeerLinks::default());
         let plan_runtime =
             environment.threads.plan_runtime(thread_budget(&config)).map_err(|error| startup_error(&error))?;
-        let faults = config.lessons.then(ActiveFaults::default);
+        let faults = config.faults.then(ActiveFaults::default);
         let dialer = Dialer::new(Arc::clone(&environment.connector), &context, key.clone(), faults.clone());
         let runner = Arc::new(query_runner(&context, &links, &dialer, &key, &environment, &plan_runtime)?);
         let adopted_links =
@@ -430,7 +430,7 @@ fn query_runner(
         mesh: Arc::new(mesh),
         key: key.clone(),
         runtimes,
-        results: ResultSpiller::new(Arc::clone(node), Arc::clone(&registry), spill_dir, chunking.into()),
+        results: ResultWriter::new(Arc::clone(node), Arc::clone(&registry), spill_dir, chunking.into()),
         operator_spill: Arc::new(open_spill_dir(OPERATORS_DIR, config.limits.spill_bytes_max)?),
         memory: MemoryMonitor::new(Arc::clone(node), Arc::clone(&registry), Arc::clone(&relay.store)),
         relay,

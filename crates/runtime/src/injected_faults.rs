@@ -1,7 +1,7 @@
 //! Faults injected between the nodes of this machine, stored in `STATE_DIR/lessons.json`. Commands write the file and
 //! every node polls it, so that a fault can be removed even from an isolated node.
 //!
-//! Faults apply only if the configuration key `lessons` is set, which is allowed only for a cluster on one machine.
+//! Faults apply only if the configuration key `faults` is set, which is allowed only for a cluster on one machine.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;

@@ -10,7 +10,7 @@
 //! - [`version`]: the protocol version and the fingerprint of a build.
 //! - [`log`], [`log_stream`]: reading the log file and streaming it to clients.
 //! - [`traffic`]: the rate of outgoing rows and bytes.
-//! - [`injected_faults`]: simulated network faults for lessons.
+//! - [`injected_faults`]: simulated network faults.
 //!
 //! # Example
 //!

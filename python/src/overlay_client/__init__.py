@@ -10,11 +10,10 @@
 The client uses Arrow Flight SQL, so any other Flight SQL driver returns the same rows.
 """
 
-from .answer import Answer, Coverage
 from .connection import Connection, connect
 from .direct import Part
 from .errors import (
-    IncompleteAnswer,
+    IncompleteResult,
     InvalidRequest,
     OverlayError,
     Refused,
@@ -22,16 +21,17 @@ from .errors import (
     TimeIsOver,
     Unavailable,
 )
+from .result import Coverage, Result
 
 __all__ = [
-    "Answer",
     "Connection",
     "Coverage",
-    "IncompleteAnswer",
+    "IncompleteResult",
     "InvalidRequest",
     "OverlayError",
     "Part",
     "Refused",
+    "Result",
     "StaleResultWarning",
     "TimeIsOver",
     "Unavailable",

@@ -14,11 +14,11 @@ from typing import Any
 import pyarrow as pa
 import pyarrow.flight
 
-from .answer import Answer, stale_reason
 from .calls import call, open_flight
 from .direct import PART_ROWS, Filter, Part, quoted, select, to_dask
 from .errors import warn_if_stale
 from .protobuf import command, content, field, first, flag
+from .result import Result, stale_reason
 from .upload import Mode, checked_key, find_key, ingest
 
 #: The Leader's address in the shipped configuration.
@@ -61,9 +61,9 @@ def connect(
 
     Queries are charged to `team`. `client` identifies the caller for fair sharing between clients. A query fails after
     `timeout` seconds; the default is the Leader's limit. With `allow_partial`, a result may omit dates that no node can
-    serve, and `Answer.coverage` lists them.
+    serve, and `Result.coverage` lists them.
 
-    If no majority of the cluster is reachable, a query issues a `StaleResultWarning` and sets `Answer.stale`. With
+    If no majority of the cluster is reachable, a query issues a `StaleResultWarning` and sets `Result.stale`. With
     `require_current`, it raises `Unavailable` instead.
 
     `tz` is the session time zone, an IANA name such as "America/Los_Angeles"; the default is UTC. It determines where
@@ -146,19 +146,19 @@ class Connection:
     def close(self) -> None:
         self._flight.close()
 
-    def sql(self, statement: str, *values: Any) -> Answer:
+    def sql(self, statement: str, *values: Any) -> Result:
         """Runs a SQL statement. `values` are bound to its `?` or `$1` placeholders: strings, numbers, None or `datetime` types.
 
         A `datetime` with a time zone is an instant; one without is a wall-clock time. A `timedelta` is an interval.
         """
 
-        def execute() -> Answer:
+        def execute() -> Result:
             info = self._info(self._command(statement, values))
-            return Answer(info, lambda ticket: self._flight.do_get(ticket, self._options), self._cancel)
+            return Result(info, lambda ticket: self._flight.do_get(ticket, self._options), self._cancel)
 
-        answer = call(execute, discard=Answer.cancel)
-        warn_if_stale(answer.stale)
-        return answer
+        query_result = call(execute, discard=Result.cancel)
+        warn_if_stale(query_result.stale)
+        return query_result
 
     def query(
         self,
@@ -171,7 +171,7 @@ class Connection:
         columns: Sequence[str] = (),
         limit: int | None = None,
         table: str | None = None,
-    ) -> Answer:
+    ) -> Result:
         """Runs a range query and returns the matching observations in no particular order.
 
         - `parameter`: a name such as "PM2.5", case-insensitive.
@@ -210,11 +210,11 @@ class Connection:
         limit_clause = f" LIMIT {int(limit)}" if limit is not None else ""
         return self.sql(f"SELECT {projection} FROM {quoted(table or self._default_table())}{where}{limit_clause}", *values)
 
-    def get_all(self) -> Answer:
+    def get_all(self) -> Result:
         """Returns all observations."""
         return self.query()
 
-    def get_by_key(self, *keys: str) -> Answer:
+    def get_by_key(self, *keys: str) -> Result:
         """Returns the observations of up to 500 sites (`full_aqs_id`), ordered as the keys are and then by time."""
         if not 0 < len(keys) <= _KEYS_MAX:
             raise ValueError(f"expected 1 to {_KEYS_MAX} keys, got {len(keys)}")
@@ -227,7 +227,7 @@ class Connection:
             *keys,
         )
 
-    def get_by_prefix(self, prefix: str) -> Answer:
+    def get_by_prefix(self, prefix: str) -> Result:
         """Returns the observations of all sites whose `full_aqs_id` starts with `prefix`."""
         return self.sql(f"SELECT * FROM {quoted(self._default_table())} WHERE starts_with({KEY}, ?)", prefix)
 

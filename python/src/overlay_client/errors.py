@@ -70,7 +70,7 @@ class Unavailable(OverlayError, ConnectionError):
     """The Leader is unreachable, or some dates are unavailable."""
 
 
-class IncompleteAnswer(OverlayError):
+class IncompleteResult(OverlayError):
     """The result was truncated. The rows received so far are incomplete."""
 
 

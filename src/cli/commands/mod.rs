@@ -10,10 +10,10 @@ pub(crate) mod console;
 pub(crate) mod control;
 pub(crate) mod demo;
 pub(crate) mod doctor;
+pub(crate) mod faults;
 pub(crate) mod get;
 pub(crate) mod host_cache;
 pub(crate) mod import;
-pub(crate) mod lessons;
 pub(crate) mod local;
 pub(crate) mod logs;
 pub(crate) mod manual;
@@ -322,10 +322,10 @@ pub enum KeyCommand {
     Rotate,
 }
 
-/// Fault injection commands. They require `"lessons": true` in the configuration.
+/// Fault injection commands. They require `"faults": true` in the configuration.
 #[derive(Debug, Subcommand)]
 pub enum FaultCommand {
-    /// Kill a node, as a power failure would (needs "lessons": true)
+    /// Kill a node, as a power failure would (needs "faults": true)
     Kill {
         /// Node id
         id: String,

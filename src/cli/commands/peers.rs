@@ -9,7 +9,7 @@ use overlay_core::ids::join_ids;
 use overlay_core::plural::{agree, plural};
 use serde::Serialize;
 
-use super::{call_leader, lessons};
+use super::{call_leader, faults};
 use crate::cli::arguments::{GlobalArgs, ListArgs, ListFormat, OverrideArgs};
 use crate::cli::error::{CliError, Exit};
 use crate::cli::output::table::TextTable;
@@ -62,7 +62,7 @@ pub fn run(global_args: &GlobalArgs, arguments: &ListArgs) -> Result<Exit, CliEr
             print!("{}", render_summary(&rows));
             let target = Target::read(global_args, &OverrideArgs::default());
             let flag = target::config_flag(global_args);
-            if let Some(note) = target.ok().and_then(|target| lessons::active_faults_note(&target.config, &flag)) {
+            if let Some(note) = target.ok().and_then(|target| faults::active_faults_note(&target.config, &flag)) {
                 println!("{note}");
             }
         }

@@ -12,7 +12,7 @@ use overlay_runtime::key_file::{self, KeyError};
 use overlay_runtime::state_dir;
 
 use super::tls;
-use super::{lessons, status};
+use super::{faults, status};
 use crate::cli::access::console_url;
 use crate::cli::arguments::{DownArgs, GlobalArgs, UpArgs};
 use crate::cli::error::{CliError, Exit};
@@ -349,7 +349,7 @@ fn next_steps(global_args: &GlobalArgs, target: &Target, leader: Option<&NodeSta
             }
         }
     }
-    if let Some(note) = lessons::active_faults_note(&target.config, &config_flag) {
+    if let Some(note) = faults::active_faults_note(&target.config, &config_flag) {
         text.push_str(&format!("{note}\n"));
     }
     text.push_str(&format!("check: overlay{config_flag} status\n"));

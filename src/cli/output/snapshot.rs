@@ -151,7 +151,7 @@ mod tests {
             reported_by: "C".into(),
             leader: "C".into(),
             no_majority: None,
-            lessons: false,
+            faults: false,
             nodes: vec![
                 node("C", "10.0.0.1:1", 100, Some(busy)),
                 node("D", "10.0.0.1:2", 200, Some(NodeMetrics::default())),

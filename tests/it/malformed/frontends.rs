@@ -9,7 +9,7 @@ use super::raw::{Channel, channel, open_path};
 use super::{TargetCluster, mutated, seeded_rng};
 use crate::frontend::http;
 
-/// The number of requests per frontend; override it with `OVERLAY_RUBBISH=10000`.
+/// The number of requests per frontend; override it with `OVERLAY_MALFORMED=10000`.
 const DEFAULT_REQUEST_COUNT: usize = 200;
 
 const TARGETS: [&str; 6] = [
@@ -121,7 +121,7 @@ async fn send_mutated_flight(channel: &Channel, rng: &mut Rng) {
 async fn frontends_reject_malformed_requests_with_protocol_codes() {
     let mut rng = seeded_rng();
     let request_count =
-        std::env::var("OVERLAY_RUBBISH").map_or(DEFAULT_REQUEST_COUNT, |count| count.parse().expect("a number"));
+        std::env::var("OVERLAY_MALFORMED").map_or(DEFAULT_REQUEST_COUNT, |count| count.parse().expect("a number"));
     let cluster = tokio::task::spawn_blocking(TargetCluster::start).await.expect("the cluster starts");
     // The Leader, and a node that forwards to it.
     let addresses = ["A", "D"].map(|id| cluster.sandbox.address(id));

@@ -95,8 +95,8 @@ fn resources_in_use(metrics: &Metrics) -> [(&'static str, u64); 11] {
         ("bytes on disk", metrics.result_disk_bytes),
         ("bytes reserved", metrics.result_bytes_reserved),
         ("tasks", metrics.plan_tasks),
-        ("time slices granted", metrics.turns_given),
-        ("time slices waiting", metrics.turns_waiting),
+        ("time slices granted", metrics.cpu_slots_busy),
+        ("time slices waiting", metrics.cpu_jobs_waiting),
         ("scans", metrics.scans_running),
         ("queries in flows", metrics.flows.iter().map(|flow| u64::from(flow.active + flow.queued)).sum()),
     ]

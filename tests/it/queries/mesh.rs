@@ -172,7 +172,7 @@ async fn members_that_cannot_connect_use_the_tree() {
     let mut cluster = Cluster::prepare(&Setup::default());
     let mut config = cluster.config_json.clone();
     let mut faults = InjectedFaults::default();
-    (config["lessons"], config["strategies"]["exchange"]) = (json!(true), json!("mesh"));
+    (config["faults"], config["strategies"]["exchange"]) = (json!(true), json!("mesh"));
     faults.cut(&Link::between(&"C".into(), &"F".into()));
     faults.write(&parse_config(&config)).unwrap();
     cluster.configure(config);

@@ -19,7 +19,7 @@ const ENDLESS_STATEMENTS: [&str; 3] = [
      levenshtein(a.site_name, b.site_name) > 999)",
 ];
 
-/// The metric `turns_given` is the number of time slices in use.
+/// The metric `cpu_slots_busy` is the number of time slices in use.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn endless_statements_do_not_block_other_queries() {
     let limits = json!({ "threads": 2 });
@@ -49,8 +49,8 @@ async fn endless_statements_do_not_block_other_queries() {
     }
     let cleanup_start = Instant::now();
     wait_until("their threads are free", async || match cluster.metrics().await {
-        metrics if metrics.plan_tasks + metrics.turns_given == 0 => Ok(()),
-        metrics => Err(format!("{} tasks, {} time slices", metrics.plan_tasks, metrics.turns_given)),
+        metrics if metrics.plan_tasks + metrics.cpu_slots_busy == 0 => Ok(()),
+        metrics => Err(format!("{} tasks, {} time slices", metrics.plan_tasks, metrics.cpu_slots_busy)),
     })
     .await;
     assert!(cleanup_start.elapsed() < Duration::from_secs(10), "{:?}", cleanup_start.elapsed());

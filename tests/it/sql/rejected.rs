@@ -24,7 +24,7 @@ pub fn rejected_statements() -> Vec<String> {
     statements.chain(EMPTY_STATEMENTS.map(str::to_owned)).collect()
 }
 
-/// The metric `turns_given` is the number of time slices in use.
+/// The metric `cpu_slots_busy` is the number of time slices in use.
 #[tokio::test]
 async fn rejected_statements_are_client_errors_and_hold_no_resources() {
     let cluster = Cluster::start(Setup { topology: TestTopology::Embedded, ..Setup::default() }).await;
@@ -43,6 +43,6 @@ async fn rejected_statements_are_client_errors_and_hold_no_resources() {
     assert!(unexpected.is_empty(), "{}", unexpected.join("\n"));
     assert!(statements.len() >= 60, "only {} statements", statements.len());
     let metrics = cluster.metrics().await;
-    assert_eq!((metrics.active_requests, metrics.results, metrics.turns_given), (0, 0, 0));
+    assert_eq!((metrics.active_requests, metrics.results, metrics.cpu_slots_busy), (0, 0, 0));
     assert_eq!(cluster.query(sql("SELECT 1")).await.expect("the node still serves queries").rows, ["1"]);
 }

@@ -8,7 +8,7 @@ export interface ClusterSnapshot {
   leader: string;
   /** The reason why `reported_by` has no majority, if it has none. */
   no_majority: string | null;
-  lessons: boolean;
+  faults: boolean;
   strategies: Strategies;
   nodes: NodeSnapshot[];
   links: LinkSnapshot[];

@@ -104,9 +104,9 @@ macro_rules! node_metrics {
             /// Memory reserved for the expected results of running queries.
             result_bytes_reserved: u64 = Gauge Bytes;
             /// Number of cores that are executing query work.
-            turns_given: u64 = Gauge One;
+            cpu_slots_busy: u64 = Gauge One;
             /// Number of jobs (zone scans, plans and chunks) waiting for a core.
-            turns_waiting: u64 = Gauge One;
+            cpu_jobs_waiting: u64 = Gauge One;
             /// Number of active query, plan and response tasks. Cancelled tasks count until they have stopped.
             plan_tasks: u64 = Gauge One;
             /// Number of SQL plans in the plan cache.

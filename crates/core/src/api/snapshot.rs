@@ -21,7 +21,7 @@ pub struct ClusterSnapshot {
     /// The reason why `reported_by` has no majority, if it has none. Writes then fail, and results are possibly stale.
     pub no_majority: Option<String>,
     /// Whether faults can be injected.
-    pub lessons: bool,
+    pub faults: bool,
     pub strategies: Strategies,
     pub nodes: Vec<NodeSnapshot>,
     pub links: Vec<LinkSnapshot>,

@@ -115,8 +115,8 @@ impl Monitor {
         let fetch = async {
             match leader.snapshot(true, LEADER_TIMEOUT).await {
                 Ok(snapshot) => {
-                    let lessons = node.membership.config().lessons;
-                    ClusterSnapshot { served_by: node.me().clone(), lessons, ..snapshot }
+                    let faults = node.membership.config().faults;
+                    ClusterSnapshot { served_by: node.me().clone(), faults, ..snapshot }
                 }
                 Err(_) => ClusterSnapshot::clone(&*self.own_snapshot().await),
             }
@@ -192,7 +192,7 @@ impl Monitor {
         let now = self.now();
         let members = self.view.members();
         let config = node.membership.config();
-        let faults = config.lessons.then(|| InjectedFaults::read(config).ok()).flatten().unwrap_or_default();
+        let faults = config.faults.then(|| InjectedFaults::read(config).ok()).flatten().unwrap_or_default();
         let (mut teams, mut queries) = Default::default();
         if node.membership.is_leader() {
             let registry = self.view.runner.registry();
@@ -209,7 +209,7 @@ impl Monitor {
             reported_by: node.me().clone(),
             leader: node.membership.leader().id,
             no_majority: node.no_majority(),
-            lessons: config.lessons,
+            faults: config.faults,
             strategies: self.view.runner.strategies(),
             links: links(&members, metrics, &faults),
             nodes: members.into_iter().map(|member| node_snapshot(member, metrics, &faults)).collect(),

@@ -25,7 +25,7 @@ use overlay_engine::planning::query_plan::QueryPlan;
 
 use super::failure::{deadline_failure, execution_failure};
 use super::mesh::Attempt;
-use super::operator_files::OperatorFiles;
+use super::operator_spill::OperatorSpill;
 use super::result_cache::ResultRecorder;
 use super::runner::QueryRunner;
 
@@ -230,7 +230,7 @@ impl Execution<'_> {
         }
         tracing::info!(query = %self.context.query, "out of memory; running the query again with spilling");
         self.reset_coverage();
-        let files = OperatorFiles::new(operator_spill, self.context.query, &self.context.meter);
+        let files = OperatorSpill::new(operator_spill, self.context.query, &self.context.meter);
         let mut plan = planner.plan_spilling(self.spec, &self.context, Arc::clone(&self.schema), files.clone()).await?;
         plan.set_explain_row(EXCHANGE_ROW, Choice::OnlyTree("the statement spills to the Leader's disk"));
         let outcome = self.store(plan).await;

@@ -13,7 +13,7 @@
 //! - [`result_cache`]: looks up and records results in the host cache.
 //! - [`host_cache`]: access to the cache shared by the processes of a host.
 //! - [`memory_pressure`]: rejects and aborts statements when memory is low.
-//! - [`operator_files`]: the files to which sorts and groupings spill.
+//! - [`operator_spill`]: the files to which sorts and groupings spill.
 //! - [`log_file`]: writes a line of JSON for each ended query.
 //! - [`failure`]: converts engine errors into client failures.
 //! - [`forwarding`]: forwards queries from other nodes to the Leader.
@@ -32,7 +32,7 @@ pub(crate) mod log_file;
 mod membership_view;
 pub(crate) mod memory_pressure;
 pub(crate) mod mesh;
-pub(crate) mod operator_files;
+pub(crate) mod operator_spill;
 pub(crate) mod planner;
 pub(crate) mod result_cache;
 pub(crate) mod runner;

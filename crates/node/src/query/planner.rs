@@ -40,7 +40,7 @@ use parking_lot::Mutex;
 use super::failure::{deadline_failure, plan_failure};
 use super::membership_view::MembershipView;
 use super::mesh::StagedPlan;
-use super::operator_files::OperatorFiles;
+use super::operator_spill::OperatorSpill;
 use crate::billing::Billing;
 
 /// The maximum time that a query waits for the cluster to settle. Nodes check for new data every second. A longer wait
@@ -198,7 +198,7 @@ impl QueryPlanner {
         spec: &QuerySpec,
         context: &Arc<QueryContext>,
         schema: SchemaRef,
-        files: OperatorFiles,
+        files: OperatorSpill,
     ) -> Result<QueryPlan, Failure> {
         let grant = self.engine.memory_grant().await;
         let planning = Box::pin(async {

@@ -57,7 +57,7 @@ use super::runtimes::QueryRuntimes;
 use super::tickets;
 use crate::billing::Billing;
 use crate::results::query_registry::QueryRegistry;
-use crate::results::spill::ResultSpiller;
+use crate::results::spill::ResultWriter;
 use crate::results::spill_files::SpillDirectory;
 
 /// The time after a deadline in which leaves report their gaps. A plan that is still running afterwards is dropped.
@@ -80,7 +80,7 @@ pub struct QueryRunner {
     pub runtimes: Arc<QueryRuntimes>,
     pub cores: CoreMonitor,
     pub billing: Arc<Billing>,
-    pub results: ResultSpiller,
+    pub results: ResultWriter,
     /// The directory to which sorts and groupings spill.
     pub operator_spill: Arc<SpillDirectory>,
     pub memory: MemoryMonitor,

@@ -31,7 +31,7 @@ use super::spill_files::{SpillDirectory, SpillFileWriter, write_error_reason};
 /// Stores the rows of results in the registry, and spills them to disk when memory is full.
 ///
 /// Invariant: the registry's lock is never held during disk I/O, and one task at a time moves rows out of memory.
-pub struct ResultSpiller {
+pub struct ResultWriter {
     node: Arc<NodeContext>,
     registry: Arc<GuardedState<QueryRegistry>>,
     files: SpillDirectory,
@@ -40,17 +40,17 @@ pub struct ResultSpiller {
     reservations: ResultReservations,
 }
 
-impl ResultSpiller {
+impl ResultWriter {
     pub fn new(
         node: Arc<NodeContext>,
         registry: Arc<GuardedState<QueryRegistry>>,
         files: SpillDirectory,
         chunking: Arc<dyn Chunking>,
-    ) -> ResultSpiller {
+    ) -> ResultWriter {
         let limits = &node.membership.config().limits;
         let reservations =
             ResultReservations::new(limits.result_bytes_max.saturating_add(limits.result_disk_bytes_max));
-        ResultSpiller { node, registry, files, chunking: Mutex::new(chunking), reservations }
+        ResultWriter { node, registry, files, chunking: Mutex::new(chunking), reservations }
     }
 
     /// Waits for space for an estimated number of rows, and reserves it until the returned value is dropped.

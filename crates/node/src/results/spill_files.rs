@@ -1,5 +1,5 @@
 //! Manages the files that hold spilled rows, in directories of the node that only its owner may read. One is for
-//! results, and one for `query::operator_files`.
+//! results, and one for `query::operator_spill`.
 //!
 //! The result store decides which rows to spill, and [`overlay_delivery::spill`] defines the format. This module
 //! creates, writes, reads and removes the files, on threads that may block. A result is divided into files of up to

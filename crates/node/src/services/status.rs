@@ -164,8 +164,8 @@ impl StatusView {
         }
     }
 
-    /// Returns the node's metrics. `turns_given` and `turns_waiting` count the CPU pool's running and waiting time
-    /// slices.
+    /// Returns the node's metrics. `cpu_slots_busy` and `cpu_jobs_waiting` count the CPU pool's running and waiting
+    /// time slices.
     pub fn metrics(&self) -> Metrics {
         let runner = &self.runner;
         let node = &self.runner.node;
@@ -184,7 +184,7 @@ impl StatusView {
         let own_member = membership.own_role();
         let (state, _) = membership.node_state();
         let partitions = self.runner.relay.store.ids();
-        let (turns_given, turns_waiting) = runner.pool().load();
+        let (cpu_slots_busy, cpu_jobs_waiting) = runner.pool().load();
         let (rows_per_s, bytes_per_s) = node.traffic.lock().per_second(node.now());
         let pid = std::process::id();
         let rows_held = self.runner.relay.store.rows();
@@ -239,8 +239,8 @@ impl StatusView {
             result_disk_bytes_peak: results.disk_bytes_peak,
             result_disk_bytes_max: config.limits.result_disk_bytes_max,
             result_bytes_reserved: runner.results.reserved_bytes(),
-            turns_given: turns_given as u64,
-            turns_waiting: turns_waiting as u64,
+            cpu_slots_busy: cpu_slots_busy as u64,
+            cpu_jobs_waiting: cpu_jobs_waiting as u64,
             plan_cache_entries: plan_cache.entries,
             plan_cache_hits: plan_cache.hits,
             plan_cache_misses: plan_cache.misses,

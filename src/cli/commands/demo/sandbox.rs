@@ -351,7 +351,7 @@ fn config_text(directory: &Path) -> String {
     config["state_dir"] = path("state");
     // Long enough to show the missing partitions before repair restores them.
     config["repair_after_s"] = json!(2);
-    config["lessons"] = json!(true);
+    config["faults"] = json!(true);
     for process in config["processes"].as_object_mut().into_iter().flat_map(|processes| processes.values_mut()) {
         process["port"] = json!(0);
     }

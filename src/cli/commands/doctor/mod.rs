@@ -29,7 +29,7 @@ use std::sync::Arc;
 use finding::{DoctorReport, Finding};
 use overlay_config::{Config, ConfigError};
 
-use super::lessons;
+use super::faults;
 use crate::cli::arguments::{DoctorArgs, GlobalArgs, OverrideArgs};
 use crate::cli::error::{CliError, Exit};
 use crate::cli::spawn;
@@ -89,7 +89,7 @@ fn run_checks(global_args: &GlobalArgs, report: &mut DoctorReport) -> Result<(),
     node_findings.extend(links::check_udp_blocked(&target.config, &probes));
     node_findings.extend(nodes::check_majority(&probes));
     report.add("nodes", node_findings);
-    let fault_warning = lessons::active_faults(&target.config).map(|faults| {
+    let fault_warning = faults::active_faults(&target.config).map(|faults| {
         Finding::warning(format!("injected faults: {faults}"), format!("remove them with `overlay{flag} fault heal`"))
     });
     report.add("links", fault_warning.into_iter().chain(links::check_links(&target.config, &probes)).collect());

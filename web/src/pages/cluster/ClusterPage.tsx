@@ -39,7 +39,7 @@ export function ClusterPage() {
   const actions = (
     <>
       <SendButton cluster={cluster} />
-      {cluster.lessons && <HealButton />}
+      {cluster.faults && <HealButton />}
     </>
   );
   return (

@@ -1,4 +1,4 @@
-// The controls that inject faults in lesson mode.
+// The controls that inject faults, if the configuration allows it.
 
 import { HeartPulse, Pause, Play, Power, RotateCw, Scissors, Snail, type LucideIcon } from "lucide-preact";
 import { useState } from "preact/hooks";
@@ -35,7 +35,7 @@ export function NodeFaults({ node, cluster }: { node: NodeSnapshot; cluster: Clu
         />
       </div>
       <FaultHint />
-      {servesPage && other && cluster.lessons && isOperator.value && (
+      {servesPage && other && cluster.faults && isOperator.value && (
         <p class="hint">
           This node serves the page. To stop it, use <a href={consoleUrl(other.address)}>the console of {other.id}</a>.
         </p>
@@ -54,10 +54,10 @@ export function HealButton() {
 }
 
 export function FaultHint() {
-  if (snapshot.value!.lessons) return <OperatorHint action="inject faults" />;
+  if (snapshot.value!.faults) return <OperatorHint action="inject faults" />;
   return (
     <p class="hint">
-      To inject faults, set <code>"lessons": true</code> in the configuration.
+      To inject faults, set <code>"faults": true</code> in the configuration.
     </p>
   );
 }
@@ -82,7 +82,7 @@ function FaultButton({ icon, label, params, disabled }: FaultButtonProps) {
     <Button
       icon={icon}
       kind={["kill", "cut"].includes(params.action) ? "danger" : undefined}
-      disabled={disabled || !isOperator.value || !snapshot.value!.lessons}
+      disabled={disabled || !isOperator.value || !snapshot.value!.faults}
       onClick={inject}
     >
       {label}

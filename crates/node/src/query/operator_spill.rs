@@ -26,17 +26,17 @@ const BLOCK_BYTES: usize = 128 << 10;
 
 /// Creates the spill files of one statement. Clones share their failure.
 #[derive(Clone)]
-pub struct OperatorFiles {
+pub struct OperatorSpill {
     directory: Arc<SpillDirectory>,
     query: QueryId,
     meter: Arc<Meter>,
     failure: Arc<OnceLock<Failure>>,
 }
 
-impl OperatorFiles {
+impl OperatorSpill {
     /// Creates files in `directory`. `meter` is charged for each byte written as for a byte sent.
-    pub fn new(directory: &Arc<SpillDirectory>, query: QueryId, meter: &Arc<Meter>) -> OperatorFiles {
-        OperatorFiles { directory: Arc::clone(directory), query, meter: Arc::clone(meter), failure: Arc::default() }
+    pub fn new(directory: &Arc<SpillDirectory>, query: QueryId, meter: &Arc<Meter>) -> OperatorSpill {
+        OperatorSpill { directory: Arc::clone(directory), query, meter: Arc::clone(meter), failure: Arc::default() }
     }
 
     /// Returns the first failure of any file. The plan's own error has lost the reason code.
@@ -50,17 +50,17 @@ impl OperatorFiles {
     }
 }
 
-impl TempFileFactory for OperatorFiles {
+impl TempFileFactory for OperatorSpill {
     fn create_temp_file(&self, _: &str) -> Result<Arc<dyn SpillFile>> {
         let file = self.directory.new_file(self.query);
-        Ok(Arc::new(OperatorFile { files: self.clone(), file, blocks: Arc::default() }))
+        Ok(Arc::new(OperatorSpillFile { files: self.clone(), file, blocks: Arc::default() }))
     }
 }
 
 /// A file that is removed when its last clone is dropped.
 #[derive(Clone)]
-struct OperatorFile {
-    files: OperatorFiles,
+struct OperatorSpillFile {
+    files: OperatorSpill,
     file: Arc<DiskSpillFile>,
     blocks: Arc<Mutex<Vec<Block>>>,
 }
@@ -72,9 +72,9 @@ struct Block {
     checksum: u64,
 }
 
-impl OperatorFile {
+impl OperatorSpillFile {
     fn append(&self, content: &[u8]) -> io::Result<()> {
-        let OperatorFiles { directory, meter, .. } = &self.files;
+        let OperatorSpill { directory, meter, .. } = &self.files;
         let Some(offset) = self.file.reserve(content.len() as u64) else {
             let message = format!(
                 "the running statements need more than {} bytes of disk to spill (limits.spill_bytes_max); raise the \
@@ -103,7 +103,7 @@ impl OperatorFile {
     }
 }
 
-impl SpillFile for OperatorFile {
+impl SpillFile for OperatorSpillFile {
     fn size(&self) -> Option<u64> {
         Some(self.blocks.lock().last().map_or(0, |block| block.offset + block.bytes as u64))
     }
@@ -120,7 +120,7 @@ impl SpillFile for OperatorFile {
 }
 
 struct BlockWriter {
-    file: OperatorFile,
+    file: OperatorSpillFile,
     block: Vec<u8>,
 }
 
@@ -160,12 +160,12 @@ mod tests {
 
     const BYTES_MAX: usize = 2 * BLOCK_BYTES + 5;
 
-    fn open(dir: &Path, disk: &Disk) -> OperatorFiles {
+    fn open(dir: &Path, disk: &Disk) -> OperatorSpill {
         let directory = SpillDirectory::open(dir.to_owned(), BYTES_MAX as u64, Handle::current(), disk).unwrap();
-        OperatorFiles::new(&Arc::new(directory), QueryId(1), &Arc::default())
+        OperatorSpill::new(&Arc::new(directory), QueryId(1), &Arc::default())
     }
 
-    fn write(files: &OperatorFiles, content: &[u8]) -> Result<Arc<dyn SpillFile>> {
+    fn write(files: &OperatorSpill, content: &[u8]) -> Result<Arc<dyn SpillFile>> {
         let file = files.create_temp_file("")?;
         let mut writer = file.open_writer()?;
         writer.write_all(content)?;

@@ -1,7 +1,7 @@
 //! `overlay fault kill`, `pause`, `resume`, `restart`, `slow`, `cut` and `heal`: fault injection for a cluster on one
 //! host.
 //!
-//! The help calls these commands "lessons", and they require `"lessons": true` in the configuration. Nodes are killed
+//! These commands require `"faults": true` in the configuration. Nodes are killed
 //! and paused with signals. Delays and cut links are recorded in a file that the nodes read; see [`InjectedFaults`].
 
 use std::io;
@@ -20,14 +20,14 @@ use crate::cli::spawn::{self, Lifetime};
 use crate::cli::target::{self, Target};
 
 /// Runs one command and prints its effect and how to observe it.
-pub fn run(global_args: &GlobalArgs, lesson: &FaultCommand) -> Result<Exit, CliError> {
+pub fn run(global_args: &GlobalArgs, command: &FaultCommand) -> Result<Exit, CliError> {
     let target = Target::read(global_args, &OverrideArgs::default())?;
-    if !target.config.lessons {
-        let hint = "set \"lessons\": true in the configuration and restart, or try `overlay demo --keep`";
+    if !target.config.faults {
+        let hint = "set \"faults\": true in the configuration and restart, or try `overlay demo --keep`";
         return Err(CliError::new(Exit::USAGE, "fault injection is disabled for this cluster").hint(hint));
     }
     let flag = target::config_flag(global_args);
-    let message = match lesson {
+    let message = match command {
         FaultCommand::Kill { id } => kill(&target, &target.configured_node_id(id)?, &flag)?,
         FaultCommand::Pause { id } => pause(&target, &target.configured_node_id(id)?, &flag)?,
         FaultCommand::Resume { id } => resume(&target, &target.configured_node_id(id)?)?,
@@ -42,7 +42,7 @@ pub fn run(global_args: &GlobalArgs, lesson: &FaultCommand) -> Result<Exit, CliE
 
 /// Describes the injected faults that are active, if any.
 pub fn active_faults(config: &Config) -> Option<String> {
-    InjectedFaults::read(config).ok().filter(|_| config.lessons)?.describe()
+    InjectedFaults::read(config).ok().filter(|_| config.faults)?.describe()
 }
 
 /// Returns a note that lists the active faults and the command that removes them.

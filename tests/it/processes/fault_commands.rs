@@ -29,7 +29,7 @@ fn round_trip(sandbox: &TestSandbox, id: &str) -> Option<Duration> {
 #[test]
 fn injected_faults_are_reported_and_healed() {
     let sandbox = TestSandbox::with_data_and_config("one_host.json", |config| {
-        config["lessons"] = json!(true);
+        config["faults"] = json!(true);
         config["replicas"] = json!(2);
     });
     let up = sandbox.up(&[]);
@@ -110,7 +110,7 @@ fn injected_faults_are_reported_and_healed() {
     up.wait();
 
     sandbox.edit_config(|config| {
-        drop(config.as_object_mut().expect("the configuration is a JSON object").remove("lessons"))
+        drop(config.as_object_mut().expect("the configuration is a JSON object").remove("faults"))
     });
     sandbox.run_expecting(&["kill", "A"], 2, &["fault injection is disabled"]);
 }

@@ -14,7 +14,7 @@ import pyarrow as pa
 import pyarrow.flight
 
 from .calls import call
-from .errors import IncompleteAnswer
+from .errors import IncompleteResult
 from .progress import Progress
 from .protobuf import first
 
@@ -85,7 +85,7 @@ class _StreamGroup:
                 stream.cancel()
 
 
-class Answer:
+class Result:
     """The result of one query. It can be read only once.
 
     Iteration yields record batches as they arrive. A truncated result raises an error, so a result that was read
@@ -147,7 +147,7 @@ class Answer:
                 with contextlib.suppress(Exception):
                     self._cancel(self._info)
         if reading.coverage is None:
-            raise IncompleteAnswer("the result ended without a footer and may be incomplete", reason="NO_FOOTER")
+            raise IncompleteResult("the result ended without a footer and may be incomplete", reason="NO_FOOTER")
         self._coverage = reading.coverage
 
     def cancel(self) -> None:
@@ -204,4 +204,4 @@ class Answer:
     def __repr__(self) -> str:
         columns = ", ".join(self.schema.names)
         end = "not read yet" if self._coverage is None else f"{self._coverage.rows:,} rows, {self._coverage.status}"
-        return f"<Answer: {columns}; {end}>"
+        return f"<Result: {columns}; {end}>"
