@@ -18,8 +18,8 @@ fn main() -> Result<(), Box<dyn Error>> {
     let bytes_fields = [
         ".overlay.v1.ZoneAnswer.block",
         ".overlay.v1.ChunkReply.data",
-        ".overlay.v1.CopyPiece.file",
-        ".overlay.v1.PartitionPiece.file",
+        ".overlay.v1.ReplicaFragment.file",
+        ".overlay.v1.UploadFragment.file",
     ];
     bytes_fields
         .iter()

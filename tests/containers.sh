@@ -103,7 +103,7 @@ eventually() {
 all_ready() { within c status --format json | python3 -c '
 import json, sys
 status = json.load(sys.stdin)
-held = all(len(day["holders"]) == 2 for day in status["partitions"])
+held = all(len(day["replica_nodes"]) == 2 for day in status["partitions"])
 ready = [member["process_id"] for member in status["members"] if member["state"] == "ready"]
 sys.exit(0 if held and ready == list("ABCDEF") else f"{ready}, held: {held}")'; }
 count() { within "$1" sql "SELECT count(*) FROM season" | tail -1; }

@@ -91,9 +91,9 @@ export class Cluster {
       const [{ nodes, links }, { partitions }] = await Promise.all([this.snapshot(), this.status()]);
       expect(nodes.filter((node) => node.state === "ready" && node.liveness === "alive")).toHaveLength(6);
       expect(links.filter((link) => link.state !== "up")).toEqual([]);
-      expect(partitions.filter(({ placed, holders }) => `${placed.toSorted()}` !== `${holders.toSorted()}`)).toEqual(
-        [],
-      );
+      expect(
+        partitions.filter(({ placed, replica_nodes }) => `${placed.toSorted()}` !== `${replica_nodes.toSorted()}`),
+      ).toEqual([]);
     }).toPass({ intervals: [200], timeout: 60_000 });
   }
 }

@@ -11,7 +11,7 @@ test("a killed node is shown as down, and its partitions are repaired", async ({
   // The log of the node may be requested just as it dies.
   allowedErrors.push(/status of 50[34]/);
   const before = (await cluster.status()).partitions;
-  const lost = before.filter(({ table, holders }) => table === "observations" && holders.includes("F"));
+  const lost = before.filter(({ table, replica_nodes }) => table === "observations" && replica_nodes.includes("F"));
   expect(lost.length).toBeGreaterThan(0);
   await open("cluster");
   await node(page, "F").click();
@@ -28,7 +28,9 @@ test("a killed node is shown as down, and its partitions are repaired", async ({
   await page.goto(`${cluster.url}/#/tables?table=observations`);
   const stored = (id: string) =>
     page.getByRole("row", { name: new RegExp(`^${id} `) }).getByRole("img", { name: /^Stored/ });
-  const teamPartitions = before.filter(({ table, holders }) => table === "observations" && !holders.includes("B"));
+  const teamPartitions = before.filter(
+    ({ table, replica_nodes }) => table === "observations" && !replica_nodes.includes("B"),
+  );
   await expect(stored("D")).toHaveCount(teamPartitions.length);
   await expect(stored("E")).toHaveCount(teamPartitions.length);
   await expect(stored("F")).toHaveCount(0);

@@ -67,12 +67,15 @@ impl Tables for TableAdapter {
         Ok(Response::new(wire::PartitionWants { partitions: progress.into_wire() }))
     }
 
-    async fn upload_piece(&self, request: Request<wire::PartitionPiece>) -> Result<Response<wire::PieceReply>, Status> {
-        let (_, extensions, piece) = request.into_parts();
-        let mut fragment = upload_fragment_from_wire(piece).map_err(to_status)?;
+    async fn upload_partition(
+        &self,
+        request: Request<wire::UploadFragment>,
+    ) -> Result<Response<wire::UploadReply>, Status> {
+        let (_, extensions, message) = request.into_parts();
+        let mut fragment = upload_fragment_from_wire(message).map_err(to_status)?;
         fragment.team = Principal::of(&extensions).billed_team(fragment.team);
         let received = self.0.upload(fragment, Principal::of(&extensions)).await.map_err(to_status)?;
-        Ok(Response::new(wire::PieceReply { received }))
+        Ok(Response::new(wire::UploadReply { received }))
     }
 
     async fn write_table(
@@ -99,11 +102,11 @@ impl Tables for TableAdapter {
             principal.check_table(to).map_err(to_status)?;
         }
         principal.audit(&format!("edit {name}: {edit}"));
-        let nodes_told = self.0.edit(&name, edit, change, principal).await.map_err(to_status)?;
-        Ok(Response::new(wire::TableEditReply { nodes_told }))
+        let nodes_notified = self.0.edit(&name, edit, change, principal).await.map_err(to_status)?;
+        Ok(Response::new(wire::TableEditReply { nodes_notified }))
     }
 
-    type DownloadPartitionStream = WireStream<wire::CopyPiece>;
+    type DownloadPartitionStream = WireStream<wire::ReplicaFragment>;
 
     async fn download_partition(
         &self,
@@ -154,7 +157,8 @@ impl TableConnection {
 
     /// Uploads one fragment of a partition. Returns the number of bytes received so far.
     pub async fn upload(&self, fragment: UploadFragment) -> Result<u64, Failure> {
-        let reply = self.client.clone().upload_piece(upload_fragment_to_wire(fragment)).await.map_err(to_failure)?;
+        let reply =
+            self.client.clone().upload_partition(upload_fragment_to_wire(fragment)).await.map_err(to_failure)?;
         Ok(reply.into_inner().received)
     }
 
@@ -167,7 +171,7 @@ impl TableConnection {
     /// Edits a table. Returns the number of nodes that have stored the change.
     pub async fn edit(&self, name: &str, edit: TableEdit, change: ChangeId) -> Result<u32, Failure> {
         let reply = self.client.clone().edit_table(edit_to_wire(name, edit, change)).await.map_err(to_failure)?;
-        Ok(reply.into_inner().nodes_told)
+        Ok(reply.into_inner().nodes_notified)
     }
 
     /// Downloads a partition's file.

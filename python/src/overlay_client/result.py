@@ -30,7 +30,7 @@ class Coverage:
     #: `ready`, or `partial` if partitions are missing and `allow_partial` was set.
     status: str
     rows: int
-    #: The counts `partitions`, `answered`, `pruned` and `not_needed`; the `gaps`; and the unassigned days (`left_out`).
+    #: The counts `partitions`, `answered`, `pruned` and `not_needed`; the `gaps`; and the `unassigned_days`.
     details: dict[str, Any]
 
     @property

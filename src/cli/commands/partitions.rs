@@ -19,7 +19,7 @@ pub fn run(global_args: &GlobalArgs, arguments: &ListArgs) -> Result<Exit, CliEr
     match arguments.format.unwrap_or(ListFormat::Table) {
         ListFormat::Json => println!("{}", to_json(&status.partitions)?),
         ListFormat::Csv => {
-            println!("date,partition,team,rows,csv_bytes,holders,last_holders,placed,on_disk,table");
+            println!("date,partition,team,rows,csv_bytes,replica_nodes,last_replica_nodes,placed,on_disk,table");
             for partition in &status.partitions {
                 let PartitionStatus { date, partition: id, team, csv_bytes, table, .. } = partition;
                 let rows = partition.rows.map(|rows| rows.to_string()).unwrap_or_default();

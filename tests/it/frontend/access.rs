@@ -153,8 +153,8 @@ async fn state_changing_calls_need_the_key_on_loopback_and_unix_sockets() {
         assert_eq!(rejection_reason(&authorised, path).await, None, "{path}");
     }
     // This list repeats part of `GRPC_METHODS`, so that the test fails if one of these permissions is weakened there.
-    let mutating_methods = "Overlay/Shutdown Overlay/Control Overlay/KillQuery Tables/UploadPiece Tables/WriteTable \
-                    Tables/EditTable \
+    let mutating_methods = "Overlay/Shutdown Overlay/Control Overlay/KillQuery \
+                    Tables/UploadPartition Tables/WriteTable Tables/EditTable \
                     Members/CreateJoinToken Members/Leave Members/RotateKey Members/ChangeKey Peer/DeletePartition";
     for method in mutating_methods.split(' ') {
         let rejected = rejection_reason(&channel(&address), &format!("/overlay.v1.{method}")).await;

@@ -187,7 +187,9 @@ async fn changes_need_a_valid_session_and_a_post_from_the_same_origin() {
             post(address, &path, headers, "").await.assert_rejected(401, "CLUSTER_KEY");
         }
         for origin in [allowed, other, "Sec-Fetch-Site: same-site"] {
-            post(address, &path, &format!("{operator}\r\n{origin}"), "").await.assert_rejected(403, "FOREIGN_PAGE");
+            post(address, &path, &format!("{operator}\r\n{origin}"), "")
+                .await
+                .assert_rejected(403, "CROSS_SITE_REQUEST");
         }
         let status = send_request(address, &with_headers(&get(&path), &operator)).await.status;
         assert_eq!(status == 405, !["/api/v1/session", "/api/v1/logs/x"].contains(&&*path), "{path}: {status}");

@@ -268,7 +268,7 @@ async fn ticket_resumes_from_chunk() {
     for chunk_past_end in ["1", "2", &u64::MAX.to_string()] {
         driver.set_header("overlay-from-chunk", chunk_past_end);
         let rejected = read_batches(&mut driver, info.clone()).await.expect_err("there is one chunk");
-        assert!(rejected.to_string().contains("PAST_THE_END"), "{chunk_past_end}: {rejected}");
+        assert!(rejected.to_string().contains("CHUNK_OUT_OF_RANGE"), "{chunk_past_end}: {rejected}");
     }
 }
 

@@ -214,7 +214,7 @@ async fn rejected_http_uploads_change_nothing() {
     let fixture = Fixture::start().await;
     let unsigned = fixture.head("levels", "", CSV.len()).replace("overlay-key", "other") + CSV;
     send_request(&fixture.address, &unsigned).await.assert_rejected(401, "CLUSTER_KEY");
-    fixture.post("levels", "Origin: http://example.org\r\n", CSV).await.assert_rejected(403, "FOREIGN_PAGE");
+    fixture.post("levels", "Origin: http://example.org\r\n", CSV).await.assert_rejected(403, "CROSS_SITE_REQUEST");
     fixture.post("levels?select=SELECT+1", "", CSV).await.assert_rejected(400, "QUERY");
     fixture.post("Levels", "", CSV).await.assert_rejected(400, "INVALID_TABLE_REQUEST");
     assert_eq!(fixture.post("levels/more", "", CSV).await.status, 404);

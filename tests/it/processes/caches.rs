@@ -65,7 +65,7 @@ fn hosts_with_and_without_cache_return_same_rows() {
         partitions.iter().map(|item| item["rows"].as_u64().expect("a stored partition has a row count")).sum();
     assert_eq!(total_rows, expected.len() as u64);
     let replica_nodes: BTreeSet<String> =
-        partitions.iter().flat_map(|item| item["holders"].as_array().unwrap()).map(as_string).collect();
+        partitions.iter().flat_map(|item| item["replica_nodes"].as_array().unwrap()).map(as_string).collect();
     assert_eq!(
         replica_nodes.into_iter().collect::<Vec<_>>(),
         ["B", "C", "D", "E", "F"],

@@ -61,7 +61,7 @@ fn check_partitions(sandbox: &TestSandbox, table: &str, expected: usize) {
 fn wait_until_replicated(sandbox: &TestSandbox, replicas: usize, dead: &str) {
     let start = Instant::now();
     let is_replicated = |partition: &Value| {
-        partition["holders"]
+        partition["replica_nodes"]
             .as_array()
             .is_some_and(|replica_nodes| replica_nodes.len() == replicas && !replica_nodes.contains(&json!(dead)))
     };

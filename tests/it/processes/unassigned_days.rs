@@ -71,7 +71,7 @@ fn reports_unassigned_days_only_when_queried() {
     assert!(status.contains(" rows in 14 partitions; all are available\n"), "{status}");
     let status: Value = serde_json::from_str(&sandbox.run_expecting(&["status", "--format", "json"], 0, &[])).unwrap();
     let rows = |days: &Value| days["rows"].as_u64().unwrap();
-    let unassigned = status["left_out"].as_array().unwrap();
+    let unassigned = status["unassigned_days"].as_array().unwrap();
     assert_eq!((&unassigned[1]["from"], &unassigned[1]["to"]), (&json!("2020-10-01"), &json!("2020-10-01")));
     assert!(rows(&unassigned[0]) > rows(&unassigned[1]) && rows(&unassigned[1]) > 0, "{unassigned:?}");
     let doctor = sandbox.run_expecting(&["doctor"], 0, &[]);

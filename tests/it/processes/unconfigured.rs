@@ -100,8 +100,9 @@ impl Host {
             let nodes = status["members"].as_array()?;
             let days = status["partitions"].as_array()?;
             let is_ready = nodes.iter().filter(|node| node["state"] == "ready").count() == members;
-            let is_replicated =
-                days.iter().all(|day| day["holders"].as_array().is_some_and(|replica_nodes| replica_nodes.len() == 2));
+            let is_replicated = days
+                .iter()
+                .all(|day| day["replica_nodes"].as_array().is_some_and(|replica_nodes| replica_nodes.len() == 2));
             (is_ready && is_replicated).then_some(())
         });
     }

@@ -107,8 +107,8 @@ async fn chunks_are_read_in_any_order_and_twice() {
         let mut all_rows: Vec<String> = chunks_read.into_iter().flat_map(|(_, rows)| rows).collect();
         all_rows.sort();
         assert_same(&all_rows, &cluster.oracle.expected_rows(&query), encoding);
-        assert_failure(fetch_chunk(&cluster, id, total).await, FailureKind::OutOfRange, "PAST_THE_END");
-        assert_failure(fetch_chunk(&cluster, id, u64::MAX).await, FailureKind::OutOfRange, "PAST_THE_END");
+        assert_failure(fetch_chunk(&cluster, id, total).await, FailureKind::OutOfRange, "CHUNK_OUT_OF_RANGE");
+        assert_failure(fetch_chunk(&cluster, id, u64::MAX).await, FailureKind::OutOfRange, "CHUNK_OUT_OF_RANGE");
     }
     assert_failure(fetch_chunk(&cluster, QueryId(5), 0).await, FailureKind::NotFound, "unknown");
     assert_failure(cluster.client().node().cancel(QueryId(5)).await, FailureKind::NotFound, "unknown");
@@ -182,7 +182,7 @@ async fn stream_can_start_at_any_chunk() {
     assert_failure(
         past_end_stream.next().await.expect("the stream yields a message"),
         FailureKind::OutOfRange,
-        "PAST_THE_END",
+        "CHUNK_OUT_OF_RANGE",
     );
 }
 

@@ -159,7 +159,7 @@ async fn disk_failure_affects_only_queries_that_spill() {
     }
     let failure =
         cluster.client().node().chunk(id, total - 1, None, None).await.expect_err("the spill file is corrupt");
-    assert_eq!((failure.kind, failure.reason_code()), (FailureKind::DataLoss, "SPOOL_DAMAGED"), "{failure:?}");
+    assert_eq!((failure.kind, failure.reason_code()), (FailureKind::DataLoss, "SPILL_CORRUPT"), "{failure:?}");
     cluster.client().node().chunk(id, 0, None, None).await.expect("chunks in memory are unaffected");
     cluster.client().node().cancel(id).await.expect("the query exists");
     wait_until_empty(&cluster).await;
@@ -171,7 +171,7 @@ async fn disk_failure_affects_only_queries_that_spill() {
         .await
         .map(|result| result.rows.len())
         .expect_err("the spill directory is missing");
-    assert_eq!((failure.kind, failure.reason_code()), (FailureKind::Internal, "SPOOL"), "{failure:?}");
+    assert_eq!((failure.kind, failure.reason_code()), (FailureKind::Internal, "SPILL_IO"), "{failure:?}");
     assert!(failure.message.contains("limits.result_disk_bytes_max"), "{failure}");
     let small_result = collect_result(&cluster.client(), sql("SELECT * FROM observations LIMIT 300"))
         .await

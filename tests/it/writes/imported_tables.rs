@@ -288,7 +288,10 @@ async fn resumed_upload_skips_data_already_sent() {
         tables.upload(UploadFragment { manifest: Some(b"{}".to_vec()), partition: unknown_id, ..mismatched }).await;
     assert_eq!(rejected.expect_err("the request is rejected").reason_code(), "MALFORMED");
     let missing = TableWrite { partitions: vec![unknown_id], ..table_write("other", &[]) };
-    assert_eq!(tables.write(&missing).await.expect_err("the partition was never uploaded").reason_code(), "NO_COPY");
+    assert_eq!(
+        tables.write(&missing).await.expect_err("the partition was never uploaded").reason_code(),
+        "REPLICA_UNAVAILABLE"
+    );
 }
 
 /// During a network split, each side has its own Leader and adds partitions to the same table. Nothing is lost, and

@@ -150,11 +150,11 @@ export interface PartitionStatus {
   date: string;
   partition: string;
   rows: number;
-  holders: string[];
+  replica_nodes: string[];
   placed: string[];
   on_disk: string[];
   quarantined: string[];
-  last_holders: string[];
+  last_replica_nodes: string[];
 }
 
 export interface UploadReport extends Omit<TableDescription, "name"> {

@@ -162,7 +162,7 @@ reasons! {
     /// The request exceeds the maximum request size.
     RequestBytes = "REQUEST_BYTES", InvalidArgument, 413, "54000", USAGE;
     /// A browser sent the request on behalf of a page from another site.
-    CrossSiteRequest = "FOREIGN_PAGE", InvalidArgument, 403, "42501", USAGE;
+    CrossSiteRequest = "CROSS_SITE_REQUEST", InvalidArgument, 403, "42501", USAGE;
     /// The query id is malformed.
     InvalidQueryId = "BAD_UID", InvalidArgument, 400, "22023", USAGE;
     /// The message is malformed, for example because a number is out of range or a field is missing.
@@ -192,7 +192,7 @@ reasons! {
     /// The ticket of a direct read has expired or was not issued by this cluster.
     InvalidTicket = "TICKET", NotFound, 410, "02000", FAILED, "run the statement again to get new tickets";
     /// The requested chunk is past the end of the result.
-    PastTheEnd = "PAST_THE_END", OutOfRange, 400, "02000", FAILED;
+    ChunkOutOfRange = "CHUNK_OUT_OF_RANGE", OutOfRange, 400, "02000", FAILED;
 
     // Exceeded limits.
     /// The admission queue is full.
@@ -202,7 +202,7 @@ reasons! {
     /// The query was rejected because it is not expected to finish before its deadline.
     DeadlineCannotBeMet = "DEADLINE_CANNOT_BE_MET", ResourceExhausted, 429, "53300", REFUSED;
     /// The Leader is low on memory and is temporarily rejecting SQL statements.
-    MemoryPressure = "SHORT_OF_MEMORY", ResourceExhausted, 429, "53200", REFUSED, RETRY_HINT;
+    MemoryPressure = "MEMORY_PRESSURE", ResourceExhausted, 429, "53200", REFUSED, RETRY_HINT;
     /// The statement exceeded its memory limit.
     Memory = "MEMORY", ResourceExhausted, 507, "53200", FAILED;
     /// The result exceeds the total size limit for results.
@@ -210,7 +210,7 @@ reasons! {
     /// A limit on the number or size of tables, or on the number of joined nodes, was reached.
     CatalogLimit = "CATALOG_LIMIT", ResourceExhausted, 507, "53400", FAILED;
     /// The disk that contains `state_dir` has no space left for spilled rows, or `spill_bytes_max` is used up.
-    SpillFull = "SPOOL_FULL", ResourceExhausted, 507, "53100", FAILED;
+    SpillFull = "SPILL_FULL", ResourceExhausted, 507, "53100", FAILED;
     /// A node reached its limit on concurrent scans.
     TooManyScans = "SCANS", ResourceExhausted, 429, "53300", FAILED;
     /// The buffer for partially received requests is full.
@@ -240,7 +240,7 @@ reasons! {
     /// The node is shutting down.
     ShuttingDown = "ENDING", Unavailable, 503, "57P01", FAILED;
     /// The node cannot provide, accept or drop a replica of the partition.
-    ReplicaUnavailable = "NO_COPY", Unavailable, 503, "58000", FAILED;
+    ReplicaUnavailable = "REPLICA_UNAVAILABLE", Unavailable, 503, "58000", FAILED;
     /// The nodes that should store the new partitions have not received them yet.
     NotReplicated = "NOT_HELD", Unavailable, 503, "58000", FAILED, "check `overlay status`, then retry";
     /// The node has started or resumed, and has not yet caught up with the members that it can reach.
@@ -260,7 +260,7 @@ reasons! {
     /// The Leader stopped responding, and another node has taken over.
     LeaderSilent = "LEADER_SILENT", Unavailable, 503, "08006", FAILED;
     /// The Leader failed while sending a result, and the new Leader has a different table version or different rows.
-    ChangedDuringFailover = "ANSWER_CHANGED", Unavailable, 503, "08006", FAILED;
+    ChangedDuringFailover = "CHANGED_DURING_FAILOVER", Unavailable, 503, "08006", FAILED;
     /// The request was sent to a node that is not the Leader.
     NotTheLeader = "NOT_THE_LEADER", FailedPrecondition, 421, "55000", FAILED;
     /// A byte range cannot be served exactly.
@@ -327,11 +327,11 @@ reasons! {
     /// Rows were duplicated or lost without being reported, so the result was discarded.
     CoverageViolation = "COVERAGE_VIOLATION", DataLoss, 500, "XX001", FAILED;
     /// The result data is corrupt or inconsistent.
-    Corrupt = "DAMAGED", DataLoss, 500, "XX001", FAILED;
+    Corrupt = "CORRUPT", DataLoss, 500, "XX001", FAILED;
     /// The result stream ended before its footer.
     NoFooter = "NO_FOOTER", DataLoss, 500, "XX001", FAILED;
     /// Rows that were spilled to disk could not be read back.
-    SpillCorrupt = "SPOOL_DAMAGED", DataLoss, 500, "XX001", FAILED;
+    SpillCorrupt = "SPILL_CORRUPT", DataLoss, 500, "XX001", FAILED;
 
     // Internal and system errors.
     /// The statement could not be planned.
@@ -349,7 +349,7 @@ reasons! {
     /// The operating system failed to provide random bytes.
     Random = "RANDOM", Internal, 500, "58000", FAILED;
     /// Rows could not be spilled to disk.
-    SpillIo = "SPOOL", Internal, 500, "58030", FAILED;
+    SpillIo = "SPILL_IO", Internal, 500, "58030", FAILED;
     /// The node could not read or write its persistent state.
     Storage = "STORAGE", Internal, 500, "58030", FAILED;
     /// Reading the log failed.

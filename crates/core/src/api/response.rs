@@ -101,10 +101,8 @@ pub struct CoverageSummary {
     /// Partitions that are missing from the result.
     pub gaps: Vec<MissingPartition>,
     /// Configured members that have never reported their partitions.
-    #[serde(rename = "unheard")]
     pub unannounced_nodes: Vec<NodeId>,
     /// Requested days that exist in the dataset but cannot be assigned to any node, and so have no partition.
-    #[serde(rename = "left_out")]
     pub unassigned_days: Vec<UnassignedDays>,
 }
 

@@ -51,12 +51,10 @@ pub struct NodeStatus {
     /// The reason why this node has no majority, if it has none. Writes then fail, and results are possibly stale.
     pub no_majority: Option<String>,
     /// Configured members that store data but have never sent an announcement.
-    #[serde(rename = "unheard")]
     pub unannounced_nodes: Vec<NodeId>,
     pub members: Vec<MemberStatus>,
     pub partitions: Vec<PartitionStatus>,
     /// Days that exist in a dataset but cannot be assigned to any node. They have no partition and appear in no result.
-    #[serde(rename = "left_out")]
     pub unassigned_days: Vec<UnassignedDays>,
 }
 
@@ -186,10 +184,8 @@ pub struct PartitionStatus {
     pub rows: Option<u64>,
     pub csv_bytes: u64,
     /// The live nodes that store a replica.
-    #[serde(rename = "holders")]
     pub replica_nodes: Vec<NodeId>,
     /// The nodes that last stored a replica, if no live node does.
-    #[serde(rename = "last_holders")]
     pub last_replica_nodes: Vec<NodeId>,
     /// The nodes that should store a replica according to the placement.
     #[serde(rename = "placed")]

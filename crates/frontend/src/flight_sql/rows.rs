@@ -95,7 +95,8 @@ impl QueryTicket {
     /// Returns the ticket's chunks starting at `from`.
     fn chunks_from(&self, from: u64) -> Result<Range<u64>, Failure> {
         let Range { start, end } = self.chunks.clone().unwrap_or(0..u64::MAX);
-        let past_the_end = || Failure::new(Reason::PastTheEnd, format!("the ticket's chunks end before chunk {from}"));
+        let past_the_end =
+            || Failure::new(Reason::ChunkOutOfRange, format!("the ticket's chunks end before chunk {from}"));
         (from < end).then_some(from.max(start)..end).ok_or_else(past_the_end)
     }
 

@@ -400,7 +400,7 @@ const QUERY_ID_HEADER: header::HeaderName = header::HeaderName::from_static("ove
 /// Gives the reason why the result may lack acknowledged writes.
 const STALE_HEADER: header::HeaderName = header::HeaderName::from_static("overlay-stale");
 /// Lists the days that exist in a dataset but cannot be assigned to any node.
-const UNASSIGNED_DAYS_HEADER: header::HeaderName = header::HeaderName::from_static("overlay-days-left-out");
+const UNASSIGNED_DAYS_HEADER: header::HeaderName = header::HeaderName::from_static("overlay-unassigned-days");
 
 async fn expire_results(State(frontend): State<Arc<HttpFrontend>>, request: Request, next: Next) -> Response {
     frontend.retained.remove_expired();

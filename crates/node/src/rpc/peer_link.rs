@@ -89,7 +89,7 @@ impl PeerLink {
     pub async fn fetch(&self, request: FetchRequest, fragment_timeout: Duration) -> Result<ReplicaStream, Failure> {
         let mut client = self.client.clone();
         let fragments = call_with_timeout(fragment_timeout, client.fetch_partition(request.into_wire())).await?;
-        let next_fragment = move |mut fragments: tonic::Streaming<wire::CopyPiece>| async move {
+        let next_fragment = move |mut fragments: tonic::Streaming<wire::ReplicaFragment>| async move {
             let fragment = match tokio::time::timeout(fragment_timeout, fragments.message()).await {
                 Ok(Ok(fragment)) => replica_fragment_from_wire(fragment?),
                 Ok(Err(status)) => Err(from_status(&status)),

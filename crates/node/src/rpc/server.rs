@@ -196,7 +196,7 @@ impl Peer for PeerServiceAdapter {
         respond(self.0.trace(parse(request)?).await)
     }
 
-    type FetchPartitionStream = WireStream<wire::CopyPiece>;
+    type FetchPartitionStream = WireStream<wire::ReplicaFragment>;
 
     async fn fetch_partition(
         &self,
@@ -209,24 +209,24 @@ impl Peer for PeerServiceAdapter {
     async fn list_partitions(
         &self,
         _: Request<wire::ListPartitionsRequest>,
-    ) -> Result<Response<wire::CopyList>, Status> {
-        Ok(Response::new(wire::CopyList { partitions: self.0.list_replicas().into_wire() }))
+    ) -> Result<Response<wire::ReplicaList>, Status> {
+        Ok(Response::new(wire::ReplicaList { partitions: self.0.list_replicas().into_wire() }))
     }
 
     async fn replicate_partition(
         &self,
         request: Request<wire::PartitionRef>,
-    ) -> Result<Response<wire::CopyChange>, Status> {
+    ) -> Result<Response<wire::ReplicaChange>, Status> {
         let partition = parse(request)?;
-        Ok(Response::new(wire::CopyChange { changed: self.0.replicate(partition).await.map_err(to_status)? }))
+        Ok(Response::new(wire::ReplicaChange { changed: self.0.replicate(partition).await.map_err(to_status)? }))
     }
 
     async fn delete_partition(
         &self,
         request: Request<wire::PartitionRef>,
-    ) -> Result<Response<wire::CopyChange>, Status> {
+    ) -> Result<Response<wire::ReplicaChange>, Status> {
         let partition = parse(request)?;
-        Ok(Response::new(wire::CopyChange { changed: self.0.delete_replica(partition).await.map_err(to_status)? }))
+        Ok(Response::new(wire::ReplicaChange { changed: self.0.delete_replica(partition).await.map_err(to_status)? }))
     }
 
     async fn charge(&self, request: Request<wire::ChargeRequest>) -> Result<Response<wire::ChargeReply>, Status> {
@@ -235,7 +235,10 @@ impl Peer for PeerServiceAdapter {
         Ok(Response::new(wire::ChargeReply {}))
     }
 
-    async fn reconcile(&self, request: Request<wire::SharedNews>) -> Result<Response<wire::SharedNews>, Status> {
+    async fn reconcile(
+        &self,
+        request: Request<wire::SharedStateUpdate>,
+    ) -> Result<Response<wire::SharedStateUpdate>, Status> {
         Ok(Response::new(self.0.reconcile(parse(request)?).into_wire()))
     }
 }

@@ -33,18 +33,18 @@ message! {
     checked by check_newest_incarnation
 }
 message! { AnnouncementBatch as wire::AnnounceRequest { from, incarnation, announcements, bases } }
-message! { AnnounceResponse as wire::AnnounceReply { resend: wanted, nonce, load, digest } }
+message! { AnnounceResponse as wire::AnnounceReply { resend, nonce, load, digest } }
 message! { Load as wire::Load { active, queued, capacity, service_ms } checked by check_load }
 message! {
     Placement as wire::Placement {
-        leader, incarnation, version, replica_nodes: partitions, unplaceable_partitions: homeless, added, basis,
+        leader, incarnation, version, replica_nodes: partitions, unplaceable_partitions, added, basis,
     }
 }
 message! { ScanOrder as wire::ScanOrder { path, partitions } }
-message! { JoinAcceptance as wire::JoinReply { id, team, neighbors, shared_config: agreed, key } }
+message! { JoinAcceptance as wire::JoinReply { id, team, neighbors, shared_config, key } }
 message! { LeaveOutcome as wire::LeaveReply { partitions, abandoned } }
 message! { ForceOutcome as wire::ForceReply { remaining, excluded, last_change_ms, unavailable_rows } }
-message! { KeyRotation as wire::RotateKeyReply { updated: told, unreachable: untold } }
+message! { KeyRotation as wire::RotateKeyReply { updated, unreachable } }
 
 representation!(Announcement as wire::Announcement, |sent| announcement_to_wire(sent), |received| {
     announcement_from_wire(received)
@@ -61,10 +61,10 @@ representation!(
 );
 representation!(
     (PartitionId, Vec<NodeId>) as wire::PlacedPartition,
-    |(id, replica_nodes)| wire::PlacedPartition { partition: id.into_wire(), holders: replica_nodes.into_wire() },
-    |placed| match placed.holders.is_empty() {
+    |(id, replica_nodes)| wire::PlacedPartition { partition: id.into_wire(), replica_nodes: replica_nodes.into_wire() },
+    |placed| match placed.replica_nodes.is_empty() {
         true => Err(malformed("a partition in the placement has no replica node")),
-        false => Ok((Wire::from_wire(placed.partition)?, Wire::from_wire(placed.holders)?)),
+        false => Ok((Wire::from_wire(placed.partition)?, Wire::from_wire(placed.replica_nodes)?)),
     }
 );
 
@@ -108,7 +108,7 @@ pub fn wire_code<T: PartialEq>(table: &[T], value: &T) -> u32 {
 const NODE_STATES: [NodeState; 4] = [NodeState::Waiting, NodeState::Loading, NodeState::Ready, NodeState::Draining];
 
 /// Converts an announcement for sending. In the protobuf message, `known` is the partition list, `holds` lists the
-/// loaded partitions and `copies` the stored replicas.
+/// loaded partitions and `stored_replicas` the stored replicas.
 fn announcement_to_wire(announcement: Announcement) -> wire::Announcement {
     wire::Announcement {
         origin: announcement.origin.to_string(),
@@ -126,7 +126,7 @@ fn announcement_to_wire(announcement: Announcement) -> wire::Announcement {
         holds: list_to_wire(&announcement.loaded_partitions),
         on_disk: list_to_wire(&announcement.on_disk),
         quarantined: list_to_wire(&announcement.quarantined),
-        copies: list_to_wire(&announcement.stored_replicas),
+        stored_replicas: list_to_wire(&announcement.stored_replicas),
         shared_digest: announcement.shared_digest,
         disk_bytes_free: announcement.disk_bytes_free,
         disk_full: announcement.is_disk_full,
@@ -195,7 +195,7 @@ fn announcement_from_wire(announcement: wire::Announcement) -> Result<Announceme
         loaded_partitions: Arc::new(sorted_partition_ids(announcement.holds)?),
         on_disk: Arc::new(sorted_partition_ids(announcement.on_disk)?),
         quarantined: Arc::new(sorted_partition_ids(announcement.quarantined)?),
-        stored_replicas: Arc::new(sorted_partition_ids(announcement.copies)?),
+        stored_replicas: Arc::new(sorted_partition_ids(announcement.stored_replicas)?),
         shared_digest: announcement.shared_digest,
         disk_bytes_free: announcement.disk_bytes_free,
         is_disk_full: announcement.disk_full,

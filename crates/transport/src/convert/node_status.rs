@@ -14,8 +14,8 @@ use crate::wire;
 message! {
     NodeStatus as wire::NodeStatus {
         process_id, role, team, state, waiting_for, rows, pid, incarnation, fingerprint, version, fingerprint_keys,
-        unix_us, data_source, disk, links, leader, no_majority, unannounced_nodes: unheard, members, partitions,
-        unassigned_days: left_out, storage_warnings,
+        unix_us, data_source, disk, links, leader, no_majority, unannounced_nodes, members, partitions,
+        unassigned_days, storage_warnings,
     }
 }
 
@@ -28,7 +28,7 @@ message! {
 
 message! {
     PartitionStatus as wire::PartitionStatus {
-        table, date, partition, team, rows, csv_bytes, replica_nodes: holders, last_replica_nodes: last_holders,
+        table, date, partition, team, rows, csv_bytes, replica_nodes, last_replica_nodes,
         target_nodes: placed, on_disk, quarantined,
     }
 }

@@ -256,12 +256,12 @@ message! {
 }
 message! {
     CoverageSummary as wire::Coverage {
-        manifest_version, partitions, answered, pruned, not_needed, gaps, unannounced_nodes: unheard,
-        unassigned_days: left_out,
+        manifest_version, partitions, answered, pruned, not_needed, gaps, unannounced_nodes,
+        unassigned_days,
     }
 }
 
 message! { ChunkMeta as wire::ChunkMeta { rows, is_last, bytes, index: chunk_index } }
 message! { NodeWork as wire::NodeWork { node, route, rows_scanned, bytes_scanned, bytes_sent, cpu: cpu_us } }
 message! { MissingPartition as wire::Gap { date, partition, node, route, code, message } }
-message! { UnassignedDays as wire::LeftOutDays { table, from, to, rows, team } }
+message! { UnassignedDays as wire::UnassignedDays { table, from, to, rows, team } }

@@ -10,8 +10,8 @@ use crate::wire;
 
 message! { FetchRequest as wire::FetchRequest { path, partition, offset, confirm_only } }
 
-pub fn replica_fragment_to_wire(fragment: ReplicaFragment) -> wire::CopyPiece {
-    wire::CopyPiece {
+pub fn replica_fragment_to_wire(fragment: ReplicaFragment) -> wire::ReplicaFragment {
+    wire::ReplicaFragment {
         manifest: fragment.manifest.unwrap_or_default(),
         checksum: xxh3_64(&fragment.data),
         file: fragment.data,
@@ -19,7 +19,7 @@ pub fn replica_fragment_to_wire(fragment: ReplicaFragment) -> wire::CopyPiece {
 }
 
 /// Converts a replica fragment. Fails if its checksum does not match.
-pub fn replica_fragment_from_wire(fragment: wire::CopyPiece) -> Result<ReplicaFragment, Failure> {
+pub fn replica_fragment_from_wire(fragment: wire::ReplicaFragment) -> Result<ReplicaFragment, Failure> {
     if xxh3_64(&fragment.file) != fragment.checksum {
         return Err(Failure::new(Reason::Corrupt, "checksum mismatch in a replica fragment"));
     }
@@ -37,7 +37,7 @@ mod tests {
         assert_eq!(replica_fragment_from_wire(sent.clone()).unwrap(), fragment);
         let mut corrupt = sent.file.to_vec();
         corrupt[5] ^= 4;
-        let failure = replica_fragment_from_wire(wire::CopyPiece { file: corrupt.into(), ..sent }).unwrap_err();
-        assert_eq!(failure.reason_code(), "DAMAGED");
+        let failure = replica_fragment_from_wire(wire::ReplicaFragment { file: corrupt.into(), ..sent }).unwrap_err();
+        assert_eq!(failure.reason_code(), "CORRUPT");
     }
 }

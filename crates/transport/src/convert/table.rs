@@ -50,7 +50,7 @@ message! {
     }
     checked by check_write
 }
-message! { WriteOutcome as wire::TableWriteReply { summary, replicas: copies, nodes_notified: nodes_told } }
+message! { WriteOutcome as wire::TableWriteReply { summary, replicas, nodes_notified } }
 
 required!(Stamp as wire::Stamp, "a table entry has no stamp");
 required!(Source as wire::TableSource, "an upload has no idempotency key");
@@ -164,9 +164,9 @@ fn check_hash(token: &AccessToken) -> Result<(), Failure> {
     blake3::Hash::from_hex(&token.hash).map(drop).map_err(|_| malformed("a token's hash must be 64 hexadecimal digits"))
 }
 
-impl Wire<wire::SharedNews> for SharedStateUpdate {
-    fn into_wire(self) -> wire::SharedNews {
-        wire::SharedNews {
+impl Wire<wire::SharedStateUpdate> for SharedStateUpdate {
+    fn into_wire(self) -> wire::SharedStateUpdate {
+        wire::SharedStateUpdate {
             stamps: self.catalog.stamps.into_wire(),
             wanted_proposal: self.wanted_proposal.into_wire(),
             lists: self.list_versions.into_wire(),
@@ -179,7 +179,7 @@ impl Wire<wire::SharedNews> for SharedStateUpdate {
         }
     }
 
-    fn from_wire(update: wire::SharedNews) -> Result<SharedStateUpdate, Failure> {
+    fn from_wire(update: wire::SharedStateUpdate) -> Result<SharedStateUpdate, Failure> {
         let mut joined_nodes = JoinedNodes::default();
         for node in update.joined {
             let (id, node) = joined_from_wire(node)?;
@@ -233,8 +233,8 @@ fn joined_from_wire(node: wire::JoinedNode) -> Result<(NodeId, JoinedNode), Fail
     Ok((NodeId::from(node.id.as_str()), joined))
 }
 
-pub(crate) fn upload_fragment_to_wire(fragment: UploadFragment) -> wire::PartitionPiece {
-    wire::PartitionPiece {
+pub(crate) fn upload_fragment_to_wire(fragment: UploadFragment) -> wire::UploadFragment {
+    wire::UploadFragment {
         partition: fragment.partition.into_wire(),
         manifest: fragment.manifest.unwrap_or_default(),
         offset: fragment.offset,
@@ -245,7 +245,7 @@ pub(crate) fn upload_fragment_to_wire(fragment: UploadFragment) -> wire::Partiti
 }
 
 /// Converts an uploaded fragment. Fails if its checksum does not match.
-pub(crate) fn upload_fragment_from_wire(fragment: wire::PartitionPiece) -> Result<UploadFragment, Failure> {
+pub(crate) fn upload_fragment_from_wire(fragment: wire::UploadFragment) -> Result<UploadFragment, Failure> {
     if xxh3_64(&fragment.file) != fragment.checksum {
         return Err(Failure::new(Reason::Corrupt, "checksum mismatch in an uploaded partition fragment"));
     }

@@ -144,11 +144,11 @@ function Matrix({ partitions }: { partitions: PartitionStatus[] }) {
 
 function replicaState(partition: PartitionStatus, node: string, isDown: boolean): keyof typeof STATES | undefined {
   if (partition.quarantined.includes(node)) return "damaged";
-  if (partition.holders.includes(node)) return isDown ? "lost" : "held";
+  if (partition.replica_nodes.includes(node)) return isDown ? "lost" : "held";
   if (partition.placed.includes(node)) return isDown ? "lost" : "copying";
-  return partition.last_holders.includes(node) ? "lost" : undefined;
+  return partition.last_replica_nodes.includes(node) ? "lost" : undefined;
 }
 
-function needsRepair({ holders, placed }: PartitionStatus): boolean {
-  return holders.length === 0 || placed.some((node) => !holders.includes(node));
+function needsRepair({ replica_nodes, placed }: PartitionStatus): boolean {
+  return replica_nodes.length === 0 || placed.some((node) => !replica_nodes.includes(node));
 }

@@ -405,7 +405,7 @@ impl QueryRegistry {
             ChunkState::NotYet => return not_yet(),
             ChunkState::OutOfRange { total_chunks } => {
                 let message = format!("chunk {index} is out of range: the result's chunk count is {total_chunks}");
-                Failure::new(Reason::PastTheEnd, message)
+                Failure::new(Reason::ChunkOutOfRange, message)
             }
             ChunkState::Failed(reason) => Failure::new(Reason::ResultState, reason.to_string()),
             // The result does not exist until the query is planned.
