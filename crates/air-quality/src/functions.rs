@@ -85,13 +85,15 @@ pub fn functions() -> Vec<Arc<ScalarUDF>> {
             })
         }),
         function("standard_time(utc, time_zone)", &[Instant, Text], WALL_CLOCK_TYPE, |args| {
-            let (times, mut time_zone) = (args[0].as_primitive::<TimestampSecondType>(), StandardTime::new(&args[1])?);
+            let times = args[0].as_primitive::<TimestampSecondType>();
+            let mut time_zone = StandardTime::new(&args[1])?;
             each_row::<TimestampSecondArray, _>(args, |row| {
                 if times.is_valid(row) { time_zone.local(row, times.value(row)) } else { Ok(None) }
             })
         }),
         function("from_standard_time(timestamp, time_zone)", &[WallClock, Text], instant_type(), |args| {
-            let (times, mut time_zone) = (args[0].as_primitive::<TimestampSecondType>(), StandardTime::new(&args[1])?);
+            let times = args[0].as_primitive::<TimestampSecondType>();
+            let mut time_zone = StandardTime::new(&args[1])?;
             let instants =
                 times.iter().enumerate().map(|(row, time)| time.map_or(Ok(None), |time| time_zone.instant(row, time)));
             Ok(Arc::new(instants.collect::<Result<TimestampSecondArray>>()?.with_timezone("UTC")))

@@ -68,11 +68,9 @@ fn multiply_interval(
     factor: f64,
 ) -> std::result::Result<IntervalMonthDayNano, ArrowError> {
     let to_millionths = |value: f64| (value * 1e6).round() / 1e6;
-    let (months, days) = (
-        // Division is multiplication by the reciprocal, so the product may fall just short of an integer.
-        to_millionths(f64::from(interval.months) * factor * 1e6) / 1e6,
-        to_millionths(f64::from(interval.days) * factor * 1e6) / 1e6,
-    );
+    // Division is multiplication by the reciprocal, so the product may fall just short of an integer.
+    let months = to_millionths(f64::from(interval.months) * factor * 1e6) / 1e6;
+    let days = to_millionths(f64::from(interval.days) * factor * 1e6) / 1e6;
     let month_days = to_millionths(months.fract() * 30.0);
     let seconds = to_millionths((days.fract() + month_days.fract()) * DAY_SECONDS);
     let days = days.trunc() + month_days.trunc() + (seconds / DAY_SECONDS).trunc();

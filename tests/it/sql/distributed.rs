@@ -48,7 +48,8 @@ async fn sql_results_match_oracle() {
     check_sql(&cluster, statement, false, |oracle| {
         let groups = oracle.group_by("parameter", |rows| {
             let values = |column: &str| rows.iter().filter_map(|row| row.number(column)).collect::<Vec<f64>>();
-            let (values, aqi) = (values("concentration"), values("aqi"));
+            let aqi = values("aqi");
+            let values = values("concentration");
             let sum = if aqi.is_empty() { "null".to_owned() } else { aqi.iter().sum::<f64>().to_string() };
             let min = values.iter().copied().reduce(f64::min);
             let max = values.iter().copied().reduce(f64::max);

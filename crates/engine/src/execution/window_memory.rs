@@ -59,7 +59,8 @@ struct WindowExec {
 
 impl WindowExec {
     fn new(window: &Arc<dyn ExecutionPlan>, input: Arc<dyn ExecutionPlan>) -> WindowExec {
-        let (window, properties) = (Arc::clone(window), Arc::clone(window.properties()));
+        let properties = Arc::clone(window.properties());
+        let window = Arc::clone(window);
         WindowExec { window, input, properties, metrics: ExecutionPlanMetricsSet::new() }
     }
 }

@@ -139,7 +139,8 @@ fn retains_hot_entries_within_size_limit() {
 #[test]
 fn concurrent_operations_never_return_wrong_content() {
     let state = tempdir().unwrap();
-    let (state, writers) = (state.path(), [(); 6].map(|()| writer(state.path(), LIMITS)));
+    let writers = [(); 6].map(|()| writer(state.path(), LIMITS));
+    let state = state.path();
     std::thread::scope(|scope| {
         for seed in 0..20 {
             let writers = &writers;
