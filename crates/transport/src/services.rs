@@ -10,6 +10,7 @@ use std::time::Duration;
 use arrow::array::RecordBatch;
 use async_trait::async_trait;
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use overlay_cluster::routing::JoinedNodes;
 use overlay_cluster::routing::announcements::{Announcement, Load};
@@ -393,17 +394,24 @@ pub struct ClientServices {
 }
 
 /// Runs queries, delivers their results and reports the node's state.
-#[async_trait]
+///
+/// This trait does not use `async_trait`. Its lifetime bounds make the compiler prove again for each method that the
+/// implementation is `Sync`, which takes seconds for a type that contains DataFusion's plans.
 pub trait ClientService: Send + Sync + 'static {
     /// Submits a query. `client` is the client's self-chosen name; a team's share is divided between its clients.
-    async fn submit(&self, spec: QuerySpec, client: &str) -> Result<QueryHandle, Failure>;
+    fn submit<'a>(&'a self, spec: QuerySpec, client: &'a str) -> BoxFuture<'a, Result<QueryHandle, Failure>>;
 
     /// Returns one chunk of a result. Chunks may be requested in any order.
-    async fn chunk(&self, id: QueryId, index: u64, acknowledged_through: Option<u64>) -> Result<ChunkMessage, Failure>;
+    fn chunk(
+        &self,
+        id: QueryId,
+        index: u64,
+        acknowledged_through: Option<u64>,
+    ) -> BoxFuture<'_, Result<ChunkMessage, Failure>>;
 
     /// Returns the header of a result once its first rows are available. This does not count as reading: the query is
     /// still cancelled if no client reads the rows.
-    async fn result_header(&self, id: QueryId) -> Result<ResultHeader, Failure>;
+    fn result_header(&self, id: QueryId) -> BoxFuture<'_, Result<ResultHeader, Failure>>;
 
     /// Streams the chunks from `from_index` up to, but excluding, `until_index` (by default, to the end).
     fn stream(
@@ -415,20 +423,20 @@ pub trait ClientService: Send + Sync + 'static {
     ) -> BoxStream<'static, Result<ChunkMessage, Failure>>;
 
     /// Cancels a query or frees its result. Returns the query's previous state.
-    async fn cancel(&self, id: QueryId) -> Result<QueryState, Failure>;
+    fn cancel(&self, id: QueryId) -> BoxFuture<'_, Result<QueryState, Failure>>;
 
     /// Cancels a query without waiting for the outcome, for example after its client has disconnected.
     fn abandon(&self, id: QueryId);
 
     /// Runs `work` under the node's fair CPU scheduler and bills it to the query.
-    async fn compute(&self, id: QueryId, work: Box<dyn FnOnce() + Send>) -> Result<(), Failure>;
+    fn compute(&self, id: QueryId, work: Box<dyn FnOnce() + Send>) -> BoxFuture<'_, Result<(), Failure>>;
 
     /// Bills a query for bytes that a frontend sends. Rows in a frontend's format can be many times larger than in the
     /// internal encoding.
     fn bill_bytes_sent(&self, id: QueryId, bytes: u64);
 
     /// Returns the progress of a query.
-    async fn query_status(&self, id: QueryId) -> Result<QueryStatus, Failure>;
+    fn query_status(&self, id: QueryId) -> BoxFuture<'_, Result<QueryStatus, Failure>>;
 
     /// Returns the name and schema of each table that can be queried.
     fn tables(&self) -> Vec<(String, TableSchema)>;
@@ -448,28 +456,28 @@ pub trait ClientService: Send + Sync + 'static {
 
     /// Returns the data version that a query would read now, or `None` if no stable version is available. Only the
     /// Leader serves this call.
-    async fn data_version(&self) -> Result<Option<u128>, Failure>;
+    fn data_version(&self) -> BoxFuture<'_, Result<Option<u128>, Failure>>;
 
     /// Returns this node's metrics.
     fn metrics(&self) -> Metrics;
 
     /// Traces the routes that a query would take to every node.
-    async fn trace_routes(&self, time_left: Duration) -> Trace;
+    fn trace_routes(&self, time_left: Duration) -> BoxFuture<'_, Trace>;
 
     /// Streams lines of this node's log in batches.
     fn logs(&self, request: LogRequest) -> Result<BoxStream<'static, Result<Vec<String>, Failure>>, Failure>;
 
     /// Returns a recent snapshot of the cluster. Fails once the node is shutting down.
-    async fn snapshot(&self) -> Result<Arc<ClusterSnapshot>, Failure>;
+    fn snapshot(&self) -> BoxFuture<'_, Result<Arc<ClusterSnapshot>, Failure>>;
 
     /// Describes the query that a snapshot lists under `id`.
-    async fn describe_query(&self, id: &str) -> Result<QueryDetail, Failure>;
+    fn describe_query<'a>(&'a self, id: &'a str) -> BoxFuture<'a, Result<QueryDetail, Failure>>;
 
     /// Cancels the query that a snapshot lists under `id`, and returns its previous state.
-    async fn kill_query(&self, id: &str) -> Result<QueryState, Failure>;
+    fn kill_query<'a>(&'a self, id: &'a str) -> BoxFuture<'a, Result<QueryState, Failure>>;
 
     /// Switches strategies, and returns those in effect. If a name is unknown, nothing is changed.
-    async fn control(&self, change: StrategyChange) -> Result<Strategies, Failure>;
+    fn control(&self, change: StrategyChange) -> BoxFuture<'_, Result<Strategies, Failure>>;
 
     /// Starts shutting down the process.
     fn shutdown(&self, graceful: bool);

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arrow::array::RecordBatch;
-use async_trait::async_trait;
+use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use futures::{StreamExt, TryFutureExt};
 use overlay_cluster::routing::trace::Trace;
@@ -57,37 +57,47 @@ impl ClientApi {
     }
 }
 
-#[async_trait]
 impl ClientService for ClientApi {
-    async fn submit(&self, spec: QuerySpec, client: &str) -> Result<QueryHandle, Failure> {
-        if let Some(forwarder) = &self.forwarder
-            && let Some(handle) = forwarder.submit(&spec, client).await?
-        {
-            return Ok(handle);
-        }
-        // Submit locally. If this node is not the Leader, the error names the Leader, so the client can try it
-        // directly.
-        self.queries.submit(spec, client).await
+    fn submit<'a>(&'a self, spec: QuerySpec, client: &'a str) -> BoxFuture<'a, Result<QueryHandle, Failure>> {
+        Box::pin(async move {
+            if let Some(forwarder) = &self.forwarder
+                && let Some(handle) = forwarder.submit(&spec, client).await?
+            {
+                return Ok(handle);
+            }
+            // Submit locally. If this node is not the Leader, the error names the Leader, so the client can try it
+            // directly.
+            self.queries.submit(spec, client).await
+        })
     }
 
-    async fn chunk(&self, id: QueryId, index: u64, acknowledged_through: Option<u64>) -> Result<ChunkMessage, Failure> {
-        match self.remote_owner(id) {
-            Some(leader) => {
-                let _call = Arc::clone(&self.node.forwarded_calls);
-                leader.chunk(id, index, acknowledged_through, None).await
+    fn chunk(
+        &self,
+        id: QueryId,
+        index: u64,
+        acknowledged_through: Option<u64>,
+    ) -> BoxFuture<'_, Result<ChunkMessage, Failure>> {
+        Box::pin(async move {
+            match self.remote_owner(id) {
+                Some(leader) => {
+                    let _call = Arc::clone(&self.node.forwarded_calls);
+                    leader.chunk(id, index, acknowledged_through, None).await
+                }
+                None => self.queries.chunk(id, index, acknowledged_through).await,
             }
-            None => self.queries.chunk(id, index, acknowledged_through).await,
-        }
+        })
     }
 
-    async fn result_header(&self, id: QueryId) -> Result<ResultHeader, Failure> {
-        match self.remote_owner(id) {
-            Some(leader) => {
-                let _call = Arc::clone(&self.node.forwarded_calls);
-                leader.result_header(id).await
+    fn result_header(&self, id: QueryId) -> BoxFuture<'_, Result<ResultHeader, Failure>> {
+        Box::pin(async move {
+            match self.remote_owner(id) {
+                Some(leader) => {
+                    let _call = Arc::clone(&self.node.forwarded_calls);
+                    leader.result_header(id).await
+                }
+                None => self.queries.head(id).await,
             }
-            None => self.queries.head(id).await,
-        }
+        })
     }
 
     fn stream(
@@ -113,11 +123,13 @@ impl ClientService for ClientApi {
         }
     }
 
-    async fn cancel(&self, id: QueryId) -> Result<QueryState, Failure> {
-        match self.remote_owner(id) {
-            Some(leader) => leader.cancel(id).await,
-            None => self.queries.cancel(id),
-        }
+    fn cancel(&self, id: QueryId) -> BoxFuture<'_, Result<QueryState, Failure>> {
+        Box::pin(async move {
+            match self.remote_owner(id) {
+                Some(leader) => leader.cancel(id).await,
+                None => self.queries.cancel(id),
+            }
+        })
     }
 
     fn abandon(&self, id: QueryId) {
@@ -135,15 +147,17 @@ impl ClientService for ClientApi {
         self.queries.bill_sent(id, bytes);
     }
 
-    async fn compute(&self, id: QueryId, work: Box<dyn FnOnce() + Send>) -> Result<(), Failure> {
-        self.queries.compute(id, work).await
+    fn compute(&self, id: QueryId, work: Box<dyn FnOnce() + Send>) -> BoxFuture<'_, Result<(), Failure>> {
+        Box::pin(self.queries.compute(id, work))
     }
 
-    async fn query_status(&self, id: QueryId) -> Result<QueryStatus, Failure> {
-        match self.remote_owner(id) {
-            Some(leader) => leader.query_status(id).await,
-            None => self.queries.status(id),
-        }
+    fn query_status(&self, id: QueryId) -> BoxFuture<'_, Result<QueryStatus, Failure>> {
+        Box::pin(async move {
+            match self.remote_owner(id) {
+                Some(leader) => leader.query_status(id).await,
+                None => self.queries.status(id),
+            }
+        })
     }
 
     fn tables(&self) -> Vec<(String, TableSchema)> {
@@ -166,58 +180,68 @@ impl ClientService for ClientApi {
         self.node.membership.catalog().snapshot().unassigned_days(|_, _| true)
     }
 
-    async fn data_version(&self) -> Result<Option<u128>, Failure> {
-        self.node.ensure_leader("the data version is reported")?;
-        // Without a version, the client runs the query instead of reading the host cache, and so learns that it is stale.
-        let is_current = self.node.membership.confirm_current(CONFIRMATION_TIMEOUT).await.is_ok();
-        Ok(is_current.then(|| self.node.membership.catalog().snapshot().data_version()).flatten())
+    fn data_version(&self) -> BoxFuture<'_, Result<Option<u128>, Failure>> {
+        Box::pin(async move {
+            self.node.ensure_leader("the data version is reported")?;
+            // Without a version, the client runs the query instead of reading the host cache, and so learns that it is stale.
+            let is_current = self.node.membership.confirm_current(CONFIRMATION_TIMEOUT).await.is_ok();
+            Ok(is_current.then(|| self.node.membership.catalog().snapshot().data_version()).flatten())
+        })
     }
 
     fn metrics(&self) -> Metrics {
         self.status_view.metrics()
     }
 
-    async fn trace_routes(&self, time_left: Duration) -> Trace {
-        self.tracer.trace_all(time_left).await
+    fn trace_routes(&self, time_left: Duration) -> BoxFuture<'_, Trace> {
+        Box::pin(self.tracer.trace_all(time_left))
     }
 
     fn logs(&self, request: LogRequest) -> Result<BoxStream<'static, Result<Vec<String>, Failure>>, Failure> {
         self.log.open(self.node.me(), &request)
     }
 
-    async fn snapshot(&self) -> Result<Arc<ClusterSnapshot>, Failure> {
-        if self.node.is_shutting_down() {
-            return Err(self.node.fail(Reason::ShuttingDown, format!("{} is shutting down", self.node.me())));
-        }
-        Ok(match self.forwarder {
-            Some(_) => self.monitor.leader_snapshot().await,
-            None => self.monitor.own_snapshot().await,
+    fn snapshot(&self) -> BoxFuture<'_, Result<Arc<ClusterSnapshot>, Failure>> {
+        Box::pin(async move {
+            if self.node.is_shutting_down() {
+                return Err(self.node.fail(Reason::ShuttingDown, format!("{} is shutting down", self.node.me())));
+            }
+            Ok(match self.forwarder {
+                Some(_) => self.monitor.leader_snapshot().await,
+                None => self.monitor.own_snapshot().await,
+            })
         })
     }
 
-    async fn describe_query(&self, id: &str) -> Result<QueryDetail, Failure> {
-        match self.remote_leader() {
-            Some(leader) => leader.describe_query(id, FORWARD_TIMEOUT).await,
-            None => self.monitor.describe_query(id),
-        }
+    fn describe_query<'a>(&'a self, id: &'a str) -> BoxFuture<'a, Result<QueryDetail, Failure>> {
+        Box::pin(async move {
+            match self.remote_leader() {
+                Some(leader) => leader.describe_query(id, FORWARD_TIMEOUT).await,
+                None => self.monitor.describe_query(id),
+            }
+        })
     }
 
-    async fn kill_query(&self, id: &str) -> Result<QueryState, Failure> {
-        if let Some(leader) = self.remote_leader() {
-            return leader.kill_query(id, FORWARD_TIMEOUT).await;
-        }
-        // Cancelling a query that has ended would free a result that its client may still be reading.
-        match self.monitor.find_query(id)? {
-            record if record.state.has_ended() => Ok(record.state),
-            record => self.queries.cancel_with_message(record.id, "cancelled by an operator"),
-        }
+    fn kill_query<'a>(&'a self, id: &'a str) -> BoxFuture<'a, Result<QueryState, Failure>> {
+        Box::pin(async move {
+            if let Some(leader) = self.remote_leader() {
+                return leader.kill_query(id, FORWARD_TIMEOUT).await;
+            }
+            // Cancelling a query that has ended would free a result that its client may still be reading.
+            match self.monitor.find_query(id)? {
+                record if record.state.has_ended() => Ok(record.state),
+                record => self.queries.cancel_with_message(record.id, "cancelled by an operator"),
+            }
+        })
     }
 
-    async fn control(&self, change: StrategyChange) -> Result<Strategies, Failure> {
-        match self.remote_leader() {
-            Some(leader) => leader.control(change, FORWARD_TIMEOUT).await,
-            None => self.queries.control(&change),
-        }
+    fn control(&self, change: StrategyChange) -> BoxFuture<'_, Result<Strategies, Failure>> {
+        Box::pin(async move {
+            match self.remote_leader() {
+                Some(leader) => leader.control(change, FORWARD_TIMEOUT).await,
+                None => self.queries.control(&change),
+            }
+        })
     }
 
     fn shutdown(&self, graceful: bool) {
