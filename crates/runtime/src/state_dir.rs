@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! STATE_DIR/nodes/ID@PORT/         incarnation, lock; while running: pid, address, fingerprint, http_address
-//!                         DIGEST/  manifest and placement for the datasets, members and dates with that digest
+//!                         DIGEST/  inventories and placement for the datasets, members and dates with that digest
 //!                         copies/  replicas of the node's partitions
 //!                         uploads/ uploaded partitions, until their replica nodes have stored them
 //!                         imports/ temporary files of uploads over HTTP and Flight SQL; emptied at every start
@@ -134,7 +134,7 @@ impl StateDir {
     /// `fingerprint` must be that of `config`.
     pub fn open(config: &Config, fingerprint: Fingerprint, id: &NodeId, disk: &Disk) -> Result<StateDir, StateError> {
         let dir = node_dir(config, id);
-        let data_dir = dir.join(fingerprint.data_subset().to_string());
+        let data_dir = dir.join(data_fingerprint(config).to_string());
         let create_result =
             disk.check_allowed(FileChange::CreateDir, &data_dir).and_then(|()| fs::create_dir_all(&data_dir));
         create_result.map_err(io_error(&data_dir))?;
@@ -230,7 +230,7 @@ impl StateDir {
     }
 
     /// Migrates from versions before 0.1.0, which stored a node's state in `STATE_DIR/FINGERPRINT/ID`. Continues from
-    /// the highest incarnation, with the manifest and placement of this configuration. The directories of other
+    /// the highest incarnation, with the inventories and placement of this configuration. The directories of other
     /// fingerprints may belong to another cluster, and are left in place.
     fn migrate_legacy_state(&self, state_dir: &Path, id: &NodeId) -> Result<(), StateError> {
         let legacy_dir = state_dir.join(self.fingerprint.to_string()).join(id.as_str());
@@ -492,6 +492,14 @@ mod tests {
         let mut config = Config::parse(include_str!("../../../configs/one_host.json"), "one_host.json").unwrap();
         config.state_dir = root.path().to_owned();
         config
+    }
+
+    /// If this name changes, an upgraded node forgets which partitions its peers have.
+    #[test]
+    fn keeps_the_directory_name_of_earlier_builds() {
+        let root = tempfile::tempdir().unwrap();
+        let state = open(&config(&root), &"A".into(), &Disk::default()).unwrap();
+        assert_eq!(state.data_dir, root.path().join("nodes/A@60051/4d902122a8bffe24"));
     }
 
     #[test]

@@ -12,16 +12,21 @@ pub const PROTOCOL_VERSION: u32 = 12;
 /// functions by name. Releases must also share a version of DataFusion, whose serialized plans are not portable.
 const COMPATIBLE_SINCE: &str = "0.1.0";
 
+/// Takes the place of the protocol version in the name of the directory with the stored inventories and placement.
+/// Changing it discards them, so it does not follow [`PROTOCOL_VERSION`].
+const STATE_VERSION: u32 = 11;
+
 /// Returns the fingerprint of a configuration combined with this build, which uses the given version of DataFusion.
 pub fn fingerprint(config: &Config, datafusion_version: &str) -> Fingerprint {
-    without_release(config).with_release(&format!("{COMPATIBLE_SINCE} with DataFusion {datafusion_version}"))
+    let release = format!("{COMPATIBLE_SINCE} with DataFusion {datafusion_version}");
+    with_version(config, PROTOCOL_VERSION).with_release(&release)
 }
 
-/// Returns [`Fingerprint::data_subset`] of the fingerprint, which does not depend on the release.
+/// Returns the keys that stored inventories and placements depend on; see [`Fingerprint::data_subset`].
 pub(crate) fn data_fingerprint(config: &Config) -> Fingerprint {
-    without_release(config).data_subset()
+    with_version(config, STATE_VERSION).data_subset()
 }
 
-fn without_release(config: &Config) -> Fingerprint {
-    Fingerprint::new(config, PROTOCOL_VERSION, LAYOUT_VERSION, &format!("{:?}", observations::table().arrow().fields()))
+fn with_version(config: &Config, version: u32) -> Fingerprint {
+    Fingerprint::new(config, version, LAYOUT_VERSION, &format!("{:?}", observations::table().arrow().fields()))
 }
