@@ -57,7 +57,7 @@ impl Date {
         (date.year() as u16, date.month() as u8, date.day() as u8)
     }
 
-    /// Formats the date as `YYYYMMDD`, the form used in file names, partition ids, digests and stored state.
+    /// Formats the date as `YYYYMMDD`, the form used in file names, partition ids, digests and configurations.
     pub fn compact(self) -> String {
         let (year, month, day) = self.ymd();
         format!("{year:04}{month:02}{day:02}")

@@ -26,13 +26,13 @@ pub struct CatalogSnapshot {
 }
 
 impl CatalogSnapshot {
-    /// Lists the partitions of each configured table with [`TablePartitions::build`], followed by those of the `added`
+    /// Lists the partitions of each configured table with [`TablePartitions::build`], followed by those of the `imported`
     /// tables.
     pub fn build<'a>(
         expected: &ExpectedData,
         alive: impl IntoIterator<Item = &'a Announcement>,
         stored: &StoredInventories,
-        added: &TableCatalog,
+        imported: &TableCatalog,
     ) -> CatalogSnapshot {
         let alive: Vec<&Announcement> = alive.into_iter().collect();
         let configured = TableId::enumerate(&expected.tables);
@@ -43,26 +43,26 @@ impl CatalogSnapshot {
         // A configured table that was written to or removed is hidden by clearing its name. It cannot be omitted,
         // because the index distinguishes configured tables from imported ones.
         for (name, table_partitions) in
-            names.iter_mut().zip(&mut partitions_by_table).filter(|(name, _)| added.is_adopted(name))
+            names.iter_mut().zip(&mut partitions_by_table).filter(|(name, _)| imported.is_adopted(name))
         {
             name.clear();
             table_partitions.unassigned_days = UnassignedDaySet::default();
             // Partitions that have expired or were replaced are no longer placed, so that nodes release them.
-            let referenced = added.referenced_partitions();
+            let referenced = imported.referenced_partitions();
             table_partitions.partitions.retain(|id, _| referenced.contains(id));
         }
-        let added = added.tables();
+        let imported = imported.tables();
         let mut default_name = expected.tables.first();
         // The empty placeholder table is hidden in the same way.
         if expected.has_only_placeholder_dataset
-            && !added.is_empty()
+            && !imported.is_empty()
             && partitions_by_table.iter().all(|table_partitions| table_partitions.partitions.is_empty())
         {
             names.fill(String::new());
             default_name = None;
         }
-        let replica_nodes = if added.is_empty() { Default::default() } else { stored.replica_nodes_by_partition() };
-        for (name, version) in added {
+        let replica_nodes = if imported.is_empty() { Default::default() } else { stored.replica_nodes_by_partition() };
+        for (name, version) in imported {
             // If a configured table has the same name, it takes precedence. The imported one is hidden until it is
             // renamed.
             if names.contains(&name) {

@@ -57,7 +57,8 @@ pub enum Origin {
     Imported,
     /// The entry describes the dataset as its files define it now. It is listed, but is not in the catalog.
     Configured,
-    /// The table was written to or removed. The entry hides it, so later changes to its files have no effect.
+    /// The configured table was written to or removed. The entry hides the dataset, so later changes to its files have
+    /// no effect.
     Adopted,
     /// An imported entry that the dataset currently hides from queries. Only listings use this value.
     Hidden,
