@@ -49,7 +49,10 @@ fn up_lists_its_nodes_and_stops_them_gracefully() {
     let sandbox = TestSandbox::with_data("one_host.json");
     let rows: BTreeMap<String, usize> = csv_text::days(&sandbox.dataset_dir())
         .into_iter()
-        .map(|day| (day.clone(), csv_text::rows_of_day(&sandbox.dataset_dir(), &day).len()))
+        .map(|day| {
+            let date = format!("{}-{}-{}", &day[..4], &day[4..6], &day[6..]);
+            (date, csv_text::rows_of_day(&sandbox.dataset_dir(), &day).len())
+        })
         .collect();
     let total: usize = rows.values().sum();
 
