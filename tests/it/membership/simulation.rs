@@ -381,6 +381,8 @@ impl Fault {
     fn end(&self, sim: &mut Sim<'_>) {
         match self {
             Fault::Crash { host, other_hosts } => {
+                // The end of an overlapping crash may have started the host, and `bounce` would notify its peers.
+                self.begin(sim);
                 sim.bounce(host.as_str());
                 other_hosts.iter().for_each(|other_host| sim.repair(host.as_str(), other_host.as_str()));
             }
