@@ -120,7 +120,9 @@ class Scenarios:
             return [record | {name: int(record[name]) for name in ("due_us", "end_us")} for record in csv.DictReader(file)]
 
     def shares(self):
-        costs = [f"--cost={kind}={1 / peak}" for kind, peak in self.peaks.items()]
+        with open(self.raw) as file:
+            kinds = {record["kind"] for record in csv.DictReader(file)}
+        costs = [f"--cost={kind}={1 / peak}" for kind, peak in self.peaks.items() if kind in kinds]
         return json.loads(self.cluster.run("bench", "shares", self.raw, *costs))
 
     def wait_for_zero(self, metrics, seconds, interval):

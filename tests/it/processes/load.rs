@@ -134,6 +134,12 @@ fn workload_runs_each_source_and_shares_are_computed_from_its_records() {
 
     let shares = run(&["bench", "shares", "requests.csv", "--cost", "rows=0.5", "--weight", "guest=2"]);
     assert!(shares["received"]["guest"].is_number() && shares["by_demand"]["jain"].is_number(), "{shares}");
+    sandbox.run_expecting(&["bench", "shares", "requests.csv", "--cost", "row=1"], 2, &["--cost", "use one of: "]);
+    sandbox.run_expecting(&["bench", "shares", "requests.csv", "--weight", "gest=1"], 2, &["gest", "guest"]);
+    let too_short =
+        json!({ "sources": [{ "pace": { "closed": { "concurrency": 1, "requests": 2 } }, "until_s": 0.5 }] });
+    std::fs::write(sandbox.path("short.json"), too_short.to_string()).unwrap();
+    sandbox.run_expecting(&["bench", "--workload", "short.json"], 2, &["nothing was measured", "--warm-up 0"]);
     sandbox.run_expecting(&["bench", "shares", "load.json"], 2, &["load.json: line 1"]);
     sandbox.run_expecting(&["bench", "--workload", "requests.csv"], 2, &["cannot read requests.csv as a workload"]);
 }

@@ -1,6 +1,6 @@
-//! `overlay bench shares FILE`: prints the [share metrics](overlay_bench::shares) of recorded requests.
+//! `overlay cluster bench shares FILE`: prints the [share metrics](overlay_bench::shares) of recorded requests.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 use clap::Args;
@@ -31,9 +31,21 @@ pub fn run(arguments: &SharesArgs) -> Result<Exit, CliError> {
     };
     let text = std::fs::read_to_string(&arguments.file).map_err(|error| invalid(error.to_string()))?;
     let records = record::read(&text).map_err(invalid)?;
+    if records.is_empty() {
+        return Err(invalid("it contains no requests".to_owned()));
+    }
+    check_names("--cost", &arguments.costs, records.iter().map(|record| &*record.kind).collect())?;
+    check_names("--weight", &arguments.weights, records.iter().map(|record| &*record.team).collect())?;
     let shares = Shares::from_records(&records, &by_name(&arguments.costs), &by_name(&arguments.weights));
     println!("{:#}", json!(shares.map_err(invalid)?));
     Ok(Exit::OK)
+}
+
+/// Rejects a misspelt name, because the default would silently take the place of its value.
+fn check_names(option: &str, pairs: &[(String, f64)], known: BTreeSet<&str>) -> Result<(), CliError> {
+    let Some((name, _)) = pairs.iter().find(|(name, _)| !known.contains(name.as_str())) else { return Ok(()) };
+    let error = CliError::new(Exit::USAGE, format!("{option}: no request in the file has the name {name:?}"));
+    Err(error.hint(format!("use one of: {}", Vec::from_iter(known).join(", "))))
 }
 
 fn by_name(pairs: &[(String, f64)]) -> BTreeMap<&str, f64> {

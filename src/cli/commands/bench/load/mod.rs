@@ -101,6 +101,10 @@ async fn measure(
     if is_interrupted && records.is_empty() {
         return Err(interrupted_error());
     }
+    if !is_interrupted && records.iter().all(|record| record.due_us < 0) {
+        let error = CliError::new(Exit::USAGE, "no request was due after the warm-up, so nothing was measured");
+        return Err(error.hint("make the run longer, or pass --warm-up 0"));
+    }
     let mut metadata = run_metadata(arguments.seed);
     if is_interrupted {
         metadata.insert("interrupted".to_owned(), json!(true));
