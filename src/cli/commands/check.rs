@@ -32,7 +32,8 @@ pub fn run(global: &GlobalArgs, arguments: &ListArgs) -> Result<Exit, CliError> 
 
 fn render(metrics: &Metrics) -> String {
     let Metrics { process_id, role, state, fairness_strategy, .. } = metrics;
-    let mut text = format!("{process_id} ({role}) is {state}; fairness_strategy {fairness_strategy}\n");
+    let role = if metrics.peers.is_empty() { String::new() } else { format!(" ({role})") };
+    let mut text = format!("{process_id}{role} is {state}; fairness_strategy {fairness_strategy}\n");
     text.push_str(&format!(
         "queue    {} of {} slots used, peak {}\nrunning  {} of {} permits used, peak {}; {:.1} ms per query on \
              average\n",

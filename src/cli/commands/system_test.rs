@@ -87,7 +87,8 @@ impl Tester<'_> {
     async fn run_checks(mut self) -> Result<u32, CliError> {
         let response = self.client.status(CALL_TIMEOUT).await;
         let status = response.map_err(|failure| CliError::from_failure(&failure, self.client.address()))?;
-        println!("{} at {}, {}, overlay {}", status.process_id, self.client.address(), status.role, status.version);
+        let role = if status.is_single_node() { String::new() } else { format!(", {}", status.role) };
+        println!("{} at {}{role}, overlay {}", status.process_id, self.client.address(), status.version);
 
         let single_result = self.check_single_request().await;
         let single_outcome = self.report("single request", single_result);

@@ -154,9 +154,10 @@ impl TableService for TableWriter {
         let membership = &self.node.membership;
         let teams = membership.config().team_ranges();
         if let Some(team) = write.team.as_ref().filter(|team| !teams.contains_key(*team)) {
+            let names = teams.keys().map(|team| team.as_str()).collect::<Vec<_>>().join(", ");
             return Err(self.node.fail(
                 Reason::InvalidQuery,
-                format!("team {team:?} does not exist or stores no data; see `overlay status` for the teams"),
+                format!("team {team:?} does not exist or stores no data; omit the team, or use one of: {names}"),
             ));
         }
         if write.partitions.is_empty() {

@@ -36,7 +36,7 @@ pub fn check_data(
         // The dataset name is only useful if there are several datasets.
         let name = if config.datasets.len() > 1 { format!("{}: ", dataset.name) } else { String::new() };
         for (team, range, members) in &local_teams {
-            let team_findings = check_team(dataset, team, *range, members, unassigned, config_flag);
+            let team_findings = check_team(config, dataset, team, *range, members, unassigned, config_flag);
             findings.extend(team_findings.into_iter().map(|finding| finding.with_prefix(&name)));
         }
     }
@@ -44,7 +44,13 @@ pub fn check_data(
     findings
 }
 
+/// Returns the name under which a team's findings are listed. A single node has no use for teams.
+fn label<'a>(config: &Config, team: &'a Team) -> &'a str {
+    if config.processes.len() == 1 { "dataset" } else { team.as_str() }
+}
+
 fn check_team(
+    config: &Config,
     dataset: &DatasetConfig,
     team: &Team,
     range: DateRange,
@@ -52,14 +58,15 @@ fn check_team(
     unassigned: &UnassignedDaySet,
     config_flag: &str,
 ) -> Vec<Finding> {
+    let label = label(config, team);
     let ids = overlay_core::ids::join_ids(members, " ");
     let ingest = ingest_command(&dataset.root, config_flag);
     let local_data = match LocalDates::inspect(dataset, range) {
         Ok(dates) => dates,
-        Err(error) => return vec![unusable_data(team, &ids, &error, &ingest)],
+        Err(error) => return vec![unusable_data(label, &ids, &error, &ingest)],
     };
     if local_data.dates.is_empty() {
-        let text = format!("{team}: this host has no data for its dates, so {ids} will have no data");
+        let text = format!("{label}: this host has no data for its dates, so {ids} will have no data");
         let default_hint =
             || format!("copy the files for {} to {} into {}/data", range.from, range.to, dataset.root.display());
         return vec![Finding::warning(text, date_range_hint(team, unassigned).unwrap_or_else(default_hint))];
@@ -69,7 +76,7 @@ fn check_team(
     let is_unbounded = range == DateRange::ALL;
     let days = match is_unbounded {
         true => format!("{ids}: {}", plural(present, "day")),
-        false => format!("{team} ({ids}): {present} of {}", plural(range.to.days() - range.from.days() + 1, "day")),
+        false => format!("{label} ({ids}): {present} of {}", plural(range.to.days() - range.from.days() + 1, "day")),
     };
     let mut text = format!("{days} {} on this host", agree(present, "is", "are"));
     if let (Some(first), Some(last)) = (local_data.dates.first(), local_data.dates.last()) {
@@ -103,37 +110,37 @@ fn check_team(
         }
     }];
     if !local_data.source.is_csv() {
-        findings.extend(verify_cache(dataset, team, range, &ingest));
+        findings.extend(verify_cache(dataset, label, range, &ingest));
     }
     findings
 }
 
-fn unusable_data(team: &Team, ids: &str, error: &Error, ingest: &str) -> Finding {
+fn unusable_data(label: &str, ids: &str, error: &Error, ingest: &str) -> Finding {
     let fallback_hint = || error.hint().unwrap_or("check the directory's permissions and symbolic links").to_owned();
     let hint = repair_command(error, ingest).unwrap_or_else(fallback_hint);
-    Finding::problem(format!("{team}: {ids} will not start: {error}"), hint)
+    Finding::problem(format!("{label}: {ids} will not start: {error}"), hint)
 }
 
 /// Verifies the cache's files against the digests in its manifest.
-fn verify_cache(dataset: &DatasetConfig, team: &Team, range: DateRange, ingest: &str) -> Vec<Finding> {
+fn verify_cache(dataset: &DatasetConfig, label: &str, range: DateRange, ingest: &str) -> Vec<Finding> {
     let cache = match PartitionDir::open(&dataset.cache) {
         Ok(cache) => cache,
-        Err(error) => return vec![Finding::problem(format!("{team}: {error}"), ingest)],
+        Err(error) => return vec![Finding::problem(format!("{label}: {error}"), ingest)],
     };
     let entries: Vec<_> = cache.manifest().partitions(range).collect();
     let size: u64 = entries.iter().map(|entry| entry.file_bytes).sum();
     if size > VERIFY_BYTES_MAX {
         let text =
-            format!("{team}: {} of Parquet is too large to verify; digests were not checked", format_bytes(size));
+            format!("{label}: {} of Parquet is too large to verify; digests were not checked", format_bytes(size));
         return vec![Finding::ok(text)];
     }
     let corrupt: Vec<(String, Error)> =
         entries.par_iter().filter_map(|entry| Some((entry.id.date.to_string(), cache.verify(entry).err()?))).collect();
     let Some((_, first_error)) = corrupt.first() else {
-        return vec![Finding::ok(format!("{team}: verified {} of Parquet; all digests match", format_bytes(size)))];
+        return vec![Finding::ok(format!("{label}: verified {} of Parquet; all digests match", format_bytes(size)))];
     };
     let dates: Vec<&str> = corrupt.iter().map(|(date, _)| date.as_str()).collect();
-    let text = format!("{team}: the cache is corrupt for {}: {first_error}", abbreviate(&dates));
+    let text = format!("{label}: the cache is corrupt for {}: {first_error}", abbreviate(&dates));
     vec![Finding::problem(text, format!("{ingest} --force"))]
 }
 
@@ -150,7 +157,8 @@ fn check_memory(config: &Config, team: &Team, range: DateRange) -> Option<Findin
     let limit_bytes = config.limits.data_bytes_max;
     let member_count = config.data_members(team).len().max(1) as u64;
     let text = format!(
-        "{team}: its local data needs about {} of memory (data nodes: {member_count}); data_bytes_max is {} per node",
+        "{}: its local data needs about {} of memory (data nodes: {member_count}); data_bytes_max is {} per node",
+        label(config, team),
         format_bytes(needed_bytes),
         format_bytes(limit_bytes)
     );

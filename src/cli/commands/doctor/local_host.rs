@@ -36,8 +36,8 @@ pub fn check_configuration(global_args: &GlobalArgs, target: &Target, local_ids:
     let file = global_args.config_path().display().to_string();
     let links = plural(link_count, "link");
     let fingerprint = &target.fingerprint;
-    let mut findings =
-        vec![Finding::ok(format!("{file}: {processes}, {links}, teams {teams}; fingerprint {fingerprint}"))];
+    let summary = if count == 1 { processes } else { format!("{processes}, {links}, teams {teams}") };
+    let mut findings = vec![Finding::ok(format!("{file}: {summary}; fingerprint {fingerprint}"))];
     for warning in config.warnings() {
         findings.push(Finding::warning(warning, format!("change it in {file}")));
     }
