@@ -5,8 +5,8 @@
     cargo build --release
     python3 benches/fairness.py
 
-Each strategy gets new nodes on the same generated data. A scenario is a workload for `overlay bench`, in multiples of the
-peak throughput of those nodes, and `overlay bench shares` computes its fairness. docs/design/fairness.md explains the metrics.
+Each strategy gets new nodes on the same generated data. A scenario is a workload for `overlay cluster bench`, in multiples of the
+peak throughput of those nodes, and `overlay cluster bench shares` computes its fairness. docs/design/fairness.md explains the metrics.
 
 Prints each metric and its target. Exits with 1 if a result is wrong, or if the metrics do not tell `fair_queue` from `fifo`.
 Other missed targets are only marked, because they need a quiet machine and a release build. Requires Linux.

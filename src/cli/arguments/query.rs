@@ -145,7 +145,7 @@ pub struct ResultArgs {
     /// Use a result from the host cache without contacting the Leader, if it was current at most this long ago
     #[arg(long, value_name = "MS", default_value_t = 0, conflicts_with = "local")]
     pub max_age_ms: u64,
-    /// Query this host's files without a cluster: the configured datasets, or in SQL any file, as in FROM 'file.csv'
+    /// Query this host's files without a cluster: the configured tables, or in SQL any file, as in FROM 'file.csv'
     #[arg(long)]
     pub local: bool,
     /// Omit the footer

@@ -184,7 +184,7 @@ pub enum Command {
     /// Manage members, keys, tokens and strategies, or test the cluster
     #[command(subcommand)]
     Cluster(ClusterCommand),
-    /// Show logs, metrics, routes, peers, partitions or the queue
+    /// Show logs, metrics, peers, partitions, the queue or a trace
     #[command(subcommand)]
     Inspect(InspectCommand),
     /// Print shell completions or the manual

@@ -1,5 +1,5 @@
-//! `overlay bench`: generates load on a running Leader ([`load`]), compares the reports of two runs, and measures how
-//! fairly a run was served ([`shares`]).
+//! `overlay cluster bench`: generates load on a running Leader ([`load`]), compares the reports of two runs, and
+//! measures how fairly a run was served ([`shares`]).
 
 mod load;
 mod shares;
