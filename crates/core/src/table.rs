@@ -152,8 +152,8 @@ impl TableSchema {
         &self.0.arrow
     }
 
-    /// Returns whether this schema equals `narrower`, apart from nullable columns that are added at the end. Rows that
-    /// were written with `narrower` are null in those columns.
+    /// Returns whether this schema equals `narrower`, apart from nullable columns that are added at the end, also of
+    /// the key. Rows that were written with `narrower` are null in those columns.
     pub fn extends(&self, narrower: &TableSchema) -> bool {
         self == narrower || self.difference_from(narrower).is_none()
     }
@@ -226,7 +226,10 @@ impl TableSchema {
             return Some(format!("the new column {:?} is not nullable", added.name));
         }
         let layout = |table: &'_ TableSchema| (table.has_unique_key, table.granularity, table.count_index);
-        (self.series_key != existing.series_key || layout(self) != layout(existing))
+        // The existing rows are null in an added key column, so they stay sorted and unique.
+        let added_keys = self.series_key.strip_prefix(existing.series_key.as_slice());
+        let extends_key = added_keys.is_some_and(|added| added.iter().all(|key| *key >= existing.columns.len()));
+        (!extends_key || layout(self) != layout(existing))
             .then(|| "the key or the granularity differs from the table's".to_owned())
     }
 }
@@ -470,6 +473,7 @@ mod tests {
             changed(|table| table.columns.push(ColumnDef { nullable: false, ..field("a") })),
             changed(|table| table.columns[7].data_type = DataType::Utf8),
             changed(|table| table.has_unique_key = false),
+            changed(|table| table.series_key.push(0)),
             changed(|table| table.granularity = Some(Granularity::Month)),
         ] {
             assert!(table.merged_with(&incompatible.unwrap()).is_err());
