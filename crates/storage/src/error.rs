@@ -57,6 +57,8 @@ pub enum Error {
     InvalidRows(String),
     #[error("cannot encode the partition of {date} as Parquet")]
     Encode { date: Date, source: parquet::errors::ParquetError },
+    #[error("cannot process the rows")]
+    Arrow(#[from] arrow::error::ArrowError),
     /// The output directory must be empty or not exist.
     #[error("the directory {} is not empty", .0.display())]
     NotEmpty(PathBuf),
@@ -109,7 +111,8 @@ impl Error {
             Error::FilesChanged { .. } => "retry when the files are no longer being written",
             Error::NotEmpty(_) => "choose a directory that does not exist yet, or empty this one",
             Error::CacheInUse(_) => "wait for it to finish, or choose another directory with --cache",
-            Error::DayTooLarge { .. }
+            Error::Arrow(_)
+            | Error::DayTooLarge { .. }
             | Error::InvalidRows(_)
             | Error::Io { .. }
             | Error::Encode { .. }

@@ -8,6 +8,7 @@
 //!   [`sources`] is the manifest's record of the files that a partition was built from.
 //! - [`partition_dir`] loads committed partitions, and [`partition_file`] reads parts of them.
 //! - [`merge`] and [`widening`] rewrite partitions for writes to a running cluster.
+//! - [`log`] stores the rows of small writes until they become partitions.
 //!
 //! All changes to caches and replicas go through [`disk`].
 //!
@@ -42,6 +43,7 @@ mod dictionary_pages;
 pub mod disk;
 mod error;
 pub mod locked_dir;
+pub mod log;
 pub mod manifest;
 pub mod merge;
 mod parquet_file;

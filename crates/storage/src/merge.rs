@@ -6,10 +6,12 @@
 //! Invariant: if the table has a unique key and all partitions that may share a key with the incoming one are visited,
 //! no key occurs twice in the time range.
 
-use arrow::array::{BooleanArray, RecordBatch, UInt32Array};
+use arrow::array::{Array, BooleanArray, RecordBatch, UInt32Array, make_comparator};
+use arrow::buffer::BooleanBuffer;
 use arrow::compute::{filter_record_batch, take_record_batch};
 use arrow::error::ArrowError;
 use arrow::row::{RowConverter, SortField};
+use overlay_columnar::float_order::canonical_floats;
 use overlay_columnar::ordered;
 use overlay_core::TableSchema;
 use overlay_core::lengths::to_u32;
@@ -189,6 +191,31 @@ pub fn trim(partition: PartitionReplica, limit_s: i64) -> Result<Option<Partitio
         .and_then(|rows| concat_rows(schema, &[rows]))
         .map_err(|error| Error::Encode { date: partition.id().date, source: error.into() })?;
     (rows.num_rows() > 0).then(|| PartitionReplica::from_rows(schema, &rows, partition.id().digest)).transpose()
+}
+
+/// Returns which of the `incoming` rows have the key of a `stored` row, and another value where both have one.
+pub fn overwriting_rows(
+    schema: &TableSchema,
+    stored: &RecordBatch,
+    incoming: &RecordBatch,
+) -> Result<BooleanBuffer, ArrowError> {
+    let both = concat_rows(schema, &[stored.clone(), incoming.clone()])?;
+    let both = RecordBatch::try_new(both.schema(), both.columns().iter().map(canonical_floats).collect())?;
+    let comparators = both.columns().iter().map(|column| make_comparator(column, column, Default::default()));
+    let comparators = comparators.collect::<Result<Vec<_>, _>>()?;
+    let mut overwrites = vec![false; incoming.num_rows()];
+    for group in SortOrder::new(&both, &schema.sort_columns())?.groups() {
+        let old = group[0] as usize;
+        for new in group[1..].iter().map(|row| *row as usize).filter(|_| old < stored.num_rows()) {
+            let mut columns = both.columns().iter().zip(&comparators);
+            let differs = columns
+                .any(|(column, compare)| column.is_valid(old) && column.is_valid(new) && compare(old, new).is_ne());
+            if let Some(position) = new.checked_sub(stored.num_rows()) {
+                overwrites[position] = differs;
+            }
+        }
+    }
+    Ok(overwrites.into())
 }
 
 /// Counts those of `rows` in which two batches differ in any column.

@@ -6,7 +6,7 @@
 //! Sorted rows also have canonical floats: zero and NaN have no sign. Arrow compares floats by their bits, so it would
 //! otherwise distinguish the two zeros, and order a negative NaN below all numbers.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use arrow::array::{
@@ -21,6 +21,7 @@ use overlay_columnar::float_order::canonical_floats;
 use overlay_columnar::ordered;
 use overlay_core::TableSchema;
 use overlay_core::lengths::to_u32;
+use overlay_core::stats::unix_seconds;
 use overlay_core::upsert::UnstatedColumns;
 
 /// Concatenates batches and sorts them into a partition's order. Rows that tie keep their order, except that a table
@@ -58,6 +59,29 @@ pub fn sort_partial_rows(
         concat_rows(schema, &[combine_rows(schema, &rows, order.groups(), unstated)?])?
     };
     if needs_second_sort { sort_rows(schema, &[sorted]) } else { Ok(sorted) }
+}
+
+/// Divides rows into the time ranges of the table's granularity, by their start in Unix seconds. Rows keep their order.
+///
+/// # Errors
+/// Fails if the table has no time column, or a time is outside the years 1 to 9999.
+pub fn time_ranges(schema: &TableSchema, rows: &RecordBatch) -> Result<BTreeMap<i64, RecordBatch>, ArrowError> {
+    let invalid = || ArrowError::InvalidArgumentError("a row has no time in the years 1 to 9999".to_owned());
+    let (granularity, column) = schema.granularity.zip(schema.time_column()).ok_or_else(invalid)?;
+    let column = rows.column(column);
+    let start_of = |time: i64| granularity.start(unix_seconds(time, column.data_type())).ok_or_else(invalid);
+    let Some((first, last)) = ordered::key_bounds(column).filter(|_| rows.num_rows() > 0) else {
+        return Ok(BTreeMap::new());
+    };
+    if start_of(first)? == start_of(last)? {
+        return Ok(BTreeMap::from([(start_of(first)?, rows.clone())]));
+    }
+    let mut ranges: BTreeMap<i64, Vec<u32>> = BTreeMap::new();
+    for (time, row) in ordered::keys(column).ok_or_else(invalid)?.values().iter().zip(0..) {
+        ranges.entry(start_of(*time)?).or_default().push(row);
+    }
+    let select = |positions: Vec<u32>| concat_rows(schema, &[take_record_batch(rows, &UInt32Array::from(positions))?]);
+    ranges.into_iter().map(|(start, positions)| Ok((start, select(positions)?))).collect()
 }
 
 /// Returns one row for each group: the result of writing its rows in order. No group may be empty.

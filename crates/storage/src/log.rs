@@ -1,0 +1,296 @@
+//! Stores a node's copies of write-ahead logs.
+//!
+//! ```text
+//! ROOT/ID/_log.json    a description, which this module does not interpret
+//!         0.log        segments, each a sequence of records
+//! ```
+//!
+//! A record is the length of its payload (4 bytes), a checksum of that length (4), a checksum of the payload (8), and
+//! the payload: one batch as an Arrow IPC stream. Numbers are little-endian, and checksums are XXH3.
+//!
+//! Invariant: a copy accepts records only from its creation until it is sealed, an append fails or the process ends.
+//! A torn record is therefore always the last one.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::{self, File};
+use std::io::{self, ErrorKind, Read, Seek, SeekFrom};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use arrow::array::RecordBatch;
+use arrow::error::ArrowError;
+use arrow::ipc::MetadataVersion;
+use arrow::ipc::reader::StreamReader;
+use arrow::ipc::writer::{IpcWriteOptions, StreamWriter};
+use overlay_columnar::encoding::checksum;
+use overlay_core::lengths::to_u32;
+use parking_lot::Mutex;
+
+use crate::Error;
+use crate::disk::{Disk, FileChange};
+use crate::locked_dir::{create_dir, sync_dir};
+
+const DESCRIPTION_FILE: &str = "_log.json";
+const HEADER_BYTES: usize = 16;
+/// The smallest alignment that Arrow allows. Its default of 64 bytes would double the size of a one-row record.
+const BUFFER_ALIGNMENT: usize = 8;
+
+/// Encodes rows as one record.
+pub fn encode_record(rows: &RecordBatch) -> Result<Vec<u8>, ArrowError> {
+    let options = IpcWriteOptions::try_new(BUFFER_ALIGNMENT, false, MetadataVersion::V5)?;
+    let mut writer = StreamWriter::try_new_with_options(vec![0; HEADER_BYTES], &rows.schema(), options)?;
+    writer.write(rows)?;
+    let mut record = writer.into_inner()?;
+    let length = to_u32(record.len() - HEADER_BYTES).to_le_bytes();
+    let payload_checksum = checksum(&record[HEADER_BYTES..]);
+    record[..4].copy_from_slice(&length);
+    record[4..8].copy_from_slice(&checksum(&length).to_le_bytes()[..4]);
+    record[8..HEADER_BYTES].copy_from_slice(&payload_checksum.to_le_bytes());
+    Ok(record)
+}
+
+/// The intact records of a segment.
+#[derive(Debug, Default, PartialEq)]
+pub struct Records {
+    pub batches: Vec<RecordBatch>,
+    /// Whether the segment ends with bytes that are no record, as after a crash during an append.
+    pub is_torn: bool,
+    /// Whether such bytes precede an intact record, which no crash can cause.
+    pub is_damaged: bool,
+}
+
+/// Decodes a segment, skipping whatever is not an intact record.
+pub fn decode_records(mut bytes: &[u8]) -> Records {
+    let mut records = Records::default();
+    while !bytes.is_empty() {
+        let decoded = decode_first(bytes);
+        records.is_damaged |= records.is_torn && decoded.is_some();
+        records.is_torn = decoded.is_none();
+        bytes = &bytes[decoded.as_ref().map_or(1, |(_, length)| *length)..];
+        records.batches.extend(decoded.map(|(batch, _)| batch));
+    }
+    records
+}
+
+/// Returns the rows and the length of the record with which `bytes` start.
+fn decode_first(bytes: &[u8]) -> Option<(RecordBatch, usize)> {
+    let (length, rest) = bytes.split_first_chunk::<4>()?;
+    let rest = rest.strip_prefix(&checksum(length).to_le_bytes()[..4])?;
+    let (payload_checksum, rest) = rest.split_first_chunk::<8>()?;
+    let payload = rest.get(..u32::from_le_bytes(*length) as usize)?;
+    if checksum(payload) != u64::from_le_bytes(*payload_checksum) {
+        return None;
+    }
+    let batch = StreamReader::try_new(payload, None).ok()?.next()?.ok()?;
+    Some((batch, HEADER_BYTES + payload.len()))
+}
+
+/// The copies on one node, by the id of their log. No other writer may use their directory.
+#[derive(Debug)]
+pub struct LogStore {
+    dir: PathBuf,
+    disk: Disk,
+    copies: Mutex<BTreeMap<u64, Arc<LogCopy>>>,
+}
+
+/// One copy of a log.
+#[derive(Debug)]
+pub struct LogCopy {
+    dir: PathBuf,
+    disk: Disk,
+    /// The description given to [`LogStore::create`]. Empty if its file is unreadable.
+    pub description: Vec<u8>,
+    /// Held during an append, so that sealing waits for it.
+    state: Mutex<CopyState>,
+}
+
+#[derive(Debug)]
+struct CopyState {
+    segments: BTreeSet<u64>,
+    is_sealed: bool,
+}
+
+impl LogStore {
+    /// Finds the copies in `dir`, which need not exist. They are sealed.
+    pub fn open(dir: PathBuf, disk: &Disk) -> Result<LogStore, Error> {
+        let mut copies = BTreeMap::new();
+        for (id, path) in list(&dir, |name| u64::from_str_radix(name, 16).ok())? {
+            let segments = list(&path, |name| name.strip_suffix(".log")?.parse().ok())?.into_keys().collect();
+            let description = fs::read(path.join(DESCRIPTION_FILE)).unwrap_or_default();
+            let state = Mutex::new(CopyState { segments, is_sealed: true });
+            copies.insert(id, Arc::new(LogCopy { dir: path, disk: disk.clone(), description, state }));
+        }
+        Ok(LogStore { dir, disk: disk.clone(), copies: Mutex::new(copies) })
+    }
+
+    /// Creates an empty copy that survives a power loss. An existing one is left as it is.
+    pub fn create(&self, id: u64, description: &[u8]) -> Result<(), Error> {
+        let dir = self.dir.join(format!("{id:016x}"));
+        let path = dir.join(DESCRIPTION_FILE);
+        let state = Mutex::new(CopyState { segments: BTreeSet::new(), is_sealed: false });
+        let copy = LogCopy { dir: dir.clone(), disk: self.disk.clone(), description: description.to_vec(), state };
+        // The copy is listed first, so that its directory is deleted later even if the rest fails.
+        self.copies.lock().entry(id).or_insert(Arc::new(copy));
+        create_dir(&dir, &self.disk)?;
+        self.disk.replace(&path, description).map_err(Error::io("write", &path))?;
+        dir.ancestors().skip(1).take(2).try_for_each(|parent| sync_dir(parent, &self.disk))
+    }
+
+    /// Returns the copy of a log, if this node has one.
+    pub fn get(&self, id: u64) -> Option<Arc<LogCopy>> {
+        self.copies.lock().get(&id).cloned()
+    }
+
+    /// Returns all copies.
+    pub fn copies(&self) -> BTreeMap<u64, Arc<LogCopy>> {
+        self.copies.lock().clone()
+    }
+
+    /// Deletes a copy.
+    pub fn remove(&self, id: u64) -> Result<(), Error> {
+        let Some(copy) = self.get(id) else { return Ok(()) };
+        copy.seal();
+        let removal =
+            self.disk.check_allowed(FileChange::Remove, &copy.dir).and_then(|()| fs::remove_dir_all(&copy.dir));
+        match removal {
+            Err(error) if error.kind() != ErrorKind::NotFound => return Err(Error::io("delete", &copy.dir)(error)),
+            _ => self.copies.lock().remove(&id),
+        };
+        Ok(())
+    }
+}
+
+impl LogCopy {
+    /// Appends a record to a segment and syncs it. Returns `false` if the copy is sealed.
+    pub fn append(&self, segment: u64, record: &[u8]) -> Result<bool, Error> {
+        let mut state = self.state.lock();
+        if state.is_sealed {
+            return Ok(false);
+        }
+        state.is_sealed = true;
+        let path = self.path(segment);
+        if !state.segments.contains(&segment) {
+            let creation = self.disk.check_allowed(FileChange::Write, &path).and_then(|()| File::create_new(&path));
+            creation.map_err(Error::io("create", &path))?;
+            state.segments.insert(segment);
+            sync_dir(&self.dir, &self.disk)?;
+        }
+        self.disk.append(&path, record).map_err(Error::io("append to", &path))?;
+        state.is_sealed = false;
+        Ok(true)
+    }
+
+    /// Rejects all further records, and returns the numbers of the segments.
+    pub fn seal(&self) -> BTreeSet<u64> {
+        let mut state = self.state.lock();
+        state.is_sealed = true;
+        state.segments.clone()
+    }
+
+    /// Returns whether the copy has no segment.
+    pub fn is_empty(&self) -> bool {
+        self.state.lock().segments.is_empty()
+    }
+
+    /// Reads up to `bytes_max` of a segment, starting at `offset`.
+    pub fn read(&self, segment: u64, offset: u64, bytes_max: u64) -> Result<Vec<u8>, Error> {
+        let path = self.path(segment);
+        let read = || -> io::Result<Vec<u8>> {
+            let mut file = File::open(&path)?;
+            let mut bytes = Vec::new();
+            file.seek(SeekFrom::Start(offset))?;
+            file.take(bytes_max).read_to_end(&mut bytes)?;
+            Ok(bytes)
+        };
+        read().map_err(Error::io("read", &path))
+    }
+
+    /// Deletes the segments before `first_needed`.
+    pub fn truncate(&self, first_needed: u64) -> Result<(), Error> {
+        // Deleting a large file takes a while, and must not delay appends.
+        let flushed: Vec<u64> = self.state.lock().segments.range(..first_needed).copied().collect();
+        for segment in flushed {
+            let path = self.path(segment);
+            let removal = self.disk.check_allowed(FileChange::Remove, &path).and_then(|()| fs::remove_file(&path));
+            removal.map_err(Error::io("delete", &path))?;
+            self.state.lock().segments.remove(&segment);
+        }
+        Ok(())
+    }
+
+    fn path(&self, segment: u64) -> PathBuf {
+        self.dir.join(format!("{segment}.log"))
+    }
+}
+
+/// Lists the entries of a directory whose names `parse` accepts. A missing directory is empty.
+fn list(dir: &Path, parse: impl Fn(&str) -> Option<u64>) -> Result<BTreeMap<u64, PathBuf>, Error> {
+    let entries = match fs::read_dir(dir).and_then(Iterator::collect::<io::Result<Vec<_>>>) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
+        entries => entries.map_err(Error::io("list", dir))?,
+    };
+    Ok(entries.iter().filter_map(|entry| Some((parse(entry.file_name().to_str()?)?, entry.path()))).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicBool, Ordering};
+
+    use arrow::array::{ArrayRef, Int64Array};
+
+    use super::*;
+
+    fn batch(value: i64) -> RecordBatch {
+        RecordBatch::try_from_iter([("n", Arc::new(Int64Array::from(vec![value])) as ArrayRef)]).unwrap()
+    }
+
+    fn record(value: i64) -> Vec<u8> {
+        encode_record(&batch(value)).unwrap()
+    }
+
+    #[test]
+    fn every_prefix_of_the_last_record_is_torn_but_not_damaged() {
+        let second = record(2);
+        for length in 1..second.len() {
+            let expected = Records { batches: vec![batch(1)], is_torn: true, is_damaged: false };
+            assert_eq!(decode_records(&[&record(1), &second[..length]].concat()), expected, "{length} bytes");
+        }
+    }
+
+    #[test]
+    fn every_changed_byte_before_the_last_record_is_damage() {
+        for position in 0..record(1).len() {
+            let mut bytes = [record(1), record(2)].concat();
+            bytes[position] ^= 1;
+            let expected = Records { batches: vec![batch(2)], is_torn: false, is_damaged: true };
+            assert_eq!(decode_records(&bytes), expected, "byte {position}");
+        }
+    }
+
+    #[test]
+    fn copy_is_sealed_by_request_by_a_failed_append_and_by_a_restart() {
+        let dir = tempfile::tempdir().unwrap();
+        let is_full = Arc::new(AtomicBool::new(false));
+        let gate = Arc::clone(&is_full);
+        let disk = Disk::gated(move |_, _| match gate.load(Ordering::Relaxed) {
+            true => Err(ErrorKind::StorageFull.into()),
+            false => Ok(()),
+        });
+        let store = LogStore::open(dir.path().join("wal"), &disk).unwrap();
+        let append = |store: &LogStore, id| store.get(id).unwrap().append(0, &record(1));
+        for id in 0..3 {
+            store.create(id, b"{}").unwrap();
+            assert!(append(&store, id).unwrap());
+        }
+        store.get(0).unwrap().seal();
+        store.create(0, b"{}").unwrap();
+        is_full.store(true, Ordering::Relaxed);
+        assert!(append(&store, 1).is_err());
+        is_full.store(false, Ordering::Relaxed);
+        assert_eq!([0, 1, 2].map(|id| append(&store, id).unwrap()), [false, false, true]);
+
+        let store = LogStore::open(dir.path().join("wal"), &disk).unwrap();
+        assert!(!append(&store, 2).unwrap());
+        assert_eq!(decode_records(&store.get(2).unwrap().read(0, 0, u64::MAX).unwrap()).batches.len(), 2);
+    }
+}
