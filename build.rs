@@ -20,6 +20,9 @@ fn main() -> Result<(), Box<dyn Error>> {
         ".overlay.v1.ChunkReply.data",
         ".overlay.v1.ReplicaFragment.file",
         ".overlay.v1.UploadFragment.file",
+        ".overlay.v1.LogCall",
+        ".overlay.v1.LogReply.data",
+        ".overlay.v1.ForwardedRows.record",
     ];
     bytes_fields
         .iter()

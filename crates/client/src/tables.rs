@@ -85,7 +85,9 @@ impl Client {
     pub async fn list_tables(&self) -> Result<(Vec<(String, TableEntry)>, Option<String>), Failure> {
         let stale = match self.call_leader(|node| node.tables().list_current()).await {
             Ok(entries) => return Ok((entries, None)),
-            Err(failure) if failure.reason == Some(Reason::NoMajority) => Some(failure.message),
+            Err(failure) if matches!(failure.reason, Some(Reason::NoMajority | Reason::NotReplicated)) => {
+                Some(failure.message)
+            }
             // The client was not given the Leader's address.
             Err(failure) if failure.reason == Some(Reason::NotTheLeader) => {
                 self.status(STATUS_TIMEOUT).await?.no_majority

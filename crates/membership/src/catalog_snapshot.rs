@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use overlay_cluster::routing::inventory::KnownPartition;
 use overlay_cluster::routing::{Announcement, TableId};
-use overlay_cluster::tables::{TableCatalog, TablePartition, TableVersion};
+use overlay_cluster::tables::{TableCatalog, TableLog, TablePartition, TableVersion};
 use overlay_core::api::response::UnassignedDays;
 use overlay_core::pinned_table::{PinnedPartition, PinnedTable};
 use overlay_core::{Date, NodeId, PartitionId, observations};
@@ -23,6 +23,7 @@ use super::unassigned_days::UnassignedDaySet;
 pub struct CatalogSnapshot {
     partitions_by_table: Vec<TablePartitions>,
     tables: Arc<Vec<PinnedTable>>,
+    logs: Vec<(TableId, TableLog)>,
 }
 
 impl CatalogSnapshot {
@@ -51,6 +52,8 @@ impl CatalogSnapshot {
             let referenced = imported.referenced_partitions();
             table_partitions.partitions.retain(|id, _| referenced.contains(id));
         }
+        let logs_by_name = imported.logs();
+        let mut logs = Vec::new();
         let imported = imported.tables();
         let mut default_name = expected.tables.first();
         // The empty placeholder table is hidden in the same way.
@@ -69,6 +72,8 @@ impl CatalogSnapshot {
                 continue;
             }
             let table_id = TableId(u32::try_from(names.len()).unwrap_or(u32::MAX));
+            let log = logs_by_name.iter().find(|(table, _)| *table == name);
+            logs.extend(log.map(|(_, log)| (table_id, TableLog::clone(log))));
             names.push(name);
             versions.push(Some(version));
             partitions_by_table.push(TablePartitions::for_imported_table(
@@ -91,7 +96,12 @@ impl CatalogSnapshot {
             }
         };
         let tables = Arc::new(names.iter().zip(&partitions_by_table).zip(versions).map(table).collect());
-        CatalogSnapshot { partitions_by_table, tables }
+        CatalogSnapshot { partitions_by_table, tables, logs }
+    }
+
+    /// Returns the open logs. The rows in them are not among the partitions.
+    pub fn logs(&self) -> &[(TableId, TableLog)] {
+        &self.logs
     }
 
     /// Returns the partitions, indexed by table id.

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use overlay_cluster::routing::{Placement, Replicas};
-use overlay_core::{NodeId, PartitionId};
+use overlay_cluster::routing::{NodeState, Placement, Replicas};
+use overlay_core::{DateRange, NodeId, PartitionId, Team};
 use tokio::sync::watch;
 
 use crate::Membership;
@@ -91,6 +91,54 @@ impl PlacementHandle<'_> {
                 .announcements
                 .iter()
                 .any(|peer| peer.loaded_partitions.binary_search(id).is_ok() && is_cut_off(&peer.origin))
+    }
+
+    /// Chooses the nodes for the copies of a new log: this one, and its successors with those on other hosts first.
+    ///
+    /// There are two even if partitions have one replica. Otherwise the Leader's failure would block the table.
+    pub fn log_nodes(&self) -> Vec<NodeId> {
+        let membership = self.membership;
+        let joined = membership.joined_nodes();
+        let host = |node: &NodeId| {
+            let configured = membership.config.process(node).map(|process| &process.host);
+            configured.or_else(|| joined.members().find(|(id, _)| *id == node).map(|(_, member)| &member.host))
+        };
+        let mut nodes = self.log_candidates();
+        nodes.retain(|node| *node != membership.me);
+        nodes.sort_by_key(|node| host(node) == host(&membership.me));
+        nodes.insert(0, membership.me.clone());
+        if let Replicas::Count(count) = membership.config.effective_replicas(&joined) {
+            nodes.truncate(count.max(2) as usize);
+        }
+        nodes
+    }
+
+    /// Returns whether a log should stay on `nodes`: all can take records, and a new log would not have more copies.
+    pub fn suits_log(&self, nodes: &[NodeId]) -> bool {
+        let candidates = self.log_candidates();
+        nodes.iter().all(|node| *node == self.membership.me || candidates.contains(node))
+            && nodes.len() >= self.log_nodes().len()
+    }
+
+    /// Returns the members that can take the records of a log, in the order of succession.
+    fn log_candidates(&self) -> Vec<NodeId> {
+        let topology = self.membership.topology();
+        let state = self.membership.lock();
+        let leaving: Vec<&NodeId> = leaving_members(state.members.nodes()).collect();
+        let is_usable = |node: &&NodeId| {
+            let announcement = state.announcements.get(node);
+            announcement.is_some_and(|peer| !peer.is_disk_full && peer.state != NodeState::Draining)
+                && state.announcements.is_reachable(node)
+                && !leaving.contains(node)
+        };
+        topology.succession().into_iter().filter(is_usable).cloned().collect()
+    }
+
+    /// Returns the teams of which no node that stores data is alive, with their dates.
+    pub fn teams_down(&self) -> Vec<(Team, DateRange)> {
+        let members = self.membership.topology().data_members();
+        let is_up = |team: &Team| members.iter().any(|(node, own)| own == team && self.membership.is_alive(node));
+        self.membership.config.team_ranges().into_iter().filter(|(team, _)| !is_up(team)).collect()
     }
 
     /// Returns the live members whose disks are full.

@@ -34,6 +34,7 @@ use overlay_runtime::threads::{BackgroundRuntime, colocated_nodes, thread_budget
 use overlay_scheduler::admission::{Admission, AdmissionLimits};
 use overlay_scheduler::guarded_state::GuardedState;
 use overlay_scheduler::{chunking, fairness};
+use overlay_storage::log::LogStore;
 use overlay_transport::access_control::{AccessControl, AllowedSites};
 use overlay_transport::authentication::Authenticator;
 use overlay_transport::cluster_key::ClusterKey;
@@ -47,6 +48,9 @@ use tokio::task::JoinSet;
 
 use super::data::garbage::GarbageCollector;
 use super::data::importer::Importer;
+use super::data::live::LiveTables;
+use super::data::live::queues::Queues;
+use super::data::live::replication::LogReplicas;
 use super::data::local_datasets::HostData;
 use super::data::placement_follower;
 use super::data::replicas::{ReplicaTransfers, maintain_replicas, open_store, transfer_slots};
@@ -153,7 +157,9 @@ impl Node {
             environment.threads.plan_runtime(thread_budget(&config)).map_err(|error| startup_error(&error))?;
         let faults = config.faults.then(ActiveFaults::default);
         let dialer = Dialer::new(Arc::clone(&environment.connector), &context, key.clone(), faults.clone());
-        let runner = Arc::new(query_runner(&context, &links, &dialer, &key, &environment, &plan_runtime)?);
+        let (queues, new_queues) = Queues::new();
+        let queues = Arc::new(queues);
+        let runner = Arc::new(query_runner(&context, &links, &queues, &dialer, &key, &environment, &plan_runtime)?);
         let adopted_links =
             Arc::new(AdoptedLinks::new(Arc::clone(&context.membership), Arc::clone(&links), dialer.clone()));
         let tracer =
@@ -168,7 +174,28 @@ impl Node {
             peer_transfers: transfer_slots(),
             client_transfers: transfer_slots(),
         });
+        let log_store = LogStore::open(context.membership.state_dir().wal_dir(), &environment.disk);
+        let logs = Arc::new(LogReplicas {
+            node: Arc::clone(&context),
+            links: Arc::clone(&links),
+            store: Arc::new(log_store.map_err(|error| startup_error(&error))?),
+            threads: environment.threads,
+        });
+        let tables = Arc::new(TableWriter {
+            node: Arc::clone(&context),
+            transfers: Arc::clone(&transfers),
+            logs: Arc::clone(&logs),
+            queues,
+            billing: Arc::clone(&runner.billing),
+            upload_proofs: Default::default(),
+            write_lock: Default::default(),
+            failed_merges: Default::default(),
+            last_passes: Default::default(),
+        });
+        let live = Arc::new(LiveTables::new(Arc::clone(&tables), Arc::clone(&runner.planner.tails)));
         let peer_api = PeerApi {
+            logs,
+            live: Arc::clone(&live),
             transfers: Arc::clone(&transfers),
             node: Arc::clone(&context),
             relay: Arc::clone(&runner.relay),
@@ -202,15 +229,6 @@ impl Node {
             Arc::clone(&environment.connector),
             key.clone(),
         )));
-        let tables = TableWriter {
-            node: Arc::clone(&context),
-            transfers: Arc::clone(&transfers),
-            billing: Arc::clone(&runner.billing),
-            upload_proofs: Default::default(),
-            write_lock: Default::default(),
-            failed_merges: Default::default(),
-            last_passes: Default::default(),
-        };
         let tokens = Arc::new(JoinTokens::new(Arc::clone(&context)));
         let key_rotator =
             KeyRotator { connector: Arc::clone(&environment.connector), key: key.clone(), tokens: Arc::clone(&tokens) };
@@ -221,12 +239,15 @@ impl Node {
             dialer: dialer.clone(),
             admission_lock: Default::default(),
         };
-        let tables = Arc::new(tables);
         let members = Arc::new(members);
         let merges = merge_concurrent_changes(Arc::clone(&tables));
         let retention = apply_retention(Arc::clone(&tables));
-        let importer: overlay_frontend::Imports =
-            Arc::new(Importer::new(Arc::clone(&tables), Arc::clone(&environment.connector), key.clone()));
+        let importer: overlay_frontend::Imports = Arc::new(Importer::new(
+            Arc::clone(&tables),
+            Arc::clone(&live),
+            Arc::clone(&environment.connector),
+            key.clone(),
+        ));
         let departures = Arc::clone(&members.departures).resume_handovers();
         let clients = ClientServices { leader_only, any_node: Arc::new(any_node), tables, members };
         let http = match process.http_port {
@@ -297,6 +318,7 @@ impl Node {
         spawn_query_tasks(&mut tasks, &runner, port.limiter);
         tasks.spawn(async move { match retention.await {} });
         tasks.spawn(async move { match merges.await {} });
+        tasks.spawn(live.run(new_queues).map(|never| match never {}));
         tasks.spawn(garbage.run(Arc::clone(&runner.relay.store), environment.threads).map(|never| match never {}));
         let expiry = expire_uploads(Arc::clone(&transfers));
         tasks.spawn(async move { match expiry.await {} });
@@ -370,6 +392,7 @@ async fn open_uploads(membership: &Membership, environment: &Environment) -> Res
 fn query_runner(
     node: &Arc<NodeContext>,
     links: &Arc<PeerLinks>,
+    queues: &Arc<Queues>,
     dialer: &Dialer,
     key: &ClusterKey,
     environment: &Environment,
@@ -420,8 +443,14 @@ fn query_runner(
     let runtimes = Arc::new(QueryRuntimes::new(plan_runtime.handle().clone(), sql, holds_data));
     let mesh = Mesh::new(Arc::clone(node), Arc::clone(&relay), pool.clone(), Arc::clone(&runtimes), dialer.clone());
     let billing = Arc::new(Billing::new(Arc::clone(node), Arc::clone(&registry), pool, colocated, work_clock));
-    let planner =
-        QueryPlanner::new(Arc::clone(node), Arc::clone(&relay), Arc::clone(&billing), engine, forwarding.into());
+    let planner = QueryPlanner::new(
+        Arc::clone(node),
+        Arc::clone(&relay),
+        Arc::clone(&billing),
+        Arc::clone(queues),
+        engine,
+        forwarding.into(),
+    );
     Ok(QueryRunner {
         node: Arc::clone(node),
         planner,

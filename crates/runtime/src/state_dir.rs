@@ -61,6 +61,7 @@ pub const TOKENS_FILE: &str = "tokens.json";
 const LOST_FILE: &str = "lost";
 const REPLICAS_DIR: &str = "copies";
 const UPLOADS_DIR: &str = "uploads";
+const WAL_DIR: &str = "wal";
 const IMPORTS_DIR: &str = "imports";
 /// The parent of the nodes' directories.
 const NODES_DIR: &str = "nodes";
@@ -293,6 +294,11 @@ impl StateDir {
     /// Returns the directory for uploaded partitions.
     pub fn uploads_dir(&self) -> PathBuf {
         self.dir.join(UPLOADS_DIR)
+    }
+
+    /// Returns the directory of the copies of write-ahead logs.
+    pub fn wal_dir(&self) -> PathBuf {
+        self.path().join(WAL_DIR)
     }
 
     /// Returns the directory for the temporary files of imports.

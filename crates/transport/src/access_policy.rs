@@ -77,6 +77,8 @@ pub const GRPC_METHODS: &[(&str, Permission)] = &[
     ("/overlay.v1.Peer/DeletePartition", Peer),
     ("/overlay.v1.Peer/Reconcile", Peer),
     ("/overlay.v1.Peer/Charge", Peer),
+    ("/overlay.v1.Peer/CallLog", Peer),
+    ("/overlay.v1.Peer/WriteRows", Peer),
     ("/overlay.v1.Mesh/Probe", Peer),
     ("/overlay.v1.Mesh/OpenSession", Peer),
     ("/overlay.v1.Mesh/AddTask", Peer),

@@ -37,6 +37,12 @@ impl Credential {
         Some(Credential::Token(value))
     }
 
+    /// Returns the [hash](token_hash) of an access token, or `None` for the cluster key.
+    pub fn token_hash(&self) -> Option<String> {
+        let Credential::Token(value) = self else { return None };
+        Some(token_hash(value.to_str().unwrap_or_default().trim_start_matches("Bearer ")))
+    }
+
     /// Adds the credential to a call's metadata.
     pub fn attach(&self, metadata: &mut MetadataMap) {
         match self {

@@ -115,6 +115,66 @@ pub struct ReplicaFragment {
     pub data: Bytes,
 }
 
+/// A call to one copy of a table's log.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct LogCall {
+    /// The route from the Leader to the node with the copy.
+    pub path: Path,
+    /// See [`overlay_cluster::tables::TableLog::id`].
+    pub log: u64,
+    /// The segment that is appended to or read.
+    pub segment: u64,
+    pub operation: LogOperation,
+}
+
+/// The operations of `overlay_storage::log`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum LogOperation {
+    Create(Bytes),
+    Append(Bytes),
+    Seal,
+    Read { offset: u64 },
+}
+
+/// The response to a [`LogCall`].
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct LogReply {
+    /// The numbers of the segments, after sealing.
+    pub segments: BTreeSet<u64>,
+    /// The bytes that were read. Empty at the end of the segment.
+    pub data: Bytes,
+}
+
+/// A small write that a node passes to the Leader.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ForwardedRows {
+    pub path: Path,
+    pub table: String,
+    /// The rows, encoded like a record of a log.
+    pub record: Bytes,
+    /// The schema for which an upload was converted, or `None` for line protocol.
+    pub upload_schema: Option<TableSchema>,
+    /// The hash of the client's access token, or `None` for the cluster key.
+    pub token_hash: Option<String>,
+    pub billed_team: Option<Team>,
+}
+
+/// The outcome of a small write. The rows that it does not list are durable.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct RowOutcome {
+    /// Whether nothing was written, because the upload needs a [`TableWrite`].
+    pub is_declined: bool,
+    pub rejected: Vec<RejectedRows>,
+}
+
+/// Rows of a request that were not written, and the reason that they share.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RejectedRows {
+    /// The positions in the request, starting at 0.
+    pub rows: Vec<u32>,
+    pub reason: String,
+}
+
 /// A request or response with which two neighbours reconcile their replicated state.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct SharedStateUpdate {
@@ -219,6 +279,8 @@ pub enum TableEdit {
         /// Discards all sides other than `keep`.
         replace: bool,
     },
+    /// Closes the table's logs after flushing the rows that can be read. The others are lost.
+    AbandonLog,
 }
 
 impl fmt::Display for TableEdit {
@@ -237,6 +299,7 @@ impl fmt::Display for TableEdit {
             TableEdit::Resolve { keep: None, .. } => write!(f, "resolve"),
             TableEdit::Resolve { keep: Some(side), replace: false } => write!(f, "resolve, preferring {side}"),
             TableEdit::Resolve { keep: Some(side), replace: true } => write!(f, "resolve, keeping only {side}"),
+            TableEdit::AbandonLog => write!(f, "abandon the log"),
         }
     }
 }
@@ -342,6 +405,7 @@ pub trait MemberService: Send + Sync + 'static {
 #[async_trait]
 pub trait TableService: Send + Sync + 'static {
     /// Fails unless this node is the Leader and its catalog includes every write acknowledged before the call.
+    /// Logs are flushed for that; if one cannot be, the failure is `NOT_HELD`.
     async fn confirm_current(&self) -> Result<(), Failure>;
 
     /// Returns the configured and imported tables with their names, excluding removed ones.

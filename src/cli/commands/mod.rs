@@ -452,6 +452,9 @@ pub enum TableCommand {
         /// Keep only that side, and discard the rows of the others
         #[arg(long, requires = "keep")]
         replace: bool,
+        /// Give up the latest rows if no copy of the table's log can be read, so that the table can be used again
+        #[arg(long, conflicts_with = "keep")]
+        abandon_log: bool,
     },
 }
 

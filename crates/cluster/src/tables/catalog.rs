@@ -311,6 +311,7 @@ impl TableCatalog {
                     superseded: BTreeSet::new(),
                     expiry: Default::default(),
                     last_changes: Default::default(),
+                    log: None,
                     versions,
                     receipts: Vec::new(),
                 };

@@ -8,6 +8,7 @@ use overlay_core::{Date, NodeId, TableSchema, Team, observations};
 use serde::{Deserialize, Serialize};
 
 use super::ancestry::{LastChanges, SupersededPartition};
+use super::log::TableLog;
 use super::retention::{Expiry, Retention};
 use super::sources::{KeyedUpload, Source};
 use super::version_vector::{Stamp, VersionVector};
@@ -40,6 +41,8 @@ pub struct TableEntry {
     /// The earlier partitions that a merge with a concurrent entry may need.
     pub superseded: BTreeSet<SupersededPartition>,
     pub last_changes: LastChanges,
+    /// The log with the rows that are not in the current version yet, if one is open.
+    pub log: Option<TableLog>,
     /// The retained versions in ascending order; the last is current. Empty in a tombstone, which prevents older
     /// entries from restoring a removed table.
     pub versions: Vec<TableVersion>,
@@ -246,6 +249,7 @@ impl TableEntry {
     pub(super) fn has_same_content(&self, other: &TableEntry) -> bool {
         self.tags == other.tags
             && self.retention == other.retention
+            && self.log == other.log
             && self.versions.is_empty() == other.versions.is_empty()
             && have_same_content(self.current_partitions(), other.current_partitions())
     }

@@ -7,6 +7,7 @@
 //!
 //! - [`entry`]: the state of one table after a change.
 //! - [`writes`]: validates a write and builds its proposal.
+//! - [`log`]: records where the rows are that are not in a partition yet.
 //! - [`retention`]: decides when rows expire.
 //! - [`sources`]: recognises repeated files and uploads.
 //! - [`ancestry`]: finds the common ancestor of concurrent entries.
@@ -17,6 +18,7 @@
 pub mod ancestry;
 pub mod catalog;
 pub mod entry;
+pub mod log;
 pub mod patch;
 pub mod retention;
 pub mod sources;
@@ -26,6 +28,7 @@ pub mod writes;
 pub use ancestry::{LastChanges, SupersededPartition};
 pub use catalog::{CatalogSummary, Proposal, TableCatalog, side_names};
 pub use entry::{ChangeId, ChangeSummary, Origin, Receipt, TableEntry, TablePartition, TableVersion};
+pub use log::TableLog;
 pub use patch::{EntryPatch, VersionPatch};
 pub use retention::{Expiry, ExpiryStep, Retention};
 pub use sources::{IdempotencyKey, KeyedUpload, Source};

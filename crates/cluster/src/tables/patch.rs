@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::ancestry::{LastChanges, SupersededPartition};
 use super::entry::{Origin, Receipt, TableEntry, TablePartition, TableVersion, have_same_content};
+use super::log::TableLog;
 use super::retention::{Expiry, Retention};
 use super::sources::{KeyedUpload, SOURCE_BYTES, Source};
 use super::version_vector::Stamp;
@@ -39,6 +40,8 @@ pub struct EntryPatch {
     /// `None` if they are those of the base.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_changes: Option<LastChanges>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub log: Option<TableLog>,
     /// The sources that are either in the entry or in the base, but not in both. The next two sets are alike.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub toggled_sources: BTreeSet<Source>,
@@ -93,6 +96,7 @@ impl EntryPatch {
             expiry: (entry.retention.is_some() || entry.expiry != Expiry::default()).then_some(entry.expiry),
             last_changes: Some(entry.last_changes.clone())
                 .filter(|last| base.is_none_or(|base| base.last_changes != *last)),
+            log: entry.log.clone(),
             toggled_sources: toggle(&entry.sources, base.map(|base| &base.sources)),
             toggled_uploads: toggle(&entry.uploads, base.map(|base| &base.uploads)),
             toggled_superseded: toggle(&entry.superseded, base.map(|base| &base.superseded)),
@@ -123,6 +127,7 @@ impl EntryPatch {
                 .or(base.map(|base| &base.last_changes))
                 .cloned()
                 .unwrap_or_default(),
+            log: self.log.clone(),
             sources: toggle(&self.toggled_sources, base.map(|base| &base.sources)),
             uploads: toggle(&self.toggled_uploads, base.map(|base| &base.uploads)),
             superseded: toggle(&self.toggled_superseded, base.map(|base| &base.superseded)),
@@ -155,8 +160,9 @@ impl EntryPatch {
         // An upper bound for one stamp, receipt, tag or partition id.
         const ITEM_BYTES: usize = 128;
         let version_items: usize = self.versions.iter().map(|version| 1 + version.removed.len()).sum();
+        let log_items = self.log.as_ref().map_or(0, |log| 2 + log.nodes.len());
         let written_partitions = self.versions.iter().flat_map(|version| &version.written);
-        ITEM_BYTES * (6 + self.clock.len() + self.receipts.len() + self.tags.len() + version_items)
+        ITEM_BYTES * (6 + log_items + self.clock.len() + self.receipts.len() + self.tags.len() + version_items)
             + written_partitions.map(TablePartition::encoded_bytes).sum::<usize>()
             + self.versions.iter().flat_map(|version| &version.schema).map(|schema| schema.json().len()).sum::<usize>()
             + self.toggled_sources.len() * SOURCE_BYTES

@@ -375,10 +375,11 @@ impl TableCatalog {
     }
 
     /// Returns an entry that includes all entries of the table and has its current content.
-    fn successor(&self, name: &str, author: &Author) -> TableEntry {
+    pub(super) fn successor(&self, name: &str, author: &Author) -> TableEntry {
         let mut entry = self.tombstone(name, author);
         if let Ok(Some(current)) = self.get(name) {
             entry.versions = current.versions.clone();
+            entry.log = current.log.clone();
             entry.inherit(&Vec::from_iter(self.entries(name).iter().map(Arc::as_ref)));
         }
         entry
@@ -408,6 +409,7 @@ impl TableCatalog {
             uploads: BTreeSet::new(),
             superseded: BTreeSet::new(),
             sources: BTreeSet::new(),
+            log: None,
             versions: Vec::new(),
             receipts: Vec::new(),
         };
@@ -415,7 +417,7 @@ impl TableCatalog {
         entry
     }
 
-    fn build_proposal<const N: usize>(
+    pub(super) fn build_proposal<const N: usize>(
         &self,
         entries: [(&str, TableEntry); N],
         author: &Author,

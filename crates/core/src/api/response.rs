@@ -73,7 +73,8 @@ pub struct QueryHandle {
 /// A partition that is missing from a result.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MissingPartition {
-    /// The time range: `YYYY-MM-DD` for a day or an hour of it, `YYYY-MM`, `YYYY`, or `undated`.
+    /// The time range: `YYYY-MM-DD` for a day or an hour of it, `YYYY-MM`, `YYYY`, or `undated`. The rows in a
+    /// log are `latest`.
     pub date: String,
     pub partition: String,
     /// The node that failed to scan the partition, if known.

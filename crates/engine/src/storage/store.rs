@@ -4,8 +4,8 @@
 //! running query's result. A partition on disk ([`super::disk_partition`]) is read on demand. If it has been replaced
 //! and its file deleted, the scan fails with an error that names it.
 
-use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::collections::{BTreeMap, HashSet};
+use std::sync::{Arc, Weak};
 
 use arrow::array::RecordBatch;
 use overlay_columnar::zone_rows::ZoneRows;
@@ -140,6 +140,8 @@ impl PartitionStorage {
 #[derive(Debug, Default)]
 pub struct Store {
     partitions: RwLock<BTreeMap<PartitionId, PartitionStorage>>,
+    /// See [`Store::lend`].
+    lent: RwLock<BTreeMap<PartitionId, Weak<MemoryPartition>>>,
     footers: Arc<FooterBudget>,
 }
 
@@ -150,7 +152,20 @@ impl Store {
 
     /// Returns the partition with this ID, whether it is in memory or on disk.
     pub fn find(&self, id: &PartitionId) -> Option<PartitionStorage> {
-        self.partitions.read().get(id).cloned()
+        let stored = self.partitions.read().get(id).cloned();
+        stored.or_else(|| self.lent.read().get(id)?.upgrade().map(PartitionStorage::InMemory))
+    }
+
+    /// Lets scans find partitions for as long as the caller holds them. They do not count as stored.
+    pub fn lend<'a>(&self, partitions: impl Iterator<Item = &'a Arc<MemoryPartition>>) {
+        let mut lent = self.lent.write();
+        lent.retain(|_, partition| partition.strong_count() > 0);
+        lent.extend(partitions.map(|partition| (partition.id, Arc::downgrade(partition))));
+    }
+
+    /// Returns the IDs of the stored and the lent partitions.
+    pub fn scannable_ids(&self) -> HashSet<PartitionId> {
+        self.partitions.read().keys().chain(self.lent.read().keys()).copied().collect()
     }
 
     /// Returns the partition with this ID, if it is in memory.

@@ -5,6 +5,8 @@
 //! 2. Convert it to partitions that fit the table ([`overlay_import::prepare`]).
 //! 3. Write them through the Leader as `overlay import` does (`super::writes`), with the same retries.
 //!
+//! A small upload to an existing table is first offered to the table's log (`super::live`), which takes new keys.
+//!
 //! If another write changes the table's schema between steps 2 and 3, both steps are repeated.
 
 use std::collections::BTreeSet;
@@ -16,7 +18,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use futures::TryStreamExt;
+use futures::{StreamExt, TryStreamExt, stream};
 use overlay_air_quality::EnginePlanner;
 use overlay_client::Client;
 use overlay_client::tables::UploadCount;
@@ -24,11 +26,13 @@ use overlay_cluster::tables::{IdempotencyKey, TableVersion};
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
 use overlay_core::plural::{agree, plural};
+use overlay_core::row_counts::RowCounts;
 use overlay_frontend::upload::{
     IfExists, ImportOutcome, ImportService, UPLOAD_BYTES_MAX, Upload, UploadBody, too_large,
 };
 use overlay_host::os;
 use overlay_import::{ErrorKind, ExistingTable, Identity, Input, Options, Prepared, PresetChoice, Report, UNNAMED};
+use overlay_storage::rows::concat_rows;
 use overlay_transport::cluster_key::ClusterKey;
 use overlay_transport::connector::SharedConnector;
 use overlay_transport::credential::Credential;
@@ -37,10 +41,18 @@ use tokio::io::{AsyncWriteExt, BufWriter};
 use tokio::sync::Semaphore;
 use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
+use super::live::{CELLS_MAX, LiveTables, RowWrite, uncertain};
 use super::writes::TableWriter;
 
-/// The maximum number of uploads in progress. Each holds a temporary file of up to [`UPLOAD_BYTES_MAX`].
+/// The maximum number of large uploads in progress. Each holds a temporary file of up to [`UPLOAD_BYTES_MAX`]. As many
+/// small ones are processed at a time, and further ones wait.
 pub const UPLOADS_MAX: usize = 32;
+/// The size up to which an upload is small.
+pub const SMALL_UPLOAD_BYTES: usize = 64 << 10;
+/// The maximum number of uploads of any size, including those that wait.
+pub const REQUESTS_MAX: usize = 1024;
+/// The maximum size of a small upload's rows in memory, with which it can enter a log.
+const LOGGED_BYTES_MAX: usize = 4 << 20;
 /// The maximum number of uploads that are converted concurrently. With two, a large one does not block small ones.
 const CONVERSIONS_MAX: usize = 2;
 /// The size of the rows that a conversion holds in memory, which the node's memory limits do not account for.
@@ -54,9 +66,12 @@ const RETRY_AFTER: Duration = Duration::from_secs(1);
 /// Serves the uploads of the frontends.
 pub(crate) struct Importer {
     writer: Arc<TableWriter>,
+    live: Arc<LiveTables>,
     connector: SharedConnector,
     key: ClusterKey,
     temp_dir: PathBuf,
+    request_slots: Semaphore,
+    small_upload_slots: Semaphore,
     upload_slots: Semaphore,
     conversion_slots: Arc<Semaphore>,
 }
@@ -84,30 +99,100 @@ impl ImportService for Importer {
         if node.is_shutting_down() {
             return Err(node.fail(Reason::Draining, "this node is shutting down; send the upload to another node"));
         }
-        let _slot = self.upload_slots.try_acquire().map_err(|_| Failure {
+        let too_many = |limit: usize, kind: &str| Failure {
             retry_after: Some(RETRY_AFTER),
-            ..node.fail(Reason::TooManyUploads, format!("this node is already receiving {UPLOADS_MAX} uploads"))
-        })?;
+            ..node.fail(Reason::TooManyUploads, format!("this node is already receiving {limit} {kind}"))
+        };
+        let _request_slot = self.request_slots.try_acquire().map_err(|_| too_many(REQUESTS_MAX, "uploads"))?;
+        let (is_small, body) = buffer_start(body).await?;
+        let _slot = match is_small {
+            true => self.small_upload_slots.acquire().await.ok(),
+            false => Some(self.upload_slots.try_acquire().map_err(|_| too_many(UPLOADS_MAX, "large uploads"))?),
+        };
         let (file, body_digest) = receive(body, &self.spool_dir(), UPLOAD_BYTES_MAX).await?;
         // A body can appear to end normally when its HTTP/2 stream is reset. The server then drops this future as soon
         // as it yields.
         tokio::task::yield_now().await;
-        self.write(self.client(token), &upload, &file, idempotency_key(&upload, body_digest)).await
+        let mut is_uncertain = false;
+        if is_small
+            && let Some((write, outcome)) = self.to_row_write(&upload, &file, token.as_ref()).await
+            && !self.live.write(write, &mut is_uncertain).await?.is_declined
+        {
+            return Ok(outcome);
+        }
+        let outcome = self.write(self.client(token), &upload, &file, idempotency_key(&upload, body_digest)).await;
+        outcome.map_err(|failure| if is_uncertain { uncertain(failure) } else { failure })
     }
 }
 
 impl Importer {
     /// Creates the service, and deletes the temporary files of earlier runs.
-    pub fn new(writer: Arc<TableWriter>, connector: SharedConnector, key: ClusterKey) -> Importer {
+    pub fn new(
+        writer: Arc<TableWriter>,
+        live: Arc<LiveTables>,
+        connector: SharedConnector,
+        key: ClusterKey,
+    ) -> Importer {
         let temp_dir = writer.node.membership.state_dir().imports_dir();
         if let Err(error) = fs::remove_dir_all(&temp_dir)
             && error.kind() != io::ErrorKind::NotFound
         {
             tracing::warn!(path = %temp_dir.display(), %error, "cannot delete the files of interrupted uploads");
         }
-        let upload_slots = Semaphore::new(UPLOADS_MAX);
-        let conversion_slots = Arc::new(Semaphore::new(CONVERSIONS_MAX));
-        Importer { writer, connector, key, temp_dir, upload_slots, conversion_slots }
+        Importer {
+            writer,
+            live,
+            connector,
+            key,
+            temp_dir,
+            request_slots: Semaphore::new(REQUESTS_MAX),
+            small_upload_slots: Semaphore::new(UPLOADS_MAX),
+            upload_slots: Semaphore::new(UPLOADS_MAX),
+            conversion_slots: Arc::new(Semaphore::new(CONVERSIONS_MAX)),
+        }
+    }
+
+    /// Converts an upload for the table's log, and returns it with its outcome if the log takes it. Returns `None` if it
+    /// needs [`Importer::write`], which then also reports any error.
+    async fn to_row_write(
+        &self,
+        upload: &Upload,
+        file: &File,
+        token: Option<&Credential>,
+    ) -> Option<(RowWrite, ImportOutcome)> {
+        let catalog = self.writer.node.membership.catalog().current();
+        let version = catalog.get(&upload.table).ok()??.current()?;
+        let schema = &version.schema;
+        // Only the catalog remembers idempotency keys, and only a key makes it safe to repeat a write without them.
+        let is_plain_append =
+            upload.if_exists == IfExists::Append && !upload.is_dry_run && upload.idempotency_key.is_none();
+        if !is_plain_append || !schema.has_unique_key || schema.granularity.is_none() {
+            return None;
+        }
+        let prepared = self.convert(upload, file, Some(version)).await.ok()?;
+        check_rejects(&prepared.report, upload).ok()?;
+        let cells = prepared.report.rows_accepted.saturating_mul(schema.columns.len() as u64);
+        let infers_key = schema.series_key.iter().any(|column| prepared.unstated_columns.ignores_key(schema, *column));
+        if prepared.schema != *schema || infers_key || !(1..=CELLS_MAX as u64).contains(&cells) {
+            return None;
+        }
+        let report = prepared.report.clone();
+        let read = move || {
+            let dir = &prepared.partition_dir;
+            let batches =
+                dir.manifest().partitions.iter().map(|entry| dir.load(entry).ok().map(|partition| partition.batch));
+            concat_rows(&prepared.schema, &batches.collect::<Option<Vec<_>>>()?).ok()
+        };
+        let rows = self.writer.transfers.threads.run_blocking(read).await.ok()??;
+        let written = RowCounts { inserted: rows.num_rows() as u64, ..RowCounts::default() };
+        let write = RowWrite {
+            table: upload.table.clone(),
+            rows: Some(rows).filter(|rows| rows.get_array_memory_size() <= LOGGED_BYTES_MAX)?,
+            upload_schema: Some(schema.clone()),
+            token_hash: token.and_then(Credential::token_hash),
+            billed_team: upload.billed_team.clone(),
+        };
+        Some((write, ImportOutcome { version: Some(version.number), written, report }))
     }
 
     async fn write(
@@ -256,6 +341,18 @@ fn idempotency_key(upload: &Upload, body_digest: u64) -> Option<IdempotencyKey> 
     Some(IdempotencyKey { digest, content: xxh3_64(content.as_bytes()) })
 }
 
+/// Waits until `body` has ended or exceeds [`SMALL_UPLOAD_BYTES`]. Returns whether it has ended, and the whole body.
+async fn buffer_start(mut body: UploadBody) -> Result<(bool, UploadBody), Failure> {
+    let mut start = Vec::new();
+    while start.len() <= SMALL_UPLOAD_BYTES {
+        let Some(fragment) = body.try_next().await? else {
+            return Ok((true, stream::iter([Ok(start.into())]).boxed()));
+        };
+        start.extend_from_slice(&fragment);
+    }
+    Ok((false, stream::iter([Ok(start.into())]).chain(body).boxed()))
+}
+
 /// Copies `body` to an unnamed file in `dir`. Returns the file and its digest.
 async fn receive(mut body: UploadBody, dir: &Path, bytes_max: u64) -> Result<(File, u64), Failure> {
     let file = tempfile::tempfile_in(dir).map_err(storage_failure)?;
@@ -326,7 +423,6 @@ fn storage_failure(error: io::Error) -> Failure {
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
-    use futures::{StreamExt, stream};
 
     use super::*;
 

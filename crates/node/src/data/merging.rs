@@ -30,6 +30,14 @@ use super::writes::{Plan, TableWriter};
 /// The number of rows up to which a partition is absorbed by any append. Rewriting it takes about 0.1 s.
 const SMALL_PARTITION_ROWS: u64 = 1 << 17;
 
+/// What is known about the keys of incoming rows.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Keys {
+    MayExist,
+    /// The table has none of them, so the write needs none of its partitions.
+    New,
+}
+
 /// The state of planning one write.
 pub(super) struct Merging<'a> {
     pub schema: &'a TableSchema,
@@ -68,7 +76,8 @@ impl<'a> Merging<'a> {
         let mut merging = Merging::by_key(schema, uploads, request.billed_team.as_ref());
         if !request.replace {
             merging.unstated = request.unstated_columns.clone();
-            merging.unstated.0.extend(request.schema.columns.len()..schema.columns.len());
+            let added = request.schema.columns.len()..schema.columns.len();
+            merging.unstated.0.extend(added.filter(|column| !schema.series_key.contains(column)));
             merging.match_columns.retain(|column| !merging.unstated.ignores_key(schema, *column));
         }
         merging
@@ -105,6 +114,7 @@ impl TableWriter {
         request: &TableWrite,
         author: &Author,
         caller: &Principal,
+        keys: Keys,
     ) -> Result<Plan, Failure> {
         let entry = catalog.get(&request.name).map_err(|error| self.rejection_failure(&error))?;
         let current = entry.and_then(TableEntry::current);
@@ -124,7 +134,8 @@ impl TableWriter {
             ..PartitionWrite::new(schema.clone())
         };
         let is_repeated = !schema.has_unique_key && self.has_sources(entry.filter(|_| !request.replace), request)?;
-        let merging = Merging::for_request(&schema, &self.transfers.uploads, request);
+        let mut merging = Merging::for_request(&schema, &self.transfers.uploads, request);
+        merging.match_columns.retain(|_| keys == Keys::MayExist);
         let mut incoming = self.incoming_partitions(request)?;
         if !schema.extends(&request.schema) {
             self.widen(&merging, &mut incoming).await?;
@@ -134,7 +145,8 @@ impl TableWriter {
         }
         write.oldest_unix_s = incoming.iter().filter_map(|partition| partition.oldest_unix_s(&schema)).min();
         write.newest_unix_s = incoming.iter().filter_map(|partition| partition.newest_unix_s(&schema)).max();
-        let incoming_ids = incoming.iter().map(|partition| partition.metadata.id).collect();
+        let mut untouched: BTreeSet<PartitionId> = incoming.iter().map(|partition| partition.metadata.id).collect();
+        let mut unavailable = BTreeSet::new();
         let mut by_date: BTreeMap<Date, Vec<TablePartition>> = BTreeMap::new();
         for partition in incoming {
             by_date.entry(partition.metadata.id.date).or_default().push(partition);
@@ -147,6 +159,11 @@ impl TableWriter {
         for (date, incoming) in by_date {
             let existing = current.map_or(&[][..], |version| version.partitions_of(date));
             let mut partitions = existing.to_vec();
+            if keys == Keys::New {
+                let ids = existing.iter().map(|partition| partition.metadata.id);
+                unavailable.extend(ids.filter(|id| self.partition_metadata(id).is_none()));
+                untouched.extend(&unavailable);
+            }
             if widened.is_some() {
                 self.widen(&merging, &mut partitions).await?;
             }
@@ -158,14 +175,15 @@ impl TableWriter {
                 write.written += self.replace(&merging, is_comparable, &mut partitions, incoming).await?;
             } else {
                 for partition in incoming {
-                    write.written += self.append(&merging, &mut partitions, partition, &incoming_ids).await?;
+                    write.written += self.append(&merging, &mut partitions, partition, &untouched).await?;
                 }
             }
             let team = stated_team.or_else(|| existing.first()?.team.as_ref());
             write.partitions.extend(partitions.into_iter().map(|new| TablePartition { team: team.cloned(), ..new }));
         }
         check_effect(caller, &request.name, current, &write)?;
-        let ids = write.partitions.iter().map(|partition| partition.metadata.id).collect();
+        let ids = write.partitions.iter().map(|partition| partition.metadata.id);
+        let ids = ids.filter(|id| !unavailable.contains(id)).collect();
         let proposal = catalog.write(&request.name, write, author).map_err(|error| self.rejection_failure(&error))?;
         merging.finish(&ids);
         Ok((proposal, ids))
@@ -327,14 +345,14 @@ impl TableWriter {
         Ok(counts)
     }
 
-    /// Merges `incoming` into the partitions of its date. New partitions are stored with the uploads. `siblings` are
-    /// the partitions that arrive together with it, which have none of its rows.
+    /// Merges `incoming` into the partitions of its date. New partitions are stored with the uploads. `untouched`
+    /// are partitions that have none of its rows and are not absorbed, such as those that arrive together with it.
     async fn append(
         &self,
         merging: &Merging<'_>,
         partitions: &mut Vec<TablePartition>,
         incoming: TablePartition,
-        siblings: &BTreeSet<PartitionId>,
+        untouched: &BTreeSet<PartitionId>,
     ) -> Result<RowCounts, Failure> {
         if partitions.iter().any(|existing| existing.metadata.id == incoming.metadata.id) {
             return Ok(RowCounts { unchanged: incoming.rows(), ..RowCounts::default() });
@@ -343,7 +361,7 @@ impl TableWriter {
         let is_in_range = |existing: &TablePartition| merging.range_start(existing) == merging.range_start(&incoming);
         let mut candidates: Vec<usize> = (0..partitions.len()).collect();
         candidates
-            .retain(|index| is_in_range(&partitions[*index]) && !siblings.contains(&partitions[*index].metadata.id));
+            .retain(|index| is_in_range(&partitions[*index]) && !untouched.contains(&partitions[*index].metadata.id));
         let count = absorbed_count(&incoming, candidates.iter().map(|index| &partitions[*index]));
         let absorbed = candidates[..count].to_vec();
         let mut updated = candidates[count..].to_vec();

@@ -7,6 +7,7 @@
 //! - `reload` switches to a dataset that was ingested again.
 //! - `replicas` copies partitions between nodes.
 //! - `uploads` and `writes` handle clients' uploads and table changes, and `merging` plans the partitions.
+//! - `live` commits small writes to a replicated log.
 //! - `retention` drops rows that have expired.
 //! - `resolution` merges the sides of a network split.
 //! - `permissions` confines the writes and downloads of access tokens.
@@ -15,6 +16,7 @@
 
 pub(crate) mod garbage;
 pub mod importer;
+pub mod live;
 pub(crate) mod local_datasets;
 pub(crate) mod local_partitions;
 mod merging;

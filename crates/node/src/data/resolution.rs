@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use overlay_cluster::tables::ancestry::common_ancestor;
-use overlay_cluster::tables::{Author, Stamp, TableCatalog, TablePartition};
+use overlay_cluster::tables::{Author, Stamp, TableCatalog, TableEntry, TablePartition};
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
 use overlay_core::plural::plural;
@@ -127,6 +127,35 @@ impl TableWriter {
         if replace && keep.is_some() {
             sides.drain(..sides.len() - 1);
         }
+        self.plan_merge(catalog, name, sides, keep.is_some(), false, author).await
+    }
+
+    /// Plans a change that closes the logs of a table, with the rows that can be read. Any sides are merged.
+    pub(super) async fn plan_abandonment(
+        &self,
+        catalog: &TableCatalog,
+        name: &str,
+        author: &Author,
+    ) -> Result<Plan, Failure> {
+        let sides: Vec<&TableEntry> = catalog.entries(name).iter().map(Arc::as_ref).collect();
+        if sides.iter().all(|side| side.log.is_none()) {
+            return Err(self.invalid_request(format!("table {name:?} has no log")));
+        }
+        tracing::warn!(table = name, "abandoning the rows of its log that cannot be read");
+        self.plan_merge(catalog, name, sides, false, true, author).await
+    }
+
+    /// Plans a change that merges `sides` with their logs. If they changed a row in different ways, it fails unless
+    /// `prefers_last`.
+    async fn plan_merge(
+        &self,
+        catalog: &TableCatalog,
+        name: &str,
+        mut sides: Vec<&TableEntry>,
+        prefers_last: bool,
+        abandons_logs: bool,
+        author: &Author,
+    ) -> Result<Plan, Failure> {
         sides.retain(|side| side.current().is_some());
         let mut schemas = sides.iter().filter_map(|side| side.current()).map(|version| &version.schema);
         let first_schema = schemas.next().cloned().unwrap_or_else(overlay_core::observations::table);
@@ -141,13 +170,14 @@ impl TableWriter {
         let is_widened = sides.iter().filter_map(|side| side.current()).any(|version| !schema.extends(&version.schema));
         let mut partitions: Vec<TablePartition> = Vec::new();
         let mut conflicts: BTreeMap<Date, u64> = BTreeMap::new();
+        let mut replayed = BTreeSet::new();
         for (index, side) in sides.iter().enumerate() {
             let mut dates: BTreeMap<Date, Sides> = BTreeMap::new();
             for id in common_ancestor(&sides[..index], side) {
                 dates.entry(id.date).or_default().ancestor.push(id);
             }
-            for partition in side.current_partitions() {
-                dates.entry(partition.metadata.id.date).or_default().preferred.push(partition.clone());
+            for partition in self.partitions_with_log(catalog, name, side, abandons_logs, &mut replayed).await? {
+                dates.entry(partition.metadata.id.date).or_default().preferred.push(partition);
             }
             for partition in partitions.drain(..) {
                 dates.entry(partition.metadata.id.date).or_default().other.push(partition);
@@ -159,7 +189,7 @@ impl TableWriter {
             }
         }
         conflicts.retain(|_, rows| *rows > 0);
-        if keep.is_none() && !conflicts.is_empty() {
+        if !prefers_last && !conflicts.is_empty() {
             let dates: Vec<_> =
                 conflicts.keys().map(|date| PartitionId { date: *date, digest: 0 }.date_label()).collect();
             let message = format!(

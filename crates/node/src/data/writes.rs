@@ -41,7 +41,9 @@ use overlay_transport::services::{ReplicaStream, TableEdit, TableService, TableW
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
-use super::merging::count_rows;
+use super::live::queues::Queues;
+use super::live::replication::LogReplicas;
+use super::merging::{Keys, count_rows};
 use super::permissions::{UploadProofs, required_proof};
 use super::replicas::ReplicaTransfers;
 use super::resolution::FailedMerge;
@@ -53,12 +55,16 @@ use crate::billing::Billing;
 const REPLICATION_STALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// Replaces [`REPLICATION_STALL_TIMEOUT`] if too few nodes have disk space. It lets the placement react first.
 const FULL_DISK_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a listing waits for the logs to be flushed, which may have to wait for a large import.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(60);
 const UPLOAD_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Serves the table calls of clients.
 pub struct TableWriter {
     pub node: Arc<NodeContext>,
     pub transfers: Arc<ReplicaTransfers>,
+    pub logs: Arc<LogReplicas>,
+    pub queues: Arc<Queues>,
     /// Schedules and bills the CPU time of writes together with that of queries.
     pub billing: Arc<Billing>,
     pub upload_proofs: parking_lot::Mutex<UploadProofs>,
@@ -92,7 +98,13 @@ impl Drop for PendingPlacementGuard<'_> {
 impl TableService for TableWriter {
     async fn confirm_current(&self) -> Result<(), Failure> {
         self.node.ensure_synchronized_leader("the catalog is confirmed").await?;
-        self.node.membership.confirm_current(CONFIRMATION_TIMEOUT).await
+        let is_current = self.node.membership.confirm_current(CONFIRMATION_TIMEOUT).await;
+        // In the write mode `available`, a side can flush without being current.
+        if self.node.membership.check_majority().is_err() {
+            is_current
+        } else {
+            is_current.and(self.flush_logs().await)
+        }
     }
 
     async fn list(&self) -> Result<Vec<(String, TableEntry)>, Failure> {
@@ -165,16 +177,18 @@ impl TableService for TableWriter {
         }
         self.merge_table(&write.name).await?;
         let mut change = write.change;
+        let pause = self.queues.pause(&write.name).await?;
         let _guard = self.write_lock.lock().await;
         let before = membership.catalog().current();
         if let Some((catalog, author)) = self.begin_write(write.change).await? {
             self.check_write(caller, &write)?;
+            pause.check(&catalog)?;
             self.check_not_hidden(&catalog, &write.name)?;
             let adopted = self.with_adopted(&catalog, &write.name, !write.replace, &author)?;
             if let Some(earlier) = self.earlier_upload(&catalog, &write)? {
                 change = earlier;
             } else {
-                let plan = self.plan_write(&adopted, &write, &author, caller).await;
+                let plan = self.plan_write(&adopted, &write, &author, caller, Keys::MayExist).await;
                 let plan = plan.map_err(|failure| self.redirect_if_full(failure))?;
                 if write.replace {
                     log_deletion(&adopted, &plan.0, &write.name, "replace");
@@ -206,13 +220,18 @@ impl TableService for TableWriter {
         if let TableEdit::Rename(to) = &edit {
             self.check_name(to)?;
         }
-        if !matches!(edit, TableEdit::Resolve { .. }) {
+        if !matches!(edit, TableEdit::Resolve { .. } | TableEdit::AbandonLog) {
             self.merge_table(name).await?;
         }
+        let pause = match edit {
+            TableEdit::Rename(_) | TableEdit::Retain(_) => Some(self.queues.pause(name).await?),
+            _ => None,
+        };
         let _guard = self.write_lock.lock().await;
         let before = self.node.membership.catalog().current();
         if let Some((catalog, author)) = self.begin_write(change).await? {
             self.check_token(caller)?;
+            pause.iter().try_for_each(|pause| pause.check(&catalog))?;
             let without_partitions = |proposed: Result<Proposal, TableError>| {
                 proposed.map(|proposal| (proposal, BTreeSet::new())).map_err(|error| self.rejection_failure(&error))
             };
@@ -235,6 +254,7 @@ impl TableService for TableWriter {
                 TableEdit::Resolve { keep, replace } => {
                     self.plan_resolution(&catalog, name, keep.as_deref(), *replace, &author).await
                 }
+                TableEdit::AbandonLog => self.plan_abandonment(&catalog, name, &author).await,
             }?;
             if matches!(edit, TableEdit::Remove | TableEdit::Resolve { keep: Some(_), .. }) {
                 log_deletion(&adopted, &plan.0, name, &edit.to_string());
@@ -264,6 +284,24 @@ impl TableWriter {
         self.node.ensure_writable(WRITE_OPERATION).await?;
         let (catalog, author) = self.node.membership.catalog().begin_change(change);
         Ok(catalog.receipt(change).is_none().then_some((catalog, author)))
+    }
+
+    /// Moves the rows of all logs into partitions. Tries all of them, even if one fails.
+    async fn flush_logs(&self) -> Result<(), Failure> {
+        let catalog = self.node.membership.catalog().current();
+        let deadline = Instant::now() + FLUSH_TIMEOUT;
+        let mut outcome = Ok(());
+        // The sides of a conflict cannot be flushed.
+        for (name, _) in catalog.logs().into_iter().filter(|(name, _)| !name.contains('@')) {
+            let cause = match tokio::time::timeout_at(deadline, self.queues.flush(&name)).await {
+                Ok(Ok(())) => continue,
+                Ok(Err(failure)) => failure.message,
+                Err(_) => "flushing its log takes too long".to_owned(),
+            };
+            let message = format!("the latest rows of table {name:?} are not in its partitions yet: {cause}");
+            outcome = Err(self.node.fail(Reason::NotReplicated, message));
+        }
+        outcome
     }
 
     /// Replicates the plan's partitions, proposes it, and waits for the commit.
@@ -385,7 +423,7 @@ impl TableWriter {
         if matches!(catalog.get(name), Ok(None)) { Ok(()) } else { self.check_not_configured(catalog, name) }
     }
 
-    fn check_not_configured(&self, catalog: &TableCatalog, name: &str) -> Result<(), Failure> {
+    pub(super) fn check_not_configured(&self, catalog: &TableCatalog, name: &str) -> Result<(), Failure> {
         if self.configured_table(catalog, &self.node.membership.catalog().snapshot(), name).is_none() {
             return Ok(());
         }
@@ -405,7 +443,7 @@ impl TableWriter {
     }
 
     /// Turns a failure to store an upload into `NOT_THE_LEADER` if another node takes over because of it.
-    fn redirect_if_full(&self, failure: Failure) -> Failure {
+    pub(super) fn redirect_if_full(&self, failure: Failure) -> Failure {
         if failure.reason != Some(Reason::Storage) {
             return failure;
         }
@@ -414,7 +452,7 @@ impl TableWriter {
     }
 
     /// Fails if full disks leave one of the partitions with fewer than `replicas_min` nodes.
-    fn check_disk_space(&self, ids: &[&PartitionId], replicas_min: usize) -> Result<(), Failure> {
+    pub(super) fn check_disk_space(&self, ids: &[&PartitionId], replicas_min: usize) -> Result<(), Failure> {
         let membership = &self.node.membership;
         let full = membership.placement().full_members();
         let Some(placement) = membership.placement().current().filter(|_| !full.is_empty()) else { return Ok(()) };

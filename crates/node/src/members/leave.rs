@@ -123,13 +123,20 @@ impl DepartureManager {
             // A member may know of a write that has not reached this Leader.
             let is_synchronized = membership.peer_agreement().iter().all(|(_, is_same)| *is_same)
                 && (!is_running || membership.is_alive(id));
-            if pending_count == 0 && is_synchronized && membership.joined_nodes().has_state(id, JoinState::Leaving) {
+            // The Leader replaces the logs of a leaving member by itself.
+            let has_log = membership.catalog().current().logs().iter().any(|(_, log)| log.nodes.contains(id));
+            if pending_count == 0
+                && is_synchronized
+                && !has_log
+                && membership.joined_nodes().has_state(id, JoinState::Leaving)
+            {
                 break outcome;
             }
             if pending_count < min_pending {
                 (min_pending, last_progress_at) = (pending_count, Instant::now());
             }
             self.wait_for_next_poll(last_progress_at, || match pending_count {
+                0 if has_log => format!("{id} has a copy of a log that cannot be flushed"),
                 0 => "the members have not agreed on the table catalog".to_owned(),
                 _ => format!(
                     "{pending_count} of the {} of {id} {} not confirmed elsewhere",

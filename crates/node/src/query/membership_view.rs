@@ -22,7 +22,7 @@ impl ClusterStateSource for MembershipView {
         let mut snapshot = self.membership.routing_snapshot();
         // The local store is more recent than this node's last announcement.
         if let Some(own_view) = snapshot.nodes.get_mut(self.membership.me()) {
-            own_view.loaded_partitions = Arc::new(self.relay.store.ids().into_iter().collect());
+            own_view.loaded_partitions = Arc::new(self.relay.store.scannable_ids());
             own_view.is_alive = true;
         }
         snapshot

@@ -2,7 +2,8 @@
 //!
 //! - after the Leader starts, until the live members have announced their partitions;
 //! - while a dataset is re-ingested, until the nodes of a team agree;
-//! - while a partition is being loaded on the node where it was placed.
+//! - while a partition is being loaded on the node where it was placed;
+//! - while the log of an earlier Leader is recovered.
 //!
 //! This module decides only when to plan. When the wait expires, the query is rejected if the set of partitions is
 //! unknown; otherwise the leaf reader reports the missing partitions. A query is pinned to the snapshot of its final
@@ -42,6 +43,8 @@ use super::membership_view::MembershipView;
 use super::mesh::StagedPlan;
 use super::operator_spill::OperatorSpill;
 use crate::billing::Billing;
+use crate::data::live::queues::Queues;
+use crate::data::live::tail::{QuerySnapshot, Tails};
 
 /// The maximum time that a query waits for the cluster to settle. Nodes check for new data every second. A longer wait
 /// tolerates slower disks, but delays the error for a conflict that needs an operator.
@@ -77,6 +80,8 @@ pub struct QueryPlanner {
     node: Arc<NodeContext>,
     relay: Arc<ScanRelay>,
     billing: Arc<Billing>,
+    pub(crate) tails: Arc<Tails>,
+    queues: Arc<Queues>,
     engine: Engine,
     /// The strategy for new queries.
     pub(super) forwarding: Mutex<Arc<dyn Forwarding>>,
@@ -86,8 +91,8 @@ pub struct QueryPlanner {
 
 /// A query that can be executed.
 pub struct ReadyPlan {
-    /// The catalog that the query is pinned to.
-    pub catalog: Arc<CatalogSnapshot>,
+    /// The data that the query is pinned to.
+    pub snapshot: QuerySnapshot,
     pub context: Arc<QueryContext>,
     pub plan: QueryPlan,
     /// The time spent on this plan, including the wait for the CPU pool.
@@ -99,10 +104,13 @@ impl QueryPlanner {
         node: Arc<NodeContext>,
         relay: Arc<ScanRelay>,
         billing: Arc<Billing>,
+        queues: Arc<Queues>,
         engine: Engine,
         forwarding: Arc<dyn Forwarding>,
     ) -> QueryPlanner {
         QueryPlanner {
+            tails: Arc::new(Tails::new(Arc::clone(&node.membership), Arc::clone(&relay.store))),
+            queues,
             node,
             relay,
             billing,
@@ -137,9 +145,13 @@ impl QueryPlanner {
         let wait_deadline = (self.node.now() + SETTLE_TIMEOUT).min(deadline.before(DEADLINE_MARGIN));
         // Subscribe before the first check, so that no change is missed.
         let mut changes = self.node.membership.changes();
+        // A ticket outlives the runs of a tail, so a direct read has them flushed instead.
+        let is_direct = spec.ticket_rows.is_some();
+        let mut flushed: Option<Result<(), Failure>> = None;
         loop {
             changes.mark_unchanged();
-            let catalog = self.node.membership.catalog().snapshot();
+            let snapshot = self.tails.snapshot(!is_direct || flushed.is_none());
+            let catalog = Arc::clone(&snapshot.catalog);
             let is_wait_over = self.node.now() >= wait_deadline;
             if let Some((failure, is_transient)) = self.unannounced_failure(catalog.unreported_nodes()) {
                 if is_transient && !is_wait_over {
@@ -150,7 +162,7 @@ impl QueryPlanner {
                     return Err(failure);
                 }
             }
-            let context = self.build_context(id, spec, cancel, deadline, &catalog);
+            let context = self.build_context(id, spec, cancel, deadline, &snapshot);
             let planning_started_at = self.node.now();
             let planning = Box::pin(async {
                 let query = overlay_air_quality::engine_query(&spec.kind, &context.tables, spec.time_zone)?;
@@ -164,15 +176,35 @@ impl QueryPlanner {
                 plan => plan?,
             };
             let planning_time = self.node.now().since(planning_started_at);
+            let unflushed = snapshot.unflushed_tables(&plan.partitions, is_direct);
+            if !unflushed.is_empty() && flushed.is_none() {
+                let outcome = self.flush(unflushed, deadline).await;
+                flushed = Some(if is_direct { Ok(outcome?) } else { outcome });
+                continue;
+            }
+            if let Some(log) = snapshot.missing_log(&plan.partitions).filter(|_| !spec.allow_partial) {
+                let message = flushed.and_then(Result::err).map_or(log, |failure| failure.message);
+                return Err(self.node.fail(Reason::MissingPartitions, message));
+            }
             match self.wait_reason(&catalog, &plan.partitions) {
-                None => return Ok(ReadyPlan { catalog, context, plan, planning_time }),
+                None => return Ok(ReadyPlan { snapshot, context, plan, planning_time }),
                 Some(WaitReason::PartitionUnavailable) if is_wait_over => {
-                    return Ok(ReadyPlan { catalog, context, plan, planning_time });
+                    return Ok(ReadyPlan { snapshot, context, plan, planning_time });
                 }
                 Some(WaitReason::PartitionsUnknown(failure)) if is_wait_over => return Err(failure),
                 Some(_) => self.wait_for_change(&mut changes, wait_deadline).await,
             }
         }
+    }
+
+    /// Flushes tables, which recovers their logs first if that is necessary.
+    async fn flush(&self, tables: BTreeSet<&str>, deadline: Moment) -> Result<(), Failure> {
+        for table in tables {
+            let time_left = deadline.before(DEADLINE_MARGIN).since(self.node.now());
+            let outcome = tokio::time::timeout(time_left, self.queues.flush(table)).await;
+            outcome.map_err(|_| deadline_failure(self.node.me()))??;
+        }
+        Ok(())
     }
 
     /// Plans a query again for the members that are not `lost`. `context` must have an empty coverage.
@@ -235,11 +267,12 @@ impl QueryPlanner {
         spec: &QuerySpec,
         cancel: &CancelToken,
         deadline: Moment,
-        catalog: &CatalogSnapshot,
+        snapshot: &QuerySnapshot,
     ) -> Arc<QueryContext> {
+        self.tails.serve(snapshot);
         Arc::new(QueryContext {
             team: spec.team.clone(),
-            tables: restrict_tables(Arc::clone(catalog.tables()), &spec.tables),
+            tables: restrict_tables(Arc::clone(&snapshot.tables), &spec.tables),
             has_system_tables: spec.tables.is_unrestricted(),
             forwarding: Arc::clone(&self.forwarding.lock()),
             asynchronous: self.node.membership.config().strategies.async_forwarding,

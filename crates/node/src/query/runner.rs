@@ -257,7 +257,7 @@ impl QueryRunner {
         recorder: Option<ResultRecorder>,
         abort_token: CancelToken,
     ) -> Result<Footer, Failure> {
-        let ReadyPlan { catalog, context, plan, planning_time } = match spec.ticket_rows {
+        let ReadyPlan { snapshot, context, plan, planning_time } = match spec.ticket_rows {
             Some(rows) => {
                 let stale = self.registry().stale(id);
                 tickets::issue(&self.node, &self.key, spec, rows, stale, ready_plan)?
@@ -265,9 +265,9 @@ impl QueryRunner {
             None => ready_plan,
         };
         let recorder =
-            recorder.filter(|recorder| plan.is_repeatable && Some(recorder.data_version) == catalog.data_version());
-        let estimated_rows = plan.rows_estimate.unwrap_or_else(|| catalog.total_rows(&plan.partitions));
-        let tables_version = plan.is_repeatable.then(|| catalog.version_of(&context.coverage.table_ids()));
+            recorder.filter(|recorder| plan.is_repeatable && Some(recorder.data_version) == snapshot.data_version());
+        let estimated_rows = plan.rows_estimate.unwrap_or_else(|| snapshot.total_rows(&plan.partitions));
+        let tables_version = plan.is_repeatable.then(|| snapshot.version_of(&context.coverage.table_ids()));
         self.registry().record_plan(id, estimated_rows, Arc::clone(&context.meter), tables_version);
         // Held until the last row is stored or the query ends otherwise.
         let _reservation = self.results.reserve(spec, plan.rows_estimate, &plan.schema(), deadline).await;
@@ -291,11 +291,12 @@ impl QueryRunner {
         };
         execution.run(plan).await?;
         let Execution { context, schema, recorder, .. } = execution;
-        let unannounced = catalog.unreported_nodes().to_vec();
-        let (mut coverage, work) = verify(&context.coverage, &context.tables, catalog.version(), unannounced)?;
+        let unannounced = snapshot.catalog.unreported_nodes().to_vec();
+        let (mut coverage, work) = verify(&context.coverage, &context.tables, snapshot.version(), unannounced)?;
+        coverage.gaps.iter_mut().for_each(|gap| snapshot.explain_gap(gap));
         let queried_unassigned_days = context.coverage.unassigned_days();
         coverage.unassigned_days =
-            catalog.unassigned_days(|table_id, date| queried_unassigned_days.contains(&(table_id, *date)));
+            snapshot.catalog.unassigned_days(|table_id, date| queried_unassigned_days.contains(&(table_id, *date)));
         if let Some((recorder, tables_version)) = recorder.zip(tables_version) {
             recorder.finish(schema, &coverage, tables_version);
         }
@@ -327,7 +328,7 @@ impl QueryRunner {
 
     async fn look_up_cached_result(&self, spec: &QuerySpec, deadline: Moment) -> ResultLookup {
         let Some(cache) = &self.cache else { return ResultLookup::Miss(None) };
-        let Some(version) = self.node.membership.catalog().snapshot().data_version() else {
+        let Some(version) = self.planner.tails.snapshot(true).data_version() else {
             return ResultLookup::Miss(None);
         };
         // An idle Leader has no lease, so this query may have just obtained one.
@@ -374,7 +375,7 @@ impl QueryRunner {
     fn publish_version(&self, cache: &HostCache) {
         let membership = &self.node.membership;
         if membership.is_leader() && membership.holds_lease() {
-            cache.writer.confirm_version(|| membership.catalog().snapshot().data_version());
+            cache.writer.confirm_version(|| self.planner.tails.snapshot(true).data_version());
         }
     }
 

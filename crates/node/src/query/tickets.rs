@@ -85,7 +85,7 @@ pub fn issue(
     stale: Option<String>,
     ready: ReadyPlan,
 ) -> Result<ReadyPlan, Failure> {
-    let ReadyPlan { catalog, context, plan, planning_time } = ready;
+    let ReadyPlan { snapshot, context, plan, planning_time } = ready;
     let eligible = match &spec.kind {
         QueryKind::Sql(sql) if plan.is_row_wise() && plan.is_repeatable => Some(sql).zip(only_table(sql, &context)),
         _ => None,
@@ -100,7 +100,7 @@ pub fn issue(
             node.fail(Reason::InvalidQuery, "a direct read cannot report a partial result; turn allow-partial off")
         );
     }
-    let rows = rows.max(catalog.total_rows(&plan.partitions) / TICKETS_TARGET_MAX);
+    let rows = rows.max(snapshot.total_rows(&plan.partitions) / TICKETS_TARGET_MAX);
     let mut endpoints = Vec::new();
     for (mut nodes, partitions) in by_replica_nodes(node, &context, table, &plan.partitions)? {
         for group in groups(&partitions, rows) {
@@ -125,7 +125,7 @@ pub fn issue(
             endpoints.push(Endpoint { ticket: ticket.sign(key), addresses });
         }
     }
-    node.membership.catalog().hold_snapshot(Arc::clone(&catalog));
+    node.membership.catalog().hold_snapshot(Arc::clone(&snapshot.catalog));
     let batch = endpoints_to_batch(&endpoints, &plan.schema())?;
     let schema = batch.schema();
     let statement = Arc::clone(plan.root());
@@ -133,7 +133,7 @@ pub fn issue(
     let mut plan = plan.with_root(root.map_err(|error| node.fail(Reason::Plan, error.to_string()))?, statement, schema);
     (plan.is_repeatable, plan.partitions) = (false, Vec::new());
     let context = Arc::new(QueryContext { coverage: Arc::default(), ..QueryContext::clone(&context) });
-    Ok(ReadyPlan { catalog, context, plan, planning_time })
+    Ok(ReadyPlan { snapshot, context, plan, planning_time })
 }
 
 /// Returns the table of the statement, unless it names none or several.

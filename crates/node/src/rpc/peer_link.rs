@@ -23,7 +23,8 @@ use overlay_transport::convert::Wire;
 use overlay_transport::convert::replica::replica_fragment_from_wire;
 use overlay_transport::grpc_status::{call_with_timeout, from_status, timeout_failure};
 use overlay_transport::services::{
-    AnnounceResponse, AnnouncementBatch, FetchRequest, Hello, HelloResponse, ReplicaStream, SharedStateUpdate,
+    AnnounceResponse, AnnouncementBatch, FetchRequest, ForwardedRows, Hello, HelloResponse, LogCall, LogReply,
+    ReplicaStream, RowOutcome, SharedStateUpdate,
 };
 use overlay_transport::wire::peer_client::PeerClient;
 use overlay_transport::{MESSAGE_BYTES_MAX, wire};
@@ -129,6 +130,16 @@ impl PeerLink {
     pub async fn charge(&self, share: &Share, usage: Usage, timeout: Duration) -> Result<(), Failure> {
         let request = wire::ChargeRequest { share: Some(share_to_wire(share)), usage: Some(usage_to_wire(usage)) };
         call_with_timeout(timeout, self.client.clone().charge(request)).await.map(drop)
+    }
+
+    /// Calls the copy of a log on the neighbour or a node behind it.
+    pub async fn call_log(&self, call: LogCall, timeout: Duration) -> Result<LogReply, Failure> {
+        Wire::from_wire(call_with_timeout(timeout, self.client.clone().call_log(call.into_wire())).await?)
+    }
+
+    /// Passes a small write to the Leader, which is the neighbour or a node behind it.
+    pub async fn write_rows(&self, request: ForwardedRows, timeout: Duration) -> Result<RowOutcome, Failure> {
+        Wire::from_wire(call_with_timeout(timeout, self.client.clone().write_rows(request.into_wire())).await?)
     }
 
     async fn scan(&self, request: ScanRequest) -> Result<RemoteMessages, RemoteError> {

@@ -1,6 +1,7 @@
 //! The service that a node offers to its neighbours.
 
 use async_trait::async_trait;
+use futures::future::BoxFuture;
 use overlay_cluster::routing::trace::{TraceHop, TraceRequest};
 use overlay_core::PartitionId;
 use overlay_core::api::failure::Failure;
@@ -9,7 +10,8 @@ use overlay_engine::message::ScanRequest;
 use overlay_scheduler::meter::Usage;
 use overlay_scheduler::share::Share;
 use overlay_transport::services::{
-    AnnounceResponse, AnnouncementBatch, FetchRequest, Hello, HelloResponse, ReplicaStream, SharedStateUpdate,
+    AnnounceResponse, AnnouncementBatch, FetchRequest, ForwardedRows, Hello, HelloResponse, LogCall, LogReply,
+    ReplicaStream, RowOutcome, SharedStateUpdate,
 };
 
 /// Handles calls from neighbours.
@@ -44,4 +46,10 @@ pub trait PeerService: Send + Sync + 'static {
 
     /// Charges a team for a direct read that the caller has served.
     fn charge(&self, share: &Share, usage: Usage);
+
+    /// Writes or reads the copy of a log on this node or a node behind it.
+    fn call_log(&self, call: LogCall) -> BoxFuture<'_, Result<LogReply, Failure>>;
+
+    /// Writes rows if this node is the Leader, and otherwise relays them to it.
+    fn write_rows(&self, request: ForwardedRows) -> BoxFuture<'_, Result<RowOutcome, Failure>>;
 }

@@ -235,6 +235,14 @@ impl Peer for PeerServiceAdapter {
         Ok(Response::new(wire::ChargeReply {}))
     }
 
+    async fn call_log(&self, request: Request<wire::LogCall>) -> Result<Response<wire::LogReply>, Status> {
+        respond(self.0.call_log(parse(request)?).await)
+    }
+
+    async fn write_rows(&self, request: Request<wire::ForwardedRows>) -> Result<Response<wire::RowOutcome>, Status> {
+        respond(self.0.write_rows(parse(request)?).await)
+    }
+
     async fn reconcile(
         &self,
         request: Request<wire::SharedStateUpdate>,

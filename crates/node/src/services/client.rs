@@ -185,7 +185,7 @@ impl ClientService for ClientApi {
             self.node.ensure_leader("the data version is reported")?;
             // Without a version, the client runs the query instead of reading the host cache, and so learns that it is stale.
             let is_current = self.node.membership.confirm_current(CONFIRMATION_TIMEOUT).await.is_ok();
-            Ok(is_current.then(|| self.node.membership.catalog().snapshot().data_version()).flatten())
+            Ok(is_current.then(|| self.status_view.runner.planner.tails.snapshot(true).data_version()).flatten())
         })
     }
 

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use futures::StreamExt;
+use futures::future::BoxFuture;
 use overlay_cluster::routing::Load;
 use overlay_cluster::routing::trace::{TraceHop, TraceRequest};
 use overlay_config::fingerprint::Fingerprint;
@@ -21,11 +22,14 @@ use overlay_scheduler::cpu_pool::CpuPool;
 use overlay_scheduler::fairness::{Cost, Share};
 use overlay_scheduler::meter::Usage;
 use overlay_transport::services::{
-    AnnounceResponse, AnnouncementBatch, FetchRequest, Hello, HelloResponse, LinkKind, ReplicaStream, SharedStateUpdate,
+    AnnounceResponse, AnnouncementBatch, FetchRequest, ForwardedRows, Hello, HelloResponse, LinkKind, LogCall,
+    LogReply, ReplicaStream, RowOutcome, SharedStateUpdate,
 };
 
 use super::trace::Tracer;
 use crate::billing::Billing;
+use crate::data::live::LiveTables;
+use crate::data::live::replication::LogReplicas;
 use crate::data::replicas::ReplicaTransfers;
 use crate::links::adopted_links::AdoptedLinks;
 use crate::rpc::peer_link::PeerLinks;
@@ -40,6 +44,8 @@ const SCHEDULED_BYTES_MIN: u64 = 16 << 10;
 /// The implementation of [`PeerService`].
 pub struct PeerApi {
     pub transfers: Arc<ReplicaTransfers>,
+    pub logs: Arc<LogReplicas>,
+    pub live: Arc<LiveTables>,
     pub node: Arc<NodeContext>,
     pub relay: Arc<ScanRelay>,
     pub links: Arc<PeerLinks>,
@@ -170,6 +176,14 @@ impl PeerService for PeerApi {
 
     fn charge(&self, share: &Share, usage: Usage) {
         self.billing.bill_direct_read(share, usage);
+    }
+
+    fn call_log(&self, call: LogCall) -> BoxFuture<'_, Result<LogReply, Failure>> {
+        Box::pin(self.logs.serve(call))
+    }
+
+    fn write_rows(&self, request: ForwardedRows) -> BoxFuture<'_, Result<RowOutcome, Failure>> {
+        Box::pin(self.live.serve_forwarded(request))
     }
 }
 

@@ -8,6 +8,7 @@
 
 pub mod bounds;
 mod consensus;
+mod live;
 pub mod membership;
 pub mod node_status;
 pub mod query;
@@ -19,6 +20,7 @@ pub mod trace;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use bytes::Bytes;
 use overlay_cluster::routing::Path;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::table_scope::TableScope;
@@ -92,7 +94,7 @@ macro_rules! unchanged {
 
 pub(super) use {message, representation, required};
 
-unchanged!(bool, u32, u64, i64, f32, f64, String, BTreeMap<String, u64>);
+unchanged!(bool, u32, u64, i64, f32, f64, String, Bytes, BTreeMap<String, u64>);
 representation!(NodeId as String, |id| id.to_string(), |name| Ok(name.as_str().into()));
 representation!(Team as String, |team| team.to_string(), |name| Ok(name.as_str().into()));
 representation!(Role as String, |role| role.to_string(), |name| parse_role(&name));

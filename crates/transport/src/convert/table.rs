@@ -28,7 +28,7 @@ pub(super) const COUNTER_MAX: u64 = 1 << 62;
 message! {
     EntryPatch as wire::TableEntry {
         name, base, stamp, clock, changed_by, changed_at: changed_at_ms, tags, origin, toggled_sources, versions, receipts,
-        retention: retention_hours, expiry, last_changes, toggled_uploads, toggled_superseded,
+        retention: retention_hours, expiry, last_changes, toggled_uploads, toggled_superseded, log,
     }
 }
 message! {
@@ -311,8 +311,9 @@ pub(crate) fn edit_to_wire(name: &str, edit: TableEdit, change: ChangeId) -> wir
             Edit::Tags(wire::TableTags { added: added.into_wire(), removed: removed.into_wire() })
         }
         TableEdit::Resolve { keep, replace } => {
-            Edit::Resolve(wire::TableResolution { keep: keep.unwrap_or_default(), replace })
+            Edit::Resolve(wire::TableResolution { keep: keep.unwrap_or_default(), replace, abandons_log: false })
         }
+        TableEdit::AbandonLog => Edit::Resolve(wire::TableResolution { abandons_log: true, ..Default::default() }),
     };
     wire::TableEditRequest { name: name.to_owned(), edit: Some(edit), change: change.0 }
 }
@@ -330,7 +331,8 @@ pub(crate) fn edit_from_wire(request: wire::TableEditRequest) -> Result<(String,
         Edit::Tags(wire::TableTags { added, removed }) => {
             TableEdit::Tag { added: Wire::from_wire(added)?, removed: Wire::from_wire(removed)? }
         }
-        Edit::Resolve(wire::TableResolution { keep, replace }) => {
+        Edit::Resolve(wire::TableResolution { abandons_log: true, .. }) => TableEdit::AbandonLog,
+        Edit::Resolve(wire::TableResolution { keep, replace, .. }) => {
             TableEdit::Resolve { keep: (!keep.is_empty()).then_some(keep), replace }
         }
     };

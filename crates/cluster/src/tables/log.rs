@@ -1,0 +1,85 @@
+//! The catalog's record of a table's write-ahead log, which holds the rows that are not in a partition yet.
+//!
+//! A log has one writer and a fixed set of copies, like a ledger in BookKeeper (Junqueira et al., "Durability with
+//! BookKeeper", 2013). Opening, flushing and closing it are changes of the catalog. Appending to it is not.
+//!
+//! Invariant: no key is both in the unflushed segments of an entry's log and in its current partitions.
+
+use std::sync::Arc;
+
+use overlay_core::NodeId;
+use serde::{Deserialize, Serialize};
+
+use super::catalog::{Proposal, TableCatalog, effective_entry, side_names};
+use super::entry::{ChangeSummary, TableEntry};
+use super::version_vector::Stamp;
+use super::writes::{Author, TableError};
+
+/// An open log.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TableLog {
+    /// A random number.
+    pub id: u64,
+    pub opened_by: Stamp,
+    /// The nodes that have a copy. Each has synced every acknowledged record.
+    pub nodes: Vec<NodeId>,
+    /// The first segment whose rows are not in the table's partitions.
+    pub first_segment: u64,
+}
+
+impl Proposal {
+    /// Makes a change of one table also advance its log, or close it with `None`.
+    pub fn set_log(&mut self, log: Option<TableLog>) {
+        Arc::make_mut(&mut self.0[0].1).log = log;
+    }
+}
+
+impl TableCatalog {
+    /// Proposes to open a log for a table that has none.
+    pub fn open_log(
+        &self,
+        name: &str,
+        id: u64,
+        nodes: Vec<NodeId>,
+        author: &Author,
+    ) -> Result<(Proposal, TableLog), TableError> {
+        self.get_existing(name)?;
+        let mut entry = self.successor(name, author);
+        let log = TableLog { id, opened_by: entry.stamp.clone(), nodes, first_segment: 0 };
+        entry.log = Some(log.clone());
+        Ok((self.build_proposal([(name, entry)], author, ChangeSummary::default()), log))
+    }
+
+    /// Returns the log of each table that has one, under the names of [`TableCatalog::tables`].
+    pub fn logs(&self) -> Vec<(String, &TableLog)> {
+        let mut logs = Vec::new();
+        for (name, entries) in self.iter().filter(|(_, entries)| entries.iter().any(|entry| entry.log.is_some())) {
+            if let Some(entry) = effective_entry(entries) {
+                logs.extend(entry.log.iter().map(|log| (name.to_owned(), log)));
+            } else {
+                let sides = side_names(entries.iter().map(Arc::as_ref)).into_iter().zip(entries);
+                logs.extend(sides.filter_map(|(side, entry)| Some((format!("{name}@{side}"), entry.log.as_ref()?))));
+            }
+        }
+        logs
+    }
+
+    /// Returns the first segment of `log` that may have unflushed rows, or `None` if the log was closed.
+    ///
+    /// A catalog that has not heard of the log returns 0, so that an outdated one causes no deletion.
+    pub fn first_needed_segment(&self, name: &str, log: &TableLog) -> Option<u64> {
+        let entries = self.entries(name);
+        // If one side of a split removed the table, the operator may yet keep the other.
+        let is_listed = entries.iter().any(|entry| entry.log_with_id(log.id).is_some());
+        let sides = entries.iter().filter(|entry| !is_listed || entry.current().is_some());
+        let mut informed = sides.filter(|entry| entry.clock.includes(&log.opened_by));
+        informed.try_fold(0, |first, entry| Some(entry.log_with_id(log.id)?.first_segment.max(first)))
+    }
+}
+
+impl TableEntry {
+    /// Returns the open log if it has this id.
+    pub fn log_with_id(&self, id: u64) -> Option<&TableLog> {
+        self.log.as_ref().filter(|log| log.id == id)
+    }
+}

@@ -1,0 +1,188 @@
+//! The queue of each table on the Leader. A queue exists while its table has requests or an open log.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use overlay_cluster::tables::TableCatalog;
+use overlay_core::api::failure::Failure;
+use overlay_core::api::reason::Reason;
+use overlay_core::lengths::to_u32;
+use overlay_transport::services::RowOutcome;
+use parking_lot::Mutex;
+use tokio::sync::mpsc::{self, UnboundedReceiver, UnboundedSender};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
+
+use super::RowWrite;
+
+/// The maximum size of the rows in all queues.
+const QUEUED_BYTES_MAX: usize = 64 << 20;
+/// The size with which the smallest request counts, which limits their number to 16,384.
+const REQUEST_BYTES_MIN: usize = 4 << 10;
+/// How long a request waits for room. Most devices never retry, so waiting is better than rejecting.
+const ROOM_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// The queues of all tables.
+pub struct Queues {
+    senders: Mutex<BTreeMap<String, UnboundedSender<Request>>>,
+    new_queues: UnboundedSender<Queue>,
+    /// One permit for each byte. A flush needs none, because its caller is an admitted query or a call of a client.
+    room: Arc<Semaphore>,
+}
+
+/// The receiving end of a table's queue.
+pub struct Queue {
+    pub(super) table: String,
+    pub(super) requests: UnboundedReceiver<Request>,
+}
+
+pub(super) enum Request {
+    Write(QueuedWrite),
+    /// Moves all logged rows into partitions, and replies with the id of the log that stays open. If `resume` is given,
+    /// the queue then waits until its sender is dropped.
+    Flush {
+        reply: oneshot::Sender<Result<Option<u64>, Failure>>,
+        resume: Option<oneshot::Receiver<()>>,
+    },
+}
+
+pub(super) struct QueuedWrite {
+    pub write: RowWrite,
+    reply: oneshot::Sender<Result<RowOutcome, Failure>>,
+    room: OwnedSemaphorePermit,
+}
+
+/// While this guard exists, a table's log is empty and stays so. Its holder may add keys to the table's partitions.
+pub(crate) struct Pause {
+    table: String,
+    log: Option<u64>,
+    _resume: oneshot::Sender<()>,
+}
+
+impl Queues {
+    /// Creates the queues, and the receiver of each new one, which must be given a task.
+    pub fn new() -> (Queues, UnboundedReceiver<Queue>) {
+        let (new_queues, receiver) = mpsc::unbounded_channel();
+        let room = Arc::new(Semaphore::new(QUEUED_BYTES_MAX));
+        (Queues { senders: Mutex::default(), new_queues, room }, receiver)
+    }
+
+    /// Queues a write and waits for its outcome.
+    ///
+    /// # Errors
+    /// `UPLOADS` if the queues stay full.
+    pub(super) async fn write(&self, write: RowWrite) -> Result<RowOutcome, Failure> {
+        // The columns of a decoded record share one buffer, which `get_array_memory_size` would count for each.
+        let sizes = write.rows.columns().iter().map(|column| column.to_data().get_slice_memory_size().unwrap_or(0));
+        let bytes = sizes.sum::<usize>().clamp(REQUEST_BYTES_MIN, QUEUED_BYTES_MAX);
+        let room = tokio::time::timeout(ROOM_TIMEOUT, Arc::clone(&self.room).acquire_many_owned(to_u32(bytes))).await;
+        let Ok(Ok(room)) = room else {
+            let message = format!("{QUEUED_BYTES_MAX} bytes of rows are waiting to be written; send fewer rows");
+            let retry_after = Some(Duration::from_secs(5));
+            return Err(Failure { retry_after, ..Failure::new(Reason::TooManyUploads, message) });
+        };
+        let (reply, outcome) = oneshot::channel();
+        let table = write.table.clone();
+        self.send(&table, Some(Request::Write(QueuedWrite { write, reply, room })));
+        outcome.await.map_err(|_| Failure::new(Reason::OutcomeUnknown, "the node stopped during the write"))?
+    }
+
+    /// Moves the rows that were acknowledged before the call into the table's partitions.
+    pub(crate) async fn flush(&self, table: &str) -> Result<(), Failure> {
+        self.request_flush(table, None).await.map(drop)
+    }
+
+    /// Flushes a table and holds its queue. The caller must not have the write lock yet.
+    pub(crate) async fn pause(&self, table: &str) -> Result<Pause, Failure> {
+        let (sender, resume) = oneshot::channel();
+        let log = self.request_flush(table, Some(resume)).await?;
+        Ok(Pause { table: table.to_owned(), log, _resume: sender })
+    }
+
+    async fn request_flush(&self, table: &str, resume: Option<oneshot::Receiver<()>>) -> Result<Option<u64>, Failure> {
+        let (reply, outcome) = oneshot::channel();
+        self.send(table, Some(Request::Flush { reply, resume }));
+        outcome.await.map_err(|_| Failure::new(Reason::ShuttingDown, "the node is shutting down"))?
+    }
+
+    /// Creates a table's queue unless it has one.
+    pub(super) fn start(&self, table: &str) {
+        self.send(table, None);
+    }
+
+    fn send(&self, table: &str, request: Option<Request>) {
+        let mut senders = self.senders.lock();
+        // Sending fails only while the node stops. The request is then dropped, which its caller notices.
+        let sender = senders.entry(table.to_owned()).or_insert_with(|| {
+            let (sender, requests) = mpsc::unbounded_channel();
+            let _ = self.new_queues.send(Queue { table: table.to_owned(), requests });
+            sender
+        });
+        let _ = request.map(|request| sender.send(request));
+    }
+
+    /// Removes a queue if it is empty, and returns whether it was.
+    pub(super) fn remove_if_empty(&self, queue: &Queue) -> bool {
+        let mut senders = self.senders.lock();
+        queue.requests.is_empty() && senders.remove(&queue.table).is_some()
+    }
+}
+
+impl QueuedWrite {
+    /// Returns the size with which the write counts.
+    pub fn bytes(&self) -> usize {
+        self.room.num_permits()
+    }
+
+    pub fn reply(self, outcome: Result<RowOutcome, Failure>) {
+        // The client may have disconnected.
+        let _ = self.reply.send(outcome);
+    }
+}
+
+impl Pause {
+    /// Fails if another Leader has opened a log since the pause began. Call it with the write lock.
+    pub(crate) fn check(&self, catalog: &TableCatalog) -> Result<(), Failure> {
+        check_no_other_log(catalog, &self.table, self.log)
+    }
+}
+
+/// Fails if the table has a log other than `own`, whose keys this node does not know.
+pub(super) fn check_no_other_log(catalog: &TableCatalog, table: &str, own: Option<u64>) -> Result<(), Failure> {
+    match catalog.get(table).ok().flatten().and_then(|entry| entry.log.as_ref()) {
+        Some(log) if Some(log.id) != own => Err(changed_meanwhile(table)),
+        _ => Ok(()),
+    }
+}
+
+/// Returns the failure for a step that was planned against an earlier state of the table. The write is repeated.
+pub(super) fn changed_meanwhile(table: &str) -> Failure {
+    Failure::new(Reason::NotSynchronized, format!("table {table:?} changed during the write; nothing was changed"))
+}
+
+#[cfg(test)]
+mod tests {
+    use arrow::datatypes::Schema;
+    use futures::future::join_all;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn rejects_writes_once_the_queues_stay_full() {
+        let (queues, mut new_queues) = Queues::new();
+        let rows = arrow::array::RecordBatch::new_empty(Arc::new(Schema::empty()));
+        let write = RowWrite { table: "t".into(), rows, upload_schema: None, token_hash: None, billed_team: None };
+        let capacity = QUEUED_BYTES_MAX / REQUEST_BYTES_MIN;
+        let writes = join_all((0..=capacity).map(|_| queues.write(write.clone())));
+        let serve_late = async {
+            let mut queue = new_queues.recv().await.unwrap();
+            tokio::time::sleep(2 * ROOM_TIMEOUT).await;
+            while let Ok(Request::Write(queued)) = queue.requests.try_recv() {
+                queued.reply(Ok(RowOutcome::default()));
+            }
+        };
+        let (outcomes, ()) = tokio::join!(writes, serve_late);
+        let reasons: Vec<_> = outcomes.into_iter().filter_map(|outcome| outcome.err()?.reason).collect();
+        assert_eq!(reasons, [Reason::TooManyUploads]);
+    }
+}

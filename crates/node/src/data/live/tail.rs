@@ -1,0 +1,296 @@
+//! Holds the logged rows of each table in memory until they are flushed, and adds them to the snapshots of queries.
+//!
+//! A *tail* consists of *runs*: sorted, immutable partitions that exist only on the Leader. Each group of writes adds
+//! one, and small runs are merged in size tiers. Scans and coverage treat a run like any other partition.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use arrow::array::RecordBatch;
+use arrow::error::ArrowError;
+use overlay_cluster::routing::TableId;
+use overlay_cluster::tables::TableLog;
+use overlay_core::api::response::MissingPartition;
+use overlay_core::ids::join_ids;
+use overlay_core::pinned_table::{PinnedPartition, PinnedTable};
+use overlay_core::{Date, PartitionId, TableSchema};
+use overlay_engine::storage::store::{MemoryPartition, Store};
+use overlay_membership::Membership;
+use overlay_membership::catalog_snapshot::CatalogSnapshot;
+use overlay_storage::rows::{sort_rows, time_ranges};
+use overlay_storage::{Partition, ZONE_ROWS, batch_stats};
+use parking_lot::Mutex;
+use tokio::time::Instant;
+use xxhash_rust::xxh3::xxh3_128;
+
+/// The number of runs of similar size that are merged into one. Each row is sorted once per tier, and each run costs a
+/// query about 10 µs.
+const MERGED_RUNS: usize = 8;
+/// The number of rows from which a run is not merged, because that would delay the next writes.
+const LARGE_RUN_ROWS: usize = 1 << 15;
+
+/// The tails of all logs that this node writes or has recovered.
+pub struct Tails {
+    membership: Arc<Membership>,
+    store: Arc<Store>,
+    by_log: Mutex<BTreeMap<u64, Vec<Segment>>>,
+    runs_built: AtomicU64,
+}
+
+/// The rows of one segment of a log. Cheap to clone.
+#[derive(Clone)]
+pub(super) struct Segment {
+    pub number: u64,
+    /// The runs of each time range, by its start in Unix seconds.
+    runs: BTreeMap<i64, Vec<Run>>,
+    /// The size of the records.
+    pub bytes: usize,
+    pub created_at: Instant,
+}
+
+#[derive(Clone)]
+struct Run {
+    rows: RecordBatch,
+    partition: Arc<MemoryPartition>,
+}
+
+/// The rows that are logged but not flushed.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct TailMetrics {
+    pub rows: u64,
+    /// Their size in the logs.
+    pub bytes: u64,
+    /// The time since the oldest was logged or recovered.
+    pub age: Duration,
+}
+
+/// The partitions and the tails of all tables at one point in time.
+pub struct QuerySnapshot {
+    pub catalog: Arc<CatalogSnapshot>,
+    /// The tables of `catalog`, with their runs.
+    pub tables: Arc<Vec<PinnedTable>>,
+    /// Keeps the runs in the store.
+    runs: BTreeMap<PartitionId, (TableId, Arc<MemoryPartition>)>,
+    /// The logs whose rows this node lacks. Each is listed as a partition that has no replica.
+    missing_logs: BTreeMap<PartitionId, (TableId, TableLog)>,
+}
+
+impl Segment {
+    pub fn new(number: u64) -> Segment {
+        Segment { number, runs: BTreeMap::new(), bytes: 0, created_at: Instant::now() }
+    }
+
+    pub fn rows(&self) -> usize {
+        self.runs.values().flatten().map(|run| run.rows.num_rows()).sum()
+    }
+
+    pub fn time_range_starts(&self) -> impl Iterator<Item = i64> {
+        self.runs.keys().copied()
+    }
+
+    /// Returns the rows of each time range, by its start in Unix seconds.
+    pub fn time_ranges(&self) -> impl Iterator<Item = (i64, Vec<RecordBatch>)> {
+        self.runs.iter().map(|(start, runs)| (*start, runs.iter().map(|run| run.rows.clone()).collect()))
+    }
+
+    /// Returns the number of values that adding `rows` sorts, at most.
+    pub fn cells_to_add(&self, rows: &RecordBatch) -> usize {
+        let merged = self.runs.values().map(|runs| {
+            let mut sizes: Vec<usize> = runs.iter().map(|run| run.rows.num_rows()).chain([rows.num_rows()]).collect();
+            while let Some(start) = merge_start(&sizes) {
+                let merged = sizes.drain(start..).sum();
+                sizes.push(merged);
+            }
+            sizes.last().copied().unwrap_or(0)
+        });
+        merged.max().unwrap_or(rows.num_rows()) * rows.num_columns()
+    }
+}
+
+/// Returns the first of the newest runs that should be merged, given the numbers of rows of all.
+fn merge_start(sizes: &[usize]) -> Option<usize> {
+    let tier = |rows: &usize| rows.ilog(MERGED_RUNS);
+    let newest = sizes.last().filter(|rows| **rows < LARGE_RUN_ROWS)?;
+    // Smaller runs that a larger one has buried would otherwise never be merged.
+    let count = sizes.iter().rev().take_while(|rows| tier(rows) <= tier(newest)).count();
+    (count >= MERGED_RUNS).then(|| sizes.len() - count)
+}
+
+impl Tails {
+    pub fn new(membership: Arc<Membership>, store: Arc<Store>) -> Tails {
+        Tails { membership, store, by_log: Mutex::default(), runs_built: AtomicU64::new(0) }
+    }
+
+    /// Adds sorted rows to a segment. Queries do not see them until it is [published](Self::publish).
+    pub(super) fn add_rows(
+        &self,
+        segment: &mut Segment,
+        schema: &TableSchema,
+        rows: &RecordBatch,
+    ) -> Result<(), ArrowError> {
+        for (start, rows) in time_ranges(schema, rows)? {
+            let runs = segment.runs.entry(start).or_default();
+            let mut sizes: Vec<usize> = runs.iter().map(|run| run.rows.num_rows()).chain([rows.num_rows()]).collect();
+            let mut batches = vec![rows];
+            while let Some(first) = merge_start(&sizes) {
+                batches.extend(runs.drain(first..).map(|run| run.rows));
+                let merged = sizes.drain(first..).sum();
+                sizes.push(merged);
+            }
+            let rows = if batches.len() > 1 { sort_rows(schema, &batches)? } else { batches.remove(0) };
+            runs.push(self.build_run(schema, start, rows));
+        }
+        Ok(())
+    }
+
+    fn build_run(&self, schema: &TableSchema, start: i64, rows: RecordBatch) -> Run {
+        // Caches rely on equal ids meaning equal rows, also across processes.
+        let number = self.runs_built.fetch_add(1, Ordering::Relaxed);
+        let digest = u128::from(self.membership.nonce()) << 64 | u128::from(number);
+        let partition = MemoryPartition::new(&Partition {
+            id: PartitionId { date: Date::from_unix_seconds(start).unwrap_or(Date::NONE), digest },
+            schema: schema.clone(),
+            batch: rows.clone(),
+            zone_rows: ZONE_ROWS,
+            csv_bytes: 0,
+            stats: batch_stats(schema, &rows),
+        });
+        Run { rows, partition: Arc::new(partition) }
+    }
+
+    /// Replaces the segments of a log that queries see.
+    pub(super) fn publish(&self, log: u64, segments: Vec<Segment>) {
+        let _previous = self.by_log.lock().insert(log, segments);
+    }
+
+    pub(super) fn remove(&self, log: u64) {
+        let _previous = self.by_log.lock().remove(&log);
+    }
+
+    /// Returns the number of logs.
+    pub(super) fn count(&self) -> usize {
+        self.by_log.lock().len()
+    }
+
+    pub fn metrics(&self) -> TailMetrics {
+        let mut metrics = TailMetrics::default();
+        for segment in self.by_log.lock().values().flatten() {
+            metrics.rows += segment.rows() as u64;
+            metrics.bytes += segment.bytes as u64;
+            metrics.age = metrics.age.max(segment.created_at.elapsed());
+        }
+        metrics
+    }
+
+    /// Returns a snapshot that has every acknowledged row. Without `includes_runs`, it has those that were flushed.
+    pub fn snapshot(&self, includes_runs: bool) -> QuerySnapshot {
+        // A segment is dropped only after the catalog has its rows, so the catalog must not be read first.
+        let by_log = self.by_log.lock();
+        let catalog = self.membership.catalog().snapshot();
+        let mut runs = BTreeMap::new();
+        let mut missing_logs = BTreeMap::new();
+        for (table_id, log) in catalog.logs() {
+            let Some(segments) = by_log.get(&log.id) else {
+                missing_logs.insert(PartitionId { date: Date::NONE, digest: log.id.into() }, (*table_id, log.clone()));
+                continue;
+            };
+            let unflushed = segments.iter().filter(|segment| includes_runs && segment.number >= log.first_segment);
+            let partitions = unflushed.flat_map(|segment| segment.runs.values().flatten()).map(|run| &run.partition);
+            runs.extend(partitions.map(|partition| (partition.id, (*table_id, Arc::clone(partition)))));
+        }
+        drop(by_log);
+
+        let mut tables = Arc::clone(catalog.tables());
+        let present = runs.iter().map(|(id, (table_id, run))| (table_id, *id, Some(run.stats.clone())));
+        let missing = missing_logs.iter().map(|(id, (table_id, _))| (table_id, *id, None));
+        for (table_id, id, stats) in present.chain(missing) {
+            let partitions = Arc::make_mut(&mut Arc::make_mut(&mut tables)[table_id.0 as usize].partitions);
+            partitions.insert(partitions.partition_point(|other| other.id < id), PinnedPartition { id, stats });
+        }
+        QuerySnapshot { catalog, tables, runs, missing_logs }
+    }
+
+    /// Lets scans find the runs of a snapshot for as long as they exist.
+    pub fn serve(&self, snapshot: &QuerySnapshot) {
+        self.store.lend(snapshot.runs.values().map(|(_, run)| run));
+    }
+}
+
+impl QuerySnapshot {
+    /// Extends [`CatalogSnapshot::version`] to the tails.
+    pub fn version(&self) -> u128 {
+        self.with_runs(self.catalog.version(), |_| true)
+    }
+
+    /// Extends [`CatalogSnapshot::version_of`] to the tails.
+    pub fn version_of(&self, table_ids: &BTreeSet<TableId>) -> u128 {
+        self.with_runs(self.catalog.version_of(table_ids), |table_id| table_ids.contains(table_id))
+    }
+
+    /// Extends [`CatalogSnapshot::data_version`] to the tails. Returns `None` while a log is missing.
+    pub fn data_version(&self) -> Option<u128> {
+        let version = self.catalog.data_version().filter(|_| self.missing_logs.is_empty())?;
+        Some(self.with_runs(version, |_| true))
+    }
+
+    fn with_runs(&self, version: u128, includes: impl Fn(&TableId) -> bool) -> u128 {
+        let runs = self.runs.iter().filter(|(_, (table_id, _))| includes(table_id));
+        runs.fold(version, |version, (id, _)| xxh3_128(&[version.to_le_bytes(), id.digest.to_le_bytes()].concat()))
+    }
+
+    /// Returns the total rows of those partitions that have statistics.
+    pub fn total_rows(&self, partitions: &[PartitionId]) -> u64 {
+        let runs = partitions.iter().filter_map(|id| self.runs.get(id));
+        self.catalog.total_rows(partitions) + runs.map(|(_, run)| run.stats.rows).sum::<u64>()
+    }
+
+    /// Returns the tables whose missing logs are among `partitions`, and with `includes_runs` those whose runs are.
+    pub fn unflushed_tables(&self, partitions: &[PartitionId], includes_runs: bool) -> BTreeSet<&str> {
+        let table_of = |id: &PartitionId| {
+            let of_run = self.runs.get(id).filter(|_| includes_runs).map(|(table_id, _)| table_id);
+            of_run.or_else(|| self.missing_logs.get(id).map(|(table_id, _)| table_id))
+        };
+        partitions.iter().filter_map(table_of).map(|table_id| self.catalog.table_name(*table_id)).collect()
+    }
+
+    /// Describes the first missing log among `partitions`.
+    pub fn missing_log(&self, partitions: &[PartitionId]) -> Option<String> {
+        let (table_id, log) = partitions.iter().find_map(|id| self.missing_logs.get(id))?;
+        let table = self.catalog.table_name(*table_id);
+        Some(format!("the latest rows of table {table:?} are in a log on {}", join_ids(&log.nodes, ", ")))
+    }
+
+    /// Describes a gap in a result as a missing log, if it is one.
+    pub fn explain_gap(&self, gap: &mut MissingPartition) {
+        if let Some(message) = gap.partition.parse().ok().and_then(|id| self.missing_log(&[id])) {
+            gap.date = "latest".to_owned();
+            gap.message = message;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn number_of_small_runs_is_bounded() {
+        for seed in 0..50 {
+            let mut rng = fastrand::Rng::with_seed(seed);
+            let mut sizes = Vec::new();
+            let mut total = 0;
+            while total < 1 << 20 {
+                let bits = rng.u32(..=seed as u32 % 14);
+                sizes.push(rng.usize(1..=1 << bits));
+                total += sizes[sizes.len() - 1];
+                while let Some(start) = merge_start(&sizes) {
+                    let merged = sizes.drain(start..).sum();
+                    sizes.push(merged);
+                }
+                assert!(sizes.len() <= 100, "seed {seed}: {sizes:?}");
+            }
+        }
+    }
+}

@@ -1,0 +1,33 @@
+//! Wire representation of small writes, and of the calls that replicate their logs.
+
+use overlay_cluster::tables::TableLog;
+use overlay_core::api::failure::Failure;
+
+use super::{Wire, message, representation};
+use crate::grpc_status::malformed;
+use crate::services::{ForwardedRows, LogCall, LogOperation, LogReply, RejectedRows, RowOutcome};
+use crate::wire;
+use crate::wire::log_call::Operation;
+
+message! { TableLog as wire::TableLog { id, opened_by, nodes, first_segment } }
+message! { LogCall as wire::LogCall { path, log, segment, operation } }
+message! { LogReply as wire::LogReply { segments, data } }
+message! { ForwardedRows as wire::ForwardedRows { path, table, record, upload_schema, token_hash, billed_team } }
+message! { RowOutcome as wire::RowOutcome { is_declined, rejected } }
+message! { RejectedRows as wire::RejectedRows { rows, reason } }
+
+representation!(
+    LogOperation as Option<Operation>,
+    |operation| Some(match operation {
+        LogOperation::Create(description) => Operation::Create(description),
+        LogOperation::Append(record) => Operation::Append(record),
+        LogOperation::Seal => Operation::Seal(true),
+        LogOperation::Read { offset } => Operation::ReadOffset(offset),
+    }),
+    |operation| Ok(match operation.ok_or_else(|| malformed("a log call has no operation"))? {
+        Operation::Create(description) => LogOperation::Create(description),
+        Operation::Append(record) => LogOperation::Append(record),
+        Operation::Seal(_) => LogOperation::Seal,
+        Operation::ReadOffset(offset) => LogOperation::Read { offset },
+    })
+);
