@@ -8,8 +8,10 @@ use overlay_ingest::airnow::generate::GenerateOptions;
 use overlay_ingest::report::Team;
 use overlay_ingest::run::RunOptions;
 use overlay_storage::Layout;
+use reqwest::Url;
 
 use crate::config::{Config, ConfigError};
+use crate::live::{LiveOptions, parse_url};
 
 /// Convert the CSV files of a dataset into checksummed Parquet partitions, one per UTC day.
 ///
@@ -25,10 +27,13 @@ pub struct Arguments {
 
 #[derive(Debug, Subcommand)]
 enum Generate {
-    /// Write a synthetic dataset in the same format; the same arguments always produce the same files.
+    /// Write a synthetic dataset in the same format, or simulate live sensors.
+    ///
+    /// The same arguments always produce the same files.
     Generate {
         /// Directory for the new dataset; it must be empty or not exist.
-        dir: PathBuf,
+        #[arg(required_unless_present = "live")]
+        dir: Option<PathBuf>,
         /// Number of days, starting on 2020-08-10; 46 cover the date ranges of both teams in the shipped configuration.
         #[arg(long, default_value_t = GenerateOptions::default().days)]
         days: u32,
@@ -41,6 +46,15 @@ enum Generate {
         /// Write a file for every hour, as NowCast requires, instead of every other hour as in the 2020 fire season.
         #[arg(long)]
         every_hour: bool,
+        /// Instead of files, write the readings of simulated sensors to the table `air` at this URL, as line protocol.
+        ///
+        /// The path defaults to /write. Put an access token in OVERLAY_TOKEN, or the cluster key in OVERLAY_KEY. For
+        /// https://, put the path of the cluster's ca.crt in OVERLAY_CA.
+        #[arg(long, value_name = "URL", value_parser = parse_url, help_heading = "Live data")]
+        #[arg(conflicts_with_all = ["dir", "days", "sites", "every_hour"])]
+        live: Option<Url>,
+        #[command(flatten)]
+        live_options: LiveOptions,
     },
 }
 
@@ -78,6 +92,7 @@ struct Ingest {
 /// The action that the command line requests.
 pub enum Command {
     Generate { dir: PathBuf, options: GenerateOptions },
+    Live { url: Url, seed: u64, options: LiveOptions },
     Ingest(Job),
 }
 
@@ -109,7 +124,11 @@ impl Arguments {
     /// Resolves the arguments to a command, reading the configuration file if necessary.
     pub fn into_command(self) -> Result<Command, UsageError> {
         match self.generate {
-            Some(Generate::Generate { dir, days, sites, seed, every_hour }) => {
+            Some(Generate::Generate { live: Some(url), seed, live_options, .. }) => {
+                Ok(Command::Live { url, seed, options: live_options })
+            }
+            Some(Generate::Generate { dir, days, sites, seed, every_hour, .. }) => {
+                let dir = dir.ok_or(UsageError::NoDataset)?;
                 let options = GenerateOptions { days, sites, seed, every_hour, ..GenerateOptions::default() };
                 Ok(Command::Generate { dir, options })
             }

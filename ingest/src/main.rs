@@ -2,12 +2,13 @@
 //!
 //! Exit codes:
 //! - 0: success
-//! - 1: failure; nothing was committed
+//! - 1: failure; nothing was committed, except the rows that `generate --live` reports
 //! - 2: usage or configuration error
 //! - 3: success, but the cache records rejected rows or files
 
 mod arguments;
 mod config;
+mod live;
 
 use std::io::{self, ErrorKind, Write};
 use std::process::ExitCode;
@@ -21,8 +22,10 @@ use overlay_ingest::progress::TerminalProgress;
 use overlay_ingest::report::IngestReport;
 use overlay_ingest::run::run;
 use overlay_storage::Error;
+use reqwest::Url;
 
 use crate::arguments::{Arguments, Command, Job};
+use crate::live::{LiveOptions, Summary};
 
 const EXIT_FAILURE: u8 = 1;
 const EXIT_USAGE: u8 = 2;
@@ -48,6 +51,7 @@ fn main() -> ExitCode {
                 ExitCode::SUCCESS
             })
         }
+        Ok(Command::Live { url, seed, options }) => return generate_live(url, seed, &options),
         Ok(Command::Ingest(job)) => ingest(&job),
         Err(error) => {
             print_error(&error, Some("overlay-ingest --help"));
@@ -58,6 +62,25 @@ fn main() -> ExitCode {
         print_error(&error, error.hint());
         ExitCode::from(EXIT_FAILURE)
     })
+}
+
+fn generate_live(url: Url, seed: u64, options: &LiveOptions) -> ExitCode {
+    eprintln!(
+        "writing to the table air at {} with seed {seed}; press Ctrl-C to stop",
+        url.origin().ascii_serialization()
+    );
+    let mut summary = Summary::default();
+    let outcome = live::run(url, seed, options, &mut summary);
+    let rows = plural(summary.rows, "row");
+    let requests = plural(summary.requests, "request");
+    print(&format!("{rows} in {requests}, {}\n", plural(summary.retries, "retry")));
+    match outcome {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => {
+            print_error(&error, error.hint());
+            ExitCode::from(EXIT_FAILURE)
+        }
+    }
 }
 
 #[expect(clippy::disallowed_methods, reason = "the report includes the elapsed wall-clock time")]

@@ -6,6 +6,7 @@ mod caches;
 mod crashes;
 mod csv_export;
 mod generate;
+mod live;
 mod merge;
 mod oracle;
 mod partition_file;

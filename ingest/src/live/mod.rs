@@ -1,0 +1,185 @@
+//! Writes the readings of a simulated sensor network to a URL, as InfluxDB line protocol.
+
+mod sensors;
+
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::{env, fs, io, mem};
+
+use clap::{Args, value_parser};
+use reqwest::header::RETRY_AFTER;
+use reqwest::redirect::Policy;
+use reqwest::{Certificate, Client, StatusCode, Url};
+use tokio::time::sleep;
+
+use self::sensors::Network;
+
+/// The batch size that InfluxDB recommends.
+const REQUEST_LINES_MAX: usize = 5000;
+/// The pauses between these attempts add up to 12.7 s, which outlasts a change of Leader.
+const ATTEMPTS_MAX: u32 = 8;
+/// The pause after the first failed attempt, unless the response names one. It doubles after each.
+const FIRST_PAUSE: Duration = Duration::from_millis(100);
+/// The time limit of one attempt, and of one pause.
+const TIMEOUT: Duration = Duration::from_secs(30);
+/// The number of characters of a response that an error quotes.
+const QUOTE_CHARS_MAX: usize = 500;
+
+#[derive(Debug, Args)]
+#[command(next_help_heading = "Live data")]
+pub struct LiveOptions {
+    /// Number of sensors; of every 20, one is stuck, one has gaps and one sends some readings late.
+    #[arg(long, conflicts_with = "dir", default_value_t = 100, value_parser = value_parser!(u32).range(1..))]
+    sensors: u32,
+    /// Time between two readings of a sensor.
+    #[arg(long, conflicts_with = "dir", value_name = "SECONDS", default_value_t = 10)]
+    #[arg(value_parser = value_parser!(u32).range(1..))]
+    interval: u32,
+    /// First write the readings of this much past time.
+    #[arg(long, conflicts_with = "dir", value_name = "SECONDS", default_value_t = 0)]
+    history: u32,
+    /// Stop after this time; 0 writes only the history [default: until interrupted].
+    #[arg(long, conflicts_with = "dir", value_name = "SECONDS")]
+    duration: Option<u32>,
+}
+
+#[derive(Debug, thiserror::Error)]
+pub enum LiveError {
+    #[error("cannot start the HTTP client")]
+    Start(#[from] io::Error),
+    #[error("cannot read the certificate {0} named by OVERLAY_CA")]
+    Certificate(String, #[source] io::Error),
+    #[error("cannot send the request")]
+    Request(#[from] reqwest::Error),
+    #[error("the server responded with {status}: {body}")]
+    Rejected { status: StatusCode, body: String },
+}
+
+impl LiveError {
+    /// Returns a remedy, if one is known.
+    pub fn hint(&self) -> Option<&'static str> {
+        match self {
+            LiveError::Request(_) => Some("check the URL with `overlay status`; with TLS, set OVERLAY_CA to ca.crt"),
+            LiveError::Rejected { status: StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN, .. } => {
+                Some("set OVERLAY_TOKEN to a token that may append, or OVERLAY_KEY to the cluster key")
+            }
+            LiveError::Rejected { status: StatusCode::SERVICE_UNAVAILABLE, .. } => {
+                Some("every retry failed too; run `overlay status`, or use fewer --sensors")
+            }
+            _ => None,
+        }
+    }
+}
+
+/// Counts the acknowledged rows and requests, and the failed attempts that were repeated.
+#[derive(Debug, Default)]
+pub struct Summary {
+    pub rows: usize,
+    pub requests: u64,
+    pub retries: u64,
+}
+
+/// Parses the value of `--live`. A URL without a path gets `/write`.
+pub fn parse_url(text: &str) -> Result<Url, &'static str> {
+    let url = Url::parse(text).ok().filter(|url| matches!(url.scheme(), "http" | "https"));
+    let mut url = url.ok_or("expected an http:// or https:// URL")?;
+    if url.path() == "/" {
+        url.set_path("/write");
+    }
+    Ok(url)
+}
+
+/// Writes readings until the duration ends or the user interrupts. `summary` is also valid after an error.
+pub fn run(url: Url, seed: u64, options: &LiveOptions, summary: &mut Summary) -> Result<(), LiveError> {
+    let mut builder = Client::builder().timeout(TIMEOUT).redirect(Policy::none()).no_proxy();
+    if let Some(file) = variable("OVERLAY_CA") {
+        let pem = fs::read(&file).map_err(|error| LiveError::Certificate(file, error))?;
+        builder = builder.add_root_certificate(Certificate::from_pem(&pem)?);
+    }
+    let client = builder.tls_built_in_root_certs(url.scheme() == "https").build()?;
+    let token = variable("OVERLAY_TOKEN").or_else(|| variable("OVERLAY_KEY"));
+    let mut writer = Writer { client, url, token, lines: Vec::new(), summary };
+    tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
+        tokio::select! {
+            biased;
+            Ok(()) = tokio::signal::ctrl_c() => Ok(()),
+            outcome = simulate(seed, options, &mut writer) => outcome,
+        }
+    })
+}
+
+async fn simulate(seed: u64, options: &LiveOptions, writer: &mut Writer<'_>) -> Result<(), LiveError> {
+    let start_s = now().as_secs();
+    let interval_s = u64::from(options.interval);
+    let first_round = start_s.saturating_sub(options.history.into()) / interval_s;
+    let last_round = options.duration.map_or(u64::MAX, |duration_s| (start_s + u64::from(duration_s)) / interval_s);
+    let network = Network { seed, interval_s, first_round };
+    for round in first_round..=last_round {
+        let due = Duration::from_secs(round * interval_s);
+        if due > now() {
+            writer.flush().await?;
+            sleep(due.saturating_sub(now())).await;
+        }
+        for line in (0..options.sensors).flat_map(|sensor| network.lines(sensor, round)) {
+            writer.lines.push(line);
+            if writer.lines.len() == REQUEST_LINES_MAX {
+                writer.flush().await?;
+            }
+        }
+    }
+    writer.flush().await
+}
+
+struct Writer<'a> {
+    client: Client,
+    url: Url,
+    token: Option<String>,
+    lines: Vec<String>,
+    summary: &'a mut Summary,
+}
+
+impl Writer<'_> {
+    /// Sends the buffered lines. Repeating a request is safe, because lines with equal tags and time make one row.
+    async fn flush(&mut self) -> Result<(), LiveError> {
+        let lines = mem::take(&mut self.lines);
+        if lines.is_empty() {
+            return Ok(());
+        }
+        for attempt in 1..=ATTEMPTS_MAX {
+            let mut request = self.client.post(self.url.clone()).body(lines.concat());
+            if let Some(token) = &self.token {
+                request = request.bearer_auth(token);
+            }
+            let may_retry = attempt < ATTEMPTS_MAX;
+            let pause_s = match request.send().await {
+                Ok(response) if response.status() == StatusCode::NO_CONTENT => break,
+                Ok(response) if response.status() == StatusCode::SERVICE_UNAVAILABLE && may_retry => {
+                    response.headers().get(RETRY_AFTER).and_then(|value| value.to_str().ok()?.parse().ok())
+                }
+                Ok(mut response) => {
+                    let start = response.chunk().await.ok().flatten().unwrap_or_default();
+                    let body = String::from_utf8_lossy(&start).trim().chars().take(QUOTE_CHARS_MAX).collect();
+                    return Err(LiveError::Rejected { status: response.status(), body });
+                }
+                // A server that has responded before may be restarting. Otherwise the URL is probably wrong.
+                Err(_) if self.summary.requests > 0 && may_retry => None,
+                // The URL may contain a password.
+                Err(error) => return Err(error.without_url().into()),
+            };
+            sleep(pause_s.map_or(FIRST_PAUSE * (1 << (attempt - 1)), Duration::from_secs).min(TIMEOUT)).await;
+            self.summary.retries += 1;
+        }
+        self.summary.rows += lines.len();
+        self.summary.requests += 1;
+        Ok(())
+    }
+}
+
+/// Returns the time since the Unix epoch.
+#[expect(clippy::disallowed_methods, reason = "live readings have the current time")]
+fn now() -> Duration {
+    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
+}
+
+fn variable(name: &str) -> Option<String> {
+    env::var(name).ok().map(|value| value.trim().to_owned()).filter(|value| !value.is_empty())
+}

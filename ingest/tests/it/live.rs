@@ -1,0 +1,109 @@
+//! Tests `overlay-ingest generate --live` against a server that records its requests.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::{BufRead, BufReader, Read, Write};
+use std::net::{TcpListener, TcpStream};
+use std::process::Command;
+use std::thread;
+
+struct Run {
+    code: Option<i32>,
+    /// Both stdout and stderr.
+    output: String,
+    /// The head and the body of each request.
+    requests: Vec<(String, String)>,
+}
+
+/// Runs the generator against a server that responds with `statuses` in order, and then repeats the last.
+fn generate(arguments: &str, statuses: &[u16]) -> Run {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = listener.local_addr().unwrap();
+    let statuses = statuses.to_vec();
+    let server = thread::spawn(move || {
+        let mut requests = Vec::new();
+        loop {
+            let mut stream = BufReader::new(listener.accept().unwrap().0);
+            let lines = stream.by_ref().lines().map(Result::unwrap).take_while(|line| !line.is_empty());
+            let head: Vec<String> = lines.collect();
+            let Some(length) = head.iter().find_map(|line| line.strip_prefix("content-length: ")) else {
+                return requests;
+            };
+            let mut body = String::new();
+            stream.by_ref().take(length.parse().unwrap()).read_to_string(&mut body).unwrap();
+            let status = statuses[requests.len().min(statuses.len() - 1)];
+            let response = format!("HTTP/1.1 {status} Status\r\nretry-after: 0\r\nconnection: close\r\n\r\nthe reason");
+            stream.get_mut().write_all(response.as_bytes()).unwrap();
+            requests.push((head.join("\n"), body));
+        }
+    });
+    let mut command = Command::new(env!("CARGO_BIN_EXE_overlay-ingest"));
+    command.args(["generate", "--live", &format!("http://{address}")]).args(arguments.split(' '));
+    let output = command.env("OVERLAY_TOKEN", "secret").env_remove("OVERLAY_CA").output().unwrap();
+    // An empty request stops the server.
+    TcpStream::connect(address).unwrap();
+    Run {
+        code: output.status.code(),
+        output: String::from_utf8([output.stdout, output.stderr].concat()).unwrap(),
+        requests: server.join().unwrap(),
+    }
+}
+
+#[test]
+fn writes_history_and_then_live_readings_with_faults() {
+    let run = generate("--sensors 50 --interval 1 --history 150 --duration 2", &[204]);
+    assert_eq!(run.code, Some(0), "{}", run.output);
+    let mut sensors: BTreeMap<&str, Vec<(u64, &str)>> = BTreeMap::new();
+    for (head, body) in &run.requests {
+        assert!(head.starts_with("POST /write ") && head.contains("authorization: Bearer secret"), "{head}");
+        assert!(body.lines().count() <= 5000);
+        for line in body.lines() {
+            let [series, fields, time] = line.split(' ').collect::<Vec<_>>()[..] else { panic!("{line}") };
+            sensors.entry(series).or_default().push((time.parse().unwrap(), fields));
+        }
+    }
+    let rows: usize = sensors.values().map(Vec::len).sum();
+    assert!(run.output.starts_with(&format!("{rows} rows in ")), "{}", run.output);
+    assert_eq!(sensors.len(), 50);
+
+    let readings = |sensor: u32| &sensors[format!("air,sensor=s{sensor:04}").as_str()];
+    let has_gaps = |sensor| readings(sensor).windows(2).any(|pair| pair[1].0 - pair[0].0 != 1_000_000_000);
+    let is_stuck = |sensor| readings(sensor).iter().map(|reading| reading.1).collect::<BTreeSet<_>>().len() == 1;
+    assert_eq!(readings(0).len(), 153);
+    assert_eq!((0..20).filter(|sensor| has_gaps(*sensor)).collect::<Vec<_>>(), [3]);
+    assert_eq!((0..20).filter(|sensor| is_stuck(*sensor)).collect::<Vec<_>>(), [6]);
+
+    let lines = run.requests.iter().flat_map(|request| request.1.lines());
+    let times: Vec<&str> = lines.filter_map(|line| line.rsplit(' ').next()).collect();
+    assert!(!times.is_sorted(), "no reading was late");
+}
+
+#[test]
+fn seed_determines_the_readings() {
+    // The interval is so long that every run has the same single round.
+    let body =
+        |seed| generate(&format!("--interval 4000000000 --duration 0 --seed {seed}"), &[204]).requests.remove(0).1;
+    assert_eq!(body(1), body(1));
+    assert_ne!(body(1), body(2));
+}
+
+#[test]
+fn retries_only_overload_and_only_eight_times() {
+    for (statuses, code, attempts, message) in [
+        (&[503, 503, 204][..], 0, 3, "1 row in 1 request, 2 retries"),
+        (&[503], 1, 8, "503 Service Unavailable: the reason"),
+        (&[400], 1, 1, "400 Bad Request: the reason"),
+        (&[401], 1, 1, "hint: set OVERLAY_TOKEN"),
+    ] {
+        let run = generate("--sensors 1 --duration 0", statuses);
+        assert_eq!((run.code, run.requests.len()), (Some(code), attempts), "{}", run.output);
+        assert!(run.output.contains(message), "{}", run.output);
+        assert!(run.requests.iter().all(|request| request.1 == run.requests[0].1));
+    }
+}
+
+#[test]
+fn rejects_options_of_files() {
+    for arguments in ["directory", "--days 3", "--interval 0"] {
+        assert_eq!(generate(arguments, &[400]).code, Some(2), "{arguments}");
+    }
+}
