@@ -131,10 +131,13 @@ def row(measurement, time_ns, tags, fields):
 def overlay_rows(cluster):
     rows = []
     for table in json.loads(get(cluster.state(), "/api/v1/tables")):
+        # Every configuration has this table.
+        if table["name"] == "observations":
+            continue
         result = select(cluster.state(), f'SELECT * FROM "{table["name"]}"')
         assert result["time"].type.unit == "ns"
         for time_ns, fields in zip(result["time"].cast("int64").to_pylist(), result.drop_columns("time").to_pylist()):
-            tags = {name: fields.pop(name) for name in table["key"]}
+            tags = {name: fields.pop(name) for name in table["key"] if name != "time"}
             rows.append(row(tags.pop("_measurement", None) or table["name"], time_ns, tags, fields))
     return sorted(rows)
 
