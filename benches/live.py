@@ -287,7 +287,8 @@ def write(server, requests, writers, rate=math.inf, nodes=1):
             writer.close()
     if failure:
         print(f"  {server.name}: the last failure was {failure!s:.400}", file=sys.stderr)
-    return sent_rows / (progress - start), spans
+    # The first request is due at once, so a short run could otherwise exceed its rate.
+    return min(rate, sent_rows / (progress - start)), spans
 
 
 def alternate(subjects, rounds, measure):
@@ -400,6 +401,8 @@ def kill_leader(arguments):
             yield from itertools.islice(air.live(1), 1000)
 
         _, spans = write(server, requests(), 12, nodes=3)
+        # The command waits for the new Leader, whereas HTTP may still redirect to the dead one.
+        server.cluster.run("sql", "SELECT 1")
         server.verify(air)
         # A lost row and a duplicate would cancel out in the plain count.
         if (distinct := server.cluster.count("(SELECT DISTINCT sensor, time FROM air) AS t")) != server.acknowledged:
