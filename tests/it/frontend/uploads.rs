@@ -12,8 +12,9 @@ use arrow_flight::utils::batches_to_flight_data;
 use arrow_flight::{FlightData, FlightDescriptor};
 use futures::{Stream, StreamExt, future, stream};
 use overlay_client::tables::new_change_id;
+use overlay_cluster::tables::TableEntry;
 use overlay_frontend::upload::UPLOAD_BYTES_MAX;
-use overlay_node::data::importer::UPLOADS_MAX;
+use overlay_node::data::importer::{REQUESTS_MAX, SMALL_UPLOAD_BYTES, UPLOADS_MAX};
 use overlay_transport::MESSAGE_BYTES_MAX;
 use overlay_transport::services::TableEdit;
 use prost::Message;
@@ -248,22 +249,61 @@ async fn rejected_http_uploads_change_nothing() {
     assert_eq!(fixture.rows("SELECT count(*) FROM levels").await, ["4"]);
 }
 
+async fn finish_post((mut stream, body): (TcpStream, &str)) -> [u64; 4] {
+    stream.write_all(body.as_bytes()).await.unwrap();
+    counts(&read_response(stream, Vec::new()).await)
+}
+
 /// The uploads infer different columns, so all but the first to commit must be converted again.
 #[tokio::test(flavor = "multi_thread")]
 async fn concurrent_first_uploads_succeed_up_to_the_limit() {
     let fixture = Fixture::start().await;
+    overlay_host::os::raise_descriptor_limit();
     let bodies = ["a,b\n1,2\n", "b,a\n2,1\n"];
-    let mut streams = future::join_all((0..UPLOADS_MAX).map(|_| fixture.begin_post("pairs", bodies[0].len()))).await;
+    let mut streams = future::join_all((0..REQUESTS_MAX).map(|_| fixture.begin_post("pairs", bodies[0].len()))).await;
     let refused = fixture.post("pairs", "", bodies[0]).await;
     refused.assert_rejected(429, "UPLOADS");
     assert_eq!(refused.header("retry-after"), "1");
     streams.truncate(4);
-    let finish = async |(mut stream, body): (TcpStream, &str)| {
-        stream.write_all(body.as_bytes()).await.unwrap();
-        counts(&read_response(stream, Vec::new()).await)
-    };
-    assert_eq!(future::join_all(streams.into_iter().zip(bodies.repeat(2)).map(finish)).await, [[1, 0, 0, 0]; 4]);
+    assert_eq!(future::join_all(streams.into_iter().zip(bodies.repeat(2)).map(finish_post)).await, [[1, 0, 0, 0]; 4]);
     assert_eq!(fixture.rows("SELECT a, b FROM pairs").await, ["1|2"; 4]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn large_uploads_beyond_the_limit_are_rejected_and_small_ones_are_not() {
+    let fixture = Fixture::start().await;
+    let start = [b'\n'; SMALL_UPLOAD_BYTES + 1];
+    let mut streams = Vec::new();
+    for _ in 0..=UPLOADS_MAX {
+        let mut stream = fixture.begin_post("levels", start.len() + 1).await;
+        stream.write_all(&start).await.unwrap();
+        streams.push(Box::pin(read_response(stream, Vec::new())));
+    }
+    let (refused, _, _still_open) = future::select_all(streams).await;
+    refused.assert_rejected(429, "UPLOADS");
+    let largest_small = CSV.to_owned() + &"\n".repeat(SMALL_UPLOAD_BYTES - CSV.len());
+    assert_eq!(counts(&fixture.post("levels", "", largest_small).await), [2, 0, 0, 0]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn simultaneous_small_uploads_share_the_log() {
+    let fixture = Fixture::start().await;
+    assert_eq!(counts(&fixture.post("levels?key=sensor", "", CSV).await), [2, 0, 0, 0]);
+    let bodies: Vec<String> = (0..50).map(|n| format!("at,sensor,level\n2020-08-15T01:00:00Z,s{n},0.5\n")).collect();
+    let streams = future::join_all(bodies.iter().map(|body| fixture.begin_post("levels", body.len()))).await;
+    let outcomes = future::join_all(streams.into_iter().zip(bodies.iter().map(String::as_str)).map(finish_post));
+    assert_eq!(outcomes.await, [[1, 0, 0, 0]; 50]);
+    assert_eq!(fixture.rows("SELECT count(*), sum(level) FROM levels").await, ["52|29"]);
+    let stored_rows = |entries: Vec<(String, TableEntry)>| entries.last().unwrap().1.current().unwrap().rows();
+    assert_eq!(stored_rows(fixture.cluster.client().list_for_write().await.unwrap()), 2);
+    // Backups and exports list the tables in this way.
+    assert_eq!(stored_rows(fixture.cluster.client().list_tables().await.unwrap().0), 52);
+
+    let new = "at,sensor,level\n2020-08-15T02:00:00Z,a,1\n";
+    assert_eq!(counts(&fixture.post("levels", "", new).await), [1, 0, 0, 0]);
+    assert_eq!(counts(&fixture.post("levels", "", new.replace(",1", ",2")).await), [0, 1, 0, 0]);
+    assert_eq!(counts(&fixture.post("levels", "", new).await), [0, 1, 0, 0]);
+    assert_eq!(fixture.rows("SELECT count(*), sum(level) FROM levels").await, ["53|30"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
