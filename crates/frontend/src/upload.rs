@@ -4,6 +4,7 @@
 //! cannot make a node read anything but that request.
 
 use std::fmt::Display;
+use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -12,7 +13,7 @@ use overlay_core::Team;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
 use overlay_core::row_counts::RowCounts;
-use overlay_import::{Format, ImportSpec, PresetChoice, Report, UNNAMED};
+use overlay_import::{ArrivalTime, Format, ImportSpec, PresetChoice, Report, UNNAMED};
 use overlay_transport::credential::Credential;
 
 /// The maximum size of an upload, both as sent and after decompression. `overlay import` has no such limit.
@@ -22,7 +23,7 @@ pub const UPLOAD_BYTES_MAX: u64 = 1 << 30;
 const FILE_NAME_BYTES_MAX: usize = 255;
 
 /// The options that [`Upload::set_option`] accepts.
-pub const OPTION_NAMES: [&str; 20] = [
+pub const OPTION_NAMES: [&str; 21] = [
     "time",
     "time_format",
     "time_zone",
@@ -43,6 +44,7 @@ pub const OPTION_NAMES: [&str; 20] = [
     "preset",
     "stamp",
     "file_name",
+    "arrival_time",
 ];
 
 /// The content of an uploaded file. It must end with an error if it is incomplete.
@@ -84,6 +86,10 @@ pub struct Upload {
     pub preset: PresetChoice,
     /// The name of the file in messages, and for the presets that name a site after it. It is never opened.
     pub file_name: String,
+    /// The name of a column to add, which holds `arrived_at`.
+    pub arrival_column: Option<String>,
+    /// The Unix time at which the request arrived. The service sets it.
+    pub arrived_at: Duration,
     spec: ImportSpec,
 }
 
@@ -118,6 +124,8 @@ impl Upload {
             billed_team: None,
             preset: PresetChoice::Recognized,
             file_name: UNNAMED.to_owned(),
+            arrival_column: None,
+            arrived_at: Duration::ZERO,
             spec: ImportSpec::default(),
         }
     }
@@ -154,9 +162,19 @@ impl Upload {
                 return Err(invalid(&format!("the limit is {FILE_NAME_BYTES_MAX} bytes")));
             }
             "file_name" => self.file_name = value.to_owned(),
+            "arrival_time" if matches!(value, "true" | "false") => {
+                return Err(invalid(&"expected the name of the column to add, such as arrival_time=time"));
+            }
+            "arrival_time" => self.arrival_column = Some(value.to_owned()),
             _ => return Err(invalid(&format!("unknown option; the import options are {}", OPTION_NAMES.join(", ")))),
         }
         Ok(())
+    }
+
+    /// Returns the column that is added to the rows of the file, if any.
+    pub fn arrival_time(&self) -> Option<ArrivalTime> {
+        let unix_us = i64::try_from(self.arrived_at.as_micros()).unwrap_or(i64::MAX);
+        self.arrival_column.clone().map(|column| ArrivalTime { column, unix_us })
     }
 
     /// Returns the spec with which the file is read.

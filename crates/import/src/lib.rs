@@ -93,7 +93,7 @@ use crate::summary::Summary;
 
 pub use error::{Error, ErrorKind};
 pub use options::{
-    ExistingTable, Identity, Input, Options, Phase, PresetChoice, Progress, Select, SelectPlanner, UNNAMED,
+    ArrivalTime, ExistingTable, Identity, Input, Options, Phase, PresetChoice, Progress, Select, SelectPlanner, UNNAMED,
 };
 pub use preset::{PRESETS, preset_text};
 pub use report::{ColumnReport, Reject, Report};

@@ -39,6 +39,8 @@ pub struct Options {
     /// The table that the rows replace. Its key and time zone stay unless the spec has others.
     pub replaced: Option<TableSchema>,
     pub identity: Identity,
+    /// A column that is added to every row. It is the time column of a new table, unless the spec names another.
+    pub arrival_time: Option<ArrivalTime>,
     /// Required if the spec has a `select`.
     pub planner: Option<Arc<dyn SelectPlanner>>,
     /// The file for all rejected rows, which is created only if there is one. It is JSON Lines if its extension is
@@ -58,6 +60,13 @@ pub struct Options {
     pub buffer_bytes_max: usize,
     /// The maximum size of a workbook after decompression, and of a JSON object with records. These are held in memory.
     pub document_bytes_max: usize,
+}
+
+/// A column that holds the time at which the input arrived.
+#[derive(Debug, Clone)]
+pub struct ArrivalTime {
+    pub column: String,
+    pub unix_us: i64,
 }
 
 /// Selects among the built-in [presets](crate::PRESETS).
@@ -136,6 +145,7 @@ impl Default for Options {
             allows_rejects: false,
             existing: None,
             identity: Identity::Digest,
+            arrival_time: None,
             planner: None,
             rejects_path: None,
             progress: None,

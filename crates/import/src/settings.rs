@@ -7,7 +7,7 @@ use encoding_rs::Encoding;
 use crate::preset::columns::Patterns;
 use crate::sql_types::parse_type;
 use crate::values::time::{SourceTimeZone, TimeFormat};
-use crate::{Error, ImportSpec, NO_TIME, Options, stored_options};
+use crate::{ArrivalTime, Error, ImportSpec, NO_TIME, Options, stored_options};
 
 /// The name of a time column that is joined from several columns.
 const JOINED_TIME_NAME: &str = "datetime";
@@ -31,6 +31,7 @@ pub struct Settings {
     /// The name of the column that joins `time_parts`. It replaces an input column of that name.
     pub joined_time_name: String,
     pub has_unique_key: bool,
+    pub arrival_time: Option<ArrivalTime>,
     /// Whether some block had the column, for each one that the unpivot step lists.
     pub unpivot_found: Vec<AtomicBool>,
 }
@@ -45,6 +46,9 @@ impl Settings {
         let chosen = options.spec.clone().over(stored.clone().unwrap_or_default());
         let mut spec = options.spec.clone().over(inherited.clone()).over(preset.cloned().unwrap_or_default());
         options.replaced.iter().for_each(|table| spec.keep_key_of(table));
+        if let Some(arrival) = options.arrival_time.as_ref().filter(|_| options.existing.is_none()) {
+            spec.time.get_or_insert_with(|| arrival.column.clone());
+        }
         for name in spec.columns.keys() {
             spec.types.entry(name.clone()).or_insert_with(|| "VARCHAR".to_owned());
         }
@@ -97,6 +101,7 @@ impl Settings {
             joined_time_name: existing_time.unwrap_or(JOINED_TIME_NAME).to_owned(),
             has_unique_key: existing
                 .map_or(spec.key.is_some() || spec.readings.is_some(), |schema| schema.has_unique_key),
+            arrival_time: options.arrival_time.clone(),
             unpivot_found: listed.map(|_| AtomicBool::new(false)).collect(),
             stored,
             inherited,

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use arrow::array::{Array, ArrayRef, BooleanArray, UInt64Array};
+use arrow::array::{Array, ArrayRef, BooleanArray, TimestampMicrosecondArray, UInt64Array};
 use arrow::compute::{nullif, take};
 
 use crate::preset::columns::Headings;
@@ -12,7 +12,7 @@ use crate::profile::{Column, Origin, Profile};
 use crate::settings::Settings;
 use crate::strings::{TextBuilder, as_text, constant_text, to_text, without_unused_values};
 use crate::values::is_null_marker;
-use crate::{Error, Reject, Unpivot, names};
+use crate::{ArrivalTime, Error, Reject, Unpivot, names};
 
 /// A block as a reader returns it.
 pub struct Rows {
@@ -37,6 +37,9 @@ pub fn shape_input(mut rows: Rows, headings: &Headings, settings: &Settings) -> 
             column.values = with_nulls(&column.values, &settings.spec.nulls)?;
         }
     }
+    if let Some(arrival) = &settings.arrival_time {
+        rows.columns.push(arrival_column(arrival, &rows)?);
+    }
     let selected = settings.patterns.select(&rows.columns, rows.lines.len())?;
     let parts = match &settings.spec.unpivot {
         Some(unpivot) => unpivoted(&rows, selected.as_deref(), headings, unpivot, settings)?,
@@ -48,6 +51,15 @@ pub fn shape_input(mut rows: Rows, headings: &Headings, settings: &Settings) -> 
 /// Shapes a block of the select's output.
 pub fn shape_output(rows: Rows, settings: &Settings) -> Result<Shaped, Error> {
     profiled(vec![rows.columns], rows.lines, rows.rejects, settings, true)
+}
+
+fn arrival_column(ArrivalTime { column, unix_us }: &ArrivalTime, rows: &Rows) -> Result<Column, Error> {
+    if find(&rows.columns, column).is_some() {
+        return Err(Error::usage(format!("arrival_time names the column {column:?}, which the input already has"))
+            .with_hint("choose another name, or omit arrival_time"));
+    }
+    let values = TimestampMicrosecondArray::from_value(*unix_us, rows.lines.len()).with_timezone("UTC");
+    Ok(Column { label: column.clone(), origin: Origin::Typed, values: Arc::new(values) })
 }
 
 fn profiled(

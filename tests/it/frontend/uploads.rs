@@ -125,6 +125,28 @@ fn reason(result: Result<i64, Status>) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn uploads_may_ask_for_the_arrival_time() {
+    let fixture = Fixture::start().await;
+    let before_s = overlay_host::os::unix_time().as_secs();
+    let target = "levels?key=sensor&arrival_time=time";
+    let first =
+        fixture.post(target, "", r#"{"sensor": "a", "level": 1.5, "calibrated": "2020-08-15T01:00:00Z"}"#).await;
+    assert_eq!((counts(&first), &first.json()["time"]), ([1, 0, 0, 0], &json!("time")));
+    assert_eq!(counts(&fixture.post(target, "", "sensor,level\na,2.5\n").await), [1, 0, 0, 0]);
+    for _ in 0..2 {
+        assert_eq!(
+            counts(&fixture.post(target, "Idempotency-Key: 1\r\n", "sensor,level\na,3.5\n").await),
+            [1, 0, 0, 0]
+        );
+    }
+    let after_s = overlay_host::os::unix_time().as_secs() + 1;
+    let select =
+        format!("SELECT level FROM levels WHERE time BETWEEN to_timestamp({before_s}) AND to_timestamp({after_s})");
+    assert_eq!(fixture.rows(&select).await, ["1.5", "2.5", "3.5"]);
+    fixture.post("levels?arrival_time=at", "", CSV).await.assert_rejected(400, "QUERY");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn http_creates_upserts_and_replaces() {
     let fixture = Fixture::start().await;
     assert_eq!(counts(&fixture.post("levels?key=sensor", "Content-Type: text/csv\r\n", CSV).await), [2, 0, 0, 0]);

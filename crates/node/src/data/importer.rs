@@ -90,11 +90,12 @@ impl Drop for CancelGuard {
 impl ImportService for Importer {
     async fn import(
         &self,
-        upload: Upload,
+        mut upload: Upload,
         body: UploadBody,
         token: Option<Credential>,
     ) -> Result<ImportOutcome, Failure> {
         let node = &self.writer.node;
+        upload.arrived_at = node.membership.unix_time();
         self.writer.check_name(&upload.table)?;
         if node.is_shutting_down() {
             return Err(node.fail(Reason::Draining, "this node is shutting down; send the upload to another node"));
@@ -306,6 +307,7 @@ impl Importer {
                 .filter(|_| !replaces)
                 .map(|version| ExistingTable { schema: version.schema.clone(), sources: BTreeSet::new() }),
             identity: Identity::Unique(job.0),
+            arrival_time: upload.arrival_time(),
             cancel: Arc::clone(&cancel.0),
             temp_dir: Some(self.spool_dir()),
             dry_run: upload.is_dry_run,
@@ -338,6 +340,7 @@ fn idempotency_key(upload: &Upload, body_digest: u64) -> Option<IdempotencyKey> 
     if upload.preset != PresetChoice::Recognized || upload.file_name != UNNAMED {
         content += &format!("{:?} {}", upload.preset, upload.file_name);
     }
+    content.extend(upload.arrival_column.as_deref());
     Some(IdempotencyKey { digest, content: xxh3_64(content.as_bytes()) })
 }
 
