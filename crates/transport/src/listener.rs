@@ -41,6 +41,10 @@ const HEADERS_FRAME_TYPE: u8 = 1;
 /// The delay after a failed `accept`. A longer delay keeps clients waiting after descriptors become available.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(200);
 
+/// The number of connections that may wait to be accepted, if the system allows as many. Beyond the default of 128, a
+/// client waits for a retransmission, and many sensors write at the same moment.
+const BACKLOG: i32 = 4096;
+
 /// The number of attempts to bind a port that is in use, and the delay between them: two seconds in total.
 const BIND_ATTEMPTS_MAX: u32 = 20;
 const BIND_RETRY_DELAY: Duration = Duration::from_millis(100);
@@ -77,7 +81,11 @@ pub(super) async fn bind(address: &str) -> io::Result<TcpListener> {
         attempts_left -= 1;
         match TcpListener::bind(address).await {
             Err(error) if error.kind() == ErrorKind::AddrInUse && attempts_left > 0 => sleep(BIND_RETRY_DELAY).await,
-            bound => return bound,
+            bound => {
+                let listener = bound?;
+                socket2::SockRef::from(&listener).listen(BACKLOG)?;
+                return Ok(listener);
+            }
         }
     }
 }
