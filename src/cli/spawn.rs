@@ -143,6 +143,7 @@ fn override_flags(overrides: &OverrideArgs) -> Vec<(&'static str, String)> {
     add("--fairness-strategy", overrides.fairness_strategy.clone());
     add("--chunk-size", overrides.chunk_size.map(|rows| rows.to_string()));
     add("--postgres-port", overrides.postgres_port.map(|port| port.to_string()));
+    add("--device-address", overrides.device_address.map(|address| address.to_string()));
     add("--result-ttl", overrides.result_ttl.map(|seconds| seconds.to_string()));
     add("--host-cache", overrides.host_cache.clone());
     add("--dataset-root", overrides.dataset_root.as_ref().map(|root| root.display().to_string()));

@@ -230,6 +230,7 @@ pub fn apply_overrides(config: &mut Config, arguments: &OverrideArgs) -> Result<
         chunk_size: arguments.chunk_size,
         result_ttl_s: arguments.result_ttl,
         postgres_port: arguments.postgres_port,
+        device_address: arguments.device_address,
         host_cache: arguments.host_cache.clone(),
         dataset_root: arguments.dataset_root.clone(),
     };

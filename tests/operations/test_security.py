@@ -49,7 +49,10 @@ class Security(unittest.TestCase):
     @classmethod
     def setUpClass(cls):
         cls.cluster = cluster = Cluster(
-            cls.addClassCleanup, node_settings={"postgres_port": 0}, tls=True, http_origins=["https://example.org"]
+            cls.addClassCleanup,
+            node_settings={"postgres_port": 0, "device_address": "127.0.0.1:0"},
+            tls=True,
+            http_origins=["https://example.org"],
         )
         cls.tokens = {"expired": cluster.token("expired", "admin", "green", "--expires", "1s")}
         cls.tokens |= {role: cluster.token(role, role) for role in ROLES}
@@ -109,6 +112,14 @@ class Security(unittest.TestCase):
             self.assertIn("join token is missing", self.cluster.run(*join, code=2, cwd=host, OVERLAY_TOKEN=self.pink))
         preflight = {"method": "OPTIONS", "origin": "https://example.org"}
         self.assertEqual(self.cluster.http(self.cluster.state("A"), "/api/v1/query", **preflight), (204, ""))
+
+    def test_listener_for_devices_accepts_only_append_tokens(self):
+        key = (self.cluster.dir / ".overlay/cluster.key").read_text().strip()
+        for name, secret in (self.tokens | {"key": key}).items():
+            connection = self.enter(http.client.HTTPConnection(self.cluster.state("B", "device_address")))
+            connection.request("POST", f"/write?p={secret}", "")
+            expected = 204 if name == "append" else 403 if name in ROLES else 401
+            self.assertEqual(connection.getresponse().status, expected, name)
 
     def test_results_belong_to_their_team(self):
         green, admin = self.tokens["write"], self.tokens["admin"]

@@ -35,7 +35,7 @@ mod value;
 
 use std::collections::BTreeMap;
 use std::io::Read;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -312,6 +312,8 @@ pub struct ProcessConfig {
     pub http_port: HttpPort,
     /// The port for PostgreSQL clients, if they are served; 0 for any free port.
     pub postgres_port: Option<u16>,
+    /// The address on which devices write line protocol without TLS, if any; port 0 for any free port.
+    pub device_address: Option<SocketAddr>,
     /// The UDP port for failure detection; 0 for any free port. Defaults to the same number as the gRPC port. Other
     /// nodes learn it from the process's announcements.
     pub gossip_port: Option<u16>,

@@ -1,5 +1,6 @@
 //! Command-line overrides for one node. They are validated like the keys of the file, but errors name the flag.
 
+use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use overlay_core::NodeId;
@@ -24,6 +25,7 @@ pub struct Overrides {
     /// The root of the first dataset. A cache under the old root moves with it.
     pub dataset_root: Option<PathBuf>,
     pub postgres_port: Option<u16>,
+    pub device_address: Option<SocketAddr>,
 }
 
 impl Config {
@@ -98,6 +100,9 @@ impl Config {
             // A node reads only its own entry.
             updated.processes.values_mut().for_each(|process| process.postgres_port = Some(port));
         }
+        if let Some(address) = overrides.device_address {
+            updated.processes.values_mut().for_each(|process| process.device_address = Some(address));
+        }
         if let Some(root) = &overrides.dataset_root {
             let parsed = path(&ConfigValue::String(root.to_string_lossy().into_owned()));
             if problems.record("--dataset-root", parsed).is_some() {
@@ -150,6 +155,7 @@ mod tests {
             host_cache: Some("2MiB".into()),
             dataset_root: Some("/data".into()),
             postgres_port: None,
+            device_address: None,
         };
         config.apply(&valid).unwrap();
         assert_eq!(config.strategies.forwarding_strategy, "round_robin");

@@ -3,6 +3,7 @@
 //! `validate` checks the settings against each other. An invalid setting is recorded as a problem and becomes `None`.
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::path::Path;
 
 use overlay_core::DateRange;
@@ -52,6 +53,7 @@ pub(super) struct DraftProcess {
     pub listen_address: Option<(String, u16)>,
     pub http_port: Option<HttpPort>,
     pub postgres_port: Option<Option<u16>>,
+    pub device_address: Option<Option<SocketAddr>>,
     pub gossip_port: Option<Option<u16>>,
     pub neighbors: Option<Vec<NodeId>>,
     /// The configured value, or the default for the role.
@@ -72,6 +74,7 @@ impl Draft {
                 listen_address: draft.listen_address,
                 http_port: draft.http_port?,
                 postgres_port: draft.postgres_port?,
+                device_address: draft.device_address?,
                 gossip_port: draft.gossip_port?,
                 neighbors: draft.neighbors?,
                 holds_data: draft.holds_data?,
@@ -362,6 +365,7 @@ fn read_process(key: &str, section: ConfigSection, is_alone: bool, problems: &Pr
     };
     let http_port = section.optional("http_port", HttpPort::Default, http_port);
     let postgres_port = section.optional("postgres_port", None, |value| integer(0, u16::MAX)(value).map(Some));
+    let device_address = section.optional("device_address", None, |value| socket_address(value).map(Some));
     let gossip_port = section.optional("gossip_port", None, |value| integer(0, u16::MAX)(value).map(Some));
     let neighbors = if is_default("neighbors") { Some(Vec::new()) } else { read_ids(&section, "neighbors", problems) };
     let holds_data = section.optional("holds_data", is_alone || role != Some(Role::Leader), boolean);
@@ -374,6 +378,7 @@ fn read_process(key: &str, section: ConfigSection, is_alone: bool, problems: &Pr
         listen_address,
         http_port,
         postgres_port,
+        device_address,
         gossip_port,
         neighbors,
         holds_data,

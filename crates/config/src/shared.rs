@@ -182,6 +182,7 @@ mod tests {
                 listen_address: None,
                 http_port: HttpPort::Default,
                 postgres_port: None,
+                device_address: None,
                 gossip_port: None,
                 neighbors: vec!["B".into()],
                 holds_data: true,

@@ -184,6 +184,7 @@ fn check_addresses(processes: &ProcessTable, problems: &Problems) {
             (id, draft, "port", draft.port),
             (id, draft, "http_port", http_port),
             (id, draft, "postgres_port", draft.postgres_port.flatten()),
+            (id, draft, "device_address", draft.device_address.flatten().map(|address| address.port())),
         ]
     });
     for (id, draft, key, port) in ports {

@@ -1,6 +1,7 @@
 //! Parsers for individual configuration values, with their valid ranges and error messages.
 
 use std::fmt::Display;
+use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use overlay_cluster::consensus::WriteMode;
@@ -148,6 +149,11 @@ pub(super) fn listening_host(value: &ConfigValue) -> Result<String, ConfigFault>
         return invalid("a host name or an IP address", value);
     }
     Ok(text)
+}
+
+/// Parses an IP address and a port to bind.
+pub(super) fn socket_address(value: &ConfigValue) -> Result<SocketAddr, ConfigFault> {
+    non_empty_string(value)?.parse().or_else(|_| invalid("an IP address and a port, such as \"0.0.0.0:8086\"", value))
 }
 
 /// Parses a DNS name without a port.

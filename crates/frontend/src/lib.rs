@@ -2,10 +2,11 @@
 //!
 //! Each frontend translates its protocol into [`ClientService`] calls and never bypasses that service, so admission,
 //! fairness, coverage and deadlines apply as for any other client. Rows are written through
-//! [`upload::ImportService`], and an operator's commands go to [`operator::OperatorService`]. The tickets that
-//! the Leader has issued are read through [`direct_read::DirectReadService`].
+//! [`upload::ImportService`] and [`lines::LineService`], and an operator's commands go to
+//! [`operator::OperatorService`]. The tickets that the Leader has issued are read through
+//! [`direct_read::DirectReadService`].
 //!
-//! - [`http`] serves curl, pandas, browsers and Prometheus.
+//! - [`http`] serves curl, pandas, browsers, Prometheus and the clients of InfluxDB.
 //! - [`flight_sql`] serves ADBC, JDBC and the Python package.
 //! - [`postgres`] serves psql, Grafana, R and PostgreSQL drivers.
 //! - `result_rows` reads result rows for all of them.
@@ -22,6 +23,7 @@ use overlay_transport::services::ClientService;
 pub mod direct_read;
 pub mod flight_sql;
 pub mod http;
+pub mod lines;
 pub mod operator;
 pub mod postgres;
 mod result_rows;
@@ -31,10 +33,16 @@ type Service = Arc<dyn ClientService>;
 type DirectReads = Arc<dyn direct_read::DirectReadService>;
 type Operator = Arc<dyn operator::OperatorService>;
 pub type Imports = Arc<dyn upload::ImportService>;
+pub type Lines = Arc<dyn lines::LineService>;
 
 /// Returns the HTTP routes.
-pub fn http_routes(clients: &Service, imports: &Imports, operator: Operator, uses_tls: bool) -> Router {
-    http::routes(Arc::clone(clients), Arc::clone(imports), operator, uses_tls)
+pub fn http_routes(clients: &Service, imports: &Imports, lines: &Lines, operator: Operator, uses_tls: bool) -> Router {
+    http::routes(Arc::clone(clients), Arc::clone(imports), operator, uses_tls).merge(line_routes(lines))
+}
+
+/// Returns the part of the HTTP routes that serves the clients of InfluxDB.
+pub fn line_routes(lines: &Lines) -> Router {
+    http::line_protocol::routes(Arc::clone(lines))
 }
 
 /// Returns the Flight SQL routes.

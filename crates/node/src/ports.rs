@@ -11,6 +11,7 @@ use overlay_runtime::environment::Environment;
 use overlay_runtime::state_dir::StateDir;
 use overlay_transport::connection_limiter::ConnectionLimiter;
 use overlay_transport::connector::Incoming;
+use overlay_transport::listener::Listener;
 use overlay_transport::unix_sockets;
 
 use super::NodeError;
@@ -81,6 +82,22 @@ pub async fn open_postgres_port(
     let address = join_host_port(host, bound.port());
     tracing::info!(address, "serving PostgreSQL");
     node.membership.state_dir().write_postgres_address(&address)?;
+    Ok(Some(incoming))
+}
+
+/// Opens the listener for devices, if enabled, and publishes its address. `listener` must not use TLS.
+pub async fn open_device_port(
+    process: &ProcessConfig,
+    node: &NodeContext,
+    listener: &dyn Listener,
+    limiter: &Arc<ConnectionLimiter>,
+) -> Result<Option<Incoming>, NodeError> {
+    let Some(address) = process.device_address.map(|address| address.to_string()) else { return Ok(None) };
+    let opened = listener.listen(address.clone(), Arc::clone(limiter)).await;
+    let (bound, incoming) = opened.map_err(|source| NodeError::Listen { id: process.id.clone(), address, source })?;
+    let address = bound.to_string();
+    tracing::info!(address, "accepting line protocol from devices, without TLS");
+    node.membership.state_dir().write_device_address(&address)?;
     Ok(Some(incoming))
 }
 

@@ -48,6 +48,7 @@ use tokio::task::JoinSet;
 
 use super::data::garbage::GarbageCollector;
 use super::data::importer::Importer;
+use super::data::lines::LineWriter;
 use super::data::live::LiveTables;
 use super::data::live::queues::Queues;
 use super::data::live::replication::LogReplicas;
@@ -104,6 +105,7 @@ impl Node {
         let state_dir = StateDir::open(&config, fingerprint.clone(), id, &environment.disk)?;
         let key = key_file::read_or_create(&config, config.leader().host == process.host)?;
         let tls = config.uses_tls().then(|| NodeTls::open(&config.tls_dir(), &process.host)).transpose()?;
+        let plain_listener = Arc::clone(&environment.listener);
         if let Some(tls) = &tls {
             environment.listener = Arc::new(tls.clone());
             environment.connector = Arc::new(tls.clone());
@@ -210,7 +212,13 @@ impl Node {
         };
         let (close_connections, closing) = watch::channel(false);
         let log = Arc::new(LogStreams::new(closing.clone()));
-        let status_view = StatusView { runner: Arc::clone(&runner), data: data.clone(), tables: Arc::default() };
+        let status_view = StatusView {
+            runner: Arc::clone(&runner),
+            data: data.clone(),
+            tables: Arc::default(),
+            live: Arc::clone(&live),
+            lines_rejected: Arc::default(),
+        };
         let monitor = Arc::new(Monitor::new(status_view.clone(), Arc::clone(&environment.connector), key.clone()));
         runner.planner.engine().set_system_schema(Arc::new(SystemTables(Arc::downgrade(&monitor))));
         let operator = Arc::new(Operator::new(Arc::clone(&monitor), Arc::clone(&log)));
@@ -248,29 +256,35 @@ impl Node {
             Arc::clone(&environment.connector),
             key.clone(),
         ));
+        let lines: overlay_frontend::Lines =
+            Arc::new(LineWriter::new(Arc::clone(&tables), Arc::clone(&live), Arc::clone(&status_view.lines_rejected)));
         let departures = Arc::clone(&members.departures).resume_handovers();
         let clients = ClientServices { leader_only, any_node: Arc::new(any_node), tables, members };
         let http = match process.http_port {
             HttpPort::Off => Router::new(),
             HttpPort::Default | HttpPort::Fixed(_) => {
-                overlay_frontend::http_routes(&clients.any_node, &importer, Arc::clone(&operator) as _, tls.is_some())
+                let operator = Arc::clone(&operator) as _;
+                overlay_frontend::http_routes(&clients.any_node, &importer, &lines, operator, tls.is_some())
             }
         };
         let direct_reads = Arc::new(DirectReads::new(Arc::clone(&runner), dialer.clone()));
         let frontends = overlay_frontend::grpc_routes(&clients.any_node, &importer, direct_reads, tls.is_some())
             .merge(http.clone());
         let routes = frontends.merge(mesh::routes(&runner.mesh));
+        let authenticator = Authenticator {
+            tokens: context.membership.tokens().table(),
+            authority: Arc::new(LeaderAuthority {
+                node: Arc::clone(&context),
+                connector: Arc::clone(&environment.connector),
+                key: key.clone(),
+            }),
+            unix_time: os::unix_time,
+        };
         let access = Arc::new(AccessControl {
             key: key.clone(),
-            authenticator: tls.as_ref().map(|_| Authenticator {
-                tokens: context.membership.tokens().table(),
-                authority: Arc::new(LeaderAuthority {
-                    node: Arc::clone(&context),
-                    connector: Arc::clone(&environment.connector),
-                    key: key.clone(),
-                }),
-                unix_time: os::unix_time,
-            }),
+            authenticator: tls.as_ref().map(|_| authenticator.clone()),
+            line_authenticator: authenticator,
+            is_for_devices: false,
             trust: Arc::new(KnownHosts::new(Arc::clone(&context), port.number)),
             sites: AllowedSites {
                 host_names: config.http_hosts.iter().chain([&process.host]).cloned().collect(),
@@ -285,6 +299,7 @@ impl Node {
             let closed = wait_until_closed(closing.clone());
             overlay_frontend::postgres::serve(incoming, service, Arc::clone(&access), tls.clone(), entropy, closed)
         });
+        let devices = ports::open_device_port(&process, &context, &*plain_listener, &port.limiter).await?;
         let on_close = wait_until_closed(closing.clone());
         let (health, serving) =
             server::serve(port.incoming, Arc::new(peer_api), clients, routes, Arc::clone(&access), on_close);
@@ -293,6 +308,12 @@ impl Node {
         let mut tasks = JoinSet::new();
         if let Some(serving) = postgres {
             tasks.spawn(serving.map(Ok));
+        }
+        if let Some(incoming) = devices {
+            let access = Arc::new(AccessControl { is_for_devices: true, ..AccessControl::clone(&access) });
+            let routes = overlay_frontend::line_routes(&lines);
+            let serving = server::serve_http(incoming, routes, access, wait_until_closed(closing.clone()));
+            tasks.spawn(async move { serving.await.map_err(NodeError::Serve) });
         }
         tasks.spawn(async move { serving.await.map_err(NodeError::Serve) });
         tasks.spawn(async move { match tokens.watch().await {} });

@@ -48,6 +48,8 @@ const ADDRESS_FILE: &str = "address";
 const HTTP_ADDRESS_FILE: &str = "http_address";
 /// The address of the PostgreSQL port, if there is one.
 const POSTGRES_ADDRESS_FILE: &str = "postgres_address";
+/// The address of the listener for devices, if there is one.
+const DEVICE_ADDRESS_FILE: &str = "device_address";
 const PID_FILE: &str = "pid";
 const FINGERPRINT_FILE: &str = "fingerprint";
 const LOCK_FILE: &str = "lock";
@@ -343,9 +345,14 @@ impl StateDir {
         self.write(POSTGRES_ADDRESS_FILE, address.as_bytes())
     }
 
+    /// Publishes the address of the listener for devices.
+    pub fn write_device_address(&self, address: &str) -> Result<(), StateError> {
+        self.write(DEVICE_ADDRESS_FILE, address.as_bytes())
+    }
+
     /// Removes the published addresses and process id.
     pub fn remove_address(&self) {
-        for file in [ADDRESS_FILE, HTTP_ADDRESS_FILE, POSTGRES_ADDRESS_FILE, PID_FILE] {
+        for file in [ADDRESS_FILE, HTTP_ADDRESS_FILE, POSTGRES_ADDRESS_FILE, DEVICE_ADDRESS_FILE, PID_FILE] {
             // Errors are harmless, because the lock determines whether the node is running.
             let _ = fs::remove_file(self.dir.join(file));
         }

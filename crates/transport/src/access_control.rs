@@ -15,7 +15,7 @@ use axum::http::request::Parts;
 use axum::http::{Extensions, HeaderValue, Method, StatusCode, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
-use overlay_cluster::tokens::AccessRole;
+use overlay_cluster::tokens::{AccessRole, AccessToken};
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
 use tonic::Status;
@@ -25,13 +25,16 @@ use crate::authentication::Authenticator;
 use crate::call_tracking::KeepAlive;
 use crate::cluster_key::{ClusterKey, HEADER, SESSION_HEADER};
 use crate::connector::Caller;
-use crate::credential::{Credential, presented_token};
+use crate::credential::{Credential, TOKEN_PREFIX, line_protocol_secret, presented_token};
 use crate::cross_site;
 use crate::grpc_status::to_status;
 use crate::principal::Principal;
 use crate::request_buffers::UploadSwitch;
 
 pub use crate::cross_site::AllowedSites;
+
+const DEVICE_TOKENS_ONLY: &str =
+    "this port has no TLS, and accepts only a token from `overlay cluster token create --role append`";
 
 /// Identifies callers that do not present the cluster key.
 #[async_trait]
@@ -44,10 +47,16 @@ pub trait CallerTrust: Send + Sync + 'static {
 }
 
 /// Decides whether a request may reach its handler.
+#[derive(Clone)]
 pub struct AccessControl {
     pub key: ClusterKey,
     /// `None` in a cluster without authentication, which relies on `trust` instead.
     pub authenticator: Option<Authenticator>,
+    /// Verifies the tokens on the line protocol routes, which accept them in every cluster.
+    pub line_authenticator: Authenticator,
+    /// Whether this is the listener for devices. It has no TLS, so it accepts only the secrets that do the least harm
+    /// if they are overheard: append tokens. It serves only the line protocol routes.
+    pub is_for_devices: bool,
     pub trust: Arc<dyn CallerTrust>,
     pub sites: AllowedSites,
     /// Returns the current time, against which sessions expire.
@@ -89,7 +98,8 @@ pub fn authorize_upload(extensions: &Extensions, table: &str) -> Result<Option<C
 /// Passes the request on if the policy allows it, and responds with the rejection otherwise.
 pub async fn enforce(State(access): State<Arc<AccessControl>>, request: Request, next: Next) -> Response {
     let (mut head, body) = request.into_parts();
-    let Some((kind, permission)) = access_policy::lookup(head.uri.path()) else {
+    let is_served = !access.is_for_devices || access_policy::is_line_protocol(head.uri.path());
+    let Some((kind, permission)) = access_policy::lookup(head.uri.path()).filter(|_| is_served) else {
         return not_found(Request::from_parts(head, body)).await;
     };
     let origin = access.sites.allowed_origin(&head, permission).filter(|_| kind == ApiKind::Http);
@@ -137,6 +147,12 @@ impl AccessControl {
     /// Runs the handler of an authorized request.
     async fn run(&self, mut request: Request, permission: Permission, next: Next) -> Response {
         let principal = Principal::of(request.extensions()).clone();
+        if permission == Permission::Append && access_policy::is_line_protocol(request.uri().path()) {
+            // The write checks the token again. A collector sends many small requests, so its connection stays open.
+            let mut response = next.run(request).await;
+            response.extensions_mut().insert(KeepAlive);
+            return response;
+        }
         let Some(authenticator) = &self.authenticator else { return next.run(request).await };
         // The console polls the log, which would fill it with these lines.
         let reads_log = reads_log(request.uri().path());
@@ -169,16 +185,20 @@ impl AccessControl {
         has_allowed_origin: bool,
     ) -> Result<(), Failure> {
         // gRPC clients choose their authority freely, and browsers cannot speak HTTP/2 without TLS. With TLS, the
-        // certificate determines the valid names.
-        if kind == ApiKind::Http && self.authenticator.is_none() {
+        // certificate determines the valid names. The line protocol routes grant nothing on account of the host.
+        let is_line_protocol = access_policy::is_line_protocol(head.uri.path());
+        if kind == ApiKind::Http && self.authenticator.is_none() && !is_line_protocol {
             self.sites.check_host_name(head)?;
         }
         if !has_allowed_origin {
             cross_site::check_initiator(head, permission)?;
         }
+        let secret = if is_line_protocol { line_protocol_secret(head) } else { presented_token(&head.headers) };
+        let line_secret = secret.as_deref().filter(|_| is_line_protocol);
         let key_check = match head.headers.get(SESSION_HEADER).filter(|_| kind == ApiKind::Http) {
+            _ if self.is_for_devices => Err(Failure::new(Reason::AccessToken, DEVICE_TOKENS_ONLY)),
             Some(token) => self.key.check_session(token.as_bytes(), (self.unix_time)()),
-            None => self.key.check(&head.headers),
+            None => self.key.check(&head.headers, line_secret),
         };
         head.extensions.insert(AppendCheck(key_check.clone()));
         let Err(key_error) = key_check else {
@@ -186,13 +206,25 @@ impl AccessControl {
             head.extensions.insert(Principal::Operator);
             return Ok(());
         };
-        if let Some(authenticator) = &self.authenticator {
+        if permission == Permission::Append && line_secret.is_some_and(|secret| secret.starts_with(TOKEN_PREFIX)) {
+            authorize_token(&self.line_authenticator, head, permission, secret, key_error).await?;
+            let is_too_powerful = |token: &AccessToken| self.is_for_devices && token.role != AccessRole::Append;
+            let principal = Principal::of(&head.extensions);
+            return match principal.token().is_some_and(is_too_powerful) {
+                true => {
+                    principal.audit("denied: use the listener for devices");
+                    Err(Failure::new(Reason::Forbidden, DEVICE_TOKENS_ONLY))
+                }
+                false => Ok(()),
+            };
+        }
+        if let Some(authenticator) = self.authenticator.as_ref().filter(|_| !self.is_for_devices) {
             // A CORS preflight request carries no credentials, and does not reach a handler.
             let is_preflight = has_allowed_origin && head.method == Method::OPTIONS;
             return if is_preflight {
                 Ok(())
             } else {
-                authorize_token(authenticator, head, permission, key_error).await
+                authorize_token(authenticator, head, permission, secret, key_error).await
             };
         }
         let caller = head.extensions.get::<Caller>().cloned().unwrap_or_default();
@@ -210,11 +242,12 @@ impl AccessControl {
     }
 }
 
-/// Authorizes a request that has no valid cluster key, in a cluster with authentication.
+/// Authorizes a request that has no valid cluster key by its token.
 async fn authorize_token(
     authenticator: &Authenticator,
     head: &mut Parts,
     permission: Permission,
+    secret: Option<String>,
     key_error: Failure,
 ) -> Result<(), Failure> {
     let role = match permission {
@@ -225,7 +258,6 @@ async fn authorize_token(
         Permission::Write => AccessRole::Write,
         Permission::Admin => AccessRole::Admin,
     };
-    let secret = presented_token(&head.headers);
     if secret.is_none() && [HEADER, SESSION_HEADER].iter().any(|name| head.headers.contains_key(*name)) {
         return Err(key_error);
     }

@@ -131,7 +131,16 @@ pub const HTTP_ROUTES: &[(&str, Permission)] = &[
     ("/healthz", Public),
     ("/readyz", Public),
     ("/api/v1/health", Public),
+    ("/write", Append),
+    ("/api/v2/write", Append),
+    ("/api/v3/write_lp", Append),
+    ("/query", Append),
+    ("/ping", Public),
+    ("/health", Public),
 ];
+
+/// The routes for the clients of InfluxDB. See [`is_line_protocol`].
+const LINE_PROTOCOL_PATHS: &[&str] = &["/write", "/api/v2/write", "/api/v3/write_lp", "/query", "/ping", "/health"];
 
 /// The paths whose handlers confine a token to its tables. A restricted token is denied all others that need a token.
 const TABLE_SCOPED_PATHS: &[&str] = &[
@@ -183,7 +192,13 @@ pub fn lookup(path: &str) -> Option<(ApiKind, Permission)> {
 
 /// Returns whether a token that is restricted to some tables may use this path.
 pub fn is_table_scoped(path: &str) -> bool {
-    TABLE_SCOPED_PATHS.iter().any(|pattern| matches(pattern, path))
+    TABLE_SCOPED_PATHS.iter().any(|pattern| matches(pattern, path)) || is_line_protocol(path)
+}
+
+/// Returns whether the path serves the clients of InfluxDB. Only these paths accept the cluster key in the place of a
+/// token, accept a token in the URL or in a cluster without authentication, and exist on the listener for devices.
+pub fn is_line_protocol(path: &str) -> bool {
+    LINE_PROTOCOL_PATHS.contains(&path)
 }
 
 fn matches(pattern: &str, path: &str) -> bool {

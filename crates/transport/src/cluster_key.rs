@@ -20,7 +20,7 @@ pub const HEADER: &str = "overlay-key";
 /// The request header that carries the token of an operator session.
 pub const SESSION_HEADER: &str = "overlay-session";
 /// The length of a key in hexadecimal digits.
-const KEY_HEX_DIGITS: usize = 64;
+pub(super) const KEY_HEX_DIGITS: usize = 64;
 /// The number of bytes that [`ClusterKey::sign`] prepends.
 pub const SIGNATURE_BYTES: usize = blake3::OUT_LEN;
 
@@ -92,12 +92,12 @@ impl ClusterKey {
             .then_some(datagram)
     }
 
-    /// Fails unless the request carries this key. A node without a key accepts none.
-    pub(super) fn check(&self, headers: &HeaderMap) -> Result<(), Failure> {
+    /// Fails unless the request carries this key, in its header or else as `password`. A node without a key accepts none.
+    pub(super) fn check(&self, headers: &HeaderMap, password: Option<&str>) -> Result<(), Failure> {
         let ring = self.0.read();
         let mut accepted = ring.current.iter().chain(&ring.alternate);
-        let message = match headers.get(HEADER) {
-            Some(presented) if accepted.any(|key| constant_time_eq(presented.as_bytes(), key.as_bytes())) => {
+        let message = match headers.get(HEADER).map(|value| value.as_bytes()).or(password.map(str::as_bytes)) {
+            Some(presented) if accepted.any(|key| constant_time_eq(presented, key.as_bytes())) => {
                 return Ok(());
             }
             Some(_) => "the call has the key of another cluster",
@@ -190,7 +190,7 @@ mod tests {
         let check = |caller: &ClusterKey, server: &ClusterKey, expected| {
             let mut metadata = MetadataMap::new();
             caller.attach(&mut metadata);
-            assert_eq!(server.check(&metadata.into_headers()).is_ok(), expected);
+            assert_eq!(server.check(&metadata.into_headers(), None).is_ok(), expected);
         };
         let key_a = key("a");
         let key_b = key("b");
@@ -219,7 +219,7 @@ mod tests {
         let accepts = |receiver: &ClusterKey, sender: &ClusterKey| {
             let mut metadata = MetadataMap::new();
             sender.attach(&mut metadata);
-            let accepts_calls = receiver.check(&metadata.into_headers()).is_ok();
+            let accepts_calls = receiver.check(&metadata.into_headers(), None).is_ok();
             assert_eq!(receiver.verify("ours", &sender.sign("ours", b"ping")).is_some(), accepts_calls);
             accepts_calls
         };

@@ -1,5 +1,6 @@
 //! The secret with which a client proves its permissions: the cluster key or an access token.
 
+use axum::http::request::Parts;
 use axum::http::{HeaderMap, header};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD_NO_PAD;
@@ -7,7 +8,7 @@ use tonic::metadata::{AsciiMetadataValue, MetadataMap};
 use tonic::service::Interceptor;
 use tonic::{Request, Status};
 
-use crate::cluster_key::ClusterKey;
+use crate::cluster_key::{ClusterKey, KEY_HEX_DIGITS};
 
 /// Precedes the 64 hexadecimal digits of an access token, so that secret scanners can recognize it.
 pub const TOKEN_PREFIX: &str = "ovl_";
@@ -70,11 +71,23 @@ pub fn token_hash(secret: &str) -> String {
     blake3::hash(secret.as_bytes()).to_string()
 }
 
-/// Returns the secret of a request: a Bearer token (RFC 6750), or the password of Basic authentication (RFC 7617).
+/// Returns the secret that a client of InfluxDB presents: that of [`presented_token`], or the parameter `p`. If it has
+/// both, the parameter is used unless the header has the form of a token or a key, because some always send `root:root`.
+pub(super) fn line_protocol_secret(head: &Parts) -> Option<String> {
+    let parameters = head.uri.query().unwrap_or_default().split('&');
+    let parameter = parameters.filter_map(|pair| pair.strip_prefix("p=")).find(|value| !value.is_empty());
+    let is_plausible = |secret: &String| secret.starts_with(TOKEN_PREFIX) || secret.len() == KEY_HEX_DIGITS;
+    let in_header = presented_token(&head.headers).filter(|secret| parameter.is_none() || is_plausible(secret));
+    in_header.or(parameter.map(str::to_owned))
+}
+
+/// Returns the secret of a request: a Bearer token (RFC 6750), the password of Basic authentication (RFC 7617), or
+/// InfluxDB's `Token SECRET` or `Token USER:SECRET`.
 pub fn presented_token(headers: &HeaderMap) -> Option<String> {
     let (scheme, value) = headers.get(header::AUTHORIZATION)?.to_str().ok()?.split_once(' ')?;
     match scheme.to_ascii_lowercase().as_str() {
         "bearer" => Some(value.trim().to_owned()),
+        "token" => value.trim().rsplit(':').next().map(str::to_owned),
         "basic" => {
             // ADBC omits the padding.
             let decoded = STANDARD_NO_PAD.decode(value.trim().trim_end_matches('=')).ok()?;

@@ -1,5 +1,6 @@
 //! Flags that override the configuration file, and the help text for strategies.
 
+use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use clap::Args;
@@ -33,6 +34,9 @@ pub struct OverrideArgs {
     /// Serve PostgreSQL clients on this port; 0 selects a free port for each node
     #[arg(long, value_name = "PORT")]
     pub postgres_port: Option<u16>,
+    /// Accept line protocol with append tokens and without TLS on this address, such as 0.0.0.0:8086
+    #[arg(long, value_name = "IP:PORT")]
+    pub device_address: Option<SocketAddr>,
 }
 
 /// Formats the help for a strategy flag: its purpose, followed by each strategy's name and description.

@@ -48,6 +48,10 @@ pub fn run(global_args: &GlobalArgs, arguments: &UpArgs) -> Result<Exit, CliErro
         return Err(CliError::new(Exit::USAGE, format!("{} nodes cannot share one --postgres-port", ids.len()))
             .hint("pass 0 for free ports, or set \"postgres_port\" for one process in the configuration"));
     }
+    if ids.len() > 1 && arguments.overrides.device_address.is_some_and(|address| address.port() != 0) {
+        return Err(CliError::new(Exit::USAGE, format!("{} nodes cannot share one --device-address", ids.len()))
+            .hint("pass port 0 for free ports, or set \"device_address\" for one process in the configuration"));
+    }
     for id in &ids {
         if state_dir::is_locked(&target.config, id) {
             let running_fingerprint = state_dir::local_fingerprint(&target.config, id);

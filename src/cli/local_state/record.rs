@@ -47,6 +47,7 @@ impl JoinRecord {
             listen_address: self.listens_at.clone(),
             http_port: HttpPort::Default,
             postgres_port: None,
+            device_address: None,
             gossip_port: None,
             neighbors: self.neighbors.clone(),
             holds_data: true,

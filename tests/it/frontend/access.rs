@@ -207,7 +207,8 @@ async fn foreign_hosts_without_the_key_reach_only_public_paths() {
             let reads = name.starts_with("quer") || ["snapshot", "events", "tables"].contains(&name);
             let needs_key = "tables/{name} session logs/{name} cancel/{name} control faults load"
                 .split(' ')
-                .any(|route| route == name);
+                .any(|route| route == name)
+                || ["/write", "/api/v2/write", "/api/v3/write_lp", "/query"].contains(path);
             assert_eq!((is_rejected, reply.status == 401), (reads, needs_key), "{path}: {}", reply.status);
         }
     }

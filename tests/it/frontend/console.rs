@@ -192,7 +192,11 @@ async fn changes_need_a_valid_session_and_a_post_from_the_same_origin() {
                 .assert_rejected(403, "CROSS_SITE_REQUEST");
         }
         let status = send_request(address, &with_headers(&get(&path), &operator)).await.status;
-        assert_eq!(status == 405, !["/api/v1/session", "/api/v1/logs/x"].contains(&&*path), "{path}: {status}");
+        assert_eq!(
+            status == 405,
+            !["/api/v1/session", "/api/v1/logs/x", "/query"].contains(&&*path),
+            "{path}: {status}"
+        );
     }
 
     let query = get("/api/v1/query?sql=SELECT+1");

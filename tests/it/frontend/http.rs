@@ -45,7 +45,9 @@ impl HttpResponse {
     #[track_caller]
     pub fn assert_rejected(&self, status: u16, reason: &str) {
         assert_eq!(self.status, status, "{}", String::from_utf8_lossy(&self.body));
-        assert_eq!(self.json()["error"]["reason"], reason, "{}", self.text());
+        let body = self.json();
+        // On the line protocol routes, `error` is a string.
+        assert_eq!(body.get("reason").unwrap_or(&body["error"]["reason"]), reason, "{}", self.text());
     }
 
     pub fn json(&self) -> Value {

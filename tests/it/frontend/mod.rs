@@ -1,5 +1,5 @@
-//! Tests of the frontends for third-party clients (`http`, `flight_sql`, `direct_reads`, `uploads`), of the console's API
-//! (`console`) and of the access policy (`access`).
+//! Tests of the frontends for third-party clients (`http`, `flight_sql`, `direct_reads`, `uploads`,
+//! `line_protocol`), of the console's API (`console`) and of the access policy (`access`).
 
 #[cfg(target_os = "linux")]
 pub mod access;
@@ -7,5 +7,6 @@ mod console;
 mod direct_reads;
 pub mod flight_sql;
 pub mod http;
+mod line_protocol;
 mod split_imports;
 mod uploads;

@@ -50,6 +50,7 @@ async fn join_at(cluster: &mut Cluster, leader: &str, team: Option<&str>, name: 
         listen_address: None,
         http_port: HttpPort::Default,
         postgres_port: None,
+        device_address: None,
         gossip_port: None,
         neighbors: welcome.neighbors,
         holds_data: true,

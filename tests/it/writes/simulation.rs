@@ -332,6 +332,7 @@ impl WriteSimulation {
             listen_address: None,
             http_port: HttpPort::Off,
             postgres_port: None,
+            device_address: None,
             gossip_port: None,
             neighbors: acceptance.neighbors,
             holds_data: true,

@@ -179,6 +179,14 @@ macro_rules! node_metrics {
             spill_written_bytes: u64 = Counter Bytes;
             /// Queries omitted from the query log because its disk was too slow.
             query_log_dropped: u64 = Counter One;
+            /// Number of rows that are logged but not yet in partitions. Only the Leader has any.
+            tail_rows: u64 = Gauge One;
+            /// Memory used by the rows that are logged but not yet in partitions.
+            tail_bytes: u64 = Gauge Bytes;
+            /// Time since the oldest row that is not yet in a partition was logged.
+            tail_age_ms: u64 = Gauge Millis;
+            /// Lines of line protocol that this node has received and rejected.
+            lines_rejected: u64 = Counter One;
         }
     };
 }

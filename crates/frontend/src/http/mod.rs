@@ -8,6 +8,7 @@
 //! - `formats` and `compression` encode response bodies.
 //! - `byte_ranges` and `retained_results` serve HEAD and Range requests.
 //! - `tables` lists tables and serves uploads.
+//! - `line_protocol` serves the clients of InfluxDB.
 //! - `health` checks that all data is available.
 //! - `console` serves the files of the web console, and `cluster` the routes that observe and operate the cluster.
 
@@ -17,6 +18,7 @@ mod compression;
 mod console;
 mod formats;
 mod health;
+pub(crate) mod line_protocol;
 mod parameters;
 mod retained_results;
 mod tables;
@@ -29,7 +31,7 @@ use arrow::array::RecordBatch;
 use arrow::compute::BatchCoalescer;
 use arrow::error::ArrowError;
 use axum::Router;
-use axum::body::Body;
+use axum::body::{Body, BodyDataStream};
 use axum::extract::{Request, State};
 use axum::http::{HeaderMap, HeaderValue, StatusCode, Uri, Version, header};
 use axum::middleware::{self, Next};
@@ -109,11 +111,14 @@ pub fn routes(service: Service, imports: Imports, operator: Operator, uses_tls: 
 
 /// Lists the paths of all routes. Each needs a row in [`overlay_transport::access_policy`].
 pub fn paths() -> impl Iterator<Item = String> {
-    handlers().map(|(path, _)| path)
+    handlers().map(|(path, _)| path).chain(line_protocol::handlers().map(|(path, _)| path.to_owned()))
 }
 
 /// Formats an access failure, if `path` is an HTTP route.
 pub(super) fn rejection(path: &str, failure: &Failure) -> Option<Response> {
+    if access_policy::is_line_protocol(path) {
+        return Some(line_protocol::error_response(failure));
+    }
     matches!(access_policy::lookup(path), Some((ApiKind::Http, _))).then(|| error_response(failure))
 }
 
@@ -378,12 +383,15 @@ impl HttpFrontend {
 
 /// Reads the request body, which is a statement or a form.
 async fn read_body(body: Body) -> Result<Vec<u8>, Failure> {
-    let mut fragments = body.into_data_stream();
+    read_body_up_to(&mut body.into_data_stream(), REQUEST_BYTES_MAX).await
+}
+
+async fn read_body_up_to(fragments: &mut BodyDataStream, bytes_max: usize) -> Result<Vec<u8>, Failure> {
     let mut bytes = Vec::new();
     while let Some(fragment) = fragments.next().await {
         let fragment = fragment.map_err(|error| body_failure(&error))?;
-        if bytes.len() + fragment.len() > REQUEST_BYTES_MAX {
-            let message = format!("request body exceeds the limit of {REQUEST_BYTES_MAX} bytes");
+        if bytes.len() + fragment.len() > bytes_max {
+            let message = format!("request body exceeds the limit of {bytes_max} bytes");
             return Err(Failure::new(Reason::RequestBytes, message));
         }
         bytes.extend_from_slice(&fragment);

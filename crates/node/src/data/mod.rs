@@ -12,10 +12,11 @@
 //! - `resolution` merges the sides of a network split.
 //! - `permissions` confines the writes and downloads of access tokens.
 //! - `garbage` deletes the files that no table needs.
-//! - `importer` imports the files that arrive over HTTP and Flight SQL.
+//! - `importer` imports the files that arrive over HTTP and Flight SQL, and `lines` writes line protocol.
 
 pub(crate) mod garbage;
 pub mod importer;
+pub(crate) mod lines;
 pub mod live;
 pub(crate) mod local_datasets;
 pub(crate) mod local_partitions;

@@ -1,6 +1,6 @@
 //! Lists, creates and revokes access tokens on the Leader.
 
-use overlay_cluster::tokens::AccessToken;
+use overlay_cluster::tokens::{AccessRole, AccessToken};
 use overlay_config::is_name;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
@@ -11,12 +11,8 @@ use crate::data::writes::check_table_name;
 
 const OPERATION: &str = "access tokens are managed";
 
-/// Returns all tokens. Fails unless this node leads a cluster with authentication.
+/// Returns all tokens. Fails unless this node is the Leader.
 pub async fn list(node: &NodeContext) -> Result<Vec<AccessToken>, Failure> {
-    if !node.membership.config().uses_tls() {
-        let message = "this cluster has no authentication; run `overlay cluster tls init` and follow its instructions";
-        return Err(node.fail(Reason::TokenRequest, message));
-    }
     node.ensure_synchronized_leader(OPERATION).await?;
     Ok(node.membership.tokens().table().read().to_vec())
 }
@@ -26,6 +22,12 @@ pub async fn create(node: &NodeContext, token: AccessToken) -> Result<(), Failur
     node.ensure_writable(OPERATION).await?;
     list(node).await?;
     let invalid = |message: String| node.fail(Reason::TokenRequest, message);
+    // Without TLS, only the line protocol routes check tokens, so no other role would have an effect.
+    if !node.membership.config().uses_tls() && token.role != AccessRole::Append {
+        let message = "a cluster without TLS has only append tokens, for line protocol; for other roles, run \
+                       `overlay cluster tls init` and follow its instructions";
+        return Err(invalid(message.to_owned()));
+    }
     if !is_name(&token.name) {
         return Err(invalid(format!(
             "invalid token name {:?}: use 1 to 32 characters from A-Z a-z 0-9 _ -",

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use overlay_cluster::liveness::{Liveness, MemberState};
@@ -19,6 +19,7 @@ use overlay_scheduler::fairness::Flow;
 use overlay_transport::grpc_status::micros;
 
 use super::table_health::TableHealth;
+use crate::data::live::LiveTables;
 use crate::data::local_datasets::HostData;
 use crate::query::runner::QueryRunner;
 
@@ -28,6 +29,8 @@ pub struct StatusView {
     pub runner: Arc<QueryRunner>,
     pub data: Option<Arc<HostData>>,
     pub tables: Arc<TableHealth>,
+    pub live: Arc<LiveTables>,
+    pub lines_rejected: Arc<AtomicU64>,
 }
 
 impl StatusView {
@@ -213,6 +216,7 @@ impl StatusView {
             .count();
         let has_leader = is_leader_serving && membership.is_synchronized();
         let spill = runner.operator_spill.budget();
+        let tail = self.live.metrics();
         Metrics {
             process_id: membership.me().to_string(),
             role: own_member.role.to_string(),
@@ -285,6 +289,10 @@ impl StatusView {
             spill_bytes_max: spill.bytes_max(),
             spill_written_bytes: spill.bytes_total(),
             query_log_dropped: totals.unlogged,
+            tail_rows: tail.rows,
+            tail_bytes: tail.bytes,
+            tail_age_ms: tail.age.as_millis() as u64,
+            lines_rejected: self.lines_rejected.load(Ordering::Relaxed),
             tables: self.tables.metrics(membership, &catalog),
             outcomes: totals.outcomes(),
             query_duration: totals.duration,
