@@ -45,6 +45,8 @@ class Cluster(launcher.Cluster):
         super().__init__(config, timeout=TIMEOUT_S)
         self.processes = {}
         self.cleanup = ExitStack()
+        # Values that replace those of the scrapes, for conditions that would take too long to cause.
+        self.forged = {}
 
     def start_node(self, id):
         with open(self.dir / "nodes.log", "a") as log:
@@ -71,6 +73,13 @@ class Cluster(launcher.Cluster):
         response = self.get("A", "/api/v1/query", sql=sql, **parameters)
         assert response[0] == status, response
 
+    def write_lines(self, lines, status):
+        key = (self.dir / ".overlay/cluster.key").read_text().strip()
+        with closing(HTTPConnection(self.state_file("A", "address").strip(), timeout=TIMEOUT_S)) as connection:
+            connection.request("POST", "/write", lines, {"Authorization": f"Token {key}"})
+            response = connection.getresponse()
+            assert response.status == status, response.read()
+
     def wait_for_health(self, id, **expected):
         def health():
             assert self.processes[id].poll() is None, (self.dir / "nodes.log").read_text()
@@ -94,7 +103,8 @@ class Cluster(launcher.Cluster):
             samples[f"up{target}}}"] = int(is_up)
             if is_up:
                 samples |= {series.replace("{", target + ",", 1): value for series, value in self.metrics(id).items()}
-        return samples
+        assert self.forged.keys() <= samples.keys(), self.forged
+        return samples | self.forged
 
 
 def parse(text):
@@ -159,6 +169,17 @@ def cause_conditions(cluster):
     cluster.start_node("C")
     cluster.wait_for_health("A", code=200, status="ok")
     yield "the cluster has recovered", []
+
+    cluster.write_lines("air v=1\nair v=nan", 400)
+    assert cluster.metrics()['overlay_tail_rows{node="A"}'] == 1
+    yield "a line is rejected", ["OverlayLinesRejected"]
+
+    leader = '{job="overlay",instance="A",node="A"}'
+    cluster.forged = {f"overlay_tail_age_seconds{leader}": 1801, f"overlay_tail_bytes{leader}": 128 << 20}
+    yield "the tail is old", ["OverlayTailOld"]
+
+    cluster.forged = {f"overlay_tail_age_seconds{leader}": 1800, f"overlay_tail_bytes{leader}": 129 << 20}
+    yield "the tail is large", ["OverlayTailLarge"]
 
 
 def check_metrics(cluster):

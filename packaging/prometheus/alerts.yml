@@ -72,3 +72,32 @@ groups:
         annotations:
           summary: "{{ $value | humanizePercentage }} of the queries in {{ $labels.job }} are rejected."
           description: Run `overlay inspect queue` to see which team causes the load.
+
+      # Most devices neither repeat a write nor show its error, so nothing else reveals the loss.
+      - alert: OverlayLinesRejected
+        expr: sum by (job) (increase(overlay_lines_rejected_total[10m])) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.job }} has rejected about {{ $value | humanize }} lines of line protocol in 10 minutes."
+          description: The responses list the lines and the reasons. Read the client's log, or send its lines with curl.
+
+      # The tail is normally written to partitions within ten minutes.
+      - alert: OverlayTailOld
+        expr: max by (job) (overlay_tail_age_seconds) > 1800
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: Logged rows in {{ $labels.job }} have waited {{ $value | humanizeDuration }} to be written to partitions.
+          description: Read the Leader's log, and run `overlay doctor`.
+
+      - alert: OverlayTailLarge
+        expr: max by (job) (overlay_tail_bytes) > 128 * 1024 * 1024
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: Logged rows in {{ $labels.job }} use {{ $value | humanize1024 }}B of memory.
+          description: Rows arrive faster than they are written to partitions. Read the Leader's log, and run `overlay doctor`.
