@@ -7,6 +7,7 @@ use futures::TryStreamExt;
 use serde_json::json;
 
 use super::flight_sql::{Driver, connect};
+use super::http::send_request;
 use crate::malformed::raw::small_window_channel;
 use crate::support::client::sql;
 use crate::support::cluster::{Cluster, Setup, TestTopology, wait_until};
@@ -106,4 +107,28 @@ async fn limits_concurrent_reads_and_frees_the_slots_of_abandoned_ones() {
     unread.pop();
     wait_until("a slot is free", async || driver.do_get(ticket()).await.map(drop).map_err(|error| error.to_string()))
         .await;
+}
+
+/// The tail exists only on the Leader, which stores no partitions here.
+#[tokio::test]
+async fn mesh_and_direct_reads_include_the_tail() {
+    let cluster =
+        Cluster::start_with_overrides(Setup::default(), |config| config["strategies"]["exchange"] = json!("mesh"))
+            .await;
+    let key = std::fs::read_to_string(cluster.dir().join("state/cluster.key")).unwrap();
+    let write = async |value: u64| {
+        let line = format!("t,s=x v={value}i {}", 1_597_500_000 + value);
+        let headers = format!("Host: localhost\r\nConnection: close\r\nAuthorization: Token {}", key.trim());
+        let request =
+            format!("POST /write?precision=s HTTP/1.1\r\n{headers}\r\nContent-Length: {}\r\n\r\n{line}", line.len());
+        // D is several links away from the Leader.
+        assert_eq!(send_request(cluster.node("D").address(), &request).await.status, 204);
+    };
+    write(1).await;
+    let endpoints = driver(&cluster, "B").await.execute("SELECT v FROM t".to_owned(), None).await.unwrap().endpoint;
+    write(2).await;
+    assert_eq!(read(&endpoints, 0).await, ["1"]);
+    let joined = cluster.query(sql("SELECT a.v, b.v FROM t a JOIN t b USING (s)")).await.unwrap();
+    assert_eq!(joined.rows, ["1|1", "1|2", "2|1", "2|2"]);
+    assert_eq!((joined.footer.coverage.answered, joined.footer.work.len() >= 6), (2, true));
 }

@@ -3,6 +3,7 @@
 //! - `imported_tables`, `append_cost`: tables written through the cluster.
 //! - `disks`: damaged state files, full disks and the deletion of superseded files.
 //! - `large_partitions`: which partitions a write rewrites.
+//! - `live`, `live_faults`: the log of small writes, step by step and under random faults, on a `live_cluster`.
 //! - `merges`, `retention`: network splits and wrong clocks, on a `scripted_cluster`.
 //! - `reload`: configured datasets that are ingested again.
 //! - `replicas`: replication and repair.
@@ -14,6 +15,9 @@ pub mod append_cost;
 pub mod disks;
 pub mod imported_tables;
 pub mod large_partitions;
+pub mod live;
+pub mod live_cluster;
+pub mod live_faults;
 pub mod majority_faults;
 pub mod merges;
 pub mod reload;

@@ -141,7 +141,7 @@ type Timeline = Arc<Mutex<Vec<BTreeSet<Tables>>>>;
 
 #[derive(Debug, Default)]
 pub struct SimulationCounters {
-    acknowledged: u64,
+    pub acknowledged: u64,
     uncertain: u64,
     reads: u64,
     marked_stale: u64,

@@ -1,0 +1,205 @@
+//! Tests the life of a log, step by step: merging of fields, flushing, recovery, loss and network splits.
+
+use std::fs;
+
+use overlay_cluster::tables::ChangeId;
+use overlay_core::api::failure::Failure;
+use overlay_core::api::reason::Reason;
+use overlay_core::api::request::QuerySpec;
+use overlay_transport::services::TableEdit;
+use serde_json::json;
+
+use super::live_cluster::{LiveCluster, START_S, post};
+use crate::support::client::{collect_result, sql};
+
+const ROWS: &str = "SELECT s, v FROM t";
+
+fn edit(cluster: &mut LiveCluster, host: &str, edit: TableEdit) -> Result<u32, Failure> {
+    let change = ChangeId(cluster.sim.elapsed().as_millis() as u64);
+    cluster.call(host, async move |client| client.edit_table("t", &edit, change).await)
+}
+
+/// Returns the number of rows in the table's partitions and whether it has a log, without flushing that.
+fn stored(cluster: &mut LiveCluster) -> (u64, bool) {
+    let (_, entry) = cluster.call("a", async |client| client.list_for_write().await.unwrap().remove(0));
+    (entry.current().unwrap().rows(), entry.log.is_some())
+}
+
+fn restart(cluster: &mut LiveCluster, host: &str) {
+    cluster.sim.crash(host);
+    cluster.sim.bounce(host);
+}
+
+#[test]
+fn rows_are_visible_at_once_and_flushed_by_age() {
+    let mut cluster = LiveCluster::start(&["a"], 0);
+    // Enough writes for two tiers of runs.
+    cluster.call("a", async |client| {
+        for number in 1..=70 {
+            assert_eq!(post("a", &format!("t,s=x v=1i {}", START_S + number)).await.unwrap().0, 204);
+            let result = collect_result(&client, sql("SELECT count(*), sum(v) FROM t")).await.unwrap();
+            assert_eq!(result.rows, [format!("{number}|{number}")]);
+        }
+    });
+    assert_eq!((stored(&mut cluster), cluster.segments("a").len()), ((0, true), 1));
+    cluster.advance(300);
+    cluster.write("a", &[("t,s=y v=1i", 0)]);
+    cluster.advance(305);
+    assert_eq!((stored(&mut cluster), cluster.segments("a").len()), ((71, true), 0));
+    cluster.advance(300);
+    assert_eq!((stored(&mut cluster), fs::read_dir(cluster.wal_dir("a")).unwrap().count()), ((71, false), 0));
+    assert_eq!(cluster.query("a", "SELECT count(*) FROM t").unwrap(), "71");
+}
+
+#[test]
+fn fields_merge_within_a_request_in_the_tail_and_in_partitions() {
+    let mut cluster = LiveCluster::start(&["a"], 0);
+    cluster.write("a", &[("t,s=x a=1,b=1", 0), ("t,s=x b=2,c=2", 0)]);
+    cluster.write("a", &[("t,s=x c=3,d=3", 0), ("t,s=x a=9", 1)]);
+    restart(&mut cluster, "a");
+    cluster.advance(1);
+    // A further tag makes another series.
+    cluster.write("a", &[("t,s=x d=4", 0), ("t,s=x,k=y a=5", 0), ("t a=6", 0)]);
+    let expected = "null|null|6|null|null|null x|null|1|2|3|4 x|null|9|null|null|null x|y|5|null|null|null";
+    assert_eq!(cluster.query("a", "SELECT s, k, a, b, c, d FROM t").unwrap(), expected);
+    assert_eq!(cluster.query("a", "SELECT k, count(*) FROM t GROUP BY k").unwrap(), "null|3 y|1");
+}
+
+#[test]
+fn backlog_of_a_silent_sensor_enters_the_log() {
+    let mut cluster = LiveCluster::start(&["a"], 0);
+    cluster.write("a", &[("t,s=x v=1i", 100), ("t,s=y v=2i", 0)]);
+    restart(&mut cluster, "a");
+    cluster.advance(3);
+    cluster.write("a", &[("t,s=y v=3i", 50), ("t,s=y v=4i", 10)]);
+    cluster.write("a", &[("t,s=y v=5i", 20)]);
+    assert_eq!(stored(&mut cluster), (2, true));
+    assert_eq!(cluster.query("a", ROWS).unwrap(), "x|1 y|2 y|3 y|4 y|5");
+}
+
+#[test]
+fn rows_of_too_many_months_bypass_the_log() {
+    for (months, expected) in [(32, (0, true)), (33, (33, false))] {
+        let mut cluster = LiveCluster::start(&["a"], 0);
+        let lines: Vec<_> = (0..months).map(|month| ("t v=1", month * 31 * 86_400)).collect();
+        cluster.write("a", &lines);
+        assert_eq!(stored(&mut cluster), expected);
+    }
+}
+
+#[test]
+fn rename_keeps_the_logged_rows_and_remove_drops_them() {
+    let mut cluster = LiveCluster::start(&["a", "b", "c"], 0);
+    cluster.write("b", &[("t,s=x v=1i", 0)]);
+    edit(&mut cluster, "a", TableEdit::Rename("u".into())).unwrap();
+    cluster.write("b", &[("t,s=x v=2i", 0), ("u,s=y v=3i", 0)]);
+    edit(&mut cluster, "a", TableEdit::Remove).unwrap();
+    cluster.write("b", &[("t,s=z v=4i", 0)]);
+    assert_eq!(cluster.query("a", ROWS).unwrap(), "z|4");
+    assert_eq!(cluster.query("a", "SELECT s, v FROM u").unwrap(), "x|1 y|3");
+}
+
+#[test]
+fn expired_points_are_rejected() {
+    let mut cluster = LiveCluster::start(&["a"], 0);
+    cluster.write("a", &[("t,s=x v=1i", -10 * 86_400), ("t,s=x v=2i", 0)]);
+    edit(&mut cluster, "a", TableEdit::Retain("2d".parse().ok())).unwrap();
+    let (status, body) = cluster.post("a", &[("t,s=x v=3i", 1), ("t,s=x v=4i", -9 * 86_400)]);
+    assert!(status == 400 && body.contains("line 2") && body.contains("retention"), "{status} {body}");
+    assert_eq!(cluster.query("a", ROWS).unwrap(), "x|2 x|3");
+}
+
+#[test]
+fn unreachable_log_is_reported_until_a_copy_returns() {
+    let mut cluster = LiveCluster::start(&["a", "b", "c", "d", "e"], 0);
+    cluster.write("c", &[("t,s=x v=1i", 0)]);
+    cluster.sim.crash("a");
+    cluster.sim.crash("b");
+    cluster.advance(15);
+    let failure = cluster.query("c", "SELECT count(*) FROM t").unwrap_err();
+    assert_eq!(failure.reason, Some(Reason::MissingPartitions), "{failure}");
+    let partial = QuerySpec { allow_partial: true, ..sql(ROWS) };
+    let gaps = cluster.call("c", async |client| collect_result(&client, partial).await.unwrap().footer.coverage.gaps);
+    assert_eq!((&*gaps[0].date, &*gaps[0].message), ("latest", "the latest rows of table \"t\" are in a log on A, B"));
+    assert!(cluster.call("c", async |client| client.list_tables().await.unwrap().1).is_some());
+    assert_eq!(cluster.post("c", &[("t,s=y v=2i", 0)]).0, 503);
+    cluster.write("c", &[("other v=1", 0)]);
+
+    cluster.sim.bounce("b");
+    cluster.advance(15);
+    cluster.write("c", &[("t,s=y v=3i", 0)]);
+    assert_eq!(cluster.query("b", ROWS).unwrap(), "x|1 y|3");
+}
+
+#[test]
+fn damaged_copy_is_replaced_by_an_intact_one_or_else_reported() {
+    for hosts in [&["a", "b", "c"][..], &["a"]] {
+        let mut cluster = LiveCluster::start(hosts, 0);
+        cluster.write("a", &[("t,s=x v=1i", 0)]);
+        cluster.write("a", &[("t,s=y v=2i", 0)]);
+        let segment = cluster.segments("a").remove(0);
+        let mut bytes = fs::read(&segment).unwrap();
+        bytes[100] ^= 1;
+        fs::write(segment, bytes).unwrap();
+        restart(&mut cluster, "a");
+        cluster.advance(15);
+        if hosts.len() > 1 {
+            assert_eq!(cluster.query("a", ROWS).unwrap(), "x|1 y|2");
+            continue;
+        }
+        let failure = cluster.query("a", ROWS).unwrap_err();
+        assert!(failure.message.contains("damaged") && failure.message.contains("--abandon-log"), "{failure}");
+        edit(&mut cluster, "a", TableEdit::AbandonLog).unwrap();
+        cluster.write("a", &[("t,s=z v=3i", 0)]);
+        assert_eq!(cluster.query("a", ROWS).unwrap(), "y|2 z|3");
+    }
+}
+
+#[test]
+fn logged_rows_stay_readable_on_a_full_disk() {
+    let mut cluster = LiveCluster::start(&["a"], 0);
+    cluster.write("a", &[("t,s=x v=1i", 0)]);
+    cluster.set_disk_full("a", true);
+    assert_eq!(cluster.post("a", &[("t,s=y v=2i", 0)]).0, 503);
+    assert_eq!(cluster.query("a", ROWS).unwrap(), "x|1");
+    cluster.set_disk_full("a", false);
+    cluster.advance(10);
+    cluster.write("a", &[("t,s=z v=3i", 0)]);
+    assert_eq!(cluster.query("a", ROWS).unwrap(), "x|1 z|3");
+}
+
+#[test]
+fn minority_and_too_few_replicas_reject_writes() {
+    let mut cluster = LiveCluster::start(&["a", "b", "c"], 0);
+    cluster.write("a", &[("t,s=x v=1i", 0)]);
+    cluster.set_isolated("a", true);
+    cluster.advance(15);
+    assert_eq!(cluster.post("a", &[("t,s=y v=2i", 0)]).0, 503);
+    cluster.write("c", &[("t,s=z v=3i", 0)]);
+    assert_eq!(cluster.query("b", ROWS).unwrap(), "x|1 z|3");
+
+    let mut cluster = LiveCluster::start_with(&["a", "b"], 0, |config| config["replicas_min"] = json!(2));
+    cluster.sim.crash("b");
+    cluster.advance(15);
+    let (status, body) = cluster.post("a", &[("t,s=x v=1i", 0)]);
+    assert!(status == 503 && body.contains("replicas_min"), "{status} {body}");
+}
+
+#[test]
+fn logs_of_both_sides_merge_unless_they_differ_in_one_row() {
+    for value_of_b in [2, 3] {
+        let mut cluster = LiveCluster::start(&["a", "b"], 0);
+        cluster.write("a", &[("t,s=x v=1i", 0)]);
+        cluster.set_isolated("a", true);
+        cluster.advance(15);
+        cluster.write("a", &[("t,s=a v=0i", 0), ("t,s=y v=2i", 0)]);
+        cluster.write("b", &[("t,s=b v=0i", 0), (&format!("t,s=y v={value_of_b}i"), 0)]);
+        cluster.set_isolated("a", false);
+        cluster.advance(15);
+        if value_of_b == 3 {
+            assert_eq!(cluster.post("a", &[("t,s=z v=0i", 0)]).0, 503);
+            edit(&mut cluster, "a", TableEdit::Resolve { keep: Some("B".into()), replace: false }).unwrap();
+        }
+        assert_eq!(cluster.query("a", ROWS).unwrap(), format!("a|0 b|0 x|1 y|{value_of_b}"));
+    }
+}

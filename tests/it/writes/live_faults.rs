@@ -1,0 +1,165 @@
+//! Writes line protocol to one, two or three nodes under kills, splits, torn log records and full disks.
+//!
+//! Every result that is not marked as stale must have each value that was acknowledged before it, and each key once.
+
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::rc::Rc;
+use std::time::Duration;
+
+use fastrand::Rng;
+use overlay_client::Client;
+use tokio::time::{sleep, timeout};
+
+use super::live_cluster::{LiveCluster, START_S, client, post};
+use super::simulation::{FAULT_PERIOD, run_for, run_seeds};
+use crate::support::client::{collect_result, sql};
+
+/// A sensor, the number of a reading, and its field: 0 for `a` and 1 for `b`. The value equals the number.
+type Value = (u64, u64, usize);
+
+#[derive(Default)]
+struct Model {
+    attempted: BTreeSet<Value>,
+    acknowledged: BTreeSet<Value>,
+}
+
+type SharedModel = Rc<RefCell<Model>>;
+
+/// Formats a value. The readings cross the start of a month, and some sensors have a further tag.
+fn line((sensor, number, field): Value, has_varying_tags: bool) -> String {
+    let tag = if has_varying_tags && sensor == 2 { ",kind=x" } else { "" };
+    format!("t,sensor={sensor}{tag} {}={number}i {}\n", ["a", "b"][field], START_S - 60 + number)
+}
+
+async fn write(model: SharedModel, hosts: &'static [&'static str], sensor: u64, mut rng: Rng) -> turmoil::Result {
+    // Two nodes both write during a split, and different changes of one row or schema would need an operator.
+    let has_one_writer = hosts.len() != 2;
+    let mut numbers = 1..;
+    while turmoil::elapsed() < FAULT_PERIOD {
+        let mut values: Vec<Value> = numbers.by_ref().take(rng.usize(1..4)).map(|number| (sensor, number, 0)).collect();
+        if has_one_writer && rng.u8(..8) == 0 {
+            values.push((sensor, rng.u64(1..numbers.start), 1));
+        }
+        model.borrow_mut().attempted.extend(&values);
+        let body: String = values.iter().map(|value| line(*value, has_one_writer)).collect();
+        let patience = Duration::from_millis(if rng.u8(..8) == 0 { rng.u64(..300) } else { 8_000 });
+        match timeout(patience, post(hosts[rng.usize(..hosts.len())], &body)).await {
+            Ok(Some((204, _))) => model.borrow_mut().acknowledged.extend(values),
+            Ok(Some((status, body))) => assert_eq!(status, 503, "{body}"),
+            Ok(None) | Err(_) => {}
+        }
+        sleep(Duration::from_millis(rng.u64(..600))).await;
+    }
+    Ok(())
+}
+
+/// Reads the table and compares it with the model. Fails unless the result claims to be complete and current.
+async fn check(model: &SharedModel, client: &Client) -> Result<(), String> {
+    let acknowledged = model.borrow().acknowledged.clone();
+    let query = sql("SELECT sensor, extract(epoch FROM time)::bigint, a, b FROM t");
+    let result = timeout(Duration::from_secs(20), collect_result(client, query)).await;
+    let result = result.map_err(|error| error.to_string())?.map_err(|failure| failure.message)?;
+    let mut rows = BTreeMap::new();
+    for row in &result.rows {
+        let columns: Vec<Option<u64>> = row.split('|').map(|column| column.parse().ok()).collect();
+        let number = columns[1].unwrap() + 60 - START_S;
+        assert!(columns[2..].iter().flatten().all(|value| *value == number), "{row} has the value of another row");
+        assert!(rows.insert((columns[0].unwrap(), number), [columns[2], columns[3]]).is_none(), "{row} occurs twice");
+    }
+    let values = rows.iter().flat_map(|((sensor, number), fields)| {
+        (0..2).filter(|field| fields[*field].is_some()).map(|field| (*sensor, *number, field))
+    });
+    let stored: BTreeSet<Value> = values.filter(|(sensor, ..)| *sensor > 0).collect();
+    assert!(stored.is_subset(&model.borrow().attempted), "{stored:?}");
+    result.footer.stale.map_or(Ok(()), Err)?;
+    assert!(acknowledged.is_subset(&stored), "{:?}: lost {:?}", turmoil::elapsed(), &acknowledged - &stored);
+    Ok(())
+}
+
+/// Kills a node, sometimes while it is appending.
+fn crash(cluster: &mut LiveCluster, host: &str, rng: &mut Rng) {
+    cluster.sim.crash(host);
+    if let Some(segment) = cluster.segments(host).pop().filter(|_| rng.bool()) {
+        let mut bytes = fs::read(&segment).unwrap();
+        let torn = rng.usize(..100).min(bytes.len());
+        if rng.bool() {
+            bytes.extend_from_within(..torn)
+        } else {
+            bytes.extend(vec![0; torn])
+        }
+        fs::write(segment, bytes).unwrap();
+    }
+}
+
+/// Injects one fault and repairs it. Another may occur meanwhile if `may_overlap`.
+fn inject(cluster: &mut LiveCluster, hosts: &[&'static str], rng: &mut Rng, may_overlap: bool) {
+    let host = hosts[if rng.bool() { 0 } else { rng.usize(..hosts.len()) }];
+    let fault = rng.choice(["kill", "kill", "split", "split", "power cut", "full disk"]).unwrap();
+    println!("{:?}: {fault} at {host}", cluster.sim.elapsed());
+    match fault {
+        "kill" => crash(cluster, host, rng),
+        "split" => cluster.set_isolated(host, true),
+        "power cut" => hosts.iter().for_each(|host| crash(cluster, host, rng)),
+        _ => cluster.set_disk_full(host, true),
+    }
+    run_for(&mut cluster.sim, rng.u64(100..9_000));
+    if may_overlap && rng.bool() {
+        inject(cluster, hosts, rng, false);
+    }
+    match fault {
+        "kill" => cluster.sim.bounce(host),
+        "split" => cluster.set_isolated(host, false),
+        "power cut" => hosts.iter().for_each(|host| cluster.sim.bounce(*host)),
+        _ => cluster.set_disk_full(host, false),
+    }
+}
+
+/// Runs one seed, and returns the number of acknowledged values.
+fn run_seed(seed: u64) -> usize {
+    let hosts = &["a", "b", "c"][..[3, 3, 2, 1][seed as usize % 4]];
+    let mut rng = Rng::with_seed(seed);
+    let mut cluster = LiveCluster::start(hosts, seed);
+    cluster.write("a", &[("t,sensor=0 a=0i,b=0i", -60)]);
+    let model = SharedModel::default();
+    for sensor in 1..=3 {
+        cluster.sim.client(format!("sensor{sensor}"), write(Rc::clone(&model), hosts, sensor, rng.fork()));
+    }
+    let new_client = client(&cluster.config, hosts);
+    let reader_model = Rc::clone(&model);
+    let mut reader_rng = rng.fork();
+    cluster.sim.client("reader", async move {
+        while turmoil::elapsed() < FAULT_PERIOD {
+            let _unavailable = check(&reader_model, &new_client()).await;
+            if reader_rng.u8(..6) == 0 {
+                // Listing flushes the log.
+                let _unavailable = timeout(Duration::from_secs(5), new_client().list_tables()).await;
+            }
+            sleep(Duration::from_millis(reader_rng.u64(..1_500))).await;
+        }
+        Ok(())
+    });
+    while cluster.sim.elapsed() < FAULT_PERIOD {
+        run_for(&mut cluster.sim, rng.u64(..5_000));
+        inject(&mut cluster, hosts, &mut rng, true);
+    }
+    cluster.sim.run().unwrap();
+    let final_model = Rc::clone(&model);
+    cluster.call("a", async move |client| {
+        while let Err(cause) = check(&final_model, &client).await {
+            assert!(turmoil::elapsed() < Duration::from_secs(60), "the table does not recover: {cause}");
+            sleep(Duration::from_secs(1)).await;
+        }
+    });
+    cluster.write("a", &[("t,sensor=0 a=1i", -59)]);
+    model.take().acknowledged.len()
+}
+
+#[test]
+fn no_fault_loses_or_duplicates_an_acknowledged_point() {
+    run_seeds(0..16, |seed, totals| {
+        let acknowledged = run_seed(seed);
+        totals.lock().acknowledged += acknowledged as u64;
+    });
+}
