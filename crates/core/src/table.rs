@@ -68,6 +68,9 @@ pub struct ColumnDef {
     /// Whether the column has held only nulls and marks such as `NA`, so that its first value may give it any type.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_untyped: bool,
+    /// Whether a file may lack the column although it is a part of the key, as a line may lack a tag.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_optional_key: bool,
     /// One line for `DESCRIBE`; may be empty.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub description: String,
@@ -313,6 +316,7 @@ impl ColumnDef {
             nullable: role != ColumnRole::Time,
             role,
             is_untyped: false,
+            is_optional_key: false,
             description: String::new(),
         }
     }

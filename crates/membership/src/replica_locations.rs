@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use overlay_cluster::consensus::WriteMode;
 use overlay_cluster::routing::{NodeState, Placement, Replicas};
 use overlay_core::{DateRange, NodeId, PartitionId, Team};
 use tokio::sync::watch;
@@ -95,7 +96,8 @@ impl PlacementHandle<'_> {
 
     /// Chooses the nodes for the copies of a new log: this one, and its successors with those on other hosts first.
     ///
-    /// There are two even if partitions have one replica. Otherwise the Leader's failure would block the table.
+    /// There are two even if partitions have one replica. Otherwise the Leader's failure would block the table. In
+    /// the write mode `available` every member has one, so that any split closes the log, and each side can recover it.
     pub fn log_nodes(&self) -> Vec<NodeId> {
         let membership = self.membership;
         let joined = membership.joined_nodes();
@@ -107,7 +109,9 @@ impl PlacementHandle<'_> {
         nodes.retain(|node| *node != membership.me);
         nodes.sort_by_key(|node| host(node) == host(&membership.me));
         nodes.insert(0, membership.me.clone());
-        if let Replicas::Count(count) = membership.config.effective_replicas(&joined) {
+        if let Replicas::Count(count) = membership.config.effective_replicas(&joined)
+            && membership.write_mode() == WriteMode::Majority
+        {
             nodes.truncate(count.max(2) as usize);
         }
         nodes
@@ -134,10 +138,13 @@ impl PlacementHandle<'_> {
         topology.succession().into_iter().filter(is_usable).cloned().collect()
     }
 
-    /// Returns the teams of which no node that stores data is alive, with their dates.
+    /// Returns the teams that have no live node which stores data, or fewer than `replicas_min`, with their dates.
     pub fn teams_down(&self) -> Vec<(Team, DateRange)> {
         let members = self.membership.topology().data_members();
-        let is_up = |team: &Team| members.iter().any(|(node, own)| own == team && self.membership.is_alive(node));
+        let is_up = |team: &Team| {
+            let alive = members.iter().filter(|(node, own)| *own == team && self.membership.is_alive(node));
+            alive.count() >= self.membership.config.replicas_min.unwrap_or(1) as usize
+        };
         self.membership.config.team_ranges().into_iter().filter(|(team, _)| !is_up(team)).collect()
     }
 

@@ -162,9 +162,13 @@ pub struct ForwardedRows {
 /// The outcome of a small write. The rows that it does not list are durable.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct RowOutcome {
-    /// Whether nothing was written, because the upload needs a [`TableWrite`].
+    /// Whether nothing was written, because an upload needs a [`TableWrite`], or points must be sent in smaller parts.
     pub is_declined: bool,
     pub rejected: Vec<RejectedRows>,
+}
+
+impl RowOutcome {
+    pub const DECLINED: RowOutcome = RowOutcome { is_declined: true, rejected: Vec::new() };
 }
 
 /// Rows of a request that were not written, and the reason that they share.
@@ -280,7 +284,10 @@ pub enum TableEdit {
         replace: bool,
     },
     /// Closes the table's logs after flushing the rows that can be read. The others are lost.
-    AbandonLog,
+    AbandonLog {
+        /// As in [`TableEdit::Resolve`], if the table has a conflict.
+        keep: Option<String>,
+    },
 }
 
 impl fmt::Display for TableEdit {
@@ -299,7 +306,7 @@ impl fmt::Display for TableEdit {
             TableEdit::Resolve { keep: None, .. } => write!(f, "resolve"),
             TableEdit::Resolve { keep: Some(side), replace: false } => write!(f, "resolve, preferring {side}"),
             TableEdit::Resolve { keep: Some(side), replace: true } => write!(f, "resolve, keeping only {side}"),
-            TableEdit::AbandonLog => write!(f, "abandon the log"),
+            TableEdit::AbandonLog { .. } => write!(f, "abandon the log"),
         }
     }
 }
@@ -405,8 +412,8 @@ pub trait MemberService: Send + Sync + 'static {
 #[async_trait]
 pub trait TableService: Send + Sync + 'static {
     /// Fails unless this node is the Leader and its catalog includes every write acknowledged before the call.
-    /// Logs are flushed for that; if one cannot be, the failure is `NOT_HELD`.
-    async fn confirm_current(&self) -> Result<(), Failure>;
+    /// The logs of the caller's tables are flushed for that; if one cannot be, the failure is `NOT_HELD`.
+    async fn confirm_current(&self, caller: &Principal) -> Result<(), Failure>;
 
     /// Returns the configured and imported tables with their names, excluding removed ones.
     async fn list(&self) -> Result<Vec<(String, TableEntry)>, Failure>;

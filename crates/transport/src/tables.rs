@@ -48,7 +48,7 @@ impl Tables for TableAdapter {
         request: Request<wire::TableListRequest>,
     ) -> Result<Response<Self::ListTablesStream>, Status> {
         if request.get_ref().require_current {
-            self.0.confirm_current().await.map_err(to_status)?;
+            self.0.confirm_current(Principal::of(request.extensions())).await.map_err(to_status)?;
         }
         let mut entries = self.0.list().await.map_err(to_status)?;
         entries.retain(|(name, _)| Principal::of(request.extensions()).may_use(name));

@@ -453,7 +453,7 @@ pub enum TableCommand {
         #[arg(long, requires = "keep")]
         replace: bool,
         /// Give up the latest rows if no copy of the table's log can be read, so that the table can be used again
-        #[arg(long, conflicts_with = "keep")]
+        #[arg(long, conflicts_with = "replace")]
         abandon_log: bool,
     },
 }

@@ -329,6 +329,20 @@ async fn simultaneous_small_uploads_share_the_log() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn uploads_need_not_have_the_tags_that_lines_add() {
+    let fixture = Fixture::start().await;
+    assert_eq!(counts(&fixture.post("levels?key=sensor", "", CSV).await), [2, 0, 0, 0]);
+    let lines = "levels,sensor=a,host=h level=7 1597453200\nlevels,sensor=b level=8 1597453200\nfresh,sensor=a level=1 1597453200";
+    let headers = format!("Host: localhost\r\nConnection: close\r\nAuthorization: Token {}", fixture.key);
+    let request =
+        format!("POST /write?precision=s HTTP/1.1\r\n{headers}\r\nContent-Length: {}\r\n\r\n{lines}", lines.len());
+    assert_eq!(send_request(&fixture.address, &request).await.status, 204);
+    assert_eq!(counts(&fixture.post("levels", "", CSV).await), [0, 1, 1, 0]);
+    assert_eq!(fixture.rows("SELECT sensor, host, level FROM levels").await, ["a|h|7", "a|null|1.5", "b|null|2.5"]);
+    assert_eq!(counts(&fixture.post("fresh", "", CSV.replacen("at", "time", 1)).await), [1, 1, 0, 0]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn flight_ingest_follows_the_table_options() {
     let fixture = Fixture::start().await;
     let must_exist = TableNotExistOption::Fail;

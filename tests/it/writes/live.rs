@@ -6,6 +6,7 @@ use overlay_cluster::tables::ChangeId;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
 use overlay_core::api::request::QuerySpec;
+use overlay_core::table::COLUMNS_MAX;
 use overlay_transport::services::TableEdit;
 use serde_json::json;
 
@@ -149,7 +150,7 @@ fn damaged_copy_is_replaced_by_an_intact_one_or_else_reported() {
         }
         let failure = cluster.query("a", ROWS).unwrap_err();
         assert!(failure.message.contains("damaged") && failure.message.contains("--abandon-log"), "{failure}");
-        edit(&mut cluster, "a", TableEdit::AbandonLog).unwrap();
+        edit(&mut cluster, "a", TableEdit::AbandonLog { keep: None }).unwrap();
         cluster.write("a", &[("t,s=z v=3i", 0)]);
         assert_eq!(cluster.query("a", ROWS).unwrap(), "y|2 z|3");
     }
@@ -198,8 +199,38 @@ fn logs_of_both_sides_merge_unless_they_differ_in_one_row() {
         cluster.advance(15);
         if value_of_b == 3 {
             assert_eq!(cluster.post("a", &[("t,s=z v=0i", 0)]).0, 503);
+            assert_eq!(cluster.query("a", "SELECT s, v FROM \"t@B\"").unwrap(), "b|0 x|1 y|3");
             edit(&mut cluster, "a", TableEdit::Resolve { keep: Some("B".into()), replace: false }).unwrap();
         }
         assert_eq!(cluster.query("a", ROWS).unwrap(), format!("a|0 b|0 x|1 y|{value_of_b}"));
     }
+}
+
+#[test]
+fn removal_on_one_side_conflicts_with_logged_rows_on_the_other() {
+    let mut cluster = LiveCluster::start_with(&["a", "b", "c"], 0, |config| config["write_mode"] = json!("available"));
+    cluster.write("a", &[("t,s=x v=1i", 0)]);
+    cluster.set_isolated("c", true);
+    cluster.advance(15);
+    edit(&mut cluster, "c", TableEdit::Remove).unwrap();
+    cluster.write("a", &[("t,s=y v=2i", 0)]);
+    cluster.set_isolated("c", false);
+    cluster.advance(15);
+    edit(&mut cluster, "a", TableEdit::Resolve { keep: Some("A".into()), replace: true }).unwrap();
+    assert_eq!(cluster.query("a", ROWS).unwrap(), "x|1 y|2");
+}
+
+#[test]
+fn columns_are_added_up_to_the_limit_and_types_are_kept() {
+    let mut cluster = LiveCluster::start(&["a"], 0);
+    let fields: Vec<String> = (3..COLUMNS_MAX).map(|number| format!("f{number}=1")).collect();
+    cluster.write("a", &[("t,s=x v=1i", 0)]);
+    cluster.write("a", &[(&format!("t,s=x {}", fields.join(",")), 1)]);
+    let (status, body) =
+        cluster.post("a", &[("t,s=x extra=1", 2), ("t,s=x v=1.5", 3), ("t s=1", 4), ("t,s=x v=2i", 5)]);
+    assert_eq!(status, 400);
+    for reason in ["at most 1024 columns", "is already a field of type BIGINT", "is already a tag"] {
+        assert!(body.contains(reason), "{body}");
+    }
+    assert_eq!(cluster.query("a", ROWS).unwrap(), "x|1 x|2 x|null");
 }

@@ -63,7 +63,7 @@ pub fn plan(inputs: Vec<Target>, staged: &Staged, settings: &Settings, table: &T
                 }
                 Target { name: name.clone(), data_type, is_untyped: column.is_untyped && input.is_untyped, ..input }
             }
-            None if column.nullable && !is_key => {
+            None if column.nullable && (!is_key || column.is_optional_key) => {
                 Target { is_untyped: column.is_untyped, ..Target::new(name, column.data_type.clone()) }
             }
             None => {

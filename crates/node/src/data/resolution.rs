@@ -135,14 +135,18 @@ impl TableWriter {
         &self,
         catalog: &TableCatalog,
         name: &str,
+        keep: Option<&str>,
         author: &Author,
     ) -> Result<Plan, Failure> {
-        let sides: Vec<&TableEntry> = catalog.entries(name).iter().map(Arc::as_ref).collect();
+        let sides = match catalog.get(name) {
+            Ok(entry) => Vec::from_iter(entry),
+            Err(_) => catalog.conflict(name, keep).map_err(|error| self.rejection_failure(&error))?,
+        };
         if sides.iter().all(|side| side.log.is_none()) {
             return Err(self.invalid_request(format!("table {name:?} has no log")));
         }
         tracing::warn!(table = name, "abandoning the rows of its log that cannot be read");
-        self.plan_merge(catalog, name, sides, false, true, author).await
+        self.plan_merge(catalog, name, sides, keep.is_some(), true, author).await
     }
 
     /// Plans a change that merges `sides` with their logs. If they changed a row in different ways, it fails unless

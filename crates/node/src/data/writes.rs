@@ -96,14 +96,14 @@ impl Drop for PendingPlacementGuard<'_> {
 
 #[async_trait]
 impl TableService for TableWriter {
-    async fn confirm_current(&self) -> Result<(), Failure> {
+    async fn confirm_current(&self, caller: &Principal) -> Result<(), Failure> {
         self.node.ensure_synchronized_leader("the catalog is confirmed").await?;
         let is_current = self.node.membership.confirm_current(CONFIRMATION_TIMEOUT).await;
         // In the write mode `available`, a side can flush without being current.
         if self.node.membership.check_majority().is_err() {
             is_current
         } else {
-            is_current.and(self.flush_logs().await)
+            is_current.and(self.flush_logs(caller).await)
         }
     }
 
@@ -220,11 +220,13 @@ impl TableService for TableWriter {
         if let TableEdit::Rename(to) = &edit {
             self.check_name(to)?;
         }
-        if !matches!(edit, TableEdit::Resolve { .. } | TableEdit::AbandonLog) {
+        if !matches!(edit, TableEdit::Resolve { .. } | TableEdit::AbandonLog { .. }) {
             self.merge_table(name).await?;
         }
         let pause = match edit {
-            TableEdit::Rename(_) | TableEdit::Retain(_) => Some(self.queues.pause(name).await?),
+            TableEdit::Rename(_) => Some(self.queues.pause(name).await?),
+            // Logged rows also expire when they are flushed later, and the flush may need the space that this frees.
+            TableEdit::Retain(_) => self.queues.pause(name).await.ok(),
             _ => None,
         };
         let _guard = self.write_lock.lock().await;
@@ -254,7 +256,7 @@ impl TableService for TableWriter {
                 TableEdit::Resolve { keep, replace } => {
                     self.plan_resolution(&catalog, name, keep.as_deref(), *replace, &author).await
                 }
-                TableEdit::AbandonLog => self.plan_abandonment(&catalog, name, &author).await,
+                TableEdit::AbandonLog { keep } => self.plan_abandonment(&catalog, name, keep.as_deref(), &author).await,
             }?;
             if matches!(edit, TableEdit::Remove | TableEdit::Resolve { keep: Some(_), .. }) {
                 log_deletion(&adopted, &plan.0, name, &edit.to_string());
@@ -286,13 +288,13 @@ impl TableWriter {
         Ok(catalog.receipt(change).is_none().then_some((catalog, author)))
     }
 
-    /// Moves the rows of all logs into partitions. Tries all of them, even if one fails.
-    async fn flush_logs(&self) -> Result<(), Failure> {
+    /// Moves the rows in the logs of the caller's tables into partitions. Tries all of them, even if one fails.
+    async fn flush_logs(&self, caller: &Principal) -> Result<(), Failure> {
         let catalog = self.node.membership.catalog().current();
         let deadline = Instant::now() + FLUSH_TIMEOUT;
         let mut outcome = Ok(());
         // The sides of a conflict cannot be flushed.
-        for (name, _) in catalog.logs().into_iter().filter(|(name, _)| !name.contains('@')) {
+        for (name, _) in catalog.logs().into_iter().filter(|(name, _)| !name.contains('@') && caller.may_use(name)) {
             let cause = match tokio::time::timeout_at(deadline, self.queues.flush(&name)).await {
                 Ok(Ok(())) => continue,
                 Ok(Err(failure)) => failure.message,

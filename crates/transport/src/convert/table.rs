@@ -313,7 +313,9 @@ pub(crate) fn edit_to_wire(name: &str, edit: TableEdit, change: ChangeId) -> wir
         TableEdit::Resolve { keep, replace } => {
             Edit::Resolve(wire::TableResolution { keep: keep.unwrap_or_default(), replace, abandons_log: false })
         }
-        TableEdit::AbandonLog => Edit::Resolve(wire::TableResolution { abandons_log: true, ..Default::default() }),
+        TableEdit::AbandonLog { keep } => {
+            Edit::Resolve(wire::TableResolution { keep: keep.into_wire(), replace: false, abandons_log: true })
+        }
     };
     wire::TableEditRequest { name: name.to_owned(), edit: Some(edit), change: change.0 }
 }
@@ -331,7 +333,9 @@ pub(crate) fn edit_from_wire(request: wire::TableEditRequest) -> Result<(String,
         Edit::Tags(wire::TableTags { added, removed }) => {
             TableEdit::Tag { added: Wire::from_wire(added)?, removed: Wire::from_wire(removed)? }
         }
-        Edit::Resolve(wire::TableResolution { abandons_log: true, .. }) => TableEdit::AbandonLog,
+        Edit::Resolve(wire::TableResolution { keep, abandons_log: true, .. }) => {
+            TableEdit::AbandonLog { keep: Wire::from_wire(keep)? }
+        }
         Edit::Resolve(wire::TableResolution { keep, replace, .. }) => {
             TableEdit::Resolve { keep: (!keep.is_empty()).then_some(keep), replace }
         }

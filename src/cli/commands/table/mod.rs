@@ -76,8 +76,8 @@ pub fn run(global: &GlobalArgs, command: TableCommand) -> Result<Exit, CliError>
                 let removed = tags.into_iter().collect();
                 edit(&client, &name, TableEdit::Tag { added, removed }, "untagged").await
             }
-            TableCommand::Resolve { name, abandon_log: true, .. } => {
-                edit(&client, &name, TableEdit::AbandonLog, "has no log any more").await
+            TableCommand::Resolve { name, keep, abandon_log: true, .. } => {
+                edit(&client, &name, TableEdit::AbandonLog { keep }, "has no log any more").await
             }
             TableCommand::Resolve { name, keep, replace, .. } => {
                 edit(&client, &name, TableEdit::Resolve { keep, replace }, "resolved").await

@@ -7,6 +7,8 @@ use std::collections::BTreeSet;
 use arrow::array::RecordBatch;
 use arrow::buffer::BooleanBuffer;
 use arrow::error::ArrowError;
+use overlay_core::api::failure::Failure;
+use overlay_core::api::reason::Reason;
 use overlay_core::stats::unix_seconds;
 use overlay_core::upsert::UnstatedColumns;
 use overlay_core::{Date, DateRange, TableSchema, Team};
@@ -28,7 +30,7 @@ pub struct Admission {
     pub schema: TableSchema,
     /// The Unix time in seconds before which rows have expired.
     pub expired_before_s: Option<i64>,
-    /// The teams that have no live node, and so cannot store their dates.
+    /// The teams that have too few live nodes to store their dates.
     pub teams_down: Vec<(Team, DateRange)>,
     /// The starts of the time ranges in the log's current segment, in Unix seconds.
     pub time_ranges: BTreeSet<i64>,
@@ -39,8 +41,8 @@ pub struct Admission {
 pub struct Decision {
     pub outcome: RowOutcome,
     pub late_rows: Option<FittedRows>,
-    /// The team that the request needs, and that is down.
-    pub team_down: Option<Team>,
+    /// The reason why none of its rows can be written now.
+    pub failure: Option<Failure>,
 }
 
 impl Admission {
@@ -64,8 +66,7 @@ impl Admission {
     ) -> Result<Decision, ArrowError> {
         let schema = &self.schema;
         let mut outcome = RowOutcome::default();
-        let declined =
-            || Decision { outcome: RowOutcome { is_declined: true, rejected: Vec::new() }, ..Decision::default() };
+        let declined = || Decision { outcome: RowOutcome::DECLINED, ..Decision::default() };
         let mut rows = match &write.upload_schema {
             Some(upload_schema) if upload_schema != schema => return Ok(declined()),
             Some(_) => FittedRows::all(write.rows),
@@ -84,8 +85,7 @@ impl Admission {
         }
 
         let mut ranges: BTreeSet<i64> = time_ranges(schema, &rows.rows)?.into_keys().collect();
-        let mut dates = ranges.iter().filter_map(|start| Date::from_unix_seconds(*start));
-        let team_down = dates.find_map(|date| self.teams_down.iter().find(|(_, range)| range.contains(date)));
+        let failure = check_teams(&self.teams_down, ranges.iter()).err();
         ranges.extend(&self.time_ranges);
         let has_room = ranges.len() <= TIME_RANGES_MAX;
         let is_new: BooleanBuffer = keys.iter().map(|key| has_room && index.is_new(*key)).collect();
@@ -93,13 +93,13 @@ impl Admission {
             let may_exceed_series = index.written_series() + keys.len() > SERIES_MAX;
             if is_new.count_set_bits() < keys.len()
                 || !outcome.rejected.is_empty()
-                || team_down.is_some()
+                || failure.is_some()
                 || may_exceed_series
             {
                 return Ok(declined());
             }
-        } else if let Some((team, _)) = team_down {
-            return Ok(Decision { team_down: Some(team.clone()), ..Decision::default() });
+        } else if failure.is_some() {
+            return Ok(Decision { failure, ..Decision::default() });
         }
         if has_room {
             self.time_ranges = ranges;
@@ -111,8 +111,19 @@ impl Admission {
         new_rows.push(rows.select(&(&is_admitted & &is_new))?.rows);
         let is_late = &is_admitted & &!&is_new;
         let late_rows = (is_late.count_set_bits() > 0).then(|| rows.select(&is_late)).transpose()?;
-        Ok(Decision { outcome, late_rows, team_down: None })
+        Ok(Decision { outcome, late_rows, failure: None })
     }
+}
+
+/// Fails if one of the time ranges with these starts, in Unix seconds, belongs to a team that is down.
+pub fn check_teams<'a>(teams_down: &[(Team, DateRange)], starts: impl Iterator<Item = &'a i64>) -> Result<(), Failure> {
+    for date in starts.filter_map(|start| Date::from_unix_seconds(*start)) {
+        if let Some((team, _)) = teams_down.iter().find(|(_, range)| range.contains(date)) {
+            let message = format!("team {team}, which stores {date}, has no live node, or fewer than replicas_min");
+            return Err(Failure::new(Reason::NotReplicated, message));
+        }
+    }
+    Ok(())
 }
 
 /// Returns the columns in which a point without a value keeps the stored one.

@@ -20,7 +20,7 @@ use overlay_storage::{Error, PARTITION_ROWS_MAX, PartitionReplica, batch_stats};
 use overlay_transport::principal::Principal;
 use overlay_transport::services::TableWrite;
 
-use super::admission::{merge_fields, optional_fields};
+use super::admission::{check_teams, merge_fields, optional_fields};
 use super::cell_count;
 use super::queues::{changed_meanwhile, check_no_other_log};
 use super::tail::Segment;
@@ -99,8 +99,9 @@ impl TableWriter {
         for (start, batches) in segments.iter().flat_map(Segment::time_ranges) {
             ranges.entry(start).or_default().extend(batches);
         }
-        // Without a majority, encoding the rows would be in vain.
+        // A flush that cannot succeed would hold the write lock until its timeout.
         self.node.ensure_writable(FLUSH_OPERATION).await?;
+        check_teams(&self.node.membership.placement().teams_down(), ranges.keys())?;
         let partitions = self.store_partitions(&schema, ranges.into_values(), billed_team.as_ref()).await?;
         let ids: Vec<PartitionId> = partitions.iter().map(|partition| partition.id).collect();
         self.commit_change(&ids, async |catalog, author| {
@@ -108,7 +109,12 @@ impl TableWriter {
                 return Err(changed_meanwhile(&table));
             }
             let request = row_request(&table, &schema, &ids, billed_team, author);
-            let mut plan = self.plan_write(catalog, &request, author, &Principal::Operator, Keys::New).await?;
+            let plan = self.plan_write(catalog, &request, author, &Principal::Operator, Keys::New).await;
+            // The writers that wait for this flush are not at fault, and must not discard their rows.
+            let mut plan = plan.map_err(|failure| match failure.reason {
+                Some(Reason::CatalogLimit) => self.node.fail(Reason::NotReplicated, failure.message),
+                _ => failure,
+            })?;
             let first_segment = segments.last().map_or(log.first_segment, |last| last.number + 1);
             plan.0.set_log((!closes_log).then_some(TableLog { first_segment, ..log }));
             Ok(plan)

@@ -67,6 +67,11 @@ impl KeyIndex {
         }
     }
 
+    /// Returns the number of series, including those that were only read.
+    pub fn series(&self) -> usize {
+        self.series.len()
+    }
+
     /// Returns the number of series that were passed to [`KeyIndex::insert`].
     pub fn written_series(&self) -> usize {
         self.written_series

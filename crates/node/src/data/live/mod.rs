@@ -97,9 +97,10 @@ impl LiveTables {
         caller: &Principal,
     ) -> Result<Vec<RejectedRows>, Failure> {
         caller.check_table(table)?;
-        let slice_rows = (CELLS_MAX / (self.column_count(table) + rows.num_columns())).max(1);
+        let mut slice_rows = (CELLS_MAX / (self.column_count(table) + rows.num_columns())).max(1);
         let mut rejected = Vec::new();
-        for start in (0..rows.num_rows()).step_by(slice_rows) {
+        let mut start = 0;
+        while start < rows.num_rows() {
             let write = RowWrite {
                 table: table.to_owned(),
                 rows: rows.slice(start, slice_rows.min(rows.num_rows() - start)),
@@ -107,10 +108,17 @@ impl LiveTables {
                 token_hash: caller.token().map(|token| token.hash.clone()),
                 billed_team: caller.billed_team(None),
             };
-            for mut part in self.write(write, &mut false).await?.rejected {
+            let outcome = self.write(write, &mut false).await?;
+            // The table has gained columns. The first request of a group is never declined for a single row.
+            if outcome.is_declined {
+                slice_rows = slice_rows.min(rows.num_rows() - start).div_ceil(2);
+                continue;
+            }
+            for mut part in outcome.rejected {
                 part.rows.iter_mut().for_each(|row| *row = row.saturating_add(to_u32(start)));
                 rejected.push(part);
             }
+            start += slice_rows;
         }
         Ok(rejected)
     }

@@ -69,7 +69,9 @@ pub fn extended_schema(table: Option<&TableSchema>, points: &RecordBatch) -> Res
     for field in added {
         definition.series_key.extend(is_tag(field).then_some(definition.columns.len()));
         definition.columns.push(match field.data_type() {
-            _ if is_tag(field) => ColumnDef::new(field.name(), dictionary_type(), ColumnRole::Tag),
+            _ if is_tag(field) => {
+                ColumnDef { is_optional_key: true, ..ColumnDef::new(field.name(), dictionary_type(), ColumnRole::Tag) }
+            }
             data_type => ColumnDef::new(field.name(), data_type.clone(), ColumnRole::Field),
         });
     }

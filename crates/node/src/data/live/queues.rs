@@ -17,14 +17,19 @@ use super::RowWrite;
 
 /// The maximum size of the rows in all queues.
 const QUEUED_BYTES_MAX: usize = 64 << 20;
-/// The size with which the smallest request counts, which limits their number to 16,384.
+/// The share of one table, so that one which is paused leaves room for the others.
+const TABLE_BYTES_MAX: usize = QUEUED_BYTES_MAX / 4;
+/// The size with which the smallest request counts, which limits their number to 4,096 per table.
 const REQUEST_BYTES_MIN: usize = 4 << 10;
 /// How long a request waits for room. Most devices never retry, so waiting is better than rejecting.
 const ROOM_TIMEOUT: Duration = Duration::from_secs(20);
 
+/// The sending end of a table's queue, and its share of the room.
+type Sender = (UnboundedSender<Request>, Arc<Semaphore>);
+
 /// The queues of all tables.
 pub struct Queues {
-    senders: Mutex<BTreeMap<String, UnboundedSender<Request>>>,
+    senders: Mutex<BTreeMap<String, Sender>>,
     new_queues: UnboundedSender<Queue>,
     /// One permit for each byte. A flush needs none, because its caller is an admitted query or a call of a client.
     room: Arc<Semaphore>,
@@ -49,7 +54,7 @@ pub(super) enum Request {
 pub(super) struct QueuedWrite {
     pub write: RowWrite,
     reply: oneshot::Sender<Result<RowOutcome, Failure>>,
-    room: OwnedSemaphorePermit,
+    room: [OwnedSemaphorePermit; 2],
 }
 
 /// While this guard exists, a table's log is empty and stays so. Its holder may add keys to the table's partitions.
@@ -74,15 +79,18 @@ impl Queues {
     pub(super) async fn write(&self, write: RowWrite) -> Result<RowOutcome, Failure> {
         // The columns of a decoded record share one buffer, which `get_array_memory_size` would count for each.
         let sizes = write.rows.columns().iter().map(|column| column.to_data().get_slice_memory_size().unwrap_or(0));
-        let bytes = sizes.sum::<usize>().clamp(REQUEST_BYTES_MIN, QUEUED_BYTES_MAX);
-        let room = tokio::time::timeout(ROOM_TIMEOUT, Arc::clone(&self.room).acquire_many_owned(to_u32(bytes))).await;
-        let Ok(Ok(room)) = room else {
-            let message = format!("{QUEUED_BYTES_MAX} bytes of rows are waiting to be written; send fewer rows");
+        let bytes = to_u32(sizes.sum::<usize>().clamp(REQUEST_BYTES_MIN, TABLE_BYTES_MAX));
+        let table = write.table.clone();
+        let acquire = async {
+            let own_room = self.send(&table, None).acquire_many_owned(bytes).await.ok()?;
+            Some([own_room, Arc::clone(&self.room).acquire_many_owned(bytes).await.ok()?])
+        };
+        let Ok(Some(room)) = tokio::time::timeout(ROOM_TIMEOUT, acquire).await else {
+            let message = format!("too many rows are waiting to be written to table {table:?}, or to all tables");
             let retry_after = Some(Duration::from_secs(5));
             return Err(Failure { retry_after, ..Failure::new(Reason::TooManyUploads, message) });
         };
         let (reply, outcome) = oneshot::channel();
-        let table = write.table.clone();
         self.send(&table, Some(Request::Write(QueuedWrite { write, reply, room })));
         outcome.await.map_err(|_| Failure::new(Reason::OutcomeUnknown, "the node stopped during the write"))?
     }
@@ -110,15 +118,17 @@ impl Queues {
         self.send(table, None);
     }
 
-    fn send(&self, table: &str, request: Option<Request>) {
+    /// Sends a request to a queue, which is created if necessary. Returns the room of that queue.
+    fn send(&self, table: &str, request: Option<Request>) -> Arc<Semaphore> {
         let mut senders = self.senders.lock();
         // Sending fails only while the node stops. The request is then dropped, which its caller notices.
-        let sender = senders.entry(table.to_owned()).or_insert_with(|| {
+        let (sender, room) = senders.entry(table.to_owned()).or_insert_with(|| {
             let (sender, requests) = mpsc::unbounded_channel();
             let _ = self.new_queues.send(Queue { table: table.to_owned(), requests });
-            sender
+            (sender, Arc::new(Semaphore::new(TABLE_BYTES_MAX)))
         });
         let _ = request.map(|request| sender.send(request));
+        Arc::clone(room)
     }
 
     /// Removes a queue if it is empty, and returns whether it was.
@@ -131,7 +141,7 @@ impl Queues {
 impl QueuedWrite {
     /// Returns the size with which the write counts.
     pub fn bytes(&self) -> usize {
-        self.room.num_permits()
+        self.room[0].num_permits()
     }
 
     pub fn reply(self, outcome: Result<RowOutcome, Failure>) {
@@ -168,21 +178,33 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn rejects_writes_once_the_queues_stay_full() {
+    async fn rejects_writes_once_a_table_or_all_queues_stay_full() {
         let (queues, mut new_queues) = Queues::new();
         let rows = arrow::array::RecordBatch::new_empty(Arc::new(Schema::empty()));
-        let write = RowWrite { table: "t".into(), rows, upload_schema: None, token_hash: None, billed_team: None };
-        let capacity = QUEUED_BYTES_MAX / REQUEST_BYTES_MIN;
-        let writes = join_all((0..=capacity).map(|_| queues.write(write.clone())));
+        let write = |table: usize| RowWrite {
+            table: table.to_string(),
+            rows: rows.clone(),
+            upload_schema: None,
+            token_hash: None,
+            billed_team: None,
+        };
+        let capacity = TABLE_BYTES_MAX / REQUEST_BYTES_MIN;
+        let tables = [capacity + 1, capacity, capacity, capacity, 1].into_iter().enumerate();
+        let writes = tables.flat_map(|(table, count)| std::iter::repeat_n(table, count));
+        let writes = join_all(
+            writes.map(async |table| queues.write(write(table)).await.map_err(|failure| (table, failure.reason))),
+        );
         let serve_late = async {
-            let mut queue = new_queues.recv().await.unwrap();
             tokio::time::sleep(2 * ROOM_TIMEOUT).await;
-            while let Ok(Request::Write(queued)) = queue.requests.try_recv() {
-                queued.reply(Ok(RowOutcome::default()));
+            while let Ok(mut queue) = new_queues.try_recv() {
+                while let Ok(Request::Write(queued)) = queue.requests.try_recv() {
+                    queued.reply(Ok(RowOutcome::default()));
+                }
             }
         };
-        let (outcomes, ()) = tokio::join!(writes, serve_late);
-        let reasons: Vec<_> = outcomes.into_iter().filter_map(|outcome| outcome.err()?.reason).collect();
-        assert_eq!(reasons, [Reason::TooManyUploads]);
+        // Tokio's budget would otherwise reorder the writes.
+        let (outcomes, ()) = tokio::join!(tokio::task::unconstrained(writes), serve_late);
+        let failures: Vec<_> = outcomes.into_iter().filter_map(Result::err).collect();
+        assert_eq!(failures, [(0, Some(Reason::TooManyUploads)), (4, Some(Reason::TooManyUploads))]);
     }
 }

@@ -46,6 +46,11 @@ const ALL_FLUSH_BYTES_MAX: usize = 128 << 20;
 /// A segment is flushed at this age, and an empty log is closed after this long without a write.
 const FLUSH_AGE: Duration = Duration::from_secs(600);
 const FLUSH_RETRY_DELAY: Duration = Duration::from_secs(5);
+/// A failed recovery is repeated after ten times its duration, but at most after this long.
+const RECOVERY_DELAY_MAX: Duration = Duration::from_secs(30);
+/// The maximum number of series in the key indexes of all tables, at about 50 bytes each. A table that exceeds its
+/// share starts a new index.
+const INDEXED_SERIES_MAX: usize = 8 << 20;
 /// The number of bytes of a segment for which the key index holds one key in each generation.
 const BYTES_PER_RECENT_KEY: usize = 128;
 /// The period to which [`SERIES_MAX`] applies.
@@ -62,6 +67,11 @@ pub struct TableTask {
     tails: Arc<Tails>,
     queue: Queue,
     log: Option<OpenLog>,
+    /// The logs of other sides of a conflict, whose tails are held for queries.
+    side_logs: Vec<u64>,
+    /// The failure of the last recovery, which stands until `next_recovery_at`.
+    recovery_failure: Option<Failure>,
+    next_recovery_at: Instant,
     /// The table's keys and when they were indexed. Without an open log, other Leaders may add keys, so it is dropped.
     index: Option<(KeyIndex, Instant)>,
     /// Has at most one task.
@@ -77,6 +87,8 @@ pub struct TableTask {
 struct OpenLog {
     /// Its state in the catalog.
     entry: TableLog,
+    /// The schema of all its records. Giving a million rows a thousand null columns would take gigabytes.
+    schema: TableSchema,
     /// The unflushed segments that have rows, in order.
     segments: Vec<Segment>,
     /// The segment that takes the next record, or `None` if the log can only be closed.
@@ -97,6 +109,9 @@ impl TableTask {
             tails,
             queue,
             log: None,
+            side_logs: Vec::new(),
+            recovery_failure: None,
+            next_recovery_at: Instant::now(),
             index: None,
             background_flush: JoinSet::new(),
             next_flush_at: Instant::now(),
@@ -110,13 +125,16 @@ impl TableTask {
         let mut checks = periodic(CHECK_INTERVAL);
         let mut next = self.queue.requests.try_recv().ok();
         loop {
-            if next.is_none() {
-                tokio::select! {
-                    biased;
-                    Some(ended) = self.background_flush.join_next() => drop(self.end_flush(propagate_panic(ended))),
-                    _ = checks.tick() => self.maintain().await,
-                    request = self.queue.requests.recv() => next = request,
+            tokio::select! {
+                biased;
+                Some(ended) = self.background_flush.join_next() => drop(self.end_flush(propagate_panic(ended))),
+                _ = checks.tick() => {
+                    self.maintain().await;
+                    // Otherwise a slow check would be followed by the next one, and never by a request.
+                    checks.reset();
                 }
+                () = std::future::ready(()), if next.is_some() => {}
+                request = self.queue.requests.recv() => next = request,
             }
             match next.take() {
                 Some(Request::Write(first)) => {
@@ -137,7 +155,8 @@ impl TableTask {
             }
             if self.log.is_none() {
                 self.index = None;
-                if next.is_none() && self.writer.queues.remove_if_empty(&self.queue) {
+                let is_needed = next.is_some() || !self.side_logs.is_empty() || Instant::now() < self.next_recovery_at;
+                if !is_needed && self.writer.queues.remove_if_empty(&self.queue) {
                     return;
                 }
             }
@@ -149,6 +168,7 @@ impl TableTask {
         let catalog = self.catalog();
         let mut columns =
             current_version(&catalog, &self.queue.table).map_or(0, |version| version.schema.columns.len());
+        columns = columns.max(first.write.rows.num_columns());
         let mut rows = first.write.rows.num_rows();
         let mut bytes = first.bytes();
         let mut group = vec![first];
@@ -188,10 +208,9 @@ impl TableTask {
         };
         let mut waiting = Vec::new();
         let mut late = Vec::new();
-        for ((queued, may_overwrite), Decision { outcome, late_rows, team_down }) in group.into_iter().zip(decisions) {
-            if let Some(team) = team_down {
-                let message = format!("nothing was added: no node of team {team}, which stores these dates, is alive");
-                queued.reply(Err(self.writer.node.fail(Reason::NotReplicated, message)));
+        for ((queued, may_overwrite), Decision { outcome, late_rows, failure }) in group.into_iter().zip(decisions) {
+            if let Some(failure) = failure {
+                queued.reply(Err(failure));
             } else if let Some(rows) = late_rows {
                 waiting.push((queued, outcome));
                 late.push((rows, may_overwrite));
@@ -221,7 +240,8 @@ impl TableTask {
         self.follow_catalog().await?;
         let Some(log) = &self.log else { return Ok(()) };
         if self.index.as_ref().is_some_and(|(index, created_at)| {
-            index.written_series() >= SERIES_MAX / 2 && created_at.elapsed() >= SERIES_PERIOD
+            let has_old_count = index.written_series() >= SERIES_MAX / 2 && created_at.elapsed() >= SERIES_PERIOD;
+            has_old_count || index.series() > INDEXED_SERIES_MAX / self.tails.count().max(1)
         }) {
             self.flush_all().await?;
             self.index = None;
@@ -266,17 +286,33 @@ impl TableTask {
                     }
                 }
             } else if !base.is_some_and(is_keyed_by_time) {
-                queued.reply(Ok(RowOutcome { is_declined: true, rejected: Vec::new() }));
+                queued.reply(Ok(RowOutcome::DECLINED));
                 continue;
             }
             authorized.push((queued, caller.role() >= AccessRole::Write));
         }
-        if let Some(schema) = schema.filter(|schema| Some(schema) != base)
-            && let Err(failure) = self.writer.commit_schema(&self.queue.table, base, schema).await
-        {
+        // The group was formed before the table had these columns.
+        let mut cells = 0;
+        let columns = schema.as_ref().map_or(0, |schema| schema.columns.len());
+        let is_excess = |(queued, _): &mut Authorized| {
+            cells += queued.write.rows.num_rows() * columns;
+            cells > CELLS_MAX
+        };
+        authorized.extract_if(.., is_excess).for_each(|(queued, _)| queued.reply(Ok(RowOutcome::DECLINED)));
+        if let Err(failure) = self.change_schema(base, schema).await {
             authorized.drain(..).for_each(|(queued, _)| queued.reply(Err(failure.clone())));
         }
         authorized
+    }
+
+    /// Commits `schema` if it differs from the table's, which is `base`. Closes a log that has another one.
+    async fn change_schema(&mut self, base: Option<&TableSchema>, schema: Option<TableSchema>) -> Result<(), Failure> {
+        let Some(schema) = schema else { return Ok(()) };
+        if self.log.as_ref().is_some_and(|log| log.schema != schema) {
+            self.stop_appending();
+            self.flush_all().await?;
+        }
+        if Some(&schema) == base { Ok(()) } else { self.writer.commit_schema(&self.queue.table, base, schema).await }
     }
 
     /// Decides on the rows of a group, and makes those with new keys durable and visible.
@@ -287,7 +323,8 @@ impl TableTask {
         let entry = catalog.get_existing(&name).map_err(|_| changed_meanwhile(&name))?;
         let version = entry.current().filter(|version| is_keyed_by_time(&version.schema));
         let version = version.ok_or_else(|| changed_meanwhile(&name))?;
-        if entry.log.as_ref().map(|log| log.id) != self.log.as_ref().map(|log| log.entry.id) {
+        let listed_log = entry.log.as_ref().map(|log| (log.id, &version.schema));
+        if listed_log != self.log.as_ref().map(|log| (log.entry.id, &log.schema)) {
             return Err(changed_meanwhile(&name));
         }
         let schema = version.schema.clone();
@@ -324,9 +361,10 @@ impl TableTask {
             // Queries must find the tail as soon as the catalog lists the log.
             self.tails.publish(id, Vec::new());
             let entry = writer.open_log(&name, id, &entry.stamp).await.inspect_err(|_| self.tails.remove(id))?;
-            self.log = Some(OpenLog { entry, segments: Vec::new(), current: Some(0), last_write_at: Instant::now() });
+            self.log =
+                Some(OpenLog { entry, schema, segments: Vec::new(), current: Some(0), last_write_at: Instant::now() });
         }
-        self.append(schema, rows, record).await?;
+        self.append(rows, record).await?;
         Ok(decisions)
     }
 
@@ -360,7 +398,7 @@ impl TableTask {
     }
 
     /// Appends the record of sorted rows to all copies of the log, and then publishes the rows.
-    async fn append(&mut self, schema: TableSchema, rows: RecordBatch, record: Vec<u8>) -> Result<(), Failure> {
+    async fn append(&mut self, rows: RecordBatch, record: Vec<u8>) -> Result<(), Failure> {
         let writer = &self.writer;
         let Some((number, log)) = self.log.as_mut().and_then(|log| Some((log.current?, log))) else {
             return Err(changed_meanwhile(&self.queue.table));
@@ -368,6 +406,7 @@ impl TableTask {
         let mut segment = log.current_segment().cloned().unwrap_or_else(|| Segment::new(number));
         segment.bytes += record.len();
         let cells = segment.cells_to_add(&rows);
+        let schema = log.schema.clone();
         let tails = Arc::clone(&self.tails);
         let add = move || Ok(tails.add_rows(&mut segment, &schema, &rows).map(|()| segment)?);
         // The run is built while the disks work.
@@ -418,39 +457,67 @@ impl TableTask {
         Ok(rejected)
     }
 
-    /// Drops the rows that the catalog has, and recovers a log that this task does not know.
+    /// Drops the rows that the catalog has, and recovers the logs that this task does not know.
     async fn follow_catalog(&mut self) -> Result<(), Failure> {
         self.drop_flushed();
-        let name = &self.queue.table;
         let catalog = self.catalog();
-        let Ok(Some(entry)) = catalog.get(name) else { return Ok(()) };
-        let Some((log, version)) = entry.log.as_ref().zip(entry.current()).filter(|_| self.log.is_none()) else {
-            return Ok(());
-        };
-        self.writer.node.ensure_leader(OPERATION)?;
+        let is_conflict = catalog.get(&self.queue.table).is_err();
+        for entry in catalog.entries(&self.queue.table) {
+            let Some((log, version)) = entry.log.as_ref().zip(entry.current()) else { continue };
+            if self.side_logs.contains(&log.id) || self.log.as_ref().is_some_and(|own| own.entry.id == log.id) {
+                continue;
+            }
+            self.writer.node.ensure_leader(OPERATION)?;
+            let started = Instant::now();
+            if let Some(failure) = self.recovery_failure.clone().filter(|_| started < self.next_recovery_at) {
+                return Err(failure);
+            }
+            let segments = self.recover(log, &version.schema).await.inspect_err(|failure| {
+                self.recovery_failure = Some(failure.clone());
+                self.next_recovery_at = Instant::now() + RECOVERY_DELAY_MAX.min(10 * started.elapsed());
+            })?;
+            self.tails.publish(log.id, segments.clone());
+            if is_conflict || self.log.is_some() {
+                self.side_logs.push(log.id);
+            } else {
+                let schema = version.schema.clone();
+                self.log =
+                    Some(OpenLog { entry: log.clone(), schema, segments, current: None, last_write_at: started });
+            }
+            self.drop_flushed();
+        }
+        Ok(())
+    }
+
+    /// Seals a log, and reads its unflushed rows.
+    async fn recover(&self, log: &TableLog, schema: &TableSchema) -> Result<Vec<Segment>, Failure> {
+        let name = &self.queue.table;
         let mut segments = Vec::new();
         for (number, (batches, bytes)) in self.writer.logs.read(name, log, false).await?.segments {
             let tails = Arc::clone(&self.tails);
-            let schema = version.schema.clone();
+            let schema = schema.clone();
             let mut segment = Segment::new(number);
             segment.bytes = bytes;
-            let add =
-                move || Ok(tails.add_rows(&mut segment, &schema, &sort_rows(&schema, &batches)?).map(|()| segment)?);
+            let add = move || {
+                tails.add_rows(&mut segment, &schema, &sort_rows(&schema, &batches)?)?;
+                Ok(segment)
+            };
             segments.push(self.writer.run_job(None, usize::MAX, add).await?);
         }
         tracing::info!(table = name, rows = segments.iter().map(Segment::rows).sum::<usize>(), "recovered the log");
-        self.tails.publish(log.id, segments.clone());
-        self.log = Some(OpenLog { entry: log.clone(), segments, current: None, last_write_at: Instant::now() });
-        self.drop_flushed();
-        Ok(())
+        Ok(segments)
     }
 
     /// Drops the segments that were flushed, and the log if it was closed or this node no longer leads.
     fn drop_flushed(&mut self) {
         let catalog = self.catalog();
+        let is_leader = self.writer.node.membership.is_leader();
+        if !is_leader || catalog.get(&self.queue.table).is_ok() {
+            self.side_logs.drain(..).for_each(|log| self.tails.remove(log));
+        }
         let Some(log) = &mut self.log else { return };
         let listed = catalog.entries(&self.queue.table).iter().filter_map(|entry| entry.log_with_id(log.entry.id));
-        match listed.max_by_key(|listed| listed.first_segment).filter(|_| self.writer.node.membership.is_leader()) {
+        match listed.max_by_key(|listed| listed.first_segment).filter(|_| is_leader) {
             Some(listed) if *listed == log.entry => {}
             Some(listed) => {
                 log.entry = listed.clone();
@@ -500,7 +567,7 @@ impl TableTask {
     /// Starts flushing all segments. Further records go to a new one.
     fn start_flush(&mut self) {
         let catalog = self.catalog();
-        let Some((log, version)) = self.log.as_mut().zip(current_version(&catalog, &self.queue.table)) else { return };
+        let Some(log) = self.log.as_mut().filter(|_| catalog.get(&self.queue.table).is_ok()) else { return };
         let closes_log = log.current.is_none();
         let mut segments = log.segments.clone();
         // A retry leaves the current segment open, so that failures do not create more and more of them.
@@ -511,7 +578,7 @@ impl TableTask {
         }
         self.background_flush.spawn(Arc::clone(&self.writer).flush(Flush {
             table: self.queue.table.clone(),
-            schema: version.schema.clone(),
+            schema: log.schema.clone(),
             log: log.entry.clone(),
             segments,
             closes_log,

@@ -196,6 +196,8 @@ impl Tails {
                 missing_logs.insert(PartitionId { date: Date::NONE, digest: log.id.into() }, (*table_id, log.clone()));
                 continue;
             };
+            // The side of a conflict cannot be flushed.
+            let includes_runs = includes_runs || catalog.table_name(*table_id).contains('@');
             let unflushed = segments.iter().filter(|segment| includes_runs && segment.number >= log.first_segment);
             let partitions = unflushed.flat_map(|segment| segment.runs.values().flatten()).map(|run| &run.partition);
             runs.extend(partitions.map(|partition| (partition.id, (*table_id, Arc::clone(partition)))));
@@ -252,7 +254,8 @@ impl QuerySnapshot {
             let of_run = self.runs.get(id).filter(|_| includes_runs).map(|(table_id, _)| table_id);
             of_run.or_else(|| self.missing_logs.get(id).map(|(table_id, _)| table_id))
         };
-        partitions.iter().filter_map(table_of).map(|table_id| self.catalog.table_name(*table_id)).collect()
+        let names = partitions.iter().filter_map(table_of).map(|table_id| self.catalog.table_name(*table_id));
+        names.map(|name| name.split_once('@').map_or(name, |(table, _side)| table)).collect()
     }
 
     /// Describes the first missing log among `partitions`.
