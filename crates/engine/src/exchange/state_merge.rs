@@ -234,6 +234,7 @@ mod tests {
             requested: partition_id(day),
             partition: partition_id(day),
             zone: 0,
+            following_zones: 0,
             zone_count,
             part: 0,
             is_last_part: true,

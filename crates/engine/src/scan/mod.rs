@@ -318,6 +318,7 @@ impl ScanJobs {
             // Take the identity from the zone, not from the request, so that the receiver can detect a mismatch.
             partition: zone.partition,
             zone: zone.index,
+            following_zones: 0,
             zone_count: to_u32(zone_count),
             part: 0,
             is_last_part: true,

@@ -292,6 +292,7 @@ fn zone_from_wire(result: wire::ZoneAnswer) -> Result<ZoneResult, Failure> {
         requested: Wire::from_wire(result.asked)?,
         partition: Wire::from_wire(result.partition)?,
         zone: result.zone,
+        following_zones: 0,
         zone_count: result.zone_count,
         part: result.part,
         is_last_part: result.last,

@@ -242,8 +242,9 @@ impl ZoneTracker {
         }
         let zone = result.zone;
         let zones = result.zone_count;
-        if zone >= zones {
-            return Err(Violation::NoSuchZone { node: node(), partition, zone, zones });
+        let last_zone = zone.saturating_add(result.following_zones);
+        if last_zone >= zones {
+            return Err(Violation::NoSuchZone { node: node(), partition, zone: last_zone, zones });
         }
         let max = progress.zones_max();
         if u64::from(zones) > max {
@@ -254,7 +255,8 @@ impl ZoneTracker {
             let expected = to_u32(progress.zones.len());
             return Err(Violation::ZoneCountMismatch { node: node(), partition, reported: zones, expected });
         }
-        match progress.zones.get(zone as usize).and_then(Option::as_ref) {
+        match progress.zones.get(zone as usize..=last_zone as usize).and_then(|origins| origins.iter().flatten().next())
+        {
             None => Ok(ZoneDisposition::Needed),
             Some(accepted) if accepted.attempt == attempt && accepted.node == result.node => {
                 Err(Violation::DuplicateZone { node: node(), partition, zone })
@@ -400,9 +402,10 @@ impl ZoneTracker {
             progress.zones = vec![None; result.zone_count as usize];
             progress.outstanding = progress.zones.len();
         }
-        progress.zones[result.zone as usize] = Some(ZoneOrigin { node: result.node.clone(), attempt });
-        progress.outstanding -= 1;
-        self.accepted_zones += 1;
+        let origins = &mut progress.zones[result.zone as usize..][..=result.following_zones as usize];
+        origins.fill(Some(ZoneOrigin { node: result.node.clone(), attempt }));
+        progress.outstanding -= origins.len();
+        self.accepted_zones += origins.len() as u64;
         progress.rows_scanned += result.rows_scanned;
         progress.access = Some(progress.access.map_or(result.access, |access| access.min(result.access)));
         let scanned_rows = progress.rows_scanned;

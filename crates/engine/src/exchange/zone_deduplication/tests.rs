@@ -15,6 +15,7 @@ fn zone_result(day: u8, zone_index: u32, rows: u64) -> (ZoneResult, Option<RowSl
         requested: id(day),
         partition: id(day),
         zone: zone_index,
+        following_zones: 0,
         zone_count: 2,
         part: 0,
         is_last_part: true,
@@ -107,6 +108,24 @@ fn rejects_unrequested_partition_and_invalid_zone() {
     tracker.offer(result.clone(), batch.clone(), 0).unwrap();
     result.zone_count = 3;
     assert!(matches!(tracker.offer(result, batch, 0), Err(Violation::ZoneCountMismatch { .. })));
+}
+
+#[test]
+fn one_result_stands_for_consecutive_zones_without_rows() {
+    let run = |zone, following_zones| ZoneResult {
+        following_zones,
+        zone_count: 4,
+        rows_scanned: 10 * (u64::from(following_zones) + 1),
+        ..zone_result(1, zone, 0).0
+    };
+    let mut tracker = ZoneTracker::new([(id(1), Some(40))], None, false);
+    assert!(matches!(tracker.offer(run(2, 2), None, 0), Err(Violation::NoSuchZone { .. })));
+    tracker.offer(run(2, 1), None, 0).unwrap();
+    assert!(matches!(tracker.offer(run(1, 1), None, 0), Err(Violation::DuplicateZone { .. })));
+    tracker.offer(run(1, 1), None, 1).unwrap();
+    assert_eq!(tracker.missing()[&id(1)], [0, 1]);
+    tracker.offer(run(0, 1), None, 1).unwrap();
+    assert!(tracker.missing().is_empty());
 }
 
 /// Covers responses for a partition of 20 rows and for one with an unknown row count.

@@ -276,7 +276,7 @@ impl ScanJobs {
         let zone_ids = zone_ids.unwrap_or_else(|| (0..to_u32(partition.zones.len())).collect());
         let terms = self.filter.resolve(&partition.index);
         let may_match = if terms.is_none() { self.filter.may_match(partition.zone_map.as_ref()) } else { Vec::new() };
-        let mut resolved = Vec::new();
+        let mut resolved: Vec<ZoneResult> = Vec::new();
         for zone in zone_ids {
             let Some(stored_zone) = partition.zones.get(zone as usize) else {
                 let message = format!("zone {zone} does not exist; the partition has {} zones", partition.zones.len());
@@ -285,6 +285,16 @@ impl ScanJobs {
             };
             let rows = stored_zone.rows.len() as u64;
             let mut resolve = |access: ZoneAccess, matching_rows: u64| {
+                // A query for one series excludes nearly all zones, and a result for each would cost more than the scan.
+                if self.output == Output::Stored
+                    && matching_rows == 0
+                    && let Some(last) = resolved.last_mut().filter(|last| last.rows == 0 && last.access == access)
+                    && last.zone + last.following_zones + 1 == zone
+                {
+                    last.following_zones += 1;
+                    last.rows_scanned += rows;
+                    return;
+                }
                 let result = self.empty_result(requested, stored_zone, partition.zones.len(), access);
                 resolved.push(ZoneResult { rows: matching_rows, ..result });
             };
