@@ -132,6 +132,25 @@ impl DateRange {
     pub fn overlaps(&self, other: &DateRange) -> bool {
         self.from <= other.to && other.from <= self.to
     }
+
+    /// Joins the ranges that have a day in common. Returns disjoint ranges in ascending order.
+    pub fn join_overlapping(ranges: impl IntoIterator<Item = DateRange>) -> Vec<DateRange> {
+        let mut ranges = Vec::from_iter(ranges);
+        ranges.sort_by_key(|range| range.from);
+        let mut joined: Vec<DateRange> = Vec::new();
+        for range in ranges {
+            match joined.last_mut() {
+                Some(last) if range.from <= last.to => last.to = last.to.max(range.to),
+                _ => joined.push(range),
+            }
+        }
+        joined
+    }
+
+    /// Returns the days in ascending order.
+    pub fn days(self) -> impl Iterator<Item = Date> {
+        (self.from.0..=self.to.0).map(Date)
+    }
 }
 
 #[cfg(test)]

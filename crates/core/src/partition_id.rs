@@ -5,7 +5,9 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use crate::Date;
+use crate::stats::PartitionStats;
+use crate::table::Granularity;
+use crate::{Date, DateRange, TableSchema};
 
 /// The maximum size of one partition as CSV, in bytes. The limit follows from 32-bit offsets and row numbers.
 pub const DAY_BYTES_MAX: u64 = i32::MAX as u64;
@@ -34,6 +36,25 @@ impl PartitionId {
     /// Returns the date for a message: `YYYY-MM-DD`, or `undated` in a table without a time column.
     pub fn date_label(&self) -> String {
         if self.date == Date::NONE { "undated".to_owned() } else { self.date.to_string() }
+    }
+
+    /// Returns the days from the start of the partition's time range to its newest row.
+    pub fn dates(&self, stats: Option<&PartitionStats>, schema: &TableSchema) -> DateRange {
+        let newest = stats.and_then(|stats| Date::from_unix_seconds(stats.time_bounds(schema)?.max));
+        DateRange { from: self.date, to: newest.map_or(self.date, |newest| newest.max(self.date)) }
+    }
+
+    /// Returns [`PartitionId::dates`] if compaction has made the partition *span* several days, or several months or
+    /// years if that is the table's granularity.
+    pub fn span(&self, stats: Option<&PartitionStats>, schema: &TableSchema) -> Option<DateRange> {
+        let dates = self.dates(stats, schema);
+        let last_start = schema.granularity?.max(Granularity::Day).start(dates.to.unix_seconds())?;
+        (last_start > self.date.unix_seconds()).then_some(dates)
+    }
+
+    /// Like [`PartitionId::date_label`], but writes a [span](PartitionId::span) as `YYYY-MM-DD/YYYY-MM-DD`.
+    pub fn span_label(&self, stats: Option<&PartitionStats>, schema: &TableSchema) -> String {
+        self.span(stats, schema).map_or_else(|| self.date_label(), |DateRange { from, to }| format!("{from}/{to}"))
     }
 }
 

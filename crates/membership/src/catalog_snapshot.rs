@@ -121,10 +121,8 @@ impl CatalogSnapshot {
             .into_iter()
             .flat_map(|table_partitions| table_partitions.partitions.values());
         let with_rows = entries.filter(|entry| entry.partition.stats.as_ref().is_none_or(|stats| stats.rows > 0));
-        let partition = |entry: &ListedPartition| TablePartition {
-            metadata: KnownPartition { table_id: TableId::default(), ..entry.partition.clone() },
-            team: None,
-            stamp: None,
+        let partition = |entry: &ListedPartition| {
+            TablePartition::new(KnownPartition { table_id: TableId::default(), ..entry.partition.clone() })
         };
         TableVersion {
             number: 1,

@@ -46,6 +46,7 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
+use super::data::compaction::compact_tables;
 use super::data::garbage::GarbageCollector;
 use super::data::importer::Importer;
 use super::data::lines::LineWriter;
@@ -248,6 +249,7 @@ impl Node {
             admission_lock: Default::default(),
         };
         let members = Arc::new(members);
+        let compaction = compact_tables(Arc::clone(&tables));
         let merges = merge_concurrent_changes(Arc::clone(&tables));
         let retention = apply_retention(Arc::clone(&tables));
         let importer: overlay_frontend::Imports = Arc::new(Importer::new(
@@ -339,6 +341,7 @@ impl Node {
         spawn_query_tasks(&mut tasks, &runner, port.limiter);
         tasks.spawn(async move { match retention.await {} });
         tasks.spawn(async move { match merges.await {} });
+        tasks.spawn(async move { match compaction.await {} });
         tasks.spawn(live.run(new_queues).map(|never| match never {}));
         tasks.spawn(garbage.run(Arc::clone(&runner.relay.store), environment.threads).map(|never| match never {}));
         let expiry = expire_uploads(Arc::clone(&transfers));

@@ -7,7 +7,7 @@
 //! - [`locked_dir`] writes a directory of partitions. Replacing its [`manifest`] is the single commit point.
 //!   [`sources`] is the manifest's record of the files that a partition was built from.
 //! - [`partition_dir`] loads committed partitions, and [`partition_file`] reads parts of them.
-//! - [`merge`] and [`widening`] rewrite partitions for writes to a running cluster.
+//! - [`merge`] and [`widening`] rewrite partitions for writes to a running cluster, and [`compaction`] combines them.
 //! - [`log`] stores the rows of small writes until they become partitions.
 //!
 //! All changes to caches and replicas go through [`disk`].
@@ -39,6 +39,7 @@
 //! ```
 
 mod batch_stats;
+pub mod compaction;
 mod dictionary_pages;
 pub mod disk;
 mod error;

@@ -24,6 +24,7 @@ use arrow::array::RecordBatch;
 use arrow::error::ArrowError;
 use overlay_core::partition_id::DAY_BYTES_MAX;
 use overlay_core::stats::{Bounds, PartitionStats};
+use overlay_core::table::Granularity;
 use overlay_core::{Date, PartitionId, TableSchema};
 use parking_lot::RwLock;
 
@@ -114,14 +115,14 @@ impl PartitionReplica {
         &self.manifest.schema
     }
 
-    /// Encodes rows that [`crate::rows::sort_rows`] returned. There must be at least one, and all must be in one time
-    /// range of the schema's granularity.
+    /// Encodes rows that [`crate::rows::sort_rows`] returned. There must be at least one, and all must be in one
+    /// calendar year. Only compaction puts several time ranges of the schema's granularity in one partition.
     ///
     /// The id is derived from the schema and the file. A table without a unique key may have two partitions with the
     /// same rows, so its ids also cover `origin`, which must differ between them.
     ///
     /// # Errors
-    /// [`Error::InvalidRows`] if the rows are not in one time range; [`Error::DayTooLarge`] if they are too large.
+    /// [`Error::InvalidRows`] if the rows are not in one year; [`Error::DayTooLarge`] if they are too large.
     pub fn from_rows(schema: &TableSchema, rows: &RecordBatch, origin: u128) -> Result<PartitionReplica, Error> {
         PartitionReplica::from_rows_with_layout(schema, rows, origin, Layout::default())
     }
@@ -191,12 +192,13 @@ impl PartitionReplica {
     }
 }
 
-/// Returns the day on which the time range of a partition's rows starts.
+/// Returns the day on which the time range of a partition's oldest row starts.
 fn start_date(schema: &TableSchema, stats: &PartitionStats) -> Result<Date, Error> {
     let Some(granularity) = schema.granularity else { return Ok(Date::NONE) };
-    let start_of = |Bounds { min, max }| granularity.start(min).filter(|start| granularity.start(max) == Some(*start));
+    let year = |seconds| Granularity::Year.start(seconds);
+    let start_of = |Bounds { min, max }| granularity.start(min).filter(|_| year(min) == year(max));
     stats.time_bounds(schema).and_then(start_of).and_then(Date::from_unix_seconds).ok_or_else(|| {
-        Error::InvalidRows(format!("the rows of a partition must be within one {granularity} of the years 1 to 9999"))
+        Error::InvalidRows("the rows of a partition must be within one of the years 1 to 9999".to_owned())
     })
 }
 

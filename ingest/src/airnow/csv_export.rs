@@ -3,6 +3,7 @@
 //! Invariants: ingesting the exported tree yields bit-identical rows, and the `data` directory exists only when it is
 //! complete.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::io::{ErrorKind, Write};
 use std::path::{Path, PathBuf};
@@ -43,13 +44,10 @@ impl CsvExporter {
 
     /// Writes one file for each hour of the partition that has rows. Returns the number of bytes written.
     pub fn add(&self, replica: &PartitionReplica) -> Result<u64, Error> {
-        let date = replica.id().date;
-        let day_dir = self.staging.join(date.compact());
-        fs::create_dir_all(&day_dir).map_err(Error::io("create the directory", &day_dir))?;
         let mut bytes = 0;
-        for (hour, text) in
-            hourly_files(&replica.rows()?, date).into_iter().enumerate().filter(|(_, text)| !text.is_empty())
-        {
+        for ((date, hour), text) in hourly_files(&replica.rows()?) {
+            let day_dir = self.staging.join(date.compact());
+            fs::create_dir_all(&day_dir).map_err(Error::io("create the directory", &day_dir))?;
             let path = day_dir.join(format!("{}-{hour:02}.csv", date.compact()));
             // A day may have several partitions.
             let file = fs::File::options().create(true).append(true).open(&path);
@@ -91,17 +89,19 @@ fn check_output_dir(dir: &Path) -> Result<bool, Error> {
     }
 }
 
-/// Returns the contents of the file for each of the 24 hours.
-fn hourly_files(rows: &RecordBatch, date: Date) -> Vec<Vec<u8>> {
-    let mut files = vec![Vec::new(); 24];
+/// Returns the contents of the file for each day and hour that has rows. A compacted partition has several days.
+fn hourly_files(rows: &RecordBatch) -> BTreeMap<(Date, i64), Vec<u8>> {
+    let mut files: BTreeMap<(Date, i64), Vec<u8>> = BTreeMap::new();
     let columns: Vec<Cells> = rows.columns().iter().map(|column| Cells::new(column.as_ref())).collect();
     let times = rows.column(2).as_primitive::<TimestampSecondType>();
-    let (year, month, day) = date.ymd();
     for row in 0..rows.num_rows() {
+        // The rows of a partition are always within the range of dates.
+        let date = Date::from_unix_seconds(times.value(row)).unwrap_or(Date::NONE);
+        let (year, month, day) = date.ymd();
         let second = times.value(row).rem_euclid(24 * SECONDS_PER_HOUR);
         let hour = second / SECONDS_PER_HOUR;
         let minute = second % SECONDS_PER_HOUR / 60;
-        let file = &mut files[hour as usize];
+        let file = files.entry((date, hour)).or_default();
         for (index, cells) in columns.iter().enumerate() {
             file.extend_from_slice(if index == 0 { b"\"" } else { b"\",\"" });
             let result = match cells {

@@ -8,7 +8,7 @@ use overlay_client::Client;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::status::{MemberStatus, NodeStatus};
 use overlay_core::plural::plural;
-use overlay_core::{Date, NodeId, Role, date_summary};
+use overlay_core::{Date, DateRange, NodeId, Role, date_summary};
 use overlay_runtime::state_dir;
 
 use crate::cli::arguments::{GlobalArgs, ListFormat, OverrideArgs, StatusArgs};
@@ -191,7 +191,11 @@ fn render_missing_partitions(status: &NodeStatus) -> String {
             format!("last stored on {}", overlay_core::ids::join_ids(*last_replica_nodes, " "))
         };
         let count = plural(format_count(dates.len() as u64), "partition");
-        let days: BTreeSet<Date> = dates.iter().filter_map(|date| date.parse().ok()).collect();
+        let parse = |label: &&str| {
+            let (from, to) = label.split_once('/').unwrap_or((label, label));
+            Some(DateRange { from: from.parse().ok()?, to: to.parse().ok()? })
+        };
+        let days: BTreeSet<Date> = dates.iter().filter_map(parse).flat_map(DateRange::days).collect();
         let ranges = match days.is_empty() {
             true => dates[0].to_owned(),
             false => date_summary::format_ranges(&date_summary::ranges(days)),

@@ -81,7 +81,7 @@ async fn check_seed(seed: u64, engine: &Engine) -> SeedOutcome {
     match error {
         Some(ReadError::Missing(gaps)) => {
             assert!(!allow_partial, "a gap must not be an error if partial results are allowed");
-            gaps.iter().for_each(|(id, _)| cluster.assert_all_paths_tried(id, limit));
+            gaps.iter().for_each(|unread| cluster.assert_all_paths_tried(&unread.id, limit));
             SeedOutcome::Missing
         }
         Some(ReadError::Violation(violation)) => {

@@ -4,6 +4,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
+use overlay_cluster::tables::compaction::RESTORING_PREFIX;
 use overlay_core::Date;
 use serde_json::{Value, json};
 
@@ -142,6 +143,8 @@ fn configured_table_works_at_the_partition_limit() {
 #[test]
 #[ignore = "takes several minutes; see CONTRIBUTING.md"]
 fn imported_table_works_at_the_partition_limit() {
+    // Compaction leaves a table with such a name alone, so it stays at the limit.
+    let table = &format!("{RESTORING_PREFIX}live");
     let sandbox = new_sandbox("one_host.json", 1, 2);
     sandbox.run_expecting(&["up", "--detach"], 0, &[]);
     // Add the days in several steps, so that no command exceeds its timeout.
@@ -149,18 +152,18 @@ fn imported_table_works_at_the_partition_limit() {
         let dir_name = format!("from-{offset}");
         write_days(&sandbox.path(&dir_name), offset, count);
         timed(&format!("add {count} to {offset}"), || {
-            sandbox.run_expecting(&["import", "--table", "live", &dir_name], 0, &[])
+            sandbox.run_expecting(&["import", "--table", table, &dir_name], 0, &[])
         });
     }
-    timed("query", || check_partitions(&sandbox, "live", PARTITIONS_MAX));
+    timed("query", || check_partitions(&sandbox, table, PARTITIONS_MAX));
     sandbox.kill("F");
     timed("repair", || wait_until_replicated(&sandbox, 2, "F"));
-    check_partitions(&sandbox, "live", PARTITIONS_MAX);
+    check_partitions(&sandbox, table, PARTITIONS_MAX);
     sandbox.run_expecting(&["down"], 0, &[]);
     timed("restart", || {
         sandbox.run_expecting(&["up", "--detach"], 0, &[]);
         wait_until_replicated(&sandbox, 2, "");
     });
     timed("status", || sandbox.run_expecting(&["status", "--wait", "60"], 0, &[]));
-    check_partitions(&sandbox, "live", PARTITIONS_MAX);
+    check_partitions(&sandbox, table, PARTITIONS_MAX);
 }

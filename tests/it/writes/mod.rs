@@ -4,7 +4,7 @@
 //! - `disks`: damaged state files, full disks and the deletion of superseded files.
 //! - `large_partitions`: which partitions a write rewrites.
 //! - `live`, `live_faults`: the log of small writes, step by step and under random faults, on a `live_cluster`.
-//! - `merges`, `retention`: network splits and wrong clocks, on a `scripted_cluster`.
+//! - `compaction`, `merges`, `retention`: background merges, network splits and wrong clocks, on a `scripted_cluster`.
 //! - `reload`: configured datasets that are ingested again.
 //! - `replicas`: replication and repair.
 //! - `simulation`: writes under random faults, checked against a model. `simulated_table` provides its rows.
@@ -12,6 +12,7 @@
 
 #[cfg(target_os = "linux")]
 pub mod append_cost;
+pub mod compaction;
 pub mod disks;
 pub mod imported_tables;
 pub mod large_partitions;

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::io::Cursor;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicI64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::time::Duration;
 
 use overlay_client::Client;
@@ -19,18 +19,19 @@ use overlay_import::{ExistingTable, Identity, ImportSpec, Input, Options};
 use overlay_node::Node;
 use overlay_runtime::environment::Environment;
 use overlay_runtime::key_file;
+use overlay_storage::PartitionDir;
 use overlay_transport::services::{TableEdit, TableWrite};
-use serde_json::json;
+use serde_json::{Value, json};
 use tempfile::TempDir;
 use turmoil::Sim;
 
 use super::simulated_table::table_write;
 use super::simulation::run_for;
-use crate::membership::simulation::{PORT, SimulatedNetwork, environment, simulated_config, simulator};
+use crate::membership::simulation::{PORT, SimulatedNetwork, environment, fillable_disk, simulated_config, simulator};
 use crate::support::client::{collect_result, sql};
 
 /// The Unix time at which a simulation starts: 2020-12-01.
-const START_S: i64 = 1_606_780_800;
+pub const START_S: i64 = 1_606_780_800;
 
 /// The age of a row at the start in hours, its sensor and its value.
 pub type Row = (i64, char, u32);
@@ -39,8 +40,11 @@ pub struct ScriptedCluster {
     sim: Sim<'static>,
     config: Arc<Config>,
     clock_offsets_h: BTreeMap<&'static str, Arc<AtomicI64>>,
+    is_disk_full: BTreeMap<&'static str, Arc<AtomicBool>>,
     /// Whether the first write makes the sensor a key.
     pub has_key: bool,
+    /// The granularity that the first write gives the table.
+    pub granularity: Granularity,
     schema: Option<TableSchema>,
     /// The text after each value that is written, such as `.5`.
     pub fraction: &'static str,
@@ -51,6 +55,11 @@ pub struct ScriptedCluster {
 impl ScriptedCluster {
     /// Starts fully linked nodes. The first is the Leader.
     pub fn start(hosts: &[&'static str], write_mode: &str) -> ScriptedCluster {
+        ScriptedCluster::start_with(hosts, write_mode, |_| {})
+    }
+
+    /// Like [`ScriptedCluster::start`], after `adjust` has changed the configuration.
+    pub fn start_with(hosts: &[&'static str], write_mode: &str, adjust: impl FnOnce(&mut Value)) -> ScriptedCluster {
         let mut json = json!({ "teams": { "all": { "from": "20000101", "to": "20991231" } }, "replicas": "all",
             "write_mode": write_mode, "limits": { "threads": 1 } });
         let ids: Vec<String> = hosts.iter().map(|host| host.to_uppercase()).collect();
@@ -60,18 +69,21 @@ impl ScriptedCluster {
             json["processes"][id] =
                 json!({ "id": id, "role": role, "team": "all", "holds_data": true, "neighbors": neighbors });
         }
+        adjust(&mut json);
         let state = tempfile::tempdir().unwrap();
         let config = simulated_config(json, state.path());
         let mut sim = simulator(0, Duration::from_secs(3600));
         let shared = environment(0);
         let mut clock_offsets_h = BTreeMap::new();
+        let mut is_disk_full = BTreeMap::new();
         for &host in hosts {
             let offset_h: Arc<AtomicI64> = Arc::clone(clock_offsets_h.entry(host).or_default());
             let wall_clock = Arc::new(move || {
                 let start_s = START_S + 3600 * offset_h.load(Ordering::Relaxed);
                 Duration::from_secs(start_s as u64) + turmoil::sim_elapsed().unwrap_or_default()
             });
-            let environment = Environment { wall_clock, ..shared.clone() };
+            let disk = fillable_disk(Arc::clone(is_disk_full.entry(host).or_default()));
+            let environment = Environment { wall_clock, disk, ..shared.clone() };
             let config = Arc::clone(&config);
             sim.host(host, move || serve(host, Arc::clone(&config), environment.clone()));
         }
@@ -80,7 +92,9 @@ impl ScriptedCluster {
             sim,
             config,
             clock_offsets_h,
+            is_disk_full,
             has_key: true,
+            granularity: Granularity::Year,
             schema: None,
             fraction: "",
             calls: 0,
@@ -95,6 +109,10 @@ impl ScriptedCluster {
     /// Sets the clocks of `hosts` to `hours` after the simulated time.
     pub fn set_clocks(&self, hosts: &[&str], hours: i64) {
         hosts.iter().for_each(|host| self.clock_offsets_h[*host].store(hours, Ordering::Relaxed));
+    }
+
+    pub fn set_disk_full(&self, host: &str, is_full: bool) {
+        self.is_disk_full[host].store(is_full, Ordering::Relaxed);
     }
 
     pub fn restart(&mut self, host: &str) {
@@ -131,7 +149,7 @@ impl ScriptedCluster {
         self.write_with(host, rows, |_| {}).unwrap();
     }
 
-    /// Writes rows to the table, which is partitioned by year, after `adjust` has changed the request.
+    /// Writes rows to the table after `adjust` has changed the request.
     pub fn write_with(
         &mut self,
         host: &str,
@@ -146,7 +164,7 @@ impl ScriptedCluster {
             time: Some("time".into()),
             time_format: Some("epoch".into()),
             key: self.has_key.then(|| vec!["sensor".into()]),
-            granularity: Some(Granularity::Year),
+            granularity: Some(self.granularity),
             ..ImportSpec::default()
         };
         let existing = self.schema.clone().map(|schema| ExistingTable { schema, sources: [].into() });
@@ -154,7 +172,16 @@ impl ScriptedCluster {
         let input = Input::Reader { name: "rows.csv".into(), reader: Box::new(Cursor::new(csv)) };
         let prepared = overlay_import::prepare(vec![input], &options).unwrap();
         self.schema = Some(prepared.schema.clone());
-        let cache = Arc::clone(&prepared.partition_dir);
+        self.write_partitions(host, Arc::clone(&prepared.partition_dir), adjust)
+    }
+
+    /// Writes all partitions of a directory to the table after `adjust` has changed the request.
+    pub fn write_partitions(
+        &mut self,
+        host: &str,
+        cache: Arc<PartitionDir>,
+        adjust: impl FnOnce(&mut TableWrite),
+    ) -> Result<ChangeSummary, Failure> {
         let mut request = table_write("t", &cache, ChangeId(self.calls + 1));
         adjust(&mut request);
         self.call(host, async move |client| {

@@ -1,10 +1,11 @@
 //! The state of one table after a change: its versions, its tags, and the receipts of recent changes.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use overlay_core::row_counts::RowCounts;
 use overlay_core::stats::ColumnStats;
-use overlay_core::{Date, NodeId, TableSchema, Team, observations};
+use overlay_core::table::Granularity;
+use overlay_core::{Date, DateRange, NodeId, TableSchema, Team, observations};
 use serde::{Deserialize, Serialize};
 
 use super::ancestry::{LastChanges, SupersededPartition};
@@ -67,7 +68,7 @@ pub enum Origin {
     Hidden,
 }
 
-/// A snapshot of a table's partitions. It changes only when rows expire.
+/// A snapshot of a table's partitions. Its rows change only when they expire.
 #[derive(Debug, Clone, PartialEq, Deserialize)]
 pub struct TableVersion {
     /// The version number, starting at 1.
@@ -95,6 +96,9 @@ pub struct TablePartition {
     /// catalogs of earlier releases.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stamp: Option<Stamp>,
+    /// Whether compaction wrote the partition, so that it is already cut by series.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_compacted: bool,
 }
 
 /// Identifies a write across retries. The client chooses it at random.
@@ -112,7 +116,7 @@ pub struct Receipt {
 
 /// The effect of a write of rows to a table (`overlay import`).
 ///
-/// A *day* here is a date on which partitions start, so it stands for a month or a year in a coarser table.
+/// A *day* here stands for a month or a year in a coarser table; see [`TableVersion::days`].
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChangeSummary {
     /// The current version after the write.
@@ -146,6 +150,26 @@ impl ChangeSummary {
 }
 
 impl TablePartition {
+    /// Creates a partition that has no stated team and has not been written yet.
+    pub fn new(metadata: KnownPartition) -> TablePartition {
+        TablePartition { metadata, team: None, stamp: None, is_compacted: false }
+    }
+
+    /// Returns the days from the start of the time range to the newest row. Partitions can have a key in common only if
+    /// these overlap.
+    pub fn dates(&self, schema: &TableSchema) -> DateRange {
+        self.metadata.id.dates(self.metadata.stats.as_ref(), schema)
+    }
+
+    /// Returns whether the rows come from compaction, possibly in the table that they were exported from.
+    pub fn is_merged(&self, schema: &TableSchema) -> bool {
+        self.is_compacted || self.span(schema).is_some()
+    }
+
+    fn span(&self, schema: &TableSchema) -> Option<DateRange> {
+        self.metadata.id.span(self.metadata.stats.as_ref(), schema)
+    }
+
     /// Returns the number of rows, or 0 if it is unknown.
     pub fn rows(&self) -> u64 {
         self.metadata.stats.as_ref().map_or(0, |stats| stats.rows)
@@ -195,33 +219,46 @@ impl TableVersion {
     pub fn dates(&self) -> Option<(Date, Date)> {
         self.schema.time_column()?;
         let first = self.partitions.first()?.metadata.id.date;
-        let last = self.partitions.last()?.metadata.id.date;
-        let times = |date| {
-            self.partitions_of(date)
-                .iter()
-                .filter_map(|partition| partition.metadata.stats.as_ref()?.time_bounds(&self.schema))
-        };
-        let from = times(first).map(|times| times.min).min().and_then(Date::from_unix_seconds);
-        let to = times(last).map(|times| times.max).max().and_then(Date::from_unix_seconds);
-        Some((from.unwrap_or(first), to.unwrap_or(last)))
+        let oldest_s = self.partitions_of(first).iter().filter_map(|partition| partition.oldest_unix_s(&self.schema));
+        let from = oldest_s.min().and_then(Date::from_unix_seconds).unwrap_or(first);
+        Some((from, self.partitions.iter().map(|partition| partition.dates(&self.schema).to).max()?))
+    }
+
+    /// Returns the days that the partitions cover, or the first days of the months or years in a coarser table. A
+    /// compacted partition also covers the days without rows between its first and last.
+    pub fn days(&self) -> BTreeSet<Date> {
+        self.days_of(self.partitions.iter())
+    }
+
+    /// Like [`TableVersion::days`], for some of the partitions.
+    pub(super) fn days_of<'a>(&self, partitions: impl Iterator<Item = &'a TablePartition>) -> BTreeSet<Date> {
+        let unit = self.schema.granularity.map_or(Granularity::Day, |unit| unit.max(Granularity::Day));
+        let is_start = |date: &Date| unit.start(date.unix_seconds()) == Some(date.unix_seconds());
+        let mut days = BTreeSet::new();
+        for partition in partitions {
+            days.insert(partition.metadata.id.date);
+            days.extend(partition.span(&self.schema).into_iter().flat_map(DateRange::days).filter(is_start));
+        }
+        days
     }
 
     /// Returns the partitions that start on a day.
     pub fn partitions_of(&self, date: Date) -> &[TablePartition] {
-        let start = self.partitions.partition_point(|partition| partition.metadata.id.date < date);
-        let count = self.partitions[start..].partition_point(|partition| partition.metadata.id.date == date);
+        self.partitions_in(DateRange { from: date, to: date })
+    }
+
+    /// Returns the partitions that start on any of `dates`.
+    pub fn partitions_in(&self, dates: DateRange) -> &[TablePartition] {
+        let start = self.partitions.partition_point(|partition| partition.metadata.id.date < dates.from);
+        let count = self.partitions[start..].partition_point(|partition| partition.metadata.id.date <= dates.to);
         &self.partitions[start..start + count]
     }
-}
 
-/// Groups partitions by the day on which they start. Each group is sorted by id and has no duplicates.
-pub(super) fn by_date<'a>(
-    partitions: impl IntoIterator<Item = &'a TablePartition>,
-) -> BTreeMap<Date, Vec<TablePartition>> {
-    let by_id: BTreeMap<_, _> = partitions.into_iter().map(|partition| (partition.metadata.id, partition)).collect();
-    let mut groups: BTreeMap<Date, Vec<TablePartition>> = BTreeMap::new();
-    by_id.into_iter().for_each(|(id, partition)| groups.entry(id.date).or_default().push(partition.clone()));
-    groups
+    /// Returns the partition that has the same rows and team as `other`.
+    pub fn find(&self, other: &TablePartition) -> Option<&TablePartition> {
+        let index = self.partitions.binary_search_by_key(&other.metadata.id, |partition| partition.metadata.id).ok()?;
+        Some(&self.partitions[index]).filter(|partition| partition.has_same_content(other))
+    }
 }
 
 /// Returns whether two sorted lists have the same rows and teams.

@@ -9,6 +9,7 @@
 //! - [`writes`]: validates a write and builds its proposal.
 //! - [`log`]: records where the rows are that are not in a partition yet.
 //! - [`retention`]: decides when rows expire.
+//! - [`compaction`]: decides which partitions are merged.
 //! - [`sources`]: recognises repeated files and uploads.
 //! - [`ancestry`]: finds the common ancestor of concurrent entries.
 //! - [`patch`]: the incremental encoding used on disk and on the wire.
@@ -17,6 +18,7 @@
 
 pub mod ancestry;
 pub mod catalog;
+pub mod compaction;
 pub mod entry;
 pub mod log;
 pub mod patch;
@@ -27,6 +29,7 @@ pub mod writes;
 
 pub use ancestry::{LastChanges, SupersededPartition};
 pub use catalog::{CatalogSummary, Proposal, TableCatalog, side_names};
+pub use compaction::CompactionJob;
 pub use entry::{ChangeId, ChangeSummary, Origin, Receipt, TableEntry, TablePartition, TableVersion};
 pub use log::TableLog;
 pub use patch::{EntryPatch, VersionPatch};

@@ -21,7 +21,7 @@ fn day(day: i64, digest: u128) -> TablePartition {
         csv_bytes: 99,
         stats: Some(PartitionStats::from_row_count(10)),
     };
-    TablePartition { metadata, team: None, stamp: None }
+    TablePartition::new(metadata)
 }
 
 fn tags(names: &str) -> BTreeSet<String> {

@@ -4,13 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use overlay_core::row_counts::RowCounts;
-use overlay_core::{NodeId, PartitionId, TableSchema};
+use overlay_core::{DateRange, NodeId, PartitionId, TableSchema};
 
 use super::ancestry::LastChanges;
 use super::catalog::{Proposal, TableCatalog, effective_entry, is_removed, side_names};
-use super::entry::{
-    ChangeId, ChangeSummary, Origin, Receipt, TableEntry, TablePartition, TableVersion, by_date, have_same_content,
-};
+use super::compaction::CompactionJob;
+use super::entry::{ChangeId, ChangeSummary, Origin, Receipt, TableEntry, TablePartition, TableVersion};
 use super::patch::RETAINED_PARTITIONS_MAX;
 use super::retention::{Expiry, Retention};
 use super::sources::{IdempotencyKey, KeyedUpload, SOURCE_BYTES, Source};
@@ -70,8 +69,8 @@ pub struct PartitionWrite {
     pub newest_unix_s: Option<i64>,
     /// See [`ChangeSummary::rows_expired`].
     pub rows_expired: u64,
-    /// The partitions of each date that is written. They replace all partitions of that date, so they must include any
-    /// existing rows that should remain.
+    /// The partitions of the dates that are written. They replace all partitions whose [dates](TablePartition::dates)
+    /// overlap theirs, so they must include any existing rows that should remain.
     pub partitions: Vec<TablePartition>,
     /// The effect of the write on individual rows, as reported in the receipt.
     pub written: RowCounts,
@@ -98,6 +97,37 @@ impl PartitionWrite {
             replace: false,
             versions_kept: 1,
         }
+    }
+
+    /// Returns the partitions of the version that follows `previous`, sorted by id.
+    fn applied_to(&self, previous: &TableVersion, stamp: &Stamp) -> Vec<TablePartition> {
+        let written = DateRange::join_overlapping(self.partitions.iter().map(|new| new.dates(&self.schema)));
+        let is_kept = |old: &&TablePartition| {
+            let dates = old.dates(&previous.schema);
+            let next = written.get(written.partition_point(|range| range.to < dates.from));
+            !self.replace && next.is_none_or(|range| !range.overlaps(&dates))
+        };
+        let stamped = |new: &TablePartition| {
+            previous.find(new).cloned().unwrap_or_else(|| TablePartition { stamp: Some(stamp.clone()), ..new.clone() })
+        };
+        let kept = previous.partitions.iter().filter(is_kept).cloned();
+        let mut partitions: Vec<_> = kept.chain(self.partitions.iter().map(stamped)).collect();
+        partitions.sort_by_key(|partition| partition.metadata.id);
+        partitions.dedup_by_key(|partition| partition.metadata.id);
+        partitions
+    }
+}
+
+impl ChangeSummary {
+    fn count_days(&mut self, previous: &TableVersion, next: &TableVersion) {
+        let before = previous.days();
+        let after = next.days();
+        let mut changed = previous.days_of(previous.partitions.iter().filter(|old| next.find(old).is_none()));
+        changed.extend(next.days_of(next.partitions.iter().filter(|new| previous.find(new).is_none())));
+        self.days = after.len() as u64;
+        self.days_added = after.difference(&before).count() as u64;
+        self.days_removed = before.difference(&after).count() as u64;
+        self.days_replaced = changed.iter().filter(|day| before.contains(day) && after.contains(day)).count() as u64;
     }
 }
 
@@ -150,20 +180,14 @@ impl TableCatalog {
         let mut entry = self.successor(name, author);
         let mut summary =
             ChangeSummary { written: write.written, rows_expired: write.rows_expired, ..ChangeSummary::default() };
-        let previous = by_date(previous_version.iter().flat_map(|version| &version.partitions));
-        let previous_days = previous.len() as u64;
-        let mut partitions = if write.replace { BTreeMap::new() } else { previous };
-        for (date, mut written) in by_date(&write.partitions) {
-            let existing = previous_version.map_or(&[][..], |version| version.partitions_of(date));
-            summary.days_added += u64::from(existing.is_empty());
-            summary.days_replaced += u64::from(!existing.is_empty() && !have_same_content(existing, &written));
-            for partition in &mut written {
-                let unchanged = existing.iter().find(|existing| existing.has_same_content(partition));
-                partition.stamp =
-                    unchanged.map_or_else(|| Some(entry.stamp.clone()), |existing| existing.stamp.clone());
-            }
-            partitions.insert(date, written);
-        }
+        let empty = TableVersion { number: 0, created_at: 0, schema: write.schema.clone(), partitions: Vec::new() };
+        let previous = previous_version.unwrap_or(&empty);
+        let version = TableVersion {
+            number: previous.number + 1,
+            created_at: author.unix_ms,
+            schema: write.schema.clone(),
+            partitions: write.applied_to(previous, &entry.stamp),
+        };
         if write.replace {
             entry.forget_sources();
         }
@@ -181,21 +205,12 @@ impl TableCatalog {
                 });
             }
         }
-        summary.days = partitions.len() as u64;
-        if let Some(previous_version) = previous_version {
-            summary.days_removed = previous_days + summary.days_added - summary.days;
-            (summary.version, summary.rows_before) = (previous_version.number, previous_version.rows());
-        }
-        if !summary.is_unchanged() || previous_version.is_some_and(|version| version.schema != write.schema) {
-            summary.version += 1;
-            let schema = write.schema;
-            let partitions = partitions.into_values().flatten().collect();
-            entry.versions.push(TableVersion {
-                number: summary.version,
-                created_at: author.unix_ms,
-                schema,
-                partitions,
-            });
+        summary.count_days(previous, &version);
+        summary.version = previous.number;
+        summary.rows_before = previous.rows();
+        if !summary.is_unchanged() || previous.schema != version.schema {
+            summary.version = version.number;
+            entry.versions.push(version);
             entry.versions.drain(..entry.versions.len().saturating_sub(write.versions_kept.max(1)));
             self.check_limits(name, &entry)?;
         }
@@ -278,6 +293,37 @@ impl TableCatalog {
         }
         entry.forget_expired_sources();
         self.build_proposal([(name, entry)], author, ChangeSummary::default())
+    }
+
+    /// Proposes to replace the inputs of `job` by `outputs`, which have the same rows, in every version that has them
+    /// all. Returns `None` if the current version is not one of those.
+    ///
+    /// The change creates neither a version nor a receipt, because they would displace those of the user's writes.
+    ///
+    /// # Errors
+    /// Fails if the table has a conflict, or if additional partitions exceed a limit of the catalog.
+    pub fn compact(
+        &self,
+        job: &CompactionJob,
+        outputs: &[TablePartition],
+        author: &Author,
+    ) -> Result<Option<Proposal>, TableError> {
+        if !self.get(&job.table)?.and_then(TableEntry::current).is_some_and(|version| job.applies_to(version)) {
+            return Ok(None);
+        }
+        let mut entry = self.successor(&job.table, author);
+        let inputs: BTreeSet<PartitionId> = job.inputs.iter().map(|input| input.metadata.id).collect();
+        let stamped = |output: &TablePartition| TablePartition { stamp: Some(entry.stamp.clone()), ..output.clone() };
+        for version in entry.versions.iter_mut().filter(|version| job.applies_to(version)) {
+            version.partitions.retain(|partition| !inputs.contains(&partition.metadata.id));
+            version.partitions.extend(outputs.iter().map(stamped));
+            version.partitions.sort_by_key(|partition| partition.metadata.id);
+        }
+        if outputs.len() > inputs.len() {
+            self.check_limits(&job.table, &entry)?;
+        }
+        entry.record_superseded(self.entries(&job.table));
+        Ok(Some(Proposal(vec![(job.table.clone(), Arc::new(entry))])))
     }
 
     /// Proposes to record that expiry is paused.

@@ -249,6 +249,8 @@ macro_rules! table_metrics {
             partitions_under_replicated: u64 = Gauge One;
             /// Unix time of the table's newest row; absent without rows or a time column.
             newest_timestamp_ms: Option<f64> = Gauge Millis;
+            /// Number of partitions that are waiting to be compacted.
+            compaction_debt: u64 = Gauge One;
         }
     };
 }

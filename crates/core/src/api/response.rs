@@ -74,7 +74,7 @@ pub struct QueryHandle {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MissingPartition {
     /// The time range: `YYYY-MM-DD` for a day or an hour of it, `YYYY-MM`, `YYYY`, or `undated`. The rows in a
-    /// log are `latest`.
+    /// log are `latest`. A compacted partition has its first and last day, as in `2020-08-01/2020-08-31`.
     pub date: String,
     pub partition: String,
     /// The node that failed to scan the partition, if known.

@@ -176,6 +176,7 @@ impl LinkStatus {
 pub struct PartitionStatus {
     /// The name of the partition's table.
     pub table: String,
+    /// See [`crate::PartitionId::span_label`].
     pub date: String,
     pub partition: String,
     /// The team that stores the partition, or `None` if it is placed among all nodes.

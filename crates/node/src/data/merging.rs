@@ -4,6 +4,8 @@
 //! Incoming rows *absorb* the small partitions of their range, and any that are no larger than they have become. Other
 //! partitions are rewritten only if one of their rows is updated. A small append is therefore cheap however large the
 //! table is, and a range has a logarithmic number of partitions that are not full.
+//!
+//! A [compacted](super::compaction) partition spans several ranges, and is a partition of each of them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -15,7 +17,7 @@ use overlay_core::api::reason::Reason;
 use overlay_core::plural::{agree, plural};
 use overlay_core::row_counts::RowCounts;
 use overlay_core::upsert::UnstatedColumns;
-use overlay_core::{Date, PartitionId, TableSchema};
+use overlay_core::{Date, DateRange, PartitionId, TableSchema};
 use overlay_storage::merge::{self, Merge, MergedPartition};
 use overlay_storage::widening::widen;
 use overlay_storage::{PARTITION_BYTES_MAX, PARTITION_ROWS_MAX, PartitionReplica};
@@ -95,9 +97,13 @@ impl<'a> Merging<'a> {
         self.computed.get_mut().retain(|id| !results.contains(id));
     }
 
-    /// Returns the start of the partition's time range in Unix seconds.
-    fn range_start(&self, partition: &TablePartition) -> Option<i64> {
-        self.schema.granularity?.start(partition.metadata.stats.as_ref()?.time_bounds(self.schema)?.min)
+    /// Returns whether two partitions have a time range in common. A table without a time column has one range.
+    fn share_range(&self, existing: &TablePartition, incoming: &TablePartition) -> bool {
+        let starts = |partition: &TablePartition| {
+            let times = partition.metadata.stats.as_ref()?.time_bounds(self.schema)?;
+            Some((self.schema.granularity?.start(times.min)?, self.schema.granularity?.start(times.max)?))
+        };
+        starts(existing).zip(starts(incoming)).is_none_or(|(a, b)| a.0 <= b.1 && b.0 <= a.1)
     }
 
     fn may_match(&self, columns: &[usize], existing: &TablePartition, incoming: &TablePartition) -> bool {
@@ -147,17 +153,24 @@ impl TableWriter {
         write.newest_unix_s = incoming.iter().filter_map(|partition| partition.newest_unix_s(&schema)).max();
         let mut untouched: BTreeSet<PartitionId> = incoming.iter().map(|partition| partition.metadata.id).collect();
         let mut unavailable = BTreeSet::new();
+        let stored =
+            current.into_iter().flat_map(|version| version.partitions.iter().map(|old| old.dates(&version.schema)));
+        let ranges = DateRange::join_overlapping(stored.chain(incoming.iter().map(|new| new.dates(&schema))));
         let mut by_date: BTreeMap<Date, Vec<TablePartition>> = BTreeMap::new();
         for partition in incoming {
             by_date.entry(partition.metadata.id.date).or_default().push(partition);
         }
         // Scans never convert values, so a wider type rewrites every date in this same change.
         let widened = appended.filter(|version| !schema.extends(&version.schema));
-        for partition in widened.map_or(&[][..], |version| &version.partitions) {
-            by_date.entry(partition.metadata.id.date).or_default();
-        }
-        for (date, incoming) in by_date {
-            let existing = current.map_or(&[][..], |version| version.partitions_of(date));
+        for dates in ranges {
+            let mut incoming: Vec<_> = by_date.range(dates.from..=dates.to).flat_map(|(_, day)| day).cloned().collect();
+            if incoming.is_empty() && widened.is_none() {
+                continue;
+            }
+            let existing = current.map_or(&[][..], |version| version.partitions_in(dates));
+            if let Some(version) = current.filter(|_| !is_repeated) {
+                incoming = self.combine_incoming(&merging, version, existing, incoming).await?;
+            }
             let mut partitions = existing.to_vec();
             if keys == Keys::New {
                 let ids = existing.iter().map(|partition| partition.metadata.id);
@@ -309,7 +322,7 @@ impl TableWriter {
             if self.transfers.uploads.schema(id).is_some_and(|schema| !request.schema.extends(&schema)) {
                 return Err(self.invalid_request(format!("partition {id} does not have the schema of the request")));
             }
-            partitions.push(TablePartition { metadata, team: request.team.clone(), stamp: None });
+            partitions.push(TablePartition { team: request.team.clone(), ..TablePartition::new(metadata) });
         }
         Ok(partitions)
     }
@@ -358,7 +371,7 @@ impl TableWriter {
             return Ok(RowCounts { unchanged: incoming.rows(), ..RowCounts::default() });
         }
         partitions.sort_by_key(|partition| (partition.rows(), partition.metadata.id));
-        let is_in_range = |existing: &TablePartition| merging.range_start(existing) == merging.range_start(&incoming);
+        let is_in_range = |existing: &TablePartition| merging.share_range(existing, &incoming);
         let mut candidates: Vec<usize> = (0..partitions.len()).collect();
         candidates
             .retain(|index| is_in_range(&partitions[*index]) && !untouched.contains(&partitions[*index].metadata.id));
@@ -420,7 +433,7 @@ impl TableWriter {
     }
 
     /// Stores a partition that was computed for `incoming` with the uploads.
-    async fn store(
+    pub(super) async fn store(
         &self,
         merging: &Merging<'_>,
         incoming: &TablePartition,
@@ -431,7 +444,7 @@ impl TableWriter {
             merging.computed.lock().insert(replica.id());
         }
         let metadata = self.compute(merging, incoming, move || Ok(uploads.insert(&replica))).await??;
-        Ok(TablePartition { metadata, team: None, stamp: None })
+        Ok(TablePartition::new(metadata))
     }
 
     /// Stores the rows that replace those of `old`.
@@ -444,11 +457,11 @@ impl TableWriter {
     ) -> Result<TablePartition, Failure> {
         let new = self.store(merging, incoming, replica).await?;
         merging.discard(old);
-        Ok(TablePartition { team: old.team.clone(), ..new })
+        Ok(TablePartition { team: old.team.clone(), is_compacted: old.is_compacted, ..new })
     }
 
     /// Runs one step of the work for `incoming` on a blocking thread, and bills it.
-    async fn compute<T: Send + 'static>(
+    pub(super) async fn compute<T: Send + 'static>(
         &self,
         merging: &Merging<'_>,
         incoming: &TablePartition,

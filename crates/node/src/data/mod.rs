@@ -9,11 +9,13 @@
 //! - `uploads` and `writes` handle clients' uploads and table changes, and `merging` plans the partitions.
 //! - `live` commits small writes to a replicated log.
 //! - `retention` drops rows that have expired.
+//! - `compaction` merges small partitions, and cuts large time ranges by series.
 //! - `resolution` merges the sides of a network split.
 //! - `permissions` confines the writes and downloads of access tokens.
 //! - `garbage` deletes the files that no table needs.
 //! - `importer` imports the files that arrive over HTTP and Flight SQL, and `lines` writes line protocol.
 
+pub(crate) mod compaction;
 pub(crate) mod garbage;
 pub mod importer;
 pub(crate) mod lines;

@@ -14,7 +14,7 @@ use overlay_cluster::tables::{Author, Stamp, TableCatalog, TableEntry, TablePart
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
 use overlay_core::plural::plural;
-use overlay_core::{Date, PartitionId};
+use overlay_core::{Date, DateRange, PartitionId};
 use tokio::time::Instant;
 
 use super::merging::{Merging, count_rows};
@@ -35,7 +35,7 @@ pub struct FailedMerge {
     retry_delay: Duration,
 }
 
-/// The partitions of one date.
+/// The partitions of one date, or of all dates that compacted partitions of any side connect.
 #[derive(Default)]
 struct Sides {
     ancestor: Vec<PartitionId>,
@@ -176,15 +176,20 @@ impl TableWriter {
         let mut conflicts: BTreeMap<Date, u64> = BTreeMap::new();
         let mut replayed = BTreeSet::new();
         for (index, side) in sides.iter().enumerate() {
+            let ancestor = common_ancestor(&sides[..index], side);
+            let preferred = self.partitions_with_log(catalog, name, side, abandons_logs, &mut replayed).await?;
+            let mut all_ids = &ids(&partitions) | &ids(&preferred);
+            all_ids.extend(&ancestor);
+            let starts = self.group_by_dates(&sides, all_ids).await?;
             let mut dates: BTreeMap<Date, Sides> = BTreeMap::new();
-            for id in common_ancestor(&sides[..index], side) {
-                dates.entry(id.date).or_default().ancestor.push(id);
+            for id in ancestor {
+                dates.entry(starts[&id]).or_default().ancestor.push(id);
             }
-            for partition in self.partitions_with_log(catalog, name, side, abandons_logs, &mut replayed).await? {
-                dates.entry(partition.metadata.id.date).or_default().preferred.push(partition);
+            for partition in preferred {
+                dates.entry(starts[&partition.metadata.id]).or_default().preferred.push(partition);
             }
             for partition in partitions.drain(..) {
-                dates.entry(partition.metadata.id.date).or_default().other.push(partition);
+                dates.entry(starts[&partition.metadata.id]).or_default().other.push(partition);
             }
             for (date, sides) in dates {
                 let (merged, conflicting_rows) = self.merge_date(&merging, sides).await?;
@@ -211,6 +216,33 @@ impl TableWriter {
         Ok((catalog.resolve(name, &sides, schema, partitions, author), computed))
     }
 
+    /// Groups the partitions whose dates overlap, and returns the first date of each one's group. Merging date by date
+    /// would take the days that one side has compacted for deleted, and its compacted partition for new rows.
+    async fn group_by_dates(
+        &self,
+        sides: &[&TableEntry],
+        ids: BTreeSet<PartitionId>,
+    ) -> Result<BTreeMap<PartitionId, Date>, Failure> {
+        let mut known = BTreeMap::new();
+        for version in sides.iter().filter_map(|side| side.current()) {
+            known.extend(version.partitions.iter().map(|it| (it.metadata.id, it.dates(&version.schema))));
+        }
+        let mut ranges = Vec::new();
+        for id in &ids {
+            ranges.push(match known.get(id) {
+                Some(dates) => *dates,
+                None => match self.read(*id).await {
+                    Ok(replica) => id.dates(Some(&replica.entry().stats), replica.schema()),
+                    Err(failure) if self.transfers.is_fetchable(id) => return Err(failure),
+                    Err(_) => DateRange { from: id.date, to: id.date },
+                },
+            });
+        }
+        let groups = DateRange::join_overlapping(ranges);
+        let start = |id: PartitionId| (id, groups[groups.partition_point(|group| group.to < id.date)].from);
+        Ok(ids.into_iter().map(start).collect())
+    }
+
     /// Returns the merged partitions of one date, and the number of keys in conflict.
     async fn merge_date(&self, merging: &Merging<'_>, sides: Sides) -> Result<(Vec<TablePartition>, u64), Failure> {
         let Sides { mut ancestor, preferred, other } = sides;
@@ -232,7 +264,13 @@ impl TableWriter {
         self.widen(merging, &mut other).await?;
         let values: &[usize] = &Vec::from_iter(0..merging.schema.columns.len());
         let key: &[usize] = if merging.schema.has_unique_key { &merging.match_columns } else { values };
-        let (ancestor, missing) = self.read_ancestor(merging, key, ancestor).await?;
+        let (mut ancestor, missing) = self.read_ancestor(merging, key, ancestor).await?;
+        // Each subtraction would otherwise rewrite a compacted partition once for each of its days.
+        if preferred.iter().chain(&other).chain(&ancestor).any(|partition| partition.is_merged(merging.schema)) {
+            preferred = self.combine(merging, preferred).await?;
+            other = self.combine(merging, other).await?;
+            ancestor = self.combine(merging, ancestor).await?;
+        }
         // An update appears as one removed and one added row.
         let added_by_preferred = self.subtract(merging, values, &preferred, &ancestor).await?;
         let removed_by_preferred = self.subtract(merging, values, &ancestor, &preferred).await?;
@@ -279,7 +317,7 @@ impl TableWriter {
                     continue;
                 }
             };
-            let mut partition = [TablePartition { metadata, team: None, stamp: None }];
+            let mut partition = [TablePartition::new(metadata)];
             self.widen(merging, &mut partition).await?;
             let rows = self.subtract(merging, key, &partition, &ancestor).await?;
             ancestor.extend(rows);

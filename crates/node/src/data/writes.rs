@@ -29,7 +29,7 @@ use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
 use overlay_core::lengths::to_u32;
 use overlay_core::plural::{agree, plural};
-use overlay_core::{Date, NodeId, PartitionId};
+use overlay_core::{Date, DateRange, NodeId, PartitionId};
 use overlay_membership::catalog_snapshot::CatalogSnapshot;
 use overlay_membership::context::{CONFIRMATION_TIMEOUT, NodeContext};
 use overlay_membership::table_partitions::TablePartitions;
@@ -202,8 +202,12 @@ impl TableService for TableWriter {
         let catalog = membership.catalog().current();
         let current = catalog.get(&write.name).ok().flatten().and_then(TableEntry::current);
         let dates: BTreeSet<Date> = write.partitions.iter().map(|id| id.date).collect();
-        let written_partitions =
-            current.into_iter().flat_map(|version| dates.iter().flat_map(|date| version.partitions_of(*date)));
+        let written_partitions = current.into_iter().flat_map(|version| {
+            version.partitions.iter().filter(|partition| {
+                let DateRange { from, to } = partition.dates(&version.schema);
+                dates.range(from..=to).next().is_some()
+            })
+        });
         let replicas =
             written_partitions.map(|partition| self.count_placed_replicas(&partition.metadata.id)).min().unwrap_or(0);
         tracing::info!(

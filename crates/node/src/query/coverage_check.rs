@@ -11,7 +11,7 @@ use overlay_core::api::reason::Reason;
 use overlay_core::api::response::{CoverageSummary, MissingPartition, NodeWork};
 use overlay_core::pinned_table::{PinnedPartition, PinnedTable};
 use overlay_core::table::Granularity;
-use overlay_core::{NodeId, PartitionId};
+use overlay_core::{NodeId, PartitionId, TableSchema};
 use overlay_engine::exchange::coverage::{CoverageSink, Gap, LeafEnd, LeafReport, PartitionOutcome};
 
 /// Verifies and summarizes the coverage of a query that finished without error.
@@ -66,13 +66,13 @@ pub fn verify(
     let tables_read =
         worst_outcomes.iter().filter_map(|(table_id, outcomes)| Some((table_id.get_in(tables)?, outcomes)));
     for (table, outcomes) in tables_read {
-        for (index, PinnedPartition { id, .. }) in table.partitions.iter().enumerate() {
+        for (index, partition) in table.partitions.iter().enumerate() {
             summary.partitions += 1;
             match outcomes.get(index) {
                 Some(PartitionOutcome::Answered { .. } | PartitionOutcome::PartlyRead) => summary.answered += 1,
                 Some(PartitionOutcome::Pruned) => summary.pruned += 1,
                 Some(PartitionOutcome::Missing(gap)) => {
-                    summary.gaps.push(missing_partition(id, table.schema.granularity, gap))
+                    summary.gaps.push(missing_partition(partition, &table.schema, gap))
                 }
                 Some(PartitionOutcome::NotNeeded) | None => summary.not_needed += 1,
             }
@@ -87,9 +87,10 @@ fn partition_ids(table_id: TableId, tables: &[PinnedTable]) -> impl Iterator<Ite
 }
 
 /// Converts a gap to the form reported to clients. A month is written `YYYY-MM` and a year `YYYY`.
-fn missing_partition(id: &PartitionId, granularity: Option<Granularity>, gap: &Gap) -> MissingPartition {
-    let mut date = id.date_label();
-    date.truncate(match granularity {
+fn missing_partition(partition: &PinnedPartition, schema: &TableSchema, gap: &Gap) -> MissingPartition {
+    let PinnedPartition { id, stats } = partition;
+    let mut date = id.span_label(stats.as_ref(), schema);
+    date.truncate(match schema.granularity.filter(|_| id.span(stats.as_ref(), schema).is_none()) {
         Some(Granularity::Year) => "YYYY".len(),
         Some(Granularity::Month) => "YYYY-MM".len(),
         _ => date.len(),

@@ -37,11 +37,11 @@ pub(crate) fn execution_failure(error: &DataFusionError, me: &NodeId) -> Failure
                     ReadError::Expired(_) => Reason::Deadline,
                     _ => Reason::MissingPartitions,
                 };
-                let first_gap = gaps.first().map(|(_, gap)| gap);
+                let first_gap = gaps.first().map(|unread| &unread.gap);
                 Failure {
                     node: first_gap.and_then(|gap| gap.node.clone()),
                     route: first_gap.map(|gap| gap.route.clone()).unwrap_or_default(),
-                    dates: gaps.iter().map(|(id, _)| id.date_label()).collect(),
+                    dates: gaps.iter().map(|unread| unread.dates.clone()).collect(),
                     ..fail(reason, read_error.to_string())
                 }
             }

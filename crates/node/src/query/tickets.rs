@@ -161,7 +161,8 @@ fn by_replica_nodes<'a>(
         lists.entry(nodes.map(|(id, _)| id.clone()).collect()).or_default().push(partition);
     }
     if let Some(missing) = lists.get(&Vec::new()) {
-        let dates: Vec<String> = missing.iter().map(|partition| partition.id.date_label()).collect();
+        let label = |partition: &&PinnedPartition| partition.id.span_label(partition.stats.as_ref(), &table.schema);
+        let dates: Vec<String> = missing.iter().map(label).collect();
         let failure = node.fail(Reason::MissingPartitions, format!("no live node stores {}", dates.join(" ")));
         return Err(Failure { dates, ..failure });
     }

@@ -94,9 +94,11 @@ impl StatusView {
                 let id = entry.partition.id;
                 let replica_nodes = membership.placement().replica_nodes(&id);
                 let placed = placement.as_ref().and_then(|placement| placement.replica_nodes.get(&id));
+                let table = entry.partition.table_id.get_in(catalog.tables().as_slice());
+                let stats = entry.partition.stats.as_ref();
                 PartitionStatus {
                     table: catalog.table_name(entry.partition.table_id).to_owned(),
-                    date: id.date_label(),
+                    date: table.map_or_else(|| id.date_label(), |table| id.span_label(stats, &table.schema)),
                     partition: id.to_string(),
                     team: entry.team.clone(),
                     rows: entry.partition.stats.as_ref().map(|stats| stats.rows),

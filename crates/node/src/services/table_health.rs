@@ -1,4 +1,4 @@
-//! Counts the missing and under-replicated partitions of each table.
+//! Counts the missing and under-replicated partitions of each table, and those that await compaction.
 //!
 //! Counting visits every partition. It therefore runs outside the membership lock, and only if the catalog or the
 //! replicas have changed.
@@ -35,7 +35,7 @@ impl TableHealth {
         });
         let mut counted = self.0.lock();
         if !counted.catalog.ptr_eq(&Arc::downgrade(catalog)) || counted.served != served {
-            let tables = count(catalog, &served, &replicas_wanted(membership));
+            let tables = count(catalog, &served, &replicas_wanted(membership), membership);
             *counted = Counted { catalog: Arc::downgrade(catalog), served, tables };
         }
         counted.tables.clone()
@@ -61,7 +61,10 @@ fn count(
     catalog: &CatalogSnapshot,
     served: &[Arc<Vec<PartitionId>>],
     wanted: &BTreeMap<Option<Team>, usize>,
+    membership: &Membership,
 ) -> Vec<TableMetrics> {
+    let imported = membership.catalog().current();
+    let teams = membership.config().team_ranges();
     let mut replicas: Vec<&PartitionId> = served.iter().flat_map(|ids| ids.iter()).collect();
     // The stable sort merges the nodes' sorted lists.
     replicas.sort();
@@ -69,6 +72,10 @@ fn count(
     let current = tables.filter(|(table, _)| !table.is_hidden() && !table.name.contains('@'));
     let metrics = current.map(|(table, table_partitions)| {
         let mut metrics = TableMetrics { table: table.name.to_string(), ..TableMetrics::default() };
+        if table.version.is_some() {
+            let jobs = imported.compaction_jobs(&table.name, &teams);
+            metrics.compaction_debt = jobs.iter().map(|job| job.inputs.len() as u64).sum();
+        }
         let mut newest_s = None;
         for (id, entry) in &table_partitions.partitions {
             let first = replicas.partition_point(|replica| *replica < id);

@@ -34,7 +34,7 @@ message! {
 message! {
     VersionPatch as wire::TableVersion { number, created_at: made_at_ms, from, schema, written: partitions, removed }
 }
-message! { TablePartition as wire::TablePartition { metadata: known, team, stamp } }
+message! { TablePartition as wire::TablePartition { metadata: known, team, stamp, is_compacted } }
 message! { Source as wire::TableSource { digest, counter, newest_unix_s } }
 message! { KeyedUpload as wire::KeyedUpload { source, content, change, oldest_unix_s, is_partly_expired } }
 message! { IdempotencyKey as wire::IdempotencyKey { digest, content } }

@@ -9,11 +9,12 @@ use futures::{StreamExt, TryStreamExt, stream};
 use overlay_client::Client;
 use overlay_client::tables::new_change_id;
 use overlay_cluster::tables::TableEntry;
+use overlay_cluster::tables::compaction::RESTORING_PREFIX;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
 use overlay_core::plural::plural;
-use overlay_core::{PartitionId, Team};
-use overlay_export::archive::{Archive, Snapshot, Table};
+use overlay_core::{Date, DateRange, PartitionId, Team};
+use overlay_export::archive::{Archive, Partition, Snapshot, Table};
 use overlay_transport::services::{TableEdit, TableWrite};
 use xxhash_rust::xxh3::Xxh3;
 
@@ -111,7 +112,8 @@ fn check_empty(entries: &[(String, TableEntry)], snapshot: &Snapshot) -> Result<
     Ok(())
 }
 
-/// Returns whether `entry` has exactly the partitions of `table`, apart from any rows that have expired.
+/// Returns whether `entry` has exactly the partitions of `table`, apart from any rows that have expired. If it has been
+/// compacted since, only the number of rows and the newest time can be compared.
 fn is_restored(table: &Table, entry: &TableEntry) -> bool {
     let Some(version) = entry.current() else { return false };
     let limit_s = entry.retention.map(|retention| retention.limit_s(entry.expiry.unix_ms));
@@ -127,9 +129,14 @@ fn is_restored(table: &Table, entry: &TableEntry) -> bool {
         .iter()
         .filter_map(|partition| identify(partition.metadata.id, partition.newest_unix_s(&version.schema)));
     let expected = table.partitions.iter().filter_map(|partition| identify(partition.id, partition.newest_unix_s));
+    let rows = table.partitions.iter().map(|partition| partition.rows).fold(0, u64::saturating_add);
+    let newest_s = version.partitions.iter().filter_map(|partition| partition.newest_unix_s(&version.schema)).max();
+    let is_compacted_copy = version.partitions.iter().any(|partition| partition.is_compacted)
+        && newest_s == table.partitions.iter().filter_map(|partition| partition.newest_unix_s).max()
+        && (version.rows() == rows || (limit_s.is_some() && version.rows() < rows));
     version.schema == table.schema
         && (entry.retention.is_none() || entry.retention == table.retention)
-        && BTreeSet::from_iter(actual) == BTreeSet::from_iter(expected)
+        && (is_compacted_copy || BTreeSet::from_iter(actual) == BTreeSet::from_iter(expected))
 }
 
 /// Returns a name that depends on the table's content, so that the rows of two snapshots are never mixed.
@@ -138,7 +145,7 @@ fn staging_name(table: &Table) -> String {
     hash.update(table.name.as_bytes());
     hash.update(table.schema.json().as_bytes());
     table.partitions.iter().for_each(|partition| hash.update(&partition.id.digest.to_le_bytes()));
-    format!("restoring_{:016x}", hash.digest())
+    format!("{RESTORING_PREFIX}{:016x}", hash.digest())
 }
 
 struct Restore<'a> {
@@ -215,10 +222,17 @@ struct Batch {
     csv_bytes: u64,
 }
 
-/// Divides a table into writes. The partitions of a date stay together, because the Leader would otherwise merge them.
+/// Divides a table into writes. Partitions whose dates overlap stay together, because the Leader would otherwise merge
+/// them.
 fn batches(table: &Table) -> Vec<Batch> {
     let mut batches: Vec<Batch> = Vec::new();
-    for day in table.partitions.chunk_by(|a, b| a.id.date == b.id.date) {
+    let dates = |partition: &Partition| {
+        let from = partition.id.date;
+        DateRange { from, to: partition.newest_unix_s.and_then(Date::from_unix_seconds).unwrap_or(from).max(from) }
+    };
+    let groups = DateRange::join_overlapping(table.partitions.iter().map(dates));
+    let group_of = |partition: &Partition| groups.partition_point(|group| group.to < partition.id.date);
+    for day in table.partitions.chunk_by(|a, b| group_of(a) == group_of(b)) {
         let team = &day[0].team;
         let ids = day.iter().map(|partition| partition.id);
         let csv_bytes = day.iter().map(|partition| partition.csv_bytes).fold(0, u64::saturating_add);

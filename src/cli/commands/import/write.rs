@@ -135,7 +135,7 @@ impl Import<'_> {
         let name = &self.table;
         let summary = &outcome.summary;
         let is_air_quality = observations::is_table(schema);
-        // The summary counts the dates on which partitions start.
+        // The summary counts the hours of a day as one.
         let span = schema.granularity.map(|unit| plural(summary.days, &unit.max(Granularity::Day).to_string()));
         let size = span.into_iter().chain([plural(format_count(summary.rows), "row")]).collect::<Vec<_>>().join(", ");
         let [inserted, updated, unchanged, removed] =

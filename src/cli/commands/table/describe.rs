@@ -90,8 +90,7 @@ pub fn list(entries: &NamedEntries, format: ListFormat, empty_message: &str) -> 
             let rows = version.rows();
             let csv = version.csv_bytes();
             let tags = format_tags(&entry.tags);
-            let starts = version.partitions.chunk_by(|a, b| a.metadata.id.date == b.metadata.id.date);
-            let days = version.dates().map_or(0, |_| starts.count());
+            let days = version.dates().map_or(0, |_| version.days().len());
             let number = version.number;
             println!("{label},{days},{from},{to},{rows},{csv},{number},{tags},{changed_by},{count},{origin}");
             continue;

@@ -35,7 +35,7 @@ use super::zone_deduplication::{ZoneDisposition, ZoneTracker};
 use crate::message::{BranchFailure, PartialStage, ScanMessage, ScanRequest, ZoneAccess, ZonePayload, ZoneResult};
 use crate::scan::Output;
 
-pub use query::{ClusterStateSource, LeafSpec, QueryContext, ReadError};
+pub use query::{ClusterStateSource, LeafSpec, QueryContext, ReadError, UnreadPartition};
 
 /// The maximum time to wait for nodes that were cut off by a failed node. They look for another route after one second,
 /// and take longer if the first nodes that they contact decline the link.
@@ -493,6 +493,12 @@ impl LeafReader {
         if !missing.is_empty() && !self.context.allow_partial {
             // A hop's deadline expires slightly before the query's, and is reported in the same way.
             let is_past_deadline = missing.iter().any(|(_, gap)| gap.code == FailureKind::DeadlineExceeded);
+            let stats: BTreeMap<_, _> = self.spec.partitions.iter().map(|it| (it.id, it.stats.as_ref())).collect();
+            let unread = |(id, gap): (PartitionId, Gap)| {
+                let dates = id.span_label(stats.get(&id).copied().flatten(), &self.spec.scan.table);
+                UnreadPartition { id, dates, gap }
+            };
+            let missing = missing.into_iter().map(unread).collect();
             return Err(match cancel_reason.is_some() || is_past_deadline {
                 true => ReadError::Expired(missing),
                 false => ReadError::Missing(missing),

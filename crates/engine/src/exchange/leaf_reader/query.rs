@@ -109,13 +109,13 @@ pub struct LeafSpec {
 pub enum ReadError {
     /// Partitions that were not received completely, each with the reason.
     #[error("{}", describe_gaps(.0))]
-    Missing(Vec<(PartitionId, Gap)>),
+    Missing(Vec<UnreadPartition>),
     /// A response contradicts the manifest or itself. This never yields a partial result.
     #[error("COVERAGE_VIOLATION: {0}")]
     Violation(#[from] Violation),
     /// The deadline passed before these partitions were received.
     #[error("query deadline exceeded; {}", describe_gaps(.0))]
-    Expired(Vec<(PartitionId, Gap)>),
+    Expired(Vec<UnreadPartition>),
     /// The query is invalid or the engine failed to execute it. See [`FailureKind::is_caused_by_query`].
     #[error("{message}")]
     Query { code: FailureKind, message: String, node: NodeId, route: Vec<NodeId> },
@@ -124,14 +124,23 @@ pub enum ReadError {
     Cancelled,
 }
 
-fn describe_gaps(gaps: &[(PartitionId, Gap)]) -> String {
+/// A partition that a leaf needed and did not receive.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct UnreadPartition {
+    pub id: PartitionId,
+    /// See [`PartitionId::span_label`].
+    pub dates: String,
+    pub gap: Gap,
+}
+
+fn describe_gaps(gaps: &[UnreadPartition]) -> String {
     let mut text = format!("{} {} missing", plural(gaps.len(), "partition"), agree(gaps.len(), "is", "are"));
     let mut by_cause: BTreeMap<(String, String), Vec<String>> = BTreeMap::new();
-    for (id, gap) in gaps {
+    for UnreadPartition { dates, gap, .. } in gaps {
         let route = overlay_core::ids::join_ids(&gap.route, " → ");
         let node = gap.node.as_ref().map_or_else(|| "unknown node".to_owned(), NodeId::to_string);
         let source = if route.is_empty() { node } else { format!("{node} (route {route})") };
-        by_cause.entry((source, gap.message.clone())).or_default().push(id.date.to_string());
+        by_cause.entry((source, gap.message.clone())).or_default().push(dates.clone());
     }
     for ((source, message), dates) in by_cause {
         text.push_str(&format!("; {source}: {message}: {}", dates.join(" ")));

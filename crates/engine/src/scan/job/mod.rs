@@ -285,7 +285,8 @@ impl ScanJobs {
             };
             let rows = stored_zone.rows.len() as u64;
             let mut resolve = |access: ZoneAccess, matching_rows: u64| {
-                // A query for one series excludes nearly all zones, and a result for each would cost more than the scan.
+                // A query for one series excludes nearly all zones, and a result for each would cost more than the
+                // scan.
                 if self.output == Output::Stored
                     && matching_rows == 0
                     && let Some(last) = resolved.last_mut().filter(|last| last.rows == 0 && last.access == access)

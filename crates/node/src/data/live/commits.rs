@@ -198,7 +198,7 @@ impl TableWriter {
             let split = move || Ok(time_ranges(&schema, &concat_rows(&schema, &batches)?)?);
             let ranges = self.run_job(None, usize::MAX, split).await?.into_values().map(|rows| vec![rows]);
             let stored = self.store_partitions(&version.schema, ranges, None).await?;
-            partitions.extend(stored.into_iter().map(|metadata| TablePartition { metadata, team: None, stamp: None }));
+            partitions.extend(stored.into_iter().map(TablePartition::new));
         }
         Ok(partitions)
     }

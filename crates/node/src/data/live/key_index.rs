@@ -196,7 +196,7 @@ mod tests {
             let stats = Some(PartitionStats::from_columns(rows, [(observations::TIME_COLUMN, bounds)]));
             let id = PartitionId { date: Date::NONE, digest };
             let metadata = KnownPartition { id, table_id: Default::default(), csv_bytes: 0, stats };
-            TablePartition { metadata, team: None, stamp: None }
+            TablePartition::new(metadata)
         };
         let partitions = partitions.iter().zip(0..).map(describe).collect();
         TableVersion { number: 1, created_at: 0, schema: observations::table(), partitions }

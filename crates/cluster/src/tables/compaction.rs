@@ -1,0 +1,258 @@
+//! Decides which partitions are compacted: merged into partitions of about a million rows, which are cut by series.
+//!
+//! A job takes partitions of one calendar year, month, day or hour. It uses the longest of these whose parts are small,
+//! so that a query for one series visits few partitions, and a query for one day still reads few rows.
+//!
+//! Invariants:
+//!
+//! - A job never crosses the boundary of a team's dates, so every row stays with its team.
+//! - Every job reduces the number of partitions or of uncompacted rows, so compaction ends.
+
+use std::collections::BTreeMap;
+
+use overlay_core::stats::Bounds;
+use overlay_core::table::Granularity;
+use overlay_core::{DateRange, TableSchema, Team};
+
+use super::catalog::TableCatalog;
+use super::entry::{TableEntry, TablePartition, TableVersion};
+
+/// The start of the name of a table that is being restored. It is not compacted, because an interrupted restore
+/// continues by comparing the ids of partitions.
+pub const RESTORING_PREFIX: &str = "restoring_";
+
+/// The intended size of a partition. A *size* is a number of rows, in which wide rows count more; see [`size`].
+const TARGET_SIZE: u64 = 1 << 20;
+/// The largest size that becomes one partition.
+pub const SINGLE_SIZE_MAX: u64 = TARGET_SIZE * 3 / 2 - 1;
+/// The largest size of a job. It reads its inputs once for each output, so its cost grows with the square of its size.
+const JOB_SIZE_MAX: u64 = 8 * TARGET_SIZE;
+/// The average size below which the months of a year, the days of a month or the hours of a day are merged.
+const SMALL_SIZE: u64 = TARGET_SIZE / 4;
+/// The size of a row as CSV above which it counts as more than one, in bytes. It bounds the memory of a job.
+const ROW_BYTES: u64 = 96;
+/// The number of partitions that a merge must save, so that a few late rows cause no rewrite.
+const SAVED_PARTITIONS_MIN: usize = 4;
+/// The number of time ranges from a table's oldest to its newest row below which its ranges stay separate. Merging so
+/// few gains little, and leaves too few partitions to spread across the nodes.
+const TABLE_RANGES_MIN: i64 = 64;
+/// The number of merged ranges that must fit in the retention period, because expiry rewrites the oldest repeatedly.
+const RETAINED_RANGES_MIN: i64 = 10;
+
+/// Partitions that are replaced together.
+#[derive(Debug, Clone, PartialEq)]
+pub struct CompactionJob {
+    /// The name of the table.
+    pub table: String,
+    /// The schema of the outputs. It is that of the oldest version with these inputs, so that it can share the outputs.
+    pub schema: TableSchema,
+    /// At least two partitions of one team, oldest first.
+    pub inputs: Vec<TablePartition>,
+}
+
+impl CompactionJob {
+    /// Returns whether the outputs can replace the inputs in `version`.
+    pub fn applies_to(&self, version: &TableVersion) -> bool {
+        has_all(version, &self.inputs) && version.schema.extends(&self.schema)
+    }
+}
+
+impl TableCatalog {
+    /// Returns the jobs that are due for a table, oldest first. They have no input in common. `teams` has the dates of
+    /// each team.
+    pub fn compaction_jobs(&self, name: &str, teams: &BTreeMap<Team, DateRange>) -> Vec<CompactionJob> {
+        let Ok(Some(entry)) = self.get(name) else { return Vec::new() };
+        let Some(current) = entry.current().filter(|_| !name.starts_with(RESTORING_PREFIX)) else { return Vec::new() };
+        let job = |inputs: Vec<TablePartition>| {
+            let has_inputs = |old: &&TableVersion| has_all(old, &inputs) && current.schema.extends(&old.schema);
+            let schema = entry.versions.iter().find(has_inputs).unwrap_or(current).schema.clone();
+            CompactionJob { table: name.to_owned(), schema, inputs }
+        };
+        due_inputs(entry, teams).unwrap_or_default().into_iter().map(job).collect()
+    }
+}
+
+/// Returns the number of partitions that `inputs` become, which is at least 1.
+pub fn output_count(inputs: &[TablePartition]) -> usize {
+    ((inputs.iter().map(size).sum::<u64>() + TARGET_SIZE / 2) / TARGET_SIZE).max(1) as usize
+}
+
+/// Divides partitions into consecutive batches of one team. Only a batch of one partition can exceed `size_max`.
+pub fn batches(partitions: impl IntoIterator<Item = TablePartition>, size_max: u64) -> Vec<Vec<TablePartition>> {
+    let mut batches: Vec<Vec<TablePartition>> = Vec::new();
+    let mut last_size = 0;
+    for partition in partitions {
+        last_size += size(&partition);
+        match batches.last_mut() {
+            Some(last) if last_size <= size_max && last[0].team == partition.team => last.push(partition),
+            _ => {
+                last_size = size(&partition);
+                batches.push(vec![partition]);
+            }
+        }
+    }
+    batches
+}
+
+fn size(partition: &TablePartition) -> u64 {
+    partition.rows().max(partition.metadata.csv_bytes / ROW_BYTES)
+}
+
+fn has_all(version: &TableVersion, partitions: &[TablePartition]) -> bool {
+    partitions.iter().all(|partition| version.find(partition).is_some())
+}
+
+/// A partition with the times of its rows, in Unix seconds.
+type Timed<'a> = (Bounds<i64>, &'a TablePartition);
+
+/// Returns the inputs of each job, or `None` if the table has no rows or no time column.
+fn due_inputs(entry: &TableEntry, teams: &BTreeMap<Team, DateRange>) -> Option<Vec<Vec<TablePartition>>> {
+    let TableVersion { schema, partitions, .. } = entry.current()?;
+    let granularity = schema.granularity?;
+    let mut timed: Vec<Timed<'_>> = partitions
+        .iter()
+        .filter_map(|partition| Some((partition.metadata.stats.as_ref()?.time_bounds(schema)?, partition)))
+        .collect();
+    timed.sort_by_key(|(times, _)| times.min);
+    let newest_s = timed.iter().map(|(times, _)| times.max).max()?;
+    let is_short = newest_s.saturating_sub(timed[0].0.min) < TABLE_RANGES_MIN * length_s(granularity);
+    let retention_s = entry.retention.map_or(i64::MAX, |retention| i64::from(retention.hours()) * 3600);
+    let is_allowed = |unit: &Granularity| {
+        *unit == granularity
+            || (*unit > granularity && !is_short && length_s(*unit) * RETAINED_RANGES_MIN <= retention_s)
+    };
+    let units: Vec<Granularity> = Granularity::ALL.into_iter().rev().filter(is_allowed).collect();
+    let boundaries_passed = |partition: &TablePartition| {
+        let boundaries = teams.values().flat_map(|dates| [dates.from, dates.to.next()]);
+        boundaries.filter(|boundary| *boundary <= partition.metadata.id.date).count()
+    };
+    let mut jobs = Vec::new();
+    for owned in timed.chunk_by(|(_, a), (_, b)| a.team == b.team && boundaries_passed(a) == boundaries_passed(b)) {
+        add_candidates(owned, &units, newest_s, &mut jobs);
+    }
+    jobs.retain(|inputs| {
+        let outputs = output_count(inputs);
+        let separates_series = inputs.len() > 1 && outputs > 1 && !schema.series_key.is_empty();
+        separates_series || inputs.len() >= outputs + SAVED_PARTITIONS_MIN
+    });
+    Some(jobs)
+}
+
+/// Adds the batches of `partitions` that could be jobs. `units` are the permitted ranges, from the longest to the
+/// table's granularity.
+fn add_candidates(partitions: &[Timed<'_>], units: &[Granularity], newest_s: i64, jobs: &mut Vec<Vec<TablePartition>>) {
+    let [unit, shorter @ ..] = units else { return };
+    for range in partitions.chunk_by(|(a, _), (b, _)| unit.start(a.min) == unit.start(b.min)) {
+        let start = unit.start(range[0].0.min);
+        let total: u64 = range.iter().map(|(_, partition)| size(partition)).sum();
+        let parts = shorter.first().map(|part| (length_s(*unit) / length_s(*part)).unsigned_abs());
+        // The range of the newest row is still being written.
+        if start == unit.start(newest_s) || parts.is_some_and(|parts| total >= SMALL_SIZE * parts) {
+            add_candidates(range, shorter, newest_s, jobs);
+            continue;
+        }
+        let is_finished = |partition: &TablePartition| partition.is_compacted && size(partition) >= TARGET_SIZE / 2;
+        let inputs =
+            range.iter().filter(|(times, partition)| unit.start(times.max) == start && !is_finished(partition));
+        jobs.extend(batches(inputs.map(|(_, partition)| TablePartition::clone(partition)), JOB_SIZE_MAX));
+    }
+}
+
+/// Returns the usual length of a range in seconds.
+fn length_s(unit: Granularity) -> i64 {
+    match unit {
+        Granularity::Hour => 3600,
+        Granularity::Day => 86_400,
+        Granularity::Month => 30 * 86_400,
+        Granularity::Year => 365 * 86_400,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use overlay_core::stats::{ColumnStats, PartitionStats};
+    use overlay_core::{Date, PartitionId, observations};
+
+    use super::super::{Author, ChangeId, PartitionWrite};
+    use super::*;
+    use crate::routing::KnownPartition;
+
+    fn dates(from: &str, to: &str) -> DateRange {
+        DateRange { from: from.parse().unwrap(), to: to.parse().unwrap() }
+    }
+
+    fn partition(date: Date, digest: u128, rows: u64) -> TablePartition {
+        let times = ColumnStats::Integers(Bounds { min: date.unix_seconds(), max: date.unix_seconds() });
+        let stats = Some(PartitionStats::from_columns(rows, [(observations::TIME_COLUMN, times)]));
+        let id = PartitionId { date, digest };
+        TablePartition::new(KnownPartition { id, table_id: Default::default(), csv_bytes: 0, stats })
+    }
+
+    fn daily(from: &str, to: &str, rows: u64) -> Vec<TablePartition> {
+        dates(from, to).days().map(|date| partition(date, 0, rows)).collect()
+    }
+
+    /// Returns the numbers of inputs and outputs of each job, such as `31>1 28>1`.
+    fn jobs_of(name: &str, partitions: Vec<TablePartition>, retention: &str, teams: &[DateRange]) -> String {
+        let author = Author { node: "A".into(), writer: "A".into(), change: ChangeId(1), unix_ms: 0 };
+        let write = PartitionWrite { partitions, ..PartitionWrite::new(observations::table()) };
+        let catalog = TableCatalog::default();
+        let catalog = catalog.with_committed(&catalog.write(name, write, &author).unwrap());
+        let catalog = catalog.with_committed(&catalog.retain(name, retention.parse().ok(), &author).unwrap());
+        let teams = teams.iter().map(|dates| (dates.from.compact().as_str().into(), *dates)).collect();
+        let jobs = catalog.compaction_jobs(name, &teams);
+        Vec::from_iter(jobs.iter().map(|job| format!("{}>{}", job.inputs.len(), output_count(&job.inputs)))).join(" ")
+    }
+
+    fn jobs(partitions: Vec<TablePartition>) -> String {
+        jobs_of("t", partitions, "off", &[])
+    }
+
+    #[test]
+    fn short_tables_and_the_newest_range_are_left_alone() {
+        assert_eq!(jobs(daily("2021-01-01", "2021-03-05", 10)), "");
+        assert_eq!(jobs(daily("2021-01-01", "2021-03-06", 10)), "31>1 28>1");
+        assert_eq!(jobs_of("restoring_1", daily("2021-01-01", "2021-03-06", 10), "off", &[]), "");
+    }
+
+    #[test]
+    fn the_longest_range_with_small_parts_is_merged() {
+        let with_later_row = |mut partitions: Vec<TablePartition>| {
+            partitions.extend(daily("2022-01-01", "2022-01-01", 1));
+            jobs(partitions)
+        };
+        assert_eq!(with_later_row(daily("2021-01-01", "2021-02-17", SMALL_SIZE / 4 - 1)), "48>3");
+        assert_eq!(with_later_row(daily("2021-01-01", "2021-02-17", SMALL_SIZE / 4)), "31>2 17>1");
+        assert_eq!(with_later_row(daily("2021-04-01", "2021-04-30", SMALL_SIZE - 1)), "30>7");
+        assert_eq!(with_later_row(daily("2021-04-01", "2021-04-30", SMALL_SIZE)), "");
+        assert_eq!(with_later_row(daily("2021-04-01", "2021-04-05", 1)), "5>1");
+        assert_eq!(with_later_row(daily("2021-04-01", "2021-04-04", 1)), "");
+    }
+
+    #[test]
+    fn jobs_respect_teams_and_retention() {
+        let days = || daily("2021-01-01", "2021-03-06", 10);
+        assert_eq!(jobs_of("t", days(), "off", &[dates("2021-01-11", "2021-01-17")]), "10>1 7>1 14>1 28>1");
+        let mut stated = days();
+        stated[9].team = Some("green".into());
+        assert_eq!(jobs(stated), "9>1 21>1 28>1");
+        assert_eq!(jobs_of("t", days(), "300d", &[]), "31>1 28>1");
+        assert_eq!(jobs_of("t", days(), "299d", &[]), "");
+    }
+
+    #[test]
+    fn a_large_range_is_cut_once_in_jobs_of_bounded_size() {
+        let day_of = |count: u128, change: fn(&mut TablePartition)| {
+            let date = "2021-01-01".parse().unwrap();
+            let mut partitions: Vec<_> = (0..count).map(|digest| partition(date, digest, TARGET_SIZE)).collect();
+            partitions.iter_mut().for_each(change);
+            partitions.extend(daily("2021-01-02", "2021-01-02", 1));
+            jobs(partitions)
+        };
+        assert_eq!(day_of(19, |_| {}), "8>8 8>8 3>3");
+        assert_eq!(day_of(19, |partition| partition.is_compacted = true), "");
+        assert_eq!(day_of(5, |partition| partition.metadata.csv_bytes = 2 * ROW_BYTES * TARGET_SIZE), "4>8");
+        let outputs = |rows| output_count(&daily("2021-01-01", "2021-01-01", rows));
+        assert_eq!([SINGLE_SIZE_MAX, SINGLE_SIZE_MAX + 1].map(outputs), [1, 2]);
+    }
+}
