@@ -181,6 +181,13 @@ def cause_conditions(cluster):
     cluster.forged = {f"overlay_tail_age_seconds{leader}": 1800, f"overlay_tail_bytes{leader}": 129 << 20}
     yield "the tail is large", ["OverlayTailLarge"]
 
+    cluster.forged = {}
+    # Compaction waits for a minute, and the scrape is held for longer.
+    (cluster.dir / "daily.csv").write_text("at,level\n" + "".join(rows.splitlines(keepends=True)[:70]))
+    cluster.run("import", "daily.csv", "--table", "daily", "--time", "at", "--granularity", "day")
+    wait_for(cluster.metrics, {'overlay_table_compaction_debt{node="A",table="daily"}': 60})
+    yield "old partitions are not compacted", ["OverlayCompactionStalled"]
+
 
 def check_metrics(cluster):
     text = cluster.get("A", "/metrics")[1]

@@ -50,6 +50,20 @@ groups:
           summary: The Leader of {{ $labels.job }} cannot reach {{ $value }} of its members.
           description: Run `overlay inspect peers`, then restart the members or repair the network.
 
+      # A large import causes much debt, so the rule asks only whether the debt falls.
+      - alert: OverlayCompactionStalled
+        expr: |
+          max by (job, table) (
+            (overlay_table_compaction_debt > 0 unless delta(overlay_table_compaction_debt[10m]) < 0)
+            and on (job, instance) overlay_is_leader == 1
+          )
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $value }} partitions of {{ $labels.table }} in {{ $labels.job }} are not being compacted."
+          description: Compaction needs all replicas and free disk space. Run `overlay doctor`, and see the Leader's log.
+
       # The minimum count keeps a single query from raising the following alerts on a quiet cluster.
       - alert: OverlayQueriesFailing
         expr: |
