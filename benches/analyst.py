@@ -7,11 +7,13 @@
     target/release/overlay-ingest generate /tmp/decade --days 3650 --sites 1500
     python3 benches/analyst.py /tmp/decade           # 102 million rows
     python3 benches/analyst.py /tmp/decade --disk    # with memory for a tenth of them, against DuckDB on the same files
+    python3 benches/analyst.py /tmp/decade --daily   # against a node that keeps the daily partitions, instead of the peers
     python3 benches/analyst.py --metrics 100000000   # generated disk metrics with 10 tags and 10 fields
 
 Method:
 - Overlay is one node with its default limits, queried over HTTP for Arrow. The peers run in process, on their own storage,
   sorted by series and time. All use two threads.
+- The dataset is adopted, and the measurement starts when compaction has finished.
 - Each round runs every query on all systems in turn, with new literals. Round 0 is a warm-up and is not counted.
 - Every result must match DuckDB's. Large results are reduced by an outer aggregate.
 
@@ -19,6 +21,7 @@ Prints the median and range in milliseconds, and the best peer's median divided 
 """
 
 import argparse
+import contextlib
 import json
 import math
 import os
@@ -149,13 +152,15 @@ def statement(template, roles, literals, dialect=STANDARD):
     return template.format(**roles, **literals, **dialect).format(**roles)
 
 
-def measure(systems, roles, rounds, seed):
-    """Returns the milliseconds of each query and system."""
-    rng, times = random.Random(seed), {name: {system: [] for system in systems} for name in QUERIES}
-    sites = systems["DuckDB"]("SELECT DISTINCT {site} FROM {table} ORDER BY 1".format(**roles)).column(0).to_pylist()
+def measure(systems, roles, rounds, seed, only=""):
+    """Returns the milliseconds of each system, for the queries whose names contain `only`. The first system is the reference."""
+    queries = {name: template for name, template in QUERIES.items() if only in name}
+    rng, times = random.Random(seed), {name: {system: [] for system in systems} for name in queries}
+    reference = next(iter(systems))
+    sites = systems[reference]("SELECT DISTINCT {site} FROM {table} ORDER BY 1".format(**roles)).column(0).to_pylist()
     for round_index in range(rounds + 1):
         literals = new_literals(rng, round_index, sites)
-        for name, template in QUERIES.items():
+        for name, template in queries.items():
             expected = None
             for system, query in systems.items():
                 sql = statement(template, roles, literals, CLICKHOUSE if system == "ClickHouse" else STANDARD)
@@ -165,7 +170,7 @@ def measure(systems, roles, rounds, seed):
                     times[name][system].append((time.perf_counter() - start) * 1e3)
                 expected = result if expected is None else expected
                 if not are_equal(result, expected):
-                    sys.exit(f"{sql}\n{system} returned\n{result}\nDuckDB returned\n{expected}")
+                    sys.exit(f"{sql}\n{system} returned\n{result}\n{reference} returned\n{expected}")
     return times
 
 
@@ -194,6 +199,12 @@ def prepare_air(arguments, directory):
     return f"{directory}/cache/**/*.parquet", Cluster(config, arguments.overlay, directory)
 
 
+def daily_node(node):
+    """Returns a node that serves the same files as a configured table, which is never compacted."""
+    dataset = node.config["dataset"] | {"cache": str(node.dir / "cache")}
+    return Cluster(node.config | {"dataset": dataset}, node.program, node.dir / "daily")
+
+
 def prepare_metrics(arguments, directory):
     """Like `prepare_air`, but generates the rows and imports them with no options."""
     file = f"{directory}/disks.parquet"
@@ -211,29 +222,43 @@ def main():
     source.add_argument("dataset", nargs="?")
     source.add_argument("--metrics", type=int, metavar="ROWS", help="use generated disk metrics instead of a dataset")
     parser.add_argument("--disk", action="store_true", help="keep only a tenth of the dataset in memory")
+    parser.add_argument("--daily", action="store_true", help="compare with the uncompacted dataset instead of the peers")
+    parser.add_argument("--only", default="", metavar="TEXT", help="run only the queries whose names contain this")
     parser.add_argument("--overlay", type=os.path.abspath, default="target/release/overlay", help="the program (default: %(default)s)")
     parser.add_argument("--rounds", type=int, default=5)
     parser.add_argument("--seed", type=int, default=1)
     parser.add_argument("--keep", metavar="DIR", help="keep the loaded data of all systems here, and reuse it")
     parser.add_argument("--json", type=pathlib.Path, metavar="FILE", help="also write the speedups, for benches/chart.py")
     arguments = parser.parse_args()
-    if arguments.disk and arguments.metrics:
-        parser.error("--disk needs a dataset")
-    with tempfile.TemporaryDirectory(prefix="overlay-analyst-") as temporary:
+    if (arguments.disk or arguments.daily) and arguments.metrics:
+        parser.error("--disk and --daily need a dataset")
+    with tempfile.TemporaryDirectory(prefix="overlay-analyst-") as temporary, contextlib.ExitStack() as stack:
         directory = os.path.abspath(arguments.keep or temporary)
         os.makedirs(directory, exist_ok=True)
         roles, prepare = (METRICS, prepare_metrics) if arguments.metrics else (AIR, prepare_air)
         files, node = prepare(arguments, directory)
-        systems = {"DuckDB": open_duckdb(directory, files, roles, arguments.disk)}
-        if not arguments.disk:
-            systems["ClickHouse"] = open_clickhouse(directory, files, roles)
+        systems = {}
+        # The node compacts while the peers load.
+        with node:
+            start = time.perf_counter()
+            node.run("table", "tag", roles["table"], "benchmark")
+            if not arguments.daily:
+                systems["DuckDB"] = open_duckdb(directory, files, roles, arguments.disk)
+            if not arguments.daily and not arguments.disk:
+                systems["ClickHouse"] = open_clickhouse(directory, files, roles)
+            node.wait_until_compacted()
+            print(f"compacted after at most {time.perf_counter() - start:.0f} s\n{node.run('table', 'list')}")
+        if arguments.daily:
+            daily = stack.enter_context(daily_node(node))
+            daily.wait_until_loaded()
+            systems["Daily"] = daily.table
         start = time.perf_counter()
         with node:
             rows = node.count(roles["table"])
             print(f"{rows:,} rows, counted {time.perf_counter() - start:.1f} s after the start; seed {arguments.seed}")
             node.wait_until_loaded()
             print(f"{node.resident() / rows:.1f} resident bytes per row\n")
-            times = measure(systems | {"Overlay": node.table}, roles, arguments.rounds, arguments.seed)
+            times = measure(systems | {"Overlay": node.table}, roles, arguments.rounds, arguments.seed, arguments.only)
             show(times)
             print(f"at most {node.resident('VmHWM') >> 20:,} MiB resident")
         if arguments.json:

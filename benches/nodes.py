@@ -64,6 +64,11 @@ class Cluster(launcher.Cluster):
         statuses = [Path("/proc", pid.split()[0], "status").read_text() for pid in self.states("pid")]
         return sum(int(re.search(rf"{field}:\s*(\d+)", status)[1]) << 10 for status in statuses)
 
+    def wait_until_compacted(self):
+        """Waits until no table has partitions that await compaction."""
+        while re.search(r"^overlay_table_compaction_debt\S* [1-9]", body(f"http://{self.address}/metrics").decode(), re.M):
+            time.sleep(1)
+
     def wait_until_loaded(self):
         """Waits until the nodes' memory stops growing, because they serve partitions from disk while they load them."""
         before = None
