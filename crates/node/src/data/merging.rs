@@ -31,6 +31,8 @@ use super::writes::{Plan, TableWriter};
 
 /// The number of rows up to which a partition is absorbed by any append. Rewriting it takes about 0.1 s.
 const SMALL_PARTITION_ROWS: u64 = 1 << 17;
+/// The maximum number of values after absorbing, counting the nulls in columns that the older rows lack.
+const ABSORBED_CELLS_MAX: u64 = 32 << 20;
 
 /// What is known about the keys of incoming rows.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -375,7 +377,7 @@ impl TableWriter {
         let mut candidates: Vec<usize> = (0..partitions.len()).collect();
         candidates
             .retain(|index| is_in_range(&partitions[*index]) && !untouched.contains(&partitions[*index].metadata.id));
-        let count = absorbed_count(&incoming, candidates.iter().map(|index| &partitions[*index]));
+        let count = absorbed_count(merging.schema, &incoming, candidates.iter().map(|index| &partitions[*index]));
         let absorbed = candidates[..count].to_vec();
         let mut updated = candidates[count..].to_vec();
         updated.retain(|index| merging.may_match(&merging.match_columns, &partitions[*index], &incoming));
@@ -486,13 +488,21 @@ pub(super) fn count_rows(partitions: &[TablePartition]) -> u64 {
 
 /// Returns how many partitions `incoming` absorbs, given those of its time range in ascending size. The result stays
 /// within half of the limits of a partition, so that partitions of about the intended size are left alone.
-fn absorbed_count<'a>(incoming: &TablePartition, ascending: impl Iterator<Item = &'a TablePartition>) -> usize {
+fn absorbed_count<'a>(
+    schema: &TableSchema,
+    incoming: &TablePartition,
+    ascending: impl Iterator<Item = &'a TablePartition>,
+) -> usize {
     let mut rows = incoming.rows();
     let mut bytes = incoming.metadata.csv_bytes;
     let is_absorbed = |existing: &&TablePartition| {
         let is_small = existing.rows() <= rows.max(SMALL_PARTITION_ROWS);
         (rows, bytes) = (rows + existing.rows(), bytes + existing.metadata.csv_bytes);
-        is_small && rows <= PARTITION_ROWS_MAX as u64 / 2 && bytes <= PARTITION_BYTES_MAX as u64
+        let cells = rows * schema.columns.len() as u64;
+        is_small
+            && cells <= ABSORBED_CELLS_MAX
+            && rows <= PARTITION_ROWS_MAX as u64 / 2
+            && bytes <= PARTITION_BYTES_MAX as u64
     };
     ascending.take_while(is_absorbed).count()
 }
