@@ -8,7 +8,7 @@ use overlay_ingest::airnow::generate::GenerateOptions;
 use overlay_ingest::report::Team;
 use overlay_ingest::run::RunOptions;
 use overlay_storage::Layout;
-use reqwest::Url;
+use url::Url;
 
 use crate::config::{Config, ConfigError};
 use crate::live::{LiveOptions, parse_url};
@@ -49,7 +49,7 @@ enum Generate {
         /// Instead of files, write the readings of simulated sensors to the table `air` at this URL, as line protocol.
         ///
         /// The path defaults to /write. Put an access token in OVERLAY_TOKEN, or the cluster key in OVERLAY_KEY. For
-        /// https://, put the path of the cluster's ca.crt in OVERLAY_CA.
+        /// a cluster with TLS, use its listener for devices.
         #[arg(long, value_name = "URL", value_parser = parse_url, help_heading = "Live data")]
         #[arg(conflicts_with_all = ["dir", "days", "sites", "every_hour"])]
         live: Option<Url>,

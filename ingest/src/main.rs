@@ -22,7 +22,7 @@ use overlay_ingest::progress::TerminalProgress;
 use overlay_ingest::report::IngestReport;
 use overlay_ingest::run::run;
 use overlay_storage::Error;
-use reqwest::Url;
+use url::Url;
 
 use crate::arguments::{Arguments, Command, Job};
 use crate::live::{LiveOptions, Summary};

@@ -68,7 +68,7 @@ fn heavy_dependencies_stay_in_their_layers() {
         ("overlay-cluster", &["datafusion-common", "arrow-array", "tokio"]),
         ("overlay-scheduler", &["datafusion-common", "arrow-array", "tonic"]),
         ("overlay-examples", &["datafusion-common", "arrow-array", "tonic"]),
-        ("overlay-ingest", &["datafusion-common", "tonic"]),
+        ("overlay-ingest", &["datafusion-common", "tokio"]),
         ("overlay-functions", &["overlay-sql", "overlay-engine", "overlay-cluster"]),
         ("overlay-sql", &["overlay-engine", "overlay-cluster"]),
         ("overlay-storage", &["datafusion-common", "tokio"]),

@@ -2,14 +2,15 @@
 
 mod sensors;
 
+use std::thread::sleep;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
-use std::{env, fs, io, mem};
+use std::{env, mem};
 
 use clap::{Args, value_parser};
-use reqwest::header::RETRY_AFTER;
-use reqwest::redirect::Policy;
-use reqwest::{Certificate, Client, StatusCode, Url};
-use tokio::time::sleep;
+use ureq::Agent;
+use ureq::http::StatusCode;
+use ureq::http::header::{AUTHORIZATION, RETRY_AFTER};
+use url::Url;
 
 use self::sensors::Network;
 
@@ -44,12 +45,8 @@ pub struct LiveOptions {
 
 #[derive(Debug, thiserror::Error)]
 pub enum LiveError {
-    #[error("cannot start the HTTP client")]
-    Start(#[from] io::Error),
-    #[error("cannot read the certificate {0} named by OVERLAY_CA")]
-    Certificate(String, #[source] io::Error),
     #[error("cannot send the request")]
-    Request(#[from] reqwest::Error),
+    Request(#[from] ureq::Error),
     #[error("the server responded with {status}: {body}")]
     Rejected { status: StatusCode, body: String },
 }
@@ -58,7 +55,9 @@ impl LiveError {
     /// Returns a remedy, if one is known.
     pub fn hint(&self) -> Option<&'static str> {
         match self {
-            LiveError::Request(_) => Some("check the URL with `overlay status`; with TLS, set OVERLAY_CA to ca.crt"),
+            LiveError::Request(_) => {
+                Some("check the URL with `overlay status`; a cluster with TLS needs --device-address")
+            }
             LiveError::Rejected { status: StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN, .. } => {
                 Some("set OVERLAY_TOKEN to a token that may append, or OVERLAY_KEY to the cluster key")
             }
@@ -80,34 +79,20 @@ pub struct Summary {
 
 /// Parses the value of `--live`. A URL without a path gets `/write`.
 pub fn parse_url(text: &str) -> Result<Url, &'static str> {
-    let url = Url::parse(text).ok().filter(|url| matches!(url.scheme(), "http" | "https"));
-    let mut url = url.ok_or("expected an http:// or https:// URL")?;
+    let url = Url::parse(text).ok().filter(|url| url.scheme() == "http");
+    let mut url = url.ok_or("expected an http:// URL; for a cluster with TLS, use its listener for devices")?;
     if url.path() == "/" {
         url.set_path("/write");
     }
     Ok(url)
 }
 
-/// Writes readings until the duration ends or the user interrupts. `summary` is also valid after an error.
+/// Writes readings until the duration ends. `summary` is also valid after an error.
 pub fn run(url: Url, seed: u64, options: &LiveOptions, summary: &mut Summary) -> Result<(), LiveError> {
-    let mut builder = Client::builder().timeout(TIMEOUT).redirect(Policy::none()).no_proxy();
-    if let Some(file) = variable("OVERLAY_CA") {
-        let pem = fs::read(&file).map_err(|error| LiveError::Certificate(file, error))?;
-        builder = builder.add_root_certificate(Certificate::from_pem(&pem)?);
-    }
-    let client = builder.tls_built_in_root_certs(url.scheme() == "https").build()?;
+    let config = Agent::config_builder().timeout_global(Some(TIMEOUT)).http_status_as_error(false);
+    let agent = config.max_redirects(0).proxy(None).build().new_agent();
     let token = variable("OVERLAY_TOKEN").or_else(|| variable("OVERLAY_KEY"));
-    let mut writer = Writer { client, url, token, lines: Vec::new(), summary };
-    tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
-        tokio::select! {
-            biased;
-            Ok(()) = tokio::signal::ctrl_c() => Ok(()),
-            outcome = simulate(seed, options, &mut writer) => outcome,
-        }
-    })
-}
-
-async fn simulate(seed: u64, options: &LiveOptions, writer: &mut Writer<'_>) -> Result<(), LiveError> {
+    let mut writer = Writer { agent, url, token, lines: Vec::new(), summary };
     let start_s = now().as_secs();
     let interval_s = u64::from(options.interval);
     let first_round = start_s.saturating_sub(options.history.into()) / interval_s;
@@ -116,21 +101,21 @@ async fn simulate(seed: u64, options: &LiveOptions, writer: &mut Writer<'_>) -> 
     for round in first_round..=last_round {
         let due = Duration::from_secs(round * interval_s);
         if due > now() {
-            writer.flush().await?;
-            sleep(due.saturating_sub(now())).await;
+            writer.flush()?;
+            sleep(due.saturating_sub(now()));
         }
         for line in (0..options.sensors).flat_map(|sensor| network.lines(sensor, round)) {
             writer.lines.push(line);
             if writer.lines.len() == REQUEST_LINES_MAX {
-                writer.flush().await?;
+                writer.flush()?;
             }
         }
     }
-    writer.flush().await
+    writer.flush()
 }
 
 struct Writer<'a> {
-    client: Client,
+    agent: Agent,
     url: Url,
     token: Option<String>,
     lines: Vec<String>,
@@ -139,33 +124,32 @@ struct Writer<'a> {
 
 impl Writer<'_> {
     /// Sends the buffered lines. Repeating a request is safe, because lines with equal tags and time make one row.
-    async fn flush(&mut self) -> Result<(), LiveError> {
+    fn flush(&mut self) -> Result<(), LiveError> {
         let lines = mem::take(&mut self.lines);
         if lines.is_empty() {
             return Ok(());
         }
         for attempt in 1..=ATTEMPTS_MAX {
-            let mut request = self.client.post(self.url.clone()).body(lines.concat());
+            let mut request = self.agent.post(self.url.as_str());
             if let Some(token) = &self.token {
-                request = request.bearer_auth(token);
+                request = request.header(AUTHORIZATION, format!("Bearer {token}"));
             }
             let may_retry = attempt < ATTEMPTS_MAX;
-            let pause_s = match request.send().await {
+            let pause_s = match request.send(lines.concat()) {
                 Ok(response) if response.status() == StatusCode::NO_CONTENT => break,
                 Ok(response) if response.status() == StatusCode::SERVICE_UNAVAILABLE && may_retry => {
                     response.headers().get(RETRY_AFTER).and_then(|value| value.to_str().ok()?.parse().ok())
                 }
                 Ok(mut response) => {
-                    let start = response.chunk().await.ok().flatten().unwrap_or_default();
-                    let body = String::from_utf8_lossy(&start).trim().chars().take(QUOTE_CHARS_MAX).collect();
+                    let text = response.body_mut().read_to_string().unwrap_or_default();
+                    let body = text.trim().chars().take(QUOTE_CHARS_MAX).collect();
                     return Err(LiveError::Rejected { status: response.status(), body });
                 }
                 // A server that has responded before may be restarting. Otherwise the URL is probably wrong.
                 Err(_) if self.summary.requests > 0 && may_retry => None,
-                // The URL may contain a password.
-                Err(error) => return Err(error.without_url().into()),
+                Err(error) => return Err(error.into()),
             };
-            sleep(pause_s.map_or(FIRST_PAUSE * (1 << (attempt - 1)), Duration::from_secs).min(TIMEOUT)).await;
+            sleep(pause_s.map_or(FIRST_PAUSE * (1 << (attempt - 1)), Duration::from_secs).min(TIMEOUT));
             self.summary.retries += 1;
         }
         self.summary.rows += lines.len();

@@ -38,7 +38,7 @@ fn generate(arguments: &str, statuses: &[u16]) -> Run {
     });
     let mut command = Command::new(env!("CARGO_BIN_EXE_overlay-ingest"));
     command.args(["generate", "--live", &format!("http://{address}")]).args(arguments.split(' '));
-    let output = command.env("OVERLAY_TOKEN", "secret").env_remove("OVERLAY_CA").output().unwrap();
+    let output = command.env("OVERLAY_TOKEN", "secret").output().unwrap();
     // An empty request stops the server.
     TcpStream::connect(address).unwrap();
     Run {
