@@ -360,6 +360,9 @@ impl Membership {
         let went_down = self.lock().neighbors.record_failure(neighbor, outgoing, is_down, now);
         if went_down {
             tracing::warn!(%neighbor, "link down");
+        }
+        // Waiting for the next tick would delay a failover by up to a second.
+        if went_down || (is_down && *neighbor == self.leader().id) {
             self.announce_self();
         }
     }

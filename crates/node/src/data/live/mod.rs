@@ -155,7 +155,12 @@ impl LiveTables {
         let path = logs.path_to(&leader)?;
         let record = encode_record(&rows).map_err(|error| Failure::new(Reason::InvalidRows, error.to_string()))?;
         let request = ForwardedRows { path, table, record: record.into(), upload_schema, token_hash, billed_team };
-        logs.while_reachable(&leader, self.serve_forwarded(request)).await
+        let outcome = logs.while_reachable(&leader, self.serve_forwarded(request)).await;
+        if outcome.as_ref().is_err_and(|failure| failure.reason.is_none()) {
+            // The connection has failed. An early heartbeat starts the failover up to a second sooner.
+            self.writer.node.membership.link_notifier(&leader).notify_one();
+        }
+        outcome
     }
 
     /// Queues the rows that another node has received, or relays them towards the Leader.
