@@ -58,7 +58,7 @@ pub struct LineParser {
     position: (usize, u32),
     precision: Precision,
     arrival_ns: i64,
-    is_table_name: fn(&str) -> bool,
+    is_table_name: Box<dyn Fn(&str) -> bool + Send>,
     /// The table of each measurement.
     table_names: AHashMap<Vec<u8>, String>,
     pub rejected: RejectedLines,
@@ -106,13 +106,18 @@ pub enum Precision {
 impl LineParser {
     /// Creates a parser for a text of less than 4 GiB. Lines without a timestamp get `arrival_ns`, truncated to the
     /// precision. `is_table_name` is called at most twice for each distinct measurement.
-    pub fn new(text: Bytes, precision: Precision, arrival_ns: i64, is_table_name: fn(&str) -> bool) -> LineParser {
+    pub fn new(
+        text: Bytes,
+        precision: Precision,
+        arrival_ns: i64,
+        is_table_name: impl Fn(&str) -> bool + Send + 'static,
+    ) -> LineParser {
         LineParser {
             text,
             position: (0, 1),
             precision,
             arrival_ns: precision.truncate(arrival_ns),
-            is_table_name,
+            is_table_name: Box::new(is_table_name),
             table_names: AHashMap::new(),
             rejected: RejectedLines::default(),
             table_with_early_time: None,
@@ -182,7 +187,7 @@ impl LineParser {
             if self.table_names.len() == MEASUREMENTS_MAX {
                 return Err(format!("the request has more than {MEASUREMENTS_MAX} measurements"));
             }
-            let table = table_names::table_name(&String::from_utf8_lossy(measurement), self.is_table_name);
+            let table = table_names::table_name(&String::from_utf8_lossy(measurement), &self.is_table_name);
             self.table_names.insert(measurement.to_vec(), table);
         }
         Ok(&self.table_names[measurement])

@@ -28,7 +28,7 @@ const SPELLINGS: [(&str, &str); 15] = [
 ];
 
 /// Returns `measurement` if it is a valid table name, and otherwise a similar name that is.
-pub fn table_name(measurement: &str, is_table_name: fn(&str) -> bool) -> String {
+pub fn table_name(measurement: &str, is_table_name: impl Fn(&str) -> bool) -> String {
     if is_table_name(measurement) {
         return measurement.to_owned();
     }

@@ -111,6 +111,12 @@ impl LineWriter {
         *last_ns
     }
 
+    /// Returns a test for valid table names. Checking a new one parses SQL, which takes longer than a small write.
+    fn name_check(&self) -> impl Fn(&str) -> bool + use<> {
+        let catalog = self.writer.node.membership.catalog().current();
+        move |name| !catalog.entries(name).is_empty() || check_table_name(name).is_ok()
+    }
+
     /// Parses a request completely, unless it is large or unreadable, or must wait for memory.
     fn parse_small(&self, request: &LineRequest, arrival_ns: i64) -> Option<Parsed> {
         if request.body.len() > SMALL_TEXT_BYTES_MAX {
@@ -118,7 +124,7 @@ impl LineWriter {
         }
         let text = decompress(request, SMALL_TEXT_BYTES_MAX).ok()?;
         let text_bytes = text.len();
-        let mut parser = LineParser::new(text, request.precision, arrival_ns, is_table_name);
+        let mut parser = LineParser::new(text, request.precision, arrival_ns, self.name_check());
         let part = parser.next_part(SMALL_PART_BYTES_MAX);
         let memory = Arc::clone(&self.memory).try_acquire_many_owned(to_u32(text_bytes + 2 * part.bytes)).ok()?;
         parser.is_finished().then_some(Parsed { parser, part, _memory: memory })
@@ -130,6 +136,7 @@ impl LineWriter {
         let text_bytes_max = if request.is_gzip { TEXT_BYTES_MAX } else { request.body.len() };
         let reservation = Arc::clone(&self.memory).acquire_many_owned(to_u32(text_bytes_max + PART_MEMORY_BYTES));
         let mut memory = reservation.await.expect("the semaphore is never closed");
+        let is_table_name = self.name_check();
         // The thread owns the reservation, because it outlives a cancelled request.
         let parse = move || -> Result<Parsed, Failure> {
             let text = decompress(&request, TEXT_BYTES_MAX)?;
@@ -199,10 +206,6 @@ impl LineWriter {
 /// Returns whether writing the same rows to the table would fail again.
 fn is_permanent(failure: &Failure) -> bool {
     failure.kind == FailureKind::InvalidArgument || failure.reason == Some(Reason::CatalogLimit)
-}
-
-fn is_table_name(name: &str) -> bool {
-    check_table_name(name).is_ok()
 }
 
 /// Returns a time that is later than the last one, so that two readings of a series do not merge.
