@@ -177,7 +177,9 @@ impl TableWriter {
             if keys == Keys::New {
                 let ids = existing.iter().map(|partition| partition.metadata.id);
                 unavailable.extend(ids.filter(|id| self.partition_metadata(id).is_none()));
-                untouched.extend(&unavailable);
+                // Rewriting them at every other flush would cost memory and time. Compaction merges them later.
+                let large = existing.iter().filter(|partition| partition.rows() > 2 * SMALL_PARTITION_ROWS);
+                untouched.extend(large.map(|partition| partition.metadata.id).chain(unavailable.iter().copied()));
             }
             if widened.is_some() {
                 self.widen(&merging, &mut partitions).await?;
