@@ -8,7 +8,6 @@
 //! the `until` of its series.
 
 use arrow::array::{Array, AsArray, RecordBatch};
-use arrow::compute::cast;
 use arrow::datatypes::{DataType, Int32Type};
 use overlay_cluster::tables::{TablePartition, TableVersion};
 use overlay_columnar::float_order::canonical_floats;
@@ -17,6 +16,8 @@ use overlay_core::stats::{Bounds, ColumnStats};
 use overlay_core::{PartitionId, TableSchema};
 use rustc_hash::{FxHashMap, FxHashSet};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use super::convert;
 
 /// The maximum number of stored rows that one index reads. Reading them takes about a second.
 const READ_ROWS_MAX: u64 = 4 << 20;
@@ -156,7 +157,7 @@ pub fn keys(schema: &TableSchema, rows: &RecordBatch) -> Vec<Key> {
         let dictionary = column.as_dictionary_opt::<Int32Type>();
         let values = canonical_floats(dictionary.map_or(column, |dictionary| dictionary.values()));
         // Ignoring a column makes different series look alike, which is safe. So is a value without a string.
-        let Ok(strings) = cast(&values, &DataType::Utf8) else { continue };
+        let Ok(strings) = convert(&values, &DataType::Utf8) else { continue };
         let hash_string = |string: &str| xxh3_64_with_seed(string.as_bytes(), *index as u64);
         let hashes: Vec<u64> = strings.as_string::<i32>().iter().map(|string| string.map_or(0, hash_string)).collect();
         for (row, (series, _)) in keys.iter_mut().enumerate().filter(|(row, _)| column.is_valid(*row)) {

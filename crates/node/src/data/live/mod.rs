@@ -26,7 +26,10 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use arrow::array::RecordBatch;
+use arrow::array::{ArrayRef, RecordBatch};
+use arrow::compute::cast;
+use arrow::datatypes::DataType;
+use arrow::error::ArrowError;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::query_id::QueryId;
 use overlay_core::api::reason::{FailureKind, Reason};
@@ -103,7 +106,7 @@ impl LiveTables {
         while start < rows.num_rows() {
             let write = RowWrite {
                 table: table.to_owned(),
-                rows: rows.slice(start, slice_rows.min(rows.num_rows() - start)),
+                rows: match slice_rows.min(rows.num_rows() - start) { all if all == rows.num_rows() => rows.clone(), length => rows.slice(start, length) },
                 upload_schema: None,
                 token_hash: caller.token().map(|token| token.hash.clone()),
                 billed_team: caller.billed_team(None),
@@ -136,7 +139,8 @@ impl LiveTables {
         loop {
             let outcome = match membership.is_leader() {
                 true => self.writer.queues.write(write.clone()).await,
-                false => self.forward(write.clone()).await,
+                // This future is large, and every request would otherwise copy it several times.
+                false => Box::pin(self.forward(write.clone())).await,
             };
             let Err(failure) = outcome else { return outcome };
             *is_uncertain |=
@@ -266,6 +270,11 @@ pub(super) fn uncertain(failure: Failure) -> Failure {
 /// Returns the output of a task, or `None` if it was aborted.
 fn propagate_panic<T>(ended: Result<T, tokio::task::JoinError>) -> Option<T> {
     ended.map_err(|error| error.try_into_panic().map(std::panic::resume_unwind)).ok()
+}
+
+/// Like Arrow's `cast`, which copies the metadata of an array even if it has the type already.
+fn convert(values: &ArrayRef, data_type: &DataType) -> Result<ArrayRef, ArrowError> {
+    if values.data_type() == data_type { Ok(Arc::clone(values)) } else { cast(values, data_type) }
 }
 
 fn cell_count(rows: &RecordBatch) -> usize {

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use arrow::array::{Array, ArrayRef, BooleanArray, RecordBatch, new_null_array};
 use arrow::buffer::BooleanBuffer;
-use arrow::compute::{cast, filter};
+use arrow::compute::filter;
 use arrow::datatypes::{DataType, Field};
 use arrow::error::ArrowError;
 use overlay_columnar::sql_type::type_name;
@@ -15,7 +15,10 @@ use overlay_core::lengths::to_u32;
 use overlay_core::table::{COLUMNS_MAX, ColumnDef, ColumnRole, Granularity, TableDefinition, dictionary_type};
 use overlay_transport::services::RejectedRows;
 
+use super::convert;
+
 /// Some rows of a request, in the schema of their table.
+#[derive(Clone)]
 pub struct FittedRows {
     pub rows: RecordBatch,
     /// The position of each row in the request.
@@ -30,6 +33,9 @@ impl FittedRows {
 
     /// Returns the rows that `mask` selects.
     pub fn select(&self, mask: &BooleanBuffer) -> Result<FittedRows, ArrowError> {
+        if mask.count_set_bits() == mask.len() {
+            return Ok(self.clone());
+        }
         let rows = arrow::compute::filter_record_batch(&self.rows, &BooleanArray::new(mask.clone(), None))?;
         Ok(FittedRows { rows, positions: mask.set_indices().map(|row| self.positions[row]).collect() })
     }
@@ -48,6 +54,10 @@ impl FittedRows {
 pub fn extended_schema(table: Option<&TableSchema>, points: &RecordBatch) -> Result<TableSchema, String> {
     if table.is_some_and(|table| !is_keyed_by_time(table)) {
         return Err("the table has no time column or no unique key; use another measurement".to_owned());
+    }
+    // The usual case, which needs no search.
+    if let Some(table) = table.filter(|table| table.arrow().fields() == points.schema_ref().fields()) {
+        return Ok(table.clone());
     }
     let columns = table.iter().flat_map(|table| &table.columns);
     let mut names: BTreeSet<&str> = columns.map(|column| column.name.as_str()).collect();
@@ -90,6 +100,10 @@ pub fn fit(
     rejected: &mut Vec<RejectedRows>,
 ) -> Result<FittedRows, ArrowError> {
     let points = FittedRows::all(points);
+    let mut fields = points.rows.schema_ref().fields().iter().enumerate().skip(1);
+    if points.rows.schema_ref() == schema.arrow() && fields.all(|(column, field)| accepts(schema, column, field)) {
+        return Ok(points);
+    }
     let row_count = points.rows.num_rows();
     let mut is_kept = BooleanBuffer::new_set(row_count);
     let mut reject = |rows: BooleanBuffer, reason: &dyn Fn() -> String| {
@@ -118,7 +132,7 @@ pub fn fit(
             });
             continue;
         }
-        let converted = cast(values, &column.data_type)?;
+        let converted = convert(values, &column.data_type)?;
         if converted.logical_null_count() > values.logical_null_count() {
             let is_lost = &has_value(values) & &!&has_value(&converted);
             reject(is_lost, &|| format!("the value of {name:?} does not fit its column, which is {}", describe()));

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use arrow::array::RecordBatch;
 use overlay_cluster::tables::TableCatalog;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
@@ -77,9 +78,7 @@ impl Queues {
     /// # Errors
     /// `UPLOADS` if the queues stay full.
     pub(super) async fn write(&self, write: RowWrite) -> Result<RowOutcome, Failure> {
-        // The columns of a decoded record share one buffer, which `get_array_memory_size` would count for each.
-        let sizes = write.rows.columns().iter().map(|column| column.to_data().get_slice_memory_size().unwrap_or(0));
-        let bytes = to_u32(sizes.sum::<usize>().clamp(REQUEST_BYTES_MIN, TABLE_BYTES_MAX));
+        let bytes = to_u32(size_of_rows(&write.rows).clamp(REQUEST_BYTES_MIN, TABLE_BYTES_MAX));
         let table = write.table.clone();
         let acquire = async {
             let own_room = self.send(&table, None).acquire_many_owned(bytes).await.ok()?;
@@ -157,6 +156,14 @@ impl Pause {
     }
 }
 
+fn size_of_rows(rows: &RecordBatch) -> usize {
+    match rows.get_array_memory_size() {
+        small @ ..=REQUEST_BYTES_MIN => small,
+        // The columns of a decoded record share one buffer, which that size counts for each.
+        _ => rows.columns().iter().map(|column| column.to_data().get_slice_memory_size().unwrap_or(0)).sum(),
+    }
+}
+
 /// Fails if the table has a log other than `own`, whose keys this node does not know.
 pub(super) fn check_no_other_log(catalog: &TableCatalog, table: &str, own: Option<u64>) -> Result<(), Failure> {
     match catalog.get(table).ok().flatten().and_then(|entry| entry.log.as_ref()) {
@@ -180,7 +187,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn rejects_writes_once_a_table_or_all_queues_stay_full() {
         let (queues, mut new_queues) = Queues::new();
-        let rows = arrow::array::RecordBatch::new_empty(Arc::new(Schema::empty()));
+        let rows = RecordBatch::new_empty(Arc::new(Schema::empty()));
         let write = |table: usize| RowWrite {
             table: table.to_string(),
             rows: rows.clone(),

@@ -9,7 +9,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arrow::array::RecordBatch;
-use arrow::compute::cast;
 use overlay_cluster::tables::{Retention, TableCatalog, TableLog, TableVersion};
 use overlay_cluster::tokens::AccessRole;
 use overlay_columnar::ordered;
@@ -31,11 +30,13 @@ use super::key_index::{self, KeyIndex};
 use super::points::{FittedRows, extended_schema, is_keyed_by_time};
 use super::queues::{Queue, QueuedWrite, Request, changed_meanwhile};
 use super::tail::{Segment, Tails};
-use super::{CELLS_MAX, CHECK_INTERVAL, RowWrite, cell_count, propagate_panic};
+use super::{CELLS_MAX, CHECK_INTERVAL, RowWrite, cell_count, convert, propagate_panic};
 use crate::data::writes::TableWriter;
 
 /// The size of the requests at which a group is complete.
 const GROUP_BYTES_MAX: usize = 4 << 20;
+/// The number of values that take as long to admit as a request by itself.
+const REQUEST_COST_CELLS: usize = 256;
 /// A segment is flushed at this many rows, which is the intended size of a partition.
 const FLUSH_ROWS: usize = 1 << 20;
 /// A segment is flushed at this size, which bounds the time of a recovery.
@@ -345,7 +346,7 @@ impl TableTask {
         let (index, created_at) = self.index.take().unwrap_or_else(|| (KeyIndex::new(version), Instant::now()));
         let mut index = self.cover_times(index, version, &writes).await?;
         let keys_max = self.flush_bytes() / BYTES_PER_RECENT_KEY;
-        let cells = writes.iter().map(|write| cell_count(&write.rows)).sum();
+        let cells = writes.iter().map(|write| REQUEST_COST_CELLS + cell_count(&write.rows)).sum();
         let decide = move || {
             index.limit_recent_keys(keys_max);
             let (decisions, rows) = admission.decide(&mut index, writes)?;
@@ -378,7 +379,7 @@ impl TableTask {
         let schema = &version.schema;
         let earliest_time = |write: &RowWrite| {
             let column = write.upload_schema.as_ref().map_or(Some(0), |schema| schema.time_column())?;
-            let times = cast(write.rows.columns().get(column)?, &schema.columns[schema.time_column()?].data_type);
+            let times = convert(write.rows.columns().get(column)?, &schema.columns[schema.time_column()?].data_type);
             Some(ordered::key_bounds(&times.ok()?)?.0)
         };
         let earliest = writes.iter().filter_map(earliest_time).min();
