@@ -106,7 +106,10 @@ impl LiveTables {
         while start < rows.num_rows() {
             let write = RowWrite {
                 table: table.to_owned(),
-                rows: match slice_rows.min(rows.num_rows() - start) { all if all == rows.num_rows() => rows.clone(), length => rows.slice(start, length) },
+                rows: match slice_rows.min(rows.num_rows() - start) {
+                    all if all == rows.num_rows() => rows.clone(),
+                    length => rows.slice(start, length),
+                },
                 upload_schema: None,
                 token_hash: caller.token().map(|token| token.hash.clone()),
                 billed_team: caller.billed_team(None),
