@@ -135,12 +135,22 @@ impl Candidates {
         if search.attempts.is_multiple_of(self.nodes.len()) {
             let is_over = !search.any_responded || search.started.elapsed() >= search.timeout;
             if let Some(first_failure) = search.first_failure.take_if(|first| is_over || lacks_majority(first)) {
-                return Err(first_failure);
+                return Err(self.explain(first_failure));
             }
             search.any_responded = false;
             tokio::time::sleep(ROUND_PAUSE).await;
         }
         Ok(())
+    }
+
+    /// Corrects the failure of a search if it refers to a Leader that the search has tried in vain.
+    fn explain(&self, failure: Failure) -> Failure {
+        let names_candidate = self.nodes.iter().any(|node| failure.message.ends_with(&format!(" {}", node.address)));
+        if failure.reason != Some(Reason::NotTheLeader) || !names_candidate {
+            return failure;
+        }
+        let message = format!("{}, but that node did not accept the request either; try again", failure.message);
+        Failure { kind: FailureKind::Unavailable, message, ..failure }
     }
 
     /// Makes a call that any node can serve. Returns the first failure if no candidate responds.
