@@ -396,7 +396,8 @@ def kill_leader(arguments):
         write(server, air.history(1), 1)
 
         def requests():
-            yield from air.live(1, arguments.seconds)
+            # No node takes over during the first 5 s after its start.
+            yield from air.live(1, max(arguments.seconds, 5 + random.random()))
             server.kill(0)
             yield from itertools.islice(air.live(1), 1000)
 
