@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use arrow::array::RecordBatch;
 use datafusion::execution::memory_pool::MemoryLimit;
+use overlay_columnar::zone_rows::ZoneRows;
 use overlay_columnar::zone_rows::gather::{SelectedRows, concat, interleave_runs};
 
 use super::predicate::Matches;
@@ -105,6 +106,14 @@ impl CombinedZones {
             None => self.0.push(Combination { method, results: vec![result], rows: vec![rows] }),
         }
         None
+    }
+
+    /// Returns whether the deferred rows must be emitted before those of `next`, which may continue their series. One
+    /// partition out of order makes a reader sort or hash every series in it.
+    pub fn must_precede(&self, jobs: &ScanJobs, next: &ZoneRows) -> bool {
+        let has_other_runs =
+            |last: &Combination| !SelectedRows::new(next, jobs.filter.projection(), None).has_runs_of(&last.rows[0]);
+        jobs.stage.is_none() && self.0.last().is_some_and(has_other_runs)
     }
 
     /// Returns the outcomes of the zones.

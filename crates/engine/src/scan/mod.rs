@@ -349,6 +349,9 @@ impl ScanJobs {
         let mut combined = CombinedZones::default();
         for pending in zones {
             let requested = pending.requested;
+            if combined.must_precede(self, &pending.stored_zone().rows) {
+                outcomes.extend(std::mem::take(&mut combined).finish(self));
+            }
             let results = if self.should_stop() { Ok(None) } else { self.filter_zone(pending, &mut combined) };
             outcomes.push(match results {
                 Ok(Some(results)) if results.is_empty() => continue,

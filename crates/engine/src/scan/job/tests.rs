@@ -156,6 +156,24 @@ fn only_small_comparisons_run_inline() {
     check(vec![compare(), FilterMethod::Evaluate(Evaluation::new())], false);
 }
 
+#[test]
+fn interleaved_partitions_keep_their_place_among_the_others() {
+    let dir = tempfile::tempdir().unwrap();
+    let dataset = generate_dataset(&dir);
+    let parse = |date| parse_date(&dataset, date, Layout::default()).unwrap().partition;
+    let mut parsed: Vec<_> = dataset.dates(DateRange::ALL).take(4).map(parse).collect();
+    let separate = MemoryPartition::new(&parsed.pop().unwrap());
+    let partitions: Vec<_> = MemoryPartition::new_all(parsed).into_iter().chain([separate]).map(Arc::new).collect();
+    let base = Arc::into_inner(scan_jobs(vec![2, 12], CancelToken::default())).expect("the Arc is not shared");
+    let outcomes = ScanJobs { output: Output::Stored, ..base }.run(targets(&partitions, |_| None));
+    let results = outcomes.collect::<Vec<_>>().now_or_never().unwrap().into_iter().flat_map(|outcome| match outcome {
+        ZoneOutcome::Completed(results, _) => results,
+        _ => panic!("a zone was not scanned"),
+    });
+    let order: Vec<PartitionId> = results.map(|result| result.partition).collect();
+    assert_eq!(order, Vec::from_iter(partitions.iter().map(|partition| partition.id)));
+}
+
 /// A pool that never runs a job.
 struct StalledPool;
 
