@@ -4,11 +4,13 @@ use std::io::Write;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use overlay_cluster::tokens::{AccessRole, AccessToken};
+use overlay_core::api::query_id::QueryId;
 use overlay_core::api::reason::Reason;
 use overlay_core::api::table_scope::TableScope;
 use overlay_frontend::lines::{BODY_BYTES_MAX, TEXT_BYTES_MAX};
 use overlay_host::os;
 use overlay_import::line_protocol::LISTED_LINES_MAX;
+use overlay_scheduler::share::{Flow, Share};
 use overlay_transport::credential::{TOKEN_PREFIX, token_hash};
 use serde_json::json;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
@@ -16,7 +18,7 @@ use tokio::net::TcpStream;
 
 use super::http::{HttpResponse, get, read_response, send_request};
 use crate::support::client::sql;
-use crate::support::cluster::{Cluster, Setup, TestTopology};
+use crate::support::cluster::{Cluster, Setup, TestTopology, wait_until};
 
 /// A cluster whose node B, which is not the Leader, receives the lines.
 struct Fixture {
@@ -28,7 +30,11 @@ struct Fixture {
 
 impl Fixture {
     async fn start() -> Fixture {
-        let setup = Setup { topology: TestTopology::Pair, days: 1, sites: 2, ..Setup::default() };
+        Fixture::start_with(Setup::default()).await
+    }
+
+    async fn start_with(setup: Setup) -> Fixture {
+        let setup = Setup { topology: TestTopology::Pair, days: 1, sites: 2, ..setup };
         let configure = |config: &mut serde_json::Value| {
             config["processes"]["B"]["device_address"] = json!("127.0.0.1:0");
             // By default, one of two members may write alone.
@@ -290,4 +296,43 @@ async fn lost_majority_is_a_temporary_failure() {
     let response = fixture.post("/write", "", "air v=2").await;
     assert_eq!(response.status, 503, "{}", response.text());
     assert!(response.header("retry-after").parse::<u64>().unwrap() > 0);
+}
+
+/// Twenty writes of one team wait for the Leader's only time slice when a query of another flow arrives.
+#[tokio::test(flavor = "multi_thread")]
+async fn query_overtakes_a_flood_of_writes() {
+    const WRITES: usize = 20;
+    let strategies = json!({ "fairness_strategy": "fair_queue" });
+    let fixture = Fixture::start_with(Setup { strategies, limits: json!({ "threads": 1 }), ..Setup::default() }).await;
+    let token = fixture.create_token("1", AccessRole::Append, &[]).await.unwrap();
+    let leader = fixture.cluster.node("A");
+    let held = Share { flow: Flow(Some("held".into())), client: 1, query: QueryId(0), weight: 1 };
+    let time_slice = leader.pool().time_slice(&held).await;
+    let write = |number: usize| {
+        let address = leader.address().to_owned();
+        let headers = format!("Authorization: Token {token}\r\n");
+        let lines: String = (0..10_000).map(|time| format!("air,s={number} v=1 {time}\n")).collect();
+        tokio::spawn(async move { assert_stored(post(&address, "/write?precision=s", &headers, lines).await) })
+    };
+    let writes: Vec<_> = (0..WRITES).map(write).collect();
+    wait_until("every write waits for the CPU", async || match leader.pool().load() {
+        (1, WRITES) => Ok(()),
+        load => Err(format!("granted and waiting time slices: {load:?}")),
+    })
+    .await;
+    let query = fixture.cluster.spawn_query(sql("SELECT 1"));
+    wait_until("the query is admitted", async || match fixture.cluster.metrics().await.active_requests {
+        0 => Err("no query runs".to_owned()),
+        _ => Ok(()),
+    })
+    .await;
+    drop(time_slice);
+    assert_eq!(query.await.unwrap().unwrap().rows, ["1"]);
+    let (_, waiting) = leader.pool().load();
+    assert!(waiting > 0, "the query finished after all writes");
+    for write in writes {
+        write.await.unwrap();
+    }
+    let flows = leader.admission().flows;
+    assert!(flows[&Flow(Some("all".into()))].cpu_charged > flows[&Flow(None)].cpu_charged, "{flows:?}");
 }

@@ -89,6 +89,28 @@ fn rows_of_too_many_months_bypass_the_log() {
 }
 
 #[test]
+fn compaction_keeps_the_rows_of_an_open_log() {
+    const MONTH_S: i64 = 31 * 86_400;
+    const SUMS: &str = "SELECT s, count(*), sum(v) FROM t GROUP BY s";
+    let mut cluster = LiveCluster::start(&["a"], 0);
+    let history: Vec<_> = (1..=70).map(|month| ("t,s=x v=1i", -month * MONTH_S)).collect();
+    cluster.write("a", &history);
+    // The second row belongs to a year that is compacted while the row is in the log.
+    cluster.write("a", &[("t,s=x v=1i", 0), ("t,s=y v=1i", -30 * MONTH_S)]);
+    cluster.write("a", &[("t,s=y v=1i", -29 * MONTH_S)]);
+    cluster.advance(120);
+    let (_, entry) = cluster.call("a", async |client| client.list_for_write().await.unwrap().remove(0));
+    assert!(entry.log.is_some() && entry.current().unwrap().rows() < 73, "the log has been flushed");
+    assert!(entry.current_partitions().len() < 20, "{} partitions", entry.current_partitions().len());
+    assert_eq!(cluster.query("a", SUMS).unwrap(), "x|71|71 y|2|2");
+
+    restart(&mut cluster, "a");
+    cluster.advance(3);
+    cluster.write("a", &[("t,s=x v=5i", -30 * MONTH_S), ("t,s=y v=5i", -29 * MONTH_S)]);
+    assert_eq!(cluster.query("a", SUMS).unwrap(), "x|71|75 y|2|6");
+}
+
+#[test]
 fn rename_keeps_the_logged_rows_and_remove_drops_them() {
     let mut cluster = LiveCluster::start(&["a", "b", "c"], 0);
     cluster.write("b", &[("t,s=x v=1i", 0)]);
