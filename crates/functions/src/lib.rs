@@ -4,14 +4,14 @@
 //!
 //! - [`checked_arithmetic`] and [`checked_sum`] detect integer overflow.
 //! - [`datetime`] provides date and time functions, and [`interval_multiply`] multiplies intervals.
-//! - [`distance`] computes great-circle distances.
+//! - [`distance`] computes great-circle distances, and [`width_bucket`] the bins of a histogram.
 //! - [`sliding_window`] aggregates over moving window frames.
-//! - [`moments`] computes variances, correlations and regressions.
+//! - [`moments`] computes variances, correlations and regressions, and [`time_weight`] means over time.
 //! - [`percentile`] and [`ordered_sets`] compute percentiles and the mode, and [`extremes`] minima and maxima.
 //! - [`canonical`] converts equal values to one representation.
 //! - [`string_limits`] bounds the output of string functions, and [`string_reservations`] charges it to the query's
 //!   memory.
-//! - [`opaque`] hides an expression from the optimizer.
+//! - [`opaque`] hides an expression from the optimizer, and [`list_of`] builds lists.
 //! - [`wrapped_function`], [`finalized_accumulator`] and `strict` are helpers for defining functions.
 //!
 //! # Example
@@ -34,6 +34,7 @@ pub mod distance;
 pub mod extremes;
 pub mod finalized_accumulator;
 pub mod interval_multiply;
+pub mod list_of;
 pub mod moments;
 pub mod opaque;
 pub mod ordered_sets;
@@ -42,6 +43,8 @@ pub mod sliding_window;
 mod strict;
 pub mod string_limits;
 pub mod string_reservations;
+pub mod time_weight;
+pub mod width_bucket;
 pub mod wrapped_function;
 
 use std::sync::Arc;

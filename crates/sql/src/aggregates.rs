@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use datafusion::logical_expr::AggregateUDF;
-use overlay_functions::{extremes, moments, ordered_sets, percentile};
+use overlay_functions::{extremes, moments, ordered_sets, percentile, time_weight};
 
 use crate::syntax::aggregate_macros;
 use crate::upstream::aggregate_order;
@@ -18,6 +18,7 @@ pub fn functions(upstream: Vec<Arc<AggregateUDF>>) -> Vec<Arc<AggregateUDF>> {
         name if aggregate_order::COLLECTING_AGGREGATES.contains(&name) => aggregate_order::self_sorting(function),
         _ => moments::stable_replacement(Arc::unwrap_or_clone(function)),
     };
-    let additional_functions = aggregate_macros::functions().into_iter().chain(ordered_sets::functions());
+    let additional_functions =
+        aggregate_macros::functions().into_iter().chain(ordered_sets::functions()).chain([time_weight::function()]);
     upstream.into_iter().map(replace).chain(additional_functions).map(Arc::new).collect()
 }

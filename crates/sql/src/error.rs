@@ -11,9 +11,10 @@ use datafusion::sql::sqlparser::dialect::GenericDialect;
 use datafusion::sql::sqlparser::parser::ParserError;
 use datafusion::sql::sqlparser::tokenizer::{Token, TokenWithSpan, Tokenizer};
 use overlay_core::api::request::{CATALOG, SCHEMA};
-use overlay_core::suggestion::{closest_name, suggestion};
+use overlay_core::suggestion::suggestion;
 
 use crate::extension::SqlExtension;
+use crate::function_hints;
 use crate::information_schema::DESCRIPTIONS_SCHEMA;
 use crate::limits::allow_list;
 use crate::rejection::SqlRejection;
@@ -24,18 +25,6 @@ use crate::syntax::table_functions;
 const EXCERPT_CHARS_MAX: usize = 100;
 /// The maximum number of quoted characters before the error position.
 const EXCERPT_CHARS_BEFORE: usize = 60;
-
-/// Commonly used PostgreSQL and DuckDB functions that are unsupported, each with an alternative.
-const ALTERNATIVES: [(&[&str], &str); 8] = [
-    (&["age", "date_diff", "datediff", "date_sub"], "subtract the times, as in extract(epoch FROM b - a) / 3600"),
-    (&["date_add", "dateadd"], "add an interval, as in utc + INTERVAL '3 hours'"),
-    (&["make_interval"], "multiply an interval, as in n * INTERVAL '1 hour'"),
-    (&["make_timestamp", "make_timestamptz"], "write make_date(y, m, d) + make_time(h, mi, s)"),
-    (&["strptime"], "write to_timestamp(text, '%d.%m.%Y %H:%M')"),
-    (&["mod"], "write a % b"),
-    (&["width_bucket"], "write floor((x - low) / width)"),
-    (&["format", "printf"], "join the parts with || or concat"),
-];
 
 /// An error in a statement, with the token that caused it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -96,7 +85,8 @@ impl StatementError {
             return error_at(message.to_owned(), substring_between(text, "Function '", "'").unwrap_or_default());
         }
         if let Some(name) = substring_between(text, "table function '", "' not found") {
-            let hint = suggestion(name, &table_functions::NAMES);
+            let hint = function_hints::hint(name, table_functions::NAMES.into_iter())
+                .unwrap_or_else(|| format!("the table functions are {}", table_functions::NAMES.join(" and ")));
             return error_at(format!("table function {name} does not exist; {hint}"), name);
         }
         if let Some(name) = substring_between(text, &format!("table '{CATALOG}."), "' not found") {
@@ -116,16 +106,16 @@ impl StatementError {
                 let message = format!("window function {name} requires an OVER clause; write {name}(…) OVER (…)");
                 return error_at(message, name);
             }
-            if let Some((_, alternative)) = ALTERNATIVES.iter().find(|(names, _)| names.contains(&name)) {
-                return error_at(format!("function {name} does not exist; {alternative}"), name);
-            }
             // The planner always suggests a name, however dissimilar. Use it only as a candidate, because it covers
             // aliases.
-            let candidates: Vec<&str> = allow_list::listed_function_names()
+            let added: Vec<_> = allow_list::overlay_scalar_functions().collect();
+            let is_internal = |name: &str| crate::internal_functions().any(|function| function.name() == name);
+            let candidates = allow_list::listed_function_names()
+                .chain(added.iter().map(|function| function.name()))
                 .chain(extension.function_names())
                 .chain(substring_between(text, "Did you mean '", "'"))
-                .collect();
-            let hint = closest_name(name, &candidates).map(|hint| format!("; did you mean {hint}?"));
+                .filter(|name| !allow_list::is_denied(name) && !is_internal(name));
+            let hint = function_hints::hint(name, candidates).map(|hint| format!("; {hint}"));
             return error_at(format!("function {name} does not exist{}", hint.unwrap_or_default()), name);
         }
         let column = substring_between(text, "column \"", "\" must appear in the GROUP BY clause")?;

@@ -11,7 +11,7 @@
 //! | [`upstream`] | Workarounds for defects that a release of DataFusion or sqlparser may fix. |
 //!
 //! The other modules serve the engine and the clients:
-//! - [`rejection`] and [`error`] produce the error messages, and [`display`] formats conditions for them.
+//! - [`rejection`] and [`error`] produce the error messages, with [`function_hints`], and [`display`] formats conditions for them.
 //! - [`parameters`] binds parameter values, and [`parameter_types`] infers their types.
 //! - [`aggregates`] lists the aggregate functions, and an [`extension`] adds the functions of a subject area.
 //! - [`information_schema`] describes the tables, and [`table_references`] lists those of a statement.
@@ -45,6 +45,7 @@ pub mod deterministic_order;
 pub mod display;
 pub mod error;
 pub mod extension;
+pub mod function_hints;
 pub mod information_schema;
 pub mod limits;
 pub mod out_of_line;
@@ -65,7 +66,7 @@ use std::sync::Arc;
 
 use datafusion::logical_expr::ScalarUDF;
 use overlay_core::TableSchema;
-use overlay_functions::{canonical, checked_arithmetic, datetime, interval_multiply, opaque, string_limits};
+use overlay_functions::{canonical, checked_arithmetic, datetime, interval_multiply, list_of, opaque, string_limits};
 
 use crate::upstream::cast_labels;
 
@@ -79,6 +80,7 @@ pub fn internal_functions() -> impl Iterator<Item = Arc<ScalarUDF>> {
         cast_labels::function(),
         string_limits::function(),
         opaque::function(),
+        list_of::function(),
         interval_multiply::function(),
     ])
 }

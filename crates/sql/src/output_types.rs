@@ -84,6 +84,7 @@ fn is_integral_column(plan: &LogicalPlan, index: usize) -> bool {
         | LogicalPlan::Sort(_)
         | LogicalPlan::Limit(_)
         | LogicalPlan::Distinct(_)
+        | LogicalPlan::Extension(_)
         | LogicalPlan::Union(_) => plan.inputs().into_iter().all(|input| is_integral_column(input, index)),
         _ => false,
     }

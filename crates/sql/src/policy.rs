@@ -29,7 +29,7 @@ use crate::extension::SqlExtension;
 use crate::limits::{allow_list, expanded_size};
 use crate::rejection::{COLLECTED_ROWS_MAX, SQL_BYTES_MAX, SQL_NESTING_MAX, SQL_OPERATORS_MAX, SqlRejection};
 use crate::semantics::session_time::literal_str;
-use crate::syntax::{asof_join, pivot, pivot_tokens, unsupported};
+use crate::syntax::{asof_join, pivot, pivot_tokens, summarize, unsupported};
 use crate::upstream::aggregate_order::COLLECTING_AGGREGATES;
 use crate::upstream::in_lists::is_null;
 use crate::walk::{PlanWalk, Walk};
@@ -105,6 +105,7 @@ fn parse_checked(sql: &str, tables: &[PinnedTable]) -> Result<Statement, SqlReje
     let parse = |sql: &str| -> Result<VecDeque<Statement>, SqlRejection> {
         let mut tokens = tokenize(sql)?;
         unsupported::check_tokens(&tokens)?;
+        summarize::rewrite_tokens(&mut tokens);
         pivot_tokens::rewrite(&mut tokens)?;
         asof_join::mark_tokens(&mut tokens);
         DFParserBuilder::new(tokens)
@@ -313,6 +314,7 @@ fn check_window_function(call: &WindowFunction) -> Option<SqlRejection> {
         ("lag" | "lead" | "nth_value", [_, offset, ..]) if is_null(offset) => {
             SqlRejection::unsupported(format!("a NULL offset in {name}"), "pass an integer")
         }
+        ("time_weight", _) => SqlRejection::unsupported("time_weight with OVER", "use GROUP BY time_bucket(…)"),
         // A frame of NULLs would give 0 (datafusion#26485).
         ("bit_xor", _) if !call.params.window_frame.is_ever_expanding() => {
             SqlRejection::unsupported("bit_xor over a moving frame", "start the frame at UNBOUNDED PRECEDING")

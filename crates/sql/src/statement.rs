@@ -10,7 +10,8 @@ use crate::rejection::SqlRejection;
 use crate::semantics::{decimal_literals, output_names, volatile_copies};
 use crate::syntax::column_scope::NamedQueries;
 use crate::syntax::{
-    asof_join, distinct_on, fetch, like_escape, quantified, row_values, table_functions, time_syntax, unsupported,
+    asof_join, call_forms, distinct_on, fetch, function_call, gap_fill, like_escape, quantified, row_values,
+    table_functions, time_syntax, unsupported,
 };
 use crate::upstream::{ignored_clauses, join_using, named_windows, precedence, similar_to};
 
@@ -33,7 +34,7 @@ impl VisitorMut for DesugarPass {
 
     fn pre_visit_query(&mut self, query: &mut Query) -> ControlFlow<SqlRejection> {
         output_names::assign_names(query);
-        break_on_error(fetch::rewrite(query))
+        break_on_error(unsupported::check_order(query).and_then(|()| fetch::rewrite(query)))
     }
 
     fn post_visit_query(&mut self, query: &mut Query) -> ControlFlow<SqlRejection> {
@@ -41,6 +42,7 @@ impl VisitorMut for DesugarPass {
     }
 
     fn pre_visit_select(&mut self, select: &mut Select) -> ControlFlow<SqlRejection> {
+        table_functions::mark_lateral(select);
         break_on_error(unsupported::check_joins(select).and_then(|()| asof_join::mark_joins(select)))
     }
 
@@ -49,6 +51,14 @@ impl VisitorMut for DesugarPass {
     }
 
     fn pre_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<SqlRejection> {
+        if let Expr::Function(function) = expr {
+            let name = function_call::name_of(function);
+            // Internal functions are reserved for rewrites; a direct call could violate their preconditions.
+            if crate::internal_functions().any(|internal| internal.name() == name) {
+                return ControlFlow::Break(SqlRejection::DeniedFunction(name));
+            }
+        }
+        break_on_error(gap_fill::arguments::rewrite(expr).and_then(|()| call_forms::rewrite(expr)))?;
         break_on_error(quantified::rewrite(expr).and_then(|()| unsupported::check_expr(expr)))
     }
 }
@@ -72,13 +82,6 @@ impl VisitorMut for SyntaxRewritePass<'_> {
 
     /// Runs top-down, so that an operator chain is regrouped as a whole before its operands are visited.
     fn pre_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<SqlRejection> {
-        if let Expr::Function(function) = expr {
-            let name = function.name.to_string().to_lowercase();
-            // Internal functions are reserved for rewrites; a direct call could violate their preconditions.
-            if crate::internal_functions().any(|internal| internal.name() == name) {
-                return ControlFlow::Break(SqlRejection::DeniedFunction(name));
-            }
-        }
         self.uses_named_windows |= named_windows::uses_named_window(expr);
         precedence::regroup_operators(expr);
         row_values::rewrite(expr);

@@ -17,7 +17,7 @@ const MEMORY: &str = "4MiB";
 const SORT: &str = "SELECT * FROM observations ORDER BY concentration, site_name, full_aqs_id, parameter, utc";
 
 /// Each needs more than [`MEMORY`], and has a defined order.
-const STATEMENTS: [&str; 8] = [
+const STATEMENTS: [&str; 9] = [
     SORT,
     "SELECT * FROM observations ORDER BY aqi, full_aqs_id, parameter, utc LIMIT 9 OFFSET 60000",
     "SELECT latitude, parameter, utc, count(*), max(aqi), sum(aqi), min(agency) FROM observations GROUP BY 1, 2, 3 \
@@ -33,6 +33,9 @@ const STATEMENTS: [&str; 8] = [
     // The grouping's input is sorted by its last key. Its output is not, once it has spilled.
     "SELECT parameter, max(n) > 0 FROM (SELECT *, row_number() OVER (PARTITION BY parameter ORDER BY aqi) AS n \
      FROM observations) GROUP BY utc, site_name, agency, parameter ORDER BY parameter",
+    "SELECT count(*), count(carried), sum(carried), sum(line) FROM (SELECT time_bucket_gapfill('30 minutes', utc, \
+     '2020-08-15', '2020-08-17'), latitude, site_name || agency, parameter, locf(max(aqi)) AS carried, \
+     interpolate(max(aqi)) AS line FROM observations GROUP BY 1, 2, 3, 4)",
 ];
 
 /// Allows more time than usual, because statements wait for each other to finish spilling.

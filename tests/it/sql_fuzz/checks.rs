@@ -77,9 +77,9 @@ pub fn unexpected_error(statement: &str, error: String) -> Verdict {
 /// Runs a statement in its time zone on Overlay and on an oracle. Compares the values, and also the column types of
 /// dates and times.
 pub fn check_with_oracle(statement: &Statement, engine: &mut EngineUnderTest, oracle: &mut SqlOracle) -> Verdict {
-    let Statement { sql, is_ordered, time_zone, topic, tolerance } = statement;
+    let Statement { sql, reference, is_ordered, time_zone, topic, tolerance } = statement;
     let name = oracle.name;
-    let expected = match oracle.query(time_zone, sql) {
+    let expected = match oracle.query(time_zone, reference.as_ref().unwrap_or(sql)) {
         Ok(expected) => expected,
         Err(error) => return Verdict::Inconclusive(format!("{name}: {}", error.split('"').next().unwrap_or_default())),
     };

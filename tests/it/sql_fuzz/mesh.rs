@@ -15,7 +15,7 @@ use super::engine::EngineUnderTest;
 use super::queries::Statement;
 use super::report::Report;
 use super::results::ComparableResult;
-use super::{data, duckdb, postgresql, queries, run_in_parallel, shrink_time};
+use super::{data, duckdb, postgresql, queries, run_in_parallel, shrink_time, time_series};
 use crate::frontend::flight_sql::connect;
 use crate::support::client::sql;
 use crate::support::cluster::{Cluster, Setup};
@@ -53,6 +53,7 @@ fn check(seeds: &[u64]) -> Report {
         report.merge(Report::collect(seeds, 1, shrink_time(), &mut |seed, _, choices| {
             let statement = match (parity, seed % 5) {
                 (0, _) => queries::statement(choices),
+                (_, 1) => time_series::statement(choices),
                 (_, 0) => duckdb::statement(choices),
                 _ => postgresql::statement(choices),
             };

@@ -1,7 +1,7 @@
 //! A differential SQL fuzzer. It generates statements from a seed and applies five checks to their results:
 //!
 //! - [`checks::check_with_oracle`] compares [`postgresql`] statements with PostgreSQL and [`duckdb`] ones with DuckDB,
-//!   in a random session time zone, with the rows on six nodes.
+//!   in a random session time zone, with the rows on six nodes. For [`time_series`], PostgreSQL gets an equivalent.
 //! - [`checks::RuleCheck`] plans the same statement with and without the optional optimizer rules.
 //! - [`checks::check_with_duckdb`] compares with DuckDB, which finds errors that occur under every plan.
 //! - [`checks::check_identity`] verifies that the counts for a condition, its negation and its NULLs add up, as do
@@ -48,6 +48,7 @@ mod shrink;
 mod sources;
 mod stored;
 mod subqueries;
+mod time_series;
 mod times;
 mod values;
 mod windows;
@@ -141,8 +142,9 @@ fn run_checks(schemas: Schemas, seeds: &[u64], with_duckdb: bool) -> Report {
     })
 }
 
-/// Runs each statement once on six nodes. Every fifth is compared with DuckDB, and the others with PostgreSQL.
-fn compare_with_oracles(schemas: Schemas, seeds: &[u64]) -> Report {
+/// Runs each statement once on six nodes. Every fifth is compared with DuckDB, and the others with PostgreSQL. One in
+/// `time_series_period` is about time series.
+fn compare_with_oracles(schemas: Schemas, seeds: &[u64], time_series_period: u64) -> Report {
     let mut postgresql = SqlOracle::postgresql();
     let mut duckdb = SqlOracle::duckdb();
     for_each_table(schemas, &data::transition_days(), seeds, |Round { table, names, seeds, shrink_time }| {
@@ -152,10 +154,12 @@ fn compare_with_oracles(schemas: Schemas, seeds: &[u64]) -> Report {
         Report::collect(seeds.iter().copied(), 1, shrink_time, &mut |seed, _, choices| {
             choices.names = names.clone();
             let (statement, oracle) = match seed % 5 {
+                _ if (seed + 1) % time_series_period == 0 => (time_series::statement(choices), &mut postgresql),
                 0 => (duckdb::statement(choices), &mut duckdb),
                 _ => (postgresql::statement(choices), &mut postgresql),
             };
-            let statement = Statement { sql: names.translate(&statement.sql), ..statement };
+            let reference = statement.reference.as_ref().map(|sql| names.translate(sql));
+            let statement = Statement { sql: names.translate(&statement.sql), reference, ..statement };
             check_with_oracle(&statement, &mut engine_under_test, oracle)
         })
     })
@@ -196,17 +200,24 @@ fn assert_checks_pass(schemas: Schemas) {
 #[test]
 #[ignore = "runs 10,000 statements; needs PostgreSQL and a Python with psycopg, duckdb and pytz"]
 fn results_match_postgresql_and_duckdb_on_observations() {
-    assert_oracles_agree(Schemas::Observations);
+    assert_oracles_agree(Schemas::Observations, 10);
 }
 
 #[test]
 #[ignore = "runs 10,000 statements; needs PostgreSQL and a Python with psycopg, duckdb and pytz"]
 fn results_match_postgresql_and_duckdb_on_random_schemas() {
-    assert_oracles_agree(Schemas::Random);
+    assert_oracles_agree(Schemas::Random, 10);
 }
 
-fn assert_oracles_agree(schemas: Schemas) {
-    let (report, count) = run_in_parallel(|seeds| compare_with_oracles(schemas, seeds));
+#[test]
+#[ignore = "runs 10,000 statements; needs PostgreSQL and a Python with psycopg, duckdb and pytz"]
+fn time_series_match_postgresql() {
+    assert_oracles_agree(Schemas::Observations, 1);
+    assert_oracles_agree(Schemas::Random, 1);
+}
+
+fn assert_oracles_agree(schemas: Schemas, time_series_period: u64) {
+    let (report, count) = run_in_parallel(|seeds| compare_with_oracles(schemas, seeds, time_series_period));
     report.print_and_assert();
     // Some correlated subqueries and combinations of ordered aggregates are not supported.
     let unsupported = report.unsupported.len();

@@ -9,6 +9,8 @@ use super::sources::cte_self_join;
 /// A generated statement.
 pub struct Statement {
     pub sql: String,
+    /// The equivalent statement for an oracle that lacks a feature of `sql`.
+    pub reference: Option<String>,
     /// Whether the row order is fully specified.
     pub is_ordered: bool,
     /// The session time zone.
@@ -22,7 +24,7 @@ pub struct Statement {
 impl Statement {
     /// Returns a statement whose rows come in any order.
     pub fn new(topic: &'static str, time_zone: &'static str, sql: String) -> Statement {
-        Statement { sql, is_ordered: false, time_zone, topic, tolerance: TOLERANCE }
+        Statement { sql, reference: None, is_ordered: false, time_zone, topic, tolerance: TOLERANCE }
     }
 }
 

@@ -189,7 +189,10 @@ impl HeldRows {
 }
 
 /// Divides rows, among which equal `keys` are adjacent, into groups of batches that no value of the keys spans.
-fn whole_partitions(input: Batches, keys: Vec<Arc<dyn PhysicalExpr>>) -> BoxStream<'static, Result<Vec<RecordBatch>>> {
+pub(crate) fn whole_partitions(
+    input: Batches,
+    keys: Vec<Arc<dyn PhysicalExpr>>,
+) -> BoxStream<'static, Result<Vec<RecordBatch>>> {
     let groups = stream::try_unfold((input.fuse(), keys, Vec::new()), async |(mut input, keys, mut group)| {
         while let Some(batch) = input.try_next().await? {
             if batch.num_rows() == 0 {

@@ -24,6 +24,7 @@ use overlay_sql::semantics::number_types::WideOperands;
 use overlay_sql::semantics::signed_results::SignedResults;
 use overlay_sql::semantics::times::TimePlanner;
 use overlay_sql::semantics::{common_types, output_names, range_frames};
+use overlay_sql::syntax::summarize::SummaryPlanner;
 use overlay_sql::upstream::join_using::MergedColumnPlanner;
 use overlay_sql::upstream::semi_joins::DeduplicateSemiJoins;
 use overlay_sql::upstream::{in_subqueries, unique_keys};
@@ -31,6 +32,7 @@ use overlay_sql::{aggregates, analysis};
 
 use super::exchange_strategy::{ExchangeStrategy, physical_rule};
 use super::extension::Extension;
+use super::gap_fill::GapFillPlanner;
 use super::plan_properties;
 use crate::series;
 
@@ -73,7 +75,9 @@ pub(super) fn session_state(
         .with_config(config)
         .with_runtime_env(runtime)
         .with_default_features()
+        .with_query_planner(Arc::new(GapFillPlanner))
         .with_relation_planners(vec![
+            Arc::new(SummaryPlanner),
             Arc::new(output_names::UniqueSubqueryColumns),
             Arc::new(unique_keys::TablesWithoutKeys),
         ])

@@ -9,6 +9,7 @@
 //! - An [`exchange_strategy`] distributes a plan across the nodes. [`aggregate_pushdown`] and [`top_k_pushdown`] move
 //!   work to the scanning nodes, and [`aggregate_merge`] merges partial aggregates.
 //! - `mesh_plan` prepares a plan for execution in stages on all nodes, and `spilling` for spilling to disk.
+//! - `gap_fill` plans and executes `time_bucket_gapfill`.
 //! - [`string_views`] decodes dictionaries for windows and aggregates on the Leader.
 //! - [`string_in_list`] expands case-insensitive comparisons to the spellings that occur in the data.
 //! - [`plan_properties`] removes incorrect ordering and constant properties.
@@ -22,6 +23,7 @@ pub mod estimate;
 pub mod exchange_strategy;
 pub mod extension;
 pub mod fast_path;
+pub(crate) mod gap_fill;
 pub mod leaf;
 mod mesh_plan;
 mod outline;

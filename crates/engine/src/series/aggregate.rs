@@ -138,7 +138,12 @@ impl SeriesAggregate {
     }
 
     /// Groups the rows of each series by the further keys.
-    fn group(&self, unit: &SeriesRows, series_keys: &[ArrayRef], memory: &MemoryReservation) -> Result<RecordBatch> {
+    pub fn group(
+        &self,
+        unit: &SeriesRows,
+        series_keys: &[ArrayRef],
+        memory: &MemoryReservation,
+    ) -> Result<RecordBatch> {
         let evaluate = |key: &GroupKey| match key {
             GroupKey::Series(_) => None,
             GroupKey::Other(expr) => {

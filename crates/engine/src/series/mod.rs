@@ -10,11 +10,13 @@
 //! - `planner` replaces DataFusion's operators.
 //! - `buffer` lists and decodes the series.
 //! - `window` (with `frames`), `aggregate` (with `reduce`) and `join` compute the results.
+//! - `gap_fill` adds the missing buckets to a grouping.
 //! - `reduction` computes the views of an extension.
 
 mod aggregate;
 mod buffer;
 mod frames;
+pub(crate) mod gap_fill;
 mod join;
 pub mod planner;
 mod reduce;
@@ -52,7 +54,7 @@ const NAME: &str = "SeriesExec";
 const BATCH_ROWS: usize = 8192;
 
 /// Lazily computed batches. The plan can yield after each, so a long computation inserts empty ones.
-type Batches = Box<dyn Iterator<Item = Result<RecordBatch>> + Send>;
+pub(crate) type Batches = Box<dyn Iterator<Item = Result<RecordBatch>> + Send>;
 
 /// A computation whose result for a series depends only on the rows of that series.
 trait SeriesOperation: fmt::Debug + fmt::Display + Send + Sync {

@@ -20,16 +20,20 @@ use overlay_sql::walk::Walk;
 
 use super::aggregate::{AggregateCall, GroupKey, SeriesAggregate};
 use super::buffer::SeriesInput;
+use super::gap_fill::FilledAggregate;
 use super::join::SeriesJoin;
 use super::window::SeriesWindow;
 use super::{SeriesExec, SeriesOperation};
 use crate::execution::window_memory::window_functions;
 use crate::planning::aggregate_pushdown::first_stage;
+use crate::planning::gap_fill::GapFillExec;
 use crate::planning::leaf::OverlayScanExec;
 
 /// Replaces all eligible operators. Must run before DataFusion's rules insert sorts and exchanges.
 pub fn optimize(plan: Arc<dyn ExecutionPlan>, threads: usize) -> Result<Arc<dyn ExecutionPlan>> {
-    replace(plan, threads, |plan| window(plan).or_else(|| aggregate(plan)).or_else(|| join(plan)))
+    replace(plan, threads, |plan| {
+        window(plan).or_else(|| gap_fill(plan)).or_else(|| aggregate(plan)).or_else(|| join(plan))
+    })
 }
 
 /// Like [`optimize`] for one thread, but keeps the windows and groupings, whose usual plans can spill to disk.
@@ -77,7 +81,29 @@ fn window(plan: &Arc<dyn ExecutionPlan>) -> Option<Replacement> {
     (has_one_window && source.has_many_series()).then(|| (vec![source], Arc::new(operation) as _))
 }
 
+fn gap_fill(plan: &Arc<dyn ExecutionPlan>) -> Option<Replacement> {
+    let GapFillExec { input, filler, .. } = plan.downcast_ref()?;
+    let mut input = input;
+    let mut bucket = filler.bucket;
+    let mut projections = Vec::new();
+    while let Some(projection) = input.downcast_ref::<ProjectionExec>() {
+        bucket = projection.expr()[bucket].expr.downcast_ref::<Column>()?.index();
+        projections.insert(0, projection.expr().iter().map(|column| Arc::clone(&column.expr)).collect());
+        input = projection.input();
+    }
+    let (source, aggregate) = series_aggregate(input)?;
+    // With any further key, the rows that belong together would not be adjacent.
+    let other_keys = (0..aggregate.keys.len()).filter(|key| matches!(aggregate.keys[*key], GroupKey::Other(_)));
+    let is_eligible = other_keys.eq([bucket]);
+    is_eligible
+        .then(|| (vec![source], Arc::new(FilledAggregate { aggregate, projections, filler: Arc::clone(filler) }) as _))
+}
+
 fn aggregate(plan: &Arc<dyn ExecutionPlan>) -> Option<Replacement> {
+    series_aggregate(plan).map(|(source, aggregate)| (vec![source], Arc::new(aggregate) as _))
+}
+
+fn series_aggregate(plan: &Arc<dyn ExecutionPlan>) -> Option<(Source, SeriesAggregate)> {
     let aggregate = first_stage(plan).filter(|aggregate| aggregate.group_expr().is_single())?;
     let mut source = Source::of_leaf(aggregate.input())?;
     let mut keys = Vec::new();
@@ -101,7 +127,7 @@ fn aggregate(plan: &Arc<dyn ExecutionPlan>) -> Option<Replacement> {
     }
     // Without further keys, a series is read in parts and may have any length.
     let is_eligible = source.input.keys.len() == keys.len() && !keys.is_empty() || source.has_many_series();
-    is_eligible.then(|| (vec![source], Arc::new(SeriesAggregate { keys, calls, schema: plan.schema() }) as _))
+    is_eligible.then(|| (source, SeriesAggregate { keys, calls, schema: plan.schema() }))
 }
 
 fn join(plan: &Arc<dyn ExecutionPlan>) -> Option<Replacement> {

@@ -144,6 +144,34 @@ impl TimeField {
         })
     }
 
+    /// Returns the number of boundaries of this unit from one instant to another, as DuckDB's `date_diff` does. Weeks
+    /// are whole periods of seven days.
+    pub fn count_between(self, first: i64, last: i64, time_zone: TimeZoneRules) -> Result<i64> {
+        let number = |instant: i64| -> Result<i64> {
+            let local = time_zone.to_local(instant);
+            let date = to_datetime(local)?.date();
+            let months = i64::from(date.year()) * 12 + i64::from(date.month0());
+            Ok(match self {
+                TimeField::SubDay(_) => self.truncate(instant, time_zone)?,
+                TimeField::Day | TimeField::Week => local.div_euclid(DAY),
+                TimeField::Month => months,
+                TimeField::Quarter => months.div_euclid(3),
+                TimeField::Year => months.div_euclid(12),
+                TimeField::Decade => months.div_euclid(120),
+                TimeField::Century => months.div_euclid(1200),
+                TimeField::Millennium => months.div_euclid(12_000),
+                TimeField::IsoYear => date.iso_week().year().into(),
+                _ => return exec_err!("unit not supported by date_diff; use second, hour, day, week, month or year"),
+            })
+        };
+        let difference = number(last)? - number(first)?;
+        Ok(match self {
+            TimeField::SubDay(unit) => difference / unit,
+            TimeField::Week => difference / 7,
+            _ => difference,
+        })
+    }
+
     /// Truncates an instant in a time zone. Units below a day preserve the UTC offset, so the two occurrences of a
     /// repeated hour stay distinct.
     pub fn truncate(self, instant: i64, time_zone: TimeZoneRules) -> Result<i64> {

@@ -16,6 +16,7 @@ use arrow::datatypes::{
 use datafusion::common::{DataFusionError, Result, exec_err, internal_err, plan_datafusion_err};
 use overlay_columnar::interval_text::interval_text;
 
+use super::buckets::{Buckets, ORIGIN};
 use super::calendar::{CalendarInterval, DAY, HOUR, SECOND, TimeField, check_range};
 use super::signatures::{INTERVAL, in_micros, is_instant};
 use super::text::{format_float, format_time_of_day, format_timestamp, parse_interval, parse_timestamp};
@@ -25,8 +26,6 @@ use super::time_zone_rules::TimeZoneRules;
 const SERIES_ROWS_MAX: usize = 100_000;
 /// The maximum number of values in all series of one batch (8 MB).
 const SERIES_BATCH_MAX: usize = 1_000_000;
-/// DuckDB's default origin of `time_bucket`: Monday, 2000-01-03.
-const BUCKET_ORIGIN: i64 = 10_959 * DAY;
 
 /// The values of one argument.
 type ArgumentValues<T> = Vec<Option<T>>;
@@ -72,6 +71,15 @@ pub fn date_trunc(args: &[ArrayRef], result: &DataType) -> Result<ArrayRef> {
     to_array(try_zip_with(units, times, |unit, (time, time_zone)| unit.truncate(time, time_zone))?, result)
 }
 
+/// `date_diff(unit, first, last [, time_zone])`.
+pub fn date_diff(args: &[ArrayRef], _: &DataType) -> Result<ArrayRef> {
+    let units = zip_non_null(parse_cached::<TimeField>(&args[0], |error| error)?, read_time_zones(args, 3)?);
+    let times = zip_non_null(read_micros(&args[1])?, read_micros(&args[2])?);
+    let counts =
+        try_zip_with(units, times, |(unit, time_zone), (first, last)| unit.count_between(first, last, time_zone))?;
+    Ok(Arc::new(Int64Array::from(counts)))
+}
+
 /// `date_bin(width, time [, origin])`.
 pub fn date_bin(args: &[ArrayRef], result: &DataType) -> Result<ArrayRef> {
     let origins = args.get(2).map_or_else(|| Ok(vec![Some(0); args[0].len()]), read_micros)?;
@@ -92,20 +100,19 @@ pub fn date_bin(args: &[ArrayRef], result: &DataType) -> Result<ArrayRef> {
 
 /// `time_bucket(width, time [, origin | offset | time_zone])`.
 pub fn time_bucket(args: &[ArrayRef], result: &DataType) -> Result<ArrayRef> {
+    if result.is_integer() {
+        let start = |width, time| Buckets::of_integers(width).start(time);
+        let starts = try_zip_with(micros_or_integers(&args[0])?, micros_or_integers(&args[1])?, start)?;
+        return Ok(Arc::new(Int64Array::from(starts)));
+    }
     let rows = zip_non_null(read_intervals(&args[0])?, read_micros(&args[1])?);
     let buckets = match args.get(2).map(Array::data_type) {
-        None | Some(DataType::Utf8) => {
-            try_zip_with(rows, read_time_zones(args, 2)?, |(width, time), time_zone| {
-                let local = width.bucket(time_zone.to_local(time), BUCKET_ORIGIN)?;
-                let start =
-                    if width.micros == 0 { time_zone.to_first_instant(local) } else { time_zone.to_instant(local) };
-                // A repeated or skipped start can lie after the time. TimescaleDB then steps back by whole widths.
-                if start > time { width.bucket(time, start) } else { Ok(start) }
-            })
-        }
+        None | Some(DataType::Utf8) => try_zip_with(rows, read_time_zones(args, 2)?, |(width, time), time_zone| {
+            Buckets::of_times(width, time_zone).start(time)
+        }),
         Some(DataType::Interval(_)) => try_zip_with(rows, read_intervals(&args[2])?, |(width, time), offset| {
             let shifted = negated(offset).add_to(time, TimeZoneRules::UTC)?;
-            offset.add_to(width.bucket(shifted, BUCKET_ORIGIN)?, TimeZoneRules::UTC)
+            offset.add_to(width.bucket(shifted, ORIGIN)?, TimeZoneRules::UTC)
         }),
         Some(_) => try_zip_with(rows, read_micros(&args[2])?, |(width, time), origin| width.bucket(time, origin)),
     };
@@ -290,7 +297,7 @@ fn checked_cast(values: &dyn Array, to: &DataType) -> Result<ArrayRef> {
     Ok(cast_with_options(values, to, &CastOptions { safe: false, ..CastOptions::default() })?)
 }
 
-fn micros_or_integers(values: &ArrayRef) -> Result<ArgumentValues<i64>> {
+pub(super) fn micros_or_integers(values: &ArrayRef) -> Result<ArgumentValues<i64>> {
     match values.as_primitive_opt::<Int64Type>() {
         Some(integers) => Ok(integers.iter().collect()),
         None => read_micros(values),
@@ -303,12 +310,12 @@ fn read_micros(times: &ArrayRef) -> Result<ArgumentValues<i64>> {
     micros.as_primitive::<Int64Type>().iter().map(|time| time.map(|time| check_range(Some(time))).transpose()).collect()
 }
 
-fn to_array(micros: ArgumentValues<i64>, data_type: &DataType) -> Result<ArrayRef> {
+pub(super) fn to_array(micros: ArgumentValues<i64>, data_type: &DataType) -> Result<ArrayRef> {
     checked_cast(&checked_cast(&Int64Array::from(micros), &in_micros(data_type))?, data_type)
 }
 
 /// Reads intervals, differences of times, or times of day.
-fn read_intervals(values: &ArrayRef) -> Result<ArgumentValues<CalendarInterval>> {
+pub(super) fn read_intervals(values: &ArrayRef) -> Result<ArgumentValues<CalendarInterval>> {
     if !matches!(values.data_type(), DataType::Interval(_)) {
         return Ok(read_micros(values)?.iter().map(|micros| micros.map(CalendarInterval::from_difference)).collect());
     }
@@ -320,7 +327,7 @@ fn read_intervals(values: &ArrayRef) -> Result<ArgumentValues<CalendarInterval>>
 }
 
 /// Reads an optional argument of time zone names or offsets; UTC if it is absent.
-fn read_time_zones(args: &[ArrayRef], index: usize) -> Result<ArgumentValues<TimeZoneRules>> {
+pub(super) fn read_time_zones(args: &[ArrayRef], index: usize) -> Result<ArgumentValues<TimeZoneRules>> {
     let fixed = |offset: CalendarInterval| match offset {
         CalendarInterval { months: 0, days: 0, micros } if micros.abs() < DAY => {
             Ok(TimeZoneRules::Fixed(micros / SECOND * SECOND))

@@ -5,10 +5,12 @@
 //! the last argument, so a plan has the same meaning on every node and in every cache.
 //!
 //! - [`calendar`] implements calendar arithmetic, and [`time_zone_rules`] time zone conversion.
+//! - [`buckets`] divides time into buckets.
 //! - [`text`] parses and formats values.
 //! - [`signatures`] defines argument and result types.
 //! - `kernels` evaluates the functions on arrays, and `distinct_times` avoids evaluating repeated times.
 
+pub mod buckets;
 pub mod calendar;
 mod distinct_times;
 mod kernels;
@@ -31,8 +33,15 @@ use datafusion::logical_expr::{
 use signatures::{CallTypes, TIMESTAMP, timestamptz};
 
 /// Functions that only the planner may call.
-pub const INTERNAL_FUNCTIONS: [&str; 6] =
-    ["add_interval", "in_microseconds", "parse_interval", "parse_timestamp", "to_text", "untyped"];
+pub const INTERNAL_FUNCTIONS: [&str; 7] = [
+    "add_interval",
+    "in_microseconds",
+    "interpolate_between",
+    "parse_interval",
+    "parse_timestamp",
+    "to_text",
+    "untyped",
+];
 
 /// DuckDB's shorthand functions, each of which extracts the field with the same name.
 pub const FIELD_FUNCTIONS: [&str; 14] = [
@@ -67,6 +76,11 @@ pub fn functions() -> impl Iterator<Item = Arc<ScalarUDF>> {
             ("date_trunc", "'day', utc [, time_zone]", s::date_trunc, Some(k::date_trunc)),
             ("date_bin", "INTERVAL '3 hours', utc, origin", s::date_bin, Some(k::date_bin)),
             ("time_bucket", "INTERVAL '1 hour', utc [, origin|offset|time_zone]", s::time_bucket, Some(k::time_bucket)),
+            ("time_bucket_gapfill", "INTERVAL '1 hour', utc", s::time_bucket_gapfill, None),
+            ("locf", "avg(x)", |types| Some((types.to_vec(), types.first()?.clone())), None),
+            ("interpolate", "avg(x), where x is a number", s::interpolate, None),
+            ("interpolate_between", "", s::interpolate_between, Some(buckets::interpolate)),
+            ("date_diff", "'hour', earlier, later", s::date_diff, Some(k::date_diff)),
             ("to_timestamp", "seconds since 1970", s::to_timestamp, Some(k::to_timestamp)),
             ("generate_series", "first, last, step", s::generate_series, Some(k::generate_series)),
             ("hours", "'2020-08-10', '2020-08-12T23:00'", s::hours, Some(k::hours)),
@@ -126,6 +140,7 @@ impl DateTimeFunction {
         };
         let alias = match name {
             "date_part" => Some("datepart"),
+            "date_diff" => Some("datediff"),
             "date_trunc" => Some("datetrunc"),
             "to_timestamp" => Some("from_unixtime"),
             "now" => Some("current_timestamp"),
@@ -201,7 +216,14 @@ impl ScalarUDFImpl for DateTimeFunction {
         let (Some(kernel), Some((_, result))) = (self.kernel, call_types) else {
             return internal_err!("{} cannot be evaluated on {types:?}", self.name);
         };
-        let evaluate = |args: &[ColumnarValue]| kernel(&ColumnarValue::values_to_arrays(args)?, &result);
+        let evaluate = |args: &[ColumnarValue]| {
+            if self.name == "time_bucket"
+                && let Some(starts) = buckets::of_column(args, &result)?
+            {
+                return Ok(starts);
+            }
+            kernel(&ColumnarValue::values_to_arrays(args)?, &result)
+        };
         // Series are not deduplicated, because their per-batch limit must count every row.
         let skips_deduplication = result.is_nested() || self.name == "in_microseconds";
         let values =

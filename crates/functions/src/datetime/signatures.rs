@@ -144,6 +144,9 @@ pub fn date_bin(types: &[DataType]) -> CallTypes {
 
 pub fn time_bucket(types: &[DataType]) -> CallTypes {
     match types {
+        [width, value] if value.is_integer() && (width.is_integer() || *width == Null) => {
+            Some((vec![Int64, Int64], Int64))
+        }
         [width, value, time_zone] if is_string(time_zone) => {
             Some((vec![coerce_interval(width)?, coerce_instant(value)?, Utf8], timestamptz()))
         }
@@ -155,6 +158,33 @@ pub fn time_bucket(types: &[DataType]) -> CallTypes {
         }
         _ => date_bin(types),
     }
+}
+
+/// `time_bucket_gapfill(width, time, start, finish [, time_zone])`, which is replaced before types are coerced.
+pub fn time_bucket_gapfill(types: &[DataType]) -> CallTypes {
+    let [width, value, _, _, time_zone @ ..] = types else { return None };
+    let args = [width.clone(), value.clone(), Utf8];
+    Some((types.to_vec(), time_bucket(args.get(..2 + time_zone.len())?)?.1))
+}
+
+/// `interpolate(value, …)`, which is replaced before types are coerced.
+pub fn interpolate(types: &[DataType]) -> CallTypes {
+    let value = types.first().filter(|value| value.is_numeric() || **value == Null)?;
+    Some((types.to_vec(), if value.is_integer() { Int64 } else { Float64 }))
+}
+
+pub fn interpolate_between(types: &[DataType]) -> CallTypes {
+    let [time, _, first, _, second] = types else { return None };
+    let value = if first.is_integer() && second.is_integer() { Int64 } else { Float64 };
+    Some((vec![time.clone(), time.clone(), value.clone(), time.clone(), value.clone()], value))
+}
+
+pub fn date_diff(types: &[DataType]) -> CallTypes {
+    let ([unit, first, last] | [unit, first, last, Utf8]) = types else { return None };
+    coerce_time(first).and(coerce_time(last))?;
+    let time =
+        if common_type([first, last]).is_some_and(|time| !is_instant(&time)) { TIMESTAMP } else { timestamptz() };
+    Some(([coerce_string(unit)?, time.clone(), time, Utf8][..types.len()].to_vec(), Int64))
 }
 
 pub fn add_interval(types: &[DataType]) -> CallTypes {

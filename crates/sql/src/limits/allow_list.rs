@@ -12,11 +12,12 @@ use datafusion::optimizer::Optimizer;
 use datafusion::physical_optimizer::PhysicalOptimizerRule;
 use datafusion::physical_optimizer::optimizer::PhysicalOptimizer;
 use overlay_functions::string_limits::GROWTH_BY_FUNCTION;
-use overlay_functions::{datetime, distance};
+use overlay_functions::{datetime, distance, width_bucket};
 
 use super::bounded_rules::{Guard, LogicalRule, UNGUARDED, bounded};
 use crate::extension::SqlExtension;
 use crate::semantics::windows;
+use crate::syntax::gap_fill::GapFill;
 use crate::upstream::{correlation, filter_pushdown, in_lists, join_keys, unique_keys};
 
 /// A physical optimizer rule.
@@ -38,7 +39,7 @@ const AGGREGATES: &str = "any_value approx_distinct approx_median approx_percent
     approx_percentile_cont_with_weight array_agg avg bit_and bit_or bit_xor bool_and bool_or corr count covar_pop \
     covar_samp first_value grouping last_value max median min nth_value percentile_cont regr_avgx regr_avgy regr_count \
     regr_intercept regr_r2 regr_slope regr_sxx regr_sxy regr_syy stddev stddev_pop string_agg sum var var_pop \
-    arg_max arg_min count_if mode percentile_disc";
+    arg_max arg_min count_if first last mode percentile_disc time_weight";
 
 const WINDOWS: &str = "cume_dist dense_rank lag lead ntile percent_rank rank row_number";
 
@@ -88,7 +89,7 @@ pub fn physical_rules() -> impl Iterator<Item = PhysicalRule> {
 
 /// Returns the scalar functions that Overlay adds to DataFusion's.
 pub fn overlay_scalar_functions() -> impl Iterator<Item = Arc<ScalarUDF>> {
-    crate::internal_functions().chain([distance::function()]).chain(datetime::functions())
+    crate::internal_functions().chain([distance::function(), width_bucket::function()]).chain(datetime::functions())
 }
 
 /// Returns the names of the allowed functions other than [`overlay_scalar_functions`].
@@ -141,7 +142,8 @@ pub fn is_node_allowed(node: &LogicalPlan) -> bool {
     let is_source = matches!(node, TableScan(_) | Values(_) | EmptyRelation(_));
     let is_row_wise = matches!(node, Projection(_) | Filter(_) | Unnest(_) | Limit(_) | Subquery(_) | SubqueryAlias(_));
     let is_set_wise = matches!(node, Aggregate(_) | Distinct(_) | Window(_) | Sort(_) | Join(_) | Union(_));
-    is_source || is_row_wise || is_set_wise || matches!(node, Explain(_) | Analyze(_))
+    let fills_gaps = GapFill::from_plan(node).is_some();
+    is_source || is_row_wise || is_set_wise || fills_gaps || matches!(node, Explain(_) | Analyze(_))
 }
 
 #[cfg(test)]

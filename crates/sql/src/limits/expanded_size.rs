@@ -11,7 +11,7 @@ use datafusion::sql::sqlparser::ast::{Expr, GroupByExpr, Ident, ObjectName, Quer
 
 use crate::ast_walk;
 use crate::rejection::{GROUPINGS_MAX, SqlRejection, TABLES_MAX};
-use crate::syntax::quantified;
+use crate::syntax::{call_forms, quantified};
 
 /// The maximum number of expression copies that the planner may create. Each nested BETWEEN doubles its operand.
 const COPIES_MAX: u64 = 20_000;
@@ -121,11 +121,11 @@ fn duplication_factor(expr: &Expr) -> u64 {
         // `x >= a AND x <= b`, and `CASE WHEN x IS NOT NULL THEN x …`.
         Expr::Between { .. } => 2,
         Expr::Function(function) => match function.name.to_string().to_lowercase().as_str() {
-            "coalesce" | "ifnull" | "nvl" | "nvl2" => 2,
+            "coalesce" | "ifnull" | "nvl" | "nvl2" | "interpolate" => 2,
             // The rewrites in `aggregate_filters` and `aggregate_macros` repeat the arguments of these calls.
-            _ if function.filter.is_some() => 4,
-            "arg_max" | "arg_min" | "max_by" | "min_by" => 2,
-            _ => 1,
+            _ if function.filter.is_some() => 4 * call_forms::operand_copy_count(function),
+            "arg_max" | "arg_min" | "max_by" | "min_by" | "first" | "last" => 2,
+            _ => call_forms::operand_copy_count(function),
         },
         // The rewrite in `in_subqueries` uses the subquery up to three times.
         Expr::InSubquery { .. } => 3,

@@ -12,14 +12,16 @@ use datafusion::logical_expr::{Expr, ExprSchemable, cast};
 use datafusion::sql::sqlparser::ast::BinaryOperator;
 
 /// The functions and aggregates that return one of their arguments, or its exact absolute value.
-const EXACT_FUNCTIONS: [&str; 16] = [
+const EXACT_FUNCTIONS: [&str; 18] = [
     "abs",
     "any_value",
     "arg_max",
     "arg_min",
     "coalesce",
+    "first",
     "first_value",
     "greatest",
+    "last",
     "last_value",
     "least",
     "max",

@@ -196,6 +196,10 @@ impl SessionTime<'_> {
             ("generate_series", args @ [first, _, _]) => {
                 with_args(self.with_time_zone_argument(args.to_vec(), has_instant(first)))
             }
+            ("date_diff", args @ [unit, first, _]) => {
+                literal_str(unit).map(str::parse::<TimeField>).transpose()?;
+                with_args(self.with_time_zone_argument(args.to_vec(), has_instant(first)))
+            }
             ("date", [date]) => date.clone(),
             ("localtimestamp", []) => local_now()?,
             ("current_date", []) => cast(local_now()?, Date32),

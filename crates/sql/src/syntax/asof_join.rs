@@ -17,7 +17,8 @@ use datafusion::functions_aggregate::first_last::last_value_udaf;
 use datafusion::logical_expr::expr::WindowFunction;
 use datafusion::logical_expr::utils::{conjunction, split_conjunction};
 use datafusion::logical_expr::{
-    BinaryExpr, Expr, ExprSchemable, Join, LogicalPlan, LogicalPlanBuilder, Operator, Union, WindowFrame, lit, when,
+    BinaryExpr, Expr, ExprSchemable, Join, LogicalPlan, LogicalPlanBuilder, Operator, SortExpr, Union, WindowFrame,
+    lit, when,
 };
 use datafusion::sql::sqlparser::ast::{self, JoinOperator, TableFactor};
 use datafusion::sql::sqlparser::keywords::Keyword;
@@ -25,7 +26,7 @@ use datafusion::sql::sqlparser::tokenizer::{Token, TokenWithSpan};
 use overlay_functions::datetime::signatures::is_string;
 
 use super::column_scope::ASOF_MARKER;
-use super::subqueries;
+use super::{lateral, subqueries};
 use crate::rejection::SqlRejection;
 use crate::upstream::join_using;
 use crate::walk::Walk;
@@ -107,20 +108,29 @@ fn with_filtered_left_side(plan: &LogicalPlan, predicate: &Expr) -> Result<Optio
     };
     let with_left = |join: &Join, left| LogicalPlan::Join(Join { left: Arc::new(left), ..join.clone() });
     let filtered = with_filtered_left_side(&join.left, predicate)?;
+    let pushed = |left: &LogicalPlan| with_pushable_conditions(left.clone().into(), predicate)?.build();
+    if lateral::selects_one_row(join)? {
+        return Ok(Some(with_left(join, pushed(filtered.as_ref().unwrap_or(&join.left))?)));
+    }
     let (true, LogicalPlan::Join(asof)) = (is_marker(&join.right), filtered.as_ref().unwrap_or(&join.left)) else {
         return Ok(filtered.map(|left| with_left(join, left)));
     };
-    let is_pushable = |condition: &&Expr| {
-        !condition.is_volatile() && !has_subquery(condition) && references_only(condition, asof.left.schema())
-    };
-    let mut left = LogicalPlanBuilder::from(Arc::clone(&asof.left));
-    if let Some(condition) = conjunction(split_conjunction(predicate).into_iter().filter(is_pushable).cloned()) {
-        left = left.filter(condition)?;
-    }
-    Ok(Some(with_left(join, with_left(asof, left.build()?))))
+    Ok(Some(with_left(join, with_left(asof, pushed(&asof.left)?))))
 }
 
-fn has_subquery(expr: &Expr) -> bool {
+/// Applies those conditions of `predicate` that depend only on `rows` and may be evaluated twice.
+pub(super) fn with_pushable_conditions(rows: LogicalPlanBuilder, predicate: &Expr) -> Result<LogicalPlanBuilder> {
+    let is_pushable = |condition: &&Expr| {
+        !condition.is_volatile() && !has_subquery(condition) && references_only(condition, rows.schema())
+    };
+    match conjunction(split_conjunction(predicate).into_iter().filter(is_pushable).cloned()) {
+        Some(condition) => rows.filter(condition),
+        None => Ok(rows),
+    }
+}
+
+/// Returns whether `expr` contains a subquery or refers to an outer query.
+pub(crate) fn has_subquery(expr: &Expr) -> bool {
     let is_subquery = |expr: &Expr| {
         Ok(matches!(expr, Expr::ScalarSubquery(_) | Expr::InSubquery(_) | Expr::Exists(_) | Expr::SetComparison(_)))
     };
@@ -139,11 +149,17 @@ fn references_only(expr: &Expr, side: &DFSchema) -> bool {
 pub fn lower(plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
     match &plan {
         LogicalPlan::Join(marked) if is_marker(&marked.right) => match marked.left.as_ref() {
-            LogicalPlan::Join(join) => merge(join, AsofCondition::from_join(join)?).map(Transformed::yes),
+            LogicalPlan::Join(join) => merge(join, AsofCondition::from_join(join)?, &[]).map(Transformed::yes),
             _ => plan_err!("ASOF JOIN ... USING is not supported for these types; use ON"),
         },
         _ => Ok(Transformed::no(plan)),
     }
+}
+
+/// Returns the merge for `join`, or `None` if its condition is not that of an ASOF JOIN. Of several right rows with the
+/// nearest time, it takes the first in the order of `ties`, which are columns of the right side.
+pub(super) fn try_merge(join: &Join, ties: &[SortExpr]) -> Result<Option<LogicalPlan>> {
+    AsofCondition::from_join(join).ok().map(|condition| merge(join, condition, ties)).transpose()
 }
 
 /// The condition of an ASOF JOIN. The first expression of each pair refers to the left side.
@@ -217,7 +233,11 @@ impl AsofCondition {
 }
 
 /// Builds the merge plan for `join`, with the same output columns.
-fn merge(join: &Join, AsofCondition { keys, times, inequality, filters }: AsofCondition) -> Result<LogicalPlan> {
+fn merge(
+    join: &Join,
+    AsofCondition { keys, times, inequality, filters }: AsofCondition,
+    ties: &[SortExpr],
+) -> Result<LogicalPlan> {
     let column_name = |index: usize| format!("__asof_{index}");
     let column = |index: usize| Expr::Column(Column::from_name(column_name(index)));
     let left_columns = join.left.schema().columns();
@@ -256,6 +276,12 @@ fn merge(join: &Join, AsofCondition { keys, times, inequality, filters }: AsofCo
         })
         .collect();
     let width = pairs.len();
+    // The last right row wins.
+    let reversed_tie = |key: &SortExpr| {
+        let index = (first_right..width).find(|index| pairs[*index].1 == key.expr)?;
+        Some(key.reverse().with_expr(column(index)))
+    };
+    let ties: Vec<SortExpr> = ties.iter().filter_map(reversed_tie).collect();
     let (left, right): (Vec<Expr>, Vec<Expr>) = (pairs.into_iter().enumerate())
         .map(|(index, (left, right))| (left.alias(column_name(index)), right.alias(column_name(index))))
         .unzip();
@@ -268,10 +294,11 @@ fn merge(join: &Join, AsofCondition { keys, times, inequality, filters }: AsofCo
     let union = LogicalPlan::Union(Union { inputs: vec![Arc::new(left), Arc::new(right)], schema });
 
     // At equal times the right row comes first, unless the inequality is strict.
-    let order = vec![
+    let mut order = vec![
         column(time_index).sort(matches!(inequality, Operator::Gt | Operator::GtEq), true),
         column(side_index).sort(matches!(inequality, Operator::Gt | Operator::Lt), true),
     ];
+    order.extend(ties);
     let latest_right_value = |index: usize| {
         let mut window = WindowFunction::new(last_value_udaf(), vec![column(index)]);
         window.params.partition_by = (0..time_index).map(column).collect();

@@ -72,6 +72,9 @@ impl<'a> NamedQueries<'a> {
                 let stored = self.tables.iter().find(|table| *table.name == normalize_ident(name))?;
                 (alias, stored.schema.columns.iter().map(|column| Ident::with_quote('"', &column.name)).collect())
             }
+            TableFactor::Derived { alias: Some(alias), .. } if alias.name.value == super::summarize::MARKER => {
+                return None;
+            }
             TableFactor::Derived { subquery, alias, .. } => (alias, self.output_columns(&subquery.body)?),
             _ => return None,
         };

@@ -1,8 +1,13 @@
-//! Builds function calls in the syntax tree.
+//! Reads and builds function calls in the syntax tree.
 
 use datafusion::sql::sqlparser::ast::{
     Expr, Function, FunctionArg, FunctionArgExpr, FunctionArgumentList, FunctionArguments, Ident, ObjectName,
 };
+
+/// Returns the name of the called function in lower case, without quotes.
+pub fn name_of(function: &Function) -> String {
+    function.name.to_string().to_lowercase().replace(['"', '`'], "")
+}
 
 /// Returns a call of the function `name` with `args`.
 pub fn call(name: &str, args: Vec<Expr>) -> Expr {

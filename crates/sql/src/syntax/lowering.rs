@@ -4,15 +4,18 @@ use datafusion::common::Result;
 use datafusion::common::tree_node::Transformed;
 use datafusion::logical_expr::LogicalPlan;
 
-use super::{asof_join, distinct_on, quantified};
+use super::{asof_join, distinct_on, gap_fill, lateral, quantified};
 use crate::walk::PlanWalk;
 
-/// Lowers ASOF JOIN, DISTINCT ON, ANY and ALL in a plan and its subqueries.
+/// Lowers gap filling, ASOF JOIN, DISTINCT ON, LATERAL, ANY and ALL in a plan and its subqueries.
 pub fn lower(plan: LogicalPlan) -> Result<LogicalPlan> {
-    let lowered = plan.transform_down_up_deep(asof_join::filter_left_side, |plan| {
-        distinct_on::lower(plan)?.transform_data(asof_join::lower)
+    // This comes first, because it relies on the order in which DataFusion stacks the nodes of a SELECT.
+    let lowered = plan.transform_up_deep(gap_fill::lower)?.transform_data(|plan| {
+        plan.transform_down_up_deep(asof_join::filter_left_side, |plan| {
+            distinct_on::lower(plan)?.transform_data(asof_join::lower)?.transform_data(lateral::lower)
+        })
     })?;
-    // A second walk, because the first one moves expressions into new nodes.
+    // Another walk, because the previous one moves expressions into new nodes.
     let lowered = lowered.transform_data(|plan| plan.transform_up_deep(quantified::lower))?;
     if !lowered.transformed {
         return Ok(lowered.data);

@@ -2,22 +2,26 @@
 //! what DataFusion has.
 //!
 //! Handled in the parsed statement and then in the plan ([`lowering`]):
-//! - [`asof_join`], [`distinct_on`], and [`quantified`] for `ANY` and `ALL`.
+//! - [`asof_join`], [`distinct_on`], and [`quantified`] for `ANY` and `ALL`;
+//! - [`gap_fill`], [`summarize`], and [`lateral`] for the nearest row and for a series per row.
 //!
 //! Expanded to simpler syntax:
 //! - [`pivot`] with [`pivot_tokens`], [`fetch`], [`like_escape`], and [`row_values`] for row comparisons;
 //! - [`time_syntax`] turns `AT TIME ZONE` into a call, and [`table_functions`] turns series into subqueries;
-//! - [`aggregate_macros`] defines aggregates in terms of others.
+//! - [`aggregate_macros`] defines aggregates in terms of others, and [`call_forms`] expands calls.
 //!
 //! [`unsupported`] rejects other syntax by name. [`column_scope`], [`function_call`] and [`subqueries`] read and build
 //! syntax trees for the rewrites of all groups.
 
 pub mod aggregate_macros;
 pub mod asof_join;
+pub mod call_forms;
 pub mod column_scope;
 pub mod distinct_on;
 pub mod fetch;
 pub mod function_call;
+pub mod gap_fill;
+pub mod lateral;
 pub mod like_escape;
 pub mod lowering;
 pub mod pivot;
@@ -25,6 +29,7 @@ pub mod pivot_tokens;
 pub mod quantified;
 pub mod row_values;
 pub mod subqueries;
+pub mod summarize;
 pub mod table_functions;
 pub mod time_syntax;
 pub mod unsupported;

@@ -97,7 +97,7 @@ fn keyword(token: &TokenWithSpan) -> Keyword {
     }
 }
 
-fn make_tokens(words: &str) -> Vec<TokenWithSpan> {
+pub(super) fn make_tokens(words: &str) -> Vec<TokenWithSpan> {
     let token = |word| match word {
         "(" => Token::LParen,
         ")" => Token::RParen,

@@ -80,7 +80,8 @@ pub fn rewrite(expr: &mut ast::Expr) -> Result<(), SqlRejection> {
     Ok(())
 }
 
-fn calls_random(expr: &ast::Expr) -> bool {
+/// Returns whether `expr` has a different value each time that it is evaluated.
+pub(super) fn calls_random(expr: &ast::Expr) -> bool {
     ast_walk::any_expr(expr, |expr| match expr {
         ast::Expr::Function(call) => ["random", "rand", "uuid"].contains(&&*call.name.to_string().to_lowercase()),
         _ => false,
@@ -88,7 +89,7 @@ fn calls_random(expr: &ast::Expr) -> bool {
 }
 
 /// Returns the elements of an array literal. A NULL array compares like an array of one NULL.
-fn array_elements(array: &ast::Expr) -> Option<Vec<ast::Expr>> {
+pub(super) fn array_elements(array: &ast::Expr) -> Option<Vec<ast::Expr>> {
     match array {
         ast::Expr::Nested(inner) => array_elements(inner),
         ast::Expr::Array(array) => Some(array.elem.clone()),

@@ -4,24 +4,45 @@
 //! here is caught by [`crate::error`], with a less specific message.
 
 use datafusion::sql::sqlparser::ast::{
-    AccessExpr, BinaryOperator, Expr, JoinOperator, Select, TableFactor, UnaryOperator,
+    AccessExpr, BinaryOperator, Expr, JoinOperator, OrderByKind, Query, Select, TableFactor, UnaryOperator,
 };
 use datafusion::sql::sqlparser::tokenizer::{Token, TokenWithSpan};
 
+use super::function_call::name_of;
+use crate::function_hints;
 use crate::limits::allow_list;
 use crate::rejection::SqlRejection;
 
 const UNPIVOT_ALTERNATIVE: &str = "use UNION ALL with one SELECT per column";
 const ARRAY_ALTERNATIVE: &str = "use IN (a, b), = ANY (ARRAY[a, b]) or rows of VALUES";
+const BUCKET_ALTERNATIVE: &str = "select and group by time_bucket('1 hour', utc), or time_bucket_gapfill with \
+    locf(avg(x)) or interpolate(avg(x)) to fill gaps";
+const FILL_ALTERNATIVE: &str = "group by time_bucket_gapfill('1 hour', utc), and select locf(avg(x)), \
+    interpolate(avg(x)) or coalesce(avg(x), 0)";
+const LATEST_ALTERNATIVE: &str =
+    "write SELECT DISTINCT ON (site) * ... ORDER BY site, utc DESC, or last(x, utc) with GROUP BY site";
 
 /// Token sequences that the parser rejects or misreads, each with the feature's name and an alternative. In a sequence,
-/// `^` matches the start of the statement and `_` matches any token.
-const UNSUPPORTED_PHRASES: [(&str, &str, &str); 15] = [
+/// `^` matches the start of the statement, `0` any number, `?` any word and `_` any token.
+const UNSUPPORTED_PHRASES: [(&str, &str, &str); 28] = [
     ("MATCH_CONDITION (", "Snowflake's form of ASOF JOIN", "write a ASOF JOIN b ON a.k = b.k AND a.utc >= b.utc"),
     ("POSITIONAL JOIN", "POSITIONAL JOIN", "join on row_number() OVER (ORDER BY ...)"),
     ("^ UNPIVOT", "UNPIVOT", UNPIVOT_ALTERNATIVE),
     ("( UNPIVOT _ ON", "UNPIVOT", UNPIVOT_ALTERNATIVE),
-    ("^ SUMMARIZE", "SUMMARIZE", "use DESCRIBE and aggregates"),
+    ("SAMPLE BY", "SAMPLE BY", BUCKET_ALTERNATIVE),
+    ("TIME ( 0 ? )", "GROUP BY time(...)", BUCKET_ALTERNATIVE),
+    ("TIME ( 0 ? ,", "GROUP BY time(...)", BUCKET_ALTERNATIVE),
+    ("INTERVAL ( 0 ? )", "a window of the form INTERVAL(1h)", BUCKET_ALTERNATIVE),
+    ("ALIGN TO CALENDAR", "ALIGN TO CALENDAR", BUCKET_ALTERNATIVE),
+    ("FILL ( 0 )", "FILL", FILL_ALTERNATIVE),
+    ("FILL ( NULL )", "FILL", FILL_ALTERNATIVE),
+    ("FILL ( NONE )", "FILL", BUCKET_ALTERNATIVE),
+    ("FILL ( PREV )", "FILL", FILL_ALTERNATIVE),
+    ("FILL ( PREVIOUS )", "FILL", FILL_ALTERNATIVE),
+    ("FILL ( LINEAR )", "FILL", FILL_ALTERNATIVE),
+    ("LATEST ON _ PARTITION BY", "LATEST ON", LATEST_ALTERNATIVE),
+    ("LATEST BY", "LATEST BY", LATEST_ALTERNATIVE),
+    ("LIMIT 0 BY", "LIMIT BY", "use DISTINCT ON, or QUALIFY row_number() OVER (PARTITION BY ... ORDER BY ...) <= n"),
     (") OVERLAPS (", "OVERLAPS", "write start1 < end2 AND start2 < end1"),
     ("BETWEEN SYMMETRIC", "BETWEEN SYMMETRIC", "write BETWEEN least(a, b) AND greatest(a, b)"),
     ("EXCLUDE CURRENT ROW", "EXCLUDE in a window frame", "subtract the row, or use two frames"),
@@ -41,19 +62,35 @@ pub fn check_tokens(tokens: &[TokenWithSpan]) -> Result<(), SqlRejection> {
         Token::Word(word) if word.quote_style.is_none() => Some(word.value.as_str()),
         Token::LParen => Some("("),
         Token::RParen => Some(")"),
+        Token::Comma => Some(","),
+        Token::Number(..) => Some("0"),
         _ => Some(""),
     });
     let words: Vec<&str> = std::iter::once("^").chain(words).collect();
     for (phrase, feature, alternative) in UNSUPPORTED_PHRASES {
         let phrase: Vec<&str> = phrase.split(' ').collect();
         let is_phrase = |words: &[&str]| {
-            words.iter().zip(&phrase).all(|(word, expected)| *expected == "_" || word.eq_ignore_ascii_case(expected))
+            words.iter().zip(&phrase).all(|(word, expected)| match *expected {
+                "_" => true,
+                "?" => word.starts_with(char::is_alphabetic),
+                _ => word.eq_ignore_ascii_case(expected),
+            })
         };
         if words.windows(phrase.len()).any(is_phrase) {
             return Err(SqlRejection::unsupported(feature, alternative));
         }
     }
     Ok(())
+}
+
+/// Checks the ORDER BY clause of a query.
+pub fn check_order(query: &Query) -> Result<(), SqlRejection> {
+    match query.order_by.as_ref().map(|order_by| &order_by.kind) {
+        Some(OrderByKind::Expressions(keys)) if keys.iter().any(|key| key.with_fill.is_some()) => {
+            Err(SqlRejection::unsupported("WITH FILL", FILL_ALTERNATIVE))
+        }
+        _ => Ok(()),
+    }
 }
 
 /// Checks the joins of a SELECT.
@@ -100,6 +137,12 @@ pub fn check_expr(expr: &Expr) -> Result<(), SqlRejection> {
             return if allow_list::is_denied(&name) { Err(SqlRejection::DeniedFunction(name)) } else { Ok(()) };
         }
         Expr::Array(_) | Expr::InUnnest { .. } => ("an array outside ANY or ALL", ARRAY_ALTERNATIVE),
+        Expr::CompoundFieldAccess { root, .. }
+            if let Expr::Function(function) = root.as_ref()
+                && let Some(alternative) = function_hints::alternative(&name_of(function)) =>
+        {
+            return Err(SqlRejection::unsupported(format!("the function {}", name_of(function)), alternative));
+        }
         Expr::CompoundFieldAccess { access_chain, .. }
             if access_chain.iter().any(|access| matches!(access, AccessExpr::Subscript(_))) =>
         {

@@ -3,12 +3,15 @@
 //! - An aggregate with a grand total returns a row even for empty input, so `source = 'b'` over `'a' AS source,
 //!   max(aqi)` would return one row instead of none.
 //! - A cast has the name of its column, so a condition on `x` would pass a window that is partitioned by `x::int`.
+//! - A condition without columns passes any custom node, but gap filling can return rows for empty input.
 
 use datafusion::common::Result;
 use datafusion::common::tree_node::Transformed;
+use datafusion::logical_expr::utils::split_conjunction;
 use datafusion::logical_expr::{Aggregate, Expr, LogicalPlan};
 
 use crate::limits::bounded_rules::Rule;
+use crate::syntax::asof_join::has_subquery;
 use crate::walk::any_expr;
 
 /// Guards the rule that pushes conditions down.
@@ -30,6 +33,10 @@ pub fn guard(plan: LogicalPlan, rule: Rule) -> Result<Transformed<LogicalPlan>> 
             input,
             |expr| matches!(expr, Expr::WindowFunction(call) if call.params.partition_by.iter().any(resembles_column)),
         )?,
+        LogicalPlan::Extension(_) => {
+            let mut conditions = conditions.iter().flat_map(|condition| split_conjunction(condition));
+            conditions.any(|condition| !condition.any_column_refs() || has_subquery(condition))
+        }
         _ => false,
     };
     if must_stay { Ok(Transformed::no(plan)) } else { rule.apply(plan) }
