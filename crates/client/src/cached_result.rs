@@ -51,6 +51,8 @@ impl CachedResult {
             cancel_on_disconnect: _,
             wait_for_totals: _,
             is_read_in_parts: _,
+            // The result of a write is never stored.
+            write: _,
         } = spec;
         let query = match kind {
             QueryKind::Sql(sql) => json!(sql.trim_ascii()),

@@ -8,7 +8,7 @@
 //!   again and skips the rows already delivered (`delivered_rows`).
 //! - After a rejection, [`Client::open_with_retry`] retries with exponential backoff (`retry`).
 //!
-//! [`tables`] uploads and downloads partitions. [`cached_result`] and `host_results` read results from the host
+//! `statements` executes SQL that writes. [`tables`] uploads and downloads partitions. [`cached_result`] and `host_results` read results from the host
 //! cache.
 //!
 //! The crate does not depend on the query engine or on DataFusion.
@@ -38,6 +38,7 @@ mod leader_search;
 mod leader_watch;
 mod result_reader;
 mod retry;
+mod statements;
 pub mod tables;
 
 use std::sync::Arc;

@@ -142,7 +142,12 @@ impl Client {
     ///
     /// # Errors
     /// `OUTCOME_UNKNOWN` if an attempt may have been committed. After any other error nothing was changed.
-    async fn write<'a, T, P: Future<Output = Result<(), Failure>>, C: Future<Output = Result<T, Failure>>>(
+    pub(super) async fn write<
+        'a,
+        T,
+        P: Future<Output = Result<(), Failure>>,
+        C: Future<Output = Result<T, Failure>>,
+    >(
         &'a self,
         prepare: impl Fn(&'a TableConnection) -> P,
         commit: impl Fn(&'a TableConnection) -> C,

@@ -104,6 +104,7 @@ impl PartitionStats {
         let mut non_nullable = columns.iter().filter(|column| !schema.columns[**column].nullable);
         non_nullable.all(|column| match (self.column(*column), other.column(*column)) {
             (Some(ColumnStats::Integers(a)), Some(ColumnStats::Integers(b))) => a.min <= b.max && b.min <= a.max,
+            (Some(ColumnStats::Texts(a)), Some(ColumnStats::Texts(b))) => a.iter().any(|text| b.contains(text)),
             _ => true,
         })
     }

@@ -18,6 +18,7 @@ use std::sync::Arc;
 use axum::Router;
 use axum::response::Response;
 use overlay_core::api::failure::Failure;
+use overlay_core::api::request::QuerySpec;
 use overlay_transport::services::ClientService;
 
 pub mod direct_read;
@@ -53,4 +54,14 @@ pub fn grpc_routes(clients: &Service, imports: &Imports, direct_reads: DirectRea
 /// Formats an access failure for the frontend that serves `path`. Returns `None` if no frontend does.
 pub fn rejection(path: &str, failure: &Failure) -> Option<Response> {
     flight_sql::rejection(path, failure).or_else(|| http::rejection(path, failure))
+}
+
+/// Derives the change id of a permitted write from the client's key, if it has sent one. Sending the same statement with
+/// the same key and credential then returns the first result.
+fn with_idempotency_key(mut spec: QuerySpec, key: Option<&[u8]>) -> QuerySpec {
+    if let Some((write, key)) = spec.write.as_mut().zip(key) {
+        let request = format!("{:?} {:?} {} {key:?}", spec.kind, write.token_hash, spec.time_zone);
+        write.change = xxhash_rust::xxh3::xxh3_64(request.as_bytes()).max(1);
+    }
+    spec
 }

@@ -195,6 +195,7 @@ impl Node {
             failed_merges: Default::default(),
             last_passes: Default::default(),
         });
+        runner.tables.get_or_init(|| Arc::clone(&tables));
         let live = Arc::new(LiveTables::new(Arc::clone(&tables), Arc::clone(&runner.planner.tails)));
         let peer_api = PeerApi {
             logs,
@@ -491,6 +492,7 @@ fn query_runner(
         cores,
         billing,
         cache,
+        tables: Default::default(),
     })
 }
 

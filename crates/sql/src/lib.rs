@@ -12,6 +12,7 @@
 //!
 //! The other modules serve the engine and the clients:
 //! - [`rejection`] and [`error`] produce the error messages, with [`function_hints`], and [`display`] formats conditions for them.
+//! - [`mod@write`] translates `INSERT`, `UPDATE` and the other writes into queries.
 //! - [`parameters`] binds parameter values, and [`parameter_types`] infers their types.
 //! - [`aggregates`] lists the aggregate functions, and an [`extension`] adds the functions of a subject area.
 //! - [`information_schema`] describes the tables, and [`table_references`] lists those of a statement.
@@ -61,6 +62,7 @@ pub mod table_references;
 pub mod time_ranges;
 pub mod upstream;
 pub mod walk;
+pub mod write;
 
 use std::sync::Arc;
 

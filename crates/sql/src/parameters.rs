@@ -136,18 +136,18 @@ fn may_precede_value(token: &Token) -> bool {
 }
 
 /// Converts the tokenizer's 1-based lines and columns to byte ranges. Tokens must be passed in order.
-struct ByteOffsetCursor<'a> {
+pub(crate) struct ByteOffsetCursor<'a> {
     characters: std::str::CharIndices<'a>,
     line: u64,
     column: u64,
 }
 
 impl ByteOffsetCursor<'_> {
-    fn new(sql: &str) -> ByteOffsetCursor<'_> {
+    pub fn new(sql: &str) -> ByteOffsetCursor<'_> {
         ByteOffsetCursor { characters: sql.char_indices(), line: 1, column: 1 }
     }
 
-    fn bytes(&mut self, token: &TokenWithSpan) -> Range<usize> {
+    pub fn bytes(&mut self, token: &TokenWithSpan) -> Range<usize> {
         let start = token.span.start;
         let end = token.span.end;
         self.byte_at(start.line, start.column)..self.byte_at(end.line, end.column)

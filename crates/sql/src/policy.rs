@@ -6,7 +6,7 @@
 //! - The logical plan may use only nodes and functions on the [`allow_list`], and no call that is disproportionately
 //!   expensive.
 //!
-//! DDL, DML and SET are also disabled in DataFusion itself.
+//! DDL, DML and SET are also disabled in DataFusion itself. A write is first translated into queries ([`crate::write`]).
 
 use std::collections::VecDeque;
 

@@ -1,5 +1,6 @@
 //! The reasons for rejecting a SQL statement, and the limits that they refer to.
 
+use overlay_core::api::write::write_verb;
 use overlay_core::plural::{agree, plural};
 
 pub use overlay_core::api::request::SQL_BYTES_MAX;
@@ -33,7 +34,7 @@ pub enum SqlRejection {
     Empty,
     #[error("query contains {0} statements; send one at a time")]
     SeveralStatements(usize),
-    #[error("only read-only queries are supported, not {0}")]
+    #[error("expected a query, not {0}; {remedy}", remedy = remedy_for(.0))]
     NotAQuery(String),
     #[error("function {0} is not available; see docs/reference/sql_dialect.md for the supported functions")]
     DeniedFunction(String),
@@ -114,6 +115,13 @@ pub enum SqlRejection {
     ParameterPosition(String),
     #[error("{0}")]
     Syntax(String),
+}
+
+fn remedy_for(verb: &str) -> &'static str {
+    match write_verb(verb) {
+        Some(_) => "a write must be a statement of its own, without EXPLAIN, a leading WITH, --local or a direct read",
+        None => "the other statements are INSERT, UPDATE, DELETE, TRUNCATE, CREATE, ALTER and DROP",
+    }
 }
 
 fn alternative_to(clause: &str) -> &'static str {

@@ -6,9 +6,12 @@
 //! Invariant: if the table has a unique key and all partitions that may share a key with the incoming one are visited,
 //! no key occurs twice in the time range.
 
-use arrow::array::{Array, BooleanArray, RecordBatch, UInt32Array, make_comparator};
+use std::collections::HashSet;
+
+use arrow::array::{Array, AsArray, BooleanArray, RecordBatch, UInt32Array, make_comparator};
 use arrow::buffer::BooleanBuffer;
 use arrow::compute::{filter_record_batch, take_record_batch};
+use arrow::datatypes::Int32Type;
 use arrow::error::ArrowError;
 use arrow::row::{RowConverter, SortField};
 use overlay_columnar::float_order::canonical_floats;
@@ -101,14 +104,41 @@ impl Merge {
     /// Removes the matching rows from a partition. Returns the remaining rows, or `None` if there are none.
     pub fn subtract(&mut self, existing: PartitionReplica) -> Result<Option<PartitionReplica>, Error> {
         let rows = existing.rows()?;
-        let Some(matches) = self.take_matches(&rows).map_err(self.encode_error())? else { return Ok(Some(existing)) };
+        let candidates = self.candidates(&rows);
+        let matches = take_record_batch(&rows, &candidates).and_then(|candidates| self.take_matches(&candidates));
+        let Some(matches) = matches.map_err(self.encode_error())? else { return Ok(Some(existing)) };
         let mut is_kept = vec![true; rows.num_rows()];
-        matches.old_rows.iter().for_each(|row| is_kept[*row as usize] = false);
+        matches.old_rows.iter().for_each(|row| is_kept[candidates.value(*row as usize) as usize] = false);
         let rows = filter_record_batch(&rows, &BooleanArray::from(is_kept)).map_err(self.encode_error())?;
         let rows = concat_rows(&self.schema, &[rows]).map_err(self.encode_error())?;
         (rows.num_rows() > 0)
             .then(|| PartitionReplica::from_rows(&self.schema, &rows, existing.id().digest))
             .transpose()
+    }
+
+    /// Returns whether every incoming row has matched, so that further partitions need not be visited.
+    pub fn is_exhausted(&self) -> bool {
+        self.unmatched.num_rows() == 0
+    }
+
+    /// Returns the rows of `existing` whose series and time may be those of an incoming row. Matching sorts its rows,
+    /// which would dominate the removal of a few rows from a large partition.
+    fn candidates(&self, existing: &RecordBatch) -> UInt32Array {
+        let mask = |column: usize| {
+            let stored = existing.columns().get(column)?;
+            let wanted = self.unmatched.columns().get(column).filter(|wanted| wanted.null_count() == 0)?;
+            let Some(stored) = stored.as_dictionary_opt::<Int32Type>() else {
+                let (low, high) = ordered::key_bounds(wanted)?;
+                return ordered::mask_between(stored, low, high);
+            };
+            let wanted: HashSet<_> = wanted.as_any_dictionary_opt()?.values().as_string_opt::<i32>()?.iter().collect();
+            let is_wanted: Vec<bool> =
+                stored.values().as_string_opt::<i32>()?.iter().map(|text| wanted.contains(&text)).collect();
+            Some(ordered::collect_mask(stored.keys().values(), |key| is_wanted.get(key as usize) == Some(&true)))
+        };
+        let columns = self.schema.sort_columns().into_iter().filter(|column| self.match_columns.contains(column));
+        let all = BooleanBuffer::new_set(existing.num_rows());
+        UInt32Array::from_iter_values(columns.filter_map(mask).fold(all, |all, mask| &all & &mask).set_indices_u32())
     }
 
     /// Returns the effect on the incoming rows, if no further partition matches any.

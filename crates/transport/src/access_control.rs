@@ -144,6 +144,11 @@ impl AccessControl {
         }
     }
 
+    /// Checks a password that is the cluster key, in a protocol other than HTTP.
+    pub fn authorize_operator(&self, password: Option<&str>) -> Result<Principal, Failure> {
+        self.key.check(&Default::default(), password).map(|()| Principal::Operator)
+    }
+
     /// Runs the handler of an authorized request.
     async fn run(&self, mut request: Request, permission: Permission, next: Next) -> Response {
         let principal = Principal::of(request.extensions()).clone();

@@ -53,6 +53,7 @@ pub mod principal;
 mod request_buffers;
 mod response_buffers;
 pub mod services;
+pub mod statement_outcome;
 pub mod tables;
 pub mod tls;
 pub mod unix_sockets;

@@ -10,6 +10,7 @@ use overlay_core::api::request::QuerySpec;
 use overlay_core::api::response::UnassignedDays;
 use overlay_core::api::status::NodeStatus;
 use overlay_core::api::table_scope::TableScope;
+use overlay_core::api::write::write_verb;
 
 /// The sender of a request, as [`crate::access_control`] has identified it.
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -73,6 +74,27 @@ impl Principal {
             Some(token) => QuerySpec { team: Some(token.team.clone()), tables: token.tables.clone(), ..spec },
             None => spec,
         }
+    }
+
+    /// Permits a statement to write on the principal's behalf, and logs that. Keeps its change id, if it has one.
+    ///
+    /// # Errors
+    /// `CLUSTER_KEY` or `FORBIDDEN` unless the principal has the role `write`. The Leader checks the table.
+    pub fn permit_write(&self, mut spec: QuerySpec) -> Result<QuerySpec, Failure> {
+        let action = format!("run {}", spec.kind.as_write().and_then(write_verb).unwrap_or("a write"));
+        let request = spec.write.get_or_insert_default();
+        match self {
+            Principal::Anonymous => {
+                return Err(Failure::new(Reason::ClusterKey, format!("the cluster key is required to {action}")));
+            }
+            Principal::Token(_) if self.role() < AccessRole::Write => return Err(self.deny(&action)),
+            Principal::Token(token) => request.token_hash = Some(token.hash.clone()),
+            // The node that forwards the statement has logged its caller.
+            Principal::Operator if request.token_hash.is_some() => return Ok(spec),
+            Principal::Operator => {}
+        }
+        self.audit(&action);
+        Ok(spec)
     }
 
     /// Removes the tables that the principal may not use from a status.

@@ -25,7 +25,7 @@ use overlay_core::api::failure::Failure;
 use overlay_core::api::metrics::Metrics;
 use overlay_core::api::query_id::QueryId;
 use overlay_core::api::request::QuerySpec;
-use overlay_core::api::response::{QueryHandle, QueryState, QueryStatus, ResultHeader, UnassignedDays};
+use overlay_core::api::response::{Footer, QueryHandle, QueryState, QueryStatus, ResultHeader, UnassignedDays};
 use overlay_core::api::snapshot::{ClusterSnapshot, QueryDetail, Strategies, StrategyChange};
 use overlay_core::api::status::NodeStatus;
 use overlay_core::upsert::UnstatedColumns;
@@ -34,6 +34,7 @@ use overlay_core::{NodeId, PartitionId, TableSchema, Team};
 use crate::chunk_message::ChunkMessage;
 use crate::cluster_key::KeyStep;
 use crate::principal::Principal;
+use crate::statement_outcome::StatementOutcome;
 
 /// The handshake request that opens a link.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -471,6 +472,14 @@ pub struct ClientServices {
 pub trait ClientService: Send + Sync + 'static {
     /// Submits a query. `client` is the client's self-chosen name; a team's share is divided between its clients.
     fn submit<'a>(&'a self, spec: QuerySpec, client: &'a str) -> BoxFuture<'a, Result<QueryHandle, Failure>>;
+
+    /// Executes a statement that [may write](Principal::permit_write) exactly once, also across a failover. Fails with
+    /// `OUTCOME_UNKNOWN` if it may have been applied; after any other error nothing was changed.
+    fn execute<'a>(
+        &'a self,
+        spec: QuerySpec,
+        client: &'a str,
+    ) -> BoxFuture<'a, Result<(StatementOutcome, Footer), Failure>>;
 
     /// Returns one chunk of a result. Chunks may be requested in any order.
     fn chunk(

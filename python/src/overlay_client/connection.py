@@ -38,6 +38,9 @@ _CANCEL_TIMEOUT = 3.0
 
 _KEY_HEADER = b"overlay-key"
 
+#: Matches the start of a statement that writes.
+_WRITE = re.compile(r"(?:\s|--[^\n]*\n|/\*(?:[^*]|\*(?!/))*\*/)*(?:insert|update|delete|truncate|create|alter|drop)\b", re.IGNORECASE)
+
 Date = str | datetime.date
 
 
@@ -69,7 +72,7 @@ def connect(
     `tz` is the session time zone, an IANA name such as "America/Los_Angeles"; the default is UTC. It determines where
     days begin, both in SQL and in `query(dates=...)`, and it is the time zone of the timestamps in a result.
 
-    `cluster_key` is the content of the cluster's `cluster.key` file, which `upload` requires. The default is the variable
+    `cluster_key` is the content of the cluster's `cluster.key` file, which writes require. The default is the variable
     `OVERLAY_KEY`. Without it, and only for a loopback address, the key is read from `.overlay` in the working directory
     or one of its parents.
 
@@ -146,14 +149,23 @@ class Connection:
     def close(self) -> None:
         self._flight.close()
 
-    def sql(self, statement: str, *values: Any) -> Result:
+    def sql(self, statement: str, *values: Any, idempotency_key: str | None = None) -> Result:
         """Runs a SQL statement. `values` are bound to its `?` or `$1` placeholders: strings, numbers, None or `datetime` types.
 
         A `datetime` with a time zone is an instant; one without is a wall-clock time. A `timedelta` is an interval.
+
+        A statement that writes, such as INSERT or DELETE, needs the same credential as `upload`. It has been applied when
+        this method returns, and its result is one row with the columns `rows` and `version`. If the connection fails, it
+        can be repeated safely only with the same `idempotency_key`, a unique ASCII string.
         """
+        headers = list(self._headers)
+        if _WRITE.match(statement) and not (self._key or self._token_headers) and (key := find_key(self._host)):
+            headers.append((_KEY_HEADER, key.encode()))
+        if idempotency_key is not None:
+            headers.append((b"overlay-idempotency-key", idempotency_key.encode("ascii")))
 
         def execute() -> Result:
-            info = self._info(self._command(statement, values))
+            info = self._info(self._command(statement, values), pyarrow.flight.FlightCallOptions(headers=headers))
             return Result(info, lambda ticket: self._flight.do_get(ticket, self._options), self._cancel)
 
         query_result = call(execute, discard=Result.cancel)

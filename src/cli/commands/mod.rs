@@ -140,7 +140,7 @@ pub enum Command {
   overlay import export.csv --spec spec.toml
   overlay import incoming --table live --watch")]
     Import(Box<ImportArgs>),
-    /// Run a read-only SQL statement
+    /// Run a SQL statement: a query, or a write such as INSERT or DELETE
     #[command(after_help = SQL_EXAMPLES, after_long_help = format!("{SQL_EXAMPLES}\n\n{}", sql_help()))]
     Sql(SqlArgs),
     /// Open a SQL prompt with history and completion

@@ -131,6 +131,9 @@ pub fn run_until(
         return Err(CliError::new(Exit::USAGE, message).hint("use -o FILE"));
     }
 
+    if query.as_write().is_some() && !options.local {
+        return run_write(interrupt, global_args, query, options);
+    }
     let runtime = if options.local { target::compute_runtime() } else { target::io_runtime() }?;
     let mut timing = ClientTiming::default();
     let mut chunks = ChunkSizes::default();
@@ -181,6 +184,36 @@ pub fn run_until(
     }
     footer::warn_if_stale(footer.stale.as_deref());
     Ok(if footer.state == QueryState::Partial || has_rejects { Exit::PARTIAL } else { Exit::OK })
+}
+
+/// Executes a statement that writes, and prints its row count and the table's version.
+fn run_write(
+    interrupt: &Interrupt,
+    global_args: &GlobalArgs,
+    statement: QueryKind,
+    options: &ResultArgs,
+) -> Result<Exit, CliError> {
+    if options.limit.is_some() || options.allow_partial || options.wide {
+        let message = "--limit, --allow-partial and --wide do not apply to a statement that writes";
+        return Err(CliError::new(Exit::USAGE, message).hint("omit them, and select the rows in the statement"));
+    }
+    let runtime = target::io_runtime()?;
+    let client = target::leader_client(global_args, &runtime)?;
+    let (outcome, footer) = runtime.block_on(async {
+        tokio::select! {
+            executed = client.execute(build_spec(statement, options)) => {
+                executed.map_err(|failure| CliError::from_failure(&failure, client.address()))
+            }
+            () = interrupt.wait() => Err(interrupted_error().hint("the statement may have been applied; check the table")),
+        }
+    })?;
+    let mut printer = Printer { options, interrupt, writer: None, wide: None };
+    let batch = outcome.to_batch();
+    let printed = match printer.write(&batch.schema(), &batch) {
+        Err(WriteError::Failed(reason)) => Err(write_error(&reason)),
+        _ => finish_output(printer, Some(footer)),
+    };
+    printed.map(|_| Exit::OK).map_err(|error| error.hint("the statement was applied; do not repeat it"))
 }
 
 /// Returns a note that explains an empty result, lists missing keys, or warns that west and east may be swapped in the

@@ -473,7 +473,7 @@ async fn errors_include_code_and_reason() {
         status.message().contains("did you mean parameter") && status.message().contains("\nQUERY at A"),
         "{status}"
     );
-    assert_eq!(expect_error(&mut leader, "DROP TABLE observations").await.code(), Code::InvalidArgument);
+    assert_eq!(expect_error(&mut leader, "EXPLAIN DROP TABLE observations").await.code(), Code::InvalidArgument);
     assert_eq!(expect_error(&mut worker, "SELECT parametre FROM observations").await.message(), status.message());
     leader.set_header("overlay-team", "nobody");
     let rejected = leader.execute("SELECT 1".to_owned(), None).await.expect_err("no such team");

@@ -94,7 +94,7 @@ fn crash(cluster: &mut LiveCluster, host: &str, rng: &mut Rng) {
 }
 
 /// Injects one fault and repairs it. Another may occur meanwhile if `may_overlap`.
-fn inject(cluster: &mut LiveCluster, hosts: &[&'static str], rng: &mut Rng, may_overlap: bool) {
+pub fn inject(cluster: &mut LiveCluster, hosts: &[&'static str], rng: &mut Rng, may_overlap: bool) {
     let host = hosts[if rng.bool() { 0 } else { rng.usize(..hosts.len()) }];
     let fault = rng.choice(["kill", "kill", "split", "split", "power cut", "full disk"]).unwrap();
     println!("{:?}: {fault} at {host}", cluster.sim.elapsed());

@@ -4,6 +4,7 @@
 //! - `disks`: damaged state files, full disks and the deletion of superseded files.
 //! - `large_partitions`: which partitions a write rewrites.
 //! - `live`, `live_faults`: the log of small writes, step by step and under random faults, on a `live_cluster`.
+//! - `statements`: SQL that writes, on a `live_cluster`. `tests/operations/test_writes.py` covers the protocols.
 //! - `compaction`, `merges`, `retention`: background merges, network splits and wrong clocks, on a `scripted_cluster`.
 //! - `reload`: configured datasets that are ingested again.
 //! - `replicas`: replication and repair.
@@ -27,3 +28,4 @@ pub mod retention;
 pub mod scripted_cluster;
 pub mod simulated_table;
 pub mod simulation;
+pub mod statements;

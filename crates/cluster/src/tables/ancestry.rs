@@ -36,6 +36,12 @@ pub struct LastChanges {
     pub retention: Option<Stamp>,
     /// The change that created the table or discarded all its rows.
     pub discard: Option<Stamp>,
+    /// The statement that removed rows or columns. The other side of a split must not restore them unnoticed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub removal: Option<Stamp>,
+    /// The change that opened a log, whose rows are in no partition of a common ancestor.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub log: Option<Stamp>,
 }
 
 /// Identifies one period in which a partition was current. The same rows can be written again later.
@@ -75,6 +81,11 @@ impl Proposal {
 }
 
 impl TableEntry {
+    /// Returns whether a statement has removed rows or columns on this side of a split, unknown to `other`.
+    pub fn has_removal_unknown_to(&self, other: &TableEntry) -> bool {
+        self.last_changes.removal.as_ref().is_some_and(|stamp| !other.clock.includes(stamp))
+    }
+
     fn known_partitions(&self) -> impl Iterator<Item = Written<'_>> {
         self.current_partitions().iter().map(written).chain(self.superseded.iter().map(|old| (&old.stamp, old.id)))
     }
@@ -99,7 +110,9 @@ impl TableEntry {
         let (tagged, tags) = self.latest_sides(sides, |changes| &changes.tags);
         let (retained, retention) = self.latest_sides(sides, |changes| &changes.retention);
         let (_, discard) = self.latest_sides(sides, |changes| &changes.discard);
-        self.last_changes = LastChanges { tags, retention, discard };
+        let (_, removal) = self.latest_sides(sides, |changes| &changes.removal);
+        let (_, log) = self.latest_sides(sides, |changes| &changes.log);
+        self.last_changes = LastChanges { tags, retention, discard, removal, log };
         self.tags = tagged.iter().flat_map(|side| &side.tags).cloned().collect();
         // The longest period wins, because merging must not delete rows that a side meant to keep.
         let periods: Option<Vec<_>> = retained.iter().map(|side| side.retention).collect();

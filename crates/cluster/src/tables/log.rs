@@ -47,6 +47,7 @@ impl TableCatalog {
         let mut entry = self.successor(name, author);
         let log = TableLog { id, opened_by: entry.stamp.clone(), nodes, first_segment: 0 };
         entry.log = Some(log.clone());
+        entry.last_changes.log = Some(entry.stamp.clone());
         Ok((self.build_proposal([(name, entry)], author, ChangeSummary::default()), log))
     }
 

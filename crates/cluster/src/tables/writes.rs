@@ -77,6 +77,12 @@ pub struct PartitionWrite {
     pub tags: BTreeSet<String>,
     /// Whether to remove the partitions of all other dates.
     pub replace: bool,
+    /// Whether `partitions` are all partitions of the new version. Unlike `replace`, this keeps the sources.
+    pub is_complete: bool,
+    /// Whether the files that were imported may be imported again, because some of their rows are deleted.
+    pub forgets_sources: bool,
+    /// Whether a statement removes rows or columns; see [`LastChanges::removal`].
+    pub removes_data: bool,
     /// Versions to retain, including the new one.
     pub versions_kept: usize,
 }
@@ -95,6 +101,9 @@ impl PartitionWrite {
             written: RowCounts::default(),
             tags: BTreeSet::new(),
             replace: false,
+            is_complete: false,
+            forgets_sources: false,
+            removes_data: false,
             versions_kept: 1,
         }
     }
@@ -105,7 +114,7 @@ impl PartitionWrite {
         let is_kept = |old: &&TablePartition| {
             let dates = old.dates(&previous.schema);
             let next = written.get(written.partition_point(|range| range.to < dates.from));
-            !self.replace && next.is_none_or(|range| !range.overlaps(&dates))
+            !self.replace && !self.is_complete && next.is_none_or(|range| !range.overlaps(&dates))
         };
         let stamped = |new: &TablePartition| {
             previous.find(new).cloned().unwrap_or_else(|| TablePartition { stamp: Some(stamp.clone()), ..new.clone() })
@@ -188,8 +197,11 @@ impl TableCatalog {
             schema: write.schema.clone(),
             partitions: write.applied_to(previous, &entry.stamp),
         };
-        if write.replace {
+        if write.replace || write.forgets_sources {
             entry.forget_sources();
+        }
+        if write.removes_data {
+            entry.last_changes.removal = Some(entry.stamp.clone());
         }
         if !write.partitions.is_empty() {
             let source = |digest| Source { digest, counter: entry.stamp.counter, newest_unix_s: write.newest_unix_s };
@@ -231,7 +243,7 @@ impl TableCatalog {
         let version = TableVersion { number: 1, created_at: author.unix_ms, schema, partitions: Vec::new() };
         let entry = TableEntry { versions: vec![version], ..self.tombstone(name, author) };
         self.check_limits(name, &entry)?;
-        Ok(self.build_proposal([(name, entry)], author, ChangeSummary::default()))
+        Ok(self.build_proposal([(name, entry)], author, ChangeSummary { version: 1, ..ChangeSummary::default() }))
     }
 
     /// Proposes to remove a table with all its versions.
@@ -444,6 +456,8 @@ impl TableCatalog {
                 tags: Some(stamp.clone()),
                 retention: Some(stamp.clone()),
                 discard: Some(stamp.clone()),
+                removal: None,
+                log: None,
             },
             stamp,
             changed_by: author.node.clone(),

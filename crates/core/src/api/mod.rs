@@ -3,6 +3,7 @@
 //! These are plain values. This module does not plan, execute or send anything.
 //!
 //! - [`request`]: queries and their options.
+//! - [`mod@write`]: statements that change a table.
 //! - [`response`]: the state, totals, coverage and footer that accompany the rows of a result.
 //! - [`query_id`]: the id by which a client refers to a query and its result.
 //! - [`table_scope`]: the tables that a caller may use.
@@ -25,3 +26,4 @@ pub mod response;
 pub mod snapshot;
 pub mod status;
 pub mod table_scope;
+pub mod write;

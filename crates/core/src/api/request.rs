@@ -5,6 +5,7 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use super::table_scope::TableScope;
+use super::write::{WriteRequest, write_verb};
 use crate::plural::plural;
 use crate::time_zone::TimeZone;
 use crate::{DateRange, Team};
@@ -30,6 +31,16 @@ pub const SCHEMA: &str = "public";
 pub enum QueryKind {
     Range(RangeFilter),
     Sql(String),
+}
+
+impl QueryKind {
+    /// Returns the statement if it is one that writes.
+    pub fn as_write(&self) -> Option<&str> {
+        match self {
+            QueryKind::Sql(sql) => write_verb(sql).map(|_| sql.as_str()),
+            QueryKind::Range(_) => None,
+        }
+    }
 }
 
 /// A geographic bounding box in degrees, including its edges. If `west` is greater than `east`, the box crosses the
@@ -194,6 +205,8 @@ pub struct QuerySpec {
     pub parameters_only: bool,
     /// If set, the result lists tickets for reading directly from the replica nodes, each for about this many stored rows.
     pub ticket_rows: Option<u64>,
+    /// Permits the statement to write. `limit` and `allow_partial` never apply to the rows that it writes.
+    pub write: Option<WriteRequest>,
 }
 
 impl QuerySpec {
@@ -216,12 +229,14 @@ impl QuerySpec {
             is_read_in_parts: false,
             parameters_only: false,
             ticket_rows: None,
+            write: None,
         }
     }
 
     /// Returns a copy without the statement or filter, which may be large. This copy is retained after a query ends.
     pub fn options_only(&self) -> QuerySpec {
-        QuerySpec { kind: QueryKind::Sql(String::new()), team: self.team.clone(), tables: self.tables.clone(), ..*self }
+        let kind = QueryKind::Sql(String::new());
+        QuerySpec { kind, team: self.team.clone(), tables: self.tables.clone(), write: None, ..*self }
     }
 }
 

@@ -81,6 +81,8 @@ pub struct CoverageSink {
     leaves: Mutex<BTreeMap<u32, LeafReport>>,
     /// For each leaf, the days that match its filter but are assigned to no node.
     unassigned_days: Mutex<BTreeMap<u32, BTreeSet<Date>>>,
+    /// For each leaf that has completed, the partitions that it scanned without finding a row, in ascending order.
+    empty_partitions: Mutex<BTreeMap<u32, Vec<PartitionId>>>,
 }
 
 impl CoverageSink {
@@ -139,6 +141,25 @@ impl CoverageSink {
             }
         }
         report.work.extend(work);
+    }
+
+    /// Records the partitions that a leaf has scanned completely without finding a row, in ascending order.
+    pub fn record_empty_partitions(&self, leaf: u32, ids: Vec<PartitionId>) {
+        self.empty_partitions.lock().insert(leaf, ids);
+    }
+
+    /// Returns the partitions that are known to have contributed no row to any leaf.
+    pub fn partitions_without_rows(&self) -> BTreeSet<PartitionId> {
+        let empty_partitions = self.empty_partitions.lock();
+        let mut verdicts = BTreeMap::new();
+        for (leaf, report) in self.leaves.lock().iter() {
+            let empty = empty_partitions.get(leaf).map_or(&[][..], Vec::as_slice);
+            for (id, outcome) in &report.outcomes {
+                let is_empty = *outcome == PartitionOutcome::Pruned || empty.binary_search(id).is_ok();
+                *verdicts.entry(*id).or_insert(true) &= is_empty;
+            }
+        }
+        verdicts.into_iter().filter_map(|(id, is_empty)| is_empty.then_some(id)).collect()
     }
 
     /// Returns whether any leaf continued despite a missing partition.

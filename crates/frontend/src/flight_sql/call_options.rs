@@ -23,7 +23,7 @@ use tonic::metadata::KeyRef;
 const HEADER_PREFIX: &str = "overlay-";
 
 /// All supported headers.
-const HEADER_NAMES: [&str; 10] = [
+const HEADER_NAMES: [&str; 11] = [
     "overlay-team",
     "overlay-client",
     "overlay-tz",
@@ -34,6 +34,7 @@ const HEADER_NAMES: [&str; 10] = [
     "overlay-from-chunk",
     "overlay-max-endpoints",
     "overlay-direct-rows",
+    "overlay-idempotency-key",
 ];
 
 /// The options set by a call's headers.
@@ -59,6 +60,8 @@ pub struct CallOptions {
     pub endpoints_max: Option<NonZeroU64>,
     /// Requests a direct read, with about this many stored rows per endpoint.
     pub direct_rows: Option<NonZeroU64>,
+    /// Lets the client repeat a write without applying it twice.
+    pub idempotency_key: Option<String>,
 }
 
 impl CallOptions {
@@ -94,6 +97,7 @@ impl CallOptions {
                 "overlay-from-chunk" => options.from_chunk = Some(parse_value(name, value)?),
                 "overlay-max-endpoints" => options.endpoints_max = Some(parse_value(name, value)?),
                 "overlay-direct-rows" => options.direct_rows = Some(parse_value(name, value)?),
+                "overlay-idempotency-key" => options.idempotency_key = Some(value.to_owned()),
                 other => {
                     let reason = format!("unknown header; expected one of {}", HEADER_NAMES.join(", "));
                     return Err(invalid(other, value, &reason));
@@ -174,6 +178,7 @@ mod tests {
             from_chunk: Some(7),
             endpoints_max: NonZeroU64::new(4),
             direct_rows: NonZeroU64::new(9),
+            idempotency_key: None,
         };
         assert_eq!(parsed.expect("the headers are valid"), expected);
         for (name, value, expected_text) in [

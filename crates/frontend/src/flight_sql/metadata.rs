@@ -123,7 +123,8 @@ fn foreign_keys_schema() -> SchemaRef {
 }
 
 /// Boolean properties that are true for this server.
-const TRUE_PROPERTIES: [SqlInfo; 13] = [
+const TRUE_PROPERTIES: [SqlInfo; 14] = [
+    SqlInfo::SqlDdlTable,
     SqlInfo::FlightSqlServerBulkIngestion,
     SqlInfo::FlightSqlServerSql,
     SqlInfo::FlightSqlServerCancel,
@@ -140,13 +141,12 @@ const TRUE_PROPERTIES: [SqlInfo; 13] = [
 ];
 
 /// Boolean properties that are false for this server.
-const FALSE_PROPERTIES: [SqlInfo; 19] = [
+const FALSE_PROPERTIES: [SqlInfo; 18] = [
     SqlInfo::FlightSqlServerSubstrait,
     SqlInfo::FlightSqlServerReadOnly,
     SqlInfo::FlightSqlServerIngestTransactionsSupported,
     SqlInfo::SqlDdlCatalog,
     SqlInfo::SqlDdlSchema,
-    SqlInfo::SqlDdlTable,
     SqlInfo::SqlSupportsDifferentTableCorrelationNames,
     SqlInfo::SqlSupportsIntegrityEnhancementFacility,
     SqlInfo::SqlSelectForUpdateSupported,

@@ -10,7 +10,7 @@
 //! - `metadata` serves the catalog and capability commands.
 //! - `prepared` implements prepared statements.
 //! - `direct` lets other engines read from the replica nodes.
-//! - `ingest` implements bulk ingestion.
+//! - `ingest` implements bulk ingestion, and `updates` the statements that write.
 //! - `do_get`, `rows` and `row_message` stream result rows.
 //! - `status` converts failures to gRPC statuses.
 //!
@@ -25,6 +25,7 @@ mod prepared;
 mod row_message;
 mod rows;
 mod status;
+mod updates;
 
 use std::fmt::Display;
 use std::sync::Arc;
@@ -56,9 +57,11 @@ use overlay_core::api::query_id::QueryId;
 use overlay_core::api::reason::Reason;
 use overlay_core::api::request::QuerySpec;
 use overlay_core::api::response::ResultHeader;
+use overlay_core::api::write::write_verb;
 use overlay_transport::access_control::{authorize_upload, check_append_permission};
 use overlay_transport::credential::{Credential, presented_token};
 use overlay_transport::principal::Principal;
+use overlay_transport::statement_outcome::StatementOutcome;
 use overlay_transport::{MESSAGE_BYTES_MAX, REQUEST_BYTES_MAX};
 use prost::Message;
 use tonic::metadata::MetadataValue;
@@ -180,6 +183,9 @@ impl FlightSql {
 
     /// Returns the schema of a statement's result without computing any rows.
     async fn describe(&self, query: QuerySpec, options: &CallOptions) -> Result<SchemaRef, Failure> {
+        if query.kind.as_write().is_some() && !query.parameters_only {
+            return Ok(StatementOutcome::schema());
+        }
         let (ticket, header) =
             self.start(QuerySpec { limit: Some(0), is_read_in_parts: false, ..query }, options).await?;
         // The query may have finished already.
@@ -195,6 +201,9 @@ impl FlightSql {
         match self.parse_command(&descriptor.cmd, options)? {
             FlightRequest::Statement(query) if options.direct_rows.is_some() => {
                 self.direct_info(*query, descriptor, options).await
+            }
+            FlightRequest::Statement(query) if query.kind.as_write().is_some() => {
+                self.update_info(*query, descriptor, options).await
             }
             FlightRequest::Statement(query) => {
                 let (ticket, header) = self.start(*query, options).await.map_err(to_status)?;
@@ -238,9 +247,11 @@ impl FlightSql {
     ) -> Result<Bytes, Status> {
         reject_transaction(request.transaction_id.as_deref())?;
         let parameters = self.parameter_schema(&request.query, options).await.map_err(to_status)?;
+        let is_update = write_verb(&request.query).is_some();
         let prepared = PreparedStatement::new(request.query, options.time_zone);
         let statement = prepared.example_statement(&*self.queries, &parameters).map_err(to_status)?;
         let columns = match self.describe(options.query_spec(statement), options).await {
+            Ok(_) if is_update => Arc::new(Schema::empty()),
             Ok(columns) => columns,
             // The statement may succeed with other values; if not, execution reports the error. Return a placeholder
             // column, because drivers treat a statement without columns as an update.
@@ -267,6 +278,11 @@ impl FlightSql {
             {
                 self.read_directly(ticket, &options)
             }
+            Command::TicketStatementQuery(ref query)
+                if let Some(outcome) = query.statement_handle.strip_prefix(updates::HANDLE_PREFIX.as_bytes()) =>
+            {
+                updates::stream_outcome(outcome)
+            }
             Command::TicketStatementQuery(_) => rows::stream_query(
                 &self.queries,
                 check_owner(QueryTicket::from_bytes(ticket)?, &options)?,
@@ -274,7 +290,7 @@ impl FlightSql {
             )
             .map_err(to_status),
             _ => match self.parse_command(ticket, &options)? {
-                FlightRequest::Metadata(rows) => rows::stream_batch(&rows).map_err(to_status),
+                FlightRequest::Metadata(rows) => rows::stream_batch(&rows, None).map_err(to_status),
                 // Only `GetFlightInfo` and `PollFlightInfo` start statements.
                 FlightRequest::Statement(_) => {
                     Err(malformed(&"expected a ticket but received a statement; call GetFlightInfo first"))
@@ -287,6 +303,11 @@ impl FlightSql {
     async fn cancel(&self, info: &FlightInfo, options: &CallOptions) -> Result<CancelStatus, Status> {
         let ticket = info.endpoint.first().and_then(|endpoint| endpoint.ticket.as_ref());
         let ticket = ticket.ok_or_else(|| Status::invalid_argument("the FlightInfo has no ticket"))?;
+        if let Ok(Command::TicketStatementQuery(query)) = read_command(&ticket.ticket)
+            && query.statement_handle.starts_with(updates::HANDLE_PREFIX.as_bytes())
+        {
+            return Ok(CancelStatus::NotCancellable);
+        }
         let previous_state = self
             .queries
             .cancel(check_owner(QueryTicket::from_bytes(&ticket.ticket)?, options)?.id)
@@ -322,7 +343,7 @@ fn malformed(error: &dyn Display) -> Status {
 
 fn unsupported(operation: &str) -> Status {
     Status::unimplemented(format!(
-        "{} is not supported; this server runs queries and ingests rows",
+        "{} is not supported; this server runs SQL statements and ingests rows",
         operation.rsplit('.').next().unwrap_or(operation)
     ))
 }
@@ -425,7 +446,7 @@ impl FlightService for FlightSql {
         let ticket = match QueryTicket::from_bytes(&descriptor.cmd) {
             Ok(ticket) => check_owner(ticket, &options)?,
             Err(_) => match self.parse_command(&descriptor.cmd, &options)? {
-                FlightRequest::Statement(query) if options.direct_rows.is_none() => {
+                FlightRequest::Statement(query) if options.direct_rows.is_none() && query.kind.as_write().is_none() => {
                     let id = self.queries.submit(*query, &options.client).await.map_err(to_status)?.id;
                     QueryTicket { id, chunks: None, dictionaries: options.dictionaries }
                 }
@@ -464,35 +485,40 @@ impl FlightService for FlightSql {
 
     type DoPutStream = FlightStream<PutResult>;
 
-    /// Binds values to the parameters of a prepared statement, or ingests rows.
+    /// Binds values to the parameters of a prepared statement, executes a write, or ingests rows.
     async fn do_put(&self, request: Request<Streaming<FlightData>>) -> Result<Response<Self::DoPutStream>, Status> {
+        let options = CallOptions::from_request(&request);
         let (_, extensions, mut messages) = request.into_parts();
         let first =
             messages.message().await?.ok_or_else(|| malformed(&"the DoPut stream is empty; send at least one row"))?;
         let command = first.flight_descriptor.as_ref().map(|descriptor| read_command(&descriptor.cmd)).transpose()?;
-        match command {
+        let result = match command {
             Some(Command::CommandPreparedStatementQuery(request)) => {
                 let prepared = PreparedStatement::from_handle(&request.prepared_statement_handle).map_err(to_status)?;
                 let values = prepared::read_values(first, messages).await?;
                 let bound = prepared.bind(&*self.queries, &values).map_err(to_status)?;
-                let result = DoPutPreparedStatementResult { prepared_statement_handle: Some(bound.handle()) };
-                Ok(Response::new(once(PutResult { app_metadata: result.encode_to_vec().into() })))
+                DoPutPreparedStatementResult { prepared_statement_handle: Some(bound.handle()) }.encode_to_vec()
+            }
+            Some(Command::CommandStatementUpdate(request)) => {
+                reject_transaction(request.transaction_id.as_deref())?;
+                let prepared = PreparedStatement::new(request.query, None);
+                self.update(prepared, &[], &options.map_err(to_status)?).await.map_err(to_status)?.encode_to_vec()
+            }
+            Some(Command::CommandPreparedStatementUpdate(request)) => {
+                let prepared = PreparedStatement::from_handle(&request.prepared_statement_handle).map_err(to_status)?;
+                let values = prepared::read_rows(first, messages).await?;
+                self.update(prepared, &values, &options.map_err(to_status)?).await.map_err(to_status)?.encode_to_vec()
             }
             Some(Command::CommandStatementIngest(command)) => {
                 let token = authorize_upload(&extensions, &command.table).map_err(to_status)?;
-                let result = ingest::ingest(
-                    &*self.imports,
-                    Principal::of(&extensions),
-                    token,
-                    command,
-                    once(first).chain(messages),
-                )
-                .await?;
-                Ok(Response::new(once(PutResult { app_metadata: result.encode_to_vec().into() })))
+                let messages = once(first).chain(messages);
+                let principal = Principal::of(&extensions);
+                ingest::ingest(&*self.imports, principal, token, command, messages).await?.encode_to_vec()
             }
-            Some(other) => Err(unsupported(other.type_url())),
-            None => Err(malformed(&"the DoPut stream has no descriptor")),
-        }
+            Some(other) => return Err(unsupported(other.type_url())),
+            None => return Err(malformed(&"the DoPut stream has no descriptor")),
+        };
+        Ok(Response::new(once(PutResult { app_metadata: result.into() })))
     }
 
     type DoExchangeStream = FlightStream<FlightData>;

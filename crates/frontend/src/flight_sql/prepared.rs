@@ -112,8 +112,19 @@ fn example_value(data_type: &DataType) -> Result<ArrayRef, ArrowError> {
 
 /// Reads the single row of parameter values from a `DoPut` stream.
 pub async fn read_values(first: FlightData, rest: Streaming<FlightData>) -> Result<RecordBatch, Status> {
+    match &read_rows(first, rest).await?[..] {
+        [row] if row.num_rows() == 1 => Ok(row.clone()),
+        [] => Err(malformed(&"no parameter values were sent")),
+        _ => Err(malformed(&"expected one row of parameter values; execute the statement once per row")),
+    }
+}
+
+/// Reads any number of rows of parameter values from a `DoPut` stream. No batch is empty.
+pub async fn read_rows(first: FlightData, rest: Streaming<FlightData>) -> Result<Vec<RecordBatch>, Status> {
     let mut bytes = 0;
-    let messages = stream::iter([Ok(first)]).chain(rest).map(move |message| {
+    // The first message may carry only the descriptor.
+    let first = Some(first).filter(|first| !first.data_header.is_empty());
+    let messages = stream::iter(first.map(Ok)).chain(rest).map(move |message| {
         let message = message?;
         bytes += message.data_header.len() + message.data_body.len();
         if bytes > REQUEST_BYTES_MAX {
@@ -131,12 +142,7 @@ pub async fn read_values(first: FlightData, rest: Streaming<FlightData>) -> Resu
         FlightError::Tonic(status) => *status,
         other => malformed(&other),
     })?;
-    let mut rows = batches.into_iter().filter(|batch| batch.num_rows() > 0);
-    match (rows.next(), rows.next()) {
-        (Some(row), None) if row.num_rows() == 1 => Ok(row),
-        (None, _) => Err(malformed(&"no parameter values were sent")),
-        _ => Err(malformed(&"expected one row of parameter values; execute the statement once per row")),
-    }
+    Ok(batches.into_iter().filter(|batch| batch.num_rows() > 0).collect())
 }
 
 /// Checks that the lengths in a message's header fit its body. Rejects compressed messages, whose decompressed size is

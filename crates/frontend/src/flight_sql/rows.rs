@@ -218,11 +218,12 @@ impl FlightWriter {
     }
 }
 
-/// Streams a locally built batch.
-pub fn stream_batch(rows: &RecordBatch) -> Result<FlightStream<Bytes>, Failure> {
+/// Streams a locally built batch, with a footer if it is the result of a statement.
+pub fn stream_batch(rows: &RecordBatch, footer: Option<&Footer>) -> Result<FlightStream<Bytes>, Failure> {
     let mut writer = FlightWriter::new(&rows.schema(), false)?;
     writer.write(rows)?;
     writer.finish()?;
+    footer.into_iter().for_each(|footer| writer.attach_footer(footer));
     Ok(stream::iter(writer.take_messages().into_iter().map(Ok)).boxed())
 }
 

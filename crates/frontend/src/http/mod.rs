@@ -33,7 +33,7 @@ use arrow::error::ArrowError;
 use axum::Router;
 use axum::body::{Body, BodyDataStream};
 use axum::extract::{Request, State};
-use axum::http::{HeaderMap, HeaderValue, StatusCode, Uri, Version, header};
+use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, Uri, Version, header};
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{MethodRouter, get, post};
@@ -51,11 +51,12 @@ use overlay_transport::access_policy::{self, ApiKind};
 use overlay_transport::connector::Caller;
 use overlay_transport::grpc_status::find_failure;
 use overlay_transport::principal::Principal;
+use overlay_transport::statement_outcome::StatementOutcome;
 use serde_json::json;
 use tokio::sync::Semaphore;
 
 use super::result_rows::{FrontendBatch, ResultRowReader, conversion_failure, prefetch_one};
-use super::{Imports, Operator, Service};
+use super::{Imports, Operator, Service, with_idempotency_key};
 use byte_ranges::{ByteSelection, RangeReaders, ReaderKey, has_if_match, range_failure};
 use compression::BodyCoding;
 use formats::RowEncoder;
@@ -216,6 +217,18 @@ async fn serve_query(frontend: &HttpFrontend, request: Request) -> Result<Respon
     }
     let caller = head.extensions.get::<Caller>().and_then(|caller| caller.host);
     let client = parameters.client.or(caller.map(|host| host.to_string())).unwrap_or_default();
+    if parameters.spec.kind.as_write().is_some() {
+        if head.method != Method::POST {
+            return Err(Failure::new(Reason::InvalidQuery, "a statement that writes must be sent with POST"));
+        }
+        let key = head.headers.get("idempotency-key").map(HeaderValue::as_bytes);
+        let spec = with_idempotency_key(principal.permit_write(parameters.spec)?, key);
+        let (outcome, footer) = frontend.service.execute(spec, &client).await?;
+        let mut encoder = RowEncoder::new(format, BodyCoding::Identity, &StatementOutcome::schema())?;
+        encoder.write_some(&mut [outcome.to_batch()].into())?;
+        encoder.finish(&footer)?;
+        return Ok(frontend.with_headers(encoder.take_output()?.into_response(), footer.id, format, None, principal));
+    }
     let selection = ByteSelection::from_request(&head)?;
     let QuerySpec { team, tables, .. } = &parameters.spec;
     let request_key = format!(

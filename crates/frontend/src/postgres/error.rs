@@ -52,6 +52,17 @@ impl Error {
         self.failure.kind.is_caused_by_query() || self.failure.reason == Some(Reason::Plan)
     }
 
+    /// Converts the error of a write that was interrupted here, and may still take effect.
+    pub fn of_interrupted_write(self) -> Error {
+        let message = format!("the write was interrupted and may have taken effect: {}", self.failure.message);
+        Error { is_fatal: self.is_fatal, ..Failure::new(Reason::OutcomeUnknown, message).into() }
+    }
+
+    /// Returns whether a write that failed in this way may have been applied.
+    pub fn is_outcome_unknown(&self) -> bool {
+        self.failure.reason == Some(Reason::OutcomeUnknown)
+    }
+
     /// Builds the message for the client. Its detail field is the reason code.
     pub fn response(&self) -> ErrorResponse {
         let severity = if self.is_fatal { "FATAL" } else { "ERROR" };

@@ -1,4 +1,4 @@
-//! Serves read-only queries over version 3.0 of the PostgreSQL protocol, for psql, Grafana, R and JDBC.
+//! Serves SQL over version 3.0 of the PostgreSQL protocol, for psql, Grafana, R and JDBC.
 //!
 //! `pgwire` encodes and decodes the messages. The session loop is Overlay's own, so that every buffer and table has a
 //! limit, and rows are encoded in batches under the CPU scheduler.
@@ -33,6 +33,7 @@ mod settings;
 mod socket;
 mod startup;
 mod statement;
+mod transaction;
 
 /// A function that fills a buffer with unguessable bytes.
 type Entropy = Arc<dyn Fn(&mut [u8]) -> io::Result<()> + Send + Sync>;

@@ -1,6 +1,7 @@
 //! Handles the simple and the extended query protocol ("Message Flow" in the PostgreSQL manual).
 //!
-//! A transaction only tracks the status that drivers expect. Every statement reads its own snapshot.
+//! A transaction only tracks the status that drivers expect. Every statement reads its own snapshot, and every
+//! write is committed at once.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
@@ -10,7 +11,9 @@ use overlay_columnar::encoding::row_block;
 use overlay_core::api::request::SQL_BYTES_MAX;
 use overlay_core::api::request::{QueryKind, QuerySpec};
 use overlay_core::api::response::stale_warning;
+use overlay_core::api::write::write_verb;
 use overlay_transport::connection_limiter::ConnectionLease;
+use overlay_transport::principal::Principal;
 use pgwire::api::Type;
 use pgwire::messages::PgWireFrontendMessage as Request;
 use pgwire::messages::data::{NoData, ParameterDescription};
@@ -29,6 +32,7 @@ use super::settings::Settings;
 use super::socket::Socket;
 use super::startup::Login;
 use super::statement::{self, Command, Statement};
+use super::transaction::Transaction;
 use super::{catalog, parameters};
 
 /// The maximum size of a message: the longest statement, with room for names and types.
@@ -53,6 +57,7 @@ pub struct Session<'a> {
     /// The values of which the client has been notified.
     reported: BTreeMap<&'static str, String>,
     status: TransactionStatus,
+    transaction: Transaction,
     statements: BTreeMap<Name, Prepared>,
     portals: BTreeMap<Name, Portal>,
 }
@@ -93,8 +98,19 @@ impl Session<'_> {
     pub fn new(login: Login, settings: Settings, socket: &mut Socket) -> Session<'_> {
         let initial_settings = settings.clone();
         let status = TransactionStatus::Idle;
-        let (settings_at_begin, reported, statements, portals) = Default::default();
-        Session { login, socket, settings, initial_settings, settings_at_begin, reported, status, statements, portals }
+        let (settings_at_begin, reported, transaction, statements, portals) = Default::default();
+        Session {
+            login,
+            socket,
+            settings,
+            initial_settings,
+            settings_at_begin,
+            reported,
+            status,
+            transaction,
+            statements,
+            portals,
+        }
     }
 
     /// Handles messages until the client leaves or an error ends the session.
@@ -262,7 +278,10 @@ impl Session<'_> {
     async fn describe(&mut self, name: &Name) -> Result<()> {
         let Prepared { statement, parameter_types, result_types, .. } = self.infer_types(name).await?;
         self.socket.send(ParameterDescription::new(parameter_types.iter().map(Type::oid).collect()))?;
-        let Statement::Query(sql) = statement else { return self.socket.send(NoData::new()) };
+        let sql = match statement {
+            Statement::Query(sql) if write_verb(&sql).is_none() => sql,
+            _ => return self.socket.send(NoData::new()),
+        };
         let (sql, count) = self.login.server.service.number_parameters(&sql)?;
         // Planning needs values. A string may have to be a number, a unit of time, a date or an array.
         let mut string = "1";
@@ -325,12 +344,13 @@ impl Session<'_> {
         let principal = self.login.authorize().await?;
         match &portal.statement {
             Statement::Empty
-            | Statement::Command(Command::Commit | Command::Rollback | Command::RollbackToSavepoint) => {}
+            | Statement::Command(Command::Commit | Command::Rollback | Command::RollbackToSavepoint(_)) => {}
             _ if self.status == TransactionStatus::Error => {
                 let message = "current transaction is aborted, commands ignored until end of transaction block";
                 return Err(Error::new(error::IN_FAILED_SQL_TRANSACTION, message));
             }
-            Statement::Query(sql) if portal.cursor.is_none() => {
+            // A write runs when it is executed, and not when it is described.
+            Statement::Query(sql) if portal.cursor.is_none() && write_verb(sql).is_none() => {
                 let query = principal.restrict_query(self.query_spec(sql)?);
                 let cursor = portal.cursor.insert(self.open(query).await?);
                 if let Some(reason) = cursor.stale() {
@@ -357,8 +377,35 @@ impl Session<'_> {
     }
 
     async fn open(&mut self, query: QuerySpec) -> Result<Cursor> {
-        let client = self.login.caller.host.map(|host| host.to_string()).unwrap_or_default();
+        let client = self.client_name();
         self.socket.interruptible(Cursor::open(&self.login.server.service, query, &client)).await
+    }
+
+    fn client_name(&self) -> String {
+        self.login.caller.host.map(|host| host.to_string()).unwrap_or_default()
+    }
+
+    /// Executes a write and returns its completion tag.
+    async fn write(&mut self, sql: &str) -> Result<String> {
+        let principal = self.login.authorize().await?;
+        let read_only = |message| Err(Error::new(error::READ_ONLY_SQL_TRANSACTION, message));
+        if principal == Principal::Anonymous {
+            return read_only(
+                "this session is read-only; to write, log in as operator with the cluster key as the password",
+            );
+        }
+        if self.transaction.is_read_only.unwrap_or(self.settings.is_read_only) {
+            return read_only("cannot write in a read-only transaction");
+        }
+        let spec = principal.permit_write(principal.restrict_query(self.query_spec(sql)?))?;
+        let client = self.client_name();
+        let service = &self.login.server.service;
+        let executed = self.socket.interruptible(async { Ok(service.execute(spec, &client).await) }).await;
+        let executed = executed.map_err(Error::of_interrupted_write).and_then(|executed| Ok(executed?));
+        if self.status != TransactionStatus::Idle && executed.as_ref().err().is_none_or(Error::is_outcome_unknown) {
+            self.transaction.record_write();
+        }
+        statement::write_tag(sql, executed?.0.rows)
     }
 
     /// Runs the command of a started portal, or sends up to `rows_max` of its rows.
@@ -366,6 +413,14 @@ impl Session<'_> {
         if let Statement::Command(command) = &portal.statement {
             let tag = self.run_command(command)?;
             return self.socket.send(CommandComplete::new(tag.to_owned()));
+        }
+        if let Statement::Query(sql) = &portal.statement
+            && write_verb(sql).is_some()
+        {
+            let tag = self.write(sql).await?;
+            // Executing the portal again must not repeat the write.
+            portal.statement = Statement::Empty;
+            return self.socket.send(CommandComplete::new(tag));
         }
         let Some(cursor) = &mut portal.cursor else { return self.socket.send(EmptyQueryResponse::new()) };
         let mut sent = 0;
@@ -384,21 +439,33 @@ impl Session<'_> {
     /// Runs a command and returns its completion tag.
     fn run_command(&mut self, command: &Command) -> Result<&'static str> {
         Ok(match command {
-            Command::Begin => {
+            Command::Begin(is_read_only) => {
+                self.transaction.is_read_only = is_read_only.or(self.transaction.is_read_only);
                 self.settings_at_begin.get_or_insert_with(|| self.settings.clone());
                 self.status = TransactionStatus::Transaction;
                 "BEGIN"
             }
+            Command::SetReadOnly(is_read_only) => {
+                self.transaction.is_read_only = (self.status != TransactionStatus::Idle).then_some(*is_read_only);
+                "SET"
+            }
             Command::Commit | Command::Rollback => {
-                let commits = matches!(command, Command::Commit) && self.status != TransactionStatus::Error;
+                let transaction = std::mem::take(&mut self.transaction);
+                let is_commit = matches!(command, Command::Commit);
+                let commits = is_commit && (self.status != TransactionStatus::Error || transaction.has_written);
                 if let Some(settings) = self.settings_at_begin.take().filter(|_| !commits) {
                     self.settings = settings;
                 }
                 self.status = TransactionStatus::Idle;
                 self.portals.clear();
-                if commits { "COMMIT" } else { "ROLLBACK" }
+                if commits { "COMMIT" } else { transaction.check_rollback(None).map(|()| "ROLLBACK")? }
             }
-            Command::RollbackToSavepoint => {
+            Command::Savepoint(name) => {
+                self.transaction.savepoint = Some(name.clone());
+                "SAVEPOINT"
+            }
+            Command::RollbackToSavepoint(name) => {
+                self.transaction.check_rollback(Some(name))?;
                 if self.status == TransactionStatus::Error {
                     self.status = TransactionStatus::Transaction;
                 }

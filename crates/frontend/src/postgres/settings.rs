@@ -18,7 +18,7 @@ const SETTINGS: &[(&str, &str, bool)] = &[
     ("client_encoding", "UTF8", true),
     ("client_min_messages", "notice", false),
     ("DateStyle", "ISO, MDY", true),
-    ("default_transaction_read_only", "on", true),
+    ("default_transaction_read_only", "off", true),
     ("extra_float_digits", "1", false),
     ("integer_datetimes", "on", true),
     ("IntervalStyle", "postgres", true),
@@ -32,7 +32,7 @@ const SETTINGS: &[(&str, &str, bool)] = &[
     ("statement_timeout", "0", false),
     ("TimeZone", "UTC", true),
     ("transaction_isolation", "read committed", false),
-    ("transaction_read_only", "on", false),
+    ("transaction_read_only", "off", false),
 ];
 
 #[derive(Clone, Default)]
@@ -40,6 +40,8 @@ pub struct Settings {
     pub time_zone: TimeZone,
     pub statement_timeout: Option<Duration>,
     pub require_current: bool,
+    /// Whether writes are rejected, unless a transaction block chooses otherwise.
+    pub is_read_only: bool,
     /// The values that have been set, by the names in [`SETTINGS`].
     values: BTreeMap<&'static str, String>,
 }
@@ -89,13 +91,14 @@ impl Settings {
                 let time = parse_duration(value).ok_or_else(|| invalid("expected a time such as 500ms or 30s"))?;
                 self.statement_timeout = Some(time).filter(|time| !time.is_zero());
             }
-            ("require_current", word) => {
-                self.require_current = match word {
+            ("require_current" | "default_transaction_read_only", word) => {
+                let flag = if name == "require_current" { &mut self.require_current } else { &mut self.is_read_only };
+                *flag = match word {
                     "on" | "true" | "yes" | "1" => true,
                     "off" | "false" | "no" | "0" => false,
                     _ => return Err(invalid("expected on or off")),
                 };
-                value = if self.require_current { "on" } else { "off" };
+                value = if *flag { "on" } else { "off" };
             }
             ("application_name" | "client_min_messages" | "extra_float_digits", _) => {}
             ("client_encoding", "utf8" | "unicode" | "sqlascii") | ("search_path", "userpublic") => return Ok(()),

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::{Buf, BytesMut};
 use overlay_transport::connector::{Caller, Connection};
+use overlay_transport::credential::TOKEN_PREFIX;
 use overlay_transport::principal::Principal;
 use overlay_transport::tls::NodeTls;
 use pgwire::messages::cancel::CancelRequest;
@@ -30,18 +31,27 @@ const STARTUP_BYTES_MAX: usize = 2 << 10;
 /// A client may ask for GSSAPI encryption and for TLS before it sends the startup message.
 const STARTUP_PACKETS_MAX: usize = 3;
 
+/// The user whose password is the cluster key. In a cluster without TLS, no other user has a password or may write.
+const OPERATOR: &str = "operator";
+
 /// An authorized client. Dropping it invalidates its cancel key.
 pub struct Login {
     pub server: Arc<Server>,
     pub caller: Caller,
     password: Option<String>,
+    is_operator: bool,
     cancel_key: CancelKey,
 }
 
 impl Login {
     /// Checks the credentials again. A failure ends the session.
     pub async fn authorize(&self) -> Result<Principal> {
-        let principal = self.server.access.authorize_reader(&self.caller, self.password.as_deref()).await;
+        let access = &self.server.access;
+        let password = self.password.as_deref();
+        let principal = match self.is_operator {
+            true => access.authorize_operator(password),
+            false => access.authorize_reader(&self.caller, password).await,
+        };
         principal.map_err(|failure| Error::from(failure).fatal())
     }
 }
@@ -119,12 +129,16 @@ async fn read_login(
     if startup.protocol_number_minor > 0 || !extensions.is_empty() {
         socket.send(NegotiateProtocolVersion::new(ProtocolVersion::PROTOCOL3_0.into(), extensions))?;
     }
-    let password = if server.tls.is_some() { Some(read_password(socket).await?) } else { None };
+    let is_operator = startup.parameters.get("user").is_some_and(|user| user == OPERATOR);
+    let password = if server.tls.is_some() || is_operator { Some(read_password(socket).await?) } else { None };
+    // With TLS, the user name of a token is arbitrary.
+    let has_token = server.tls.is_some() && password.as_ref().is_some_and(|text| text.starts_with(TOKEN_PREFIX));
+    let is_operator = is_operator && !has_token;
     let mut random = [0; 8];
     (server.entropy)(&mut random)?;
     let process_id = (&random[..4]).get_i32() & i32::MAX;
     let secret = (&random[4..]).get_i32();
-    Ok((Login { server, caller, password, cancel_key: (process_id, secret) }, startup))
+    Ok((Login { server, caller, password, is_operator, cancel_key: (process_id, secret) }, startup))
 }
 
 /// Authorizes the client. On a node that is still synchronising, this may take longer than [`STARTUP_TIMEOUT`].

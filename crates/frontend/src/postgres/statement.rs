@@ -7,7 +7,7 @@ use std::ops::Range;
 use sqlparser::dialect::GenericDialect;
 use sqlparser::tokenizer::{Location, Token, Tokenizer};
 
-use super::error::{Error, FEATURE_NOT_SUPPORTED, READ_ONLY_SQL_TRANSACTION, Result, SYNTAX_ERROR};
+use super::error::{Error, FEATURE_NOT_SUPPORTED, Result, SYNTAX_ERROR};
 
 #[derive(Clone)]
 pub enum Statement {
@@ -19,10 +19,13 @@ pub enum Statement {
 /// A statement that changes only the session.
 #[derive(Clone)]
 pub enum Command {
-    Begin,
+    /// Has the value of `READ ONLY` or `READ WRITE`, if one is given.
+    Begin(Option<bool>),
+    SetReadOnly(bool),
     Commit,
     Rollback,
-    RollbackToSavepoint,
+    Savepoint(String),
+    RollbackToSavepoint(String),
     /// Sets a value, or restores the one from the start of the session.
     Set(String, Option<String>),
     ResetAll,
@@ -96,6 +99,21 @@ pub fn split(sql: &str) -> Result<Vec<Statement>> {
     Ok(if statements.is_empty() { vec![Statement::Empty] } else { statements })
 }
 
+/// Returns the tag with which PostgreSQL completes a write of `rows` rows.
+pub fn write_tag(sql: &str, rows: i64) -> Result<String> {
+    let tokens = tokenize(sql)?;
+    let words = texts(&tokens);
+    Ok(match words[..] {
+        ["insert", ..] => format!("INSERT 0 {rows}"),
+        [verb @ ("update" | "delete"), ..] => format!("{} {rows}", verb.to_uppercase()),
+        ["create", "table", ..] if words.contains(&"as") => format!("SELECT {rows}"),
+        [verb @ "create", "or", "replace", object, ..] | [verb @ ("create" | "alter" | "drop"), object, ..] => {
+            format!("{verb} {object}").to_uppercase()
+        }
+        _ => "TRUNCATE TABLE".to_owned(),
+    })
+}
+
 fn command(tokens: &[Lexeme]) -> Result<Option<Command>> {
     let words = texts(tokens);
     let unsupported = |message: &str| Err(Error::new(FEATURE_NOT_SUPPORTED, message));
@@ -107,6 +125,10 @@ fn command(tokens: &[Lexeme]) -> Result<Option<Command>> {
             (!matches!(value, ["default" | "local"])).then(|| values(value)),
         )
     };
+    let is_read_only = words.windows(2).find_map(|pair| match pair {
+        ["read", mode @ ("only" | "write")] => Some(*mode == "only"),
+        _ => None,
+    });
     Ok(Some(match &words[..] {
         ["begin" | "start" | "set", ..] if words.contains(&"serializable") || words.contains(&"repeatable") => {
             return unsupported("each statement reads its own snapshot; use the isolation level READ COMMITTED");
@@ -114,14 +136,17 @@ fn command(tokens: &[Lexeme]) -> Result<Option<Command>> {
         ["commit" | "end" | "rollback" | "abort", .., "and", "chain"] => {
             return unsupported("AND CHAIN is not supported");
         }
-        ["begin", ..] | ["start", "transaction", ..] => Command::Begin,
+        ["begin", ..] | ["start", "transaction", ..] => Command::Begin(is_read_only),
         ["commit" | "end", ..] => Command::Commit,
-        ["rollback", rest @ ..] if rest.contains(&"to") => Command::RollbackToSavepoint,
+        ["rollback", rest @ .., name] if rest.contains(&"to") => Command::RollbackToSavepoint(values(&[name])),
         ["rollback" | "abort", ..] => Command::Rollback,
-        ["savepoint", _] => Command::Ignored("SAVEPOINT"),
+        ["savepoint", name] => Command::Savepoint(values(&[name])),
         ["release", _, ..] => Command::Ignored("RELEASE"),
         ["set", "session", rest @ ..] | ["set", rest @ ..] => match rest {
-            ["transaction" | "characteristics", ..] => Command::Ignored("SET"),
+            ["transaction", ..] => is_read_only.map_or(Command::Ignored("SET"), Command::SetReadOnly),
+            ["characteristics", ..] => is_read_only.map_or(Command::Ignored("SET"), |is_read_only| {
+                Command::Set("default_transaction_read_only".to_owned(), Some(is_read_only.to_string()))
+            }),
             ["time", "zone", value @ ..] => set("timezone", value),
             ["names", value @ ..] => set("client_encoding", value),
             [name, "=" | "to", value @ ..] => set(name, value),
@@ -134,9 +159,6 @@ fn command(tokens: &[Lexeme]) -> Result<Option<Command>> {
         ["discard", "all"] => Command::DiscardAll,
         [verb @ ("copy" | "declare" | "prepare" | "listen"), ..] => {
             return unsupported(&format!("{} is not supported; send the query itself", verb.to_uppercase()));
-        }
-        ["insert" | "update" | "delete" | "merge" | "truncate" | "create" | "alter" | "drop", ..] => {
-            return Err(Error::new(READ_ONLY_SQL_TRANSACTION, "this port is read-only; write with `overlay import`"));
         }
         _ => return Ok(None),
     }))

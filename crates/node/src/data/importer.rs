@@ -32,6 +32,7 @@ use overlay_frontend::upload::{
 };
 use overlay_host::os;
 use overlay_import::{ErrorKind, ExistingTable, Identity, Input, Options, Prepared, PresetChoice, Report, UNNAMED};
+use overlay_membership::context::NodeContext;
 use overlay_storage::rows::concat_rows;
 use overlay_transport::cluster_key::ClusterKey;
 use overlay_transport::connector::SharedConnector;
@@ -277,19 +278,10 @@ impl Importer {
         if is_short || fs::create_dir_all(&self.temp_dir).is_err() { system_dir } else { self.temp_dir.clone() }
     }
 
-    /// Returns a client that tries the Leader, and then its successors. It presents the caller's token, because only
-    /// the Leader knows whether that is still valid, and what the write would change.
+    /// Returns a client that presents the caller's token, because only the Leader knows whether that is still valid,
+    /// and what the write would change.
     fn client(&self, token: Option<Credential>) -> Client {
-        let membership = &self.writer.node.membership;
-        let leader = membership.leader().id;
-        let topology = membership.topology();
-        let candidates = [&leader].into_iter().chain(topology.succession().into_iter().filter(|id| **id != leader));
-        let mut addresses: Vec<String> = candidates.filter_map(|id| membership.dial_address(id)).collect();
-        if addresses.is_empty() {
-            addresses.push(self.writer.node.address.clone());
-        }
-        let credential = token.unwrap_or_else(|| self.key.clone().into());
-        Client::with_candidates(Arc::clone(&self.connector), addresses).with_credential(credential)
+        leader_client(&self.writer.node, &self.connector, token.unwrap_or_else(|| self.key.clone().into()))
     }
 
     /// Converts the file to partitions that can be appended to `base`, or replace it.
@@ -330,6 +322,19 @@ impl Importer {
             Err(error) => Err(self.writer.node.fail(Reason::Panic, format!("cannot import the upload: {error}"))),
         }
     }
+}
+
+/// Returns a client that tries the Leader, and then its successors.
+pub(crate) fn leader_client(node: &NodeContext, connector: &SharedConnector, credential: Credential) -> Client {
+    let membership = &node.membership;
+    let leader = membership.leader().id;
+    let topology = membership.topology();
+    let candidates = [&leader].into_iter().chain(topology.succession().into_iter().filter(|id| **id != leader));
+    let mut addresses: Vec<String> = candidates.filter_map(|id| membership.dial_address(id)).collect();
+    if addresses.is_empty() {
+        addresses.push(node.address.clone());
+    }
+    Client::with_candidates(Arc::clone(connector), addresses).with_credential(credential)
 }
 
 /// Returns the upload's idempotency key, bound to everything that determines its rows.

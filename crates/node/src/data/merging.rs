@@ -47,7 +47,7 @@ pub(super) struct Merging<'a> {
     pub schema: &'a TableSchema,
     /// See [`Merge::new`].
     pub match_columns: Vec<usize>,
-    unstated: UnstatedColumns,
+    pub unstated: UnstatedColumns,
     uploads: &'a Uploads,
     /// The team to bill, instead of that of each partition.
     billed_team: Option<&'a Team>,
@@ -100,7 +100,7 @@ impl<'a> Merging<'a> {
     }
 
     /// Returns whether two partitions have a time range in common. A table without a time column has one range.
-    fn share_range(&self, existing: &TablePartition, incoming: &TablePartition) -> bool {
+    pub fn share_range(&self, existing: &TablePartition, incoming: &TablePartition) -> bool {
         let starts = |partition: &TablePartition| {
             let times = partition.metadata.stats.as_ref()?.time_bounds(self.schema)?;
             Some((self.schema.granularity?.start(times.min)?, self.schema.granularity?.start(times.max)?))
@@ -288,6 +288,10 @@ impl TableWriter {
             }
             let mut merge = self.start_merge(merging, columns, known).await?;
             for candidate in candidates {
+                if merge.is_exhausted() {
+                    partitions.push(candidate);
+                    continue;
+                }
                 let (replica, remainder);
                 replica = self.read(candidate.metadata.id).await?;
                 (remainder, merge) =
@@ -296,7 +300,8 @@ impl TableWriter {
                     Some(rows) if rows.id() == candidate.metadata.id => partitions.push(candidate),
                     Some(rows) => {
                         let remainder = self.store(merging, known, rows).await?;
-                        partitions.push(TablePartition { team: candidate.team, ..remainder });
+                        let TablePartition { team, is_compacted, .. } = candidate;
+                        partitions.push(TablePartition { team, is_compacted, ..remainder });
                     }
                     None => {}
                 }
@@ -364,7 +369,7 @@ impl TableWriter {
 
     /// Merges `incoming` into the partitions of its date. New partitions are stored with the uploads. `untouched`
     /// are partitions that have none of its rows and are not absorbed, such as those that arrive together with it.
-    async fn append(
+    pub(super) async fn append(
         &self,
         merging: &Merging<'_>,
         partitions: &mut Vec<TablePartition>,
@@ -392,6 +397,9 @@ impl TableWriter {
         let team = incoming.team.clone().or_else(|| partitions[0].team.clone());
         let mut merge = self.start_merge(merging, &merging.match_columns, &incoming).await?;
         for index in updated {
+            if merge.is_exhausted() {
+                break;
+            }
             let (replica, replacement);
             replica = self.read(partitions[index].metadata.id).await?;
             (replacement, merge) =

@@ -7,6 +7,7 @@
 //! - `reload` switches to a dataset that was ingested again.
 //! - `replicas` copies partitions between nodes.
 //! - `uploads` and `writes` handle clients' uploads and table changes, and `merging` plans the partitions.
+//! - `statements` executes SQL that writes, and `row_changes` removes and adds its rows.
 //! - `live` commits small writes to a replicated log.
 //! - `retention` drops rows that have expired.
 //! - `compaction` merges small partitions, and cuts large time ranges by series.
@@ -30,7 +31,9 @@ pub(crate) mod reload;
 pub(crate) mod replicas;
 pub(crate) mod resolution;
 pub(crate) mod retention;
+mod row_changes;
 pub(crate) mod source;
+pub(crate) mod statements;
 pub(crate) mod uploads;
 pub mod writes;
 

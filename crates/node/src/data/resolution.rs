@@ -170,7 +170,21 @@ impl TableWriter {
             );
             self.node.fail(Reason::TableConflict, message)
         })?;
+        let has_removal = sides.iter().any(|side| sides.iter().any(|other| side.has_removal_unknown_to(other)));
+        let has_other_columns =
+            |side: &&TableEntry| side.current().is_some_and(|it| it.schema.columns != schema.columns);
+        let may_restore_removed = |what: &str| {
+            let message = format!(
+                "one side of table {name:?} has removed rows or columns, and merging might restore them because {what}; \
+                 merge with --keep and repeat the statement, or add --replace to discard the other side"
+            );
+            self.node.fail(Reason::TableConflict, message)
+        };
+        if has_removal && !prefers_last && sides.iter().any(has_other_columns) {
+            return Err(may_restore_removed("the sides have different columns"));
+        }
         let merging = Merging::by_key(&schema, &self.transfers.uploads, None);
+        let mut lacks_ancestor = false;
         let is_widened = sides.iter().filter_map(|side| side.current()).any(|version| !schema.extends(&version.schema));
         let mut partitions: Vec<TablePartition> = Vec::new();
         let mut conflicts: BTreeMap<Date, u64> = BTreeMap::new();
@@ -192,7 +206,7 @@ impl TableWriter {
                 dates.entry(starts[&partition.metadata.id]).or_default().other.push(partition);
             }
             for (date, sides) in dates {
-                let (merged, conflicting_rows) = self.merge_date(&merging, sides).await?;
+                let (merged, conflicting_rows) = self.merge_date(&merging, sides, &mut lacks_ancestor).await?;
                 partitions.extend(merged);
                 *conflicts.entry(date).or_default() += conflicting_rows;
             }
@@ -207,6 +221,20 @@ impl TableWriter {
                 dates[0]
             );
             return Err(Failure { dates, ..self.node.fail(Reason::TableConflict, message) });
+        }
+        if has_removal && !prefers_last {
+            if lacks_ancestor {
+                return Err(may_restore_removed("a partition from before the split is lost"));
+            }
+            // Rows that both sides have flushed from one log look as if each had inserted them.
+            let has_logged = sides.iter().any(|side| side.last_changes.log.is_some());
+            let gains_rows = |side: &&TableEntry| {
+                sides.iter().any(|other| side.has_removal_unknown_to(other))
+                    && !ids(&partitions).is_subset(&ids(side.current_partitions()))
+            };
+            if has_logged && sides.iter().any(gains_rows) {
+                return Err(may_restore_removed("they may have been in its log when the network split"));
+            }
         }
         if is_widened {
             self.widen(&merging, &mut partitions).await?;
@@ -243,8 +271,14 @@ impl TableWriter {
         Ok(ids.into_iter().map(start).collect())
     }
 
-    /// Returns the merged partitions of one date, and the number of keys in conflict.
-    async fn merge_date(&self, merging: &Merging<'_>, sides: Sides) -> Result<(Vec<TablePartition>, u64), Failure> {
+    /// Returns the merged partitions of one date, and the number of keys in conflict. Sets `lacks_ancestor` if it needs
+    /// a partition that no reachable node has.
+    async fn merge_date(
+        &self,
+        merging: &Merging<'_>,
+        sides: Sides,
+        lacks_ancestor: &mut bool,
+    ) -> Result<(Vec<TablePartition>, u64), Failure> {
         let Sides { mut ancestor, preferred, other } = sides;
         let ancestor_ids: BTreeSet<PartitionId> = ancestor.iter().copied().collect();
         if ids(&other) == ancestor_ids || ids(&other) == ids(&preferred) {
@@ -265,6 +299,7 @@ impl TableWriter {
         let values: &[usize] = &Vec::from_iter(0..merging.schema.columns.len());
         let key: &[usize] = if merging.schema.has_unique_key { &merging.match_columns } else { values };
         let (mut ancestor, missing) = self.read_ancestor(merging, key, ancestor).await?;
+        *lacks_ancestor |= missing.is_some();
         // Each subtraction would otherwise rewrite a compacted partition once for each of its days.
         if preferred.iter().chain(&other).chain(&ancestor).any(|partition| partition.is_merged(merging.schema)) {
             preferred = self.combine(merging, preferred).await?;

@@ -112,8 +112,7 @@ impl TableService for TableWriter {
         let membership = &self.node.membership;
         let tables = membership.catalog().current();
         let snapshot = membership.catalog().snapshot();
-        let author =
-            Author { node: self.node.me().clone(), writer: "configuration".into(), change: ChangeId(0), unix_ms: 0 };
+        let author = self.configuration_author();
         let configured = membership.config().datasets.iter().filter_map(|DatasetConfig { table, .. }| {
             let version = snapshot.configured_version(self.adoptable_table(&tables, &snapshot, table)?, 0);
             Some((table.clone(), tables.initial_entry(table, version, Origin::Configured, &author)))
@@ -282,7 +281,7 @@ impl TableService for TableWriter {
 }
 
 /// Describes writes in the error that a node other than the Leader returns: "tables are changed by the Leader".
-const WRITE_OPERATION: &str = "tables are changed";
+pub(super) const WRITE_OPERATION: &str = "tables are changed";
 
 impl TableWriter {
     /// Returns the catalog to plan against, or `None` if this is a retry of a change that was committed.
@@ -353,6 +352,11 @@ impl TableWriter {
         self.commit(catalog, plan).await
     }
 
+    /// Returns the author of an entry that describes a configured table, and is never committed.
+    pub(super) fn configuration_author(&self) -> Author {
+        Author { node: self.node.me().clone(), writer: "configuration".into(), change: ChangeId(0), unix_ms: 0 }
+    }
+
     /// Generates the id of a write that originates on this node.
     pub(super) fn new_change_id(&self) -> Result<ChangeId, Failure> {
         Ok(ChangeId((self.node.new_query_id()?.0 as u64).max(1)))
@@ -390,7 +394,7 @@ impl TableWriter {
 
     /// Returns the catalog against which a write to `name` is planned, adopting the table if it is a configured one.
     /// `keeps_rows` is false if the write discards the existing rows.
-    fn with_adopted(
+    pub(super) fn with_adopted(
         &self,
         catalog: &TableCatalog,
         name: &str,

@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use arrow::datatypes::SchemaRef;
 use datafusion::common::human_readable_size;
+use overlay_columnar::RowSlice;
 use overlay_columnar::encoding::{Encoding, row_block};
 use overlay_config::Exchange;
 use overlay_core::NodeId;
@@ -22,6 +23,7 @@ use overlay_core::api::request::{QueryKind, QuerySpec};
 use overlay_engine::exchange::leaf_reader::QueryContext;
 use overlay_engine::execution::scheduled_plan::PlanScheduling;
 use overlay_engine::planning::query_plan::QueryPlan;
+use tokio::sync::mpsc;
 
 use super::failure::{deadline_failure, execution_failure};
 use super::mesh::Attempt;
@@ -39,7 +41,15 @@ const MESH_ATTEMPTS_MAX: usize = 3;
 /// The `plan_type` of the row in which EXPLAIN justifies the exchange.
 const EXCHANGE_ROW: &str = "exchange";
 
-/// The execution of one query, whose result is open.
+/// The receiver of a query's rows.
+pub enum Destination<'a> {
+    /// The query's open result.
+    Result(&'a dyn Encoding),
+    /// A statement that writes them.
+    Write(mpsc::Sender<RowSlice>),
+}
+
+/// The execution of one query.
 pub struct Execution<'a> {
     pub runner: &'a QueryRunner,
     pub spec: &'a QuerySpec,
@@ -48,7 +58,7 @@ pub struct Execution<'a> {
     /// The schema of the result.
     pub schema: SchemaRef,
     pub scheduling: PlanScheduling,
-    pub encoding: &'a dyn Encoding,
+    pub destination: Destination<'a>,
     pub planning_time: Duration,
     pub recorder: Option<ResultRecorder>,
     pub has_rows: bool,
@@ -254,7 +264,8 @@ impl Execution<'_> {
         let meter = (!is_metered).then_some(&*context.meter);
         // Declared before the stream so that it is dropped after it: leaves report their work when they are dropped.
         let _colocated_charge = runner.billing.charge_colocated_cpu(id, &context.coverage);
-        let mut batches = plan.execute(self.spec.encoding == row_block::NAME).map_err(fail)?;
+        let is_packed = matches!(self.destination, Destination::Result(_)) && self.spec.encoding == row_block::NAME;
+        let mut batches = plan.execute(is_packed).map_err(fail)?;
         let mut writer = runner.results.writer(id);
         while let Some(next_slice) = runner.billing.next_rows(&mut batches, meter).await {
             let slice = next_slice.map_err(fail)?;
@@ -262,7 +273,14 @@ impl Execution<'_> {
                 self.has_rows = true;
                 self.recorder = self.recorder.take().and_then(|recorder| recorder.record(&slice));
                 let has_gaps = self.spec.allow_partial && context.coverage.has_gaps();
-                runner.results.store_rows(slice, has_gaps, self.encoding, &mut writer, &context.meter).await?;
+                match &self.destination {
+                    Destination::Result(encoding) => {
+                        runner.results.store_rows(slice, has_gaps, *encoding, &mut writer, &context.meter).await?;
+                    }
+                    Destination::Write(rows) => {
+                        rows.send(slice).await.map_err(|_| runner.node.fail(Reason::Cancelled, "the write failed"))?;
+                    }
+                }
             }
         }
         Ok(())

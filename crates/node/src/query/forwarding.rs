@@ -14,12 +14,15 @@ use overlay_core::api::query_id::QueryId;
 use overlay_core::api::reason::FailureKind;
 use overlay_core::api::reason::Reason;
 use overlay_core::api::request::QuerySpec;
-use overlay_core::api::response::QueryHandle;
+use overlay_core::api::response::{Footer, QueryHandle};
 use overlay_membership::context::NodeContext;
 use overlay_transport::cluster_key::ClusterKey;
 use overlay_transport::connector::SharedConnector;
 use overlay_transport::node_connection::NodeConnection;
+use overlay_transport::statement_outcome::StatementOutcome;
 use parking_lot::Mutex;
+
+use crate::data::importer::leader_client;
 
 /// The number of queries whose accepting node is remembered. Older queries are looked up at the current Leader.
 const TRACKED_QUERIES_MAX: usize = 10_000;
@@ -97,6 +100,12 @@ impl QueryForwarder {
             }
         }
         Ok(None)
+    }
+
+    /// Executes a write through the Leader, which may be this node, and repeats it across a failover.
+    pub async fn execute(&self, spec: QuerySpec, client: &str) -> Result<(StatementOutcome, Footer), Failure> {
+        let _call = Arc::clone(&self.node.forwarded_calls);
+        leader_client(&self.node, &self.connector, self.key.clone().into()).named(client).execute(spec).await
     }
 
     fn record_accepted(&self, id: QueryId, address: String) {

@@ -4,6 +4,7 @@
 //! - [`runner`]: starts admitted queries and drives each to completion.
 //! - [`planner`]: plans a query once the partitions that it needs are available.
 //! - [`execution`]: runs a plan on the tree, on the mesh or with spilling.
+//! - `statement`: runs a statement that writes, and its queries.
 //! - [`mesh`]: joins, windows, sorts and groupings that run on all members.
 //! - [`membership_view`]: the state of the cluster by which scans are assigned.
 //! - [`coverage_check`]: verifies that a result accounts for every partition.
@@ -38,4 +39,5 @@ pub(crate) mod result_cache;
 pub(crate) mod runner;
 pub(crate) mod runtimes;
 pub(crate) mod service;
+mod statement;
 pub(crate) mod tickets;

@@ -16,7 +16,7 @@
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, MutexGuard};
+use std::sync::{Arc, MutexGuard, OnceLock};
 use std::time::Duration;
 
 use overlay_client::cached_result::CachedResult;
@@ -46,7 +46,7 @@ use tokio::task::JoinSet;
 
 use super::core_monitor::CoreMonitor;
 use super::coverage_check::verify;
-use super::execution::Execution;
+use super::execution::{Destination, Execution};
 use super::failure::deadline_failure;
 use super::host_cache::HostCache;
 use super::memory_pressure::MemoryMonitor;
@@ -54,8 +54,10 @@ use super::mesh::Mesh;
 use super::planner::{QueryPlanner, ReadyPlan};
 use super::result_cache::{self, ResultLookup, ResultRecorder};
 use super::runtimes::QueryRuntimes;
+use super::statement::RunningStatement;
 use super::tickets;
 use crate::billing::Billing;
+use crate::data::writes::TableWriter;
 use crate::results::query_registry::QueryRegistry;
 use crate::results::spill::ResultWriter;
 use crate::results::spill_files::SpillDirectory;
@@ -85,6 +87,8 @@ pub struct QueryRunner {
     pub operator_spill: Arc<SpillDirectory>,
     pub memory: MemoryMonitor,
     pub(crate) cache: Option<Arc<HostCache>>,
+    /// Executes the statements that write. It needs `billing`, so it is created later.
+    pub(crate) tables: OnceLock<Arc<TableWriter>>,
 }
 
 impl QueryRunner {
@@ -175,6 +179,11 @@ impl QueryRunner {
         deadline: Moment,
     ) -> Result<Footer, Failure> {
         self.planner.wait_until_synchronized(deadline).await?;
+        // Any other write is planned as a query, and rejected.
+        let is_permitted = (spec.write.is_some() || spec.parameters_only) && spec.ticket_rows.is_none();
+        if let Some(sql) = spec.kind.as_write().filter(|_| is_permitted) {
+            return Box::pin(RunningStatement { runner: self, id, spec: &spec, cancel, deadline }.run(sql)).await;
+        }
         // Half of the remaining time is left for computing a stale result.
         let timeout = CONFIRMATION_TIMEOUT.min(deadline.since(self.node.now()) / 2);
         match self.node.membership.confirm_current(timeout).await {
@@ -232,7 +241,7 @@ impl QueryRunner {
     }
 
     /// Runs `work` on the given runtime, and aborts it if the returned future is dropped.
-    async fn run_on<T: Send + 'static>(
+    pub(super) async fn run_on<T: Send + 'static>(
         &self,
         runtime: &Handle,
         work: impl Future<Output = Result<T, Failure>> + Send + 'static,
@@ -277,14 +286,13 @@ impl QueryRunner {
         let meter = Arc::clone(&context.meter);
         let scheduling = PlanScheduling::new(pool, share, meter, abort_token, Arc::clone(&self.relay.work_clock));
         let schema = plan.schema();
-        let encoding = &*encoding;
         let mut execution = Execution {
             runner: self,
             spec,
             context,
             schema,
             scheduling,
-            encoding,
+            destination: Destination::Result(&*encoding),
             planning_time,
             recorder,
             has_rows: false,

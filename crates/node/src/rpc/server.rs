@@ -298,13 +298,19 @@ fn zone_result_bytes(result: &ZoneResult) -> usize {
 /// Returns the query and the client's name, which defaults to the caller's address.
 fn parse_query(request: Request<wire::QueryRequest>) -> Result<(QuerySpec, String), Status> {
     let caller = request.extensions().get::<Caller>().and_then(|caller| caller.host);
-    let (_, extensions, request) = request.into_parts();
+    let (metadata, extensions, request) = request.into_parts();
     let client = match (request.client_id.as_str(), caller) {
         ("", Some(address)) => address.to_string(),
         (name, _) => name.to_owned(),
     };
-    let spec = spec_from_wire(request).map_err(to_status)?;
-    Ok((Principal::of(&extensions).restrict_query(spec), client))
+    let principal = Principal::of(&extensions);
+    let spec = principal.restrict_query(spec_from_wire(request).map_err(to_status)?);
+    // A node forwards the queries of any caller with the cluster key, so its calls write only with a change id.
+    let asks_to_write = spec.write.is_some() || !metadata.contains_key(LEADER_ONLY_HEADER);
+    if asks_to_write && spec.kind.as_write().is_some() && !spec.parameters_only && spec.ticket_rows.is_none() {
+        return Ok((principal.permit_write(spec).map_err(to_status)?, client));
+    }
+    Ok((QuerySpec { write: None, ..spec }, client))
 }
 
 /// Parses the id of a query, and checks that the caller may access it.

@@ -14,7 +14,7 @@ use overlay_core::api::metrics::Metrics;
 use overlay_core::api::query_id::QueryId;
 use overlay_core::api::reason::Reason;
 use overlay_core::api::request::QuerySpec;
-use overlay_core::api::response::{QueryHandle, QueryState, QueryStatus, ResultHeader, UnassignedDays};
+use overlay_core::api::response::{Footer, QueryHandle, QueryState, QueryStatus, ResultHeader, UnassignedDays};
 use overlay_core::api::snapshot::{ClusterSnapshot, QueryDetail, Strategies, StrategyChange};
 use overlay_core::api::status::NodeStatus;
 use overlay_membership::context::{CONFIRMATION_TIMEOUT, NodeContext};
@@ -22,6 +22,7 @@ use overlay_runtime::log_stream::LogStreams;
 use overlay_transport::chunk_message::ChunkMessage;
 use overlay_transport::node_connection::NodeConnection;
 use overlay_transport::services::{ClientService, LogRequest};
+use overlay_transport::statement_outcome::StatementOutcome;
 use tokio::runtime::Handle;
 
 use super::status::StatusView;
@@ -55,19 +56,52 @@ impl ClientApi {
     fn remote_owner(&self, id: QueryId) -> Option<NodeConnection> {
         self.forwarder.as_ref().filter(|_| self.queries.status(id).is_err())?.connection_for(id)
     }
+
+    /// Gives a write its change id, before any attempt is made.
+    fn with_change_id(&self, mut spec: QuerySpec) -> Result<QuerySpec, Failure> {
+        if let Some(write) = spec.write.as_mut().filter(|write| write.change == 0) {
+            write.change = (self.node.new_query_id()?.0 as u64).max(1);
+        }
+        Ok(spec)
+    }
+
+    async fn submit_to_leader(&self, spec: QuerySpec, client: &str) -> Result<QueryHandle, Failure> {
+        if let Some(forwarder) = &self.forwarder
+            && let Some(handle) = forwarder.submit(&spec, client).await?
+        {
+            return Ok(handle);
+        }
+        // Submit locally. If this node is not the Leader, the error names the Leader, so the client can try it directly.
+        self.queries.submit(spec, client).await
+    }
 }
 
 impl ClientService for ClientApi {
     fn submit<'a>(&'a self, spec: QuerySpec, client: &'a str) -> BoxFuture<'a, Result<QueryHandle, Failure>> {
         Box::pin(async move {
-            if let Some(forwarder) = &self.forwarder
-                && let Some(handle) = forwarder.submit(&spec, client).await?
-            {
-                return Ok(handle);
+            let spec = self.with_change_id(spec)?;
+            if spec.write.is_none() || self.forwarder.is_none() || self.node.membership.is_leader() {
+                return self.submit_to_leader(spec, client).await;
             }
-            // Submit locally. If this node is not the Leader, the error names the Leader, so the client can try it
-            // directly.
-            self.queries.submit(spec, client).await
+            // The first call outlasts a failover. The second finds the receipt, and stores the result for the client.
+            self.execute(spec.clone(), client).await?;
+            self.submit_to_leader(spec, client).await.map_err(|failure| {
+                let message = format!("the statement was applied, but its result is unavailable: {failure}");
+                self.node.fail(Reason::OutcomeUnknown, message)
+            })
+        })
+    }
+
+    fn execute<'a>(
+        &'a self,
+        spec: QuerySpec,
+        client: &'a str,
+    ) -> BoxFuture<'a, Result<(StatementOutcome, Footer), Failure>> {
+        Box::pin(async move {
+            match self.forwarder.as_ref().filter(|_| spec.write.is_some()) {
+                Some(forwarder) => forwarder.execute(self.with_change_id(spec)?, client).await,
+                None => Err(self.node.fail(Reason::Forbidden, "the statement has no permission to write")),
+            }
         })
     }
 

@@ -8,6 +8,7 @@ use overlay_core::api::request::{BoundingBox, Circle, QueryKind, QuerySpec, Rang
 use overlay_core::api::response::{
     CoverageSummary, Footer, MissingPartition, NodeWork, QueryHandle, QueryState, QueryStatus, UnassignedDays,
 };
+use overlay_core::api::write::WriteRequest;
 use overlay_core::time_zone::TimeZone;
 use overlay_core::{Date, DateRange, Link};
 
@@ -89,6 +90,8 @@ pub(crate) fn spec_to_wire(spec: QuerySpec, client_id: &str) -> wire::QueryReque
         in_parts: spec.is_read_in_parts,
         parameters_only: spec.parameters_only,
         ticket_rows: spec.ticket_rows,
+        change_id: spec.write.as_ref().map_or(0, |write| write.change),
+        token_hash: spec.write.and_then(|write| write.token_hash),
         time_zone: (spec.time_zone != TimeZone::UTC).then(|| spec.time_zone.to_string()),
     }
 }
@@ -115,6 +118,8 @@ pub fn spec_from_wire(request: wire::QueryRequest) -> Result<QuerySpec, Failure>
         is_read_in_parts: request.in_parts,
         parameters_only: request.parameters_only,
         ticket_rows: request.ticket_rows,
+        write: (request.change_id != 0)
+            .then_some(WriteRequest { change: request.change_id, token_hash: request.token_hash }),
         cancel_on_disconnect: request.cancel_on_disconnect,
         wait_for_totals: request.wait,
     })

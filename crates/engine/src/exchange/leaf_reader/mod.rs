@@ -512,6 +512,7 @@ impl LeafReader {
         }
         outcomes.extend(missing.into_iter().map(|(id, gap)| (id, PartitionOutcome::Missing(gap))));
         let work = self.take_work();
+        self.context.coverage.record_empty_partitions(self.spec.scan.leaf, self.tracker.empty_partitions().collect());
         self.context.coverage.finish_leaf(self.spec.scan.leaf, LeafEnd::Completed, outcomes, work);
         Ok(())
     }

@@ -348,6 +348,11 @@ impl ZoneTracker {
             .map(|(id, progress)| (*id, progress.rows_scanned, progress.access.unwrap_or(ZoneAccess::ZoneMap)))
     }
 
+    /// Returns the complete partitions that have released no row, in ascending order.
+    pub fn empty_partitions(&self) -> impl Iterator<Item = PartitionId> + '_ {
+        self.partitions.iter().filter(|(_, progress)| progress.is_complete() && !progress.has_rows).map(|(id, _)| *id)
+    }
+
     /// Returns the partitions that have released rows but still have unread zones.
     pub fn partly_read(&self) -> impl Iterator<Item = PartitionId> + '_ {
         self.partitions

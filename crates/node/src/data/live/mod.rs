@@ -228,7 +228,7 @@ impl LiveTables {
 
 impl TableWriter {
     /// Runs work on `cells` values under the same scheduling as queries, and bills it to `team`.
-    async fn run_job<T: Send + 'static>(
+    pub(super) async fn run_job<T: Send + 'static>(
         &self,
         team: Option<&Team>,
         cells: usize,
@@ -242,11 +242,11 @@ impl TableWriter {
     }
 
     /// Returns the sender of a write, if its token is valid in this node's replica and covers the table.
-    fn authorize(&self, write: &RowWrite) -> Result<Principal, Failure> {
-        let Some(hash) = &write.token_hash else { return Ok(Principal::Operator) };
+    pub(super) fn authorize(&self, token_hash: Option<&str>, table: &str) -> Result<Principal, Failure> {
+        let Some(hash) = token_hash else { return Ok(Principal::Operator) };
         let tokens = self.node.membership.tokens().table();
         let caller = Principal::Token(valid_token(&tokens.read(), hash, overlay_host::os::unix_time())?.clone());
-        caller.check_table(&write.table).map(|()| caller)
+        caller.check_table(table).map(|()| caller)
     }
 }
 

@@ -173,7 +173,7 @@ pub(super) fn check_no_other_log(catalog: &TableCatalog, table: &str, own: Optio
 }
 
 /// Returns the failure for a step that was planned against an earlier state of the table. The write is repeated.
-pub(super) fn changed_meanwhile(table: &str) -> Failure {
+pub(in crate::data) fn changed_meanwhile(table: &str) -> Failure {
     Failure::new(Reason::NotSynchronized, format!("table {table:?} changed during the write; nothing was changed"))
 }
 

@@ -270,7 +270,7 @@ impl TableTask {
         let mut authorized = Vec::new();
         for queued in group {
             let RowWrite { rows, upload_schema, .. } = &queued.write;
-            let caller = match self.writer.authorize(&queued.write) {
+            let caller = match self.writer.authorize(queued.write.token_hash.as_deref(), &queued.write.table) {
                 Ok(caller) => caller,
                 Err(failure) => {
                     queued.reply(Err(failure));

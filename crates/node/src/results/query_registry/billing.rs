@@ -48,6 +48,8 @@ impl QueryRegistry {
     /// `tables_version` identifies the tables that it reads; it is `None` if the result also depends on something else,
     /// such as the time.
     pub fn record_plan(&mut self, id: QueryId, rows: u64, meter: Arc<Meter>, tables_version: Option<u128>) {
+        // A write can have several plans.
+        self.charge_metered_costs(id);
         self.admission.record_plan(id, rows);
         if let Some(query) = self.queries.get_mut(&id) {
             query.meter = Some(meter);

@@ -64,6 +64,8 @@ pub struct Query {
     tables_version: Option<u128>,
     /// The chunk count, retained after a fully read result has been released.
     total_chunks: Option<u64>,
+    /// See [`QueryRegistry::begin_commit`].
+    may_have_written: bool,
     changed: ChangeSignal,
 }
 
@@ -164,6 +166,7 @@ impl QueryRegistry {
             stale: None,
             tables_version: None,
             total_chunks: None,
+            may_have_written: false,
             changed: ChangeSignal::default(),
         };
         self.queries.insert(id, query);
@@ -193,6 +196,14 @@ impl QueryRegistry {
         if let Some(query) = self.queries.get_mut(&id) {
             query.stale = Some(reason);
         }
+    }
+
+    /// Records that a write may take effect from now on, so that an interruption is reported as `OUTCOME_UNKNOWN`. Fails
+    /// if the statement has ended.
+    pub fn begin_commit(&mut self, id: QueryId) -> Result<(), Failure> {
+        let query = self.queries.get_mut(&id).filter(|query| !query.state.has_ended());
+        query.ok_or_else(|| Failure::new(Reason::Cancelled, "the statement was cancelled"))?.may_have_written = true;
+        Ok(())
     }
 
     /// Returns the reason given to [`QueryRegistry::mark_stale`].
@@ -293,6 +304,13 @@ impl QueryRegistry {
                 }
             }
             Err(mut failure) => {
+                use Reason::{Abandoned, Cancelled, Deadline, Draining, Panic, ShuttingDown};
+                let is_interruption =
+                    matches!(failure.reason, Some(Abandoned | Cancelled | Deadline | Draining | Panic | ShuttingDown));
+                if query.may_have_written && is_interruption {
+                    let message = format!("the write was interrupted and may have taken effect: {failure}");
+                    failure = Failure::new(Reason::OutcomeUnknown, message);
+                }
                 // The table, version or column that the statement names may exist by now.
                 if let (Some(reason), Some(Reason::InvalidQuery)) = (&query.stale, failure.reason) {
                     failure.message = [&failure.message, "\nthe catalog is possibly stale: ", reason].concat();

@@ -1,0 +1,209 @@
+//! Decides which queries a statement runs, and what becomes of their rows.
+
+use std::collections::BTreeSet;
+
+use arrow::datatypes::{DataType, Schema};
+use overlay_core::TableSchema;
+use overlay_core::api::failure::Failure;
+use overlay_core::api::reason::Reason;
+use overlay_core::plural::plural;
+use overlay_core::table::{ColumnDef, TableDefinition};
+use overlay_core::upsert::UnstatedColumns;
+use overlay_sql::write::{self, Action, ColumnChange, NewTable, Selection, Source, resolve_columns};
+
+use super::Queries;
+use super::sorter::Layout;
+
+/// The steps of a statement.
+pub struct Recipe {
+    pub effect: Effect,
+    /// The table's schema afterwards.
+    pub schema: TableSchema,
+    pub queries: Vec<String>,
+    /// The place of the rows to remove in the results.
+    pub removed: Option<Layout>,
+    /// The place of the rows to add in the results.
+    pub added: Option<Layout>,
+    /// The columns in which an added row keeps the stored value.
+    pub unstated: UnstatedColumns,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Effect {
+    Insert,
+    /// Without rows to remove, the added ones update those with the same keys.
+    Update,
+    Delete,
+    DeleteAll,
+    Create,
+    /// Changes only the schema.
+    Extend,
+    /// Replaces all rows by the added ones.
+    Rewrite {
+        converts_key: bool,
+    },
+}
+
+impl Recipe {
+    fn new(effect: Effect, schema: TableSchema, queries: Vec<String>) -> Recipe {
+        Recipe { effect, schema, queries, removed: None, added: None, unstated: UnstatedColumns::default() }
+    }
+
+    /// Returns the steps of `CREATE TABLE`.
+    pub async fn create(table: &NewTable, queries: &dyn Queries) -> Result<Recipe, Failure> {
+        let types =
+            resolve_types(table.columns.iter().filter_map(|column| column.type_name.as_deref()).collect(), queries);
+        let types = types.await?.into_iter();
+        let Some(query) = &table.query else {
+            return Ok(Recipe::new(
+                Effect::Create,
+                table.schema(types, &Schema::empty()).map_err(invalid)?,
+                Vec::new(),
+            ));
+        };
+        let result = queries.describe(query).await?;
+        let schema = table.schema(types, &result).map_err(invalid)?;
+        let query = write::cast_query(query, &result, &Vec::from_iter(&schema.columns)).map_err(invalid)?;
+        Ok(Recipe { added: Some(in_order(&schema)), ..Recipe::new(Effect::Create, schema, vec![query]) })
+    }
+
+    /// Returns the steps of `ALTER TABLE`.
+    pub async fn alter(
+        table: &str,
+        schema: &TableSchema,
+        changes: &[ColumnChange],
+        queries: &dyn Queries,
+    ) -> Result<Recipe, Failure> {
+        let types = resolve_types(changes.iter().filter_map(ColumnChange::type_name).collect(), queries).await?;
+        let write::Altered { schema, query, converts_key } =
+            write::alter(table, schema, changes, types.into_iter()).map_err(invalid)?;
+        let Some(query) = query else { return Ok(Recipe::new(Effect::Extend, schema, Vec::new())) };
+        let added = Some(in_order(&schema));
+        Ok(Recipe { added, ..Recipe::new(Effect::Rewrite { converts_key }, schema, vec![query]) })
+    }
+
+    /// Returns the steps of `INSERT`.
+    pub async fn insert(
+        schema: &TableSchema,
+        names: &[String],
+        source: &Source,
+        queries: &dyn Queries,
+    ) -> Result<Recipe, Failure> {
+        let (targets, queries) = match source {
+            Source::Values(rows) => {
+                let targets = insert_targets(schema, names, rows[0].values.len())?;
+                let queries = write::values_queries(rows, &columns(schema, &targets));
+                (targets, queries)
+            }
+            Source::Query(query) => {
+                let result = queries.describe(query).await?;
+                let targets = insert_targets(schema, names, result.fields().len())?;
+                let query = write::cast_query(query, &result, &columns(schema, &targets)).map_err(invalid)?;
+                (targets, vec![query])
+            }
+        };
+        let position = |column: usize| targets.iter().position(|target| *target == column);
+        let is_unstated = |column: &usize| !targets.contains(column) && !schema.series_key.contains(column);
+        Ok(Recipe {
+            added: Some((0..schema.columns.len()).map(position).collect()),
+            unstated: UnstatedColumns((0..schema.columns.len()).filter(is_unstated).collect()),
+            ..Recipe::new(Effect::Insert, with_typed(schema, &targets)?, queries)
+        })
+    }
+
+    /// Returns the steps of `UPDATE`. Its query has the old row, followed by the assigned values.
+    pub async fn update(
+        schema: &TableSchema,
+        rows: &Selection,
+        assignments: &[(String, String)],
+        queries: &dyn Queries,
+    ) -> Result<Recipe, Failure> {
+        let targets = resolve_columns(schema, assignments.iter().map(|(name, _)| name)).map_err(invalid)?;
+        let values = assignments.iter().map(|(_, value)| format!("({value})")).collect();
+        let result = queries.describe(&rows.query(values)).await?;
+        let query = rows.typed_query(assignments, &result, &columns(schema, &targets)).map_err(invalid)?;
+        let mut added = in_order(schema);
+        for (position, target) in targets.iter().enumerate() {
+            added[*target] = Some(schema.columns.len() + position);
+        }
+        let keeps_keys = schema.has_unique_key && !schema.sort_columns().iter().any(|key| targets.contains(key));
+        Ok(Recipe {
+            removed: (!keeps_keys).then(|| in_order(schema)),
+            added: Some(added),
+            ..Recipe::new(Effect::Update, with_typed(schema, &targets)?, vec![query])
+        })
+    }
+
+    /// Returns the steps of `DELETE`.
+    pub fn delete(schema: &TableSchema, rows: &Selection) -> Recipe {
+        if rows.is_all() {
+            return Recipe::new(Effect::DeleteAll, schema.clone(), Vec::new());
+        }
+        let queries = vec![rows.query(Vec::new())];
+        Recipe { removed: Some(in_order(schema)), ..Recipe::new(Effect::Delete, schema.clone(), queries) }
+    }
+}
+
+/// Returns queries from which the types of a statement's parameters can be inferred. `schema` is that of its table.
+pub fn parameter_queries(action: &Action, schema: Option<&TableSchema>) -> Result<Vec<String>, Failure> {
+    Ok(match (action, schema) {
+        (
+            Action::Insert { source: Source::Query(query), .. } | Action::Create(NewTable { query: Some(query), .. }),
+            _,
+        ) => {
+            vec![query.clone()]
+        }
+        (Action::Insert { columns: names, source: Source::Values(rows) }, Some(schema)) => {
+            write::values_queries(rows, &columns(schema, &insert_targets(schema, names, rows[0].values.len())?))
+        }
+        (Action::Update { rows, assignments }, Some(schema)) => {
+            let targets = resolve_columns(schema, assignments.iter().map(|(name, _)| name)).map_err(invalid)?;
+            vec![rows.untyped_query(assignments, &columns(schema, &targets))]
+        }
+        (Action::Delete(rows), _) => vec![rows.query(Vec::new())],
+        _ => Vec::new(),
+    })
+}
+
+/// Returns the columns that receive the `count` values of each inserted row.
+fn insert_targets(schema: &TableSchema, names: &[String], count: usize) -> Result<Vec<usize>, Failure> {
+    let targets = match names {
+        [] => (0..count.min(schema.columns.len())).collect(),
+        _ => resolve_columns(schema, names).map_err(invalid)?,
+    };
+    if targets.len() != count {
+        let expected = plural(targets.len(), "target column");
+        return Err(invalid(format!("INSERT has {} for {expected}", plural(count, "value"))));
+    }
+    Ok(targets)
+}
+
+/// Returns the stored type for each name, as `CAST` understands it.
+async fn resolve_types(names: Vec<&str>, queries: &dyn Queries) -> Result<Vec<DataType>, Failure> {
+    let distinct = Vec::from_iter(BTreeSet::from_iter(names.iter().copied()));
+    if distinct.is_empty() {
+        return Ok(Vec::new());
+    }
+    let result = queries.describe(&write::null_casts(&distinct)).await?;
+    let field = |name: &&str| result.fields().get(distinct.binary_search(name).ok()?);
+    Ok(names.iter().filter_map(field).map(|field| write::stored_type(field.data_type())).collect())
+}
+
+/// Makes the types of the `assigned` columns final. An import would otherwise take their values for missing ones.
+fn with_typed(schema: &TableSchema, assigned: &[usize]) -> Result<TableSchema, Failure> {
+    let mut definition = TableDefinition::clone(schema);
+    assigned.iter().for_each(|column| definition.columns[*column].is_untyped = false);
+    TableSchema::new(definition).map_err(|error| invalid(error.to_string()))
+}
+
+fn columns<'a>(schema: &'a TableSchema, positions: &[usize]) -> Vec<&'a ColumnDef> {
+    positions.iter().map(|position| &schema.columns[*position]).collect()
+}
+
+fn in_order(schema: &TableSchema) -> Layout {
+    (0..schema.columns.len()).map(Some).collect()
+}
+
+fn invalid(message: String) -> Failure {
+    Failure::new(Reason::InvalidQuery, message)
+}

@@ -1,0 +1,239 @@
+//! The grammar of the statements that write; see `docs/reference/sql_writes.md`.
+
+use overlay_core::api::request::{CATALOG, SCHEMA};
+
+use super::tokens::{Result, Tokens};
+use super::{Action, ColumnChange, NewColumn, NewTable, Selection, Source, ValuesRow, WriteStatement};
+use crate::rejection::SqlRejection;
+
+/// Clauses of PostgreSQL that are not supported, each with an alternative.
+const UNSUPPORTED: [(&str, &str); 9] = [
+    ("RETURNING", "run a SELECT before or after the statement"),
+    ("ON CONFLICT", "omit it, because INSERT updates the row that has the same key"),
+    ("DEFAULT", "state the value in INSERT, or set it with UPDATE"),
+    ("UNIQUE", "declare one PRIMARY KEY in CREATE TABLE"),
+    ("CHECK", "omit it"),
+    ("REFERENCES", "omit it"),
+    ("FOREIGN KEY", "omit it"),
+    ("GENERATED", "compute the value in INSERT"),
+    ("CASCADE", "omit it"),
+];
+
+/// The words that end the type of a column.
+const TYPE_ENDS: [&str; 11] =
+    [",", "NOT", "NULL", "PRIMARY", "CONSTRAINT", "USING", "DEFAULT", "UNIQUE", "CHECK", "REFERENCES", "GENERATED"];
+
+/// Parses a statement for which [`overlay_core::api::write::write_verb`] returns a word.
+pub fn parse(sql: &str) -> Result<WriteStatement> {
+    let tokens = &mut Tokens::new(sql)?;
+    let statement = statement(tokens).and_then(|statement| match tokens.is_at_end() {
+        true => Ok(statement),
+        false => Err(tokens.unexpected("end of statement")),
+    });
+    statement.map_err(|rejection| match UNSUPPORTED.into_iter().find(|(clause, _)| tokens.is_at(clause)) {
+        Some((clause, alternative)) => SqlRejection::unsupported(clause, alternative),
+        None => rejection,
+    })
+}
+
+fn statement(tokens: &mut Tokens<'_>) -> Result<WriteStatement> {
+    let verb = tokens.name("a statement")?;
+    let (rest, condition) = match verb.as_str() {
+        "insert" => (Some("INTO"), None),
+        "delete" => (Some("FROM"), None),
+        "truncate" => (tokens.is_at("TABLE").then_some("TABLE"), None),
+        "create" => (Some("TABLE"), Some("IF NOT EXISTS")),
+        "alter" | "drop" => (Some("TABLE"), Some("IF EXISTS")),
+        _ => (None, None),
+    };
+    rest.map_or(Ok(()), |words| tokens.expect(words))?;
+    let is_conditional = condition.is_some_and(|words| tokens.accept(words));
+    let table = table_name(tokens)?;
+    let all_rows = Selection { table: table.clone(), alias: None, joined: None, condition: None };
+    let action = match verb.as_str() {
+        "insert" => insert(tokens)?,
+        "update" => {
+            let alias = alias(tokens)?;
+            tokens.expect("SET")?;
+            let assignments = tokens.list(assignment)?;
+            Action::Update { rows: selection(tokens, "FROM", Selection { alias, ..all_rows })?, assignments }
+        }
+        "delete" => {
+            let alias = alias(tokens)?;
+            Action::Delete(selection(tokens, "USING", Selection { alias, ..all_rows })?)
+        }
+        "truncate" => Action::Delete(all_rows),
+        "create" => Action::Create(new_table(tokens)?),
+        "alter" if tokens.accept("RENAME TO") => Action::Rename(table_name(tokens)?),
+        "alter" => Action::Alter(tokens.list(column_change)?),
+        "drop" => Action::Drop,
+        _ => return Err(SqlRejection::NotAQuery(verb.to_uppercase())),
+    };
+    Ok(WriteStatement { table, is_conditional, action })
+}
+
+fn table_name(tokens: &mut Tokens<'_>) -> Result<String> {
+    let mut name = tokens.name("a table name")?;
+    for qualifier in [CATALOG, SCHEMA] {
+        if name == qualifier && tokens.accept(".") {
+            name = tokens.name("a table name")?;
+        }
+    }
+    match tokens.is_at(".") {
+        true => Err(SqlRejection::unsupported(format!("writing to the schema {name:?}"), "all tables are in public")),
+        false => Ok(name),
+    }
+}
+
+fn alias(tokens: &mut Tokens<'_>) -> Result<Option<String>> {
+    let is_absent = tokens.is_at_end() || ["SET", "USING", "WHERE", "RETURNING"].iter().any(|word| tokens.is_at(word));
+    (tokens.accept("AS") || !is_absent).then(|| tokens.name("an alias")).transpose()
+}
+
+fn column_names(tokens: &mut Tokens<'_>) -> Result<Vec<String>> {
+    tokens.expect("(")?;
+    let names = tokens.list(|tokens| tokens.name("a column name"))?;
+    tokens.expect(")").map(|()| names)
+}
+
+/// Parses an assigned value. Every column's default is null.
+fn value(tokens: &mut Tokens<'_>) -> Result<String> {
+    if tokens.accept("DEFAULT") {
+        return Ok("NULL".to_owned());
+    }
+    tokens.text_until("an expression", &[",", "FROM", "WHERE", "RETURNING"])
+}
+
+fn assignment(tokens: &mut Tokens<'_>) -> Result<(String, String)> {
+    let column = tokens.name("a column name")?;
+    tokens.expect("=")?;
+    Ok((column, value(tokens)?))
+}
+
+fn selection(tokens: &mut Tokens<'_>, join_word: &str, mut rows: Selection) -> Result<Selection> {
+    if tokens.accept(join_word) {
+        rows.joined = Some(tokens.text_until("a table", &["WHERE", "RETURNING"])?);
+    }
+    if tokens.accept("WHERE") {
+        rows.condition = Some(tokens.text_until("a condition", &["RETURNING"])?);
+    }
+    Ok(rows)
+}
+
+fn insert(tokens: &mut Tokens<'_>) -> Result<Action> {
+    let is_at_query = ["( SELECT", "( WITH", "( VALUES", "( ("].iter().any(|start| tokens.is_at(start));
+    let columns = if tokens.is_at("(") && !is_at_query { column_names(tokens)? } else { Vec::new() };
+    let start = tokens.position;
+    if tokens.accept("VALUES") {
+        let rows = tokens.list(values_row)?;
+        if rows.iter().any(|row| row.values.len() != rows[0].values.len()) {
+            return Err(SqlRejection::Syntax("VALUES lists must all be the same length".to_owned()));
+        }
+        // Otherwise the list is only the start of a query.
+        if tokens.is_at_end() {
+            return Ok(Action::Insert { columns, source: Source::Values(rows) });
+        }
+        tokens.position = start;
+    }
+    let query = tokens.text_until("VALUES or a query", &["ON CONFLICT", "RETURNING"])?;
+    Ok(Action::Insert { columns, source: Source::Query(query) })
+}
+
+fn values_row(tokens: &mut Tokens<'_>) -> Result<ValuesRow> {
+    tokens.expect("(")?;
+    let start = tokens.position;
+    let values = tokens.list(value)?;
+    let operators = tokens.operators_since(start);
+    tokens.expect(")").map(|()| ValuesRow { values, operators })
+}
+
+fn new_table(tokens: &mut Tokens<'_>) -> Result<NewTable> {
+    let mut table = NewTable::default();
+    if tokens.accept("(") {
+        tokens.list(|tokens| table_element(tokens, &mut table))?;
+        tokens.expect(")")?;
+    }
+    if tokens.accept("WITH") {
+        ["(", "granularity", "="].into_iter().try_for_each(|word| tokens.expect(word))?;
+        let name = tokens.text_until("hour, day, month or year", &[","])?.to_lowercase();
+        table.granularity = Some(name.trim_matches('\'').parse().map_err(SqlRejection::Syntax)?);
+        tokens.expect(")")?;
+    }
+    if tokens.accept("AS") {
+        table.query = Some(tokens.text_until("a query", &[])?);
+    } else if table.columns.is_empty() {
+        return Err(tokens.unexpected("a list of columns, or AS and a query"));
+    } else if let Some(NewColumn { name, .. }) = table.columns.iter().find(|column| column.type_name.is_none()) {
+        return Err(SqlRejection::Syntax(format!("column {name:?} has no type; write one, as in {name} DOUBLE")));
+    }
+    Ok(table)
+}
+
+/// Parses a column or a constraint, and adds it to `table`.
+fn table_element(tokens: &mut Tokens<'_>, table: &mut NewTable) -> Result<()> {
+    let mut set_key = |key: Vec<String>| match std::mem::replace(&mut table.key, key).is_empty() {
+        true => Ok(()),
+        false => Err(SqlRejection::unsupported("a second primary key", "write PRIMARY KEY (a, b) after the columns")),
+    };
+    if tokens.accept("CONSTRAINT") {
+        tokens.name("a constraint name")?;
+    }
+    if tokens.accept("PRIMARY KEY") {
+        return set_key(column_names(tokens)?);
+    }
+    if ["UNIQUE", "CHECK", "FOREIGN KEY", "LIKE"].iter().any(|word| tokens.is_at(word)) {
+        return Err(tokens.unexpected("a column or PRIMARY KEY"));
+    }
+    let name = tokens.name("a column name")?;
+    let has_type = !tokens.is_at(")") && !TYPE_ENDS.iter().any(|end| tokens.is_at(end));
+    let type_name = has_type.then(|| tokens.text_until("a type", &TYPE_ENDS)).transpose()?;
+    let mut is_required = false;
+    loop {
+        if tokens.accept("PRIMARY KEY") {
+            set_key(vec![name.clone()])?;
+        } else if tokens.accept("NOT NULL") {
+            is_required = true;
+        } else if !tokens.accept("NULL") && !tokens.accept("DEFAULT NULL") {
+            table.columns.push(NewColumn { name, type_name, is_required });
+            return Ok(());
+        }
+    }
+}
+
+fn column_change(tokens: &mut Tokens<'_>) -> Result<ColumnChange> {
+    let Some(verb) = ["ADD", "DROP", "RENAME", "ALTER"].into_iter().find(|verb| tokens.accept(verb)) else {
+        return Err(tokens.unexpected("ADD, DROP, RENAME or ALTER"));
+    };
+    if ["CONSTRAINT", "PRIMARY KEY", "UNIQUE", "CHECK", "FOREIGN KEY"].iter().any(|word| tokens.is_at(word)) {
+        return Err(SqlRejection::unsupported("changing a constraint", "copy the rows with CREATE TABLE … AS"));
+    }
+    tokens.accept("COLUMN");
+    let is_conditional = match verb {
+        "ADD" => tokens.accept("IF NOT EXISTS"),
+        "DROP" => tokens.accept("IF EXISTS"),
+        _ => false,
+    };
+    let name = tokens.name("a column name")?;
+    Ok(match verb {
+        "ADD" => {
+            let type_name = tokens.text_until("a type", &TYPE_ENDS)?;
+            if tokens.is_at("NOT NULL") {
+                return Err(SqlRejection::unsupported("adding a NOT NULL column", "omit NOT NULL"));
+            }
+            tokens.accept("NULL");
+            ColumnChange::Add { name, type_name, if_not_exists: is_conditional }
+        }
+        "DROP" => ColumnChange::Drop { name, if_exists: is_conditional },
+        "RENAME" => {
+            tokens.expect("TO")?;
+            ColumnChange::Rename { name, new_name: tokens.name("a column name")? }
+        }
+        _ => {
+            tokens.accept("SET DATA");
+            tokens.expect("TYPE")?;
+            let type_name = tokens.text_until("a type", &TYPE_ENDS)?;
+            let using = tokens.accept("USING").then(|| tokens.text_until("an expression", &[","])).transpose()?;
+            ColumnChange::SetType { name, type_name, using }
+        }
+    })
+}

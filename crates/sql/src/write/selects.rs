@@ -1,0 +1,169 @@
+//! Builds the queries that compute the rows of a write.
+//!
+//! A value is converted by `CAST`, which rounds and reads times as PostgreSQL's assignment does. The result may still
+//! differ from the column in its representation, such as a dictionary or a finer unit of time.
+
+use arrow::datatypes::{DataType, Schema, TimeUnit};
+use overlay_columnar::sql_type::{sql_type, type_name};
+use overlay_core::table::ColumnDef;
+
+use super::{Selection, ValuesRow};
+use crate::rejection::{SQL_BYTES_MAX, SQL_OPERATORS_MAX};
+
+/// The operators that a cast adds: the keyword and the type.
+const CAST_OPERATORS: usize = 2;
+
+/// Returns a name as a quoted identifier.
+pub fn quote(name: &str) -> String {
+    format!("\"{}\"", name.replace('"', "\"\""))
+}
+
+/// Returns a query that has a column of each of the named types.
+pub fn null_casts(type_names: &[&str]) -> String {
+    let casts = type_names.iter().enumerate().map(|(index, name)| format!("CAST(NULL AS {name}) AS c{index}"));
+    format!("SELECT\n{}", casts.collect::<Vec<_>>().join(",\n"))
+}
+
+/// Returns queries that together yield `rows`, converted for `columns`. Each is within the limits of a statement, unless
+/// a single row is not.
+pub fn values_queries(rows: &[ValuesRow], columns: &[&ColumnDef]) -> Vec<String> {
+    let mut queries: Vec<String> = Vec::new();
+    let mut operators = 0;
+    for row in rows {
+        let values = row.values.iter().zip(columns).map(|(value, column)| convert(value, &column.data_type));
+        let text = format!("({})", values.collect::<Vec<_>>().join(", "));
+        let added = row.operators + CAST_OPERATORS * columns.len();
+        operators += added;
+        match queries.last_mut() {
+            Some(query) if operators < SQL_OPERATORS_MAX && query.len() + text.len() < SQL_BYTES_MAX / 2 => {
+                query.extend([",\n", &text]);
+            }
+            _ => {
+                queries.push(format!("VALUES\n{text}"));
+                operators = added;
+            }
+        }
+    }
+    queries
+}
+
+/// Returns `query`, whose result has the schema `result`, with each column converted for that of `columns`.
+///
+/// # Errors
+/// Returns a message if a type cannot be assigned.
+pub fn cast_query(query: &str, result: &Schema, columns: &[&ColumnDef]) -> Result<String, String> {
+    let names: Vec<String> = (0..columns.len()).map(|index| format!("c{index}")).collect();
+    let mut values = Vec::new();
+    for ((name, field), column) in names.iter().zip(result.fields()).zip(columns) {
+        values.push(assign(name, field.data_type(), column)?);
+    }
+    if values.iter().all(|value| value.starts_with('(')) {
+        return Ok(query.to_owned());
+    }
+    Ok(format!("SELECT {} FROM (\n{query}\n) AS source({})", select_list(values), names.join(", ")))
+}
+
+impl Selection {
+    /// Returns whether all rows are selected.
+    pub fn is_all(&self) -> bool {
+        self.condition.is_none() && self.joined.is_none()
+    }
+
+    /// Returns the query of the selected rows: all columns of the table, followed by `values`.
+    pub fn query(&self, values: Vec<String>) -> String {
+        let table = quote(&self.table);
+        let name = self.alias.as_deref().map(quote);
+        let mut query = format!("SELECT {}.*", name.as_ref().unwrap_or(&table));
+        if !values.is_empty() {
+            query += &format!(",\n{}", select_list(values));
+        }
+        query += &format!("\nFROM {table}");
+        query.extend(name.map(|name| format!(" AS {name}")));
+        query.extend(self.joined.iter().map(|tables| format!(", {tables}")));
+        query.extend(self.condition.iter().map(|condition| format!("\nWHERE ({condition})")));
+        query
+    }
+
+    /// Like [`Selection::query`], with the values converted for `columns`, before their types are known.
+    pub fn untyped_query(&self, assignments: &[(String, String)], columns: &[&ColumnDef]) -> String {
+        let values = assignments.iter().zip(columns).map(|((_, value), column)| convert(value, &column.data_type));
+        self.query(values.collect())
+    }
+
+    /// Like [`Selection::query`], with the values converted for `columns`. `result` is the schema without conversions.
+    ///
+    /// # Errors
+    /// Returns a message if a type cannot be assigned.
+    pub fn typed_query(
+        &self,
+        assignments: &[(String, String)],
+        result: &Schema,
+        columns: &[&ColumnDef],
+    ) -> Result<String, String> {
+        let fields = result.fields().iter().skip(result.fields().len().saturating_sub(columns.len()));
+        let values = assignments.iter().zip(fields).zip(columns);
+        let values = values.map(|(((_, value), field), column)| assign(value, field.data_type(), column));
+        Ok(self.query(values.collect::<Result<_, _>>()?))
+    }
+}
+
+/// Gives each value a name of its own, because the planner rejects equal expressions without one.
+pub(super) fn select_list(values: Vec<String>) -> String {
+    let named = values.iter().enumerate().map(|(index, value)| format!("{value} AS \"#{index}\""));
+    named.collect::<Vec<_>>().join(",\n")
+}
+
+/// Converts a value of type `from` for a column. A string is converted to any type, because a literal cannot be told
+/// from other strings here.
+fn assign(value: &str, from: &DataType, column: &ColumnDef) -> Result<String, String> {
+    let to = &column.data_type;
+    let is_string = |data_type: &DataType| sql_type(data_type) == Some("VARCHAR");
+    let is_date = |data_type: &DataType| matches!(data_type, DataType::Timestamp(..) | DataType::Date32);
+    let is_exact = match (from, to) {
+        // CAST would drop nanoseconds.
+        (DataType::Timestamp(from_unit, from_zone), DataType::Timestamp(unit, zone)) => {
+            from_unit <= unit && from_zone.is_some() == zone.is_some()
+        }
+        _ => from == to || from.is_null() || (is_string(from) && is_string(to)),
+    };
+    let is_assignable = is_string(from)
+        || is_string(to)
+        || (from.is_numeric() && to.is_numeric())
+        || (is_date(from) && is_date(to))
+        || (matches!(from, DataType::Timestamp(..)) && sql_type(to) == Some("TIME"))
+        || (sql_type(from) == sql_type(to) && !from.is_numeric());
+    match (is_exact, is_assignable) {
+        (true, _) => Ok(format!("({value})")),
+        (false, true) => Ok(convert(value, to)),
+        (false, false) => Err(format!(
+            "column {:?} is of type {}, but the expression is of type {}; rewrite or cast the expression",
+            column.name,
+            type_name(to),
+            type_name(from)
+        )),
+    }
+}
+
+/// Casts a value to the SQL type that is closest to `to`, if there is one.
+pub(super) fn convert(value: &str, to: &DataType) -> String {
+    let name = match to {
+        DataType::Timestamp(unit, zone) => {
+            let digits = match unit {
+                TimeUnit::Second => 0,
+                TimeUnit::Millisecond => 3,
+                TimeUnit::Microsecond | TimeUnit::Nanosecond => 6,
+            };
+            Some(format!("TIMESTAMP{}({digits})", if zone.is_some() { "TZ" } else { "" }))
+        }
+        DataType::Decimal128(precision, scale) | DataType::Decimal256(precision, scale) => {
+            Some(format!("DECIMAL({precision}, {scale})"))
+        }
+        DataType::UInt64 => Some("DECIMAL(20, 0)".to_owned()),
+        DataType::UInt8 | DataType::UInt16 | DataType::UInt32 => Some("BIGINT".to_owned()),
+        _ => sql_type(to).map(str::to_owned),
+    };
+    match name.filter(|_| !value.eq_ignore_ascii_case("NULL")) {
+        Some(name) => format!("CAST({value} AS {name})"),
+        None => format!("({value})"),
+    }
+}
