@@ -264,9 +264,11 @@ def check_retention(root):
         # A backup must also survive the deletion of a partition that it has listed.
         with stalled_backup(cluster, root / "backup", oldest, message="retrying"):
             cluster.run("table", "retain", "readings", "90d", message="had 4 rows and now has 2")
-            assert (cluster.ids("readings"), cluster.ids("readings@1")) == ([1, 88], [88])
+            assert (cluster.ids("readings"), cluster.ids("readings@1")) == ([1, 88], [88, 92, 100])
             cluster.load("readings", [(soon_expired(), 90)])
             wait_until(lambda: len(cluster.partitions("readings")) == 2)
+            for table in "dates", *cluster.entries():
+                cluster.run("table", "purge", table)
             remaining = [id for table in cluster.entries() for id in cluster.partitions(table)]
             wait_until(lambda: sorted(cluster.stored()) == sorted(3 * remaining))
         cluster.run("restore", root / "backup", "--dry-run", message="4 tables, 5 rows")

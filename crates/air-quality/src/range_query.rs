@@ -56,7 +56,7 @@ pub fn table_query(filter: &RangeFilter, tables: &[PinnedTable], time_zone: Time
 fn resolve_table<'a>(filter: &RangeFilter, tables: &'a [PinnedTable]) -> Result<(TableId, &'a PinnedTable), PlanError> {
     let visible_tables = || TableId::enumerate(tables).filter(|(_, table)| !table.is_hidden());
     let table_names = || visible_tables().map(|(_, table)| &*table.name).collect::<Vec<_>>();
-    let find = |name: &str| visible_tables().find(|(_, table)| table.matches_name(name));
+    let find = |name: &str| visible_tables().find(|(_, table)| *table.name == *name);
     match &filter.table {
         Some(name) => find(name).ok_or_else(|| PlanError::Invalid(unknown_table_message(name, &table_names()))),
         None => {

@@ -83,7 +83,16 @@ impl Client {
 
     /// Lists the tables. Also returns the reason why the list may lack acknowledged writes, if there is one.
     pub async fn list_tables(&self) -> Result<(Vec<(String, TableEntry)>, Option<String>), Failure> {
-        let stale = match self.call_leader(|node| node.tables().list_current()).await {
+        self.list(false).await
+    }
+
+    /// Like [`Client::list_tables`], but includes the histories, and the removed tables that have one.
+    pub async fn list_histories(&self) -> Result<(Vec<(String, TableEntry)>, Option<String>), Failure> {
+        self.list(true).await
+    }
+
+    async fn list(&self, with_history: bool) -> Result<(Vec<(String, TableEntry)>, Option<String>), Failure> {
+        let stale = match self.call_leader(|node| node.tables().list_with(true, with_history)).await {
             Ok(entries) => return Ok((entries, None)),
             Err(failure) if matches!(failure.reason, Some(Reason::NoMajority | Reason::NotReplicated)) => {
                 Some(failure.message)
@@ -94,7 +103,7 @@ impl Client {
             }
             Err(failure) => return Err(failure),
         };
-        Ok((self.call_leader(|node| node.tables().list()).await?, stale))
+        Ok((self.call_leader(|node| node.tables().list_with(false, with_history)).await?, stale))
     }
 
     /// Lists the tables before a write. Waits for a Leader and fails as the write would, but changes nothing.

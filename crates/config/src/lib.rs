@@ -114,9 +114,9 @@ pub struct Config {
     pub replicas_min: Option<u32>,
     /// The sides of a network split that accept changes. By default, it depends on the number of members.
     pub write_mode: Option<WriteMode>,
-    /// The number of versions retained per imported table, including the current one; 1 to 100, default 2. An old
-    /// version uses memory and disk for the partitions that the next version lacks.
-    pub versions_kept: usize,
+    /// Hours for which a change of a table can be undone; default 168. With 0, no earlier version is retained. The
+    /// partitions that only earlier versions have use disk space, but no memory.
+    pub history_hours: u64,
     /// Seconds that a data node may be down before its partitions are re-replicated; default 15. The time counts from
     /// when the node is marked down; see [`MembershipConfig`]. A lower value repairs sooner but copies needlessly when
     /// a node merely restarts.

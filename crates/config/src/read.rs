@@ -24,7 +24,7 @@ pub(super) struct Draft {
     pub is_replicas_default: bool,
     pub replicas_min: Option<Option<u32>>,
     pub write_mode: Option<Option<WriteMode>>,
-    pub versions_kept: Option<usize>,
+    pub history_hours: Option<u64>,
     pub repair_after_s: Option<u64>,
     pub repair_interval_s: Option<u64>,
     pub membership: Option<MembershipConfig>,
@@ -90,7 +90,7 @@ impl Draft {
             is_replicas_default: self.is_replicas_default,
             replicas_min: self.replicas_min?,
             write_mode: self.write_mode?,
-            versions_kept: self.versions_kept?,
+            history_hours: self.history_hours?,
             repair_after_s: self.repair_after_s?,
             repair_interval_s: self.repair_interval_s?,
             membership: self.membership?,
@@ -138,7 +138,7 @@ pub(super) fn read(document: &ConfigValue, problems: &Problems) -> Option<Draft>
         is_replicas_default: !root.has("replicas"),
         replicas_min: root.optional("replicas_min", None, |value| replicas_min(value).map(Some)),
         write_mode: root.optional("write_mode", None, |value| write_mode(value).map(Some)),
-        versions_kept: root.optional("versions_kept", 2, integer(1, 100)),
+        history_hours: read_history_hours(&root),
         repair_after_s: root.optional("repair_after_s", 15, integer(0, 86_400)),
         repair_interval_s: root.optional("repair_interval_s", 10, repair_interval_s),
         membership: root.section_or_empty("membership").and_then(read_membership),
@@ -159,6 +159,13 @@ pub(super) fn read(document: &ConfigValue, problems: &Problems) -> Option<Draft>
     };
     root.report_unknown_keys();
     Some(draft)
+}
+
+/// Reads `history_hours`. It replaces `versions_kept`, of which only the value that retains nothing still has an effect.
+fn read_history_hours(root: &ConfigSection<'_>) -> Option<u64> {
+    let versions_kept: Option<u64> = root.optional("versions_kept", 2, integer(1, 100));
+    let default = if versions_kept == Some(1) { 0 } else { 7 * 24 };
+    root.optional("history_hours", default, integer(0, 87_600)).filter(|_| versions_kept.is_some())
 }
 
 fn read_host_cache(section: ConfigSection) -> Option<HostCacheConfig> {

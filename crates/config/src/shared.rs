@@ -60,7 +60,7 @@ impl Config {
             "datasets": self.datasets.iter().map(dataset).collect::<Vec<_>>(),
             "teams": self.teams.iter().map(team).collect::<Map<String, Value>>(),
             "strategies": self.strategies,
-            "versions_kept": self.versions_kept,
+            "history_hours": self.history_hours,
             "repair_after_s": self.repair_after_s,
             "repair_interval_s": self.repair_interval_s,
             "membership": self.membership,

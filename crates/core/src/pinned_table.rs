@@ -68,10 +68,4 @@ impl PinnedTable {
     pub fn is_hidden(&self) -> bool {
         self.name.is_empty()
     }
-
-    /// Returns whether `name` in a range query refers to this table. `NAME@2` matches version 2, even if that is the
-    /// current version.
-    pub fn matches_name(&self, name: &str) -> bool {
-        *self.name == *name || self.version.is_some_and(|version| format!("{}@{version}", self.name) == name)
-    }
 }

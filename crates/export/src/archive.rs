@@ -6,16 +6,18 @@
 //! snapshots/00000001.json    the tables and their partitions, with a checksum
 //! ```
 //!
-//! Invariant: each file is durable before the file that refers to it is written, and snapshots are never overwritten.
+//! Invariant: each file is durable before the file that refers to it is written, and is deleted after it.
+//! Snapshots are never overwritten.
 
 use std::collections::BTreeSet;
 use std::fmt::Display;
 use std::fs::File;
+use std::num::NonZeroUsize;
 use std::path::Path;
 
 use bytes::Bytes;
 use futures::TryStreamExt;
-use object_store::{ObjectStore, ObjectStoreExt, PutMode};
+use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt, PutMode};
 use overlay_cluster::tables::{Retention, TableEntry, TablePartition};
 use overlay_core::{PartitionId, TableSchema, Team};
 use overlay_storage::{Disk, Error, PartitionReplica, ReplicaManifest};
@@ -69,7 +71,28 @@ struct SnapshotFile {
     snapshot: Box<RawValue>,
 }
 
+/// What [`Archive::prune`] has deleted.
+#[derive(Default)]
+pub struct Pruned {
+    pub snapshots: usize,
+    /// The size of the partitions' files.
+    pub bytes: u64,
+}
+
 impl Snapshot {
+    /// Reduces the snapshot to the table `name`, which becomes `new_name`. Fails if it has no such table.
+    pub fn select(&mut self, name: &str, new_name: &str) -> Result<(), ExportError> {
+        let Some(index) = self.tables.iter().position(|table| table.name == name) else {
+            let names = Vec::from_iter(self.tables.iter().map(|table| table.name.as_str())).join(", ");
+            let error = ExportError::usage(format!("the snapshot has no table {name:?}; its tables are: {names}"));
+            return Err(error.hint("an earlier --snapshot may have it"));
+        };
+        self.tables = vec![Table { name: new_name.to_owned(), ..self.tables.swap_remove(index) }];
+        // These describe tables that are missing entirely.
+        self.omissions.retain(|omission| !omission.starts_with("table "));
+        Ok(())
+    }
+
     /// Returns the partitions of all tables.
     pub fn partition_ids(&self) -> BTreeSet<PartitionId> {
         self.tables.iter().flat_map(|table| &table.partitions).map(|partition| partition.id).collect()
@@ -126,8 +149,7 @@ impl Archive {
 
     /// Returns the numbers of the snapshots.
     pub async fn snapshot_numbers(&self) -> Result<BTreeSet<u32>, ExportError> {
-        let files = self.store.list(Some(&"snapshots".into())).try_collect::<Vec<_>>().await;
-        let files = files.map_err(|error| access_error("list", &self.location, &error))?;
+        let files = self.list("snapshots").await?;
         Ok(files.iter().filter_map(|file| file.location.filename()?.strip_suffix(".json")?.parse().ok()).collect())
     }
 
@@ -139,6 +161,42 @@ impl Archive {
         self.write(&snapshot_name(number), serde_json::to_vec(&file).map_err(ExportError::other)?, PutMode::Create)
             .await?;
         Ok(number)
+    }
+
+    /// Deletes all but the latest `count` snapshots, and then the partitions that none of those has. Older snapshots are
+    /// kept back to the latest without omissions, which may be the only one that has some table.
+    ///
+    /// No other backup may be writing to the location: its partitions are in no snapshot yet.
+    ///
+    /// # Errors
+    /// Deletes nothing if a snapshot that is kept cannot be read.
+    pub async fn prune(&self, count: NonZeroUsize) -> Result<Pruned, ExportError> {
+        let mut numbers = Vec::from_iter(self.snapshot_numbers().await?);
+        let mut needed = BTreeSet::new();
+        let mut kept = 0;
+        let mut has_complete = false;
+        while let Some(number) = numbers.pop_if(|_| kept < count.get() || !has_complete) {
+            let (_, snapshot) = self.read_snapshot(Some(number)).await?;
+            needed.extend(snapshot.partition_ids());
+            has_complete |= snapshot.omissions.is_empty();
+            kept += 1;
+        }
+        for number in &numbers {
+            self.delete(&snapshot_name(*number)).await?;
+        }
+        if !is_s3(&self.location) {
+            let path = self.path("snapshots");
+            Disk::default().sync_dir(Path::new(&path)).map_err(|error| access_error("sync", &path, &error))?;
+        }
+        let mut pruned = Pruned { snapshots: numbers.len(), bytes: 0 };
+        for file in self.list("partitions").await? {
+            let id = file.location.filename().and_then(|name| name.split_once('.')?.0.parse::<PartitionId>().ok());
+            if id.is_some_and(|id| !needed.contains(&id)) {
+                self.delete(file.location.as_ref()).await?;
+                pruned.bytes += file.size;
+            }
+        }
+        Ok(pruned)
     }
 
     /// Reads and verifies a snapshot, by default the latest, and returns it with its number.
@@ -191,6 +249,15 @@ impl Archive {
             Ok(manifest) => Err(self.corrupt(&name, format!("it describes partition {}", manifest.entry().id))),
             Err(error) => Err(self.corrupt(&name, cause(error))),
         }
+    }
+
+    async fn list(&self, directory: &str) -> Result<Vec<ObjectMeta>, ExportError> {
+        let files = self.store.list(Some(&directory.into())).try_collect().await;
+        files.map_err(|error| access_error("list", &self.location, &error))
+    }
+
+    async fn delete(&self, name: &str) -> Result<(), ExportError> {
+        self.store.delete(&name.into()).await.map_err(|error| access_error("delete", &self.path(name), &error))
     }
 
     async fn read(&self, name: &str) -> Result<Bytes, ExportError> {

@@ -3,6 +3,7 @@
 //! This crate does not know the cluster. Its caller downloads the partitions, and uploads them to restore a backup.
 //!
 //! - [`archive`] writes and reads the files of a backup.
+//! - [`restore`] plans the writes that load one.
 //! - [`delta`] writes a Delta Lake table.
 //! - `store` opens the location of either.
 //!
@@ -21,6 +22,7 @@
 
 pub mod archive;
 pub mod delta;
+pub mod restore;
 mod store;
 
 /// An error with its causes and its remedy.

@@ -43,8 +43,8 @@ impl CatalogHandle<'_> {
     pub fn begin_change(&self, change: ChangeId) -> (Arc<TableCatalog>, Author) {
         let tables = &mut self.membership.lock().tables;
         let writer = tables.next_writer(&self.membership.me);
-        let author = Author { node: self.membership.me.clone(), writer, change, unix_ms: self.membership.unix_ms() };
-        (Arc::clone(tables.catalog()), author)
+        let author = Author::new(self.membership.me.clone(), writer, change, self.membership.unix_ms());
+        (Arc::clone(tables.catalog()), Author { keeps_history: self.membership.config.history_hours > 0, ..author })
     }
 
     /// Includes the partitions of `next` in the placement, in addition to those of the catalog. `None` removes them

@@ -1,10 +1,10 @@
 //! A snapshot of the partitions of all tables.
 //!
 //! Invariant: there is one [`TablePartitions`] per configured table, in configuration order, followed by one per
-//! version of each imported table. All are built from the same announcements. A table's index is therefore valid within
+//! imported table, and then by a hidden one for the partitions that only the history of a table has. All are built from the same announcements. A table's index is therefore valid within
 //! one snapshot, and a configured table has the same index in all snapshots.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use overlay_cluster::routing::inventory::KnownPartition;
@@ -23,7 +23,12 @@ use super::unassigned_days::UnassignedDaySet;
 pub struct CatalogSnapshot {
     partitions_by_table: Vec<TablePartitions>,
     tables: Arc<Vec<PinnedTable>>,
+    /// The names of the tables. Those of the histories are `NAME@history`.
+    names: Vec<String>,
+    /// The index of the first history.
+    histories_start: usize,
     logs: Vec<(TableId, TableLog)>,
+    imported: TableCatalog,
 }
 
 impl CatalogSnapshot {
@@ -54,7 +59,8 @@ impl CatalogSnapshot {
         }
         let logs_by_name = imported.logs();
         let mut logs = Vec::new();
-        let imported = imported.tables();
+        let catalog = imported;
+        let imported = catalog.tables();
         let mut default_name = expected.tables.first();
         // The empty placeholder table is hidden in the same way.
         if expected.has_only_placeholder_dataset
@@ -64,7 +70,8 @@ impl CatalogSnapshot {
             names.fill(String::new());
             default_name = None;
         }
-        let replica_nodes = if imported.is_empty() { Default::default() } else { stored.replica_nodes_by_partition() };
+        let replica_nodes =
+            if catalog.iter().next().is_none() { Default::default() } else { stored.replica_nodes_by_partition() };
         for (name, version) in imported {
             // If a configured table has the same name, it takes precedence. The imported one is hidden until it is
             // renamed.
@@ -95,8 +102,31 @@ impl CatalogSnapshot {
                 ..PinnedTable::new(name, schema, partitions, table_partitions.unassigned_days.dates())
             }
         };
-        let tables = Arc::new(names.iter().zip(&partitions_by_table).zip(versions).map(table).collect());
-        CatalogSnapshot { partitions_by_table, tables, logs }
+        let mut tables: Vec<_> = names.iter().zip(&partitions_by_table).zip(versions).map(table).collect();
+
+        let histories_start = names.len();
+        let named = names.iter().zip(&partitions_by_table).filter(|(name, _)| !name.is_empty());
+        let current: BTreeSet<PartitionId> = named.flat_map(|(_, table)| table.partitions.keys().copied()).collect();
+        for (name, version) in earlier_partitions(catalog, &current) {
+            let table_id = TableId(u32::try_from(names.len()).unwrap_or(u32::MAX));
+            names.push(format!("{name}@history"));
+            let listed = TablePartitions::for_imported_table(expected, table_id, &names, &version, &replica_nodes);
+            partitions_by_table.push(listed);
+            tables.push(PinnedTable::new("", version.schema, Vec::new(), []));
+        }
+        let tables = Arc::new(tables);
+        CatalogSnapshot { partitions_by_table, tables, names, histories_start, logs, imported: catalog.clone() }
+    }
+
+    /// Returns the catalog from which the snapshot was built. The snapshot keeps its earlier versions readable.
+    pub fn imported(&self) -> &TableCatalog {
+        &self.imported
+    }
+
+    /// Returns the partitions that only earlier versions have.
+    pub fn historic_partitions(&self) -> BTreeSet<PartitionId> {
+        let histories = &self.partitions_by_table[self.histories_start..];
+        histories.iter().flat_map(|history| history.partitions.keys().copied()).collect()
     }
 
     /// Returns the open logs. The rows in them are not among the partitions.
@@ -132,9 +162,9 @@ impl CatalogSnapshot {
         }
     }
 
-    /// Returns the name under which a table is queried.
+    /// Returns the name under which a table is queried, or under which a history is listed.
     pub fn table_name(&self, table_id: TableId) -> &str {
-        table_id.get_in(&self.tables).map_or("", |table| &table.name)
+        table_id.get_in(&self.names).map_or("", String::as_str)
     }
 
     /// Returns a digest of the data, its division between teams and the table names. With a single table, this is the
@@ -146,8 +176,8 @@ impl CatalogSnapshot {
         self.version_of(&TableId::enumerate(&self.partitions_by_table).map(|(table_id, _)| table_id).collect())
     }
 
-    /// Returns a digest of the names and contents of these tables. Version numbers are not part of it: they start again
-    /// when a table is removed and re-created.
+    /// Returns a digest of the names and contents of these tables. Version numbers are not part of it: they can start
+    /// again when a table is removed and re-created.
     pub fn version_of(&self, table_ids: &BTreeSet<TableId>) -> u128 {
         let mut hash = Xxh3::new();
         for table_id in table_ids {
@@ -174,7 +204,10 @@ impl CatalogSnapshot {
         let mut hash = Xxh3::new();
         hash.update(&self.version().to_be_bytes());
         let version_numbers: Vec<Option<u32>> = self.tables.iter().map(|table| table.version).collect();
-        hash.update(&serde_json::to_vec(&(version_numbers, self.unassigned_days(|_, _| true))).ok()?);
+        // A statement may read an earlier version, which must fail once that is gone.
+        let histories = self.imported.iter().flat_map(|(_, entries)| entries).map(|entry| &entry.history.changes);
+        let histories: Vec<_> = histories.map(|changes| (changes.len(), changes.last().map(|last| last.id))).collect();
+        hash.update(&serde_json::to_vec(&(version_numbers, histories, self.unassigned_days(|_, _| true))).ok()?);
         Some(hash.digest128())
     }
 
@@ -206,4 +239,23 @@ impl CatalogSnapshot {
         };
         TableId::enumerate(&self.partitions_by_table).flat_map(days_of).collect()
     }
+}
+
+/// Returns the partitions in the history of each table that are not `current`, in the form of one version.
+fn earlier_partitions<'a>(catalog: &'a TableCatalog, current: &BTreeSet<PartitionId>) -> Vec<(&'a str, TableVersion)> {
+    let mut histories = Vec::new();
+    for (name, entries) in catalog.iter() {
+        let all = entries.iter().flat_map(|entry| entry.history.partitions()).map(|old| (old.metadata.id, old));
+        let partitions: BTreeMap<_, _> = all.filter(|(id, _)| !current.contains(id)).collect();
+        // The schema only decides whether the table is stored on every node.
+        let schema = entries.iter().find_map(|entry| {
+            let mut earlier = entry.history.changes.iter().rev().filter_map(|it| it.before.as_ref()?.schema.as_ref());
+            entry.current().map(|version| &version.schema).or_else(|| earlier.next())
+        });
+        if let Some(schema) = schema.filter(|_| !partitions.is_empty()).cloned() {
+            let partitions = partitions.into_values().cloned().collect();
+            histories.push((name, TableVersion { number: 0, created_at: 0, schema, partitions }));
+        }
+    }
+    histories
 }

@@ -48,6 +48,7 @@ use tokio::task::JoinSet;
 
 use super::data::compaction::compact_tables;
 use super::data::garbage::GarbageCollector;
+use super::data::history::expire_histories;
 use super::data::importer::Importer;
 use super::data::lines::LineWriter;
 use super::data::live::LiveTables;
@@ -253,6 +254,7 @@ impl Node {
         let compaction = compact_tables(Arc::clone(&tables));
         let merges = merge_concurrent_changes(Arc::clone(&tables));
         let retention = apply_retention(Arc::clone(&tables));
+        let histories = expire_histories(Arc::clone(&tables));
         let importer: overlay_frontend::Imports = Arc::new(Importer::new(
             Arc::clone(&tables),
             Arc::clone(&live),
@@ -341,6 +343,7 @@ impl Node {
         }
         spawn_query_tasks(&mut tasks, &runner, port.limiter);
         tasks.spawn(async move { match retention.await {} });
+        tasks.spawn(async move { match histories.await {} });
         tasks.spawn(async move { match merges.await {} });
         tasks.spawn(async move { match compaction.await {} });
         tasks.spawn(live.run(new_queues).map(|never| match never {}));

@@ -29,7 +29,7 @@ use crate::extension::SqlExtension;
 use crate::limits::{allow_list, expanded_size};
 use crate::rejection::{COLLECTED_ROWS_MAX, SQL_BYTES_MAX, SQL_NESTING_MAX, SQL_OPERATORS_MAX, SqlRejection};
 use crate::semantics::session_time::literal_str;
-use crate::syntax::{asof_join, pivot, pivot_tokens, summarize, unsupported};
+use crate::syntax::{asof_join, pivot, pivot_tokens, summarize, time_travel, unsupported};
 use crate::upstream::aggregate_order::COLLECTING_AGGREGATES;
 use crate::upstream::in_lists::is_null;
 use crate::walk::{PlanWalk, Walk};
@@ -107,6 +107,7 @@ fn parse_checked(sql: &str, tables: &[PinnedTable]) -> Result<Statement, SqlReje
         unsupported::check_tokens(&tokens)?;
         summarize::rewrite_tokens(&mut tokens);
         pivot_tokens::rewrite(&mut tokens)?;
+        time_travel::rewrite_tokens(&mut tokens)?;
         asof_join::mark_tokens(&mut tokens);
         DFParserBuilder::new(tokens)
             .with_dialect(&dialect)

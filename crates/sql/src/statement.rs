@@ -11,7 +11,7 @@ use crate::semantics::{decimal_literals, output_names, volatile_copies};
 use crate::syntax::column_scope::NamedQueries;
 use crate::syntax::{
     asof_join, call_forms, distinct_on, fetch, function_call, gap_fill, like_escape, quantified, row_values,
-    table_functions, time_syntax, unsupported,
+    table_functions, time_syntax, time_travel, unsupported,
 };
 use crate::upstream::{ignored_clauses, join_using, named_windows, precedence, similar_to};
 
@@ -47,6 +47,7 @@ impl VisitorMut for DesugarPass {
     }
 
     fn pre_visit_table_factor(&mut self, table: &mut TableFactor) -> ControlFlow<SqlRejection> {
+        time_travel::add_alias(table);
         break_on_error(unsupported::check_table(table))
     }
 

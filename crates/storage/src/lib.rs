@@ -8,6 +8,7 @@
 //!   [`sources`] is the manifest's record of the files that a partition was built from.
 //! - [`partition_dir`] loads committed partitions, and [`partition_file`] reads parts of them.
 //! - [`merge`] and [`widening`] rewrite partitions for writes to a running cluster, and [`compaction`] combines them.
+//! - [`reverting`] gives rows the columns of an earlier version.
 //! - [`log`] stores the rows of small writes until they become partitions.
 //!
 //! All changes to caches and replicas go through [`disk`].
@@ -52,6 +53,7 @@ mod partition;
 pub mod partition_dir;
 pub mod partition_file;
 pub mod replicas;
+pub mod reverting;
 pub mod rows;
 mod schema;
 pub mod sources;

@@ -37,6 +37,15 @@ impl Principal {
         }
     }
 
+    /// Returns the name under which the history of a table lists the principal's changes.
+    pub fn name(&self) -> &str {
+        match self {
+            Principal::Anonymous => "(anonymous)",
+            Principal::Operator => "(operator)",
+            Principal::Token(token) => &token.name,
+        }
+    }
+
     /// Returns the role in effect. Administration affects all tables, so a restricted token can at most write.
     pub fn role(&self) -> AccessRole {
         match self {

@@ -268,6 +268,10 @@ pub struct WriteOutcome {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum TableEdit {
     Remove,
+    /// Reverts the change that created this version, by default the latest change by a user.
+    Undo(Option<u32>),
+    /// Drops the history, also of a removed table, and deletes its files.
+    Purge,
     Rename(String),
     /// Sets or clears the retention period, and drops the rows that have expired.
     Retain(Option<Retention>),
@@ -295,6 +299,9 @@ impl fmt::Display for TableEdit {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             TableEdit::Remove => write!(f, "remove"),
+            TableEdit::Undo(Some(version)) => write!(f, "undo version {version}"),
+            TableEdit::Undo(None) => write!(f, "undo"),
+            TableEdit::Purge => write!(f, "purge"),
             TableEdit::Rename(to) => write!(f, "rename to {to}"),
             TableEdit::Retain(Some(period)) => write!(f, "retain for {period}"),
             TableEdit::Retain(None) => write!(f, "retain all rows"),
@@ -416,7 +423,7 @@ pub trait TableService: Send + Sync + 'static {
     /// The logs of the caller's tables are flushed for that; if one cannot be, the failure is `NOT_HELD`.
     async fn confirm_current(&self, caller: &Principal) -> Result<(), Failure>;
 
-    /// Returns the configured and imported tables with their names, excluding removed ones.
+    /// Returns the configured and imported tables with their names, including removed ones that have a history.
     async fn list(&self) -> Result<Vec<(String, TableEntry)>, Failure>;
 
     /// Returns the partitions that must be uploaded, each with the number of bytes already received.

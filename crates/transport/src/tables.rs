@@ -1,11 +1,11 @@
 //! The gRPC server adapter and client for managing tables in a running cluster.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use async_trait::async_trait;
 use futures::{StreamExt, TryStreamExt, stream};
-use overlay_cluster::tables::{ChangeId, TableEntry};
+use overlay_cluster::tables::{ChangeId, History, TableEntry};
 use overlay_core::PartitionId;
 use overlay_core::api::failure::Failure;
 use tonic::service::interceptor::InterceptedService;
@@ -52,6 +52,13 @@ impl Tables for TableAdapter {
         }
         let mut entries = self.0.list().await.map_err(to_status)?;
         entries.retain(|(name, _)| Principal::of(request.extensions()).may_use(name));
+        if !request.get_ref().with_history {
+            // The sides of a conflict are listed together, even if one has removed the table.
+            let existing: BTreeSet<String> =
+                entries.iter().filter(|(_, entry)| entry.version.is_some()).map(|(name, _)| name.clone()).collect();
+            entries.retain(|(name, _)| existing.contains(name));
+            entries.iter_mut().for_each(|(_, entry)| entry.history = History::default());
+        }
         let entries = entries.into_iter().map(|entry| Ok(entry_to_wire(entry)));
         Ok(Response::new(stream::iter(entries).boxed()))
     }
@@ -136,15 +143,17 @@ impl TableConnection {
 
     /// Lists the tables with their names. Several entries with one name are conflicting versions.
     pub async fn list(&self) -> Result<Vec<(String, TableEntry)>, Failure> {
-        self.request_list(wire::TableListRequest { require_current: false }).await
+        self.list_with(false, false).await
     }
 
-    /// Like [`TableConnection::list`], but fails with `NOT_THE_LEADER` or `NO_MAJORITY` if the list may be stale.
-    pub async fn list_current(&self) -> Result<Vec<(String, TableEntry)>, Failure> {
-        self.request_list(wire::TableListRequest { require_current: true }).await
-    }
-
-    async fn request_list(&self, request: wire::TableListRequest) -> Result<Vec<(String, TableEntry)>, Failure> {
+    /// Lists the tables. `require_current` fails with `NOT_THE_LEADER` or `NO_MAJORITY` if the list may be stale.
+    /// `with_history` includes the histories, and the removed tables that have one.
+    pub async fn list_with(
+        &self,
+        require_current: bool,
+        with_history: bool,
+    ) -> Result<Vec<(String, TableEntry)>, Failure> {
+        let request = wire::TableListRequest { require_current, with_history };
         let entries = self.client.clone().list_tables(request).await.map_err(to_failure)?;
         entries.into_inner().map(|entry| entry_from_wire(entry.map_err(to_failure)?)).try_collect().await
     }

@@ -392,7 +392,7 @@ pub enum TableCommand {
         #[arg(long, value_enum)]
         format: Option<ListFormat>,
     },
-    /// Show a table's columns, key and retained versions
+    /// Show a table's size, columns and key
     Show {
         name: String,
         /// Output format; csv lists only the columns
@@ -412,11 +412,33 @@ pub enum TableCommand {
         #[arg(long, conflicts_with = "format")]
         csv: bool,
     },
-    /// Remove a table and all its versions
+    /// Remove a table; `undo` brings it back
     Remove { name: String },
+    /// List who changed a table, and how
+    ///
+    /// Changes are kept for history_hours, by default seven days. In SQL, "NAME@VERSION" is the table after a change.
+    History {
+        name: String,
+        /// Output format
+        #[arg(long, value_enum)]
+        format: Option<ListFormat>,
+    },
+    /// Revert one change, and keep the later ones
+    ///
+    /// Nothing is changed if a later change touched the same rows. An undo is a change too, and can be undone.
+    Undo {
+        name: String,
+        /// The version that the change created, as `history` lists it [default: the latest change by a user]
+        #[arg(value_name = "VERSION", value_parser = clap::value_parser!(u32).range(1..))]
+        number: Option<u32>,
+    },
+    /// Erase the history of a table, or a removed table, with its files
+    ///
+    /// The current rows remain. This cannot be undone, and does not affect backups.
+    Purge { name: String },
     /// Drop rows beyond an age, now and from now on
     ///
-    /// Rows that are older than the period are dropped from all versions. This cannot be undone. If retention has paused
+    /// Rows that are older than the period are dropped, and remain only in the table's history. If retention has paused
     /// after a jump of the clock or a long outage, this command resumes it.
     Retain {
         name: String,

@@ -12,6 +12,7 @@ mod first_run;
 mod frontends;
 #[cfg(target_os = "linux")]
 mod full_disk;
+mod history;
 mod import;
 mod kills;
 mod leader_killed;

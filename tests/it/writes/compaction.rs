@@ -124,14 +124,16 @@ fn old_months_are_merged_in_all_versions_without_displacing_any() {
     first.check(&mut cluster, "t@1");
     second.check(&mut cluster, "t");
     let after = cluster.entry();
-    let [old, new] = after.versions.as_slice() else { panic!("{:?}", after.versions) };
+    let old = &after.version_numbered(1).unwrap();
+    let new = after.current().unwrap();
     assert_eq!(layout(new), "08-24/08-31 09-01/09-30 10-01/10-31 11-01 11-02");
     // Only the corrected month differs.
     assert_eq!(old.partitions.iter().filter(|partition| new.find(partition).is_none()).count(), 30);
     assert_eq!((old.number, new.number, &after.receipts), (1, 2, &before.receipts));
-    assert_eq!((new.dates(), new.days()), (before.versions[1].dates(), before.versions[1].days()));
+    assert_eq!((new.dates(), new.days()), (before.current().unwrap().dates(), before.current().unwrap().days()));
     cluster.restart("a");
-    assert_eq!(cluster.entry().versions, after.versions);
+    let restarted = cluster.entry();
+    assert_eq!((&restarted.version, &restarted.history), (&after.version, &after.history));
     second.check(&mut cluster, "t");
 }
 
@@ -145,8 +147,9 @@ fn a_version_with_fewer_columns_shares_the_compacted_partitions() {
     let schema = TableSchema::new(definition).unwrap();
     cluster.write_with("a", &[row(29, 'a', 1)], |request| request.schema = schema).unwrap();
     cluster.advance(COMPACTION_S);
-    let versions = cluster.entry().versions;
-    assert_eq!((versions[0].partitions.len(), &versions[0].partitions), (5, &versions[1].partitions));
+    let entry = cluster.entry();
+    let old = entry.version_numbered(1).unwrap().partitions;
+    assert_eq!((old.len(), &old[..]), (5, entry.current_partitions()));
     model.check(&mut cluster, "t@1");
     assert_eq!(query(&mut cluster, "SELECT count(*), count(added) FROM t"), ["142|0"]);
 }

@@ -64,6 +64,8 @@ impl World {
             "strategies": crate::support::cluster::Setup::default().strategies,
             "limits": { "threads": 1 },
             "replicas": 2,
+            // The history would keep the files whose deletion these tests observe.
+            "history_hours": 0,
             "processes": hosts.iter().map(process).collect::<Map<_, _>>(),
         });
         let dir = tempfile::tempdir().unwrap();
@@ -208,8 +210,8 @@ impl Damage {
 fn damage_to_any_one_state_file_is_repaired() {
     for hosts in [&["a"][..], &["a", "b", "c"]] {
         let mut world = World::start(hosts);
-        world.append("t", 0..2).unwrap();
-        world.append("t", 2..3).unwrap();
+        world.append("t", 0..3).unwrap();
+        world.append("u", 3..4).unwrap();
         world.wait(3);
         let parquet_files = world.parquet_files("a");
         let state_files = &files_in(&world.directory("a")) - &parquet_files;
@@ -318,7 +320,7 @@ fn superseded_files_are_bounded_while_a_member_is_dead() {
         assert!(world.sim.elapsed() - started < Duration::from_secs(70), "no grace period has passed");
         // Two members have no majority: B may still write to the version that it has.
         let keeps_ancestor = hosts.len() == 2;
-        let needed = if keeps_ancestor { 5 } else { 2 };
+        let needed = if keeps_ancestor { 4 } else { 1 };
         assert_eq!(world.parquet_files("a").len(), 64 + needed, "the budget holds 64 small files");
         world.wait(75);
         assert_eq!(world.parquet_files("a").len(), needed);
@@ -326,7 +328,7 @@ fn superseded_files_are_bounded_while_a_member_is_dead() {
 
         world.sim.bounce("b");
         world.wait(80);
-        hosts.iter().for_each(|host| assert_eq!(world.parquet_files(host).len(), 2, "{host}"));
+        hosts.iter().for_each(|host| assert_eq!(world.parquet_files(host).len(), 1, "{host}"));
         assert_eq!(world.count("t").unwrap(), 76);
     }
 }

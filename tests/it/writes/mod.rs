@@ -6,6 +6,7 @@
 //! - `live`, `live_faults`: the log of small writes, step by step and under random faults, on a `live_cluster`.
 //! - `statements`: SQL that writes, on a `live_cluster`. `tests/operations/test_writes.py` covers the protocols.
 //! - `compaction`, `merges`, `retention`: background merges, network splits and wrong clocks, on a `scripted_cluster`.
+//! - `undo`: the history of a table, on both kinds of cluster.
 //! - `reload`: configured datasets that are ingested again.
 //! - `replicas`: replication and repair.
 //! - `simulation`: writes under random faults, checked against a model. `simulated_table` provides its rows.
@@ -29,3 +30,4 @@ pub mod scripted_cluster;
 pub mod simulated_table;
 pub mod simulation;
 pub mod statements;
+pub mod undo;

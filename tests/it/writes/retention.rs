@@ -53,16 +53,16 @@ fn a_jump_pauses_until_the_clock_returns_or_the_operator_confirms() {
 }
 
 #[test]
-fn rows_of_a_yearly_partition_expire_in_all_versions() {
+fn rows_of_a_yearly_partition_expire_and_remain_in_the_history() {
     let mut cluster = ScriptedCluster::start(&["a"], "majority");
     cluster.write("a", &[(7200, 'a', 1), (167, 'b', 1), (100, 'c', 1), (0, 'd', 1)]);
     cluster.write("a", &[(0, 'e', 1)]);
     cluster.retain("7d");
-    assert_eq!([cluster.rows("t@1"), cluster.rows("t")], ["b1 c1 d1", "b1 c1 d1 e1"]);
-    for (hours, expected) in [(9, ["c1 d1", "c1 d1 e1"]), (9 + 71, ["d1", "d1 e1"])] {
+    assert_eq!([cluster.rows("t@2"), cluster.rows("t")], ["a1 b1 c1 d1 e1", "b1 c1 d1 e1"]);
+    for (hours, before, expected) in [(9, "t@3", ["b1 c1 d1 e1", "c1 d1 e1"]), (9 + 71, "t@4", ["c1 d1 e1", "d1 e1"])] {
         cluster.set_clocks(&["a"], hours);
         cluster.restart("a");
-        assert_eq!([cluster.rows("t@1"), cluster.rows("t")], expected);
+        assert_eq!([cluster.rows(before), cluster.rows("t")], expected);
     }
 }
 

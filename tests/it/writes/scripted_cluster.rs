@@ -199,7 +199,7 @@ impl ScriptedCluster {
     }
 
     pub fn entry(&mut self) -> TableEntry {
-        self.call("a", async |client| client.list_for_write().await.unwrap().remove(0).1)
+        self.call("a", async |client| client.list_histories().await.unwrap().0.remove(0).1)
     }
 
     /// Returns the sensors and values of a table, such as `a1 b2`.

@@ -687,5 +687,11 @@ fn replicas_are_deleted_only_after_every_member_acknowledged_the_removal() {
     let before = files().len();
     write(&mut sim, 0, Write::Remove { name: "fire" });
     run_for(&mut sim, 80_000);
+    assert_eq!(files().len(), before, "the history has them");
+    let purger = world.clone();
+    sim.client("purger", async move {
+        Ok(purger.client(0).edit_table("fire", &TableEdit::Purge, ChangeId(100)).await.map(drop)?)
+    });
+    sim.run().unwrap();
     assert_eq!(files().len(), before - 2);
 }

@@ -18,7 +18,7 @@ use super::version_vector::Stamp;
 
 /// The maximum number of superseded partitions in an entry, which suffices to rewrite the largest table once. Beyond
 /// it, the latest are omitted, and their rows are merged as if each side had inserted them.
-pub(super) const SUPERSEDED_MAX: usize = super::writes::PARTITIONS_MAX;
+pub(super) const SUPERSEDED_MAX: usize = super::limits::PARTITIONS_MAX;
 
 /// A partition that was current earlier, and may still be so on the other side of a split.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -75,7 +75,7 @@ impl Proposal {
     pub fn forget_ancestors(&mut self) {
         for (_, entry) in self.0.iter_mut().filter(|(_, entry)| !entry.superseded.is_empty()) {
             let entry = Arc::make_mut(entry);
-            entry.superseded.retain(|old| old.removed_by == entry.stamp && !entry.versions.is_empty());
+            entry.superseded.retain(|old| old.removed_by == entry.stamp && entry.version.is_some());
         }
     }
 }

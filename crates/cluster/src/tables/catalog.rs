@@ -12,6 +12,7 @@ use serde::Deserialize;
 use xxhash_rust::xxh3::Xxh3;
 
 use super::entry::{ChangeId, Origin, Receipt, TableEntry, TableVersion};
+use super::history::History;
 use super::patch::EntryPatch;
 use super::version_vector::{Stamp, VersionVector, WriterId};
 
@@ -78,16 +79,12 @@ impl TableCatalog {
         tables
     }
 
-    /// Returns the tables that can be queried: `name` for a current version, `name@2` for an older one, and
-    /// `name@SIDE` for each side of a conflict (see [`side_names`]).
+    /// Returns the current versions: `name`, or `name@SIDE` for each side of a conflict (see [`side_names`]).
     pub fn tables(&self) -> Vec<(String, &TableVersion)> {
         let mut tables = Vec::new();
         for (name, entries) in self.iter() {
             if let Some(entry) = effective_entry(entries) {
-                tables.extend(entry.versions.iter().rev().enumerate().map(|(age, version)| match age {
-                    0 => (name.to_owned(), version),
-                    _ => (format!("{name}@{}", version.number), version),
-                }));
+                tables.extend(entry.current().map(|version| (name.to_owned(), version)));
             } else {
                 let sides = side_names(entries.iter().map(Arc::as_ref)).into_iter().zip(entries);
                 tables.extend(sides.filter_map(|(side, entry)| Some((format!("{name}@{side}"), entry.current()?))));
@@ -172,7 +169,7 @@ impl TableCatalog {
         if self.includes(name, &entry.stamp) {
             return false;
         }
-        let is_tombstone = entry.versions.is_empty();
+        let is_tombstone = entry.version.is_none();
         let entries = self.entries.entry(name.to_owned()).or_default();
         if let Some(replaced) = entries.extract_if(.., |committed| entry.clock.includes(&committed.stamp)).last() {
             self.replaced.insert(name.to_owned(), replaced);
@@ -288,7 +285,7 @@ impl TableCatalog {
         let mut catalog = TableCatalog::default();
         for (name, entries) in serde_json::from_value::<BTreeMap<String, Vec<LegacyEntry>>>(json)? {
             let clocks: Vec<VersionVector> = entries.iter().map(|entry| entry.clock.clone()).collect();
-            for LegacyEntry { mut clock, changed_by, changed_at, tags, versions } in entries {
+            for LegacyEntry { mut clock, changed_by, changed_at, tags, mut versions } in entries {
                 let stamp = clock.stamps().find(|stamp| stamp.writer.as_str() == changed_by.as_str());
                 let mut stamp =
                     stamp.ok_or_else(|| serde::de::Error::custom(format!("{name} has an invalid clock")))?;
@@ -312,7 +309,8 @@ impl TableCatalog {
                     expiry: Default::default(),
                     last_changes: Default::default(),
                     log: None,
-                    versions,
+                    history: History::from_versions(&versions),
+                    version: versions.pop(),
                     receipts: Vec::new(),
                 };
                 catalog.merge(&name, Arc::new(entry));
@@ -341,5 +339,5 @@ pub(super) fn effective_entry(entries: &[Arc<TableEntry>]) -> Option<&TableEntry
 }
 
 pub(super) fn is_removed(entries: &[Arc<TableEntry>]) -> bool {
-    entries.iter().all(|entry| entry.versions.is_empty())
+    entries.iter().all(|entry| entry.version.is_none())
 }

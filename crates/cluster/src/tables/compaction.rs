@@ -64,8 +64,8 @@ impl TableCatalog {
         let Ok(Some(entry)) = self.get(name) else { return Vec::new() };
         let Some(current) = entry.current().filter(|_| !name.starts_with(RESTORING_PREFIX)) else { return Vec::new() };
         let job = |inputs: Vec<TablePartition>| {
-            let has_inputs = |old: &&TableVersion| has_all(old, &inputs) && current.schema.extends(&old.schema);
-            let schema = entry.versions.iter().find(has_inputs).unwrap_or(current).schema.clone();
+            let sharing = entry.schemas_with(&inputs).into_iter().take_while(|old| current.schema.extends(old));
+            let schema = sharing.last().unwrap_or(&current.schema).clone();
             CompactionJob { table: name.to_owned(), schema, inputs }
         };
         due_inputs(entry, teams).unwrap_or_default().into_iter().map(job).collect()
@@ -194,7 +194,7 @@ mod tests {
 
     /// Returns the numbers of inputs and outputs of each job, such as `31>1 28>1`.
     fn jobs_of(name: &str, partitions: Vec<TablePartition>, retention: &str, teams: &[DateRange]) -> String {
-        let author = Author { node: "A".into(), writer: "A".into(), change: ChangeId(1), unix_ms: 0 };
+        let author = Author::new("A".into(), "A".into(), ChangeId(1), 0);
         let write = PartitionWrite { partitions, ..PartitionWrite::new(observations::table()) };
         let catalog = TableCatalog::default();
         let catalog = catalog.with_committed(&catalog.write(name, write, &author).unwrap());

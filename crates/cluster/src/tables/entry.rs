@@ -1,4 +1,4 @@
-//! The state of one table after a change: its versions, its tags, and the receipts of recent changes.
+//! The state of one table after a change: its current version, its history, its tags, and the receipts of recent changes.
 
 use std::collections::BTreeSet;
 
@@ -9,6 +9,7 @@ use overlay_core::{Date, DateRange, NodeId, TableSchema, Team, observations};
 use serde::{Deserialize, Serialize};
 
 use super::ancestry::{LastChanges, SupersededPartition};
+use super::history::History;
 use super::log::TableLog;
 use super::retention::{Expiry, Retention};
 use super::sources::{KeyedUpload, Source};
@@ -44,9 +45,9 @@ pub struct TableEntry {
     pub last_changes: LastChanges,
     /// The log with the rows that are not in the current version yet, if one is open.
     pub log: Option<TableLog>,
-    /// The retained versions in ascending order; the last is current. Empty in a tombstone, which prevents older
-    /// entries from restoring a removed table.
-    pub versions: Vec<TableVersion>,
+    /// The current version. `None` in a tombstone, which prevents older entries from restoring a removed table.
+    pub version: Option<TableVersion>,
+    pub history: History,
     /// The receipts of recent changes, oldest first.
     pub receipts: Vec<Receipt>,
 }
@@ -68,12 +69,12 @@ pub enum Origin {
     Hidden,
 }
 
-/// A snapshot of a table's partitions. Its rows change only when they expire.
+/// A snapshot of a table's partitions. Its rows never change.
 #[derive(Debug, Clone, PartialEq, Deserialize)]
 pub struct TableVersion {
     /// The version number, starting at 1.
     pub number: u32,
-    /// The creation time, in Unix milliseconds.
+    /// The time from which the table had these rows, in Unix milliseconds.
     #[serde(rename = "made_at")]
     pub created_at: u64,
     /// The schema, which extends that of every partition.
@@ -269,12 +270,12 @@ pub(super) fn have_same_content(left: &[TablePartition], right: &[TablePartition
 impl TableEntry {
     /// Returns the current version, or `None` for a tombstone.
     pub fn current(&self) -> Option<&TableVersion> {
-        self.versions.last()
+        self.version.as_ref()
     }
 
-    /// Returns the partitions of all retained versions. A partition appears once for each version that has it.
+    /// Returns the partitions of all retained versions. A few may appear more than once.
     pub fn partitions(&self) -> impl Iterator<Item = &TablePartition> {
-        self.versions.iter().flat_map(|version| &version.partitions)
+        self.current_partitions().iter().chain(self.history.partitions())
     }
 
     /// Returns the partitions of the current version.
@@ -287,7 +288,7 @@ impl TableEntry {
         self.tags == other.tags
             && self.retention == other.retention
             && self.log == other.log
-            && self.versions.is_empty() == other.versions.is_empty()
+            && self.version.is_none() == other.version.is_none()
             && have_same_content(self.current_partitions(), other.current_partitions())
     }
 

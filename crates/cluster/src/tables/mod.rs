@@ -7,6 +7,9 @@
 //!
 //! - [`entry`]: the state of one table after a change.
 //! - [`writes`]: validates a write and builds its proposal.
+//! - [`history`]: records recent changes, and reconstructs earlier versions.
+//! - [`undo`]: reverts one of those changes.
+//! - [`limits`]: bounds the catalog, and drops the oldest history.
 //! - [`log`]: records where the rows are that are not in a partition yet.
 //! - [`retention`]: decides when rows expire.
 //! - [`compaction`]: decides which partitions are merged.
@@ -20,10 +23,13 @@ pub mod ancestry;
 pub mod catalog;
 pub mod compaction;
 pub mod entry;
+pub mod history;
+pub mod limits;
 pub mod log;
 pub mod patch;
 pub mod retention;
 pub mod sources;
+pub mod undo;
 pub mod version_vector;
 pub mod writes;
 
@@ -31,12 +37,15 @@ pub use ancestry::{LastChanges, SupersededPartition};
 pub use catalog::{CatalogSummary, Proposal, TableCatalog, side_names};
 pub use compaction::CompactionJob;
 pub use entry::{ChangeId, ChangeSummary, Origin, Receipt, TableEntry, TablePartition, TableVersion};
+pub use history::{Change, ChangeKind, History, Truncation, TruncationReason, VersionDelta};
 pub use log::TableLog;
-pub use patch::{EntryPatch, VersionPatch};
+pub use patch::{EntryPatch, HistoryPatch, VersionPatch};
 pub use retention::{Expiry, ExpiryStep, Retention};
 pub use sources::{IdempotencyKey, KeyedUpload, Source};
 pub use version_vector::{Stamp, VersionVector, WriterId};
 pub use writes::{Author, PartitionWrite, TableError};
 
+#[cfg(test)]
+mod history_tests;
 #[cfg(test)]
 mod tests;

@@ -1,21 +1,20 @@
 //! Encodes a [`TableEntry`] as its difference from an earlier entry, so that storing or sending a change costs space
 //! in proportion to the change and not to the table. A patch without a base encodes the whole entry.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use overlay_core::{Date, NodeId, PartitionId, TableSchema, observations};
 use serde::{Deserialize, Serialize};
 
 use super::ancestry::{LastChanges, SupersededPartition};
 use super::entry::{Origin, Receipt, TableEntry, TablePartition, TableVersion, have_same_content};
+use super::history::{Change, History, Truncation};
+use super::limits::{CHANGES_MAX, RETAINED_PARTITIONS_MAX};
 use super::log::TableLog;
 use super::retention::{Expiry, Retention};
 use super::sources::{KeyedUpload, SOURCE_BYTES, Source};
 use super::version_vector::Stamp;
-
-/// The maximum number of partitions in all retained versions of all tables, counted once per version. It is twice the
-/// limit for current versions, so that every table can retain one previous version.
-pub(super) const RETAINED_PARTITIONS_MAX: usize = 20_000;
 
 /// An entry, encoded relative to an earlier entry `base` of the same table.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -49,10 +48,23 @@ pub struct EntryPatch {
     pub toggled_uploads: BTreeSet<KeyedUpload>,
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub toggled_superseded: BTreeSet<SupersededPartition>,
-    /// One patch for each retained version.
+    /// The current version, unless the entry is a tombstone. Earlier releases listed the older versions before it.
     pub versions: Vec<VersionPatch>,
+    /// `None` in catalogs of earlier releases.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub history: Option<HistoryPatch>,
     /// The receipts that the base does not have.
     pub receipts: Vec<Receipt>,
+}
+
+/// A history, encoded relative to that of the base.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct HistoryPatch {
+    /// The versions of the changes that only the base has.
+    pub dropped: Vec<u32>,
+    /// The changes that the base lacks, or has in another form.
+    pub changes: Vec<Arc<Change>>,
+    pub truncation: Option<Truncation>,
 }
 
 /// A version, encoded relative to another version.
@@ -77,11 +89,7 @@ pub struct VersionPatch {
 impl EntryPatch {
     /// Encodes `entry` relative to `base`, which must precede it.
     pub fn new(name: &str, entry: &TableEntry, base: Option<&TableEntry>) -> EntryPatch {
-        let base_versions = base.map_or(&[][..], |base| &base.versions);
-        let version = |(index, version): (usize, &TableVersion)| {
-            let same_number = base_versions.iter().find(|other| other.number == version.number);
-            VersionPatch::new(version, same_number.or(entry.versions[..index].last()).or(base_versions.last()))
-        };
+        let version = entry.current().map(|version| VersionPatch::new(version, base.and_then(TableEntry::current)));
         let is_new = |receipt: &&Receipt| base.is_none_or(|base| !base.receipts.contains(receipt));
         EntryPatch {
             name: name.to_owned(),
@@ -100,7 +108,8 @@ impl EntryPatch {
             toggled_sources: toggle(&entry.sources, base.map(|base| &base.sources)),
             toggled_uploads: toggle(&entry.uploads, base.map(|base| &base.uploads)),
             toggled_superseded: toggle(&entry.superseded, base.map(|base| &base.superseded)),
-            versions: entry.versions.iter().enumerate().map(version).collect(),
+            versions: Vec::from_iter(version),
+            history: Some(HistoryPatch::new(&entry.history, base)),
             receipts: entry.receipts.iter().filter(is_new).cloned().collect(),
         }
     }
@@ -131,28 +140,32 @@ impl EntryPatch {
             sources: toggle(&self.toggled_sources, base.map(|base| &base.sources)),
             uploads: toggle(&self.toggled_uploads, base.map(|base| &base.uploads)),
             superseded: toggle(&self.toggled_superseded, base.map(|base| &base.superseded)),
-            versions: Vec::new(),
+            version: None,
+            history: History::default(),
             receipts: base.map(|base| base.receipts.clone()).unwrap_or_default(),
         };
         entry.clock.extend(self.clock.iter().chain([&self.stamp]).cloned());
         entry.add_receipts(self.receipts.iter().cloned());
         let mut partition_count = 0;
+        let mut versions: Vec<TableVersion> = Vec::new();
         for patch in &self.versions {
-            let mut sources = entry.current().into_iter().chain(base.into_iter().flat_map(|base| &base.versions));
-            let from = match patch.from {
-                Some(number) => Some(sources.find(|version| version.number == number)?),
-                None => None,
+            let version = match (patch.from, versions.last()) {
+                (None, _) => patch.apply(None),
+                (Some(number), Some(last)) if last.number == number => patch.apply(Some(last)),
+                (Some(number), _) => patch.apply(Some(&base?.version_numbered(number)?)),
             };
-            let version = patch.apply(from);
             // Limit the decoded size, because a short patch can repeat a large version many times. The limit has
             // headroom because resolving a conflict can exceed the write limit.
             partition_count += version.partitions.len();
             if partition_count > 4 * RETAINED_PARTITIONS_MAX {
                 return None;
             }
-            entry.versions.push(version);
+            versions.push(version);
         }
-        entry.versions.is_sorted_by(|a, b| a.number < b.number).then_some(entry)
+        entry.history = self.history.as_ref().map_or_else(|| History::from_versions(&versions), |it| it.apply(base));
+        let is_valid = versions.is_sorted_by(|a, b| a.number < b.number) && entry.history.changes.len() <= CHANGES_MAX;
+        entry.version = versions.pop();
+        is_valid.then_some(entry)
     }
 
     /// Returns an upper bound on the encoded size of the patch, in bytes.
@@ -165,6 +178,7 @@ impl EntryPatch {
         ITEM_BYTES * (6 + log_items + self.clock.len() + self.receipts.len() + self.tags.len() + version_items)
             + written_partitions.map(TablePartition::encoded_bytes).sum::<usize>()
             + self.versions.iter().flat_map(|version| &version.schema).map(|schema| schema.json().len()).sum::<usize>()
+            + self.history.as_ref().map_or(0, HistoryPatch::encoded_bytes)
             + self.toggled_sources.len() * SOURCE_BYTES
             + ITEM_BYTES * (self.toggled_uploads.len() + 2 * self.toggled_superseded.len())
     }
@@ -177,6 +191,35 @@ fn toggle<T: Ord + Clone>(items: &BTreeSet<T>, base: Option<&BTreeSet<T>>) -> BT
 
 fn schema_of(version: Option<&TableVersion>) -> TableSchema {
     version.map_or_else(observations::table, |version| version.schema.clone())
+}
+
+/// Returns the changes of an entry by their versions.
+fn changes_of(entry: Option<&TableEntry>) -> BTreeMap<u32, &Arc<Change>> {
+    entry.into_iter().flat_map(|entry| &entry.history.changes).map(|change| (change.version, change)).collect()
+}
+
+impl HistoryPatch {
+    fn new(history: &History, base: Option<&TableEntry>) -> HistoryPatch {
+        let mut known = changes_of(base);
+        let is_new = |change: &&Arc<Change>| {
+            known.remove(&change.version).is_none_or(|old| !Arc::ptr_eq(old, change) && old != *change)
+        };
+        let changes = history.changes.iter().filter(is_new).cloned().collect();
+        HistoryPatch { dropped: known.into_keys().collect(), changes, truncation: history.truncation }
+    }
+
+    fn apply(&self, base: Option<&TableEntry>) -> History {
+        let mut changes = changes_of(base);
+        for version in &self.dropped {
+            changes.remove(version);
+        }
+        changes.extend(self.changes.iter().map(|change| (change.version, change)));
+        History { changes: changes.into_values().cloned().collect(), truncation: self.truncation }
+    }
+
+    fn encoded_bytes(&self) -> usize {
+        32 + 5 * self.dropped.len() + self.changes.iter().map(|change| change.encoded_bytes()).sum::<usize>()
+    }
 }
 
 impl VersionPatch {

@@ -98,7 +98,7 @@ impl TableEntry {
         unix_ms.filter(|unix_ms| Duration::from_millis(*unix_ms) <= latest).unwrap_or(expected.as_millis() as u64)
     }
 
-    /// Returns whether any version has a row that is older than the retention period at `unix_ms`.
+    /// Returns whether the current version has a row that is older than the retention period at `unix_ms`.
     pub fn has_expired_rows(&self, unix_ms: u64) -> bool {
         self.retention
             .is_some_and(|period| self.any_partition(TablePartition::has_rows_before, period.limit_s(unix_ms)))
@@ -110,8 +110,7 @@ impl TableEntry {
     }
 
     fn any_partition(&self, test: fn(&TablePartition, &TableSchema, i64) -> bool, limit_s: i64) -> bool {
-        let mut versions = self.versions.iter();
-        versions.any(|version| version.partitions.iter().any(|partition| test(partition, &version.schema, limit_s)))
+        self.current().is_some_and(|version| version.partitions.iter().any(|it| test(it, &version.schema, limit_s)))
     }
 }
 

@@ -7,13 +7,13 @@ use overlay_core::{Date, PartitionId, observations};
 use super::ancestry::{SUPERSEDED_MAX, common_ancestor};
 use super::catalog::TOMBSTONES_MAX;
 use super::entry::RECEIPTS_MAX;
-use super::writes::{PARTITIONS_MAX, TABLES_MAX};
+use super::limits::{PARTITIONS_MAX, TABLES_MAX};
 use super::*;
 use crate::routing::KnownPartition;
 
 /// Returns a partition for the given day, where day 1 is 2020-08-01. The constant 18,474 is 2020-07-31 in days since
 /// 1970.
-fn day(day: i64, digest: u128) -> TablePartition {
+pub(super) fn day(day: i64, digest: u128) -> TablePartition {
     let id = PartitionId { date: Date::from_unix_seconds((18_474 + day) * 86_400).unwrap(), digest };
     let metadata = KnownPartition {
         id,
@@ -28,7 +28,7 @@ fn tags(names: &str) -> BTreeSet<String> {
     names.split_whitespace().map(str::to_owned).collect()
 }
 
-fn format_partitions<'a>(partitions: impl IntoIterator<Item = &'a TablePartition>) -> String {
+pub(super) fn format_partitions<'a>(partitions: impl IntoIterator<Item = &'a TablePartition>) -> String {
     let labels = partitions
         .into_iter()
         .map(|partition| format!("{}:{}", partition.metadata.id.date.ymd().2, partition.metadata.id.digest));
@@ -37,36 +37,36 @@ fn format_partitions<'a>(partitions: impl IntoIterator<Item = &'a TablePartition
 
 /// A process with its replica of the catalog and its journal.
 #[derive(Clone)]
-struct Replica {
-    catalog: TableCatalog,
+pub(super) struct Replica {
+    pub catalog: TableCatalog,
     journal: Vec<EntryPatch>,
-    author: Author,
+    pub author: Author,
 }
 
 impl Replica {
-    fn new(node: &str) -> Replica {
+    pub fn new(node: &str) -> Replica {
         let change = ChangeId(u64::from(node.as_bytes()[0] - b'A') << 16);
-        let author = Author { node: node.into(), writer: node.into(), change, unix_ms: 0 };
+        let author = Author::new(node.into(), node.into(), change, 0);
         Replica { catalog: TableCatalog::default(), journal: Vec::new(), author }
     }
 
     /// Starts a process on `node` from a copy of this replica's journal.
-    fn restarted(&self, node: &str, process: u64) -> Replica {
+    pub fn restarted(&self, node: &str, process: u64) -> Replica {
         let journal: Vec<EntryPatch> = serde_json::from_str(&serde_json::to_string(&self.journal).unwrap()).unwrap();
         let mut catalog = TableCatalog::default();
         assert!(journal.iter().all(|patch| catalog.merge_patch(patch)));
         assert!(catalog.iter().map(stamps).eq(self.catalog.iter().map(stamps)));
-        let node = node.into();
+        let writer = WriterId::new(&node.into(), process);
         let change = ChangeId(process << 32);
-        Replica { catalog, journal, author: Author { writer: WriterId::new(&node, process), node, change, unix_ms: 0 } }
+        Replica { catalog, journal, author: Author::new(node.into(), writer, change, 0) }
     }
 
-    fn replace_catalog(&mut self, next: TableCatalog) {
+    pub fn replace_catalog(&mut self, next: TableCatalog) {
         self.journal.extend(next.patches_since(&self.catalog));
         self.catalog = next;
     }
 
-    fn commit(
+    pub fn commit(
         &mut self,
         write: impl FnOnce(&TableCatalog, &Author) -> Result<Proposal, TableError>,
     ) -> Result<ChangeSummary, TableError> {
@@ -75,7 +75,7 @@ impl Replica {
         Ok(self.catalog.receipt(self.author.change).unwrap().summary.clone())
     }
 
-    fn add(&mut self, name: &str, partitions: Vec<TablePartition>) -> Result<ChangeSummary, TableError> {
+    pub fn add(&mut self, name: &str, partitions: Vec<TablePartition>) -> Result<ChangeSummary, TableError> {
         self.commit(|catalog, author| catalog.write(name, table_write(partitions), author))
     }
 
@@ -105,9 +105,14 @@ impl Replica {
         entries
     }
 
-    /// Lists each table as `name [day:digest ...]`.
+    /// Lists each table as `name [day:digest ...]`, followed by its previous version.
     fn tables(&self) -> String {
-        let tables = self.catalog.tables().into_iter();
+        let with_previous = |(name, version): (String, &TableVersion)| {
+            let previous = self.catalog.latest(&name).and_then(|entry| entry.version_numbered(version.number - 1));
+            let previous = previous.map(|previous| (format!("{name}@{}", previous.number), previous));
+            [(name, version.clone())].into_iter().chain(previous)
+        };
+        let tables = self.catalog.tables().into_iter().flat_map(with_previous);
         tables
             .map(|(name, version)| format!("{name} [{}]", format_partitions(&version.partitions)))
             .collect::<Vec<_>>()
@@ -119,8 +124,8 @@ fn stamps<'a>((name, entries): (&'a str, &[std::sync::Arc<TableEntry>])) -> (&'a
     (name, entries.iter().map(|entry| entry.stamp.clone()).collect())
 }
 
-fn table_write(partitions: Vec<TablePartition>) -> PartitionWrite {
-    PartitionWrite { partitions, versions_kept: 2, ..PartitionWrite::new(observations::table()) }
+pub(super) fn table_write(partitions: Vec<TablePartition>) -> PartitionWrite {
+    PartitionWrite { partitions, ..PartitionWrite::new(observations::table()) }
 }
 
 /// Returns two replicas that share the table `fire` with two days.
@@ -239,13 +244,13 @@ fn proposal_is_invisible_and_yields_to_a_committed_change() {
 
 #[test]
 fn patch_size_does_not_depend_on_the_size_of_the_table() {
-    for versions_kept in [1, 2, 5] {
+    for keeps_history in [false, true] {
         let mut a = Replica::new("A");
+        a.author.keeps_history = keeps_history;
         a.add("fire", (0..1100).map(|n| day(n, 1)).collect()).unwrap();
         for hour in 2..300 {
             let before = a.catalog.summary();
-            let write = PartitionWrite { versions_kept, ..table_write(vec![day(1099, hour)]) };
-            a.commit(|catalog, author| catalog.write("fire", write, author)).unwrap();
+            a.add("fire", vec![day(1099, hour)]).unwrap();
             for patch in [a.journal.last().unwrap(), &a.catalog.patches_for(&before)[0]] {
                 assert!(serde_json::to_vec(patch).unwrap().len() < 1500, "{patch:?}");
             }
@@ -348,8 +353,8 @@ fn accepts_appends_at_the_partition_limit_and_rejects_growth() {
     a.add("fire", (0..=last).map(|n| day(n, 1)).collect()).unwrap();
     a.add("fire", vec![day(last, 2)]).unwrap();
     assert!(matches!(a.add("fire", vec![day(last + 1, 1)]), Err(TableError::LimitExceeded(_))));
-    let third_version = PartitionWrite { versions_kept: 3, ..table_write(vec![day(last, 3)]) };
-    assert!(matches!(a.catalog.write("fire", third_version, &a.author), Err(TableError::LimitExceeded(_))));
+    a.add("fire", vec![day(last, 3)]).unwrap();
+    assert_eq!(a.catalog.latest("fire").unwrap().history.changes.len(), 3, "shared partitions count once");
     a.commit(|catalog, author| catalog.rename("fire", "smoke", author)).unwrap();
     assert_eq!(a.restarted("A", 1).tables(), a.tables());
 }

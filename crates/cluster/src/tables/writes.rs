@@ -10,19 +10,12 @@ use super::ancestry::LastChanges;
 use super::catalog::{Proposal, TableCatalog, effective_entry, is_removed, side_names};
 use super::compaction::CompactionJob;
 use super::entry::{ChangeId, ChangeSummary, Origin, Receipt, TableEntry, TablePartition, TableVersion};
-use super::patch::RETAINED_PARTITIONS_MAX;
+use super::history::{ChangeKind, History, TruncationReason};
 use super::retention::{Expiry, Retention};
-use super::sources::{IdempotencyKey, KeyedUpload, SOURCE_BYTES, Source};
+use super::sources::{IdempotencyKey, KeyedUpload, Source};
 use super::version_vector::{Stamp, WriterId};
 use crate::routing::KnownPartition;
 
-/// The maximum number of tables. Every query takes a snapshot of all of them.
-pub(super) const TABLES_MAX: usize = 1000;
-/// The maximum number of partitions in the current versions of all tables. The placement and the announcements list
-/// all of these partitions.
-pub(super) const PARTITIONS_MAX: usize = 10_000;
-/// The maximum size of the metadata of all retained partitions, in bytes. Every entry must fit in one 16 MiB message.
-const METADATA_BYTES_MAX: usize = 12 << 20;
 const TAGS_MAX: usize = 32;
 const TAG_BYTES_MAX: usize = 64;
 
@@ -41,6 +34,10 @@ pub enum TableError {
     UnknownSide { name: String, side: String, sides: String },
     #[error("table {0:?} has no time column, so its rows have no age; import it with --time")]
     NoTimeColumn(String),
+    #[error("the history of table {name:?} has no change {change}; see `overlay table history {name}`")]
+    UnknownChange { name: String, change: String },
+    #[error("{0}")]
+    CannotUndo(String),
     #[error("{0}")]
     LimitExceeded(String),
 }
@@ -53,6 +50,32 @@ pub struct Author {
     pub change: ChangeId,
     /// Milliseconds of Unix time.
     pub unix_ms: u64,
+    /// The name of the caller's token, or `(operator)`. Empty if the node acts by itself.
+    pub user: String,
+    /// The operation to record in the history, if it is not the one that the catalog's method implies.
+    pub kind: Option<ChangeKind>,
+    /// The Unix times in milliseconds at which the first and the last row arrived, if they come from a log. The first is
+    /// 0 if it is unknown.
+    pub arrival_ms: Option<(u64, u64)>,
+    /// Whether earlier versions are retained at all.
+    pub keeps_history: bool,
+}
+
+impl Author {
+    /// Creates the author of a change that no user has requested.
+    pub fn new(node: NodeId, writer: WriterId, change: ChangeId, unix_ms: u64) -> Author {
+        Author { node, writer, change, unix_ms, user: String::new(), kind: None, arrival_ms: None, keeps_history: true }
+    }
+
+    /// Sets the user that the history shows.
+    pub fn by(self, user: &str) -> Author {
+        Author { user: user.to_owned(), ..self }
+    }
+
+    /// Sets the operation that the history shows.
+    pub fn doing(self, kind: ChangeKind) -> Author {
+        Author { kind: Some(kind), ..self }
+    }
 }
 
 /// The partitions of a write.
@@ -83,12 +106,10 @@ pub struct PartitionWrite {
     pub forgets_sources: bool,
     /// Whether a statement removes rows or columns; see [`LastChanges::removal`].
     pub removes_data: bool,
-    /// Versions to retain, including the new one.
-    pub versions_kept: usize,
 }
 
 impl PartitionWrite {
-    /// Creates a write that has no partitions yet and retains one version.
+    /// Creates a write that has no partitions yet.
     pub fn new(schema: TableSchema) -> PartitionWrite {
         PartitionWrite {
             schema,
@@ -104,7 +125,6 @@ impl PartitionWrite {
             is_complete: false,
             forgets_sources: false,
             removes_data: false,
-            versions_kept: 1,
         }
     }
 
@@ -146,7 +166,8 @@ impl TableCatalog {
         // The partitions get no stamp, so that two sides that adopt the same files have them as their ancestor.
         TableEntry {
             origin,
-            versions: vec![version],
+            version: Some(version),
+            history: History::default(),
             last_changes: LastChanges::default(),
             ..self.tombstone(name, author)
         }
@@ -192,7 +213,7 @@ impl TableCatalog {
         let empty = TableVersion { number: 0, created_at: 0, schema: write.schema.clone(), partitions: Vec::new() };
         let previous = previous_version.unwrap_or(&empty);
         let version = TableVersion {
-            number: previous.number + 1,
+            number: self.next_version(name),
             created_at: author.unix_ms,
             schema: write.schema.clone(),
             partitions: write.applied_to(previous, &entry.stamp),
@@ -222,9 +243,14 @@ impl TableCatalog {
         summary.rows_before = previous.rows();
         if !summary.is_unchanged() || previous.schema != version.schema {
             summary.version = version.number;
-            entry.versions.push(version);
-            entry.versions.drain(..entry.versions.len().saturating_sub(write.versions_kept.max(1)));
+            entry.version = Some(version);
             self.check_limits(name, &entry)?;
+            let kind = match previous_version {
+                Some(_) if write.replace => ChangeKind::Replace,
+                Some(_) if write.partitions.is_empty() && summary.is_unchanged() => ChangeKind::Alter,
+                _ => ChangeKind::Import,
+            };
+            self.record(name, &mut entry, kind, write.written, author);
         }
         summary.rows = entry.current().map_or(0, TableVersion::rows);
         if !write.tags.is_subset(&entry.tags) {
@@ -240,16 +266,20 @@ impl TableCatalog {
         if self.get(name)?.is_some() {
             return Err(TableError::AlreadyExists(name.to_owned()));
         }
-        let version = TableVersion { number: 1, created_at: author.unix_ms, schema, partitions: Vec::new() };
-        let entry = TableEntry { versions: vec![version], ..self.tombstone(name, author) };
+        let number = self.next_version(name);
+        let version = TableVersion { number, created_at: author.unix_ms, schema, partitions: Vec::new() };
+        let mut entry = TableEntry { version: Some(version), ..self.tombstone(name, author) };
         self.check_limits(name, &entry)?;
+        self.record(name, &mut entry, ChangeKind::Create, RowCounts::default(), author);
         Ok(self.build_proposal([(name, entry)], author, ChangeSummary { version: 1, ..ChangeSummary::default() }))
     }
 
-    /// Proposes to remove a table with all its versions.
+    /// Proposes to remove a table. Its history remains.
     pub fn remove(&self, name: &str, author: &Author) -> Result<Proposal, TableError> {
         self.get_existing(name)?;
-        Ok(self.build_proposal([(name, self.tombstone(name, author))], author, ChangeSummary::default()))
+        let mut entry = self.tombstone(name, author);
+        self.record(name, &mut entry, ChangeKind::Drop, RowCounts::default(), author);
+        Ok(self.build_proposal([(name, entry)], author, ChangeSummary::default()))
     }
 
     /// Proposes to add and remove tags.
@@ -283,8 +313,8 @@ impl TableCatalog {
         ))
     }
 
-    /// Proposes a pass of expiry at `unix_ms`, which replaces partitions in all versions by what remains of them. No
-    /// version is created: it would equal the one before it, and displace one that differs.
+    /// Proposes a pass of expiry at `unix_ms`, which replaces partitions by what remains of them. It creates a version
+    /// if there are any.
     pub fn expire(
         &self,
         name: &str,
@@ -299,16 +329,20 @@ impl TableCatalog {
             Some(rest) => Some(TablePartition { metadata: rest.clone()?, stamp: Some(entry.stamp.clone()), ..old }),
             None => Some(old),
         };
-        for version in &mut entry.versions {
+        if let Some(version) = entry.version.as_mut().filter(|_| !remainders.is_empty()) {
+            version.number = self.next_version(name);
             version.partitions = version.partitions.drain(..).filter_map(remainder).collect();
             version.partitions.sort_by_key(|partition| partition.metadata.id);
         }
         entry.forget_expired_sources();
+        if !remainders.is_empty() {
+            self.record(name, &mut entry, ChangeKind::Retention, RowCounts::default(), author);
+        }
         self.build_proposal([(name, entry)], author, ChangeSummary::default())
     }
 
-    /// Proposes to replace the inputs of `job` by `outputs`, which have the same rows, in every version that has them
-    /// all. Returns `None` if the current version is not one of those.
+    /// Proposes to replace the inputs of `job` by `outputs`, which have the same rows, in the latest versions that have
+    /// them all. Returns `None` if the current version is not one of those.
     ///
     /// The change creates neither a version nor a receipt, because they would displace those of the user's writes.
     ///
@@ -324,9 +358,10 @@ impl TableCatalog {
             return Ok(None);
         }
         let mut entry = self.successor(&job.table, author);
+        entry.retain_inputs(job, outputs);
         let inputs: BTreeSet<PartitionId> = job.inputs.iter().map(|input| input.metadata.id).collect();
         let stamped = |output: &TablePartition| TablePartition { stamp: Some(entry.stamp.clone()), ..output.clone() };
-        for version in entry.versions.iter_mut().filter(|version| job.applies_to(version)) {
+        if let Some(version) = &mut entry.version {
             version.partitions.retain(|partition| !inputs.contains(&partition.metadata.id));
             version.partitions.extend(outputs.iter().map(stamped));
             version.partitions.sort_by_key(|partition| partition.metadata.id);
@@ -335,7 +370,7 @@ impl TableCatalog {
             self.check_limits(&job.table, &entry)?;
         }
         entry.record_superseded(self.entries(&job.table));
-        Ok(Some(Proposal(vec![(job.table.clone(), Arc::new(entry))])))
+        Ok(Some(self.within_limits(vec![(job.table.clone(), entry)], author)))
     }
 
     /// Proposes to record that expiry is paused.
@@ -354,17 +389,18 @@ impl TableCatalog {
         entry
     }
 
-    /// Proposes to rename a table to a name that is not in use.
+    /// Proposes to rename a table to a name that is not in use. Its history moves with it, unless that would replace
+    /// the history of a removed table.
     pub fn rename(&self, name: &str, new_name: &str, author: &Author) -> Result<Proposal, TableError> {
         self.get_existing(name)?;
         if self.get(new_name)?.is_some() {
             return Err(TableError::AlreadyExists(new_name.to_owned()));
         }
-        let TableEntry { tags, retention, expiry, sources, uploads, versions, receipts, .. } =
+        let TableEntry { tags, retention, expiry, sources, uploads, version, history, receipts, .. } =
             self.successor(name, author);
-        let mut renamed = TableEntry { tags, retention, expiry, versions, ..self.tombstone(new_name, author) };
+        let mut renamed = TableEntry { tags, retention, expiry, version, ..self.tombstone(new_name, author) };
         // The existing stamps and counters belong to the history of the old name.
-        for partition in renamed.versions.iter_mut().flat_map(|version| &mut version.partitions) {
+        for partition in renamed.version.iter_mut().flat_map(|version| &mut version.partitions) {
             partition.stamp = Some(renamed.stamp.clone());
         }
         let moved = |source: Source| Source { counter: renamed.stamp.counter, ..source };
@@ -374,11 +410,16 @@ impl TableCatalog {
         renamed.add_receipts(
             receipts.into_iter().filter(|receipt| uploads.iter().any(|upload| upload.change == receipt.change)),
         );
-        Ok(self.build_proposal(
-            [(new_name, renamed), (name, self.tombstone(name, author))],
-            author,
-            ChangeSummary::default(),
-        ))
+        let mut removed = self.tombstone(name, author);
+        if renamed.history.changes.is_empty() {
+            renamed.history = history;
+            removed.history = History::default();
+        } else {
+            renamed.version.iter_mut().for_each(|version| version.number = self.next_version(new_name));
+            self.record(new_name, &mut renamed, ChangeKind::Rename, RowCounts::default(), author);
+            self.record(name, &mut removed, ChangeKind::Rename, RowCounts::default(), author);
+        }
+        Ok(self.build_proposal([(new_name, renamed), (name, removed)], author, ChangeSummary::default()))
     }
 
     /// Returns the sides of a conflict in the order in which they are merged: by the time of their last change, with
@@ -424,10 +465,16 @@ impl TableCatalog {
                     partition.stamp = Some(entry.stamp.clone());
                 }
             }
-            let numbers = self.entries(name).iter().filter_map(|entry| Some(entry.current()?.number));
-            let number = numbers.max().unwrap_or(0).saturating_add(1);
+            let number = self.next_version(name);
             partitions.sort_by_key(|partition| partition.metadata.id);
-            entry.versions.push(TableVersion { number, created_at: author.unix_ms, schema, partitions });
+            entry.version = Some(TableVersion { number, created_at: author.unix_ms, schema, partitions });
+        }
+        if self.get(name).is_ok() {
+            // There is one side, whose log is abandoned.
+            let author = Author { arrival_ms: Some((0, author.unix_ms)), user: String::new(), ..author.clone() };
+            self.record(name, &mut entry, ChangeKind::Live, RowCounts::default(), &author);
+        } else {
+            entry.history.truncate(usize::MAX, TruncationReason::Split, author.unix_ms);
         }
         self.build_proposal([(name, entry)], author, ChangeSummary::default())
     }
@@ -436,15 +483,15 @@ impl TableCatalog {
     pub(super) fn successor(&self, name: &str, author: &Author) -> TableEntry {
         let mut entry = self.tombstone(name, author);
         if let Ok(Some(current)) = self.get(name) {
-            entry.versions = current.versions.clone();
+            entry.version = current.version.clone();
             entry.log = current.log.clone();
             entry.inherit(&Vec::from_iter(self.entries(name).iter().map(Arc::as_ref)));
         }
         entry
     }
 
-    /// Returns an empty entry that includes all entries of the table.
-    fn tombstone(&self, name: &str, author: &Author) -> TableEntry {
+    /// Returns an entry that includes all entries of the table, and has only its history.
+    pub(super) fn tombstone(&self, name: &str, author: &Author) -> TableEntry {
         // Counting across all tables keeps a writer's stamps unique after a tombstone has been dropped.
         let stamps = self.iter().flat_map(|(_, entries)| entries).flat_map(|entry| entry.clock.stamps());
         let counter = stamps.map(|stamp| stamp.counter).max().unwrap_or(0) + 1;
@@ -470,7 +517,8 @@ impl TableCatalog {
             superseded: BTreeSet::new(),
             sources: BTreeSet::new(),
             log: None,
-            versions: Vec::new(),
+            version: None,
+            history: self.latest(name).map(|latest| latest.history.clone()).unwrap_or_default(),
             receipts: Vec::new(),
         };
         entry.add_receipts(parents.iter().flat_map(|parent| &parent.receipts).cloned());
@@ -487,32 +535,9 @@ impl TableCatalog {
             entry.add_receipts([Receipt { change: author.change, summary: summary.clone() }]);
             entry.uploads.retain(|upload| entry.receipts.iter().any(|receipt| receipt.change == upload.change));
             entry.record_superseded(self.entries(name));
-            (name.to_owned(), Arc::new(entry))
+            (name.to_owned(), entry)
         };
-        Proposal(entries.map(complete).into())
-    }
-
-    /// Checks that the catalog would stay within its limits if `entry` replaced the table's entries.
-    fn check_limits(&self, name: &str, entry: &TableEntry) -> Result<(), TableError> {
-        let other_tables = || self.iter().filter(|(other, entries)| *other != name && !is_removed(entries));
-        let entries = || other_tables().flat_map(|(_, entries)| entries).map(Arc::as_ref).chain([entry]);
-        let retained_partitions = || entries().flat_map(TableEntry::partitions);
-        let schema_bytes = entries().flat_map(|entry| &entry.versions).map(|version| version.schema.json().len());
-        let source_bytes = entries().map(|entry| entry.sources.len() * SOURCE_BYTES);
-        let metadata_bytes =
-            retained_partitions().map(TablePartition::encoded_bytes).chain(schema_bytes).chain(source_bytes);
-        let limits = [
-            (other_tables().count() + 1, TABLES_MAX, "tables"),
-            (entries().map(|entry| entry.current_partitions().len()).sum(), PARTITIONS_MAX, "partitions"),
-            (retained_partitions().count(), RETAINED_PARTITIONS_MAX, "partitions in all versions (see versions_kept)"),
-            (metadata_bytes.sum(), METADATA_BYTES_MAX, "bytes of metadata"),
-        ];
-        match limits.into_iter().find(|(count, max, _)| count > max) {
-            Some((count, max, unit)) => Err(TableError::LimitExceeded(format!(
-                "the catalog would have {count} {unit}, and the limit is {max}; remove a table first"
-            ))),
-            None => Ok(()),
-        }
+        self.within_limits(entries.map(complete).into(), author)
     }
 }
 

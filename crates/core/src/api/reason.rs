@@ -273,6 +273,8 @@ reasons! {
     TableConflict = "TABLE_CONFLICT", FailedPrecondition, 409, "55000", FAILED,
         "list the conflicts with `overlay table conflicts`, then run `overlay table resolve NAME`, \
              optionally with `--keep NODE`";
+    /// A change cannot be undone, because later changes depend on it.
+    CannotUndo = "CANNOT_UNDO", FailedPrecondition, 409, "55000", FAILED;
     /// The configurations of two nodes differ.
     Fingerprint = "FINGERPRINT", FailedPrecondition, 409, "55000", FAILED;
     /// The request has no cluster key, or has the key of another cluster.

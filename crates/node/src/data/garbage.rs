@@ -7,6 +7,7 @@
 //!    it for a write that was not committed. Any other unreferenced file is an *orphan*, which is kept and reported.
 //! 2. No member can bring back a catalog that refers to it.
 //! 3. Its grace period has passed. If dropped files exceed their budget, the oldest that no query reads go earlier.
+//!    After a purge, so do all that were dropped until then.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -14,7 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use overlay_cluster::routing::{Announcements, Placement};
-use overlay_cluster::tables::TableCatalog;
+use overlay_cluster::tables::{TableCatalog, TruncationReason};
 use overlay_core::{NodeId, PartitionId};
 use overlay_engine::storage::store::Store;
 use overlay_membership::Membership;
@@ -74,6 +75,8 @@ struct Unreferenced {
     /// When the file was last needed.
     since: Instant,
     was_committed: bool,
+    /// Whether a history was purged since the file was last needed. The file may have some of the erased rows.
+    is_purged: bool,
     /// Whether no member can bring back a catalog that refers to the file.
     is_settled: bool,
     /// When this node stopped serving it.
@@ -154,6 +157,7 @@ impl GarbageCollector {
             self.shared.extend(referenced.iter().chain(&stored));
         }
 
+        let is_purge = has_new_purge(&self.catalog, &catalog);
         let placement = self.membership.placement().current();
         let now = Instant::now();
         let mut previous = std::mem::take(&mut self.unreferenced);
@@ -175,8 +179,9 @@ impl GarbageCollector {
                 orphans.extend((!is_needed).then(|| files.replica_dir(&id)));
                 continue;
             }
-            let new = Unreferenced { since: now, was_committed, is_settled: false, expired_at: None };
+            let new = Unreferenced { since: now, was_committed, is_purged: false, is_settled: false, expired_at: None };
             let mut file = previous.remove(&(kind, id)).unwrap_or(new);
+            file.is_purged |= is_purge;
             if is_needed {
                 file = Unreferenced { since: now, is_settled: false, expired_at: None, ..file };
             } else {
@@ -245,7 +250,8 @@ impl GarbageCollector {
         deletions
     }
 
-    /// Returns the dropped replicas that no query reads, except for the most recent ones that fit in the budget.
+    /// Returns the dropped replicas that no query reads, except for the most recent ones that fit in the budget and
+    /// were not purged.
     fn replicas_over_budget(&self, is_full: bool) -> BTreeSet<PartitionId> {
         let Some(data) = self.data.as_ref().filter(|_| !self.unreferenced.is_empty()) else { return BTreeSet::new() };
         let pins: Vec<_> = self.membership.with_announcements(|announcements| {
@@ -258,13 +264,21 @@ impl GarbageCollector {
             let is_pinned = pins.iter().any(|pinned| pinned.binary_search(id).is_ok());
             *kind == FileKind::Replica && file.was_committed && file.is_settled && !is_pinned
         });
-        let by_time: BTreeSet<(Instant, PartitionId)> = unread.map(|((_, id), file)| (file.since, *id)).collect();
+        let (purged, unread): (Vec<_>, Vec<_>) = unread.partition(|(_, file)| file.is_purged);
+        let by_time: BTreeSet<(Instant, PartitionId)> =
+            unread.iter().map(|((_, id), file)| (file.since, *id)).collect();
         let mut total_bytes = 0;
         let fits = |id: &PartitionId| {
             total_bytes += file_bytes(id).unwrap_or(0).max(FILE_BYTES_MIN);
             total_bytes <= budget
         };
-        by_time.into_iter().rev().map(|(_, id)| id).skip_while(fits).collect()
+        by_time
+            .into_iter()
+            .rev()
+            .map(|(_, id)| id)
+            .skip_while(fits)
+            .chain(purged.iter().map(|((_, id), _)| *id))
+            .collect()
     }
 
     async fn delete(&mut self, kind: FileKind, id: PartitionId, reason: &'static str, threads: Threads) {
@@ -282,6 +296,15 @@ impl GarbageCollector {
             tracing::warn!(partition = %id, %error, "cannot delete a partition that no table uses");
         }
     }
+}
+
+/// Returns whether `next` has purged a history since `previous`.
+fn has_new_purge(previous: &TableCatalog, next: &TableCatalog) -> bool {
+    let truncation = |catalog: &TableCatalog, name: &str| catalog.latest(name)?.history.truncation;
+    next.iter().any(|(name, _)| {
+        let purge = truncation(next, name).filter(|truncation| truncation.reason == TruncationReason::Purge);
+        purge.is_some() && purge != truncation(previous, name)
+    })
 }
 
 fn committed_partitions(catalog: &TableCatalog) -> BTreeSet<PartitionId> {

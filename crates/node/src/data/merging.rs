@@ -138,7 +138,6 @@ impl TableWriter {
             idempotency_key: request.idempotency_key,
             tags: request.tags.clone(),
             replace: request.replace,
-            versions_kept: self.node.membership.config().versions_kept,
             ..PartitionWrite::new(schema.clone())
         };
         let is_repeated = !schema.has_unique_key && self.has_sources(entry.filter(|_| !request.replace), request)?;

@@ -10,6 +10,7 @@
 //! - `statements` executes SQL that writes, and `row_changes` removes and adds its rows.
 //! - `live` commits small writes to a replicated log.
 //! - `retention` drops rows that have expired.
+//! - `undo` reverts a change, and `history` drops the changes that are too old to be kept.
 //! - `compaction` merges small partitions, and cuts large time ranges by series.
 //! - `resolution` merges the sides of a network split.
 //! - `permissions` confines the writes and downloads of access tokens.
@@ -18,6 +19,7 @@
 
 pub(crate) mod compaction;
 pub(crate) mod garbage;
+pub(crate) mod history;
 pub mod importer;
 pub(crate) mod lines;
 pub mod live;
@@ -34,6 +36,7 @@ pub(crate) mod retention;
 mod row_changes;
 pub(crate) mod source;
 pub(crate) mod statements;
+mod undo;
 pub(crate) mod uploads;
 pub mod writes;
 

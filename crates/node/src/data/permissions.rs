@@ -113,10 +113,8 @@ impl TableWriter {
     pub(super) fn check_download(&self, caller: &Principal, id: &PartitionId) -> Result<(), Failure> {
         let Some(token) = caller.token().filter(|token| !token.tables.is_unrestricted()) else { return Ok(()) };
         let catalog = self.node.membership.catalog().snapshot();
-        let mut tables = catalog.tables().iter().zip(catalog.partitions_by_table());
-        match tables
-            .any(|(table, table_partitions)| token.tables.includes(&table.name) && table_partitions.entry(id).is_some())
-        {
+        let mut entries = catalog.partitions_by_table().iter().filter_map(|partitions| partitions.entry(id));
+        match entries.any(|entry| token.tables.includes(catalog.table_name(entry.partition.table_id))) {
             true => Ok(()),
             false => Err(caller.deny(&format!("download partition {id}, which is in none of its tables"))),
         }

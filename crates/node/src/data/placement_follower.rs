@@ -8,6 +8,8 @@
 //! Memory is filled up to `data_bytes_max`. Further partitions stay in their Parquet files, which each scan reads. If
 //! they have no such file, neither a replica nor a cache, the node exits and reports how much memory it needs.
 //!
+//! Partitions that only earlier versions of a table have are always served from their files.
+//!
 //! A large set of partitions is served from its files at once, and loaded into memory in the background.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -52,6 +54,9 @@ const FETCH_ROUND_DURATION: Duration = Duration::from_secs(3);
 /// background between two checks of the placement. Loading them takes a second or two.
 const LOAD_ROWS: u64 = 8 << 20;
 
+/// The number of restored partitions that are loaded between two checks of the placement.
+const RESTORED_PARTITIONS: usize = 8;
+
 /// The source of some partitions' rows.
 type SharedFiles = Arc<dyn PartitionFiles + Send>;
 
@@ -74,12 +79,13 @@ pub async fn follow_placement(
     let mut placements = membership.placement().changes();
     let mut changes = membership.changes();
     let mut reloaders = DatasetReloader::for_each_dataset(&membership, &store, &data, transfers.threads);
-    let loader = Loader { transfers, membership, store, data, deferred: Mutex::default() };
+    let loader = Loader { transfers, membership, store, data, deferred: Mutex::default(), historic: Mutex::default() };
     let mut retries = Retries::new();
     let mut polls = periodic(POLL_INTERVAL);
     loop {
         let placement = placements.borrow_and_update().clone();
         if let Some(placement) = placement {
+            loader.follow_history();
             let required = loader.required_partitions(&placement);
             retries.retain(|id, _| required.contains(id));
             let is_due = |id: &PartitionId| retries.get(id).is_none_or(|retry| retry.due_at <= Instant::now());
@@ -149,9 +155,34 @@ struct Loader {
     /// The partitions that are served from disk and have yet to be loaded. The last is loaded first, because queries
     /// favour recent data.
     deferred: Mutex<Vec<(Vec<PartitionId>, SharedFiles)>>,
+    /// The partitions that only earlier versions have.
+    historic: Mutex<BTreeSet<PartitionId>>,
 }
 
 impl Loader {
+    /// Moves the partitions that have become historic out of memory, and loads those that an undo has restored.
+    fn follow_history(&self) {
+        let catalog = self.membership.catalog().snapshot();
+        let historic = catalog.historic_partitions();
+        let previous = std::mem::replace(&mut *self.historic.lock(), historic.clone());
+        let files: SharedFiles = Arc::<overlay_storage::ReplicaStore>::clone(self.data.replicas());
+        let restored = previous.difference(&historic).filter(|id| catalog.entry(id).is_some());
+        let restored: Vec<PartitionId> = restored.filter(|id| files.on_disk(id).is_some()).copied().collect();
+        let groups = restored.chunks(RESTORED_PARTITIONS).map(|group| (group.to_vec(), Arc::clone(&files)));
+        self.deferred.lock().extend(groups);
+
+        let in_memory = historic.iter().filter(|id| self.store.get_in_memory(id).is_some());
+        let evicted: Vec<_> = in_memory.filter_map(|id| self.data.on_disk(id)).collect();
+        if !evicted.is_empty() {
+            evicted.into_iter().for_each(|file| self.store.insert_on_disk(file));
+            self.announce_served();
+        }
+    }
+
+    fn announce_served(&self) {
+        self.membership.set_served_partitions(|| served_partitions(&self.store), self.membership.node_state().0);
+    }
+
     /// Returns the partitions that this node should serve.
     ///
     /// These are the partitions placed on this node. Any other local replica is included too until all the nodes that
@@ -288,10 +319,14 @@ impl Loader {
     /// Makes partitions available in the store and returns those that could not be read.
     async fn load_into_store(
         &self,
-        partitions: Vec<PartitionId>,
+        mut partitions: Vec<PartitionId>,
         files: Arc<impl PartitionFiles + Send + 'static>,
         bytes_max: u64,
     ) -> Result<BTreeMap<PartitionId, overlay_storage::Error>, LoadError> {
+        partitions.retain(|id| {
+            let file = self.historic.lock().contains(id).then(|| files.on_disk(id)).flatten();
+            file.map(|file| self.store.insert_on_disk(file)).is_none()
+        });
         let groups = serve_from_disk(&self.store, &*files, &partitions, LOAD_ROWS);
         if groups.is_empty() {
             return self.load_now(partitions, files, bytes_max).await;
@@ -305,7 +340,7 @@ impl Loader {
         let Some((mut partitions, files)) = self.deferred.lock().pop() else { return Ok(false) };
         let store = &self.store;
         let is_on_disk = |id: &PartitionId| matches!(store.find(id), Some(PartitionStorage::OnDisk(_)));
-        partitions.retain(is_on_disk);
+        partitions.retain(|id| is_on_disk(id) && !self.historic.lock().contains(id));
         let bytes_max = self.membership.config().limits.data_bytes_max;
         // The next round finds an unreadable partition missing, and then reports or repairs it.
         for id in self.load_now(partitions.clone(), files, bytes_max).await?.keys() {

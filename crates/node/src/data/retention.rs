@@ -94,6 +94,8 @@ impl TableWriter {
     }
 
     async fn expire(&self, name: &str) -> Result<(), Failure> {
+        // The version before the pass should have the logged rows, but a flush may need the space that the pass frees.
+        let _pause = self.queues.pause(name).await.ok();
         let _guard = self.write_lock.lock().await;
         let Some((catalog, author)) = self.begin_write(self.new_change_id()?).await? else { return Ok(()) };
         // Another write may have changed the table in the meantime.
@@ -135,7 +137,7 @@ impl TableWriter {
         Ok(self.plan_pass(catalog, name, retention, unix_ms, author).await?.0)
     }
 
-    /// Plans dropping the expired rows from all versions. A partition that cannot be rewritten is kept, and the failure
+    /// Plans dropping the expired rows. A partition that cannot be rewritten is kept, and the failure
     /// is returned with the plan, so that a lost file or a full disk does not keep the other partitions from expiring.
     async fn plan_pass(
         &self,
@@ -151,11 +153,11 @@ impl TableWriter {
         let mut remainders = BTreeMap::new();
         let mut computed = BTreeSet::new();
         let mut trimming = Ok(());
-        for version in &entry.versions {
+        if let Some(version) = entry.current() {
             let merging = Merging::by_key(&version.schema, &self.transfers.uploads, None);
             for partition in &version.partitions {
                 let id = partition.metadata.id;
-                if !partition.has_rows_before(&version.schema, limit_s) || remainders.contains_key(&id) {
+                if !partition.has_rows_before(&version.schema, limit_s) {
                     continue;
                 }
                 match self.trim(&merging, partition, limit_s).await {

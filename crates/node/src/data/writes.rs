@@ -22,8 +22,9 @@ use async_trait::async_trait;
 use overlay_cluster::routing::KnownPartition;
 use overlay_cluster::routing::inventory::TableId;
 use overlay_cluster::tables::{
-    Author, ChangeId, ChangeSummary, Origin, Proposal, TableCatalog, TableEntry, TableError,
+    Author, ChangeId, ChangeKind, ChangeSummary, Origin, Proposal, TableCatalog, TableEntry, TableError,
 };
+use overlay_cluster::tokens::AccessRole;
 use overlay_config::{DatasetConfig, is_table_name};
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
@@ -41,7 +42,7 @@ use overlay_transport::services::{ReplicaStream, TableEdit, TableService, TableW
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
-use super::live::queues::Queues;
+use super::live::queues::{Pause, Queues, changed_meanwhile};
 use super::live::replication::LogReplicas;
 use super::merging::{Keys, count_rows};
 use super::permissions::{UploadProofs, required_proof};
@@ -121,7 +122,11 @@ impl TableService for TableWriter {
             let origin = self.configured_table(&tables, &snapshot, name).map_or(entry.origin, |_| Origin::Hidden);
             (name.to_owned(), TableEntry { origin, ..entry.clone() })
         });
-        Ok(configured.chain(added).collect())
+        let removed = tables.iter().filter(|(name, _)| matches!(tables.get(name), Ok(None))).filter_map(|(name, _)| {
+            let entry = tables.latest(name).filter(|entry| !entry.history.changes.is_empty())?;
+            self.configured_table(&tables, &snapshot, name).is_none().then(|| (name.to_owned(), entry.clone()))
+        });
+        Ok(configured.chain(added).chain(removed).collect())
     }
 
     async fn offer(
@@ -180,6 +185,7 @@ impl TableService for TableWriter {
         let _guard = self.write_lock.lock().await;
         let before = membership.catalog().current();
         if let Some((catalog, author)) = self.begin_write(write.change).await? {
+            let author = author.by(caller.name());
             self.check_write(caller, &write)?;
             pause.check(&catalog)?;
             self.check_not_hidden(&catalog, &write.name)?;
@@ -223,18 +229,23 @@ impl TableService for TableWriter {
         if let TableEdit::Rename(to) = &edit {
             self.check_name(to)?;
         }
+        if matches!(edit, TableEdit::Purge) && caller.role() < AccessRole::Admin {
+            return Err(caller.deny(&format!("purge the history of {name}")));
+        }
         if !matches!(edit, TableEdit::Resolve { .. } | TableEdit::AbandonLog { .. }) {
             self.merge_table(name).await?;
         }
         let pause = match edit {
-            TableEdit::Rename(_) => Some(self.queues.pause(name).await?),
+            TableEdit::Rename(_) | TableEdit::Undo(_) => Some(self.queues.pause(name).await?),
+            TableEdit::Remove => self.pause_for_removal(name).await?,
             // Logged rows also expire when they are flushed later, and the flush may need the space that this frees.
             TableEdit::Retain(_) => self.queues.pause(name).await.ok(),
             _ => None,
         };
-        let _guard = self.write_lock.lock().await;
+        let guard = self.write_lock.lock().await;
         let before = self.node.membership.catalog().current();
         if let Some((catalog, author)) = self.begin_write(change).await? {
+            let author = author.by(caller.name());
             self.check_token(caller)?;
             pause.iter().try_for_each(|pause| pause.check(&catalog))?;
             let without_partitions = |proposed: Result<Proposal, TableError>| {
@@ -242,7 +253,15 @@ impl TableService for TableWriter {
             };
             let adopted = self.with_adopted(&catalog, name, !matches!(edit, TableEdit::Remove), &author)?;
             let plan = match &edit {
+                TableEdit::Remove if pause.is_none() && catalog.latest(name).is_some_and(|it| it.log.is_some()) => {
+                    without_partitions(adopted.remove(name, &author.doing(ChangeKind::DropWithoutLog)))
+                }
                 TableEdit::Remove => without_partitions(adopted.remove(name, &author)),
+                TableEdit::Undo(version) => {
+                    self.check_not_configured(&catalog, name)?;
+                    self.plan_undo(&catalog, name, *version, &author, caller).await
+                }
+                TableEdit::Purge => without_partitions(catalog.purge(name, &author)),
                 TableEdit::Rename(to) => {
                     self.check_not_configured(&catalog, to)?;
                     without_partitions(adopted.rename(name, to, &author))
@@ -269,6 +288,10 @@ impl TableService for TableWriter {
         let (_, nodes_notified) = self.acknowledge(change).await?;
         self.discard_uploads(&before, &[]);
         tracing::info!(table = name, %edit, "changed the table");
+        drop(guard);
+        if matches!(edit, TableEdit::Purge) {
+            self.wait_until_deleted(&before).await;
+        }
         Ok(nodes_notified)
     }
 
@@ -289,6 +312,18 @@ impl TableWriter {
         self.node.ensure_writable(WRITE_OPERATION).await?;
         let (catalog, author) = self.node.membership.catalog().begin_change(change);
         Ok(catalog.receipt(change).is_none().then_some((catalog, author)))
+    }
+
+    /// Pauses a table, so that the version before its removal has all its rows. Returns `None` if the log cannot be
+    /// flushed for a lasting reason, such as a full disk or lost copies, which the removal may be meant to remedy.
+    pub(super) async fn pause_for_removal(&self, name: &str) -> Result<Option<Pause>, Failure> {
+        use Reason::{NoMajority, NotSynchronized, NotTheLeader, OutcomeUnknown, ShuttingDown};
+        let transient = [NoMajority, NotSynchronized, NotTheLeader, ShuttingDown];
+        match self.queues.pause(name).await {
+            Err(failure) if failure.reason.is_some_and(|reason| transient.contains(&reason)) => Err(failure),
+            Err(failure) if failure.reason == Some(OutcomeUnknown) => Err(changed_meanwhile(name)),
+            outcome => Ok(outcome.ok()),
+        }
     }
 
     /// Moves the rows in the logs of the caller's tables into partitions. Tries all of them, even if one fails.
@@ -446,6 +481,7 @@ impl TableWriter {
     pub(super) fn rejection_failure(&self, error: &TableError) -> Failure {
         let reason = match error {
             TableError::Conflict { .. } => Reason::TableConflict,
+            TableError::CannotUndo(_) => Reason::CannotUndo,
             TableError::LimitExceeded(_) => Reason::CatalogLimit,
             _ => Reason::InvalidTableRequest,
         };

@@ -161,7 +161,7 @@ impl Read {
         let is_dropped = table.partitions.iter().any(|partition| catalog.entry(&partition.id).is_none());
         match failure.reason {
             Some(Reason::MissingPartitions) if is_dropped => {
-                let message = format!("the ticket's version of {} is no longer kept; see versions_kept", table.name);
+                let message = format!("the ticket's version of {} is no longer kept; see history_hours", table.name);
                 node.fail(Reason::InvalidTicket, message)
             }
             _ => failure,

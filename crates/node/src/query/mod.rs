@@ -3,6 +3,7 @@
 //! - [`service`]: the API that all frontends call.
 //! - [`runner`]: starts admitted queries and drives each to completion.
 //! - [`planner`]: plans a query once the partitions that it needs are available.
+//! - [`time_travel`]: provides the earlier table versions that a query names.
 //! - [`execution`]: runs a plan on the tree, on the mesh or with spilling.
 //! - `statement`: runs a statement that writes, and its queries.
 //! - [`mesh`]: joins, windows, sorts and groupings that run on all members.
@@ -41,3 +42,4 @@ pub(crate) mod runtimes;
 pub(crate) mod service;
 mod statement;
 pub(crate) mod tickets;
+mod time_travel;

@@ -42,6 +42,7 @@ use super::failure::{deadline_failure, plan_failure};
 use super::membership_view::MembershipView;
 use super::mesh::StagedPlan;
 use super::operator_spill::OperatorSpill;
+use super::time_travel::add_named_versions;
 use crate::billing::Billing;
 use crate::data::live::queues::Queues;
 use crate::data::live::tail::{QuerySnapshot, Tails};
@@ -150,7 +151,9 @@ impl QueryPlanner {
         let mut flushed: Option<Result<(), Failure>> = None;
         loop {
             changes.mark_unchanged();
-            let snapshot = self.tails.snapshot(!is_direct || flushed.is_none());
+            let mut snapshot = self.tails.snapshot(!is_direct || flushed.is_none());
+            add_named_versions(&mut snapshot, spec, self.node.membership.unix_ms())
+                .map_err(|message| plan_failure(PlanError::Invalid(message), self.node.me()))?;
             let catalog = Arc::clone(&snapshot.catalog);
             let is_wait_over = self.node.now() >= wait_deadline;
             if let Some((failure, is_transient)) = self.unannounced_failure(catalog.unreported_nodes()) {

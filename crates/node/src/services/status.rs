@@ -94,7 +94,7 @@ impl StatusView {
                 let id = entry.partition.id;
                 let replica_nodes = membership.placement().replica_nodes(&id);
                 let placed = placement.as_ref().and_then(|placement| placement.replica_nodes.get(&id));
-                let table = entry.partition.table_id.get_in(catalog.tables().as_slice());
+                let table = entry.partition.table_id.get_in(catalog.tables().as_slice()).filter(|it| !it.is_hidden());
                 let stats = entry.partition.stats.as_ref();
                 PartitionStatus {
                     table: catalog.table_name(entry.partition.table_id).to_owned(),

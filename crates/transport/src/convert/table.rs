@@ -1,11 +1,14 @@
 //! Wire representation of table operations and of the replicated cluster state: the catalog, inventories and joined
 //! nodes.
 
+use std::sync::Arc;
+
 use overlay_cluster::routing::inventory::{Inventory, KnownPartition, ListVersion, UNLISTED};
 use overlay_cluster::routing::{JoinState, JoinedNode, JoinedNodes};
 use overlay_cluster::tables::{
-    CatalogSummary, ChangeId, ChangeSummary, EntryPatch, Expiry, IdempotencyKey, KeyedUpload, LastChanges, Origin,
-    Receipt, Retention, Source, Stamp, SupersededPartition, TableEntry, TablePartition, VersionPatch, WriterId,
+    CatalogSummary, Change, ChangeId, ChangeKind, ChangeSummary, EntryPatch, Expiry, HistoryPatch, IdempotencyKey,
+    KeyedUpload, LastChanges, Origin, Receipt, Retention, Source, Stamp, SupersededPartition, TableEntry,
+    TablePartition, Truncation, TruncationReason, VersionDelta, VersionPatch, WriterId,
 };
 use overlay_cluster::tokens::{AccessRole, AccessToken};
 use overlay_core::api::failure::Failure;
@@ -28,7 +31,20 @@ pub(super) const COUNTER_MAX: u64 = 1 << 62;
 message! {
     EntryPatch as wire::TableEntry {
         name, base, stamp, clock, changed_by, changed_at: changed_at_ms, tags, origin, toggled_sources, versions, receipts,
-        retention: retention_hours, expiry, last_changes, toggled_uploads, toggled_superseded, log,
+        retention: retention_hours, expiry, last_changes, toggled_uploads, toggled_superseded, log, history,
+    }
+}
+message! { HistoryPatch as wire::TableHistory { dropped, changes, truncation } }
+message! { Truncation as wire::HistoryTruncation { reason, unix_ms } }
+message! {
+    Change as wire::TableChange {
+        version, id, kind, user, undoes, started_at: started_at_ms, ended_at: ended_at_ms, inserted, updated, deleted, rows,
+        before, added_sources, removed_sources,
+    }
+}
+message! {
+    VersionDelta as wire::VersionDelta {
+        number, created_at: made_at_ms, schema, removed, added, tags, retention: retention_hours,
     }
 }
 message! {
@@ -67,6 +83,19 @@ representation!(
 const ORIGINS: [Origin; 4] = [Origin::Imported, Origin::Configured, Origin::Adopted, Origin::Hidden];
 representation!(Origin as u32, |origin| wire_code(&ORIGINS, &origin), |code| {
     ORIGINS.get(code as usize).copied().ok_or_else(|| malformed(format!("unknown table origin {code}")))
+});
+const TRUNCATION_REASONS: [TruncationReason; 5] = {
+    use TruncationReason::{Age, FullDisk, Limit, Purge, Split};
+    [Age, Limit, FullDisk, Purge, Split]
+};
+representation!(TruncationReason as u32, |reason| wire_code(&TRUNCATION_REASONS, &reason), |code| {
+    TRUNCATION_REASONS.get(code as usize).copied().ok_or_else(|| malformed(format!("unknown truncation reason {code}")))
+});
+representation!(ChangeKind as String, |kind| kind.to_string(), |name| {
+    serde_json::from_value(name.into()).map_err(|_| malformed("a change of a table has an unknown kind"))
+});
+representation!(Arc<Change> as wire::TableChange, |change| Arc::unwrap_or_clone(change).into_wire(), |change| {
+    Change::from_wire(change).map(Arc::new)
 });
 representation!(Option<Retention> as u32, |retention| retention.map_or(0, Retention::hours), |hours| {
     Ok(Retention::from_hours(hours))
@@ -304,6 +333,8 @@ pub(crate) fn edit_to_wire(name: &str, edit: TableEdit, change: ChangeId) -> wir
     use wire::table_edit_request::Edit;
     let edit = match edit {
         TableEdit::Remove => Edit::Remove(true),
+        TableEdit::Undo(version) => Edit::Undo(version.unwrap_or(0)),
+        TableEdit::Purge => Edit::Purge(true),
         TableEdit::Rename(to) => Edit::Rename(to),
         TableEdit::Retain(retention) => Edit::RetentionHours(retention.into_wire()),
         TableEdit::Create(schema) => Edit::Create(schema.into_wire()),
@@ -322,11 +353,11 @@ pub(crate) fn edit_to_wire(name: &str, edit: TableEdit, change: ChangeId) -> wir
 
 pub(crate) fn edit_from_wire(request: wire::TableEditRequest) -> Result<(String, TableEdit, ChangeId), Failure> {
     use wire::table_edit_request::Edit;
-    let missing = || {
-        malformed("the request specifies no table edit; set remove, rename, retention_hours, create, tags or resolve")
-    };
+    let missing = || malformed("the request specifies no table edit; set one field of `edit`");
     let edit = match request.edit.ok_or_else(missing)? {
         Edit::Remove(_) => TableEdit::Remove,
+        Edit::Undo(version) => TableEdit::Undo((version != 0).then_some(version)),
+        Edit::Purge(_) => TableEdit::Purge,
         Edit::Rename(to) => TableEdit::Rename(to),
         Edit::RetentionHours(hours) => TableEdit::Retain(Wire::from_wire(hours)?),
         Edit::Create(schema) => TableEdit::Create(Wire::from_wire(schema)?),

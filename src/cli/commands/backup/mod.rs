@@ -6,6 +6,7 @@
 pub mod restore;
 
 use std::collections::BTreeSet;
+use std::num::NonZeroUsize;
 use std::time::Duration;
 
 use futures::{StreamExt, stream};
@@ -39,6 +40,9 @@ pub struct BackupArgs {
     /// Also read the partitions that the backup already has, and replace corrupt ones
     #[arg(long)]
     verify: bool,
+    /// Then delete all but the latest COUNT snapshots, and the files that only the others need
+    #[arg(long, value_name = "COUNT")]
+    keep: Option<NonZeroUsize>,
 }
 
 /// Runs `overlay backup`.
@@ -56,6 +60,10 @@ pub fn run(global: &GlobalArgs, arguments: &BackupArgs) -> Result<Exit, CliError
         let copied = plural(progress.copied, "partition");
         let bytes = format_bytes(progress.copied_bytes);
         println!("snapshot {number} in {}: {}; copied {copied}, {bytes}", arguments.location, summarize(&snapshot));
+        if let Some(count) = arguments.keep {
+            let pruned = backup.archive.prune(count).await.map_err(CliError::from_export)?;
+            println!("deleted {}, {}", plural(pruned.snapshots, "older snapshot"), format_bytes(pruned.bytes));
+        }
         Ok(report_omissions(&snapshot))
     })
 }

@@ -9,23 +9,20 @@ use futures::{StreamExt, TryStreamExt, stream};
 use overlay_client::Client;
 use overlay_client::tables::new_change_id;
 use overlay_cluster::tables::TableEntry;
-use overlay_cluster::tables::compaction::RESTORING_PREFIX;
+use overlay_core::PartitionId;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
 use overlay_core::plural::plural;
-use overlay_core::{Date, DateRange, PartitionId, Team};
-use overlay_export::archive::{Archive, Partition, Snapshot, Table};
+use overlay_export::archive::{Archive, Snapshot, Table};
+use overlay_export::restore::{Batch, batches, is_restored, staging_name};
+use overlay_node::data::writes::check_table_name;
 use overlay_transport::services::{TableEdit, TableWrite};
-use xxhash_rust::xxh3::Xxh3;
 
 use super::{CONCURRENT_COPIES, report_omissions, summarize};
 use crate::cli::arguments::GlobalArgs;
 use crate::cli::commands::table::to_cli_error;
 use crate::cli::error::{CliError, Exit};
 use crate::cli::target;
-
-/// The size of the rows as CSV at which a write is ended. The Leader holds at most 16 GiB of uploads, for an hour.
-const BATCH_CSV_BYTES: u64 = 4 << 30;
 
 #[derive(Debug, clap::Args)]
 pub struct RestoreArgs {
@@ -34,12 +31,22 @@ pub struct RestoreArgs {
     /// The snapshot to restore [default: the latest]
     #[arg(long, value_name = "NUMBER")]
     snapshot: Option<u32>,
+    /// Restore only this table; the cluster may have others
+    #[arg(long, value_name = "NAME")]
+    table: Option<String>,
+    /// Give that table another name
+    #[arg(long = "as", value_name = "NEW_NAME", requires = "table", value_parser = parse_name)]
+    new_name: Option<String>,
     /// Only verify the snapshot; needs no cluster
     #[arg(long)]
     dry_run: bool,
     /// Leave retention off, so that rows that have expired since the backup are kept
     #[arg(long)]
     no_retention: bool,
+}
+
+fn parse_name(name: &str) -> Result<String, String> {
+    check_table_name(name).map(|()| name.to_owned())
 }
 
 /// Runs `overlay restore`.
@@ -49,6 +56,9 @@ pub fn run(global: &GlobalArgs, arguments: &RestoreArgs) -> Result<Exit, CliErro
     runtime.block_on(async {
         let archive = Archive::open(&arguments.location).map_err(CliError::from_export)?;
         let (number, mut snapshot) = archive.read_snapshot(arguments.snapshot).await.map_err(CliError::from_export)?;
+        if let Some(name) = &arguments.table {
+            snapshot.select(name, arguments.new_name.as_ref().unwrap_or(name)).map_err(CliError::from_export)?;
+        }
         if arguments.no_retention {
             snapshot.tables.iter_mut().for_each(|table| table.retention = None);
         }
@@ -57,7 +67,14 @@ pub fn run(global: &GlobalArgs, arguments: &RestoreArgs) -> Result<Exit, CliErro
             println!("snapshot {number} is intact: {}", summarize(&snapshot));
             return Ok(report_omissions(&snapshot));
         };
-        let entries = client.list_for_write().await.map_err(to_cli_error(client))?;
+        let mut entries = client.list_for_write().await.map_err(to_cli_error(client))?;
+        if let (Some(_), [table]) = (&arguments.table, &snapshot.tables[..]) {
+            entries.retain(|(name, _)| *name == table.name || *name == staging_name(table));
+            if entries.iter().any(|(name, entry)| *name == table.name && !is_restored(table, entry)) {
+                let message = format!("table {:?} already exists", table.name);
+                return Err(CliError::new(Exit::FAILED, message).hint("choose another name with --as NEW_NAME"));
+            }
+        }
         check_empty(&entries, &snapshot)?;
         verify(&archive, &snapshot).await?;
         let restore = Restore { client, archive, existing: entries.into_iter().collect() };
@@ -105,47 +122,11 @@ fn check_empty(entries: &[(String, TableEntry)], snapshot: &Snapshot) -> Result<
     for (name, entry) in entries.iter().filter(|(name, _)| !staging_names.contains(name)) {
         if !snapshot.tables.iter().any(|table| table.name == *name && is_restored(table, entry)) {
             let message = format!("the cluster is not empty: its table {name:?} does not match the snapshot");
-            let hint = format!("restore into a new cluster, or discard the table with `overlay table remove {name}`");
+            let hint = "restore into a new cluster, or restore one table with --table NAME --as NEW_NAME";
             return Err(CliError::new(Exit::FAILED, message).hint(hint));
         }
     }
     Ok(())
-}
-
-/// Returns whether `entry` has exactly the partitions of `table`, apart from any rows that have expired. If it has been
-/// compacted since, only the number of rows and the newest time can be compared.
-fn is_restored(table: &Table, entry: &TableEntry) -> bool {
-    let Some(version) = entry.current() else { return false };
-    let limit_s = entry.retention.map(|retention| retention.limit_s(entry.expiry.unix_ms));
-    // A partition that has lost some rows has another id, but still has its newest row.
-    let identify = |id: PartitionId, newest_s: Option<i64>| match limit_s.zip(newest_s) {
-        Some((limit_s, newest_s)) if id.date.unix_seconds() < limit_s => {
-            (newest_s >= limit_s).then_some((None, newest_s))
-        }
-        _ => Some((Some(id), 0)),
-    };
-    let actual = version
-        .partitions
-        .iter()
-        .filter_map(|partition| identify(partition.metadata.id, partition.newest_unix_s(&version.schema)));
-    let expected = table.partitions.iter().filter_map(|partition| identify(partition.id, partition.newest_unix_s));
-    let rows = table.partitions.iter().map(|partition| partition.rows).fold(0, u64::saturating_add);
-    let newest_s = version.partitions.iter().filter_map(|partition| partition.newest_unix_s(&version.schema)).max();
-    let is_compacted_copy = version.partitions.iter().any(|partition| partition.is_compacted)
-        && newest_s == table.partitions.iter().filter_map(|partition| partition.newest_unix_s).max()
-        && (version.rows() == rows || (limit_s.is_some() && version.rows() < rows));
-    version.schema == table.schema
-        && (entry.retention.is_none() || entry.retention == table.retention)
-        && (is_compacted_copy || BTreeSet::from_iter(actual) == BTreeSet::from_iter(expected))
-}
-
-/// Returns a name that depends on the table's content, so that the rows of two snapshots are never mixed.
-fn staging_name(table: &Table) -> String {
-    let mut hash = Xxh3::new();
-    hash.update(table.name.as_bytes());
-    hash.update(table.schema.json().as_bytes());
-    table.partitions.iter().for_each(|partition| hash.update(&partition.id.digest.to_le_bytes()));
-    format!("{RESTORING_PREFIX}{:016x}", hash.digest())
 }
 
 struct Restore<'a> {
@@ -213,39 +194,4 @@ impl Restore<'_> {
     async fn edit(&self, name: &str, edit: TableEdit) -> Result<(), Failure> {
         self.client.edit_table(name, &edit, new_change_id()?).await.map(drop)
     }
-}
-
-/// The partitions of one write.
-struct Batch {
-    team: Option<Team>,
-    partitions: Vec<PartitionId>,
-    csv_bytes: u64,
-}
-
-/// Divides a table into writes. Partitions whose dates overlap stay together, because the Leader would otherwise merge
-/// them.
-fn batches(table: &Table) -> Vec<Batch> {
-    let mut batches: Vec<Batch> = Vec::new();
-    let dates = |partition: &Partition| {
-        let from = partition.id.date;
-        DateRange { from, to: partition.newest_unix_s.and_then(Date::from_unix_seconds).unwrap_or(from).max(from) }
-    };
-    let groups = DateRange::join_overlapping(table.partitions.iter().map(dates));
-    let group_of = |partition: &Partition| groups.partition_point(|group| group.to < partition.id.date);
-    for day in table.partitions.chunk_by(|a, b| group_of(a) == group_of(b)) {
-        let team = &day[0].team;
-        let ids = day.iter().map(|partition| partition.id);
-        let csv_bytes = day.iter().map(|partition| partition.csv_bytes).fold(0, u64::saturating_add);
-        let has_room = |batch: &Batch| batch.csv_bytes.saturating_add(csv_bytes) <= BATCH_CSV_BYTES;
-        match batches.iter_mut().find(|batch| batch.team == *team && has_room(batch)) {
-            Some(batch) => {
-                batch.partitions.extend(ids);
-                batch.csv_bytes += csv_bytes;
-            }
-            None => batches.push(Batch { team: team.clone(), partitions: ids.collect(), csv_bytes }),
-        }
-    }
-    // The last write registers the table's files, which are remembered until its newest row expires.
-    batches.sort_by_key(|batch| batch.partitions.last().copied());
-    batches
 }

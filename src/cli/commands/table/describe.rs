@@ -49,10 +49,10 @@ fn table_json((name, entry): &(String, TableEntry)) -> Value {
     };
     json!({ "name": name, "origin": entry.origin, "tags": entry.tags, "changed_by": entry.changed_by.to_string(),
         "retention_hours": entry.retention, "retention_paused": entry.paused_retention().is_some(),
-        "changed_at_ms": entry.changed_at, "versions": entry.versions.iter().map(version).collect::<Vec<_>>() })
+        "changed_at_ms": entry.changed_at, "versions": entry.version.iter().map(version).collect::<Vec<_>>() })
 }
 
-fn print_json(value: &Value) -> Result<Exit, CliError> {
+pub fn print_json(value: &Value) -> Result<Exit, CliError> {
     println!("{}", to_json(value)?);
     Ok(Exit::OK)
 }
@@ -114,24 +114,28 @@ pub fn list(entries: &NamedEntries, format: ListFormat, empty_message: &str) -> 
     Ok(Exit::OK)
 }
 
-/// Prints a table's versions, columns and layout. CSV has only the columns.
+/// Prints a table's current version, columns and layout. CSV has only the columns.
 pub fn show(name: String, entry: TableEntry, format: ListFormat) -> Result<Exit, CliError> {
     if format == ListFormat::Json {
         return print_json(&table_json(&(name, entry)));
     }
     let columns = entry.current().map(|version| describe_columns(&version.schema)).unwrap_or_default();
     if format == ListFormat::Csv {
-        print!("{}", columns_csv(&columns).map_err(|error| CliError::from_error(Exit::FAILED, &error))?);
-        return Ok(Exit::OK);
+        return print_csv(COLUMN_HEADINGS, &columns).map(|()| Exit::OK);
     }
     let mut table = TextTable::new(&["table", ">version", ">partitions", "dates", ">rows", ">csv"]);
-    for (age, version) in entry.versions.iter().rev().enumerate() {
-        // The table name to use in SQL.
-        let table_name = if age == 0 { name.clone() } else { format!("\"{name}@{}\"", version.number) };
+    if let Some(version) = entry.current() {
         let rows = format_count(version.rows());
         let csv = format_bytes(version.csv_bytes());
         let number = version.number.to_string();
-        table.add_row(vec![table_name, number, version.partitions.len().to_string(), format_dates(version), rows, csv]);
+        table.add_row(vec![
+            name.clone(),
+            number,
+            version.partitions.len().to_string(),
+            format_dates(version),
+            rows,
+            csv,
+        ]);
     }
     print!("{}", table.render());
     if !entry.tags.is_empty() {
@@ -171,11 +175,18 @@ fn key_names(schema: &TableSchema) -> Vec<&str> {
     key.map(|column| schema.columns[column].name.as_str()).collect()
 }
 
-/// Formats columns as CSV. Their names may contain any character.
-fn columns_csv(columns: &[[String; 3]]) -> Result<String, arrow::error::ArrowError> {
-    let cells =
-        |index: usize| Arc::new(StringArray::from_iter_values(columns.iter().map(|row| &row[index]))) as ArrayRef;
-    let batch = RecordBatch::try_from_iter(COLUMN_HEADINGS.into_iter().zip((0..).map(cells)))?;
+/// Prints rows as CSV. Their cells may contain any character.
+pub fn print_csv<const N: usize>(headings: [&str; N], rows: &[[String; N]]) -> Result<(), CliError> {
+    print!("{}", to_csv(headings, rows).map_err(|error| CliError::from_error(Exit::FAILED, &error))?);
+    Ok(())
+}
+
+fn to_csv<const N: usize>(headings: [&str; N], rows: &[[String; N]]) -> Result<String, arrow::error::ArrowError> {
+    let cells = |index: usize| {
+        Arc::new(StringArray::from_iter(rows.iter().map(|row| Some(&row[index]).filter(|it| !it.is_empty()))))
+            as ArrayRef
+    };
+    let batch = RecordBatch::try_from_iter(headings.into_iter().zip((0..).map(cells)))?;
     let mut writer = RowWriter::new(RowFormat::Csv, Vec::new(), &batch.schema())?;
     writer.write(&batch)?;
     Ok(String::from_utf8_lossy(&writer.finish()?).into_owned())

@@ -1,10 +1,12 @@
 //! `overlay table`: lists, edits and removes the tables of a running cluster.
 //!
 //! - [`describe`] prints catalog entries.
+//! - [`history`] lists, reverts and erases changes.
 //! - [`export`] downloads a table and writes it to files.
 
 mod describe;
 pub(super) mod export;
+mod history;
 
 use std::collections::BTreeSet;
 
@@ -61,6 +63,11 @@ pub fn run(global: &GlobalArgs, command: TableCommand) -> Result<Exit, CliError>
                 show(name, entry, format.unwrap_or(ListFormat::Table))
             }
             TableCommand::Remove { name } => edit(&client, &name, TableEdit::Remove, "removed").await,
+            TableCommand::History { name, format } => {
+                history::list(&client, &name, format.unwrap_or(ListFormat::Table)).await
+            }
+            TableCommand::Undo { name, number } => history::undo(&client, &name, number).await,
+            TableCommand::Purge { name } => history::purge(&client, &name).await,
             TableCommand::Retain { name, period } => retain(&client, &name, &period).await,
             TableCommand::Rename { name, to } => {
                 let outcome = format!("renamed to {to}");
@@ -159,8 +166,11 @@ pub(super) fn hidden_table_message(name: &str) -> String {
 
 /// Returns the catalog entry of a table. Fails if the table does not exist, is hidden or has a conflict.
 async fn fetch_entry(client: &Client, name: &str) -> Result<TableEntry, CliError> {
-    let entries = fetch_entries(client).await?;
-    find_entry(&entries, name)?.cloned().ok_or_else(|| {
+    existing_entry(&fetch_entries(client).await?, name)
+}
+
+fn existing_entry(entries: &NamedEntries, name: &str) -> Result<TableEntry, CliError> {
+    find_entry(entries, name)?.cloned().ok_or_else(|| {
         let names: Vec<&str> = entries.iter().map(|(name, _)| name.as_str()).collect();
         let available =
             if names.is_empty() { "there are none".to_owned() } else { format!("tables: {}", names.join(", ")) };

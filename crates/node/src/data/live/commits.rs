@@ -8,7 +8,7 @@ use arrow::array::RecordBatch;
 use arrow::buffer::BooleanBuffer;
 use overlay_cluster::routing::KnownPartition;
 use overlay_cluster::tables::{
-    Author, PartitionWrite, Stamp, TableCatalog, TableEntry, TableLog, TablePartition, TableVersion,
+    Author, ChangeKind, PartitionWrite, Stamp, TableCatalog, TableEntry, TableLog, TablePartition, TableVersion,
 };
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
@@ -23,7 +23,7 @@ use overlay_transport::services::TableWrite;
 use super::admission::{check_teams, merge_fields, optional_fields};
 use super::cell_count;
 use super::queues::{changed_meanwhile, check_no_other_log};
-use super::tail::Segment;
+use super::tail::{Segment, arrival_ms};
 use crate::data::merging::Keys;
 use crate::data::writes::{Plan, TableWriter};
 
@@ -53,10 +53,9 @@ impl TableWriter {
             if current_version(catalog, name).map(|version| &version.schema) != base {
                 return Err(changed_meanwhile(name));
             }
-            let versions_kept = self.node.membership.config().versions_kept;
             let proposal = match base {
                 None => catalog.create(name, schema, author),
-                Some(_) => catalog.write(name, PartitionWrite { versions_kept, ..PartitionWrite::new(schema) }, author),
+                Some(_) => catalog.write(name, PartitionWrite::new(schema), author),
             };
             Ok((proposal.map_err(|error| self.rejection_failure(&error))?, BTreeSet::new()))
         })
@@ -109,7 +108,8 @@ impl TableWriter {
                 return Err(changed_meanwhile(&table));
             }
             let request = row_request(&table, &schema, &ids, billed_team, author);
-            let plan = self.plan_write(catalog, &request, author, &Principal::Operator, Keys::New).await;
+            let author = Author { arrival_ms: arrival_ms(segments.iter()), ..author.clone() };
+            let plan = self.plan_write(catalog, &request, &author, &Principal::Operator, Keys::New).await;
             // The writers that wait for this flush are not at fault, and must not discard their rows.
             let mut plan = plan.map_err(|failure| match failure.reason {
                 Some(Reason::CatalogLimit) => self.node.fail(Reason::NotReplicated, failure.message),
@@ -244,6 +244,7 @@ impl TableWriter {
         let commit = async {
             let repeated_id = || self.node.fail(Reason::NotSynchronized, "the id of the change is in use");
             let (catalog, author) = self.begin_write(self.new_change_id()?).await?.ok_or_else(repeated_id)?;
+            let author = author.doing(ChangeKind::Live);
             self.apply(&catalog, plan(&catalog, &author).await?).await?;
             self.acknowledge(author.change).await?;
             before = catalog;

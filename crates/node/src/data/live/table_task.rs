@@ -501,6 +501,8 @@ impl TableTask {
             segment.bytes = bytes;
             let add = move || {
                 tails.add_rows(&mut segment, &schema, &sort_rows(&schema, &batches)?)?;
+                // The log does not record when its rows arrived.
+                segment.arrival_ms = segment.arrival_ms.map(|(_, last)| (0, last));
                 Ok(segment)
             };
             segments.push(self.writer.run_job(None, usize::MAX, add).await?);

@@ -48,6 +48,8 @@ pub(super) struct Segment {
     /// The size of the records.
     pub bytes: usize,
     pub created_at: Instant,
+    /// See [`Author::arrival_ms`](overlay_cluster::tables::Author::arrival_ms). `None` without rows.
+    pub arrival_ms: Option<(u64, u64)>,
 }
 
 #[derive(Clone)]
@@ -75,11 +77,13 @@ pub struct QuerySnapshot {
     runs: BTreeMap<PartitionId, (TableId, Arc<MemoryPartition>)>,
     /// The logs whose rows this node lacks. Each is listed as a partition that has no replica.
     missing_logs: BTreeMap<PartitionId, (TableId, TableLog)>,
+    /// The Unix times in milliseconds between which the rows of each tail arrived. The first is 0 if it is unknown.
+    pub arrivals_ms: BTreeMap<TableId, (u64, u64)>,
 }
 
 impl Segment {
     pub fn new(number: u64) -> Segment {
-        Segment { number, runs: BTreeMap::new(), bytes: 0, created_at: Instant::now() }
+        Segment { number, runs: BTreeMap::new(), bytes: 0, created_at: Instant::now(), arrival_ms: None }
     }
 
     pub fn rows(&self) -> usize {
@@ -109,6 +113,11 @@ impl Segment {
     }
 }
 
+/// Returns the times between which the rows of all `segments` arrived.
+pub(super) fn arrival_ms<'a>(segments: impl Iterator<Item = &'a Segment>) -> Option<(u64, u64)> {
+    segments.filter_map(|segment| segment.arrival_ms).reduce(|a, b| (a.0.min(b.0), a.1.max(b.1)))
+}
+
 /// Returns the first of the newest runs that should be merged, given the numbers of rows of all.
 fn merge_start(sizes: &[usize]) -> Option<usize> {
     let tier = |rows: &usize| rows.ilog(MERGED_RUNS);
@@ -130,6 +139,8 @@ impl Tails {
         schema: &TableSchema,
         rows: &RecordBatch,
     ) -> Result<(), ArrowError> {
+        let now = self.membership.unix_ms();
+        segment.arrival_ms = Some(segment.arrival_ms.map_or((now, now), |(first, last)| (first, last.max(now))));
         for (start, rows) in time_ranges(schema, rows)? {
             let runs = segment.runs.entry(start).or_default();
             let mut sizes: Vec<usize> = runs.iter().map(|run| run.rows.num_rows()).chain([rows.num_rows()]).collect();
@@ -191,6 +202,7 @@ impl Tails {
         let catalog = self.membership.catalog().snapshot();
         let mut runs = BTreeMap::new();
         let mut missing_logs = BTreeMap::new();
+        let mut arrivals_ms = BTreeMap::new();
         for (table_id, log) in catalog.logs() {
             let Some(segments) = by_log.get(&log.id) else {
                 missing_logs.insert(PartitionId { date: Date::NONE, digest: log.id.into() }, (*table_id, log.clone()));
@@ -199,6 +211,7 @@ impl Tails {
             // The side of a conflict cannot be flushed.
             let includes_runs = includes_runs || catalog.table_name(*table_id).contains('@');
             let unflushed = segments.iter().filter(|segment| includes_runs && segment.number >= log.first_segment);
+            arrivals_ms.extend(arrival_ms(unflushed.clone()).map(|times| (*table_id, times)));
             let partitions = unflushed.flat_map(|segment| segment.runs.values().flatten()).map(|run| &run.partition);
             runs.extend(partitions.map(|partition| (partition.id, (*table_id, Arc::clone(partition)))));
         }
@@ -211,7 +224,7 @@ impl Tails {
             let partitions = Arc::make_mut(&mut Arc::make_mut(&mut tables)[table_id.0 as usize].partitions);
             partitions.insert(partitions.partition_point(|other| other.id < id), PinnedPartition { id, stats });
         }
-        QuerySnapshot { catalog, tables, runs, missing_logs }
+        QuerySnapshot { catalog, tables, runs, missing_logs, arrivals_ms }
     }
 
     /// Lets scans find the runs of a snapshot for as long as they exist.
@@ -220,15 +233,23 @@ impl Tails {
     }
 }
 
+fn with_partition(version: u128, id: &PartitionId) -> u128 {
+    xxh3_128(&[version.to_le_bytes(), id.digest.to_le_bytes()].concat())
+}
+
 impl QuerySnapshot {
     /// Extends [`CatalogSnapshot::version`] to the tails.
     pub fn version(&self) -> u128 {
         self.with_runs(self.catalog.version(), |_| true)
     }
 
-    /// Extends [`CatalogSnapshot::version_of`] to the tails.
+    /// Extends [`CatalogSnapshot::version_of`] to the tails, and to the earlier versions that were added to `tables`.
     pub fn version_of(&self, table_ids: &BTreeSet<TableId>) -> u128 {
-        self.with_runs(self.catalog.version_of(table_ids), |table_id| table_ids.contains(table_id))
+        let added = table_ids.iter().filter(|table_id| table_id.0 as usize >= self.catalog.tables().len());
+        let added =
+            added.filter_map(|table_id| table_id.get_in(&self.tables)).flat_map(|table| table.partitions.iter());
+        let version = added.map(|partition| &partition.id).fold(self.catalog.version_of(table_ids), with_partition);
+        self.with_runs(version, |table_id| table_ids.contains(table_id))
     }
 
     /// Extends [`CatalogSnapshot::data_version`] to the tails. Returns `None` while a log is missing.
@@ -239,7 +260,7 @@ impl QuerySnapshot {
 
     fn with_runs(&self, version: u128, includes: impl Fn(&TableId) -> bool) -> u128 {
         let runs = self.runs.iter().filter(|(_, (table_id, _))| includes(table_id));
-        runs.fold(version, |version, (id, _)| xxh3_128(&[version.to_le_bytes(), id.digest.to_le_bytes()].concat()))
+        runs.map(|(id, _)| id).fold(version, with_partition)
     }
 
     /// Returns the total rows of those partitions that have statistics.

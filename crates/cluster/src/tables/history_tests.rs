@@ -1,0 +1,145 @@
+use std::collections::BTreeMap;
+
+use fastrand::Rng;
+use overlay_core::observations;
+use overlay_core::row_counts::RowCounts;
+
+use super::limits::{CHANGES_MAX, PARTITIONS_MAX};
+use super::tests::{Replica, day, format_partitions, table_write};
+use super::*;
+
+fn history<'a>(replica: &'a Replica, name: &str) -> &'a History {
+    &replica.catalog.latest(name).unwrap().history
+}
+
+/// Returns the number of changes, and the reason why there are no more.
+fn extent(replica: &Replica, name: &str) -> (usize, Option<TruncationReason>) {
+    let History { changes, truncation } = history(replica, name);
+    (changes.len(), truncation.map(|truncation| truncation.reason))
+}
+
+/// The model keeps a copy of every version. A partition's digest stands for its rows, and compaction adds 2^64 to it.
+#[test]
+fn earlier_versions_keep_their_rows() {
+    let rows = |version: &TableVersion| {
+        Vec::from_iter(version.partitions.iter().map(|it| (it.metadata.id.date, it.metadata.id.digest as u64)))
+    };
+    for seed in 0..100 {
+        let mut random = Rng::with_seed(seed);
+        let mut a = Replica::new("A");
+        let mut model = BTreeMap::new();
+        for step in 1..60 {
+            let current = a.catalog.get("t").unwrap().and_then(TableEntry::current).cloned();
+            let write = table_write(vec![day(random.i64(1..6), random.u128(..4))]);
+            a.author.kind = random.bool().then_some(ChangeKind::Live);
+            match (random.u8(..10), current) {
+                (0, Some(_)) => {
+                    a.author.kind = None;
+                    a.commit(|catalog, author| catalog.remove("t", author)).unwrap();
+                }
+                (1..=3, Some(current)) => {
+                    let inputs: Vec<_> = current.partitions.into_iter().filter(|_| random.bool()).collect();
+                    let mut outputs = inputs.clone();
+                    outputs.iter_mut().for_each(|output| output.metadata.id.digest += 1 << 64);
+                    let job = CompactionJob { table: "t".into(), schema: current.schema, inputs };
+                    let proposal = a.catalog.compact(&job, &outputs, &a.author).unwrap().unwrap();
+                    a.replace_catalog(a.catalog.with_committed(&proposal));
+                }
+                (4, _) => a = a.restarted("A", step),
+                (choice, _) => {
+                    let write = PartitionWrite { replace: choice == 5, ..write };
+                    a.commit(|catalog, author| catalog.write("t", write, author)).unwrap();
+                }
+            }
+            let Some(entry) = a.catalog.latest("t") else { continue };
+            if let Some(current) = entry.current() {
+                model.entry(current.number).or_insert_with(|| rows(current));
+            }
+            for change in entry.history.changes.iter().filter(|change| change.rows.is_some()) {
+                let version = entry.version_numbered(change.version).unwrap();
+                assert_eq!(rows(&version), model[&change.version], "seed {seed}, step {step}");
+            }
+            let mut pairs = entry.history.changes.windows(2);
+            assert!(pairs.all(|pair| pair.iter().any(|change| change.kind != ChangeKind::Live)), "seed {seed}");
+        }
+    }
+}
+
+#[test]
+fn a_feed_displaces_its_oldest_changes() {
+    let mut a = Replica::new("A");
+    for digest in 0..=CHANGES_MAX as u128 {
+        assert!(digest == 0 || extent(&a, "t") == (digest as usize, None));
+        a.add("t", vec![day(1, digest)]).unwrap();
+    }
+    assert_eq!(extent(&a, "t"), (CHANGES_MAX, Some(TruncationReason::Limit)));
+
+    let large = |digest| {
+        let mut partition = day(1, digest);
+        partition.metadata.csv_bytes = 4 << 30;
+        partition
+    };
+    (0..7).for_each(|digest| drop(a.add("large", vec![large(digest)]).unwrap()));
+    assert_eq!(extent(&a, "large"), (4, Some(TruncationReason::Limit)));
+}
+
+#[test]
+fn the_longest_history_makes_room_for_a_write_to_another_table() {
+    let days = |count: usize, digest| (0..count as i64).map(|n| day(n, digest)).collect();
+    let mut a = Replica::new("A");
+    (0..2).for_each(|digest| drop(a.add("quiet", days(1, digest)).unwrap()));
+    (0..4).for_each(|digest| drop(a.add("feed", days(PARTITIONS_MAX / 2 - 1, digest)).unwrap()));
+    a.add("new", days(2, 0)).unwrap();
+    assert_eq!(extent(&a, "feed"), (4, None));
+    a.add("new", days(3, 0)).unwrap();
+    let a = a.restarted("A", 1);
+    assert_eq!([extent(&a, "feed"), extent(&a, "quiet")], [(2, Some(TruncationReason::Limit)), (2, None)]);
+}
+
+#[test]
+fn live_writes_form_one_change_per_day() {
+    let mut a = Replica::new("A");
+    a.author.kind = Some(ChangeKind::Live);
+    for hour in 0..50 {
+        a.author.unix_ms = hour * 3_600_000;
+        let written = RowCounts { updated: 1, ..RowCounts::default() };
+        let write = PartitionWrite { written, ..table_write(vec![day(1, hour.into())]) };
+        a.commit(|catalog, author| catalog.write("t", write, author)).unwrap();
+    }
+    let changes = history(&a, "t").changes.iter().map(|change| (change.version, change.updated));
+    assert_eq!(Vec::from_iter(changes), [(25, 25), (50, 25)]);
+}
+
+#[test]
+fn renaming_keeps_the_history_of_a_removed_table() {
+    let mut a = Replica::new("A");
+    a.add("t", vec![day(1, 1)]).unwrap();
+    a.add("new", vec![day(2, 2)]).unwrap();
+    a.commit(|catalog, author| catalog.remove("t", author)).unwrap();
+    a.commit(|catalog, author| catalog.rename("new", "t", author)).unwrap();
+    let version = |name, number| a.catalog.latest(name).unwrap().version_numbered(number).unwrap().partitions;
+    let versions = [version("t", 1), version("t", 3), version("new", 1)];
+    assert_eq!(versions.each_ref().map(format_partitions), ["1:1", "2:2", "2:2"]);
+}
+
+#[test]
+fn reads_the_versions_in_the_journal_of_an_earlier_release() {
+    let patch = |counter: u64, versions: serde_json::Value| {
+        let base = (counter > 1).then(|| serde_json::json!({ "counter": counter - 1, "writer": "A" }));
+        serde_json::from_value(serde_json::json!({ "name": "t", "base": base, "clock": [], "changed_by": "A",
+            "stamp": { "counter": counter, "writer": "A" }, "changed_at": 7, "tags": [], "versions": versions,
+            "receipts": [] }))
+        .unwrap()
+    };
+    let version = |number: u32, from: Option<u32>, written: &[TablePartition]| serde_json::json!({ "number": number, "made_at": number, "from": from, "written": written, "removed": [] });
+    let mut catalog = TableCatalog::default();
+    let first = [version(1, None, &[day(1, 1)]), version(2, Some(1), &[day(1, 2)]), version(3, Some(2), &[day(2, 3)])];
+    assert!(catalog.merge_patch(&patch(1, first.to_vec().into())));
+    let second = [version(2, Some(2), &[]), version(3, Some(3), &[]), version(4, Some(3), &[day(1, 4)])];
+    assert!(catalog.merge_patch(&patch(2, second.to_vec().into())));
+    let entry = catalog.get_existing("t").unwrap();
+    let versions = [1, 2, 3, 4].map(|number| entry.version_numbered(number));
+    assert!(versions.iter().flatten().all(|version| version.schema == observations::table()));
+    let versions = versions.map(|version| version.map_or(String::new(), |it| format_partitions(&it.partitions)));
+    assert_eq!(versions, ["", "1:2", "1:2 2:3", "1:4 2:3"]);
+}

@@ -1,0 +1,144 @@
+//! Bounds the catalog. The current versions have priority: a write is rejected only if they alone exceed a limit, and
+//! otherwise the oldest history makes room for it.
+
+use std::sync::Arc;
+
+use super::catalog::{Proposal, TableCatalog, is_removed};
+use super::entry::{ChangeSummary, TableEntry, TablePartition, TableVersion};
+use super::history::{Change, TruncationReason};
+use super::sources::SOURCE_BYTES;
+use super::writes::{Author, TableError};
+
+/// The maximum number of tables. Every query takes a snapshot of all of them.
+pub(super) const TABLES_MAX: usize = 1000;
+/// The maximum number of partitions in the current versions of all tables.
+pub(super) const PARTITIONS_MAX: usize = 10_000;
+/// The maximum number of partitions including those of the histories, which suffices to replace every table once. The
+/// placement and the announcements list all of them.
+pub(super) const RETAINED_PARTITIONS_MAX: usize = 2 * PARTITIONS_MAX;
+/// The maximum size of the metadata of all tables, in bytes. Every entry must fit in one 16 MiB message.
+const METADATA_BYTES_MAX: usize = 12 << 20;
+/// The maximum number of changes in the history of a table.
+pub(super) const CHANGES_MAX: usize = 1000;
+/// The rows in a table's history may be this many times as large as the table or its largest change.
+const HISTORY_SIZE_FACTOR: u64 = 4;
+/// The size as CSV, in bytes, that the rows in a table's history may always have.
+const HISTORY_CSV_BYTES_MIN: u64 = 8 << 30;
+
+impl TableCatalog {
+    /// Checks that the current versions would stay within the limits if `entry` replaced the table's entries.
+    pub(super) fn check_limits(&self, name: &str, entry: &TableEntry) -> Result<(), TableError> {
+        let other_tables = || self.iter().filter(|(other, entries)| *other != name && !is_removed(entries));
+        let entries = || other_tables().flat_map(|(_, entries)| entries).map(Arc::as_ref).chain([entry]);
+        let limits = [
+            (other_tables().count() + 1, TABLES_MAX, "tables"),
+            (entries().map(|entry| entry.current_partitions().len()).sum(), PARTITIONS_MAX, "partitions"),
+            (entries().map(TableEntry::current_bytes).sum(), METADATA_BYTES_MAX, "bytes of metadata"),
+        ];
+        match limits.into_iter().find(|(count, max, _)| count > max) {
+            Some((count, max, unit)) => Err(TableError::LimitExceeded(format!(
+                "the catalog would have {count} {unit}, and the limit is {max}; remove a table first"
+            ))),
+            None => Ok(()),
+        }
+    }
+
+    /// Returns the proposal of `entries`, with as much history dropped as the limits require. If the catalog as a whole
+    /// is too large, the table with the most changes loses its oldest, so a frequent feed displaces its own history first.
+    pub(super) fn within_limits(&self, mut entries: Vec<(String, TableEntry)>, author: &Author) -> Proposal {
+        let is_unchanged = |name: &str| entries.iter().all(|(changed, _)| changed != name);
+        let others = self.iter().filter(|(name, _)| is_unchanged(name));
+        let others = others.flat_map(|(name, sides)| sides.iter().map(move |side| (name, &**side, sides.len() == 1)));
+        let mut partitions = 0;
+        let mut bytes = 0;
+        // Each table that may lose history, with its length and the changes that remain.
+        let mut histories: Vec<(String, usize, &[Arc<Change>])> = Vec::new();
+        for (name, entry, may_change) in entries.iter().map(|(name, entry)| (&**name, entry, true)).chain(others) {
+            let changes = &entry.history.changes;
+            let kept = &changes[if may_change { entry.excess_changes() } else { 0 }..];
+            partitions += entry.current_partitions().len();
+            partitions += kept.iter().map(|change| change.removed_partitions().len()).sum::<usize>();
+            bytes += entry.current_bytes() + kept.iter().map(|change| change.encoded_bytes()).sum::<usize>();
+            if may_change && !changes.is_empty() {
+                histories.push((name.to_owned(), changes.len(), kept));
+            }
+        }
+        while partitions > RETAINED_PARTITIONS_MAX || bytes > METADATA_BYTES_MAX {
+            let longest = histories.iter_mut().map(|(_, _, kept)| kept).max_by_key(|kept| kept.len());
+            let Some(oldest) = longest.and_then(|kept| kept.split_off_first()) else { break };
+            partitions -= oldest.removed_partitions().len();
+            bytes -= oldest.encoded_bytes();
+        }
+        let excess: Vec<_> = histories.into_iter().map(|(name, length, kept)| (name, length - kept.len())).collect();
+        for (name, count) in excess.into_iter().filter(|(_, count)| *count > 0) {
+            let index = entries.iter().position(|(changed, _)| *changed == name).unwrap_or(entries.len());
+            if index == entries.len() {
+                let mut entry = self.successor(&name, author);
+                entry.record_superseded(self.entries(&name));
+                entries.push((name, entry));
+            }
+            entries[index].1.history.truncate(count, TruncationReason::Limit, author.unix_ms);
+        }
+        Proposal(entries.into_iter().map(|(name, entry)| (name, Arc::new(entry))).collect())
+    }
+
+    /// Proposes to drop the `count` oldest changes of a table. It creates no receipt, which would displace a user's.
+    pub fn truncate_history(&self, name: &str, count: usize, reason: TruncationReason, author: &Author) -> Proposal {
+        let mut entry = self.successor(name, author);
+        entry.history.truncate(count, reason, author.unix_ms);
+        entry.record_superseded(self.entries(name));
+        Proposal(vec![(name.to_owned(), Arc::new(entry))])
+    }
+
+    /// Proposes to drop the whole history of a table, which may have been removed.
+    pub fn purge(&self, name: &str, author: &Author) -> Result<Proposal, TableError> {
+        if self.get(name)?.is_none() && self.entries(name).is_empty() {
+            return Err(TableError::Unknown(name.to_owned()));
+        }
+        let mut entry = self.successor(name, author);
+        entry.history.truncate(usize::MAX, TruncationReason::Purge, author.unix_ms);
+        Ok(self.build_proposal([(name, entry)], author, ChangeSummary::default()))
+    }
+}
+
+impl TableEntry {
+    /// Returns an upper bound on the encoded size of the current version and the sources, in bytes.
+    fn current_bytes(&self) -> usize {
+        self.current_partitions().iter().map(TablePartition::encoded_bytes).sum::<usize>()
+            + self.current().map_or(0, |version| version.schema.json().len())
+            + self.sources.len() * SOURCE_BYTES
+    }
+
+    /// Returns the number of changes that exceed the limits of one table.
+    fn excess_changes(&self) -> usize {
+        let sizes = self.history.changes.iter().map(|change| {
+            change.removed_partitions().iter().map(|old| old.metadata.csv_bytes).fold(0, u64::saturating_add)
+        });
+        let largest = sizes.clone().chain(self.current().map(TableVersion::csv_bytes)).max().unwrap_or(0);
+        let budget = largest.saturating_mul(HISTORY_SIZE_FACTOR).max(HISTORY_CSV_BYTES_MIN);
+        let mut total: u64 = 0;
+        let fits = |size: &u64| {
+            total = total.saturating_add(*size);
+            total <= budget
+        };
+        self.history.changes.len() - sizes.rev().take(CHANGES_MAX).take_while(fits).count()
+    }
+}
+
+impl Change {
+    /// Returns an upper bound on the encoded size, in bytes.
+    pub(super) fn encoded_bytes(&self) -> usize {
+        const FIXED_BYTES: usize = 160;
+        const ID_BYTES: usize = 48;
+        let delta_bytes = self.before.as_ref().map_or(0, |before| {
+            before.added.len() * ID_BYTES
+                + before.schema.as_ref().map_or(0, |schema| schema.json().len())
+                + before.tags.iter().map(|tag| tag.len() + 2).sum::<usize>()
+        });
+        FIXED_BYTES
+            + self.user.len()
+            + delta_bytes
+            + self.removed_partitions().iter().map(TablePartition::encoded_bytes).sum::<usize>()
+            + (self.added_sources.len() + self.removed_sources.len()) * SOURCE_BYTES
+    }
+}

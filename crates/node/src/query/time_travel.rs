@@ -1,0 +1,100 @@
+//! Adds the table versions that a query names, as `"t@4"` or with `AS OF TIMESTAMP`, to its snapshot.
+//!
+//! A numbered version never changes, so it excludes the tail even while it is the current one. A time is accepted only
+//! if the rows that the table had then are known exactly.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use overlay_cluster::routing::TableId;
+use overlay_cluster::tables::history::format_time;
+use overlay_cluster::tables::{TableEntry, TablePartition, TableVersion};
+use overlay_core::api::request::{QueryKind, QuerySpec};
+use overlay_core::pinned_table::{PinnedPartition, PinnedTable};
+use overlay_functions::datetime::text::parse_timestamp;
+use overlay_sql::error::planner_message;
+use overlay_sql::syntax::time_travel::{VersionSelector, named_versions, split_name};
+
+use crate::data::live::tail::QuerySnapshot;
+
+/// The maximum number of versions that one query may name. Each is reconstructed from the history.
+const NAMED_VERSIONS_MAX: usize = 64;
+
+/// Appends the versions that `spec` names to the tables of `snapshot`. `now_ms` is the Unix time.
+///
+/// # Errors
+/// Explains why a version of a table that the query may use cannot be read.
+pub(super) fn add_named_versions(snapshot: &mut QuerySnapshot, spec: &QuerySpec, now_ms: u64) -> Result<(), String> {
+    let names: BTreeSet<String> = match &spec.kind {
+        QueryKind::Sql(sql) => named_versions(sql),
+        QueryKind::Range(filter) => filter.table.iter().cloned().collect(),
+    };
+    if names.len() > NAMED_VERSIONS_MAX {
+        return Err(format!("the statement names {} table versions; the limit is {NAMED_VERSIONS_MAX}", names.len()));
+    }
+    for name in names.iter().filter(|name| spec.tables.includes(name)) {
+        let Some((table, selector)) = split_name(name) else { continue };
+        let current = TableId::enumerate(&snapshot.tables).find(|(_, pinned)| &*pinned.name == table);
+        let is_configured = current.is_some_and(|(_, pinned)| pinned.version.is_none());
+        let entry = snapshot.catalog.imported().latest(table).filter(|_| !is_configured);
+        let pinned = match (entry, selector) {
+            // The planner reports a table that does not exist. The name may also be that of a side of a conflict.
+            (None, VersionSelector::Number(_)) => continue,
+            (None, VersionSelector::Time(_)) => {
+                return Err(format!(
+                    "\"{table}\" has no history; AS OF needs a table that `overlay table history` lists"
+                ));
+            }
+            (Some(entry), VersionSelector::Number(number)) => pin(
+                name,
+                entry.version_numbered(number).ok_or_else(|| {
+                    format!("table \"{table}\" has no version {number}; see `overlay table history {table}`")
+                })?,
+            ),
+            (Some(entry), VersionSelector::Time(text)) => {
+                let micros = parse_timestamp(text, Some(spec.time_zone.into())).map_err(|it| planner_message(&it))?;
+                let unix_ms = u64::try_from(micros / 1000).unwrap_or(0);
+                let tail = current.map(|(id, pinned)| (pinned, snapshot.arrivals_ms.get(&id).copied()));
+                let pinned = match unix_ms <= now_ms {
+                    true => version_at(table, entry, tail, unix_ms),
+                    false => Err(format!("it is only {} now", format_time(now_ms))),
+                };
+                let explain =
+                    |reason| format!("cannot read table \"{table}\" as of {}: {reason}", format_time(unix_ms));
+                PinnedTable { name: name.as_str().into(), ..pinned.map_err(explain)? }
+            }
+        };
+        Arc::make_mut(&mut snapshot.tables).push(pinned);
+    }
+    Ok(())
+}
+
+/// Returns a table as it was at `unix_ms`. `tail` is the current table, with the times at which its logged rows arrived.
+fn version_at(
+    table: &str,
+    entry: &TableEntry,
+    tail: Option<(&PinnedTable, Option<(u64, u64)>)>,
+    unix_ms: u64,
+) -> Result<PinnedTable, String> {
+    let position = entry.position_at(table, unix_ms)?;
+    let version = entry.version_before(position).ok_or("it did not exist then")?;
+    match tail.filter(|_| position == entry.history.changes.len()) {
+        Some((_, Some((first_ms, _)))) if unix_ms < first_ms => Ok(pin(table, version)),
+        Some((_, Some((first_ms, last_ms)))) if unix_ms < last_ms => Err(format!(
+            "its rows changed gradually from {} to {}, and the time of each write is not kept; read \"{table}@{}\" or \
+             {table}, and filter by the time column",
+            format_time(first_ms.max(version.created_at)),
+            format_time(last_ms),
+            version.number
+        )),
+        // This includes a log that is not recovered yet, which makes the planner recover it and start again.
+        Some((current, _)) => Ok(current.clone()),
+        None => Ok(pin(table, version)),
+    }
+}
+
+fn pin(name: &str, version: TableVersion) -> PinnedTable {
+    let pin_partition = |it: TablePartition| PinnedPartition { id: it.metadata.id, stats: it.metadata.stats };
+    let partitions = version.partitions.into_iter().map(pin_partition).collect();
+    PinnedTable { version: Some(version.number), ..PinnedTable::new(name, version.schema, partitions, []) }
+}
