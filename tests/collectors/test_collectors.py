@@ -132,7 +132,7 @@ def overlay_rows(cluster):
     rows = []
     for table in json.loads(get(cluster.state(), "/api/v1/tables")):
         # Every configuration has this table.
-        if table["name"] == "observations":
+        if table["name"] == "observations" or table["type"] == "view":
             continue
         result = select(cluster.state(), f'SELECT * FROM "{table["name"]}"')
         assert result["time"].type.unit == "ns"

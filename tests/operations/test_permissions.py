@@ -67,6 +67,20 @@ class Permissions(ClientTest):
         self.assertRaisesRegex(grpc.RpcError, "INVALID_ARGUMENT", self.grpc, "Overlay/Ask", self.restricted, widened)
         self.assertEqual(self.postgres(self.restricted).execute('SELECT value FROM "mine@1"').fetchall(), [(7,)])
 
+    def test_views_do_not_reveal_other_tables(self):
+        owner = self.postgres(self.writer)
+        reader = self.postgres(self.cluster.token("viewer", "write", "green", "--table", "mine,allowed,leaky,stolen"))
+        for name, table in ("allowed", "mine"), ("leaky", "readings"), ("unnamed", "mine"):
+            owner.execute(f"CREATE VIEW {name} AS SELECT count(*) > 0 AS has_rows FROM {table}")
+            self.addCleanup(owner.execute, f"DROP VIEW {name}")
+            # This fills the caches of plans and results.
+            self.assertEqual(owner.execute(f"SELECT * FROM {name}").fetchall(), [(True,)])
+        self.assertEqual(reader.execute("SELECT * FROM allowed").fetchall(), [(True,)])
+        for sql in "SELECT * FROM leaky", "SELECT * FROM unnamed", "CREATE VIEW stolen AS SELECT * FROM readings":
+            self.assertRaisesRegex(psycopg.Error, "does not exist", reader.execute, sql)
+        for sql in "DROP VIEW unnamed", "CREATE VIEW other AS SELECT 1":
+            self.assertRaisesRegex(psycopg.Error, "may not", reader.execute, sql)
+
     def test_listings_omit_other_tables(self):
         client, options = self.flight(), call_options(self.restricted)
         info = client.get_flight_info(flight.FlightDescriptor.for_command(command("CommandGetTables")), options)

@@ -108,7 +108,7 @@ test("completes names, keeps a history, and shares a link that does not run", as
   await editor.pressSequentially("raw_c");
   await page.getByRole("option", { name: /^raw_concentration/ }).click();
   await editor.pressSequentially(" FROM obse");
-  await page.getByRole("option", { name: "observations" }).click();
+  await page.getByRole("option", { name: "observations", exact: true }).click();
   const statement = "SELECT 'a+b&c' AS shared, raw_concentration FROM observations";
   await button(page, "Share").click();
   await expect(page).toHaveURL(/q=SELECT/);

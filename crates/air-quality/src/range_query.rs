@@ -9,8 +9,10 @@ use overlay_cluster::routing::inventory::TableId;
 use overlay_core::api::request::{RangeFilter, default_table};
 use overlay_core::pinned_table::PinnedTable;
 use overlay_core::time_zone::TimeZone;
+use overlay_core::view::not_a_table_message;
 use overlay_core::{Date, readings};
 use overlay_engine::planning::session::{PlanError, TableQuery};
+use overlay_engine::planning::stored_views::with_built_in;
 use overlay_functions::datetime::calendar::SECOND;
 use overlay_functions::datetime::call;
 use overlay_functions::datetime::time_zone_rules::TimeZoneRules;
@@ -54,11 +56,21 @@ pub fn table_query(filter: &RangeFilter, tables: &[PinnedTable], time_zone: Time
 /// If the query names no table, this is the first configured table. If none is configured, it is the only table
 /// added at run time or, if there are several, the one named `observations`.
 fn resolve_table<'a>(filter: &RangeFilter, tables: &'a [PinnedTable]) -> Result<(TableId, &'a PinnedTable), PlanError> {
-    let visible_tables = || TableId::enumerate(tables).filter(|(_, table)| !table.is_hidden());
+    let visible_tables =
+        || TableId::enumerate(tables).filter(|(_, table)| !table.is_hidden() && !table.schema.is_view());
     let table_names = || visible_tables().map(|(_, table)| &*table.name).collect::<Vec<_>>();
     let find = |name: &str| visible_tables().find(|(_, table)| *table.name == *name);
     match &filter.table {
-        Some(name) => find(name).ok_or_else(|| PlanError::Invalid(unknown_table_message(name, &table_names()))),
+        Some(name) => find(name).ok_or_else(|| {
+            let schemas = tables.iter().filter(|table| !table.is_hidden());
+            let schemas = schemas.map(|table| (table.name.clone(), table.schema.clone())).collect();
+            let is_view = with_built_in(schemas, &crate::extension()).iter().any(|(view, _)| **view == **name);
+            PlanError::Invalid(if is_view {
+                not_a_table_message(name)
+            } else {
+                unknown_table_message(name, &table_names())
+            })
+        }),
         None => {
             let configured = visible_tables().find(|(_, table)| table.is_default);
             configured.or_else(|| find(default_table(&table_names()))).ok_or_else(|| {

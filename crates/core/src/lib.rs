@@ -44,6 +44,7 @@ pub mod suggestion;
 pub mod table;
 pub mod time_zone;
 pub mod upsert;
+pub mod view;
 pub mod widening;
 
 pub use date::{Date, DateRange};

@@ -62,6 +62,7 @@ pub fn table() -> TableSchema {
             series_key: vec![3, 12],
             // `site_name`, `aqs_id`.
             series_labels: vec![9, 11],
+            view: None,
             has_unique_key: true,
             reader_options: Default::default(),
             granularity: Some(Granularity::Day),

@@ -68,4 +68,14 @@ impl PinnedTable {
     pub fn is_hidden(&self) -> bool {
         self.name.is_empty()
     }
+
+    /// Returns whether this is the current version of a table that is visible and stores rows.
+    pub fn is_current_table(&self) -> bool {
+        !self.is_hidden() && !self.name.contains('@') && !self.schema.is_view()
+    }
+}
+
+/// Returns whether `name` has the form `NAME@2`. Such a table can be read and described, but is not listed.
+pub fn is_numbered_version(name: &str) -> bool {
+    name.split_once('@').is_some_and(|(_, version)| version.parse::<u32>().is_ok())
 }

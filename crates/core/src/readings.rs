@@ -48,6 +48,7 @@ pub fn table(granularity: Granularity) -> TableSchema {
         columns: COLUMNS.clone(),
         series_key: KEY.map(index).into(),
         series_labels: ["site_id", "site_name"].map(index).into(),
+        view: None,
         has_unique_key: true,
         reader_options: Default::default(),
         granularity: Some(granularity),

@@ -14,6 +14,7 @@ use arrow_schema::{DataType, Field, Schema, SchemaRef};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::Date;
+use crate::view::ViewQuery;
 use crate::widening::is_widening;
 
 /// The maximum number of columns. The widest files of the field, NOAA's GHCNh, have 329.
@@ -51,6 +52,9 @@ pub struct TableDefinition {
     pub granularity: Option<Granularity>,
     /// A dictionary-encoded tag and a field. Counts that are filtered only by these columns need no scan.
     pub count_index: Option<(usize, usize)>,
+    /// The query that computes the rows, if this is a view. A view has no partitions.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub view: Option<ViewQuery>,
     /// The options with which the first file of each layout was read. Only the importer interprets them.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub reader_options: BTreeMap<String, String>,
@@ -180,6 +184,9 @@ impl TableSchema {
         if self == incoming {
             return Ok(self.clone());
         }
+        if self.is_view() || incoming.is_view() {
+            return Err(SchemaError("a view cannot be combined with another definition".to_owned()));
+        }
         let incoming = incoming.widened_for(self)?;
         let existing = self.widened_for(&incoming)?;
         let merged = match incoming.difference_from(&existing) {
@@ -241,6 +248,16 @@ impl TableDefinition {
     /// Returns the index of the time column.
     pub fn time_column(&self) -> Option<usize> {
         self.columns.iter().position(|column| column.role == ColumnRole::Time)
+    }
+
+    /// Returns whether this describes a view instead of stored rows.
+    pub fn is_view(&self) -> bool {
+        self.view.is_some()
+    }
+
+    /// Returns the query of a view, unless it is built in.
+    pub fn view_sql(&self) -> Option<&str> {
+        self.view.as_ref().map(|view| view.sql.as_str()).filter(|sql| !sql.is_empty())
     }
 
     /// Returns whether the time column holds dates.

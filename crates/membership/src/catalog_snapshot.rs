@@ -176,8 +176,8 @@ impl CatalogSnapshot {
         self.version_of(&TableId::enumerate(&self.partitions_by_table).map(|(table_id, _)| table_id).collect())
     }
 
-    /// Returns a digest of the names and contents of these tables. Version numbers are not part of it: they can start
-    /// again when a table is removed and re-created.
+    /// Returns a digest of the names and contents of these tables, and of all views, through which a query may have read
+    /// them. Version numbers are not part of it: they can start again when a table is removed and re-created.
     pub fn version_of(&self, table_ids: &BTreeSet<TableId>) -> u128 {
         let mut hash = Xxh3::new();
         for table_id in table_ids {
@@ -189,6 +189,10 @@ impl CatalogSnapshot {
             );
             hash.update(self.table_name(*table_id).as_bytes());
             hash.update(&[0]);
+        }
+        for view in self.tables.iter().filter(|table| table.schema.is_view()) {
+            hash.update(view.name.as_bytes());
+            hash.update(view.schema.json().as_bytes());
         }
         hash.digest128()
     }

@@ -13,6 +13,7 @@ use datafusion::sql::sqlparser::ast::{
 use overlay_columnar::sql_type::type_name;
 use overlay_core::TableSchema;
 use overlay_core::api::request::{CATALOG, SCHEMA};
+use overlay_core::pinned_table::is_numbered_version;
 
 use crate::NamedSchema;
 
@@ -22,12 +23,14 @@ pub const INFORMATION_SCHEMA: &str = "information_schema";
 /// table therefore produces the usual error.
 pub const DESCRIPTIONS_SCHEMA: &str = "descriptions";
 
-/// Returns the names and providers of the metadata schemas.
-pub fn schemas(stored: &[NamedSchema], views: &[NamedSchema]) -> Result<[(&'static str, Arc<dyn SchemaProvider>); 2]> {
-    let tables = &[stored, views].concat();
+/// Returns the names and providers of the metadata schemas. `tables` include the views.
+pub fn schemas(tables: &[NamedSchema]) -> Result<[(&'static str, Arc<dyn SchemaProvider>); 2]> {
+    let listed: Vec<_> = tables.iter().filter(|(name, _)| !is_numbered_version(name)).cloned().collect();
     let information = MemorySchemaProvider::new();
     let descriptions = MemorySchemaProvider::new();
-    for (name, rows) in [("tables", tables_batch(tables, stored.len())?), ("columns", columns_batch(tables)?)] {
+    for (name, rows) in
+        [("tables", tables_batch(&listed)?), ("views", views_batch(&listed)?), ("columns", columns_batch(&listed)?)]
+    {
         information.register_table(name.to_owned(), mem_table(rows)?)?;
     }
     for (name, table) in tables {
@@ -39,8 +42,8 @@ pub fn schemas(stored: &[NamedSchema], views: &[NamedSchema]) -> Result<[(&'stat
 /// Returns the query that is equivalent to a `SHOW` or `DESCRIBE` statement, or `None` for any other statement.
 pub fn as_query(statement: &Statement) -> Option<String> {
     match statement {
-        Statement::ShowTables { show_options, .. } => list_query(show_options, "BASE TABLE"),
-        Statement::ShowViews { show_options, materialized: false, .. } => list_query(show_options, "VIEW"),
+        Statement::ShowTables { show_options, .. } => list_query(show_options, "tables"),
+        Statement::ShowViews { show_options, materialized: false, .. } => list_query(show_options, "views"),
         Statement::ShowColumns { show_options, .. } => {
             let query = describe_query(show_options.show_in.as_ref()?.parent_name.as_ref()?)?;
             Some(query + &where_clause(show_options, "column_name"))
@@ -50,10 +53,12 @@ pub fn as_query(statement: &Statement) -> Option<String> {
     }
 }
 
-fn list_query(options: &ShowStatementOptions, table_type: &str) -> Option<String> {
-    let tables = format!("SELECT * FROM {INFORMATION_SCHEMA}.tables WHERE table_type = '{table_type}'");
+fn list_query(options: &ShowStatementOptions, list: &str) -> Option<String> {
     let filter = where_clause(options, "table_name");
-    options.show_in.is_none().then(|| format!("SELECT table_name FROM ({tables}){filter} ORDER BY table_name"))
+    options
+        .show_in
+        .is_none()
+        .then(|| format!("SELECT table_name FROM {INFORMATION_SCHEMA}.{list}{filter} ORDER BY table_name"))
 }
 
 /// Returns the WHERE clause for a statement's filter, such as `LIKE 'obs%'`.
@@ -90,14 +95,24 @@ fn batch(columns: Vec<(&str, ArrayRef)>) -> Result<RecordBatch> {
     Ok(RecordBatch::try_from_iter_with_nullable(columns.into_iter().map(|(name, column)| (name, column, false)))?)
 }
 
-/// Lists `tables`, of which those after the first `stored` are views.
-fn tables_batch(tables: &[NamedSchema], stored: usize) -> Result<RecordBatch> {
+fn tables_batch(tables: &[NamedSchema]) -> Result<RecordBatch> {
     let repeated = |text: &'static str| strings(tables.iter().map(|_| text));
     batch(vec![
         ("table_catalog", repeated(CATALOG)),
         ("table_schema", repeated(SCHEMA)),
         ("table_name", strings(tables.iter().map(|(name, _)| &**name))),
-        ("table_type", strings((0..tables.len()).map(|index| if index < stored { "BASE TABLE" } else { "VIEW" }))),
+        ("table_type", strings(tables.iter().map(|(_, table)| if table.is_view() { "VIEW" } else { "BASE TABLE" }))),
+    ])
+}
+
+/// Lists the views among `tables`. The definition of a built-in view is empty.
+fn views_batch(tables: &[NamedSchema]) -> Result<RecordBatch> {
+    let views = || tables.iter().filter(|(_, table)| table.is_view());
+    batch(vec![
+        ("table_catalog", strings(views().map(|_| CATALOG))),
+        ("table_schema", strings(views().map(|_| SCHEMA))),
+        ("table_name", strings(views().map(|(name, _)| &**name))),
+        ("view_definition", strings(views().map(|(_, view)| view.view_sql().unwrap_or_default()))),
     ])
 }
 

@@ -16,6 +16,7 @@
 //! - [`parameters`] binds parameter values, and [`parameter_types`] infers their types.
 //! - [`aggregates`] lists the aggregate functions, and an [`extension`] adds the functions of a subject area.
 //! - [`information_schema`] describes the tables, and [`table_references`] lists those of a statement.
+//! - [`views`] finds and parses the stored views that a statement reads.
 //! - [`deterministic_order`] gives a total order to results that are read in parts.
 //! - [`compared_strings`] helps explain why a result is empty.
 //! - [`time_ranges`] lets filters on local dates prune partitions, and [`output_types`] labels results with the time
@@ -61,6 +62,7 @@ pub mod syntax;
 pub mod table_references;
 pub mod time_ranges;
 pub mod upstream;
+pub mod views;
 pub mod walk;
 pub mod write;
 

@@ -95,7 +95,7 @@ pub fn parse(sql: &str, tables: &[PinnedTable]) -> Result<Statement, SqlRejectio
     if sql.len() > SQL_BYTES_MAX {
         return Err(SqlRejection::TooLong(sql.len()));
     }
-    let depth_max = check_tokens(sql)?;
+    let depth_max = count_operators(sql)? + SQL_NESTING_MAX;
     let stack = BASE_STACK_BYTES + depth_max * STACK_BYTES_PER_OPERATOR;
     stacker::maybe_grow(stack, stack + BASE_STACK_BYTES, || parse_checked(sql, tables))
 }
@@ -146,8 +146,8 @@ pub fn query_of(statement: &mut Statement) -> Option<&mut ast::Statement> {
     }
 }
 
-/// Enforces the nesting and operator limits. Returns an upper bound on the parser's recursion depth.
-fn check_tokens(sql: &str) -> Result<usize, SqlRejection> {
+/// Enforces the nesting and operator limits. Returns the number of operators.
+pub(crate) fn count_operators(sql: &str) -> Result<usize, SqlRejection> {
     let mut operators = 0usize;
     let mut depth = 0usize;
     for token in tokenize(sql)? {
@@ -177,7 +177,7 @@ fn check_tokens(sql: &str) -> Result<usize, SqlRejection> {
             _ => operators += 1,
         }
     }
-    if operators > SQL_OPERATORS_MAX { Err(SqlRejection::TooManyOperators) } else { Ok(operators + SQL_NESTING_MAX) }
+    if operators > SQL_OPERATORS_MAX { Err(SqlRejection::TooManyOperators) } else { Ok(operators) }
 }
 
 fn check_statement(statement: &Statement) -> Result<(), SqlRejection> {

@@ -12,6 +12,8 @@ pub const SQL_OPERATORS_MAX: usize = 500;
 pub const SQL_NESTING_MAX: usize = 32;
 /// The maximum number of table references after every WITH query is inlined. Typical queries join only a few tables.
 pub const TABLES_MAX: u64 = 64;
+/// The maximum number of stored views that a statement reads, directly or through other views.
+pub const VIEWS_MAX: usize = 32;
 /// The maximum number of grouping sets in one SELECT, which equals a CUBE of six columns.
 pub const GROUPINGS_MAX: u64 = 64;
 /// The maximum number of preceding or following rows in the window frame of an aggregate that collects its inputs, such
@@ -38,8 +40,14 @@ pub enum SqlRejection {
     NotAQuery(String),
     #[error("function {0} is not available; see docs/reference/sql_dialect.md for the supported functions")]
     DeniedFunction(String),
-    #[error("statement references {0} tables after WITH queries are inlined; the limit is {TABLES_MAX}")]
+    #[error("statement references {0} tables after WITH queries and views are inlined; the limit is {TABLES_MAX}")]
     TooManyTables(u64),
+    #[error("statement has more than {0} {1} with the views that it reads; store a part with CREATE TABLE AS")]
+    ViewsTooLarge(usize, &'static str),
+    #[error("view {0:?} reads itself: {1} -> {0}; let one of these views read a table instead")]
+    ViewCycle(String, String),
+    #[error("in view {0:?}: {1}")]
+    InView(String, Box<SqlRejection>),
     #[error("statement has {0} grouping sets; the limit is {GROUPINGS_MAX}")]
     TooManyGroupings(u64),
     #[error(

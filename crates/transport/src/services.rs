@@ -525,8 +525,8 @@ pub trait ClientService: Send + Sync + 'static {
     /// Returns the progress of a query.
     fn query_status(&self, id: QueryId) -> BoxFuture<'_, Result<QueryStatus, Failure>>;
 
-    /// Returns the name and schema of each table that can be queried.
-    fn tables(&self) -> Vec<(String, TableSchema)>;
+    /// Returns the name and schema of each table and view that `principal` can query, without earlier versions.
+    fn tables(&self, principal: &Principal) -> Vec<(String, TableSchema)>;
 
     /// Rewrites the statement's parameters as `$1`, `$2`, …, as [`QuerySpec::parameters_only`] requires. Returns the
     /// new statement and the number of parameters.

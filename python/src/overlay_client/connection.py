@@ -321,18 +321,20 @@ class Connection:
         return ingest(self._flight, pyarrow.flight.FlightCallOptions(headers=headers), table, data, mode, options)
 
     def tables(self) -> dict[str, pa.Schema]:
-        """Returns the schema of each table, by name."""
+        """Returns the schema of each table and view, by name."""
+        return {row["table_name"]: pa.ipc.read_schema(pa.py_buffer(row["table_schema"])) for row in self._listing()}
 
+    def _listing(self) -> Any:
         def execute() -> Any:
             info = self._info(command("CommandGetTables", flag(5)))
             return self._flight.do_get(info.endpoints[0].ticket, self._options).read_all().to_pylist()
 
-        found = call(execute)
-        return {row["table_name"]: pa.ipc.read_schema(pa.py_buffer(row["table_schema"])) for row in found}
+        return call(execute)
 
     def _default_table(self) -> str:
-        """Returns the only table, or else `observations`. Earlier versions (`NAME@1`) do not count."""
-        current = [name for name in self.tables() if "@" not in name]
+        """Returns the only table, or else `observations`. Views and the sides of a conflict (`NAME@A`) do not count."""
+        tables: list[str] = [row["table_name"] for row in self._listing() if row["table_type"] == "TABLE"]
+        current = [name for name in tables if "@" not in name]
         return current[0] if len(current) == 1 else "observations"
 
     def _info(self, encoded: bytes, options: pyarrow.flight.FlightCallOptions | None = None) -> pyarrow.flight.FlightInfo:

@@ -383,7 +383,7 @@ pub enum ControlCommand {
 
 #[derive(Debug, Subcommand)]
 pub enum TableCommand {
-    /// List the configured and imported tables
+    /// List the tables and views
     List {
         /// List only tables with this tag; repeat to require several
         #[arg(long = "tag", value_name = "TAG")]
@@ -392,7 +392,7 @@ pub enum TableCommand {
         #[arg(long, value_enum)]
         format: Option<ListFormat>,
     },
-    /// Show a table's size, columns and key
+    /// Show a table's size, columns and key, or a view's query
     Show {
         name: String,
         /// Output format; csv lists only the columns

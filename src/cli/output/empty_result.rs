@@ -28,7 +28,7 @@ const DIAGNOSIS_TIMEOUT: Duration = Duration::from_secs(3);
 /// Maximum number of parameter names fetched for suggestions.
 const PARAMETERS_MAX: u64 = 40;
 
-/// Maximum number of table names fetched: enough for every version of one table (at most 100) and a second table.
+/// Maximum number of table names fetched: enough for the sides of a conflict and a second table.
 const TABLES_MAX: u64 = 128;
 
 /// Where the query ran, and in which session time zone.
@@ -209,7 +209,8 @@ impl QueryExecutor<'_> {
 
     /// Returns the default table of a cluster that has no configured table.
     pub async fn default_table(self) -> String {
-        let listing = self.query_rows(QueryKind::Sql("SHOW TABLES".to_owned()), TABLES_MAX);
+        let sql = "SELECT table_name FROM information_schema.tables WHERE table_type <> 'VIEW'";
+        let listing = self.query_rows(QueryKind::Sql(sql.to_owned()), TABLES_MAX);
         let names = tokio::time::timeout(DIAGNOSIS_TIMEOUT, listing).await.ok().flatten().unwrap_or_default().concat();
         default_table(&names.iter().map(String::as_str).collect::<Vec<_>>()).to_owned()
     }

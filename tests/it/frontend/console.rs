@@ -118,7 +118,7 @@ async fn system_tables_do_not_hide_tables_of_the_same_name() {
     let operator = session(&cluster, 600);
     let preview = post(address, "/api/v1/tables/nodes?dry_run=true", &operator, "id,size\nx,1\ny,2\n").await.json();
     assert_eq!((&preview["version"], &preview["columns"][1]["type"]), (&Value::Null, &json!("BIGINT")), "{preview}");
-    assert_eq!(get_json::<Vec<Value>>(address, "/api/v1/tables").await.len(), 1, "a dry run creates no table");
+    assert_eq!(get_json::<Vec<Value>>(address, "/api/v1/tables").await.len(), 4, "only observations and its views");
     assert_eq!(post(address, "/api/v1/tables/nodes", &operator, "id,size\nx,1\ny,2\n").await.json()["version"], 1);
     assert_eq!(get_json::<Value>(address, "/api/v1/tables").await[1]["columns"][1]["name"], "size");
     for (statement, expected) in

@@ -388,7 +388,10 @@ async fn lists_catalogs_schemas_and_tables() {
         ["overlay|public"]
     );
     let info = driver.get_table_types().await.expect("listing table types succeeds");
-    assert_eq!(row_strings(&read_batches(&mut driver, info).await.expect("the rows can be read")[0]), ["TABLE"]);
+    assert_eq!(
+        row_strings(&read_batches(&mut driver, info).await.expect("the rows can be read")[0]),
+        ["TABLE", "VIEW"]
+    );
     let request = CommandGetTables {
         table_name_filter_pattern: Some("obs%".to_owned()),
         include_schema: true,

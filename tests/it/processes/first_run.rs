@@ -59,7 +59,10 @@ fn up_without_configuration_starts_a_node_that_keeps_its_data() {
     assert!(total_rows > 0);
     run_in_subdir(&["query", "--local"], 2, &["omit --local"]);
     assert_eq!((count_rows(&["query"]), count_rows(&["get", "--prefix", ""])), (total_rows, total_rows));
-    assert_eq!(run_in_subdir(&["sql", "SHOW TABLES"], 0, &[]), "table_name\nfire\n");
+    assert_eq!(
+        run_in_subdir(&["sql", "SHOW TABLES"], 0, &[]),
+        "table_name\nfire\nfire_daily\nfire_hourly\nfire_sites\n"
+    );
     run_in_subdir(&["sql", "SELECT count(*) FROM observations"], 2, &["fire"]);
     run_in_subdir(&["import", "--table", "smoke", "../../data-set"], 0, &[]);
     run_in_subdir(&["query"], 2, &["fire, smoke", "--table"]);

@@ -10,12 +10,12 @@ use crate::support::program::{Process, TestSandbox, eventually};
 fn script_stops_at_its_first_error() {
     let sandbox = TestSandbox::with_data("embedded.json");
     let _up = sandbox.up(&[]);
-    let script = "SELECT ';' AS a;\n\\d\nSELECT\n  missing FROM observations;\nSELECT 3 AS c";
+    let script = "SELECT ';' AS a;\n\\dt\nSELECT\n  missing FROM observations;\nSELECT 3 AS c";
     fs::write(sandbox.path("script.sql"), script).unwrap();
     let stdin = fs::File::open(sandbox.path("script.sql")).unwrap();
     let output = Process::start(sandbox.command(&["shell"]).stdin(stdin), "shell".to_owned()).wait();
     output.assert_exit(2, &["missing"]);
-    assert_eq!(output.stdout_text(), "a\n;\ntable_name\nobservations\n");
+    assert_eq!(output.stdout_text(), "a\n;\ntable_name,table_type\nobservations,BASE TABLE\n");
 }
 
 /// Uses `script` from util-linux to give the program a terminal.

@@ -214,8 +214,8 @@ async fn tables_describe_themselves() {
     let columns = "SELECT count(*), min(ordinal_position), max(ordinal_position) FROM information_schema.columns \
         WHERE table_name = 'observations'";
     check_statements(&[
-        ("SHOW TABLES", "observations"),
-        ("SHOW TABLES LIKE 'obs%'", "observations"),
+        ("SHOW TABLES LIKE '%daily'", "observations_daily"),
+        ("SHOW TABLES LIKE 'obs%ns'", "observations"),
         ("SHOW TABLES LIKE 'x%'", ""),
 ("SHOW VIEWS LIKE '%daily'", "observations_daily"),
         ("SELECT upper(table_name) AS table_name FROM information_schema.tables GROUP BY table_name ORDER BY 1 LIMIT 1", "OBSERVATIONS"),

@@ -139,6 +139,9 @@ export interface Column {
 
 export interface TableDescription {
   name: string;
+  type: "table" | "view";
+  /** The query of a view, unless it is built in. */
+  definition: string | null;
   time: string | null;
   key: string[];
   granularity: string | null;
@@ -157,7 +160,7 @@ export interface PartitionStatus {
   last_replica_nodes: string[];
 }
 
-export interface UploadReport extends Omit<TableDescription, "name"> {
+export interface UploadReport extends Omit<TableDescription, "name" | "type" | "definition"> {
   table: string;
   layout: string | null;
   assumptions: string[];

@@ -273,6 +273,11 @@ impl TableEntry {
         self.version.as_ref()
     }
 
+    /// Returns the current schema if the entry is a view.
+    pub fn view(&self) -> Option<&TableSchema> {
+        self.current().map(|version| &version.schema).filter(|schema| schema.is_view())
+    }
+
     /// Returns the partitions of all retained versions. A few may appear more than once.
     pub fn partitions(&self) -> impl Iterator<Item = &TablePartition> {
         self.current_partitions().iter().chain(self.history.partitions())
@@ -288,6 +293,7 @@ impl TableEntry {
         self.tags == other.tags
             && self.retention == other.retention
             && self.log == other.log
+            && self.view() == other.view()
             && self.version.is_none() == other.version.is_none()
             && have_same_content(self.current_partitions(), other.current_partitions())
     }

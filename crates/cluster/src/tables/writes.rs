@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use overlay_core::row_counts::RowCounts;
+use overlay_core::view::not_a_table_message;
 use overlay_core::{DateRange, NodeId, PartitionId, TableSchema};
 
 use super::ancestry::LastChanges;
@@ -26,6 +27,8 @@ pub enum TableError {
     Unknown(String),
     #[error("table {0:?} already exists")]
     AlreadyExists(String),
+    #[error("{}", not_a_table_message(.0))]
+    IsView(String),
     #[error("table {name:?} has conflicting changes by {sides}")]
     Conflict { name: String, sides: String },
     #[error("table {0:?} has no conflict to resolve")]
@@ -200,6 +203,14 @@ impl TableCatalog {
         self.get(name)?.ok_or_else(|| TableError::Unknown(name.to_owned()))
     }
 
+    /// Fails with [`TableError::IsView`] if `name` is a view.
+    pub fn check_not_view(&self, name: &str) -> Result<(), TableError> {
+        match self.get(name) {
+            Ok(Some(entry)) if entry.view().is_some() => Err(TableError::IsView(name.to_owned())),
+            _ => Ok(()),
+        }
+    }
+
     fn sides(&self, name: &str) -> Vec<String> {
         side_names(self.entries(name).iter().map(Arc::as_ref))
     }
@@ -302,6 +313,7 @@ impl TableCatalog {
 
     /// Proposes to set or clear the retention period, without dropping rows.
     pub fn retain(&self, name: &str, retention: Option<Retention>, author: &Author) -> Result<Proposal, TableError> {
+        self.check_not_view(name)?;
         let time_column = self.get_existing(name)?.current().and_then(|version| version.schema.time_column());
         if retention.is_some() && time_column.is_none() {
             return Err(TableError::NoTimeColumn(name.to_owned()));

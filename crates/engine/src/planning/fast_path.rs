@@ -144,7 +144,8 @@ impl FastPathPlanner {
         limit: Option<u64>,
         time_zone: TimeZone,
     ) -> Option<Arc<dyn ExecutionPlan>> {
-        let table = query.table_id.get_in(&context.tables).filter(|table| !table.is_hidden())?;
+        let table =
+            query.table_id.get_in(&context.tables).filter(|table| !table.is_hidden() && !table.schema.is_view())?;
         let table_schema = table.schema.arrow();
         let (predicate, conjunction) = match &query.condition {
             None => (None, RangePredicate::default()),

@@ -2,7 +2,7 @@
 //!
 //! - [`session`] plans queries, and [`query_plan`] executes the result. [`fast_path`] plans the most common queries,
 //!   and [`plan_cache`] caches plans. An [`extension`] adds the functions and [`views`] of a subject area, which
-//!   may be a [`series_view`].
+//!   may be a [`series_view`]. [`stored_views`] plans those of `CREATE VIEW`.
 //! - `configuration` selects the options, rules and functions of DataFusion.
 //! - [`leaf`] is the only operator that reads observations. [`table`] exposes it to the planner, and [`query_tables`]
 //!   lists a query's tables. [`estimate`] provides statistics, and [`row_count`] implements `count(*)`.
@@ -36,6 +36,7 @@ pub mod row_select;
 pub mod series_view;
 pub mod session;
 mod spilling;
+pub mod stored_views;
 pub mod string_in_list;
 pub mod string_views;
 pub mod table;

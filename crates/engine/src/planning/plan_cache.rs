@@ -4,7 +4,8 @@
 //! tables, which are compared on every hit. Partitions, statistics and replicas come from the table provider, which
 //! each query binds to its own copy of the plan (`bind_tables`). A cached plan therefore stays valid when the manifest
 //! changes. Plans that depend on the current time are not cached, because the optimizer folds calls such as `now()`
-//! into constants. Neither are plans that read a view, which a new table could shadow.
+//! into constants. Neither are plans that read a built-in view, which a new table could shadow. The query of a stored
+//! view is a part of its schema.
 //!
 //! The cache holds at most [`PLANS_MAX`] plans and [`PLANS_BYTES_MAX`] bytes, for statements of up to
 //! [`CACHED_SQL_BYTES_MAX`] bytes.
@@ -62,7 +63,7 @@ pub struct PlanKey {
 #[derive(Debug)]
 struct CachedPlan {
     key: PlanKey,
-    /// The tables that the statement reads, including those that the optimizer has removed from the plan.
+    /// The tables and views that the statement reads, including those that the optimizer has removed from the plan.
     tables: Vec<NamedSchema>,
     plan: LogicalPlan,
     bytes: usize,
@@ -96,15 +97,23 @@ impl PlanCache {
         Some(plan)
     }
 
-    /// Caches the `optimized` plan if it is eligible. `unoptimized` is the same plan before optimization.
-    pub fn insert(&self, key: PlanKey, unoptimized: &LogicalPlan, optimized: &LogicalPlan, tables: &QueryTables) {
+    /// Caches the `optimized` plan if it is eligible. `unoptimized` is the same plan before optimization, and
+    /// `views` are the stored views that were inlined into it.
+    pub fn insert(
+        &self,
+        key: PlanKey,
+        unoptimized: &LogicalPlan,
+        optimized: &LogicalPlan,
+        tables: &QueryTables,
+        views: Vec<NamedSchema>,
+    ) {
         if key.sql.len() > CACHED_SQL_BYTES_MAX || !is_repeatable(unoptimized) {
             return;
         }
         // Bind to an empty table, so that the cache retains no state of the current query.
         let empty = |scan: &TableScan| Some(Arc::new(LogicalTableSource::new(scan.source.schema())) as _);
         let Ok(plan) = bind_tables(optimized.clone(), empty) else { return };
-        let mut read_tables = Vec::new();
+        let mut read_tables = views;
         let walk = unoptimized.apply_deep(|node| {
             if let LogicalPlan::TableScan(scan) = node {
                 read_tables.extend(tables.by_name(&scan.table_name).map(QueryTable::named_schema));

@@ -17,8 +17,8 @@ use super::series_view::with_series_view;
 use super::table::OverlayTable;
 use crate::exchange::leaf_reader::QueryContext;
 
-/// The tables of one query, ordered by id.
-pub struct QueryTables(Vec<QueryTable>);
+/// The tables of one query, ordered by id, and the stored views, which only its names and schemas include.
+pub struct QueryTables(Vec<QueryTable>, Vec<NamedSchema>);
 
 /// A table of one query.
 pub struct QueryTable {
@@ -50,12 +50,15 @@ impl QueryTables {
     /// Creates the tables over the partitions that the query is pinned to.
     pub fn try_new(context: &Arc<QueryContext>) -> Result<QueryTables> {
         let next_leaf_id = Arc::new(AtomicU32::new(0));
-        let tables =
-            TableId::enumerate(&context.tables).filter(|(_, pinned)| !pinned.is_hidden()).map(|(table_id, pinned)| {
-                let table = Arc::new(OverlayTable::try_new(context, table_id, pinned, &next_leaf_id)?);
-                Ok(QueryTable { name: Arc::clone(&pinned.name), table, table_id })
-            });
-        Ok(QueryTables(tables.collect::<Result<_>>()?))
+        let views = context.tables.iter().filter(|pinned| pinned.schema.is_view());
+        let views = views.map(|view| (Arc::clone(&view.name), view.schema.clone())).collect();
+        let stored =
+            TableId::enumerate(&context.tables).filter(|(_, pinned)| !pinned.is_hidden() && !pinned.schema.is_view());
+        let tables = stored.map(|(table_id, pinned)| {
+            let table = Arc::new(OverlayTable::try_new(context, table_id, pinned, &next_leaf_id)?);
+            Ok(QueryTable { name: Arc::clone(&pinned.name), table, table_id })
+        });
+        Ok(QueryTables(tables.collect::<Result<_>>()?, views))
     }
 
     /// Returns an iterator over the tables.
@@ -63,14 +66,14 @@ impl QueryTables {
         self.0.iter()
     }
 
-    /// Returns the table names.
+    /// Returns the names of the tables and stored views.
     pub fn names(&self) -> Vec<String> {
-        self.0.iter().map(|table| table.name.to_string()).collect()
+        self.schemas().iter().map(|(name, _)| name.to_string()).collect()
     }
 
-    /// Returns the name and schema of each table.
+    /// Returns the name and schema of each table and stored view.
     pub fn schemas(&self) -> Vec<NamedSchema> {
-        self.0.iter().map(QueryTable::named_schema).collect()
+        self.0.iter().map(QueryTable::named_schema).chain(self.1.iter().cloned()).collect()
     }
 
     /// Returns the table with this id.

@@ -53,8 +53,9 @@ use super::plan_cache::{PlanCache, PlanKey, RowSelection, is_repeatable};
 use super::query_plan::{EarlyStopCauses, QueryPlan, register_leaves, unwrap_lone_leaf};
 use super::query_tables::QueryTables;
 use super::series_view::has_series_view;
+use super::stored_views::{ViewPlanner, with_built_in};
 use super::string_views::{with_dictionaries, with_views};
-use super::{mesh_plan, spilling, views};
+use super::{mesh_plan, spilling};
 use crate::exchange::leaf_reader::QueryContext;
 use crate::execution::memory_grant::MemoryGrant;
 use crate::execution::metered_memory::with_metered_pool;
@@ -129,7 +130,7 @@ impl From<DataFusionError> for PlanError {
 
 /// The representation in which the planner sees string columns.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum StringRepresentation {
+pub(super) enum StringRepresentation {
     /// Dictionaries, as stored.
     Dictionary,
     /// String views. These are slower, but some functions accept no dictionaries.
@@ -426,6 +427,7 @@ impl Engine {
             Query::Sql(sql) if matches!(purpose, Purpose::Tree) => Some(PlanKey { sql: sql.to_string(), selection }),
             _ => None,
         };
+        let mut stored_views = Vec::new();
         let cached = key.as_ref().and_then(|key| self.plan_cache.get(key, &tables));
         let (optimized, unoptimized) = match cached {
             Some(cached) => (cached, None),
@@ -433,11 +435,16 @@ impl Engine {
                 let logical = match (query, statement) {
                     (Query::Table(query), _) => plan_table_query(&tables, query)?,
                     (Query::Sql(sql), Some(mut statement)) => {
-                        for (name, view) in views::create(&mut statement, &tables, &state, &self.extension).await? {
-                            let view = with_strings(&name, view, representation)?;
-                            state.schema_for_ref(TableReference::bare(&*name))?.register_table(name, view)?;
-                            key = None;
-                        }
+                        let planner = ViewPlanner {
+                            session: &mut state,
+                            pinned: &context.tables,
+                            tables: &tables,
+                            extension: &self.extension,
+                            representation,
+                        };
+                        let views = planner.register(sql, &mut statement).await?;
+                        key = key.filter(|_| !views.has_built_in);
+                        stored_views = views.stored;
                         plan_sql(&state, &self.extension.sql, &tables.names(), sql, statement).await?
                     }
                     (Query::Sql(_), None) => {
@@ -485,7 +492,7 @@ impl Engine {
         // Only repeatable plans are cached, so a cache hit is repeatable.
         let is_repeatable = unoptimized.as_ref().is_none_or(is_repeatable);
         if let (Some(key), Some(logical)) = (key, unoptimized) {
-            self.plan_cache.insert(key, &logical, &optimized, &tables);
+            self.plan_cache.insert(key, &logical, &optimized, &tables, stored_views);
         }
         // The plan already contains its functions, so the task context needs no function registry.
         let session = state.session_id().to_owned();
@@ -501,7 +508,7 @@ impl Engine {
         match cache.as_ref().filter(|cached| cached.tables == tables) {
             Some(cached) => Ok(Arc::clone(cached)),
             None => {
-                let schemas = information_schema::schemas(&tables, &views::list(&tables, &self.extension))?;
+                let schemas = information_schema::schemas(&with_built_in(tables.clone(), &self.extension))?;
                 Ok(Arc::clone(cache.insert(Arc::new(MetadataSchemas { tables, schemas }))))
             }
         }
@@ -546,18 +553,26 @@ pub(super) async fn plan_sql(
     sql: &str,
     statement: Statement,
 ) -> Result<LogicalPlan, PlanError> {
-    let planned = statement_to_plan(session, statement).await;
-    let logical = planned.map_err(|error| {
-        match StatementError::from_planner_error(error.find_root(), table_names, extension) {
-            Some(statement_error) => PlanError::Invalid(statement_error.with_excerpt(sql)),
-            None => error.into(),
-        }
-    })?;
-    let logical = lowering::lower(logical)?;
+    let logical = lowering::lower(plan_unchecked(session, extension, table_names, sql, statement).await?)?;
     let read_only = SQLOptions::new().with_allow_ddl(false).with_allow_dml(false).with_allow_statements(false);
     read_only.verify_plan(&logical)?;
     policy::check_plan(&logical, extension)?;
     Ok(with_integer_fields(logical)?)
+}
+
+/// The first step of [`plan_sql`], whose result is neither lowered nor validated.
+pub(super) async fn plan_unchecked(
+    session: &SessionState,
+    extension: &SqlExtension,
+    table_names: &[String],
+    sql: &str,
+    statement: Statement,
+) -> Result<LogicalPlan, PlanError> {
+    let planned = statement_to_plan(session, statement).await;
+    planned.map_err(|error| match StatementError::from_planner_error(error.find_root(), table_names, extension) {
+        Some(statement_error) => PlanError::Invalid(statement_error.with_excerpt(sql)),
+        None => error.into(),
+    })
 }
 
 fn plan_table_query(tables: &QueryTables, query: &TableQuery) -> Result<LogicalPlan, PlanError> {
@@ -570,7 +585,7 @@ fn plan_table_query(tables: &QueryTables, query: &TableQuery) -> Result<LogicalP
 }
 
 /// Returns the table with its string columns cast to `representation`.
-fn with_strings(
+pub(super) fn with_strings(
     name: &str,
     table: Arc<dyn TableProvider>,
     representation: StringRepresentation,

@@ -19,8 +19,9 @@ use overlay_columnar::sql_type::sql_type;
 use overlay_core::TableSchema;
 use overlay_core::api::request::{CATALOG, SCHEMA};
 
-/// The table type of every table.
+/// The table types, as JDBC names them.
 const TABLE_TYPE: &str = "TABLE";
+const VIEW_TYPE: &str = "VIEW";
 
 /// Keys of field metadata that Flight SQL defines.
 const TYPE_NAME: &str = "ARROW:FLIGHT:SQL:TYPE_NAME";
@@ -42,13 +43,15 @@ pub fn command_result(command: &Command, tables: &[(String, TableSchema)]) -> Re
         Command::CommandGetTables(request) => {
             let mut builder = request.into_builder();
             for (name, schema) in tables {
-                builder.append(CATALOG, SCHEMA, name, TABLE_TYPE, &table_schema(schema))?;
+                let table_type = if schema.is_view() { VIEW_TYPE } else { TABLE_TYPE };
+                builder.append(CATALOG, SCHEMA, name, table_type, &table_schema(schema))?;
             }
             builder.build()?
         }
         Command::CommandGetTableTypes(request) => {
             let mut builder = request.into_builder();
             builder.append(TABLE_TYPE);
+            builder.append(VIEW_TYPE);
             builder.build()?
         }
         Command::CommandGetSqlInfo(request) => match &*SQL_INFO {

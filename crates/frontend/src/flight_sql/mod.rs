@@ -156,8 +156,7 @@ impl FlightSql {
                 Ok(FlightRequest::Statement(Box::new(QuerySpec { time_zone, ..options.query_spec(statement) })))
             }
             other => {
-                let mut tables = self.queries.tables();
-                tables.retain(|(name, _)| options.principal.may_use(name));
+                let tables = self.queries.tables(&options.principal);
                 let rows =
                     metadata::command_result(&other, &tables).map_err(|error| to_status(conversion_failure(&error)))?;
                 rows.map(FlightRequest::Metadata).ok_or_else(|| unsupported(other.type_url()))

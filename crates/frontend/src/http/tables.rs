@@ -27,7 +27,7 @@ pub const PATH: &str = "/api/v1/tables/{name}";
 /// See <https://datatracker.ietf.org/doc/draft-ietf-httpapi-idempotency-key-header/>.
 const IDEMPOTENCY_KEY_HEADER: &str = "idempotency-key";
 
-/// Describes the current version of every table that the caller may use.
+/// Describes the current version of every table and view that the caller may use.
 pub(super) async fn list(State(frontend): State<Arc<HttpFrontend>>, request: Request) -> Response {
     let describe = |(name, schema): (String, TableSchema)| {
         let column_name = |index: usize| &schema.columns[index].name;
@@ -37,6 +37,8 @@ pub(super) async fn list(State(frontend): State<Arc<HttpFrontend>>, request: Req
         let key = schema.sort_columns().into_iter().filter(|_| schema.has_unique_key).map(column_name);
         json!({
             "name": name,
+            "type": if schema.is_view() { "view" } else { "table" },
+            "definition": schema.view_sql(),
             "time": schema.time_column().map(column_name),
             "key": key.collect::<Vec<_>>(),
             "granularity": schema.granularity,
@@ -44,8 +46,7 @@ pub(super) async fn list(State(frontend): State<Arc<HttpFrontend>>, request: Req
         })
     };
     let principal = Principal::of(request.extensions());
-    let tables =
-        frontend.service.tables().into_iter().filter(|(name, _)| !name.contains('@') && principal.may_use(name));
+    let tables = frontend.service.tables(principal).into_iter().filter(|(name, _)| !name.contains('@'));
     json_response(&tables.map(describe).collect::<Vec<_>>())
 }
 

@@ -19,7 +19,7 @@ const NO_ROWS: &str = "SELECT '' AS name WHERE false";
 const KIND: &str = "CASE table_type WHEN 'VIEW' THEN 'v' ELSE 'r' END";
 
 /// The schema, name and definition of the relations that a `SELECT` can read in addition to the engine's.
-const RELATIONS: [(&str, &str, &str); 4] = [
+const RELATIONS: [(&str, &str, &str); 5] = [
     ("information_schema", "schemata", "SELECT 'overlay' AS catalog_name, 'public' AS schema_name"),
     ("pg_catalog", "pg_database", "SELECT 'overlay' AS datname, false AS datistemplate, true AS datallowconn"),
     ("pg_catalog", "pg_extension", "SELECT '' AS extname, '' AS extversion WHERE false"),
@@ -28,6 +28,12 @@ const RELATIONS: [(&str, &str, &str); 4] = [
         "pg_tables",
         "SELECT table_schema AS schemaname, table_name AS tablename FROM information_schema.tables \
          WHERE table_type <> 'VIEW'",
+    ),
+    (
+        "pg_catalog",
+        "pg_views",
+        "SELECT table_schema AS schemaname, table_name AS viewname, view_definition AS definition \
+         FROM information_schema.views",
     ),
 ];
 
@@ -180,7 +186,6 @@ fn psql(outline: &Outline) -> Option<String> {
         "select true as sametable, conname,",
         "select conname, conrelid::pg_catalog.regclass as ontable,",
         "select c.conname, a.attname, c.connoinherit,",
-        "select pg_catalog.pg_get_viewdef(",
         "select r.rulename, trim(",
     ];
     Some(if outline.starts_with(r#"select n.nspname as "Schema", c.relname as "Name", case c.relkind"#) {
@@ -206,6 +211,9 @@ fn psql(outline: &Outline) -> Option<String> {
             WHERE {table} ORDER BY ordinal_position",
             type_name()
         )
+    } else if outline.starts_with("select pg_catalog.pg_get_viewdef(") {
+        let view = outline.filter("pg_get_viewdef(", "table_name =");
+        format!("SELECT view_definition FROM information_schema.views WHERE {view} AND view_definition <> ''")
     } else if absent_features.iter().any(|start| outline.starts_with(start))
         || outline.contains("from pg_catalog.pg_class c, pg_catalog.pg_inherits i where")
     {

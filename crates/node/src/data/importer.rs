@@ -27,6 +27,7 @@ use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
 use overlay_core::plural::{agree, plural};
 use overlay_core::row_counts::RowCounts;
+use overlay_core::view::not_a_table_message;
 use overlay_frontend::upload::{
     IfExists, ImportOutcome, ImportService, UPLOAD_BYTES_MAX, Upload, UploadBody, too_large,
 };
@@ -389,6 +390,9 @@ async fn base_version(client: &Client, upload: &Upload) -> Result<Option<TableVe
             // Without a majority, the list may merely lack the table. This call then fails as the write would.
             client.list_for_write().await?;
             Err(refuse("does not exist"))
+        }
+        (Some(version), _) if version.schema.is_view() => {
+            Err(Failure::new(Reason::InvalidTableRequest, not_a_table_message(&upload.table)))
         }
         (Some(_), IfExists::Fail) => Err(refuse("already exists")),
         _ => Ok(current.cloned()),

@@ -17,6 +17,7 @@ use overlay_core::api::reason::Reason;
 use overlay_core::plural::{agree, plural};
 use overlay_core::row_counts::RowCounts;
 use overlay_core::upsert::UnstatedColumns;
+use overlay_core::view::not_a_table_message;
 use overlay_core::{Date, DateRange, PartitionId, TableSchema};
 use overlay_storage::merge::{self, Merge, MergedPartition};
 use overlay_storage::widening::widen;
@@ -124,6 +125,10 @@ impl TableWriter {
         caller: &Principal,
         keys: Keys,
     ) -> Result<Plan, Failure> {
+        catalog.check_not_view(&request.name).map_err(|error| self.rejection_failure(&error))?;
+        if request.schema.is_view() {
+            return Err(self.invalid_request(not_a_table_message(&request.name)));
+        }
         let entry = catalog.get(&request.name).map_err(|error| self.rejection_failure(&error))?;
         let current = entry.and_then(TableEntry::current);
         let appended = current.filter(|_| !request.replace);

@@ -389,7 +389,7 @@ impl TableWriter {
 
     /// Returns the author of an entry that describes a configured table, and is never committed.
     pub(super) fn configuration_author(&self) -> Author {
-        Author { node: self.node.me().clone(), writer: "configuration".into(), change: ChangeId(0), unix_ms: 0 }
+        Author::new(self.node.me().clone(), "configuration".into(), ChangeId(0), 0)
     }
 
     /// Generates the id of a write that originates on this node.

@@ -225,7 +225,7 @@ impl Monitor {
         let catalog = membership.catalog().snapshot();
         let placement = membership.placement().current();
         let mut tables = Vec::new();
-        for pinned in catalog.tables().iter().filter(|table| !table.is_hidden() && !table.name.contains('@')) {
+        for pinned in catalog.tables().iter().filter(|table| table.is_current_table()) {
             let mut table = TableSnapshot { name: pinned.name.to_string(), ..TableSnapshot::default() };
             for partition in pinned.partitions.iter() {
                 let replica_nodes = membership.placement().replica_nodes(&partition.id);

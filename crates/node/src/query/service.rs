@@ -21,8 +21,10 @@ use overlay_core::api::reason::Reason;
 use overlay_core::api::request::{QueryKind, QuerySpec, TIME_LEFT_MAX};
 use overlay_core::api::response::{QueryHandle, QueryState, QueryStatus, ResultHeader};
 use overlay_core::api::snapshot::{Strategies, StrategyChange};
+use overlay_core::pinned_table::is_numbered_version;
 use overlay_core::{TableSchema, Team};
 use overlay_delivery::SpillReadCache;
+use overlay_engine::planning::stored_views::with_built_in;
 use overlay_membership::context::NodeContext;
 use overlay_scheduler::chunking;
 use overlay_scheduler::executor::ScanPool;
@@ -30,7 +32,7 @@ use overlay_scheduler::fairness::{self, Cost, Flow, Share};
 use overlay_sql::parameters;
 use overlay_sql::rejection::{SQL_BYTES_MAX, SqlRejection};
 use overlay_transport::chunk_message::ChunkMessage;
-use overlay_transport::principal::bind_to_owner;
+use overlay_transport::principal::{Principal, bind_to_owner};
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinSet;
 
@@ -271,11 +273,14 @@ impl QueryService {
         self.runner.registry().status(id)
     }
 
-    /// Returns the tables that a statement can refer to, with their schemas.
-    pub fn tables(&self) -> Vec<(String, TableSchema)> {
+    /// Returns the tables and views that `principal` can query, without earlier versions.
+    pub fn tables(&self, principal: &Principal) -> Vec<(String, TableSchema)> {
         let catalog = self.runner.node.membership.catalog().snapshot();
-        let tables = catalog.tables().iter().filter(|table| !table.is_hidden());
-        tables.map(|table| (table.name.to_string(), table.schema.clone())).collect()
+        let tables = catalog.tables().iter().filter(|table| !table.is_hidden() && !is_numbered_version(&table.name));
+        let tables = tables.filter(|table| principal.may_use(&table.name));
+        let tables = tables.map(|table| (Arc::clone(&table.name), table.schema.clone())).collect();
+        let tables = with_built_in(tables, &overlay_air_quality::extension());
+        tables.into_iter().map(|(name, schema)| (name.to_string(), schema)).collect()
     }
 
     /// Returns the statement with its parameters written as `$n`, for [`QuerySpec::parameters_only`], and their number.

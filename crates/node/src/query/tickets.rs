@@ -91,7 +91,7 @@ pub fn issue(
         _ => None,
     };
     let Some((sql, table)) = eligible else {
-        let message = "a direct read can only filter and project one table; remove any join, aggregate, window, \
+        let message = "a direct read can only filter and project one table; remove any view, join, aggregate, window, \
             ORDER BY, LIMIT, now() or random(), or run the statement as an ordinary query";
         return Err(node.fail(Reason::SqlRejected, message));
     };
@@ -136,13 +136,13 @@ pub fn issue(
     Ok(ReadyPlan { snapshot, context, plan, planning_time })
 }
 
-/// Returns the table of the statement, unless it names none or several.
+/// Returns the table of the statement, unless it names none, several or a stored view.
 fn only_table<'a>(sql: &str, context: &'a QueryContext) -> Option<&'a PinnedTable> {
     let references = TableReferences::of(sql).ok()?;
     let scanned = context.coverage.table_ids();
     let is_named = |table: &PinnedTable| references.names.contains(&*table.name);
     let mut tables = TableId::enumerate(&context.tables).filter(|(id, table)| scanned.contains(id) || is_named(table));
-    tables.next().filter(|_| tables.next().is_none()).map(|(_, table)| table)
+    tables.next().filter(|_| tables.next().is_none()).map(|(_, table)| table).filter(|table| !table.schema.is_view())
 }
 
 /// Sorts the partitions by the live nodes that store them. If there are none, this node serves the empty result.

@@ -21,6 +21,7 @@ use overlay_membership::context::{CONFIRMATION_TIMEOUT, NodeContext};
 use overlay_runtime::log_stream::LogStreams;
 use overlay_transport::chunk_message::ChunkMessage;
 use overlay_transport::node_connection::NodeConnection;
+use overlay_transport::principal::Principal;
 use overlay_transport::services::{ClientService, LogRequest};
 use overlay_transport::statement_outcome::StatementOutcome;
 use tokio::runtime::Handle;
@@ -194,8 +195,8 @@ impl ClientService for ClientApi {
         })
     }
 
-    fn tables(&self) -> Vec<(String, TableSchema)> {
-        self.queries.tables()
+    fn tables(&self, principal: &Principal) -> Vec<(String, TableSchema)> {
+        self.queries.tables(principal)
     }
 
     fn number_parameters(&self, sql: &str) -> Result<(String, usize), Failure> {

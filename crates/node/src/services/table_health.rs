@@ -69,7 +69,7 @@ fn count(
     // The stable sort merges the nodes' sorted lists.
     replicas.sort();
     let tables = catalog.tables().iter().zip(catalog.partitions_by_table());
-    let current = tables.filter(|(table, _)| !table.is_hidden() && !table.name.contains('@'));
+    let current = tables.filter(|(table, _)| table.is_current_table());
     let metrics = current.map(|(table, table_partitions)| {
         let mut metrics = TableMetrics { table: table.name.to_string(), ..TableMetrics::default() };
         if table.version.is_some() {

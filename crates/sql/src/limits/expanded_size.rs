@@ -11,6 +11,7 @@ use datafusion::sql::sqlparser::ast::{Expr, GroupByExpr, Ident, ObjectName, Quer
 
 use crate::ast_walk;
 use crate::rejection::{GROUPINGS_MAX, SqlRejection, TABLES_MAX};
+use crate::syntax::column_scope::normalize_ident;
 use crate::syntax::{call_forms, quantified};
 
 /// The maximum number of expression copies that the planner may create. Each nested BETWEEN doubles its operand.
@@ -18,11 +19,27 @@ const COPIES_MAX: u64 = 20_000;
 
 /// Rejects a statement whose expansion exceeds a limit.
 pub fn check(statement: &Statement) -> Result<(), SqlRejection> {
-    ast_walk::visit(statement, &mut ExpansionCounter::default()).break_value().map_or(Ok(()), Err)
+    check_with_views(statement, &BTreeMap::new(), &mut 0).map(drop)
+}
+
+/// Like [`check`], for a statement that reads views. `view_tables` has the number of tables that each expands to, and
+/// `copies` the expression copies so far, to which the statement's are added. Returns its own number of tables.
+pub fn check_with_views(
+    statement: &Statement,
+    view_tables: &BTreeMap<String, u64>,
+    copies: &mut u64,
+) -> Result<u64, SqlRejection> {
+    let mut counter = ExpansionCounter { view_tables: view_tables.clone(), copies: *copies, ..Default::default() };
+    ast_walk::visit(statement, &mut counter).break_value().map_or(Ok(()), Err)?;
+    *copies = counter.copies;
+    Ok(counter.tables)
 }
 
 #[derive(Default)]
 struct ExpansionCounter {
+    view_tables: BTreeMap<String, u64>,
+    /// The number of tables of the query that ended last, which is finally the outermost.
+    tables: u64,
     /// The enclosing queries, outermost first.
     queries: Vec<QueryTableCounts>,
     /// The number of times that each enclosing expression is duplicated, outermost first.
@@ -49,12 +66,13 @@ fn folded_name(name: &Ident) -> String {
 impl ExpansionCounter {
     /// Returns the number of tables that a reference to `name` expands to.
     fn table_count(&self, name: &ObjectName) -> u64 {
+        let view = name.0.last().and_then(|name| self.view_tables.get(&normalize_ident(name.as_ident()?)));
         let name = match name.0.as_slice() {
             [name] => name.as_ident().map(folded_name),
             _ => None,
         };
         let lookup = |name: String| self.queries.iter().rev().find_map(|query| query.cte_tables.get(&name)).copied();
-        name.and_then(lookup).unwrap_or(1)
+        name.and_then(lookup).max(view.copied()).unwrap_or(1)
     }
 }
 
@@ -74,6 +92,7 @@ impl Visitor for ExpansionCounter {
         if tables > TABLES_MAX {
             return ControlFlow::Break(SqlRejection::TooManyTables(tables));
         }
+        self.tables = tables;
         if let Some(outer) = self.queries.last_mut() {
             match outer.pending_ctes.pop_front() {
                 Some(name) => drop(outer.cte_tables.insert(name, tables)),

@@ -29,6 +29,21 @@ pub fn rewrite(statement: &mut Statement) -> Result<(), SqlRejection> {
     ast_walk::visit_mut(statement, &mut VolatileCopies::default()).break_value().map_or(Ok(()), Err)
 }
 
+/// Rejects a statement whose `WITH` query would be copied although it reads one of the volatile `views`.
+pub fn check_views(statement: &mut Statement, views: &[Ident]) -> Result<(), SqlRejection> {
+    if views.is_empty() {
+        return Ok(());
+    }
+    let mut copies = VolatileCopies { volatile_ctes: views.to_vec(), label_count: 0 };
+    ast_walk::visit_mut(statement, &mut copies).break_value().map_or(Ok(()), Err)
+}
+
+/// Returns whether a statement calls a volatile function, or reads one of the volatile `views`.
+pub fn is_volatile(statement: &Statement, views: &[Ident]) -> bool {
+    has_volatile_call(statement)
+        || matches!(statement, Statement::Query(query) if views.iter().any(|view| count_references(query, view) > 0))
+}
+
 fn is_named(name: &ObjectName, expected: &str) -> bool {
     matches!(name.0.as_slice(), [name] if name.as_ident().is_some_and(|name| name.value.eq_ignore_ascii_case(expected)))
 }

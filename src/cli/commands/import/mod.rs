@@ -23,6 +23,7 @@ use std::time::Duration;
 use overlay_client::Client;
 use overlay_cluster::tables::TableEntry;
 use overlay_core::TableSchema;
+use overlay_core::view::not_a_table_message;
 use overlay_host::os;
 use overlay_import::{Options, is_url, preset_text};
 use overlay_node::data::writes::check_table_name;
@@ -118,7 +119,10 @@ impl Import<'_> {
     async fn fetch_entry(&mut self) -> Result<(), CliError> {
         let entries = self.interrupt.guard(self.client.list_for_write()).await?.map_err(to_cli_error(self.client))?;
         self.entry = find_entry(&entries, &self.table)?.cloned();
-        Ok(())
+        match self.entry.as_ref().and_then(TableEntry::view) {
+            Some(_) => Err(CliError::new(Exit::USAGE, not_a_table_message(&self.table))),
+            None => Ok(()),
+        }
     }
 
     /// Returns the schema that imported rows must fit, or `None` if the table is new or is being replaced.

@@ -87,7 +87,7 @@ fn candidates(line: &str, position: usize, columns: &[Vec<String>]) -> (usize, V
     let pairs = || columns.iter().filter_map(|row| Some((row.first()?, row.get(1)?)));
     let has_prefix = |name: &&str| name.to_lowercase().starts_with(&prefix);
     let mut names: BTreeSet<String> = pairs().map(|(table, _)| table.as_str()).filter(has_prefix).map(quote).collect();
-    if !["from", "join", "describe", "\\d"].contains(&previous_word.as_str()) {
+    if !["from", "join", "describe", "view", "\\d"].contains(&previous_word.as_str()) {
         let is_mentioned = |table: &str| line.split(is_separator).any(|word| word.eq_ignore_ascii_case(table));
         let mentions_table = pairs().any(|(table, _)| is_mentioned(table));
         let in_scope = pairs().filter(|(table, _)| !mentions_table || is_mentioned(table));

@@ -25,9 +25,10 @@ use completion::Completion;
 const HISTORY_MAX: usize = 1000;
 
 const HELP: &str = r"End a statement with a semicolon.
-  \d         list the tables         Tab      complete a name
-  \d TABLE   describe a table        Ctrl-R   search the history
-  \q         exit (or Ctrl-D)        Ctrl-C   cancel the statement";
+  \d         list tables and views     Tab      complete a name
+  \dt, \dv   list only one of them     Ctrl-R   search the history
+  \d NAME    describe the columns      Ctrl-C   cancel the statement
+  \q         exit (or Ctrl-D)";
 
 #[derive(Debug, Args)]
 pub struct ShellArgs {
@@ -135,9 +136,15 @@ fn execute(global: &GlobalArgs, arguments: &ShellArgs, request: Request) -> Resu
 /// Parses the lines entered so far. Returns `None` if they end inside a statement.
 fn parse(input: &str) -> Option<Request> {
     let command = input.trim().trim_end_matches(';');
+    let list = |condition: &str| {
+        let sql = format!("SELECT table_name, table_type FROM information_schema.tables WHERE {condition} ORDER BY 1");
+        Some(Request::Statements(vec![sql]))
+    };
     match command.split_once(' ').unwrap_or((command, "")) {
         ("\\q" | "quit" | "exit", "") => return Some(Request::Quit),
-        ("\\d" | "\\dt", "") => return Some(Request::Statements(vec!["SHOW TABLES".to_owned()])),
+        ("\\d", "") => return list("true"),
+        ("\\dt", "") => return list("table_type <> 'VIEW'"),
+        ("\\dv", "") => return list("table_type = 'VIEW'"),
         ("\\d", table) => return Some(Request::Statements(vec![format!("DESCRIBE {}", table.trim())])),
         (name, _) if name == "help" || name.starts_with('\\') => return Some(Request::Help),
         _ => {}

@@ -8,6 +8,8 @@ use overlay_cluster::tables::{Origin, TableEntry, TableVersion, side_names};
 use overlay_columnar::row_writer::{RowFormat, RowWriter};
 use overlay_columnar::sql_type::sql_type;
 use overlay_core::TableSchema;
+use overlay_engine::planning::stored_views::with_built_in;
+use overlay_sql::NamedSchema;
 use serde_json::{Value, json};
 
 use super::{NamedEntries, PAUSE_CAUSE};
@@ -32,6 +34,25 @@ fn format_tags(tags: &BTreeSet<String>) -> String {
     tags.iter().map(String::as_str).collect::<Vec<_>>().join(" ")
 }
 
+/// Returns the stored and built-in views, without those that have a conflict.
+fn views(entries: &NamedEntries) -> Vec<NamedSchema> {
+    let single = entries.chunk_by(|previous, next| previous.0 == next.0).filter(|sides| sides.len() == 1).flatten();
+    let tables = single.filter_map(|(name, entry)| Some((name.as_str().into(), entry.current()?.schema.clone())));
+    let all = with_built_in(tables.collect(), &overlay_air_quality::extension());
+    all.into_iter().filter(|(_, schema)| schema.is_view()).collect()
+}
+
+/// Returns the schema of the stored or built-in view `name`.
+pub fn find_view(entries: &NamedEntries, name: &str) -> Option<TableSchema> {
+    views(entries).into_iter().find(|(view, _)| **view == *name).map(|(_, schema)| schema)
+}
+
+/// Returns the names of the built-in views of `table`.
+fn built_in_names<'a>(views: &'a [NamedSchema], table: &str) -> Vec<&'a str> {
+    let names = views.iter().filter(|(_, schema)| schema.view_sql().is_none()).map(|(name, _)| &**name);
+    names.filter(|name| name.rsplit_once('_').is_some_and(|(base, _)| base == table)).collect()
+}
+
 /// Converts a catalog entry for `--format json`.
 fn table_json((name, entry): &(String, TableEntry)) -> Value {
     let version = |version: &TableVersion| {
@@ -49,6 +70,7 @@ fn table_json((name, entry): &(String, TableEntry)) -> Value {
     };
     json!({ "name": name, "origin": entry.origin, "tags": entry.tags, "changed_by": entry.changed_by.to_string(),
         "retention_hours": entry.retention, "retention_paused": entry.paused_retention().is_some(),
+        "type": if entry.view().is_some() { "view" } else { "table" }, "definition": entry.view().and_then(|view| view.view_sql()),
         "changed_at_ms": entry.changed_at, "versions": entry.version.iter().map(version).collect::<Vec<_>>() })
 }
 
@@ -59,8 +81,14 @@ pub fn print_json(value: &Value) -> Result<Exit, CliError> {
 
 /// Prints the entries. In table format, prints `empty_message` instead if there are none.
 pub fn list(entries: &NamedEntries, format: ListFormat, empty_message: &str) -> Result<Exit, CliError> {
+    let views = views(entries);
     if format == ListFormat::Json {
-        return print_json(&Value::Array(entries.iter().map(table_json).collect()));
+        let with_views = |entry: &(String, TableEntry)| {
+            let mut table = table_json(entry);
+            table["views"] = json!(built_in_names(&views, &entry.0));
+            table
+        };
+        return print_json(&Value::Array(entries.iter().map(with_views).collect()));
     }
     let has_conflict = |name: &String| entries.iter().filter(|(other, _)| other == name).count() > 1;
     let mut table = TextTable::new(&["name", ">partitions", "dates", ">rows", ">csv", ">version", "origin", "tags"]);
@@ -80,6 +108,7 @@ pub fn list(entries: &NamedEntries, format: ListFormat, empty_message: &str) -> 
         let label = if has_conflict(name) { format!("{name}@{side}") } else { name.clone() };
         let count = version.partitions.len();
         let origin = match entry.origin {
+            _ if version.schema.is_view() => "view",
             Origin::Configured => "configured",
             Origin::Imported | Origin::Adopted => "imported",
             Origin::Hidden => "hidden",
@@ -95,6 +124,13 @@ pub fn list(entries: &NamedEntries, format: ListFormat, empty_message: &str) -> 
             println!("{label},{days},{from},{to},{rows},{csv},{number},{tags},{changed_by},{count},{origin}");
             continue;
         }
+        let view_row = |name: &str, version: &str, origin: &str, tags: &str| {
+            [name, "", "", "", "", version, origin, tags].map(str::to_owned).to_vec()
+        };
+        if version.schema.is_view() {
+            table.add_row(view_row(&label, &version.number.to_string(), origin, &format_tags(&entry.tags)));
+            continue;
+        }
         table.add_row(vec![
             label,
             count.to_string(),
@@ -105,6 +141,9 @@ pub fn list(entries: &NamedEntries, format: ListFormat, empty_message: &str) -> 
             origin.to_owned(),
             format_tags(&entry.tags),
         ]);
+        for view in built_in_names(&views, name) {
+            table.add_row(view_row(view, "", "built-in view", ""));
+        }
     }
     match (format, entries.is_empty()) {
         (ListFormat::Table, true) => eprintln!("{empty_message}"),
@@ -157,6 +196,25 @@ pub fn show(name: String, entry: TableEntry, format: ListFormat) -> Result<Exit,
     print!("\n{}", table.render());
     println!("key: {}", if schema.has_unique_key { key_names(schema).join(", ") } else { "none".to_owned() });
     println!("partitioned by: {}", schema.granularity.map_or("size".to_owned(), |unit| unit.to_string()));
+    Ok(Exit::OK)
+}
+
+/// Prints a view's columns and its query. CSV has only the columns.
+pub fn show_view(name: &str, view: &TableSchema, format: ListFormat) -> Result<Exit, CliError> {
+    let columns = describe_columns(view);
+    if format == ListFormat::Json {
+        let columns: Vec<_> =
+            columns.iter().map(|[name, sql_type, _]| json!({ "name": name, "type": sql_type })).collect();
+        return print_json(&json!({ "name": name, "type": "view", "definition": view.view_sql(), "columns": columns }));
+    }
+    if format == ListFormat::Csv {
+        print!("{}", columns_csv(&columns).map_err(|error| CliError::from_error(Exit::FAILED, &error))?);
+        return Ok(Exit::OK);
+    }
+    let mut table = TextTable::new(&COLUMN_HEADINGS[..2]);
+    columns.iter().for_each(|column| table.add_row(column[..2].to_vec()));
+    print!("{}", table.render());
+    println!("\n{}", view.view_sql().map_or("built-in view".to_owned(), |sql| format!("view of:\n{sql}")));
     Ok(Exit::OK)
 }
 

@@ -15,9 +15,10 @@ use overlay_client::tables::new_change_id;
 use overlay_cluster::tables::{Origin, Retention, TableEntry, TableVersion};
 use overlay_core::api::failure::Failure;
 use overlay_core::plural::{agree, plural};
+use overlay_core::view::not_a_table_message;
 use overlay_transport::services::TableEdit;
 
-use self::describe::{list, show};
+use self::describe::{find_view, list, show, show_view};
 pub use self::export::ExportFormat;
 use super::TableCommand;
 use crate::cli::arguments::{GlobalArgs, ListFormat};
@@ -59,8 +60,12 @@ pub fn run(global: &GlobalArgs, command: TableCommand) -> Result<Exit, CliError>
                 list(&conflicts, format.unwrap_or(ListFormat::Table), "no conflicts")
             }
             TableCommand::Show { name, format } => {
-                let entry = fetch_entry(&client, &name).await?;
-                show(name, entry, format.unwrap_or(ListFormat::Table))
+                let entries = fetch_entries(&client).await?;
+                let format = format.unwrap_or(ListFormat::Table);
+                match find_view(&entries, &name) {
+                    Some(view) => show_view(&name, &view, format),
+                    None => show(name.clone(), find_table(&entries, &name)?, format),
+                }
             }
             TableCommand::Remove { name } => edit(&client, &name, TableEdit::Remove, "removed").await,
             TableCommand::History { name, format } => {
@@ -164,12 +169,15 @@ pub(super) fn hidden_table_message(name: &str) -> String {
     )
 }
 
-/// Returns the catalog entry of a table. Fails if the table does not exist, is hidden or has a conflict.
+/// Returns the catalog entry of a table. Fails if the table does not exist, is a view, is hidden or has a conflict.
 async fn fetch_entry(client: &Client, name: &str) -> Result<TableEntry, CliError> {
-    existing_entry(&fetch_entries(client).await?, name)
+    find_table(&fetch_entries(client).await?, name)
 }
 
-fn existing_entry(entries: &NamedEntries, name: &str) -> Result<TableEntry, CliError> {
+fn find_table(entries: &NamedEntries, name: &str) -> Result<TableEntry, CliError> {
+    if find_view(entries, name).is_some() {
+        return Err(CliError::new(Exit::USAGE, not_a_table_message(name)));
+    }
     find_entry(entries, name)?.cloned().ok_or_else(|| {
         let names: Vec<&str> = entries.iter().map(|(name, _)| name.as_str()).collect();
         let available =

@@ -1,8 +1,8 @@
 // The SQL editor, with completion of keywords, functions, tables and columns.
 
-import { acceptCompletion, autocompletion, closeBrackets, ifNotIn } from "@codemirror/autocomplete";
+import { acceptCompletion, autocompletion, closeBrackets, completeFromList, ifNotIn } from "@codemirror/autocomplete";
 import { defaultKeymap, history, historyKeymap } from "@codemirror/commands";
-import { keywordCompletionSource, PostgreSQL, schemaCompletionSource } from "@codemirror/lang-sql";
+import { PostgreSQL, schemaCompletionSource } from "@codemirror/lang-sql";
 import { bracketMatching, HighlightStyle, syntaxHighlighting } from "@codemirror/language";
 import { EditorView, keymap, lineNumbers, placeholder } from "@codemirror/view";
 import { tags } from "@lezer/highlight";
@@ -15,6 +15,15 @@ const FUNCTIONS = [
   ...["time_bucket_gapfill", "locf", "interpolate", "time_weight", "date_diff", "width_bucket"],
   ...["date_trunc", "date_bin", "time_bucket", "strftime", "median", "quantile_cont", "arg_max", "arg_min", "round"],
 ];
+
+/** The dialect's own list has hundreds of words that no statement can use. */
+const KEYWORDS = `ALTER AND AS ASC ASOF BETWEEN BY CASE CAST CREATE CROSS DELETE DESC DESCRIBE DISTINCT DROP ELSE END EXCEPT
+  EXISTS EXPLAIN FILTER FROM FULL GROUP HAVING ILIKE IN INNER INSERT INTERSECT INTERVAL INTO IS JOIN LATERAL LEFT LIKE LIMIT
+  NOT NULL OFFSET ON OR ORDER OVER PARTITION QUALIFY REPLACE RIGHT SELECT SET SHOW TABLE TABLES THEN TIMESTAMP UNION UPDATE
+  USING VALUES VIEW VIEWS WHEN WHERE WINDOW WITH`;
+
+/** The syntax nodes in which no word is completed. */
+const NOT_CODE = ["String", "LineComment", "BlockComment", "."];
 
 const HIGHLIGHTS = HighlightStyle.define([
   { tag: [tags.keyword, tags.typeName, tags.bool, tags.null], color: "var(--accent)" },
@@ -77,7 +86,7 @@ function createEditor(parent: HTMLElement, props: () => EditorProps): EditorView
       autocompletion({
         icons: false,
         override: [
-          keywordCompletionSource(PostgreSQL, true),
+          ifNotIn(NOT_CODE, completeFromList(KEYWORDS.split(/\s+/))),
           (context) => tableCompletions(props().tables)(context),
           (context) => columnCompletions(props().tables, context.state.doc.toString())(context),
         ],
@@ -107,7 +116,7 @@ function tableCompletions(tables: TableDescription[]) {
 function columnCompletions(tables: TableDescription[], statement: string) {
   const words = new Set(statement.toLowerCase().split(/\W+/));
   const named = tables.filter((table) => words.has(table.name));
-  const columns = (named.length > 0 ? named : tables)
+  const columns = (named.length > 0 ? named : tables.filter((table) => table.type === "table"))
     .flatMap((table) => table.columns)
     .map(({ name, type }) => ({
       label: name,
@@ -116,7 +125,7 @@ function columnCompletions(tables: TableDescription[], statement: string) {
       boost: 1,
     }));
   const functions = FUNCTIONS.map((label) => ({ label, detail: "function" }));
-  return ifNotIn(["String", "LineComment", "BlockComment", "."], (context) => {
+  return ifNotIn(NOT_CODE, (context) => {
     const word = context.matchBefore(/\w*/)!;
     if (word.from === word.to && !context.explicit) return null;
     return { from: word.from, options: [...columns, ...functions], validFor: /^\w*$/ };

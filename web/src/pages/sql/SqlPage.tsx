@@ -1,6 +1,6 @@
 // The SQL page: an editor, its result, and lists of tables and earlier statements.
 
-import { Database, History, Link, Play, Square } from "lucide-preact";
+import { Database, Eye, History, Link, Play, Square } from "lucide-preact";
 import { useEffect, useState } from "preact/hooks";
 import { useTables } from "../../api/tables";
 import type { TableDescription } from "../../api/types";
@@ -15,10 +15,10 @@ import { report } from "../../ui/toast";
 import { Editor } from "./Editor";
 import { Results } from "./Results";
 import "./sql.css";
-import { execute, history, run, statement } from "./state";
+import { execute, history, run, runCount, statement } from "./state";
 
 export function SqlPage() {
-  const tables = useTables();
+  const tables = useTables(runCount.value);
   // A link fills the editor but does not run, so that it cannot make its reader start an expensive query.
   const { q, tz } = route.value.params;
   useEffect(() => {
@@ -99,6 +99,7 @@ function Library({ tables }: { tables: Loaded<TableDescription[]> }) {
 }
 
 function TableList({ tables }: { tables: TableDescription[] }) {
+  const sorted = tables.toSorted((a, b) => a.name.localeCompare(b.name));
   return (
     <Scroll label="Tables and their columns" class="body">
       {tables.length === 0 && (
@@ -106,10 +107,11 @@ function TableList({ tables }: { tables: TableDescription[] }) {
           <a href={href("tables")}>Import a file</a>
         </Empty>
       )}
-      {tables.map(({ name, columns }) => (
+      {sorted.map(({ name, type, definition, columns }) => (
         <div key={name}>
-          <TableButton name={name} sql={firstRows(name)} />
-          {columns.map((column) => (
+          <TableButton name={name} sql={firstRows(name)} isView={type === "view"} />
+          {/* The columns of the built-in views would fill the list. */}
+          {(type === "view" && !definition ? [] : columns).map((column) => (
             <div key={column.name} class="column">
               <code class="truncate">{column.name}</code>
               <span class="truncate">{column.type.toLowerCase().replace(" with time zone", "tz")}</span>
@@ -126,10 +128,10 @@ function TableList({ tables }: { tables: TableDescription[] }) {
   );
 }
 
-function TableButton({ name, sql }: { name: string; sql: string }) {
+function TableButton({ name, sql, isView }: { name: string; sql: string; isView?: boolean }) {
   return (
     <button class="table-name" title={sql} onClick={() => (statement.value = sql)}>
-      <Database />
+      {isView ? <Eye /> : <Database />}
       <span class="truncate">{name}</span>
     </button>
   );

@@ -19,6 +19,8 @@ export const statement = stored("statement", "");
 /** Newest first. */
 export const history = stored<{ statement: string; time_ms: number }[]>("history", []);
 export const run = signal<Run>({ state: "none" });
+/** The number of runs that have ended. Any of them may have created or dropped a view. */
+export const runCount = signal(0);
 
 export async function execute() {
   const text = statement.value.trim();
@@ -52,6 +54,7 @@ export async function execute() {
   } catch (error) {
     run.value = controller.signal.aborted ? { state: "cancelled" } : { state: "failed", error: error as Error };
   }
+  runCount.value++;
 }
 
 /** Runs a statement again, without a row limit, and saves the result once it is complete. Returns a message. */

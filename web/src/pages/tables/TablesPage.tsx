@@ -19,6 +19,7 @@ import "./tables.css";
 export function TablesPage() {
   const { tables } = snapshot.value!;
   const selected = tables.find((table) => table.name === route.value.params.table) ?? tables[0];
+  const views = useTables().data?.filter((table) => table.type === "view") ?? [];
   return (
     <div class="page tables-page">
       <div class="stack">
@@ -35,6 +36,14 @@ export function TablesPage() {
                       <Badge {...replicationStatus(table)} />
                     </span>
                   </span>
+                </a>
+              </li>
+            ))}
+            {views.map(({ name, definition }) => (
+              <li key={name}>
+                <a href={href("sql", { q: firstRows(name) })} title={definition ?? undefined}>
+                  <strong class="truncate">{name}</strong>
+                  <span class="row note">{definition ? "View" : "Built-in view"}</span>
                 </a>
               </li>
             ))}

@@ -52,6 +52,9 @@ impl FittedRows {
 /// # Errors
 /// Returns the reason why the table cannot take points, or why its schema would be invalid.
 pub fn extended_schema(table: Option<&TableSchema>, points: &RecordBatch) -> Result<TableSchema, String> {
+    if table.is_some_and(|table| table.is_view()) {
+        return Err("the name belongs to a view, which stores no rows; use another measurement".to_owned());
+    }
     if table.is_some_and(|table| !is_keyed_by_time(table)) {
         return Err("the table has no time column or no unique key; use another measurement".to_owned());
     }

@@ -1,0 +1,225 @@
+//! Finds and parses the stored views that a statement reads.
+//!
+//! A view is parsed and planned as a statement of its own. It therefore passes the same checks and rewrites as any
+//! other, and cannot see the WITH queries of its reader. For the limits it counts like a WITH query: its text once, and
+//! its tables at each reference.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::ops::ControlFlow;
+use std::sync::Arc;
+
+use arrow::datatypes::{DataType, Schema};
+use datafusion::sql::parser::Statement;
+use datafusion::sql::sqlparser::ast::{
+    self, Expr, GroupByExpr, Ident, ObjectName, Query, SetExpr, TableFactor, TableWithJoins, Visitor,
+};
+use overlay_columnar::plain_strings::{map_types, with_plain_strings};
+use overlay_core::TableSchema;
+use overlay_core::api::request::SCHEMA;
+use overlay_core::pinned_table::PinnedTable;
+use overlay_core::plural::plural;
+use overlay_core::table::{ColumnDef, ColumnRole, TableDefinition};
+use overlay_core::view::ViewQuery;
+
+use crate::limits::expanded_size;
+use crate::rejection::{SQL_BYTES_MAX, SQL_OPERATORS_MAX, SqlRejection, VIEWS_MAX};
+use crate::semantics::volatile_copies;
+use crate::syntax::column_scope::normalize_ident;
+use crate::upstream::ignored_clauses::is_scalar_function;
+use crate::{ast_walk, policy};
+
+/// A stored view with its parsed query.
+pub struct ParsedView {
+    pub name: Arc<str>,
+    pub schema: TableSchema,
+    pub statement: Statement,
+}
+
+/// Returns the views among `tables` that `statement` reads, each after those that it reads itself. `sql` is the text of
+/// the statement.
+///
+/// # Errors
+/// Fails if a view reads itself or is rejected, or if the statement and its views together exceed a limit.
+pub fn resolve(sql: &str, statement: &mut Statement, tables: &[PinnedTable]) -> Result<Vec<ParsedView>, SqlRejection> {
+    let mut expansion = Expansion { tables, ..Expansion::default() };
+    if tables.iter().any(|table| table.schema.is_view())
+        && let Some(query) = policy::query_of(statement)
+        && !referenced_views(query, tables).is_empty()
+    {
+        expansion.add_statement(sql, query)?;
+    }
+    Ok(expansion.parsed)
+}
+
+/// Checks that the view `name` could be read if `sql` were its query.
+///
+/// # Errors
+/// As for [`resolve`].
+pub fn check_definition(name: &str, sql: &str, tables: &[PinnedTable]) -> Result<(), SqlRejection> {
+    let mut expansion = Expansion { tables, path: vec![name.into()], ..Expansion::default() };
+    expansion.add_query(sql).map(drop)
+}
+
+/// Returns the schema of a view whose query `sql` has the columns `result`. The first columns get the `names`.
+///
+/// # Errors
+/// Returns a message if there are too many names, or if a table could not have such columns.
+pub fn schema(sql: &str, names: &[String], result: &Schema) -> Result<TableSchema, String> {
+    if names.len() > result.fields().len() {
+        let columns = plural(result.fields().len(), "column");
+        return Err(format!("{} column names are listed, but the query has {columns}", names.len()));
+    }
+    let storable = map_types(&with_plain_strings(result), &|data_type| match data_type {
+        DataType::Null | DataType::LargeUtf8 => Some(DataType::Utf8),
+        DataType::Timestamp(unit, Some(_)) => Some(DataType::Timestamp(*unit, Some("UTC".into()))),
+        DataType::Dictionary(_, values) => Some(DataType::clone(values)),
+        _ => None,
+    });
+    let columns = storable.fields().iter().enumerate().map(|(index, field)| {
+        ColumnDef::new(names.get(index).unwrap_or(field.name()), field.data_type().clone(), ColumnRole::Field)
+    });
+    let sources = result.fields().iter().map(|field| field.name().clone());
+    let view = Some(ViewQuery { sql: sql.to_owned(), columns: sources.collect() });
+    TableSchema::new(TableDefinition { columns: columns.collect(), view, ..TableDefinition::default() })
+        .map_err(|error| error.to_string())
+}
+
+/// Returns whether the statement only filters, projects and limits one table. If that is a view with ORDER BY, the
+/// result is then expected in that order, as in PostgreSQL.
+pub fn keeps_row_order(statement: &ast::Statement) -> bool {
+    let ast::Statement::Query(query) = statement else { return false };
+    let SetExpr::Select(select) = query.body.as_ref() else { return false };
+    let [TableWithJoins { relation: TableFactor::Table { .. }, joins }] = select.from.as_slice() else { return false };
+    let combines_rows = |expr: &Expr| match expr {
+        Expr::Function(function) => !is_scalar_function(&function.name),
+        _ => matches!(expr, Expr::Subquery(_) | Expr::InSubquery { .. } | Expr::Exists { .. }),
+    };
+    joins.is_empty()
+        && query.with.is_none()
+        && query.order_by.is_none()
+        && select.distinct.is_none()
+        && matches!(&select.group_by, GroupByExpr::Expressions(keys, _) if keys.is_empty())
+        && !ast_walk::any_expr(statement, combines_rows)
+}
+
+/// The views of one statement, and the size of all of them together.
+#[derive(Default)]
+struct Expansion<'a> {
+    tables: &'a [PinnedTable],
+    /// The views whose queries are being added, outermost first.
+    path: Vec<Arc<str>>,
+    parsed: Vec<ParsedView>,
+    /// The number of tables that each parsed view expands to.
+    table_counts: BTreeMap<String, u64>,
+    /// The parsed views that call a volatile function, directly or through another view.
+    volatile_views: Vec<Ident>,
+    bytes: usize,
+    operators: usize,
+    copies: u64,
+}
+
+impl Expansion<'_> {
+    /// Adds a statement and the views that it reads. Returns the number of tables that it expands to.
+    fn add_statement(&mut self, sql: &str, statement: &mut ast::Statement) -> Result<u64, SqlRejection> {
+        self.bytes += sql.len();
+        self.operators += policy::count_operators(sql)?;
+        if self.bytes > SQL_BYTES_MAX {
+            return Err(SqlRejection::ViewsTooLarge(SQL_BYTES_MAX, "bytes"));
+        }
+        if self.operators > SQL_OPERATORS_MAX {
+            return Err(SqlRejection::ViewsTooLarge(SQL_OPERATORS_MAX, "operators"));
+        }
+        for view in referenced_views(statement, self.tables) {
+            self.add_view(view)?;
+        }
+        volatile_copies::check_views(statement, &self.volatile_views)?;
+        expanded_size::check_with_views(statement, &self.table_counts, &mut self.copies)
+    }
+
+    /// Parses the query of the last view of the path, and adds it.
+    fn add_query(&mut self, sql: &str) -> Result<(Statement, u64), SqlRejection> {
+        match policy::parse(sql, self.tables) {
+            Ok(Statement::Statement(mut query)) => {
+                let table_count = self.add_statement(sql, &mut query)?;
+                if volatile_copies::is_volatile(&query, &self.volatile_views) {
+                    self.volatile_views.extend(self.path.last().map(|name| Ident::new(&**name)));
+                }
+                Ok((Statement::Statement(query), table_count))
+            }
+            Ok(_) => Err(SqlRejection::Syntax("the query of a view cannot be EXPLAIN".to_owned())),
+            Err(rejection) => Err(match self.path.last() {
+                Some(name) => SqlRejection::InView(name.to_string(), Box::new(rejection)),
+                None => rejection,
+            }),
+        }
+    }
+
+    fn add_view(&mut self, PinnedTable { name, schema, .. }: &PinnedTable) -> Result<(), SqlRejection> {
+        if let Some(start) = self.path.iter().position(|outer| outer == name) {
+            return Err(SqlRejection::ViewCycle(name.to_string(), self.path[start..].join(" -> ")));
+        }
+        let Some(view) = schema.view.as_ref().filter(|_| !self.table_counts.contains_key(&**name)) else {
+            return Ok(());
+        };
+        if self.path.len() + self.parsed.len() >= VIEWS_MAX {
+            return Err(SqlRejection::ViewsTooLarge(VIEWS_MAX, "views"));
+        }
+        self.path.push(Arc::clone(name));
+        let (statement, table_count) = self.add_query(&view.sql)?;
+        self.path.pop();
+        self.table_counts.insert(name.to_string(), table_count);
+        self.parsed.push(ParsedView { name: Arc::clone(name), schema: schema.clone(), statement });
+        Ok(())
+    }
+}
+
+/// Returns the views among `tables` that a statement names, unless a WITH query hides them there.
+fn referenced_views<'a>(statement: &ast::Statement, tables: &'a [PinnedTable]) -> Vec<&'a PinnedTable> {
+    let mut finder = NameFinder::default();
+    let _ = ast_walk::visit(statement, &mut finder);
+    let find = |name: &String| tables.iter().find(|table| table.schema.is_view() && *table.name == **name);
+    finder.names.iter().filter_map(find).collect()
+}
+
+/// Collects the names that refer to the default schema.
+#[derive(Default)]
+struct NameFinder {
+    /// The enclosing queries, outermost first.
+    scopes: Vec<WithScope>,
+    names: Vec<String>,
+}
+
+/// The WITH queries of one query. They are visited before its other subqueries, and each is visible after its end.
+struct WithScope {
+    pending: VecDeque<String>,
+    visible: Vec<String>,
+}
+
+impl Visitor for NameFinder {
+    type Break = ();
+
+    fn pre_visit_query(&mut self, query: &Query) -> ControlFlow<()> {
+        let with = query.with.iter().flat_map(|with| &with.cte_tables);
+        let pending = with.map(|table| normalize_ident(&table.alias.name)).collect();
+        self.scopes.push(WithScope { pending, visible: Vec::new() });
+        ControlFlow::Continue(())
+    }
+
+    fn post_visit_query(&mut self, _: &Query) -> ControlFlow<()> {
+        self.scopes.pop();
+        if let Some(outer) = self.scopes.last_mut() {
+            outer.visible.extend(outer.pending.pop_front());
+        }
+        ControlFlow::Continue(())
+    }
+
+    fn pre_visit_relation(&mut self, name: &ObjectName) -> ControlFlow<()> {
+        let parts: Vec<String> = name.0.iter().filter_map(|part| part.as_ident()).map(normalize_ident).collect();
+        match parts.as_slice() {
+            [name] if !self.scopes.iter().any(|scope| scope.visible.contains(name)) => self.names.push(name.clone()),
+            [.., schema, name] if schema == SCHEMA => self.names.push(name.clone()),
+            _ => {}
+        }
+        ControlFlow::Continue(())
+    }
+}
