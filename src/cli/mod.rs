@@ -73,6 +73,7 @@ pub fn run() -> ExitCode {
         Command::Import(import) => commands::import::run(common, *import),
         Command::Console => commands::console::run(common),
         Command::Table(command) => commands::table::run(common, command),
+        Command::Flag(args) => commands::table::run(common, commands::TableCommand::Flag(args)),
         Command::Backup(backup) => commands::backup::run(common, &backup),
         Command::Restore(restore) => commands::backup::restore::run(common, &restore),
         Command::Doctor(doctor) => commands::doctor::run(common, &doctor),

@@ -8,6 +8,7 @@ use arrow::array::{
     Array, ArrayRef, AsArray, BooleanArray, Date32Array, DictionaryArray, Float64Array, Int8Array, Int32Array,
     Int64Array, TimestampSecondArray,
 };
+use arrow::compute::nullif;
 use arrow::datatypes::{Int32Type, Int64Type, TimestampSecondType};
 use datafusion::common::{Result, internal_err};
 use overlay_core::Date;
@@ -19,8 +20,9 @@ use super::daily_rules::{Hours, MARGIN_HOURS, Rules, Statistic};
 use super::scalar::finite;
 use super::time_zones::{DAY_S, HOUR_S, StandardTime};
 
-/// The columns of [`overlay_core::readings`] that both reducers take as arguments, in order.
-pub const ARGUMENTS: [&str; 8] = ["utc", "duration", "value", "time_zone", "parameter", "unit", "statistic", "flag"];
+/// The columns of [`overlay_core::readings`] that both reducers take as arguments, in order, and whether a rule covers the reading.
+pub const ARGUMENTS: [&str; 9] =
+    ["utc", "duration", "value", "time_zone", "parameter", "unit", "statistic", "flag", "is_flagged"];
 
 /// The shortest duration of a daily reading. A local day has 23 hours when daylight saving time begins.
 const DAILY_DURATION_MIN_S: i64 = 23 * HOUR_S;
@@ -48,6 +50,7 @@ struct Hour {
     utc: i64,
     local: i64,
     readings: usize,
+    flagged: usize,
     value: Option<f64>,
 }
 
@@ -63,6 +66,7 @@ struct Day<'a> {
     value: Option<f64>,
     mean: Option<f64>,
     aqi: Option<i32>,
+    flagged: usize,
 }
 
 impl Day<'_> {
@@ -92,6 +96,7 @@ impl Reducer for Hourly {
             ("local_time", column::<TimestampSecondArray, _, _>(&hours, |hour| Some(hour.local))),
             ("value", column::<Float64Array, _, _>(&hours, |hour| hour.value)),
             ("readings", column::<Int64Array, _, _>(&hours, |hour| Some(hour.readings as i64))),
+            ("flagged", column::<Int64Array, _, _>(&hours, |hour| Some(hour.flagged as i64))),
         ];
         Ok(Reduced { rows: hours.iter().map(|hour| to_u32(hour.row)).collect(), columns })
     }
@@ -111,7 +116,10 @@ impl Reducer for Daily {
             // A day may have both hours and published values.
             let mut candidates = days.split_off(first);
             candidates.sort_by_key(|day| (day.day, Reverse(day.rank(&rules)), day.duration));
-            candidates.dedup_by_key(|day| day.day);
+            candidates.dedup_by(|other, best| {
+                best.flagged += if other.day == best.day { other.flagged } else { 0 };
+                other.day == best.day
+            });
             days.append(&mut candidates);
         }
         let columns = vec![
@@ -124,6 +132,7 @@ impl Reducer for Daily {
             ("mean", column::<Float64Array, _, _>(&days, |day| day.mean)),
             ("aqi", column::<Int32Array, _, _>(&days, |day| day.aqi)),
             ("category", column::<Int8Array, _, _>(&days, |day| category(day.aqi?.into()))),
+            ("flagged", column::<Int64Array, _, _>(&days, |day| Some(day.flagged as i64))),
         ];
         Ok(Reduced { rows: days.iter().map(|day| to_u32(day.row)).collect(), columns })
     }
@@ -153,6 +162,7 @@ impl Daily {
                 value: summary.value,
                 mean: summary.mean,
                 aqi: self.aqi(rules, day, summary.value),
+                flagged: same_day.iter().map(|hour| hour.flagged).sum(),
             });
         }
     }
@@ -161,7 +171,7 @@ impl Daily {
     fn pass_through<'a>(&self, readings: &mut Readings<'a>, row: usize, rules: &Rules) -> Result<Day<'a>> {
         // A publisher's day can begin at 23:00 standard time, so the date is that of its middle.
         let day = (readings.local(row)? + DAY_S / 2 - 1).div_euclid(DAY_S);
-        let value = finite(readings.value, row);
+        let value = finite(&readings.value, row);
         let duration = readings.duration[row];
         let statistic = text(readings.statistic, row).unwrap_or(Statistic::Mean.name());
         let has_index = statistic == rules.statistic.name() && duration <= DAY_S + HOUR_S;
@@ -175,6 +185,7 @@ impl Daily {
             value,
             mean: value.filter(|_| statistic == Statistic::Mean.name()),
             aqi: self.aqi(rules, day, value.filter(|_| has_index)),
+            flagged: readings.count_flagged(row..row + 1),
         })
     }
 
@@ -188,7 +199,10 @@ impl Daily {
 struct Readings<'a> {
     utc: &'a [i64],
     duration: &'a [i64],
-    value: &'a Float64Array,
+    /// Null where a reading is flagged.
+    value: Float64Array,
+    /// The values including the flagged ones, if there are any.
+    raw_value: Option<&'a Float64Array>,
     time_zone: StandardTime,
     parameter: &'a ArrayRef,
     unit: &'a ArrayRef,
@@ -198,16 +212,19 @@ struct Readings<'a> {
 
 impl<'a> Readings<'a> {
     fn new(arguments: &'a [ArrayRef]) -> Result<Readings<'a>> {
-        let [utc, duration, value, time_zone, parameter, unit, statistic, flag] = arguments else {
+        let [utc, duration, value, time_zone, parameter, unit, statistic, flag, is_flagged] = arguments else {
             return internal_err!("expected the arguments {ARGUMENTS:?}");
         };
         let utc = utc.as_primitive::<TimestampSecondType>().values();
         let duration = duration.as_primitive::<Int64Type>().values();
-        let value = value.as_primitive();
+        let is_flagged = Some(is_flagged.as_boolean()).filter(|is_flagged| is_flagged.true_count() > 0);
+        let raw_value = is_flagged.map(|_| value.as_primitive());
+        let value = is_flagged.map_or(Ok(Arc::clone(value)), |is_flagged| nullif(value, is_flagged))?;
         Ok(Readings {
             utc,
             duration,
-            value,
+            value: value.as_primitive().clone(),
+            raw_value,
             time_zone: StandardTime::new(time_zone)?,
             parameter,
             unit,
@@ -220,6 +237,13 @@ impl<'a> Readings<'a> {
         Rules::new(text(self.parameter, row).unwrap_or_default(), text(self.unit, row).unwrap_or_default())
     }
 
+    /// Counts the rows that have a value only without the rules.
+    #[inline]
+    fn count_flagged(&self, rows: impl Iterator<Item = usize>) -> usize {
+        let is_flagged = |raw, row: usize| self.value.is_null(row) && finite(raw, row).is_some();
+        self.raw_value.map_or(0, |raw| rows.filter(|row| is_flagged(raw, *row)).count())
+    }
+
     #[inline(always)]
     fn local(&mut self, row: usize) -> Result<i64> {
         Ok(self.time_zone.local(row, self.utc[row])?.unwrap_or(self.utc[row]))
@@ -227,7 +251,7 @@ impl<'a> Readings<'a> {
 
     /// Averages the readings of one series that are shorter than a day, by the local hour in which they start.
     fn hours(&mut self, rows: Range<usize>, rules: &Rules) -> Result<Vec<Hour>> {
-        let Readings { utc, duration, value, .. } = *self;
+        let Readings { utc, duration, .. } = *self;
         let is_short = |row: &usize| duration[*row] < DAILY_DURATION_MIN_S;
         let mut hours = Vec::with_capacity(rows.len());
         let mut next = rows.start;
@@ -235,10 +259,12 @@ impl<'a> Readings<'a> {
             let local = self.local(row)?;
             let past_hour = local.rem_euclid(HOUR_S);
             next = (row + 1..rows.end).find(|later| utc[*later] >= utc[row] - past_hour + HOUR_S).unwrap_or(rows.end);
-            let (readings, value) = rules.average((row..next).filter(is_short).filter_map(|row| finite(value, row)));
+            let rows = (row..next).filter(is_short);
+            let (readings, value) = rules.average(rows.clone().filter_map(|row| finite(&self.value, row)));
+            let flagged = self.count_flagged(rows);
             // An hourly reading keeps its time, even where that is not a full local hour.
             let shift = if duration[row] >= HOUR_S && next == row + 1 { 0 } else { past_hour };
-            hours.push(Hour { row, utc: utc[row] - shift, local: local - shift, readings, value });
+            hours.push(Hour { row, utc: utc[row] - shift, local: local - shift, readings, flagged, value });
         }
         Ok(hours)
     }

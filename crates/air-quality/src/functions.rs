@@ -10,7 +10,7 @@ use arrow::array::{
 };
 use arrow::datatypes::{DataType, Float64Type, TimestampSecondType};
 use datafusion::common::{DataFusionError, Result, exec_datafusion_err, exec_err};
-use datafusion::logical_expr::ScalarUDF;
+use datafusion::logical_expr::{Expr, ScalarUDF};
 use overlay_core::Date;
 use overlay_core::aqi::{Parameter, Pollutant, Standard, category, category_color, category_name, is_mobile};
 
@@ -21,9 +21,11 @@ use super::scalar::{Strings, WALL_CLOCK_TYPE, each_row, finite, function, instan
 use super::time_zones::{self, StandardTime};
 use super::units::{self, Unit};
 
-/// The function `time_zone_at`.
-pub static TIME_ZONE_AT: LazyLock<Arc<ScalarUDF>> =
-    LazyLock::new(|| function("time_zone_at(latitude, longitude)", &[Number, Number], DataType::Utf8, time_zone_at));
+/// Returns a call of one of the [`functions`].
+pub fn call(name: &str, args: Vec<Expr>) -> Expr {
+    static FUNCTIONS: LazyLock<Vec<Arc<ScalarUDF>>> = LazyLock::new(functions);
+    FUNCTIONS.iter().find(|function| function.name() == name).expect("the function exists").call(args)
+}
 
 /// Returns the functions, for registration in a session.
 pub fn functions() -> Vec<Arc<ScalarUDF>> {
@@ -78,7 +80,7 @@ pub fn functions() -> Vec<Arc<ScalarUDF>> {
         function("is_mobile(full_aqs_id)", &[Text], Boolean, |args| {
             map_strings::<BooleanArray, _>(args, |id| Ok(is_mobile(id)))
         }),
-        Arc::clone(&TIME_ZONE_AT),
+        function("time_zone_at(latitude, longitude)", &[Number, Number], Utf8, time_zone_at),
         function("time_zone_of_offset(hours_ahead_of_utc)", &[Number], Utf8, |args| {
             each_row::<StringArray, _>(args, |row| {
                 number(&args[0], row).map(time_zones::of_offset).transpose().map_err(DataFusionError::Execution)

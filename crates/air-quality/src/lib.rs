@@ -4,6 +4,8 @@
 //!   and `time_zones`.
 //! - `nowcast` is a window function, to which `nowcast_arguments` passes the window's keys.
 //! - `views` defines the sites, hours and days of a table. `averaging` computes the latter two by the `daily_rules`.
+//!   `series_layout` and `sql_layout` present each kind of table as readings, and `lookups` adds its flags and sites.
+//! - [`declare`] and [`flag_command`] are the logic of `overlay table declare` and `overlay flag`.
 //! - `import_select` evaluates the statements of presets for the importer.
 //! - `range_query` translates the filters of `overlay query` into a query on a table.
 //! - `wide` turns the parameters of a result into columns.
@@ -12,14 +14,19 @@
 
 mod averaging;
 mod daily_rules;
+pub mod declare;
+pub mod flag_command;
 mod functions;
 mod import_select;
 mod indices;
+mod lookups;
 mod names;
 mod nowcast;
 mod nowcast_arguments;
 mod range_query;
 mod scalar;
+mod series_layout;
+mod sql_layout;
 mod time_zones;
 mod units;
 mod views;
@@ -42,6 +49,7 @@ pub fn extension() -> Extension {
         scalar_functions: functions::functions(),
         window_functions: vec![nowcast::function()],
         rewrites: &[nowcast_arguments::rewrite],
+        explain_missing_view: Some(views::explain_missing_view),
     };
     Extension { sql, views: &views::VIEWS }
 }

@@ -53,6 +53,21 @@ pub fn unit_name(name: &str) -> String {
     normalize(name, UNITS)
 }
 
+/// Returns whether `name` is a spelling of a listed parameter.
+pub fn is_known_parameter(name: &str) -> bool {
+    is_known(name, PARAMETERS)
+}
+
+/// Returns whether `name` is a spelling of a listed unit.
+pub fn is_known_unit(name: &str) -> bool {
+    is_known(name, UNITS)
+}
+
+fn is_known(name: &str, known: Aliases) -> bool {
+    let normalized = normalize(name, known);
+    known.iter().any(|(usual, _)| *usual == normalized)
+}
+
 fn normalize(name: &str, known: Aliases) -> String {
     let folded = fold(name);
     let found = known.iter().find(|(_, aliases)| aliases.split(' ').any(|alias| alias == folded));
@@ -60,7 +75,7 @@ fn normalize(name: &str, known: Aliases) -> String {
 }
 
 /// Removes the differences in case, punctuation and typography, so that `µg/m³` and `ug.m-3` are equal.
-fn fold(name: &str) -> String {
+pub fn fold(name: &str) -> String {
     let plain = name.chars().map(|character| match character {
         'µ' | 'μ' => 'u',
         '²' => '2',

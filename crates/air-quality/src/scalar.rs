@@ -111,12 +111,16 @@ impl ScalarUDFImpl for Function {
         let types = self.coerce_types(&args.args.iter().map(ColumnarValue::data_type).collect::<Vec<_>>())?;
         let columns = ColumnarValue::values_to_arrays(&args.args)?;
         let columns = columns.iter().zip(&types).map(|(column, data_type)| cast(column, data_type));
-        let result = (self.kernel)(&columns.collect::<Result<Vec<_>, _>>()?)?;
-        Ok(match args.args.iter().all(|value| matches!(value, ColumnarValue::Scalar(_))) {
-            true => ColumnarValue::Scalar(ScalarValue::try_from_array(&result, 0)?),
-            false => ColumnarValue::Array(result),
-        })
+        column_or_scalar((self.kernel)(&columns.collect::<Result<Vec<_>, _>>()?)?, &args.args)
     }
+}
+
+/// Returns the result of a function, which is a scalar if all its arguments are.
+pub fn column_or_scalar(result: ArrayRef, args: &[ColumnarValue]) -> Result<ColumnarValue> {
+    Ok(match args.iter().all(|value| matches!(value, ColumnarValue::Scalar(_))) {
+        true => ColumnarValue::Scalar(ScalarValue::try_from_array(&result, 0)?),
+        false => ColumnarValue::Array(result),
+    })
 }
 
 /// A string column in which each distinct string is parsed at most once, and only if a row that is read has it.

@@ -7,6 +7,7 @@
 //! - [`ids`], [`partition_id`]: identifiers of nodes, teams, links and partitions.
 //! - [`date`], [`moment`], [`time_zone`]: calendar dates, monotonic time and session time zones.
 //! - [`table`]: the schema of a table. [`observations`] is the schema of the AirNow data.
+//! - [`declaration`], [`flags`]: which columns of a table are air-quality readings, and the rules that exclude some.
 //! - [`pinned_table`]: the snapshot of a table that a query reads.
 //! - [`aqi`]: the breakpoints of the Air Quality Index, for SQL functions and generated data.
 //! - [`stats`], [`row_counts`]: partition statistics and the row counts of writes.
@@ -30,6 +31,8 @@ pub mod api;
 pub mod aqi;
 pub mod date;
 pub mod date_summary;
+pub mod declaration;
+pub mod flags;
 pub mod ids;
 pub mod lengths;
 pub mod moment;

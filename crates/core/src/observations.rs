@@ -65,6 +65,7 @@ pub fn table() -> TableSchema {
             view: None,
             has_unique_key: true,
             reader_options: Default::default(),
+            declaration: None,
             granularity: Some(Granularity::Day),
             // `parameter`, `concentration`.
             count_index: Some((3, 4)),

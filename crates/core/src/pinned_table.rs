@@ -30,6 +30,8 @@ impl PinnedPartition {
 pub struct PinnedTable {
     /// The name by which queries refer to the table.
     pub name: Arc<str>,
+    /// The name of a [hidden](Self::is_hidden) table that the built-in views of other tables still read.
+    pub supporting_name: Option<Arc<str>>,
     pub schema: TableSchema,
     /// Whether a range query that names no table reads this one.
     pub is_default: bool,
@@ -56,6 +58,7 @@ impl PinnedTable {
         let unassigned_days = Arc::new(unassigned.into_iter().map(placeholder).collect());
         PinnedTable {
             name: name.into(),
+            supporting_name: None,
             schema,
             is_default: false,
             version: None,

@@ -51,6 +51,7 @@ pub fn table(granularity: Granularity) -> TableSchema {
         view: None,
         has_unique_key: true,
         reader_options: Default::default(),
+        declaration: None,
         granularity: Some(granularity),
         count_index: None,
     };

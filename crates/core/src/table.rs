@@ -14,6 +14,7 @@ use arrow_schema::{DataType, Field, Schema, SchemaRef};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::Date;
+use crate::declaration::Declaration;
 use crate::view::ViewQuery;
 use crate::widening::is_widening;
 
@@ -58,6 +59,9 @@ pub struct TableDefinition {
     /// The options with which the first file of each layout was read. Only the importer interprets them.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub reader_options: BTreeMap<String, String>,
+    /// The columns that hold air-quality readings. They must exist.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub declaration: Option<Box<Declaration>>,
 }
 
 /// The declaration of one column.
@@ -176,7 +180,7 @@ impl TableSchema {
     }
 
     /// Returns the schema of a table that has rows of both schemas, which [includes](Self::includes) both. The reader
-    /// options of `self` take precedence.
+    /// options and the declaration of `self` take precedence.
     ///
     /// # Errors
     /// Fails if there is none. The message describes `incoming` relative to `self`.
@@ -194,6 +198,7 @@ impl TableSchema {
             Some(_) if existing.extends(&incoming) => &existing,
             Some(difference) => return Err(SchemaError(difference)),
         };
+        let merged = merged.with_declaration(self.declaration.as_deref().or(incoming.declaration.as_deref()))?;
         merged.with_reader_options(
             incoming.reader_options.clone().into_iter().chain(self.reader_options.clone()).collect(),
         )
@@ -202,6 +207,16 @@ impl TableSchema {
     /// Returns this schema with other [reader options](TableDefinition::reader_options). Fails if they are too large.
     pub fn with_reader_options(&self, reader_options: BTreeMap<String, String>) -> Result<TableSchema, SchemaError> {
         TableSchema::new(TableDefinition { reader_options, ..TableDefinition::clone(self) })
+    }
+
+    /// Returns this schema with another [declaration](TableDefinition::declaration). Fails if that does not fit.
+    pub fn with_declaration(&self, declaration: Option<&Declaration>) -> Result<TableSchema, SchemaError> {
+        if self.declaration.as_deref() == declaration {
+            return Ok(self.clone());
+        }
+        declaration.map_or(Ok(()), |declaration| declaration.check(self)).map_err(SchemaError)?;
+        let declaration = declaration.cloned().map(Box::new);
+        TableSchema::new(TableDefinition { declaration, ..TableDefinition::clone(self) })
     }
 
     /// Gives each column the type that it has in `other`, if that is wider.
@@ -276,6 +291,11 @@ impl TableDefinition {
         columns.len() <= self.columns.len() && columns.iter().zip(&self.columns).all(|(a, b)| a.has_same_storage(b))
     }
 
+    /// Returns the name of the table that describes the sites, if one is declared.
+    pub fn sites_table(&self) -> Option<&str> {
+        self.declaration.as_ref()?.sites.as_ref().map(|sites| sites.table.as_str())
+    }
+
     /// Returns whether the column exists and is a tag.
     pub fn is_tag(&self, column: usize) -> bool {
         self.columns.get(column).is_some_and(|column| column.role == ColumnRole::Tag)
@@ -314,6 +334,11 @@ impl TableDefinition {
         }
         if self.has_unique_key && self.sort_columns().is_empty() {
             return Err("a unique key needs a key column or a time column".to_owned());
+        }
+        if let Some(Err(reason)) = self.declaration.as_ref().map(|declaration| declaration.check(self)) {
+            return Err(format!(
+                "the table's declaration would no longer fit, so change it first with `overlay table declare`: {reason}"
+            ));
         }
         match self.count_index {
             Some((tag, field)) if !self.is_tag(tag) || field >= self.columns.len() => {

@@ -99,6 +99,7 @@ pub use preset::{PRESETS, preset_text};
 pub use report::{ColumnReport, Reject, Report};
 pub use source::files::{is_url, list_files};
 pub use spec::{Format, ImportSpec, Labels, NO_TIME, Preset, Readings, Stamp, Unpivot};
+pub use values::time::SourceTimeZone;
 
 /// The result of an import, ready to be uploaded. Dropping it deletes the partition files.
 #[derive(Debug)]

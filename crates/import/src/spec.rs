@@ -56,7 +56,7 @@ pub struct ImportSpec {
     /// Whether the day is first in a date column whose values allow both orders.
     pub day_first: Option<bool>,
     /// The time zone of times that state none: an IANA name, or an ISO 8601 offset such as `+05:30`. The default is
-    /// UTC. With `readings`, it is instead the time zone of sites that have no other.
+    /// UTC. With `readings`, it is also the time zone of sites that have no other.
     pub time_zone: Option<String>,
     /// Overrides [`Readings::stamp`].
     pub stamp: Option<Stamp>,

@@ -144,7 +144,7 @@ impl<'a> Summary<'a> {
     /// Describes how times are read.
     pub fn add_times(&mut self, targets: &[Target], profiles: &[Profile]) {
         let times = || with_profiles(targets, profiles).filter(|(_, target, _)| is_time(&target.data_type));
-        for (_, target, profile) in times().filter(|_| self.spec.readings.is_none()) {
+        for (_, target, profile) in times().filter(|_| self.spec.readings.is_none() || self.spec.preset.is_none()) {
             let has_time_zone = matches!(target.data_type, DataType::Timestamp(_, Some(_)));
             if profile.has_local_times() && (has_time_zone || target.is_time) {
                 let time_zone = self.spec.time_zone.as_deref().filter(|_| has_time_zone).unwrap_or("UTC");

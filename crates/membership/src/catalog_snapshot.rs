@@ -189,6 +189,9 @@ impl CatalogSnapshot {
             );
             hash.update(self.table_name(*table_id).as_bytes());
             hash.update(&[0]);
+            // The views of a table depend on its declaration too.
+            let declaration = table_id.get_in(&self.tables).and_then(|table| table.schema.declaration.as_ref());
+            declaration.iter().for_each(|declaration| hash.update(declaration.to_json().as_bytes()));
         }
         for view in self.tables.iter().filter(|table| table.schema.is_view()) {
             hash.update(view.name.as_bytes());

@@ -84,7 +84,11 @@ impl StatementError {
         {
             return error_at(message.to_owned(), substring_between(text, "Function '", "'").unwrap_or_default());
         }
+        let missing_view = |name: &str| extension.explain_missing_view.and_then(|explain| explain(name, tables));
         if let Some(name) = substring_between(text, "table function '", "' not found") {
+            if let Some(message) = missing_view(name) {
+                return error_at(message, name);
+            }
             let hint = function_hints::hint(name, table_functions::NAMES.into_iter())
                 .unwrap_or_else(|| format!("the table functions are {}", table_functions::NAMES.join(" and ")));
             return error_at(format!("table function {name} does not exist; {hint}"), name);
@@ -98,7 +102,7 @@ impl StatementError {
             }
             let name = unqualified.unwrap_or(name);
             let candidates: Vec<&str> = tables.iter().map(String::as_str).collect();
-            return error_at(unknown_table_message(name, &candidates), name);
+            return error_at(missing_view(name).unwrap_or_else(|| unknown_table_message(name, &candidates)), name);
         }
         if let Some(name) = substring_between(text, "Invalid function '", "'") {
             let window_functions = all_default_window_functions();

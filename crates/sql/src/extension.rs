@@ -14,7 +14,11 @@ pub struct SqlExtension {
     pub window_functions: Vec<Arc<WindowUDF>>,
     /// Applied bottom-up to every expression of a plan, once its operands have been coerced.
     pub rewrites: &'static [Rewrite],
+    pub explain_missing_view: Option<ExplainMissingView>,
 }
+
+/// Given a name that is not one of the listed tables, returns a message if it is that of a view that a table lacks.
+pub type ExplainMissingView = fn(&str, &[String]) -> Option<String>;
 
 impl SqlExtension {
     /// Returns the names of the functions.

@@ -28,6 +28,7 @@ use overlay_core::api::request::QuerySpec;
 use overlay_core::api::response::{Footer, QueryHandle, QueryState, QueryStatus, ResultHeader, UnassignedDays};
 use overlay_core::api::snapshot::{ClusterSnapshot, QueryDetail, Strategies, StrategyChange};
 use overlay_core::api::status::NodeStatus;
+use overlay_core::declaration::Declaration;
 use overlay_core::upsert::UnstatedColumns;
 use overlay_core::{NodeId, PartitionId, TableSchema, Team};
 
@@ -277,6 +278,8 @@ pub enum TableEdit {
     Retain(Option<Retention>),
     /// Creates the table without rows.
     Create(TableSchema),
+    /// Sets or removes the declaration of the air-quality columns.
+    Declare(Option<Box<Declaration>>),
     Tag {
         added: BTreeSet<String>,
         removed: BTreeSet<String>,
@@ -306,6 +309,8 @@ impl fmt::Display for TableEdit {
             TableEdit::Retain(Some(period)) => write!(f, "retain for {period}"),
             TableEdit::Retain(None) => write!(f, "retain all rows"),
             TableEdit::Create(_) => write!(f, "create"),
+            TableEdit::Declare(Some(_)) => write!(f, "declare"),
+            TableEdit::Declare(None) => write!(f, "remove the declaration"),
             TableEdit::Tag { added, removed } => {
                 write!(f, "tag")?;
                 added.iter().try_for_each(|tag| write!(f, " +{tag}"))?;

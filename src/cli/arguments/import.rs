@@ -103,7 +103,8 @@ pub struct SpecArgs {
     /// Time zone of times that state none, such as Europe/London or +05:30 [default: as in the table's first import, or
     /// UTC]
     ///
-    /// With a preset, it is the time zone of the sites that have neither coordinates nor a UTC offset.
+    /// For readings, it is also the time zone of the sites that have neither coordinates nor a UTC offset. It does not
+    /// move the times of a preset whose publisher defines their time zone.
     #[arg(long, value_name = "ZONE", allow_hyphen_values = true)]
     time_zone: Option<String>,
     /// Columns that, with the time, identify a row; importing the same key again updates the row

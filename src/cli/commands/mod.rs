@@ -57,6 +57,11 @@ const SQL_EXAMPLES: &str = r#"Examples:
   overlay sql -f report.sql -o report.csv
   echo "SELECT 1" | overlay sql -"#;
 
+const FLAG_EXAMPLES: &str = "Examples:
+  overlay flag air --site s7 --from 2024-06-02 --to 2024-06-03 --reason 'stuck at 999'
+  overlay flag air                       # list the rules
+  overlay flag air --site s7 --remove";
+
 /// A small distributed SQL engine for time-series and air-quality data
 ///
 /// Exit codes: 0 success, 1 failure, 2 usage or configuration error, 3 partial result, 4 no node reachable, 5 rejected
@@ -148,7 +153,7 @@ pub enum Command {
     /// End a statement with a semicolon. Tab completes names, Ctrl-R searches the history, Ctrl-C cancels a statement,
     /// and Ctrl-D exits. Statements from a pipe are run in order until one fails.
     Shell(shell::ShellArgs),
-    /// List, tag, export and remove tables
+    /// List, declare, flag, export and remove tables
     #[command(after_help = r#"Examples:
   overlay table list
   overlay table show sensors
@@ -194,6 +199,9 @@ pub enum Command {
     #[command(subcommand)]
     Fault(FaultCommand),
     // The commands of a group also work without its name. The help does not list them.
+    /// Short for `overlay table flag`
+    #[command(after_help = FLAG_EXAMPLES)]
+    Flag(table::flag::FlagArgs),
     #[command(flatten)]
     UngroupedCluster(ClusterCommand),
     #[command(flatten)]
@@ -399,6 +407,18 @@ pub enum TableCommand {
         #[arg(long, value_enum)]
         format: Option<ListFormat>,
     },
+    /// Name the air-quality columns of a table, which then has NAME_sites, NAME_hourly and NAME_daily
+    ///
+    /// No data is copied. A new declaration replaces the previous one. Without options, prints the current one.
+    #[command(after_help = "Examples:
+  overlay table declare wide --site sensor --value pm25 --value o3=OZONE:PPB --latitude lat --longitude lon
+  overlay table declare long --site station --value value --parameter pollutant --unit unit --sites stations")]
+    Declare(Box<table::declare::DeclareArgs>),
+    /// Exclude readings from the air-quality views, or list or remove such rules
+    ///
+    /// A rule is a row of the table TABLE_flags. It changes no stored value, and also covers readings that arrive later.
+    #[command(after_help = FLAG_EXAMPLES)]
+    Flag(table::flag::FlagArgs),
     /// Write a table as Parquet files, CSV or a Delta table
     Export {
         name: String,

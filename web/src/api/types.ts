@@ -145,6 +145,8 @@ export interface TableDescription {
   time: string | null;
   key: string[];
   granularity: string | null;
+  /** Whether `overlay table declare` has named its air-quality columns. */
+  is_declared?: boolean;
   columns: Column[];
 }
 

@@ -10,6 +10,7 @@
 //! - [`history`]: records recent changes, and reconstructs earlier versions.
 //! - [`undo`]: reverts one of those changes.
 //! - [`limits`]: bounds the catalog, and drops the oldest history.
+//! - `declarations`: keeps a table consistent with the tables of its sites and flags.
 //! - [`log`]: records where the rows are that are not in a partition yet.
 //! - [`retention`]: decides when rows expire.
 //! - [`compaction`]: decides which partitions are merged.
@@ -22,6 +23,7 @@
 pub mod ancestry;
 pub mod catalog;
 pub mod compaction;
+mod declarations;
 pub mod entry;
 pub mod history;
 pub mod limits;

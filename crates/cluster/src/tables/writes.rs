@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use overlay_core::row_counts::RowCounts;
 use overlay_core::view::not_a_table_message;
-use overlay_core::{DateRange, NodeId, PartitionId, TableSchema};
+use overlay_core::{DateRange, NodeId, PartitionId, TableSchema, flags};
 
 use super::ancestry::LastChanges;
 use super::catalog::{Proposal, TableCatalog, effective_entry, is_removed, side_names};
@@ -41,6 +41,13 @@ pub enum TableError {
     UnknownChange { name: String, change: String },
     #[error("{0}")]
     CannotUndo(String),
+    #[error("cannot declare table {name:?}: {reason}")]
+    InvalidDeclaration { name: String, reason: String },
+    #[error(
+        "table {name:?} describes the sites of table {declared:?}, whose declaration would no longer fit; \
+         change that first with `overlay table declare {declared}`"
+    )]
+    DescribesSites { name: String, declared: String },
     #[error("{0}")]
     LimitExceeded(String),
 }
@@ -254,6 +261,9 @@ impl TableCatalog {
         summary.rows_before = previous.rows();
         if !summary.is_unchanged() || previous.schema != version.schema {
             summary.version = version.number;
+            if previous.schema != version.schema && previous_version.is_some() {
+                self.check_dependents(name, Some(&version.schema))?;
+            }
             entry.version = Some(version);
             self.check_limits(name, &entry)?;
             let kind = match previous_version {
@@ -282,7 +292,7 @@ impl TableCatalog {
         let mut entry = TableEntry { version: Some(version), ..self.tombstone(name, author) };
         self.check_limits(name, &entry)?;
         self.record(name, &mut entry, ChangeKind::Create, RowCounts::default(), author);
-        Ok(self.build_proposal([(name, entry)], author, ChangeSummary { version: 1, ..ChangeSummary::default() }))
+        Ok(self.build_proposal([(name, entry)], author, ChangeSummary { version: number, ..ChangeSummary::default() }))
     }
 
     /// Proposes to remove a table. Its history remains.
@@ -401,10 +411,20 @@ impl TableCatalog {
         entry
     }
 
-    /// Proposes to rename a table to a name that is not in use. Its history moves with it, unless that would replace
-    /// the history of a removed table.
+    /// Proposes to rename a table, and the table of its flags if it has one, to names that are not in use. The history
+    /// moves with a table, unless that would replace the history of a removed one.
     pub fn rename(&self, name: &str, new_name: &str, author: &Author) -> Result<Proposal, TableError> {
+        let mut proposal = self.rename_one(name, new_name, author)?;
+        if let Some(rules) = self.flags_table(name)? {
+            let renamed = self.with_committed(&proposal).rename_one(&rules, &flags::table_name(new_name), author)?;
+            proposal.0.extend(renamed.0);
+        }
+        Ok(proposal)
+    }
+
+    fn rename_one(&self, name: &str, new_name: &str, author: &Author) -> Result<Proposal, TableError> {
         self.get_existing(name)?;
+        self.check_dependents(name, None)?;
         if self.get(new_name)?.is_some() {
             return Err(TableError::AlreadyExists(new_name.to_owned()));
         }

@@ -10,15 +10,23 @@ use datafusion::datasource::{provider_as_source, source_as_provider};
 use datafusion::error::Result;
 use datafusion::logical_expr::{LogicalPlan, TableScan, TableSource};
 use overlay_cluster::routing::TableId;
+use overlay_core::TableSchema;
 use overlay_sql::NamedSchema;
+use overlay_sql::error::unknown_table_message;
 use overlay_sql::walk::PlanWalk;
 
 use super::series_view::with_series_view;
 use super::table::OverlayTable;
 use crate::exchange::leaf_reader::QueryContext;
 
-/// The tables of one query, ordered by id, and the stored views, which only its names and schemas include.
-pub struct QueryTables(Vec<QueryTable>, Vec<NamedSchema>);
+/// The tables of one query.
+pub struct QueryTables {
+    /// Ordered by id.
+    tables: Vec<QueryTable>,
+    /// The tables that only built-in views may read.
+    hidden: Vec<QueryTable>,
+    views: Vec<NamedSchema>,
+}
 
 /// A table of one query.
 pub struct QueryTable {
@@ -31,6 +39,10 @@ impl QueryTable {
     /// Returns the name and the schema.
     pub fn named_schema(&self) -> NamedSchema {
         (Arc::clone(&self.name), self.table.pinned().schema.clone())
+    }
+
+    pub fn schema(&self) -> &TableSchema {
+        &self.table.pinned().schema
     }
 
     /// Returns the table as a source for logical plans.
@@ -50,20 +62,46 @@ impl QueryTables {
     /// Creates the tables over the partitions that the query is pinned to.
     pub fn try_new(context: &Arc<QueryContext>) -> Result<QueryTables> {
         let next_leaf_id = Arc::new(AtomicU32::new(0));
-        let views = context.tables.iter().filter(|pinned| pinned.schema.is_view());
-        let views = views.map(|view| (Arc::clone(&view.name), view.schema.clone())).collect();
-        let stored =
-            TableId::enumerate(&context.tables).filter(|(_, pinned)| !pinned.is_hidden() && !pinned.schema.is_view());
-        let tables = stored.map(|(table_id, pinned)| {
+        let mut all = QueryTables { tables: Vec::new(), hidden: Vec::new(), views: Vec::new() };
+        for (table_id, pinned) in TableId::enumerate(&context.tables) {
+            let (list, name) = match &pinned.supporting_name {
+                _ if pinned.schema.is_view() => {
+                    all.views.push((Arc::clone(&pinned.name), pinned.schema.clone()));
+                    continue;
+                }
+                _ if !pinned.is_hidden() => (&mut all.tables, &pinned.name),
+                Some(name) => (&mut all.hidden, name),
+                None => continue,
+            };
             let table = Arc::new(OverlayTable::try_new(context, table_id, pinned, &next_leaf_id)?);
-            Ok(QueryTable { name: Arc::clone(&pinned.name), table, table_id })
-        });
-        Ok(QueryTables(tables.collect::<Result<_>>()?, views))
+            list.push(QueryTable { name: Arc::clone(name), table, table_id });
+        }
+        Ok(all)
+    }
+
+    /// Returns a table that a built-in view reads besides its own, even if the statement may not read it.
+    ///
+    /// # Errors
+    /// Returns a message if the table exists only as the sides of a conflict.
+    pub fn supporting(&self, name: &str) -> Result<Option<&QueryTable>, String> {
+        let all = || self.tables.iter().chain(&self.hidden);
+        let is_side = |entry: &&QueryTable| {
+            let version = entry.table.pinned().version.map(|version| version.to_string());
+            entry.name.split_once('@').is_some_and(|(base, side)| base == name && Some(side) != version.as_deref())
+        };
+        let found = all().find(|entry| *entry.name == *name);
+        let sides: Vec<&str> = all().filter(is_side).map(|entry| &*entry.name).collect();
+        if found.is_some() || sides.is_empty() { Ok(found) } else { Err(unknown_table_message(name, &sides)) }
+    }
+
+    /// Returns the tables that only built-in views may read.
+    pub(super) fn hidden(&self) -> &[QueryTable] {
+        &self.hidden
     }
 
     /// Returns an iterator over the tables.
     pub fn iter(&self) -> impl Iterator<Item = &QueryTable> {
-        self.0.iter()
+        self.tables.iter()
     }
 
     /// Returns the names of the tables and stored views.
@@ -73,17 +111,17 @@ impl QueryTables {
 
     /// Returns the name and schema of each table and stored view.
     pub fn schemas(&self) -> Vec<NamedSchema> {
-        self.0.iter().map(QueryTable::named_schema).chain(self.1.iter().cloned()).collect()
+        self.tables.iter().map(QueryTable::named_schema).chain(self.views.iter().cloned()).collect()
     }
 
     /// Returns the table with this id.
     pub fn by_id(&self, table_id: TableId) -> Option<&QueryTable> {
-        self.0.iter().find(|table| table.table_id == table_id)
+        self.tables.iter().find(|table| table.table_id == table_id)
     }
 
     /// Returns the table that a plan refers to by `name`.
     pub fn by_name(&self, name: &TableReference) -> Option<&QueryTable> {
-        self.0.iter().find(|table| *table.name == *name.table())
+        self.tables.iter().find(|table| *table.name == *name.table())
     }
 
     /// Estimates the total number of rows that the scans of `plan` return. Returns `None` if statistics are missing.
@@ -93,9 +131,7 @@ impl QueryTables {
             let LogicalPlan::TableScan(scan) = node else { return Ok(TreeNodeRecursion::Continue) };
             let rows = match self.by_name(&scan.table_name).filter(|_| reads_stored_table(scan)) {
                 Some(entry) => Some(entry.table.estimate_scan_rows(&scan.filters, scan.fetch)),
-                None => with_series_view(scan, |view| {
-                    view.table.estimate_scan_rows(&view.table_filters(&scan.filters)?, None)
-                }),
+                None => with_series_view(scan, |view| view.estimate_scanned_rows(&scan.filters)),
             };
             if let Some(rows) = rows {
                 total_rows = total_rows.zip(rows?).map(|(total, rows)| total + rows);

@@ -30,6 +30,18 @@ pub fn to_in_list(
     if !is_case_insensitive_equality(condition) {
         return None;
     }
+    let (column, list) = matching_strings(condition, partitions, table)?;
+    let column = Arc::new(Column::new(table.field(column).name(), column));
+    in_list(column, list.into_iter().map(lit).collect(), &false, table).ok()
+}
+
+/// Returns the index of the only column of `condition`, and those of its strings in `partitions` that meet it. Returns
+/// `None` if the statistics do not list the strings, or if none matches.
+pub(super) fn matching_strings(
+    condition: &Arc<dyn PhysicalExpr>,
+    partitions: &[PinnedPartition],
+    table: &SchemaRef,
+) -> Option<(usize, Vec<ScalarValue>)> {
     let (condition, columns) = project_expr(condition, table).ok()?;
     let &[column] = columns.as_slice() else { return None };
     let mut strings = BTreeSet::new();
@@ -42,9 +54,8 @@ pub fn to_in_list(
     let rows = RecordBatch::try_new(Arc::new(table.project(&columns).ok()?), vec![values]).ok()?;
     let mask = condition.evaluate(&rows).ok()?.into_array(strings.len()).ok()?;
     let matching = strings.into_iter().zip(mask.as_boolean_opt()?).filter(|(_, is_match)| *is_match == Some(true));
-    let list = matching.map(|(text, _)| ScalarValue::from(text.as_str()).cast_to(field.data_type()).ok().map(lit));
-    let list = list.collect::<Option<Vec<_>>>().filter(|list| !list.is_empty())?;
-    in_list(Arc::new(Column::new(field.name(), column)), list, &false, table).ok()
+    let list = matching.map(|(text, _)| ScalarValue::from(text.as_str()).cast_to(field.data_type()).ok());
+    Some((column, list.collect::<Option<Vec<_>>>().filter(|list| !list.is_empty())?))
 }
 
 /// Returns whether the condition compares a case-folded column with a constant. Other conditions may be too expensive

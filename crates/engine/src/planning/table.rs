@@ -82,7 +82,7 @@ impl OverlayTable {
         is_row_wise && self.is_serializable(filter)
     }
 
-    fn to_physical(&self, filter: &Expr) -> Result<Arc<dyn PhysicalExpr>> {
+    pub(super) fn to_physical(&self, filter: &Expr) -> Result<Arc<dyn PhysicalExpr>> {
         // The optimizer passes qualified names such as `observations.utc`, but the table's schema has only `utc`.
         let filter = &self.with_time_ranges(unnormalize_col(filter.clone()))?;
         create_physical_expr(filter, &self.df_schema, &ExecutionProps::new(), &PhysicalPlanningContext::default())

@@ -8,6 +8,7 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use datafusion::catalog::TableProvider;
+use datafusion::common::TableReference;
 use datafusion::datasource::ViewTable;
 use datafusion::execution::SessionState;
 use datafusion::sql::parser::Statement;
@@ -39,15 +40,16 @@ pub struct View {
     pub schema: fn() -> TableSchema,
     /// The names of the optional arguments.
     pub parameters: &'static [&'static str],
-    /// Defines the view of a table, or returns a message about an invalid argument.
-    pub define: fn(&NamedSchema, &ViewArguments) -> Result<ViewDefinition, String>,
+    /// Defines the view of a table, or returns a message about an invalid argument or supporting table.
+    pub define: fn(&QueryTable, &QueryTables, &ViewArguments) -> Result<ViewDefinition, String>,
 }
 
 /// The way in which a view is computed.
 pub enum ViewDefinition {
     /// A query of stored tables.
     Sql(String),
-    Series(SeriesView),
+    /// The rows of all parts.
+    Series(Vec<SeriesView>),
 }
 
 /// Lists the views of `tables`.
@@ -73,17 +75,24 @@ pub(super) async fn create(
     }
     let mut created = Vec::new();
     for (name, (view, table, arguments)) in finder.found {
-        let provider: Arc<dyn TableProvider> = match (view.define)(&table.named_schema(), &arguments)
-            .map_err(PlanError::Invalid)?
-        {
-            ViewDefinition::Series(definition) => {
-                Arc::new(SeriesViewProvider { definition, schema: (view.schema)(), table: Arc::clone(&table.table) })
-            }
-            ViewDefinition::Sql(sql) => {
-                let plan = plan_sql(session, &extension.sql, &[], &sql, policy::parse(&sql, &[])?).await?;
-                Arc::new(ViewTable::new(plan, None))
-            }
-        };
+        let provider: Arc<dyn TableProvider> =
+            match (view.define)(table, tables, &arguments).map_err(PlanError::Invalid)? {
+                ViewDefinition::Series(parts) => {
+                    Arc::new(SeriesViewProvider { parts, schema: (view.schema)(), table: Arc::clone(&table.table) })
+                }
+                ViewDefinition::Sql(sql) => {
+                    // The hidden tables have names only while the view is planned.
+                    let schema = session.schema_for_ref(TableReference::bare(&*name))?;
+                    for hidden in tables.hidden() {
+                        schema.register_table(hidden.name.to_string(), Arc::clone(&hidden.table) as _)?;
+                    }
+                    let plan = plan_sql(session, &extension.sql, &[], &sql, policy::parse(&sql, &[])?).await?;
+                    for hidden in tables.hidden() {
+                        schema.deregister_table(&hidden.name)?;
+                    }
+                    Arc::new(ViewTable::new(plan, None))
+                }
+            };
         created.push((name, provider));
     }
     Ok(created)

@@ -5,7 +5,9 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use arrow::array::{ArrayRef, BooleanArray, NullArray, RecordBatch, RecordBatchOptions, UInt32Array};
+use arrow::array::{
+    ArrayRef, AsArray, BooleanArray, NullArray, RecordBatch, RecordBatchOptions, StringArray, UInt32Array,
+};
 use arrow::buffer::BooleanBuffer;
 use arrow::compute::{cast, filter_record_batch, take};
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
@@ -23,6 +25,7 @@ use overlay_columnar::zone_rows::gather::{PlacedSpan, SelectedRows, Span, gather
 use overlay_core::lengths::to_u32;
 use overlay_core::table::dictionary_type;
 
+use super::reduction::Normalizer;
 use super::{BATCH_ROWS, NAME};
 use crate::aggregation::encode_as_integers;
 use crate::aggregation::merge::GroupMerger;
@@ -60,6 +63,8 @@ pub struct SeriesInput {
     pub schema: SchemaRef,
     /// The columns that identify a series: the index of each in the input, and in the child.
     pub keys: Vec<(usize, usize)>,
+    /// Functions that replace the strings of some keys, by their index in `keys`. Equal results are one series.
+    pub normalizers: Vec<(usize, Normalizer)>,
     /// Whether the operation reads each input column. The others are decoded as arrays of type `Null`.
     pub is_read: Vec<bool>,
 }
@@ -69,7 +74,7 @@ impl SeriesInput {
     pub fn unchanged(schema: SchemaRef) -> SeriesInput {
         let fields = schema.fields().iter().enumerate();
         let columns: Vec<_> = fields.map(|(index, field)| Arc::new(Column::new(field.name(), index)) as _).collect();
-        SeriesInput { is_read: vec![false; columns.len()], columns, schema, keys: Vec::new() }
+        SeriesInput { is_read: vec![false; columns.len()], columns, schema, keys: Vec::new(), normalizers: Vec::new() }
     }
 }
 
@@ -246,7 +251,14 @@ impl BufferedInput {
             true => Ok(Arc::new(encode_as_integers(key)?) as ArrayRef),
             false => cast(key, &dictionary_type()),
         };
-        let numbers = numbering.group_ids(&keys.iter().map(encode).collect::<Result<Vec<_>, _>>()?, spans.len())?;
+        let mut keys = keys.iter().map(encode).collect::<Result<Vec<_>, _>>()?;
+        for (key, normalize) in &self.input.normalizers {
+            let Some(strings) = keys[*key].as_any_dictionary_opt() else { continue };
+            let normalized: StringArray =
+                strings.values().as_string::<i32>().iter().map(|text| text.map(normalize)).collect();
+            keys[*key] = strings.with_values(Arc::new(normalized));
+        }
+        let numbers = numbering.group_ids(&keys, spans.len())?;
         let new_series = numbering.len() - self.series.len();
         self.series.resize(numbering.len(), Vec::new());
         self.series_rows.resize(numbering.len(), 0);
@@ -277,7 +289,7 @@ impl BufferedInput {
     /// Decodes the selected rows of `series`, which are consecutive and start with the one numbered `first`.
     fn decode(&self, first: usize, series: &[&[Span]], memory: &MemoryReservation) -> Result<SeriesRows> {
         let (spans, rows) = place(series, self.sources.len());
-        let SeriesInput { columns, schema, keys, is_read } = &self.input;
+        let SeriesInput { columns, schema, keys, is_read, .. } = &self.input;
         let read_fields = schema.fields().iter().zip(is_read).filter(|(_, is_read)| **is_read);
         let width: usize = read_fields.map(|(field, _)| field.data_type().primitive_width().unwrap_or(16)).sum();
         // Filtering or sorting makes one copy of the columns.

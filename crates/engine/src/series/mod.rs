@@ -61,6 +61,11 @@ trait SeriesOperation: fmt::Debug + fmt::Display + Send + Sync {
     /// Returns the result for the series of one pass. `memory` is empty, and must cover the pass's working memory.
     fn compute(self: Arc<Self>, pass: Pass, memory: MemoryReservation) -> Result<Batches>;
 
+    /// Receives all rows of the lookup with this index, before any series is computed.
+    fn load(&self, _lookup: usize, _rows: &RecordBatch) -> Result<()> {
+        Ok(())
+    }
+
     /// Returns whether each series yields one row, and each batch is computed from one part of a pass.
     fn has_one_row_per_series(&self) -> bool {
         false
@@ -72,8 +77,8 @@ type SharedBuffer = Shared<BoxFuture<'static, Result<Arc<SeriesBuffer>, Arc<Data
 /// Applies a computation to each series of its inputs. It reads all input first, and declares no output order.
 #[derive(Debug)]
 pub struct SeriesExec {
+    /// One per input, followed by the lookups; see [`SeriesOperation::load`].
     children: Vec<Arc<dyn ExecutionPlan>>,
-    /// One per child.
     inputs: Arc<[SeriesInput]>,
     operation: Arc<dyn SeriesOperation>,
     properties: Arc<PlanProperties>,
@@ -102,8 +107,18 @@ impl SeriesExec {
         let mut pending = self.pending.lock();
         let (buffer, partitions) = pending.take().unwrap_or_else(|| {
             let threads = self.properties.partitioning.partition_count();
-            let read =
-                SeriesBuffer::read(self.children.clone(), Arc::clone(&self.inputs), Arc::clone(context), threads);
+            let mut children = self.children.clone();
+            let lookups = children.split_off(self.inputs.len());
+            let inputs = Arc::clone(&self.inputs);
+            let operation = Arc::clone(&self.operation);
+            let context = Arc::clone(context);
+            let read = async move {
+                for (index, lookup) in lookups.iter().enumerate() {
+                    let batches: Vec<RecordBatch> = lookup.execute(0, Arc::clone(&context))?.try_collect().await?;
+                    operation.load(index, &concat_batches(&lookup.schema(), &batches)?)?;
+                }
+                SeriesBuffer::read(children, inputs, context, threads).await
+            };
             (read.map_ok(Arc::new).map_err(Arc::new).boxed().shared(), threads)
         });
         *pending = (partitions > 1).then(|| (buffer.clone(), partitions - 1));
@@ -139,9 +154,12 @@ impl ExecutionPlan for SeriesExec {
     }
 
     fn with_new_children(self: Arc<Self>, children: Vec<Arc<dyn ExecutionPlan>>) -> Result<Arc<dyn ExecutionPlan>> {
-        let sources = children.into_iter().zip(self.inputs.iter().cloned()).collect();
+        let sources = children.iter().cloned().zip(self.inputs.iter().cloned()).collect();
         let threads = self.properties.partitioning.partition_count();
-        Ok(Arc::new(SeriesExec::new(sources, Arc::clone(&self.operation), self.schema(), threads)))
+        Ok(Arc::new(SeriesExec {
+            children,
+            ..SeriesExec::new(sources, Arc::clone(&self.operation), self.schema(), threads)
+        }))
     }
 
     fn required_input_distribution(&self) -> Vec<Distribution> {

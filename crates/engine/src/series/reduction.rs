@@ -26,6 +26,15 @@ pub trait Reducer: fmt::Debug + Send + Sync {
     fn reduce(&self, arguments: &[ArrayRef], series: &[Range<usize>]) -> Result<Reduced>;
 }
 
+/// Maps the spellings of a string to one of them.
+pub type Normalizer = fn(&str) -> String;
+
+/// Holds the rows of a small table for the expressions of a reduction.
+pub trait LookupTarget: fmt::Debug + Send + Sync {
+    /// Receives all rows before any expression is evaluated. It is called again if a statement scans the view again.
+    fn load(&self, rows: &RecordBatch) -> Result<()>;
+}
+
 /// The output of a [`Reducer`].
 pub struct Reduced {
     /// For each output row, the input row from which its other columns are copied.
@@ -44,16 +53,27 @@ pub(crate) struct SeriesReduction {
     /// For each output column, its expression over an input row, or `None` if the reducer computes it.
     pub copied: Vec<Option<Arc<dyn PhysicalExpr>>>,
     pub schema: SchemaRef,
+    pub lookups: Vec<Arc<dyn LookupTarget>>,
 }
 
 impl SeriesReduction {
-    /// Returns the operator that reduces the series of `input`, which are identified by the columns `keys`.
-    pub fn into_plan(self, input: Arc<dyn ExecutionPlan>, keys: &[usize], threads: usize) -> Arc<dyn ExecutionPlan> {
+    /// Returns the operator that reduces the series of `input`, which are identified by the columns `keys`. `lookups`
+    /// has the plan for each of [`Self::lookups`].
+    pub fn into_plan(
+        self,
+        input: Arc<dyn ExecutionPlan>,
+        keys: &[(usize, Option<Normalizer>)],
+        lookups: Vec<Arc<dyn ExecutionPlan>>,
+        threads: usize,
+    ) -> Arc<dyn ExecutionPlan> {
         let mut description = SeriesInput::unchanged(input.schema());
-        description.keys = keys.iter().map(|key| (*key, *key)).collect();
+        description.keys = keys.iter().map(|(key, _)| (*key, *key)).collect();
+        description.normalizers = keys.iter().enumerate().filter_map(|(index, key)| Some((index, key.1?))).collect();
         description.is_read.fill(true);
         let schema = Arc::clone(&self.schema);
-        Arc::new(SeriesExec::new(vec![(input, description)], Arc::new(self), schema, threads))
+        let mut plan = SeriesExec::new(vec![(input, description)], Arc::new(self), schema, threads);
+        plan.children.extend(lookups);
+        Arc::new(plan)
     }
 
     fn evaluate(&self, unit: &SeriesRows) -> Result<RecordBatch> {
@@ -87,6 +107,10 @@ impl fmt::Display for SeriesReduction {
 }
 
 impl SeriesOperation for SeriesReduction {
+    fn load(&self, lookup: usize, rows: &RecordBatch) -> Result<()> {
+        self.lookups[lookup].load(rows)
+    }
+
     fn compute(self: Arc<Self>, pass: Pass, memory: MemoryReservation) -> Result<Batches> {
         let rows = pass.decode(0, &memory)?;
         memory.try_grow(rows.ranges().map(|rows| rows.len()).max().unwrap_or(0) * ROW_BYTES)?;

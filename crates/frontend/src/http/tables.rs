@@ -42,6 +42,7 @@ pub(super) async fn list(State(frontend): State<Arc<HttpFrontend>>, request: Req
             "time": schema.time_column().map(column_name),
             "key": key.collect::<Vec<_>>(),
             "granularity": schema.granularity,
+            "is_declared": schema.declaration.is_some(),
             "columns": columns.collect::<Vec<_>>(),
         })
     };

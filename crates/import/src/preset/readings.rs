@@ -1,6 +1,6 @@
 //! Applies the rules that all sources of [readings](overlay_core::readings) share to the select of a spec.
 
-use arrow::datatypes::Schema;
+use arrow::datatypes::{DataType, Field, Schema};
 use overlay_core::plural::plural;
 use overlay_core::table::Granularity;
 use overlay_core::{TableSchema, readings};
@@ -65,9 +65,23 @@ pub fn complete(select: &str, output: &Schema, spec: &ImportSpec, rules: Reading
     };
     let others = output.fields().iter().filter(|field| !is_known(field.name()));
     let others: String = others.map(|field| format!(", \"{}\"", field.name().replace('"', "\"\""))).collect();
-    let default_time_zone = match SourceTimeZone::new(spec.time_zone.as_deref().unwrap_or("UTC"))? {
+    let time_zone = SourceTimeZone::new(spec.time_zone.as_deref().unwrap_or("UTC"))?;
+    let default_time_zone = match time_zone {
         SourceTimeZone::Offset(seconds) => format!("time_zone_of_offset({})", f64::from(seconds) / 3600.0),
         SourceTimeZone::Named(time_zone) => format!("'{time_zone}'"),
+    };
+    // As in any other spec, a time that the select returns without a time zone is in that of the spec.
+    let local = match time_zone {
+        SourceTimeZone::Offset(_) => format!("from_standard_time(utc::timestamp, {default_time_zone})"),
+        SourceTimeZone::Named(_) => format!("utc::timestamp AT TIME ZONE {default_time_zone}"),
+    };
+    let utc = match output.field_with_name("utc").map(Field::data_type) {
+        _ if spec.time_zone.is_none() => "utc::timestamptz".to_owned(),
+        Ok(DataType::Timestamp(_, None) | DataType::Date32) => local,
+        Ok(DataType::Utf8 | DataType::Utf8View | DataType::Dictionary(..)) => {
+            format!(r"CASE WHEN utc ~ ':[0-9.]+\s*[-+A-Za-z]' THEN utc::timestamptz ELSE {local} END")
+        }
+        _ => "utc::timestamptz".to_owned(),
     };
     let select = select.trim_end().trim_end_matches(';');
     let shift = if rules.stamp == Stamp::End { "length_s" } else { "0" };
@@ -80,7 +94,7 @@ pub fn complete(select: &str, output: &Schema, spec: &ImportSpec, rules: Reading
     Ok(format!(
         "SELECT source, site_id::text AS site_id, monitor_id::text AS monitor_id, parameter_name(parameter) AS parameter,
             to_timestamp_seconds(
-                to_unixtime(coalesce(utc::timestamptz, from_standard_time(local_time::timestamp, site_zone))) - {shift}
+                to_unixtime(coalesce({utc}, from_standard_time(local_time::timestamp, site_zone))) - {shift}
             ) AS utc,
             CASE WHEN length_s >= 0 THEN length_s END AS duration, CASE WHEN {has_value} THEN value::float8 END AS value, unit_name(unit) AS unit, is_valid AS valid,
             flag, statistic, variant, nullif(trim(site_name), 'N/A') AS site_name,

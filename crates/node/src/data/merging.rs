@@ -26,7 +26,7 @@ use overlay_transport::principal::Principal;
 use overlay_transport::services::TableWrite;
 use parking_lot::Mutex;
 
-use super::permissions::{check_effect, permitted_schema};
+use super::permissions::{check_effect, permitted_schema, replacing_schema};
 use super::uploads::{Uploads, to_failure};
 use super::writes::{Plan, TableWriter};
 
@@ -133,7 +133,7 @@ impl TableWriter {
         let current = entry.and_then(TableEntry::current);
         let appended = current.filter(|_| !request.replace);
         let schema = match appended {
-            None => request.schema.clone(),
+            None => replacing_schema(caller, current, &request.schema)?,
             Some(version) => permitted_schema(caller, &version.schema, &request.schema).map_err(|difference| {
                 self.invalid_request(format!("the rows do not fit table {:?}: {difference}", request.name))
             })?,

@@ -127,12 +127,30 @@ pub(super) fn permitted_schema(
     table: &TableSchema,
     incoming: &TableSchema,
 ) -> Result<TableSchema, SchemaError> {
-    let merged = table.merged_with(incoming)?;
+    // The incoming schema may have been derived from the table before its declaration was removed.
+    let merged = table.merged_with(&incoming.with_declaration(None)?)?;
     if caller.role() >= AccessRole::Write {
         Ok(merged)
     } else {
         merged.with_reader_options(table.reader_options.clone())
     }
+}
+
+/// Returns the schema of a table that is created or replaced. It keeps the declaration of `replaced` if that fits.
+pub(super) fn replacing_schema(
+    caller: &Principal,
+    replaced: Option<&TableVersion>,
+    incoming: &TableSchema,
+) -> Result<TableSchema, Failure> {
+    let replaced = replaced.map(|version| &version.schema);
+    // The views reveal the columns of that table.
+    if let Some(sites) = incoming.sites_table()
+        && replaced.is_none_or(|replaced| replaced.declaration != incoming.declaration)
+    {
+        caller.check_table(sites)?;
+    }
+    let declaration = incoming.declaration.as_deref().or(replaced.and_then(|schema| schema.declaration.as_deref()));
+    Ok(incoming.with_declaration(declaration).unwrap_or_else(|_| incoming.clone()))
 }
 
 /// Fails if the caller may only append, and the planned `write` would update rows or add columns to the table `name`.

@@ -39,8 +39,7 @@ impl TableWriter {
         let RowChange { removed, removes_all, added, may_repeat_keys, without_removed, mut without_added } = change;
         let schema = merging.schema;
         let columns = if schema.has_unique_key { schema.sort_columns() } else { (0..schema.columns.len()).collect() };
-        let versions_kept = self.node.membership.config().versions_kept;
-        let mut write = PartitionWrite { is_complete: true, versions_kept, ..PartitionWrite::new(schema.clone()) };
+        let mut write = PartitionWrite { is_complete: true, ..PartitionWrite::new(schema.clone()) };
         let mut removed_rows = 0;
         let stored = version.partitions.iter().map(|old| old.dates(&version.schema));
         let incoming = removed.iter().chain(&added).map(|new| new.dates(schema));

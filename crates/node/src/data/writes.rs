@@ -30,7 +30,7 @@ use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
 use overlay_core::lengths::to_u32;
 use overlay_core::plural::{agree, plural};
-use overlay_core::{Date, DateRange, NodeId, PartitionId};
+use overlay_core::{Date, DateRange, NodeId, PartitionId, flags};
 use overlay_membership::catalog_snapshot::CatalogSnapshot;
 use overlay_membership::context::{CONFIRMATION_TIMEOUT, NodeContext};
 use overlay_membership::table_partitions::TablePartitions;
@@ -236,7 +236,7 @@ impl TableService for TableWriter {
             self.merge_table(name).await?;
         }
         let pause = match edit {
-            TableEdit::Rename(_) | TableEdit::Undo(_) => Some(self.queues.pause(name).await?),
+            TableEdit::Rename(_) | TableEdit::Undo(_) | TableEdit::Declare(_) => Some(self.queues.pause(name).await?),
             TableEdit::Remove => self.pause_for_removal(name).await?,
             // Logged rows also expire when they are flushed later, and the flush may need the space that this frees.
             TableEdit::Retain(_) => self.queues.pause(name).await.ok(),
@@ -264,6 +264,7 @@ impl TableService for TableWriter {
                 TableEdit::Purge => without_partitions(catalog.purge(name, &author)),
                 TableEdit::Rename(to) => {
                     self.check_not_configured(&catalog, to)?;
+                    self.check_flags_can_follow(&catalog, name, to, caller)?;
                     without_partitions(adopted.rename(name, to, &author))
                 }
                 TableEdit::Retain(retention) => {
@@ -272,7 +273,15 @@ impl TableService for TableWriter {
                 }
                 TableEdit::Create(schema) => {
                     self.check_name(name)?;
+                    schema.sites_table().map_or(Ok(()), |sites| caller.check_table(sites))?;
                     without_partitions(adopted.create(name, schema.clone(), &author))
+                }
+                TableEdit::Declare(declaration) => {
+                    self.check_not_hidden(&catalog, name)?;
+                    // The views reveal the columns of that table.
+                    let sites = declaration.as_ref().and_then(|declaration| declaration.sites.as_ref());
+                    sites.map_or(Ok(()), |sites| caller.check_table(&sites.table))?;
+                    without_partitions(adopted.declare(name, declaration.as_deref(), &author))
                 }
                 TableEdit::Tag { added, removed } => without_partitions(adopted.tag(name, added, removed, &author)),
                 TableEdit::Resolve { keep, replace } => {
@@ -476,6 +485,27 @@ impl TableWriter {
             "the name {name:?} belongs to a dataset in the configuration file; give the imported table another name"
         );
         Err(self.node.fail(Reason::InvalidTableRequest, message))
+    }
+
+    /// Fails if the table `name` has flags that cannot be renamed together with it.
+    fn check_flags_can_follow(
+        &self,
+        catalog: &TableCatalog,
+        name: &str,
+        new_name: &str,
+        caller: &Principal,
+    ) -> Result<(), Failure> {
+        let Some(rules) = catalog.flags_table(name).map_err(|error| self.rejection_failure(&error))? else {
+            return Ok(());
+        };
+        let renamed = flags::table_name(new_name);
+        self.check_name(&renamed)?;
+        self.check_not_configured(catalog, &renamed)?;
+        caller.check_table(&rules).and_then(|()| caller.check_table(&renamed))?;
+        if catalog.entries(&rules).iter().any(|entry| entry.log.is_some()) {
+            return Err(self.invalid_request(format!("table {rules:?} is being written to; rename it first")));
+        }
+        Ok(())
     }
 
     pub(super) fn rejection_failure(&self, error: &TableError) -> Failure {

@@ -24,7 +24,7 @@ use overlay_core::api::table_scope::TableScope;
 use overlay_core::moment::Moment;
 use overlay_core::pinned_table::PinnedTable;
 use overlay_core::plural::agree;
-use overlay_core::{Date, NodeId, PartitionId, observations};
+use overlay_core::{Date, NodeId, PartitionId, flags, observations};
 use overlay_engine::exchange::leaf_reader::{ClusterStateSource, QueryContext};
 use overlay_engine::exchange::scan_relay::ScanRelay;
 use overlay_engine::message::ScanPath;
@@ -389,12 +389,26 @@ pub(crate) fn scan_context(
 }
 
 /// Replaces the tables outside `scope` by empty, hidden ones. No plan can then read them, however it refers to them.
+/// Only the built-in views of the other tables still read their flags and sites.
 fn restrict_tables(tables: Arc<Vec<PinnedTable>>, scope: &TableScope) -> Arc<Vec<PinnedTable>> {
     if scope.is_unrestricted() {
         return tables;
     }
     let hidden = PinnedTable::new("", observations::table(), Vec::new(), []);
-    Arc::new(tables.iter().map(|table| if scope.includes(&table.name) { table } else { &hidden }).cloned().collect())
+    let mut supporting = BTreeSet::new();
+    for table in tables.iter().filter(|table| scope.includes(&table.name)) {
+        supporting.insert(flags::table_name(&table.name));
+        supporting.extend(table.schema.sites_table().map(str::to_owned));
+    }
+    let restrict = |table: &PinnedTable| match table.name.split_once('@').map_or(&*table.name, |(name, _)| name) {
+        name if scope.includes(name) => table.clone(),
+        name if supporting.contains(name) => {
+            let supporting_name = Some(Arc::clone(&table.name));
+            PinnedTable { name: "".into(), supporting_name, is_default: false, ..table.clone() }
+        }
+        _ => hidden.clone(),
+    };
+    Arc::new(tables.iter().map(restrict).collect())
 }
 
 fn row_selection(spec: &QuerySpec) -> RowSelection {

@@ -13,6 +13,7 @@ use overlay_cluster::tables::{
 use overlay_cluster::tokens::{AccessRole, AccessToken};
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
+use overlay_core::declaration::Declaration;
 use overlay_core::row_counts::RowCounts;
 use overlay_core::upsert::UnstatedColumns;
 use overlay_core::{NodeId, PartitionId, TableSchema, Team, observations};
@@ -338,6 +339,7 @@ pub(crate) fn edit_to_wire(name: &str, edit: TableEdit, change: ChangeId) -> wir
         TableEdit::Rename(to) => Edit::Rename(to),
         TableEdit::Retain(retention) => Edit::RetentionHours(retention.into_wire()),
         TableEdit::Create(schema) => Edit::Create(schema.into_wire()),
+        TableEdit::Declare(declaration) => Edit::Declare(declaration.map(|new| new.to_json()).unwrap_or_default()),
         TableEdit::Tag { added, removed } => {
             Edit::Tags(wire::TableTags { added: added.into_wire(), removed: removed.into_wire() })
         }
@@ -361,6 +363,10 @@ pub(crate) fn edit_from_wire(request: wire::TableEditRequest) -> Result<(String,
         Edit::Rename(to) => TableEdit::Rename(to),
         Edit::RetentionHours(hours) => TableEdit::Retain(Wire::from_wire(hours)?),
         Edit::Create(schema) => TableEdit::Create(Wire::from_wire(schema)?),
+        Edit::Declare(json) if json.is_empty() => TableEdit::Declare(None),
+        Edit::Declare(json) => {
+            TableEdit::Declare(Some(Box::new(Declaration::from_json(&json).map_err(|error| malformed(error.0))?)))
+        }
         Edit::Tags(wire::TableTags { added, removed }) => {
             TableEdit::Tag { added: Wire::from_wire(added)?, removed: Wire::from_wire(removed)? }
         }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use overlay_air_quality::declare;
 use overlay_client::tables::{UploadCount, new_change_id};
 use overlay_cluster::tables::Origin;
 use overlay_core::plural::{agree, plural};
@@ -166,6 +167,14 @@ impl Import<'_> {
                 false => format!("SELECT * FROM {name} LIMIT 5"),
             };
             eprintln!("query it with: overlay{} sql \"{sql}\"", self.config_flag);
+        }
+        let previous = self.entry.as_ref().and_then(|entry| entry.current()).map(|version| &version.schema);
+        match previous.and_then(|previous| previous.declaration.as_ref()).map(|kept| kept.check(schema)) {
+            Some(Err(reason)) => eprintln!("warning: {name} has lost its declaration and its views: {reason}"),
+            None if summary.rows_before == 0 => declare::suggest(name, schema).iter().for_each(|command| {
+                eprintln!("for hourly and daily values with the AQI: overlay{} {command}", self.config_flag);
+            }),
+            _ => {}
         }
     }
 }

@@ -1,11 +1,14 @@
 //! `overlay table`: lists, edits and removes the tables of a running cluster.
 //!
+//! - [`declare`] and [`flag`] control the air-quality views.
 //! - [`describe`] prints catalog entries.
 //! - [`history`] lists, reverts and erases changes.
 //! - [`export`] downloads a table and writes it to files.
 
+pub(super) mod declare;
 mod describe;
 pub(super) mod export;
+pub(super) mod flag;
 mod history;
 
 use std::collections::BTreeSet;
@@ -13,6 +16,7 @@ use std::collections::BTreeSet;
 use overlay_client::Client;
 use overlay_client::tables::new_change_id;
 use overlay_cluster::tables::{Origin, Retention, TableEntry, TableVersion};
+use overlay_core::TableSchema;
 use overlay_core::api::failure::Failure;
 use overlay_core::plural::{agree, plural};
 use overlay_core::view::not_a_table_message;
@@ -67,6 +71,8 @@ pub fn run(global: &GlobalArgs, command: TableCommand) -> Result<Exit, CliError>
                     None => show(name.clone(), find_table(&entries, &name)?, format),
                 }
             }
+            TableCommand::Declare(args) => declare::run(&client, *args).await,
+            TableCommand::Flag(args) => flag::run(&client, args).await,
             TableCommand::Remove { name } => edit(&client, &name, TableEdit::Remove, "removed").await,
             TableCommand::History { name, format } => {
                 history::list(&client, &name, format.unwrap_or(ListFormat::Table)).await
@@ -178,12 +184,19 @@ fn find_table(entries: &NamedEntries, name: &str) -> Result<TableEntry, CliError
     if find_view(entries, name).is_some() {
         return Err(CliError::new(Exit::USAGE, not_a_table_message(name)));
     }
-    find_entry(entries, name)?.cloned().ok_or_else(|| {
-        let names: Vec<&str> = entries.iter().map(|(name, _)| name.as_str()).collect();
-        let available =
-            if names.is_empty() { "there are none".to_owned() } else { format!("tables: {}", names.join(", ")) };
-        CliError::new(Exit::USAGE, format!("table {name:?} not found; {available}"))
-    })
+    find_entry(entries, name)?.cloned().ok_or_else(|| not_found(entries, name))
+}
+
+fn find_schema<'a>(entries: &'a NamedEntries, name: &str) -> Result<&'a TableSchema, CliError> {
+    let version = find_entry(entries, name)?.and_then(TableEntry::current);
+    version.map(|version| &version.schema).ok_or_else(|| not_found(entries, name))
+}
+
+fn not_found(entries: &NamedEntries, name: &str) -> CliError {
+    let names: Vec<&str> = entries.iter().map(|(name, _)| name.as_str()).collect();
+    let available =
+        if names.is_empty() { "there are none".to_owned() } else { format!("tables: {}", names.join(", ")) };
+    CliError::new(Exit::USAGE, format!("table {name:?} not found; {available}"))
 }
 
 /// Returns the entry of a table if it exists. Fails if it is hidden or has a conflict.

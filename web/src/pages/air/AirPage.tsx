@@ -106,10 +106,12 @@ function TableView({ table, names }: { table: TableDescription; names: string[] 
                 onChange={(color) => setParams({ color })}
               />
             )}
-            <button class="button" aria-expanded={isEditing} onClick={() => setEditing(!isEditing)}>
-              <SlidersHorizontal />
-              Columns
-            </button>
+            {!source.declared && (
+              <button class="button" aria-expanded={isEditing} onClick={() => setEditing(!isEditing)}>
+                <SlidersHorizontal />
+                Columns
+              </button>
+            )}
           </div>
         </div>
         {isEditing && <ColumnFields table={table} source={source} />}

@@ -164,7 +164,7 @@ export async function loadSite(selection: Selection, site: Site, signal: AbortSi
 /** Loads the days and hours of the site that the clause `rows` selects, if the table has air-quality views. */
 async function loadViews({ source, parameter }: Selection, rows: string, signal: AbortSignal) {
   const run = <T>(sql: string, convert: (row: Row) => T) => select(sql, "UTC", signal, convert);
-  const names = ["sites", "hourly", "daily"].map((suffix) => `${source.table}_${suffix}`);
+  const names = ["sites", "hourly", "daily"].map((suffix) => `${source.declared ?? source.table}_${suffix}`);
   const id = SITE_ID_BY_VALUE.get(source.value);
   const views = id && source.parameter === "parameter" ? await run("SHOW VIEWS", (row) => row.text(0)) : [];
   if (!names.every((name) => views.includes(name))) return undefined;

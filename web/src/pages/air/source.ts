@@ -22,6 +22,8 @@ export type Step = (typeof STEPS)[number];
 /** The table and the names of its columns. An empty name means that there is no such column. */
 export interface Source extends Record<keyof typeof PATTERNS | "time" | "valid", string> {
   table: string;
+  /** The declared table, if `table` is one of its views. */
+  declared?: string;
   step: Step;
 }
 
@@ -50,6 +52,8 @@ export function findSource(table: TableDescription, overrides: Record<string, st
   const floats = table.columns.filter(({ name, type }) => measures.includes(name) && !/INT/.test(type));
   const value = override("value", numbers) ?? usual ?? floats[0]?.name ?? measures[0] ?? "";
   const isDaily = table.columns.some(({ name, type }) => name === time && type === "DATE");
+  const step = STEPS.find((step) => step === overrides.step) ?? (isDaily ? "day" : "hour");
+  if (table.is_declared) return declaredSource(table.name, isDaily, step);
   return {
     table: table.name,
     time,
@@ -62,8 +66,15 @@ export function findSource(table: TableDescription, overrides: Record<string, st
     // The unit and the index of a row describe its main value only.
     unit: (PATTERNS.value.some((pattern) => pattern.test(value)) && find("unit", all)) || "",
     aqi: find("aqi", value === usual || PATTERNS.aqi[0]!.test(value) || "aqi" in overrides ? numbers : []) ?? "",
-    step: STEPS.find((step) => step === overrides.step) ?? (isDaily ? "day" : "hour"),
+    step,
   };
+}
+
+/** Reads a declared table through a view, which has its parameters, units and coordinates, and omits flagged readings. */
+function declaredSource(declared: string, isDaily: boolean, step: Step): Source {
+  const [table, time] = isDaily ? [`${declared}_daily`, "day"] : [`${declared}_hourly`, "utc"];
+  const columns = { latitude: "latitude", longitude: "longitude", parameter: "parameter", unit: "unit" };
+  return { table, declared, time, step, ...columns, value: "value", name: "site_id", valid: "", aqi: "" };
 }
 
 export function isMappable(source: Source): boolean {

@@ -1,0 +1,296 @@
+//! Translates between a [`Declaration`] and the options of `overlay table declare`, and suggests one for a table.
+
+use overlay_core::TableSchema;
+use overlay_core::aqi::Parameter;
+use overlay_core::declaration::{Declaration, DeclaredValue, SitesTable, Term};
+use overlay_core::table::ColumnDef;
+use overlay_import::{ImportSpec, SourceTimeZone};
+
+use super::names::{fold, is_known_parameter, is_known_unit, parameter_name, unit_name};
+use super::time_zones::{self, DAY_S};
+use super::views::has_views;
+
+/// The `source` of a declared table, which is also that of a spec without a preset.
+pub(crate) const DECLARED_SOURCE: &str = "import";
+
+/// The usual names of columns, without case and punctuation, from the best to the worst.
+const SITE_NAMES: &str = "siteid site stationid station sensorid sensor sensorindex deviceid device locationid location \
+    monitorid monitor nodeid node serial serialno serialnumber id sitename stationname name";
+const SITE_NAME_NAMES: &str = "sitename stationname sensorname locationname name";
+const LATITUDE_NAMES: &str = "latitude lat";
+const LONGITUDE_NAMES: &str = "longitude lon lng long";
+const PARAMETER_NAMES: &str = "parameter parametername pollutant species variable param";
+const VALUE_NAMES: &str = "value concentration measurement samplemeasurement reading";
+const UNIT_NAMES: &str = "unit units unitsofmeasure";
+
+/// The options of `overlay table declare`. Unless stated otherwise, they name columns, ignoring case.
+#[derive(Debug, Default)]
+pub struct Options {
+    pub site: Option<String>,
+    /// Each is `COLUMN[=PARAMETER[:UNIT]]`.
+    pub values: Vec<String>,
+    pub parameter: Option<String>,
+    pub unit: Option<String>,
+    pub monitor: Option<String>,
+    pub site_name: Option<String>,
+    pub latitude: Option<String>,
+    pub longitude: Option<String>,
+    /// `TABLE[.COLUMN]`.
+    pub sites: Option<String>,
+    /// An IANA name or an offset.
+    pub time_zone: Option<String>,
+    pub duration_s: Option<u32>,
+    pub is_end_stamped: bool,
+}
+
+impl Options {
+    /// Returns the name of the table of sites, if there is one.
+    pub fn sites_table(&self) -> Option<&str> {
+        self.sites.as_deref().map(|sites| sites.split_once('.').map_or(sites, |(table, _)| table))
+    }
+
+    /// Returns the declaration of the table `name`. `sites` is the schema of [`Options::sites_table`]. The Leader checks
+    /// that the columns exist.
+    ///
+    /// # Errors
+    /// Returns a message if an option is malformed, or if one that cannot be inferred is missing.
+    pub fn declare(self, name: &str, schema: &TableSchema, sites: Option<&TableSchema>) -> Result<Declaration, String> {
+        if self.is_end_stamped && self.duration_s.is_none() {
+            return Err("--stamp end needs the --duration of a reading".to_owned());
+        }
+        let imported = schema.reader_options.get("").and_then(|spec| ImportSpec::from_toml(spec).ok());
+        let mut declaration = Declaration {
+            values: self.values.iter().map(|value| self.value(value)).collect::<Result<_, _>>()?,
+            sites: sites.map(|sites| self.sites_of(sites)).transpose()?,
+            site: self.site.map_or(Term::Constant(name.to_owned()), Term::Column),
+            monitor: self.monitor,
+            site_name: self.site_name.or_else(|| find(sites?, SITE_NAME_NAMES)),
+            latitude: self.latitude.or_else(|| find(sites?, LATITUDE_NAMES)),
+            longitude: self.longitude.or_else(|| find(sites?, LONGITUDE_NAMES)),
+            time_zone: self.time_zone.or(imported.and_then(|spec| spec.time_zone)),
+            duration_s: self.duration_s,
+            is_end_stamped: self.is_end_stamped,
+        };
+        if declaration.site.column().is_none()
+            && let Some(site) = find(schema, SITE_NAMES).filter(|site| is_key(schema, site))
+        {
+            return Err(format!(
+                "the table seems to have several sites; name their column, as in --site {}",
+                quote(&site)
+            ));
+        }
+        if sites.is_some() && declaration.latitude.is_none() && declaration.site_name.is_none() {
+            return Err("name the coordinates in the table of sites with --latitude and --longitude".to_owned());
+        }
+        for (table, of_sites) in [(Some(schema), false), (sites, true)] {
+            let names = || table.iter().flat_map(|table| &table.columns).map(|column| &column.name);
+            for (given, _) in declaration.columns_mut(of_sites) {
+                let exact = names().find(|name| *name == given);
+                if let Some(name) = exact.or_else(|| names().find(|name| name.eq_ignore_ascii_case(given))) {
+                    given.clone_from(name);
+                }
+            }
+        }
+        let values = &declaration.values;
+        if let Some(repeated) = values.iter().find(|a| values.iter().filter(|b| a.column == b.column).count() > 1) {
+            return Err(format!("--value names the column {:?} twice", repeated.column));
+        }
+        default_time_zone(&declaration)?;
+        Ok(declaration)
+    }
+
+    fn value(&self, text: &str) -> Result<DeclaredValue, String> {
+        let (column, meaning) = text.rsplit_once('=').unwrap_or((text, ""));
+        let (parameter, unit) = meaning.split_once(':').unwrap_or((meaning, ""));
+        let (named_parameter, named_unit) = meaning_of(column).unzip();
+        let parameter = match (parameter.trim(), &self.parameter) {
+            ("", Some(column)) => Term::Column(column.clone()),
+            ("", None) => Term::Constant(named_parameter.ok_or_else(|| {
+                format!(
+                    "--value {text} names no known parameter; write {column}=PARAMETER:UNIT, or add --parameter COLUMN"
+                )
+            })?),
+            (name, _) => Term::Constant(parameter_name(name)),
+        };
+        let unit = match (unit.trim(), &self.unit, &parameter) {
+            ("", Some(column), _) => Some(Term::Column(column.clone())),
+            ("", None, Term::Column(_)) => {
+                return Err(format!("--parameter needs --unit COLUMN, or one unit as in --value {column}=:UG/M3"));
+            }
+            ("", None, Term::Constant(name)) => match named_unit.flatten().or(implied_unit(name)) {
+                // Without a unit there would be no AQI, and with a guess it might be wrong by a factor of 1,000.
+                None if is_pollutant(name) => {
+                    return Err(format!("--value {text} needs a unit, as in {column}={name}:PPB, PPM or UG/M3"));
+                }
+                unit => unit.map(Term::Constant),
+            },
+            (name, ..) => Some(Term::Constant(unit_name(name))),
+        };
+        Ok(DeclaredValue { column: column.to_owned(), parameter, unit })
+    }
+
+    fn sites_of(&self, schema: &TableSchema) -> Result<SitesTable, String> {
+        let table = self.sites_table().unwrap_or_default().to_owned();
+        let stated = self.sites.as_deref().and_then(|sites| Some(sites.split_once('.')?.1.to_owned()));
+        let site = stated.or_else(|| find(schema, &fold(self.site.as_ref()?))).or_else(|| find(schema, SITE_NAMES));
+        let site =
+            site.ok_or_else(|| format!("name the column of site IDs in {table}, as in --sites {table}.COLUMN"))?;
+        Ok(SitesTable { table, site })
+    }
+}
+
+/// Returns the arguments of `overlay` that make this declaration, quoted for a shell.
+pub fn command(table: &str, declaration: &Declaration) -> String {
+    let Declaration { site, monitor, values, sites, site_name, latitude, longitude, time_zone, .. } = declaration;
+    let constant = |term: Option<&Term>| match term {
+        Some(Term::Constant(text)) => text.clone(),
+        _ => String::new(),
+    };
+    let mut options = vec![("site", site.column().map(str::to_owned)), ("monitor", monitor.clone())];
+    for DeclaredValue { column, parameter, unit } in values {
+        let meaning = format!("{}:{}", constant(Some(parameter)), constant(unit.as_ref()));
+        options.push(("value", Some(format!("{column}={meaning}").trim_end_matches([':', '=']).to_owned())));
+    }
+    options.extend([
+        ("parameter", values.iter().find_map(|value| value.parameter.column()).map(str::to_owned)),
+        ("unit", values.iter().find_map(|value| value.unit.as_ref()?.column()).map(str::to_owned)),
+        ("sites", sites.as_ref().map(|sites| format!("{}.{}", sites.table, sites.site))),
+        ("site-name", site_name.clone()),
+        ("latitude", latitude.clone()),
+        ("longitude", longitude.clone()),
+        ("time-zone", time_zone.clone()),
+        ("duration", declaration.duration_s.map(|seconds| format!("{seconds}s"))),
+        ("stamp", declaration.is_end_stamped.then(|| "end".to_owned())),
+    ]);
+    let options = options.into_iter().filter_map(|(name, value)| Some(format!(" --{name} {}", quote(&value?))));
+    format!("table declare {table}{}", options.collect::<String>())
+}
+
+/// Returns the [`command`] that the names of a table's columns suggest, unless it has views or seems to hold other data.
+/// A unit that the names do not tell is the word `UNIT`.
+pub fn suggest(table: &str, schema: &TableSchema) -> Option<String> {
+    if has_views(schema) {
+        return None;
+    }
+    let unknown_unit = || Term::Constant("UNIT".to_owned());
+    let mut values = Vec::<DeclaredValue>::new();
+    let mut has_pollutant = false;
+    for ColumnDef { name, .. } in schema.columns.iter().filter(|column| column.data_type.is_numeric()) {
+        let Some((parameter, unit)) = meaning_of(name) else { continue };
+        let unit = unit.or(implied_unit(&parameter)).map(Term::Constant);
+        let unit = unit.or_else(|| is_pollutant(&parameter).then(unknown_unit));
+        has_pollutant |= is_pollutant(&parameter);
+        let parameter = Term::Constant(parameter);
+        if values.iter().all(|value| value.parameter != parameter) {
+            values.push(DeclaredValue { column: name.clone(), parameter, unit });
+        }
+    }
+    if !has_pollutant {
+        let unit = Some(find(schema, UNIT_NAMES).map_or_else(unknown_unit, Term::Column));
+        let parameter = Term::Column(find(schema, PARAMETER_NAMES)?);
+        values = vec![DeclaredValue { column: find(schema, VALUE_NAMES)?, parameter, unit }];
+    }
+    let first_key = schema.series_key.iter().map(|key| &schema.columns[*key].name).find(|_| has_pollutant);
+    let site = find(schema, SITE_NAMES).or(first_key.filter(|_| schema.has_unique_key).cloned());
+    let (latitude, longitude) = find(schema, LATITUDE_NAMES).zip(find(schema, LONGITUDE_NAMES)).unzip();
+    let declaration = Declaration {
+        site_name: find(schema, SITE_NAME_NAMES).filter(|name| Some(name) != site.as_ref()),
+        site: site.map_or(Term::Constant(table.to_owned()), Term::Column),
+        monitor: None,
+        values,
+        sites: None,
+        latitude,
+        longitude,
+        time_zone: None,
+        duration_s: None,
+        is_end_stamped: false,
+    };
+    declaration.check(schema).ok().map(|()| command(table, &declaration))
+}
+
+/// Returns what to do about a table that has no declaration.
+pub fn advice(table: &str, schema: &TableSchema) -> String {
+    match suggest(table, schema) {
+        Some(command) => format!("its columns suggest: overlay {command}"),
+        None if has_views(schema) => "it has the air-quality views without one".to_owned(),
+        None => format!("make one as in: overlay table declare {table} --site COLUMN --value COLUMN=PM2.5:UG/M3"),
+    }
+}
+
+/// Parses a duration such as `15m` into seconds.
+pub fn parse_duration(text: &str) -> Result<u32, String> {
+    let (number, unit) = text.split_at(text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len()));
+    let units = [("s", 1), ("m", 60), ("min", 60), ("h", 3600), ("d", 86_400)];
+    let unit_s = units.into_iter().find_map(|(name, seconds)| (name == unit).then_some(seconds));
+    let seconds = number.parse::<u32>().ok().zip(unit_s).and_then(|(number, unit_s)| number.checked_mul(unit_s));
+    seconds.ok_or_else(|| "expected a whole number followed by s, m, h or d".to_owned())
+}
+
+/// Describes how the views interpret the times of a declared table.
+pub fn assumptions(declaration: &Declaration, schema: &TableSchema) -> String {
+    let time_zone = declaration.time_zone.as_deref().unwrap_or("UTC");
+    let days = match declaration.latitude {
+        Some(_) => format!("Days are in the standard time at a site's coordinates, or else in that of {time_zone}."),
+        None => format!("Days are in the standard time of {time_zone}; --time-zone or coordinates change that."),
+    };
+    let time = schema.time_column().map(|time| &schema.columns[time]);
+    match time.filter(|time| matches!(time.data_type, arrow::datatypes::DataType::Timestamp(_, None))) {
+        Some(ColumnDef { name, .. }) => {
+            format!("{days} The column {name} is read as UTC; import local times with --time-zone.")
+        }
+        None => days,
+    }
+}
+
+/// Returns the name of the time zone of sites without coordinates.
+pub(crate) fn default_time_zone(declaration: &Declaration) -> Result<String, String> {
+    match SourceTimeZone::new(declaration.time_zone.as_deref().unwrap_or("UTC")).map_err(|error| error.to_string())? {
+        SourceTimeZone::Offset(seconds) => time_zones::of_offset(f64::from(seconds) / 3600.0),
+        SourceTimeZone::Named(time_zone) => Ok(time_zone.name().to_owned()),
+    }
+}
+
+pub(crate) fn duration_s(declaration: &Declaration, schema: &TableSchema) -> i64 {
+    declaration.duration_s.map_or(if schema.is_time_a_date() { DAY_S } else { 0 }, i64::from)
+}
+
+/// Returns the seconds from the start of a reading to its stored time.
+pub(crate) fn shift_s(declaration: &Declaration, schema: &TableSchema) -> i64 {
+    if declaration.is_end_stamped { duration_s(declaration, schema) } else { 0 }
+}
+
+/// Returns the parameter, and possibly the unit, that a name such as `pm2_5` or `O3 (ppb)` states.
+fn meaning_of(column: &str) -> Option<(String, Option<String>)> {
+    let ends = column.match_indices(|c: char| !c.is_alphanumeric()).map(|(end, _)| end).chain([column.len()]);
+    // `pm1_0` is not PM10.
+    let is_fraction = |start: &str| ["_0", ".0"].iter().any(|zero| start.contains(zero));
+    let (parameter, rest) = ends.map(|end| column.split_at(end)).rfind(|(start, _)| is_known_parameter(start) && !is_fraction(start))?;
+    let is_derived = ["aqi", "index", "flag", "count", "status", "id"].iter().any(|word| fold(rest).contains(word));
+    let unit = rest.trim_matches(['_', ' ', '(', ')', '[', ']']);
+    (!is_derived).then(|| (parameter_name(parameter), is_known_unit(unit).then(|| unit_name(unit))))
+}
+
+fn is_pollutant(parameter: &str) -> bool {
+    matches!(Parameter::from_name(parameter), Some(Parameter::Pollutant(_)))
+}
+
+fn implied_unit(parameter: &str) -> Option<String> {
+    parameter.starts_with("PM").then(|| "UG/M3".to_owned())
+}
+
+fn is_key(schema: &TableSchema, name: &str) -> bool {
+    schema.series_key.iter().any(|key| schema.columns[*key].name == name)
+}
+
+/// Returns the column that has the first of `names`.
+fn find(schema: &TableSchema, names: &str) -> Option<String> {
+    let found = names.split(' ').find_map(|name| schema.columns.iter().find(|column| fold(&column.name) == name));
+    found.map(|column| column.name.clone())
+}
+
+fn quote(word: &str) -> String {
+    match word.chars().all(|c| c.is_ascii_alphanumeric() || "_-+.:/=%".contains(c)) {
+        true => word.to_owned(),
+        false => format!("'{}'", word.replace('\'', r"'\''")),
+    }
+}

@@ -1,0 +1,200 @@
+//! Lists, adds and removes the rules of `overlay flag`, with the same SQL that a user could write.
+
+use overlay_core::flags::{self, RULES_MAX};
+use overlay_core::plural::plural;
+use overlay_core::suggestion::suggestion;
+use overlay_core::{Date, TableSchema};
+
+use super::names::parameter_name;
+use super::sql_layout::{SqlLayout, identifier, literal};
+use super::views::{has_views, missing_views_message};
+
+/// The cluster on which the command works.
+#[allow(async_fn_in_trait, reason = "the command runs on one thread")]
+pub trait Cluster {
+    type Error;
+
+    /// Returns the schema of a table, if it exists.
+    fn schema(&self, table: &str) -> Result<Option<&TableSchema>, Self::Error>;
+
+    /// Runs a statement, and returns its rows as text. NULL is an empty string.
+    async fn run(&self, sql: String) -> Result<Vec<Vec<String>>, Self::Error>;
+
+    /// Creates an empty table, unless it exists.
+    async fn create(&self, table: &str, schema: TableSchema) -> Result<(), Self::Error>;
+
+    /// Returns the error for a mistake of the user.
+    fn invalid(message: String) -> Self::Error;
+}
+
+/// A rule to add, or the values that rules must have to be listed or removed.
+#[derive(Debug, Default)]
+pub struct Rule {
+    pub table: String,
+    pub site: Option<String>,
+    pub parameter: Option<String>,
+    /// A date or a time, in the session time zone unless it states one.
+    pub from: Option<String>,
+    /// A date, which is included, or a time, which is not.
+    pub to: Option<String>,
+    pub reason: Option<String>,
+}
+
+/// The outcome of adding a rule.
+pub struct Added {
+    pub message: String,
+    /// Explains why the rule covers no reading.
+    pub warning: Option<String>,
+}
+
+/// The columns of a rule, in the order of [`Rule::values`].
+pub const COLUMNS: [&str; 5] = ["site_id", "parameter", "from_utc", "to_utc", "reason"];
+
+impl Rule {
+    /// Returns the [`COLUMNS`] of the matching rules.
+    pub async fn list<C: Cluster>(&self, cluster: &C) -> Result<Vec<Vec<String>>, C::Error> {
+        let rules = flags::table_name(&self.table);
+        if cluster.schema(&rules)?.is_none() {
+            return self.schema(cluster).map(|_| Vec::new());
+        }
+        let columns = COLUMNS.join(", ");
+        let order = "site_id, from_utc NULLS FIRST, to_utc, parameter NULLS FIRST, reason";
+        cluster
+            .run(format!("SELECT {columns} FROM {} WHERE {} ORDER BY {order}", identifier(&rules), self.condition()))
+            .await
+    }
+
+    /// Removes the matching rules, and returns them.
+    ///
+    /// # Errors
+    /// Fails if there are none.
+    pub async fn remove<C: Cluster>(&self, cluster: &C) -> Result<Vec<Vec<String>>, C::Error> {
+        let matching = self.list(cluster).await?;
+        if matching.is_empty() {
+            return Err(C::invalid(format!(
+                "no rule has these values; list the rules with `overlay flag {}`",
+                self.table
+            )));
+        }
+        let rules = identifier(&flags::table_name(&self.table));
+        cluster.run(format!("DELETE FROM {rules} WHERE {}", self.condition())).await?;
+        Ok(matching)
+    }
+
+    /// Stores the rule, unless an equal one exists.
+    ///
+    /// # Errors
+    /// Fails if the table has no views, lacks the site or its parameter, or has [`RULES_MAX`] rules.
+    pub async fn add<C: Cluster>(&self, cluster: &C) -> Result<Added, C::Error> {
+        let [_, _, from, to, _] = self.values().map(|value| value.unwrap_or_else(|| "NULL::timestamptz".to_owned()));
+        let range = match first_row::<3>(cluster.run(format!("SELECT {from}, {to}, {from} >= {to}")).await?) {
+            [from, to, is_empty] if is_empty == "true" => {
+                return Err(C::invalid(format!(
+                    "--to must be later than --from, but the range is from {from} to {to}"
+                )));
+            }
+            [from, to, _] => [("from", from), ("until just before", to)]
+                .into_iter()
+                .filter(|(_, time)| !time.is_empty())
+                .map(|(word, time)| format!(" {word} {time}"))
+                .collect::<String>(),
+        };
+        let (readings, warning) = self.count(cluster, &from, &to).await?;
+
+        let name = flags::table_name(&self.table);
+        let rules = identifier(&name);
+        match cluster.schema(&name)? {
+            Some(schema) => flags::check(schema).map_err(|reason| {
+                C::invalid(format!("correct or rename table \"{name}\", which must hold the flags: {reason}"))
+            })?,
+            None => cluster.create(&name, flags::table()).await?,
+        }
+        let absent = COLUMNS.iter().zip(self.values()).filter(|(_, value)| value.is_none());
+        let is_equal =
+            absent.fold(self.condition(), |condition, (column, _)| format!("{condition} AND {column} IS NULL"));
+        let sql = format!("SELECT count(*) >= {RULES_MAX}, count(*) FILTER (WHERE {is_equal}) > 0 FROM {rules}");
+        let [is_full, exists] = first_row::<2>(cluster.run(sql).await?).map(|value| value == "true");
+        if !exists && is_full {
+            return Err(C::invalid(format!("{name} has {RULES_MAX} rules, which is the limit; remove or join some")));
+        }
+        if !exists {
+            let values = self.values().map(|value| value.unwrap_or_else(|| "NULL".to_owned())).join(", ");
+            cluster.run(format!("INSERT INTO {rules} ({}) VALUES ({values})", COLUMNS.join(", "))).await?;
+        }
+        let state = if exists { "was already in" } else { "is stored in" };
+        let site = self.site.as_deref().unwrap_or_default();
+        let message = format!("flagged {} of site {site}{range}; the rule {state} {name}", plural(readings, "reading"));
+        Ok(Added { message, warning })
+    }
+
+    /// Returns the number of valid readings that the rule covers, and a warning if that is 0.
+    async fn count<C: Cluster>(&self, cluster: &C, from: &str, to: &str) -> Result<(u64, Option<String>), C::Error> {
+        let table = &self.table;
+        let schema = self.schema(cluster)?;
+        let sites = schema.sites_table().map(|sites| cluster.schema(sites)).transpose()?.flatten();
+        let site = self.site.as_deref().unwrap_or_default();
+        let readings = SqlLayout::new(table, schema, sites).map_err(C::invalid)?.readings_of(site);
+        let is_covered =
+            format!("coalesce(start_s >= to_unixtime({from}), true) AND coalesce(start_s < to_unixtime({to}), true)");
+        let sql = format!(
+            "SELECT parameter_name(parameter), count(*) FILTER (WHERE is_valid AND {is_covered}),
+                to_timestamp_seconds(min(min(start_s)) OVER ()), to_timestamp_seconds(max(max(start_s)) OVER ())
+            FROM ({readings}) AS reading WHERE parameter IS NOT NULL GROUP BY 1 ORDER BY 1"
+        );
+        let mut rows = cluster.run(sql).await?;
+        let [_, _, first, last] = first_row::<4>(rows.clone());
+        if rows.is_empty() {
+            let listing = format!("overlay sql \"SELECT * FROM {table}_sites\"");
+            return Err(C::invalid(format!("table {table} has no site {site:?}; list its sites with `{listing}`")));
+        }
+        if let Some(parameter) = self.parameter.as_deref().map(parameter_name) {
+            let names: Vec<&str> = rows.iter().filter_map(|row| row.first()).map(String::as_str).collect();
+            if !names.contains(&parameter.as_str()) {
+                return Err(C::invalid(format!(
+                    "site {site:?} has no {parameter}; {}",
+                    suggestion(&parameter, &names)
+                )));
+            }
+            rows.retain(|row| row.first() == Some(&parameter));
+        }
+        let count = rows.iter().filter_map(|row| row.get(1)?.parse::<u64>().ok()).sum();
+        let warning = format!("the range has no valid readings yet; those of site {site} are from {first} to {last}");
+        Ok((count, (count == 0).then_some(warning)))
+    }
+
+    fn schema<'a, C: Cluster>(&self, cluster: &'a C) -> Result<&'a TableSchema, C::Error> {
+        let table = &self.table;
+        match cluster.schema(table)? {
+            Some(schema) if has_views(schema) => Ok(schema),
+            Some(_) => Err(C::invalid(missing_views_message(table))),
+            None => Err(C::invalid(format!("table {table:?} does not exist; see `overlay table list`"))),
+        }
+    }
+
+    /// Returns the given ones of the [`COLUMNS`] as SQL.
+    fn values(&self) -> [Option<String>; 5] {
+        let time = |text: &str| format!("{}::timestamptz", literal(text));
+        let end = |text: &str| match text.parse::<Date>() {
+            Ok(date) => format!("('{date}'::date + 1)::timestamptz"),
+            Err(_) => time(text),
+        };
+        [
+            self.site.as_deref().map(literal),
+            self.parameter.as_deref().map(|name| literal(&parameter_name(name))),
+            self.from.as_deref().map(time),
+            self.to.as_deref().map(end),
+            self.reason.as_deref().map(literal),
+        ]
+    }
+
+    fn condition(&self) -> String {
+        let columns = ["site_id::text", "parameter_name(parameter)", "from_utc", "to_utc", "reason"];
+        let given = columns.into_iter().zip(self.values()).filter_map(|(column, value)| Some((column, value?)));
+        given.fold("true".to_owned(), |condition, (column, value)| format!("{condition} AND {column} = {value}"))
+    }
+}
+
+fn first_row<const N: usize>(rows: Vec<Vec<String>>) -> [String; N] {
+    let mut cells = rows.into_iter().take(1).flatten();
+    std::array::from_fn(|_| cells.next().unwrap_or_default())
+}

@@ -1,0 +1,211 @@
+//! Makes the flags and the sites of a table available to the expressions of its views.
+
+use std::collections::HashMap;
+use std::ops::Range;
+use std::sync::{Arc, OnceLock};
+
+use arrow::array::{ArrayRef, AsArray, BooleanArray, RecordBatch, UInt32Array};
+use arrow::buffer::BooleanBuffer;
+use arrow::compute::take;
+use arrow::datatypes::{DataType, Float64Type, TimestampSecondType};
+use datafusion::common::{Result, internal_datafusion_err};
+use datafusion::logical_expr::{ColumnarValue, Expr, ScalarUDF, Volatility, cast, create_udf, ident};
+use overlay_core::flags::{self, RULES_MAX};
+use overlay_core::lengths::to_u32;
+use overlay_core::table::dictionary_type;
+use overlay_engine::planning::query_tables::{QueryTable, QueryTables};
+use overlay_engine::planning::series_view::Lookup;
+use overlay_engine::series::reduction::LookupTarget;
+
+use super::names::parameter_name;
+use super::scalar::{Strings, column_or_scalar, instant_type};
+
+/// The maximum number of rows in a table of sites. Every query of a view holds them in memory.
+const SITE_ROWS_MAX: u64 = 100_000;
+
+/// The tables that the views of a table read besides that one.
+pub struct SupportingTables<'a> {
+    /// `None` if there is no rule.
+    pub rules: Option<&'a QueryTable>,
+    pub sites: Option<&'a QueryTable>,
+}
+
+impl<'a> SupportingTables<'a> {
+    /// Finds and checks the tables. A view must fail instead of ignoring one that it cannot use.
+    pub fn of(table: &QueryTable, tables: &'a QueryTables) -> Result<SupportingTables<'a>, String> {
+        let name = &table.name;
+        let rules = tables.supporting(&flags::table_name(name))?;
+        if let Some(rules) = rules {
+            let checked = flags::check(rules.schema()).and_then(|()| check_rows(rules, RULES_MAX));
+            checked.map_err(|reason| {
+                format!("correct or rename table \"{}\", which must hold the flags of \"{name}\": {reason}", rules.name)
+            })?;
+        }
+        let schema = table.schema();
+        let mut sites = None;
+        if let Some((declaration, sites_name)) = schema.declaration.as_ref().zip(schema.sites_table()) {
+            let invalid = |reason: String| {
+                format!(
+                    "correct table \"{sites_name}\", which must describe the sites of \"{name}\", or run \
+                     `overlay table declare` again: {reason}"
+                )
+            };
+            let found = tables.supporting(sites_name)?.ok_or_else(|| invalid("it does not exist".to_owned()))?;
+            declaration.check_sites(found.schema()).map_err(invalid)?;
+            check_rows(found, SITE_ROWS_MAX).map_err(invalid)?;
+            sites = Some(found);
+        }
+        Ok(SupportingTables { rules: rules.filter(|rules| !rules.table.pinned().partitions.is_empty()), sites })
+    }
+}
+
+fn check_rows(table: &QueryTable, rows_max: u64) -> Result<(), String> {
+    match table.table.pinned().partitions.iter().filter_map(|partition| partition.rows()).sum::<u64>() {
+        rows if rows > rows_max => Err(format!("it has {rows} rows, and the limit is {rows_max}")),
+        _ => Ok(()),
+    }
+}
+
+/// Creates a function that is not registered, and therefore is never sent to another node.
+pub fn local_function(
+    name: &str,
+    arguments: Vec<DataType>,
+    returns: DataType,
+    kernel: impl Fn(&[ArrayRef]) -> Result<ArrayRef> + Send + Sync + 'static,
+) -> ScalarUDF {
+    let invoke = move |args: &[ColumnarValue]| column_or_scalar(kernel(&ColumnarValue::values_to_arrays(args)?)?, args);
+    create_udf(name, arguments, returns, Volatility::Volatile, Arc::new(invoke))
+}
+
+fn loaded<T>(lookup: &OnceLock<T>) -> Result<&T> {
+    lookup.get().ok_or_else(|| internal_datafusion_err!("a lookup was used before it was loaded"))
+}
+
+/// The rules of a table by site: the parameter, unless a rule covers all, and the times in Unix seconds.
+#[derive(Debug, Default)]
+pub struct FlagRules(OnceLock<HashMap<String, Vec<Rule>>>);
+
+type Rule = (Option<String>, Range<i64>);
+
+impl FlagRules {
+    /// Returns the lookup of `table`, and the function `is_flagged(site_id, parameter, utc)` that it serves.
+    pub fn lookup(table: &QueryTable) -> (Lookup, ScalarUDF) {
+        let rules = Arc::new(FlagRules::default());
+        let texts = ["site_id", "parameter"].map(|name| cast(ident(name), DataType::Utf8));
+        let times = ["from_utc", "to_utc"].map(|name| cast(ident(name), instant_type()));
+        let target = Arc::clone(&rules) as Arc<dyn LookupTarget>;
+        let lookup = Lookup { table: Arc::clone(&table.table), columns: [texts, times].concat(), target };
+        let arguments = vec![dictionary_type(), dictionary_type(), instant_type()];
+        (lookup, local_function("is_flagged", arguments, DataType::Boolean, move |args| rules.cover(args)))
+    }
+
+    fn cover(&self, args: &[ArrayRef]) -> Result<ArrayRef> {
+        let rules = loaded(&self.0)?;
+        let mut sites = Strings::<Arc<str>>::new(&args[0], |site| Ok(site.into()))?;
+        let mut parameters = Strings::<Arc<str>>::new(&args[1], |name| Ok(parameter_name(name).into()))?;
+        let times = args[2].as_primitive::<TimestampSecondType>().values();
+        let mut is_flagged = Vec::with_capacity(times.len());
+        let mut series = None;
+        let mut ranges = Vec::new();
+        for (row, time) in times.iter().enumerate() {
+            // The rows of a series are adjacent.
+            if series.replace((sites.key(row), parameters.key(row))) != series {
+                let parameter = parameters.get(row)?;
+                let of_site = sites.get(row)?.and_then(|site| rules.get(&*site)).into_iter().flatten();
+                let applies = |(only, _): &&Rule| only.is_none() || only.as_deref() == parameter.as_deref();
+                ranges = disjoint(of_site.filter(applies).map(|(_, times)| times.clone()));
+            }
+            let next = ranges.get(ranges.partition_point(|range| range.end <= *time));
+            is_flagged.push(next.is_some_and(|range| range.start <= *time));
+        }
+        Ok(Arc::new(BooleanArray::new(BooleanBuffer::from(is_flagged), None)))
+    }
+}
+
+/// Merges the overlapping ones of ranges that are sorted by their start.
+fn disjoint(ranges: impl Iterator<Item = Range<i64>>) -> Vec<Range<i64>> {
+    let mut merged = Vec::<Range<i64>>::new();
+    for range in ranges.filter(|range| !range.is_empty()) {
+        match merged.last_mut() {
+            Some(last) if range.start <= last.end => last.end = last.end.max(range.end),
+            _ => merged.push(range),
+        }
+    }
+    merged
+}
+
+impl LookupTarget for FlagRules {
+    fn load(&self, rows: &RecordBatch) -> Result<()> {
+        let [sites, parameters] = [0, 1].map(|column| rows.column(column).as_string::<i32>());
+        let [starts, ends] = [2, 3].map(|column| rows.column(column).as_primitive::<TimestampSecondType>());
+        self.0.get_or_init(|| {
+            let mut by_site = HashMap::<String, Vec<Rule>>::new();
+            for ((site, parameter), (start, end)) in sites.iter().zip(parameters).zip(starts.iter().zip(ends)) {
+                let Some(site) = site else { continue };
+                let times = start.unwrap_or(i64::MIN)..end.unwrap_or(i64::MAX);
+                by_site.entry(site.to_owned()).or_default().push((parameter.map(parameter_name), times));
+            }
+            by_site.values_mut().for_each(|rules| rules.sort_by_key(|(_, times)| times.start));
+            by_site
+        });
+        Ok(())
+    }
+}
+
+/// The rows of a table of sites, and the row that describes each site.
+#[derive(Debug, Default)]
+pub struct Sites(OnceLock<(RecordBatch, HashMap<String, u32>)>);
+
+impl Sites {
+    /// Returns the lookup of `table`, and the functions from a site's ID to its name, latitude and longitude. `columns`
+    /// are the ID and the name as `Utf8`, and the coordinates as `Float64`.
+    pub fn lookup(table: &QueryTable, columns: [Expr; 4]) -> (Lookup, [ScalarUDF; 3]) {
+        let sites = Arc::new(Sites::default());
+        let schema = table.schema();
+        let time = schema.time_column().map(|time| cast(ident(&schema.columns[time].name), instant_type()));
+        let columns = columns.into_iter().chain(time).collect();
+        let functions = [("site_name", 1), ("site_latitude", 2), ("site_longitude", 3)].map(|(name, column)| {
+            let sites = Arc::clone(&sites);
+            let returns = if column == 1 { DataType::Utf8 } else { DataType::Float64 };
+            local_function(name, vec![dictionary_type()], returns, move |args| sites.describe(&args[0], column))
+        });
+        (Lookup { table: Arc::clone(&table.table), columns, target: sites }, functions)
+    }
+
+    fn describe(&self, ids: &ArrayRef, column: usize) -> Result<ArrayRef> {
+        let (rows, by_id) = loaded(&self.0)?;
+        let mut strings = Strings::<Arc<str>>::new(ids, |id| Ok(id.into()))?;
+        let mut previous = (None, None);
+        let find = |row| {
+            if strings.key(row) != previous.0 {
+                previous = (strings.key(row), strings.get(row)?.and_then(|id| by_id.get(&*id).copied()));
+            }
+            Ok(previous.1)
+        };
+        Ok(take(rows.column(column), &(0..ids.len()).map(find).collect::<Result<UInt32Array>>()?, None)?)
+    }
+}
+
+impl LookupTarget for Sites {
+    /// Chooses among the rows of a site as `TABLE_sites` does: the latest one with coordinates, then the greatest.
+    fn load(&self, rows: &RecordBatch) -> Result<()> {
+        self.0.get_or_init(|| {
+            let [ids, names] = [0, 1].map(|column| Vec::from_iter(rows.column(column).as_string::<i32>()));
+            let [north, east] = [2, 3].map(|column| Vec::from_iter(rows.column(column).as_primitive::<Float64Type>()));
+            let times = rows.columns().get(4).map(|times| times.as_primitive::<TimestampSecondType>());
+            let rank = |row: usize| {
+                (north[row].is_some(), times.map(|times| times.value(row)), north[row], east[row], names[row])
+            };
+            let mut by_id = HashMap::new();
+            for (row, id) in ids.iter().enumerate() {
+                let Some(id) = id else { continue };
+                let best = by_id.entry((*id).to_owned()).or_insert(to_u32(row));
+                if rank(row) > rank(*best as usize) {
+                    *best = to_u32(row);
+                }
+            }
+            (rows.clone(), by_id)
+        });
+        Ok(())
+    }
+}

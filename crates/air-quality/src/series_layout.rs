@@ -1,0 +1,219 @@
+//! Presents the rows of a table as readings, for `TABLE_hourly` and `TABLE_daily`. `sql_layout` must agree with it.
+
+use std::sync::Arc;
+
+use arrow::array::{ArrayRef, AsArray, DictionaryArray, Int32Array, StringArray};
+use arrow::datatypes::DataType;
+use datafusion::common::{DataFusionError, Result, ScalarValue};
+use datafusion::logical_expr::{Case, Expr, ScalarUDF, cast, ident, lit, try_cast};
+use overlay_core::declaration::{Declaration, DeclaredValue, Term};
+use overlay_core::table::dictionary_type;
+use overlay_core::{TableSchema, readings};
+use overlay_engine::planning::query_tables::{QueryTable, QueryTables};
+use overlay_engine::planning::series_view::SeriesView;
+use overlay_engine::series::reduction::{Normalizer, Reducer};
+
+use super::averaging::ARGUMENTS;
+use super::declare::{DECLARED_SOURCE, default_time_zone, duration_s, shift_s};
+use super::functions::call;
+use super::lookups::{FlagRules, Sites, SupportingTables, local_function};
+use super::names::{parameter_name, unit_name};
+use super::scalar::{WALL_CLOCK_TYPE, finite, instant_type};
+use super::time_zones::{self, DAY_S, HOUR_S};
+use super::views::{AIRNOW, SERIES, SITE};
+
+/// Defines a view that applies `reducer` to the readings of `table`. See [`SeriesView::margin_s`] for `margin_s`.
+pub fn series_views(
+    table: &QueryTable,
+    tables: &QueryTables,
+    reducer: Arc<dyn Reducer>,
+    margin_s: i64,
+) -> Result<Vec<SeriesView>, String> {
+    let SupportingTables { rules, sites } = SupportingTables::of(table, tables)?;
+    let (rules, is_flagged) = rules.map(FlagRules::lookup).unzip();
+    let view = |keys: &[&str], column: &dyn Fn(&str) -> Expr| {
+        let argument = |name| match (name, &is_flagged) {
+            ("is_flagged", Some(is_flagged)) => is_flagged.call(["site_id", "parameter", "utc"].map(column).into()),
+            ("is_flagged", None) => lit(false),
+            _ => column(name),
+        };
+        SeriesView {
+            keys: keys.iter().map(|key| ((*key).to_owned(), None)).collect(),
+            conditions: Vec::new(),
+            copied: SERIES.into_iter().chain(SITE).map(|name| (name, column(name))).collect(),
+            arguments: ARGUMENTS.map(argument).into(),
+            reducer: Arc::clone(&reducer),
+            margin_s,
+            lookups: rules.iter().cloned().collect(),
+        }
+    };
+    let schema = table.schema();
+    let Some(declaration) = schema.declaration.as_deref() else {
+        return Ok(vec![match readings::is_table(schema) {
+            true => view(&SERIES, &readings_column),
+            false => view(&["full_aqs_id", "parameter", "unit"], &observations_column),
+        }]);
+    };
+
+    let [name, latitude, longitude] = site_columns(declaration);
+    let (sites, [name, latitude, longitude]) = match sites.zip(declaration.sites.as_ref()) {
+        Some((table, sites)) => {
+            let (lookup, functions) =
+                Sites::lookup(table, [cast(ident(&sites.site), DataType::Utf8), name, latitude, longitude]);
+            (Some(lookup), functions.map(|function| function.call(vec![term(schema, &declaration.site)])))
+        }
+        None => (None, [name, latitude, longitude]),
+    };
+    let default = default_time_zone(declaration)?;
+    let time_zone = match declaration.latitude {
+        Some(_) => site_time_zone(default).call(vec![latitude.clone(), longitude.clone()]),
+        None => text(Some(&default)),
+    };
+    let declared = Declared { schema, declaration, name, latitude, longitude, time_zone };
+    let part = |value: &DeclaredValue| {
+        let mut part = view(&[], &|name| declared.column(value, name));
+        let keys = [
+            (declaration.site.column(), None),
+            (declaration.monitor.as_deref(), None),
+            (value.parameter.column(), Some(parameter_name as Normalizer)),
+            (value.unit.as_ref().and_then(Term::column), Some(unit_name as Normalizer)),
+        ];
+        part.keys = keys.into_iter().filter_map(|(key, normalizer)| Some((key?.to_owned(), normalizer))).collect();
+        let required = [&declaration.site, &value.parameter].into_iter().filter_map(Term::column);
+        part.conditions = required.map(|name| ident(name).is_not_null()).collect();
+        // The time zone is not part of a date.
+        part.margin_s += shift_s(declaration, schema) + if schema.is_time_a_date() { DAY_S } else { 0 };
+        part.lookups.extend(sites.clone());
+        part
+    };
+    Ok(declaration.values.iter().map(part).collect())
+}
+
+/// Returns a column of a reading as the views use it. A reading that was marked as invalid may still have its value.
+fn readings_column(name: &str) -> Expr {
+    match name {
+        "value" => only_if(ident("valid"), ident(name)),
+        _ => ident(name),
+    }
+}
+
+/// Returns a column of a reading as an expression over an observation.
+fn observations_column(name: &str) -> Expr {
+    match name {
+        "source" => text(Some(AIRNOW)),
+        "site_id" | "monitor_id" => ident("full_aqs_id"),
+        "variant" | "statistic" | "flag" => text(None),
+        "duration" => lit(HOUR_S),
+        // `concentration` is already an average over several hours.
+        "value" => ident("raw_concentration"),
+        "time_zone" => cast(call("time_zone_at", vec![ident("latitude"), ident("longitude")]), dictionary_type()),
+        _ => ident(name),
+    }
+}
+
+/// A declared table, with the expressions that describe the site of a row.
+struct Declared<'a> {
+    schema: &'a TableSchema,
+    declaration: &'a Declaration,
+    name: Expr,
+    latitude: Expr,
+    longitude: Expr,
+    time_zone: Expr,
+}
+
+impl Declared<'_> {
+    /// Returns a column of the reading that a row has for `value`.
+    fn column(&self, value: &DeclaredValue, name: &str) -> Expr {
+        let Declared { schema, declaration, .. } = *self;
+        let normalized = |function, given: &Term| match given {
+            Term::Column(name) => cast(call(function, vec![ident(name)]), dictionary_type()),
+            Term::Constant(constant) => text(Some(constant)),
+        };
+        let is_twin = |other: &&DeclaredValue| (&other.parameter, &other.unit) == (&value.parameter, &value.unit);
+        match (name, &declaration.monitor) {
+            ("source", _) => text(Some(DECLARED_SOURCE)),
+            ("monitor_id", Some(monitor)) => term(schema, &Term::Column(monitor.clone())),
+            ("site_id" | "monitor_id", _) => term(schema, &declaration.site),
+            ("parameter", _) => normalized("parameter_name", &value.parameter),
+            ("unit", _) => value.unit.as_ref().map_or(text(None), |unit| normalized("unit_name", unit)),
+            ("variant", _) if declaration.values.iter().filter(is_twin).count() > 1 => text(Some(&value.column)),
+            ("utc", _) => self.start(),
+            ("duration", _) => lit(duration_s(declaration, schema)),
+            ("value", _) => cast(ident(&value.column), DataType::Float64),
+            ("site_name", _) => cast(self.name.clone(), dictionary_type()),
+            ("latitude", _) => self.latitude.clone(),
+            ("longitude", _) => self.longitude.clone(),
+            ("time_zone", _) => self.time_zone.clone(),
+            _ => text(None),
+        }
+    }
+
+    /// Returns the start of a reading. A date is a day in the site's standard time.
+    fn start(&self) -> Expr {
+        let time = ident(self.schema.time_column().map_or("", |time| &self.schema.columns[time].name));
+        let instant = match self.schema.is_time_a_date() {
+            true => call("from_standard_time", vec![cast(time, WALL_CLOCK_TYPE), self.time_zone.clone()]),
+            false => cast(time, instant_type()),
+        };
+        match shift_s(self.declaration, self.schema) {
+            0 => instant,
+            shift => cast(cast(instant, DataType::Int64) - lit(shift), instant_type()),
+        }
+    }
+}
+
+/// Returns the name, latitude and longitude of a site. As in an import, an impossible coordinate is null, and so is the
+/// position 0, 0, which a sensor reports before it has a fix.
+fn site_columns(declaration: &Declaration) -> [Expr; 3] {
+    let name = cast(declaration.site_name.as_ref().map_or(lit(ScalarValue::Utf8(None)), ident), DataType::Utf8);
+    let Some((latitude, longitude)) = declaration.latitude.as_ref().zip(declaration.longitude.as_ref()) else {
+        return [name, lit(ScalarValue::Float64(None)), lit(ScalarValue::Float64(None))];
+    };
+    let [north, east] = [latitude, longitude].map(|name| try_cast(ident(name), DataType::Float64));
+    let is_set = north.clone().not_eq(lit(0.0)).or(east.clone().not_eq(lit(0.0)));
+    let within = |degrees: Expr, max: f64| {
+        only_if(is_set.clone().and(degrees.clone().gt_eq(lit(-max))).and(degrees.clone().lt_eq(lit(max))), degrees)
+    };
+    [name, within(north, 90.0), within(east, 180.0)]
+}
+
+/// Returns the function from coordinates to their time zone, or to `default` if they have none.
+fn site_time_zone(default: String) -> ScalarUDF {
+    let kernel = move |args: &[ArrayRef]| -> Result<ArrayRef> {
+        let mut names = Vec::new();
+        let mut keys = Vec::with_capacity(args[0].len());
+        let mut previous = None;
+        for row in 0..args[0].len() {
+            let position = finite(args[0].as_primitive(), row).zip(finite(args[1].as_primitive(), row));
+            if previous.replace(position) != previous {
+                let found = position.map_or(Ok(None), |position| time_zones::at(position.into()));
+                let name = found.map_err(DataFusionError::Execution)?.unwrap_or(&default);
+                if names.last() != Some(&name) {
+                    names.push(name);
+                }
+            }
+            keys.push(names.len() as i32 - 1);
+        }
+        Ok(Arc::new(DictionaryArray::try_new(Int32Array::from(keys), Arc::new(StringArray::from(names)))?))
+    };
+    local_function("site_time_zone", vec![DataType::Float64; 2], dictionary_type(), kernel)
+}
+
+/// Returns an ID as a dictionary of strings.
+fn term(schema: &TableSchema, term: &Term) -> Expr {
+    let is_dictionary =
+        |name: &str| schema.arrow().field_with_name(name).is_ok_and(|field| *field.data_type() == dictionary_type());
+    match term {
+        Term::Column(name) if is_dictionary(name) => ident(name),
+        Term::Column(name) => cast(cast(ident(name), DataType::Utf8), dictionary_type()),
+        Term::Constant(constant) => text(Some(constant)),
+    }
+}
+
+fn text(text: Option<&str>) -> Expr {
+    lit(ScalarValue::Dictionary(Box::new(DataType::Int32), Box::new(text.into())))
+}
+
+fn only_if(condition: Expr, value: Expr) -> Expr {
+    Expr::Case(Case::new(None, vec![(Box::new(condition), Box::new(value))], None))
+}

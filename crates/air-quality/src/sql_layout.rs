@@ -1,0 +1,294 @@
+//! Presents the rows of a table as readings in SQL, for `TABLE_sites` and `overlay flag`. `series_layout` must agree
+//! with it. SQL lets the nodes aggregate their own rows, so these statements work on a table of any size.
+
+use arrow::datatypes::DataType;
+use overlay_core::declaration::{Declaration, Term};
+use overlay_core::table::ColumnDef;
+use overlay_core::{TableSchema, readings};
+
+use super::declare::{DECLARED_SOURCE, default_time_zone, shift_s};
+use super::views::AIRNOW;
+
+/// An AQS site ID, with or without the country code and hyphens. The groups are the state and the county.
+const AQS_ID: &str = "^(?:840-?)?(0[1-9]|[1-4][0-9]|5[0-6]|6[069]|7[28])-?([0-9]{3})-?[0-9]{4}$";
+
+/// The parts of a reading as SQL expressions over a row of a table and its [`SqlLayout::join`].
+pub struct SqlLayout<'a> {
+    name: String,
+    schema: &'a TableSchema,
+    /// The columns that the expressions use, other than the time and the values.
+    grouped: Vec<&'a str>,
+    /// Selects the rows that are readings.
+    condition: String,
+    source: String,
+    site_id: String,
+    /// The name, latitude, longitude and time zone of the site.
+    site: [String; 4],
+    /// Adds the columns of the table of sites, or is empty.
+    join: String,
+    /// The column and the parameter of each reading of a row.
+    values: Vec<(&'a str, String)>,
+    /// Whether the values of a row may be used.
+    is_valid: Option<&'static str>,
+}
+
+impl<'a> SqlLayout<'a> {
+    /// Describes a table that has the views. `sites` is the schema of its declared table of sites.
+    pub fn new(name: &str, schema: &'a TableSchema, sites: Option<&TableSchema>) -> Result<SqlLayout<'a>, String> {
+        let stored = SqlLayout {
+            name: identifier(name),
+            schema,
+            grouped: vec!["source", "site_id", "time_zone", "valid", "site_name", "latitude", "longitude", "parameter"],
+            condition: "true".to_owned(),
+            source: "source".to_owned(),
+            site_id: "site_id".to_owned(),
+            site: ["site_name", "latitude", "longitude", "time_zone"].map(str::to_owned),
+            join: String::new(),
+            values: vec![("value", "parameter::text".to_owned())],
+            is_valid: Some("valid"),
+        };
+        match schema.declaration.as_deref() {
+            Some(declaration) => stored.declared(declaration, sites),
+            None if readings::is_table(schema) => Ok(stored),
+            None => Ok(SqlLayout {
+                grouped: vec!["full_aqs_id", "site_name", "latitude", "longitude", "parameter"],
+                source: literal(AIRNOW),
+                site_id: "full_aqs_id".to_owned(),
+                site: ["site_name", "latitude", "longitude", "time_zone_at(latitude, longitude)"].map(str::to_owned),
+                values: vec![("raw_concentration", "parameter::text".to_owned())],
+                is_valid: None,
+                ..stored
+            }),
+        }
+    }
+
+    fn declared(self, declaration: &'a Declaration, sites: Option<&TableSchema>) -> Result<SqlLayout<'a>, String> {
+        let Declaration { site, site_name, latitude, longitude, values, .. } = declaration;
+        let term = |function: &str, term: &Term| match term {
+            Term::Column(name) => format!("{function}({}::text)", identifier(name)),
+            Term::Constant(constant) => literal(constant),
+        };
+        let site_id = term("", site);
+        let mut grouped: Vec<&str> =
+            values.iter().map(|value| &value.parameter).chain([site]).filter_map(Term::column).collect();
+        let condition = site.column().map_or("true".to_owned(), |site| format!("{} IS NOT NULL", identifier(site)));
+
+        let column = |name: &Option<String>| name.as_deref().map_or("NULL".to_owned(), identifier);
+        let [north, east] = [latitude, longitude].map(|name| format!("try_cast({} AS float8)", column(name)));
+        let within = |degrees, max| {
+            format!("CASE WHEN ({north} <> 0 OR {east} <> 0) AND abs({degrees}) <= {max} THEN {degrees} END")
+        };
+        let mut described = [format!("{}::text", column(site_name)), within(&north, 90), within(&east, 180)];
+        let mut join = String::new();
+        if let Some((table, schema)) = declaration.sites.as_ref().zip(sites) {
+            let [name, north, east] = described;
+            let time = time_column(schema).map_or("0".to_owned(), unix_seconds);
+            let latest = "ORDER BY north IS NOT NULL, time_s, north, east NULLS FIRST, name NULLS FIRST";
+            described = [r#""site name""#, r#""site latitude""#, r#""site longitude""#].map(str::to_owned);
+            join = format!(
+                r#"LEFT JOIN (
+                    SELECT id AS "site id", last_value(name {latest}) AS "site name",
+                        last_value(north {latest}) AS "site latitude", last_value(east {latest}) AS "site longitude"
+                    FROM (SELECT {}::text AS id, {name} AS name, {north} AS north, {east} AS east, {time} AS time_s FROM {})
+                    GROUP BY id
+                ) AS "all sites" ON "site id" = {site_id}"#,
+                identifier(&table.site),
+                identifier(&table.table),
+            );
+        } else {
+            grouped.extend([site_name, latitude, longitude].into_iter().flatten().map(String::as_str));
+        }
+        grouped.sort_unstable();
+        grouped.dedup();
+        let [name, north, east] = described;
+        let time_zone =
+            format!("coalesce(time_zone_at({north}, {east}), {})", literal(&default_time_zone(declaration)?));
+        Ok(SqlLayout {
+            grouped,
+            condition,
+            source: literal(DECLARED_SOURCE),
+            site_id,
+            site: [name, north, east, time_zone],
+            join,
+            values: values
+                .iter()
+                .map(|value| (value.column.as_str(), term("parameter_name", &value.parameter)))
+                .collect(),
+            is_valid: None,
+            ..self
+        })
+    }
+
+    /// Returns the query of `TABLE_sites`. A site has its latest coordinates and name. `rules` is the table of flags.
+    pub fn sites(&self, rules: Option<(&str, &TableSchema)>) -> String {
+        let (series, unflagged) = match rules {
+            None => (self.series(), "readings"),
+            Some((name, schema)) => (
+                format!("{} UNION ALL {}", self.series(), self.flagged(name, schema)),
+                "sum(readings) OVER (PARTITION BY source, site_id, parameter)",
+            ),
+        };
+        let latest = "ORDER BY latitude IS NOT NULL, last_utc NULLS FIRST, latitude, longitude, site_name";
+        // Other publishers have numeric IDs of their own.
+        let is_aqs = format!("site_id::text ~ '{AQS_ID}' AND source::text ~ '^({AIRNOW}|aqs|{DECLARED_SOURCE})'");
+        let code =
+            |group| format!(r"CASE WHEN {is_aqs} THEN regexp_replace(site_id::text, '{AQS_ID}', '\{group}') END");
+        format!(
+            "SELECT source, site_id, last_value(site_name {latest}) AS site_name,
+                last_value(latitude {latest}) AS latitude, last_value(longitude {latest}) AS longitude,
+                last_value(time_zone {latest}) AS time_zone,
+                string_agg(DISTINCT measured, ',' ORDER BY measured) AS parameters,
+                min(first_utc) AS first_utc, max(last_utc) AS last_utc, sum(readings)::bigint AS readings,
+                sum(flagged)::bigint AS flagged, max(last_seen) AS last_seen, {} AS state_code, {} AS county_code
+            FROM (
+                SELECT *, CASE WHEN {unflagged} > 0 THEN parameter END AS measured
+                FROM ({series}) AS series WHERE parameter IS NOT NULL
+            ) AS series
+            GROUP BY source, site_id",
+            code(1),
+            code(2),
+        )
+    }
+
+    /// Summarizes the rows of each site, position and parameter. The inner grouping has only stored columns, so that the
+    /// nodes compute it.
+    fn series(&self) -> String {
+        let SqlLayout { name, condition, source, site_id, join, .. } = self;
+        let [site_name, latitude, longitude, time_zone] = &self.site;
+        let time = identifier(time_column(self.schema).map_or("", |time| &time.name));
+        let mut columns: Vec<String> = self.grouped.iter().copied().map(identifier).collect();
+        let mut counts = Vec::new();
+        for (index, (column, _)) in self.values.iter().enumerate() {
+            let filter = self.finite(column).map(|finite| format!(" FILTER (WHERE {finite})")).unwrap_or_default();
+            columns.push(format!(r#"count({}){filter} AS "count {index}""#, identifier(column)));
+            counts.push(match self.is_valid {
+                Some(is_valid) => format!(r#"CASE WHEN {is_valid} THEN "count {index}" ELSE 0 END"#),
+                None => format!(r#""count {index}""#),
+            });
+        }
+        let has_value = self.values.iter().map(|(column, _)| self.has_value(column)).collect::<Vec<_>>().join(" OR ");
+        let [first, last, seen] = [r#""first time""#, r#""last time""#, r#""last seen""#].map(|time| self.start(time));
+        format!(
+            r#"SELECT {source} AS source, {site_id} AS site_id, {} AS parameter, {} AS readings, 0::bigint AS flagged,
+                {site_name}::text AS site_name, {latitude} AS latitude, {longitude} AS longitude,
+                {time_zone}::text AS time_zone, {first} AS first_utc, {last} AS last_utc, {seen} AS last_seen
+            FROM (
+                SELECT {}, min({time}) AS "first time", max({time}) AS "last time",
+                    max({time}) FILTER (WHERE {has_value}) AS "last seen"
+                FROM {name} WHERE {condition} GROUP BY ALL
+            ) AS grouped {join}
+            WHERE "last time" IS NOT NULL"#,
+            self.parameters(),
+            for_each_value(counts),
+            columns.join(", "),
+        )
+    }
+
+    /// Returns rows like those of [`Self::series`] that subtract the flagged readings.
+    fn flagged(&self, rules: &str, schema: &TableSchema) -> String {
+        let rules = identifier(rules);
+        let bound = |name| schema.columns.iter().find(|column| column.name == name).map_or(String::new(), unix_seconds);
+        // Only the rows of flagged sites are worth turning into several readings.
+        let is_flagged_site = match self.values.len() {
+            1 => "true".to_owned(),
+            _ => format!("{} IN (SELECT site_id::text FROM {rules})", self.site_id),
+        };
+        format!(
+            "SELECT source, site_id, parameter, 0 - count(*), count(*), NULL, NULL, NULL, NULL, NULL, NULL, NULL
+            FROM ({}) AS reading
+            WHERE is_valid AND EXISTS (
+                SELECT 1 FROM (
+                    SELECT site_id::text AS id, parameter_name(parameter::text) AS name, {} AS from_s, {} AS to_s FROM {rules}
+                ) AS flag
+                WHERE id = reading.site_id::text AND (name IS NULL OR name = parameter_name(reading.parameter))
+                    AND (from_s IS NULL OR from_s <= reading.start_s) AND (to_s IS NULL OR reading.start_s < to_s)
+            )
+            GROUP BY source, site_id, parameter",
+            self.readings(&is_flagged_site),
+            bound("from_utc"),
+            bound("to_utc"),
+        )
+    }
+
+    /// Returns the query of the readings of one site: `parameter`, `start_s` in Unix seconds, and `is_valid`.
+    pub fn readings_of(&self, site: &str) -> String {
+        self.readings(&format!("{} = {}", self.site_id, literal(site)))
+    }
+
+    fn readings(&self, selected: &str) -> String {
+        let SqlLayout { name, condition, source, site_id, .. } = self;
+        let time = identifier(time_column(self.schema).map_or("", |time| &time.name));
+        let is_valid = |(column, _): &(&str, String)| match self.is_valid {
+            Some(is_valid) => format!("{is_valid} AND {}", self.has_value(column)),
+            None => self.has_value(column),
+        };
+        // Only the start of a date depends on the site.
+        let join = if self.schema.is_time_a_date() { self.join.as_str() } else { "" };
+        format!(
+            "SELECT {source} AS source, {site_id} AS site_id, to_unixtime({}) AS start_s, {} AS parameter, {} AS is_valid
+            FROM {name} {join} WHERE {condition} AND {selected}",
+            self.start(&time),
+            self.parameters(),
+            for_each_value(self.values.iter().map(is_valid).collect()),
+        )
+    }
+
+    fn parameters(&self) -> String {
+        for_each_value(self.values.iter().map(|(_, parameter)| parameter.clone()).collect())
+    }
+
+    fn has_value(&self, column: &str) -> String {
+        self.finite(column).unwrap_or_else(|| format!("{} IS NOT NULL", identifier(column)))
+    }
+
+    /// Returns the condition that excludes NaN and infinity, if the column can have them. An import has removed them.
+    fn finite(&self, column: &str) -> Option<String> {
+        let field = self.schema.arrow().field_with_name(column).ok().filter(|_| self.schema.declaration.is_some())?;
+        field.data_type().is_floating().then(|| format!("{} BETWEEN -1e308 AND 1e308", identifier(column)))
+    }
+
+    /// Converts a value of the time column to the start of its reading.
+    fn start(&self, time: &str) -> String {
+        let Some((declaration, column)) = self.schema.declaration.as_ref().zip(time_column(self.schema)) else {
+            return time.to_owned();
+        };
+        let instant = match column.data_type {
+            DataType::Date32 => format!("from_standard_time({time}, {})", self.site[3]),
+            _ => as_instant(time, &column.data_type),
+        };
+        format!("to_timestamp_seconds(to_unixtime({instant}) - {})", shift_s(declaration, self.schema))
+    }
+}
+
+/// Returns an expression that yields one row for each of `expressions`. Several such expressions advance together.
+fn for_each_value(expressions: Vec<String>) -> String {
+    match expressions.as_slice() {
+        [only] => only.clone(),
+        _ => format!("unnest(ARRAY[{}])", expressions.join(", ")),
+    }
+}
+
+fn time_column(schema: &TableSchema) -> Option<&ColumnDef> {
+    Some(&schema.columns[schema.time_column()?])
+}
+
+/// Reads a time without a time zone as UTC, whatever the session time zone.
+fn as_instant(time: &str, data_type: &DataType) -> String {
+    match data_type {
+        DataType::Timestamp(_, Some(_)) => time.to_owned(),
+        DataType::Timestamp(_, None) => format!("{time} AT TIME ZONE 'UTC'"),
+        _ => format!("{time}::timestamp AT TIME ZONE 'UTC'"),
+    }
+}
+
+fn unix_seconds(column: &ColumnDef) -> String {
+    format!("to_unixtime({})", as_instant(&identifier(&column.name), &column.data_type))
+}
+
+pub fn identifier(name: &str) -> String {
+    format!("\"{}\"", name.replace('"', "\"\""))
+}
+
+pub fn literal(text: &str) -> String {
+    format!("'{}'", text.replace('\'', "''"))
+}

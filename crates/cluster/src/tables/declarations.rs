@@ -1,0 +1,55 @@
+//! Declares air-quality columns, and finds the tables on which the views of a table depend.
+
+use overlay_core::declaration::Declaration;
+use overlay_core::{TableSchema, flags};
+
+use super::catalog::{Proposal, TableCatalog};
+use super::entry::TableEntry;
+use super::writes::{Author, PartitionWrite, TableError};
+
+impl TableCatalog {
+    /// Proposes a version of a table that has the same rows and another declaration, or none.
+    pub fn declare(
+        &self,
+        name: &str,
+        declaration: Option<&Declaration>,
+        author: &Author,
+    ) -> Result<Proposal, TableError> {
+        self.check_not_view(name)?;
+        let invalid = |reason: String| TableError::InvalidDeclaration { name: name.to_owned(), reason };
+        let schema = self.current_schema(name)?.with_declaration(declaration).map_err(|error| invalid(error.0))?;
+        if let Some((declaration, sites)) = declaration.zip(schema.sites_table()) {
+            let checked = declaration.check_sites(self.current_schema(sites)?);
+            checked.map_err(|reason| invalid(format!("in table {sites:?}, {reason}")))?;
+        }
+        self.write(name, PartitionWrite::new(schema), author)
+    }
+
+    /// Returns the name of the table with the flags of `name`, if there is one.
+    ///
+    /// # Errors
+    /// Returns [`TableError::Conflict`] if that table has a conflict.
+    pub fn flags_table(&self, name: &str) -> Result<Option<String>, TableError> {
+        let rules = flags::table_name(name);
+        let version = self.get(&rules)?.and_then(TableEntry::current);
+        Ok(version.filter(|version| flags::check(&version.schema).is_ok()).map(|_| rules))
+    }
+
+    /// Fails if a declaration takes its sites from the table `name`, and would not find them once that has `schema`.
+    /// `None` stands for another name.
+    pub(super) fn check_dependents(&self, name: &str, schema: Option<&TableSchema>) -> Result<(), TableError> {
+        for (declared, entry) in self.existing_tables() {
+            let dependent = entry.current().filter(|version| version.schema.sites_table() == Some(name));
+            let Some(declaration) = dependent.and_then(|version| version.schema.declaration.as_ref()) else { continue };
+            if schema.is_none_or(|schema| declaration.check_sites(schema).is_err()) {
+                return Err(TableError::DescribesSites { name: name.to_owned(), declared: declared.to_owned() });
+            }
+        }
+        Ok(())
+    }
+
+    fn current_schema(&self, name: &str) -> Result<&TableSchema, TableError> {
+        let version = self.get_existing(name)?.current().ok_or_else(|| TableError::Unknown(name.to_owned()))?;
+        Ok(&version.schema)
+    }
+}

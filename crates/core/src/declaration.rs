@@ -1,0 +1,171 @@
+//! Declares which columns of a table hold air-quality readings. The air-quality views interpret the declaration; here it
+//! is only stored and checked against the columns.
+
+use arrow_schema::DataType;
+use serde::{Deserialize, Serialize};
+
+use crate::suggestion::suggestion;
+use crate::table::{SchemaError, TableDefinition};
+
+/// The maximum number of value columns. The views scan the table once for each.
+pub const VALUES_MAX: usize = 20;
+
+/// The meaning of a table's columns. The time of a reading is in the time column.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Declaration {
+    pub site: Term,
+    /// The column that tells the instruments of a site apart.
+    pub monitor: Option<String>,
+    /// Between 1 and [`VALUES_MAX`] columns. A row has one reading for each.
+    pub values: Vec<DeclaredValue>,
+    /// The table that has `site_name`, `latitude` and `longitude`, unless the declared one does.
+    pub sites: Option<SitesTable>,
+    pub site_name: Option<String>,
+    /// The column of degrees north. It is given if and only if `longitude` is.
+    pub latitude: Option<String>,
+    pub longitude: Option<String>,
+    /// The time zone of sites without coordinates, as in an import spec. The default is UTC.
+    pub time_zone: Option<String>,
+    /// The length of a reading. The default is a day if the times are dates, and otherwise 0.
+    pub duration_s: Option<u32>,
+    /// Whether a time is the end of its reading instead of the start.
+    pub is_end_stamped: bool,
+}
+
+/// A string that each row has in a column, or that all rows share.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Term {
+    Column(String),
+    Constant(String),
+}
+
+/// A column of measurements.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DeclaredValue {
+    pub column: String,
+    pub parameter: Term,
+    pub unit: Option<Term>,
+}
+
+/// A table that describes sites.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SitesTable {
+    pub table: String,
+    /// Its column of site IDs.
+    pub site: String,
+}
+
+/// The types that a column may have.
+#[derive(Debug, Clone, Copy)]
+pub enum ColumnKind {
+    /// A string or an integer.
+    Id,
+    Text,
+    Number,
+    /// A number or a string, because a tag of line protocol is always a string.
+    Coordinate,
+    /// A timestamp or a date.
+    Time,
+}
+
+impl ColumnKind {
+    /// Checks that `table` has a column of this name and kind.
+    ///
+    /// # Errors
+    /// Returns a message that starts with the word "column".
+    pub fn check(self, table: &TableDefinition, name: &str) -> Result<(), String> {
+        let Some(column) = table.columns.iter().find(|column| column.name == name) else {
+            let names: Vec<&str> = table.columns.iter().map(|column| column.name.as_str()).collect();
+            return Err(format!("column {name:?} does not exist; {}", suggestion(name, &names)));
+        };
+        let data_type = &column.data_type;
+        let is_text = matches!(data_type, DataType::Utf8 | DataType::Dictionary(..));
+        let (fits, expected) = match self {
+            ColumnKind::Id => (is_text || data_type.is_integer(), "strings or integers"),
+            ColumnKind::Text => (is_text, "strings"),
+            ColumnKind::Number => (data_type.is_numeric(), "numbers"),
+            ColumnKind::Coordinate => (is_text || data_type.is_numeric(), "numbers"),
+            ColumnKind::Time => (matches!(data_type, DataType::Timestamp(..) | DataType::Date32), "timestamps"),
+        };
+        if fits || column.is_untyped { Ok(()) } else { Err(format!("column {name:?} must hold {expected}")) }
+    }
+}
+
+impl Term {
+    /// Returns the name of the column, if it is one.
+    pub fn column(&self) -> Option<&str> {
+        match self {
+            Term::Column(name) => Some(name),
+            Term::Constant(_) => None,
+        }
+    }
+
+    fn column_mut(&mut self) -> Option<&mut String> {
+        match self {
+            Term::Column(name) => Some(name),
+            Term::Constant(_) => None,
+        }
+    }
+}
+
+impl Declaration {
+    /// Returns the names of the columns of the declared table, or with `of_sites` those of its table of sites.
+    pub fn columns_mut(&mut self, of_sites: bool) -> Vec<(&mut String, ColumnKind)> {
+        use ColumnKind::{Coordinate, Id, Number, Text};
+        let mut columns = Vec::new();
+        if self.sites.is_some() == of_sites {
+            columns.extend([(self.site_name.as_mut(), Id), (self.latitude.as_mut(), Coordinate)]);
+            columns.push((self.longitude.as_mut(), Coordinate));
+        }
+        if of_sites {
+            columns.push((self.sites.as_mut().map(|sites| &mut sites.site), Id));
+        } else {
+            columns.extend([(self.site.column_mut(), Id), (self.monitor.as_mut(), Id)]);
+            for DeclaredValue { column, parameter, unit } in &mut self.values {
+                columns.extend([(Some(column), Number), (parameter.column_mut(), Text)]);
+                columns.push((unit.as_mut().and_then(Term::column_mut), Text));
+            }
+        }
+        columns.into_iter().filter_map(|(name, kind)| Some((name?, kind))).collect()
+    }
+
+    /// Follows the renaming of a column of the declared table.
+    pub fn rename_column(&mut self, from: &str, to: &str) {
+        for (name, _) in self.columns_mut(false).into_iter().filter(|(name, _)| *name == from) {
+            to.clone_into(name);
+        }
+    }
+
+    /// Checks that the declaration fits the declared table.
+    ///
+    /// # Errors
+    /// Returns a message if a rule that is stated on a field is violated, or if a column is missing or has another type.
+    pub fn check(&self, table: &TableDefinition) -> Result<(), String> {
+        if table.time_column().is_none() {
+            return Err("the table has no time column".to_owned());
+        }
+        if !(1..=VALUES_MAX).contains(&self.values.len()) {
+            return Err(format!("1 to {VALUES_MAX} value columns can be declared, not {}", self.values.len()));
+        }
+        if self.latitude.is_some() != self.longitude.is_some() {
+            return Err("a latitude and a longitude must be declared together".to_owned());
+        }
+        self.clone().columns_mut(false).into_iter().try_for_each(|(name, kind)| kind.check(table, name))
+    }
+
+    /// Like [`Declaration::check`], for the table of sites.
+    pub fn check_sites(&self, sites: &TableDefinition) -> Result<(), String> {
+        self.clone().columns_mut(true).into_iter().try_for_each(|(name, kind)| kind.check(sites, name))
+    }
+
+    /// Returns the declaration as JSON.
+    pub fn to_json(&self) -> String {
+        serde_json::to_string(self).expect("a declaration has only plain values")
+    }
+
+    /// Parses the result of [`Declaration::to_json`].
+    pub fn from_json(json: &str) -> Result<Declaration, SchemaError> {
+        serde_json::from_str(json).map_err(|error| SchemaError(format!("invalid declaration: {error}")))
+    }
+}

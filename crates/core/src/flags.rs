@@ -1,0 +1,38 @@
+//! The schema of `TABLE_flags`, an ordinary table of rules that exclude readings from the air-quality views of `TABLE`.
+
+use arrow_schema::{DataType, TimeUnit};
+
+use crate::declaration::ColumnKind;
+use crate::table::{ColumnDef, ColumnRole, TableDefinition, TableSchema};
+
+/// The maximum number of rules of a table. Every query of a view reads them all.
+pub const RULES_MAX: u64 = 10_000;
+
+/// Returns the name of the table that has the rules of `table`. All versions, `NAME@…`, share the current rules.
+pub fn table_name(table: &str) -> String {
+    format!("{}_flags", table.split_once('@').map_or(table, |(name, _)| name))
+}
+
+/// Returns the schema of a new table. It has no time column, so every node stores it.
+pub fn table() -> TableSchema {
+    let column = |name, data_type, text| ColumnDef::new(name, data_type, ColumnRole::Field).described(text);
+    let time_type = || DataType::Timestamp(TimeUnit::Microsecond, Some("UTC".into()));
+    let columns = vec![
+        ColumnDef { nullable: false, ..column("site_id", DataType::Utf8, "the site, as the views name it") },
+        column("parameter", DataType::Utf8, "the parameter, or null for all"),
+        column("from_utc", time_type(), "the rule covers readings that start at or after this time; null for no limit"),
+        column("to_utc", time_type(), "the rule covers readings that start before this time; null for no limit"),
+        column("reason", DataType::Utf8, "why the readings are flagged"),
+    ];
+    TableSchema::new(TableDefinition { columns, ..TableDefinition::default() }).expect("the definition is valid")
+}
+
+/// Checks that a table has the columns of a rule. It may have others.
+///
+/// # Errors
+/// Returns a message about the first column that is missing or has another type.
+pub fn check(table: &TableDefinition) -> Result<(), String> {
+    use ColumnKind::{Id, Text, Time};
+    let columns = [("site_id", Id), ("parameter", Text), ("from_utc", Time), ("to_utc", Time)];
+    columns.into_iter().try_for_each(|(name, kind)| kind.check(table, name))
+}

@@ -1,0 +1,92 @@
+//! `overlay table declare`: shows, sets or removes the declaration of a table's air-quality columns.
+
+use clap::Args;
+use overlay_air_quality::declare::{self, Options};
+use overlay_client::Client;
+use overlay_import::Stamp;
+use overlay_transport::services::TableEdit;
+
+use super::{edit, fetch_entries, find_schema};
+use crate::cli::error::{CliError, Exit};
+
+#[derive(Debug, Args)]
+pub struct DeclareArgs {
+    name: String,
+    /// A column of measurements: COLUMN[=PARAMETER[:UNIT]]; repeat it for a wide table
+    #[arg(long = "value", value_name = "COLUMN=…")]
+    values: Vec<String>,
+    /// The column of site IDs [default: one site, named like the table]
+    #[arg(long, value_name = "COLUMN", requires = "values")]
+    site: Option<String>,
+    /// The column of parameters, in a long table
+    #[arg(long, value_name = "COLUMN", requires = "values")]
+    parameter: Option<String>,
+    /// The column of units, in a long table
+    #[arg(long, value_name = "COLUMN", requires = "values")]
+    unit: Option<String>,
+    /// The column that tells the instruments of a site apart
+    #[arg(long, value_name = "COLUMN", requires = "values")]
+    monitor: Option<String>,
+    /// The table that has the names and coordinates of the sites, and its column of site IDs
+    #[arg(long, value_name = "TABLE[.COLUMN]", requires = "site")]
+    sites: Option<String>,
+    /// The column of site names
+    #[arg(long, value_name = "COLUMN", requires = "values")]
+    site_name: Option<String>,
+    /// The column of degrees north; coordinates determine a site's time zone
+    #[arg(long, value_name = "COLUMN", requires_all = ["values", "longitude"])]
+    latitude: Option<String>,
+    /// The column of degrees east
+    #[arg(long, value_name = "COLUMN", requires = "latitude")]
+    longitude: Option<String>,
+    /// The time zone of sites without coordinates; it moves no reading [default: that of the import, or UTC]
+    #[arg(long, value_name = "ZONE", requires = "values", allow_hyphen_values = true)]
+    time_zone: Option<String>,
+    /// The length of a reading, such as 15m, 1h or 1d [default: a day for dates, otherwise an instant]
+    #[arg(long, requires = "values", value_parser = declare::parse_duration)]
+    duration: Option<u32>,
+    /// Whether a time is the start or the end of its reading [default: start]
+    #[arg(long, value_name = "start|end", requires = "values")]
+    stamp: Option<Stamp>,
+    /// Remove the declaration and the views
+    #[arg(long, conflicts_with = "values")]
+    remove: bool,
+}
+
+pub async fn run(client: &Client, args: DeclareArgs) -> Result<Exit, CliError> {
+    let DeclareArgs { name, values, site, parameter, unit, monitor, sites, site_name, latitude, longitude, .. } = args;
+    let entries = fetch_entries(client).await?;
+    let schema = find_schema(&entries, &name)?;
+    if values.is_empty() {
+        return match &schema.declaration {
+            Some(_) if args.remove => edit(client, &name, TableEdit::Declare(None), "is no longer declared").await,
+            Some(declaration) => {
+                println!("overlay {}", declare::command(&name, declaration));
+                Ok(Exit::OK)
+            }
+            None => Err(CliError::new(Exit::USAGE, format!("table {name} has no declaration"))
+                .hint(declare::advice(&name, schema))),
+        };
+    }
+    let options = Options {
+        site,
+        values,
+        parameter,
+        unit,
+        monitor,
+        site_name,
+        latitude,
+        longitude,
+        sites,
+        time_zone: args.time_zone,
+        duration_s: args.duration,
+        is_end_stamped: args.stamp == Some(Stamp::End),
+    };
+    let sites = options.sites_table().map(|sites| find_schema(&entries, sites)).transpose()?;
+    let declaration = options.declare(&name, schema, sites).map_err(|message| CliError::new(Exit::USAGE, message))?;
+    let assumptions = declare::assumptions(&declaration, schema);
+    let outcome = format!("has the views {name}_sites, {name}_hourly and {name}_daily");
+    edit(client, &name, TableEdit::Declare(Some(Box::new(declaration))), &outcome).await?;
+    eprintln!("{assumptions}");
+    Ok(Exit::OK)
+}
