@@ -264,7 +264,8 @@ fn meaning_of(column: &str) -> Option<(String, Option<String>)> {
     let ends = column.match_indices(|c: char| !c.is_alphanumeric()).map(|(end, _)| end).chain([column.len()]);
     // `pm1_0` is not PM10.
     let is_fraction = |start: &str| ["_0", ".0"].iter().any(|zero| start.contains(zero));
-    let (parameter, rest) = ends.map(|end| column.split_at(end)).rfind(|(start, _)| is_known_parameter(start) && !is_fraction(start))?;
+    let (parameter, rest) =
+        ends.map(|end| column.split_at(end)).rfind(|(start, _)| is_known_parameter(start) && !is_fraction(start))?;
     let is_derived = ["aqi", "index", "flag", "count", "status", "id"].iter().any(|word| fold(rest).contains(word));
     let unit = rest.trim_matches(['_', ' ', '(', ')', '[', ']']);
     (!is_derived).then(|| (parameter_name(parameter), is_known_unit(unit).then(|| unit_name(unit))))

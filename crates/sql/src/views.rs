@@ -8,12 +8,11 @@ use std::collections::{BTreeMap, VecDeque};
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
-use arrow::datatypes::{DataType, Schema};
+use arrow::datatypes::Schema;
 use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast::{
     self, Expr, GroupByExpr, Ident, ObjectName, Query, SetExpr, TableFactor, TableWithJoins, Visitor,
 };
-use overlay_columnar::plain_strings::{map_types, with_plain_strings};
 use overlay_core::TableSchema;
 use overlay_core::api::request::SCHEMA;
 use overlay_core::pinned_table::PinnedTable;
@@ -26,6 +25,7 @@ use crate::rejection::{SQL_BYTES_MAX, SQL_OPERATORS_MAX, SqlRejection, VIEWS_MAX
 use crate::semantics::volatile_copies;
 use crate::syntax::column_scope::normalize_ident;
 use crate::upstream::ignored_clauses::is_scalar_function;
+use crate::write::stored_type;
 use crate::{ast_walk, policy};
 
 /// A stored view with its parsed query.
@@ -69,14 +69,8 @@ pub fn schema(sql: &str, names: &[String], result: &Schema) -> Result<TableSchem
         let columns = plural(result.fields().len(), "column");
         return Err(format!("{} column names are listed, but the query has {columns}", names.len()));
     }
-    let storable = map_types(&with_plain_strings(result), &|data_type| match data_type {
-        DataType::Null | DataType::LargeUtf8 => Some(DataType::Utf8),
-        DataType::Timestamp(unit, Some(_)) => Some(DataType::Timestamp(*unit, Some("UTC".into()))),
-        DataType::Dictionary(_, values) => Some(DataType::clone(values)),
-        _ => None,
-    });
-    let columns = storable.fields().iter().enumerate().map(|(index, field)| {
-        ColumnDef::new(names.get(index).unwrap_or(field.name()), field.data_type().clone(), ColumnRole::Field)
+    let columns = result.fields().iter().enumerate().map(|(index, field)| {
+        ColumnDef::new(names.get(index).unwrap_or(field.name()), stored_type(field.data_type()), ColumnRole::Field)
     });
     let sources = result.fields().iter().map(|field| field.name().clone());
     let view = Some(ViewQuery { sql: sql.to_owned(), columns: sources.collect() });

@@ -48,7 +48,8 @@ fn selector(choices: &mut Choices, value: &str, keys: &[&str]) -> Pair {
     let time = choices.pick(&["t.utc", "t.utc", "CASE WHEN t.aqi IS NOT NULL THEN t.utc END"]);
     let ties = SERIES.join(", ");
     let order = if keys == SERIES { String::new() } else { format!(" ORDER BY {ties}") };
-    let (filter, condition) = [("", "true"), (" FILTER (WHERE t.category > 0)", "t.category > 0")][choices.below(4) / 3];
+    let (filter, condition) =
+        [("", "true"), (" FILTER (WHERE t.category > 0)", "t.category > 0")][choices.below(4) / 3];
     (
         format!("{name}({value}, {time}{order}){filter}"),
         format!(
@@ -153,7 +154,12 @@ fn gap_filling(choices: &mut Choices) -> Statement {
             // Only for dates does a strict lower bound exclude a whole sample.
             let lower = if time_type == "date" { choices.pick(&[">=", ">"]) } else { ">=" };
             let upper = choices.pick(&["<", "<="]);
-            (zone, format!("{time} {lower} {start} AND {time} > '2019-01-01' AND {time} {upper} {finish}"), lower, upper)
+            (
+                zone,
+                format!("{time} {lower} {start} AND {time} > '2019-01-01' AND {time} {upper} {finish}"),
+                lower,
+                upper,
+            )
         }
     };
     let rows = format!("FROM {TABLE} WHERE {range} AND {}", row_filter(choices));
@@ -184,7 +190,8 @@ fn gap_filling(choices: &mut Choices) -> Statement {
         "SELECT time_bucket_gapfill('{width}', {time}{arguments}) AS b{named_keys}{items} {rows} GROUP BY b{key_list}{having}"
     );
     let sample_type = if time_type == "date" { "timestamp" } else { time_type };
-    let series = if keys.is_empty() { "SELECT".to_owned() } else { format!("SELECT DISTINCT {} FROM a", &key_list[2..]) };
+    let series =
+        if keys.is_empty() { "SELECT".to_owned() } else { format!("SELECT DISTINCT {} FROM a", &key_list[2..]) };
     let neighbour = |name: &str, condition: &str, direction: &str| {
         format!(
             "LEFT JOIN LATERAL (SELECT a.b, a.v FROM a WHERE {condition}{same_series} ORDER BY a.b {direction} LIMIT 1) \
@@ -216,7 +223,11 @@ fn gap_filling(choices: &mut Choices) -> Statement {
         _ => format!(" ORDER BY b DESC{key_list}{}", choices.pick(&["", " LIMIT 7", " LIMIT 20 OFFSET 3"])),
     };
     let [ours, theirs] = [ours, theirs].map(|query| format!("SELECT * FROM ({query}) AS q{tail}"));
-    Statement { reference: Some(theirs), is_ordered: tail.contains("ORDER"), ..Statement::new("gap filling", "UTC", ours) }
+    Statement {
+        reference: Some(theirs),
+        is_ordered: tail.contains("ORDER"),
+        ..Statement::new("gap filling", "UTC", ours)
+    }
 }
 
 /// Generates a filled `value`. In PostgreSQL, `r` is the row, `p` and `n` are the previous and next groups, and `known` is

@@ -72,7 +72,8 @@ fn log_restores_neither_deleted_rows_nor_dropped_columns() {
 
 #[test]
 fn missing_log_or_partition_rejects_the_statement() {
-    let mut cluster = LiveCluster::start_with(&["a", "b", "c", "d", "e"], 0, |json| json["repair_after_s"] = 3600.into());
+    let mut cluster =
+        LiveCluster::start_with(&["a", "b", "c", "d", "e"], 0, |json| json["repair_after_s"] = 3600.into());
     cluster.write("a", &[("t,sensor=x n=1i", 0)]);
     cluster.sim.crash("a");
     cluster.sim.crash("b");
@@ -166,7 +167,9 @@ fn run_seed(seed: u64) -> usize {
         while turmoil::elapsed() < FAULT_PERIOD {
             match new_client().execute(sql("UPDATE t SET n = n + 1 WHERE sensor = 'counter'")).await {
                 Ok((outcome, _)) => shared.borrow_mut().increments += outcome.rows,
-                Err(failure) => shared.borrow_mut().uncertain += i64::from(failure.reason == Some(Reason::OutcomeUnknown)),
+                Err(failure) => {
+                    shared.borrow_mut().uncertain += i64::from(failure.reason == Some(Reason::OutcomeUnknown))
+                }
             }
             let Some(n) = shared.borrow().acknowledged.last().copied() else { continue };
             shared.borrow_mut().targeted.insert(n);

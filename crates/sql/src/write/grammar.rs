@@ -3,11 +3,15 @@
 use overlay_core::api::request::{CATALOG, SCHEMA};
 
 use super::tokens::{Result, Tokens};
-use super::{Action, ColumnChange, NewColumn, NewTable, Selection, Source, ValuesRow, WriteStatement};
+use super::{Action, ColumnChange, NewColumn, NewTable, NewView, Selection, Source, ValuesRow, WriteStatement};
 use crate::rejection::SqlRejection;
 
 /// Clauses of PostgreSQL that are not supported, each with an alternative.
-const UNSUPPORTED: [(&str, &str); 9] = [
+const UNSUPPORTED: [(&str, &str); 13] = [
+    ("MATERIALIZED VIEW", "use CREATE VIEW, or store the rows with CREATE TABLE AS"),
+    ("TEMP VIEW", "use CREATE VIEW, or a WITH query"),
+    ("TEMPORARY VIEW", "use CREATE VIEW, or a WITH query"),
+    ("RECURSIVE VIEW", "use a window function or a fixed number of joins"),
     ("RETURNING", "run a SELECT before or after the statement"),
     ("ON CONFLICT", "omit it, because INSERT updates the row that has the same key"),
     ("DEFAULT", "state the value in INSERT, or set it with UPDATE"),
@@ -37,6 +41,14 @@ pub fn parse(sql: &str) -> Result<WriteStatement> {
 }
 
 fn statement(tokens: &mut Tokens<'_>) -> Result<WriteStatement> {
+    if tokens.accept("DROP VIEW") {
+        let is_conditional = tokens.accept("IF EXISTS");
+        return Ok(WriteStatement { table: table_name(tokens)?, is_conditional, action: Action::DropView });
+    }
+    let replaces = tokens.accept("CREATE OR REPLACE VIEW");
+    if replaces || tokens.accept("CREATE VIEW") {
+        return create_view(tokens, replaces);
+    }
     let verb = tokens.name("a statement")?;
     let (rest, condition) = match verb.as_str() {
         "insert" => (Some("INTO"), None),
@@ -70,6 +82,15 @@ fn statement(tokens: &mut Tokens<'_>) -> Result<WriteStatement> {
         _ => return Err(SqlRejection::NotAQuery(verb.to_uppercase())),
     };
     Ok(WriteStatement { table, is_conditional, action })
+}
+
+fn create_view(tokens: &mut Tokens<'_>, replaces: bool) -> Result<WriteStatement> {
+    let is_conditional = !replaces && tokens.accept("IF NOT EXISTS");
+    let table = table_name(tokens)?;
+    let columns = if tokens.is_at("(") { column_names(tokens)? } else { Vec::new() };
+    tokens.expect("AS")?;
+    let query = tokens.text_until("a query", &[])?;
+    Ok(WriteStatement { table, is_conditional, action: Action::CreateView(NewView { columns, query, replaces }) })
 }
 
 fn table_name(tokens: &mut Tokens<'_>) -> Result<String> {

@@ -46,6 +46,18 @@ pub enum Action {
     Alter(Vec<ColumnChange>),
     Rename(String),
     Drop,
+    CreateView(NewView),
+    DropView,
+}
+
+/// The definition in `CREATE VIEW`.
+#[derive(Debug, Clone, PartialEq)]
+pub struct NewView {
+    /// The names of the first columns.
+    pub columns: Vec<String>,
+    pub query: String,
+    /// Whether the statement has `OR REPLACE`.
+    pub replaces: bool,
 }
 
 /// The rows of an `INSERT`.

@@ -138,6 +138,7 @@ pub fn alter(
             ColumnChange::Rename { name, new_name } => {
                 let index = find(name)?;
                 definition.columns[index].name.clone_from(new_name);
+                definition.declaration.iter_mut().for_each(|declaration| declaration.rename_column(name, new_name));
                 rewrites = true;
             }
             ColumnChange::Drop { name, .. } => {

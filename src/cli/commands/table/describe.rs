@@ -211,8 +211,7 @@ pub fn show_view(name: &str, view: &TableSchema, format: ListFormat) -> Result<E
         return print_json(&json!({ "name": name, "type": "view", "definition": view.view_sql(), "columns": columns }));
     }
     if format == ListFormat::Csv {
-        print!("{}", columns_csv(&columns).map_err(|error| CliError::from_error(Exit::FAILED, &error))?);
-        return Ok(Exit::OK);
+        return print_csv(COLUMN_HEADINGS, &columns).map(|()| Exit::OK);
     }
     let mut table = TextTable::new(&COLUMN_HEADINGS[..2]);
     columns.iter().for_each(|column| table.add_row(column[..2].to_vec()));

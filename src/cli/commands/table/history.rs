@@ -9,7 +9,7 @@ use overlay_transport::services::TableEdit;
 use serde_json::{Value, json};
 
 use super::describe::{print_csv, print_json};
-use super::{edit, existing_entry, to_cli_error};
+use super::{edit, find_entry, not_found, to_cli_error};
 use crate::cli::arguments::ListFormat;
 use crate::cli::error::{CliError, Exit};
 use crate::cli::output::footer::warn_if_stale;
@@ -85,5 +85,5 @@ pub async fn purge(client: &Client, name: &str) -> Result<Exit, CliError> {
 async fn fetch(client: &Client, name: &str) -> Result<TableEntry, CliError> {
     let (entries, stale) = client.list_histories().await.map_err(to_cli_error(client))?;
     warn_if_stale(stale.as_deref());
-    existing_entry(&entries, name)
+    find_entry(&entries, name)?.cloned().ok_or_else(|| not_found(&entries, name))
 }

@@ -9,6 +9,7 @@
 
 mod recipe;
 mod sorter;
+mod views;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -93,8 +94,13 @@ impl TableWriter {
         let change = ChangeId(request.change);
         let execution = Execution { writer: self, statement, change, caller, billed_team, queries };
         let is_repeated = self.node.membership.catalog().current().receipt(change).is_some();
+        if !is_repeated {
+            execution.check_target()?;
+        }
         let has_receipt = match &statement.action {
             _ if is_repeated => true,
+            Action::CreateView(view) => execution.change_view(Some(view)).await?,
+            Action::DropView => execution.change_view(None).await?,
             Action::Drop => execution.edit(TableEdit::Remove).await?,
             Action::Rename(new_name) => {
                 execution.caller.check_table(new_name)?;
@@ -136,6 +142,9 @@ impl Execution<'_> {
         let pause = if only_adds { None } else { Some(writer.queues.pause(table).await?) };
         let Some(catalog) = self.catalog_without_lock().await? else { return Ok(true) };
         let (_, base) = self.current_version(&catalog, &writer.configuration_author())?;
+        if !matches!(action, Action::Create(_)) {
+            catalog.check_not_view(table).map_err(|error| writer.rejection_failure(&error))?;
+        }
         let recipe = match (action, base.as_ref().map(|version| &version.schema)) {
             (Action::Create(new_table), None) => {
                 writer.check_name(table)?;
@@ -163,6 +172,7 @@ impl Execution<'_> {
         };
         let _guard = writer.write_lock.lock().await;
         let Some((catalog, author)) = writer.begin_write(self.change).await? else { return Ok(true) };
+        let author = author.by(self.caller.name()).doing(recipe.effect.change_kind());
         writer.check_token(&self.caller)?;
         pause.check(&catalog)?;
         let (adopted, current) = self.current_version(&catalog, &author)?;

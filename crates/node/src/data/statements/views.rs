@@ -1,0 +1,89 @@
+//! Executes `CREATE VIEW` and `DROP VIEW`, and keeps the other statements away from views.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use overlay_cluster::tables::{PartitionWrite, TableError};
+use overlay_core::TableSchema;
+use overlay_core::api::failure::Failure;
+use overlay_core::api::reason::Reason;
+use overlay_engine::planning::stored_views::with_built_in;
+use overlay_sql::views;
+use overlay_sql::write::{Action, NewView, WriteStatement};
+
+use super::Execution;
+use crate::query::failure::plan_failure;
+
+impl Execution<'_> {
+    /// Fails if the statement names a view that it cannot change.
+    pub(super) fn check_target(&self) -> Result<(), Failure> {
+        let Execution { writer, statement: WriteStatement { table, action, .. }, .. } = *self;
+        let snapshot = writer.node.membership.catalog().snapshot();
+        let stored = snapshot.tables().iter().filter(|stored| !stored.is_hidden() && table.starts_with(&*stored.name));
+        let stored = stored.map(|stored| (Arc::clone(&stored.name), stored.schema.clone())).collect();
+        let candidates = with_built_in(stored, &overlay_air_quality::extension());
+        let Some((_, view)) = candidates.iter().find(|(name, schema)| **name == **table && schema.is_view()) else {
+            return Ok(());
+        };
+        let is_stored = view.view_sql().is_some();
+        let message = match action {
+            Action::Create(_) => return Ok(()),
+            Action::CreateView(_) | Action::DropView | Action::Rename(_) if is_stored => return Ok(()),
+            Action::Drop if is_stored => format!("{table:?} is a view; use DROP VIEW"),
+            Action::CreateView(_) => format!("{table:?} is a built-in view; choose another name"),
+            Action::Drop | Action::DropView | Action::Rename(_) => {
+                format!("{table:?} is a built-in view, which exists as long as its table does")
+            }
+            _ => TableError::IsView(table.clone()).to_string(),
+        };
+        Err(writer.invalid_request(message))
+    }
+
+    /// Creates or replaces the view, or drops it if `new` is `None`. Returns false if `IF [NOT] EXISTS` skips that.
+    pub(super) async fn change_view(&self, new: Option<&NewView>) -> Result<bool, Failure> {
+        let Execution { writer, statement: WriteStatement { table, is_conditional, .. }, queries, .. } = *self;
+        writer.merge_table(table).await?;
+        let new = match new {
+            Some(view) => Some((view, self.view_schema(view).await?)),
+            None => None,
+        };
+        let _guard = writer.write_lock.lock().await;
+        let Some((catalog, author)) = writer.begin_write(self.change).await? else { return Ok(true) };
+        let author = author.by(self.caller.name());
+        writer.check_token(&self.caller)?;
+        let is_view = self.current_version(&catalog, &author)?.1.map(|version| version.schema.is_view());
+        let refuse = |problem: &str| Err(writer.invalid_request(format!("{table:?} {problem}")));
+        let proposal = match (new, is_view) {
+            (None, Some(true)) => catalog.remove(table, &author),
+            (None, Some(false)) => return refuse("is a table; use DROP TABLE"),
+            (None, None) | (Some(_), Some(_)) if *is_conditional => return Ok(false),
+            (None, None) => {
+                return Err(writer.invalid_request(format!("view {table:?} does not exist; see SHOW VIEWS")));
+            }
+            (Some(_), Some(false)) => return refuse("is a table, which already exists; choose another name"),
+            (Some((view, _)), Some(true)) if !view.replaces => {
+                return refuse("already exists; use CREATE OR REPLACE VIEW");
+            }
+            (Some((view, schema)), _) => {
+                // Under the lock, two statements cannot each add one half of a cycle.
+                let snapshot = writer.node.membership.catalog().snapshot();
+                views::check_definition(table, &view.query, snapshot.tables())
+                    .map_err(|rejection| plan_failure(rejection.into(), writer.node.me()))?;
+                match is_view {
+                    None => catalog.create(table, schema, &author),
+                    _ => catalog.write(table, PartitionWrite { replace: true, ..PartitionWrite::new(schema) }, &author),
+                }
+            }
+        };
+        let proposal = proposal.map_err(|error| writer.rejection_failure(&error))?;
+        queries.begin_commit()?;
+        writer.apply(&catalog, (proposal, BTreeSet::new())).await.map(|()| true)
+    }
+
+    /// Plans the query with the caller's permissions, and returns the view's schema.
+    async fn view_schema(&self, NewView { columns, query, .. }: &NewView) -> Result<TableSchema, Failure> {
+        self.writer.check_name(&self.statement.table)?;
+        let result = self.queries.describe(query).await?;
+        views::schema(query, columns, &result).map_err(|message| self.writer.node.fail(Reason::InvalidQuery, message))
+    }
+}
