@@ -11,7 +11,7 @@ use crate::read::SourceFile;
 use crate::select::{FILE_NAME_COLUMN, PREAMBLE_COLUMN};
 use crate::settings::Settings;
 use crate::staged::Staged;
-use crate::{Error, ImportSpec, Options};
+use crate::{Error, ImportSpec, Options, preset};
 
 /// The number of digests above which a table with a key records no more. It needs them only to catch corrected options,
 /// and must be able to take files indefinitely.
@@ -95,7 +95,7 @@ impl<'a> History<'a> {
     /// Fails if a file was imported with other times, because its rows would now get other keys.
     fn check_times(&mut self, file: &SourceFile, first_row: u64, settings: &Settings) -> Result<(), Error> {
         let spec = &settings.spec;
-        let uses_time_zone = spec.readings.is_none() || spec.preset.is_none() || settings.has_site_times();
+        let uses_time_zone = !spec.keeps_file_times() || settings.select_mentions(preset::readings::LOCAL_TIME);
         let times = ImportSpec {
             time_zone: spec.time_zone.clone().filter(|time_zone| uses_time_zone && time_zone != "UTC"),
             time_format: self.own_options(settings).time_format,

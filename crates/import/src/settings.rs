@@ -5,7 +5,6 @@ use std::sync::atomic::AtomicBool;
 use encoding_rs::Encoding;
 
 use crate::preset::columns::Patterns;
-use crate::preset::readings::LOCAL_TIME;
 use crate::sql_types::parse_type;
 use crate::values::time::{SourceTimeZone, TimeFormat};
 use crate::{ArrivalTime, Error, ImportSpec, NO_TIME, Options, stored_options};
@@ -97,7 +96,7 @@ impl Settings {
             encoding: encoding.transpose()?,
             quote: quote.bytes().next(),
             time_format: spec.time_format.as_deref().map(TimeFormat::new).transpose()?,
-            time_zone: time_zone.unwrap_or(SourceTimeZone::Offset(0)),
+            time_zone: time_zone.filter(|_| !spec.keeps_file_times()).unwrap_or(SourceTimeZone::Offset(0)),
             time_parts: time_parts.map(|part| part.trim().to_owned()).collect(),
             joined_time_name: existing_time.unwrap_or(JOINED_TIME_NAME).to_owned(),
             has_unique_key: existing
@@ -114,12 +113,6 @@ impl Settings {
     /// Returns whether the spec asks for a table without a time column.
     pub fn declines_time(&self) -> bool {
         self.spec.time.as_deref().is_some_and(|time| time.eq_ignore_ascii_case(NO_TIME))
-    }
-
-    /// Returns whether the select of readings states times in the standard time of each site, which the time zone of
-    /// the spec must not convert first.
-    pub fn has_site_times(&self) -> bool {
-        self.spec.readings.is_some() && self.select_mentions(LOCAL_TIME)
     }
 
     /// Returns whether the text of the select contains a lower-case name.

@@ -118,6 +118,10 @@ pub struct Readings {
     /// Whether a reading that is not valid keeps its value. A publisher's is usually a mark such as -999.
     #[serde(default)]
     pub keeps_invalid_values: bool,
+    /// Whether the publisher defines the time zone of the file's times, so that the select gets them as they are
+    /// written. [`ImportSpec::time_zone`] then applies only to sites.
+    #[serde(default)]
+    pub keeps_file_times: bool,
 }
 
 /// The end of an interval that its time denotes.
@@ -183,6 +187,11 @@ impl Default for Unpivot {
 }
 
 impl ImportSpec {
+    /// Returns [`Readings::keeps_file_times`], or false if the spec has no readings.
+    pub(crate) fn keeps_file_times(&self) -> bool {
+        self.readings.is_some_and(|readings| readings.keeps_file_times)
+    }
+
     /// Returns `base` with the settings of this spec applied to it. Null values and types are added to those of `base`.
     pub fn over(mut self, mut base: ImportSpec) -> ImportSpec {
         // A table with a key is sorted by it.

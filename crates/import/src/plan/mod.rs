@@ -134,9 +134,7 @@ pub fn output_columns(staged: &Staged, settings: &Settings) -> Vec<Target> {
 fn inferred_columns(staged: &Staged, settings: &Settings, has_decimal_comma: bool) -> Vec<Target> {
     let targets = staged.profiles.iter().enumerate().map(|(index, profile)| {
         let data_type = match profile.inferred_type(has_decimal_comma) {
-            DataType::Timestamp(unit, None) if settings.spec.time_zone.is_some() && !settings.has_site_times() => {
-                utc_timestamp(unit)
-            }
+            DataType::Timestamp(unit, None) if settings.spec.time_zone.is_some() => utc_timestamp(unit),
             data_type => data_type,
         };
         Target {

@@ -50,6 +50,29 @@ pub fn target_schema(spec: &ImportSpec, existing: Option<&TableSchema>) -> Resul
     }
 }
 
+/// Returns the instant and the site's standard time of a select whose input was read in `time_zone`.
+fn times_in(time_zone: SourceTimeZone, output: &Schema) -> [String; 2] {
+    let (instant, wall_clock) = match time_zone {
+        SourceTimeZone::Offset(seconds) => (
+            format!("(utc::timestamp - INTERVAL '{seconds} seconds')::timestamptz"),
+            format!("local_time::timestamp + INTERVAL '{seconds} seconds'"),
+        ),
+        SourceTimeZone::Named(name) => {
+            (format!("utc::timestamp AT TIME ZONE '{name}'"), format!("local_time AT TIME ZONE '{name}'"))
+        }
+    };
+    let data_type = |name| output.field_with_name(name).map(Field::data_type);
+    let utc = match data_type("utc") {
+        Ok(DataType::Timestamp(_, None) | DataType::Date32) => instant,
+        Ok(DataType::Utf8 | DataType::Utf8View | DataType::Dictionary(..)) => {
+            format!(r"CASE WHEN utc ~ ':[0-9.]+\s*[-+A-Za-z]' THEN utc::timestamptz ELSE {instant} END")
+        }
+        _ => "utc::timestamptz".to_owned(),
+    };
+    let is_converted = matches!(data_type(LOCAL_TIME), Ok(DataType::Timestamp(_, Some(_))));
+    [utc, if is_converted { wall_clock } else { "local_time::timestamp".to_owned() }]
+}
+
 /// Wraps `select`, which has the columns `output`, in a statement that returns all columns of a reading, followed by any
 /// others of `output` and by those of [`Findings`].
 pub fn complete(select: &str, output: &Schema, spec: &ImportSpec, rules: Readings) -> Result<String, Error> {
@@ -70,18 +93,9 @@ pub fn complete(select: &str, output: &Schema, spec: &ImportSpec, rules: Reading
         SourceTimeZone::Offset(seconds) => format!("time_zone_of_offset({})", f64::from(seconds) / 3600.0),
         SourceTimeZone::Named(time_zone) => format!("'{time_zone}'"),
     };
-    // As in any other spec, a time that the select returns without a time zone is in that of the spec.
-    let local = match time_zone {
-        SourceTimeZone::Offset(_) => format!("from_standard_time(utc::timestamp, {default_time_zone})"),
-        SourceTimeZone::Named(_) => format!("utc::timestamp AT TIME ZONE {default_time_zone}"),
-    };
-    let utc = match output.field_with_name("utc").map(Field::data_type) {
-        _ if spec.time_zone.is_none() => "utc::timestamptz".to_owned(),
-        Ok(DataType::Timestamp(_, None) | DataType::Date32) => local,
-        Ok(DataType::Utf8 | DataType::Utf8View | DataType::Dictionary(..)) => {
-            format!(r"CASE WHEN utc ~ ':[0-9.]+\s*[-+A-Za-z]' THEN utc::timestamptz ELSE {local} END")
-        }
-        _ => "utc::timestamptz".to_owned(),
+    let [utc, local_time] = match spec.time_zone.is_some() && !rules.keeps_file_times {
+        true => times_in(time_zone, output),
+        false => ["utc::timestamptz", "local_time::timestamp"].map(str::to_owned),
     };
     let select = select.trim_end().trim_end_matches(';');
     let shift = if rules.stamp == Stamp::End { "length_s" } else { "0" };
@@ -94,7 +108,7 @@ pub fn complete(select: &str, output: &Schema, spec: &ImportSpec, rules: Reading
     Ok(format!(
         "SELECT source, site_id::text AS site_id, monitor_id::text AS monitor_id, parameter_name(parameter) AS parameter,
             to_timestamp_seconds(
-                to_unixtime(coalesce({utc}, from_standard_time(local_time::timestamp, site_zone))) - {shift}
+                to_unixtime(coalesce({utc}, from_standard_time({local_time}, site_zone))) - {shift}
             ) AS utc,
             CASE WHEN length_s >= 0 THEN length_s END AS duration, CASE WHEN {has_value} THEN value::float8 END AS value, unit_name(unit) AS unit, is_valid AS valid,
             flag, statistic, variant, nullif(trim(site_name), 'N/A') AS site_name,
