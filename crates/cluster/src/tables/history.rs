@@ -66,8 +66,11 @@ pub struct Change {
     pub started_at: u64,
     pub ended_at: u64,
     /// The numbers of affected rows.
+    #[serde(default, skip_serializing_if = "is_zero")]
     pub inserted: u64,
+    #[serde(default, skip_serializing_if = "is_zero")]
     pub updated: u64,
+    #[serde(default, skip_serializing_if = "is_zero")]
     pub deleted: u64,
     /// The number of rows afterwards, or `None` if the change removed the table.
     pub rows: Option<u64>,
@@ -114,7 +117,8 @@ pub struct VersionDelta {
     /// `None` if the change kept the schema.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub schema: Option<TableSchema>,
-    /// The partitions that the change removed.
+    /// The partitions that the change removed, ordered by id.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub removed: Vec<TablePartition>,
     /// The partitions that it added.
     pub added: BTreeSet<PartitionId>,
@@ -279,6 +283,7 @@ impl TableEntry {
                 before.removed.push(TablePartition { stamp: None, ..input.clone() });
             }
         }
+        before.removed.sort_by_key(|partition| partition.metadata.id);
         before.added.extend(outputs.iter().map(|output| output.metadata.id));
     }
 }
@@ -385,6 +390,10 @@ impl fmt::Display for Truncation {
         };
         write!(f, "earlier changes were dropped at {}, because {reason}", format_time(self.unix_ms))
     }
+}
+
+fn is_zero(count: &u64) -> bool {
+    *count == 0
 }
 
 /// Formats a Unix time in milliseconds so that `AS OF TIMESTAMP` accepts it, such as `2020-09-10 01:00:00.000Z`.

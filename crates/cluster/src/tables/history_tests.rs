@@ -79,7 +79,9 @@ fn a_feed_displaces_its_oldest_changes() {
         partition.metadata.csv_bytes = 4 << 30;
         partition
     };
-    (0..7).for_each(|digest| drop(a.add("large", vec![large(digest)]).unwrap()));
+    for digest in 0..7 {
+        a.add("large", vec![large(digest)]).unwrap();
+    }
     assert_eq!(extent(&a, "large"), (4, Some(TruncationReason::Limit)));
 }
 
@@ -87,8 +89,12 @@ fn a_feed_displaces_its_oldest_changes() {
 fn the_longest_history_makes_room_for_a_write_to_another_table() {
     let days = |count: usize, digest| (0..count as i64).map(|n| day(n, digest)).collect();
     let mut a = Replica::new("A");
-    (0..2).for_each(|digest| drop(a.add("quiet", days(1, digest)).unwrap()));
-    (0..4).for_each(|digest| drop(a.add("feed", days(PARTITIONS_MAX / 2 - 1, digest)).unwrap()));
+    for digest in 0..2 {
+        a.add("quiet", days(1, digest)).unwrap();
+    }
+    for digest in 0..4 {
+        a.add("feed", days(PARTITIONS_MAX / 2 - 1, digest)).unwrap();
+    }
     a.add("new", days(2, 0)).unwrap();
     assert_eq!(extent(&a, "feed"), (4, None));
     a.add("new", days(3, 0)).unwrap();

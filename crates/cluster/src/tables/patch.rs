@@ -61,9 +61,14 @@ pub struct EntryPatch {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct HistoryPatch {
     /// The versions of the changes that only the base has.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub dropped: Vec<u32>,
     /// The changes that the base lacks, or has in another form.
     pub changes: Vec<Arc<Change>>,
+    /// The partitions that the last of `changes` has removed from the base. It omits them, because the base has them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub removed_from_base: Vec<PartitionId>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub truncation: Option<Truncation>,
 }
 
@@ -162,7 +167,8 @@ impl EntryPatch {
             }
             versions.push(version);
         }
-        entry.history = self.history.as_ref().map_or_else(|| History::from_versions(&versions), |it| it.apply(base));
+        entry.history =
+            self.history.as_ref().map_or_else(|| Some(History::from_versions(&versions)), |it| it.apply(base))?;
         let is_valid = versions.is_sorted_by(|a, b| a.number < b.number) && entry.history.changes.len() <= CHANGES_MAX;
         entry.version = versions.pop();
         is_valid.then_some(entry)
@@ -193,6 +199,13 @@ fn schema_of(version: Option<&TableVersion>) -> TableSchema {
     version.map_or_else(observations::table, |version| version.schema.clone())
 }
 
+/// Returns a current partition of an entry, in the form in which a history keeps it.
+fn unstamped(entry: Option<&TableEntry>, id: &PartitionId) -> Option<TablePartition> {
+    let partitions = entry?.current_partitions();
+    let index = partitions.binary_search_by_key(id, |partition| partition.metadata.id).ok()?;
+    Some(TablePartition { stamp: None, ..partitions[index].clone() })
+}
+
 /// Returns the changes of an entry by their versions.
 fn changes_of(entry: Option<&TableEntry>) -> BTreeMap<u32, &Arc<Change>> {
     entry.into_iter().flat_map(|entry| &entry.history.changes).map(|change| (change.version, change)).collect()
@@ -204,21 +217,42 @@ impl HistoryPatch {
         let is_new = |change: &&Arc<Change>| {
             known.remove(&change.version).is_none_or(|old| !Arc::ptr_eq(old, change) && old != *change)
         };
-        let changes = history.changes.iter().filter(is_new).cloned().collect();
-        HistoryPatch { dropped: known.into_keys().collect(), changes, truncation: history.truncation }
+        let mut changes: Vec<_> = history.changes.iter().filter(is_new).cloned().collect();
+        let mut removed_from_base = Vec::new();
+        if let Some(before) = changes.last_mut().and_then(|change| Arc::make_mut(change).before.as_mut()) {
+            let is_in_base = |old: &mut TablePartition| unstamped(base, &old.metadata.id).as_ref() == Some(old);
+            removed_from_base.extend(before.removed.extract_if(.., is_in_base).map(|old| old.metadata.id));
+        }
+        HistoryPatch {
+            dropped: known.into_keys().collect(),
+            changes,
+            removed_from_base,
+            truncation: history.truncation,
+        }
     }
 
-    fn apply(&self, base: Option<&TableEntry>) -> History {
+    /// Returns `None` if the base lacks a partition.
+    fn apply(&self, base: Option<&TableEntry>) -> Option<History> {
+        let mut new = self.changes.clone();
+        if !self.removed_from_base.is_empty() {
+            let removed = &mut Arc::make_mut(new.last_mut()?).before.as_mut()?.removed;
+            for id in &self.removed_from_base {
+                removed.push(unstamped(base, id)?);
+            }
+            removed.sort_by_key(|partition| partition.metadata.id);
+        }
         let mut changes = changes_of(base);
         for version in &self.dropped {
             changes.remove(version);
         }
-        changes.extend(self.changes.iter().map(|change| (change.version, change)));
-        History { changes: changes.into_values().cloned().collect(), truncation: self.truncation }
+        changes.extend(new.iter().map(|change| (change.version, change)));
+        Some(History { changes: changes.into_values().cloned().collect(), truncation: self.truncation })
     }
 
     fn encoded_bytes(&self) -> usize {
-        32 + 5 * self.dropped.len() + self.changes.iter().map(|change| change.encoded_bytes()).sum::<usize>()
+        64 + 5 * self.dropped.len()
+            + 48 * self.removed_from_base.len()
+            + self.changes.iter().map(|change| change.encoded_bytes()).sum::<usize>()
     }
 }
 

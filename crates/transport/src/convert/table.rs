@@ -35,7 +35,7 @@ message! {
         retention: retention_hours, expiry, last_changes, toggled_uploads, toggled_superseded, log, history,
     }
 }
-message! { HistoryPatch as wire::TableHistory { dropped, changes, truncation } }
+message! { HistoryPatch as wire::TableHistory { dropped, changes, removed_from_base, truncation } }
 message! { Truncation as wire::HistoryTruncation { reason, unix_ms } }
 message! {
     Change as wire::TableChange {
