@@ -215,11 +215,16 @@ fn render_missing_partitions(status: &NodeStatus) -> String {
 /// Renders a line for each node that reads partitions from disk because they do not fit in memory.
 fn render_on_disk_partitions(status: &NodeStatus) -> String {
     let mut counts_by_node: BTreeMap<&NodeId, usize> = BTreeMap::new();
-    for node in status.partitions.iter().flat_map(|partition| &partition.on_disk) {
+    // Earlier versions are never loaded.
+    let current = status.partitions.iter().filter(|partition| !partition.table.ends_with("@history"));
+    for node in current.flat_map(|partition| &partition.on_disk) {
         *counts_by_node.entry(node).or_default() += 1;
     }
-    let format_line =
-        |(node, count)| format!("{node} reads {count} of its partitions from disk: limits.data_bytes_max is reached\n");
+    let format_line = |(node, count)| {
+        format!(
+            "{node} reads {count} of its partitions from disk: limits.data_bytes_max is reached, or it is still loading\n"
+        )
+    };
     counts_by_node.into_iter().map(format_line).collect()
 }
 

@@ -353,6 +353,7 @@ impl Loader {
             deferred.clear();
         }
         if deferred.is_empty() {
+            self.announce_served();
             tracing::info!(on_disk = store.ids_on_disk().len(), bytes = store.memory_bytes(), "loaded into memory");
         }
         Ok(true)
