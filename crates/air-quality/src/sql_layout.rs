@@ -166,6 +166,7 @@ impl<'a> SqlLayout<'a> {
                 None => format!(r#""count {index}""#),
             });
         }
+        let positions = self.positions();
         let has_value = self.values.iter().map(|(column, _)| self.has_value(column)).collect::<Vec<_>>().join(" OR ");
         let [first, last, seen] = [r#""first time""#, r#""last time""#, r#""last seen""#].map(|time| self.start(time));
         format!(
@@ -176,7 +177,7 @@ impl<'a> SqlLayout<'a> {
                 SELECT {}, min({time}) AS "first time", max({time}) AS "last time",
                     max({time}) FILTER (WHERE {has_value}) AS "last seen"
                 FROM {name} WHERE {condition} GROUP BY ALL
-            ) AS grouped {join}
+            ) AS grouped {join} {positions}
             WHERE "last time" IS NOT NULL"#,
             self.parameters(),
             for_each_value(counts),
@@ -222,11 +223,12 @@ impl<'a> SqlLayout<'a> {
             Some(is_valid) => format!("{is_valid} AND {}", self.has_value(column)),
             None => self.has_value(column),
         };
+        let positions = self.positions();
         // Only the start of a date depends on the site.
         let join = if self.schema.is_time_a_date() { self.join.as_str() } else { "" };
         format!(
             "SELECT {source} AS source, {site_id} AS site_id, to_unixtime({}) AS start_s, {} AS parameter, {} AS is_valid
-            FROM {name} {join} WHERE {condition} AND {selected}",
+            FROM {name} {join} {positions} WHERE {condition} AND {selected}",
             self.start(&time),
             self.parameters(),
             for_each_value(self.values.iter().map(is_valid).collect()),
@@ -235,6 +237,14 @@ impl<'a> SqlLayout<'a> {
 
     fn parameters(&self) -> String {
         for_each_value(self.values.iter().map(|(_, parameter)| parameter.clone()).collect())
+    }
+
+    /// Returns the join that repeats a row for each of its values.
+    fn positions(&self) -> String {
+        match self.values.len() {
+            1 => String::new(),
+            count => format!(r#"CROSS JOIN generate_series(1, {count}) AS "all values"("value position")"#),
+        }
     }
 
     fn has_value(&self, column: &str) -> String {
@@ -260,11 +270,14 @@ impl<'a> SqlLayout<'a> {
     }
 }
 
-/// Returns an expression that yields one row for each of `expressions`. Several such expressions advance together.
+/// Selects the one of `expressions` that belongs to a row of [`SqlLayout::positions`].
 fn for_each_value(expressions: Vec<String>) -> String {
     match expressions.as_slice() {
         [only] => only.clone(),
-        _ => format!("unnest(ARRAY[{}])", expressions.join(", ")),
+        _ => {
+            let branches = expressions.iter().zip(1..).map(|(it, position)| format!("WHEN {position} THEN {it}"));
+            format!(r#"CASE "value position" {} END"#, Vec::from_iter(branches).join(" "))
+        }
     }
 }
 

@@ -95,8 +95,16 @@ pub fn parse(sql: &str, tables: &[PinnedTable]) -> Result<Statement, SqlRejectio
     if sql.len() > SQL_BYTES_MAX {
         return Err(SqlRejection::TooLong(sql.len()));
     }
-    let depth_max = count_operators(sql)? + SQL_NESTING_MAX;
-    let stack = BASE_STACK_BYTES + depth_max * STACK_BYTES_PER_OPERATOR;
+    parse_with_stack(sql, tables, count_operators(sql)?)
+}
+
+/// Parses the query of a built-in view. It may exceed the limit on operators, because it grows only in width.
+pub fn parse_built_in(sql: &str) -> Result<Statement, SqlRejection> {
+    parse_with_stack(sql, &[], SQL_OPERATORS_MAX)
+}
+
+fn parse_with_stack(sql: &str, tables: &[PinnedTable], operators: usize) -> Result<Statement, SqlRejection> {
+    let stack = BASE_STACK_BYTES + (operators + SQL_NESTING_MAX) * STACK_BYTES_PER_OPERATOR;
     stacker::maybe_grow(stack, stack + BASE_STACK_BYTES, || parse_checked(sql, tables))
 }
 

@@ -86,7 +86,7 @@ pub(super) async fn create(
                     for hidden in tables.hidden() {
                         schema.register_table(hidden.name.to_string(), Arc::clone(&hidden.table) as _)?;
                     }
-                    let plan = plan_sql(session, &extension.sql, &[], &sql, policy::parse(&sql, &[])?).await?;
+                    let plan = plan_sql(session, &extension.sql, &[], &sql, policy::parse_built_in(&sql)?).await?;
                     for hidden in tables.hidden() {
                         schema.deregister_table(&hidden.name)?;
                     }

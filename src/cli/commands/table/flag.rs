@@ -82,6 +82,9 @@ impl Cluster for Session<'_> {
 
     async fn run(&self, sql: String) -> Result<Vec<Vec<String>>, CliError> {
         let spec = QuerySpec { time_zone: self.time_zone, ..QuerySpec::new(QueryKind::Sql(sql)) };
+        if spec.kind.as_write().is_some() {
+            return self.client.execute(spec).await.map(|_| Vec::new()).map_err(to_cli_error(self.client));
+        }
         let mut reader = self.client.open(spec).await.map_err(to_cli_error(self.client))?;
         let mut rows = Vec::new();
         while let Some(batch) = reader.next().await {
