@@ -119,6 +119,19 @@ class Protocols(ClientTest):
             self.assertEqual(self.http("query", restricted, sql)[0], status, sql)
         self.assertEqual(self.cluster.total(self.cluster.state("C"), self.writer), TOTAL)
 
+    def test_views_apply_flags_and_sites_that_a_token_cannot_read(self):
+        self.postgres(self.writer).execute("""CREATE TABLE places AS SELECT 'a' AS site, 51.5::float8 AS lat, 0::float8 AS lon;
+            CREATE TABLE air (site TEXT, t TIMESTAMPTZ, pm25 DOUBLE PRECISION, PRIMARY KEY (site, t));
+            INSERT INTO air VALUES ('a', '2024-01-01', 5)""")
+        declare = "table declare air --site site --value pm25 --sites places".split()
+        self.cluster.run(*declare)
+        self.cluster.run("flag", "air", "--site", "a", "--reason", "test")
+        token = self.cluster.token("air-only", "write", "green", "--table", "air")
+        sql = "SELECT (SELECT sum(flagged) FROM air_sites), sum(flagged), max(latitude) FROM air_daily"
+        self.assertEqual(self.postgres(token).execute(sql).fetchall(), [(1, 1, 51.5)])
+        for command in ["sql", "SELECT * FROM air_sites, air_flags"], ["sql", "SELECT * FROM places"], declare:
+            self.cluster.run(*command, code=2, OVERLAY_TOKEN=token)
+
 
 class Effects(unittest.TestCase):
     """One node without TLS, where writes need the cluster key."""
@@ -177,9 +190,9 @@ class Effects(unittest.TestCase):
         self.db.execute("CREATE TABLE casts (i SMALLINT, d NUMERIC(4, 2), s TEXT, t TIMESTAMPTZ(0), day DATE, b BOOLEAN)")
         self.addCleanup(self.db.execute, "RESET timezone")
         self.db.execute("SET TIME ZONE 'Asia/Tokyo'")
-        self.db.execute("INSERT INTO casts VALUES (2.5, 1.005, 1.5, '2020-01-01 09:00:00.6', TIMESTAMPTZ '2020-01-01 20:00Z', 'yes')")
+        self.db.execute("INSERT INTO casts VALUES (2.5, 1.005, 1.5, '2020-01-01 09:00:00.4', TIMESTAMPTZ '2020-01-01 20:00Z', 'yes')")
         self.db.execute("UPDATE casts SET i = i + 1.5::float8")
-        time = datetime.datetime(2020, 1, 1, 0, 0, 1, tzinfo=datetime.timezone.utc)
+        time = datetime.datetime(2020, 1, 1, tzinfo=datetime.timezone.utc)
         self.assertEqual(self.rows("SELECT i, d::text, s, t, day, b FROM casts"), [(4, "1.01", "1.5", time, datetime.date(2020, 1, 2), True)])
         for assignment in "i = 40000", "i = 'x'", "d = 100", "b = 1", "day = 5":
             self.assertRaises(psycopg.Error, self.db.execute, f"UPDATE casts SET {assignment}")

@@ -3,16 +3,19 @@
 import contextlib
 import json
 import re
+import sys
 import urllib.error
 import urllib.request
 
 import duckdb
 import launcher
-import overlay_client
 import psycopg
 import pytest
 
 from .support import Cluster, run
+
+sys.path.insert(0, str(launcher.PROJECT / "python/src"))
+import overlay_client
 
 READINGS = "at,site,pm\n" + "".join(
     f"2024-03-0{day}T{hour:02}:00:00Z,s{site},{(day * 37 + hour * 11 + site * 101) % 503}.5\n"
@@ -30,10 +33,14 @@ def cluster():
         yield cluster
 
 
+def connect_as_operator(cluster, node):
+    return cluster.connect(node, user="operator", password=(cluster.dir / ".overlay/cluster.key").read_text().strip())
+
+
 @pytest.fixture
 def sql(cluster):
     """Runs a statement through the node that is not the Leader, and returns its rows."""
-    with cluster.connect("B") as connection:
+    with connect_as_operator(cluster, "B") as connection:
 
         def execute(statement):
             cursor = connection.execute(statement, prepare=False)
@@ -204,7 +211,7 @@ def test_listings_and_backups(tmp_path):
     query = "SELECT day, max(aqi) AS aqi\nFROM fire_daily GROUP BY day ORDER BY day"
     expected = {"fire": "table", "fire_daily": "view", "fire_hourly": "view", "fire_sites": "view", "peaks": "view"}
     launcher.generate_dataset(tmp_path / "data", days=2, sites=3)
-    with Cluster(config) as cluster, cluster.connect() as connection:
+    with Cluster(config) as cluster, connect_as_operator(cluster, "A") as connection:
         cluster.run("import", tmp_path / "data", "--table", "fire")
         connection.execute("CREATE VIEW peaks AS SELECT 1")
         connection.execute(f"CREATE OR REPLACE VIEW peaks AS {query}")

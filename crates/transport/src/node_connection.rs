@@ -103,7 +103,7 @@ impl NodeConnection {
         client_id: &str,
         timeout: Option<Duration>,
     ) -> Result<QueryHandle, Failure> {
-        let request = with_timeout(spec_to_wire(spec, client_id), timeout);
+        let request = self.query_request(spec, client_id, timeout);
         Wire::from_wire(self.client.clone().query(request).await.map_err(to_failure)?.into_inner())
     }
 
@@ -113,7 +113,8 @@ impl NodeConnection {
         spec: QuerySpec,
         client_id: &str,
     ) -> Result<(QueryId, BoxStream<'static, Result<ChunkMessage, Failure>>), Failure> {
-        let mut stream = self.client.clone().ask(spec_to_wire(spec, client_id)).await.map_err(to_failure)?.into_inner();
+        let request = self.query_request(spec, client_id, None);
+        let mut stream = self.client.clone().ask(request).await.map_err(to_failure)?.into_inner();
         let first = stream.message().await.map_err(to_failure)?;
         let id = parse_query_id(&first.ok_or_else(|| malformed("the response does not include a query id"))?.uid)?;
         Ok((id, stream.map(|batch| batch_from_wire(batch.map_err(to_failure)?)).boxed()))
@@ -241,6 +242,17 @@ impl NodeConnection {
     pub async fn control(&self, change: StrategyChange, timeout: Duration) -> Result<Strategies, Failure> {
         let request = self.with_credential(Request::new(change.into_wire()));
         Wire::from_wire(call_with_timeout(timeout, self.client.clone().control(request)).await?)
+    }
+
+    fn query_request(
+        &self,
+        spec: QuerySpec,
+        client_id: &str,
+        timeout: Option<Duration>,
+    ) -> Request<wire::QueryRequest> {
+        let is_write = spec.write.is_some();
+        let request = with_timeout(spec_to_wire(spec, client_id), timeout);
+        if is_write { self.with_credential(request) } else { request }
     }
 
     /// Attaches the credential to a request.

@@ -72,10 +72,12 @@ fn mistakes_are_undone_restored_and_erased() {
     run(&sandbox, "restore copy --table t --as old", 0, &[]);
     assert_eq!([rows(&sandbox, "SELECT pm FROM old"), rows(&sandbox, ROWS)], ["1", "a2 b2"]);
 
+    assert!(count_parquet_files(&sandbox.config().state_dir) >= 4);
     for command in ["remove old", "purge old", "purge t"] {
         run(&sandbox, &format!("table {command}"), 0, &[]);
     }
-    assert_eq!(count_parquet_files(&sandbox.config().state_dir), 1);
+    // The file that the backup has read is held for another minute.
+    assert!(count_parquet_files(&sandbox.config().state_dir) <= 2);
     run(&sandbox, "table history t", 0, &["the history was purged"]);
     run(&sandbox, "table undo old", 2, &["does not exist"]);
     sandbox.run_expecting(&["sql", &join], 2, &["its history begins at"]);

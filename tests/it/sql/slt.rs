@@ -100,7 +100,9 @@ async fn run_file(path: &Path, fixture: &SingleNodeFixture) -> Vec<String> {
                 tables = format!("WITH {definitions}\n");
                 continue;
             }
-            sql.insert_str(0, &tables);
+            if !sql.starts_with("SET ") {
+                sql.insert_str(0, &tables);
+            }
         }
         let failure = match is_upstream(&record) {
             true => {

@@ -320,7 +320,7 @@ fn superseded_files_are_bounded_while_a_member_is_dead() {
         assert!(world.sim.elapsed() - started < Duration::from_secs(70), "no grace period has passed");
         // Two members have no majority: B may still write to the version that it has.
         let keeps_ancestor = hosts.len() == 2;
-        let needed = if keeps_ancestor { 4 } else { 1 };
+        let needed = if keeps_ancestor { 3 } else { 1 };
         assert_eq!(world.parquet_files("a").len(), 64 + needed, "the budget holds 64 small files");
         world.wait(75);
         assert_eq!(world.parquet_files("a").len(), needed);

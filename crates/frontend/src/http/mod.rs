@@ -219,7 +219,7 @@ async fn serve_query(frontend: &HttpFrontend, request: Request) -> Result<Respon
     let client = parameters.client.or(caller.map(|host| host.to_string())).unwrap_or_default();
     if parameters.spec.kind.as_write().is_some() {
         if head.method != Method::POST {
-            return Err(Failure::new(Reason::InvalidQuery, "a statement that writes must be sent with POST"));
+            return Err(Failure::new(Reason::SqlRejected, "a statement that writes must be sent with POST"));
         }
         let key = head.headers.get("idempotency-key").map(HeaderValue::as_bytes);
         let spec = with_idempotency_key(principal.permit_write(parameters.spec)?, key);

@@ -29,7 +29,10 @@ pub async fn expire_histories(writer: Arc<TableWriter>) -> Infallible {
         if !membership.is_leader() {
             continue;
         }
-        let reason = if writer.check_disk_space(&[], 0).is_err() {
+        // A single node attempts a write even if its disk is full.
+        let is_full_alone =
+            membership.topology().members.len() == 1 && !membership.placement().full_members().is_empty();
+        let reason = if is_full_alone || writer.check_disk_space(&[], 0).is_err() {
             TruncationReason::FullDisk
         } else if skipped > 0 {
             skipped -= 1;

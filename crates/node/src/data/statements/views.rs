@@ -12,7 +12,6 @@ use overlay_sql::views;
 use overlay_sql::write::{Action, NewView, WriteStatement};
 
 use super::Execution;
-use crate::query::failure::plan_failure;
 
 impl Execution<'_> {
     /// Fails if the statement names a view that it cannot change.
@@ -68,7 +67,7 @@ impl Execution<'_> {
                 // Under the lock, two statements cannot each add one half of a cycle.
                 let snapshot = writer.node.membership.catalog().snapshot();
                 views::check_definition(table, &view.query, snapshot.tables())
-                    .map_err(|rejection| plan_failure(rejection.into(), writer.node.me()))?;
+                    .map_err(|rejection| writer.node.fail(Reason::SqlRejected, rejection.to_string()))?;
                 match is_view {
                     None => catalog.create(table, schema, &author),
                     _ => catalog.write(table, PartitionWrite { replace: true, ..PartitionWrite::new(schema) }, &author),

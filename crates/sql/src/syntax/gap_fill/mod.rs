@@ -37,6 +37,7 @@ pub fn lower(plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
     }
     let lowered = match plan {
         LogicalPlan::Aggregate(aggregate) if !any_expr(&plan, is_fill)? => lower_aggregate(aggregate)?,
+        LogicalPlan::Aggregate(_) => return misplaced_fill(),
         _ if any_expr(&plan, is_bucket)? => return misplaced_bucket(),
         _ => lower_fills(plan)?,
     };
