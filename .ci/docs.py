@@ -2,7 +2,8 @@
 """Checks the documentation.
 
     docs.py links                  check links, anchors, the book's contents and references from source files
-    docs.py run PAGE... BIN_DIR    run the pages' `sh` blocks in one temporary directory, with BIN_DIR first on PATH
+    docs.py run PAGE... BIN_DIR    run the pages' `sh` blocks in one temporary directory, with BIN_DIR first on PATH;
+                                   they must print the text of each `output` block
 """
 
 import os
@@ -92,8 +93,12 @@ def stop_nodes(directory, environment):
                 os.kill(pid, signal.SIGKILL)
 
 
+def code_blocks(page, wanted):
+    return [code for language, code in CODE_BLOCK.findall(page.read_text(encoding="utf-8")) if language == wanted]
+
+
 def shell_script(page):
-    blocks = [code for language, code in CODE_BLOCK.findall(page.read_text(encoding="utf-8")) if language == "sh"]
+    blocks = code_blocks(page, "sh")
     if not blocks:
         sys.exit(f"{page} has no `sh` blocks")
     return "".join(blocks)
@@ -107,11 +112,17 @@ def run_pages(pages, bin_dir):
     environment = {name: value for name, value in os.environ.items() if not name.startswith("OVERLAY_")}
     environment["PATH"] = f"{bin_dir.resolve()}{os.pathsep}{os.environ['PATH']}"
     command = ["bash", "-e", "-x", "-o", "pipefail", "-c", script]
-    with tempfile.TemporaryDirectory() as name:
+    expected = [text for page in pages for text in code_blocks(page, "output")]
+    with tempfile.TemporaryDirectory() as name, tempfile.TemporaryFile("w+") as output:
         directory = Path(name).resolve()
-        shell = subprocess.Popen(command, cwd=directory, env=environment, stdin=subprocess.DEVNULL, start_new_session=True)
+        shell = subprocess.Popen(command, cwd=directory, env=environment, stdin=subprocess.DEVNULL,
+                                 stdout=output if expected else None, start_new_session=True)
         try:
-            return shell.wait(RUN_TIMEOUT_S * len(pages))
+            code = shell.wait(RUN_TIMEOUT_S * len(pages))
+            output.seek(0)
+            printed = output.read()
+            print(printed, end="")
+            return code or next((f"the commands did not print:\n{text}" for text in expected if text not in printed), 0)
         except subprocess.TimeoutExpired:
             sys.exit(f"{', '.join(map(str, pages))} did not finish within {RUN_TIMEOUT_S} s per page")
         finally:

@@ -209,6 +209,11 @@ class Table:
             self.extra = extra
             self.changes.clear()
 
+    def purge(self):
+        """Erases the history. That also keeps a long run fast, because every step leaves a file in it."""
+        print(self.cluster.run("table", "purge", self.name))
+        self.changes.clear()
+
     def undo(self):
         """Undoes one of the last changes, which Overlay must refuse exactly if `reverted` does."""
         if not self.changes:
@@ -250,6 +255,7 @@ def test_tables_equal_the_model_after_every_step():
     with Cluster(config, timeout=120) as cluster, temporary_postgresql() as model, ThreadPoolExecutor() as threads:
         tables = [Table(name, cluster, model, rng) for name in TABLES]
         weights = {Table.insert: 5, Table.insert_select: 1, Table.update: 5, Table.delete: 2, Table.alter: 2, Table.undo: 4}
+        weights[Table.purge] = 0.3
         sensor = Sensor(cluster)
         writer = threads.submit(sensor.write)
         try:
