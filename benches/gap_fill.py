@@ -59,7 +59,7 @@ def measure(node, db, arguments, fill):
             seconds, theirs = timed(lambda: db.sql(sql).to_arrow_table())
             times.setdefault(system, []).append(seconds)
         db.register("ours", ours).register("theirs", theirs)
-        differences = db.execute(DIFFERENCES, {"fill": fill}).fetchone()[0]
+        differences = db.execute(DIFFERENCES, {"fill": fill}).fetchall()[0][0]
         assert differences == 0 and ours.num_rows == theirs.num_rows, f"{differences} rows differ with {fill}"
     return {system: seconds[1:] for system, seconds in times.items()}
 
