@@ -211,6 +211,9 @@ class Effects(unittest.TestCase):
             ("UPDATE a SET y = 1 / (y - 5)", "zero"),
             ("UPDATE a SET sit = 1", "did you mean site"),
             ("DELETE FROM a WHERE y = 3 LIMIT 1", "LIMIT"),
+            ("DELETE FROM a USING a AS other UNION SELECT * FROM a", "expected end of statement"),
+            ("UPDATE a SET y = row_number() OVER ()", "OVER is not supported"),
+            ('DELETE FROM "a@1"', "name the table itself"),
             ("DELETE FROM a WHERE", "expected a condition"),
             ("DELETE FROM a WHERE false) OR (true", "expected end of statement"),
             ("DELETE FROM a RETURNING *", "RETURNING is not supported"),
@@ -222,6 +225,22 @@ class Effects(unittest.TestCase):
         self.db.execute("CREATE TABLE IF NOT EXISTS a (n INT); ALTER TABLE a RENAME TO b")
         self.db.execute("UPDATE b SET z = names.name FROM (VALUES ('1', 'one')) AS names(site, name) WHERE names.site = b.site")
         self.assertEqual(self.rows("SELECT site, y, z FROM b ORDER BY y"), [("1", 3, "one"), ("01", 5, None)])
+
+    def test_undo_refuses_to_guess(self):
+        undo = lambda name, version, **checks: self.cluster.run("table", "undo", name, str(version), **checks)
+        for name in "was_table", "was_table_too":
+            self.db.execute(f"CREATE TABLE {name} AS SELECT 1 AS x; DROP TABLE {name}; CREATE VIEW {name} AS SELECT 2 AS y")
+            undo(name, 2, code=1, message="another table or query")
+        self.assertNotIn(("",), self.rows("SHOW TABLES"))
+        self.assertRaisesRegex(psycopg.Error, "no earlier rows", self.rows, 'SELECT * FROM "was_table@3"')
+        self.db.execute("CREATE TABLE swapped (id INT PRIMARY KEY, a INT, b INT); INSERT INTO swapped VALUES (1, 2, 3)")
+        self.db.execute("ALTER TABLE swapped RENAME a TO x, RENAME b TO a, RENAME x TO b; INSERT INTO swapped VALUES (2, 4, 5)")
+        undo("swapped", 3, code=1, message="several columns at once")
+        undo("swapped", 4)
+        undo("swapped", 3)
+        self.assertEqual(self.rows("SELECT a, b FROM swapped"), [(2, 3)])
+        self.db.execute("DROP TABLE swapped; CREATE TABLE renamed AS SELECT 1 AS x; ALTER TABLE renamed RENAME TO swapped")
+        self.cluster.run("table", "undo", "swapped", code=1, message="rename the table back")
 
     def test_deleted_rows_can_be_imported_again(self):
         (self.cluster.dir / "file.csv").write_text("time,value,empty\n2020-08-01,1,\n2020-08-02,2,\n")

@@ -112,7 +112,9 @@ impl CatalogSnapshot {
             names.push(format!("{name}@history"));
             let listed = TablePartitions::for_imported_table(expected, table_id, &names, &version, &replica_nodes);
             partitions_by_table.push(listed);
-            tables.push(PinnedTable::new("", version.schema, Vec::new(), []));
+            // A view has no partitions, and its schema would make the placeholder look like one.
+            let schema = Some(version.schema).filter(|schema| !schema.is_view()).unwrap_or_else(observations::table);
+            tables.push(PinnedTable::new("", schema, Vec::new(), []));
         }
         let tables = Arc::new(tables);
         CatalogSnapshot { partitions_by_table, tables, names, histories_start, logs, imported: catalog.clone() }

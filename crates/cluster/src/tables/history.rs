@@ -97,6 +97,9 @@ pub enum ChangeKind {
     Delete,
     /// A change of the columns or of another part of the definition.
     Alter,
+    /// Several changes of the columns at once, including a rename or a removal. The two schemas do not tell which column
+    /// became which.
+    Restructure,
     Drop,
     /// A removal for which the log could not be flushed, so that the version before it lacks the latest rows.
     DropWithoutLog,
@@ -343,7 +346,7 @@ impl Change {
 
     /// Describes the operation, such as `delete` or `undo 4`.
     pub fn operation(&self) -> String {
-        self.undoes.map_or_else(|| self.kind.to_string(), |version| format!("{} {version}", self.kind))
+        self.undoes.map_or_else(|| self.kind.to_string(), |version| format!("undo {version}"))
     }
 
     pub(super) fn removed_partitions(&self) -> &[TablePartition] {

@@ -62,6 +62,22 @@ impl TableCatalog {
         if let Some(removal) = changes[index + 1..].iter().rfind(is_removal).filter(|_| undo.after.is_some()) {
             return Err(undo.refusal(&format!("version {} removed the table; undo that first", removal.version)));
         }
+        let is_view = |version: Option<&TableVersion>| version.is_some_and(|version| version.schema.is_view());
+        let has_view = is_view(undo.before.as_ref()) || is_view(undo.after.as_ref()) || is_view(undo.current);
+        let reason = match change.kind {
+            ChangeKind::Rename => Some("rename the table back instead"),
+            _ if undo.is_latest() => None,
+            _ if has_view => {
+                Some("the name has since been given to another table or query; drop that, or undo it first")
+            }
+            ChangeKind::Restructure => {
+                Some("it moved several columns at once, and the table has changed since; undo the later changes first")
+            }
+            _ => None,
+        };
+        if let Some(reason) = reason {
+            return Err(undo.refusal(reason));
+        }
         if change.kind == ChangeKind::Retention && undo.would_expire_again(entry) {
             return Err(undo.refusal(&format!(
                 "its rows would expire again; first extend the period, or run `overlay table retain {name} off`"
@@ -109,7 +125,8 @@ impl TableCatalog {
             }
             self.check_limits(name, &entry)?;
         }
-        self.record(name, &mut entry, ChangeKind::Undo, written, author);
+        let kind = if change.kind == ChangeKind::Restructure { change.kind } else { ChangeKind::Undo };
+        self.record(name, &mut entry, kind, written, author);
         if let Some(recorded) = entry.history.changes.last_mut() {
             Arc::make_mut(recorded).undoes = Some(change.version);
         }
@@ -143,7 +160,8 @@ impl Undo<'_> {
     pub fn columns(&self, current: &TableSchema) -> Result<RevertedColumns, TableError> {
         let after = self.after.as_ref().map(|after| &after.schema);
         let before = self.before.as_ref().map(|before| &before.schema).or(after).unwrap_or(current);
-        let changed_later = || self.refusal("its columns were changed later; undo that change first");
+        let changed_later =
+            || self.refusal("its columns were changed later; first undo that change, which the history lists as alter");
         let is_definition = matches!(self.change.kind, ChangeKind::Alter | ChangeKind::Replace | ChangeKind::Undo);
         if after.is_some_and(|after| after == before || (!is_definition && after.includes(before))) {
             let fits = after.is_some_and(|after| current.includes(after)) && current.includes(before);

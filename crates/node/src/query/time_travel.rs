@@ -42,7 +42,7 @@ pub(super) fn add_named_versions(snapshot: &mut QuerySnapshot, spec: &QuerySpec,
             (None, VersionSelector::Number(_)) => continue,
             (None, VersionSelector::Time(_)) => {
                 return Err(format!(
-                    "\"{table}\" has no history; AS OF needs a table that `overlay table history` lists"
+                    "\"{table}\" has no history; write AS OF directly after the name of a stored table, before any alias"
                 ));
             }
             (Some(entry), VersionSelector::Number(number)) => pin(
@@ -64,6 +64,11 @@ pub(super) fn add_named_versions(snapshot: &mut QuerySnapshot, spec: &QuerySpec,
                 PinnedTable { name: name.as_str().into(), ..pinned.map_err(explain)? }
             }
         };
+        if pinned.schema.is_view() {
+            return Err(format!(
+                "\"{table}\" is a view, which has no earlier rows; use its query, with a version of each table"
+            ));
+        }
         Arc::make_mut(&mut snapshot.tables).push(pinned);
     }
     Ok(())

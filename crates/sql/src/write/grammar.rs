@@ -7,13 +7,15 @@ use super::{Action, ColumnChange, NewColumn, NewTable, NewView, Selection, Sourc
 use crate::rejection::SqlRejection;
 
 /// Clauses of PostgreSQL that are not supported, each with an alternative.
-const UNSUPPORTED: [(&str, &str); 13] = [
+const UNSUPPORTED: [(&str, &str); 15] = [
+    ("LIMIT", "select the rows in a subquery"),
+    ("OVER", "compute the window in a subquery after FROM"),
     ("MATERIALIZED VIEW", "use CREATE VIEW, or store the rows with CREATE TABLE AS"),
     ("TEMP VIEW", "use CREATE VIEW, or a WITH query"),
     ("TEMPORARY VIEW", "use CREATE VIEW, or a WITH query"),
     ("RECURSIVE VIEW", "use a window function or a fixed number of joins"),
     ("RETURNING", "run a SELECT before or after the statement"),
-    ("ON CONFLICT", "omit it, because INSERT updates the row that has the same key"),
+    ("ON CONFLICT", "INSERT updates the row that has the same key; to keep that row, use SELECT … WHERE NOT EXISTS"),
     ("DEFAULT", "state the value in INSERT, or set it with UPDATE"),
     ("UNIQUE", "declare one PRIMARY KEY in CREATE TABLE"),
     ("CHECK", "omit it"),
@@ -26,6 +28,23 @@ const UNSUPPORTED: [(&str, &str); 13] = [
 /// The words that end the type of a column.
 const TYPE_ENDS: [&str; 11] =
     [",", "NOT", "NULL", "PRIMARY", "CONSTRAINT", "USING", "DEFAULT", "UNIQUE", "CHECK", "REFERENCES", "GENERATED"];
+
+/// The words that end the tables after `FROM` or `USING`. Most would otherwise become clauses of the statement's query.
+const TABLE_ENDS: [&str; 13] = [
+    "WHERE",
+    "RETURNING",
+    "GROUP BY",
+    "HAVING",
+    "WINDOW",
+    "QUALIFY",
+    "ORDER BY",
+    "LIMIT",
+    "OFFSET",
+    "FETCH",
+    "UNION",
+    "EXCEPT",
+    "INTERSECT",
+];
 
 /// Parses a statement for which [`overlay_core::api::write::write_verb`] returns a word.
 pub fn parse(sql: &str) -> Result<WriteStatement> {
@@ -100,6 +119,9 @@ fn table_name(tokens: &mut Tokens<'_>) -> Result<String> {
             name = tokens.name("a table name")?;
         }
     }
+    if name.contains('@') {
+        return Err(SqlRejection::unsupported(format!("changing the version {name:?}"), "name the table itself"));
+    }
     match tokens.is_at(".") {
         true => Err(SqlRejection::unsupported(format!("writing to the schema {name:?}"), "all tables are in public")),
         false => Ok(name),
@@ -122,7 +144,7 @@ fn value(tokens: &mut Tokens<'_>) -> Result<String> {
     if tokens.accept("DEFAULT") {
         return Ok("NULL".to_owned());
     }
-    tokens.text_until("an expression", &[",", "FROM", "WHERE", "RETURNING"])
+    tokens.text_until("an expression", &[",", "FROM", "WHERE", "RETURNING", "OVER"])
 }
 
 fn assignment(tokens: &mut Tokens<'_>) -> Result<(String, String)> {
@@ -133,10 +155,10 @@ fn assignment(tokens: &mut Tokens<'_>) -> Result<(String, String)> {
 
 fn selection(tokens: &mut Tokens<'_>, join_word: &str, mut rows: Selection) -> Result<Selection> {
     if tokens.accept(join_word) {
-        rows.joined = Some(tokens.text_until("a table", &["WHERE", "RETURNING"])?);
+        rows.joined = Some(tokens.text_until("a table", &TABLE_ENDS)?);
     }
     if tokens.accept("WHERE") {
-        rows.condition = Some(tokens.text_until("a condition", &["RETURNING"])?);
+        rows.condition = Some(tokens.text_until("a condition", &["RETURNING", "ORDER BY", "LIMIT"])?);
     }
     Ok(rows)
 }

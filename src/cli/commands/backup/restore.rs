@@ -57,7 +57,12 @@ pub fn run(global: &GlobalArgs, arguments: &RestoreArgs) -> Result<Exit, CliErro
         let archive = Archive::open(&arguments.location).map_err(CliError::from_export)?;
         let (number, mut snapshot) = archive.read_snapshot(arguments.snapshot).await.map_err(CliError::from_export)?;
         if let Some(name) = &arguments.table {
-            snapshot.select(name, arguments.new_name.as_ref().unwrap_or(name)).map_err(CliError::from_export)?;
+            let new_name = arguments.new_name.as_ref().unwrap_or(name);
+            let [rules, new_rules] = [name, new_name].map(|table| overlay_core::flags::table_name(table));
+            if snapshot.tables.iter().any(|table| table.name == rules) {
+                eprintln!("note: the flags of {name} are a table of their own; restore them with --table {rules} --as {new_rules}");
+            }
+            snapshot.select(name, new_name).map_err(CliError::from_export)?;
         }
         if arguments.no_retention {
             snapshot.tables.iter_mut().for_each(|table| table.retention = None);

@@ -16,7 +16,7 @@ use std::sync::Arc;
 
 use arrow::datatypes::SchemaRef;
 use async_trait::async_trait;
-use overlay_cluster::tables::{Author, ChangeId, TableCatalog, TableError, TablePartition, TableVersion};
+use overlay_cluster::tables::{Author, ChangeId, ChangeKind, TableCatalog, TableError, TablePartition, TableVersion};
 use overlay_cluster::tokens::AccessRole;
 use overlay_columnar::RowSlice;
 use overlay_core::api::failure::Failure;
@@ -25,7 +25,7 @@ use overlay_core::api::write::WriteRequest;
 use overlay_core::plural::plural;
 use overlay_core::row_counts::RowCounts;
 use overlay_core::{Date, PartitionId, Team};
-use overlay_sql::write::{Action, WriteStatement};
+use overlay_sql::write::{Action, ColumnChange, WriteStatement};
 use overlay_transport::principal::Principal;
 use overlay_transport::services::{TableEdit, TableService};
 use overlay_transport::statement_outcome::StatementOutcome;
@@ -75,6 +75,19 @@ struct Selected {
     rows: u64,
     /// See [`Queries::select`].
     unaffected: BTreeSet<PartitionId>,
+}
+
+/// Returns the operation that the history shows for a statement that changes rows or columns.
+fn change_kind(action: &Action) -> ChangeKind {
+    let moves = |change: &ColumnChange| matches!(change, ColumnChange::Rename { .. } | ColumnChange::Drop { .. });
+    match action {
+        Action::Insert { .. } => ChangeKind::Insert,
+        Action::Update { .. } => ChangeKind::Update,
+        Action::Delete(_) => ChangeKind::Delete,
+        Action::Create(_) => ChangeKind::Create,
+        Action::Alter(changes) if changes.len() > 1 && changes.iter().any(moves) => ChangeKind::Restructure,
+        _ => ChangeKind::Alter,
+    }
 }
 
 impl TableWriter {
@@ -172,7 +185,7 @@ impl Execution<'_> {
         };
         let _guard = writer.write_lock.lock().await;
         let Some((catalog, author)) = writer.begin_write(self.change).await? else { return Ok(true) };
-        let author = author.by(self.caller.name()).doing(recipe.effect.change_kind());
+        let author = author.by(self.caller.name()).doing(change_kind(action));
         writer.check_token(&self.caller)?;
         pause.check(&catalog)?;
         let (adopted, current) = self.current_version(&catalog, &author)?;

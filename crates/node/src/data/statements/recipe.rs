@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 
 use arrow::datatypes::{DataType, Schema};
-use overlay_cluster::tables::ChangeKind;
 use overlay_core::TableSchema;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
@@ -43,19 +42,6 @@ pub enum Effect {
     Rewrite {
         converts_key: bool,
     },
-}
-
-impl Effect {
-    /// Returns the operation that the history shows.
-    pub fn change_kind(self) -> ChangeKind {
-        match self {
-            Effect::Insert => ChangeKind::Insert,
-            Effect::Update => ChangeKind::Update,
-            Effect::Delete | Effect::DeleteAll => ChangeKind::Delete,
-            Effect::Create => ChangeKind::Create,
-            Effect::Extend | Effect::Rewrite { .. } => ChangeKind::Alter,
-        }
-    }
 }
 
 impl Recipe {
