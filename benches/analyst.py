@@ -22,6 +22,8 @@ Prints the median and range in milliseconds, and the best peer's median divided 
 
 import argparse
 import contextlib
+import datetime
+import decimal
 import json
 import math
 import os
@@ -131,8 +133,12 @@ def open_clickhouse(directory, files, roles):
 def are_equal(table, expected):
     """Compares rows in any order, allowing for rounding errors."""
     def rows(table):
-        # ClickHouse returns NaN instead of NULL for the deviation of one value.
-        plain = lambda value: value.timestamp() if hasattr(value, "timestamp") else value if value == value else None
+        def plain(value):
+            if isinstance(value, datetime.date):
+                return value.timestamp() if isinstance(value, datetime.datetime) else str(value)
+            # ClickHouse returns NaN instead of NULL for the deviation of one value.
+            return float(value) if isinstance(value, decimal.Decimal) else value if value == value else None
+
         columns = [[plain(value) for value in column.to_pylist()] for column in table.columns]
         key = lambda value: (0, "") if value is None else (1, value) if isinstance(value, str) else (2, round(value, 3))
         return sorted(zip(*columns), key=lambda row: [key(value) for value in row])

@@ -81,10 +81,16 @@ def difference(table, expected):
 
 def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("overlay", type=os.path.abspath)
+    parser.add_argument("overlay", type=os.path.abspath, nargs="?", default="target/release/overlay")
     parser.add_argument("--scale", default="1")
     parser.add_argument("--format", choices=["parquet", "csv"], default="parquet")
+    parser.add_argument("--write", type=Path, metavar="DIR", help="only write the tables and queries, for benches/generated.py")
     arguments = parser.parse_args()
+    if arguments.write:
+        generate(arguments.write, arguments.scale, "parquet")
+        for number, sql in queries(duckdb):
+            (arguments.write / f"q{number:02}.sql").write_text(sql)
+        return
     failures = 0
     with tempfile.TemporaryDirectory(prefix="overlay-tpch-") as temporary:
         directory = Path(temporary)

@@ -1,0 +1,247 @@
+"""Tables and queries for `benches/generated.py`: random sensor networks, and the shapes of three public benchmarks.
+
+A query is in the SQL that PostgreSQL and DuckDB share. Its result is small, and depends on neither ties nor row order.
+"""
+
+import dataclasses
+import datetime
+import itertools
+import math
+import random
+
+START = datetime.datetime(2024, 1, 1)
+
+
+@dataclasses.dataclass
+class Table:
+    name: str
+    # A DuckDB query.
+    rows: str
+    # The order in which the peers store the rows.
+    order: str = ""
+
+
+def noise(salt, count, row="i"):
+    """Returns an expression for a pseudo-random integer below `count`."""
+    return f"(hash({row}, {salt}) % {count})::BIGINT"
+
+
+def log_uniform(rng, low, high):
+    return round(math.exp(rng.uniform(math.log(low), math.log(high))))
+
+
+class Network:
+    """A table of readings with 14 columns, and a small table that describes its sensors."""
+
+    def __init__(self, name, rng, rows):
+        self.name = name
+        self.rows = rows
+        self.sensors = log_uniform(rng, 200, 20_000)
+        self.days = rng.choice([30, 90, 365])
+        self.is_regular = rng.random() < 0.4
+        self.statuses = log_uniform(rng, 20, 200_000)
+        self.requests = log_uniform(rng, 100_000, 5_000_000)
+        self.null_percent = rng.choice([0, 2, 30])
+        # Without rounding, all bits of a float are noise.
+        self.decimals = rng.choice([1, 2, 3, None])
+        self.float_type = rng.choice(["DOUBLE", "DOUBLE", "FLOAT"])
+        self.integer_type = rng.choice(["INTEGER", "BIGINT"])
+
+    def __str__(self):
+        return ", ".join(f"{name}={value}" for name, value in vars(self).items())
+
+    def tables(self):
+        step_s = max(1, self.days * 86400 * self.sensors // self.rows)
+        jitter = "0" if self.is_regular else noise(1, step_s)
+        rounded = lambda value: value if self.decimals is None else f"round({value}, {self.decimals})"
+        uniform = lambda salt: f"({noise(salt, 1 << 40)} + 1) / {1 << 40}"
+        sensor = "printf('s%05d', s) AS sensor"
+        readings = f"""
+            SELECT TIMESTAMPTZ '{START}Z' + to_seconds(i // {self.sensors} * {step_s} + {jitter}) AS ts, {sensor},
+                'site ' || s // 5 AS site, 'region ' || {noise(2, 12, 's')} AS region, 'model ' || {noise(3, 5, 's')} AS model,
+                {rounded(f'-12 * ln({uniform(4)}) + s % 9')} AS pm,
+                CASE WHEN {noise(5, 100)} >= {self.null_percent} THEN {rounded(f'35 * {uniform(6)} - 5')} END AS temp,
+                ({rounded(f'100 * {uniform(7)}')})::{self.float_type} AS humidity,
+                round(3 + {uniform(8)}, 2) AS battery, (-30 - {noise(9, 60)})::{self.integer_type} AS rssi,
+                {noise(10, 6)}::{self.integer_type} AS level, {noise(11, 50)} > 0 AS ok, {noise(12, self.requests)} AS request,
+                ['ok', 'warning', 'retry', 'error'][c % 4 + 1] || ' code ' || c AS status
+            FROM (SELECT i, i % {self.sensors} AS s, {noise(13, self.statuses)} AS c FROM range({self.rows}) AS t(i))"""
+        info = f"""SELECT {sensor}, 'owner ' || {noise(1, 40, 's')} AS owner, {noise(2, 300, 's')} AS height,
+            1 + {noise(3, 100, 's')} / 200 AS gain FROM range({self.sensors}) AS t(s)"""
+        return [Table(self.name, readings, "sensor, ts"), Table(f"{self.name}_info", info)]
+
+    def query(self, rng):
+        """Returns the name of a shape, and a random statement of that shape."""
+        shapes = {self.grouping: 8, self.nested: 2, self.rollup: 1, self.window: 3, self.top: 2, self.join: 3, self.self_join: 1}
+        [shape] = rng.choices([*shapes], [*shapes.values()])
+        return shape.__name__, shape(rng)
+
+    def period(self, rng, days):
+        start = START + datetime.timedelta(days=rng.randrange(max(1, self.days - days)))
+        return f"ts >= '{start}' AND ts < '{start + datetime.timedelta(days=days)}'"
+
+    def where(self, rng, *required):
+        sensor = lambda: f"'s{rng.randrange(self.sensors):05}'"
+        conditions = [
+            self.period(rng, 1),
+            self.period(rng, self.days // rng.choice([2, 4, 12])),
+            f"r.sensor = {sensor()}",
+            f"r.sensor IN ({', '.join(sensor() for _ in range(rng.randint(2, 20)))})",
+            f"region = 'region {rng.randrange(12)}'",
+            f"model <> 'model {rng.randrange(5)}'",
+            f"site LIKE '%{rng.randrange(10)}'",
+            f"pm > {rng.choice([10, 35, 100])}.0001",
+            f"temp BETWEEN {rng.randrange(10)}.0001 AND {rng.randrange(12, 30)}.0001",
+            f"(temp IS NULL OR rssi < {rng.randrange(-88, -50)})",
+            f"pm * battery > {rng.randrange(20, 200)}.00001",
+            rng.choice(["ok", "NOT ok", f"level IN (1, {rng.randrange(2, 6)})"]),
+            f"status LIKE '{rng.choice(['error%', '%retry%', '%7', '%code 1%'])}'",
+            f"status = 'ok code {4 * rng.randrange(self.statuses // 4)}'",
+            f"r.sensor IN (SELECT sensor FROM {self.name}_info WHERE height < {rng.choice([3, 30, 150])})",
+            f"pm > (SELECT 2 * avg(pm) FROM {self.name})",
+        ]
+        chosen = [*required, *rng.sample(conditions, rng.choice([0, 1, 1, 2]))]
+        return f"WHERE {' AND '.join(chosen)}" if chosen else ""
+
+    def keys(self, rng, count, *further):
+        """Returns keys of which at most one has many values, so that the groups fit in the memory of every system."""
+        few = ["region", "model", "level", "ok", "date_trunc('month', ts)", "extract(hour FROM ts)", "floor(pm / 25)", *further]
+        few.append("CASE WHEN pm < 12 THEN 'good' WHEN pm < 35 THEN 'fair' ELSE 'poor' END")
+        many = ["r.sensor", "site", "status", "date_trunc('day', ts)", "date_trunc('hour', ts)"]
+        keys = rng.sample(few, count)
+        return [rng.choice(many), *keys[1:]] if keys and rng.random() < 0.5 else keys
+
+    def measures(self, rng, *further):
+        value = lambda: rng.choice(["pm", "pm", "temp", "battery", "rssi", "pm * battery", "abs(temp - 20)", *further])
+        simple = lambda: rng.choice(["count(*)", *(f"{name}({value()})" for name in ["avg", "avg", "sum", "min", "max", "count"])])
+        other = lambda: rng.choice([
+            f"stddev_samp({value()})",
+            f"median({rng.choice(['pm', 'temp', 'battery'])})",
+            f"count(DISTINCT {rng.choice(['r.sensor', 'site', 'status', 'request', 'rssi'])})",
+            f"sum(CASE WHEN pm > {rng.randrange(10, 50)}.0001 THEN 1 ELSE 0 END)",
+            "max(humidity)",
+            "corr(pm, temp)",
+        ])
+        return [simple() if rng.random() < 0.75 else other() for _ in range(rng.randint(1, 3))]
+
+    def grouping(self, rng):
+        return grouped(rng, self.keys(rng, rng.choice([0, 1, 1, 2])), self.measures(rng), f"{self.name} r {self.where(rng)}")
+
+    def join(self, rng):
+        where = self.where(rng, *rng.choice([[], [f"owner = 'owner {rng.randrange(40)}'"], ["height > 200"]]))
+        keys = rng.choice([["owner"], ["owner", *self.keys(rng, 1)], self.keys(rng, 1, "floor(height / 50)")])
+        source = f"{self.name} r {rng.choice(['JOIN', 'JOIN', 'LEFT JOIN'])} {self.name}_info i ON r.sensor = i.sensor {where}"
+        return grouped(rng, keys, self.measures(rng, "pm * gain"), source)
+
+    def rollup(self, rng):
+        keys = ", ".join(rng.sample(["region", "model", "site", "level"], 2))
+        measures = self.measures(rng)
+        sets = f"{rng.choice(['ROLLUP', 'CUBE'])} ({keys})"
+        return summary(f"SELECT {keys}, {named(measures, 'm')} FROM {self.name} r {self.where(rng)} GROUP BY {sets}", len(measures))
+
+    def nested(self, rng):
+        tag = rng.choice(["sensor", "site", "region"])
+        # The correlation of one row is NULL in some systems and NaN in others.
+        measure = self.measures(rng)[0].replace("corr(", "covar_pop(")
+        inner = f"SELECT {tag}, date_trunc('{rng.choice(['day', 'day', 'hour'])}', ts) AS t, {measure} AS v"
+        inner += f" FROM {self.name} r {self.where(rng)} GROUP BY 1, 2"
+        return summary(f"SELECT {tag}, max(v) AS m0, count(*) AS m1 FROM ({inner}) g GROUP BY 1", 2)
+
+    def window(self, rng):
+        key = rng.choice(["sensor", "sensor", "site", "region", "level"])
+        order = f"PARTITION BY {key} ORDER BY ts" + ("" if key == "sensor" else ", sensor")
+        function = rng.choice([
+            f"pm - lag(pm) OVER ({order})",
+            f"avg(pm) OVER ({order} ROWS BETWEEN {rng.choice([5, 23])} PRECEDING AND CURRENT ROW)",
+            f"sum(rssi) OVER ({order} ROWS UNBOUNDED PRECEDING)",
+            f"rank() OVER (PARTITION BY {key} ORDER BY pm DESC)",
+            f"pm - avg(pm) OVER (PARTITION BY {key})",
+        ])
+        where = self.where(rng, *([] if key == "sensor" else [self.period(rng, self.days // 6)]))
+        return f"SELECT count(w), max(w), min(w) FROM (SELECT {function} AS w FROM {self.name} r {where}) g"
+
+    def top(self, rng):
+        value = rng.choice(["pm", "battery", "request", "pm * battery", "ts"])
+        others = ", ".join(rng.sample(["site", "status", "level", "pm"], 2))
+        order = f"1 {rng.choice(['ASC', 'DESC'])}, sensor, ts"
+        return f"SELECT {value} AS v, sensor, {others} FROM {self.name} r {self.where(rng)} ORDER BY {order} LIMIT {rng.choice([1, 10, 1000])}"
+
+    def self_join(self, rng):
+        tag = rng.choice(["sensor", "site", "region"])
+        means = f"SELECT {tag} AS tag, avg(pm) AS mean FROM {self.name} GROUP BY 1"
+        source = f"{self.name} r JOIN ({means}) m ON r.{tag} = m.tag {self.where(rng, 'pm > 2 * mean')}"
+        return grouped(rng, self.keys(rng, 1), ["count(*)", "avg(pm - mean)"], source)
+
+
+def named(expressions, prefix):
+    return ", ".join(f"{expression} AS {prefix}{index}" for index, expression in enumerate(expressions))
+
+
+def summary(query, measures):
+    """Reduces a result, whose measures are `m0`, `m1` and so on, to one row."""
+    # The correlation of a constant is NULL in some systems and NaN in others.
+    totals = ", ".join(f"sum(CASE WHEN abs(m{index}) < 1e300 THEN m{index} ELSE 0 END)" for index in range(measures))
+    return f"SELECT count(*), {totals} FROM ({query}) s"
+
+
+def grouped(rng, keys, measures, source):
+    query = f"SELECT {', '.join(filter(None, [named(keys, 'k'), named(measures, 'm')]))} FROM {source}"
+    if keys:
+        query += f" GROUP BY {', '.join(str(index + 1) for index in range(len(keys)))}{rng.choice(['', '', ' HAVING count(*) > 20'])}"
+    return summary(query, len(measures))
+
+
+def sensors(seed, tables, queries, rows):
+    """Yields the description, the tables and the named queries of each network. `rows` is a range."""
+    for index in range(tables):
+        rng = random.Random(f"{seed} {index}")
+        network = Network(f"readings{index}", rng, rng.randint(*rows))
+        yield str(network), network.tables(), [network.query(rng) for _ in range(queries // tables)]
+
+
+def h2o(rows):
+    """Yields the shapes of the groupings and joins of h2o.ai's db-benchmark, with 100 small groups."""
+    large = rows // 100
+    table = f"""SELECT 'id' || {noise(1, 100)} AS id1, 'id' || {noise(2, 100)} AS id2, 'id' || {noise(3, large)} AS id3, {noise(4, 100)} AS id4,
+        {noise(5, 100)} AS id5, {noise(6, large)} AS id6, {noise(7, 5)} AS v1, {noise(8, 15)} AS v2, {noise(9, 10**8)} / 1e6 AS v3,
+        (i * 7919) % {rows} AS id7 FROM range({rows}) AS t(i)"""
+    side = lambda name, count: Table(name, f"SELECT i AS id, 'id' || i AS label, {noise(1, 10**8)} / 1e6 AS w FROM range({count * 9 // 10}) AS t(i)")
+    groupings = [
+        ("id1", ["sum(v1)"]), ("id1, id2", ["sum(v1)"]), ("id3", ["sum(v1)", "avg(v3)"]), ("id4", ["avg(v1)", "avg(v2)", "avg(v3)"]),
+        ("id6", ["sum(v1)", "sum(v2)", "sum(v3)"]), ("id4, id5", ["median(v3)", "stddev_samp(v3)"]), ("id3", ["max(v1) - min(v2)"]),
+        ("id2, id4", ["power(corr(v1, v2), 2)"]), ("id1, id2, id3, id4, id5, id6", ["sum(v3)", "count(*)"]),
+    ]
+    queries = [("grouping", summary(f"SELECT {keys}, {named(measures, 'm')} FROM x GROUP BY {keys}", len(measures))) for keys, measures in groupings]
+    ranks = "SELECT v3 AS m0, row_number() OVER (PARTITION BY id6 ORDER BY v3 DESC) AS n FROM x"
+    queries.append(("window", summary(f"SELECT m0 FROM ({ranks}) r WHERE n <= 2", 1)))
+    joins = ["JOIN small ON id4 = id", "JOIN medium ON id6 = id", "LEFT JOIN medium ON id6 = id", "JOIN medium ON id3 = label", "JOIN big ON id7 = id"]
+    queries += [("join", f"SELECT count(*), sum(v3), sum(w) FROM x {join}") for join in joins]
+    yield f"h2o, {rows} rows", [Table("x", table), side("small", 100), side("medium", large), side("big", rows)], queries
+
+
+def tsbs(rows):
+    """Yields the shapes of the DevOps queries of the Time Series Benchmark Suite, for 1,000 hosts that report every 10 s."""
+    fields = [f"usage{index}" for index in range(10)]
+    table = f"""SELECT TIMESTAMPTZ '{START}Z' + to_seconds(i // 1000 * 10) AS ts, 'host_' || i % 1000 AS hostname, 'region ' || i % 1000 % 9 AS region,
+        {', '.join(f'{noise(salt, 101)} AS {name}' for salt, name in enumerate(fields))} FROM range({rows}) AS t(i)"""
+    hosts = lambda count: "hostname IN (" + ", ".join(f"'host_{101 * index}'" for index in range(count)) + ")"
+    hours = lambda count: f"ts >= '{START + datetime.timedelta(hours=1)}' AND ts < '{START + datetime.timedelta(hours=1 + count)}'"
+
+    def by(keys, function, count, where):
+        measures = named([f"{function}({name})" for name in fields[:count]], "m")
+        return summary(f"SELECT {measures} FROM cpu WHERE {where} GROUP BY {keys}", count)
+
+    sizes = itertools.product([1, 5], [(1, 1), (1, 12), (8, 1)])
+    queries = [("single-groupby", by("date_trunc('minute', ts)", "max", count, f"{hosts(h)} AND {hours(t)}")) for count, (h, t) in sizes]
+    queries += [("cpu-max-all", by("date_trunc('hour', ts)", "max", 10, f"{hosts(count)} AND {hours(8)}")) for count in (1, 8)]
+    queries += [("double-groupby", by("date_trunc('hour', ts), hostname", "avg", count, hours(12))) for count in (1, 5, 10)]
+    queries += [("high-cpu", f"SELECT * FROM cpu WHERE usage0 > 99 AND {hours(12)}{where}") for where in ("", f" AND {hosts(1)}")]
+    queries.append(("lastpoint", "SELECT cpu.* FROM cpu JOIN (SELECT hostname AS h, max(ts) AS t FROM cpu GROUP BY 1) l ON hostname = h AND ts = t"))
+    queries.append(("groupby-orderby-limit", f"SELECT date_trunc('minute', ts), max(usage0) FROM cpu WHERE {hours(24)} GROUP BY 1 ORDER BY 1 DESC LIMIT 5"))
+    yield f"TSBS, {rows} rows", [Table("cpu", table, "hostname, ts")], queries
+
+
+def tpch(directory):
+    """Yields the tables and queries that `tests/tpch.py --write` has put in `directory`."""
+    tables = [Table(file.stem, f"FROM '{file}'") for file in sorted(directory.glob("*.parquet"))]
+    yield "TPC-H", tables, [(file.stem, file.read_text().strip().rstrip(";")) for file in sorted(directory.glob("*.sql"))]
