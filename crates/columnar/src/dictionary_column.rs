@@ -17,7 +17,7 @@ use arrow::array::{Array, ArrayRef, ArrowNativeTypeOp, NullBufferBuilder};
 use arrow::buffer::{BooleanBuffer, Buffer, NullBuffer};
 use arrow::datatypes::DataType;
 
-use crate::ordered::{self, Number, pack_bits, with_number_type};
+use crate::ordered::{self, Number, with_number_type};
 use crate::zone_rows::gather::PlacedSpan;
 
 /// With fewer rows per distinct value, the dictionary would cost as much memory as the codes save.
@@ -92,8 +92,9 @@ fn sort<N: Number>(values: &[N]) -> (Vec<N>, Vec<u16>) {
     (ascending.iter().map(|(_, index)| values[usize::from(*index)]).collect(), rank)
 }
 
+/// Unsigned integers of 4, 8 or 16 bits.
 #[derive(Debug)]
-enum Codes {
+pub(crate) enum Codes {
     /// Two codes per byte, the first in the low bits, and the number of codes.
     Nibbles(Box<[u8]>, usize),
     Narrow(Box<[u8]>),
@@ -125,7 +126,7 @@ macro_rules! with_codes {
 
 impl Codes {
     /// Stores the codes in the fewest bits that can represent `code_max`.
-    fn new(codes: impl ExactSizeIterator<Item = u16>, code_max: usize) -> Codes {
+    pub fn new(codes: impl ExactSizeIterator<Item = u16>, code_max: usize) -> Codes {
         if code_max > usize::from(u8::MAX) {
             return Codes::Wide(codes.collect());
         }
@@ -134,6 +135,32 @@ impl Codes {
         match code_max <= NIBBLE_MAX {
             true => Codes::Nibbles(codes.chunks(2).map(pack).collect(), codes.len()),
             false => Codes::Narrow(codes),
+        }
+    }
+
+    pub fn bytes(&self) -> usize {
+        let (len, bits) = self.shape();
+        (len * bits).div_ceil(8)
+    }
+
+    #[inline]
+    pub fn get(&self, row: usize) -> usize {
+        match self {
+            Codes::Nibbles(bytes, _) => usize::from(bytes[row / 2] >> (row % 2 * 4) & 0xf),
+            Codes::Narrow(codes) => usize::from(codes[row]),
+            Codes::Wide(codes) => usize::from(codes[row]),
+        }
+    }
+
+    pub fn slice(&self, rows: Range<usize>) -> Vec<u16> {
+        with_codes!(self, rows, codes => codes.iter().copied().map(widen).collect())
+    }
+
+    pub fn take(&self, rows: &[u32]) -> Vec<u16> {
+        match self {
+            Codes::Nibbles(..) => rows.iter().map(|row| self.get(*row as usize) as u16).collect(),
+            Codes::Narrow(codes) => rows.iter().map(|row| u16::from(codes[*row as usize])).collect(),
+            Codes::Wide(codes) => rows.iter().map(|row| codes[*row as usize]).collect(),
         }
     }
 
@@ -295,9 +322,8 @@ impl DictionaryColumn {
 
     /// Returns the bytes of the codes and of this column's share of the dictionary.
     pub fn memory_bytes(&self) -> usize {
-        let (len, bits) = self.codes.shape();
         let dictionary = self.dictionary.values.get_buffer_memory_size() + size_of_val(&*self.dictionary.keys);
-        (len * bits).div_ceil(8) + dictionary.div_ceil(Arc::strong_count(&self.dictionary))
+        self.codes.bytes() + dictionary.div_ceil(Arc::strong_count(&self.dictionary))
     }
 
     /// Returns the number of distinct non-null values.
@@ -307,11 +333,7 @@ impl DictionaryColumn {
 
     /// Returns the code of a row. The code for null is [`DictionaryColumn::value_count`].
     pub fn code(&self, row: usize) -> usize {
-        match &self.codes {
-            Codes::Nibbles(bytes, _) => usize::from(bytes[row / 2] >> (row % 2 * 4) & 0xf),
-            Codes::Narrow(codes) => usize::from(codes[row]),
-            Codes::Wide(codes) => usize::from(codes[row]),
-        }
+        self.codes.get(row)
     }
 
     /// Returns the distinct values in ascending order.
@@ -338,12 +360,17 @@ impl DictionaryColumn {
 
     /// Returns the codes of a range of rows.
     pub fn codes(&self, rows: Range<usize>) -> Vec<u16> {
-        with_codes!(&self.codes, rows, codes => codes.iter().copied().map(widen).collect())
+        self.codes.slice(rows)
     }
 
     /// Returns the codes of the rows at the given indices.
     pub fn codes_at(&self, rows: &[u32]) -> Vec<u16> {
-        rows.iter().map(|row| self.code(*row as usize) as u16).collect()
+        self.codes.take(rows)
+    }
+
+    /// Returns a column of the rows at the given indices, with the same dictionary.
+    pub(crate) fn rows_at(&self, rows: &[u32]) -> DictionaryColumn {
+        DictionaryColumn { codes: Codes::Wide(self.codes_at(rows).into()), dictionary: Arc::clone(&self.dictionary) }
     }
 
     /// Decodes a range of rows to the column's original type.
@@ -429,12 +456,7 @@ fn set_matching_bits<C: ArrowNativeTypeOp>(
     if !head.is_empty() {
         words[first_bit / 64] |= bits(head, first_bit % 64);
     }
-    for (word, codes) in words[first_bit.div_ceil(64)..].iter_mut().zip(rest.chunks(64)) {
-        // Write the comparison results as bytes first, because that loop vectorizes and a loop over bits does not.
-        let mut matches = [0_u8; 64];
-        matches.iter_mut().zip(codes).for_each(|(is_match, code)| *is_match = u8::from(within(*code)));
-        *word |= pack_bits(&matches);
-    }
+    ordered::set_bits(&mut words[first_bit.div_ceil(64)..], rest, within);
 }
 
 /// A hash set that assigns codes to distinct values in order of first appearance.

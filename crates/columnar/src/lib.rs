@@ -3,7 +3,8 @@
 //! This crate builds on Arrow and `overlay-core`. It deliberately does not depend on DataFusion or gRPC, so the client
 //! and the query engine can both use it.
 //!
-//! - [`zone_rows`] stores zones in memory, using run-end encoding and the sorted dictionaries of [`dictionary_column`].
+//! - [`zone_rows`] stores zones in memory, using run-end encoding, the sorted dictionaries of [`dictionary_column`]
+//!   and the offsets of `packed_column`. [`vectorized`] speeds up the loops over them.
 //!   [`decode_dictionaries`] maps dictionary types to string views.
 //! - [`encoding`] converts rows to bytes and back. Nodes exchange `packed` blocks (dictionary, run-end and
 //!   frame-of-reference encoded); other clients use Arrow IPC or JSON.
@@ -46,6 +47,7 @@ pub mod footprint;
 pub mod growing_dictionaries;
 pub mod interval_text;
 pub mod ordered;
+mod packed_column;
 pub mod parquet_writer;
 pub mod plain_strings;
 mod row_slice;
@@ -53,6 +55,7 @@ pub mod row_writer;
 pub mod schema_check;
 pub mod sql_type;
 pub mod text;
+pub mod vectorized;
 pub mod zone_rows;
 
 pub use chunk::Chunk;

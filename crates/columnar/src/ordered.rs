@@ -20,6 +20,7 @@ use arrow::downcast_primitive_array;
 use arrow::error::ArrowError;
 
 use crate::float_order::{float_from_key, order_key};
+use crate::vectorized::vectorized;
 
 /// The highest precision at which every decimal fits in 64 bits.
 const NARROW_PRECISION_MAX: u8 = 18;
@@ -140,18 +141,40 @@ pub fn key_bounds(array: &dyn Array) -> Option<(i64, i64)> {
 /// Returns a bit for each value that is set if its key is in `low..=high`. The bits of nulls are arbitrary.
 pub fn mask_between(array: &dyn Array, low: i64, high: i64) -> Option<BooleanBuffer> {
     let within = |key: i64| (low <= key) & (key <= high);
+    if let Some(flags) = array.as_boolean_opt() {
+        let word = |key: i64| if within(key) { u64::MAX } else { 0 };
+        let words = flags.values().bit_chunks().iter_padded().map(|bits| bits & word(1) | !bits & word(0));
+        return Some(BooleanBuffer::new(Buffer::from_vec(words.collect()), 0, array.len()));
+    }
     with_number_type!(array.data_type(), N => Some(collect_mask(&numbers::<N>(array)?, |number| within(number.key()))), _ => None)
 }
 
-/// Computes one bit per value, 64 at a time, so that the inner loop has no branches or bounds checks.
+/// Computes one bit per value.
 pub fn collect_mask<T: Copy>(values: &[T], is_match: impl Fn(T) -> bool) -> BooleanBuffer {
-    let word = |chunk: &[T]| {
-        // Write the results as bytes first, because that loop vectorizes and a loop over bits does not.
-        let mut flags = [0_u8; 64];
-        flags.iter_mut().zip(chunk).for_each(|(flag, value)| *flag = u8::from(is_match(*value)));
-        pack_bits(&flags)
-    };
-    BooleanBuffer::new(Buffer::from_vec(values.chunks(64).map(word).collect()), 0, values.len())
+    let mut words = vec![0; values.len().div_ceil(64)];
+    set_bits(&mut words, values, is_match);
+    BooleanBuffer::new(Buffer::from_vec(words), 0, values.len())
+}
+
+/// Sets the bit of each matching value, 64 at a time, so that the inner loop has no branches or bounds checks.
+pub(crate) fn set_bits<T: Copy>(words: &mut [u64], values: &[T], is_match: impl Fn(T) -> bool) {
+    let (chunks, rest) = values.as_chunks::<64>();
+    vectorized(
+        #[inline(always)]
+        || {
+            for (word, chunk) in words.iter_mut().zip(chunks) {
+                // Write the results as bytes first, because that loop vectorizes and a loop over bits does not.
+                let mut flags = [0_u8; 64];
+                for (flag, value) in flags.iter_mut().zip(chunk) {
+                    *flag = u8::from(is_match(*value));
+                }
+                *word |= pack_bits(&flags);
+            }
+        },
+    );
+    for (bit, value) in rest.iter().enumerate() {
+        words[chunks.len()] |= u64::from(is_match(*value)) << bit;
+    }
 }
 
 /// Packs 64 bytes, each 0 or 1, into 64 bits. The multiplication moves byte n of each group of eight to bit 56 + n, and
@@ -171,7 +194,14 @@ pub(crate) fn numbers<N: Number>(array: &dyn Array) -> Option<ScalarBuffer<N>> {
 
 fn number_buffer(array: &dyn Array) -> Option<Buffer> {
     match array.data_type() {
-        DataType::Boolean => Some(Buffer::from_vec(array.as_boolean().values().iter().map(u8::from).collect())),
+        DataType::Boolean => {
+            // The multiplication copies a byte to all eight, of which each then keeps one bit.
+            let spread = |byte: u8| u64::from(byte).wrapping_mul(0x0101_0101_0101_0101) & 0x8040_2010_0804_0201;
+            let flags = |byte: &u8| ((spread(*byte) + 0x7f7f_7f7f_7f7f_7f7f) >> 7 & 0x0101_0101_0101_0101).to_le();
+            let bits = array.as_boolean().values().sliced();
+            let words: Vec<u64> = bits[..array.len().div_ceil(8)].iter().map(flags).collect();
+            Some(Buffer::from_vec(words))
+        }
         DataType::Decimal128(..) => {
             let decimals = array.as_primitive::<Decimal128Type>().values();
             let fits = decimals.iter().fold(true, |fits, decimal| fits & (i128::from(*decimal as i64) == *decimal));

@@ -1,4 +1,4 @@
-//! Chooses the in-memory encoding of each column of a batch: run-end, dictionary or plain.
+//! Chooses the in-memory encoding of each column of a batch: run-end, dictionary, packed or plain.
 
 use std::cell::OnceCell;
 use std::sync::Arc;
@@ -12,12 +12,13 @@ use overlay_core::lengths::to_u32;
 
 use super::{SharedRows, StoredColumn};
 use crate::dictionary_column::DictionaryColumn;
+use crate::packed_column::PackedColumn;
 
 /// The minimum average run length for which run-end encoding is worthwhile.
 pub(crate) const ROWS_PER_RUN_MIN: usize = 3;
 
 /// Applies run-end encoding to the tags if their runs are long enough, and dictionary encoding to other
-/// columns with few distinct values.
+/// columns with few distinct values. Packs the rest if possible.
 pub(crate) fn compact(table: &TableSchema, batch: &RecordBatch) -> Result<SharedRows, ArrowError> {
     let (run_columns, run_starts) =
         find_runs(table, batch).unwrap_or_else(|| (Vec::new(), UInt32Array::from(Vec::<u32>::new())));
@@ -33,7 +34,10 @@ pub(crate) fn compact(table: &TableSchema, batch: &RecordBatch) -> Result<Shared
         }
         Ok(match DictionaryColumn::encode(column) {
             Some(coded) => StoredColumn::Coded(coded),
-            None => StoredColumn::ByRow(copy_rows(column, every_row())?),
+            None => {
+                let copy = copy_rows(column, every_row())?;
+                PackedColumn::encode(&copy).map_or(StoredColumn::ByRow(copy), StoredColumn::Packed)
+            }
         })
     });
     let columns = columns.collect::<Result<Vec<_>, ArrowError>>()?;

@@ -6,7 +6,9 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use arrow::array::{Array, ArrayRef, AsArray, DictionaryArray, Int32Array, RecordBatch, StringDictionaryBuilder};
+use arrow::array::{
+    Array, ArrayRef, AsArray, BooleanBufferBuilder, DictionaryArray, Int32Array, RecordBatch, StringDictionaryBuilder,
+};
 use arrow::buffer::{BooleanBuffer, NullBuffer};
 use arrow::compute::interleave;
 use arrow::datatypes::{DataType, FieldRef, Int32Type};
@@ -14,7 +16,7 @@ use arrow::error::ArrowError;
 use overlay_core::lengths::to_u32;
 use overlay_core::table::dictionary_type;
 
-use super::{SharedRows, StoredColumn, ZoneColumnView, ZoneRows};
+use super::{SharedRows, StoredColumn, ZoneRows};
 use crate::dictionary_column::DictionaryColumn;
 use crate::ordered::{self, Number, with_number_type};
 use crate::row_slice::new_batch;
@@ -85,16 +87,25 @@ impl SelectedRows {
         let bytes = |column: usize| match self.stored(column)? {
             StoredColumn::ByRun(_) | StoredColumn::NotRead => Some(0),
             StoredColumn::Coded(_) => Some(size_of::<u16>()),
+            StoredColumn::Packed(packed) => packed.value_bytes(),
             StoredColumn::ByRow(values) => values.data_type().primitive_width(),
         };
         (0..self.projection.len()).map(bytes).sum()
     }
 
-    /// Returns whether the runs are long, and the selected rows form no more ranges than there are runs.
-    pub fn has_long_spans(&self) -> bool {
-        let runs = self.zone.runs.len();
-        let is_unbroken = |mask: &BooleanBuffer| mask.set_slices().nth(runs).is_none();
-        runs > 0 && self.zone.len() >= runs * LONG_RUN_ROWS && self.mask.as_ref().is_none_or(is_unbroken)
+    /// Returns whether `next` has later rows of the same partition.
+    pub fn precedes(&self, next: &SelectedRows) -> bool {
+        Arc::ptr_eq(&self.zone.shared, &next.zone.shared) && self.zone.start + self.zone.rows <= next.zone.start
+    }
+
+    /// Decodes the selected rows, in batches of at most `rows_max` that are not empty.
+    pub fn into_batches(self, rows_max: usize) -> impl Iterator<Item = Result<RecordBatch, ArrowError>> {
+        let batches = (0..self.zone.len()).step_by(rows_max).map(move |start| {
+            let rows = rows_max.min(self.zone.len() - start);
+            let mask = self.mask.as_ref().map(|mask| mask.slice(start, rows));
+            self.zone.slice(start, rows).select(&self.projection, mask.as_ref())
+        });
+        batches.filter(|batch| !batch.as_ref().is_ok_and(|batch| batch.num_rows() == 0))
     }
 
     /// Returns whether both are of one partition that has runs, or of partitions that share them.
@@ -151,10 +162,6 @@ impl SelectedRows {
     /// returns the rows that each value covers, as spans of `source`.
     pub fn runs_of(&self, columns: &[usize], source: u32) -> Result<(Vec<ArrayRef>, Vec<Span>), ArrowError> {
         let columns: Vec<usize> = columns.iter().map(|column| self.projection[*column]).collect();
-        let run_values = |column: &usize| match self.zone.column(*column) {
-            ZoneColumnView::Runs(values) => Some(values),
-            _ => None,
-        };
         let span = |(run, rows): (usize, Range<usize>)| Span {
             source,
             start: to_u32(rows.start),
@@ -162,7 +169,7 @@ impl SelectedRows {
             run: to_u32(run),
         };
         let runs = self.zone.runs().zip(self.zone.run_ranges());
-        if let Some(values) = columns.iter().map(run_values).collect() {
+        if let Some(values) = columns.iter().map(|column| self.zone.run_values(*column)).collect() {
             return Ok((values, runs.map(span).collect()));
         }
         let spans = match self.zone.shared.run_ends.is_empty() {
@@ -215,6 +222,22 @@ pub fn gather(
         DataType::Boolean | DataType::Decimal128(..) => gather.any_type(),
         _ => with_number_type!(data_type, N => gather.numbers::<N>(data_type), _ => gather.any_type()),
     }
+}
+
+/// Returns one view from the first of `sources` to the last, and the rows that they select in it. Nothing is copied. Each
+/// source must [precede](SelectedRows::precedes) the next.
+pub fn join(sources: &[SelectedRows]) -> Result<(ZoneRows, BooleanBuffer), ArrowError> {
+    let first = &sources.first().ok_or_else(not_decodable)?.zone;
+    let mut mask = BooleanBufferBuilder::new(0);
+    for source in sources {
+        mask.append_n(source.zone.start - first.start - mask.len(), false);
+        match &source.mask {
+            Some(selected) => mask.append_buffer(selected),
+            None => mask.append_n(source.zone.rows, true),
+        }
+    }
+    let runs = first.shared.runs_of(first.start..first.start + mask.len());
+    Ok((ZoneRows { rows: mask.len(), runs, ..first.clone() }, mask.finish()))
 }
 
 /// Decodes the selected rows of `sources`, one after another. They must have the same projection.
@@ -321,6 +344,13 @@ impl Gather<'_> {
                         coded.validity_into(from, &mut validity.flags(self.rows)[to]);
                     }
                 }
+                Some(stored @ StoredColumn::Packed(packed)) => {
+                    packed.decode_into(from, &mut output[to]);
+                    if let Some(nulls) = &packed.nulls {
+                        let flags = validity.flags(self.rows);
+                        source.for_each_value(stored, (span, at), |index, to| flags[to].fill(nulls.is_valid(index)));
+                    }
+                }
                 Some(stored @ (StoredColumn::ByRow(values) | StoredColumn::ByRun(values))) => {
                     let numbers = ordered::numbers::<N>(values).ok_or_else(not_decodable)?;
                     match stored {
@@ -345,19 +375,23 @@ impl Gather<'_> {
         let mut appended = Ok(());
         for &(span, at) in self.spans {
             let source = &self.sources[span.source as usize];
-            let (stored, column) = match source.stored(self.column) {
-                Some(stored @ (StoredColumn::ByRow(values) | StoredColumn::ByRun(values))) => {
-                    (stored, values.as_dictionary::<Int32Type>())
-                }
-                Some(_) => return Err(not_decodable()),
-                None => {
-                    validity.flags(self.rows)[at..at + span.len as usize].fill(false);
-                    continue;
-                }
+            let Some(stored) = source.stored(self.column) else {
+                validity.flags(self.rows)[at..at + span.len as usize].fill(false);
+                continue;
             };
-            let strings = column.values().as_string::<i32>();
+            let (strings, key): (_, &dyn Fn(usize) -> Option<usize>) = match stored {
+                StoredColumn::ByRow(values) | StoredColumn::ByRun(values) => {
+                    let column = values.as_dictionary::<Int32Type>();
+                    (column.values(), &move |index| column.key(index))
+                }
+                StoredColumn::Packed(packed) => {
+                    (packed.strings.as_ref().ok_or_else(not_decodable)?, &move |index| packed.key(index))
+                }
+                StoredColumn::Coded(_) | StoredColumn::NotRead => return Err(not_decodable()),
+            };
+            let strings = strings.as_string::<i32>();
             let mut last = None;
-            source.for_each_value(stored, (span, at), |index, to| match (column.key(index), last) {
+            source.for_each_value(stored, (span, at), |index, to| match (key(index), last) {
                 (Some(key), Some((last_key, new_key))) if key == last_key => output[to].fill(new_key),
                 (Some(key), _) if strings.is_valid(key) => match dictionary.append(strings.value(key)) {
                     Ok(new_key) => output[to].fill(last.insert((key, new_key)).1),

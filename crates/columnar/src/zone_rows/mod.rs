@@ -8,8 +8,8 @@
 //! Partitions that are encoded together share their dictionaries and the values of their runs. A series that is absent
 //! from one of them has an empty run there.
 //!
-//! Invariant: decoding returns the original rows in the schema's types. Columns that would not benefit, because the
-//! rows are in another order or have many distinct values, are stored unchanged.
+//! Invariant: decoding returns the original rows in the schema's types. Columns with many distinct values are
+//! stored as offsets (see `packed_column`), or unchanged if that would not benefit either.
 //!
 //! [`mod@compact`] chooses the encodings, `share` removes what partitions have in common, [`selection`] decodes
 //! selected rows, and [`gather`] reorders the rows of many zones. [`file_column`] encodes what was read from disk.
@@ -33,6 +33,7 @@ use overlay_core::TableSchema;
 use crate::dictionary_column::DictionaryColumn;
 use crate::encoding::EncodeError;
 use crate::encoding::row_block::{self, RowBlock, RowsByRun};
+use crate::packed_column::PackedColumn;
 use crate::row_slice::new_batch;
 use compact::compact;
 
@@ -80,6 +81,7 @@ enum StoredColumn {
     NotRead,
     ByRow(ArrayRef),
     Coded(DictionaryColumn),
+    Packed(PackedColumn),
     ByRun(ArrayRef),
 }
 
@@ -166,6 +168,7 @@ impl ZoneRows {
             StoredColumn::ByRow(values) => values.get_buffer_memory_size(),
             StoredColumn::ByRun(values) => values.get_buffer_memory_size().div_ceil(self.shared.run_sharers),
             StoredColumn::Coded(coded) => coded.memory_bytes(),
+            StoredColumn::Packed(packed) => packed.memory_bytes(),
             StoredColumn::NotRead => 0,
         });
         columns.sum::<usize>() + size_of_val(self.shared.run_ends.as_slice())
@@ -207,6 +210,25 @@ impl ZoneRows {
         new_batch(&Arc::new(self.schema.project(projection)?), columns, selection.count)
     }
 
+    /// Copies the rows that are set in `mask`, and keeps their runs and codes. Only `columns` can be read afterwards.
+    pub fn filter(&self, columns: &[usize], mask: &BooleanBuffer) -> Result<ZoneRows, ArrowError> {
+        let selection = Selection::new(self, Some(mask));
+        let has_runs = columns.iter().any(|column| self.all_run_values(*column).is_some());
+        let (runs, mut run_ends) = if has_runs { selection.selected_runs() } else { Default::default() };
+        (1..run_ends.len()).for_each(|run| run_ends[run] += run_ends[run - 1]);
+        let runs = UInt32Array::from(runs);
+        let copy = |column: usize| match self.shared.columns.get(column) {
+            _ if !columns.contains(&column) => Ok(StoredColumn::NotRead),
+            Some(StoredColumn::ByRun(values)) => take(values, &runs, None).map(StoredColumn::ByRun),
+            Some(StoredColumn::Coded(coded)) => {
+                Ok(StoredColumn::Coded(coded.rows_at(selection.indices(mask).values())))
+            }
+            _ => selection.column(column).map(StoredColumn::ByRow),
+        };
+        let columns = (0..self.schema.fields().len()).map(copy).collect::<Result<_, _>>()?;
+        Ok(ZoneRows::new(Arc::clone(&self.schema), SharedRows { columns, run_ends, run_sharers: 1 }, selection.count))
+    }
+
     /// Like [`ZoneRows::select`], but encodes the rows as a block for sending to another node.
     ///
     /// # Errors
@@ -234,7 +256,7 @@ impl ZoneRows {
         Ok(RowsByRun { schema, rows: selection.count, runs, columns })
     }
 
-    /// Returns one column without decoding it, for evaluating a predicate.
+    /// Returns one column for evaluating a predicate. Runs and dictionary codes are not decoded.
     pub fn column(&self, column: usize) -> ZoneColumnView<'_> {
         let Some(stored) = self.shared.columns.get(column) else {
             return ZoneColumnView::Rows(new_null_array(self.schema.field(column).data_type(), self.rows));
@@ -243,11 +265,23 @@ impl ZoneRows {
             StoredColumn::NotRead => ZoneColumnView::NotRead,
             StoredColumn::ByRow(values) => ZoneColumnView::Rows(values.slice(self.start, self.rows)),
             StoredColumn::Coded(coded) => ZoneColumnView::Coded(coded, self.start..self.start + self.rows),
+            StoredColumn::Packed(packed) => ZoneColumnView::Rows(packed.slice(self.start..self.start + self.rows)),
             StoredColumn::ByRun(values) => {
                 let runs = self.runs();
                 ZoneColumnView::Runs(values.slice(runs.start, runs.len()))
             }
         }
+    }
+
+    /// Returns a column and the range of these rows in it, if it is dictionary-encoded.
+    pub fn coded(&self, column: usize) -> Option<(&DictionaryColumn, Range<usize>)> {
+        let StoredColumn::Coded(coded) = self.shared.columns.get(column)? else { return None };
+        Some((coded, self.start..self.start + self.rows))
+    }
+
+    /// Returns the value of each of [`ZoneRows::runs`], if the column is run-end encoded.
+    pub fn run_values(&self, column: usize) -> Option<ArrayRef> {
+        Some(self.all_run_values(column)?.slice(self.runs.start, self.runs.len()))
     }
 
     /// Returns the values of a run-end encoded column for all runs of the partition. Partitions that share them return

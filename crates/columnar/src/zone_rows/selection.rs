@@ -48,6 +48,10 @@ impl<'a> Selection<'a> {
                 Some(mask) => coded.take(self.indices(mask).values()),
                 None => coded.slice(zone.start..zone.start + zone.rows),
             }),
+            StoredColumn::Packed(packed) => Ok(match self.mask {
+                Some(mask) => packed.take(self.indices(mask).values()),
+                None => packed.slice(zone.start..zone.start + zone.rows),
+            }),
             StoredColumn::ByRun(values) => take(values, self.runs.get_or_init(|| self.run_indices()), None),
         }
     }
@@ -62,10 +66,17 @@ impl<'a> Selection<'a> {
         DictionaryCodes { dictionary: coded.dictionary(), codes }
     }
 
-    fn indices(&self, mask: &BooleanBuffer) -> &UInt32Array {
+    pub fn indices(&self, mask: &BooleanBuffer) -> &UInt32Array {
         self.indices.get_or_init(|| {
             let mut indices = Vec::with_capacity(self.count);
-            indices.extend(mask.set_indices().map(|row| (self.zone.start + row) as u32));
+            for (first, mut word) in (self.zone.start as u32..).step_by(64).zip(mask.bit_chunks().iter_padded()) {
+                // With a known length, there is no check of the capacity for each row.
+                indices.extend((0..word.count_ones()).map(|_| {
+                    let row = first + word.trailing_zeros();
+                    word &= word - 1;
+                    row
+                }));
+            }
             UInt32Array::from(indices)
         })
     }
@@ -91,7 +102,8 @@ impl<'a> Selection<'a> {
             if ends[run] <= *first {
                 run += ends[run..].partition_point(|end| *end <= *first);
             }
-            let count = indices.iter().take_while(|index| **index < ends[run]).count();
+            let candidates = &indices[..indices.len().min((ends[run] - first) as usize)];
+            let count = candidates.partition_point(|index| *index < ends[run]);
             selected.push(run as u32);
             counts.push(to_u32(count));
             indices = &indices[count..];
@@ -102,19 +114,8 @@ impl<'a> Selection<'a> {
     /// Returns the run index of each selected row.
     fn run_indices(&self) -> UInt32Array {
         let mut runs: Vec<u32> = Vec::with_capacity(self.count);
-        let indexed_runs = (self.zone.runs().start as u32..).zip(self.zone.run_ranges());
-        match self.mask {
-            None => indexed_runs.for_each(|(run, rows)| runs.extend(std::iter::repeat_n(run, rows.len()))),
-            Some(mask) => {
-                let mut indices = self.indices(mask).values().iter().peekable();
-                for (run, rows) in indexed_runs {
-                    let end = (self.zone.start + rows.end) as u32;
-                    while indices.next_if(|index| **index < end).is_some() {
-                        runs.push(run);
-                    }
-                }
-            }
-        }
+        let (selected, counts) = self.selected_runs();
+        selected.into_iter().zip(counts).for_each(|(run, count)| runs.extend(std::iter::repeat_n(run, count as usize)));
         UInt32Array::from(runs)
     }
 }
