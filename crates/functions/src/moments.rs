@@ -10,6 +10,7 @@
 use std::sync::Arc;
 
 use arrow::array::{Array, ArrayRef, AsArray, BooleanArray, Float64Array, Int64Array};
+use arrow::buffer::NullBuffer;
 use arrow::compute::filter;
 use arrow::datatypes::{DataType, Field, FieldRef, Float64Type};
 use datafusion::common::{Result, ScalarValue, plan_err};
@@ -132,6 +133,37 @@ impl Moments {
         let sum_of_squares = sum_of(values, |value| (value - origin - offset).powi(2));
         let x = Variable { origin, offset, sum_of_squares };
         sum_of_squares.is_finite().then_some(Moments { count, y: x, x, sum_of_products: sum_of_squares })
+    }
+
+    /// Returns the moments of `count` groups from sums of differences from each group's first row, which needs no division
+    /// per row. For `n` rows, this loses at most `log2(n)` bits. Returns `None` if a moment is not finite.
+    fn of_groups(values: &[ArrayRef], groups: &[usize], count: usize) -> Option<Vec<Moments>> {
+        let [y, x] = [0, values.len() - 1].map(|index| values[index].as_primitive::<Float64Type>());
+        let nulls = NullBuffer::union(y.nulls(), x.nulls());
+        let mut sums = vec![Moments::default(); count];
+        let rows = groups.iter().zip(y.values().iter().zip(x.values())).enumerate();
+        for (_, (group, (y, x))) in rows.filter(|(row, _)| nulls.as_ref().is_none_or(|nulls| nulls.is_valid(*row))) {
+            let sums = &mut sums[*group];
+            if sums.count == 0.0 {
+                (sums.y.origin, sums.x.origin) = (*y, *x);
+            }
+            let dy = y - sums.y.origin;
+            let dx = x - sums.x.origin;
+            sums.count += 1.0;
+            sums.sum_of_products += dy * dx;
+            for (variable, difference) in [(&mut sums.y, dy), (&mut sums.x, dx)] {
+                variable.offset += difference;
+                variable.sum_of_squares += difference * difference;
+            }
+        }
+        for sums in sums.iter_mut().filter(|sums| sums.count > 0.0) {
+            sums.sum_of_products -= sums.y.offset * (sums.x.offset / sums.count);
+            for variable in [&mut sums.y, &mut sums.x] {
+                variable.sum_of_squares -= variable.offset * (variable.offset / sums.count);
+                variable.offset /= sums.count;
+            }
+        }
+        sums.iter().all(|sums| (sums.y.sum_of_squares + sums.x.sum_of_squares).is_finite()).then_some(sums)
     }
 
     fn to_state(self) -> [f64; STATE_COLUMNS] {
@@ -327,7 +359,11 @@ impl GroupsAccumulator for GroupedMoments {
         filter: Option<&BooleanArray>,
         total_num_groups: usize,
     ) -> Result<()> {
-        self.add(Moments::per_row(values, filter), group_indices, total_num_groups);
+        let has_large_groups = filter.is_none() && total_num_groups * 4 <= group_indices.len();
+        match has_large_groups.then(|| Moments::of_groups(values, group_indices, total_num_groups)).flatten() {
+            Some(groups) => self.add(groups.into_iter(), &Vec::from_iter(0..total_num_groups), total_num_groups),
+            None => self.add(Moments::per_row(values, filter), group_indices, total_num_groups),
+        }
         Ok(())
     }
 

@@ -176,10 +176,12 @@ impl TimeField {
     /// repeated hour stay distinct.
     pub fn truncate(self, instant: i64, time_zone: TimeZoneRules) -> Result<i64> {
         let local = time_zone.to_local(instant);
+        if let TimeField::SubDay(unit) = self {
+            return Ok(instant - local.rem_euclid(unit));
+        }
         let date = to_datetime(local)?.date();
         let first_of = |year, month| NaiveDate::from_ymd_opt(year, month, 1);
         let start = match self {
-            TimeField::SubDay(unit) => return Ok(instant - local.rem_euclid(unit)),
             TimeField::Day => Some(date),
             TimeField::Week => date.week(chrono::Weekday::Mon).checked_first_day(),
             TimeField::Month => first_of(date.year(), date.month()),

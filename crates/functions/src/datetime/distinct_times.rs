@@ -1,29 +1,110 @@
 //! Evaluates a function once for each distinct time of a batch.
 //!
 //! A batch of hourly readings has at most 24 distinct times. Applying the calendar to every row would cost more than
-//! the rest of a query that groups by hour or day.
+//! the rest of a query that groups by hour or day. Irregular times are represented by the start of their local hour or
+//! day, if the function cannot tell the difference.
 
 use arrow::array::{Array, ArrayRef, AsArray, Int64Array, UInt32Array};
-use arrow::compute::{cast, take};
-use arrow::datatypes::{DataType, Int64Type};
+use arrow::compute::{cast, max, min, take};
+use arrow::datatypes::{DataType, Int64Type, TimeUnit};
 use datafusion::common::Result;
 use datafusion::logical_expr::ColumnarValue;
+use num_integer::Integer;
 use overlay_columnar::dictionary_column::CodeAssigner;
+
+use super::calendar::{DAY, HOUR, MINUTE, SECOND, TimeField};
+use super::time_zone_rules::TimeZoneRules;
 
 /// The minimum number of rows per distinct time for which deduplication is used.
 const ROWS_PER_TIME_MIN: usize = 4;
 
+/// The same for periods, which are found without hashing.
+const ROWS_PER_PERIOD_MIN: usize = 2;
+
+/// The days from 1970 within which times are rounded. No unit of time overflows there.
+const ROUNDED_DAYS_MAX: i64 = 100_000;
+
+/// The local minutes, hours or days within which a function is constant.
+#[derive(Clone, Copy)]
+pub struct Resolution {
+    seconds: i64,
+    time_zone: TimeZoneRules,
+}
+
+impl Resolution {
+    /// Returns the resolution of `date_trunc` or `date_part`, if its unit and time zone are constants.
+    pub fn of_field(args: &[ColumnarValue]) -> Option<Resolution> {
+        let text = |value: &ColumnarValue| match value {
+            ColumnarValue::Scalar(text) => text.try_as_str().flatten().map(str::to_owned),
+            ColumnarValue::Array(_) => None,
+        };
+        let micros = match text(args.first()?)?.parse().ok()? {
+            TimeField::SubDay(unit @ (MINUTE | HOUR)) => unit,
+            TimeField::SubDay(_) | TimeField::Epoch | TimeField::Julian => return None,
+            _ => DAY,
+        };
+        let time_zone = args.get(2).map_or(Some(TimeZoneRules::UTC), |name| text(name)?.parse().ok())?;
+        Some(Resolution { seconds: micros / SECOND, time_zone })
+    }
+
+    /// Returns the start of each period from the first time to the last, and the period of each time. Returns `None` if
+    /// there are too many periods, or if the UTC offset changes within one.
+    fn periods(self, times: &Int64Array, unit: TimeUnit) -> Option<(Int64Array, UInt32Array)> {
+        let second = match unit {
+            TimeUnit::Second => 1,
+            TimeUnit::Millisecond => 1_000,
+            TimeUnit::Microsecond => SECOND,
+            TimeUnit::Nanosecond => 1_000 * SECOND,
+        };
+        let [first, last] = [min(times)?, max(times)?];
+        let [first_day, last_day] = [first, last].map(|time| time.div_euclid(second * (DAY / SECOND)));
+        if first_day < -ROUNDED_DAYS_MAX || last_day > ROUNDED_DAYS_MAX || last_day - first_day > times.len() as i64 {
+            return None;
+        }
+        // No time zone has two transitions within a day.
+        let offset_s = |seconds: i64| self.time_zone.offset_at(seconds * SECOND) / SECOND;
+        let offsets = Vec::from_iter((first_day - 1..=last_day + 2).map(|day| offset_s(day * (DAY / SECOND))));
+        // Periods of one length must fit the local time under each offset.
+        let width_s = offsets.iter().fold(self.seconds, |width, offset| width.gcd(&(offset - offsets[0])));
+        let width = width_s * second;
+        let start = first - (first + offsets[0] * second).rem_euclid(width);
+        let count = last.checked_sub(start)? / width + 1;
+        if count > (times.len() / ROWS_PER_PERIOD_MIN) as i64 {
+            return None;
+        }
+        let starts = Int64Array::from_iter_values((0..count).map(|period| start + period * width));
+        let is_steady = |start: &i64| offset_s(start / second) == offset_s(start / second + width_s - 1);
+        if offsets.iter().any(|offset| *offset != offsets[0]) && !starts.values().iter().all(is_steady) {
+            return None;
+        }
+        // Multiplying floats and correcting the result is several times as fast as dividing.
+        let inverse = 1.0 / width as f64;
+        let positions = times.unary(|time| {
+            let period = ((time - start) as f64 * inverse) as u32;
+            let rest = time - start - i64::from(period) * width;
+            period + u32::from(rest >= width) - u32::from(rest < 0)
+        });
+        Some((starts, positions))
+    }
+}
+
 /// Applies a row-wise function. Deduplicates only if the arguments are constants and one column of timestamps
-/// without NULLs.
-pub fn evaluate(args: &[ColumnarValue], function: impl Fn(&[ColumnarValue]) -> Result<ArrayRef>) -> Result<ArrayRef> {
+/// without NULLs. `resolution` is the part of a time that the function depends on.
+pub fn evaluate(
+    args: &[ColumnarValue],
+    resolution: Option<Resolution>,
+    function: impl Fn(&[ColumnarValue]) -> Result<ArrayRef>,
+) -> Result<ArrayRef> {
     let mut columns = args.iter().enumerate().filter_map(|(index, value)| match value {
         ColumnarValue::Array(array) => Some((index, array)),
         ColumnarValue::Scalar(_) => None,
     });
     if let (Some((index, column)), None) = (columns.next(), columns.next())
-        && matches!(column.data_type(), DataType::Timestamp(..))
+        && let DataType::Timestamp(unit, _) = column.data_type()
         && column.null_count() == 0
-        && let Some((times, positions)) = distinct_times(cast(column, &DataType::Int64)?.as_primitive::<Int64Type>())
+        && let times = cast(column, &DataType::Int64)?.as_primitive::<Int64Type>().clone()
+        && let periods = resolution.and_then(|resolution| resolution.periods(&times, *unit))
+        && let Some((times, positions)) = periods.or_else(|| distinct_times(&times))
     {
         let mut args = args.to_vec();
         args[index] = ColumnarValue::Array(cast(&times, column.data_type())?);
@@ -53,6 +134,29 @@ mod tests {
     use super::*;
 
     #[test]
+    fn rounding_never_changes_a_field() {
+        // These move by half an hour, and moved back across midnight.
+        for name in ["UTC", "Asia/Kathmandu", "Australia/Lord_Howe", "America/St_Johns"] {
+            let time_zone: TimeZoneRules = name.parse().unwrap();
+            let times = Int64Array::from_iter_values((0..200_000).map(|step| 13_149 * DAY + step * 157 * SECOND));
+            for (field, micros) in [(TimeField::Day, DAY), (TimeField::Offset, DAY), (TimeField::SubDay(HOUR), HOUR)] {
+                let resolution = Resolution { seconds: micros / SECOND, time_zone };
+                let results =
+                    |time: i64| (field.extract_from_time(time, time_zone).ok(), field.truncate(time, time_zone).ok());
+                let mut rounded_batches = 0;
+                for times in (0..40).map(|batch| times.slice(batch * 5000, 5000)) {
+                    let Some((starts, positions)) = resolution.periods(&times, TimeUnit::Microsecond) else { continue };
+                    let rounded = positions.values().iter().map(|period| results(starts.value(*period as usize)));
+                    assert!(times.values().iter().copied().map(results).eq(rounded), "{name} {field:?}");
+                    rounded_batches += 1;
+                }
+                // Newfoundland changed its clocks at 00:01.
+                assert!(rounded_batches == 40 || name == "America/St_Johns" && rounded_batches >= 36, "{name}");
+            }
+        }
+    }
+
+    #[test]
     fn evaluates_each_distinct_time_once_if_there_are_few() {
         for (distinct, expected) in [(25, 25), (26, 100)] {
             let times: ArrayRef =
@@ -60,7 +164,7 @@ mod tests {
             let evaluated_rows = Cell::new(0);
             let identity =
                 |args: &[ColumnarValue]| args[0].to_array(1).inspect(|times| evaluated_rows.set(times.len()));
-            assert_eq!(&evaluate(&[ColumnarValue::Array(Arc::clone(&times))], identity).unwrap(), &times);
+            assert_eq!(&evaluate(&[ColumnarValue::Array(Arc::clone(&times))], None, identity).unwrap(), &times);
             assert_eq!(evaluated_rows.get(), expected);
         }
     }

@@ -226,8 +226,14 @@ impl ScalarUDFImpl for DateTimeFunction {
         };
         // Series are not deduplicated, because their per-batch limit must count every row.
         let skips_deduplication = result.is_nested() || self.name == "in_microseconds";
-        let values =
-            if skips_deduplication { evaluate(&args.args)? } else { distinct_times::evaluate(&args.args, evaluate)? };
+        let resolution = matches!(self.name, "date_trunc" | "date_part")
+            .then(|| distinct_times::Resolution::of_field(&args.args))
+            .flatten();
+        let values = if skips_deduplication {
+            evaluate(&args.args)?
+        } else {
+            distinct_times::evaluate(&args.args, resolution, evaluate)?
+        };
         match args.args.iter().all(|arg| matches!(arg, ColumnarValue::Scalar(_))) {
             true => ScalarValue::try_from_array(&values, 0).map(ColumnarValue::Scalar),
             false => Ok(ColumnarValue::Array(values)),
