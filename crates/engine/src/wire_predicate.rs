@@ -14,7 +14,7 @@ use datafusion::error::{DataFusionError, Result};
 use datafusion::execution::TaskContext;
 use datafusion::physical_expr::expressions::{BinaryExpr, CastExpr, Literal, TryCastExpr};
 use datafusion::physical_expr::utils::collect_columns;
-use datafusion::physical_expr::{PhysicalExpr, ScalarFunctionExpr};
+use datafusion::physical_expr::{PhysicalExpr, ScalarFunctionExpr, conjunction_opt};
 use datafusion_proto::physical_plan::DefaultPhysicalExtensionCodec;
 use datafusion_proto::physical_plan::from_proto::parse_physical_expr;
 use datafusion_proto::physical_plan::to_proto::serialize_physical_expr;
@@ -27,7 +27,11 @@ use crate::range_predicate::RangePredicate;
 
 /// An optional DataFusion physical expression over the table's schema. Without one, every row matches.
 #[derive(Debug, Clone, Default)]
-pub struct WirePredicate(Option<Arc<Representations>>);
+pub struct WirePredicate {
+    sent: Option<Arc<Representations>>,
+    /// Further conditions that only save work, and are not serialized.
+    local: Vec<Arc<dyn PhysicalExpr>>,
+}
 
 /// The planned and encoded representations of a predicate. At least one is present.
 #[derive(Debug, Default)]
@@ -40,25 +44,28 @@ struct Representations {
 impl WirePredicate {
     /// Wraps a planned predicate over a table with this schema. Fails if it cannot be serialized.
     pub fn from_expression(predicate: Option<&Arc<dyn PhysicalExpr>>, schema: &Schema) -> Result<WirePredicate> {
-        let Some(predicate) = predicate else { return Ok(WirePredicate(None)) };
+        let Some(predicate) = predicate else { return Ok(WirePredicate::default()) };
         let representations = match RangePredicate::from_expr(predicate, schema) {
             Some(_) => Representations { planned: Some(Arc::clone(predicate)), encoded: OnceLock::new() },
             None => Representations { planned: None, encoded: encode(predicate)?.into() },
         };
-        Ok(WirePredicate(Some(Arc::new(representations))))
+        Ok(WirePredicate { sent: Some(Arc::new(representations)), local: Vec::new() })
+    }
+
+    /// Adds conditions that only this node evaluates. The reader must be indifferent to the rows that they exclude.
+    pub fn with_local_conditions(self, local: Vec<Arc<dyn PhysicalExpr>>) -> WirePredicate {
+        WirePredicate { local, ..self }
     }
 
     /// Wraps a received predicate. Empty `bytes` mean that there is no predicate.
     pub fn from_bytes(bytes: Vec<u8>) -> WirePredicate {
-        let representations = Representations { planned: None, encoded: bytes.into() };
-        WirePredicate(
-            (representations.encoded.get().is_some_and(|bytes| !bytes.is_empty())).then(|| Arc::new(representations)),
-        )
+        let sent = (!bytes.is_empty()).then(|| Arc::new(Representations { planned: None, encoded: bytes.into() }));
+        WirePredicate { sent, local: Vec::new() }
     }
 
     /// Returns the protobuf encoding, computing it on first use.
     pub fn encoded(&self) -> Result<&[u8]> {
-        let Some(representations) = &self.0 else { return Ok(&[]) };
+        let Some(representations) = &self.sent else { return Ok(&[]) };
         if let (None, Some(planned)) = (representations.encoded.get(), &representations.planned) {
             // Losing a race with another thread is harmless, because both computed identical bytes.
             let _ = representations.encoded.set(encode(planned)?);
@@ -72,11 +79,12 @@ impl WirePredicate {
     /// Fails if the encoding is corrupt, if it refers to a function or column that is missing from `functions` or
     /// `schema`, or if it uses a construct that statements may not contain.
     pub fn to_expression(&self, functions: &TaskContext, schema: &Schema) -> Result<Option<Arc<dyn PhysicalExpr>>> {
-        match self.0.as_deref() {
-            None => Ok(None),
-            Some(Representations { planned: Some(planned), .. }) => Ok(Some(Arc::clone(planned))),
-            Some(_) => decode(self.encoded()?, functions, schema).map(Some),
-        }
+        let sent = match self.sent.as_deref() {
+            None => None,
+            Some(Representations { planned: Some(planned), .. }) => Some(Arc::clone(planned)),
+            Some(_) => Some(decode(self.encoded()?, functions, schema)?),
+        };
+        Ok(conjunction_opt(sent.into_iter().chain(self.local.iter().cloned())))
     }
 }
 

@@ -5,6 +5,8 @@
 //! have one decimal place, so the float nearest to a multiple of 0.1 is treated as exactly that multiple. The mean of 17.4
 //! and 17.6 is therefore 17.5.
 
+use overlay_columnar::vectorized::vectorized;
+
 /// The number of fractional bits. One unit is `0.1 / 2^UNIT_BITS`, so the upper half of a sum counts tenths.
 const UNIT_BITS: u32 = 64;
 
@@ -30,11 +32,13 @@ const ROUNDING_BIAS: f64 = (3_u64 << 51) as f64;
 
 /// Returns the integer nearest to `value`, which must be below 2^51, as a float and as an integer. Unlike a conversion,
 /// this has no branches and vectorizes.
+#[inline(always)]
 fn round(value: f64) -> (f64, i64) {
     let biased = value + ROUNDING_BIAS;
     (biased - ROUNDING_BIAS, biased.to_bits().wrapping_sub(ROUNDING_BIAS.to_bits()) as i64)
 }
 
+#[inline(always)]
 fn is_tenths(value: f64) -> bool {
     (value.abs() < EXACT_UPPER_BOUND) & (round(value * 10.0).0 / 10.0 == value)
 }
@@ -46,6 +50,56 @@ pub fn all_tenths(values: &[f64]) -> Option<impl Iterator<Item = i64>> {
     are_tenths.then(|| values.iter().map(|value| round(value * 10.0).1))
 }
 
+/// Times 2^64, an exact value is an integer below 2^94. Converting that to 128 bits is slow, so it is split into two
+/// halves that each fit in a float.
+const HALF_BITS: u32 = 47;
+
+#[inline(always)]
+fn is_exact(value: f64) -> bool {
+    (value == 0.0) | (value.abs() >= EXACT_LOWER_BOUND) & (value.abs() < EXACT_UPPER_BOUND)
+}
+
+/// Returns the upper and lower half of the units of a value, or zeros if it is not exact. No step rounds or branches.
+#[inline(always)]
+fn halves(value: f64) -> (i64, i64) {
+    const UPPER_SCALE: f64 = (1_u64 << (UNIT_BITS - HALF_BITS)) as f64;
+    let value = if is_exact(value) { value } else { 0.0 };
+    let high = round(value * UPPER_SCALE).0;
+    let low = round((value * UPPER_SCALE - high) * (1_u64 << HALF_BITS) as f64).0;
+    let is_tenths = is_tenths(value);
+    let high = if is_tenths { round(value * 10.0).0 * UPPER_SCALE } else { high * 10.0 };
+    (round(high).1, round(if is_tenths { 0.0 } else { low * 10.0 }).1)
+}
+
+#[inline(always)]
+fn units(high: i64, low: i64) -> i128 {
+    (i128::from(high) << HALF_BITS) + i128::from(low)
+}
+
+/// Returns both parts of [`ExactFloatSum::new`] for each value. The inexact parts are `None` if all are zero.
+pub fn all_parts(values: &[f64]) -> (Vec<i128>, Option<Vec<f64>>) {
+    let mut all_units = Vec::with_capacity(values.len());
+    let mut are_exact = true;
+    for chunk in values.chunks(256) {
+        let mut highs = [0; 256];
+        let mut lows = [0; 256];
+        are_exact &= vectorized(
+            #[inline(always)]
+            || {
+                let mut inexact = 0_u64;
+                for ((high, low), value) in highs.iter_mut().zip(&mut lows).zip(chunk) {
+                    (*high, *low) = halves(*value);
+                    inexact |= u64::from(!is_exact(*value));
+                }
+                inexact == 0
+            },
+        );
+        all_units.extend(highs[..chunk.len()].iter().zip(&lows).map(|(high, low)| units(*high, *low)));
+    }
+    let inexact = || values.iter().map(|value| if is_exact(*value) { 0.0 } else { *value }).collect();
+    (all_units, (!are_exact).then(inexact))
+}
+
 impl ExactFloatSum {
     /// Creates a sum equal to `tenths / 10`.
     pub fn from_tenths(tenths: i64) -> ExactFloatSum {
@@ -55,18 +109,8 @@ impl ExactFloatSum {
     /// Creates the sum of a single value.
     #[inline]
     pub fn new(value: f64) -> ExactFloatSum {
-        if value != 0.0 && !(EXACT_LOWER_BOUND..EXACT_UPPER_BOUND).contains(&value.abs()) {
-            return ExactFloatSum { units: 0, inexact: value };
-        }
-        // Times 2^64, the value is an integer below 2^94. Converting that to 128 bits is slow, so it is split into two
-        // halves that each fit in a float. Every step is exact, and the result is below 2^98.
-        const HALF_BITS: u32 = 47;
-        let scaled = value * (1_u64 << (UNIT_BITS - HALF_BITS)) as f64;
-        let (rounded, high) = round(scaled);
-        let (_, low) = round((scaled - rounded) * (1_u64 << HALF_BITS) as f64);
-        let tenths = (round(value * 10.0).1 << (UNIT_BITS - HALF_BITS), 0);
-        let (high, low) = std::hint::select_unpredictable(is_tenths(value), tenths, (high * 10, low * 10));
-        ExactFloatSum { units: (i128::from(high) << HALF_BITS) + i128::from(low), inexact: 0.0 }
+        let (high, low) = halves(value);
+        ExactFloatSum { units: units(high, low), inexact: if is_exact(value) { 0.0 } else { value } }
     }
 
     pub fn add(&mut self, other: ExactFloatSum) {

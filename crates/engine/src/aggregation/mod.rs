@@ -16,7 +16,7 @@ pub mod merge;
 
 use std::sync::Arc;
 
-use arrow::array::{ArrayRef, Int64Array};
+use arrow::array::{Array, Int64Array};
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use arrow::error::ArrowError;
 use datafusion::common::tree_node::TreeNodeRecursion;
@@ -207,7 +207,7 @@ fn is_int_encodable(expr: &Arc<dyn PhysicalExpr>, table: &Schema) -> bool {
 
 /// Returns whether `expr` reads at least one column, is deterministic, and consists only of operations that cost about
 /// as much as a comparison.
-fn is_cheap_row_expression(expr: &Arc<dyn PhysicalExpr>, table: &Schema) -> bool {
+pub(crate) fn is_cheap_row_expression(expr: &Arc<dyn PhysicalExpr>, table: &Schema) -> bool {
     let mut is_cheap = true;
     let mut has_column = false;
     let mut node_count = 0;
@@ -278,7 +278,7 @@ fn state_schema(keys: &[Arc<dyn PhysicalExpr>], states: &[BoundState], table: &S
 ///
 /// # Errors
 /// Fails if the type has no such encoding.
-pub fn encode_as_integers(values: &ArrayRef) -> Result<Int64Array, ArrowError> {
+pub fn encode_as_integers(values: &dyn Array) -> Result<Int64Array, ArrowError> {
     let unsupported = || ArrowError::CastError(format!("cannot aggregate values of type {}", values.data_type()));
     ordered::keys(values).ok_or_else(unsupported)
 }

@@ -11,16 +11,22 @@ use std::time::Duration;
 
 use arrow::array::RecordBatch;
 use datafusion::execution::memory_pool::MemoryLimit;
-use overlay_columnar::zone_rows::ZoneRows;
-use overlay_columnar::zone_rows::gather::{SelectedRows, concat, interleave_runs};
+use overlay_columnar::zone_rows::gather::{SelectedRows, concat, interleave_runs, join};
 
 use super::predicate::Matches;
 use super::zone_stage::ZoneStage;
 use super::{Error, ScanJobs, ZoneOutcome};
 use crate::message::{ZonePayload, ZoneResult};
 
-/// Decoding a row costs about as much as aggregating this many in place.
-const ROWS_PER_MATCH_MIN: u64 = 32;
+/// The consumer of a view also decodes rows that do not match, so matches are copied if fewer than one in this many
+/// rows match.
+const VIEW_ROWS_PER_MATCH_MAX: usize = 16;
+
+/// The number of matches from which no further zone is concatenated. Their working memory then fits in the CPU's cache.
+const CONCATENATED_ROWS: usize = 1 << 14;
+
+/// The average number of matches from which each partition is handled separately, in its own encoding.
+const PARTITION_ROWS_MIN: usize = 256;
 
 /// The number of partitions from which longer runs make up for copying the rows.
 const INTERLEAVED_PARTITIONS_MIN: usize = 3;
@@ -62,11 +68,13 @@ struct Combination {
     method: Method,
     results: Vec<ZoneResult>,
     rows: Vec<SelectedRows>,
+    /// The number of matches.
+    count: usize,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Method {
-    /// Decodes few rows into one batch.
+    /// Treats the zones as one.
     Concatenate,
     /// Copies the rows so that each series has one long run.
     Interleave,
@@ -75,45 +83,32 @@ enum Method {
 impl CombinedZones {
     /// Adds a zone that has `count` matching rows, or returns its result if it should be handled separately.
     pub fn add(&mut self, jobs: &ScanJobs, result: ZoneResult, rows: SelectedRows, count: usize) -> Option<ZoneResult> {
-        let is_sparse = count as u64 * ROWS_PER_MATCH_MIN <= result.rows_scanned;
-        let method = match &jobs.stage {
-            None if rows.has_short_shared_runs() => Method::Interleave,
-            Some(ZoneStage::Groups(groups)) if groups.is_by_tags() && rows.has_short_shared_runs() => {
-                Method::Interleave
-            }
-            Some(_) if is_sparse => Method::Concatenate,
-            // In place, the rows that do not match would be visited too.
-            Some(ZoneStage::Groups(groups))
-                if (groups.is_by_tags() || count as u64 * 2 <= result.rows_scanned) && rows.has_long_spans() =>
-            {
-                Method::Interleave
-            }
-            _ => return Some(result),
+        let is_by_series = match &jobs.stage {
+            None => true,
+            Some(ZoneStage::Groups(groups)) => groups.is_by_tags(),
+            Some(ZoneStage::Top(_)) => false,
         };
-        if method == Method::Interleave
-            && rows.interleaved_row_bytes().is_none_or(|bytes| bytes > INTERLEAVED_ROW_BYTES_MAX)
-        {
+        let is_narrow = || rows.interleaved_row_bytes().is_some_and(|bytes| bytes <= INTERLEAVED_ROW_BYTES_MAX);
+        let method = if is_by_series && rows.has_short_shared_runs() && is_narrow() {
+            Method::Interleave
+        } else if jobs.stage.is_some() || count * VIEW_ROWS_PER_MATCH_MAX <= result.rows_scanned as usize {
+            Method::Concatenate
+        } else {
             return Some(result);
-        }
-        let fits = |last: &&mut Combination| {
-            last.method == method && (method == Method::Concatenate || rows.has_runs_of(&last.rows[0]))
+        };
+        let fits = |last: &&mut Combination| match method {
+            Method::Concatenate => last.method == method && last.count < CONCATENATED_ROWS,
+            Method::Interleave => last.method == method && rows.has_runs_of(&last.rows[0]),
         };
         match self.0.last_mut().filter(fits) {
             Some(last) => {
                 last.results.push(result);
                 last.rows.push(rows);
+                last.count += count;
             }
-            None => self.0.push(Combination { method, results: vec![result], rows: vec![rows] }),
+            None => self.0.push(Combination { method, results: vec![result], rows: vec![rows], count }),
         }
         None
-    }
-
-    /// Returns whether the deferred rows must be emitted before those of `next`, which may continue their series. One
-    /// partition out of order makes a reader sort or hash every series in it.
-    pub fn must_precede(&self, jobs: &ScanJobs, next: &ZoneRows) -> bool {
-        let has_other_runs =
-            |last: &Combination| !SelectedRows::new(next, jobs.filter.projection(), None).has_runs_of(&last.rows[0]);
-        jobs.stage.is_none() && self.0.last().is_some_and(has_other_runs)
     }
 
     /// Returns the outcomes of the zones.
@@ -128,18 +123,31 @@ impl CombinedZones {
 impl Combination {
     fn attach_output(&mut self, jobs: &ScanJobs) -> Result<(), Error> {
         let projection = jobs.filter.projection();
-        match (&jobs.stage, self.method) {
-            (Some(ZoneStage::Groups(groups)), Method::Concatenate) => {
-                self.attach_batch(groups.aggregate_batch(&concat(&self.rows)?, projection)?);
+        let groups = if let Some(ZoneStage::Groups(groups)) = &jobs.stage { Some(groups) } else { None };
+        let partitions = self.rows.chunk_by(SelectedRows::precedes);
+        match (self.method, groups) {
+            (Method::Concatenate, _) if self.count >= partitions.clone().count() * PARTITION_ROWS_MIN => {
+                let mut results = self.results.as_mut_slice();
+                for zones in partitions {
+                    let (rows, mask) = join(zones)?;
+                    let matches = Matches::from_mask(mask).simplified();
+                    let batch = match groups {
+                        Some(groups) => groups.aggregate(&rows, &matches)?,
+                        None => rows.select(projection, matches.mask())?,
+                    };
+                    attach(results.split_off_mut(..zones.len()).unwrap_or_default(), batch);
+                }
             }
-            (Some(ZoneStage::Groups(groups)), Method::Interleave) => {
+            (Method::Concatenate, Some(groups)) => {
+                attach(&mut self.results, groups.aggregate_batch(&concat(&self.rows)?, projection)?);
+            }
+            (Method::Concatenate, None) => attach(&mut self.results, concat(&self.rows)?),
+            (Method::Interleave, Some(groups)) => {
                 let rows = interleave_runs(&self.rows)?;
-                self.attach_batch(groups.aggregate(&rows, &Matches::all(&rows))?);
+                attach(&mut self.results, groups.aggregate(&rows, &Matches::all(&rows))?);
             }
-            (Some(ZoneStage::Top(_)), _) => self.attach_batch(concat(&self.rows)?),
-            (None, _) => {
-                let partitions = self.results.chunk_by(|a, b| a.partition == b.partition).count();
-                if partitions >= INTERLEAVED_PARTITIONS_MIN && jobs.copy_budget.has_bytes() {
+            (Method::Interleave, None) => {
+                if partitions.count() >= INTERLEAVED_PARTITIONS_MIN && jobs.copy_budget.has_bytes() {
                     let copy = interleave_runs(&self.rows)?;
                     if jobs.copy_budget.take(copy.memory_bytes()) {
                         self.rows = vec![SelectedRows::new(&copy, projection, None).temporary()];
@@ -153,16 +161,16 @@ impl Combination {
         }
         Ok(())
     }
+}
 
-    /// Attaches the batch to as few results as possible. A zone must not report more rows than it has, and the batch has
-    /// no more than match.
-    fn attach_batch(&mut self, mut batch: RecordBatch) {
-        for result in &mut self.results {
-            let rows = batch.num_rows().min(result.rows_scanned as usize);
-            if rows > 0 {
-                (result.rows, result.payload) = (rows as u64, ZonePayload::Batch(batch.slice(0, rows)));
-                batch = batch.slice(rows, batch.num_rows() - rows);
-            }
+/// Attaches the batch to as few results as possible. A zone must not report more rows than it has, and the batch has no
+/// more than match.
+fn attach(results: &mut [ZoneResult], mut batch: RecordBatch) {
+    for result in results {
+        let rows = batch.num_rows().min(result.rows_scanned as usize);
+        if rows > 0 {
+            (result.rows, result.payload) = (rows as u64, ZonePayload::Batch(batch.slice(0, rows)));
+            batch = batch.slice(rows, batch.num_rows() - rows);
         }
     }
 }

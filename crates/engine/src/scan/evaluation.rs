@@ -63,7 +63,7 @@ impl RowCost {
                 if spent >= TIME_SLICE {
                     return false;
                 }
-                let known = evaluation.mask.is_empty().then(|| filter.known_matches(rows)).flatten();
+                let known = evaluation.mask.is_empty().then(|| filter.cheap_matches(rows)).flatten();
                 let evaluated_rows = match known {
                     Some(matches) => {
                         matches.append_to(rows.len(), &mut evaluation.mask);
@@ -121,10 +121,7 @@ impl Evaluation {
     pub fn matches(&self, filter: &ZoneFilter, rows: &ZoneRows) -> Result<Matches> {
         match &self.error {
             Some(error) => Err(DataFusionError::Shared(Arc::clone(error))),
-            None if self.is_complete(rows) => Ok(match Matches::from_mask(self.mask.finish_cloned()) {
-                matches if matches.rows == rows.len() => Matches::all(rows),
-                matches => matches,
-            }),
+            None if self.is_complete(rows) => Ok(Matches::from_mask(self.mask.finish_cloned()).simplified()),
             None => filter.apply(rows),
         }
     }

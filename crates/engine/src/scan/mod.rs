@@ -5,7 +5,7 @@
 //! stream. Cancellation is checked between zones. A zone that is decided by its bounds or its index needs no job.
 //!
 //! - `job` groups zones into jobs, and `parquet_scan` reads zones from disk.
-//! - [`predicate`] filters zones, using `run_predicate` and `short_circuit`.
+//! - [`predicate`] filters zones, using `conditions` and `short_circuit`.
 //! - [`evaluation`] splits slow predicates into time slices.
 //! - [`zone_stage`] applies top-k or partial aggregation ([`zone_groups`]).
 //! - `block_builder`, `combined_zones` and [`group_merge`] combine the output of several zones.
@@ -13,13 +13,13 @@
 
 mod block_builder;
 mod combined_zones;
+mod conditions;
 pub mod evaluation;
 pub mod group_merge;
 mod job;
 mod memo;
 mod parquet_scan;
 pub mod predicate;
-mod run_predicate;
 mod short_circuit;
 pub mod zone_groups;
 pub mod zone_stage;
@@ -67,10 +67,6 @@ pub const PART_BYTES_MAX: usize = 1 << 20;
 /// more, so the query gets less than its fair share of the CPU. A larger value buffers more rows, at 2 to 12 MB per
 /// job.
 const JOBS_PER_THREAD: usize = 8;
-
-/// The consumer of a view also decodes rows that do not match, so matches are copied if fewer than one in this many
-/// rows match.
-const VIEW_ROWS_PER_MATCH_MAX: usize = 16;
 
 /// The reason a zone could not be scanned, for reporting in a message.
 type Error = Box<dyn std::error::Error + Send + Sync>;
@@ -349,10 +345,12 @@ impl ScanJobs {
         let mut combined = CombinedZones::default();
         for pending in zones {
             let requested = pending.requested;
-            if combined.must_precede(self, &pending.stored_zone().rows) {
+            let results = if self.should_stop() { Ok(None) } else { self.filter_zone(pending, &mut combined) };
+            // One range of rows out of order makes a reader sort or hash every series in it.
+            let has_rows = matches!(&results, Ok(Some(results)) if results.iter().any(|result| result.rows > 0));
+            if has_rows && self.stage.is_none() {
                 outcomes.extend(std::mem::take(&mut combined).finish(self));
             }
-            let results = if self.should_stop() { Ok(None) } else { self.filter_zone(pending, &mut combined) };
             outcomes.push(match results {
                 Ok(Some(results)) if results.is_empty() => continue,
                 Ok(Some(results)) => ZoneOutcome::Completed(results, Duration::ZERO),
@@ -368,13 +366,10 @@ impl ScanJobs {
 
     fn matches(&self, pending: &PendingZone) -> datafusion::error::Result<Matches> {
         let zone_rows = &pending.stored_zone().rows;
-        match (&pending.filter_method, self.filter.resolve(&pending.partition.index)) {
-            (FilterMethod::Compare(undecided_terms), Some(terms)) => {
-                self.filter.apply_comparisons(zone_rows, &terms, undecided_terms)
-            }
-            (FilterMethod::TakeAll, _) => Ok(Matches::all(zone_rows)),
-            (FilterMethod::Evaluate(evaluation), _) => evaluation.matches(&self.filter, zone_rows),
-            (FilterMethod::Compare(_), None) => self.filter.apply(zone_rows),
+        match &pending.filter_method {
+            FilterMethod::Compare(terms, undecided) => self.filter.apply_comparisons(zone_rows, terms, undecided),
+            FilterMethod::TakeAll => Ok(Matches::all(zone_rows)),
+            FilterMethod::Evaluate(evaluation) => evaluation.matches(&self.filter, zone_rows),
         }
     }
 
@@ -409,7 +404,7 @@ impl ScanJobs {
             let Some(declined) = combined.add(self, result, rows, matches.rows) else { return Ok(Some(Vec::new())) };
             result = declined;
         }
-        if self.may_emit_views() && matches.rows * VIEW_ROWS_PER_MATCH_MAX > stored_zone.rows.len() {
+        if self.may_emit_views() {
             let view = SelectedRows::new(&stored_zone.rows, self.filter.projection(), matches.mask());
             return Ok(Some(vec![Self::emit_view(result, view)]));
         }

@@ -247,7 +247,7 @@ impl ScanJobs {
             let evaluated = opened.evaluations.iter().zip(zones());
             return evaluated.map(|(evaluation, rows)| evaluation.matches(&self.filter, rows)).collect();
         };
-        let index = ZoneIndex::without_bounds(&opened.reads.zones);
+        let index = Arc::new(ZoneIndex::without_bounds(&opened.reads.zones));
         let Some(terms) = index.resolve(terms) else { return zones().map(|rows| self.filter.apply(rows)).collect() };
         let matches = zones().enumerate().map(|(index, rows)| match terms.verdict(index) {
             Verdict::NoRow => Ok(Matches::none(rows)),

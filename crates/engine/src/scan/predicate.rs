@@ -22,7 +22,7 @@ use overlay_columnar::zone_rows::ZoneRows;
 use overlay_core::TableSchema;
 use overlay_sql::display::display_condition;
 
-use super::run_predicate::RunPredicate;
+use super::conditions::{Condition, Effort, with_used_entries};
 use super::short_circuit;
 use crate::message::ScanPath;
 use crate::range_predicate::RangePredicate;
@@ -72,8 +72,8 @@ pub struct ZoneFilter {
     projected_predicate: Option<(Arc<dyn PhysicalExpr>, Vec<usize>)>,
     /// The predicate as direct comparisons, if it has that form and the scan path allows it.
     conjunction: Option<RangePredicate>,
-    /// The per-run form of any other predicate, if the scan path allows it.
-    run_predicate: Option<RunPredicate>,
+    /// The predicate taken apart, if the scan path allows it.
+    condition: Option<Condition>,
     /// Built on first use, because range predicates do not need it.
     pruning: OnceLock<Option<PruningPredicate>>,
     table: TableSchema,
@@ -104,7 +104,7 @@ impl ZoneFilter {
         };
         let projected_predicate = predicate.as_ref().map(|predicate| project_expr(predicate, schema)).transpose()?;
         let general_predicate = predicate.as_ref().filter(|_| conjunction.is_none() && path != ScanPath::Reference);
-        let run_predicate = general_predicate.and_then(|predicate| RunPredicate::split(predicate, table));
+        let condition = general_predicate.and_then(|predicate| Condition::new(predicate, table));
         let columns: BTreeSet<&usize> =
             projected_predicate.iter().flat_map(|(_, columns)| columns).chain(&projection).collect();
         let row_bytes = columns.into_iter().map(|column| value_bytes(schema.field(*column).data_type())).sum();
@@ -114,7 +114,7 @@ impl ZoneFilter {
             predicate,
             projected_predicate,
             conjunction,
-            run_predicate,
+            condition,
             pruning,
             table,
             projection,
@@ -132,7 +132,7 @@ impl ZoneFilter {
     }
 
     /// Resolves the predicate against a partition's index, if direct comparisons can evaluate it there.
-    pub fn resolve<'a>(&self, zones: &'a ZoneIndex) -> Option<ResolvedTerms<'a>> {
+    pub fn resolve(&self, zones: &Arc<ZoneIndex>) -> Option<ResolvedTerms> {
         zones.resolve(self.conjunction.as_ref()?)
     }
 
@@ -179,19 +179,24 @@ impl ZoneFilter {
     /// Returns the matching rows of a zone, as evaluated by DataFusion.
     pub fn apply(&self, zone: &ZoneRows) -> Result<Matches> {
         let Some((predicate, columns)) = &self.projected_predicate else { return Ok(Matches::all(zone)) };
-        if let Some(mask) = self.run_predicate.as_ref().and_then(|predicate| predicate.mask(zone)) {
-            return Ok(Matches::from_mask(mask));
+        if let Some(matches) = self.apply_condition(zone, Effort::Any) {
+            return Ok(matches);
         }
         let batch = zone.select(columns, None)?;
+        let batch = with_used_entries(batch.schema(), batch.columns(), zone.len())?;
         let mask = short_circuit::evaluate(predicate, &batch);
         let mask = mask.map_err(|error| EvaluationError::wrap(predicate, &batch, error))?;
         let mask = if mask.null_count() > 0 { prep_null_mask_filter(&mask) } else { mask };
         Ok(Matches::from_mask(mask.values().clone()))
     }
 
-    /// Returns the matching rows of a zone if they follow from earlier results, without evaluating the predicate.
-    pub fn known_matches(&self, zone: &ZoneRows) -> Option<Matches> {
-        self.run_predicate.as_ref()?.known_mask(zone).map(Matches::from_mask)
+    /// Returns the matching rows of a zone, unless that requires evaluating an expression that may be slow.
+    pub fn cheap_matches(&self, zone: &ZoneRows) -> Option<Matches> {
+        self.apply_condition(zone, Effort::Cheap)
+    }
+
+    fn apply_condition(&self, zone: &ZoneRows, effort: Effort) -> Option<Matches> {
+        self.condition.as_ref()?.mask(zone, BooleanBuffer::new_set(zone.len()), effort).map(Matches::from_mask)
     }
 
     /// Returns the matching rows by directly comparing `undecided_terms`, the terms that the zone's bounds did not
@@ -199,7 +204,7 @@ impl ZoneFilter {
     pub fn apply_comparisons(
         &self,
         zone: &ZoneRows,
-        terms: &ResolvedTerms<'_>,
+        terms: &ResolvedTerms,
         undecided_terms: &[usize],
     ) -> Result<Matches> {
         if self.counts_only()
@@ -288,6 +293,11 @@ impl Matches {
     /// Selects no row of the zone.
     pub fn none(zone: &ZoneRows) -> Matches {
         Matches::from_mask(BooleanBuffer::new_unset(zone.len()))
+    }
+
+    /// Drops the mask if it selects every row.
+    pub fn simplified(self) -> Matches {
+        Matches { mask: self.mask.filter(|mask| self.rows < mask.len()), ..self }
     }
 
     /// Selects the rows whose bit is set.

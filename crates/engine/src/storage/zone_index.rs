@@ -69,10 +69,10 @@ pub enum Verdict {
 }
 
 /// A range predicate resolved against one partition.
-#[derive(Debug)]
-pub struct ResolvedTerms<'a> {
-    index: &'a ZoneIndex,
-    terms: Vec<ResolvedTerm>,
+#[derive(Debug, Clone, Default)]
+pub struct ResolvedTerms {
+    index: Arc<ZoneIndex>,
+    terms: Arc<[ResolvedTerm]>,
 }
 
 /// The terms that must be compared row by row, each with its column.
@@ -116,7 +116,7 @@ impl ZoneIndex {
     }
 
     /// Resolves a predicate against this partition. Returns `None` if it references a column that is not indexed.
-    pub fn resolve(&self, conjunction: &RangePredicate) -> Option<ResolvedTerms<'_>> {
+    pub fn resolve(self: &Arc<Self>, conjunction: &RangePredicate) -> Option<ResolvedTerms> {
         let terms = conjunction.terms.iter().map(|term| match term {
             Term::Number { column, low, high } => {
                 self.bounds(*column)?;
@@ -129,7 +129,7 @@ impl ZoneIndex {
             }
         });
         let terms = terms.collect::<Option<Vec<_>>>()?;
-        Some(ResolvedTerms { index: self, terms })
+        Some(ResolvedTerms { index: Arc::clone(self), terms: terms.into() })
     }
 
     /// Returns the bounds of a column in each zone, or `None` if its type is not indexed.
@@ -154,7 +154,7 @@ impl ZoneIndex {
     }
 }
 
-impl ResolvedTerms<'_> {
+impl ResolvedTerms {
     /// Tests the predicate against a zone's bounds. Panics if `zone` is out of range.
     pub fn verdict(&self, zone: usize) -> Verdict {
         if self.index.rows_per_zone[zone] == 0 {

@@ -20,7 +20,7 @@ use crate::message::{ZoneAccess, ZoneResult};
 use crate::storage::disk_partition::PartitionOnDisk;
 use crate::storage::store::{MemoryPartition, PartitionStorage};
 use crate::storage::zone::Zone;
-use crate::storage::zone_index::Verdict;
+use crate::storage::zone_index::{ResolvedTerms, Verdict};
 
 /// The number of zones per job if they are filtered by direct comparison. Other zones count double; see
 /// [`FilterMethod::weight`].
@@ -89,7 +89,7 @@ impl Task {
 
     /// Returns whether running the task inline is cheaper than dispatching it.
     pub fn should_run_inline(&self) -> bool {
-        let is_compared = |pending: &PendingZone| matches!(pending.filter_method, FilterMethod::Compare(_));
+        let is_compared = |pending: &PendingZone| matches!(pending.filter_method, FilterMethod::Compare(..));
         match self {
             Task::Zones(JobZones { pending, .. }) => {
                 pending.len() <= INLINE_ZONES_MAX && pending.iter().all(is_compared)
@@ -108,7 +108,7 @@ impl PendingZone {
     pub fn evaluation(&mut self) -> Option<(&mut Evaluation, &ZoneRows)> {
         match &mut self.filter_method {
             FilterMethod::Evaluate(evaluation) => Some((evaluation, &self.partition.zones[self.zone as usize].rows)),
-            FilterMethod::Compare(_) | FilterMethod::TakeAll => None,
+            FilterMethod::Compare(..) | FilterMethod::TakeAll => None,
         }
     }
 
@@ -116,7 +116,7 @@ impl PendingZone {
     pub fn evaluation_cpu(&self) -> Duration {
         match &self.filter_method {
             FilterMethod::Evaluate(evaluation) => evaluation.cpu,
-            FilterMethod::Compare(_) | FilterMethod::TakeAll => Duration::ZERO,
+            FilterMethod::Compare(..) | FilterMethod::TakeAll => Duration::ZERO,
         }
     }
 }
@@ -143,7 +143,7 @@ pub(super) enum FilterMethod {
     /// DataFusion evaluates the predicate.
     Evaluate(Evaluation),
     /// The terms at these indices are compared directly.
-    Compare(Vec<usize>),
+    Compare(ResolvedTerms, Vec<usize>),
     /// The zone's bounds prove that every row matches.
     TakeAll,
 }
@@ -152,7 +152,7 @@ impl FilterMethod {
     /// Returns the relative cost. Returning rows costs more than comparing them.
     fn weight(&self) -> usize {
         match self {
-            FilterMethod::Compare(_) => 1,
+            FilterMethod::Compare(..) => 1,
             FilterMethod::Evaluate(_) | FilterMethod::TakeAll => 2,
         }
     }
@@ -333,7 +333,7 @@ impl ScanJobs {
                             resolve(ZoneAccess::Index, count);
                             continue;
                         }
-                        FilterMethod::Compare(undecided_terms)
+                        FilterMethod::Compare(terms.clone(), undecided_terms)
                     }
                 },
             };

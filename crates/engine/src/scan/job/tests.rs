@@ -148,7 +148,7 @@ fn only_small_comparisons_run_inline() {
         let pending = filter_methods.into_iter().map(pending_zone).collect();
         assert_eq!(Task::Zones(JobZones { resolved: Vec::new(), pending }).should_run_inline(), expected);
     };
-    let compare = || FilterMethod::Compare(vec![0]);
+    let compare = || FilterMethod::Compare(Default::default(), vec![0]);
     check(vec![compare()], true);
     check(vec![compare(), compare()], true);
     check(vec![compare(), compare(), compare()], false);

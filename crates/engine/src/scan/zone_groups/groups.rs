@@ -22,6 +22,13 @@ const DENSE_CODES_MAX: usize = 1 << 11;
 /// Indexing by code visits every row, so it is used only if at least one in this many rows matches.
 const DENSE_ROWS_PER_MATCH_MAX: usize = 4;
 
+/// Consecutive rows with equal keys are aggregated as a span if there are this many on average. Adding to one total in
+/// memory row after row would wait for each addition.
+const SPAN_ROWS_MIN: usize = 16;
+
+/// The number of leading rows from which the length of spans is estimated.
+const SAMPLE_ROWS: usize = 512;
+
 /// The groups of a zone.
 pub(super) struct Groups {
     members: GroupMembership,
@@ -57,12 +64,24 @@ impl Groups {
         // A key that is constant in the zone, such as the date, does not distinguish groups.
         keys.retain(|key| key.count > 1);
         if keys.is_empty() {
-            return Groups::by_run(zone, matches, &run_keys);
+            let runs = if run_keys.is_empty() { vec![0..zone.len(); 1] } else { zone.run_ranges().collect() };
+            let keys = run_keys.iter().map(|key| key.codes().map(|key| (key.codes, key.count)));
+            return Groups::by_span(matches, runs, keys);
         }
         for key in run_keys {
             keys.push(key.codes()?);
         }
         let (codes, count) = joint_codes(zone, &keys);
+        let sample = &codes[..codes.len().min(SAMPLE_ROWS)];
+        if sample.chunk_by(u32::eq).count() * SPAN_ROWS_MIN <= sample.len() {
+            let mut end = 0;
+            let span = |equal: &[u32]| {
+                end += equal.len();
+                (end - equal.len()..end, equal[0])
+            };
+            let (spans, codes): (_, Vec<u32>) = codes.chunk_by(u32::eq).map(span).unzip();
+            return Groups::by_span(matches, spans, std::iter::once(Ok((&codes[..], count))));
+        }
         if count < DENSE_CODES_MAX && matches.rows >= zone.len() / DENSE_ROWS_PER_MATCH_MAX {
             return Ok(Groups::by_code(codes, count, matches));
         }
@@ -81,27 +100,27 @@ impl Groups {
         })
     }
 
-    /// Groups by keys that are constant within each run, or by no keys.
-    fn by_run(zone: &ZoneRows, matches: &Matches, keys: &[&Values]) -> Result<Groups> {
+    /// Groups by keys that are constant within each of `ranges`. A key has one code per range, and a bound of its codes.
+    fn by_span<'a>(
+        matches: &Matches,
+        ranges: Vec<Range<usize>>,
+        mut keys: impl Iterator<Item = Result<(&'a [u32], usize)>>,
+    ) -> Result<Groups> {
         let mask: Option<Vec<u64>> = matches.mask().map(|mask| mask.bit_chunks().iter_padded().collect());
         let span = |rows: Range<usize>| RowSpan {
             group: 0,
             matching_rows: mask.as_ref().map_or(rows.len(), |mask| count_set_bits(mask, &rows)),
             rows,
         };
-        let mut runs: Vec<(usize, RowSpan)> = match keys {
-            [] => vec![(0, span(0..zone.len()))],
-            _ => zone.run_ranges().map(span).enumerate().collect(),
-        };
+        let mut runs: Vec<(usize, RowSpan)> = ranges.into_iter().map(span).enumerate().collect();
         runs.retain(|(_, span)| span.matching_rows > 0);
         let mut groups = vec![0; runs.len()];
         let mut count = runs.len().min(1);
-        for key in keys {
-            // Once every run is its own group, further keys (a site's name and location after its ID) add nothing.
-            if count < runs.len() {
-                let key = key.codes()?;
-                count = refine(&mut groups, count, runs.iter().map(|(run, _)| key.codes[*run]), key.count);
-            }
+        // Once every run is its own group, further keys (a site's name and location after its ID) add nothing.
+        while count < runs.len()
+            && let Some((codes, code_count)) = keys.next().transpose()?
+        {
+            count = refine(&mut groups, count, runs.iter().map(|(run, _)| codes[*run]), code_count);
         }
         let mut representative_rows = Vec::with_capacity(count);
         let mut spans: Vec<RowSpan> = Vec::with_capacity(runs.len());

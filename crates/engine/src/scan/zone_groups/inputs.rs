@@ -7,7 +7,7 @@ use arrow::datatypes::{Float64Type, UInt64Type};
 use datafusion::error::Result;
 
 use super::groups::fill_unset;
-use crate::aggregation::exact_float_sum::{ExactFloatSum, all_tenths};
+use crate::aggregation::exact_float_sum::{ExactFloatSum, all_parts, all_tenths};
 use crate::aggregation::{BoundState, StateKind, encode_as_integers};
 
 /// The fewest bits for a count that is packed with its sum. They cover twice the usual zone size.
@@ -53,18 +53,13 @@ impl Inputs {
 }
 
 fn float_addends(values: &ArrayRef) -> Numbers {
-    let floats = replace_nulls(values.as_primitive::<Float64Type>().values().to_vec(), values, 0.0);
+    let floats = values.as_primitive::<Float64Type>().values();
+    let floats =
+        if values.null_count() > 0 { replace_nulls(floats.to_vec(), values, 0.0).into() } else { floats.clone() };
     if let Some(tenths) = all_tenths(&floats) {
         return small_addends(tenths.collect(), values, ExactFloatSum::from_tenths(1).units);
     }
-    let mut is_inexact = false;
-    let units_of = |value: &f64| {
-        let sum = ExactFloatSum::new(*value);
-        is_inexact |= sum.inexact != 0.0;
-        sum.units
-    };
-    let units = floats.iter().map(units_of).collect();
-    let inexact = is_inexact.then(|| floats.iter().map(|value| ExactFloatSum::new(*value).inexact).collect());
+    let (units, inexact) = all_parts(&floats);
     Numbers::Wide { units, inexact }
 }
 

@@ -36,6 +36,12 @@ use inputs::Inputs;
 /// KiB it still fits in the CPU cache.
 const LOOKUP_CODES_MAX: usize = 1 << 16;
 
+/// The most values of a dictionary that is converted even for fewer rows, because other zones will use it too.
+const SMALL_DICTIONARY_MAX: usize = 1 << 12;
+
+/// Integers that differ by less than this serve as their own codes.
+const DIRECT_CODES_MAX: u64 = 64;
+
 /// A partial aggregate, ready to be applied to zones.
 #[derive(Debug)]
 pub struct ZoneGroups {
@@ -165,13 +171,19 @@ impl ZoneGroups {
         if matches.rows == 0 {
             return Ok(RecordBatch::new_empty(Arc::clone(&self.schema)));
         }
-        self.group(zone, matches).or_else(|_| {
-            // The failing value may belong only to non-matching rows, so retry with just the matching ones.
-            let mut columns: Vec<usize> = self.operands().flat_map(|operand| &operand.columns).copied().collect();
-            columns.sort_unstable();
-            columns.dedup();
-            self.aggregate_batch(&zone.select(&columns, matches.mask())?, &columns)
-        })
+        let mut columns: Vec<usize> = self.operands().flat_map(|operand| &operand.columns).copied().collect();
+        columns.sort_unstable();
+        columns.dedup();
+        let states = match matches.mask() {
+            // In place, expressions would be evaluated for the other rows too.
+            Some(mask) if matches.rows * 2 <= zone.len() => {
+                let rows = zone.filter(&columns, mask)?;
+                self.group(&rows, &Matches::all(&rows))
+            }
+            _ => self.group(zone, matches),
+        };
+        // The failing value may belong only to non-matching rows, so retry with just the matching ones.
+        states.or_else(|_| self.aggregate_batch(&zone.select(&columns, matches.mask())?, &columns))
     }
 
     /// Aggregates a batch that contains the given table columns. Fails like [`ZoneGroups::aggregate`].
@@ -224,9 +236,18 @@ impl ZoneGroups {
             });
         }
         // Only the first grouping set carries aggregate values.
+        let mut first_columns: Vec<usize> = Vec::with_capacity(self.states.len());
         for (state, argument) in &self.states {
-            let argument = argument.as_ref().map(|argument| argument.values(zone)).transpose()?;
             let first_state_column = columns.len();
+            let is_same = |(other, _): &(BoundState, _)| other.kind == state.kind && other.argument == state.argument;
+            let earlier = self.states[..first_columns.len()].iter().position(is_same);
+            first_columns.push(first_state_column);
+            // `sum` and `avg` have the same state.
+            if let Some(first) = earlier.map(|earlier| first_columns[earlier]) {
+                columns.extend_from_within(first..first + state.width());
+                continue;
+            }
+            let argument = argument.as_ref().map(|argument| argument.values(zone)).transpose()?;
             sets[0].groups.aggregate(state, argument.as_ref(), &runs, &mut columns)?;
             for column in columns[first_state_column..].iter_mut().filter(|column| column.len() < count) {
                 *column = pad_states(column, state.kind, count)?;
@@ -331,6 +352,10 @@ impl Operand {
         match zone.column(column) {
             ZoneColumnView::Rows(values) => Ok(Values::new(ValueIndexing::Rows, self.apply(values)?)),
             ZoneColumnView::Runs(values) => Ok(Values::new(ValueIndexing::Runs, self.apply(values)?)),
+            // Converting the whole dictionary would cost more, and looking it up would miss the CPU's cache.
+            ZoneColumnView::Coded(coded, rows) if coded.value_count() > rows.len().max(SMALL_DICTIONARY_MAX) => {
+                Ok(Values::new(ValueIndexing::Rows, self.apply(coded.slice(rows))?))
+            }
             ZoneColumnView::Coded(coded, rows) => {
                 let evaluate = || self.apply(coded.dictionary_with_null()).map(|values| (values, Arc::default()));
                 let (values, derived) =
@@ -342,10 +367,7 @@ impl Operand {
     }
 
     fn values_of_several_columns(&self, zone: &ZoneRows) -> Result<Values> {
-        let run_values = |column: &usize| match zone.column(*column) {
-            ZoneColumnView::Runs(values) => Some(values),
-            _ => None,
-        };
+        let run_values = |column: &usize| zone.run_values(*column);
         let (indexing, batch) = match self.columns.iter().map(run_values).collect::<Option<Vec<_>>>() {
             Some(runs) => (ValueIndexing::Runs, RecordBatch::try_new(Arc::clone(&self.schema), runs)?),
             None => (ValueIndexing::Rows, zone.select(&self.columns, None)?),
@@ -400,25 +422,13 @@ impl Values {
         let has_nulls = self.values.null_count() > 0;
         let (mut codes, count) = match self.values.as_any_dictionary_opt() {
             Some(strings) if strings.values().is_empty() => (vec![0; strings.len()], 0),
-            Some(strings) => {
+            Some(strings) if strings.values().len() <= strings.len().max(SMALL_DICTIONARY_MAX / 16) => {
                 let codes = strings.normalized_keys().into_iter().map(|code| code as u32);
                 (codes.collect(), strings.values().len())
             }
-            None => {
-                let numbers = encode_as_integers(&self.values)?;
-                let mut code_by_value: HashMap<i64, u32> = HashMap::default();
-                // Equal values are often adjacent, such as the buckets of ascending values or the categories of one
-                // site.
-                let mut last = None;
-                let codes = numbers.values().iter().map(|number| match last {
-                    Some((last_number, code)) if last_number == number => code,
-                    _ => {
-                        let next = code_by_value.len() as u32;
-                        last.insert((number, *code_by_value.entry(*number).or_insert(next))).1
-                    }
-                });
-                (codes.collect::<Vec<u32>>(), code_by_value.len())
-            }
+            // Few codes allow direct lookups, even in combination with other keys.
+            Some(strings) => number_codes(&encode_as_integers(strings.keys())?),
+            None => number_codes(&encode_as_integers(&self.values)?),
         };
 
         if has_nulls && let Some(nulls) = self.values.nulls() {
@@ -427,6 +437,32 @@ impl Values {
         }
         Ok((codes, count + usize::from(has_nulls)))
     }
+}
+
+/// Returns a code for each number, whether or not it is null, and the exclusive upper bound of the codes.
+fn number_codes(numbers: &Int64Array) -> (Vec<u32>, usize) {
+    let numbers = numbers.values();
+    let first = numbers.first().copied().unwrap_or(0);
+    let is_near = |number: &i64| number.abs_diff(first) < DIRECT_CODES_MAX;
+    if numbers.iter().all(is_near) {
+        let low = numbers.iter().copied().fold(first, i64::min);
+        let codes: Vec<u32> = numbers.iter().map(|number| (number - low) as u32).collect();
+        let count = codes.iter().max().map_or(0, |last| *last as usize + 1);
+        return (codes, count);
+    }
+    let mut code_by_value: HashMap<i64, u32> = HashMap::default();
+    // Remembers one value per slot. Unlike a comparison with the previous value, this rarely mispredicts a branch.
+    let mut recent = [(first, 0); 256];
+    code_by_value.insert(first, 0);
+    let codes = numbers.iter().map(|number| {
+        let slot = &mut recent[((*number as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 56) as usize];
+        if slot.0 != *number {
+            let next = code_by_value.len() as u32;
+            *slot = (*number, *code_by_value.entry(*number).or_insert(next));
+        }
+        slot.1
+    });
+    (codes.collect(), code_by_value.len())
 }
 
 fn get_or_compute<T>(cell: &OnceLock<T>, compute: impl FnOnce() -> Result<T>) -> Result<&T> {

@@ -1,0 +1,312 @@
+//! Evaluates a predicate on a zone one condition at a time, each in the cheapest way that its columns' encoding allows.
+//!
+//! | Condition | Evaluated |
+//! |---|---|
+//! | On run-end encoded columns, such as `site_name LIKE '%,%'` | Once per run, also for partitions that share the runs |
+//! | A range of one field, or `IS NULL` | By comparing codes or keys |
+//! | Any other on one dictionary-encoded column | Once per dictionary entry that occurs |
+//! | Any other | By DataFusion, on the rows that earlier conditions have not decided |
+//!
+//! This gives the same result as evaluating each row, because a pushed-down condition depends only on the values in its
+//! row. If a condition raises an error, the caller falls back to [`super::short_circuit`], because another condition may
+//! exclude the rows that cause the error.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU8, Ordering};
+
+use arrow::array::{
+    Array, ArrayRef, AsArray, BooleanBufferBuilder, DictionaryArray, Int32Array, RecordBatch, RecordBatchOptions,
+};
+use arrow::buffer::{BooleanBuffer, Buffer};
+use arrow::compute::take;
+use arrow::datatypes::{ArrowNativeType, Int32Type, SchemaRef};
+use arrow::error::ArrowError;
+use datafusion::logical_expr::Operator;
+use datafusion::physical_expr::expressions::{BinaryExpr, CastExpr, Column, IsNullExpr, LikeExpr, Literal};
+use datafusion::physical_expr::utils::collect_columns;
+use datafusion::physical_expr::{PhysicalExpr, split_conjunction};
+use overlay_columnar::ordered::{self, collect_mask};
+use overlay_columnar::zone_rows::{ZoneColumnView, ZoneRows};
+use overlay_core::TableSchema;
+use overlay_core::table::dictionary_type;
+use parking_lot::RwLock;
+
+use super::memo::Memo;
+use super::predicate::project_expr;
+use crate::aggregation::is_cheap_row_expression;
+use crate::planning::late_conditions::is_key_filter;
+use crate::range_predicate::{RangePredicate, Term};
+
+/// Copying a row costs about as much as evaluating a simple condition on this many.
+const ROWS_PER_COPY_MIN: usize = 4;
+
+/// The runs of later zones that are evaluated in advance. They cost about as much as starting another evaluation.
+const RUNS_AHEAD: usize = 512;
+
+/// The states of a dictionary entry.
+const UNKNOWN: u8 = 0;
+const IS_MATCH: u8 = 1;
+const IS_NO_MATCH: u8 = 2;
+
+/// A predicate, or a part of one. A row matches if it is true, so NULL need not be told from false.
+pub(super) enum Condition {
+    /// The cheapest come first.
+    All(Vec<Condition>),
+    Any(Box<[Condition; 2]>),
+    /// The [`ordered`] key of a field is in `low..=high`.
+    Range {
+        column: usize,
+        low: i64,
+        high: i64,
+    },
+    /// An [`ordered`] field is NULL.
+    Null {
+        column: usize,
+    },
+    Other(Expression),
+}
+
+/// A condition for DataFusion, rewritten over only the columns that it references.
+pub(super) struct Expression {
+    expr: Arc<dyn PhysicalExpr>,
+    columns: Vec<usize>,
+    schema: SchemaRef,
+    is_on_tags: bool,
+    /// Whether a whole zone can be evaluated without exceeding a time slice.
+    is_cheap: bool,
+    /// The result for each run, once it is known. Keyed by the values of one tag, because partitions share all or none.
+    runs: Memo<ArrayRef, Arc<RwLock<Vec<Option<bool>>>>>,
+    /// For each dictionary, the state of every entry, followed by that of NULL.
+    strings: Memo<ArrayRef, Arc<[AtomicU8]>>,
+    numbers: Memo<Buffer, Arc<[AtomicU8]>>,
+}
+
+/// The expressions that a call may evaluate. Results that are remembered can always be used.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Effort {
+    Cheap,
+    Any,
+}
+
+impl Condition {
+    /// Takes a predicate apart. Returns `None` if it is invalid for the table.
+    pub fn new(predicate: &Arc<dyn PhysicalExpr>, table: &TableSchema) -> Option<Condition> {
+        let mut ranges = RangePredicate::default();
+        let mut parts = Vec::new();
+        for part in split_conjunction(predicate) {
+            let is_on_tags = collect_columns(part).iter().all(|column| table.is_tag(column.index()));
+            let null_column = part.downcast_ref::<IsNullExpr>().and_then(|test| test.arg().downcast_ref::<Column>());
+            if is_on_tags {
+                parts.push(Condition::Other(Expression::new(part, table, true)?));
+            } else if let Some(range) = RangePredicate::from_expr(part, table.arrow())
+                && let [Term::Number { column, low, high }] = range.terms[..]
+            {
+                ranges.insert_number(column, low, high);
+            } else if let Some(column) = null_column.map(Column::index)
+                && ordered::is_ordered(&table.columns.get(column)?.data_type)
+            {
+                parts.push(Condition::Null { column });
+            } else if let Some(either) = part.downcast_ref::<BinaryExpr>().filter(|it| *it.op() == Operator::Or)
+                && collect_columns(part).len() > 1
+            {
+                let operands = [Condition::new(either.left(), table)?, Condition::new(either.right(), table)?];
+                parts.push(Condition::Any(Box::new(operands)));
+            } else {
+                parts.push(Condition::Other(Expression::new(part, table, false)?));
+            }
+        }
+        parts.extend(ranges.terms.into_iter().filter_map(|term| match term {
+            Term::Number { column, low, high } => Some(Condition::Range { column, low, high }),
+            Term::Text { .. } => None,
+        }));
+        parts.sort_by_key(|part| match part {
+            Condition::Other(expression) if expression.is_on_tags => 0,
+            Condition::Range { .. } | Condition::Null { .. } => 1,
+            Condition::All(_) | Condition::Any(_) => 2,
+            Condition::Other(expression) => 2 + expression.columns.len() + 2 * usize::from(!expression.is_cheap),
+        });
+        Some(Condition::All(parts))
+    }
+
+    /// Returns the rows of `candidates` that match. Returns `None` if a condition fails or needs more `effort`.
+    pub fn mask(&self, zone: &ZoneRows, candidates: BooleanBuffer, effort: Effort) -> Option<BooleanBuffer> {
+        if candidates.count_set_bits() == 0 {
+            return Some(candidates);
+        }
+        let mask = match self {
+            Condition::All(parts) => return parts.iter().try_fold(candidates, |rows, it| it.mask(zone, rows, effort)),
+            Condition::Any(operands) => {
+                let first = operands[0].mask(zone, candidates.clone(), effort)?;
+                &first | &operands[1].mask(zone, &candidates & &!&first, effort)?
+            }
+            Condition::Range { column, low, high } => range_mask(zone, *column, *low, *high)?,
+            Condition::Null { column } => !&range_mask(zone, *column, i64::MIN, i64::MAX)?,
+            Condition::Other(expression) => expression.mask(zone, &candidates, effort)?,
+        };
+        Some(&mask & &candidates)
+    }
+}
+
+fn range_mask(zone: &ZoneRows, column: usize, low: i64, high: i64) -> Option<BooleanBuffer> {
+    match zone.column(column) {
+        ZoneColumnView::Coded(coded, rows) => {
+            let mut words = vec![0; zone.len().div_ceil(64)];
+            coded.set_matching_bits(rows.clone(), &coded.codes_between(low, high), rows.start, &mut words);
+            Some(BooleanBuffer::new(words.into(), 0, zone.len()))
+        }
+        ZoneColumnView::Rows(values) => {
+            let mask = ordered::mask_between(&values, low, high)?;
+            Some(values.nulls().map_or_else(|| mask.clone(), |nulls| &mask & nulls.inner()))
+        }
+        ZoneColumnView::Runs(_) | ZoneColumnView::NotRead => None,
+    }
+}
+
+impl Expression {
+    fn new(condition: &Arc<dyn PhysicalExpr>, table: &TableSchema, is_on_tags: bool) -> Option<Expression> {
+        let (expr, columns) = project_expr(condition, table.arrow()).ok()?;
+        // Matching a constant pattern takes linear time.
+        let is_plain_like = expr.downcast_ref::<LikeExpr>().is_some_and(|like| {
+            let text = like.expr().downcast_ref::<CastExpr>().map_or(like.expr(), CastExpr::expr);
+            let pattern = like.pattern().downcast_ref::<Literal>();
+            text.is::<Column>() && pattern.is_some_and(|pattern| pattern.value().size() <= 256)
+        });
+        Some(Expression {
+            is_cheap: is_plain_like || is_key_filter(condition) || is_cheap_row_expression(condition, table.arrow()),
+            is_on_tags,
+            schema: Arc::new(table.arrow().project(&columns).ok()?),
+            expr,
+            columns,
+            runs: Memo::default(),
+            strings: Memo::default(),
+            numbers: Memo::default(),
+        })
+    }
+
+    /// Returns a mask that is right for the `candidates`.
+    fn mask(&self, zone: &ZoneRows, candidates: &BooleanBuffer, effort: Effort) -> Option<BooleanBuffer> {
+        if let Some(values) = self.columns.first().and_then(|column| zone.all_run_values(*column))
+            && self.columns.iter().all(|column| zone.all_run_values(*column).is_some())
+        {
+            return Some(zone.mask_of(&zone.rows_of_runs(&self.run_mask(zone, values, effort)?)));
+        }
+        let new_states = |entries: usize| Ok::<_, ()>((0..=entries).map(|_| AtomicU8::new(UNKNOWN)).collect());
+        let is_sparse = candidates.count_set_bits() * ROWS_PER_COPY_MIN <= zone.len();
+        match self.columns[..] {
+            [column] if let Some((coded, rows)) = zone.coded(column) => {
+                let states = || new_states(coded.value_count());
+                let states = self.numbers.get(coded.dictionary_buffer(), Buffer::ptr_eq, states).ok()?;
+                let entries = |codes: Int32Array| take(&coded.dictionary_with_null(), &codes, None).ok();
+                self.entry_mask(&coded.codes(rows), &states, entries, effort)
+            }
+            [column] if self.schema.field(0).data_type() == &dictionary_type() => {
+                let column = zone.column(column).into_values()?;
+                let strings = column.as_dictionary_opt::<Int32Type>()?;
+                let dictionary = strings.values();
+                let states = self.strings.get(dictionary, Arc::ptr_eq, || new_states(dictionary.len())).ok()?;
+                let null_key = i32::try_from(dictionary.len()).ok()?;
+                let keys = match strings.null_count() {
+                    0 => strings.keys().values().clone(),
+                    _ => strings.keys().iter().map(|key| key.unwrap_or(null_key)).collect(),
+                };
+                let entries = |keys: Int32Array| {
+                    let keys = keys.unary_opt(|key| (key != null_key).then_some(key));
+                    Some(Arc::new(DictionaryArray::<Int32Type>::try_new(keys, Arc::clone(dictionary)).ok()?) as _)
+                };
+                self.entry_mask(&keys, &states, entries, effort)
+            }
+            _ if !self.is_allowed(effort) => None,
+            _ if !is_sparse => self.evaluate(zone.select(&self.columns, None).ok()?.columns(), zone.len()),
+            _ => {
+                let rows = zone.select(&self.columns, Some(candidates)).ok()?;
+                let matches = self.evaluate(rows.columns(), rows.num_rows())?;
+                let mut mask = BooleanBufferBuilder::new(zone.len());
+                mask.append_n(zone.len(), false);
+                let bytes = mask.as_slice_mut();
+                for (row, is_match) in candidates.set_indices().zip(&matches) {
+                    bytes[row / 8] |= u8::from(is_match) << (row % 8);
+                }
+                Some(mask.finish())
+            }
+        }
+    }
+
+    /// Returns the result for each run of the zone. `values` are those of the first column in all runs of the partition.
+    fn run_mask(&self, zone: &ZoneRows, values: &ArrayRef, effort: Effort) -> Option<BooleanBuffer> {
+        let new_results = || Ok::<_, ()>(Arc::new(RwLock::new(vec![None; values.len()])));
+        let results = self.runs.get(values, Arc::ptr_eq, new_results).ok()?;
+        {
+            let known = &results.read()[zone.runs()];
+            if known.iter().fold(true, |are_known, result| are_known & result.is_some()) {
+                return Some(collect_mask(known, |result| result == Some(true)));
+            }
+        }
+        let mut runs = zone.runs();
+        if self.is_cheap {
+            runs.end = values.len().min(runs.end + RUNS_AHEAD);
+        }
+        let values = |column: &usize| Some(zone.all_run_values(*column)?.slice(runs.start, runs.len()));
+        let columns =
+            self.columns.iter().map(values).collect::<Option<Vec<_>>>().filter(|_| self.is_allowed(effort))?;
+        let mask = self.evaluate(&columns, runs.len())?;
+        results.write()[runs.clone()].iter_mut().zip(&mask).for_each(|(result, is_match)| *result = Some(is_match));
+        Some(mask.slice(0, zone.runs().len()))
+    }
+
+    /// Returns the result for each row, given its index into `states`. `entries` returns the values at some indices.
+    fn entry_mask<K: ArrowNativeType>(
+        &self,
+        keys: &[K],
+        states: &[AtomicU8],
+        entries: impl FnOnce(Int32Array) -> Option<ArrayRef>,
+        effort: Effort,
+    ) -> Option<BooleanBuffer> {
+        let look_up = || Vec::from_iter(keys.iter().map(|key| states[key.as_usize()].load(Ordering::Relaxed)));
+        let mut results = look_up();
+        if results.contains(&UNKNOWN) {
+            let unknown = keys.iter().zip(&results).filter(|(_, state)| **state == UNKNOWN);
+            let mut unknown: Vec<i32> = unknown.map(|(key, _)| key.as_usize() as i32).collect();
+            // Sorting would take longer than evaluating the whole of a small dictionary.
+            if self.is_cheap && states.len() <= keys.len() {
+                unknown = (0..=*unknown.iter().max()?).collect();
+            }
+            unknown.sort_unstable();
+            unknown.dedup();
+            let values = entries(unknown.clone().into()).filter(|_| self.is_allowed(effort))?;
+            for (key, is_match) in unknown.iter().zip(&self.evaluate(&[values], unknown.len())?) {
+                states[*key as usize].store(if is_match { IS_MATCH } else { IS_NO_MATCH }, Ordering::Relaxed);
+            }
+            results = look_up();
+        }
+        Some(collect_mask(&results, |state| state == IS_MATCH))
+    }
+
+    fn is_allowed(&self, effort: Effort) -> bool {
+        self.is_cheap || effort == Effort::Any
+    }
+
+    fn evaluate(&self, columns: &[ArrayRef], rows: usize) -> Option<BooleanBuffer> {
+        let rows = with_used_entries(Arc::clone(&self.schema), columns, rows).ok()?;
+        let values = self.expr.evaluate(&rows).ok()?.into_array(rows.num_rows()).ok()?;
+        let values = values.as_boolean_opt()?;
+        Some(values.nulls().map_or_else(|| values.values().clone(), |nulls| values.values() & nulls.inner()))
+    }
+}
+
+/// Returns a batch whose dictionaries have no more entries than it has rows. String functions process the entire
+/// dictionary, which otherwise covers a whole partition.
+pub(super) fn with_used_entries(
+    schema: SchemaRef,
+    columns: &[ArrayRef],
+    rows: usize,
+) -> Result<RecordBatch, ArrowError> {
+    let reduce = |column: &ArrayRef| match column.as_dictionary_opt::<Int32Type>() {
+        Some(strings) if strings.values().len() > strings.len() => {
+            let keys = Int32Array::new((0..).take(strings.len()).collect(), strings.keys().nulls().cloned());
+            Ok(Arc::new(DictionaryArray::try_new(keys, take(strings.values(), strings.keys(), None)?)?) as ArrayRef)
+        }
+        _ => Ok(Arc::clone(column)),
+    };
+    let columns = columns.iter().map(reduce).collect::<Result<_, ArrowError>>()?;
+    RecordBatch::try_new_with_options(schema, columns, &RecordBatchOptions::new().with_row_count(Some(rows)))
+}
