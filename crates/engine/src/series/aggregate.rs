@@ -23,7 +23,7 @@ use overlay_core::lengths::to_u32;
 use super::buffer::{Pass, SeriesRows, schema_of};
 use super::reduce::Reducer;
 use super::{Batches, SeriesOperation, flatten, split_into_batches};
-use crate::aggregation::exact_float_sum::{ExactFloatSum, all_tenths};
+use crate::aggregation::exact_float_sum::{ExactFloatSum, all_parts, all_tenths};
 
 /// A grouping by the keys of a series and any further expressions.
 #[derive(Debug)]
@@ -294,7 +294,11 @@ fn exact_sums(
         }
         _ => {
             let mut sums = vec![ExactFloatSum::default(); count];
-            floats.iter().zip(groups).for_each(|(value, group)| sums[*group].add(ExactFloatSum::new(*value)));
+            let (units, inexact) = all_parts(&floats);
+            for (row, (units, group)) in units.into_iter().zip(groups).enumerate() {
+                sums[*group]
+                    .add(ExactFloatSum { units, inexact: inexact.as_ref().map_or(0.0, |inexact| inexact[row]) });
+            }
             sums.into_iter().zip(divisors).map(|(sum, divisor)| sum.mean(divisor)).collect()
         }
     };

@@ -18,7 +18,6 @@ use datafusion::physical_expr::expressions::Column;
 use datafusion::physical_expr::utils::collect_columns;
 use datafusion::physical_expr::{PhysicalExpr, PhysicalSortExpr};
 use datafusion::physical_plan::ExecutionPlan;
-use datafusion::physical_plan::coop::CooperativeExec;
 use futures::{StreamExt, TryStreamExt};
 use overlay_columnar::ordered;
 use overlay_columnar::zone_rows::gather::{PlacedSpan, SelectedRows, Span, gather};
@@ -30,7 +29,7 @@ use super::{BATCH_ROWS, NAME};
 use crate::aggregation::encode_as_integers;
 use crate::aggregation::merge::GroupMerger;
 use crate::exchange::leaf_reader::LeafRows;
-use crate::planning::leaf::OverlayScanExec;
+use crate::planning::leaf::as_leaf;
 
 /// The most rows that are decoded together. Adjacent series share cache lines and dictionaries, so more rows are
 /// faster, but decoding does not yield and takes a few milliseconds per column at this size.
@@ -94,6 +93,7 @@ pub struct SeriesBuffer {
     passes: Vec<Range<usize>>,
     /// The number of rows that are decoded together.
     pass_rows: usize,
+    longest_series: usize,
     next_pass: AtomicUsize,
     _memory: MemoryReservation,
 }
@@ -146,7 +146,9 @@ impl SeriesBuffer {
         // Several passes per thread even out their different speeds.
         let pass_rows = (total_rows / (4 * threads)).min(affordable_rows).clamp(BATCH_ROWS, rows_max);
         let passes = pack((0..count).map(rows), pass_rows);
-        Ok(SeriesBuffer { inputs: buffered, passes, pass_rows, next_pass: AtomicUsize::new(0), _memory: memory })
+        let longest_series = buffered[0].series_rows.iter().copied().max().unwrap_or(0);
+        let next_pass = AtomicUsize::new(0);
+        Ok(SeriesBuffer { inputs: buffered, passes, pass_rows, longest_series, next_pass, _memory: memory })
     }
 
     /// Returns the number of results of [`Pass::decode_in_parts`] that may be computed without yielding.
@@ -186,11 +188,6 @@ pub fn schema_of(types: impl Iterator<Item = DataType>) -> SchemaRef {
 pub fn batch_of(columns: Vec<ArrayRef>, rows: usize) -> Result<RecordBatch> {
     let schema = schema_of(columns.iter().map(|column| column.data_type().clone()));
     Ok(RecordBatch::try_new_with_options(schema, columns, &RecordBatchOptions::new().with_row_count(Some(rows)))?)
-}
-
-/// Returns the leaf that `plan` is, apart from a wrapper that only yields.
-fn as_leaf(plan: &Arc<dyn ExecutionPlan>) -> Option<&OverlayScanExec> {
-    plan.downcast_ref::<CooperativeExec>().map_or(plan, CooperativeExec::input).downcast_ref()
 }
 
 impl BufferedInput {
@@ -453,6 +450,11 @@ impl Pass {
             spans.iter().zip(&ranks).filter(|(_, rank)| *rank == best).map(|(span, _)| *span).collect();
         let is_short = leading.iter().map(|span| span.len as usize).sum::<usize>() <= self.buffer.pass_rows;
         is_short.then(|| Ok((input.decode(self.series.start, &[&leading], memory)?, next_best)))
+    }
+
+    /// Returns the most rows that any series of the whole buffer has in the first input.
+    pub fn longest_series(&self) -> usize {
+        self.buffer.longest_series
     }
 
     /// Returns the key columns, with one value for each series of the whole buffer.

@@ -1,19 +1,20 @@
 //! Computes common window aggregates over a whole series at once.
 //!
-//! DataFusion calls an accumulator for each row, with freshly sliced arrays. This module covers counts, and sums, means
-//! and extremes of floats, over `ROWS` frames and over `RANGE` frames of integers and timestamps. It uses the two-stacks
+//! DataFusion calls an accumulator for each row, with freshly sliced arrays. This module covers counts, extremes, sums
+//! and means of floats, and sums of integers, over `ROWS` frames and over `RANGE` frames of integers and timestamps. It uses the two-stacks
 //! algorithm of [`overlay_functions::sliding_window`], which never subtracts.
 
 use std::ops::Range;
 use std::sync::Arc;
 
-use arrow::array::{Array, ArrayRef, AsArray, Float64Array, Int64Array, RecordBatch};
+use arrow::array::{Array, ArrayRef, AsArray, Float64Array, Int64Array, PrimitiveArray, RecordBatch};
 use arrow::buffer::NullBuffer;
-use arrow::datatypes::{DataType, Float64Type, TimeUnit};
+use arrow::datatypes::{ArrowPrimitiveType, DataType, Float64Type, TimeUnit};
 use datafusion::common::{Result, ScalarValue};
 use datafusion::logical_expr::{WindowFrameBound, WindowFrameUnits};
 use datafusion::physical_expr::window::{PlainAggregateWindowExpr, SlidingAggregateWindowExpr, WindowExpr};
 use overlay_columnar::ordered;
+use overlay_functions::checked_sum;
 
 /// Evaluates `function` on the sorted rows of one series. Returns `None` if this module does not cover it.
 ///
@@ -25,9 +26,15 @@ pub fn evaluate(function: &dyn WindowExpr, series: &RecordBatch) -> Result<Optio
     let aggregate = sliding.or_else(|| any.downcast_ref().map(PlainAggregateWindowExpr::get_aggregate_expr));
     let Some(aggregate) = aggregate.filter(|aggregate| !aggregate.is_distinct()) else { return Ok(None) };
     let name = aggregate.fun().name();
-    let is_float = *aggregate.field().data_type() == DataType::Float64;
-    let is_covered = matches!(name, "sum" | "moving_sum" | "avg" | "moving_avg" | "min" | "max") && is_float;
-    if !(is_covered || name == "count") || function.expressions().len() != 1 {
+    let result_type = aggregate.field().data_type().clone();
+    let is_covered = match name {
+        "count" => true,
+        "min" | "max" => ordered::always_has_keys(&result_type),
+        "sum" | checked_sum::NAME if result_type == DataType::Int64 => true,
+        "sum" | "moving_sum" | "avg" | "moving_avg" => result_type == DataType::Float64,
+        _ => false,
+    };
+    if !is_covered || function.expressions().len() != 1 {
         return Ok(None);
     }
     let Some(frames) = frames(function, series)? else { return Ok(None) };
@@ -37,20 +44,33 @@ pub fn evaluate(function: &dyn WindowExpr, series: &RecordBatch) -> Result<Optio
     if name == "count" {
         return Ok(Some(Arc::new(Int64Array::from(counts))));
     }
-    let Some(values) = values.as_primitive_opt::<Float64Type>() else { return Ok(None) };
-    // These are the first and last floats in the total order.
-    let first = f64::from_bits(u64::MAX);
-    let last = f64::from_bits(u64::MAX >> 1);
-    let mut results = match name {
-        "min" => slide(&frames, values, last, |a, b| std::cmp::min_by(a, b, f64::total_cmp)),
-        "max" => slide(&frames, values, first, |a, b| std::cmp::max_by(a, b, f64::total_cmp)),
-        _ => slide(&frames, values, 0.0, |a, b| a + b),
-    };
-    if name.ends_with("avg") {
-        results.iter_mut().zip(&counts).for_each(|(sum, count)| *sum /= *count as f64);
-    }
     let has_values = NullBuffer::new(ordered::collect_mask(&counts, |count| count > 0));
-    Ok(Some(Arc::new(Float64Array::new(results.into(), Some(has_values).filter(|nulls| nulls.null_count() > 0)))))
+    let has_values = Some(has_values).filter(|nulls| nulls.null_count() > 0);
+    if let Some(values) = values.as_primitive_opt::<Float64Type>() {
+        // These are the first and last floats in the total order.
+        let first = f64::from_bits(u64::MAX);
+        let last = f64::from_bits(u64::MAX >> 1);
+        let mut results = match name {
+            "min" => slide(&frames, values, last, |a, b| std::cmp::min_by(a, b, f64::total_cmp)),
+            "max" => slide(&frames, values, first, |a, b| std::cmp::max_by(a, b, f64::total_cmp)),
+            _ => slide(&frames, values, 0.0, |a, b| a + b),
+        };
+        if name.ends_with("avg") {
+            results.iter_mut().zip(&counts).for_each(|(sum, count)| *sum /= *count as f64);
+        }
+        return Ok(Some(Arc::new(Float64Array::new(results.into(), has_values))));
+    }
+    let Some(keys) = ordered::keys(&values) else { return Ok(None) };
+    let results = match name {
+        "min" => slide(&frames, &keys, i64::MAX, i64::min),
+        "max" => slide(&frames, &keys, i64::MIN, i64::max),
+        // DataFusion reports a sum that overflows.
+        _ if keys.iter().flatten().map(|key| u128::from(key.unsigned_abs())).sum::<u128>() >> 63 > 0 => {
+            return Ok(None);
+        }
+        _ => slide(&frames, &keys, 0, |a, b| a + b),
+    };
+    Ok(Some(ordered::from_keys(&Int64Array::new(results.into(), has_values), &result_type)?))
 }
 
 /// Returns the number of non-null values in each frame.
@@ -66,8 +86,13 @@ fn counts(frames: &[Range<usize>], nulls: Option<&NullBuffer>) -> Vec<i64> {
 }
 
 /// Combines the values of each frame, with `identity` in place of nulls. Neither end of the frames may decrease.
-fn slide(frames: &[Range<usize>], values: &Float64Array, identity: f64, combine: impl Fn(f64, f64) -> f64) -> Vec<f64> {
-    let mut values: Vec<f64> = match values.nulls() {
+fn slide<T: ArrowPrimitiveType>(
+    frames: &[Range<usize>],
+    values: &PrimitiveArray<T>,
+    identity: T::Native,
+    combine: impl Fn(T::Native, T::Native) -> T::Native,
+) -> Vec<T::Native> {
+    let mut values: Vec<T::Native> = match values.nulls() {
         None => values.values().to_vec(),
         Some(_) => values.iter().map(|value| value.unwrap_or(identity)).collect(),
     };

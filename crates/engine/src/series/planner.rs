@@ -29,6 +29,9 @@ use crate::planning::aggregate_pushdown::first_stage;
 use crate::planning::gap_fill::GapFillExec;
 use crate::planning::leaf::OverlayScanExec;
 
+/// The most rows of a window with arbitrary partition keys. Ten partitions then take about 0.1 s and 200 MB each.
+const FEW_ROWS_MAX: usize = 1 << 23;
+
 /// Replaces all eligible operators. Must run before DataFusion's rules insert sorts and exchanges.
 pub fn optimize(plan: Arc<dyn ExecutionPlan>, threads: usize) -> Result<Arc<dyn ExecutionPlan>> {
     replace(plan, threads, |plan| {
@@ -58,11 +61,6 @@ fn replace(
     rewritten.data()
 }
 
-/// Returns whether [`optimize`] would replace the aggregate `plan`.
-pub fn replaces_aggregate(plan: &Arc<dyn ExecutionPlan>) -> bool {
-    aggregate(plan).is_some()
-}
-
 type Replacement = (Vec<Source>, Arc<dyn SeriesOperation>);
 
 fn window(plan: &Arc<dyn ExecutionPlan>) -> Option<Replacement> {
@@ -78,7 +76,8 @@ fn window(plan: &Arc<dyn ExecutionPlan>) -> Option<Replacement> {
     }
     source.input.is_read.fill(true);
     let operation = SeriesWindow { functions: functions.to_vec(), schema: plan.schema() };
-    (has_one_window && source.has_many_series()).then(|| (vec![source], Arc::new(operation) as _))
+    let has_short_series = source.has_many_series() || !source.input.keys.is_empty() && source.has_few_rows();
+    (has_one_window && has_short_series).then(|| (vec![source], Arc::new(operation) as _))
 }
 
 fn gap_fill(plan: &Arc<dyn ExecutionPlan>) -> Option<Replacement> {
@@ -221,7 +220,8 @@ impl Source {
 
     /// Like `key`, but only for a tag of the leaf.
     fn tag_key(&self, expr: &Arc<dyn PhysicalExpr>) -> Option<(usize, usize)> {
-        let leaf = self.child.downcast_ref::<OverlayScanExec>()?;
+        // Without a series key, the rows that have one value of a tag are scattered.
+        let leaf = self.child.downcast_ref::<OverlayScanExec>().filter(|leaf| !leaf.table().series_key.is_empty())?;
         self.key(expr).filter(|(_, column)| leaf.table().is_tag(leaf.projection()[*column]))
     }
 
@@ -233,6 +233,12 @@ impl Source {
 
     fn mark_read(&mut self, expr: &Arc<dyn PhysicalExpr>) {
         collect_columns(expr).iter().for_each(|column| self.input.is_read[column.index()] = true);
+    }
+
+    /// Returns whether the rows come from a leaf, and are so few that any key leaves series of a manageable length.
+    fn has_few_rows(&self) -> bool {
+        let leaf = self.child.downcast_ref::<OverlayScanExec>().filter(|leaf| leaf.accepts_stage());
+        leaf.and_then(|leaf| leaf.estimated_statistics().num_rows.get_value()).is_some_and(|rows| *rows <= FEW_ROWS_MAX)
     }
 
     /// Returns whether the keys are likely to divide the rows into many series. A series is held in memory and computed

@@ -4,7 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use arrow::array::{Array, ArrayRef, RecordBatch, UInt32Array};
-use arrow::compute::{SortColumn, concat, lexsort_to_indices, take_record_batch};
+use arrow::compute::{LexicographicalComparator, SortColumn, concat, lexsort_to_indices, take_record_batch};
 use arrow::datatypes::SchemaRef;
 use datafusion::common::Result;
 use datafusion::execution::memory_pool::MemoryReservation;
@@ -36,6 +36,8 @@ impl fmt::Display for SeriesWindow {
 
 impl SeriesOperation for SeriesWindow {
     fn compute(self: Arc<Self>, pass: Pass, memory: MemoryReservation) -> Result<Batches> {
+        // A query that runs out of memory can be repeated with spilling only until it has returned a row.
+        memory.new_empty().try_grow(pass.longest_series() * (self.functions.len() + 1) * RESULT_BYTES)?;
         let rows = pass.decode(0, &memory)?;
         let longest = rows.ranges().map(|rows| rows.len()).max().unwrap_or(0);
         memory.try_grow(longest * self.functions.len() * RESULT_BYTES)?;
@@ -69,21 +71,27 @@ impl SeriesWindow {
 
 /// Returns the row order that sorts each series by `order`, or `None` if the rows are already in that order.
 fn sort_indices(unit: &SeriesRows, order: &[SortColumn]) -> Result<Option<UInt32Array>> {
-    let keys = match order {
-        [] => return Ok(None),
-        [key] if key.values.null_count() == 0 => ordered::keys(&key.values),
-        _ => None,
+    let Some((first, others)) = order.split_first() else { return Ok(None) };
+    let Some(keys) = (first.values.null_count() == 0).then(|| ordered::keys(&first.values)).flatten() else {
+        let mut indices = Vec::with_capacity(unit.batch.num_rows());
+        for rows in unit.ranges() {
+            let slice = |key: &SortColumn| SortColumn { values: key.values.slice(rows.start, rows.len()), ..*key };
+            let sorted = lexsort_to_indices(&order.iter().map(slice).collect::<Vec<_>>(), None)?;
+            indices.extend(sorted.values().iter().map(|row| to_u32(rows.start) + row));
+        }
+        return Ok(Some(indices.into()));
     };
-    if let Some(keys) = keys {
-        let is_descending = order[0].options.is_some_and(|options| options.descending);
-        let keys = if is_descending { keys.unary(|key| !key) } else { keys };
-        return Ok(sort_by_keys(unit, keys.values()).map(UInt32Array::from));
+    let keys = if first.options.is_some_and(|options| options.descending) { keys.unary(|key| !key) } else { keys };
+    let keys = keys.values();
+    let indices = sort_by_keys(unit, keys);
+    if others.is_empty() {
+        return Ok(indices.map(UInt32Array::from));
     }
-    let mut indices = Vec::with_capacity(unit.batch.num_rows());
+    let others = LexicographicalComparator::try_new(others)?;
+    let mut indices = indices.unwrap_or_else(|| (0..to_u32(keys.len())).collect());
     for rows in unit.ranges() {
-        let slice = |key: &SortColumn| SortColumn { values: key.values.slice(rows.start, rows.len()), ..*key };
-        let sorted = lexsort_to_indices(&order.iter().map(slice).collect::<Vec<_>>(), None)?;
-        indices.extend(sorted.values().iter().map(|row| to_u32(rows.start) + row));
+        let ties = indices[rows].chunk_by_mut(|a, b| keys[*a as usize] == keys[*b as usize]);
+        ties.for_each(|ties| ties.sort_by(|a, b| others.compare(*a as usize, *b as usize)));
     }
     Ok(Some(indices.into()))
 }
@@ -93,8 +101,8 @@ pub fn sort_by_keys(unit: &SeriesRows, keys: &[i64]) -> Option<Vec<u32>> {
     if unit.ranges().all(|rows| keys[rows].is_sorted()) {
         return None;
     }
-    let mut indices: Vec<u32> = (0..to_u32(keys.len())).collect();
+    let mut pairs: Vec<(i64, u32)> = keys.iter().copied().zip(0..).collect();
     // The stable sort takes linear time for reversed rows, and merges sorted ranges.
-    unit.ranges().for_each(|rows| indices[rows].sort_by_key(|row| keys[*row as usize]));
-    Some(indices)
+    unit.ranges().for_each(|rows| pairs[rows].sort_by_key(|(key, _)| *key));
+    Some(pairs.iter().map(|(_, row)| *row).collect())
 }
