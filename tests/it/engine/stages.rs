@@ -278,8 +278,14 @@ async fn top_k_per_zone_matches_the_reference() {
         let node = random.choice(&nodes).expect("there is at least one node");
         assert!(condition == "false" || explain(node, &sql).await.contains("stage=top"), "{sql}");
         // Ties may be broken either way, but only the sort columns are selected, so the result is deterministic.
-        let expected = node.query(&sql, ScanPath::Reference).await;
-        assert_eq!(node.query(&sql, ScanPath::Any).await, expected, "{sql}");
+        // DataFusion's own top-k is no reference: its result for -0.0 depends on how the rows are divided into batches.
+        let columns = columns.join(", ");
+        let order = order.join(", ");
+        let numbered =
+            format!("SELECT *, row_number() OVER (ORDER BY {order}) AS n FROM observations WHERE {condition}");
+        let reference = format!("SELECT {columns} FROM ({numbered}) t WHERE n <= {limit}");
+        let expected = node.query(&reference, ScanPath::Reference).await.expect("the reference is valid");
+        assert_eq!(node.query(&sql, ScanPath::Any).await, Ok(expected), "{sql}");
     }
 }
 
@@ -417,7 +423,7 @@ async fn explain_reports_why_rows_are_sent() {
     for (columns, keys, reason) in [
         ("parameter, stddev(aqi)", "1", "stddev(observations.aqi) cannot be pushed down"),
         ("upper(agency), max(aqi)", "1", "grouping by upper"),
-        ("parameter, max(aqi)", "ROLLUP (parameter)", "grouping sets cannot be pushed down"),
+        ("parameter, stddev(aqi)", "ROLLUP (parameter)", "grouping sets cannot be pushed down"),
     ] {
         let plan = explain(&node, &format!("SELECT {columns} FROM observations GROUP BY {keys}")).await;
         assert!(plan.contains(&format!("sends rows because {reason}")), "{plan}");

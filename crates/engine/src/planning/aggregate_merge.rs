@@ -13,29 +13,18 @@ use datafusion::execution::{SendableRecordBatchStream, TaskContext};
 use datafusion::physical_expr::PhysicalExpr;
 use datafusion::physical_plan::execution_plan::EmissionType;
 use datafusion::physical_plan::metrics::{BaselineMetrics, ExecutionPlanMetricsSet, MetricsSet};
-use datafusion::physical_plan::statistics::StatisticsArgs;
+use datafusion::physical_plan::statistics::{ChildStats, StatisticsArgs};
 use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
 use datafusion::physical_plan::{DisplayAs, DisplayFormatType, Distribution, ExecutionPlan, PlanProperties};
 use futures::{StreamExt, TryStreamExt, stream};
 
 use super::unary_operator::{single_partition, unary_operator};
 use crate::aggregation::merge::{FinalAggregate, GroupMerger, ResultColumn};
-use crate::scan::zone_groups::ZoneGroups;
-
-/// The kind of data that the input produces.
-#[derive(Debug, Clone)]
-pub enum MergeInput {
-    /// Partial aggregate states, computed by the scanning nodes.
-    States,
-    /// Rows with the given table columns. They are aggregated here exactly as a scanning node would aggregate them.
-    Rows { groups: Arc<ZoneGroups>, columns: Vec<usize> },
-}
 
 /// Merges the partial states of a single-partition input.
 #[derive(Debug)]
 pub struct AggregateMergeExec {
     input: Arc<dyn ExecutionPlan>,
-    input_kind: MergeInput,
     key_count: usize,
     /// The number of additional input keys that come from aggregates such as `count(DISTINCT x)`.
     extra_key_count: usize,
@@ -52,7 +41,6 @@ impl AggregateMergeExec {
     /// `key_count` keys and `extra_key_count` extra keys. `schema` is the output schema.
     pub fn new(
         input: Arc<dyn ExecutionPlan>,
-        input_kind: MergeInput,
         key_count: usize,
         extra_key_count: usize,
         totals: Vec<ResultColumn>,
@@ -60,7 +48,12 @@ impl AggregateMergeExec {
     ) -> AggregateMergeExec {
         let properties = single_partition(&schema, EmissionType::Final);
         let metrics = ExecutionPlanMetricsSet::new();
-        AggregateMergeExec { input, input_kind, key_count, extra_key_count, totals, schema, properties, metrics }
+        AggregateMergeExec { input, key_count, extra_key_count, totals, schema, properties, metrics }
+    }
+
+    /// Returns the number of leading output columns that are keys.
+    pub(super) fn key_count(&self) -> usize {
+        self.key_count
     }
 }
 
@@ -74,15 +67,8 @@ impl DisplayAs for AggregateMergeExec {
 
 impl ExecutionPlan for AggregateMergeExec {
     unary_operator!("AggregateMergeExec", |this, input| {
-        let AggregateMergeExec { input_kind, key_count, extra_key_count, totals, schema, .. } = this;
-        AggregateMergeExec::new(
-            input,
-            input_kind.clone(),
-            *key_count,
-            *extra_key_count,
-            totals.clone(),
-            Arc::clone(schema),
-        )
+        let AggregateMergeExec { key_count, extra_key_count, totals, schema, .. } = this;
+        AggregateMergeExec::new(input, *key_count, *extra_key_count, totals.clone(), Arc::clone(schema))
     });
 
     /// Requires a single partition, because each partition would contain only part of every group.
@@ -101,11 +87,7 @@ impl ExecutionPlan for AggregateMergeExec {
         });
         let key_count = self.key_count;
         let totals = self.totals.clone();
-        let input_kind = self.input_kind.clone();
-        let state_schema = match &input_kind {
-            MergeInput::States => self.input.schema(),
-            MergeInput::Rows { groups, .. } => Arc::clone(groups.schema()),
-        };
+        let state_schema = self.input.schema();
         let mut merger =
             GroupMerger::new(&state_schema, key_count + self.extra_key_count, &states.collect::<Vec<FinalAggregate>>());
         let reservation = MemoryConsumer::new(self.name()).register(context.memory_pool());
@@ -117,10 +99,7 @@ impl ExecutionPlan for AggregateMergeExec {
             while let Some(batch) = input.try_next().await? {
                 let _timer = metrics.elapsed_compute().timer();
                 reservation.try_resize(merger.memory_bytes(batch.num_rows()))?;
-                match &input_kind {
-                    MergeInput::States => merger.add(&batch)?,
-                    MergeInput::Rows { groups, columns } => merger.add(&groups.aggregate_batch(&batch, columns)?)?,
-                }
+                merger.add(&batch)?;
             }
             reservation.try_resize(merger.memory_bytes(0) + merger.roll_up_bytes(key_count, &totals))?;
             let merger = {
@@ -145,6 +124,10 @@ impl ExecutionPlan for AggregateMergeExec {
 
     fn metrics(&self) -> Option<MetricsSet> {
         Some(self.metrics.clone_inner())
+    }
+
+    fn child_stats_requests(&self, _: Option<usize>) -> Vec<ChildStats> {
+        vec![ChildStats::At(None)]
     }
 
     fn statistics_from_inputs(&self, inputs: &[Arc<Statistics>], _: &StatisticsArgs) -> Result<Arc<Statistics>> {

@@ -5,8 +5,8 @@
 //! see the same rows as before. DataFusion computes any other aggregate from rows, and the leaf records the reason for
 //! EXPLAIN.
 //!
-//! Rows are also transferred if the states would be larger than the rows. The Leader then computes the states itself,
-//! so that the result is bit-identical.
+//! Rows are also transferred if the states would be larger than the rows. States are merged on one thread, whereas rows
+//! are grouped on all.
 
 use std::sync::Arc;
 
@@ -22,16 +22,15 @@ use datafusion::physical_plan::projection::ProjectionExec;
 use overlay_functions::checked_sum::{self, SUMMED_TYPE};
 use overlay_sql::walk::Walk;
 
-use super::aggregate_merge::{AggregateMergeExec, MergeInput};
+use super::aggregate_merge::AggregateMergeExec;
 use super::estimate::groups_per_row;
 use super::leaf::OverlayScanExec;
+use super::row_count::RowCountExec;
 use crate::aggregation::merge::{ExtraKeyAggregate, FinalAggregate, ResultColumn};
 use crate::aggregation::{
     BoundAggregate, PartialAggregate, PartialState, WireExpression, is_supported_argument, is_supported_key,
 };
 use crate::message::PartialStage;
-use crate::scan::zone_groups::ZoneGroups;
-use crate::series;
 
 /// The maximum expected size of a leaf's states, equal to one message. It applies only if there are nearly as many
 /// groups as rows.
@@ -46,7 +45,26 @@ pub const PUSHDOWN_FUNCTIONS: [&str; 6] = ["count", "avg", "sum", checked_sum::N
 /// Pushes down eligible aggregates. Must run before DataFusion's rules insert operators between an aggregate and its
 /// leaf.
 pub fn optimize(plan: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>> {
-    plan.transform_down(|plan| Ok(try_push_down(&plan)?.map_or(Transformed::no(plan), Transformed::yes))).data()
+    let push_down = |plan| {
+        let replacement = match first_stage(&plan).filter(|stage| is_row_count(stage)) {
+            Some(stage) => Some(Arc::new(RowCountExec::with_schema(Arc::clone(stage.input()), plan.schema())) as _),
+            None => try_push_down(&plan)?,
+        };
+        Ok(replacement.map_or(Transformed::no(plan), Transformed::yes))
+    };
+    plan.transform_down(push_down).data()
+}
+
+/// Returns whether an aggregate is only `count(*)` of a leaf, which then reads no column.
+fn is_row_count(stage: &AggregateExec) -> bool {
+    let leaf = stage.input().downcast_ref::<OverlayScanExec>();
+    let is_constant = |argument: &Arc<dyn PhysicalExpr>| {
+        argument.downcast_ref::<Literal>().is_some_and(|literal| !literal.value().is_null())
+    };
+    leaf.is_some_and(|leaf| leaf.projection().is_empty() && !leaf.is_reference())
+        && stage.group_expr().is_true_no_grouping()
+        && matches!((stage.aggr_expr(), stage.filter_expr()), ([call], [None])
+                if call.fun().name() == "count" && !call.is_distinct() && call.expressions().iter().all(is_constant))
 }
 
 /// Pushes down only the aggregates whose state is a single row.
@@ -92,17 +110,11 @@ fn try_push_down(plan: &Arc<dyn ExecutionPlan>) -> Result<Option<Arc<dyn Executi
     let Ok(bound_aggregate) = leaf.bind_aggregate(&aggregate) else {
         return Ok(decline_pushdown(leaf, "the aggregate is too large to push down".to_owned()));
     };
-    let (input, input_kind): (Arc<dyn ExecutionPlan>, _) = match too_many_groups_reason(&bound_aggregate, leaf) {
-        None => (Arc::new(leaf.with_stage(PartialStage::Aggregate(aggregate))?), MergeInput::States),
-        Some(reason) if series::planner::replaces_aggregate(plan) => return Ok(decline_pushdown(leaf, reason)),
-        Some(reason) => {
-            leaf.set_no_pushdown_reason(reason);
-            let groups = Arc::new(ZoneGroups::new(bound_aggregate, leaf.table())?);
-            let rows = source.projection.map_or(first_stage.input(), ProjectionExec::input);
-            (Arc::clone(rows), MergeInput::Rows { groups, columns: leaf.projection().to_vec() })
-        }
-    };
-    Ok(Some(Arc::new(AggregateMergeExec::new(input, input_kind, key_count, extra_keys, columns, plan.schema()))))
+    if let Some(reason) = too_many_groups_reason(&bound_aggregate, leaf) {
+        return Ok(decline_pushdown(leaf, reason));
+    }
+    let states = Arc::new(leaf.with_stage(PartialStage::Aggregate(aggregate))?);
+    Ok(Some(Arc::new(AggregateMergeExec::new(states, key_count, extra_keys, columns, plan.schema()))))
 }
 
 /// Returns the reason to transfer rows if they would be smaller than the states.

@@ -20,7 +20,7 @@ use overlay_columnar::ordered;
 use overlay_core::TableSchema;
 use overlay_core::pinned_table::PinnedPartition;
 use overlay_core::stats::{Bounds, ColumnStats, PartitionStats, unix_seconds};
-use overlay_core::table::ColumnRole;
+use overlay_core::table::{ColumnRole, dictionary_type};
 
 use crate::aggregation::{BoundAggregate, encode_as_integers};
 use crate::range_predicate::{RangePredicate, Term, key_bounds};
@@ -40,6 +40,9 @@ const SERIES_SELECTIVITY: f64 = 0.002;
 const CATEGORY_COUNT: f64 = 6.0;
 /// The assumed number of partitions whose groups one scanning node merges.
 const PARTITIONS_PER_NODE: usize = 8;
+
+/// The range of an integer key beyond which the 8,192 rows of a zone are expected to form nearly as many groups.
+const GROUPED_INTEGERS_MAX: u64 = 1 << 15;
 
 /// The kind of filter that a leaf applies.
 pub enum LeafFilter<'a> {
@@ -121,17 +124,24 @@ pub fn groups_per_row(aggregate: &BoundAggregate, partitions: &[PinnedPartition]
 }
 
 /// Returns whether `key` is a field that is likely to differ in most rows: a plain string, or an integer such as an order
-/// number whose range exceeds the number of rows.
+/// number whose range exceeds the number of rows in a partition, or in a few zones.
 fn is_mostly_distinct(key: &Arc<dyn PhysicalExpr>, stats: &PartitionStats, table: &TableSchema) -> bool {
     let Some(column) = key.downcast_ref::<Column>().map(Column::index).filter(|column| !table.is_tag(*column)) else {
         return false;
     };
     match (&table.columns[column].data_type, stats.column(column)) {
         (DataType::Int32 | DataType::Int64, Some(ColumnStats::Integers(bounds))) => {
-            bounds.max.abs_diff(bounds.min) > stats.rows
+            bounds.max.abs_diff(bounds.min) > stats.rows.min(GROUPED_INTEGERS_MAX)
         }
         (data_type, _) => *data_type == DataType::Utf8,
     }
+}
+
+/// Returns whether a column is declared to have about one value per series, or leads the series key.
+pub(crate) fn may_identify_series(table: &TableSchema, column: usize) -> bool {
+    table.series_key.last() == Some(&column)
+        || table.series_labels.contains(&column)
+        || table.leading_tag() == Some(column)
 }
 
 /// The estimated cardinality of a grouping key.
@@ -166,9 +176,13 @@ impl KeyCardinality {
             }
             _ if columns.iter().any(|column| !schema.is_tag(*column)) => 1.0 / EQUALITY_SELECTIVITY,
             _ => {
-                let has_value_list = |column: &usize| matches!(stats.column(*column), Some(ColumnStats::Texts(_)));
+                // Strings that are not declared to identify series, such as a region, are shared by many.
+                let is_shared = |column: &usize| {
+                    let is_string = schema.columns[*column].data_type == dictionary_type();
+                    stats.strings(*column).is_some() || is_string && !may_identify_series(schema, *column)
+                };
                 return Some(KeyCardinality {
-                    identifies_series: !columns.iter().all(has_value_list),
+                    identifies_series: !columns.iter().all(is_shared),
                     distinct_values: 1.0,
                 });
             }
@@ -188,7 +202,10 @@ fn selectivity(term: &Term, stats: &PartitionStats, table: &TableSchema) -> f64 
         (Term::Text { any_of, .. }, Some(ColumnStats::Texts(texts))) => {
             any_of.iter().filter(|text| texts.contains(text)).count() as f64 / texts.len().max(1) as f64
         }
-        (Term::Text { any_of, .. }, _) => (any_of.len() as f64 * SERIES_SELECTIVITY).min(1.0),
+        (Term::Text { column, any_of }, _) => {
+            let share = if may_identify_series(table, *column) { SERIES_SELECTIVITY } else { 1.0 / CATEGORY_COUNT };
+            (any_of.len() as f64 * share).min(1.0)
+        }
         (Term::Number { low: i64::MIN, high: i64::MAX, .. }, _) => 1.0,
         (Term::Number { low, high, .. }, _) if column.role == ColumnRole::Field && low == high => EQUALITY_SELECTIVITY,
         (Term::Number { .. }, _) if column.role == ColumnRole::Field => RANGE_SELECTIVITY,

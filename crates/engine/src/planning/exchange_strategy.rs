@@ -12,7 +12,7 @@ use datafusion::physical_plan::ExecutionPlan;
 use overlay_sql::limits::allow_list::PhysicalRule;
 
 use super::leaf::OverlayScanExec;
-use super::{aggregate_pushdown, top_k_pushdown};
+use super::{aggregate_pushdown, late_conditions, shared_scan, string_views, top_k_pushdown};
 
 type Optimize = fn(Arc<dyn ExecutionPlan>, &ConfigOptions) -> Result<Arc<dyn ExecutionPlan>>;
 
@@ -55,10 +55,20 @@ impl ExchangeStrategy for TreeExchange {
     /// Runs the pushdown rules first, before other rules insert operators above the leaves.
     fn rules(&self, single_node_rules: Vec<PhysicalRule>) -> Vec<PhysicalRule> {
         let pushdown_rules = [
+            physical_rule("subquery_filters", |plan, _| late_conditions::push_subquery_filters(plan)),
             physical_rule("aggregate_pushdown", |plan, _| aggregate_pushdown::optimize(plan)),
             physical_rule("top_pushdown", |plan, _| top_k_pushdown::optimize(plan)),
             physical_rule("annotate_leaves", |plan, _| annotate_leaves(plan)),
         ];
+        let single_node_rules = single_node_rules.into_iter().flat_map(|rule| match rule.name() {
+            "join_selection" => vec![
+                rule,
+                physical_rule("join_keys", |plan, _| late_conditions::push_join_keys(plan)),
+                physical_rule("view_keys", |plan, _| string_views::with_view_keys(plan)),
+            ],
+            "SanityCheckPlan" => vec![rule, physical_rule("shared_scans", |plan, _| shared_scan::optimize(plan))],
+            _ => vec![rule],
+        });
         pushdown_rules.into_iter().chain(single_node_rules).collect()
     }
 }

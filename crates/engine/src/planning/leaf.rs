@@ -11,7 +11,9 @@ use datafusion::common::Statistics;
 use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::error::{DataFusionError, Result};
 use datafusion::execution::{SendableRecordBatchStream, TaskContext};
-use datafusion::physical_expr::PhysicalExpr;
+use datafusion::physical_expr::expressions::Column;
+use datafusion::physical_expr::{PhysicalExpr, conjunction};
+use datafusion::physical_plan::coop::CooperativeExec;
 use datafusion::physical_plan::execution_plan::EmissionType;
 use datafusion::physical_plan::metrics::{BaselineMetrics, ExecutionPlanMetricsSet, MetricsSet};
 use datafusion::physical_plan::statistics::StatisticsArgs;
@@ -27,12 +29,14 @@ use overlay_core::pinned_table::PinnedPartition;
 use overlay_core::plural::plural;
 use overlay_core::{NodeId, PartitionId, TableSchema};
 
-use super::estimate::{LeafFilter, leaf_statistics};
+use super::estimate::{LeafFilter, groups_per_row, leaf_statistics};
+use super::late_conditions::{LateCondition, is_key_filter};
 use super::unary_operator::single_partition;
 use crate::aggregation::{BoundAggregate, PartialAggregate};
 use crate::exchange::leaf_reader::{LeafReader, LeafRows, LeafSpec, QueryContext};
 use crate::message::{PartialStage, ScanPath, ZoneScan};
 use crate::range_predicate::RangePredicate;
+use crate::wire_predicate::{self, WirePredicate};
 
 /// A distributed table scan.
 #[derive(Debug)]
@@ -40,6 +44,7 @@ pub struct OverlayScanExec {
     context: Arc<QueryContext>,
     spec: LeafSpec,
     predicate: Option<Arc<dyn PhysicalExpr>>,
+    late_conditions: Vec<LateCondition>,
     /// The partitions that statistics have excluded.
     pruned: Vec<PartitionId>,
     properties: Arc<PlanProperties>,
@@ -62,14 +67,89 @@ impl OverlayScanExec {
         let metrics = ExecutionPlanMetricsSet::new();
         let statistics = OnceLock::new();
         let no_pushdown_reason = OnceLock::new();
-        OverlayScanExec { context, spec, predicate, pruned, properties, statistics, no_pushdown_reason, metrics }
+        OverlayScanExec {
+            context,
+            spec,
+            predicate,
+            late_conditions: Vec::new(),
+            pruned,
+            properties,
+            statistics,
+            no_pushdown_reason,
+            metrics,
+        }
+    }
+
+    /// Returns a leaf with the same conditions that reads `spec`.
+    fn with_spec(&self, spec: LeafSpec) -> OverlayScanExec {
+        let leaf = OverlayScanExec::new(Arc::clone(&self.context), spec, self.predicate.clone(), self.pruned.clone());
+        OverlayScanExec { late_conditions: self.late_conditions.clone(), ..leaf }
+    }
+
+    /// Returns a copy of the leaf with a further condition. The leaf must have no limit.
+    pub(super) fn with_late_condition(&self, condition: LateCondition) -> OverlayScanExec {
+        let mut leaf = OverlayScanExec {
+            no_pushdown_reason: self.no_pushdown_reason.clone(),
+            ..self.with_spec(self.spec.clone())
+        };
+        leaf.late_conditions.push(condition);
+        leaf
+    }
+
+    /// Returns whether the scanning nodes accept a condition on the table's columns.
+    pub(super) fn can_send(&self, condition: &Arc<dyn PhysicalExpr>) -> bool {
+        let decode =
+            |bytes: Vec<u8>| wire_predicate::decode(&bytes, &self.context.relay.functions, self.table_schema());
+        wire_predicate::encode(condition).and_then(decode).is_ok()
+    }
+
+    /// Returns whether the leaf has a condition.
+    pub(super) fn is_filtered(&self) -> bool {
+        self.predicate.is_some() || !self.late_conditions.is_empty()
+    }
+
+    /// Returns the table column that an output column repeats, unless omitting rows could change which others are returned.
+    pub(super) fn source_column(&self, output: usize) -> Option<usize> {
+        match self.spec.scan.stage.as_deref() {
+            None => self.projection().get(output).copied(),
+            Some(PartialStage::Aggregate(aggregate)) => {
+                Some(self.bind_aggregate(aggregate).ok()?.keys.get(output)?.downcast_ref::<Column>()?.index())
+            }
+            Some(PartialStage::Top(_)) => None,
+        }
+    }
+
+    /// Returns the rows of `reader`, whose predicate is completed at the first poll.
+    fn read(&self, reader: LeafReader) -> impl Stream<Item = Result<LeafRows>> + Send + use<> {
+        let late_conditions = self.late_conditions.clone();
+        let predicate = self.predicate.clone();
+        let planned = self.spec.scan.predicate.clone();
+        let table = Arc::clone(self.table_schema());
+        let start = async move {
+            let late = late_conditions.iter().filter_map(|condition| condition.resolve(&table).transpose());
+            let (local, sent): (Vec<_>, Vec<_>) =
+                late.collect::<Result<Vec<_>>>()?.into_iter().partition(is_key_filter);
+            let predicate = match sent.is_empty() {
+                true => planned,
+                false => WirePredicate::from_expression(Some(&conjunction(predicate.into_iter().chain(sent))), &table)?,
+            };
+            let reader = match late_conditions.is_empty() {
+                true => reader,
+                false => reader.with_predicate(predicate.with_local_conditions(local)),
+            };
+            Ok::<_, DataFusionError>(stream::unfold(reader, |mut reader| async move {
+                let rows = reader.next().await?;
+                Some((rows.map_err(|error| DataFusionError::External(Box::new(error))), reader))
+            }))
+        };
+        stream::once(start).try_flatten()
     }
 
     /// Returns the rows in the encoding in which they arrived, for a plan that consists only of this leaf. With
     /// `packed`, local rows are encoded as blocks too.
     pub fn row_slices(&self, packed: bool) -> BoxStream<'static, Result<RowSlice>> {
         let reader = LeafReader::new(Arc::clone(&self.context), self.spec.clone());
-        read_stream(if packed { reader.with_encoded_rows() } else { reader }).boxed()
+        self.read(if packed { reader.with_encoded_rows() } else { reader }).map(to_slice).boxed()
     }
 
     /// Returns the rows, leaving those that this node stores in place if the leaf has no stage or limit.
@@ -81,7 +161,7 @@ impl OverlayScanExec {
             LeafRows::Slice(rows) => metrics.record_output(rows.rows()),
             LeafRows::Stored(rows) => metrics.record_output(rows.count()),
         };
-        read_rows(reader).inspect_ok(record).boxed()
+        self.read(reader).inspect_ok(record).boxed()
     }
 
     /// Returns whether the query must use only DataFusion's operators; see [`ScanPath::Reference`].
@@ -99,18 +179,15 @@ impl OverlayScanExec {
             PartialStage::Top(_) => Arc::clone(&self.spec.schema),
         };
         let scan = ZoneScan { stage: Some(Arc::new(stage)), ..self.spec.scan.as_ref().clone() };
-        let spec = LeafSpec { schema, scan: Arc::new(scan), ..self.spec.clone() };
-        Ok(OverlayScanExec::new(Arc::clone(&self.context), spec, self.predicate.clone(), self.pruned.clone()))
+        Ok(self.with_spec(LeafSpec { schema, scan: Arc::new(scan), ..self.spec.clone() }))
     }
 
     /// Returns a copy of the leaf that divides its partitions among `streams` outputs. The leaf must have no limit.
     pub fn split(&self, streams: usize) -> OverlayScanExec {
-        let context = Arc::clone(&self.context);
-        let predicate = self.predicate.clone();
         let properties = PlanProperties::clone(&self.properties);
         OverlayScanExec {
             properties: Arc::new(properties.with_partitioning(Partitioning::UnknownPartitioning(streams))),
-            ..OverlayScanExec::new(context, self.spec.clone(), predicate, self.pruned.clone())
+            ..self.with_spec(self.spec.clone())
         }
     }
 
@@ -204,7 +281,8 @@ impl OverlayScanExec {
         if self.spec.table_id != TableId::default() {
             write!(f, ", table_id={}", self.spec.table_id.0)?;
         }
-        self.predicate.iter().try_for_each(|predicate| write!(f, ", predicate={predicate}"))
+        self.predicate.iter().try_for_each(|predicate| write!(f, ", predicate={predicate}"))?;
+        self.late_conditions.iter().try_for_each(|condition| write!(f, ", late_predicate={condition}"))
     }
 
     /// Returns the evaluation method that EXPLAIN shows for `predicate`. It applies to the zones that zone maps alone
@@ -258,16 +336,19 @@ impl OverlayScanExec {
             };
             let LeafSpec { partitions, scan, limit, .. } = &self.spec;
             let row_statistics = leaf_statistics(partitions, &filter, self.table(), &scan.projection, *limit);
-            Arc::new(match scan.stage {
-                // Each output has only some of the rows.
-                None if self.streams() > 1 => row_statistics.to_inexact(),
-                None => row_statistics,
-                // A stage never returns more rows than its input has.
-                Some(_) => Statistics {
-                    num_rows: row_statistics.num_rows.to_inexact(),
-                    ..Statistics::new_unknown(&self.spec.schema)
-                },
-            })
+            let share = match scan.stage.as_deref() {
+                // An output may have only some of the rows.
+                None if self.streams() > 1 || !self.late_conditions.is_empty() => {
+                    return Arc::new(row_statistics.to_inexact());
+                }
+                None => return Arc::new(row_statistics),
+                Some(PartialStage::Aggregate(aggregate)) => {
+                    self.bind_aggregate(aggregate).map_or(1.0, |bound| groups_per_row(&bound, partitions, self.table()))
+                }
+                Some(PartialStage::Top(_)) => 1.0,
+            };
+            let num_rows = row_statistics.num_rows.with_estimated_selectivity(share);
+            Arc::new(Statistics { num_rows, ..Statistics::new_unknown(&self.spec.schema) })
         })
     }
 
@@ -277,18 +358,16 @@ impl OverlayScanExec {
     }
 }
 
-fn read_stream(reader: LeafReader) -> impl Stream<Item = Result<RowSlice>> + Send + 'static {
-    read_rows(reader).map(|rows| match rows? {
-        LeafRows::Slice(rows) => Ok(rows),
-        LeafRows::Stored(..) => Err(DataFusionError::Internal("a scan returned a view that was not requested".into())),
-    })
+/// Returns the leaf that `plan` is, apart from a wrapper that only yields.
+pub(crate) fn as_leaf(plan: &Arc<dyn ExecutionPlan>) -> Option<&OverlayScanExec> {
+    plan.downcast_ref::<CooperativeExec>().map_or(plan, CooperativeExec::input).downcast_ref()
 }
 
-fn read_rows(reader: LeafReader) -> impl Stream<Item = Result<LeafRows>> + Send + 'static {
-    stream::unfold(reader, |mut reader| async move {
-        let rows = reader.next().await?;
-        Some((rows.map_err(|error| DataFusionError::External(Box::new(error))), reader))
-    })
+fn to_slice(rows: Result<LeafRows>) -> Result<RowSlice> {
+    match rows? {
+        LeafRows::Slice(rows) => Ok(rows),
+        LeafRows::Stored(..) => Err(DataFusionError::Internal("a scan returned a view that was not requested".into())),
+    }
 }
 
 impl DisplayAs for OverlayScanExec {
@@ -348,7 +427,7 @@ impl ExecutionPlan for OverlayScanExec {
         let reader = LeafReader::new(Arc::clone(&self.context), spec);
         let reader = if self.spec.scan.stage.is_some() { reader.with_stored_rows() } else { reader };
         let metrics = BaselineMetrics::new(&self.metrics, partition);
-        let batches = read_stream(reader).inspect_ok(move |rows| metrics.record_output(rows.rows()));
+        let batches = self.read(reader).map(to_slice).inspect_ok(move |rows| metrics.record_output(rows.rows()));
         let batches = batches.map(|rows| Ok(rows?.to_batch()?));
         Ok(Box::pin(RecordBatchStreamAdapter::new(self.schema(), batches)))
     }

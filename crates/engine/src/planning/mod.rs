@@ -8,6 +8,9 @@
 //!   lists a query's tables. [`estimate`] provides statistics, and [`row_count`] implements `count(*)`.
 //! - An [`exchange_strategy`] distributes a plan across the nodes. [`aggregate_pushdown`] and [`top_k_pushdown`] move
 //!   work to the scanning nodes, and [`aggregate_merge`] merges partial aggregates.
+//! - `early_grouping` moves a part of a grouping below a join or its grouping sets. `late_conditions` passes the results
+//!   of subqueries and the keys of joins to leaves.
+//! - `shared_scan` lets several threads read one leaf.
 //! - `mesh_plan` prepares a plan for execution in stages on all nodes, and `spilling` for spilling to disk.
 //! - `gap_fill` plans and executes `time_bucket_gapfill`.
 //! - [`string_views`] decodes dictionaries for windows and aggregates on the Leader.
@@ -19,11 +22,13 @@
 pub mod aggregate_merge;
 pub mod aggregate_pushdown;
 mod configuration;
+mod early_grouping;
 pub mod estimate;
 pub mod exchange_strategy;
 pub mod extension;
 pub mod fast_path;
 pub(crate) mod gap_fill;
+pub(crate) mod late_conditions;
 pub mod leaf;
 mod mesh_plan;
 mod outline;
@@ -35,6 +40,7 @@ pub mod row_count;
 pub mod row_select;
 pub mod series_view;
 pub mod session;
+mod shared_scan;
 mod spilling;
 pub mod stored_views;
 pub mod string_in_list;

@@ -32,8 +32,15 @@ use crate::execution::scheduled_plan::{PlanScheduling, with_scheduling, without_
 use crate::series::SeriesExec;
 
 /// The operators that neither combine rows nor create any.
-const ROW_WISE_OPERATORS: [&str; 6] =
-    ["ProjectionExec", "FilterExec", "CooperativeExec", "RepartitionExec", "CoalescePartitionsExec", "EmptyExec"];
+const ROW_WISE_OPERATORS: [&str; 7] = [
+    "ProjectionExec",
+    "FilterExec",
+    "CooperativeExec",
+    "RepartitionExec",
+    "SharedScanExec",
+    "CoalescePartitionsExec",
+    "EmptyExec",
+];
 
 /// A physical plan that is ready to execute.
 pub struct QueryPlan {

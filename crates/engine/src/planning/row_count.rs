@@ -4,7 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use arrow::array::{Int64Array, RecordBatch};
-use arrow::datatypes::{DataType, Field, Schema};
+use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use datafusion::common::Statistics;
 use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::error::Result;
@@ -13,7 +13,7 @@ use datafusion::physical_expr::PhysicalExpr;
 use datafusion::physical_plan::execution_plan::EmissionType;
 use datafusion::physical_plan::statistics::StatisticsArgs;
 use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
-use datafusion::physical_plan::{DisplayAs, DisplayFormatType, ExecutionPlan, PlanProperties};
+use datafusion::physical_plan::{DisplayAs, DisplayFormatType, Distribution, ExecutionPlan, PlanProperties};
 use futures::{TryStreamExt, stream};
 
 use super::unary_operator::{single_partition, unary_operator};
@@ -28,6 +28,11 @@ pub struct RowCountExec {
 impl RowCountExec {
     pub fn new(input: Arc<dyn ExecutionPlan>) -> RowCountExec {
         let schema = Arc::new(Schema::new(vec![Field::new("count(*)", DataType::Int64, false)]));
+        RowCountExec::with_schema(input, schema)
+    }
+
+    /// Like [`RowCountExec::new`], with another name for the only column.
+    pub fn with_schema(input: Arc<dyn ExecutionPlan>, schema: SchemaRef) -> RowCountExec {
         RowCountExec { input, properties: single_partition(&schema, EmissionType::Final) }
     }
 }
@@ -39,7 +44,15 @@ impl DisplayAs for RowCountExec {
 }
 
 impl ExecutionPlan for RowCountExec {
-    unary_operator!("RowCountExec", |_, input| RowCountExec::new(input));
+    unary_operator!("RowCountExec", |this, input| RowCountExec::with_schema(input, this.schema()));
+
+    fn required_input_distribution(&self) -> Vec<Distribution> {
+        vec![Distribution::SinglePartition]
+    }
+
+    fn benefits_from_input_partitioning(&self) -> Vec<bool> {
+        vec![false]
+    }
 
     fn execute(&self, partition: usize, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
         let input = self.input.execute(partition, context)?;

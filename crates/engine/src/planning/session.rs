@@ -55,7 +55,7 @@ use super::query_tables::QueryTables;
 use super::series_view::has_series_view;
 use super::stored_views::{ViewPlanner, with_built_in};
 use super::string_views::{with_dictionaries, with_views};
-use super::{mesh_plan, spilling};
+use super::{early_grouping, mesh_plan, spilling};
 use crate::exchange::leaf_reader::QueryContext;
 use crate::execution::memory_grant::MemoryGrant;
 use crate::execution::metered_memory::with_metered_pool;
@@ -76,6 +76,9 @@ const PARALLEL_WINDOW_ROWS_MIN: f64 = 100_000.0;
 
 /// The minimum row count for parallel execution of a series view, whose threads exchange no rows.
 const PARALLEL_VIEW_ROWS_MIN: f64 = 15_000.0;
+
+/// The largest input of a join from which one thread builds the hash table for all. That takes about 20 ms.
+const SHARED_BUILD_BYTES_MAX: usize = 16 << 20;
 
 /// A query to plan.
 #[derive(Debug, Clone)]
@@ -469,6 +472,11 @@ impl Engine {
             Some(rows) if !is_for_mesh && rows < parallel_rows_min(&optimized) => 1,
             _ => threads,
         };
+        if matches!(purpose, Purpose::Tree) {
+            // Sharing one hash table saves repartitioning the other side, which is the larger.
+            options.optimizer.hash_join_single_partition_threshold = SHARED_BUILD_BYTES_MAX;
+            options.optimizer.hash_join_single_partition_threshold_rows = SHARED_BUILD_BYTES_MAX / 16;
+        }
         // This optimization pushes a LIMIT through a window, which then sees too few rows (datafusion#25350).
         options.optimizer.enable_distinct_aggregation_soft_limit = !has_window;
         // Merging the sorted inputs of a union can fail the planner's sanity check.
@@ -477,6 +485,7 @@ impl Engine {
         state.execution_props_mut().config_options = Some(Arc::clone(state.config().options()));
         let executable = match context.scan_path {
             ScanPath::Reference => optimized.clone(),
+            _ if matches!(purpose, Purpose::Tree) => with_views(early_grouping::rewrite(optimized.clone())?)?,
             _ => with_views(optimized.clone())?,
         };
         // Call the query planner directly, because the session's method would optimize the plan again.

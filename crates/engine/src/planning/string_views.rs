@@ -14,11 +14,12 @@ use datafusion::common::{DFSchema, Result};
 use datafusion::logical_expr::{Expr, ExprSchemable, LogicalPlan, Projection, cast};
 use datafusion::physical_expr::expressions::{self, Column};
 use datafusion::physical_plan::ExecutionPlan;
+use datafusion::physical_plan::aggregates::{AggregateExec, PhysicalGroupBy};
 use datafusion::physical_plan::projection::ProjectionExec;
 use overlay_columnar::decode_dictionaries::{is_string_dictionary, plain_schema};
 use overlay_sql::walk::Walk;
 
-use super::aggregate_pushdown::PUSHDOWN_FUNCTIONS;
+use super::aggregate_pushdown::{PUSHDOWN_FUNCTIONS, first_stage};
 
 /// The point at which views are converted back to dictionaries.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -63,6 +64,45 @@ pub fn with_dictionaries(plan: Arc<dyn ExecutionPlan>, expected: &Schema) -> Res
         Ok((expressions::cast(Arc::new(Column::new(name, index)), &actual, expected.clone())?, name.clone()))
     });
     Ok(Arc::new(ProjectionExec::try_new(columns.collect::<Result<Vec<_>>>()?, plan)?))
+}
+
+/// Converts the dictionary keys of the groupings that remain after pushdown, which the logical plan cannot predict.
+/// DataFusion would encode them in its row format, at twice the cost. Must run before exchanges are inserted.
+pub(super) fn with_view_keys(plan: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>> {
+    let rewrite = |plan: Arc<dyn ExecutionPlan>| {
+        let schema = plan.schema();
+        let has_dictionary = |first: &&AggregateExec| {
+            first.group_expr().is_single()
+                && data_types(&schema).take(first.group_expr().expr().len()).any(is_string_dictionary)
+        };
+        let Some((first, last)) = first_stage(&plan).filter(has_dictionary).zip(plan.downcast_ref::<AggregateExec>())
+        else {
+            return Ok(Transformed::no(plan));
+        };
+        let rows = first.input().schema();
+        let plain = plain_schema(&schema);
+        let keys = first.group_expr().expr().iter().zip(data_types(&plain)).map(|((key, name), data_type)| {
+            Ok((expressions::cast(Arc::clone(key), &rows, data_type.clone())?, name.clone()))
+        });
+        let rebuild = |stage: &AggregateExec, keys, input| {
+            let functions = stage.aggr_expr().to_vec();
+            AggregateExec::try_new(
+                *stage.mode(),
+                keys,
+                functions,
+                stage.filter_expr().to_vec(),
+                input,
+                stage.input_schema(),
+            )
+        };
+        let keys = PhysicalGroupBy::new_single(keys.collect::<Result<_>>()?);
+        let mut grouping = rebuild(first, keys, Arc::clone(first.input()))?;
+        if !std::ptr::eq(first, last) {
+            grouping = rebuild(last, grouping.group_expr().as_final(), Arc::new(grouping))?;
+        }
+        with_dictionaries(Arc::new(grouping), &schema).map(Transformed::yes)
+    };
+    plan.transform_up(rewrite).data()
 }
 
 /// Rebuilds `node` with views instead of dictionaries, if it or a node below it benefits.

@@ -34,6 +34,7 @@ use super::scan_relay::ScanStream;
 use super::zone_deduplication::{ZoneDisposition, ZoneTracker};
 use crate::message::{BranchFailure, PartialStage, ScanMessage, ScanRequest, ZoneAccess, ZonePayload, ZoneResult};
 use crate::scan::Output;
+use crate::wire_predicate::WirePredicate;
 
 pub use query::{ClusterStateSource, LeafSpec, QueryContext, ReadError, UnreadPartition};
 
@@ -111,6 +112,12 @@ impl LeafReader {
             reconnect_wait: Duration::ZERO,
             is_finished: false,
         }
+    }
+
+    /// Replaces the predicate by one that selects some of its rows.
+    pub fn with_predicate(mut self, predicate: WirePredicate) -> LeafReader {
+        Arc::make_mut(&mut self.spec.scan).predicate = predicate;
+        self
     }
 
     /// Returns local rows as encoded blocks, like remote rows. Useful if the caller forwards them.

@@ -1,0 +1,372 @@
+//! Conditions of a leaf whose values are computed by another part of the plan.
+//!
+//! - A comparison with a scalar subquery moves into the leaf, because the subquery runs first.
+//! - A hash join reads its build side first, so the leaf of the other side can omit rows that have none of its keys.
+//!   This is known as sideways information passing. A short list of keys is sent to all nodes, which skip whole series
+//!   by it. Integers of a field, or many of them, form a bitmap that only the Leader's own scan uses.
+//!
+//! A leaf completes its predicate when it is first polled. Keys that are not known by then are ignored, so no leaf waits.
+
+use std::collections::{BTreeSet, HashSet};
+use std::fmt;
+use std::sync::{Arc, OnceLock};
+
+use arrow::array::{BooleanArray, RecordBatch, RecordBatchOptions};
+use arrow::buffer::Buffer;
+use arrow::datatypes::{DataType, Schema};
+use arrow::util::bit_util::{get_bit, set_bit};
+use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNodeRecursion};
+use datafusion::common::{JoinSide, JoinType, NullEquality, Result, ScalarValue, Statistics};
+use datafusion::execution::{SendableRecordBatchStream, TaskContext};
+use datafusion::logical_expr::{ColumnarValue, Volatility, create_udf};
+use datafusion::physical_expr::expressions::{Column, in_list, lit};
+use datafusion::physical_expr::scalar_subquery::ScalarSubqueryExpr;
+use datafusion::physical_expr::utils::{collect_columns, reassign_expr_columns};
+use datafusion::physical_expr::{PhysicalExpr, ScalarFunctionExpr};
+use datafusion::physical_expr_common::physical_expr::is_volatile;
+use datafusion::physical_plan::aggregates::AggregateExec;
+use datafusion::physical_plan::execution_plan::replace_children_if_necessary;
+use datafusion::physical_plan::filter::FilterExec;
+use datafusion::physical_plan::joins::HashJoinExec;
+use datafusion::physical_plan::projection::ProjectionExec;
+use datafusion::physical_plan::statistics::{ChildStats, StatisticsArgs};
+use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
+use datafusion::physical_plan::{DisplayAs, DisplayFormatType, ExecutionPlan, PlanProperties};
+use futures::{StreamExt, TryStreamExt, stream};
+use overlay_columnar::ordered::collect_mask;
+use overlay_core::table::dictionary_type;
+use overlay_sql::walk::Walk;
+use parking_lot::Mutex;
+
+use super::aggregate_merge::AggregateMergeExec;
+use super::leaf::OverlayScanExec;
+use super::unary_operator::unary_operator;
+use crate::aggregation::encode_as_integers;
+
+/// The most rows and bytes of a build side whose keys are listed. Each key costs about a microsecond per node.
+const KEY_ROWS_MAX: usize = 4096;
+const KEY_BYTES_MAX: usize = 1 << 20;
+
+/// The size of a bitmap of keys, in which a key sets the bit `key % KEY_BITS`. At 1 MiB it fits in the CPU's cache, and
+/// tells apart 8 million consecutive identifiers.
+const KEY_BITS: usize = 1 << 23;
+
+/// The name of the function that tests a bitmap of keys.
+const KEY_FILTER: &str = "may_join";
+
+type Plan = Arc<dyn ExecutionPlan>;
+
+/// A condition on the columns of a leaf's table.
+#[derive(Debug, Clone)]
+pub enum LateCondition {
+    /// Contains scalar subqueries.
+    Filter(Arc<dyn PhysicalExpr>),
+    /// A later join drops the rows that do not have one of these keys.
+    JoinKeys(Column, Arc<OnceLock<Keys>>),
+}
+
+/// The keys of a build side.
+#[derive(Debug)]
+pub enum Keys {
+    List(Vec<ScalarValue>),
+    Bitmap(Buffer),
+}
+
+impl LateCondition {
+    /// Returns the condition with the values that are known now, or `None` if it is only an optimization and has none.
+    pub(super) fn resolve(&self, table: &Schema) -> Result<Option<Arc<dyn PhysicalExpr>>> {
+        match self {
+            LateCondition::Filter(condition) => with_constants_evaluated(Arc::clone(condition)).map(Some),
+            LateCondition::JoinKeys(column, keys) => {
+                let column = Arc::new(column.clone());
+                let condition = |keys: &Keys| match keys {
+                    Keys::List(keys) if keys.is_empty() => Ok(lit(false)),
+                    Keys::List(keys) => in_list(column, keys.iter().cloned().map(lit).collect(), &false, table),
+                    Keys::Bitmap(bits) => key_filter(column, bits.clone(), table),
+                };
+                keys.get().map(condition).transpose()
+            }
+        }
+    }
+}
+
+impl fmt::Display for LateCondition {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            LateCondition::Filter(condition) => write!(f, "{condition}"),
+            LateCondition::JoinKeys(column, keys) => match keys.get() {
+                Some(Keys::List(keys)) => write!(f, "{column} IN ({} join keys)", keys.len()),
+                Some(Keys::Bitmap(_)) => write!(f, "{column} IN (bitmap of join keys)"),
+                None => write!(f, "{column} IN (join keys, if they are few)"),
+            },
+        }
+    }
+}
+
+/// Returns a condition that is true for the integers whose bit is set, and arbitrary for NULL.
+fn key_filter(column: Arc<Column>, bits: Buffer, table: &Schema) -> Result<Arc<dyn PhysicalExpr>> {
+    let test = move |arguments: &[ColumnarValue]| {
+        let keys = encode_as_integers(&arguments[0].to_array(1)?)?;
+        let bytes = &bits[..KEY_BITS / 8];
+        let mask = collect_mask(keys.values(), |key| get_bit(bytes, key as usize % KEY_BITS));
+        Ok(ColumnarValue::Array(Arc::new(BooleanArray::new(mask, None))))
+    };
+    let types = vec![column.data_type(table)?];
+    let function = Arc::new(create_udf(KEY_FILTER, types, DataType::Boolean, Volatility::Immutable, Arc::new(test)));
+    Ok(Arc::new(ScalarFunctionExpr::try_new(function, vec![column], table, Arc::default())?))
+}
+
+/// Returns whether a condition tests a bitmap of keys, and so cannot be sent to other nodes.
+pub(crate) fn is_key_filter(condition: &Arc<dyn PhysicalExpr>) -> bool {
+    condition.downcast_ref::<ScalarFunctionExpr>().is_some_and(|call| call.name() == KEY_FILTER)
+}
+
+/// Replaces each part that reads no column by its value. A part that fails is left to fail on a row that needs it.
+fn with_constants_evaluated(condition: Arc<dyn PhysicalExpr>) -> Result<Arc<dyn PhysicalExpr>> {
+    let options = RecordBatchOptions::new().with_row_count(Some(1));
+    let row = RecordBatch::try_new_with_options(Arc::new(Schema::empty()), Vec::new(), &options)?;
+    let evaluate = |part: &Arc<dyn PhysicalExpr>| ScalarValue::try_from_array(&part.evaluate(&row)?.into_array(1)?, 0);
+    let rewritten = condition.transform_down(|part| {
+        let is_constant = collect_columns(&part).is_empty() && has_subquery(&part);
+        Ok(match is_constant.then(|| evaluate(&part)) {
+            Some(Ok(value)) => Transformed::yes(lit(value)),
+            _ => Transformed::no(part),
+        })
+    });
+    rewritten.data()
+}
+
+fn has_subquery(expr: &Arc<dyn PhysicalExpr>) -> bool {
+    expr.exists(|part| Ok(part.is::<ScalarSubqueryExpr>())).unwrap_or(false)
+}
+
+/// Moves each filter with a scalar subquery into the leaf below it. Must run before the stages are pushed down.
+pub(super) fn push_subquery_filters(plan: Plan) -> Result<Plan> {
+    plan.transform_up(|plan| Ok(filtering_leaf(&plan).map_or(Transformed::no(plan), Transformed::yes))).data()
+}
+
+fn filtering_leaf(plan: &Plan) -> Option<Plan> {
+    let filter = plan.downcast_ref::<FilterExec>().filter(|filter| filter.projection().is_none())?;
+    let leaf = filter.input().downcast_ref::<OverlayScanExec>().filter(|leaf| leaf.accepts_stage())?;
+    let table = leaf.table_schema();
+    let condition = reassign_expr_columns(Arc::clone(filter.predicate()), table).ok()?;
+    let with_nulls = Arc::clone(&condition).transform_up(|part| match part.data_type(table) {
+        // A value of variable size might not fit in a scan request. Its subquery stays, and cannot be sent.
+        Ok(data_type) if part.is::<ScalarSubqueryExpr>() && data_type.is_primitive() => {
+            ScalarValue::try_from(&data_type).map(lit).map(Transformed::yes)
+        }
+        _ => Ok(Transformed::no(part)),
+    });
+    let with_nulls = with_nulls.ok().filter(|rewritten| rewritten.transformed)?.data;
+    let is_pushable =
+        plan.fetch().is_none() && !is_volatile(&condition) && !has_subquery(&with_nulls) && leaf.can_send(&with_nulls);
+    is_pushable.then(|| Arc::new(leaf.with_late_condition(LateCondition::Filter(condition))) as _)
+}
+
+/// Passes the keys of filtered build sides to the leaves of the other sides. Must run after the sides are chosen, and
+/// before exchanges are inserted.
+pub(super) fn push_join_keys(plan: Plan) -> Result<Plan> {
+    // The keys of one join can filter the build side of another below it.
+    plan.transform_down(|plan| Ok(with_join_keys(&plan).map_or(Transformed::no(plan), Transformed::yes))).data()
+}
+
+fn with_join_keys(plan: &Plan) -> Option<Plan> {
+    let join = plan.downcast_ref::<HashJoinExec>()?;
+    let drops_unmatched =
+        matches!(join.join_type(), JoinType::Inner | JoinType::Left | JoinType::LeftSemi | JoinType::RightSemi);
+    // The keys of a whole table usually exclude nothing.
+    let has_filter = |plan: &Plan| {
+        Ok(plan.is::<FilterExec>() || plan.downcast_ref::<OverlayScanExec>().is_some_and(OverlayScanExec::is_filtered))
+    };
+    if !drops_unmatched
+        || join.null_equality() != NullEquality::NullEqualsNothing
+        || !join.left().exists(has_filter).ok()?
+    {
+        return None;
+    }
+    let keys = Arc::default();
+    let (key, (probe, is_tag)) =
+        join.on().iter().filter(|(key, _)| !is_volatile(key)).find_map(|(key, probe_key)| {
+            Some((Arc::clone(key), with_keys(join.right(), probe_key.downcast_ref::<Column>()?.index(), &keys)?))
+        })?;
+    let is_integer = key.data_type(&join.left().schema()).ok()?.is_integer();
+    let progress = Progress { list: (is_tag || !is_integer).then(HashSet::new), ..Progress::default() };
+    let collector = Arc::new(KeyCollector { key, is_integer, published: keys, progress: Mutex::new(progress) });
+    let build = Arc::new(KeysExec::new(Arc::clone(join.left()), collector));
+    replace_children_if_necessary(Arc::clone(plan), vec![build, probe]).ok()
+}
+
+/// Returns `plan` with a leaf that omits rows unless they give the output column `index` one of the `keys`, and
+/// whether that column is a tag.
+fn with_keys(plan: &Plan, index: usize, keys: &Arc<OnceLock<Keys>>) -> Option<(Plan, bool)> {
+    if plan.fetch().is_some() {
+        return None;
+    }
+    if let Some(leaf) = plan.downcast_ref::<OverlayScanExec>() {
+        let column = leaf.source_column(index).filter(|_| !leaf.is_reference())?;
+        let field = leaf.table_schema().field(column);
+        let data_type = field.data_type();
+        let is_key = data_type.is_integer() || *data_type == dictionary_type() || *data_type == DataType::Utf8;
+        let condition = LateCondition::JoinKeys(Column::new(field.name(), column), Arc::clone(keys));
+        return is_key.then(|| (Arc::new(leaf.with_late_condition(condition)) as _, leaf.table().is_tag(column)));
+    }
+    let (child, index) = input_column(plan, index)?;
+    let mut children: Vec<Plan> = plan.children().into_iter().cloned().collect();
+    let is_tag;
+    (children[child], is_tag) = with_keys(&children[child], index, keys)?;
+    Some((replace_children_if_necessary(Arc::clone(plan), children).ok()?, is_tag))
+}
+
+/// Returns the input and its column from which the output column `index` is copied, if removing the input rows with some
+/// value removes exactly the output rows with that value.
+fn input_column(plan: &Plan, index: usize) -> Option<(usize, usize)> {
+    let copied = |expr: &Arc<dyn PhysicalExpr>| Some((0, expr.downcast_ref::<Column>()?.index()));
+    if let Some(projection) = plan.downcast_ref::<ProjectionExec>() {
+        copied(&projection.expr()[index].expr)
+    } else if let Some(filter) = plan.downcast_ref::<FilterExec>() {
+        Some((0, filter.projection().as_ref().map_or(index, |columns| columns[index])))
+    } else if let Some(grouping) = plan.downcast_ref::<AggregateExec>() {
+        let is_plain = grouping.group_expr().is_single() && grouping.limit_options().is_none();
+        copied(&grouping.group_expr().expr().get(index).filter(|_| is_plain)?.0)
+    } else if let Some(merge) = plan.downcast_ref::<AggregateMergeExec>() {
+        (index < merge.key_count()).then_some((0, index))
+    } else if let Some(join) = plan.downcast_ref::<HashJoinExec>() {
+        let index = join.projection.as_ref().map_or(index, |columns| columns[index]);
+        let left_count = join.left().schema().fields().len();
+        let (side, index) = match join.join_type() {
+            JoinType::Inner if index >= left_count => (JoinSide::Right, index - left_count),
+            JoinType::Inner | JoinType::LeftSemi => (JoinSide::Left, index),
+            JoinType::RightSemi => (JoinSide::Right, index),
+            _ => return None,
+        };
+        Some((usize::from(side == JoinSide::Right), index))
+    } else {
+        plan.is::<KeysExec>().then_some((0, index))
+    }
+}
+
+/// Gathers the keys of all partitions of a build side.
+#[derive(Debug)]
+struct KeyCollector {
+    key: Arc<dyn PhysicalExpr>,
+    is_integer: bool,
+    /// Set once all partitions have ended, unless they exceed the limits.
+    published: Arc<OnceLock<Keys>>,
+    progress: Mutex<Progress>,
+}
+
+#[derive(Debug, Default)]
+struct Progress {
+    /// `None` if a list is not wanted or would be too long.
+    list: Option<HashSet<ScalarValue>>,
+    list_bytes: usize,
+    /// Empty until the first integer.
+    bitmap: Vec<u8>,
+    rows: usize,
+    ended_partitions: BTreeSet<usize>,
+}
+
+impl KeyCollector {
+    fn add(&self, rows: &RecordBatch) -> Result<()> {
+        let progress = &mut *self.progress.lock();
+        progress.rows += rows.num_rows();
+        progress.list.take_if(|_| progress.rows > KEY_ROWS_MAX);
+        let has_bitmap = self.has_bitmap(progress);
+        if progress.list.is_none() && !has_bitmap {
+            return Ok(());
+        }
+        let values = self.key.evaluate(rows)?.into_array(rows.num_rows())?;
+        if has_bitmap {
+            progress.bitmap.resize(KEY_BITS / 8, 0);
+            let keys = encode_as_integers(&values)?;
+            keys.iter().flatten().for_each(|key| set_bit(&mut progress.bitmap, key as usize % KEY_BITS));
+        }
+        for row in 0..rows.num_rows() {
+            let Some(list) = &mut progress.list else { break };
+            let key = ScalarValue::try_from_array(&values, row)?;
+            progress.list_bytes += key.size();
+            list.extend((!key.is_null()).then_some(key));
+            progress.list.take_if(|_| progress.list_bytes > KEY_BYTES_MAX);
+        }
+        Ok(())
+    }
+
+    /// Returns whether there is a bitmap. With more keys than half of its bits, it would exclude little.
+    fn has_bitmap(&self, progress: &Progress) -> bool {
+        self.is_integer && progress.rows <= KEY_BITS / 2
+    }
+
+    fn end(&self, partition: usize, partition_count: usize) {
+        let mut progress = self.progress.lock();
+        progress.ended_partitions.insert(partition);
+        if progress.ended_partitions.len() < partition_count {
+            return;
+        }
+        let bitmap = std::mem::take(&mut progress.bitmap);
+        let keys = match progress.list.take().map(Vec::from_iter) {
+            Some(mut keys) => {
+                // The same keys must give the same request, which the host cache may have answered before.
+                keys.sort_by(|a, b| a.partial_cmp(b).unwrap_or(std::cmp::Ordering::Equal));
+                Keys::List(keys)
+            }
+            None if self.has_bitmap(&progress) && !bitmap.is_empty() => Keys::Bitmap(Buffer::from_vec(bitmap)),
+            None => return,
+        };
+        self.published.get_or_init(|| keys);
+    }
+}
+
+/// Returns its input unchanged, and publishes the keys in it.
+#[derive(Debug)]
+struct KeysExec {
+    input: Plan,
+    collector: Arc<KeyCollector>,
+    properties: Arc<PlanProperties>,
+}
+
+impl KeysExec {
+    fn new(input: Plan, collector: Arc<KeyCollector>) -> KeysExec {
+        KeysExec { properties: Arc::clone(input.properties()), input, collector }
+    }
+}
+
+impl DisplayAs for KeysExec {
+    fn fmt_as(&self, _: DisplayFormatType, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "KeysExec: {}", self.collector.key)
+    }
+}
+
+impl ExecutionPlan for KeysExec {
+    unary_operator!("KeysExec", |this, input| KeysExec::new(input, Arc::clone(&this.collector)));
+
+    fn maintains_input_order(&self) -> Vec<bool> {
+        vec![true]
+    }
+
+    fn benefits_from_input_partitioning(&self) -> Vec<bool> {
+        vec![false]
+    }
+
+    fn execute(&self, partition: usize, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
+        let partition_count = self.properties.partitioning.partition_count();
+        let input = self.input.execute(partition, context)?;
+        let batches =
+            stream::try_unfold((input, Arc::clone(&self.collector)), move |(mut input, collector)| async move {
+                let batch = input.try_next().await?;
+                match &batch {
+                    Some(rows) => collector.add(rows)?,
+                    None => collector.end(partition, partition_count),
+                }
+                Ok(batch.map(|rows| (rows, (input, collector))))
+            });
+        Ok(Box::pin(RecordBatchStreamAdapter::new(self.schema(), batches.fuse())))
+    }
+
+    fn child_stats_requests(&self, partition: Option<usize>) -> Vec<ChildStats> {
+        vec![ChildStats::At(partition)]
+    }
+
+    fn statistics_from_inputs(&self, inputs: &[Arc<Statistics>], _: &StatisticsArgs) -> Result<Arc<Statistics>> {
+        Ok(inputs.first().cloned().unwrap_or_else(|| Arc::new(Statistics::new_unknown(&self.schema()))))
+    }
+}
