@@ -9,7 +9,7 @@ use overlay_core::{Date, DateRange, NodeId, TableSchema, Team, observations};
 use serde::{Deserialize, Serialize};
 
 use super::ancestry::{LastChanges, SupersededPartition};
-use super::history::History;
+use super::history::{History, is_zero};
 use super::log::TableLog;
 use super::retention::{Expiry, Retention};
 use super::sources::{KeyedUpload, Source};
@@ -122,9 +122,12 @@ pub struct Receipt {
 pub struct ChangeSummary {
     /// The current version after the write.
     pub version: u32,
+    #[serde(default, skip_serializing_if = "is_zero")]
     pub days_added: u64,
     /// Days whose rows or team changed.
+    #[serde(default, skip_serializing_if = "is_zero")]
     pub days_replaced: u64,
+    #[serde(default, skip_serializing_if = "is_zero")]
     pub days_removed: u64,
     /// The number of days in the table after the write.
     pub days: u64,
@@ -134,7 +137,7 @@ pub struct ChangeSummary {
     /// The effect of the write on individual rows.
     pub written: RowCounts,
     /// The number of rows that were not written because they are older than the retention period.
-    #[serde(default)]
+    #[serde(default, skip_serializing_if = "is_zero")]
     pub rows_expired: u64,
 }
 

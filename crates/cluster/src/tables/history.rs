@@ -395,7 +395,7 @@ impl fmt::Display for Truncation {
     }
 }
 
-fn is_zero(count: &u64) -> bool {
+pub(super) fn is_zero(count: &u64) -> bool {
     *count == 0
 }
 

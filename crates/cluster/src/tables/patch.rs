@@ -24,10 +24,12 @@ pub struct EntryPatch {
     /// The stamp of the base entry, or `None` if the patch encodes the whole entry.
     pub base: Option<Stamp>,
     pub stamp: Stamp,
-    /// The changes in the entry's clock that the base does not include.
+    /// The changes in the entry's clock that the base does not include, other than `stamp`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub clock: Vec<Stamp>,
     pub changed_by: NodeId,
     pub changed_at: u64,
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub tags: BTreeSet<String>,
     #[serde(default)]
     pub origin: Origin,
@@ -88,6 +90,7 @@ pub struct VersionPatch {
     /// All partitions of the dates that have changed.
     pub written: Vec<TablePartition>,
     /// The partitions whose dates are no longer in the version.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub removed: Vec<PartitionId>,
 }
 
@@ -96,11 +99,12 @@ impl EntryPatch {
     pub fn new(name: &str, entry: &TableEntry, base: Option<&TableEntry>) -> EntryPatch {
         let version = entry.current().map(|version| VersionPatch::new(version, base.and_then(TableEntry::current)));
         let is_new = |receipt: &&Receipt| base.is_none_or(|base| !base.receipts.contains(receipt));
+        let is_unknown = |stamp: &Stamp| *stamp != entry.stamp && base.is_none_or(|base| !base.clock.includes(stamp));
         EntryPatch {
             name: name.to_owned(),
             base: base.map(|base| base.stamp.clone()),
             stamp: entry.stamp.clone(),
-            clock: entry.clock.stamps().filter(|stamp| base.is_none_or(|base| !base.clock.includes(stamp))).collect(),
+            clock: entry.clock.stamps().filter(is_unknown).collect(),
             changed_by: entry.changed_by.clone(),
             changed_at: entry.changed_at,
             tags: entry.tags.clone(),
