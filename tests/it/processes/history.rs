@@ -72,7 +72,8 @@ fn mistakes_are_undone_restored_and_erased() {
     run(&sandbox, "restore copy --table t --as old", 0, &[]);
     assert_eq!([rows(&sandbox, "SELECT pm FROM old"), rows(&sandbox, ROWS)], ["1", "a2 b2"]);
 
-    assert!(count_parquet_files(&sandbox.config().state_dir) >= 4);
+    // Equal rows share a file, and the versions have three different sets of rows.
+    assert_eq!(count_parquet_files(&sandbox.config().state_dir), 3);
     for command in ["remove old", "purge old", "purge t"] {
         run(&sandbox, &format!("table {command}"), 0, &[]);
     }

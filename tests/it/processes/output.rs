@@ -113,9 +113,8 @@ fn manual_and_completions_cover_commands() {
 
 #[test]
 fn partitions_beyond_memory_limit_are_read_from_disk() {
-    let sandbox = TestSandbox::with_data_and_config("one_host.json", |config| {
-        config["limits"]["data_bytes_max"] = json!(100_000)
-    });
+    let sandbox =
+        TestSandbox::with_data_and_config("one_host.json", |config| config["limits"]["data_bytes_max"] = json!(50_000));
     let up = sandbox.up(&[]);
     for (query_args, predicate) in CASES {
         let arguments = [&["query"], *query_args, &CSV_FORMAT].concat();

@@ -25,10 +25,11 @@ const STATEMENTS: [&str; 9] = [
     "SELECT count(*) FROM (SELECT DISTINCT site_name || agency || parameter || utc::text FROM observations)",
     "SELECT sum(abs(step)), max(name) FROM (SELECT aqi - lag(aqi) OVER w AS step, lead(site_name || agency) OVER w AS name \
      FROM observations WINDOW w AS (PARTITION BY parameter ORDER BY utc, full_aqs_id))",
+    // With only columns as their keys, this window and the next would be computed by series, and fit.
     "SELECT sum(n * aqi), sum(length(name)) FROM (SELECT aqi, count(*) OVER w AS n, max(site_name || agency) OVER w AS name \
-     FROM observations WINDOW w AS (PARTITION BY utc, category))",
+     FROM observations WINDOW w AS (PARTITION BY utc, category % 7))",
     // The frame is far longer than any partition.
-    "SELECT sum(n), max(site_name || agency) FROM (SELECT *, sum(aqi) OVER (PARTITION BY utc \
+    "SELECT sum(n), max(site_name || agency) FROM (SELECT *, sum(aqi) OVER (PARTITION BY utc, category % 7 \
      ORDER BY full_aqs_id, parameter, site_name, agency ROWS 1000000 PRECEDING) AS n FROM observations)",
     // The grouping's input is sorted by its last key. Its output is not, once it has spilled.
     "SELECT parameter, max(n) > 0 FROM (SELECT *, row_number() OVER (PARTITION BY parameter ORDER BY aqi) AS n \

@@ -2,7 +2,9 @@ use std::collections::VecDeque;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
+use arrow::datatypes::DataType;
 use datafusion::common::ToDFSchema;
+use datafusion::logical_expr::{Operator, binary_expr, cast};
 use datafusion::prelude::{SessionContext, col, lit};
 use futures::{FutureExt, StreamExt};
 use overlay_core::api::query_id::QueryId;
@@ -295,7 +297,9 @@ fn slow_evaluation_yields_between_time_slices() {
     let in_memory = targets(&partitions_with_zone_rows(1000), |_| None);
     let on_disk = partitions_on_disk(&dir, 1000);
     let schema = overlay_core::observations::table();
-    let condition = (col("concentration") * lit(2.0)).gt(lit(20.0));
+    // Arithmetic is cheap enough to be evaluated for a whole zone at once.
+    let text = cast(col("concentration"), DataType::Utf8);
+    let condition = binary_expr(text, Operator::RegexMatch, lit("^1"));
     let predicate = SessionContext::new()
         .create_physical_expr(condition, &Arc::clone(schema.arrow()).to_dfschema().unwrap())
         .unwrap();
