@@ -23,6 +23,9 @@ use overlay_functions::datetime::signatures::INTERVAL;
 
 use crate::walk::{PlanWalk, Walk};
 
+/// Follows the name of a placeholder that stands for the items of an array parameter, as in `= ANY($1)`.
+pub const ARRAY_SUFFIX: &str = "[]";
+
 /// Returns a plan without rows that has a column `$n` for each parameter of `plan` whose type is known.
 ///
 /// Unlike `LogicalPlan::get_parameter_types`, this accepts a parameter that is used with two types, and reports the
@@ -35,7 +38,11 @@ pub fn describe(plan: LogicalPlan, options: &ConfigOptions) -> Result<LogicalPla
         node.apply_exprs(|expr| {
             expr.apply(|expr| {
                 if let Some((id, data_type)) = typed_parameter(expr).filter(|(_, data_type)| !data_type.is_null()) {
-                    types.entry(id.to_owned()).or_insert_with(|| to_client_type(data_type));
+                    let (id, data_type) = match id.strip_suffix(ARRAY_SUFFIX) {
+                        Some(id) => (id, DataType::new_list(to_client_type(data_type), true)),
+                        None => (id, to_client_type(data_type)),
+                    };
+                    types.entry(id.to_owned()).or_insert(data_type);
                 }
                 Ok(TreeNodeRecursion::Continue)
             })

@@ -5,6 +5,7 @@
 //! see parameters.
 
 use std::ops::Range;
+use std::sync::Arc;
 
 use arrow::array::{Array, ArrayRef, AsArray, RecordBatch};
 use arrow::compute::cast;
@@ -172,9 +173,6 @@ fn to_sql_literal(values: &ArrayRef) -> Result<String, SqlRejection> {
     if let DataType::Dictionary(_, value_type) = values.data_type() {
         return to_sql_literal(&cast_to(value_type)?);
     }
-    if values.data_type().is_nested() {
-        return Err(SqlRejection::ParameterList(values.data_type().to_string()));
-    }
     if values.is_null(0) || values.data_type() == &DataType::Null {
         return Ok("NULL".to_owned());
     }
@@ -218,6 +216,14 @@ fn to_sql_literal(values: &ArrayRef) -> Result<String, SqlRejection> {
         DataType::Interval(_) | DataType::Duration(_) => {
             interval_literal(as_intervals(values).map_err(|_| unsupported())?.value(0))
         }
+        DataType::List(item) | DataType::LargeList(item) | DataType::FixedSizeList(item, _)
+            if !item.data_type().is_nested() =>
+        {
+            let items = cast_to(&DataType::LargeList(Arc::clone(item)))?.as_list::<i64>().value(0);
+            // Each item takes more than a byte, so a longer list exceeds the limit on the statement in any case.
+            let items = (0..items.len().min(SQL_BYTES_MAX)).map(|index| to_sql_literal(&items.slice(index, 1)));
+            format!("ARRAY[{}]", items.collect::<Result<Vec<_>, _>>()?.join(", "))
+        }
         _ => return Err(unsupported()),
     })
 }
@@ -232,8 +238,6 @@ fn interval_literal(IntervalMonthDayNano { months, days, nanoseconds }: Interval
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
     use arrow::array::{
         BinaryArray, BooleanArray, Date32Array, DictionaryArray, Float64Array, Int32Array, Int64Array,
         IntervalMonthDayNanoArray, ListArray, StringArray, TimestampMillisecondArray,
@@ -300,7 +304,9 @@ mod tests {
             Int32Array::from(vec![0]),
             Arc::new(StringArray::from(vec![None::<&str>])),
         );
+        let list = ListArray::from_iter_primitive::<Int32Type, _, _>([Some([Some(1), None, Some(-2)])]);
         for (value, expected) in [
+            (Arc::new(list) as ArrayRef, "ARRAY[1, NULL, (-2)]"),
             (string_value("'; DROP TABLE t; --"), "'''; DROP TABLE t; --'"),
             (string_value("\\'"), "'\\'''"),
             (Arc::new(null_dictionary) as ArrayRef, "NULL"),
@@ -332,8 +338,6 @@ mod tests {
         {
             assert!(error_for(sql, &[string_value("x")]).contains("a parameter is not allowed after"), "{sql}");
         }
-        let list = ListArray::from_iter_primitive::<arrow::datatypes::Int64Type, _, _>([Some([Some(1)])]);
-        assert!(error_for("SELECT 1 IN (?)", &[Arc::new(list)]).contains("write one ? for each"));
         let long = format!("SELECT {}", vec!["$1"; 1000].join(", "));
         assert!(
             error_for(&long, &[string_value(&"x".repeat(10_000))]).contains("10"),

@@ -80,7 +80,10 @@ pub enum SqlRejection {
         "fixed-size types are not supported, because even NULL values occupy the full size; use a variable-size type"
     )]
     FixedSizeType,
-    #[error("time format {0:?} is not supported; use specifiers such as %Y-%m-%d %H:%M:%S")]
+    #[error(
+        "time format {0:?} is not supported; use patterns such as YYYY-MM-DD HH24:MI:SS with other letters in double \
+         quotes, or specifiers such as %Y-%m-%d %H:%M:%S"
+    )]
     TimeFormat(String),
     #[error("window {0:?} does not exist; define it in a WINDOW clause")]
     NoSuchWindow(String),
@@ -109,14 +112,12 @@ pub enum SqlRejection {
         agree(values, "was", "were")
     )]
     ParameterCountMismatch { parameters: usize, values: usize },
-    #[error("invalid parameter {0}; use ? for each value, or $1, $2 and so on")]
+    #[error("invalid parameter {0}; use ? for each value, or $1 to $500; for many rows, use COPY or an upload")]
     NamedParameter(String),
     #[error("cannot mix parameter styles; use either ? or $1")]
     MixedParameters,
     #[error("parameter values of type {0} are not supported")]
     ParameterType(String),
-    #[error("parameter values of type {0} are not supported; write one ? for each value, as in IN (?, ?)")]
-    ParameterList(String),
     #[error(
         "a parameter is not allowed after {0:?}; parameters can replace only values, not names or column positions"
     )]

@@ -11,7 +11,7 @@ use crate::semantics::{decimal_literals, output_names, volatile_copies};
 use crate::syntax::column_scope::NamedQueries;
 use crate::syntax::{
     asof_join, call_forms, distinct_on, fetch, function_call, gap_fill, like_escape, quantified, row_values,
-    table_functions, time_syntax, time_travel, unsupported,
+    table_functions, time_patterns, time_syntax, time_travel, unsupported,
 };
 use crate::upstream::{ignored_clauses, join_using, named_windows, precedence, similar_to};
 
@@ -60,6 +60,7 @@ impl VisitorMut for DesugarPass {
             }
         }
         break_on_error(gap_fill::arguments::rewrite(expr).and_then(|()| call_forms::rewrite(expr)))?;
+        break_on_error(time_patterns::rewrite(expr))?;
         break_on_error(quantified::rewrite(expr).and_then(|()| unsupported::check_expr(expr)))
     }
 }

@@ -29,6 +29,10 @@ pub fn rewrite(expr: &mut Expr) {
         {
             **value = decimal.rounded().to_literal();
         }
+        // DataFusion reads every FLOAT as REAL. In PostgreSQL, that needs a precision of at most 24 bits.
+        if matches!(data_type, DataType::Float(ExactNumberInfo::None | ExactNumberInfo::Precision(25..))) {
+            *data_type = DataType::DoublePrecision;
+        }
         if let DataType::Numeric(digits) | DataType::Decimal(digits) = data_type {
             if *digits == ExactNumberInfo::None {
                 *digits = DEFAULT_PRECISION_AND_SCALE;

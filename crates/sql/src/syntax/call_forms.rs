@@ -14,7 +14,7 @@ use datafusion::sql::sqlparser::ast::{
 };
 use overlay_functions::list_of;
 
-use super::function_call::{call, name_of};
+use super::function_call::{arguments, call, name_of};
 use super::quantified::{array_elements, calls_random};
 use super::subqueries::binary;
 use crate::ast_walk;
@@ -31,7 +31,7 @@ pub fn operand_copy_count(function: &Function) -> u64 {
         (name, [.., last]) if name == "width_bucket" || PERCENTILES.contains(&name) => {
             elements(last).map_or(1, |elements| elements.len() as u64 + 1)
         }
-        _ => 1,
+        _ => super::time_patterns::operand_copy_count(function),
     }
 }
 
@@ -79,16 +79,6 @@ pub fn rewrite(expr: &mut Expr) -> Result<(), SqlRejection> {
         _ => return Ok(()),
     };
     Ok(())
-}
-
-/// Returns the arguments of a call, or none unless all are positional.
-fn arguments(function: &Function) -> Vec<&Expr> {
-    let FunctionArguments::List(list) = &function.args else { return Vec::new() };
-    let values = list.args.iter().map(|arg| match arg {
-        FunctionArg::Unnamed(FunctionArgExpr::Expr(value)) => Some(value),
-        _ => None,
-    });
-    values.collect::<Option<_>>().unwrap_or_default()
 }
 
 /// Returns a copy of a call that has other arguments and the same clauses.

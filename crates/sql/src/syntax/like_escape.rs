@@ -1,8 +1,9 @@
 //! Supports `LIKE … ESCAPE '!'`. DataFusion 55 accepts only the backslash as an escape character, so the pattern is
 //! rewritten to use it.
 
-use datafusion::sql::sqlparser::ast::{Expr, Value};
+use datafusion::sql::sqlparser::ast::{BinaryOperator, Expr, Value};
 
+use super::function_call::{string, string_constant};
 use crate::rejection::SqlRejection;
 
 /// Rewrites a LIKE pattern that has a custom escape character. Other expressions are left unchanged.
@@ -15,13 +16,22 @@ pub fn rewrite(expr: &mut Expr) -> Result<(), SqlRejection> {
         Some(Value::SingleQuotedString(escape)) if escape.chars().count() <= 1 => escape.chars().next(),
         Some(other) => return Err(SqlRejection::InvalidEscape(other.to_string())),
     };
-    if let Expr::Value(value) = pattern.as_mut()
-        && let Value::SingleQuotedString(text) = &mut value.value
-    {
-        *text = with_backslash_escape(text, escape);
+    if let Some(text) = concatenation(pattern) {
+        **pattern = string(&with_backslash_escape(&text, escape));
         *escape_char = None;
     }
     Ok(())
+}
+
+/// Evaluates string constants that are joined by `||`, as SQLAlchemy writes `startswith` and `contains`.
+fn concatenation(pattern: &Expr) -> Option<String> {
+    match pattern {
+        Expr::Nested(inner) => concatenation(inner),
+        Expr::BinaryOp { left, op: BinaryOperator::StringConcat, right } => {
+            Some(concatenation(left)? + &concatenation(right)?)
+        }
+        _ => string_constant(pattern).map(str::to_owned),
+    }
 }
 
 fn with_backslash_escape(pattern: &str, escape: Option<char>) -> String {

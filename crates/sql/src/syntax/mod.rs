@@ -8,7 +8,7 @@
 //! Expanded to simpler syntax:
 //! - [`pivot`] with [`pivot_tokens`], [`fetch`], [`like_escape`], and [`row_values`] for row comparisons;
 //! - [`time_syntax`] turns `AT TIME ZONE` into a call, and [`table_functions`] turns series into subqueries;
-//! - [`time_travel`] turns `AS OF TIMESTAMP` into the name of a version;
+//! - [`time_travel`] turns `AS OF TIMESTAMP` into the name of a version, and [`time_patterns`] `YYYY` into `%Y`;
 //! - [`aggregate_macros`] defines aggregates in terms of others, and [`call_forms`] expands calls.
 //!
 //! [`unsupported`] rejects other syntax by name. [`column_scope`], [`function_call`] and [`subqueries`] read and build
@@ -32,6 +32,7 @@ pub mod row_values;
 pub mod subqueries;
 pub mod summarize;
 pub mod table_functions;
+pub mod time_patterns;
 pub mod time_syntax;
 pub mod time_travel;
 pub mod unsupported;

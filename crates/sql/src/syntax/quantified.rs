@@ -20,6 +20,7 @@ use datafusion::sql::sqlparser::ast::{self, ArrayElemTypeDef, BinaryOperator, Va
 
 use super::subqueries::combine_balanced;
 use crate::ast_walk;
+use crate::parameter_types::ARRAY_SUFFIX;
 use crate::rejection::SqlRejection;
 use crate::walk::{PlanWalk, Walk};
 
@@ -89,12 +90,15 @@ pub(super) fn calls_random(expr: &ast::Expr) -> bool {
 }
 
 /// Returns the elements of an array literal. A NULL array compares like an array of one NULL.
-pub(super) fn array_elements(array: &ast::Expr) -> Option<Vec<ast::Expr>> {
+pub(crate) fn array_elements(array: &ast::Expr) -> Option<Vec<ast::Expr>> {
     match array {
         ast::Expr::Nested(inner) => array_elements(inner),
         ast::Expr::Array(array) => Some(array.elem.clone()),
         ast::Expr::Value(value) => match &value.value {
             Value::Null => Some(vec![array.clone()]),
+            Value::Placeholder(name) => {
+                Some(vec![ast::Expr::value(Value::Placeholder(format!("{name}{ARRAY_SUFFIX}")))])
+            }
             Value::SingleQuotedString(text) => Some(parse_array(text)?.into_iter().map(ast::Expr::value).collect()),
             _ => None,
         },
