@@ -41,6 +41,7 @@ impl CachedResult {
             limit,
             fixed_order,
             parameters_only,
+            dialect,
             ticket_rows,
             tables,
             team: _,
@@ -78,8 +79,10 @@ impl CachedResult {
                 json!([table, parameter, bounds, dates, bbox, near, agency, site_contains, hour, aqi_min, columns])
             }
         };
+        let dialect = *dialect as u8;
         let request =
-            json!([query, time_zone.name(), limit, fixed_order, parameters_only, ticket_rows, tables]).to_string();
+            json!([query, time_zone.name(), limit, fixed_order, parameters_only, dialect, ticket_rows, tables])
+                .to_string();
         CacheKey::new(EntryKind::Query, &[request.as_bytes(), &data_version.to_le_bytes()])
     }
 

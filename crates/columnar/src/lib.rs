@@ -12,7 +12,7 @@
 //!   [`footprint`] measures their memory, and [`schema_check`] verifies their columns.
 //! - [`row_writer`] writes results for users: CSV and JSON with [`text`], Parquet with [`parquet_writer`], and Arrow.
 //!   [`plain_strings`] and [`growing_dictionaries`] convert rows to types that every Arrow reader supports.
-//! - [`sql_type`] returns the SQL names of types, and [`interval_text`] formats intervals.
+//! - [`sql_type`] and [`postgres_type`] name types for clients, and [`interval_text`] formats intervals.
 //! - [`ordered`] maps the values of all ordered types to sortable integers, using [`float_order`] for floats.
 //!
 //! # Example
@@ -50,6 +50,7 @@ pub mod ordered;
 mod packed_column;
 pub mod parquet_writer;
 pub mod plain_strings;
+pub mod postgres_type;
 mod row_slice;
 pub mod row_writer;
 pub mod schema_check;

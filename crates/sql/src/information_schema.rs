@@ -16,6 +16,7 @@ use overlay_core::api::request::{CATALOG, SCHEMA};
 use overlay_core::pinned_table::is_numbered_version;
 
 use crate::NamedSchema;
+use crate::postgres::catalog::{self, Catalog};
 
 /// The schema name that the SQL standard specifies.
 pub const INFORMATION_SCHEMA: &str = "information_schema";
@@ -24,7 +25,7 @@ pub const INFORMATION_SCHEMA: &str = "information_schema";
 pub const DESCRIPTIONS_SCHEMA: &str = "descriptions";
 
 /// Returns the names and providers of the metadata schemas. `tables` include the views.
-pub fn schemas(tables: &[NamedSchema]) -> Result<[(&'static str, Arc<dyn SchemaProvider>); 2]> {
+pub fn schemas(tables: &[NamedSchema]) -> Result<[(&'static str, Arc<dyn SchemaProvider>); 3]> {
     let listed: Vec<_> = tables.iter().filter(|(name, _)| !is_numbered_version(name)).cloned().collect();
     let information = MemorySchemaProvider::new();
     let descriptions = MemorySchemaProvider::new();
@@ -36,7 +37,11 @@ pub fn schemas(tables: &[NamedSchema]) -> Result<[(&'static str, Arc<dyn SchemaP
     for (name, table) in tables {
         descriptions.register_table(name.to_string(), mem_table(description_batch(table)?)?)?;
     }
-    Ok([(INFORMATION_SCHEMA, Arc::new(information)), (DESCRIPTIONS_SCHEMA, Arc::new(descriptions))])
+    Ok([
+        (INFORMATION_SCHEMA, Arc::new(information)),
+        (DESCRIPTIONS_SCHEMA, Arc::new(descriptions)),
+        (catalog::NAME, Arc::new(Catalog { tables: listed })),
+    ])
 }
 
 /// Returns the query that is equivalent to a `SHOW` or `DESCRIBE` statement, or `None` for any other statement.
@@ -149,6 +154,6 @@ fn description_batch(table: &TableSchema) -> Result<RecordBatch> {
     ])
 }
 
-fn yes_or_no(value: bool) -> &'static str {
+pub(crate) fn yes_or_no(value: bool) -> &'static str {
     if value { "YES" } else { "NO" }
 }

@@ -16,6 +16,7 @@
 //! - [`parameters`] binds parameter values, and [`parameter_types`] infers their types.
 //! - [`aggregates`] lists the aggregate functions, and an [`extension`] adds the functions of a subject area.
 //! - [`information_schema`] describes the tables, and [`table_references`] lists those of a statement.
+//! - [`postgres`] adds the catalog and the column names that clients of the PostgreSQL port expect.
 //! - [`views`] finds and parses the stored views that a statement reads.
 //! - [`deterministic_order`] gives a total order to results that are read in parts.
 //! - [`compared_strings`] helps explain why a result is empty.
@@ -55,6 +56,7 @@ pub mod output_types;
 pub mod parameter_types;
 pub mod parameters;
 pub mod policy;
+pub mod postgres;
 pub mod rejection;
 pub mod semantics;
 pub mod statement;

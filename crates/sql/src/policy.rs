@@ -22,6 +22,7 @@ use datafusion::sql::sqlparser::ast;
 use datafusion::sql::sqlparser::dialect::GenericDialect;
 use datafusion::sql::sqlparser::keywords::Keyword;
 use datafusion::sql::sqlparser::tokenizer::Token;
+use overlay_core::api::request::Dialect;
 use overlay_core::pinned_table::PinnedTable;
 
 use crate::error::{syntax_error_message, tokenize};
@@ -33,7 +34,7 @@ use crate::syntax::{asof_join, pivot, pivot_tokens, summarize, time_travel, unsu
 use crate::upstream::aggregate_order::COLLECTING_AGGREGATES;
 use crate::upstream::in_lists::is_null;
 use crate::walk::{PlanWalk, Walk};
-use crate::{information_schema, statement};
+use crate::{information_schema, postgres, statement};
 
 /// The parser's stack budget per operator or nesting level. Up to 40 KiB was measured in unoptimized builds.
 const STACK_BYTES_PER_OPERATOR: usize = 64 << 10;
@@ -92,33 +93,46 @@ const PLAIN_KEYWORDS: [Keyword; 44] = [
 ///
 /// `tables` are the stored tables, whose columns some rewrites need.
 pub fn parse(sql: &str, tables: &[PinnedTable]) -> Result<Statement, SqlRejection> {
+    parse_as(Dialect::Overlay, sql, tables)
+}
+
+/// Like [`parse`], in the given dialect.
+pub fn parse_as(dialect: Dialect, sql: &str, tables: &[PinnedTable]) -> Result<Statement, SqlRejection> {
     if sql.len() > SQL_BYTES_MAX {
         return Err(SqlRejection::TooLong(sql.len()));
     }
-    parse_with_stack(sql, tables, count_operators(sql)?)
+    parse_with_stack(dialect, sql, tables, count_operators(sql)?)
 }
 
 /// Parses the query of a built-in view. It may exceed the limit on operators, because it grows only in width.
 pub fn parse_built_in(sql: &str) -> Result<Statement, SqlRejection> {
-    parse_with_stack(sql, &[], SQL_OPERATORS_MAX)
+    parse_with_stack(Dialect::Overlay, sql, &[], SQL_OPERATORS_MAX)
 }
 
-fn parse_with_stack(sql: &str, tables: &[PinnedTable], operators: usize) -> Result<Statement, SqlRejection> {
+fn parse_with_stack(
+    dialect: Dialect,
+    sql: &str,
+    tables: &[PinnedTable],
+    operators: usize,
+) -> Result<Statement, SqlRejection> {
     let stack = BASE_STACK_BYTES + (operators + SQL_NESTING_MAX) * STACK_BYTES_PER_OPERATOR;
-    stacker::maybe_grow(stack, stack + BASE_STACK_BYTES, || parse_checked(sql, tables))
+    stacker::maybe_grow(stack, stack + BASE_STACK_BYTES, || parse_checked(dialect, sql, tables))
 }
 
-fn parse_checked(sql: &str, tables: &[PinnedTable]) -> Result<Statement, SqlRejection> {
-    let dialect = GenericDialect {};
+fn parse_checked(dialect: Dialect, sql: &str, tables: &[PinnedTable]) -> Result<Statement, SqlRejection> {
+    let uses_catalog = dialect == Dialect::Postgres && postgres::uses_catalog(&tokenize(sql)?);
     let parse = |sql: &str| -> Result<VecDeque<Statement>, SqlRejection> {
         let mut tokens = tokenize(sql)?;
+        if uses_catalog {
+            postgres::rewrite_tokens(&mut tokens);
+        }
         unsupported::check_tokens(&tokens)?;
         summarize::rewrite_tokens(&mut tokens);
         pivot_tokens::rewrite(&mut tokens)?;
         time_travel::rewrite_tokens(&mut tokens)?;
         asof_join::mark_tokens(&mut tokens);
         DFParserBuilder::new(tokens)
-            .with_dialect(&dialect)
+            .with_dialect(&GenericDialect {})
             .with_recursion_limit(SQL_NESTING_MAX * 4)
             .build()
             .and_then(|mut parser| parser.parse_statements())
@@ -139,6 +153,12 @@ fn parse_checked(sql: &str, tables: &[PinnedTable]) -> Result<Statement, SqlReje
     check_statement(&statement)?;
     if let Some(query) = query_of(&mut statement) {
         pivot::rewrite(query)?;
+        if dialect == Dialect::Postgres {
+            postgres::column_names::assign(query);
+        }
+        if uses_catalog {
+            postgres::rewrite_catalog_query(query, tables)?;
+        }
         expanded_size::check(query)?;
         statement::rewrite(query, tables)?;
     }

@@ -203,10 +203,20 @@ pub struct QuerySpec {
     /// Whether to plan the statement without running it. The result then has no rows, and has a column `$n` for each
     /// parameter whose type can be inferred.
     pub parameters_only: bool,
+    pub dialect: Dialect,
     /// If set, the result lists tickets for reading directly from the replica nodes, each for about this many stored rows.
     pub ticket_rows: Option<u64>,
     /// Permits the statement to write. `limit` and `allow_partial` never apply to the rows that it writes.
     pub write: Option<WriteRequest>,
+}
+
+/// The conventions that a SQL query follows.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum Dialect {
+    #[default]
+    Overlay,
+    /// Columns get the names that PostgreSQL would give them, and `pg_catalog` can be read.
+    Postgres,
 }
 
 impl QuerySpec {
@@ -228,6 +238,7 @@ impl QuerySpec {
             wait_for_totals: false,
             is_read_in_parts: false,
             parameters_only: false,
+            dialect: Dialect::Overlay,
             ticket_rows: None,
             write: None,
         }

@@ -17,6 +17,7 @@ use datafusion::common::tree_node::{Transformed, TreeNodeRecursion};
 use datafusion::error::{DataFusionError, Result};
 use datafusion::logical_expr::builder::LogicalTableSource;
 use datafusion::logical_expr::{Expr, LogicalPlan, TableScan, TableSource, Volatility};
+use overlay_core::api::request::Dialect;
 use overlay_core::time_zone::TimeZone;
 use overlay_sql::NamedSchema;
 use overlay_sql::walk::{PlanWalk, Walk, any_expr, any_node};
@@ -51,6 +52,7 @@ pub struct RowSelection {
     pub time_zone: TimeZone,
     /// Whether to return no rows and one column per parameter. See [`overlay_sql::parameter_types::describe`].
     pub parameters_only: bool,
+    pub dialect: Dialect,
 }
 
 /// The key of a cached plan.

@@ -29,6 +29,7 @@ use futures::future::BoxFuture;
 use overlay_cluster::routing::TableId;
 use overlay_columnar::decode_dictionaries::plain_schema;
 use overlay_columnar::plain_strings::with_plain_strings;
+use overlay_core::api::request::Dialect;
 use overlay_functions::string_reservations::FunctionMemory;
 use overlay_sql::deterministic_order::with_deterministic_order;
 use overlay_sql::error::{StatementError, planner_message};
@@ -88,10 +89,10 @@ pub enum Query<'a> {
 }
 
 impl Query<'_> {
-    fn parse(&self, context: &QueryContext) -> Result<Option<Statement>, PlanError> {
+    fn parse(&self, context: &QueryContext, dialect: Dialect) -> Result<Option<Statement>, PlanError> {
         match self {
             Query::Table(_) => Ok(None),
-            Query::Sql(sql) => Ok(Some(policy::parse(sql, &context.tables)?)),
+            Query::Sql(sql) => Ok(Some(policy::parse_as(dialect, sql, &context.tables)?)),
         }
     }
 }
@@ -164,7 +165,7 @@ struct PhysicalPlan {
 /// The metadata schemas for one list of tables.
 struct MetadataSchemas {
     tables: Vec<NamedSchema>,
-    schemas: [(&'static str, Arc<dyn SchemaProvider>); 2],
+    schemas: [(&'static str, Arc<dyn SchemaProvider>); 3],
 }
 
 /// The planner state that all sessions of a process share.
@@ -250,7 +251,7 @@ impl Engine {
         selection: RowSelection,
     ) -> BoxFuture<'a, Result<QueryPlan, PlanError>> {
         Box::pin(async move {
-            let statement = query.parse(context)?;
+            let statement = query.parse(context, selection.dialect)?;
             let selection = without_huge_limit(selection);
             let allows_fast_path = !selection.fixed_order && !selection.parameters_only;
             let fast_plan =
@@ -283,7 +284,7 @@ impl Engine {
         selection: RowSelection,
     ) -> BoxFuture<'a, Result<QueryPlan, PlanError>> {
         Box::pin(async move {
-            let statement = query.parse(context)?;
+            let statement = query.parse(context, selection.dialect)?;
             let selection = without_huge_limit(selection);
             let physical = self.plan_full(Purpose::Mesh, context, query, statement, selection).await?;
             Ok(Self::finish_plan(physical, context, query, selection)?)
@@ -307,7 +308,7 @@ impl Engine {
         files: Arc<dyn TempFileFactory>,
     ) -> BoxFuture<'a, Result<QueryPlan, PlanError>> {
         Box::pin(async move {
-            let mut statement = query.parse(context)?;
+            let mut statement = query.parse(context, selection.dialect)?;
             let selection = without_huge_limit(selection);
             if let Some(statement) = statement.as_mut().and_then(policy::query_of) {
                 cast_labels::label(statement);
@@ -330,7 +331,7 @@ impl Engine {
         PhysicalPlan { plan, explained, task_context, is_repeatable }: PhysicalPlan,
         context: &QueryContext,
         query: &Query<'_>,
-        RowSelection { limit, time_zone, .. }: RowSelection,
+        RowSelection { limit, time_zone, dialect, .. }: RowSelection,
     ) -> Result<QueryPlan> {
         let plan = in_time_zone(plan, time_zone)?;
         let mut rows_estimate = None;
@@ -344,7 +345,10 @@ impl Engine {
         }
         let rows_estimate = rows_estimate.map(|rows| limit.map_or(rows, |limit| rows.min(limit)));
         let is_explain_analyze = plan.is::<AnalyzeExec>();
-        let schema = output_names::with_unique_names(&plan.schema());
+        let schema = match dialect {
+            Dialect::Overlay => output_names::with_unique_names(&plan.schema()),
+            Dialect::Postgres => output_names::with_plain_names(&plan.schema()),
+        };
         let meter = Arc::clone(&context.meter);
         Ok(QueryPlan {
             schema,

@@ -412,6 +412,6 @@ fn restrict_tables(tables: Arc<Vec<PinnedTable>>, scope: &TableScope) -> Arc<Vec
 }
 
 fn row_selection(spec: &QuerySpec) -> RowSelection {
-    let QuerySpec { limit, fixed_order, time_zone, parameters_only, .. } = *spec;
-    RowSelection { limit, fixed_order, time_zone, parameters_only }
+    let QuerySpec { limit, fixed_order, time_zone, parameters_only, dialect, .. } = *spec;
+    RowSelection { limit, fixed_order, time_zone, parameters_only, dialect }
 }

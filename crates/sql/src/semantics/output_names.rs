@@ -33,6 +33,12 @@ pub fn with_unique_names(schema: &SchemaRef) -> SchemaRef {
     Arc::new(Schema::new_with_metadata(fields.collect::<Fields>(), schema.metadata().clone()))
 }
 
+/// Returns the schema with untagged names, which may repeat as they do in PostgreSQL.
+pub fn with_plain_names(schema: &SchemaRef) -> SchemaRef {
+    let fields = schema.fields().iter().map(|field| Field::clone(field).with_name(strip_position_tag(field.name())));
+    Arc::new(Schema::new_with_metadata(fields.collect::<Fields>(), schema.metadata().clone()))
+}
+
 /// Returns a unique name for each field, or `None` if no name changes.
 fn unique_names(fields: &Fields) -> Option<Vec<String>> {
     let existing_names: HashSet<&str> = fields.iter().map(|field| strip_position_tag(field.name())).collect();
@@ -236,7 +242,7 @@ pub fn default_name(expr: &Expr) -> String {
 }
 
 /// Returns the name of the column that an expression selects or casts.
-fn inherited_name(expr: &Expr) -> Option<String> {
+pub(crate) fn inherited_name(expr: &Expr) -> Option<String> {
     match expr {
         Expr::Nested(inner) | Expr::Cast { expr: inner, .. } => inherited_name(inner),
         Expr::Subquery(query) => match first_select(&query.body)?.projection.first()? {

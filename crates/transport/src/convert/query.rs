@@ -4,7 +4,7 @@ use overlay_columnar::encoding::{ChunkMeta, ENCODINGS};
 use overlay_core::api::failure::Failure;
 use overlay_core::api::query_id::QueryId;
 use overlay_core::api::reason::Reason;
-use overlay_core::api::request::{BoundingBox, Circle, QueryKind, QuerySpec, RangeFilter};
+use overlay_core::api::request::{BoundingBox, Circle, Dialect, QueryKind, QuerySpec, RangeFilter};
 use overlay_core::api::response::{
     CoverageSummary, Footer, MissingPartition, NodeWork, QueryHandle, QueryState, QueryStatus, UnassignedDays,
 };
@@ -89,6 +89,7 @@ pub(crate) fn spec_to_wire(spec: QuerySpec, client_id: &str) -> wire::QueryReque
         fixed_order: spec.fixed_order,
         in_parts: spec.is_read_in_parts,
         parameters_only: spec.parameters_only,
+        postgres_dialect: spec.dialect == Dialect::Postgres,
         ticket_rows: spec.ticket_rows,
         change_id: spec.write.as_ref().map_or(0, |write| write.change),
         token_hash: spec.write.and_then(|write| write.token_hash),
@@ -117,6 +118,7 @@ pub fn spec_from_wire(request: wire::QueryRequest) -> Result<QuerySpec, Failure>
         fixed_order: request.fixed_order,
         is_read_in_parts: request.in_parts,
         parameters_only: request.parameters_only,
+        dialect: if request.postgres_dialect { Dialect::Postgres } else { Dialect::Overlay },
         ticket_rows: request.ticket_rows,
         write: (request.change_id != 0)
             .then_some(WriteRequest { change: request.change_id, token_hash: request.token_hash }),
