@@ -84,6 +84,8 @@ pub struct Upload {
     /// The team that is billed for converting the file.
     pub billed_team: Option<Team>,
     pub preset: PresetChoice,
+    /// See [`overlay_import::Options::is_verbatim`].
+    pub is_verbatim: bool,
     /// The name of the file in messages, and for the presets that name a site after it. It is never opened.
     pub file_name: String,
     /// The name of a column to add, which holds `arrived_at`.
@@ -123,6 +125,7 @@ impl Upload {
             idempotency_key: None,
             billed_team: None,
             preset: PresetChoice::Recognized,
+            is_verbatim: false,
             file_name: UNNAMED.to_owned(),
             arrival_column: None,
             arrived_at: Duration::ZERO,

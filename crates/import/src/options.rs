@@ -32,6 +32,8 @@ pub struct Options {
     /// The settings that the user gave. They override those of the table, and those of a preset.
     pub spec: ImportSpec,
     pub preset: PresetChoice,
+    /// Whether the reader options that the table has stored, such as its null markers, are not applied.
+    pub is_verbatim: bool,
     /// Whether an import with a preset succeeds despite rejected rows, as other imports do.
     pub allows_rejects: bool,
     /// The table that the rows are appended to, if it exists and is not being replaced.
@@ -142,6 +144,7 @@ impl Default for Options {
             preset: PresetChoice::Off,
             replaced: None,
             document_bytes_max: 1 << 30,
+            is_verbatim: false,
             allows_rejects: false,
             existing: None,
             identity: Identity::Digest,

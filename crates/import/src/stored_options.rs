@@ -13,6 +13,7 @@ use crate::{Error, ImportSpec, Options, names};
 /// Returns the options that were stored for files of the same layout as `spec`, if the import uses any.
 pub fn load(spec: &ImportSpec, options: &Options) -> Result<Option<ImportSpec>, Error> {
     let table = options.existing.as_ref().map(|table| &table.schema).or(options.replaced.as_ref());
+    let table = table.filter(|_| !options.is_verbatim);
     let Some(text) = table.and_then(|table| table.reader_options.get(layout_name(spec))) else { return Ok(None) };
     let stored = ImportSpec::from_toml(text)?;
     Ok(Some(match &options.replaced {

@@ -302,7 +302,15 @@ impl Node {
             let service = Arc::clone(&clients.any_node);
             let entropy = Arc::clone(&context.entropy);
             let closed = wait_until_closed(closing.clone());
-            overlay_frontend::postgres::serve(incoming, service, Arc::clone(&access), tls.clone(), entropy, closed)
+            overlay_frontend::postgres::serve(
+                incoming,
+                service,
+                Arc::clone(&importer),
+                Arc::clone(&access),
+                tls.clone(),
+                entropy,
+                closed,
+            )
         });
         let devices = ports::open_device_port(&process, &context, &*plain_listener, &port.limiter).await?;
         let on_close = wait_until_closed(closing.clone());

@@ -21,6 +21,8 @@ pub struct Cursor {
     unsent: RecordBatch,
     /// Whether the footer has arrived, which confirms that the result is complete.
     has_footer: bool,
+    /// The version of the data, if the result is complete and depends on a partition.
+    pub version: Option<String>,
 }
 
 impl Cursor {
@@ -29,7 +31,7 @@ impl Cursor {
         let id = service.submit(query, client).await?.id;
         let reader = ResultRowReader::open(service, id, None);
         let unsent = RecordBatch::new_empty(Schema::empty().into());
-        let mut cursor = Cursor { service: Arc::clone(service), id, reader, unsent, has_footer: false };
+        let mut cursor = Cursor { service: Arc::clone(service), id, reader, unsent, has_footer: false, version: None };
         cursor.read_batch().await?;
         Ok(cursor)
     }
@@ -44,7 +46,13 @@ impl Cursor {
     }
 
     /// Returns the next `DataRow` messages and their number, which is at most `rows_max`; `None` at the end.
-    pub async fn next(&mut self, formats: Formats, rows_max: usize) -> Result<Option<(Bytes, usize)>> {
+    /// The messages are passed through `convert`.
+    pub async fn next(
+        &mut self,
+        formats: Formats,
+        rows_max: usize,
+        convert: impl FnOnce(Bytes) -> Bytes + Send + 'static,
+    ) -> Result<Option<(Bytes, usize)>> {
         while self.unsent.num_rows() == 0 {
             if self.has_footer {
                 return Ok(None);
@@ -52,7 +60,8 @@ impl Cursor {
             self.read_batch().await?;
         }
         let batch = self.unsent.clone();
-        let encoded = self.reader.run_on_cpu_pool(move || rows::encode(&batch, &formats, rows_max)).await?;
+        let encode = move || rows::encode(&batch, &formats, rows_max).map(|(rows, count)| (convert(rows), count));
+        let encoded = self.reader.run_on_cpu_pool(encode).await?;
         let (messages, count) = encoded.map_err(encoding_failure)?;
         self.unsent = self.unsent.slice(count, self.unsent.num_rows() - count);
         self.reader.bill_sent(messages.len());
@@ -62,6 +71,8 @@ impl Cursor {
     async fn read_batch(&mut self) -> Result<()> {
         let batch = self.reader.next_as(Ok).await?;
         (self.unsent, self.has_footer) = (batch.rows, batch.footer.is_some());
+        let coverage = batch.footer.map(|footer| footer.coverage).filter(|coverage| coverage.partitions > 0);
+        self.version = coverage.map(|coverage| coverage.manifest_version);
         Ok(())
     }
 }

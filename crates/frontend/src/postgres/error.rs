@@ -12,13 +12,20 @@ pub const CONNECTION_FAILURE: &str = "08006";
 pub const PROTOCOL_VIOLATION: &str = "08P01";
 pub const FEATURE_NOT_SUPPORTED: &str = "0A000";
 pub const INVALID_PARAMETER_VALUE: &str = "22023";
+pub const INVALID_TEXT_REPRESENTATION: &str = "22P02";
+pub const BAD_COPY_FILE_FORMAT: &str = "22P04";
 pub const READ_ONLY_SQL_TRANSACTION: &str = "25006";
+pub const NO_ACTIVE_SQL_TRANSACTION: &str = "25P01";
 pub const IN_FAILED_SQL_TRANSACTION: &str = "25P02";
 pub const INVALID_SQL_STATEMENT_NAME: &str = "26000";
 pub const INVALID_AUTHORIZATION: &str = "28000";
 pub const INVALID_CURSOR_NAME: &str = "34000";
+pub const SERIALIZATION_FAILURE: &str = "40001";
 pub const SYNTAX_ERROR: &str = "42601";
+const UNDEFINED_COLUMN: &str = "42703";
 pub const UNDEFINED_OBJECT: &str = "42704";
+const UNDEFINED_FUNCTION: &str = "42883";
+const UNDEFINED_TABLE: &str = "42P01";
 pub const DUPLICATE_CURSOR: &str = "42P03";
 pub const DUPLICATE_PREPARED_STATEMENT: &str = "42P05";
 pub const PROGRAM_LIMIT_EXCEEDED: &str = "54000";
@@ -85,6 +92,11 @@ impl From<Failure> for Error {
         let sqlstate = match (failure.reason, failure.kind) {
             // The class of a lost result, "no data", does not denote an error in this protocol.
             (_, FailureKind::NotFound) => QUERY_CANCELED,
+            (Some(Reason::InvalidQuery | Reason::SqlRejected), _)
+                if let Some(sqlstate) = specific(&failure.message) =>
+            {
+                sqlstate
+            }
             (Some(reason), _) => reason.row().sqlstate,
             (None, FailureKind::Unavailable) => CONNECTION_FAILURE,
             (None, FailureKind::DeadlineExceeded | FailureKind::Cancelled) => QUERY_CANCELED,
@@ -92,6 +104,21 @@ impl From<Failure> for Error {
         };
         Error { sqlstate, failure, is_fatal: false }
     }
+}
+
+/// Returns the SQLSTATE of the errors that programs tell apart, but that share a reason code. Their messages are worded
+/// like PostgreSQL's.
+fn specific(message: &str) -> Option<&'static str> {
+    let clause = message.split([';', '\n']).next()?;
+    Some(match clause.split_once(' ')? {
+        ("expected", rest) if rest.contains(", found ") => SYNTAX_ERROR,
+        _ if !clause.ends_with(" does not exist") => return None,
+        ("column", _) => UNDEFINED_COLUMN,
+        ("function", _) => UNDEFINED_FUNCTION,
+        ("table", rest) if rest.starts_with("function ") => UNDEFINED_FUNCTION,
+        ("table" | "view", _) => UNDEFINED_TABLE,
+        _ => return None,
+    })
 }
 
 impl From<io::Error> for Error {

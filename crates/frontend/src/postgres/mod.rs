@@ -1,12 +1,13 @@
-//! Serves SQL over version 3.0 of the PostgreSQL protocol, for psql, Grafana, R and JDBC.
+//! Serves SQL over version 3.0 of the PostgreSQL protocol, for psql, Grafana, pandas, R and JDBC.
 //!
 //! `pgwire` encodes and decodes the messages. The session loop is Overlay's own, so that every buffer and table has a
 //! limit, and rows are encoded in batches under the CPU scheduler.
 //!
 //! - `startup` negotiates TLS and checks credentials; `session` then handles the messages that `socket` reads.
 //! - `statement` separates session commands, which may change `settings`, from queries.
-//! - `parameters` binds values, and `catalog` translates the statements with which clients list tables.
+//! - `parameters` binds values, and `session_values` substitutes settings. The engine provides `pg_catalog`.
 //! - `cursor` runs a query, and `rows` encodes its result.
+//! - `copy` has the formats of `COPY`, and `copy_in` converts its input for the importer.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -21,14 +22,16 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-use super::Service;
+use super::{Imports, Service};
 
-mod catalog;
+mod copy;
+mod copy_in;
 mod cursor;
 mod error;
 mod parameters;
 mod rows;
 mod session;
+mod session_values;
 mod settings;
 mod socket;
 mod startup;
@@ -43,6 +46,7 @@ type CancelKey = (i32, i32);
 /// The state that all sessions share.
 struct Server {
     service: Service,
+    imports: Imports,
     access: Arc<AccessControl>,
     /// If set, sessions need TLS and a password.
     tls: Option<NodeTls>,
@@ -55,12 +59,13 @@ struct Server {
 pub async fn serve(
     mut incoming: Incoming,
     service: Service,
+    imports: Imports,
     access: Arc<AccessControl>,
     tls: Option<NodeTls>,
     entropy: Entropy,
     closed: impl Future<Output = ()>,
 ) {
-    let server = Arc::new(Server { service, access, tls, entropy, cancel_signals: Mutex::default() });
+    let server = Arc::new(Server { service, imports, access, tls, entropy, cancel_signals: Mutex::default() });
     let mut sessions = JoinSet::new();
     let mut closed = pin!(closed);
     loop {

@@ -6,15 +6,17 @@
 use std::sync::Arc;
 
 use arrow::array::{ArrayRef, Float64Array, Int64Array, RecordBatch, StringArray};
+use arrow::datatypes::DataType;
 use bytes::Buf;
 use chrono::{DateTime, NaiveDateTime};
 use overlay_columnar::interval_text::interval_text;
+use overlay_columnar::postgres_type::PostgresType;
 use overlay_transport::services::ClientService;
 use pgwire::api::Type;
 
 use super::error::{Error, FEATURE_NOT_SUPPORTED, INVALID_PARAMETER_VALUE, Result};
-use super::rows::{EPOCH_MICROS, MICROS_PER_DAY, NUMERIC_NEGATIVE};
-use super::statement::{replace, tokenize};
+use super::rows::{EPOCH_MICROS, MICROS_PER_DAY, NUMERIC_NEGATIVE, postgres_type};
+use super::statement::{replace, texts, tokenize};
 use crate::result_rows::conversion_failure;
 
 /// A parameter's type, and its value as text unless it is null.
@@ -47,7 +49,7 @@ pub fn bind(service: &dyn ClientService, sql: &str, parameters: &[Parameter]) ->
 }
 
 /// Rewrites a number such as `1.5E-7` without the exponent, which the engine's cast rejects. Also returns its scale.
-fn plain_decimal(number: &str) -> Option<(String, usize)> {
+pub fn plain_decimal(number: &str) -> Option<(String, usize)> {
     let (sign, magnitude) = number.split_at(usize::from(number.starts_with(['-', '+'])));
     let (digits, exponent) = magnitude.split_once(['e', 'E']).unwrap_or((magnitude, "0"));
     let (whole, fraction) = digits.split_once('.').unwrap_or((digits, ""));
@@ -94,6 +96,41 @@ pub fn is_date_with_offset(value: &[u8]) -> bool {
     matches!(value, [_, _, _, _, b'-', _, _, b'-', _, _, b' ', b'+' | b'-', ..])
 }
 
+/// Returns the type of a parameter for which the engine has inferred `data_type`.
+pub fn inferred_type(data_type: &DataType) -> Type {
+    match data_type {
+        DataType::List(item) => Type::from_oid(PostgresType::of(item.data_type()).array_oid).unwrap_or(Type::TEXT),
+        other => postgres_type(other),
+    }
+}
+
+/// Returns whether a parameter without a type is an operand of arithmetic, where the engine accepts no string.
+pub fn has_untyped_operand(sql: &str, types: &[Type]) -> Result<bool> {
+    let is_untyped = |word: &str| {
+        let index = word.strip_prefix('$').and_then(|number| number.parse::<usize>().ok()?.checked_sub(1));
+        index.and_then(|index| types.get(index)) == Some(&Type::UNKNOWN)
+    };
+    let is_operator = |word: &str| matches!(word, "+" | "-" | "*" | "/" | "%" | "^");
+    let tokens = if types.contains(&Type::UNKNOWN) { tokenize(sql)? } else { Vec::new() };
+    Ok(texts(&tokens)
+        .windows(2)
+        .any(|pair| pair.iter().any(|it| is_untyped(it)) && pair.iter().any(|it| is_operator(it))))
+}
+
+/// Replaces the query with which asyncpg looks up array types, and the types of its parameters. It is recursive for the
+/// sake of nested types, which do not exist here.
+pub fn replace_type_lookup(sql: &mut String, types: &mut Vec<Type>) {
+    if sql.starts_with("WITH RECURSIVE typeinfo_tree(") {
+        *sql =
+            "SELECT oid, 'pg_catalog' AS ns, typname AS name, typtype AS kind, NULL AS basetype, typelem AS elemtype,
+            typdelim AS elemdelim, NULL AS range_subtype, NULL AS attrtypoids, NULL AS attrnames, 0 AS depth,
+            NULL AS basetype_name, typelem::regtype AS elemtype_name, NULL AS range_subtype_name
+            FROM pg_type WHERE oid = ANY($1)"
+                .to_owned();
+        *types = vec![Type::OID_ARRAY];
+    }
+}
+
 /// Returns a value with which a statement can be planned before it is bound. `string` is used for all string types.
 pub fn example(data_type: &Type, string: &str) -> Parameter {
     let text = match *data_type {
@@ -125,6 +162,7 @@ fn scalar_text(data_type: &Type, mut bytes: &[u8]) -> Option<String> {
         (&Type::BOOL, 1) => (bytes[0] != 0).to_string(),
         (&Type::INT2, 2) => bytes.get_i16().to_string(),
         (&Type::INT4, 4) => bytes.get_i32().to_string(),
+        (&Type::OID, 4) => bytes.get_u32().to_string(),
         (&Type::INT8, 8) => bytes.get_i64().to_string(),
         (&Type::FLOAT4, 4) => format!("{:?}", f64::from(bytes.get_f32())),
         (&Type::FLOAT8, 8) => format!("{:?}", bytes.get_f64()),

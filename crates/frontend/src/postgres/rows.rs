@@ -12,6 +12,7 @@ use arrow::datatypes::{
 use arrow::error::ArrowError;
 use bytes::{BufMut, Bytes};
 use chrono::{DateTime, Datelike, Offset, TimeZone, Timelike};
+use overlay_columnar::postgres_type::PostgresType;
 use overlay_columnar::text::values::{as_intervals, formatter, unit_nanos};
 use overlay_core::lengths::to_u32;
 use pgwire::api::Type;
@@ -45,44 +46,17 @@ impl Formats {
     }
 }
 
-/// Returns the type that clients see. A type without an equivalent is sent as text.
+/// Returns the type that clients see in a result.
 pub fn postgres_type(data_type: &DataType) -> Type {
-    match data_type {
-        DataType::Boolean => Type::BOOL,
-        DataType::Int8 | DataType::Int16 | DataType::UInt8 => Type::INT2,
-        DataType::Int32 | DataType::UInt16 => Type::INT4,
-        DataType::Int64 | DataType::UInt32 => Type::INT8,
-        DataType::Float16 | DataType::Float32 => Type::FLOAT4,
-        DataType::Float64 => Type::FLOAT8,
-        DataType::Date32 | DataType::Date64 => Type::DATE,
-        DataType::Time32(_) | DataType::Time64(_) => Type::TIME,
-        DataType::Timestamp(_, None) => Type::TIMESTAMP,
-        DataType::Timestamp(_, Some(_)) => Type::TIMESTAMPTZ,
-        DataType::Interval(_) | DataType::Duration(_) => Type::INTERVAL,
-        DataType::Dictionary(_, values) => postgres_type(values),
-        other if other.is_numeric() => Type::NUMERIC,
-        _ => Type::TEXT,
-    }
-}
-
-/// Returns the size of a binary value in bytes, or -1 if it varies.
-fn type_size(data_type: &Type) -> i16 {
-    match *data_type {
-        Type::BOOL => 1,
-        Type::INT2 => 2,
-        Type::INT4 | Type::FLOAT4 | Type::DATE => 4,
-        Type::INTERVAL => 16,
-        Type::NUMERIC | Type::TEXT => -1,
-        _ => 8,
-    }
+    Type::from_oid(PostgresType::of(data_type).oid).unwrap_or(Type::TEXT)
 }
 
 /// Describes a result. The table OIDs are 0, because drivers would look up any other in the catalog.
 pub fn describe(schema: &Schema, formats: &Formats) -> RowDescription {
     let fields = schema.fields().iter().enumerate().map(|(index, field)| {
         let name = field.name().replace('\0', " ");
-        let data_type = postgres_type(field.data_type());
-        FieldDescription::new(name, 0, 0, data_type.oid(), type_size(&data_type), -1, formats.is_binary(index).into())
+        let PostgresType { oid, bytes, .. } = PostgresType::of(field.data_type());
+        FieldDescription::new(name, 0, 0, oid, bytes, -1, formats.is_binary(index).into())
     });
     RowDescription::new(fields.collect())
 }
@@ -157,7 +131,7 @@ fn value_writer(column: &ArrayRef, is_binary: bool) -> Result<ValueWriter<'_>, A
         }
         (&(Type::INT2 | Type::INT4 | Type::INT8), true) => {
             let values = cast(column, &DataType::Int64)?.as_primitive::<Int64Type>().clone();
-            let size = type_size(&data_type) as usize;
+            let size = PostgresType::of(column.data_type()).bytes as usize;
             infallible(move |row, out| out.put_int(values.value(row), size))
         }
         (&Type::FLOAT4, true) => infallible(|row, out| out.put_f32(column.as_primitive::<Float32Type>().value(row))),

@@ -14,14 +14,15 @@ const VALUE_BYTES_MAX: usize = 256;
 
 /// The name and default of each setting, and whether clients are notified of its value.
 const SETTINGS: &[(&str, &str, bool)] = &[
-    ("application_name", "", true),
     ("client_encoding", "UTF8", true),
-    ("client_min_messages", "notice", false),
     ("DateStyle", "ISO, MDY", true),
+    ("default_table_access_method", "heap", false),
+    ("default_transaction_isolation", "read committed", false),
     ("default_transaction_read_only", "off", true),
-    ("extra_float_digits", "1", false),
     ("integer_datetimes", "on", true),
     ("IntervalStyle", "postgres", true),
+    ("max_identifier_length", "63", false),
+    ("max_index_keys", "32", false),
     ("require_current", "off", false),
     ("search_path", SCHEMA, false),
     ("server_encoding", "UTF8", true),
@@ -33,6 +34,20 @@ const SETTINGS: &[(&str, &str, bool)] = &[
     ("TimeZone", "UTC", true),
     ("transaction_isolation", "read committed", false),
     ("transaction_read_only", "off", false),
+];
+
+/// The same for the settings that accept any value, because what they control does not exist here.
+const WITHOUT_EFFECT: &[(&str, &str, bool)] = &[
+    ("application_name", "", true),
+    ("bytea_output", "hex", false),
+    ("client_min_messages", "notice", false),
+    ("extra_float_digits", "1", false),
+    ("idle_in_transaction_session_timeout", "0", false),
+    ("jit", "off", false),
+    ("lock_timeout", "0", false),
+    ("row_security", "on", false),
+    ("synchronous_commit", "on", false),
+    ("work_mem", "4MB", false),
 ];
 
 #[derive(Clone, Default)]
@@ -68,7 +83,7 @@ impl Settings {
 
     /// Returns the usual spelling of a setting's name, and its value.
     pub fn get(&self, name: &str) -> Result<(&'static str, &str)> {
-        match SETTINGS.iter().find(|(known, ..)| known.eq_ignore_ascii_case(name)) {
+        match SETTINGS.iter().chain(WITHOUT_EFFECT).find(|(known, ..)| known.eq_ignore_ascii_case(name)) {
             Some(&(name, default, _)) => Ok((name, self.values.get(name).map_or(default, String::as_str))),
             None => Err(Error::new(UNDEFINED_OBJECT, format!("unrecognized configuration parameter {name:?}"))),
         }
@@ -100,7 +115,7 @@ impl Settings {
                 };
                 value = if *flag { "on" } else { "off" };
             }
-            ("application_name" | "client_min_messages" | "extra_float_digits", _) => {}
+            _ if !Settings::has_effect(name) => {}
             ("client_encoding", "utf8" | "unicode" | "sqlascii") | ("search_path", "userpublic") => return Ok(()),
             ("DateStyle", style) if style.starts_with("iso") => return Ok(()),
             _ if value.eq_ignore_ascii_case(current) => return Ok(()),
@@ -112,7 +127,18 @@ impl Settings {
 
     /// Returns the names and values of which clients are notified.
     pub fn reported(&self) -> impl Iterator<Item = (&'static str, &str)> {
-        SETTINGS.iter().filter(|(.., is_reported)| *is_reported).filter_map(|(name, ..)| self.get(name).ok())
+        let reported = SETTINGS.iter().chain(WITHOUT_EFFECT).filter(|(.., is_reported)| *is_reported);
+        reported.filter_map(|(name, ..)| self.get(name).ok())
+    }
+
+    /// Returns all names and values.
+    pub fn all(&self) -> impl Iterator<Item = (&'static str, &str)> {
+        SETTINGS.iter().chain(WITHOUT_EFFECT).filter_map(|(name, ..)| self.get(name).ok())
+    }
+
+    /// Returns `false` for a setting whose value does not matter.
+    pub fn has_effect(name: &str) -> bool {
+        !WITHOUT_EFFECT.iter().any(|(known, ..)| known.eq_ignore_ascii_case(name))
     }
 }
 

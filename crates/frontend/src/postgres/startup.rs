@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::{Buf, BytesMut};
 use overlay_transport::connector::{Caller, Connection};
-use overlay_transport::credential::TOKEN_PREFIX;
+use overlay_transport::credential::{Credential, TOKEN_PREFIX};
 use overlay_transport::principal::Principal;
 use overlay_transport::tls::NodeTls;
 use pgwire::messages::cancel::CancelRequest;
@@ -53,6 +53,15 @@ impl Login {
             false => access.authorize_reader(&self.caller, password).await,
         };
         principal.map_err(|failure| Error::from(failure).fatal())
+    }
+
+    /// Returns the access token, unless the client has the cluster key or no credential.
+    pub fn token(&self) -> Option<Credential> {
+        self.password.as_deref().and_then(Credential::token)
+    }
+
+    pub fn process_id(&self) -> i32 {
+        self.cancel_key.0
     }
 }
 

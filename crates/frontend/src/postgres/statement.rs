@@ -7,21 +7,42 @@ use std::ops::Range;
 use sqlparser::dialect::GenericDialect;
 use sqlparser::tokenizer::{Location, Token, Tokenizer};
 
+use super::copy::{self, CopyFrom, Format};
 use super::error::{Error, FEATURE_NOT_SUPPORTED, Result, SYNTAX_ERROR};
+use super::transaction::Mode;
 
 #[derive(Clone)]
 pub enum Statement {
     Empty,
     Query(String),
+    /// Opens a cursor for a query.
+    Declare {
+        name: String,
+        sql: String,
+        is_binary: bool,
+    },
+    /// Reads at most this many rows of a cursor.
+    Fetch(String, usize),
+    CopyTo(String, Format),
+    CopyFrom(CopyFrom),
     Command(Command),
+}
+
+impl Statement {
+    /// Returns the text that may have parameters.
+    pub fn sql_mut(&mut self) -> Option<&mut String> {
+        match self {
+            Statement::Query(sql) | Statement::Declare { sql, .. } => Some(sql),
+            _ => None,
+        }
+    }
 }
 
 /// A statement that changes only the session.
 #[derive(Clone)]
 pub enum Command {
-    /// Has the value of `READ ONLY` or `READ WRITE`, if one is given.
-    Begin(Option<bool>),
-    SetReadOnly(bool),
+    Begin(Mode),
+    SetTransaction(Mode),
     Commit,
     Rollback,
     Savepoint(String),
@@ -31,6 +52,8 @@ pub enum Command {
     ResetAll,
     /// Closes one prepared statement, or all.
     Deallocate(Option<String>),
+    /// Closes one cursor, or all.
+    Close(Option<String>),
     DiscardAll,
     /// Does nothing, and responds with this tag.
     Ignored(&'static str),
@@ -91,12 +114,43 @@ pub fn replace(sql: &str, edits: impl IntoIterator<Item = (Range<usize>, String)
 /// Returns the statements of a message; at least one.
 pub fn split(sql: &str) -> Result<Vec<Statement>> {
     let tokens = tokenize(sql)?;
-    let statements = tokens.split(|token| token.text == ";").filter_map(|tokens| {
-        let query = &sql[tokens.first()?.bytes.start..tokens.last()?.bytes.end];
-        Some(command(tokens).map(|command| command.map_or_else(|| Statement::Query(query.into()), Statement::Command)))
-    });
-    let statements: Vec<Statement> = statements.collect::<Result<_>>()?;
+    let statements = tokens.split(|token| token.text == ";").filter(|tokens| !tokens.is_empty());
+    let statements: Vec<Statement> = statements.map(|tokens| parse(sql, tokens)).collect::<Result<_>>()?;
     Ok(if statements.is_empty() { vec![Statement::Empty] } else { statements })
+}
+
+/// Classifies one statement of `sql`, which has at least one token.
+fn parse(sql: &str, tokens: &[Lexeme]) -> Result<Statement> {
+    let words = texts(tokens);
+    let last = &tokens[tokens.len() - 1];
+    let text_from = |start: usize| sql[tokens[start].bytes.start..last.bytes.end].to_owned();
+    let unsupported = |message: &str| Err(Error::new(FEATURE_NOT_SUPPORTED, message));
+    Ok(match &words[..] {
+        ["copy", ..] => copy::parse(sql, tokens)?,
+        ["declare", _, rest @ ..] => {
+            let options = rest.iter().position(|word| *word == "for").map_or(rest, |end| &rest[..end]);
+            let is_binary = options.contains(&"binary");
+            match &options[usize::from(is_binary)..] {
+                ["cursor", hold @ ..] | ["no", "scroll", "cursor", hold @ ..]
+                    if matches!(hold, [] | ["without", "hold"]) && options.len() + 1 < rest.len() =>
+                {
+                    Statement::Declare { name: tokens[1].value.clone(), sql: text_from(options.len() + 3), is_binary }
+                }
+                _ => return unsupported("only DECLARE name [BINARY] [NO SCROLL] CURSOR FOR query is supported"),
+            }
+        }
+        ["fetch", direction @ .., _] => {
+            let is_noise = |word: &&str| matches!(*word, "forward" | "next" | "from" | "in");
+            let count = match direction.iter().copied().filter(|word| !is_noise(word)).collect::<Vec<_>>()[..] {
+                [] => 1,
+                ["all"] => usize::MAX,
+                [count] if let Ok(count @ 1..) = count.parse() => count,
+                _ => return unsupported("a cursor moves only forward; use FETCH [count | ALL] FROM name"),
+            };
+            Statement::Fetch(last.value.clone(), count)
+        }
+        _ => command(tokens)?.map_or_else(|| Statement::Query(text_from(0)), Statement::Command),
+    })
 }
 
 /// Returns the tag with which PostgreSQL completes a write of `rows` rows.
@@ -129,21 +183,25 @@ fn command(tokens: &[Lexeme]) -> Result<Option<Command>> {
         ["read", mode @ ("only" | "write")] => Some(*mode == "only"),
         _ => None,
     });
+    let mode = Mode { is_read_only, is_repeatable: words.contains(&"repeatable") };
     Ok(Some(match &words[..] {
-        ["begin" | "start" | "set", ..] if words.contains(&"serializable") || words.contains(&"repeatable") => {
-            return unsupported("each statement reads its own snapshot; use the isolation level READ COMMITTED");
+        ["begin" | "start" | "set", ..] if words.contains(&"serializable") => {
+            return unsupported("each statement reads its own snapshot; use READ COMMITTED or REPEATABLE READ");
         }
         ["commit" | "end" | "rollback" | "abort", .., "and", "chain"] => {
             return unsupported("AND CHAIN is not supported");
         }
-        ["begin", ..] | ["start", "transaction", ..] => Command::Begin(is_read_only),
+        ["begin", ..] | ["start", "transaction", ..] => Command::Begin(mode),
         ["commit" | "end", ..] => Command::Commit,
         ["rollback", rest @ .., name] if rest.contains(&"to") => Command::RollbackToSavepoint(values(&[name])),
         ["rollback" | "abort", ..] => Command::Rollback,
         ["savepoint", name] => Command::Savepoint(values(&[name])),
         ["release", _, ..] => Command::Ignored("RELEASE"),
         ["set", "session", rest @ ..] | ["set", rest @ ..] => match rest {
-            ["transaction", ..] => is_read_only.map_or(Command::Ignored("SET"), Command::SetReadOnly),
+            ["transaction", ..] => Command::SetTransaction(mode),
+            ["characteristics", ..] if mode.is_repeatable => {
+                return unsupported("use BEGIN ISOLATION LEVEL REPEATABLE READ");
+            }
             ["characteristics", ..] => is_read_only.map_or(Command::Ignored("SET"), |is_read_only| {
                 Command::Set("default_transaction_read_only".to_owned(), Some(is_read_only.to_string()))
             }),
@@ -157,8 +215,15 @@ fn command(tokens: &[Lexeme]) -> Result<Option<Command>> {
         ["deallocate", .., "all"] => Command::Deallocate(None),
         ["deallocate", "prepare", name @ ..] | ["deallocate", name @ ..] => Command::Deallocate(Some(values(name))),
         ["discard", "all"] => Command::DiscardAll,
-        [verb @ ("copy" | "declare" | "prepare" | "listen"), ..] => {
-            return unsupported(&format!("{} is not supported; send the query itself", verb.to_uppercase()));
+        ["close", "all"] => Command::Close(None),
+        ["close", name] => Command::Close(Some(values(&[name]))),
+        ["discard", "plans" | "sequences" | "temp" | "temporary"] => Command::Ignored("DISCARD"),
+        // pandas indexes the frame's index. Scans need none.
+        ["create", "index", ..] => Command::Ignored("CREATE INDEX"),
+        ["unlisten", _] => Command::Ignored("UNLISTEN"),
+        ["analyze"] | ["analyze", _] => Command::Ignored("ANALYZE"),
+        [verb @ ("prepare" | "listen" | "move"), ..] => {
+            return unsupported(&format!("{} is not supported; see docs/analyse/postgres.md", verb.to_uppercase()));
         }
         _ => return Ok(None),
     }))

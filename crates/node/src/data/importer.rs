@@ -293,6 +293,7 @@ impl Importer {
         let options = Options {
             spec: upload.spec(),
             preset: upload.preset,
+            is_verbatim: upload.is_verbatim,
             planner: Some(Arc::new(EnginePlanner)),
             allows_rejects: upload.skips_invalid_rows,
             replaced: base.filter(|_| replaces).map(|version| version.schema.clone()),

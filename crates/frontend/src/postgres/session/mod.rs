@@ -4,12 +4,13 @@
 //! write is committed at once.
 
 use std::collections::BTreeMap;
+use std::convert::identity;
 use std::sync::{Arc, OnceLock};
 
 use arrow::datatypes::{Schema, SchemaRef};
+use bytes::Bytes;
 use overlay_columnar::encoding::row_block;
-use overlay_core::api::request::SQL_BYTES_MAX;
-use overlay_core::api::request::{QueryKind, QuerySpec};
+use overlay_core::api::request::{Dialect, QueryKind, QuerySpec, SQL_BYTES_MAX};
 use overlay_core::api::response::stale_warning;
 use overlay_core::api::write::write_verb;
 use overlay_transport::connection_limiter::ConnectionLease;
@@ -33,7 +34,9 @@ use super::socket::Socket;
 use super::startup::Login;
 use super::statement::{self, Command, Statement};
 use super::transaction::Transaction;
-use super::{catalog, parameters};
+use super::{parameters, session_values};
+
+mod copy;
 
 /// The maximum size of a message: the longest statement, with room for names and types.
 const MESSAGE_BYTES_MAX: usize = SQL_BYTES_MAX + (16 << 10);
@@ -215,12 +218,13 @@ impl Session<'_> {
             return Err(Error::new(error::DUPLICATE_PREPARED_STATEMENT, "the prepared statement already exists"));
         }
         self.statements.remove(&name);
-        let Ok([statement]) = <[Statement; 1]>::try_from(statement::split(&query)?) else {
+        let Ok([mut statement]) = <[Statement; 1]>::try_from(statement::split(&query)?) else {
             return Err(Error::new(error::SYNTAX_ERROR, "cannot insert multiple commands into a prepared statement"));
         };
         let mut parameter_types: Vec<Type> =
             type_oids.into_iter().map(|oid| Type::from_oid(oid).unwrap_or(Type::UNKNOWN)).collect();
-        if let Statement::Query(sql) = &statement {
+        if let Some(sql) = statement.sql_mut() {
+            parameters::replace_type_lookup(sql, &mut parameter_types);
             let (_, count) = self.login.server.service.number_parameters(sql)?;
             parameter_types.resize(count.max(parameter_types.len()), Type::UNKNOWN);
         }
@@ -238,13 +242,7 @@ impl Session<'_> {
     async fn bind(&mut self, request: Bind) -> Result<()> {
         let name = request.portal_name;
         let values = request.parameters;
-        if name.is_some() && self.portals.contains_key(&name) {
-            return Err(Error::new(error::DUPLICATE_CURSOR, "the portal already exists"));
-        }
-        if name.is_some() && self.portals.len() >= PORTALS_MAX {
-            let message = format!("the session has {PORTALS_MAX} portals; close some");
-            return Err(Error::new(error::PROGRAM_LIMIT_EXCEEDED, message));
-        }
+        self.check_new_portal(&name)?;
         let mut prepared = self.prepared(&request.statement_name)?;
         let count = prepared.parameter_types.len();
         let formats = Formats(request.parameter_format_codes.into());
@@ -258,11 +256,14 @@ impl Session<'_> {
                 .as_ref()
                 .is_some_and(|value| formats.is_binary(index) || parameters::is_date_with_offset(value))
         };
-        if (0..count).any(|index| prepared.parameter_types[index] == Type::UNKNOWN && needs_type(index)) {
+        let sql = prepared.statement.sql_mut().map_or("", |sql| sql);
+        if (0..count).any(|index| prepared.parameter_types[index] == Type::UNKNOWN && needs_type(index))
+            || parameters::has_untyped_operand(sql, &prepared.parameter_types)?
+        {
             prepared = self.infer_types(&request.statement_name).await?;
         }
         let Prepared { mut statement, parameter_types, result_types, .. } = prepared;
-        if let Statement::Query(sql) = &mut statement {
+        if let Some(sql) = statement.sql_mut() {
             let decoded = parameter_types.into_iter().zip(values).enumerate().map(|(index, (data_type, value))| {
                 let text = value.map(|bytes| parameters::decode(&data_type, &bytes, formats.is_binary(index)));
                 Ok((data_type, text.transpose()?))
@@ -274,12 +275,26 @@ impl Session<'_> {
         self.socket.send(BindComplete::new())
     }
 
+    fn check_new_portal(&self, name: &Name) -> Result<()> {
+        if name.is_some() && self.portals.contains_key(name) {
+            return Err(Error::new(error::DUPLICATE_CURSOR, "a portal or cursor of this name already exists"));
+        }
+        if name.is_some() && self.portals.len() >= PORTALS_MAX {
+            let message = format!("the session has {PORTALS_MAX} portals; close some");
+            return Err(Error::new(error::PROGRAM_LIMIT_EXCEEDED, message));
+        }
+        Ok(())
+    }
+
     /// Sends the types of a prepared statement's parameters and columns.
     async fn describe(&mut self, name: &Name) -> Result<()> {
         let Prepared { statement, parameter_types, result_types, .. } = self.infer_types(name).await?;
         self.socket.send(ParameterDescription::new(parameter_types.iter().map(Type::oid).collect()))?;
         let sql = match statement {
             Statement::Query(sql) if write_verb(&sql).is_none() => sql,
+            Statement::Fetch(name, _) if let Some((schema, formats)) = self.cursor_result(&name) => {
+                return self.socket.send(rows::describe(&schema, &formats));
+            }
             _ => return self.socket.send(NoData::new()),
         };
         let (sql, count) = self.login.server.service.number_parameters(&sql)?;
@@ -302,7 +317,7 @@ impl Session<'_> {
     /// Gives each parameter of a prepared statement a type, by default text, and returns the statement.
     async fn infer_types(&mut self, name: &Name) -> Result<Prepared> {
         let mut prepared = self.prepared(name)?;
-        if let Statement::Query(sql) = &prepared.statement
+        if let Some(sql) = prepared.statement.sql_mut()
             && prepared.parameter_types.contains(&Type::UNKNOWN)
         {
             let (sql, _) = self.login.server.service.number_parameters(sql)?;
@@ -314,7 +329,7 @@ impl Session<'_> {
             for (index, data_type) in prepared.parameter_types.iter_mut().enumerate() {
                 if *data_type == Type::UNKNOWN {
                     let column = inferred.column_with_name(&format!("${}", index + 1));
-                    *data_type = column.map_or(Type::TEXT, |(_, field)| rows::postgres_type(field.data_type()));
+                    *data_type = column.map_or(Type::TEXT, |(_, field)| parameters::inferred_type(field.data_type()));
                 }
             }
             self.statements.insert(name.clone(), prepared.clone());
@@ -329,7 +344,15 @@ impl Session<'_> {
 
     /// Removes a portal. It is put back only after success, so a failed result can never be continued.
     fn take_portal(&mut self, name: &Name) -> Result<Portal> {
-        self.portals.remove(name).ok_or_else(|| Error::new(error::INVALID_CURSOR_NAME, "the portal does not exist"))
+        self.portals
+            .remove(name)
+            .ok_or_else(|| Error::new(error::INVALID_CURSOR_NAME, "the portal or cursor does not exist"))
+    }
+
+    /// Returns the schema and the formats of an open cursor.
+    fn cursor_result(&self, name: &str) -> Option<(SchemaRef, Formats)> {
+        let portal = self.portals.get(&Some(name.to_owned()))?;
+        Some((portal.cursor.as_ref()?.schema(), portal.formats.clone()))
     }
 
     /// Returns the schema of a query's result, or of its parameters, without computing rows.
@@ -341,7 +364,7 @@ impl Session<'_> {
 
     /// Checks that a portal may run, and starts its query unless it is running. Returns the schema of the result.
     async fn start(&mut self, portal: &mut Portal) -> Result<Option<SchemaRef>> {
-        let principal = self.login.authorize().await?;
+        self.login.authorize().await?;
         match &portal.statement {
             Statement::Empty
             | Statement::Command(Command::Commit | Command::Rollback | Command::RollbackToSavepoint(_)) => {}
@@ -351,28 +374,42 @@ impl Session<'_> {
             }
             // A write runs when it is executed, and not when it is described.
             Statement::Query(sql) if portal.cursor.is_none() && write_verb(sql).is_none() => {
-                let query = principal.restrict_query(self.query_spec(sql)?);
-                let cursor = portal.cursor.insert(self.open(query).await?);
-                if let Some(reason) = cursor.stale() {
-                    self.socket.send(error::warning(&stale_warning(reason)))?;
-                }
-                let schema = cursor.schema();
+                let schema = portal.cursor.insert(self.open_query(sql).await?).schema();
                 portal.formats.check(schema.fields().len())?;
                 portal.result_types.check(&schema)?;
+            }
+            Statement::Fetch(name, _) if let Some((schema, formats)) = self.cursor_result(name) => {
+                if portal.formats.0.is_empty() {
+                    portal.formats = formats;
+                }
+                portal.formats.check(schema.fields().len())?;
+                return Ok(Some(schema));
             }
             _ => {}
         }
         Ok(portal.cursor.as_ref().map(Cursor::schema))
     }
 
+    /// Starts a query, and warns if its result is possibly stale.
+    async fn open_query(&mut self, sql: &str) -> Result<Cursor> {
+        let query = self.login.authorize().await?.restrict_query(self.query_spec(sql)?);
+        let cursor = self.open(query).await?;
+        if let Some(reason) = cursor.stale() {
+            self.socket.send(error::warning(&stale_warning(reason)))?;
+        }
+        Ok(cursor)
+    }
+
     fn query_spec(&self, sql: &str) -> Result<QuerySpec> {
+        let sql = session_values::substitute(sql, &self.settings, self.login.process_id())?;
         Ok(QuerySpec {
+            dialect: Dialect::Postgres,
             time_zone: self.settings.time_zone,
             time_left: self.settings.statement_timeout,
             require_current: self.settings.require_current,
             encoding: row_block::NAME,
             cancel_on_disconnect: true,
-            ..QuerySpec::new(QueryKind::Sql(catalog::translate(sql, &self.settings)?))
+            ..QuerySpec::new(QueryKind::Sql(sql))
         })
     }
 
@@ -385,8 +422,8 @@ impl Session<'_> {
         self.login.caller.host.map(|host| host.to_string()).unwrap_or_default()
     }
 
-    /// Executes a write and returns its completion tag.
-    async fn write(&mut self, sql: &str) -> Result<String> {
+    /// Fails if the session or its transaction block is read-only. The role is checked by the write itself.
+    async fn authorize_write(&mut self) -> Result<Principal> {
         let principal = self.login.authorize().await?;
         let read_only = |message| Err(Error::new(error::READ_ONLY_SQL_TRANSACTION, message));
         if principal == Principal::Anonymous {
@@ -397,56 +434,116 @@ impl Session<'_> {
         if self.transaction.is_read_only.unwrap_or(self.settings.is_read_only) {
             return read_only("cannot write in a read-only transaction");
         }
+        Ok(principal)
+    }
+
+    /// Notes a write that was applied, or may have been, in the transaction block.
+    fn record_write<T>(&mut self, outcome: Result<T>) -> Result<T> {
+        if self.status != TransactionStatus::Idle && outcome.as_ref().err().is_none_or(Error::is_outcome_unknown) {
+            self.transaction.record_write();
+        }
+        outcome
+    }
+
+    /// Executes a write and returns its completion tag.
+    async fn write(&mut self, sql: &str) -> Result<String> {
+        let principal = self.authorize_write().await?;
         let spec = principal.permit_write(principal.restrict_query(self.query_spec(sql)?))?;
         let client = self.client_name();
         let service = &self.login.server.service;
         let executed = self.socket.interruptible(async { Ok(service.execute(spec, &client).await) }).await;
         let executed = executed.map_err(Error::of_interrupted_write).and_then(|executed| Ok(executed?));
-        if self.status != TransactionStatus::Idle && executed.as_ref().err().is_none_or(Error::is_outcome_unknown) {
-            self.transaction.record_write();
-        }
-        statement::write_tag(sql, executed?.0.rows)
+        statement::write_tag(sql, self.record_write(executed)?.0.rows)
     }
 
-    /// Runs the command of a started portal, or sends up to `rows_max` of its rows.
+    /// Runs the statement of a started portal, or sends up to `rows_max` of its rows.
     async fn execute(&mut self, portal: &mut Portal, rows_max: usize) -> Result<()> {
-        if let Statement::Command(command) = &portal.statement {
-            let tag = self.run_command(command)?;
-            return self.socket.send(CommandComplete::new(tag.to_owned()));
-        }
-        if let Statement::Query(sql) = &portal.statement
-            && write_verb(sql).is_some()
-        {
-            let tag = self.write(sql).await?;
-            // Executing the portal again must not repeat the write.
-            portal.statement = Statement::Empty;
-            return self.socket.send(CommandComplete::new(tag));
-        }
-        let Some(cursor) = &mut portal.cursor else { return self.socket.send(EmptyQueryResponse::new()) };
-        let mut sent = 0;
-        while sent < rows_max {
-            let next = cursor.next(portal.formats.clone(), rows_max - sent);
-            let Some((messages, count)) = self.socket.interruptible(next).await? else {
-                return self.socket.send(CommandComplete::new(format!("SELECT {sent}")));
+        if let Some(cursor) = &mut portal.cursor {
+            return match self.send_rows(cursor, &portal.formats, rows_max).await? {
+                sent if sent == rows_max => self.socket.send(PortalSuspended::new()),
+                sent => self.socket.send(CommandComplete::new(format!("SELECT {sent}"))),
             };
-            self.login.authorize().await?;
-            self.socket.send_encoded(messages).await?;
+        }
+        // Executing the portal again must not repeat a write.
+        let tag = match std::mem::replace(&mut portal.statement, Statement::Empty) {
+            Statement::Empty => return self.socket.send(EmptyQueryResponse::new()),
+            Statement::Query(sql) => self.write(&sql).await?,
+            Statement::Declare { name, sql, is_binary } => self.declare(name, &sql, is_binary).await?.to_owned(),
+            Statement::Fetch(name, count) => format!("FETCH {}", self.fetch(name, &portal.formats, count).await?),
+            Statement::CopyTo(sql, format) => format!("COPY {}", self.copy_to(&sql, &format).await?),
+            Statement::CopyFrom(copy) => format!("COPY {}", self.copy_from(&copy).await?),
+            Statement::Command(command) => self.run_command(&command)?.to_owned(),
+        };
+        self.socket.send(CommandComplete::new(tag))
+    }
+
+    /// Opens a cursor, which is a portal, and returns the completion tag.
+    async fn declare(&mut self, name: String, sql: &str, is_binary: bool) -> Result<&'static str> {
+        if self.status == TransactionStatus::Idle {
+            let message = "DECLARE CURSOR can only be used in transaction blocks";
+            return Err(Error::new(error::NO_ACTIVE_SQL_TRANSACTION, message));
+        }
+        let name = Some(name);
+        self.check_new_portal(&name)?;
+        let cursor = Some(self.open_query(sql).await?);
+        let formats = Formats([i16::from(is_binary)].into());
+        self.portals
+            .insert(name, Portal { statement: Statement::Empty, formats, result_types: Default::default(), cursor });
+        Ok("DECLARE CURSOR")
+    }
+
+    /// Sends up to `rows_max` rows of a cursor. Returns their number.
+    async fn fetch(&mut self, name: String, formats: &Formats, rows_max: usize) -> Result<usize> {
+        let name = Some(name);
+        let mut portal = self.take_portal(&name)?;
+        let not_open = || Error::new(error::INVALID_CURSOR_NAME, "the portal has no open query");
+        let sent = self.send_rows(portal.cursor.as_mut().ok_or_else(not_open)?, formats, rows_max).await?;
+        self.portals.insert(name, portal);
+        Ok(sent)
+    }
+
+    /// Sends rows until the result ends or `rows_max` is reached. Returns their number.
+    async fn send_rows(&mut self, cursor: &mut Cursor, formats: &Formats, rows_max: usize) -> Result<usize> {
+        let mut sent = 0;
+        while sent < rows_max
+            && let Some(count) = self.send_next(cursor, formats, rows_max - sent, identity).await?
+        {
             sent += count;
         }
-        self.socket.send(PortalSuspended::new())
+        Ok(sent)
+    }
+
+    /// Sends the rows that [`Cursor::next`] returns. Returns their number, or `None` at the end.
+    async fn send_next(
+        &mut self,
+        cursor: &mut Cursor,
+        formats: &Formats,
+        rows_max: usize,
+        convert: impl FnOnce(Bytes) -> Bytes + Send + 'static,
+    ) -> Result<Option<usize>> {
+        let next = self.socket.interruptible(cursor.next(formats.clone(), rows_max, convert)).await?;
+        if let Some(version) = &cursor.version {
+            self.transaction.check_version(version)?;
+        }
+        let Some((messages, count)) = next else { return Ok(None) };
+        self.login.authorize().await?;
+        self.socket.send_encoded(messages).await?;
+        Ok(Some(count))
     }
 
     /// Runs a command and returns its completion tag.
     fn run_command(&mut self, command: &Command) -> Result<&'static str> {
         Ok(match command {
-            Command::Begin(is_read_only) => {
-                self.transaction.is_read_only = is_read_only.or(self.transaction.is_read_only);
+            Command::Begin(mode) => {
+                self.transaction.set_mode(*mode);
                 self.settings_at_begin.get_or_insert_with(|| self.settings.clone());
                 self.status = TransactionStatus::Transaction;
                 "BEGIN"
             }
-            Command::SetReadOnly(is_read_only) => {
-                self.transaction.is_read_only = (self.status != TransactionStatus::Idle).then_some(*is_read_only);
+            Command::SetTransaction(mode) => {
+                if self.status != TransactionStatus::Idle {
+                    self.transaction.set_mode(*mode);
+                }
                 "SET"
             }
             Command::Commit | Command::Rollback => {
@@ -487,6 +584,11 @@ impl Session<'_> {
                 self.statements.remove(name);
                 "DEALLOCATE"
             }
+            Command::Close(None) => {
+                self.portals.clear();
+                "CLOSE CURSOR ALL"
+            }
+            Command::Close(name) => self.take_portal(name).map(|_| "CLOSE CURSOR")?,
             Command::DiscardAll => {
                 self.settings = self.initial_settings.clone();
                 (self.statements, self.portals) = Default::default();
