@@ -19,7 +19,7 @@ from .direct import PART_ROWS, Filter, Part, quoted, select, to_dask
 from .errors import warn_if_stale
 from .protobuf import command, content, field, first, flag
 from .result import Result, stale_reason
-from .upload import Mode, checked_key, find_key, ingest
+from .upload import Mode, checked_key, find_key, find_state, ingest
 
 #: The Leader's address in the shipped configuration.
 LEADER = "127.0.0.1:60051"
@@ -45,7 +45,7 @@ Date = str | datetime.date
 
 
 def connect(
-    address: str = LEADER,
+    address: str | None = None,
     *,
     team: str | None = None,
     client: str | None = None,
@@ -58,6 +58,9 @@ def connect(
     ca_file: str | os.PathLike[str] | None = None,
 ) -> Connection:
     """Connects to the Leader at `host:port`, or with TLS at `tls://host:port`.
+
+    The default is a running node of the cluster that was started in the working directory or one of its parents, as for
+    the `overlay` command. Where no cluster was started, it is the Leader of the shipped configuration, 127.0.0.1:60051.
 
     With TLS, `token` is an access token, which determines the team, and `ca_file` is the cluster's `ca.crt`. The
     defaults are the variables `OVERLAY_TOKEN` and `OVERLAY_CA`. A publicly signed certificate needs no `ca_file`.
@@ -79,7 +82,7 @@ def connect(
     The connection is opened by the first query.
     """
     return Connection(
-        address,
+        address or _local_address(),
         team=team,
         client=client,
         timeout=timeout,
@@ -90,6 +93,18 @@ def connect(
         token=token,
         ca_file=ca_file,
     )
+
+
+def _local_address() -> str:
+    """Returns the default address. Raises `ValueError` if the local cluster is not running."""
+    state = find_state()
+    if state is None:
+        return LEADER
+    # A node removes its address when it stops. One that was killed leaves it, so the node that started last is preferred.
+    published = sorted(state.glob("nodes/*/address"), key=lambda path: path.stat().st_mtime)
+    if not published:
+        raise ValueError(f"no node of the cluster in {state.parent} is running; run `overlay up --detach`, or pass an address")
+    return published[-1].read_text().strip()
 
 
 class Connection:
@@ -153,6 +168,7 @@ class Connection:
         """Runs a SQL statement. `values` are bound to its `?` or `$1` placeholders: strings, numbers, None or `datetime` types.
 
         A `datetime` with a time zone is an instant; one without is a wall-clock time. A `timedelta` is an interval.
+        A list can be the operand of `= ANY(?)`.
 
         A statement that writes, such as INSERT or DELETE, needs the same credential as `upload`. It has been applied when
         this method returns, and its result is one row with the columns `rows` and `version`. If the connection fails, it

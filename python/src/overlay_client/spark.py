@@ -21,7 +21,7 @@ import pyarrow as pa
 from pyspark.sql import datasource
 from pyspark.sql.pandas.types import from_arrow_schema, to_arrow_schema
 
-from .connection import LEADER, connect
+from .connection import connect
 from .direct import PART_ROWS, Filter, Part
 
 _CONNECTION_OPTIONS = ("team", "client", "tz", "token", "ca_file", "cluster_key")
@@ -89,7 +89,7 @@ def _parts(options: Mapping[str, str], columns: list[str], filters: list[Filter]
     if "path" not in options:
         raise ValueError('name a table or a SELECT, as in load("observations")')
     settings: dict[str, Any] = {name: options.get(name) for name in _CONNECTION_OPTIONS}
-    with connect(options.get("address", LEADER), **settings) as overlay:
+    with connect(options.get("address"), **settings) as overlay:
         part_rows = int(options.get("part_rows", PART_ROWS))
         return overlay.parts(options["path"], columns=columns, filters=filters, part_rows=part_rows)
 

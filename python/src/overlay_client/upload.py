@@ -1,4 +1,4 @@
-"""Sends data frames to a table with Flight SQL bulk ingestion, and finds the cluster key that this requires."""
+"""Sends data frames to a table with Flight SQL bulk ingestion, and finds the local cluster and its key."""
 
 from __future__ import annotations
 
@@ -34,13 +34,20 @@ def find_key(host: str) -> str | None:
     # The key is sent unencrypted, and another host may belong to another cluster.
     if not _is_loopback(host):
         return None
+    if state := find_state():
+        with contextlib.suppress(OSError):
+            return checked_key((state / "cluster.key").read_text(errors="replace"), str(state / "cluster.key"))
+    return None
+
+
+def find_state() -> Path | None:
+    """Returns the `.overlay` directory of the cluster that belongs to the working directory or its nearest parent."""
     here = Path.cwd()
     for directory in (here, *here.parents):
-        path = directory / ".overlay" / "cluster.key"
         with contextlib.suppress(OSError):
             # A parent such as /tmp may contain the cluster of another user.
-            if directory == here or path.stat().st_uid == here.stat().st_uid:
-                return checked_key(path.read_text(errors="replace"), str(path))
+            if (directory / ".overlay/cluster.key").stat().st_uid == here.stat().st_uid or directory == here:
+                return directory / ".overlay"
     return None
 
 
