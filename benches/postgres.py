@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Compares Overlay's PostgreSQL port with PostgreSQL, on the same table and through psycopg.
 
-    python3 -m pip install 'psycopg[binary]'
+    python3 -m pip install 'psycopg[binary]' polars connectorx pyarrow
     python3 benches/postgres.py datasets/2020-fire --bin-dir target/dist
 
 Method:
@@ -9,17 +9,20 @@ Method:
   cache. It has 256 MB of work_mem, and is reached over a Unix socket. Overlay is reached over TCP.
 - The systems alternate. Round 0 is a warm-up. Each round has a new literal, so no result or plan can be reused.
 - A time includes the conversion to Python objects. The row counts must agree.
+- The last workload reads a million rows into Polars with `read_database_uri`, over TCP from both systems.
 
 Prints the median in milliseconds, the spread (minimum to maximum), and the ratio of PostgreSQL's median to Overlay's.
 """
 
 import argparse
 import gc
+import socket
 import statistics
 import sys
 import time
 from pathlib import Path
 
+import polars
 from peers import STATEMENTS
 
 TESTS = Path(__file__).resolve().parent.parent / "tests"
@@ -31,6 +34,8 @@ ROWS = "SELECT * FROM observations WHERE parameter = 'PM2.5' AND concentration B
 # The name, the statement, and whether the result is binary.
 WORKLOADS = [("rows, text", ROWS, False), ("rows, binary", ROWS, True)]
 WORKLOADS += [(name, sql, False) for name, sql in STATEMENTS.items() if "JOIN" not in sql]
+POLARS = "SELECT * FROM observations WHERE aqi IS DISTINCT FROM -1000 - {literal} LIMIT 1000000"
+WORKLOADS.append(("read_database_uri", POLARS, False))
 
 
 def copy_table(cluster, overlay, postgresql):
@@ -46,11 +51,11 @@ def copy_table(cluster, overlay, postgresql):
     postgresql.execute("VACUUM ANALYZE observations")
 
 
-def measure(connection, sql, binary):
+def measure(connection, sql, binary, url):
     """Returns the time in milliseconds and the number of rows."""
     gc.collect()
     start = time.perf_counter()
-    rows = connection.execute(sql, binary=binary).fetchall()
+    rows = polars.read_database_uri(sql, url) if url else connection.execute(sql, binary=binary).fetchall()
     return (time.perf_counter() - start) * 1000, len(rows)
 
 
@@ -65,7 +70,10 @@ def main():
     parser.add_argument("--rounds", type=int, default=7)
     arguments = parser.parse_args()
     cluster = Cluster(configuration(arguments.dataset), Path(arguments.bin_dir, "overlay"))
-    with cluster, cluster.connect() as overlay, temporary_postgresql() as postgresql:
+    with socket.create_server(("127.0.0.1", 0)) as probe:
+        port = probe.getsockname()[1]
+    with cluster, cluster.connect() as overlay, temporary_postgresql("-c listen_addresses=127.0.0.1 -c statement_timeout=0", port) as postgresql:
+        urls = {overlay: cluster.url(), postgresql: f"postgresql://{postgresql.info.user}@127.0.0.1:{port}/{postgresql.info.dbname}"}
         copy_table(cluster, overlay, postgresql)
         print(f"{'':32}{'rows':>8}{'Overlay':>28}{f'PostgreSQL {postgresql.info.server_version // 10000}':>28}")
         for name, template, binary in WORKLOADS:
@@ -73,7 +81,7 @@ def main():
             for number in range(arguments.rounds + 1):
                 sql, counts = template.format(literal=f"0.00{number:03}{1 + binary}"), set()
                 for connection in reversed(times) if number % 2 else times:
-                    elapsed, count = measure(connection, sql, binary)
+                    elapsed, count = measure(connection, sql, binary, template == POLARS and urls[connection])
                     times[connection].append(elapsed)
                     counts.add(count)
                 assert len(counts) == 1, f"{name}: the row counts differ: {counts}"

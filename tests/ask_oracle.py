@@ -41,8 +41,8 @@ def postgresql_programs():
 
 
 @contextlib.contextmanager
-def temporary_postgresql():
-    """Starts a server in a temporary directory, on a Unix socket only, and yields a connection to it."""
+def temporary_postgresql(settings="", port=5432):
+    """Starts a server in a temporary directory, by default on a Unix socket only, and yields a connection to it."""
     import psycopg
 
     programs = postgresql_programs()
@@ -61,8 +61,8 @@ def temporary_postgresql():
         # This locale sorts by code point, as Overlay does.
         run("initdb", "--no-sync", "--auth=trust", "--username=oracle", "--locale=C.UTF-8")
         try:
-            run("pg_ctl", "start", "--log=log", "-o", f"-k {directory} -p 5432 -c timezone=UTC {POSTGRESQL_SETTINGS}")
-            address = {"host": directory, "port": 5432, "user": "oracle", "dbname": "postgres"}
+            run("pg_ctl", "start", "--log=log", "-o", f"-k {directory} -p {port} -c timezone=UTC {POSTGRESQL_SETTINGS} {settings}")
+            address = {"host": directory, "port": port, "user": "oracle", "dbname": "postgres"}
             with psycopg.connect(**address, autocommit=True, prepare_threshold=None) as connection:
                 yield connection
         finally:

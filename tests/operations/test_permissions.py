@@ -81,12 +81,22 @@ class Permissions(ClientTest):
         for sql in "DROP VIEW unnamed", "CREATE VIEW other AS SELECT 1":
             self.assertRaisesRegex(psycopg.Error, "may not", reader.execute, sql)
 
+    def test_copy_needs_the_role_and_the_table(self):
+        reader = self.cluster.token("copier", "read")
+        for token, table, message in (reader, "mine", "may not"), (self.restricted, "readings", "does not exist"):
+            with self.assertRaisesRegex(psycopg.Error, message):
+                with self.postgres(token).cursor().copy(f"COPY {table} FROM STDIN CSV HEADER") as copy:
+                    copy.write(reading(23, 1))
+
     def test_listings_omit_other_tables(self):
         client, options = self.flight(), call_options(self.restricted)
         info = client.get_flight_info(flight.FlightDescriptor.for_command(command("CommandGetTables")), options)
         listings = [str(client.do_get(info.endpoints[0].ticket, options).read_all())]
         listings += [self.http(path, self.restricted)[1] for path in ["tables", "status", "query?sql=SHOW+TABLES"]]
         listings += [str(self.grpc(method, self.restricted)) for method in ["Tables/ListTables", "Overlay/GetStatus"]]
+        for catalog in ["pg_class", "pg_tables", "information_schema.columns", "(SELECT attrelid::regclass FROM pg_attribute)"]:
+            self.assertIn("readings", str(self.postgres(self.writer).execute(f"SELECT * FROM {catalog}").fetchall()))
+            listings.append(str(self.postgres(self.restricted).execute(f"SELECT * FROM {catalog}").fetchall()))
         for listing in listings:
             self.assertIn("mine", listing)
             self.assertNotIn("readings", listing)

@@ -80,9 +80,9 @@ class Session(unittest.TestCase):
         self.assert_fails("0A000", "SET datestyle = German")
         self.assert_fails("0A000", "SET client_encoding = 'LATIN1'")
         self.assert_fails("0A000", "BEGIN ISOLATION LEVEL SERIALIZABLE")
-        self.assert_fails("42704", "SET work_mem = 1")
+        self.assert_fails("42704", "SET array_nulls = off")
         self.assert_fails("25006", "DELETE FROM observations")
-        self.assertRaises(psycopg.Error, self.rows, "SELECT * FROM pg_catalog.pg_class")
+        self.assert_fails("25006", "COPY observations FROM STDIN")
 
     def test_tracks_transaction_status(self):
         self.connection.execute("BEGIN READ ONLY; SAVEPOINT a")
@@ -114,12 +114,16 @@ class Session(unittest.TestCase):
         self.assertEqual(self.rows("SELECT extversion FROM pg_extension WHERE extname = 'timescaledb'"), [])
         self.assertEqual(self.rows("SELECT datname FROM pg_database WHERE datistemplate = false"), [("overlay",)])
         self.assertEqual(self.rows("SELECT schema_name FROM information_schema.schemata"), [("public",)])
-        on_path = "quote_ident(table_schema) IN (SELECT s[1] FROM string_to_array(current_setting('search_path'), ',') s)"
-        tables = f'SELECT quote_ident(table_name) AS "table" FROM information_schema.tables WHERE {on_path}'
+        path = "string_to_array(current_setting('search_path'), ',')"
+        on_path = f"""quote_ident(table_schema) IN (SELECT trim(s[i])
+            FROM generate_series(array_lower({path}, 1), array_upper({path}, 1)) AS i, {path} s)"""
+        tables = f"""SELECT CASE WHEN {on_path} THEN quote_ident(table_name) END AS "table" FROM information_schema.tables
+            ORDER BY CASE WHEN {on_path} THEN 0 ELSE 1 END, 1"""
         self.assertIn(("observations",), self.rows(tables))
         for table in ["observations", "public.observations"]:
             columns = self.rows(f"""SELECT quote_ident(column_name) AS "column", data_type AS "type" FROM information_schema.columns
-                WHERE quote_ident(table_name) = (parse_ident('{table}'))[1] AND {on_path}""")
+                WHERE CASE WHEN array_length(parse_ident('{table}'), 1) = 2 THEN quote_ident(table_name) = (parse_ident('{table}'))[2]
+                ELSE quote_ident(table_name) = '{table}' AND {on_path} END""")
             self.assertEqual((len(columns), columns[0]), (13, ("latitude", "double precision")))
         panel = """SELECT floor(extract(epoch from utc)/21600)*21600 AS "time", max(aqi) FROM observations
             WHERE utc BETWEEN '2020-08-10T00:00:00Z' AND '2020-08-11T23:59:59.999Z' GROUP BY 1 ORDER BY 1"""

@@ -33,6 +33,19 @@ def cluster():
         yield cluster
 
 
+def test_python_package_finds_the_cluster_of_the_directory(cluster, monkeypatch, tmp_path):
+    (cluster.dir / "notes").mkdir()
+    monkeypatch.chdir(cluster.dir / "notes")
+    with overlay_client.connect() as overlay:
+        result = overlay.sql("SELECT count(*) AS n FROM air WHERE site = ANY(?) AND pm <> ALL(?)", ["s0", "s'", "s2"], [-1.0])
+        assert result.to_arrow().to_pylist() == [{"n": 144}]
+    (tmp_path / ".overlay").mkdir()
+    (tmp_path / ".overlay/cluster.key").touch()
+    monkeypatch.chdir(tmp_path)
+    with pytest.raises(ValueError, match="no node of the cluster"):
+        overlay_client.connect()
+
+
 def connect_as_operator(cluster, node):
     return cluster.connect(node, user="operator", password=(cluster.dir / ".overlay/cluster.key").read_text().strip())
 
