@@ -83,7 +83,7 @@ class Permissions(ClientTest):
 
     def test_copy_needs_the_role_and_the_table(self):
         reader = self.cluster.token("copier", "read")
-        for token, table, message in (reader, "mine", "may not"), (self.restricted, "readings", "does not exist"):
+        for token, table, message in (reader, "mine", "needs the role append"), (self.restricted, "readings", "does not exist"):
             with self.assertRaisesRegex(psycopg.Error, message):
                 with self.postgres(token).cursor().copy(f"COPY {table} FROM STDIN CSV HEADER") as copy:
                     copy.write(reading(23, 1))
