@@ -7,7 +7,7 @@ use super::output::table::wrap;
 
 /// The commands that the help lists. Any other is also a subcommand of one of these.
 const COMMAND_GROUPS: [(&str, &[&str]); 4] = [
-    ("Start", &["demo", "up", "down", "node", "config", "generate"]),
+    ("Start", &["demo", "init", "up", "down", "node", "generate"]),
     ("Query", &["query", "sql", "shell", "get"]),
     ("Data", &["import", "table", "backup", "restore"]),
     ("Operate", &["status", "console", "doctor", "inspect", "cluster", "fault"]),

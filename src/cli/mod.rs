@@ -50,9 +50,11 @@ pub fn run() -> ExitCode {
             return code.into();
         }
     };
-    // The demo and a joining node keep their state in their own directory, whatever its parents contain.
-    let is_self_contained =
-        matches!(arguments.command, Command::Demo(_) | Command::Node(NodeArgs { join: Some(_), .. }));
+    // The demo, a new service and a joining node keep their state in their own directory, whatever its parents contain.
+    let is_self_contained = matches!(
+        arguments.command,
+        Command::Demo(_) | Command::Init(_) | Command::Node(NodeArgs { join: Some(_), .. })
+    );
     if !is_self_contained
         && is_config_default
         && let Some(file) = local_state::discover()
@@ -62,6 +64,7 @@ pub fn run() -> ExitCode {
     let common = &arguments.common;
     let outcome = match arguments.command {
         Command::Demo(demo) => commands::demo::run(&demo),
+        Command::Init(init) => commands::init::run(common, init),
         Command::Node(node) => commands::node::run(common, &node),
         Command::Up(up) => commands::up::run(common, &up),
         Command::Down(down) => commands::up::down(common, &down),
@@ -81,7 +84,6 @@ pub fn run() -> ExitCode {
         Command::Inspect(command) | Command::UngroupedInspect(command) => run_inspect(common, command),
         Command::Generate(command) | Command::UngroupedGenerate(command) => run_generate(command),
         Command::Fault(fault) | Command::UngroupedFault(fault) => commands::faults::run(common, &fault),
-        Command::Config(ConfigCommand::Check { file, rolling }) => commands::config_check::run(common, file, rolling),
     };
     match outcome {
         Ok(exit) => exit.into(),
@@ -94,6 +96,9 @@ pub fn run() -> ExitCode {
 
 fn run_cluster(common: &GlobalArgs, command: ClusterCommand) -> Result<Exit, CliError> {
     match command {
+        ClusterCommand::Config(ConfigCommand::Check { file, rolling }) => {
+            commands::config_check::run(common, file, rolling)
+        }
         ClusterCommand::JoinToken { revoke: false } => commands::members::create_token(common),
         ClusterCommand::JoinToken { revoke: true } => commands::members::revoke_tokens(common),
         ClusterCommand::Leave { id, force } => commands::members::leave(common, &id, force),

@@ -49,15 +49,21 @@ pub enum Lifetime {
 
 /// Returns the configured nodes whose address belongs to this host.
 pub fn local_ids(target: &Target) -> Vec<NodeId> {
-    let local = target.config.processes.values().filter(|process| is_on_this_host(process));
+    let processes = &target.config.processes;
+    // A single node may advertise the address of a router, or one that this host has since lost.
+    let may_run_anywhere = |process: &ProcessConfig| processes.len() == 1 && binds_wildcard(process);
+    let local = processes.values().filter(|process| may_run_anywhere(process) || is_on_this_host(process));
     local.map(|process| process.id.clone()).collect()
 }
 
 /// Returns whether a node is configured to run on this host. If the node binds a wildcard address, its advertised
 /// address is checked instead.
 pub fn is_on_this_host(process: &ProcessConfig) -> bool {
-    let (host, _) = process.bind_address();
-    is_local(if host.parse::<IpAddr>().is_ok_and(|ip| ip.is_unspecified()) { &process.host } else { host })
+    is_local(if binds_wildcard(process) { &process.host } else { process.bind_address().0 })
+}
+
+fn binds_wildcard(process: &ProcessConfig) -> bool {
+    process.bind_address().0.parse::<IpAddr>().is_ok_and(|ip| ip.is_unspecified())
 }
 
 /// Returns whether an address belongs to this host, by trying to bind it.

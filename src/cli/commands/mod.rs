@@ -14,6 +14,7 @@ pub(crate) mod faults;
 pub(crate) mod get;
 pub(crate) mod host_cache;
 pub(crate) mod import;
+pub(crate) mod init;
 pub(crate) mod local;
 pub(crate) mod logs;
 pub(crate) mod manual;
@@ -85,6 +86,14 @@ pub struct Arguments {
 pub enum Command {
     /// Run a tour on a temporary six-node cluster with generated data
     Demo(DemoArgs),
+    /// Set up and start a node for sensors, with TLS and tokens
+    ///
+    /// Writes a configuration, a certificate, an admin token, a token for devices and, on Linux, a systemd unit to this
+    /// directory. Nothing is overwritten. Other commands need no options in this directory.
+    #[command(after_help = "Examples:
+  overlay init
+  overlay init --host air.example.org --table feinstaub")]
+    Init(init::InitArgs),
     /// Run one node in the foreground, or join a cluster
     ///
     /// With a configuration file, --id selects the node. Without one, the node starts a new cluster, resumes the one in
@@ -183,10 +192,7 @@ pub enum Command {
     ///
     /// Exit codes: 0 no problem, 1 at least one problem.
     Doctor(DoctorArgs),
-    /// Validate a configuration file
-    #[command(subcommand)]
-    Config(ConfigCommand),
-    /// Manage members, keys, tokens and strategies, or test the cluster
+    /// Manage members, tokens and settings, or test the cluster
     #[command(subcommand)]
     Cluster(ClusterCommand),
     /// Show logs, metrics, peers, partitions, the queue or a trace
@@ -214,6 +220,9 @@ pub enum Command {
 
 #[derive(Debug, Subcommand)]
 pub enum ClusterCommand {
+    /// Validate a configuration file
+    #[command(subcommand)]
+    Config(ConfigCommand),
     /// Print a token that lets one node join within an hour
     JoinToken {
         /// Revoke all unused tokens

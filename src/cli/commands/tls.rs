@@ -56,11 +56,15 @@ pub enum TlsCommand {
 pub struct HostNames(Vec<String>);
 
 fn parse_host(text: &str) -> Result<HostNames, &'static str> {
+    text.split(',').map(parse_name).collect::<Result<_, _>>().map(HostNames)
+}
+
+/// Parses one name for a certificate.
+pub(super) fn parse_name(text: &str) -> Result<String, &'static str> {
     let is_label =
         |label: &str| !label.is_empty() && label.bytes().all(|c| c.is_ascii_alphanumeric() || b"-_".contains(&c));
-    let is_host = |name: &str| name.parse::<std::net::IpAddr>().is_ok() || name.split('.').all(is_label);
-    let names = text.split(',').map(|name| is_host(name).then(|| name.to_owned())).collect::<Option<_>>();
-    names.map(HostNames).ok_or("expected a host name or an IP address, without a port")
+    let is_host = text.parse::<std::net::IpAddr>().is_ok() || text.split('.').all(is_label);
+    is_host.then(|| text.to_owned()).ok_or("expected a host name or an IP address, without a port")
 }
 
 /// Issues the certificates, installs that of this host, and prints what remains to be done.
@@ -118,18 +122,15 @@ pub fn prepare_host(target: &Target, host: &str) -> Result<(), CliError> {
         return Err(error.hint("remove it, or also set \"plaintext\": true (--plaintext without a configuration)"));
     }
     let is_missing = || dir.join(CERTIFICATE_FILE).symlink_metadata().is_err();
-    if is_missing() && config.joined.is_none() && cluster_hosts(config).len() == 1 {
-        let authority = Authority::open(&config.state_dir).map_err(|error| creation_error(&dir, &*error))?;
-        // Another node of this host may have held the lock.
-        if is_missing() {
-            let names = [host.to_owned()].into_iter().chain(config.http_hosts.clone()).collect();
-            authority.issue(names, &dir).map_err(|error| creation_error(&dir, &*error))?;
-            let ca_file = dir.join(CA_FILE);
-            eprintln!(
-                "created a TLS certificate; clients need {} and a token from `overlay cluster token create`",
-                ca_file.display()
-            );
-        }
+    if is_missing()
+        && config.joined.is_none()
+        && cluster_hosts(config).len() == 1
+        && create_first_certificate(config, host)?
+    {
+        eprintln!(
+            "created a TLS certificate; clients need {} and a token from `overlay cluster token create`",
+            dir.join(CA_FILE).display()
+        );
     }
     NodeTls::open(&dir, host).map(drop).map_err(|error| {
         let error = target.node_error(&error.into());
@@ -143,6 +144,18 @@ pub fn prepare_host(target: &Target, host: &str) -> Result<(), CliError> {
             )),
         }
     })
+}
+
+/// Creates the certificate of this host. Returns false if it has one, for example from another node that held the lock.
+pub(super) fn create_first_certificate(config: &Config, host: &str) -> Result<bool, CliError> {
+    let dir = config.tls_dir();
+    let authority = Authority::open(&config.state_dir).map_err(|error| creation_error(&dir, &*error))?;
+    if dir.join(CERTIFICATE_FILE).symlink_metadata().is_ok() {
+        return Ok(false);
+    }
+    let names = [host.to_owned()].into_iter().chain(config.http_hosts.clone()).collect();
+    authority.issue(names, &dir).map_err(|error| creation_error(&dir, &*error))?;
+    Ok(true)
 }
 
 /// Returns the hosts of the nodes that are configured to run on this machine.

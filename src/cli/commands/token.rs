@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use clap::Subcommand;
 use overlay_cluster::tokens::{AccessRole, AccessToken};
-use overlay_config::is_name;
+use overlay_config::{DEFAULT_TEAM, is_name};
 use overlay_core::api::table_scope::TableScope;
 use overlay_host::os;
 use overlay_runtime::key_file;
@@ -13,10 +13,11 @@ use overlay_transport::members::MemberConnection;
 use serde_json::{Map, Value};
 
 use super::members::call_members;
-use crate::cli::arguments::{GlobalArgs, ListArgs, ListFormat};
+use crate::cli::arguments::{GlobalArgs, ListArgs, ListFormat, OverrideArgs};
 use crate::cli::error::{CliError, Exit};
 use crate::cli::output::table::TextTable;
 use crate::cli::output::to_json;
+use crate::cli::target::Target;
 
 const COLUMNS: [&str; 7] = ["name", "team", "role", "state", "created", "expires", "tables"];
 
@@ -25,11 +26,11 @@ pub enum TokenCommand {
     /// Create a token and print its secret, which cannot be shown again
     #[command(after_help = "Examples:
   overlay cluster token create --team green --role read --expires 30d
-  overlay cluster token create --team pink --role append --table readings --name logger")]
+  overlay cluster token create --role append --table readings --name logger")]
     Create {
-        /// The team that is billed for the token's requests
+        /// The team that is billed for the token's requests [default: the only team]
         #[arg(long)]
-        team: String,
+        team: Option<String>,
         /// Permission level: read, append (also add rows), write (also change and remove tables) or admin
         #[arg(long)]
         role: AccessRole,
@@ -57,23 +58,8 @@ pub fn run(global_args: &GlobalArgs, command: TokenCommand) -> Result<Exit, CliE
     match command {
         TokenCommand::Create { team, role, tables, expires, name } => {
             let tables = TableScope::new(tables).map_err(|message| CliError::new(Exit::USAGE, message))?;
-            // The secret is generated here, so the request has only its hash and can be repeated after a failover.
-            let digits = key_file::generate().map_err(|error| CliError::from_error(Exit::FAILED, &error))?;
-            let secret = format!("{TOKEN_PREFIX}{digits}");
-            let hash = token_hash(&secret);
-            let created_s = os::unix_time().as_secs();
-            let name = name.unwrap_or_else(|| format!("{role}-{hash:.8}"));
-            let expires_s = expires.map(|lifetime| created_s + lifetime.as_secs());
-            let token = AccessToken {
-                is_revoked: false,
-                hash,
-                name,
-                team: team.as_str().into(),
-                role,
-                created_s,
-                expires_s,
-                tables,
-            };
+            let team = team.map_or_else(|| only_team(global_args), Ok)?;
+            let (secret, token) = generate(name, &team, role, tables, expires)?;
             call_members(global_args, async |members| members.create_access_token(token.clone()).await)?;
             println!("{secret}");
             eprintln!("created the {role} token {} for team {team}; its secret cannot be shown again", token.name);
@@ -96,6 +82,36 @@ pub fn run(global_args: &GlobalArgs, command: TokenCommand) -> Result<Exit, CliE
         }
     }
     Ok(Exit::OK)
+}
+
+/// Returns a new secret and its token. A request has only the secret's hash, and can be repeated after a failover.
+pub(super) fn generate(
+    name: Option<String>,
+    team: &str,
+    role: AccessRole,
+    tables: TableScope,
+    lifetime: Option<Duration>,
+) -> Result<(String, AccessToken), CliError> {
+    let digits = key_file::generate().map_err(|error| CliError::from_error(Exit::FAILED, &error))?;
+    let secret = format!("{TOKEN_PREFIX}{digits}");
+    let hash = token_hash(&secret);
+    let created_s = os::unix_time().as_secs();
+    let name = name.unwrap_or_else(|| format!("{role}-{hash:.8}"));
+    let expires_s = lifetime.map(|lifetime| created_s + lifetime.as_secs());
+    Ok((secret, AccessToken { is_revoked: false, hash, name, team: team.into(), role, created_s, expires_s, tables }))
+}
+
+/// Returns the only team of the configuration. Without a configuration, assumes the default, which the Leader checks.
+fn only_team(global_args: &GlobalArgs) -> Result<String, CliError> {
+    let target = Target::read(global_args, &OverrideArgs::default()).ok().filter(|_| global_args.leader.is_empty());
+    let teams: Vec<String> =
+        target.iter().flat_map(|target| target.config.teams.keys()).map(ToString::to_string).collect();
+    match teams.as_slice() {
+        [] => Ok(DEFAULT_TEAM.to_owned()),
+        [team] => Ok(team.clone()),
+        _ => Err(CliError::new(Exit::USAGE, "the cluster has several teams")
+            .hint(format!("pass --team with one of: {}", teams.join(", ")))),
+    }
 }
 
 fn print_list(mut tokens: Vec<AccessToken>, format: Option<ListFormat>) -> Result<(), CliError> {

@@ -1,0 +1,217 @@
+//! `overlay init`: sets up a one-node service in the working directory.
+//!
+//! Only a running node can create tokens, so the command also starts it. If a step fails, the files are removed again.
+
+use std::fs;
+use std::io::{self, Write};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, UdpSocket};
+use std::path::Path;
+
+use clap::Args;
+use overlay_cluster::tokens::AccessRole;
+use overlay_config::{DEFAULT_TEAM, is_loopback, is_table_name, join_host_port};
+use overlay_config_file::{BUNDLED_CONFIG_PATH, STATE_DIR};
+use overlay_core::api::table_scope::TableScope;
+use overlay_host::os;
+use overlay_runtime::key_file;
+
+use super::{tls, token, up};
+use crate::cli::access::console_url;
+use crate::cli::arguments::{GlobalArgs, OverrideArgs};
+use crate::cli::error::{CliError, Exit};
+use crate::cli::spawn::{self, Lifetime, NodeProcess};
+use crate::cli::target::{self, Target};
+
+const CONFIG_FILE: &str = "overlay.json";
+const ADMIN_TOKEN_FILE: &str = "admin.token";
+const DEVICE_TOKEN_FILE: &str = "device.token";
+const UNIT_FILE: &str = "overlay.service";
+const FILES: [&str; 4] = [CONFIG_FILE, ADMIN_TOKEN_FILE, DEVICE_TOKEN_FILE, UNIT_FILE];
+const NODE_ID: &str = "N1";
+
+#[derive(Debug, Args)]
+pub struct InitArgs {
+    /// The name or address by which others reach this machine [default: its address on the network]
+    ///
+    /// The certificate and the printed links use it. With localhost, the node accepts only local connections.
+    #[arg(long, value_parser = parse_host)]
+    host: Option<String>,
+    /// The port of the console and of clients, with TLS; 0 chooses a free one
+    #[arg(long, default_value_t = 60_051)]
+    port: u16,
+    /// The port on which devices write line protocol, without TLS; 0 chooses a free one
+    #[arg(long, default_value_t = 8086, value_name = "PORT")]
+    device_port: u16,
+    /// The tables to which the device token may add rows
+    #[arg(long = "table", default_value = "air", value_name = "NAME", value_delimiter = ',', value_parser = parse_table)]
+    tables: Vec<String>,
+}
+
+/// Writes the configuration, starts the node, creates the tokens and prints the next steps.
+pub fn run(global_args: &GlobalArgs, arguments: InitArgs) -> Result<Exit, CliError> {
+    if global_args.config != Path::new(BUNDLED_CONFIG_PATH) || !global_args.leader.is_empty() {
+        let message = format!("init writes {CONFIG_FILE} in this directory, and cannot address another cluster");
+        return Err(CliError::new(Exit::USAGE, message).hint("omit --config and --leader, and unset OVERLAY_CONFIG"));
+    }
+    if let Some(name) = FILES.into_iter().chain([STATE_DIR]).find(|name| fs::symlink_metadata(name).is_ok()) {
+        return Err(CliError::new(Exit::USAGE, format!("{name} already exists in this directory"))
+            .hint("run `overlay init` in an empty directory, or start the existing node with `overlay up --detach`"));
+    }
+    let tables = TableScope::new(arguments.tables).map_err(|message| CliError::new(Exit::USAGE, message))?;
+    let host = arguments.host.unwrap_or_else(|| network_address().unwrap_or(Ipv4Addr::LOCALHOST.into()).to_string());
+    let ip = listening_address(&host);
+    // Both ports stay bound until both are known, so that they differ.
+    let (listener, port) = bind(ip, arguments.port, "--port")?;
+    let (device_listener, device_port) = bind(ip, arguments.device_port, "--device-port")?;
+    drop((listener, device_listener));
+
+    let address = join_host_port(&host, port);
+    let device_address = SocketAddr::new(ip, device_port);
+    let config = format!(
+        r#"// `overlay config check` validates this file. Changes apply after a restart of the node.
+{{
+  "tls": true,
+  "processes": {{
+    "{NODE_ID}": {{
+      "host": "{ip}",
+      "port": {port},
+      // The address in links. After changing its host, run `overlay cluster tls init`.
+      "advertise": "{address}",
+      // Accepts only line protocol with append tokens, and has no TLS.
+      "device_address": "{device_address}"
+    }}
+  }}
+}}
+"#
+    );
+    let mut started = Vec::new();
+    if let Err(error) = create(&config, &host, &tables, &mut started) {
+        spawn::kill_all(&mut started);
+        // None of these existed before. A remainder would make the next attempt fail.
+        let _ = fs::remove_dir_all(STATE_DIR);
+        for name in FILES {
+            let _ = fs::remove_file(name);
+        }
+        return Err(error);
+    }
+    print_next_steps(&address, &join_host_port(&host, device_port), &tables);
+    Ok(Exit::OK)
+}
+
+/// Creates all files, and adds the node's process to `started`.
+fn create(config: &str, host: &str, tables: &TableScope, started: &mut Vec<NodeProcess>) -> Result<(), CliError> {
+    fs::write(CONFIG_FILE, config).map_err(|error| write_error(CONFIG_FILE, &error))?;
+    #[cfg(target_os = "linux")]
+    systemd_unit().and_then(|unit| fs::write(UNIT_FILE, unit)).map_err(|error| write_error(UNIT_FILE, &error))?;
+    os::create_private_dir(Path::new(STATE_DIR)).map_err(|error| write_error(STATE_DIR, &error))?;
+
+    let global_args = GlobalArgs { config: CONFIG_FILE.into(), leader: Vec::new() };
+    let overrides = OverrideArgs::default();
+    let target = Target::read_for_nodes(&global_args, &overrides)?;
+    key_file::read_or_create(&target.config, true).map_err(|error| CliError::from_error(Exit::FAILED, &error))?;
+    tls::create_first_certificate(&target.config, host)?;
+    let id = &target.config.leader().id;
+    let runtime = target::io_runtime()?;
+    started.push(spawn::start(&global_args, &overrides, &target, id, Lifetime::Detached)?);
+    runtime.block_on(async {
+        up::wait_until_serving(&target, started).await?;
+        let client = target.owner_client(id)?;
+        for (file, name, role, tables) in [
+            (ADMIN_TOKEN_FILE, "admin", AccessRole::Admin, TableScope::default()),
+            (DEVICE_TOKEN_FILE, "devices", AccessRole::Append, tables.clone()),
+        ] {
+            let (secret, token) = token::generate(Some(name.to_owned()), DEFAULT_TEAM, role, tables, None)?;
+            let created = client.call_leader(|node| node.members().create_access_token(token.clone())).await;
+            created.map_err(|failure| CliError::from_failure(&failure, client.address()))?;
+            write_secret(file, &secret).map_err(|error| write_error(file, &error))?;
+        }
+        Ok(())
+    })
+}
+
+fn print_next_steps(address: &str, device_address: &str, tables: &TableScope) {
+    println!("{NODE_ID} is running. Its configuration is {CONFIG_FILE}, and its data is in {STATE_DIR}.\n");
+    println!("console  {}", console_url(address, true));
+    println!("         Sign in with the token in {ADMIN_TOKEN_FILE}, or open the link of `overlay console`.");
+    println!("         Browsers warn until they trust {STATE_DIR}/tls/ca.crt.");
+    println!("devices  http://{device_address}/write");
+    println!("         InfluxDB line protocol, without TLS. The password or token is in {DEVICE_TOKEN_FILE}.");
+    println!("         It may add rows to: {tables}");
+    println!("try      curl -H \"Authorization: Token $(cat {DEVICE_TOKEN_FILE})\" http://{device_address}/write \\");
+    println!("           -d '{},sensor=garden pm25=12.5'", tables.names().first().map_or("air", String::as_str));
+    println!("stop     overlay down");
+    println!("start    overlay up --detach");
+    if cfg!(target_os = "linux") {
+        println!("\nTo let systemd run the node, also after a reboot:");
+        println!("  overlay down && sudo cp {UNIT_FILE} /etc/systemd/system/ && sudo systemctl enable --now overlay");
+    }
+}
+
+/// Returns the packaged unit, adapted to this user, program and directory.
+#[cfg(target_os = "linux")]
+fn systemd_unit() -> io::Result<String> {
+    const TEMPLATE: &str = include_str!("../../../packaging/systemd/overlay@.service");
+    let escape = |path: std::path::PathBuf| path.to_string_lossy().replace('%', "%%");
+    let program = escape(std::env::current_exe()?);
+    let directory = escape(std::env::current_dir()?);
+    let lines = TEMPLATE.lines().filter(|line| !line.starts_with('#')).skip_while(|line| line.is_empty());
+    let adapted = lines.map(|line| match line.split_once('=').map(|(key, _)| key) {
+        Some("Description") => "Description=Overlay\n".to_owned(),
+        Some("User") => format!("User={}\n", rustix::process::geteuid().as_raw()),
+        Some("StateDirectory") => format!("ReadWritePaths={directory:?}\n"),
+        // Unlike the others, this setting does not accept quotes.
+        Some("WorkingDirectory") => format!("WorkingDirectory={directory}\n"),
+        Some("ExecStart") => format!("ExecStart={program:?} node --id {NODE_ID} --log-to-stderr\n"),
+        _ => format!("{line}\n"),
+    });
+    Ok(adapted.collect())
+}
+
+fn write_secret(name: &str, secret: &str) -> io::Result<()> {
+    let mut file = os::append_to_private_file(Path::new(name))?;
+    writeln!(file, "{secret}")?;
+    file.sync_all()
+}
+
+fn write_error(name: &str, error: &io::Error) -> CliError {
+    CliError::with_cause(Exit::FAILED, format!("cannot write {name}"), error)
+}
+
+/// Returns the address from which this machine reaches other networks, if it has a default route.
+fn network_address() -> Option<IpAddr> {
+    let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).ok()?;
+    // Connecting a UDP socket selects a route and sends nothing. The address is reserved for documentation.
+    socket.connect((Ipv4Addr::new(203, 0, 113, 1), 9)).ok()?;
+    socket.local_addr().ok().map(|address| address.ip())
+}
+
+/// Returns the address to bind. Beyond loopback it is a wildcard, because `host` may belong to a router.
+fn listening_address(host: &str) -> IpAddr {
+    match host.parse::<IpAddr>() {
+        Ok(ip) if ip.is_loopback() => ip,
+        Ok(IpAddr::V6(_)) => Ipv6Addr::UNSPECIFIED.into(),
+        _ if is_loopback(host) => Ipv4Addr::LOCALHOST.into(),
+        _ => Ipv4Addr::UNSPECIFIED.into(),
+    }
+}
+
+/// Binds the port that `option` gives, and returns its number.
+fn bind(ip: IpAddr, port: u16, option: &str) -> Result<(TcpListener, u16), CliError> {
+    let bound = TcpListener::bind((ip, port)).and_then(|listener| Ok((listener.local_addr()?.port(), listener)));
+    bound.map(|(port, listener)| (listener, port)).map_err(|error| {
+        CliError::with_cause(Exit::FAILED, format!("cannot listen on {}", SocketAddr::new(ip, port)), &error)
+            .hint(format!("choose another port with {option}"))
+    })
+}
+
+fn parse_host(text: &str) -> Result<String, &'static str> {
+    match text.parse::<IpAddr>() {
+        Ok(ip) if ip.is_unspecified() => Err("expected the name or address that devices and browsers connect to"),
+        _ => tls::parse_name(text),
+    }
+}
+
+fn parse_table(text: &str) -> Result<String, &'static str> {
+    let name = is_table_name(text).then(|| text.to_owned());
+    name.ok_or("expected a lower-case letter followed by up to 62 characters from a-z, 0-9 and _")
+}
