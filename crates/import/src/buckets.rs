@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use arrow::array::{ArrayRef, RecordBatch, UInt32Array};
+use arrow::array::{Array, ArrayRef, RecordBatch, UInt32Array};
 use arrow::compute::take;
 use overlay_core::TableSchema;
 use overlay_core::table::{ColumnDef, ColumnRole, TableDefinition};
@@ -24,7 +24,7 @@ use crate::rejects::RejectLog;
 use crate::settings::Settings;
 use crate::spool::{Spool, Stored, data_bytes};
 use crate::staged::{Slice, Staged};
-use crate::strings::without_unused_values;
+use crate::strings::{display_value, without_unused_values};
 use crate::{Error, Options, Phase, Progress};
 
 /// The number of pieces that are concatenated at a time. An array has an overhead that a small piece does not pay for.
@@ -33,12 +33,18 @@ const CONCAT_PIECES: usize = 64;
 /// The memory that sorting needs for each row, besides its columns.
 const SORT_ROW_BYTES: u64 = 32;
 
+/// The number of rows that a dry run shows, and the number of characters that it shows of a value.
+const FIRST_ROWS: usize = 10;
+const FIRST_VALUE_CHARS_MAX: usize = 200;
+
 /// The accepted rows.
 pub struct Buckets {
     pub rows: u64,
     pub unstated: UnstatedColumns,
     /// The extremes of each column.
     pub extremes: Vec<Extremes>,
+    /// See [`crate::Report::first_rows`].
+    pub first_rows: Vec<Vec<Option<String>>>,
     ranges: Arc<Ranges>,
     /// The pieces of each bucket, in input order.
     pieces: Vec<Vec<Stored>>,
@@ -73,6 +79,7 @@ impl Buckets {
             rows: 0,
             unstated: plan.unstated.clone(),
             extremes: vec![Extremes::default(); plan.targets.len()],
+            first_rows: Vec::new(),
             ranges: Arc::new(ranges),
             pieces,
             input_bytes: inputs.bytes,
@@ -80,6 +87,7 @@ impl Buckets {
         let job_plan = Arc::clone(plan);
         let ranges = Arc::clone(&buckets.ranges);
         let settings = Arc::clone(settings);
+        let is_dry_run = options.dry_run;
         let job = move |slice: Slice| {
             let converted = convert(&slice.load()?, &job_plan.targets, &settings)?;
             let mut rejects = [slice.rejects()?, converted.rejects].concat();
@@ -89,14 +97,17 @@ impl Buckets {
             let extremes = converted.columns.iter().map(Extremes::of).collect::<Result<Vec<_>, _>>()?;
             let pieces = split(&converted.columns, &ranges.buckets_of(&converted.columns)?)
                 .map(|(bucket, columns)| Ok((bucket, spool.store(columns?)?)));
-            Ok((file, pieces.collect::<Result<Vec<_>, Error>>()?, rejects, converted.tally, extremes))
+            let first = if is_dry_run { first_rows(&converted.columns) } else { Vec::new() };
+            Ok((file, pieces.collect::<Result<Vec<_>, Error>>()?, rejects, converted.tally, extremes, first))
         };
         let mut tally = Tally::default();
-        map_in_order(options, slices, job, |(file, pieces, rejects, block_tally, extremes)| {
+        map_in_order(options, slices, job, |(file, pieces, rejects, block_tally, extremes, first)| {
             for (bucket, piece) in pieces {
                 buckets.rows += piece.rows as u64;
                 buckets.pieces[bucket as usize].push(piece);
             }
+            buckets.first_rows.extend(first);
+            buckets.first_rows.truncate(FIRST_ROWS);
             tally.merge(block_tally);
             buckets.extremes.iter_mut().zip(&extremes).for_each(|(all, block)| all.merge(block));
             options.report_progress(progress(Phase::Converting, buckets.rows, total_rows, inputs.bytes));
@@ -160,6 +171,16 @@ impl Buckets {
         })?;
         Ok(written)
     }
+}
+
+/// Formats the first rows of a block.
+fn first_rows(columns: &[ArrayRef]) -> Vec<Vec<Option<String>>> {
+    let cell = |column: &dyn Array, row: usize| -> Option<String> {
+        let is_valid = column.slice(row, 1).logical_null_count() == 0;
+        is_valid.then(|| display_value(column, row).chars().take(FIRST_VALUE_CHARS_MAX).collect())
+    };
+    let rows = columns.first().map_or(0, |column| column.len().min(FIRST_ROWS));
+    (0..rows).map(|row| columns.iter().map(|column| cell(column.as_ref(), row)).collect()).collect()
 }
 
 fn progress(phase: Phase, rows: u64, total_rows: u64, bytes: u64) -> Progress {

@@ -221,6 +221,7 @@ impl Import<'_> {
         let granularity = ranges.granularity;
         let buckets = Buckets::fill(staged, &plan, ranges, inputs, (settings, options), next_spool, log)?;
         self.summary.report.rows_accepted = buckets.rows;
+        self.summary.report.first_rows.clone_from(&buckets.first_rows);
         let schema = match existing {
             Some(table) => layout::extended_table(&plan, table)?,
             None => layout::new_table(&plan, spec, granularity, buckets.sample(&plan)?.as_deref())?,

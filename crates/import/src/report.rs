@@ -27,6 +27,9 @@ pub struct Report {
     /// The files that were read and have no well-formed record.
     pub empty_files: Vec<String>,
     pub columns: Vec<ColumnReport>,
+    /// In a dry run, the first few accepted rows as text, in the order of `columns`. Long values are shortened.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub first_rows: Vec<Vec<Option<String>>>,
     /// The name of the time column.
     pub time: Option<String>,
     /// The time zone that was assumed for times without one. `None` if there were no such times.

@@ -72,6 +72,7 @@ async fn serve_upload(frontend: &HttpFrontend, request: Request) -> Result<Respo
         "assumptions": report.assumptions,
         "formats": report.formats,
         "columns": report.columns,
+        "first_rows": report.first_rows,
         "time": report.time,
         "key": report.key,
         "granularity": report.granularity,
