@@ -9,6 +9,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::stream::BoxStream;
+use overlay_cluster::tables::History;
 use overlay_core::Team;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
@@ -50,7 +51,7 @@ pub const OPTION_NAMES: [&str; 21] = [
 /// The content of an uploaded file. It must end with an error if it is incomplete.
 pub type UploadBody = BoxStream<'static, Result<Bytes, Failure>>;
 
-/// Writes uploads to tables.
+/// Writes uploads to tables, and reverts changes.
 #[async_trait]
 pub trait ImportService: Send + Sync + 'static {
     /// Writes the rows of `body` as one change. Dropping the future cancels the write, unless it is being committed.
@@ -64,6 +65,12 @@ pub trait ImportService: Send + Sync + 'static {
         body: UploadBody,
         token: Option<Credential>,
     ) -> Result<ImportOutcome, Failure>;
+
+    /// Returns the histories in this node's catalog by table name, including those of removed tables.
+    fn histories(&self) -> Vec<(String, History)>;
+
+    /// Reverts the change that created `version` of a table, with the same permissions and errors as an import.
+    async fn undo(&self, table: &str, version: u32, token: Option<Credential>) -> Result<(), Failure>;
 }
 
 /// The destination and the options of an upload.

@@ -116,6 +116,8 @@ pub const HTTP_ROUTES: &[(&str, Permission)] = &[
     ("/api/v1/queries/{name}", Read),
     ("/api/v1/tables", Read),
     ("/api/v1/tables/{name}", Append),
+    ("/api/v1/history", Read),
+    ("/api/v1/undo/{name}", Write),
     ("/api/v1/session", Append),
     ("/api/v1/logs/{name}", Admin),
     ("/api/v1/cancel/{name}", Admin),
@@ -172,6 +174,8 @@ const TABLE_SCOPED_PATHS: &[&str] = &[
     "/api/v1/query.parquet",
     "/api/v1/tables",
     "/api/v1/tables/{name}",
+    "/api/v1/history",
+    "/api/v1/undo/{name}",
     "/api/v1/session",
     "/api/v1/status",
 ];

@@ -170,10 +170,10 @@ fn parse_rates(text: &str) -> Result<Vec<(Team, f64)>, Failure> {
 }
 
 /// The parameters of a request that have not been used yet.
-struct QueryString(BTreeMap<String, String>);
+pub(super) struct QueryString(BTreeMap<String, String>);
 
 impl QueryString {
-    fn parse(uri: &Uri) -> Result<QueryString, Failure> {
+    pub(super) fn parse(uri: &Uri) -> Result<QueryString, Failure> {
         let mut parameters = BTreeMap::new();
         for pair in uri.query().unwrap_or_default().split('&').filter(|pair| !pair.is_empty()) {
             let (name, value) = decode_pair(pair)?;
@@ -185,14 +185,14 @@ impl QueryString {
         Ok(QueryString(parameters))
     }
 
-    fn take(&mut self, name: &str) -> Result<String, Failure> {
+    pub(super) fn take(&mut self, name: &str) -> Result<String, Failure> {
         self.0
             .remove(name)
             .ok_or_else(|| Failure::new(Reason::InvalidQuery, format!("the parameter {name} is missing")))
     }
 
     /// Fails if a parameter was not used.
-    fn finish(mut self) -> Result<(), Failure> {
+    pub(super) fn finish(mut self) -> Result<(), Failure> {
         self.0.pop_first().map_or(Ok(()), |(name, value)| Err(invalid_option(&name, &value, &"unexpected parameter")))
     }
 }

@@ -7,7 +7,7 @@
 //! - `parameters` parses query requests.
 //! - `formats` and `compression` encode response bodies.
 //! - `byte_ranges` and `retained_results` serve HEAD and Range requests.
-//! - `tables` lists tables and serves uploads.
+//! - `tables` lists tables and serves uploads, and `history` lists and reverts their changes.
 //! - `line_protocol` serves the clients of InfluxDB.
 //! - `health` checks that all data is available.
 //! - `console` serves the files of the web console, and `cluster` the routes that observe and operate the cluster.
@@ -18,6 +18,7 @@ mod compression;
 mod console;
 mod formats;
 mod health;
+mod history;
 pub(crate) mod line_protocol;
 mod parameters;
 mod retained_results;
@@ -130,6 +131,8 @@ fn handlers() -> impl Iterator<Item = (String, MethodRouter<Arc<HttpFrontend>>)>
         ("/assets/{name}", get(console::file)),
         ("/api/v1/tables", get(tables::list)),
         (tables::PATH, post(tables::upload)),
+        ("/api/v1/history", get(history::list)),
+        ("/api/v1/undo/{name}", post(history::undo)),
         ("/api/v1/openapi.json", get(|| async { ([(header::CONTENT_TYPE, "application/json")], OPENAPI) })),
         ("/api/v1/status", get(status)),
         ("/metrics", get(metrics)),

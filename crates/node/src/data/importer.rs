@@ -22,7 +22,7 @@ use futures::{StreamExt, TryStreamExt, stream};
 use overlay_air_quality::EnginePlanner;
 use overlay_client::Client;
 use overlay_client::tables::UploadCount;
-use overlay_cluster::tables::{IdempotencyKey, TableVersion};
+use overlay_cluster::tables::{History, IdempotencyKey, TableVersion};
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
 use overlay_core::plural::{agree, plural};
@@ -38,7 +38,7 @@ use overlay_storage::rows::concat_rows;
 use overlay_transport::cluster_key::ClusterKey;
 use overlay_transport::connector::SharedConnector;
 use overlay_transport::credential::Credential;
-use overlay_transport::services::TableWrite;
+use overlay_transport::services::{TableEdit, TableWrite};
 use tokio::io::{AsyncWriteExt, BufWriter};
 use tokio::sync::Semaphore;
 use xxhash_rust::xxh3::{Xxh3, xxh3_64};
@@ -125,6 +125,16 @@ impl ImportService for Importer {
         }
         let outcome = self.write(self.client(token), &upload, &file, idempotency_key(&upload, body_digest)).await;
         outcome.map_err(|failure| if is_uncertain { uncertain(failure) } else { failure })
+    }
+
+    fn histories(&self) -> Vec<(String, History)> {
+        let catalog = self.writer.node.membership.catalog().current();
+        catalog.iter().filter_map(|(name, _)| Some((name.to_owned(), catalog.latest(name)?.history.clone()))).collect()
+    }
+
+    async fn undo(&self, table: &str, version: u32, token: Option<Credential>) -> Result<(), Failure> {
+        let change = self.writer.new_change_id()?;
+        self.client(token).edit_table(table, &TableEdit::Undo(Some(version)), change).await.map(drop)
     }
 }
 
