@@ -18,7 +18,7 @@ use super::query;
 use crate::cli::arguments::{GlobalArgs, ResultArgs};
 use crate::cli::error::{CliError, Exit};
 use crate::cli::interrupt::Interrupt;
-use crate::cli::output::OutputFormat;
+use crate::cli::output::{OutputFileFormat, OutputFormat, destination};
 use completion::Completion;
 
 /// The number of statements in the history.
@@ -28,7 +28,9 @@ const HELP: &str = r"End a statement with a semicolon.
   \d         list tables and views     Tab      complete a name
   \dt, \dv   list only one of them     Ctrl-R   search the history
   \d NAME    describe the columns      Ctrl-C   cancel the statement
-  \q         exit (or Ctrl-D)";
+  \o FILE    write the next result     \q       exit (or Ctrl-D)
+             to a file
+SET TIME ZONE 'America/Los_Angeles'; changes the session time zone.";
 
 #[derive(Debug, Args)]
 pub struct ShellArgs {
@@ -50,16 +52,26 @@ pub struct ShellArgs {
 #[derive(Debug, PartialEq)]
 enum Request {
     Statements(Vec<String>),
+    /// Sets or clears [`Session::output`].
+    Output(Option<PathBuf>),
     Help,
     Quit,
 }
 
-/// Runs the shell until the end of its input.
-pub fn run(global: &GlobalArgs, arguments: &ShellArgs) -> Result<Exit, CliError> {
-    if stdin().is_terminal() { prompt(global, arguments) } else { run_script(global, arguments) }
+/// The settings that requests change.
+struct Session {
+    time_zone: TimeZone,
+    /// The file for the next result. Most formats cannot hold several results.
+    output: Option<PathBuf>,
 }
 
-fn prompt(global: &GlobalArgs, arguments: &ShellArgs) -> Result<Exit, CliError> {
+/// Runs the shell until the end of its input.
+pub fn run(global: &GlobalArgs, arguments: &ShellArgs) -> Result<Exit, CliError> {
+    let session = Session { time_zone: arguments.time_zone, output: None };
+    if stdin().is_terminal() { prompt(global, arguments, session) } else { run_script(global, arguments, session) }
+}
+
+fn prompt(global: &GlobalArgs, arguments: &ShellArgs, mut session: Session) -> Result<Exit, CliError> {
     let terminal_error = |error: ReadlineError| CliError::with_cause(Exit::FAILED, "cannot use the terminal", &error);
     let config = Config::builder().completion_type(CompletionType::List).max_history_size(HISTORY_MAX);
     let mut editor: Editor<Completion, FileHistory> =
@@ -84,7 +96,7 @@ fn prompt(global: &GlobalArgs, arguments: &ShellArgs) -> Result<Exit, CliError> 
             eprintln!("warning: cannot save the history: {error}; choose another file with --history");
             history = None;
         }
-        match execute(global, arguments, request) {
+        match execute(global, arguments, &mut session, request) {
             Ok(Some(exit)) => return Ok(exit),
             Ok(None) => {}
             Err(error) => error.print(),
@@ -92,7 +104,7 @@ fn prompt(global: &GlobalArgs, arguments: &ShellArgs) -> Result<Exit, CliError> 
     }
 }
 
-fn run_script(global: &GlobalArgs, arguments: &ShellArgs) -> Result<Exit, CliError> {
+fn run_script(global: &GlobalArgs, arguments: &ShellArgs, mut session: Session) -> Result<Exit, CliError> {
     // Once a statement has run, Ctrl-C is ignored between statements, so all waiting for input must come first.
     let script = std::io::read_to_string(stdin())
         .map_err(|error| CliError::with_cause(Exit::USAGE, "cannot read from stdin", &error))?;
@@ -102,7 +114,7 @@ fn run_script(global: &GlobalArgs, arguments: &ShellArgs) -> Result<Exit, CliErr
         input += &format!("{line}\n");
         let Some(request) = parse(&input) else { continue };
         input.clear();
-        if let Some(exit) = execute(global, arguments, request)? {
+        if let Some(exit) = execute(global, arguments, &mut session, request)? {
             return Ok(exit);
         }
     }
@@ -113,24 +125,64 @@ fn run_script(global: &GlobalArgs, arguments: &ShellArgs) -> Result<Exit, CliErr
 }
 
 /// Serves a request, stopping at the first statement that fails. Returns an exit code if the shell should end.
-fn execute(global: &GlobalArgs, arguments: &ShellArgs, request: Request) -> Result<Option<Exit>, CliError> {
+fn execute(
+    global: &GlobalArgs,
+    arguments: &ShellArgs,
+    session: &mut Session,
+    request: Request,
+) -> Result<Option<Exit>, CliError> {
     match request {
         Request::Quit => return Ok(Some(Exit::OK)),
         Request::Help => eprintln!("{HELP}"),
+        Request::Output(output) => {
+            if let Some(path) = output.as_deref() {
+                let format =
+                    destination::check(path).and_then(|()| OutputFileFormat::resolve(arguments.format, Some(path)));
+                format.map_err(|message| CliError::new(Exit::USAGE, message))?;
+            }
+            session.output = output;
+        }
         Request::Statements(statements) => {
             for sql in statements {
-                let ShellArgs { format, time_zone, .. } = *arguments;
-                let team = arguments.team.clone();
-                let options =
-                    ResultArgs { format, time_zone, team, encoding: DEFAULT_ENCODING, ..ResultArgs::default() };
+                if let Some(name) = assigned_time_zone(&sql) {
+                    let is_default = ["DEFAULT", "LOCAL"].iter().any(|word| name.eq_ignore_ascii_case(word));
+                    let time_zone = if is_default { Ok(arguments.time_zone) } else { name.parse::<TimeZone>() };
+                    session.time_zone = time_zone.map_err(|error| CliError::new(Exit::USAGE, error.to_string()))?;
+                    continue;
+                }
+                let options = ResultArgs {
+                    format: arguments.format,
+                    output: session.output.clone(),
+                    time_zone: session.time_zone,
+                    team: arguments.team.clone(),
+                    encoding: DEFAULT_ENCODING,
+                    ..ResultArgs::default()
+                };
                 let interrupt = Interrupt::listen(query::CLEANUP_TIMEOUT)?;
                 let outcome = query::run_until(&interrupt, global, QueryKind::Sql(sql), None, options);
                 interrupt.stop();
+                // After an error, the file waits for the corrected statement.
                 outcome?;
+                if let Some(path) = session.output.take() {
+                    eprintln!("wrote {}", path.display());
+                }
             }
         }
     }
     Ok(None)
+}
+
+/// Returns the value of a statement such as `SET TIME ZONE 'name'` or `SET timezone = 'name'`.
+fn assigned_time_zone(sql: &str) -> Option<String> {
+    let mut tokens = Tokenizer::new(&GenericDialect {}, sql).tokenize().ok()?;
+    tokens.retain(|token| !matches!(token, Token::Whitespace(_)));
+    let words: Vec<String> = tokens.iter().map(|token| token.to_string().to_ascii_uppercase()).collect();
+    let words: Vec<&str> = words.iter().map(String::as_str).collect();
+    let value = match words[..] {
+        ["SET", "TIME", "ZONE", _, ..] | ["SET", "TIMEZONE", "=" | "TO", _, ..] => &tokens[3..],
+        _ => return None,
+    };
+    Some(value.iter().map(Token::to_string).collect::<String>().trim_matches(['\'', '"']).to_owned())
 }
 
 /// Parses the lines entered so far. Returns `None` if they end inside a statement.
@@ -146,6 +198,8 @@ fn parse(input: &str) -> Option<Request> {
         ("\\dt", "") => return list("table_type <> 'VIEW'"),
         ("\\dv", "") => return list("table_type = 'VIEW'"),
         ("\\d", table) => return Some(Request::Statements(vec![format!("DESCRIBE {}", table.trim())])),
+        ("\\o", "") => return Some(Request::Output(None)),
+        ("\\o", path) => return Some(Request::Output(Some(path.trim().trim_matches('\'').into()))),
         (name, _) if name == "help" || name.starts_with('\\') => return Some(Request::Help),
         _ => {}
     }
