@@ -259,7 +259,9 @@ async fn build_note(
             };
             Some(empty_result::explain(executor, &table, filter).await)
         }
-        QueryKind::Sql(sql) => empty_result::check_parameter_names(executor, sql).await,
+        QueryKind::Sql(sql) => {
+            empty_result::check_parameter_names(executor, sql).await.or_else(|| empty_result::check_complete_days(sql))
+        }
     }
 }
 

@@ -1,5 +1,5 @@
 //! Explains an empty result: which condition matches no row, and which values exist instead. For SQL, only parameter
-//! names are checked.
+//! names and the condition `complete` are checked.
 //!
 //! An empty result shows only that no row meets all conditions together, so this module runs one query per condition.
 //! These queries are cheap: they stop at the first row, and partition pruning usually resolves them without a scan.
@@ -58,6 +58,17 @@ pub async fn check_parameter_names(executor: QueryExecutor<'_>, sql: &str) -> Op
     let existing_names = existing_names.filter(|names| (names.len() as u64) < PARAMETERS_MAX)?;
     let unknown = requested_names.iter().find(|name| !existing_names.contains(name))?;
     Some(unknown_parameter_note(unknown, &existing_names))
+}
+
+/// Returns a note if a statement asks for the complete days of a daily view, and leaves their definition at its default.
+pub fn check_complete_days(sql: &str) -> Option<String> {
+    let mentions = |name: &str| {
+        sql.split(|character: char| !character.is_alphanumeric() && character != '_')
+            .any(|word| word.eq_ignore_ascii_case(name))
+    };
+    let view = TableReferences::of(sql).ok()?.names.into_iter().find(|name| name.ends_with("_daily"))?;
+    (mentions("complete") && !mentions("hours_min"))
+        .then(|| format!("a day is complete if it has 18 hours; for sparser readings, use {view}(hours_min => 9)"))
 }
 
 /// Returns a note that lists the keys without rows, or `None` if there are none or the check fails.
