@@ -113,7 +113,7 @@ pub struct ResultArgs {
     /// Write the result to a file
     ///
     /// The file appears only when the result is complete. Extensions: .csv, .tsv, .json, .jsonl (each also .gz),
-    /// .parquet, .arrow, .arrows or .txt.
+    /// .parquet, .arrow, .arrows, .md or .txt.
     #[arg(short, long, value_name = "FILE")]
     pub output: Option<PathBuf>,
     /// Write one row per site and time and one column per parameter, with the names that R's openair expects

@@ -6,12 +6,13 @@ use clap::ValueEnum;
 use clap::builder::PossibleValue;
 use overlay_columnar::row_writer::RowFormat::{self, ArrowFile, ArrowStream, Csv, Json, JsonLines, Parquet, Tsv};
 
-use OutputFormat::{Rows, Table};
+use OutputFormat::{Markdown, Rows, Table};
 
-/// The value of `--format`: an aligned table for people, or a format for programs.
+/// The value of `--format`: a table for people, or a format for programs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum OutputFormat {
     Table,
+    Markdown,
     Rows(RowFormat),
 }
 
@@ -23,7 +24,7 @@ pub struct OutputFileFormat {
 }
 
 /// The known file extensions. `.arrow` and `.arrows` follow the Arrow documentation.
-const EXTENSIONS: [(&str, OutputFormat); 12] = [
+const EXTENSIONS: [(&str, OutputFormat); 13] = [
     ("csv", Rows(Csv)),
     ("tsv", Rows(Tsv)),
     ("json", Rows(Json)),
@@ -36,6 +37,7 @@ const EXTENSIONS: [(&str, OutputFormat); 12] = [
     ("ipc", Rows(ArrowFile)),
     ("arrows", Rows(ArrowStream)),
     ("txt", Table),
+    ("md", Markdown),
 ];
 
 impl OutputFormat {
@@ -48,6 +50,7 @@ impl OutputFormat {
     fn name(self) -> &'static str {
         match self {
             Table => "table",
+            Markdown => "markdown",
             Rows(Csv) => "csv",
             Rows(Tsv) => "tsv",
             Rows(Json) => "json",
@@ -60,7 +63,7 @@ impl OutputFormat {
 
 impl ValueEnum for OutputFormat {
     fn value_variants<'a>() -> &'a [OutputFormat] {
-        &[Table, Rows(Csv), Rows(Tsv), Rows(Json), Rows(JsonLines), Rows(ArrowStream), Rows(Parquet)]
+        &[Table, Rows(Csv), Rows(Tsv), Rows(Json), Rows(JsonLines), Rows(ArrowStream), Rows(Parquet), Markdown]
     }
 
     fn to_possible_value(&self) -> Option<PossibleValue> {
@@ -77,6 +80,7 @@ impl ValueEnum for OutputFormat {
                 value.help("Arrow IPC stream, or the IPC file format if the output file ends in .arrow")
             }
             Rows(Parquet) => value,
+            Markdown => value.help("A table for a report, in the syntax of GitHub"),
         })
     }
 }

@@ -1,10 +1,10 @@
-//! Writes result rows as a table, CSV, JSON, Arrow or Parquet, to stdout or a file.
+//! Writes result rows as a table, Markdown, CSV, JSON, Arrow or Parquet, to stdout or a file.
 //!
 //! A file appears only once it is complete. If a result fails midway on stdout, JSON is left unclosed and Arrow lacks
 //! its end-of-stream marker, so that readers do not mistake it for a complete result.
 //!
 //! - `format` and [`destination`] select the format and open the output.
-//! - [`table`] renders aligned tables, and [`snapshot`] the live view of a cluster.
+//! - [`table`] renders aligned tables, `markdown` those of reports, and [`snapshot`] the live view of a cluster.
 //! - [`footer`], [`empty_result`] and [`unassigned_days`] produce the summary and notes for stderr.
 
 use std::io::{self, BufWriter, IntoInnerError, IsTerminal, Write};
@@ -30,6 +30,7 @@ pub(crate) mod destination;
 pub(crate) mod empty_result;
 pub(crate) mod footer;
 mod format;
+mod markdown;
 pub(crate) mod snapshot;
 pub(crate) mod table;
 pub(crate) mod unassigned_days;
@@ -89,6 +90,7 @@ pub struct RowOutput {
 
 enum Writer {
     Table { schema: SchemaRef, batches: Vec<RecordBatch>, rows_max: Option<usize>, out: OutputStream },
+    Markdown { schema: SchemaRef, rows: Vec<Vec<String>>, out: OutputStream },
     Rows(RowWriter<BufWriter<OutputStream>>),
 }
 
@@ -166,6 +168,7 @@ impl RowOutput {
             OutputFormat::Table => {
                 Writer::Table { schema: SchemaRef::clone(schema), batches: Vec::new(), rows_max: None, out }
             }
+            OutputFormat::Markdown => Writer::Markdown { schema: SchemaRef::clone(schema), rows: Vec::new(), out },
             OutputFormat::Rows(format) => {
                 Writer::Rows(RowWriter::new(format, BufWriter::with_capacity(1 << 16, out), schema)?)
             }
@@ -186,12 +189,12 @@ impl RowOutput {
     /// Returns a note if the result contained values that this format cannot represent.
     pub fn warning(&self) -> Option<&'static str> {
         match &self.writer {
-            Writer::Table { .. } => None,
+            Writer::Table { .. } | Writer::Markdown { .. } => None,
             Writer::Rows(writer) => writer.warning(),
         }
     }
 
-    /// Writes a batch. The table format buffers batches until [`RowOutput::finish`].
+    /// Writes a batch. Tables are buffered until [`RowOutput::finish`].
     pub fn write(&mut self, batch: &RecordBatch) -> Result<(), WriteError> {
         self.rows += batch.num_rows() as u64;
         match &mut self.writer {
@@ -201,6 +204,7 @@ impl RowOutput {
                     batches.push(batch.clone());
                 }
             }
+            Writer::Markdown { rows, .. } => rows.extend(format_cells(batch)?),
             Writer::Rows(writer) => writer.write(batch)?,
         }
         Ok(())
@@ -211,6 +215,10 @@ impl RowOutput {
         let out = match self.writer {
             Writer::Table { schema, batches, rows_max, mut out } => {
                 write_table(&mut out, &schema, &batches, rows_max, self.rows)?;
+                out
+            }
+            Writer::Markdown { schema, rows, mut out } => {
+                out.write_all(markdown::render(&schema, &rows).as_bytes())?;
                 out
             }
             Writer::Rows(writer) => writer.finish()?.into_inner().map_err(IntoInnerError::into_error)?,
