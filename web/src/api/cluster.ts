@@ -14,6 +14,9 @@ const RETRY_MS = 1000;
 /** The latest snapshot. It is kept while the stream is lost. */
 export const snapshot = signal<ClusterSnapshot | null>(null);
 export const hasSnapshot = computed(() => snapshot.value !== null);
+export const isSingleNode = computed(
+  () => snapshot.value?.nodes.filter((node) => node.liveness !== "left").length === 1,
+);
 /** Why the stream is lost, or null. */
 export const streamError = signal<Error | null>(null);
 /** Changes when a table is created, written or removed. */

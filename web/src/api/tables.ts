@@ -6,7 +6,15 @@ import { getJson } from "./http";
 import type { TableDescription } from "./types";
 
 /** Returns the tables and views, and loads them again when a table or `version` changes. */
-export function useTables(version = 0): Loaded<TableDescription[]> {
+export function useTables(version: number | string = 0): Loaded<TableDescription[]> {
   const load = (signal: AbortSignal) => getJson<TableDescription[]>("tables", signal);
   return useRequest("tables", load, `${version} ${tablesVersion.value}`);
+}
+
+/** Returns the air-quality views of a table, if it has them. */
+export function builtInViews(tables: TableDescription[], table: string): TableDescription[] {
+  const isBuiltIn = ({ type, definition }: TableDescription) => type === "view" && !definition;
+  return ["sites", "hourly", "daily"].flatMap((suffix) =>
+    tables.filter((view) => view.name === `${table}_${suffix}` && isBuiltIn(view)),
+  );
 }

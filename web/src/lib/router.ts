@@ -4,6 +4,7 @@ import { signal } from "@preact/signals";
 
 type Params = Record<string, string | undefined>;
 
+/** `page` is empty at `#/`, where the shell chooses one. */
 export const route = signal(parse());
 addEventListener("hashchange", () => (route.value = parse()));
 
@@ -25,5 +26,5 @@ export function replaceHash(hash: string) {
 
 function parse(): { page: string; params: Params } {
   const [, page, query] = /^#\/([^?]*)\??(.*)$/.exec(location.hash) ?? [];
-  return { page: page || "cluster", params: Object.fromEntries(new URLSearchParams(query)) };
+  return { page: page ?? "", params: Object.fromEntries(new URLSearchParams(query)) };
 }

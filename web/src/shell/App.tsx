@@ -17,7 +17,7 @@ import {
   Wind,
 } from "lucide-preact";
 import { useEffect, useErrorBoundary } from "preact/hooks";
-import { hasSnapshot, snapshot, streamError } from "../api/cluster";
+import { hasSnapshot, isSingleNode, snapshot, streamError } from "../api/cluster";
 import { hasAccessToken, isOperator, isUnauthenticated, mayWrite } from "../api/http";
 import { consoleUrl } from "../api/session";
 import { useRequest } from "../lib/hooks";
@@ -28,6 +28,7 @@ import { ClusterPage } from "../pages/cluster/ClusterPage";
 import { Badge, Empty, Failure, Loading, Notice } from "../ui/content";
 import { Button } from "../ui/controls";
 import { Toast } from "../ui/toast";
+import { Home } from "./Home";
 import { SignIn, switchToken } from "./SignIn";
 import "./shell.css";
 
@@ -40,12 +41,20 @@ const PAGES = [
   { title: "Air", icon: Wind, load: async () => (await import("../pages/air/AirPage")).AirPage },
 ].map((page) => ({ ...page, name: page.title.toLowerCase() }));
 
+/** A single node lists its data first, and omits the pages that compare nodes and teams. Links to them still work. */
+const SINGLE_NODE_PAGES = [
+  ...PAGES.filter(({ name }) => !["cluster", "fairness", "queries"].includes(name)),
+  ...PAGES.filter(({ name }) => name === "queries"),
+];
+
 const OTHER_NODES_MAX = 6;
 const needsSignIn = computed(() => isUnauthenticated(streamError.value));
 
 export function App() {
-  const current = PAGES.find((page) => page.name === route.value.page);
-  const title = current?.title ?? "Page not found";
+  const isHome = route.value.page === "" && isSingleNode.value;
+  const current = isHome ? undefined : PAGES.find((page) => page.name === (route.value.page || "cluster"));
+  const title = current?.title ?? (isHome ? "Loading" : "Page not found");
+  const links = !hasSnapshot.value ? [] : isSingleNode.value ? SINGLE_NODE_PAGES : PAGES;
   useEffect(() => void (document.title = `${title} · Overlay`), [title]);
   return (
     <>
@@ -55,7 +64,7 @@ export function App() {
           Overlay
         </a>
         <nav aria-label="Pages">
-          {PAGES.map(({ name, title, icon: Icon }) => (
+          {links.map(({ name, title, icon: Icon }) => (
             <a key={name} href={href(name)} aria-current={name === current?.name ? "page" : undefined}>
               <Icon />
               {title}
@@ -69,11 +78,13 @@ export function App() {
         {!needsSignIn.value && <ConnectionNotice />}
         {needsSignIn.value ? (
           <SignIn />
+        ) : isHome ? (
+          <Home />
         ) : current ? (
           <Page key={current.name} page={current} />
         ) : (
           <Empty icon={SearchX} title="This page does not exist">
-            <a href="#/">Show the cluster</a>
+            <a href="#/">Open the first page</a>
           </Empty>
         )}
       </main>
