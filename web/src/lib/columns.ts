@@ -10,10 +10,18 @@ export interface ResultColumn {
   text(row: number): string | null;
   /** Returns NaN for NULL. A time is in milliseconds, on the wall clock of the session time zone. */
   number(row: number): number;
+  /** Returns a value that orders the rows exactly, or null for NULL. */
+  sortKey(row: number): SortKey | null;
 }
+
+type SortKey = number | bigint | string;
 
 export function resultColumn({ name, type }: Field, values: Column<unknown>): ResultColumn {
   const { kind, text, number = () => NaN } = converter(type);
+  const sortKey = (value: any): SortKey => {
+    if (isMonthDayNano(type)) return (BigInt(value[0]) * 30n + BigInt(value[1])) * 86_400n * SECOND_NS + value[2];
+    return typeof value === "number" || typeof value === "bigint" ? value : text(value);
+  };
   const at = (row: number) => (isMonthDayNano(type) ? intervalAt(values, row) : values.at(row));
   const reader =
     <T>(convert: (value: unknown) => T, absent: T) =>
@@ -21,7 +29,23 @@ export function resultColumn({ name, type }: Field, values: Column<unknown>): Re
       const value = at(row);
       return value == null ? absent : convert(value);
     };
-  return { name, kind, text: reader<string | null>(text, null), number: reader(number, NaN) };
+  return {
+    name,
+    kind,
+    text: reader<string | null>(text, null),
+    number: reader(number, NaN),
+    sortKey: reader<SortKey | null>(sortKey, null),
+  };
+}
+
+/** Returns the first `rows` row numbers in the order of a column. NULL and NaN are last, and ties keep their order. */
+export function sortedRows(column: ResultColumn, rows: number, isDescending: boolean): number[] {
+  const keys = Array.from({ length: rows }, (_, row) => column.sortKey(row));
+  const present: number[] = [];
+  const absent: number[] = [];
+  keys.forEach((key, row) => (key === null || Number.isNaN(key) ? absent : present).push(row));
+  const sign = isDescending ? -1 : 1;
+  return present.sort((a, b) => (keys[a]! < keys[b]! ? -sign : keys[a]! > keys[b]! ? sign : 0)).concat(absent);
 }
 
 /** The type of a value depends on its Arrow type, which TypeScript cannot follow. */

@@ -42,7 +42,7 @@ export function Chart({ label, option }: { label: string; option: EChartsOption 
   );
 }
 
-function chartTheme() {
+export function chartTheme() {
   const [text, muted, border] = ["text", "muted", "border"].map(themeValue);
   const day = "{MMM} {d}";
   const axis = (hasGrid: boolean) => ({

@@ -1,17 +1,17 @@
 // Shows the outcome of the latest run as a grid or a chart, and offers it for download.
 
 import { Ban, Download, Rows3, SquareTerminal } from "lucide-preact";
-import { useState } from "preact/hooks";
+import { useMemo, useState } from "preact/hooks";
+import { sortedRows } from "../../lib/columns";
 import { bytes, count, duration } from "../../lib/format";
 import { useRequest } from "../../lib/hooks";
 import { href } from "../../lib/router";
 import { Card, Empty, Failure, Loading, Notice, Pending, Scroll } from "../../ui/content";
 import { Button, Segmented, Select } from "../../ui/controls";
+import { Grid, type Sort } from "../../ui/Grid";
 import { report } from "../../ui/toast";
-import { Grid } from "./Grid";
-import { download, ROWS_MAX, run, type Run } from "./state";
+import { download, ROWS_MAX, run, view, type Run } from "./state";
 
-type View = "Table" | "Chart";
 type Done = Extract<Run, { state: "done" }>;
 
 const FORMATS = [
@@ -22,7 +22,6 @@ const FORMATS = [
 ] as const;
 
 export function Results() {
-  const [view, setView] = useState<View>("Table");
   const current = run.value;
   const done = current.state === "done" ? current : undefined;
   const summary = done && (
@@ -33,7 +32,12 @@ export function Results() {
   );
   const actions = done && (
     <>
-      <Segmented<View> label="View" value={view} options={["Table", "Chart"]} onChange={setView} />
+      <Segmented
+        label="View"
+        value={view.value}
+        options={["Table", "Chart"] as const}
+        onChange={(name) => (view.value = name)}
+      />
       <Downloads done={done} />
     </>
   );
@@ -41,7 +45,9 @@ export function Results() {
     <Card title="Result" note={summary} actions={actions} class="grow results">
       {current.state === "none" && (
         <Empty icon={SquareTerminal} title="No result yet">
-          Write a statement or choose a table, then press Ctrl+Enter.
+          {view.value === "Chart"
+            ? "Read the statement, then press Run to draw its chart."
+            : "Write a statement or choose a table, then press Ctrl+Enter."}
         </Empty>
       )}
       {current.state === "cancelled" && <Empty icon={Ban} title="The query was cancelled" />}
@@ -65,21 +71,34 @@ export function Results() {
           </Notice>
         </div>
       )}
-      {done && <Rows key={done.result.id} done={done} view={view} />}
+      {done && <Rows key={done.result.id} done={done} />}
     </Card>
   );
 }
 
-function Rows({ done: { result }, view }: { done: Done; view: View }) {
-  const chart = useRequest(view === "Chart" ? "chart" : null, () => import("./ResultChart"));
+function Rows({ done: { result, statement } }: { done: Done }) {
+  const chart = useRequest(view.value === "Chart" ? "chart" : null, () => import("./ResultChart"));
+  const [sort, setSort] = useState<Sort>();
+  const order = useMemo(() => sort && sortedRows(result.columns[sort.column]!, result.rows, sort.isDescending), [sort]);
   if (result.rows === 0) {
+    const daily =
+      /\bcomplete\b/i.test(statement) && !/\bhours_min\b/i.test(statement) && /\w+_daily\b/i.exec(statement);
     return (
       <Empty icon={Rows3} title="The result has no rows">
         Columns: {result.columns.map((column) => column.name).join(", ")}
+        {daily && (
+          <p>
+            A day is complete if it has 18 hours. For sparser readings, use{" "}
+            <code>
+              {daily[0]}(hours_min ={">"} 9)
+            </code>
+            .
+          </p>
+        )}
       </Empty>
     );
   }
-  if (view === "Table") return <Grid result={result} />;
+  if (view.value === "Table") return <Grid {...{ result, sort, order }} onSort={setSort} />;
   return chart.data ? <chart.data.ResultChart result={result} /> : <Pending request={chart} what="the chart" />;
 }
 

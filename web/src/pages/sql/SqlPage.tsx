@@ -2,36 +2,46 @@
 
 import { Database, Eye, History, Link, Play, Square } from "lucide-preact";
 import { useEffect, useState } from "preact/hooks";
-import { useTables } from "../../api/tables";
+import { builtInViews, useTables } from "../../api/tables";
 import type { TableDescription } from "../../api/types";
 import type { Loaded } from "../../lib/hooks";
-import { href, route, setParams } from "../../lib/router";
+import { href, replaceHash, route } from "../../lib/router";
 import { firstRows } from "../../lib/sql";
 import { isTimeZone } from "../../lib/time";
 import { Card, Empty, Pending, Scroll } from "../../ui/content";
 import { Button, Segmented } from "../../ui/controls";
 import { timeZone, TimeZoneSelect } from "../../ui/TimeZoneSelect";
 import { report } from "../../ui/toast";
+import { fromParams, settingsFor, toParams } from "./chartSettings";
 import { Editor } from "./Editor";
 import { Results } from "./Results";
+import { SaveView } from "./SaveView";
 import "./sql.css";
-import { execute, history, run, runCount, statement } from "./state";
+import { chartSettings, execute, history, run, runCount, statement, view } from "./state";
 
 export function SqlPage() {
   const tables = useTables(runCount.value);
   // A link fills the editor but does not run, so that it cannot make its reader start an expensive query.
-  const { q, tz } = route.value.params;
+  const { params } = route.value;
+  const { q, tz } = params;
   useEffect(() => {
-    if (q !== undefined) statement.value = q;
     if (tz !== undefined && isTimeZone(tz)) timeZone.value = tz;
-  }, [q, tz]);
+    if (q === undefined) return;
+    // The result of another statement would pass for that of the link.
+    if (q !== statement.value && run.value.state !== "running") run.value = { state: "none" };
+    statement.value = q;
+    const linked = fromParams(params);
+    if (linked) chartSettings.value = linked;
+    view.value = linked ? "Chart" : "Table";
+  }, [JSON.stringify(params)]);
   useEffect(() => {
-    if (q !== undefined && q !== statement.value) setParams({ q: undefined, tz: undefined });
+    if (q !== undefined && q !== statement.value) replaceHash(href("sql"));
   }, [statement.value]);
 
   const actions = (
     <>
       <TimeZoneSelect />
+      <SaveView tables={tables.data ?? []} />
       <Button icon={Link} disabled={!statement.value} onClick={() => report(share)}>
         Share
       </Button>
@@ -70,13 +80,19 @@ function RunButton() {
 }
 
 async function share(): Promise<string> {
-  setParams({ q: statement.value, tz: timeZone.value });
+  const current = run.value;
+  const settings =
+    current.state === "done" ? settingsFor(current.result.columns, chartSettings.value) : chartSettings.value;
+  const chart = view.value === "Chart" ? settings : null;
+  replaceHash(href("sql", { q: statement.value, tz: timeZone.value, ...toParams(chart) }));
+  const isLocal = /^(localhost|127\.[\d.]+|\[::1])$/.test(location.hostname);
+  const link = `a link to this ${chart ? "chart" : "statement"}.${isLocal ? " It opens only on this computer." : ""}`;
   try {
     await navigator.clipboard.writeText(location.href);
-    return "Copied a link to this statement.";
+    return `Copied ${link}`;
   } catch {
     // Over plain HTTP, browsers provide the clipboard only on loopback addresses.
-    return "The address bar now has a link to this statement.";
+    return `The address bar now has ${link}`;
   }
 }
 
@@ -99,7 +115,9 @@ function Library({ tables }: { tables: Loaded<TableDescription[]> }) {
 }
 
 function TableList({ tables }: { tables: TableDescription[] }) {
-  const sorted = tables.toSorted((a, b) => a.name.localeCompare(b.name));
+  const sorted = tables
+    .filter(({ type, definition }) => type === "table" || definition)
+    .sort((a, b) => a.name.localeCompare(b.name));
   return (
     <Scroll label="Tables and their columns" class="body">
       {tables.length === 0 && (
@@ -107,11 +125,14 @@ function TableList({ tables }: { tables: TableDescription[] }) {
           <a href={href("tables")}>Import a file</a>
         </Empty>
       )}
-      {sorted.map(({ name, type, definition, columns }) => (
+      {sorted.map(({ name, type, columns }) => (
         <div key={name}>
-          <TableButton name={name} sql={firstRows(name)} isView={type === "view"} />
+          <TableButton name={name} sql={firstRows(name)} kind={type} />
           {/* The columns of the built-in views would fill the list. */}
-          {(type === "view" && !definition ? [] : columns).map((column) => (
+          {builtInViews(tables, name).map((builtIn) => (
+            <TableButton key={builtIn.name} name={builtIn.name} sql={firstRows(builtIn.name)} kind="built-in" />
+          ))}
+          {columns.map((column) => (
             <div key={column.name} class="column">
               <code class="truncate">{column.name}</code>
               <span class="truncate">{column.type.toLowerCase().replace(" with time zone", "tz")}</span>
@@ -121,17 +142,17 @@ function TableList({ tables }: { tables: TableDescription[] }) {
       ))}
       <div>
         {["system.nodes", "system.partitions", "system.queries"].map((name) => (
-          <TableButton key={name} name={name} sql={`SELECT * FROM ${name}`} />
+          <TableButton key={name} name={name} sql={`SELECT * FROM ${name}`} kind="table" />
         ))}
       </div>
     </Scroll>
   );
 }
 
-function TableButton({ name, sql, isView }: { name: string; sql: string; isView?: boolean }) {
+function TableButton({ name, sql, kind }: { name: string; sql: string; kind: "table" | "view" | "built-in" }) {
   return (
-    <button class="table-name" title={sql} onClick={() => (statement.value = sql)}>
-      {isView ? <Eye /> : <Database />}
+    <button class={`table-name ${kind === "built-in" ? kind : ""}`} title={sql} onClick={() => (statement.value = sql)}>
+      {kind === "table" ? <Database /> : <Eye />}
       <span class="truncate">{name}</span>
     </button>
   );

@@ -2,9 +2,11 @@
 
 import { signal } from "@preact/signals";
 import { fetchResult, runQuery, type Result } from "../../api/query";
+import { saveFile } from "../../lib/files";
 import { bytes } from "../../lib/format";
 import { stored } from "../../lib/stored";
 import { timeZone } from "../../ui/TimeZoneSelect";
+import type { ChartSettings } from "./chartSettings";
 
 export const ROWS_MAX = 2_000_000;
 const HISTORY_MAX = 50;
@@ -19,7 +21,10 @@ export const statement = stored("statement", "");
 /** Newest first. */
 export const history = stored<{ statement: string; time_ms: number }[]>("history", []);
 export const run = signal<Run>({ state: "none" });
-/** The number of runs that have ended. Any of them may have created or dropped a view. */
+export const view = signal<"Table" | "Chart">("Table");
+/** The latest choice of the user or of a link. It applies to every result that has its columns. */
+export const chartSettings = signal<ChartSettings | null>(null);
+/** The number of statements that have ended. Any of them may have created or dropped a view. */
 export const runCount = signal(0);
 
 export async function execute() {
@@ -60,11 +65,8 @@ export async function execute() {
 /** Runs a statement again, without a row limit, and saves the result once it is complete. Returns a message. */
 export async function download(text: string, timeZone: string, format: string): Promise<string> {
   const { parts, size, stale } = await fetchResult(text, format, { timeZone });
-  const link = document.createElement("a");
   // `.arrow` denotes the file format, and the node sends the stream format.
-  link.download = `result.${format === "arrow" ? "arrows" : format}`;
-  link.href = URL.createObjectURL(new Blob(parts));
-  link.click();
-  URL.revokeObjectURL(link.href);
-  return `Downloaded ${link.download} (${bytes(size)}).${stale ? ` It is possibly stale: ${stale}.` : ""}`;
+  const name = `result.${format === "arrow" ? "arrows" : format}`;
+  saveFile(name, new Blob(parts));
+  return `Downloaded ${name} (${bytes(size)}).${stale ? ` It is possibly stale: ${stale}.` : ""}`;
 }

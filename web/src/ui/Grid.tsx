@@ -3,12 +3,14 @@
 // The table sticks to the top of a tall, empty element that provides the scroll bar. Browsers limit the height of
 // elements, so for a long result one pixel of scrolling stands for several pixels of rows.
 
+import { ArrowDown, ArrowUp } from "lucide-preact";
 import { useMemo, useState } from "preact/hooks";
-import type { Result } from "../../api/query";
-import { number } from "../../lib/format";
-import { useSize } from "../../lib/hooks";
+import type { Result } from "../api/query";
+import { number } from "../lib/format";
+import { useSize } from "../lib/hooks";
+import "./grid.css";
 
-/** The height of a row, as in sql.css. */
+/** The height of a row, as in grid.css. */
 const ROW_PX = 28;
 /** Below the limit of every browser, also on screens with three pixels per CSS pixel. */
 const SCROLL_MAX_PX = 8_000_000;
@@ -16,7 +18,21 @@ const CHARACTER_PX = 7.9;
 const CHARACTERS_MAX = 80;
 const SAMPLE_ROWS = 200;
 
-export function Grid({ result }: { result: Result }) {
+/** `column` is an index of the result's columns. */
+export interface Sort {
+  column: number;
+  isDescending: boolean;
+}
+
+interface GridProps {
+  result: Result;
+  /** The order that the headings show. The caller sorts, and passes either sorted rows or their `order`. */
+  sort: Sort | undefined;
+  order?: number[];
+  onSort: (sort: Sort | undefined) => void;
+}
+
+export function Grid({ result, sort, order, onSort }: GridProps) {
   const [viewport, { height }] = useSize<HTMLDivElement>();
   const [position, setPosition] = useState(0);
   const widths = useMemo(() => columnWidths(result), [result]);
@@ -27,6 +43,12 @@ export function Grid({ result }: { result: Result }) {
   const first = Math.min(firstMax, Math.max(0, Math.round(position / rowStep)));
   const rows = Array.from({ length: Math.min(pageRows + 1, result.rows - first) }, (_, index) => first + index);
 
+  /** Advances from ascending to descending to unsorted. */
+  function toggleSort(column: number) {
+    const isSorted = sort?.column === column;
+    onSort(isSorted && sort.isDescending ? undefined : { column, isDescending: isSorted });
+    viewport.current!.scrollTop = 0;
+  }
   function onKeyDown(event: KeyboardEvent) {
     const distances: Record<string, number> = {
       ArrowDown: 1,
@@ -65,11 +87,20 @@ export function Grid({ result }: { result: Result }) {
           <table aria-rowcount={result.rows + 1} style={{ width: `${widths.reduce((a, b) => a + b)}px` }}>
             <thead>
               <tr aria-rowindex={1}>
-                {[{ name: "Row", kind: "number" }, ...result.columns].map(({ name, kind }, index) => (
-                  <th key={index} class={kind} title={name} style={{ width: `${widths[index]}px` }}>
-                    {name}
-                  </th>
-                ))}
+                <th class="number" style={{ width: `${widths[0]}px` }}>
+                  Row
+                </th>
+                {result.columns.map(({ name, kind }, index) => {
+                  const direction = sort?.column !== index ? undefined : sort.isDescending ? "descending" : "ascending";
+                  return (
+                    <th key={index} class={kind} aria-sort={direction} style={{ width: `${widths[index + 1]}px` }}>
+                      <button title={`Sort by ${name}`} onClick={() => toggleSort(index)}>
+                        <span class="truncate">{name}</span>
+                        {direction && (direction === "ascending" ? <ArrowUp /> : <ArrowDown />)}
+                      </button>
+                    </th>
+                  );
+                })}
               </tr>
             </thead>
             <tbody>
@@ -79,7 +110,7 @@ export function Grid({ result }: { result: Result }) {
                     {number(row + 1)}
                   </th>
                   {result.columns.map((column, index) => {
-                    const text = column.text(row);
+                    const text = column.text(order?.[row] ?? row);
                     const isCut =
                       text !== null && (text.length > CHARACTERS_MAX || cellWidth(text) > widths[index + 1]!);
                     return (
