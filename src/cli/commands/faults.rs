@@ -7,7 +7,8 @@
 use std::io;
 use std::time::Duration;
 
-use overlay_config::Config;
+use overlay_config::{Config, ProcessConfig};
+use overlay_core::ids::join_ids;
 use overlay_core::{Link, NodeId};
 use overlay_host::os;
 use overlay_runtime::injected_faults::InjectedFaults;
@@ -67,19 +68,32 @@ fn check_signal(id: &NodeId, send_result: io::Result<()>) -> Result<(), CliError
 fn kill(target: &Target, id: &NodeId, config_flag: &str) -> Result<String, CliError> {
     check_signal(id, os::kill(running_pid(target, id)?))?;
     update_faults(target, |faults| faults.pause(id, false))?;
-    let repair_delay_s = target.config.repair_after_s + 5;
     let mut message = format!("killed {id}, simulating a power failure");
     if *id == target.config.leader().id {
         message
             .push_str(&format!("\nthe next node in the succession becomes Leader; see `overlay{config_flag} status`"));
     }
-    if target.config.process(id).is_some_and(|process| process.holds_data) {
-        message.push_str(&format!(
-            "\nits partitions are re-replicated in {repair_delay_s} s; see `overlay{config_flag} inspect partitions`"
-        ));
+    if let Some(process) = target.config.process(id).filter(|process| process.holds_data) {
+        let repair = describe_repair(target, process);
+        message.push_str(&format!("\n{repair}; see `overlay{config_flag} inspect partitions`"));
     }
     message.push_str(&format!("\nstart it again with `overlay{config_flag} fault restart {id}`"));
     Ok(message)
+}
+
+/// Describes what repair can do after the death of `killed`. Replicas are placed only within their team.
+fn describe_repair(target: &Target, killed: &ProcessConfig) -> String {
+    let team = &killed.team;
+    let teammates = target.config.processes.values().filter(|other| other.team == *team && other.id != killed.id);
+    let running: Vec<NodeId> = teammates
+        .filter(|other| other.holds_data && running_pid(target, &other.id).is_ok())
+        .map(|other| other.id.clone())
+        .collect();
+    if running.is_empty() {
+        return format!("no other configured node of team {team} is running, so none can take over its partitions");
+    }
+    let delay_s = target.config.repair_after_s + 5;
+    format!("in about {delay_s} s, its partitions are placed on the rest of team {team} ({})", join_ids(&running, ", "))
 }
 
 fn pause(target: &Target, id: &NodeId, config_flag: &str) -> Result<String, CliError> {
@@ -148,7 +162,7 @@ fn cut(target: &Target, link: &str, config_flag: &str) -> Result<String, CliErro
         return Ok(format!("{a} and {b} have no configured link, and now cannot adopt one either"));
     }
     Ok(format!(
-        "cut the link between {a} and {b}; `overlay{config_flag} inspect peers` shows it in a few seconds\nrestore it \
+        "cut the link between {a} and {b}; see `overlay{config_flag} inspect peers` in a few seconds\nrestore it \
          with `overlay{config_flag} fault heal`"
     ))
 }
