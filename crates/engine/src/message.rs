@@ -197,6 +197,8 @@ pub struct BranchFailure {
     pub partitions: Vec<PartitionId>,
     /// The node's load, if the node reported the failure itself.
     pub load: Option<Load>,
+    /// Whether the node was silent for too long, as opposed to reporting an error or closing the connection.
+    pub is_timeout: bool,
 }
 
 impl ZonePayload {

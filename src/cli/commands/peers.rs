@@ -23,7 +23,8 @@ struct LinkRow {
     b: NodeId,
     /// `configured` or `adopted`.
     kind: &'static str,
-    /// `up`, `down`, or `one way` if only one end reports the link. One-way links are not used.
+    /// `up`, `down`, `unknown` if neither end is reachable, or `one way` if only one end reports the link. One-way
+    /// links are not used.
     state: &'static str,
     /// The ends that report the link as up.
     #[serde(rename = "heard_by")]
@@ -81,11 +82,11 @@ fn render_members(status: &NodeStatus) -> String {
 }
 
 fn link_rows(status: &NodeStatus) -> Vec<LinkRow> {
-    let row = |LinkStatus { link, is_adopted, reported_by }: LinkStatus| LinkRow {
+    let row = |LinkStatus { link, is_adopted, reported_by, is_observed }: LinkStatus| LinkRow {
         a: link.ends().0.clone(),
         b: link.ends().1.clone(),
         kind: if is_adopted { "adopted" } else { "configured" },
-        state: ["down", "one way", "up"][reported_by.len()],
+        state: if is_observed { ["down", "one way", "up"][reported_by.len()] } else { "unknown" },
         reported_by,
         transport: status.describe_transport(&link).unwrap_or_default(),
     };

@@ -41,9 +41,14 @@ pub fn render_nodes(snapshot: &ClusterSnapshot) -> String {
     }
     table.omit_cluster_columns(snapshot.nodes.len() == 1);
     let mut text = table.render();
-    for link in snapshot.links.iter().filter(|link| link.state != LinkState::Up) {
-        text +=
-            &format!("link {}-{} is {}\n", link.a, link.b, if link.state == LinkState::Cut { "cut" } else { "down" });
+    for link in &snapshot.links {
+        let state = match link.state {
+            LinkState::Up => continue,
+            LinkState::Down => "down",
+            LinkState::Cut => "cut",
+            LinkState::Unknown => "unknown",
+        };
+        text += &format!("link {}-{} is {state}\n", link.a, link.b);
     }
     let Strategies { forwarding, chunking, fairness } = &snapshot.strategies;
     text += &format!("Leader {}; forwarding {forwarding}, chunking {chunking}, fairness {fairness}\n", snapshot.leader);

@@ -70,7 +70,7 @@ impl Fault {
 }
 
 pub fn unavailable(message: &str) -> RemoteError {
-    RemoteError { code: FailureKind::Unavailable, message: message.into() }
+    RemoteError::new(FailureKind::Unavailable, message)
 }
 
 /// Applies a fault to a stream. Some zones are also split into parts, as large zones are in production.

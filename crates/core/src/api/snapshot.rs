@@ -103,6 +103,8 @@ pub enum LinkState {
     Down,
     /// `overlay fault cut` has disabled the link.
     Cut,
+    /// The reporting node can reach neither end.
+    Unknown,
 }
 
 /// The load of one team. Shares and latencies cover the last few seconds, and are `None` if nothing ran in them.
@@ -159,8 +161,11 @@ pub struct QuerySummary {
     pub rows_scanned: u64,
     /// Whether the result came from the host cache.
     pub cached: bool,
-    /// The distinct paths from the Leader on which scans were requested.
+    /// The distinct paths from the Leader of the scans that are running or have responded, and have not failed.
     pub routes: Vec<Vec<NodeId>>,
+    /// The distinct paths of the scans that failed or timed out, each up to the node at fault.
+    #[serde(default)]
+    pub failed_routes: Vec<Vec<NodeId>>,
     /// The largest transfers between the stages of a mesh plan. Empty for the tree exchange.
     #[serde(default)]
     pub shuffles: Vec<Shuffle>,
@@ -185,7 +190,8 @@ pub struct QueryDetail {
     /// The number of chunks sent so far.
     pub chunk_count: u64,
     pub chunks: Vec<ChunkDetail>,
-    /// `None` unless the query has succeeded.
+    /// `None` unless the query has succeeded, or has failed to read some partitions. In that case it covers only the
+    /// read of the table that failed.
     pub coverage: Option<CoverageDetail>,
     /// The operators of the physical plan, in pre-order.
     pub plan: Vec<PlanOperator>,
@@ -198,12 +204,33 @@ pub struct ScanDetail {
     pub route: Vec<NodeId>,
     /// When the scan was requested.
     pub start_ms: f64,
-    /// When its latest message arrived.
+    /// When the scan ended, or when its latest message arrived if it is running.
     pub end_ms: f64,
+    pub outcome: ScanOutcome,
+    /// The node at fault and the cause, if the scan failed or timed out.
+    pub error: Option<String>,
+    /// The positions in [`QueryDetail::scans`] of the scans that requested this one's missing partitions again.
+    pub replaced_by: Vec<usize>,
     pub cpu_ms: f64,
     pub rows_scanned: u64,
     pub bytes_scanned: u64,
     pub bytes_sent: u64,
+}
+
+/// The way in which a scan ended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum ScanOutcome {
+    /// The scan has not ended yet.
+    Running,
+    /// The node sent all that was requested.
+    Answered,
+    /// A node reported an error, a connection closed, or the response was incomplete or corrupt.
+    Failed,
+    /// A node on the route was silent for too long, or the query's deadline passed.
+    TimedOut,
+    /// The query no longer needed the scan, because it had enough rows, had failed or was cancelled.
+    Cancelled,
 }
 
 /// A chunk that the Leader has sent.

@@ -144,6 +144,8 @@ pub struct LinkStatus {
     pub is_adopted: bool,
     /// The ends that report the link as up.
     pub reported_by: Vec<NodeId>,
+    /// Whether the reporting node can reach at least one end. If not, the state of the link is unknown.
+    pub is_observed: bool,
 }
 
 impl LinkStatus {
@@ -156,11 +158,14 @@ impl LinkStatus {
             reported.extend(links.iter().map(|peer| (id, peer)));
         }
         let live: BTreeSet<Link> = reported.iter().map(|(a, b)| Link::between(a, b)).collect();
+        let reachable: BTreeSet<&NodeId> =
+            members.iter().filter(|member| member.is_reachable()).map(|member| &member.process_id).collect();
         let status = |link: &Link| {
             let (a, b) = link.ends();
             let directions = [(a, b), (b, a)].into_iter().filter(|direction| reported.contains(direction));
             let reported_by = directions.map(|(from, _)| from.clone()).collect();
-            LinkStatus { link: link.clone(), is_adopted: !configured.contains(link), reported_by }
+            let is_observed = reachable.contains(a) || reachable.contains(b);
+            LinkStatus { link: link.clone(), is_adopted: !configured.contains(link), reported_by, is_observed }
         };
         configured.union(&live).map(status).collect()
     }

@@ -40,6 +40,15 @@ pub type ScanStream = BoxStream<'static, ScanMessage>;
 pub struct RemoteError {
     pub code: FailureKind,
     pub message: String,
+    /// See [`BranchFailure::is_timeout`].
+    pub is_timeout: bool,
+}
+
+impl RemoteError {
+    /// Creates an error that is a timeout only if `code` says so.
+    pub fn new(code: FailureKind, message: impl Into<String>) -> RemoteError {
+        RemoteError { code, message: message.into(), is_timeout: code == FailureKind::DeadlineExceeded }
+    }
 }
 
 /// Sends a scan request to a neighbor. Implemented by the node's gRPC client. Nothing is sent until the stream is first
@@ -147,10 +156,15 @@ impl ScanRun {
         partitions: Vec<PartitionId>,
         next_hop: Option<&NodeId>,
     ) -> ScanMessage {
+        self.report(RemoteError::new(code, message), partitions, next_hop)
+    }
+
+    fn report(&self, error: RemoteError, partitions: Vec<PartitionId>, next_hop: Option<&NodeId>) -> ScanMessage {
+        let RemoteError { code, message, is_timeout } = error;
         let mut route = self.request.hops.clone();
         route.extend(next_hop.cloned());
         let node = next_hop.unwrap_or(&self.relay.node_id).clone();
-        ScanMessage::Failed(BranchFailure { node, route, code, message: message.into(), partitions, load: None })
+        ScanMessage::Failed(BranchFailure { node, route, code, message, partitions, load: None, is_timeout })
     }
 
     fn filter(&self) -> datafusion::error::Result<ZoneFilter> {
@@ -322,7 +336,7 @@ impl ScanRun {
         };
         match opened {
             Ok(messages) => self.relay_messages(next, partitions, messages),
-            Err(error) => single_message(self.failure(error.code, error.message, partitions, Some(&next))),
+            Err(error) => single_message(self.report(error, partitions, Some(&next))),
         }
     }
 
@@ -348,7 +362,7 @@ impl ScanRun {
                     (message, (Some(messages), run, next, partitions))
                 }
                 Err(error) => {
-                    let message = run.failure(error.code, error.message, partitions.clone(), Some(&next));
+                    let message = run.report(error, partitions.clone(), Some(&next));
                     (message, (None, run, next, partitions))
                 }
             })
@@ -369,5 +383,5 @@ fn cancellation_kind(reason: CancelReason) -> FailureKind {
 }
 
 fn cancellation_error(reason: CancelReason) -> RemoteError {
-    RemoteError { code: cancellation_kind(reason), message: reason.to_string() }
+    RemoteError::new(cancellation_kind(reason), reason.to_string())
 }

@@ -1,8 +1,9 @@
-//! Records when each scan of a query was requested and when its messages arrived, so that a client can watch it run.
+//! Records when each scan of a query was requested and how it ended, so that a client can watch it run.
 
 use overlay_cluster::routing::path::Path;
+use overlay_core::NodeId;
 use overlay_core::api::response::NodeWork;
-use overlay_core::api::snapshot::Shuffle;
+use overlay_core::api::snapshot::{CoverageDetail, ScanOutcome, Shuffle};
 use overlay_core::moment::Moment;
 use parking_lot::Mutex;
 
@@ -12,20 +13,43 @@ pub const SCANS_MAX: usize = 128;
 /// The maximum number of shuffles recorded per query: all pairs of six nodes.
 pub const SHUFFLES_MAX: usize = 30;
 
+/// The maximum number of missing partitions recorded per query.
+pub const GAPS_MAX: usize = 20;
+
+/// The maximum length of the cause of a scan's failure. The Leader retains the timelines of many queries.
+const CAUSE_CHARS_MAX: usize = 200;
+
 /// The scans of one query, in the order of their requests. A retry is a new scan.
 #[derive(Debug, Default)]
 pub struct Timeline {
     spans: Mutex<Vec<ScanSpan>>,
     shuffles: Mutex<Vec<Shuffle>>,
+    failed_read: Mutex<Option<CoverageDetail>>,
 }
 
 /// One scan on one node, timed by the reader's clock.
 #[derive(Debug, Clone)]
 pub struct ScanSpan {
     pub requested_at: Moment,
-    pub last_message_at: Moment,
+    /// The time at which the scan ended, or of its latest message if it is running.
+    pub updated_at: Moment,
     /// The work reported so far.
     pub work: NodeWork,
+    /// Whether any results have arrived.
+    pub has_responded: bool,
+    pub outcome: ScanOutcome,
+    /// Set if the scan failed or timed out.
+    pub fault: Option<ScanFault>,
+    /// The indices of the scans that requested this one's missing partitions again.
+    pub replaced_by: Vec<usize>,
+}
+
+/// The place and the cause of a scan's failure.
+#[derive(Debug, Clone)]
+pub struct ScanFault {
+    /// The scan's route, up to the node at fault.
+    pub route: Vec<NodeId>,
+    pub cause: String,
 }
 
 impl Timeline {
@@ -34,20 +58,71 @@ impl Timeline {
         let mut spans = self.spans.lock();
         (spans.len() < SCANS_MAX).then(|| {
             let work = NodeWork::new(path.destination().clone(), path.nodes().to_vec());
-            spans.push(ScanSpan { requested_at: now, last_message_at: now, work });
+            spans.push(ScanSpan {
+                requested_at: now,
+                updated_at: now,
+                work,
+                has_responded: false,
+                outcome: ScanOutcome::Running,
+                fault: None,
+                replaced_by: Vec::new(),
+            });
             spans.len() - 1
         })
     }
 
-    /// Records a message of a scan, with the node's total work if the message changed it.
-    pub fn record(&self, index: usize, total: Option<&NodeWork>, now: Moment) {
+    /// Records a message of a scan, with the node's total work.
+    pub fn record(&self, index: usize, total: &NodeWork, now: Moment) {
         let span = &mut self.spans.lock()[index];
-        span.last_message_at = now;
-        if let Some(total) = total {
-            let work = &mut span.work;
-            (work.cpu, work.rows_scanned) = (total.cpu, total.rows_scanned);
-            (work.bytes_scanned, work.bytes_sent) = (total.bytes_scanned, total.bytes_sent);
+        span.updated_at = now;
+        span.has_responded = true;
+        let work = &mut span.work;
+        (work.cpu, work.rows_scanned) = (total.cpu, total.rows_scanned);
+        (work.bytes_scanned, work.bytes_sent) = (total.bytes_scanned, total.bytes_sent);
+    }
+
+    /// Records that a scan was answered or cancelled, unless it has ended already.
+    pub fn end(&self, index: usize, outcome: ScanOutcome, now: Moment) {
+        let span = &mut self.spans.lock()[index];
+        if span.outcome == ScanOutcome::Running {
+            span.outcome = outcome;
+            span.updated_at = now;
         }
+    }
+
+    /// Records that a scan failed or timed out at the last node of `route`, unless it has an earlier fault. This
+    /// overrides an answer, which may turn out to be corrupt.
+    pub fn fail(&self, index: usize, outcome: ScanOutcome, route: &[NodeId], cause: &str, now: Moment) {
+        let span = &mut self.spans.lock()[index];
+        if span.fault.is_none() {
+            span.fault =
+                Some(ScanFault { route: route.to_vec(), cause: cause.chars().take(CAUSE_CHARS_MAX).collect() });
+            span.outcome = outcome;
+            span.updated_at = now;
+        }
+    }
+
+    /// Returns whether a scan has yet to end.
+    pub fn is_running(&self, index: usize) -> bool {
+        self.spans.lock()[index].outcome == ScanOutcome::Running
+    }
+
+    /// Records that the scan `retry` requests partitions that the scan `index` did not deliver.
+    pub fn record_retry(&self, index: usize, retry: usize) {
+        let replaced_by = &mut self.spans.lock()[index].replaced_by;
+        if !replaced_by.contains(&retry) {
+            replaced_by.push(retry);
+        }
+    }
+
+    /// Records the coverage of a leaf that fails for missing partitions. Only the first is retained.
+    pub fn record_failed_read(&self, coverage: CoverageDetail) {
+        self.failed_read.lock().get_or_insert(coverage);
+    }
+
+    /// Returns the coverage of the first leaf that failed for missing partitions.
+    pub fn failed_read(&self) -> Option<CoverageDetail> {
+        self.failed_read.lock().clone()
     }
 
     /// Records the bytes that one node has sent to another so far. Only the largest shuffles are retained.

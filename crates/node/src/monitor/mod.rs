@@ -278,6 +278,7 @@ fn links(members: &[MemberStatus], metrics: &MemberMetrics, faults: &InjectedFau
         let (a, b) = status.link.ends();
         let state = match (faults.fault_between(a, b).is_cut, status.is_up()) {
             (true, _) => LinkState::Cut,
+            (false, _) if !status.is_observed => LinkState::Unknown,
             (false, true) => LinkState::Up,
             (false, false) => LinkState::Down,
         };

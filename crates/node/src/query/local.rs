@@ -252,6 +252,6 @@ impl RemoteScan for NoLinks {
         _: ScanRequest,
     ) -> BoxFuture<'static, Result<BoxStream<'static, Result<ScanMessage, RemoteError>>, RemoteError>> {
         let message = format!("no link to {next}: this is a local scan");
-        async move { Err(RemoteError { code: FailureKind::Unavailable, message }) }.boxed()
+        async move { Err(RemoteError::new(FailureKind::Unavailable, message)) }.boxed()
     }
 }

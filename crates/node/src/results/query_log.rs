@@ -13,9 +13,11 @@ use overlay_core::api::failure::Failure;
 use overlay_core::api::query_id::QueryId;
 use overlay_core::api::request::QueryKind;
 use overlay_core::api::response::{Footer, QueryState};
-use overlay_core::api::snapshot::{ChunkDetail, CoverageDetail, PlanOperator, QueryDetail, QuerySummary, ScanDetail};
+use overlay_core::api::snapshot::{
+    ChunkDetail, CoverageDetail, PlanOperator, QueryDetail, QuerySummary, ScanDetail, ScanOutcome,
+};
 use overlay_core::moment::Moment;
-use overlay_engine::exchange::timeline::{ScanSpan, Timeline};
+use overlay_engine::exchange::timeline::{GAPS_MAX, ScanFault, ScanSpan, Timeline};
 use overlay_scheduler::share::Flow;
 
 use super::query_outcome::{Outcome, QueryTotals};
@@ -24,9 +26,8 @@ use super::query_outcome::{Outcome, QueryTotals};
 const ENDED_MAX: usize = 1000;
 /// The maximum length of a recorded statement or error message.
 pub const TEXT_BYTES_MAX: usize = 4096;
-/// The number of chunks and of missing partitions that are recorded per query.
+/// The number of chunks that are recorded per query.
 const CHUNKS_MAX: usize = 200;
-const GAPS_MAX: usize = 20;
 
 /// The records of all active queries and of the most recently ended ones.
 #[derive(Default)]
@@ -171,6 +172,8 @@ impl QueryLog {
                 missing: coverage.gaps.len() as u64,
                 gaps: coverage.gaps.iter().take(GAPS_MAX).cloned().collect(),
             });
+        } else {
+            execution.coverage = execution.timeline.as_ref().and_then(|timeline| timeline.failed_read());
         }
         let record = Arc::clone(shared);
         self.report(record, failure, now);
@@ -224,16 +227,24 @@ impl Record {
         let execution = &self.execution;
         let spans = self.spans();
         let summary = self.summary(TEXT_BYTES_MAX, now);
-        let scans = spans.into_iter().map(|ScanSpan { requested_at, last_message_at, work }| ScanDetail {
-            node: work.node,
-            route: work.route,
-            start_ms: millis(requested_at.since(self.submitted_at)),
-            end_ms: millis(last_message_at.since(self.submitted_at)),
-            cpu_ms: millis(work.cpu),
-            rows_scanned: work.rows_scanned,
-            bytes_scanned: work.bytes_scanned,
-            bytes_sent: work.bytes_sent,
-        });
+        let scans = spans.into_iter().map(
+            |ScanSpan { requested_at, updated_at, work, outcome, fault, replaced_by, .. }| ScanDetail {
+                node: work.node,
+                route: work.route,
+                start_ms: millis(requested_at.since(self.submitted_at)),
+                end_ms: millis(updated_at.since(self.submitted_at)),
+                outcome,
+                error: fault.map(|ScanFault { route, cause }| match route.last() {
+                    Some(node) => format!("{node}: {cause}"),
+                    None => cause,
+                }),
+                replaced_by,
+                cpu_ms: millis(work.cpu),
+                rows_scanned: work.rows_scanned,
+                bytes_scanned: work.bytes_scanned,
+                bytes_sent: work.bytes_sent,
+            },
+        );
         QueryDetail {
             summary,
             planning_ms: execution.planning_time.map(millis),
@@ -245,15 +256,30 @@ impl Record {
         }
     }
 
+    /// Returns the scans. None outlasts the query, although its plan may be dropped later.
     fn spans(&self) -> Vec<ScanSpan> {
-        self.execution.timeline.as_ref().map_or_else(Vec::new, |timeline| timeline.spans())
+        let mut spans = self.execution.timeline.as_ref().map_or_else(Vec::new, |timeline| timeline.spans());
+        let Some(ended_at) = self.ended_at else { return spans };
+        for span in &mut spans {
+            if span.outcome == ScanOutcome::Running {
+                let is_expired = self.state == QueryState::Expired;
+                span.outcome = if is_expired { ScanOutcome::TimedOut } else { ScanOutcome::Cancelled };
+                span.updated_at = ended_at;
+            }
+            span.updated_at = span.updated_at.min(ended_at);
+        }
+        spans
     }
 
     /// Summarizes the query, with its statement and error truncated to `text_bytes`.
     pub fn summary(&self, text_bytes: usize, now: Now) -> QuerySummary {
         let spans = self.spans();
         let end = self.ended_at.unwrap_or(now.moment);
-        let routes: BTreeSet<_> = spans.iter().map(|span| &span.work.route).collect();
+        let serving = spans
+            .iter()
+            .filter(|span| span.fault.is_none() && (span.has_responded || span.outcome == ScanOutcome::Running));
+        let routes: BTreeSet<_> = serving.map(|span| &span.work.route).collect();
+        let failed_routes: BTreeSet<_> = spans.iter().filter_map(|span| Some(&span.fault.as_ref()?.route)).collect();
         QuerySummary {
             id: self.id.prefix(),
             state: self.state,
@@ -266,6 +292,7 @@ impl Record {
             rows_scanned: spans.iter().fold(0, |sum, span| sum.saturating_add(span.work.rows_scanned)),
             cached: self.execution.is_cached,
             routes: routes.into_iter().cloned().collect(),
+            failed_routes: failed_routes.into_iter().cloned().collect(),
             shuffles: self.execution.timeline.as_ref().map_or_else(Vec::new, |timeline| timeline.shuffles()),
             error: self.execution.error.as_ref().map(|error| truncate(error, text_bytes)),
         }

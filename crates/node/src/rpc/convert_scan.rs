@@ -210,6 +210,7 @@ pub(crate) fn scan_message_to_wire(message: ScanMessage) -> wire::ScanReply {
             message: failure.message,
             partitions: failure.partitions.into_wire(),
             load: failure.load.into_wire(),
+            is_timeout: failure.is_timeout,
         }),
         ScanMessage::Done { work, skipped, load } => Message::Done(wire::ScanDone {
             node: work.node.to_string(),
@@ -238,6 +239,7 @@ pub(crate) fn scan_message_from_wire(reply: wire::ScanReply) -> Result<ScanMessa
             message: failure.message,
             partitions: Wire::from_wire(failure.partitions)?,
             load: Wire::from_wire(failure.load)?,
+            is_timeout: failure.is_timeout,
         }),
         Message::Done(done) => ScanMessage::Done {
             work: NodeWork {

@@ -145,14 +145,18 @@ impl PeerLink {
     async fn scan(&self, request: ScanRequest) -> Result<RemoteMessages, RemoteError> {
         let time_left = request.time_left;
         let request = scan_request_to_wire(request)
-            .map_err(|error| RemoteError { code: FailureKind::Internal, message: error.to_string() })?;
+            .map_err(|error| RemoteError::new(FailureKind::Internal, error.to_string()))?;
         let mut message = Request::new(request);
         message.set_timeout(time_left);
         let mut client = self.client.clone();
         let abandoned = self.abandoned.clone();
         let mut silent = async move {
             abandoned.cancelled().await;
-            RemoteError { code: FailureKind::Unavailable, message: "the neighbour stopped responding".into() }
+            RemoteError {
+                code: FailureKind::Unavailable,
+                message: "the neighbour stopped responding".into(),
+                is_timeout: true,
+            }
         }
         .boxed();
         let opened = tokio::select! {
@@ -160,14 +164,13 @@ impl PeerLink {
             opened = tokio::time::timeout(time_left, client.scan(message)) => opened,
             error = &mut silent => return Err(error),
         };
-        let opened = opened.map_err(|_| RemoteError {
-            code: FailureKind::DeadlineExceeded,
-            message: "no response to the scan request before the deadline".into(),
+        let opened = opened.map_err(|_| {
+            RemoteError::new(FailureKind::DeadlineExceeded, "no response to the scan request before the deadline")
         })?;
         let replies = opened.map_err(remote_error)?.into_inner();
         let messages = replies.map(|reply| {
             scan_message_from_wire(reply.map_err(remote_error)?)
-                .map_err(|failure| RemoteError { code: FailureKind::DataLoss, message: failure.message })
+                .map_err(|failure| RemoteError::new(FailureKind::DataLoss, failure.message))
         });
         let until_abandoned = stream::unfold(Some((messages, silent)), |state| async {
             let (mut messages, mut silent) = state?;
@@ -191,7 +194,7 @@ fn remote_error(status: tonic::Status) -> RemoteError {
         FailureKind::Unavailable | FailureKind::Cancelled => FailureKind::Unavailable,
         _ => FailureKind::Internal,
     };
-    RemoteError { code, message: failure.message }
+    RemoteError::new(code, failure.message)
 }
 
 /// This node's links, by neighbour. Outgoing scans are sent through them.
@@ -224,7 +227,7 @@ impl RemoteScan for PeerLinks {
         async move {
             match link {
                 Some(link) => link.scan(request).await,
-                None => Err(RemoteError { code: FailureKind::Unavailable, message }),
+                None => Err(RemoteError::new(FailureKind::Unavailable, message)),
             }
         }
         .boxed()

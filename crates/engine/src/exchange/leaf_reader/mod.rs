@@ -4,8 +4,9 @@
 //! yet failed for that partition. If none remains and none is expected to recover shortly, the reader fails, or with
 //! `allow_partial` records the gap and finishes. It never omits data silently.
 //!
-//! The `query` submodule defines the reader's inputs and errors.
+//! The `query` submodule defines the reader's inputs and errors, and `progress` keeps the query's timeline.
 
+mod progress;
 mod query;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -36,12 +37,17 @@ use crate::message::{BranchFailure, PartialStage, ScanMessage, ScanRequest, Zone
 use crate::scan::Output;
 use crate::wire_predicate::WirePredicate;
 
+use progress::Progress;
 pub use query::{ClusterStateSource, LeafSpec, QueryContext, ReadError, UnreadPartition};
 
 /// The maximum time to wait for nodes that were cut off by a failed node. They look for another route after one second,
 /// and take longer if the first nodes that they contact decline the link.
 const RECONNECT_WAIT_MAX: Duration = Duration::from_secs(4);
 const RECONNECT_POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The causes of gaps for which no node has reported a failure.
+const INCOMPLETE: &str = "did not return all zones";
+const OVERDUE: &str = "did not respond before the deadline";
 
 /// One execution of one leaf.
 pub struct LeafReader {
@@ -64,8 +70,7 @@ pub struct LeafReader {
     work: Vec<NodeWork>,
     /// The work reported so far in zone results, for nodes that have not yet sent their final totals.
     provisional_work: BTreeMap<NodeId, NodeWork>,
-    /// The index in the timeline of each node's scan in the current attempt.
-    timeline_indices: BTreeMap<NodeId, usize>,
+    progress: Progress,
     ready_rows: VecDeque<LeafRows>,
     /// The time spent waiting for nodes to reconnect.
     reconnect_wait: Duration,
@@ -94,6 +99,7 @@ impl LeafReader {
         let expected = spec.partitions.iter().map(|partition| (partition.id, partition.rows()));
         LeafReader {
             tracker: ZoneTracker::new(expected.collect::<Vec<_>>(), spec.limit, context.allow_partial),
+            progress: Progress::new(Arc::clone(&context)),
             context,
             spec,
             output: Output::Batches,
@@ -107,7 +113,6 @@ impl LeafReader {
             gaps: BTreeMap::new(),
             work: Vec::new(),
             provisional_work: BTreeMap::new(),
-            timeline_indices: BTreeMap::new(),
             ready_rows: VecDeque::new(),
             reconnect_wait: Duration::ZERO,
             is_finished: false,
@@ -146,6 +151,7 @@ impl LeafReader {
             }
             if let Err(error) = self.step().await {
                 self.active_scan = None;
+                self.progress.stop();
                 self.is_finished = true;
                 return Some(Err(error));
             }
@@ -191,7 +197,8 @@ impl LeafReader {
                 if let Some(load) = failure.load {
                     context.cluster.record_load(&failure.node, load);
                 }
-                self.record_progress(&failure.node, None);
+                let paths = failure.partitions.iter().filter_map(|id| self.paths_by_partition.get(id));
+                self.progress.fail_branch(&failure, paths.map(|path| path.nodes()));
                 if failure.code.is_caused_by_query() {
                     let BranchFailure { code, message, node, route, .. } = failure;
                     return Err(ReadError::Query { code, message, node, route });
@@ -203,7 +210,8 @@ impl LeafReader {
                     context.cluster.record_load(&work.node, load);
                 }
                 self.record_final_work(&work);
-                self.record_progress(&work.node, Some(&work));
+                self.progress.record(&work.route, &work);
+                self.progress.answer(&work.route);
                 if work.rows_scanned > 0 || work.bytes_scanned > 0 || skipped.is_empty() {
                     self.work.push(work);
                 }
@@ -239,10 +247,8 @@ impl LeafReader {
         }
         self.context.cluster.record_orders(&assignment.orders);
         let mut paths = Vec::with_capacity(partitions.len());
-        self.timeline_indices.clear();
         for order in &assignment.orders {
-            let index = self.context.coverage.timeline.begin(&order.path, now);
-            self.timeline_indices.extend(index.map(|index| (order.path.destination().clone(), index)));
+            self.progress.begin(order, now);
             let path = Arc::new(order.path.clone());
             paths.extend(order.partitions.iter().map(|id| (*id, Arc::clone(&path))));
         }
@@ -299,13 +305,7 @@ impl LeafReader {
         work.cpu = work.cpu.saturating_add(usage.cpu);
         work.rows_scanned += usage.rows_scanned;
         self.context.meter.add(usage);
-        self.record_progress(node, self.provisional_work.get(node));
-    }
-
-    fn record_progress(&self, node: &NodeId, total: Option<&NodeWork>) {
-        if let Some(index) = self.timeline_indices.get(node) {
-            self.context.coverage.timeline.record(*index, total, (self.context.relay.clock)());
-        }
+        self.progress.record(route(partition), work);
     }
 
     /// Meters the difference between a node's final totals and the work already reported in its zone results.
@@ -479,6 +479,13 @@ impl LeafReader {
         };
         let failed_orders: Vec<ScanOrder> = failed.filter_map(order_of).collect();
         self.failed_paths.record(&failed_orders);
+        for ScanOrder { path, partitions } in &failed_orders {
+            for id in partitions {
+                let corruption = self.gaps.get(id).filter(|_| self.corrupt_partitions.contains(id));
+                self.progress.miss(*id, path.nodes(), corruption.map_or(INCOMPLETE, |gap| gap.message.as_str()));
+            }
+        }
+        self.progress.stop();
         self.zones_before_attempt = self.tracker.accepted_zones();
         self.skipped_partitions.clear();
         self.corrupt_partitions.clear();
@@ -488,6 +495,7 @@ impl LeafReader {
     fn finish(&mut self, cancel_reason: Option<CancelReason>) -> Result<(), ReadError> {
         self.active_scan = None;
         self.tracker.end_attempt();
+        self.progress.stop();
         self.is_finished = true;
         if cancel_reason == Some(CancelReason::Cancelled) {
             return Err(ReadError::Cancelled);
@@ -505,7 +513,8 @@ impl LeafReader {
                 let dates = id.span_label(stats.get(&id).copied().flatten(), &self.spec.scan.table);
                 UnreadPartition { id, dates, gap }
             };
-            let missing = missing.into_iter().map(unread).collect();
+            let missing: Vec<UnreadPartition> = missing.into_iter().map(unread).collect();
+            self.progress.fail_read(&self.spec, &missing);
             return Err(match cancel_reason.is_some() || is_past_deadline {
                 true => ReadError::Expired(missing),
                 false => ReadError::Missing(missing),
@@ -545,8 +554,8 @@ impl LeafReader {
         }
         let path = self.paths_by_partition.get(id).map(|path| path.nodes().to_vec()).unwrap_or_default();
         let (code, message) = match cancel_reason {
-            Some(_) => (FailureKind::DeadlineExceeded, "did not respond before the deadline"),
-            None => (FailureKind::Unavailable, "did not return all zones"),
+            Some(_) => (FailureKind::DeadlineExceeded, OVERDUE),
+            None => (FailureKind::Unavailable, INCOMPLETE),
         };
         Gap { node: path.last().cloned(), route: path, code, message: message.into() }
     }
@@ -555,6 +564,7 @@ impl LeafReader {
 impl Drop for LeafReader {
     fn drop(&mut self) {
         if !self.is_finished {
+            self.progress.stop();
             let outcomes = self.read_outcomes();
             let work = self.take_work();
             self.context.coverage.finish_leaf(self.spec.scan.leaf, LeafEnd::Dropped, outcomes, work);

@@ -18,7 +18,7 @@ use overlay_columnar::array_size::batch_bytes;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
 use overlay_core::api::response::NodeWork;
-use overlay_core::api::snapshot::Shuffle;
+use overlay_core::api::snapshot::{ScanOutcome, Shuffle};
 use overlay_core::time_zone::TimeZone;
 use overlay_engine::exchange::coverage::LeafEnd;
 use overlay_engine::exchange::leaf_reader::QueryContext;
@@ -169,7 +169,10 @@ impl Attempt {
         match &next {
             Ok(Some(_)) => {}
             Ok(None) => self.coordinator.verify(try_join_all(self.coordinator.close_sessions()).await?)?,
-            Err(_) => drop(tokio::time::timeout(RELEASE_WAIT, join_all(self.coordinator.close_sessions())).await),
+            Err(failure) => {
+                self.coordinator.record_failure(failure);
+                drop(tokio::time::timeout(RELEASE_WAIT, join_all(self.coordinator.close_sessions())).await);
+            }
         }
         next
     }
@@ -252,7 +255,20 @@ impl Coordinator {
         for (worker, report) in reports.iter().enumerate().cycle().take(2 * reports.len()) {
             self.record(worker, report.progress.clone());
         }
+        for span in self.spans.iter().flatten() {
+            self.context.coverage.timeline.end(*span, ScanOutcome::Answered, (self.context.relay.clock)());
+        }
         Ok(())
+    }
+
+    /// Marks the worker on which `failure` occurred in the query's timeline.
+    fn record_failure(&self, failure: &Failure) {
+        let worker = self.plan.workers.iter().zip(&self.spans).find(|(node, _)| failure.node.as_ref() == Some(*node));
+        if let Some((node, Some(span))) = worker {
+            let route = std::slice::from_ref(node);
+            let now = (self.context.relay.clock)();
+            self.context.coverage.timeline.fail(*span, ScanOutcome::Failed, route, &failure.message, now);
+        }
     }
 
     /// Bills the increase in a worker's totals, and publishes them in the query's timeline.
@@ -276,7 +292,7 @@ impl Coordinator {
         }
         progress[worker] = latest;
         if let Some(span) = self.spans[worker] {
-            timeline.record(span, Some(&self.work(&progress, worker)), (self.context.relay.clock)());
+            timeline.record(span, &self.work(&progress, worker), (self.context.relay.clock)());
         }
     }
 
