@@ -11,8 +11,16 @@ use flate2::write::GzEncoder;
 
 /// The entries of `web/` that the bundle is made from. Cargo runs this script in `crates/console`.
 const WEB_DIR: &str = "../../web";
-const SOURCES: [&str; 7] =
-    [".npmrc", "index.html", "package-lock.json", "package.json", "src", "tsconfig.json", "vite.config.ts"];
+const SOURCES: [&str; 8] = [
+    ".npmrc",
+    "index.html",
+    "package-lock.json",
+    "package.json",
+    "public.html",
+    "src",
+    "tsconfig.json",
+    "vite.config.ts",
+];
 
 const REQUIRE_VARIABLE: &str = "OVERLAY_REQUIRE_CONSOLE";
 
@@ -53,7 +61,10 @@ fn bundle(directory: &Path) -> Result<Vec<(String, PathBuf)>> {
     npm(directory, &["ci", "--omit=dev", "--ignore-scripts", "--prefer-offline", "--no-audit", "--no-fund"])?;
     npm(directory, &["run", "build"])?;
     fs::remove_dir_all(directory.join("node_modules"))?;
-    let mut files = vec![("/".to_owned(), directory.join("dist/index.html"))];
+    let mut files = vec![
+        ("/".to_owned(), directory.join("dist/index.html")),
+        ("/public".to_owned(), directory.join("dist/public.html")),
+    ];
     for entry in fs::read_dir(directory.join("dist/assets"))? {
         let entry = entry?;
         files.push((format!("/assets/{}", entry.file_name().to_string_lossy()), entry.path()));

@@ -147,6 +147,8 @@ pub struct Config {
     pub http_hosts: Vec<String>,
     /// The origins of other sites whose pages may run queries; empty by default.
     pub http_origins: Vec<String>,
+    /// The background of the maps in the console and on public pages; by default only outlines and place names.
+    pub map: Option<MapConfig>,
     /// Whether commands may inject faults, such as cutting a link; default false. Allowed only if all processes are on
     /// this machine.
     pub faults: bool,
@@ -160,6 +162,23 @@ pub struct Config {
     pub joined: Option<NodeId>,
     /// The member table that the joined process received when it was admitted. Not a key of the file.
     pub members: JoinedNodes,
+}
+
+/// The background of a map. Each node serves its own, so hosts may differ.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct MapConfig {
+    pub tiles: MapTiles,
+    /// The credit that the provider of the tiles requires, as plain text.
+    pub attribution: String,
+}
+
+/// The source of a map's tiles.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum MapTiles {
+    /// Images that browsers request from `origin`. `template` contains `{z}`, `{x}` and `{y}`.
+    Url { template: String, origin: String },
+    /// A PMTiles file, which the node serves.
+    File(PathBuf),
 }
 
 /// Settings for the cache of query and scan results that the processes of a host share.
@@ -388,6 +407,9 @@ impl Config {
         let base = PathBase::for_file(path, &bytes);
         let dataset_paths = config.datasets.iter_mut().flat_map(|dataset| [&mut dataset.root, &mut dataset.cache]);
         for path in dataset_paths.chain([&mut config.state_dir]) {
+            *path = base.resolve(path);
+        }
+        if let Some(MapConfig { tiles: MapTiles::File(path), .. }) = &mut config.map {
             *path = base.resolve(path);
         }
         Ok(Config { has_legacy_paths: base.is_legacy, ..config })

@@ -38,6 +38,7 @@ pub(super) struct Draft {
     pub clients_insecure: Option<bool>,
     pub http_hosts: Option<Vec<String>>,
     pub http_origins: Option<Vec<String>>,
+    pub map: Option<Option<MapConfig>>,
     pub faults: Option<bool>,
     pub state_dir: Option<PathBuf>,
     pub processes: Option<BTreeMap<NodeId, DraftProcess>>,
@@ -104,6 +105,7 @@ impl Draft {
             clients_insecure: self.clients_insecure?,
             http_hosts: self.http_hosts?,
             http_origins: self.http_origins?,
+            map: self.map?,
             faults: self.faults?,
             state_dir: self.state_dir?,
             processes: self.processes?.into_iter().map(process).collect::<Option<_>>()?,
@@ -152,6 +154,10 @@ pub(super) fn read(document: &ConfigValue, problems: &Problems) -> Option<Draft>
         clients_insecure: root.optional("clients_insecure", false, boolean),
         http_hosts: optional_list("http_hosts", host_name),
         http_origins: optional_list("http_origins", origin),
+        map: match root.has("map") {
+            true => root.section("map").and_then(|section| read_map(section, problems)).map(Some),
+            false => Some(None),
+        },
         // `lessons` is the earlier name of the key.
         faults: root.optional("lessons", false, boolean).and_then(|default| root.optional("faults", default, boolean)),
         state_dir,
@@ -166,6 +172,20 @@ fn read_history_hours(root: &ConfigSection<'_>) -> Option<u64> {
     let versions_kept: Option<u64> = root.optional("versions_kept", 2, integer(1, 100));
     let default = if versions_kept == Some(1) { 0 } else { 7 * 24 };
     root.optional("history_hours", default, integer(0, 87_600)).filter(|_| versions_kept.is_some())
+}
+
+fn read_map(section: ConfigSection, problems: &Problems) -> Option<MapConfig> {
+    let tiles = match (section.has("tile_url"), section.has("pmtiles")) {
+        (true, false) => section.required("tile_url", tile_url),
+        (false, true) => section.required("pmtiles", pmtiles_file),
+        _ => {
+            problems.add("map", ConfigFault::new("must have exactly one of tile_url and pmtiles"));
+            None
+        }
+    };
+    let attribution = section.required("attribution", non_empty_string);
+    section.report_unknown_keys();
+    Some(MapConfig { tiles: tiles?, attribution: attribution? })
 }
 
 fn read_host_cache(section: ConfigSection) -> Option<HostCacheConfig> {

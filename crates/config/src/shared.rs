@@ -6,7 +6,7 @@ use overlay_cluster::routing::{JoinState, JoinedNode, JoinedNodes, Replicas};
 use overlay_core::{NodeId, Role};
 use serde_json::{Map, Value, json};
 
-use super::{Config, ConfigError, DEFAULT_TABLE, DatasetConfig, ProcessConfig, join_host_port};
+use super::{Config, ConfigError, DEFAULT_TABLE, DatasetConfig, MapConfig, MapTiles, ProcessConfig, join_host_port};
 
 /// The directory under `state_dir` that stands in for the root of a dataset without files on this host.
 const NO_DATA_DIR: &str = "no-data";
@@ -81,6 +81,10 @@ impl Config {
                 Replicas::Count(count) => json!(count),
                 Replicas::All => json!("all"),
             };
+        }
+        // A file of tiles exists only on this host.
+        if let Some(MapConfig { tiles: MapTiles::Url { template, .. }, attribution }) = &self.map {
+            object["map"] = json!({ "tile_url": template, "attribution": attribution });
         }
         if self.query_log {
             object["query_log"] = json!(true);

@@ -324,6 +324,19 @@ fn reports_invalid_values_with_remedy() {
 }
 
 #[test]
+fn map_needs_one_source_with_a_fixed_host() {
+    for (source, path, expected) in [
+        (r#""tile_url": "https://{s}.example.org/{z}/{x}/{y}.png","#, "map.tile_url", "a fixed host"),
+        (r#""tile_url": "https://example.org; script-src */{z}/{x}/{y}","#, "map.tile_url", "a fixed host"),
+        (r#""tile_url": "https://example.org/tile.png","#, "map.tile_url", "{z}, {x} and {y}"),
+        (r#""pmtiles": "cluster.key","#, "map.pmtiles", "ends in .pmtiles"),
+        ("", "map", "exactly one of"),
+    ] {
+        check(r#""teams":"#, &format!(r#""map": {{ {source} "attribution": "a" }}, "teams":"#), path, expected);
+    }
+}
+
+#[test]
 fn http_can_use_dedicated_port() {
     for (port, expected) in [(60051, Some(61051)), (64535, Some(65535)), (64536, None), (59052, None)] {
         let config = Config::parse(ONE_HOST.replacen("60051", &port.to_string(), 1), "f").unwrap();

@@ -9,9 +9,9 @@ use overlay_cluster::routing::Replicas;
 use overlay_core::suggestion::suggestion;
 use overlay_core::{Date, Role};
 
-use super::HttpPort;
 use super::error::ConfigFault;
 use super::json::ConfigValue;
+use super::{HttpPort, MapTiles};
 
 fn invalid<T>(expected: impl Display, value: &ConfigValue) -> Result<T, ConfigFault> {
     Err(ConfigFault::new(format!("must be {expected} (got {value})")))
@@ -174,6 +174,28 @@ pub(super) fn origin(value: &ConfigValue) -> Result<String, ConfigFault> {
         false => {
             invalid("an origin without a path, wildcard or default port, such as \"http://localhost:3000\"", value)
         }
+    }
+}
+
+/// Parses the URL of map tiles. Its host is fixed, so that the content security policy can name it.
+pub(super) fn tile_url(value: &ConfigValue) -> Result<MapTiles, ConfigFault> {
+    const PLACEHOLDERS: [&str; 3] = ["{z}", "{x}", "{y}"];
+    let template = non_empty_string(value)?;
+    let before_path = template.splitn(4, '/').take(3).collect::<Vec<_>>().join("/");
+    let has_placeholders =
+        PLACEHOLDERS.iter().all(|name| template.contains(name)) && template.matches('{').count() == PLACEHOLDERS.len();
+    match origin(&ConfigValue::String(before_path)) {
+        Ok(origin) if has_placeholders => Ok(MapTiles::Url { template, origin }),
+        _ => invalid("a URL with a fixed host and no other placeholders than {z}, {x} and {y}", value)
+            .map_err(|fault| fault.hint("for example \"https://tile.openstreetmap.org/{z}/{x}/{y}.png\"")),
+    }
+}
+
+/// Parses the path of a PMTiles file. Anyone may read that file, so the extension guards against naming another one.
+pub(super) fn pmtiles_file(value: &ConfigValue) -> Result<MapTiles, ConfigFault> {
+    match path(value)? {
+        file if file.extension().is_some_and(|extension| extension == "pmtiles") => Ok(MapTiles::File(file)),
+        _ => invalid("the path of a file that ends in .pmtiles", value),
     }
 }
 

@@ -24,7 +24,8 @@ pub struct File {
     pub is_immutable: bool,
 }
 
-/// Returns the file at a URL path, such as `/` or `/assets/index-1a2b3c4d.js`.
+/// Returns the file at a URL path, such as `/` or `/assets/index-1a2b3c4d.js`. The page of a published table is
+/// `/public`.
 pub fn file(path: &str) -> Option<File> {
     let (_, gzip) = FILES.iter().find(|(name, _)| *name == path)?;
     let (media_type, is_immutable) = match path.rsplit_once('.').map(|(_, extension)| extension) {

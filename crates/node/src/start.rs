@@ -269,7 +269,9 @@ impl Node {
             HttpPort::Off => Router::new(),
             HttpPort::Default | HttpPort::Fixed(_) => {
                 let operator = Arc::clone(&operator) as _;
-                overlay_frontend::http_routes(&clients.any_node, &importer, &lines, operator, tls.is_some())
+                let routes =
+                    overlay_frontend::http_routes(&clients.any_node, &importer, &lines, operator, tls.is_some());
+                overlay_frontend::http::basemap::add_to(routes, config.map.clone())
             }
         };
         let direct_reads = Arc::new(DirectReads::new(Arc::clone(&runner), dialer.clone()));

@@ -127,6 +127,8 @@ pub const HTTP_ROUTES: &[(&str, Permission)] = &[
     ("/", Public),
     ("/assets/{name}", Public),
     ("/api/v1/strategies", Public),
+    ("/api/v1/map", Public),
+    ("/api/v1/map.pmtiles", Public),
     ("/api/v1/openapi.json", Public),
     ("/api/v1/status", Status),
     ("/metrics", Status),

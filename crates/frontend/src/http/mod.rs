@@ -9,9 +9,11 @@
 //! - `byte_ranges` and `retained_results` serve HEAD and Range requests.
 //! - `tables` lists tables and serves uploads, and `history` lists and reverts their changes.
 //! - `line_protocol` serves the clients of InfluxDB.
+//! - [`basemap`] serves the background of maps.
 //! - `health` checks that all data is available.
 //! - `console` serves the files of the web console, and `cluster` the routes that observe and operate the cluster.
 
+pub mod basemap;
 mod byte_ranges;
 mod cluster;
 mod compression;
@@ -113,7 +115,8 @@ pub fn routes(service: Service, imports: Imports, operator: Operator, uses_tls: 
 
 /// Lists the paths of all routes. Each needs a row in [`overlay_transport::access_policy`].
 pub fn paths() -> impl Iterator<Item = String> {
-    handlers().map(|(path, _)| path).chain(line_protocol::handlers().map(|(path, _)| path.to_owned()))
+    let others = line_protocol::handlers().map(|(path, _)| path).into_iter().chain(basemap::PATHS).map(str::to_owned);
+    handlers().map(|(path, _)| path).chain(others)
 }
 
 /// Formats an access failure, if `path` is an HTTP route.

@@ -43,6 +43,7 @@ pub(super) async fn list(State(frontend): State<Arc<HttpFrontend>>, request: Req
             "key": key.collect::<Vec<_>>(),
             "granularity": schema.granularity,
             "is_declared": schema.declaration.is_some(),
+            "declaration": schema.declaration.as_deref(),
             "columns": columns.collect::<Vec<_>>(),
         })
     };
