@@ -1,11 +1,14 @@
-// Builds the console, and proxies the API to a running node during development.
+// Builds the console and the public page, and proxies the API to a running node during development.
 
 import { defineConfig } from "vite";
+import { places } from "./src/map/places.plugin.ts";
 
 const node = `http://${process.env.OVERLAY_ADDRESS ?? "127.0.0.1:60051"}`;
 
 export default defineConfig({
+  plugins: [places()],
   build: {
+    rolldownOptions: { input: ["index.html", "public.html"] },
     // The content security policy forbids data: URLs.
     assetsInlineLimit: 0,
     license: { fileName: "assets/licenses.txt" },

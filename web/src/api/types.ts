@@ -147,7 +147,22 @@ export interface TableDescription {
   granularity: string | null;
   /** Whether `overlay table declare` has named its air-quality columns. */
   is_declared?: boolean;
+  declaration?: Declaration | null;
   columns: Column[];
+}
+
+/** A string that each row has in a column, or that all rows share. */
+export type Term = { column: string } | { constant: string };
+
+/** The meaning of a table's columns, as `overlay table declare` states it. */
+export interface Declaration {
+  site: Term;
+  values: { column: string; parameter: Term; unit: Term | null }[];
+  /** The table that has the coordinates, unless the declared one does. */
+  sites: { table: string } | null;
+  latitude: string | null;
+  duration_s: number | null;
+  is_end_stamped: boolean;
 }
 
 export interface PartitionStatus {

@@ -25,6 +25,18 @@ export function wallClock(ms: number, timeZone: string): number {
   return ms + offset;
 }
 
+/** Returns the instant of a wall-clock time. A time that occurs twice or never gives one of the nearest instants. */
+export function fromWallClock(wallMs: number, timeZone: string): number {
+  const guess = wallMs - (wallClock(wallMs, timeZone) - wallMs);
+  return wallMs - (wallClock(guess, timeZone) - guess);
+}
+
+/** Returns the wall-clock time without daylight saving time, which is the lesser offset of January and July. */
+export function standardTime(ms: number, timeZone: string): number {
+  const samples = [0, 6].map((month) => Date.UTC(new Date(ms).getUTCFullYear(), month));
+  return ms + Math.min(...samples.map((sample) => wallClock(sample, timeZone) - sample));
+}
+
 /** Formats an offset from UTC as in RFC 3339. */
 export function offsetLabel(offsetMs: number): string {
   if (offsetMs === 0) return "Z";

@@ -1,108 +1,107 @@
-// A map of sites that can be panned and zoomed. The list of sites gives the same access by keyboard.
+// A map of sites that can be panned and zoomed. A list of the sites must give the same access by keyboard.
+//
+// Leaflet handles the gestures, the tiles and the scale bar. Outlines, names and sites are each drawn on one canvas,
+// because thousands of Leaflet's markers would be too slow to change at every time step.
 
-import { select } from "d3-selection";
-import { zoom, zoomIdentity, type D3ZoomEvent } from "d3-zoom";
-import { Maximize, Minus, Plus } from "lucide-preact";
+import { control, latLngBounds, Map as LeafletMap, type LatLngBounds, type LeafletMouseEvent } from "leaflet";
+import "leaflet/dist/leaflet.css";
+import { Maximize, Minus, Plus, type LucideIcon } from "lucide-preact";
 import type { ComponentChildren } from "preact";
 import { useEffect, useLayoutEffect, useMemo, useRef, useState } from "preact/hooks";
-import { number } from "../../lib/format";
-import { useRequest, useSize } from "../../lib/hooks";
-import { theme } from "../../lib/theme";
-import { Failure } from "../../ui/content";
-import { Button } from "../../ui/controls";
-import type { Site } from "./data";
-import { drawOutlines, drawSites, fit, loadOutlines, project, scaleBar, type Markers } from "./drawing";
+import { useRequest, useSize } from "../lib/hooks";
+import { theme } from "../lib/theme";
+import { drawNames, drawSites, layOut, type Markers } from "./drawing";
+import "./map.css";
+import { loadPlaces, placesVersion } from "./places";
+import { createTiles, loadTileSettings } from "./tiles";
+import { isInside, type Place, type View } from "./view";
 
-const POINTER_RADIUS_PX = 14;
-const PAN_PX = 60;
-const PAN_KEYS: Record<string, [number, number]> = {
-  ArrowLeft: [1, 0],
-  ArrowRight: [-1, 0],
-  ArrowUp: [0, 1],
-  ArrowDown: [0, -1],
-};
+const POINTER_RADIUS_PX = 16;
+/** The zoom level at which a single site is shown with its surroundings. */
+const FIT_ZOOM_MAX = 14;
 
-interface SiteMapProps extends Omit<Markers, "positions"> {
-  sites: Site[];
+interface SiteMapProps extends Markers {
+  sites: Place[];
   /** Returns the second line of a site's tooltip. */
   describe: (site: number) => string;
   onSelect: (site: number | undefined) => void;
-  children: ComponentChildren;
+  /** Messages, which are shown in a corner. */
+  children?: ComponentChildren;
 }
 
-export function SiteMap({ sites, classes, styles, selected, describe, onSelect, children }: SiteMapProps) {
-  const [frame, size] = useSize<HTMLDivElement>();
+export function SiteMap({ sites, classes, measures, styles, selected, describe, onSelect, children }: SiteMapProps) {
+  const { container, map, view, reset } = useLeaflet(sites);
   const background = useRef<HTMLCanvasElement>(null);
+  const names = useRef<HTMLCanvasElement>(null);
   const foreground = useRef<HTMLCanvasElement>(null);
-  const [view, setView] = useState(zoomIdentity);
   const [pointed, setPointed] = useState<number>();
-  const outlines = useRequest("outlines", loadOutlines);
-  const projected = useMemo(() => sites.map(project), [sites]);
-  const positions = useMemo(() => projected.map((position) => view.apply(position)), [projected, view]);
+  const layout = useMemo(() => view && layOut(sites, view), [sites, view]);
 
-  const behavior = useMemo(() => zoom<HTMLCanvasElement, unknown>().scaleExtent([0.08, 20_000]).clickDistance(4), []);
-  const canvas = () => select(foreground.current!);
-  const reset = () => behavior.transform(canvas(), fit(projected, size));
+  const tiles = useTiles(map);
+  const isPlain = tiles.state === "none" || tiles.state === "failed";
+  const outlines = useRequest(isPlain ? "outlines" : null, async () => (await import("./outlines")).loadOutlines());
+  const places = useRequest(isPlain && view ? "places" : null, () => loadPlaces(view!), view && placesVersion(view));
+  const fonts = useRequest("fonts", () => document.fonts.ready);
+
   useLayoutEffect(() => {
-    canvas().call(behavior.on("zoom", (event: D3ZoomEvent<HTMLCanvasElement, unknown>) => setView(event.transform)));
-  }, []);
+    if (view && outlines.data) outlines.data.draw(background.current!, view);
+  }, [outlines.data, view, theme.value]);
   useLayoutEffect(() => {
-    if (size.width > 0) reset();
-  }, [projected, size]);
+    if (layout) drawNames(names.current!, layout, sites, places.data ?? []);
+  }, [layout, places.data, fonts.data, theme.value]);
+  useLayoutEffect(() => {
+    if (layout) drawSites(foreground.current!, layout, { classes, measures, styles, selected });
+  }, [layout, classes, measures, styles, selected, fonts.data, theme.value]);
+
   useEffect(() => {
-    const [x, y] = positions[selected ?? -1] ?? [0, 0];
-    const isOutside = x < 0 || y < 0 || x > size.width || y > size.height;
-    if (isOutside && size.width > 0) behavior.translateTo(canvas(), ...projected[selected!]!);
-  }, [selected]);
-
+    const position = layout?.positions[selected ?? -1];
+    if (position && !isInside(position, view!)) map!.panTo([sites[selected!]!.latitude, sites[selected!]!.longitude]);
+  }, [selected, view === undefined]);
   useLayoutEffect(() => {
-    if (outlines.data) drawOutlines(background.current!, size, view, outlines.data);
-  }, [outlines.data, size, view, theme.value]);
-  useLayoutEffect(
-    () => drawSites(foreground.current!, size, { positions, classes, styles, selected }),
-    [size, positions, classes, styles, selected, theme.value],
-  );
+    if (!map || !layout) return;
+    // Of sites at the same position, the one on top is found.
+    const siteAt = ({ containerPoint: { x, y } }: LeafletMouseEvent) => {
+      const distance = (site: number) => Math.hypot(layout.positions[site]![0] - x, layout.positions[site]![1] - y);
+      const near = layout.visible.filter((site) => distance(site) <= POINTER_RADIUS_PX);
+      return near.sort((a, b) => distance(a) - distance(b) || classes[b]! - classes[a]!)[0];
+    };
+    const handlers = {
+      mousemove: (event: LeafletMouseEvent) => setPointed(siteAt(event)),
+      mouseout: () => setPointed(undefined),
+      click: (event: LeafletMouseEvent) => onSelect(siteAt(event)),
+    };
+    map.on(handlers);
+    return () => void map.off(handlers);
+  });
 
-  function siteAt({ offsetX, offsetY }: MouseEvent): number | undefined {
-    const distances = positions.map(([x, y]) => Math.hypot(x - offsetX, y - offsetY));
-    const least = Math.min(...distances);
-    return least <= POINTER_RADIUS_PX ? distances.indexOf(least) : undefined;
-  }
-  function onKeyDown(event: KeyboardEvent) {
-    const direction = PAN_KEYS[event.key];
-    if (!direction) return;
-    event.preventDefault();
-    behavior.translateBy(canvas(), (direction[0] * PAN_PX) / view.k, (direction[1] * PAN_PX) / view.k);
-  }
-
-  const [x, y] = positions[pointed ?? -1] ?? [];
-  const bar = scaleBar(view, size);
+  const [x, y] = layout?.positions[pointed ?? -1] ?? [];
+  const problem = tiles.state === "failed" ? "tiles" : outlines.error ? "outlines" : places.error && "place names";
   return (
-    <div ref={frame} class="map">
-      <canvas ref={background} />
-      <canvas
-        ref={foreground}
-        class={pointed === undefined ? "" : "pointing"}
-        role="img"
-        aria-label="Map of the sites. The arrow keys move it."
-        tabIndex={0}
-        onMouseMove={(event) => setPointed(siteAt(event))}
-        onMouseLeave={() => setPointed(undefined)}
-        onClick={(event) => onSelect(siteAt(event))}
-        onKeyDown={onKeyDown}
-      />
+    <div class={x === undefined ? "map" : "map pointing"}>
+      <canvas ref={background} hidden={!outlines.data} />
+      <div ref={container} role="group" aria-label="Map controls. The arrow keys move the map, and + and - zoom it." />
+      <canvas ref={names} class="above" />
+      <canvas ref={foreground} class="above" role="img" aria-label="Map of the sites" />
       <div class="map-buttons">
-        <Button icon={Plus} label="Zoom in" onClick={() => behavior.scaleBy(canvas(), 2)} />
-        <Button icon={Minus} label="Zoom out" onClick={() => behavior.scaleBy(canvas(), 0.5)} />
-        <Button icon={Maximize} label="Reset the view" onClick={reset} />
+        <MapButton icon={Plus} label="Zoom in" onClick={() => map!.zoomIn()} />
+        <MapButton icon={Minus} label="Zoom out" onClick={() => map!.zoomOut()} />
+        <MapButton icon={Maximize} label="Reset the view" onClick={reset} />
       </div>
-      <span class="scale-bar" style={{ width: `${bar.pixels}px` }}>
-        {number(bar.km)} km
-      </span>
-      <div class="map-messages">
-        {outlines.error && <Failure title="Cannot load the outlines" error={outlines.error} />}
-        {children}
-      </div>
+      <p class="attribution">
+        {problem && <strong>Cannot load the {problem}. </strong>}
+        {isPlain ? (
+          <>
+            Natural Earth · US Census ·{" "}
+            <a href="https://www.geonames.org/" target="_blank" rel="noreferrer">
+              GeoNames
+            </a>{" "}
+            (CC BY 4.0)
+          </>
+        ) : (
+          tiles.attribution
+        )}
+      </p>
+      <div class="map-messages">{children}</div>
       {x !== undefined && y !== undefined && (
         <div
           class="map-tooltip"
@@ -110,7 +109,7 @@ export function SiteMap({ sites, classes, styles, selected, describe, onSelect, 
           style={{
             left: `${x}px`,
             top: `${y}px`,
-            translate: `${(-100 * x) / size.width}% ${y < 70 ? "18px" : "-130%"}`,
+            translate: `${(-100 * x) / view!.width}% ${y < 70 ? "18px" : "-135%"}`,
           }}
         >
           <strong class="truncate">{sites[pointed!]!.name}</strong>
@@ -119,4 +118,87 @@ export function SiteMap({ sites, classes, styles, selected, describe, onSelect, 
       )}
     </div>
   );
+}
+
+function MapButton({ icon: Icon, label, onClick }: { icon: LucideIcon; label: string; onClick: () => void }) {
+  return (
+    <button type="button" class="button icon" aria-label={label} title={label} onClick={onClick}>
+      <Icon />
+    </button>
+  );
+}
+
+/** Creates a map in `container`. It shows all sites, also new ones, until the user moves it. */
+function useLeaflet(sites: Place[]) {
+  const [container, size] = useSize<HTMLDivElement>();
+  const [map, setMap] = useState<LeafletMap>();
+  const [view, setView] = useState<View>();
+  const isMoved = useRef(false);
+
+  useLayoutEffect(() => {
+    // In a frame, the wheel scrolls the surrounding page until the visitor has clicked the map.
+    const isFramed = window !== top;
+    const map = new LeafletMap(container.current!, {
+      ...{ minZoom: 0, maxZoom: 18, zoomSnap: 0.25, scrollWheelZoom: !isFramed, trackResize: false },
+      // The canvases cannot follow an animation that the browser runs.
+      zoomAnimation: false,
+      ...{ zoomControl: false, attributionControl: false },
+    });
+    if (isFramed) map.on("focus blur", ({ type }) => map.scrollWheelZoom[type === "focus" ? "enable" : "disable"]());
+    control.scale({ imperial: false }).addTo(map);
+    map.on("movestart", () => (isMoved.current = true));
+    map.on("move zoom viewreset resize", () => setView(viewOf(map)));
+    setMap(map);
+    return () => void map.remove();
+  }, []);
+
+  const bounds = useMemo(() => boundsOf(sites), [sites]);
+  function reset() {
+    const padding = Math.min(size.width, size.height) * (sites.length < 20 ? 0.2 : 0.07);
+    map!.fitBounds(bounds, { padding: [padding, padding], maxZoom: FIT_ZOOM_MAX, animate: false });
+    isMoved.current = false;
+  }
+  useLayoutEffect(() => {
+    if (!map || size.width === 0 || size.height === 0) return;
+    map.invalidateSize();
+    if (!isMoved.current) reset();
+  }, [map, bounds.toBBoxString(), size]);
+  return { container, map, view, reset };
+}
+
+function viewOf(map: LeafletMap): View {
+  const [{ x: width, y: height }, { x: left, y: top }] = [map.getSize(), map.getPixelBounds().min!];
+  const edges = map.getBounds();
+  const bounds: View["bounds"] = [edges.getWest(), edges.getSouth(), edges.getEast(), edges.getNorth()];
+  return { zoom: map.getZoom(), width, height, left, top, bounds };
+}
+
+/** Returns the area of the sites. If there are many, it ignores a few remote ones. */
+function boundsOf(sites: Place[]): LatLngBounds {
+  if (sites.length === 0) return latLngBounds([-60, -170], [75, 170]);
+  const skipped = sites.length >= 200 ? Math.floor(sites.length * 0.015) : 0;
+  const [north, east] = (["latitude", "longitude"] as const).map((axis) =>
+    Float64Array.from(sites, (site) => site[axis]).sort(),
+  );
+  const corner = (index: number): [number, number] => [north!.at(index)!, east!.at(index)!];
+  return latLngBounds(corner(skipped), corner(-1 - skipped));
+}
+
+/** Adds the configured tiles to the map. They count as failed if none of those that were last requested has loaded. */
+function useTiles(map: LeafletMap | undefined) {
+  const settings = useRequest("settings", loadTileSettings);
+  const layer = useRequest(settings.data ? theme.value : null, () => createTiles(settings.data!, theme.value));
+  const [hasFailed, setFailed] = useState(false);
+  useEffect(() => {
+    const tiles = layer.data;
+    if (!map || !tiles) return;
+    let hasLoaded = false;
+    tiles.on("loading tileload", ({ type }) => (hasLoaded = type === "tileload"));
+    tiles.on("load", () => setFailed(!hasLoaded));
+    tiles.addTo(map);
+    return () => void tiles.remove();
+  }, [map, layer.data]);
+  const isFailed = settings.error || layer.error || hasFailed;
+  const state = isFailed ? "failed" : layer.data === null ? "none" : "shown";
+  return { state, attribution: settings.data?.attribution };
 }

@@ -1,145 +1,179 @@
-// Projects coordinates, and draws outlines and sites on canvases.
+// Draws sites and names on canvases.
 
-import { geoMercator, geoPath, type GeoContext, type GeoPermissibleObjects } from "d3-geo";
-import { zoomIdentity, type ZoomTransform } from "d3-zoom";
-import { feature, mesh } from "topojson-client";
-import statesUrl from "us-atlas/states-10m.json?url";
-import countriesUrl from "world-atlas/countries-50m.json?url";
-import { roundStep } from "../../lib/format";
-import type { Size } from "../../lib/hooks";
-import { themeValue } from "../../lib/theme";
-import type { Site } from "./data";
-import type { Class } from "./scale";
+import { number } from "../lib/format";
+import { themeValue } from "../lib/theme";
+import { SILENT, UNKNOWN, type Class } from "./readings";
+import { clear, isInside, locate, type Place, type Position, type View } from "./view";
 
-/** The width of the projected world, before zooming. */
-const WORLD = 4096;
-const EQUATOR_KM = 40_075;
-/** The radius of a site by class, so that colour is not the only signal. */
+/** The radius of a small marker by class, so that colour is not the only signal. */
 const RADII = [3, 3.8, 4.7, 5.6, 6.6, 7.6];
+/** The radius of a large marker, which has its number in it. */
+const LARGE_RADIUS = 12;
+/** Markers are large and have labels if each has this many square pixels of the map. */
+const LARGE_AREA_MIN = 2200;
 const HALO_RADIUS = 17;
 const HALO_RESOLUTION = 0.1;
+const LABEL_CHARACTERS_MAX = 24;
+/** The map has at most one name of a place for this many square pixels. */
+const PLACE_AREA = 20_000;
+const PLACES_TRIED_MAX = 400;
 
 const haloLayer = document.createElement("canvas");
-const projection = geoMercator()
-  .scale(WORLD / 2 / Math.PI)
-  .translate([WORLD / 2, WORLD / 2]);
 
-export type Position = [x: number, y: number];
-
-export function project({ longitude, latitude }: Site): Position {
-  return projection([longitude, Math.max(-85, Math.min(85, latitude))])!;
+/** Where the sites are. It stays the same from one time step to the next. */
+export interface Layout {
+  view: View;
+  positions: Position[];
+  /** The indexes of the sites in view. */
+  visible: number[];
+  isLarge: boolean;
 }
 
-/** Returns the view that shows the sites. If there are many, it ignores a few remote ones. */
-export function fit(positions: Position[], { width, height }: Size): ZoomTransform {
-  const skipped = positions.length >= 200 ? Math.floor(positions.length * 0.015) : 0;
-  const [x, y] = [0, 1].map((axis) => {
-    const sorted = Float64Array.from(positions, (position) => position[axis]!).sort();
-    const [low, high] = [sorted[skipped]!, sorted.at(-1 - skipped)!];
-    // A single site is shown with its region.
-    return { middle: (low + high) / 2, extent: high - low || (positions.length > 1 ? 0.1 : WORLD / 40) };
-  });
-  const scale = (positions.length < 20 ? 0.6 : 0.86) * Math.min(width / x!.extent, height / y!.extent);
-  return zoomIdentity
-    .translate(width / 2, height / 2)
-    .scale(scale)
-    .translate(-x!.middle, -y!.middle);
-}
-
-/** Returns a round distance and its length in pixels at the middle of the map. */
-export function scaleBar(view: ZoomTransform, { width, height }: Size): { km: number; pixels: number } {
-  const [, latitude] = projection.invert!(view.invert([width / 2, height / 2]))!;
-  const pixel_km = (EQUATOR_KM * Math.cos((latitude * Math.PI) / 180)) / (WORLD * view.k);
-  const km = roundStep(50 * pixel_km);
-  return { km, pixels: km / pixel_km };
-}
-
-export interface Outlines {
-  countries: Path2D;
-  states: Path2D;
-}
-
-let outlines: Outlines | undefined;
-
-export async function loadOutlines(): Promise<Outlines> {
-  if (outlines) return outlines;
-  const [world, us] = await Promise.all([countriesUrl, statesUrl].map(async (url) => (await fetch(url)).json()));
-  const trace = (shape: GeoPermissibleObjects) => {
-    const path = new Path2D();
-    geoPath(projection, path as unknown as GeoContext)(shape);
-    return path;
-  };
-  const borders = mesh(us, us.objects.states, (a, b) => a !== b);
-  return (outlines = { countries: trace(feature(world, world.objects.countries)), states: trace(borders) });
-}
-
-export function drawOutlines(canvas: HTMLCanvasElement, size: Size, view: ZoomTransform, outlines: Outlines) {
-  const context = clear(canvas, size);
-  context.transform(view.k, 0, 0, view.k, view.x, view.y);
-  context.fillStyle = themeValue("land");
-  context.strokeStyle = themeValue("boundary");
-  context.lineJoin = "round";
-  context.fill(outlines.countries);
-  context.lineWidth = 0.9 / view.k;
-  context.stroke(outlines.countries);
-  context.lineWidth = 0.6 / view.k;
-  context.stroke(outlines.states);
+export function layOut(sites: Place[], view: View): Layout {
+  const positions = locate(sites, view);
+  const visible = positions.flatMap((position, site) => (isInside(position, view, LARGE_RADIUS) ? [site] : []));
+  return { view, positions, visible, isLarge: visible.length * LARGE_AREA_MIN <= view.width * view.height };
 }
 
 export interface Markers {
-  /** In pixels. */
-  positions: Position[];
-  /** The class of each site, or -1 if it has no reading. */
+  /** The class of each site, `UNKNOWN` or `SILENT`. */
   classes: Int8Array;
+  /** The number in each marker. */
+  measures: number[];
   styles: Class[];
   selected: number | undefined;
 }
 
 /** Draws the sites, the worst ones last. */
-export function drawSites(canvas: HTMLCanvasElement, size: Size, { positions, classes, styles, selected }: Markers) {
-  const magnification = positions.length < 100 ? 1.6 : size.width < 500 ? 0.7 : 1;
-  const members = (index: number) => positions.filter((_, site) => classes[site] === index);
+export function drawSites(canvas: HTMLCanvasElement, layout: Layout, markers: Markers) {
+  const { view, positions, visible, isLarge } = layout;
+  const { classes, measures, styles, selected } = markers;
+  const crowding = (visible.length * 300) / (view.width * view.height);
+  const magnification = Math.max(0.55, Math.min(1, 1 / Math.sqrt(crowding)));
+  const members = (index: number) => visible.filter((site) => classes[site] === index);
+  const context = clear(canvas, view);
 
   // Halos are drawn at a low resolution. Enlarging them then blurs them, which is much cheaper than gradients.
-  const halos = clear(haloLayer, size, HALO_RESOLUTION);
+  const halos = clear(haloLayer, view, HALO_RESOLUTION);
+  const haloRadius = HALO_RADIUS * (isLarge ? 1.6 : magnification);
   styles.forEach(({ color, hasHalo }, index) => {
-    if (hasHalo) circles(halos, members(index), HALO_RADIUS * magnification, { fill: `${color}24` });
+    halos.fillStyle = `${color}24`;
+    for (const site of hasHalo ? members(index) : []) {
+      circle(halos, positions[site]!, haloRadius);
+      halos.fill();
+    }
   });
-  const context = clear(canvas, size);
-  context.drawImage(haloLayer, 0, 0, size.width, size.height);
+  context.drawImage(haloLayer, 0, 0, view.width, view.height);
 
-  circles(context, members(-1), 1.8 * magnification, { stroke: `${themeValue("muted")}99` });
-  styles.forEach(({ color, ink }, index) => {
-    const stroke = ink === "#fff" ? "#ffffffd0" : "#00000080";
-    circles(context, members(index), RADII[index]! * magnification, { fill: color, stroke });
-  });
+  context.font = `600 11px ${themeValue("sans")}`;
+  context.textAlign = "center";
+  for (const index of [UNKNOWN, SILENT, ...styles.keys()]) {
+    const style = styles[index];
+    const small = RADII[index] ?? (index === SILENT ? 4 : 1.8);
+    const radius = isLarge ? (style ? LARGE_RADIUS : 2 * small) : small * magnification;
+    const sprite = marker(radius, style, index === SILENT);
+    const size = sprite.width / devicePixelRatio;
+    // Copying whole pixels is several times faster than drawing a circle.
+    const snap = (pixels: number) => Math.round((pixels - size / 2) * devicePixelRatio) / devicePixelRatio;
+    context.fillStyle = style?.ink ?? "";
+    for (const site of members(index)) {
+      const [x, y] = positions[site]!;
+      context.drawImage(sprite, snap(x), snap(y), size, size);
+      if (isLarge && style) context.fillText(number(measures[site]!), snap(x) + size / 2, y + 4, 2 * radius - 3);
+    }
+  }
   if (selected === undefined) return;
   context.lineWidth = 2.5;
-  circles(context, [positions[selected]!], 8 * magnification + 4, { stroke: themeValue("text") });
+  context.strokeStyle = themeValue("text");
+  circle(context, positions[selected]!, LARGE_RADIUS + (isLarge ? 4 : 0));
+  context.stroke();
 }
 
-function circles(
-  context: CanvasRenderingContext2D,
-  centers: Position[],
-  radius: number,
-  { fill, stroke }: { fill?: string; stroke?: string },
-) {
-  if (fill) context.fillStyle = fill;
-  if (stroke) context.strokeStyle = stroke;
-  for (const [x, y] of centers) {
-    context.beginPath();
-    context.arc(x, y, radius, 0, 2 * Math.PI);
-    if (fill) context.fill();
-    if (stroke) context.stroke();
+/** Returns the image of a marker. Without a style it is a ring, which is crossed out for a silent site. */
+function marker(radius: number, style: Class | undefined, isSilent: boolean): HTMLCanvasElement {
+  const canvas = document.createElement("canvas");
+  const middle = Math.ceil(radius + 1);
+  const context = clear(canvas, { width: 2 * middle, height: 2 * middle });
+  circle(context, [middle, middle], radius);
+  context.fillStyle = style?.color ?? (isSilent ? themeValue("surface") : "transparent");
+  context.fill();
+  if (isSilent) {
+    const arm = 0.42 * radius;
+    for (const side of [-arm, arm]) {
+      context.moveTo(middle - arm, middle - side);
+      context.lineTo(middle + arm, middle + side);
+    }
+    context.lineWidth = 1.5;
   }
+  context.strokeStyle = !style ? themeValue("muted") : style.ink === "#fff" ? "#ffffffd0" : "#00000080";
+  context.stroke();
+  return canvas;
 }
 
-/** Returns an empty context whose unit is the CSS pixel. `resolution` is in canvas pixels per CSS pixel. */
-function clear(canvas: HTMLCanvasElement, size: Size, resolution = devicePixelRatio): CanvasRenderingContext2D {
-  // A canvas without pixels cannot be copied.
-  canvas.width = Math.max(1, Math.round(size.width * resolution));
-  canvas.height = Math.max(1, Math.round(size.height * resolution));
-  const context = canvas.getContext("2d")!;
-  context.scale(resolution, resolution);
-  return context;
+function circle(context: CanvasRenderingContext2D, [x, y]: Position, radius: number) {
+  context.beginPath();
+  context.arc(x, y, radius, 0, 2 * Math.PI);
+}
+
+/** A rectangle, as its centre and half its size. */
+type Box = [x: number, y: number, halfWidth: number, halfHeight: number];
+
+/** Draws the names of places, in their order, and those of sites with large markers. Omits names that would overlap. */
+export function drawNames(canvas: HTMLCanvasElement, layout: Layout, sites: Place[], places: Place[]) {
+  const { view, positions, visible, isLarge } = layout;
+  const context = clear(canvas, view);
+  const labelled = isLarge ? visible : [];
+  const taken = labelled.map((site): Box => [...positions[site]!, LARGE_RADIUS, LARGE_RADIUS]);
+  context.textAlign = "center";
+  context.lineJoin = "round";
+  context.lineWidth = 3;
+  context.strokeStyle = themeValue("land");
+
+  /** Writes a name into the first free box, which may be `spacing` pixels from others at the closest. */
+  function write(name: string, spacing: number, centers: (halfWidth: number) => Position[]): boolean {
+    const text = name.length > LABEL_CHARACTERS_MAX ? `${name.slice(0, LABEL_CHARACTERS_MAX - 1)}…` : name;
+    const [halfWidth, halfHeight] = [context.measureText(text).width / 2 + spacing, 6 + spacing];
+    const center = centers(halfWidth).find(
+      ([x, y]) =>
+        Math.min(x, view.width - x) >= halfWidth &&
+        Math.min(y, view.height - y) >= halfHeight &&
+        taken.every((box) => Math.abs(box[0] - x) >= box[2] + halfWidth || Math.abs(box[1] - y) >= box[3] + halfHeight),
+    );
+    if (!center) return false;
+    taken.push([...center, halfWidth, halfHeight]);
+    context.strokeText(text, center[0], center[1] + 4);
+    context.fillText(text, center[0], center[1] + 4);
+    return true;
+  }
+
+  const [west, south, east, north] = view.bounds;
+  const inView = places
+    .filter(({ latitude, longitude }) => longitude > west && longitude < east && latitude > south && latitude < north)
+    .slice(0, PLACES_TRIED_MAX);
+  const isTown = view.zoom >= 11;
+  context.font = `${isTown ? "600 16px" : "500 12px"} ${themeValue("sans")}`;
+  context.fillStyle = themeValue(isTown ? "text" : "muted");
+  let remaining = (view.width * view.height) / PLACE_AREA;
+  locate(inView, view).forEach(([x, y], place) => {
+    // A town is larger than its name, which can therefore move aside for the sites in it.
+    const offsets = isTown ? [0, -14, 14, -28, 28, -42, 42, -56, 56, -70, 70] : [0, -22, 22];
+    const sideways = isTown ? offsets : [0];
+    const centers = offsets.flatMap((down) => sideways.map((right): Position => [x + right, y + down]));
+    centers.sort((a, b) => Math.hypot(a[0] - x, a[1] - y) - Math.hypot(b[0] - x, b[1] - y));
+    const spacing = isTown || isLarge ? 3 : 12;
+    if (remaining > 0 && write(inView[place]!.name, spacing, () => (isLarge ? centers : [[x, y]]))) remaining--;
+  });
+
+  context.font = `500 11px ${themeValue("sans")}`;
+  context.fillStyle = themeValue(isTown ? "muted" : "text");
+  for (const site of labelled) {
+    const [x, y] = positions[site]!;
+    const gap = LARGE_RADIUS + 2;
+    write(sites[site]!.name, 1, (halfWidth) => [
+      [x + gap + halfWidth, y],
+      [x - gap - halfWidth, y],
+      [x, y + gap + 6],
+      [x, y - gap - 6],
+    ]);
+  }
 }

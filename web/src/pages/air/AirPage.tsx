@@ -2,47 +2,73 @@
 
 import { MapPinOff, SlidersHorizontal } from "lucide-preact";
 import type { ComponentChildren } from "preact";
-import { useMemo, useState } from "preact/hooks";
-import { snapshot } from "../../api/cluster";
+import { useMemo, useRef, useState } from "preact/hooks";
+import { snapshot, tablesVersion } from "../../api/cluster";
 import { useTables } from "../../api/tables";
 import type { Column, TableDescription } from "../../api/types";
 import { useRequest } from "../../lib/hooks";
+import { useRefreshed, useThrottled } from "../../lib/refresh";
 import { href, replaceHash, route, setParams } from "../../lib/router";
-import { Empty, Pending } from "../../ui/content";
+import { AQI_SCALE, span } from "../../map/readings";
+import { Empty, Failure, Pending } from "../../ui/content";
 import { Segmented, Select } from "../../ui/controls";
 import { timeZone, TimeZoneSelect } from "../../ui/TimeZoneSelect";
 import "./air.css";
 import { loadOverview, loadParameters } from "./data";
-import { Explorer, type Focus } from "./Explorer";
-import { AQI_SCALE, valueScale } from "./scale";
-import { findSource, isMappable, numericColumns, STEPS, timeColumns, type Source } from "./source";
+import { Explorer } from "./Explorer";
+import { flagsTable, loadFlags } from "./flags";
+import { defaultSilence, isRecent, now, SILENCES } from "./present";
+import { valueScale } from "./scale";
+import {
+  coordinateColumns,
+  findSource,
+  isMappable,
+  numericColumns,
+  STEPS,
+  timeColumns,
+  type Role,
+  type Source,
+} from "./source";
+
+/** The overview reads the whole table, so new rows cause that at most this often, unless they are of a new site. */
+const OVERVIEW_REFRESH_MS = 60_000;
+const MINUTE_MS = 60_000;
 
 export function AirPage() {
-  const tables = useTables();
-  if (!tables.data) return <Pending request={tables} what="the tables" />;
-  const rows = (name: string) => snapshot.peek()!.tables.find((table) => table.name === name)?.rows ?? 0;
-  const bySize = tables.data.filter(({ name }) => rows(name) > 0).sort((a, b) => rows(b.name) - rows(a.name));
+  const request = useTables();
+  // A map that is left on a screen must outlast a failed request.
+  const last = useRef(request.data);
+  const tables = (last.current = request.data ?? last.current);
+  if (!tables) return <Pending request={request} what="the tables" />;
+  const bySize = tables
+    .filter(({ name, definition }) => definition || rowsOf(name) > 0)
+    .sort((a, b) => rowsOf(b.name) - rowsOf(a.name));
+  const isSuitable = (source: Source) => isMappable(source) && source.time !== "";
   const table =
     bySize.find(({ name }) => name === route.value.params.table) ??
-    bySize.find((table) => isMappable(findSource(table))) ??
+    bySize.find((table) => isSuitable(findSource(table, tables))) ??
     bySize[0];
-  if (table) return <TableView key={table.name} table={table} names={bySize.map(({ name }) => name)} />;
+  if (table) return <TableView key={table.name} {...{ table, tables }} names={bySize.map(({ name }) => name)} />;
   return (
     <Placeholder title="No table to map">
       <p>
-        <a href={href("tables")}>Import a file</a> that has a time, a latitude, a longitude and a value.
+        <a href={href("tables")}>Import a file</a> that has a time, a latitude, a longitude and a value, or let sensors
+        write to this node.
       </p>
     </Placeholder>
   );
 }
 
-function TableView({ table, names }: { table: TableDescription; names: string[] }) {
+function rowsOf(name: string | undefined): number {
+  return snapshot.peek()!.tables.find((table) => table.name === name)?.rows ?? 0;
+}
+
+function TableView({ table, tables, names }: { table: TableDescription; tables: TableDescription[]; names: string[] }) {
   const { params } = route.value;
-  const source = findSource(table, params);
-  const [focus, setFocus] = useState<Focus>({});
+  const source = findSource(table, tables, params);
   const [isEditing, setEditing] = useState(!isMappable(source));
 
-  const parametersKey = JSON.stringify([source.parameter, source.unit, source.value]);
+  const parametersKey = JSON.stringify([source.table, source.values]);
   const parameters = useRequest(isMappable(source) ? parametersKey : null, (signal) => loadParameters(source, signal));
   const choices = parameters.data ?? [];
   const parameter =
@@ -50,30 +76,70 @@ function TableView({ table, names }: { table: TableDescription; names: string[] 
     choices.find(({ name }) => /^pm.?2/i.test(name)) ??
     choices[0];
 
-  const selection = parameter && { source, parameter, timeZone: timeZone.value };
-  const key = selection ? JSON.stringify(selection) : null;
-  const overview = useRequest(key, (signal) => loadOverview(selection!, signal));
+  const rulesTable = source.views && tables.find(({ name }) => name === flagsTable(table.name));
+  const flags = useRefreshed(
+    parameter ? `${parameter.name} ${source.views?.siteId}` : null,
+    (signal) => loadFlags(rulesTable, parameter!.name, signal),
+    `${rulesTable?.name} ${rowsOf(rulesTable?.name)}`,
+  );
+  const selection = parameter && flags.data && { source, parameter, timeZone: timeZone.value, flags: flags.data };
+  const key = selection ? JSON.stringify({ ...selection, flags: null }) : null;
+
+  // Which tables a stored view reads is unknown here.
+  const version = table.definition ? tablesVersion.value! : String(rowsOf(table.name));
+  const [newSites, setNewSites] = useState("");
+  const overview = useRefreshed(
+    key,
+    (signal) => loadOverview(selection!, now(), signal),
+    JSON.stringify([
+      useThrottled(version, OVERVIEW_REFRESH_MS),
+      newSites,
+      rowsOf(source.declaration?.sites?.table),
+      flags.data?.rules,
+    ]),
+  );
   const hasAqi = useMemo(() => overview.data?.steps.some(({ aqi }) => !Number.isNaN(aqi)), [overview.data]);
   const color = hasAqi && params.color !== "Value" ? "AQI" : "Value";
   const scale = useMemo(
     () => overview.data && (color === "AQI" ? AQI_SCALE : valueScale(overview.data.sites, parameter!)),
     [overview.data, color],
   );
+  const silence_ms = useMemo(() => {
+    const chosen = SILENCES.find((minutes) => String(minutes) === params.silent);
+    return chosen ? chosen * MINUTE_MS : overview.data && defaultSilence(source, overview.data);
+  }, [overview.data, params.silent]);
 
   let content;
-  if (!isMappable(source)) {
+  if (!isMappable(source) || (overview.data?.sites.length === 0 && overview.data.unplaced.length > 0)) {
     content = (
-      <Placeholder title="This table cannot be mapped yet">Choose its time, coordinates and value.</Placeholder>
+      <Placeholder title="This table cannot be mapped yet">
+        {source.declaration ? (
+          <p>
+            Its sites have no coordinates. Add <code>--latitude</code> and <code>--longitude</code>, or{" "}
+            <code>--sites</code>, to <code>overlay table declare</code>.
+          </p>
+        ) : (
+          <p>
+            Choose its coordinates and value. If the coordinates are in another table, run{" "}
+            <code>overlay table declare</code> with <code>--sites</code>.
+          </p>
+        )}
+      </Placeholder>
     );
   } else if (parameters.data?.length === 0 || overview.data?.steps.length === 0) {
     content = <Placeholder title="No readings">No row has a time, valid coordinates and a value.</Placeholder>;
-  } else if (selection && overview.data && scale) {
-    const onFocus = (change: Focus) => setFocus((focus) => ({ ...focus, ...change }));
-    content = <Explorer key={key} {...{ selection, scale, focus, onFocus }} overview={overview.data} />;
+  } else if (selection && overview.data && scale && silence_ms) {
+    const following = { version, silence_ms, onNewSites: setNewSites };
+    const error = flags.error ?? overview.error;
+    content = (
+      <Explorer key={key} {...{ selection, scale, following }} overview={overview.data}>
+        {error && <Failure title="Cannot load the changes" error={error} />}
+      </Explorer>
+    );
   } else {
     content = (
       <div class="card grow">
-        <Pending request={parameters.error ? parameters : overview} what="the readings" />
+        <Pending request={[parameters, flags].find(({ error }) => error) ?? overview} what="the readings" />
       </div>
     );
   }
@@ -87,7 +153,7 @@ function TableView({ table, names }: { table: TableDescription; names: string[] 
             options={names}
             onChange={(table) => replaceHash(href("air", { table }))}
           />
-          {(source.parameter || choices.length > 1) && parameter && (
+          {(source.parameter || source.declaration || choices.length > 1) && parameter && (
             <Select
               label="Parameter"
               value={parameter.label}
@@ -95,8 +161,18 @@ function TableView({ table, names }: { table: TableDescription; names: string[] 
               onChange={(show) => setParams({ show })}
             />
           )}
-          <Select label="Step" value={source.step} options={STEPS} onChange={(step) => setParams({ step })} />
+          {source.time && (
+            <Select label="Step" value={source.step} options={STEPS} onChange={(step) => setParams({ step })} />
+          )}
           <TimeZoneSelect />
+          {overview.data && silence_ms && isRecent(overview.data) && (
+            <Select
+              label="Silent after"
+              value={String(silence_ms / MINUTE_MS)}
+              options={SILENCES.map((minutes) => [String(minutes), span(minutes * MINUTE_MS)] as const)}
+              onChange={(silent) => setParams({ silent })}
+            />
+          )}
           <div class="actions">
             {hasAqi && (
               <Segmented
@@ -106,7 +182,7 @@ function TableView({ table, names }: { table: TableDescription; names: string[] 
                 onChange={(color) => setParams({ color })}
               />
             )}
-            {!source.declared && (
+            {!source.declaration && (
               <button class="button" aria-expanded={isEditing} onClick={() => setEditing(!isEditing)}>
                 <SlidersHorizontal />
                 Columns
@@ -114,7 +190,7 @@ function TableView({ table, names }: { table: TableDescription; names: string[] 
             )}
           </div>
         </div>
-        {isEditing && <ColumnFields table={table} source={source} />}
+        {isEditing && !source.declaration && <ColumnFields table={table} source={source} />}
       </section>
       {content}
     </>
@@ -123,10 +199,10 @@ function TableView({ table, names }: { table: TableDescription; names: string[] 
 
 function ColumnFields({ table, source }: { table: TableDescription; source: Source }) {
   const numbers = numericColumns(table);
-  const fields: [keyof Source, string, Column[]][] = [
+  const fields: [Role, string, Column[]][] = [
     ["time", "Time column", timeColumns(table)],
-    ["latitude", "Latitude", numbers],
-    ["longitude", "Longitude", numbers],
+    ["latitude", "Latitude", coordinateColumns(table)],
+    ["longitude", "Longitude", coordinateColumns(table)],
     ["value", "Value column", numbers],
     ["aqi", "AQI column", numbers],
     ["name", "Site name", table.columns],

@@ -1,167 +1,177 @@
 // Combines the map, the time slider, and the list or details of sites for one selection.
 
-import { Search } from "lucide-preact";
-import { useMemo, useRef, useState } from "preact/hooks";
-import { count, number } from "../../lib/format";
+import type { ComponentChildren } from "preact";
+import { useEffect, useMemo, useRef, useState } from "preact/hooks";
+import { count } from "../../lib/format";
+import { route, setParams } from "../../lib/router";
 import { dateTime, wallClock } from "../../lib/time";
-import { Card, Empty, Failure, Notice } from "../../ui/content";
-import { SITES_MAX, STEPS_MAX, type Frame, type Overview, type Reading, type Selection, type Site } from "./data";
+import { Legend, Swatch } from "../../map/Legend";
+import { describe, SILENT, span, type Reading, type Scale } from "../../map/readings";
+import { SiteMap } from "../../map/SiteMap";
+import { Badge, Failure, Notice } from "../../ui/content";
+import { SITES_MAX, STEPS_MAX, type Frame, type Overview, type Selection } from "./data";
 import { useFrame } from "./frames";
 import { Player } from "./Player";
-import { describe, type Class, type Scale } from "./scale";
-import { SiteMap } from "./SiteMap";
+import { isRecent, now, usePresent, type Following } from "./present";
+import { SiteList } from "./SiteList";
 import { SitePanel } from "./SitePanel";
 
-const LISTED_SITES_MAX = 30;
 const LABEL_LENGTHS = { minute: 16, hour: 16, day: 10, month: 7 };
-
-/** What the user looks at. It is kept when the parameter or the time zone changes. */
-export interface Focus {
-  time_ms?: number;
-  site?: Site;
-}
+/** Browsers limit how often a page may change its address. */
+const ADDRESS_DELAY_MS = 400;
+const UNPLACED_NAMED_MAX = 3;
 
 interface ExplorerProps {
   selection: Selection;
   overview: Overview;
   scale: Scale;
-  focus: Focus;
-  onFocus: (change: Focus) => void;
+  following: Following;
+  /** Messages for the map. */
+  children: ComponentChildren;
 }
 
-export function Explorer({ selection, overview, scale, focus, onFocus }: ExplorerProps) {
-  const { sites, steps } = overview;
+export function Explorer({ selection, overview, scale, following, children }: ExplorerProps) {
+  const { sites, unplaced, steps } = overview;
   const { parameter, source, timeZone } = selection;
-  const worst = useMemo(() => worstStep(overview), [overview]);
-  const { time_ms = steps[worst]!.key } = focus;
+  const table = source.views?.table ?? source.table;
+  const [chosen, setTime] = useTime(table);
+  const usual = useMemo(() => (isRecent(overview) ? "now" : steps[worstStep(overview)]!.key), [overview]);
+  const time = (source.time ? chosen : undefined) ?? usual;
+  const isPresent = time === "now";
   const step = Math.max(
     0,
-    steps.findLastIndex(({ key }) => key <= time_ms),
+    steps.findLastIndex(({ key }) => isPresent || key <= time),
   );
-  const label = dateTime(wallClock(steps[step]!.key, timeZone)).slice(0, LABEL_LENGTHS[source.step]);
+  const label = isPresent
+    ? "Now"
+    : dateTime(wallClock(steps[step]!.key, timeZone)).slice(0, LABEL_LENGTHS[source.step]);
 
-  // The previous frame stays on the map while the next one loads, which avoids flicker.
-  const loaded = useFrame(selection, overview, step);
+  const live = usePresent(selection, overview, following, isPresent);
+  const past = useFrame(selection, overview, isPresent ? undefined : step);
+  const loaded = isPresent ? live : past;
+  const present = isPresent ? live.data : undefined;
+  // The previous step stays on the map while the next one loads, which avoids flicker. It never stands in for the present.
   const shown = useRef<Frame | undefined>(undefined);
-  if (loaded.data || loaded.error) shown.current = loaded.data;
+  if (loaded.data || loaded.error || isPresent || shown.current?.value.length !== sites.length) {
+    shown.current = loaded.data;
+  }
   const frame = shown.current;
   const reading = (site: number): Reading => ({ value: frame?.value[site] ?? NaN, aqi: frame?.aqi[site] ?? NaN });
-  const measures = useMemo(() => sites.map((_, site) => scale.measure(reading(site))), [frame, scale]);
-  const classes = useMemo(() => Int8Array.from(measures, scale.classify), [measures]);
-  const describeSite = (site: number) => (frame ? describe(reading(site), parameter) : "Loading…");
+  const measures = useMemo(() => sites.map((_, site) => scale.measure(reading(site))), [frame, sites, scale]);
+  const classes = useMemo(
+    () => Int8Array.from(measures.map((measure, site) => (present?.isSilent[site] ? SILENT : scale.classify(measure)))),
+    [measures],
+  );
+  const describeAge = (site: number) => {
+    const age_ms = now() - present!.lastSeen_ms[site]!;
+    return Number.isNaN(age_ms) ? "in the future" : `${span(age_ms)} ago`;
+  };
+  function describeReading(site: number): string {
+    if (!frame) return "Loading…";
+    if (present?.isSilent[site]) return "Silent";
+    return present && Number.isNaN(frame.value[site]) ? "Flagged" : describe(reading(site), parameter);
+  }
 
-  const found = sites.findIndex((at) => at.latitude === focus.site?.latitude && at.longitude === focus.site.longitude);
+  const found = sites.findIndex(({ key }) => key === route.value.params.site);
   const selected = found < 0 ? undefined : found;
   const page = useRef<HTMLDivElement>(null);
   function onSelect(site: number | undefined) {
-    onFocus({ site: sites[site ?? -1] });
+    setParams({ table, site: sites[site ?? -1]?.key });
     // The list that had the keyboard focus is replaced. On a phone, this also scrolls to the details.
     requestAnimationFrame(() => page.current?.querySelector<HTMLElement>(".current")?.focus());
   }
+  const isLoading = !loaded.data && !loaded.error;
   return (
     <div ref={page} class="page air-page">
-      <section class="card" aria-label="Map" aria-busy={!loaded.data && !loaded.error}>
-        <SiteMap {...{ sites, classes, selected, onSelect }} styles={scale.classes} describe={describeSite}>
+      <section class="card" aria-label="Map" aria-busy={isLoading}>
+        <SiteMap
+          {...{ sites, classes, measures, selected, onSelect }}
+          styles={scale.classes}
+          describe={(site) => describeReading(site) + (present ? ` · ${describeAge(site)}` : "")}
+        >
+          {source.time &&
+            (!isPresent ? (
+              <Badge tone="warn" label={describeStep(label, now() - steps[step]!.key)} />
+            ) : live.isCurrent ? (
+              <Badge tone="good" label="Now: latest readings" />
+            ) : (
+              <Badge tone="bad" label="Not updating" />
+            ))}
+          {children}
           {loaded.error && <Failure title="Cannot load the readings" error={loaded.error} />}
-          {!loaded.data && !loaded.error && <span class="spinner" />}
-          {sites.length === SITES_MAX && (
-            <Notice tone="warn">Only the southernmost {count(SITES_MAX, "site")} are shown.</Notice>
+          {isLoading && <span class="spinner" />}
+          {unplaced.length > 0 && (
+            <Notice tone="warn">
+              No coordinates for {count(unplaced.length, "site")}: {unplaced.slice(0, UNPLACED_NAMED_MAX).join(", ")}
+              {unplaced.length > UNPLACED_NAMED_MAX && ", …"}
+            </Notice>
+          )}
+          {sites.length + unplaced.length === SITES_MAX && (
+            <Notice tone="warn">Only the first {count(SITES_MAX, "site")} are shown.</Notice>
           )}
           {steps.length === STEPS_MAX && (
             <Notice tone="warn">Only the last {count(STEPS_MAX, "step")} are shown. Choose a longer step.</Notice>
           )}
         </SiteMap>
-        <Legend scale={scale} classes={classes} />
-        <Player
-          {...{ steps, step, label }}
-          isReady={loaded.data !== undefined}
-          onStep={(step) => onFocus({ time_ms: steps[step]!.key })}
-        />
+        <Legend scale={scale} classes={classes} silence_ms={isPresent ? following.silence_ms : undefined} />
+        {source.time && (
+          <Player
+            {...{ steps, step, label, isPresent }}
+            isReady={loaded.data !== undefined}
+            onStep={(step) => setTime(steps[step]!.key)}
+            onPresent={() => setTime("now")}
+          />
+        )}
       </section>
       {selected === undefined ? (
-        <SiteList {...{ sites, measures, scale, onSelect }} describe={describeSite} />
+        <SiteList
+          {...{ sites, classes, measures, scale, describeAge, onSelect }}
+          lastSeen_ms={present?.lastSeen_ms}
+          describe={describeReading}
+        />
       ) : (
         <SitePanel
-          key={selected}
-          {...{ selection, scale }}
+          key={sites[selected]!.key}
+          {...{ selection, scale, isPresent }}
           site={sites[selected]!}
-          time_ms={steps[step]!.key}
+          time_ms={
+            isPresent ? (present?.lastSeen_ms[selected] ?? sites[selected]!.lastSeen_ms) || now() : steps[step]!.key
+          }
           onClose={() => onSelect(undefined)}
         >
-          <Swatch style={scale.classes[classes[selected]!]} />
-          <strong>{describeSite(selected)}</strong> {scale.classes[classes[selected]!]?.label}
+          <Swatch scale={scale} index={classes[selected]!} />
+          <strong>{describeReading(selected)}</strong> {scale.classes[classes[selected]!]?.label}
+          {present && <span class="note">last seen {describeAge(selected)}</span>}
         </SitePanel>
       )}
     </div>
   );
 }
 
+type Time = number | "now";
+
+/** Returns the time that the user has chosen, and the function that changes it. The address holds it, with the table. */
+function useTime(table: string): [Time | undefined, (time: Time) => void] {
+  const [pending, setPending] = useState<Time>();
+  useEffect(() => {
+    if (pending === undefined) return;
+    const timer = setTimeout(() => {
+      setParams({ table, time: pending === "now" ? pending : `${new Date(pending).toISOString().slice(0, 16)}Z` });
+      setPending(undefined);
+    }, ADDRESS_DELAY_MS);
+    return () => clearTimeout(timer);
+  }, [pending]);
+  const { time = "" } = route.value.params;
+  const parsed = Date.parse(time);
+  return [pending ?? (time === "now" ? time : Number.isNaN(parsed) ? undefined : parsed), setPending];
+}
+
+function describeStep(label: string, age_ms: number): string {
+  return age_ms < 0 ? `Future: ${label}` : `Past: ${label}, ${span(age_ms)} ago`;
+}
+
 /** Returns the step with the highest total, which favours steps in which many sites report. */
 function worstStep({ steps }: Overview): number {
   const totals = steps.map(({ value, aqi, rows }) => rows * (aqi || value) || 0);
   return totals.indexOf(Math.max(...totals));
-}
-
-function Swatch({ style }: { style: Class | undefined }) {
-  return <span class="swatch" style={{ background: style?.color }} />;
-}
-
-function Legend({ scale, classes }: { scale: Scale; classes: Int8Array }) {
-  return (
-    <ul class="legend" aria-label={scale.title}>
-      {scale.classes.map(({ label, range, color }, index) => (
-        <li key={index} style={{ borderColor: color }}>
-          <span class="truncate" title={label}>
-            {label.replace("Unhealthy for Sensitive Groups", "Sensitive groups")}
-          </span>
-          <span class="note truncate">
-            {range} · {count(classes.filter((other) => other === index).length, "site")}
-          </span>
-        </li>
-      ))}
-    </ul>
-  );
-}
-
-interface SiteListProps {
-  sites: Site[];
-  measures: number[];
-  scale: Scale;
-  describe: (site: number) => string;
-  onSelect: (site: number) => void;
-}
-
-function SiteList({ sites, measures, scale, describe, onSelect }: SiteListProps) {
-  const [search, setSearch] = useState("");
-  const matches = useMemo(
-    () => sites.flatMap(({ name }, site) => (name.toLowerCase().includes(search.trim().toLowerCase()) ? [site] : [])),
-    [sites, search],
-  );
-  const rank = (site: number) => (Number.isNaN(measures[site]) ? -Number.MAX_VALUE : measures[site]!);
-  const listed = matches.toSorted((a, b) => rank(b) - rank(a)).slice(0, LISTED_SITES_MAX);
-  const input = (
-    <input
-      type="search"
-      aria-label="Find a site"
-      placeholder="Find a site"
-      value={search}
-      onInput={(event) => setSearch(event.currentTarget.value)}
-    />
-  );
-  return (
-    <Card title="Sites" note={`highest ${listed.length} of ${number(matches.length)}`} actions={input} class="sites">
-      {listed.length === 0 && <Empty icon={Search} title="No site has this name" />}
-      <ol class="list scroll">
-        {listed.map((site, position) => (
-          <li key={position}>
-            <button onClick={() => onSelect(site)}>
-              <Swatch style={scale.classes[scale.classify(measures[site]!)]} />
-              <span class="truncate">{sites[site]!.name}</span>
-              <span class="note truncate">{describe(site)}</span>
-            </button>
-          </li>
-        ))}
-      </ol>
-    </Card>
-  );
 }

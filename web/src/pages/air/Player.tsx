@@ -1,6 +1,6 @@
 // The time slider and its playback. The curve behind the slider is the mean over all sites.
 
-import { Pause, Play } from "lucide-preact";
+import { Pause, Play, Radio } from "lucide-preact";
 import { useLayoutEffect, useMemo, useRef, useState } from "preact/hooks";
 import { Button, Select } from "../../ui/controls";
 import type { Point } from "./data";
@@ -14,10 +14,12 @@ interface PlayerProps {
   label: string;
   /** Playback waits until the current step is on the screen. */
   isReady: boolean;
+  isPresent: boolean;
   onStep: (step: number) => void;
+  onPresent: () => void;
 }
 
-export function Player({ steps, step, label, isReady, onStep }: PlayerProps) {
+export function Player({ steps, step, label, isReady, isPresent, onStep, onPresent }: PlayerProps) {
   const [isPlaying, setPlaying] = useState(false);
   const [speed, setSpeed] = useState("6");
   const curve = useMemo(() => curvePath(steps), [steps]);
@@ -31,7 +33,7 @@ export function Player({ steps, step, label, isReady, onStep }: PlayerProps) {
     // The time that drawing took counts towards the interval.
     const timer = setTimeout(advance, advanced_ms.current + 1000 / Number(speed) - performance.now());
     return () => clearTimeout(timer);
-  }, [isPlaying, isReady, speed, step]);
+  }, [isPlaying, isReady, isPresent, speed, step]);
 
   return (
     <div class="player">
@@ -57,6 +59,17 @@ export function Player({ steps, step, label, isReady, onStep }: PlayerProps) {
           onInput={(event) => onStep(event.currentTarget.valueAsNumber)}
         />
       </div>
+      <button
+        class="button"
+        aria-pressed={isPresent}
+        onClick={() => {
+          setPlaying(false);
+          onPresent();
+        }}
+      >
+        <Radio />
+        Now
+      </button>
       <Select label="Speed" isLabelHidden value={speed} options={SPEEDS} onChange={setSpeed} />
     </div>
   );

@@ -7,11 +7,12 @@ import { useMemo } from "preact/hooks";
 import { number } from "../../lib/format";
 import { useRequest } from "../../lib/hooks";
 import { theme, themeValue } from "../../lib/theme";
-import { DAY_MS, dateTime, wallClock } from "../../lib/time";
+import { DAY_MS, dateTime, standardTime, wallClock } from "../../lib/time";
+import { describe, type Scale } from "../../map/readings";
 import { Card, Pending, Scroll } from "../../ui/content";
 import { Button } from "../../ui/controls";
 import { loadSite, type Point, type Selection, type Site, type SiteDetails } from "./data";
-import { describe, quantity, type Scale } from "./scale";
+import { chartOption, TimeSeries } from "./TimeSeries";
 
 const WEEK_MS = 7 * DAY_MS;
 const WEEKS_MAX = 53;
@@ -22,24 +23,29 @@ interface SitePanelProps {
   selection: Selection;
   scale: Scale;
   site: Site;
+  /** The start of the step on the map. In the present, the time of the site's last reading. */
   time_ms: number;
+  isPresent: boolean;
   onClose: () => void;
   /** The current reading. */
   children: ComponentChildren;
 }
 
-export function SitePanel({ selection, scale, site, time_ms, onClose, children }: SitePanelProps) {
-  const { parameter, timeZone } = selection;
-  const request = useRequest("site", async (signal) => {
-    const [means, { Chart }] = await Promise.all([loadSite(selection, site, signal), import("../../ui/Chart")]);
-    return { ...means, Chart };
-  });
+export function SitePanel({ selection, scale, site, time_ms, isPresent, onClose, children }: SitePanelProps) {
+  const { source, parameter, timeZone } = selection;
+  const load = async (signal: AbortSignal) => {
+    const [details, { Chart }] = await Promise.all([loadSite(selection, site, signal), import("../../ui/Chart")]);
+    return { ...details, Chart };
+  };
+  // `site` is replaced whenever the overview is loaded again.
+  const request = useRequest(source.time ? "site" : null, load, site);
   const { data } = request;
-  const charts = useMemo(
-    () => data && { series: seriesOption(data.series, selection), hours: hoursOption(data.hours, selection) },
-    [data, theme.value],
-  );
-  const today = Math.floor(wallClock(time_ms, timeZone) / DAY_MS) * DAY_MS;
+  const hours = useMemo(() => data && hoursOption(data.hours, selection), [data, theme.value]);
+  // A step of a day or more is named by its date, and is not an instant that could fall on another day at the site.
+  const isInstant = !source.isDaily && (isPresent || source.step === "minute" || source.step === "hour");
+  const local =
+    data?.official && isInstant ? standardTime(time_ms, data.official.timeZone) : wallClock(time_ms, timeZone);
+  const today = Math.floor(local / DAY_MS) * DAY_MS;
   const calendar = useMemo(
     () => data && <Calendar days={data.days} today={today} scale={scale} selection={selection} />,
     [data, today, scale],
@@ -51,20 +57,15 @@ export function SitePanel({ selection, scale, site, time_ms, onClose, children }
         <p class="current" tabIndex={-1}>
           {children}
         </p>
-        {data && charts ? (
+        {data && hours ? (
           <>
-            <div class="section">
-              <h3>
-                Time series <span class="note">{quantity(parameter)}</span>
-              </h3>
-              <data.Chart label={`${parameter.name} over time`} option={charts.series} />
-            </div>
+            <TimeSeries {...{ selection, site, time_ms, isPresent }} ids={data.ids} Chart={data.Chart} />
             <div class="section">
               <h3>
                 Diurnal profile <span class="note">mean {parameter.unit || parameter.name} by local hour</span>
               </h3>
               {data.hours.length > 1 ? (
-                <data.Chart label={`Mean ${parameter.name} by hour of the day`} option={charts.hours} />
+                <data.Chart label={`Mean ${parameter.name} by hour of the day`} option={hours} />
               ) : (
                 <p class="hint">All readings have the same time of day.</p>
               )}
@@ -86,7 +87,7 @@ export function SitePanel({ selection, scale, site, time_ms, onClose, children }
             </div>
           </>
         ) : (
-          <Pending request={request} what="the site" />
+          source.time && <Pending request={request} what="the site" />
         )}
       </Scroll>
     </Card>
@@ -141,35 +142,11 @@ function Calendar(props: { days: SiteDetails["days"]; today: number; scale: Scal
   );
 }
 
-function common({ parameter }: Selection): EChartsOption {
-  return {
-    grid: { left: 0, right: 6, top: 6, bottom: 4 },
-    yAxis: { type: "value", splitNumber: 2 },
-    tooltip: { trigger: "axis", valueFormatter: (value) => describe({ value: Number(value), aqi: NaN }, parameter) },
-  };
-}
-
-function seriesOption(series: Point[], selection: Selection): EChartsOption {
-  // An interval that is much longer than usual is drawn as a gap.
-  const intervals = Float64Array.from(series.slice(1), ({ key }, index) => key - series[index]!.key);
-  const usual = intervals.toSorted()[intervals.length >> 1] ?? 0;
-  const data = series.flatMap(({ key, value }, index) => {
-    const point = [wallClock(key, selection.timeZone), value];
-    return intervals[index]! > 3 * usual ? [point, [point[0]! + usual, NaN]] : [point];
-  });
-  const style = { lineStyle: { width: 1.4 }, areaStyle: { opacity: 0.15 }, showSymbol: series.length < 50 };
-  return {
-    ...common(selection),
-    xAxis: { type: "time", splitNumber: 3 },
-    series: [{ type: "line", data, sampling: "minmax", ...style }],
-  };
-}
-
 function hoursOption(hours: Point[], selection: Selection): EChartsOption {
   const day = Array.from({ length: 24 }, (_, hour) => hour);
   const data = day.map((hour) => hours.find(({ key }) => key === hour)?.value ?? NaN);
   return {
-    ...common(selection),
+    ...chartOption(selection),
     xAxis: {
       type: "category",
       data: day.map((hour) => `${String(hour).padStart(2, "0")}:00`),

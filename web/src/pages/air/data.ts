@@ -1,18 +1,18 @@
-// The queries of the Air page. A site is a pair of coordinates, and a reading is the mean of its rows in one step.
+// The queries of the Air page. A site's reading is the mean of its rows in one step, or its latest row in the present.
 
-import { runQuery } from "../../api/query";
+import type { Term } from "../../api/types";
 import { identifier, literal } from "../../lib/sql";
-import { aqiPollutant, unitSymbol, type Source } from "./source";
+import { unitSymbol, type Reading } from "../../map/readings";
+import type { Place } from "../../map/view";
+import { covers, isUnflagged, type Flags } from "./flags";
+import { select, type Row } from "./select";
+import { aqiPollutant, type Source, type Step } from "./source";
 
 export const SITES_MAX = 10_000;
 export const STEPS_MAX = 20_000;
 const PARAMETERS_MAX = 200;
-/** The value columns that the air-quality views summarise, and the column that identifies a site in their table. */
-const SITE_ID_BY_VALUE = new Map([
-  ["value", "site_id"],
-  ["concentration", "full_aqs_id"],
-  ["raw_concentration", "full_aqs_id"],
-]);
+/** A reading that is further in the future comes from a wrong clock, and says nothing about the present. */
+const CLOCK_ERROR_MAX_MS = 600_000;
 
 /** A quantity in one unit. Readings in different units are never combined. */
 export interface Parameter {
@@ -20,30 +20,28 @@ export interface Parameter {
   unit: string;
   /** Distinguishes this parameter from the table's others. */
   label: string;
-  /** The text in the unit column, if the table has this name in several units. */
-  storedUnit?: string;
+  /** The column of its values, and the SQL that selects its rows. */
+  column: string;
+  conditions: string[];
+  /** The SQL that selects its rows in the air-quality views. */
+  viewConditions: string[];
 }
 
 /** Everything that determines which readings are shown. */
 export interface Selection {
   source: Source;
-  /** The value of the parameter column, or the name of the value column if there is none. */
   parameter: Parameter;
   timeZone: string;
+  flags: Flags;
 }
 
-export interface Site {
-  latitude: number;
-  longitude: number;
-  name: string;
+export interface Site extends Place {
+  /** The ID of a declared site, or else `LATITUDE,LONGITUDE`. */
+  key: string;
   least: number;
   most: number;
-}
-
-/** Either number is NaN if it is unknown. */
-export interface Reading {
-  value: number;
-  aqi: number;
+  /** The time of the last reading, even a flagged one, or NaN if all are in the future. */
+  lastSeen_ms: number;
 }
 
 /** `key` is a time in milliseconds or an hour of the day. */
@@ -53,6 +51,8 @@ export interface Point extends Reading {
 
 export interface Overview {
   sites: Site[];
+  /** The IDs of the declared sites that have readings but no coordinates. */
+  unplaced: string[];
   /** The steps that have data, in order, with their means over all sites. */
   steps: (Point & { rows: number })[];
 }
@@ -64,47 +64,88 @@ export interface Frame {
 }
 
 export async function loadParameters(source: Source, signal: AbortSignal): Promise<Parameter[]> {
-  if (!source.parameter && !source.unit) return [{ name: source.value, unit: "", label: source.value }];
-  const name = source.parameter ? `${identifier(source.parameter)}::text` : literal(source.value);
-  const unit = source.unit ? unitText(source) : "''";
-  const sql = `SELECT DISTINCT ${name} AS name, ${unit} AS unit FROM ${identifier(source.table)}
-    WHERE ${name} IS NOT NULL ORDER BY 1, 2 LIMIT ${PARAMETERS_MAX}`;
-  const rows = await select(sql, "UTC", signal, (row) => ({ name: row.text(0), storedUnit: row.text(1) }));
-  return rows.map(({ name, storedUnit }) => {
-    const parameter = { name, unit: unitSymbol(storedUnit), label: name };
-    const isUnique = rows.filter((other) => other.name === name).length === 1;
-    return isUnique ? parameter : { ...parameter, storedUnit, label: `${name} (${storedUnit || "no unit"})` };
+  const sqlOf = (term: Term | null, normalizer: string) => {
+    if (!term || "constant" in term) return literal(term?.constant ?? "");
+    return `${source.declaration ? normalizer : ""}(${identifier(term.column)}::text)`;
+  };
+  const ofColumns = source.values.map(async ({ column, parameter, unit }) => {
+    const [nameSql, unitSql] = [sqlOf(parameter, "parameter_name"), `coalesce(${sqlOf(unit, "unit_name")}, '')`];
+    const choice = (name: string, storedUnit: string) => ({
+      ...{ column, name, storedUnit },
+      ofName: "column" in parameter ? [`${nameSql} = ${literal(name)}`] : [],
+      ofUnit: unit && "column" in unit ? [`${unitSql} = ${literal(storedUnit)}`] : [],
+    });
+    if ("constant" in parameter && (!unit || "constant" in unit))
+      return [choice(parameter.constant, unit?.constant ?? "")];
+    const sql = `SELECT DISTINCT ${nameSql} AS name, ${unitSql} AS unit FROM ${identifier(source.table)}
+      WHERE ${nameSql} IS NOT NULL ORDER BY 1, 2 LIMIT ${PARAMETERS_MAX}`;
+    return select(sql, "UTC", signal, (row) => choice(row.text(0), row.text(1)));
+  });
+  const choices = (await Promise.all(ofColumns)).flat();
+  return choices.map(({ column, name, storedUnit, ofName, ofUnit }) => {
+    const namesakes = choices.filter((other) => other.name === name);
+    const hasOtherUnits = namesakes.some((other) => other.storedUnit !== storedUnit);
+    const hasTwin = namesakes.some((other) => other.storedUnit === storedUnit && other.column !== column);
+    return {
+      ...{ name, column, unit: unitSymbol(storedUnit) },
+      label: hasTwin ? `${name} (${column})` : hasOtherUnits ? `${name} (${storedUnit || "no unit"})` : name,
+      conditions: [...ofName, ...(hasOtherUnits ? ofUnit : [])],
+      viewConditions: [
+        `parameter = ${literal(name)}`,
+        ...(hasOtherUnits && storedUnit ? [`unit = ${literal(storedUnit)}`] : []),
+        ...(hasTwin ? [`variant = ${literal(column)}`] : []),
+      ],
+    };
   });
 }
 
-function unitText(source: Source): string {
-  return `coalesce(${identifier(source.unit)}::text, '')`;
-}
-
-export async function loadOverview(selection: Selection, signal: AbortSignal): Promise<Overview> {
+export async function loadOverview(selection: Selection, now_ms: number, signal: AbortSignal): Promise<Overview> {
   const { source, timeZone } = selection;
-  const { position, value, step, reading, from } = clauses(selection);
+  const { time, site, keyOf, value, step, reading, from, unflagged } = clauses(selection);
   const name = source.name ? `min(${identifier(source.name)})::text` : "''";
-  const [sites, steps] = await Promise.all([
+  const lastSeen = epoch(`max(${time}) FILTER (WHERE ${time} < ${timestamp(now_ms + CLOCK_ERROR_MAX_MS)})`);
+  const loadSteps = (condition: string) =>
     select(
-      `SELECT ${position}, ${name}, min(${value}), max(${value}) ${from}
-      GROUP BY 1, 2 ORDER BY 1, 2 LIMIT ${SITES_MAX}`,
-      timeZone,
-      signal,
-      (row) => {
-        const [latitude, longitude] = [row.number(0), row.number(1)];
-        const name = row.text(2).trim() || `${latitude}, ${longitude}`;
-        return { latitude, longitude, name, least: row.number(3), most: row.number(4) };
-      },
-    ),
-    select(
-      `SELECT ${step}, ${reading}, count(*) ${from} GROUP BY 1 ORDER BY 1 DESC LIMIT ${STEPS_MAX}`,
+      `SELECT ${step(source.step)}, ${reading}, count(*) ${from} AND ${condition}
+      GROUP BY 1 ORDER BY 1 DESC LIMIT ${STEPS_MAX}`,
       timeZone,
       signal,
       (row) => ({ ...point(row, 1000), rows: row.number(3) }),
+    );
+  const [found, places, steps] = await Promise.all([
+    select(
+      `SELECT ${name}, min(${value}), max(${value}), ${lastSeen}, ${site} ${from}
+      GROUP BY ${groups(site, 5)} ORDER BY ${groups(site, 5)} LIMIT ${SITES_MAX}`,
+      timeZone,
+      signal,
+      (row) => ({
+        ...{ key: keyOf(row, 4), least: row.number(1), most: row.number(2), lastSeen_ms: row.number(3) * 1000 },
+        place: source.declaration ? undefined : place(row, 4, row.text(0)),
+      }),
     ),
+    source.declaration && loadDeclaredSites(source, signal),
+    // If everything is flagged, the sites are still shown, so that their flags can be removed.
+    loadSteps(unflagged).then((steps) => (steps.length === 0 ? loadSteps("true") : steps)),
   ]);
-  return { sites, steps: steps.reverse() };
+  const [sites, unplaced]: [Site[], string[]] = [[], []];
+  for (const { place, ...site } of found) {
+    const located = place ?? places?.get(site.key);
+    if (located) sites.push({ ...site, ...located });
+    else unplaced.push(site.key);
+  }
+  return { sites, unplaced, steps: steps.reverse() };
+}
+
+async function loadDeclaredSites({ views }: Source, signal: AbortSignal): Promise<Map<string, Place>> {
+  const sql = `SELECT site_id, site_name, latitude, longitude FROM ${identifier(`${views!.table}_sites`)}
+    WHERE latitude IS NOT NULL AND longitude IS NOT NULL`;
+  const entry = (row: Row) => [row.text(0), place(row, 2, row.text(1) || row.text(0))] as const;
+  return new Map(await select(sql, "UTC", signal, entry));
+}
+
+function place(row: Row, column: number, name: string): Place {
+  const [latitude, longitude] = [row.number(column), row.number(column + 1)];
+  return { latitude, longitude, name: name.trim() || `${latitude}, ${longitude}` };
 }
 
 /** Loads the frames of the steps from `start` up to, but excluding, `end`. */
@@ -114,28 +155,109 @@ export async function loadFrames(
   [start, end]: [number, number],
   signal: AbortSignal,
 ): Promise<Frame[]> {
-  const { time, position, step, reading, from } = clauses(selection);
+  const { time, site, step, reading, from, unflagged } = clauses(selection);
   const bound = (operator: string, index: number) =>
-    steps[index] ? `AND ${time} ${operator} to_timestamp(${steps[index].key / 1000})` : "";
+    steps[index] ? `AND ${time} ${operator} ${timestamp(steps[index].key)}` : "";
   const unknown = () => new Float64Array(sites.length).fill(NaN);
   const frames = new Map(steps.slice(start, end).map(({ key }) => [key, { value: unknown(), aqi: unknown() }]));
-  const siteIndexes = new Map<number, Map<number, number>>(sites.map((site) => [site.latitude, new Map()]));
-  sites.forEach((site, index) => siteIndexes.get(site.latitude)!.set(site.longitude, index));
+  const indexOf = selection.source.declaration ? indexById(sites, 3) : indexByPosition(sites, 3);
 
-  const sql = `SELECT ${step}, ${position}, ${reading} ${from}
-    ${bound(">=", start)} ${bound("<", end)} GROUP BY 1, 2, 3`;
+  const sql = `SELECT ${step(selection.source.step)}, ${reading}, ${site} ${from} AND ${unflagged}
+    ${bound(">=", start)} ${bound("<", end)} GROUP BY 1, ${groups(site, 4)}`;
   await select(sql, selection.timeZone, signal, (row) => {
     const frame = frames.get(row.number(0) * 1000);
-    const site = siteIndexes.get(row.number(1))?.get(row.number(2));
+    const site = indexOf(row);
     if (!frame || site === undefined) return;
-    frame.value[site] = row.number(3);
-    frame.aqi[site] = row.number(4);
+    frame.value[site] = row.number(1);
+    frame.aqi[site] = row.number(2);
   });
   return [...frames.values()];
 }
 
+function indexById(sites: Site[], column: number) {
+  const indexes = new Map(sites.map(({ key }, index) => [key, index]));
+  return (row: Row) => indexes.get(row.text(column));
+}
+
+/** Formatting the coordinates of every row as a key would delay playback. */
+function indexByPosition(sites: Site[], column: number) {
+  const indexes = new Map<number, Map<number, number>>(sites.map((site) => [site.latitude, new Map()]));
+  sites.forEach((site, index) => indexes.get(site.latitude)!.set(site.longitude, index));
+  return (row: Row) => indexes.get(row.number(column))?.get(row.number(column + 1));
+}
+
+/** The last reading of a site. If it is flagged, its numbers are NaN. */
+export interface Latest extends Reading {
+  time_ms: number;
+}
+
+/** Loads the last reading of each site that has one since `from_ms`, by the key of the site. */
+export async function loadLatest(
+  selection: Selection,
+  [from_ms, now_ms]: [number, number],
+  signal: AbortSignal,
+): Promise<Map<string, Latest>> {
+  const { source, flags, timeZone } = selection;
+  const { time, site, keyOf, value, readingBy, from } = clauses(selection);
+  const last = (sql: string) => `last_value(${sql} ORDER BY ${time}, ${value})`;
+  const forFlags =
+    source.views && flags.rules.length > 0
+      ? `${last(`${source.views.siteId}::text`)}, to_unixtime(max(${source.views.start}))`
+      : "'', 0";
+  const sql = `SELECT ${epoch(`max(${time})`)}, ${readingBy(last)}, ${forFlags}, ${site} ${from}
+    AND ${time} >= ${timestamp(from_ms)} AND ${time} < ${timestamp(now_ms + CLOCK_ERROR_MAX_MS)}
+    GROUP BY ${groups(site, 6)} LIMIT ${SITES_MAX}`;
+  const entries = await select(sql, timeZone, signal, (row) => {
+    const { key: time_ms, ...reading } = point(row, 1000);
+    const [siteId, start_ms] = [row.text(3), row.number(4) * 1000];
+    const isFlagged = flags.rules.some((rule) => covers(rule, siteId, start_ms));
+    return [keyOf(row, 5), { time_ms, ...(isFlagged ? { value: NaN, aqi: NaN } : reading) }] as const;
+  });
+  return new Map(entries);
+}
+
+/** The mean of a site's readings in one step, flagged or not. */
+export interface SeriesPoint {
+  key: number;
+  value: number;
+  /** The mean without the flagged readings, or NaN. */
+  unflagged: number;
+  /** The starts of the first and the last reading. */
+  first_ms: number;
+  last_ms: number;
+}
+
+/** Loads the readings of a site in a range of time, whose limits may be infinite. */
+export async function loadSeries(
+  selection: Selection,
+  site: Site,
+  [from_ms, to_ms]: [number, number],
+  stepName: Step,
+  signal: AbortSignal,
+): Promise<SeriesPoint[]> {
+  const { source, flags, timeZone } = selection;
+  const { time, value, step, ofSite, unflagged } = clauses(selection);
+  const bound = (operator: string, ms: number) => (isFinite(ms) ? `AND ${time} ${operator} ${timestamp(ms)}` : "");
+  const start = source.views?.start ?? time;
+  const load = (condition: string) =>
+    select(
+      `SELECT ${step(stepName)}, avg(${value}), ${epoch(`min(${start})`)}, ${epoch(`max(${start})`)} ${ofSite(site)}
+      AND ${condition} ${bound(">=", from_ms)} ${bound("<", to_ms)} GROUP BY 1 ORDER BY 1 DESC LIMIT ${STEPS_MAX}`,
+      timeZone,
+      signal,
+      (row) => ({
+        ...{ key: row.number(0) * 1000, value: row.number(1) },
+        ...{ first_ms: row.number(2) * 1000, last_ms: row.number(3) * 1000 },
+      }),
+    );
+  const [all, kept] = await Promise.all([load("true"), flags.rules.length > 0 ? load(unflagged) : undefined]);
+  const means = new Map((kept ?? all).map(({ key, value }) => [key, value]));
+  return all.reverse().map((point) => ({ ...point, unflagged: means.get(point.key) ?? NaN }));
+}
+
 export interface SiteDetails {
-  series: Point[];
+  /** The IDs that the views and flags use for the site. Several may be at one position. */
+  ids: string[];
   /** Keyed by the wall-clock time of their start. */
   days: (Point & { isIncomplete?: boolean })[];
   /** The means by hour of the day. */
@@ -145,36 +267,30 @@ export interface SiteDetails {
 }
 
 export async function loadSite(selection: Selection, site: Site, signal: AbortSignal): Promise<SiteDetails> {
-  const { time, position, step, reading, from } = clauses(selection);
-  const [latitude, longitude] = position;
-  const rows = `${from} AND ${latitude} = ${site.latitude} AND ${longitude} = ${site.longitude}`;
-  const meansBy = async (key: string, factor: number) => {
-    const sql = `SELECT ${key}, ${reading} ${rows} GROUP BY 1 ORDER BY 1 DESC LIMIT ${STEPS_MAX}`;
-    return (await select(sql, selection.timeZone, signal, (row) => point(row, factor))).reverse();
+  const { time, reading, ofSite } = clauses(selection);
+  const { views, declaration } = selection.source;
+  if (views) {
+    const sql = `SELECT DISTINCT ${views.siteId} ${ofSite(site)} LIMIT ${SITES_MAX}`;
+    const ids = declaration ? [site.key] : await select(sql, "UTC", signal, (row) => row.text(0));
+    if (ids.length > 0) return loadViews(views.table, selection.parameter, ids, signal);
+  }
+  const meansBy = async (key: string) => {
+    const sql = `SELECT ${key}, ${reading} ${ofSite(site)} GROUP BY 1 ORDER BY 1 DESC LIMIT ${STEPS_MAX}`;
+    return (await select(sql, selection.timeZone, signal, (row) => point(row, 1))).reverse();
   };
-  const [series, fromViews] = await Promise.all([meansBy(step, 1000), loadViews(selection, rows, signal)]);
-  if (fromViews) return { series, ...fromViews };
   const [days, hours] = await Promise.all([
-    meansBy(`${time}::date`, 1),
-    meansBy(`extract(hour FROM ${time}::timestamptz)`, 1),
+    meansBy(`${time}::date`),
+    meansBy(`extract(hour FROM ${time}::timestamptz)`),
   ]);
-  return { series, days, hours };
+  return { ids: [], days, hours };
 }
 
-/** Loads the days and hours of the site that the clause `rows` selects, if the table has air-quality views. */
-async function loadViews({ source, parameter }: Selection, rows: string, signal: AbortSignal) {
+/** Loads the days and hours of some sites from the air-quality views of `table`. */
+async function loadViews(table: string, parameter: Parameter, ids: string[], signal: AbortSignal) {
   const run = <T>(sql: string, convert: (row: Row) => T) => select(sql, "UTC", signal, convert);
-  const names = ["sites", "hourly", "daily"].map((suffix) => `${source.declared ?? source.table}_${suffix}`);
-  const id = SITE_ID_BY_VALUE.get(source.value);
-  const views = id && source.parameter === "parameter" ? await run("SHOW VIEWS", (row) => row.text(0)) : [];
-  if (!names.every((name) => views.includes(name))) return undefined;
-
-  const [sites, hourly, daily] = names.map(identifier);
-  const ids = await run(`SELECT DISTINCT ${id} ${rows} LIMIT ${SITES_MAX}`, (row) => literal(row.text(0)));
-  if (ids.length === 0) return undefined;
-  const ofSite = `WHERE site_id IN (${ids})`;
-  const unit = parameter.storedUnit ? `AND unit = ${literal(parameter.storedUnit)}` : "";
-  const ofSeries = `${ofSite} AND parameter = ${literal(parameter.name)} ${unit} AND value IS NOT NULL`;
+  const [sites, hourly, daily] = ["sites", "hourly", "daily"].map((suffix) => identifier(`${table}_${suffix}`));
+  const ofSite = `WHERE site_id IN (${ids.map(literal)})`;
+  const ofSeries = `${ofSite} AND ${parameter.viewConditions.join(" AND ")} AND value IS NOT NULL`;
   const [[timeZone = ""], hours] = await Promise.all([
     run(`SELECT min(time_zone) FROM ${sites} ${ofSite}`, (row) => row.text(0)),
     run(`SELECT hour(local_time), avg(value), NULL::float8 FROM ${hourly} ${ofSeries} GROUP BY 1`, (row) =>
@@ -188,49 +304,54 @@ async function loadViews({ source, parameter }: Selection, rows: string, signal:
     ${ofSeries} ORDER BY day DESC, complete DESC, value DESC LIMIT ${STEPS_MAX}`,
     (row) => ({ ...point(row, 1), isIncomplete: !row.number(3), statistic: row.text(4) }),
   );
-  return { days: days.reverse(), hours, official: { timeZone, statistic: days[0]?.statistic ?? "mean", hoursMin } };
+  const official = { timeZone: timeZone || "UTC", statistic: days[0]?.statistic ?? "mean", hoursMin };
+  return { ids, days: days.reverse(), hours, official };
 }
 
-function clauses({ source, parameter }: Selection) {
-  const float = (name: string) => `${identifier(name)}::float8`;
-  const [time, value] = [identifier(source.time), float(source.value)];
-  const position = [float(source.latitude), float(source.longitude)] as const;
+function clauses({ source, parameter, flags }: Selection) {
+  const { timeSql: time, views, declaration } = source;
+  const float = (name: string) => `try_cast(${identifier(name)} AS float8)`;
+  const value = `${identifier(parameter.column)}::float8`;
+  const site = declaration ? [views!.siteId] : [float(source.latitude), float(source.longitude)];
   const pollutant = aqiPollutant(parameter.name, parameter.unit);
-  const computed = pollutant ? `aqi(${literal(pollutant)}, avg(${value}), '2024')` : "NULL::float8";
+  const readingBy = (aggregate: (sql: string) => string) => {
+    const computed = pollutant ? `aqi(${literal(pollutant)}, ${aggregate(value)}, '2024')` : "NULL::float8";
+    return `${aggregate(value)}, ${source.aqi ? aggregate(float(source.aqi)) : computed}`;
+  };
   const conditions = [
-    `${position[0]} BETWEEN -90 AND 90`,
-    `${position[1]} BETWEEN -180 AND 180`,
+    ...(declaration
+      ? [`${site[0]} IS NOT NULL`, `${value} BETWEEN -1e308 AND 1e308`]
+      : [`${site[0]} BETWEEN -90 AND 90`, `${site[1]} BETWEEN -180 AND 180`, `${value} IS NOT NULL`]),
     `${time} IS NOT NULL`,
-    `${value} IS NOT NULL`,
     ...(source.valid ? [`${identifier(source.valid)} IS NOT FALSE`] : []),
-    ...(source.parameter ? [`${identifier(source.parameter)}::text = ${literal(parameter.name)}`] : []),
-    ...(parameter.storedUnit === undefined ? [] : [`${unitText(source)} = ${literal(parameter.storedUnit)}`]),
+    ...parameter.conditions,
   ];
+  const from = `FROM ${identifier(source.table)} WHERE ${conditions.join(" AND ")}`;
   return {
-    time,
-    value,
-    position,
-    step: `extract(epoch FROM date_trunc('${source.step}', ${time}::timestamptz))`,
-    reading: `avg(${value}), ${source.aqi ? `avg(${float(source.aqi)})` : computed}`,
-    from: `FROM ${identifier(source.table)} WHERE ${conditions.join(" AND ")}`,
+    ...{ time, value, site, readingBy, from },
+    reading: readingBy((sql) => `avg(${sql})`),
+    step: (step: Step) => `extract(epoch FROM date_trunc('${step}', ${time}::timestamptz))`,
+    unflagged: views ? isUnflagged(flags, parameter.name, views.siteId, views.start) : "true",
+    ofSite: ({ key, latitude, longitude }: Site) =>
+      `${from} AND ${declaration ? `${site[0]}::text = ${literal(key)}` : `${site[0]} = ${latitude} AND ${site[1]} = ${longitude}`}`,
+    /** Returns the key of the site whose columns start at `column`. */
+    keyOf: (row: Row, column: number) => site.map((_, part) => row.text(column + part)).join(),
   };
 }
 
-/** The current row of a result. */
-interface Row {
-  text(column: number): string;
-  number(column: number): number;
+/** Returns the positions of the columns of a site in a select list, given that of the first. */
+function groups(site: string[], first: number): string {
+  return site.map((_, part) => first + part).join();
+}
+
+function epoch(sql: string): string {
+  return `extract(epoch FROM (${sql})::timestamptz)`;
+}
+
+function timestamp(ms: number): string {
+  return `to_timestamp(${Math.floor(ms / 1000)})`;
 }
 
 function point(row: Row, keyFactor: number): Point {
   return { key: row.number(0) * keyFactor, value: row.number(1), aqi: row.number(2) };
-}
-
-async function select<T>(sql: string, timeZone: string, signal: AbortSignal, convert: (row: Row) => T): Promise<T[]> {
-  const { rows, columns } = await runQuery(sql, { timeZone, signal });
-  let index = 0;
-  const row: Row = { text: (at) => columns[at]!.text(index) ?? "", number: (at) => columns[at]!.number(index) };
-  const converted: T[] = [];
-  for (; index < rows; index++) converted.push(convert(row));
-  return converted;
 }

@@ -4,17 +4,21 @@ import { useEffect, useMemo, useState } from "preact/hooks";
 import type { Loaded } from "../../lib/hooks";
 import { loadFrames, type Frame, type Overview, type Selection } from "./data";
 
-const BLOCK_STEPS = 24;
+const BLOCK_STEPS_MAX = 24;
+/** Reading a larger block would interrupt playback. */
+const BLOCK_READINGS_MAX = 30_000;
 const BLOCKS_MAX = 12;
 
-/** Returns the frame of a step. `overview` must have been loaded for `selection`. */
-export function useFrame(selection: Selection, overview: Overview, step: number): Loaded<Frame> {
+/** Returns the frame of a step, if one is given. `overview` must have been loaded for `selection`. */
+export function useFrame(selection: Selection, overview: Overview, step: number | undefined): Loaded<Frame> {
   const blocks = useMemo(() => new Map<number, Loaded<Frame[]> & { controller: AbortController }>(), [overview]);
   const [, setLoads] = useState(0);
-  const current = Math.floor(step / BLOCK_STEPS);
+  const length = Math.min(BLOCK_STEPS_MAX, Math.ceil(BLOCK_READINGS_MAX / overview.sites.length));
+  const current = Math.floor((step ?? -1) / length);
 
   useEffect(() => {
-    const wanted = [current, (current + 1) % Math.ceil(overview.steps.length / BLOCK_STEPS)];
+    if (step === undefined) return;
+    const wanted = [current, (current + 1) % Math.ceil(overview.steps.length / length)];
     // Dragging the slider passes many blocks, whose queries are then cancelled. A failed block is tried again later.
     for (const [index, block] of blocks) {
       if (wanted.includes(index) || (block.data && blocks.size <= BLOCKS_MAX - wanted.length)) continue;
@@ -25,7 +29,7 @@ export function useFrame(selection: Selection, overview: Overview, step: number)
       if (blocks.has(index)) continue;
       const block = { controller: new AbortController() };
       blocks.set(index, block);
-      void loadFrames(selection, overview, [index * BLOCK_STEPS, (index + 1) * BLOCK_STEPS], block.controller.signal)
+      void loadFrames(selection, overview, [index * length, (index + 1) * length], block.controller.signal)
         .then(
           (data) => Object.assign(block, { data }),
           (error) => Object.assign(block, { error }),
@@ -36,5 +40,5 @@ export function useFrame(selection: Selection, overview: Overview, step: number)
   useEffect(() => () => blocks.forEach((block) => block.controller.abort()), [blocks]);
 
   const block = blocks.get(current);
-  return { data: block?.data?.[step % BLOCK_STEPS], error: block?.error };
+  return { data: block?.data?.[step! % length], error: block?.error };
 }

@@ -1,6 +1,8 @@
-// Decides which columns of a table the Air page reads. Columns are recognised by name, and the user can override them.
+// Decides which columns of a table the Air page reads. Unless the table is declared, they are recognised by name,
+// and the user can override them.
 
-import type { Column, TableDescription } from "../../api/types";
+import type { Column, Declaration, TableDescription, Term } from "../../api/types";
+import { identifier, literal } from "../../lib/sql";
 
 const PATTERNS = {
   latitude: [/^lat(itude)?$/i, /(^|[\W_])lat(itude)?($|[\W_])/i],
@@ -16,19 +18,40 @@ const PATTERNS = {
   value: [/^(concentration|value)$/i, /concentration|measurement|mean|^pm.?2.?5$/i, /^pm/i],
 };
 
+/** The value columns that the air-quality views summarise, and the column that identifies a site in their table. */
+const SITE_ID_BY_VALUE = new Map([
+  ["value", "site_id"],
+  ["concentration", "full_aqs_id"],
+  ["raw_concentration", "full_aqs_id"],
+]);
+
 export const STEPS = ["minute", "hour", "day", "month"] as const;
 export type Step = (typeof STEPS)[number];
 
+export type Role = keyof typeof PATTERNS | "time" | "valid";
+
 /** The table and the names of its columns. An empty name means that there is no such column. */
-export interface Source extends Record<keyof typeof PATTERNS | "time" | "valid", string> {
+export interface Source extends Record<Role, string> {
   table: string;
-  /** The declared table, if `table` is one of its views. */
-  declared?: string;
+  /** The time of a reading, as SQL. It is a constant if there is no time column. */
+  timeSql: string;
+  isDaily: boolean;
   step: Step;
+  /** The columns of measurements. */
+  values: Declaration["values"];
+  /** If the table is declared, a site is an ID that `TABLE_sites` describes. Otherwise it is a pair of coordinates. */
+  declaration?: Declaration;
+  /** The table whose air-quality views and flags apply, and the SQL for the site ID and the start of a reading. */
+  views?: { table: string; siteId: string; start: string };
 }
 
 export function numericColumns(table: TableDescription): Column[] {
   return table.columns.filter(({ type }) => /INT\b|INTEGER|DOUBLE|FLOAT|REAL|DECIMAL|NUMERIC/.test(type));
+}
+
+/** Includes text, because a tag of line protocol is always text. */
+export function coordinateColumns(table: TableDescription): Column[] {
+  return [...numericColumns(table), ...table.columns.filter(({ type }) => /CHAR|TEXT/.test(type))];
 }
 
 export function timeColumns(table: TableDescription): Column[] {
@@ -36,7 +59,13 @@ export function timeColumns(table: TableDescription): Column[] {
 }
 
 /** Returns the columns to read. An override that does not name a suitable column is ignored. */
-export function findSource(table: TableDescription, overrides: Record<string, string | undefined> = {}): Source {
+export function findSource(
+  table: TableDescription,
+  tables: TableDescription[],
+  overrides: Record<string, string | undefined> = {},
+): Source {
+  if (table.declaration) return declaredSource(table, table.declaration, overrides.step);
+  const coordinates = coordinateColumns(table).map(({ name }) => name);
   const numbers = numericColumns(table).map(({ name }) => name);
   const times = timeColumns(table).map(({ name }) => name);
   const all = table.columns.map(({ name }) => name);
@@ -44,48 +73,71 @@ export function findSource(table: TableDescription, overrides: Record<string, st
   const find = (role: keyof typeof PATTERNS, names: string[]) =>
     override(role, names) ?? PATTERNS[role].flatMap((pattern) => names.filter((name) => pattern.test(name)))[0];
 
-  const latitude = find("latitude", numbers) ?? "";
-  const longitude = find("longitude", numbers) ?? "";
+  const latitude = find("latitude", coordinates) ?? "";
+  const longitude = find("longitude", coordinates) ?? "";
   const time = override("time", times) ?? table.time ?? times[0] ?? "";
   const measures = numbers.filter((name) => name !== latitude && name !== longitude);
   const usual = PATTERNS.value.flatMap((pattern) => measures.filter((name) => pattern.test(name)))[0];
   const floats = table.columns.filter(({ name, type }) => measures.includes(name) && !/INT/.test(type));
   const value = override("value", numbers) ?? usual ?? floats[0]?.name ?? measures[0] ?? "";
   const isDaily = table.columns.some(({ name, type }) => name === time && type === "DATE");
-  const step = STEPS.find((step) => step === overrides.step) ?? (isDaily ? "day" : "hour");
-  if (table.is_declared) return declaredSource(table.name, isDaily, step);
+  const parameter = find("parameter", all) ?? "";
+  // The unit and the index of a row describe its main value only.
+  const unit = (PATTERNS.value.some((pattern) => pattern.test(value)) && find("unit", all)) || "";
+  const hasViews = tables.some(
+    (view) => view.name === `${table.name}_hourly` && view.type === "view" && !view.definition,
+  );
+  const siteId = hasViews && parameter === "parameter" && SITE_ID_BY_VALUE.get(value);
   return {
-    table: table.name,
-    time,
-    latitude,
-    longitude,
-    value,
+    ...{ table: table.name, time, latitude, longitude, value, parameter, unit, isDaily },
     valid: table.columns.find(({ name, type }) => name === "valid" && type === "BOOLEAN")?.name ?? "",
     name: find("name", all) ?? "",
-    parameter: find("parameter", all) ?? "",
-    // The unit and the index of a row describe its main value only.
-    unit: (PATTERNS.value.some((pattern) => pattern.test(value)) && find("unit", all)) || "",
     aqi: find("aqi", value === usual || PATTERNS.aqi[0]!.test(value) || "aqi" in overrides ? numbers : []) ?? "",
-    step,
+    timeSql: time ? identifier(time) : "to_timestamp(0)",
+    step: findStep(overrides.step, isDaily),
+    values: [
+      {
+        column: value,
+        parameter: parameter ? { column: parameter } : { constant: value },
+        unit: unit ? { column: unit } : null,
+      },
+    ],
+    views: siteId ? { table: table.name, siteId, start: "utc" } : undefined,
   };
 }
 
-/** Reads a declared table through a view, which has its parameters, units and coordinates, and omits flagged readings. */
-function declaredSource(declared: string, isDaily: boolean, step: Step): Source {
-  const [table, time] = isDaily ? [`${declared}_daily`, "day"] : [`${declared}_hourly`, "utc"];
-  const columns = { latitude: "latitude", longitude: "longitude", parameter: "parameter", unit: "unit" };
-  return { table, declared, time, step, ...columns, value: "value", name: "site_id", valid: "", aqi: "" };
+function findStep(name: string | undefined, isDaily: boolean): Step {
+  return STEPS.find((step) => step === name) ?? (isDaily ? "day" : "hour");
 }
 
-export function isMappable(source: Source): boolean {
-  return [source.time, source.latitude, source.longitude, source.value].every(Boolean);
+function declaredSource(table: TableDescription, declaration: Declaration, step: string | undefined): Source {
+  const time = table.columns.find(({ name }) => name === table.time)!;
+  const isDaily = time.type === "DATE";
+  const unused = { latitude: "", longitude: "", value: "", parameter: "", unit: "", name: "", valid: "", aqi: "" };
+  const source = { ...unused, time: time.name, isDaily, step: findStep(step, isDaily), declaration };
+  if (isDaily) {
+    // When a date starts depends on the time zone of its site, which the view has.
+    const views = { table: table.name, siteId: "site_id", start: "from_standard_time(day::timestamp, time_zone)" };
+    const values = [{ column: "value", parameter: { column: "parameter" }, unit: { column: "unit" } }];
+    return { ...source, table: `${table.name}_daily`, timeSql: "day", values, views };
+  }
+  const { site, values, is_end_stamped, duration_s } = declaration;
+  const start = is_end_stamped ? `(${instant(time)} - interval '${duration_s} seconds')` : instant(time);
+  const views = { table: table.name, siteId: termSql(site), start };
+  return { ...source, table: table.name, timeSql: start, values, views };
 }
 
-/** Returns the usual spelling of a unit of concentration, or else the unit as it is. */
-export function unitSymbol(unit: string): string {
-  if (/^([uµμ]g.?m[3³]|micrograms.cubic meter)/i.test(unit)) return "µg/m³";
-  if (/^(ppb|parts per billion)$/i.test(unit)) return "ppb";
-  return /^(ppm|parts per million)$/i.test(unit) ? "ppm" : unit;
+/** Returns the SQL that reads a time column as the views do: a time without a time zone is in UTC. */
+export function instant({ name, type }: Column): string {
+  return type === "TIMESTAMP WITH TIME ZONE" ? identifier(name) : `(${identifier(name)}::timestamp AT TIME ZONE 'UTC')`;
+}
+
+function termSql(term: Term): string {
+  return "column" in term ? identifier(term.column) : literal(term.constant);
+}
+
+export function isMappable({ declaration, latitude, longitude, value }: Source): boolean {
+  return declaration ? declaration.latitude !== null : [latitude, longitude, value].every(Boolean);
 }
 
 /** The pollutants that `aqi()` knows, and the units in which it expects them. */

@@ -1,0 +1,31 @@
+// Explains the colours of a map.
+
+import { count } from "../lib/format";
+import { SILENT, span, type Scale } from "./readings";
+
+export function Swatch({ scale, index }: { scale: Scale; index: number }) {
+  return (
+    <span class={index === SILENT ? "swatch silent" : "swatch"} style={{ "--fill": scale.classes[index]?.color }} />
+  );
+}
+
+/** Has an entry for silent sites if `silence_ms`, the age at which they count as such, is given. */
+export function Legend({ scale, classes, silence_ms }: { scale: Scale; classes: Int8Array; silence_ms?: number }) {
+  const entries = scale.classes.map(({ label, range }, index) => ({ label, range, index }));
+  if (silence_ms) entries.push({ label: "Silent", range: `over ${span(silence_ms)}`, index: SILENT });
+  return (
+    <ul class="legend" aria-label={scale.title}>
+      {entries.map(({ label, range, index }) => (
+        <li key={index} style={{ borderColor: scale.classes[index]?.color }}>
+          <span class="truncate" title={label}>
+            {index === SILENT && <Swatch scale={scale} index={index} />}
+            {label.replace("Unhealthy for Sensitive Groups", "Sensitive groups")}
+          </span>
+          <span class="note">
+            <span>{range}</span> <span>{count(classes.filter((other) => other === index).length, "site")}</span>
+          </span>
+        </li>
+      ))}
+    </ul>
+  );
+}

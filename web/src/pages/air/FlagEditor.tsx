@@ -1,0 +1,155 @@
+// Lists the flags of a site, removes them, and has the form for a new one.
+
+import { Flag, Trash2 } from "lucide-preact";
+import { useLayoutEffect, useRef, useState } from "preact/hooks";
+import { mayWrite } from "../../api/http";
+import { dateTime, fromWallClock, wallClock } from "../../lib/time";
+import { Failure } from "../../ui/content";
+import { Button, Checkbox, OperatorHint } from "../../ui/controls";
+import { report } from "../../ui/toast";
+import type { Selection } from "./data";
+import { addRules, removeRule, type Rule } from "./flags";
+
+export type Range = Pick<Rule, "from_ms" | "to_ms">;
+
+interface FlagEditorProps {
+  selection: Selection;
+  /** The IDs of the site. It has none if the table has no air-quality views. */
+  ids: string[];
+  rules: Rule[];
+  /** The range in the form, if that is open. */
+  draft: Range | undefined;
+  onDraft: (draft: Range | undefined) => void;
+  onStart: () => void;
+}
+
+export function FlagEditor({ selection, ids, rules, draft, onDraft, onStart }: FlagEditorProps) {
+  const { flags, timeZone } = selection;
+  const hint = useRef<HTMLDivElement>(null);
+  // The control that had the keyboard focus disappears.
+  const restoreFocus = () => requestAnimationFrame(() => hint.current?.querySelector("button")?.focus());
+  if (ids.length === 0) {
+    return (
+      <p class="hint">
+        Only a table with air-quality views has flags. See <code>overlay table declare</code>.
+      </p>
+    );
+  }
+  const remove = (rule: Rule) =>
+    report(async () => {
+      await removeRule(flags.table!, rule);
+      restoreFocus();
+      return `Removed the flag ${describeRange(rule, timeZone)}.`;
+    });
+  return (
+    <>
+      {!mayWrite.value ? (
+        <OperatorHint action="flag readings" />
+      ) : draft ? (
+        <FlagForm
+          {...{ selection, ids, draft, onDraft }}
+          onClose={() => {
+            onDraft(undefined);
+            restoreFocus();
+          }}
+        />
+      ) : (
+        <div ref={hint} class="flag-hint">
+          <span class="hint">Drag over bad readings to exclude them.</span>
+          <Button icon={Flag} onClick={onStart}>
+            Flag…
+          </Button>
+        </div>
+      )}
+      {rules.length > 0 && (
+        <ul class="flags" aria-label="Flags">
+          {rules.map((rule, index) => (
+            <li key={index}>
+              <span>
+                Flagged {describeRange(rule, timeZone)}
+                <span class="note">
+                  {[rule.parameter || "All parameters", rule.reason].filter(Boolean).join(" · ")}
+                </span>
+              </span>
+              {mayWrite.value && (
+                <Button
+                  icon={Trash2}
+                  kind="quiet"
+                  label={`Remove the flag ${describeRange(rule, timeZone)}`}
+                  onClick={() => remove(rule)}
+                />
+              )}
+            </li>
+          ))}
+        </ul>
+      )}
+    </>
+  );
+}
+
+type FlagFormProps = Pick<FlagEditorProps, "selection" | "ids" | "onDraft"> & { draft: Range; onClose: () => void };
+
+function FlagForm({ selection, ids, draft, onDraft, onClose }: FlagFormProps) {
+  const { source, parameter, flags, timeZone } = selection;
+  const [reason, setReason] = useState("");
+  const [isForAll, setForAll] = useState(false);
+  const [isSaving, setSaving] = useState(false);
+  const [error, setError] = useState<Error>();
+  const form = useRef<HTMLFormElement>(null);
+  useLayoutEffect(() => form.current!.querySelector("input")!.focus(), []);
+
+  async function save(event: Event) {
+    event.preventDefault();
+    if (draft.from_ms >= draft.to_ms) return setError(new Error("“Until” must be later than “From”."));
+    const rule = { ...draft, parameter: isForAll ? "" : parameter.name, reason: reason.trim() };
+    const rules = ids.map((siteId) => ({ ...rule, siteId }));
+    setSaving(true);
+    await addRules(source.views!.table, flags, rules).then(onClose, setError);
+    setSaving(false);
+  }
+  const timeField = (label: string, name: keyof Range, unlimited: number) => (
+    <label class="field time">
+      <span>{label}</span>
+      <input
+        type="datetime-local"
+        value={isFinite(draft[name]) ? dateTime(wallClock(draft[name], timeZone)).replace(" ", "T") : ""}
+        max="9999-12-31T23:59"
+        onInput={({ currentTarget: { valueAsNumber: wallMs } }) =>
+          onDraft({ ...draft, [name]: Number.isNaN(wallMs) ? unlimited : fromWallClock(wallMs, timeZone) })
+        }
+      />
+    </label>
+  );
+  return (
+    <form
+      ref={form}
+      class="flag-form"
+      aria-label="New flag"
+      onSubmit={save}
+      onKeyDown={(event) => event.key === "Escape" && onClose()}
+    >
+      {timeField("From", "from_ms", -Infinity)}
+      {timeField("Until just before", "to_ms", Infinity)}
+      <p class="hint">Times are in {timeZone}. An empty field is no limit.</p>
+      <label class="field">
+        <span>Reason</span>
+        <input value={reason} onInput={(event) => setReason(event.currentTarget.value)} />
+      </label>
+      {error && <Failure title="Cannot store the flag" error={error} />}
+      <div class="row">
+        <Checkbox label="All parameters" checked={isForAll} onChange={setForAll} />
+        <div class="actions">
+          <Button onClick={onClose}>Cancel</Button>
+          <Button kind="primary" disabled={isSaving}>
+            Flag readings
+          </Button>
+        </div>
+      </div>
+    </form>
+  );
+}
+
+function describeRange({ from_ms, to_ms }: Range, timeZone: string): string {
+  const limit = (word: string, ms: number) => (isFinite(ms) ? [`${word} ${dateTime(wallClock(ms, timeZone))}`] : []);
+  return [...limit("from", from_ms), ...limit("until", to_ms)].join(" ") || "at all times";
+}

@@ -1,0 +1,105 @@
+// Reads and changes the rules in `TABLE_flags`, as `overlay flag` does. docs/analyse/views.md defines their meaning.
+
+import { runQuery } from "../../api/query";
+import type { TableDescription } from "../../api/types";
+import { count } from "../../lib/format";
+import { identifier, literal } from "../../lib/sql";
+import { select } from "./select";
+import { instant } from "./source";
+
+/** With more rules, the views fail. */
+const RULES_MAX = 10_000;
+
+export interface Rule {
+  siteId: string;
+  /** An empty string for all parameters. */
+  parameter: string;
+  /** The limits are whole seconds, or infinite. */
+  from_ms: number;
+  to_ms: number;
+  reason: string;
+}
+
+/** The rules that apply to one parameter. */
+export interface Flags {
+  rules: Rule[];
+  /** The table of rules, if it exists. */
+  table?: TableDescription;
+}
+
+export function flagsTable(table: string): string {
+  return `${table}_flags`;
+}
+
+export async function loadFlags(
+  table: TableDescription | undefined,
+  parameter: string,
+  signal: AbortSignal,
+): Promise<Flags> {
+  if (!table) return { rules: [] };
+  const sql = `SELECT ${columns(table)} ${ofParameter(table, parameter)} ORDER BY 1, 3 NULLS FIRST, 4 LIMIT ${RULES_MAX}`;
+  const rules = await select(sql, "UTC", signal, (row) => ({
+    siteId: row.text(0),
+    parameter: row.text(1),
+    from_ms: row.text(2) ? row.number(2) * 1000 : -Infinity,
+    to_ms: row.text(3) ? row.number(3) * 1000 : Infinity,
+    reason: row.text(4),
+  }));
+  return { rules, table };
+}
+
+export function covers(rule: Rule, siteId: string, start_ms: number): boolean {
+  return rule.siteId === siteId && rule.from_ms <= start_ms && start_ms < rule.to_ms;
+}
+
+/** Returns the condition that no rule covers a reading. `siteId` and `start` are SQL. */
+export function isUnflagged({ rules, table }: Flags, parameter: string, siteId: string, start: string): string {
+  if (!table || rules.length === 0) return "true";
+  const [site, , from, to] = columns(table);
+  return `NOT EXISTS (
+    SELECT 1 FROM (SELECT ${site} AS "flag site", ${from} AS "flag from", ${to} AS "flag to" ${ofParameter(table, parameter)}) AS flag
+    WHERE "flag site" = ${siteId}::text AND ("flag from" IS NULL OR "flag from" <= to_unixtime(${start}))
+      AND ("flag to" IS NULL OR to_unixtime(${start}) < "flag to"))`;
+}
+
+/** Stores rules for the readings of `table`. */
+export async function addRules(table: string, { table: existing }: Flags, rules: Rule[]) {
+  const name = identifier(flagsTable(table));
+  const run = (sql: string) => runQuery(sql, { timeZone: "UTC" });
+  if (!existing) {
+    await run(`CREATE TABLE IF NOT EXISTS ${name}
+      (site_id TEXT NOT NULL, parameter TEXT, from_utc TIMESTAMPTZ, to_utc TIMESTAMPTZ, reason TEXT)`);
+  }
+  const stored = (await run(`SELECT count(*) FROM ${name}`)).columns[0]!.number(0);
+  if (stored + rules.length > RULES_MAX) {
+    throw new Error(`${flagsTable(table)} may have at most ${count(RULES_MAX, "rule")}. Remove or join some.`);
+  }
+  const text = (text: string) => (text ? literal(text) : "NULL");
+  const time = (ms: number) => (isFinite(ms) ? `to_timestamp(${ms / 1000})` : "NULL");
+  const rows = rules.map(({ siteId, parameter, from_ms, to_ms, reason }) => {
+    const normalized = parameter ? `parameter_name(${literal(parameter)})` : "NULL";
+    return `(${[literal(siteId), normalized, time(from_ms), time(to_ms), text(reason)]})`;
+  });
+  await run(`INSERT INTO ${name} (site_id, parameter, from_utc, to_utc, reason) VALUES ${rows}`);
+}
+
+export async function removeRule(table: TableDescription, { siteId, parameter, from_ms, to_ms, reason }: Rule) {
+  const seconds = (ms: number) => (isFinite(ms) ? `= ${ms / 1000}` : "IS NULL");
+  const text = (text: string) => `= ${literal(text)}`;
+  const tests = [text(siteId), text(parameter), seconds(from_ms), seconds(to_ms), text(reason)];
+  const conditions = columns(table).map((column, index) => `${column} ${tests[index]}`);
+  await runQuery(`DELETE FROM ${identifier(table.name)} WHERE ${conditions.join(" AND ")}`, { timeZone: "UTC" });
+}
+
+/** Returns the parts of a `Rule` as SQL. A user may have made the table, with other types and without reasons. */
+function columns(table: TableDescription): string[] {
+  const find = (name: string) => table.columns.find((column) => column.name === name);
+  const seconds = (name: string) => `to_unixtime(${find(name) ? instant(find(name)!) : name})`;
+  const reason = find("reason") ? "coalesce(reason::text, '')" : "''";
+  return ["site_id::text", "coalesce(parameter::text, '')", seconds("from_utc"), seconds("to_utc"), reason];
+}
+
+function ofParameter(table: TableDescription, parameter: string): string {
+  return `FROM ${identifier(table.name)}
+    WHERE parameter IS NULL OR parameter_name(parameter::text) = parameter_name(${literal(parameter)})`;
+}

@@ -1,0 +1,77 @@
+// Follows the last reading of each site.
+
+import { useEffect, useMemo } from "preact/hooks";
+import { snapshot, streamError } from "../../api/cluster";
+import { useRefreshed, useThrottled, useTicks } from "../../lib/refresh";
+import { DAY_MS } from "../../lib/time";
+import { usualSilence } from "../../map/readings";
+import { loadLatest, SITES_MAX, type Frame, type Overview, type Selection } from "./data";
+import type { Source } from "./source";
+
+const REFRESH_MS = 2000;
+/** Some changes, such as an UPDATE, leave the number of rows as it is. */
+const POLL_MS = 30_000;
+/** A table with a reading of at most this age opens at the present. */
+const RECENT_MS = 7 * DAY_MS;
+
+/** The choices for the age at which a site counts as silent, in minutes. */
+export const SILENCES = [5, 10, 30, 60, 180, 1440, 4320];
+
+let clockOffset_ms = 0;
+snapshot.subscribe((cluster) => cluster && (clockOffset_ms = cluster.time_ms - Date.now()));
+
+/** Returns the cluster's time, because the browser's clock may be wrong. */
+export function now(): number {
+  return Date.now() + clockOffset_ms;
+}
+
+export function isRecent({ sites }: Overview): boolean {
+  return sites.some(({ lastSeen_ms }) => now() - lastSeen_ms < RECENT_MS);
+}
+
+export function defaultSilence(source: Source, { sites }: Overview): number {
+  return source.isDaily ? 3 * DAY_MS : usualSilence(sites.map((site) => site.lastSeen_ms));
+}
+
+/** The last readings of the sites. Silent sites have none. */
+export interface Present extends Frame {
+  lastSeen_ms: number[];
+  isSilent: boolean[];
+}
+
+export interface Following {
+  /** Changes when the table does. */
+  version: string;
+  silence_ms: number;
+  /** Receives the keys of reporting sites that the overview lacks. */
+  onNewSites: (keys: string) => void;
+}
+
+/** Returns the present, unless `isWanted` is false. It is kept, and ages, while it cannot be loaded again. */
+export function usePresent(selection: Selection, overview: Overview, following: Following, isWanted: boolean) {
+  const { version, silence_ms, onNewSites } = following;
+  const { sites, unplaced } = overview;
+  const ticks = useTicks(isWanted ? REFRESH_MS : null);
+  const latest = useRefreshed(
+    isWanted ? String(silence_ms) : null,
+    (signal) => loadLatest(selection, [now() - silence_ms, now()], signal),
+    `${useThrottled(version, REFRESH_MS)} ${JSON.stringify(selection.flags.rules)} ${Math.floor((ticks * REFRESH_MS) / POLL_MS)}`,
+  );
+
+  useEffect(() => {
+    const known = new Set([...sites.map(({ key }) => key), ...unplaced]);
+    const keys = [...(latest.data?.keys() ?? [])].filter((key) => !known.has(key));
+    if (keys.length > 0 && known.size < SITES_MAX) onNewSites(keys.sort().join());
+  }, [latest.data]);
+
+  const data = useMemo((): Present | undefined => {
+    if (!latest.data) return undefined;
+    const readings = sites.map(({ key }) => latest.data!.get(key));
+    const lastSeen_ms = readings.map((reading, site) => reading?.time_ms ?? sites[site]!.lastSeen_ms);
+    const isSilent = lastSeen_ms.map((ms) => !(now() - ms <= silence_ms));
+    const numbers = (name: "value" | "aqi") =>
+      Float64Array.from(readings, (reading, site) => (reading && !isSilent[site] ? reading[name] : NaN));
+    return { value: numbers("value"), aqi: numbers("aqi"), lastSeen_ms, isSilent };
+  }, [latest.data, sites, ticks]);
+  return { data, error: latest.error, isCurrent: !latest.error && !streamError.value };
+}

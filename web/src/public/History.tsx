@@ -1,0 +1,128 @@
+// Shows the last week of one sensor. The chart is plain SVG, because the console's chart library is larger than this page.
+
+import { useState } from "preact/hooks";
+import { number, roundStep, sum } from "../lib/format";
+import { useRefreshed, useTicks } from "../lib/refresh";
+import { AQI_SCALE, describe, unitSymbol } from "../map/readings";
+import { loadHistory, now, type Series } from "./api";
+
+const POLL_MS = 60_000;
+const HOUR_MS = 3_600_000;
+const DAYS = 7;
+
+const weekday = new Intl.DateTimeFormat("en-US", { weekday: "short" });
+const date = new Intl.DateTimeFormat("en-US", { weekday: "short", month: "short", day: "numeric" });
+const hour = new Intl.DateTimeFormat("en-US", {
+  weekday: "short",
+  hour: "2-digit",
+  minute: "2-digit",
+  hourCycle: "h23",
+});
+
+export function History({ id }: { id: string }) {
+  const { data, error } = useRefreshed(id, (signal) => loadHistory(id, signal), useTicks(POLL_MS));
+  if (!data) return <p class="hint">{error ? "The history cannot be loaded." : "Loading…"}</p>;
+  const hasAqi = ({ points }: Series) => Number(points.some(([, , aqi]) => aqi !== null));
+  const isFine = ({ parameter }: Series) => Number(parameter === "PM2.5");
+  const series = data
+    .filter(({ points }) => points.length > 0)
+    .sort((a, b) => isFine(b) - isFine(a) || hasAqi(b) - hasAqi(a));
+  return (
+    <>
+      {error && <p class="hint">The history cannot be updated.</p>}
+      {series.length === 0 && <p class="hint">There are no readings in the last {DAYS} days.</p>}
+      {series.map((series) => (
+        <Week key={`${series.parameter} ${series.unit}`} {...series} />
+      ))}
+    </>
+  );
+}
+
+function Week({ parameter, unit: storedUnit, points }: Series) {
+  const [pointed, setPointed] = useState<Series["points"][number]>();
+  const unit = unitSymbol(storedUnit ?? "");
+  // Days are those of the visitor. The last midnight is the coming one.
+  const midnights = Array.from({ length: DAYS + 1 }, (_, day) =>
+    new Date(now()).setHours(24 * (day - DAYS + 1), 0, 0, 0),
+  );
+  const [start, hours] = [midnights[0]!, (midnights[DAYS]! - midnights[0]!) / HOUR_MS];
+  const shown = points.filter(([ms]) => ms >= start);
+  const values = shown.map(([, value]) => value);
+  const round = (limit: number) => (limit > 0 ? roundStep(limit) : 0);
+  const [low, high] = [0 - round(-Math.min(...values)), round(Math.max(...values)) || 1];
+  const days = midnights.slice(0, DAYS).map((midnight, day) => ({
+    midnight,
+    values: shown.filter(([ms]) => ms >= midnight && ms < midnights[day + 1]!).map(([, value]) => value),
+  }));
+
+  function point({ currentTarget, clientX }: PointerEvent) {
+    const { left, width } = (currentTarget as Element).getBoundingClientRect();
+    const ms = start + ((clientX - left) / width) * hours * HOUR_MS - HOUR_MS / 2;
+    setPointed(shown.toSorted((a, b) => Math.abs(a[0] - ms) - Math.abs(b[0] - ms))[0]);
+  }
+  return (
+    <div class="section week">
+      <h3>
+        {parameter}{" "}
+        <span class="note">
+          {pointed
+            ? `${hour.format(pointed[0])} · ${describe({ value: pointed[1], aqi: pointed[2] ?? NaN }, { name: "", unit })}`
+            : `hourly means${unit && ` in ${unit}`}`}
+        </span>
+      </h3>
+      <div class="plot">
+        <div class="note limits" aria-hidden="true">
+          <span>{number(high)}</span>
+          <span>{number(low)}</span>
+        </div>
+        <svg
+          viewBox={`0 ${-high} ${hours} ${high - low}`}
+          preserveAspectRatio="none"
+          role="img"
+          aria-label={`Hourly means of ${parameter} in the last ${DAYS} days`}
+          onPointerDown={point}
+          onPointerMove={point}
+          onPointerLeave={({ pointerType }) => pointerType === "mouse" && setPointed(undefined)}
+        >
+          <path d={midnights.map((ms) => `M${(ms - start) / HOUR_MS},${-high}V${-low}`).join("")} />
+          {shown.map(([ms, value, aqi]) => (
+            <rect
+              key={ms}
+              {...{ x: (ms - start) / HOUR_MS, y: -Math.max(value, 0), width: 1, height: Math.abs(value) }}
+              class={ms === pointed?.[0] ? "pointed" : undefined}
+              fill={AQI_SCALE.classes[AQI_SCALE.classify(aqi ?? NaN)]?.color}
+            />
+          ))}
+        </svg>
+        <div class="note weekdays" aria-hidden="true">
+          {days.map(({ midnight }) => (
+            <span key={midnight}>{weekday.format(midnight)}</span>
+          ))}
+        </div>
+      </div>
+      <details>
+        <summary class="note">Days as a table</summary>
+        <table class="table" aria-label={`${parameter} by day`}>
+          <thead>
+            <tr>
+              <th>Day</th>
+              <th class="numeric">Mean</th>
+              <th class="numeric">Highest hour</th>
+            </tr>
+          </thead>
+          <tbody>
+            {days
+              .filter(({ values }) => values.length > 0)
+              .map(({ midnight, values }) => (
+                <tr key={midnight}>
+                  <th scope="row">{date.format(midnight)}</th>
+                  <td class="numeric">{`${number(sum(values, Number) / values.length)} ${unit}`}</td>
+                  <td class="numeric">{`${number(Math.max(...values))} ${unit}`}</td>
+                </tr>
+              ))}
+          </tbody>
+        </table>
+      </details>
+    </div>
+  );
+}

@@ -1,0 +1,189 @@
+// Shows the current air quality at the sensors of a published table, as a map and as a list.
+
+import { X } from "lucide-preact";
+import { useEffect, useMemo, useRef, useState } from "preact/hooks";
+import { count, number } from "../lib/format";
+import { useRefreshed, useTicks } from "../lib/refresh";
+import { Legend, Swatch } from "../map/Legend";
+import { AQI_SCALE, SILENT, span, unitSymbol, usualSilence } from "../map/readings";
+import { SiteMap } from "../map/SiteMap";
+import { loadNetwork, NotPublished, now, type Network } from "./api";
+import { History } from "./History";
+
+const POLL_MS = 2000;
+const LISTED_MAX = 200;
+
+export function PublicPage() {
+  const ticks = useTicks(POLL_MS);
+  const { data, error } = useRefreshed("network", loadNetwork, ticks);
+  const network = error instanceof NotPublished ? undefined : data;
+  const title = network?.title || "Air quality";
+  useEffect(() => void (document.title = title), [title]);
+  return (
+    <main class="public">
+      <header>
+        <h1>{title}</h1>
+        {network && <span class="note">Updated {span(now() - network.generated_at)} ago</span>}
+      </header>
+      {error ? (
+        <p class="notice bad" role="alert">
+          {error instanceof NotPublished
+            ? "This map is not published."
+            : `The server does not answer${network ? ", so these readings may be out of date" : ""}. Trying again…`}
+        </p>
+      ) : (
+        network?.is_complete === false && (
+          <p class="notice warn" role="status">
+            Some readings may be missing or out of date.
+          </p>
+        )
+      )}
+      {network ? <Sensors network={network} ticks={ticks} /> : !error && <p class="empty">Loading…</p>}
+    </main>
+  );
+}
+
+function Sensors({ network, ticks }: { network: Network; ticks: number }) {
+  const [selectedId, select] = useSelectedId();
+  const [search, setSearch] = useState("");
+  const sites = useMemo(
+    () => network.sites.map((site) => ({ ...site, name: site.name || `Sensor ${site.id.slice(0, 8)}` })),
+    [network],
+  );
+  const { silence_ms, measures, classes } = useMemo(() => {
+    const silence_ms = usualSilence(sites.map((site) => site.last_seen));
+    const isSilent = sites.map((site) => now() - site.last_seen > silence_ms);
+    const measures = sites.map(({ aqi }, site) => (aqi === null || isSilent[site] ? NaN : Math.round(aqi)));
+    const classes = Int8Array.from(measures, (aqi, site) => (isSilent[site] ? SILENT : AQI_SCALE.classify(aqi)));
+    return { silence_ms, measures, classes };
+  }, [sites, ticks]);
+  const age = (site: number) => `${span(now() - sites[site]!.last_seen)} ago`;
+  function status(site: number): string {
+    const category = AQI_SCALE.classes[classes[site]!];
+    return category ? `AQI ${measures[site]} · ${category.label}` : classes[site] === SILENT ? "Silent" : "No AQI";
+  }
+
+  const found = sites.findIndex(({ id }) => id === selectedId);
+  const selected = found < 0 ? undefined : found;
+  const panel = useRef<HTMLElement>(null);
+  function onSelect(site: number | undefined) {
+    if (site === selected) return;
+    select(sites[site ?? -1]?.id);
+    // The control that had the keyboard focus is replaced. On a phone, this also scrolls to the details.
+    requestAnimationFrame(() => panel.current?.querySelector("h2")?.focus({ preventScroll: site === undefined }));
+  }
+
+  function details(site: number) {
+    const { id, name, parameter, value, unit } = sites[site]!;
+    return (
+      <section ref={panel} class="card" aria-label={name}>
+        <header class="sensor-title">
+          <h2 tabIndex={-1}>{name}</h2>
+          <div class="actions">
+            <button class="button quiet icon" aria-label="Close" title="Close" onClick={() => onSelect(undefined)}>
+              <X />
+            </button>
+          </div>
+        </header>
+        <div class="scroll body" tabIndex={0} role="group" aria-label="Details of the sensor">
+          <div>
+            <p class="status">
+              <Swatch scale={AQI_SCALE} index={classes[site]!} />
+              {status(site)}
+            </p>
+            <p class="note">
+              {value !== null &&
+                classes[site] !== SILENT &&
+                `${parameter} ${number(value)} ${unitSymbol(unit ?? "")} · `}
+              last seen {age(site)}
+            </p>
+          </div>
+          <History key={id} id={id} />
+        </div>
+      </section>
+    );
+  }
+
+  function list() {
+    // The order is by name, so that rows do not move while a visitor reaches for one.
+    const matches = sites
+      .flatMap(({ name }, site) => (name.toLowerCase().includes(search.trim().toLowerCase()) ? [site] : []))
+      .sort((a, b) => byName.compare(sites[a]!.name, sites[b]!.name));
+    return (
+      <section ref={panel} class="card" aria-label="Sensors">
+        <header>
+          <h2 tabIndex={-1}>Sensors</h2>
+          <span class="note">
+            {matches.length > LISTED_MAX && `first ${LISTED_MAX} of `}
+            {number(matches.length)}
+          </span>
+          <div class="actions">
+            <input
+              type="search"
+              aria-label="Find a sensor"
+              placeholder="Find a sensor"
+              value={search}
+              onInput={(event) => setSearch(event.currentTarget.value)}
+            />
+          </div>
+        </header>
+        {matches.length === 0 && (
+          <p class="empty">{sites.length === 0 ? "No sensor has reported yet." : "No sensor has this name."}</p>
+        )}
+        <ul class="list scroll">
+          {matches.slice(0, LISTED_MAX).map((site) => (
+            <li key={sites[site]!.id}>
+              <button onClick={() => onSelect(site)}>
+                <Swatch scale={AQI_SCALE} index={classes[site]!} />
+                <span class="truncate">{sites[site]!.name}</span>
+                <span class="note">{age(site)}</span>
+                <span class="note reading">{status(site)}</span>
+              </button>
+            </li>
+          ))}
+        </ul>
+      </section>
+    );
+  }
+
+  return (
+    <>
+      <div class="sensors">
+        <section class="card" aria-label="Map">
+          <SiteMap
+            {...{ sites, classes, measures, selected, onSelect }}
+            styles={AQI_SCALE.classes}
+            describe={(site) => `${status(site)} · ${age(site)}`}
+          />
+          <Legend scale={AQI_SCALE} {...{ classes, silence_ms }} />
+        </section>
+        {selected === undefined ? list() : details(selected)}
+      </div>
+      <footer class="note">
+        The US Air Quality Index (AQI), from readings that may not have been checked.{" "}
+        {!!network.grid_m && `Positions are rounded to ${count(network.grid_m, "metre")}. `}
+        <a href="/assets/licenses.txt" target="_blank">
+          Licences
+        </a>
+      </footer>
+    </>
+  );
+}
+
+const byName = new Intl.Collator(undefined, { numeric: true });
+
+/** Keeps the selected sensor in the address, as in `#site=ID`. */
+function useSelectedId(): [string | undefined, (id: string | undefined) => void] {
+  const read = () => new URLSearchParams(location.hash.slice(1)).get("site") ?? undefined;
+  const [id, setId] = useState(read);
+  useEffect(() => {
+    const follow = () => setId(read());
+    addEventListener("hashchange", follow);
+    return () => removeEventListener("hashchange", follow);
+  }, []);
+  function select(site: string | undefined) {
+    history.replaceState(null, "", site === undefined ? location.pathname : `#${new URLSearchParams({ site })}`);
+    setId(site);
+  }
+  return [id, select];
+}

@@ -1,0 +1,10 @@
+// Starts the page of a published table. It uses the visitor's own fonts, and nothing of the console's API.
+
+import "../styles/theme.css";
+import "../styles/controls.css";
+import "../styles/content.css";
+import { render } from "preact";
+import { PublicPage } from "./PublicPage";
+import "./public.css";
+
+render(<PublicPage />, document.getElementById("app")!);
