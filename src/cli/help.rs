@@ -8,8 +8,8 @@ use super::output::table::wrap;
 /// The commands that the help lists. Any other is also a subcommand of one of these.
 const COMMAND_GROUPS: [(&str, &[&str]); 4] = [
     ("Start", &["demo", "init", "up", "down", "node", "generate"]),
-    ("Query", &["query", "sql", "shell", "get"]),
-    ("Data", &["import", "table", "backup", "restore"]),
+    ("Query", &["query", "sql", "shell"]),
+    ("Data", &["import", "table", "alert", "backup", "restore"]),
     ("Operate", &["status", "console", "doctor", "inspect", "cluster", "fault"]),
 ];
 

@@ -31,7 +31,9 @@ use clap::parser::ValueSource;
 pub use error::{CliError, Exit};
 
 use arguments::{GlobalArgs, NodeArgs};
-use commands::{Arguments, ClusterCommand, Command, ConfigCommand, GenerateCommand, InspectCommand, KeyCommand};
+use commands::{
+    Arguments, ClusterCommand, Command, ConfigCommand, GenerateCommand, InspectCommand, KeyCommand, TableCommand,
+};
 use overlay_host::os;
 
 /// Parses the command line, runs the command and returns its exit code.
@@ -70,13 +72,15 @@ pub fn run() -> ExitCode {
         Command::Down(down) => commands::up::down(common, &down),
         Command::Status(status) => commands::status::run(common, &status),
         Command::Query(query) => commands::query::run_range(common, query),
-        Command::Get(get) => commands::get::run(common, get),
+        Command::Get(get) | Command::Table(TableCommand::Get(get)) => commands::get::run(common, get),
+        Command::Publish(page) | Command::Table(TableCommand::Publish(page)) => commands::publish::run(common, page),
+        Command::Alert(command) => commands::alert::run(common, command),
         Command::Sql(sql) => commands::query::run_sql(common, sql),
         Command::Shell(shell) => commands::shell::run(common, &shell),
         Command::Import(import) => commands::import::run(common, *import),
         Command::Console => commands::console::run(common),
         Command::Table(command) => commands::table::run(common, command),
-        Command::Flag(args) => commands::table::run(common, commands::TableCommand::Flag(args)),
+        Command::Flag(args) => commands::table::run(common, TableCommand::Flag(args)),
         Command::Backup(backup) => commands::backup::run(common, &backup),
         Command::Restore(restore) => commands::backup::restore::run(common, &restore),
         Command::Doctor(doctor) => commands::doctor::run(common, &doctor),

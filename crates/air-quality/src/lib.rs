@@ -6,6 +6,7 @@
 //! - `views` defines the sites, hours and days of a table. `averaging` computes the latter two by the `daily_rules`.
 //!   `series_layout` and `sql_layout` present each kind of table as readings, and `lookups` adds its flags and sites.
 //! - [`declare`] and [`flag_command`] are the logic of `overlay table declare` and `overlay flag`.
+//! - [`monitoring`] has the statements of the alert templates and of the public page.
 //! - `import_select` evaluates the statements of presets for the importer.
 //! - `range_query` translates the filters of `overlay query` into a query on a table.
 //! - `wide` turns the parameters of a result into columns.
@@ -20,6 +21,7 @@ mod functions;
 mod import_select;
 mod indices;
 mod lookups;
+pub mod monitoring;
 mod names;
 mod nowcast;
 mod nowcast_arguments;

@@ -15,6 +15,7 @@ use overlay_core::api::reason::Reason;
 use overlay_core::{PartitionId, Team};
 use overlay_storage::{PartitionDir, PartitionEntry, PartitionReplica, ReplicaManifest};
 use overlay_transport::node_connection::NodeConnection;
+use overlay_transport::objects::{ObjectRequest, Objects};
 use overlay_transport::services::{TableEdit, TableWrite, UploadFragment, WriteOutcome};
 use overlay_transport::tables::TableConnection;
 use tokio::time::Instant;
@@ -145,6 +146,20 @@ impl Client {
         // Find the Leader first, by offering no partitions. If connecting fails at that point, the edit was certainly
         // not applied.
         self.write(|tables| tables.offer(&[]).map_ok(drop), |tables| tables.edit(name, edit.clone(), change)).await
+    }
+
+    /// Sends a request about alerts or public pages to the Leader, and returns all of them. A change is applied once.
+    pub async fn manage_objects<'a>(&'a self, request: &ObjectRequest) -> Result<Objects, Failure> {
+        let change = new_change_id()?;
+        match request {
+            ObjectRequest::List => self.call_leader(|node| node.tables().manage_objects(request, change)).await,
+            _ => {
+                // Find the Leader first, as for an edit.
+                let find_leader = |tables: &'a TableConnection| tables.manage_objects(&ObjectRequest::List, change);
+                self.write(|tables| find_leader(tables).map_ok(drop), |tables| tables.manage_objects(request, change))
+                    .await
+            }
+        }
     }
 
     /// Calls `prepare` and then `commit` on the Leader, and repeats both after a transient failure.

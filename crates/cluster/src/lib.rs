@@ -9,6 +9,7 @@
 //! - [`consensus`]: decides the order of changes by majority.
 //! - [`tables`]: the catalog of tables, replicated with version vectors.
 //! - [`tokens`]: the replicated table of access tokens.
+//! - [`alerts`] and [`publications`]: the other objects in the catalog.
 //!
 //! # Example
 //!
@@ -29,8 +30,10 @@
 
 #![cfg_attr(test, allow(clippy::disallowed_methods))]
 
+pub mod alerts;
 pub mod consensus;
 pub mod liveness;
+pub mod publications;
 pub mod routing;
 pub mod tables;
 pub mod tokens;

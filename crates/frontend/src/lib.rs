@@ -9,7 +9,7 @@
 //! - [`http`] serves curl, pandas, browsers, Prometheus and the clients of InfluxDB.
 //! - [`flight_sql`] serves ADBC, JDBC and the Python package.
 //! - [`postgres`] serves psql, Grafana, R and PostgreSQL drivers.
-//! - `result_rows` reads result rows for all of them.
+//! - `result_rows` reads result rows for all of them, and [`json_rows`] for alerts and public pages.
 
 #![cfg_attr(test, allow(clippy::disallowed_methods))]
 
@@ -24,7 +24,9 @@ use overlay_transport::services::ClientService;
 pub mod direct_read;
 pub mod flight_sql;
 pub mod http;
+pub mod json_rows;
 pub mod lines;
+pub mod objects;
 pub mod operator;
 pub mod postgres;
 mod result_rows;
@@ -36,9 +38,22 @@ type Operator = Arc<dyn operator::OperatorService>;
 pub type Imports = Arc<dyn upload::ImportService>;
 pub type Lines = Arc<dyn lines::LineService>;
 
+/// The services that only HTTP offers.
+pub struct HttpServices {
+    pub operator: Operator,
+    pub objects: Arc<dyn objects::ObjectForwarder>,
+    pub public: Arc<dyn objects::PublicPages>,
+}
+
 /// Returns the HTTP routes.
-pub fn http_routes(clients: &Service, imports: &Imports, lines: &Lines, operator: Operator, uses_tls: bool) -> Router {
-    http::routes(Arc::clone(clients), Arc::clone(imports), operator, uses_tls).merge(line_routes(lines))
+pub fn http_routes(
+    clients: &Service,
+    imports: &Imports,
+    lines: &Lines,
+    others: HttpServices,
+    uses_tls: bool,
+) -> Router {
+    http::routes(Arc::clone(clients), Arc::clone(imports), others, uses_tls).merge(line_routes(lines))
 }
 
 /// Returns the part of the HTTP routes that serves the clients of InfluxDB.

@@ -15,6 +15,7 @@ use overlay_delivery::store::{ResultStore, StoreLimits};
 use overlay_engine::exchange::scan_relay::ScanRelay;
 use overlay_engine::planning::session::Engine;
 use overlay_engine::storage::store::Store;
+use overlay_frontend::HttpServices;
 use overlay_host::os;
 use overlay_membership::context::NodeContext;
 use overlay_membership::join_tokens::JoinTokens;
@@ -73,6 +74,9 @@ use super::query::runner::QueryRunner;
 use super::query::runtimes::QueryRuntimes;
 use super::query::service::QueryService;
 use super::services::client::ClientApi;
+use super::services::objects::ObjectManager;
+use super::services::objects::alerts::Alerts;
+use super::services::objects::public::PublicCache;
 use super::services::peer::PeerApi;
 use super::services::status::StatusView;
 use super::services::trace::Tracer;
@@ -264,13 +268,21 @@ impl Node {
         let lines: overlay_frontend::Lines =
             Arc::new(LineWriter::new(Arc::clone(&tables), Arc::clone(&live), Arc::clone(&status_view.lines_rejected)));
         let departures = Arc::clone(&members.departures).resume_handovers();
-        let clients = ClientServices { leader_only, any_node: Arc::new(any_node), tables, members };
+        let alerts = Arc::new(Alerts::new(Arc::clone(&tables), Arc::clone(&leader_only) as _));
+        let objects = Arc::new(ObjectManager {
+            writer: Arc::clone(&tables),
+            alerts: Arc::clone(&alerts),
+            connector: Arc::clone(&environment.connector),
+            key: key.clone(),
+        });
+        let any_node = Arc::new(any_node);
+        let clients = ClientServices { leader_only, any_node, tables, objects: Arc::clone(&objects) as _, members };
         let http = match process.http_port {
             HttpPort::Off => Router::new(),
             HttpPort::Default | HttpPort::Fixed(_) => {
-                let operator = Arc::clone(&operator) as _;
-                let routes =
-                    overlay_frontend::http_routes(&clients.any_node, &importer, &lines, operator, tls.is_some());
+                let public = Arc::new(PublicCache::new(Arc::clone(&context), Arc::clone(&clients.any_node)));
+                let others = HttpServices { operator: Arc::clone(&operator) as _, objects, public };
+                let routes = overlay_frontend::http_routes(&clients.any_node, &importer, &lines, others, tls.is_some());
                 overlay_frontend::http::basemap::add_to(routes, config.map.clone())
             }
         };
@@ -356,6 +368,7 @@ impl Node {
         tasks.spawn(async move { match histories.await {} });
         tasks.spawn(async move { match merges.await {} });
         tasks.spawn(async move { match compaction.await {} });
+        tasks.spawn(alerts.run().map(|never| match never {}));
         tasks.spawn(live.run(new_queues).map(|never| match never {}));
         tasks.spawn(garbage.run(Arc::clone(&runner.relay.store), environment.threads).map(|never| match never {}));
         let expiry = expire_uploads(Arc::clone(&transfers));

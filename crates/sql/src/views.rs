@@ -51,6 +51,22 @@ pub fn resolve(sql: &str, statement: &mut Statement, tables: &[PinnedTable]) -> 
     Ok(expansion.parsed)
 }
 
+/// Returns the names of the tables and views that a query reads, including those that its stored views read.
+///
+/// # Errors
+/// Fails if the query is rejected, and as [`resolve`] does.
+pub fn names_read(sql: &str, tables: &[PinnedTable]) -> Result<Vec<String>, SqlRejection> {
+    let mut statement = policy::parse(sql, tables)?;
+    let views = resolve(sql, &mut statement, tables)?;
+    let mut finder = NameFinder::default();
+    for mut statement in views.into_iter().map(|view| view.statement).chain([statement]) {
+        if let Some(query) = policy::query_of(&mut statement) {
+            let _ = ast_walk::visit(&*query, &mut finder);
+        }
+    }
+    Ok(finder.names)
+}
+
 /// Checks that the view `name` could be read if `sql` were its query.
 ///
 /// # Errors
@@ -73,7 +89,7 @@ pub fn schema(sql: &str, names: &[String], result: &Schema) -> Result<TableSchem
         ColumnDef::new(names.get(index).unwrap_or(field.name()), stored_type(field.data_type()), ColumnRole::Field)
     });
     let sources = result.fields().iter().map(|field| field.name().clone());
-    let view = Some(ViewQuery { sql: sql.to_owned(), columns: sources.collect() });
+    let view = Some(ViewQuery { sql: sql.to_owned(), columns: sources.collect(), document: None });
     TableSchema::new(TableDefinition { columns: columns.collect(), view, ..TableDefinition::default() })
         .map_err(|error| error.to_string())
 }

@@ -152,8 +152,11 @@ impl AccessControl {
     /// Runs the handler of an authorized request.
     async fn run(&self, mut request: Request, permission: Permission, next: Next) -> Response {
         let principal = Principal::of(request.extensions()).clone();
-        if permission == Permission::Append && access_policy::is_line_protocol(request.uri().path()) {
-            // The write checks the token again. A collector sends many small requests, so its connection stays open.
+        let path = request.uri().path();
+        let is_collector = permission == Permission::Append && access_policy::is_line_protocol(path);
+        if is_collector || path.starts_with("/api/v1/public/") {
+            // Collectors and visitors send many small requests, so their connections stay open. A write checks the
+            // token again.
             let mut response = next.run(request).await;
             response.extensions_mut().insert(KeepAlive);
             return response;

@@ -12,7 +12,7 @@ use Permission::{Admin, Append, Join, Peer, Public, Read, Status, Write};
 /// The permission that a call requires.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Permission {
-    /// Health checks, API descriptions and the console's files. Granted to every caller.
+    /// Health checks, API descriptions, the console's files and published tables. Granted to every caller.
     Public,
     /// Status and metrics. Requires a token of any role; without authentication, granted to every caller.
     Status,
@@ -56,6 +56,8 @@ pub const GRPC_METHODS: &[(&str, Permission)] = &[
     ("/overlay.v1.Tables/UploadPartition", Append),
     ("/overlay.v1.Tables/WriteTable", Append),
     ("/overlay.v1.Tables/EditTable", Write),
+    // The handler checks the role that a change needs.
+    ("/overlay.v1.Tables/ManageObjects", Read),
     ("/overlay.v1.Members/Join", Join),
     ("/overlay.v1.Members/CreateJoinToken", Admin),
     ("/overlay.v1.Members/RevokeJoinTokens", Admin),
@@ -119,6 +121,8 @@ pub const HTTP_ROUTES: &[(&str, Permission)] = &[
     ("/api/v1/history", Read),
     ("/api/v1/undo/{name}", Write),
     ("/api/v1/session", Append),
+    ("/api/v1/alerts", Read),
+    ("/api/v1/alerts/{name}", Write),
     ("/api/v1/logs/{name}", Admin),
     ("/api/v1/cancel/{name}", Admin),
     ("/api/v1/control", Admin),
@@ -126,6 +130,8 @@ pub const HTTP_ROUTES: &[(&str, Permission)] = &[
     ("/api/v1/load", Admin),
     ("/", Public),
     ("/assets/{name}", Public),
+    ("/public/{name}", Public),
+    ("/api/v1/public/{name}", Public),
     ("/api/v1/strategies", Public),
     ("/api/v1/map", Public),
     ("/api/v1/map.pmtiles", Public),

@@ -67,9 +67,11 @@ pub(super) fn allow_origin(response: &mut HeaderMap, origin: HeaderValue) {
 /// routes are not, because a submitted form and a script that navigates send the same headers as a link.
 pub(super) fn check_initiator(head: &Parts, permission: Permission) -> Result<(), Failure> {
     let header_equals = |name, value: &str| header(head, name).is_some_and(|actual| actual == value);
+    let is_frame = header_equals("sec-fetch-dest", "iframe") && head.uri.path().starts_with("/public/");
     let is_link = head.method == Method::GET
         && header_equals("sec-fetch-mode", "navigate")
-        && header_equals("sec-fetch-dest", "document");
+        // The content security policy of the response decides whether it may be shown in a frame.
+        && (header_equals("sec-fetch-dest", "document") || is_frame);
     let is_public = matches!(permission, Permission::Public | Permission::Status);
     let refers_to_other_site = |name| {
         let own_authority = authority(head);

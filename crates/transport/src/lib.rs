@@ -7,7 +7,7 @@
 //! | Area | Modules |
 //! |---|---|
 //! | Protocol | [`wire`] (generated), `convert`, `grpc_status`, `codec`, `chunk_batch`, [`chunk_message`] |
-//! | Services and clients | [`services`], [`node_connection`], [`tables`], [`members`] |
+//! | Services and clients | [`services`], [`node_connection`], [`tables`], [`objects`], [`members`] |
 //! | Connections | [`connector`], [`listener`], [`tls`], [`channel`], [`unix_sockets`], [`datagrams`], `coalescing` |
 //! | Access control | [`access_policy`], [`access_control`], [`principal`], `cross_site` |
 //! | Credentials | [`credential`], [`cluster_key`], [`authentication`] |
@@ -49,6 +49,7 @@ pub mod grpc_status;
 pub mod listener;
 pub mod members;
 pub mod node_connection;
+pub mod objects;
 pub mod principal;
 mod request_buffers;
 mod response_buffers;

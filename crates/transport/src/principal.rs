@@ -1,6 +1,7 @@
 //! The identity of a request, and the access decisions that depend on its content.
 
 use axum::http::Extensions;
+use overlay_cluster::tables::objects::is_object_name;
 use overlay_cluster::tokens::{AccessRole, AccessToken};
 use overlay_core::Team;
 use overlay_core::api::failure::Failure;
@@ -56,9 +57,13 @@ impl Principal {
         }
     }
 
-    /// Returns whether the principal may use `table`, as far as its role allows.
+    /// Returns whether the principal may use `table`, as far as its role allows. The entries of alerts and
+    /// publications are for administrators.
     pub fn may_use(&self, table: &str) -> bool {
-        self.token().is_none_or(|token| token.tables.includes(table))
+        match is_object_name(table) {
+            true => self.role() == AccessRole::Admin,
+            false => self.token().is_none_or(|token| token.tables.includes(table)),
+        }
     }
 
     /// Fails with `FORBIDDEN`, and logs that, unless the principal may use `table`.

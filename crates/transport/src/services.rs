@@ -34,6 +34,7 @@ use overlay_core::{NodeId, PartitionId, TableSchema, Team};
 
 use crate::chunk_message::ChunkMessage;
 use crate::cluster_key::KeyStep;
+use crate::objects::ObjectService;
 use crate::principal::Principal;
 use crate::statement_outcome::StatementOutcome;
 
@@ -473,6 +474,8 @@ pub struct ClientServices {
     pub any_node: Arc<dyn ClientService>,
     /// Serves table requests.
     pub tables: Arc<dyn TableService>,
+    /// Serves requests about alerts and public pages.
+    pub objects: Arc<dyn ObjectService>,
     /// Serves requests to join or leave the cluster.
     pub members: Arc<dyn MemberService>,
 }

@@ -8,6 +8,8 @@ use futures::{StreamExt, TryStreamExt, stream};
 use overlay_cluster::tables::{ChangeId, History, TableEntry};
 use overlay_core::PartitionId;
 use overlay_core::api::failure::Failure;
+use overlay_core::api::reason::Reason;
+use serde::de::DeserializeOwned;
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
@@ -20,6 +22,7 @@ use crate::convert::table::{
 use crate::convert::{Wire, list_to_wire};
 use crate::credential::Credential;
 use crate::grpc_status::{to_failure, to_status};
+use crate::objects::{ObjectRequest, ObjectService, Objects};
 use crate::principal::Principal;
 use crate::services::{ReplicaStream, TableEdit, TableService, TableWrite, UploadFragment, WriteOutcome};
 use crate::wire::tables_client::TablesClient;
@@ -30,14 +33,14 @@ use crate::{MESSAGE_BYTES_MAX, WireStream, wire};
 const REQUEST_BYTES_MAX: usize = 1 << 20;
 
 /// Wraps a table service as a gRPC server.
-pub fn server(tables: Arc<dyn TableService>) -> TablesServer<TableAdapter> {
-    TablesServer::new(TableAdapter(tables))
+pub fn server(tables: Arc<dyn TableService>, objects: Arc<dyn ObjectService>) -> TablesServer<TableAdapter> {
+    TablesServer::new(TableAdapter(tables, objects))
         .max_decoding_message_size(REQUEST_BYTES_MAX)
         .max_encoding_message_size(MESSAGE_BYTES_MAX)
 }
 
-/// Exposes a [`TableService`] as the generated gRPC service.
-pub struct TableAdapter(Arc<dyn TableService>);
+/// Exposes a [`TableService`] and an [`ObjectService`] as the generated gRPC service.
+pub struct TableAdapter(Arc<dyn TableService>, Arc<dyn ObjectService>);
 
 #[async_trait]
 impl Tables for TableAdapter {
@@ -124,6 +127,20 @@ impl Tables for TableAdapter {
         let fragments = self.0.download(id, Principal::of(&extensions)).await.map_err(to_status)?;
         Ok(Response::new(fragments.map_ok(replica_fragment_to_wire).map_err(to_status).boxed()))
     }
+
+    async fn manage_objects(
+        &self,
+        request: Request<wire::ObjectRequest>,
+    ) -> Result<Response<wire::ObjectList>, Status> {
+        let (_, extensions, wire::ObjectRequest { json, change }) = request.into_parts();
+        let request = from_json(&json).map_err(to_status)?;
+        let objects = self.1.manage(request, ChangeId(change), Principal::of(&extensions)).await.map_err(to_status)?;
+        Ok(Response::new(wire::ObjectList { json: serde_json::json!(objects).to_string() }))
+    }
+}
+
+fn from_json<T: DeserializeOwned>(json: &str) -> Result<T, Failure> {
+    serde_json::from_str(json).map_err(|error| Failure::new(Reason::Malformed, format!("invalid JSON: {error}")))
 }
 
 /// A client for the table calls of one node. Cheap to clone.
@@ -181,6 +198,12 @@ impl TableConnection {
     pub async fn edit(&self, name: &str, edit: TableEdit, change: ChangeId) -> Result<u32, Failure> {
         let reply = self.client.clone().edit_table(edit_to_wire(name, edit, change)).await.map_err(to_failure)?;
         Ok(reply.into_inner().nodes_notified)
+    }
+
+    /// Sends a request about alerts or public pages, and returns all of them.
+    pub async fn manage_objects(&self, request: &ObjectRequest, change: ChangeId) -> Result<Objects, Failure> {
+        let request = wire::ObjectRequest { json: serde_json::json!(request).to_string(), change: change.0 };
+        from_json(&self.client.clone().manage_objects(request).await.map_err(to_failure)?.into_inner().json)
     }
 
     /// Downloads a partition's file.

@@ -2,6 +2,7 @@
 //!
 //! Doc comments on the clap types in this file are the `--help` text.
 
+pub(crate) mod alert;
 pub(crate) mod backup;
 pub(crate) mod bench;
 pub(crate) mod check;
@@ -24,6 +25,7 @@ pub(crate) mod metrics_table;
 pub(crate) mod node;
 pub(crate) mod partitions;
 pub(crate) mod peers;
+pub(crate) mod publish;
 pub(crate) mod query;
 pub(crate) mod shell;
 pub(crate) mod status;
@@ -63,6 +65,15 @@ const FLAG_EXAMPLES: &str = "Examples:
   overlay flag air                       # list the rules
   overlay flag air --site s7 --remove";
 
+const PUBLISH_EXAMPLES: &str = "Examples:
+  overlay publish air --title 'Air in Springfield' --embed https://example.org
+  overlay publish                        # list the public pages
+  overlay publish air --remove";
+
+const GET_EXAMPLES: &str = "Examples:
+  overlay get --key 840060670010 840410390060
+  overlay get --prefix 84006 -o california.parquet";
+
 /// A small distributed SQL engine for time-series and air-quality data
 ///
 /// Exit codes: 0 success, 1 failure, 2 usage or configuration error, 3 partial result, 4 no node reachable, 5 rejected
@@ -73,6 +84,7 @@ const FLAG_EXAMPLES: &str = "Examples:
   overlay up --detach             # start a node in this directory
   overlay import sensors.csv      # load CSV, JSON, Excel, Parquet or Arrow files
   overlay sql "SELECT * FROM sensors LIMIT 5"
+  overlay publish sensors         # serve a public map of a table
   overlay import --help           # all options of a command"#)]
 #[command(version, max_term_width = 110)]
 pub struct Arguments {
@@ -135,11 +147,6 @@ pub enum Command {
   overlay query PM2.5 5 35
   overlay query no2 -5 0 --from 2020-09-01 --columns utc,site_name,concentration")]
     Query(RangeArgs),
-    /// Fetch observations by site id or prefix, or fetch all of them
-    #[command(after_help = "Examples:
-  overlay get --key 840060670010 840410390060
-  overlay get --prefix 84006 -o california.parquet")]
-    Get(GetArgs),
     /// Load CSV, JSON, Excel, Parquet or Arrow files into a table
     ///
     /// Creates the table or appends to it. The columns, their types and the time column are inferred from the whole
@@ -162,13 +169,16 @@ pub enum Command {
     /// End a statement with a semicolon. Tab completes names, Ctrl-R searches the history, Ctrl-C cancels a statement,
     /// and Ctrl-D exits. Statements from a pipe are run in order until one fails.
     Shell(shell::ShellArgs),
-    /// List, declare, flag, export and remove tables
+    /// List, declare, flag, publish, export and remove tables
     #[command(after_help = r#"Examples:
   overlay table list
   overlay table show sensors
   overlay table export sensors -o exported"#)]
     #[command(subcommand, alias = "dataset")]
     Table(TableCommand),
+    /// Watch the data, and call a webhook when something is wrong
+    #[command(subcommand)]
+    Alert(alert::AlertCommand),
     /// Copy all tables to a directory or to S3
     ///
     /// Adds a snapshot of the current version of every table, while the cluster runs. Only partitions that the backup
@@ -208,6 +218,12 @@ pub enum Command {
     /// Short for `overlay table flag`
     #[command(after_help = FLAG_EXAMPLES)]
     Flag(table::flag::FlagArgs),
+    /// Short for `overlay table publish`
+    #[command(after_help = PUBLISH_EXAMPLES)]
+    Publish(publish::PublishArgs),
+    /// Short for `overlay table get`
+    #[command(after_help = GET_EXAMPLES)]
+    Get(GetArgs),
     #[command(flatten)]
     UngroupedCluster(ClusterCommand),
     #[command(flatten)]
@@ -428,6 +444,14 @@ pub enum TableCommand {
     /// A rule is a row of the table TABLE_flags. It changes no stored value, and also covers readings that arrive later.
     #[command(after_help = FLAG_EXAMPLES)]
     Flag(table::flag::FlagArgs),
+    /// Serve a map of a table's current air quality to visitors without a token
+    ///
+    /// Visitors see only the pollutants of this table. Publishing it again replaces all settings. It needs the role admin.
+    #[command(after_help = PUBLISH_EXAMPLES)]
+    Publish(publish::PublishArgs),
+    /// Fetch observations by site id or prefix, or fetch all of them
+    #[command(after_help = GET_EXAMPLES)]
+    Get(GetArgs),
     /// Write a table as Parquet files, CSV or a Delta table
     Export {
         name: String,

@@ -13,6 +13,7 @@ use xxhash_rust::xxh3::Xxh3;
 
 use super::entry::{ChangeId, Origin, Receipt, TableEntry, TableVersion};
 use super::history::History;
+use super::objects::is_object_name;
 use super::patch::EntryPatch;
 use super::version_vector::{Stamp, VersionVector, WriterId};
 
@@ -82,7 +83,7 @@ impl TableCatalog {
     /// Returns the current versions: `name`, or `name@SIDE` for each side of a conflict (see [`side_names`]).
     pub fn tables(&self) -> Vec<(String, &TableVersion)> {
         let mut tables = Vec::new();
-        for (name, entries) in self.iter() {
+        for (name, entries) in self.iter().filter(|(name, _)| !is_object_name(name)) {
             if let Some(entry) = effective_entry(entries) {
                 tables.extend(entry.current().map(|version| (name.to_owned(), version)));
             } else {

@@ -11,6 +11,7 @@
 //! - [`undo`]: reverts one of those changes.
 //! - [`limits`]: bounds the catalog, and drops the oldest history.
 //! - `declarations`: keeps a table consistent with the tables of its sites and flags.
+//! - [`objects`]: stores alerts and publications as entries.
 //! - [`log`]: records where the rows are that are not in a partition yet.
 //! - [`retention`]: decides when rows expire.
 //! - [`compaction`]: decides which partitions are merged.
@@ -28,6 +29,7 @@ pub mod entry;
 pub mod history;
 pub mod limits;
 pub mod log;
+pub mod objects;
 pub mod patch;
 pub mod retention;
 pub mod sources;

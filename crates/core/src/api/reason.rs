@@ -189,6 +189,10 @@ reasons! {
     CancelledResult = "cancelled", NotFound, 410, "02000", FAILED;
     /// The query id is unknown or has expired.
     UnknownQuery = "unknown", NotFound, 404, "02000", FAILED, "run the query again; queries are lost when the Leader stops";
+    /// No table is published under this name, or its page has no such site.
+    NotPublished = "NOT_PUBLISHED", NotFound, 404, "02000", FAILED;
+    /// The data of a public page cannot be computed. The node's log has the cause.
+    PageUnavailable = "PAGE_UNAVAILABLE", Unavailable, 503, "58000", FAILED;
     /// The ticket of a direct read has expired or was not issued by this cluster.
     InvalidTicket = "TICKET", NotFound, 410, "02000", FAILED, "run the statement again to get new tickets";
     /// The requested chunk is past the end of the result.

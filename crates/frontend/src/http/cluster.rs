@@ -33,11 +33,11 @@ const EVENT_INTERVAL: Duration = Duration::from_millis(500);
 const LOAD_RATE_MAX: f64 = 500.0;
 const LOAD_SECONDS_MAX: u64 = 300;
 
-type Frontend = State<Arc<HttpFrontend>>;
-type Outcome = Result<Response, HttpError>;
+pub(super) type Frontend = State<Arc<HttpFrontend>>;
+pub(super) type Outcome = Result<Response, HttpError>;
 
 /// A failure as the response of a handler.
-struct HttpError(Failure);
+pub(super) struct HttpError(Failure);
 
 impl From<Failure> for HttpError {
     fn from(failure: Failure) -> HttpError {

@@ -7,6 +7,7 @@
 //! - `parameters` parses query requests.
 //! - `formats` and `compression` encode response bodies.
 //! - `byte_ranges` and `retained_results` serve HEAD and Range requests.
+//! - `objects` serves alerts and public pages.
 //! - `tables` lists tables and serves uploads, and `history` lists and reverts their changes.
 //! - `line_protocol` serves the clients of InfluxDB.
 //! - [`basemap`] serves the background of maps.
@@ -22,6 +23,7 @@ mod formats;
 mod health;
 mod history;
 pub(crate) mod line_protocol;
+mod objects;
 mod parameters;
 mod retained_results;
 mod tables;
@@ -58,8 +60,9 @@ use overlay_transport::statement_outcome::StatementOutcome;
 use serde_json::json;
 use tokio::sync::Semaphore;
 
+use super::objects::{ObjectForwarder, PublicPages};
 use super::result_rows::{FrontendBatch, ResultRowReader, conversion_failure, prefetch_one};
-use super::{Imports, Operator, Service, with_idempotency_key};
+use super::{HttpServices, Imports, Operator, Service, with_idempotency_key};
 use byte_ranges::{ByteSelection, RangeReaders, ReaderKey, has_if_match, range_failure};
 use compression::BodyCoding;
 use formats::RowEncoder;
@@ -87,6 +90,8 @@ struct HttpFrontend {
     service: Service,
     imports: Imports,
     operator: Operator,
+    objects: Arc<dyn ObjectForwarder>,
+    public: Arc<dyn PublicPages>,
     uses_tls: bool,
     event_streams: Arc<Semaphore>,
     retained: RetainedResults,
@@ -95,11 +100,14 @@ struct HttpFrontend {
 }
 
 /// Builds the router.
-pub fn routes(service: Service, imports: Imports, operator: Operator, uses_tls: bool) -> Router {
+pub fn routes(service: Service, imports: Imports, services: HttpServices, uses_tls: bool) -> Router {
+    let HttpServices { operator, objects, public } = services;
     let frontend = Arc::new(HttpFrontend {
         service,
         imports,
         operator,
+        objects,
+        public,
         uses_tls,
         event_streams: Arc::new(Semaphore::new(EVENT_STREAMS_MAX)),
         retained: RetainedResults::default(),
@@ -148,13 +156,18 @@ fn handlers() -> impl Iterator<Item = (String, MethodRouter<Arc<HttpFrontend>>)>
     fixed_routes
         .into_iter()
         .chain(cluster::routes())
+        .chain(objects::routes())
         .map(|(path, handler)| (path.to_owned(), handler))
         .chain(extension_routes)
 }
 
 async fn with_security_headers(mut response: Response) -> Response {
+    let embeddable = response.extensions().get().and_then(|objects::FrameAncestors(sources)| {
+        HeaderValue::try_from(CONTENT_SECURITY_POLICY.replace("'none'", sources)).ok()
+    });
     let headers = response.headers_mut();
-    headers.insert(header::CONTENT_SECURITY_POLICY, HeaderValue::from_static(CONTENT_SECURITY_POLICY));
+    let policy = embeddable.unwrap_or(HeaderValue::from_static(CONTENT_SECURITY_POLICY));
+    headers.insert(header::CONTENT_SECURITY_POLICY, policy);
     // Results contain arbitrary text, which a browser must not take for a page or a script.
     headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
     response

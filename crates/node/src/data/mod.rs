@@ -8,6 +8,7 @@
 //! - `replicas` copies partitions between nodes.
 //! - `uploads` and `writes` handle clients' uploads and table changes, and `merging` plans the partitions.
 //! - `statements` executes SQL that writes, and `row_changes` removes and adds its rows.
+//! - `objects` changes alerts and publications.
 //! - `live` commits small writes to a replicated log.
 //! - `retention` drops rows that have expired.
 //! - `undo` reverts a change, and `history` drops the changes that are too old to be kept.
@@ -26,6 +27,7 @@ pub mod live;
 pub(crate) mod local_datasets;
 pub(crate) mod local_partitions;
 mod merging;
+mod objects;
 mod permissions;
 pub(crate) mod placement_follower;
 pub(crate) mod read_partitions;

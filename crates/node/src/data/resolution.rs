@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use overlay_cluster::tables::ancestry::common_ancestor;
+use overlay_cluster::tables::objects::is_object_name;
 use overlay_cluster::tables::{Author, Stamp, TableCatalog, TableEntry, TablePartition};
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
@@ -102,11 +103,14 @@ impl TableWriter {
     async fn commit_merge(&self, name: &str) -> Result<(), Failure> {
         let Some((catalog, author)) = self.begin_write(self.new_change_id()?).await? else { return Ok(()) };
         let Ok(sides) = catalog.conflict(name, None) else { return Ok(()) };
-        if sides.iter().any(|side| side.current().is_none()) {
+        let plan = if is_object_name(name) {
+            (catalog.resolve_object(name, &author).map_err(|error| self.rejection_failure(&error))?, BTreeSet::new())
+        } else if sides.iter().any(|side| side.current().is_none()) {
             let message = format!("table {name:?} was removed or renamed on one side, and changed on another");
             return Err(self.node.fail(Reason::TableConflict, message));
-        }
-        let plan = self.plan_resolution(&catalog, name, None, false, &author).await?;
+        } else {
+            self.plan_resolution(&catalog, name, None, false, &author).await?
+        };
         self.apply(&catalog, plan).await?;
         self.acknowledge(author.change).await?;
         self.discard_uploads(&catalog, &[]);

@@ -21,6 +21,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use overlay_cluster::routing::KnownPartition;
 use overlay_cluster::routing::inventory::TableId;
+use overlay_cluster::tables::objects::is_object_name;
 use overlay_cluster::tables::{
     Author, ChangeId, ChangeKind, ChangeSummary, Origin, Proposal, TableCatalog, TableEntry, TableError,
 };
@@ -271,6 +272,10 @@ impl TableService for TableWriter {
                     self.check_not_hidden(&catalog, name)?;
                     self.plan_retention(&adopted, name, *retention, &author).await
                 }
+                // This is how a backup restores an object.
+                TableEdit::Create(schema) if is_object_name(name) && schema.is_view() => {
+                    without_partitions(adopted.create(name, schema.clone(), &author))
+                }
                 TableEdit::Create(schema) => {
                     self.check_name(name)?;
                     schema.sites_table().map_or(Ok(()), |sites| caller.check_table(sites))?;
@@ -402,7 +407,7 @@ impl TableWriter {
     }
 
     /// Generates the id of a write that originates on this node.
-    pub(super) fn new_change_id(&self) -> Result<ChangeId, Failure> {
+    pub(crate) fn new_change_id(&self) -> Result<ChangeId, Failure> {
         Ok(ChangeId((self.node.new_query_id()?.0 as u64).max(1)))
     }
 
@@ -630,6 +635,8 @@ pub(super) fn log_deletion(catalog: &TableCatalog, proposal: &Proposal, name: &s
 pub fn check_table_name(name: &str) -> Result<(), String> {
     let reason = if !is_table_name(name) {
         "expected a lower-case letter followed by up to 62 characters from a-z, 0-9 and _"
+    } else if is_object_name(name) {
+        "its prefix is reserved for alerts and public pages"
     } else if policy::parse(&format!("SELECT count(*) FROM {name}"), &[]).is_err() {
         "it is a reserved SQL keyword"
     } else {

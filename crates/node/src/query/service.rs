@@ -11,6 +11,7 @@ use std::time::Duration;
 use arrow::array::RecordBatch;
 use futures::stream::{self, BoxStream};
 use futures::{FutureExt, StreamExt};
+use overlay_cluster::publications::PUBLIC_TEAM;
 use overlay_cluster::routing::forwarding;
 use overlay_columnar::encoding::EncodedBytes;
 use overlay_columnar::encoding::schema::encode_schema;
@@ -391,6 +392,7 @@ impl QueryService {
         }
         if let Some(team) = &spec.team
             && !config.teams.contains_key(team)
+            && team.as_str() != PUBLIC_TEAM
         {
             let teams = config.teams.keys().map(Team::as_str).collect::<Vec<_>>().join(", ");
             let truncated_name: String = team.as_str().chars().take(64).collect();

@@ -99,7 +99,7 @@ pub fn serve(
     let peers = PeerServer::new(PeerServiceAdapter(peers))
         .max_decoding_message_size(MESSAGE_BYTES_MAX)
         .max_encoding_message_size(MESSAGE_BYTES_MAX);
-    let tables = tables::server(Arc::clone(&clients.tables));
+    let tables = tables::server(Arc::clone(&clients.tables), Arc::clone(&clients.objects));
     let members = members::server(Arc::clone(&clients.members));
     let clients = OverlayServer::new(ClientServiceAdapter { clients })
         .max_decoding_message_size(REQUEST_BYTES_MAX)

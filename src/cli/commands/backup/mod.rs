@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use futures::{StreamExt, stream};
 use overlay_client::Client;
+use overlay_cluster::tables::objects::is_object_name;
 use overlay_cluster::tables::{Origin, TableEntry};
 use overlay_core::PartitionId;
 use overlay_core::api::failure::Failure;
@@ -229,7 +230,10 @@ impl Backup<'_> {
 fn summarize(snapshot: &Snapshot) -> String {
     let partitions = snapshot.tables.iter().flat_map(|table| &table.partitions);
     let rows = partitions.map(|partition| partition.rows).fold(0, u64::saturating_add);
-    format!("{}, {}", plural(snapshot.tables.len(), "table"), plural(format_count(rows), "row"))
+    let objects = snapshot.tables.iter().filter(|table| is_object_name(&table.name)).count();
+    let summary =
+        format!("{}, {}", plural(snapshot.tables.len() - objects, "table"), plural(format_count(rows), "row"));
+    if objects == 0 { summary } else { format!("{summary}, alerts and public pages: {objects}") }
 }
 
 /// Prints the omissions and returns the exit code that they imply.

@@ -9,6 +9,7 @@ use futures::{StreamExt, TryStreamExt, stream};
 use overlay_client::Client;
 use overlay_client::tables::new_change_id;
 use overlay_cluster::tables::TableEntry;
+use overlay_cluster::tables::objects::is_object_name;
 use overlay_core::PartitionId;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
@@ -143,7 +144,10 @@ struct Restore<'a> {
 
 impl Restore<'_> {
     async fn restore_table(&self, table: &Table) -> Result<(), Failure> {
-        if !self.existing.contains_key(&table.name) {
+        if is_object_name(&table.name) && !self.existing.contains_key(&table.name) {
+            // Under a staging name, any reader could see the address of a webhook.
+            self.edit(&table.name, TableEdit::Create(table.schema.clone())).await?;
+        } else if !self.existing.contains_key(&table.name) {
             let staging = staging_name(table);
             if table.partitions.is_empty() && !self.existing.contains_key(&staging) {
                 self.edit(&staging, TableEdit::Create(table.schema.clone())).await?;

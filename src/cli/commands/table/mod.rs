@@ -15,6 +15,7 @@ use std::collections::BTreeSet;
 
 use overlay_client::Client;
 use overlay_client::tables::new_change_id;
+use overlay_cluster::tables::objects::is_object_name;
 use overlay_cluster::tables::{Origin, Retention, TableEntry, TableVersion};
 use overlay_core::TableSchema;
 use overlay_core::api::failure::Failure;
@@ -72,6 +73,7 @@ pub fn run(global: &GlobalArgs, command: TableCommand) -> Result<Exit, CliError>
                 }
             }
             TableCommand::Declare(args) => declare::run(&client, *args).await,
+            TableCommand::Get(_) | TableCommand::Publish(_) => unreachable!("these commands make their own clients"),
             TableCommand::Flag(args) => flag::run(&client, args).await,
             TableCommand::Remove { name } => edit(&client, &name, TableEdit::Remove, "removed").await,
             TableCommand::History { name, format } => {
@@ -110,7 +112,8 @@ pub(super) fn to_cli_error(client: &Client) -> impl Fn(Failure) -> CliError + '_
 }
 
 async fn fetch_entries(client: &Client) -> Result<NamedEntries, CliError> {
-    let (entries, stale) = client.list_tables().await.map_err(to_cli_error(client))?;
+    let (mut entries, stale) = client.list_tables().await.map_err(to_cli_error(client))?;
+    entries.retain(|(name, _)| !is_object_name(name));
     warn_if_stale(stale.as_deref());
     Ok(entries)
 }

@@ -1,0 +1,290 @@
+//! Evaluates alerts and delivers their notifications while this node leads. [`overlay_cluster::alerts`] has the rules.
+//!
+//! Each alert has a task of its own, so that a slow statement or receiver delays no other.
+
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use arrow::datatypes::{DataType, Field};
+use overlay_cluster::alerts::{
+    Alert, AlertRule, Evaluation, INSTANCES_MAX, Instance, InstanceKind, Row, repeated_labels,
+};
+use overlay_core::TableSchema;
+use overlay_core::api::failure::Failure;
+use overlay_core::api::reason::{FailureKind, Reason};
+use overlay_core::api::request::{QueryKind, QuerySpec};
+use overlay_frontend::json_rows::{self, JsonRows};
+use overlay_runtime::periodic;
+use overlay_transport::objects::{AlertState, AlertStatus};
+use overlay_transport::principal::Principal;
+use overlay_transport::services::ClientService;
+use parking_lot::Mutex;
+use serde_json::Value;
+use tokio::sync::Notify;
+use tokio::task::{AbortHandle, JoinSet};
+use tokio::time::{Instant, sleep};
+
+use super::web_origin;
+use super::webhook::Webhook;
+use crate::data::writes::TableWriter;
+
+/// The interval at which a node looks for changed rules, and checks whether it leads.
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+/// The time limit of each statement.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(30);
+/// The pause before a failed evaluation is repeated once. It outlasts a failover, which should not notify anyone.
+const SECOND_ATTEMPT_PAUSE: Duration = Duration::from_secs(5);
+/// The pause after a failed delivery. It doubles after each.
+const RETRY_PAUSE_MIN: Duration = Duration::from_secs(1);
+const RETRY_PAUSE_MAX: Duration = Duration::from_secs(60);
+/// The name under which the statements are listed and scheduled.
+const CLIENT: &str = "alerts";
+
+/// Runs the alerts.
+pub struct Alerts {
+    writer: Arc<TableWriter>,
+    queries: Arc<dyn ClientService>,
+    /// The alerts that this node runs, by name.
+    running: Mutex<BTreeMap<String, (Arc<Running>, AbortHandle)>>,
+}
+
+/// The state of one rule on this Leader.
+struct Running {
+    rule: AlertRule,
+    last: Mutex<Option<LastEvaluation>>,
+    delivery_error: Mutex<Option<String>>,
+    has_changed: Notify,
+}
+
+#[derive(Clone)]
+struct LastEvaluation {
+    ended: Instant,
+    unix_ms: u64,
+    problem: Option<(InstanceKind, String)>,
+}
+
+impl Alerts {
+    pub fn new(writer: Arc<TableWriter>, queries: Arc<dyn ClientService>) -> Alerts {
+        Alerts { writer, queries, running: Mutex::default() }
+    }
+
+    /// Runs a task for each alert whenever this node leads, until it stops.
+    pub async fn run(self: Arc<Self>) -> Infallible {
+        let membership = &self.writer.node.membership;
+        let mut tasks = JoinSet::new();
+        let mut checks = periodic(CHECK_INTERVAL);
+        loop {
+            checks.tick().await;
+            let alerts: Vec<Alert> =
+                if membership.is_leader() { membership.catalog().current().objects() } else { Vec::new() };
+            while tasks.try_join_next().is_some() {}
+            let mut running = self.running.lock();
+            running.retain(|_, (running, task)| {
+                let is_wanted = alerts.iter().any(|alert| alert.rule == running.rule);
+                if !is_wanted {
+                    task.abort();
+                }
+                is_wanted && !task.is_finished()
+            });
+            for Alert { rule, .. } in alerts {
+                running.entry(rule.name.clone()).or_insert_with(|| {
+                    let last = Mutex::default();
+                    let delivery_error = Mutex::default();
+                    let running = Arc::new(Running { rule, last, delivery_error, has_changed: Notify::new() });
+                    (Arc::clone(&running), tasks.spawn(Arc::clone(&self).run_one(running)))
+                });
+            }
+        }
+    }
+
+    /// Describes an alert. It is `ok` only after a recent evaluation of complete data. `stale` is the reason why this
+    /// node may not be the current Leader.
+    pub(super) fn status(&self, alert: Alert, stale: Option<&Failure>) -> AlertStatus {
+        let Alert { rule, instances, outbox, dropped } = alert;
+        let running = self.running.lock().get(&rule.name).map(|(running, _)| Arc::clone(running));
+        let running = running.filter(|running| running.rule == rule);
+        let last = running.as_ref().and_then(|running| running.last.lock().clone());
+        let age_max = Duration::from_secs(rule.interval_s.into()) + QUERY_TIMEOUT;
+        let (rows, problems): (Vec<_>, Vec<_>) = instances.into_iter().partition(|it| it.kind == InstanceKind::Row);
+        let problem = stale
+            .map(|failure| (InstanceKind::NoData, failure.message.clone()))
+            .or_else(|| last.as_ref()?.problem.clone())
+            .or_else(|| problems.first().map(|problem| (problem.kind, problem.summary())));
+        let state = match &problem {
+            Some((InstanceKind::NoData, _)) => AlertState::NoData,
+            Some(_) => AlertState::Error,
+            None if !rows.is_empty() => AlertState::Firing,
+            None if last.as_ref().is_some_and(|last| last.ended.elapsed() <= age_max) => AlertState::Ok,
+            None => AlertState::Pending,
+        };
+        AlertStatus {
+            rule: AlertRule { webhook: rule.webhook.as_deref().and_then(web_origin), ..rule },
+            state,
+            message: problem.map(|(_, message)| message),
+            evaluated_at: last.map(|last| last.unix_ms),
+            instances: rows,
+            undelivered: outbox.len(),
+            dropped,
+            delivery_error: running.and_then(|running| running.delivery_error.lock().clone()),
+        }
+    }
+
+    /// Runs the statement of a rule, and checks that its tables are fresh.
+    pub(super) async fn evaluate(&self, rule: &AlertRule) -> Evaluation {
+        self.try_evaluate(rule).await.unwrap_or_else(|failure| {
+            let is_missing = failure.kind == FailureKind::Unavailable
+                || matches!(failure.reason, Some(Reason::MissingPartitions | Reason::NoMajority));
+            let kind = if is_missing { InstanceKind::NoData } else { InstanceKind::Error };
+            Evaluation { rows: Vec::new(), problem: Some((kind, failure.message)) }
+        })
+    }
+
+    /// Returns the schema of a table, if it exists.
+    pub(super) fn schema(&self, name: &str) -> Option<TableSchema> {
+        let catalog = self.writer.node.membership.catalog().snapshot();
+        let table = catalog.tables().iter().find(|table| table.is_current_table() && *table.name == *name)?;
+        Some(table.schema.clone())
+    }
+
+    async fn run_one(self: Arc<Self>, running: Arc<Running>) {
+        tokio::join!(self.evaluate_periodically(&running), self.deliver(&running));
+    }
+
+    async fn evaluate_periodically(&self, Running { rule, last, has_changed, .. }: &Running) {
+        let mut ticks = periodic(Duration::from_secs(rule.interval_s.into()));
+        loop {
+            ticks.tick().await;
+            let mut evaluation = self.evaluate(rule).await;
+            let had_problem = last.lock().as_ref().is_some_and(|last| last.problem.is_some());
+            if evaluation.problem.is_some() && !had_problem {
+                *last.lock() = None;
+                sleep(SECOND_ATTEMPT_PAUSE).await;
+                evaluation = self.evaluate(rule).await;
+            }
+            let unix_ms = self.writer.node.membership.unix_ms();
+            let stored = self.update(rule, |alert| alert.apply(&evaluation, unix_ms)).await;
+            let not_stored = stored.err().map(|failure| format!("cannot store the alert's state: {}", failure.message));
+            let problem = evaluation.problem.or(not_stored.map(|message| (InstanceKind::Error, message)));
+            *last.lock() = Some(LastEvaluation { ended: Instant::now(), unix_ms, problem });
+            has_changed.notify_one();
+        }
+    }
+
+    async fn try_evaluate(&self, rule: &AlertRule) -> Result<Evaluation, Failure> {
+        let no_data = |message| Some((InstanceKind::NoData, message));
+        let mut problem = None;
+        for table in &rule.tables {
+            let schema = self.schema(table);
+            let Some(time) = schema.as_ref().and_then(|schema| Some(&schema.columns[schema.time_column()?].name))
+            else {
+                return Ok(Evaluation { rows: Vec::new(), problem: no_data(format!("table {table} does not exist")) });
+            };
+            // A device whose clock is years ahead must not keep the table fresh.
+            let seconds = rule.stale_after_s;
+            let sql = format!(
+                "SELECT 1 FROM \"{table}\" WHERE \"{}\"
+                BETWEEN now() - INTERVAL '{seconds} seconds' AND now() + INTERVAL '{seconds} seconds' LIMIT 1",
+                time.replace('"', "\"\"")
+            );
+            if self.select(rule, sql).await?.rows.is_empty() {
+                problem = no_data(format!("table {table} has no row from the last {seconds} s"));
+            }
+        }
+        let JsonRows { schema, rows, .. } = self.select(rule, rule.sql.clone()).await?;
+        if let Some(field) = schema.fields().iter().find(|field| field.data_type().is_nested()) {
+            let message = format!("column {:?} is a list or a struct; convert it to text", field.name());
+            return Err(Failure::new(Reason::InvalidQuery, message));
+        }
+        let split = |mut values: serde_json::Map<String, Value>| {
+            let texts = schema.fields().iter().filter(|field| is_text(field));
+            let labels = texts.filter_map(|it| Some((it.name().clone(), values.remove(it.name())?.as_str()?.into())));
+            Row { labels: labels.collect(), values }
+        };
+        let rows: Vec<Row> = rows.into_iter().map(split).collect();
+        match repeated_labels(&rows) {
+            Some(message) => Err(Failure::new(Reason::InvalidQuery, message)),
+            None => Ok(Evaluation { rows, problem }),
+        }
+    }
+
+    async fn select(&self, rule: &AlertRule, sql: String) -> Result<JsonRows, Failure> {
+        let spec = QuerySpec {
+            team: rule.team.clone(),
+            time_left: Some(QUERY_TIMEOUT),
+            require_current: true,
+            limit: Some(INSTANCES_MAX as u64 + 1),
+            ..QuerySpec::new(QueryKind::Sql(sql))
+        };
+        json_rows::select(&self.queries, spec, CLIENT).await
+    }
+
+    /// Posts the committed notifications in their order, and then removes them.
+    async fn deliver(&self, Running { rule, delivery_error, has_changed, .. }: &Running) {
+        let Some(url) = &rule.webhook else { return };
+        let webhook = Webhook::new(url);
+        // These are not posted again while the outbox cannot be changed.
+        let mut delivered: Vec<Instance> = Vec::new();
+        let mut pause = RETRY_PAUSE_MIN;
+        loop {
+            let outbox = self.stored(rule).map(|alert| alert.outbox).unwrap_or_default();
+            delivered.retain(|notification| outbox.contains(notification));
+            if outbox.is_empty() {
+                has_changed.notified().await;
+                continue;
+            }
+            let mut error = None;
+            for notification in outbox {
+                if !delivered.contains(&notification) {
+                    error = webhook.post(&rule.name, &notification).await.err();
+                    if error.is_some() {
+                        break;
+                    }
+                    delivered.push(notification);
+                }
+            }
+            if let Some(error) = error.as_ref().filter(|_| pause == RETRY_PAUSE_MIN) {
+                tracing::warn!(alert = rule.name, error, "cannot deliver a notification; retrying for up to a day");
+            }
+            let has_failed = error.is_some();
+            *delivery_error.lock() = error;
+            let unix_ms = self.writer.node.membership.unix_ms();
+            let stored = self.update(rule, |alert| alert.settle(&delivered, has_failed, unix_ms)).await;
+            if has_failed || stored.is_err() {
+                sleep(pause).await;
+                pause = RETRY_PAUSE_MAX.min(2 * pause);
+            } else {
+                pause = RETRY_PAUSE_MIN;
+            }
+        }
+    }
+
+    /// Commits a change of the state, unless it has no effect or the rule has been replaced.
+    async fn update(&self, rule: &AlertRule, change: impl Fn(&mut Alert)) -> Result<(), Failure> {
+        let changed = |mut alert: Alert| {
+            if alert.rule == *rule {
+                change(&mut alert);
+            }
+            alert
+        };
+        // Most evaluations change nothing, and need not wait for the lock of an import.
+        let stored = self.stored(rule);
+        if stored.clone().map(changed) == stored {
+            return Ok(());
+        }
+        let id = self.writer.new_change_id()?;
+        self.writer.update_object(&rule.name, id, &Principal::Operator, |alert, _| Ok(alert.map(changed))).await
+    }
+
+    fn stored(&self, rule: &AlertRule) -> Option<Alert> {
+        self.writer.node.membership.catalog().current().object(&rule.name).filter(|alert: &Alert| alert.rule == *rule)
+    }
+}
+
+fn is_text(field: &Field) -> bool {
+    match field.data_type() {
+        DataType::Dictionary(_, values) => values.is_string(),
+        other => other.is_string(),
+    }
+}

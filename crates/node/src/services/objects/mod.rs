@@ -1,0 +1,252 @@
+//! Alerts and public pages: the objects in the catalog that are not tables.
+//!
+//! This module validates and applies the requests that manage them.
+//!
+//! - [`alerts`]: evaluates alerts on the Leader.
+//! - [`webhook`]: delivers their notifications.
+//! - [`public`]: computes and caches the data of public pages, on every node.
+
+pub(crate) mod alerts;
+pub(crate) mod public;
+mod webhook;
+
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use overlay_air_quality::monitoring;
+use overlay_cluster::alerts::{Alert, AlertRule, InstanceKind};
+use overlay_cluster::publications::Publication;
+use overlay_cluster::tables::ChangeId;
+use overlay_cluster::tokens::AccessRole;
+use overlay_config::is_table_name;
+use overlay_core::TableSchema;
+use overlay_core::api::failure::Failure;
+use overlay_core::api::reason::Reason;
+use overlay_frontend::objects::ObjectForwarder;
+use overlay_membership::context::CONFIRMATION_TIMEOUT;
+use overlay_sql::views::names_read;
+use overlay_transport::cluster_key::ClusterKey;
+use overlay_transport::connector::SharedConnector;
+use overlay_transport::credential::Credential;
+use overlay_transport::objects::{NewAlert, ObjectRequest, ObjectService, Objects};
+use overlay_transport::principal::Principal;
+use url::Url;
+
+use self::alerts::Alerts;
+use crate::data::importer::leader_client;
+use crate::data::writes::TableWriter;
+
+const ALERTS_MAX: usize = 50;
+/// The maximum length of a name, which is 63 with the prefix of its entry.
+const NAME_BYTES_MAX: usize = 48;
+/// The maximum length of an alert's statement.
+const SQL_BYTES_MAX: usize = 8 << 10;
+/// The maximum length of a webhook's URL, of a page's title, and of its origins together.
+const TEXT_BYTES_MAX: usize = 2000;
+const INTERVAL_S: RangeInclusive<u32> = 1..=86_400;
+const INTERVAL_S_DEFAULT: u32 = 60;
+const STALE_AFTER_S_DEFAULT: u32 = 3600;
+
+/// The implementation of [`ObjectService`] and [`ObjectForwarder`].
+pub struct ObjectManager {
+    pub writer: Arc<TableWriter>,
+    pub alerts: Arc<Alerts>,
+    pub connector: SharedConnector,
+    pub key: ClusterKey,
+}
+
+#[async_trait]
+impl ObjectForwarder for ObjectManager {
+    async fn forward(&self, request: ObjectRequest, token: Option<Credential>) -> Result<Objects, Failure> {
+        let credential = token.unwrap_or_else(|| self.key.clone().into());
+        leader_client(&self.writer.node, &self.connector, credential).manage_objects(&request).await
+    }
+}
+
+#[async_trait]
+impl ObjectService for ObjectManager {
+    async fn manage(&self, request: ObjectRequest, change: ChangeId, caller: &Principal) -> Result<Objects, Failure> {
+        let node = &self.writer.node;
+        node.ensure_synchronized_leader("alerts and public pages are managed").await?;
+        let mut stale = None;
+        match request {
+            ObjectRequest::List => stale = node.membership.confirm_current(CONFIRMATION_TIMEOUT).await.err(),
+            ObjectRequest::AddAlert { name, alert } => self.change_alert(&name, Some(alert), change, caller).await?,
+            ObjectRequest::RemoveAlert { name } => self.change_alert(&name, None, change, caller).await?,
+            ObjectRequest::Publish(page) => self.publish(&page.table.clone(), Some(page), change, caller).await?,
+            ObjectRequest::Unpublish { table } => self.publish(&table, None, change, caller).await?,
+        }
+        let catalog = node.membership.catalog().current();
+        let alerts = catalog.objects().into_iter().map(|alert| self.alerts.status(alert, stale.as_ref()));
+        let publications = catalog.objects().into_iter().map(|page| Publication { salt: String::new(), ..page });
+        Ok(Objects { alerts: alerts.collect(), publications: publications.collect() }.restricted_for(caller))
+    }
+}
+
+impl ObjectManager {
+    /// Adds or replaces an alert, or removes it if `new` is `None`.
+    async fn change_alert(
+        &self,
+        name: &str,
+        new: Option<NewAlert>,
+        change: ChangeId,
+        caller: &Principal,
+    ) -> Result<(), Failure> {
+        check_name(name)?;
+        require(caller, AccessRole::Write, &format!("change the alert {name}"))?;
+        if new.as_ref().is_some_and(|new| new.webhook.is_some()) {
+            require(caller, AccessRole::Admin, &format!("set the webhook of {name}"))?;
+        }
+        let rule = new.map(|new| self.rule(name, new, caller)).transpose()?;
+        if let Some(rule) = &rule
+            && let Some((InstanceKind::Error, message)) = self.alerts.evaluate(rule).await.problem
+        {
+            return Err(invalid(message));
+        }
+        let update = self.writer.update_object(name, change, caller, |existing: Option<Alert>, catalog| {
+            if existing.as_ref().is_some_and(|alert| alert.rule.webhook.is_some()) {
+                require(caller, AccessRole::Admin, &format!("change the alert {name}, which has a webhook"))?;
+            }
+            match (existing, rule) {
+                (None, None) => Err(invalid(format!("no alert is named {name}; see `overlay alert list`"))),
+                (Some(_), None) => Ok(None),
+                (None, Some(_)) if catalog.objects::<Alert>().len() >= ALERTS_MAX => {
+                    Err(invalid(format!("there are {ALERTS_MAX} alerts, which is the limit; remove one first")))
+                }
+                (None, Some(rule)) => Ok(Some(Alert::new(rule))),
+                (Some(mut alert), Some(rule)) => {
+                    alert.redefine(rule);
+                    Ok(Some(alert))
+                }
+            }
+        });
+        update.await
+    }
+
+    /// Expands a template, applies the defaults, and checks the limits.
+    fn rule(&self, name: &str, new: NewAlert, caller: &Principal) -> Result<AlertRule, Failure> {
+        let table = new.table.as_deref();
+        let sql = match (new.sql, new.silent_s, new.aqi, new.stuck_s) {
+            (Some(sql), None, None, None) => sql,
+            (None, Some(seconds), None, None) => monitoring::silent_sites(self.with_views(table)?, seconds),
+            (None, None, Some(index), None) => monitoring::high_aqi(self.with_views(table)?, index),
+            (None, None, None, Some(seconds)) => {
+                monitoring::stuck_values(self.with_views(table)?, seconds).map_err(invalid)?
+            }
+            _ => return Err(invalid("an alert needs exactly one of sql, silent_s, aqi and stuck_s")),
+        };
+        check_length("the statement", &sql, SQL_BYTES_MAX)?;
+        let interval_s = new.interval_s.unwrap_or(INTERVAL_S_DEFAULT);
+        if !INTERVAL_S.contains(&interval_s) {
+            return Err(invalid(format!("the interval is {interval_s} s; choose one from 1 s to 1 day")));
+        }
+        if let Some(webhook) = &new.webhook {
+            check_length("the webhook", webhook, TEXT_BYTES_MAX)?;
+            web_origin(webhook).ok_or_else(|| invalid("the webhook must be an http:// or https:// URL"))?;
+        }
+        let stale_after_s = new.stale_after_s.unwrap_or(STALE_AFTER_S_DEFAULT);
+        let tables = match table {
+            _ if stale_after_s == 0 => Vec::new(),
+            Some(table) if self.schema(table)?.time_column().is_some() => vec![table.to_owned()],
+            Some(table) => return Err(invalid(format!("table {table:?} has no time column, so it cannot be stale"))),
+            None => self.tables_with_time(&sql)?,
+        };
+        let team = caller.billed_team(None);
+        Ok(AlertRule { name: name.to_owned(), sql, interval_s, tables, stale_after_s, webhook: new.webhook, team })
+    }
+
+    /// Returns the tables with a time column that a statement reads, also through views.
+    fn tables_with_time(&self, sql: &str) -> Result<Vec<String>, Failure> {
+        let catalog = self.writer.node.membership.catalog().snapshot();
+        let names = names_read(sql, catalog.tables());
+        let names = names.map_err(|rejection| invalid(format!("an alert needs a valid SELECT: {rejection}")))?;
+        let timed = catalog.tables().iter().filter(|table| !table.is_hidden() && table.schema.time_column().is_some());
+        let read = timed.filter(|table| names.iter().any(|name| monitoring::is_table_or_view(name, &table.name)));
+        Ok(read.map(|table| table.name.to_string()).collect())
+    }
+
+    /// Publishes a table, or stops that if `new` is `None`.
+    async fn publish(
+        &self,
+        table: &str,
+        mut new: Option<Publication>,
+        change: ChangeId,
+        caller: &Principal,
+    ) -> Result<(), Failure> {
+        check_name(table)?;
+        require(caller, AccessRole::Admin, &format!("change the public page of {table}"))?;
+        if let Some(new) = &mut new {
+            self.with_views(Some(table))?;
+            check_length("the title", &new.title, TEXT_BYTES_MAX)?;
+            check_length("the list of origins", &new.embedders.join(" "), TEXT_BYTES_MAX)?;
+            new.embedders = new.embedders.iter().map(|origin| embedder(origin)).collect::<Result<_, _>>()?;
+            new.salt = self.writer.node.new_query_id()?.to_string();
+        }
+        let update = self.writer.update_object(table, change, caller, |existing: Option<Publication>, _| {
+            match (existing, new) {
+                (None, None) => Err(invalid(format!("table {table} is not published; see `overlay publish`"))),
+                // Links to a site stay valid.
+                (Some(existing), Some(new)) => Ok(Some(Publication { salt: existing.salt, ..new })),
+                (_, new) => Ok(new),
+            }
+        });
+        update.await
+    }
+
+    /// Returns `table` if it has the air-quality views.
+    fn with_views<'a>(&self, table: Option<&'a str>) -> Result<&'a str, Failure> {
+        let table = table.ok_or_else(|| invalid("a template needs a table"))?;
+        monitoring::check_views(table, &self.schema(table)?).map_err(invalid).map(|()| table)
+    }
+
+    fn schema(&self, table: &str) -> Result<TableSchema, Failure> {
+        let schema = self.alerts.schema(table);
+        schema.ok_or_else(|| invalid(format!("table \"{table:.64}\" does not exist; see `overlay table list`")))
+    }
+}
+
+/// Fails unless the caller has `role`, and logs the action.
+fn require(caller: &Principal, role: AccessRole, action: &str) -> Result<(), Failure> {
+    if *caller == Principal::Anonymous {
+        return Err(Failure::new(Reason::ClusterKey, format!("the cluster key is required to {action}")));
+    }
+    if caller.role() < role {
+        return Err(caller.deny(action));
+    }
+    caller.audit(action);
+    Ok(())
+}
+
+fn check_name(name: &str) -> Result<(), Failure> {
+    if is_table_name(name) && name.len() <= NAME_BYTES_MAX {
+        return Ok(());
+    }
+    Err(invalid(format!(
+        "invalid name \"{name:.64}\": use up to {NAME_BYTES_MAX} characters from a-z, 0-9 and _, starting with a letter"
+    )))
+}
+
+fn check_length(what: &str, text: &str, bytes_max: usize) -> Result<(), Failure> {
+    match text.len() {
+        bytes if bytes > bytes_max => Err(invalid(format!("{what} has {bytes} bytes, and the limit is {bytes_max}"))),
+        _ => Ok(()),
+    }
+}
+
+/// Returns the scheme, host and port of an HTTP or HTTPS URL.
+fn web_origin(url: &str) -> Option<String> {
+    let url = Url::parse(url).ok().filter(|url| matches!(url.scheme(), "http" | "https"))?;
+    Some(url.origin().ascii_serialization())
+}
+
+/// Converts an origin into a source of the directive `frame-ancestors`.
+fn embedder(origin: &str) -> Result<String, Failure> {
+    let is_plain = |origin: &String| origin.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-:/".contains(&byte));
+    let source = if origin == "*" { Some(origin.to_owned()) } else { web_origin(origin).filter(is_plain) };
+    source.ok_or_else(|| invalid(format!("invalid origin {origin:?}: expected * or one like https://example.org")))
+}
+
+fn invalid(message: impl Into<String>) -> Failure {
+    Failure::new(Reason::InvalidQuery, message)
+}

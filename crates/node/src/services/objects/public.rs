@@ -1,0 +1,273 @@
+//! Computes and caches the data of public pages.
+//!
+//! Visitors choose only among fixed statements, and their number does not affect how often one runs. An expired response
+//! is served while its successor is computed, as with `stale-while-revalidate` of RFC 5861.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use overlay_air_quality::monitoring;
+use overlay_cluster::publications::{PUBLIC_TEAM, Publication};
+use overlay_core::api::failure::Failure;
+use overlay_core::api::reason::Reason;
+use overlay_core::api::request::{QueryKind, QuerySpec};
+use overlay_core::api::table_scope::TableScope;
+use overlay_frontend::json_rows;
+use overlay_frontend::objects::{CachedJson, PublicPages, not_published};
+use overlay_membership::context::NodeContext;
+use overlay_transport::services::ClientService;
+use parking_lot::Mutex;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use tokio::sync::Semaphore;
+use tokio::time::{Instant, timeout};
+
+/// The maximum number of sites on a page. With more, the page says that it is incomplete.
+const SITES_MAX: usize = 10_000;
+/// The maximum number of hourly means in a history: a week of eight series, which takes about 35 kB.
+const POINTS_MAX: usize = 8 * 169;
+/// The maximum number of cached responses.
+const RESPONSES_MAX: usize = 1024;
+/// The minimum times for which responses are reused.
+const SITES_LIFETIME: Duration = Duration::from_secs(2);
+const HISTORY_LIFETIME: Duration = Duration::from_secs(60);
+/// A response is also reused for this many times as long as it took, so that a large table cannot keep a core busy.
+const LIFETIME_FACTOR: u32 = 10;
+/// How long after its lifetime a response is still served while it is being replaced.
+const GRACE: Duration = Duration::from_secs(30);
+/// How long the visitor who causes a replacement waits for it, before receiving the expired response.
+const REPLACEMENT_WAIT: Duration = Duration::from_millis(50);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The implementation of [`PublicPages`].
+pub struct PublicCache {
+    source: Arc<Source>,
+    slots: Mutex<BTreeMap<Key, Arc<Slot>>>,
+}
+
+/// The JSON of a publication, so that no response outlives its settings, and the public ID of a site for its history.
+type Key = (String, Option<String>);
+
+#[derive(Default)]
+struct Slot {
+    response: Mutex<Option<Arc<Response>>>,
+    /// Held while the response is computed.
+    computing: Arc<tokio::sync::Mutex<()>>,
+}
+
+struct Response {
+    expires: Instant,
+    /// `None` after a failure, which is cached too.
+    content: Option<Content>,
+}
+
+struct Content {
+    json: CachedJson,
+    /// The IDs in the table, by public ID. Empty for a history.
+    site_ids: BTreeMap<String, String>,
+}
+
+/// Runs the statements.
+struct Source {
+    node: Arc<NodeContext>,
+    queries: Arc<dyn ClientService>,
+    /// Lets one history be computed at a time, so that they cannot fill the queue or delay the lists of sites.
+    history_turn: Semaphore,
+}
+
+/// A row of [`monitoring::public_sites`], and a site as visitors see it.
+#[derive(Serialize, Deserialize)]
+struct Site {
+    id: String,
+    name: Option<String>,
+    #[serde(alias = "north")]
+    latitude: f64,
+    #[serde(alias = "east")]
+    longitude: f64,
+    last_seen: i64,
+    aqi: Option<i32>,
+    parameter: Option<String>,
+    value: Option<f64>,
+    unit: Option<String>,
+}
+
+/// A row of [`monitoring::public_history`].
+#[derive(Deserialize)]
+struct Hour {
+    parameter: String,
+    unit: Option<String>,
+    time: i64,
+    value: Option<f64>,
+    aqi: Option<i32>,
+}
+
+#[derive(Serialize)]
+struct Series<'a> {
+    parameter: &'a str,
+    unit: &'a str,
+    points: Vec<(i64, Option<f64>, Option<i32>)>,
+}
+
+#[async_trait]
+impl PublicPages for PublicCache {
+    fn publication(&self, table: &str) -> Option<Publication> {
+        self.source.node.membership.catalog().current().object(table)
+    }
+
+    async fn data(&self, table: &str, site: Option<&str>) -> Result<CachedJson, Failure> {
+        let page = self.publication(table).ok_or_else(not_published)?;
+        let settings = json!(page).to_string();
+        let source = Arc::clone(&self.source);
+        let sites = self.get((settings.clone(), None), SITES_LIFETIME, source.sites(page).boxed()).await?;
+        let sites = sites.content.as_ref().ok_or_else(unavailable)?;
+        let Some(site) = site else { return Ok(sites.json.clone()) };
+        let id = sites.site_ids.get(site).ok_or_else(not_published)?;
+        let history = Arc::clone(&self.source).history(table.to_owned(), id.clone()).boxed();
+        let history = self.get((settings, Some(site.to_owned())), HISTORY_LIFETIME, history).await?;
+        Ok(history.content.as_ref().ok_or_else(unavailable)?.json.clone())
+    }
+}
+
+impl PublicCache {
+    pub fn new(node: Arc<NodeContext>, queries: Arc<dyn ClientService>) -> PublicCache {
+        PublicCache {
+            source: Arc::new(Source { node, queries, history_turn: Semaphore::new(1) }),
+            slots: Mutex::default(),
+        }
+    }
+
+    /// Returns the response for `key`. If it has expired, runs `compute` unless another visitor has started that.
+    async fn get(
+        &self,
+        key: Key,
+        lifetime: Duration,
+        compute: BoxFuture<'static, Result<(Content, Duration), Failure>>,
+    ) -> Result<Arc<Response>, Failure> {
+        let slot = slot(&mut self.slots.lock(), key).ok_or_else(unavailable)?;
+        let within = |grace: Duration| slot.response.lock().clone().filter(|it| Instant::now() < it.expires + grace);
+        if let Some(response) = within(Duration::ZERO) {
+            return Ok(response);
+        }
+        if let Ok(guard) = Arc::clone(&slot.computing).try_lock_owned() {
+            let slot = Arc::clone(&slot);
+            // The task goes on if the visitor leaves. Otherwise each aborted request would cause another statement.
+            let task = tokio::spawn(async move {
+                let outcome = compute.await.inspect_err(|error| tracing::warn!(%error, "cannot update a public page"));
+                let cost = outcome.as_ref().map_or(Duration::ZERO, |(_, elapsed)| *elapsed * LIFETIME_FACTOR);
+                let content = outcome.ok().map(|(content, _)| content);
+                let expires = Instant::now() + lifetime.max(cost);
+                *slot.response.lock() = Some(Arc::new(Response { expires, content }));
+                drop(guard);
+            });
+            let _ = timeout(REPLACEMENT_WAIT, task).await;
+        }
+        if let Some(response) = within(GRACE) {
+            return Ok(response);
+        }
+        let _computed = slot.computing.lock().await;
+        within(GRACE).ok_or_else(unavailable)
+    }
+}
+
+/// Returns the slot for `key`. At the limit, it replaces the idle slot that expires first, and fails if none is idle.
+fn slot(slots: &mut BTreeMap<Key, Arc<Slot>>, key: Key) -> Option<Arc<Slot>> {
+    if slots.len() >= RESPONSES_MAX && !slots.contains_key(&key) {
+        let idle = slots.iter().filter(|(_, slot)| Arc::strong_count(slot) == 1);
+        // The list of sites expires first, but every visitor needs it.
+        let rank =
+            |(key, slot): &(&Key, &Arc<Slot>)| (key.1.is_none(), slot.response.lock().as_ref().map(|it| it.expires));
+        let evicted = idle.min_by_key(rank)?.0.clone();
+        slots.remove(&evicted);
+    }
+    Some(Arc::clone(slots.entry(key).or_default()))
+}
+
+impl Source {
+    async fn sites(self: Arc<Self>, page: Publication) -> Result<(Content, Duration), Failure> {
+        let started = Instant::now();
+        let sql = monitoring::public_sites(&page.table);
+        let (mut sites, is_complete) = self.select::<Site>(&page.table, sql, SITES_MAX).await?;
+        let mut site_ids = BTreeMap::new();
+        for site in &mut sites {
+            // An ID can be an address, or the serial number under which another map shows the position.
+            let hash = blake3::Hasher::new().update(page.salt.as_bytes()).update(site.id.as_bytes()).finalize();
+            let id = std::mem::replace(&mut site.id, hash.to_hex()[..12].to_owned());
+            site.name = page.shows_names.then(|| site.name.take().unwrap_or_else(|| id.clone()));
+            (site.latitude, site.longitude) = page.coarsen(site.latitude, site.longitude);
+            site_ids.insert(site.id.clone(), id);
+        }
+        sites.sort_by(|a, b| a.id.cmp(&b.id));
+        let json = CachedJson::new(&json!({
+            "title": page.title,
+            "generated_at": self.node.membership.unix_ms(),
+            "grid_m": page.grid_m,
+            "is_complete": is_complete,
+            "sites": sites,
+        }));
+        Ok((Content { json, site_ids }, started.elapsed()))
+    }
+
+    async fn history(self: Arc<Self>, table: String, site: String) -> Result<(Content, Duration), Failure> {
+        let _turn = self.history_turn.acquire().await;
+        let started = Instant::now();
+        let sql = monitoring::public_history(&table, &site);
+        let (hours, is_complete) = self.select::<Hour>(&table, sql, POINTS_MAX).await?;
+        let series = hours.chunk_by(|a, b| a.parameter == b.parameter && a.unit == b.unit).map(|hours| Series {
+            parameter: &hours[0].parameter,
+            unit: hours[0].unit.as_deref().unwrap_or_default(),
+            points: hours.iter().map(|hour| (hour.time, hour.value, hour.aqi)).collect(),
+        });
+        let json = CachedJson::new(&json!({ "is_complete": is_complete, "series": Vec::from_iter(series) }));
+        Ok((Content { json, site_ids: BTreeMap::new() }, started.elapsed()))
+    }
+
+    /// Returns up to `rows_max` rows of a statement that may read only `table`, and whether they are all and current.
+    async fn select<T: DeserializeOwned>(
+        &self,
+        table: &str,
+        sql: String,
+        rows_max: usize,
+    ) -> Result<(Vec<T>, bool), Failure> {
+        let spec = QuerySpec {
+            team: Some(PUBLIC_TEAM.into()),
+            tables: TableScope::new(vec![table.to_owned()]).map_err(|_| not_published())?,
+            time_left: Some(QUERY_TIMEOUT),
+            allow_partial: true,
+            limit: Some(rows_max as u64 + 1),
+            ..QuerySpec::new(QueryKind::Sql(sql))
+        };
+        let json_rows::JsonRows { rows, footer, .. } = json_rows::select(&self.queries, spec, PUBLIC_TEAM).await?;
+        let is_complete = rows.len() <= rows_max && footer.coverage.is_complete() && footer.stale.is_none();
+        let rows = rows.into_iter().take(rows_max).map(|row| serde_json::from_value(Value::Object(row)));
+        let rows = rows.collect::<Result<_, _>>().map_err(|error| Failure::new(Reason::Encoding, error.to_string()))?;
+        Ok((rows, is_complete))
+    }
+}
+
+/// Returns the failure that visitors see. The cause may name other tables and nodes, so it is only logged.
+fn unavailable() -> Failure {
+    Failure::new(Reason::PageUnavailable, "the readings are unavailable; try again in a minute")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_full_cache_evicts_only_idle_slots_and_histories_first() {
+        let mut slots = BTreeMap::new();
+        let history = |site: usize| (String::new(), Some(site.to_string()));
+        let sites = slot(&mut slots, (String::new(), None));
+        let mut in_use: Vec<_> = (1..RESPONSES_MAX).map(|site| slot(&mut slots, history(site)).unwrap()).collect();
+        assert!(slot(&mut slots, history(0)).is_none());
+        drop((sites, in_use.pop()));
+        assert!(slot(&mut slots, history(0)).is_some());
+        assert_eq!(slots.len(), RESPONSES_MAX);
+        assert!(!slots.contains_key(&history(RESPONSES_MAX - 1)));
+    }
+}

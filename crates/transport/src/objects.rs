@@ -1,0 +1,97 @@
+//! The requests that manage alerts and publications. gRPC and HTTP carry the same JSON.
+
+use async_trait::async_trait;
+use overlay_cluster::alerts::{AlertRule, Instance};
+use overlay_cluster::publications::Publication;
+use overlay_cluster::tables::ChangeId;
+use overlay_cluster::tokens::AccessRole;
+use overlay_core::api::failure::Failure;
+use serde::{Deserialize, Serialize};
+
+use crate::principal::Principal;
+
+/// Manages alerts and publications on the Leader.
+#[async_trait]
+pub trait ObjectService: Send + Sync + 'static {
+    /// Applies a request once for each `change`, and lists the objects afterwards.
+    async fn manage(&self, request: ObjectRequest, change: ChangeId, caller: &Principal) -> Result<Objects, Failure>;
+}
+
+/// A request about alerts or publications. Adding an object replaces the one of the same name.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum ObjectRequest {
+    List,
+    AddAlert { name: String, alert: NewAlert },
+    RemoveAlert { name: String },
+    Publish(Publication),
+    Unpublish { table: String },
+}
+
+/// The definition of an alert as a user gives it: `sql`, or `table` with one of the three templates.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct NewAlert {
+    pub sql: Option<String>,
+    /// The table of a template. With `sql`, the only table that must be fresh.
+    pub table: Option<String>,
+    /// Fires for a site without a reading in this many seconds.
+    pub silent_s: Option<u32>,
+    /// Fires for a site and pollutant with at least this US AQI.
+    pub aqi: Option<u32>,
+    /// Fires for a site and parameter whose value has not changed in this many seconds.
+    pub stuck_s: Option<u32>,
+    pub interval_s: Option<u32>,
+    /// 0 turns the check for stale tables off.
+    pub stale_after_s: Option<u32>,
+    pub webhook: Option<String>,
+}
+
+/// All alerts and publications, ordered by name.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Objects {
+    pub alerts: Vec<AlertStatus>,
+    pub publications: Vec<Publication>,
+}
+
+/// An alert and what the Leader knows about it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AlertStatus {
+    #[serde(flatten)]
+    pub rule: AlertRule,
+    pub state: AlertState,
+    /// Explains the states `no_data` and `error`.
+    pub message: Option<String>,
+    /// The Unix time of this Leader's last evaluation, in milliseconds.
+    pub evaluated_at: Option<u64>,
+    /// The firing rows.
+    pub instances: Vec<Instance>,
+    /// The number of notifications that wait for delivery.
+    pub undelivered: usize,
+    /// The number of notifications that were given up.
+    pub dropped: u64,
+    /// The reason why the last delivery failed.
+    pub delivery_error: Option<String>,
+}
+
+/// The outcome of an alert's last evaluation.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum AlertState {
+    /// This Leader has no recent evaluation.
+    Pending,
+    Ok,
+    Firing,
+    NoData,
+    Error,
+}
+
+impl Objects {
+    /// Hides the origins of the webhooks, unless the caller is an administrator.
+    pub fn restricted_for(mut self, caller: &Principal) -> Objects {
+        if caller.role() < AccessRole::Admin {
+            self.alerts.iter_mut().flat_map(|alert| &mut alert.rule.webhook).for_each(|url| *url = "(hidden)".into());
+        }
+        self
+    }
+}

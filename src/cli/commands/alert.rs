@@ -1,0 +1,127 @@
+//! `overlay alert`: adds, lists and removes alerts.
+
+use clap::{ArgGroup, Args, Subcommand};
+use overlay_air_quality::declare::parse_duration;
+use overlay_core::plural::plural;
+use overlay_transport::objects::{AlertState, AlertStatus, NewAlert, ObjectRequest};
+
+use super::call_leader;
+use crate::cli::arguments::GlobalArgs;
+use crate::cli::error::{CliError, Exit};
+use crate::cli::output::table::TextTable;
+use crate::cli::output::to_json;
+
+#[derive(Debug, Subcommand)]
+pub enum AlertCommand {
+    /// Add an alert, or replace the one of this name
+    ///
+    /// Each row that the statement returns is a firing instance, which its text columns identify. The three templates
+    /// need a table with air-quality views.
+    #[command(after_help = r#"Examples:
+  overlay alert add silent --table air --silent 30m --webhook https://example.org/hook
+  overlay alert add smoke --table air --aqi 151
+  overlay alert add hot --sql "SELECT DISTINCT sensor FROM air WHERE temp > 60 AND time > now() - INTERVAL '10 min'""#)]
+    Add(AddArgs),
+    /// List the alerts, their states and their firing rows
+    List {
+        /// Print JSON, which includes the statements
+        #[arg(long)]
+        json: bool,
+    },
+    /// Remove an alert, without notifying its webhook
+    Remove { name: String },
+}
+
+#[derive(Debug, Args)]
+#[group(skip)]
+#[command(group = ArgGroup::new("condition").args(["sql", "silent", "aqi", "stuck"]).required(true))]
+pub struct AddArgs {
+    name: String,
+    /// The table of a template; with --sql, the only table that must be fresh [default: all that it reads]
+    #[arg(long, value_name = "NAME")]
+    table: Option<String>,
+    /// Fire for each site without a reading for this long, such as 30m
+    #[arg(long, value_name = "DURATION", requires = "table", value_parser = parse_duration)]
+    silent: Option<u32>,
+    /// Fire for each site and pollutant whose current US AQI is at least this
+    #[arg(long, value_name = "INDEX", requires = "table")]
+    aqi: Option<u32>,
+    /// Fire for each site and parameter whose value has not changed for this many hours, such as 6h
+    #[arg(long, value_name = "DURATION", requires = "table", value_parser = parse_duration)]
+    stuck: Option<u32>,
+    /// Fire for each row of this statement
+    #[arg(long, value_name = "SELECT")]
+    sql: Option<String>,
+    /// The time between evaluations [default: 1m]
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
+    every: Option<u32>,
+    /// Report no data if a table has no row from this period; 0s turns the check off [default: 1h]
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
+    stale_after: Option<u32>,
+    /// Post JSON to this address when an instance starts or ends; needs the role admin
+    #[arg(long, value_name = "URL")]
+    webhook: Option<String>,
+}
+
+/// Runs an `overlay alert` subcommand.
+pub fn run(global: &GlobalArgs, command: AlertCommand) -> Result<Exit, CliError> {
+    let manage = |request| call_leader(global, async |client| Ok(client.manage_objects(&request).await?.alerts));
+    match command {
+        AlertCommand::Add(AddArgs { name, table, silent, aqi, stuck, sql, every, stale_after, webhook }) => {
+            let alert = NewAlert {
+                sql,
+                table,
+                silent_s: silent,
+                aqi,
+                stuck_s: stuck,
+                interval_s: every,
+                stale_after_s: stale_after,
+                webhook,
+            };
+            let alerts = manage(ObjectRequest::AddAlert { name: name.clone(), alert })?;
+            for AlertStatus { rule, .. } in alerts.iter().filter(|alert| alert.rule.name == name) {
+                let receiver =
+                    rule.webhook.as_ref().map_or("has no webhook".to_owned(), |url| format!("notifies {url}"));
+                println!("{name} is evaluated every {} s, and {receiver}; see `overlay alert list`", rule.interval_s);
+            }
+        }
+        AlertCommand::List { json: true } => println!("{}", to_json(&manage(ObjectRequest::List)?)?),
+        AlertCommand::List { json: false } => print_list(&manage(ObjectRequest::List)?),
+        AlertCommand::Remove { name } => {
+            manage(ObjectRequest::RemoveAlert { name: name.clone() })?;
+            println!("removed {name}");
+        }
+    }
+    Ok(Exit::OK)
+}
+
+fn print_list(alerts: &[AlertStatus]) {
+    if alerts.is_empty() {
+        return eprintln!("no alerts; see `overlay alert add --help`");
+    }
+    let mut table = TextTable::new(&["name", "state", ">firing", ">every", "webhook"]);
+    let mut details = Vec::new();
+    for AlertStatus { rule, state, message, instances, undelivered, dropped, delivery_error, .. } in alerts {
+        let state = match state {
+            AlertState::Pending => "pending",
+            AlertState::Ok => "ok",
+            AlertState::Firing => "firing",
+            AlertState::NoData => "no data",
+            AlertState::Error => "error",
+        };
+        let every = format!("{} s", rule.interval_s);
+        let webhook = rule.webhook.clone().unwrap_or_default();
+        table.add_row(vec![rule.name.clone(), state.to_owned(), instances.len().to_string(), every, webhook]);
+        let waiting =
+            delivery_error.iter().map(|error| format!("{} waiting: {error}", plural(*undelivered, "notification")));
+        let given_up = (*dropped > 0).then(|| format!("gave up {}", plural(*dropped, "notification")));
+        let rows = instances.iter().map(|instance| instance.summary());
+        let lines = message.iter().cloned().chain(waiting).chain(given_up).chain(rows);
+        // Devices choose the labels, which must not control the terminal.
+        details.extend(lines.map(|line| format!("{}: {}", rule.name, line.replace(char::is_control, " "))));
+    }
+    print!("{}", table.render());
+    if !details.is_empty() {
+        println!("\n{}", details.join("\n"));
+    }
+}

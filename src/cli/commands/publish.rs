@@ -1,0 +1,69 @@
+//! `overlay publish`: starts, lists and stops the public pages of tables.
+
+use std::time::Duration;
+
+use clap::Args;
+use overlay_cluster::publications::Publication;
+use overlay_transport::objects::ObjectRequest;
+
+use super::{call_leader, console};
+use crate::cli::access::console_url;
+use crate::cli::arguments::{GlobalArgs, OverrideArgs};
+use crate::cli::error::{CliError, Exit};
+use crate::cli::target::Target;
+
+const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
+
+#[derive(Debug, Args)]
+pub struct PublishArgs {
+    /// A table with air-quality views; omit it to list the public pages
+    table: Option<String>,
+    /// The heading of the page
+    #[arg(long, value_name = "TEXT", requires = "table", default_value = "Air quality")]
+    title: String,
+    /// Move each site to the centre of a cell of this size; 0 shows exact positions
+    #[arg(long, value_name = "METRES", requires = "table", default_value_t = 500)]
+    grid: u32,
+    /// Show the names of the sites, or their IDs if they have none
+    #[arg(long, requires = "table")]
+    names: bool,
+    /// Let pages of this site embed the map, such as https://example.org, or * for all; can be repeated
+    #[arg(long, value_name = "ORIGIN", requires = "table")]
+    embed: Vec<String>,
+    /// Stop publishing the table
+    #[arg(long, requires = "table", conflicts_with_all = ["title", "grid", "names", "embed"])]
+    remove: bool,
+}
+
+/// Runs `overlay publish`.
+pub fn run(global: &GlobalArgs, args: PublishArgs) -> Result<Exit, CliError> {
+    let PublishArgs { table, title, grid: grid_m, names: shows_names, embed: embedders, remove } = args;
+    let request = match table.clone() {
+        None => ObjectRequest::List,
+        Some(table) if remove => ObjectRequest::Unpublish { table },
+        Some(table) => {
+            ObjectRequest::Publish(Publication { table, title, grid_m, shows_names, embedders, salt: String::new() })
+        }
+    };
+    let (mut pages, status, uses_tls) = call_leader(global, async |client| {
+        let pages = client.manage_objects(&request).await?.publications;
+        Ok((pages, client.status(STATUS_TIMEOUT).await?, client.uses_tls()))
+    })?;
+    match &table {
+        Some(table) if remove => println!("{table} is no longer published"),
+        None if pages.is_empty() => eprintln!("no table is published"),
+        _ => {}
+    }
+    pages.retain(|page| table.as_ref().is_none_or(|table| page.table == *table));
+    let target = Target::read(global, &OverrideArgs::default()).ok().filter(|_| global.leader.is_empty());
+    let root = console::address(target.as_ref(), &status).map_or("/".to_owned(), |it| console_url(it, uses_tls));
+    for Publication { table, grid_m, shows_names, embedders, .. } in pages {
+        println!("{root}public/{table}");
+        let positions =
+            if grid_m == 0 { "exact positions".to_owned() } else { format!("positions on a {grid_m} m grid") };
+        let names = if shows_names { "with" } else { "without" };
+        let embedders = if embedders.is_empty() { "no site".to_owned() } else { embedders.join(" ") };
+        eprintln!("anyone can see the pollutants of {table}, at {positions}, {names} names; {embedders} may embed it");
+    }
+    Ok(Exit::OK)
+}
