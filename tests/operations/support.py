@@ -1,6 +1,8 @@
 """Runs a three-node cluster for the tests of this directory."""
 
 import http.client
+import os
+import signal
 import ssl
 import sys
 
@@ -34,6 +36,9 @@ class Cluster(launcher.Cluster):
 
     def token(self, name, role="read", team="green", *options):
         return self.run("token", "create", "--name", name, "--role", role, "--team", team, *options)
+
+    def kill(self, node):
+        os.kill(int(self.state(node, "pid")), signal.SIGKILL)
 
     def tls_context(self):
         context = ssl.create_default_context(cafile=self.ca_file)
