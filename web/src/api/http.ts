@@ -42,7 +42,11 @@ export async function postJson<T>(path: string, options: RequestOptions): Promis
 }
 
 /** Requests `/api/v1/PATH`. Throws an `ApiError` unless the status is 2xx or the caller aborts. */
-export async function request(method: "GET" | "POST", path: string, options: RequestOptions = {}): Promise<Response> {
+export async function request(
+  method: "GET" | "POST" | "DELETE",
+  path: string,
+  options: RequestOptions = {},
+): Promise<Response> {
   const { params = {}, body, signal } = options;
   const query = Object.entries(params)
     .flatMap(([name, values]) => [values ?? ""].flat().map((value) => [name, String(value)] as const))

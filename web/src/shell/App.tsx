@@ -3,6 +3,7 @@
 import { computed } from "@preact/signals";
 import {
   Activity,
+  Bell,
   Copyright,
   Database,
   Lock,
@@ -39,6 +40,7 @@ const PAGES = [
   { title: "SQL", icon: SquareTerminal, load: async () => (await import("../pages/sql/SqlPage")).SqlPage },
   { title: "Tables", icon: Database, load: async () => (await import("../pages/tables/TablesPage")).TablesPage },
   { title: "Air", icon: Wind, load: async () => (await import("../pages/air/AirPage")).AirPage },
+  { title: "Alerts", icon: Bell, load: async () => (await import("../pages/alerts/AlertsPage")).AlertsPage },
 ].map((page) => ({ ...page, name: page.title.toLowerCase() }));
 
 /** A single node lists its data first, and omits the pages that compare nodes and teams. Links to them still work. */

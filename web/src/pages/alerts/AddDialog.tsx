@@ -1,0 +1,99 @@
+// Defines an alert from a template or a statement.
+
+import { useState } from "preact/hooks";
+import { isOperator, request } from "../../api/http";
+import { builtInViews, useTables } from "../../api/tables";
+import { ActionDialog } from "../../ui/ActionDialog";
+import { Select } from "../../ui/controls";
+
+/** The templates by their fields in the request. `factor` converts the unit of `label` to that of the field. */
+const TEMPLATES = {
+  silent_s: { title: "A sensor is silent", label: "Minutes without a reading", initial: 30, factor: 60 },
+  aqi: { title: "The AQI is high", label: "Lowest US AQI that fires", initial: 151, factor: 1 },
+  stuck_s: { title: "A value is stuck", label: "Hours without a change", initial: 6, factor: 3600 },
+};
+type Condition = keyof typeof TEMPLATES | "sql";
+const CONDITIONS = [
+  ...Object.entries(TEMPLATES).map(([field, { title }]) => [field as Condition, title] as const),
+  ["sql", "A statement returns rows"] as const,
+];
+
+export function AddDialog(props: { names: string[]; onAdd: () => void; onClose: () => void }) {
+  const all = useTables().data ?? [];
+  const tables = all.filter(({ name }) => builtInViews(all, name).length > 0).map(({ name }) => name);
+  const [condition, setCondition] = useState<Condition>("silent_s");
+  const [texts, setTexts] = useState<Record<string, string>>({
+    ...Object.fromEntries(Object.entries(TEMPLATES).map(([field, { initial }]) => [field, String(initial)])),
+    interval_s: "60",
+    stale_min: "60",
+  });
+  const table = texts.table ?? tables[0] ?? "";
+  const set = (field: string, text: string) => setTexts((texts) => ({ ...texts, [field]: text }));
+
+  async function add() {
+    const name = texts.name!;
+    if (props.names.includes(name))
+      throw new Error(`An alert named ${name} exists. Choose another name, or remove it.`);
+    const alert = {
+      ...(condition === "sql"
+        ? { sql: texts.sql }
+        : { table, [condition]: Math.round(Number(texts[condition]) * TEMPLATES[condition].factor) }),
+      interval_s: Number(texts.interval_s),
+      stale_after_s: Number(texts.stale_min) * 60,
+      webhook: texts.webhook || undefined,
+    };
+    await request("POST", `alerts/${encodeURIComponent(name)}`, { body: JSON.stringify(alert) });
+    props.onAdd();
+    return `Added the alert ${name}.`;
+  }
+  const input = (field: string, label: string, attributes: object) => (
+    <label class="field" key={field}>
+      <span>{label}</span>
+      <input
+        value={texts[field] ?? ""}
+        spellcheck={false}
+        onInput={(event) => set(field, event.currentTarget.value)}
+        {...attributes}
+      />
+    </label>
+  );
+  const number = { type: "number", min: 0, required: true };
+  return (
+    <ActionDialog title="Add an alert" action="Add" kind="primary" onSubmit={add} onClose={props.onClose}>
+      <div class="fields">
+        {input("name", "Name", { required: true, placeholder: "Such as silent_sensors" })}
+        <Select label="Fire when" value={condition} options={CONDITIONS} onChange={setCondition} />
+      </div>
+      {condition === "sql" ? (
+        <label class="field">
+          <span>Statement, whose text columns identify a row</span>
+          <textarea
+            rows={5}
+            required
+            spellcheck={false}
+            value={texts.sql ?? ""}
+            onInput={(event) => set("sql", event.currentTarget.value)}
+          />
+        </label>
+      ) : tables.length === 0 ? (
+        <p class="hint">
+          This needs a table with air-quality views; see <code>overlay table declare</code>.
+        </p>
+      ) : (
+        <div class="fields">
+          <Select label="Table" value={table} options={tables} onChange={(table) => set("table", table)} />
+          {input(condition, TEMPLATES[condition].label, { ...number, step: "any" })}
+        </div>
+      )}
+      <div class="fields">
+        {input("interval_s", "Seconds between evaluations", { ...number, min: 1 })}
+        {input("stale_min", "Minutes until the data is stale", number)}
+      </div>
+      {input("webhook", "Webhook", {
+        type: "url",
+        disabled: !isOperator.value,
+        placeholder: isOperator.value ? "Optional, such as https://example.org/hook" : "Needs an operator",
+      })}
+    </ActionDialog>
+  );
+}
