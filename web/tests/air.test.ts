@@ -25,7 +25,7 @@ const map = (page: Page) => page.getByRole("img", { name: /^Map of the sites/ })
 async function pointAt(page: Page, color: string) {
   await expect.poll(async () => (await pixels(map(page), color)).length).toBeGreaterThan(20);
   const [pixel] = await pixels(map(page), color);
-  await page.mouse.move(pixel!.x, pixel!.y);
+  await page.mouse.move(pixel!.x + 2, pixel!.y + 4);
 }
 
 test("colours sites by their AQI, and plays", async ({ page, open }) => {
@@ -86,6 +86,17 @@ test("reads the columns that the user chooses, whatever their names", async ({ p
   await pointAt(page, MAROON);
 });
 
+test("maps a stored view that has no time", async ({ page, open, cluster }) => {
+  await cluster.overlay(
+    "sql",
+    "CREATE VIEW peaks AS SELECT station, lat, lon, max(pm25) AS pm25 FROM smoke GROUP BY ALL",
+  );
+  await open("air?table=peaks");
+  await expect(region(page, "Sites").getByRole("listitem")).toHaveText([/AQI 151/, /AQI 150/, /Clean.*AQI 50/]);
+  await expect(page.getByRole("slider")).toHaveCount(0);
+  await cluster.overlay("sql", "DROP VIEW peaks");
+});
+
 test("does not combine readings in different units", async ({ page, open, cluster }) => {
   await cluster.importCsv("units", [
     "time,lat,lon,name,parameter,unit,value",
@@ -126,4 +137,12 @@ test("shows the local standard days of an air-quality table", async ({ page, ope
   const site = region(page, "Riverside");
   await expect(site.getByRole("table", { name: "Daily means" }).locator("td:not(:empty)")).toHaveText(["50", "151*"]);
   await expect(site).toContainText("standard time of America/Los_Angeles");
+
+  // 07:00 UTC on 11 September is 23:00 on the day before in standard time, although clocks there show midnight.
+  const outlined = site.locator("[aria-current=date]");
+  await page.goto(`${page.url()}&time=2024-09-11T07:00Z`);
+  await expect(page.getByRole("slider")).toHaveAttribute("aria-valuetext", "2024-09-11 07:00");
+  await expect(outlined).toHaveText("50");
+  await page.getByRole("slider").press("ArrowRight");
+  await expect(outlined).toHaveText("151*");
 });

@@ -4,8 +4,8 @@ import type { Locator } from "@playwright/test";
 import { button, expect, region, runSql, select, test } from "./fixtures";
 
 const LOADS = 15;
-const SITES = 1200;
-const STEPS = 120;
+const SITES = 5000;
+const STEPS = 72;
 
 function print(name: string, samples: number[]) {
   const sorted = samples.toSorted((a, b) => a - b);
@@ -68,16 +68,16 @@ test("map playback", async ({ page, open, cluster }) => {
   const rows = Array.from({ length: SITES * STEPS }, (_, row) => {
     const [site, step] = [row % SITES, Math.floor(row / SITES)];
     const time = new Date(Date.UTC(2024, 8, 1, step)).toISOString();
-    const position = [30 + (site % 30) * 0.6, -122 + Math.floor(site / 30) * 1.2];
+    const position = [30 + (site % 50) * 0.36, -122 + Math.floor(site / 50) * 0.48];
     return `${time},Site ${site},${position},${(site + 7 * step) % 300}`;
   });
   await cluster.importCsv("playback", ["time,site,lat,lon,pm25", ...rows]);
   await open("air?table=playback");
-  await expect(region(page, "Sites")).toContainText("of 1,200");
+  await expect(region(page, "Sites")).toContainText("of 5,000");
   const slider = page.getByRole("slider");
   await slider.press("Home");
   await expect(region(page, "Map")).toHaveAttribute("aria-busy", "false");
-  print("drawing one step of 1,200 sites", await measureSteps(slider, STEPS));
+  print("drawing one step of 5,000 sites", await measureSteps(slider, STEPS));
 
   await select(page, "Speed").selectOption("20");
   await button(page, "Play").click();
@@ -92,6 +92,28 @@ test("map playback", async ({ page, open, cluster }) => {
     return times.slice(1).map((time, index) => time - times[index]!);
   }, STEPS);
   print("interval between steps when playing at 20 steps/s", intervals);
+});
+
+test("the present", async ({ page, open, cluster }) => {
+  const line = (site: number, pm25: number, time_ms: number) =>
+    `network,sensor=s${site} pm25=${pm25},lat=${38 + (site % 50) / 100},lon=${-122 + Math.floor(site / 50) / 100} ${time_ms}`;
+  const round = (pm25: number, time_ms: number) =>
+    cluster.writeLines(Array.from({ length: SITES }, (_, site) => line(site, pm25 + (site % 7), time_ms)));
+  for (let minute = 30; minute > 0; minute--) await round(5, Date.now() - minute * 60_000);
+  await cluster.overlay(
+    ..."table declare network --site sensor --value pm25 --latitude lat --longitude lon".split(" "),
+  );
+  await open("air?table=network");
+  const highest = region(page, "Sites").getByRole("listitem").first();
+  await expect(highest).toContainText("11 µg/m³");
+  const times = [];
+  for (let pm25 = 20; pm25 < 120; pm25 += 10) {
+    await round(pm25, Date.now());
+    const start = performance.now();
+    await highest.filter({ hasText: `${pm25 + 6} µg/m³` }).waitFor();
+    times.push(performance.now() - start);
+  }
+  print("from a write of 5,000 sensors until the page shows it", times);
 });
 
 test("scrolling", async ({ page, open }) => {

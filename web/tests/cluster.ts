@@ -1,4 +1,4 @@
-// Runs six nodes with generated data, on free ports and in a temporary directory.
+// Runs six nodes with generated data, or one without data, on free ports and in a temporary directory.
 
 import { expect } from "@playwright/test";
 import { execFile } from "node:child_process";
@@ -25,10 +25,19 @@ export class Cluster {
   private constructor(readonly directory: string) {}
 
   /** Starts a cluster, passes it to `use`, and stops it. */
-  static async run(use: (cluster: Cluster) => Promise<void>, exchange = "auto", settings = {}) {
+  static run(use: (cluster: Cluster) => Promise<void>, exchange = "auto", settings = {}) {
+    return Cluster.runWith((cluster) => cluster.start(exchange, settings), use);
+  }
+
+  /** Like `run`, with one node and no tables. */
+  static runSingleNode(use: (cluster: Cluster) => Promise<void>, settings = {}) {
+    return Cluster.runWith((cluster) => cluster.startSingleNode(settings), use);
+  }
+
+  private static async runWith(start: (cluster: Cluster) => Promise<void>, use: (cluster: Cluster) => Promise<void>) {
     const cluster = new Cluster(await mkdtemp(join(tmpdir(), "overlay-console-")));
     try {
-      await cluster.start(exchange, settings);
+      await start(cluster);
       await use(cluster);
     } finally {
       await cluster.overlay("down").catch((error) => console.error(error));
@@ -45,11 +54,25 @@ export class Cluster {
     await this.write("overlay.json", JSON.stringify(config));
     await this.execute("overlay-ingest", ["generate", "generated", "--days", "24", "--sites", "60"]);
     await this.execute("overlay-ingest", ["generated"]);
+    await this.up();
+    // `settle` uses HTTP requests, which would need the cluster's certificate authority.
+    await (config.tls ? this.overlay("status", "--wait", "60") : this.settle());
+  }
+
+  private async startSingleNode(settings: object) {
+    const node = { id: "A", role: "leader", team: "all", host: "127.0.0.1", port: 0, neighbors: [], holds_data: true };
+    const teams = { all: { from: "19700101", to: "20991231" } };
+    await this.write(
+      "overlay.json",
+      JSON.stringify({ state_dir: "state", teams, processes: { A: node }, ...settings }),
+    );
+    await this.up();
+  }
+
+  private async up() {
     await this.overlay("up", "--detach");
     const link = /(https?:\S+)\/#session=(\S+)/.exec(await this.overlay("console"))!;
     [this.url, this.token] = [link[1]!, link[2]!];
-    // `settle` uses HTTP requests, which would need the cluster's certificate authority.
-    await (config.tls ? this.overlay("status", "--wait", "60") : this.settle());
   }
 
   /** Runs the command line, and returns its standard output followed by its standard error. */
@@ -57,8 +80,8 @@ export class Cluster {
     return this.execute("overlay", args);
   }
 
-  private async execute(program: string, args: string[]): Promise<string> {
-    const env = { ...process.env, OVERLAY_CONFIG: join(this.directory, "overlay.json") };
+  private async execute(program: string, args: string[], variables = {}): Promise<string> {
+    const env = { ...process.env, ...variables, OVERLAY_CONFIG: join(this.directory, "overlay.json") };
     const { stdout, stderr } = await promisify(execFile)(join(BIN_DIR, program), args, { cwd: this.directory, env });
     return stdout + stderr;
   }
@@ -70,6 +93,22 @@ export class Cluster {
   async importCsv(table: string, lines: string[]) {
     await this.write(`${table}.csv`, `${lines.join("\n")}\n`);
     await this.overlay("import", `${table}.csv`, "--replace");
+  }
+
+  /** Writes line protocol whose times are in milliseconds. */
+  async writeLines(lines: string[]) {
+    const request = { method: "POST", headers: { authorization: `Token ${await this.key()}` }, body: lines.join("\n") };
+    const response = await fetch(`${this.url}/write?precision=ms`, request);
+    expect(response.status, await response.text()).toBe(204);
+  }
+
+  /** Writes the readings of simulated sensors to the table `air`. */
+  async simulate(...args: string[]) {
+    await this.execute("overlay-ingest", ["generate", "--live", this.url, ...args], { OVERLAY_KEY: await this.key() });
+  }
+
+  private async key(): Promise<string> {
+    return (await readFile(join(this.directory, "state/cluster.key"), "utf8")).trim();
   }
 
   snapshot(): Promise<ClusterSnapshot> {

@@ -1,6 +1,7 @@
 // Gives every test the cluster and a page, and fails it on a console error or a request to another host.
 
 import { test as base, expect, type BrowserContext, type Locator, type Page } from "@playwright/test";
+import axe from "axe-core";
 import { join } from "node:path";
 import { Cluster } from "./cluster";
 
@@ -15,7 +16,7 @@ export const test = base.extend<{ open: Open; allowedErrors: RegExp[] }, { clust
   /** A test that provokes a failed request adds the browser's message about it to this list. */
   allowedErrors: ({}, use) => use([]),
 
-  context: async ({ context, cluster, allowedErrors }, use) => {
+  context: async ({ context, allowedErrors }, use) => {
     const errors: string[] = [];
     // Violations of the content security policy are console errors too.
     context.on("console", (message) => message.type() === "error" && errors.push(message.text()));
@@ -23,7 +24,7 @@ export const test = base.extend<{ open: Open; allowedErrors: RegExp[] }, { clust
     context.on("request", (request) => {
       if (!/^(blob:)?http:\/\/127\.0\.0\.1:/.test(request.url())) errors.push(`request to ${request.url()}`);
     });
-    if (process.env.OVERLAY_WEB_DIST) await serveFromDisk(context, cluster, process.env.OVERLAY_WEB_DIST);
+    if (process.env.OVERLAY_WEB_DIST) await serveFromDisk(context, process.env.OVERLAY_WEB_DIST);
     await use(context);
     expect(errors.filter((error) => !allowedErrors.some((allowed) => allowed.test(error)))).toEqual([]);
   },
@@ -39,11 +40,14 @@ export const test = base.extend<{ open: Open; allowedErrors: RegExp[] }, { clust
 });
 
 /** Replaces the console that is embedded in the program, so that a change can be tested without compiling Rust. */
-async function serveFromDisk(context: BrowserContext, cluster: Cluster, directory: string) {
-  const policy = (await fetch(cluster.url)).headers.get("content-security-policy")!;
-  await context.route(/:\d+\/(assets\/.*)?$/, (route) => {
-    const file = new URL(route.request().url()).pathname.slice(1) || "index.html";
-    return route.fulfill({ path: join(directory, file), headers: { "content-security-policy": policy } });
+async function serveFromDisk(context: BrowserContext, directory: string) {
+  await context.route(/:\d+\/(assets\/.*|public\/\w+)?$/, async (route) => {
+    const { pathname } = new URL(route.request().url());
+    if (pathname.startsWith("/assets/")) return route.fulfill({ path: join(directory, pathname) });
+    // The policy depends on the node's settings and on the page.
+    const policy = (await fetch(route.request().url())).headers.get("content-security-policy")!;
+    const path = join(directory, pathname === "/" ? "index.html" : "public.html");
+    return route.fulfill({ path, headers: { "content-security-policy": policy } });
   });
 }
 
@@ -81,4 +85,15 @@ export function pixels(canvas: Locator, color: string): Promise<{ x: number; y: 
     }
     return found;
   }, color);
+}
+
+/** Returns what axe-core finds serious or critical in the page's current state. */
+export async function seriousViolations(page: Page): Promise<string[]> {
+  await page.evaluate(axe.source);
+  const { violations } = await page.evaluate(() =>
+    (window as unknown as { axe: typeof axe }).axe.run({ resultTypes: ["violations"] }),
+  );
+  return violations
+    .filter(({ impact }) => impact === "serious" || impact === "critical")
+    .flatMap(({ id, nodes }) => nodes.map(({ html, failureSummary }) => `${id}: ${html}: ${failureSummary}`));
 }

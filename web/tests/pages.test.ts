@@ -1,9 +1,8 @@
 // Checks that apply to every page: loading, accessibility, small screens and the operator session.
 
 import type { Page } from "@playwright/test";
-import axe from "axe-core";
 import { gzipSync } from "node:zlib";
-import { button, expect, node, region, runSql, select, test } from "./fixtures";
+import { button, expect, node, region, runSql, select, seriousViolations, test } from "./fixtures";
 
 /** Brings each page into a state that shows most of its parts. */
 const PAGES: Record<string, (page: Page) => Promise<unknown>> = {
@@ -25,16 +24,6 @@ const PAGES: Record<string, (page: Page) => Promise<unknown>> = {
     await expect(page.getByRole("table", { name: "Daily means" })).toBeVisible();
   },
 };
-
-async function seriousViolations(page: Page): Promise<string[]> {
-  await page.evaluate(axe.source);
-  const { violations } = await page.evaluate(() =>
-    (window as unknown as { axe: typeof axe }).axe.run({ resultTypes: ["violations"] }),
-  );
-  return violations
-    .filter(({ impact }) => impact === "serious" || impact === "critical")
-    .flatMap(({ id, nodes }) => nodes.map(({ html, failureSummary }) => `${id}: ${html}: ${failureSummary}`));
-}
 
 test("every page is accessible in both themes and fits a phone", async ({ page, open }) => {
   await open("");

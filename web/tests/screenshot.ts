@@ -1,7 +1,7 @@
-// Regenerates the README's picture: the Cluster page after a node has died and its partitions have been repaired.
+// Regenerates the pictures of the README and the book: the Cluster page after a repair, and the Air page of a town.
 
 import { join } from "node:path";
-import { REPOSITORY } from "./cluster";
+import { Cluster, REPOSITORY } from "./cluster";
 import { expect, node, region, test } from "./fixtures";
 
 const STATEMENTS = [
@@ -33,4 +33,32 @@ test("README picture", async ({ page, open, cluster }) => {
   );
   const picture = await page.screenshot({ path: join(REPOSITORY, "docs/images/console.png") });
   expect(picture.length).toBeLessThan(250_000);
+});
+
+test("picture of the Air page", async ({ page }) => {
+  await Cluster.runSingleNode(async (cluster) => {
+    await cluster.simulate("--sensors", "50", "--interval", "60", "--history", "172800", "--duration", "0");
+    // Two more sensors have stopped, and one stands near a fire.
+    const line = (sensor: string, position: string, pm25: number, age_s: number) =>
+      `air,sensor=${sensor} pm25=${pm25},${position} ${Date.now() - age_s * 1000}`;
+    await cluster.writeLines([
+      line("s0050", "latitude=38.566,longitude=-121.79", 8, 3 * 3600),
+      line("s0051", "latitude=38.528,longitude=-121.695", 8, 30 * 3600),
+      line("s0052", "latitude=38.57,longitude=-121.7", 71, 5),
+    ]);
+    const options = "--site sensor --value pm25 --value pm10 --latitude latitude --longitude longitude";
+    await cluster.overlay("table", "declare", "air", ...options.split(" "));
+    await page.goto(`${cluster.url}/#session=${cluster.token}`);
+    await expect(page.getByRole("banner")).toContainText("Operator");
+    const names = page.waitForResponse(/towns_/);
+    await page.goto(`${cluster.url}/#/air?table=air`);
+    await expect(region(page, "Silent sites")).toContainText("s0051");
+    await (await names).finished();
+    // The names have been drawn by the time that the next reading is listed.
+    await cluster.writeLines([line("s0052", "latitude=38.57,longitude=-121.7", 74, 0)]);
+    await expect(region(page, "Sites")).toContainText("74 µg/m³");
+    const picture = await page.screenshot({ path: join(REPOSITORY, "docs/images/air.png") });
+    expect(picture.length).toBeLessThan(250_000);
+    await page.goto("about:blank");
+  });
 });

@@ -24,12 +24,12 @@ export function History({ id }: { id: string }) {
   if (!data) return <p class="hint">{error ? "The history cannot be loaded." : "Loading…"}</p>;
   const hasAqi = ({ points }: Series) => Number(points.some(([, , aqi]) => aqi !== null));
   const isFine = ({ parameter }: Series) => Number(parameter === "PM2.5");
-  const series = data
-    .filter(({ points }) => points.length > 0)
+  const series = data.series
+    .filter(({ points }) => points.some(([, value]) => value !== null))
     .sort((a, b) => isFine(b) - isFine(a) || hasAqi(b) - hasAqi(a));
   return (
     <>
-      {error && <p class="hint">The history cannot be updated.</p>}
+      {(error || !data.is_complete) && <p class="hint">Some hours may be missing or out of date.</p>}
       {series.length === 0 && <p class="hint">There are no readings in the last {DAYS} days.</p>}
       {series.map((series) => (
         <Week key={`${series.parameter} ${series.unit}`} {...series} />
@@ -38,15 +38,17 @@ export function History({ id }: { id: string }) {
   );
 }
 
+type Hour = [start_ms: number, value: number, aqi: number | null];
+
 function Week({ parameter, unit: storedUnit, points }: Series) {
-  const [pointed, setPointed] = useState<Series["points"][number]>();
-  const unit = unitSymbol(storedUnit ?? "");
+  const [pointed, setPointed] = useState<Hour>();
+  const unit = unitSymbol(storedUnit);
   // Days are those of the visitor. The last midnight is the coming one.
   const midnights = Array.from({ length: DAYS + 1 }, (_, day) =>
     new Date(now()).setHours(24 * (day - DAYS + 1), 0, 0, 0),
   );
   const [start, hours] = [midnights[0]!, (midnights[DAYS]! - midnights[0]!) / HOUR_MS];
-  const shown = points.filter(([ms]) => ms >= start);
+  const shown = points.filter((point): point is Hour => point[0] >= start && point[1] !== null);
   const values = shown.map(([, value]) => value);
   const round = (limit: number) => (limit > 0 ? roundStep(limit) : 0);
   const [low, high] = [0 - round(-Math.min(...values)), round(Math.max(...values)) || 1];

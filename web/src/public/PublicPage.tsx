@@ -10,7 +10,8 @@ import { SiteMap } from "../map/SiteMap";
 import { loadNetwork, NotPublished, now, type Network } from "./api";
 import { History } from "./History";
 
-const POLL_MS = 2000;
+/** The node computes a response at most every 2 s, and may serve the previous one meanwhile. */
+const POLL_MS = 1500;
 const LISTED_MAX = 200;
 
 export function PublicPage() {

@@ -25,9 +25,14 @@ export interface Network {
 
 export interface Series {
   parameter: string;
-  unit: string | null;
-  /** The hourly means of the last 7 days. */
-  points: [start_ms: number, value: number, aqi: number | null][];
+  unit: string;
+  /** The hourly means of the last 7 days. An hour whose readings are all flagged has no value. */
+  points: [start_ms: number, value: number | null, aqi: number | null][];
+}
+
+export interface SiteHistory {
+  is_complete: boolean;
+  series: Series[];
 }
 
 const TIMEOUT_MS = 20_000;
@@ -45,8 +50,8 @@ export function loadNetwork(signal: AbortSignal): Promise<Network> {
   return get("", signal);
 }
 
-export async function loadHistory(id: string, signal: AbortSignal): Promise<Series[]> {
-  return (await get<{ series: Series[] }>(`?site=${encodeURIComponent(id)}`, signal)).series;
+export function loadHistory(id: string, signal: AbortSignal): Promise<SiteHistory> {
+  return get(`?site=${encodeURIComponent(id)}`, signal);
 }
 
 async function get<T>(query: string, signal: AbortSignal): Promise<T> {

@@ -1,0 +1,134 @@
+// Tests the Air page and the public page on sensors that are writing.
+
+import type { Page } from "@playwright/test";
+import type { Cluster } from "./cluster";
+import { button, expect, pixels, region, select, seriousViolations, test } from "./fixtures";
+
+const [MINUTE_MS, HOUR_MS, DAY_MS] = [60_000, 3_600_000, 86_400_000];
+/** The colours of EPA-454/B-24-002. Of PM2.5, 5 µg/m³ is an AQI of 28, and 100 µg/m³ one of 182. */
+const [GREEN, RED] = ["#00e400", "#ff0000"];
+const POSITIONS = { school: "lat=38.55,lon=-121.76", park: "lat=38.56,lon=-121.73", farm: "lat=38.53,lon=-121.72" };
+
+const map = (page: Page) => page.getByRole("img", { name: "Map of the sites" });
+const hasColor = async (page: Page, color: string) => (await pixels(map(page), color)).length > 100;
+const items = (page: Page, name: string) => region(page, name).getByRole("listitem");
+const run = (cluster: Cluster, command: string) => cluster.overlay(...command.split(" "));
+
+/** Writes a table in which the air was bad nine days ago and is clean now. The farm has been silent for 30 hours. */
+async function writeTown(cluster: Cluster, table: string) {
+  const line = (sensor: keyof typeof POSITIONS, pm25: number, age_ms = 0) =>
+    `${table},sensor=${sensor},${POSITIONS[sensor]} pm25=${pm25},pm10=3 ${Date.now() - age_ms}`;
+  await cluster.writeLines([
+    ...(["school", "park", "farm"] as const).map((sensor) => line(sensor, 100, 9 * DAY_MS)),
+    line("farm", 100, 30 * HOUR_MS),
+    ...[2 * HOUR_MS, HOUR_MS, 0].flatMap((age_ms) => [
+      line("school", 5, age_ms),
+      line("park", 4, age_ms + 5 * MINUTE_MS),
+    ]),
+  ]);
+  return line;
+}
+
+const declareTown = (cluster: Cluster, table: string) =>
+  run(cluster, `table declare ${table} --site sensor --value pm25 --value pm10 --latitude lat --longitude lon`);
+
+async function expectAccessible(page: Page) {
+  for (const colorScheme of ["dark", "light"] as const) {
+    await page.emulateMedia({ colorScheme });
+    await expect(page.locator("html")).toHaveCSS("color-scheme", colorScheme);
+    expect(await seriousViolations(page), colorScheme).toEqual([]);
+  }
+}
+
+test("a table with recent rows opens at the present and follows it", async ({ page, open, cluster }) => {
+  const line = await writeTown(cluster, "town");
+  await open("air?table=town");
+  await expect(items(page, "Sites")).toHaveText([/^schoolpm25 5 · AQI 28\d+ s ago/, /^park.*5 min ago/]);
+
+  await declareTown(cluster, "town");
+  await page.reload();
+  await expect(items(page, "Sites")).toHaveText([/^school5 µg\/m³ · AQI 28\d+ s ago/, /^park.*5 min ago/]);
+  await expect(items(page, "Silent sites")).toHaveText(["farmlast seen 30 h ago"]);
+  await expect(region(page, "Map")).toContainText("Now: latest readings");
+  expect([await hasColor(page, GREEN), await hasColor(page, RED)]).toEqual([true, false]);
+  await expectAccessible(page);
+
+  await cluster.writeLines([line("school", 100)]);
+  await expect.poll(() => hasColor(page, RED), { timeout: 5000, intervals: [200] }).toBe(true);
+  await cluster.writeLines([line("farm", 6), "town,sensor=new,lat=38.6,lon=-121.7 pm25=7", "town,sensor=lost pm25=7"]);
+  await expect(items(page, "Sites")).toHaveText([/^school/, /^new/, /^farm/, /^park/], { timeout: 5000 });
+  await expect(region(page, "Silent sites")).toHaveCount(0);
+  await expect(region(page, "Map")).toContainText("No coordinates for 1 site: lost");
+  await select(page, "Silent after").selectOption("5 min");
+  await expect(items(page, "Silent sites")).toHaveText([/^park/]);
+
+  await button(page, /^park/).click();
+  await page.getByRole("slider").press("Home");
+  await expect(page).toHaveURL(/site=park&time=\d{4}-/);
+  await page.reload();
+  await expect(region(page, "Map")).toContainText(/Past: .*, 9 days ago/);
+  await expect(region(page, "park")).toContainText("100 µg/m³ · AQI 182");
+  await button(page, "Now").click();
+  await expect(region(page, "park")).toContainText("Silent");
+});
+
+test("flags readings by dragging or by keyboard, and removes the flags", async ({ page, open, cluster }) => {
+  // The two hours from 04:00 are bad.
+  const hours = Array.from(
+    { length: 10 },
+    (_, hour) => `2024-06-01T0${hour}:00:00Z,7,pm25,ug/m3,${hour >> 1 === 2 ? 999 : 5}`,
+  );
+  await cluster.importCsv("tall", ["time,station,pollutant,unit,value", ...hours]);
+  await cluster.importCsv("stations", ["station,name,latitude,longitude", "7,Harbour,51.5,-0.1"]);
+  await run(
+    cluster,
+    "table declare tall --site station --value value --parameter pollutant --unit unit --sites stations",
+  );
+  const kept = async () => {
+    const sql = "SELECT 'kept ' || count(value) || ' up to ' || coalesce(max(value)::int, 0) FROM tall_hourly";
+    return /kept \d+ up to \d+/.exec(await cluster.overlay("sql", sql))![0];
+  };
+  await open("air?table=tall&site=7");
+  const site = region(page, "Harbour");
+  await expect(site.locator(".current")).toContainText("999 µg/m³");
+  await page.getByRole("slider").press("ArrowRight");
+  await select(page, "Time zone").selectOption("Europe/Berlin");
+
+  await expect(site.getByRole("img", { name: "PM2.5 over time" }).locator("canvas")).toBeVisible();
+  const plot = (await site.locator(".bands").boundingBox())!;
+  await page.mouse.move(plot.x + 0.4 * plot.width, plot.y + 20);
+  await page.mouse.down();
+  await page.mouse.move(plot.x + 0.6 * plot.width, plot.y + 20, { steps: 3 });
+  await page.mouse.up();
+  await site.getByLabel("Reason").fill("it's stuck");
+  await expectAccessible(page);
+  await button(site, "Flag readings").click();
+  const flags = site.getByRole("list", { name: "Flags" }).getByRole("listitem");
+  await expect(flags).toHaveText(["Flagged from 2024-06-01 06:00 until 2024-06-01 07:01PM2.5 · it's stuck"]);
+  expect(await kept()).toBe("kept 8 up to 5");
+  expect(await run(cluster, "flag tall")).toMatch(/PM2\.5.*04:00.*05:01.*it's stuck/);
+  await page.goto(`${cluster.url}/#/air?table=tall&site=7&time=2024-06-01T05:00Z`);
+  await expect(site.locator(".current")).not.toContainText("999");
+
+  await button(site, "Flag…").press("Enter");
+  await expect(site.getByLabel("From", { exact: true })).toBeFocused();
+  await site.getByLabel("From", { exact: true }).fill("2024-06-01T10:00");
+  await site.getByLabel("Until").fill("");
+  await site.getByLabel("Reason").press("Enter");
+  await expect(flags).toHaveCount(2);
+  expect(await kept()).toBe("kept 6 up to 5");
+
+  await button(site, /^Remove the flag from 2024-06-01 06:00/).press("Enter");
+  await expect(flags).toHaveText([/^Flagged from 2024-06-01 10:00PM2.5$/]);
+  expect(await kept()).toBe("kept 8 up to 999");
+  await expect(site.locator(".current")).toContainText("999 µg/m³");
+});
+
+test("a flagged sensor has no reading in the present, but is not silent", async ({ page, open, cluster }) => {
+  await writeTown(cluster, "faulty");
+  await declareTown(cluster, "faulty");
+  await open("air?table=faulty");
+  await expect(items(page, "Sites")).toHaveText([/^school5/, /^park4/]);
+  await run(cluster, "flag faulty --site school");
+  await expect(items(page, "Sites")).toHaveText([/^park4/, /^schoolFlagged\d+ s ago/]);
+});
