@@ -113,7 +113,7 @@ test("flags readings by dragging or by keyboard, and removes the flags", async (
   await button(site, "Flag…").press("Enter");
   await expect(site.getByLabel("From", { exact: true })).toBeFocused();
   await site.getByLabel("From", { exact: true }).fill("2024-06-01T10:00");
-  await site.getByLabel("Until").fill("");
+  await site.getByLabel("Until just before").fill("");
   await site.getByLabel("Reason").press("Enter");
   await expect(flags).toHaveCount(2);
   expect(await kept()).toBe("kept 6 up to 5");
@@ -129,6 +129,6 @@ test("a flagged sensor has no reading in the present, but is not silent", async 
   await declareTown(cluster, "faulty");
   await open("air?table=faulty");
   await expect(items(page, "Sites")).toHaveText([/^school5/, /^park4/]);
-  await run(cluster, "flag faulty --site school");
+  await run(cluster, "flag faulty --site school --reason test");
   await expect(items(page, "Sites")).toHaveText([/^park4/, /^schoolFlagged\d+ s ago/]);
 });

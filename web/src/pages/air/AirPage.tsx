@@ -2,12 +2,12 @@
 
 import { MapPinOff, SlidersHorizontal } from "lucide-preact";
 import type { ComponentChildren } from "preact";
-import { useMemo, useRef, useState } from "preact/hooks";
+import { useEffect, useMemo, useRef, useState } from "preact/hooks";
 import { snapshot, tablesVersion } from "../../api/cluster";
 import { useTables } from "../../api/tables";
 import type { Column, TableDescription } from "../../api/types";
 import { useRequest } from "../../lib/hooks";
-import { useRefreshed, useThrottled } from "../../lib/refresh";
+import { useRefreshed, useThrottled, useTicks } from "../../lib/refresh";
 import { href, replaceHash, route, setParams } from "../../lib/router";
 import { AQI_SCALE, span } from "../../map/readings";
 import { Empty, Failure, Pending } from "../../ui/content";
@@ -30,7 +30,7 @@ import {
   type Source,
 } from "./source";
 
-/** The overview reads the whole table, so new rows cause that at most this often, unless they are of a new site. */
+/** The overview reads the whole table, so it is loaded again only this often, unless a site or a flag is new. */
 const OVERVIEW_REFRESH_MS = 60_000;
 const MINUTE_MS = 60_000;
 
@@ -40,8 +40,9 @@ export function AirPage() {
   const last = useRef(request.data);
   const tables = (last.current = request.data ?? last.current);
   if (!tables) return <Pending request={request} what="the tables" />;
+  // The rows that sensors have just written are not counted yet. Their tables have a key.
   const bySize = tables
-    .filter(({ name, definition }) => definition || rowsOf(name) > 0)
+    .filter(({ name, type, definition, key }) => (type === "view" ? definition : rowsOf(name) > 0 || key.length > 0))
     .sort((a, b) => rowsOf(b.name) - rowsOf(a.name));
   const isSuitable = (source: Source) => isMappable(source) && source.time !== "";
   const table =
@@ -86,17 +87,23 @@ function TableView({ table, tables, names }: { table: TableDescription; tables: 
   const key = selection ? JSON.stringify({ ...selection, flags: null }) : null;
 
   // Which tables a stored view reads is unknown here.
-  const version = table.definition ? tablesVersion.value! : String(rowsOf(table.name));
+  const rows = table.definition ? tablesVersion.value! : rowsOf(table.name);
+  const [isLive, setLive] = useState(false);
   const [newSites, setNewSites] = useState("");
   const overview = useRefreshed(
     key,
     (signal) => loadOverview(selection!, now(), signal),
     JSON.stringify([
-      useThrottled(version, OVERVIEW_REFRESH_MS),
+      useThrottled(rows, OVERVIEW_REFRESH_MS),
+      useTicks(isLive ? OVERVIEW_REFRESH_MS : null),
       newSites,
       rowsOf(source.declaration?.sites?.table),
       flags.data?.rules,
     ]),
+  );
+  useEffect(
+    () => overview.data && setLive(isRecent(overview.data) || overview.data.sites.length === 0),
+    [overview.data],
   );
   const hasAqi = useMemo(() => overview.data?.steps.some(({ aqi }) => !Number.isNaN(aqi)), [overview.data]);
   const color = hasAqi && params.color !== "Value" ? "AQI" : "Value";
@@ -129,7 +136,7 @@ function TableView({ table, tables, names }: { table: TableDescription; tables: 
   } else if (parameters.data?.length === 0 || overview.data?.steps.length === 0) {
     content = <Placeholder title="No readings">No row has a time, valid coordinates and a value.</Placeholder>;
   } else if (selection && overview.data && scale && silence_ms) {
-    const following = { version, silence_ms, onNewSites: setNewSites };
+    const following = { silence_ms, onNewSites: setNewSites };
     const error = flags.error ?? overview.error;
     content = (
       <Explorer key={key} {...{ selection, scale, following }} overview={overview.data}>
@@ -165,7 +172,7 @@ function TableView({ table, tables, names }: { table: TableDescription; tables: 
             <Select label="Step" value={source.step} options={STEPS} onChange={(step) => setParams({ step })} />
           )}
           <TimeZoneSelect />
-          {overview.data && silence_ms && isRecent(overview.data) && (
+          {isLive && silence_ms && (
             <Select
               label="Silent after"
               value={String(silence_ms / MINUTE_MS)}

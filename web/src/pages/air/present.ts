@@ -2,15 +2,14 @@
 
 import { useEffect, useMemo } from "preact/hooks";
 import { snapshot, streamError } from "../../api/cluster";
-import { useRefreshed, useThrottled, useTicks } from "../../lib/refresh";
+import { useRefreshed, useTicks } from "../../lib/refresh";
 import { DAY_MS } from "../../lib/time";
 import { usualSilence } from "../../map/readings";
 import { loadLatest, SITES_MAX, type Frame, type Overview, type Selection } from "./data";
 import type { Source } from "./source";
 
+/** The snapshot of the cluster counts live rows only after minutes, so it cannot tell when to load them. */
 const REFRESH_MS = 2000;
-/** Some changes, such as an UPDATE, leave the number of rows as it is. */
-const POLL_MS = 30_000;
 /** A table with a reading of at most this age opens at the present. */
 const RECENT_MS = 7 * DAY_MS;
 
@@ -40,8 +39,6 @@ export interface Present extends Frame {
 }
 
 export interface Following {
-  /** Changes when the table does. */
-  version: string;
   silence_ms: number;
   /** Receives the keys of reporting sites that the overview lacks. */
   onNewSites: (keys: string) => void;
@@ -49,13 +46,13 @@ export interface Following {
 
 /** Returns the present, unless `isWanted` is false. It is kept, and ages, while it cannot be loaded again. */
 export function usePresent(selection: Selection, overview: Overview, following: Following, isWanted: boolean) {
-  const { version, silence_ms, onNewSites } = following;
+  const { silence_ms, onNewSites } = following;
   const { sites, unplaced } = overview;
   const ticks = useTicks(isWanted ? REFRESH_MS : null);
   const latest = useRefreshed(
     isWanted ? String(silence_ms) : null,
     (signal) => loadLatest(selection, [now() - silence_ms, now()], signal),
-    `${useThrottled(version, REFRESH_MS)} ${JSON.stringify(selection.flags.rules)} ${Math.floor((ticks * REFRESH_MS) / POLL_MS)}`,
+    ticks,
   );
 
   useEffect(() => {
