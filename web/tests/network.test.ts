@@ -104,7 +104,7 @@ test("flags readings by dragging or by keyboard, and removes the flags", async (
   await expectAccessible(page);
   await button(site, "Flag readings").click();
   const flags = site.getByRole("list", { name: "Flags" }).getByRole("listitem");
-  await expect(flags).toHaveText(["Flagged from 2024-06-01 06:00 until 2024-06-01 07:01PM2.5 · it's stuck"]);
+  await expect(flags).toHaveText(["From 2024-06-01 06:00 until 2024-06-01 07:01Flagged PM2.5 · it's stuck"]);
   expect(await kept()).toBe("kept 8 up to 5");
   expect(await run(cluster, "flag tall")).toMatch(/PM2\.5.*04:00.*05:01.*it's stuck/);
   await page.goto(`${cluster.url}/#/air?table=tall&site=7&time=2024-06-01T05:00Z`);
@@ -119,7 +119,7 @@ test("flags readings by dragging or by keyboard, and removes the flags", async (
   expect(await kept()).toBe("kept 6 up to 5");
 
   await button(site, /^Remove the flag from 2024-06-01 06:00/).press("Enter");
-  await expect(flags).toHaveText([/^Flagged from 2024-06-01 10:00PM2.5$/]);
+  await expect(flags).toHaveText(["From 2024-06-01 10:00Flagged PM2.5"]);
   expect(await kept()).toBe("kept 8 up to 999");
   await expect(site.locator(".current")).toContainText("999 µg/m³");
 });

@@ -91,7 +91,7 @@ export function SiteMap({ sites, classes, measures, styles, selected, describe, 
         {problem && <strong>Cannot load the {problem}. </strong>}
         {isPlain ? (
           <>
-            Natural Earth · US Census ·{" "}
+            Places:{" "}
             <a href="https://www.geonames.org/" target="_blank" rel="noreferrer">
               GeoNames
             </a>{" "}
@@ -154,7 +154,7 @@ function useLeaflet(sites: Place[]) {
 
   const bounds = useMemo(() => boundsOf(sites), [sites]);
   function reset() {
-    const padding = Math.min(size.width, size.height) * (sites.length < 20 ? 0.2 : 0.07);
+    const padding = Math.max(28, Math.min(size.width, size.height) * (sites.length < 20 ? 0.2 : 0.05));
     map!.fitBounds(bounds, { padding: [padding, padding], maxZoom: FIT_ZOOM_MAX, animate: false });
     isMoved.current = false;
   }

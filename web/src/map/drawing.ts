@@ -49,17 +49,16 @@ export function drawSites(canvas: HTMLCanvasElement, layout: Layout, markers: Ma
   const { view, positions, visible, isLarge } = layout;
   const { classes, measures, styles, selected } = markers;
   const crowding = (visible.length * 300) / (view.width * view.height);
-  const magnification = Math.max(0.55, Math.min(1, 1 / Math.sqrt(crowding)));
+  const magnification = Math.max(0.55, Math.min(visible.length < 100 ? 1.4 : 1, 1 / Math.sqrt(crowding)));
   const members = (index: number) => visible.filter((site) => classes[site] === index);
   const context = clear(canvas, view);
 
   // Halos are drawn at a low resolution. Enlarging them then blurs them, which is much cheaper than gradients.
   const halos = clear(haloLayer, view, HALO_RESOLUTION);
-  const haloRadius = HALO_RADIUS * (isLarge ? 1.6 : magnification);
   styles.forEach(({ color, hasHalo }, index) => {
     halos.fillStyle = `${color}24`;
-    for (const site of hasHalo ? members(index) : []) {
-      circle(halos, positions[site]!, haloRadius);
+    for (const site of hasHalo && !isLarge ? members(index) : []) {
+      circle(halos, positions[site]!, HALO_RADIUS * magnification);
       halos.fill();
     }
   });
@@ -67,7 +66,7 @@ export function drawSites(canvas: HTMLCanvasElement, layout: Layout, markers: Ma
 
   context.font = `600 11px ${themeValue("sans")}`;
   context.textAlign = "center";
-  for (const index of [UNKNOWN, SILENT, ...styles.keys()]) {
+  const drawClass = (index: number, sites: number[]) => {
     const style = styles[index];
     const small = RADII[index] ?? (index === SILENT ? 4 : 1.8);
     const radius = isLarge ? (style ? LARGE_RADIUS : 2 * small) : small * magnification;
@@ -76,13 +75,15 @@ export function drawSites(canvas: HTMLCanvasElement, layout: Layout, markers: Ma
     // Copying whole pixels is several times faster than drawing a circle.
     const snap = (pixels: number) => Math.round((pixels - size / 2) * devicePixelRatio) / devicePixelRatio;
     context.fillStyle = style?.ink ?? "";
-    for (const site of members(index)) {
+    for (const site of sites) {
       const [x, y] = positions[site]!;
       context.drawImage(sprite, snap(x), snap(y), size, size);
       if (isLarge && style) context.fillText(number(measures[site]!), snap(x) + size / 2, y + 4, 2 * radius - 3);
     }
-  }
+  };
+  for (const index of [UNKNOWN, SILENT, ...styles.keys()]) drawClass(index, members(index));
   if (selected === undefined) return;
+  drawClass(classes[selected]!, [selected]);
   context.lineWidth = 2.5;
   context.strokeStyle = themeValue("text");
   circle(context, positions[selected]!, LARGE_RADIUS + (isLarge ? 4 : 0));

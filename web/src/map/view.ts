@@ -25,7 +25,7 @@ export interface View extends Size {
 }
 
 /** Returns the position of each place, in pixels from the top left corner of the map. */
-export function locate(places: Place[], { zoom, left, top }: View): Position[] {
+export function locate(places: Omit<Place, "name">[], { zoom, left, top }: View): Position[] {
   const size = WORLD * 2 ** zoom;
   return places.map(({ latitude, longitude }) => {
     const north = Math.atanh(Math.sin((Math.max(-85, Math.min(85, latitude)) * Math.PI) / 180));

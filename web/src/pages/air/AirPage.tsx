@@ -4,7 +4,7 @@ import { MapPinOff, SlidersHorizontal } from "lucide-preact";
 import type { ComponentChildren } from "preact";
 import { useEffect, useMemo, useRef, useState } from "preact/hooks";
 import { snapshot, tablesVersion } from "../../api/cluster";
-import { useTables } from "../../api/tables";
+import { builtInViews, useTables } from "../../api/tables";
 import type { Column, TableDescription } from "../../api/types";
 import { useRequest } from "../../lib/hooks";
 import { useRefreshed, useThrottled, useTicks } from "../../lib/refresh";
@@ -32,17 +32,21 @@ import {
 
 /** The overview reads the whole table, so it is loaded again only this often, unless a site or a flag is new. */
 const OVERVIEW_REFRESH_MS = 60_000;
+/** A new declaration or column does not change the snapshot of the cluster. */
+const SCHEMA_REFRESH_MS = 5000;
 const MINUTE_MS = 60_000;
 
 export function AirPage() {
-  const request = useTables();
+  const request = useTables(useTicks(SCHEMA_REFRESH_MS));
   // A map that is left on a screen must outlast a failed request.
   const last = useRef(request.data);
   const tables = (last.current = request.data ?? last.current);
   if (!tables) return <Pending request={request} what="the tables" />;
-  // The rows that sensors have just written are not counted yet. Their tables have a key.
+  // The rows that sensors have just written are not counted yet, so only a table of files can be known to be empty.
+  const isEmpty = ({ name, declaration }: TableDescription) =>
+    rowsOf(name) === 0 && !declaration && builtInViews(tables, name).length > 0;
   const bySize = tables
-    .filter(({ name, type, definition, key }) => (type === "view" ? definition : rowsOf(name) > 0 || key.length > 0))
+    .filter((table) => (table.type === "view" ? table.definition : !isEmpty(table)))
     .sort((a, b) => rowsOf(b.name) - rowsOf(a.name));
   const isSuitable = (source: Source) => isMappable(source) && source.time !== "";
   const table =

@@ -42,9 +42,10 @@ export function Explorer({ selection, overview, scale, following, children }: Ex
     0,
     steps.findLastIndex(({ key }) => isPresent || key <= time),
   );
-  const label = isPresent
-    ? "Now"
-    : dateTime(wallClock(steps[step]!.key, timeZone)).slice(0, LABEL_LENGTHS[source.step]);
+  const label = dateTime(wallClock(isPresent ? now() : steps[step]!.key, timeZone)).slice(
+    0,
+    LABEL_LENGTHS[source.step],
+  );
 
   const live = usePresent(selection, overview, following, isPresent);
   const past = useFrame(selection, overview, isPresent ? undefined : step);

@@ -3,6 +3,7 @@
 import { Flag, Trash2 } from "lucide-preact";
 import { useLayoutEffect, useRef, useState } from "preact/hooks";
 import { mayWrite } from "../../api/http";
+import { capitalize } from "../../lib/format";
 import { dateTime, fromWallClock, wallClock } from "../../lib/time";
 import { Failure } from "../../ui/content";
 import { Button, Checkbox, OperatorHint } from "../../ui/controls";
@@ -55,7 +56,7 @@ export function FlagEditor({ selection, ids, rules, draft, onDraft, onStart }: F
         />
       ) : (
         <div ref={hint} class="flag-hint">
-          <span class="hint">Drag over bad readings to exclude them.</span>
+          <span class="hint">Drag over bad readings to flag them.</span>
           <Button icon={Flag} onClick={onStart}>
             Flag…
           </Button>
@@ -66,9 +67,9 @@ export function FlagEditor({ selection, ids, rules, draft, onDraft, onStart }: F
           {rules.map((rule, index) => (
             <li key={index}>
               <span>
-                Flagged {describeRange(rule, timeZone)}
+                {capitalize(describeRange(rule, timeZone))}
                 <span class="note">
-                  {[rule.parameter || "All parameters", rule.reason].filter(Boolean).join(" · ")}
+                  {[`Flagged ${rule.parameter || "for all parameters"}`, rule.reason].filter(Boolean).join(" · ")}
                 </span>
               </span>
               {mayWrite.value && (

@@ -62,7 +62,7 @@ export function TimeSeries({ selection, site, ids, time_ms, isPresent, Chart }: 
 
   const rules = flags.rules.filter(({ siteId }) => ids.includes(siteId));
   const isFlaggable = ids.length > 0 && mayWrite.value;
-  /** Returns the position of an instant or a pointer across the plot, from 0 to 1. */
+  // These return the position of an instant or a pointer across the plot, from 0 to 1.
   const clamp = (fraction: number) => Math.max(0, Math.min(1, fraction));
   const ofTime = (ms: number) => clamp(isFinite(ms) ? (wallClock(ms, timeZone) - min) / (max - min) : ms);
   const ofPointer = ({ clientX }: PointerEvent) => {
@@ -124,7 +124,9 @@ export function TimeSeries({ selection, site, ids, time_ms, isPresent, Chart }: 
       <FlagEditor
         {...{ selection, ids, rules, draft }}
         onDraft={setDraft}
-        onStart={() => setDraft(rangeOf(series?.length ? series : [{ first_ms: time_ms, last_ms: time_ms }]))}
+        onStart={() =>
+          setDraft(rangeOf([series?.findLast(({ key }) => key <= time_ms) ?? { first_ms: time_ms, last_ms: time_ms }]))
+        }
       />
     </div>
   );

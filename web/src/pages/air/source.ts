@@ -1,6 +1,7 @@
 // Decides which columns of a table the Air page reads. Unless the table is declared, they are recognised by name,
 // and the user can override them.
 
+import { builtInViews } from "../../api/tables";
 import type { Column, Declaration, TableDescription, Term } from "../../api/types";
 import { identifier, literal } from "../../lib/sql";
 
@@ -84,9 +85,7 @@ export function findSource(
   const parameter = find("parameter", all) ?? "";
   // The unit and the index of a row describe its main value only.
   const unit = (PATTERNS.value.some((pattern) => pattern.test(value)) && find("unit", all)) || "";
-  const hasViews = tables.some(
-    (view) => view.name === `${table.name}_hourly` && view.type === "view" && !view.definition,
-  );
+  const hasViews = builtInViews(tables, table.name).length > 0;
   const siteId = hasViews && parameter === "parameter" && SITE_ID_BY_VALUE.get(value);
   return {
     ...{ table: table.name, time, latitude, longitude, value, parameter, unit, isDaily },
