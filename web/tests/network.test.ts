@@ -1,8 +1,13 @@
 // Tests the Air page and the public page on sensors that are writing.
 
 import type { Page } from "@playwright/test";
-import type { Cluster } from "./cluster";
-import { button, expect, pixels, region, select, seriousViolations, test } from "./fixtures";
+import { once } from "node:events";
+import { createServer } from "node:http";
+import type { AddressInfo } from "node:net";
+import { Cluster } from "./cluster";
+import { button, expect, pixels, region, select, seriousViolations, test as base } from "./fixtures";
+
+const test = base.extend({ cluster: [({}, use) => Cluster.runSingleNode(use), { scope: "worker" }] });
 
 const [MINUTE_MS, HOUR_MS, DAY_MS] = [60_000, 3_600_000, 86_400_000];
 /** The colours of EPA-454/B-24-002. Of PM2.5, 5 µg/m³ is an AQI of 28, and 100 µg/m³ one of 182. */
@@ -61,6 +66,9 @@ test("a table with recent rows opens at the present and follows it", async ({ pa
   await expect(region(page, "Map")).toContainText("No coordinates for 1 site: lost");
   await select(page, "Silent after").selectOption("5 min");
   await expect(items(page, "Silent sites")).toHaveText([/^park/]);
+
+  await run(cluster, "flag town --site school --reason test");
+  await expect(items(page, "Sites").last()).toHaveText(/^schoolFlagged\d+ s ago/);
 
   await button(page, /^park/).click();
   await page.getByRole("slider").press("Home");
@@ -124,11 +132,50 @@ test("flags readings by dragging or by keyboard, and removes the flags", async (
   await expect(site.locator(".current")).toContainText("999 µg/m³");
 });
 
-test("a flagged sensor has no reading in the present, but is not silent", async ({ page, open, cluster }) => {
-  await writeTown(cluster, "faulty");
-  await declareTown(cluster, "faulty");
-  await open("air?table=faulty");
-  await expect(items(page, "Sites")).toHaveText([/^school5/, /^park4/]);
-  await run(cluster, "flag faulty --site school --reason test");
-  await expect(items(page, "Sites")).toHaveText([/^park4/, /^schoolFlagged\d+ s ago/]);
+test("the public page shows the present and a sensor's week, on a phone and in a frame", async ({
+  page,
+  cluster,
+  allowedErrors,
+}) => {
+  const line = await writeTown(cluster, "shared");
+  await declareTown(cluster, "shared");
+  const address = `${cluster.url}/public/shared`;
+  const host = createServer((_, response) =>
+    response.setHeader("content-type", "text/html").end(`<link rel="icon" href="/home"><iframe src="${address}">`),
+  );
+  await once(host.listen(0, "127.0.0.1").unref(), "listening");
+  const origin = `http://127.0.0.1:${(host.address() as AddressInfo).port}`;
+  await run(cluster, `publish shared --title <b>Town</b> --names --embed ${origin}`);
+
+  await page.goto(`${origin}/home`);
+  await expect(page.frameLocator("iframe").getByRole("heading", { name: "<b>Town</b>" })).toBeVisible();
+  host.close();
+
+  const requested = new Set<string>();
+  page.on("request", (request) => requested.add(new URL(request.url()).pathname.replace(/^\/assets\/.*/, "assets")));
+  await page.setViewportSize({ width: 360, height: 740 });
+  await page.goto(address);
+  await expect(items(page, "Sensors")).toHaveText([
+    "farm30 h agoSilent",
+    "park5 min agoAQI 22 · Good",
+    /^school\d+ s agoAQI 28 · Good$/,
+  ]);
+  await expect(page.getByText("Positions are rounded to 500 metres")).toBeVisible();
+  expect([await hasColor(page, GREEN), await hasColor(page, RED)]).toEqual([true, false]);
+  await expectAccessible(page);
+  await cluster.writeLines([line("farm", 100)]);
+  await expect.poll(() => hasColor(page, RED)).toBe(true);
+
+  await button(page, /^school/).press("Enter");
+  await expect(page.getByRole("img", { name: /^Hourly means of PM2.5/ }).locator("rect")).toHaveCount(3);
+  await page.getByText("Days as a table").first().click();
+  await expect(page.getByRole("table", { name: "PM2.5 by day" })).toContainText("5 µg/m³5 µg/m³");
+  await expectAccessible(page);
+  expect(await page.evaluate(() => document.documentElement.scrollWidth)).toBe(360);
+  expect([...requested].sort()).toEqual(["/api/v1/map", "/api/v1/public/shared", "/public/shared", "assets"]);
+
+  allowedErrors.push(/status of 404/);
+  await run(cluster, "publish shared --remove");
+  await expect(page.getByRole("alert")).toHaveText("This map is not published.");
+  await expect(map(page)).toHaveCount(0);
 });

@@ -27,7 +27,7 @@ async function tileImage(page: Page): Promise<Buffer> {
   return page.screenshot({ clip: { x: 0, y: 0, width: 8, height: 8 } });
 }
 
-test("without tiles, the map names places and sites, and has a scale", async ({ page, cluster }) => {
+test("without tiles, the map names places and sites, and has a scale", async ({ page }) => {
   await page.addInitScript(() => {
     const { fillText } = CanvasRenderingContext2D.prototype;
     CanvasRenderingContext2D.prototype.fillText = function (text, ...position) {
@@ -35,11 +35,14 @@ test("without tiles, the map names places and sites, and has a scale", async ({ 
       fillText.call(this, text, ...position);
     };
   });
-  await openMap(page, cluster);
-  await expect
-    .poll(() => page.evaluate(() => performance.getEntriesByType("mark").map(({ name }) => name)))
-    .toEqual(expect.arrayContaining(["Davis", "West", "East"]));
-  await expect(region(page, "Map").getByText(/^\d+ k?m$/)).toBeVisible();
+  await Cluster.runSingleNode(async (cluster) => {
+    await openMap(page, cluster);
+    await expect
+      .poll(() => page.evaluate(() => performance.getEntriesByType("mark").map(({ name }) => name)))
+      .toEqual(expect.arrayContaining(["Davis", "West", "East"]));
+    await expect(region(page, "Map").getByText(/^\d+ k?m$/)).toBeVisible();
+    await page.goto("about:blank");
+  });
 });
 
 test("shows the tiles of a server, which is the only other host that the policy admits", async ({ page }) => {
