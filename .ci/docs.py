@@ -4,14 +4,19 @@
     docs.py links                  check links, anchors, the book's contents and references from source files
     docs.py run PAGE... BIN_DIR    run the pages' `sh` blocks in one temporary directory, with BIN_DIR first on PATH;
                                    they must print the text of each `output` block
+    docs.py run PAGE... WHEEL      the same in a new Python environment, for pages that install the wheel themselves
+
+A PAGE that ends in .py is a program that checks what the pages before it have done.
 """
 
 import os
 import re
+import shlex
 import signal
 import subprocess
 import sys
 import tempfile
+import venv
 from collections import Counter
 from contextlib import suppress
 from pathlib import Path
@@ -98,16 +103,27 @@ def code_blocks(page, wanted):
 
 
 def shell_script(page):
+    if page.suffix == ".py":
+        return f"python3 -B {shlex.quote(str(page.resolve()))}\n"
     blocks = code_blocks(page, "sh")
     if not blocks:
         sys.exit(f"{page} has no `sh` blocks")
     return "".join(blocks)
 
 
-def run_pages(pages, bin_dir):
+def run_pages(pages, programs):
+    if programs.suffix == ".whl":
+        with tempfile.TemporaryDirectory() as environment:
+            venv.create(environment, with_pip=True)
+            return run_script(pages, Path(environment, "bin"), files=[programs])
+    if not (programs / "overlay").is_file():
+        sys.exit(f"{programs} does not contain `overlay`; build it first")
+    return run_script(pages, programs)
+
+
+def run_script(pages, bin_dir, files=()):
+    """Runs the pages in a new directory that has only `files`."""
     script = "".join(map(shell_script, pages))
-    if not (bin_dir / "overlay").is_file():
-        sys.exit(f"{bin_dir} does not contain `overlay`; build it first")
     # Variables such as OVERLAY_CONFIG would direct the commands to another cluster.
     environment = {name: value for name, value in os.environ.items() if not name.startswith("OVERLAY_")}
     environment["PATH"] = f"{bin_dir.resolve()}{os.pathsep}{os.environ['PATH']}"
@@ -115,6 +131,8 @@ def run_pages(pages, bin_dir):
     expected = [text for page in pages for text in code_blocks(page, "output")]
     with tempfile.TemporaryDirectory() as name, tempfile.TemporaryFile("w+") as output:
         directory = Path(name).resolve()
+        for file in files:
+            (directory / file.name).symlink_to(file.resolve())
         shell = subprocess.Popen(command, cwd=directory, env=environment, stdin=subprocess.DEVNULL,
                                  stdout=output if expected else None, start_new_session=True)
         try:
