@@ -165,6 +165,21 @@ export interface Declaration {
   is_end_stamped: boolean;
 }
 
+export interface TableChange {
+  table: string;
+  version: number;
+  time_ms: number;
+  user: string;
+  /** The operation, such as `import` or `undo 3`. */
+  change: string;
+  inserted: number;
+  updated: number;
+  deleted: number;
+  /** The number of rows afterwards, or null if the change removed the table. */
+  rows: number | null;
+  undone_by: number | null;
+}
+
 export interface PartitionStatus {
   table: string;
   date: string;
@@ -183,6 +198,7 @@ export interface UploadReport extends Omit<TableDescription, "name" | "type" | "
   assumptions: string[];
   formats: string[];
   columns: (Column & { is_added: boolean })[];
+  first_rows: (string | null)[][];
   rows_accepted: number;
   rows_rejected: number;
   rejects: { line: number; column: string; reason: string }[];

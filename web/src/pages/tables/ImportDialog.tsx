@@ -1,6 +1,6 @@
-// Previews the schema that the node infers from a file, and then imports the file.
+// Previews the columns and the first rows that the node reads from a file, and then imports the file.
 
-import { Upload } from "lucide-preact";
+import { SlidersHorizontal, Upload } from "lucide-preact";
 import { useEffect, useRef, useState } from "preact/hooks";
 import { snapshot } from "../../api/cluster";
 import { ApiError, postJson } from "../../api/http";
@@ -17,37 +17,44 @@ const FILE_BYTES_MAX = 2 ** 30;
 const REJECTS_SHOWN_MAX = 5;
 const TYPES = ["BOOLEAN", "BIGINT", "DOUBLE", "VARCHAR", "DATE", "TIMESTAMP"];
 
+/** The text parameters of an upload, each with its label and placeholder. Messages call `time_zone` `--time-zone`. */
+const FIELDS = {
+  table: ["Table", ""],
+  time: ["Time column", "Inferred"],
+  time_format: ["Time format", "Such as %m/%d/%Y %H:%M"],
+  time_zone: ["Time zone", "UTC"],
+  key: ["Key columns", "None"],
+  null: ["Missing values", "Such as -999; n/a"],
+  preset: ["Publisher's layout", "Recognised; or a name, or none"],
+  stamp: ["Times of intervals", "start or end"],
+  granularity: ["Partition by", "hour, day, month or year"],
+  delimiter: ["Delimiter", "Detected"],
+  encoding: ["Encoding", "Detected"],
+  skip_lines: ["Lines to skip", "Detected"],
+  unit_lines: ["Lines of units", "Detected"],
+  records: ["List in a JSON object", "The largest"],
+  sheet: ["Sheet of a workbook", "The largest"],
+} as const;
+type FieldName = keyof typeof FIELDS;
+/** The other fields are folded away until a message names them. */
+const USUAL_FIELDS: FieldName[] = ["table", "time", "time_format", "time_zone", "key", "null"];
+
 /** The parameters of an upload. Empty values are inferred. */
-interface Options {
-  table: string;
-  time: string;
-  time_format: string;
-  time_zone: string;
-  key: string;
-  null: string;
-  sheet: string;
-  preset: string;
-  replace: boolean;
-  skip_invalid: boolean;
+interface Options extends Partial<Record<FieldName, string>> {
+  pad_rows?: true;
+  replace?: boolean;
+  skip_invalid?: boolean;
   types: Record<string, string>;
 }
 
-export function ImportDialog({ file, onClose }: { file: File; onClose: () => void }) {
+export function ImportDialog({ file, onImport, onClose }: { file: File; onImport: () => void; onClose: () => void }) {
   const dialog = useRef<HTMLDialogElement>(null);
-  useEffect(() => dialog.current!.showModal(), []);
-  const [options, setOptions] = useState<Options>({
-    table: tableName(file.name),
-    time: "",
-    time_format: "",
-    time_zone: "",
-    key: "",
-    null: "",
-    sheet: "",
-    preset: "",
-    replace: false,
-    skip_invalid: false,
-    types: {},
-  });
+  useEffect(() => {
+    dialog.current!.showModal();
+    dialog.current!.querySelector("input")!.focus();
+  }, []);
+  const [options, setOptions] = useState<Options>({ table: tableName(file.name), types: {} });
+  const [showsAll, setShowsAll] = useState(false);
   const [write, setWrite] = useState<{ isBusy?: boolean; error?: Error }>({});
   const preview = useRequest(JSON.stringify(options), (signal) => upload(file, options, true, signal));
   const exists = snapshot.value!.tables.some((table) => table.name === options.table);
@@ -61,34 +68,41 @@ export function ImportDialog({ file, onClose }: { file: File; onClose: () => voi
     try {
       const { table, rows_accepted } = await upload(file, options, false);
       void report(async () => `Imported ${count(rows_accepted, "row")} into ${table}.`);
-      if (dialog.current) setParams({ table });
+      if (dialog.current) setParams({ table, tab: undefined });
+      onImport();
       onClose();
     } catch (error) {
       setWrite({ error: error as Error });
     }
   }
-  const textField = (
-    name: "table" | "time" | "time_format" | "time_zone" | "key" | "null" | "sheet",
-    label: string,
-    placeholder?: string,
-  ) => (
-    <label class="field">
-      <span>{label}</span>
-      {/* Each change uploads the file for a new preview, so it takes effect when the field is left. */}
-      <input
-        defaultValue={options[name]}
-        placeholder={placeholder}
-        spellcheck={false}
-        onChange={(event) => change({ [name]: event.currentTarget.value.trim() })}
+  const error = write.error ?? preview.error;
+  const messages = [error?.message, ...(preview.data?.assumptions ?? []), ...(preview.data?.notes ?? [])].join(" ");
+  // A field must not disappear under the pointer while the next preview is loading.
+  const advised = useRef(new Set<string>()).current;
+  for (const [, flag] of messages.matchAll(/--([a-z-]+)/g)) advised.add(flag!.replaceAll("-", "_"));
+  const isShown = (name: FieldName) => showsAll || USUAL_FIELDS.includes(name) || advised.has(name) || !!options[name];
+  const inferred: Partial<Record<FieldName, string | null>> = {
+    time: preview.data?.time,
+    key: preview.data?.key.join(),
+  };
+  const textField = (name: FieldName) => (
+    <label key={name} class="field">
+      <span>
+        {FIELDS[name][0]} <code>--{name.replace("_", "-")}</code>
+      </span>
+      <TextInput
+        value={options[name] ?? ""}
+        placeholder={inferred[name] || FIELDS[name][1]}
+        onChange={(value) => change({ [name]: value })}
       />
     </label>
   );
-  const error = write.error ?? preview.error;
   // A click that leaves a field starts a new preview, and must not be lost. The node validates the file again.
   const isInvalid = preview.error !== undefined || (!!preview.data?.rows_rejected && !options.skip_invalid);
   return (
     <dialog
       ref={dialog}
+      class="import"
       aria-label={`Import ${file.name}`}
       onClose={onClose}
       onCancel={(event) => write.isBusy && event.preventDefault()}
@@ -96,21 +110,23 @@ export function ImportDialog({ file, onClose }: { file: File; onClose: () => voi
       <Card title={`Import ${file.name}`} note={bytes(file.size)}>
         <Scroll label="Options and preview" class="body">
           <fieldset class="stack" disabled={write.isBusy}>
-            <div class="fields">
-              {textField("table", "Table")}
-              {textField("time", "Time column", preview.data?.time ?? "Inferred")}
-              {textField("time_format", "Time format", "Such as %m/%d/%Y %H:%M")}
-              {textField("time_zone", "Time zone of local times", "UTC")}
-              {textField("key", "Key columns", preview.data?.key.join() || "None")}
-              {textField("null", "Mark for missing values", "Such as -999")}
-              {/\.xls.?$/i.test(file.name) && textField("sheet", "Sheet", "The largest")}
-            </div>
-            <div class="row">
+            <div class="fields">{(Object.keys(FIELDS) as FieldName[]).filter(isShown).map(textField)}</div>
+            <div class="row import-switches">
+              <Button icon={SlidersHorizontal} onClick={() => setShowsAll(!showsAll)}>
+                {showsAll ? "Fewer options" : "More options"}
+              </Button>
               <Checkbox
                 label="Skip invalid rows"
-                checked={options.skip_invalid}
+                checked={!!options.skip_invalid}
                 onChange={(skip_invalid) => change({ skip_invalid })}
               />
+              {(showsAll || advised.has("pad_rows")) && (
+                <Checkbox
+                  label="Pad short rows with NULL"
+                  checked={!!options.pad_rows}
+                  onChange={(isPadded) => change({ pad_rows: isPadded || undefined })}
+                />
+              )}
               {(preview.data?.layout || preview.error || options.preset) && (
                 <Checkbox
                   label="Keep the file's own columns"
@@ -121,7 +137,7 @@ export function ImportDialog({ file, onClose }: { file: File; onClose: () => voi
               {(exists || options.replace) && (
                 <Checkbox
                   label="Replace the existing rows instead of appending"
-                  checked={options.replace}
+                  checked={!!options.replace}
                   onChange={(replace) => change({ replace })}
                 />
               )}
@@ -130,14 +146,8 @@ export function ImportDialog({ file, onClose }: { file: File; onClose: () => voi
             {preview.error && Object.keys(options.types).length > 0 && (
               <Button onClick={() => change({ types: {} })}>Use the inferred types</Button>
             )}
-            {preview.data && <InvalidRows report={preview.data} areSkipped={options.skip_invalid} />}
-            {preview.data && (
-              <Preview
-                report={preview.data}
-                exists={exists}
-                onType={(column, type) => change({ types: { ...options.types, [column]: type } })}
-              />
-            )}
+            {preview.data && <InvalidRows report={preview.data} areSkipped={!!options.skip_invalid} />}
+            {preview.data && <Preview report={preview.data} exists={exists} options={options} onChange={change} />}
             {!preview.data && !preview.error && <Loading label="Reading the file…" />}
           </fieldset>
         </Scroll>
@@ -171,57 +181,118 @@ function InvalidRows({ report, areSkipped }: { report: UploadReport; areSkipped:
   );
 }
 
-function Preview(props: { report: UploadReport; exists: boolean; onType: (column: string, type: string) => void }) {
-  const { layout, assumptions, formats, rows_accepted, granularity, columns, notes } = props.report;
+/** Each change uploads the file for a new preview, so it takes effect when the field is left. */
+function TextInput(props: { value: string; placeholder: string; onChange: (value: string) => void }) {
+  const input = useRef<HTMLInputElement>(null);
+  useEffect(() => void (input.current!.value = props.value), [props.value]);
+  return (
+    <input
+      ref={input}
+      placeholder={props.placeholder}
+      spellcheck={false}
+      onChange={({ currentTarget: { value } }) => props.onChange(value.trim())}
+    />
+  );
+}
+
+interface PreviewProps {
+  report: UploadReport;
+  exists: boolean;
+  options: Options;
+  onChange: (changes: Partial<Options>) => void;
+}
+
+function Preview({ report, exists, options, onChange }: PreviewProps) {
+  const { layout, assumptions, formats, rows_accepted, granularity, columns, first_rows, notes } = report;
+  // The notes are written for an import that has already happened.
+  const messages = [...assumptions, ...notes].map((note) =>
+    exists ? note : note.replace(", with --replace to start the table again", ""),
+  );
+  const needsAttention = (note: string) => note.startsWith("Warning") || !!advisedChanges(note, options);
+  const others = messages.filter((note) => !needsAttention(note));
   return (
     <div class="section">
+      {exists && !options.replace && report.key.length === 0 && (
+        <Notice tone="warn">
+          The table {options.table} exists and has no key, so rows that it already has will be added a second time. To
+          correct an earlier import, replace its rows.
+        </Notice>
+      )}
+      {messages.filter(needsAttention).map((note) => {
+        const changes = advisedChanges(note, options);
+        return (
+          <Notice key={note} tone="warn">
+            {capitalize(note)} {changes && <Button onClick={() => onChange(changes)}>Apply</Button>}
+          </Notice>
+        );
+      })}
       <h3>
-        Inferred schema
+        First rows
         <span class="note">
           {[layout, ...formats, count(rows_accepted, "row"), granularity && `one partition per ${granularity}`]
             .filter(Boolean)
             .join(" · ")}
         </span>
       </h3>
-      {[...assumptions, ...notes].map((note) => (
-        <Notice key={note} tone={note.startsWith("Warning") ? "warn" : "info"}>
-          {capitalize(note)}
-        </Notice>
-      ))}
-      <table class="table preview">
-        <thead>
-          <tr>
-            <th>Column</th>
-            <th>Type</th>
-            <th>Role</th>
-          </tr>
-        </thead>
-        <tbody>
-          {columns.map(({ name, type, role, is_added }) => (
-            <tr key={name}>
-              <th scope="row">
-                <code>{name}</code> {props.exists && is_added && <Badge tone="info" label="New" />}
-              </th>
-              <td>
-                {layout ? (
-                  type
-                ) : (
-                  <Select
-                    label={`Type of ${name}`}
-                    isLabelHidden
-                    value={type}
-                    options={[...new Set([...TYPES, type])]}
-                    onChange={(type) => props.onType(name, type)}
-                  />
-                )}
-              </td>
-              <td>{role}</td>
+      <Scroll label="First rows">
+        <table class="table preview">
+          <thead>
+            <tr>
+              {columns.map(({ name, role, is_added }) => (
+                <th key={name} scope="col">
+                  <code>{name}</code> {role} {exists && is_added && <Badge tone="info" label="New" />}
+                </th>
+              ))}
             </tr>
-          ))}
-        </tbody>
-      </table>
+            <tr>
+              {columns.map(({ name, type }) => (
+                <td key={name} class="note">
+                  {layout ? (
+                    type
+                  ) : (
+                    <Select
+                      label={`Type of ${name}`}
+                      isLabelHidden
+                      value={type}
+                      options={[...new Set([...TYPES, type])]}
+                      onChange={(type) => onChange({ types: { ...options.types, [name]: type } })}
+                    />
+                  )}
+                </td>
+              ))}
+            </tr>
+          </thead>
+          <tbody>
+            {first_rows.map((row, index) => (
+              <tr key={index}>
+                {row.map((text, column) => (
+                  <td key={column}>{text ?? <i>NULL</i>}</td>
+                ))}
+              </tr>
+            ))}
+          </tbody>
+        </table>
+      </Scroll>
+      {others.length > 0 && <h3>Assumptions</h3>}
+      <ul class="assumptions note">
+        {others.map((note) => (
+          <li key={note}>{capitalize(note)}</li>
+        ))}
+      </ul>
     </div>
   );
+}
+
+/** Returns the options that a note advises, if it names a flag together with its value. */
+function advisedChanges(note: string, options: Options): Partial<Options> | undefined {
+  const [, flag, ...spellings] =
+    /[Pp]ass --(null|time|type) (?:"([^"\\;]+)"|'([^']+)'|(-?\d+(?:\.\d+)?))/.exec(note) ?? [];
+  const value = spellings.find(Boolean);
+  if (!value) return note.includes("--pad-rows") ? { pad_rows: true } : undefined;
+  if (flag === "time") return { time: value };
+  if (flag === "null") return { null: options.null ? `${options.null}; ${value}` : value };
+  const separator = value.lastIndexOf("=");
+  return { types: { ...options.types, [value.slice(0, separator)]: value.slice(separator + 1) } };
 }
 
 async function upload(file: File, { table, types, ...options }: Options, dry_run: boolean, signal?: AbortSignal) {
@@ -232,7 +303,13 @@ async function upload(file: File, { table, types, ...options }: Options, dry_run
   }
   if (!table) throw new ApiError("Enter the name of a table.");
   const type = Object.entries(types).map((entry) => entry.join("="));
-  const params = { ...options, type, dry_run, file_name: file.name };
+  const params = {
+    ...options,
+    null: options.null?.split(";").map((mark) => mark.trim()),
+    type,
+    dry_run,
+    file_name: file.name,
+  };
   return postJson<UploadReport>(`tables/${encodeURIComponent(table)}`, { params, body: file, signal });
 }
 

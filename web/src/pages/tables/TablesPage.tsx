@@ -1,118 +1,136 @@
-// The Tables page: schemas, replicas, and importing a file.
+// The Tables page: lists the tables and views, shows one of them, and imports files.
 
-import { Database, SquareTerminal, Upload } from "lucide-preact";
+import { Database, Eye, Upload } from "lucide-preact";
 import { useLayoutEffect, useRef, useState } from "preact/hooks";
-import { snapshot } from "../../api/cluster";
-import { mayWrite } from "../../api/http";
-import { useTables } from "../../api/tables";
-import type { TableDescription, TableSnapshot } from "../../api/types";
+import { isSingleNode, snapshot } from "../../api/cluster";
+import { getJson, mayWrite } from "../../api/http";
+import { builtInViews, useTables } from "../../api/tables";
+import type { TableChange, TableSnapshot } from "../../api/types";
 import { count } from "../../lib/format";
+import { useRequest } from "../../lib/hooks";
 import { href, route } from "../../lib/router";
-import { firstRows } from "../../lib/sql";
 import { replicationStatus } from "../../lib/status";
-import { Badge, Card, Empty, Figures, Pending, Scroll } from "../../ui/content";
+import { Badge, Card, Empty, Pending } from "../../ui/content";
 import { Button, OperatorHint } from "../../ui/controls";
 import { ImportDialog } from "./ImportDialog";
-import { ReplicaMatrix } from "./ReplicaMatrix";
+import { TablePanel } from "./TablePanel";
 import "./tables.css";
 
+/** Snapshots reveal neither updates nor views, so the latest changes are polled. */
+const CHANGES_REFRESH_MS = 2000;
+
 export function TablesPage() {
-  const { tables } = snapshot.value!;
-  const selected = tables.find((table) => table.name === route.value.params.table) ?? tables[0];
-  const views = useTables().data?.filter((table) => table.type === "view") ?? [];
+  const { tables, time_ms } = snapshot.value!;
+  const [writes, setWrites] = useState(0);
+  const onChange = () => setWrites((writes) => writes + 1);
+  const changes = useRequest(
+    "history",
+    (signal) => getJson<TableChange[]>("history", signal),
+    `${writes} ${Math.floor(time_ms / CHANGES_REFRESH_MS)}`,
+  );
+  const descriptions = useTables(changes.data?.map(({ table, version }) => [table, version]).join());
+  if (!descriptions.data) return <Pending request={descriptions} what="the tables" />;
+  if (!changes.data && !changes.error) return <Pending request={changes} what="the history" />;
+
+  const all = descriptions.data;
+  const latestChange = (name: string) => changes.data?.find(({ table }) => table === name);
+  const removed = (changes.data ?? []).filter(({ rows }) => rows === null).map(({ table }) => table);
+  // Until it has a table, a node lists an empty `observations` as the default of queries.
+  const isPlaceholder = ({ name, partitions }: TableSnapshot) =>
+    name === "observations" && partitions === 0 && !latestChange(name);
+  const existing = tables.filter((table) => !isPlaceholder(table) && !removed.includes(table.name));
+  const views = all.filter(({ name, definition }) => definition && !removed.includes(name)).map(({ name }) => name);
+  const names = [
+    ...existing.flatMap((table) => [table, ...builtInViews(all, table.name)]).map(({ name }) => name),
+    ...views,
+  ];
+  const wanted = route.value.params.table;
+  const selected = [...names, ...removed].find((name) => name === wanted) ?? names[0];
+  const link = (name: string) => ({ href: href("tables", { table: name }), "aria-current": name === selected });
+  const group = (title: string, members: string[]) =>
+    members.map((name) => (
+      <li key={name}>
+        <a {...link(name)}>
+          <strong class="truncate">{name}</strong>
+          <span class="note">{title}</span>
+        </a>
+      </li>
+    ));
   return (
     <div class="page tables-page">
       <div class="stack">
         <Card title="Tables" class="grow">
-          {tables.length === 0 && <p class="empty">None</p>}
+          {names.length + removed.length === 0 && <p class="empty">None</p>}
           <ul class="list scroll">
-            {tables.map((table) => (
+            {existing.map((table) => (
               <li key={table.name}>
-                <a href={href("tables", { table: table.name })} aria-current={table === selected}>
+                <a {...link(table.name)}>
                   <strong class="truncate">{table.name}</strong>
-                  <span class="row note">
-                    {count(table.rows, "row")}
-                    <span class="actions">
-                      <Badge {...replicationStatus(table)} />
-                    </span>
-                  </span>
+                  <TableSummary table={table} />
                 </a>
+                {builtInViews(all, table.name).map(({ name }) => (
+                  <a key={name} class="built-in" {...link(name)}>
+                    <Eye />
+                    <span class="truncate">{name}</span>
+                  </a>
+                ))}
               </li>
             ))}
-            {views.map(({ name, definition }) => (
-              <li key={name}>
-                <a href={href("sql", { q: firstRows(name) })} title={definition ?? undefined}>
-                  <strong class="truncate">{name}</strong>
-                  <span class="row note">{definition ? "View" : "Built-in view"}</span>
-                </a>
-              </li>
-            ))}
+            {group("Saved view", views)}
+            {group("Removed", removed)}
           </ul>
         </Card>
-        <DropZone />
+        <DropZone onChange={onChange} />
       </div>
       {selected ? (
-        <TablePanel key={selected.name} table={selected} />
+        <TablePanel
+          key={selected}
+          name={selected}
+          schema={removed.includes(selected) ? undefined : all.find(({ name }) => name === selected)}
+          hasViews={builtInViews(all, selected).length > 0}
+          latestChange={latestChange(selected)}
+          onChange={onChange}
+        />
       ) : (
-        <div class="card">
-          <Empty icon={Database} title="No tables yet">
-            <p>
-              Drop a file on this page, or run <code>overlay import FILE</code>.
-            </p>
-          </Empty>
-        </div>
+        <NoTables />
       )}
     </div>
   );
 }
 
-function TablePanel({ table }: { table: TableSnapshot }) {
-  const descriptions = useTables();
-  const schema = descriptions.data?.find(({ name }) => name === table.name);
-  const query = (
-    <a class="button" href={href("sql", { q: firstRows(table.name) })}>
-      <SquareTerminal />
-      Query
-    </a>
-  );
+function TableSummary({ table }: { table: TableSnapshot }) {
+  const status = replicationStatus(table);
   return (
-    <Card title={table.name} note={<Badge {...replicationStatus(table)} />} actions={query}>
-      <Scroll label="Details of the table" class="body">
-        <Figures
-          items={{
-            Size: count(table.rows, "row"),
-            Partitions: count(table.partitions, "partition"),
-            Replicas: count(table.replicas, "replica"),
-            "Partitioned by": schema?.granularity ?? "–",
-            "Time column": schema?.time ?? "–",
-          }}
-        />
-        <ReplicaMatrix table={table} />
-        <div class="section">
-          <h3>Schema {schema && <span class="note">{count(schema.columns.length, "column")}</span>}</h3>
-          {schema ? <Schema schema={schema} /> : <Pending request={descriptions} what="the schema" />}
-        </div>
-      </Scroll>
-    </Card>
+    <span class="row note">
+      {count(table.rows, "row")}
+      <span class="actions">{(!isSingleNode.value || status.tone !== "good") && <Badge {...status} />}</span>
+    </span>
   );
 }
 
-function Schema({ schema }: { schema: TableDescription }) {
+function NoTables() {
   return (
-    <ul class="schema">
-      {schema.columns.map(({ name, type, role }) => (
-        <li key={name}>
-          <code class="truncate">{name}</code>
-          <span class="note truncate">{type}</span>
-          <span class="note">{schema.key.includes(name) ? `${role}, key` : role}</span>
-        </li>
-      ))}
-    </ul>
+    <div class="card">
+      <Empty icon={Database} title="No tables yet">
+        <dl class="first-steps">
+          <dt>To analyse a file</dt>
+          <dd>
+            Drop it on this page, or run <code>overlay import FILE</code>. Downloads from EPA, AirNow, OpenAQ, UK-AIR,
+            PurpleAir and others are recognised, and get hourly and daily views.
+          </dd>
+          <dt>To collect readings from sensors</dt>
+          <dd>
+            Have them send InfluxDB line protocol to <code>{location.origin}/write</code>, with a token from{" "}
+            <code>overlay cluster token create --role append</code>. The first reading creates the table.
+          </dd>
+        </dl>
+      </Empty>
+    </div>
   );
 }
 
 /** Accepts a file that is chosen, or dropped anywhere on the page. */
-function DropZone() {
+function DropZone({ onChange }: { onChange: () => void }) {
   const [upload, setUpload] = useState<{ file: File; id: number }>();
   const [isOver, setOver] = useState(false);
   const input = useRef<HTMLInputElement>(null);
@@ -150,7 +168,9 @@ function DropZone() {
           currentTarget.value = "";
         }}
       />
-      {upload && <ImportDialog key={upload.id} file={upload.file} onClose={() => setUpload(undefined)} />}
+      {upload && (
+        <ImportDialog key={upload.id} file={upload.file} onImport={onChange} onClose={() => setUpload(undefined)} />
+      )}
     </section>
   );
 }
