@@ -24,7 +24,7 @@ from .upload import Mode, checked_key, find_key, find_state, ingest
 #: The Leader's address in the shipped configuration.
 LEADER = "127.0.0.1:60051"
 
-#: The column that identifies a site.
+#: The column that identifies a site in AirNow observations.
 KEY = "full_aqs_id"
 
 #: A statement has at most 500 parameters.
@@ -203,10 +203,10 @@ class Connection:
         """Runs a range query and returns the matching observations in no particular order.
 
         - `parameter`: a name such as "PM2.5", case-insensitive.
-        - `min`, `max`: bounds on the concentration. A null concentration matches no bound.
+        - `min`, `max`: bounds on `concentration`, or in a table of air-quality files on `value`. A null matches no bound.
         - `dates`: the first and last day in the session time zone, each a `date`, "YYYY-MM-DD" or "YYYYMMDD".
         - `bbox`: south, west, north and east in degrees.
-        - `table`: defaults to the only table, or else to `observations`.
+        - `table`: defaults to the only table, or else to `observations`, or else to the only table of air-quality data.
 
         All bounds are inclusive.
         """
@@ -219,12 +219,14 @@ class Connection:
 
         if any(bound is not None and math.isnan(bound) for bound in (min, max, *(bbox or ()))):
             raise ValueError("a bound is not a number")
+        table, names = self._find_table(table)
+        measured = "value" if "value" in names and "concentration" not in names else "concentration"
         if parameter is not None:
             require("upper(parameter) = ?", parameter.upper())
         if min is not None:
-            require("concentration >= ?", float(min))
+            require(f"{measured} >= ?", float(min))
         if max is not None:
-            require("concentration <= ?", float(max))
+            require(f"{measured} <= ?", float(max))
         if dates is not None:
             begin, end = (_date(date) for date in dates)
             require("utc::date >= ? AND utc::date <= ?", begin, end)
@@ -236,28 +238,30 @@ class Connection:
         projection = ", ".join(quoted(column) for column in columns) or "*"
         where = f" WHERE {' AND '.join(conditions)}" if conditions else ""
         limit_clause = f" LIMIT {int(limit)}" if limit is not None else ""
-        return self.sql(f"SELECT {projection} FROM {quoted(table or self._default_table())}{where}{limit_clause}", *values)
+        return self.sql(f"SELECT {projection} FROM {quoted(table)}{where}{limit_clause}", *values)
 
     def get_all(self) -> Result:
         """Returns all observations."""
         return self.query()
 
     def get_by_key(self, *keys: str) -> Result:
-        """Returns the observations of up to 500 sites (`full_aqs_id`), ordered as the keys are and then by time."""
+        """Returns the observations of up to 500 sites (`full_aqs_id` or `site_id`), ordered as the keys are and then by time."""
         if not 0 < len(keys) <= _KEYS_MAX:
             raise ValueError(f"expected 1 to {_KEYS_MAX} keys, got {len(keys)}")
+        table, key = self._site_table()
         marks = [f"${index + 1}" for index in range(len(keys))]
         key_rows = ", ".join(f"({mark}, {index})" for index, mark in enumerate(marks))
         return self.sql(
-            f"SELECT o.* FROM {quoted(self._default_table())} AS o"
-            f" JOIN (VALUES {key_rows}) AS requested (key, ordinal) ON o.{KEY} = requested.key"
-            f" WHERE o.{KEY} IN ({', '.join(marks)}) ORDER BY ordinal, utc, parameter",
+            f"SELECT o.* FROM {quoted(table)} AS o"
+            f" JOIN (VALUES {key_rows}) AS requested (key, ordinal) ON o.{key} = requested.key"
+            f" WHERE o.{key} IN ({', '.join(marks)}) ORDER BY ordinal, utc, parameter",
             *keys,
         )
 
     def get_by_prefix(self, prefix: str) -> Result:
-        """Returns the observations of all sites whose `full_aqs_id` starts with `prefix`."""
-        return self.sql(f"SELECT * FROM {quoted(self._default_table())} WHERE starts_with({KEY}, ?)", prefix)
+        """Returns the observations of all sites whose `full_aqs_id` or `site_id` starts with `prefix`."""
+        table, key = self._site_table()
+        return self.sql(f"SELECT * FROM {quoted(table)} WHERE starts_with({key}, ?)", prefix)
 
     def parts(
         self, source: str, *, columns: Sequence[str] = (), filters: Sequence[Filter] = (), part_rows: int = PART_ROWS
@@ -347,11 +351,27 @@ class Connection:
 
         return call(execute)
 
-    def _default_table(self) -> str:
-        """Returns the only table, or else `observations`. Views and the sides of a conflict (`NAME@A`) do not count."""
-        tables: list[str] = [row["table_name"] for row in self._listing() if row["table_type"] == "TABLE"]
-        current = [name for name in tables if "@" not in name]
-        return current[0] if len(current) == 1 else "observations"
+    def _find_table(self, table: str | None) -> tuple[str, list[str]]:
+        """Returns the name of `table` or of the default table, and the names of its columns if it is listed."""
+        listing = self._listing()
+        columns = {row["table_name"]: pa.ipc.read_schema(pa.py_buffer(row["table_schema"])).names for row in listing}
+        if table:
+            return table, columns.get(table.partition("@")[0], [])
+        # Views and the sides of a conflict (`NAME@A`) do not count.
+        tables = [row["table_name"] for row in listing if row["table_type"] == "TABLE" and "@" not in row["table_name"]]
+        observations = [name for name in tables if name == "observations"]
+        air_quality = [name for name in tables if {"parameter", "utc"} <= set(columns[name])]
+        for candidates in tables, observations, air_quality:
+            if len(candidates) == 1:
+                return candidates[0], columns[candidates[0]]
+        if not tables:
+            raise ValueError("there are no tables; create one with `upload` or `overlay import`")
+        raise ValueError(f"there is no default table among {', '.join(sorted(tables))}; use `query(table=...)` or `sql`")
+
+    def _site_table(self) -> tuple[str, str]:
+        """Returns the default table and its column of site IDs."""
+        table, names = self._find_table(None)
+        return table, "site_id" if "site_id" in names and KEY not in names else KEY
 
     def _info(self, encoded: bytes, options: pyarrow.flight.FlightCallOptions | None = None) -> pyarrow.flight.FlightInfo:
         return self._flight.get_flight_info(pyarrow.flight.FlightDescriptor.for_command(encoded), options or self._options)
