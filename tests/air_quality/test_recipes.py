@@ -19,7 +19,7 @@ class Recipes(unittest.TestCase):
         command = [sys.executable, PROJECT / ".ci/docs.py", "run", PAGE, PROGRAM.parent]
         run = subprocess.run(command, env=os.environ | {"FIRE": str(FIRE)}, capture_output=True, text=True)
         self.assertEqual(run.returncode, 0, run.stderr)
-        outputs = re.findall(r"```csv\n(.*?)```", PAGE.read_text(), re.S)
-        self.assertEqual(len(outputs), 10)
+        outputs = re.findall(r"```(?:csv|markdown)\n(.*?)```", PAGE.read_text(), re.S)
+        self.assertEqual(len(outputs), 11)
         for output in outputs:
             self.assertIn(output, run.stdout)
