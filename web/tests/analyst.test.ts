@@ -1,0 +1,236 @@
+// Tests a single node as an analyst uses it: the first page, importing, the Tables page, charts and sharing.
+
+import type { Locator, Page } from "@playwright/test";
+import { readFile } from "node:fs/promises";
+import { Cluster } from "./cluster";
+import { button, expect, pixels, region, runSql, select, seriousViolations, test as base } from "./fixtures";
+
+const test = base.extend({ cluster: [({}, use) => Cluster.runSingleNode(use), { scope: "worker" }] });
+
+const UK_AIR = `Hourly measurement data supplied by UK-air on 13/02/2025
+All Data GMT hour ending
+Status: V=Verified P=Provisionaly Verified N=Not Verified S=Suspect
+Site Name,,"Example Road",
+Date,Time,"Nitrogen dioxide",Status
+2024-01-01,23:00:00,3.7,V ugm-3
+2024-01-01,24:00:00,No data,
+
+End
+`;
+
+function chooseFile(page: Page, name: string, content: string): Promise<void> {
+  return page.locator("input[type=file]").setInputFiles({ name, mimeType: "text/csv", buffer: Buffer.from(content) });
+}
+
+function cells(scope: Page | Locator, row: RegExp): Locator {
+  return scope.getByRole("row", { name: row }).getByRole("cell");
+}
+
+async function download(page: Page, name: string): Promise<Buffer> {
+  const event = page.waitForEvent("download");
+  await button(page, name).click();
+  return readFile(await (await event).path());
+}
+
+test("a single node opens on its data, without the pages about clusters", async ({ page, open, cluster }) => {
+  await open("");
+  await expect(page).toHaveURL(/#\/tables$/);
+  await expect(page.getByText("No tables yet")).toBeVisible();
+  const links = page.getByRole("navigation").getByRole("link");
+  await expect(links.first()).toHaveText("SQL");
+  await expect(links.filter({ hasText: /Cluster|Fairness/ })).toHaveCount(0);
+
+  await cluster.importCsv("park", ["time,north,east,pm25", "2024-06-01T00:00Z,51.5,-0.1,4"]);
+  const declare = ["table", "declare", "park", "--value", "pm25"];
+  await cluster.overlay(...declare);
+  await open("");
+  await expect(page).toHaveURL(/#\/tables$/);
+  await page.getByRole("link", { name: "park_hourly" }).click();
+  await expect(cells(region(page, "park_hourly"), /PM2.5/)).toContainText(["4", "UG/M3"]);
+
+  await cluster.overlay(...declare, "--latitude", "north", "--longitude", "east");
+  await open("");
+  await expect(page).toHaveURL(/#\/air\?table=park/);
+});
+
+test("a publisher's file gives the same table as on the command line", async ({ page, open, cluster }) => {
+  await open("tables");
+  await chooseFile(page, "by_console.csv", UK_AIR);
+  await expect(cells(page.getByRole("dialog"), /3\.7/)).toContainText(["Example Road", "NO2", "22:00:00", "3.7"]);
+  await button(page, "Import").click();
+  await expect(page.getByRole("link", { name: "by_console_daily" })).toBeVisible();
+
+  await cluster.write("by_command.csv", UK_AIR);
+  await cluster.overlay("import", "by_command.csv");
+  const rows = (table: string) => cluster.overlay("sql", "-q", `SELECT * FROM ${table} ORDER BY utc`);
+  expect(await rows("by_console")).toBe(await rows("by_command"));
+});
+
+test("the import dialog has fields for what it advises", async ({ page, open, cluster }) => {
+  await open("tables");
+  const dialog = page.getByRole("dialog");
+  const values = ["1.5", "2.5", "off", "3.5", "4.5", "5.5"];
+  await chooseFile(
+    page,
+    "gauge.csv",
+    `time,level\n,cm\n${values.map((value, hour) => `2024-03-01 0${hour}:00,${value}\n`).join("")}`,
+  );
+  await expect(select(page, "Type of level")).toHaveValue("VARCHAR");
+  await expect(dialog.getByLabel("--unit-lines")).toBeVisible();
+  await expect(dialog.getByLabel("--delimiter")).toBeHidden();
+  expect(await seriousViolations(page)).toEqual([]);
+
+  await button(dialog, "Apply").click();
+  await expect(dialog.getByLabel("--null")).toHaveValue("off");
+  await expect(select(page, "Type of level")).toHaveValue("DOUBLE");
+  await dialog.getByLabel("--null").fill("off; 5.5");
+  await dialog.getByLabel("--time-zone").fill("Asia/Tokyo");
+  await button(dialog, "More options").click();
+  await expect(dialog.getByLabel("--delimiter")).toBeVisible();
+  await expect(cells(dialog, /17:00/)).toHaveText([/^2024-02-29T17:00:00/, "NULL"]);
+  await button(page, "Import").click();
+  await expect(region(page, "gauge")).toContainText("6 rows");
+  expect(await cluster.overlay("sql", "-q", "SELECT sum(level) AS total FROM gauge")).toBe("total\n12.0\n");
+
+  await chooseFile(page, "gauge.csv", "time,level\n2024-03-01 00:00,1.5\n");
+  await expect(dialog).toContainText("will be added a second time");
+});
+
+test("Tables shows rows, statistics and history, and undoes a change and a removal", async ({
+  page,
+  open,
+  cluster,
+}) => {
+  // The lowest value is not among the latest thousand rows.
+  const lines = Array.from({ length: 1200 }, (_, n) => `${new Date(n * 60_000).toISOString()},${n % 4 === 3 ? "" : n}`);
+  await cluster.importCsv("depths", ["time,depth", ...lines]);
+  await open("tables?table=depths");
+  const panel = region(page, "depths");
+  await expect(cells(panel, /^1 /)).toHaveText([/19:59:00/, "NULL"]);
+  await button(panel, "depth").click();
+  await expect(cells(panel, /^1 /)).toHaveText([/00:00:00/, "0"]);
+  await button(panel, "Columns").click();
+  await expect(cells(panel, /^depth /)).toHaveText(["bigint", "field", "0", "1198", "599", /\d/, /\d/, "25%"]);
+  expect(await seriousViolations(page)).toEqual([]);
+
+  await cluster.overlay("sql", "DELETE FROM depths WHERE depth < 3");
+  await cluster.overlay("sql", "INSERT INTO depths VALUES ('1970-01-02 00:00Z', 5000)");
+  await button(panel, "History").click();
+  await button(panel.getByRole("row", { name: /delete/ }), "Undo").click();
+  await expect(page.getByRole("dialog")).toContainText("deleted 3 rows");
+  expect(await seriousViolations(page)).toEqual([]);
+  await button(page.getByRole("dialog"), "Undo").click();
+  await expect(panel.getByRole("row", { name: /delete/ })).toContainText("Undone by 4");
+  const total = () => cluster.overlay("sql", "-q", "SELECT count(*) AS n FROM depths");
+  expect(await total()).toBe("n\n1201\n");
+
+  await button(panel, "Remove").click();
+  await button(page.getByRole("dialog"), "Remove").click();
+  await expect(page.getByRole("link", { name: "depths Removed" })).toBeVisible();
+  await expect(total()).rejects.toThrow(/does not exist/);
+  await button(panel.getByRole("row", { name: /drop/ }), "Undo").click();
+  await button(page.getByRole("dialog"), "Undo").click();
+  await expect(page.getByRole("link", { name: "depths 1,201 rows" })).toBeVisible();
+
+  await page.evaluate(() => localStorage.clear());
+  await page.reload();
+  await button(panel, "History").click();
+  await expect(button(panel, "Remove")).toBeDisabled();
+  await expect(button(panel, "Undo").first()).toBeDisabled();
+});
+
+test("the size of a table includes the readings that have just arrived", async ({ page, open, cluster }) => {
+  await open("tables?table=live");
+  const headers = { "overlay-session": cluster.token, "x-requested-with": "overlay" };
+  await fetch(`${cluster.url}/write`, { method: "POST", headers, body: "live,sensor=a pm25=1\nlive,sensor=b pm25=2" });
+  await expect(page.getByRole("link", { name: "live 2 rows" })).toBeVisible();
+});
+
+test("the grid sorts exactly, with NULLs last", async ({ page, open }) => {
+  await open("sql");
+  await runSql(
+    page,
+    "SELECT * FROM (VALUES (1, 9007199254740993), (2, NULL), (3, 9007199254740992), (4, 95)) t (id, n) ORDER BY id",
+  );
+  const ids = page.locator("tbody td:nth-of-type(1)");
+  for (const order of ["4312", "1342", "1234"]) {
+    await button(page, "n").click();
+    await expect(ids).toHaveText([...order]);
+  }
+});
+
+test("a chart has several Y columns, is exported, and survives in a link", async ({ page, open }) => {
+  await open("sql");
+  await runSql(
+    page,
+    `SELECT DATE '2024-01-01' + n::int AS day, n AS "a, <b> & c", 9 - n AS monitor, 3 AS other FROM generate_series(1, 5) n`,
+  );
+  await button(page, "Chart").click();
+  await expect(page.getByRole("img", { name: "A line chart of a, <b> & c, monitor, other by day" })).toBeVisible();
+  await page.getByRole("checkbox", { name: "other" }).uncheck();
+  await button(page, "Bar").click();
+  const chart = page.getByRole("img", { name: "A bar chart of a, <b> & c, monitor by day" });
+  // The bars of the two columns sum to 15 and 30.
+  await expect(async () => {
+    const [first, second] = await Promise.all(
+      ["#3560dd", "#c9560b"].map((color) => pixels(chart.locator("canvas"), color)),
+    );
+    expect(first!.length / second!.length).toBeCloseTo(0.5, 1);
+  }).toPass({ timeout: 10_000 });
+  expect(await seriousViolations(page)).toEqual([]);
+
+  const svg = (await download(page, "SVG")).toString();
+  const texts = await page.evaluate((svg) => {
+    const image = new DOMParser().parseFromString(svg.replace(/<style.*<\/style>/s, ""), "image/svg+xml");
+    return [...image.querySelectorAll("text, parsererror")].map((text) => text.textContent);
+  }, svg);
+  expect(texts).toEqual(expect.arrayContaining(["a, <b> & c", "monitor", "day (2024)"]));
+  const orangePixels = await page.evaluate(
+    async (base64) => {
+      const image = await createImageBitmap(new Blob([Uint8Array.from(atob(base64), (byte) => byte.charCodeAt(0))]));
+      const context = new OffscreenCanvas(image.width, image.height).getContext("2d")!;
+      context.drawImage(image, 0, 0);
+      const colors = new Uint32Array(context.getImageData(0, 0, image.width, image.height).data.buffer);
+      return colors.filter((color) => color === 0xff0b56c9).length;
+    },
+    (await download(page, "PNG")).toString("base64"),
+  );
+  expect(orangePixels).toBeGreaterThan(100_000);
+
+  await button(page, "Share").click();
+  await expect(page.getByText("It opens only on this computer")).toBeVisible();
+  const link = page.url();
+  await page.goto("about:blank");
+  await page.goto(link);
+  await button(page, "Run").click();
+  await expect(chart).toBeVisible();
+
+  await runSql(page, "SELECT n % 2 AS x, 's' || n AS sensor, n AS y FROM generate_series(1, 30) n");
+  await expect(page.getByText("Only the first 24 of 30 series are drawn.")).toBeVisible();
+});
+
+test("a query is saved as a view, and replaced", async ({ page, open, cluster, allowedErrors }) => {
+  allowedErrors.push(/status of 400/);
+  await open("sql");
+  const dialog = page.getByRole("dialog");
+  async function save(statement: string, action: string) {
+    await page.getByRole("textbox", { name: "SQL statement" }).fill(statement);
+    await button(page, "Save as view").click();
+    await dialog.getByLabel("Name").fill("answer");
+    await button(dialog, action).click();
+  }
+  await save("SELECT missing", "Save");
+  await expect(dialog.getByRole("alert")).toContainText("missing");
+  await button(dialog, "Cancel").click();
+  await save("SELECT 41 AS n;", "Save");
+  await expect(button(page, "answer")).toBeVisible();
+  await save("-- corrected\nSELECT 42 AS n", "Replace");
+  await expect(dialog).toBeHidden();
+  expect(await cluster.overlay("sql", "-q", "SELECT * FROM answer")).toBe("n\n42\n");
+
+  await page.getByRole("link", { name: "Tables" }).click();
+  await page.getByRole("link", { name: "answer Saved view" }).click();
+  await expect(region(page, "answer").getByRole("cell")).toHaveText(["42"]);
+  await page.getByRole("link", { name: "Edit" }).click();
+  await expect(page.getByRole("textbox")).toContainText("SELECT 42 AS n");
+});
