@@ -222,15 +222,18 @@ impl Monitor {
     /// Summarizes the current version of each table.
     fn tables(&self) -> Vec<TableSnapshot> {
         let membership = &self.node().membership;
-        let catalog = membership.catalog().snapshot();
+        let snapshot = self.view.runner.planner.tails.snapshot(true);
         let placement = membership.placement().current();
         let mut tables = Vec::new();
-        for pinned in catalog.tables().iter().filter(|table| table.is_current_table()) {
-            let mut table = TableSnapshot { name: pinned.name.to_string(), ..TableSnapshot::default() };
+        let pairs = snapshot.catalog.tables().iter().zip(snapshot.tables.iter());
+        for (pinned, with_tail) in pairs.filter(|(table, _)| table.is_current_table()) {
+            // The tail has rows, but no replicas.
+            let stats = with_tail.partitions.iter().filter_map(|partition| partition.stats.as_ref());
+            let rows = stats.map(|stats| stats.rows).sum();
+            let mut table = TableSnapshot { name: pinned.name.to_string(), rows, ..TableSnapshot::default() };
             for partition in pinned.partitions.iter() {
                 let replica_nodes = membership.placement().replica_nodes(&partition.id);
                 let placed = placement.as_ref().and_then(|placement| placement.replica_nodes.get(&partition.id));
-                table.rows += partition.stats.as_ref().map_or(0, |stats| stats.rows);
                 table.partitions += 1;
                 table.replicas += replica_nodes.len() as u64;
                 table.missing += u64::from(replica_nodes.is_empty());
