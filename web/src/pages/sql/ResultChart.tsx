@@ -26,6 +26,7 @@ const STYLES = [
 const SERIES_MAX = PALETTE.length * STYLES.length;
 const SYMBOLS = ["circle", "rect", "triangle", "diamond"];
 const IMAGE_SIZE = { width: 1000, height: 560 };
+const NAME_ORDER = new Intl.Collator("en", { numeric: true });
 const LEGEND_CHARACTERS_MAX = 40;
 const LEGEND_ROW_PX = 24;
 
@@ -122,7 +123,9 @@ function buildPlot(result: Result, settings: ChartSettings): Plot {
     if (!groups.has(group)) groups.set(group, []);
     groups.get(group)!.push(row);
   }
-  const wanted = [...groups].flatMap(([group, rows]) =>
+  // Rows arrive in any order, but a series must have the same colour in every run.
+  const sorted = [...groups].sort(([a], [b]) => NAME_ORDER.compare(a, b));
+  const wanted = sorted.flatMap(([group, rows]) =>
     settings.y.map((y) => ({ name: !split ? y : settings.y.length > 1 ? `${group}: ${y}` : group, y: find(y), rows })),
   );
   const { type } = settings;
@@ -141,10 +144,14 @@ function buildPlot(result: Result, settings: ChartSettings): Plot {
     const showSymbol = data.length <= 100;
     return { ...common, type, symbol, symbolSize: 6, showSymbol, sampling: "minmax", lineStyle: { type: style.type } };
   });
+  // The labels of a time axis name a year only where it begins.
+  const times = x.kind === "time" ? [...groups.values()].flat().map(x.number) : [];
+  const years = new Set(times.filter(Number.isFinite).map((ms) => new Date(ms).getUTCFullYear()));
+  const xName = years.size === 1 ? `${x.name} (${[...years]})` : x.name;
   const label = { nameLocation: "middle", nameGap: 28, scale: type !== "bar" } as const;
   const option: EChartsOption = {
     tooltip: { trigger: type === "scatter" ? "item" : "axis" },
-    xAxis: { ...label, name: x.name, type: ({ time: "time", text: "category", number: "value" } as const)[x.kind] },
+    xAxis: { ...label, name: xName, type: ({ time: "time", text: "category", number: "value" } as const)[x.kind] },
     yAxis: { ...label, name: settings.y.length === 1 ? settings.y[0] : undefined, type: "value" },
     series,
   };

@@ -128,15 +128,15 @@ function TableList({ tables }: { tables: TableDescription[] }) {
       {sorted.map(({ name, type, columns }) => (
         <div key={name}>
           <TableButton name={name} sql={firstRows(name)} kind={type} />
-          {/* The columns of the built-in views would fill the list. */}
-          {builtInViews(tables, name).map((builtIn) => (
-            <TableButton key={builtIn.name} name={builtIn.name} sql={firstRows(builtIn.name)} kind="built-in" />
-          ))}
           {columns.map((column) => (
             <div key={column.name} class="column">
               <code class="truncate">{column.name}</code>
               <span class="truncate">{column.type.toLowerCase().replace(" with time zone", "tz")}</span>
             </div>
+          ))}
+          {/* The columns of the built-in views would fill the list. */}
+          {builtInViews(tables, name).map((builtIn) => (
+            <TableButton key={builtIn.name} name={builtIn.name} sql={firstRows(builtIn.name)} kind="built-in" />
           ))}
         </div>
       ))}
