@@ -47,6 +47,14 @@ class Permissions(ClientTest):
         self.cluster.run("import", "log.csv", "--table", "log", OVERLAY_TOKEN=sensor)
         self.assertEqual(self.http("query", sensor, "SELECT sum(value) AS n FROM log"), (200, "n\n3\n"))
 
+    def test_undo_needs_the_role_and_the_table_and_names_its_token(self):
+        self.assertEqual(self.http("tables/undone", self.writer, reading(0, 1))[0], 200)
+        for token in self.cluster.token("undoer", "append"), self.restricted:
+            self.assertEqual(self.http("undo/undone?version=1", token, "")[0], 403)
+        self.assertEqual(self.http("undo/undone?version=1", self.writer, "")[0], 204)
+        changes = json.loads(self.http("history?table=undone", self.writer)[1])
+        self.assertEqual([(change["change"], change["user"]) for change in changes], [("undo 1", "writer"), ("import", "writer")])
+
     def test_other_tables_do_not_exist_for_queries(self):
         for sql in [
             "SELECT * FROM readings",
@@ -92,7 +100,7 @@ class Permissions(ClientTest):
         client, options = self.flight(), call_options(self.restricted)
         info = client.get_flight_info(flight.FlightDescriptor.for_command(command("CommandGetTables")), options)
         listings = [str(client.do_get(info.endpoints[0].ticket, options).read_all())]
-        listings += [self.http(path, self.restricted)[1] for path in ["tables", "status", "query?sql=SHOW+TABLES"]]
+        listings += [self.http(path, self.restricted)[1] for path in ["tables", "history", "status", "query?sql=SHOW+TABLES"]]
         listings += [str(self.grpc(method, self.restricted)) for method in ["Tables/ListTables", "Overlay/GetStatus"]]
         for catalog in ["pg_class", "pg_tables", "information_schema.columns", "(SELECT attrelid::regclass FROM pg_attribute)"]:
             self.assertIn("readings", str(self.postgres(self.writer).execute(f"SELECT * FROM {catalog}").fetchall()))
@@ -100,7 +108,7 @@ class Permissions(ClientTest):
         for listing in listings:
             self.assertIn("mine", listing)
             self.assertNotIn("readings", listing)
-        for path in "snapshot", "events", "queries/0", "logs/A", "load":
+        for path in "snapshot", "events", "queries/0", "logs/A", "load", "history?table=readings":
             self.assertEqual(self.http(path, self.restricted)[0], 403)
 
     def test_tickets_for_other_tables_are_denied(self):
