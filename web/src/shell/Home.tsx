@@ -28,7 +28,7 @@ export function Home() {
 async function findMappedTable(signal: AbortSignal): Promise<string | null> {
   const tables = await getJson<TableDescription[]>("tables", signal);
   const rows = ({ name }: TableDescription) => snapshot.peek()!.tables.find((table) => table.name === name)?.rows ?? 0;
-  const candidates = tables.filter(({ name }) => builtInViews(tables, name).length > 0);
+  const candidates = tables.filter((table) => rows(table) > 0 && builtInViews(tables, table.name).length > 0);
   for (const { name, is_declared } of candidates.sort((a, b) => rows(b) - rows(a)).slice(0, CANDIDATES_MAX)) {
     // The coordinates of a declared table can have any name, or be in another table.
     const body = `SELECT 1 FROM ${identifier(is_declared ? `${name}_sites` : name)} WHERE latitude IS NOT NULL LIMIT 1`;
