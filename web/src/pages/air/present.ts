@@ -8,7 +8,7 @@ import { usualSilence } from "../../map/readings";
 import { loadLatest, SITES_MAX, type Frame, type Overview, type Selection } from "./data";
 import type { Source } from "./source";
 
-/** The snapshot of the cluster counts live rows only after minutes, so it cannot tell when to load them. */
+/** The snapshot of the cluster counts rows but does not reveal updates, so it cannot tell when to load them. */
 const REFRESH_MS = 2000;
 /** A table with a reading of at most this age opens at the present. */
 const RECENT_MS = 7 * DAY_MS;
