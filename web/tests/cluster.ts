@@ -119,7 +119,7 @@ export class Cluster {
     return this.get("status");
   }
 
-  private async get<T>(path: string): Promise<T> {
+  async get<T>(path: string): Promise<T> {
     const response = await fetch(`${this.url}/api/v1/${path}`, { headers: { "x-requested-with": "overlay" } });
     return response.json();
   }

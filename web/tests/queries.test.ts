@@ -67,8 +67,15 @@ test("switches the three strategies", async ({ page, open, cluster }) => {
   await expect(select(page, "Chunking")).toHaveValue(initial.chunking);
 });
 
-test("runs a load, and shows each team's share and the report", async ({ page, open }) => {
+test("runs a load, and shows each team's share and the report", async ({ page, open, cluster }) => {
   await open("fairness");
+  await expect(async () => {
+    await cluster.overlay("sql", "SELECT avg(aqi) FROM observations");
+    const row = region(page, "Teams").getByRole("row", { name: /^no team/ });
+    await expect(row).toContainText("no competition", { timeout: 2000 });
+  }).toPass();
+  await expect(region(page, "Share of CPU time")).toContainText("No teams competed");
+
   await page.getByRole("spinbutton", { name: "green" }).fill("5");
   await page.getByRole("spinbutton", { name: "pink" }).fill("10");
   await page.getByRole("spinbutton", { name: "Duration" }).fill("2");

@@ -2,7 +2,7 @@
 
 import { signal } from "@preact/signals";
 import { count } from "../lib/format";
-import { isActive, linkName, nodeStatus, type Tone } from "../lib/status";
+import { isActive, linkName, linkStatus, nodeStatus, type Tone } from "../lib/status";
 import type { ClusterSnapshot, QuerySummary, TeamSnapshot } from "./types";
 
 const QUERIES_MAX = 200;
@@ -62,7 +62,7 @@ function facts(cluster: ClusterSnapshot) {
   }
   for (const link of cluster.links) {
     const text = `${link.adopted ? "Adopted link" : "Link"} ${linkName(link)} is ${link.state}`;
-    facts.set(`link ${linkName(link)}`, { tone: link.state === "up" ? "good" : "bad", text });
+    facts.set(`link ${linkName(link)}`, { tone: linkStatus(link).tone, text });
   }
   return facts;
 }

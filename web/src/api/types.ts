@@ -54,7 +54,7 @@ export interface NodeMetrics {
 export interface LinkSnapshot {
   a: string;
   b: string;
-  state: "up" | "down" | "cut";
+  state: "up" | "down" | "cut" | "unknown";
   adopted: boolean;
   round_trip_ms: number | null;
 }
@@ -96,6 +96,8 @@ export interface QuerySummary {
   cached: boolean;
   /** One path from the Leader for each node that scans. */
   routes: string[][];
+  /** The paths of the scans that failed or timed out, each up to the node at fault. */
+  failed_routes: string[][];
   /** Largest first. */
   shuffles: { from: string; to: string; bytes: number }[];
   error: string | null;
@@ -117,6 +119,10 @@ export interface Scan {
   route: string[];
   start_ms: number;
   end_ms: number;
+  outcome: "running" | "answered" | "failed" | "timed_out" | "cancelled";
+  error: string | null;
+  /** The positions in `scans` of its retries, which are always later ones. */
+  replaced_by: number[];
   cpu_ms: number;
   rows_scanned: number;
   bytes_sent: number;

@@ -1,6 +1,14 @@
 // Names the states of nodes, links, tables and queries, so that every page describes them in the same words.
 
-import type { ClusterSnapshot, LinkSnapshot, NodeSnapshot, QuerySummary, TableSnapshot } from "../api/types";
+import type {
+  ClusterSnapshot,
+  LinkSnapshot,
+  NodeSnapshot,
+  QuerySummary,
+  Scan,
+  TableSnapshot,
+  TeamSnapshot,
+} from "../api/types";
 import { capitalize } from "./format";
 
 export type Tone = "good" | "warn" | "bad" | "info" | "idle";
@@ -19,6 +27,11 @@ export function nodeStatus(node: NodeSnapshot): Status {
   return { tone: node.state === "unreachable" ? "warn" : "info", label: capitalize(node.state) };
 }
 
+/** Returns whether a path of live links leads from the reporting node to this one. */
+export function isReachable(node: NodeSnapshot): boolean {
+  return node.state !== "unreachable" && node.state !== "dead" && node.liveness !== "down";
+}
+
 export function nodeRole(node: NodeSnapshot, cluster: ClusterSnapshot): string {
   if (node.id === cluster.leader) return node.role === "leader" ? "Leader" : "Acting Leader";
   return { leader: "Former Leader", team_leader: "Team leader", worker: "Worker" }[node.role];
@@ -29,13 +42,19 @@ export function linkName(link: LinkSnapshot): string {
 }
 
 export function linkStatus(link: LinkSnapshot): Status {
-  return { tone: link.state === "up" ? "good" : "bad", label: capitalize(link.state) };
+  const tones = { up: "good", down: "bad", cut: "bad", unknown: "idle" } as const;
+  return { tone: tones[link.state], label: capitalize(link.state) };
 }
 
 export function replicationStatus({ missing, repairing }: Pick<TableSnapshot, "missing" | "repairing">): Status {
   if (missing > 0) return { tone: "bad", label: `${missing} missing` };
   if (repairing > 0) return { tone: "warn", label: `${repairing} in repair` };
   return { tone: "good", label: "Available" };
+}
+
+/** Returns whether several teams want CPU time. A team on its own receives 100%, even for a single small query. */
+export function isContested(teams: TeamSnapshot[]): boolean {
+  return teams.filter((team) => team.share_received || team.queued).length > 1;
 }
 
 export function isActive(query: QuerySummary): boolean {
@@ -54,4 +73,16 @@ const QUERY_STATUSES: Record<QuerySummary["state"], Status> = {
 
 export function queryStatus(query: QuerySummary): Status {
   return QUERY_STATUSES[query.state];
+}
+
+const SCAN_STATUSES: Record<Scan["outcome"], Status> = {
+  running: { tone: "info", label: "Running" },
+  answered: { tone: "good", label: "Answered" },
+  failed: { tone: "bad", label: "Failed" },
+  timed_out: { tone: "bad", label: "Timed out" },
+  cancelled: { tone: "idle", label: "Cancelled" },
+};
+
+export function scanStatus(scan: Scan): Status {
+  return SCAN_STATUSES[scan.outcome];
 }

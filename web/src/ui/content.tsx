@@ -74,10 +74,16 @@ export function Team({ name }: { name: string }) {
   );
 }
 
-export function Routes({ routes }: { routes: string[][] }) {
+export function Routes({ routes, failed = [] }: { routes: string[][]; failed?: string[][] }) {
+  const names = (routes: string[][]) => [...new Set(routes.map((route) => route.join(" → ")))].sort();
   return (
     <span class="routes">
-      {[...new Set(routes.map((route) => route.join(" → ")))].sort().map((route) => (
+      {names(failed).map((route) => (
+        <span key={`failed ${route}`} class="failed">
+          {route} failed
+        </span>
+      ))}
+      {names(routes).map((route) => (
         <span key={route}>{route}</span>
       ))}
     </span>

@@ -4,11 +4,11 @@ import { Activity, Send } from "lucide-preact";
 import { useEffect, useRef, useState } from "preact/hooks";
 import { snapshot } from "../../api/cluster";
 import { events, queries } from "../../api/history";
-import { request } from "../../api/http";
-import type { ClusterSnapshot } from "../../api/types";
+import { getJson, request } from "../../api/http";
+import type { ClusterSnapshot, QuerySummary, TableDescription } from "../../api/types";
 import { bytes, count, duration, sum } from "../../lib/format";
 import { href, route, setParams } from "../../lib/router";
-import { fullScan } from "../../lib/sql";
+import { identifier } from "../../lib/sql";
 import { linkName, nodeStatus, queryStatus, replicationStatus } from "../../lib/status";
 import { timeOfDay } from "../../lib/time";
 import { Badge, Card, Empty, Figures, Routes, Scroll, ToneIcon } from "../../ui/content";
@@ -27,8 +27,7 @@ export function ClusterPage() {
   const node = cluster.nodes.find((node) => node.id === selected);
   const link = cluster.links.find((link) => linkName(link) === selected);
   const [pointedId, setPointedId] = useState<string>();
-  const traced =
-    queries.value.find((query) => query.id === pointedId) ?? queries.value.find((query) => query.routes.length > 0);
+  const traced = queries.value.find((query) => query.id === pointedId) ?? queries.value.find(hasRoutes);
 
   // On a phone, the details are below the graph.
   const side = useRef<HTMLDivElement>(null);
@@ -61,8 +60,10 @@ export function ClusterPage() {
           <footer class="graph-legend note">
             <span class="up">Link and round trip</span>
             <span class="down">Down or cut</span>
+            {cluster.links.some((link) => link.state === "unknown") && <span class="unknown">Unknown</span>}
             <span class="adopted">Adopted</span>
             <span class="traced">Route of the {traced && traced.id === pointedId ? "selected" : "latest"} query</span>
+            {traced?.failed_routes[0] && <span class="lost">Failed request</span>}
             {traced?.shuffles[0] && <span class="shuffled">Shuffle, up to {bytes(traced.shuffles[0].bytes)}</span>}
           </footer>
         </Card>
@@ -111,16 +112,30 @@ function Summary({ cluster }: { cluster: ClusterSnapshot }) {
 function SendButton({ cluster }: { cluster: ClusterSnapshot }) {
   const table = cluster.tables.toSorted((a, b) => b.partitions - a.partitions)[0]?.name;
   async function send() {
+    const described = (await getJson<TableDescription[]>("tables")).find(({ name }) => name === table);
+    if (!described) throw new Error(`table ${table} no longer exists`);
     const params = { format: "json", client: "console" };
-    const response = await request("POST", "query", { params, body: fullScan(table!) });
-    const [row]: Record<string, number>[] = await response.json();
-    return `Counted ${count(Object.values(row!)[0]!, "row")} in ${table}.`;
+    const response = await request("POST", "query", { params, body: columnScan(described) });
+    const [row]: { row_count: number }[] = await response.json();
+    return `Scanned ${count(row!.row_count, "row")} of ${table}.`;
   }
   return (
     <Button icon={Send} disabled={!table} onClick={() => report(send)}>
       Send a query
     </Button>
   );
+}
+
+/** Returns a statement for which the nodes must read a column. Statistics alone could answer a count or a maximum. */
+function columnScan({ name, columns }: TableDescription): string {
+  const numbers = columns.filter(({ type }) => /INT$|^(INTEGER|DOUBLE|REAL|FLOAT|DECIMAL)/.test(type));
+  const number = numbers.find((column) => !/^(lat|lon|lng)/i.test(column.name)) ?? numbers[0];
+  const aggregate = number ? `avg(${identifier(number.name)})` : `count(DISTINCT ${identifier(columns[0]!.name)})`;
+  return `SELECT ${aggregate}, count(*) AS row_count FROM ${identifier(name)}`;
+}
+
+function hasRoutes(query: QuerySummary): boolean {
+  return query.routes.length + query.failed_routes.length > 0;
 }
 
 function RecentQueries({ onPoint }: { onPoint: (id: string | undefined) => void }) {
@@ -142,7 +157,7 @@ function RecentQueries({ onPoint }: { onPoint: (id: string | undefined) => void 
                   <code class="truncate">{query.statement}</code>
                   <span class="note">{duration(query.elapsed_ms)}</span>
                 </span>
-                {query.routes.length > 0 && <Routes routes={query.routes} />}
+                {hasRoutes(query) && <Routes routes={query.routes} failed={query.failed_routes} />}
               </a>
             </li>
           ))}

@@ -1,6 +1,6 @@
 // Draws the nodes and links of the cluster, and animates queries along their routes and shuffles.
 
-import { Crown, Pause, Scissors, Snail, X } from "lucide-preact";
+import { CircleQuestionMark, Crown, Pause, Scissors, Snail, X } from "lucide-preact";
 import { useEffect, useRef, useState } from "preact/hooks";
 import type { ClusterSnapshot, LinkSnapshot, NodeSnapshot, QuerySummary } from "../../api/types";
 import { duration } from "../../lib/format";
@@ -30,6 +30,12 @@ export function Graph({ cluster, selected, traced, onSelect }: GraphProps) {
   const isDrawn = (route: string[]) => route.length > 1 && route.every((id) => layout.centers.has(id));
   const links = cluster.links.filter((link) => isDrawn([link.a, link.b]));
   const shuffles = (traced?.shuffles ?? []).filter(({ from, to }) => isDrawn([from, to]));
+  const traces = (traced ? journeysOf(traced) : []).map((journey) => obstruct(journey, links));
+  const traceOf = (kinds: Journey["kind"][]) =>
+    traces
+      .filter(({ kind, route }) => kinds.includes(kind) && isDrawn(route))
+      .map((journey) => journeyPath(layout, journey))
+      .join("");
   const isSelected = (link: LinkSnapshot) => [linkName(link), link.a, link.b].includes(selected ?? "");
   const hasLabel = (link: LinkSnapshot) =>
     layout.box.name !== "compact" || link.state !== "up" || linkName(link) === selected;
@@ -39,13 +45,8 @@ export function Graph({ cluster, selected, traced, onSelect }: GraphProps) {
       {size.width > 0 && (
         <>
           <svg aria-hidden="true">
-            <path
-              class="trace"
-              d={(traced?.routes ?? [])
-                .filter(isDrawn)
-                .map((route) => path(layout, route))
-                .join("")}
-            />
+            <path class="trace" d={traceOf(["request", "result"])} />
+            <path class="trace lost" d={traceOf(["lost"])} />
             {shuffles.map(({ from, to, bytes }) => (
               <path
                 key={`${from} ${to}`}
@@ -63,13 +64,16 @@ export function Graph({ cluster, selected, traced, onSelect }: GraphProps) {
             ))}
           </svg>
           {packets
-            .filter((packet) => isDrawn(packet.route))
-            .map(({ key, route, team, delay_ms }) => (
+            .map((packet) => obstruct(packet, links))
+            // A result may have arrived just before its link broke.
+            .filter(({ kind, route }) => isDrawn(route) && (kind !== "result" || brokenHop(route, links) < 0))
+            .map(({ key, kind, route, team, delay_ms }) => (
               <span
                 key={key}
-                class="packet"
+                class={`packet ${kind}`}
+                data-route={route.join(" ")}
                 style={{
-                  offsetPath: `path("${path(layout, route)}")`,
+                  offsetPath: `path("${journeyPath(layout, { kind, route })}")`,
                   animationDelay: `${delay_ms}ms`,
                   "--team": `var(--${team === "none" ? "accent" : colorOf(team)})`,
                 }}
@@ -143,6 +147,7 @@ function LinkLabel({ link, layout, isSelected, onSelect }: PartProps & { link: L
     >
       {link.state === "cut" && <Scissors />}
       {link.state === "down" && <X />}
+      {link.state === "unknown" && <CircleQuestionMark />}
       {text}
     </button>
   );
@@ -158,9 +163,42 @@ function path(layout: Layout, route: string[]): string {
   return `M${start.x},${start.y}${hops.join("")}`;
 }
 
-interface Packet {
-  key: string;
+/** A request that awaits its result, one whose result has returned, or one that was lost on the last hop. */
+interface Journey {
+  kind: "request" | "result" | "lost";
   route: string[];
+}
+
+function journeysOf(query: QuerySummary): Journey[] {
+  return [
+    ...query.failed_routes.map((route): Journey => ({ kind: "lost", route })),
+    ...query.routes.map((route): Journey => ({ kind: isActive(query) ? "request" : "result", route })),
+  ];
+}
+
+/** Ends a request at a broken link. The Leader learns of the loss only when the request times out. */
+function obstruct<J extends Journey>(journey: J, links: LinkSnapshot[]): J {
+  const hop = journey.kind === "request" ? brokenHop(journey.route, links) : -1;
+  return hop < 0 ? journey : { ...journey, kind: "lost", route: journey.route.slice(0, hop + 1) };
+}
+
+/** Returns the position of the first node of a route that is behind a link that is not up, or -1. */
+function brokenHop(route: string[], links: LinkSnapshot[]): number {
+  const broken = links.filter((link) => link.state !== "up");
+  return route.findIndex((to, index) => {
+    const from = route[index - 1];
+    return broken.some(({ a, b }) => (a === from && b === to) || (a === to && b === from));
+  });
+}
+
+function journeyPath(layout: Layout, { kind, route }: Journey): string {
+  if (kind !== "lost") return path(layout, route);
+  const { x, y } = layout.curve(route.at(-2)!, route.at(-1)!).middle;
+  return `${path(layout, route.slice(0, -1))}L${x},${y}`;
+}
+
+interface Packet extends Journey {
+  key: string;
   team: string;
   delay_ms: number;
   created_ms: number;
@@ -176,13 +214,11 @@ function usePackets(cluster: ClusterSnapshot): Packet[] {
     const created_ms = performance.now();
     const added = cluster.queries
       .filter((query) => !ended.has(query.id))
-      .flatMap(({ routes, shuffles, team }, index) =>
-        [...shuffles.map(({ from, to }) => [from, to]), ...routes].map((route) => ({
-          route,
-          team,
-          delay_ms: (index * 170) % 500,
-        })),
-      )
+      .flatMap((query, index) => {
+        const shuffles = query.shuffles.map(({ from, to }): Journey => ({ kind: "result", route: [from, to] }));
+        const delay_ms = (index * 170) % 500;
+        return [...shuffles, ...journeysOf(query)].map((journey) => ({ ...journey, team: query.team, delay_ms }));
+      })
       .slice(0, PACKETS_PER_SNAPSHOT_MAX)
       .map((packet, index) => ({ ...packet, key: `${created_ms} ${index}`, created_ms }));
     setPackets((all) => [...all.filter((packet) => created_ms - packet.created_ms < PACKET_LIFETIME_MS), ...added]);

@@ -109,6 +109,7 @@ export function LinkPanel({ link }: { link: LinkSnapshot }) {
         <Figures
           items={{ "Round trip": duration(link.round_trip_ms), Kind: link.adopted ? "Adopted" : "Configured" }}
         />
+        {link.state === "unknown" && <p class="hint">Neither end is reachable, so the link cannot be observed.</p>}
         <CutButton link={link} />
         <p class="hint">A cut drops all traffic between the two nodes without notifying them. Heal restores it.</p>
         <FaultHint />

@@ -6,6 +6,7 @@ import { getJson, isOperator, request } from "../../api/http";
 import type { StrategyChoices, StrategyKind, TeamSnapshot } from "../../api/types";
 import { capitalize, count, duration, number, percent } from "../../lib/format";
 import { useRequest } from "../../lib/hooks";
+import { isContested } from "../../lib/status";
 import { Card, colorOf, Pending, Scroll, Team } from "../../ui/content";
 import { OperatorHint, Select } from "../../ui/controls";
 import { report } from "../../ui/toast";
@@ -59,7 +60,7 @@ function TeamTable({ teams }: { teams: TeamSnapshot[] }) {
             </th>
             <td class="numeric">{number(team.weight)}×</td>
             <td>
-              <Share team={team} />
+              <Share team={team} isContested={isContested(teams)} />
             </td>
             <td class="numeric">
               {team.running} running, {team.queued} queued
@@ -74,14 +75,17 @@ function TeamTable({ teams }: { teams: TeamSnapshot[] }) {
   );
 }
 
-function Share({ team: { team, share_received, share_due } }: { team: TeamSnapshot }) {
+function Share({ team, isContested }: { team: TeamSnapshot; isContested: boolean }) {
+  const received = isContested ? team.share_received : null;
+  const due = isContested ? team.share_due : null;
+  const uncontested = team.share_received ? "no competition" : "idle";
   return (
     <span class="share">
       <span class="share-bar">
-        <span style={{ width: percent(share_received ?? 0), background: `var(--${colorOf(team)})` }} />
-        {share_due !== null && <i style={{ left: percent(share_due) }} />}
+        <span style={{ width: percent(received ?? 0), background: `var(--${colorOf(team.team)})` }} />
+        {due !== null && <i style={{ left: percent(due) }} />}
       </span>
-      {share_received === null ? "idle" : `${percent(share_received)} received, ${percent(share_due)} due`}
+      {received === null ? uncontested : `${percent(received)} received, ${percent(due)} due`}
     </span>
   );
 }

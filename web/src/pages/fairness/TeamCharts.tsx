@@ -5,6 +5,7 @@ import { ChartLine } from "lucide-preact";
 import { teamSamples, type TeamSample } from "../../api/history";
 import type { TeamSnapshot } from "../../api/types";
 import { count, duration, percent } from "../../lib/format";
+import { isContested } from "../../lib/status";
 import { themeValue } from "../../lib/theme";
 import { timeOfDay } from "../../lib/time";
 import { Chart } from "../../ui/Chart";
@@ -33,7 +34,7 @@ const MEASURES: Measure[] = [
     ],
     format: percent,
     axis: { max: 1, interval: 0.25 },
-    empty: { title: "No queries ran in the last minute", hint: "Start a load to see how the teams compete." },
+    empty: { title: "No teams competed in the last minute", hint: "Start a load to see how the teams compete." },
   },
   {
     title: "Queue length",
@@ -56,7 +57,9 @@ const MEASURES: Measure[] = [
 
 export function TeamCharts({ teams }: { teams: string[] }) {
   const now_ms = teamSamples.value.at(-1)!.time_ms;
-  const samples = teamSamples.value.filter((sample) => sample.time_ms >= now_ms - WINDOW_MS);
+  const samples = teamSamples.value
+    .filter((sample) => sample.time_ms >= now_ms - WINDOW_MS)
+    .map(withoutUncontestedShares);
   return (
     <div class="team-charts">
       {MEASURES.map((measure) => {
@@ -76,6 +79,11 @@ export function TeamCharts({ teams }: { teams: string[] }) {
       })}
     </div>
   );
+}
+
+function withoutUncontestedShares(sample: TeamSample): TeamSample {
+  if (isContested(sample.teams)) return sample;
+  return { ...sample, teams: sample.teams.map((team) => ({ ...team, share_received: null, share_due: null })) };
 }
 
 function chartOption(measure: Measure, teams: string[], samples: TeamSample[], now_ms: number): EChartsOption {

@@ -5,7 +5,7 @@ import { useRef } from "preact/hooks";
 import { snapshot } from "../../api/cluster";
 import { getJson, isOperator, request } from "../../api/http";
 import type { Coverage, QueryDetail } from "../../api/types";
-import { bytes, count, duration, number, sum } from "../../lib/format";
+import { bytes, capitalize, count, duration, number, sum } from "../../lib/format";
 import { useRequest } from "../../lib/hooks";
 import { isActive, queryStatus } from "../../lib/status";
 import { Badge, Card, Figures, Notice, Pending, Scroll, Team } from "../../ui/content";
@@ -65,7 +65,7 @@ export function QueryPanel({ id }: { id: string }) {
         <Timeline query={query} />
         <div class="query-columns">
           <Chunks query={query} />
-          <CoverageBar coverage={query.coverage} isActive={isActive(query)} />
+          <CoverageBar query={query} />
         </div>
         <div class="section">
           <h3>Plan</h3>
@@ -109,7 +109,8 @@ function Chunks({ query: { chunks, chunk_count } }: { query: QueryDetail }) {
   );
 }
 
-function CoverageBar({ coverage, isActive }: { coverage: Coverage | null; isActive: boolean }) {
+function CoverageBar({ query }: { query: QueryDetail }) {
+  const { coverage } = query;
   const parts = coverage && [
     { name: "answered", size: coverage.answered },
     { name: "pruned", size: coverage.pruned },
@@ -131,16 +132,35 @@ function CoverageBar({ coverage, isActive }: { coverage: Coverage | null; isActi
               </li>
             ))}
           </ul>
-          {coverage.gaps.map(({ date, node, message }, index) => (
-            <p key={index} class="hint">
-              <strong>{date}</strong> {node && `on ${node}`}: {message}
-            </p>
-          ))}
+          <Gaps coverage={coverage} />
         </>
       ) : (
-        <p class="hint">{isActive ? "Coverage is checked when the query ends." : "No coverage was recorded."}</p>
+        <p class="hint">
+          {isActive(query)
+            ? "Coverage is checked when the query ends."
+            : "The query ended before coverage was checked."}
+        </p>
       )}
     </div>
+  );
+}
+
+/** Lists the missing partitions by their cause. */
+function Gaps({ coverage: { gaps, missing } }: { coverage: Coverage }) {
+  const causeOf = ({ node, message }: Coverage["gaps"][number]) =>
+    node ? `On ${node}: ${message}` : capitalize(message);
+  return (
+    <>
+      {[...new Set(gaps.map(causeOf))].map((cause) => (
+        <div key={cause} class="hint">
+          <p>{cause}</p>
+          <ul class="row gaps" aria-label="Missing partitions">
+            {gaps.map((gap, index) => causeOf(gap) === cause && <li key={index}>{gap.date}</li>)}
+          </ul>
+        </div>
+      ))}
+      {missing > gaps.length && <p class="hint">And {count(missing - gaps.length, "other partition")}.</p>}
+    </>
   );
 }
 

@@ -7,7 +7,7 @@ import { getJson } from "../../api/http";
 import type { PartitionStatus, TableSnapshot } from "../../api/types";
 import { count, number } from "../../lib/format";
 import { useRequest } from "../../lib/hooks";
-import { nodeStatus } from "../../lib/status";
+import { isReachable, nodeStatus } from "../../lib/status";
 import { colorOf, Pending, Scroll, ToneIcon } from "../../ui/content";
 import { Button, Checkbox } from "../../ui/controls";
 
@@ -117,7 +117,7 @@ function Matrix({ partitions }: { partitions: PartitionStatus[] }) {
                 <ToneIcon tone={tone} /> {node.id} <span class="note">{tone === "good" ? node.team : label}</span>
               </th>
               {partitions.map((partition) => {
-                const state = replicaState(partition, node.id, tone === "bad");
+                const state = replicaState(partition, node.id, !isReachable(node));
                 const text = state && `${STATES[state].label}: ${partition.date}, ${count(partition.rows, "row")}`;
                 return (
                   <td key={partition.partition} title={text}>
