@@ -11,7 +11,7 @@ pub mod operator;
 pub(crate) mod system_tables;
 mod team_shares;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -203,6 +203,7 @@ impl Monitor {
             let weights = config.teams.iter().map(|(name, team)| (name.clone(), team.weight));
             teams = self.shares.lock().update(weights, &counters.flows, &latencies, now.moment);
         }
+        let tables = self.tables(&members);
         ClusterSnapshot {
             time_ms: now.unix_time.as_millis() as u64,
             served_by: node.me().clone(),
@@ -214,16 +215,19 @@ impl Monitor {
             links: links(&members, metrics, &faults),
             nodes: members.into_iter().map(|member| node_snapshot(member, metrics, &faults)).collect(),
             teams,
-            tables: self.tables(),
+            tables,
             queries,
         }
     }
 
     /// Summarizes the current version of each table.
-    fn tables(&self) -> Vec<TableSnapshot> {
+    fn tables(&self, members: &[MemberStatus]) -> Vec<TableSnapshot> {
         let membership = &self.node().membership;
         let snapshot = self.view.runner.planner.tails.snapshot(true);
         let placement = membership.placement().current();
+        // The announcement of an unreachable node is retained for some seconds.
+        let reachable: BTreeSet<&NodeId> =
+            members.iter().filter(|member| member.is_reachable()).map(|member| &member.process_id).collect();
         let mut tables = Vec::new();
         let pairs = snapshot.catalog.tables().iter().zip(snapshot.tables.iter());
         for (pinned, with_tail) in pairs.filter(|(table, _)| table.is_current_table()) {
@@ -232,7 +236,8 @@ impl Monitor {
             let rows = stats.map(|stats| stats.rows).sum();
             let mut table = TableSnapshot { name: pinned.name.to_string(), rows, ..TableSnapshot::default() };
             for partition in pinned.partitions.iter() {
-                let replica_nodes = membership.placement().replica_nodes(&partition.id);
+                let mut replica_nodes = membership.placement().replica_nodes(&partition.id);
+                replica_nodes.retain(|node| reachable.contains(node));
                 let placed = placement.as_ref().and_then(|placement| placement.replica_nodes.get(&partition.id));
                 table.partitions += 1;
                 table.replicas += replica_nodes.len() as u64;
