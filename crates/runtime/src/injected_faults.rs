@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize};
 
 const FILE_NAME: &str = "lessons.json";
 /// How often a node reads the file.
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
+pub const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The injected faults: cut links, and slow or paused nodes.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -11,7 +11,7 @@ use overlay_config::{Config, ProcessConfig};
 use overlay_core::ids::join_ids;
 use overlay_core::{Link, NodeId};
 use overlay_host::os;
-use overlay_runtime::injected_faults::InjectedFaults;
+use overlay_runtime::injected_faults::{InjectedFaults, POLL_INTERVAL};
 use overlay_runtime::state_dir;
 
 use super::{FaultCommand, up};
@@ -158,6 +158,8 @@ fn cut(target: &Target, link: &str, config_flag: &str) -> Result<String, CliErro
         ));
     }
     update_faults(target, |faults| faults.cut(&Link::between(&a, &b)))?;
+    // Until the nodes have read the file, the next command's query could still cross the link.
+    std::thread::sleep(2 * POLL_INTERVAL);
     if !target.config.links().contains(&Link::between(&a, &b)) {
         return Ok(format!("{a} and {b} have no configured link, and now cannot adopt one either"));
     }
