@@ -87,8 +87,9 @@ fn link_rows(status: &NodeStatus) -> Vec<LinkRow> {
         b: link.ends().1.clone(),
         kind: if is_adopted { "adopted" } else { "configured" },
         state: if is_observed { ["down", "one way", "up"][reported_by.len()] } else { "unknown" },
-        reported_by,
-        transport: status.describe_transport(&link).unwrap_or_default(),
+        // The last reports of unreachable nodes may be out of date.
+        reported_by: if is_observed { reported_by } else { Vec::new() },
+        transport: status.describe_transport(&link).filter(|_| is_observed).unwrap_or_default(),
     };
     LinkStatus::between(&status.members).into_iter().map(row).collect()
 }
