@@ -115,7 +115,7 @@ function AlertDetails({ alert, onRemove }: { alert: Alert; onRemove: () => void 
       <Figures
         items={{
           Interval: duration(alert.interval_s * 1000),
-          "Last evaluation": alert.evaluated_at ? new Date(alert.evaluated_at).toLocaleString() : "None yet",
+          "Last evaluation": alert.evaluated_at ? utc(alert.evaluated_at) : "None yet",
           Webhook: alert.webhook ?? "None",
         }}
       />
@@ -140,7 +140,7 @@ function AlertDetails({ alert, onRemove }: { alert: Alert; onRemove: () => void 
             <tbody>
               {instances.map(({ id, started_at }, index) => (
                 <tr key={id}>
-                  <td>{new Date(started_at).toLocaleString()}</td>
+                  <td>{utc(started_at)}</td>
                   {columns.map((column) => (
                     <td key={column}>{String(rows[index]![column] ?? "")}</td>
                   ))}
@@ -156,4 +156,9 @@ function AlertDetails({ alert, onRemove }: { alert: Alert; onRemove: () => void 
       </details>
     </section>
   );
+}
+
+/** Formats a time as the node formats the values beside it. */
+function utc(ms: number): string {
+  return `${new Date(ms).toISOString().slice(0, 19)}Z`;
 }
