@@ -108,16 +108,43 @@ class Objects(unittest.TestCase):
 
     def test_stale_data_is_reported_even_through_a_view(self):
         receiver = Receiver(self.addCleanup)
-        self.cluster.run("sql", "CREATE VIEW negative AS SELECT value FROM readings WHERE value < 0")
+        self.cluster.run("sql", "CREATE VIEW negative AS SELECT pm25 AS value FROM air WHERE pm25 < 0")
         self.add("old", "--sql", "SELECT * FROM negative", "--webhook", receiver.url)
         self.add("unchecked", "--sql", "SELECT * FROM negative", "--stale-after", "0s")
+        self.wait_for("old", "ok")
+        self.cluster.run("sql", "CREATE OR REPLACE VIEW negative AS SELECT value FROM readings WHERE value < 0")
+        self.assertIn("table readings has no row", self.wait_for("old", "no_data")["message"])
+        wait_until(lambda: any(body["kind"] == "no_data" for body in receiver.accepted))
         self.wait_for("unchecked", "ok")
         self.cluster.run("sql", "DROP VIEW negative")
         self.wait_for("unchecked", "error")
-        self.cluster.run("sql", "CREATE VIEW negative AS SELECT value FROM readings WHERE value < 0")
-        self.addCleanup(self.cluster.run, "sql", "DROP VIEW negative")
-        self.assertIn("table readings has no row", self.wait_for("old", "no_data")["message"])
-        wait_until(lambda: any(body["kind"] == "no_data" for body in receiver.accepted))
+
+    def test_templates_cope_with_gaps_wrong_clocks_units_and_a_table_named_like_a_view(self):
+        cluster = self.cluster
+        now = int(time.time())
+        lines = [f"odd,sensor=gap{gap} no2=2000,lat=1,lon=1 {now - hour * HOUR_S}" for gap in range(1, 7) for hour in range(12) if hour != gap]
+        lines += [f"odd,sensor=varying no2={hour % 3},lat=1,lon=1 {now - hour * HOUR_S}" for hour in range(12)]
+        lines += [f"odd,sensor=ahead o3=1 {now + 400 * 24 * HOUR_S}", "odd,sensor=indoor temp=20,o3=0.3,lat=1,lon=1"]
+        lines += ["odd_sites,site_id=x last_seen=1"]
+        self.assertEqual(cluster.http(self.address, "/write?precision=s", cluster.admin, "\n".join(lines))[0], 204)
+        declare = "table declare odd --site sensor --latitude lat --longitude lon --value no2=NO2:UG/M3 --value temp=TEMP:C".split()
+        cluster.run(*declare)
+        self.add("gas", "--table", "odd", "--aqi", "300")
+        self.add("gaps", "--table", "odd", "--stuck", "5h")
+        cluster.run("publish", "odd", "--names")
+        self.addCleanup(cluster.run, "publish", "odd", "--remove")
+        sites = json.loads(cluster.http(self.address, "/api/v1/public/odd")[1])["sites"]
+        gaps = [f"gap{gap}" for gap in range(1, 7)]
+        self.assertEqual(sorted(site["name"] for site in sites), gaps + ["varying"])
+
+        def firing(name):
+            return sorted(instance["labels"]["site_id"] for instance in self.wait_for(name, "firing")["instances"])
+
+        self.assertEqual(firing("gaps"), gaps)
+        self.assertIn("no recent reading has a US AQI", self.wait_for("gas", "no_data")["message"])
+        cluster.run(*declare, "--value", "o3=OZONE:PPM")
+        self.add("clock", "--table", "odd", "--silent", "30m")
+        self.assertEqual((firing("gas"), firing("clock")), (["indoor"], ["ahead"]))
 
     def test_invalid_alerts_are_refused(self):
         for options, message in [
@@ -257,3 +284,6 @@ class Failures(unittest.TestCase):
         restored.run("restore", str(cluster.dir / "backups"))
         wait_until(lambda: receiver.refused[0] in receiver.accepted)
         wait_until(lambda: restored.http(restored.state("A"), "/api/v1/public/air")[0] == 200)
+        wait_until(lambda: alerts(restored)["silent"]["undelivered"] == 0)
+        restored.run("restore", str(cluster.dir / "backups"))
+        restored.run("restore", str(cluster.dir / "backups"), "--table", "overlay_alert_silent", "--as", "other", code=2)

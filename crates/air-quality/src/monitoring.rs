@@ -11,9 +11,12 @@ use super::views::{VIEWS, has_views};
 const POLLUTANTS: &str = "'PM1', 'PM2.5', 'PM10', 'OZONE', 'NO2', 'SO2', 'CO'";
 /// The parameters that have a NowCast.
 const PARTICLES: &str = "'PM2.5', 'PM10'";
-/// The parameter if it has the unit that `aqi` expects, and otherwise NULL.
-const INDEXED_PARAMETER: &str = "CASE WHEN parameter || ' ' || unit
-    IN ('PM2.5 UG/M3', 'PM10 UG/M3', 'OZONE PPB', 'NO2 PPB', 'SO2 PPB', 'CO PPM') THEN parameter END";
+/// The US AQI of `value`, or NULL if `parameter` has none in `unit`. Ozone has none above 200 ppb, which must not pass for
+/// clean air.
+const INDEX: &str = "aqi(CASE WHEN parameter IN ('PM2.5', 'PM10') AND unit = 'UG/M3'
+      OR parameter IN ('OZONE', 'NO2', 'SO2', 'CO') AND unit IN ('PPB', 'PPM') THEN parameter END,
+    least(round(value * CASE WHEN unit = 'PPM' THEN 1000 ELSE 1 END / CASE WHEN parameter = 'CO' THEN 1000 ELSE 1 END, 6),
+      CASE WHEN parameter = 'OZONE' THEN 200 ELSE 1e6 END), '2024')";
 /// The number of hours from which the NowCast is computed.
 const NOWCAST_HOURS: u32 = 12;
 /// How long the last hour of a silent site counts for an alert, so that an outage does not end the alert at once.
@@ -41,11 +44,12 @@ pub fn is_table_or_view(name: &str, table: &str) -> bool {
     name.strip_prefix(table).is_some_and(|rest| rest.is_empty() || VIEWS.iter().any(|view| view.suffix == rest))
 }
 
-/// Selects the sites that have had no reading for `seconds`.
+/// Selects the sites that have had no reading for `seconds`, and those whose silence a reading from the future would hide.
 pub fn silent_sites(table: &str, seconds: u32) -> String {
     format!(
         "SELECT site_id, max(last_seen) AS last_seen FROM {} GROUP BY site_id
-HAVING max(coalesce(last_seen, first_utc)) < now() - INTERVAL '{seconds} seconds'",
+HAVING max(coalesce(last_seen, first_utc)) < now() - INTERVAL '{seconds} seconds'
+  OR max(last_seen) > now() + INTERVAL '1 day'",
         view(table, "sites")
     )
 }
@@ -58,6 +62,17 @@ pub fn high_aqi(table: &str, index: u32) -> String {
     )
 }
 
+/// Selects a `problem` unless some site has an index from the last `seconds`, or from the last day if that is 0.
+pub fn missing_aqi(table: &str, seconds: u32) -> String {
+    // An hour is dated by its start.
+    let hours = if seconds == 0 { ALERT_HOURS } else { seconds.div_ceil(3600) + 1 };
+    format!(
+        "SELECT 'no recent reading has a US AQI, which needs particles in UG/M3 or gases in PPB or PPM' AS problem
+FROM ({}) AS hours HAVING count({INDEX}) = 0",
+        hourly(table, hours, &format!("parameter IN ({POLLUTANTS})"))
+    )
+}
+
 /// Selects the sites and parameters whose hourly means have been equal for `seconds`.
 ///
 /// # Errors
@@ -67,25 +82,30 @@ pub fn stuck_values(table: &str, seconds: u32) -> Result<String, String> {
     if hours < 2 || hours * HOUR_S != i64::from(seconds) {
         return Err(format!("a stuck value is detected in whole hours, at least 2, but the period is {seconds} s"));
     }
-    // The means of a constant differ by rounding. Rain and sunshine are zero for hours on end.
+    // The means of a constant differ by rounding. Rain and sunshine are zero for hours on end. Up to half of the hours may
+    // be missing, so that a gap does not end the alert.
     Ok(format!(
-        "SELECT site_id, monitor_id, parameter, unit, round(avg(value), 6) AS value FROM {}
-WHERE utc >= now() - INTERVAL '{} hours' AND value IS NOT NULL AND parameter NOT IN ('PRECIP', 'SRAD')
-GROUP BY site_id, monitor_id, parameter, unit
-HAVING count(DISTINCT utc) >= {hours} AND min(utc) < now() - INTERVAL '{hours} hours' AND max(value) - min(value) < 1e-9",
+        "SELECT site_id, monitor_id, parameter, unit, variant, round(avg(value), 6) AS value FROM (
+  SELECT *, max(value) OVER later - min(value) OVER later AS spread FROM {}
+  WHERE utc BETWEEN now() - INTERVAL '{} hours' AND now() AND value IS NOT NULL AND parameter NOT IN ('PRECIP', 'SRAD')
+  WINDOW later AS (PARTITION BY site_id, monitor_id, parameter, unit, variant ORDER BY utc DESC)) AS hours
+WHERE spread < 1e-9 GROUP BY site_id, monitor_id, parameter, unit, variant
+HAVING max(utc) >= min(utc) + INTERVAL '{hours} hours' AND 2 * count(*) > {hours}",
         view(table, "hourly"),
-        hours + 1
+        hours + i64::from(ALERT_HOURS)
     ))
 }
 
-/// Selects each site that has a position, with its worst pollutant. The columns are `id`, `name`, `north`, `east`,
+/// Selects each site that has a position and a pollutant, with its worst. The columns are `id`, `name`, `north`, `east`,
 /// `last_seen` in Unix milliseconds, `parameter`, `unit`, `value` and `aqi`.
 pub fn public_sites(table: &str) -> String {
+    let pollutants = POLLUTANTS.replace('\'', "").replace(", ", "|");
     format!(
         "SELECT DISTINCT ON (site.site_id) site.site_id AS id, site_name AS name, latitude AS north, longitude AS east,
-            to_unixtime(last_seen) * 1000 AS last_seen, parameter, unit, value, aqi
+            least(to_unixtime(last_seen), to_unixtime(now())) * 1000 AS last_seen, parameter, unit, value, aqi
         FROM {} AS site LEFT JOIN ({}) AS air ON air.site_id = site.site_id
         WHERE latitude BETWEEN -90 AND 90 AND longitude BETWEEN -180 AND 180 AND last_seen IS NOT NULL
+            AND parameters::text ~ '(^|, ?)({pollutants})(,|$)'
         ORDER BY site.site_id, site.last_seen DESC, aqi DESC NULLS LAST, parameter DESC",
         view(table, "sites"),
         current(table, PUBLIC_HOURS)
@@ -98,7 +118,7 @@ pub fn public_history(table: &str, site: &str) -> String {
     let hours = hourly(table, HISTORY_HOURS, &format!("parameter IN ({POLLUTANTS}) AND site_id = {}", literal(site)));
     format!(
         "SELECT parameter, unit, to_unixtime(utc) * 1000 AS time, round(value, 3) AS value,
-            aqi({INDEXED_PARAMETER}, value, '2024') AS aqi
+            {INDEX} AS aqi
         FROM ({hours}) AS hours ORDER BY parameter, unit, utc"
     )
 }
@@ -111,7 +131,7 @@ fn current(table: &str, hours: u32) -> String {
     format!(
         "
   SELECT DISTINCT ON (site_id, parameter, unit) site_id, parameter, unit, round(value, 3) AS value,
-    aqi({INDEXED_PARAMETER}, value, '2024') AS aqi
+    {INDEX} AS aqi
   FROM (
     SELECT site_id, parameter, unit, utc,
       coalesce(nowcast(value) OVER (PARTITION BY site_id, parameter, unit ORDER BY utc), value) AS value

@@ -30,9 +30,14 @@ pub struct AlertRule {
     /// The SELECT whose rows fire.
     pub sql: String,
     pub interval_s: u32,
-    /// The tables that must have a row from the last `stale_after_s` seconds.
-    pub tables: Vec<String>,
+    /// The table that must have a row from the last `stale_after_s` seconds, instead of all that `sql` reads.
+    pub table: Option<String>,
+    /// 0 turns that check off.
     pub stale_after_s: u32,
+    /// Whether `sql` is a template. It then sees only `table`, so that no other table can take the place of a view.
+    pub is_template: bool,
+    /// A SELECT that returns a row with the text `problem` if the data is useless for `sql`.
+    pub check: Option<String>,
     /// The URL to which notifications are posted. Responses have only its origin.
     pub webhook: Option<String>,
     /// The team that is billed.
@@ -216,8 +221,10 @@ mod tests {
             name: "test".to_owned(),
             sql: String::new(),
             interval_s: 60,
-            tables: Vec::new(),
+            table: None,
             stale_after_s: 0,
+            is_template: false,
+            check: None,
             webhook: Some("http://127.0.0.1/".to_owned()),
             team: None,
         })

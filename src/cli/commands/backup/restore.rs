@@ -59,6 +59,9 @@ pub fn run(global: &GlobalArgs, arguments: &RestoreArgs) -> Result<Exit, CliErro
         let (number, mut snapshot) = archive.read_snapshot(arguments.snapshot).await.map_err(CliError::from_export)?;
         if let Some(name) = &arguments.table {
             let new_name = arguments.new_name.as_ref().unwrap_or(name);
+            if is_object_name(name) && new_name != name {
+                return Err(CliError::new(Exit::USAGE, format!("{name} is an alert or a public page; omit --as")));
+            }
             let [rules, new_rules] = [name, new_name].map(|table| overlay_core::flags::table_name(table));
             if snapshot.tables.iter().any(|table| table.name == rules) {
                 eprintln!("note: the flags of {name} are a table of their own; restore them with --table {rules} --as {new_rules}");
@@ -84,6 +87,8 @@ pub fn run(global: &GlobalArgs, arguments: &RestoreArgs) -> Result<Exit, CliErro
         check_empty(&entries, &snapshot)?;
         verify(&archive, &snapshot).await?;
         let restore = Restore { client, archive, existing: entries.into_iter().collect() };
+        // An alert runs as soon as it exists, and would report its table as missing.
+        snapshot.tables.sort_by_key(|table| is_object_name(&table.name));
         for table in &snapshot.tables {
             restore.restore_table(table).await.map_err(|failure| {
                 eprintln!("{} was not restored; run the same command again to continue", table.name);
@@ -125,7 +130,8 @@ async fn verify(archive: &Archive, snapshot: &Snapshot) -> Result<(), CliError> 
 /// Fails if the cluster has anything that an earlier restore of this snapshot would not have left.
 fn check_empty(entries: &[(String, TableEntry)], snapshot: &Snapshot) -> Result<(), CliError> {
     let staging_names: BTreeSet<String> = snapshot.tables.iter().map(staging_name).collect();
-    for (name, entry) in entries.iter().filter(|(name, _)| !staging_names.contains(name)) {
+    // The state of an alert changes by itself. An existing object is kept.
+    for (name, entry) in entries.iter().filter(|(name, _)| !staging_names.contains(name) && !is_object_name(name)) {
         if !snapshot.tables.iter().any(|table| table.name == *name && is_restored(table, entry)) {
             let message = format!("the cluster is not empty: its table {name:?} does not match the snapshot");
             let hint = "restore into a new cluster, or restore one table with --table NAME --as NEW_NAME";

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arrow::datatypes::{DataType, Field};
+use overlay_air_quality::monitoring::is_table_or_view;
 use overlay_cluster::alerts::{
     Alert, AlertRule, Evaluation, INSTANCES_MAX, Instance, InstanceKind, Row, repeated_labels,
 };
@@ -15,8 +16,10 @@ use overlay_core::TableSchema;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::{FailureKind, Reason};
 use overlay_core::api::request::{QueryKind, QuerySpec};
+use overlay_core::api::table_scope::TableScope;
 use overlay_frontend::json_rows::{self, JsonRows};
 use overlay_runtime::periodic;
+use overlay_sql::views::names_read;
 use overlay_transport::objects::{AlertState, AlertStatus};
 use overlay_transport::principal::Principal;
 use overlay_transport::services::ClientService;
@@ -26,8 +29,8 @@ use tokio::sync::Notify;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{Instant, sleep};
 
-use super::web_origin;
 use super::webhook::Webhook;
+use super::{invalid, web_origin};
 use crate::data::writes::TableWriter;
 
 /// The interval at which a node looks for changed rules, and checks whether it leads.
@@ -175,7 +178,7 @@ impl Alerts {
     async fn try_evaluate(&self, rule: &AlertRule) -> Result<Evaluation, Failure> {
         let no_data = |message| Some((InstanceKind::NoData, message));
         let mut problem = None;
-        for table in &rule.tables {
+        for table in &self.watched_tables(rule)? {
             let schema = self.schema(table);
             let Some(time) = schema.as_ref().and_then(|schema| Some(&schema.columns[schema.time_column()?].name))
             else {
@@ -192,10 +195,14 @@ impl Alerts {
                 problem = no_data(format!("table {table} has no row from the last {seconds} s"));
             }
         }
+        if let Some(check) = rule.check.clone().filter(|_| problem.is_none()) {
+            let rows = self.select(rule, check).await?.rows;
+            problem = rows.first().and_then(|row| no_data(row.get("problem")?.as_str()?.to_owned()));
+        }
         let JsonRows { schema, rows, .. } = self.select(rule, rule.sql.clone()).await?;
         if let Some(field) = schema.fields().iter().find(|field| field.data_type().is_nested()) {
             let message = format!("column {:?} is a list or a struct; convert it to text", field.name());
-            return Err(Failure::new(Reason::InvalidQuery, message));
+            return Err(invalid(message));
         }
         let split = |mut values: serde_json::Map<String, Value>| {
             let texts = schema.fields().iter().filter(|field| is_text(field));
@@ -204,13 +211,28 @@ impl Alerts {
         };
         let rows: Vec<Row> = rows.into_iter().map(split).collect();
         match repeated_labels(&rows) {
-            Some(message) => Err(Failure::new(Reason::InvalidQuery, message)),
+            Some(message) => Err(invalid(message)),
             None => Ok(Evaluation { rows, problem }),
         }
     }
 
+    /// Returns the tables that must be fresh. They change when a view is redefined.
+    fn watched_tables(&self, rule: &AlertRule) -> Result<Vec<String>, Failure> {
+        if rule.stale_after_s == 0 || rule.table.is_some() {
+            return Ok(rule.table.iter().filter(|_| rule.stale_after_s > 0).cloned().collect());
+        }
+        let catalog = self.writer.node.membership.catalog().snapshot();
+        let names = names_read(&rule.sql, catalog.tables());
+        let names = names.map_err(|rejection| invalid(format!("an alert needs a valid SELECT: {rejection}")))?;
+        let timed = catalog.tables().iter().filter(|it| it.is_current_table() && it.schema.time_column().is_some());
+        let read = timed.filter(|table| names.iter().any(|name| is_table_or_view(name, &table.name)));
+        Ok(read.map(|table| table.name.to_string()).collect())
+    }
+
     async fn select(&self, rule: &AlertRule, sql: String) -> Result<JsonRows, Failure> {
         let spec = QuerySpec {
+            tables: TableScope::new(rule.table.iter().filter(|_| rule.is_template).cloned().collect())
+                .map_err(invalid)?,
             team: rule.team.clone(),
             time_left: Some(QUERY_TIMEOUT),
             require_current: true,

@@ -25,7 +25,6 @@ use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
 use overlay_frontend::objects::ObjectForwarder;
 use overlay_membership::context::CONFIRMATION_TIMEOUT;
-use overlay_sql::views::names_read;
 use overlay_transport::cluster_key::ClusterKey;
 use overlay_transport::connector::SharedConnector;
 use overlay_transport::credential::Credential;
@@ -127,6 +126,7 @@ impl ObjectManager {
     /// Expands a template, applies the defaults, and checks the limits.
     fn rule(&self, name: &str, new: NewAlert, caller: &Principal) -> Result<AlertRule, Failure> {
         let table = new.table.as_deref();
+        let is_template = new.sql.is_none();
         let sql = match (new.sql, new.silent_s, new.aqi, new.stuck_s) {
             (Some(sql), None, None, None) => sql,
             (None, Some(seconds), None, None) => monitoring::silent_sites(self.with_views(table)?, seconds),
@@ -146,24 +146,22 @@ impl ObjectManager {
             web_origin(webhook).ok_or_else(|| invalid("the webhook must be an http:// or https:// URL"))?;
         }
         let stale_after_s = new.stale_after_s.unwrap_or(STALE_AFTER_S_DEFAULT);
-        let tables = match table {
-            _ if stale_after_s == 0 => Vec::new(),
-            Some(table) if self.schema(table)?.time_column().is_some() => vec![table.to_owned()],
-            Some(table) => return Err(invalid(format!("table {table:?} has no time column, so it cannot be stale"))),
-            None => self.tables_with_time(&sql)?,
-        };
-        let team = caller.billed_team(None);
-        Ok(AlertRule { name: name.to_owned(), sql, interval_s, tables, stale_after_s, webhook: new.webhook, team })
-    }
-
-    /// Returns the tables with a time column that a statement reads, also through views.
-    fn tables_with_time(&self, sql: &str) -> Result<Vec<String>, Failure> {
-        let catalog = self.writer.node.membership.catalog().snapshot();
-        let names = names_read(sql, catalog.tables());
-        let names = names.map_err(|rejection| invalid(format!("an alert needs a valid SELECT: {rejection}")))?;
-        let timed = catalog.tables().iter().filter(|table| !table.is_hidden() && table.schema.time_column().is_some());
-        let read = timed.filter(|table| names.iter().any(|name| monitoring::is_table_or_view(name, &table.name)));
-        Ok(read.map(|table| table.name.to_string()).collect())
+        if let Some(table) = table
+            && self.schema(table)?.time_column().is_none()
+        {
+            return Err(invalid(format!("table {table:?} has no time column, so it cannot be stale; omit it")));
+        }
+        Ok(AlertRule {
+            name: name.to_owned(),
+            sql,
+            interval_s,
+            check: new.aqi.and(table).map(|table| monitoring::missing_aqi(table, stale_after_s)),
+            table: new.table,
+            stale_after_s,
+            is_template,
+            webhook: new.webhook,
+            team: caller.billed_team(None),
+        })
     }
 
     /// Publishes a table, or stops that if `new` is `None`.

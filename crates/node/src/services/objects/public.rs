@@ -25,7 +25,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tokio::sync::Semaphore;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep_until, timeout};
 
 /// The maximum number of sites on a page. With more, the page says that it is incomplete.
 const SITES_MAX: usize = 10_000;
@@ -33,6 +33,8 @@ const SITES_MAX: usize = 10_000;
 const POINTS_MAX: usize = 8 * 169;
 /// The maximum number of cached responses.
 const RESPONSES_MAX: usize = 1024;
+/// The maximum number of histories that wait to be computed. A request for another receives the expired one, or fails.
+const WAITING_HISTORIES_MAX: usize = 64;
 /// The minimum times for which responses are reused.
 const SITES_LIFETIME: Duration = Duration::from_secs(2);
 const HISTORY_LIFETIME: Duration = Duration::from_secs(60);
@@ -48,6 +50,7 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(30);
 pub struct PublicCache {
     source: Arc<Source>,
     slots: Mutex<BTreeMap<Key, Arc<Slot>>>,
+    waiting_histories: Arc<Semaphore>,
 }
 
 /// The JSON of a publication, so that no response outlives its settings, and the public ID of a site for its history.
@@ -76,8 +79,8 @@ struct Content {
 struct Source {
     node: Arc<NodeContext>,
     queries: Arc<dyn ClientService>,
-    /// Lets one history be computed at a time, so that they cannot fill the queue or delay the lists of sites.
-    history_turn: Semaphore,
+    /// The time from which the next history may be computed. They take turns, and at most half of the time.
+    next_history: tokio::sync::Mutex<Instant>,
 }
 
 /// A row of [`monitoring::public_sites`], and a site as visitors see it.
@@ -123,12 +126,23 @@ impl PublicPages for PublicCache {
         let page = self.publication(table).ok_or_else(not_published)?;
         let settings = json!(page).to_string();
         let source = Arc::clone(&self.source);
-        let sites = self.get((settings.clone(), None), SITES_LIFETIME, source.sites(page).boxed()).await?;
+        let sites = async move { Response::compute(SITES_LIFETIME, source.sites(page)).await };
+        let sites = self.get((settings.clone(), None), Some(sites.boxed())).await?;
         let sites = sites.content.as_ref().ok_or_else(unavailable)?;
         let Some(site) = site else { return Ok(sites.json.clone()) };
-        let id = sites.site_ids.get(site).ok_or_else(not_published)?;
-        let history = Arc::clone(&self.source).history(table.to_owned(), id.clone()).boxed();
-        let history = self.get((settings, Some(site.to_owned())), HISTORY_LIFETIME, history).await?;
+        let id = sites.site_ids.get(site).ok_or_else(not_published)?.clone();
+        let source = Arc::clone(&self.source);
+        let table = table.to_owned();
+        let history = Arc::clone(&self.waiting_histories).try_acquire_owned().ok().map(|place| async move {
+            let mut next = source.next_history.lock().await;
+            sleep_until(*next).await;
+            let started = Instant::now();
+            let response = Response::compute(HISTORY_LIFETIME, source.history(table, id)).await;
+            *next = Instant::now() + started.elapsed();
+            drop(place);
+            response
+        });
+        let history = self.get((settings, Some(site.to_owned())), history.map(FutureExt::boxed)).await?;
         Ok(history.content.as_ref().ok_or_else(unavailable)?.json.clone())
     }
 }
@@ -136,32 +150,27 @@ impl PublicPages for PublicCache {
 impl PublicCache {
     pub fn new(node: Arc<NodeContext>, queries: Arc<dyn ClientService>) -> PublicCache {
         PublicCache {
-            source: Arc::new(Source { node, queries, history_turn: Semaphore::new(1) }),
+            source: Arc::new(Source { node, queries, next_history: Instant::now().into() }),
             slots: Mutex::default(),
+            waiting_histories: Arc::new(Semaphore::new(WAITING_HISTORIES_MAX)),
         }
     }
 
     /// Returns the response for `key`. If it has expired, runs `compute` unless another visitor has started that.
-    async fn get(
-        &self,
-        key: Key,
-        lifetime: Duration,
-        compute: BoxFuture<'static, Result<(Content, Duration), Failure>>,
-    ) -> Result<Arc<Response>, Failure> {
+    async fn get(&self, key: Key, compute: Option<BoxFuture<'static, Response>>) -> Result<Arc<Response>, Failure> {
         let slot = slot(&mut self.slots.lock(), key).ok_or_else(unavailable)?;
         let within = |grace: Duration| slot.response.lock().clone().filter(|it| Instant::now() < it.expires + grace);
         if let Some(response) = within(Duration::ZERO) {
             return Ok(response);
         }
-        if let Ok(guard) = Arc::clone(&slot.computing).try_lock_owned() {
+        if let Some(compute) = compute
+            && let Ok(guard) = Arc::clone(&slot.computing).try_lock_owned()
+        {
             let slot = Arc::clone(&slot);
             // The task goes on if the visitor leaves. Otherwise each aborted request would cause another statement.
             let task = tokio::spawn(async move {
-                let outcome = compute.await.inspect_err(|error| tracing::warn!(%error, "cannot update a public page"));
-                let cost = outcome.as_ref().map_or(Duration::ZERO, |(_, elapsed)| *elapsed * LIFETIME_FACTOR);
-                let content = outcome.ok().map(|(content, _)| content);
-                let expires = Instant::now() + lifetime.max(cost);
-                *slot.response.lock() = Some(Arc::new(Response { expires, content }));
+                let response = compute.await;
+                *slot.response.lock() = Some(Arc::new(response));
                 drop(guard);
             });
             let _ = timeout(REPLACEMENT_WAIT, task).await;
@@ -171,6 +180,14 @@ impl PublicCache {
         }
         let _computed = slot.computing.lock().await;
         within(GRACE).ok_or_else(unavailable)
+    }
+}
+
+impl Response {
+    async fn compute(lifetime: Duration, content: impl Future<Output = Result<Content, Failure>>) -> Response {
+        let started = Instant::now();
+        let content = content.await.inspect_err(|error| tracing::warn!(%error, "cannot update a public page")).ok();
+        Response { expires: Instant::now() + lifetime.max(started.elapsed() * LIFETIME_FACTOR), content }
     }
 }
 
@@ -188,8 +205,7 @@ fn slot(slots: &mut BTreeMap<Key, Arc<Slot>>, key: Key) -> Option<Arc<Slot>> {
 }
 
 impl Source {
-    async fn sites(self: Arc<Self>, page: Publication) -> Result<(Content, Duration), Failure> {
-        let started = Instant::now();
+    async fn sites(&self, page: Publication) -> Result<Content, Failure> {
         let sql = monitoring::public_sites(&page.table);
         let (mut sites, is_complete) = self.select::<Site>(&page.table, sql, SITES_MAX).await?;
         let mut site_ids = BTreeMap::new();
@@ -209,12 +225,10 @@ impl Source {
             "is_complete": is_complete,
             "sites": sites,
         }));
-        Ok((Content { json, site_ids }, started.elapsed()))
+        Ok(Content { json, site_ids })
     }
 
-    async fn history(self: Arc<Self>, table: String, site: String) -> Result<(Content, Duration), Failure> {
-        let _turn = self.history_turn.acquire().await;
-        let started = Instant::now();
+    async fn history(&self, table: String, site: String) -> Result<Content, Failure> {
         let sql = monitoring::public_history(&table, &site);
         let (hours, is_complete) = self.select::<Hour>(&table, sql, POINTS_MAX).await?;
         let series = hours.chunk_by(|a, b| a.parameter == b.parameter && a.unit == b.unit).map(|hours| Series {
@@ -223,7 +237,7 @@ impl Source {
             points: hours.iter().map(|hour| (hour.time, hour.value, hour.aqi)).collect(),
         });
         let json = CachedJson::new(&json!({ "is_complete": is_complete, "series": Vec::from_iter(series) }));
-        Ok((Content { json, site_ids: BTreeMap::new() }, started.elapsed()))
+        Ok(Content { json, site_ids: BTreeMap::new() })
     }
 
     /// Returns up to `rows_max` rows of a statement that may read only `table`, and whether they are all and current.
