@@ -14,18 +14,21 @@ export function Legend({ scale, classes, silence_ms }: { scale: Scale; classes: 
   const entries = scale.classes.map(({ label, range }, index) => ({ label, range, index }));
   if (silence_ms) entries.push({ label: "Silent", range: `over ${span(silence_ms)}`, index: SILENT });
   return (
-    <ul class="legend" aria-label={scale.title}>
-      {entries.map(({ label, range, index }) => (
-        <li key={index} style={{ borderColor: scale.classes[index]?.color }}>
-          <span class="truncate" title={label}>
-            {index === SILENT && <Swatch scale={scale} index={index} />}
-            {label.replace("Unhealthy for Sensitive Groups", "Sensitive groups")}
-          </span>
-          <span class="note">
-            <span>{range}</span> <span>{count(classes.filter((other) => other === index).length, "site")}</span>
-          </span>
-        </li>
-      ))}
-    </ul>
+    <div class="legend-frame">
+      <ul class="legend" aria-label={scale.title}>
+        {entries.map(({ label, range, index }) => (
+          <li key={index} style={{ borderColor: scale.classes[index]?.color }}>
+            <span class="truncate" title={label}>
+              {index === SILENT && <Swatch scale={scale} index={index} />}
+              {label.replace("Unhealthy for Sensitive Groups", "Sensitive groups")}
+            </span>
+            <span class="note">
+              <span>{range}</span>{" "}
+              <span class="count">{count(classes.filter((other) => other === index).length, "site")}</span>
+            </span>
+          </li>
+        ))}
+      </ul>
+    </div>
   );
 }

@@ -14,14 +14,16 @@ import { drawNames, drawSites, layOut, type Markers } from "./drawing";
 import "./map.css";
 import { loadPlaces, placesVersion } from "./places";
 import { createTiles, loadTileSettings } from "./tiles";
-import { isInside, type Place, type View } from "./view";
+import { isInside, type MapSite, type Place, type View } from "./view";
 
 const POINTER_RADIUS_PX = 16;
+/** The width that the buttons take from the map. */
+const BUTTONS_PX = 54;
 /** The zoom level at which a single site is shown with its surroundings. */
 const FIT_ZOOM_MAX = 14;
 
 interface SiteMapProps extends Markers {
-  sites: Place[];
+  sites: MapSite[];
   /** Returns the second line of a site's tooltip. */
   describe: (site: number) => string;
   onSelect: (site: number | undefined) => void;
@@ -154,8 +156,13 @@ function useLeaflet(sites: Place[]) {
 
   const bounds = useMemo(() => boundsOf(sites), [sites]);
   function reset() {
-    const padding = Math.max(28, Math.min(size.width, size.height) * (sites.length < 20 ? 0.2 : 0.05));
-    map!.fitBounds(bounds, { padding: [padding, padding], maxZoom: FIT_ZOOM_MAX, animate: false });
+    const padding = Math.max(20, Math.min(size.width, size.height) * (sites.length < 20 ? 0.2 : 0.05));
+    map!.fitBounds(bounds, {
+      paddingTopLeft: [padding, padding],
+      paddingBottomRight: [Math.max(padding, BUTTONS_PX), padding],
+      maxZoom: FIT_ZOOM_MAX,
+      animate: false,
+    });
     isMoved.current = false;
   }
   useLayoutEffect(() => {

@@ -3,7 +3,7 @@
 import { number } from "../lib/format";
 import { themeValue } from "../lib/theme";
 import { SILENT, UNKNOWN, type Class } from "./readings";
-import { clear, isInside, locate, type Place, type Position, type View } from "./view";
+import { clear, isInside, locate, type MapSite, type Place, type Position, type View } from "./view";
 
 /** The radius of a small marker by class, so that colour is not the only signal. */
 const RADII = [3, 3.8, 4.7, 5.6, 6.6, 7.6];
@@ -86,7 +86,7 @@ export function drawSites(canvas: HTMLCanvasElement, layout: Layout, markers: Ma
   drawClass(classes[selected]!, [selected]);
   context.lineWidth = 2.5;
   context.strokeStyle = themeValue("text");
-  circle(context, positions[selected]!, LARGE_RADIUS + (isLarge ? 4 : 0));
+  circle(context, positions[selected]!, LARGE_RADIUS + (isLarge ? 2.5 : 0));
   context.stroke();
 }
 
@@ -120,7 +120,7 @@ function circle(context: CanvasRenderingContext2D, [x, y]: Position, radius: num
 type Box = [x: number, y: number, halfWidth: number, halfHeight: number];
 
 /** Draws the names of places, in their order, and those of sites with large markers. Omits names that would overlap. */
-export function drawNames(canvas: HTMLCanvasElement, layout: Layout, sites: Place[], places: Place[]) {
+export function drawNames(canvas: HTMLCanvasElement, layout: Layout, sites: MapSite[], places: Place[]) {
   const { view, positions, visible, isLarge } = layout;
   const context = clear(canvas, view);
   const labelled = isLarge ? visible : [];
@@ -157,7 +157,7 @@ export function drawNames(canvas: HTMLCanvasElement, layout: Layout, sites: Plac
   let remaining = (view.width * view.height) / PLACE_AREA;
   locate(inView, view).forEach(([x, y], place) => {
     // A town is larger than its name, which can therefore move aside for the sites in it.
-    const offsets = isTown ? [0, -14, 14, -28, 28, -42, 42, -56, 56, -70, 70] : [0, -22, 22];
+    const offsets = isTown ? Array.from({ length: 17 }, (_, index) => 14 * (index - 8)) : [0, -22, 22];
     const sideways = isTown ? offsets : [0];
     const centers = offsets.flatMap((down) => sideways.map((right): Position => [x + right, y + down]));
     centers.sort((a, b) => Math.hypot(a[0] - x, a[1] - y) - Math.hypot(b[0] - x, b[1] - y));
@@ -167,9 +167,9 @@ export function drawNames(canvas: HTMLCanvasElement, layout: Layout, sites: Plac
 
   context.font = `500 11px ${themeValue("sans")}`;
   context.fillStyle = themeValue(isTown ? "muted" : "text");
-  for (const site of labelled) {
+  for (const site of labelled.filter((site) => !sites[site]!.isUnnamed)) {
     const [x, y] = positions[site]!;
-    const gap = LARGE_RADIUS + 2;
+    const gap = LARGE_RADIUS + 4;
     write(sites[site]!.name, 1, (halfWidth) => [
       [x + gap + halfWidth, y],
       [x - gap - halfWidth, y],

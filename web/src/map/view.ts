@@ -11,6 +11,11 @@ export interface Place {
   longitude: number;
 }
 
+export interface MapSite extends Place {
+  /** Whether the name only describes the position, so that the map needs no label. */
+  isUnnamed?: boolean;
+}
+
 export type Position = [x: number, y: number];
 
 /** The visible part of the world. */

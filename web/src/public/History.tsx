@@ -57,6 +57,9 @@ function Week({ parameter, unit: storedUnit, points }: Series) {
     values: shown.filter(([ms]) => ms >= midnight && ms < midnights[day + 1]!).map(([, value]) => value),
   }));
 
+  // The colours of the index are too pale to show the shape by themselves.
+  const outline = ([ms, value]: Hour, index: number) =>
+    `${shown[index - 1]?.[0] === ms - HOUR_MS ? "L" : "M"}${(ms - start) / HOUR_MS},${-value}h1`;
   function point({ currentTarget, clientX }: PointerEvent) {
     const { left, width } = (currentTarget as Element).getBoundingClientRect();
     const ms = start + ((clientX - left) / width) * hours * HOUR_MS - HOUR_MS / 2;
@@ -95,6 +98,7 @@ function Week({ parameter, unit: storedUnit, points }: Series) {
               fill={AQI_SCALE.classes[AQI_SCALE.classify(aqi ?? NaN)]?.color}
             />
           ))}
+          <path class="outline" d={shown.map(outline).join("")} />
         </svg>
         <div class="note weekdays" aria-hidden="true">
           {days.map(({ midnight }) => (

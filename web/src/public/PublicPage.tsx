@@ -2,17 +2,19 @@
 
 import { X } from "lucide-preact";
 import { useEffect, useMemo, useRef, useState } from "preact/hooks";
-import { count, number } from "../lib/format";
+import { count, number, sum } from "../lib/format";
 import { useRefreshed, useTicks } from "../lib/refresh";
 import { Legend, Swatch } from "../map/Legend";
 import { AQI_SCALE, SILENT, span, unitSymbol, usualSilence } from "../map/readings";
 import { SiteMap } from "../map/SiteMap";
-import { loadNetwork, NotPublished, now, type Network } from "./api";
+import { loadNetwork, NotPublished, now, type Network, type PublicSite } from "./api";
 import { History } from "./History";
 
 /** The node computes a response at most every 2 s, and may serve the previous one meanwhile. */
 const POLL_MS = 1500;
 const LISTED_MAX = 200;
+const DEGREE_KM = 111.2;
+const DIRECTIONS = ["N", "NE", "E", "SE", "S", "SW", "W", "NW"];
 
 export function PublicPage() {
   const ticks = useTicks(POLL_MS);
@@ -47,10 +49,7 @@ export function PublicPage() {
 function Sensors({ network, ticks }: { network: Network; ticks: number }) {
   const [selectedId, select] = useSelectedId();
   const [search, setSearch] = useState("");
-  const sites = useMemo(
-    () => network.sites.map((site) => ({ ...site, name: site.name || `Sensor ${site.id.slice(0, 8)}` })),
-    [network],
-  );
+  const sites = useMemo(() => withNames(network.sites), [network]);
   const { silence_ms, measures, classes } = useMemo(() => {
     const silence_ms = usualSilence(sites.map((site) => site.last_seen));
     const isSilent = sites.map((site) => now() - site.last_seen > silence_ms);
@@ -169,6 +168,20 @@ function Sensors({ network, ticks }: { network: Network; ticks: number }) {
       </footer>
     </>
   );
+}
+
+/** Names the sites that have no name by their position, so that a visitor can choose one without the map. */
+function withNames(sites: PublicSite[]) {
+  const latitude = sum(sites, (site) => site.latitude) / sites.length;
+  const longitude = sum(sites, (site) => site.longitude) / sites.length;
+  return sites.map((site) => {
+    const north_km = (site.latitude - latitude) * DEGREE_KM;
+    const east_km = (site.longitude - longitude) * DEGREE_KM * Math.cos((latitude * Math.PI) / 180);
+    const direction = DIRECTIONS.at(Math.round((Math.atan2(east_km, north_km) / Math.PI) * 4));
+    const distance = Math.hypot(north_km, east_km).toFixed(1);
+    const position = distance === "0.0" ? "At the centre" : `${distance} km ${direction} of centre`;
+    return { ...site, name: site.name || position, isUnnamed: !site.name };
+  });
 }
 
 const byName = new Intl.Collator(undefined, { numeric: true });
