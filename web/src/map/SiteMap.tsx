@@ -34,6 +34,7 @@ interface SiteMapProps extends Markers {
 export function SiteMap({ sites, classes, measures, styles, selected, describe, onSelect, children }: SiteMapProps) {
   const { container, map, view, reset } = useLeaflet(sites);
   const background = useRef<HTMLCanvasElement>(null);
+  const halos = useRef<HTMLCanvasElement>(null);
   const names = useRef<HTMLCanvasElement>(null);
   const foreground = useRef<HTMLCanvasElement>(null);
   const [pointed, setPointed] = useState<number>();
@@ -52,7 +53,7 @@ export function SiteMap({ sites, classes, measures, styles, selected, describe, 
     if (layout) drawNames(names.current!, layout, sites, places.data ?? []);
   }, [layout, places.data, fonts.data, theme.value]);
   useLayoutEffect(() => {
-    if (layout) drawSites(foreground.current!, layout, { classes, measures, styles, selected });
+    if (layout) drawSites(foreground.current!, halos.current!, layout, { classes, measures, styles, selected });
   }, [layout, classes, measures, styles, selected, fonts.data, theme.value]);
 
   useEffect(() => {
@@ -82,6 +83,7 @@ export function SiteMap({ sites, classes, measures, styles, selected, describe, 
     <div class={x === undefined ? "map" : "map pointing"}>
       <canvas ref={background} hidden={!outlines.data} />
       <div ref={container} role="group" aria-label="Map controls. The arrow keys move the map, and + and - zoom it." />
+      <canvas ref={halos} class="above" />
       <canvas ref={names} class="above" />
       <canvas ref={foreground} class="above" role="img" aria-label="Map of the sites" />
       <div class="map-buttons">

@@ -3,6 +3,7 @@
 import { number } from "../lib/format";
 import { themeValue } from "../lib/theme";
 import { SILENT, UNKNOWN, type Class } from "./readings";
+import { stamp, type Paint } from "./stamp";
 import { clear, isInside, locate, type MapSite, type Place, type Position, type View } from "./view";
 
 /** The radius of a small marker by class, so that colour is not the only signal. */
@@ -12,13 +13,11 @@ const LARGE_RADIUS = 12;
 /** Markers are large and have labels if each has this many square pixels of the map. */
 const LARGE_AREA_MIN = 2200;
 const HALO_RADIUS = 17;
-const HALO_RESOLUTION = 0.1;
+const HALO_RESOLUTION = 0.15;
 const LABEL_CHARACTERS_MAX = 24;
 /** The map has at most one name of a place for this many square pixels. */
 const PLACE_AREA = 20_000;
 const PLACES_TRIED_MAX = 400;
-
-const haloLayer = document.createElement("canvas");
 
 /** Where the sites are. It stays the same from one time step to the next. */
 export interface Layout {
@@ -44,71 +43,72 @@ export interface Markers {
   selected: number | undefined;
 }
 
-/** Draws the sites, the worst ones last. */
-export function drawSites(canvas: HTMLCanvasElement, layout: Layout, markers: Markers) {
+/** Draws the sites, the worst ones last, and their halos on a canvas below. */
+export function drawSites(canvas: HTMLCanvasElement, haloCanvas: HTMLCanvasElement, layout: Layout, markers: Markers) {
   const { view, positions, visible, isLarge } = layout;
   const { classes, measures, styles, selected } = markers;
   const crowding = (visible.length * 300) / (view.width * view.height);
   const magnification = Math.max(0.55, Math.min(visible.length < 100 ? 1.4 : 1, 1 / Math.sqrt(crowding)));
-  const members = (index: number) => visible.filter((site) => classes[site] === index);
-  const context = clear(canvas, view);
+  const groups = [UNKNOWN, SILENT, ...styles.keys()].map((index) => {
+    const small = RADII[index] ?? (index === SILENT ? 4 : 1.8);
+    const radius = isLarge ? (index >= 0 ? LARGE_RADIUS : 2 * small) : small * magnification;
+    const paint: Paint = (context, center) => marker(context, center, radius, styles[index], index === SILENT);
+    return { index, radius, paint, sites: visible.filter((site) => classes[site] === index) };
+  });
 
   // Halos are drawn at a low resolution. Enlarging them then blurs them, which is much cheaper than gradients.
-  const halos = clear(haloLayer, view, HALO_RESOLUTION);
-  styles.forEach(({ color, hasHalo }, index) => {
-    halos.fillStyle = `${color}24`;
-    for (const site of hasHalo && !isLarge ? members(index) : []) {
-      circle(halos, positions[site]!, HALO_RADIUS * magnification);
-      halos.fill();
-    }
+  const halos = groups.flatMap(({ index, sites }) => {
+    const radius = HALO_RADIUS * magnification;
+    const paint: Paint = (context, center) => {
+      context.fillStyle = `${styles[index]!.color}24`;
+      circle(context, center, radius);
+      context.fill();
+    };
+    return styles[index]?.hasHalo && !isLarge ? [{ radius, paint, sites }] : [];
   });
-  context.drawImage(haloLayer, 0, 0, view.width, view.height);
+  stamp(clear(haloCanvas, view, HALO_RESOLUTION), halos, positions);
 
+  const context = clear(canvas, view);
   context.font = `600 11px ${themeValue("sans")}`;
   context.textAlign = "center";
-  const drawClass = (index: number, sites: number[]) => {
-    const style = styles[index];
-    const small = RADII[index] ?? (index === SILENT ? 4 : 1.8);
-    const radius = isLarge ? (style ? LARGE_RADIUS : 2 * small) : small * magnification;
-    const sprite = marker(radius, style, index === SILENT);
-    const size = sprite.width / devicePixelRatio;
-    // Copying whole pixels is several times faster than drawing a circle.
-    const snap = (pixels: number) => Math.round((pixels - size / 2) * devicePixelRatio) / devicePixelRatio;
-    context.fillStyle = style?.ink ?? "";
-    for (const site of sites) {
-      const [x, y] = positions[site]!;
-      context.drawImage(sprite, snap(x), snap(y), size, size);
-      if (isLarge && style) context.fillText(number(measures[site]!), snap(x) + size / 2, y + 4, 2 * radius - 3);
-    }
-  };
-  for (const index of [UNKNOWN, SILENT, ...styles.keys()]) drawClass(index, members(index));
+  function drawSite(site: number) {
+    const { index, radius, paint } = groups.find(({ index }) => index === classes[site])!;
+    const [x, y] = positions[site]!;
+    paint(context, [x, y]);
+    if (!isLarge || index < 0) return;
+    context.fillStyle = styles[index]!.ink;
+    context.fillText(number(measures[site]!), x, y + 4, 2 * radius - 3);
+  }
+  if (isLarge) groups.forEach(({ sites }) => sites.forEach(drawSite));
+  else stamp(context, groups, positions);
+
   if (selected === undefined) return;
-  drawClass(classes[selected]!, [selected]);
+  drawSite(selected);
   context.lineWidth = 2.5;
   context.strokeStyle = themeValue("text");
   circle(context, positions[selected]!, LARGE_RADIUS + (isLarge ? 2.5 : 0));
   context.stroke();
 }
 
-/** Returns the image of a marker. Without a style it is a ring, which is crossed out for a silent site. */
-function marker(radius: number, style: Class | undefined, isSilent: boolean): HTMLCanvasElement {
-  const canvas = document.createElement("canvas");
-  const middle = Math.ceil(radius + 1);
-  const context = clear(canvas, { width: 2 * middle, height: 2 * middle });
-  circle(context, [middle, middle], radius);
+/** Draws a marker. Without a style it is a ring, which is crossed out for a silent site. */
+function marker(
+  context: CanvasRenderingContext2D,
+  [x, y]: Position,
+  radius: number,
+  style: Class | undefined,
+  isSilent: boolean,
+) {
+  circle(context, [x, y], radius);
   context.fillStyle = style?.color ?? (isSilent ? themeValue("surface") : "transparent");
   context.fill();
-  if (isSilent) {
-    const arm = 0.42 * radius;
-    for (const side of [-arm, arm]) {
-      context.moveTo(middle - arm, middle - side);
-      context.lineTo(middle + arm, middle + side);
-    }
-    context.lineWidth = 1.5;
+  const arm = 0.42 * radius;
+  for (const side of isSilent ? [-arm, arm] : []) {
+    context.moveTo(x - arm, y - side);
+    context.lineTo(x + arm, y + side);
   }
+  context.lineWidth = isSilent ? 1.5 : 1;
   context.strokeStyle = !style ? themeValue("muted") : style.ink === "#fff" ? "#ffffffd0" : "#00000080";
   context.stroke();
-  return canvas;
 }
 
 function circle(context: CanvasRenderingContext2D, [x, y]: Position, radius: number) {
