@@ -1,6 +1,7 @@
 // Measures the first load, map playback and scrolling. Run it on an idle machine.
 
 import type { Locator } from "@playwright/test";
+import { loadavg } from "node:os";
 import { button, expect, region, runSql, select, test } from "./fixtures";
 
 const LOADS = 15;
@@ -10,7 +11,9 @@ const STEPS = 72;
 function print(name: string, samples: number[]) {
   const sorted = samples.toSorted((a, b) => a - b);
   const at = (fraction: number) => sorted[Math.round(fraction * (sorted.length - 1))]!.toFixed(1);
-  console.log(`${name}: median ${at(0.5)} ms, min ${at(0)}, p95 ${at(0.95)}, max ${at(1)} (n = ${sorted.length})`);
+  console.log(
+    `${name}: median ${at(0.5)} ms, min ${at(0)}, p95 ${at(0.95)}, max ${at(1)} (n = ${sorted.length}, load ${loadavg()[0]!.toFixed(1)})`,
+  );
 }
 
 /** Moves a slider or a scroll bar in steps, and returns the time from each move until its frame is painted. */
@@ -77,7 +80,13 @@ test("map playback", async ({ page, open, cluster }) => {
   const slider = page.getByRole("slider");
   await slider.press("Home");
   await expect(region(page, "Map")).toHaveAttribute("aria-busy", "false");
+  const session = await page.context().newCDPSession(page);
+  await session.send("Performance.enable", { timeDomain: "threadTicks" });
   print("drawing one step of 5,000 sites", await measureSteps(slider, STEPS));
+  const cpu_s = (await session.send("Performance.getMetrics")).metrics.find(
+    ({ name }) => name === "TaskDuration",
+  )!.value;
+  console.log(`CPU time of the page's thread for one step: mean ${((1000 * cpu_s) / STEPS).toFixed(1)} ms`);
 
   await select(page, "Speed").selectOption("20");
   await button(page, "Play").click();

@@ -45,7 +45,7 @@ async function expectAccessible(page: Page) {
   }
 }
 
-test("a table with recent rows opens at the present and follows it", async ({ page, open, cluster }) => {
+test("a table with recent rows opens at the present and follows it", async ({ page, open, cluster, allowedErrors }) => {
   const line = await writeTown(cluster, "town");
   await open("air?table=town");
   await expect(items(page, "Sites")).toHaveText([/^schoolpm25 5 · AQI 28\d+ s ago/, /^park.*5 min ago/]);
@@ -78,6 +78,10 @@ test("a table with recent rows opens at the present and follows it", async ({ pa
   await expect(region(page, "park")).toContainText("100 µg/m³ · AQI 182");
   await button(page, "Now").click();
   await expect(region(page, "park")).toContainText("Silent");
+
+  allowedErrors.push(/Failed to load resource/);
+  await page.context().setOffline(true);
+  await expect(region(page, "Map")).toContainText("Not updating");
 });
 
 test("flags readings by dragging or by keyboard, and removes the flags", async ({ page, open, cluster }) => {

@@ -57,7 +57,7 @@ test("picture of the Air page", async ({ page }) => {
     // The names have been drawn by the time that the next reading is listed.
     await cluster.writeLines([line("s0052", "latitude=38.57,longitude=-121.7", 74, 0)]);
     await expect(region(page, "Sites")).toContainText("74 µg/m³");
-    const picture = await page.screenshot({ path: join(REPOSITORY, "docs/images/air.png") });
+    const picture = await page.screenshot({ path: join(REPOSITORY, "docs/images/air.png"), scale: "css" });
     expect(picture.length).toBeLessThan(250_000);
     await page.goto("about:blank");
   });

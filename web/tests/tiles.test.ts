@@ -5,7 +5,7 @@ import { writeFile } from "node:fs/promises";
 import { createServer } from "node:http";
 import type { AddressInfo } from "node:net";
 import { Cluster } from "./cluster";
-import { expect, pixels, region, test } from "./fixtures";
+import { button, expect, pixels, region, test } from "./fixtures";
 
 const TILE_COLOR = "#123456";
 /** The colour of water in the light flavour of the Protomaps basemap. */
@@ -45,7 +45,10 @@ test("without tiles, the map names places and sites, and has a scale", async ({ 
   });
 });
 
-test("shows the tiles of a server, which is the only other host that the policy admits", async ({ page }) => {
+test("shows the tiles of a server, which is the only other host that the policy admits", async ({
+  page,
+  allowedErrors,
+}) => {
   const image = await tileImage(page);
   const server = createServer((_, response) => response.end(image)).listen(0, "127.0.0.1");
   await new Promise((resolve) => server.once("listening", resolve));
@@ -58,6 +61,11 @@ test("shows the tiles of a server, which is the only other host that the policy 
       await expect(page.locator("canvas.leaflet-tile-loaded").first()).toHaveAttribute("width", "8");
       const policy = (await fetch(cluster.url)).headers.get("content-security-policy")!;
       expect(policy.split("; ").filter((directive) => /[:*]/.test(directive))).toEqual([`img-src 'self' ${origin}`]);
+
+      allowedErrors.push(/Failed to load resource/);
+      server.close().closeAllConnections();
+      await button(page, "Zoom in").click();
+      await expect(region(page, "Map")).toContainText("Cannot load the tiles. Places: GeoNames");
       await page.goto("about:blank");
     },
     { map },
