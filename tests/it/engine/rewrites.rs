@@ -12,7 +12,7 @@ use overlay_engine::message::ScanPath;
 use overlay_storage::Layout;
 
 use super::scan_paths::SingleNodeFixture;
-use super::stages::{check_against_reference, explain};
+use super::stages::{check_against_equivalent, check_against_reference, explain};
 use crate::support::stored_table::StoredTable;
 
 /// Returns a node with two partitions, each with `series_rows` rows for 50 sensors in 4 regions.
@@ -84,7 +84,9 @@ async fn combined_conditions_match_the_reference() {
             (format!("SELECT id / 700, count(DISTINCT status), sum(pm * level) {from} GROUP BY 1"), 1),
             (format!("SELECT sensor, median(pm), max(status || id) {from} GROUP BY 1"), 1),
         ] {
-            rows += check_against_reference(&node, &sql, key_count).await;
+            // Beside a subquery, the reference uses DataFusion's filter, in which one condition does not guard another.
+            let equivalent = sql.replace("10 / level", "10 / nullif(level, 0)");
+            rows += check_against_equivalent(&node, &sql, &equivalent, key_count).await;
         }
     }
     assert!(rows > 1000, "{rows}");

@@ -184,9 +184,19 @@ async fn aggregates_of_long_runs_match_the_reference() {
 
 /// Checks that a statement returns the reference result, and returns its number of rows.
 pub(super) async fn check_against_reference(node: &SingleNodeFixture, sql: &str, key_count: usize) -> usize {
-    let query = async |path| node.query(sql, path).await.unwrap_or_else(|error| panic!("{sql}: {error}"));
-    let actual = query(ScanPath::Any).await;
-    let expected = query(ScanPath::Reference).await;
+    check_against_equivalent(node, sql, sql, key_count).await
+}
+
+/// Like [`check_against_reference`], but computes the reference result from an equivalent statement.
+pub(super) async fn check_against_equivalent(
+    node: &SingleNodeFixture,
+    sql: &str,
+    equivalent: &str,
+    key_count: usize,
+) -> usize {
+    let actual = node.query(sql, ScanPath::Any).await.unwrap_or_else(|error| panic!("{sql}: {error}"));
+    let expected =
+        node.query(equivalent, ScanPath::Reference).await.unwrap_or_else(|error| panic!("{equivalent}: {error}"));
     assert_eq!(actual.len(), expected.len(), "{sql}");
     for (actual, expected) in actual.iter().zip(&expected) {
         assert!(rows_match(actual, expected, key_count), "{sql}\n{actual}\n{expected}");
