@@ -133,6 +133,14 @@ fn signal(pid: u32, signal: rustix::process::Signal) -> io::Result<()> {
     }
 }
 
+/// Returns the effective user id, as a systemd unit needs it. Linux only.
+pub fn systemd_user_id() -> Option<u32> {
+    #[cfg(target_os = "linux")]
+    return Some(rustix::process::geteuid().as_raw());
+    #[cfg(not(target_os = "linux"))]
+    None
+}
+
 /// Returns this process's limit on open files and connections. Unix only.
 pub fn descriptors_max() -> Option<usize> {
     #[cfg(unix)]

@@ -101,8 +101,11 @@ pub fn run(global_args: &GlobalArgs, arguments: InitArgs) -> Result<Exit, CliErr
 /// Creates all files, and adds the node's process to `started`.
 fn create(config: &str, host: &str, tables: &TableScope, started: &mut Vec<NodeProcess>) -> Result<(), CliError> {
     fs::write(CONFIG_FILE, config).map_err(|error| write_error(CONFIG_FILE, &error))?;
-    #[cfg(target_os = "linux")]
-    systemd_unit().and_then(|unit| fs::write(UNIT_FILE, unit)).map_err(|error| write_error(UNIT_FILE, &error))?;
+    if let Some(user_id) = os::systemd_user_id() {
+        systemd_unit(user_id)
+            .and_then(|unit| fs::write(UNIT_FILE, unit))
+            .map_err(|error| write_error(UNIT_FILE, &error))?;
+    }
     os::create_private_dir(Path::new(STATE_DIR)).map_err(|error| write_error(STATE_DIR, &error))?;
 
     let global_args = GlobalArgs { config: CONFIG_FILE.into(), leader: Vec::new() };
@@ -141,15 +144,14 @@ fn print_next_steps(address: &str, device_address: &str, tables: &TableScope) {
     println!("           -d '{},sensor=garden pm25=12.5'", tables.names().first().map_or("air", String::as_str));
     println!("stop     overlay down");
     println!("start    overlay up --detach");
-    if cfg!(target_os = "linux") {
+    if os::systemd_user_id().is_some() {
         println!("\nTo let systemd run the node, also after a reboot:");
         println!("  overlay down && sudo cp {UNIT_FILE} /etc/systemd/system/ && sudo systemctl enable --now overlay");
     }
 }
 
 /// Returns the packaged unit, adapted to this user, program and directory.
-#[cfg(target_os = "linux")]
-fn systemd_unit() -> io::Result<String> {
+fn systemd_unit(user_id: u32) -> io::Result<String> {
     const TEMPLATE: &str = include_str!("../../../packaging/systemd/overlay@.service");
     let escape = |path: std::path::PathBuf| path.to_string_lossy().replace('%', "%%");
     let program = escape(std::env::current_exe()?);
@@ -157,7 +159,7 @@ fn systemd_unit() -> io::Result<String> {
     let lines = TEMPLATE.lines().filter(|line| !line.starts_with('#')).skip_while(|line| line.is_empty());
     let adapted = lines.map(|line| match line.split_once('=').map(|(key, _)| key) {
         Some("Description") => "Description=Overlay\n".to_owned(),
-        Some("User") => format!("User={}\n", rustix::process::geteuid().as_raw()),
+        Some("User") => format!("User={user_id}\n"),
         Some("StateDirectory") => format!("ReadWritePaths={directory:?}\n"),
         // Unlike the others, this setting does not accept quotes.
         Some("WorkingDirectory") => format!("WorkingDirectory={directory}\n"),
