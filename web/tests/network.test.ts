@@ -160,9 +160,9 @@ test("the public page shows the present and a sensor's week, on a phone and in a
   await page.setViewportSize({ width: 360, height: 740 });
   await page.goto(address);
   await expect(items(page, "Sensors")).toHaveText([
-    "farm30 h agoSilent",
     "park5 min agoAQI 22 · Good",
     /^school\d+ s agoAQI 28 · Good$/,
+    "farm30 h agoSilent",
   ]);
   await expect(page.getByText("Positions are rounded to 500 metres")).toBeVisible();
   expect([await hasColor(page, GREEN), await hasColor(page, RED)]).toEqual([true, false]);

@@ -66,7 +66,9 @@ export function SiteMap({ sites, classes, measures, styles, selected, describe, 
     const siteAt = ({ containerPoint: { x, y } }: LeafletMouseEvent) => {
       const distance = (site: number) => Math.hypot(layout.positions[site]![0] - x, layout.positions[site]![1] - y);
       const near = layout.visible.filter((site) => distance(site) <= POINTER_RADIUS_PX);
-      return near.sort((a, b) => distance(a) - distance(b) || classes[b]! - classes[a]!)[0];
+      return near.sort(
+        (a, b) => distance(a) - distance(b) || classes[b]! - classes[a]! || measures[b]! - measures[a]!,
+      )[0];
     };
     const handlers = {
       mousemove: (event: LeafletMouseEvent) => setPointed(siteAt(event)),

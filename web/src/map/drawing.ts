@@ -79,7 +79,7 @@ export function drawSites(canvas: HTMLCanvasElement, haloCanvas: HTMLCanvasEleme
     context.fillStyle = styles[index]!.ink;
     context.fillText(number(measures[site]!), x, y + 4, 2 * radius - 3);
   }
-  if (isLarge) groups.forEach(({ sites }) => sites.forEach(drawSite));
+  if (isLarge) groups.forEach(({ sites }) => sites.sort((a, b) => measures[a]! - measures[b]!).forEach(drawSite));
   else stamp(context, groups, positions);
 
   if (selected === undefined) return;
@@ -167,10 +167,15 @@ export function drawNames(canvas: HTMLCanvasElement, layout: Layout, sites: MapS
 
   context.font = `500 11px ${themeValue("sans")}`;
   context.fillStyle = themeValue(isTown ? "muted" : "text");
-  for (const site of labelled.filter((site) => !sites[site]!.isUnnamed)) {
+  // Coarsening puts several sites under one marker, and the name of one of them would claim another's number.
+  const stacks = new Map<string, number[]>();
+  for (const site of labelled) stacks.set(`${positions[site]}`, [...(stacks.get(`${positions[site]}`) ?? []), site]);
+  for (const stack of stacks.values()) {
+    const site = stack[0]!;
+    if (stack.length === 1 && sites[site]!.isUnnamed) continue;
     const [x, y] = positions[site]!;
     const gap = LARGE_RADIUS + 4;
-    write(sites[site]!.name, 1, (halfWidth) => [
+    write(stack.length === 1 ? sites[site]!.name : `worst of ${stack.length}`, 1, (halfWidth) => [
       [x + gap + halfWidth, y],
       [x - gap - halfWidth, y],
       [x, y + gap + 6],

@@ -105,10 +105,13 @@ function Sensors({ network, ticks }: { network: Network; ticks: number }) {
   }
 
   function list() {
-    // The order is by name, so that rows do not move while a visitor reaches for one.
+    // The worst category comes first. Within one the order is by name, so that rows rarely move under a finger.
     const matches = sites
       .flatMap(({ name }, site) => (name.toLowerCase().includes(search.trim().toLowerCase()) ? [site] : []))
-      .sort((a, b) => byName.compare(sites[a]!.name, sites[b]!.name));
+      .sort(
+        (a, b) =>
+          Math.max(-1, classes[b]!) - Math.max(-1, classes[a]!) || byName.compare(sites[a]!.name, sites[b]!.name),
+      );
     return (
       <section ref={panel} class="card" aria-label="Sensors">
         <header>

@@ -101,12 +101,6 @@ export function Explorer({ selection, overview, scale, following, children }: Ex
           {children}
           {loaded.error && <Failure title="Cannot load the readings" error={loaded.error} />}
           {isLoading && <span class="spinner" />}
-          {unplaced.length > 0 && (
-            <Notice tone="warn">
-              No coordinates for {count(unplaced.length, "site")}: {unplaced.slice(0, UNPLACED_NAMED_MAX).join(", ")}
-              {unplaced.length > UNPLACED_NAMED_MAX && ", …"}
-            </Notice>
-          )}
           {sites.length + unplaced.length === SITES_MAX && (
             <Notice tone="warn">Only the first {count(SITES_MAX, "site")} are shown.</Notice>
           )}
@@ -114,6 +108,12 @@ export function Explorer({ selection, overview, scale, following, children }: Ex
             <Notice tone="warn">Only the last {count(STEPS_MAX, "step")} are shown. Choose a longer step.</Notice>
           )}
         </SiteMap>
+        {unplaced.length > 0 && (
+          <p class="note unplaced">
+            No coordinates for {count(unplaced.length, "site")}: {unplaced.slice(0, UNPLACED_NAMED_MAX).join(", ")}
+            {unplaced.length > UNPLACED_NAMED_MAX && ", …"}
+          </p>
+        )}
         <Legend scale={scale} classes={classes} silence_ms={isPresent ? following.silence_ms : undefined} />
         {source.time && (
           <Player
