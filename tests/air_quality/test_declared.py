@@ -187,6 +187,15 @@ class Declared(unittest.TestCase):
         self.check("live")
         self.check("live", self.flag_randomly("live"))
 
+    def test_flagging_a_date_warns_unless_it_is_the_local_day(self):
+        with Node() as node:
+            (node.dir / "roof.csv").write_text("time,pm25,lat,lon\n2025-07-02T10:00:00Z,5,38.5,-121.5\n")
+            node.run("import", "roof.csv")
+            node.run(*"table declare roof --value pm25 --latitude lat --longitude lon".split())
+            flag = "flag roof --site roof --from 2025-07-02 --reason stuck".split()
+            self.assertIn("--tz Etc/GMT+8", node.run(*flag))
+            self.assertNotIn("warning", node.run(*flag, "--tz", "Etc/GMT+8"))
+
     def test_flags_last_until_they_are_removed(self):
         self.declare_wide("kept")
         self.check("kept")

@@ -43,8 +43,8 @@ pub struct Rule {
 /// The outcome of adding a rule.
 pub struct Added {
     pub message: String,
-    /// Explains why the rule covers no reading.
-    pub warning: Option<String>,
+    /// Explain why the rule may not cover the intended readings.
+    pub warnings: Vec<String>,
 }
 
 /// The columns of a rule, in the order of [`Rule::values`].
@@ -124,7 +124,27 @@ impl Rule {
         let state = if exists { "was already in" } else { "is stored in" };
         let site = self.site.as_deref().unwrap_or_default();
         let message = format!("flagged {} of site {site}{range}; the rule {state} {name}", plural(readings, "reading"));
-        Ok(Added { message, warning })
+        Ok(Added { message, warnings: warning.into_iter().chain(self.other_midnight(cluster).await).collect() })
+    }
+
+    /// Returns a warning if the rule has a date that starts at another time than that day of the site in the views.
+    async fn other_midnight<C: Cluster>(&self, cluster: &C) -> Option<String> {
+        let date = [&self.from, &self.to].into_iter().flatten().find_map(|text| text.parse::<Date>().ok())?;
+        let sql = format!(
+            "SELECT (extract(epoch FROM local_time) - extract(epoch FROM utc))::int / 60,
+                (extract(epoch FROM '{date}'::timestamp) - extract(epoch FROM '{date}'::timestamptz))::int / 60, time_zone
+            FROM {} WHERE site_id = {} AND utc BETWEEN '{date}'::date - 1 AND '{date}'::date + 2 LIMIT 1",
+            identifier(&format!("{}_hourly", self.table)),
+            literal(self.site.as_deref().unwrap_or_default())
+        );
+        // The rule is stored, so a stored table that hides the view must not fail the command.
+        let [site_min, session_min, zone] = first_row::<3>(cluster.run(sql).await.unwrap_or_default());
+        let minutes: i32 = site_min.parse().ok().filter(|_| site_min != session_min)?;
+        // The days ignore daylight saving time, as these zones do. Their sign is that of POSIX.
+        let zone = if minutes % 60 == 0 { format!("Etc/GMT{:+}", -minutes / 60) } else { zone };
+        Some(format!(
+            "the site's days start at another time; to flag those, remove the rule and add it with --tz {zone}"
+        ))
     }
 
     /// Returns the number of valid readings that the rule covers, and a warning if that is 0.

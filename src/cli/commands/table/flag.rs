@@ -53,7 +53,7 @@ pub async fn run(client: &Client, args: FlagArgs) -> Result<Exit, CliError> {
     if rule.reason.is_some() && !list && !remove {
         let added = rule.add(&cluster).await?;
         println!("{}", added.message);
-        added.warning.iter().for_each(|warning| eprintln!("warning: {warning}"));
+        added.warnings.iter().for_each(|warning| eprintln!("warning: {warning}"));
         return Ok(Exit::OK);
     }
     let rules = if remove { rule.remove(&cluster).await? } else { rule.list(&cluster).await? };
