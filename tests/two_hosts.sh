@@ -121,6 +121,7 @@ stop_capture() {
     check $second 0 "overlay import places.csv --replace"
     check $second 0 "overlay sql 'SELECT place FROM places'" "Confidential Valley"
     check $second 0 "overlay table remove places"
+    check $second 0 "overlay table purge places"
     on $second "echo 'end of capture' >/dev/udp/192.168.1.2/9"
     wait "$capture_pid"
     exposed=$(grep -aoE 'Confidential Valley|PM2\.5|Bearer ovl_|HTTP/2' "$work_dir/packets" | sort -u | xargs || true)
