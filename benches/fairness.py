@@ -170,6 +170,13 @@ class Scenarios:
         yield from indices(self.shares()["by_demand"])
         yield "small_p99_ms", p99_ms(records, "small"), 1.5 * p99_ms(alone, "small") + 5
 
+    def greedy_scans(self):
+        """Keeps 32 scans outstanding. The target is the ratio that an earlier version had on six nodes."""
+        points = self.source("modest", self.small, poisson(120))
+        alone = self.run(points)
+        records = self.run(points, self.source("greedy", SCAN, closed(32)))
+        yield "small_p99_ratio", p99_ms(records, "small") / p99_ms(alone, "small"), 3.8
+
     def weights(self):
         self.run(*(self.source(team, SCAN, poisson(1.5 * self.peaks["scan"])) for team in WEIGHTS))
         received = self.shares()["received"]
@@ -306,7 +313,7 @@ class Scenarios:
         yield "freed_p99_ms", p99(times_ms), 100
 
 
-SCENARIOS = "equal_10x equal_100x grouping weights protocols overload slow_reader hostile costly_sql conservation cancel".split()
+SCENARIOS = "equal_10x equal_100x grouping greedy_scans weights protocols overload slow_reader hostile costly_sql conservation cancel".split()
 
 
 def measure(arguments, dataset, label, shipped, strategy):
