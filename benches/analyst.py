@@ -234,7 +234,7 @@ def main():
     parser.add_argument("--rounds", type=int, default=5)
     parser.add_argument("--seed", type=int, default=1)
     parser.add_argument("--keep", metavar="DIR", help="keep the loaded data of all systems here, and reuse it")
-    parser.add_argument("--json", type=pathlib.Path, metavar="FILE", help="also write the speedups, for benches/chart.py")
+    parser.add_argument("--json", type=pathlib.Path, metavar="FILE", help="also write the speedups")
     arguments = parser.parse_args()
     if (arguments.disk or arguments.daily) and arguments.metrics:
         parser.error("--disk and --daily need a dataset")
