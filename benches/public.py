@@ -65,9 +65,13 @@ def percentiles(latencies):
 async def measure(cluster, token, arguments):
     context = ssl.create_default_context(cafile=cluster.dir / ".overlay/tls/ca.crt")
     host, port = cluster.state().split(":")
-    owner, *visitors = [await asyncio.open_connection(host, port, ssl=context) for _ in range(1 + arguments.visitors)]
-    for connection in visitors:
-        sites = [site["id"] for site in json.loads(await get(connection, "/api/v1/public/air"))["sites"]]
+    visitors = []
+    # The node closes a connection that does not send its first request soon.
+    for _ in range(arguments.visitors):
+        visitors.append(await asyncio.open_connection(host, port, ssl=context))
+        page = await get(visitors[-1], "/api/v1/public/air")
+    sites = [site["id"] for site in json.loads(page)["sites"]]
+    owner = await asyncio.open_connection(host, port, ssl=context)
     await own(owner, token, time.monotonic() + 1)
     for _ in range(arguments.rounds):
         print("owner, no visitors  ", percentiles(await own(owner, token, time.monotonic() + arguments.seconds)))
