@@ -36,7 +36,7 @@ const SETTINGS: &[(&str, &str, bool)] = &[
     ("transaction_read_only", "off", false),
 ];
 
-/// The same for the settings that accept any value, because what they control does not exist here.
+/// The settings that accept any value, because what they control does not exist here.
 const WITHOUT_EFFECT: &[(&str, &str, bool)] = &[
     ("application_name", "", true),
     ("bytea_output", "hex", false),

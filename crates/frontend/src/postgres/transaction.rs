@@ -5,7 +5,7 @@
 
 use super::error::{Error, FEATURE_NOT_SUPPORTED, Result, SERIALIZATION_FAILURE};
 
-/// What `BEGIN` or `SET TRANSACTION` asks for.
+/// The options of `BEGIN` or `SET TRANSACTION`.
 #[derive(Clone, Copy)]
 pub struct Mode {
     /// The value of `READ ONLY` or `READ WRITE`, if one is given.

@@ -18,7 +18,7 @@ use super::time_zone_rules::TimeZoneRules;
 /// The minimum number of rows per distinct time for which deduplication is used.
 const ROWS_PER_TIME_MIN: usize = 4;
 
-/// The same for periods, which are found without hashing.
+/// The minimum number of rows per period. It is lower, because periods are found without hashing.
 const ROWS_PER_PERIOD_MIN: usize = 2;
 
 /// The days from 1970 within which times are rounded. No unit of time overflows there.

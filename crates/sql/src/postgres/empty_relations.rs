@@ -26,7 +26,7 @@ const EMPTY: &str = "pg_am pg_attrdef pg_auth_members pg_collation pg_constraint
     pg_foreign_table pg_index pg_indexes pg_inherits pg_matviews pg_opclass pg_partitioned_table pg_policy pg_proc \
     pg_publication pg_publication_namespace pg_publication_rel pg_range pg_rewrite pg_roles pg_sequence \
     pg_shdescription pg_statistic_ext pg_tablespace pg_trigger";
-/// The same for `information_schema`.
+/// The empty relations of `information_schema`.
 const EMPTY_INFORMATION: &str = "key_column_usage referential_constraints routines table_constraints triggers";
 
 /// Rewrites all queries of a statement. Each of `tables` hides a relation of the same name, as a WITH query does.

@@ -1,4 +1,4 @@
-//! What a statement from the PostgreSQL port gets in addition: PostgreSQL's [`column_names`] and its catalog.
+//! Adds PostgreSQL's [`column_names`] and its catalog to the statements of the PostgreSQL port.
 //!
 //! Tools list tables and columns with long queries on `pg_catalog`. These are planned like any other query:
 //! - [`catalog`] provides the relations that have rows.
