@@ -13,7 +13,7 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use arrow::array::{Array, ArrayRef, ArrowNativeTypeOp, NullBufferBuilder};
+use arrow::array::{Array, ArrayRef, ArrowNativeTypeOp, NullBufferBuilder, UInt32Array};
 use arrow::buffer::{BooleanBuffer, Buffer, NullBuffer};
 use arrow::datatypes::DataType;
 
@@ -29,8 +29,9 @@ const GAP_ROWS_MAX: u32 = 128;
 /// The largest code that fits in four bits.
 const NIBBLE_MAX: usize = 15;
 
-/// The most values in a shared dictionary. Decoding looks them up at random, so they should fit in the CPU's cache.
-const SHARED_VALUES_MAX: usize = 1 << 14;
+/// The most values of a dictionary that fits in the CPU's cache, where decoding looks them up at random. A larger one is
+/// not shared, and is used only if nothing else is smaller.
+pub(crate) const CACHED_VALUES_MAX: usize = 1 << 14;
 
 /// A dictionary-encoded numeric column of one partition.
 #[derive(Debug)]
@@ -92,6 +93,13 @@ fn sort<N: Number>(values: &[N]) -> (Vec<N>, Vec<u16>) {
     (ascending.iter().map(|(_, index)| values[usize::from(*index)]).collect(), rank)
 }
 
+/// Rows of a partition, ascending.
+#[derive(Debug)]
+pub(crate) enum Rows {
+    Indices(UInt32Array),
+    Ranges(Vec<Range<usize>>),
+}
+
 /// Unsigned integers of 4, 8 or 16 bits.
 #[derive(Debug)]
 pub(crate) enum Codes {
@@ -138,6 +146,10 @@ impl Codes {
         }
     }
 
+    pub fn len(&self) -> usize {
+        self.shape().0
+    }
+
     pub fn bytes(&self) -> usize {
         let (len, bits) = self.shape();
         (len * bits).div_ceil(8)
@@ -156,7 +168,17 @@ impl Codes {
         with_codes!(self, rows, codes => codes.iter().copied().map(widen).collect())
     }
 
-    pub fn take(&self, rows: &[u32]) -> Vec<u16> {
+    pub fn take(&self, rows: &Rows) -> Vec<u16> {
+        let rows = match rows {
+            Rows::Indices(indices) => indices.values(),
+            Rows::Ranges(ranges) => {
+                let mut taken = Vec::with_capacity(ranges.iter().map(Range::len).sum());
+                for range in ranges {
+                    with_codes!(self, range.clone(), codes => taken.extend(codes.iter().copied().map(widen)));
+                }
+                return taken;
+            }
+        };
         match self {
             Codes::Nibbles(..) => rows.iter().map(|row| self.get(*row as usize) as u16).collect(),
             Codes::Narrow(codes) => rows.iter().map(|row| u16::from(codes[*row as usize])).collect(),
@@ -225,7 +247,7 @@ impl DictionaryColumn {
     pub(crate) fn share(mut columns: Vec<&mut DictionaryColumn>) {
         columns.sort_by_key(|column| column.codes.shape().1);
         for columns in columns.chunk_by_mut(|a, b| a.codes.shape().1 == b.codes.shape().1) {
-            let values_max = SHARED_VALUES_MAX.min((1 << columns[0].codes.shape().1) - 1);
+            let values_max = CACHED_VALUES_MAX.min((1 << columns[0].codes.shape().1) - 1);
             let dictionaries: Vec<_> = columns.iter().map(|column| &column.dictionary).collect();
             let Some((shared, new_codes)) = Dictionary::union(&dictionaries, values_max) else { continue };
             // The times of different partitions have nothing in common.
@@ -233,7 +255,7 @@ impl DictionaryColumn {
                 continue;
             }
             for (column, new_codes) in columns.iter_mut().zip(new_codes) {
-                let codes = column.codes(0..column.codes.shape().0).into_iter();
+                let codes = column.codes(0..column.codes.len()).into_iter();
                 column.codes = Codes::new(codes.map(|code| new_codes[usize::from(code)]), values_max);
                 column.dictionary = Arc::clone(&shared);
             }
@@ -251,7 +273,7 @@ impl DictionaryColumn {
         let dictionaries: Vec<_> = sources.iter().map(|column| &column.dictionary).collect();
         let (dictionary, new_codes) = match dictionaries.iter().all(|other| Arc::ptr_eq(other, dictionaries[0])) {
             true => (Arc::clone(dictionaries.first()?), Vec::new()),
-            false => Dictionary::union(&dictionaries, SHARED_VALUES_MAX)?,
+            false => Dictionary::union(&dictionaries, CACHED_VALUES_MAX)?,
         };
         // The times of a partition remain consecutive, so their codes need no lookup.
         let is_shifted = |(codes, source): (&Vec<u16>, &&DictionaryColumn)| {
@@ -363,13 +385,13 @@ impl DictionaryColumn {
         self.codes.slice(rows)
     }
 
-    /// Returns the codes of the rows at the given indices.
-    pub fn codes_at(&self, rows: &[u32]) -> Vec<u16> {
+    /// Returns the codes of the given rows.
+    pub(crate) fn codes_at(&self, rows: &Rows) -> Vec<u16> {
         self.codes.take(rows)
     }
 
-    /// Returns a column of the rows at the given indices, with the same dictionary.
-    pub(crate) fn rows_at(&self, rows: &[u32]) -> DictionaryColumn {
+    /// Returns a column of the given rows, with the same dictionary.
+    pub(crate) fn rows_at(&self, rows: &Rows) -> DictionaryColumn {
         DictionaryColumn { codes: Codes::Wide(self.codes_at(rows).into()), dictionary: Arc::clone(&self.dictionary) }
     }
 
@@ -378,8 +400,8 @@ impl DictionaryColumn {
         with_codes!(&self.codes, rows, codes => self.decode(codes))
     }
 
-    /// Decodes the rows at the given indices to the column's original type.
-    pub fn take(&self, rows: &[u32]) -> ArrayRef {
+    /// Decodes the given rows to the column's original type.
+    pub(crate) fn take(&self, rows: &Rows) -> ArrayRef {
         self.decode(&self.codes_at(rows))
     }
 
@@ -552,7 +574,12 @@ mod tests {
             let look_up = |codes| DictionaryCodes { dictionary: coded.dictionary(), codes }.decode().unwrap();
             assert_eq!(array_data(&coded.slice(rows.clone())), array_data(&column.slice(rows.start, rows.len())));
             let indices: Vec<u32> = rows.clone().map(|row| row as u32).filter(|_| random.bool()).collect();
-            let taken = arrow::compute::take(&column, &arrow::array::UInt32Array::from(indices.clone()), None).unwrap();
+            let taken = arrow::compute::take(&column, &UInt32Array::from(indices.clone()), None).unwrap();
+            let ranges = Rows::Ranges(
+                indices.chunk_by(|a, b| a + 1 == *b).map(|it| it[0] as usize..it[0] as usize + it.len()).collect(),
+            );
+            assert_eq!(array_data(&coded.take(&ranges)), array_data(&taken));
+            let indices = Rows::Indices(indices.into());
             assert_eq!(array_data(&coded.take(&indices)), array_data(&taken));
             assert_eq!(&look_up(coded.codes_at(&indices)), &taken);
             assert_eq!(&look_up(coded.codes(rows.clone())), &column.slice(rows.start, rows.len()));

@@ -6,6 +6,7 @@ use arrow::array::{ArrayRef, AsArray};
 use arrow::datatypes::{ArrowNativeTypeOp, ArrowPrimitiveType, DataType, Float32Type, Float64Type};
 
 /// Returns an integer key that follows the total order of floats, except that -0.0 and +0.0 have the same key.
+#[inline]
 pub fn order_key(value: f64) -> i64 {
     // Adding 0.0 turns -0.0 into +0.0 and leaves every other value unchanged.
     let bits = (value + 0.0).to_bits() as i64;

@@ -104,7 +104,15 @@ pub fn keys(array: &dyn Array) -> Option<Int64Array> {
     if matches!(array.data_type(), DataType::Int64 | DataType::Timestamp(..)) {
         return Some(Int64Array::new(numbers(array)?, array.nulls().cloned()));
     }
-    let keys: Vec<i64> = with_number_type!(array.data_type(), N => numbers::<N>(array)?.iter().map(|number| number.key()).collect(), _ => None?);
+    let mut keys = vec![0; array.len()];
+    with_number_type!(array.data_type(), N => {
+        let numbers = numbers::<N>(array)?;
+        vectorized(#[inline(always)] || {
+            for (key, number) in keys.iter_mut().zip(&numbers[..]) {
+                *key = number.key();
+            }
+        });
+    }, _ => return None);
     Some(Int64Array::new(keys.into(), array.nulls().cloned()))
 }
 
@@ -123,7 +131,7 @@ pub fn from_keys(keys: &Int64Array, data_type: &DataType) -> Result<ArrayRef, Ar
 
 /// Returns the smallest and largest key. If all values are null, the first is greater than the second.
 pub fn key_bounds(array: &dyn Array) -> Option<(i64, i64)> {
-    fn bounds<N: Number>(numbers: &[N], nulls: Option<&NullBuffer>) -> (i64, i64) {
+    fn of_numbers<N: Number>(numbers: &[N], nulls: Option<&NullBuffer>) -> (i64, i64) {
         let widen = |bounds, numbers: &[N]| {
             numbers
                 .iter()
@@ -135,10 +143,32 @@ pub fn key_bounds(array: &dyn Array) -> Option<(i64, i64)> {
             Some(nulls) => nulls.valid_slices().fold(empty, |bounds, (start, end)| widen(bounds, &numbers[start..end])),
         }
     }
-    with_number_type!(array.data_type(), N => Some(bounds(&numbers::<N>(array)?, array.nulls())), _ => None)
+    with_number_type!(array.data_type(), N => Some(of_numbers(&numbers::<N>(array)?, array.nulls())), _ => None)
 }
 
-/// Returns a bit for each value that is set if its key is in `low..=high`. The bits of nulls are arbitrary.
+/// Returns the smallest and largest of `keys`, unless there is none.
+pub fn bounds(keys: &[i64]) -> Option<(i64, i64)> {
+    let mut low = *keys.first()?;
+    let mut high = low;
+    Some(vectorized(
+        #[inline(always)]
+        move || {
+            for key in keys {
+                low = low.min(*key);
+                high = high.max(*key);
+            }
+            (low, high)
+        },
+    ))
+}
+
+/// Returns a bit for each value that is set if it is not null and its key is in `low..=high`.
+pub fn values_between(array: &dyn Array, low: i64, high: i64) -> Option<BooleanBuffer> {
+    let mask = mask_between(array, low, high)?;
+    Some(array.nulls().map_or_else(|| mask.clone(), |nulls| &mask & nulls.inner()))
+}
+
+/// Like [`values_between`], but the bits of nulls are arbitrary.
 pub fn mask_between(array: &dyn Array, low: i64, high: i64) -> Option<BooleanBuffer> {
     let within = |key: i64| (low <= key) & (key <= high);
     if let Some(flags) = array.as_boolean_opt() {

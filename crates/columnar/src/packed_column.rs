@@ -10,16 +10,19 @@
 //!
 //! Invariant: decoding is bit-exact and preserves nulls. A column is encoded only if it becomes smaller.
 
+use std::collections::HashMap;
 use std::ops::Range;
 use std::sync::Arc;
 
-use arrow::array::{Array, ArrayRef, AsArray, DictionaryArray, Int64Array};
+use arrow::array::{
+    Array, ArrayRef, AsArray, BooleanBufferBuilder, DictionaryArray, Int32Array, Int64Array, StringArray,
+};
 use arrow::buffer::{BooleanBuffer, NullBuffer};
-use arrow::compute::{cast, max, min};
+use arrow::compute::{cast, max, min, take};
 use arrow::datatypes::{DataType, Float64Type, Int32Type};
 use num_integer::Integer;
 
-use crate::dictionary_column::Codes;
+use crate::dictionary_column::{Codes, Rows};
 use crate::ordered::{self, Number, with_number_type};
 use crate::vectorized::vectorized;
 
@@ -28,6 +31,10 @@ const SCALES: [f64; 7] = [1.0, 1e1, 1e2, 1e3, 1e4, 1e5, 1e6];
 
 /// Below this magnitude, sums and differences of two integers are exact as floats.
 const EXACT_FLOAT_MAX: f64 = (1_u64 << 52) as f64;
+
+/// How many times as long as the longest of its parts a shared dictionary may be. Some operators process the whole
+/// dictionary for every batch.
+const SHARED_STRINGS_FACTOR_MAX: usize = 2;
 
 /// One encoded column of a partition.
 #[derive(Debug)]
@@ -43,6 +50,8 @@ pub(crate) struct PackedColumn {
     /// The type of the values, or of the keys of `strings`.
     data_type: DataType,
     pub strings: Option<ArrayRef>,
+    /// The number of columns that have the same `strings`.
+    string_sharers: usize,
     pub nulls: Option<NullBuffer>,
 }
 
@@ -76,15 +85,47 @@ impl PackedColumn {
             scale,
             data_type: values.data_type().clone(),
             strings: strings.map(|strings| Arc::clone(strings.values())),
+            string_sharers: 1,
             nulls: values.nulls().cloned(),
         };
         (packed.code_bytes() < values.len() * values.data_type().primitive_width()?).then_some(packed)
     }
 
-    /// Returns the bytes of the codes, the nulls and the strings.
+    /// Replaces the dictionaries of columns of strings with their sorted union, if they have most strings in common.
+    /// A scan then tests and numbers each string once for all of the columns.
+    pub fn share_strings(mut columns: Vec<&mut PackedColumn>) -> Option<()> {
+        let dictionaries: Vec<ArrayRef> = columns.iter().map(|column| column.strings.clone()).collect::<Option<_>>()?;
+        let dictionaries = dictionaries.iter().map(|it| it.as_string_opt::<i32>().filter(|_| it.null_count() == 0));
+        let dictionaries: Vec<&StringArray> = dictionaries.collect::<Option<_>>()?;
+        let strings_max = SHARED_STRINGS_FACTOR_MAX * dictionaries.iter().map(|it| it.len()).max()?;
+        let mut keys = HashMap::<&str, i32>::new();
+        for dictionary in &dictionaries {
+            keys.extend(dictionary.iter().flatten().map(|string| (string, 0)));
+            (keys.len() <= strings_max).then_some(())?;
+        }
+        let mut union: Vec<&str> = keys.keys().copied().collect();
+        union.sort_unstable();
+        i32::try_from(union.iter().map(|string| string.len()).sum::<usize>()).ok()?;
+        keys.extend(union.iter().copied().zip(0..));
+        let union: ArrayRef = Arc::new(StringArray::from_iter_values(union));
+        for (column, dictionary) in columns.iter_mut().zip(&dictionaries) {
+            let new_keys = Int32Array::from_iter_values(dictionary.iter().flatten().map(|string| keys[string]));
+            let rows = column.slice(0..column.low.len());
+            let new_keys = take(&new_keys, rows.as_dictionary::<Int32Type>().keys(), None).ok()?;
+            let rows =
+                DictionaryArray::try_new(new_keys.as_primitive::<Int32Type>().clone(), Arc::clone(&union)).ok()?;
+            if let Some(shared) = PackedColumn::encode(&(Arc::new(rows) as ArrayRef)) {
+                **column = PackedColumn { string_sharers: dictionaries.len(), ..shared };
+            }
+        }
+        Some(())
+    }
+
+    /// Returns the bytes of the codes, the nulls and this column's share of the strings.
     pub fn memory_bytes(&self) -> usize {
         let strings = self.strings.as_ref().map_or(0, |strings| strings.get_buffer_memory_size());
-        self.code_bytes() + strings + self.nulls.as_ref().map_or(0, |nulls| nulls.buffer().capacity())
+        let nulls = self.nulls.as_ref().map_or(0, |nulls| nulls.buffer().capacity());
+        self.code_bytes() + strings.div_ceil(self.string_sharers) + nulls
     }
 
     fn code_bytes(&self) -> usize {
@@ -102,11 +143,19 @@ impl PackedColumn {
         self.decode(&self.codes(rows), nulls)
     }
 
-    /// Decodes the rows at the given indices to the column's original type.
-    pub fn take(&self, rows: &[u32]) -> ArrayRef {
-        let nulls = self.nulls.as_ref().map(|nulls| {
-            NullBuffer::new(BooleanBuffer::collect_bool(rows.len(), |index| nulls.is_valid(rows[index] as usize)))
+    /// Decodes the given rows to the column's original type.
+    pub fn take(&self, rows: &Rows) -> ArrayRef {
+        let nulls = self.nulls.as_ref().map(|nulls| match rows {
+            Rows::Indices(rows) => {
+                BooleanBuffer::collect_bool(rows.len(), |index| nulls.is_valid(rows.value(index) as usize))
+            }
+            Rows::Ranges(ranges) => {
+                let mut bits = BooleanBufferBuilder::new(0);
+                ranges.iter().for_each(|range| bits.append_buffer(&nulls.inner().slice(range.start, range.len())));
+                bits.finish()
+            }
         });
+        let nulls = nulls.map(NullBuffer::new);
         self.decode(&join(&self.low.take(rows), self.high.as_ref().map(|high| high.take(rows))), nulls)
     }
 
@@ -187,8 +236,7 @@ fn scaled_floats(values: &dyn Array) -> Option<(Int64Array, Option<f64>)> {
 
 #[cfg(test)]
 mod tests {
-    use arrow::array::{Float64Array, StringArray, UInt32Array};
-    use arrow::compute::take;
+    use arrow::array::{Float64Array, UInt32Array};
     use arrow::datatypes::TimeUnit;
     use overlay_core::table::dictionary_type;
 
@@ -212,7 +260,12 @@ mod tests {
                 let indices = UInt32Array::from_iter_values((0..50).map(|_| random.u32(..rows as u32)));
                 assert_eq!(packed.code_bytes() * 8, rows * bits, "seed {seed}");
                 assert_eq!(&packed.slice(3..901), &column.slice(3, 898), "seed {seed}");
-                assert_eq!(&packed.take(indices.values()), &take(&column, &indices, None).unwrap(), "seed {seed}");
+                assert_eq!(&packed.take(&Rows::Ranges(vec![3..70, 70..901])), &column.slice(3, 898), "seed {seed}");
+                assert_eq!(
+                    &take(&column, &indices, None).unwrap(),
+                    &packed.take(&Rows::Indices(indices)),
+                    "seed {seed}"
+                );
             }
         }
     }
@@ -224,6 +277,24 @@ mod tests {
         let packed = PackedColumn::encode(&column).unwrap();
         assert_eq!(&packed.slice(0..800), &column);
         assert!((0..800).all(|row| packed.key(row) == column.as_dictionary::<Int32Type>().key(row)));
+    }
+
+    #[test]
+    fn shares_strings_that_columns_have_in_common() {
+        for (shift, is_shared) in [(300, true), (301, false)] {
+            let column = |first: usize| {
+                let strings = (0..900).map(|row| (row % 7 > 0).then(|| format!("s{}", first + row % 300)));
+                cast(&StringArray::from_iter(strings), &dictionary_type()).unwrap()
+            };
+            let columns = [0, 1, shift].map(column);
+            let mut packed = columns.each_ref().map(|column| PackedColumn::encode(column).unwrap());
+            let unshared_bytes = packed[0].memory_bytes();
+            PackedColumn::share_strings(packed.iter_mut().collect());
+            let [first, _, last] = packed.each_ref().map(|column| column.strings.as_ref().unwrap());
+            assert_eq!(Arc::ptr_eq(first, last), is_shared);
+            assert_eq!(packed[0].memory_bytes() < unshared_bytes, is_shared);
+            assert_eq!(packed.map(|column| column.slice(0..900)), columns);
+        }
     }
 
     #[test]

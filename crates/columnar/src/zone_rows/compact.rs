@@ -11,7 +11,7 @@ use arrow::error::ArrowError;
 use overlay_core::lengths::to_u32;
 
 use super::{SharedRows, StoredColumn};
-use crate::dictionary_column::DictionaryColumn;
+use crate::dictionary_column::{CACHED_VALUES_MAX, DictionaryColumn};
 use crate::packed_column::PackedColumn;
 
 /// The minimum average run length for which run-end encoding is worthwhile.
@@ -32,12 +32,15 @@ pub(crate) fn compact(table: &TableSchema, batch: &RecordBatch) -> Result<Shared
         if run_columns.contains(&index) {
             return Ok(StoredColumn::ByRun(copy_rows(column, &run_starts)?));
         }
-        Ok(match DictionaryColumn::encode(column) {
-            Some(coded) => StoredColumn::Coded(coded),
-            None => {
-                let copy = copy_rows(column, every_row())?;
-                PackedColumn::encode(&copy).map_or(StoredColumn::ByRow(copy), StoredColumn::Packed)
-            }
+        let coded = match DictionaryColumn::encode(column) {
+            Some(coded) if coded.value_count() <= CACHED_VALUES_MAX => return Ok(StoredColumn::Coded(coded)),
+            coded => coded,
+        };
+        let copy = copy_rows(column, every_row())?;
+        Ok(match (coded, PackedColumn::encode(&copy)) {
+            (Some(coded), Some(packed)) if coded.memory_bytes() < packed.memory_bytes() => StoredColumn::Coded(coded),
+            (_, Some(packed)) => StoredColumn::Packed(packed),
+            (coded, None) => coded.map_or(StoredColumn::ByRow(copy), StoredColumn::Coded),
         })
     });
     let columns = columns.collect::<Result<Vec<_>, ArrowError>>()?;

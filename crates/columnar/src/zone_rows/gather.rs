@@ -98,6 +98,11 @@ impl SelectedRows {
         Arc::ptr_eq(&self.zone.shared, &next.zone.shared) && self.zone.start + self.zone.rows <= next.zone.start
     }
 
+    /// Returns the number of rows from the first of this zone to the last of a zone that it [precedes](Self::precedes).
+    pub fn rows_through(&self, last: &SelectedRows) -> usize {
+        last.zone.start + last.zone.rows - self.zone.start
+    }
+
     /// Decodes the selected rows, in batches of at most `rows_max` that are not empty.
     pub fn into_batches(self, rows_max: usize) -> impl Iterator<Item = Result<RecordBatch, ArrowError>> {
         let batches = (0..self.zone.len()).step_by(rows_max).map(move |start| {

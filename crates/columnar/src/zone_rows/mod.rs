@@ -33,11 +33,15 @@ use overlay_core::TableSchema;
 use crate::dictionary_column::DictionaryColumn;
 use crate::encoding::EncodeError;
 use crate::encoding::row_block::{self, RowBlock, RowsByRun};
+use crate::ordered;
 use crate::packed_column::PackedColumn;
 use crate::row_slice::new_batch;
 use compact::compact;
 
 use selection::Selection;
+
+/// Copying a row costs about as much as decoding and comparing this many.
+const ROWS_PER_COPY_MIN: usize = 4;
 
 /// A zero-copy view of a range of rows in a partition.
 #[derive(Debug, Clone)]
@@ -210,6 +214,43 @@ impl ZoneRows {
         new_batch(&Arc::new(self.schema.project(projection)?), columns, selection.count)
     }
 
+    /// Returns those of the `candidates` that pass a test of `columns`. `test` returns one bit for each row that it is
+    /// given, which are either the candidates or all rows. Returns `None` if it does, or if a column was not loaded.
+    pub fn test_rows(
+        &self,
+        columns: &[usize],
+        candidates: &BooleanBuffer,
+        test: impl FnOnce(&[ArrayRef], usize) -> Option<BooleanBuffer>,
+    ) -> Option<BooleanBuffer> {
+        let count = candidates.count_set_bits();
+        if count == 0 {
+            return Some(candidates.clone());
+        }
+        let is_sparse = count * ROWS_PER_COPY_MIN <= self.rows;
+        let selection = Selection::new(self, is_sparse.then_some(candidates));
+        let values: Vec<ArrayRef> =
+            columns.iter().map(|column| selection.column(*column).ok()).collect::<Option<_>>()?;
+        let passed = test(&values, selection.count)?;
+        Some(if is_sparse { selection.narrow(&passed) } else { candidates & &passed })
+    }
+
+    /// Returns those of the `candidates` whose [`ordered`] key in `column` is in `low..=high`, which NULL never is.
+    /// Returns `None` if the column has no keys or was not loaded.
+    pub fn rows_between(
+        &self,
+        column: usize,
+        low: i64,
+        high: i64,
+        candidates: &BooleanBuffer,
+    ) -> Option<BooleanBuffer> {
+        let Some((coded, rows)) = self.coded(column) else {
+            return self.test_rows(&[column], candidates, |values, _| ordered::values_between(&values[0], low, high));
+        };
+        let mut words = vec![0; self.rows.div_ceil(64)];
+        coded.set_matching_bits(rows.clone(), &coded.codes_between(low, high), rows.start, &mut words);
+        Some(candidates & &BooleanBuffer::new(words.into(), 0, self.rows))
+    }
+
     /// Copies the rows that are set in `mask`, and keeps their runs and codes. Only `columns` can be read afterwards.
     pub fn filter(&self, columns: &[usize], mask: &BooleanBuffer) -> Result<ZoneRows, ArrowError> {
         let selection = Selection::new(self, Some(mask));
@@ -220,9 +261,7 @@ impl ZoneRows {
         let copy = |column: usize| match self.shared.columns.get(column) {
             _ if !columns.contains(&column) => Ok(StoredColumn::NotRead),
             Some(StoredColumn::ByRun(values)) => take(values, &runs, None).map(StoredColumn::ByRun),
-            Some(StoredColumn::Coded(coded)) => {
-                Ok(StoredColumn::Coded(coded.rows_at(selection.indices(mask).values())))
-            }
+            Some(StoredColumn::Coded(coded)) => Ok(StoredColumn::Coded(coded.rows_at(selection.rows()))),
             _ => selection.column(column).map(StoredColumn::ByRow),
         };
         let columns = (0..self.schema.fields().len()).map(copy).collect::<Result<_, _>>()?;

@@ -2,15 +2,18 @@
 
 use std::cell::OnceCell;
 
-use arrow::array::{ArrayRef, UInt32Array, new_null_array};
+use arrow::array::{Array, ArrayRef, BooleanBufferBuilder, UInt32Array, new_null_array};
 use arrow::buffer::BooleanBuffer;
-use arrow::compute::take;
+use arrow::compute::{concat, take};
 use arrow::error::ArrowError;
 use overlay_core::lengths::to_u32;
 
 use super::{StoredColumn, ZoneRows};
-use crate::dictionary_column::DictionaryColumn;
+use crate::dictionary_column::{DictionaryColumn, Rows};
 use crate::encoding::row_block::DictionaryCodes;
+
+/// The average length from which ranges of selected rows are copied as a whole.
+const RANGE_ROWS_MIN: usize = 24;
 
 /// The selected rows of a zone, with lazily computed indices that all columns share.
 pub(super) struct Selection<'a> {
@@ -19,8 +22,7 @@ pub(super) struct Selection<'a> {
     pub count: usize,
     /// The selected rows, or `None` if all are selected.
     mask: Option<&'a BooleanBuffer>,
-    /// The partition row index of each selected row. Used only if there is a mask.
-    indices: OnceCell<UInt32Array>,
+    rows: OnceCell<Rows>,
     runs: OnceCell<UInt32Array>,
 }
 
@@ -28,7 +30,7 @@ impl<'a> Selection<'a> {
     pub fn new(zone: &'a ZoneRows, selected: Option<&'a BooleanBuffer>) -> Selection<'a> {
         let count = selected.map_or(zone.rows, BooleanBuffer::count_set_bits);
         let mask = selected.filter(|_| count < zone.rows);
-        Selection { zone, count, mask, indices: OnceCell::new(), runs: OnceCell::new() }
+        Selection { zone, count, mask, rows: OnceCell::new(), runs: OnceCell::new() }
     }
 
     pub fn column(&self, column: usize) -> Result<ArrayRef, ArrowError> {
@@ -36,77 +38,133 @@ impl<'a> Selection<'a> {
         let Some(stored) = zone.shared.columns.get(column) else {
             return Ok(new_null_array(zone.schema.field(column).data_type(), self.count));
         };
-        match stored {
-            StoredColumn::NotRead => {
+        match (stored, self.rows()) {
+            (StoredColumn::NotRead, _) => {
                 Err(ArrowError::ComputeError("cannot select a column that was not loaded".to_owned()))
             }
-            StoredColumn::ByRow(values) => match self.mask {
-                Some(mask) => take(values, self.indices(mask), None),
-                None => Ok(values.slice(zone.start, zone.rows)),
-            },
-            StoredColumn::Coded(coded) => Ok(match self.mask {
-                Some(mask) => coded.take(self.indices(mask).values()),
-                None => coded.slice(zone.start..zone.start + zone.rows),
-            }),
-            StoredColumn::Packed(packed) => Ok(match self.mask {
-                Some(mask) => packed.take(self.indices(mask).values()),
-                None => packed.slice(zone.start..zone.start + zone.rows),
-            }),
-            StoredColumn::ByRun(values) => take(values, self.runs.get_or_init(|| self.run_indices()), None),
+            (StoredColumn::ByRow(values), Rows::Indices(indices)) => take(values, indices, None),
+            (StoredColumn::ByRow(values), Rows::Ranges(_)) if self.mask.is_none() => {
+                Ok(values.slice(zone.start, zone.rows))
+            }
+            (StoredColumn::ByRow(values), Rows::Ranges(ranges)) if values.data_type().is_primitive() => {
+                let slices = Vec::from_iter(ranges.iter().map(|range| values.slice(range.start, range.len())));
+                concat(&Vec::from_iter(slices.iter().map(AsRef::as_ref)))
+            }
+            (StoredColumn::ByRow(values), Rows::Ranges(ranges)) => {
+                take(values, &UInt32Array::from_iter_values(ranges.iter().cloned().flatten().map(to_u32)), None)
+            }
+            (StoredColumn::Coded(coded), _) if self.mask.is_none() => {
+                Ok(coded.slice(zone.start..zone.start + zone.rows))
+            }
+            (StoredColumn::Coded(coded), rows) => Ok(coded.take(rows)),
+            (StoredColumn::Packed(packed), rows) => Ok(packed.take(rows)),
+            (StoredColumn::ByRun(values), _) => take(values, self.runs.get_or_init(|| self.run_indices()), None),
         }
     }
 
     /// Returns the codes of the selected rows without decoding them.
     pub fn dictionary_codes(&self, coded: &DictionaryColumn) -> DictionaryCodes {
-        let zone = self.zone;
-        let codes = match self.mask {
-            Some(mask) => coded.codes_at(self.indices(mask).values()),
-            None => coded.codes(zone.start..zone.start + zone.rows),
-        };
-        DictionaryCodes { dictionary: coded.dictionary(), codes }
+        DictionaryCodes { dictionary: coded.dictionary(), codes: coded.codes_at(self.rows()) }
     }
 
-    pub fn indices(&self, mask: &BooleanBuffer) -> &UInt32Array {
-        self.indices.get_or_init(|| {
-            let mut indices = Vec::with_capacity(self.count);
-            for (first, mut word) in (self.zone.start as u32..).step_by(64).zip(mask.bit_chunks().iter_padded()) {
-                // With a known length, there is no check of the capacity for each row.
-                indices.extend((0..word.count_ones()).map(|_| {
-                    let row = first + word.trailing_zeros();
-                    word &= word - 1;
-                    row
-                }));
+    /// Returns the selected rows, numbered within the partition. A condition on tags selects long ranges.
+    pub fn rows(&self) -> &Rows {
+        let first_row = self.zone.start;
+        self.rows.get_or_init(|| {
+            let Some(mask) = self.mask else { return Rows::Ranges(vec![first_row..first_row + self.count; 1]) };
+            let ranges_max = self.count / RANGE_ROWS_MIN;
+            let mut ranges = Vec::new();
+            let mut rows = 0;
+            for (start, end) in mask.set_slices() {
+                rows += end - start;
+                ranges.push(first_row + start..first_row + end);
+                // Give up early, as for a condition on fields. The first range may be the end of a run.
+                if ranges.len() > ranges_max.min(rows / RANGE_ROWS_MIN + 2) {
+                    return Rows::Indices(self.indices(mask));
+                }
             }
-            UInt32Array::from(indices)
+            if ranges.is_empty() { Rows::Indices(self.indices(mask)) } else { Rows::Ranges(ranges) }
         })
+    }
+
+    fn indices(&self, mask: &BooleanBuffer) -> UInt32Array {
+        let mut indices = Vec::with_capacity(self.count);
+        for (first, mut word) in (self.zone.start as u32..).step_by(64).zip(mask.bit_chunks().iter_padded()) {
+            // With a known length, there is no check of the capacity for each row.
+            indices.extend((0..word.count_ones()).map(|_| {
+                let row = first + word.trailing_zeros();
+                word &= word - 1;
+                row
+            }));
+        }
+        UInt32Array::from(indices)
+    }
+
+    /// Returns a mask of the zone with those selected rows whose bit is set in `passed`.
+    pub fn narrow(&self, passed: &BooleanBuffer) -> BooleanBuffer {
+        let ZoneRows { start, rows: len, .. } = *self.zone;
+        let mut mask = BooleanBufferBuilder::new(len);
+        match self.rows() {
+            Rows::Indices(rows) => {
+                mask.append_n(len, false);
+                passed.set_indices().for_each(|index| mask.set_bit(rows.value(index) as usize - start, true));
+            }
+            Rows::Ranges(ranges) => {
+                let mut offset = 0;
+                for range in ranges {
+                    mask.append_n(range.start - start - mask.len(), false);
+                    mask.append_buffer(&passed.slice(offset, range.len()));
+                    offset += range.len();
+                }
+                mask.append_n(len - mask.len(), false);
+            }
+        }
+        mask.finish()
     }
 
     /// Returns the indices of the runs that contain selected rows, and the number of selected rows in each.
     pub fn selected_runs(&self) -> (Vec<u32>, Vec<u32>) {
-        let runs = self.zone.runs();
-        let Some(mask) = self.mask else {
-            let runs = runs.zip(self.zone.run_ranges()).filter(|(_, rows)| !rows.is_empty());
-            return runs.map(|(run, rows)| (to_u32(run), to_u32(rows.len()))).unzip();
+        let ends = &self.zone.shared.run_ends;
+        let mut run = self.zone.runs().start;
+        let mut run_of = |row: u32| {
+            // The next selected row is usually either in the next run or far ahead, so try one step before a binary
+            // search.
+            if ends[run] <= row {
+                run += 1;
+            }
+            if ends[run] <= row {
+                run += ends[run..].partition_point(|end| *end <= row);
+            }
+            (run as u32, ends[run])
         };
         let mut selected = Vec::new();
         let mut counts = Vec::new();
-        let mut indices = self.indices(mask).values().as_ref();
-        let ends = &self.zone.shared.run_ends;
-        let mut run = runs.start;
-        while let Some(first) = indices.first() {
-            // The next selected row is usually either in the next run or far ahead, so try one step before a binary
-            // search.
-            if ends[run] <= *first {
-                run += 1;
+        let mut add = |run: u32, count: u32| match counts.last_mut().filter(|_| selected.last() == Some(&run)) {
+            Some(last) => *last += count,
+            None => {
+                selected.push(run);
+                counts.push(count);
             }
-            if ends[run] <= *first {
-                run += ends[run..].partition_point(|end| *end <= *first);
+        };
+        match self.rows() {
+            Rows::Indices(indices) => {
+                let mut indices = indices.values().as_ref();
+                while let Some(first) = indices.first() {
+                    let (run, end) = run_of(*first);
+                    let count = indices[..indices.len().min((end - first) as usize)].partition_point(|row| *row < end);
+                    add(run, to_u32(count));
+                    indices = &indices[count..];
+                }
             }
-            let candidates = &indices[..indices.len().min((ends[run] - first) as usize)];
-            let count = candidates.partition_point(|index| *index < ends[run]);
-            selected.push(run as u32);
-            counts.push(to_u32(count));
-            indices = &indices[count..];
+            Rows::Ranges(ranges) => {
+                for mut rows in ranges.iter().map(|range| to_u32(range.start)..to_u32(range.end)) {
+                    while !rows.is_empty() {
+                        let (run, end) = run_of(rows.start);
+                        add(run, end.min(rows.end) - rows.start);
+                        rows.start = end;
+                    }
+                }
+            }
         }
         (selected, counts)
     }

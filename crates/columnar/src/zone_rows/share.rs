@@ -17,6 +17,7 @@ use overlay_core::table::dictionary_type;
 
 use super::{SharedRows, StoredColumn};
 use crate::dictionary_column::DictionaryColumn;
+use crate::packed_column::PackedColumn;
 
 /// The most shared runs for each run that a partition has itself. Scans also visit the empty ones.
 const SHARED_RUNS_PER_RUN_MAX: usize = 2;
@@ -32,6 +33,11 @@ pub(super) fn share(table: &TableSchema, partitions: &mut [&mut SharedRows]) {
             _ => None,
         });
         DictionaryColumn::share(coded.collect());
+        let packed = partitions.iter_mut().filter_map(|rows| match &mut rows.columns[column] {
+            StoredColumn::Packed(packed) => Some(packed),
+            _ => None,
+        });
+        PackedColumn::share_strings(packed.collect());
     }
     // This fails only if a tag has a type that cannot be compared, and then leaves the partitions unchanged.
     let _ = share_runs(table, partitions);
