@@ -7,51 +7,70 @@
 //! DataFusion 55 computes grouped `corr` from raw sums of squares. Its other accumulators round the mean when they
 //! merge partitions or when a row leaves a window, so that a constant input can have a nonzero slope.
 
-use std::sync::Arc;
+use std::borrow::Cow;
+use std::sync::{Arc, LazyLock};
 
-use arrow::array::{Array, ArrayRef, AsArray, BooleanArray, Float64Array, Int64Array};
+use arrow::array::{Array, ArrayRef, AsArray, BooleanArray, Float64Array, Int64Array, StructArray};
 use arrow::buffer::NullBuffer;
-use arrow::compute::filter;
-use arrow::datatypes::{DataType, Field, FieldRef, Float64Type};
+use arrow::datatypes::{DataType, Field, FieldRef, Fields, Float64Type};
 use datafusion::common::{Result, ScalarValue, plan_err};
 use datafusion::logical_expr::function::{AccumulatorArgs, StateFieldsArgs};
 use datafusion::logical_expr::utils::format_state_name;
-use datafusion::logical_expr::{Accumulator, AggregateUDF, AggregateUDFImpl, EmitTo, GroupsAccumulator, Signature};
+use datafusion::logical_expr::{
+    Accumulator, AggregateUDF, AggregateUDFImpl, EmitTo, GroupsAccumulator, Signature, Volatility,
+};
 
 use crate::delegate;
 use crate::sliding_window::{SlidingAccumulator, WindowSummary};
 
+/// The names of the columns of a state. A single argument needs only the first four.
+const STATE_COLUMNS: [&str; 8] = ["count", "y0", "dy", "syy", "x0", "dx", "sxx", "sxy"];
+
 const REGR_COUNT: &str = "regr_count";
+
+/// Computes a result from the moments of at least one row.
+type Apply = fn(Moments) -> Option<f64>;
+
+/// The formula of each function, with PostgreSQL's rules for NULL.
+const FORMULAS: [(&str, Apply); 16] = [
+    ("var", Moments::sample_covariance),
+    ("covar_samp", Moments::sample_covariance),
+    ("var_pop", |m| Some(m.sum_of_products / m.count)),
+    ("covar_pop", |m| Some(m.sum_of_products / m.count)),
+    ("stddev", |m| m.sample_covariance().map(f64::sqrt)),
+    ("stddev_pop", |m| Some((m.x.sum_of_squares / m.count).sqrt())),
+    ("corr", |m| (m.x.sum_of_squares != 0.0 && m.y.sum_of_squares != 0.0).then(|| m.correlation())),
+    ("regr_r2", |m| {
+        (m.x.sum_of_squares != 0.0).then(|| if m.y.sum_of_squares == 0.0 { 1.0 } else { m.correlation().powi(2) })
+    }),
+    ("regr_slope", Moments::slope),
+    ("regr_intercept", |m| m.slope().map(|slope| m.y.mean() - slope * m.x.mean())),
+    ("regr_avgx", |m| Some(m.x.mean())),
+    ("regr_avgy", |m| Some(m.y.mean())),
+    ("regr_sxx", |m| Some(m.x.sum_of_squares)),
+    ("regr_syy", |m| Some(m.y.sum_of_squares)),
+    ("regr_sxy", |m| Some(m.sum_of_products)),
+    (REGR_COUNT, |m| Some(m.count)),
+];
 
 /// Returns the numerically stable replacement for `function`, or `function` itself if there is none.
 pub fn stable_replacement(function: AggregateUDF) -> AggregateUDF {
-    match formula(function.name()) {
-        Some(_) => AggregateUDF::from(MomentsFunction(function)),
+    match FORMULAS.iter().position(|(name, _)| *name == function.name()) {
+        Some(index) => {
+            let original = Arc::new(function);
+            AggregateUDF::from(MomentsFunction { original, formula: Formula::Function(index), reads_states: false })
+        }
         None => function,
     }
 }
 
-/// Returns the formula of the named function, with PostgreSQL's rules for NULL. The formula requires at least one row.
-fn formula(name: &str) -> Option<fn(Moments) -> Option<f64>> {
-    Some(match name {
-        "var" | "covar_samp" => |m| (m.count > 1.0).then(|| m.sum_of_products / (m.count - 1.0)),
-        "var_pop" | "covar_pop" => |m| Some(m.sum_of_products / m.count),
-        "stddev" => |m| (m.count > 1.0).then(|| (m.x.sum_of_squares / (m.count - 1.0)).sqrt()),
-        "stddev_pop" => |m| Some((m.x.sum_of_squares / m.count).sqrt()),
-        "corr" => |m| (m.x.sum_of_squares != 0.0 && m.y.sum_of_squares != 0.0).then(|| m.correlation()),
-        "regr_r2" => |m| {
-            (m.x.sum_of_squares != 0.0).then(|| if m.y.sum_of_squares == 0.0 { 1.0 } else { m.correlation().powi(2) })
-        },
-        "regr_slope" => Moments::slope,
-        "regr_intercept" => |m| m.slope().map(|slope| m.y.mean() - slope * m.x.mean()),
-        "regr_avgx" => |m| Some(m.x.mean()),
-        "regr_avgy" => |m| Some(m.y.mean()),
-        "regr_sxx" => |m| Some(m.x.sum_of_squares),
-        "regr_syy" => |m| Some(m.y.sum_of_squares),
-        "regr_sxy" => |m| Some(m.sum_of_products),
-        REGR_COUNT => |m| Some(m.count),
-        _ => return None,
-    })
+/// Splits a function of this module in two. The first takes its arguments and returns their moments. The second takes
+/// the moments of subgroups and returns the function's result for all of them together.
+pub fn split(function: &AggregateUDF) -> Option<[AggregateUDF; 2]> {
+    let whole = function.inner().downcast_ref::<MomentsFunction>().filter(|function| !function.reads_states)?;
+    let first = MomentsFunction { formula: Formula::State, ..whole.clone() };
+    let second = MomentsFunction { reads_states: true, ..whole.clone() };
+    Some([first, second].map(AggregateUDF::from))
 }
 
 /// The moments of one variable.
@@ -82,7 +101,7 @@ impl Variable {
 
 /// The moments of pairs `(y, x)`. A function with one argument, such as `var`, uses that argument as both `y` and `x`.
 #[derive(Debug, Clone, Copy, Default)]
-struct Moments {
+pub struct Moments {
     /// The number of rows, exact up to 2^53.
     count: f64,
     y: Variable,
@@ -91,10 +110,11 @@ struct Moments {
     sum_of_products: f64,
 }
 
-/// The number of columns of a partial state.
-const STATE_COLUMNS: usize = 8;
-
 impl Moments {
+    fn sample_covariance(self) -> Option<f64> {
+        (self.count > 1.0).then(|| self.sum_of_products / (self.count - 1.0))
+    }
+
     fn slope(self) -> Option<f64> {
         (self.x.sum_of_squares != 0.0).then(|| self.sum_of_products / self.x.sum_of_squares)
     }
@@ -107,45 +127,64 @@ impl Moments {
         (self.sum_of_products / scale).clamp(-1.0, 1.0)
     }
 
+    fn of_row(y: f64, x: f64) -> Moments {
+        let y = Variable::new(y);
+        let x = Variable::new(x);
+        Moments { count: 1.0, y, x, sum_of_products: y.sum_of_squares + x.sum_of_squares }
+    }
+
     /// Returns the moments of each row; they are empty if an argument is NULL or the filter excludes the row.
     fn per_row(values: &[ArrayRef], filter: Option<&BooleanArray>) -> impl Iterator<Item = Moments> {
         let [y, x] = [0, values.len() - 1].map(|index| values[index].as_primitive::<Float64Type>());
         y.iter().zip(x).enumerate().map(move |(row, pair)| match pair {
             (Some(y), Some(x)) if filter.is_none_or(|filter| filter.is_valid(row) && filter.value(row)) => {
-                let y = Variable::new(y);
-                let x = Variable::new(x);
-                Moments { count: 1.0, y, x, sum_of_products: y.sum_of_squares + x.sum_of_squares }
+                Moments::of_row(y, x)
             }
             _ => Moments::default(),
         })
     }
 
-    /// Returns the moments of a single argument by the two-pass algorithm, which needs no division per row. Returns
-    /// `None` if there are two arguments, no values, or values whose moments are not finite.
-    fn of_column(values: &[ArrayRef]) -> Option<Moments> {
-        let [values] = values else { return None };
-        let present = values.nulls().map(|nulls| filter(values, &BooleanArray::new(nulls.inner().clone(), None)));
-        let present = present.transpose().ok()?;
-        let values = present.as_ref().unwrap_or(values).as_primitive::<Float64Type>().values();
-        let origin = *values.first()?;
-        let count = values.len() as f64;
-        let offset = sum_of(values, |value| value - origin) / count;
-        let sum_of_squares = sum_of(values, |value| (value - origin - offset).powi(2));
-        let x = Variable { origin, offset, sum_of_squares };
-        sum_of_squares.is_finite().then_some(Moments { count, y: x, x, sum_of_products: sum_of_squares })
+    fn is_finite(&self) -> bool {
+        (self.y.sum_of_squares + self.x.sum_of_squares).is_finite()
     }
 
-    /// Returns the moments of `count` groups from sums of differences from each group's first row, which needs no division
-    /// per row. For `n` rows, this loses at most `log2(n)` bits. Returns `None` if a moment is not finite.
-    fn of_groups(values: &[ArrayRef], groups: &[usize], count: usize) -> Option<Vec<Moments>> {
-        let [y, x] = [0, values.len() - 1].map(|index| values[index].as_primitive::<Float64Type>());
-        let nulls = NullBuffer::union(y.nulls(), x.nulls());
+    /// Returns the moments of the pairs of `y` and `x`, by the two-pass algorithm, which needs no division per row.
+    pub fn of_pairs(y: &[f64], x: &[f64]) -> Moments {
+        if y.is_empty() {
+            return Moments::default();
+        }
+        let count = y.len() as f64;
+        let variable = |values: &[f64]| {
+            let origin = values[0];
+            let offset = sum_of(values, values, |value, _| value - origin) / count;
+            let sum_of_squares = sum_of(values, values, |value, _| (value - origin - offset).powi(2));
+            Variable { origin, offset, sum_of_squares }
+        };
+        let of_y = variable(y);
+        let mut moments = Moments { count, y: of_y, x: of_y, sum_of_products: of_y.sum_of_squares };
+        if !std::ptr::eq(y, x) {
+            let of_x = variable(x);
+            let product = |y, x| (y - of_y.origin - of_y.offset) * (x - of_x.origin - of_x.offset);
+            moments = Moments { x: of_x, sum_of_products: sum_of(y, x, product), ..moments };
+        }
+        match moments.is_finite() {
+            true => moments,
+            false => y.iter().zip(x).map(|(y, x)| Moments::of_row(*y, *x)).fold(Moments::default(), Moments::combine),
+        }
+    }
+
+    /// Returns the moments of `count` groups, given the group of each pair of `y` and `x`.
+    ///
+    /// It sums the differences from each group's first pair, which needs no division per row. For `n` rows, this loses
+    /// at most `log2(n)` bits.
+    pub fn of_groups(y: &[f64], x: &[f64], groups: &[u32], count: usize) -> Vec<Moments> {
+        let rows = || groups.iter().map(|group| *group as usize).zip(y.iter().zip(x));
         let mut sums = vec![Moments::default(); count];
-        let rows = groups.iter().zip(y.values().iter().zip(x.values())).enumerate();
-        for (_, (group, (y, x))) in rows.filter(|(row, _)| nulls.as_ref().is_none_or(|nulls| nulls.is_valid(*row))) {
-            let sums = &mut sums[*group];
+        for (group, (y, x)) in rows() {
+            let sums = &mut sums[group];
             if sums.count == 0.0 {
-                (sums.y.origin, sums.x.origin) = (*y, *x);
+                sums.y.origin = *y;
+                sums.x.origin = *x;
             }
             let dy = y - sums.y.origin;
             let dx = x - sums.x.origin;
@@ -156,30 +195,50 @@ impl Moments {
                 variable.sum_of_squares += difference * difference;
             }
         }
-        for sums in sums.iter_mut().filter(|sums| sums.count > 0.0) {
+        for sums in sums.iter_mut().filter(|sums| sums.count > 1.0) {
             sums.sum_of_products -= sums.y.offset * (sums.x.offset / sums.count);
             for variable in [&mut sums.y, &mut sums.x] {
                 variable.sum_of_squares -= variable.offset * (variable.offset / sums.count);
                 variable.offset /= sums.count;
             }
         }
-        sums.iter().all(|sums| (sums.y.sum_of_squares + sums.x.sum_of_squares).is_finite()).then_some(sums)
+        if !sums.iter().all(Moments::is_finite) {
+            sums.fill(Moments::default());
+            rows().for_each(|(group, (y, x))| sums[group] = sums[group].combine(Moments::of_row(*y, *x)));
+        }
+        sums
     }
 
-    fn to_state(self) -> [f64; STATE_COLUMNS] {
-        let Moments { count, y, x, sum_of_products } = self;
-        [count, y.origin, y.offset, y.sum_of_squares, x.origin, x.offset, x.sum_of_squares, sum_of_products]
+    /// Returns the names of the float columns that hold the moments of one or two `arguments`.
+    pub fn state_names(arguments: usize) -> &'static [&'static str] {
+        &STATE_COLUMNS[..if arguments == 1 { 4 } else { 8 }]
     }
 
-    fn to_states(moments: &[Moments]) -> Vec<ArrayRef> {
-        let column = |index: usize| Float64Array::from_iter_values(moments.iter().map(|row| row.to_state()[index]));
-        (0..STATE_COLUMNS).map(|index| Arc::new(column(index)) as ArrayRef).collect()
+    /// Returns the columns of [`Moments::state_names`].
+    pub fn to_states(moments: &[Moments], arguments: usize) -> Vec<ArrayRef> {
+        let parts: [fn(&Moments) -> f64; 8] = [
+            |m| m.count,
+            |m| m.y.origin,
+            |m| m.y.offset,
+            |m| m.y.sum_of_squares,
+            |m| m.x.origin,
+            |m| m.x.offset,
+            |m| m.x.sum_of_squares,
+            |m| m.sum_of_products,
+        ];
+        let column = |part| Arc::new(Float64Array::from_iter_values(moments.iter().map(part))) as ArrayRef;
+        parts[..Moments::state_names(arguments).len()].iter().map(column).collect()
     }
 
-    fn from_states(states: &[ArrayRef]) -> impl Iterator<Item = Moments> {
-        let columns: [_; STATE_COLUMNS] = std::array::from_fn(|index| states[index].as_primitive::<Float64Type>());
+    /// Reads the columns that [`Moments::to_states`] returns.
+    ///
+    /// # Panics
+    /// Panics unless there are four or eight columns of floats.
+    pub fn from_states(states: &[ArrayRef]) -> impl Iterator<Item = Moments> {
+        let indices = if states.len() == 4 { [0, 1, 2, 3, 1, 2, 3, 3] } else { [0, 1, 2, 3, 4, 5, 6, 7] };
+        let columns: [&[f64]; 8] = indices.map(|index| &**states[index].as_primitive::<Float64Type>().values());
         (0..states[0].len()).map(move |row| {
-            let value = |index: usize| columns[index].value(row);
+            let value = |index: usize| columns[index][row];
             let variable =
                 |index| Variable { origin: value(index), offset: value(index + 1), sum_of_squares: value(index + 2) };
             Moments { count: value(0), y: variable(1), x: variable(4), sum_of_products: value(7) }
@@ -187,11 +246,41 @@ impl Moments {
     }
 }
 
-/// Sums a term for each value. The independent partial sums vectorize.
-fn sum_of(values: &[f64], term: impl Fn(f64) -> f64) -> f64 {
-    let (chunks, rest) = values.as_chunks::<8>();
-    let sums = chunks.iter().fold([0.0; 8], |sums, chunk| std::array::from_fn(|lane| sums[lane] + term(chunk[lane])));
-    sums.into_iter().chain(rest.iter().map(|value| term(*value))).sum()
+/// Returns the items of the `included` rows, or all items for `None`.
+pub fn included_items<'a, T: Copy>(items: &'a [T], included: Option<&NullBuffer>) -> Cow<'a, [T]> {
+    let Some(included) = included.filter(|included| included.null_count() > 0) else { return items.into() };
+    let mut kept = Vec::with_capacity(items.len() - included.null_count());
+    for (items, mut word) in items.chunks(64).zip(included.inner().bit_chunks().iter_padded()) {
+        // With a known length, there is no check of the capacity for each row.
+        kept.extend((0..word.count_ones()).map(|_| {
+            let item = items[word.trailing_zeros() as usize];
+            word &= word - 1;
+            item
+        }));
+    }
+    kept.into()
+}
+
+/// Calls `f` with `y` and `x` in the `included` rows that have both, and with those rows. `values` are one or two
+/// columns of floats.
+pub fn with_pairs<R>(
+    values: &[ArrayRef],
+    included: Option<&NullBuffer>,
+    f: impl FnOnce(&[f64], &[f64], Option<&NullBuffer>) -> R,
+) -> R {
+    let included = values.iter().fold(included.cloned(), |rows, it| NullBuffer::union(rows.as_ref(), it.nulls()));
+    let floats = values.iter().map(|it| included_items(it.as_primitive::<Float64Type>().values(), included.as_ref()));
+    let floats: Vec<_> = floats.collect();
+    f(&floats[0], &floats[floats.len() - 1], included.as_ref())
+}
+
+/// Sums a term for each pair. The independent partial sums vectorize.
+fn sum_of(y: &[f64], x: &[f64], term: impl Fn(f64, f64) -> f64) -> f64 {
+    let (y_chunks, y_rest) = y.as_chunks::<8>();
+    let (x_chunks, x_rest) = x.as_chunks::<8>();
+    let add = |sums: [f64; 8], (y, x): (&[f64; 8], &[f64; 8])| std::array::from_fn(|i| sums[i] + term(y[i], x[i]));
+    let sums = y_chunks.iter().zip(x_chunks).fold([0.0; 8], add);
+    sums.into_iter().chain(y_rest.iter().zip(x_rest).map(|(y, x)| term(*y, *x))).sum()
 }
 
 impl WindowSummary for Moments {
@@ -199,6 +288,7 @@ impl WindowSummary for Moments {
         Moments::per_row(values, None).filter(|row| row.count > 0.0)
     }
 
+    #[inline]
     fn combine(self, other: Moments) -> Moments {
         if self.count == 0.0 || other.count == 0.0 {
             return if self.count == 0.0 { other } else { self };
@@ -223,65 +313,91 @@ impl WindowSummary for Moments {
     }
 }
 
-/// Computes the result of one function.
-#[derive(Debug, Clone, Copy)]
-struct Formula {
-    apply: fn(Moments) -> Option<f64>,
-    is_count: bool,
+/// What is computed from the moments of a group.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub enum Formula {
+    /// The result of an SQL function, identified by its position in a private table.
+    Function(usize),
+    /// The moments themselves, as a struct.
+    State,
 }
 
 impl Formula {
-    fn new(function: &MomentsFunction) -> Formula {
-        Formula { apply: formula(function.name()).unwrap_or(|_| None), is_count: function.name() == REGR_COUNT }
+    /// Returns the formula of `function` if it is computed from the moments of its arguments.
+    pub fn of(function: &AggregateUDF) -> Option<Formula> {
+        let function = function.inner().downcast_ref::<MomentsFunction>()?;
+        (!function.reads_states).then_some(function.formula)
     }
 
-    fn evaluate_float(self, moments: Moments) -> Option<f64> {
-        if moments.count > 0.0 { (self.apply)(moments) } else { None }
+    /// Returns the result for each group.
+    pub fn evaluate(self, groups: &[Moments]) -> ArrayRef {
+        let Formula::Function(index) = self else {
+            let fields = Fields::from_iter(STATE_COLUMNS.map(|name| Field::new(name, DataType::Float64, true)));
+            return Arc::new(StructArray::new(fields, Moments::to_states(groups, 2), None));
+        };
+        match FORMULAS[index] {
+            (REGR_COUNT, _) => Arc::new(Int64Array::from_iter_values(groups.iter().map(|group| group.count as i64))),
+            (_, apply) => {
+                Arc::new(Float64Array::from_iter(groups.iter().map(|it| (it.count > 0.0).then(|| apply(*it))?)))
+            }
+        }
     }
 
     fn evaluate_scalar(self, moments: Moments) -> ScalarValue {
-        match self.is_count {
-            true => ScalarValue::Int64(Some(moments.count as i64)),
-            false => ScalarValue::Float64(self.evaluate_float(moments)),
+        match self {
+            // A window calls this for every row, and an array would cost more than the formula.
+            Formula::Function(index) => match FORMULAS[index] {
+                (REGR_COUNT, _) => ScalarValue::Int64(Some(moments.count as i64)),
+                (_, apply) => ScalarValue::Float64((moments.count > 0.0).then(|| apply(moments)).flatten()),
+            },
+            Formula::State => ScalarValue::Struct(Arc::new(self.evaluate(&[moments]).as_struct().clone())),
         }
     }
 }
 
 /// A replacement with the name and signature of DataFusion's function. The variance of `DISTINCT` values is delegated
 /// to the original.
-#[derive(Debug, PartialEq, Eq, Hash)]
-struct MomentsFunction(AggregateUDF);
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+struct MomentsFunction {
+    original: Arc<AggregateUDF>,
+    formula: Formula,
+    /// Whether the argument is a result of [`Formula::State`].
+    reads_states: bool,
+}
 
 impl AggregateUDFImpl for MomentsFunction {
     delegate! {
-        to self.0;
+        to self.original;
         fn name(&self) -> &str;
         fn aliases(&self) -> &[String];
-        fn signature(&self) -> &Signature;
         fn is_nullable(&self) -> bool;
     }
 
+    fn signature(&self) -> &Signature {
+        static OF_STATES: LazyLock<Signature> = LazyLock::new(|| Signature::any(1, Volatility::Immutable));
+        if self.reads_states { &OF_STATES } else { self.original.signature() }
+    }
+
     fn return_type(&self, _: &[DataType]) -> Result<DataType> {
-        Ok(Formula::new(self).evaluate_scalar(Moments::default()).data_type())
+        Ok(self.formula.evaluate_scalar(Moments::default()).data_type())
     }
 
     fn default_value(&self, _: &DataType) -> Result<ScalarValue> {
-        Ok(Formula::new(self).evaluate_scalar(Moments::default()))
+        Ok(self.formula.evaluate_scalar(Moments::default()))
     }
 
     fn state_fields(&self, args: StateFieldsArgs) -> Result<Vec<FieldRef>> {
         if args.is_distinct {
-            return self.0.state_fields(args);
+            return self.original.state_fields(args);
         }
-        let field =
-            |index: usize| Field::new(format_state_name(args.name, &index.to_string()), DataType::Float64, true);
-        Ok((0..STATE_COLUMNS).map(field).map(Arc::new).collect())
+        let field = |name| Arc::new(Field::new(format_state_name(args.name, name), DataType::Float64, true));
+        Ok(STATE_COLUMNS.map(field).into())
     }
 
     fn accumulator(&self, args: AccumulatorArgs) -> Result<Box<dyn Accumulator>> {
         match (args.is_distinct, args.exprs.len()) {
-            (false, _) => Ok(Box::new(MomentsAccumulator { formula: Formula::new(self), moments: Moments::default() })),
-            (true, 1) => self.0.accumulator(args),
+            (false, _) => Ok(Box::new(MomentsAccumulator { function: self.clone(), moments: Moments::default() })),
+            (true, 1) => self.original.accumulator(args),
             // DataFusion would ignore DISTINCT.
             (true, _) => plan_err!("{}(DISTINCT …) is not supported; use SELECT DISTINCT in a subquery", self.name()),
         }
@@ -291,7 +407,7 @@ impl AggregateUDFImpl for MomentsFunction {
         if args.is_distinct {
             return self.accumulator(args);
         }
-        let formula = Formula::new(self);
+        let formula = self.formula;
         Ok(Box::new(SlidingAccumulator::new(move |moments| formula.evaluate_scalar(moments))))
     }
 
@@ -300,22 +416,22 @@ impl AggregateUDFImpl for MomentsFunction {
     }
 
     fn create_groups_accumulator(&self, _: AccumulatorArgs) -> Result<Box<dyn GroupsAccumulator>> {
-        Ok(Box::new(GroupedMoments { formula: Formula::new(self), groups: Vec::new() }))
+        Ok(Box::new(GroupedMoments { formula: self.formula, reads_states: self.reads_states, groups: Vec::new() }))
     }
 }
 
 #[derive(Debug)]
 struct MomentsAccumulator {
-    formula: Formula,
+    function: MomentsFunction,
     moments: Moments,
 }
 
 impl Accumulator for MomentsAccumulator {
     fn update_batch(&mut self, values: &[ArrayRef]) -> Result<()> {
-        self.moments = match Moments::of_column(values) {
-            Some(moments) => self.moments.combine(moments),
-            None => Moments::from_rows(values).fold(self.moments, Moments::combine),
-        };
+        if self.function.reads_states {
+            return self.merge_batch(values[0].as_struct().columns());
+        }
+        self.moments = self.moments.combine(with_pairs(values, None, |y, x, _| Moments::of_pairs(y, x)));
         Ok(())
     }
 
@@ -325,11 +441,11 @@ impl Accumulator for MomentsAccumulator {
     }
 
     fn state(&mut self) -> Result<Vec<ScalarValue>> {
-        Ok(self.moments.to_state().map(ScalarValue::from).to_vec())
+        Moments::to_states(&[self.moments], 2).iter().map(|column| ScalarValue::try_from_array(column, 0)).collect()
     }
 
     fn evaluate(&mut self) -> Result<ScalarValue> {
-        Ok(self.formula.evaluate_scalar(self.moments))
+        Ok(self.function.formula.evaluate_scalar(self.moments))
     }
 
     fn size(&self) -> usize {
@@ -339,6 +455,7 @@ impl Accumulator for MomentsAccumulator {
 
 struct GroupedMoments {
     formula: Formula,
+    reads_states: bool,
     groups: Vec<Moments>,
 }
 
@@ -359,11 +476,18 @@ impl GroupsAccumulator for GroupedMoments {
         filter: Option<&BooleanArray>,
         total_num_groups: usize,
     ) -> Result<()> {
-        let has_large_groups = filter.is_none() && total_num_groups * 4 <= group_indices.len();
-        match has_large_groups.then(|| Moments::of_groups(values, group_indices, total_num_groups)).flatten() {
-            Some(groups) => self.add(groups.into_iter(), &Vec::from_iter(0..total_num_groups), total_num_groups),
-            None => self.add(Moments::per_row(values, filter), group_indices, total_num_groups),
+        if self.reads_states {
+            return self.merge_batch(values[0].as_struct().columns(), group_indices, total_num_groups);
         }
+        if filter.is_some() || total_num_groups * 4 > group_indices.len() {
+            self.add(Moments::per_row(values, filter), group_indices, total_num_groups);
+            return Ok(());
+        }
+        let groups = Vec::from_iter(group_indices.iter().map(|group| *group as u32));
+        let groups = with_pairs(values, None, |y, x, rows| {
+            Moments::of_groups(y, x, &included_items(&groups, rows), total_num_groups)
+        });
+        self.add(groups.into_iter(), &Vec::from_iter(0..total_num_groups), total_num_groups);
         Ok(())
     }
 
@@ -373,19 +497,18 @@ impl GroupsAccumulator for GroupedMoments {
     }
 
     fn state(&mut self, emit_to: EmitTo) -> Result<Vec<ArrayRef>> {
-        Ok(Moments::to_states(&emit_to.take_needed(&mut self.groups)))
+        Ok(Moments::to_states(&emit_to.take_needed(&mut self.groups), 2))
     }
 
     fn convert_to_state(&self, values: &[ArrayRef], filter: Option<&BooleanArray>) -> Result<Vec<ArrayRef>> {
-        Ok(Moments::to_states(&Moments::per_row(values, filter).collect::<Vec<_>>()))
+        if self.reads_states {
+            return Ok(values[0].as_struct().columns().to_vec());
+        }
+        Ok(Moments::to_states(&Moments::per_row(values, filter).collect::<Vec<_>>(), 2))
     }
 
     fn evaluate(&mut self, emit_to: EmitTo) -> Result<ArrayRef> {
-        let groups = emit_to.take_needed(&mut self.groups).into_iter();
-        Ok(match self.formula.is_count {
-            true => Arc::new(Int64Array::from_iter_values(groups.map(|group| group.count as i64))),
-            false => Arc::new(groups.map(|group| self.formula.evaluate_float(group)).collect::<Float64Array>()),
-        })
+        Ok(self.formula.evaluate(&emit_to.take_needed(&mut self.groups)))
     }
 
     fn size(&self) -> usize {

@@ -8,11 +8,11 @@
 //! - [`buckets`] divides time into buckets.
 //! - [`text`] parses and formats values.
 //! - [`signatures`] defines argument and result types.
-//! - `kernels` evaluates the functions on arrays, and `distinct_times` avoids evaluating repeated times.
+//! - `kernels` evaluates the functions on arrays, and [`distinct_times`] avoids evaluating repeated times.
 
 pub mod buckets;
 pub mod calendar;
-mod distinct_times;
+pub mod distinct_times;
 mod kernels;
 pub mod signatures;
 pub mod text;
