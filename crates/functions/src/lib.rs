@@ -5,7 +5,7 @@
 //! - [`checked_arithmetic`] and [`checked_sum`] detect integer overflow.
 //! - [`datetime`] provides date and time functions, and [`interval_multiply`] multiplies intervals.
 //! - [`distance`] computes great-circle distances, and [`width_bucket`] the bins of a histogram.
-//! - [`sliding_window`] aggregates over moving window frames.
+//! - [`sliding_window`] aggregates over moving window frames, and [`last_where`] carries a value forward.
 //! - [`moments`] computes variances, correlations and regressions, and [`time_weight`] means over time.
 //! - [`percentile`] and [`ordered_sets`] compute percentiles and the mode, and [`extremes`] minima and maxima.
 //! - [`canonical`] converts equal values to one representation.
@@ -34,6 +34,7 @@ pub mod distance;
 pub mod extremes;
 pub mod finalized_accumulator;
 pub mod interval_multiply;
+pub mod last_where;
 pub mod list_of;
 pub mod moments;
 pub mod opaque;

@@ -15,7 +15,7 @@ use overlay_core::time_zone::TimeZone;
 use overlay_functions::checked_sum::exact_sum;
 use overlay_functions::interval_multiply::IntervalMultiplyPlanner;
 use overlay_functions::sliding_window::MovingAggregate;
-use overlay_functions::string_limits;
+use overlay_functions::{last_where, string_limits};
 use overlay_sql::limits::allow_list;
 use overlay_sql::limits::bounded_rules::{LogicalRule, UNGUARDED, bounded};
 use overlay_sql::parameter_types::ParameterOperands;
@@ -123,7 +123,8 @@ pub(super) fn allowed_functions_context(state: &SessionState, extension: &Extens
     let mut aggregates = state.aggregate_functions().clone();
     aggregates.retain(|_, function| is_allowed(function.name()));
     // Rewrites insert these, so they occur in plans but not in statements.
-    let internal = [exact_sum(), MovingAggregate::Sum.function(), MovingAggregate::Average.function()];
+    let internal =
+        [exact_sum(), last_where::function(), MovingAggregate::Sum.function(), MovingAggregate::Average.function()];
     aggregates.extend(internal.map(|function| (function.name().to_owned(), function)));
     let id = state.session_id().to_owned();
     let config = state.config().clone();

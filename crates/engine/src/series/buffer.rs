@@ -9,7 +9,7 @@ use arrow::array::{
     ArrayRef, AsArray, BooleanArray, NullArray, RecordBatch, RecordBatchOptions, StringArray, UInt32Array,
 };
 use arrow::buffer::BooleanBuffer;
-use arrow::compute::{cast, filter_record_batch, take};
+use arrow::compute::{filter_record_batch, take};
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use datafusion::common::Result;
 use datafusion::execution::TaskContext;
@@ -22,11 +22,9 @@ use futures::{StreamExt, TryStreamExt};
 use overlay_columnar::ordered;
 use overlay_columnar::zone_rows::gather::{PlacedSpan, SelectedRows, Span, gather};
 use overlay_core::lengths::to_u32;
-use overlay_core::table::dictionary_type;
 
 use super::reduction::Normalizer;
 use super::{BATCH_ROWS, NAME};
-use crate::aggregation::encode_as_integers;
 use crate::aggregation::merge::GroupMerger;
 use crate::exchange::leaf_reader::LeafRows;
 use crate::planning::leaf::as_leaf;
@@ -122,8 +120,8 @@ impl SeriesBuffer {
     ) -> Result<SeriesBuffer> {
         let memory = MemoryConsumer::new(NAME).register(context.memory_pool());
         let key_types = inputs[0].keys.iter().map(|(column, _)| inputs[0].schema.field(*column).data_type());
-        let encoded_type = |key| if ordered::is_ordered(key) { DataType::Int64 } else { dictionary_type() };
-        let mut numbering = GroupMerger::new(&schema_of(key_types.clone().map(encoded_type)), key_types.len(), &[]);
+        let mut numbering =
+            GroupMerger::new(&schema_of(key_types.clone().map(GroupMerger::key_type)), key_types.len(), &[]);
         let mut buffered = Vec::new();
         for (child, input) in children.iter().zip(inputs.iter()) {
             buffered.push(BufferedInput::read(child, input, &mut numbering, &context, &memory).await?);
@@ -244,11 +242,7 @@ impl BufferedInput {
             let kept = UInt32Array::from(kept);
             keys = keys.iter().map(|key| take(key, &kept, None)).collect::<Result<_, _>>()?;
         }
-        let encode = |key: &ArrayRef| match ordered::is_ordered(key.data_type()) {
-            true => Ok(Arc::new(encode_as_integers(key)?) as ArrayRef),
-            false => cast(key, &dictionary_type()),
-        };
-        let mut keys = keys.iter().map(encode).collect::<Result<Vec<_>, _>>()?;
+        let mut keys = keys.iter().map(GroupMerger::encode_key).collect::<Result<Vec<_>, _>>()?;
         for (key, normalize) in &self.input.normalizers {
             let Some(strings) = keys[*key].as_any_dictionary_opt() else { continue };
             let normalized: StringArray =

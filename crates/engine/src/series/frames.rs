@@ -1,20 +1,24 @@
 //! Computes common window aggregates over a whole series at once.
 //!
 //! DataFusion calls an accumulator for each row, with freshly sliced arrays. This module covers counts, extremes, sums
-//! and means of floats, and sums of integers, over `ROWS` frames and over `RANGE` frames of integers and timestamps. It uses the two-stacks
-//! algorithm of [`overlay_functions::sliding_window`], which never subtracts.
+//! and means of floats, sums of integers and the matches of an ASOF join, over `ROWS` frames and over `RANGE` frames of
+//! integers and timestamps. It uses the two-stacks algorithm of [`overlay_functions::sliding_window`], which never
+//! subtracts.
 
 use std::ops::Range;
 use std::sync::Arc;
 
-use arrow::array::{Array, ArrayRef, AsArray, Float64Array, Int64Array, PrimitiveArray, RecordBatch};
+use arrow::array::{Array, ArrayRef, AsArray, Float64Array, Int64Array, PrimitiveArray, RecordBatch, UInt32Array};
 use arrow::buffer::NullBuffer;
+use arrow::compute::take;
 use arrow::datatypes::{ArrowPrimitiveType, DataType, Float64Type, TimeUnit};
+use datafusion::common::cast::as_boolean_array;
 use datafusion::common::{Result, ScalarValue};
 use datafusion::logical_expr::{WindowFrameBound, WindowFrameUnits};
 use datafusion::physical_expr::window::{PlainAggregateWindowExpr, SlidingAggregateWindowExpr, WindowExpr};
 use overlay_columnar::ordered;
-use overlay_functions::checked_sum;
+use overlay_core::lengths::to_u32;
+use overlay_functions::{checked_sum, last_where};
 
 /// Evaluates `function` on the sorted rows of one series. Returns `None` if this module does not cover it.
 ///
@@ -26,6 +30,14 @@ pub fn evaluate(function: &dyn WindowExpr, series: &RecordBatch) -> Result<Optio
     let aggregate = sliding.or_else(|| any.downcast_ref().map(PlainAggregateWindowExpr::get_aggregate_expr));
     let Some(aggregate) = aggregate.filter(|aggregate| !aggregate.is_distinct()) else { return Ok(None) };
     let name = aggregate.fun().name();
+    if name == last_where::NAME
+        && let Some(frames) = frames(function, series)?
+        && let [values, conditions] = &function.evaluate_args(series)?[..]
+    {
+        let last_rows = Vec::from_iter(last_where::last_rows(as_boolean_array(conditions)?));
+        let last_row = |frame: &Range<usize>| last_rows[frame.end.checked_sub(1)?].map(to_u32);
+        return Ok(Some(take(values, &UInt32Array::from_iter(frames.iter().map(last_row)), None)?));
+    }
     let result_type = aggregate.field().data_type().clone();
     let is_covered = match name {
         "count" => true,

@@ -46,6 +46,7 @@ use futures::future::{BoxFuture, Shared};
 use futures::{FutureExt, TryFutureExt, TryStreamExt, stream};
 use parking_lot::Mutex;
 
+pub(crate) use buffer::schema_of;
 use buffer::{Pass, SeriesBuffer, SeriesInput};
 
 const NAME: &str = "SeriesExec";

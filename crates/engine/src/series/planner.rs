@@ -14,6 +14,7 @@ use datafusion::physical_plan::aggregates::{AggregateMode, aggregate_expressions
 use datafusion::physical_plan::joins::HashJoinExec;
 use datafusion::physical_plan::joins::utils::ColumnIndex;
 use datafusion::physical_plan::projection::ProjectionExec;
+use datafusion::physical_plan::union::UnionExec;
 use overlay_columnar::ordered;
 use overlay_core::table::dictionary_type;
 use overlay_sql::walk::Walk;
@@ -31,6 +32,9 @@ use crate::planning::leaf::OverlayScanExec;
 
 /// The most rows of a window with arbitrary partition keys. Ten partitions then take about 0.1 s and 200 MB each.
 const FEW_ROWS_MAX: usize = 1 << 23;
+
+/// The number of strings from which any tag counts as dividing the rows into many series.
+const MANY_SERIES: usize = 128;
 
 /// Replaces all eligible operators. Must run before DataFusion's rules insert sorts and exchanges.
 pub fn optimize(plan: Arc<dyn ExecutionPlan>, threads: usize) -> Result<Arc<dyn ExecutionPlan>> {
@@ -70,7 +74,8 @@ fn window(plan: &Arc<dyn ExecutionPlan>) -> Option<Replacement> {
         .iter()
         .all(|function| function.partition_by() == first.partition_by() && function.order_by() == first.order_by());
     let input = plan.children()[0];
-    let mut source = Source::of_leaf(input).unwrap_or_else(|| Source::new(input));
+    let has_keys = |source: &Source| first.partition_by().iter().all(|key| source.key(key).is_some());
+    let mut source = Source::below_projections(input).filter(has_keys).unwrap_or_else(|| Source::new(input));
     for key in first.partition_by() {
         source.add_key(source.key(key)?);
     }
@@ -185,10 +190,13 @@ impl Source {
 
     /// Describes `plan` in terms of a leaf that returns plain rows, if only projections are in between.
     fn of_leaf(plan: &Arc<dyn ExecutionPlan>) -> Option<Source> {
-        let Some(projection) = plan.downcast_ref::<ProjectionExec>() else {
-            return plan.downcast_ref::<OverlayScanExec>()?.accepts_stage().then(|| Source::new(plan));
-        };
-        let below = Source::of_leaf(projection.input())?;
+        Source::below_projections(plan).filter(|it| it.child.downcast_ref().is_some_and(OverlayScanExec::accepts_stage))
+    }
+
+    /// Describes `plan` in terms of the first operator that is not a projection.
+    fn below_projections(plan: &Arc<dyn ExecutionPlan>) -> Option<Source> {
+        let Some(projection) = plan.downcast_ref::<ProjectionExec>() else { return Some(Source::new(plan)) };
+        let below = Source::below_projections(projection.input())?;
         let substitute = |expr: Arc<dyn PhysicalExpr>| {
             let rewritten = expr.transform_up(|part| {
                 let column = part.downcast_ref::<Column>().map(|column| &below.input.columns[column.index()]);
@@ -235,10 +243,9 @@ impl Source {
         collect_columns(expr).iter().for_each(|column| self.input.is_read[column.index()] = true);
     }
 
-    /// Returns whether the rows come from a leaf, and are so few that any key leaves series of a manageable length.
+    /// Returns whether the rows come from leaves, and are so few that any key leaves series of a manageable length.
     fn has_few_rows(&self) -> bool {
-        let leaf = self.child.downcast_ref::<OverlayScanExec>().filter(|leaf| leaf.accepts_stage());
-        leaf.and_then(|leaf| leaf.estimated_statistics().num_rows.get_value()).is_some_and(|rows| *rows <= FEW_ROWS_MAX)
+        scanned_rows(&self.child).is_some_and(|rows| rows <= FEW_ROWS_MAX)
     }
 
     /// Returns whether the keys are likely to divide the rows into many series. A series is held in memory and computed
@@ -249,16 +256,32 @@ impl Source {
     }
 }
 
+/// Estimates the rows of `plan`, if it only projects and concatenates those of leaves.
+fn scanned_rows(plan: &Arc<dyn ExecutionPlan>) -> Option<usize> {
+    match plan.downcast_ref::<OverlayScanExec>() {
+        Some(leaf) => leaf.estimated_statistics().num_rows.get_value().copied().filter(|_| leaf.accepts_stage()),
+        None if plan.is::<ProjectionExec>() || plan.is::<UnionExec>() => {
+            plan.children().into_iter().map(scanned_rows).sum()
+        }
+        None => None,
+    }
+}
+
 /// Returns whether a table that `plan` reads has a column `name` that divides its rows into many series.
 fn identifies_series(plan: &Arc<dyn ExecutionPlan>, name: &str) -> bool {
     let Some(leaf) = plan.downcast_ref::<OverlayScanExec>() else {
-        return plan.children().into_iter().any(|child| identifies_series(child, name));
+        let columns = plan.downcast_ref::<ProjectionExec>().map_or(&[][..], ProjectionExec::expr);
+        let original = columns.iter().find(|it| it.alias == name).and_then(|it| it.expr.downcast_ref::<Column>());
+        return plan.children().into_iter().any(|child| identifies_series(child, original.map_or(name, Column::name)));
     };
     let table = leaf.table();
+    let tag = table.columns.iter().position(|column| column.name == name).filter(|column| table.is_tag(*column));
+    let string_count = || Some(leaf.local_partition()?.index.dictionary(tag?)?.len());
     let mut stats = leaf.pinned_partitions().iter().filter_map(|partition| partition.stats.as_ref()).peekable();
     // The statistics list the strings of the leading tag if there are few.
     let leading_tag = table.leading_tag().filter(|_| stats.peek().is_some());
     let mut columns = table.series_key.last().into_iter().chain(&table.series_labels).chain(&leading_tag);
     let column = columns.find(|column| table.columns[**column].name == name);
-    !leaf.is_reference() && column.is_some_and(|column| stats.all(|stats| stats.strings(*column).is_none()))
+    let is_declared = column.is_some_and(|column| stats.all(|stats| stats.strings(*column).is_none()));
+    !leaf.is_reference() && (is_declared || string_count() >= Some(MANY_SERIES))
 }

@@ -7,13 +7,15 @@
 use arrow::datatypes::DataType;
 use datafusion::common::tree_node::Transformed;
 use datafusion::common::{DFSchema, Result};
-use datafusion::logical_expr::{Case, Expr, ExprSchemable, lit};
+use datafusion::logical_expr::{Case, Expr, ExprSchemable, WindowFunctionDefinition, lit};
+use overlay_functions::last_where;
 
 /// The window aggregates for which the guard replaces the filter. The engine's `series` module computes them itself,
 /// and cannot read a filter from DataFusion's window expression.
 const NULL_IGNORING_FUNCTIONS: [&str; 5] = ["count", "sum", "avg", "min", "max"];
 
-/// Guards the arguments and sort keys of an aggregate that has a filter.
+/// Guards the arguments and sort keys of an aggregate that has a filter. The filter of an ASOF join becomes an
+/// argument instead; see [`last_where`].
 pub fn rewrite(mut expr: Expr, columns: &DFSchema) -> Result<Transformed<Expr>> {
     if let Expr::WindowFunction(call) = &mut expr
         && NULL_IGNORING_FUNCTIONS.contains(&call.fun.name())
@@ -21,6 +23,18 @@ pub fn rewrite(mut expr: Expr, columns: &DFSchema) -> Result<Transformed<Expr>> 
         && let Some(filter) = call.params.filter.take()
     {
         guard(value, &filter, columns);
+        return Ok(Transformed::yes(expr));
+    }
+    if let Expr::WindowFunction(call) = &mut expr
+        && matches!(&call.fun, WindowFunctionDefinition::AggregateUDF(function) if function.name() == "last_value")
+        && matches!(call.params.args[..], [Expr::Column(_)])
+        && call.params.window_frame.is_ever_expanding()
+        && call.params.null_treatment.is_none()
+        && !call.params.distinct
+        && let Some(filter) = call.params.filter.take()
+    {
+        call.fun = last_where::function().into();
+        call.params.args.push(*filter);
         return Ok(Transformed::yes(expr));
     }
     let (filter, args, keys) = match &mut expr {
