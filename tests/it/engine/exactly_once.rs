@@ -311,8 +311,8 @@ async fn run_grouping(
         binary(Arc::clone(&row), Operator::Modulo, lit(10_i64), table_schema).expect("the key expression is valid");
     let to_wire = |expr| WireExpression::new(expr).expect("the expression is serializable");
     let states = vec![
-        PartialState { kind: StateKind::Count, argument: None },
-        PartialState { kind: StateKind::Sum, argument: Some(to_wire(&row)) },
+        PartialState { kind: StateKind::Count, arguments: Vec::new() },
+        PartialState { kind: StateKind::Sum, arguments: vec![to_wire(&row)] },
     ];
     let aggregate = PartialAggregate { keys: vec![to_wire(&digit)], extra_keys: 0, states };
     let schema = aggregate.bind(&engine.functions(), table_schema).expect("scanning nodes accept the aggregate").schema;

@@ -16,6 +16,7 @@ use overlay_core::api::query_id::QueryId;
 use overlay_engine::aggregation::{PartialAggregate, PartialState, StateKind, WireExpression};
 use overlay_engine::message::{ColumnOrder, PartialStage, ScanMessage, ScanRequest, TopRows, ZoneScan};
 use overlay_engine::scan::Output;
+use overlay_engine::wire_predicate::WIRE_BYTES_MAX;
 use overlay_engine::wire_predicate::{WirePredicate, encode};
 use overlay_ingest::observations;
 use overlay_scheduler::cancellation::CancelToken;
@@ -50,7 +51,7 @@ fn grouped_count_scan(keys: &[&str], extra_keys: usize) -> ZoneScan {
         .iter()
         .map(|key| WireExpression::new(&plan_unchecked(key)).expect("the expression is serializable"))
         .collect();
-    let states = vec![PartialState { kind: StateKind::Count, argument: None }];
+    let states = vec![PartialState { kind: StateKind::Count, arguments: Vec::new() }];
     scan_with_stage(PartialStage::Aggregate(PartialAggregate { keys, extra_keys, states }))
 }
 
@@ -92,7 +93,7 @@ async fn scanning_node_rejects_disallowed_plans() {
     let padded_expression = |bytes: usize| format!("aqi > 5 AND '{}' IS NULL", "x".repeat(bytes));
     for valid_scan in [
         filter_scan(&plan_unchecked("reverse(unit) ~ 'B'")),
-        grouped_count_scan(&["aqi", &padded_expression(60_000)], 1),
+        grouped_count_scan(&["aqi", &padded_expression(WIRE_BYTES_MAX - 1000)], 1),
     ] {
         let (zones, errors) = run_scan(&node, valid_scan).await;
         assert!(zones > 0 && errors.is_empty(), "{errors}");
@@ -110,8 +111,8 @@ async fn scanning_node_rejects_disallowed_plans() {
         (grouped_count_scan(&["aqi"], 2), "2 extra keys but has only 1"),
         (grouped_count_scan(&["aqi"; 64], 0), "more than 64 keys and states"),
         (
-            grouped_count_scan(&[&padded_expression(40_000), &padded_expression(40_000)], 0),
-            "exceeds the limit of 65536",
+            grouped_count_scan(&[&padded_expression(WIRE_BYTES_MAX / 2), &padded_expression(WIRE_BYTES_MAX / 2)], 0),
+            "exceeds the limit of 4194304",
         ),
         (scan_with_stage(PartialStage::Top(top_row_by(99))), "invalid top-k sort keys"),
     ] {

@@ -18,7 +18,7 @@ use crate::support::client::sql;
 use crate::support::cluster::{Cluster, Setup, TestTopology};
 use crate::support::stored_table::StoredTable;
 
-const KEYS: [&str; 13] = [
+const KEYS: [&str; 15] = [
     "parameter",
     "full_aqs_id",
     "site_name",
@@ -32,9 +32,11 @@ const KEYS: [&str; 13] = [
     "concentration > 12.5",
     "aqi % 3",
     "CASE WHEN unit = 'PPB' THEN 1 WHEN aqi > 40 THEN 2 END",
+    "CASE WHEN aqi > 40 AND concentration < 9 THEN 'odd' WHEN aqi > 20 OR unit = 'PPB' THEN 'high' WHEN aqi > 9 THEN 'odd' END",
+    "(concentration / 7)::int",
 ];
 
-const AGGREGATES: [&str; 28] = [
+const AGGREGATES: [&str; 32] = [
     "count(*)",
     "count(concentration)",
     "count(site_name)",
@@ -57,6 +59,10 @@ const AGGREGATES: [&str; 28] = [
     "max(category::double)",
     "sum(latitude * 1e-20)",
     "avg(concentration * 1e-9)",
+    "max(greatest(aqi, concentration) * abs(latitude - 30))",
+    "stddev(aqi)",
+    "var_pop(aqi) FILTER (WHERE unit = 'PPB')",
+    "regr_count(aqi, concentration)",
     "count(DISTINCT full_aqs_id)",
     "count(DISTINCT agency)",
     "count(DISTINCT extract(hour FROM utc))",
@@ -335,8 +341,10 @@ async fn result_is_bit_identical_for_any_number_of_nodes() {
     let six_nodes = Cluster::start(Setup { replicas, ..Setup::default() }).await;
     let mut random = Rng::with_seed(25);
     // Exclude statements whose sums depend on the order of addition. Tiny values (`1e-9`, `1e-20`) are summed in
-    // floating point, and statements that need distinct values may be aggregated on the Leader.
-    let is_exact = |text: &String| !text.contains("1e-") && !needs_distinct_values(text);
+    // floating point, as are moments, and statements that need distinct values may be aggregated on the Leader.
+    let is_exact = |text: &String| {
+        !["1e-", "stddev", "var_pop"].iter().any(|it| text.contains(it)) && !needs_distinct_values(text)
+    };
     let statements = std::iter::repeat_with(|| random_grouping(&mut random).0).filter(is_exact);
     for statement in statements.take(40) {
         let [single_result, distributed_result] =
@@ -432,9 +440,9 @@ async fn explain_analyze_reports_the_work_of_each_node() {
 async fn explain_reports_why_rows_are_sent() {
     let node = SingleNodeFixture::new(1);
     for (columns, keys, reason) in [
-        ("parameter, stddev(aqi)", "1", "stddev(observations.aqi) cannot be pushed down"),
+        ("parameter, median(aqi)", "1", "median(observations.aqi) cannot be pushed down"),
         ("upper(agency || aqi::text), max(aqi)", "1", "grouping by upper"),
-        ("parameter, stddev(aqi)", "ROLLUP (parameter)", "grouping sets cannot be pushed down"),
+        ("parameter, median(aqi)", "ROLLUP (parameter)", "grouping sets cannot be pushed down"),
     ] {
         let plan = explain(&node, &format!("SELECT {columns} FROM observations GROUP BY {keys}")).await;
         assert!(plan.contains(&format!("sends rows because {reason}")), "{plan}");

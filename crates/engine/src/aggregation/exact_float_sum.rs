@@ -113,6 +113,30 @@ impl ExactFloatSum {
         ExactFloatSum { units: units(high, low), inexact: if is_exact(value) { 0.0 } else { value } }
     }
 
+    /// Creates the sum of fewer than 2^29 values.
+    pub fn of_all(values: &[f64]) -> ExactFloatSum {
+        let mut sum = ExactFloatSum::default();
+        // A half is below 2^51, so the halves of a chunk can be added in 64 bits.
+        for chunk in values.chunks(1 << 10) {
+            let (high, low, are_exact) = vectorized(
+                #[inline(always)]
+                || {
+                    let mut totals = (0, 0, 0);
+                    for value in chunk {
+                        let (high, low) = halves(*value);
+                        totals = (totals.0 + high, totals.1 + low, totals.2 | u64::from(!is_exact(*value)));
+                    }
+                    (totals.0, totals.1, totals.2 == 0)
+                },
+            );
+            sum.units += units(high, low);
+            if !are_exact {
+                sum.inexact += chunk.iter().filter(|value| !is_exact(**value)).sum::<f64>();
+            }
+        }
+        sum
+    }
+
     pub fn add(&mut self, other: ExactFloatSum) {
         match self.units.checked_add(other.units) {
             Some(units) => self.units = units,

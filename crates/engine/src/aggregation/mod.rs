@@ -19,7 +19,6 @@ use std::sync::Arc;
 use arrow::array::{Array, Int64Array};
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use arrow::error::ArrowError;
-use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::error::{DataFusionError, Result};
 use datafusion::execution::TaskContext;
 use datafusion::logical_expr::Operator;
@@ -29,39 +28,28 @@ use datafusion::physical_expr::expressions::{
 use datafusion::physical_expr::{PhysicalExpr, ScalarFunctionExpr};
 use overlay_columnar::ordered;
 use overlay_core::table::dictionary_type;
+use overlay_functions::moments::Moments;
 use overlay_sql::walk::Walk;
 
-use crate::wire_predicate::{decode, encode};
+use crate::lookup::Lookup;
+use crate::wire_predicate::{WIRE_BYTES_MAX, decode, encode};
 
 /// The maximum number of keys and states combined. Hand-written statements have only a few. Above the limit, the
 /// planner transfers rows instead.
 const KEYS_AND_STATES_MAX: usize = 64;
 
-/// The maximum encoded size of the keys and arguments, equal to the size limit of a statement. Only constants can be
-/// long.
-const WIRE_BYTES_MAX: usize = 64 << 10;
+/// The longest string that an expression may return, other than one of the table. It may be repeated for every row of a
+/// scan job, without being charged.
+pub(crate) const STRING_BYTES_MAX: usize = 256;
 
 /// The maximum number of nodes in one expression, which is evaluated on a whole zone without yielding. Above the limit,
 /// the planner transfers rows instead.
 const EXPRESSION_NODES_MAX: usize = 64;
 
 /// The functions that scanning nodes evaluate in a partial aggregate. Each takes roughly constant time per value.
-const SUPPORTED_FUNCTIONS: [&str; 14] = [
-    "date_trunc",
-    "date_part",
-    "date_bin",
-    "time_bucket",
-    "timezone",
-    "add_interval",
-    "in_microseconds",
-    "positive_zero",
-    "abs",
-    "floor",
-    "ceil",
-    "round",
-    "nullif",
-    "distance_km",
-];
+const SUPPORTED_FUNCTIONS: &str = "date_trunc date_part date_bin time_bucket timezone add_interval in_microseconds \
+    exact_add exact_subtract exact_multiply exact_divide exact_modulo positive_zero nearest_whole abs floor ceil round \
+    trunc signum sqrt ln log10 exp power sin cos radians greatest least nullif distance_km width_bucket";
 
 /// The kind of a partial state. Several aggregate functions may share one kind.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -74,18 +62,20 @@ pub enum StateKind {
     Min,
     /// The maximum value.
     Max,
+    /// The central moments of one or two floats, for functions such as `stddev` and `corr`.
+    Moments,
 }
 
 /// A serialized expression over the table's columns.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct WireExpression(pub Vec<u8>);
 
-/// A partial state to compute, with its argument.
+/// A partial state to compute, with its arguments.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PartialState {
     pub kind: StateKind,
-    /// The aggregated expression, or `None` to count rows.
-    pub argument: Option<WireExpression>,
+    /// The aggregated expressions: none to count rows, one or two for moments, and otherwise one.
+    pub arguments: Vec<WireExpression>,
 }
 
 /// An aggregation that scanning nodes apply to each zone instead of returning its rows.
@@ -114,11 +104,11 @@ pub struct BoundAggregate {
 }
 
 /// A [`PartialState`] that has been decoded, validated and typed.
-#[derive(Debug)]
+#[derive(Debug, PartialEq)]
 pub struct BoundState {
     pub kind: StateKind,
-    pub argument: Option<Arc<dyn PhysicalExpr>>,
-    /// Whether the argument is a float. Other types are read as integers.
+    pub arguments: Vec<Arc<dyn PhysicalExpr>>,
+    /// Whether the first argument is a float. Other types are read as integers.
     pub is_float: bool,
 }
 
@@ -146,7 +136,7 @@ impl PartialAggregate {
         if self.keys.len() + self.states.len() > KEYS_AND_STATES_MAX {
             return Err(invalid_aggregate(format!("it has more than {KEYS_AND_STATES_MAX} keys and states")));
         }
-        let arguments = self.states.iter().filter_map(|state| state.argument.as_ref());
+        let arguments = self.states.iter().flat_map(|state| &state.arguments);
         let bytes: usize = self.keys.iter().chain(arguments).map(|expr| expr.0.len()).sum();
         if bytes > WIRE_BYTES_MAX {
             return Err(invalid_aggregate(format!("its size of {bytes} bytes exceeds the limit of {WIRE_BYTES_MAX}")));
@@ -162,16 +152,17 @@ impl PartialAggregate {
             return Err(invalid_aggregate(format!("{key} is not supported as a group key")));
         }
         let states = self.states.iter().map(|state| {
-            let argument = state.argument.as_ref().map(decode_expression).transpose()?;
-            let is_supported = match (&argument, state.kind) {
-                (None, kind) => kind == StateKind::Count,
-                (Some(argument), _) => is_supported_argument(argument, table),
-            };
-            if !is_supported {
-                return Err(invalid_aggregate(format!("{:?} of {argument:?} is not supported", state.kind)));
+            let arguments = state.arguments.iter().map(decode_expression).collect::<Result<Vec<_>>>()?;
+            if !are_supported_arguments(state.kind, &arguments, table) {
+                let arguments: Vec<String> = arguments.iter().map(ToString::to_string).collect();
+                return Err(invalid_aggregate(format!(
+                    "{:?} of ({}) is not supported",
+                    state.kind,
+                    arguments.join(", ")
+                )));
             }
-            let is_float = argument.as_ref().is_some_and(|argument| is_float(argument, table));
-            Ok(BoundState { kind: state.kind, argument, is_float })
+            let is_float = arguments.first().is_some_and(|argument| is_float(argument, table));
+            Ok(BoundState { kind: state.kind, arguments, is_float })
         });
         let states = states.collect::<Result<Vec<_>>>()?;
         let schema = state_schema(&keys, &states, table)?;
@@ -183,17 +174,26 @@ fn invalid_aggregate(reason: String) -> DataFusionError {
     DataFusionError::Plan(format!("invalid partial aggregate: {reason}"))
 }
 
-/// Returns whether scanning nodes can group by `expr`: an unmodified string column, or a numeric, temporal or Boolean
-/// expression.
+/// Returns whether scanning nodes can group by `expr`: a string that is stored or chosen among constants, or a numeric,
+/// temporal or Boolean expression.
 pub fn is_supported_key(expr: &Arc<dyn PhysicalExpr>, table: &Schema) -> bool {
-    let is_string =
-        expr.data_type(table).is_ok_and(|data_type| matches!(data_type, DataType::Dictionary(..) | DataType::Utf8));
-    is_cheap_row_expression(expr, table) && (is_string && expr.is::<Column>() || is_int_encodable(expr, table))
+    let is_string = || matches!(expr.data_type(table), Ok(DataType::Dictionary(..) | DataType::Utf8));
+    is_cheap_row_expression(expr, table)
+        && (is_string() && !expr.is::<ScalarFunctionExpr>() || is_int_encodable(expr, table))
 }
 
-/// Returns whether scanning nodes can aggregate `expr`.
-pub fn is_supported_argument(expr: &Arc<dyn PhysicalExpr>, table: &Schema) -> bool {
-    is_cheap_row_expression(expr, table) && is_int_encodable(expr, table)
+/// Returns whether scanning nodes can compute a state from these arguments.
+pub fn are_supported_arguments(kind: StateKind, arguments: &[Arc<dyn PhysicalExpr>], table: &Schema) -> bool {
+    arguments.iter().all(|argument| is_cheap_row_expression(argument, table))
+        && match (kind, arguments) {
+            (StateKind::Count, []) => true,
+            (StateKind::Moments, _) => {
+                matches!(arguments.len(), 1 | 2) && arguments.iter().all(|it| is_float(it, table))
+            }
+            (StateKind::Sum, [argument]) if matches!(argument.data_type(table), Ok(DataType::Decimal128(..))) => true,
+            (_, [argument]) => is_int_encodable(argument, table),
+            _ => false,
+        }
 }
 
 fn is_float(expr: &Arc<dyn PhysicalExpr>, table: &Schema) -> bool {
@@ -205,34 +205,51 @@ fn is_int_encodable(expr: &Arc<dyn PhysicalExpr>, table: &Schema) -> bool {
     expr.data_type(table).is_ok_and(|data_type| ordered::always_has_keys(&data_type))
 }
 
+/// Returns whether `expr` is small enough to be evaluated on a whole zone without yielding.
+pub(crate) fn has_few_nodes(expr: &Arc<dyn PhysicalExpr>) -> bool {
+    let mut node_count = 0;
+    let has_many = expr.exists(|_| {
+        node_count += 1;
+        Ok(node_count > EXPRESSION_NODES_MAX)
+    });
+    has_many.is_ok_and(|has_many| !has_many)
+}
+
 /// Returns whether `expr` reads at least one column, is deterministic, and consists only of operations that cost about
 /// as much as a comparison.
 pub(crate) fn is_cheap_row_expression(expr: &Arc<dyn PhysicalExpr>, table: &Schema) -> bool {
-    let mut is_cheap = true;
-    let mut has_column = false;
-    let mut node_count = 0;
-    let traversal = expr.apply(|node| {
-        has_column |= node.is::<Column>();
-        node_count += 1;
-        is_cheap &= node_count <= EXPRESSION_NODES_MAX;
-        is_cheap &= match node.downcast_ref::<ScalarFunctionExpr>() {
-            Some(call) => SUPPORTED_FUNCTIONS.contains(&call.name()),
-            None => {
-                let is_value = node.is::<Column>() || node.is::<Literal>();
-                let is_comparison =
-                    node.downcast_ref::<BinaryExpr>().is_some_and(|binary| is_cheap_operator(*binary.op()))
-                        || node.is::<InListExpr>()
-                        || node.is::<IsNullExpr>()
-                        || node.is::<IsNotNullExpr>()
-                        || node.is::<NotExpr>();
-                // Strings may be compared but never computed.
-                let is_conversion = node.is::<CaseExpr>() || node.is::<CastExpr>() || node.is::<NegativeExpr>();
-                is_value || (is_comparison || is_conversion) && is_int_encodable(node, table)
-            }
-        };
-        Ok(if is_cheap { TreeNodeRecursion::Continue } else { TreeNodeRecursion::Stop })
-    });
-    traversal.is_ok() && is_cheap && has_column
+    has_few_nodes(expr)
+        && expr.exists(|node| Ok(node.is::<Column>())).unwrap_or(false)
+        && !expr.exists(|node| Ok(!is_cheap_operation(node, table))).unwrap_or(true)
+}
+
+fn is_cheap_operation(node: &Arc<dyn PhysicalExpr>, table: &Schema) -> bool {
+    if let Some(call) = node.downcast_ref::<ScalarFunctionExpr>() {
+        return SUPPORTED_FUNCTIONS.split_whitespace().any(|name| name == call.name());
+    }
+    let is_value = node.is::<Column>() || node.is::<Literal>() || node.is::<Lookup>();
+    let is_comparison = node.downcast_ref::<BinaryExpr>().is_some_and(|binary| is_cheap_operator(*binary.op()))
+        || node.is::<InListExpr>()
+        || node.is::<IsNullExpr>()
+        || node.is::<IsNotNullExpr>()
+        || node.is::<NotExpr>();
+    let is_conversion = node.is::<CaseExpr>() || node.is::<CastExpr>() || node.is::<NegativeExpr>();
+    let has_fixed_width = || node.data_type(table).is_ok_and(|data_type| ordered::is_ordered(&data_type));
+    is_value || (is_comparison || is_conversion) && (has_fixed_width() || is_short_string(node))
+}
+
+/// Returns whether an expression only passes on short strings that it contains. Other strings may be compared, but never
+/// computed.
+fn is_short_string(expr: &Arc<dyn PhysicalExpr>) -> bool {
+    if let Some(case) = expr.downcast_ref::<CaseExpr>() {
+        return case.when_then_expr().iter().map(|(_, result)| result).chain(case.else_expr()).all(is_short_string);
+    }
+    if let Some(cast) = expr.downcast_ref::<CastExpr>() {
+        return (cast.cast_type().is_string() || *cast.cast_type() == dictionary_type())
+            && is_short_string(cast.expr());
+    }
+    let constant = expr.downcast_ref::<Literal>().and_then(|literal| literal.value().try_as_str());
+    expr.is::<Lookup>() || constant.is_some_and(|string| string.map_or(0, str::len) <= STRING_BYTES_MAX)
 }
 
 /// Returns whether `operator` is a comparison or a logical or arithmetic operator. Regular expression matches are not.
@@ -254,6 +271,9 @@ fn state_fields(state: &BoundState) -> Vec<(&'static str, DataType)> {
         StateKind::Sum => vec![integer("count"), integer("high"), integer("low")],
         StateKind::Min => vec![integer("min")],
         StateKind::Max => vec![integer("max")],
+        StateKind::Moments => {
+            Moments::state_names(state.arguments.len()).iter().map(|name| (*name, DataType::Float64)).collect()
+        }
     }
 }
 
@@ -269,7 +289,7 @@ fn state_schema(keys: &[Arc<dyn PhysicalExpr>], states: &[BoundState], table: &S
     }
     for (index, state) in states.iter().enumerate() {
         let columns = state_fields(state).into_iter();
-        fields.extend(columns.map(|(name, data_type)| Field::new(format!("{name}{index}"), data_type, true)));
+        fields.extend(columns.map(|(name, data_type)| Field::new(format!("{name}_{index}"), data_type, true)));
     }
     Ok(Arc::new(Schema::new(fields)))
 }

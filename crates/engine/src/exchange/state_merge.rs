@@ -254,7 +254,7 @@ mod tests {
     #[tokio::test]
     async fn merges_only_complete_partitions_once() {
         let table = overlay_core::observations::table();
-        let states = vec![PartialState { kind: StateKind::Count, argument: None }];
+        let states = vec![PartialState { kind: StateKind::Count, arguments: Vec::new() }];
         let aggregate = PartialAggregate { keys: Vec::new(), extra_keys: 0, states }
             .bind(&TaskContext::default(), table.arrow())
             .unwrap();

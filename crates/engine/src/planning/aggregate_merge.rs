@@ -21,6 +21,9 @@ use futures::{StreamExt, TryStreamExt, stream};
 use super::unary_operator::{single_partition, unary_operator};
 use crate::aggregation::merge::{FinalAggregate, GroupMerger, ResultColumn};
 
+/// The number of states that take about a millisecond to merge.
+const ROWS_PER_YIELD: usize = 1 << 16;
+
 /// Merges the partial states of a single-partition input.
 #[derive(Debug)]
 pub struct AggregateMergeExec {
@@ -96,7 +99,14 @@ impl ExecutionPlan for AggregateMergeExec {
         let rows_max = context.session_config().batch_size().max(1);
         let metrics = BaselineMetrics::new(&self.metrics, partition);
         let merge_future = async move {
+            let mut rows_since_yield = 0;
             while let Some(batch) = input.try_next().await? {
+                // Below a `JoinPushdownExec`, nothing else ends the time slice while the scan keeps up.
+                rows_since_yield += batch.num_rows();
+                if rows_since_yield > ROWS_PER_YIELD {
+                    rows_since_yield = 0;
+                    tokio::task::yield_now().await;
+                }
                 let _timer = metrics.elapsed_compute().timer();
                 reservation.try_resize(merger.memory_bytes(batch.num_rows()))?;
                 merger.add(&batch)?;

@@ -21,10 +21,14 @@ use overlay_core::TableSchema;
 use overlay_core::pinned_table::PinnedPartition;
 use overlay_core::stats::{Bounds, ColumnStats, PartitionStats, unix_seconds};
 use overlay_core::table::{ColumnRole, dictionary_type};
+use overlay_sql::walk::Walk;
 
+use crate::aggregation::merge::DENSE_RANGE_MAX;
 use crate::aggregation::{BoundAggregate, encode_as_integers};
+use crate::lookup::Lookup;
 use crate::range_predicate::{RangePredicate, Term, key_bounds};
 use crate::scan::predicate::project_expr;
+use crate::storage::store::MemoryPartition;
 
 /// The selectivity of an unrecognized condition. This is DataFusion's default.
 const DEFAULT_SELECTIVITY: f64 = 0.2;
@@ -43,6 +47,15 @@ const PARTITIONS_PER_NODE: usize = 8;
 
 /// The range of an integer key beyond which the 8,192 rows of a zone are expected to form nearly as many groups.
 const GROUPED_INTEGERS_MAX: u64 = 1 << 15;
+
+/// The fewest rows for each integer in the range of a dense key.
+const DENSE_ROWS_PER_VALUE_MIN: u64 = 4;
+
+/// The interval between the rows of a series, unless it is known to be shorter.
+const HOUR_S: i64 = 3600;
+
+/// The number of frequent rows that count as one. Groups of fewer rows are computed faster one series at a time.
+const SAMPLE_ROWS: f64 = 8.0;
 
 /// The kind of filter that a leaf applies.
 pub enum LeafFilter<'a> {
@@ -104,23 +117,52 @@ pub fn leaf_statistics(
     }
 }
 
-/// Estimates the number of groups per input row, from 0 to 1. A series is assumed to have one row per hour, so the
-/// ratio is 1 when grouping by series and hour, and 1/24 when grouping by series and day.
-pub fn groups_per_row(aggregate: &BoundAggregate, partitions: &[PinnedPartition], table: &TableSchema) -> f64 {
+/// Estimates the number of groups per input row, from 0 to 1. If a series has one row per hour, the ratio is 1 when
+/// grouping by series and hour, and 1/24 when grouping by series and day. `sample` is one of the partitions, if available.
+pub fn groups_per_row(
+    aggregate: &BoundAggregate,
+    partitions: &[PinnedPartition],
+    table: &TableSchema,
+    sample: Option<&MemoryPartition>,
+) -> f64 {
     let Some(stats) = partitions.iter().find_map(|partition| partition.stats.as_ref()) else { return 0.0 };
     if aggregate.keys.iter().any(|key| is_mostly_distinct(key, stats, table)) {
         return 1.0;
     }
-    let hours = 24 * partitions.len().min(PARTITIONS_PER_NODE);
+    let interval_s = sample.and_then(sample_interval_s).unwrap_or(HOUR_S);
+    let samples = 24 * partitions.len().min(PARTITIONS_PER_NODE);
     let cardinalities: Vec<_> =
-        aggregate.keys.iter().map(|key| KeyCardinality::estimate(key, stats, hours, table)).collect();
+        aggregate.keys.iter().map(|key| KeyCardinality::estimate(key, stats, samples, interval_s, table)).collect();
     let (keys, extra_keys) = cardinalities.split_at(cardinalities.len() - aggregate.extra_keys);
     let ratio_with = |extra_key: &Option<KeyCardinality>| {
         let keys = keys.iter().chain([extra_key]).flatten();
         let series_fraction = if keys.clone().any(|key| key.identifies_series) { 1.0 } else { SERIES_SELECTIVITY };
-        series_fraction * keys.map(|key| key.distinct_values).product::<f64>() / hours as f64
+        series_fraction * keys.map(|key| key.distinct_values).product::<f64>() / samples as f64
     };
     extra_keys.iter().map(ratio_with).sum::<f64>().max(ratio_with(&None)).min(1.0)
+}
+
+/// Returns whether the only key is an integer whose range is small and has several rows per value. With at most one
+/// state, the Leader merges such groups faster than DataFusion forms them, even if each zone sends a group per row.
+pub fn has_dense_key(aggregate: &BoundAggregate, partitions: &[PinnedPartition]) -> bool {
+    let ([key], [] | [_]) = (aggregate.keys.as_slice(), aggregate.states.as_slice()) else { return false };
+    let integers =
+        |partition: &PinnedPartition| match partition.stats.as_ref()?.column(key.downcast_ref::<Column>()?.index())? {
+            ColumnStats::Integers(bounds) => Some(*bounds),
+            _ => None,
+        };
+    let bounds = partitions.iter().map(integers).reduce(|all, next| Some(union(all?, next?))).flatten();
+    let rows: u64 = partitions.iter().filter_map(PinnedPartition::rows).sum();
+    bounds.is_some_and(|Bounds { min, max }| max.abs_diff(min) <= DENSE_RANGE_MAX.min(rows / DENSE_ROWS_PER_VALUE_MIN))
+}
+
+/// Returns the seconds that [`SAMPLE_ROWS`] rows of a series take, at most an hour.
+fn sample_interval_s(partition: &MemoryPartition) -> Option<i64> {
+    let time = partition.schema.time_column()?;
+    let Bounds { min, max } = key_bounds(partition.stats.column(time)?)?;
+    let span_s = unix_seconds(max.checked_sub(min)?, &partition.schema.columns[time].data_type) as f64;
+    let series = Some(partition.zones.last()?.rows.runs().end).filter(|runs| *runs > 0 && span_s > 0.0)?;
+    Some(((span_s * series as f64 / partition.rows() as f64 * SAMPLE_ROWS) as i64).clamp(1, HOUR_S))
 }
 
 /// Returns whether `key` is a field that is likely to differ in most rows: a plain string, or an integer such as an order
@@ -153,11 +195,12 @@ struct KeyCardinality {
 }
 
 impl KeyCardinality {
-    /// Estimates the cardinality over `hours` hours. Returns `None` if it cannot be determined.
+    /// Estimates the cardinality among `samples` rows that are `interval_s` apart. Returns `None` if it cannot be determined.
     fn estimate(
         key: &Arc<dyn PhysicalExpr>,
         stats: &PartitionStats,
-        hours: usize,
+        samples: usize,
+        interval_s: i64,
         schema: &TableSchema,
     ) -> Option<KeyCardinality> {
         let table = schema.arrow();
@@ -168,10 +211,10 @@ impl KeyCardinality {
         let distinct_values = match columns.as_slice() {
             _ if is_category => CATEGORY_COUNT,
             [time] if is_time(time) => {
-                let seconds = TimestampSecondArray::from_iter_values((0..hours as i64).map(|hour| hour * 3600));
+                let seconds = TimestampSecondArray::from_iter_values((0..samples as i64).map(|row| row * interval_s));
                 let times = vec![cast(&seconds, table.field(*time).data_type()).ok()?];
                 let times = RecordBatch::try_new(Arc::new(table.project(&columns).ok()?), times).ok()?;
-                let values = encode_as_integers(&key.evaluate(&times).ok()?.into_array(hours).ok()?).ok()?;
+                let values = encode_as_integers(&key.evaluate(&times).ok()?.into_array(samples).ok()?).ok()?;
                 values.iter().collect::<BTreeSet<_>>().len() as f64
             }
             _ if columns.iter().any(|column| !schema.is_tag(*column)) => 1.0 / EQUALITY_SELECTIVITY,
@@ -181,8 +224,10 @@ impl KeyCardinality {
                     let is_string = schema.columns[*column].data_type == dictionary_type();
                     stats.strings(*column).is_some() || is_string && !may_identify_series(schema, *column)
                 };
+                // A table that describes series usually classifies them.
+                let is_looked_up = key.exists(|part| Ok(part.is::<Lookup>())).ok()?;
                 return Some(KeyCardinality {
-                    identifies_series: !columns.iter().all(is_shared),
+                    identifies_series: !columns.iter().all(is_shared) && !is_looked_up,
                     distinct_values: 1.0,
                 });
             }
@@ -255,9 +300,12 @@ fn column_statistics(schema: &Schema, column: usize, stats: &[&PartitionStats]) 
     }
 }
 
+fn union(a: Bounds<i64>, b: Bounds<i64>) -> Bounds<i64> {
+    Bounds { min: a.min.min(b.min), max: a.max.max(b.max) }
+}
+
 /// Returns the minimum and maximum over all partitions, in the column's type.
 fn overall_bounds(data_type: &DataType, per_partition: &[&ColumnStats]) -> Option<(ScalarValue, ScalarValue)> {
-    let union = |all: Bounds<i64>, next: Bounds<i64>| Bounds { min: all.min.min(next.min), max: all.max.max(next.max) };
     let bounds = per_partition.iter().map(|stats| key_bounds(stats)).reduce(|all, next| Some(union(all?, next?)))??;
     let values = ordered::from_keys(&Int64Array::from(vec![bounds.min, bounds.max]), data_type).ok()?;
     ScalarValue::try_from_array(&values, 0).ok().zip(ScalarValue::try_from_array(&values, 1).ok())

@@ -28,6 +28,9 @@ const CONCATENATED_ROWS: usize = 1 << 14;
 /// The average number of matches from which each partition is handled separately, in its own encoding.
 const PARTITION_ROWS_MIN: usize = 256;
 
+/// A partition's zones are joined under one mask. With more bits per match, reading it costs more than copying the rows.
+const MASK_ROWS_PER_MATCH_MAX: usize = 256;
+
 /// The number of partitions from which longer runs make up for copying the rows.
 const INTERLEAVED_PARTITIONS_MIN: usize = 3;
 
@@ -96,8 +99,9 @@ impl CombinedZones {
         } else {
             return Some(result);
         };
+        let has_many_groups = matches!(&jobs.stage, Some(ZoneStage::Groups(groups)) if groups.has_many_groups());
         let fits = |last: &&mut Combination| match method {
-            Method::Concatenate => last.method == method && last.count < CONCATENATED_ROWS,
+            Method::Concatenate => last.method == method && (last.count < CONCATENATED_ROWS || has_many_groups),
             Method::Interleave => last.method == method && rows.has_runs_of(&last.rows[0]),
         };
         match self.0.last_mut().filter(fits) {
@@ -125,8 +129,11 @@ impl Combination {
         let projection = jobs.filter.projection();
         let groups = if let Some(ZoneStage::Groups(groups)) = &jobs.stage { Some(groups) } else { None };
         let partitions = self.rows.chunk_by(SelectedRows::precedes);
+        let rows_min = |zones: &[SelectedRows]| {
+            PARTITION_ROWS_MIN.max(zones[0].rows_through(&zones[zones.len() - 1]) / MASK_ROWS_PER_MATCH_MAX)
+        };
         match (self.method, groups) {
-            (Method::Concatenate, _) if self.count >= partitions.clone().count() * PARTITION_ROWS_MIN => {
+            (Method::Concatenate, _) if self.count >= partitions.clone().map(rows_min).sum() => {
                 let mut results = self.results.as_mut_slice();
                 for zones in partitions {
                     let (rows, mask) = join(zones)?;

@@ -14,19 +14,17 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
 
-use arrow::array::{
-    Array, ArrayRef, AsArray, BooleanBufferBuilder, DictionaryArray, Int32Array, RecordBatch, RecordBatchOptions,
-};
+use arrow::array::{Array, ArrayRef, AsArray, DictionaryArray, Int32Array, RecordBatch, RecordBatchOptions};
 use arrow::buffer::{BooleanBuffer, Buffer};
 use arrow::compute::take;
-use arrow::datatypes::{ArrowNativeType, Int32Type, SchemaRef};
+use arrow::datatypes::{ArrowNativeType, Field, Int32Type, Schema, SchemaRef};
 use arrow::error::ArrowError;
 use datafusion::logical_expr::Operator;
 use datafusion::physical_expr::expressions::{BinaryExpr, CastExpr, Column, IsNullExpr, LikeExpr, Literal};
 use datafusion::physical_expr::utils::collect_columns;
 use datafusion::physical_expr::{PhysicalExpr, split_conjunction};
 use overlay_columnar::ordered::{self, collect_mask};
-use overlay_columnar::zone_rows::{ZoneColumnView, ZoneRows};
+use overlay_columnar::zone_rows::ZoneRows;
 use overlay_core::TableSchema;
 use overlay_core::table::dictionary_type;
 use parking_lot::RwLock;
@@ -37,8 +35,8 @@ use crate::aggregation::is_cheap_row_expression;
 use crate::planning::late_conditions::is_key_filter;
 use crate::range_predicate::{RangePredicate, Term};
 
-/// Copying a row costs about as much as evaluating a simple condition on this many.
-const ROWS_PER_COPY_MIN: usize = 4;
+/// The most entries per row of a dictionary that is evaluated as a whole. Other zones will need them too.
+const ENTRIES_PER_ROW_MAX: usize = 16;
 
 /// The runs of later zones that are evaluated in advance. They cost about as much as starting another evaluation.
 const RUNS_AHEAD: usize = 512;
@@ -69,6 +67,8 @@ pub(super) enum Condition {
 /// A condition for DataFusion, rewritten over only the columns that it references.
 pub(super) struct Expression {
     expr: Arc<dyn PhysicalExpr>,
+    /// If present, the condition is that the key of `expr` is within these bounds. DataFusion compares more slowly.
+    bounds: Option<(i64, i64)>,
     columns: Vec<usize>,
     schema: SchemaRef,
     is_on_tags: bool,
@@ -139,27 +139,41 @@ impl Condition {
                 let first = operands[0].mask(zone, candidates.clone(), effort)?;
                 &first | &operands[1].mask(zone, &candidates & &!&first, effort)?
             }
-            Condition::Range { column, low, high } => range_mask(zone, *column, *low, *high)?,
-            Condition::Null { column } => !&range_mask(zone, *column, i64::MIN, i64::MAX)?,
+            Condition::Range { column, low, high } => return zone.rows_between(*column, *low, *high, &candidates),
+            Condition::Null { column } => !&zone.rows_between(*column, i64::MIN, i64::MAX, &candidates)?,
             Condition::Other(expression) => expression.mask(zone, &candidates, effort)?,
         };
         Some(&mask & &candidates)
     }
+
+    /// Like [`Condition::mask`] for all rows and little effort. Applies `narrow` after the conditions on tags.
+    pub fn narrowed_mask(
+        &self,
+        zone: &ZoneRows,
+        narrow: impl FnOnce(BooleanBuffer) -> BooleanBuffer,
+    ) -> Option<BooleanBuffer> {
+        let parts = if let Condition::All(parts) = self { parts } else { std::slice::from_ref(self) };
+        let tag_count = parts.partition_point(|part| matches!(part, Condition::Other(it) if it.is_on_tags));
+        let apply =
+            |parts: &[Condition], rows| parts.iter().try_fold(rows, |rows, it| it.mask(zone, rows, Effort::Cheap));
+        apply(&parts[tag_count..], narrow(apply(&parts[..tag_count], BooleanBuffer::new_set(zone.len()))?))
+    }
 }
 
-fn range_mask(zone: &ZoneRows, column: usize, low: i64, high: i64) -> Option<BooleanBuffer> {
-    match zone.column(column) {
-        ZoneColumnView::Coded(coded, rows) => {
-            let mut words = vec![0; zone.len().div_ceil(64)];
-            coded.set_matching_bits(rows.clone(), &coded.codes_between(low, high), rows.start, &mut words);
-            Some(BooleanBuffer::new(words.into(), 0, zone.len()))
-        }
-        ZoneColumnView::Rows(values) => {
-            let mask = ordered::mask_between(&values, low, high)?;
-            Some(values.nulls().map_or_else(|| mask.clone(), |nulls| &mask & nulls.inner()))
-        }
-        ZoneColumnView::Runs(_) | ZoneColumnView::NotRead => None,
-    }
+/// Takes apart a comparison of a computed number with a constant. Returns the former, and the bounds of its key.
+fn as_computed_range(
+    condition: &Arc<dyn PhysicalExpr>,
+    schema: &Schema,
+) -> Option<(Arc<dyn PhysicalExpr>, (i64, i64))> {
+    let comparison = condition.downcast_ref::<BinaryExpr>().filter(|it| it.right().is::<Literal>())?;
+    let data_type = comparison.left().data_type(schema).ok().filter(ordered::always_has_keys)?;
+    let on_column = BinaryExpr::new(Arc::new(Column::new("", 0)), *comparison.op(), Arc::clone(comparison.right()));
+    let range = RangePredicate::from_expr(
+        &(Arc::new(on_column) as _),
+        &Schema::new([Field::new("", data_type, true)].to_vec()),
+    )?;
+    let [Term::Number { low, high, .. }] = range.terms[..] else { return None };
+    Some((Arc::clone(comparison.left()), (low, high)))
 }
 
 impl Expression {
@@ -171,10 +185,14 @@ impl Expression {
             let pattern = like.pattern().downcast_ref::<Literal>();
             text.is::<Column>() && pattern.is_some_and(|pattern| pattern.value().size() <= 256)
         });
+        let schema = Arc::new(table.arrow().project(&columns).ok()?);
+        let (expr, bounds) =
+            as_computed_range(&expr, &schema).map_or((expr, None), |(expr, bounds)| (expr, Some(bounds)));
         Some(Expression {
+            bounds,
             is_cheap: is_plain_like || is_key_filter(condition) || is_cheap_row_expression(condition, table.arrow()),
             is_on_tags,
-            schema: Arc::new(table.arrow().project(&columns).ok()?),
+            schema,
             expr,
             columns,
             runs: Memo::default(),
@@ -191,7 +209,6 @@ impl Expression {
             return Some(zone.mask_of(&zone.rows_of_runs(&self.run_mask(zone, values, effort)?)));
         }
         let new_states = |entries: usize| Ok::<_, ()>((0..=entries).map(|_| AtomicU8::new(UNKNOWN)).collect());
-        let is_sparse = candidates.count_set_bits() * ROWS_PER_COPY_MIN <= zone.len();
         match self.columns[..] {
             [column] if let Some((coded, rows)) = zone.coded(column) => {
                 let states = || new_states(coded.value_count());
@@ -199,35 +216,25 @@ impl Expression {
                 let entries = |codes: Int32Array| take(&coded.dictionary_with_null(), &codes, None).ok();
                 self.entry_mask(&coded.codes(rows), &states, entries, effort)
             }
-            [column] if self.schema.field(0).data_type() == &dictionary_type() => {
-                let column = zone.column(column).into_values()?;
-                let strings = column.as_dictionary_opt::<Int32Type>()?;
-                let dictionary = strings.values();
-                let states = self.strings.get(dictionary, Arc::ptr_eq, || new_states(dictionary.len())).ok()?;
-                let null_key = i32::try_from(dictionary.len()).ok()?;
-                let keys = match strings.null_count() {
-                    0 => strings.keys().values().clone(),
-                    _ => strings.keys().iter().map(|key| key.unwrap_or(null_key)).collect(),
-                };
-                let entries = |keys: Int32Array| {
-                    let keys = keys.unary_opt(|key| (key != null_key).then_some(key));
-                    Some(Arc::new(DictionaryArray::<Int32Type>::try_new(keys, Arc::clone(dictionary)).ok()?) as _)
-                };
-                self.entry_mask(&keys, &states, entries, effort)
+            [_] if self.schema.field(0).data_type() == &dictionary_type() => {
+                zone.test_rows(&self.columns, candidates, |values, _| {
+                    let strings = values[0].as_dictionary_opt::<Int32Type>()?;
+                    let dictionary = strings.values();
+                    let states = self.strings.get(dictionary, Arc::ptr_eq, || new_states(dictionary.len())).ok()?;
+                    let null_key = i32::try_from(dictionary.len()).ok()?;
+                    let keys = match strings.null_count() {
+                        0 => strings.keys().values().clone(),
+                        _ => strings.keys().iter().map(|key| key.unwrap_or(null_key)).collect(),
+                    };
+                    let entries = |keys: Int32Array| {
+                        let keys = keys.unary_opt(|key| (key != null_key).then_some(key));
+                        Some(Arc::new(DictionaryArray::<Int32Type>::try_new(keys, Arc::clone(dictionary)).ok()?) as _)
+                    };
+                    self.entry_mask(&keys, &states, entries, effort)
+                })
             }
             _ if !self.is_allowed(effort) => None,
-            _ if !is_sparse => self.evaluate(zone.select(&self.columns, None).ok()?.columns(), zone.len()),
-            _ => {
-                let rows = zone.select(&self.columns, Some(candidates)).ok()?;
-                let matches = self.evaluate(rows.columns(), rows.num_rows())?;
-                let mut mask = BooleanBufferBuilder::new(zone.len());
-                mask.append_n(zone.len(), false);
-                let bytes = mask.as_slice_mut();
-                for (row, is_match) in candidates.set_indices().zip(&matches) {
-                    bytes[row / 8] |= u8::from(is_match) << (row % 8);
-                }
-                Some(mask.finish())
-            }
+            _ => zone.test_rows(&self.columns, candidates, |values, rows| self.evaluate(values, rows)),
         }
     }
 
@@ -266,12 +273,14 @@ impl Expression {
         if results.contains(&UNKNOWN) {
             let unknown = keys.iter().zip(&results).filter(|(_, state)| **state == UNKNOWN);
             let mut unknown: Vec<i32> = unknown.map(|(key, _)| key.as_usize() as i32).collect();
-            // Sorting would take longer than evaluating the whole of a small dictionary.
-            if self.is_cheap && states.len() <= keys.len() {
-                unknown = (0..=*unknown.iter().max()?).collect();
+            // Sorting takes longer than evaluating a cheap condition again, or on further entries.
+            if !self.is_cheap {
+                unknown.sort_unstable();
+                unknown.dedup();
+            } else if states.len() <= unknown.len() * ENTRIES_PER_ROW_MAX {
+                let last = *unknown.iter().max()?;
+                unknown = (0..=last).filter(|key| states[*key as usize].load(Ordering::Relaxed) == UNKNOWN).collect();
             }
-            unknown.sort_unstable();
-            unknown.dedup();
             let values = entries(unknown.clone().into()).filter(|_| self.is_allowed(effort))?;
             for (key, is_match) in unknown.iter().zip(&self.evaluate(&[values], unknown.len())?) {
                 states[*key as usize].store(if is_match { IS_MATCH } else { IS_NO_MATCH }, Ordering::Relaxed);
@@ -288,6 +297,9 @@ impl Expression {
     fn evaluate(&self, columns: &[ArrayRef], rows: usize) -> Option<BooleanBuffer> {
         let rows = with_used_entries(Arc::clone(&self.schema), columns, rows).ok()?;
         let values = self.expr.evaluate(&rows).ok()?.into_array(rows.num_rows()).ok()?;
+        if let Some((low, high)) = self.bounds {
+            return ordered::values_between(&values, low, high);
+        }
         let values = values.as_boolean_opt()?;
         Some(values.nulls().map_or_else(|| values.values().clone(), |nulls| values.values() & nulls.inner()))
     }

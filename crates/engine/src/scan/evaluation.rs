@@ -45,10 +45,11 @@ impl RowCost {
     }
 
     /// Evaluates the predicate on `zones` for at most one time slice. Returns `true` if evaluation is complete or no
-    /// longer needed, and `false` if it must be resumed later.
+    /// longer needed, and `false` if it must be resumed later. Each zone is first offered to `cheap_matches`.
     pub(super) fn evaluate<'a>(
         &self,
         filter: &ZoneFilter,
+        cheap_matches: impl Fn(&ZoneRows) -> Option<Matches>,
         work_clock: &Clock,
         should_stop: impl Fn() -> bool,
         zones: impl Iterator<Item = (&'a mut Evaluation, &'a ZoneRows)>,
@@ -63,7 +64,7 @@ impl RowCost {
                 if spent >= TIME_SLICE {
                     return false;
                 }
-                let known = evaluation.mask.is_empty().then(|| filter.cheap_matches(rows)).flatten();
+                let known = evaluation.mask.is_empty().then(|| cheap_matches(rows)).flatten();
                 let evaluated_rows = match known {
                     Some(matches) => {
                         matches.append_to(rows.len(), &mut evaluation.mask);

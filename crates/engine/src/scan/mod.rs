@@ -50,6 +50,7 @@ use crate::message::{ZoneAccess, ZonePayload, ZoneResult};
 use crate::storage::pre_aggregates::PreAggregates;
 use crate::storage::store::PartitionStorage;
 use crate::storage::zone::Zone;
+use crate::storage::zone_index::ZoneIndex;
 use combined_zones::CombinedZones;
 pub use combined_zones::CopyBudget;
 use evaluation::{Evaluation, RowCost};
@@ -244,7 +245,13 @@ impl ScanJobs {
     }
 
     fn evaluate<'a>(&self, zones: impl Iterator<Item = (&'a mut Evaluation, &'a ZoneRows)>) -> bool {
-        self.row_cost.evaluate(&self.filter, &self.work_clock, || self.should_stop(), zones)
+        let cheap_matches = |zone: &ZoneRows| {
+            self.filter.cheap_matches(zone, |rows| match &self.stage {
+                Some(ZoneStage::Top(top)) => top.within_threshold(zone, rows),
+                _ => rows,
+            })
+        };
+        self.row_cost.evaluate(&self.filter, cheap_matches, &self.work_clock, || self.should_stop(), zones)
     }
 
     /// Executes the task on the calling thread.
@@ -284,6 +291,12 @@ impl ScanJobs {
     fn top_k_column(&self) -> Option<(&TopK, usize)> {
         let Some(ZoneStage::Top(top)) = &self.stage else { return None };
         Some((top, top.ordered_column(self.filter.table())?))
+    }
+
+    /// Returns whether the bounds of a zone show that the best rows so far sort before all of its rows.
+    fn is_beyond_top_k(&self, index: &ZoneIndex, zone: u32) -> bool {
+        self.top_k_column()
+            .is_some_and(|(top, column)| index.bounds(column).is_some_and(|it| top.excludes(&it[zone as usize])))
     }
 
     /// Reduces the matches to the zone's top-k rows, if the scan has a top-k stage.
@@ -383,9 +396,7 @@ impl ScanJobs {
         let index = &pending.partition.index;
         let mut result =
             self.empty_result(pending.requested, stored_zone, pending.partition.zones.len(), ZoneAccess::Scanned);
-        if let Some((top, column)) = self.top_k_column()
-            && index.bounds(column).is_some_and(|bounds| top.excludes(&bounds[pending.zone as usize]))
-        {
+        if self.is_beyond_top_k(index, pending.zone) {
             return Ok(Some(vec![ZoneResult { access: ZoneAccess::ZoneMap, ..result }]));
         }
         result.bytes_scanned = self.filter.bytes_of(&stored_zone.rows);

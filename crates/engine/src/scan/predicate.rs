@@ -14,7 +14,7 @@ use arrow::datatypes::{DataType, SchemaRef};
 use datafusion::common::pruning::PruningStatistics;
 use datafusion::error::{DataFusionError, Result};
 use datafusion::physical_expr::utils::{collect_columns, reassign_expr_columns};
-use datafusion::physical_expr::{PhysicalExpr, split_conjunction};
+use datafusion::physical_expr::{PhysicalExpr, conjunction, conjunction_opt, split_conjunction};
 use datafusion::physical_optimizer::pruning::{PruningPredicate, PruningPredicateBuilder};
 use overlay_columnar::encoding::EncodeError;
 use overlay_columnar::encoding::row_block::RowBlock;
@@ -26,7 +26,8 @@ use super::conditions::{Condition, Effort, with_used_entries};
 use super::short_circuit;
 use crate::message::ScanPath;
 use crate::range_predicate::RangePredicate;
-use crate::storage::zone_index::{ResolvedTerms, ZoneIndex};
+use crate::storage::store::MemoryPartition;
+use crate::storage::zone_index::{ResolvedTerms, Verdict, ZoneIndex};
 
 /// An expression failed on some row, for example by dividing by zero. The query is at fault, not the node.
 #[derive(Debug, thiserror::Error)]
@@ -76,6 +77,8 @@ pub struct ZoneFilter {
     condition: Option<Condition>,
     /// Built on first use, because range predicates do not need it.
     pruning: OnceLock<Option<PruningPredicate>>,
+    /// The conjuncts that are direct comparisons, and the pruning predicate of the others. Built on first use.
+    split_pruning: OnceLock<(RangePredicate, Option<PruningPredicate>)>,
     table: TableSchema,
     projection: Vec<usize>,
     path: ScanPath,
@@ -116,6 +119,7 @@ impl ZoneFilter {
             conjunction,
             condition,
             pruning,
+            split_pruning: OnceLock::new(),
             table,
             projection,
             path,
@@ -129,6 +133,24 @@ impl ZoneFilter {
             self.predicate.as_ref().and_then(|predicate| build_pruning_predicate(predicate, self.table.arrow()))
         });
         prune(pruning.as_ref(), statistics)
+    }
+
+    /// Like [`ZoneFilter::may_match`] for the zones of a partition in memory, whose index decides comparisons faster.
+    pub fn zones_may_match(&self, partition: &MemoryPartition) -> Vec<bool> {
+        let (ranges, pruning) = self.split_pruning.get_or_init(|| {
+            let schema = self.table.arrow();
+            let is_range = |part: &Arc<dyn PhysicalExpr>| {
+                self.path != ScanPath::Reference && RangePredicate::from_expr(part, schema).is_some()
+            };
+            let (ranges, others): (Vec<_>, Vec<_>) =
+                self.predicate.iter().flat_map(split_conjunction).cloned().partition(is_range);
+            let ranges = RangePredicate::from_expr(&conjunction(ranges), schema).unwrap_or_default();
+            (ranges, conjunction_opt(others).and_then(|others| build_pruning_predicate(&others, schema)))
+        });
+        let Some(terms) = partition.index.resolve(ranges) else { return self.may_match(partition.zone_map.as_ref()) };
+        let mut may_match = prune(pruning.as_ref(), partition.zone_map.as_ref());
+        may_match.iter_mut().enumerate().for_each(|(zone, may)| *may = *may && terms.verdict(zone) != Verdict::NoRow);
+        may_match
     }
 
     /// Resolves the predicate against a partition's index, if direct comparisons can evaluate it there.
@@ -179,8 +201,9 @@ impl ZoneFilter {
     /// Returns the matching rows of a zone, as evaluated by DataFusion.
     pub fn apply(&self, zone: &ZoneRows) -> Result<Matches> {
         let Some((predicate, columns)) = &self.projected_predicate else { return Ok(Matches::all(zone)) };
-        if let Some(matches) = self.apply_condition(zone, Effort::Any) {
-            return Ok(matches);
+        let mask = |condition: &Condition| condition.mask(zone, BooleanBuffer::new_set(zone.len()), Effort::Any);
+        if let Some(mask) = self.condition.as_ref().and_then(mask) {
+            return Ok(Matches::from_mask(mask));
         }
         let batch = zone.select(columns, None)?;
         let batch = with_used_entries(batch.schema(), batch.columns(), zone.len())?;
@@ -190,13 +213,14 @@ impl ZoneFilter {
         Ok(Matches::from_mask(mask.values().clone()))
     }
 
-    /// Returns the matching rows of a zone, unless that requires evaluating an expression that may be slow.
-    pub fn cheap_matches(&self, zone: &ZoneRows) -> Option<Matches> {
-        self.apply_condition(zone, Effort::Cheap)
-    }
-
-    fn apply_condition(&self, zone: &ZoneRows, effort: Effort) -> Option<Matches> {
-        self.condition.as_ref()?.mask(zone, BooleanBuffer::new_set(zone.len()), effort).map(Matches::from_mask)
+    /// Returns the matching rows of a zone, unless that requires evaluating an expression that may be slow. `narrow` may
+    /// remove rows that are not needed, after the conditions on tags and before the others.
+    pub fn cheap_matches(
+        &self,
+        zone: &ZoneRows,
+        narrow: impl FnOnce(BooleanBuffer) -> BooleanBuffer,
+    ) -> Option<Matches> {
+        self.condition.as_ref()?.narrowed_mask(zone, narrow).map(Matches::from_mask)
     }
 
     /// Returns the matching rows by directly comparing `undecided_terms`, the terms that the zone's bounds did not

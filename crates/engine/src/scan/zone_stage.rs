@@ -2,7 +2,7 @@
 
 use std::collections::BinaryHeap;
 
-use arrow::array::{Array, BooleanBufferBuilder, UInt32Array};
+use arrow::array::{BooleanBufferBuilder, UInt32Array};
 use arrow::buffer::BooleanBuffer;
 use arrow::compute::{SortColumn, SortOptions, lexsort_to_indices};
 use datafusion::common::plan_err;
@@ -77,7 +77,8 @@ impl TopK {
         if matches.rows == 0 {
             return Ok(matches);
         }
-        let matches = top_matches(&self.top, zone, self.within_threshold(zone, matches))?;
+        let rows = matches.mask().cloned().unwrap_or_else(|| BooleanBuffer::new_set(zone.len()));
+        let matches = top_matches(&self.top, zone, Matches::from_mask(self.within_threshold(zone, rows)).simplified())?;
         if matches.rows == 0 {
             return Ok(matches);
         }
@@ -113,45 +114,35 @@ impl TopK {
         Some(self.top.order[0].column).filter(|column| ordered::is_ordered(&table.columns[*column].data_type))
     }
 
-    /// Returns whether no row of a zone is among the first, given its bounds in [`TopK::ordered_column`].
-    pub(super) fn excludes(&self, bounds: &Bounds) -> bool {
-        let order = self.top.order[0];
-        self.threshold().is_some_and(|threshold| {
-            let best_key = if order.descending { bounds.high } else { bounds.low };
-            let is_null_among_first = bounds.has_nulls && self.may_have_nulls && self.rank(None) <= threshold;
-            !is_null_among_first && self.rank(Some(best_key)) > threshold
-        })
+    /// Returns the best rank that a row of a zone can have, given its bounds in [`TopK::ordered_column`].
+    pub(super) fn best_rank(&self, bounds: &Bounds) -> i128 {
+        let best_value = self.rank(Some(if self.top.order[0].descending { bounds.high } else { bounds.low }));
+        if bounds.has_nulls && self.may_have_nulls { best_value.min(self.rank(None)) } else { best_value }
     }
 
-    /// Removes the matches whose first sort key is a value that ranks after the best rows so far.
-    fn within_threshold(&self, zone: &ZoneRows, matches: Matches) -> Matches {
-        let Some(rank) = self.threshold().filter(|rank| *rank != i128::MAX) else { return matches };
+    /// Returns whether no row of a zone is among the first, given its bounds in [`TopK::ordered_column`].
+    pub(super) fn excludes(&self, bounds: &Bounds) -> bool {
+        self.threshold().is_some_and(|threshold| self.best_rank(bounds) > threshold)
+    }
+
+    /// Removes the `rows` whose first sort key ranks after the best rows so far.
+    pub(super) fn within_threshold(&self, zone: &ZoneRows, rows: BooleanBuffer) -> BooleanBuffer {
+        let Some(rank) = self.threshold().filter(|rank| *rank != i128::MAX) else { return rows };
         let order = self.top.order[0];
-        let (low, high) = match i64::try_from(rank) {
-            Ok(rank) if order.descending => (!rank, i64::MAX),
-            Ok(rank) => (i64::MIN, rank),
+        let between = |low, high| zone.rows_between(order.column, low, high, &rows);
+        let within = match i64::try_from(rank) {
             // The best rows are all null.
-            Err(_) => (1, 0),
-        };
-        let mask = match zone.column(order.column) {
-            ZoneColumnView::Coded(coded, rows) => {
-                let mut words = vec![0; zone.len().div_ceil(64)];
-                let mut codes = vec![coded.codes_between(low, high)];
-                let has_first_nulls = order.nulls_first && self.may_have_nulls;
-                codes.extend(has_first_nulls.then(|| coded.value_count()..coded.value_count() + 1));
-                for codes in codes.iter().filter(|codes| !codes.is_empty()) {
-                    coded.set_matching_bits(rows.clone(), codes, rows.start, &mut words);
-                }
-                BooleanBuffer::new(words.into(), 0, zone.len())
+            Err(_) => between(i64::MIN, i64::MAX).map(|values| &rows & &!&values),
+            Ok(i64::MAX) => None,
+            // Removing the worse values keeps the nulls.
+            Ok(rank) if order.nulls_first && self.may_have_nulls => {
+                let worse = if order.descending { between(i64::MIN, !rank - 1) } else { between(rank + 1, i64::MAX) };
+                worse.map(|worse| &rows & &!&worse)
             }
-            ZoneColumnView::Rows(values) => match (ordered::mask_between(&values, low, high), values.nulls()) {
-                (Some(mask), Some(nulls)) => &mask | &!nulls.inner(),
-                (Some(mask), None) => mask,
-                (None, _) => return matches,
-            },
-            ZoneColumnView::Runs(_) | ZoneColumnView::NotRead => return matches,
+            Ok(rank) if order.descending => between(!rank, i64::MAX),
+            Ok(rank) => between(i64::MIN, rank),
         };
-        Matches::from_mask(matches.mask().map_or_else(|| mask.clone(), |matching| matching & &mask))
+        within.unwrap_or(rows)
     }
 }
 

@@ -75,9 +75,6 @@ pub struct ResolvedTerms {
     terms: Arc<[ResolvedTerm]>,
 }
 
-/// The terms that must be compared row by row, each with its column.
-type RowTerms<'a, 'z> = Vec<(&'a ResolvedTerm, ZoneColumnView<'z>)>;
-
 impl ZoneIndex {
     /// Builds the index in one pass over the zones. `count_columns` are the tag and the field of the count index.
     pub fn build(zones: &[Zone], count_columns: Option<(usize, usize)>) -> ZoneIndex {
@@ -138,7 +135,7 @@ impl ZoneIndex {
     }
 
     /// Returns the sorted dictionary that the bounds of a string column refer to.
-    pub(super) fn dictionary(&self, column: usize) -> Option<&ArrayRef> {
+    pub(crate) fn dictionary(&self, column: usize) -> Option<&ArrayRef> {
         let dictionary = self.dictionaries.get(column)?.as_ref()?;
         dictionary.is_sorted.then_some(&dictionary.strings)
     }
@@ -169,6 +166,11 @@ impl ResolvedTerms {
                 continue;
             };
             if bounds.high < low || high < bounds.low || bounds.low > bounds.high {
+                return Verdict::NoRow;
+            }
+            if let ResolvedTerm::Keys { keys, .. } = term
+                && keys.get(keys.partition_point(|key| *key < bounds.low)).is_none_or(|key| *key > bounds.high)
+            {
                 return Verdict::NoRow;
             }
             let bounds_within_range = match term {
@@ -206,30 +208,22 @@ impl ResolvedTerms {
     /// Returns the mask of rows that satisfy the terms in `undecided`, or `None` for an unsupported column type.
     pub fn mask(&self, rows: &ZoneRows, undecided: &[usize]) -> Option<BooleanBuffer> {
         let (spans, row_terms) = self.spans(rows, undecided)?;
-        let mut mask: Option<BooleanBuffer> = None;
-        for (term, column) in row_terms {
-            let term_mask = match column {
-                ZoneColumnView::NotRead => return None,
-                ZoneColumnView::Coded(coded, range) => {
+        let mut mask = rows.mask_of(&spans);
+        for term in row_terms {
+            mask = match rows.coded(term.column()) {
+                Some((coded, range)) => {
                     let codes = term.codes(coded)?;
                     let mut words = vec![0u64; rows.len().div_ceil(64)];
                     for span in &spans {
                         let span = range.start + span.start..range.start + span.end;
                         coded.set_matching_bits(span, &codes, range.start, &mut words);
                     }
-                    BooleanBuffer::new(words.into(), 0, rows.len())
+                    &mask & &BooleanBuffer::new(words.into(), 0, rows.len())
                 }
-                ZoneColumnView::Rows(values) | ZoneColumnView::Runs(values) => {
-                    let matches = term.mask(&values)?;
-                    if covers_all_rows(&spans, rows.len()) { matches } else { &matches & &rows.mask_of(&spans) }
-                }
+                None => rows.test_rows(&[term.column()], &mask, |values, _| term.mask(&values[0]))?,
             };
-            mask = Some(match mask {
-                None => term_mask,
-                Some(previous) => &previous & &term_mask,
-            });
         }
-        Some(mask.unwrap_or_else(|| rows.mask_of(&spans)))
+        Some(mask)
     }
 
     /// Counts the rows that satisfy the terms in `undecided`. Equals the number of bits set in [`ResolvedTerms::mask`],
@@ -238,7 +232,7 @@ impl ResolvedTerms {
         let (spans, row_terms) = self.spans(rows, undecided)?;
         match row_terms.as_slice() {
             [] => Some(spans.iter().map(|span| span.len() as u64).sum()),
-            [(term, ZoneColumnView::Coded(coded, range))] => {
+            [term] if let Some((coded, range)) = rows.coded(term.column()) => {
                 let codes = term.codes(coded)?;
                 let count = |span: &Range<usize>| coded.count(range.start + span.start..range.start + span.end, &codes);
                 Some(spans.iter().map(count).sum())
@@ -251,29 +245,25 @@ impl ResolvedTerms {
     /// the remaining terms.
     ///
     /// A partition is sorted by its series key, so there are few ranges, and rows outside them are never read.
-    fn spans<'z>(&self, rows: &'z ZoneRows, undecided: &[usize]) -> Option<(Vec<Range<usize>>, RowTerms<'_, 'z>)> {
+    fn spans(&self, rows: &ZoneRows, undecided: &[usize]) -> Option<(Vec<Range<usize>>, Vec<&ResolvedTerm>)> {
         let mut run_mask: Option<BooleanBuffer> = None;
         let mut row_terms = Vec::new();
         for position in undecided {
             let term = &self.terms[*position];
-            match rows.column(term.column()) {
-                ZoneColumnView::Runs(values) => {
+            match rows.run_values(term.column()) {
+                Some(values) => {
                     let term_mask = term.mask(&values)?;
                     run_mask = Some(match run_mask {
                         None => term_mask,
                         Some(previous) => &previous & &term_mask,
                     });
                 }
-                column => row_terms.push((term, column)),
+                None => row_terms.push(term),
             }
         }
         let Some(run_mask) = run_mask else { return Some((std::iter::once(0..rows.len()).collect(), row_terms)) };
         Some((rows.rows_of_runs(&run_mask), row_terms))
     }
-}
-
-fn covers_all_rows(spans: &[Range<usize>], rows: usize) -> bool {
-    matches!(spans, [only] if only.len() == rows)
 }
 
 impl ResolvedTerm {

@@ -94,7 +94,7 @@ fn stage_from_wire(stage: Stage) -> Result<PartialStage, Failure> {
 fn aggregate_to_wire(aggregate: &PartialAggregate) -> wire::PartialAggregate {
     let state = |state: &PartialState| wire::PartialState {
         kind: wire_code(&STATE_KINDS, &state.kind),
-        argument: state.argument.as_ref().map(|argument| argument.0.clone()).unwrap_or_default(),
+        arguments: state.arguments.iter().map(|argument| argument.0.clone()).collect(),
     };
     wire::PartialAggregate {
         keys: aggregate.keys.iter().map(|key| key.0.clone()).collect(),
@@ -106,7 +106,7 @@ fn aggregate_to_wire(aggregate: &PartialAggregate) -> wire::PartialAggregate {
 fn aggregate_from_wire(aggregate: wire::PartialAggregate) -> Result<PartialAggregate, Failure> {
     let state = |state: wire::PartialState| {
         let kind = *STATE_KINDS.get(state.kind as usize).ok_or_else(|| malformed("unknown partial aggregate state"))?;
-        Ok(PartialState { kind, argument: (!state.argument.is_empty()).then_some(WireExpression(state.argument)) })
+        Ok(PartialState { kind, arguments: state.arguments.into_iter().map(WireExpression).collect() })
     };
     Ok(PartialAggregate {
         keys: aggregate.keys.into_iter().map(WireExpression).collect(),
@@ -182,7 +182,8 @@ pub(crate) fn scan_request_from_wire(mut request: wire::ScanRequest) -> Result<S
 /// The wire code of a value is its index in this table. The same applies to the tables below.
 const SCAN_PATHS: [ScanPath; 3] = [ScanPath::Any, ScanPath::NoIndex, ScanPath::Reference];
 
-const STATE_KINDS: [StateKind; 4] = [StateKind::Count, StateKind::Sum, StateKind::Min, StateKind::Max];
+const STATE_KINDS: [StateKind; 5] =
+    [StateKind::Count, StateKind::Sum, StateKind::Min, StateKind::Max, StateKind::Moments];
 
 const ZONE_ACCESSES: [ZoneAccess; 4] = [ZoneAccess::Scanned, ZoneAccess::Index, ZoneAccess::ZoneMap, ZoneAccess::Cache];
 

@@ -2,12 +2,14 @@
 //!
 //! Each key column assigns ids to its values in order of first appearance. Group ids are built one key at a time. For
 //! `GROUP BY a, b, c`, the ids of `a` and `b` are mapped to an id for `(a, b)`, which is combined with the id of `c` in
-//! the same way. Aggregate values are bit-identical for any input order. Groups are returned in order of first
-//! appearance.
+//! the same way. Aggregate values other than moments are bit-identical for any input order. Groups are returned in
+//! order of first appearance.
 //!
+//! - `dense_ids` finds the ids of integers that are close together.
 //! - `pairs` maps a pair of ids to a group id.
 //! - `regroup` rolls groups up to fewer keys.
 
+mod dense_ids;
 mod pairs;
 mod regroup;
 
@@ -18,17 +20,23 @@ use arrow::array::{
     Array, ArrayRef, AsArray, Decimal128Array, DictionaryArray, Float64Array, Int32Array, Int64Array, RecordBatch,
     StringArray,
 };
-use arrow::datatypes::{DataType, Float64Type, Int64Type, SchemaRef, i256};
+use arrow::compute::cast;
+use arrow::datatypes::{DataType, Float64Type, Int32Type, Int64Type, SchemaRef, i256};
 use arrow::error::ArrowError;
 use datafusion::common::HashMap;
 use datafusion::common::hash_map::{Entry, EntryRef};
 use overlay_columnar::ordered;
+use overlay_core::table::dictionary_type;
 use overlay_functions::exact_cast;
+use overlay_functions::moments::{Formula, Moments};
+use overlay_functions::sliding_window::WindowSummary;
 
 use super::exact_float_sum::ExactFloatSum;
-use super::{BoundState, StateKind};
-use pairs::{PairInterner, slots_needed};
+use super::{BoundState, StateKind, encode_as_integers};
+use dense_ids::DenseIds;
+use pairs::{NO_ID, PairInterner, slots_needed};
 
+pub use dense_ids::DENSE_RANGE_MAX;
 pub use regroup::{ExtraKeyAggregate, ResultColumn};
 
 /// The bytes per entry in a hash table of keys: 24 for the entry and 1 for its control byte, divided by the maximum
@@ -49,6 +57,11 @@ pub enum FinalAggregate {
     DecimalMean(i8),
     Min,
     Max,
+    /// A function of the moments of this number of arguments.
+    Moments {
+        formula: Formula,
+        arguments: usize,
+    },
 }
 
 impl FinalAggregate {
@@ -61,6 +74,7 @@ impl FinalAggregate {
             StateKind::Sum => FinalAggregate::IntegerSum,
             StateKind::Min => FinalAggregate::Min,
             StateKind::Max => FinalAggregate::Max,
+            StateKind::Moments => FinalAggregate::Moments { formula: Formula::State, arguments: state.arguments.len() },
         }
     }
 
@@ -74,6 +88,7 @@ impl FinalAggregate {
             | FinalAggregate::DecimalMean(_) => StateKind::Sum,
             FinalAggregate::Min => StateKind::Min,
             FinalAggregate::Max => StateKind::Max,
+            FinalAggregate::Moments { .. } => StateKind::Moments,
         }
     }
 }
@@ -100,13 +115,14 @@ enum DistinctKeys {
         array: OnceLock<ArrayRef>,
         /// The bytes that the strings occupy in `strings` and `array` together.
         string_bytes: usize,
-        /// The most recent input dictionary, and the ids of the entries seen so far. The zones of a partition share one
+        /// The most recent input dictionary, and the id of each entry, or `NO_ID`. The zones of a partition share one
         /// dictionary.
-        last_dictionary: Option<(ArrayRef, Vec<Option<u32>>)>,
+        last_dictionary: Option<(ArrayRef, Vec<u32>)>,
     },
     Numbers {
         ids: HashMap<Option<i64>, u32>,
         numbers: Vec<Option<i64>>,
+        dense_ids: DenseIds,
     },
 }
 
@@ -126,6 +142,11 @@ enum AccumulatorColumn {
     Extremes {
         is_min: bool,
         extremes: Vec<Option<i64>>,
+    },
+    Moments {
+        formula: Formula,
+        arguments: usize,
+        moments: Vec<Moments>,
     },
     /// The minimum or maximum string of each rolled-up group. States are never added to this column.
     Strings(Vec<Option<Arc<str>>>),
@@ -155,14 +176,17 @@ impl DistinctKeys {
                 string_bytes: 0,
                 last_dictionary: None,
             },
-            _ => DistinctKeys::Numbers { ids: HashMap::default(), numbers: Vec::new() },
+            _ => DistinctKeys::Numbers { ids: HashMap::default(), numbers: Vec::new(), dense_ids: DenseIds::default() },
         }
     }
 
     fn ids(&mut self, column: &ArrayRef) -> Result<Vec<u32>, ArrowError> {
         match self {
-            DistinctKeys::Numbers { ids, numbers } => {
+            DistinctKeys::Numbers { ids, numbers, dense_ids } => {
                 let column = column.as_primitive::<Int64Type>();
+                if let Some(ids) = dense_ids.look_up(column, |number| intern(ids, numbers, Some(number))) {
+                    return Ok(ids);
+                }
                 // Try the previous id and its successor before hashing: the groups of a zone often have the same date,
                 // or the same times in the same order as an earlier zone.
                 let mut id = 0;
@@ -175,40 +199,42 @@ impl DistinctKeys {
             }
             DistinctKeys::Strings { ids, strings, null, last_dictionary, string_bytes, .. } => {
                 let type_error = || ArrowError::ComputeError("group key is not a string dictionary".to_owned());
-                let column = column.as_any_dictionary_opt().ok_or_else(type_error)?;
+                let column = column.as_dictionary_opt::<Int32Type>().ok_or_else(type_error)?;
                 let dictionary = column.values();
                 let entries = dictionary.as_string_opt::<i32>().ok_or_else(type_error)?;
                 let (_, entry_ids) = match last_dictionary {
                     Some(cached) if Arc::ptr_eq(&cached.0, dictionary) => cached,
-                    _ => last_dictionary.insert((Arc::clone(dictionary), vec![None; dictionary.len()])),
+                    _ => last_dictionary.insert((Arc::clone(dictionary), vec![NO_ID; dictionary.len()])),
                 };
-                let nulls = column.nulls();
-                let codes = match dictionary.is_empty() {
-                    // An empty dictionary has no valid codes, so all rows are NULL.
-                    true => vec![0; column.len()],
-                    false => column.normalized_keys(),
-                };
-                let rows = codes.into_iter().enumerate().map(|(row, code)| {
-                    if nulls.is_some_and(|nulls| nulls.is_null(row)) || entries.is_null(code) {
-                        return *null.get_or_insert_with(|| {
+                let known_id = |key: &i32| entry_ids.get(*key as usize).copied().unwrap_or(NO_ID);
+                let mut row_ids: Vec<u32> = column.keys().values().iter().map(known_id).collect();
+                if let Some(nulls) = column.nulls() {
+                    (!nulls.inner()).set_indices().for_each(|row| row_ids[row] = NO_ID);
+                }
+                for (row, row_id) in row_ids.iter_mut().enumerate().filter(|(_, id)| **id == NO_ID) {
+                    let Some(key) = column.key(row).filter(|key| entries.is_valid(*key)) else {
+                        *row_id = *null.get_or_insert_with(|| {
                             strings.push(None);
                             strings.len() as u32 - 1
                         });
+                        continue;
+                    };
+                    if entry_ids[key] == NO_ID {
+                        entry_ids[key] = match ids.entry_ref(entries.value(key)) {
+                            EntryRef::Occupied(entry) => *entry.get(),
+                            EntryRef::Vacant(entry) => {
+                                let text: Arc<str> = Arc::from(entries.value(key));
+                                // The string is stored twice: in an `Arc` (16 bytes of reference counts) and in the
+                                // array (a 4-byte offset).
+                                *string_bytes += 2 * text.len() + 20;
+                                strings.push(Some(Arc::clone(&text)));
+                                *entry.insert_with_key(text, strings.len() as u32 - 1)
+                            }
+                        };
                     }
-                    *entry_ids[code].get_or_insert_with(|| match ids.entry_ref(entries.value(code)) {
-                        EntryRef::Occupied(entry) => *entry.get(),
-                        EntryRef::Vacant(entry) => {
-                            let text: Arc<str> = Arc::from(entries.value(code));
-                            // The string is stored twice: in an `Arc` (16 bytes of reference counts) and in the array
-                            // (a 4-byte offset).
-                            *string_bytes += 2 * text.len() + 20;
-                            strings.push(Some(Arc::clone(&text)));
-                            let id = strings.len() as u32 - 1;
-                            *entry.insert_with_key(text, id)
-                        }
-                    })
-                });
-                Ok(rows.collect())
+                    *row_id = entry_ids[key];
+                }
+                Ok(row_ids)
             }
         }
     }
@@ -260,14 +286,15 @@ impl DistinctKeys {
             // The vector and the hash table each add a two-word pointer per string. This runs after every zone, so it
             // must not iterate over the strings.
             DistinctKeys::Strings { ids, strings, last_dictionary, string_bytes, .. } => {
-                let entry_ids = last_dictionary.as_ref().map_or(0, |(_, entry_ids)| entry_ids.capacity() * 8);
+                let entry_ids = last_dictionary.as_ref().map_or(0, |(_, entry_ids)| entry_ids.capacity() * 4);
                 string_bytes
                     + bytes_needed(strings, additional)
                     + slots_needed(ids.len(), ids.capacity(), additional) * KEY_ENTRY_BYTES
                     + entry_ids
             }
-            DistinctKeys::Numbers { ids, numbers } => {
-                bytes_needed(numbers, additional)
+            DistinctKeys::Numbers { ids, numbers, dense_ids } => {
+                dense_ids.memory_bytes()
+                    + bytes_needed(numbers, additional)
                     + slots_needed(ids.len(), ids.capacity(), additional) * KEY_ENTRY_BYTES
             }
         }
@@ -288,6 +315,9 @@ impl AccumulatorColumn {
             FinalAggregate::Min | FinalAggregate::Max => {
                 AccumulatorColumn::Extremes { is_min: aggregate == FinalAggregate::Min, extremes: Vec::new() }
             }
+            FinalAggregate::Moments { formula, arguments } => {
+                AccumulatorColumn::Moments { formula, arguments, moments: Vec::new() }
+            }
         }
     }
 
@@ -297,6 +327,7 @@ impl AccumulatorColumn {
             AccumulatorColumn::Floats { sums, .. } => sums.resize(groups, Default::default()),
             AccumulatorColumn::Integers { sums, .. } => sums.resize(groups, Default::default()),
             AccumulatorColumn::Extremes { extremes, .. } => extremes.resize(groups, None),
+            AccumulatorColumn::Moments { moments, .. } => moments.resize(groups, Moments::default()),
             AccumulatorColumn::Strings(strings) => strings.resize(groups, None),
         }
     }
@@ -332,7 +363,7 @@ impl AccumulatorColumn {
                     let sum = &mut sums[group];
                     let added = from_halves(high[row], low[row]);
                     sum.0 = sum.0.checked_add(count[row]).ok_or_else(overflow_error)?;
-                    sum.1 = sum.1.checked_add(added).ok_or_else(overflow_error)?;
+                    sum.1 = sum.1.checked_add(added).ok_or_else(sum_overflow_error)?;
                 }
             }
             AccumulatorColumn::Extremes { is_min, extremes } => {
@@ -341,6 +372,12 @@ impl AccumulatorColumn {
                     let value = values.value(row);
                     let best = extremes[group].get_or_insert(value);
                     *best = if *is_min { value.min(*best) } else { value.max(*best) };
+                }
+            }
+            AccumulatorColumn::Moments { arguments, moments, .. } => {
+                let states = Moments::state_names(*arguments).iter().map(|_| non_null(next_column()?).cloned());
+                for ((_, group), added) in rows.zip(Moments::from_states(&states.collect::<Result<Vec<_>, _>>()?)) {
+                    moments[group] = moments[group].combine(added);
                 }
             }
             AccumulatorColumn::Strings(_) => {}
@@ -380,6 +417,7 @@ impl AccumulatorColumn {
             AccumulatorColumn::Extremes { extremes, .. } => {
                 ordered::from_keys(&extremes[groups].iter().collect(), data_type)?
             }
+            AccumulatorColumn::Moments { formula, moments, .. } => formula.evaluate(&moments[groups]),
             AccumulatorColumn::Strings(strings) => {
                 exact_cast(&strings[groups].iter().map(Option::as_deref).collect::<StringArray>(), data_type)?
             }
@@ -404,6 +442,7 @@ impl AccumulatorColumn {
             AccumulatorColumn::Extremes { extremes, .. } => {
                 vec![Arc::new(extremes.iter().copied().collect::<Int64Array>())]
             }
+            AccumulatorColumn::Moments { arguments, moments, .. } => Moments::to_states(moments, *arguments),
             AccumulatorColumn::Strings(_) => Vec::new(),
         }
     }
@@ -414,6 +453,7 @@ impl AccumulatorColumn {
             AccumulatorColumn::Floats { sums, .. } => bytes_needed(sums, additional),
             AccumulatorColumn::Integers { sums, .. } => bytes_needed(sums, additional),
             AccumulatorColumn::Extremes { extremes, .. } => bytes_needed(extremes, additional),
+            AccumulatorColumn::Moments { moments, .. } => bytes_needed(moments, additional),
             // The strings themselves are counted with the keys.
             AccumulatorColumn::Strings(strings) => bytes_needed(strings, additional),
         }
@@ -446,7 +486,9 @@ fn integer_values(column: &ArrayRef) -> Result<&[i64], ArrowError> {
 
 fn count_values(column: &ArrayRef) -> Result<&[i64], ArrowError> {
     let counts = integer_values(column)?;
-    match counts.iter().find(|count| **count < 0) {
+    // Unlike a search, this vectorizes.
+    let has_negative = counts.iter().fold(0, |bits, count| bits | count) < 0;
+    match has_negative.then(|| counts.iter().min()).flatten() {
         None => Ok(counts),
         Some(count) => Err(ArrowError::ComputeError(format!("partial state has negative count {count}"))),
     }
@@ -456,6 +498,11 @@ fn count_values(column: &ArrayRef) -> Result<&[i64], ArrowError> {
 /// invalid.
 fn overflow_error() -> ArrowError {
     ArrowError::ArithmeticOverflow("invalid partial states: merged count or sum is out of range".to_owned())
+}
+
+/// Returns the error for a sum of decimals that exceeds 128 bits.
+pub fn sum_overflow_error() -> ArrowError {
+    ArrowError::ArithmeticOverflow("a sum is out of range for its decimal type".to_owned())
 }
 
 /// Reassembles a sum from its upper and lower 64 bits.
@@ -483,6 +530,21 @@ impl GroupMerger {
         GroupMerger { keys, pairs, accumulators, group_count }
     }
 
+    /// Returns the type in which a merger takes a key of `data_type`, which must be [`ordered`] or a string.
+    pub fn key_type(data_type: &DataType) -> DataType {
+        if ordered::is_ordered(data_type) { DataType::Int64 } else { dictionary_type() }
+    }
+
+    /// Converts a key to its [`GroupMerger::key_type`].
+    pub fn encode_key(key: &ArrayRef) -> Result<ArrayRef, ArrowError> {
+        match key.data_type() {
+            data_type if ordered::is_ordered(data_type) => Ok(Arc::new(encode_as_integers(key)?)),
+            // A cast would return another `Arc` of the dictionary, which would then count as a new one.
+            data_type if *data_type == dictionary_type() => Ok(Arc::clone(key)),
+            _ => cast(key, &dictionary_type()),
+        }
+    }
+
     /// Adds the partial states of a zone.
     ///
     /// # Errors
@@ -508,9 +570,7 @@ impl GroupMerger {
                 continue;
             }
             let pairs = &mut self.pairs[index - 1];
-            for (group, id) in groups.iter_mut().zip(ids) {
-                *group = pairs.intern(*group, id);
-            }
+            pairs.intern(&mut groups, self.group_count, &ids, keys.len());
             self.group_count = pairs.pairs_by_id.len();
         }
         Ok(groups)

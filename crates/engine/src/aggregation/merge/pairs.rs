@@ -3,62 +3,102 @@
 
 use datafusion::common::HashMap;
 
-/// A pair whose group and id are below these bounds is looked up in an array instead of a hash table. This covers
-/// common groupings such as by parameter and site. The array takes at most 16 MiB.
-const DIRECT_GROUPS_MAX: usize = 256;
-const DIRECT_IDS_MAX: usize = 8192;
+/// The most slots of the array in which pairs are looked up without hashing. It then takes 16 MiB.
+const DIRECT_SLOTS_MAX: usize = 1 << 22;
 
-/// Marks a slot whose pair has no id yet.
-const NO_ID: u32 = u32::MAX;
+/// Marks a slot that has no id yet.
+pub(super) const NO_ID: u32 = u32::MAX;
 
 /// Assigns ids to pairs in order of first appearance. Most lookups need no hashing.
 #[derive(Debug, Default)]
 pub(super) struct PairInterner {
     /// The pairs, indexed by id.
     pub pairs_by_id: Vec<(u32, u32)>,
-    /// The id of the first pair of each parent group. There is no second pair if the preceding keys determine this key,
-    /// as a site's id determines its name.
-    first_pair_ids: Vec<u32>,
-    direct_index: Vec<Vec<u32>>,
-    hash_index: HashMap<(u32, u32), u32>,
+    index: Index,
+    /// The number of lookups so far. An array is used only if it has no more slots, so that filling it pays.
+    lookups: usize,
+}
+
+#[derive(Debug)]
+enum Index {
+    /// The pair `(group, id)` is in the slot `group * stride + id`.
+    Direct { slots: Vec<u32>, stride: usize },
+    Hashed {
+        /// The id of the first pair of each parent group. There is no second pair if the preceding keys determine this
+        /// key, as a site's id determines its name.
+        first_ids: Vec<u32>,
+        other_ids: HashMap<(u32, u32), u32>,
+    },
+}
+
+impl Default for Index {
+    fn default() -> Index {
+        Index::Hashed { first_ids: Vec::new(), other_ids: HashMap::default() }
+    }
 }
 
 impl PairInterner {
-    /// Returns the id of a pair, assigning the next id if the pair is new.
-    #[inline]
-    pub fn intern(&mut self, group: u32, id: u32) -> u32 {
-        let first = slot(&mut self.first_pair_ids, group, NO_ID);
-        let entry = if *first == NO_ID || self.pairs_by_id[*first as usize].1 == id {
-            first
-        } else if (group as usize) < DIRECT_GROUPS_MAX && (id as usize) < DIRECT_IDS_MAX {
-            slot(slot(&mut self.direct_index, group, Vec::new()), id, NO_ID)
-        } else {
-            self.hash_index.entry((group, id)).or_insert(NO_ID)
+    /// Replaces each of `groups` by the id of its pair with the corresponding one of `ids`. New pairs get the next ids.
+    /// The counts are exclusive upper bounds, which must not decrease between calls.
+    pub fn intern(&mut self, groups: &mut [u32], group_count: usize, ids: &[u32], id_count: usize) {
+        self.lookups += groups.len();
+        let new_stride = id_count.next_power_of_two();
+        let slot_count = group_count.next_power_of_two().saturating_mul(new_stride);
+        let is_dense = slot_count <= DIRECT_SLOTS_MAX.min(self.lookups);
+        let is_current = match &self.index {
+            Index::Direct { slots, stride } => *stride == new_stride && slots.len() == slot_count,
+            Index::Hashed { .. } => !is_dense,
         };
-        if *entry == NO_ID {
-            *entry = self.pairs_by_id.len() as u32;
-            self.pairs_by_id.push((group, id));
+        if !is_current {
+            self.index = Index::default();
+            if is_dense {
+                self.index = Index::Direct { slots: vec![NO_ID; slot_count], stride: new_stride };
+            }
+            let (mut groups, ids): (Vec<u32>, Vec<u32>) = self.pairs_by_id.drain(..).unzip();
+            self.look_up(&mut groups, group_count, &ids);
         }
-        *entry
+        self.look_up(groups, group_count, ids);
     }
 
-    /// Returns the peak memory in bytes while `additional` pairs are added.
+    fn look_up(&mut self, groups: &mut [u32], group_count: usize, ids: &[u32]) {
+        let pairs = &mut self.pairs_by_id;
+        let assign = |slot: &mut u32, pair: (u32, u32), pairs: &mut Vec<(u32, u32)>| {
+            if *slot == NO_ID {
+                *slot = pairs.len() as u32;
+                pairs.push(pair);
+            }
+            *slot
+        };
+        match &mut self.index {
+            Index::Direct { slots, stride } => {
+                for (group, id) in groups.iter_mut().zip(ids) {
+                    *group = assign(&mut slots[*group as usize * *stride + *id as usize], (*group, *id), pairs);
+                }
+            }
+            Index::Hashed { first_ids, other_ids } => {
+                first_ids.resize(group_count, NO_ID);
+                for (group, id) in groups.iter_mut().zip(ids) {
+                    let first = &mut first_ids[*group as usize];
+                    let is_first = *first == NO_ID || pairs[*first as usize].1 == *id;
+                    let slot = if is_first { first } else { other_ids.entry((*group, *id)).or_insert(NO_ID) };
+                    *group = assign(slot, (*group, *id), pairs);
+                }
+            }
+        }
+    }
+
+    /// Returns the peak memory in bytes while `additional` pairs are added, unless the kind of index changes.
     pub fn memory_bytes(&self, additional: usize) -> usize {
-        let direct_slots: usize = self.direct_index.iter().map(Vec::capacity).sum();
-        (direct_slots + slots_needed(self.first_pair_ids.len(), self.first_pair_ids.capacity(), additional)) * 4
-            + slots_needed(self.pairs_by_id.len(), self.pairs_by_id.capacity(), additional) * 8
-            // 12 bytes per entry and 1 control byte, divided by the maximum load factor of 7/8.
-            + slots_needed(self.hash_index.len(), self.hash_index.capacity(), additional) * 15
+        let index_bytes = match &self.index {
+            Index::Direct { slots, .. } => slots.len() * 4,
+            Index::Hashed { first_ids, other_ids } => {
+                // An entry has 12 bytes and 1 control byte, divided by the maximum load factor of 7/8.
+                slots_needed(first_ids.len(), first_ids.capacity(), additional) * 4
+                    + slots_needed(other_ids.len(), other_ids.capacity(), additional) * 15
+            }
+        };
+        index_bytes + slots_needed(self.pairs_by_id.len(), self.pairs_by_id.capacity(), additional) * 8
     }
-}
-
-#[inline]
-fn slot<T: Clone>(table: &mut Vec<T>, index: u32, empty: T) -> &mut T {
-    let index = index as usize;
-    if index >= table.len() {
-        table.resize((index + 1).next_multiple_of(64), empty);
-    }
-    &mut table[index]
 }
 
 /// Returns the peak number of slots while `additional` elements are added. A table that doubles keeps its old slots
@@ -76,12 +116,22 @@ mod tests {
         let mut pairs = PairInterner::default();
         let mut expected = HashMap::new();
         let mut random = fastrand::Rng::with_seed(1);
-        let mut random_near = |bound: usize| random.u32(bound as u32 - 20..bound as u32 + 20);
-        for _ in 0..5_000 {
-            let pair = (random_near(DIRECT_GROUPS_MAX), random_near(DIRECT_IDS_MAX));
-            let next = expected.len() as u32;
-            let id = pairs.intern(pair.0, pair.1);
-            assert_eq!((id, pairs.pairs_by_id[id as usize]), (*expected.entry(pair).or_insert(next), pair));
+        let mut were_direct = Vec::new();
+        // The last bounds exceed `DIRECT_SLOTS_MAX`.
+        for (group_count, id_count, rows) in
+            [(30, 30, 500), (30, 30, 600), (33, 30, 1000), (33, 70, 100), (2048, 2049, 1 << 23)]
+        {
+            let draw = |_| (random.u32(group_count - 30..group_count), random.u32(id_count - 30..id_count));
+            let drawn: Vec<(u32, u32)> = (0..rows.min(2000)).map(draw).collect();
+            let (mut groups, ids): (Vec<u32>, Vec<u32>) = drawn.iter().copied().unzip();
+            pairs.lookups += rows - drawn.len();
+            pairs.intern(&mut groups, group_count as usize, &ids, id_count as usize);
+            were_direct.push(matches!(pairs.index, Index::Direct { .. }));
+            for (id, pair) in groups.into_iter().zip(drawn) {
+                let next = expected.len() as u32;
+                assert_eq!((id, pairs.pairs_by_id[id as usize]), (*expected.entry(pair).or_insert(next), pair));
+            }
         }
+        assert_eq!(were_direct, [false, true, true, false, false]);
     }
 }

@@ -77,8 +77,8 @@ impl GroupMerger {
     /// Returns an upper bound on the additional bytes that [`GroupMerger::roll_up`] needs. Reserve this amount before
     /// calling it.
     pub fn roll_up_bytes(&self, key_count: usize, columns: &[ResultColumn]) -> usize {
-        /// The size of the widest state, a sum: 32 bytes as a partial state plus 48 in an accumulator.
-        const STATE_BYTES: usize = 32 + 48;
+        /// The size of the widest state, that of moments: 64 bytes as a partial state and as many in an accumulator.
+        const STATE_BYTES: usize = 64 + 64;
         /// The size of a count or of a pointer to a shared string.
         const VALUES_BYTES: usize = 16;
         if key_count == self.keys.len() {

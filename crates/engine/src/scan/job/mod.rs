@@ -179,7 +179,16 @@ struct PendingFile {
 
 impl Tasks {
     /// Creates the tasks for `partitions`. Each entry lists the requested zones, or `None` for all of them.
-    pub fn new(jobs: &Arc<ScanJobs>, partitions: Vec<(PartitionId, PartitionStorage, Option<Vec<u32>>)>) -> Tasks {
+    pub fn new(jobs: &Arc<ScanJobs>, mut partitions: Vec<(PartitionId, PartitionStorage, Option<Vec<u32>>)>) -> Tasks {
+        // The sooner the best rows are found, the more zones their bounds exclude.
+        if let Some((top, column)) = jobs.top_k_column() {
+            partitions.sort_by_cached_key(|(_, storage, _)| match storage {
+                PartitionStorage::InMemory(partition) => {
+                    partition.index.bounds(column)?.iter().map(|zone| top.best_rank(zone)).min()
+                }
+                PartitionStorage::OnDisk(_) => Some(i128::MAX),
+            });
+        }
         let zones: usize = partitions.iter().map(|(_, storage, _)| storage.zone_count()).sum();
         let growth = zones / (ZONES_PER_JOB * GROWN_JOBS_PER_THREAD * jobs.pool.threads());
         let weight_max = ZONES_PER_JOB * growth.min(jobs.growth_max()).max(1);
@@ -236,7 +245,7 @@ impl ScanJobs {
         match &self.stage {
             Some(ZoneStage::Groups(groups)) => {
                 // Keys other than tags can form nearly as many groups as there are rows.
-                let growth = if groups.has_only_tag_keys() { JOB_GROWTH_MAX } else { JOB_GROWTH_MAX / 4 };
+                let growth = if groups.has_only_tag_keys() { JOB_GROWTH_MAX } else { JOB_GROWTH_MAX / 2 };
                 growth * 4 / groups.operand_count().max(4)
             }
             Some(ZoneStage::Top(top)) => JOB_GROWTH_MAX.min(GROWN_TOP_ROWS_MAX / top.count().max(1)),
@@ -260,6 +269,23 @@ impl ScanJobs {
         ZoneOutcome::Completed((0..on_disk.zone_count()).map(count).collect(), Duration::ZERO)
     }
 
+    /// Returns one result for all zones of a partition, if every row matches and the zones' bounds give the states.
+    fn aggregate_from_bounds(
+        &self,
+        requested: PartitionId,
+        partition: &MemoryPartition,
+        terms: &ResolvedTerms,
+    ) -> Option<ZoneResult> {
+        let Some(ZoneStage::Groups(groups)) = &self.stage else { return None };
+        let zone_count = partition.zones.len();
+        let states = groups.states_from_bounds(&partition.index, partition.rows())?;
+        let is_allowed = self.output == Output::Stored && self.filter.may_use_index();
+        (is_allowed && (0..zone_count).all(|zone| terms.verdict(zone) == Verdict::EveryRow)).then_some(())?;
+        let result = self.empty_result(requested, partition.zones.first()?, zone_count, ZoneAccess::ZoneMap);
+        let result = ZoneResult { following_zones: to_u32(zone_count - 1), rows_scanned: partition.rows(), ..result };
+        Some(Self::emit_states(result, states))
+    }
+
     /// Adds the zones of one partition to `job`. Zones that need no scan are reported in a single outcome, because a
     /// selective query has many of them.
     pub(super) fn plan_partition(
@@ -273,9 +299,15 @@ impl ScanJobs {
             job.resolved.push(ZoneOutcome::Skipped(requested));
             return;
         }
-        let zone_ids = zone_ids.unwrap_or_else(|| (0..to_u32(partition.zones.len())).collect());
         let terms = self.filter.resolve(&partition.index);
-        let may_match = if terms.is_none() { self.filter.may_match(partition.zone_map.as_ref()) } else { Vec::new() };
+        if let (None, Some(terms)) = (&zone_ids, &terms)
+            && let Some(result) = self.aggregate_from_bounds(requested, partition, terms)
+        {
+            job.resolved.push(ZoneOutcome::Completed(vec![result], Duration::ZERO));
+            return;
+        }
+        let zone_ids = zone_ids.unwrap_or_else(|| (0..to_u32(partition.zones.len())).collect());
+        let may_match = if terms.is_none() { self.filter.zones_may_match(partition) } else { Vec::new() };
         let mut resolved: Vec<ZoneResult> = Vec::new();
         for zone in zone_ids {
             let Some(stored_zone) = partition.zones.get(zone as usize) else {
@@ -300,6 +332,10 @@ impl ScanJobs {
                 resolved.push(ZoneResult { rows: matching_rows, ..result });
             };
             let filter_method = match &terms {
+                _ if self.is_beyond_top_k(&partition.index, zone) => {
+                    resolve(ZoneAccess::ZoneMap, 0);
+                    continue;
+                }
                 None if may_match.get(zone as usize).copied().unwrap_or(true) => {
                     FilterMethod::Evaluate(Evaluation::new())
                 }

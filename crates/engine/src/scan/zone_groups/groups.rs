@@ -1,23 +1,32 @@
 //! Assigns the rows of a zone to groups and aggregates each group.
 
+use std::cell::OnceCell;
 use std::hint::select_unpredictable;
-use std::ops::Range;
+use std::ops::{Add, Range};
 use std::sync::Arc;
 
 use arrow::array::{ArrayRef, Float64Array, Int64Array};
-use arrow::buffer::BooleanBuffer;
+use arrow::buffer::{BooleanBuffer, NullBuffer};
 use datafusion::error::Result;
 use overlay_columnar::zone_rows::ZoneRows;
+use overlay_functions::moments::{Moments, included_items, with_pairs};
+use overlay_functions::sliding_window::WindowSummary;
 
 use super::inputs::{Inputs, Numbers};
 use super::{RunLookup, ValueIndexing, Values, joint_codes, refine};
-use crate::aggregation::merge::split_halves;
+use crate::aggregation::exact_float_sum::ExactFloatSum;
+use crate::aggregation::merge::{split_halves, sum_overflow_error};
 use crate::aggregation::{BoundState, StateKind};
 use crate::scan::predicate::Matches;
 
-/// If there are fewer key codes than this, totals are indexed directly by code, which avoids assigning a group number
-/// to each row. Each aggregate of each zone allocates such a table, so it must stay small relative to the zone.
+/// If there are fewer key codes than this, or than half of the matching rows, totals are indexed directly by code, which
+/// avoids assigning a group number to each row.
 const DENSE_CODES_MAX: usize = 1 << 11;
+
+/// With fewer codes than this, consecutive rows add to [`LANES`] separate totals. Otherwise, they would often have the
+/// same group, and each addition would wait for the previous one.
+const LANE_CODES_MAX: usize = 64;
+const LANES: usize = 8;
 
 /// Indexing by code visits every row, so it is used only if at least one in this many rows matches.
 const DENSE_ROWS_PER_MATCH_MAX: usize = 4;
@@ -36,6 +45,8 @@ pub(super) struct Groups {
     pub representative_rows: Vec<u32>,
     /// The number of rows in all groups.
     matching_rows: usize,
+    /// The number of rows in each group, once a state has needed it.
+    sizes: OnceCell<Vec<i64>>,
 }
 
 /// The mapping from rows to groups.
@@ -82,22 +93,28 @@ impl Groups {
             let (spans, codes): (_, Vec<u32>) = codes.chunk_by(u32::eq).map(span).unzip();
             return Groups::by_span(matches, spans, std::iter::once(Ok((&codes[..], count))));
         }
-        if count < DENSE_CODES_MAX && matches.rows >= zone.len() / DENSE_ROWS_PER_MATCH_MAX {
+        if count < DENSE_CODES_MAX.max(matches.rows / 2) && matches.rows >= zone.len() / DENSE_ROWS_PER_MATCH_MAX {
             return Ok(Groups::by_code(codes, count, matches));
         }
-        let mut rows = Vec::with_capacity(matches.rows);
-        matches.for_each_span(zone, |span| rows.extend(span.start as u32..span.end as u32));
+        let rows = matching_rows(zone, matches);
         let mut groups = vec![0; rows.len()];
         let count = refine(&mut groups, 1, rows.iter().map(|row| codes[*row as usize]), count);
         let mut representatives = vec![0; count];
         for (row, group) in rows.iter().zip(&groups) {
             representatives[*group as usize] = *row;
         }
-        Ok(Groups {
-            members: GroupMembership::Rows { rows, groups },
-            representative_rows: representatives,
-            matching_rows: matches.rows,
-        })
+        Ok(Groups::new(GroupMembership::Rows { rows, groups }, representatives, matches))
+    }
+
+    /// Makes each matching row a group, whatever its keys.
+    pub fn of_single_rows(zone: &ZoneRows, matches: &Matches) -> Groups {
+        let rows = matching_rows(zone, matches);
+        let groups = (0..rows.len() as u32).collect();
+        Groups::new(GroupMembership::Rows { rows: rows.clone(), groups }, rows, matches)
+    }
+
+    fn new(members: GroupMembership, representative_rows: Vec<u32>, matches: &Matches) -> Groups {
+        Groups { members, representative_rows, matching_rows: matches.rows, sizes: OnceCell::new() }
     }
 
     /// Groups by keys that are constant within each of `ranges`. A key has one code per range, and a bound of its codes.
@@ -136,11 +153,7 @@ impl Groups {
                 _ => spans.push(RowSpan { group, ..span }),
             }
         }
-        Ok(Groups {
-            members: GroupMembership::Spans { spans, mask: mask.unwrap_or_default() },
-            representative_rows,
-            matching_rows: matches.rows,
-        })
+        Ok(Groups::new(GroupMembership::Spans { spans, mask: mask.unwrap_or_default() }, representative_rows, matches))
     }
 
     /// Groups rows by `codes`, which are all below `count`.
@@ -149,26 +162,41 @@ impl Groups {
         if let Some(mask) = matches.mask() {
             fill_unset(&mut codes, mask, excluded_code);
         }
-        let mut first_rows = vec![None; count];
-        let mut unseen_codes = count;
-        for (row, code) in codes.iter().enumerate() {
-            if let Some(first @ None) = first_rows.get_mut(*code as usize) {
-                *first = Some(row as u32);
-                unseen_codes -= 1;
-                // Stop once every code has been seen. This usually happens early: if the key is the hour, the first few
-                // sites already cover all its values.
-                if unseen_codes == 0 {
-                    break;
+        const NO_ROW: u32 = u32::MAX;
+        let mut rows = vec![NO_ROW; count + 1];
+        // The first rows usually have all codes: if the key is the hour, the first few sites cover its values.
+        let (head, tail) = codes.split_at(codes.len().min(SAMPLE_ROWS));
+        (0..).zip(head).for_each(|(row, code)| rows[*code as usize] = row);
+        if rows[..count].contains(&NO_ROW) {
+            (head.len() as u32..).zip(tail).for_each(|(row, code)| rows[*code as usize] = row);
+        }
+        let (groups, representative_rows) = (0..excluded_code).zip(rows).filter(|(_, row)| *row != NO_ROW).unzip();
+        Groups::new(GroupMembership::Codes { codes, count: count + 1, groups }, representative_rows, matches)
+    }
+
+    /// Returns the state columns of the moments of one or two `arguments`, which have a float for each row of the zone.
+    pub fn moments(&self, arguments: &[ArrayRef], matches: &Matches) -> Vec<ArrayRef> {
+        let count = self.representative_rows.len();
+        let matching = matches.mask().cloned().map(NullBuffer::new);
+        let moments = with_pairs(arguments, matching.as_ref(), |y, x, included| match &self.members {
+            GroupMembership::Spans { spans, .. } => {
+                let mut moments = vec![Moments::default(); count];
+                for (group, rows) in included_spans(spans, included) {
+                    moments[group] = moments[group].combine(Moments::of_pairs(&y[rows.clone()], &x[rows]));
                 }
+                moments
             }
-        }
-        let (groups, representative_rows) =
-            (0..excluded_code).zip(first_rows).filter_map(|(code, row)| Some((code, row?))).unzip();
-        Groups {
-            members: GroupMembership::Codes { codes, count: count + 1, groups },
-            representative_rows,
-            matching_rows: matches.rows,
-        }
+            GroupMembership::Rows { rows, groups } => {
+                let is_included = |row: &u32| included.is_none_or(|included| included.is_valid(*row as usize));
+                let included = rows.iter().zip(groups).filter(|(row, _)| is_included(row));
+                Moments::of_groups(y, x, &Vec::from_iter(included.map(|(_, group)| *group)), count)
+            }
+            GroupMembership::Codes { codes, count, groups } => {
+                let moments = Moments::of_groups(y, x, &included_items(codes, included), *count);
+                groups.iter().map(|code| moments[*code as usize]).collect()
+            }
+        });
+        Moments::to_states(&moments, arguments.len())
     }
 
     /// Computes one aggregate state for all groups and appends its columns to `columns`.
@@ -176,6 +204,7 @@ impl Groups {
         &self,
         state: &BoundState,
         argument: Option<&Values>,
+        matches: &Matches,
         runs: &RunLookup,
         columns: &mut Vec<ArrayRef>,
     ) -> Result<()> {
@@ -183,16 +212,34 @@ impl Groups {
             columns.push(Arc::new(Int64Array::from(self.sizes())));
             return Ok(());
         };
+        // Long spans of floats are summed as they are converted, without storing each addend.
+        if let (GroupMembership::Spans { spans, .. }, ValueIndexing::Rows) = (&self.members, &argument.indexing)
+            && state.kind == StateKind::Sum
+            && argument.values.data_type().is_floating()
+            && self.matching_rows >= spans.len() * SPAN_ROWS_MIN
+        {
+            let mut counts = vec![0; self.representative_rows.len()];
+            let mut sums = vec![ExactFloatSum::default(); counts.len()];
+            let matching = matches.mask().cloned().map(NullBuffer::new);
+            with_pairs(std::slice::from_ref(&argument.values), matching.as_ref(), |floats, _, included| {
+                for (group, rows) in included_spans(spans, included) {
+                    counts[group] += rows.len() as i64;
+                    sums[group].add(ExactFloatSum::of_all(&floats[rows]));
+                }
+            });
+            let (units, remainders) = sums.into_iter().map(|sum| (sum.units, sum.inexact)).unzip();
+            push_sums(columns, state, counts, units, Some(remainders));
+            return Ok(());
+        }
         let inputs = argument.inputs(state)?;
         match &argument.indexing {
             ValueIndexing::Rows => self.aggregate_values(state, inputs, |row| row, columns),
             ValueIndexing::Codes(codes) => self.aggregate_values(state, inputs, |row| usize::from(codes[row]), columns),
             ValueIndexing::Runs => {
                 let runs = runs.runs_of_all_rows();
-                self.aggregate_values(state, inputs, |row| runs[row] as usize, columns);
+                self.aggregate_values(state, inputs, |row| runs[row] as usize, columns)
             }
         }
-        Ok(())
     }
 
     /// Like `aggregate`, with `index_of` mapping each row to its index in `inputs`.
@@ -202,92 +249,111 @@ impl Groups {
         inputs: &Inputs,
         index_of: impl Fn(usize) -> usize + Copy,
         columns: &mut Vec<ArrayRef>,
-    ) {
+    ) -> Result<()> {
         let counts = || match &inputs.is_valid {
             None => self.sizes(),
-            Some(is_valid) => self.fold(0, |count, row| count + i64::from(is_valid[index_of(row)])),
+            Some(is_valid) => self.fold(0, |row| i64::from(is_valid[index_of(row)]), i64::add),
         };
         let (counts, sums, remainders): (_, Vec<i128>, _) = match &inputs.numbers {
-            Numbers::None => return columns.push(Arc::new(Int64Array::from(counts()))),
+            Numbers::None => {
+                columns.push(Arc::new(Int64Array::from(counts())));
+                return Ok(());
+            }
             Numbers::Keys { keys, identity } => {
                 let extremes = match state.kind {
-                    StateKind::Min => self.fold(*identity, |best, row| keys[index_of(row)].min(best)),
-                    _ => self.fold(*identity, |best, row| keys[index_of(row)].max(best)),
+                    StateKind::Min => self.fold(*identity, |row| keys[index_of(row)], i64::min),
+                    _ => self.fold(*identity, |row| keys[index_of(row)], i64::max),
                 };
                 let has_values = extremes.contains(identity).then(|| counts().iter().map(|count| *count > 0).collect());
-                return columns.push(Arc::new(Int64Array::new(extremes.into(), has_values)));
+                columns.push(Arc::new(Int64Array::new(extremes.into(), has_values)));
+                return Ok(());
             }
             Numbers::Packed { packed, count_bits, unit } if self.matching_rows < 1 << count_bits => {
-                let totals = self.fold(0, |sum, row| sum + packed[index_of(row)]);
+                let totals = self.fold(0, |row| packed[index_of(row)], i64::add);
                 let sums = totals.iter().map(|total| i128::from(total >> count_bits) * unit).collect();
                 (totals.iter().map(|total| total & ((1 << count_bits) - 1)).collect(), sums, None)
             }
             Numbers::Packed { packed, count_bits, unit } => {
-                let sums = self.fold(0, |sum, row| sum + (packed[index_of(row)] >> count_bits));
-                (counts(), sums.into_iter().map(|sum| i128::from(sum) * unit).collect(), None)
+                let sums = self.fold(0, |row| i128::from(packed[index_of(row)] >> count_bits), i128::add);
+                (counts(), sums.into_iter().map(|sum| sum * unit).collect(), None)
             }
             Numbers::Wide { units, inexact } => {
-                let remainders =
-                    inexact.as_ref().map(|inexact| self.fold(0.0, |sum, row| sum + inexact[index_of(row)]));
-                let Some(is_valid) = &inputs.is_valid else {
-                    return push_sums(
-                        columns,
-                        state,
-                        self.sizes(),
-                        self.fold(0, |sum, row| sum + units[index_of(row)]),
-                        remainders,
-                    );
-                };
-                let add = |(count, sum), index: usize| (count + i64::from(is_valid[index]), sum + units[index]);
-                let (counts, sums) = self.fold((0, 0), |total, row| add(total, index_of(row))).into_iter().unzip();
-                (counts, sums, remainders)
+                let remainders = inexact.as_ref().map(|inexact| self.fold(0.0, |row| inexact[index_of(row)], f64::add));
+                (counts(), self.fold(0, |row| units[index_of(row)], i128::add), remainders)
+            }
+            Numbers::Huge(units) => {
+                let sums = self.fold(Some(0), |row| Some(units[index_of(row)]), |a, b| a?.checked_add(b?));
+                (counts(), sums.into_iter().collect::<Option<_>>().ok_or_else(sum_overflow_error)?, None)
             }
         };
         push_sums(columns, state, counts, sums, remainders);
+        Ok(())
     }
 
     /// Returns the number of rows in each group.
     fn sizes(&self) -> Vec<i64> {
-        let GroupMembership::Spans { spans, .. } = &self.members else { return self.fold(0, |size, _| size + 1) };
-        let mut sizes = vec![0; self.representative_rows.len()];
-        spans.iter().for_each(|span| sizes[span.group as usize] += span.matching_rows as i64);
-        sizes
+        let count = || {
+            let GroupMembership::Spans { spans, .. } = &self.members else { return self.fold(0, |_| 1, i64::add) };
+            let mut sizes = vec![0; self.representative_rows.len()];
+            spans.iter().for_each(|span| sizes[span.group as usize] += span.matching_rows as i64);
+            sizes
+        };
+        self.sizes.get_or_init(count).clone()
     }
 
-    /// Folds the rows of each group, in order.
-    fn fold<T: Copy>(&self, start: T, add: impl Fn(T, usize) -> T) -> Vec<T> {
-        let mut totals = vec![start; self.representative_rows.len()];
+    /// Combines the `value` of each row of a group, in any order. Combining with `identity` must change nothing.
+    fn fold<T: Copy>(&self, identity: T, value: impl Fn(usize) -> T, combine: impl Fn(T, T) -> T) -> Vec<T> {
+        let mut totals = vec![identity; self.representative_rows.len()];
+        let add = |total: &mut T, row: usize| *total = combine(*total, value(row));
         match &self.members {
             GroupMembership::Spans { spans, mask } => {
                 // Matches are unpredictable, and a mispredicted branch costs more than ten additions.
-                let add_if_match = |total, row: usize| {
-                    select_unpredictable(mask[row / 64] >> (row % 64) & 1 == 1, add(total, row), total)
-                };
+                let if_match =
+                    |row: usize| select_unpredictable(mask[row / 64] >> (row % 64) & 1 == 1, value(row), identity);
                 for RowSpan { group, rows, matching_rows } in spans {
                     let total = &mut totals[*group as usize];
                     *total = match *matching_rows == rows.len() {
-                        true => rows.clone().fold(*total, &add),
-                        false => rows.clone().fold(*total, add_if_match),
+                        true => rows.clone().map(&value).fold(*total, &combine),
+                        false => rows.clone().map(if_match).fold(*total, &combine),
                     };
                 }
             }
             GroupMembership::Rows { rows, groups } => {
-                for (row, group) in rows.iter().zip(groups) {
-                    let total = &mut totals[*group as usize];
-                    *total = add(*total, *row as usize);
-                }
+                rows.iter().zip(groups).for_each(|(row, group)| add(&mut totals[*group as usize], *row as usize));
+            }
+            GroupMembership::Codes { codes, count, groups } if *count < LANE_CODES_MAX => {
+                let mut lanes = vec![[identity; LANES]; *count];
+                codes.iter().enumerate().for_each(|(row, code)| add(&mut lanes[*code as usize][row % LANES], row));
+                return groups.iter().map(|code| lanes[*code as usize].into_iter().fold(identity, &combine)).collect();
             }
             GroupMembership::Codes { codes, count, groups } => {
-                totals.resize(*count, start);
-                for (row, code) in codes.iter().enumerate() {
-                    let total = &mut totals[*code as usize];
-                    *total = add(*total, row);
-                }
+                totals.resize(*count, identity);
+                codes.iter().enumerate().for_each(|(row, code)| add(&mut totals[*code as usize], row));
                 return groups.iter().map(|code| totals[*code as usize]).collect();
             }
         }
         totals
     }
+}
+
+fn matching_rows(zone: &ZoneRows, matches: &Matches) -> Vec<u32> {
+    let mut rows = Vec::with_capacity(matches.rows);
+    matches.for_each_span(zone, |span| rows.extend(span.start as u32..span.end as u32));
+    rows
+}
+
+/// Returns the group of each span, and the positions of its rows among the `included` ones.
+fn included_spans<'a>(
+    spans: &'a [RowSpan],
+    included: Option<&NullBuffer>,
+) -> impl Iterator<Item = (usize, Range<usize>)> + use<'a> {
+    let included: Option<Vec<u64>> = included.map(|rows| rows.inner().bit_chunks().iter_padded().collect());
+    let mut end = 0;
+    spans.iter().map(move |RowSpan { group, rows, .. }| {
+        let start = end;
+        end += included.as_ref().map_or(rows.len(), |included| count_set_bits(included, rows));
+        (*group as usize, start..end)
+    })
 }
 
 /// Appends the columns of a sum's state.

@@ -3,8 +3,9 @@
 //! For a dictionary-encoded column, this happens once per dictionary instead of once per row.
 
 use arrow::array::{Array, ArrayRef, AsArray};
-use arrow::datatypes::{Float64Type, UInt64Type};
+use arrow::datatypes::{Decimal128Type, Float64Type, UInt64Type};
 use datafusion::error::Result;
+use overlay_columnar::ordered::always_has_keys;
 
 use super::groups::fill_unset;
 use crate::aggregation::exact_float_sum::{ExactFloatSum, all_parts, all_tenths};
@@ -24,7 +25,7 @@ pub(super) struct Inputs {
 /// The numbers that represent the values. That of a null has no effect on the result.
 #[derive(Debug)]
 pub(super) enum Numbers {
-    /// For a count.
+    /// For a count. Moments use no inputs.
     None,
     /// For a minimum or maximum.
     Keys { keys: Vec<i64>, identity: i64 },
@@ -32,12 +33,14 @@ pub(super) enum Numbers {
     Packed { packed: Vec<i64>, count_bits: u32, unit: i128 },
     /// For any other sum. `inexact` is `None` if it would be all zeros; see [`ExactFloatSum`].
     Wide { units: Vec<i128>, inexact: Option<Vec<f64>> },
+    /// For a sum of decimals so large that it may overflow.
+    Huge(Vec<i128>),
 }
 
 impl Inputs {
     pub fn new(state: &BoundState, values: &ArrayRef) -> Result<Inputs> {
         let numbers = match state.kind {
-            StateKind::Count => Numbers::None,
+            StateKind::Count | StateKind::Moments => Numbers::None,
             StateKind::Min | StateKind::Max => {
                 let identity = if state.kind == StateKind::Min { i64::MAX } else { i64::MIN };
                 Numbers::Keys { keys: keys(values, identity)?, identity }
@@ -68,6 +71,13 @@ fn integer_addends(values: &ArrayRef, unit: i128) -> Result<Numbers> {
     if let Some(unsigned) = values.as_primitive_opt::<UInt64Type>() {
         let units = unsigned.iter().map(|value| i128::from(value.unwrap_or(0)) * unit).collect();
         return Ok(Numbers::Wide { units, inexact: None });
+    }
+    if let Some(decimals) = values.as_primitive_opt::<Decimal128Type>().filter(|_| !always_has_keys(values.data_type()))
+    {
+        let units = replace_nulls(decimals.values().to_vec(), values, 0);
+        // A zone has fewer than 2^32 rows.
+        let is_huge = units.iter().fold(0, |bits, units| bits | units.unsigned_abs()) >> 95 != 0;
+        return Ok(if is_huge { Numbers::Huge(units) } else { Numbers::Wide { units, inexact: None } });
     }
     Ok(small_addends(keys(values, 0)?, values, unit))
 }

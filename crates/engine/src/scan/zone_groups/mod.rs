@@ -1,40 +1,54 @@
 //! Partial aggregation of a zone, producing one row of states per group ([`crate::aggregation`]).
 //!
-//! Rows are processed in their stored encoding. A run-end encoded value is read once per run, and an expression over
-//! one column is evaluated on its distinct values instead of its rows. Groups are found by the codes of their keys,
-//! through a direct lookup table if there are few codes. Consecutive rows of one group are aggregated as a span. The
-//! `groups` submodule assigns rows to groups and computes the states from `inputs`.
+//! Rows are processed in their stored encoding. Groups are found by the codes of their keys, through a direct lookup table
+//! if there are few codes. Consecutive rows of one group are aggregated as a span.
+//!
+//! - `operand` evaluates keys and arguments, with `branches`.
+//! - `groups` assigns rows to groups, and computes the states from `inputs`.
 
+mod branches;
 mod groups;
 mod inputs;
+mod operand;
 
 use std::cell::OnceCell;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use arrow::array::{Array, ArrayRef, AsArray, Int64Array, RecordBatch, UInt32Builder, new_null_array};
-use arrow::buffer::Buffer;
 use arrow::compute::{cast, concat, take};
-use arrow::datatypes::{DataType, SchemaRef};
+use arrow::datatypes::{DataType, Int32Type, SchemaRef};
 use datafusion::common::HashMap;
-use datafusion::error::{DataFusionError, Result};
+use datafusion::error::Result;
 use datafusion::physical_expr::PhysicalExpr;
 use datafusion::physical_expr::expressions::{CastExpr, Column, Literal};
-use overlay_columnar::zone_rows::{ZoneColumnView, ZoneRows};
+use overlay_columnar::ordered;
+use overlay_columnar::zone_rows::ZoneRows;
 use overlay_core::TableSchema;
 use overlay_core::table::dictionary_type;
 
-use super::memo::Memo;
-use super::predicate::{EvaluationError, Matches, project_expr};
+use super::predicate::Matches;
 use crate::aggregation::merge::{FinalAggregate, GroupMerger};
 use crate::aggregation::{BoundAggregate, BoundState, StateKind, encode_as_integers};
 
 use crate::storage::pre_aggregates::{PreAggregates, StateColumn};
+use crate::storage::zone_index::ZoneIndex;
 use groups::Groups;
 use inputs::Inputs;
+use operand::Operand;
 
-/// The maximum number of codes for a direct lookup table; more are hashed. A table is allocated per zone, and at 256
-/// KiB it still fits in the CPU cache.
+/// The number of codes up to which a direct lookup table is always used. A table is allocated per zone, and at 256 KiB
+/// it still fits in the CPU cache.
 const LOOKUP_CODES_MAX: usize = 1 << 16;
+
+/// The most slots per row of a larger lookup table. Filling it then still takes less time than hashing the rows.
+const LOOKUP_CODES_PER_ROW_MAX: usize = 8;
+
+/// The number of combinations of fields from which a few zones have too many groups; see [`ZoneGroups::has_many_groups`].
+const MANY_GROUPS: usize = 1 << 10;
+
+/// The fewest rows from which it is judged that grouping does not reduce them.
+const INEFFECTIVE_ROWS_MIN: usize = 1 << 16;
 
 /// The most values of a dictionary that is converted even for fewer rows, because other zones will use it too.
 const SMALL_DICTIONARY_MAX: usize = 1 << 12;
@@ -43,28 +57,27 @@ const SMALL_DICTIONARY_MAX: usize = 1 << 12;
 const DIRECT_CODES_MAX: u64 = 64;
 
 /// A partial aggregate, ready to be applied to zones.
-#[derive(Debug)]
 pub struct ZoneGroups {
     keys: Vec<Operand>,
     /// The number of trailing `keys` that are arguments of DISTINCT aggregates. They may be grouped separately; see
     /// [`Self::grouping_sets`].
     extra_keys: usize,
-    states: Vec<(BoundState, Option<Operand>)>,
+    states: Vec<State>,
     table: TableSchema,
     /// The schema of the emitted states.
     schema: SchemaRef,
     /// The names of the output columns in [`PreAggregates`], if this aggregate can be cached there.
     pre_aggregate_columns: Option<Vec<StateColumn>>,
+    has_many_groups: AtomicBool,
+    /// Set once many rows have formed nearly as many groups. Each further row is then its own group, which costs no lookup.
+    is_ineffective: AtomicBool,
 }
 
-/// An expression rewritten over only the columns it references, with their indices in the table.
-#[derive(Debug)]
-struct Operand {
-    expr: Arc<dyn PhysicalExpr>,
-    columns: Vec<usize>,
-    schema: SchemaRef,
-    /// The expression's values on recent dictionaries, each of which may have thousands of entries.
-    on_dictionaries: Memo<Buffer, (ArrayRef, Arc<Derived>)>,
+struct State {
+    bound: BoundState,
+    arguments: Vec<Operand>,
+    /// The index of an earlier state that is equal, as those of `sum` and `avg` are.
+    same_as: Option<usize>,
 }
 
 /// The forms of an expression's values that are computed on first use.
@@ -104,24 +117,39 @@ struct KeyCodes<'a> {
 impl ZoneGroups {
     /// Prepares the aggregate for zones with the schema `table`.
     pub fn new(aggregate: BoundAggregate, table: &TableSchema) -> Result<ZoneGroups> {
-        let operand = |expr: &Arc<dyn PhysicalExpr>| {
-            let (expr, columns) = project_expr(expr, table.arrow())?;
-            let schema = Arc::new(table.arrow().project(&columns)?);
-            Ok(Operand { expr, schema, columns, on_dictionaries: Memo::default() })
-        };
-        let BoundAggregate { keys, extra_keys, states, schema } = aggregate;
+        let operand = |expr: &Arc<dyn PhysicalExpr>| Operand::new(expr, table);
+        let BoundAggregate { keys, extra_keys, states: bound_states, schema } = aggregate;
         let keys = keys.iter().map(operand).collect::<Result<Vec<_>>>()?;
-        let states = states.into_iter().map(|state| {
-            // The planner casts small integers to floats or 64-bit integers; sum them without the cast.
-            let argument = state.argument.as_ref().filter(|_| state.kind == StateKind::Sum);
-            let uncast = argument.and_then(|argument| uncast_small_integer(argument, table.arrow()));
-            let argument = uncast.or_else(|| state.argument.clone());
-            let argument = argument.as_ref().map(operand).transpose()?;
-            Ok((state, argument))
-        });
-        let states = states.collect::<Result<Vec<_>>>()?;
+        let mut states = Vec::<State>::new();
+        for bound in bound_states {
+            let argument = |argument| {
+                // The planner casts small integers to floats or 64-bit integers; sum them without the cast.
+                let uncast = uncast_small_integer(argument, table.arrow()).filter(|_| bound.kind == StateKind::Sum);
+                operand(uncast.as_ref().unwrap_or(argument))
+            };
+            let arguments = bound.arguments.iter().map(argument).collect::<Result<_>>()?;
+            let same_as = states.iter().position(|earlier| earlier.bound == bound);
+            states.push(State { bound, arguments, same_as });
+        }
         let pre_aggregate_columns = pre_aggregate_names(&keys, &states, table);
-        Ok(ZoneGroups { keys, extra_keys, states, table: table.clone(), schema, pre_aggregate_columns })
+        let has_many_groups = AtomicBool::new(false);
+        let is_ineffective = AtomicBool::new(false);
+        Ok(ZoneGroups {
+            keys,
+            extra_keys,
+            states,
+            table: table.clone(),
+            schema,
+            pre_aggregate_columns,
+            has_many_groups,
+            is_ineffective,
+        })
+    }
+
+    /// Returns whether fields have been seen to form so many groups that as many rows as possible should be aggregated at
+    /// once. Otherwise, merging the states would take longer than computing them.
+    pub fn has_many_groups(&self) -> bool {
+        self.has_many_groups.load(Ordering::Relaxed) && !self.is_ineffective.load(Ordering::Relaxed)
     }
 
     /// Returns the schema of the states.
@@ -159,14 +187,14 @@ impl ZoneGroups {
     /// Creates a merger for the states of several zones.
     pub fn new_merger(&self) -> GroupMerger {
         let totals: Vec<FinalAggregate> =
-            self.states.iter().map(|(state, _)| FinalAggregate::for_state(state)).collect();
+            self.states.iter().map(|state| FinalAggregate::for_state(&state.bound)).collect();
         GroupMerger::new(&self.schema, self.keys.len(), &totals)
     }
 
     /// Aggregates the matching rows into one row per group. The batch is empty if no row matches.
     ///
     /// # Errors
-    /// Returns an [`EvaluationError`] if an expression fails on a matching row.
+    /// Returns an [`EvaluationError`](super::predicate::EvaluationError) if an expression fails on a matching row.
     pub fn aggregate(&self, zone: &ZoneRows, matches: &Matches) -> Result<RecordBatch> {
         if matches.rows == 0 {
             return Ok(RecordBatch::new_empty(Arc::clone(&self.schema)));
@@ -201,6 +229,25 @@ impl ZoneGroups {
         RecordBatch::try_new(Arc::clone(&self.schema), cache.get(self.pre_aggregate_columns.as_ref()?)?).ok()
     }
 
+    /// Returns the states for all `rows` of a partition if its index has them: without keys, the count and the bounds.
+    pub fn states_from_bounds(&self, index: &ZoneIndex, rows: u64) -> Option<RecordBatch> {
+        let column = |state: &State| {
+            let bounds = || {
+                let zones = index.bounds(state.arguments.first()?.column()?)?;
+                Some(zones.iter().filter(|bounds| bounds.low <= bounds.high))
+            };
+            let value = match state.bound.kind {
+                StateKind::Count if state.arguments.is_empty() => i64::try_from(rows).ok(),
+                StateKind::Min => bounds()?.map(|bounds| bounds.low).min(),
+                StateKind::Max => bounds()?.map(|bounds| bounds.high).max(),
+                _ => return None,
+            };
+            Some(Arc::new(Int64Array::from(vec![value])) as ArrayRef)
+        };
+        self.keys.is_empty().then_some(())?;
+        RecordBatch::try_new(Arc::clone(&self.schema), self.states.iter().map(column).collect::<Option<_>>()?).ok()
+    }
+
     /// Aggregates all rows of a zone, and caches the states if they qualify as pre-aggregates. Fails like
     /// [`ZoneGroups::aggregate`].
     pub fn aggregate_all(&self, zone: &ZoneRows, cache: &PreAggregates) -> Result<RecordBatch> {
@@ -210,7 +257,7 @@ impl ZoneGroups {
     }
 
     fn operands(&self) -> impl Iterator<Item = &Operand> {
-        self.keys.iter().chain(self.states.iter().filter_map(|(_, argument)| argument.as_ref()))
+        self.keys.iter().chain(self.states.iter().flat_map(|state| &state.arguments))
     }
 
     fn group(&self, zone: &ZoneRows, matches: &Matches) -> Result<RecordBatch> {
@@ -218,6 +265,7 @@ impl ZoneGroups {
             self.keys.iter().map(|key| key.values(zone)?.with_dictionary_strings()).collect::<Result<Vec<_>>>()?;
         let sets = self.grouping_sets(zone, matches, &keys)?;
         let count: usize = sets.iter().map(|set| set.groups.representative_rows.len()).sum();
+        self.adapt(&keys, matches.rows, count);
         let mut columns: Vec<ArrayRef> = Vec::with_capacity(self.schema.fields().len());
         let runs = RunLookup::new(zone);
         for (key_index, key) in keys.iter().enumerate() {
@@ -237,18 +285,20 @@ impl ZoneGroups {
         }
         // Only the first grouping set carries aggregate values.
         let mut first_columns: Vec<usize> = Vec::with_capacity(self.states.len());
-        for (state, argument) in &self.states {
+        for State { bound: state, arguments, same_as } in &self.states {
             let first_state_column = columns.len();
-            let is_same = |(other, _): &(BoundState, _)| other.kind == state.kind && other.argument == state.argument;
-            let earlier = self.states[..first_columns.len()].iter().position(is_same);
             first_columns.push(first_state_column);
-            // `sum` and `avg` have the same state.
-            if let Some(first) = earlier.map(|earlier| first_columns[earlier]) {
+            if let Some(first) = same_as.map(|earlier| first_columns[earlier]) {
                 columns.extend_from_within(first..first + state.width());
                 continue;
             }
-            let argument = argument.as_ref().map(|argument| argument.values(zone)).transpose()?;
-            sets[0].groups.aggregate(state, argument.as_ref(), &runs, &mut columns)?;
+            if state.kind == StateKind::Moments {
+                let values = arguments.iter().map(|argument| argument.of_rows(zone)).collect::<Result<Vec<_>>>()?;
+                columns.extend(sets[0].groups.moments(&values, matches));
+            } else {
+                let argument = arguments.first().map(|argument| argument.values(zone)).transpose()?;
+                sets[0].groups.aggregate(state, argument.as_ref(), matches, &runs, &mut columns)?;
+            }
             for column in columns[first_state_column..].iter_mut().filter(|column| column.len() < count) {
                 *column = pad_states(column, state.kind, count)?;
             }
@@ -256,10 +306,32 @@ impl ZoneGroups {
         Ok(RecordBatch::try_new(Arc::clone(&self.schema), columns)?)
     }
 
+    /// Chooses how to group further rows, given that `rows` rows with these `keys` have formed `groups` groups.
+    fn adapt(&self, keys: &[Values], rows: usize, groups: usize) {
+        if groups < MANY_GROUPS || self.is_ineffective.load(Ordering::Relaxed) {
+            return;
+        }
+        let fields = keys.iter().filter(|key| !matches!(key.indexing, ValueIndexing::Runs));
+        let combinations =
+            fields.filter_map(|key| key.codes().ok()).fold(1_usize, |all, key| all.saturating_mul(key.count));
+        let has_many_groups = combinations >= MANY_GROUPS;
+        self.has_many_groups.fetch_or(has_many_groups, Ordering::Relaxed);
+        // Single rows would give the combinations of several extra keys, of which there are far more.
+        let is_ineffective =
+            has_many_groups && rows >= INEFFECTIVE_ROWS_MIN && groups * 2 > rows && self.extra_keys <= 1;
+        self.is_ineffective.fetch_or(is_ineffective && !self.has_pre_aggregates(), Ordering::Relaxed);
+    }
+
     /// Returns at least one grouping set. Each DISTINCT key gets its own set, unless that yields more groups than rows.
     /// For example, one day's sites and hours form a few hundred groups separately, but one group per row in
     /// combination.
     fn grouping_sets(&self, zone: &ZoneRows, matches: &Matches, values: &[Values]) -> Result<Vec<GroupingSet>> {
+        if self.is_ineffective.load(Ordering::Relaxed) {
+            return Ok(vec![GroupingSet {
+                keys: (0..values.len()).collect(),
+                groups: Groups::of_single_rows(zone, matches),
+            }]);
+        }
         let group_by = |keys: Vec<usize>| {
             let groups = Groups::build(zone, matches, keys.iter().map(|key| &values[*key]))?;
             Ok(GroupingSet { keys, groups })
@@ -288,7 +360,9 @@ struct GroupingSet {
 fn pad_states(column: &ArrayRef, kind: StateKind, groups: usize) -> Result<ArrayRef> {
     let missing = groups - column.len();
     let padding = match kind {
-        StateKind::Count | StateKind::Sum => cast(&Int64Array::from_value(0, missing), column.data_type())?,
+        StateKind::Count | StateKind::Sum | StateKind::Moments => {
+            cast(&Int64Array::from_value(0, missing), column.data_type())?
+        }
         StateKind::Min | StateKind::Max => new_null_array(column.data_type(), missing),
     };
     Ok(concat(&[column, &padding])?)
@@ -296,20 +370,17 @@ fn pad_states(column: &ArrayRef, kind: StateKind, groups: usize) -> Result<Array
 
 /// Returns the pre-aggregate names of the state columns. Returns `None` unless the only key is the leading tag and every
 /// argument is a plain column.
-fn pre_aggregate_names(
-    keys: &[Operand],
-    states: &[(BoundState, Option<Operand>)],
-    table: &TableSchema,
-) -> Option<Vec<StateColumn>> {
+fn pre_aggregate_names(keys: &[Operand], states: &[State], table: &TableSchema) -> Option<Vec<StateColumn>> {
     let leading_tag = table.leading_tag()?;
     if !matches!(keys, [key] if key.column() == Some(leading_tag)) {
         return None;
     }
     let mut names = vec![StateColumn::Key];
-    for (state, argument) in states {
-        let argument = match argument {
-            Some(argument) => Some(argument.column()?),
-            None => None,
+    for State { bound: state, arguments, .. } in states {
+        let argument = match arguments.as_slice() {
+            [] => None,
+            [argument] if state.kind != StateKind::Moments => Some(argument.column()?),
+            _ => return None,
         };
         let name = |part| StateColumn::State { kind: state.kind, argument, is_float: state.is_float, part };
         names.extend((0..state.width()).map(name));
@@ -339,54 +410,6 @@ fn uncast_small_integer(expr: &Arc<dyn PhysicalExpr>, table: &SchemaRef) -> Opti
         .filter(|cast| matches!(cast.cast_type(), DataType::Float64 | DataType::Int64))?;
     let is_small = matches!(cast.expr().data_type(table), Ok(DataType::Int8 | DataType::Int16));
     is_small.then(|| Arc::clone(cast.expr()))
-}
-
-impl Operand {
-    /// Returns the index in the table if the expression is a plain column.
-    fn column(&self) -> Option<usize> {
-        self.columns.first().copied().filter(|_| self.expr.is::<Column>())
-    }
-
-    fn values(&self, zone: &ZoneRows) -> Result<Values> {
-        let [column] = self.columns[..] else { return self.values_of_several_columns(zone) };
-        match zone.column(column) {
-            ZoneColumnView::Rows(values) => Ok(Values::new(ValueIndexing::Rows, self.apply(values)?)),
-            ZoneColumnView::Runs(values) => Ok(Values::new(ValueIndexing::Runs, self.apply(values)?)),
-            // Converting the whole dictionary would cost more, and looking it up would miss the CPU's cache.
-            ZoneColumnView::Coded(coded, rows) if coded.value_count() > rows.len().max(SMALL_DICTIONARY_MAX) => {
-                Ok(Values::new(ValueIndexing::Rows, self.apply(coded.slice(rows))?))
-            }
-            ZoneColumnView::Coded(coded, rows) => {
-                let evaluate = || self.apply(coded.dictionary_with_null()).map(|values| (values, Arc::default()));
-                let (values, derived) =
-                    self.on_dictionaries.get(coded.dictionary_buffer(), Buffer::ptr_eq, evaluate)?;
-                Ok(Values { indexing: ValueIndexing::Codes(coded.codes(rows)), values, derived })
-            }
-            ZoneColumnView::NotRead => Err(DataFusionError::Internal(format!("column {column} was not read"))),
-        }
-    }
-
-    fn values_of_several_columns(&self, zone: &ZoneRows) -> Result<Values> {
-        let run_values = |column: &usize| zone.run_values(*column);
-        let (indexing, batch) = match self.columns.iter().map(run_values).collect::<Option<Vec<_>>>() {
-            Some(runs) => (ValueIndexing::Runs, RecordBatch::try_new(Arc::clone(&self.schema), runs)?),
-            None => (ValueIndexing::Rows, zone.select(&self.columns, None)?),
-        };
-        Ok(Values::new(indexing, self.evaluate(&batch)?))
-    }
-
-    /// Evaluates the expression on values of its only column.
-    fn apply(&self, values: ArrayRef) -> Result<ArrayRef> {
-        match self.expr.is::<Column>() {
-            true => Ok(values),
-            false => self.evaluate(&RecordBatch::try_new(Arc::clone(&self.schema), vec![values])?),
-        }
-    }
-
-    fn evaluate(&self, batch: &RecordBatch) -> Result<ArrayRef> {
-        let computed = self.expr.evaluate(batch).and_then(|values| values.into_array(batch.num_rows()));
-        computed.map_err(|error| EvaluationError::wrap(&self.expr, batch, error))
-    }
 }
 
 impl Values {
@@ -420,14 +443,21 @@ impl Values {
 
     fn assign_codes(&self) -> Result<(Vec<u32>, usize)> {
         let has_nulls = self.values.null_count() > 0;
-        let (mut codes, count) = match self.values.as_any_dictionary_opt() {
-            Some(strings) if strings.values().is_empty() => (vec![0; strings.len()], 0),
-            Some(strings) if strings.values().len() <= strings.len().max(SMALL_DICTIONARY_MAX / 16) => {
-                let codes = strings.normalized_keys().into_iter().map(|code| code as u32);
-                (codes.collect(), strings.values().len())
+        let (mut codes, count) = match self.values.as_dictionary_opt::<Int32Type>() {
+            Some(strings) => {
+                let entries = strings.values().len();
+                // The key of a null is arbitrary.
+                let keys =
+                    strings.keys().values().iter().map(|key| (*key as u32).min(entries.saturating_sub(1) as u32));
+                if entries <= strings.len().max(SMALL_DICTIONARY_MAX / 16) {
+                    (keys.collect(), entries)
+                } else {
+                    // Few codes allow direct lookups, even in combination with other keys.
+                    let mut codes = vec![0; strings.len()];
+                    let count = refine(&mut codes, 1, keys, entries);
+                    (codes, count)
+                }
             }
-            // Few codes allow direct lookups, even in combination with other keys.
-            Some(strings) => number_codes(&encode_as_integers(strings.keys())?),
             None => number_codes(&encode_as_integers(&self.values)?),
         };
 
@@ -442,13 +472,9 @@ impl Values {
 /// Returns a code for each number, whether or not it is null, and the exclusive upper bound of the codes.
 fn number_codes(numbers: &Int64Array) -> (Vec<u32>, usize) {
     let numbers = numbers.values();
-    let first = numbers.first().copied().unwrap_or(0);
-    let is_near = |number: &i64| number.abs_diff(first) < DIRECT_CODES_MAX;
-    if numbers.iter().all(is_near) {
-        let low = numbers.iter().copied().fold(first, i64::min);
-        let codes: Vec<u32> = numbers.iter().map(|number| (number - low) as u32).collect();
-        let count = codes.iter().max().map_or(0, |last| *last as usize + 1);
-        return (codes, count);
+    let (first, high) = ordered::bounds(numbers).unwrap_or_default();
+    if high.abs_diff(first) < DIRECT_CODES_MAX {
+        return (numbers.iter().map(|number| (number - first) as u32).collect(), (high - first) as usize + 1);
     }
     let mut code_by_value: HashMap<i64, u32> = HashMap::default();
     // Remembers one value per slot. Unlike a comparison with the previous value, this rarely mispredicts a branch.
@@ -556,7 +582,7 @@ fn refine(groups: &mut [u32], group_count: usize, codes: impl Iterator<Item = u3
         }
         *slot
     };
-    if group_count * code_count <= LOOKUP_CODES_MAX {
+    if group_count * code_count <= LOOKUP_CODES_MAX.max(groups.len() * LOOKUP_CODES_PER_ROW_MAX) {
         let mut lookup = vec![UNSEEN; group_count * code_count];
         for (group, code) in groups.iter_mut().zip(codes) {
             *group = assign_group(&mut lookup[*group as usize * code_count + code as usize]);
