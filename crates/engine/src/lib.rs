@@ -11,7 +11,7 @@
 //! - [`series`] computes windows, groupings and joins one series at a time.
 //! - [`execution`] runs plans in fair time slices and accounts for their memory.
 //! - [`range_predicate`] evaluates simple predicates without DataFusion, and [`wire_predicate`] serializes arbitrary
-//!   ones.
+//!   ones. A [`lookup`] lets a predicate or an aggregate read a small table.
 //! - [`message`] defines the scan requests and responses that nodes exchange.
 //!
 //! Invariant: a leaf that ends normally has accepted every zone of every requested partition, except for the partitions
@@ -42,6 +42,7 @@
 pub mod aggregation;
 pub mod exchange;
 pub mod execution;
+pub mod lookup;
 pub mod message;
 pub mod planning;
 pub mod range_predicate;

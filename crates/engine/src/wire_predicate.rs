@@ -15,15 +15,23 @@ use datafusion::execution::TaskContext;
 use datafusion::physical_expr::expressions::{BinaryExpr, CastExpr, Literal, TryCastExpr};
 use datafusion::physical_expr::utils::collect_columns;
 use datafusion::physical_expr::{PhysicalExpr, ScalarFunctionExpr, conjunction_opt};
-use datafusion_proto::physical_plan::DefaultPhysicalExtensionCodec;
+use datafusion::physical_expr_common::physical_expr::proto_decode::PhysicalExprDecodeCtx;
+use datafusion::physical_expr_common::physical_expr::proto_encode::PhysicalExprEncodeCtx;
+use datafusion::physical_plan::ExecutionPlan;
 use datafusion_proto::physical_plan::from_proto::parse_physical_expr;
 use datafusion_proto::physical_plan::to_proto::serialize_physical_expr;
+use datafusion_proto::physical_plan::{PhysicalExtensionCodec, PhysicalProtoConverterExtension};
 use datafusion_proto::protobuf::PhysicalExprNode;
 use overlay_sql::policy::{has_fixed_size, is_regex};
 use overlay_sql::walk::Walk;
 use prost::Message;
 
+use crate::lookup::Lookup;
 use crate::range_predicate::RangePredicate;
+
+/// The maximum encoded size of a condition that the planner adds to a scan, and of a scan's keys and arguments together.
+/// Only constants and the tables of lookups can be long. It is a quarter of a message between nodes.
+pub const WIRE_BYTES_MAX: usize = 4 << 20;
 
 /// An optional DataFusion physical expression over the table's schema. Without one, every row matches.
 #[derive(Debug, Clone, Default)]
@@ -90,7 +98,7 @@ impl WirePredicate {
 
 /// Encodes a predicate as protobuf.
 pub fn encode(predicate: &Arc<dyn PhysicalExpr>) -> Result<Vec<u8>> {
-    let node = serialize_physical_expr(predicate, &DefaultPhysicalExtensionCodec {})?;
+    let node = serialize_physical_expr(predicate, &LookupCodec)?;
     Ok(node.encode_to_vec())
 }
 
@@ -98,9 +106,52 @@ pub fn encode(predicate: &Arc<dyn PhysicalExpr>) -> Result<Vec<u8>> {
 pub fn decode(bytes: &[u8], functions: &TaskContext, schema: &Schema) -> Result<Arc<dyn PhysicalExpr>> {
     let node = PhysicalExprNode::decode(bytes)
         .map_err(|error| DataFusionError::Plan(format!("could not decode predicate: {error}")))?;
-    let expr = parse_physical_expr(&node, functions, schema, &DefaultPhysicalExtensionCodec {})?;
+    let expr = parse_physical_expr(&node, functions, schema, &LookupCodec)?;
     check(&expr, "a scan predicate")?;
     Ok(expr)
+}
+
+/// Serializes a [`Lookup`], whose children are all of its content.
+#[derive(Debug)]
+struct LookupCodec;
+
+impl PhysicalExtensionCodec for LookupCodec {
+    fn try_encode_expr(
+        &self,
+        expr: &Arc<dyn PhysicalExpr>,
+        _: &mut Vec<u8>,
+        _: &PhysicalExprEncodeCtx<'_>,
+    ) -> Result<()> {
+        if expr.is::<Lookup>() { Ok(()) } else { plan_err!("{expr} cannot be sent to other nodes") }
+    }
+
+    fn try_decode_expr(
+        &self,
+        _: &[u8],
+        children: &[Arc<dyn PhysicalExpr>],
+        _: &PhysicalExprDecodeCtx<'_>,
+    ) -> Result<Arc<dyn PhysicalExpr>> {
+        Ok(Arc::new(Lookup::from_children(children.to_vec())?))
+    }
+
+    fn try_encode(
+        &self,
+        _: Arc<dyn ExecutionPlan>,
+        _: &mut Vec<u8>,
+        _: &dyn PhysicalProtoConverterExtension,
+    ) -> Result<()> {
+        plan_err!("a predicate cannot contain a plan")
+    }
+
+    fn try_decode(
+        &self,
+        _: &[u8],
+        _: &[Arc<dyn ExecutionPlan>],
+        _: &TaskContext,
+        _: &dyn PhysicalProtoConverterExtension,
+    ) -> Result<Arc<dyn ExecutionPlan>> {
+        plan_err!("a predicate cannot contain a plan")
+    }
 }
 
 /// Fails if an expression from another node uses a construct that statements may not contain. `place` is for the message.

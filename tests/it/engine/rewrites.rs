@@ -2,9 +2,11 @@
 
 use std::sync::Arc;
 
-use arrow::array::{ArrayRef, BooleanArray, Float64Array, Int64Array, RecordBatch, StringArray};
+use arrow::array::{
+    ArrayRef, BooleanArray, Float64Array, Int64Array, RecordBatch, StringArray, TimestampMicrosecondArray,
+};
 use arrow::compute::cast;
-use arrow::datatypes::DataType;
+use arrow::datatypes::{DataType, TimeUnit};
 use fastrand::Rng;
 use overlay_core::TableSchema;
 use overlay_core::table::{ColumnDef, ColumnRole, TableDefinition, dictionary_type};
@@ -12,11 +14,17 @@ use overlay_engine::message::ScanPath;
 use overlay_storage::Layout;
 
 use super::scan_paths::SingleNodeFixture;
-use super::stages::{check_against_equivalent, check_against_reference, explain};
+use super::stages::{check_against_equivalent, check_against_reference, explain, rows_match};
+use crate::support::client::sql;
+use crate::support::cluster::{Cluster, Setup};
 use crate::support::stored_table::StoredTable;
 
 /// Returns a node with two partitions, each with `series_rows` rows for 50 sensors in 4 regions.
 fn network(seed: u64, series_rows: usize) -> SingleNodeFixture {
+    network_in_zones(seed, series_rows, 1000)
+}
+
+fn network_in_zones(seed: u64, series_rows: usize, zone_rows: usize) -> SingleNodeFixture {
     let columns = vec![
         ColumnDef::new("sensor", dictionary_type(), ColumnRole::Tag),
         ColumnDef::new("region", dictionary_type(), ColumnRole::Tag),
@@ -25,6 +33,8 @@ fn network(seed: u64, series_rows: usize) -> SingleNodeFixture {
         ColumnDef::new("level", DataType::Int64, ColumnRole::Field),
         ColumnDef::new("status", dictionary_type(), ColumnRole::Field),
         ColumnDef::new("ok", DataType::Boolean, ColumnRole::Field),
+        ColumnDef::new("request", DataType::Int64, ColumnRole::Field),
+        ColumnDef::new("seen", DataType::Timestamp(TimeUnit::Microsecond, Some("UTC".into())), ColumnRole::Field),
     ];
     let schema = TableSchema::new(TableDefinition { columns, series_key: vec![0], ..Default::default() }).unwrap();
     let mut random = Rng::with_seed(seed);
@@ -44,10 +54,18 @@ fn network(seed: u64, series_rows: usize) -> SingleNodeFixture {
             Arc::new(Int64Array::from(noise(6))),
             strings(noise(900).into_iter().map(|it| Some(format!("code {}", it?))).collect()),
             Arc::new(BooleanArray::from_iter(noise(5).into_iter().map(|it| Some(it? > 0)))),
+            Arc::new(Int64Array::from_iter_values(noise(40_000).into_iter().map(|it| it.unwrap_or(7)))),
+            // The five days from 2024-03-08 include a change of the clocks in the United States.
+            Arc::new(
+                TimestampMicrosecondArray::from_iter_values(
+                    noise(432_000_000_000).into_iter().map(|it| 1_709_856_000_000_000 + it.unwrap_or(0)),
+                )
+                .with_timezone("UTC"),
+            ),
         ];
         (&schema, RecordBatch::try_new(Arc::clone(schema.arrow()), columns).unwrap())
     });
-    let table = StoredTable::from_parts(&schema, &parts, Layout { zone_rows: 1000 });
+    let table = StoredTable::from_parts(&schema, &parts, Layout { zone_rows });
     SingleNodeFixture::from_table(table.store(|_| false), table.pinned())
 }
 
@@ -95,8 +113,7 @@ async fn combined_conditions_match_the_reference() {
 #[tokio::test]
 async fn rewritten_plans_match_the_reference() {
     let node = network(1, 100);
-    let aggregates = "count(*), count(pm), avg(pm), sum(level), min(pm)";
-    let sensors = "(SELECT sensor AS s, min(id) % 3 AS owner FROM observations WHERE id < 7000 GROUP BY 1) i";
+    let aggregates = "count(*), count(pm), avg(pm), sum(level), min(pm), stddev(pm), corr(pm, level)";
     let frame = "PARTITION BY level ORDER BY id / 500 DESC, status, id ROWS 2 PRECEDING";
     let windows = ["lag(pm)", "sum(id)", "sum(level::smallint)", "min(id)", "max(ok)", "max(pm::real)"];
     let window = windows.map(|call| format!("{call} OVER ({frame})")).join(", ");
@@ -110,16 +127,6 @@ async fn rewritten_plans_match_the_reference() {
             ),
             (format!("SELECT region, ok, {aggregates} FROM {table} GROUP BY CUBE (region, ok)"), 2, "stage=partial"),
             (
-                format!("SELECT owner, {aggregates} FROM {table} JOIN {sensors} ON s = sensor GROUP BY 1"),
-                1,
-                "__partial_0",
-            ),
-            (
-                format!("SELECT owner, {aggregates} FROM {table} LEFT JOIN {sensors} ON s = sensor GROUP BY 1"),
-                1,
-                "__partial_0",
-            ),
-            (
                 format!("SELECT {aggregates} FROM {table} WHERE pm > (SELECT avg(pm) FROM observations)"),
                 0,
                 "late_predicate=pm",
@@ -132,6 +139,7 @@ async fn rewritten_plans_match_the_reference() {
                 3,
                 "__partial_0",
             ),
+            (format!("SELECT region, status, median(pm) FROM {table} GROUP BY CUBE (region, status)"), 2, "gby="),
             (format!("SELECT id, {window} FROM {table}"), 1, "SeriesExec"),
         ] {
             let plan = explain(&node, &sql).await;
@@ -157,8 +165,180 @@ async fn joins_pass_their_keys_to_the_other_leaf() {
         assert!(plan.contains(in_plan), "{sql}\n{plan}");
         check_against_reference(&node, &sql, 0).await;
     }
-    let sql = "SELECT region, stddev(pm), count(*) FROM observations WHERE level < 3 OR id % 9000 = 1 GROUP BY 1 \
-        UNION ALL SELECT status, stddev(pm), count(*) FROM observations GROUP BY 1";
+    let sql = "SELECT region, bit_xor(id), count(*) FROM observations WHERE level < 3 OR id % 9000 = 1 GROUP BY 1 \
+        UNION ALL SELECT status, bit_xor(id), count(*) FROM observations GROUP BY 1";
     assert!(explain(&node, sql).await.contains("SharedScanExec"));
     check_against_reference(&node, sql, 1).await;
+}
+
+/// The parts of EXPLAIN ANALYZE that tell how a join below a grouping was executed.
+const PUSHED_DOWN: &str = "the scan has joined and grouped";
+const JOINED_BY_LEADER: &str = "JoinPushdownExec: not pushed down";
+
+async fn analyze(node: &SingleNodeFixture, sql: &str) -> String {
+    node.query(&format!("EXPLAIN ANALYZE {sql}"), ScanPath::Any).await.unwrap().join("\n")
+}
+
+#[tokio::test]
+async fn joins_on_tags_are_computed_by_the_scan() {
+    let node = network(3, 100);
+    let aggregates = "count(*), count(gain), avg(pm * gain), max(owner), covar_pop(pm, gain), count(DISTINCT level)";
+    // Some sensors are missing, one is unknown, two keys are NULL, and so are some values.
+    let sensors = "VALUES ('t00', 't00', 'ann', 1.5), ('t05', 't02', 'bob', NULL), ('t49', 't01', NULL, 2), \
+        ('t06', 't02', 'ann', 0), ('new', 't00', 'cy', 1), (NULL, 't00', 'cy', 1), (NULL, 't00', 'cy', 1)";
+    for (rows, outcome) in [
+        (sensors.to_owned(), PUSHED_DOWN),
+        (format!("{sensors}, ('t00', 't00', 'dee', 3)"), JOINED_BY_LEADER),
+        (format!("{sensors}, ('t07', 't03', '{}', 3)", "x".repeat(256)), PUSHED_DOWN),
+        (format!("{sensors}, ('t07', 't03', '{}', 3)", "x".repeat(257)), JOINED_BY_LEADER),
+    ] {
+        let side = format!("({rows}) i (s, r, owner, gain)");
+        for from in [
+            format!("observations JOIN {side} ON s = sensor"),
+            format!("{side} JOIN observations ON s = sensor AND r = region WHERE ok"),
+            format!("observations JOIN {side} ON s = sensor AND pm > 40 * gain"),
+            format!("observations LEFT JOIN {side} ON s = sensor WHERE gain IS NULL OR level > gain"),
+            format!("{side} RIGHT JOIN observations ON s = sensor WHERE pm > (SELECT avg(pm) FROM observations)"),
+        ] {
+            let sql = format!("SELECT owner, level, {aggregates} FROM {from} GROUP BY 1, 2");
+            let plan = analyze(&node, &sql).await;
+            assert!(plan.contains(outcome), "{sql}\n{plan}");
+            assert!(check_against_reference(&node, &sql, 2).await > 0, "{sql}");
+        }
+    }
+    let side = format!("({sensors}) i (s, r, owner, gain)");
+    let means = "(SELECT region AS tag, avg(pm) AS mean FROM observations GROUP BY 1) m";
+    for (key, rest) in [
+        ("region", format!("WHERE sensor IN (SELECT s FROM {side})")),
+        ("region", format!("WHERE NOT EXISTS (SELECT 1 FROM {side} WHERE r = region)")),
+        ("region", "WHERE sensor IN (SELECT sensor FROM observations WHERE pm * level > 1000)".to_owned()),
+        ("ok", format!("JOIN {means} ON tag = region JOIN {side} ON s = sensor WHERE pm > gain * mean")),
+        // Only the sensors that the join drops have a divisor of zero.
+        ("100 / (id / 200)", format!("JOIN {side} ON s = sensor AND r = 't01'")),
+    ] {
+        let sql = format!("SELECT {key}, count(*), avg(pm) FROM observations {rest} GROUP BY 1");
+        let plan = analyze(&node, &sql).await;
+        assert!(plan.contains(PUSHED_DOWN), "{sql}\n{plan}");
+        check_against_reference(&node, &sql, 1).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn join_with_too_many_rows_continues_on_the_leader() {
+    let node = network(4, 3000);
+    for (rows, outcome) in [(65_536, PUSHED_DOWN), (65_537, JOINED_BY_LEADER), (99_000, JOINED_BY_LEADER)] {
+        let side = format!("(SELECT 't' || id AS s, id % 3 AS owner FROM observations WHERE id < {rows}) i");
+        let sql = format!("SELECT owner, count(*), sum(pm) FROM observations JOIN {side} ON s = sensor GROUP BY 1");
+        let plan = analyze(&node, &sql).await;
+        assert!(plan.contains(outcome), "{sql}\n{plan}");
+        assert_eq!(check_against_reference(&node, &sql, 1).await, 3);
+    }
+}
+
+#[tokio::test]
+async fn other_nodes_compute_joins_and_moments() {
+    let mut cluster = Cluster::start(Setup::default()).await;
+    let statement = |table: &str| {
+        format!(
+            "SELECT first, count(*), stddev(aqi), covar_samp(aqi, highest) FROM {table} o JOIN (SELECT full_aqs_id AS id, \
+             min(parameter) AS first, max(aqi) AS highest FROM observations GROUP BY 1) s ON id = full_aqs_id \
+             WHERE aqi * 2 < highest GROUP BY 1 ORDER BY 1"
+        )
+    };
+    let plan =
+        cluster.query(sql(&format!("EXPLAIN ANALYZE {}", statement("observations")))).await.unwrap().rows.join("\n");
+    assert!(plan.contains(PUSHED_DOWN), "{plan}");
+    let actual = cluster.query(sql(&statement("observations"))).await.unwrap();
+    // Nothing is pushed down through a limit.
+    let expected = cluster.query(sql(&statement("(SELECT * FROM observations LIMIT 999999999)"))).await.unwrap();
+    assert!(
+        actual.footer.coverage.is_complete() && !actual.rows.is_empty() && actual.rows.len() == expected.rows.len()
+    );
+    for (actual, expected) in actual.rows.iter().zip(&expected.rows) {
+        assert!(rows_match(actual, expected, 1), "{actual}\n{expected}");
+    }
+
+    let days = cluster.stored_dates("F");
+    cluster.kill("F");
+    let statement =
+        "SELECT n, avg(aqi) FROM observations JOIN (VALUES ('OZONE', 1)) v (p, n) ON p = parameter GROUP BY 1";
+    assert_eq!(cluster.query(sql(statement)).await.err().expect("partitions are missing").dates, days);
+}
+
+#[tokio::test]
+async fn first_rows_of_window_partitions_match_the_reference() {
+    let node = network_in_zones(5, 400, 8192);
+    for (window, condition, is_filtered) in [
+        ("row_number() OVER (PARTITION BY sensor ORDER BY pm DESC, id)", "n <= 3", true),
+        ("row_number() OVER (PARTITION BY status, ok ORDER BY pm DESC NULLS LAST, id)", "n = 2", true),
+        ("row_number() OVER (ORDER BY seen, id)", "n BETWEEN 100 AND 128", true),
+        ("rank() OVER (PARTITION BY upper(region) ORDER BY level NULLS FIRST)", "n < 5", true),
+        ("rank() OVER (PARTITION BY request % 900 ORDER BY id DESC)", "n = 1", true),
+        // The selection gives up, because 40,000 partitions of 128 rows exceed its memory.
+        ("rank() OVER (PARTITION BY id ORDER BY pm)", "n <= 128 AND id % 99 = 0", true),
+        ("row_number() OVER (ORDER BY id)", "n <= 129", false),
+        ("dense_rank() OVER (PARTITION BY status ORDER BY level)", "n <= 2", false),
+        (
+            "count(*) OVER (PARTITION BY sensor ORDER BY id DESC) AS c, rank() OVER (PARTITION BY sensor ORDER BY id DESC)",
+            "n = 1 AND c > 0",
+            false,
+        ),
+    ] {
+        let sql = format!("SELECT * FROM (SELECT id, {window} AS n FROM observations) w WHERE {condition}");
+        let plan = explain(&node, &sql).await;
+        assert_eq!(plan.contains("WindowTopKExec"), is_filtered, "{sql}\n{plan}");
+        assert!(check_against_reference(&node, &sql, 2).await > 0, "{sql}");
+    }
+}
+
+/// The zones are so long that the first shows whether grouping reduces the rows.
+#[tokio::test(flavor = "multi_thread")]
+async fn many_groups_match_the_reference() {
+    let node = network_in_zones(6, 3000, 70_000);
+    for (keys, aggregates) in [
+        ("request", "avg(pm)"),
+        ("id % 99991", "max(pm), stddev(pm) FILTER (WHERE ok)"),
+        ("status, level", "sum(pm), count(DISTINCT region)"),
+    ] {
+        let columns = keys.split(", ").enumerate().map(|(index, key)| format!("{key} AS k{index}")).collect::<Vec<_>>();
+        let sql = format!("SELECT {}, {aggregates} FROM observations GROUP BY {keys}", columns.join(", "));
+        assert!(explain(&node, &sql).await.contains("stage=partial aggregate"), "{sql}");
+        assert!(check_against_reference(&node, &sql, columns.len()).await > 5000, "{sql}");
+    }
+}
+
+#[tokio::test]
+async fn expressions_on_irregular_values_match_the_reference() {
+    let node = network_in_zones(7, 200, 8192);
+    for key in [
+        "seen::date",
+        "date_trunc('hour', seen)",
+        "date_trunc('day', seen, 'America/Los_Angeles')",
+        "extract(hour FROM seen AT TIME ZONE 'America/New_York') / 2",
+        "(seen AT TIME ZONE 'Asia/Kathmandu')::date",
+        "extract(second FROM seen)::int",
+        "CASE WHEN pm < 12 THEN 'good' WHEN pm < 35 OR ok THEN 'fair' WHEN status IS NULL THEN NULL ELSE 'poor' END",
+        "CASE WHEN level > 0 THEN request / level > 9000 END",
+    ] {
+        let aggregates = "sum(pm), corr(pm, request), sum(request::numeric(9, 3) * (1 - level::numeric(30, 2)))";
+        let sql = format!("SELECT {key}, {aggregates} FROM observations WHERE pm * level < 300 GROUP BY 1");
+        assert!(explain(&node, &sql).await.contains("stage=partial aggregate"), "{sql}");
+        assert!(check_against_reference(&node, &sql, 1).await > 1, "{sql}");
+    }
+    let huge = |digits| format!("SELECT sum(level * '1{}'::numeric(38, 0)) FROM observations", "0".repeat(digits));
+    assert!(explain(&node, &huge(32)).await.contains("stage=partial aggregate"));
+    assert_eq!(node.query(&huge(32), ScanPath::Any).await, node.query(&huge(32), ScanPath::Reference).await);
+    let overflow = node.query(&huge(36), ScanPath::Any).await;
+    assert!(overflow.as_ref().is_err_and(|error| error.contains("out of range for its decimal type")), "{overflow:?}");
+}
+
+#[tokio::test]
+async fn bounds_of_zones_give_minimum_and_maximum() {
+    let node = network(8, 100);
+    for (condition, is_read) in [("true", false), ("id >= 0", false), ("id > 3", true)] {
+        let sql = format!("SELECT count(*), min(pm), max(seen), max(level) FROM observations WHERE {condition}");
+        let plan = analyze(&node, &sql).await;
+        assert_eq!(!plan.contains(" 0 bytes in "), is_read, "{plan}");
+        check_against_reference(&node, &sql, 4).await;
+    }
 }

@@ -13,22 +13,26 @@ use std::sync::Arc;
 use arrow::datatypes::{DataType, Schema};
 use datafusion::common::tree_node::{Transformed, TransformedResult};
 use datafusion::common::{Result, ScalarValue};
-use datafusion::physical_expr::PhysicalExpr;
+use datafusion::logical_expr::AggregateUDF;
 use datafusion::physical_expr::aggregate::AggregateFunctionExpr;
 use datafusion::physical_expr::expressions::{CaseExpr, CastExpr, Column, IsNotNullExpr, Literal};
+use datafusion::physical_expr::{PhysicalExpr, conjunction_opt};
 use datafusion::physical_plan::ExecutionPlan;
 use datafusion::physical_plan::aggregates::{AggregateExec, AggregateMode};
-use datafusion::physical_plan::projection::ProjectionExec;
+use overlay_columnar::ordered;
 use overlay_functions::checked_sum::{self, SUMMED_TYPE};
+use overlay_functions::moments::Formula;
 use overlay_sql::walk::Walk;
 
 use super::aggregate_merge::AggregateMergeExec;
-use super::estimate::groups_per_row;
+use super::estimate::has_dense_key;
+use super::late_conditions::LateCondition;
 use super::leaf::OverlayScanExec;
 use super::row_count::RowCountExec;
+use super::scan_source::{ScanSource, without_string_cast};
 use crate::aggregation::merge::{ExtraKeyAggregate, FinalAggregate, ResultColumn};
 use crate::aggregation::{
-    BoundAggregate, PartialAggregate, PartialState, WireExpression, is_supported_argument, is_supported_key,
+    BoundAggregate, PartialAggregate, PartialState, WireExpression, are_supported_arguments, is_supported_key,
 };
 use crate::message::PartialStage;
 
@@ -39,20 +43,23 @@ const STATE_BYTES_MAX: f64 = (1 << 20) as f64;
 /// the state of a mean has four columns, whereas an encoded value takes about two bytes.
 const GROUPS_PER_ROW_MAX: f64 = 0.5;
 
-/// The aggregate functions that can be pushed down.
-pub const PUSHDOWN_FUNCTIONS: [&str; 6] = ["count", "avg", "sum", checked_sum::NAME, "min", "max"];
+/// Returns whether a call of this function can be pushed down, given suitable arguments.
+pub fn has_partial_state(function: &AggregateUDF) -> bool {
+    ["count", "avg", "sum", checked_sum::NAME, "min", "max"].contains(&function.name())
+        || Formula::of(function).is_some()
+}
 
 /// Pushes down eligible aggregates. Must run before DataFusion's rules insert operators between an aggregate and its
 /// leaf.
 pub fn optimize(plan: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>> {
-    let push_down = |plan| {
+    let replace = |plan| {
         let replacement = match first_stage(&plan).filter(|stage| is_row_count(stage)) {
             Some(stage) => Some(Arc::new(RowCountExec::with_schema(Arc::clone(stage.input()), plan.schema())) as _),
             None => try_push_down(&plan)?,
         };
         Ok(replacement.map_or(Transformed::no(plan), Transformed::yes))
     };
-    plan.transform_down(push_down).data()
+    plan.transform_down(replace).data()
 }
 
 /// Returns whether an aggregate is only `count(*)` of a leaf, which then reads no column.
@@ -72,11 +79,11 @@ pub(super) fn optimize_totals(plan: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn Ex
     let is_total = |stage: &AggregateExec| {
         stage.group_expr().is_empty() && !stage.aggr_expr().iter().any(|function| function.is_distinct())
     };
-    let push_down = |plan| match first_stage(&plan).is_some_and(is_total) {
+    let replace = |plan| match first_stage(&plan).is_some_and(is_total) {
         true => Ok(try_push_down(&plan)?.map_or(Transformed::no(plan), Transformed::yes)),
         false => Ok(Transformed::no(plan)),
     };
-    plan.transform_down(push_down).data()
+    plan.transform_down(replace).data()
 }
 
 /// Returns the stage that reads the input rows, if `plan` is the last stage of an aggregate.
@@ -93,13 +100,18 @@ pub(crate) fn first_stage(plan: &Arc<dyn ExecutionPlan>) -> Option<&AggregateExe
 
 /// Returns the replacement for `plan` if it is an aggregate that can be pushed down.
 fn try_push_down(plan: &Arc<dyn ExecutionPlan>) -> Result<Option<Arc<dyn ExecutionPlan>>> {
+    let source = first_stage(plan).and_then(|stage| ScanSource::new(stage.input(), &|_| None));
+    source.map_or(Ok(None), |source| push_down(plan, &source))
+}
+
+/// Returns the replacement for the aggregate `plan`, whose input is `source`, if it can be pushed down.
+pub(super) fn push_down(
+    plan: &Arc<dyn ExecutionPlan>,
+    source: &ScanSource<'_>,
+) -> Result<Option<Arc<dyn ExecutionPlan>>> {
     let Some(first_stage) = first_stage(plan) else { return Ok(None) };
-    let Some(source) = Source::from_plan(first_stage.input()) else { return Ok(None) };
     let leaf = source.leaf;
-    if !leaf.accepts_stage() {
-        return Ok(None);
-    }
-    let (aggregate, columns) = match partial_aggregate(first_stage, &source)? {
+    let (aggregate, columns) = match partial_aggregate(first_stage, source)? {
         Ok(pushdown) => pushdown,
         Err(reason) => return Ok(decline_pushdown(leaf, reason)),
     };
@@ -113,14 +125,20 @@ fn try_push_down(plan: &Arc<dyn ExecutionPlan>) -> Result<Option<Arc<dyn Executi
     if let Some(reason) = too_many_groups_reason(&bound_aggregate, leaf) {
         return Ok(decline_pushdown(leaf, reason));
     }
-    let states = Arc::new(leaf.with_stage(PartialStage::Aggregate(aggregate))?);
-    Ok(Some(Arc::new(AggregateMergeExec::new(states, key_count, extra_keys, columns, plan.schema()))))
+    let mut states = leaf.with_stage(PartialStage::Aggregate(aggregate))?;
+    if let Some(condition) = conjunction_opt(source.conditions.iter().cloned()) {
+        if !leaf.can_send(&condition) {
+            return Ok(None);
+        }
+        states = states.with_late_condition(LateCondition::Filter(condition));
+    }
+    Ok(Some(Arc::new(AggregateMergeExec::new(Arc::new(states), key_count, extra_keys, columns, plan.schema()))))
 }
 
 /// Returns the reason to transfer rows if they would be smaller than the states.
 fn too_many_groups_reason(aggregate: &BoundAggregate, leaf: &OverlayScanExec) -> Option<String> {
-    let ratio = groups_per_row(aggregate, leaf.pinned_partitions(), leaf.table());
-    if ratio < GROUPS_PER_ROW_MAX {
+    let ratio = leaf.groups_per_row(aggregate);
+    if ratio < GROUPS_PER_ROW_MAX || has_dense_key(aggregate, leaf.pinned_partitions()) {
         return None;
     }
     let groups = ratio * *leaf.estimated_statistics().num_rows.get_value()? as f64;
@@ -136,40 +154,10 @@ fn decline_pushdown(leaf: &OverlayScanExec, reason: String) -> Option<Arc<dyn Ex
     None
 }
 
-/// The input of an aggregate: a leaf and an optional projection of common subexpressions.
-struct Source<'a> {
-    leaf: &'a OverlayScanExec,
-    projection: Option<&'a ProjectionExec>,
-}
-
-impl<'a> Source<'a> {
-    fn from_plan(plan: &'a Arc<dyn ExecutionPlan>) -> Option<Source<'a>> {
-        let projection = plan.downcast_ref::<ProjectionExec>();
-        let leaf = projection.map_or(plan, ProjectionExec::input).downcast_ref()?;
-        Some(Source { leaf, projection })
-    }
-
-    /// Rewrites an expression over the aggregate's input in terms of the table's columns.
-    fn to_table_columns(&self, expr: &Arc<dyn PhysicalExpr>) -> Result<Arc<dyn PhysicalExpr>> {
-        let replace_columns = |expr: Arc<dyn PhysicalExpr>, replacement: &dyn Fn(&Column) -> Arc<dyn PhysicalExpr>| {
-            let rewritten = expr.transform_up(|part| {
-                Ok(part.downcast_ref::<Column>().map(replacement).map_or(Transformed::no(part), Transformed::yes))
-            });
-            rewritten.data()
-        };
-        let mut expr = Arc::clone(expr);
-        if let Some(projection) = self.projection {
-            expr = replace_columns(expr, &|column| Arc::clone(&projection.expr()[column.index()].expr))?;
-        }
-        let table_indices = self.leaf.projection();
-        replace_columns(expr, &|column| Arc::new(Column::new(column.name(), table_indices[column.index()])))
-    }
-}
-
 /// The partial aggregate and its result columns, or the reason that pushdown is not possible.
 type PushdownDecision = std::result::Result<(PartialAggregate, Vec<ResultColumn>), String>;
 
-fn partial_aggregate(aggregate: &AggregateExec, source: &Source<'_>) -> Result<PushdownDecision> {
+fn partial_aggregate(aggregate: &AggregateExec, source: &ScanSource<'_>) -> Result<PushdownDecision> {
     if !aggregate.group_expr().is_single() {
         return Ok(Err("grouping sets cannot be pushed down".to_owned()));
     }
@@ -180,9 +168,12 @@ fn partial_aggregate(aggregate: &AggregateExec, source: &Source<'_>) -> Result<P
     let mut extra_keys: Vec<Arc<dyn PhysicalExpr>> = Vec::new();
     for (function, filter) in aggregate.aggr_expr().iter().zip(aggregate.filter_expr()) {
         let unsupported = || Ok(Err(format!("{} cannot be pushed down", function.name())));
-        if let Some((kind, values)) = as_key_aggregate(function, source)? {
+        let arguments = function.expressions().iter().map(|it| source.over_table(it)).collect::<Option<Vec<_>>>();
+        let Some(arguments) = arguments.filter(|_| function.order_bys().is_empty()) else { return unsupported() };
+        if let Some((kind, values)) = as_key_aggregate(function, &arguments, table) {
             // Plain strings are mostly distinct, so sending their distinct values would save nothing.
-            if filter.is_some() || !is_supported_key(&values, table) || values.data_type(table)? == DataType::Utf8 {
+            let is_plain_string = values.is::<Column>() && values.data_type(table)? == DataType::Utf8;
+            if filter.is_some() || !is_supported_key(&values, table) || is_plain_string {
                 return unsupported();
             }
             let existing_index = extra_keys.iter().position(|key| key == &values);
@@ -193,27 +184,26 @@ fn partial_aggregate(aggregate: &AggregateExec, source: &Source<'_>) -> Result<P
             columns.push(ResultColumn::Values(index, kind));
             continue;
         }
-        let Some((kind, argument)) = as_state_aggregate(function, source)? else { return unsupported() };
-        let argument = match filter {
-            Some(filter) => Some(case_when(source.to_table_columns(filter)?, argument)?),
-            None => argument,
-        };
-        if argument.as_ref().is_some_and(|argument| !is_supported_argument(argument, table)) {
+        let Some((kind, mut arguments)) = as_state_aggregate(function, arguments, table)? else { return unsupported() };
+        if let Some(filter) = filter {
+            let Some(filter) = source.over_table(filter) else { return unsupported() };
+            let last = arguments.pop();
+            arguments.push(case_when(filter, last)?);
+        }
+        if !are_supported_arguments(kind.state(), &arguments, table) {
             return unsupported();
         }
-        let argument = argument.as_ref().map(WireExpression::new).transpose()?;
-        states.push(PartialState { kind: kind.state(), argument });
+        let arguments = arguments.iter().map(WireExpression::new).collect::<Result<_>>()?;
+        states.push(PartialState { kind: kind.state(), arguments });
         columns.push(ResultColumn::State(kind));
     }
-    // Check the keys last. An unsupported function also makes string keys unsupported, because they are then decoded
-    // from their dictionaries, and EXPLAIN should report the function as the cause.
     let mut group_keys = Vec::new();
     for (key, name) in aggregate.group_expr().expr() {
-        let key = source.to_table_columns(key)?;
-        if !is_supported_key(&key, table) {
-            return Ok(Err(format!("grouping by {name} cannot be pushed down")));
+        let key = source.over_table(key).map(|key| without_string_cast(key, table));
+        match key.filter(|key| is_supported_key(key, table)) {
+            Some(key) => group_keys.push(key),
+            None => return Ok(Err(format!("grouping by {name} cannot be pushed down"))),
         }
-        group_keys.push(key);
     }
     let keys = group_keys.iter().chain(&extra_keys).map(WireExpression::new).collect::<Result<Vec<_>>>()?;
     Ok(Ok((PartialAggregate { keys, extra_keys: extra_keys.len(), states }, columns)))
@@ -223,79 +213,75 @@ fn partial_aggregate(aggregate: &AggregateExec, source: &Source<'_>) -> Result<P
 /// minimum or maximum of a string.
 fn as_key_aggregate(
     function: &AggregateFunctionExpr,
-    source: &Source<'_>,
-) -> Result<Option<(ExtraKeyAggregate, Arc<dyn PhysicalExpr>)>> {
-    let arguments = function.expressions();
-    let [argument] = arguments.as_slice() else { return Ok(None) };
-    if !function.order_bys().is_empty() {
-        return Ok(None);
-    }
-    let argument = source.to_table_columns(argument)?;
-    let is_string = |expr: &Arc<dyn PhysicalExpr>| {
-        expr.data_type(source.leaf.table_schema()).is_ok_and(|data_type| matches!(data_type, DataType::Dictionary(..)))
-    };
-    // DataFusion casts dictionaries to plain strings for these functions. Remove the cast, because the merge compares
-    // strings in either encoding.
-    let string_cast = argument.downcast_ref::<CastExpr>().filter(|cast| cast.cast_type().is_string());
-    let argument = match string_cast.map(CastExpr::expr).filter(|text| is_string(text)) {
-        Some(text) => Arc::clone(text),
-        None => argument,
-    };
-    let is_string = is_string(&argument);
+    arguments: &[Arc<dyn PhysicalExpr>],
+    table: &Schema,
+) -> Option<(ExtraKeyAggregate, Arc<dyn PhysicalExpr>)> {
+    let [argument] = arguments else { return None };
+    // The merge compares strings in any representation.
+    let argument = without_string_cast(Arc::clone(argument), table);
+    let is_string = matches!(argument.data_type(table), Ok(DataType::Dictionary(..) | DataType::Utf8));
     let kind = match function.fun().name() {
         "count" if function.is_distinct() => ExtraKeyAggregate::Count,
         "min" if is_string => ExtraKeyAggregate::Min,
         "max" if is_string => ExtraKeyAggregate::Max,
-        _ => return Ok(None),
+        _ => return None,
     };
-    Ok(Some((kind, argument)))
+    Some((kind, argument))
 }
 
-/// A final aggregate and its argument. The argument is `None` if rows are counted.
-type AggregateWithArg = (FinalAggregate, Option<Arc<dyn PhysicalExpr>>);
+/// A final aggregate and its arguments. There is none if rows are counted.
+type AggregateWithArgs = (FinalAggregate, Vec<Arc<dyn PhysicalExpr>>);
 
 /// Returns the final aggregate that computes `function`, or `None` if it cannot be pushed down.
-fn as_state_aggregate(function: &AggregateFunctionExpr, source: &Source<'_>) -> Result<Option<AggregateWithArg>> {
-    let arguments = function.expressions();
-    let [argument] = arguments.as_slice() else { return Ok(None) };
-    if function.is_distinct() || function.ignore_nulls() || !function.order_bys().is_empty() {
+fn as_state_aggregate(
+    function: &AggregateFunctionExpr,
+    arguments: Vec<Arc<dyn PhysicalExpr>>,
+    table: &Schema,
+) -> Result<Option<AggregateWithArgs>> {
+    if function.is_distinct() || function.ignore_nulls() {
         return Ok(None);
     }
-    let argument = source.to_table_columns(argument)?;
-    let is_float = argument.data_type(source.leaf.table_schema())? == DataType::Float64;
+    if let Some(formula) = Formula::of(function.fun()) {
+        return Ok(Some((FinalAggregate::Moments { formula, arguments: arguments.len() }, arguments)));
+    }
+    let Ok([argument]) = <[_; 1]>::try_from(arguments) else { return Ok(None) };
+    let is_float = argument.data_type(table)? == DataType::Float64;
     let kind = match function.fun().name() {
-        "count" => return Ok(Some((FinalAggregate::Count, count_argument(argument, source.leaf.table_schema())?))),
+        "count" => return Ok(Some((FinalAggregate::Count, Vec::from_iter(count_argument(argument, table)?)))),
         "avg" if is_float => FinalAggregate::Mean,
         "sum" if is_float => FinalAggregate::Sum,
         "sum" if matches!(function.field().data_type(), DataType::Int64 | DataType::Decimal128(..)) => {
             FinalAggregate::IntegerSum
         }
         "avg" if matches!(function.field().data_type(), DataType::Decimal128(..)) => {
-            return decimal_mean(argument, source.leaf.table_schema());
+            return decimal_mean(argument, table);
         }
         checked_sum::NAME => {
-            // The cast to decimal exists only for DataFusion's sum. Partial states already sum integers in 128 bits.
-            let decimal_cast = argument.downcast_ref::<CastExpr>().filter(|cast| cast.cast_type() == &SUMMED_TYPE);
-            let Some(decimal_cast) = decimal_cast else { return Ok(None) };
-            return Ok(Some((FinalAggregate::IntegerSum, Some(Arc::clone(decimal_cast.expr())))));
+            // The cast exists only for DataFusion's sum. Partial states have 128 bits, and detect overflow.
+            let Some(cast) = argument.downcast_ref::<CastExpr>() else { return Ok(None) };
+            let is_widened = match (cast.expr().data_type(table)?, cast.cast_type()) {
+                (DataType::Decimal128(_, scale), DataType::Decimal256(_, wide_scale)) => scale == *wide_scale,
+                (integer, wide) => integer.is_integer() && *wide == SUMMED_TYPE,
+            };
+            return Ok(is_widened.then(|| (FinalAggregate::IntegerSum, vec![Arc::clone(cast.expr())])));
         }
         "min" => FinalAggregate::Min,
         "max" => FinalAggregate::Max,
         _ => return Ok(None),
     };
-    Ok(Some((kind, Some(argument))))
+    Ok(Some((kind, vec![argument])))
 }
 
 /// Returns the mean of decimals, without the exact cast that [`overlay_sql::semantics::decimals`] adds to obtain more
 /// digits.
-fn decimal_mean(argument: Arc<dyn PhysicalExpr>, table: &Schema) -> Result<Option<AggregateWithArg>> {
+fn decimal_mean(argument: Arc<dyn PhysicalExpr>, table: &Schema) -> Result<Option<AggregateWithArgs>> {
     let Some(cast) = argument.downcast_ref::<CastExpr>() else { return Ok(None) };
     Ok(match (cast.expr().data_type(table)?, cast.cast_type()) {
         (DataType::Decimal128(precision, scale), DataType::Decimal128(wide_precision, wide_scale))
             if scale <= *wide_scale
                 && i16::from(precision) - i16::from(scale) <= i16::from(*wide_precision) - i16::from(*wide_scale) =>
         {
-            Some((FinalAggregate::DecimalMean(scale), Some(Arc::clone(cast.expr()))))
+            Some((FinalAggregate::DecimalMean(scale), vec![Arc::clone(cast.expr())]))
         }
         _ => None,
     })
@@ -305,7 +291,7 @@ fn decimal_mean(argument: Arc<dyn PhysicalExpr>, table: &Schema) -> Result<Optio
 fn count_argument(argument: Arc<dyn PhysicalExpr>, table: &Schema) -> Result<Option<Arc<dyn PhysicalExpr>>> {
     match argument.nullable(table)? {
         false => Ok(None),
-        true if argument.is::<Column>() && is_supported_argument(&argument, table) => Ok(Some(argument)),
+        true if argument.is::<Column>() && ordered::always_has_keys(&argument.data_type(table)?) => Ok(Some(argument)),
         // Only nullness matters, so any type, including strings, can be reduced to a number.
         true => Ok(Some(case_when(Arc::new(IsNotNullExpr::new(argument)), None)?)),
     }

@@ -59,7 +59,7 @@ type Plan = Arc<dyn ExecutionPlan>;
 /// A condition on the columns of a leaf's table.
 #[derive(Debug, Clone)]
 pub enum LateCondition {
-    /// Contains scalar subqueries.
+    /// Contains scalar subqueries, or the lookups of a join.
     Filter(Arc<dyn PhysicalExpr>),
     /// A later join drops the rows that do not have one of these keys.
     JoinKeys(Column, Arc<OnceLock<Keys>>),

@@ -36,7 +36,8 @@ use crate::aggregation::{BoundAggregate, PartialAggregate};
 use crate::exchange::leaf_reader::{LeafReader, LeafRows, LeafSpec, QueryContext};
 use crate::message::{PartialStage, ScanPath, ZoneScan};
 use crate::range_predicate::RangePredicate;
-use crate::wire_predicate::{self, WirePredicate};
+use crate::storage::store::MemoryPartition;
+use crate::wire_predicate::{self, WIRE_BYTES_MAX, WirePredicate};
 
 /// A distributed table scan.
 #[derive(Debug)]
@@ -98,9 +99,9 @@ impl OverlayScanExec {
 
     /// Returns whether the scanning nodes accept a condition on the table's columns.
     pub(super) fn can_send(&self, condition: &Arc<dyn PhysicalExpr>) -> bool {
-        let decode =
-            |bytes: Vec<u8>| wire_predicate::decode(&bytes, &self.context.relay.functions, self.table_schema());
-        wire_predicate::encode(condition).and_then(decode).is_ok()
+        let is_valid =
+            |bytes: &[u8]| wire_predicate::decode(bytes, &self.context.relay.functions, self.table_schema()).is_ok();
+        wire_predicate::encode(condition).is_ok_and(|bytes| bytes.len() <= WIRE_BYTES_MAX && is_valid(&bytes))
     }
 
     /// Returns whether the leaf has a condition.
@@ -324,6 +325,17 @@ impl OverlayScanExec {
         work.iter().map(describe).collect()
     }
 
+    /// Returns a typical partition to read, if it is in this node's memory. It tells more than the statistics do.
+    pub(crate) fn local_partition(&self) -> Option<Arc<MemoryPartition>> {
+        let partitions = &self.spec.partitions;
+        self.context.relay.store.get_in_memory(&partitions.get(partitions.len() / 2)?.id)
+    }
+
+    /// Estimates the ratio of the groups of `aggregate` to the rows, from 0 to 1.
+    pub(super) fn groups_per_row(&self, aggregate: &BoundAggregate) -> f64 {
+        groups_per_row(aggregate, &self.spec.partitions, self.table(), self.local_partition().as_deref())
+    }
+
     /// Returns the estimated output statistics.
     pub fn estimated_statistics(&self) -> &Arc<Statistics> {
         self.statistics.get_or_init(|| {
@@ -343,7 +355,7 @@ impl OverlayScanExec {
                 }
                 None => return Arc::new(row_statistics),
                 Some(PartialStage::Aggregate(aggregate)) => {
-                    self.bind_aggregate(aggregate).map_or(1.0, |bound| groups_per_row(&bound, partitions, self.table()))
+                    self.bind_aggregate(aggregate).map_or(1.0, |bound| self.groups_per_row(&bound))
                 }
                 Some(PartialStage::Top(_)) => 1.0,
             };

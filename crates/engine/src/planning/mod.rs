@@ -8,8 +8,10 @@
 //!   lists a query's tables. [`estimate`] provides statistics, and [`row_count`] implements `count(*)`.
 //! - An [`exchange_strategy`] distributes a plan across the nodes. [`aggregate_pushdown`] and [`top_k_pushdown`] move
 //!   work to the scanning nodes, and [`aggregate_merge`] merges partial aggregates.
-//! - `early_grouping` moves a part of a grouping below a join or its grouping sets. `late_conditions` passes the results
-//!   of subqueries and the keys of joins to leaves.
+//! - `join_pushdown` also moves the joins below a grouping there. `scan_source` expresses a grouping's input over its table.
+//! - `early_grouping` splits a grouping so that a part can be pushed down. `late_conditions` passes the results of
+//!   subqueries and the keys of joins to leaves.
+//! - `window_top_k` discards rows before a window of which only the first rows are wanted.
 //! - `shared_scan` lets several threads read one leaf.
 //! - `mesh_plan` prepares a plan for execution in stages on all nodes, and `spilling` for spilling to disk.
 //! - `gap_fill` plans and executes `time_bucket_gapfill`.
@@ -28,6 +30,7 @@ pub mod exchange_strategy;
 pub mod extension;
 pub mod fast_path;
 pub(crate) mod gap_fill;
+mod join_pushdown;
 pub(crate) mod late_conditions;
 pub mod leaf;
 mod mesh_plan;
@@ -38,6 +41,7 @@ pub mod query_plan;
 pub mod query_tables;
 pub mod row_count;
 pub mod row_select;
+mod scan_source;
 pub mod series_view;
 pub mod session;
 mod shared_scan;
@@ -49,3 +53,4 @@ pub mod table;
 pub mod top_k_pushdown;
 pub(crate) mod unary_operator;
 pub mod views;
+mod window_top_k;

@@ -25,6 +25,7 @@ use overlay_scheduler::meter::Meter;
 use overlay_sql::upstream::offsets::UNREACHABLE_LIMIT;
 use overlay_sql::walk::Walk;
 
+use super::join_pushdown::JoinPushdownExec;
 use super::leaf::OverlayScanExec;
 use super::outline::outline;
 use crate::exchange::leaf_reader::QueryContext;
@@ -191,6 +192,9 @@ fn explain_output(batch: &RecordBatch, new_rows: &[(&str, String)]) -> Result<Re
 }
 
 fn gathered_bytes(plan: &dyn ExecutionPlan, is_gathered: bool) -> u64 {
+    if plan.is::<JoinPushdownExec>() {
+        return 0;
+    }
     if let Some(leaf) = plan.downcast_ref::<OverlayScanExec>().filter(|leaf| is_gathered && leaf.accepts_stage()) {
         return leaf.estimated_statistics().total_byte_size.get_value().map_or(0, |bytes| *bytes as u64);
     }

@@ -45,7 +45,7 @@ use overlay_sql::walk::{Walk, any_node};
 use overlay_sql::{NamedSchema, information_schema, parameter_types, policy};
 use parking_lot::Mutex;
 
-use super::aggregate_pushdown::PUSHDOWN_FUNCTIONS;
+use super::aggregate_pushdown::has_partial_state;
 use super::configuration::{EmptyStoreRegistry, allowed_functions_context, session_state};
 use super::exchange_strategy::TreeExchange;
 use super::extension::Extension;
@@ -464,6 +464,9 @@ impl Engine {
                 };
                 let logical = if selection.fixed_order { with_deterministic_order(logical)? } else { logical };
                 let logical = if is_for_mesh { mesh_plan::checked_query(logical)? } else { logical };
+                if is_optimized_in_one_pass(&logical) {
+                    state.config_mut().options_mut().optimizer.max_passes = 1;
+                }
                 (with_cancellation(&context.cancel_token, || state.optimize(&logical))?, Some(logical))
             }
         };
@@ -620,12 +623,28 @@ pub(super) fn with_strings(
     Ok(Arc::new(ViewTable::new(scan.project(columns)?.build()?, None)))
 }
 
+/// Returns whether further passes of the optimizer would find little. They are needed where one rule enables an earlier
+/// one, as with joins and subqueries, and each takes about a sixth of the time of planning.
+fn is_optimized_in_one_pass(plan: &LogicalPlan) -> bool {
+    use LogicalPlan::{Aggregate, Analyze, Explain, Filter, Limit, Projection, Sort, SubqueryAlias, TableScan, Window};
+    let needs_more = |node: &LogicalPlan| {
+        Ok(match node {
+            Limit(limit) => !matches!(*limit.input, Sort(_)),
+            Aggregate(_) | Analyze(_) | Explain(_) | Filter(_) | Projection(_) | Sort(_) | SubqueryAlias(_)
+            | TableScan(_) | Window(_) => false,
+            _ => true,
+        })
+    };
+    any_node(plan, needs_more).is_ok_and(|needs_more| !needs_more)
+}
+
 fn has_window(plan: &LogicalPlan) -> bool {
     any_node(plan, |node| Ok(matches!(node, LogicalPlan::Window(_)))).unwrap_or(true)
 }
 
 fn parallel_rows_min(plan: &LogicalPlan) -> f64 {
-    let is_pushable = |call: &Expr| matches!(call.clone().unalias(), Expr::AggregateFunction(call) if PUSHDOWN_FUNCTIONS.contains(&call.func.name()));
+    let is_pushable =
+        |call: &Expr| matches!(call.clone().unalias(), Expr::AggregateFunction(call) if has_partial_state(&call.func));
     let needs_rows = |node: &LogicalPlan| {
         Ok(matches!(node, LogicalPlan::Aggregate(aggregate) if !aggregate.aggr_expr.iter().all(is_pushable)))
     };

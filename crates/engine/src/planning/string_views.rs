@@ -12,6 +12,7 @@ use arrow::datatypes::{DataType, Schema};
 use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNodeRecursion};
 use datafusion::common::{DFSchema, Result};
 use datafusion::logical_expr::{Expr, ExprSchemable, LogicalPlan, Projection, cast};
+use datafusion::physical_expr::PhysicalExpr;
 use datafusion::physical_expr::expressions::{self, Column};
 use datafusion::physical_plan::ExecutionPlan;
 use datafusion::physical_plan::aggregates::{AggregateExec, PhysicalGroupBy};
@@ -19,7 +20,7 @@ use datafusion::physical_plan::projection::ProjectionExec;
 use overlay_columnar::decode_dictionaries::{is_string_dictionary, plain_schema};
 use overlay_sql::walk::Walk;
 
-use super::aggregate_pushdown::{PUSHDOWN_FUNCTIONS, first_stage};
+use super::aggregate_pushdown::{first_stage, has_partial_state};
 
 /// The point at which views are converted back to dictionaries.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -72,8 +73,7 @@ pub(super) fn with_view_keys(plan: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn Exe
     let rewrite = |plan: Arc<dyn ExecutionPlan>| {
         let schema = plan.schema();
         let has_dictionary = |first: &&AggregateExec| {
-            first.group_expr().is_single()
-                && data_types(&schema).take(first.group_expr().expr().len()).any(is_string_dictionary)
+            data_types(&schema).take(first.group_expr().expr().len()).any(is_string_dictionary)
         };
         let Some((first, last)) = first_stage(&plan).filter(has_dictionary).zip(plan.downcast_ref::<AggregateExec>())
         else {
@@ -81,9 +81,12 @@ pub(super) fn with_view_keys(plan: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn Exe
         };
         let rows = first.input().schema();
         let plain = plain_schema(&schema);
-        let keys = first.group_expr().expr().iter().zip(data_types(&plain)).map(|((key, name), data_type)| {
-            Ok((expressions::cast(Arc::clone(key), &rows, data_type.clone())?, name.clone()))
-        });
+        let as_views = |keys: &[(Arc<dyn PhysicalExpr>, String)]| {
+            let keys = keys.iter().zip(data_types(&plain)).map(|((key, name), data_type)| {
+                Ok((expressions::cast(Arc::clone(key), &rows, data_type.clone())?, name.clone()))
+            });
+            keys.collect::<Result<_>>()
+        };
         let rebuild = |stage: &AggregateExec, keys, input| {
             let functions = stage.aggr_expr().to_vec();
             AggregateExec::try_new(
@@ -95,7 +98,13 @@ pub(super) fn with_view_keys(plan: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn Exe
                 stage.input_schema(),
             )
         };
-        let keys = PhysicalGroupBy::new_single(keys.collect::<Result<_>>()?);
+        let sets = first.group_expr();
+        let keys = PhysicalGroupBy::new(
+            as_views(sets.expr())?,
+            as_views(sets.null_expr())?,
+            sets.groups().to_vec(),
+            sets.has_grouping_set(),
+        );
         let mut grouping = rebuild(first, keys, Arc::clone(first.input()))?;
         if !std::ptr::eq(first, last) {
             grouping = rebuild(last, grouping.group_expr().as_final(), Arc::new(grouping))?;
@@ -131,7 +140,7 @@ fn benefits_from_views(node: &LogicalPlan) -> bool {
                 if call.params.partition_by.iter().any(|key| is_string_column(key, window.input.schema())))
         }),
         LogicalPlan::Aggregate(aggregate) => {
-            let runs_on_leader = |function| matches!(unaliased(function), Expr::AggregateFunction(call) if !PUSHDOWN_FUNCTIONS.contains(&call.func.name()));
+            let runs_on_leader = |function| matches!(unaliased(function), Expr::AggregateFunction(call) if !has_partial_state(&call.func));
             let is_joined = aggregate.input.exists(|below| Ok(matches!(below, LogicalPlan::Join(_)))).unwrap_or(false);
             (is_joined || aggregate.aggr_expr.iter().any(runs_on_leader))
                 && aggregate.group_expr.iter().any(|key| is_string_column(key, aggregate.input.schema()))
