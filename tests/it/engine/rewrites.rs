@@ -328,8 +328,10 @@ async fn expressions_on_irregular_values_match_the_reference() {
     let huge = |digits| format!("SELECT sum(level * '1{}'::numeric(38, 0)) FROM observations", "0".repeat(digits));
     assert!(explain(&node, &huge(32)).await.contains("stage=partial aggregate"));
     assert_eq!(node.query(&huge(32), ScanPath::Any).await, node.query(&huge(32), ScanPath::Reference).await);
-    let overflow = node.query(&huge(36), ScanPath::Any).await;
-    assert!(overflow.as_ref().is_err_and(|error| error.contains("out of range for its decimal type")), "{overflow:?}");
+    for digits in 35..=36 {
+        let overflow = node.query(&huge(digits), ScanPath::Any).await.unwrap_err();
+        assert!(overflow.contains("out of range for its decimal type") && !overflow.contains("missing"), "{overflow}");
+    }
 }
 
 #[tokio::test]

@@ -229,7 +229,7 @@ mod tests {
 
     /// Returns the result for the first of `zone_count` zones, with a count of `rows` matching rows.
     fn count_message(day: u8, zone_count: u32, rows: i64) -> ScanMessage {
-        let states = RecordBatch::try_from_iter([("count0", Arc::new(Int64Array::from(vec![rows])) as _)]).unwrap();
+        let states = RecordBatch::try_from_iter([("count_0", Arc::new(Int64Array::from(vec![rows])) as _)]).unwrap();
         let result = ZoneResult {
             requested: partition_id(day),
             partition: partition_id(day),

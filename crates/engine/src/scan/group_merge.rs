@@ -227,10 +227,8 @@ impl ScanJobs {
             return Ok(None);
         }
         let mut merger = groups.new_merger();
-        for states in states() {
-            merger.add(states)?;
-        }
-        if merger.len() * 4 > rows * 3 {
+        // A sum that overflows is left for the Leader to report, because the partition is not at fault.
+        if states().any(|states| merger.add(states).is_err()) || merger.len() * 4 > rows * 3 {
             return Ok(None);
         }
         let block = RowBlock::from_batch(&merger.states(groups.schema())?)?;

@@ -60,7 +60,11 @@ impl EvaluationError {
         }
         let conditions = split_conjunction(predicate);
         let failing = conditions.into_iter().find(|condition| condition.evaluate(rows).is_err()).unwrap_or(predicate);
-        let expression = display_condition(failing);
+        EvaluationError::of(display_condition(failing), &error)
+    }
+
+    /// Returns the error for a failure of `expression`.
+    pub(super) fn of(expression: String, error: &DataFusionError) -> DataFusionError {
         let cause = error.find_root().strip_backtrace();
         DataFusionError::External(Box::new(EvaluationError { expression, cause }))
     }

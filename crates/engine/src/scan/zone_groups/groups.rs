@@ -17,7 +17,7 @@ use super::{RunLookup, ValueIndexing, Values, joint_codes, refine};
 use crate::aggregation::exact_float_sum::ExactFloatSum;
 use crate::aggregation::merge::{split_halves, sum_overflow_error};
 use crate::aggregation::{BoundState, StateKind};
-use crate::scan::predicate::Matches;
+use crate::scan::predicate::{EvaluationError, Matches};
 
 /// If there are fewer key codes than this, or than half of the matching rows, totals are indexed directly by code, which
 /// avoids assigning a group number to each row.
@@ -283,7 +283,8 @@ impl Groups {
             }
             Numbers::Huge(units) => {
                 let sums = self.fold(Some(0), |row| Some(units[index_of(row)]), |a, b| a?.checked_add(b?));
-                (counts(), sums.into_iter().collect::<Option<_>>().ok_or_else(sum_overflow_error)?, None)
+                let overflow = || EvaluationError::of("sum".to_owned(), &sum_overflow_error().into());
+                (counts(), sums.into_iter().collect::<Option<_>>().ok_or_else(overflow)?, None)
             }
         };
         push_sums(columns, state, counts, sums, remainders);
