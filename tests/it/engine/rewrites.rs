@@ -165,6 +165,11 @@ async fn joins_pass_their_keys_to_the_other_leaf() {
         assert!(plan.contains(in_plan), "{sql}\n{plan}");
         check_against_reference(&node, &sql, 0).await;
     }
+    // The grouping returns its key in another representation than the table's.
+    let sql = "SELECT k FROM (SELECT status::text AS k FROM observations WHERE pm > 1 ORDER BY id LIMIT 3) a \
+        WHERE k IN (SELECT status::text FROM observations WHERE pm * level > 0)";
+    assert!(explain(&node, sql).await.contains("join keys"), "{}", explain(&node, sql).await);
+    check_against_reference(&node, sql, 0).await;
     let sql = "SELECT region, bit_xor(id), count(*) FROM observations WHERE level < 3 OR id % 9000 = 1 GROUP BY 1 \
         UNION ALL SELECT status, bit_xor(id), count(*) FROM observations GROUP BY 1";
     assert!(explain(&node, sql).await.contains("SharedScanExec"));

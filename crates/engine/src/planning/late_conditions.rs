@@ -79,10 +79,17 @@ impl LateCondition {
             LateCondition::Filter(condition) => with_constants_evaluated(Arc::clone(condition)).map(Some),
             LateCondition::JoinKeys(column, keys) => {
                 let column = Arc::new(column.clone());
+                // A grouping between the join and the leaf may have changed the representation of strings.
+                let literal = |key: &ScalarValue| key.cast_to(&column.data_type(table)?).map(lit);
                 let condition = |keys: &Keys| match keys {
                     Keys::List(keys) if keys.is_empty() => Ok(lit(false)),
-                    Keys::List(keys) => in_list(column, keys.iter().cloned().map(lit).collect(), &false, table),
-                    Keys::Bitmap(bits) => key_filter(column, bits.clone(), table),
+                    Keys::List(keys) => in_list(
+                        Arc::clone(&column) as _,
+                        keys.iter().map(literal).collect::<Result<_>>()?,
+                        &false,
+                        table,
+                    ),
+                    Keys::Bitmap(bits) => key_filter(Arc::clone(&column), bits.clone(), table),
                 };
                 keys.get().map(condition).transpose()
             }
