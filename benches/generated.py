@@ -60,7 +60,7 @@ def open_clickhouse(directory, tables, stack):
     import chdb.session
 
     session = stack.enter_context(chdb.session.Session(str(directory / "clickhouse")))
-    standard = "join_use_nulls = 1, group_by_use_nulls = 1, prefer_column_name_to_alias = 1, max_execution_time = 20"
+    standard = "join_use_nulls = 1, group_by_use_nulls = 1, prefer_column_name_to_alias = 1"
     session.query(f"SET max_threads = {THREADS}, session_timezone = 'UTC', {standard}")
     for table in tables:
         if str(session.query(f"EXISTS {table.name}")).strip() == "0":
@@ -69,7 +69,7 @@ def open_clickhouse(directory, tables, stack):
             session.query(f"INSERT INTO {table.name} SELECT * FROM file('{path}', Parquet)")
             # Otherwise, background merges would compete with the queries.
             session.query(f"OPTIMIZE TABLE {table.name} FINAL")
-    session.query("SET aggregate_functions_null_for_empty = 1")
+    session.query("SET aggregate_functions_null_for_empty = 1, max_execution_time = 20")
     # Its `median` is approximate.
     exact = lambda sql: sql.replace("median(", "quantileExactInclusive(0.5)(")
     return lambda sql: pyarrow.ipc.open_stream(session.query(exact(sql), "ArrowStream").bytes()).read_all()
