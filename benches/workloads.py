@@ -98,7 +98,7 @@ class Network:
             f"status LIKE '{rng.choice(['error%', '%retry%', '%7', '%code 1%'])}'",
             f"status = 'ok code {4 * rng.randrange(self.statuses // 4)}'",
             f"r.sensor IN (SELECT sensor FROM {self.name}_info WHERE height < {rng.choice([3, 30, 150])})",
-            f"pm > (SELECT 2 * avg(pm) FROM {self.name})",
+            f"pm > (SELECT 2.00001 * avg(pm) FROM {self.name})",
         ]
         chosen = [*required, *rng.sample(conditions, rng.choice([0, 1, 1, 2]))]
         return f"WHERE {' AND '.join(chosen)}" if chosen else ""
@@ -169,7 +169,7 @@ class Network:
     def self_join(self, rng):
         tag = rng.choice(["sensor", "site", "region"])
         means = f"SELECT {tag} AS tag, avg(pm) AS mean FROM {self.name} GROUP BY 1"
-        source = f"{self.name} r JOIN ({means}) m ON r.{tag} = m.tag {self.where(rng, 'pm > 2 * mean')}"
+        source = f"{self.name} r JOIN ({means}) m ON r.{tag} = m.tag {self.where(rng, 'pm > 2.00001 * mean')}"
         return grouped(rng, self.keys(rng, 1), ["count(*)", "avg(pm - mean)"], source)
 
 
