@@ -349,3 +349,16 @@ async fn bounds_of_zones_give_minimum_and_maximum() {
         check_against_reference(&node, &sql, 4).await;
     }
 }
+
+#[tokio::test]
+async fn windows_over_alternating_values_of_fields_match_the_reference() {
+    let node = network_in_zones(9, 400, 8192);
+    for key in ["level", "ok, region", "status", "request"] {
+        for condition in ["true", "pm > 30"] {
+            let window = format!("(PARTITION BY {key} ORDER BY id ROWS 2 PRECEDING)");
+            let sql = format!("SELECT id, status, sum(pm) OVER {window} FROM observations WHERE {condition}");
+            assert!(explain(&node, &sql).await.contains("SeriesExec"), "{sql}");
+            assert!(check_against_reference(&node, &sql, 2).await > 20_000, "{sql}");
+        }
+    }
+}

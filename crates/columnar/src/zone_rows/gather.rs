@@ -46,6 +46,13 @@ pub struct Span {
     run: u32,
 }
 
+impl Span {
+    /// Returns a span of a source that was created [from a batch](SelectedRows::from_batch).
+    pub fn of_batch(source: u32, rows: Range<usize>) -> Span {
+        Span { source, start: to_u32(rows.start), len: to_u32(rows.len()), run: 0 }
+    }
+}
+
 /// A span and the position of its first row in the output.
 pub type PlacedSpan = (Span, usize);
 
@@ -156,32 +163,32 @@ impl SelectedRows {
         self.mask.as_ref()
     }
 
-    /// Returns the bytes that this view keeps in memory, including those of other zones that share its columns. Returns
-    /// 0 if `previous` already keeps them.
+    /// Returns the bytes that this view keeps in memory, including those of other zones that share its columns, but not
+    /// the rows and strings that `previous` already keeps.
     pub fn retained_bytes(&self, previous: Option<&SelectedRows>) -> usize {
-        let is_kept = previous.is_some_and(|previous| Arc::ptr_eq(&previous.zone.shared, &self.zone.shared));
-        if self.is_stored || is_kept { 0 } else { self.zone.memory_bytes() }
+        if self.is_stored || previous.is_some_and(|previous| Arc::ptr_eq(&previous.zone.shared, &self.zone.shared)) {
+            return 0;
+        }
+        let kept_strings = (0..self.projection.len()).filter_map(|column| {
+            let kept = previous?.dictionary(column)?;
+            self.dictionary(column).filter(|strings| Arc::ptr_eq(strings, kept)).map(Array::get_buffer_memory_size)
+        });
+        self.zone.memory_bytes().saturating_sub(kept_strings.sum())
     }
 
-    /// Returns the values of `columns` once per run if they are all run-end encoded, and otherwise once per row. Also
-    /// returns the rows that each value covers, as spans of `source`.
-    pub fn runs_of(&self, columns: &[usize], source: u32) -> Result<(Vec<ArrayRef>, Vec<Span>), ArrowError> {
-        let columns: Vec<usize> = columns.iter().map(|column| self.projection[*column]).collect();
-        let span = |(run, rows): (usize, Range<usize>)| Span {
-            source,
-            start: to_u32(rows.start),
-            len: to_u32(rows.len()),
-            run: to_u32(run),
-        };
+    /// Returns the values of `columns` once per run, and the rows of each run as a span of `source`. Returns `None`
+    /// unless the columns are run-end encoded.
+    pub fn runs_of(&self, columns: &[usize], source: u32) -> Option<(Vec<ArrayRef>, Vec<Span>)> {
+        let values = columns.iter().map(|column| self.zone.run_values(self.projection[*column]));
+        let values = values.collect::<Option<_>>().filter(|_| !self.zone.runs.is_empty())?;
         let runs = self.zone.runs().zip(self.zone.run_ranges());
-        if let Some(values) = columns.iter().map(|column| self.zone.run_values(*column)).collect() {
-            return Ok((values, runs.map(span).collect()));
-        }
-        let spans = match self.zone.shared.run_ends.is_empty() {
-            true => (0..self.zone.len()).map(|row| span((0, row..row + 1))).collect(),
-            false => runs.flat_map(|(run, rows)| rows.map(move |row| span((run, row..row + 1)))).collect(),
-        };
-        Ok((self.zone.select(&columns, None)?.columns().to_vec(), spans))
+        Some((values, runs.map(|(run, rows)| Span { run: to_u32(run), ..Span::of_batch(source, rows) }).collect()))
+    }
+
+    /// Returns the strings of a column that has one dictionary key per row.
+    fn dictionary(&self, column: usize) -> Option<&ArrayRef> {
+        let StoredColumn::ByRow(values) = self.stored(column)? else { return None };
+        Some(values.as_any_dictionary_opt()?.values())
     }
 
     /// Returns `None` for a column that was added after the partition was written.

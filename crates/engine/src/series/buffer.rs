@@ -9,7 +9,7 @@ use arrow::array::{
     ArrayRef, AsArray, BooleanArray, NullArray, RecordBatch, RecordBatchOptions, StringArray, UInt32Array,
 };
 use arrow::buffer::BooleanBuffer;
-use arrow::compute::{filter_record_batch, take};
+use arrow::compute::{filter_record_batch, take, take_record_batch};
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use datafusion::common::Result;
 use datafusion::execution::TaskContext;
@@ -42,8 +42,13 @@ const LONG_SPAN_ROWS: usize = 128;
 /// Batches are compressed once the buffer has this size. Below it, memory matters less than the time to compress.
 const UNCOMPRESSED_BYTES_MAX: usize = 64 << 20;
 
-/// The number of zones that are listed between two yields: about a millisecond.
-const SOURCES_PER_YIELD: usize = 64;
+/// The number of zones, or of batches, that are listed between two yields: about a millisecond.
+const ZONES_PER_YIELD: usize = 64;
+const BATCHES_PER_YIELD: usize = 8;
+
+/// The average span length below which the rows of a batch are reordered by series. Listing and decoding a span takes
+/// as long as copying this many rows.
+const SHORT_SPAN_ROWS: usize = 8;
 
 /// The working memory that is reserved per decoded row, besides its columns: positions, sort keys and group numbers.
 const ROW_BYTES: usize = 48;
@@ -106,8 +111,9 @@ struct BufferedInput {
     series_rows: Vec<usize>,
     /// One value per series for each key, in the type of the input's column.
     keys: Vec<ArrayRef>,
-    /// The average size of the variable-length values in a row.
+    /// The total size of the variable-length values in the sources that are batches, and their number of rows.
     variable_bytes: usize,
+    batch_rows: usize,
 }
 
 impl SeriesBuffer {
@@ -200,40 +206,47 @@ impl BufferedInput {
             Some(leaf) => leaf.stored_rows(),
             None => child.execute(0, Arc::clone(context))?.map_ok(|batch| LeafRows::Slice(batch.into())).boxed(),
         };
-        let (sources, series, series_rows, keys) = Default::default();
+        let (sources, series, series_rows, keys, variable_bytes, batch_rows) = Default::default();
         let input = input.clone();
         let child_schema = child.schema();
-        let mut this = BufferedInput { input, child_schema, sources, series, series_rows, keys, variable_bytes: 0 };
-        let mut numbering_bytes = 0;
-        let mut variable_bytes = 0;
-        let mut batch_rows = 0;
+        let key_columns: Vec<usize> = input.keys.iter().map(|(_, column)| *column).collect();
+        let mut this =
+            BufferedInput { input, child_schema, sources, series, series_rows, keys, variable_bytes, batch_rows };
         while let Some(rows) = stream.try_next().await? {
-            let rows = match rows {
-                LeafRows::Stored(rows) => rows,
-                LeafRows::Slice(rows) => {
-                    let batch = rows.to_batch()?;
-                    variable_bytes += batch.columns().iter().map(copied_bytes).sum::<usize>();
-                    batch_rows += batch.num_rows();
-                    SelectedRows::from_batch(&batch, memory.size() > UNCOMPRESSED_BYTES_MAX)
-                }
+            let batches: Box<dyn Iterator<Item = _> + Send> = match rows {
+                LeafRows::Slice(rows) => Box::new(std::iter::once(Ok(rows.to_batch()?))),
+                LeafRows::Stored(rows) => match rows.runs_of(&key_columns, to_u32(this.sources.len())) {
+                    None => Box::new(rows.into_batches(BATCH_ROWS)),
+                    Some((keys, spans)) => {
+                        this.add_runs(rows, keys, spans, numbering, memory)?;
+                        this.yield_every(ZONES_PER_YIELD).await;
+                        continue;
+                    }
+                },
             };
-            memory.try_grow(rows.retained_bytes(this.sources.last()))?;
-            let added_bytes = this.add(rows, numbering)?;
-            let grown = numbering.memory_bytes(0).saturating_sub(numbering_bytes);
-            numbering_bytes += grown;
-            memory.try_grow(added_bytes + grown)?;
-            if this.sources.len().is_multiple_of(SOURCES_PER_YIELD) {
-                tokio::task::yield_now().await;
+            for batch in batches {
+                this.add_batch(batch?, numbering, memory)?;
+                this.yield_every(BATCHES_PER_YIELD).await;
             }
         }
-        this.variable_bytes = variable_bytes.div_ceil(batch_rows.max(1));
         Ok(this)
     }
 
-    /// Adds the spans of `rows` to their series, and returns the bytes that this takes.
-    fn add(&mut self, rows: SelectedRows, numbering: &mut GroupMerger) -> Result<usize> {
-        let columns: Vec<usize> = self.input.keys.iter().map(|(_, column)| *column).collect();
-        let (mut keys, mut spans) = rows.runs_of(&columns, to_u32(self.sources.len()))?;
+    async fn yield_every(&self, sources: usize) {
+        if self.sources.len().is_multiple_of(sources) {
+            tokio::task::yield_now().await;
+        }
+    }
+
+    /// Adds rows that stay in their stored encoding. `keys` have one value for each of the `spans`.
+    fn add_runs(
+        &mut self,
+        rows: SelectedRows,
+        mut keys: Vec<ArrayRef>,
+        mut spans: Vec<Span>,
+        numbering: &mut GroupMerger,
+        memory: &MemoryReservation,
+    ) -> Result<()> {
         // A series without a selected row must not be numbered, because each number takes memory.
         let has_rows = |span: &Span| span.len > 0 && rows.mask().is_none_or(|mask| selected_count(mask, *span) > 0);
         let kept: Vec<u32> = (0..to_u32(spans.len())).filter(|index| has_rows(&spans[*index as usize])).collect();
@@ -242,6 +255,43 @@ impl BufferedInput {
             let kept = UInt32Array::from(kept);
             keys = keys.iter().map(|key| take(key, &kept, None)).collect::<Result<_, _>>()?;
         }
+        let numbers = self.number(&keys, spans.len(), numbering, memory)?;
+        self.add(rows, spans.into_iter().zip(numbers), memory)
+    }
+
+    /// Adds decoded rows. If a few series alternate, as the values of a field do, makes the rows of each adjacent.
+    fn add_batch(
+        &mut self,
+        mut batch: RecordBatch,
+        numbering: &mut GroupMerger,
+        memory: &MemoryReservation,
+    ) -> Result<()> {
+        let keys = Vec::from_iter(self.input.keys.iter().map(|(_, column)| Arc::clone(batch.column(*column))));
+        let mut numbers = self.number(&keys, batch.num_rows(), numbering, memory)?;
+        let spans_max = numbers.len() / SHORT_SPAN_ROWS;
+        if numbering.len() <= spans_max && numbers.chunk_by(u32::eq).nth(spans_max).is_some() {
+            let order = sort_numbers(&mut numbers, numbering.len());
+            batch = take_record_batch(&batch, &order)?;
+        }
+        self.variable_bytes += batch.columns().iter().map(copied_bytes).sum::<usize>();
+        self.batch_rows += batch.num_rows();
+        let source = to_u32(self.sources.len());
+        let mut end = 0;
+        let spans = numbers.chunk_by(u32::eq).map(|equal| {
+            end += equal.len();
+            (Span::of_batch(source, end - equal.len()..end), equal[0])
+        });
+        self.add(SelectedRows::from_batch(&batch, memory.size() > UNCOMPRESSED_BYTES_MAX), spans, memory)
+    }
+
+    /// Returns the series for each of the `count` values of `keys`, and creates those that are new.
+    fn number(
+        &mut self,
+        keys: &[ArrayRef],
+        count: usize,
+        numbering: &mut GroupMerger,
+        memory: &MemoryReservation,
+    ) -> Result<Vec<u32>> {
         let mut keys = keys.iter().map(GroupMerger::encode_key).collect::<Result<Vec<_>, _>>()?;
         for (key, normalize) in &self.input.normalizers {
             let Some(strings) = keys[*key].as_any_dictionary_opt() else { continue };
@@ -249,13 +299,25 @@ impl BufferedInput {
                 strings.values().as_string::<i32>().iter().map(|text| text.map(normalize)).collect();
             keys[*key] = strings.with_values(Arc::new(normalized));
         }
-        let numbers = numbering.group_ids(&keys, spans.len())?;
-        let new_series = numbering.len() - self.series.len();
+        let numbering_bytes = numbering.memory_bytes(0);
+        let numbers = numbering.group_ids(&keys, count)?;
+        let series_bytes = 2 * (numbering.len() - self.series.len()) * (size_of::<Vec<Span>>() + size_of::<usize>());
+        memory.try_grow(series_bytes + numbering.memory_bytes(0).saturating_sub(numbering_bytes))?;
         self.series.resize(numbering.len(), Vec::new());
         self.series_rows.resize(numbering.len(), 0);
-        let mut bytes = 2 * (size_of::<SelectedRows>() + new_series * (size_of::<Vec<Span>>() + size_of::<usize>()));
+        Ok(numbers)
+    }
+
+    /// Adds a source, given its spans and the series of each.
+    fn add(
+        &mut self,
+        rows: SelectedRows,
+        spans: impl Iterator<Item = (Span, u32)>,
+        memory: &MemoryReservation,
+    ) -> Result<()> {
+        let mut bytes = 2 * size_of::<SelectedRows>() + rows.retained_bytes(self.sources.last());
         bytes += rows.mask().map_or(0, |mask| mask.len().div_ceil(8));
-        for (span, number) in spans.into_iter().zip(numbers) {
+        for (span, number) in spans {
             self.series_rows[number as usize] += span.len as usize;
             let series = &mut self.series[number as usize];
             match series.last_mut() {
@@ -274,7 +336,7 @@ impl BufferedInput {
             }
         }
         self.sources.push(rows);
-        Ok(bytes)
+        memory.try_grow(bytes)
     }
 
     /// Decodes the selected rows of `series`, which are consecutive and start with the one numbered `first`.
@@ -283,8 +345,9 @@ impl BufferedInput {
         let SeriesInput { columns, schema, keys, is_read, .. } = &self.input;
         let read_fields = schema.fields().iter().zip(is_read).filter(|(_, is_read)| **is_read);
         let width: usize = read_fields.map(|(field, _)| field.data_type().primitive_width().unwrap_or(16)).sum();
+        let variable_width = self.variable_bytes.div_ceil(self.batch_rows.max(1));
         // Filtering or sorting makes one copy of the columns.
-        memory.try_grow(rows * (ROW_BYTES + 2 * (width + self.variable_bytes)))?;
+        memory.try_grow(rows * (ROW_BYTES + 2 * (width + variable_width)))?;
 
         let mut is_selected = Vec::new();
         let mut counts = Vec::with_capacity(series.len());
@@ -334,6 +397,24 @@ impl BufferedInput {
         counts.iter().for_each(|count| offsets.push(offsets[offsets.len() - 1] + count));
         Ok(SeriesRows { batch, first, offsets })
     }
+}
+
+/// Sorts numbers below `count` by counting them, and returns their former positions. The sort is stable.
+fn sort_numbers(numbers: &mut [u32], count: usize) -> UInt32Array {
+    let mut next = vec![0; count + 1];
+    numbers.iter().for_each(|number| next[*number as usize + 1] += 1);
+    (1..count).for_each(|number| next[number] += next[number - 1]);
+    let mut positions = vec![0; numbers.len()];
+    for (position, number) in (0..).zip(&*numbers) {
+        positions[next[*number as usize]] = position;
+        next[*number as usize] += 1;
+    }
+    let mut start = 0;
+    for (number, end) in (0..).zip(&next[..count]) {
+        numbers[start..*end].fill(number);
+        start = *end;
+    }
+    positions.into()
 }
 
 /// Returns the bytes that copying a column takes beyond its fixed-width part. Views and dictionaries share strings.
