@@ -362,3 +362,32 @@ async fn windows_over_alternating_values_of_fields_match_the_reference() {
         }
     }
 }
+
+/// Returns the bytes that the only scan of a statement has read.
+async fn bytes_scanned(node: &SingleNodeFixture, sql: &str) -> u64 {
+    let (_, reports) = node.query_with_reports(sql, ScanPath::Any).await.unwrap();
+    reports[0].work.iter().map(|work| work.bytes_scanned).sum()
+}
+
+/// Every zone has the lowest and the highest level.
+#[tokio::test]
+async fn zones_that_cannot_improve_the_result_are_skipped() {
+    let node = network(10, 1000);
+    let all_bytes = bytes_scanned(&node, "SELECT sum(level) FROM observations WHERE level <> 2").await;
+    for (columns, clauses, skips) in [
+        ("min(level), max(level)", "", true),
+        ("max(level), min(level + id)", "", false),
+        ("max(level), min(-level)", "", false),
+        ("min(level), max(id)", "", false),
+        ("max(level)", "AND level < 5", false),
+        ("level, sensor", "ORDER BY level, sensor LIMIT 200", true),
+        ("level, id", "ORDER BY level DESC NULLS LAST, id LIMIT 9", true),
+        ("sensor, level", "ORDER BY sensor, level LIMIT 9", true),
+        ("level, sensor, id", "ORDER BY level, sensor DESC, id DESC LIMIT 200", false),
+    ] {
+        let sql = format!("SELECT {columns} FROM observations WHERE level <> 2 {clauses}");
+        check_against_reference(&node, &sql, 3).await;
+        let bytes = bytes_scanned(&node, &sql).await;
+        assert_eq!(bytes < all_bytes / 2, skips, "{sql}: {bytes} of {all_bytes} bytes");
+    }
+}

@@ -287,16 +287,17 @@ impl ScanJobs {
         matches!(self.stage, Some(ZoneStage::Groups(_)))
     }
 
-    /// Returns the top-k stage and the column by whose bounds it can exclude zones, if any.
-    fn top_k_column(&self) -> Option<(&TopK, usize)> {
-        let Some(ZoneStage::Top(top)) = &self.stage else { return None };
-        Some((top, top.ordered_column(self.filter.table())?))
+    fn top_k(&self) -> Option<&TopK> {
+        if let Some(ZoneStage::Top(top)) = &self.stage { Some(top) } else { None }
     }
 
-    /// Returns whether the bounds of a zone show that the best rows so far sort before all of its rows.
-    fn is_beyond_top_k(&self, index: &ZoneIndex, zone: u32) -> bool {
-        self.top_k_column()
-            .is_some_and(|(top, column)| index.bounds(column).is_some_and(|it| top.excludes(&it[zone as usize])))
+    /// Returns whether the bounds of a zone show that it cannot improve on the first rows or the extremes so far.
+    fn cannot_improve(&self, index: &ZoneIndex, zone: u32) -> bool {
+        match &self.stage {
+            Some(ZoneStage::Top(top)) => top.excludes(top.best_ranks(index, zone as usize)),
+            Some(ZoneStage::Groups(groups)) if self.output == Output::Stored => groups.excludes(index, zone as usize),
+            _ => false,
+        }
     }
 
     /// Reduces the matches to the zone's top-k rows, if the scan has a top-k stage.
@@ -396,7 +397,7 @@ impl ScanJobs {
         let index = &pending.partition.index;
         let mut result =
             self.empty_result(pending.requested, stored_zone, pending.partition.zones.len(), ZoneAccess::Scanned);
-        if self.is_beyond_top_k(index, pending.zone) {
+        if self.cannot_improve(index, pending.zone) {
             return Ok(Some(vec![ZoneResult { access: ZoneAccess::ZoneMap, ..result }]));
         }
         result.bytes_scanned = self.filter.bytes_of(&stored_zone.rows);

@@ -156,9 +156,11 @@ impl ScanJobs {
     /// Returns whether each zone may contribute a row, according to the bounds in the file. If the predicate can be
     /// compared directly, also returns the terms that some of those zones' rows may not satisfy.
     fn check_bounds(&self, partition: &OpenPartition, zones: &[usize]) -> (Vec<bool>, Option<RangePredicate>) {
-        let top_bounds = self.top_k_column().and_then(|(top, column)| Some((top, partition.key_bounds(column)?)));
+        let top_bounds = self.top_k().and_then(|top| Some((top, partition.key_bounds(top.first_column())?)));
         let is_excluded = |zone: &usize| {
-            top_bounds.as_ref().is_some_and(|(top, bounds)| bounds.get(*zone).is_some_and(|zone| top.excludes(zone)))
+            top_bounds
+                .as_ref()
+                .is_some_and(|(top, bounds)| bounds.get(*zone).is_some_and(|zone| top.excludes_bounds(zone)))
         };
         let mut may_match: Vec<bool> = zones.iter().map(|zone| !is_excluded(zone)).collect();
         let is_comparable = |term: &Term| {

@@ -1,10 +1,12 @@
 //! The operation that a scanning node applies to a zone's matching rows before sending them ([`PartialStage`]).
 
+use std::cmp::{Ordering, Reverse};
 use std::collections::BinaryHeap;
 
-use arrow::array::{BooleanBufferBuilder, UInt32Array};
+use arrow::array::{Array, ArrayRef, AsArray, BooleanBufferBuilder, Int64Array, StringArray, UInt32Array};
 use arrow::buffer::BooleanBuffer;
 use arrow::compute::{SortColumn, SortOptions, lexsort_to_indices};
+use arrow::datatypes::Int32Type;
 use datafusion::common::plan_err;
 use datafusion::error::Result;
 use datafusion::execution::TaskContext;
@@ -16,8 +18,13 @@ use parking_lot::Mutex;
 
 use super::predicate::{Matches, ZoneFilter};
 use super::zone_groups::ZoneGroups;
-use crate::message::{PartialStage, TopRows};
-use crate::storage::zone_index::Bounds;
+use crate::aggregation::STRING_BYTES_MAX;
+use crate::message::{ColumnOrder, PartialStage, TopRows};
+use crate::storage::zone_index::{Bounds, ZoneIndex};
+
+/// The number of leading sort keys by which a top-k stage excludes zones. Measurements tie often, and a series or a
+/// time usually breaks the tie.
+const RANKED_KEYS: usize = 2;
 
 /// A stage, ready to be applied to zones.
 pub enum ZoneStage {
@@ -48,8 +55,13 @@ impl ZoneStage {
                     let columns = plural(columns, "column");
                     return plan_err!("invalid top-k sort keys {:?} for a table with {columns}", top.order);
                 }
-                let may_have_nulls = !filter.rejects_nulls(top.order[0].column);
-                Ok(ZoneStage::Top(TopK { top: top.clone(), best: Mutex::default(), may_have_nulls }))
+                let key = |order: &ColumnOrder| SortKey {
+                    order: *order,
+                    is_ordered: ordered::is_ordered(&table.columns[order.column].data_type),
+                    may_have_nulls: !filter.rejects_nulls(order.column),
+                };
+                let keys = top.order.iter().take(RANKED_KEYS).map(key).collect();
+                Ok(ZoneStage::Top(TopK { top: top.clone(), keys, best: Mutex::default() }))
             }
         }
     }
@@ -60,10 +72,68 @@ impl ZoneStage {
 /// A skipped row sorts after `count` other rows, so it is not in the result whether or not those rows reach the reader.
 pub struct TopK {
     top: TopRows,
-    /// The best ranks of the first sort key so far, at most `top.count`.
-    best: Mutex<BinaryHeap<i128>>,
-    /// Whether the first sort key can be null in a matching row.
+    /// The leading sort keys, at most [`RANKED_KEYS`].
+    keys: Vec<SortKey>,
+    /// The ranks of the best rows so far, at most `top.count`.
+    best: Mutex<BinaryHeap<[Rank; RANKED_KEYS]>>,
+}
+
+struct SortKey {
+    order: ColumnOrder,
+    is_ordered: bool,
+    /// Whether the key can be null in a matching row.
     may_have_nulls: bool,
+}
+
+/// A value of a sort key, in a form that ascends in sort order.
+///
+/// NULL has the first or last rank. So has a value that cannot be represented: the last in a row, and the first in the
+/// bounds of a zone. Either way, it excludes nothing.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Rank {
+    First,
+    Number(i64),
+    Ascending(String),
+    Descending(Reverse<String>),
+    Last,
+}
+
+impl SortKey {
+    fn null_rank(&self) -> Rank {
+        if self.order.nulls_first { Rank::First } else { Rank::Last }
+    }
+
+    fn number_rank(&self, key: i64) -> Rank {
+        Rank::Number(if self.order.descending { !key } else { key })
+    }
+
+    /// Returns `None` if there is no such string, or if it is too long to be kept without being charged.
+    fn string_rank(&self, strings: &StringArray, index: usize) -> Option<Rank> {
+        let string = (index < strings.len() && strings.is_valid(index)).then(|| strings.value(index))?;
+        let string = (string.len() <= STRING_BYTES_MAX).then(|| string.to_owned())?;
+        Some(if self.order.descending { Rank::Descending(Reverse(string)) } else { Rank::Ascending(string) })
+    }
+
+    /// Returns the rank of a row of `values`, whose [`ordered`] keys are `numbers`.
+    fn row_rank(&self, values: &ArrayRef, numbers: Option<&Int64Array>, row: usize) -> Rank {
+        let string = || {
+            let strings = values.as_dictionary_opt::<Int32Type>()?;
+            self.string_rank(strings.values().as_string_opt()?, strings.key(row)?)
+        };
+        match numbers {
+            _ if values.is_null(row) => self.null_rank(),
+            Some(numbers) => self.number_rank(numbers.value(row)),
+            None => string().unwrap_or(Rank::Last),
+        }
+    }
+
+    /// Returns the best rank that a row of a zone can have. The bounds of strings are keys of `dictionary`.
+    fn best_rank(&self, bounds: &Bounds, dictionary: Option<&ArrayRef>) -> Rank {
+        let best = if self.order.descending { bounds.high } else { bounds.low };
+        let string = || self.string_rank(dictionary?.as_string_opt()?, usize::try_from(best).ok()?);
+        let value = if self.is_ordered { self.number_rank(best) } else { string().unwrap_or(Rank::First) };
+        if bounds.has_nulls && self.may_have_nulls { value.min(self.null_rank()) } else { value }
+    }
 }
 
 impl TopK {
@@ -82,65 +152,67 @@ impl TopK {
         if matches.rows == 0 {
             return Ok(matches);
         }
-        if let Some(keys) = ordered::keys(zone.select(&[self.top.order[0].column], matches.mask())?.column(0)) {
-            let mut best = self.best.lock();
-            for key in &keys {
-                best.push(self.rank(key));
-                if best.len() > self.top.count {
-                    best.pop();
-                }
+        let columns = Vec::from_iter(self.keys.iter().map(|key| key.order.column));
+        let rows = zone.select(&columns, matches.mask())?;
+        let numbers = Vec::from_iter(rows.columns().iter().map(|values| ordered::keys(values)));
+        let mut best = self.best.lock();
+        for row in 0..rows.num_rows() {
+            let ranks = std::array::from_fn(|index| match self.keys.get(index) {
+                Some(key) => key.row_rank(rows.column(index), numbers[index].as_ref(), row),
+                None => Rank::Last,
+            });
+            if best.len() < self.top.count {
+                best.push(ranks);
+            } else if let Some(mut worst) = best.peek_mut().filter(|worst| ranks < **worst) {
+                *worst = ranks;
             }
         }
         Ok(matches)
     }
 
-    /// Maps a value of the first sort key to a number that ascends in sort order.
-    fn rank(&self, key: Option<i64>) -> i128 {
-        let order = self.top.order[0];
-        match key {
-            Some(key) => i128::from(if order.descending { !key } else { key }),
-            None if order.nulls_first => i128::MIN,
-            None => i128::MAX,
-        }
+    /// Returns the column of the first sort key.
+    pub(super) fn first_column(&self) -> usize {
+        self.keys[0].order.column
     }
 
-    /// Returns the worst rank among the best rows so far, once there are enough of them.
-    fn threshold(&self) -> Option<i128> {
-        Some(self.best.lock()).filter(|best| best.len() == self.top.count).and_then(|best| best.peek().copied())
+    /// Returns the best rank that a row of a zone can have in each leading sort key.
+    pub(super) fn best_ranks(&self, index: &ZoneIndex, zone: usize) -> impl Iterator<Item = Rank> {
+        self.keys.iter().map(move |key| match index.bounds(key.order.column) {
+            Some(bounds) => key.best_rank(&bounds[zone], index.dictionary(key.order.column)),
+            None => Rank::First,
+        })
     }
 
-    /// Returns the first sort key's column, if it is [`ordered`].
-    pub(super) fn ordered_column(&self, table: &TableSchema) -> Option<usize> {
-        Some(self.top.order[0].column).filter(|column| ordered::is_ordered(&table.columns[*column].data_type))
+    /// Returns whether no row of a zone is among the first, given its [`TopK::best_ranks`].
+    pub(super) fn excludes(&self, best_ranks: impl Iterator<Item = Rank>) -> bool {
+        let best = self.best.lock();
+        let Some(worst) = best.peek().filter(|_| best.len() == self.top.count) else { return false };
+        best_ranks.zip(worst).map(|(rank, worst)| rank.cmp(worst)).find(|it| it.is_ne()) == Some(Ordering::Greater)
     }
 
-    /// Returns the best rank that a row of a zone can have, given its bounds in [`TopK::ordered_column`].
-    pub(super) fn best_rank(&self, bounds: &Bounds) -> i128 {
-        let best_value = self.rank(Some(if self.top.order[0].descending { bounds.high } else { bounds.low }));
-        if bounds.has_nulls && self.may_have_nulls { best_value.min(self.rank(None)) } else { best_value }
+    /// Like [`TopK::excludes`], given only the bounds in [`TopK::first_column`].
+    pub(super) fn excludes_bounds(&self, bounds: &Bounds) -> bool {
+        self.excludes(std::iter::once(self.keys[0].best_rank(bounds, None)))
     }
 
-    /// Returns whether no row of a zone is among the first, given its bounds in [`TopK::ordered_column`].
-    pub(super) fn excludes(&self, bounds: &Bounds) -> bool {
-        self.threshold().is_some_and(|threshold| self.best_rank(bounds) > threshold)
-    }
-
-    /// Removes the `rows` whose first sort key ranks after the best rows so far.
+    /// Removes the `rows` whose first sort key is a number or NULL, and ranks after the best rows so far.
     pub(super) fn within_threshold(&self, zone: &ZoneRows, rows: BooleanBuffer) -> BooleanBuffer {
-        let Some(rank) = self.threshold().filter(|rank| *rank != i128::MAX) else { return rows };
-        let order = self.top.order[0];
+        let SortKey { order, is_ordered, may_have_nulls } = self.keys[0];
+        let best = Some(self.best.lock()).filter(|best| is_ordered && best.len() == self.top.count);
+        let threshold = best.and_then(|best| Some(best.peek()?[0].clone()));
         let between = |low, high| zone.rows_between(order.column, low, high, &rows);
-        let within = match i64::try_from(rank) {
+        let within = match threshold {
             // The best rows are all null.
-            Err(_) => between(i64::MIN, i64::MAX).map(|values| &rows & &!&values),
-            Ok(i64::MAX) => None,
+            Some(Rank::First) => between(i64::MIN, i64::MAX).map(|values| &rows & &!&values),
+            Some(Rank::Number(i64::MAX)) => None,
             // Removing the worse values keeps the nulls.
-            Ok(rank) if order.nulls_first && self.may_have_nulls => {
+            Some(Rank::Number(rank)) if order.nulls_first && may_have_nulls => {
                 let worse = if order.descending { between(i64::MIN, !rank - 1) } else { between(rank + 1, i64::MAX) };
                 worse.map(|worse| &rows & &!&worse)
             }
-            Ok(rank) if order.descending => between(!rank, i64::MAX),
-            Ok(rank) => between(i64::MIN, rank),
+            Some(Rank::Number(rank)) if order.descending => between(!rank, i64::MAX),
+            Some(Rank::Number(rank)) => between(i64::MIN, rank),
+            _ => None,
         };
         within.unwrap_or(rows)
     }

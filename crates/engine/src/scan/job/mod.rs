@@ -14,7 +14,7 @@ use overlay_core::lengths::to_u32;
 
 use super::evaluation::Evaluation;
 use super::parquet_scan::FileScan;
-use super::zone_stage::ZoneStage;
+use super::zone_stage::{Rank, ZoneStage};
 use super::{Output, ScanJobs, ZoneOutcome};
 use crate::message::{ZoneAccess, ZoneResult};
 use crate::storage::disk_partition::PartitionOnDisk;
@@ -181,12 +181,12 @@ impl Tasks {
     /// Creates the tasks for `partitions`. Each entry lists the requested zones, or `None` for all of them.
     pub fn new(jobs: &Arc<ScanJobs>, mut partitions: Vec<(PartitionId, PartitionStorage, Option<Vec<u32>>)>) -> Tasks {
         // The sooner the best rows are found, the more zones their bounds exclude.
-        if let Some((top, column)) = jobs.top_k_column() {
+        if let Some(top) = jobs.top_k() {
             partitions.sort_by_cached_key(|(_, storage, _)| match storage {
                 PartitionStorage::InMemory(partition) => {
-                    partition.index.bounds(column)?.iter().map(|zone| top.best_rank(zone)).min()
+                    (0..partition.zones.len()).filter_map(|zone| top.best_ranks(&partition.index, zone).next()).min()
                 }
-                PartitionStorage::OnDisk(_) => Some(i128::MAX),
+                PartitionStorage::OnDisk(_) => Some(Rank::Last),
             });
         }
         let zones: usize = partitions.iter().map(|(_, storage, _)| storage.zone_count()).sum();
@@ -332,7 +332,7 @@ impl ScanJobs {
                 resolved.push(ZoneResult { rows: matching_rows, ..result });
             };
             let filter_method = match &terms {
-                _ if self.is_beyond_top_k(&partition.index, zone) => {
+                _ if self.cannot_improve(&partition.index, zone) => {
                     resolve(ZoneAccess::ZoneMap, 0);
                     continue;
                 }

@@ -5,8 +5,10 @@
 //!
 //! - `operand` evaluates keys and arguments, with `branches`.
 //! - `groups` assigns rows to groups, and computes the states from `inputs`.
+//! - `extremes` skips the zones that cannot change a minimum or maximum.
 
 mod branches;
+mod extremes;
 mod groups;
 mod inputs;
 mod operand;
@@ -33,6 +35,7 @@ use crate::aggregation::{BoundAggregate, BoundState, StateKind, encode_as_intege
 
 use crate::storage::pre_aggregates::{PreAggregates, StateColumn};
 use crate::storage::zone_index::ZoneIndex;
+use extremes::Extremes;
 use groups::Groups;
 use inputs::Inputs;
 use operand::Operand;
@@ -71,6 +74,8 @@ pub struct ZoneGroups {
     has_many_groups: AtomicBool,
     /// Set once many rows have formed nearly as many groups. Each further row is then its own group, which costs no lookup.
     is_ineffective: AtomicBool,
+    /// `None` unless the aggregate only finds minima and maxima of columns.
+    extremes: Option<Extremes>,
 }
 
 struct State {
@@ -134,6 +139,7 @@ impl ZoneGroups {
         let pre_aggregate_columns = pre_aggregate_names(&keys, &states, table);
         let has_many_groups = AtomicBool::new(false);
         let is_ineffective = AtomicBool::new(false);
+        let extremes = Extremes::new(&states).filter(|_| keys.is_empty());
         Ok(ZoneGroups {
             keys,
             extra_keys,
@@ -143,11 +149,17 @@ impl ZoneGroups {
             pre_aggregate_columns,
             has_many_groups,
             is_ineffective,
+            extremes,
         })
     }
 
-    /// Returns whether fields have been seen to form so many groups that as many rows as possible should be aggregated at
-    /// once. Otherwise, merging the states would take longer than computing them.
+    /// Returns whether the bounds of a zone show that it cannot change the states of the zones aggregated so far.
+    pub fn excludes(&self, index: &ZoneIndex, zone: usize) -> bool {
+        self.extremes.as_ref().is_some_and(|extremes| extremes.excludes(index, zone))
+    }
+
+    /// Returns whether a job should aggregate all of its zones together. If fields form many groups, merging the states
+    /// of single zones would take longer than computing them.
     pub fn has_many_groups(&self) -> bool {
         self.has_many_groups.load(Ordering::Relaxed) && !self.is_ineffective.load(Ordering::Relaxed)
     }
@@ -303,6 +315,7 @@ impl ZoneGroups {
                 *column = pad_states(column, state.kind, count)?;
             }
         }
+        self.extremes.iter().for_each(|extremes| extremes.update(&columns));
         Ok(RecordBatch::try_new(Arc::clone(&self.schema), columns)?)
     }
 
