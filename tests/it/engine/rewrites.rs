@@ -291,7 +291,7 @@ async fn first_rows_of_window_partitions_match_the_reference() {
     ] {
         let sql = format!("SELECT * FROM (SELECT id, {window} AS n FROM observations) w WHERE {condition}");
         let plan = explain(&node, &sql).await;
-        assert_eq!(plan.contains("WindowTopKExec"), is_filtered, "{sql}\n{plan}");
+        assert_eq!(plan.contains("TopKFilterExec"), is_filtered, "{sql}\n{plan}");
         assert!(check_against_reference(&node, &sql, 2).await > 0, "{sql}");
     }
 }

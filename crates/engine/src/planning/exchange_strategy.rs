@@ -13,7 +13,7 @@ use overlay_sql::limits::allow_list::PhysicalRule;
 
 use super::leaf::OverlayScanExec;
 use super::{
-    aggregate_pushdown, join_pushdown, late_conditions, shared_scan, string_views, top_k_pushdown, window_top_k,
+    aggregate_pushdown, join_pushdown, late_conditions, shared_scan, string_views, top_k_filter, top_k_pushdown,
 };
 
 type Optimize = fn(Arc<dyn ExecutionPlan>, &ConfigOptions) -> Result<Arc<dyn ExecutionPlan>>;
@@ -61,7 +61,7 @@ impl ExchangeStrategy for TreeExchange {
             physical_rule("aggregate_pushdown", |plan, _| aggregate_pushdown::optimize(plan)),
             physical_rule("join_pushdown", |plan, _| join_pushdown::optimize(plan)),
             physical_rule("top_pushdown", |plan, _| top_k_pushdown::optimize(plan)),
-            physical_rule("window_top_k", |plan, _| window_top_k::optimize(plan)),
+            physical_rule("top_k_filter", |plan, _| top_k_filter::optimize(plan)),
             physical_rule("annotate_leaves", |plan, _| annotate_leaves(plan)),
         ];
         let single_node_rules = single_node_rules.into_iter().flat_map(|rule| match rule.name() {

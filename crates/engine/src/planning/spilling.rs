@@ -52,7 +52,7 @@ pub(super) fn session(
         ..RuntimeEnv::clone(template.runtime_env())
     };
     let rules = template.physical_optimizers().iter().filter_map(|rule| match rule.name() {
-        "aggregate_pushdown" | "join_pushdown" | "window_top_k" => None,
+        "aggregate_pushdown" | "join_pushdown" | "top_k_filter" => None,
         "by_series" => Some(physical_rule("joins_by_series", |plan, _| series::planner::optimize_joins(plan))),
         "fewer_claims" => Some(physical_rule("fewer_claims", |plan, _| plan_properties::optimize_for_spilling(plan))),
         _ => Some(Arc::clone(rule)),

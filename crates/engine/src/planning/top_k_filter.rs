@@ -1,7 +1,7 @@
 //! Discards most rows before a window of which only the first rows of each partition are wanted.
 //!
 //! In `… row_number() OVER (PARTITION BY sensor ORDER BY pm DESC) AS n … WHERE n <= 3`, a row cannot qualify once three
-//! others of its sensor sort before it. [`WindowTopKExec`] drops such rows as they pass, and the window then sorts and
+//! others of its sensor sort before it. [`TopKFilterExec`] drops such rows as they pass, and the window then sorts and
 //! numbers the few that remain. Every row that qualifies remains together with all rows before it, so its number is
 //! unchanged, and every other row still has three before it.
 
@@ -121,37 +121,37 @@ impl TopK {
         let is_supported =
             has_type(&self.order.expr, ordered::always_has_keys) && self.keys.iter().all(|it| has_type(it, is_key));
         is_supported.then(|| {
-            below_projection().unwrap_or_else(|| Arc::new(WindowTopKExec::new(Arc::clone(plan), self.clone())))
+            below_projection().unwrap_or_else(|| Arc::new(TopKFilterExec::new(Arc::clone(plan), self.clone())))
         })
     }
 }
 
 /// Returns a superset of the first rows of each partition.
 #[derive(Debug)]
-struct WindowTopKExec {
+struct TopKFilterExec {
     input: Plan,
     top_k: TopK,
     properties: Arc<PlanProperties>,
 }
 
-impl WindowTopKExec {
-    fn new(input: Plan, top_k: TopK) -> WindowTopKExec {
+impl TopKFilterExec {
+    fn new(input: Plan, top_k: TopK) -> TopKFilterExec {
         let properties =
             PlanProperties::clone(input.properties()).with_eq_properties(EquivalenceProperties::new(input.schema()));
-        WindowTopKExec { input, top_k, properties: Arc::new(properties) }
+        TopKFilterExec { input, top_k, properties: Arc::new(properties) }
     }
 }
 
-impl DisplayAs for WindowTopKExec {
+impl DisplayAs for TopKFilterExec {
     fn fmt_as(&self, _: DisplayFormatType, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let TopK { keys, order, count } = &self.top_k;
         let keys: Vec<String> = keys.iter().map(ToString::to_string).collect();
-        write!(f, "WindowTopKExec: first {count} by {order} for each [{}]", keys.join(", "))
+        write!(f, "TopKFilterExec: first {count} by {order} for each [{}]", keys.join(", "))
     }
 }
 
-impl ExecutionPlan for WindowTopKExec {
-    unary_operator!("WindowTopKExec", |this, input| WindowTopKExec::new(input, this.top_k.clone()));
+impl ExecutionPlan for TopKFilterExec {
+    unary_operator!("TopKFilterExec", |this, input| TopKFilterExec::new(input, this.top_k.clone()));
 
     fn execute(&self, partition: usize, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
         let encoded_type = |key: &Expr| Ok(GroupMerger::key_type(&key.data_type(&self.schema())?));
