@@ -391,3 +391,16 @@ async fn zones_that_cannot_improve_the_result_are_skipped() {
         assert_eq!(bytes < all_bytes / 2, skips, "{sql}: {bytes} of {all_bytes} bytes");
     }
 }
+
+#[tokio::test]
+async fn first_rows_by_an_expression_match_the_reference() {
+    let node = network_in_zones(11, 400, 8192);
+    for (order, limit, is_filtered) in
+        [("DESC NULLS LAST", 1, true), ("DESC", 700, true), ("ASC", 4096, true), ("ASC", 4097, false)]
+    {
+        let sql =
+            format!("SELECT pm * level, id, sensor, status FROM observations ORDER BY 1 {order}, 2 LIMIT {limit}");
+        assert_eq!(explain(&node, &sql).await.contains("TopKFilterExec"), is_filtered, "{sql}");
+        assert_eq!(check_against_reference(&node, &sql, 4).await, limit, "{sql}");
+    }
+}

@@ -11,7 +11,7 @@
 //! - `join_pushdown` also moves the joins below a grouping there. `scan_source` expresses a grouping's input over its table.
 //! - `early_grouping` splits a grouping so that a part can be pushed down. `late_conditions` passes the results of
 //!   subqueries and the keys of joins to leaves.
-//! - `top_k_filter` discards rows before a window of which only the first rows are wanted.
+//! - `top_k_filter` discards rows before a window or a sort of which only the first rows are wanted.
 //! - `shared_scan` lets several threads read one leaf.
 //! - `mesh_plan` prepares a plan for execution in stages on all nodes, and `spilling` for spilling to disk.
 //! - `gap_fill` plans and executes `time_bucket_gapfill`.

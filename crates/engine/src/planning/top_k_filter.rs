@@ -1,16 +1,19 @@
-//! Discards most rows before a window of which only the first rows of each partition are wanted.
+//! Discards most rows before a window or a sort of which only the first rows are wanted.
 //!
 //! In `… row_number() OVER (PARTITION BY sensor ORDER BY pm DESC) AS n … WHERE n <= 3`, a row cannot qualify once three
 //! others of its sensor sort before it. [`TopKFilterExec`] drops such rows as they pass, and the window then sorts and
 //! numbers the few that remain. Every row that qualifies remains together with all rows before it, so its number is
 //! unchanged, and every other row still has three before it.
+//!
+//! A sort with a limit is a window with one partition. DataFusion's own top-k rebuilds its heap for every batch that
+//! changes it, so the remaining rows are collected into full batches.
 
 use std::fmt;
 use std::sync::Arc;
 
 use arrow::array::{Array, ArrayRef, BooleanArray, RecordBatch};
 use arrow::buffer::BooleanBuffer;
-use arrow::compute::filter_record_batch;
+use arrow::compute::{BatchCoalescer, filter_record_batch};
 use arrow::datatypes::DataType;
 use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNodeRecursion};
 use datafusion::common::{Result, ScalarValue};
@@ -24,22 +27,24 @@ use datafusion::physical_expr_common::physical_expr::is_volatile;
 use datafusion::physical_plan::execution_plan::replace_children_if_necessary;
 use datafusion::physical_plan::filter::FilterExec;
 use datafusion::physical_plan::projection::ProjectionExec;
+use datafusion::physical_plan::sorts::sort::SortExec;
 use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
 use datafusion::physical_plan::windows::WindowUDFExpr;
 use datafusion::physical_plan::{DisplayAs, DisplayFormatType, ExecutionPlan, PlanProperties};
-use futures::StreamExt;
+use futures::{StreamExt, TryStreamExt, stream};
 use overlay_columnar::ordered;
 use overlay_core::table::dictionary_type;
 use overlay_sql::walk::Walk;
 
-use super::scan_source::{substitute, without_string_cast};
+use super::scan_source::{ScanSource, substitute, without_string_cast};
+use super::top_k_pushdown::LIMIT_MAX;
 use super::unary_operator::unary_operator;
 use crate::aggregation::encode_as_integers;
 use crate::aggregation::merge::GroupMerger;
 use crate::execution::window_memory::window_functions;
 use crate::series::schema_of;
 
-/// The most rows per partition. Inserting one among the best takes time in proportion to it.
+/// The most rows per partition of a window. Inserting one among the best takes time in proportion to it.
 const COUNT_MAX: usize = 128;
 
 /// The most memory of one stream. With more partitions than fit in it, further rows pass unfiltered.
@@ -48,9 +53,17 @@ const MEMORY_BYTES_MAX: usize = 64 << 20;
 type Plan = Arc<dyn ExecutionPlan>;
 type Expr = Arc<dyn PhysicalExpr>;
 
-/// Inserts the operator below each eligible window. Must run before sorts and exchanges are inserted.
+/// Inserts the operator below each eligible window, and each sort that could not be pushed down. Must run before
+/// other sorts and exchanges are inserted.
 pub(super) fn optimize(plan: Plan) -> Result<Plan> {
     let rewrite = |plan: &Plan| {
+        if let Some(sort) = plan.downcast_ref::<SortExec>() {
+            // Another input may already be sorted, and then need not be read to its end.
+            ScanSource::new(sort.input(), &|_| None)?;
+            let count = sort.fetch().filter(|count| (1..=LIMIT_MAX).contains(count))?;
+            let top_k = TopK { keys: Vec::new(), order: sort.expr().first().clone(), count };
+            return with_input(plan, top_k.above_or_in(sort.input())?);
+        }
         let filter = plan.downcast_ref::<FilterExec>()?;
         let mut bounds = split_conjunction(filter.predicate()).into_iter().filter_map(upper_bound);
         let input = bounds.find_map(|(column, count)| below_window(filter.input(), column, count))?;
@@ -97,7 +110,7 @@ fn below_window(plan: &Plan, column: usize, count: usize) -> Option<Plan> {
 #[derive(Debug, Clone)]
 struct TopK {
     keys: Vec<Expr>,
-    /// The window's first sort key. Rows that it does not tell apart are all retained.
+    /// The first sort key. Rows that it does not tell apart are all retained.
     order: PhysicalSortExpr,
     count: usize,
 }
@@ -162,12 +175,19 @@ impl ExecutionPlan for TopKFilterExec {
             best: Vec::new(),
             memory: MemoryConsumer::new(self.name()).register(context.memory_pool()),
         });
-        let batches = self.input.execute(partition, context)?.map(move |rows| {
-            let rows = rows?;
-            selection.take_if(|selection| !selection.reserve(rows.num_rows()));
-            selection.as_mut().map_or_else(|| Ok(rows.clone()), |selection| selection.filter(&rows))
+        let mut retained = BatchCoalescer::new(self.schema(), context.session_config().batch_size().max(1));
+        let input = self.input.execute(partition, context)?.map_ok(Some).chain(stream::iter([Ok(None)]));
+        let batches = input.map(move |rows| -> Result<_> {
+            match rows? {
+                Some(rows) => {
+                    selection.take_if(|selection| !selection.reserve(rows.num_rows()));
+                    retained.push_batch(selection.as_mut().map_or_else(|| Ok(rows.clone()), |it| it.filter(&rows))?)?;
+                }
+                None => retained.finish_buffered_batch()?,
+            }
+            Ok(stream::iter(Vec::from_iter(std::iter::from_fn(|| retained.next_completed_batch().map(Ok)))))
         });
-        Ok(Box::pin(RecordBatchStreamAdapter::new(self.schema(), batches)))
+        Ok(Box::pin(RecordBatchStreamAdapter::new(self.schema(), batches.try_flatten())))
     }
 }
 
@@ -181,8 +201,9 @@ struct Selection {
 }
 
 impl Selection {
-    /// Returns whether there is memory for `rows` further partitions.
+    /// Returns whether there is memory for the partitions of `rows` further rows.
     fn reserve(&self, rows: usize) -> bool {
+        let rows = if self.top_k.keys.is_empty() { 1 } else { rows };
         // A vector that doubles keeps its old slots until the elements have moved.
         let best_bytes = 3 * (self.best.len() + rows * self.top_k.count) * size_of::<i64>();
         let bytes = self.partitions.memory_bytes(rows) + best_bytes;

@@ -19,7 +19,7 @@ use super::leaf::OverlayScanExec;
 use crate::message::{ColumnOrder, PartialStage, TopRows};
 
 /// The largest limit that is pushed down. Selecting more than half of a zone's rows is not worth the cost.
-const LIMIT_MAX: usize = 4096;
+pub(super) const LIMIT_MAX: usize = 4096;
 
 /// Pushes each sort's limit into its leaf. Must run before DataFusion's rules insert operators between the two.
 pub fn optimize(plan: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>> {
