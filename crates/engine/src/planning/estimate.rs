@@ -13,8 +13,8 @@ use arrow::compute::cast;
 use arrow::datatypes::{DataType, Schema};
 use datafusion::common::stats::Precision;
 use datafusion::common::{ColumnStatistics, ScalarValue, Statistics};
-use datafusion::physical_expr::PhysicalExpr;
 use datafusion::physical_expr::expressions::{CaseExpr, Column};
+use datafusion::physical_expr::{PhysicalExpr, conjunction, split_conjunction};
 use overlay_columnar::float_order::float_from_key;
 use overlay_columnar::ordered;
 use overlay_core::TableSchema;
@@ -57,31 +57,34 @@ const HOUR_S: i64 = 3600;
 /// The number of frequent rows that count as one. Groups of fewer rows are computed faster one series at a time.
 const SAMPLE_ROWS: f64 = 8.0;
 
-/// The kind of filter that a leaf applies.
-pub enum LeafFilter<'a> {
-    Unfiltered,
-    Range(&'a RangePredicate),
-    /// A predicate that only DataFusion can evaluate.
-    Other,
+/// The filter that a leaf applies.
+#[derive(Default)]
+pub struct LeafFilter {
+    ranges: RangePredicate,
+    /// Whether there are further conditions, which only DataFusion can evaluate.
+    has_others: bool,
+}
+
+impl LeafFilter {
+    /// Describes the conjunction of `conditions`, which refer to the columns of `table`.
+    pub fn new<'a>(conditions: impl IntoIterator<Item = &'a Arc<dyn PhysicalExpr>>, table: &Schema) -> LeafFilter {
+        let conditions = conditions.into_iter().flat_map(split_conjunction).cloned();
+        let (ranges, others): (Vec<_>, Vec<_>) =
+            conditions.partition(|condition| RangePredicate::from_expr(condition, table).is_some());
+        let ranges = RangePredicate::from_expr(&conjunction(ranges), table).unwrap_or_default();
+        LeafFilter { ranges, has_others: !others.is_empty() }
+    }
 }
 
 /// Estimates the number of matching rows. Returns `None` if a partition has no statistics.
-pub fn estimate_matching_rows(
-    partitions: &[PinnedPartition],
-    filter: &LeafFilter<'_>,
-    table: &TableSchema,
-) -> Option<f64> {
+pub fn estimate_matching_rows(partitions: &[PinnedPartition], filter: &LeafFilter, table: &TableSchema) -> Option<f64> {
     let partition_rows = |partition: &PinnedPartition| {
         let stats = partition.stats.as_ref()?;
-        let fraction = match filter {
-            LeafFilter::Unfiltered => 1.0,
-            LeafFilter::Other => DEFAULT_SELECTIVITY,
-            LeafFilter::Range(conjunction) if !conjunction.may_match(stats) => 0.0,
-            LeafFilter::Range(conjunction) => {
-                conjunction.terms.iter().map(|term| selectivity(term, stats, table)).product()
-            }
+        let fraction = match filter.ranges.may_match(stats) {
+            true => filter.ranges.terms.iter().map(|term| selectivity(term, stats, table)).product(),
+            false => 0.0_f64,
         };
-        Some(stats.rows as f64 * fraction)
+        Some(stats.rows as f64 * if filter.has_others { fraction.min(DEFAULT_SELECTIVITY) } else { fraction })
     };
     partitions.iter().map(partition_rows).sum()
 }
@@ -89,7 +92,7 @@ pub fn estimate_matching_rows(
 /// Returns the row count and column bounds of a leaf over `partitions`. `projection` lists its table columns.
 pub fn leaf_statistics(
     partitions: &[PinnedPartition],
-    filter: &LeafFilter<'_>,
+    filter: &LeafFilter,
     table: &TableSchema,
     projection: &[usize],
     limit: Option<u64>,
@@ -101,7 +104,7 @@ pub fn leaf_statistics(
         return Statistics { num_rows: Precision::Absent, total_byte_size: Precision::Absent, column_statistics };
     };
     let rows = limit.map_or(rows, |limit| rows.min(limit as f64)).ceil() as usize;
-    let is_exact = matches!(filter, LeafFilter::Unfiltered);
+    let is_exact = filter.ranges.terms.is_empty() && !filter.has_others;
     let width = projection.iter().map(|column| schema.field(*column).data_type().primitive_width().unwrap_or(4));
     let bytes = rows.saturating_mul(width.sum::<usize>().max(1));
     let statistics_for = |column: &usize| {
@@ -354,7 +357,7 @@ mod tests {
     fn unfiltered_statistics_are_exact() {
         let partitions = [partition(10, 100), partition(14, 20)];
         let schema = observations::table();
-        let no_filter = LeafFilter::Unfiltered;
+        let no_filter = LeafFilter::default();
         let projection = ["concentration", "aqi", "parameter", "utc", "full_aqs_id"].map(column);
         let statistics = leaf_statistics(&partitions, &no_filter, &schema, &projection, None);
         assert_eq!(statistics.num_rows, Precision::Exact(120));
@@ -386,7 +389,8 @@ mod tests {
         let partitions = [partition(10, 1000), partition(14, 1000)];
         let schema = observations::table();
         let estimate = |conjunction: &RangePredicate| {
-            let statistics = leaf_statistics(&partitions, &LeafFilter::Range(conjunction), &schema, &[4], None);
+            let filter = LeafFilter { ranges: conjunction.clone(), has_others: false };
+            let statistics = leaf_statistics(&partitions, &filter, &schema, &[4], None);
             assert!(matches!(statistics.num_rows, Precision::Inexact(_)), "{statistics:?}");
             *statistics.num_rows.get_value().unwrap()
         };
@@ -402,7 +406,9 @@ mod tests {
         assert!((50..65).contains(&estimate(&conjunction)), "{}", estimate(&conjunction));
         conjunction.insert_text(column("full_aqs_id"), vec!["840060670012".into()]);
         assert_eq!(estimate(&conjunction), 1);
-        let statistics = leaf_statistics(&partitions, &LeafFilter::Other, &schema, &[4], None);
+        let with_others = |ranges| LeafFilter { ranges, has_others: true };
+        assert!(estimate_matching_rows(&partitions, &with_others(conjunction), &schema).unwrap() <= 1.0);
+        let statistics = leaf_statistics(&partitions, &with_others(RangePredicate::default()), &schema, &[4], None);
         assert_eq!(statistics.num_rows, Precision::Inexact(400));
         assert!(matches!(statistics.column_statistics[0].min_value, Precision::Inexact(_)));
     }

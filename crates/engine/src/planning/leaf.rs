@@ -339,13 +339,7 @@ impl OverlayScanExec {
     /// Returns the estimated output statistics.
     pub fn estimated_statistics(&self) -> &Arc<Statistics> {
         self.statistics.get_or_init(|| {
-            let schema = self.table_schema();
-            let conjunction = self.predicate.as_ref().map(|predicate| RangePredicate::from_expr(predicate, schema));
-            let filter = match &conjunction {
-                None => LeafFilter::Unfiltered,
-                Some(Some(conjunction)) => LeafFilter::Range(conjunction),
-                Some(None) => LeafFilter::Other,
-            };
+            let filter = LeafFilter::new(&self.predicate, self.table_schema());
             let LeafSpec { partitions, scan, limit, .. } = &self.spec;
             let row_statistics = leaf_statistics(partitions, &filter, self.table(), &scan.projection, *limit);
             let share = match scan.stage.as_deref() {

@@ -13,7 +13,7 @@ use datafusion::execution::context::ExecutionProps;
 use datafusion::logical_expr::expr_rewriter::unnormalize_col;
 use datafusion::logical_expr::physical_planning_context::PhysicalPlanningContext;
 use datafusion::logical_expr::{Expr, TableProviderFilterPushDown, TableType};
-use datafusion::physical_expr::{PhysicalExpr, conjunction, conjunction_opt, create_physical_expr};
+use datafusion::physical_expr::{PhysicalExpr, conjunction_opt, create_physical_expr};
 use datafusion::physical_plan::ExecutionPlan;
 use overlay_cluster::routing::TableId;
 use overlay_core::pinned_table::{PinnedPartition, PinnedTable};
@@ -102,12 +102,7 @@ impl OverlayTable {
     /// Estimates the number of rows that a scan returns. Returns `None` if no row counts are available.
     pub fn estimate_scan_rows(&self, filters: &[Expr], fetch: Option<usize>) -> Result<Option<f64>> {
         let filters = filters.iter().map(|filter| self.to_physical(filter)).collect::<Result<Vec<_>>>()?;
-        let ranges = RangePredicate::from_expr(&conjunction(filters.iter().cloned()), &self.schema);
-        let leaf_filter = match &ranges {
-            _ if filters.is_empty() => LeafFilter::Unfiltered,
-            Some(ranges) => LeafFilter::Range(ranges),
-            None => LeafFilter::Other,
-        };
+        let leaf_filter = LeafFilter::new(&filters, &self.schema);
         let rows = estimate_matching_rows(&self.pinned.partitions, &leaf_filter, &self.pinned.schema);
         Ok(rows.map(|rows| fetch.map_or(rows, |fetch| rows.min(fetch as f64))))
     }
