@@ -404,3 +404,14 @@ async fn first_rows_by_an_expression_match_the_reference() {
         assert_eq!(check_against_reference(&node, &sql, 4).await, limit, "{sql}");
     }
 }
+
+#[tokio::test]
+async fn subquery_is_not_computed_to_filter_no_partitions() {
+    let node = network(12, 10);
+    let mean = "(SELECT avg(pm) FROM observations)";
+    for (column, leaves) in [("count(*)", 1), (&*format!("count(*) + {mean}"), 2), (&*format!("max(pm - {mean})"), 2)] {
+        let sql = format!("SELECT {column} FROM observations WHERE id < 0 AND pm > {mean}");
+        assert_eq!(explain(&node, &sql).await.matches("OverlayScanExec").count(), leaves, "{sql}");
+        assert_eq!(check_against_reference(&node, &sql, 0).await, 1);
+    }
+}

@@ -29,6 +29,7 @@ use datafusion::physical_plan::execution_plan::replace_children_if_necessary;
 use datafusion::physical_plan::filter::FilterExec;
 use datafusion::physical_plan::joins::HashJoinExec;
 use datafusion::physical_plan::projection::ProjectionExec;
+use datafusion::physical_plan::scalar_subquery::ScalarSubqueryExec;
 use datafusion::physical_plan::statistics::{ChildStats, StatisticsArgs};
 use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
 use datafusion::physical_plan::{DisplayAs, DisplayFormatType, ExecutionPlan, PlanProperties};
@@ -39,9 +40,11 @@ use overlay_sql::walk::Walk;
 use parking_lot::Mutex;
 
 use super::aggregate_merge::AggregateMergeExec;
+use super::gap_fill::GapFillExec;
 use super::leaf::OverlayScanExec;
 use super::unary_operator::unary_operator;
 use crate::aggregation::encode_as_integers;
+use crate::series::SeriesExec;
 
 /// The most rows and bytes of a build side whose keys are listed. Each key costs about a microsecond per node.
 const KEY_ROWS_MAX: usize = 4096;
@@ -149,12 +152,32 @@ fn has_subquery(expr: &Arc<dyn PhysicalExpr>) -> bool {
 
 /// Moves each filter with a scalar subquery into the leaf below it. Must run before the stages are pushed down.
 pub(super) fn push_subquery_filters(plan: Plan) -> Result<Plan> {
-    plan.transform_up(|plan| Ok(filtering_leaf(&plan).map_or(Transformed::no(plan), Transformed::yes))).data()
+    let rewrite = |plan: &Plan| filtering_leaf(plan).or_else(|| without_unused_subqueries(plan));
+    plan.transform_up(|plan| Ok(rewrite(&plan).map_or(Transformed::no(plan), Transformed::yes))).data()
+}
+
+/// Removes the subqueries if they only filtered leaves without partitions, as for a period that has no data.
+fn without_unused_subqueries(plan: &Plan) -> Option<Plan> {
+    let input = plan.downcast_ref::<ScalarSubqueryExec>()?.input();
+    let may_use_subquery = |plan: &Plan| match plan.downcast_ref::<OverlayScanExec>() {
+        Some(leaf) => Ok(!leaf.pinned_partitions().is_empty()),
+        // Other sources have rows, and these two operators do not list their expressions.
+        None if plan.children().is_empty() || plan.is::<SeriesExec>() || plan.is::<GapFillExec>() => Ok(true),
+        None => {
+            let visit =
+                |expr: &_| if has_subquery(expr) { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue };
+            Ok(plan.apply_expressions(&mut |expr| Ok(visit(expr)))? == TreeNodeRecursion::Stop)
+        }
+    };
+    (!input.exists(may_use_subquery).ok()?).then(|| Arc::clone(input))
 }
 
 fn filtering_leaf(plan: &Plan) -> Option<Plan> {
     let filter = plan.downcast_ref::<FilterExec>().filter(|filter| filter.projection().is_none())?;
     let leaf = filter.input().downcast_ref::<OverlayScanExec>().filter(|leaf| leaf.accepts_stage())?;
+    if leaf.pinned_partitions().is_empty() {
+        return Some(Arc::clone(filter.input()));
+    }
     let table = leaf.table_schema();
     let condition = reassign_expr_columns(Arc::clone(filter.predicate()), table).ok()?;
     let with_nulls = Arc::clone(&condition).transform_up(|part| match part.data_type(table) {
