@@ -326,6 +326,7 @@ async fn expressions_on_irregular_values_match_the_reference() {
         "CASE WHEN level > 0 THEN request / level > 9000 END",
     ] {
         let aggregates = "sum(pm), corr(pm, request), sum(request::numeric(9, 3) * (1 - level::numeric(30, 2)))";
+        let aggregates = format!("{aggregates}, count(abs(nullif(level, 3) * pm - 1))");
         let sql = format!("SELECT {key}, {aggregates} FROM observations WHERE pm * level < 300 GROUP BY 1");
         assert!(explain(&node, &sql).await.contains("stage=partial aggregate"), "{sql}");
         assert!(check_against_reference(&node, &sql, 1).await > 1, "{sql}");

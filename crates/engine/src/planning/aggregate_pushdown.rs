@@ -13,10 +13,10 @@ use std::sync::Arc;
 use arrow::datatypes::{DataType, Schema};
 use datafusion::common::tree_node::{Transformed, TransformedResult};
 use datafusion::common::{Result, ScalarValue};
-use datafusion::logical_expr::AggregateUDF;
+use datafusion::logical_expr::{AggregateUDF, Operator};
 use datafusion::physical_expr::aggregate::AggregateFunctionExpr;
-use datafusion::physical_expr::expressions::{CaseExpr, CastExpr, Column, IsNotNullExpr, Literal};
-use datafusion::physical_expr::{PhysicalExpr, conjunction_opt};
+use datafusion::physical_expr::expressions::{BinaryExpr, CaseExpr, CastExpr, Column, IsNotNullExpr, Literal};
+use datafusion::physical_expr::{PhysicalExpr, ScalarFunctionExpr, conjunction, conjunction_opt};
 use datafusion::physical_plan::ExecutionPlan;
 use datafusion::physical_plan::aggregates::{AggregateExec, AggregateMode};
 use overlay_columnar::ordered;
@@ -293,8 +293,23 @@ fn count_argument(argument: Arc<dyn PhysicalExpr>, table: &Schema) -> Result<Opt
         false => Ok(None),
         true if argument.is::<Column>() && ordered::always_has_keys(&argument.data_type(table)?) => Ok(Some(argument)),
         // Only nullness matters, so any type, including strings, can be reduced to a number.
-        true => Ok(Some(case_when(Arc::new(IsNotNullExpr::new(argument)), None)?)),
+        true => Ok(Some(case_when(is_not_null(&argument, table), None)?)),
     }
+}
+
+/// Builds `value IS NOT NULL`. Sums, differences and products of floats cannot fail, so only their operands are tested.
+fn is_not_null(value: &Arc<dyn PhysicalExpr>, table: &Schema) -> Arc<dyn PhysicalExpr> {
+    let is_strict = match value.downcast_ref::<BinaryExpr>() {
+        Some(binary) => matches!(binary.op(), Operator::Plus | Operator::Minus | Operator::Multiply),
+        None => {
+            value.downcast_ref::<ScalarFunctionExpr>().is_some_and(|it| matches!(it.name(), "positive_zero" | "abs"))
+        }
+    };
+    if !is_strict || !value.data_type(table).is_ok_and(|data_type| data_type.is_floating()) {
+        return Arc::new(IsNotNullExpr::new(Arc::clone(value)));
+    }
+    let nullable = value.children().into_iter().filter(|operand| operand.nullable(table).unwrap_or(true));
+    conjunction(nullable.map(|operand| is_not_null(operand, table)))
 }
 
 /// Builds `CASE WHEN condition THEN value END`. The default `value` is 1.
