@@ -72,7 +72,8 @@ class Cluster(launcher.Cluster):
     def wait_until_loaded(self):
         """Waits until the nodes' memory stops growing, because they serve partitions from disk while they load them."""
         before = None
-        while before != (before := self.metric("data_bytes_held")):
+        # The metric changes only after a whole group of partitions is loaded, which can take longer than the pause.
+        while before != (before := (self.metric("data_bytes_held"), self.resident() >> 23)):
             time.sleep(5)
 
 
