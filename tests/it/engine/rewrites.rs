@@ -326,7 +326,7 @@ async fn expressions_on_irregular_values_match_the_reference() {
         "CASE WHEN level > 0 THEN request / level > 9000 END",
     ] {
         let aggregates = "sum(pm), corr(pm, request), sum(request::numeric(9, 3) * (1 - level::numeric(30, 2)))";
-        let aggregates = format!("{aggregates}, count(abs(nullif(level, 3) * pm - 1))");
+        let aggregates = format!("{aggregates}, count(abs(nullif(level, 3) * pm - nullif(request % 5, 0)))");
         let sql = format!("SELECT {key}, {aggregates} FROM observations WHERE pm * level < 300 GROUP BY 1");
         assert!(explain(&node, &sql).await.contains("stage=partial aggregate"), "{sql}");
         assert!(check_against_reference(&node, &sql, 1).await > 1, "{sql}");
@@ -400,7 +400,7 @@ async fn first_rows_by_an_expression_match_the_reference() {
         [("DESC NULLS LAST", 1, true), ("DESC", 700, true), ("ASC", 4096, true), ("ASC", 4097, false)]
     {
         let sql =
-            format!("SELECT pm * level, id, sensor, status FROM observations ORDER BY 1 {order}, 2 LIMIT {limit}");
+            format!("SELECT pm + level, id, sensor, status FROM observations ORDER BY 1 {order}, 2 LIMIT {limit}");
         assert_eq!(explain(&node, &sql).await.contains("TopKFilterExec"), is_filtered, "{sql}");
         assert_eq!(check_against_reference(&node, &sql, 4).await, limit, "{sql}");
     }
