@@ -416,3 +416,19 @@ async fn subquery_is_not_computed_to_filter_no_partitions() {
         assert_eq!(check_against_reference(&node, &sql, 0).await, 1);
     }
 }
+
+#[tokio::test]
+async fn joins_that_filter_a_top_k_are_computed_by_the_scan() {
+    let node = network(13, 100);
+    let side = |keys: &str| format!("(SELECT {keys} FROM observations WHERE level = 1 AND pm < 3)");
+    for (source, outcome) in [
+        (format!("WHERE sensor IN {} AND pm > 1", side("sensor")), "has joined and selected"),
+        (format!("JOIN {} s ON sensor = name", side("DISTINCT sensor AS name")), "has joined and selected"),
+        (format!("JOIN {} s ON region = name", side("region AS name")), "not pushed down"),
+    ] {
+        let sql = format!("SELECT level, id, status FROM observations {source} ORDER BY 1, pm DESC, 2 LIMIT 70");
+        let plan = analyze(&node, &sql).await;
+        assert!(plan.contains(outcome), "{sql}\n{plan}");
+        assert_eq!(check_against_reference(&node, &sql, 3).await, 70, "{sql}");
+    }
+}

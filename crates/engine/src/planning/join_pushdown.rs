@@ -1,8 +1,8 @@
-//! Pushes a grouping down to the scanning nodes together with the joins below it.
+//! Pushes a grouping or a top-k down to the scanning nodes together with the joins below it.
 //!
 //! In `SELECT owner, avg(pm * gain) FROM readings JOIN sensors USING (sensor) GROUP BY 1`, the small side of the join is
 //! read first. Its columns then become [lookups](crate::lookup) in the partial aggregate, and no reading is sent or joined. This is a
-//! broadcast join.
+//! broadcast join. Below a top-k, the joins may only filter the rows, as `sensor IN (SELECT …)` does.
 //!
 //! It needs a side with few rows and unique keys, which is known only once the side has been read. [`JoinPushdownExec`]
 //! therefore keeps the usual plan as its input, and otherwise executes that, starting with the rows that it has read.
@@ -18,7 +18,8 @@ use datafusion::common::{Result, Statistics, internal_datafusion_err};
 use datafusion::execution::memory_pool::MemoryConsumer;
 use datafusion::execution::{SendableRecordBatchStream, TaskContext};
 use datafusion::physical_expr::PhysicalExpr;
-use datafusion::physical_plan::execution_plan::EmissionType;
+use datafusion::physical_plan::execution_plan::{EmissionType, replace_children_if_necessary};
+use datafusion::physical_plan::sorts::sort::SortExec;
 use datafusion::physical_plan::statistics::{ChildStats, StatisticsArgs};
 use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
 use datafusion::physical_plan::{DisplayAs, DisplayFormatType, Distribution, ExecutionPlan, PlanProperties};
@@ -28,8 +29,9 @@ use overlay_columnar::array_size::batch_bytes;
 use overlay_sql::walk::Walk;
 use parking_lot::Mutex;
 
-use super::aggregate_pushdown::{first_stage, push_down};
+use super::aggregate_pushdown::{self, first_stage};
 use super::scan_source::{ScanSource, SideRows};
+use super::top_k_pushdown;
 use super::unary_operator::{single_partition, unary_operator};
 
 /// The most rows of a side that is sent to the scanning nodes. Indexing them takes each node a few milliseconds.
@@ -37,39 +39,53 @@ const SIDE_ROWS_MAX: usize = 1 << 16;
 
 type Plan = Arc<dyn ExecutionPlan>;
 
-/// Wraps each grouping that could be pushed down with its joins. Must run before other operators are inserted.
+/// Wraps each grouping or input of a top-k that could be pushed down with its joins. Must run before other operators are inserted.
 pub(super) fn optimize(plan: Plan) -> Result<Plan> {
     plan.transform_up(|plan| Ok(with_pushdown(&plan)?.map_or(Transformed::no(plan), Transformed::yes))).data()
 }
 
-fn with_pushdown(grouping: &Plan) -> Result<Option<Plan>> {
+fn with_pushdown(consumer: &Plan) -> Result<Option<Plan>> {
     let without_rows = |side: &Plan| Some(RecordBatch::new_empty(side.schema()));
-    let Some(source) = source_of(grouping, &without_rows).filter(|source| !source.sides.is_empty()) else {
+    let Some(source) = source_of(consumer, &without_rows).filter(|source| !source.sides.is_empty()) else {
         return Ok(None);
     };
-    if push_down(grouping, &source)?.is_none() {
+    if push_down(consumer, &source)?.is_none() {
         return Ok(None);
     }
     let side = |plan: &&Plan| Arc::new(Side { plan: Arc::clone(plan), started: Mutex::default() });
     let sides: Vec<Arc<Side>> = source.sides.iter().map(side).collect();
-    let usual_plan = Arc::clone(grouping).transform_down(|plan| {
+    // A sort stays above, and selects the first rows from those of all zones.
+    let sort_input = consumer.downcast_ref().map(SortExec::input);
+    let usual_plan = Arc::clone(sort_input.unwrap_or(consumer)).transform_down(|plan| {
         let Some(side) = sides.iter().find(|side| Arc::ptr_eq(&side.plan, &plan)) else {
             return Ok(Transformed::no(plan));
         };
         Ok(Transformed::new(Arc::new(JoinSideExec::new(plan, Arc::clone(side))) as _, true, TreeNodeRecursion::Jump))
     });
-    let pushdown = Arc::new(Pushdown { grouping: Arc::clone(grouping), sides });
-    Ok(Some(Arc::new(JoinPushdownExec::new(usual_plan.data()?, pushdown))))
+    let pushdown = Arc::new(Pushdown { consumer: Arc::clone(consumer), sides });
+    let wrapped: Plan = Arc::new(JoinPushdownExec::new(usual_plan.data()?, pushdown));
+    match sort_input {
+        Some(_) => replace_children_if_necessary(Arc::clone(consumer), vec![wrapped]).map(Some),
+        None => Ok(Some(wrapped)),
+    }
 }
 
-fn source_of<'a>(grouping: &'a Plan, side_rows: SideRows<'_>) -> Option<ScanSource<'a>> {
-    ScanSource::new(first_stage(grouping)?.input(), side_rows)
+fn source_of<'a>(consumer: &'a Plan, side_rows: SideRows<'_>) -> Option<ScanSource<'a>> {
+    let input = consumer.downcast_ref().map(SortExec::input).or_else(|| Some(first_stage(consumer)?.input()));
+    ScanSource::new(input?, side_rows)
 }
 
-/// A grouping and the small sides of its joins, as they were before later rules rewrote them.
+fn push_down(consumer: &Plan, source: &ScanSource<'_>) -> Result<Option<Plan>> {
+    match consumer.downcast_ref() {
+        Some(sort) => top_k_pushdown::push_down(sort, source),
+        None => aggregate_pushdown::push_down(consumer, source),
+    }
+}
+
+/// A grouping or a sort and the small sides of its joins, as they were before later rules rewrote them.
 #[derive(Debug)]
 struct Pushdown {
-    grouping: Plan,
+    consumer: Plan,
     sides: Vec<Arc<Side>>,
 }
 
@@ -94,7 +110,7 @@ impl Pushdown {
             tables.push((&side.plan, rows));
         }
         let rows_of = |side: &Plan| Some(tables.iter().find(|(plan, _)| Arc::ptr_eq(plan, side))?.1.clone());
-        source_of(&self.grouping, &rows_of).map_or(Ok(None), |source| push_down(&self.grouping, &source))
+        source_of(&self.consumer, &rows_of).map_or(Ok(None), |source| push_down(&self.consumer, &source))
     }
 }
 
@@ -159,7 +175,7 @@ pub(super) struct JoinPushdownExec {
     input: Plan,
     pushdown: Arc<Pushdown>,
     properties: Arc<PlanProperties>,
-    /// Whether the grouping was pushed down, once that has been decided.
+    /// Whether the joins were pushed down, once that has been decided.
     is_pushed_down: Arc<OnceLock<bool>>,
 }
 
@@ -172,11 +188,13 @@ impl JoinPushdownExec {
 
 impl DisplayAs for JoinPushdownExec {
     fn fmt_as(&self, _: DisplayFormatType, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self.is_pushed_down.get() {
-            None => "JoinPushdownExec: the scan joins and groups if each JoinSideExec is small and unique; otherwise",
-            Some(true) => "JoinPushdownExec: the scan has joined and grouped, instead of",
-            Some(false) => "JoinPushdownExec: not pushed down",
-        })
+        let verb = if self.pushdown.consumer.is::<SortExec>() { "select" } else { "group" };
+        f.write_str("JoinPushdownExec: ")?;
+        match self.is_pushed_down.get() {
+            None => write!(f, "the scan joins and {verb}s if each JoinSideExec is small and unique; otherwise"),
+            Some(true) => write!(f, "the scan has joined and {verb}ed, instead of"),
+            Some(false) => f.write_str("not pushed down"),
+        }
     }
 }
 

@@ -8,7 +8,7 @@
 //!   lists a query's tables. [`estimate`] provides statistics, and [`row_count`] implements `count(*)`.
 //! - An [`exchange_strategy`] distributes a plan across the nodes. [`aggregate_pushdown`] and [`top_k_pushdown`] move
 //!   work to the scanning nodes, and [`aggregate_merge`] merges partial aggregates.
-//! - `join_pushdown` also moves the joins below a grouping there. `scan_source` expresses a grouping's input over its table.
+//! - `join_pushdown` also moves the joins below a grouping or a top-k there. `scan_source` expresses a grouping's input over its table.
 //! - `early_grouping` splits a grouping so that a part can be pushed down. `late_conditions` passes the results of
 //!   subqueries and the keys of joins to leaves.
 //! - `top_k_filter` discards rows before a window or a sort of which only the first rows are wanted.

@@ -5,17 +5,20 @@
 
 use std::sync::Arc;
 
+use arrow::datatypes::FieldRef;
 use datafusion::common::Result;
 use datafusion::common::tree_node::{Transformed, TransformedResult};
 use datafusion::physical_expr::expressions::Column;
-use datafusion::physical_expr::{PhysicalExpr, PhysicalSortExpr};
+use datafusion::physical_expr::{PhysicalExpr, PhysicalSortExpr, conjunction_opt};
 use datafusion::physical_plan::ExecutionPlan;
 use datafusion::physical_plan::execution_plan::replace_children_if_necessary;
 use datafusion::physical_plan::projection::ProjectionExec;
 use datafusion::physical_plan::sorts::sort::SortExec;
 use overlay_sql::walk::Walk;
 
+use super::late_conditions::LateCondition;
 use super::leaf::OverlayScanExec;
+use super::scan_source::ScanSource;
 use crate::message::{ColumnOrder, PartialStage, TopRows};
 
 /// The largest limit that is pushed down. Selecting more than half of a zone's rows is not worth the cost.
@@ -36,6 +39,25 @@ pub fn optimize(plan: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>> 
         })
     });
     rewritten.data()
+}
+
+/// Returns the replacement for the input of `sort`, which is `source`, if that only filters the columns of its leaf.
+pub(super) fn push_down(sort: &SortExec, source: &ScanSource<'_>) -> Result<Option<Arc<dyn ExecutionPlan>>> {
+    let leaf = source.leaf;
+    let column = |(index, field): (usize, &FieldRef)| {
+        let definition = source.over_table(&(Arc::new(Column::new(field.name(), index)) as _))?;
+        let stored = definition.downcast_ref::<Column>()?;
+        let position = leaf.projection().iter().position(|column| *column == stored.index())?;
+        Some((Arc::new(Column::new(stored.name(), position)) as Arc<dyn PhysicalExpr>, field.name().clone()))
+    };
+    let columns: Option<Vec<_>> = sort.input().schema().fields().iter().enumerate().map(column).collect();
+    let condition = conjunction_opt(source.conditions.iter().cloned()).filter(|condition| leaf.can_send(condition));
+    let count = sort.fetch().filter(|count| *count <= LIMIT_MAX);
+    let (Some(columns), Some(condition), Some(count)) = (columns, condition, count) else { return Ok(None) };
+    let filtered = Arc::new(leaf.with_late_condition(LateCondition::Filter(condition)));
+    let input: Arc<dyn ExecutionPlan> = Arc::new(ProjectionExec::try_new(columns, filtered)?);
+    let order: Vec<&PhysicalSortExpr> = sort.expr().iter().collect();
+    push_into_leaf(&input, order.iter().map(|order| Arc::clone(&order.expr)).collect(), &order, count)
 }
 
 /// Returns `plan` with a leaf that emits only the first `count` rows of each zone in `order`. `columns` are the sort
