@@ -158,8 +158,8 @@ impl ZoneGroups {
         self.extremes.as_ref().is_some_and(|extremes| extremes.excludes(index, zone))
     }
 
-    /// Returns whether a job should aggregate all of its zones together. If fields form many groups, merging the states
-    /// of single zones would take longer than computing them.
+    /// Returns whether a job should aggregate all of its zones together. With many groups, merging one set of states
+    /// per zone costs more than the aggregation itself.
     pub fn has_many_groups(&self) -> bool {
         self.has_many_groups.load(Ordering::Relaxed) && !self.is_ineffective.load(Ordering::Relaxed)
     }
