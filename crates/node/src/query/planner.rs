@@ -10,6 +10,7 @@
 //! plan, and its result includes no later changes.
 
 use std::collections::BTreeSet;
+use std::ops::Deref;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -83,7 +84,9 @@ pub struct QueryPlanner {
     billing: Arc<Billing>,
     pub(crate) tails: Arc<Tails>,
     queues: Arc<Queues>,
-    engine: Engine,
+    /// The trait object hides DataFusion's recursive plan types. Otherwise, the compiler proves that they are `Send` for
+    /// each async trait method that can reach this field, which takes up to 20 s per method.
+    engine: Box<dyn Deref<Target = Engine> + Send + Sync>,
     /// The strategy for new queries.
     pub(super) forwarding: Mutex<Arc<dyn Forwarding>>,
     /// Numbers the query contexts; see [`QueryContext::rotation`].
@@ -115,7 +118,7 @@ impl QueryPlanner {
             node,
             relay,
             billing,
-            engine,
+            engine: Box::new(Box::new(engine)),
             forwarding: Mutex::new(forwarding),
             query_counter: AtomicU64::new(0),
         }
