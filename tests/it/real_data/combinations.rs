@@ -1,8 +1,7 @@
 //! Checks that the reference query (PM2.5 from 5 to 35) returns the same rows for every pair of strategies and every
 //! encoding.
 
-use super::{REFERENCE_QUERY, lock_real_data, reference_rows};
-use crate::support::csv_text::{assert_same, parse_result};
+use super::{REFERENCE_QUERY, assert_reference_result, lock_real_data};
 
 #[test]
 #[ignore = "needs the real dataset in datasets/2020-fire"]
@@ -30,7 +29,7 @@ fn all_strategy_pairs_return_same_rows() {
                     let output = sandbox.run(&arguments);
                     output.assert_exit(0, &["225,521 rows in"]);
                     println!("{label}: {:?}", output.elapsed);
-                    assert_same(&parse_result(&output.stdout_text()), reference_rows(), &label);
+                    assert_reference_result(&output.stdout_text(), &label);
                 }
                 let metrics = sandbox.run_expecting(&["metrics"], 0, &[]);
                 for name in [forwarding, asynchronous, chunking] {

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use rustix::process::Signal;
 use serde_json::Value;
 
-use super::{REFERENCE_QUERY, lock_real_data, reference_rows};
+use super::{REFERENCE_QUERY, assert_reference_result, lock_real_data, reference_rows};
 use crate::support::csv_text::{UTC, assert_same, cells, parse_result};
 use crate::support::program::{ProcessOutput, TestSandbox, eventually};
 
@@ -60,11 +60,7 @@ fn worker_killed_during_queries_is_reported_and_rejoins() {
                 let output = sandbox.run(&REFERENCE_QUERY);
                 match output.code {
                     Some(0) => {
-                        assert_same(
-                            &parse_result(&output.stdout_text()),
-                            reference_rows(),
-                            "a result reported as complete",
-                        );
+                        assert_reference_result(&output.stdout_text(), "a result reported as complete");
                         complete += 1;
                     }
                     _ => {
@@ -100,7 +96,7 @@ fn worker_killed_during_queries_is_reported_and_rejoins() {
 
     let node = sandbox.start(&["node", "--id", "F"]);
     sandbox.wait_until_ready();
-    assert_same(&parse_result(&sandbox.run_expecting(&REFERENCE_QUERY, 0, &[])), reference_rows(), "F is back");
+    assert_reference_result(&sandbox.run_expecting(&REFERENCE_QUERY, 0, &[]), "F is back");
     assert_eq!(["A", "B", "C", "D", "E"].map(|id| sandbox.pid(id)), pids, "no other node was restarted");
     up.terminate().assert_exit(1, &["F exited unexpectedly"]);
     node.wait().assert_exit(0, &[]);
@@ -136,6 +132,6 @@ fn paused_worker_delays_neither_first_rows_nor_failure() {
     );
     sandbox.signal("F", Signal::CONT);
     sandbox.wait_until_ready();
-    assert_same(&parse_result(&sandbox.run_expecting(&REFERENCE_QUERY, 0, &[])), reference_rows(), "after F resumed");
+    assert_reference_result(&sandbox.run_expecting(&REFERENCE_QUERY, 0, &[]), "after F resumed");
     up.terminate().assert_exit(0, &[]);
 }

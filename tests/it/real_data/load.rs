@@ -8,7 +8,7 @@ use overlay_client::Client;
 use overlay_core::api::request::{QueryKind, QuerySpec, RangeFilter};
 use serde_json::Value;
 
-use super::{REFERENCE_QUERY, lock_real_data, real_dataset_dir, reference_rows};
+use super::{REFERENCE_QUERY, assert_reference_result, lock_real_data, real_dataset_dir};
 use crate::support::client::spec;
 use crate::support::csv_text::{self, FULL_AQS_ID, PARAMETER, UTC, assert_same, join_row, parse_result};
 use crate::support::program::{ProcessOutput, eventually, proc_status_bytes};
@@ -63,7 +63,7 @@ fn hundred_concurrent_queries_are_correct() {
         for thread in reference_threads {
             let output = thread.join().unwrap();
             output.assert_exit(0, &["225,521 rows in"]);
-            assert_same(&parse_result(&output.stdout_text()), reference_rows(), "a reference query");
+            assert_reference_result(&output.stdout_text(), "a reference query");
         }
     });
     println!("{REFERENCE_COUNT} reference and {POINT_COUNT} point queries in {:?}", start.elapsed());
@@ -108,7 +108,7 @@ async fn hundred_unread_results_do_not_block_twenty_readers() {
         let threads: Vec<_> = (0..READ_COUNT).map(|_| scope.spawn(run_query)).collect();
         for output in threads.into_iter().map(|thread| thread.join().unwrap()) {
             output.assert_exit(0, &["225,521 rows in"]);
-            assert_same(&parse_result(&output.stdout_text()), reference_rows(), "a fetched result");
+            assert_reference_result(&output.stdout_text(), "a fetched result");
         }
     });
     let metrics = Client::new(&address).metrics(Duration::from_secs(60)).await.expect("the node returns its metrics");

@@ -19,7 +19,7 @@ use overlay_ingest::run::{RunOptions, run};
 use overlay_storage::{Layout, Manifest};
 use serde_json::{Value, json};
 
-use crate::support::csv_text::{self, CONCENTRATION, PARAMETER, concentration};
+use crate::support::csv_text::{self, CONCENTRATION, HEADER, PARAMETER, assert_same, concentration, parse_result};
 use crate::support::program::{TestSandbox, project_dir};
 
 /// The reference query (PM2.5 from 5 to 35) and its row count.
@@ -91,6 +91,20 @@ pub fn reference_rows() -> &'static [String] {
         assert_eq!(rows.len(), REFERENCE_ROW_COUNT, "the CSV oracle has an unexpected row count");
         rows
     })
+}
+
+/// Asserts that CSV text has exactly the rows of the reference query.
+#[track_caller]
+pub fn assert_reference_result(text: &str, label: &str) {
+    // The tests check dozens of results. One with the same lines as a correct one need not be parsed.
+    static CORRECT_LINES: OnceLock<Vec<String>> = OnceLock::new();
+    let mut lines: Vec<&str> = text.lines().collect();
+    assert_eq!(lines.first(), Some(&HEADER), "{label}");
+    lines.sort_unstable();
+    if CORRECT_LINES.get().is_none_or(|correct| *correct != lines) {
+        assert_same(&parse_result(text), reference_rows(), label);
+        CORRECT_LINES.get_or_init(|| lines.into_iter().map(str::to_owned).collect());
+    }
 }
 
 /// Returns whether a row matches the reference query.

@@ -6,8 +6,8 @@ use std::process::Command;
 use overlay_core::DateRange;
 use serde_json::Value;
 
-use super::{REFERENCE_QUERY, REFERENCE_ROW_COUNT, lock_real_data, oracle_path, reference_rows};
-use crate::support::csv_text::{assert_same, cells, parse_result, tenths};
+use super::{REFERENCE_QUERY, REFERENCE_ROW_COUNT, assert_reference_result, lock_real_data, oracle_path};
+use crate::support::csv_text::{cells, tenths};
 use crate::support::program::TestSandbox;
 
 #[test]
@@ -58,7 +58,7 @@ fn five_processes_and_one_process_have_the_same_totals() {
         let up = sandbox.up(&[]);
         let output = sandbox.run(&REFERENCE_QUERY);
         output.assert_exit(0, &["225,521 rows in", "coverage: 43 partitions"]);
-        assert_same(&parse_result(&output.stdout_text()), reference_rows(), config_name);
+        assert_reference_result(&output.stdout_text(), config_name);
         let totals_sql = "SELECT count(*), count(DISTINCT parameter), min(utc), max(utc) FROM observations";
         let totals = sandbox.run_expecting(&["sql", totals_sql], 0, &[]);
         assert_eq!(totals.lines().nth(1), Some("1167525,6,2020-08-10T01:00:00Z,2020-09-24T23:00:00Z"), "{config_name}");

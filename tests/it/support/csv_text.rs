@@ -25,22 +25,36 @@ const MEASURED_INTEGER_COLUMNS: [usize; 2] = [7, 8];
 
 /// Splits one CSV line into cells.
 pub fn cells(line: &str) -> Vec<String> {
-    let mut cells = vec![String::new()];
-    let mut in_quotes = false;
-    let mut chars = line.trim_end_matches(['\r', '\n']).chars().peekable();
-    while let Some(character) = chars.next() {
-        let cell = cells.last_mut().expect("`cells` is never empty");
-        match character {
-            '"' if in_quotes && chars.peek() == Some(&'"') => {
-                chars.next();
-                cell.push('"');
-            }
-            '"' => in_quotes = !in_quotes,
-            ',' if !in_quotes => cells.push(String::new()),
-            other => cell.push(other),
+    let line = line.trim_end_matches(['\r', '\n']);
+    let bytes = line.as_bytes();
+    let mut cells = Vec::with_capacity(COLUMN_COUNT);
+    let mut start = 0;
+    let mut quotes = 0;
+    // This reads gigabytes of real data in an unoptimised build, in which each step of an iterator is a call.
+    let mut index = 0;
+    while index < bytes.len() {
+        if bytes[index] == b'"' {
+            quotes += 1;
+        } else if bytes[index] == b',' && quotes % 2 == 0 {
+            cells.push(unquote(&line[start..index], quotes));
+            start = index + 1;
+            quotes = 0;
         }
+        index += 1;
     }
+    assert!(quotes % 2 == 0, "the line ends inside quotes: {line}");
+    cells.push(unquote(&line[start..], quotes));
     cells
+}
+
+/// Returns the value of a cell that contains `quotes` quotation marks.
+fn unquote(cell: &str, quotes: usize) -> String {
+    match (quotes, cell.as_bytes()) {
+        (0, _) => cell.to_owned(),
+        (2, [b'"', .., b'"']) => cell[1..cell.len() - 1].to_owned(),
+        (_, [b'"', .., b'"']) => cell[1..cell.len() - 1].replace("\"\"", "\""),
+        _ => panic!("a cell with quotation marks is not quoted: {cell}"),
+    }
 }
 
 /// Converts the cells of a result row to normal form.

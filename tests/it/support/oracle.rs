@@ -5,6 +5,8 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
 
+use crate::support::csv_text::cells;
+
 pub const COLUMNS: [&str; 13] = [
     "latitude",
     "longitude",
@@ -148,28 +150,7 @@ impl Oracle {
 
 /// Parses CSV records with quoted or unquoted fields.
 fn parse_records(text: &str) -> Vec<Vec<String>> {
-    let mut records = Vec::new();
-    let mut record = Vec::new();
-    let mut field = String::new();
-    let mut in_quotes = false;
-    let mut characters = text.chars().peekable();
-    while let Some(character) = characters.next() {
-        match character {
-            '"' if in_quotes && characters.peek() == Some(&'"') => {
-                characters.next();
-                field.push('"');
-            }
-            '"' => in_quotes = !in_quotes,
-            ',' if !in_quotes => record.push(std::mem::take(&mut field)),
-            '\n' if !in_quotes => {
-                record.push(std::mem::take(&mut field));
-                records.push(std::mem::take(&mut record));
-            }
-            '\r' if !in_quotes => {}
-            other => field.push(other),
-        }
-    }
-    assert!(!in_quotes && field.is_empty() && record.is_empty(), "the input ends inside a record");
+    let records: Vec<_> = text.lines().map(cells).collect();
     assert!(records.iter().all(|record| record.len() == COLUMNS.len()), "a record does not have 13 fields");
     records
 }
