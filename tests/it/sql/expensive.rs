@@ -124,6 +124,7 @@ fn nested_statement(shape: usize, keyword: &str, times: usize) -> String {
 /// The SQL policy limits nesting, and the parser has enough stack for that limit, so no keyword in any position can
 /// crash the process.
 #[test]
+#[ignore = "parses thousands of statements of the maximum size"]
 fn no_keyword_overflows_parser_stack() {
     let child_arguments =
         ["sql::expensive::parse_every_keyword_in_every_position", "--exact", "--ignored", "--nocapture"];
