@@ -26,7 +26,7 @@ use overlay_core::partition_id::DAY_BYTES_MAX;
 use overlay_core::stats::{Bounds, PartitionStats};
 use overlay_core::table::Granularity;
 use overlay_core::{Date, PartitionId, TableSchema};
-use parking_lot::RwLock;
+use parking_lot::{Mutex, MutexGuard, RwLock};
 
 use crate::batch_stats::batch_stats;
 use crate::disk::{Disk, FileChange};
@@ -49,6 +49,8 @@ const REMOVED_SUFFIX: &str = ".removed";
 const MANIFEST_COPY: &str = "_manifest.copy";
 /// The empty file behind [`ReplicaStore::is_marked_unreferenced`].
 const UNREFERENCED_MARK: &str = "_unreferenced";
+/// The number of locks that the replicas of a store share. With this many, unrelated changes rarely wait for each other.
+const DIRECTORY_LOCKS: usize = 64;
 
 /// The placeholder dataset name stored in replicas of imported tables. The real name is
 /// not stored, because one replica can belong to several such tables. No configured dataset can have this name.
@@ -293,6 +295,9 @@ pub struct ReplicaStore {
     /// which must not touch the disk.
     quarantined: RwLock<BTreeSet<PartitionId>>,
     unreferenced: RwLock<BTreeSet<PartitionId>>,
+    /// Held while a replica's directory is written, renamed or deleted. IDs derive from content, so a write can store a
+    /// partition again just as a background task removes it.
+    directory_locks: [Mutex<()>; DIRECTORY_LOCKS],
     recoveries: Vec<String>,
     log_deletion: DeletionLog,
 }
@@ -318,6 +323,7 @@ impl ReplicaStore {
             healthy: RwLock::default(),
             quarantined: RwLock::default(),
             unreferenced: RwLock::default(),
+            directory_locks: std::array::from_fn(|_| Mutex::default()),
             recoveries: Vec::new(),
             log_deletion,
         };
@@ -426,6 +432,7 @@ impl ReplicaStore {
     /// Stores a replica durably, replacing any existing or quarantined replica of the partition.
     pub fn store(&self, replica: &PartitionReplica) -> Result<(), Error> {
         let entry = replica.entry();
+        let _guard = self.lock_directory(&entry.id);
         let dir = self.replica_dir(&entry.id);
         let writer = LockedDir::open(&dir, &self.disk)?;
         let is_new = !dir.join(&entry.file).exists() && !dir.join(FILE_NAME).exists();
@@ -459,6 +466,7 @@ impl ReplicaStore {
 
     /// Stops listing a replica and keeps its files for inspection until a healthy replica is stored.
     pub fn quarantine(&self, id: &PartitionId) -> Result<(), Error> {
+        let _guard = self.lock_directory(id);
         self.healthy.write().remove(id);
         let from = self.replica_dir(id);
         let to = self.quarantine_dir(id);
@@ -478,6 +486,7 @@ impl ReplicaStore {
 
     /// Deletes a replica. Scans that are still reading it fail with an error that names the file.
     pub fn remove(&self, id: &PartitionId, reason: &str) -> Result<(), Error> {
+        let _guard = self.lock_directory(id);
         self.healthy.write().remove(id);
         self.quarantined.write().remove(id);
         self.unreferenced.write().remove(id);
@@ -486,6 +495,10 @@ impl ReplicaStore {
         self.delete(&trash, reason)?;
         rename_dir(&self.replica_dir(id), &trash, &self.disk)?;
         self.delete(&trash, reason)
+    }
+
+    fn lock_directory(&self, id: &PartitionId) -> MutexGuard<'_, ()> {
+        self.directory_locks[id.digest as usize % DIRECTORY_LOCKS].lock()
     }
 
     /// Removes a replica's directory, if it exists, and logs that. All deletions go through this method.

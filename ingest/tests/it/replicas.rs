@@ -67,6 +67,25 @@ fn replica_is_identical_from_every_source() {
 }
 
 #[test]
+fn concurrent_changes_of_one_replica_all_succeed() {
+    let fixture = new_fixture();
+    let replica = fixture.replica(0);
+    let id = replica.id();
+    let replicas = fixture.open_store();
+    for _ in 0..20 {
+        replicas.store(&replica).unwrap();
+        std::thread::scope(|scope| {
+            scope.spawn(|| replicas.store(&replica).unwrap());
+            scope.spawn(|| replicas.store(&replica).unwrap());
+            scope.spawn(|| replicas.remove(&id, "the test removes it").unwrap());
+            scope.spawn(|| replicas.quarantine(&id).unwrap());
+        });
+        replicas.verify(&id).unwrap();
+        assert_eq!(replicas.ids(), fixture.open_store().ids());
+    }
+}
+
+#[test]
 fn replica_exists_from_commit_until_removal() {
     let fixture = new_fixture();
     let first = fixture.entry(0).id;
