@@ -219,10 +219,7 @@ fn with_join_keys(plan: &Plan) -> Option<Plan> {
         join.on().iter().filter(|(key, _)| !is_volatile(key)).find_map(|(key, probe_key)| {
             Some((Arc::clone(key), with_keys(join.right(), probe_key.downcast_ref::<Column>()?.index(), &keys)?))
         })?;
-    let is_integer = key.data_type(&join.left().schema()).ok()?.is_integer();
-    let progress = Progress { list: (is_tag || !is_integer).then(HashSet::new), ..Progress::default() };
-    let collector = Arc::new(KeyCollector { key, is_integer, published: keys, progress: Mutex::new(progress) });
-    let build = Arc::new(KeysExec::new(Arc::clone(join.left()), collector));
+    let build = Arc::new(KeysExec::publishing(Arc::clone(join.left()), key, is_tag, keys).ok()?);
     replace_children_if_necessary(Arc::clone(plan), vec![build, probe]).ok()
 }
 
@@ -355,6 +352,23 @@ struct KeysExec {
 }
 
 impl KeysExec {
+    /// Creates an operator that sets `published` to the values of `key` in `input`. `is_tag` says whether they are
+    /// compared with a tag, for which a list is better than a bitmap.
+    ///
+    /// # Errors
+    ///
+    /// Fails if `key` is not an expression over `input`.
+    pub fn publishing(
+        input: Plan,
+        key: Arc<dyn PhysicalExpr>,
+        is_tag: bool,
+        published: Arc<OnceLock<Keys>>,
+    ) -> Result<KeysExec> {
+        let is_integer = key.data_type(&input.schema())?.is_integer();
+        let progress = Progress { list: (is_tag || !is_integer).then(HashSet::new), ..Progress::default() };
+        Ok(KeysExec::new(input, Arc::new(KeyCollector { key, is_integer, published, progress: Mutex::new(progress) })))
+    }
+
     fn new(input: Plan, collector: Arc<KeyCollector>) -> KeysExec {
         KeysExec { properties: Arc::clone(input.properties()), input, collector }
     }
