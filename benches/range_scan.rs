@@ -6,8 +6,8 @@ use std::time::Duration;
 use criterion::{BenchmarkId, Criterion, Throughput};
 use overlay_core::api::request::{QueryKind, RangeFilter};
 use overlay_engine::message::ScanPath;
-use overlay_engine::planning::plan_cache::RowSelection;
 use overlay_node::query::local::LocalQueryEngine;
+use overlay_planner::plan_cache::RowSelection;
 
 pub fn bench(criterion: &mut Criterion) {
     let runtime = tokio::runtime::Runtime::new().expect("the runtime can be started");

@@ -72,7 +72,8 @@ fn heavy_dependencies_stay_in_their_layers() {
         ("overlay-functions", &["overlay-sql", "overlay-engine", "overlay-cluster"]),
         ("overlay-sql", &["overlay-engine", "overlay-cluster"]),
         ("overlay-storage", &["datafusion-common", "tokio"]),
-        ("overlay-engine", &["tonic"]),
+        ("overlay-engine", &["tonic", "overlay-planner"]),
+        ("overlay-planner", &["tonic"]),
         ("overlay-air-quality", &["tonic"]),
         ("overlay-config", &["datafusion-common", "arrow-array", "tonic"]),
         ("overlay-delivery", &["datafusion-common", "tonic"]),
@@ -92,7 +93,7 @@ fn heavy_dependencies_stay_in_their_layers() {
 fn only_programs_and_configured_directories_use_the_airnow_parser() {
     let allowed = ["ingest/", "src/cli/", "crates/node/src/data/source.rs", "crates/node/src/data/local_partitions.rs"];
     assert_confined(&["overlay_ingest"], &allowed);
-    for name in ["air-quality", "client", "columnar", "config", "engine", "frontend", "import", "storage"] {
+    for name in ["air-quality", "client", "columnar", "config", "engine", "frontend", "import", "planner", "storage"] {
         let manifest = fs::read_to_string(project_dir().join("crates").join(name).join("Cargo.toml")).unwrap();
         let without_tests = manifest.split("[dev-dependencies]").next().unwrap_or_default();
         assert!(!without_tests.contains("overlay-ingest"), "crates/{name} depends on overlay-ingest");

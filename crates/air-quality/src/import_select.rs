@@ -2,9 +2,9 @@
 
 use arrow::array::{BooleanArray, RecordBatch};
 use arrow::datatypes::SchemaRef;
-use overlay_engine::planning::row_select::RowSelect;
-use overlay_engine::planning::session::Engine;
 use overlay_import::{Select, SelectPlanner};
+use overlay_planner::row_select::RowSelect;
+use overlay_planner::session::Engine;
 use overlay_sql::error::planner_message;
 
 /// Plans the `select` of a spec with the SQL engine.

@@ -37,15 +37,15 @@ mod wide;
 use overlay_core::api::request::QueryKind;
 use overlay_core::pinned_table::PinnedTable;
 use overlay_core::time_zone::TimeZone;
-use overlay_engine::planning::extension::Extension;
-use overlay_engine::planning::session::{PlanError, Query};
+use overlay_planner::extension::Extension;
+use overlay_planner::session::{PlanError, Query};
 use overlay_sql::extension::SqlExtension;
 
 pub use daily_rules::Rules;
 pub use import_select::EnginePlanner;
 pub use wide::WideTable;
 
-/// Returns the air-quality functions and views, for [`Engine::new`](overlay_engine::planning::session::Engine::new).
+/// Returns the air-quality functions and views, for [`Engine::new`](overlay_planner::session::Engine::new).
 pub fn extension() -> Extension {
     let sql = SqlExtension {
         scalar_functions: functions::functions(),

@@ -11,12 +11,12 @@ use overlay_core::pinned_table::PinnedTable;
 use overlay_core::time_zone::TimeZone;
 use overlay_core::view::not_a_table_message;
 use overlay_core::{Date, readings};
-use overlay_engine::planning::session::{PlanError, TableQuery};
-use overlay_engine::planning::stored_views::with_built_in;
 use overlay_functions::datetime::calendar::SECOND;
 use overlay_functions::datetime::call;
 use overlay_functions::datetime::time_zone_rules::TimeZoneRules;
 use overlay_functions::distance;
+use overlay_planner::session::{PlanError, TableQuery};
+use overlay_planner::stored_views::with_built_in;
 use overlay_sql::error::unknown_table_message;
 
 /// Resolves a range query against the tables. Dates and the hour are in `time_zone`.

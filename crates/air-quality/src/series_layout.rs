@@ -9,9 +9,9 @@ use datafusion::logical_expr::{Case, Expr, ScalarUDF, cast, ident, lit, try_cast
 use overlay_core::declaration::{Declaration, DeclaredValue, Term};
 use overlay_core::table::dictionary_type;
 use overlay_core::{TableSchema, readings};
-use overlay_engine::planning::query_tables::{QueryTable, QueryTables};
-use overlay_engine::planning::series_view::SeriesView;
 use overlay_engine::series::reduction::{Normalizer, Reducer};
+use overlay_planner::query_tables::{QueryTable, QueryTables};
+use overlay_planner::series_view::SeriesView;
 
 use super::averaging::ARGUMENTS;
 use super::declare::{DECLARED_SOURCE, default_time_zone, duration_s, shift_s};

@@ -1,15 +1,15 @@
-//! Overlay's query engine: stores partitions, scans them, and plans and executes queries across the cluster.
+//! Overlay's query engine: stores partitions, scans them, and executes plans across the cluster.
 //!
-//! The SQL dialect is in [`overlay_sql`], and its functions are in [`overlay_functions`]. The engine does not depend on
-//! gRPC or on the transport crate; it reaches other nodes through the [`exchange::scan_relay::RemoteScan`] trait.
+//! `overlay_planner` builds the plans. The engine does not depend on gRPC or on the transport crate; it
+//! reaches other nodes through the [`exchange::scan_relay::RemoteScan`] trait.
 //!
 //! - [`storage`] stores partitions in memory or on disk, divided into zones, with zone maps and an index.
 //! - [`scan`] evaluates scans on local zones as many small jobs on a caller-supplied executor.
 //! - [`aggregation`] defines and merges the partial aggregates that scanning nodes return instead of rows.
 //! - [`exchange`] transfers rows from other nodes: the leaf reader, the relay on each hop, and zone deduplication.
-//! - [`planning`] plans queries. All plans read tables through the same leaf operator.
 //! - [`series`] computes windows, groupings and joins one series at a time.
-//! - [`execution`] runs plans in fair time slices and accounts for their memory.
+//! - [`execution`] has the leaf operator, through which all plans read tables. It runs plans in fair time slices and
+//!   accounts for their memory.
 //! - [`range_predicate`] evaluates simple predicates without DataFusion, and [`wire_predicate`] serializes arbitrary
 //!   ones. A [`lookup`] lets a predicate or an aggregate read a small table.
 //! - [`message`] defines the scan requests and responses that nodes exchange.
@@ -44,7 +44,6 @@ pub mod exchange;
 pub mod execution;
 pub mod lookup;
 pub mod message;
-pub mod planning;
 pub mod range_predicate;
 pub mod scan;
 pub mod series;

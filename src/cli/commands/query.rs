@@ -18,8 +18,8 @@ use overlay_core::api::response::{Footer, QueryState};
 use overlay_core::plural::plural;
 use overlay_core::{DateRange, Team};
 use overlay_engine::message::ScanPath;
-use overlay_engine::planning::plan_cache::RowSelection;
 use overlay_node::query::host_cache;
+use overlay_planner::plan_cache::RowSelection;
 use overlay_sql::rejection::SQL_BYTES_MAX;
 
 use super::get::KeySearch;

@@ -14,8 +14,8 @@ use overlay_core::api::request::{BoundingBox, QueryKind, QuerySpec, RangeFilter,
 use overlay_core::suggestion::suggestion;
 use overlay_core::time_zone::TimeZone;
 use overlay_engine::message::ScanPath;
-use overlay_engine::planning::plan_cache::RowSelection;
 use overlay_node::query::local::LocalQueryEngine;
+use overlay_planner::plan_cache::RowSelection;
 use overlay_sql::compared_strings::strings_compared_with;
 use overlay_sql::table_references::TableReferences;
 

@@ -23,8 +23,8 @@ use overlay_engine::aggregation::{PartialAggregate, PartialState, StateKind, Wir
 use overlay_engine::exchange::coverage::PartitionOutcome;
 use overlay_engine::exchange::leaf_reader::{LeafReader, LeafRows, ReadError};
 use overlay_engine::message::{PartialStage, ScanMessage, ScanRequest};
-use overlay_engine::planning::session::Engine;
 use overlay_engine::scan::Output;
+use overlay_planner::session::Engine;
 use overlay_scheduler::cancellation::CancelToken;
 
 use crate::support::cluster::WAIT_TIMEOUT;

@@ -8,8 +8,8 @@ use fastrand::Rng;
 use overlay_core::TableSchema;
 use overlay_core::table::{ColumnDef, ColumnRole, TableDefinition};
 use overlay_engine::message::ScanPath;
-use overlay_engine::planning::session::Engine;
 use overlay_ingest::airnow::generate::{GenerateOptions, generate};
+use overlay_planner::session::Engine;
 use overlay_storage::Layout;
 
 use super::scan_paths::{IngestedDataset, SingleNodeFixture};

@@ -25,12 +25,12 @@ use overlay_engine::exchange::coverage::CoverageSink;
 use overlay_engine::exchange::leaf_reader::{ClusterStateSource, LeafSpec, QueryContext};
 use overlay_engine::exchange::scan_relay::{RemoteError, RemoteScan, ScanRelay};
 use overlay_engine::message::{PartialStage, ScanMessage, ScanPath, ScanRequest, ZoneScan};
-use overlay_engine::planning::session::Engine;
 use overlay_engine::scan::Output;
 use overlay_engine::storage::statistics::ZoneMap;
 use overlay_engine::storage::store::{MemoryPartition, Store};
 use overlay_engine::storage::zone::Zone;
 use overlay_engine::storage::zone_index::ZoneIndex;
+use overlay_planner::session::Engine;
 use overlay_scheduler::cancellation::CancelToken;
 use overlay_scheduler::executor::InlinePool;
 

@@ -206,7 +206,7 @@ fn is_int_encodable(expr: &Arc<dyn PhysicalExpr>, table: &Schema) -> bool {
 }
 
 /// Returns whether `expr` is small enough to be evaluated on a whole zone without yielding.
-pub(crate) fn has_few_nodes(expr: &Arc<dyn PhysicalExpr>) -> bool {
+pub fn has_few_nodes(expr: &Arc<dyn PhysicalExpr>) -> bool {
     let mut node_count = 0;
     let has_many = expr.exists(|_| {
         node_count += 1;
@@ -217,7 +217,7 @@ pub(crate) fn has_few_nodes(expr: &Arc<dyn PhysicalExpr>) -> bool {
 
 /// Returns whether `expr` reads at least one column, is deterministic, and consists only of operations that cost about
 /// as much as a comparison.
-pub(crate) fn is_cheap_row_expression(expr: &Arc<dyn PhysicalExpr>, table: &Schema) -> bool {
+pub fn is_cheap_row_expression(expr: &Arc<dyn PhysicalExpr>, table: &Schema) -> bool {
     has_few_nodes(expr)
         && expr.exists(|node| Ok(node.is::<Column>())).unwrap_or(false)
         && !expr.exists(|node| Ok(!is_cheap_operation(node, table))).unwrap_or(true)

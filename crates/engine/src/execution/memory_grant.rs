@@ -37,7 +37,7 @@ struct Usage {
 
 impl MemoryGrant {
     /// Waits until `shared_pool`, which has `pool_bytes` in total, can spare a grant. The caller must limit the wait.
-    pub(crate) async fn acquire(shared_pool: &Arc<dyn MemoryPool>, pool_bytes: usize) -> MemoryGrant {
+    pub async fn acquire(shared_pool: &Arc<dyn MemoryPool>, pool_bytes: usize) -> MemoryGrant {
         let bytes = pool_bytes / 100 * GRANT_PERCENT;
         let reservation = MemoryConsumer::new("MemoryGrant").register(shared_pool);
         while reservation.try_grow(bytes).is_err() {

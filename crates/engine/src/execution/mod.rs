@@ -1,15 +1,26 @@
 //! Runs physical plans on the Leader within its CPU and memory limits.
 //!
+//! - [`leaf`] is the only operator that reads tables. [`estimate`] provides its statistics, and [`late_conditions`] the
+//!   parts of its predicate that other operators compute.
+//! - [`gap_fill`] executes `time_bucket_gapfill` on sorted rows.
 //! - [`scheduled_plan`] runs every operator in time slices of the fair CPU scheduler.
 //! - [`yielding_join`] lets long-running joins yield and be cancelled.
 //! - [`metered_memory`] attributes operator memory to the query that uses it.
 //! - [`window_memory`] reserves the memory of DataFusion's window operators.
 //! - [`memory_grant`] sets memory aside for a plan that spills to disk.
 //! - [`result_reservations`] delays queries until the result store has space for their estimated results.
+//! - [`unary_operator`] has the methods that operators with one input share, and [`aggregate_stages`] inspects
+//!   aggregates.
 
+pub mod aggregate_stages;
+pub mod estimate;
+pub mod gap_fill;
+pub mod late_conditions;
+pub mod leaf;
 pub mod memory_grant;
 pub mod metered_memory;
 pub mod result_reservations;
 pub mod scheduled_plan;
+pub mod unary_operator;
 pub mod window_memory;
 pub mod yielding_join;

@@ -26,7 +26,7 @@ use futures::{StreamExt, TryStreamExt};
 use overlay_columnar::array_size::batch_bytes;
 use parking_lot::Mutex;
 
-use crate::planning::unary_operator::unary_operator;
+use crate::execution::unary_operator::unary_operator;
 use crate::series::split_into_batches;
 
 /// The size of a function's result for one row: a string view, or a wide number.

@@ -336,7 +336,7 @@ impl Matches {
 
 /// Rewrites a predicate over the table to one over only the columns it references. Also returns their indices in the
 /// table.
-pub(crate) fn project_expr(
+pub fn project_expr(
     predicate: &Arc<dyn PhysicalExpr>,
     schema: &SchemaRef,
 ) -> Result<(Arc<dyn PhysicalExpr>, Vec<usize>)> {

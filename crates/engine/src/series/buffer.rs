@@ -27,7 +27,7 @@ use super::reduction::Normalizer;
 use super::{BATCH_ROWS, NAME};
 use crate::aggregation::merge::GroupMerger;
 use crate::exchange::leaf_reader::LeafRows;
-use crate::planning::leaf::as_leaf;
+use crate::execution::leaf::as_leaf;
 
 /// The most rows that are decoded together. Adjacent series share cache lines and dictionaries, so more rows are
 /// faster, but decoding does not yield and takes a few milliseconds per column at this size.

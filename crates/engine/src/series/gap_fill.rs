@@ -1,7 +1,7 @@
 //! Adds the missing buckets of each series to the result of a grouping.
 //!
 //! The rows of a series must be adjacent. A grouping by series produces them so, and [`FilledAggregate`] then fills each
-//! series as soon as it is grouped. Other plans sort by the keys first; see [`crate::planning::gap_fill`].
+//! series as soon as it is grouped. Other plans sort by the keys first; see [`crate::execution::gap_fill`].
 
 use std::fmt;
 use std::ops::Range;
@@ -40,7 +40,7 @@ const NO_BUCKET: i64 = i64::MAX;
 
 /// Describes the rows to add; see [`overlay_sql::syntax::gap_fill::GapFill`].
 #[derive(Debug)]
-pub(crate) struct GapFiller {
+pub struct GapFiller {
     pub fills: Vec<Fill>,
     /// The index of the column of the buckets.
     pub bucket: usize,

@@ -16,7 +16,7 @@
 mod aggregate;
 mod buffer;
 mod frames;
-pub(crate) mod gap_fill;
+pub mod gap_fill;
 mod join;
 pub mod planner;
 mod reduce;
@@ -46,7 +46,7 @@ use futures::future::{BoxFuture, Shared};
 use futures::{FutureExt, TryFutureExt, TryStreamExt, stream};
 use parking_lot::Mutex;
 
-pub(crate) use buffer::schema_of;
+pub use buffer::schema_of;
 use buffer::{Pass, SeriesBuffer, SeriesInput};
 
 const NAME: &str = "SeriesExec";

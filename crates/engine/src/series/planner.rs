@@ -25,10 +25,10 @@ use super::gap_fill::FilledAggregate;
 use super::join::SeriesJoin;
 use super::window::SeriesWindow;
 use super::{SeriesExec, SeriesOperation};
+use crate::execution::aggregate_stages::first_stage;
+use crate::execution::gap_fill::GapFillExec;
+use crate::execution::leaf::OverlayScanExec;
 use crate::execution::window_memory::window_functions;
-use crate::planning::aggregate_pushdown::first_stage;
-use crate::planning::gap_fill::GapFillExec;
-use crate::planning::leaf::OverlayScanExec;
 
 /// The most rows of a window with arbitrary partition keys. Ten partitions then take about 0.1 s and 200 MB each.
 const FEW_ROWS_MAX: usize = 1 << 23;

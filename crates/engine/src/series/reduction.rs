@@ -45,7 +45,7 @@ pub struct Reduced {
 
 /// A [`Reducer`] with its arguments and its output.
 #[derive(Debug)]
-pub(crate) struct SeriesReduction {
+pub struct SeriesReduction {
     pub reducer: Arc<dyn Reducer>,
     /// The index of the input's time column.
     pub time: usize,

@@ -17,7 +17,7 @@ pub struct CacheMetrics {
 
 /// Hit and miss counters.
 #[derive(Debug, Default)]
-pub(crate) struct LookupCounters {
+pub struct LookupCounters {
     hits: AtomicU64,
     misses: AtomicU64,
 }

@@ -22,7 +22,7 @@ use overlay_core::api::reason::Reason;
 use overlay_core::api::request::{QueryKind, QuerySpec};
 use overlay_engine::exchange::leaf_reader::QueryContext;
 use overlay_engine::execution::scheduled_plan::PlanScheduling;
-use overlay_engine::planning::query_plan::QueryPlan;
+use overlay_planner::query_plan::QueryPlan;
 use tokio::sync::mpsc;
 
 use super::failure::{deadline_failure, execution_failure};

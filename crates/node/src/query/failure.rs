@@ -5,7 +5,7 @@ use overlay_core::NodeId;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::{FailureKind, Reason};
 use overlay_engine::exchange::leaf_reader::ReadError;
-use overlay_engine::planning::session::PlanError;
+use overlay_planner::session::PlanError;
 use overlay_sql::error::{planner_message, without_internals};
 
 /// Converts a planning error.

@@ -8,7 +8,7 @@ use overlay_cluster::tables::{Origin, TableEntry, TableVersion, side_names};
 use overlay_columnar::row_writer::{RowFormat, RowWriter};
 use overlay_columnar::sql_type::sql_type;
 use overlay_core::TableSchema;
-use overlay_engine::planning::stored_views::with_built_in;
+use overlay_planner::stored_views::with_built_in;
 use overlay_sql::NamedSchema;
 use serde_json::{Value, json};
 

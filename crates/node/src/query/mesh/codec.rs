@@ -10,9 +10,9 @@ use datafusion_proto::bytes::{
 };
 use datafusion_proto::physical_plan::{PhysicalExtensionCodec, PhysicalProtoConverterExtension};
 use overlay_engine::exchange::leaf_reader::QueryContext;
-use overlay_engine::planning::leaf::OverlayScanExec;
-use overlay_engine::planning::plan_properties::{FewerClaimsExec, TrustedProperties};
+use overlay_engine::execution::leaf::OverlayScanExec;
 use overlay_engine::wire_predicate;
+use overlay_planner::plan_properties::{FewerClaimsExec, TrustedProperties};
 
 use super::Plan;
 use super::messages::Task;

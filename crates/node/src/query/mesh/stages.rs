@@ -22,9 +22,9 @@ use overlay_cluster::routing::forwarding;
 use overlay_core::ids::join_ids;
 use overlay_core::{Link, NodeId, PartitionId};
 use overlay_engine::exchange::leaf_reader::{LeafSpec, QueryContext};
-use overlay_engine::planning::leaf::OverlayScanExec;
-use overlay_engine::planning::query_plan::QueryPlan;
-use overlay_engine::planning::session::PlanError;
+use overlay_engine::execution::leaf::OverlayScanExec;
+use overlay_planner::query_plan::QueryPlan;
+use overlay_planner::session::PlanError;
 use overlay_transport::STREAMS_MAX;
 
 use super::messages::Task;

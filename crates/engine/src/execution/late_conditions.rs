@@ -1,0 +1,283 @@
+//! Conditions of a leaf whose values are computed by another part of the plan.
+//!
+//! - A comparison with a scalar subquery moves into the leaf, because the subquery runs first.
+//! - A hash join reads its build side first, so the leaf of the other side can omit rows that have none of its keys.
+//!   This is known as sideways information passing. A short list of keys is sent to all nodes, which skip whole series
+//!   by it. Integers of a field, or many of them, form a bitmap that only the Leader's own scan uses.
+//!
+//! A leaf completes its predicate when it is first polled. Keys that are not known by then are ignored, so no leaf waits.
+
+use std::collections::{BTreeSet, HashSet};
+use std::fmt;
+use std::sync::{Arc, OnceLock};
+
+use arrow::array::{BooleanArray, RecordBatch, RecordBatchOptions};
+use arrow::buffer::Buffer;
+use arrow::datatypes::{DataType, Schema};
+use arrow::util::bit_util::{get_bit, set_bit};
+use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNodeRecursion};
+use datafusion::common::{Result, ScalarValue, Statistics};
+use datafusion::execution::{SendableRecordBatchStream, TaskContext};
+use datafusion::logical_expr::{ColumnarValue, Volatility, create_udf};
+use datafusion::physical_expr::expressions::{Column, in_list, lit};
+use datafusion::physical_expr::scalar_subquery::ScalarSubqueryExpr;
+use datafusion::physical_expr::utils::collect_columns;
+use datafusion::physical_expr::{PhysicalExpr, ScalarFunctionExpr};
+use datafusion::physical_plan::statistics::{ChildStats, StatisticsArgs};
+use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
+use datafusion::physical_plan::{DisplayAs, DisplayFormatType, ExecutionPlan, PlanProperties};
+use futures::{StreamExt, TryStreamExt, stream};
+use overlay_columnar::ordered::collect_mask;
+use overlay_sql::walk::Walk;
+use parking_lot::Mutex;
+
+use super::unary_operator::unary_operator;
+use crate::aggregation::encode_as_integers;
+
+/// The most rows and bytes of a build side whose keys are listed. Each key costs about a microsecond per node.
+const KEY_ROWS_MAX: usize = 4096;
+const KEY_BYTES_MAX: usize = 1 << 20;
+
+/// The size of a bitmap of keys, in which a key sets the bit `key % KEY_BITS`. At 1 MiB it fits in the CPU's cache, and
+/// tells apart 8 million consecutive identifiers.
+const KEY_BITS: usize = 1 << 23;
+
+/// The name of the function that tests a bitmap of keys.
+const KEY_FILTER: &str = "may_join";
+
+type Plan = Arc<dyn ExecutionPlan>;
+
+/// A condition on the columns of a leaf's table.
+#[derive(Debug, Clone)]
+pub enum LateCondition {
+    /// Contains scalar subqueries, or the lookups of a join.
+    Filter(Arc<dyn PhysicalExpr>),
+    /// A later join drops the rows that do not have one of these keys.
+    JoinKeys(Column, Arc<OnceLock<Keys>>),
+}
+
+/// The keys of a build side.
+#[derive(Debug)]
+pub enum Keys {
+    List(Vec<ScalarValue>),
+    Bitmap(Buffer),
+}
+
+impl LateCondition {
+    /// Returns the condition with the values that are known now, or `None` if it is only an optimization and has none.
+    pub(super) fn resolve(&self, table: &Schema) -> Result<Option<Arc<dyn PhysicalExpr>>> {
+        match self {
+            LateCondition::Filter(condition) => with_constants_evaluated(Arc::clone(condition)).map(Some),
+            LateCondition::JoinKeys(column, keys) => {
+                let column = Arc::new(column.clone());
+                // A grouping between the join and the leaf may have changed the representation of strings.
+                let literal = |key: &ScalarValue| key.cast_to(&column.data_type(table)?).map(lit);
+                let condition = |keys: &Keys| match keys {
+                    Keys::List(keys) if keys.is_empty() => Ok(lit(false)),
+                    Keys::List(keys) => in_list(
+                        Arc::clone(&column) as _,
+                        keys.iter().map(literal).collect::<Result<_>>()?,
+                        &false,
+                        table,
+                    ),
+                    Keys::Bitmap(bits) => key_filter(Arc::clone(&column), bits.clone(), table),
+                };
+                keys.get().map(condition).transpose()
+            }
+        }
+    }
+}
+
+impl fmt::Display for LateCondition {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            LateCondition::Filter(condition) => write!(f, "{condition}"),
+            LateCondition::JoinKeys(column, keys) => match keys.get() {
+                Some(Keys::List(keys)) => write!(f, "{column} IN ({} join keys)", keys.len()),
+                Some(Keys::Bitmap(_)) => write!(f, "{column} IN (bitmap of join keys)"),
+                None => write!(f, "{column} IN (join keys, if they are few)"),
+            },
+        }
+    }
+}
+
+/// Returns a condition that is true for the integers whose bit is set, and arbitrary for NULL.
+fn key_filter(column: Arc<Column>, bits: Buffer, table: &Schema) -> Result<Arc<dyn PhysicalExpr>> {
+    let test = move |arguments: &[ColumnarValue]| {
+        let keys = encode_as_integers(&arguments[0].to_array(1)?)?;
+        let bytes = &bits[..KEY_BITS / 8];
+        let mask = collect_mask(keys.values(), |key| get_bit(bytes, key as usize % KEY_BITS));
+        Ok(ColumnarValue::Array(Arc::new(BooleanArray::new(mask, None))))
+    };
+    let types = vec![column.data_type(table)?];
+    let function = Arc::new(create_udf(KEY_FILTER, types, DataType::Boolean, Volatility::Immutable, Arc::new(test)));
+    Ok(Arc::new(ScalarFunctionExpr::try_new(function, vec![column], table, Arc::default())?))
+}
+
+/// Returns whether a condition tests a bitmap of keys, and so cannot be sent to other nodes.
+pub(crate) fn is_key_filter(condition: &Arc<dyn PhysicalExpr>) -> bool {
+    condition.downcast_ref::<ScalarFunctionExpr>().is_some_and(|call| call.name() == KEY_FILTER)
+}
+
+/// Replaces each part that reads no column by its value. A part that fails is left to fail on a row that needs it.
+fn with_constants_evaluated(condition: Arc<dyn PhysicalExpr>) -> Result<Arc<dyn PhysicalExpr>> {
+    let options = RecordBatchOptions::new().with_row_count(Some(1));
+    let row = RecordBatch::try_new_with_options(Arc::new(Schema::empty()), Vec::new(), &options)?;
+    let evaluate = |part: &Arc<dyn PhysicalExpr>| ScalarValue::try_from_array(&part.evaluate(&row)?.into_array(1)?, 0);
+    let rewritten = condition.transform_down(|part| {
+        let is_constant = collect_columns(&part).is_empty() && has_subquery(&part);
+        Ok(match is_constant.then(|| evaluate(&part)) {
+            Some(Ok(value)) => Transformed::yes(lit(value)),
+            _ => Transformed::no(part),
+        })
+    });
+    rewritten.data()
+}
+
+/// Returns whether an expression contains a scalar subquery.
+pub fn has_subquery(expr: &Arc<dyn PhysicalExpr>) -> bool {
+    expr.exists(|part| Ok(part.is::<ScalarSubqueryExpr>())).unwrap_or(false)
+}
+
+/// Gathers the keys of all partitions of a build side.
+#[derive(Debug)]
+struct KeyCollector {
+    key: Arc<dyn PhysicalExpr>,
+    is_integer: bool,
+    /// Set once all partitions have ended, unless they exceed the limits.
+    published: Arc<OnceLock<Keys>>,
+    progress: Mutex<Progress>,
+}
+
+#[derive(Debug, Default)]
+struct Progress {
+    /// `None` if a list is not wanted or would be too long.
+    list: Option<HashSet<ScalarValue>>,
+    list_bytes: usize,
+    /// Empty until the first integer.
+    bitmap: Vec<u8>,
+    rows: usize,
+    ended_partitions: BTreeSet<usize>,
+}
+
+impl KeyCollector {
+    fn add(&self, rows: &RecordBatch) -> Result<()> {
+        let progress = &mut *self.progress.lock();
+        progress.rows += rows.num_rows();
+        progress.list.take_if(|_| progress.rows > KEY_ROWS_MAX);
+        let has_bitmap = self.has_bitmap(progress);
+        if progress.list.is_none() && !has_bitmap {
+            return Ok(());
+        }
+        let values = self.key.evaluate(rows)?.into_array(rows.num_rows())?;
+        if has_bitmap {
+            progress.bitmap.resize(KEY_BITS / 8, 0);
+            let keys = encode_as_integers(&values)?;
+            keys.iter().flatten().for_each(|key| set_bit(&mut progress.bitmap, key as usize % KEY_BITS));
+        }
+        for row in 0..rows.num_rows() {
+            let Some(list) = &mut progress.list else { break };
+            let key = ScalarValue::try_from_array(&values, row)?;
+            progress.list_bytes += key.size();
+            list.extend((!key.is_null()).then_some(key));
+            progress.list.take_if(|_| progress.list_bytes > KEY_BYTES_MAX);
+        }
+        Ok(())
+    }
+
+    /// Returns whether there is a bitmap. With more keys than half of its bits, it would exclude little.
+    fn has_bitmap(&self, progress: &Progress) -> bool {
+        self.is_integer && progress.rows <= KEY_BITS / 2
+    }
+
+    fn end(&self, partition: usize, partition_count: usize) {
+        let mut progress = self.progress.lock();
+        progress.ended_partitions.insert(partition);
+        if progress.ended_partitions.len() < partition_count {
+            return;
+        }
+        let bitmap = std::mem::take(&mut progress.bitmap);
+        let keys = match progress.list.take().map(Vec::from_iter) {
+            Some(mut keys) => {
+                // The same keys must give the same request, which the host cache may have answered before.
+                keys.sort_by(|a, b| a.partial_cmp(b).unwrap_or(std::cmp::Ordering::Equal));
+                Keys::List(keys)
+            }
+            None if self.has_bitmap(&progress) && !bitmap.is_empty() => Keys::Bitmap(Buffer::from_vec(bitmap)),
+            None => return,
+        };
+        self.published.get_or_init(|| keys);
+    }
+}
+
+/// Returns its input unchanged, and publishes the keys in it.
+#[derive(Debug)]
+pub struct KeysExec {
+    input: Plan,
+    collector: Arc<KeyCollector>,
+    properties: Arc<PlanProperties>,
+}
+
+impl KeysExec {
+    /// Creates an operator that sets `published` to the values of `key` in `input`. `is_tag` says whether they are
+    /// compared with a tag, for which a list is better than a bitmap.
+    ///
+    /// # Errors
+    ///
+    /// Fails if `key` is not an expression over `input`.
+    pub fn publishing(
+        input: Plan,
+        key: Arc<dyn PhysicalExpr>,
+        is_tag: bool,
+        published: Arc<OnceLock<Keys>>,
+    ) -> Result<KeysExec> {
+        let is_integer = key.data_type(&input.schema())?.is_integer();
+        let progress = Progress { list: (is_tag || !is_integer).then(HashSet::new), ..Progress::default() };
+        Ok(KeysExec::new(input, Arc::new(KeyCollector { key, is_integer, published, progress: Mutex::new(progress) })))
+    }
+
+    fn new(input: Plan, collector: Arc<KeyCollector>) -> KeysExec {
+        KeysExec { properties: Arc::clone(input.properties()), input, collector }
+    }
+}
+
+impl DisplayAs for KeysExec {
+    fn fmt_as(&self, _: DisplayFormatType, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "KeysExec: {}", self.collector.key)
+    }
+}
+
+impl ExecutionPlan for KeysExec {
+    unary_operator!("KeysExec", |this, input| KeysExec::new(input, Arc::clone(&this.collector)));
+
+    fn maintains_input_order(&self) -> Vec<bool> {
+        vec![true]
+    }
+
+    fn benefits_from_input_partitioning(&self) -> Vec<bool> {
+        vec![false]
+    }
+
+    fn execute(&self, partition: usize, context: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
+        let partition_count = self.properties.partitioning.partition_count();
+        let input = self.input.execute(partition, context)?;
+        let batches =
+            stream::try_unfold((input, Arc::clone(&self.collector)), move |(mut input, collector)| async move {
+                let batch = input.try_next().await?;
+                match &batch {
+                    Some(rows) => collector.add(rows)?,
+                    None => collector.end(partition, partition_count),
+                }
+                Ok(batch.map(|rows| (rows, (input, collector))))
+            });
+        Ok(Box::pin(RecordBatchStreamAdapter::new(self.schema(), batches.fuse())))
+    }
+
+    fn child_stats_requests(&self, partition: Option<usize>) -> Vec<ChildStats> {
+        vec![ChildStats::At(partition)]
+    }
+
+    fn statistics_from_inputs(&self, inputs: &[Arc<Statistics>], _: &StatisticsArgs) -> Result<Arc<Statistics>> {
+        Ok(inputs.first().cloned().unwrap_or_else(|| Arc::new(Statistics::new_unknown(&self.schema()))))
+    }
+}

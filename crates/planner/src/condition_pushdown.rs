@@ -1,0 +1,151 @@
+//! Moves the results of scalar subqueries and the keys of joins into leaves, as [`LateCondition`]s.
+
+use std::sync::{Arc, OnceLock};
+
+use arrow::datatypes::DataType;
+use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNodeRecursion};
+use datafusion::common::{JoinSide, JoinType, NullEquality, Result, ScalarValue};
+use datafusion::physical_expr::PhysicalExpr;
+use datafusion::physical_expr::expressions::{Column, lit};
+use datafusion::physical_expr::scalar_subquery::ScalarSubqueryExpr;
+use datafusion::physical_expr::utils::reassign_expr_columns;
+use datafusion::physical_expr_common::physical_expr::is_volatile;
+use datafusion::physical_plan::ExecutionPlan;
+use datafusion::physical_plan::aggregates::AggregateExec;
+use datafusion::physical_plan::execution_plan::replace_children_if_necessary;
+use datafusion::physical_plan::filter::FilterExec;
+use datafusion::physical_plan::joins::HashJoinExec;
+use datafusion::physical_plan::projection::ProjectionExec;
+use datafusion::physical_plan::scalar_subquery::ScalarSubqueryExec;
+use overlay_core::table::dictionary_type;
+use overlay_engine::execution::gap_fill::GapFillExec;
+use overlay_engine::execution::late_conditions::{Keys, KeysExec, LateCondition, has_subquery};
+use overlay_engine::execution::leaf::OverlayScanExec;
+use overlay_engine::series::SeriesExec;
+use overlay_sql::walk::Walk;
+
+use crate::aggregate_merge::AggregateMergeExec;
+
+type Plan = Arc<dyn ExecutionPlan>;
+
+/// Moves each filter with a scalar subquery into the leaf below it. Must run before the stages are pushed down.
+pub(crate) fn push_subquery_filters(plan: Plan) -> Result<Plan> {
+    let rewrite = |plan: &Plan| filtering_leaf(plan).or_else(|| without_unused_subqueries(plan));
+    plan.transform_up(|plan| Ok(rewrite(&plan).map_or(Transformed::no(plan), Transformed::yes))).data()
+}
+
+/// Removes the subqueries if they only filtered leaves without partitions, as for a period that has no data.
+fn without_unused_subqueries(plan: &Plan) -> Option<Plan> {
+    let input = plan.downcast_ref::<ScalarSubqueryExec>()?.input();
+    let may_use_subquery = |plan: &Plan| match plan.downcast_ref::<OverlayScanExec>() {
+        Some(leaf) => Ok(!leaf.pinned_partitions().is_empty()),
+        // Other sources have rows, and these two operators do not list their expressions.
+        None if plan.children().is_empty() || plan.is::<SeriesExec>() || plan.is::<GapFillExec>() => Ok(true),
+        None => {
+            let visit =
+                |expr: &_| if has_subquery(expr) { TreeNodeRecursion::Stop } else { TreeNodeRecursion::Continue };
+            Ok(plan.apply_expressions(&mut |expr| Ok(visit(expr)))? == TreeNodeRecursion::Stop)
+        }
+    };
+    (!input.exists(may_use_subquery).ok()?).then(|| Arc::clone(input))
+}
+
+fn filtering_leaf(plan: &Plan) -> Option<Plan> {
+    let filter = plan.downcast_ref::<FilterExec>().filter(|filter| filter.projection().is_none())?;
+    let leaf = filter.input().downcast_ref::<OverlayScanExec>().filter(|leaf| leaf.accepts_stage())?;
+    if leaf.pinned_partitions().is_empty() {
+        return Some(Arc::clone(filter.input()));
+    }
+    let table = leaf.table_schema();
+    let condition = reassign_expr_columns(Arc::clone(filter.predicate()), table).ok()?;
+    let with_nulls = Arc::clone(&condition).transform_up(|part| match part.data_type(table) {
+        // A value of variable size might not fit in a scan request. Its subquery stays, and cannot be sent.
+        Ok(data_type) if part.is::<ScalarSubqueryExpr>() && data_type.is_primitive() => {
+            ScalarValue::try_from(&data_type).map(lit).map(Transformed::yes)
+        }
+        _ => Ok(Transformed::no(part)),
+    });
+    let with_nulls = with_nulls.ok().filter(|rewritten| rewritten.transformed)?.data;
+    let is_pushable =
+        plan.fetch().is_none() && !is_volatile(&condition) && !has_subquery(&with_nulls) && leaf.can_send(&with_nulls);
+    is_pushable.then(|| Arc::new(leaf.with_late_condition(LateCondition::Filter(condition))) as _)
+}
+
+/// Passes the keys of filtered build sides to the leaves of the other sides. Must run after the sides are chosen, and
+/// before exchanges are inserted.
+pub(crate) fn push_join_keys(plan: Plan) -> Result<Plan> {
+    // The keys of one join can filter the build side of another below it.
+    plan.transform_down(|plan| Ok(with_join_keys(&plan).map_or(Transformed::no(plan), Transformed::yes))).data()
+}
+
+fn with_join_keys(plan: &Plan) -> Option<Plan> {
+    let join = plan.downcast_ref::<HashJoinExec>()?;
+    let drops_unmatched =
+        matches!(join.join_type(), JoinType::Inner | JoinType::Left | JoinType::LeftSemi | JoinType::RightSemi);
+    // The keys of a whole table usually exclude nothing.
+    let has_filter = |plan: &Plan| {
+        Ok(plan.is::<FilterExec>() || plan.downcast_ref::<OverlayScanExec>().is_some_and(OverlayScanExec::is_filtered))
+    };
+    if !drops_unmatched
+        || join.null_equality() != NullEquality::NullEqualsNothing
+        || !join.left().exists(has_filter).ok()?
+    {
+        return None;
+    }
+    let keys = Arc::default();
+    let (key, (probe, is_tag)) =
+        join.on().iter().filter(|(key, _)| !is_volatile(key)).find_map(|(key, probe_key)| {
+            Some((Arc::clone(key), with_keys(join.right(), probe_key.downcast_ref::<Column>()?.index(), &keys)?))
+        })?;
+    let build = Arc::new(KeysExec::publishing(Arc::clone(join.left()), key, is_tag, keys).ok()?);
+    replace_children_if_necessary(Arc::clone(plan), vec![build, probe]).ok()
+}
+
+/// Returns `plan` with a leaf that omits rows unless they give the output column `index` one of the `keys`, and
+/// whether that column is a tag.
+fn with_keys(plan: &Plan, index: usize, keys: &Arc<OnceLock<Keys>>) -> Option<(Plan, bool)> {
+    if plan.fetch().is_some() {
+        return None;
+    }
+    if let Some(leaf) = plan.downcast_ref::<OverlayScanExec>() {
+        let column = leaf.source_column(index).filter(|_| !leaf.is_reference())?;
+        let field = leaf.table_schema().field(column);
+        let data_type = field.data_type();
+        let is_key = data_type.is_integer() || *data_type == dictionary_type() || *data_type == DataType::Utf8;
+        let condition = LateCondition::JoinKeys(Column::new(field.name(), column), Arc::clone(keys));
+        return is_key.then(|| (Arc::new(leaf.with_late_condition(condition)) as _, leaf.table().is_tag(column)));
+    }
+    let (child, index) = input_column(plan, index)?;
+    let mut children: Vec<Plan> = plan.children().into_iter().cloned().collect();
+    let is_tag;
+    (children[child], is_tag) = with_keys(&children[child], index, keys)?;
+    Some((replace_children_if_necessary(Arc::clone(plan), children).ok()?, is_tag))
+}
+
+/// Returns the input and its column from which the output column `index` is copied, if removing the input rows with some
+/// value removes exactly the output rows with that value.
+fn input_column(plan: &Plan, index: usize) -> Option<(usize, usize)> {
+    let copied = |expr: &Arc<dyn PhysicalExpr>| Some((0, expr.downcast_ref::<Column>()?.index()));
+    if let Some(projection) = plan.downcast_ref::<ProjectionExec>() {
+        copied(&projection.expr()[index].expr)
+    } else if let Some(filter) = plan.downcast_ref::<FilterExec>() {
+        Some((0, filter.projection().as_ref().map_or(index, |columns| columns[index])))
+    } else if let Some(grouping) = plan.downcast_ref::<AggregateExec>() {
+        let is_plain = grouping.group_expr().is_single() && grouping.limit_options().is_none();
+        copied(&grouping.group_expr().expr().get(index).filter(|_| is_plain)?.0)
+    } else if let Some(merge) = plan.downcast_ref::<AggregateMergeExec>() {
+        (index < merge.key_count()).then_some((0, index))
+    } else if let Some(join) = plan.downcast_ref::<HashJoinExec>() {
+        let index = join.projection.as_ref().map_or(index, |columns| columns[index]);
+        let left_count = join.left().schema().fields().len();
+        let (side, index) = match join.join_type() {
+            JoinType::Inner if index >= left_count => (JoinSide::Right, index - left_count),
+            JoinType::Inner | JoinType::LeftSemi => (JoinSide::Left, index),
+            JoinType::RightSemi => (JoinSide::Right, index),
+            _ => return None,
+        };
+        Some((usize::from(side == JoinSide::Right), index))
+    } else {
+        plan.is::<KeysExec>().then_some((0, index))
+    }
+}

@@ -1,0 +1,147 @@
+//! Configures DataFusion: its options, optimizer rules and functions.
+
+use std::sync::Arc;
+
+use datafusion::error::{DataFusionError, Result};
+use datafusion::execution::object_store::ObjectStoreRegistry;
+use datafusion::execution::runtime_env::RuntimeEnv;
+use datafusion::execution::{SessionState, SessionStateBuilder, TaskContext};
+use datafusion::logical_expr::planner::ExprPlanner;
+use datafusion::optimizer::extract_equijoin_predicate::ExtractEquijoinPredicate;
+use datafusion::prelude::SessionConfig;
+use object_store::ObjectStore;
+use overlay_core::api::request::{CATALOG, SCHEMA};
+use overlay_core::time_zone::TimeZone;
+use overlay_engine::series;
+use overlay_functions::checked_sum::exact_sum;
+use overlay_functions::interval_multiply::IntervalMultiplyPlanner;
+use overlay_functions::sliding_window::MovingAggregate;
+use overlay_functions::{last_where, string_limits};
+use overlay_sql::limits::allow_list;
+use overlay_sql::limits::bounded_rules::{LogicalRule, UNGUARDED, bounded};
+use overlay_sql::parameter_types::ParameterOperands;
+use overlay_sql::semantics::decimals::DecimalOperators;
+use overlay_sql::semantics::number_types::WideOperands;
+use overlay_sql::semantics::signed_results::SignedResults;
+use overlay_sql::semantics::times::TimePlanner;
+use overlay_sql::semantics::{common_types, output_names, range_frames};
+use overlay_sql::syntax::summarize::SummaryPlanner;
+use overlay_sql::upstream::join_using::MergedColumnPlanner;
+use overlay_sql::upstream::semi_joins::DeduplicateSemiJoins;
+use overlay_sql::upstream::{in_subqueries, unique_keys};
+use overlay_sql::{aggregates, analysis};
+
+use crate::exchange_strategy::{ExchangeStrategy, physical_rule};
+use crate::extension::Extension;
+use crate::gap_fill::GapFillPlanner;
+use crate::plan_properties;
+
+/// Returns the template for sessions: the options, functions and rules, but no tables.
+pub(crate) fn session_state(
+    runtime: Arc<RuntimeEnv>,
+    target_partitions: usize,
+    exchange: &dyn ExchangeStrategy,
+    extension: &Extension,
+) -> SessionState {
+    let mut config = SessionConfig::new()
+        .with_target_partitions(target_partitions)
+        .with_information_schema(false)
+        .with_create_default_catalog_and_schema(true)
+        .with_default_catalog_and_schema(CATALOG, SCHEMA);
+    let options = config.options_mut();
+    options.execution.enable_recursive_ctes = false;
+    // Functions that are registered with this setting return instants. Each query then sets its own time zone.
+    options.execution.time_zone = Some(TimeZone::UTC.name().to_owned());
+    // An expression such as CASE or coalesce can be non-nullable in the logical plan but nullable in the physical plan.
+    // The check would then fail GROUP BY and DISTINCT.
+    options.execution.skip_physical_aggregate_schema_check = true;
+    // With work stealing, a partition that is polled alone would drain its siblings.
+    options.execution.enable_file_stream_work_stealing = false;
+    // The first of these extracts the keys that `upstream::join_keys` has held back.
+    let last_rules: [LogicalRule; 2] = [Arc::new(ExtractEquijoinPredicate), Arc::new(DeduplicateSemiJoins)];
+    let rules = allow_list::physical_rules().flat_map(|rule| match rule.name() {
+        "join_selection" => vec![rule, physical_rule("fewer_claims", |plan, _| plan_properties::optimize(plan))],
+        "SanityCheckPlan" => vec![
+            physical_rule("null_peers", |plan, _| range_frames::wait_for_null_peers(plan)),
+            physical_rule("one_probe_stream", |plan, _| in_subqueries::probe_in_one_stream(plan)),
+            rule,
+        ],
+        _ => vec![rule],
+    });
+    let by_series = physical_rule("by_series", |plan, options| {
+        series::planner::optimize(plan, options.execution.target_partitions)
+    });
+    let mut state = SessionStateBuilder::new()
+        .with_config(config)
+        .with_runtime_env(runtime)
+        .with_default_features()
+        .with_query_planner(Arc::new(GapFillPlanner))
+        .with_relation_planners(vec![
+            Arc::new(SummaryPlanner),
+            Arc::new(output_names::UniqueSubqueryColumns),
+            Arc::new(unique_keys::TablesWithoutKeys),
+        ])
+        .with_physical_optimizer_rules(exchange.rules(std::iter::once(by_series).chain(rules).collect()));
+    // DataFusion's table functions can generate unlimited rows. See `syntax::table_functions` for the bounded
+    // replacements.
+    *state.table_functions() = None;
+    state.window_functions().get_or_insert_default().extend(extension.sql.window_functions.iter().cloned());
+    let mut functions = string_limits::with_size_limits(state.scalar_functions().take().unwrap_or_default());
+    // The first planner that handles an expression wins.
+    let planners: Vec<Arc<dyn ExprPlanner>> = vec![
+        Arc::new(MergedColumnPlanner),
+        Arc::new(ParameterOperands),
+        Arc::new(IntervalMultiplyPlanner),
+        Arc::new(TimePlanner),
+        Arc::new(SignedResults),
+        Arc::new(WideOperands),
+        Arc::new(DecimalOperators),
+    ];
+    state.expr_planners().get_or_insert_default().splice(0..0, planners);
+    functions.extend(allow_list::overlay_scalar_functions().chain([common_types::coalesce()]));
+    functions.extend(extension.sql.scalar_functions.iter().cloned());
+    let aggregates = aggregates::functions(state.aggregate_functions().take().unwrap_or_default());
+    state
+        .with_type_planner(Arc::new(TimePlanner))
+        .with_scalar_functions(functions)
+        .with_aggregate_functions(aggregates)
+        .with_analyzer_rules(analysis::rules(extension.sql.rewrites))
+        .with_optimizer_rules(
+            allow_list::logical_rules().chain(last_rules.map(|rule| bounded(rule, UNGUARDED))).collect(),
+        )
+        .build()
+}
+
+/// Returns the context for decoding expressions from other nodes, which contains only the allowed functions. Planning
+/// sessions also register the denied ones, in order to report them as unavailable.
+pub(crate) fn allowed_functions_context(state: &SessionState, extension: &Extension) -> TaskContext {
+    let is_allowed = |name: &str| allow_list::is_function_allowed(name, &extension.sql);
+    let mut scalars = state.scalar_functions().clone();
+    scalars.retain(|_, function| is_allowed(function.name()));
+    let mut windows = state.window_functions().clone();
+    windows.retain(|_, function| is_allowed(function.name()));
+    let mut aggregates = state.aggregate_functions().clone();
+    aggregates.retain(|_, function| is_allowed(function.name()));
+    // Rewrites insert these, so they occur in plans but not in statements.
+    let internal =
+        [exact_sum(), last_where::function(), MovingAggregate::Sum.function(), MovingAggregate::Average.function()];
+    aggregates.extend(internal.map(|function| (function.name().to_owned(), function)));
+    let id = state.session_id().to_owned();
+    let config = state.config().clone();
+    let runtime = Arc::clone(state.runtime_env());
+    TaskContext::new(None, id, config, scalars, [].into(), aggregates, windows, runtime)
+}
+
+/// A registry without stores: `SELECT * FROM '/etc/passwd.csv'` finds nothing.
+#[derive(Debug)]
+pub(crate) struct EmptyStoreRegistry;
+
+impl ObjectStoreRegistry for EmptyStoreRegistry {
+    fn register_store(&self, _: &url::Url, _: Arc<dyn ObjectStore>) -> Option<Arc<dyn ObjectStore>> {
+        None
+    }
+
+    fn get_store(&self, url: &url::Url) -> Result<Arc<dyn ObjectStore>> {
+        Err(DataFusionError::Plan(format!("cannot read {url}: access to files and object stores is disabled")))
+    }
+}

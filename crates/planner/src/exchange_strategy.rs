@@ -1,0 +1,105 @@
+//! Strategies for distributing a plan across the nodes: [`TreeExchange`], and the one in `super::mesh_plan`.
+//!
+//! A strategy may insert operators into a physical plan and push parts of the plan into its leaves. It does not choose
+//! replicas or paths. It cannot lose rows silently, because it reads through leaves, whose coverage is checked.
+
+use std::sync::Arc;
+
+use datafusion::common::Result;
+use datafusion::common::config::ConfigOptions;
+use datafusion::physical_optimizer::PhysicalOptimizerRule;
+use datafusion::physical_plan::ExecutionPlan;
+use overlay_engine::execution::leaf::OverlayScanExec;
+use overlay_sql::limits::allow_list::PhysicalRule;
+
+use crate::{
+    aggregate_pushdown, condition_pushdown, join_pushdown, shared_scan, string_views, top_k_filter, top_k_pushdown,
+};
+
+type Optimize = fn(Arc<dyn ExecutionPlan>, &ConfigOptions) -> Result<Arc<dyn ExecutionPlan>>;
+
+/// Creates a rule from a function that preserves the schema of the plan.
+pub(crate) fn physical_rule(name: &'static str, optimize: Optimize) -> PhysicalRule {
+    Arc::new(FunctionRule { name, optimize })
+}
+
+#[derive(Debug)]
+struct FunctionRule {
+    name: &'static str,
+    optimize: Optimize,
+}
+
+impl PhysicalOptimizerRule for FunctionRule {
+    fn name(&self) -> &str {
+        self.name
+    }
+
+    fn schema_check(&self) -> bool {
+        true
+    }
+
+    fn optimize(&self, plan: Arc<dyn ExecutionPlan>, options: &ConfigOptions) -> Result<Arc<dyn ExecutionPlan>> {
+        (self.optimize)(plan, options)
+    }
+}
+
+/// A distribution strategy, selected by the configuration key `strategies.exchange`.
+pub trait ExchangeStrategy {
+    /// Returns all physical optimizer rules in order, given the rules for single-node execution.
+    fn rules(&self, single_node_rules: Vec<PhysicalRule>) -> Vec<PhysicalRule>;
+}
+
+/// Scanning nodes compute partial aggregates and top-k rows, intermediate nodes merge them, and the Leader executes the
+/// rest. Data flows only over the cluster's links, towards the Leader.
+pub struct TreeExchange;
+
+impl ExchangeStrategy for TreeExchange {
+    /// Runs the pushdown rules first, before other rules insert operators above the leaves.
+    fn rules(&self, single_node_rules: Vec<PhysicalRule>) -> Vec<PhysicalRule> {
+        let pushdown_rules = [
+            physical_rule("subquery_filters", |plan, _| condition_pushdown::push_subquery_filters(plan)),
+            physical_rule("aggregate_pushdown", |plan, _| aggregate_pushdown::optimize(plan)),
+            physical_rule("join_pushdown", |plan, _| join_pushdown::optimize(plan)),
+            physical_rule("top_pushdown", |plan, _| top_k_pushdown::optimize(plan)),
+            physical_rule("top_k_filter", |plan, _| top_k_filter::optimize(plan)),
+            physical_rule("annotate_leaves", |plan, _| annotate_leaves(plan)),
+        ];
+        let single_node_rules = single_node_rules.into_iter().flat_map(|rule| match rule.name() {
+            "join_selection" => vec![
+                rule,
+                physical_rule("join_keys", |plan, _| condition_pushdown::push_join_keys(plan)),
+                physical_rule("view_keys", |plan, _| string_views::with_view_keys(plan)),
+            ],
+            "SanityCheckPlan" => vec![rule, physical_rule("shared_scans", |plan, _| shared_scan::optimize(plan))],
+            _ => vec![rule],
+        });
+        pushdown_rules.into_iter().chain(single_node_rules).collect()
+    }
+}
+
+/// Records for EXPLAIN why each leaf without a stage sends rows. Does not change the plan.
+fn annotate_leaves(plan: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>> {
+    annotate_subtree(&plan, None);
+    Ok(plan)
+}
+
+/// Annotates the leaves below `plan`. The operator nearest to a leaf determines the reason.
+fn annotate_subtree(plan: &Arc<dyn ExecutionPlan>, inherited: Option<&str>) {
+    let reason = match plan.name() {
+        name if name.contains("Join") => Some("joins are computed at the Leader"),
+        name if name.contains("Window") => Some("windows are computed at the Leader"),
+        "SeriesExec" => Some("views are computed at the Leader"),
+        "FilterExec" => Some("the condition cannot be pushed down completely"),
+        "AggregateExec" => Some("the aggregate is not directly above the table scan"),
+        name if name.starts_with("SortExec") && plan.fetch().is_some() => {
+            Some("top-k pushdown requires ordering by columns and at most 4,096 rows")
+        }
+        _ => inherited,
+    };
+    // A plain row count transfers no rows.
+    let leaf = plan.downcast_ref::<OverlayScanExec>().filter(|leaf| !leaf.projection().is_empty());
+    if let (Some(leaf), Some(reason)) = (leaf, reason) {
+        leaf.set_no_pushdown_reason(reason.to_owned());
+    }
+    plan.children().into_iter().for_each(|child| annotate_subtree(child, reason));
+}

@@ -1,0 +1,68 @@
+//! Creates the operator for `time_bucket_gapfill`.
+
+use std::sync::{Arc, OnceLock};
+
+use arrow::array::RecordBatch;
+use arrow::datatypes::{Field, Schema};
+use async_trait::async_trait;
+use datafusion::catalog::Session;
+use datafusion::common::{DFSchema, Result, ScalarValue, internal_err};
+use datafusion::execution::context::QueryPlanner;
+use datafusion::logical_expr::physical_planning_context::PhysicalPlanningContext;
+use datafusion::logical_expr::{Expr, LogicalPlan, UserDefinedLogicalNode};
+use datafusion::physical_expr::create_physical_expr;
+use datafusion::physical_plan::ExecutionPlan;
+use datafusion::physical_planner::{DefaultPhysicalPlanner, ExtensionPlanner, PhysicalPlanner};
+use overlay_engine::execution::gap_fill::GapFillExec;
+use overlay_engine::series::gap_fill::GapFiller;
+use overlay_sql::syntax::gap_fill::{Fill, GapFill};
+
+/// DataFusion's planner, extended to plan [`GapFill`].
+#[derive(Debug)]
+pub(crate) struct GapFillPlanner;
+
+#[async_trait]
+impl QueryPlanner for GapFillPlanner {
+    async fn create_physical_plan(&self, plan: &LogicalPlan, session: &dyn Session) -> Result<Arc<dyn ExecutionPlan>> {
+        let planner = DefaultPhysicalPlanner::with_extension_planners(vec![Arc::new(GapFillPlanner)]);
+        planner.create_physical_plan(plan, session).await
+    }
+}
+
+#[async_trait]
+impl ExtensionPlanner for GapFillPlanner {
+    async fn plan_extension(
+        &self,
+        _: &dyn PhysicalPlanner,
+        node: &dyn UserDefinedLogicalNode,
+        _: &[&LogicalPlan],
+        inputs: &[Arc<dyn ExecutionPlan>],
+        session: &dyn Session,
+        context: &PhysicalPlanningContext,
+    ) -> Result<Option<Arc<dyn ExecutionPlan>>> {
+        let (Some(gaps), [input]) = (node.as_any().downcast_ref::<GapFill>(), inputs) else { return Ok(None) };
+        let evaluate = |constant: &Expr| {
+            let constant = create_physical_expr(constant, &DFSchema::empty(), session.execution_props(), context)?;
+            let value = constant.evaluate(&RecordBatch::new_empty(Arc::new(Schema::empty())))?;
+            ScalarValue::try_from_array(&value.into_array(1)?, 0)
+        };
+        let constants = gaps.constants.iter().map(evaluate).collect::<Result<Vec<_>>>()?;
+        let bucket = gaps.fills.iter().position(|fill| *fill == Fill::Bucket);
+        let (Some(bucket), [width, time_zone, bounds @ ..]) = (bucket, constants.as_slice()) else {
+            return internal_err!("time_bucket_gapfill lacks its bucket or its width");
+        };
+        let input_schema = input.schema();
+        let fields = node.schema().fields().iter().zip(input_schema.fields());
+        let fields = fields.map(|(named, typed)| Field::clone(named).with_data_type(typed.data_type().clone()));
+        let filler = GapFiller {
+            fills: gaps.fills.clone(),
+            bucket,
+            width: width.clone(),
+            time_zone: time_zone.clone(),
+            bounds: gaps.operators.iter().copied().zip(bounds.iter().cloned()).collect(),
+            schema: Arc::new(Schema::new_with_metadata(fields.collect::<Vec<_>>(), node.schema().metadata().clone())),
+            buckets: OnceLock::new(),
+        };
+        Ok(Some(Arc::new(GapFillExec::new(Arc::clone(input), Arc::new(filler)))))
+    }
+}

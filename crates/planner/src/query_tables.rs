@@ -1,0 +1,143 @@
+//! The tables that a query can refer to.
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicU32;
+
+use datafusion::catalog::TableProvider;
+use datafusion::common::TableReference;
+use datafusion::common::tree_node::TreeNodeRecursion;
+use datafusion::datasource::{provider_as_source, source_as_provider};
+use datafusion::error::Result;
+use datafusion::logical_expr::{LogicalPlan, TableScan, TableSource};
+use overlay_cluster::routing::TableId;
+use overlay_core::TableSchema;
+use overlay_engine::exchange::leaf_reader::QueryContext;
+use overlay_sql::NamedSchema;
+use overlay_sql::error::unknown_table_message;
+use overlay_sql::walk::PlanWalk;
+
+use crate::series_view::with_series_view;
+use crate::table::OverlayTable;
+
+/// The tables of one query.
+pub struct QueryTables {
+    /// Ordered by id.
+    tables: Vec<QueryTable>,
+    /// The tables that only built-in views may read.
+    hidden: Vec<QueryTable>,
+    views: Vec<NamedSchema>,
+}
+
+/// A table of one query.
+pub struct QueryTable {
+    pub name: Arc<str>,
+    pub table: Arc<OverlayTable>,
+    table_id: TableId,
+}
+
+impl QueryTable {
+    /// Returns the name and the schema.
+    pub fn named_schema(&self) -> NamedSchema {
+        (Arc::clone(&self.name), self.table.pinned().schema.clone())
+    }
+
+    pub fn schema(&self) -> &TableSchema {
+        &self.table.pinned().schema
+    }
+
+    /// Returns the table as a source for logical plans.
+    pub fn source(&self) -> Arc<dyn TableSource> {
+        provider_as_source(Arc::clone(&self.table) as Arc<dyn TableProvider>)
+    }
+}
+
+/// Returns whether `scan` reads a stored table, as opposed to a description or a generated series that has the
+/// same name.
+pub fn reads_stored_table(scan: &TableScan) -> bool {
+    let provider = source_as_provider(&scan.source);
+    provider.is_ok_and(|provider| provider.as_ref().downcast_ref::<OverlayTable>().is_some())
+}
+
+impl QueryTables {
+    /// Creates the tables over the partitions that the query is pinned to.
+    pub fn try_new(context: &Arc<QueryContext>) -> Result<QueryTables> {
+        let next_leaf_id = Arc::new(AtomicU32::new(0));
+        let mut all = QueryTables { tables: Vec::new(), hidden: Vec::new(), views: Vec::new() };
+        for (table_id, pinned) in TableId::enumerate(&context.tables) {
+            let (list, name) = match &pinned.supporting_name {
+                _ if pinned.schema.is_view() => {
+                    all.views.push((Arc::clone(&pinned.name), pinned.schema.clone()));
+                    continue;
+                }
+                _ if !pinned.is_hidden() => (&mut all.tables, &pinned.name),
+                Some(name) => (&mut all.hidden, name),
+                None => continue,
+            };
+            let table = Arc::new(OverlayTable::try_new(context, table_id, pinned, &next_leaf_id)?);
+            list.push(QueryTable { name: Arc::clone(name), table, table_id });
+        }
+        Ok(all)
+    }
+
+    /// Returns a table that a built-in view reads besides its own, even if the statement may not read it.
+    ///
+    /// # Errors
+    /// Returns a message if the table exists only as the sides of a conflict.
+    pub fn supporting(&self, name: &str) -> Result<Option<&QueryTable>, String> {
+        let all = || self.tables.iter().chain(&self.hidden);
+        let is_side = |entry: &&QueryTable| {
+            let version = entry.table.pinned().version.map(|version| version.to_string());
+            entry.name.split_once('@').is_some_and(|(base, side)| base == name && Some(side) != version.as_deref())
+        };
+        let found = all().find(|entry| *entry.name == *name);
+        let sides: Vec<&str> = all().filter(is_side).map(|entry| &*entry.name).collect();
+        if found.is_some() || sides.is_empty() { Ok(found) } else { Err(unknown_table_message(name, &sides)) }
+    }
+
+    /// Returns the tables that only built-in views may read.
+    pub(crate) fn hidden(&self) -> &[QueryTable] {
+        &self.hidden
+    }
+
+    /// Returns an iterator over the tables.
+    pub fn iter(&self) -> impl Iterator<Item = &QueryTable> {
+        self.tables.iter()
+    }
+
+    /// Returns the names of the tables and stored views.
+    pub fn names(&self) -> Vec<String> {
+        self.schemas().iter().map(|(name, _)| name.to_string()).collect()
+    }
+
+    /// Returns the name and schema of each table and stored view.
+    pub fn schemas(&self) -> Vec<NamedSchema> {
+        self.tables.iter().map(QueryTable::named_schema).chain(self.views.iter().cloned()).collect()
+    }
+
+    /// Returns the table with this id.
+    pub fn by_id(&self, table_id: TableId) -> Option<&QueryTable> {
+        self.tables.iter().find(|table| table.table_id == table_id)
+    }
+
+    /// Returns the table that a plan refers to by `name`.
+    pub fn by_name(&self, name: &TableReference) -> Option<&QueryTable> {
+        self.tables.iter().find(|table| *table.name == *name.table())
+    }
+
+    /// Estimates the total number of rows that the scans of `plan` return. Returns `None` if statistics are missing.
+    pub fn estimate_scanned_rows(&self, plan: &LogicalPlan) -> Option<f64> {
+        let mut total_rows = Some(0.0);
+        let walk = plan.apply_deep(|node| {
+            let LogicalPlan::TableScan(scan) = node else { return Ok(TreeNodeRecursion::Continue) };
+            let rows = match self.by_name(&scan.table_name).filter(|_| reads_stored_table(scan)) {
+                Some(entry) => Some(entry.table.estimate_scan_rows(&scan.filters, scan.fetch)),
+                None => with_series_view(scan, |view| view.estimate_scanned_rows(&scan.filters)),
+            };
+            if let Some(rows) = rows {
+                total_rows = total_rows.zip(rows?).map(|(total, rows)| total + rows);
+            }
+            Ok(TreeNodeRecursion::Continue)
+        });
+        walk.ok().and(total_rows)
+    }
+}

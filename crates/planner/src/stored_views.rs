@@ -1,0 +1,133 @@
+//! Plans the views that a statement reads: those of `CREATE VIEW`, and through [`super::views`] the built-in ones.
+//!
+//! Each is registered in the query's session, and DataFusion inlines its plan like that of a subquery. The optimizer,
+//! the coverage and the restrictions of a token therefore see only the tables below it.
+
+use std::sync::Arc;
+
+use datafusion::catalog::SchemaProvider;
+use datafusion::common::TableReference;
+use datafusion::datasource::ViewTable;
+use datafusion::error::Result;
+use datafusion::execution::SessionState;
+use datafusion::logical_expr::{Expr, LogicalPlan, LogicalPlanBuilder};
+use datafusion::sql::parser::Statement;
+use overlay_core::TableSchema;
+use overlay_core::pinned_table::PinnedTable;
+use overlay_core::table::TableDefinition;
+use overlay_core::view::ViewQuery;
+use overlay_sql::semantics::output_names::with_unique_names;
+use overlay_sql::syntax::column_scope::strip_position_tag;
+use overlay_sql::upstream::cast_labels;
+use overlay_sql::views::{ParsedView, keeps_row_order, resolve};
+use overlay_sql::{NamedSchema, policy};
+
+use crate::extension::Extension;
+use crate::query_tables::QueryTables;
+use crate::session::{PlanError, StringRepresentation, plan_unchecked, with_strings};
+use crate::views;
+
+/// Returns `tables`, followed by their built-in views, which are marked as views.
+pub fn with_built_in(mut tables: Vec<NamedSchema>, extension: &Extension) -> Vec<NamedSchema> {
+    let marked = views::list(&tables, extension).into_iter().filter_map(|(name, schema)| {
+        let definition = TableDefinition { view: Some(ViewQuery::default()), ..TableDefinition::clone(&schema) };
+        Some((name, TableSchema::new(definition).ok()?))
+    });
+    tables.extend(marked);
+    tables
+}
+
+/// The views that a statement reads, directly or through other views.
+#[derive(Default)]
+pub(crate) struct ReadViews {
+    pub stored: Vec<NamedSchema>,
+    pub has_built_in: bool,
+}
+
+/// Adds views to the session of one query.
+pub(crate) struct ViewPlanner<'a> {
+    pub session: &'a mut SessionState,
+    pub pinned: &'a [PinnedTable],
+    pub tables: &'a QueryTables,
+    pub extension: &'a Extension,
+    pub representation: StringRepresentation,
+}
+
+impl ViewPlanner<'_> {
+    /// Prepares the session for planning `statement`, whose text is `sql`.
+    pub async fn register(mut self, sql: &str, statement: &mut Statement) -> Result<ReadViews, PlanError> {
+        let mut read = ReadViews::default();
+        for view in resolve(sql, statement, self.pinned)? {
+            let name = Arc::clone(&view.name);
+            read.stored.push((Arc::clone(&name), view.schema.clone()));
+            self.register_stored(view, &mut read).await.map_err(|error| match error {
+                PlanError::Invalid(message) => PlanError::Invalid(format!(
+                    "cannot read view {name:?}: {message}\nIf its tables have changed, use CREATE OR REPLACE VIEW."
+                )),
+                other => other,
+            })?;
+        }
+        self.prepare(statement, &mut read).await?;
+        Ok(read)
+    }
+
+    async fn register_stored(&mut self, view: ParsedView, read: &mut ReadViews) -> Result<(), PlanError> {
+        let ParsedView { name, schema, mut statement } = view;
+        let Some(definition) = &schema.view else { return Ok(()) };
+        // The reader has labelled its own casts if it uses another representation.
+        if let Some(query) = policy::query_of(&mut statement)
+            && (self.representation != StringRepresentation::Dictionary || cast_labels::groups_by_value_and_cast(query))
+        {
+            cast_labels::label(query);
+        }
+        self.prepare(&mut statement, read).await?;
+        // The plan is lowered and checked as a part of its reader's.
+        let names = self.tables.names();
+        let plan = plan_unchecked(self.session, &self.extension.sql, &names, &definition.sql, statement).await?;
+        let plan = with_declared_columns(plan, &schema, definition)?;
+        self.default_schema()?.register_table(name.to_string(), Arc::new(ViewTable::new(plan, None)))?;
+        Ok(())
+    }
+
+    /// Registers the built-in views that a statement names, and decides whether it keeps the order of a stored one.
+    async fn prepare(&mut self, statement: &mut Statement, read: &mut ReadViews) -> Result<(), PlanError> {
+        let schema = self.default_schema()?;
+        for (name, view) in views::create(statement, self.tables, self.session, self.extension).await? {
+            if !schema.table_exist(&name) && self.pinned.iter().all(|stored| *stored.name != *name) {
+                let view = with_strings(&name, view, self.representation)?;
+                schema.register_table(name, view)?;
+                read.has_built_in = true;
+            }
+        }
+        if !read.stored.is_empty() {
+            let keeps_order = policy::query_of(statement).is_some_and(|query| keeps_row_order(query));
+            self.session.config_mut().options_mut().sql_parser.enable_subquery_sort_elimination = !keeps_order;
+        }
+        Ok(())
+    }
+
+    fn default_schema(&self) -> Result<Arc<dyn SchemaProvider>> {
+        self.session.schema_for_ref(TableReference::bare(""))
+    }
+}
+
+/// Selects the columns that the view had when it was created, under the names that it gave them.
+fn with_declared_columns(plan: LogicalPlan, schema: &TableSchema, view: &ViewQuery) -> Result<LogicalPlan, PlanError> {
+    let columns = plan.schema().columns();
+    let current = with_unique_names(plan.schema().inner());
+    // A table of a join has gained a column with the name of another, so the name no longer identifies the old one.
+    for (column, field) in columns.iter().zip(current.fields()) {
+        let name = strip_position_tag(&column.name);
+        if name != field.name() && !view.columns.contains(field.name()) && view.columns.iter().any(|old| old == name) {
+            return Err(PlanError::Invalid(format!("its query now has another column {name:?}")));
+        }
+    }
+    let mut selected = Vec::new();
+    for (source, declared) in view.columns.iter().zip(&schema.columns) {
+        let missing = |_| PlanError::Invalid(format!("its query no longer has the column {source:?}"));
+        let column = &columns[current.index_of(source).map_err(missing)?];
+        let value = Expr::Column(column.clone());
+        selected.push(if column.name == declared.name { value } else { value.alias(&declared.name) });
+    }
+    Ok(LogicalPlanBuilder::from(plan).project(selected)?.build()?)
+}

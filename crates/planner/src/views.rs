@@ -1,0 +1,156 @@
+//! Views that an extension defines for every suitable table, such as `TABLE_daily`.
+//!
+//! A view is not stored. It is created for each statement that names it, and reads the table version that the statement
+//! has pinned. A stored table of the same name takes precedence.
+
+use std::collections::BTreeMap;
+use std::ops::ControlFlow;
+use std::sync::Arc;
+
+use datafusion::catalog::TableProvider;
+use datafusion::common::TableReference;
+use datafusion::datasource::ViewTable;
+use datafusion::execution::SessionState;
+use datafusion::sql::parser::Statement;
+use datafusion::sql::sqlparser::ast::{
+    Expr, FunctionArg, FunctionArgExpr, Ident, ObjectNamePart, TableFactor, VisitorMut,
+};
+use overlay_core::TableSchema;
+use overlay_core::api::request::SCHEMA;
+use overlay_sql::syntax::column_scope::normalize_ident;
+use overlay_sql::syntax::subqueries::table_alias;
+use overlay_sql::{NamedSchema, ast_walk, policy};
+
+use crate::extension::Extension;
+use crate::query_tables::{QueryTable, QueryTables};
+use crate::series_view::{SeriesView, SeriesViewProvider};
+use crate::session::{PlanError, plan_sql};
+
+/// The constant arguments of a view, as in `FROM t_daily(hours_min => 9)`, by name.
+pub type ViewArguments = BTreeMap<String, String>;
+
+/// A family of views.
+#[derive(Debug)]
+pub struct View {
+    /// The text that follows the table's name in the view's name.
+    pub suffix: &'static str,
+    /// Returns whether a table has this view.
+    pub applies_to: fn(&TableSchema) -> bool,
+    /// Returns the view's columns.
+    pub schema: fn() -> TableSchema,
+    /// The names of the optional arguments.
+    pub parameters: &'static [&'static str],
+    /// Defines the view of a table, or returns a message about an invalid argument or supporting table.
+    pub define: fn(&QueryTable, &QueryTables, &ViewArguments) -> Result<ViewDefinition, String>,
+}
+
+/// The way in which a view is computed.
+pub enum ViewDefinition {
+    /// A query of stored tables.
+    Sql(String),
+    /// The rows of all parts.
+    Series(Vec<SeriesView>),
+}
+
+/// Lists the views of `tables`.
+pub fn list(tables: &[NamedSchema], extension: &Extension) -> Vec<NamedSchema> {
+    let views = tables.iter().flat_map(|(name, schema)| {
+        let views = extension.views.iter().filter(|view| !name.contains('@') && (view.applies_to)(schema));
+        views.map(move |view| (Arc::from(format!("{name}{}", view.suffix)), (view.schema)()))
+    });
+    views.filter(|(name, _)| tables.iter().all(|(stored, _)| stored != name)).collect()
+}
+
+/// Creates the views that a statement reads, and returns them with the names under which they must be registered.
+/// A call with arguments is replaced by a reference to such a name.
+pub(crate) async fn create(
+    statement: &mut Statement,
+    tables: &QueryTables,
+    session: &SessionState,
+    extension: &Extension,
+) -> Result<Vec<(String, Arc<dyn TableProvider>)>, PlanError> {
+    let mut finder = Finder { tables, views: extension.views, found: BTreeMap::new() };
+    if let Some(query) = policy::query_of(statement) {
+        ast_walk::rewrite_statement(query, &mut finder).map_err(PlanError::Invalid)?;
+    }
+    let mut created = Vec::new();
+    for (name, (view, table, arguments)) in finder.found {
+        let provider: Arc<dyn TableProvider> =
+            match (view.define)(table, tables, &arguments).map_err(PlanError::Invalid)? {
+                ViewDefinition::Series(parts) => {
+                    Arc::new(SeriesViewProvider { parts, schema: (view.schema)(), table: Arc::clone(&table.table) })
+                }
+                ViewDefinition::Sql(sql) => {
+                    // The hidden tables have names only while the view is planned.
+                    let schema = session.schema_for_ref(TableReference::bare(&*name))?;
+                    for hidden in tables.hidden() {
+                        schema.register_table(hidden.name.to_string(), Arc::clone(&hidden.table) as _)?;
+                    }
+                    let plan = plan_sql(session, &extension.sql, &[], &sql, policy::parse_built_in(&sql)?).await?;
+                    for hidden in tables.hidden() {
+                        schema.deregister_table(&hidden.name)?;
+                    }
+                    Arc::new(ViewTable::new(plan, None))
+                }
+            };
+        created.push((name, provider));
+    }
+    Ok(created)
+}
+
+struct Finder<'a> {
+    tables: &'a QueryTables,
+    views: &'static [View],
+    found: BTreeMap<String, (&'static View, &'a QueryTable, ViewArguments)>,
+}
+
+impl<'a> Finder<'a> {
+    fn resolve(&self, name: &str) -> Option<(&'static View, &'a QueryTable)> {
+        let stored = |name: &str| self.tables.iter().find(|table| &*table.name == name);
+        let found = self.views.iter().find_map(|view| Some((view, stored(name.strip_suffix(view.suffix)?)?)));
+        found.filter(|(view, table)| stored(name).is_none() && (view.applies_to)(&table.table.pinned().schema))
+    }
+}
+
+impl VisitorMut for Finder<'_> {
+    type Break = String;
+
+    fn pre_visit_table_factor(&mut self, factor: &mut TableFactor) -> ControlFlow<String> {
+        let is_public = |schema: &ObjectNamePart| schema.as_ident().is_some_and(|name| normalize_ident(name) == SCHEMA);
+        if let TableFactor::Table { name, alias, args, .. } = factor
+            && let Some((ObjectNamePart::Identifier(identifier), schemas)) = name.0.split_last_mut()
+            && schemas.last().is_none_or(is_public)
+            && let name = normalize_ident(identifier)
+            && let Some((view, table)) = self.resolve(&name)
+        {
+            let given = args.take().map(|args| args.args).unwrap_or_default();
+            let Some(arguments) = parse_arguments(&given, view.parameters) else {
+                return ControlFlow::Break(match view.parameters {
+                    [] => format!("view {name} takes no arguments"),
+                    names => {
+                        format!("invalid arguments; use {name}(NAME => constant), where NAME is {}", names.join(" or "))
+                    }
+                });
+            };
+            if !arguments.is_empty() {
+                alias.get_or_insert_with(|| table_alias(&name));
+                let list: Vec<_> = given.iter().map(ToString::to_string).collect();
+                *identifier = Ident::with_quote('"', format!("{name}({})", list.join(", ")));
+            }
+            self.found.insert(normalize_ident(identifier), (view, table, arguments));
+        }
+        ControlFlow::Continue(())
+    }
+}
+
+/// Returns `None` unless every argument is a literal for a different parameter.
+fn parse_arguments(given: &[FunctionArg], parameters: &[&str]) -> Option<ViewArguments> {
+    let parse = |argument: &FunctionArg| match argument {
+        FunctionArg::Named { name, arg: FunctionArgExpr::Expr(Expr::Value(value)), .. } => {
+            let text = value.value.clone().into_string().unwrap_or_else(|| value.to_string());
+            Some((normalize_ident(name), text)).filter(|(name, _)| parameters.contains(&name.as_str()))
+        }
+        _ => None,
+    };
+    given.iter().map(parse).collect::<Option<ViewArguments>>().filter(|arguments| arguments.len() == given.len())
+}
