@@ -74,6 +74,7 @@ fn heavy_dependencies_stay_in_their_layers() {
         ("overlay-storage", &["datafusion-common", "tokio"]),
         ("overlay-engine", &["tonic", "overlay-planner"]),
         ("overlay-planner", &["tonic"]),
+        ("overlay-rpc", &["overlay-planner"]),
         ("overlay-air-quality", &["tonic"]),
         ("overlay-config", &["datafusion-common", "arrow-array", "tonic"]),
         ("overlay-delivery", &["datafusion-common", "tonic"]),
@@ -103,14 +104,13 @@ fn only_programs_and_configured_directories_use_the_airnow_parser() {
 /// Each module of the node may import only its own layer and those before it.
 #[test]
 fn imports_in_the_node_point_one_way() {
-    let layers =
-        ["rpc", "links", "results", "billing", "data", "error", "members", "query", "services", "ports", "start"];
+    let layers = ["results", "billing", "data", "error", "members", "query", "services", "ports", "start"];
     let layer = |name: &str| {
         let module = match name {
             "monitor" => "services",
             "NodeError" => "error",
             // The one function of the crate root that the modules use. It imports none of them.
-            "fingerprint" => "rpc",
+            "fingerprint" => "results",
             "Node" | "CLOSE_TIMEOUT" | "DRAIN_MAX" => "start",
             module => module,
         };
@@ -140,7 +140,7 @@ fn wire_types_stay_in_the_transport_layer() {
     // Flight SQL is a gRPC protocol of its own, and predicates travel in DataFusion's protobuf format.
     let allowed = [
         "crates/transport/",
-        "crates/node/src/rpc/",
+        "crates/rpc/",
         "crates/node/src/query/mesh/rpc.rs",
         "crates/frontend/src/flight_sql/",
         "crates/engine/src/wire_predicate.rs",

@@ -4,11 +4,11 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use overlay_core::NodeId;
+use overlay_rpc::server;
 use overlay_runtime::key_file;
 use overlay_runtime::state_dir;
 
 use super::data::read_partitions;
-use crate::rpc::server;
 
 /// An error that prevents a node from starting or continuing. Every variant requires operator action.
 #[derive(Debug, thiserror::Error)]

@@ -1,23 +1,21 @@
 //! The node: builds a server process from its configuration, then joins the cluster, loads data, runs queries and
 //! drains.
 //!
-//! Tasks, timers and connections live here and in the runtime, membership, client and transport crates. The policies
-//! that they apply are in the other library crates.
+//! Tasks, timers and connections live here and in the runtime, membership, rpc, client and transport crates. The
+//! policies that they apply are in the other library crates.
 //!
 //! The node builds on `overlay_runtime` and `overlay_membership`. Each of its modules imports only those that precede it
 //! in this list, which `tests/it/architecture.rs` checks:
 //!
-//! 1. [`rpc`]: the gRPC server and the calls between neighbors.
-//! 2. `links`: the tasks that maintain the links to neighbors.
-//! 3. [`results`]: the registry of queries, their stored results and their log.
-//! 4. `billing`: measures the cost of queries and writes, and charges it to teams.
-//! 5. [`data`]: local partitions, replicas, uploads and table writes.
-//! 6. `error`: fatal errors.
-//! 7. [`members`]: joining and leaving.
-//! 8. [`query`]: planning, execution and result delivery.
-//! 9. [`services`] and [`monitor`]: the handlers for calls from clients, peers and the console.
-//! 10. `ports`: the listening sockets.
-//! 11. `start`: assembles these components and spawns their tasks.
+//! 1. [`results`]: the registry of queries, their stored results and their log.
+//! 2. `billing`: measures the cost of queries and writes, and charges it to teams.
+//! 3. [`data`]: local partitions, replicas, uploads and table writes.
+//! 4. `error`: fatal errors.
+//! 5. [`members`]: joining and leaving.
+//! 6. [`query`]: planning, execution and result delivery.
+//! 7. [`services`] and [`monitor`]: the handlers for calls from clients, peers and the console.
+//! 8. `ports`: the listening sockets.
+//! 9. `start`: assembles these components and spawns their tasks.
 
 // The node owns the clocks, tasks and threads, and passes them to the other crates.
 #![allow(clippy::disallowed_methods)]
@@ -25,14 +23,11 @@
 mod billing;
 pub mod data;
 mod error;
-mod links;
 pub mod members;
 pub mod monitor;
 mod ports;
 pub mod query;
 pub mod results;
-#[cfg_attr(not(test), warn(clippy::disallowed_methods))]
-pub mod rpc;
 pub mod services;
 mod start;
 
@@ -61,12 +56,13 @@ use tokio::task::JoinSet;
 pub use data::local_partitions::{DataSource, LocalDataset, LocalDates, local_row_counts};
 pub use error::NodeError;
 
-use crate::links::adopted_links::AdoptedLinks;
+use overlay_rpc::adopted_links::AdoptedLinks;
+use overlay_rpc::peer_link::PeerLink;
+use overlay_rpc::server;
+
 use crate::members::identity::is_id_in_use;
 use crate::members::retirement::RetiredDirectory;
 use crate::query::runner::QueryRunner;
-use crate::rpc::peer_link::PeerLink;
-use crate::rpc::server;
 
 /// How long a draining node waits for running queries to finish.
 pub const DRAIN_MAX: Duration = Duration::from_secs(20);

@@ -14,7 +14,7 @@ use overlay_core::api::query_id::QueryId;
 use overlay_core::{NodeId, NodeInstance};
 use overlay_engine::exchange::scan_relay::RemoteScan;
 use overlay_engine::message::{ScanMessage, ScanRequest, ZoneScan};
-use overlay_node::rpc::peer_link::{PeerLink, PeerLinks};
+use overlay_rpc::peer_link::{PeerLink, PeerLinks};
 use overlay_scheduler::executor::ScanPool;
 use overlay_scheduler::share::{Flow, Share};
 use overlay_transport::connector::Tcp;

@@ -12,7 +12,7 @@ use overlay_core::{NodeId, NodeInstance};
 use overlay_engine::exchange::scan_relay::RemoteScan;
 use overlay_engine::message::{ScanMessage, ScanRequest, ZonePayload, ZoneScan};
 use overlay_ingest::observations;
-use overlay_node::rpc::peer_link::{PeerLink, PeerLinks};
+use overlay_rpc::peer_link::{PeerLink, PeerLinks};
 use overlay_storage::Layout;
 use overlay_transport::connector::Tcp;
 use serde_json::json;

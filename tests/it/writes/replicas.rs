@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use overlay_core::PartitionId;
 use overlay_core::api::response::QueryState;
-use overlay_node::rpc::peer_link::PeerLink;
+use overlay_rpc::peer_link::PeerLink;
 use overlay_storage::PartitionDir;
 use overlay_transport::connector::Tcp;
 use serde_json::{Value, json};

@@ -11,11 +11,11 @@ use overlay_config::{Config, join_host_port};
 use overlay_core::NodeId;
 use overlay_core::api::reason::Reason;
 use overlay_membership::context::NodeContext;
+use overlay_rpc::link_tasks::Dialer;
+use overlay_rpc::peer_link::PeerLink;
 use overlay_transport::services::Hello;
 
 use crate::error::NodeError;
-use crate::links::link_tasks::Dialer;
-use crate::rpc::peer_link::PeerLink;
 
 /// How long a process has to respond. A slower one is detected later, when its neighbours reject the second process.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);

@@ -14,6 +14,8 @@ use overlay_core::{NodeId, Team};
 use overlay_membership::context::NodeContext;
 use overlay_membership::key_rotation::KeyRotator;
 use overlay_membership::token_authority::confirm_on_leader;
+use overlay_rpc::adopted_links::AdoptedLinks;
+use overlay_rpc::link_tasks::Dialer;
 use overlay_runtime::key_file;
 use overlay_transport::cluster_key::KeyStep;
 use overlay_transport::services::{
@@ -23,8 +25,6 @@ use overlay_transport::services::{
 use super::identity::is_id_in_use;
 use super::leave::DepartureManager;
 use super::token_requests;
-use crate::links::adopted_links::AdoptedLinks;
-use crate::links::link_tasks::Dialer;
 
 /// The maximum number of joined members at any one time.
 const MEMBERS_MAX: usize = 500;

@@ -23,12 +23,12 @@ use overlay_core::plural::{agree, plural};
 use overlay_core::{NodeId, PartitionId, Team};
 use overlay_membership::Membership;
 use overlay_membership::context::NodeContext;
+use overlay_rpc::link_tasks::Dialer;
 use overlay_transport::services::{Hello, LeaveOutcome};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::data::local_datasets::HostData;
-use crate::links::link_tasks::Dialer;
 
 /// How long a handover may continue without another partition being confirmed.
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(60);

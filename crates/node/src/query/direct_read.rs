@@ -22,6 +22,7 @@ use overlay_host::os;
 use overlay_membership::context::ScanGuard;
 use overlay_planner::plan_cache::RowSelection;
 use overlay_planner::session::Query;
+use overlay_rpc::link_tasks::Dialer;
 use overlay_scheduler::fairness::Cost;
 use overlay_scheduler::meter::Usage;
 use overlay_scheduler::share::{Flow, Share};
@@ -34,7 +35,6 @@ use super::failure::{execution_failure, plan_failure};
 use super::planner::scan_context;
 use super::runner::QueryRunner;
 use super::tickets::{TICKET_LIFETIME, Ticket};
-use crate::links::link_tasks::Dialer;
 
 /// The maximum number of concurrent direct reads of one team on a node. Each buffers a few megabytes.
 const READS_MAX: usize = 32;

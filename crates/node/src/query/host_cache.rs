@@ -17,11 +17,11 @@ use overlay_engine::exchange::scan_cache::{RecordingReservation, ScanCache, Scan
 use overlay_engine::message::ZoneScan;
 use overlay_host::os;
 use overlay_host::{CacheKey, CacheLimits, CacheReader, CacheWriter, HostDirectory};
+use overlay_rpc::cached_scan;
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, watch};
 
 use crate::fingerprint;
-use crate::rpc::cached_scan;
 
 /// The maximum number of concurrent inserts; further entries are dropped. Inserts bypass the CPU pool and hold their
 /// rows in memory.

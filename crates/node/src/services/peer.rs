@@ -17,6 +17,9 @@ use overlay_engine::exchange::scan_relay::{ScanRelay, ScanStream};
 use overlay_engine::message::{BranchFailure, ScanMessage, ScanRequest};
 use overlay_engine::scan::Output;
 use overlay_membership::context::{NodeContext, ScanGuard};
+use overlay_rpc::adopted_links::AdoptedLinks;
+use overlay_rpc::peer_link::PeerLinks;
+use overlay_rpc::peer_service::PeerService;
 use overlay_scheduler::cancellation::{CancelReason, CancelToken};
 use overlay_scheduler::cpu_pool::CpuPool;
 use overlay_scheduler::fairness::{Cost, Share};
@@ -31,9 +34,6 @@ use crate::billing::Billing;
 use crate::data::live::LiveTables;
 use crate::data::live::replication::LogReplicas;
 use crate::data::replicas::ReplicaTransfers;
-use crate::links::adopted_links::AdoptedLinks;
-use crate::rpc::peer_link::PeerLinks;
-use crate::rpc::peer_service::PeerService;
 
 /// How long the process at the other end of an existing link has to prove that it is still running.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(700);

@@ -18,9 +18,8 @@ use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
 use overlay_engine::storage::store::Store;
 use overlay_membership::context::NodeContext;
+use overlay_rpc::peer_link::PeerLinks;
 use overlay_transport::grpc_status::micros;
-
-use crate::rpc::peer_link::PeerLinks;
 
 /// The time that each hop reserves for itself, so that it can report a stalled branch before its caller times out.
 const HOP_MARGIN: Duration = Duration::from_millis(100);

@@ -16,13 +16,13 @@ use overlay_core::NodeId;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
 use overlay_membership::context::NodeContext;
+use overlay_rpc::peer_link::{PeerLink, PeerLinks};
 use overlay_runtime::environment::Threads;
 use overlay_storage::log::{LogStore, decode_records};
 use overlay_transport::services::{LogCall, LogOperation, LogReply};
 use tokio::time::Instant;
 
 use crate::data::uploads::to_failure;
-use crate::rpc::peer_link::{PeerLink, PeerLinks};
 
 /// The size in which a segment is fetched.
 const FRAGMENT_BYTES: u64 = 1 << 20;

@@ -18,6 +18,7 @@ use overlay_core::api::reason::Reason;
 use overlay_core::partition_id::DAY_BYTES_MAX;
 use overlay_core::plural::plural;
 use overlay_membership::context::NodeContext;
+use overlay_rpc::peer_link::PeerLinks;
 use overlay_runtime::environment::Threads;
 use overlay_scheduler::cpu_pool::CpuPool;
 use overlay_scheduler::share::{Flow, Share};
@@ -28,7 +29,6 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use super::super::local_datasets::HostData;
 use super::super::uploads::Uploads;
 use super::quarantine;
-use crate::rpc::peer_link::PeerLinks;
 
 /// The fragment size: a few milliseconds on a fast link, and one second at 2 Mbit/s.
 const FRAGMENT_BYTES: usize = 256 << 10;

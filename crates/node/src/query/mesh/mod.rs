@@ -37,11 +37,11 @@ use overlay_core::api::failure::Failure;
 use overlay_core::api::query_id::QueryId;
 use overlay_core::api::reason::Reason;
 use overlay_engine::exchange::scan_relay::ScanRelay;
+use overlay_rpc::link_tasks::Dialer;
 use overlay_scheduler::cpu_pool::CpuPool;
 use parking_lot::Mutex;
 
 use super::runtimes::QueryRuntimes;
-use crate::links::link_tasks::Dialer;
 pub use attempt::Attempt;
 use messages::SessionSpec;
 use overlay_membership::context::NodeContext;

@@ -22,6 +22,10 @@ use overlay_core::{NodeId, PartitionId};
 use overlay_engine::exchange::coverage::PartitionOutcome;
 use overlay_engine::exchange::leaf_reader::LeafSpec;
 use overlay_engine::message::ZoneAccess;
+use overlay_rpc::convert_scan::{
+    share_from_wire, share_to_wire, usage_from_wire, usage_to_wire, zone_scan_from_wire, zone_scan_to_wire,
+};
+use overlay_rpc::link_tasks::Dialer;
 use overlay_transport::channel::channel_with_window;
 use overlay_transport::cluster_key::ClusterKey;
 use overlay_transport::connector::Caller;
@@ -43,10 +47,6 @@ use super::Mesh;
 use super::channel::worker_lost;
 use super::messages::{Progress, ReadPartition, Report, SessionSpec, StreamId, Task};
 use super::operator::Batches;
-use crate::links::link_tasks::Dialer;
-use crate::rpc::convert_scan::{
-    share_from_wire, share_to_wire, usage_from_wire, usage_to_wire, zone_scan_from_wire, zone_scan_to_wire,
-};
 
 /// The time in which one worker must reach another.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);

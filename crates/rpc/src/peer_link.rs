@@ -33,7 +33,7 @@ use tonic::Request;
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Channel;
 
-use super::convert_scan::{scan_message_from_wire, scan_request_to_wire, share_to_wire, usage_to_wire};
+use crate::convert_scan::{scan_message_from_wire, scan_request_to_wire, share_to_wire, usage_to_wire};
 
 /// The messages of a scan that runs on a neighbour.
 type RemoteMessages = BoxStream<'static, Result<ScanMessage, RemoteError>>;

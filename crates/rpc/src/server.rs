@@ -46,8 +46,8 @@ use tonic::{Request, Response, Status};
 use tonic_health::ServingStatus;
 use tower::layer::layer_fn;
 
-use super::convert_scan::{scan_message_to_wire, scan_request_from_wire, share_from_wire, usage_from_wire};
-use super::peer_service::PeerService;
+use crate::convert_scan::{scan_message_to_wire, scan_request_from_wire, share_from_wire, usage_from_wire};
+use crate::peer_service::PeerService;
 
 /// The interval and timeout of keepalive pings to clients and neighbours.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);

@@ -9,7 +9,7 @@ use overlay_transport::convert::Wire;
 use overlay_transport::wire;
 use prost::Message;
 
-use super::convert_scan::{scan_message_from_wire, scan_message_to_wire, zone_scan_to_wire};
+use crate::convert_scan::{scan_message_from_wire, scan_message_to_wire, zone_scan_to_wire};
 
 /// Returns the cache key of a scan, or `None` if the scan cannot be serialized. Partition ids are content hashes, so an
 /// entry cannot become stale.

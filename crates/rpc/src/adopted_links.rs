@@ -18,8 +18,8 @@ use overlay_transport::services::LinkKind;
 use parking_lot::Mutex;
 use tokio::task::AbortHandle;
 
-use super::link_tasks::{Dialer, maintain_link};
-use crate::rpc::peer_link::PeerLinks;
+use crate::link_tasks::{Dialer, maintain_link};
+use crate::peer_link::PeerLinks;
 
 /// How often a node checks whether it is cut off from the Leader.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);

@@ -18,7 +18,7 @@ use overlay_transport::connector::SharedConnector;
 use overlay_transport::services::{Hello, LinkKind};
 use tokio::time::Instant;
 
-use crate::rpc::peer_link::{PeerLink, PeerLinks};
+use crate::peer_link::{PeerLink, PeerLinks};
 
 /// The heartbeat interval.
 pub const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(1);

@@ -51,7 +51,7 @@ pub(crate) fn scan_request_to_wire(request: ScanRequest) -> datafusion::error::R
 }
 
 /// Converts the part of a request that describes the work per zone, leaving the query and routing fields empty.
-pub(crate) fn zone_scan_to_wire(scan: &ZoneScan) -> datafusion::error::Result<wire::ScanRequest> {
+pub fn zone_scan_to_wire(scan: &ZoneScan) -> datafusion::error::Result<wire::ScanRequest> {
     Ok(wire::ScanRequest {
         leaf: scan.leaf,
         schema: scan.table.clone().into_wire(),
@@ -116,7 +116,7 @@ fn aggregate_from_wire(aggregate: wire::PartialAggregate) -> Result<PartialAggre
 }
 
 /// Takes the part of a request that describes the work per zone.
-pub(crate) fn zone_scan_from_wire(request: &mut wire::ScanRequest) -> Result<ZoneScan, Failure> {
+pub fn zone_scan_from_wire(request: &mut wire::ScanRequest) -> Result<ZoneScan, Failure> {
     check_column_count(request.projection.len())?;
     Ok(ZoneScan {
         table: Wire::from_wire(std::mem::take(&mut request.schema))?,
@@ -128,20 +128,20 @@ pub(crate) fn zone_scan_from_wire(request: &mut wire::ScanRequest) -> Result<Zon
     })
 }
 
-pub(crate) fn share_to_wire(Share { flow, client, query, weight }: &Share) -> wire::Share {
+pub fn share_to_wire(Share { flow, client, query, weight }: &Share) -> wire::Share {
     wire::Share { query_id: query.to_string(), team: flow.0.clone().into_wire(), client: *client, weight: *weight }
 }
 
-pub(crate) fn share_from_wire(share: Option<wire::Share>) -> Result<Share, Failure> {
+pub fn share_from_wire(share: Option<wire::Share>) -> Result<Share, Failure> {
     let wire::Share { query_id, team, client, weight } = share.unwrap_or_default();
     Ok(Share { flow: Flow(Wire::from_wire(team)?), client, query: parse_query_id(&query_id)?, weight })
 }
 
-pub(crate) fn usage_to_wire(Usage { cpu, bytes_sent, rows_scanned }: Usage) -> wire::Usage {
+pub fn usage_to_wire(Usage { cpu, bytes_sent, rows_scanned }: Usage) -> wire::Usage {
     wire::Usage { cpu_us: micros(cpu), bytes_sent, rows_scanned }
 }
 
-pub(crate) fn usage_from_wire(usage: Option<wire::Usage>) -> Result<Usage, Failure> {
+pub fn usage_from_wire(usage: Option<wire::Usage>) -> Result<Usage, Failure> {
     let usage = usage.unwrap_or_default();
     Ok(Usage {
         cpu: check_cpu_time(Duration::from_micros(usage.cpu_us))?,
