@@ -74,6 +74,7 @@ fn heavy_dependencies_stay_in_their_layers() {
         ("overlay-storage", &["datafusion-common", "tokio"]),
         ("overlay-engine", &["tonic", "overlay-planner"]),
         ("overlay-planner", &["tonic"]),
+        ("overlay-results", &["overlay-planner"]),
         ("overlay-rpc", &["overlay-planner"]),
         ("overlay-air-quality", &["tonic"]),
         ("overlay-config", &["datafusion-common", "arrow-array", "tonic"]),
@@ -104,13 +105,13 @@ fn only_programs_and_configured_directories_use_the_airnow_parser() {
 /// Each module of the node may import only its own layer and those before it.
 #[test]
 fn imports_in_the_node_point_one_way() {
-    let layers = ["results", "billing", "data", "error", "members", "query", "services", "ports", "start"];
+    let layers = ["data", "error", "members", "query", "services", "ports", "start"];
     let layer = |name: &str| {
         let module = match name {
             "monitor" => "services",
             "NodeError" => "error",
             // The one function of the crate root that the modules use. It imports none of them.
-            "fingerprint" => "results",
+            "fingerprint" => "data",
             "Node" | "CLOSE_TIMEOUT" | "DRAIN_MAX" => "start",
             module => module,
         };

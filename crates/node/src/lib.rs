@@ -4,30 +4,26 @@
 //! Tasks, timers and connections live here and in the runtime, membership, rpc, client and transport crates. The
 //! policies that they apply are in the other library crates.
 //!
-//! The node builds on `overlay_runtime` and `overlay_membership`. Each of its modules imports only those that precede it
-//! in this list, which `tests/it/architecture.rs` checks:
+//! The node builds on [`overlay_runtime`], [`overlay_membership`], [`overlay_rpc`] and [`overlay_results`]. Each of
+//! its modules imports only those that precede it in this list, which `tests/it/architecture.rs` checks:
 //!
-//! 1. [`results`]: the registry of queries, their stored results and their log.
-//! 2. `billing`: measures the cost of queries and writes, and charges it to teams.
-//! 3. [`data`]: local partitions, replicas, uploads and table writes.
-//! 4. `error`: fatal errors.
-//! 5. [`members`]: joining and leaving.
-//! 6. [`query`]: planning, execution and result delivery.
-//! 7. [`services`] and [`monitor`]: the handlers for calls from clients, peers and the console.
-//! 8. `ports`: the listening sockets.
-//! 9. `start`: assembles these components and spawns their tasks.
+//! 1. [`data`]: local partitions, replicas, uploads and table writes.
+//! 2. `error`: fatal errors.
+//! 3. [`members`]: joining and leaving.
+//! 4. [`query`]: planning, execution and result delivery.
+//! 5. [`services`] and [`monitor`]: the handlers for calls from clients, peers and the console.
+//! 6. `ports`: the listening sockets.
+//! 7. `start`: assembles these components and spawns their tasks.
 
 // The node owns the clocks, tasks and threads, and passes them to the other crates.
 #![allow(clippy::disallowed_methods)]
 
-mod billing;
 pub mod data;
 mod error;
 pub mod members;
 pub mod monitor;
 mod ports;
 pub mod query;
-pub mod results;
 pub mod services;
 mod start;
 

@@ -24,6 +24,10 @@ use overlay_membership::probing::{BindError, GossipPort, Prober};
 use overlay_membership::token_authority::LeaderAuthority;
 use overlay_membership::{Membership, ProcessProperties, has_stored_list};
 use overlay_planner::session::Engine;
+use overlay_results::billing::Billing;
+use overlay_results::query_registry::QueryRegistry;
+use overlay_results::spill::ResultWriter;
+use overlay_results::spill_files::{OPERATORS_DIR, RESULTS_DIR, SpillDirectory};
 use overlay_rpc::adopted_links::{self, AdoptedLinks};
 use overlay_rpc::link_tasks::{Dialer, maintain_link, run_membership_ticks};
 use overlay_rpc::peer_link::PeerLinks;
@@ -85,16 +89,12 @@ use super::services::peer::PeerApi;
 use super::services::status::StatusView;
 use super::services::trace::Tracer;
 use super::{Node, NodeError, fingerprint, ports};
-use crate::billing::Billing;
 use crate::members::identity::maintain_identity;
 use crate::members::join::{MemberManager, maintain_joined_links};
 use crate::members::leave::DepartureManager;
 use crate::query::host_cache::HostCache;
 use crate::query::memory_pressure::MemoryMonitor;
 use crate::query::mesh::{self, Mesh};
-use crate::results::query_registry::QueryRegistry;
-use crate::results::spill::ResultWriter;
-use crate::results::spill_files::{OPERATORS_DIR, RESULTS_DIR, SpillDirectory};
 
 /// How often to check for overdue queries.
 const EXPIRE_INTERVAL: Duration = Duration::from_millis(100);

@@ -14,6 +14,7 @@ use overlay_core::api::reason::Reason;
 use overlay_core::partition_id::DAY_BYTES_MAX;
 use overlay_core::{PartitionId, TableSchema, Team};
 use overlay_membership::Membership;
+use overlay_results::billing::Billing;
 use overlay_runtime::environment::Threads;
 use overlay_runtime::state_disk::StateDisk;
 use overlay_storage::{Disk, Error, PartitionEntry, PartitionReplica, ReplicaManifest, ReplicaStore};
@@ -23,7 +24,6 @@ use tokio::time::Instant;
 
 use super::local_datasets::HostData;
 use super::replicas::{open_store, read_replica};
-use crate::billing::Billing;
 
 /// How long an incomplete upload waits for its next fragment.
 const FRAGMENT_TIMEOUT: Duration = Duration::from_secs(60);

@@ -36,6 +36,7 @@ use overlay_membership::catalog_snapshot::CatalogSnapshot;
 use overlay_membership::context::{CONFIRMATION_TIMEOUT, NodeContext};
 use overlay_membership::table_partitions::TablePartitions;
 use overlay_membership::{AGREEMENT_TIMEOUT, Membership};
+use overlay_results::billing::Billing;
 use overlay_runtime::periodic;
 use overlay_sql::policy;
 use overlay_transport::principal::Principal;
@@ -51,7 +52,6 @@ use super::replicas::ReplicaTransfers;
 use super::resolution::FailedMerge;
 use super::retention::LastPasses;
 use super::uploads;
-use crate::billing::Billing;
 
 /// How long replication may continue without completing another partition.
 const REPLICATION_STALL_TIMEOUT: Duration = Duration::from_secs(30);

@@ -18,6 +18,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::metrics::Metrics;
+use overlay_results::query_log::{Now, Record};
 
 use overlay_core::NodeId;
 use overlay_core::api::reason::Reason;
@@ -33,7 +34,6 @@ use parking_lot::Mutex;
 use tokio::runtime::Handle;
 
 use super::services::status::StatusView;
-use crate::results::query_log::{Now, Record};
 use overlay_host::os;
 use overlay_membership::context::NodeContext;
 use overlay_runtime::injected_faults::InjectedFaults;

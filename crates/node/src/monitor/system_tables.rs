@@ -20,10 +20,10 @@ use overlay_core::NodeId;
 use overlay_core::api::snapshot::{NodeSnapshot, QuerySummary};
 use overlay_core::api::status::PartitionStatus;
 use overlay_core::ids::join_ids;
+use overlay_results::query_log::TEXT_BYTES_MAX;
 use serde_json::{Value, json};
 
 use super::Monitor;
-use crate::results::query_log::TEXT_BYTES_MAX;
 
 const NAMES: [&str; 3] = ["nodes", "partitions", "queries"];
 

@@ -12,10 +12,9 @@ use overlay_bench::latency::Latencies;
 use overlay_core::Team;
 use overlay_core::api::snapshot::TeamSnapshot;
 use overlay_core::moment::Moment;
+use overlay_results::query_log::millis;
 use overlay_scheduler::admission::FlowCounters;
 use overlay_scheduler::share::Flow;
-
-use crate::results::query_log::millis;
 
 /// The period that shares and latencies cover.
 pub const WINDOW: Duration = Duration::from_secs(3);

@@ -14,10 +14,9 @@ use file_rotate::suffix::AppendCount;
 use file_rotate::{ContentLimit, FileRotate};
 use overlay_host::os;
 use overlay_membership::context::NodeContext;
+use overlay_results::query_log::{EndedQuery, Now, TEXT_BYTES_MAX};
 use overlay_runtime::log::{LOG_BYTES_MAX, ROTATED_FILES_MAX};
 use serde_json::json;
-
-use crate::results::query_log::{EndedQuery, Now, TEXT_BYTES_MAX};
 
 /// The name of the file in the node's state directory.
 pub const FILE_NAME: &str = "queries.jsonl";

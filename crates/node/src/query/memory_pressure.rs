@@ -9,12 +9,12 @@ use overlay_core::api::request::{QueryKind, QuerySpec};
 use overlay_engine::storage::store::Store;
 use overlay_host::os;
 use overlay_membership::context::NodeContext;
+use overlay_results::query_registry::QueryRegistry;
 use overlay_runtime::memory_account::{MemoryAccount, release_freed_memory};
 use overlay_scheduler::guarded_state::GuardedState;
 use overlay_scheduler::share::Flow;
 
 use super::host_cache;
-use crate::results::query_registry::QueryRegistry;
 
 /// The retry delay for rejected clients. Memory is checked ten times per second, and aborted statements stop within a
 /// second.

@@ -16,10 +16,9 @@ use overlay_core::api::failure::Failure;
 use overlay_core::api::query_id::QueryId;
 use overlay_core::api::reason::Reason;
 use overlay_delivery::spill::SpillFile as _;
+use overlay_results::spill_files::{DiskSpillFile, SpillDirectory, write_error_reason};
 use overlay_scheduler::meter::{Meter, Usage};
 use parking_lot::Mutex;
-
-use crate::results::spill_files::{DiskSpillFile, SpillDirectory, write_error_reason};
 
 /// The size of a block. A merge holds one for each of its files, outside the memory limit.
 const BLOCK_BYTES: usize = 128 << 10;

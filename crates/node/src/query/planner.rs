@@ -35,6 +35,7 @@ use overlay_membership::{AGREEMENT_TIMEOUT, STARTUP_GRACE};
 use overlay_planner::plan_cache::RowSelection;
 use overlay_planner::query_plan::QueryPlan;
 use overlay_planner::session::{Engine, PlanError, catch_panic};
+use overlay_results::billing::Billing;
 use overlay_scheduler::cancellation::{CancelReason, CancelToken};
 use overlay_scheduler::share::Share;
 use parking_lot::Mutex;
@@ -44,7 +45,6 @@ use super::membership_view::MembershipView;
 use super::mesh::StagedPlan;
 use super::operator_spill::OperatorSpill;
 use super::time_travel::add_named_versions;
-use crate::billing::Billing;
 use crate::data::live::queues::Queues;
 use crate::data::live::tail::{QuerySnapshot, Tails};
 

@@ -35,6 +35,10 @@ use overlay_core::moment::Moment;
 use overlay_engine::exchange::scan_relay::ScanRelay;
 use overlay_engine::execution::scheduled_plan::PlanScheduling;
 use overlay_membership::context::{CONFIRMATION_TIMEOUT, NodeContext};
+use overlay_results::billing::Billing;
+use overlay_results::query_registry::QueryRegistry;
+use overlay_results::spill::ResultWriter;
+use overlay_results::spill_files::SpillDirectory;
 use overlay_scheduler::cancellation::{CancelReason, CancelToken};
 use overlay_scheduler::cpu_pool::CpuPool;
 use overlay_scheduler::executor::ScanPool;
@@ -56,11 +60,7 @@ use super::result_cache::{self, ResultLookup, ResultRecorder};
 use super::runtimes::QueryRuntimes;
 use super::statement::RunningStatement;
 use super::tickets;
-use crate::billing::Billing;
 use crate::data::writes::TableWriter;
-use crate::results::query_registry::QueryRegistry;
-use crate::results::spill::ResultWriter;
-use crate::results::spill_files::SpillDirectory;
 
 /// The time after a deadline in which leaves report their gaps. A plan that is still running afterwards is dropped.
 const DEADLINE_GRACE: Duration = Duration::from_millis(500);

@@ -27,6 +27,7 @@ use overlay_core::{TableSchema, Team};
 use overlay_delivery::SpillReadCache;
 use overlay_membership::context::NodeContext;
 use overlay_planner::stored_views::with_built_in;
+use overlay_results::query_registry::{ChunkLookup, ReadyChunks};
 use overlay_scheduler::chunking;
 use overlay_scheduler::executor::ScanPool;
 use overlay_scheduler::fairness::{self, Cost, Flow, Share};
@@ -38,7 +39,6 @@ use tokio::sync::{oneshot, watch};
 use tokio::task::JoinSet;
 
 use super::runner::QueryRunner;
-use crate::results::query_registry::{ChunkLookup, ReadyChunks};
 
 /// How often a waiting reader marks its query as active. Well below `idle_s`.
 const TOUCH_INTERVAL: Duration = Duration::from_secs(2);

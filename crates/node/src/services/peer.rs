@@ -17,6 +17,7 @@ use overlay_engine::exchange::scan_relay::{ScanRelay, ScanStream};
 use overlay_engine::message::{BranchFailure, ScanMessage, ScanRequest};
 use overlay_engine::scan::Output;
 use overlay_membership::context::{NodeContext, ScanGuard};
+use overlay_results::billing::Billing;
 use overlay_rpc::adopted_links::AdoptedLinks;
 use overlay_rpc::peer_link::PeerLinks;
 use overlay_rpc::peer_service::PeerService;
@@ -30,7 +31,6 @@ use overlay_transport::services::{
 };
 
 use super::trace::Tracer;
-use crate::billing::Billing;
 use crate::data::live::LiveTables;
 use crate::data::live::replication::LogReplicas;
 use crate::data::replicas::ReplicaTransfers;

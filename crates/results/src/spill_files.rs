@@ -66,7 +66,7 @@ impl SpillDirectory {
     }
 
     /// Returns an empty file, which is created on its first write.
-    pub(crate) fn new_file(&self, id: QueryId) -> Arc<DiskSpillFile> {
+    pub fn new_file(&self, id: QueryId) -> Arc<DiskSpillFile> {
         let number = self.next_file_number.fetch_add(1, Ordering::Relaxed);
         Arc::new(DiskSpillFile {
             path: self.dir.join(format!("{id}-{number}.rows")),
@@ -94,7 +94,7 @@ pub(crate) fn remove_dir_if_exists(dir: &Path) -> io::Result<()> {
 }
 
 /// Returns the reason code for a failed write.
-pub(crate) fn write_error_reason(error: &io::Error) -> Reason {
+pub fn write_error_reason(error: &io::Error) -> Reason {
     match error.kind() {
         io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => Reason::SpillFull,
         _ => Reason::SpillIo,
@@ -102,7 +102,7 @@ pub(crate) fn write_error_reason(error: &io::Error) -> Reason {
 }
 
 /// One spill file of one query.
-pub(crate) struct DiskSpillFile {
+pub struct DiskSpillFile {
     path: PathBuf,
     /// The bytes reserved from `budget`.
     bytes: AtomicU64,

@@ -25,8 +25,8 @@ use overlay_scheduler::meter::{Meter, Usage};
 use overlay_scheduler::share::Flow;
 use parking_lot::Mutex;
 
-use super::query_registry::QueryRegistry;
-use super::spill_files::{SpillDirectory, SpillFileWriter, write_error_reason};
+use crate::query_registry::QueryRegistry;
+use crate::spill_files::{SpillDirectory, SpillFileWriter, write_error_reason};
 
 /// Stores the rows of results in the registry, and spills them to disk when memory is full.
 ///
@@ -36,7 +36,7 @@ pub struct ResultWriter {
     registry: Arc<GuardedState<QueryRegistry>>,
     files: SpillDirectory,
     /// The strategy for new results.
-    pub(crate) chunking: Mutex<Arc<dyn Chunking>>,
+    pub chunking: Mutex<Arc<dyn Chunking>>,
     reservations: ResultReservations,
 }
 
@@ -54,7 +54,7 @@ impl ResultWriter {
     }
 
     /// Waits for space for an estimated number of rows, and reserves it until the returned value is dropped.
-    pub(crate) async fn reserve(
+    pub async fn reserve(
         &self,
         spec: &QuerySpec,
         rows: Option<u64>,
@@ -64,17 +64,17 @@ impl ResultWriter {
         self.reservations.reserve(rows, schema, &Flow(spec.team.clone()), deadline.since(self.node.now())).await
     }
 
-    pub(crate) fn reserved_bytes(&self) -> u64 {
+    pub fn reserved_bytes(&self) -> u64 {
         self.reservations.reserved_bytes()
     }
 
     /// Removes all files when the node stops.
-    pub(crate) fn clear(&self) {
+    pub fn clear(&self) {
         self.files.clear();
     }
 
     /// Opens the result of a query for rows, and returns the encoding in which they will be sent.
-    pub(crate) async fn open(
+    pub async fn open(
         &self,
         id: QueryId,
         spec: &QuerySpec,
@@ -99,7 +99,7 @@ impl ResultWriter {
     }
 
     /// Returns a writer that spills the rows of this result.
-    pub(crate) fn writer(&self, id: QueryId) -> SpillFileWriter<'_> {
+    pub fn writer(&self, id: QueryId) -> SpillFileWriter<'_> {
         SpillFileWriter::new(&self.files, id)
     }
 
@@ -133,7 +133,7 @@ impl ResultWriter {
     }
 
     /// Stores rows in memory or on disk. Stores none of them if any row is too large to deliver.
-    pub(crate) async fn store_rows(
+    pub async fn store_rows(
         &self,
         rows: RowSlice,
         partial: bool,
@@ -188,7 +188,7 @@ impl ResultWriter {
     }
 
     /// Loads a chunk, reading any spilled rows from disk.
-    pub(crate) async fn load_chunk(
+    pub async fn load_chunk(
         &self,
         plan: ChunkPlan,
         mut cache: SpillReadCache,

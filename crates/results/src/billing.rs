@@ -27,7 +27,7 @@ use overlay_scheduler::guarded_state::GuardedState;
 use overlay_scheduler::meter::{Meter, Usage};
 use overlay_scheduler::share::{Flow, Share};
 
-use crate::results::query_registry::QueryRegistry;
+use crate::query_registry::QueryRegistry;
 
 /// The cost of receiving and rejecting a request: the server's HTTP/2 and gRPC work, which runs outside the CPU pool.
 /// At thousands of requests per second, it measured 0.08 ms on one machine and 0.05 ms on another that is twice as
@@ -52,7 +52,7 @@ pub struct Billing {
 }
 
 /// Charges a query for the CPU time of colocated nodes. It charges on drop, so cancelled and timed-out queries pay too.
-pub(crate) struct ColocatedCpuCharge<'a> {
+pub struct ColocatedCpuCharge<'a> {
     billing: &'a Billing,
     share: Share,
     sink: &'a CoverageSink,
@@ -76,7 +76,7 @@ impl Drop for ColocatedCpuCharge<'_> {
 ///
 /// The job owns this guard, not the task that awaits the job. A stalled reader is never polled again, and would hold
 /// other flows back for work that finished long ago.
-pub(crate) struct BacklogGuard {
+pub struct BacklogGuard {
     /// Weak, because `Billing` owns the pool, which owns the job.
     billing: Weak<Billing>,
     share: Share,
@@ -113,7 +113,7 @@ impl Billing {
     }
 
     /// Registers pending work for a share. Returns `None` if work is scheduled in order of arrival.
-    pub(crate) fn register_backlog(self: &Arc<Self>, share: &Share) -> Option<BacklogGuard> {
+    pub fn register_backlog(self: &Arc<Self>, share: &Share) -> Option<BacklogGuard> {
         (share.weight > 0).then(|| {
             self.registry.lock().begin_result_work(share);
             BacklogGuard { billing: Arc::downgrade(self), share: share.clone() }
@@ -121,7 +121,7 @@ impl Billing {
     }
 
     /// Charges a team for a rejected request.
-    pub(crate) fn bill_rejection(&self, share: &Share) {
+    pub fn bill_rejection(&self, share: &Share) {
         let is_ordered_by_share = {
             let mut registry = self.registry.lock();
             registry.charge_overhead(share, Cost::cpu(REJECTION_COST));
@@ -133,14 +133,14 @@ impl Billing {
     }
 
     /// Charges a team for a direct read, which the serving node has already scheduled.
-    pub(crate) fn bill_direct_read(&self, share: &Share, usage: Usage) {
+    pub fn bill_direct_read(&self, share: &Share, usage: Usage) {
         let team = share.flow.0.as_ref().filter(|team| self.node.membership.config().teams.contains_key(*team));
         let cost = Cost { bytes_sent: usage.bytes_sent, ..Cost::cpu(usage.cpu) };
         self.registry.lock().charge_overhead(&self.build_share(share.query, team, share.client), cost);
     }
 
     /// Returns the flow, client and weight under which a query is billed.
-    pub(crate) fn query_share(&self, id: QueryId, spec: &QuerySpec, client: &str) -> Share {
+    pub fn query_share(&self, id: QueryId, spec: &QuerySpec, client: &str) -> Share {
         self.build_share(id, spec.team.as_ref(), checksum(client.as_bytes()))
     }
 
@@ -152,7 +152,7 @@ impl Billing {
 
     /// Runs work for an added partition under the same scheduling as queries, and bills it to the team. All of a team's
     /// writes count as one client.
-    pub(crate) async fn run_write_job<T>(
+    pub async fn run_write_job<T>(
         &self,
         partition: &PartitionId,
         team: Option<&Team>,
@@ -162,7 +162,7 @@ impl Billing {
     }
 
     /// Like [`Billing::run_write_job`], for work that is identified by `job`.
-    pub(crate) async fn run_as_write<T>(&self, job: QueryId, team: Option<&Team>, work: impl Future<Output = T>) -> T {
+    pub async fn run_as_write<T>(&self, job: QueryId, team: Option<&Team>, work: impl Future<Output = T>) -> T {
         let configured_team = team.filter(|team| self.node.membership.config().teams.contains_key(*team));
         let share = self.build_share(job, configured_team, WRITES_CLIENT_ID);
         let slice = self.pool.long_time_slice(&share).await;
@@ -174,12 +174,12 @@ impl Billing {
     }
 
     /// Returns the share under which nodes schedule a query's work.
-    pub(crate) fn scheduling_share(&self, id: QueryId) -> Share {
+    pub fn scheduling_share(&self, id: QueryId) -> Share {
         self.registry.lock().scheduling_share(id)
     }
 
     /// Charges a query for its planning time.
-    pub(crate) fn bill_planning(&self, id: QueryId, cpu: Duration) {
+    pub fn bill_planning(&self, id: QueryId, cpu: Duration) {
         self.registry.lock().charge(id, Cost::cpu(cpu), 0);
     }
 
@@ -188,12 +188,12 @@ impl Billing {
     ///
     /// Without this, a team whose work runs on five nodes would get five times the CPU of a team whose work runs here,
     /// as frontend work does. This follows distributed start-time fair queueing (Wang and Merchant, FAST 2007).
-    pub(crate) fn charge_colocated_cpu<'a>(&'a self, id: QueryId, sink: &'a CoverageSink) -> ColocatedCpuCharge<'a> {
+    pub fn charge_colocated_cpu<'a>(&'a self, id: QueryId, sink: &'a CoverageSink) -> ColocatedCpuCharge<'a> {
         ColocatedCpuCharge { billing: self, share: self.scheduling_share(id), sink }
     }
 
     /// Runs `work` and returns its output and CPU time. The future may wait and move between threads.
-    pub(crate) async fn measure_cpu<T>(&self, work: impl Future<Output = T>) -> (T, Duration) {
+    pub async fn measure_cpu<T>(&self, work: impl Future<Output = T>) -> (T, Duration) {
         let mut work = pin!(work);
         let mut cpu = Duration::ZERO;
         let measured = poll_fn(|context| {
@@ -207,7 +207,7 @@ impl Billing {
 
     /// Returns the next rows of a plan. Adds the local CPU time to `meter`, which is `None` if the plan meters itself.
     /// Time spent waiting for other nodes is not counted.
-    pub(crate) async fn next_rows(
+    pub async fn next_rows(
         &self,
         rows: &mut BoxStream<'static, Result<RowSlice>>,
         meter: Option<&Meter>,

@@ -20,7 +20,7 @@ use overlay_core::moment::Moment;
 use overlay_engine::exchange::timeline::{GAPS_MAX, ScanFault, ScanSpan, Timeline};
 use overlay_scheduler::share::Flow;
 
-use super::query_outcome::{Outcome, QueryTotals};
+use crate::query_outcome::{Outcome, QueryTotals};
 
 /// The number of ended queries that are retained. Admission bounds the number of active ones.
 const ENDED_MAX: usize = 1000;
@@ -94,7 +94,7 @@ impl QueryLog {
     }
 
     /// Records that a query was queued.
-    pub(super) fn submit(&mut self, id: QueryId, kind: &QueryKind, flow: Flow, now: Moment) {
+    pub fn submit(&mut self, id: QueryId, kind: &QueryKind, flow: Flow, now: Moment) {
         self.records.insert(id, Arc::new(Record::new(id, kind, flow, now)));
     }
 
@@ -120,7 +120,7 @@ impl QueryLog {
     }
 
     /// Records that a query left the queue.
-    pub(super) fn start(&mut self, id: QueryId, now: Moment) {
+    pub fn start(&mut self, id: QueryId, now: Moment) {
         if let Some(record) = self.records.get_mut(&id).map(Arc::make_mut) {
             (record.state, record.started_at) = (QueryState::Running, Some(now));
             self.totals.queue_wait.record(now.since(record.submitted_at));
@@ -149,7 +149,7 @@ impl QueryLog {
     }
 
     /// Records the end of a query, and discards the oldest record if there are too many. Call once per query.
-    pub(super) fn end(
+    pub fn end(
         &mut self,
         id: QueryId,
         state: QueryState,
