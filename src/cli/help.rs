@@ -1,9 +1,9 @@
 //! The layout of `-h` and `--help`: commands in groups, and rarely used options in the long help only.
 
 use clap::{Command, CommandFactory};
+use overlay_output::table::wrap;
 
 use super::commands::Arguments;
-use super::output::table::wrap;
 
 /// The commands that the help lists. Any other is also a subcommand of one of these.
 const COMMAND_GROUPS: [(&str, &[&str]); 4] = [

@@ -6,7 +6,8 @@
 //! - `target` resolves the configuration and node that a command addresses, and `access` how it connects.
 //! - `local_state` and `unconfigured` support clusters without a configuration file.
 //! - `spawn` starts and stops node processes.
-//! - `output`, `error` and `interrupt` handle results, errors and Ctrl-C.
+//! - `error` and `interrupt` handle errors and Ctrl-C.
+//! - [`overlay_output`] writes results. `empty_result` explains why one has no rows, and `json` serializes reports.
 
 #[macro_use]
 mod stdout;
@@ -14,11 +15,12 @@ mod stdout;
 mod access;
 mod arguments;
 mod commands;
+mod empty_result;
 mod error;
 mod help;
 mod interrupt;
+mod json;
 mod local_state;
-mod output;
 mod spawn;
 mod target;
 mod unconfigured;

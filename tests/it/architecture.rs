@@ -79,6 +79,7 @@ fn heavy_dependencies_stay_in_their_layers() {
         ("overlay-air-quality", &["tonic"]),
         ("overlay-config", &["datafusion-common", "arrow-array", "tonic"]),
         ("overlay-delivery", &["datafusion-common", "tonic"]),
+        ("overlay-output", &["datafusion-common", "tonic"]),
         ("overlay-frontend", &["datafusion-common"]),
         ("overlay-runtime", &["datafusion-common", "overlay-membership"]),
         ("overlay-membership", &["datafusion-common"]),
@@ -166,7 +167,7 @@ fn generic_tree_walks_stay_in_two_files() {
 
 #[test]
 fn platform_specific_code_stays_in_few_files() {
-    let allowed = ["crates/host/", "src/cli/output/destination.rs", "crates/config-file/src/lib.rs"];
+    let allowed = ["crates/host/", "crates/output/src/destination.rs", "crates/config-file/src/lib.rs"];
     let patterns = [
         "rustix",
         "libc::",

@@ -7,9 +7,9 @@ use overlay_columnar::encoding::ENCODINGS;
 use overlay_core::Date;
 use overlay_core::api::request::BoundingBox;
 use overlay_core::time_zone::TimeZone;
+use overlay_output::OutputFormat;
 
 use super::strategies::strategy_help;
-use crate::cli::output::OutputFormat;
 
 #[derive(Debug, Args)]
 pub struct RangeArgs {

@@ -1,8 +1,7 @@
 //! Help text that lists the columns and functions available in SQL.
 
 use overlay_core::observations;
-
-use crate::cli::output::table::{TextTable, wrap};
+use overlay_output::table::{TextTable, wrap};
 
 /// The functions provided in addition to standard SQL.
 const FUNCTIONS: [(&str, &str); 15] = [

@@ -3,13 +3,13 @@
 use clap::{ArgGroup, Args, Subcommand};
 use overlay_air_quality::declare::parse_duration;
 use overlay_core::plural::plural;
+use overlay_output::table::TextTable;
 use overlay_transport::objects::{AlertState, AlertStatus, NewAlert, ObjectRequest};
 
 use super::call_leader;
 use crate::cli::arguments::GlobalArgs;
 use crate::cli::error::{CliError, Exit};
-use crate::cli::output::table::TextTable;
-use crate::cli::output::to_json;
+use crate::cli::json::to_json;
 
 #[derive(Debug, Subcommand)]
 pub enum AlertCommand {

@@ -3,12 +3,13 @@
 use std::time::Duration;
 
 use overlay_core::api::metrics::{FlowMetrics, Metrics};
+use overlay_output::table::format_count;
+use overlay_output::{Column, NO_TEAM, tabulate};
 
 use super::call_leader;
 use crate::cli::arguments::{GlobalArgs, ListArgs, ListFormat};
 use crate::cli::error::{CliError, Exit};
-use crate::cli::output::table::format_count;
-use crate::cli::output::{Column, NO_TEAM, tabulate, to_json};
+use crate::cli::json::to_json;
 
 /// Prints the admission statistics. Exits with 1 if the Leader is not healthy.
 pub fn run(global: &GlobalArgs, arguments: &ListArgs) -> Result<Exit, CliError> {

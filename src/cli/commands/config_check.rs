@@ -8,13 +8,13 @@ use overlay_config::join_host_port;
 use overlay_core::DateRange;
 use overlay_host::os;
 use overlay_node::fingerprint;
+use overlay_output::table::TextTable;
 use overlay_transport::members::MemberConnection;
 
 use super::call_leader;
 use super::members::call_members;
 use crate::cli::arguments::{GlobalArgs, OverrideArgs};
 use crate::cli::error::{CliError, Exit};
-use crate::cli::output::table::TextTable;
 use crate::cli::target::Target;
 
 const STATUS_TIMEOUT: Duration = Duration::from_secs(5);

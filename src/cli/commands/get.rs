@@ -5,8 +5,8 @@ use overlay_core::api::request::{QueryKind, RangeFilter};
 
 use super::query;
 use crate::cli::arguments::{GetArgs, GlobalArgs};
+use crate::cli::empty_result::QueryExecutor;
 use crate::cli::error::{CliError, Exit};
-use crate::cli::output::empty_result::QueryExecutor;
 use crate::cli::target;
 
 /// Maximum number of keys per request. More would exceed the statement length limit.

@@ -2,12 +2,12 @@
 
 use overlay_host::{CacheReport, EntryKind};
 use overlay_node::query::host_cache;
+use overlay_output::table::{TextTable, format_bytes, format_count};
 use serde_json::json;
 
 use super::HostCacheCommand;
 use crate::cli::arguments::{GlobalArgs, OverrideArgs};
 use crate::cli::error::{CliError, Exit};
-use crate::cli::output::table::{TextTable, format_bytes, format_count};
 use crate::cli::target::Target;
 
 /// Maximum number of entries in the table, which lists the largest first.

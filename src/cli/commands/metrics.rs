@@ -7,12 +7,12 @@ use overlay_core::NodeId;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::metrics::Metrics;
 use overlay_core::api::prometheus::{self, ScrapeFormat};
+use overlay_output::table::{CLUSTER_COLUMNS, TextTable};
 
 use super::metrics_table;
 use crate::cli::arguments::{GlobalArgs, MetricsArgs, MetricsFormat, OverrideArgs};
 use crate::cli::error::{CliError, Exit};
-use crate::cli::output::table::{CLUSTER_COLUMNS, TextTable};
-use crate::cli::output::to_json;
+use crate::cli::json::to_json;
 use crate::cli::target::{self, Target};
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);

@@ -5,9 +5,8 @@ use std::time::Duration;
 
 use overlay_core::api::metrics::Metrics;
 use overlay_core::plural::plural;
-
-use crate::cli::output::table::{format_bytes, format_count};
-use crate::cli::output::{Column, tabulate};
+use overlay_output::table::{format_bytes, format_count};
+use overlay_output::{Column, tabulate};
 
 /// Placeholder for a metric that the node's platform does not provide.
 const UNKNOWN: &str = "unknown";

@@ -6,12 +6,13 @@ use std::time::Duration;
 use overlay_core::api::status::{NodeStatus, PartitionStatus};
 use overlay_core::plural::{agree, plural};
 use overlay_core::{NodeId, Team};
+use overlay_output::table::{TextTable, format_count};
+use overlay_output::unassigned_days;
 
 use super::call_leader;
 use crate::cli::arguments::{GlobalArgs, ListArgs, ListFormat};
 use crate::cli::error::{CliError, Exit};
-use crate::cli::output::table::{TextTable, format_count};
-use crate::cli::output::{to_json, unassigned_days};
+use crate::cli::json::to_json;
 
 /// Prints the partitions as the Leader sees them.
 pub fn run(global_args: &GlobalArgs, arguments: &ListArgs) -> Result<Exit, CliError> {

@@ -7,13 +7,13 @@ use overlay_core::NodeId;
 use overlay_core::api::status::{LinkStatus, NodeStatus};
 use overlay_core::ids::join_ids;
 use overlay_core::plural::{agree, plural};
+use overlay_output::table::TextTable;
 use serde::Serialize;
 
 use super::{call_leader, faults};
 use crate::cli::arguments::{GlobalArgs, ListArgs, ListFormat, OverrideArgs};
 use crate::cli::error::{CliError, Exit};
-use crate::cli::output::table::TextTable;
-use crate::cli::output::to_json;
+use crate::cli::json::to_json;
 use crate::cli::target::{self, Target};
 
 /// A link, and how its ends are connected.

@@ -19,18 +19,18 @@ use overlay_core::plural::plural;
 use overlay_core::{DateRange, Team};
 use overlay_engine::message::ScanPath;
 use overlay_node::query::host_cache;
+use overlay_output::chunk_sizes::ChunkSizes;
+use overlay_output::footer::{self, ClientTiming};
+use overlay_output::{OutputFileFormat, OutputFormat, RowOutput, WriteError, destination};
 use overlay_planner::plan_cache::RowSelection;
 use overlay_sql::rejection::SQL_BYTES_MAX;
 
 use super::get::KeySearch;
 use super::local::{self, LocalTables};
 use crate::cli::arguments::{GlobalArgs, OverrideArgs, RangeArgs, ResultArgs, SqlArgs};
+use crate::cli::empty_result::{self, QueryExecutor};
 use crate::cli::error::{CliError, Exit};
 use crate::cli::interrupt::{Interrupt, interrupted_error};
-use crate::cli::output::chunk_sizes::ChunkSizes;
-use crate::cli::output::empty_result::{self, QueryExecutor};
-use crate::cli::output::footer::{self, ClientTiming};
-use crate::cli::output::{OutputFileFormat, OutputFormat, RowOutput, WriteError, destination};
 use crate::cli::target::{self, Target};
 
 /// Time allowed after Ctrl-C to cancel the query on the Leader and flush the output.

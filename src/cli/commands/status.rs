@@ -9,14 +9,15 @@ use overlay_core::api::failure::Failure;
 use overlay_core::api::status::{MemberStatus, NodeStatus};
 use overlay_core::plural::plural;
 use overlay_core::{Date, DateRange, NodeId, Role, date_summary};
+use overlay_output::snapshot::{CLEAR_SCREEN, render_nodes, render_tables_and_queries, render_teams};
+use overlay_output::table::{TextTable, format_count};
+use overlay_output::unassigned_days;
 use overlay_runtime::state_dir;
 
 use crate::cli::arguments::{GlobalArgs, ListFormat, OverrideArgs, StatusArgs};
 use crate::cli::error::{CliError, Exit};
 use crate::cli::interrupt::Interrupt;
-use crate::cli::output::snapshot::{CLEAR_SCREEN, render_nodes, render_tables_and_queries, render_teams};
-use crate::cli::output::table::{TextTable, format_count};
-use crate::cli::output::{to_json, unassigned_days};
+use crate::cli::json::to_json;
 use crate::cli::target::{self, Target};
 
 /// Timeout for one status request.

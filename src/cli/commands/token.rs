@@ -7,6 +7,7 @@ use overlay_cluster::tokens::{AccessRole, AccessToken};
 use overlay_config::{DEFAULT_TEAM, is_name};
 use overlay_core::api::table_scope::TableScope;
 use overlay_host::os;
+use overlay_output::table::TextTable;
 use overlay_runtime::key_file;
 use overlay_transport::credential::{TOKEN_PREFIX, token_hash};
 use overlay_transport::members::MemberConnection;
@@ -15,8 +16,7 @@ use serde_json::{Map, Value};
 use super::members::call_members;
 use crate::cli::arguments::{GlobalArgs, ListArgs, ListFormat, OverrideArgs};
 use crate::cli::error::{CliError, Exit};
-use crate::cli::output::table::TextTable;
-use crate::cli::output::to_json;
+use crate::cli::json::to_json;
 use crate::cli::target::Target;
 
 const COLUMNS: [&str; 7] = ["name", "team", "role", "state", "created", "expires", "tables"];

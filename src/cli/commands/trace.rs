@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use overlay_cluster::routing::trace::{Trace, TraceBranch, TraceHop};
 use overlay_core::NodeId;
+use overlay_output::table::{TextTable, format_count};
 
 use crate::cli::arguments::{GlobalArgs, ListFormat, OverrideArgs, TraceArgs};
 use crate::cli::error::{CliError, Exit};
-use crate::cli::output::table::{TextTable, format_count};
-use crate::cli::output::to_json;
+use crate::cli::json::to_json;
 use crate::cli::target::{self, Target};
 
 /// Runs a trace and prints it. Exits with 1 if any node was not reached.

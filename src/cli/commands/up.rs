@@ -8,6 +8,8 @@ use overlay_core::NodeId;
 use overlay_core::api::status::{CONFIGURATIONS_DIFFER, NodeStatus};
 use overlay_core::plural::plural;
 use overlay_host::os;
+use overlay_output::table::{TextTable, format_count};
+use overlay_output::unassigned_days;
 use overlay_runtime::key_file::{self, KeyError};
 use overlay_runtime::state_dir;
 
@@ -16,8 +18,6 @@ use super::{faults, status};
 use crate::cli::access::console_url;
 use crate::cli::arguments::{DownArgs, GlobalArgs, UpArgs};
 use crate::cli::error::{CliError, Exit};
-use crate::cli::output::table::{TextTable, format_count};
-use crate::cli::output::unassigned_days;
 use crate::cli::spawn::{self, Lifetime, NodeProcess};
 use crate::cli::target::{self, Target};
 use crate::cli::{local_state, unconfigured};

@@ -19,12 +19,13 @@ use overlay_core::plural::plural;
 use overlay_export::archive::{Archive, Snapshot, Table};
 
 pub use self::restore::RestoreArgs;
+use overlay_output::table::{format_bytes, format_count};
+use overlay_output::unassigned_days;
+
 use super::table::export::check_complete;
 use super::table::{hidden_table_message, to_cli_error};
 use crate::cli::arguments::GlobalArgs;
 use crate::cli::error::{CliError, Exit};
-use crate::cli::output::table::{format_bytes, format_count};
-use crate::cli::output::unassigned_days;
 use crate::cli::target;
 
 /// The number of partitions in transit. Each is held in memory, and occupies one of a node's few transfer slots.

@@ -3,8 +3,9 @@
 use std::env;
 use std::io::{self, IsTerminal, Write};
 
+use overlay_output::table::wrap;
+
 use super::diagram::DEAD_MARKER;
-use crate::cli::output::table::wrap;
 
 /// Maximum line width, including the margin.
 const WIDTH: usize = 79;

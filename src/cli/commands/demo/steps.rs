@@ -7,6 +7,7 @@ use overlay_core::api::request::{QueryKind, RangeFilter};
 use overlay_core::api::status::{MemberStatus, NodeStatus};
 use overlay_core::plural::plural;
 use overlay_core::{DateRange, NodeId, Role};
+use overlay_output::table::{TextTable, format_bytes, format_count, wrap};
 
 use super::printer::{Printer, Style};
 use super::queries::{QueryResult, RunningQuery, run_command};
@@ -14,7 +15,6 @@ use super::sandbox::{DemoData, Sandbox};
 use super::{DemoError, diagram, summary};
 use crate::cli::arguments::DemoArgs;
 use crate::cli::error::{CliError, Exit};
-use crate::cli::output::table::{TextTable, format_bytes, format_count, wrap};
 
 /// The range query selects good to moderate PM2.5 concentrations, in µg/m³.
 const PARAMETER: &str = "PM2.5";

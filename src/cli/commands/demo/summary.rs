@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 
 use overlay_core::NodeId;
 use overlay_core::plural::plural;
+use overlay_output::table::{TextTable, format_bytes, format_count};
+use overlay_output::{footer, write_table};
 
 use super::queries::QueryResult;
 use crate::cli::error::{CliError, Exit};
-use crate::cli::output::table::{TextTable, format_bytes, format_count};
-use crate::cli::output::{self, footer};
 
 /// Formats a row count: `1,200 rows`.
 pub fn format_rows(count: u64) -> String {
@@ -18,7 +18,7 @@ pub fn format_rows(count: u64) -> String {
 /// Formats the first rows as a table, followed by the number of remaining rows.
 pub fn first_rows(result: &QueryResult, shown_max: usize) -> Result<String, CliError> {
     let mut text = Vec::new();
-    output::write_table(&mut text, &result.schema, &result.batches, Some(shown_max), 0)
+    write_table(&mut text, &result.schema, &result.batches, Some(shown_max), 0)
         .map_err(|error| CliError::with_cause(Exit::FAILED, "cannot format the rows of the demo summary", &error))?;
     let table = String::from_utf8_lossy(&text);
     Ok(match result.footer.rows.saturating_sub(shown_max as u64) {

@@ -5,13 +5,13 @@ use overlay_core::plural::{agree, plural};
 use overlay_core::{Date, DateRange, NodeId, Team};
 use overlay_membership::unassigned_days::UnassignedDaySet;
 use overlay_node::{DataSource, LocalDates};
+use overlay_output::table::{format_bytes, format_count};
 use overlay_storage::{Error, PartitionDir};
 use rayon::prelude::*;
 
 use super::finding::Finding;
 use super::missing_partitions::abbreviate;
 use super::unassigned_days::date_range_hint;
-use crate::cli::output::table::{format_bytes, format_count};
 use crate::cli::target::{ingest_command, repair_command};
 
 /// Maximum cache size for which digests are verified. For a larger cache, only file lengths are compared.

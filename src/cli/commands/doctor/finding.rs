@@ -7,7 +7,7 @@ use overlay_core::plural::plural;
 use serde::Serialize;
 
 use crate::cli::error::{CliError, Exit};
-use crate::cli::output::to_json;
+use crate::cli::json::to_json;
 
 /// The severity of a finding.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]

@@ -6,10 +6,10 @@ use overlay_config::Config;
 use overlay_core::NodeId;
 use overlay_host::HostDirectory;
 use overlay_node::query::host_cache;
+use overlay_output::table::format_bytes;
 
 use super::finding::Finding;
 use super::probe::Probe;
-use crate::cli::output::table::format_bytes;
 
 /// Reports the transport of each link and the state of the host cache. Returns no findings if no local node is running.
 pub fn check_host_sharing(config: &Config, local_nodes: &[NodeId], probes: &[Probe]) -> Vec<Finding> {

@@ -10,6 +10,7 @@ use overlay_config::{Config, ProcessConfig};
 use overlay_core::NodeId;
 use overlay_core::plural::{agree, plural};
 use overlay_host::os::{DiskSpace, disk_space};
+use overlay_output::table::format_bytes;
 use overlay_runtime::key_file::{self, KeyError};
 use overlay_runtime::{log, state_dir};
 use overlay_transport::tls::NodeTls;
@@ -18,7 +19,6 @@ use super::finding::Finding;
 use super::probe::{Probe, ProbeOutcome, conflicting_address};
 use crate::cli::arguments::GlobalArgs;
 use crate::cli::local_state;
-use crate::cli::output::table::format_bytes;
 use crate::cli::target::Target;
 
 /// Free bytes below which `doctor` warns. A node writes its state and up to 32 MiB of logs.

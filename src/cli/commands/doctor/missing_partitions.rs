@@ -8,11 +8,11 @@ use overlay_config::Config;
 use overlay_core::NodeId;
 use overlay_core::api::status::PartitionStatus;
 use overlay_core::plural::{agree, plural};
+use overlay_output::table::format_count;
 use overlay_runtime::log;
 
 use super::finding::Finding;
 use super::probe::{Probe, is_gone, leader_status};
-use crate::cli::output::table::format_count;
 
 /// Returns findings based on the current Leader's status, or none if the Leader did not respond.
 pub fn check(config: &Config, probes: &[Probe], config_flag: &str) -> Vec<Finding> {

@@ -7,12 +7,12 @@ use overlay_core::NodeId;
 use overlay_core::api::status::{MemberStatus, NodeStatus};
 use overlay_core::plural::{agree, plural};
 use overlay_node::fingerprint;
+use overlay_output::table::format_count;
 
 use super::clocks::format_millis;
 use super::finding::Finding;
 use super::probe::{ClockOffset, Probe, ProbeOutcome, conflicting_address};
 use crate::cli::commands::status::describe_no_majority;
-use crate::cli::output::table::format_count;
 use crate::cli::target::Target;
 
 /// Returns a problem for each side of the cluster that responds and has no majority.

@@ -7,10 +7,10 @@ use overlay_core::api::response::UnassignedDays;
 use overlay_core::{Date, Team, date_summary};
 use overlay_membership::unassigned_days::{UnassignedDay, UnassignedDaySet};
 use overlay_node::local_row_counts;
+use overlay_output::unassigned_days::summary_lines;
 
 use super::finding::Finding;
 use super::probe::{Probe, leader_status};
-use crate::cli::output::unassigned_days::summary_lines;
 
 /// Returns, for each dataset, the days on this host that are outside every team's date range.
 pub fn find_local(config: &Config) -> Vec<UnassignedDaySet> {

@@ -10,6 +10,7 @@ use overlay_core::{DateRange, PartitionId};
 use overlay_ingest::Dataset;
 use overlay_ingest::progress::TerminalProgress;
 use overlay_ingest::run::{RunOptions, run as ingest};
+use overlay_output::table::format_count;
 use overlay_storage::replicas::IMPORTED_DATASET_NAME;
 use overlay_storage::{Error, Layout, PartitionDir};
 use tempfile::TempDir;
@@ -20,7 +21,6 @@ use super::{Import, parser_stopped, spawn_parser};
 use crate::cli::arguments::ImportOptions;
 use crate::cli::error::{CliError, Exit};
 use crate::cli::interrupt::Interrupt;
-use crate::cli::output::table::format_count;
 
 /// Maximum number of skipped files that are listed by name.
 const SKIPPED_FILES_SHOWN: usize = 10;

@@ -29,6 +29,7 @@ use overlay_core::table::Granularity;
 use overlay_core::{Date, TableSchema, readings};
 use overlay_host::os;
 use overlay_import::{ExistingTable, Input, Options, Prepared, PresetChoice};
+use overlay_output::table::format_count;
 
 use super::download::{Download, Downloader};
 use super::write::Rows;
@@ -36,7 +37,6 @@ use super::{Import, parser_stopped, spawn_parser};
 use crate::cli::arguments::{AIRNOW_FEED, FeedArgs};
 use crate::cli::commands::table::to_cli_error;
 use crate::cli::error::{CliError, Exit};
-use crate::cli::output::table::format_count;
 
 /// The files of an hour, with their presets.
 const FILES: [(&str, &str); 2] = [("HourlyData", "airnow-hourlydata"), ("HourlyAQObs", "airnow-hourlyaqobs")];

@@ -4,9 +4,8 @@ use std::time::Duration;
 
 use indicatif::{ProgressBar, ProgressStyle};
 use overlay_import::{Phase, Progress};
+use overlay_output::table::format_count;
 use parking_lot::Mutex;
-
-use crate::cli::output::table::format_count;
 
 const TEMPLATE: &str = "{prefix:10} {bar:24} {msg}  {decimal_bytes_per_sec}  {eta} left";
 /// The template for an input of unknown size, such as a pipe.

@@ -12,6 +12,7 @@ use overlay_core::plural::{agree, plural};
 use overlay_core::table::Granularity;
 use overlay_core::upsert::UnstatedColumns;
 use overlay_core::{PartitionId, TableSchema, Team, observations, readings};
+use overlay_output::table::{format_bytes, format_count};
 use overlay_storage::PartitionDir;
 use overlay_transport::services::{TableWrite, WriteOutcome};
 
@@ -19,7 +20,6 @@ use super::Import;
 use super::progress::ImportProgress;
 use crate::cli::commands::table::{adoption_note, to_cli_error};
 use crate::cli::error::{CliError, Exit};
-use crate::cli::output::table::{format_bytes, format_count};
 
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
 /// How long Ctrl-C waits for the outcome of a write that the Leader may already be committing.

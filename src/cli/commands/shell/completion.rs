@@ -16,8 +16,8 @@ use rustyline::{Context, Helper};
 use tokio::runtime::Runtime;
 
 use crate::cli::arguments::GlobalArgs;
+use crate::cli::empty_result::QueryExecutor;
 use crate::cli::error::CliError;
-use crate::cli::output::empty_result::QueryExecutor;
 use crate::cli::target;
 
 /// How long a key press waits for the names of tables and columns.

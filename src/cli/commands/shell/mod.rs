@@ -10,6 +10,7 @@ use datafusion::sql::sqlparser::dialect::GenericDialect;
 use datafusion::sql::sqlparser::tokenizer::{Token, Tokenizer};
 use overlay_core::api::request::{DEFAULT_ENCODING, QueryKind};
 use overlay_core::time_zone::TimeZone;
+use overlay_output::{OutputFileFormat, OutputFormat, destination};
 use rustyline::error::ReadlineError;
 use rustyline::history::FileHistory;
 use rustyline::{CompletionType, Config, Editor};
@@ -18,7 +19,6 @@ use super::query;
 use crate::cli::arguments::{GlobalArgs, ResultArgs};
 use crate::cli::error::{CliError, Exit};
 use crate::cli::interrupt::Interrupt;
-use crate::cli::output::{OutputFileFormat, OutputFormat, destination};
 use completion::Completion;
 
 /// The number of statements in the history.

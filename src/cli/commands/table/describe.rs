@@ -8,6 +8,7 @@ use overlay_cluster::tables::{Origin, TableEntry, TableVersion, side_names};
 use overlay_columnar::row_writer::{RowFormat, RowWriter};
 use overlay_columnar::sql_type::sql_type;
 use overlay_core::TableSchema;
+use overlay_output::table::{TextTable, format_bytes, format_count};
 use overlay_planner::stored_views::with_built_in;
 use overlay_sql::NamedSchema;
 use serde_json::{Value, json};
@@ -15,8 +16,7 @@ use serde_json::{Value, json};
 use super::{NamedEntries, PAUSE_CAUSE};
 use crate::cli::arguments::ListFormat;
 use crate::cli::error::{CliError, Exit};
-use crate::cli::output::table::{TextTable, format_bytes, format_count};
-use crate::cli::output::to_json;
+use crate::cli::json::to_json;
 
 /// The properties of a column that [`describe_columns`] returns.
 const COLUMN_HEADINGS: [&str; 3] = ["column", "type", "role"];

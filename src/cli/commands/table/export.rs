@@ -14,13 +14,13 @@ use overlay_core::plural::plural;
 use overlay_core::{TableSchema, observations};
 use overlay_export::delta::DeltaTable;
 use overlay_ingest::CsvExporter;
+use overlay_output::table::{format_bytes, format_count};
+use overlay_output::{OutputFileFormat, RowOutput, unassigned_days};
 use overlay_storage::rows::concat_rows;
 use overlay_storage::{Error, PartitionDirWriter, PartitionReplica};
 
 use super::{fetch_entry, to_cli_error};
 use crate::cli::error::{CliError, Exit};
-use crate::cli::output::table::{format_bytes, format_count};
-use crate::cli::output::{OutputFileFormat, RowOutput, unassigned_days};
 
 /// Maximum number of partitions downloaded concurrently.
 const CONCURRENT_FETCHES_MAX: usize = 2;

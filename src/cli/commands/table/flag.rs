@@ -8,12 +8,12 @@ use overlay_core::TableSchema;
 use overlay_core::api::request::{QueryKind, QuerySpec};
 use overlay_core::plural::plural;
 use overlay_core::time_zone::TimeZone;
+use overlay_output::format_cells;
+use overlay_output::table::TextTable;
 use overlay_transport::services::TableEdit;
 
 use super::{NamedEntries, fetch_entries, find_entry, to_cli_error};
 use crate::cli::error::{CliError, Exit};
-use crate::cli::output::format_cells;
-use crate::cli::output::table::TextTable;
 
 #[derive(Debug, Args)]
 #[group(skip)]

@@ -5,6 +5,8 @@ use overlay_client::tables::new_change_id;
 use overlay_cluster::tables::history::format_time;
 use overlay_cluster::tables::{Change, Origin, TableEntry};
 use overlay_core::plural::plural;
+use overlay_output::footer::warn_if_stale;
+use overlay_output::table::{TextTable, format_count};
 use overlay_transport::services::TableEdit;
 use serde_json::{Value, json};
 
@@ -12,8 +14,6 @@ use super::describe::{print_csv, print_json};
 use super::{edit, find_entry, not_found, to_cli_error};
 use crate::cli::arguments::ListFormat;
 use crate::cli::error::{CliError, Exit};
-use crate::cli::output::footer::warn_if_stale;
-use crate::cli::output::table::{TextTable, format_count};
 
 const HEADINGS: [&str; 10] =
     [">version", "time", "user", "change", ">inserted", ">updated", ">deleted", ">rows", ">before", ">undone_by"];

@@ -25,11 +25,12 @@ use overlay_transport::services::TableEdit;
 
 use self::describe::{find_view, list, show, show_view};
 pub use self::export::ExportFormat;
+use overlay_output::footer::warn_if_stale;
+use overlay_output::table::format_count;
+
 use super::TableCommand;
 use crate::cli::arguments::{GlobalArgs, ListFormat};
 use crate::cli::error::{CliError, Exit};
-use crate::cli::output::footer::warn_if_stale;
-use crate::cli::output::table::format_count;
 use crate::cli::target;
 
 /// Catalog entries with their table names. A table that was changed on both sides of a network split has one entry

@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use overlay_output::table::TextTable;
 use serde_json::Value;
 
 use crate::cli::error::{CliError, Exit};
-use crate::cli::output::table::TextTable;
 
 /// The report sections that describe a run instead of measuring it.
 const METADATA_SECTIONS: [&str; 5] = ["about", "settings", "nodes", "config", "failures"];

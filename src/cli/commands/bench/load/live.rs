@@ -16,10 +16,9 @@ use overlay_bench::live_stats::{LiveStats, LiveStatsSnapshot};
 use overlay_client::Client;
 use overlay_core::api::snapshot::{ClusterSnapshot, NodeSnapshot};
 use overlay_core::plural::plural;
+use overlay_output::snapshot::{CLEAR_SCREEN, render_nodes, render_teams};
+use overlay_output::table::format_count;
 use overlay_transport::services::LogRequest;
-
-use crate::cli::output::snapshot::{CLEAR_SCREEN, render_nodes, render_teams};
-use crate::cli::output::table::format_count;
 
 const POLL_TIMEOUT: Duration = Duration::from_secs(1);
 /// The number of log lines shown per node.

@@ -36,6 +36,7 @@ use overlay_bench::schedule::WeightedChoice;
 use overlay_client::Client;
 use overlay_core::Team;
 use overlay_host::os;
+use overlay_output::table::terminal_width;
 use plan::{DEFAULT_CONCURRENCY, DEFAULT_DURATION_S, DEFAULT_REQUESTS};
 use report::LoadReport;
 use request::{MixQuery, SendOptions, send};
@@ -45,7 +46,6 @@ use tokio::sync::watch;
 use crate::cli::arguments::GlobalArgs;
 use crate::cli::error::{CliError, Exit};
 use crate::cli::interrupt::{Interrupt, interrupted_error};
-use crate::cli::output::table::terminal_width;
 use crate::cli::target;
 
 pub use arguments::{LoadArgs, parse_positive, parse_team};

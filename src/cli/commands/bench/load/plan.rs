@@ -7,12 +7,12 @@ use std::time::Duration;
 use overlay_bench::schedule::{Pace, Timing, WeightedChoice};
 use overlay_bench::workload::{REQUESTS_MAX, Workload};
 use overlay_core::Team;
+use overlay_output::table::format_count;
 
 use super::LoadArgs;
 use super::generator::{LoadRun, RequestSource};
 use super::request::{MixQuery, SendOptions};
 use crate::cli::error::{CliError, Exit};
-use crate::cli::output::table::format_count;
 
 pub const DEFAULT_REQUESTS: u64 = 100;
 pub const DEFAULT_CONCURRENCY: u64 = 10;

@@ -2,11 +2,10 @@
 
 use overlay_bench::breakdown::Breakdown;
 use overlay_bench::summary::RunSummary;
+use overlay_output::table::{format_bytes, format_count};
+use overlay_output::{Column, tabulate};
 use serde::Serialize;
 use serde_json::{Map, Value};
-
-use crate::cli::output::table::{format_bytes, format_count};
-use crate::cli::output::{Column, tabulate};
 
 /// The results of a load run.
 #[derive(Debug, Clone, Serialize)]

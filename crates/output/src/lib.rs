@@ -5,7 +5,7 @@
 //!
 //! - `format` and [`destination`] select the format and open the output.
 //! - [`table`] renders aligned tables, `markdown` those of reports, and [`snapshot`] the live view of a cluster.
-//! - [`footer`], [`empty_result`] and [`unassigned_days`] produce the summary and notes for stderr.
+//! - [`footer`], [`chunk_sizes`] and [`unassigned_days`] produce the summary and notes for stderr.
 
 use std::io::{self, BufWriter, IntoInnerError, IsTerminal, Write};
 use std::path::Path;
@@ -19,21 +19,18 @@ use flate2::write::GzEncoder;
 use overlay_columnar::row_writer::RowWriter;
 use overlay_columnar::text::values;
 use overlay_core::plural::plural;
-use serde::Serialize;
 
-use super::error::{CliError, Exit};
 use destination::PartFile;
 use table::{TextTable, format_count, terminal_width};
 
-pub(crate) mod chunk_sizes;
-pub(crate) mod destination;
-pub(crate) mod empty_result;
-pub(crate) mod footer;
+pub mod chunk_sizes;
+pub mod destination;
+pub mod footer;
 mod format;
 mod markdown;
-pub(crate) mod snapshot;
-pub(crate) mod table;
-pub(crate) mod unassigned_days;
+pub mod snapshot;
+pub mod table;
+pub mod unassigned_days;
 
 pub use format::{OutputFileFormat, OutputFormat};
 
@@ -273,12 +270,6 @@ pub fn format_cells(batch: &RecordBatch) -> Result<Vec<Vec<String>>, ArrowError>
     let columns = columns.collect::<Result<Vec<_>, _>>()?;
     let format_row = |row: usize| columns.iter().map(|column| column.value(row).try_to_string()).collect();
     (0..batch.num_rows()).map(format_row).collect()
-}
-
-/// Serializes a report for `--format json` or `--json`.
-pub fn to_json(value: &impl Serialize) -> Result<String, CliError> {
-    serde_json::to_string_pretty(value)
-        .map_err(|error| CliError::with_cause(Exit::FAILED, "cannot serialize the output as JSON", &error))
 }
 
 /// A column of a report: its heading as in [`TextTable::new`], and the function that formats its cells.

@@ -15,11 +15,11 @@ use overlay_core::suggestion::suggestion;
 use overlay_core::time_zone::TimeZone;
 use overlay_engine::message::ScanPath;
 use overlay_node::query::local::LocalQueryEngine;
+use overlay_output::format_cells;
 use overlay_planner::plan_cache::RowSelection;
 use overlay_sql::compared_strings::strings_compared_with;
 use overlay_sql::table_references::TableReferences;
 
-use super::format_cells;
 use crate::cli::commands::get::KeySearch;
 
 /// Time limit for computing a note.

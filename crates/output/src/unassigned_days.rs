@@ -4,7 +4,7 @@ use overlay_core::api::response::UnassignedDays;
 use overlay_core::plural::plural;
 use overlay_core::{DateRange, Team, date_summary};
 
-use super::table::format_count;
+use crate::table::format_count;
 
 /// Returns one line per cause and table, with the dates and row count. Each line is paired with the team that owns the
 /// dates, if any.

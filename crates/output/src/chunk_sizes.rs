@@ -2,7 +2,7 @@
 
 use overlay_core::plural::plural;
 
-use super::table::format_count;
+use crate::table::format_count;
 
 /// The number of runs that are listed: enough for chunks that double from 200 rows to the default maximum.
 const RUNS_MAX: usize = 12;

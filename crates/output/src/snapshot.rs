@@ -6,8 +6,8 @@ use overlay_core::api::snapshot::{ClusterSnapshot, LinkState, NodeMetrics, NodeS
 use overlay_core::ids::join_ids;
 use overlay_core::plural::plural;
 
-use super::NO_TEAM;
-use super::table::{TextTable, format_count};
+use crate::NO_TEAM;
+use crate::table::{TextTable, format_count};
 
 /// Moves the cursor home and clears the screen.
 pub const CLEAR_SCREEN: &str = "\x1b[H\x1b[J";

@@ -8,8 +8,8 @@ use overlay_core::api::response::{CoverageSummary, Footer, NodeWork, QueryState,
 use overlay_core::plural::plural;
 use overlay_core::{Link, NodeId};
 
-use super::table::{TextTable, format_bytes, format_count, terminal_width};
-use super::unassigned_days;
+use crate::table::{TextTable, format_bytes, format_count, terminal_width};
+use crate::unassigned_days;
 
 /// Renders the row count, elapsed time, scan volume, routes, coverage and query id.
 pub fn render(footer: &Footer) -> String {
