@@ -52,8 +52,14 @@ pub struct ZoneScan {
 impl ZoneScan {
     /// Creates a scan of all rows, as leaf 0.
     pub fn new(table: TableSchema, projection: Vec<usize>) -> ZoneScan {
-        let (leaf, predicate, stage, scan_path) = Default::default();
-        ZoneScan { table, leaf, projection, predicate, stage, scan_path }
+        ZoneScan {
+            table,
+            leaf: Default::default(),
+            projection,
+            predicate: Default::default(),
+            stage: Default::default(),
+            scan_path: Default::default(),
+        }
     }
 }
 

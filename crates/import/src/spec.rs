@@ -181,8 +181,14 @@ pub struct Unpivot {
 
 impl Default for Unpivot {
     fn default() -> Unpivot {
-        let (columns, keep, matching, headings) = Default::default();
-        Unpivot { columns, keep, matching, headings, name: "name".to_owned(), values: vec!["value".to_owned()] }
+        Unpivot {
+            columns: Default::default(),
+            keep: Default::default(),
+            matching: Default::default(),
+            headings: Default::default(),
+            name: "name".to_owned(),
+            values: vec!["value".to_owned()],
+        }
     }
 }
 

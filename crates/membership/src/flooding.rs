@@ -98,8 +98,12 @@ impl NeighborTable {
         incarnation: u64,
         all_announcements: &Announcements,
     ) -> OutgoingBatch {
-        let (announcements, bases) = Default::default();
-        let mut update = AnnouncementBatch { from: me.clone(), incarnation, announcements, bases };
+        let mut update = AnnouncementBatch {
+            from: me.clone(),
+            incarnation,
+            announcements: Default::default(),
+            bases: Default::default(),
+        };
         let mut origins = Vec::new();
         if let Some(entry) = self.links.get_mut(neighbor) {
             let mut entry_count = 0;

@@ -51,8 +51,14 @@ impl Placer {
             changes.iter().for_each(|change| placement = change.symmetric_diff(&placement));
             Arc::new(placement)
         });
-        let (absent_since, gone) = Default::default();
-        Ok(Placer { current, journal, catalog: None, last_inputs: None, absent_since, gone })
+        Ok(Placer {
+            current,
+            journal,
+            catalog: None,
+            last_inputs: None,
+            absent_since: Default::default(),
+            gone: Default::default(),
+        })
     }
 
     pub(crate) fn current(&self) -> Option<&Arc<Placement>> {

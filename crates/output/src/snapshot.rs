@@ -149,7 +149,6 @@ mod tests {
     #[test]
     fn shows_nodes_metrics_and_data() {
         let busy = NodeMetrics { active: 2, queued: 5, average_ms: 1.25, ..NodeMetrics::default() };
-        let (strategies, links, teams, tables, queries) = Default::default();
         let text = render_nodes(&ClusterSnapshot {
             time_ms: 0,
             served_by: "C".into(),
@@ -162,11 +161,11 @@ mod tests {
                 node("D", "10.0.0.1:2", 200, Some(NodeMetrics::default())),
                 node("E", "10.0.0.2:1", 700, None),
             ],
-            strategies,
-            links,
-            teams,
-            tables,
-            queries,
+            strategies: Default::default(),
+            links: Default::default(),
+            teams: Default::default(),
+            tables: Default::default(),
+            queries: Default::default(),
         });
         let line = |id: &str| text.lines().find(|line| line.starts_with(&format!("{id}   "))).unwrap_or_default();
         assert!(line("C").ends_with("→ processing") && line("C").contains("1.2"), "{text}");

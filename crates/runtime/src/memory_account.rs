@@ -144,8 +144,13 @@ mod tests {
     use super::*;
 
     fn account(limits_total_bytes: u64, available_bytes: u64) -> MemoryAccount {
-        let (is_low, aborted_at, released_at) = Default::default();
-        MemoryAccount { limits_total_bytes, available_bytes, is_low, aborted_at, released_at }
+        MemoryAccount {
+            limits_total_bytes,
+            available_bytes,
+            is_low: Default::default(),
+            aborted_at: Default::default(),
+            released_at: Default::default(),
+        }
     }
 
     #[test]

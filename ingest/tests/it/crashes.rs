@@ -127,8 +127,8 @@ fn crash_leaves_replica_complete_or_absent() {
                 }
             }
             let result = open(disk).and_then(|replicas| operation(&replicas));
-            let (replicas, is_listed) =
-                (open_without_faults(), |replicas: &ReplicaStore, id: &PartitionId| replicas.ids().contains(id));
+            let replicas = open_without_faults();
+            let is_listed = |replicas: &ReplicaStore, id: &PartitionId| replicas.ids().contains(id);
             match replicas.verify(&id) {
                 Ok(bytes) => assert_eq!(bytes > 0, is_listed(&replicas, &id), "{name}, {when}"),
                 Err(_) => assert_eq!(

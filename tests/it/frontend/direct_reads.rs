@@ -37,7 +37,8 @@ async fn every_replica_serves_its_tickets_without_the_leader() {
     let mut cluster = Cluster::start(Setup { replicas: json!(2), ..Setup::default() }).await;
     // B forwards to the Leader.
     let mut driver = driver(&cluster, "B").await;
-    let (mut endpoints, mut expected) = Default::default();
+    let mut endpoints = Vec::new();
+    let mut expected = Vec::new();
     for (statement, count) in [
         ("SELECT aqi FROM observations WHERE false", 1),
         ("SELECT aqi FROM observations WHERE aqi > 30000", 1),

@@ -47,8 +47,15 @@ impl Network {
             (me.clone(), detector)
         };
         let members = ids.iter().map(start_detector).collect();
-        let (in_flight, blocked_pairs) = Default::default();
-        Network { members, in_flight, blocked_pairs, loss_percent: 0, bytes_sent: 0, random, now: Moment::START }
+        Network {
+            members,
+            in_flight: Default::default(),
+            blocked_pairs: Default::default(),
+            loss_percent: 0,
+            bytes_sent: 0,
+            random,
+            now: Moment::START,
+        }
     }
 
     fn step(&mut self) {

@@ -141,16 +141,15 @@ pub struct Footer {
 impl Footer {
     /// Creates the footer of a result from the host cache. The row count and the times are zero.
     pub fn cached(id: QueryId, coverage: CoverageSummary) -> Footer {
-        let (elapsed, queue_time, planning_time, work, adopted_links) = Default::default();
         Footer {
             id,
             state: QueryState::Ready,
             rows: 0,
-            elapsed,
-            queue_time,
-            planning_time,
-            work,
-            adopted_links,
+            elapsed: Default::default(),
+            queue_time: Default::default(),
+            planning_time: Default::default(),
+            work: Default::default(),
+            adopted_links: Default::default(),
             coverage,
             is_cached: true,
             stale: None,

@@ -206,12 +206,19 @@ impl BufferedInput {
             Some(leaf) => leaf.stored_rows(),
             None => child.execute(0, Arc::clone(context))?.map_ok(|batch| LeafRows::Slice(batch.into())).boxed(),
         };
-        let (sources, series, series_rows, keys, variable_bytes, batch_rows) = Default::default();
         let input = input.clone();
         let child_schema = child.schema();
         let key_columns: Vec<usize> = input.keys.iter().map(|(_, column)| *column).collect();
-        let mut this =
-            BufferedInput { input, child_schema, sources, series, series_rows, keys, variable_bytes, batch_rows };
+        let mut this = BufferedInput {
+            input,
+            child_schema,
+            sources: Default::default(),
+            series: Default::default(),
+            series_rows: Default::default(),
+            keys: Default::default(),
+            variable_bytes: Default::default(),
+            batch_rows: Default::default(),
+        };
         while let Some(rows) = stream.try_next().await? {
             let batches: Box<dyn Iterator<Item = _> + Send> = match rows {
                 LeafRows::Slice(rows) => Box::new(std::iter::once(Ok(rows.to_batch()?))),

@@ -51,8 +51,15 @@ impl SeriesOperation for SeriesJoin {
         let right = Side::new(pass.decode(1, &memory)?, &self.on[1])?;
         // A null key equals nothing.
         let can_match = pass.series.clone().map(|series| pass.keys().iter().all(|key| key.is_valid(series))).collect();
-        let (series, next_left, first_right, partners) = Default::default();
-        let mut merge = Merge { left, right, can_match, series, next_left, first_right, partners };
+        let mut merge = Merge {
+            left,
+            right,
+            can_match,
+            series: Default::default(),
+            next_left: Default::default(),
+            first_right: Default::default(),
+            partners: Default::default(),
+        };
         Ok(Box::new(std::iter::from_fn(move || {
             let _keep_reserved = &memory;
             let [left, right] = merge.next_pairs(self.is_left)?;

@@ -99,8 +99,14 @@ impl SeriesExec {
         let equivalences = EquivalenceProperties::new(schema);
         let partitioning = Partitioning::UnknownPartitioning(threads);
         let properties = PlanProperties::new(equivalences, partitioning, EmissionType::Final, Boundedness::Bounded);
-        let (pending, metrics) = Default::default();
-        SeriesExec { children, inputs: inputs.into(), operation, properties: Arc::new(properties), pending, metrics }
+        SeriesExec {
+            children,
+            inputs: inputs.into(),
+            operation,
+            properties: Arc::new(properties),
+            pending: Default::default(),
+            metrics: Default::default(),
+        }
     }
 
     /// Returns the buffer that all partitions of one execution share. It is freed when the last of them ends.

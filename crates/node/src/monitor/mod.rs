@@ -94,17 +94,16 @@ impl<T> Recent<T> {
 impl Monitor {
     /// Creates the monitor. Call this, and all async methods, on the runtime that drives the node's connections.
     pub fn new(view: StatusView, connector: SharedConnector, key: ClusterKey) -> Monitor {
-        let (connections, shares, metrics, own_snapshot, leader_snapshot) = Default::default();
         Monitor {
             view,
             io_runtime: Handle::current(),
             connector,
             key,
-            connections,
-            shares,
-            metrics,
-            own_snapshot,
-            leader_snapshot,
+            connections: Default::default(),
+            shares: Default::default(),
+            metrics: Default::default(),
+            own_snapshot: Default::default(),
+            leader_snapshot: Default::default(),
         }
     }
 
@@ -193,7 +192,8 @@ impl Monitor {
         let members = self.view.members();
         let config = node.membership.config();
         let faults = config.faults.then(|| InjectedFaults::read(config).ok()).flatten().unwrap_or_default();
-        let (mut teams, mut queries) = Default::default();
+        let mut teams = Vec::new();
+        let mut queries = Vec::new();
         if node.membership.is_leader() {
             let registry = self.view.runner.registry();
             let counters = registry.admission_counters();

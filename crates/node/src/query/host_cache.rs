@@ -85,9 +85,15 @@ impl HostCache {
             .inspect_err(|error| tracing::warn!(%error, "cannot open the host cache; continuing without it"))
             .ok()?;
         let recording_budget = Arc::new(Semaphore::new(writer.entry_bytes_max() as usize * INSERTS_MAX));
-        let (flights, hits, misses) = Default::default();
         let insert_permits = Arc::new(Semaphore::new(INSERTS_MAX));
-        Some(Arc::new(HostCache { writer, insert_permits, recording_budget, flights, hits, misses }))
+        Some(Arc::new(HostCache {
+            writer,
+            insert_permits,
+            recording_budget,
+            flights: Default::default(),
+            hits: Default::default(),
+            misses: Default::default(),
+        }))
     }
 
     /// Returns this node's hit and miss counts.

@@ -193,19 +193,18 @@ mod tests {
     #[test]
     fn ticket_is_valid_only_unchanged_in_its_cluster_and_until_it_expires() {
         let [key, other_key] = ["a", "b"].map(|digit| ClusterKey::parse(&digit.repeat(64)).unwrap());
-        let (sql, time_zone, table, partitions, query, client, weight) = Default::default();
         let schema = overlay_core::observations::table();
         let team = Some("green".into());
         let ticket = Ticket {
-            sql,
-            time_zone,
-            table,
+            sql: Default::default(),
+            time_zone: Default::default(),
+            table: Default::default(),
             schema,
-            partitions,
-            query,
+            partitions: Default::default(),
+            query: Default::default(),
             team,
-            client,
-            weight,
+            client: Default::default(),
+            weight: Default::default(),
             expires_at_s: 100,
             stale: None,
         };

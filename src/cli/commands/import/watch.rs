@@ -37,8 +37,15 @@ pub(super) async fn run(import: &mut Import<'_>, locations: &[String]) -> Result
     eprintln!("watching {}; press Ctrl-C to stop", locations.join(" "));
     let interrupt = import.interrupt;
     let mut last_listing_error = String::new();
-    let (tracker, written, handled, imported) = Default::default();
-    let mut watcher = Watcher { import, locations, tracker, is_airnow: false, written, handled, imported };
+    let mut watcher = Watcher {
+        import,
+        locations,
+        tracker: Default::default(),
+        is_airnow: false,
+        written: Default::default(),
+        handled: Default::default(),
+        imported: Default::default(),
+    };
     loop {
         let result = match watcher.list() {
             Ok((paths, dataset)) => match (watcher.tracker.poll(paths, Instant::now()), dataset) {

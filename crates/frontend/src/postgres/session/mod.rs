@@ -101,18 +101,17 @@ impl Session<'_> {
     pub fn new(login: Login, settings: Settings, socket: &mut Socket) -> Session<'_> {
         let initial_settings = settings.clone();
         let status = TransactionStatus::Idle;
-        let (settings_at_begin, reported, transaction, statements, portals) = Default::default();
         Session {
             login,
             socket,
             settings,
             initial_settings,
-            settings_at_begin,
-            reported,
+            settings_at_begin: Default::default(),
+            reported: Default::default(),
             status,
-            transaction,
-            statements,
-            portals,
+            transaction: Default::default(),
+            statements: Default::default(),
+            portals: Default::default(),
         }
     }
 
@@ -201,8 +200,12 @@ impl Session<'_> {
     async fn simple_query(&mut self, sql: &str) -> Result<()> {
         self.portals.remove(&None);
         for statement in statement::split(sql)? {
-            let (formats, result_types, cursor) = Default::default();
-            let mut portal = Portal { statement, formats, result_types, cursor };
+            let mut portal = Portal {
+                statement,
+                formats: Default::default(),
+                result_types: Default::default(),
+                cursor: Default::default(),
+            };
             if let Some(schema) = self.start(&mut portal).await? {
                 self.socket.send(rows::describe(&schema, &portal.formats))?;
             }

@@ -63,8 +63,18 @@ enum Location {
 impl Sorter {
     /// Creates a sorter whose temporary file is in `dir`. `origin` must be random.
     pub fn new(schema: TableSchema, layout: Layout, origin: u128, dir: PathBuf) -> Sorter {
-        let (buffer, buffer_bytes, buffer_rows, ranges, file, file_bytes) = Default::default();
-        Sorter { schema, layout, origin, buffer, buffer_bytes, buffer_rows, ranges, dir, file, file_bytes }
+        Sorter {
+            schema,
+            layout,
+            origin,
+            buffer: Default::default(),
+            buffer_bytes: Default::default(),
+            buffer_rows: Default::default(),
+            ranges: Default::default(),
+            dir,
+            file: Default::default(),
+            file_bytes: Default::default(),
+        }
     }
 
     /// Adds rows of the query's result.
