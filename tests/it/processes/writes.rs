@@ -122,4 +122,8 @@ fn reads_the_catalog_of_release_0_1_0() {
     sandbox.run_expecting(&["up", "--detach"], 0, &[]);
     assert_eq!([aqi_values(&sandbox, "live"), aqi_values(&sandbox, "live@7")], ["10 20", "10"]);
     assert!(sandbox.run_expecting(&["table", "list", "--tag", "old"], 0, &[]).contains("live"));
+    for format in ["table", "csv", "json"] {
+        let listing = sandbox.run_expecting(&["table", "list", "--tag", "old", "--format", format], 0, &[]);
+        assert!(listing.contains("imported"), "{listing}");
+    }
 }

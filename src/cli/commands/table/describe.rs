@@ -53,6 +53,14 @@ fn built_in_names<'a>(views: &'a [NamedSchema], table: &str) -> Vec<&'a str> {
     names.filter(|name| name.rsplit_once('_').is_some_and(|(base, _)| base == table)).collect()
 }
 
+fn origin_name(origin: Origin) -> &'static str {
+    match origin {
+        Origin::Configured => "configured",
+        Origin::Imported | Origin::Adopted => "imported",
+        Origin::Hidden => "hidden",
+    }
+}
+
 /// Converts a catalog entry for `--format json`.
 fn table_json((name, entry): &(String, TableEntry)) -> Value {
     let version = |version: &TableVersion| {
@@ -68,8 +76,9 @@ fn table_json((name, entry): &(String, TableEntry)) -> Value {
             "key": key_names(&version.schema), "granularity": version.schema.granularity,
             "partitions": version.partitions.iter().map(partition).collect::<Vec<_>>() })
     };
-    json!({ "name": name, "origin": entry.origin, "tags": entry.tags, "changed_by": entry.changed_by.to_string(),
-        "retention_hours": entry.retention, "retention_paused": entry.paused_retention().is_some(),
+    json!({ "name": name, "origin": origin_name(entry.origin), "tags": entry.tags,
+        "changed_by": entry.changed_by.to_string(), "retention_hours": entry.retention,
+        "retention_paused": entry.paused_retention().is_some(),
         "type": if entry.view().is_some() { "view" } else { "table" }, "definition": entry.view().and_then(|view| view.view_sql()),
         "changed_at_ms": entry.changed_at, "versions": entry.version.iter().map(version).collect::<Vec<_>>() })
 }
@@ -107,12 +116,7 @@ pub fn list(entries: &NamedEntries, format: ListFormat, empty_message: &str) -> 
         };
         let label = if has_conflict(name) { format!("{name}@{side}") } else { name.clone() };
         let count = version.partitions.len();
-        let origin = match entry.origin {
-            _ if version.schema.is_view() => "view",
-            Origin::Configured => "configured",
-            Origin::Imported | Origin::Adopted => "imported",
-            Origin::Hidden => "hidden",
-        };
+        let origin = if version.schema.is_view() { "view" } else { origin_name(entry.origin) };
         if format == ListFormat::Csv {
             let (from, to) =
                 version.dates().map_or_else(Default::default, |(from, to)| (from.to_string(), to.to_string()));
