@@ -307,14 +307,18 @@ impl Tester<'_> {
 
     /// Checks that an invalid query is rejected as an invalid argument.
     async fn check_rejection(&self) -> Result<String, String> {
-        let filter = RangeFilter { columns: vec!["no_such_column".to_owned()], ..self.filter() };
+        let column = "no_such_column";
+        let filter = RangeFilter { columns: vec![column.to_owned()], ..self.filter() };
         let opened = self.client.open(QuerySpec { kind: QueryKind::Range(filter), ..self.spec() }).await;
         let failure = match opened {
             Err(failure) => Some(failure),
             Ok(mut reader) => reader.next().await.and_then(Result::err),
         };
         match failure {
-            Some(failure) if failure.kind == FailureKind::InvalidArgument => Ok(failure.message),
+            // An unknown table or team is also an invalid argument.
+            Some(failure) if failure.kind == FailureKind::InvalidArgument && failure.message.contains(column) => {
+                Ok(failure.message)
+            }
             Some(failure) => {
                 Err(format!("unexpected error for an unknown column: {} {}", failure.kind.name(), failure.message))
             }

@@ -156,6 +156,7 @@ fn system_test_reports_success_failure_and_unreachable_node() {
     );
     let stdout = sandbox.run_expecting(&["test", &leader_address(&sandbox), "--as", "nobody"], 1, &[]);
     assert!(stdout.contains("✗ single request: INVALID_ARGUMENT") && stdout.contains("tests failed"), "{stdout}");
+    assert!(stdout.contains("✗ rejection"), "{stdout}");
     sandbox.run_expecting(&["test", "127.0.0.1:1"], 4, &["cannot reach a node"]);
 }
 
