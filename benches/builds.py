@@ -6,6 +6,7 @@
 
 Each directory must contain `overlay` and `overlay-ingest`. The groups are:
 - analyst: the queries of `analyst.py` over HTTP, on one node with 11 million generated rows.
+- expressions: queries on those rows that spend their time in DataFusion's functions, casts and operators.
 - cluster: short queries, a join and large results, on the six nodes of configs/one_host.json with 1.3 million rows.
 - import: `overlay-ingest` on those rows, and `overlay import` of them and of 200 MB of plain CSV.
 
@@ -18,6 +19,7 @@ by the new one's, with its quartiles, so a number above 1 favours the new build.
 
 import argparse
 import contextlib
+import functools
 import random
 import shutil
 import statistics
@@ -40,6 +42,22 @@ SEASON_DAYS = 46
 CSV_BYTES = 200 * 10**6
 # Larger results are compared by a checksum, because comparing them in Python would take longer than the queries.
 COMPARED_ROWS_MAX = 10_000
+
+PM = "FROM observations WHERE parameter = 'PM2.5' AND latitude > {lowest}"
+EXPRESSION_QUERIES = {
+    "arithmetic": f"SELECT sum(sqrt(abs(concentration)) + floor(latitude * aqi) + round(concentration / 3)) {PM}",
+    "numeric casts": f"SELECT sum(CAST(concentration AS bigint) + CAST(aqi AS double precision) * CAST(latitude AS real)) {PM}",
+    "decimals": f"SELECT sum(CAST(concentration AS decimal(12, 2)) * (1 - CAST(aqi AS decimal(12, 2)))) {PM}",
+    "CASE and IN": "SELECT sum(CASE WHEN aqi % 17 IN (1, 3, 5, 7, 11) THEN concentration WHEN aqi > concentration THEN aqi "
+    f"ELSE coalesce(nullif(aqi, 20), greatest(latitude, concentration)) END) {PM}",
+    "strings": f"SELECT max(length(replace(upper(site_name || CAST(aqi AS text)), 'A', 'bb'))) {PM}",
+    "dates": f"SELECT sum(extract(doy FROM date_trunc('week', utc + aqi * INTERVAL '1 hour'))) {PM}",
+    "statistics": f"SELECT aqi, bit_xor(aqi * 7), regr_count(concentration, latitude), bool_or(concentration > latitude) {PM} GROUP BY 1",
+    "distinct values": f"SELECT aqi % 10, count(DISTINCT concentration * latitude) {PM} GROUP BY 1",
+    "join and grouping": f"WITH r AS (SELECT aqi, concentration * latitude AS v {PM}), "
+    "m AS (SELECT v, max(aqi) AS worst FROM r GROUP BY 1) SELECT worst, count(*), avg(aqi), min(v) FROM r JOIN m USING (v) GROUP BY 1",
+    "window": f"SELECT max(n) FROM (SELECT rank() OVER (PARTITION BY aqi ORDER BY concentration * latitude) AS n {PM}) w",
+}
 
 DAY = "utc >= '2020-08-12' AND utc < '2020-08-13' AND latitude > {lowest}"
 POINT = "SELECT * FROM observations WHERE full_aqs_id = '{one_site}' AND utc = '2020-08-12T05:00:00' AND latitude > {lowest}"
@@ -126,10 +144,10 @@ def compare_statement(name, builds, sites, rounds, template, query):
     return compare(name, builds, rounds, run)
 
 
-def analyst_group(arguments, programs, data):
+def one_node_group(queries, arguments, programs, data):
     dataset = generate(programs[0], data / f"days{arguments.days}", arguments.days, SITES)
     with clusters(programs, "embedded.json", dataset) as (builds, sites):
-        for name, template in analyst.QUERIES.items():
+        for name, template in queries.items():
             yield compare_statement(name, builds, sites, arguments.rounds, template, Cluster.table)
 
 
@@ -175,7 +193,12 @@ def import_group(arguments, programs, data):
     yield compare("overlay import, plain CSV", programs, rounds, importer(readings, "readings"))
 
 
-GROUPS = {"analyst": analyst_group, "cluster": cluster_group, "import": import_group}
+GROUPS = {
+    "analyst": functools.partial(one_node_group, analyst.QUERIES),
+    "expressions": functools.partial(one_node_group, EXPRESSION_QUERIES),
+    "cluster": cluster_group,
+    "import": import_group,
+}
 
 
 def main():
