@@ -167,7 +167,7 @@ fn generic_tree_walks_stay_in_two_files() {
 
 #[test]
 fn platform_specific_code_stays_in_few_files() {
-    let allowed = ["crates/host/", "crates/output/src/destination.rs", "crates/config-file/src/lib.rs"];
+    let allowed = ["crates/host/", "crates/config-file/src/lib.rs"];
     let patterns = [
         "rustix",
         "libc::",

@@ -56,7 +56,7 @@ pub fn extension() -> Extension {
     Extension { sql, views: &views::VIEWS }
 }
 
-/// Converts a client's query for the engine. The dates and the hour of a range query are in `time_zone`.
+/// Converts a client's query for the planner. The dates and the hour of a range query are in `time_zone`.
 ///
 /// # Errors
 /// [`PlanError::Invalid`] if a range query does not fit `tables`.

@@ -1,5 +1,5 @@
 //! Tracks which announcements each neighbour still needs and which links are live. This module records handshakes and
-//! the outcome of each call; the node's `link_tasks` decides when to send.
+//! the outcome of each call; `overlay_rpc::link_tasks` decides when to send.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -37,6 +37,9 @@ use overlay_core::NodeId;
 use overlay_engine::storage::store::Store;
 use overlay_host::HostDirectory;
 use overlay_membership::context::NodeContext;
+use overlay_rpc::adopted_links::AdoptedLinks;
+use overlay_rpc::peer_link::PeerLink;
+use overlay_rpc::server;
 use overlay_runtime::key_file;
 use overlay_runtime::log_stream::LogStreams;
 use overlay_runtime::state_dir::dial_address;
@@ -51,10 +54,6 @@ use tokio::task::JoinSet;
 
 pub use data::local_partitions::{DataSource, LocalDataset, LocalDates, local_row_counts};
 pub use error::NodeError;
-
-use overlay_rpc::adopted_links::AdoptedLinks;
-use overlay_rpc::peer_link::PeerLink;
-use overlay_rpc::server;
 
 use crate::members::identity::is_id_in_use;
 use crate::members::retirement::RetiredDirectory;

@@ -1,4 +1,4 @@
-//! The interface through which a subject area, such as air quality, adds SQL functions and views to the engine.
+//! The interface through which a subject area, such as air quality, adds SQL functions and views to the planner.
 
 use overlay_sql::extension::SqlExtension;
 

@@ -1,8 +1,9 @@
 //! Pushes a grouping or a top-k down to the scanning nodes together with the joins below it.
 //!
 //! In `SELECT owner, avg(pm * gain) FROM readings JOIN sensors USING (sensor) GROUP BY 1`, the small side of the join is
-//! read first. Its columns then become [lookups](overlay_engine::lookup) in the partial aggregate, and no reading is sent or joined. This is a
-//! broadcast join. Below a top-k, the joins may only filter the rows, as `sensor IN (SELECT …)` does.
+//! read first. Its columns then become [lookups](overlay_engine::lookup) in the partial aggregate, and no reading is
+//! sent or joined. This is a broadcast join. Below a top-k, the joins may only filter the rows, as
+//! `sensor IN (SELECT …)` does.
 //!
 //! It needs a side with few rows and unique keys, which is known only once the side has been read. [`JoinPushdownExec`]
 //! therefore keeps the usual plan as its input, and otherwise executes that, starting with the rows that it has read.

@@ -97,6 +97,7 @@ impl Drop for BacklogGuard {
 }
 
 impl Billing {
+    /// Creates the billing of a node whose `pool` shares its cores with `colocated_nodes`.
     pub fn new(
         node: Arc<NodeContext>,
         registry: Arc<GuardedState<QueryRegistry>>,

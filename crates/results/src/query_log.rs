@@ -94,7 +94,7 @@ impl QueryLog {
     }
 
     /// Records that a query was queued.
-    pub fn submit(&mut self, id: QueryId, kind: &QueryKind, flow: Flow, now: Moment) {
+    pub(crate) fn submit(&mut self, id: QueryId, kind: &QueryKind, flow: Flow, now: Moment) {
         self.records.insert(id, Arc::new(Record::new(id, kind, flow, now)));
     }
 
@@ -120,7 +120,7 @@ impl QueryLog {
     }
 
     /// Records that a query left the queue.
-    pub fn start(&mut self, id: QueryId, now: Moment) {
+    pub(crate) fn start(&mut self, id: QueryId, now: Moment) {
         if let Some(record) = self.records.get_mut(&id).map(Arc::make_mut) {
             (record.state, record.started_at) = (QueryState::Running, Some(now));
             self.totals.queue_wait.record(now.since(record.submitted_at));
@@ -149,7 +149,7 @@ impl QueryLog {
     }
 
     /// Records the end of a query, and discards the oldest record if there are too many. Call once per query.
-    pub fn end(
+    pub(crate) fn end(
         &mut self,
         id: QueryId,
         state: QueryState,

@@ -58,7 +58,7 @@ pub struct QueryTotals {
 }
 
 impl QueryTotals {
-    pub fn count(&mut self, outcome: Outcome) {
+    pub(crate) fn count(&mut self, outcome: Outcome) {
         self.counts[outcome as usize] += 1;
     }
 

@@ -41,6 +41,7 @@ pub struct ResultWriter {
 }
 
 impl ResultWriter {
+    /// Creates a writer that stores rows in `registry`, and spills them to `files`.
     pub fn new(
         node: Arc<NodeContext>,
         registry: Arc<GuardedState<QueryRegistry>>,
@@ -64,6 +65,7 @@ impl ResultWriter {
         self.reservations.reserve(rows, schema, &Flow(spec.team.clone()), deadline.since(self.node.now())).await
     }
 
+    /// Returns the space that is reserved for the estimated results of queries.
     pub fn reserved_bytes(&self) -> u64 {
         self.reservations.reserved_bytes()
     }

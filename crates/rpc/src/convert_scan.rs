@@ -128,19 +128,23 @@ pub fn zone_scan_from_wire(request: &mut wire::ScanRequest) -> Result<ZoneScan, 
     })
 }
 
+/// Converts the share under which a node schedules a request.
 pub fn share_to_wire(Share { flow, client, query, weight }: &Share) -> wire::Share {
     wire::Share { query_id: query.to_string(), team: flow.0.clone().into_wire(), client: *client, weight: *weight }
 }
 
+/// Reads a share. Fails if its team or query id is malformed.
 pub fn share_from_wire(share: Option<wire::Share>) -> Result<Share, Failure> {
     let wire::Share { query_id, team, client, weight } = share.unwrap_or_default();
     Ok(Share { flow: Flow(Wire::from_wire(team)?), client, query: parse_query_id(&query_id)?, weight })
 }
 
+/// Converts the resources that a node has used for a request.
 pub fn usage_to_wire(Usage { cpu, bytes_sent, rows_scanned }: Usage) -> wire::Usage {
     wire::Usage { cpu_us: micros(cpu), bytes_sent, rows_scanned }
 }
 
+/// Reads a node's usage. Fails if a number is implausibly large.
 pub fn usage_from_wire(usage: Option<wire::Usage>) -> Result<Usage, Failure> {
     let usage = usage.unwrap_or_default();
     Ok(Usage {

@@ -21,7 +21,7 @@ use tokio::time::Instant;
 use crate::peer_link::{PeerLink, PeerLinks};
 
 /// The heartbeat interval.
-pub const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(1);
+pub(crate) const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(1);
 /// The timeout for one call. It is generous because a process on a busy machine may wait for the CPU.
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 /// The delay after a failed call.
@@ -42,6 +42,7 @@ pub struct Dialer {
 }
 
 impl Dialer {
+    /// Creates a dialer that introduces itself as `node`, and authenticates with `key`.
     pub fn new(
         connector: SharedConnector,
         node: &NodeContext,

@@ -1,8 +1,7 @@
 //! Overlay's network layer: the gRPC protocol, connections, access control and resource limits.
 //!
 //! This crate does not depend on the query engine or DataFusion, so clients can use it without them. The gRPC server
-//! and the scan messages need the engine and are in `crates/node/src/rpc`. All received data is treated as
-//! untrusted.
+//! and the scan messages need the engine and are in `overlay_rpc`. All received data is treated as untrusted.
 //!
 //! | Area | Modules |
 //! |---|---|

@@ -1,6 +1,6 @@
 //! The services that a node provides, and their messages, as plain Rust types without protobuf.
 //!
-//! The `overlay` crate implements these traits in its `node` module and serves them over gRPC in `rpc::server`.
+//! `overlay_node` implements these traits, and `overlay_rpc::server` serves them over gRPC.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;

@@ -27,8 +27,8 @@ use crate::series::gap_fill::GapFiller;
 /// Fills the gaps of a single-partition input that is sorted by its keys.
 #[derive(Debug)]
 pub struct GapFillExec {
-    pub input: Arc<dyn ExecutionPlan>,
-    pub filler: Arc<GapFiller>,
+    pub(crate) input: Arc<dyn ExecutionPlan>,
+    pub(crate) filler: Arc<GapFiller>,
     properties: Arc<PlanProperties>,
     metrics: ExecutionPlanMetricsSet,
 }

@@ -326,7 +326,7 @@ impl OverlayScanExec {
     }
 
     /// Returns a typical partition to read, if it is in this node's memory. It tells more than the statistics do.
-    pub fn local_partition(&self) -> Option<Arc<MemoryPartition>> {
+    pub(crate) fn local_partition(&self) -> Option<Arc<MemoryPartition>> {
         let partitions = &self.spec.partitions;
         self.context.relay.store.get_in_memory(&partitions.get(partitions.len() / 2)?.id)
     }

@@ -16,17 +16,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
+use overlay_core::NodeId;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::metrics::Metrics;
-use overlay_results::query_log::{Now, Record};
-
-use overlay_core::NodeId;
 use overlay_core::api::reason::Reason;
 use overlay_core::api::snapshot::{
     ClusterSnapshot, LinkSnapshot, LinkState, NodeMetrics, NodeSnapshot, QueryDetail, QuerySummary, TableSnapshot,
 };
 use overlay_core::api::status::{LinkStatus, MemberStatus};
 use overlay_core::moment::Moment;
+use overlay_host::os;
+use overlay_membership::context::NodeContext;
+use overlay_results::query_log::{Now, Record};
+use overlay_runtime::injected_faults::InjectedFaults;
 use overlay_transport::cluster_key::ClusterKey;
 use overlay_transport::connector::SharedConnector;
 use overlay_transport::node_connection::NodeConnection;
@@ -34,9 +36,6 @@ use parking_lot::Mutex;
 use tokio::runtime::Handle;
 
 use super::services::status::StatusView;
-use overlay_host::os;
-use overlay_membership::context::NodeContext;
-use overlay_runtime::injected_faults::InjectedFaults;
 use team_shares::TeamShares;
 
 /// How long a snapshot is reused.

@@ -68,7 +68,7 @@ const LOGICAL_RULES: [(&str, Guard); 21] = [
     ("optimize_projections", unique_keys::guard_groupings),
 ];
 
-/// The allowed physical optimizer rules. The engine's `plan_properties` module restricts what they may assume.
+/// The allowed physical optimizer rules. The planner's `plan_properties` module restricts what they may assume.
 const PHYSICAL_RULES: &str = "OutputRequirements join_selection LimitedDistinctAggregation EnsureRequirements \
     CombinePartialFinalAggregate OptimizeAggregateOrder ProjectionPushdown LimitPushdown TopKRepartition \
     EnsureCooperative SanityCheckPlan";
