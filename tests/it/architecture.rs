@@ -94,7 +94,12 @@ fn heavy_dependencies_stay_in_their_layers() {
 /// Tests may use the parser and its generator anywhere. A node needs it for configured directories without a cache.
 #[test]
 fn only_programs_and_configured_directories_use_the_airnow_parser() {
-    let allowed = ["ingest/", "src/cli/", "crates/node/src/data/source.rs", "crates/node/src/data/local_partitions.rs"];
+    let allowed = [
+        "ingest/",
+        "src/cli/",
+        "crates/node/src/configured/source.rs",
+        "crates/node/src/configured/local_partitions.rs",
+    ];
     assert_confined(&["overlay_ingest"], &allowed);
     for name in ["air-quality", "client", "columnar", "config", "engine", "frontend", "import", "planner", "storage"] {
         let manifest = fs::read_to_string(project_dir().join("crates").join(name).join("Cargo.toml")).unwrap();
@@ -106,13 +111,14 @@ fn only_programs_and_configured_directories_use_the_airnow_parser() {
 /// Each module of the node may import only its own layer and those before it.
 #[test]
 fn imports_in_the_node_point_one_way() {
-    let layers = ["data", "error", "members", "query", "services", "ports", "start"];
+    let layers =
+        ["partitions", "configured", "replicas", "write", "error", "members", "query", "services", "ports", "start"];
     let layer = |name: &str| {
         let module = match name {
             "monitor" => "services",
             "NodeError" => "error",
             // The one function of the crate root that the modules use. It imports none of them.
-            "fingerprint" => "data",
+            "fingerprint" => "partitions",
             "Node" | "CLOSE_TIMEOUT" | "DRAIN_MAX" => "start",
             module => module,
         };

@@ -8,7 +8,7 @@ use overlay_rpc::server;
 use overlay_runtime::key_file;
 use overlay_runtime::state_dir;
 
-use super::data::read_partitions;
+use super::partitions;
 
 /// An error that prevents a node from starting or continuing. Every variant requires operator action.
 #[derive(Debug, thiserror::Error)]
@@ -32,7 +32,7 @@ pub enum NodeError {
     #[error("cannot open the query log {}", path.display())]
     QueryLog { path: PathBuf, source: io::Error },
     #[error("cannot load this node's partitions")]
-    Load(#[from] read_partitions::LoadError),
+    Load(#[from] partitions::LoadError),
     #[error("the node's server stopped accepting requests")]
     Serve(#[source] server::ServeError),
 }
@@ -46,7 +46,7 @@ impl NodeError {
     /// Returns the underlying data error, if there is one.
     pub fn data_error(&self) -> Option<&overlay_storage::Error> {
         match self {
-            NodeError::Data { source, .. } | NodeError::Load(read_partitions::LoadError::Data(source)) => Some(source),
+            NodeError::Data { source, .. } | NodeError::Load(partitions::LoadError::Data(source)) => Some(source),
             _ => None,
         }
     }
@@ -65,7 +65,7 @@ impl NodeError {
             return error.hint().map(str::to_owned);
         }
         match self {
-            NodeError::Load(read_partitions::LoadError::TooLarge { .. }) => {
+            NodeError::Load(partitions::LoadError::TooLarge { .. }) => {
                 let hint = "raise limits.data_bytes_max, or run overlay-ingest to let the node read the data from disk";
                 Some(hint.to_owned())
             }

@@ -7,25 +7,31 @@
 //! The node builds on [`overlay_runtime`], [`overlay_membership`], [`overlay_rpc`] and [`overlay_results`]. Each of
 //! its modules imports only those that precede it in this list, which `tests/it/architecture.rs` checks:
 //!
-//! 1. [`data`]: local partitions, replicas, uploads and table writes.
-//! 2. `error`: fatal errors.
-//! 3. [`members`]: joining and leaving.
-//! 4. [`query`]: planning, execution and result delivery.
-//! 5. [`services`] and [`monitor`]: the handlers for calls from clients, peers and the console.
-//! 6. `ports`: the listening sockets.
-//! 7. `start`: assembles these components and spawns their tasks.
+//! 1. `partitions`: loading partitions into memory.
+//! 2. `configured`: the files of configured tables.
+//! 3. `replicas`: storing, copying and deleting partitions and logs.
+//! 4. [`write`](mod@write): changing tables.
+//! 5. `error`: fatal errors.
+//! 6. [`members`]: joining and leaving.
+//! 7. [`query`]: planning, execution and result delivery.
+//! 8. [`services`] and [`monitor`]: the handlers for calls from clients, peers and the console.
+//! 9. `ports`: the listening sockets.
+//! 10. `start`: assembles these components and spawns their tasks.
 
 // The node owns the clocks, tasks and threads, and passes them to the other crates.
 #![allow(clippy::disallowed_methods)]
 
-pub mod data;
+mod configured;
 mod error;
 pub mod members;
 pub mod monitor;
+mod partitions;
 mod ports;
 pub mod query;
+mod replicas;
 pub mod services;
 mod start;
+pub mod write;
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -52,7 +58,7 @@ use overlay_transport::tls::TlsClient;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-pub use data::local_partitions::{DataSource, LocalDataset, LocalDates, local_row_counts};
+pub use configured::local_partitions::{DataSource, LocalDataset, LocalDates, local_row_counts};
 pub use error::NodeError;
 
 use crate::members::identity::is_id_in_use;

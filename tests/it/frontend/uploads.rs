@@ -14,7 +14,7 @@ use futures::{Stream, StreamExt, future, stream};
 use overlay_client::tables::new_change_id;
 use overlay_cluster::tables::TableEntry;
 use overlay_frontend::upload::UPLOAD_BYTES_MAX;
-use overlay_node::data::importer::{REQUESTS_MAX, SMALL_UPLOAD_BYTES, UPLOADS_MAX};
+use overlay_node::write::entry::importer::{REQUESTS_MAX, SMALL_UPLOAD_BYTES, UPLOADS_MAX};
 use overlay_transport::MESSAGE_BYTES_MAX;
 use overlay_transport::services::TableEdit;
 use prost::Message;

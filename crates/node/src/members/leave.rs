@@ -28,7 +28,7 @@ use overlay_transport::services::{Hello, LeaveOutcome};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use crate::data::local_datasets::HostData;
+use crate::configured::local_datasets::HostData;
 
 /// How long a handover may continue without another partition being confirmed.
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(60);

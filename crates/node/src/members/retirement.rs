@@ -13,8 +13,9 @@ use overlay_core::{NodeId, PartitionId};
 use overlay_runtime::state_dir::StateDir;
 use overlay_storage::{Disk, ReplicaStore};
 
-use crate::data::replicas::{log_deletion, read_replica};
 use crate::fingerprint;
+use crate::partitions::read_replica;
+use crate::replicas::log_deletion;
 
 /// The subdirectory of the state directory that holds the directories of removed nodes.
 const ARCHIVE_DIR: &str = "removed";

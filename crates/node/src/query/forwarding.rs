@@ -22,7 +22,7 @@ use overlay_transport::node_connection::NodeConnection;
 use overlay_transport::statement_outcome::StatementOutcome;
 use parking_lot::Mutex;
 
-use crate::data::importer::leader_client;
+use crate::write::entry::importer::leader_client;
 
 /// The number of queries whose accepting node is remembered. Older queries are looked up at the current Leader.
 const TRACKED_QUERIES_MAX: usize = 10_000;

@@ -40,7 +40,7 @@ use rayon::prelude::*;
 use super::coverage_check::verify;
 use super::failure::{execution_failure, plan_failure};
 use crate::NodeError;
-use crate::data::local_partitions::LocalDataset;
+use crate::configured::local_partitions::LocalDataset;
 
 /// A query engine over the data of all configured teams, loaded into this process.
 pub struct LocalQueryEngine {

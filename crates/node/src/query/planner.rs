@@ -45,8 +45,8 @@ use super::membership_view::MembershipView;
 use super::mesh::StagedPlan;
 use super::operator_spill::OperatorSpill;
 use super::time_travel::add_named_versions;
-use crate::data::live::queues::Queues;
-use crate::data::live::tail::{QuerySnapshot, Tails};
+use crate::write::live::tail::{QuerySnapshot, Tails};
+use crate::write::queues::Queues;
 
 /// The maximum time that a query waits for the cluster to settle. Nodes check for new data every second. A longer wait
 /// tolerates slower disks, but delays the error for a conflict that needs an operator.

@@ -60,7 +60,7 @@ use super::result_cache::{self, ResultLookup, ResultRecorder};
 use super::runtimes::QueryRuntimes;
 use super::statement::RunningStatement;
 use super::tickets;
-use crate::data::writes::TableWriter;
+use crate::write::writer::TableWriter;
 
 /// The time after a deadline in which leaves report their gaps. A plan that is still running afterwards is dropped.
 const DEADLINE_GRACE: Duration = Duration::from_millis(500);

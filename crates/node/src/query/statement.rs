@@ -1,4 +1,4 @@
-//! Runs a statement that writes as an admitted query. [`crate::data::statements`] makes the change, and calls back for
+//! Runs a statement that writes as an admitted query. [`crate::write::entry::statements`] makes the change, and calls back for
 //! its queries. The result is one row.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -26,7 +26,7 @@ use super::execution::{Destination, Execution};
 use super::failure::plan_failure;
 use super::planner::ReadyPlan;
 use super::runner::QueryRunner;
-use crate::data::statements::{Queries, parameter_queries};
+use crate::write::entry::statements::{Queries, parameter_queries};
 
 /// A statement that writes, from its admission on.
 pub struct RunningStatement<'a> {

@@ -15,7 +15,7 @@ use overlay_functions::datetime::text::parse_timestamp;
 use overlay_sql::error::planner_message;
 use overlay_sql::syntax::time_travel::{VersionSelector, named_versions, split_name};
 
-use crate::data::live::tail::QuerySnapshot;
+use crate::write::live::tail::QuerySnapshot;
 
 /// The maximum number of versions that one query may name. Each is reconstructed from the history.
 const NAMED_VERSIONS_MAX: usize = 64;

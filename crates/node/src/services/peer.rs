@@ -31,9 +31,9 @@ use overlay_transport::services::{
 };
 
 use super::trace::Tracer;
-use crate::data::live::LiveTables;
-use crate::data::live::replication::LogReplicas;
-use crate::data::replicas::ReplicaTransfers;
+use crate::replicas::ReplicaTransfers;
+use crate::replicas::logs::LogReplicas;
+use crate::write::live::LiveTables;
 
 /// How long the process at the other end of an existing link has to prove that it is still running.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(700);

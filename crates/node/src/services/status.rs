@@ -19,9 +19,9 @@ use overlay_scheduler::fairness::Flow;
 use overlay_transport::grpc_status::micros;
 
 use super::table_health::TableHealth;
-use crate::data::live::LiveTables;
-use crate::data::local_datasets::HostData;
+use crate::configured::local_datasets::HostData;
 use crate::query::runner::QueryRunner;
+use crate::write::live::LiveTables;
 
 /// The sources of a node's status and metrics.
 #[derive(Clone)]

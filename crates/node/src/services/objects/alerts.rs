@@ -31,7 +31,7 @@ use tokio::time::{Instant, sleep};
 
 use super::webhook::Webhook;
 use super::{invalid, web_origin};
-use crate::data::writes::TableWriter;
+use crate::write::writer::TableWriter;
 
 /// The interval at which a node looks for changed rules, and checks whether it leads.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);

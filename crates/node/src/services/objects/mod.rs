@@ -33,8 +33,8 @@ use overlay_transport::principal::Principal;
 use url::Url;
 
 use self::alerts::Alerts;
-use crate::data::importer::leader_client;
-use crate::data::writes::TableWriter;
+use crate::write::entry::importer::leader_client;
+use crate::write::writer::TableWriter;
 
 const ALERTS_MAX: usize = 50;
 /// The maximum length of a name, which is 63 with the prefix of its entry.

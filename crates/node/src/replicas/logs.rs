@@ -1,0 +1,238 @@
+//! Writes and reads the copies of logs, over the links of the overlay network.
+//!
+//! A record is acknowledged only when every copy has synced it. Any one copy therefore suffices for recovery, and
+//! sealing it ends the earlier Leader's writes. Copies never diverge, because a log is closed after its first failure.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use arrow::array::RecordBatch;
+use bytes::Bytes;
+use futures::future::join_all;
+use overlay_cluster::routing::path::{Path, shortest};
+use overlay_cluster::tables::TableLog;
+use overlay_core::NodeId;
+use overlay_core::api::failure::Failure;
+use overlay_core::api::reason::Reason;
+use overlay_membership::context::NodeContext;
+use overlay_rpc::peer_link::{PeerLink, PeerLinks};
+use overlay_runtime::environment::Threads;
+use overlay_storage::log::{LogStore, decode_records};
+use overlay_transport::services::{LogCall, LogOperation, LogReply};
+use tokio::time::Instant;
+
+use super::uploads::to_failure;
+
+/// The size in which a segment is fetched.
+const FRAGMENT_BYTES: u64 = 1 << 20;
+/// The timeout of one call: the largest record on a slow link. A call to a node that has failed ends sooner.
+const CALL_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long an empty copy is kept if the catalog never lists its log.
+const UNLISTED_RETENTION: Duration = Duration::from_secs(3600);
+
+/// Serves this node's copies, and calls the nodes that have the others.
+pub struct LogReplicas {
+    pub node: Arc<NodeContext>,
+    pub links: Arc<PeerLinks>,
+    pub store: Arc<LogStore>,
+    pub threads: Threads,
+}
+
+/// The unflushed content of one copy.
+#[derive(Default)]
+pub struct LogContent {
+    /// The batches and the size in bytes of each segment, by its number.
+    pub segments: BTreeMap<u64, (Vec<RecordBatch>, usize)>,
+    is_damaged: bool,
+}
+
+impl LogReplicas {
+    /// Creates an empty copy on each of the log's nodes.
+    pub(crate) async fn create(&self, table: &str, log: &TableLog) -> Result<(), Failure> {
+        let description = serde_json::to_vec(&(table, log)).expect("a log has only plain values");
+        self.call_all(log, 0, LogOperation::Create(description.into())).await
+    }
+
+    /// Appends a record to all copies. After a failure, some of them may have it.
+    pub(crate) async fn append(&self, log: &TableLog, segment: u64, record: Bytes) -> Result<(), Failure> {
+        self.call_all(log, segment, LogOperation::Append(record)).await
+    }
+
+    async fn call_all(&self, log: &TableLog, segment: u64, operation: LogOperation) -> Result<(), Failure> {
+        let calls = log.nodes.iter().map(|node| self.call(node, log.id, segment, operation.clone()));
+        join_all(calls).await.into_iter().try_for_each(|outcome| outcome.map(drop))
+    }
+
+    /// Seals a log and returns its unflushed records. With `accepts_loss`, returns whatever can be read.
+    ///
+    /// # Errors
+    /// `NOT_HELD` if no reachable node has an intact copy.
+    pub(crate) async fn read(&self, table: &str, log: &TableLog, accepts_loss: bool) -> Result<LogContent, Failure> {
+        let mut longest: Option<LogContent> = None;
+        let mut causes = Vec::new();
+        // The longest copy is used, because a disk that was restored from a backup has only a prefix.
+        let rank = |content: &LogContent| {
+            (!content.is_damaged, content.segments.values().map(|(batches, _)| batches.len()).sum::<usize>())
+        };
+        for node in &log.nodes {
+            match self.read_copy(node, log).await {
+                Ok(content) if content.is_damaged && !accepts_loss => {
+                    causes.push(format!("the copy on {node} is damaged"))
+                }
+                Ok(content) => longest = longest.into_iter().chain([content]).max_by_key(rank),
+                Err(failure) => causes.push(failure.message),
+            }
+        }
+        longest.or_else(|| accepts_loss.then(LogContent::default)).ok_or_else(|| {
+            let message = format!(
+                "cannot read the log with the latest rows of table {table:?}: {}; start one of its nodes, or give up the \
+                 rows that cannot be read with `overlay table resolve {table} --abandon-log`",
+                causes.join(", and ")
+            );
+            self.node.fail(Reason::NotReplicated, message)
+        })
+    }
+
+    async fn read_copy(&self, node: &NodeId, log: &TableLog) -> Result<LogContent, Failure> {
+        let mut content = LogContent::default();
+        let mut is_torn = false;
+        let numbers = self.call(node, log.id, 0, LogOperation::Seal).await?.segments;
+        let unflushed = numbers.into_iter().filter(|number| *number >= log.first_segment);
+        for (number, expected) in unflushed.zip(log.first_segment..) {
+            let mut bytes = Vec::new();
+            loop {
+                let fragment =
+                    self.call(node, log.id, number, LogOperation::Read { offset: bytes.len() as u64 }).await?;
+                if fragment.data.is_empty() {
+                    break;
+                }
+                bytes.extend_from_slice(&fragment.data);
+            }
+            let length = bytes.len();
+            let records = self.threads.run_blocking(move || decode_records(&bytes)).await;
+            let records = records.map_err(|error| self.node.fail(Reason::Panic, error.to_string()))?;
+            // Only the last segment can be torn.
+            content.is_damaged |= records.is_damaged || is_torn || number != expected;
+            is_torn = records.is_torn;
+            content.segments.insert(number, (records.batches, length));
+        }
+        Ok(content)
+    }
+
+    async fn call(&self, node: &NodeId, log: u64, segment: u64, operation: LogOperation) -> Result<LogReply, Failure> {
+        let call = self.serve(LogCall { path: self.path_to(node)?, log, segment, operation });
+        // Abandoning a local call would not stop it.
+        if node == self.node.me() {
+            return call.await;
+        }
+        self.while_reachable(node, call).await.map_err(|failure| {
+            self.node.fail(Reason::ReplicaUnavailable, format!("the copy on {node} failed ({})", failure.message))
+        })
+    }
+
+    /// Applies a call to this node's copy, or relays it.
+    pub(crate) async fn serve(&self, call: LogCall) -> Result<LogReply, Failure> {
+        if let Some(link) = self.next_link(&call.path)? {
+            return link.call_log(call, CALL_TIMEOUT).await;
+        }
+        let LogCall { path: _, log, segment, operation } = call;
+        let store = Arc::clone(&self.store);
+        let apply = move || -> Result<Option<LogReply>, overlay_storage::Error> {
+            let mut reply = LogReply::default();
+            match (operation, store.get(log)) {
+                (LogOperation::Create(description), _) => store.create(log, &description)?,
+                (LogOperation::Append(record), Some(copy)) => {
+                    return Ok(copy.append(segment, &record)?.then_some(reply));
+                }
+                (LogOperation::Seal, Some(copy)) => reply.segments = copy.seal(),
+                (LogOperation::Read { offset }, Some(copy)) => {
+                    reply.data = copy.read(segment, offset, FRAGMENT_BYTES)?.into()
+                }
+                (_, None) => return Ok(None),
+            }
+            Ok(Some(reply))
+        };
+        let outcome = self.threads.run_blocking(apply).await;
+        let outcome = outcome.map_err(|error| self.node.fail(Reason::ShuttingDown, error.to_string()))?;
+        let disk = self.node.membership.state_dir().disk();
+        let reply = outcome.inspect_err(|error| disk.record_failed_write(error, 0)).map_err(to_failure)?;
+        reply
+            .ok_or_else(|| self.node.fail(Reason::ReplicaUnavailable, format!("{} has no usable copy", self.node.me())))
+    }
+
+    /// Returns the shortest path to a node, which may be this one.
+    pub(crate) fn path_to(&self, node: &NodeId) -> Result<Path, Failure> {
+        let me = self.node.me();
+        let path = match node == me {
+            true => Path::try_from(vec![me.clone()]).ok(),
+            false => {
+                let graph = self.node.membership.with_announcements(|announcements| announcements.graph());
+                shortest(&graph, me, node, &|_| false, &BTreeSet::new())
+            }
+        };
+        path.ok_or_else(|| self.node.fail(Reason::NoLink, format!("{node} is unreachable")))
+    }
+
+    /// Returns the link to the next node of a path, or `None` if the path ends here.
+    pub(crate) fn next_link(&self, path: &Path) -> Result<Option<PeerLink>, Failure> {
+        let me = self.node.me();
+        if path.destination() == me {
+            return Ok(None);
+        }
+        let link = path.next_after(me).and_then(|next| self.links.get(next));
+        link.map(Some).ok_or_else(|| self.node.fail(Reason::NoLink, format!("{me} has no link on the path {path}")))
+    }
+
+    /// Awaits a call to `node`, unless that becomes unreachable first.
+    pub(crate) async fn while_reachable<T>(
+        &self,
+        node: &NodeId,
+        call: impl Future<Output = Result<T, Failure>>,
+    ) -> Result<T, Failure> {
+        let membership = &self.node.membership;
+        let mut changes = membership.changes();
+        let is_lost = || !membership.with_announcements(|announcements| announcements.is_reachable(node));
+        let lost = async { while !is_lost() && changes.changed().await.is_ok() {} };
+        tokio::select! {
+            biased;
+            outcome = call => outcome,
+            () = lost => Err(self.node.fail(Reason::OutcomeUnknown, format!("{node} stopped responding"))),
+        }
+    }
+
+    /// Deletes the segments whose rows are in partitions. `unlisted_since` belongs to this method.
+    pub(crate) async fn delete_flushed(&self, unlisted_since: &mut BTreeMap<u64, Instant>) {
+        let membership = &self.node.membership;
+        let copies = self.store.copies();
+        let catalog = membership.catalog().current();
+        // After a restart, an unsaved catalog would need the segments again.
+        if copies.is_empty() || membership.catalog().lacking_members().contains(self.node.me()) {
+            return;
+        }
+        let listed: BTreeSet<u64> = catalog.logs().iter().map(|(_, log)| log.id).collect();
+        unlisted_since.retain(|id, _| copies.contains_key(id) && !listed.contains(id));
+        copies
+            .keys()
+            .filter(|id| !listed.contains(id))
+            .for_each(|id| _ = unlisted_since.entry(*id).or_insert_with(Instant::now));
+        let is_old = |(id, since): (&u64, &Instant)| (since.elapsed() >= UNLISTED_RETENTION).then_some(*id);
+        let old: BTreeSet<u64> = unlisted_since.iter().filter_map(is_old).collect();
+        let store = Arc::clone(&self.store);
+        let delete = move || {
+            for (id, copy) in copies {
+                let description = serde_json::from_slice::<(String, TableLog)>(&copy.description);
+                let outcome =
+                    match description.map_or(Some(0), |(table, log)| catalog.first_needed_segment(&table, &log)) {
+                        Some(first_needed) if !(old.contains(&id) && copy.is_empty()) => copy.truncate(first_needed),
+                        _ => store.remove(id),
+                    };
+                if let Err(error) = outcome {
+                    tracing::debug!(%error, "cannot delete a flushed log; the node will try again");
+                }
+            }
+        };
+        // The task fails only if the process is exiting.
+        let _ = self.threads.run_blocking(delete).await;
+    }
+}

@@ -1,0 +1,245 @@
+//! Writes the line protocol that clients send over HTTP. Every node does this itself.
+//!
+//! A small request is parsed on the thread that received it, because switching threads would take longer. A larger one
+//! is parsed and written one part at a time, so that its rows need bounded memory however sparse they are.
+
+use std::io::Read;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use flate2::bufread::MultiGzDecoder;
+use futures::{StreamExt, stream};
+use overlay_core::api::failure::Failure;
+use overlay_core::api::reason::{FailureKind, Reason};
+use overlay_core::lengths::to_u32;
+use overlay_core::moment::Moment;
+use overlay_frontend::lines::{LineRequest, LineService, TEXT_BYTES_MAX};
+use overlay_import::line_protocol::{LineParser, PART_BYTES_MAX, Part, RejectedLines, TableRows};
+use overlay_transport::principal::Principal;
+use parking_lot::Mutex;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+use crate::write::live::LiveTables;
+use crate::write::writer::{TableWriter, check_table_name};
+
+/// The memory for the decompressed text and the rows of all requests. Further requests wait.
+const MEMORY_BYTES_MAX: usize = 192 << 20;
+/// The memory that a part may need, including spare capacity.
+const PART_MEMORY_BYTES: usize = 2 * PART_BYTES_MAX;
+/// The maximum sizes of the text and of the rows of a small request.
+const SMALL_TEXT_BYTES_MAX: usize = 8 << 10;
+const SMALL_PART_BYTES_MAX: usize = 64 << 10;
+/// The maximum number of tables that one request writes concurrently.
+const CONCURRENT_TABLES_MAX: usize = 32;
+/// The minimum time between two warnings about timestamps.
+const WARNING_INTERVAL: Duration = Duration::from_secs(60);
+/// The largest step back of the wall clock that arrival times ignore. A clock that was far ahead must be able to return.
+const CLOCK_STEP_NS_MAX: i64 = 60_000_000_000;
+
+/// Serves the line protocol routes.
+pub(crate) struct LineWriter {
+    writer: Arc<TableWriter>,
+    live: Arc<LiveTables>,
+    /// The number of lines that were rejected since the node started.
+    lines_rejected: Arc<AtomicU64>,
+    /// One permit for each byte of [`MEMORY_BYTES_MAX`].
+    memory: Arc<Semaphore>,
+    last_arrival_ns: Mutex<i64>,
+    last_warning: Mutex<Option<Moment>>,
+}
+
+/// A request with the rows that are to be written next.
+struct Parsed {
+    parser: LineParser,
+    part: Part,
+    /// Covers the text and any of its parts.
+    _memory: OwnedSemaphorePermit,
+}
+
+#[async_trait]
+impl LineService for LineWriter {
+    async fn write(&self, request: LineRequest, caller: &Principal) -> Result<RejectedLines, Failure> {
+        let arrival_ns = self.arrival_ns();
+        let mut parsed = match self.parse_small(&request, arrival_ns) {
+            Some(parsed) => parsed,
+            None => self.parse_large(request, arrival_ns, caller).await?,
+        };
+        let mut denial = None;
+        loop {
+            match self.write_part(&mut parsed, caller).await {
+                // The caller may be allowed to write the tables of later lines.
+                Err(failure) if failure.reason == Some(Reason::Forbidden) => denial = Some(failure),
+                outcome => outcome?,
+            }
+            if parsed.parser.is_finished() {
+                break;
+            }
+            let parse_next = move || {
+                let mut parsed = parsed;
+                parsed.part = parsed.parser.next_part(PART_BYTES_MAX);
+                parsed
+            };
+            parsed = self.run_billed(caller, parse_next).await?;
+        }
+        if let Some(table) = &parsed.parser.table_with_early_time {
+            self.warn_about_early_time(table);
+        }
+        self.lines_rejected.fetch_add(parsed.parser.rejected.count, Ordering::Relaxed);
+        denial.map_or(Ok(parsed.parser.rejected), Err)
+    }
+}
+
+impl LineWriter {
+    pub fn new(writer: Arc<TableWriter>, live: Arc<LiveTables>, lines_rejected: Arc<AtomicU64>) -> LineWriter {
+        LineWriter {
+            writer,
+            live,
+            lines_rejected,
+            memory: Arc::new(Semaphore::new(MEMORY_BYTES_MAX)),
+            last_arrival_ns: Mutex::new(0),
+            last_warning: Mutex::new(None),
+        }
+    }
+
+    fn arrival_ns(&self) -> i64 {
+        let now_ns = i64::try_from(self.writer.node.membership.unix_time().as_nanos()).unwrap_or(i64::MAX);
+        let mut last_ns = self.last_arrival_ns.lock();
+        *last_ns = next_arrival_ns(*last_ns, now_ns);
+        *last_ns
+    }
+
+    /// Returns a test for valid table names. Checking a new one parses SQL, which takes longer than a small write.
+    fn name_check(&self) -> impl Fn(&str) -> bool + use<> {
+        let catalog = self.writer.node.membership.catalog().current();
+        move |name| !catalog.entries(name).is_empty() || check_table_name(name).is_ok()
+    }
+
+    /// Parses a request completely, unless it is large or unreadable, or must wait for memory.
+    fn parse_small(&self, request: &LineRequest, arrival_ns: i64) -> Option<Parsed> {
+        if request.body.len() > SMALL_TEXT_BYTES_MAX {
+            return None;
+        }
+        let text = decompress(request, SMALL_TEXT_BYTES_MAX).ok()?;
+        let text_bytes = text.len();
+        let mut parser = LineParser::new(text, request.precision, arrival_ns, self.name_check());
+        let part = parser.next_part(SMALL_PART_BYTES_MAX);
+        let memory = Arc::clone(&self.memory).try_acquire_many_owned(to_u32(text_bytes + 2 * part.bytes)).ok()?;
+        parser.is_finished().then_some(Parsed { parser, part, _memory: memory })
+    }
+
+    /// Waits for the most memory that a request may need, and parses its first part. A request never asks for more
+    /// memory while it holds some, which could deadlock.
+    async fn parse_large(&self, request: LineRequest, arrival_ns: i64, caller: &Principal) -> Result<Parsed, Failure> {
+        let text_bytes_max = if request.is_gzip { TEXT_BYTES_MAX } else { request.body.len() };
+        let reservation = Arc::clone(&self.memory).acquire_many_owned(to_u32(text_bytes_max + PART_MEMORY_BYTES));
+        let mut memory = reservation.await.expect("the semaphore is never closed");
+        let is_table_name = self.name_check();
+        // The thread owns the reservation, because it outlives a cancelled request.
+        let parse = move || -> Result<Parsed, Failure> {
+            let text = decompress(&request, TEXT_BYTES_MAX)?;
+            let text_bytes = text.len();
+            let mut parser = LineParser::new(text, request.precision, arrival_ns, is_table_name);
+            let part = parser.next_part(PART_BYTES_MAX);
+            let needed_bytes = text_bytes + if parser.is_finished() { 2 * part.bytes } else { PART_MEMORY_BYTES };
+            drop(memory.split(memory.num_permits().saturating_sub(needed_bytes)));
+            Ok(Parsed { parser, part, _memory: memory })
+        };
+        self.run_billed(caller, parse).await?
+    }
+
+    /// Runs `work` on another thread, when the caller's team has its turn.
+    async fn run_billed<T: Send + 'static>(
+        &self,
+        caller: &Principal,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, Failure> {
+        let TableWriter { node, transfers, billing, .. } = &*self.writer;
+        let team = caller.billed_team(None);
+        let work = transfers.threads.run_blocking(work);
+        let output = billing.run_as_write(node.new_query_id()?, team.as_ref(), work).await;
+        output.map_err(|error| node.fail(Reason::Panic, format!("cannot read the lines: {error}")))
+    }
+
+    /// Writes every table of the current part, even if some fail. A temporary failure takes precedence over a denial,
+    /// so that the client repeats the request.
+    async fn write_part(&self, parsed: &mut Parsed, caller: &Principal) -> Result<(), Failure> {
+        let write = |TableRows { table, rows, lines }: TableRows| async move {
+            (self.live.write_points(&table, rows, caller).await, lines)
+        };
+        let writes: Vec<_> = parsed.part.tables.drain(..).map(write).collect();
+        let mut outcomes = stream::iter(writes).buffer_unordered(CONCURRENT_TABLES_MAX);
+        let rejected = &mut parsed.parser.rejected;
+        let mut result = Ok(());
+        while let Some((outcome, lines)) = outcomes.next().await {
+            match outcome {
+                Ok(groups) => {
+                    for group in groups {
+                        let group_lines = group.rows.iter().filter_map(|row| lines.get(*row as usize));
+                        group_lines.for_each(|line| rejected.add(*line, &group.reason));
+                    }
+                }
+                Err(failure) if is_permanent(&failure) => {
+                    lines.iter().for_each(|line| rejected.add(*line, &failure.message));
+                }
+                Err(failure) if matches!(failure.reason, Some(Reason::Forbidden | Reason::AccessToken)) => {
+                    result = result.and(Err(failure));
+                }
+                Err(failure) => result = Err(Failure { kind: FailureKind::Unavailable, ..failure }),
+            }
+        }
+        result
+    }
+
+    fn warn_about_early_time(&self, table: &str) {
+        let now = self.writer.node.now();
+        let mut last_warning = self.last_warning.lock();
+        if last_warning.is_none_or(|last| now.since(last) >= WARNING_INTERVAL) {
+            *last_warning = Some(now);
+            tracing::warn!(table, "lines have times in January 1970; check the client's clock and its precision");
+        }
+    }
+}
+
+/// Returns whether writing the same rows to the table would fail again.
+fn is_permanent(failure: &Failure) -> bool {
+    failure.kind == FailureKind::InvalidArgument || failure.reason == Some(Reason::CatalogLimit)
+}
+
+/// Returns a time that is later than the last one, so that two readings of a series do not merge.
+fn next_arrival_ns(last_ns: i64, now_ns: i64) -> i64 {
+    if last_ns - now_ns > CLOCK_STEP_NS_MAX { now_ns } else { now_ns.max(last_ns.saturating_add(1)) }
+}
+
+/// Returns the text of a request. `bytes_max` applies only if it is compressed.
+fn decompress(request: &LineRequest, bytes_max: usize) -> Result<Bytes, Failure> {
+    if !request.is_gzip || request.body.is_empty() {
+        return Ok(request.body.clone());
+    }
+    let mut text = Vec::new();
+    MultiGzDecoder::new(&request.body[..])
+        .take(bytes_max as u64 + 1)
+        .read_to_end(&mut text)
+        .map_err(|error| Failure::new(Reason::Malformed, format!("the body is not valid gzip: {error}")))?;
+    if text.len() > bytes_max {
+        let message = format!("the body exceeds {bytes_max} bytes after decompression; send fewer lines at a time");
+        return Err(Failure::new(Reason::RequestBytes, message));
+    }
+    text.shrink_to_fit();
+    Ok(text.into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn arrival_times_increase_unless_the_clock_is_corrected() {
+        assert_eq!(next_arrival_ns(5, 9), 9);
+        assert_eq!(next_arrival_ns(9, 9), 10);
+        assert_eq!(next_arrival_ns(9 + CLOCK_STEP_NS_MAX, 9), 10 + CLOCK_STEP_NS_MAX);
+        assert_eq!(next_arrival_ns(10 + CLOCK_STEP_NS_MAX, 9), 9);
+    }
+}

@@ -1,0 +1,281 @@
+//! Small writes: a queue, a replicated log and a queryable tail for each table. `docs/design/live_data.md` explains the
+//! design.
+//!
+//! This module is the entrance. It passes rows to the Leader, repeats them across a failover, and queues them there.
+//!
+//! - `table_task` serves one queue: it commits the waiting requests together, and flushes and recovers the log.
+//! - `points` fits rows without a schema to a table, and `classify` decides which of them may enter the log.
+//! - `key_index` recognises the keys that a table does not have yet.
+//! - `tail` holds the logged rows in memory, and adds them to the snapshots of queries.
+//! - `commits` makes the changes of the catalog.
+//!
+//! Invariant: every key of a table is in one partition or in one run of its tail, so queries never merge rows.
+
+mod classify;
+mod commits;
+mod key_index;
+mod points;
+mod table_task;
+pub(crate) mod tail;
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use arrow::array::{ArrayRef, RecordBatch};
+use arrow::compute::cast;
+use arrow::datatypes::DataType;
+use arrow::error::ArrowError;
+use overlay_core::api::failure::Failure;
+use overlay_core::api::query_id::QueryId;
+use overlay_core::api::reason::{FailureKind, Reason};
+use overlay_core::lengths::to_u32;
+use overlay_core::{TableSchema, Team};
+use overlay_runtime::periodic;
+use overlay_storage::log::{decode_records, encode_record};
+use overlay_transport::authentication::valid_token;
+use overlay_transport::principal::Principal;
+pub use overlay_transport::services::RejectedRows;
+use overlay_transport::services::{ForwardedRows, RowOutcome};
+use tokio::sync::mpsc::UnboundedReceiver;
+use tokio::task::JoinSet;
+use tokio::time::Instant;
+
+use self::table_task::TableTask;
+pub use self::tail::TailMetrics;
+use self::tail::Tails;
+use super::queues::Queue;
+use super::writer::TableWriter;
+
+/// The maximum number of values in a request or a group, counting nulls. It keeps a record within one message.
+pub(crate) const CELLS_MAX: usize = 1 << 19;
+/// The number of values up to which work runs on the calling thread, because a thread switch would cost as much.
+const INLINE_CELLS_MAX: usize = 2048;
+/// How long a write is repeated: enough for a failover and the recovery of its log.
+const RETRY_TIME: Duration = Duration::from_secs(30);
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
+/// The interval at which logs are checked for work.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Serves small writes on every node.
+pub struct LiveTables {
+    writer: Arc<TableWriter>,
+    tails: Arc<Tails>,
+}
+
+/// Rows to add to one table.
+#[derive(Clone)]
+pub(crate) struct RowWrite {
+    pub table: String,
+    pub rows: RecordBatch,
+    /// The schema for which an upload was converted, or `None` for points. An upload is declined unless all its rows can
+    /// enter the log, because only the ordinary write path counts the rows that it updates.
+    pub upload_schema: Option<TableSchema>,
+    /// The hash of the caller's access token, or `None` for the cluster key.
+    pub token_hash: Option<String>,
+    pub billed_team: Option<Team>,
+}
+
+impl LiveTables {
+    pub(crate) fn new(writer: Arc<TableWriter>, tails: Arc<Tails>) -> LiveTables {
+        LiveTables { writer, tails }
+    }
+
+    /// Adds points to a table, which is created or extended as necessary. Returns when they are durable, with the rows
+    /// that were rejected instead. Rows with one key merge their fields.
+    ///
+    /// The first column of `rows` is the time in nanoseconds. Dictionary columns are tags, and the others are fields. A
+    /// name may occur with several types.
+    ///
+    /// # Errors
+    /// After any error, some of the rows may have been stored. Repeating them is safe.
+    pub async fn write_points(
+        &self,
+        table: &str,
+        rows: RecordBatch,
+        caller: &Principal,
+    ) -> Result<Vec<RejectedRows>, Failure> {
+        caller.check_table(table)?;
+        let mut slice_rows = (CELLS_MAX / (self.column_count(table) + rows.num_columns())).max(1);
+        let mut rejected = Vec::new();
+        let mut start = 0;
+        while start < rows.num_rows() {
+            let write = RowWrite {
+                table: table.to_owned(),
+                rows: match slice_rows.min(rows.num_rows() - start) {
+                    all if all == rows.num_rows() => rows.clone(),
+                    length => rows.slice(start, length),
+                },
+                upload_schema: None,
+                token_hash: caller.token().map(|token| token.hash.clone()),
+                billed_team: caller.billed_team(None),
+            };
+            let outcome = self.write(write, &mut false).await?;
+            // The table has gained columns. The first request of a group is never declined for a single row.
+            if outcome.is_declined {
+                slice_rows = slice_rows.min(rows.num_rows() - start).div_ceil(2);
+                continue;
+            }
+            for mut part in outcome.rejected {
+                part.rows.iter_mut().for_each(|row| *row = row.saturating_add(to_u32(start)));
+                rejected.push(part);
+            }
+            start += slice_rows;
+        }
+        Ok(rejected)
+    }
+
+    /// Returns the size and the age of the rows that this node has yet to flush.
+    pub fn metrics(&self) -> TailMetrics {
+        self.tails.metrics()
+    }
+
+    /// Writes through the Leader, and repeats that after a transient failure. Sets `is_uncertain` if an attempt failed
+    /// and may have taken effect nonetheless.
+    pub(crate) async fn write(&self, write: RowWrite, is_uncertain: &mut bool) -> Result<RowOutcome, Failure> {
+        let membership = &self.writer.node.membership;
+        let started = Instant::now();
+        loop {
+            let outcome = match membership.is_leader() {
+                true => self.writer.queues.write(write.clone()).await,
+                // This future is large, and every request would otherwise copy it several times.
+                false => Box::pin(self.forward(write.clone())).await,
+            };
+            let Err(failure) = outcome else { return outcome };
+            *is_uncertain |=
+                failure.reason.is_none_or(|reason| [Reason::OutcomeUnknown, Reason::Timeout].contains(&reason));
+            if !is_transient(&failure) || started.elapsed() >= RETRY_TIME || self.writer.node.is_shutting_down() {
+                return Err(if *is_uncertain { uncertain(failure) } else { failure });
+            }
+            tokio::time::sleep(RETRY_PAUSE).await;
+        }
+    }
+
+    async fn forward(&self, write: RowWrite) -> Result<RowOutcome, Failure> {
+        let RowWrite { table, rows, upload_schema, token_hash, billed_team } = write;
+        let logs = &self.writer.logs;
+        let leader = self.writer.node.membership.leader().id;
+        let path = logs.path_to(&leader)?;
+        let record = encode_record(&rows).map_err(|error| Failure::new(Reason::InvalidRows, error.to_string()))?;
+        let request = ForwardedRows { path, table, record: record.into(), upload_schema, token_hash, billed_team };
+        let outcome = logs.while_reachable(&leader, self.serve_forwarded(request)).await;
+        if outcome.as_ref().is_err_and(|failure| failure.reason.is_none()) {
+            // The connection has failed. An early heartbeat starts the failover up to a second sooner.
+            self.writer.node.membership.link_notifier(&leader).notify_one();
+        }
+        outcome
+    }
+
+    /// Queues the rows that another node has received, or relays them towards the Leader.
+    pub(crate) async fn serve_forwarded(&self, request: ForwardedRows) -> Result<RowOutcome, Failure> {
+        if let Some(link) = self.writer.logs.next_link(&request.path)? {
+            return link.write_rows(request, RETRY_TIME).await;
+        }
+        let ForwardedRows { path: _, table, record, upload_schema, token_hash, billed_team } = request;
+        let rows = decode_records(&record).batches.pop();
+        let rows = rows.ok_or_else(|| self.writer.node.fail(Reason::Corrupt, "the forwarded rows are corrupt"))?;
+        self.writer.queues.write(RowWrite { table, rows, upload_schema, token_hash, billed_team }).await
+    }
+
+    /// Runs the task of each queue, has the logs of earlier Leaders recovered, and deletes flushed logs, until the node
+    /// stops.
+    pub(crate) async fn run(self: Arc<Self>, mut new_queues: UnboundedReceiver<Queue>) -> Infallible {
+        let membership = &self.writer.node.membership;
+        let mut tasks = JoinSet::new();
+        let serve = async {
+            loop {
+                tokio::select! {
+                    biased;
+                    Some(ended) = tasks.join_next() => propagate_panic(ended).unwrap_or_default(),
+                    Some(queue) = new_queues.recv() => {
+                        tasks.spawn(TableTask::new(Arc::clone(&self.writer), Arc::clone(&self.tails), queue).run());
+                    }
+                    else => std::future::pending().await,
+                }
+            }
+        };
+        let maintain = async {
+            let mut checks = periodic(CHECK_INTERVAL);
+            let mut unlisted_since = Default::default();
+            loop {
+                checks.tick().await;
+                if membership.is_leader() && membership.is_synchronized() {
+                    let catalog = membership.catalog().current();
+                    let with_log =
+                        catalog.iter().filter(|(_, entries)| entries.iter().any(|entry| entry.log.is_some()));
+                    with_log.for_each(|(name, _)| self.writer.queues.start(name));
+                }
+                self.writer.logs.delete_flushed(&mut unlisted_since).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            never = serve => never,
+            never = maintain => never,
+        }
+    }
+
+    fn column_count(&self, table: &str) -> usize {
+        let catalog = self.writer.node.membership.catalog().current();
+        let current = catalog.get(table).ok().flatten().and_then(|entry| entry.current());
+        current.map_or(0, |version| version.schema.columns.len())
+    }
+}
+
+impl TableWriter {
+    /// Runs work on `cells` values under the same scheduling as queries, and bills it to `team`.
+    pub(crate) async fn run_job<T: Send + 'static>(
+        &self,
+        team: Option<&Team>,
+        cells: usize,
+        work: impl FnOnce() -> Result<T, overlay_storage::Error> + Send + 'static,
+    ) -> Result<T, Failure> {
+        let threads = self.transfers.threads;
+        let work = async move { if cells <= INLINE_CELLS_MAX { Ok(work()) } else { threads.run_blocking(work).await } };
+        let outcome = self.billing.run_as_write(QueryId(0), team, work).await;
+        let outcome = outcome.map_err(|error| self.node.fail(Reason::Panic, error.to_string()))?;
+        outcome.map_err(crate::replicas::uploads::to_failure)
+    }
+
+    /// Returns the sender of a write, if its token is valid in this node's replica and covers the table.
+    pub(crate) fn authorize(&self, token_hash: Option<&str>, table: &str) -> Result<Principal, Failure> {
+        let Some(hash) = token_hash else { return Ok(Principal::Operator) };
+        let tokens = self.node.membership.tokens().table();
+        let caller = Principal::Token(valid_token(&tokens.read(), hash, overlay_host::os::unix_time())?.clone());
+        caller.check_table(table).map(|()| caller)
+    }
+}
+
+/// Returns whether another attempt may succeed without the help of an operator.
+fn is_transient(failure: &Failure) -> bool {
+    use Reason::{NoLink, NotSynchronized, NotTheLeader, OutcomeUnknown, ReplicaUnavailable, ShuttingDown};
+    match failure.reason {
+        Some(reason) => {
+            [NotTheLeader, NotSynchronized, OutcomeUnknown, ReplicaUnavailable, NoLink, ShuttingDown].contains(&reason)
+        }
+        None => failure.kind != FailureKind::InvalidArgument,
+    }
+}
+
+/// Converts the failure of a retry, after an earlier attempt that may have taken effect.
+pub(crate) fn uncertain(failure: Failure) -> Failure {
+    if failure.reason == Some(Reason::OutcomeUnknown) {
+        return failure;
+    }
+    let message = format!("the write was interrupted and may have taken effect; retrying failed: {failure}");
+    Failure::new(Reason::OutcomeUnknown, message)
+}
+
+/// Returns the output of a task, or `None` if it was aborted.
+fn propagate_panic<T>(ended: Result<T, tokio::task::JoinError>) -> Option<T> {
+    ended.map_err(|error| error.try_into_panic().map(std::panic::resume_unwind)).ok()
+}
+
+/// Like Arrow's `cast`, which copies the metadata of an array even if it has the type already.
+fn convert(values: &ArrayRef, data_type: &DataType) -> Result<ArrayRef, ArrowError> {
+    if values.data_type() == data_type { Ok(Arc::clone(values)) } else { cast(values, data_type) }
+}
+
+fn cell_count(rows: &RecordBatch) -> usize {
+    rows.num_rows() * rows.num_columns()
+}
