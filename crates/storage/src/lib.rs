@@ -7,7 +7,7 @@
 //! - [`locked_dir`] writes a directory of partitions. Replacing its [`manifest`] is the single commit point.
 //!   [`sources`] is the manifest's record of the files that a partition was built from.
 //! - [`partition_dir`] loads committed partitions, and [`partition_file`] reads parts of them.
-//! - [`merge`] and [`widening`] rewrite partitions for writes to a running cluster, and [`compaction`] combines them.
+//! - [`upsert`] and [`widening`] rewrite partitions for writes to a running cluster, and [`compaction`] combines them.
 //! - [`reverting`] gives rows the columns of an earlier version.
 //! - [`log`] stores the rows of small writes until they become partitions.
 //!
@@ -47,7 +47,6 @@ mod error;
 pub mod locked_dir;
 pub mod log;
 pub mod manifest;
-pub mod merge;
 mod parquet_file;
 mod partition;
 pub mod partition_dir;
@@ -57,6 +56,7 @@ pub mod reverting;
 pub mod rows;
 mod schema;
 pub mod sources;
+pub mod upsert;
 pub mod widening;
 
 pub use batch_stats::batch_stats;

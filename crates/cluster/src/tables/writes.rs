@@ -205,6 +205,26 @@ impl TableCatalog {
         }
     }
 
+    /// Returns the entry of a table that exists and is not in conflict.
+    pub fn entry(&self, name: &str) -> Option<&TableEntry> {
+        self.get(name).ok().flatten()
+    }
+
+    /// Returns the current version of a table that exists and is not in conflict.
+    pub fn current_version(&self, name: &str) -> Option<&TableVersion> {
+        self.entry(name)?.current()
+    }
+
+    /// Returns whether a table has concurrent changes that have not been reconciled.
+    pub fn is_in_conflict(&self, name: &str) -> bool {
+        !self.is_absent(name) && effective_entry(self.entries(name)).is_none()
+    }
+
+    /// Returns whether a table was never created, or was removed by every side.
+    pub fn is_absent(&self, name: &str) -> bool {
+        is_removed(self.entries(name))
+    }
+
     /// Returns the entry of a table that must exist and have no conflict.
     pub fn get_existing(&self, name: &str) -> Result<&TableEntry, TableError> {
         self.get(name)?.ok_or_else(|| TableError::Unknown(name.to_owned()))
@@ -501,12 +521,12 @@ impl TableCatalog {
             partitions.sort_by_key(|partition| partition.metadata.id);
             entry.version = Some(TableVersion { number, created_at: author.unix_ms, schema, partitions });
         }
-        if self.get(name).is_ok() {
+        if self.is_in_conflict(name) {
+            entry.history.truncate(usize::MAX, TruncationReason::Split, author.unix_ms);
+        } else {
             // There is one side, whose log is abandoned.
             let author = Author { arrival_ms: Some((0, author.unix_ms)), user: String::new(), ..author.clone() };
             self.record(name, &mut entry, ChangeKind::Live, RowCounts::default(), &author);
-        } else {
-            entry.history.truncate(usize::MAX, TruncationReason::Split, author.unix_ms);
         }
         self.build_proposal([(name, entry)], author, ChangeSummary::default())
     }

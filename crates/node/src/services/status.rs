@@ -210,7 +210,7 @@ impl StatusView {
             (dead, is_serving && announcements.is_reachable(&leader))
         });
         let tables = membership.catalog().current();
-        let conflicting_writes = tables.iter().filter(|(name, _)| tables.get(name).is_err()).count();
+        let conflicting_writes = tables.iter().filter(|(name, _)| tables.is_in_conflict(name)).count();
         let conflicting_files = catalog
             .partitions_by_table()
             .iter()

@@ -166,7 +166,7 @@ fn size_of_rows(rows: &RecordBatch) -> usize {
 
 /// Fails if the table has a log other than `own`, whose keys this node does not know.
 pub(crate) fn check_no_other_log(catalog: &TableCatalog, table: &str, own: Option<u64>) -> Result<(), Failure> {
-    match catalog.get(table).ok().flatten().and_then(|entry| entry.log.as_ref()) {
+    match catalog.entry(table).and_then(|entry| entry.log.as_ref()) {
         Some(log) if Some(log.id) != own => Err(changed_meanwhile(table)),
         _ => Ok(()),
     }

@@ -124,7 +124,7 @@ impl TableService for TableWriter {
             let origin = self.configured_table(&tables, &snapshot, name).map_or(entry.origin, |_| Origin::Hidden);
             (name.to_owned(), TableEntry { origin, ..entry.clone() })
         });
-        let removed = tables.iter().filter(|(name, _)| matches!(tables.get(name), Ok(None))).filter_map(|(name, _)| {
+        let removed = tables.iter().filter(|(name, _)| tables.is_absent(name)).filter_map(|(name, _)| {
             let entry = tables.latest(name).filter(|entry| !entry.history.changes.is_empty())?;
             self.configured_table(&tables, &snapshot, name).is_none().then(|| (name.to_owned(), entry.clone()))
         });
@@ -142,7 +142,7 @@ impl TableService for TableWriter {
             self.node.ensure_writable(WRITE_OPERATION).await?;
         }
         // Every write begins here, and its client may list the tables next.
-        self.merge_tables().await;
+        self.reconcile_all().await;
         let missing =
             partitions.into_iter().filter(|id| self.lacks_proof(caller, *id) || self.partition_metadata(id).is_none());
         Ok(missing.map(|id| (id, self.transfers.uploads.received_bytes(&id))).collect())
@@ -181,7 +181,7 @@ impl TableService for TableWriter {
         if write.partitions.is_empty() {
             return Err(self.node.fail(Reason::InvalidTableRequest, "a table must have at least one partition"));
         }
-        self.merge_table(&write.name).await?;
+        self.reconcile(&write.name).await?;
         let mut change = write.change;
         let pause = self.queues.pause(&write.name).await?;
         let _guard = self.write_lock.lock().await;
@@ -207,7 +207,7 @@ impl TableService for TableWriter {
         self.discard_uploads(&before, &write.partitions);
 
         let catalog = membership.catalog().current();
-        let current = catalog.get(&write.name).ok().flatten().and_then(TableEntry::current);
+        let current = catalog.current_version(&write.name);
         let dates: BTreeSet<Date> = write.partitions.iter().map(|id| id.date).collect();
         let written_partitions = current.into_iter().flat_map(|version| {
             version.partitions.iter().filter(|partition| {
@@ -235,7 +235,7 @@ impl TableService for TableWriter {
             return Err(caller.deny(&format!("purge the history of {name}")));
         }
         if !matches!(edit, TableEdit::Resolve { .. } | TableEdit::AbandonLog { .. }) {
-            self.merge_table(name).await?;
+            self.reconcile(name).await?;
         }
         let pause = match edit {
             TableEdit::Rename(_) | TableEdit::Undo(_) | TableEdit::Declare(_) => Some(self.queues.pause(name).await?),
@@ -439,7 +439,7 @@ impl TableWriter {
 
     /// Like [`Self::configured_table`], but only if it does not hide a table that was imported under its name earlier.
     fn adoptable_table(&self, catalog: &TableCatalog, snapshot: &CatalogSnapshot, name: &str) -> Option<TableId> {
-        self.configured_table(catalog, snapshot, name).filter(|_| matches!(catalog.get(name), Ok(None)))
+        self.configured_table(catalog, snapshot, name).filter(|_| catalog.is_absent(name))
     }
 
     /// Returns the catalog against which a write to `name` is planned, adopting the table if it is a configured one.
@@ -480,7 +480,7 @@ impl TableWriter {
 
     /// Fails if an imported table of this name is hidden by a configured one, so that no query would see a write to it.
     pub(crate) fn check_not_hidden(&self, catalog: &TableCatalog, name: &str) -> Result<(), Failure> {
-        if matches!(catalog.get(name), Ok(None)) { Ok(()) } else { self.check_not_configured(catalog, name) }
+        if catalog.is_absent(name) { Ok(()) } else { self.check_not_configured(catalog, name) }
     }
 
     pub(crate) fn check_not_configured(&self, catalog: &TableCatalog, name: &str) -> Result<(), Failure> {
@@ -626,7 +626,7 @@ pub(crate) fn log_deletion(catalog: &TableCatalog, proposal: &Proposal, name: &s
     let rows = |catalog: &TableCatalog| -> u64 {
         catalog.entries(name).iter().map(|entry| count_rows(entry.current_partitions())).sum()
     };
-    if !matches!(catalog.get(name), Ok(None)) {
+    if !catalog.is_absent(name) {
         let rows_after = rows(&catalog.with_committed(proposal));
         tracing::info!(table = name, reason, rows_before = rows(catalog), rows_after, "deleting rows");
     }

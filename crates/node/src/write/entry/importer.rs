@@ -174,7 +174,7 @@ impl Importer {
         token: Option<&Credential>,
     ) -> Option<(RowWrite, ImportOutcome)> {
         let catalog = self.writer.node.membership.catalog().current();
-        let version = catalog.get(&upload.table).ok()??.current()?;
+        let version = catalog.current_version(&upload.table)?;
         let schema = &version.schema;
         // Only the catalog remembers idempotency keys, and only a key makes it safe to repeat a write without them.
         let is_plain_append =

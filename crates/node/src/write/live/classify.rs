@@ -26,7 +26,7 @@ pub const SERIES_MAX: usize = 1_000_000;
 const TIME_RANGES_MAX: usize = 32;
 
 /// What the decisions depend on.
-pub struct Admission {
+pub struct Classifier {
     pub schema: TableSchema,
     /// The Unix time in seconds before which rows have expired.
     pub expired_before_s: Option<i64>,
@@ -45,7 +45,7 @@ pub struct Decision {
     pub failure: Option<Failure>,
 }
 
-impl Admission {
+impl Classifier {
     /// Decides on each request, and records its keys in `index`. Also returns the rows for the log, sorted.
     pub fn decide(
         mut self,

@@ -14,8 +14,8 @@ use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
 use overlay_core::plural::plural;
 use overlay_core::{PartitionId, TableSchema, Team};
-use overlay_storage::merge::overwriting_rows;
 use overlay_storage::rows::{concat_rows, sort_rows, time_ranges};
+use overlay_storage::upsert::overwriting_rows;
 use overlay_storage::{Error, PARTITION_ROWS_MAX, PartitionReplica, batch_stats};
 use overlay_transport::principal::Principal;
 use overlay_transport::services::TableWrite;
@@ -50,7 +50,7 @@ impl TableWriter {
         self.check_name(name)?;
         self.commit_change(&[], async |catalog, author| {
             self.check_not_configured(catalog, name)?;
-            if current_version(catalog, name).map(|version| &version.schema) != base {
+            if catalog.current_version(name).map(|version| &version.schema) != base {
                 return Err(changed_meanwhile(name));
             }
             let proposal = match base {
@@ -104,7 +104,7 @@ impl TableWriter {
         let partitions = self.store_partitions(&schema, ranges.into_values(), billed_team.as_ref()).await?;
         let ids: Vec<PartitionId> = partitions.iter().map(|partition| partition.id).collect();
         self.commit_change(&ids, async |catalog, author| {
-            if catalog.get(&table).ok().flatten().and_then(|entry| entry.log.as_ref()) != Some(&log) {
+            if catalog.entry(&table).and_then(|entry| entry.log.as_ref()) != Some(&log) {
                 return Err(changed_meanwhile(&table));
             }
             let request = row_request(&table, &schema, &ids, billed_team, author);
@@ -123,7 +123,7 @@ impl TableWriter {
     }
 
     /// Merges points into the table's partitions. Its log, if it has one, must be `own_log` and empty.
-    pub(super) async fn merge_points(
+    pub(super) async fn upsert_points(
         &self,
         name: &str,
         schema: &TableSchema,
@@ -141,7 +141,7 @@ impl TableWriter {
         self.commit_change(&ids, async |catalog, author| {
             self.check_not_configured(catalog, name)?;
             check_no_other_log(catalog, name, own_log)?;
-            if current_version(catalog, name).is_none_or(|version| version.schema != *schema) {
+            if catalog.current_version(name).is_none_or(|version| version.schema != *schema) {
                 return Err(changed_meanwhile(name));
             }
             let unstated_columns = optional_fields(schema);
@@ -257,10 +257,6 @@ impl TableWriter {
 }
 
 const FLUSH_OPERATION: &str = "logs are flushed";
-
-pub(super) fn current_version<'a>(catalog: &'a TableCatalog, name: &str) -> Option<&'a TableVersion> {
-    catalog.get(name).ok().flatten()?.current()
-}
 
 fn row_request(
     name: &str,

@@ -217,8 +217,7 @@ impl LiveTables {
 
     fn column_count(&self, table: &str) -> usize {
         let catalog = self.writer.node.membership.catalog().current();
-        let current = catalog.get(table).ok().flatten().and_then(|entry| entry.current());
-        current.map_or(0, |version| version.schema.columns.len())
+        catalog.current_version(table).map_or(0, |version| version.schema.columns.len())
     }
 }
 

@@ -24,8 +24,8 @@ use overlay_transport::services::{RejectedRows, RowOutcome};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use super::classify::{Admission, Decision, SERIES_MAX};
-use super::commits::{Flush, current_version};
+use super::classify::{Classifier, Decision, SERIES_MAX};
+use super::commits::Flush;
 use super::key_index::{self, KeyIndex};
 use super::points::{FittedRows, extended_schema, is_keyed_by_time};
 use super::tail::{Segment, Tails};
@@ -35,7 +35,7 @@ use crate::write::writer::TableWriter;
 
 /// The size of the requests at which a group is complete.
 const GROUP_BYTES_MAX: usize = 4 << 20;
-/// The number of values that take as long to admit as a request by itself.
+/// The number of values that take as long to classify as a request by itself.
 const REQUEST_COST_CELLS: usize = 256;
 /// A segment is flushed at this many rows, which is the intended size of a partition.
 const FLUSH_ROWS: usize = 1 << 20;
@@ -167,8 +167,7 @@ impl TableTask {
     /// Returns the writes at the head of the queue that fit in one record, and the request that follows them.
     fn take_group(&mut self, first: QueuedWrite) -> (Vec<QueuedWrite>, Option<Request>) {
         let catalog = self.catalog();
-        let mut columns =
-            current_version(&catalog, &self.queue.table).map_or(0, |version| version.schema.columns.len());
+        let mut columns = catalog.current_version(&self.queue.table).map_or(0, |version| version.schema.columns.len());
         columns = columns.max(first.write.rows.num_columns());
         let mut rows = first.write.rows.num_rows();
         let mut bytes = first.bytes();
@@ -220,7 +219,7 @@ impl TableTask {
             }
         }
         if !late.is_empty() {
-            let merged = self.merge_late_rows(late).await;
+            let merged = self.upsert_late_rows(late).await;
             for (position, (queued, mut outcome)) in waiting.into_iter().enumerate() {
                 outcome.rejected.extend(merged.iter().flat_map(|rejected| rejected[position].clone()));
                 queued.reply(merged.as_ref().map(|_| outcome).map_err(Failure::clone));
@@ -237,7 +236,7 @@ impl TableTask {
         if self.index.is_none() || node.membership.confirm_current(CONFIRMATION_TIMEOUT).await.is_err() {
             node.ensure_writable(OPERATION).await?;
         }
-        self.writer.merge_table(&self.queue.table).await?;
+        self.writer.reconcile(&self.queue.table).await?;
         self.follow_catalog().await?;
         let Some(log) = &self.log else { return Ok(()) };
         if self.index.as_ref().is_some_and(|(index, created_at)| {
@@ -265,7 +264,7 @@ impl TableTask {
     /// Creates or extends the table for a group. Replies to the requests that cannot be written, and returns the others.
     async fn extend_schema(&mut self, group: Vec<QueuedWrite>) -> Vec<Authorized> {
         let catalog = self.catalog();
-        let base = current_version(&catalog, &self.queue.table).map(|version| &version.schema);
+        let base = catalog.current_version(&self.queue.table).map(|version| &version.schema);
         let mut schema = base.cloned();
         let mut authorized = Vec::new();
         for queued in group {
@@ -337,7 +336,7 @@ impl TableTask {
             self.expiry = entry.retention.zip(limit_s).map(|(period, limit_s)| (period, limit_s, Instant::now()));
         }
         let segment = self.log.as_ref().and_then(OpenLog::current_segment).cloned();
-        let admission = Admission {
+        let classifier = Classifier {
             schema: schema.clone(),
             expired_before_s: self.expiry.map(|(_, limit_s, _)| limit_s),
             teams_down: writer.node.membership.placement().teams_down(),
@@ -349,7 +348,7 @@ impl TableTask {
         let cells = writes.iter().map(|write| REQUEST_COST_CELLS + cell_count(&write.rows)).sum();
         let decide = move || {
             index.limit_recent_keys(keys_max);
-            let (decisions, rows) = admission.decide(&mut index, writes)?;
+            let (decisions, rows) = classifier.decide(&mut index, writes)?;
             let record = (rows.num_rows() > 0).then(|| encode_record(&rows)).transpose()?;
             Ok((index, decisions, record.map(|record| (rows, record))))
         };
@@ -427,11 +426,11 @@ impl TableTask {
     }
 
     /// Writes the late rows of some requests as one change. Returns the rows of each that may not overwrite a value.
-    async fn merge_late_rows(&mut self, late: Vec<(FittedRows, bool)>) -> Result<Vec<Option<RejectedRows>>, Failure> {
+    async fn upsert_late_rows(&mut self, late: Vec<(FittedRows, bool)>) -> Result<Vec<Option<RejectedRows>>, Failure> {
         self.flush_all().await?;
         let name = &self.queue.table;
         let catalog = self.catalog();
-        let version = current_version(&catalog, name).ok_or_else(|| changed_meanwhile(name))?;
+        let version = catalog.current_version(name).ok_or_else(|| changed_meanwhile(name))?;
         let mut points = Vec::new();
         let mut rejected = Vec::new();
         for (rows, may_overwrite) in late {
@@ -453,7 +452,7 @@ impl TableTask {
         }
         if points.iter().any(|rows| rows.num_rows() > 0) {
             let own_log = self.log.as_ref().map(|log| log.entry.id);
-            self.writer.merge_points(name, &version.schema, points, own_log, self.billed_team.clone()).await?;
+            self.writer.upsert_points(name, &version.schema, points, own_log, self.billed_team.clone()).await?;
         }
         Ok(rejected)
     }
@@ -462,7 +461,7 @@ impl TableTask {
     async fn follow_catalog(&mut self) -> Result<(), Failure> {
         self.drop_flushed();
         let catalog = self.catalog();
-        let is_conflict = catalog.get(&self.queue.table).is_err();
+        let is_conflict = catalog.is_in_conflict(&self.queue.table);
         for entry in catalog.entries(&self.queue.table) {
             let Some((log, version)) = entry.log.as_ref().zip(entry.current()) else { continue };
             if self.side_logs.contains(&log.id) || self.log.as_ref().is_some_and(|own| own.entry.id == log.id) {
@@ -515,7 +514,7 @@ impl TableTask {
     fn drop_flushed(&mut self) {
         let catalog = self.catalog();
         let is_leader = self.writer.node.membership.is_leader();
-        if !is_leader || catalog.get(&self.queue.table).is_ok() {
+        if !is_leader || !catalog.is_in_conflict(&self.queue.table) {
             self.side_logs.drain(..).for_each(|log| self.tails.remove(log));
         }
         let Some(log) = &mut self.log else { return };
@@ -570,7 +569,7 @@ impl TableTask {
     /// Starts flushing all segments. Further records go to a new one.
     fn start_flush(&mut self) {
         let catalog = self.catalog();
-        let Some(log) = self.log.as_mut().filter(|_| catalog.get(&self.queue.table).is_ok()) else { return };
+        let Some(log) = self.log.as_mut().filter(|_| !catalog.is_in_conflict(&self.queue.table)) else { return };
         let closes_log = log.current.is_none();
         let mut segments = log.segments.clone();
         // A retry leaves the current segment open, so that failures do not create more and more of them.

@@ -19,7 +19,7 @@ use overlay_storage::compaction::Compaction;
 use tokio::time::Instant;
 
 use crate::replicas::uploads::to_failure;
-use crate::write::plan::rewriter::{Merging, count_rows};
+use crate::write::plan::rewriter::{Rewriter, count_rows};
 use crate::write::writer::TableWriter;
 
 /// The interval between checks. A check reads only the catalog in memory.
@@ -57,10 +57,6 @@ pub async fn compact_tables(writer: Arc<TableWriter>) -> Infallible {
     }
 }
 
-fn current_version<'a>(catalog: &'a TableCatalog, name: &str) -> Option<&'a TableVersion> {
-    catalog.get(name).ok()??.current()
-}
-
 impl TableWriter {
     /// Returns the jobs of all tables if this node leads.
     fn compaction_jobs(&self) -> Vec<CompactionJob> {
@@ -86,7 +82,7 @@ impl TableWriter {
     fn may_compact(&self, job: &CompactionJob, last_final: &mut Arc<TableCatalog>) -> bool {
         let membership = &self.node.membership;
         let catalog = membership.catalog().current();
-        let Some(current) = current_version(&catalog, &job.table) else { return false };
+        let Some(current) = catalog.current_version(&job.table) else { return false };
         let Some(placement) = membership.placement().current() else { return false };
         let is_final = self.update_last_final(last_final);
         // Once the inputs are deleted, their replicas on an absent member no longer protect the rows.
@@ -98,9 +94,9 @@ impl TableWriter {
             membership.placement().is_held_by_all(id, placed)
                 && (!is_final || placed.len() >= membership.placement().replicas_required(&placed[0]))
         };
-        // Merging the sides of a split drops older versions and can end in a conflict, so compaction must not be the
+        // Rewriter the sides of a split drops older versions and can end in a conflict, so compaction must not be the
         // only change of its side.
-        let has_written = current_version(last_final, &job.table).is_none_or(|last| last.number != current.number);
+        let has_written = last_final.current_version(&job.table).is_none_or(|last| last.number != current.number);
         membership.is_leader()
             && membership.check_majority().is_ok()
             && membership.placement().full_members().is_empty()
@@ -110,8 +106,8 @@ impl TableWriter {
     }
 
     async fn compact(&self, job: &CompactionJob) -> Result<(), Failure> {
-        let merging = Merging::by_key(&job.schema, &self.transfers.uploads, None);
-        let outputs = self.rewrite(&merging, &job.inputs).await?;
+        let rewriter = Rewriter::by_key(&job.schema, &self.transfers.uploads, None);
+        let outputs = self.rewrite(&rewriter, &job.inputs).await?;
         let ids: BTreeSet<PartitionId> = outputs.iter().map(|output| output.metadata.id).collect();
 
         let _guard = self.write_lock.lock().await;
@@ -120,7 +116,7 @@ impl TableWriter {
         // A write may have changed the inputs in the meantime, and a full disk may have deleted the outputs.
         let has_outputs = ids.iter().all(|id| self.partition_metadata(id).is_some());
         let Some(proposal) = proposal.filter(|_| has_outputs) else { return Ok(()) };
-        merging.finish(&ids);
+        rewriter.finish(&ids);
         self.apply(&catalog, (proposal, ids)).await?;
         self.discard_uploads(&catalog, &[]);
         let rows = count_rows(&outputs);
@@ -132,7 +128,7 @@ impl TableWriter {
     /// compacted. Each of them would otherwise read and rewrite that partition.
     pub(crate) async fn combine_incoming(
         &self,
-        merging: &Merging<'_>,
+        rewriter: &Rewriter<'_>,
         version: &TableVersion,
         existing: &[TablePartition],
         incoming: Vec<TablePartition>,
@@ -143,42 +139,46 @@ impl TableWriter {
         // A write recognizes these by their ids.
         let is_stored = |new: &TablePartition| existing.iter().any(|old| old.metadata.id == new.metadata.id);
         let (mut partitions, new): (Vec<_>, Vec<_>) = incoming.into_iter().partition(is_stored);
-        partitions.extend(self.combine(merging, new).await?);
+        partitions.extend(self.combine(rewriter, new).await?);
         Ok(partitions)
     }
 
     /// Merges small partitions that have no key in common. They must be within one year and one team's dates.
     pub(crate) async fn combine(
         &self,
-        merging: &Merging<'_>,
+        rewriter: &Rewriter<'_>,
         mut partitions: Vec<TablePartition>,
     ) -> Result<Vec<TablePartition>, Failure> {
         partitions.sort_by_key(|partition| partition.metadata.id);
         let mut combined = Vec::new();
         for batch in batches(partitions, SINGLE_SIZE_MAX) {
-            combined.extend(if batch.len() > 1 { self.rewrite(merging, &batch).await? } else { batch });
+            combined.extend(if batch.len() > 1 { self.rewrite(rewriter, &batch).await? } else { batch });
         }
         Ok(combined)
     }
 
     /// Stores the rows of `inputs`, which must not be empty, with the uploads as partitions that are cut by series.
-    async fn rewrite(&self, merging: &Merging<'_>, inputs: &[TablePartition]) -> Result<Vec<TablePartition>, Failure> {
+    async fn rewrite(
+        &self,
+        rewriter: &Rewriter<'_>,
+        inputs: &[TablePartition],
+    ) -> Result<Vec<TablePartition>, Failure> {
         let first = &inputs[0];
         let count = output_count(inputs);
-        let mut compaction = Compaction::new(merging.schema, inputs.len(), count).map_err(to_failure)?;
+        let mut compaction = Compaction::new(rewriter.schema, inputs.len(), count).map_err(to_failure)?;
         if count > 1 {
-            compaction = self.visit(merging, inputs, compaction, Compaction::sample).await?;
+            compaction = self.visit(rewriter, inputs, compaction, Compaction::sample).await?;
         }
         // A table without a key can receive the same partitions again, in a later change.
         let origin = first.metadata.id.digest ^ (u128::from(first.stamp.as_ref().map_or(0, |it| it.counter)) << 64);
         let mut outputs = Vec::new();
         for _ in 0..count {
-            compaction = self.visit(merging, inputs, compaction, Compaction::collect).await?;
+            compaction = self.visit(rewriter, inputs, compaction, Compaction::collect).await?;
             let replica;
             (replica, compaction) =
-                self.compute(merging, first, move || Ok((compaction.finish_output(origin)?, compaction))).await?;
+                self.compute(rewriter, first, move || Ok((compaction.finish_output(origin)?, compaction))).await?;
             if let Some(replica) = replica {
-                let output = self.store(merging, first, replica).await?;
+                let output = self.store(rewriter, first, replica).await?;
                 outputs.push(TablePartition { team: first.team.clone(), is_compacted: true, ..output });
             }
         }
@@ -192,7 +192,7 @@ impl TableWriter {
     /// Passes each input to `step`.
     async fn visit(
         &self,
-        merging: &Merging<'_>,
+        rewriter: &Rewriter<'_>,
         inputs: &[TablePartition],
         mut compaction: Compaction,
         step: Step,
@@ -200,7 +200,7 @@ impl TableWriter {
         for (index, input) in inputs.iter().enumerate() {
             let replica = self.read(input.metadata.id).await?;
             let work = move || step(&mut compaction, index, &replica).map(|()| compaction);
-            compaction = self.compute(merging, input, work).await?;
+            compaction = self.compute(rewriter, input, work).await?;
         }
         Ok(compaction)
     }

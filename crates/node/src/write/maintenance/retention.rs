@@ -13,7 +13,7 @@ use overlay_core::api::failure::Failure;
 use overlay_runtime::periodic;
 use tokio::time::Instant;
 
-use crate::write::plan::rewriter::Merging;
+use crate::write::plan::rewriter::Rewriter;
 use crate::write::writer::{Plan, TableWriter, log_deletion};
 
 /// The interval between checks. A check reads only the catalog in memory.
@@ -48,9 +48,9 @@ impl TableWriter {
     async fn check_retention(&self, round: &mut Round) {
         let membership = &self.node.membership;
         let catalog = membership.catalog().current();
-        self.last_passes.lock().retain(|name, _| !matches!(catalog.get(name), Ok(None)));
+        self.last_passes.lock().retain(|name, _| !catalog.is_absent(name));
         for (name, _) in catalog.iter() {
-            let Some(entry) = catalog.get(name).ok().flatten().filter(|entry| entry.retention.is_some()) else {
+            let Some(entry) = catalog.entry(name).filter(|entry| entry.retention.is_some()) else {
                 continue;
             };
             // Every node measures this, because any may become the Leader.
@@ -154,13 +154,13 @@ impl TableWriter {
         let mut computed = BTreeSet::new();
         let mut trimming = Ok(());
         if let Some(version) = entry.current() {
-            let merging = Merging::by_key(&version.schema, &self.transfers.uploads, None);
+            let rewriter = Rewriter::by_key(&version.schema, &self.transfers.uploads, None);
             for partition in &version.partitions {
                 let id = partition.metadata.id;
                 if !partition.has_rows_before(&version.schema, limit_s) {
                     continue;
                 }
-                match self.trim(&merging, partition, limit_s).await {
+                match self.trim(&rewriter, partition, limit_s).await {
                     Ok(remainder) => {
                         computed.extend(remainder.iter().map(|remainder| remainder.metadata.id));
                         remainders.insert(id, remainder.map(|remainder| remainder.metadata));
@@ -168,7 +168,7 @@ impl TableWriter {
                     Err(failure) => trimming = Err(failure),
                 }
             }
-            merging.finish(&computed);
+            rewriter.finish(&computed);
         }
         let proposal = catalog.expire(name, retention, unix_ms, &remainders, author);
         if !remainders.is_empty() {

@@ -19,7 +19,7 @@ use overlay_core::row_counts::RowCounts;
 use overlay_core::upsert::UnstatedColumns;
 use overlay_core::view::not_a_table_message;
 use overlay_core::{Date, DateRange, PartitionId, TableSchema};
-use overlay_storage::merge::{self, Merge, MergedPartition};
+use overlay_storage::upsert::{self, Upsert, Upserted};
 use overlay_storage::widening::widen;
 use overlay_storage::{PARTITION_BYTES_MAX, PARTITION_ROWS_MAX, PartitionReplica};
 use overlay_transport::principal::Principal;
@@ -44,9 +44,9 @@ pub(crate) enum Keys {
 }
 
 /// The state of planning one write.
-pub(crate) struct Merging<'a> {
+pub(crate) struct Rewriter<'a> {
     pub schema: &'a TableSchema,
-    /// See [`Merge::new`].
+    /// See [`Upsert::new`].
     pub match_columns: Vec<usize>,
     pub unstated: UnstatedColumns,
     uploads: &'a Uploads,
@@ -56,17 +56,17 @@ pub(crate) struct Merging<'a> {
     computed: Mutex<BTreeSet<PartitionId>>,
 }
 
-impl Drop for Merging<'_> {
+impl Drop for Rewriter<'_> {
     fn drop(&mut self) {
         self.computed.get_mut().iter().for_each(|id| self.uploads.remove(id, "the write that computed it failed"));
     }
 }
 
-impl<'a> Merging<'a> {
+impl<'a> Rewriter<'a> {
     /// Matches rows by their unique key, or not at all if there is none.
-    pub fn by_key(schema: &'a TableSchema, uploads: &'a Uploads, billed_team: Option<&'a Team>) -> Merging<'a> {
+    pub fn by_key(schema: &'a TableSchema, uploads: &'a Uploads, billed_team: Option<&'a Team>) -> Rewriter<'a> {
         let match_columns = if schema.has_unique_key { schema.sort_columns() } else { Vec::new() };
-        Merging {
+        Rewriter {
             schema,
             match_columns,
             unstated: UnstatedColumns::default(),
@@ -77,15 +77,15 @@ impl<'a> Merging<'a> {
     }
 
     /// Matches and updates rows only by what `request` states.
-    fn for_request(schema: &'a TableSchema, uploads: &'a Uploads, request: &'a TableWrite) -> Merging<'a> {
-        let mut merging = Merging::by_key(schema, uploads, request.billed_team.as_ref());
+    fn for_request(schema: &'a TableSchema, uploads: &'a Uploads, request: &'a TableWrite) -> Rewriter<'a> {
+        let mut rewriter = Rewriter::by_key(schema, uploads, request.billed_team.as_ref());
         if !request.replace {
-            merging.unstated = request.unstated_columns.clone();
+            rewriter.unstated = request.unstated_columns.clone();
             let added = request.schema.columns.len()..schema.columns.len();
-            merging.unstated.0.extend(added.filter(|column| !schema.series_key.contains(column)));
-            merging.match_columns.retain(|column| !merging.unstated.ignores_key(schema, *column));
+            rewriter.unstated.0.extend(added.filter(|column| !schema.series_key.contains(column)));
+            rewriter.match_columns.retain(|column| !rewriter.unstated.ignores_key(schema, *column));
         }
-        merging
+        rewriter
     }
 
     /// Deletes a superseded partition if it was only an intermediate result.
@@ -146,14 +146,14 @@ impl TableWriter {
             ..PartitionWrite::new(schema.clone())
         };
         let is_repeated = !schema.has_unique_key && self.has_sources(entry.filter(|_| !request.replace), request)?;
-        let mut merging = Merging::for_request(&schema, &self.transfers.uploads, request);
-        merging.match_columns.retain(|_| keys == Keys::MayExist);
+        let mut rewriter = Rewriter::for_request(&schema, &self.transfers.uploads, request);
+        rewriter.match_columns.retain(|_| keys == Keys::MayExist);
         let mut incoming = self.incoming_partitions(request)?;
         if !schema.extends(&request.schema) {
-            self.widen(&merging, &mut incoming).await?;
+            self.widen(&rewriter, &mut incoming).await?;
         }
         if let Some(limit_s) = self.incoming_limit_s(&request.name, entry).await {
-            write.rows_expired = self.omit_expired(&merging, request, &mut incoming, limit_s).await?;
+            write.rows_expired = self.omit_expired(&rewriter, request, &mut incoming, limit_s).await?;
         }
         write.oldest_unix_s = incoming.iter().filter_map(|partition| partition.oldest_unix_s(&schema)).min();
         write.newest_unix_s = incoming.iter().filter_map(|partition| partition.newest_unix_s(&schema)).max();
@@ -175,7 +175,7 @@ impl TableWriter {
             }
             let existing = current.map_or(&[][..], |version| version.partitions_in(dates));
             if let Some(version) = current.filter(|_| !is_repeated) {
-                incoming = self.combine_incoming(&merging, version, existing, incoming).await?;
+                incoming = self.combine_incoming(&rewriter, version, existing, incoming).await?;
             }
             let mut partitions = existing.to_vec();
             if keys == Keys::New {
@@ -186,17 +186,17 @@ impl TableWriter {
                 untouched.extend(large.map(|partition| partition.metadata.id).chain(unavailable.iter().copied()));
             }
             if widened.is_some() {
-                self.widen(&merging, &mut partitions).await?;
+                self.widen(&rewriter, &mut partitions).await?;
             }
             let stated_team = request.team.as_ref().filter(|_| !incoming.is_empty());
             if is_repeated {
                 write.written.unchanged += count_rows(&incoming);
             } else if request.replace {
                 let is_comparable = schema.has_unique_key && current.is_some_and(|version| version.schema == schema);
-                write.written += self.replace(&merging, is_comparable, &mut partitions, incoming).await?;
+                write.written += self.replace(&rewriter, is_comparable, &mut partitions, incoming).await?;
             } else {
                 for partition in incoming {
-                    write.written += self.append(&merging, &mut partitions, partition, &untouched).await?;
+                    write.written += self.append(&rewriter, &mut partitions, partition, &untouched).await?;
                 }
             }
             let team = stated_team.or_else(|| existing.first()?.team.as_ref());
@@ -206,18 +206,22 @@ impl TableWriter {
         let ids = write.partitions.iter().map(|partition| partition.metadata.id);
         let ids = ids.filter(|id| !unavailable.contains(id)).collect();
         let proposal = catalog.write(&request.name, write, author).map_err(|error| self.rejection_failure(&error))?;
-        merging.finish(&ids);
+        rewriter.finish(&ids);
         Ok((proposal, ids))
     }
 
     /// Rewrites the partitions that have narrower types than the table.
-    pub(crate) async fn widen(&self, merging: &Merging<'_>, partitions: &mut [TablePartition]) -> Result<(), Failure> {
+    pub(crate) async fn widen(
+        &self,
+        rewriter: &Rewriter<'_>,
+        partitions: &mut [TablePartition],
+    ) -> Result<(), Failure> {
         for partition in partitions {
             let replica = self.read(partition.metadata.id).await?;
-            if !merging.schema.extends(replica.schema()) {
-                let schema = merging.schema.clone();
-                let widened = self.compute(merging, partition, move || widen(&replica, &schema)).await?;
-                *partition = self.supersede(merging, partition, partition, widened).await?;
+            if !rewriter.schema.extends(replica.schema()) {
+                let schema = rewriter.schema.clone();
+                let widened = self.compute(rewriter, partition, move || widen(&replica, &schema)).await?;
+                *partition = self.supersede(rewriter, partition, partition, widened).await?;
             }
         }
         Ok(())
@@ -226,14 +230,14 @@ impl TableWriter {
     /// Removes the rows before `limit_s` from `incoming` and returns their number, if the request permits that.
     async fn omit_expired(
         &self,
-        merging: &Merging<'_>,
+        rewriter: &Rewriter<'_>,
         request: &TableWrite,
         incoming: &mut Vec<TablePartition>,
         limit_s: i64,
     ) -> Result<u64, Failure> {
         let total = count_rows(incoming);
         for partition in std::mem::take(incoming) {
-            incoming.extend(self.trim(merging, &partition, limit_s).await?);
+            incoming.extend(self.trim(rewriter, &partition, limit_s).await?);
         }
         let expired = total.saturating_sub(count_rows(incoming));
         let would_empty_table = request.replace && incoming.is_empty();
@@ -254,19 +258,19 @@ impl TableWriter {
     /// Returns the rows of a partition that are not older than `limit_s`, if there are any.
     pub(crate) async fn trim(
         &self,
-        merging: &Merging<'_>,
+        rewriter: &Rewriter<'_>,
         partition: &TablePartition,
         limit_s: i64,
     ) -> Result<Option<TablePartition>, Failure> {
-        if partition.ends_before(merging.schema, limit_s) {
+        if partition.ends_before(rewriter.schema, limit_s) {
             return Ok(None);
         }
-        if !partition.has_rows_before(merging.schema, limit_s) {
+        if !partition.has_rows_before(rewriter.schema, limit_s) {
             return Ok(Some(partition.clone()));
         }
         let replica = self.read(partition.metadata.id).await?;
-        match self.compute(merging, partition, move || merge::trim(replica, limit_s)).await? {
-            Some(rows) => self.supersede(merging, partition, partition, rows).await.map(Some),
+        match self.compute(rewriter, partition, move || upsert::trim(replica, limit_s)).await? {
+            Some(rows) => self.supersede(rewriter, partition, partition, rows).await.map(Some),
             None => Ok(None),
         }
     }
@@ -274,7 +278,7 @@ impl TableWriter {
     /// Removes from `partitions` one row for each row of `known` that is equal in `columns`, and returns what remains.
     pub(crate) async fn subtract(
         &self,
-        merging: &Merging<'_>,
+        rewriter: &Rewriter<'_>,
         columns: &[usize],
         partitions: &[TablePartition],
         known: &[TablePartition],
@@ -285,25 +289,25 @@ impl TableWriter {
         partitions.retain(|partition| !is_in(known, partition.metadata.id));
         for known in unshared {
             let (candidates, others): (Vec<_>, Vec<_>) =
-                partitions.into_iter().partition(|partition| merging.may_match(columns, partition, known));
+                partitions.into_iter().partition(|partition| rewriter.may_match(columns, partition, known));
             partitions = others;
             if candidates.is_empty() {
                 continue;
             }
-            let mut merge = self.start_merge(merging, columns, known).await?;
+            let mut upsert = self.start_upsert(rewriter, columns, known).await?;
             for candidate in candidates {
-                if merge.is_exhausted() {
+                if upsert.is_exhausted() {
                     partitions.push(candidate);
                     continue;
                 }
                 let (replica, remainder);
                 replica = self.read(candidate.metadata.id).await?;
-                (remainder, merge) =
-                    self.compute(merging, known, move || Ok((merge.subtract(replica)?, merge))).await?;
+                (remainder, upsert) =
+                    self.compute(rewriter, known, move || Ok((upsert.subtract(replica)?, upsert))).await?;
                 match remainder {
                     Some(rows) if rows.id() == candidate.metadata.id => partitions.push(candidate),
                     Some(rows) => {
-                        let remainder = self.store(merging, known, rows).await?;
+                        let remainder = self.store(rewriter, known, rows).await?;
                         let TablePartition { team, is_compacted, .. } = candidate;
                         partitions.push(TablePartition { team, is_compacted, ..remainder });
                     }
@@ -344,7 +348,7 @@ impl TableWriter {
     /// version is created. `is_comparable` means that both have the same schema, with a unique key.
     async fn replace(
         &self,
-        merging: &Merging<'_>,
+        rewriter: &Rewriter<'_>,
         is_comparable: bool,
         partitions: &mut Vec<TablePartition>,
         incoming: Vec<TablePartition>,
@@ -360,9 +364,9 @@ impl TableWriter {
             && counts.unchanged == 0
             && self.partition_metadata(&existing.metadata.id).is_some()
         {
-            let mut merge = self.start_merge(merging, &merging.match_columns, new).await?;
+            let mut upsert = self.start_upsert(rewriter, &rewriter.match_columns, new).await?;
             let replica = self.read(existing.metadata.id).await?;
-            counts = self.compute(merging, new, move || merge.absorb(&replica).map(|()| merge.counts())).await?;
+            counts = self.compute(rewriter, new, move || upsert.absorb(&replica).map(|()| upsert.counts())).await?;
             if counts.unchanged == existing.rows() && counts.unchanged == new.rows() {
                 return Ok(counts);
             }
@@ -375,7 +379,7 @@ impl TableWriter {
     /// are partitions that have none of its rows and are not absorbed, such as those that arrive together with it.
     pub(crate) async fn append(
         &self,
-        merging: &Merging<'_>,
+        rewriter: &Rewriter<'_>,
         partitions: &mut Vec<TablePartition>,
         incoming: TablePartition,
         untouched: &BTreeSet<PartitionId>,
@@ -384,14 +388,14 @@ impl TableWriter {
             return Ok(RowCounts { unchanged: incoming.rows(), ..RowCounts::default() });
         }
         partitions.sort_by_key(|partition| (partition.rows(), partition.metadata.id));
-        let is_in_range = |existing: &TablePartition| merging.share_range(existing, &incoming);
+        let is_in_range = |existing: &TablePartition| rewriter.share_range(existing, &incoming);
         let mut candidates: Vec<usize> = (0..partitions.len()).collect();
         candidates
             .retain(|index| is_in_range(&partitions[*index]) && !untouched.contains(&partitions[*index].metadata.id));
-        let count = absorbed_count(merging.schema, &incoming, candidates.iter().map(|index| &partitions[*index]));
+        let count = absorbed_count(rewriter.schema, &incoming, candidates.iter().map(|index| &partitions[*index]));
         let absorbed = candidates[..count].to_vec();
         let mut updated = candidates[count..].to_vec();
-        updated.retain(|index| merging.may_match(&merging.match_columns, &partitions[*index], &incoming));
+        updated.retain(|index| rewriter.may_match(&rewriter.match_columns, &partitions[*index], &incoming));
         if absorbed.is_empty() && updated.is_empty() {
             let counts = RowCounts { inserted: incoming.rows(), ..RowCounts::default() };
             partitions.push(incoming);
@@ -399,45 +403,45 @@ impl TableWriter {
         }
 
         let team = incoming.team.clone().or_else(|| partitions[0].team.clone());
-        let mut merge = self.start_merge(merging, &merging.match_columns, &incoming).await?;
+        let mut upsert = self.start_upsert(rewriter, &rewriter.match_columns, &incoming).await?;
         for index in updated {
-            if merge.is_exhausted() {
+            if upsert.is_exhausted() {
                 break;
             }
             let (replica, replacement);
             replica = self.read(partitions[index].metadata.id).await?;
-            (replacement, merge) =
-                self.compute(merging, &incoming, move || Ok((merge.update(&replica)?, merge))).await?;
+            (replacement, upsert) =
+                self.compute(rewriter, &incoming, move || Ok((upsert.update(&replica)?, upsert))).await?;
             if let Some(replacement) = replacement {
-                partitions[index] = self.supersede(merging, &partitions[index], &incoming, replacement).await?;
+                partitions[index] = self.supersede(rewriter, &partitions[index], &incoming, replacement).await?;
             }
         }
         for index in &absorbed {
             let replica = self.read(partitions[*index].metadata.id).await?;
-            merge = self.compute(merging, &incoming, move || merge.absorb(&replica).map(|()| merge)).await?;
+            upsert = self.compute(rewriter, &incoming, move || upsert.absorb(&replica).map(|()| upsert)).await?;
         }
-        let counts = merge.counts();
-        let merged = match self.compute(merging, &incoming, move || merge.finish()).await? {
-            MergedPartition::Existing => return Ok(counts),
-            MergedPartition::Incoming => incoming,
-            MergedPartition::New(replica) => self.store(merging, &incoming, *replica).await?,
+        let counts = upsert.counts();
+        let merged = match self.compute(rewriter, &incoming, move || upsert.finish()).await? {
+            Upserted::Existing => return Ok(counts),
+            Upserted::Incoming => incoming,
+            Upserted::New(replica) => self.store(rewriter, &incoming, *replica).await?,
         };
-        absorbed.iter().rev().for_each(|index| merging.discard(&partitions.remove(*index)));
+        absorbed.iter().rev().for_each(|index| rewriter.discard(&partitions.remove(*index)));
         partitions.push(TablePartition { team, ..merged });
         Ok(counts)
     }
 
-    async fn start_merge(
+    async fn start_upsert(
         &self,
-        merging: &Merging<'_>,
+        rewriter: &Rewriter<'_>,
         columns: &[usize],
         incoming: &TablePartition,
-    ) -> Result<Merge, Failure> {
-        let schema = merging.schema.clone();
+    ) -> Result<Upsert, Failure> {
+        let schema = rewriter.schema.clone();
         let columns = columns.to_vec();
         let replica = self.read(incoming.metadata.id).await?;
-        let merge = self.compute(merging, incoming, move || Merge::new(&schema, replica, columns)).await?;
-        Ok(merge.keeping(merging.unstated.clone()))
+        let upsert = self.compute(rewriter, incoming, move || Upsert::new(&schema, replica, columns)).await?;
+        Ok(upsert.keeping(rewriter.unstated.clone()))
     }
 
     pub(crate) async fn read(&self, id: PartitionId) -> Result<PartitionReplica, Failure> {
@@ -451,42 +455,42 @@ impl TableWriter {
     /// Stores a partition that was computed for `incoming` with the uploads.
     pub(crate) async fn store(
         &self,
-        merging: &Merging<'_>,
+        rewriter: &Rewriter<'_>,
         incoming: &TablePartition,
         replica: PartitionReplica,
     ) -> Result<TablePartition, Failure> {
         let uploads = Arc::clone(&self.transfers.uploads);
         if uploads.entry(&replica.id()).is_none() {
-            merging.computed.lock().insert(replica.id());
+            rewriter.computed.lock().insert(replica.id());
         }
-        let metadata = self.compute(merging, incoming, move || Ok(uploads.insert(&replica))).await??;
+        let metadata = self.compute(rewriter, incoming, move || Ok(uploads.insert(&replica))).await??;
         Ok(TablePartition::new(metadata))
     }
 
     /// Stores the rows that replace those of `old`.
     async fn supersede(
         &self,
-        merging: &Merging<'_>,
+        rewriter: &Rewriter<'_>,
         old: &TablePartition,
         incoming: &TablePartition,
         replica: PartitionReplica,
     ) -> Result<TablePartition, Failure> {
-        let new = self.store(merging, incoming, replica).await?;
-        merging.discard(old);
+        let new = self.store(rewriter, incoming, replica).await?;
+        rewriter.discard(old);
         Ok(TablePartition { team: old.team.clone(), is_compacted: old.is_compacted, ..new })
     }
 
     /// Runs one step of the work for `incoming` on a blocking thread, and bills it.
     pub(crate) async fn compute<T: Send + 'static>(
         &self,
-        merging: &Merging<'_>,
+        rewriter: &Rewriter<'_>,
         incoming: &TablePartition,
         step: impl FnOnce() -> Result<T, overlay_storage::Error> + Send + 'static,
     ) -> Result<T, Failure> {
         let work = self.transfers.threads.run_blocking(step);
         let outcome = self
             .billing
-            .run_write_job(&incoming.metadata.id, merging.billed_team.or(incoming.team.as_ref()), work)
+            .run_write_job(&incoming.metadata.id, rewriter.billed_team.or(incoming.team.as_ref()), work)
             .await;
         outcome.map_err(|error| self.node.fail(Reason::ShuttingDown, error.to_string()))?.map_err(to_failure)
     }

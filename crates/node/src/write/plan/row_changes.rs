@@ -6,7 +6,7 @@ use overlay_cluster::tables::{PartitionWrite, TablePartition, TableVersion};
 use overlay_core::api::failure::Failure;
 use overlay_core::{DateRange, PartitionId};
 
-use super::rewriter::{Merging, count_rows};
+use super::rewriter::{Rewriter, count_rows};
 use crate::write::writer::TableWriter;
 
 /// Rows to remove from a table and to add to it, as partitions that this node can read.
@@ -32,12 +32,12 @@ impl TableWriter {
     /// added ones.
     pub(crate) async fn change_rows(
         &self,
-        merging: &Merging<'_>,
+        rewriter: &Rewriter<'_>,
         version: &TableVersion,
         change: RowChange,
     ) -> Result<(PartitionWrite, u64), Failure> {
         let RowChange { removed, removes_all, added, may_repeat_keys, without_removed, mut without_added } = change;
-        let schema = merging.schema;
+        let schema = rewriter.schema;
         let columns = if schema.has_unique_key { schema.sort_columns() } else { (0..schema.columns.len()).collect() };
         let mut write = PartitionWrite { is_complete: true, ..PartitionWrite::new(schema.clone()) };
         let mut removed_rows = 0;
@@ -52,17 +52,17 @@ impl TableWriter {
             let kept = if removes_all { &[][..] } else { existing };
             let (mut partitions, candidates): (Vec<_>, Vec<_>) =
                 kept.iter().cloned().partition(|old| without_removed.contains(&old.metadata.id));
-            let removed = self.combine_incoming(merging, version, &candidates, within_dates(&removed)).await?;
-            partitions.extend(self.subtract(merging, &columns, &candidates, &removed).await?);
+            let removed = self.combine_incoming(rewriter, version, &candidates, within_dates(&removed)).await?;
+            partitions.extend(self.subtract(rewriter, &columns, &candidates, &removed).await?);
             removed_rows += count_rows(existing) - count_rows(&partitions);
 
             let mut added = within_dates(&added);
-            if !may_repeat_keys || !added.windows(2).any(|pair| merging.share_range(&pair[0], &pair[1])) {
-                added = self.combine_incoming(merging, version, &partitions, added).await?;
+            if !may_repeat_keys || !added.windows(2).any(|pair| rewriter.share_range(&pair[0], &pair[1])) {
+                added = self.combine_incoming(rewriter, version, &partitions, added).await?;
                 without_added.extend(added.iter().map(|new| new.metadata.id));
             }
             for partition in added {
-                write.written += self.append(merging, &mut partitions, partition, &without_added).await?;
+                write.written += self.append(rewriter, &mut partitions, partition, &without_added).await?;
             }
             let team = existing.first().and_then(|old| old.team.as_ref());
             write.partitions.extend(partitions.into_iter().map(|new| match version.find(&new) {

@@ -18,7 +18,7 @@ use overlay_core::plural::plural;
 use overlay_core::{Date, DateRange, PartitionId};
 use tokio::time::Instant;
 
-use super::rewriter::{Merging, count_rows};
+use super::rewriter::{Rewriter, count_rows};
 use crate::partitions::to_known_partition;
 use crate::write::writer::{Plan, TableWriter};
 
@@ -50,23 +50,23 @@ pub async fn merge_concurrent_changes(writer: Arc<TableWriter>) -> Infallible {
     let mut changes = writer.node.membership.changes();
     loop {
         let _ = tokio::time::timeout(RETRY_DELAY_MIN, changes.changed()).await;
-        writer.merge_tables().await;
+        writer.reconcile_all().await;
     }
 }
 
 impl TableWriter {
     /// Merges every table that has several sides and needs no decision.
-    pub(crate) async fn merge_tables(&self) {
+    pub(crate) async fn reconcile_all(&self) {
         let catalog = self.node.membership.catalog().current();
-        self.failed_merges.lock().retain(|name, _| catalog.get(name).is_err());
+        self.failed_merges.lock().retain(|name, _| catalog.is_in_conflict(name));
         for (name, _) in catalog.iter() {
             // The failure has been logged.
-            let _ = self.merge_table(name).await;
+            let _ = self.reconcile(name).await;
         }
     }
 
     /// Merges the sides of a table, if it has several. The caller must not hold the write lock.
-    pub(crate) async fn merge_table(&self, name: &str) -> Result<(), Failure> {
+    pub(crate) async fn reconcile(&self, name: &str) -> Result<(), Failure> {
         if self.due_merge(name)?.is_none() {
             return Ok(());
         }
@@ -85,7 +85,7 @@ impl TableWriter {
     /// Returns the sides to merge and the delay if that fails, or else the failure of a recent attempt.
     fn due_merge(&self, name: &str) -> Result<Option<(Vec<Stamp>, Duration)>, Failure> {
         let catalog = self.node.membership.catalog().current();
-        if catalog.get(name).is_ok() || !self.node.membership.is_leader() {
+        if !catalog.is_in_conflict(name) || !self.node.membership.is_leader() {
             return Ok(None);
         }
         let sides = catalog.conflict(name, None).into_iter().flatten().map(|side| side.stamp.clone()).collect();
@@ -187,7 +187,7 @@ impl TableWriter {
         if has_removal && !prefers_last && sides.iter().any(has_other_columns) {
             return Err(may_restore_removed("the sides have different columns"));
         }
-        let merging = Merging::by_key(&schema, &self.transfers.uploads, None);
+        let rewriter = Rewriter::by_key(&schema, &self.transfers.uploads, None);
         let mut lacks_ancestor = false;
         let is_widened = sides.iter().filter_map(|side| side.current()).any(|version| !schema.extends(&version.schema));
         let mut partitions: Vec<TablePartition> = Vec::new();
@@ -210,7 +210,7 @@ impl TableWriter {
                 dates.entry(starts[&partition.metadata.id]).or_default().other.push(partition);
             }
             for (date, sides) in dates {
-                let (merged, conflicting_rows) = self.merge_date(&merging, sides, &mut lacks_ancestor).await?;
+                let (merged, conflicting_rows) = self.merge_date(&rewriter, sides, &mut lacks_ancestor).await?;
                 partitions.extend(merged);
                 *conflicts.entry(date).or_default() += conflicting_rows;
             }
@@ -241,14 +241,14 @@ impl TableWriter {
             }
         }
         if is_widened {
-            self.widen(&merging, &mut partitions).await?;
+            self.widen(&rewriter, &mut partitions).await?;
         }
         let computed = &ids(&partitions) - &ids(sides.iter().flat_map(|side| side.current_partitions()));
-        merging.finish(&computed);
+        rewriter.finish(&computed);
         Ok((catalog.resolve(name, &sides, schema, partitions, author), computed))
     }
 
-    /// Groups the partitions whose dates overlap, and returns the first date of each one's group. Merging date by date
+    /// Groups the partitions whose dates overlap, and returns the first date of each one's group. Rewriter date by date
     /// would take the days that one side has compacted for deleted, and its compacted partition for new rows.
     async fn group_by_dates(
         &self,
@@ -279,7 +279,7 @@ impl TableWriter {
     /// a partition that no reachable node has.
     async fn merge_date(
         &self,
-        merging: &Merging<'_>,
+        rewriter: &Rewriter<'_>,
         sides: Sides,
         lacks_ancestor: &mut bool,
     ) -> Result<(Vec<TablePartition>, u64), Failure> {
@@ -298,39 +298,39 @@ impl TableWriter {
         let mut other: Vec<_> =
             other.into_iter().filter(|partition| !shared.contains(&partition.metadata.id)).collect();
 
-        self.widen(merging, &mut preferred).await?;
-        self.widen(merging, &mut other).await?;
-        let values: &[usize] = &Vec::from_iter(0..merging.schema.columns.len());
-        let key: &[usize] = if merging.schema.has_unique_key { &merging.match_columns } else { values };
-        let (mut ancestor, missing) = self.read_ancestor(merging, key, ancestor).await?;
+        self.widen(rewriter, &mut preferred).await?;
+        self.widen(rewriter, &mut other).await?;
+        let values: &[usize] = &Vec::from_iter(0..rewriter.schema.columns.len());
+        let key: &[usize] = if rewriter.schema.has_unique_key { &rewriter.match_columns } else { values };
+        let (mut ancestor, missing) = self.read_ancestor(rewriter, key, ancestor).await?;
         *lacks_ancestor |= missing.is_some();
         // Each subtraction would otherwise rewrite a compacted partition once for each of its days.
-        if preferred.iter().chain(&other).chain(&ancestor).any(|partition| partition.is_merged(merging.schema)) {
-            preferred = self.combine(merging, preferred).await?;
-            other = self.combine(merging, other).await?;
-            ancestor = self.combine(merging, ancestor).await?;
+        if preferred.iter().chain(&other).chain(&ancestor).any(|partition| partition.is_merged(rewriter.schema)) {
+            preferred = self.combine(rewriter, preferred).await?;
+            other = self.combine(rewriter, other).await?;
+            ancestor = self.combine(rewriter, ancestor).await?;
         }
         // An update appears as one removed and one added row.
-        let added_by_preferred = self.subtract(merging, values, &preferred, &ancestor).await?;
-        let removed_by_preferred = self.subtract(merging, values, &ancestor, &preferred).await?;
-        let added_by_other = self.subtract(merging, values, &other, &ancestor).await?;
-        let removed_by_other = self.subtract(merging, values, &ancestor, &other).await?;
-        let to_remove = self.subtract(merging, values, &removed_by_other, &removed_by_preferred).await?;
-        let mut to_add = self.subtract(merging, values, &added_by_other, &added_by_preferred).await?;
+        let added_by_preferred = self.subtract(rewriter, values, &preferred, &ancestor).await?;
+        let removed_by_preferred = self.subtract(rewriter, values, &ancestor, &preferred).await?;
+        let added_by_other = self.subtract(rewriter, values, &other, &ancestor).await?;
+        let removed_by_other = self.subtract(rewriter, values, &ancestor, &other).await?;
+        let to_remove = self.subtract(rewriter, values, &removed_by_other, &removed_by_preferred).await?;
+        let mut to_add = self.subtract(rewriter, values, &added_by_other, &added_by_preferred).await?;
         let mut conflicts = 0;
-        if merging.schema.has_unique_key {
-            let deleted = self.subtract(merging, key, &removed_by_other, &added_by_other).await?;
+        if rewriter.schema.has_unique_key {
+            let deleted = self.subtract(rewriter, key, &removed_by_other, &added_by_other).await?;
             let changed_keys = count_rows(&to_add) + count_rows(&deleted);
-            to_add = self.subtract(merging, key, &to_add, &added_by_preferred).await?;
-            to_add = self.subtract(merging, key, &to_add, &removed_by_preferred).await?;
-            let deleted = self.subtract(merging, key, &deleted, &added_by_preferred).await?;
+            to_add = self.subtract(rewriter, key, &to_add, &added_by_preferred).await?;
+            to_add = self.subtract(rewriter, key, &to_add, &removed_by_preferred).await?;
+            let deleted = self.subtract(rewriter, key, &deleted, &added_by_preferred).await?;
             conflicts = changed_keys.saturating_sub(count_rows(&to_add) + count_rows(&deleted));
         }
         // Without the ancestor, an update by one side looks like a conflict, and `--keep` could revert it.
         if let Some(failure) = missing.filter(|_| conflicts > 0 && !self.node.membership.catalog().is_final()) {
             return Err(failure);
         }
-        merged.extend(self.subtract(merging, values, &preferred, &to_remove).await?);
+        merged.extend(self.subtract(rewriter, values, &preferred, &to_remove).await?);
         merged.extend(to_add);
         Ok((merged, conflicts))
     }
@@ -338,7 +338,7 @@ impl TableWriter {
     /// Returns the first row of each key in the partitions `ids`, and a failure if no reachable node has one of them.
     async fn read_ancestor(
         &self,
-        merging: &Merging<'_>,
+        rewriter: &Rewriter<'_>,
         key: &[usize],
         ids: Vec<PartitionId>,
     ) -> Result<(Vec<TablePartition>, Option<Failure>), Failure> {
@@ -346,7 +346,7 @@ impl TableWriter {
         let mut missing = None;
         for id in ids {
             let metadata = match self.read(id).await {
-                Ok(replica) if merging.schema.includes(replica.schema()) => to_known_partition(replica.entry()),
+                Ok(replica) if rewriter.schema.includes(replica.schema()) => to_known_partition(replica.entry()),
                 // All sides have replaced these rows.
                 Ok(_) => continue,
                 Err(failure) if self.transfers.is_fetchable(&id) => return Err(failure),
@@ -357,8 +357,8 @@ impl TableWriter {
                 }
             };
             let mut partition = [TablePartition::new(metadata)];
-            self.widen(merging, &mut partition).await?;
-            let rows = self.subtract(merging, key, &partition, &ancestor).await?;
+            self.widen(rewriter, &mut partition).await?;
+            let rows = self.subtract(rewriter, key, &partition, &ancestor).await?;
             ancestor.extend(rows);
         }
         Ok((ancestor, missing))

@@ -21,7 +21,7 @@ use overlay_core::{DateRange, PartitionId, TableSchema};
 use overlay_storage::reverting::{ColumnMapping, describe_first_row, with_origin};
 use overlay_transport::principal::Principal;
 
-use super::rewriter::{Merging, count_rows};
+use super::rewriter::{Rewriter, count_rows};
 use crate::write::writer::{Plan, TableWriter};
 
 /// The state of one comparison.
@@ -29,7 +29,7 @@ struct Comparison<'a> {
     writer: &'a TableWriter,
     undo: &'a Undo<'a>,
     /// Works with the columns of the result.
-    merging: &'a Merging<'a>,
+    rewriter: &'a Rewriter<'a>,
     /// Distinguishes the restored partitions from all others.
     origin: u128,
     written: RowCounts,
@@ -55,11 +55,11 @@ impl TableWriter {
         };
         let columns = undo.columns(&current.schema).map_err(|error| self.rejection_failure(&error))?;
         let team = caller.billed_team(None);
-        let merging = Merging::by_key(&columns.schema, &self.transfers.uploads, team.as_ref());
-        let as_current = Merging::by_key(&current.schema, &self.transfers.uploads, team.as_ref());
+        let rewriter = Rewriter::by_key(&columns.schema, &self.transfers.uploads, team.as_ref());
+        let as_current = Rewriter::by_key(&current.schema, &self.transfers.uploads, team.as_ref());
         let origin = author.change.0.into();
         let mut comparison =
-            Comparison { writer: self, undo: &undo, merging: &merging, origin, written, overlap: Vec::new() };
+            Comparison { writer: self, undo: &undo, rewriter: &rewriter, origin, written, overlap: Vec::new() };
         let partitions = comparison.revert(&columns, &as_current).await?;
         comparison.check_overlap().await?;
         let written = comparison.written;
@@ -73,7 +73,7 @@ impl TableWriter {
             return Err(self.rejection_failure(&undo.refusal("later changes have left nothing of it to revert")));
         }
         let plan = self.propose_undo(catalog, &undo, result, written, author)?;
-        merging.finish(&plan.1);
+        rewriter.finish(&plan.1);
         as_current.finish(&plan.1);
         Ok(plan)
     }
@@ -101,18 +101,18 @@ impl Comparison<'_> {
     async fn revert(
         &mut self,
         columns: &RevertedColumns,
-        as_current: &Merging<'_>,
+        as_current: &Rewriter<'_>,
     ) -> Result<Vec<TablePartition>, Failure> {
-        let Comparison { writer, undo, merging, .. } = *self;
+        let Comparison { writer, undo, rewriter, .. } = *self;
         let versions = [undo.before.as_ref(), undo.after.as_ref(), undo.current];
-        let sources = columns.sources.clone().filter(|_| !merging.schema.extends(as_current.schema));
+        let sources = columns.sources.clone().filter(|_| !rewriter.schema.extends(as_current.schema));
         let mapping = sources.map(|sources| ColumnMapping {
             current: as_current.schema.clone(),
-            earlier: merging.schema.clone(),
+            earlier: rewriter.schema.clone(),
             sources,
         });
         let is_narrower = |version: Option<&TableVersion>| {
-            columns.sources.is_none() && version.is_some_and(|version| !merging.schema.extends(&version.schema))
+            columns.sources.is_none() && version.is_some_and(|version| !rewriter.schema.extends(&version.schema))
         };
         let dates = versions.iter().flatten().flat_map(|it| it.partitions.iter().map(|old| old.dates(&it.schema)));
         let groups = DateRange::join_overlapping(dates);
@@ -125,10 +125,10 @@ impl Comparison<'_> {
                 continue;
             }
             if is_narrower(undo.before.as_ref()) {
-                writer.widen(merging, &mut before).await?;
+                writer.widen(rewriter, &mut before).await?;
             }
             if is_narrower(undo.after.as_ref()) {
-                writer.widen(merging, &mut after).await?;
+                writer.widen(rewriter, &mut after).await?;
             }
             if ids(&after) == ids(&current) {
                 result.extend(before);
@@ -159,40 +159,40 @@ impl Comparison<'_> {
         after: &[TablePartition],
         current: &[TablePartition],
     ) -> Result<Vec<TablePartition>, Failure> {
-        let Comparison { writer, merging, origin, .. } = *self;
-        let values = &all_columns(merging);
-        let added = writer.subtract(merging, values, after, before).await?;
-        let removed = writer.subtract(merging, values, before, after).await?;
-        let mut kept = writer.subtract(merging, values, current, &added).await?;
+        let Comparison { writer, rewriter, origin, .. } = *self;
+        let values = &all_columns(rewriter);
+        let added = writer.subtract(rewriter, values, after, before).await?;
+        let removed = writer.subtract(rewriter, values, before, after).await?;
+        let mut kept = writer.subtract(rewriter, values, current, &added).await?;
         let missing = match count_rows(&kept) + count_rows(&added) == count_rows(current) {
             true => Vec::new(),
-            false => writer.subtract(merging, values, &added, current).await?,
+            false => writer.subtract(rewriter, values, &added, current).await?,
         };
-        if !merging.schema.has_unique_key {
+        if !rewriter.schema.has_unique_key {
             self.overlap.extend(missing);
             for partition in removed {
                 let replica = writer.read(partition.metadata.id).await?;
-                let replica = writer.compute(merging, &partition, move || with_origin(&replica, origin)).await?;
-                let restored = writer.store(merging, &partition, replica).await?;
+                let replica = writer.compute(rewriter, &partition, move || with_origin(&replica, origin)).await?;
+                let restored = writer.store(rewriter, &partition, replica).await?;
                 kept.push(TablePartition { team: partition.team, ..restored });
             }
             return Ok(kept);
         }
 
-        let key = &merging.match_columns;
-        let vacant = writer.subtract(merging, key, &removed, &kept).await?;
+        let key = &rewriter.match_columns;
+        let vacant = writer.subtract(rewriter, key, &removed, &kept).await?;
         // Leave out the rows that are already as they were.
         let restored = match count_rows(&vacant) == count_rows(&removed) {
             true => removed.clone(),
-            false => writer.subtract(merging, values, &removed, &kept).await?,
+            false => writer.subtract(rewriter, values, &removed, &kept).await?,
         };
         // A row that the change updated may have been deleted since.
-        let restorable = writer.subtract(merging, key, &vacant, &missing).await?;
-        self.overlap.extend(writer.subtract(merging, key, &restored, &restorable).await?);
+        let restorable = writer.subtract(rewriter, key, &vacant, &missing).await?;
+        self.overlap.extend(writer.subtract(rewriter, key, &restored, &restorable).await?);
         // A row that it inserted may be gone, but must not have other values.
-        let inserted = writer.subtract(merging, key, &missing, &removed).await?;
-        let gone = writer.subtract(merging, key, &inserted, &kept).await?;
-        self.overlap.extend(writer.subtract(merging, key, &inserted, &gone).await?);
+        let inserted = writer.subtract(rewriter, key, &missing, &removed).await?;
+        let gone = writer.subtract(rewriter, key, &inserted, &kept).await?;
+        self.overlap.extend(writer.subtract(rewriter, key, &inserted, &gone).await?);
 
         let updated_back = count_rows(&missing) - count_rows(&inserted);
         let inserted_again = (count_rows(&removed) - count_rows(&restored)).saturating_sub(updated_back);
@@ -208,7 +208,7 @@ impl Comparison<'_> {
             let replica = self.writer.read(partition.metadata.id).await?;
             let mapping = mapping.clone();
             if let Some(value) =
-                self.writer.compute(self.merging, partition, move || mapping.first_loss(&replica)).await?
+                self.writer.compute(self.rewriter, partition, move || mapping.first_loss(&replica)).await?
             {
                 return Err(self.refusal(&format!("a later write has {value}, which the earlier columns cannot hold")));
             }
@@ -224,10 +224,10 @@ impl Comparison<'_> {
         for partition in &mut partitions {
             let replica = self.writer.read(partition.metadata.id).await?;
             let mapping = mapping.clone();
-            let converted = self.writer.compute(self.merging, partition, move || mapping.convert(replica)).await?;
+            let converted = self.writer.compute(self.rewriter, partition, move || mapping.convert(replica)).await?;
             let converted = converted.map_err(|reason| self.refusal(&reason))?;
             if converted.id() != partition.metadata.id {
-                partition.metadata = self.writer.store(self.merging, partition, converted).await?.metadata;
+                partition.metadata = self.writer.store(self.rewriter, partition, converted).await?.metadata;
             }
         }
         Ok(partitions)
@@ -236,7 +236,7 @@ impl Comparison<'_> {
     async fn check_overlap(&self) -> Result<(), Failure> {
         let Some(first) = self.overlap.first() else { return Ok(()) };
         let replica = self.writer.read(first.metadata.id).await?;
-        let example = self.writer.compute(self.merging, first, move || describe_first_row(&replica)).await?;
+        let example = self.writer.compute(self.rewriter, first, move || describe_first_row(&replica)).await?;
         let count = count_rows(&self.overlap);
         let earlier = self.undo.before.as_ref().map(|before| format!("\"{}@{}\"", self.undo.name, before.number));
         Err(self.refusal(&format!(
@@ -253,8 +253,8 @@ impl Comparison<'_> {
     }
 }
 
-fn all_columns(merging: &Merging<'_>) -> Vec<usize> {
-    (0..merging.schema.columns.len()).collect()
+fn all_columns(rewriter: &Rewriter<'_>) -> Vec<usize> {
+    (0..rewriter.schema.columns.len()).collect()
 }
 
 fn ids<'a>(partitions: impl IntoIterator<Item = &'a TablePartition>) -> BTreeSet<PartitionId> {

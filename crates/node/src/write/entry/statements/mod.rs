@@ -35,7 +35,7 @@ pub use self::recipe::parameter_queries;
 use self::recipe::{Effect, Recipe};
 use self::sorter::{Sorter, invalid_rows};
 use crate::partitions::to_known_partition;
-use crate::write::plan::rewriter::{Merging, count_rows};
+use crate::write::plan::rewriter::{Rewriter, count_rows};
 use crate::write::plan::row_changes::RowChange;
 use crate::write::queues::changed_meanwhile;
 use crate::write::writer::{Plan, TableWriter, WRITE_OPERATION, log_deletion};
@@ -137,10 +137,7 @@ impl Execution<'_> {
     async fn edit(&self, edit: TableEdit) -> Result<bool, Failure> {
         let Execution { writer, statement: WriteStatement { table, is_conditional, .. }, .. } = *self;
         let Some(catalog) = self.catalog_without_lock().await? else { return Ok(true) };
-        if *is_conditional
-            && matches!(catalog.get(table), Ok(None))
-            && writer.check_not_configured(&catalog, table).is_ok()
-        {
+        if *is_conditional && catalog.is_absent(table) && writer.check_not_configured(&catalog, table).is_ok() {
             return Ok(false);
         }
         self.queries.begin_commit()?;
@@ -150,7 +147,7 @@ impl Execution<'_> {
     /// Commits a statement that changes rows or columns. Returns false if `IF [NOT] EXISTS` skips it.
     async fn change_table(&self) -> Result<bool, Failure> {
         let Execution { writer, statement: WriteStatement { table, is_conditional, action }, queries, .. } = *self;
-        writer.merge_table(table).await?;
+        writer.reconcile(table).await?;
         let only_adds = matches!(action, Action::Insert { .. } | Action::Create(_));
         let pause = if only_adds { None } else { Some(writer.queues.pause(table).await?) };
         let Some(catalog) = self.catalog_without_lock().await? else { return Ok(true) };
@@ -175,9 +172,9 @@ impl Execution<'_> {
             (_, Some(_)) => return Err(writer.rejection_failure(&TableError::AlreadyExists(table.clone()))),
             (_, None) => return Err(writer.rejection_failure(&TableError::Unknown(table.clone()))),
         };
-        let mut merging = Merging::by_key(&recipe.schema, &writer.transfers.uploads, self.billed_team);
-        merging.unstated.clone_from(&recipe.unstated);
-        let selected = self.select(&recipe, &merging).await.map_err(|failure| writer.redirect_if_full(failure))?;
+        let mut rewriter = Rewriter::by_key(&recipe.schema, &writer.transfers.uploads, self.billed_team);
+        rewriter.unstated.clone_from(&recipe.unstated);
+        let selected = self.select(&recipe, &rewriter).await.map_err(|failure| writer.redirect_if_full(failure))?;
 
         let pause = match pause {
             Some(pause) => pause,
@@ -195,10 +192,10 @@ impl Execution<'_> {
         if current.as_ref().map(state) != base.as_ref().map(state) {
             return Err(changed_meanwhile(table));
         }
-        let plan = self.plan(&adopted, current, &recipe, &merging, selected, &author).await;
+        let plan = self.plan(&adopted, current, &recipe, &rewriter, selected, &author).await;
         let plan = plan.map_err(|failure| writer.redirect_if_full(failure))?;
         queries.begin_commit()?;
-        merging.finish(&plan.1);
+        rewriter.finish(&plan.1);
         writer.apply(&catalog, plan).await?;
         writer.discard_uploads(&catalog, &[]);
         Ok(true)
@@ -226,7 +223,7 @@ impl Execution<'_> {
     }
 
     /// Runs the queries, and stores their rows with the uploads.
-    async fn select(&self, recipe: &Recipe, merging: &Merging<'_>) -> Result<Selected, Failure> {
+    async fn select(&self, recipe: &Recipe, rewriter: &Rewriter<'_>) -> Result<Selected, Failure> {
         let Execution { writer, billed_team, queries, .. } = *self;
         let dir = writer.node.membership.state_dir().imports_dir();
         let mut sorters = Vec::new();
@@ -267,7 +264,7 @@ impl Execution<'_> {
                 let next = move || Ok(moved.next_partition().map(|replica| replica.zip(Some(moved))));
                 if let Some((replica, returned)) = writer.run_job(billed_team, usize::MAX, next).await?? {
                     let partition = TablePartition::new(to_known_partition(replica.entry()));
-                    partitions.push(writer.store(merging, &partition, replica).await?);
+                    partitions.push(writer.store(rewriter, &partition, replica).await?);
                     sorter = Some(returned);
                 }
             }
@@ -281,7 +278,7 @@ impl Execution<'_> {
         catalog: &TableCatalog,
         current: Option<TableVersion>,
         recipe: &Recipe,
-        merging: &Merging<'_>,
+        rewriter: &Rewriter<'_>,
         Selected { removed, added, rows: selected_rows, unaffected }: Selected,
         author: &Author,
     ) -> Result<Plan, Failure> {
@@ -296,7 +293,7 @@ impl Execution<'_> {
             None => TableVersion { number: 0, created_at: 0, schema: schema.clone(), partitions: Vec::new() },
         };
         if effect == Effect::Insert {
-            self.check_not_expired(catalog, merging, &added).await?;
+            self.check_not_expired(catalog, rewriter, &added).await?;
         }
         let rows_to_remove = count_rows(&removed);
         let updates_in_place = effect == Effect::Update && recipe.removed.is_none();
@@ -311,7 +308,7 @@ impl Execution<'_> {
             without_added: if updates_in_place { unaffected.clone() } else { BTreeSet::new() },
             without_removed: unaffected,
         };
-        let (mut write, removed_rows) = writer.change_rows(merging, &version, change).await?;
+        let (mut write, removed_rows) = writer.change_rows(rewriter, &version, change).await?;
         if removed_rows < rows_to_remove {
             return Err(invalid_rows("a row matches several rows of the joined tables; use a subquery instead"));
         }
@@ -350,12 +347,12 @@ impl Execution<'_> {
     async fn check_not_expired(
         &self,
         catalog: &TableCatalog,
-        merging: &Merging<'_>,
+        rewriter: &Rewriter<'_>,
         added: &[TablePartition],
     ) -> Result<(), Failure> {
         let table = &self.statement.table;
-        let limit_s = self.writer.incoming_limit_s(table, catalog.get(table).ok().flatten()).await;
-        let is_expired = |limit_s: &i64| added.iter().any(|new| new.has_rows_before(merging.schema, *limit_s));
+        let limit_s = self.writer.incoming_limit_s(table, catalog.entry(table)).await;
+        let is_expired = |limit_s: &i64| added.iter().any(|new| new.has_rows_before(rewriter.schema, *limit_s));
         let Some(limit_s) = limit_s.filter(is_expired) else { return Ok(()) };
         let message = format!(
             "nothing was changed: the retention period of table {table:?} begins on {}; omit the older rows, or extend \

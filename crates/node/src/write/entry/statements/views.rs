@@ -41,7 +41,7 @@ impl Execution<'_> {
     /// Creates or replaces the view, or drops it if `new` is `None`. Returns false if `IF [NOT] EXISTS` skips that.
     pub(super) async fn change_view(&self, new: Option<&NewView>) -> Result<bool, Failure> {
         let Execution { writer, statement: WriteStatement { table, is_conditional, .. }, queries, .. } = *self;
-        writer.merge_table(table).await?;
+        writer.reconcile(table).await?;
         let new = match new {
             Some(view) => Some((view, self.view_schema(view).await?)),
             None => None,

@@ -6,7 +6,7 @@ use std::fs;
 use overlay_core::row_counts::RowCounts;
 use overlay_ingest::{Dataset, encode_date};
 use overlay_storage::PartitionReplica;
-use overlay_storage::merge::{Merge, MergedPartition};
+use overlay_storage::upsert::{Upsert, Upserted};
 
 /// Maps (parameter, site, hour) to a concentration.
 type Readings = BTreeMap<(&'static str, u8, u8), i16>;
@@ -49,16 +49,16 @@ fn merged_partition_equals_the_parsed_union() {
         let existing = parse_readings(&old);
         let incoming = parse_readings(&new);
         let schema = existing.schema();
-        let mut merge = Merge::new(schema, incoming.clone(), schema.sort_columns()).unwrap();
-        merge.absorb(&existing).unwrap();
-        let counts = merge.counts();
-        let merged = merge.finish().unwrap();
+        let mut upsert = Upsert::new(schema, incoming.clone(), schema.sort_columns()).unwrap();
+        upsert.absorb(&existing).unwrap();
+        let counts = upsert.counts();
+        let merged = upsert.finish().unwrap();
         assert_eq!(counts, RowCounts { inserted, updated, unchanged }, "seed {seed}");
-        assert_eq!(merged == MergedPartition::Existing, expected == old, "seed {seed}");
+        assert_eq!(merged == Upserted::Existing, expected == old, "seed {seed}");
         let (outcome, result) = match merged {
-            MergedPartition::Existing => (0, existing),
-            MergedPartition::Incoming => (1, incoming),
-            MergedPartition::New(replica) => (2, *replica),
+            Upserted::Existing => (0, existing),
+            Upserted::Incoming => (1, incoming),
+            Upserted::New(replica) => (2, *replica),
         };
         outcomes[outcome] += 1;
         let expected = parse_readings(&expected);

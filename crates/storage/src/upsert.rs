@@ -1,4 +1,4 @@
-//! Merges an incoming partition with the existing partitions of its time range.
+//! Updates or inserts the rows of an incoming partition in the existing partitions of its time range.
 //!
 //! Existing partitions are visited one at a time, so memory does not grow with the table. The result depends only on
 //! the rows, so every node computes the same partitions.
@@ -25,8 +25,8 @@ use overlay_core::upsert::UnstatedColumns;
 use crate::rows::{SortOrder, combine_rows, concat_rows, sort_rows};
 use crate::{Error, PartitionReplica};
 
-/// A merge in progress.
-pub struct Merge {
+/// An upsert in progress.
+pub struct Upsert {
     schema: TableSchema,
     incoming: PartitionReplica,
     /// The columns by which an incoming row is matched with an existing one. If empty, no row matches.
@@ -44,7 +44,7 @@ pub struct Merge {
 
 /// The partition that holds the new rows and those of the absorbed partitions.
 #[derive(Debug, Clone, PartialEq)]
-pub enum MergedPartition {
+pub enum Upserted {
     /// There are no new rows, and the absorbed partitions are unchanged and should be kept.
     Existing,
     /// The incoming partition has exactly these rows.
@@ -60,14 +60,14 @@ struct Matches {
     new_rows: Vec<u32>,
 }
 
-impl Merge {
-    /// Starts merging `incoming` into a table whose schema extends that of every partition involved. Rows are matched
+impl Upsert {
+    /// Starts writing `incoming` to a table whose schema extends that of every partition involved. Rows are matched
     /// by `match_columns`, and each row matches at most once.
     ///
     /// # Errors
     /// Like the other methods, fails with [`Error::CorruptPartition`] if a file cannot be decoded.
-    pub fn new(schema: &TableSchema, incoming: PartitionReplica, match_columns: Vec<usize>) -> Result<Merge, Error> {
-        Ok(Merge {
+    pub fn new(schema: &TableSchema, incoming: PartitionReplica, match_columns: Vec<usize>) -> Result<Upsert, Error> {
+        Ok(Upsert {
             schema: schema.clone(),
             unmatched: incoming.rows()?,
             incoming,
@@ -81,8 +81,8 @@ impl Merge {
     }
 
     /// Makes updates keep the stored values that the incoming rows do not state.
-    pub fn keeping(self, unstated: UnstatedColumns) -> Merge {
-        Merge { unstated, ..self }
+    pub fn keeping(self, unstated: UnstatedColumns) -> Upsert {
+        Upsert { unstated, ..self }
     }
 
     /// Updates the matching rows of a partition that stays separate. Returns its replacement if a row has changed.
@@ -147,15 +147,15 @@ impl Merge {
     }
 
     /// Returns the partition that replaces the absorbed ones.
-    pub fn finish(mut self) -> Result<MergedPartition, Error> {
+    pub fn finish(mut self) -> Result<Upserted, Error> {
         if self.unmatched.num_rows() == 0 && !self.has_updated_absorbed_rows {
-            return Ok(MergedPartition::Existing);
+            return Ok(Upserted::Existing);
         }
         if self.equals_incoming {
-            return Ok(MergedPartition::Incoming);
+            return Ok(Upserted::Incoming);
         }
         self.absorbed.push(self.unmatched.clone());
-        Ok(MergedPartition::New(Box::new(self.to_partition(&self.absorbed)?)))
+        Ok(Upserted::New(Box::new(self.to_partition(&self.absorbed)?)))
     }
 
     /// Pairs rows of `existing` with incoming rows, and removes those from `self.unmatched`. Returns `None` if no row
@@ -284,7 +284,7 @@ mod tests {
                 RecordBatch::try_new(Arc::clone(schema.arrow()), vec![Arc::new(Int64Array::from(values.to_vec()))]);
             PartitionReplica::from_rows(&schema, &rows.unwrap(), 0).unwrap()
         };
-        let mut merge = Merge::new(&schema, partition(&[1, 1, 2, 3]), vec![0]).unwrap();
+        let mut merge = Upsert::new(&schema, partition(&[1, 1, 2, 3]), vec![0]).unwrap();
         for (existing, remaining) in [(&[1, 2, 2][..], &[2][..]), (&[3], &[]), (&[1, 1, 2], &[1, 2]), (&[1], &[1])] {
             let rows = merge.subtract(partition(existing)).unwrap().map(|replica| replica.rows().unwrap());
             assert_eq!(rows, (!remaining.is_empty()).then(|| partition(remaining).rows().unwrap()), "{existing:?}");
