@@ -108,39 +108,55 @@ fn only_programs_and_configured_directories_use_the_airnow_parser() {
     }
 }
 
+/// The modules of the node, from the lowest to the highest.
+const NODE_LAYERS: &str = "partitions configured replicas write::queues write::locks write::expiry_clock write::writer \
+    write::check_table_name write::permissions write::adoption write::workspace write::transaction write::plan \
+    write::maintenance write::live write::entry write error members query services ports start";
+
+/// Returns the position of a module or an item of the node in [`NODE_LAYERS`].
+fn node_layer(path: &str) -> Option<usize> {
+    let path = match path.split("::").next()? {
+        "monitor" => "services",
+        "NodeError" => "error",
+        // The one function of the crate root that the modules use. It imports none of them.
+        "fingerprint" => "partitions",
+        "Node" | "CLOSE_TIMEOUT" | "DRAIN_MAX" => "start",
+        _ => path,
+    };
+    NODE_LAYERS.split_whitespace().position(|layer| format!("{path}::").starts_with(&format!("{layer}::")))
+}
+
 /// Each module of the node may import only its own layer and those before it.
 #[test]
 fn imports_in_the_node_point_one_way() {
-    let layers =
-        ["partitions", "configured", "replicas", "write", "error", "members", "query", "services", "ports", "start"];
-    let layer = |name: &str| {
-        let module = match name {
-            "monitor" => "services",
-            "NodeError" => "error",
-            // The one function of the crate root that the modules use. It imports none of them.
-            "fingerprint" => "partitions",
-            "Node" | "CLOSE_TIMEOUT" | "DRAIN_MAX" => "start",
-            module => module,
-        };
-        layers.iter().position(|layer| *layer == module)
-    };
     let mut violations = Vec::new();
-    for (path, code) in sources() {
+    for (path, mut code) in sources() {
         let Some(file) = path.strip_prefix("crates/node/src/").filter(|file| *file != "lib.rs") else { continue };
         let modules: Vec<&str> = file.trim_end_matches(".rs").trim_end_matches("/mod").split('/').collect();
-        let own_layer = layer(modules[0]).unwrap_or_else(|| panic!("{path} is in no layer"));
-        let code = code.replace(&"super::".repeat(modules.len()), "crate::");
+        let own_layer = node_layer(&modules.join("::")).unwrap_or_else(|| panic!("{path} is in no layer"));
+        for depth in 0..modules.len() {
+            let ancestor: String = modules[..depth].iter().map(|module| format!("{module}::")).collect();
+            code = code.replace(&"super::".repeat(modules.len() - depth), &format!("crate::{ancestor}"));
+        }
         for import in code.split("crate::").skip(1) {
-            let list = import.strip_prefix('{').and_then(|list| list.split('}').next());
-            for item in list.map_or_else(|| vec![import], |list| list.split(',').collect()) {
-                let name = item.trim().split(|c: char| !c.is_alphanumeric() && c != '_').next().unwrap();
-                if !name.is_empty() && layer(name).is_none_or(|layer| layer > own_layer) {
+            let end = import.find(|c: char| !c.is_alphanumeric() && c != '_' && c != ':').unwrap_or(import.len());
+            let (prefix, rest) = import.split_at(end);
+            let list = rest.strip_prefix('{').and_then(|list| list.split('}').next()).unwrap_or_default();
+            for item in list.split(',') {
+                let name = format!("{prefix}{}", item.trim());
+                if !name.is_empty() && node_layer(&name).is_none_or(|layer| layer > own_layer) {
                     violations.push(format!("{path} imports {name}"));
                 }
             }
         }
     }
     assert!(violations.is_empty(), "{violations:#?}");
+}
+
+#[test]
+fn only_transactions_change_the_catalog() {
+    let steps = [".lock_table(", ".lock_catalog(", ".begin_change(", "catalog().stage(", "catalog().propose("];
+    assert_confined(&steps, &["crates/node/src/write/transaction.rs"]);
 }
 
 #[test]

@@ -3,11 +3,12 @@
 use std::sync::Arc;
 
 use overlay_cluster::consensus::Vote;
-use overlay_cluster::tables::{Author, ChangeId, Proposal, TableCatalog};
+use overlay_cluster::tables::{Author, ChangeId, Proposal, TableCatalog, TableEntry};
 use overlay_core::NodeId;
 
 use crate::Membership;
 use crate::catalog_snapshot::CatalogSnapshot;
+use crate::tables::StagedEntries;
 
 /// Reads and changes the catalog. Each call takes the membership lock; the handle does not hold it.
 #[derive(Clone, Copy)]
@@ -47,10 +48,18 @@ impl CatalogHandle<'_> {
         (Arc::clone(tables.catalog()), Author { keeps_history: self.membership.config.history_hours > 0, ..author })
     }
 
-    /// Includes the partitions of `next` in the placement, in addition to those of the catalog. `None` removes them
-    /// again.
-    pub fn set_pending(&self, next: Option<TableCatalog>) {
-        self.membership.lock().tables.pending_catalog = next.map(Arc::new);
+    /// Includes the partitions of the next entry of a table in the placement, in addition to those of the catalog. `None`
+    /// removes them again.
+    pub fn stage(&self, table: &str, next: Option<Arc<TableEntry>>) {
+        {
+            let tables = &mut self.membership.lock().tables;
+            let mut staged = StagedEntries::clone(&tables.staged);
+            match next {
+                Some(entry) => staged.insert(table.to_owned(), entry),
+                None => staged.remove(table),
+            };
+            tables.staged = Arc::new(staged);
+        }
         self.membership.announce_self();
     }
 

@@ -20,6 +20,7 @@ use super::member_table::leaving_members;
 use super::{Membership, MembershipState};
 use crate::catalog_snapshot::CatalogSnapshot;
 use crate::table_partitions::ExpectedData;
+use crate::tables::StagedEntries;
 
 const PLACEMENT_FILE: &str = "placement.json";
 
@@ -105,7 +106,7 @@ impl Placer {
     fn changed_inputs(
         &mut self,
         catalog: &Arc<CatalogSnapshot>,
-        pending_catalog: Option<Arc<TableCatalog>>,
+        staged: Arc<StagedEntries>,
         absent: BTreeSet<NodeId>,
         incarnation: u64,
         announcements: &Announcements,
@@ -114,7 +115,7 @@ impl Placer {
         let catalog = Arc::downgrade(catalog);
         let gone = self.gone.clone();
         let full = announcements.full_nodes();
-        let key = PlacementKey { catalog, pending_catalog, gone, absent, full, incarnation, previous };
+        let key = PlacementKey { catalog, staged, gone, absent, full, incarnation, previous };
         let Some((last_key, availability)) = &mut self.last_inputs else { return Some(key) };
         (!last_key.matches(&key) || !availability.is_unchanged(announcements)).then_some(key)
     }
@@ -149,7 +150,7 @@ struct CatalogKey {
 struct PlacementKey {
     /// Also covers the topology, the joined nodes and the partition lists; see [`CatalogKey`].
     catalog: Weak<CatalogSnapshot>,
-    pending_catalog: Option<Arc<TableCatalog>>,
+    staged: Arc<StagedEntries>,
     gone: BTreeSet<NodeId>,
     absent: BTreeSet<NodeId>,
     full: BTreeSet<NodeId>,
@@ -161,7 +162,7 @@ struct PlacementKey {
 impl PlacementKey {
     fn matches(&self, other: &PlacementKey) -> bool {
         Weak::ptr_eq(&self.catalog, &other.catalog)
-            && self.pending_catalog.as_ref().map(Arc::as_ptr) == other.pending_catalog.as_ref().map(Arc::as_ptr)
+            && Arc::ptr_eq(&self.staged, &other.staged)
             && self.gone == other.gone
             && self.absent == other.absent
             && self.full == other.full
@@ -227,18 +228,19 @@ impl Membership {
         self.update_absent_members(state, now);
         let unreachable_members: BTreeSet<NodeId> =
             topology.members.keys().filter(|member| !state.announcements.is_reachable(member)).cloned().collect();
-        let pending_catalog = state.tables.pending_catalog().cloned();
+        let staged = Arc::clone(&state.tables.staged);
         let incarnation = state.own.incarnation();
         let key = state.placer.changed_inputs(
             &catalog,
-            pending_catalog,
+            staged,
             unreachable_members.clone(),
             incarnation,
             &state.announcements,
         );
         let Some(key) = key else { return };
         let lost_members = key.gone.iter().chain(leaving_members(state.members.nodes())).cloned().collect();
-        let pending_snapshot = key.pending_catalog.as_ref().map(|next| self.build_catalog(state, &topology, next));
+        let pending_catalog = (!key.staged.is_empty()).then(|| state.tables.catalog().with_replaced(&key.staged));
+        let pending_snapshot = pending_catalog.as_ref().map(|next| self.build_catalog(state, &topology, next));
         let pending_snapshot_ids =
             pending_snapshot.iter().flat_map(|next| next.entries()).map(|entry| entry.partition.id);
         let pending_partitions = pending_snapshot_ids.filter(|id| catalog.entry(id).is_none()).collect();

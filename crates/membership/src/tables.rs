@@ -2,10 +2,11 @@
 //! neighbours. The rules for merging are in [`overlay_cluster::tables`]; [`super::majority`] decides when a proposal is
 //! committed.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use overlay_cluster::consensus::Ledger;
-use overlay_cluster::tables::{EntryPatch, Proposal, TableCatalog, WriterId};
+use overlay_cluster::tables::{EntryPatch, Proposal, TableCatalog, TableEntry, WriterId};
 use overlay_core::NodeId;
 use overlay_runtime::journal::Journal;
 use overlay_runtime::state_dir::{CATALOG_FILE, StateDir, StateError};
@@ -14,6 +15,9 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::Membership;
+
+/// For each table, the entry that will be proposed once its new partitions have reached the nodes they are placed on.
+pub(crate) type StagedEntries = BTreeMap<String, Arc<TableEntry>>;
 
 /// This node's replica of the table catalog, and the identity under which this process writes to it.
 ///
@@ -30,8 +34,8 @@ pub(crate) struct CatalogReplica {
     /// The numeric part of this process's [`WriterId`]. It starts at a random value.
     writer_number: u64,
     last_proposal: Option<Proposal>,
-    /// The catalog that will be proposed once its new partitions have reached the nodes they are placed on.
-    pub(crate) pending_catalog: Option<Arc<TableCatalog>>,
+    /// Replaced on every change, so that the placement can compare it by its address.
+    pub(crate) staged: Arc<StagedEntries>,
 }
 
 /// One line of the journal. The ledger shares it with the catalog, so that both change atomically.
@@ -92,7 +96,7 @@ impl CatalogReplica {
             journal,
             writer_number,
             last_proposal: None,
-            pending_catalog: None,
+            staged: Arc::default(),
         })
     }
 
@@ -102,10 +106,6 @@ impl CatalogReplica {
 
     pub(crate) fn digest(&self) -> u64 {
         self.digest
-    }
-
-    pub(crate) fn pending_catalog(&self) -> Option<&Arc<TableCatalog>> {
-        self.pending_catalog.as_ref()
     }
 
     /// Returns the id under which to write the next change.

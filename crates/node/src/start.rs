@@ -71,7 +71,7 @@ use super::replicas::garbage::GarbageCollector;
 use super::replicas::logs::LogReplicas;
 use super::replicas::placement_follower;
 use super::replicas::uploads::{self, Uploads};
-use super::replicas::{ReplicaTransfers, maintain_replicas, open_store, transfer_slots};
+use super::replicas::{ReplicaTransfers, expire_uploads, maintain_replicas, open_store, transfer_slots};
 use super::services::client::ClientApi;
 use super::services::objects::ObjectManager;
 use super::services::objects::alerts::Alerts;
@@ -81,13 +81,14 @@ use super::services::status::StatusView;
 use super::services::trace::Tracer;
 use super::write::entry::importer::Importer;
 use super::write::entry::lines::LineWriter;
+use super::write::entry::tables::TableApi;
 use super::write::live::LiveTables;
 use super::write::maintenance::compaction::compact_tables;
 use super::write::maintenance::history::expire_histories;
+use super::write::maintenance::reconciler::Reconciler;
 use super::write::maintenance::retention::apply_retention;
-use super::write::plan::sides::merge_concurrent_changes;
 use super::write::queues::Queues;
-use super::write::writer::{TableWriter, expire_uploads};
+use super::write::writer::TableWriter;
 use super::{Node, NodeError, fingerprint, ports};
 use crate::members::identity::maintain_identity;
 use crate::members::join::{MemberManager, maintain_joined_links};
@@ -189,19 +190,13 @@ impl Node {
             store: Arc::new(log_store.map_err(|error| startup_error(&error))?),
             threads: environment.threads,
         });
-        let tables = Arc::new(TableWriter {
-            node: Arc::clone(&context),
-            transfers: Arc::clone(&transfers),
-            logs: Arc::clone(&logs),
-            queues,
-            billing: Arc::clone(&runner.billing),
-            upload_proofs: Default::default(),
-            write_lock: Default::default(),
-            failed_merges: Default::default(),
-            last_passes: Default::default(),
-        });
+        let writer =
+            Arc::new(TableWriter::new(Arc::clone(&transfers), Arc::clone(&logs), queues, Arc::clone(&runner.billing)));
+        let reconciler = Arc::new(Reconciler::new(Arc::clone(&writer)));
+        let tables = Arc::new(TableApi::new(Arc::clone(&writer), Arc::clone(&reconciler)));
         runner.tables.get_or_init(|| Arc::clone(&tables));
-        let live = Arc::new(LiveTables::new(Arc::clone(&tables), Arc::clone(&runner.planner.tails)));
+        let live =
+            Arc::new(LiveTables::new(Arc::clone(&writer), Arc::clone(&reconciler), Arc::clone(&runner.planner.tails)));
         let peer_api = PeerApi {
             logs,
             live: Arc::clone(&live),
@@ -255,22 +250,22 @@ impl Node {
             admission_lock: Default::default(),
         };
         let members = Arc::new(members);
-        let compaction = compact_tables(Arc::clone(&tables));
-        let merges = merge_concurrent_changes(Arc::clone(&tables));
-        let retention = apply_retention(Arc::clone(&tables));
-        let histories = expire_histories(Arc::clone(&tables));
+        let compaction = compact_tables(Arc::clone(&writer));
+        let merges = reconciler.run();
+        let retention = apply_retention(Arc::clone(&writer));
+        let histories = expire_histories(Arc::clone(&writer));
         let importer: overlay_frontend::Imports = Arc::new(Importer::new(
-            Arc::clone(&tables),
+            Arc::clone(&writer),
             Arc::clone(&live),
             Arc::clone(&environment.connector),
             key.clone(),
         ));
         let lines: overlay_frontend::Lines =
-            Arc::new(LineWriter::new(Arc::clone(&tables), Arc::clone(&live), Arc::clone(&status_view.lines_rejected)));
+            Arc::new(LineWriter::new(Arc::clone(&writer), Arc::clone(&live), Arc::clone(&status_view.lines_rejected)));
         let departures = Arc::clone(&members.departures).resume_handovers();
-        let alerts = Arc::new(Alerts::new(Arc::clone(&tables), Arc::clone(&leader_only) as _));
+        let alerts = Arc::new(Alerts::new(Arc::clone(&writer), Arc::clone(&leader_only) as _));
         let objects = Arc::new(ObjectManager {
-            writer: Arc::clone(&tables),
+            writer: Arc::clone(&writer),
             alerts: Arc::clone(&alerts),
             connector: Arc::clone(&environment.connector),
             key: key.clone(),

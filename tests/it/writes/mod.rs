@@ -5,6 +5,7 @@
 //! - `large_partitions`: which partitions a write rewrites.
 //! - `live`, `live_faults`: the log of small writes, step by step and under random faults, on a `live_cluster`.
 //! - `statements`: SQL that writes, on a `live_cluster`. `tests/operations/test_writes.py` covers the protocols.
+//! - `transactions`: concurrent writes to several tables, on a `live_cluster`.
 //! - `compaction`, `merges`, `retention`: background merges, network splits and wrong clocks, on a `scripted_cluster`.
 //! - `undo`: the history of a table, on both kinds of cluster.
 //! - `reload`: configured datasets that are ingested again.
@@ -30,4 +31,5 @@ pub mod scripted_cluster;
 pub mod simulated_table;
 pub mod simulation;
 pub mod statements;
+pub mod transactions;
 pub mod undo;

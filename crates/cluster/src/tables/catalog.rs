@@ -50,6 +50,11 @@ impl Proposal {
     pub fn stamp(&self) -> &Stamp {
         &self.0[0].1.stamp
     }
+
+    /// Returns the new entry of a table, if the change affects it.
+    pub fn entry(&self, name: &str) -> Option<&Arc<TableEntry>> {
+        self.0.iter().find(|(affected, _)| affected == name).map(|(_, entry)| entry)
+    }
 }
 
 impl TableCatalog {
@@ -145,6 +150,24 @@ impl TableCatalog {
             next.merge(name, Arc::clone(entry));
         }
         next
+    }
+
+    /// Returns the catalog with each of `entries` as the only entry of its table, whatever their version vectors say.
+    pub fn with_replaced(&self, entries: &BTreeMap<String, Arc<TableEntry>>) -> TableCatalog {
+        let mut next = self.clone();
+        next.entries.extend(entries.iter().map(|(name, entry)| (name.clone(), vec![Arc::clone(entry)])));
+        next
+    }
+
+    /// Returns whether a plan for table `name` that was made against `earlier` still holds.
+    ///
+    /// A table's history may have been shortened meanwhile, to make room for a write to another table.
+    pub fn is_unchanged_since(&self, earlier: &TableCatalog, name: &str) -> bool {
+        match (self.entries(name), earlier.entries(name)) {
+            // Stamps do not suffice, because the entry that adopts a configured table is made up for each catalog.
+            ([now], [then]) => Arc::ptr_eq(now, then) || (now.has_same_content(then) && now.has_same_version(then)),
+            (now, then) => now.iter().map(|entry| &entry.stamp).eq(then.iter().map(|entry| &entry.stamp)),
+        }
     }
 
     /// Returns whether `proposal` was committed.

@@ -301,6 +301,12 @@ impl TableEntry {
             && have_same_content(self.current_partitions(), other.current_partitions())
     }
 
+    /// Returns whether the current versions of both entries have the same number and schema.
+    pub(super) fn has_same_version(&self, other: &TableEntry) -> bool {
+        self.current().map(|version| (version.number, &version.schema))
+            == other.current().map(|version| (version.number, &version.schema))
+    }
+
     /// Appends the receipts that are new, and drops the oldest beyond [`RECEIPTS_MAX`].
     pub(super) fn add_receipts(&mut self, receipts: impl IntoIterator<Item = Receipt>) {
         for receipt in receipts {

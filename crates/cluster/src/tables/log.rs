@@ -32,23 +32,21 @@ impl Proposal {
     pub fn set_log(&mut self, log: Option<TableLog>) {
         Arc::make_mut(&mut self.0[0].1).log = log;
     }
+
+    /// Returns the log that the change opens, if any.
+    pub fn opened_log(&self) -> Option<&TableLog> {
+        self.0[0].1.log.as_ref().filter(|log| log.opened_by == *self.stamp())
+    }
 }
 
 impl TableCatalog {
     /// Proposes to open a log for a table that has none.
-    pub fn open_log(
-        &self,
-        name: &str,
-        id: u64,
-        nodes: Vec<NodeId>,
-        author: &Author,
-    ) -> Result<(Proposal, TableLog), TableError> {
+    pub fn open_log(&self, name: &str, id: u64, nodes: Vec<NodeId>, author: &Author) -> Result<Proposal, TableError> {
         self.get_existing(name)?;
         let mut entry = self.successor(name, author);
-        let log = TableLog { id, opened_by: entry.stamp.clone(), nodes, first_segment: 0 };
-        entry.log = Some(log.clone());
+        entry.log = Some(TableLog { id, opened_by: entry.stamp.clone(), nodes, first_segment: 0 });
         entry.last_changes.log = Some(entry.stamp.clone());
-        Ok((self.build_proposal([(name, entry)], author, ChangeSummary::default()), log))
+        Ok(self.build_proposal([(name, entry)], author, ChangeSummary::default()))
     }
 
     /// Returns the log of each table that has one, under the names of [`TableCatalog::tables`].

@@ -395,3 +395,33 @@ fn upgrade_retains_both_sides_of_a_conflict_by_one_node() {
     let upgraded = Replica { catalog: TableCatalog::from_legacy(json).unwrap(), ..Replica::new("A") };
     assert_eq!(upgraded.tables(), "fire@A [1:1] fire@A.2 [1:2]");
 }
+
+#[test]
+fn plan_holds_unless_the_rows_or_settings_of_its_table_have_changed() {
+    let mut replica = Replica::new("A");
+    replica.add("t", vec![day(1, 1)]).unwrap();
+    replica.add("t", vec![day(2, 1)]).unwrap();
+    let before = replica.catalog.clone();
+    let holds_after = |change: fn(&TableCatalog, &Author) -> Result<Proposal, TableError>, name| {
+        before.with_committed(&change(&before, &replica.author).unwrap()).is_unchanged_since(&before, name)
+    };
+    assert!(holds_after(|catalog, author| catalog.write("other", table_write(vec![day(1, 1)]), author), "t"));
+    assert!(holds_after(|catalog, author| Ok(catalog.truncate_history("t", 1, TruncationReason::Limit, author)), "t"));
+    assert!(!holds_after(|catalog, author| catalog.write("t", table_write(vec![day(2, 2)]), author), "t"));
+    assert!(!holds_after(|catalog, author| catalog.open_log("t", 1, Vec::new(), author), "t"));
+    assert!(!holds_after(|catalog, author| catalog.retain("t", "7d".parse().ok(), author), "t"));
+    assert!(!holds_after(|catalog, author| catalog.rename("t", "new", author), "t"));
+    assert!(!holds_after(|catalog, author| catalog.rename("t", "new", author), "new"));
+}
+
+#[test]
+fn plan_does_not_hold_after_an_adopted_dataset_was_ingested_again() {
+    let author = Replica::new("A").author;
+    let adopted = |digest| {
+        let partitions = vec![day(1, digest)];
+        let version = TableVersion { number: 1, created_at: 0, schema: observations::table(), partitions };
+        TableCatalog::default().with_adopted("t", version, &author)
+    };
+    assert!(adopted(1).is_unchanged_since(&adopted(1), "t"));
+    assert!(!adopted(2).is_unchanged_since(&adopted(1), "t"));
+}

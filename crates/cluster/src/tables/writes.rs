@@ -3,6 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use overlay_core::api::failure::Failure;
+use overlay_core::api::reason::Reason;
 use overlay_core::row_counts::RowCounts;
 use overlay_core::view::not_a_table_message;
 use overlay_core::{DateRange, NodeId, PartitionId, TableSchema, flags};
@@ -50,6 +52,18 @@ pub enum TableError {
     DescribesSites { name: String, declared: String },
     #[error("{0}")]
     LimitExceeded(String),
+}
+
+impl From<TableError> for Failure {
+    fn from(error: TableError) -> Failure {
+        let reason = match error {
+            TableError::Conflict { .. } => Reason::TableConflict,
+            TableError::CannotUndo(_) => Reason::CannotUndo,
+            TableError::LimitExceeded(_) => Reason::CatalogLimit,
+            _ => Reason::InvalidTableRequest,
+        };
+        Failure::new(reason, error.to_string())
+    }
 }
 
 /// The origin of a change.
@@ -344,15 +358,24 @@ impl TableCatalog {
     /// Proposes to set or clear the retention period, without dropping rows.
     pub fn retain(&self, name: &str, retention: Option<Retention>, author: &Author) -> Result<Proposal, TableError> {
         self.check_not_view(name)?;
-        let time_column = self.get_existing(name)?.current().and_then(|version| version.schema.time_column());
-        if retention.is_some() && time_column.is_none() {
-            return Err(TableError::NoTimeColumn(name.to_owned()));
+        self.get_existing(name)?;
+        if retention.is_some() {
+            self.check_can_expire(name)?;
         }
         Ok(self.build_proposal(
             [(name, self.with_retention(name, retention, author))],
             author,
             ChangeSummary::default(),
         ))
+    }
+
+    /// Fails unless `name` is a table whose rows have an age.
+    pub fn check_can_expire(&self, name: &str) -> Result<(), TableError> {
+        self.check_not_view(name)?;
+        match self.get_existing(name)?.current().and_then(|version| version.schema.time_column()) {
+            Some(_) => Ok(()),
+            None => Err(TableError::NoTimeColumn(name.to_owned())),
+        }
     }
 
     /// Proposes a pass of expiry at `unix_ms`, which replaces partitions by what remains of them. It creates a version

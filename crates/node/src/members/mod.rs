@@ -1,4 +1,4 @@
-//! Admits and removes members. A member that leaves hands over its replicas, so this module is above `data`.
+//! Admits and removes members. A member that leaves hands over its replicas, so this module is above `replicas`.
 //!
 //! - `join` admits nodes and serves the other requests about members, and `identity` keeps their ids unique.
 //! - `leave` removes nodes, and [`retirement`] disposes of their files.

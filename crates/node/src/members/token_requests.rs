@@ -7,7 +7,7 @@ use overlay_core::api::reason::Reason;
 use overlay_host::os;
 use overlay_membership::context::NodeContext;
 
-use crate::write::writer::check_table_name;
+use crate::write::check_table_name;
 
 const OPERATION: &str = "access tokens are managed";
 

@@ -60,7 +60,7 @@ use super::result_cache::{self, ResultLookup, ResultRecorder};
 use super::runtimes::QueryRuntimes;
 use super::statement::RunningStatement;
 use super::tickets;
-use crate::write::writer::TableWriter;
+use crate::write::entry::tables::TableApi;
 
 /// The time after a deadline in which leaves report their gaps. A plan that is still running afterwards is dropped.
 const DEADLINE_GRACE: Duration = Duration::from_millis(500);
@@ -88,7 +88,7 @@ pub struct QueryRunner {
     pub memory: MemoryMonitor,
     pub(crate) cache: Option<Arc<HostCache>>,
     /// Executes the statements that write. It needs `billing`, so it is created later.
-    pub(crate) tables: OnceLock<Arc<TableWriter>>,
+    pub(crate) tables: OnceLock<Arc<TableApi>>,
 }
 
 impl QueryRunner {

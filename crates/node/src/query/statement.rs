@@ -45,8 +45,8 @@ impl RunningStatement<'_> {
         let Some(request) = spec.write.as_ref().filter(|_| !spec.parameters_only) else {
             return self.store(RecordBatch::new_empty(self.parameters(&statement).await?)).await;
         };
-        let writer = runner.tables.get().expect("a node sets the writer before it serves requests");
-        let outcome = writer.execute(&statement, request, spec.team.as_ref(), self).await?;
+        let tables = runner.tables.get().expect("a node sets this before it serves requests");
+        let outcome = tables.execute(&statement, request, spec.team.as_ref(), self).await?;
         self.store(outcome.to_batch()).await.map_err(|failure| {
             let message = format!("the statement was applied, but its result cannot be stored: {failure}");
             runner.node.fail(Reason::OutcomeUnknown, message)

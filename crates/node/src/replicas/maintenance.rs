@@ -6,7 +6,7 @@
 //! Invariant: a replica is deleted here only after enough other nodes have confirmed theirs. [`super::garbage`]
 //! deletes those that no table needs.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,11 +20,13 @@ use tokio::time::Instant;
 
 use super::scrubber::Scrubber;
 use super::transfer::ReplicaTransfers;
+use super::uploads;
 use crate::configured::local_datasets::HostData;
 use crate::partitions::served_partitions;
 
 /// The interval between maintenance passes.
 const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(1);
+const UPLOAD_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 struct ReplicaMaintainer {
     transfers: Arc<ReplicaTransfers>,
@@ -145,5 +147,25 @@ impl ReplicaMaintainer {
         let Some(id) = self.scrubber.next(&self.data.replicas().ids(), self.transfers.node.now()) else { return };
         let bytes = self.transfers.verify(id).await;
         self.scrubber.record_read(bytes, self.transfers.node.now());
+    }
+}
+
+/// Deletes uploads that their replica nodes have confirmed and incomplete ones that were abandoned, until the node stops.
+pub async fn expire_uploads(transfers: Arc<ReplicaTransfers>) -> Infallible {
+    let uploads = &transfers.uploads;
+    let membership = &transfers.node.membership;
+    let mut checks = periodic(UPLOAD_CHECK_INTERVAL);
+    loop {
+        checks.tick().await;
+        uploads.expire_partial();
+        let ids = uploads.ids();
+        let referenced =
+            if ids.is_empty() { BTreeSet::new() } else { membership.catalog().current().referenced_partitions() };
+        for id in ids.into_iter().filter(|id| referenced.contains(id)) {
+            if transfers.is_confirmed_by_replica_nodes(id).await {
+                uploads.remove(&id, "the replica nodes have verified their copies of the upload");
+            }
+        }
+        uploads::announce_available(uploads, membership, transfers.data.as_deref());
     }
 }

@@ -25,7 +25,7 @@ use overlay_core::PartitionId;
 use overlay_runtime::state_disk::StateDisk;
 use overlay_storage::{Disk, Error, ReplicaStore};
 
-pub use maintenance::maintain_replicas;
+pub use maintenance::{expire_uploads, maintain_replicas};
 pub use transfer::{ObtainError, ReplicaTransfers, transfer_slots};
 
 /// Opens a directory of replicas or uploads, and reports the damage in it.

@@ -1,7 +1,8 @@
 //! Receives the partitions that clients upload in fragments when they import rows.
 //!
 //! A complete upload stays on disk until its replica nodes have stored it, or for an hour if no table refers to it.
-//! An incomplete upload is held in memory and discarded when the client stops sending.
+//! Tables share partitions with equal content, so a write *holds* those that it needs, and no other can delete them.
+//! An incomplete upload is kept in memory and discarded when the client stops sending.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -38,6 +39,15 @@ pub struct Uploads {
     complete: ReplicaStore,
     state_disk: Arc<StateDisk>,
     partial: Mutex<BTreeMap<PartitionId, PartialUpload>>,
+    holds: Mutex<BTreeMap<PartitionId, Hold>>,
+}
+
+/// The running writes that need a partition.
+#[derive(Default)]
+struct Hold {
+    writes: usize,
+    /// Whether the upload is deleted after the last of them, unless a table has it then.
+    is_temporary: bool,
 }
 
 pub(crate) struct PartialUpload {
@@ -49,7 +59,8 @@ pub(crate) struct PartialUpload {
 impl Uploads {
     /// Opens the upload directory and indexes the uploads in it.
     pub fn open(dir: &Path, disk: &Disk, state_disk: Arc<StateDisk>) -> Result<Uploads, Error> {
-        Ok(Uploads { complete: open_store(dir, disk, &state_disk)?, state_disk, partial: Mutex::default() })
+        let complete = open_store(dir, disk, &state_disk)?;
+        Ok(Uploads { complete, state_disk, partial: Mutex::default(), holds: Mutex::default() })
     }
 
     /// Returns the files of the complete uploads.
@@ -141,8 +152,41 @@ impl Uploads {
             .inspect_err(|error| self.state_disk.record_failed_write(error, replica.entry().file_bytes))
     }
 
-    /// Deletes a complete upload, if it exists. A failure is logged.
+    /// Protects a partition from [`Uploads::remove`] until it is released. The upload need not exist yet.
+    pub fn hold(&self, id: PartitionId) {
+        self.holds.lock().entry(id).or_default().writes += 1;
+    }
+
+    /// Has a held upload deleted once no write holds it, unless a table refers to it by then.
+    pub fn mark_temporary(&self, id: &PartitionId) {
+        if let Some(hold) = self.holds.lock().get_mut(id) {
+            hold.is_temporary = true;
+        }
+    }
+
+    /// Ends one [`Uploads::hold`]. `is_referenced` is whether the catalog or its proposal has the partition.
+    pub fn release(&self, id: &PartitionId, is_referenced: bool) {
+        let mut holds = self.holds.lock();
+        let Some(hold) = holds.get_mut(id) else { return };
+        hold.writes -= 1;
+        if hold.writes > 0 {
+            return;
+        }
+        if hold.is_temporary && !is_referenced {
+            self.delete(id, "the write that needed the upload has ended, and no table has it");
+        }
+        holds.remove(id);
+    }
+
+    /// Deletes a complete upload, if it exists. One that is held becomes temporary instead. A failure is logged.
     pub fn remove(&self, id: &PartitionId, reason: &str) {
+        match self.holds.lock().get_mut(id) {
+            Some(hold) => hold.is_temporary = true,
+            None => self.delete(id, reason),
+        }
+    }
+
+    fn delete(&self, id: &PartitionId, reason: &str) {
         if self.complete.get(id).is_some()
             && let Err(error) = self.complete.remove(id, reason)
         {

@@ -9,12 +9,11 @@ use overlay_cluster::tables::TableCatalog;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
 use overlay_core::lengths::to_u32;
+use overlay_core::{TableSchema, Team};
 use overlay_transport::services::RowOutcome;
 use parking_lot::Mutex;
 use tokio::sync::mpsc::{self, UnboundedReceiver, UnboundedSender};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
-
-use super::live::RowWrite;
 
 /// The maximum size of the rows in all queues.
 const QUEUED_BYTES_MAX: usize = 64 << 20;
@@ -38,11 +37,24 @@ pub struct Queues {
 
 /// The receiving end of a table's queue.
 pub struct Queue {
-    pub(crate) table: String,
-    pub(crate) requests: UnboundedReceiver<Request>,
+    pub table: String,
+    pub requests: UnboundedReceiver<Request>,
 }
 
-pub(crate) enum Request {
+/// Rows to add to one table.
+#[derive(Clone)]
+pub struct RowWrite {
+    pub table: String,
+    pub rows: RecordBatch,
+    /// The schema for which an upload was converted, or `None` for points. An upload is declined unless all its rows can
+    /// enter the log, because only the ordinary write path counts the rows that it updates.
+    pub upload_schema: Option<TableSchema>,
+    /// The hash of the caller's access token, or `None` for the cluster key.
+    pub token_hash: Option<String>,
+    pub billed_team: Option<Team>,
+}
+
+pub enum Request {
     Write(QueuedWrite),
     /// Moves all logged rows into partitions, and replies with the id of the log that stays open. If `resume` is given,
     /// the queue then waits until its sender is dropped.
@@ -52,14 +64,14 @@ pub(crate) enum Request {
     },
 }
 
-pub(crate) struct QueuedWrite {
+pub struct QueuedWrite {
     pub write: RowWrite,
     reply: oneshot::Sender<Result<RowOutcome, Failure>>,
     room: [OwnedSemaphorePermit; 2],
 }
 
 /// While this guard exists, a table's log is empty and stays so. Its holder may add keys to the table's partitions.
-pub(crate) struct Pause {
+pub struct Pause {
     table: String,
     log: Option<u64>,
     _resume: oneshot::Sender<()>,
@@ -77,7 +89,7 @@ impl Queues {
     ///
     /// # Errors
     /// `UPLOADS` if the queues stay full.
-    pub(crate) async fn write(&self, write: RowWrite) -> Result<RowOutcome, Failure> {
+    pub async fn write(&self, write: RowWrite) -> Result<RowOutcome, Failure> {
         let bytes = to_u32(size_of_rows(&write.rows).clamp(REQUEST_BYTES_MIN, TABLE_BYTES_MAX));
         let table = write.table.clone();
         let acquire = async {
@@ -95,15 +107,27 @@ impl Queues {
     }
 
     /// Moves the rows that were acknowledged before the call into the table's partitions.
-    pub(crate) async fn flush(&self, table: &str) -> Result<(), Failure> {
+    pub async fn flush(&self, table: &str) -> Result<(), Failure> {
         self.request_flush(table, None).await.map(drop)
     }
 
-    /// Flushes a table and holds its queue. The caller must not have the write lock yet.
-    pub(crate) async fn pause(&self, table: &str) -> Result<Pause, Failure> {
+    /// Flushes a table and holds its queue. The caller must not have begun a transaction yet.
+    pub async fn pause(&self, table: &str) -> Result<Pause, Failure> {
         let (sender, resume) = oneshot::channel();
         let log = self.request_flush(table, Some(resume)).await?;
         Ok(Pause { table: table.to_owned(), log, _resume: sender })
+    }
+
+    /// Pauses a table, so that the version before its removal has all its rows. Returns `None` if the log cannot be
+    /// flushed for a lasting reason, such as a full disk or lost copies, which the removal may be meant to remedy.
+    pub async fn pause_for_removal(&self, name: &str) -> Result<Option<Pause>, Failure> {
+        use Reason::{NoMajority, NotSynchronized, NotTheLeader, OutcomeUnknown, ShuttingDown};
+        let transient = [NoMajority, NotSynchronized, NotTheLeader, ShuttingDown];
+        match self.pause(name).await {
+            Err(failure) if failure.reason.is_some_and(|reason| transient.contains(&reason)) => Err(failure),
+            Err(failure) if failure.reason == Some(OutcomeUnknown) => Err(changed_meanwhile(name)),
+            outcome => Ok(outcome.ok()),
+        }
     }
 
     async fn request_flush(&self, table: &str, resume: Option<oneshot::Receiver<()>>) -> Result<Option<u64>, Failure> {
@@ -113,7 +137,7 @@ impl Queues {
     }
 
     /// Creates a table's queue unless it has one.
-    pub(crate) fn start(&self, table: &str) {
+    pub fn start(&self, table: &str) {
         self.send(table, None);
     }
 
@@ -131,7 +155,7 @@ impl Queues {
     }
 
     /// Removes a queue if it is empty, and returns whether it was.
-    pub(crate) fn remove_if_empty(&self, queue: &Queue) -> bool {
+    pub fn remove_if_empty(&self, queue: &Queue) -> bool {
         let mut senders = self.senders.lock();
         queue.requests.is_empty() && senders.remove(&queue.table).is_some()
     }
@@ -150,8 +174,8 @@ impl QueuedWrite {
 }
 
 impl Pause {
-    /// Fails if another Leader has opened a log since the pause began. Call it with the write lock.
-    pub(crate) fn check(&self, catalog: &TableCatalog) -> Result<(), Failure> {
+    /// Fails if another Leader has opened a log since the pause began.
+    pub fn check(&self, catalog: &TableCatalog) -> Result<(), Failure> {
         check_no_other_log(catalog, &self.table, self.log)
     }
 }
@@ -165,7 +189,7 @@ fn size_of_rows(rows: &RecordBatch) -> usize {
 }
 
 /// Fails if the table has a log other than `own`, whose keys this node does not know.
-pub(crate) fn check_no_other_log(catalog: &TableCatalog, table: &str, own: Option<u64>) -> Result<(), Failure> {
+pub fn check_no_other_log(catalog: &TableCatalog, table: &str, own: Option<u64>) -> Result<(), Failure> {
     match catalog.entry(table).and_then(|entry| entry.log.as_ref()) {
         Some(log) if Some(log.id) != own => Err(changed_meanwhile(table)),
         _ => Ok(()),
@@ -173,7 +197,7 @@ pub(crate) fn check_no_other_log(catalog: &TableCatalog, table: &str, own: Optio
 }
 
 /// Returns the failure for a step that was planned against an earlier state of the table. The write is repeated.
-pub(crate) fn changed_meanwhile(table: &str) -> Failure {
+pub fn changed_meanwhile(table: &str) -> Failure {
     Failure::new(Reason::NotSynchronized, format!("table {table:?} changed during the write; nothing was changed"))
 }
 

@@ -16,7 +16,7 @@ use overlay_core::api::reason::Reason;
 use overlay_core::plural::plural;
 use overlay_export::archive::{Archive, Snapshot, Table};
 use overlay_export::restore::{Batch, batches, is_restored, staging_name};
-use overlay_node::write::writer::check_table_name;
+use overlay_node::write::check_table_name;
 use overlay_transport::services::{TableEdit, TableWrite};
 
 use super::{CONCURRENT_COPIES, report_omissions, summarize};

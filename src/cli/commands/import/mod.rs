@@ -26,7 +26,7 @@ use overlay_core::TableSchema;
 use overlay_core::view::not_a_table_message;
 use overlay_host::os;
 use overlay_import::{Options, is_url, preset_text};
-use overlay_node::write::writer::check_table_name;
+use overlay_node::write::check_table_name;
 use tokio::task::JoinHandle;
 
 use super::table::{find_entry, to_cli_error};

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use overlay_import::is_url;
-use overlay_node::write::writer::check_table_name;
+use overlay_node::write::check_table_name;
 
 const COMPRESSION_EXTENSIONS: [&str; 3] = [".gz", ".zst", ".zip"];
 /// The prefix for a name that starts with a digit or is a keyword.

@@ -31,6 +31,7 @@ use tokio::time::{Instant, sleep};
 
 use super::webhook::Webhook;
 use super::{invalid, web_origin};
+use crate::write::entry::objects::update_object;
 use crate::write::writer::TableWriter;
 
 /// The interval at which a node looks for changed rules, and checks whether it leads.
@@ -283,20 +284,20 @@ impl Alerts {
     }
 
     /// Commits a change of the state, unless it has no effect or the rule has been replaced.
-    async fn update(&self, rule: &AlertRule, change: impl Fn(&mut Alert)) -> Result<(), Failure> {
+    async fn update(&self, rule: &AlertRule, change: impl Fn(&mut Alert) + Send + Sync) -> Result<(), Failure> {
         let changed = |mut alert: Alert| {
             if alert.rule == *rule {
                 change(&mut alert);
             }
             alert
         };
-        // Most evaluations change nothing, and need not wait for the lock of an import.
+        // Most evaluations change nothing, and need no transaction.
         let stored = self.stored(rule);
         if stored.clone().map(changed) == stored {
             return Ok(());
         }
         let id = self.writer.new_change_id()?;
-        self.writer.update_object(&rule.name, id, &Principal::Operator, |alert, _| Ok(alert.map(changed))).await
+        update_object(&self.writer, &rule.name, id, &Principal::Operator, |alert, _| Ok(alert.map(changed))).await
     }
 
     fn stored(&self, rule: &AlertRule) -> Option<Alert> {

@@ -34,6 +34,7 @@ use url::Url;
 
 use self::alerts::Alerts;
 use crate::write::entry::importer::leader_client;
+use crate::write::entry::objects::update_object;
 use crate::write::writer::TableWriter;
 
 const ALERTS_MAX: usize = 50;
@@ -103,11 +104,11 @@ impl ObjectManager {
         {
             return Err(invalid(message));
         }
-        let update = self.writer.update_object(name, change, caller, |existing: Option<Alert>, catalog| {
+        let update = update_object(&self.writer, name, change, caller, |existing: Option<Alert>, catalog| {
             if existing.as_ref().is_some_and(|alert| alert.rule.webhook.is_some()) {
                 require(caller, AccessRole::Admin, &format!("change the alert {name}, which has a webhook"))?;
             }
-            match (existing, rule) {
+            match (existing, rule.clone()) {
                 (None, None) => Err(invalid(format!("no alert is named {name}; see `overlay alert list`"))),
                 (Some(_), None) => Ok(None),
                 (None, Some(_)) if catalog.objects::<Alert>().len() >= ALERTS_MAX => {
@@ -181,8 +182,8 @@ impl ObjectManager {
             new.embedders = new.embedders.iter().map(|origin| embedder(origin)).collect::<Result<_, _>>()?;
             new.salt = self.writer.node.new_query_id()?.to_string();
         }
-        let update = self.writer.update_object(table, change, caller, |existing: Option<Publication>, _| {
-            match (existing, new) {
+        let update = update_object(&self.writer, table, change, caller, |existing: Option<Publication>, _| {
+            match (existing, new.clone()) {
                 (None, None) => Err(invalid(format!("table {table} is not published; see `overlay publish`"))),
                 // Links to a site stay valid.
                 (Some(existing), Some(new)) => Ok(Some(Publication { salt: existing.salt, ..new })),

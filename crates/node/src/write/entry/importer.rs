@@ -3,7 +3,7 @@
 //! 1. Receive the file completely, into a temporary file. A slow client therefore occupies no thread, an incomplete
 //!    upload is never parsed, and the file can be read twice.
 //! 2. Convert it to partitions that fit the table ([`overlay_import::prepare`]).
-//! 3. Write them through the Leader as `overlay import` does (`crate::write::writer`), with the same retries.
+//! 3. Write them through the Leader as `overlay import` does (`super::tables`), with the same retries.
 //!
 //! A small upload to an existing table is first offered to the table's log (`crate::write::live`), which takes new keys.
 //!
@@ -43,7 +43,8 @@ use tokio::io::{AsyncWriteExt, BufWriter};
 use tokio::sync::Semaphore;
 use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
-use crate::write::live::{CELLS_MAX, LiveTables, RowWrite, uncertain};
+use crate::write::live::{CELLS_MAX, LiveTables, uncertain};
+use crate::write::queues::RowWrite;
 use crate::write::writer::TableWriter;
 
 /// The maximum number of large uploads in progress. Each holds a temporary file of up to [`UPLOAD_BYTES_MAX`]. As many

@@ -1,6 +1,13 @@
-//! The requests that write.
+//! Serves the requests that write.
+//!
+//! - `tables` serves the table calls of clients, and `proofs` confines the uploads and downloads of their tokens.
+//! - `statements` executes SQL that writes.
+//! - [`importer`] imports the files that arrive over HTTP and Flight SQL, and `lines` writes line protocol.
+//! - `objects` changes alerts and publications.
 
 pub mod importer;
 pub(crate) mod lines;
-mod objects;
+pub(crate) mod objects;
+mod proofs;
 pub(crate) mod statements;
+pub(crate) mod tables;

@@ -15,9 +15,9 @@ use overlay_core::{Date, DateRange, TableSchema, Team};
 use overlay_storage::rows::{sort_partial_rows, time_ranges};
 use overlay_transport::services::RowOutcome;
 
-use super::RowWrite;
 use super::key_index::{self, KeyIndex};
 use super::points::{FittedRows, fit};
+use crate::write::queues::RowWrite;
 
 /// The maximum number of series that are written to one table in an hour. Each takes about 80 bytes of memory.
 pub const SERIES_MAX: usize = 1_000_000;

@@ -27,13 +27,10 @@ use arrow::compute::cast;
 use arrow::datatypes::DataType;
 use arrow::error::ArrowError;
 use overlay_core::api::failure::Failure;
-use overlay_core::api::query_id::QueryId;
 use overlay_core::api::reason::{FailureKind, Reason};
 use overlay_core::lengths::to_u32;
-use overlay_core::{TableSchema, Team};
 use overlay_runtime::periodic;
 use overlay_storage::log::{decode_records, encode_record};
-use overlay_transport::authentication::valid_token;
 use overlay_transport::principal::Principal;
 pub use overlay_transport::services::RejectedRows;
 use overlay_transport::services::{ForwardedRows, RowOutcome};
@@ -44,13 +41,12 @@ use tokio::time::Instant;
 use self::table_task::TableTask;
 pub use self::tail::TailMetrics;
 use self::tail::Tails;
-use super::queues::Queue;
+use super::maintenance::reconciler::Reconciler;
+use super::queues::{Queue, RowWrite};
 use super::writer::TableWriter;
 
 /// The maximum number of values in a request or a group, counting nulls. It keeps a record within one message.
 pub(crate) const CELLS_MAX: usize = 1 << 19;
-/// The number of values up to which work runs on the calling thread, because a thread switch would cost as much.
-const INLINE_CELLS_MAX: usize = 2048;
 /// How long a write is repeated: enough for a failover and the recovery of its log.
 const RETRY_TIME: Duration = Duration::from_secs(30);
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
@@ -60,25 +56,13 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Serves small writes on every node.
 pub struct LiveTables {
     writer: Arc<TableWriter>,
+    reconciler: Arc<Reconciler>,
     tails: Arc<Tails>,
 }
 
-/// Rows to add to one table.
-#[derive(Clone)]
-pub(crate) struct RowWrite {
-    pub table: String,
-    pub rows: RecordBatch,
-    /// The schema for which an upload was converted, or `None` for points. An upload is declined unless all its rows can
-    /// enter the log, because only the ordinary write path counts the rows that it updates.
-    pub upload_schema: Option<TableSchema>,
-    /// The hash of the caller's access token, or `None` for the cluster key.
-    pub token_hash: Option<String>,
-    pub billed_team: Option<Team>,
-}
-
 impl LiveTables {
-    pub(crate) fn new(writer: Arc<TableWriter>, tails: Arc<Tails>) -> LiveTables {
-        LiveTables { writer, tails }
+    pub(crate) fn new(writer: Arc<TableWriter>, reconciler: Arc<Reconciler>, tails: Arc<Tails>) -> LiveTables {
+        LiveTables { writer, reconciler, tails }
     }
 
     /// Adds points to a table, which is created or extended as necessary. Returns when they are durable, with the rows
@@ -188,7 +172,7 @@ impl LiveTables {
                     biased;
                     Some(ended) = tasks.join_next() => propagate_panic(ended).unwrap_or_default(),
                     Some(queue) = new_queues.recv() => {
-                        tasks.spawn(TableTask::new(Arc::clone(&self.writer), Arc::clone(&self.tails), queue).run());
+                        tasks.spawn(TableTask::new(&self, queue).run());
                     }
                     else => std::future::pending().await,
                 }
@@ -218,30 +202,6 @@ impl LiveTables {
     fn column_count(&self, table: &str) -> usize {
         let catalog = self.writer.node.membership.catalog().current();
         catalog.current_version(table).map_or(0, |version| version.schema.columns.len())
-    }
-}
-
-impl TableWriter {
-    /// Runs work on `cells` values under the same scheduling as queries, and bills it to `team`.
-    pub(crate) async fn run_job<T: Send + 'static>(
-        &self,
-        team: Option<&Team>,
-        cells: usize,
-        work: impl FnOnce() -> Result<T, overlay_storage::Error> + Send + 'static,
-    ) -> Result<T, Failure> {
-        let threads = self.transfers.threads;
-        let work = async move { if cells <= INLINE_CELLS_MAX { Ok(work()) } else { threads.run_blocking(work).await } };
-        let outcome = self.billing.run_as_write(QueryId(0), team, work).await;
-        let outcome = outcome.map_err(|error| self.node.fail(Reason::Panic, error.to_string()))?;
-        outcome.map_err(crate::replicas::uploads::to_failure)
-    }
-
-    /// Returns the sender of a write, if its token is valid in this node's replica and covers the table.
-    pub(crate) fn authorize(&self, token_hash: Option<&str>, table: &str) -> Result<Principal, Failure> {
-        let Some(hash) = token_hash else { return Ok(Principal::Operator) };
-        let tokens = self.node.membership.tokens().table();
-        let caller = Principal::Token(valid_token(&tokens.read(), hash, overlay_host::os::unix_time())?.clone());
-        caller.check_table(table).map(|()| caller)
     }
 }
 

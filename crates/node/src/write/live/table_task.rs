@@ -25,13 +25,15 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use super::classify::{Classifier, Decision, SERIES_MAX};
-use super::commits::Flush;
+use super::commits::{self, Flush};
 use super::key_index::{self, KeyIndex};
 use super::points::{FittedRows, extended_schema, is_keyed_by_time};
 use super::tail::{Segment, Tails};
-use super::{CELLS_MAX, CHECK_INTERVAL, RowWrite, cell_count, convert, propagate_panic};
-use crate::write::queues::{Queue, QueuedWrite, Request, changed_meanwhile};
-use crate::write::writer::TableWriter;
+use super::{CELLS_MAX, CHECK_INTERVAL, LiveTables, cell_count, convert, propagate_panic};
+use crate::write::maintenance::reconciler::Reconciler;
+use crate::write::permissions::authorize;
+use crate::write::queues::{Queue, QueuedWrite, Request, RowWrite, changed_meanwhile};
+use crate::write::writer::{JobSize, TableWriter};
 
 /// The size of the requests at which a group is complete.
 const GROUP_BYTES_MAX: usize = 4 << 20;
@@ -65,6 +67,7 @@ type Authorized = (QueuedWrite, bool);
 
 pub struct TableTask {
     writer: Arc<TableWriter>,
+    reconciler: Arc<Reconciler>,
     tails: Arc<Tails>,
     queue: Queue,
     log: Option<OpenLog>,
@@ -104,10 +107,11 @@ impl OpenLog {
 }
 
 impl TableTask {
-    pub fn new(writer: Arc<TableWriter>, tails: Arc<Tails>, queue: Queue) -> TableTask {
+    pub fn new(tables: &LiveTables, queue: Queue) -> TableTask {
         TableTask {
-            writer,
-            tails,
+            writer: Arc::clone(&tables.writer),
+            reconciler: Arc::clone(&tables.reconciler),
+            tails: Arc::clone(&tables.tails),
             queue,
             log: None,
             side_logs: Vec::new(),
@@ -236,7 +240,7 @@ impl TableTask {
         if self.index.is_none() || node.membership.confirm_current(CONFIRMATION_TIMEOUT).await.is_err() {
             node.ensure_writable(OPERATION).await?;
         }
-        self.writer.reconcile(&self.queue.table).await?;
+        self.reconciler.reconcile(&self.queue.table).await?;
         self.follow_catalog().await?;
         let Some(log) = &self.log else { return Ok(()) };
         if self.index.as_ref().is_some_and(|(index, created_at)| {
@@ -269,7 +273,7 @@ impl TableTask {
         let mut authorized = Vec::new();
         for queued in group {
             let RowWrite { rows, upload_schema, .. } = &queued.write;
-            let caller = match self.writer.authorize(queued.write.token_hash.as_deref(), &queued.write.table) {
+            let caller = match authorize(&self.writer.node, queued.write.token_hash.as_deref(), &queued.write.table) {
                 Ok(caller) => caller,
                 Err(failure) => {
                     queued.reply(Err(failure));
@@ -312,7 +316,11 @@ impl TableTask {
             self.stop_appending();
             self.flush_all().await?;
         }
-        if Some(&schema) == base { Ok(()) } else { self.writer.commit_schema(&self.queue.table, base, schema).await }
+        if Some(&schema) == base {
+            Ok(())
+        } else {
+            commits::commit_schema(&self.writer, &self.queue.table, base, schema).await
+        }
     }
 
     /// Decides on the rows of a group, and makes those with new keys durable and visible.
@@ -352,7 +360,8 @@ impl TableTask {
             let record = (rows.num_rows() > 0).then(|| encode_record(&rows)).transpose()?;
             Ok((index, decisions, record.map(|record| (rows, record))))
         };
-        let (index, decisions, new_rows) = writer.run_job(self.billed_team.as_ref(), cells, decide).await?;
+        let (index, decisions, new_rows) =
+            writer.run_job(self.billed_team.as_ref(), JobSize::Cells(cells), decide).await?;
         self.index = Some((index, created_at));
         let Some((rows, record)) = new_rows else { return Ok(decisions) };
 
@@ -360,7 +369,8 @@ impl TableTask {
             let id = writer.new_change_id()?.0;
             // Queries must find the tail as soon as the catalog lists the log.
             self.tails.publish(id, Vec::new());
-            let entry = writer.open_log(&name, id, &entry.stamp).await.inspect_err(|_| self.tails.remove(id))?;
+            let entry = commits::open_log(&writer, &name, id, &entry.stamp).await;
+            let entry = entry.inspect_err(|_| self.tails.remove(id))?;
             self.log =
                 Some(OpenLog { entry, schema, segments: Vec::new(), current: Some(0), last_write_at: Instant::now() });
         }
@@ -391,7 +401,7 @@ impl TableTask {
                 index.add_stored(&key_index::keys(&schema, &replica.rows()?));
                 Ok(index)
             };
-            index = self.writer.run_job(self.billed_team.as_ref(), usize::MAX, add).await?;
+            index = self.writer.run_job(self.billed_team.as_ref(), JobSize::Large, add).await?;
         }
         index.extend(&extension);
         Ok(index)
@@ -412,7 +422,7 @@ impl TableTask {
         // The run is built while the disks work.
         let (appended, segment) = futures::join!(
             writer.logs.append(&log.entry, number, record.into()),
-            writer.run_job(self.billed_team.as_ref(), cells, add)
+            writer.run_job(self.billed_team.as_ref(), JobSize::Cells(cells), add)
         );
         let segment = appended.and(segment).map_err(|failure| {
             tracing::warn!(table = self.queue.table, error = %failure, "cannot append to the log; replacing it");
@@ -442,7 +452,8 @@ impl TableTask {
                 rejected.push(None);
                 continue;
             }
-            let overwrites = self.writer.find_overwrites(version, &rows.rows, self.billed_team.as_ref()).await?;
+            let overwrites =
+                commits::find_overwrites(&self.writer, version, &rows.rows, self.billed_team.as_ref()).await?;
             rejected.push(rows.rejection(&overwrites, || {
                 "an append token cannot change a stored value; use a token with the role write".to_owned()
             }));
@@ -452,7 +463,8 @@ impl TableTask {
         }
         if points.iter().any(|rows| rows.num_rows() > 0) {
             let own_log = self.log.as_ref().map(|log| log.entry.id);
-            self.writer.upsert_points(name, &version.schema, points, own_log, self.billed_team.clone()).await?;
+            commits::upsert_points(&self.writer, name, &version.schema, points, own_log, self.billed_team.clone())
+                .await?;
         }
         Ok(rejected)
     }
@@ -504,7 +516,7 @@ impl TableTask {
                 segment.arrival_ms = segment.arrival_ms.map(|(_, last)| (0, last));
                 Ok(segment)
             };
-            segments.push(self.writer.run_job(None, usize::MAX, add).await?);
+            segments.push(self.writer.run_job(None, JobSize::Large, add).await?);
         }
         tracing::info!(table = name, rows = segments.iter().map(Segment::rows).sum::<usize>(), "recovered the log");
         Ok(segments)
@@ -569,7 +581,10 @@ impl TableTask {
     /// Starts flushing all segments. Further records go to a new one.
     fn start_flush(&mut self) {
         let catalog = self.catalog();
-        let Some(log) = self.log.as_mut().filter(|_| !catalog.is_in_conflict(&self.queue.table)) else { return };
+        if catalog.is_in_conflict(&self.queue.table) {
+            return;
+        }
+        let Some(log) = &mut self.log else { return };
         let closes_log = log.current.is_none();
         let mut segments = log.segments.clone();
         // A retry leaves the current segment open, so that failures do not create more and more of them.
@@ -578,14 +593,17 @@ impl TableTask {
         } else {
             segments.retain(|segment| Some(segment.number) != log.current);
         }
-        self.background_flush.spawn(Arc::clone(&self.writer).flush(Flush {
-            table: self.queue.table.clone(),
-            schema: log.schema.clone(),
-            log: log.entry.clone(),
-            segments,
-            closes_log,
-            billed_team: self.billed_team.clone(),
-        }));
+        self.background_flush.spawn(commits::flush(
+            Arc::clone(&self.writer),
+            Flush {
+                table: self.queue.table.clone(),
+                schema: log.schema.clone(),
+                log: log.entry.clone(),
+                segments,
+                closes_log,
+                billed_team: self.billed_team.clone(),
+            },
+        ));
     }
 
     fn end_flush(&mut self, outcome: Option<Result<(), Failure>>) -> Result<(), Failure> {

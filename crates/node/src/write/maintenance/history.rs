@@ -7,8 +7,11 @@ use std::time::Duration;
 
 use overlay_cluster::tables::{History, TableCatalog, TruncationReason};
 use overlay_core::api::failure::Failure;
+use overlay_membership::Membership;
 use overlay_runtime::periodic;
 
+use crate::write::adoption::Target;
+use crate::write::transaction::{Change, Plan, Transaction};
 use crate::write::writer::TableWriter;
 
 /// The interval between checks. A check reads only the catalog in memory.
@@ -45,11 +48,11 @@ pub async fn expire_histories(writer: Arc<TableWriter>) -> Infallible {
         };
         let catalog = membership.catalog().current();
         for (name, _) in catalog.iter() {
-            if writer.droppable_changes(&catalog, name, reason, membership.unix_ms()) == 0 {
+            if droppable_changes(membership, &catalog, name, reason, membership.unix_ms()) == 0 {
                 continue;
             }
             skipped = CHECKS_SKIPPED;
-            if let Err(error) = writer.truncate_history(name, reason).await {
+            if let Err(error) = truncate_history(&writer, name, reason).await {
                 tracing::warn!(table = name, %error, "cannot drop old history; the Leader will try again");
                 break;
             }
@@ -57,50 +60,58 @@ pub async fn expire_histories(writer: Arc<TableWriter>) -> Infallible {
     }
 }
 
-impl TableWriter {
-    /// Returns how many of a table's oldest changes should be dropped for `reason`.
-    fn droppable_changes(&self, catalog: &TableCatalog, name: &str, reason: TruncationReason, unix_ms: u64) -> usize {
-        let Some(history @ History { changes, .. }) = catalog.latest(name).map(|entry| &entry.history) else {
-            return 0;
-        };
-        if reason == TruncationReason::FullDisk {
-            return if history.partitions().next().is_some() { changes.len().div_ceil(2) } else { 0 };
-        }
-        let limit_ms = unix_ms.saturating_sub(self.node.membership.config().history_hours * 3_600_000);
-        changes.iter().take_while(|change| change.ended_at <= limit_ms).count()
+/// Returns how many of a table's oldest changes should be dropped for `reason`.
+fn droppable_changes(
+    membership: &Membership,
+    catalog: &TableCatalog,
+    name: &str,
+    reason: TruncationReason,
+    unix_ms: u64,
+) -> usize {
+    let Some(history @ History { changes, .. }) = catalog.latest(name).map(|entry| &entry.history) else {
+        return 0;
+    };
+    if reason == TruncationReason::FullDisk {
+        return if history.partitions().next().is_some() { changes.len().div_ceil(2) } else { 0 };
     }
+    let limit_ms = unix_ms.saturating_sub(membership.config().history_hours * 3_600_000);
+    changes.iter().take_while(|change| change.ended_at <= limit_ms).count()
+}
 
-    async fn truncate_history(&self, name: &str, reason: TruncationReason) -> Result<(), Failure> {
-        let _guard = self.write_lock.lock().await;
-        let Some((catalog, author)) = self.begin_write(self.new_change_id()?).await? else { return Ok(()) };
-        // As with retention, the clock of one node must not destroy data.
-        let unix_ms = self.node.membership.confirmed_unix_ms().await?;
-        let count = self.droppable_changes(&catalog, name, reason, unix_ms);
-        if count > 0 {
-            self.apply(&catalog, (catalog.truncate_history(name, count, reason, &author), Default::default())).await?;
-            self.discard_uploads(&catalog, &[]);
-            tracing::info!(table = name, changes = count, ?reason, "dropped the oldest history");
-        }
-        Ok(())
+async fn truncate_history(writer: &TableWriter, name: &str, reason: TruncationReason) -> Result<(), Failure> {
+    let membership = &writer.node.membership;
+    let change = Change::automatic(writer, name, Target::Entry)?;
+    let Some(transaction) = Transaction::begin(writer, change).await? else { return Ok(()) };
+    // As with retention, the clock of one node must not destroy data.
+    let unix_ms = membership.confirmed_unix_ms().await?;
+    let changes = droppable_changes(membership, transaction.catalog(), name, reason, unix_ms);
+    if changes == 0 {
+        return Ok(());
     }
+    let plan = Plan::infallible(|catalog, author| {
+        // A write to another table may have dropped some of them since.
+        let count = droppable_changes(membership, catalog, name, reason, unix_ms);
+        catalog.truncate_history(name, count, reason, author)
+    });
+    transaction.commit(plan).await?;
+    tracing::info!(table = name, changes, ?reason, "dropped the oldest history");
+    Ok(())
+}
 
-    /// Waits briefly until no reachable node has the partitions that were dropped since the catalog `before`.
-    pub(crate) async fn wait_until_deleted(&self, before: &TableCatalog) {
-        let membership = &self.node.membership;
-        let dropped = &before.referenced_partitions() - &membership.catalog().current().referenced_partitions();
-        let is_stored = || {
-            membership.with_announcements(|nodes| {
-                let reachable = nodes.iter().filter(|node| nodes.is_reachable(&node.origin));
-                let mut files =
-                    reachable.flat_map(|node| node.loaded_partitions.iter().chain(node.stored_replicas.iter()));
-                files.any(|id| dropped.contains(id))
-            })
-        };
-        let deletion = async {
-            while is_stored() {
-                tokio::time::sleep(DELETION_POLL_INTERVAL).await;
-            }
-        };
-        let _ = tokio::time::timeout(DELETION_TIMEOUT, deletion).await;
-    }
+/// Waits briefly until no reachable node has the partitions that were dropped since the catalog `before`.
+pub async fn wait_until_deleted(membership: &Membership, before: &TableCatalog) {
+    let dropped = &before.referenced_partitions() - &membership.catalog().current().referenced_partitions();
+    let is_stored = || {
+        membership.with_announcements(|nodes| {
+            let reachable = nodes.iter().filter(|node| nodes.is_reachable(&node.origin));
+            let mut files = reachable.flat_map(|node| node.loaded_partitions.iter().chain(node.stored_replicas.iter()));
+            files.any(|id| dropped.contains(id))
+        })
+    };
+    let deletion = async {
+        while is_stored() {
+            tokio::time::sleep(DELETION_POLL_INTERVAL).await;
+        }
+    };
+    let _ = tokio::time::timeout(DELETION_TIMEOUT, deletion).await;
 }

@@ -1,5 +1,11 @@
-//! The changes that the Leader makes by itself.
+//! The changes that the Leader makes by itself. Each module has one task, which runs until the node stops.
+//!
+//! - `compaction` combines small partitions, and cuts large time ranges by series.
+//! - `history` drops the changes that are too old to be kept.
+//! - `retention` drops the rows that have expired.
+//! - `reconciler` ends the conflicts that need no decision.
 
 pub(crate) mod compaction;
 pub(crate) mod history;
+pub(crate) mod reconciler;
 pub(crate) mod retention;

@@ -9,24 +9,21 @@
 //! - With a key, if a row that the change touched is now neither as the change left it nor as it was before.
 //! - Without one, if a row that the change added is gone, because it may have been updated.
 
-use std::collections::BTreeSet;
-
 use overlay_cluster::tables::undo::{RevertedColumns, Undo};
-use overlay_cluster::tables::{Author, TableCatalog, TablePartition, TableVersion};
+use overlay_cluster::tables::{TablePartition, TableVersion};
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
 use overlay_core::plural::{agree, plural};
 use overlay_core::row_counts::RowCounts;
-use overlay_core::{DateRange, PartitionId, TableSchema};
+use overlay_core::{DateRange, TableSchema};
 use overlay_storage::reverting::{ColumnMapping, describe_first_row, with_origin};
 use overlay_transport::principal::Principal;
 
-use super::rewriter::{Rewriter, count_rows};
-use crate::write::writer::{Plan, TableWriter};
+use super::rewriter::{Rewriter, count_rows, ids};
+use crate::write::transaction::{Plan, Transaction};
 
 /// The state of one comparison.
 struct Comparison<'a> {
-    writer: &'a TableWriter,
     undo: &'a Undo<'a>,
     /// Works with the columns of the result.
     rewriter: &'a Rewriter<'a>,
@@ -37,63 +34,64 @@ struct Comparison<'a> {
     overlap: Vec<TablePartition>,
 }
 
-impl TableWriter {
-    /// Plans reverting the change that created `version`. The table's log must be empty.
-    pub(crate) async fn plan_undo(
-        &self,
-        catalog: &TableCatalog,
-        name: &str,
-        version: Option<u32>,
-        author: &Author,
-        caller: &Principal,
-    ) -> Result<Plan, Failure> {
-        let undo = catalog.find_undo(name, version).map_err(|error| self.rejection_failure(&error))?;
-        let written = RowCounts { inserted: undo.change.deleted, updated: undo.change.updated, unchanged: 0 };
-        let Some(current) = undo.current.filter(|_| !undo.is_latest()) else {
+/// Plans reverting the change that created `version`. The table's log must be empty.
+pub async fn plan<'a>(
+    transaction: &Transaction<'a>,
+    version: Option<u32>,
+    caller: &Principal,
+) -> Result<Plan<'a>, Failure> {
+    let writer = transaction.writer;
+    let undo = transaction.catalog().find_undo(transaction.table(), version);
+    let undo = undo.map_err(|error| writer.rejection_failure(&error))?;
+    let written = RowCounts { inserted: undo.change.deleted, updated: undo.change.updated, unchanged: 0 };
+    let current = match undo.current {
+        Some(current) if !undo.is_latest() => current,
+        _ => {
             let result = undo.before.clone().map(|before| (before.schema, before.partitions));
-            return self.propose_undo(catalog, &undo, result, written, author);
-        };
-        let columns = undo.columns(&current.schema).map_err(|error| self.rejection_failure(&error))?;
-        let team = caller.billed_team(None);
-        let rewriter = Rewriter::by_key(&columns.schema, &self.transfers.uploads, team.as_ref());
-        let as_current = Rewriter::by_key(&current.schema, &self.transfers.uploads, team.as_ref());
-        let origin = author.change.0.into();
-        let mut comparison =
-            Comparison { writer: self, undo: &undo, rewriter: &rewriter, origin, written, overlap: Vec::new() };
-        let partitions = comparison.revert(&columns, &as_current).await?;
-        comparison.check_overlap().await?;
-        let written = comparison.written;
-
-        // Undoing the creation of a table leaves only the later rows.
-        let result = (undo.before.is_some() || !partitions.is_empty()).then(|| (columns.schema.clone(), partitions));
-        let is_same = |(schema, partitions): &(TableSchema, Vec<TablePartition>)| {
-            *schema == current.schema && ids(partitions) == ids(&current.partitions)
-        };
-        if result.as_ref().is_some_and(is_same) {
-            return Err(self.rejection_failure(&undo.refusal("later changes have left nothing of it to revert")));
+            return plan_result(transaction, &undo, result, written);
         }
-        let plan = self.propose_undo(catalog, &undo, result, written, author)?;
-        rewriter.finish(&plan.1);
-        as_current.finish(&plan.1);
-        Ok(plan)
-    }
+    };
+    let columns = undo.columns(&current.schema).map_err(|error| writer.rejection_failure(&error))?;
+    let team = caller.billed_team(None);
+    let rewriter = Rewriter::by_key(&transaction.workspace, &columns.schema, team.as_ref());
+    let as_current = Rewriter::by_key(&transaction.workspace, &current.schema, team.as_ref());
+    let origin = transaction.id().0.into();
+    let mut comparison = Comparison { undo: &undo, rewriter: &rewriter, origin, written, overlap: Vec::new() };
+    let partitions = comparison.revert(&columns, &as_current).await?;
+    comparison.check_overlap().await?;
 
-    fn propose_undo(
-        &self,
-        catalog: &TableCatalog,
-        undo: &Undo<'_>,
-        result: Option<(TableSchema, Vec<TablePartition>)>,
-        written: RowCounts,
-        author: &Author,
-    ) -> Result<Plan, Failure> {
-        let all = result.iter().flat_map(|(_, partitions)| partitions);
-        let new = ids(all.filter(|new| undo.current.is_none_or(|current| current.find(new).is_none())));
-        if let Some(id) = new.iter().find(|id| self.partition_metadata(id).is_none()) {
-            let message = format!("nothing was changed: no reachable node has the earlier rows of {}", id.date_label());
-            return Err(self.node.fail(Reason::ReplicaUnavailable, message));
-        }
-        Ok((catalog.undo(undo, result, written, author).map_err(|error| self.rejection_failure(&error))?, new))
+    // Undoing the creation of a table leaves only the later rows.
+    if undo.before.is_none() && partitions.is_empty() {
+        return plan_result(transaction, &undo, None, comparison.written);
     }
+    if columns.schema == current.schema && ids(&partitions) == ids(&current.partitions) {
+        return Err(comparison.refusal("later changes have left nothing of it to revert"));
+    }
+    plan_result(transaction, &undo, Some((columns.schema.clone(), partitions)), comparison.written)
+}
+
+/// Plans making `result` the next version, or removing the table if it is `None`.
+fn plan_result<'a>(
+    transaction: &Transaction<'a>,
+    undo: &Undo<'_>,
+    result: Option<(TableSchema, Vec<TablePartition>)>,
+    written: RowCounts,
+) -> Result<Plan<'a>, Failure> {
+    let writer = transaction.writer;
+    let all = result.iter().flat_map(|(_, partitions)| partitions);
+    let new = ids(all.filter(|new| undo.current.is_none_or(|current| current.find(new).is_none())));
+    if let Some(id) = new.iter().find(|id| writer.partition_metadata(id).is_none()) {
+        let message = format!("nothing was changed: no reachable node has the earlier rows of {}", id.date_label());
+        return Err(writer.node.fail(Reason::ReplicaUnavailable, message));
+    }
+    let name = transaction.table();
+    let version = undo.change.version;
+    let plan = Plan::new(move |catalog, author| {
+        // A write to another table may have dropped the change from the history, and released its partitions.
+        let undo = catalog.find_undo(name, Some(version))?;
+        catalog.undo(&undo, result.clone(), written, author)
+    });
+    Ok(plan.replicating(new))
 }
 
 impl Comparison<'_> {
@@ -103,7 +101,7 @@ impl Comparison<'_> {
         columns: &RevertedColumns,
         as_current: &Rewriter<'_>,
     ) -> Result<Vec<TablePartition>, Failure> {
-        let Comparison { writer, undo, rewriter, .. } = *self;
+        let Comparison { undo, rewriter, .. } = *self;
         let versions = [undo.before.as_ref(), undo.after.as_ref(), undo.current];
         let sources = columns.sources.clone().filter(|_| !rewriter.schema.extends(as_current.schema));
         let mapping = sources.map(|sources| ColumnMapping {
@@ -125,17 +123,17 @@ impl Comparison<'_> {
                 continue;
             }
             if is_narrower(undo.before.as_ref()) {
-                writer.widen(rewriter, &mut before).await?;
+                rewriter.widen(&mut before).await?;
             }
             if is_narrower(undo.after.as_ref()) {
-                writer.widen(rewriter, &mut after).await?;
+                rewriter.widen(&mut after).await?;
             }
             if ids(&after) == ids(&current) {
                 result.extend(before);
                 continue;
             }
             if let Some(mapping) = &mapping {
-                let later = writer.subtract(as_current, &all_columns(as_current), &current, &after).await?;
+                let later = as_current.subtract(&all_columns(as_current), &current, &after).await?;
                 if later.is_empty() && count_rows(&current) == count_rows(&after) {
                     result.extend(before);
                     continue;
@@ -159,40 +157,40 @@ impl Comparison<'_> {
         after: &[TablePartition],
         current: &[TablePartition],
     ) -> Result<Vec<TablePartition>, Failure> {
-        let Comparison { writer, rewriter, origin, .. } = *self;
+        let Comparison { rewriter, origin, .. } = *self;
         let values = &all_columns(rewriter);
-        let added = writer.subtract(rewriter, values, after, before).await?;
-        let removed = writer.subtract(rewriter, values, before, after).await?;
-        let mut kept = writer.subtract(rewriter, values, current, &added).await?;
-        let missing = match count_rows(&kept) + count_rows(&added) == count_rows(current) {
-            true => Vec::new(),
-            false => writer.subtract(rewriter, values, &added, current).await?,
+        let added = rewriter.subtract(values, after, before).await?;
+        let removed = rewriter.subtract(values, before, after).await?;
+        let mut kept = rewriter.subtract(values, current, &added).await?;
+        let missing = if count_rows(&kept) + count_rows(&added) == count_rows(current) {
+            Vec::new()
+        } else {
+            rewriter.subtract(values, &added, current).await?
         };
         if !rewriter.schema.has_unique_key {
             self.overlap.extend(missing);
             for partition in removed {
-                let replica = writer.read(partition.metadata.id).await?;
-                let replica = writer.compute(rewriter, &partition, move || with_origin(&replica, origin)).await?;
-                let restored = writer.store(rewriter, &partition, replica).await?;
+                let replica = rewriter.transform(&partition, move |replica| with_origin(&replica, origin)).await?;
+                let restored = rewriter.store(&partition, replica).await?;
                 kept.push(TablePartition { team: partition.team, ..restored });
             }
             return Ok(kept);
         }
 
         let key = &rewriter.match_columns;
-        let vacant = writer.subtract(rewriter, key, &removed, &kept).await?;
+        let vacant = rewriter.subtract(key, &removed, &kept).await?;
         // Leave out the rows that are already as they were.
         let restored = match count_rows(&vacant) == count_rows(&removed) {
             true => removed.clone(),
-            false => writer.subtract(rewriter, values, &removed, &kept).await?,
+            false => rewriter.subtract(values, &removed, &kept).await?,
         };
         // A row that the change updated may have been deleted since.
-        let restorable = writer.subtract(rewriter, key, &vacant, &missing).await?;
-        self.overlap.extend(writer.subtract(rewriter, key, &restored, &restorable).await?);
+        let restorable = rewriter.subtract(key, &vacant, &missing).await?;
+        self.overlap.extend(rewriter.subtract(key, &restored, &restorable).await?);
         // A row that it inserted may be gone, but must not have other values.
-        let inserted = writer.subtract(rewriter, key, &missing, &removed).await?;
-        let gone = writer.subtract(rewriter, key, &inserted, &kept).await?;
-        self.overlap.extend(writer.subtract(rewriter, key, &inserted, &gone).await?);
+        let inserted = rewriter.subtract(key, &missing, &removed).await?;
+        let gone = rewriter.subtract(key, &inserted, &kept).await?;
+        self.overlap.extend(rewriter.subtract(key, &inserted, &gone).await?);
 
         let updated_back = count_rows(&missing) - count_rows(&inserted);
         let inserted_again = (count_rows(&removed) - count_rows(&restored)).saturating_sub(updated_back);
@@ -205,10 +203,8 @@ impl Comparison<'_> {
     /// Fails if the rows that were written `later` have a value that the earlier columns cannot hold.
     async fn check_no_loss(&self, mapping: &ColumnMapping, later: &[TablePartition]) -> Result<(), Failure> {
         for partition in later {
-            let replica = self.writer.read(partition.metadata.id).await?;
             let mapping = mapping.clone();
-            if let Some(value) =
-                self.writer.compute(self.rewriter, partition, move || mapping.first_loss(&replica)).await?
+            if let Some(value) = self.rewriter.transform(partition, move |replica| mapping.first_loss(&replica)).await?
             {
                 return Err(self.refusal(&format!("a later write has {value}, which the earlier columns cannot hold")));
             }
@@ -222,12 +218,11 @@ impl Comparison<'_> {
         mut partitions: Vec<TablePartition>,
     ) -> Result<Vec<TablePartition>, Failure> {
         for partition in &mut partitions {
-            let replica = self.writer.read(partition.metadata.id).await?;
             let mapping = mapping.clone();
-            let converted = self.writer.compute(self.rewriter, partition, move || mapping.convert(replica)).await?;
+            let converted = self.rewriter.transform(partition, move |replica| mapping.convert(replica)).await?;
             let converted = converted.map_err(|reason| self.refusal(&reason))?;
             if converted.id() != partition.metadata.id {
-                partition.metadata = self.writer.store(self.rewriter, partition, converted).await?.metadata;
+                partition.metadata = self.rewriter.store(partition, converted).await?.metadata;
             }
         }
         Ok(partitions)
@@ -235,8 +230,7 @@ impl Comparison<'_> {
 
     async fn check_overlap(&self) -> Result<(), Failure> {
         let Some(first) = self.overlap.first() else { return Ok(()) };
-        let replica = self.writer.read(first.metadata.id).await?;
-        let example = self.writer.compute(self.rewriter, first, move || describe_first_row(&replica)).await?;
+        let example = self.rewriter.transform(first, move |replica| describe_first_row(&replica)).await?;
         let count = count_rows(&self.overlap);
         let earlier = self.undo.before.as_ref().map(|before| format!("\"{}@{}\"", self.undo.name, before.number));
         Err(self.refusal(&format!(
@@ -249,14 +243,10 @@ impl Comparison<'_> {
     }
 
     fn refusal(&self, reason: &str) -> Failure {
-        self.writer.rejection_failure(&self.undo.refusal(reason))
+        self.rewriter.writer.rejection_failure(&self.undo.refusal(reason))
     }
 }
 
 fn all_columns(rewriter: &Rewriter<'_>) -> Vec<usize> {
     (0..rewriter.schema.columns.len()).collect()
-}
-
-fn ids<'a>(partitions: impl IntoIterator<Item = &'a TablePartition>) -> BTreeSet<PartitionId> {
-    partitions.into_iter().map(|partition| partition.metadata.id).collect()
 }

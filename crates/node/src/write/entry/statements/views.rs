@@ -1,6 +1,5 @@
 //! Executes `CREATE VIEW` and `DROP VIEW`, and keeps the other statements away from views.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use overlay_cluster::tables::{PartitionWrite, TableError};
@@ -11,7 +10,8 @@ use overlay_planner::stored_views::with_built_in;
 use overlay_sql::views;
 use overlay_sql::write::{Action, NewView, WriteStatement};
 
-use super::Execution;
+use super::{Execution, TARGET};
+use crate::write::transaction::{Change, Committed, Plan, Transaction};
 
 impl Execution<'_> {
     /// Fails if the statement names a view that it cannot change.
@@ -38,24 +38,22 @@ impl Execution<'_> {
         Err(writer.invalid_request(message))
     }
 
-    /// Creates or replaces the view, or drops it if `new` is `None`. Returns false if `IF [NOT] EXISTS` skips that.
-    pub(super) async fn change_view(&self, new: Option<&NewView>) -> Result<bool, Failure> {
+    /// Creates or replaces the view, or drops it if `new` is `None`.
+    pub(super) async fn change_view(&self, new: Option<&NewView>) -> Result<Option<Committed>, Failure> {
         let Execution { writer, statement: WriteStatement { table, is_conditional, .. }, queries, .. } = *self;
-        writer.reconcile(table).await?;
+        self.api.reconciler.reconcile(table).await?;
         let new = match new {
             Some(view) => Some((view, self.view_schema(view).await?)),
             None => None,
         };
-        let _guard = writer.write_lock.lock().await;
-        let Some((catalog, author)) = writer.begin_write(self.change).await? else { return Ok(true) };
-        let author = author.by(self.caller.name());
-        writer.check_token(&self.caller)?;
-        let is_view = self.current_version(&catalog, &author)?.1.map(|version| version.schema.is_view());
+        let change = Change::requested(self.id, &self.caller, table, TARGET);
+        let Some(transaction) = Transaction::begin(writer, change).await? else { return self.earlier_outcome().await };
+        let is_view = transaction.version()?.map(|version| version.schema.is_view());
         let refuse = |problem: &str| Err(writer.invalid_request(format!("{table:?} {problem}")));
-        let proposal = match (new, is_view) {
-            (None, Some(true)) => catalog.remove(table, &author),
+        let plan = match (new, is_view) {
+            (None, Some(true)) => Plan::new(|catalog, author| catalog.remove(table, author)),
             (None, Some(false)) => return refuse("is a table; use DROP TABLE"),
-            (None, None) | (Some(_), Some(_)) if *is_conditional => return Ok(false),
+            (None, None) | (Some(_), Some(_)) if *is_conditional => return Ok(None),
             (None, None) => {
                 return Err(writer.invalid_request(format!("view {table:?} does not exist; see SHOW VIEWS")));
             }
@@ -63,20 +61,21 @@ impl Execution<'_> {
             (Some((view, _)), Some(true)) if !view.replaces => {
                 return refuse("already exists; use CREATE OR REPLACE VIEW");
             }
-            (Some((view, schema)), _) => {
-                // Under the lock, two statements cannot each add one half of a cycle.
+            (Some((view, schema)), _) => Plan::new(move |catalog, author| {
+                // Under the lock of the catalog, two statements cannot each add one half of a cycle.
                 let snapshot = writer.node.membership.catalog().snapshot();
                 views::check_definition(table, &view.query, snapshot.tables())
                     .map_err(|rejection| writer.node.fail(Reason::SqlRejected, rejection.to_string()))?;
-                match is_view {
-                    None => catalog.create(table, schema, &author),
-                    _ => catalog.write(table, PartitionWrite { replace: true, ..PartitionWrite::new(schema) }, &author),
-                }
-            }
+                let schema = schema.clone();
+                let proposal = match is_view {
+                    None => catalog.create(table, schema, author),
+                    _ => catalog.write(table, PartitionWrite { replace: true, ..PartitionWrite::new(schema) }, author),
+                };
+                proposal.map_err(Failure::from)
+            }),
         };
-        let proposal = proposal.map_err(|error| writer.rejection_failure(&error))?;
         queries.begin_commit()?;
-        writer.apply(&catalog, (proposal, BTreeSet::new())).await.map(|()| true)
+        transaction.commit(plan).await.map(Some)
     }
 
     /// Plans the query with the caller's permissions, and returns the view's schema.

@@ -1,0 +1,373 @@
+//! Serves the table calls of clients: listing, uploading, writing, editing and downloading.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use overlay_cluster::tables::objects::is_object_name;
+use overlay_cluster::tables::{ChangeId, ChangeKind, Origin, TableCatalog, TableEntry};
+use overlay_cluster::tokens::AccessRole;
+use overlay_config::DatasetConfig;
+use overlay_core::api::failure::Failure;
+use overlay_core::api::reason::Reason;
+use overlay_core::lengths::to_u32;
+use overlay_core::{Date, DateRange, PartitionId, flags};
+use overlay_membership::AGREEMENT_TIMEOUT;
+use overlay_membership::context::CONFIRMATION_TIMEOUT;
+use overlay_transport::principal::Principal;
+use overlay_transport::services::{ReplicaStream, TableEdit, TableService, TableWrite, UploadFragment, WriteOutcome};
+use tokio::time::Instant;
+
+use super::proofs::{UploadProofs, check_download, required_proof};
+use crate::write::adoption::{Target, check_not_configured, configuration_author, configured_table};
+use crate::write::maintenance::history::wait_until_deleted;
+use crate::write::maintenance::reconciler::Reconciler;
+use crate::write::plan::upsert::Keys;
+use crate::write::plan::{expiry, sides, undo, upsert};
+use crate::write::transaction::{Change, Committed, Plan, Transaction, count_placed_replicas, outcome_of};
+use crate::write::workspace::Workspace;
+use crate::write::writer::{TableWriter, WRITE_OPERATION};
+
+/// How long a listing waits for the logs to be flushed, which may have to wait for a large import.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Serves the table calls of clients, and their SQL statements that write.
+pub struct TableApi {
+    pub(super) writer: Arc<TableWriter>,
+    pub(super) reconciler: Arc<Reconciler>,
+    proofs: UploadProofs,
+}
+
+#[async_trait]
+impl TableService for TableApi {
+    async fn confirm_current(&self, caller: &Principal) -> Result<(), Failure> {
+        let node = &self.writer.node;
+        node.ensure_synchronized_leader("the catalog is confirmed").await?;
+        let is_current = node.membership.confirm_current(CONFIRMATION_TIMEOUT).await;
+        // In the write mode `available`, a side can flush without being current.
+        if node.membership.check_majority().is_err() {
+            is_current
+        } else {
+            is_current.and(self.flush_logs(caller).await)
+        }
+    }
+
+    async fn list(&self) -> Result<Vec<(String, TableEntry)>, Failure> {
+        let node = &self.writer.node;
+        let membership = &node.membership;
+        membership.wait_until_synchronized(AGREEMENT_TIMEOUT).await?;
+        let tables = membership.catalog().current();
+        let snapshot = membership.catalog().snapshot();
+        let author = configuration_author(node);
+        let mut listing = Vec::new();
+        for DatasetConfig { table, .. } in &membership.config().datasets {
+            if let Some(table_id) = configured_table(node, &tables, &snapshot, table)
+                && tables.is_absent(table)
+            {
+                let version = snapshot.configured_version(table_id, 0);
+                listing.push((table.clone(), tables.initial_entry(table, version, Origin::Configured, &author)));
+            }
+        }
+        for (name, entry) in tables.existing_tables() {
+            let is_hidden = configured_table(node, &tables, &snapshot, name).is_some();
+            let origin = if is_hidden { Origin::Hidden } else { entry.origin };
+            listing.push((name.to_owned(), TableEntry { origin, ..entry.clone() }));
+        }
+        for (name, _) in tables.iter().filter(|(name, _)| tables.is_absent(name)) {
+            if let Some(removed) = tables.latest(name)
+                && !removed.history.changes.is_empty()
+                && configured_table(node, &tables, &snapshot, name).is_none()
+            {
+                listing.push((name.to_owned(), removed.clone()));
+            }
+        }
+        Ok(listing)
+    }
+
+    async fn offer(
+        &self,
+        partitions: Vec<PartitionId>,
+        caller: &Principal,
+    ) -> Result<BTreeMap<PartitionId, u64>, Failure> {
+        let writer = &self.writer;
+        writer.node.ensure_synchronized_leader(WRITE_OPERATION).await?;
+        // Reject the write before its upload. Waiting in every case would queue it behind other writes.
+        if writer.node.membership.check_majority().is_err() {
+            writer.node.ensure_writable(WRITE_OPERATION).await?;
+        }
+        // Every write begins here, and its client may list the tables next.
+        self.reconciler.reconcile_all().await;
+        let is_missing =
+            |id: &PartitionId| self.proofs.is_missing(caller, *id) || writer.partition_metadata(id).is_none();
+        let missing = partitions.into_iter().filter(is_missing);
+        Ok(missing.map(|id| (id, writer.transfers.uploads.received_bytes(&id))).collect())
+    }
+
+    async fn upload(&self, fragment: UploadFragment, caller: &Principal) -> Result<u64, Failure> {
+        let writer = &self.writer;
+        let uploads = &writer.transfers.uploads;
+        writer.node.ensure_leader(WRITE_OPERATION)?;
+        if let Some(proof) = required_proof(caller, fragment.partition) {
+            let received = self.proofs.receive(writer, fragment, proof, caller).await;
+            return received.map_err(|failure| writer.redirect_if_full(failure));
+        }
+        if uploads.entry(&fragment.partition).is_none() && writer.partition_metadata(&fragment.partition).is_some() {
+            // The cluster already has this partition. The maximum offset makes the client skip the rest of the upload.
+            return Ok(u64::MAX);
+        }
+        let received = uploads.receive(fragment, writer.transfers.threads, &writer.billing).await;
+        received.map_err(|failure| writer.redirect_if_full(failure).with_node(writer.node.me()))
+    }
+
+    async fn write(&self, request: TableWrite, caller: &Principal) -> Result<WriteOutcome, Failure> {
+        let writer = &self.writer;
+        writer.node.ensure_leader(WRITE_OPERATION)?;
+        self.check_request(&request)?;
+        let received = Workspace::new(writer);
+        request.partitions.iter().for_each(|id| received.hold(*id));
+        let Committed { summary, nodes, catalog } = self.write_partitions(&request, caller).await?;
+        received.mark_temporary();
+
+        let dates: BTreeSet<Date> = request.partitions.iter().map(|id| id.date).collect();
+        let written_partitions = catalog.current_version(&request.name).into_iter().flat_map(|version| {
+            version.partitions.iter().filter(|partition| {
+                let DateRange { from, to } = partition.dates(&version.schema);
+                dates.range(from..=to).next().is_some()
+            })
+        });
+        let membership = &writer.node.membership;
+        let replicas = written_partitions.map(|partition| count_placed_replicas(membership, &partition.metadata.id));
+        let replicas = to_u32(replicas.min().unwrap_or(0));
+        tracing::info!(
+            table = request.name,
+            version = summary.version,
+            rows = summary.rows,
+            "added partitions to the table"
+        );
+        Ok(WriteOutcome { summary, replicas, nodes_notified: nodes })
+    }
+
+    async fn edit(&self, name: &str, edit: TableEdit, change: ChangeId, caller: &Principal) -> Result<u32, Failure> {
+        Ok(self.edit_table(name, &edit, change, caller).await?.nodes)
+    }
+
+    async fn download(&self, partition: PartitionId, caller: &Principal) -> Result<ReplicaStream, Failure> {
+        let membership = &self.writer.node.membership;
+        check_download(membership, caller, &partition)?;
+        // A backup or an export goes on to download the other partitions of this version.
+        membership.catalog().hold_snapshot(membership.catalog().snapshot());
+        self.writer.transfers.download(partition).await
+    }
+}
+
+impl TableApi {
+    pub fn new(writer: Arc<TableWriter>, reconciler: Arc<Reconciler>) -> TableApi {
+        TableApi { writer, reconciler, proofs: UploadProofs::default() }
+    }
+
+    /// Moves the rows in the logs of the caller's tables into partitions. Tries all of them, even if one fails.
+    async fn flush_logs(&self, caller: &Principal) -> Result<(), Failure> {
+        let catalog = self.writer.node.membership.catalog().current();
+        let deadline = Instant::now() + FLUSH_TIMEOUT;
+        let mut outcome = Ok(());
+        // The sides of a conflict cannot be flushed.
+        for (name, _) in catalog.logs().into_iter().filter(|(name, _)| !name.contains('@') && caller.may_use(name)) {
+            let cause = match tokio::time::timeout_at(deadline, self.writer.queues.flush(&name)).await {
+                Ok(Ok(())) => continue,
+                Ok(Err(failure)) => failure.message,
+                Err(_) => "flushing its log takes too long".to_owned(),
+            };
+            let message = format!("the latest rows of table {name:?} are not in its partitions yet: {cause}");
+            outcome = Err(self.writer.node.fail(Reason::NotReplicated, message));
+        }
+        outcome
+    }
+
+    /// Checks the parts of a request that do not depend on the catalog.
+    fn check_request(&self, request: &TableWrite) -> Result<(), Failure> {
+        let node = &self.writer.node;
+        self.writer.check_name(&request.name)?;
+        let teams = node.membership.config().team_ranges();
+        if let Some(team) = request.team.as_ref().filter(|team| !teams.contains_key(*team)) {
+            let names = teams.keys().map(|team| team.as_str()).collect::<Vec<_>>().join(", ");
+            return Err(node.fail(
+                Reason::InvalidQuery,
+                format!("team {team:?} does not exist or stores no data; omit the team, or use one of: {names}"),
+            ));
+        }
+        if request.partitions.is_empty() {
+            return Err(node.fail(Reason::InvalidTableRequest, "a table must have at least one partition"));
+        }
+        Ok(())
+    }
+
+    /// Fails if the caller may not make this request.
+    fn check_permission(&self, request: &TableWrite, caller: &Principal) -> Result<(), Failure> {
+        if caller.role() < AccessRole::Write && request.replace {
+            return Err(caller.deny(&format!("replace the table {}", request.name)));
+        }
+        if caller.role() < AccessRole::Write && (request.team.is_some() || !request.tags.is_empty()) {
+            return Err(caller.deny(&format!("set the team or the tags of {}", request.name)));
+        }
+        let Some(id) = request.partitions.iter().find(|id| self.proofs.is_missing(caller, **id)) else { return Ok(()) };
+        // This also happens after a failover, and makes the client upload the partition again.
+        let message = format!("partition {id} was not uploaded with this token; import the rows again");
+        Err(self.writer.node.fail(Reason::ReplicaUnavailable, message))
+    }
+
+    async fn write_partitions(&self, request: &TableWrite, caller: &Principal) -> Result<Committed, Failure> {
+        let writer = &self.writer;
+        self.reconciler.reconcile(&request.name).await?;
+        let pause = writer.queues.pause(&request.name).await?;
+        let target = Target::Visible { keeps_rows: !request.replace };
+        let change = Change { pause: Some(&pause), ..Change::requested(request.change, caller, &request.name, target) };
+        let Some(transaction) = Transaction::begin(writer, change).await? else {
+            return outcome_of(writer, request.change).await;
+        };
+        self.check_permission(request, caller)?;
+        if let Some(earlier) = earlier_upload(&transaction, request)? {
+            return outcome_of(writer, earlier).await;
+        }
+        let plan = upsert::plan(&transaction, request, caller, Keys::MayExist).await?;
+        transaction.commit(if request.replace { plan.deleting("replace") } else { plan }).await
+    }
+
+    /// Makes a change that has no rows of its own.
+    pub(super) async fn edit_table(
+        &self,
+        name: &str,
+        edit: &TableEdit,
+        id: ChangeId,
+        caller: &Principal,
+    ) -> Result<Committed, Failure> {
+        let writer = &self.writer;
+        writer.node.ensure_leader(WRITE_OPERATION)?;
+        if let TableEdit::Rename(to) = edit {
+            writer.check_name(to)?;
+        }
+        if matches!(edit, TableEdit::Purge) && caller.role() < AccessRole::Admin {
+            return Err(caller.deny(&format!("purge the history of {name}")));
+        }
+        if !matches!(edit, TableEdit::Resolve { .. } | TableEdit::AbandonLog { .. }) {
+            self.reconciler.reconcile(name).await?;
+        }
+        let pause = match edit {
+            TableEdit::Rename(_) | TableEdit::Undo(_) | TableEdit::Declare(_) => Some(writer.queues.pause(name).await?),
+            TableEdit::Remove => writer.queues.pause_for_removal(name).await?,
+            // Logged rows also expire when they are flushed later, and the flush may need the space that this frees.
+            TableEdit::Retain(_) => writer.queues.pause(name).await.ok(),
+            _ => None,
+        };
+        let change = Change { pause: pause.as_ref(), ..Change::requested(id, caller, name, target_of(edit)) };
+        let before = writer.node.membership.catalog().current();
+        let committed = match Transaction::begin(writer, change).await? {
+            Some(transaction) => {
+                let plan = self.plan_edit(&transaction, edit, caller, pause.is_some()).await?;
+                transaction.commit(plan).await?
+            }
+            None => outcome_of(writer, id).await?,
+        };
+        tracing::info!(table = name, %edit, "changed the table");
+        if matches!(edit, TableEdit::Purge) {
+            wait_until_deleted(&writer.node.membership, &before).await;
+        }
+        Ok(committed)
+    }
+
+    async fn plan_edit<'a>(
+        &'a self,
+        transaction: &Transaction<'a>,
+        edit: &'a TableEdit,
+        caller: &'a Principal,
+        is_flushed: bool,
+    ) -> Result<Plan<'a>, Failure> {
+        let name = transaction.table();
+        Ok(match edit {
+            TableEdit::Remove => {
+                let has_log = transaction.catalog().latest(name).is_some_and(|entry| entry.log.is_some());
+                let kind = if has_log && !is_flushed { ChangeKind::DropWithoutLog } else { ChangeKind::Drop };
+                Plan::new(move |catalog, author| catalog.remove(name, &author.clone().doing(kind)))
+                    .deleting(edit.to_string())
+            }
+            TableEdit::Undo(version) => undo::plan(transaction, *version, caller).await?,
+            TableEdit::Purge => Plan::new(move |catalog, author| catalog.purge(name, author)),
+            TableEdit::Rename(to) => Plan::new(move |catalog, author| {
+                self.check_rename(catalog, name, to, caller)?;
+                catalog.rename(name, to, author).map_err(Failure::from)
+            }),
+            TableEdit::Retain(retention) => expiry::plan_retention(transaction, *retention).await?,
+            TableEdit::Create(schema) => {
+                // A backup restores objects in this way too.
+                if !(is_object_name(name) && schema.is_view()) {
+                    self.writer.check_name(name)?;
+                    schema.sites_table().map_or(Ok(()), |sites| caller.check_table(sites))?;
+                }
+                Plan::new(move |catalog, author| catalog.create(name, schema.clone(), author))
+            }
+            TableEdit::Declare(declaration) => {
+                // The views reveal the columns of that table.
+                let sites = declaration.as_ref().and_then(|declaration| declaration.sites.as_ref());
+                sites.map_or(Ok(()), |sites| caller.check_table(&sites.table))?;
+                Plan::new(move |catalog, author| catalog.declare(name, declaration.as_deref(), author))
+            }
+            TableEdit::Tag { added, removed } => {
+                Plan::new(move |catalog, author| catalog.tag(name, added, removed, author))
+            }
+            TableEdit::Resolve { keep: None, .. } => sides::plan_resolution(transaction, None, false).await?,
+            TableEdit::Resolve { keep: Some(keep), replace } => {
+                sides::plan_resolution(transaction, Some(keep), *replace).await?.deleting(edit.to_string())
+            }
+            TableEdit::AbandonLog { keep } => sides::plan_abandonment(transaction, keep.as_deref()).await?,
+        })
+    }
+
+    /// Fails if the new name belongs to a configured table, or if the table has flags that cannot be renamed with it.
+    fn check_rename(
+        &self,
+        catalog: &TableCatalog,
+        name: &str,
+        new_name: &str,
+        caller: &Principal,
+    ) -> Result<(), Failure> {
+        let writer = &self.writer;
+        check_not_configured(&writer.node, catalog, new_name)?;
+        let Some(rules) = catalog.flags_table(name)? else { return Ok(()) };
+        let renamed = flags::table_name(new_name);
+        writer.check_name(&renamed)?;
+        check_not_configured(&writer.node, catalog, &renamed)?;
+        caller.check_table(&rules)?;
+        caller.check_table(&renamed)?;
+        if catalog.entries(&rules).iter().any(|entry| entry.log.is_some()) {
+            return Err(writer.invalid_request(format!("table {rules:?} is being written to; rename it first")));
+        }
+        Ok(())
+    }
+}
+
+fn target_of(edit: &TableEdit) -> Target {
+    match edit {
+        TableEdit::Remove => Target::Hidden { keeps_rows: false },
+        TableEdit::Rename(_) | TableEdit::Create(_) | TableEdit::Tag { .. } => Target::Hidden { keeps_rows: true },
+        TableEdit::Retain(_) | TableEdit::Declare(_) => Target::Visible { keeps_rows: true },
+        TableEdit::Undo(_) => Target::NotConfigured,
+        TableEdit::Purge | TableEdit::Resolve { .. } | TableEdit::AbandonLog { .. } => Target::Entry,
+    }
+}
+
+/// Returns the change that has already written the rows of `write`, according to its idempotency key.
+fn earlier_upload(transaction: &Transaction<'_>, write: &TableWrite) -> Result<Option<ChangeId>, Failure> {
+    let Some(key) = write.idempotency_key else { return Ok(None) };
+    transaction.version()?;
+    let mut uploads = transaction.catalog().entries(&write.name).iter().flat_map(|entry| &entry.uploads);
+    let problem = match uploads.find(|upload| upload.source.digest == key.digest) {
+        None => return Ok(None),
+        Some(upload) if upload.content != key.content => "had another body or other options; use a new key",
+        Some(upload) if !upload.is_partly_expired => return Ok(Some(upload.change)),
+        // Writing the remaining rows again does not duplicate them.
+        Some(_) if write.replace || write.schema.has_unique_key => return Ok(None),
+        Some(_) => "was applied, but some of its rows have expired since; send only those, with a new key",
+    };
+    let reason = format!("an earlier upload to {:?} with this Idempotency-Key {problem}", write.name);
+    Err(transaction.writer.invalid_request(reason))
+}

@@ -1,0 +1,49 @@
+//! Determines the time by which rows expire. [`overlay_cluster::tables::retention`] has the rules.
+//!
+//! Rows are dropped or rejected only by a time that a majority of the members has confirmed, and that the time since the
+//! table's last pass of expiry makes plausible.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use overlay_cluster::tables::{TableCatalog, TableEntry};
+use overlay_membership::Membership;
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+#[derive(Default)]
+pub struct ExpiryClock {
+    /// For each table with a retention period, the Unix time of its last pass and when this process learned of it.
+    last_passes: Mutex<BTreeMap<String, (u64, Instant)>>,
+}
+
+impl ExpiryClock {
+    /// Returns the time that has certainly passed since the table's last pass, by the monotonic clock.
+    pub fn time_since_pass(&self, name: &str, entry: &TableEntry) -> Duration {
+        let latest = (entry.expiry.unix_ms, Instant::now());
+        let mut passes = self.last_passes.lock();
+        let known = passes.entry(name.to_owned()).or_insert(latest);
+        if known.0 != latest.0 {
+            *known = latest;
+        }
+        known.1.elapsed()
+    }
+
+    /// Returns the Unix time in seconds before which incoming rows have expired, if the table has a retention period.
+    pub async fn incoming_limit_s(
+        &self,
+        membership: &Membership,
+        name: &str,
+        entry: Option<&TableEntry>,
+    ) -> Option<i64> {
+        let entry = entry?;
+        let retention = entry.retention?;
+        let confirmed_ms = membership.confirmed_unix_ms().await.ok();
+        Some(retention.limit_s(entry.plausible_unix_ms(confirmed_ms, self.time_since_pass(name, entry))))
+    }
+
+    /// Forgets the tables that `catalog` does not have.
+    pub fn forget_removed(&self, catalog: &TableCatalog) {
+        self.last_passes.lock().retain(|name, _| !catalog.is_absent(name));
+    }
+}

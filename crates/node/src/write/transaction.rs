@@ -1,0 +1,381 @@
+//! The one way to change the catalog. `docs/design/consistency.md` explains the protocol.
+//!
+//! 1. [`Transaction::begin`] locks the table, and waits until a quorum of members agrees on the catalog. If that has a
+//!    receipt for the change, this is a retry, and there is nothing left to do.
+//! 2. The caller computes partitions from that catalog, and describes the change as a [`Plan`].
+//! 3. [`Transaction::commit`] places the new partitions, and waits until their replica nodes have stored them.
+//! 4. It locks the catalog, validates the plan against its latest state, and proposes the change, which is committed once
+//!    a quorum has stored the proposal.
+//! 5. It acknowledges the change once a quorum has stored the commit, and all reachable members have it.
+//!
+//! Steps 2 and 3 take time in proportion to the rows, so other tables commit meanwhile. Validation fails only if a change
+//! came from elsewhere: from another Leader, or from a transaction on another table, such as a rename.
+//!
+//! A failure before the proposal changes nothing. A later one is reported as `OUTCOME_UNKNOWN`, and the client retries.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use overlay_cluster::tables::{
+    Author, ChangeId, ChangeKind, ChangeSummary, Proposal, TableCatalog, TableLog, TableVersion,
+};
+use overlay_core::PartitionId;
+use overlay_core::api::failure::Failure;
+use overlay_core::api::reason::Reason;
+use overlay_core::lengths::to_u32;
+use overlay_core::plural::{agree, plural};
+use overlay_membership::Membership;
+use overlay_transport::principal::Principal;
+use tokio::sync::OwnedMutexGuard;
+use tokio::time::Instant;
+
+use super::adoption::Target;
+use super::permissions::check_token;
+use super::queues::{Pause, changed_meanwhile};
+use super::workspace::Workspace;
+use super::writer::{TableWriter, WRITE_OPERATION};
+use crate::replicas::uploads::announce_available;
+
+/// How long replication may continue without completing another partition.
+const REPLICATION_STALL_TIMEOUT: Duration = Duration::from_secs(30);
+/// Replaces [`REPLICATION_STALL_TIMEOUT`] if too few nodes have disk space. It lets the placement react first.
+const FULL_DISK_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// A change of one table that has begun. Dropping it abandons the change.
+pub struct Transaction<'a> {
+    pub writer: &'a TableWriter,
+    /// Holds the partitions that planning computes.
+    pub workspace: Workspace<'a>,
+    change: Change<'a>,
+    catalog: Arc<TableCatalog>,
+    author: Author,
+    _table_lock: OwnedMutexGuard<()>,
+}
+
+/// Identifies a change, and states the conditions under which it may be made.
+#[derive(Clone, Copy)]
+pub struct Change<'a> {
+    pub id: ChangeId,
+    pub table: &'a str,
+    pub target: Target,
+    /// The user, whose token must be valid until the commit. `None` if the node acts by itself.
+    pub caller: Option<&'a Principal>,
+    /// The operation that the history shows, if it is not the one that the proposal implies.
+    pub kind: Option<ChangeKind>,
+    /// See [`Author::arrival_ms`].
+    pub arrival_ms: Option<(u64, u64)>,
+    /// The pause of the table's queue, if the change relies on an empty log.
+    pub pause: Option<&'a Pause>,
+}
+
+/// Describes what a transaction commits.
+pub struct Plan<'a> {
+    propose: Box<Propose<'a>>,
+    partitions: BTreeSet<PartitionId>,
+    deletion_reason: Option<String>,
+}
+
+type Propose<'a> = dyn Fn(&TableCatalog, &Author) -> Result<Proposal, Failure> + Send + Sync + 'a;
+
+/// An acknowledged change.
+pub struct Committed {
+    /// All counts are zero for a change without a receipt.
+    pub summary: ChangeSummary,
+    /// The number of nodes that have the change on disk.
+    pub nodes: u32,
+    /// A catalog that includes the change.
+    pub catalog: Arc<TableCatalog>,
+}
+
+impl<'a> Change<'a> {
+    /// Describes a change that a user has requested under `id`, which is the same for all attempts.
+    pub fn requested(id: ChangeId, caller: &'a Principal, table: &'a str, target: Target) -> Change<'a> {
+        Change { id, table, target, caller: Some(caller), kind: None, arrival_ms: None, pause: None }
+    }
+
+    /// Describes a change that this node makes by itself, and does not retry under the same id.
+    pub fn automatic(writer: &TableWriter, table: &'a str, target: Target) -> Result<Change<'a>, Failure> {
+        Ok(Change {
+            id: writer.new_change_id()?,
+            table,
+            target,
+            caller: None,
+            kind: None,
+            arrival_ms: None,
+            pause: None,
+        })
+    }
+
+    /// Returns the latest catalog and the identity with which to change it, or `None` if it has this change already.
+    /// The caller holds the lock of the catalog.
+    async fn check(&self, writer: &TableWriter) -> Result<Option<(Arc<TableCatalog>, Author)>, Failure> {
+        let node = &writer.node;
+        node.ensure_writable(WRITE_OPERATION).await?;
+        let (catalog, mut author) = node.membership.catalog().begin_change(self.id);
+        if catalog.receipt(self.id).is_some() {
+            return Ok(None);
+        }
+        author.kind = self.kind;
+        author.arrival_ms = self.arrival_ms;
+        if let Some(caller) = self.caller {
+            check_token(node, caller)?;
+            author = author.by(caller.name());
+        }
+        if let Some(pause) = self.pause {
+            pause.check(&catalog)?;
+        }
+        let catalog = self.target.resolve(node, catalog, self.table, &author)?;
+        Ok(Some((catalog, author)))
+    }
+}
+
+impl<'a> Plan<'a> {
+    /// Creates a plan that commits the result of `propose`.
+    ///
+    /// That function must be quick and have no effects, because it runs under the lock of the catalog, and may also run
+    /// once before. In its catalog, the table is as the transaction saw it, but other tables may have changed. Checks
+    /// that involve them therefore belong in it.
+    pub fn new<E: Into<Failure>>(
+        propose: impl Fn(&TableCatalog, &Author) -> Result<Proposal, E> + Send + Sync + 'a,
+    ) -> Plan<'a> {
+        Plan {
+            propose: Box::new(move |catalog, author| propose(catalog, author).map_err(Into::into)),
+            partitions: BTreeSet::new(),
+            deletion_reason: None,
+        }
+    }
+
+    /// Like [`Plan::new`], for a change that the catalog never rejects.
+    pub fn infallible(propose: impl Fn(&TableCatalog, &Author) -> Proposal + Send + Sync + 'a) -> Plan<'a> {
+        Plan::new(move |catalog, author| Ok::<_, Failure>(propose(catalog, author)))
+    }
+
+    /// Sets the partitions that must be replicated before the change is proposed.
+    pub fn replicating(self, partitions: BTreeSet<PartitionId>) -> Plan<'a> {
+        Plan { partitions, ..self }
+    }
+
+    /// Has the commit log that it deletes rows, and why.
+    pub fn deleting(self, reason: impl Into<String>) -> Plan<'a> {
+        Plan { deletion_reason: Some(reason.into()), ..self }
+    }
+
+    /// Makes the change also advance the table's log, or close it with `None`.
+    pub fn leaving_log(self, log: Option<TableLog>) -> Plan<'a> {
+        let Plan { propose, partitions, deletion_reason } = self;
+        let propose = move |catalog: &TableCatalog, author: &Author| {
+            let mut proposal = propose(catalog, author)?;
+            proposal.set_log(log.clone());
+            Ok(proposal)
+        };
+        Plan { propose: Box::new(propose), partitions, deletion_reason }
+    }
+}
+
+impl<'a> Transaction<'a> {
+    /// Waits for the table and for a majority. Returns `None` if the change was already made; see [`outcome_of`].
+    ///
+    /// # Errors
+    /// Fails if this node cannot write as the Leader, or if one of the conditions of `change` does not hold.
+    pub async fn begin(writer: &'a TableWriter, change: Change<'a>) -> Result<Option<Transaction<'a>>, Failure> {
+        let table_lock = writer.locks.lock_table(change.table).await;
+        // The members agree only between two commits, which a busy Leader would otherwise never let this task see.
+        let _catalog_lock = writer.locks.lock_catalog().await;
+        let checked = change.check(writer).await.map_err(|failure| writer.redirect_if_full(failure))?;
+        let Some((catalog, author)) = checked else { return Ok(None) };
+        let workspace = Workspace::new(writer);
+        Ok(Some(Transaction { writer, workspace, change, catalog, author, _table_lock: table_lock }))
+    }
+
+    /// Returns the id of the change.
+    pub fn id(&self) -> ChangeId {
+        self.change.id
+    }
+
+    /// Returns the name of the table.
+    pub fn table(&self) -> &'a str {
+        self.change.table
+    }
+
+    /// Returns the catalog to plan against. It has every change that was acknowledged before the transaction began.
+    pub fn catalog(&self) -> &TableCatalog {
+        &self.catalog
+    }
+
+    /// Returns the current version of the table, or `None` if it does not exist.
+    ///
+    /// # Errors
+    /// `TABLE_CONFLICT`.
+    pub fn version(&self) -> Result<Option<&TableVersion>, Failure> {
+        let entry = self.catalog.get(self.table()).map_err(|error| self.writer.rejection_failure(&error))?;
+        Ok(entry.and_then(|entry| entry.current()))
+    }
+
+    /// Replicates the partitions of `plan`, commits it, and returns once that may be acknowledged.
+    ///
+    /// # Errors
+    /// After `OUTCOME_UNKNOWN`, the change may still take effect. After any other error, nothing was changed.
+    pub async fn commit(self, plan: Plan<'_>) -> Result<Committed, Failure> {
+        let writer = self.writer;
+        let committed = self.replicate_and_propose(&plan).await.map_err(|failure| writer.redirect_if_full(failure))?;
+        let uploads = &writer.transfers.uploads;
+        if !uploads.ids().is_empty() {
+            for id in self.catalog.referenced_partitions().difference(&committed.catalog.referenced_partitions()) {
+                uploads.remove(id, "a committed change removed or replaced the upload");
+            }
+        }
+        Ok(committed)
+    }
+
+    async fn replicate_and_propose(&self, plan: &Plan<'_>) -> Result<Committed, Failure> {
+        let Transaction { writer, change, .. } = *self;
+        let membership = &writer.node.membership;
+        let propose = |catalog: &TableCatalog, author: &Author| {
+            (plan.propose)(catalog, author).map_err(|failure| failure.with_node(writer.node.me()))
+        };
+        let mut _staged = None;
+        if !plan.partitions.is_empty() {
+            let draft = propose(&self.catalog, &self.author)?;
+            // Replica nodes can fetch only partitions that have been announced.
+            announce_available(&writer.transfers.uploads, membership, writer.transfers.data.as_deref());
+            _staged = Some(Staged::new(membership, change.table, &draft));
+            wait_until_replicated(writer, &plan.partitions).await?;
+        }
+
+        let _catalog_lock = writer.locks.lock_catalog().await;
+        let Some((catalog, author)) = change.check(writer).await? else {
+            return acknowledge(membership, change.id, None).await;
+        };
+        if !catalog.is_unchanged_since(&self.catalog, change.table) {
+            return Err(changed_meanwhile(change.table));
+        }
+        let mut proposal = propose(&catalog, &author)?;
+        if let Some(log) = proposal.opened_log() {
+            // The copies come first, so that recovery can tell an empty copy from a lost one. They name the proposal.
+            writer.logs.create(change.table, log).await?;
+            writer.node.ensure_writable(WRITE_OPERATION).await?;
+        }
+        if let Some(reason) = &plan.deletion_reason {
+            log_deletion(&catalog, &proposal, change.table, reason);
+        }
+        if membership.catalog().is_final() {
+            proposal.forget_ancestors();
+        }
+        if !membership.catalog().propose(proposal.clone()) {
+            writer.node.ensure_leader(WRITE_OPERATION)?;
+            let message = "another Leader changed the catalog during the write; nothing was changed";
+            return Err(writer.node.fail(Reason::NotSynchronized, message));
+        }
+        membership.wait_until_durable().await?;
+        acknowledge(membership, change.id, Some(&proposal)).await
+    }
+}
+
+/// Returns the outcome of a change that an earlier attempt has committed, once that may be acknowledged.
+pub async fn outcome_of(writer: &TableWriter, change: ChangeId) -> Result<Committed, Failure> {
+    let _catalog_lock = writer.locks.lock_catalog().await;
+    acknowledge(&writer.node.membership, change, None).await
+}
+
+/// Checks that a change is committed and durable. One without a receipt is recognised by its `proposal`.
+async fn acknowledge(
+    membership: &Membership,
+    change: ChangeId,
+    proposal: Option<&Proposal>,
+) -> Result<Committed, Failure> {
+    // A commit that arrives during the wait might not be durable yet.
+    let catalog = membership.catalog().current();
+    let nodes = to_u32(membership.wait_until_durable().await?);
+    let summary = match catalog.receipt(change) {
+        Some(receipt) => receipt.summary.clone(),
+        None if proposal.is_some_and(|proposal| catalog.has_committed(proposal)) => ChangeSummary::default(),
+        None => return Err(membership.unknown_outcome("another Leader intervened")),
+    };
+    Ok(Committed { summary, nodes, catalog })
+}
+
+/// While this guard exists, the placement includes a table's new partitions, although they are not in the catalog yet.
+struct Staged<'a> {
+    membership: &'a Membership,
+    table: &'a str,
+}
+
+impl<'a> Staged<'a> {
+    fn new(membership: &'a Membership, table: &'a str, draft: &Proposal) -> Staged<'a> {
+        membership.catalog().stage(table, draft.entry(table).cloned());
+        Staged { membership, table }
+    }
+}
+
+impl Drop for Staged<'_> {
+    fn drop(&mut self) {
+        self.membership.catalog().stage(self.table, None);
+    }
+}
+
+/// Counts the partition's replicas, ignoring those on nodes where it is not placed.
+pub fn count_placed_replicas(membership: &Membership, id: &PartitionId) -> usize {
+    let placement = membership.placement().current();
+    let replica_nodes = membership.placement().replica_nodes(id);
+    let placed = placement.iter().filter_map(|placement| placement.replica_nodes.get(id)).flatten();
+    placed.filter(|node| replica_nodes.contains(node)).count()
+}
+
+/// Waits until each partition is stored on `replicas_min` nodes. If that is not configured, waits for all live
+/// nodes on which it is placed.
+async fn wait_until_replicated(writer: &TableWriter, ids: &BTreeSet<PartitionId>) -> Result<(), Failure> {
+    let membership = &writer.node.membership;
+    let replicas_min = membership.config().replicas_min.map(|replicas_min| replicas_min as usize);
+    let mut changes = membership.changes();
+    let mut min_pending = usize::MAX;
+    let mut last_progress_at = Instant::now();
+    loop {
+        changes.mark_unchanged();
+        // Another Leader would not place these partitions.
+        writer.node.ensure_leader(WRITE_OPERATION)?;
+        let placement = membership.placement().current();
+        let is_pending = |id: &&PartitionId| {
+            let placed = placement.iter().filter_map(|placement| placement.replica_nodes.get(id)).flatten();
+            let alive_count = placed.filter(|node| membership.is_alive(node)).count();
+            count_placed_replicas(membership, id) < replicas_min.unwrap_or(alive_count).max(1)
+        };
+        let pending: Vec<&PartitionId> = ids.iter().filter(is_pending).collect();
+        if pending.is_empty() {
+            // The placement avoids full disks, so the rows may be on a single one.
+            return writer.check_disk_space(&[], 0);
+        }
+        if pending.len() < min_pending {
+            (min_pending, last_progress_at) = (pending.len(), Instant::now());
+        }
+        if last_progress_at.elapsed() >= FULL_DISK_TIMEOUT {
+            writer.check_disk_space(&pending, replicas_min.unwrap_or(1))?;
+        }
+        if last_progress_at.elapsed() >= REPLICATION_STALL_TIMEOUT {
+            let requirement = replicas_min
+                .map_or(String::new(), |min| format!(" on {}, as replicas_min requires", plural(min, "node")));
+            let stored_count = ids.len() - pending.len();
+            let message = format!(
+                "nothing was added: only {stored_count} of {} {} stored{requirement}",
+                plural(ids.len(), "partition"),
+                agree(stored_count, "is", "are")
+            );
+            let dates = pending.iter().map(|id| id.date_label()).collect();
+            return Err(Failure { dates, ..writer.node.fail(Reason::NotReplicated, message) });
+        }
+        // The membership signals a change at least once per second.
+        let _ = tokio::time::timeout(REPLICATION_STALL_TIMEOUT / 30, changes.changed()).await;
+    }
+}
+
+/// Logs that `proposal` deletes rows of a table, counting those of all sides. This precedes the commit, because another
+/// Leader may complete it.
+fn log_deletion(catalog: &TableCatalog, proposal: &Proposal, name: &str, reason: &str) {
+    let rows = |catalog: &TableCatalog| -> u64 {
+        catalog.entries(name).iter().filter_map(|entry| entry.current()).map(TableVersion::rows).sum()
+    };
+    if !catalog.is_absent(name) {
+        let rows_after = rows(&catalog.with_committed(proposal));
+        tracing::info!(table = name, reason, rows_before = rows(catalog), rows_after, "deleting rows");
+    }
+}
