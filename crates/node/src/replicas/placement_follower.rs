@@ -10,7 +10,8 @@
 //!
 //! Partitions that only earlier versions of a table have are always served from their files.
 //!
-//! A large set of partitions is served from its files at once, and loaded into memory in the background.
+//! A large set of partitions is served from its files at once, and loaded into memory in the background. So are the partitions
+//! of a write that arrive during a load, because a small write would otherwise wait for the partitions of a large one.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -83,13 +84,13 @@ pub async fn follow_placement(
     let mut polls = periodic(POLL_INTERVAL);
     loop {
         let placement = placements.borrow_and_update().clone();
-        if let Some(placement) = placement {
+        if let Some(placement) = &placement {
             loader.follow_history();
-            let required = loader.required_partitions(&placement);
+            let required = loader.required_partitions(placement);
             retries.retain(|id, _| required.contains(id));
             let is_due = |id: &PartitionId| retries.get(id).is_none_or(|retry| retry.due_at <= Instant::now());
             let due = required.iter().copied().filter(is_due).collect();
-            let load_result = loader.load_missing(&required, due, &retries).await;
+            let load_result = loader.beside_writes(placement, loader.load_missing(&required, due, &retries)).await;
             // A file may have disappeared because a newer cache no longer lists it.
             let all_loaded = load_result.as_ref().is_ok_and(BTreeMap::is_empty);
             if !all_loaded && poll_reloads(&mut reloaders).await {
@@ -99,10 +100,13 @@ pub async fn follow_placement(
             for (id, error) in load_result? {
                 schedule_retry(&mut retries, id, &error);
             }
-            loader.drop_unneeded(&placement, &required);
-            reloaders.iter_mut().for_each(|reloader| reloader.drop_replaced(&placement));
+            loader.drop_unneeded(placement, &required);
+            reloaders.iter_mut().for_each(|reloader| reloader.drop_replaced(placement));
         }
-        let has_deferred = loader.load_deferred().await?;
+        let has_deferred = match &placement {
+            Some(placement) => loader.beside_writes(placement, loader.load_deferred()).await?,
+            None => false,
+        };
         // Neither channel can close: that would require the membership to be dropped, which also ends this task.
         tokio::select! {
             biased;
@@ -180,6 +184,46 @@ impl Loader {
 
     fn announce_served(&self) {
         self.membership.set_served_partitions(|| served_partitions(&self.store), self.membership.node_state().0);
+    }
+
+    /// Runs a step of the round that follows `placement`, and meanwhile serves the partitions that writes add to it.
+    async fn beside_writes<T>(&self, placement: &Placement, step: impl Future<Output = T>) -> T {
+        tokio::select! {
+            biased;
+            output = step => output,
+            never = self.serve_new_partitions(placement) => match never {},
+        }
+    }
+
+    /// Serves the partitions from disk that are placed here, and that `known` does not have at all. The round that
+    /// follows `known` does not touch them. It is followed by one that tries again, and reports any failure.
+    async fn serve_new_partitions(&self, known: &Placement) -> Infallible {
+        let mut placements = self.membership.placement().changes();
+        placements.mark_changed();
+        let mut seen = BTreeSet::new();
+        // The latest come last and are served first, so that a write never waits for all partitions of an earlier one.
+        let mut waiting = Vec::new();
+        loop {
+            if waiting.is_empty() || placements.has_changed().unwrap_or(false) {
+                let _ = placements.changed().await;
+                let Some(latest) = placements.borrow_and_update().clone() else { continue };
+                for id in latest.partitions_on(self.membership.me()) {
+                    if latest.added.contains(&id) && !known.replica_nodes.contains_key(&id) && seen.insert(id) {
+                        waiting.push(id);
+                    }
+                }
+            }
+            if let Some(id) = waiting.pop()
+                && self.store.find(&id).is_none()
+                && self.data.replicas().get(&id).is_none()
+                && self.transfers.obtain(id).await.is_ok()
+                && let Some(file) = self.data.on_disk(&id)
+            {
+                self.store.insert_on_disk(file);
+                self.deferred.lock().push((vec![id], Arc::clone(self.data.replicas()) as SharedFiles));
+                self.announce_served();
+            }
+        }
     }
 
     /// Returns the partitions that this node should serve.
