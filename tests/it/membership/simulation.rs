@@ -536,7 +536,7 @@ pub fn seeds(default: std::ops::Range<u64>) -> std::ops::Range<u64> {
 #[test]
 fn faults_never_cause_wrong_results() {
     let fixture = prepare_fixture();
-    let seeds = Mutex::new(seeds(0..16));
+    let seeds = Mutex::new(seeds(0..50));
     let failed_seeds = Mutex::new(Vec::new());
     let results = AtomicUsize::new(0);
     let resumed = AtomicUsize::new(0);
@@ -561,8 +561,8 @@ fn faults_never_cause_wrong_results() {
         threads.map(|thread| thread.join().expect("panics are caught"))
     });
     println!("{results:?} results, {resumed:?} of them resumed on another Leader");
-    // A run of sixteen seeds or more (at least 300 results) always includes a resumed query.
-    assert!(results.into_inner() < 300 || resumed.into_inner() > 0, "no query resumed on another Leader");
+    // A run of fifty seeds or more (at least 900 results) always includes a resumed query.
+    assert!(results.into_inner() < 900 || resumed.into_inner() > 0, "no query resumed on another Leader");
     let failed = failed_seeds.into_inner().expect("the lock is not poisoned");
     assert!(failed.is_empty(), "replay a failed seed with OVERLAY_SEEDS=SEED: {failed:?}");
 }
@@ -578,5 +578,5 @@ fn same_seed_gives_same_history() {
         }
         first == second
     };
-    assert_eq!(seeds(0..4).filter(|seed| !is_reproducible(*seed)).count(), 0);
+    assert_eq!(seeds(0..9).filter(|seed| !is_reproducible(*seed)).count(), 0);
 }

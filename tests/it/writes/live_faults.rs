@@ -158,7 +158,7 @@ fn run_seed(seed: u64) -> usize {
 
 #[test]
 fn no_fault_loses_or_duplicates_an_acknowledged_point() {
-    run_seeds(0..4, |seed, totals| {
+    run_seeds(0..8, |seed, totals| {
         let acknowledged = run_seed(seed);
         totals.lock().acknowledged += acknowledged as u64;
     });

@@ -618,13 +618,13 @@ pub fn template_cluster() -> Cluster {
 #[test]
 fn no_fault_loses_an_acknowledged_write() {
     let template = template_cluster();
-    run_seeds(0..3, |seed, totals| run_seed(&template, SimulatedTable::Observations, seed, totals));
+    run_seeds(0..6, |seed, totals| run_seed(&template, SimulatedTable::Observations, seed, totals));
 }
 
 #[test]
 fn no_fault_loses_a_write_to_a_random_schema() {
     let template = template_cluster();
-    run_seeds(2..4, |seed, totals| run_seed(&template, SimulatedTable::random(seed), seed, totals));
+    run_seeds(2..6, |seed, totals| run_seed(&template, SimulatedTable::random(seed), seed, totals));
 }
 
 pub fn run_seeds(default_seeds: Range<u64>, run_seed: impl Fn(u64, &Arc<Mutex<SimulationCounters>>) + Sync) {
