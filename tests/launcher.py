@@ -22,11 +22,15 @@ class CommandError(RuntimeError):
 
 
 def wait_until(condition, seconds=30, interval=0.02):
-    """Polls until `condition` returns a true value."""
+    """Polls until `condition` returns a true value. A costly one, which may start a program, is polled less often."""
     deadline = time.monotonic() + seconds
-    while not condition():
-        assert time.monotonic() < deadline, f"the condition did not hold within {seconds} s"
-        time.sleep(interval)
+    while True:
+        start = time.monotonic()
+        if condition():
+            return
+        end = time.monotonic()
+        assert end < deadline, f"the condition did not hold within {seconds} s"
+        time.sleep(max(interval, min(8 * (end - start), 0.25)))
 
 
 def linked_config(nodes, team="green", node_settings={}, **settings):

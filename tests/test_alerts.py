@@ -33,7 +33,7 @@ def wait_for(read, expected):
     deadline = time.monotonic() + TIMEOUT_S
     while not expected.items() <= (actual := read()).items():
         assert time.monotonic() < deadline, f"expected {expected}, found {actual}"
-        time.sleep(0.02)
+        time.sleep(0.1)
 
 
 class Cluster(launcher.Cluster):

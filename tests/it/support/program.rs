@@ -25,6 +25,7 @@ use tempfile::TempDir;
 /// Longer than any operation takes on a slow machine; reaching it indicates a hang.
 const TIMEOUT: Duration = Duration::from_secs(120);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
+const POLL_INTERVAL_MAX: Duration = Duration::from_millis(250);
 /// The dataset name in the shipped configurations.
 pub const DATASET_NAME: &str = "2020-fire";
 const CONFIG_FILE: &str = "overlay.json";
@@ -36,15 +37,19 @@ pub fn project_dir() -> &'static Path {
 }
 
 /// Calls `poll` until it returns a value. Panics after the timeout.
+///
+/// The pause grows with the cost of `poll`. One that starts the program then leaves the cores to the nodes, and a cheap
+/// one still sees a state that lasts only briefly.
 #[track_caller]
 pub fn eventually<T>(label: &str, mut poll: impl FnMut() -> Option<T>) -> T {
     let start = Instant::now();
     loop {
+        let poll_start = Instant::now();
         if let Some(value) = poll() {
             return value;
         }
         assert!(start.elapsed() < TIMEOUT, "timed out waiting for: {label}");
-        std::thread::sleep(POLL_INTERVAL);
+        std::thread::sleep((8 * poll_start.elapsed()).clamp(POLL_INTERVAL, POLL_INTERVAL_MAX));
     }
 }
 
