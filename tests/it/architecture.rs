@@ -231,3 +231,29 @@ fn only_air_quality_code_names_columns() {
 fn no_code_waits_for_another_rayon_pool() {
     assert_confined(&[".install(", ".in_place_scope(", ".scope(", ".scope_fifo(", ".broadcast("], &[]);
 }
+
+/// Cargo would silently skip them.
+#[test]
+fn libraries_that_disable_tests_or_examples_have_none() {
+    fn read_all(path: &Path) -> String {
+        if path.is_dir() {
+            return fs::read_dir(path).unwrap().map(|entry| read_all(&entry.unwrap().path())).collect();
+        }
+        fs::read_to_string(path).unwrap_or_default()
+    }
+    let crates = fs::read_dir(project_dir().join("crates")).unwrap().map(|entry| entry.unwrap().path());
+    for directory in crates.chain([project_dir().to_owned()]) {
+        let manifest = fs::read_to_string(directory.join("Cargo.toml")).unwrap();
+        let Some((_, rest)) = manifest.split_once("\n[lib]\n") else { continue };
+        let settings: Vec<&str> = rest.lines().take_while(|line| !line.is_empty()).collect();
+        let code = read_all(&directory.join("src"));
+        if settings.contains(&"test = false") {
+            assert!(!code.contains("#[cfg(test)]"), "remove `test = false` from {}", directory.display());
+        }
+        if settings.contains(&"doctest = false") {
+            let fences = code.lines().filter_map(|line| line.split_once(" ```"));
+            let has_example = fences.step_by(2).any(|(_, language)| ["", "rust", "no_run"].contains(&language));
+            assert!(!has_example, "remove `doctest = false` from {}", directory.display());
+        }
+    }
+}
