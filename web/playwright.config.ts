@@ -7,8 +7,8 @@ export default defineConfig({
   // The tests share one cluster, and some of them break it.
   workers: 1,
   forbidOnly: true,
-  // A test that passes only on its second attempt is reported as flaky.
-  retries: process.env.CI ? 1 : 0,
+  // A test that fails only sometimes has found a race, which a second attempt would hide.
+  retries: 0,
   reporter: "list",
   timeout: 90_000,
   expect: { timeout: 20_000 },
