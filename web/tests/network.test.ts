@@ -55,7 +55,7 @@ test("a table with recent rows opens at the present and follows it", async ({ pa
   await expect(items(page, "Sites")).toHaveText([/^school5 µg\/m³ · AQI 28\d+ s ago/, /^park.*5 min ago/]);
   await expect(items(page, "Silent sites")).toHaveText(["farmlast seen 30 h ago"]);
   await expect(region(page, "Map")).toContainText("Now: latest readings");
-  expect([await hasColor(page, GREEN), await hasColor(page, RED)]).toEqual([true, false]);
+  await expect.poll(async () => [await hasColor(page, GREEN), await hasColor(page, RED)]).toEqual([true, false]);
   await expectAccessible(page);
 
   await cluster.writeLines([line("school", 100)]);
@@ -165,7 +165,7 @@ test("the public page shows the present and a sensor's week, on a phone and in a
     "farm30 h agoSilent",
   ]);
   await expect(page.getByText("Positions are rounded to 500 metres")).toBeVisible();
-  expect([await hasColor(page, GREEN), await hasColor(page, RED)]).toEqual([true, false]);
+  await expect.poll(async () => [await hasColor(page, GREEN), await hasColor(page, RED)]).toEqual([true, false]);
   await expectAccessible(page);
   await cluster.writeLines([line("farm", 100)]);
   await expect.poll(() => hasColor(page, RED)).toBe(true);

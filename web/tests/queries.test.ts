@@ -6,11 +6,14 @@ import { button, expect, region, select, test } from "./fixtures";
 test("a query from the command line appears with its route", async ({ page, open, cluster }) => {
   await open("cluster");
   const statement = "SELECT max(aqi) AS from_cli FROM observations";
-  const footer = await cluster.overlay("sql", "-v", statement);
+  // A packet is drawn only briefly, and may be gone when the command ends.
+  const [footer] = await Promise.all([
+    cluster.overlay("sql", "-v", statement),
+    expect(page.locator(".packet").first()).toBeAttached(),
+  ]);
   const routes = [...new Set(footer.match(/A( → [B-F])+/g))];
   expect(routes.length).toBeGreaterThan(1);
 
-  await expect(page.locator(".packet").first()).toBeAttached();
   const item = region(page, "Recent queries").getByRole("link", { name: /from_cli/ });
   await expect(item.locator(".routes > *")).toHaveText(routes.sort());
 
