@@ -13,6 +13,7 @@ import json
 import os
 import pickle
 import re
+import runpy
 import signal
 import subprocess
 import sys
@@ -145,6 +146,7 @@ class ClientConsistency(unittest.TestCase):
         address = node("A", "address")
         statements = sorted(Path(str(ORACLE), "sql").glob("*.sql"))
         self.assertGreaterEqual(len(statements), 20)
+        compare = runpy.run_path(f"{ORACLE}/compare.py")["main"]
         for path in statements:
             statement = path.read_text()
             results = {client: as_csv(fetch(address, statement)) for client, fetch in CLIENTS.items()}
@@ -153,10 +155,8 @@ class ClientConsistency(unittest.TestCase):
                 with self.subTest(query=path.stem, client=client), tempfile.TemporaryDirectory() as directory:
                     result = Path(directory, "result.csv")
                     result.write_text(text, newline="")
-                    compare = [sys.executable, str(Path(str(ORACLE), "compare.py")), str(path.with_suffix(".csv")), str(result)]
-                    compare += ["--unordered"] if statement.startswith("-- unordered") else []
-                    compared = subprocess.run(compare, capture_output=True, text=True)
-                    self.assertEqual(compared.returncode, 0, compared.stdout)
+                    order = ["--unordered"] if statement.startswith("-- unordered") else []
+                    self.assertEqual(compare([str(path.with_suffix(".csv")), str(result), *order]), 0)
 
 
 class DocumentedExamples(unittest.TestCase):
