@@ -1,17 +1,24 @@
-//! Runs the SQL regression tests in `tests/sql/*.slt`; see `tests/sql/README.md` for the format.
+//! Runs the `.slt` files in `tests/sql`; see `tests/sql/README.md` for the format.
 
 use std::collections::BTreeMap;
 use std::future::ready;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use arrow::array::RecordBatch;
 use arrow::util::display::{ArrayFormatter, FormatOptions};
 use async_trait::async_trait;
 use datafusion::prelude::SessionContext;
+use overlay_client::Client;
+use overlay_client::tables::new_change_id;
+use overlay_core::api::failure::Failure;
+use overlay_core::api::request::{QueryKind, QuerySpec};
 use overlay_engine::message::ScanPath;
+use overlay_transport::services::TableEdit;
 use sqllogictest::{AsyncDB, Condition, DBOutput, DefaultColumnType, Record, Runner};
 
 use crate::engine::scan_paths::SingleNodeFixture;
+use crate::support::client;
+use crate::support::cluster::{Cluster, Setup, TestTopology};
 
 /// The label of records that run on unmodified DataFusion (`onlyif datafusion`) instead of on Overlay.
 const UPSTREAM: &str = "datafusion";
@@ -22,7 +29,13 @@ type Output = DBOutput<DefaultColumnType>;
 #[error("{0}")]
 struct QueryError(String);
 
-/// Overlay's engine on a single node.
+impl From<Failure> for QueryError {
+    fn from(failure: Failure) -> QueryError {
+        QueryError(failure.message)
+    }
+}
+
+/// Overlay's engine, without a node around it.
 struct OverlaySession(SingleNodeFixture);
 
 #[async_trait]
@@ -42,6 +55,46 @@ impl AsyncDB for OverlaySession {
             return Ok(DBOutput::Rows { types: vec![DefaultColumnType::Any; 2], rows });
         }
         let (batches, _) = self.0.batches(sql, ScanPath::Any).await.map_err(QueryError)?;
+        to_output(&batches)
+    }
+
+    async fn shutdown(&mut self) {}
+}
+
+/// A client of a whole node, which can also write.
+struct NodeSession {
+    client: Client,
+    /// The options of every statement.
+    options: QuerySpec,
+}
+
+#[async_trait]
+impl AsyncDB for NodeSession {
+    type Error = QueryError;
+    type ColumnType = DefaultColumnType;
+
+    async fn run(&mut self, sql: &str) -> Result<Output, QueryError> {
+        if let Some(name) = sql.strip_prefix("SET TIME ZONE ") {
+            self.options.time_zone = name.trim_matches('\'').parse().expect("the time zone is valid");
+            return Ok(DBOutput::StatementComplete(0));
+        }
+        if let Some(arguments) = sql.strip_prefix("UNDO ") {
+            let mut words = arguments.split(' ');
+            let table = words.next().expect("a table follows UNDO");
+            let version = words.next().map(|word| word.parse().expect("the version is a number"));
+            self.client.edit_table(table, &TableEdit::Undo(version), new_change_id()?).await?;
+            return Ok(DBOutput::StatementComplete(0));
+        }
+        let spec = QuerySpec { kind: QueryKind::Sql(sql.to_owned()), ..self.options.clone() };
+        if spec.kind.as_write().is_some() {
+            let (outcome, _) = self.client.execute(spec).await?;
+            return Ok(DBOutput::StatementComplete(outcome.rows.cast_unsigned()));
+        }
+        let mut reader = self.client.open(spec).await?;
+        let mut batches = Vec::new();
+        while let Some(batch) = reader.next().await {
+            batches.push(batch?);
+        }
         to_output(&batches)
     }
 
@@ -115,20 +168,47 @@ async fn run_file(path: &Path, fixture: &SingleNodeFixture) -> Vec<String> {
     failures
 }
 
-/// Set `OVERLAY_SLT` to run only the files whose name contains its value.
-#[tokio::test]
-async fn slt_files_pass() {
+/// Returns the failures of one file, which gets a new node.
+async fn run_file_on_node(path: &Path) -> Vec<String> {
+    let cluster = Cluster::start(Setup { topology: TestTopology::Embedded, days: 3, ..Setup::default() }).await;
+    let node_client = cluster.client();
+    let mut runner = Runner::new(|| ready(Ok(NodeSession { client: node_client.clone(), options: client::sql("") })));
+    let mut failures = Vec::new();
+    for record in sqllogictest::parse_file(path).unwrap_or_else(|error| panic!("{error}")) {
+        if let Err(error) = runner.run_async(record).await {
+            failures.push(error.to_string());
+        }
+    }
+    failures
+}
+
+/// Returns the files of a directory. If `OVERLAY_SLT` is set, returns only those whose name contains its value.
+fn selected_files(directory: &str) -> Vec<PathBuf> {
     let name_filter = std::env::var("OVERLAY_SLT").unwrap_or_default();
-    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/sql");
+    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join(directory);
     let mut files: Vec<_> = directory.read_dir().unwrap().map(|entry| entry.unwrap().path()).collect();
     files.retain(|path| path.extension().is_some_and(|extension| extension == "slt"));
     files.retain(|path| path.file_name().is_some_and(|name| name.to_string_lossy().contains(&name_filter)));
     files.sort();
-    assert!(!files.is_empty(), "no file matches {name_filter:?}");
+    assert!(!files.is_empty(), "no file of {} matches {name_filter:?}", directory.display());
+    files
+}
+
+#[tokio::test]
+async fn slt_files_pass() {
     let fixture = SingleNodeFixture::new(3);
     let mut failures = Vec::new();
-    for path in files {
+    for path in selected_files("tests/sql") {
         failures.extend(run_file(&path, &fixture).await);
+    }
+    assert!(failures.is_empty(), "{} records failed:\n{}", failures.len(), failures.join("\n"));
+}
+
+#[tokio::test]
+async fn node_files_pass() {
+    let mut failures = Vec::new();
+    for path in selected_files("tests/sql/node") {
+        failures.extend(run_file_on_node(&path).await);
     }
     assert!(failures.is_empty(), "{} records failed:\n{}", failures.len(), failures.join("\n"));
 }
