@@ -10,7 +10,8 @@ export default defineConfig({
   // A test that fails only sometimes has found a race, which a second attempt would hide.
   retries: 0,
   reporter: "list",
-  timeout: 90_000,
+  // This detects a hang. Some tests start six nodes, and CI runs other steps beside them.
+  timeout: 180_000,
   expect: { timeout: 20_000 },
   use: {
     viewport: { width: 1280, height: 720 },
