@@ -1,6 +1,8 @@
-"""Tests SQL statements that write: their effect, compared with DuckDB, and each protocol and role."""
+"""Tests SQL statements that write: their effect, compared with DuckDB, and each protocol and role.
 
-import datetime
+`tests/sql/node` has the cases that need neither a protocol nor an oracle.
+"""
+
 import json
 import random
 import unittest
@@ -185,62 +187,6 @@ class Effects(unittest.TestCase):
                 self.assertEqual(self.db.execute(sql).rowcount, count, sql)
                 query = f"SELECT * FROM {name} ORDER BY k, t, n NULLS LAST, s NULLS LAST"
                 self.assertEqual(self.rows(query), oracle.execute(query).fetchall(), sql)
-
-    def test_assignments_cast_as_in_postgresql(self):
-        self.db.execute("CREATE TABLE casts (i SMALLINT, d NUMERIC(4, 2), s TEXT, t TIMESTAMPTZ(0), day DATE, b BOOLEAN)")
-        self.addCleanup(self.db.execute, "RESET timezone")
-        self.db.execute("SET TIME ZONE 'Asia/Tokyo'")
-        self.db.execute("INSERT INTO casts VALUES (2.5, 1.005, 1.5, '2020-01-01 09:00:00.4', TIMESTAMPTZ '2020-01-01 20:00Z', 'yes')")
-        self.db.execute("UPDATE casts SET i = i + 1.5::float8")
-        time = datetime.datetime(2020, 1, 1, tzinfo=datetime.timezone.utc)
-        self.assertEqual(self.rows("SELECT i, d::text, s, t, day, b FROM casts"), [(4, "1.01", "1.5", time, datetime.date(2020, 1, 2), True)])
-        for assignment in "i = 40000", "i = 'x'", "d = 100", "b = 1", "day = 5":
-            self.assertRaises(psycopg.Error, self.db.execute, f"UPDATE casts SET {assignment}")
-
-    def test_alter_table_and_rejected_statements(self):
-        self.db.execute("CREATE TABLE a (junk INT, site TEXT, t TIMESTAMPTZ, x DOUBLE PRECISION NOT NULL, PRIMARY KEY (site, t))")
-        self.db.execute("INSERT INTO a VALUES (0, '1', '2020-01-01', 1.5), (0, '01', '2020-01-01', 2.5)")
-        self.db.execute("ALTER TABLE a DROP junk, RENAME x TO y, ADD z TEXT, ALTER y TYPE INT USING x * 2")
-        for sql, message in [
-            ("UPDATE a SET site = '1'", r"same key \(site, t\)"),
-            ("ALTER TABLE a ALTER site TYPE INT", "same key"),
-            ("CREATE TABLE b (PRIMARY KEY (t)) AS SELECT * FROM a", "same key"),
-            ("UPDATE a SET y = NULL", "cannot be null"),
-            ("INSERT INTO a (site, t) VALUES ('2', now())", "cannot be null"),
-            ("INSERT INTO a (site, t) VALUES ('2')", "1 value for 2 target columns"),
-            ("UPDATE a SET y = 1 / (y - 5)", "zero"),
-            ("UPDATE a SET sit = 1", "did you mean site"),
-            ("DELETE FROM a WHERE y = 3 LIMIT 1", "LIMIT"),
-            ("DELETE FROM a USING a AS other UNION SELECT * FROM a", "expected end of statement"),
-            ("UPDATE a SET y = row_number() OVER ()", "OVER is not supported"),
-            ('DELETE FROM "a@1"', "name the table itself"),
-            ("DELETE FROM a WHERE", "expected a condition"),
-            ("DELETE FROM a WHERE false) OR (true", "expected end of statement"),
-            ("DELETE FROM a RETURNING *", "RETURNING is not supported"),
-            ("ALTER TABLE a DROP t", "time column"),
-            ("CREATE TABLE a (n INT)", "already exists"),
-            ("CREATE TABLE b (n INT DEFAULT 1)", "DEFAULT is not supported"),
-        ]:
-            self.assertRaisesRegex(psycopg.Error, message, self.db.execute, sql)
-        self.db.execute("CREATE TABLE IF NOT EXISTS a (n INT); ALTER TABLE a RENAME TO b")
-        self.db.execute("UPDATE b SET z = names.name FROM (VALUES ('1', 'one')) AS names(site, name) WHERE names.site = b.site")
-        self.assertEqual(self.rows("SELECT site, y, z FROM b ORDER BY y"), [("1", 3, "one"), ("01", 5, None)])
-
-    def test_undo_refuses_to_guess(self):
-        undo = lambda name, version, **checks: self.cluster.run("table", "undo", name, str(version), **checks)
-        for name in "was_table", "was_table_too":
-            self.db.execute(f"CREATE TABLE {name} AS SELECT 1 AS x; DROP TABLE {name}; CREATE VIEW {name} AS SELECT 2 AS y")
-            undo(name, 2, code=1, message="another table or query")
-        self.assertNotIn(("",), self.rows("SHOW TABLES"))
-        self.assertRaisesRegex(psycopg.Error, "no earlier rows", self.rows, 'SELECT * FROM "was_table@3"')
-        self.db.execute("CREATE TABLE swapped (id INT PRIMARY KEY, a INT, b INT); INSERT INTO swapped VALUES (1, 2, 3)")
-        self.db.execute("ALTER TABLE swapped RENAME a TO x, RENAME b TO a, RENAME x TO b; INSERT INTO swapped VALUES (2, 4, 5)")
-        undo("swapped", 3, code=1, message="several columns at once")
-        undo("swapped", 4)
-        undo("swapped", 3)
-        self.assertEqual(self.rows("SELECT a, b FROM swapped"), [(2, 3)])
-        self.db.execute("DROP TABLE swapped; CREATE TABLE renamed AS SELECT 1 AS x; ALTER TABLE renamed RENAME TO swapped")
-        self.cluster.run("table", "undo", "swapped", code=1, message="rename the table back")
 
     def test_deleted_rows_can_be_imported_again(self):
         (self.cluster.dir / "file.csv").write_text("time,value,empty\n2020-08-01,1,\n2020-08-02,2,\n")
