@@ -1,11 +1,7 @@
 //! Stores a large value that changes in small steps, as a snapshot followed by a log of changes.
 //!
-//! Each line has the form `#CHECKSUM NUMBER JSON`, where the number counts the writes. The first line is the snapshot
-//! and is replaced atomically; each further line is a change and is appended and synced. Once the changes outgrow the
-//! snapshot the file is rewritten, so the amortised cost of a change is proportional to its own size.
-//!
-//! Checksums cannot reveal that a file was deleted or lacks its last lines. Every write therefore goes to `NAME` and
-//! then to `NAME.copy`, and the file with the higher number counts.
+//! `docs/reference/disk_formats.md#journal` specifies the two files. They are rewritten once the changes outgrow the
+//! snapshot, so the amortised cost of a change is proportional to its own size.
 //!
 //! Invariant: a crash leaves at least one file intact, and damage to one file loses no write that succeeded.
 

@@ -1,16 +1,5 @@
-//! The directory in which a node stores state across restarts:
-//!
-//! ```text
-//! STATE_DIR/nodes/ID@PORT/         incarnation, lock; while running: pid, address, fingerprint, http_address
-//!                         DIGEST/  inventories and placement for the datasets, members and dates with that digest
-//!                         copies/  replicas of the node's partitions
-//!                         uploads/ uploaded partitions, until their replica nodes have stored them
-//!                         imports/ temporary files of uploads over HTTP and Flight SQL; emptied at every start
-//!                         datasets.json  the catalog of imported tables
-//!                         tokens.json, joined.json  the access tokens and the member table
-//!                         reserve  space for these files on a full disk
-//!                         lost     exists while state without an intact copy has not been recovered
-//! ```
+//! The directory in which a node stores state across restarts, `STATE_DIR/nodes/ID@PORT`. Its files are listed in
+//! `docs/reference/disk_formats.md#the-state-directory`.
 //!
 //! A node's identity does not depend on its configuration, so a running node can still be found and stopped after the
 //! file is edited. The port distinguishes it from a node of another cluster with the same state directory; with port 0

@@ -1,12 +1,4 @@
-//! Stores a node's copies of write-ahead logs.
-//!
-//! ```text
-//! ROOT/ID/_log.json    a description, which this module does not interpret
-//!         0.log        segments, each a sequence of records
-//! ```
-//!
-//! A record is the length of its payload (4 bytes), a checksum of that length (4), a checksum of the payload (8), and
-//! the payload: one batch as an Arrow IPC stream. Numbers are little-endian, and checksums are XXH3.
+//! Stores a node's copies of write-ahead logs, in the format of `docs/reference/disk_formats.md#write-ahead-log`.
 //!
 //! Invariant: a copy accepts records only from its creation until it is sealed, an append fails or the process ends.
 //! A torn record is therefore always the last one.

@@ -1,13 +1,7 @@
 //! Stores the partition replicas of a node.
 //!
 //! Each replica is a cache of one partition in its own directory. Replicas therefore fail independently, and are written,
-//! committed, verified and read like any other cache.
-//!
-//! ```text
-//! ROOT/PARTITION/            the Parquet file and _manifest.json; also _manifest.copy and _unreferenced
-//!      PARTITION.damaged/    a quarantined replica that failed verification
-//!      PARTITION.removed/    a replica that is being deleted
-//! ```
+//! committed, verified and read like any other cache. `docs/reference/disk_formats.md#manifest` lists their files.
 //!
 //! A replica is created from a cache, from the CSV files or from another host's replica. Its file has the same bytes in
 //! each case, provided that the same release encoded it.
