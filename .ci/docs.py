@@ -5,6 +5,7 @@
     docs.py run PAGE... BIN_DIR    run the pages' `sh` blocks in one temporary directory, with BIN_DIR first on PATH;
                                    they must print the text of each `output` block
     docs.py run PAGE... WHEEL      the same in a new Python environment, for pages that install the wheel themselves
+    docs.py clone PAGE TARGET_DIR  the same as if in a fresh clone, for a page that runs Cargo and sets PATH itself
 
 A PAGE that ends in .py is a program that checks what the pages before it have done.
 """
@@ -12,6 +13,7 @@ A PAGE that ends in .py is a program that checks what the pages before it have d
 import os
 import re
 import shlex
+import shutil
 import signal
 import subprocess
 import sys
@@ -25,6 +27,8 @@ from urllib.parse import unquote
 ROOT = Path(__file__).resolve().parents[1]
 BOOK = ROOT / "docs"
 RUN_TIMEOUT_S = 120
+# Cargo may have to compile the benchmarks.
+CLONE_TIMEOUT_S = 900
 STOP_TIMEOUT_S = 30
 
 CODE_BLOCK = re.compile(r"^ *```([^\n]*)\n(.*?)^ *```$", re.M | re.S)
@@ -121,28 +125,39 @@ def run_pages(pages, programs):
     return run_script(pages, programs)
 
 
-def run_script(pages, bin_dir, files=()):
-    """Runs the pages in a new directory that has only `files`."""
+def run_script(pages, bin_dir=None, files=(), target=None):
+    """Runs the pages in a new directory that has only `files`.
+
+    With Cargo's `target` directory, the new directory stands in for a clone. It is inside the repository, so that Cargo
+    finds the workspace and reuses its build, but it has its own datasets and state.
+    """
+    parent = ROOT / "datasets" if target else None
+    timeout_s = CLONE_TIMEOUT_S if target else RUN_TIMEOUT_S
     script = "".join(map(shell_script, pages))
     # Variables such as OVERLAY_CONFIG would direct the commands to another cluster.
     environment = {name: value for name, value in os.environ.items() if not name.startswith("OVERLAY_")}
-    environment["PATH"] = f"{bin_dir.resolve()}{os.pathsep}{os.environ['PATH']}"
+    if bin_dir:
+        environment["PATH"] = f"{bin_dir.resolve()}{os.pathsep}{os.environ['PATH']}"
     command = ["bash", "-e", "-x", "-o", "pipefail", "-c", script]
     expected = [text for page in pages for text in code_blocks(page, "output")]
-    with tempfile.TemporaryDirectory() as name, tempfile.TemporaryFile("w+") as output:
+    with tempfile.TemporaryDirectory(dir=parent) as name, tempfile.TemporaryFile("w+") as output:
         directory = Path(name).resolve()
         for file in files:
             (directory / file.name).symlink_to(file.resolve())
+        if target:
+            (directory / "target").symlink_to(target.resolve())
+            # Through a link, their relative paths would lead to the repository's datasets and state.
+            shutil.copytree(ROOT / "configs", directory / "configs")
         shell = subprocess.Popen(command, cwd=directory, env=environment, stdin=subprocess.DEVNULL,
                                  stdout=output if expected else None, start_new_session=True)
         try:
-            code = shell.wait(RUN_TIMEOUT_S * len(pages))
+            code = shell.wait(timeout_s * len(pages))
             output.seek(0)
             printed = output.read()
             print(printed, end="")
             return code or next((f"the commands did not print:\n{text}" for text in expected if text not in printed), 0)
         except subprocess.TimeoutExpired:
-            sys.exit(f"{', '.join(map(str, pages))} did not finish within {RUN_TIMEOUT_S} s per page")
+            sys.exit(f"{', '.join(map(str, pages))} did not finish within {timeout_s} s per page")
         finally:
             with suppress(ProcessLookupError):
                 os.killpg(shell.pid, signal.SIGKILL)
@@ -158,4 +173,6 @@ if __name__ == "__main__":
         sys.exit(check_links())
     if len(arguments) >= 3 and arguments[0] == "run":
         sys.exit(run_pages([Path(page) for page in arguments[1:-1]], Path(arguments[-1])))
+    if len(arguments) == 3 and arguments[0] == "clone":
+        sys.exit(run_script([Path(arguments[1])], target=Path(arguments[2])))
     sys.exit(__doc__)
