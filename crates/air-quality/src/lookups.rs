@@ -14,8 +14,8 @@ use overlay_core::flags::{self, RULES_MAX};
 use overlay_core::lengths::to_u32;
 use overlay_core::table::dictionary_type;
 use overlay_engine::series::reduction::LookupTarget;
-use overlay_planner::query_tables::{QueryTable, QueryTables};
-use overlay_planner::series_view::Lookup;
+use overlay_planner::tables::query_tables::{QueryTable, QueryTables};
+use overlay_planner::tables::series_view::Lookup;
 
 use super::names::parameter_name;
 use super::scalar::{Strings, column_or_scalar, instant_type};

@@ -16,7 +16,7 @@ use overlay_functions::datetime::call;
 use overlay_functions::datetime::time_zone_rules::TimeZoneRules;
 use overlay_functions::distance;
 use overlay_planner::session::{PlanError, TableQuery};
-use overlay_planner::stored_views::with_built_in;
+use overlay_planner::views::stored::with_built_in;
 use overlay_sql::error::unknown_table_message;
 
 /// Resolves a range query against the tables. Dates and the hour are in `time_zone`.

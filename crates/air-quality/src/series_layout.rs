@@ -10,8 +10,8 @@ use overlay_core::declaration::{Declaration, DeclaredValue, Term};
 use overlay_core::table::dictionary_type;
 use overlay_core::{TableSchema, readings};
 use overlay_engine::series::reduction::{Normalizer, Reducer};
-use overlay_planner::query_tables::{QueryTable, QueryTables};
-use overlay_planner::series_view::SeriesView;
+use overlay_planner::tables::query_tables::{QueryTable, QueryTables};
+use overlay_planner::tables::series_view::SeriesView;
 
 use super::averaging::ARGUMENTS;
 use super::declare::{DECLARED_SOURCE, default_time_zone, duration_s, shift_s};

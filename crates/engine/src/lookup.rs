@@ -1,7 +1,7 @@
 //! An expression that looks up the tags of a row in a small table, so that a scan can compute a join.
 //!
 //! The table travels inside the expression. Tags are constant over runs of rows, so only the first row of each run is
-//! hashed. See `overlay_planner::join_pushdown`.
+//! hashed. See `overlay_planner::pushdown::joins`.
 
 use std::fmt;
 use std::hash::{Hash, Hasher};

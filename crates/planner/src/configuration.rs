@@ -31,10 +31,10 @@ use overlay_sql::upstream::semi_joins::DeduplicateSemiJoins;
 use overlay_sql::upstream::{in_subqueries, unique_keys};
 use overlay_sql::{aggregates, analysis};
 
-use crate::exchange_strategy::{ExchangeStrategy, physical_rule};
+use crate::distribution::tree::{ExchangeStrategy, physical_rule};
 use crate::extension::Extension;
-use crate::gap_fill::GapFillPlanner;
-use crate::plan_properties;
+use crate::operators::gap_fill::GapFillPlanner;
+use crate::operators::plan_properties;
 
 /// Returns the template for sessions: the options, functions and rules, but no tables.
 pub(crate) fn session_state(

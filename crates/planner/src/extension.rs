@@ -2,7 +2,7 @@
 
 use overlay_sql::extension::SqlExtension;
 
-use crate::views::View;
+use crate::views::built_in::View;
 
 /// Additional functions and views. Every node of a cluster must have the same ones.
 #[derive(Debug, Clone, Default)]

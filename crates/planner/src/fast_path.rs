@@ -39,7 +39,7 @@ use overlay_sql::upstream::in_lists;
 use overlay_sql::walk::Walk;
 use overlay_sql::{analysis, policy};
 
-use crate::row_count::RowCountExec;
+use crate::operators::row_count::RowCountExec;
 use crate::session::TableQuery;
 
 /// A query that the fast path has recognized.

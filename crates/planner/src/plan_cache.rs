@@ -24,8 +24,8 @@ use overlay_sql::NamedSchema;
 use overlay_sql::walk::{PlanWalk, Walk, any_expr, any_node};
 use parking_lot::Mutex;
 
-use crate::query_tables::{QueryTable, QueryTables, reads_stored_table};
-use crate::series_view::reads_series_view;
+use crate::tables::query_tables::{QueryTable, QueryTables, reads_stored_table};
+use crate::tables::series_view::reads_series_view;
 
 /// The maximum number of cached plans. A plan typically takes a few tens of kilobytes.
 pub const PLANS_MAX: usize = 128;

@@ -29,8 +29,8 @@ use overlay_scheduler::meter::Meter;
 use overlay_sql::upstream::offsets::UNREACHABLE_LIMIT;
 use overlay_sql::walk::Walk;
 
-use crate::join_pushdown::JoinPushdownExec;
 use crate::outline::outline;
+use crate::pushdown::joins::JoinPushdownExec;
 
 /// The operators that neither combine rows nor create any.
 const ROW_WISE_OPERATORS: [&str; 7] = [

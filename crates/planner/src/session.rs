@@ -51,18 +51,19 @@ use overlay_sql::walk::{Walk, any_node};
 use overlay_sql::{NamedSchema, information_schema, parameter_types, policy};
 use parking_lot::Mutex;
 
-use crate::aggregate_pushdown::has_partial_state;
 use crate::configuration::{EmptyStoreRegistry, allowed_functions_context, session_state};
-use crate::exchange_strategy::TreeExchange;
+use crate::distribution::tree::TreeExchange;
+use crate::distribution::{mesh, spilling};
 use crate::extension::Extension;
 use crate::fast_path::{FastPathPlanner, FastPathQuery};
 use crate::plan_cache::{PlanCache, PlanKey, RowSelection, is_repeatable};
+use crate::pushdown::aggregates::has_partial_state;
+use crate::pushdown::early_grouping;
 use crate::query_plan::{EarlyStopCauses, QueryPlan, register_leaves, unwrap_lone_leaf};
-use crate::query_tables::QueryTables;
-use crate::series_view::has_series_view;
-use crate::stored_views::{ViewPlanner, with_built_in};
 use crate::string_views::{with_dictionaries, with_views};
-use crate::{early_grouping, mesh_plan, spilling};
+use crate::tables::query_tables::QueryTables;
+use crate::tables::series_view::has_series_view;
+use crate::views::stored::{ViewPlanner, with_built_in};
 
 /// The minimum total row count of the leaves for parallel execution. Below it, repartitioning and merging cost as much
 /// as the computation.
@@ -422,7 +423,7 @@ impl Engine {
     ) -> Result<PhysicalPlan, PlanError> {
         let template = match purpose {
             Purpose::Tree => &self.state,
-            Purpose::Mesh => self.mesh_state.get_or_init(|| mesh_plan::session(&self.state, &self.extension)),
+            Purpose::Mesh => self.mesh_state.get_or_init(|| mesh::session(&self.state, &self.extension)),
             Purpose::Spilling(template) => template,
         };
         let is_for_mesh = matches!(purpose, Purpose::Mesh);
@@ -463,7 +464,7 @@ impl Engine {
                     false => with_limit(logical, selection.limit)?,
                 };
                 let logical = if selection.fixed_order { with_deterministic_order(logical)? } else { logical };
-                let logical = if is_for_mesh { mesh_plan::checked_query(logical)? } else { logical };
+                let logical = if is_for_mesh { mesh::checked_query(logical)? } else { logical };
                 if is_optimized_in_one_pass(&logical) {
                     state.config_mut().options_mut().optimizer.max_passes = 1;
                 }

@@ -21,7 +21,7 @@ use overlay_columnar::decode_dictionaries::{is_string_dictionary, plain_schema};
 use overlay_engine::execution::aggregate_stages::first_stage;
 use overlay_sql::walk::Walk;
 
-use crate::aggregate_pushdown::has_partial_state;
+use crate::pushdown::aggregates::has_partial_state;
 
 /// The point at which views are converted back to dictionaries.
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -26,7 +26,7 @@ use overlay_core::pinned_table::is_numbered_version;
 use overlay_core::{TableSchema, Team};
 use overlay_delivery::SpillReadCache;
 use overlay_membership::context::NodeContext;
-use overlay_planner::stored_views::with_built_in;
+use overlay_planner::views::stored::with_built_in;
 use overlay_results::query_registry::{ChunkLookup, ReadyChunks};
 use overlay_scheduler::chunking;
 use overlay_scheduler::executor::ScanPool;

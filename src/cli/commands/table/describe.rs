@@ -9,7 +9,7 @@ use overlay_columnar::row_writer::{RowFormat, RowWriter};
 use overlay_columnar::sql_type::sql_type;
 use overlay_core::TableSchema;
 use overlay_output::table::{TextTable, format_bytes, format_count};
-use overlay_planner::stored_views::with_built_in;
+use overlay_planner::views::stored::with_built_in;
 use overlay_sql::NamedSchema;
 use serde_json::{Value, json};
 

@@ -12,7 +12,7 @@ use datafusion_proto::physical_plan::{PhysicalExtensionCodec, PhysicalProtoConve
 use overlay_engine::exchange::leaf_reader::QueryContext;
 use overlay_engine::execution::leaf::OverlayScanExec;
 use overlay_engine::wire_predicate;
-use overlay_planner::plan_properties::{FewerClaimsExec, TrustedProperties};
+use overlay_planner::operators::plan_properties::{FewerClaimsExec, TrustedProperties};
 
 use super::Plan;
 use super::messages::Task;

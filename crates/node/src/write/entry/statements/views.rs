@@ -6,7 +6,7 @@ use overlay_cluster::tables::{PartitionWrite, TableError};
 use overlay_core::TableSchema;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
-use overlay_planner::stored_views::with_built_in;
+use overlay_planner::views::stored::with_built_in;
 use overlay_sql::views;
 use overlay_sql::write::{Action, NewView, WriteStatement};
 

@@ -24,7 +24,7 @@ use overlay_engine::execution::leaf::OverlayScanExec;
 use overlay_engine::series::SeriesExec;
 use overlay_sql::walk::Walk;
 
-use crate::aggregate_merge::AggregateMergeExec;
+use crate::operators::aggregate_merge::AggregateMergeExec;
 
 type Plan = Arc<dyn ExecutionPlan>;
 

@@ -22,7 +22,7 @@ use overlay_functions::checked_sum::{self, SUMMED_TYPE};
 use overlay_functions::moments;
 use overlay_sql::walk::Walk;
 
-use crate::query_tables::reads_stored_table;
+use crate::tables::query_tables::reads_stored_table;
 
 /// Rewrites the groupings of an optimized plan.
 pub(crate) fn rewrite(plan: LogicalPlan) -> Result<LogicalPlan> {

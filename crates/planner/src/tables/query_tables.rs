@@ -16,8 +16,8 @@ use overlay_sql::NamedSchema;
 use overlay_sql::error::unknown_table_message;
 use overlay_sql::walk::PlanWalk;
 
-use crate::series_view::with_series_view;
-use crate::table::OverlayTable;
+use crate::tables::provider::OverlayTable;
+use crate::tables::series_view::with_series_view;
 
 /// The tables of one query.
 pub struct QueryTables {

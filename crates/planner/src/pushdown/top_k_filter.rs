@@ -41,8 +41,8 @@ use overlay_engine::execution::window_memory::window_functions;
 use overlay_engine::series::schema_of;
 use overlay_sql::walk::Walk;
 
-use crate::scan_source::{ScanSource, substitute, without_string_cast};
-use crate::top_k_pushdown::LIMIT_MAX;
+use crate::pushdown::scan_source::{ScanSource, substitute, without_string_cast};
+use crate::pushdown::top_k::LIMIT_MAX;
 
 /// The most rows per partition of a window. Inserting one among the best takes time in proportion to it.
 const COUNT_MAX: usize = 128;

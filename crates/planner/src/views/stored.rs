@@ -1,4 +1,4 @@
-//! Plans the views that a statement reads: those of `CREATE VIEW`, and through [`super::views`] the built-in ones.
+//! Plans the views that a statement reads: those of `CREATE VIEW`, and through [`super::built_in`] the built-in ones.
 //!
 //! Each is registered in the query's session, and DataFusion inlines its plan like that of a subquery. The optimizer,
 //! the coverage and the restrictions of a token therefore see only the tables below it.
@@ -23,13 +23,13 @@ use overlay_sql::views::{ParsedView, keeps_row_order, resolve};
 use overlay_sql::{NamedSchema, policy};
 
 use crate::extension::Extension;
-use crate::query_tables::QueryTables;
 use crate::session::{PlanError, StringRepresentation, plan_unchecked, with_strings};
-use crate::views;
+use crate::tables::query_tables::QueryTables;
+use crate::views::built_in;
 
 /// Returns `tables`, followed by their built-in views, which are marked as views.
 pub fn with_built_in(mut tables: Vec<NamedSchema>, extension: &Extension) -> Vec<NamedSchema> {
-    let marked = views::list(&tables, extension).into_iter().filter_map(|(name, schema)| {
+    let marked = built_in::list(&tables, extension).into_iter().filter_map(|(name, schema)| {
         let definition = TableDefinition { view: Some(ViewQuery::default()), ..TableDefinition::clone(&schema) };
         Some((name, TableSchema::new(definition).ok()?))
     });
@@ -92,7 +92,7 @@ impl ViewPlanner<'_> {
     /// Registers the built-in views that a statement names, and decides whether it keeps the order of a stored one.
     async fn prepare(&mut self, statement: &mut Statement, read: &mut ReadViews) -> Result<(), PlanError> {
         let schema = self.default_schema()?;
-        for (name, view) in views::create(statement, self.tables, self.session, self.extension).await? {
+        for (name, view) in built_in::create(statement, self.tables, self.session, self.extension).await? {
             if !schema.table_exist(&name) && self.pinned.iter().all(|stored| *stored.name != *name) {
                 let view = with_strings(&name, view, self.representation)?;
                 schema.register_table(name, view)?;

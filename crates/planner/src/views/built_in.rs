@@ -22,9 +22,9 @@ use overlay_sql::syntax::subqueries::table_alias;
 use overlay_sql::{NamedSchema, ast_walk, policy};
 
 use crate::extension::Extension;
-use crate::query_tables::{QueryTable, QueryTables};
-use crate::series_view::{SeriesView, SeriesViewProvider};
 use crate::session::{PlanError, plan_sql};
+use crate::tables::query_tables::{QueryTable, QueryTables};
+use crate::tables::series_view::{SeriesView, SeriesViewProvider};
 
 /// The constant arguments of a view, as in `FROM t_daily(hours_min => 9)`, by name.
 pub type ViewArguments = BTreeMap<String, String>;

@@ -32,9 +32,8 @@ use overlay_engine::execution::unary_operator::{single_partition, unary_operator
 use overlay_sql::walk::Walk;
 use parking_lot::Mutex;
 
-use crate::aggregate_pushdown;
-use crate::scan_source::{ScanSource, SideRows};
-use crate::top_k_pushdown;
+use crate::pushdown::scan_source::{ScanSource, SideRows};
+use crate::pushdown::{aggregates, top_k};
 
 /// The most rows of a side that is sent to the scanning nodes. Indexing them takes each node a few milliseconds.
 const SIDE_ROWS_MAX: usize = 1 << 16;
@@ -79,8 +78,8 @@ fn source_of<'a>(consumer: &'a Plan, side_rows: SideRows<'_>) -> Option<ScanSour
 
 fn push_down(consumer: &Plan, source: &ScanSource<'_>) -> Result<Option<Plan>> {
     match consumer.downcast_ref() {
-        Some(sort) => top_k_pushdown::push_down(sort, source),
-        None => aggregate_pushdown::push_down(consumer, source),
+        Some(sort) => top_k::push_down(sort, source),
+        None => aggregates::push_down(consumer, source),
     }
 }
 

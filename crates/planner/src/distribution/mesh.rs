@@ -17,10 +17,10 @@ use overlay_sql::upstream::offsets::UNREACHABLE_LIMIT;
 use overlay_sql::walk::{Walk, any_expr, any_node};
 
 use crate::configuration::session_state;
-use crate::exchange_strategy::{ExchangeStrategy, physical_rule};
+use crate::distribution::tree::{ExchangeStrategy, physical_rule};
 use crate::extension::Extension;
-use crate::series_view::has_series_view;
-use crate::{aggregate_pushdown, top_k_pushdown};
+use crate::pushdown::{aggregates, top_k};
+use crate::tables::series_view::has_series_view;
 
 /// The maximum parallelism of a stage on one node. Each stream needs a buffer for every other node.
 const STREAMS_MAX: usize = 8;
@@ -82,8 +82,8 @@ struct MeshExchange;
 impl ExchangeStrategy for MeshExchange {
     fn rules(&self, single_node_rules: Vec<PhysicalRule>) -> Vec<PhysicalRule> {
         let leaf_rules = [
-            physical_rule("total_pushdown", |plan, _| aggregate_pushdown::optimize_totals(plan)),
-            physical_rule("top_pushdown", |plan, _| top_k_pushdown::optimize(plan)),
+            physical_rule("total_pushdown", |plan, _| aggregates::optimize_totals(plan)),
+            physical_rule("top_pushdown", |plan, _| top_k::optimize(plan)),
             physical_rule("split_leaves", |plan, options| split_leaves(plan, options.execution.target_partitions)),
         ];
         // A series operator needs all rows of its table on one node.

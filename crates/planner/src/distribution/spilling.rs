@@ -22,8 +22,8 @@ use overlay_engine::execution::memory_grant::MemoryGrant;
 use overlay_engine::series;
 use overlay_sql::walk::Walk;
 
-use crate::exchange_strategy::physical_rule;
-use crate::plan_properties;
+use crate::distribution::tree::physical_rule;
+use crate::operators::plan_properties;
 
 /// The most files that are merged at once. A merge would otherwise take all free memory for its buffers.
 const MERGED_FILES_MAX: usize = 32;

@@ -32,8 +32,8 @@ use overlay_engine::series::reduction::{LookupTarget, Normalizer, Reducer, Serie
 use overlay_sql::time_ranges::{IN_LIST_LEN_MAX, to_time_ranges};
 use overlay_sql::walk::{Walk, any_node};
 
-use crate::string_in_list::matching_strings;
-use crate::table::OverlayTable;
+use crate::tables::provider::OverlayTable;
+use crate::tables::string_in_list::matching_strings;
 
 /// The name of the key of a table that has only one series.
 const CONSTANT_KEY: &str = "only series";

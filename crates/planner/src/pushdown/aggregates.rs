@@ -33,9 +33,9 @@ use overlay_functions::checked_sum::{self, SUMMED_TYPE};
 use overlay_functions::moments::Formula;
 use overlay_sql::walk::Walk;
 
-use crate::aggregate_merge::AggregateMergeExec;
-use crate::row_count::RowCountExec;
-use crate::scan_source::{ScanSource, without_string_cast};
+use crate::operators::aggregate_merge::AggregateMergeExec;
+use crate::operators::row_count::RowCountExec;
+use crate::pushdown::scan_source::{ScanSource, without_string_cast};
 
 /// The maximum expected size of a leaf's states, equal to one message. It applies only if there are nearly as many
 /// groups as rows.

@@ -1,4 +1,4 @@
-//! Strategies for distributing a plan across the nodes: [`TreeExchange`], and the one in `super::mesh_plan`.
+//! Strategies for distributing a plan across the nodes: [`TreeExchange`], and the one in `super::mesh`.
 //!
 //! A strategy may insert operators into a physical plan and push parts of the plan into its leaves. It does not choose
 //! replicas or paths. It cannot lose rows silently, because it reads through leaves, whose coverage is checked.
@@ -12,9 +12,9 @@ use datafusion::physical_plan::ExecutionPlan;
 use overlay_engine::execution::leaf::OverlayScanExec;
 use overlay_sql::limits::allow_list::PhysicalRule;
 
-use crate::{
-    aggregate_pushdown, condition_pushdown, join_pushdown, shared_scan, string_views, top_k_filter, top_k_pushdown,
-};
+use crate::operators::shared_scan;
+use crate::pushdown::{aggregates, conditions, joins, top_k, top_k_filter};
+use crate::string_views;
 
 type Optimize = fn(Arc<dyn ExecutionPlan>, &ConfigOptions) -> Result<Arc<dyn ExecutionPlan>>;
 
@@ -57,17 +57,17 @@ impl ExchangeStrategy for TreeExchange {
     /// Runs the pushdown rules first, before other rules insert operators above the leaves.
     fn rules(&self, single_node_rules: Vec<PhysicalRule>) -> Vec<PhysicalRule> {
         let pushdown_rules = [
-            physical_rule("subquery_filters", |plan, _| condition_pushdown::push_subquery_filters(plan)),
-            physical_rule("aggregate_pushdown", |plan, _| aggregate_pushdown::optimize(plan)),
-            physical_rule("join_pushdown", |plan, _| join_pushdown::optimize(plan)),
-            physical_rule("top_pushdown", |plan, _| top_k_pushdown::optimize(plan)),
+            physical_rule("subquery_filters", |plan, _| conditions::push_subquery_filters(plan)),
+            physical_rule("aggregate_pushdown", |plan, _| aggregates::optimize(plan)),
+            physical_rule("join_pushdown", |plan, _| joins::optimize(plan)),
+            physical_rule("top_pushdown", |plan, _| top_k::optimize(plan)),
             physical_rule("top_k_filter", |plan, _| top_k_filter::optimize(plan)),
             physical_rule("annotate_leaves", |plan, _| annotate_leaves(plan)),
         ];
         let single_node_rules = single_node_rules.into_iter().flat_map(|rule| match rule.name() {
             "join_selection" => vec![
                 rule,
-                physical_rule("join_keys", |plan, _| condition_pushdown::push_join_keys(plan)),
+                physical_rule("join_keys", |plan, _| conditions::push_join_keys(plan)),
                 physical_rule("view_keys", |plan, _| string_views::with_view_keys(plan)),
             ],
             "SanityCheckPlan" => vec![rule, physical_rule("shared_scans", |plan, _| shared_scan::optimize(plan))],

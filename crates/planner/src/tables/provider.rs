@@ -28,7 +28,7 @@ use overlay_engine::wire_predicate::{self, WirePredicate};
 use overlay_sql::time_ranges::to_time_ranges;
 use overlay_sql::walk::Walk;
 
-use crate::string_in_list::to_in_list;
+use crate::tables::string_in_list::to_in_list;
 
 /// A table as seen by one query.
 #[derive(Debug)]

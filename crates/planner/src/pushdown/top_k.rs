@@ -19,7 +19,7 @@ use overlay_engine::execution::leaf::OverlayScanExec;
 use overlay_engine::message::{ColumnOrder, PartialStage, TopRows};
 use overlay_sql::walk::Walk;
 
-use crate::scan_source::ScanSource;
+use crate::pushdown::scan_source::ScanSource;
 
 /// The largest limit that is pushed down. Selecting more than half of a zone's rows is not worth the cost.
 pub(crate) const LIMIT_MAX: usize = 4096;

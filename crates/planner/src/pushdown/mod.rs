@@ -1,0 +1,16 @@
+//! Moves work towards the leaves, so that fewer rows travel and fewer are computed on the Leader.
+//!
+//! - [`aggregates`] and [`top_k`] move a grouping or a top-k selection to the scanning nodes.
+//! - `joins` also moves the joins below them there.
+//! - `early_grouping` splits a grouping so that a part can be pushed down.
+//! - `conditions` passes the results of subqueries and the keys of joins to leaves.
+//! - `top_k_filter` discards rows before a window or a sort of which only the first rows are wanted.
+//! - `scan_source` expresses an operator's input over the table that its leaf reads.
+
+pub mod aggregates;
+pub(crate) mod conditions;
+pub(crate) mod early_grouping;
+pub(crate) mod joins;
+mod scan_source;
+pub mod top_k;
+pub(crate) mod top_k_filter;

@@ -1,0 +1,7 @@
+//! Plans the views that a statement reads.
+//!
+//! - [`stored`] plans those of `CREATE VIEW`, and registers all views in the query's session.
+//! - [`built_in`] creates those that an extension defines for every suitable table.
+
+pub mod built_in;
+pub mod stored;
