@@ -4,23 +4,23 @@ use arrow::array::{BooleanArray, RecordBatch};
 use arrow::datatypes::SchemaRef;
 use overlay_import::{Select, SelectPlanner};
 use overlay_planner::row_select::RowSelect;
-use overlay_planner::session::Engine;
+use overlay_planner::session::Planner;
 use overlay_sql::error::planner_message;
 
 /// Plans the `select` of a spec with the SQL engine.
 pub struct EnginePlanner;
 
-struct EngineSelect(RowSelect);
+struct PlannedSelect(RowSelect);
 
 impl SelectPlanner for EnginePlanner {
     fn plan(&self, sql: &str, input: SchemaRef) -> Result<Box<dyn Select>, String> {
-        // Expressions are evaluated outside a plan, so they use neither the engine's memory pool nor its threads.
-        let engine = Engine::new(0, 1, super::extension()).map_err(|error| error.to_string())?;
-        Ok(Box::new(EngineSelect(RowSelect::plan(&engine, sql, &input).map_err(|error| error.to_string())?)))
+        // Expressions are evaluated outside a plan, so they use neither the planner's memory pool nor its threads.
+        let planner = Planner::new(0, 1, super::extension()).map_err(|error| error.to_string())?;
+        Ok(Box::new(PlannedSelect(RowSelect::plan(&planner, sql, &input).map_err(|error| error.to_string())?)))
     }
 }
 
-impl Select for EngineSelect {
+impl Select for PlannedSelect {
     fn schema(&self) -> SchemaRef {
         self.0.schema()
     }

@@ -45,7 +45,7 @@ pub use daily_rules::Rules;
 pub use import_select::EnginePlanner;
 pub use wide::WideTable;
 
-/// Returns the air-quality functions and views, for [`Engine::new`](overlay_planner::session::Engine::new).
+/// Returns the air-quality functions and views, for [`Planner::new`](overlay_planner::session::Planner::new).
 pub fn extension() -> Extension {
     let sql = SqlExtension {
         scalar_functions: functions::functions(),

@@ -23,7 +23,7 @@ use overlay_membership::known_hosts::KnownHosts;
 use overlay_membership::probing::{BindError, GossipPort, Prober};
 use overlay_membership::token_authority::LeaderAuthority;
 use overlay_membership::{Membership, ProcessProperties, has_stored_list};
-use overlay_planner::session::Engine;
+use overlay_planner::session::Planner;
 use overlay_results::billing::Billing;
 use overlay_results::query_registry::QueryRegistry;
 use overlay_results::spill::ResultWriter;
@@ -222,7 +222,7 @@ impl Node {
             lines_rejected: Arc::default(),
         };
         let monitor = Arc::new(Monitor::new(status_view.clone(), Arc::clone(&environment.connector), key.clone()));
-        runner.planner.engine().set_system_schema(Arc::new(SystemTables(Arc::downgrade(&monitor))));
+        runner.planner.inner().set_system_schema(Arc::new(SystemTables(Arc::downgrade(&monitor))));
         let operator = Arc::new(Operator::new(Arc::clone(&monitor), Arc::clone(&log)));
         let client_api = |forwarder| ClientApi {
             queries: QueryService::new(Arc::clone(&runner)),
@@ -451,8 +451,8 @@ fn query_runner(
     let sql = SqlThreads::start(environment.threads, threads, Arc::clone(clock));
     let memory = usize::try_from(config.limits.memory_bytes_max).unwrap_or(usize::MAX);
     // Use at least two DataFusion partitions: with one, parallel plans would have a different shape for no gain.
-    let engine =
-        Engine::new(memory, threads.max(2), overlay_air_quality::extension()).map_err(|error| startup_error(&error))?;
+    let planner = Planner::new(memory, threads.max(2), overlay_air_quality::extension())
+        .map_err(|error| startup_error(&error))?;
     let cache = environment.shares_host_resources.then(|| HostCache::join(config)).flatten();
     let relay = Arc::new(ScanRelay {
         node_id: node.me().clone(),
@@ -462,7 +462,7 @@ fn query_runner(
         clock: Arc::clone(clock),
         work_clock: environment.threads.work_clock(clock),
 
-        functions: engine.functions(),
+        functions: planner.functions(),
         cache: cache.clone().map(|cache| cache as Arc<_>),
     });
     let open_spill_dir = |name: &str, bytes_max: u64| {
@@ -494,7 +494,7 @@ fn query_runner(
         Arc::clone(&relay),
         Arc::clone(&billing),
         Arc::clone(queues),
-        engine,
+        planner,
         forwarding.into(),
     );
     Ok(QueryRunner {

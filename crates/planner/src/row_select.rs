@@ -25,7 +25,7 @@ use overlay_sql::policy;
 use overlay_sql::semantics::output_names::with_unique_names;
 use overlay_sql::walk::any_node;
 
-use crate::session::{Engine, PlanError, plan_sql};
+use crate::session::{PlanError, Planner, plan_sql};
 
 /// The name of the only table.
 const INPUT: &str = "input";
@@ -49,11 +49,11 @@ impl RowSelect {
     ///
     /// # Errors
     /// Fails if the statement is invalid, or if it combines, orders or counts rows.
-    pub fn plan(engine: &Engine, sql: &str, input: &SchemaRef) -> Result<RowSelect, PlanError> {
+    pub fn plan(planner: &Planner, sql: &str, input: &SchemaRef) -> Result<RowSelect, PlanError> {
         let input = plain_schema(input);
-        let state = session(engine, &input)?;
+        let state = session(planner, &input)?;
         let names = [INPUT.to_owned()];
-        let planned = plan_sql(&state, &engine.extension.sql, &names, sql, policy::parse(sql, &[])?).now_or_never();
+        let planned = plan_sql(&state, &planner.extension.sql, &names, sql, policy::parse(sql, &[])?).now_or_never();
         let logical = planned.ok_or_else(|| PlanError::Failed("the catalog did not respond at once".to_owned()))??;
         if any_node(&logical, |node| Ok(!is_row_by_row(node)))? {
             return Err(not_row_by_row());
@@ -155,14 +155,14 @@ fn not_row_by_row() -> PlanError {
 }
 
 /// Returns a session whose only table is the input.
-fn session(engine: &Engine, input: &SchemaRef) -> Result<SessionState> {
+fn session(planner: &Planner, input: &SchemaRef) -> Result<SessionState> {
     let schema = Arc::new(MemorySchemaProvider::new());
     let catalog = Arc::new(MemoryCatalogProvider::new());
     schema.register_table(INPUT.to_owned(), Arc::new(EmptyTable::new(Arc::clone(input))))?;
     catalog.register_schema(SCHEMA, schema)?;
     let catalogs = Arc::new(MemoryCatalogProviderList::new());
     catalogs.register_catalog(CATALOG.to_owned(), catalog);
-    let mut state = engine.state.clone();
+    let mut state = planner.state.clone();
     state.register_catalog_list(catalogs);
     state.mark_start_execution();
     Ok(state)
@@ -185,7 +185,7 @@ mod tests {
         let site: ArrayRef = Arc::new(DictionaryArray::<Int32Type>::from_iter(["a", "b", "a", "a"]));
         let value: ArrayRef = Arc::new(Int64Array::from(vec![Some(1), Some(2), None, Some(4)]));
         let input = RecordBatch::try_from_iter([("site", site), ("value", value)]).unwrap();
-        let select = RowSelect::plan(&Engine::new(1 << 20, 1, Default::default()).unwrap(), sql, &input.schema());
+        let select = RowSelect::plan(&Planner::new(1 << 20, 1, Default::default()).unwrap(), sql, &input.schema());
         select.map_err(|error| error.to_string())?.apply(&input).map_err(|error| error.to_string())
     }
 

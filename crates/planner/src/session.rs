@@ -1,7 +1,7 @@
 //! Plans queries.
 //!
 //! Each query has its own session. All sessions of a process share one runtime environment, which has a memory pool and
-//! an empty object-store registry, so that no file can be read. Only [`Engine::plan_spilling`] uses the disk.
+//! an empty object-store registry, so that no file can be read. Only [`Planner::plan_spilling`] uses the disk.
 
 use std::panic::AssertUnwindSafe;
 use std::sync::{Arc, OnceLock};
@@ -170,7 +170,7 @@ struct MetadataSchemas {
 }
 
 /// The planner state that all sessions of a process share.
-pub struct Engine {
+pub struct Planner {
     /// The template for per-query sessions. It has the functions and rules but no tables.
     pub(crate) state: SessionState,
     mesh_state: OnceLock<SessionState>,
@@ -184,9 +184,9 @@ pub struct Engine {
     system_schema: OnceLock<Arc<dyn SchemaProvider>>,
 }
 
-impl Engine {
-    /// Creates an engine. `memory_bytes_max` limits the total memory of all plans in the process.
-    pub fn new(memory_bytes_max: usize, target_partitions: usize, extension: Extension) -> Result<Engine> {
+impl Planner {
+    /// Creates a planner. `memory_bytes_max` limits the total memory of all plans in the process.
+    pub fn new(memory_bytes_max: usize, target_partitions: usize, extension: Extension) -> Result<Planner> {
         let runtime = RuntimeEnvBuilder::new()
             .with_memory_pool(Arc::new(FairSpillPool::new(memory_bytes_max)))
             .with_disk_manager_builder(DiskManagerBuilder::default().with_mode(DiskManagerMode::Disabled))
@@ -195,7 +195,7 @@ impl Engine {
         let state = session_state(runtime, target_partitions, &TreeExchange, &extension);
         let task_context = Arc::new(allowed_functions_context(&state, &extension));
         let fast_path = FastPathPlanner::default();
-        Ok(Engine {
+        Ok(Planner {
             state,
             mesh_state: OnceLock::new(),
             task_context,
@@ -225,7 +225,7 @@ impl Engine {
     }
 
     /// Disables the named optimizer rules. Tests use this to find rules that change a result instead of only its speed.
-    pub fn without_rules(self, names: &[String]) -> Engine {
+    pub fn without_rules(self, names: &[String]) -> Planner {
         let is_enabled = |name: &str| !names.iter().any(|disabled| disabled == name);
         let logical = self.state.optimizers().iter().filter(|rule| is_enabled(rule.name())).cloned().collect();
         let physical =
@@ -234,7 +234,7 @@ impl Engine {
             .with_optimizer_rules(logical)
             .with_physical_optimizer_rules(physical)
             .build();
-        Engine { state, ..self }
+        Planner { state, ..self }
     }
 
     /// Returns a context with the allow-listed functions, which predicates and the stages of a mesh plan may call.

@@ -24,7 +24,7 @@ use overlay_engine::exchange::coverage::PartitionOutcome;
 use overlay_engine::exchange::leaf_reader::{LeafReader, LeafRows, ReadError};
 use overlay_engine::message::{PartialStage, ScanMessage, ScanRequest};
 use overlay_engine::scan::Output;
-use overlay_planner::session::Engine;
+use overlay_planner::session::Planner;
 use overlay_scheduler::cancellation::CancelToken;
 
 use crate::support::cluster::WAIT_TIMEOUT;
@@ -57,8 +57,8 @@ enum SeedOutcome {
     DuplicateDetected,
 }
 
-async fn check_seed(seed: u64, engine: &Engine) -> SeedOutcome {
-    let (cluster, _relays) = generate_cluster(seed, engine, FaultMode::Random);
+async fn check_seed(seed: u64, planner: &Planner) -> SeedOutcome {
+    let (cluster, _relays) = generate_cluster(seed, planner, FaultMode::Random);
     let mut random = Rng::with_seed(seed ^ 0x5eed);
     let all_rows = sorted(cluster.rows.values().flatten().copied());
     let limit = (random.u8(0..4) == 0).then(|| random.u64(0..all_rows.len() as u64 + 20));
@@ -131,8 +131,8 @@ fn seeds() -> impl Iterator<Item = u64> {
     (0..SEEDS).filter(move |_| replay_seed.is_none()).chain(replay_seed)
 }
 
-fn engine() -> Engine {
-    Engine::new(1 << 20, 1, Default::default()).expect("the engine can be created")
+fn planner() -> Planner {
+    Planner::new(1 << 20, 1, Default::default()).expect("the planner can be created")
 }
 
 /// A guard that prints the seed if the test panics.
@@ -148,11 +148,11 @@ impl Drop for SeedGuard {
 
 #[tokio::test]
 async fn every_row_arrives_once_or_its_partition_is_reported_missing() {
-    let engine = engine();
+    let planner = planner();
     let mut outcomes: BTreeMap<SeedOutcome, usize> = BTreeMap::new();
     for seed in seeds() {
         let _guard = SeedGuard(seed);
-        *outcomes.entry(check_seed(seed, &engine).await).or_default() += 1;
+        *outcomes.entry(check_seed(seed, &planner).await).or_default() += 1;
     }
     // The test is only meaningful if the seeds produce every kind of outcome.
     let is_replay = std::env::var("OVERLAY_SEED").is_ok();
@@ -162,10 +162,10 @@ async fn every_row_arrives_once_or_its_partition_is_reported_missing() {
 
 #[tokio::test]
 async fn result_is_complete_without_faults() {
-    let engine = engine();
+    let planner = planner();
     for seed in seeds() {
         let _guard = SeedGuard(seed);
-        let (cluster, _relays) = generate_cluster(seed, &engine, FaultMode::Random);
+        let (cluster, _relays) = generate_cluster(seed, &planner, FaultMode::Random);
         let has_faults =
             |cluster: &SimulatedCluster| cluster.traffic.faults.lock().unwrap().iter().any(|fault| *fault != "none");
         let mut reader = LeafReader::new(cluster.context(false), cluster.leaf(None));
@@ -235,11 +235,11 @@ async fn read_naively(cluster: &SimulatedCluster) -> Vec<i64> {
 
 #[tokio::test]
 async fn naive_reader_duplicates_and_loses_rows() {
-    let engine = engine();
+    let planner = planner();
     let mut duplicated = 0;
     let mut lost = 0;
     for seed in 0..SEEDS / 4 {
-        let (cluster, _relays) = generate_cluster(seed, &engine, FaultMode::Random);
+        let (cluster, _relays) = generate_cluster(seed, &planner, FaultMode::Random);
         let rows = read_naively(&cluster).await;
         let all_rows = sorted(cluster.rows.values().flatten().copied());
         duplicated += usize::from(!is_unique(&rows));
@@ -252,12 +252,12 @@ async fn naive_reader_duplicates_and_loses_rows() {
 /// returns a wrong result for the same history.
 #[tokio::test]
 async fn one_cut_link_loses_no_rows_with_two_replicas() {
-    let engine = engine();
+    let planner = planner();
     let mut cut_runs = 0;
     let mut naive_wrong_runs = 0;
     for seed in seeds() {
         let _guard = SeedGuard(seed);
-        let (cluster, _relays) = generate_cluster(seed, &engine, FaultMode::OneCut);
+        let (cluster, _relays) = generate_cluster(seed, &planner, FaultMode::OneCut);
         let all_rows = sorted(cluster.rows.values().flatten().copied());
         let mut reader = LeafReader::new(cluster.context(false), cluster.leaf(None));
         let mut rows = Vec::new();
@@ -266,7 +266,7 @@ async fn one_cut_link_loses_no_rows_with_two_replicas() {
         }
         assert_eq!(sorted(rows), all_rows);
         cut_runs += u64::from(cluster.was_cut());
-        let (cluster, _relays) = generate_cluster(seed, &engine, FaultMode::OneCut);
+        let (cluster, _relays) = generate_cluster(seed, &planner, FaultMode::OneCut);
         naive_wrong_runs += u64::from(read_naively(&cluster).await != all_rows);
     }
     println!("{cut_runs} cut in mid-stream, {naive_wrong_runs} wrong with the naive reader");
@@ -279,11 +279,11 @@ async fn one_cut_link_loses_no_rows_with_two_replicas() {
 
 #[tokio::test]
 async fn persistently_corrupt_rows_are_not_retried_forever() {
-    let engine = engine();
+    let planner = planner();
     let mut missing = 0;
     for seed in 0..60 {
         let _guard = SeedGuard(seed);
-        let (cluster, _relays) = generate_cluster(seed, &engine, FaultMode::Always(Fault::CorruptAll));
+        let (cluster, _relays) = generate_cluster(seed, &planner, FaultMode::Always(Fault::CorruptAll));
         // The corrupt rows count toward the limit, so each hop skips its remaining zones and the reader has to retry.
         let mut reader = LeafReader::new(cluster.context(false), cluster.leaf(Some(5)));
         let drain = async {
@@ -302,7 +302,7 @@ type Groups = BTreeMap<i64, (i64, i64)>;
 /// Runs a partial aggregate whose states are merged along the route. Returns the groups and the missing partitions.
 async fn run_grouping(
     cluster: &SimulatedCluster,
-    engine: &Engine,
+    planner: &Planner,
     allow_partial: bool,
 ) -> Result<(Groups, Vec<PartitionId>), ReadError> {
     let table_schema = &Arc::clone(row_table().arrow());
@@ -315,7 +315,8 @@ async fn run_grouping(
         PartialState { kind: StateKind::Sum, arguments: vec![to_wire(&row)] },
     ];
     let aggregate = PartialAggregate { keys: vec![to_wire(&digit)], extra_keys: 0, states };
-    let schema = aggregate.bind(&engine.functions(), table_schema).expect("scanning nodes accept the aggregate").schema;
+    let schema =
+        aggregate.bind(&planner.functions(), table_schema).expect("scanning nodes accept the aggregate").schema;
     let mut merger = GroupMerger::new(&schema, 1, &[FinalAggregate::Count, FinalAggregate::IntegerSum]);
     let leaf = cluster.staged_leaf(PartialStage::Aggregate(aggregate), schema);
     let context = cluster.context(allow_partial);
@@ -345,7 +346,7 @@ fn expected_groups<'a>(rows: impl Iterator<Item = &'a Vec<i64>>) -> Groups {
 
 #[tokio::test]
 async fn groups_count_every_row_once_wherever_they_are_merged() {
-    let engine = engine();
+    let planner = planner();
     let mut complete = 0;
     let mut partial = 0;
     let mut rejected = 0;
@@ -354,8 +355,8 @@ async fn groups_count_every_row_once_wherever_they_are_merged() {
     let mut calls = 0;
     for seed in seeds() {
         let _guard = SeedGuard(seed);
-        let (cluster, _relays) = generate_cluster(seed, &engine, FaultMode::Random);
-        let outcome = run_grouping(&cluster, &engine, seed % 2 == 0).await;
+        let (cluster, _relays) = generate_cluster(seed, &planner, FaultMode::Random);
+        let outcome = run_grouping(&cluster, &planner, seed % 2 == 0).await;
         let faults = cluster.traffic.faults.lock().unwrap().clone();
         if faults.iter().all(|fault| *fault == "none") {
             blocks += cluster.traffic.blocks.load(Ordering::Relaxed);

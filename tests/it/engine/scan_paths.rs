@@ -28,7 +28,7 @@ use overlay_ingest::{Dataset, parse_date, progress};
 use overlay_node::query::coverage_check::verify;
 use overlay_planner::plan_cache::{PLANS_BYTES_MAX, PLANS_MAX, RowSelection};
 use overlay_planner::query_plan::QueryPlan;
-use overlay_planner::session::Engine;
+use overlay_planner::session::Planner;
 use overlay_planner::session::Query;
 use overlay_rpc::peer_link::PeerLinks;
 use overlay_scheduler::cancellation::CancelToken;
@@ -45,7 +45,7 @@ const HOUR: Duration = Duration::from_secs(3600);
 pub(crate) struct SingleNodeFixture {
     pub relay: Arc<ScanRelay>,
     pub cluster_view: Arc<dyn ClusterStateSource>,
-    pub engine: Engine,
+    pub planner: Planner,
     pub time_zone: TimeZone,
     table: PinnedTable,
 }
@@ -55,7 +55,7 @@ pub(crate) fn relay(
     node_id: NodeId,
     store: Arc<Store>,
     remote: Arc<dyn RemoteScan>,
-    engine: &Engine,
+    planner: &Planner,
 ) -> Arc<ScanRelay> {
     Arc::new(ScanRelay {
         node_id,
@@ -65,7 +65,7 @@ pub(crate) fn relay(
         clock: Arc::new(|| Moment::START),
         work_clock: Arc::new(|| Moment::START),
 
-        functions: engine.functions(),
+        functions: planner.functions(),
         cache: None,
     })
 }
@@ -114,8 +114,8 @@ fn with_edge_case_values(partition: Partition, high_cardinality: bool, random: &
     Partition { stats: batch_stats(&partition.schema, &batch), batch, ..partition }
 }
 
-pub(crate) fn engine() -> Engine {
-    Engine::new(64 << 20, 2, overlay_air_quality::extension()).expect("the engine can be created")
+pub(crate) fn planner() -> Planner {
+    Planner::new(64 << 20, 2, overlay_air_quality::extension()).expect("the planner can be created")
 }
 
 pub(crate) fn pin_partition(partition: &Partition) -> PinnedPartition {
@@ -175,28 +175,28 @@ impl SingleNodeFixture {
     }
 
     pub(crate) fn from_table(store: Arc<Store>, table: PinnedTable) -> SingleNodeFixture {
-        let engine = engine();
-        let relay = relay("alone".into(), store, Arc::new(PeerLinks::default()), &engine);
+        let planner = planner();
+        let relay = relay("alone".into(), store, Arc::new(PeerLinks::default()), &planner);
         SingleNodeFixture {
             cluster_view: fixed_cluster_view(std::slice::from_ref(&relay), Graph::default()),
             relay,
-            engine,
+            planner,
             time_zone: TimeZone::UTC,
             table,
         }
     }
 
-    /// Returns a node with the same data and another engine.
-    pub(crate) fn with_engine(&self, engine: Engine) -> SingleNodeFixture {
+    /// Returns a node with the same data and another planner.
+    pub(crate) fn with_planner(&self, planner: Planner) -> SingleNodeFixture {
         SingleNodeFixture {
             relay: relay(
                 self.relay.node_id.clone(),
                 Arc::clone(&self.relay.store),
                 Arc::clone(&self.relay.remote),
-                &engine,
+                &planner,
             ),
             cluster_view: Arc::clone(&self.cluster_view),
-            engine,
+            planner,
             time_zone: self.time_zone,
             table: self.table.clone(),
         }
@@ -241,7 +241,7 @@ impl SingleNodeFixture {
             meter: Arc::default(),
         });
         let selection = RowSelection { time_zone: self.time_zone, ..RowSelection::default() };
-        let plan = self.engine.plan(&context, &Query::Sql(sql), selection).await;
+        let plan = self.planner.plan(&context, &Query::Sql(sql), selection).await;
         Ok((context, plan.map_err(|error| error.to_string())?))
     }
 
@@ -346,13 +346,13 @@ async fn cached_plan_reads_the_data_of_the_current_query() {
         assert!(results[0].is_ok() && results[0] != results[1], "{sql}: {results:?}");
         expected.push(results);
     }
-    // Each engine now plans for the other's data.
-    std::mem::swap(&mut first_node.engine, &mut second_node.engine);
+    // Each planner now plans for the other's data.
+    std::mem::swap(&mut first_node.planner, &mut second_node.planner);
     for (sql, expected) in statements.into_iter().zip(expected) {
         let results = [first_node.query(sql, ScanPath::Any).await, second_node.query(sql, ScanPath::Any).await];
         assert_eq!(results, expected, "{sql}");
     }
-    assert_eq!(first_node.engine.plan_cache_metrics().entries, statements.len() as u64);
+    assert_eq!(first_node.planner.plan_cache_metrics().entries, statements.len() as u64);
 
     // A cached plan must not reuse the `now()` of an earlier query.
     let now = "SELECT now() FROM observations LIMIT 1";
@@ -362,7 +362,7 @@ async fn cached_plan_reads_the_data_of_the_current_query() {
         let sql = format!("SELECT max(aqi) + {number} FROM observations");
         first_node.query(&sql, ScanPath::Any).await.expect("the query succeeds");
     }
-    assert_eq!(first_node.engine.plan_cache_metrics().entries, PLANS_MAX as u64);
+    assert_eq!(first_node.planner.plan_cache_metrics().entries, PLANS_MAX as u64);
 
     // A short statement can produce a large plan, so the cache also limits its total size.
     let sum = ["aqi"; 100].join(" + ");
@@ -373,7 +373,7 @@ async fn cached_plan_reads_the_data_of_the_current_query() {
         );
         first_node.query(&sql, ScanPath::Any).await.expect("the query succeeds");
     }
-    let stats = first_node.engine.plan_cache_metrics();
+    let stats = first_node.planner.plan_cache_metrics();
     assert!((1..PLANS_MAX as u64).contains(&stats.entries), "{stats:?}");
     assert!(stats.bytes <= PLANS_BYTES_MAX as u64, "{stats:?}");
 }

@@ -9,7 +9,7 @@ use overlay_core::TableSchema;
 use overlay_core::table::{ColumnDef, ColumnRole, TableDefinition};
 use overlay_engine::message::ScanPath;
 use overlay_ingest::airnow::generate::{GenerateOptions, generate};
-use overlay_planner::session::Engine;
+use overlay_planner::session::Planner;
 use overlay_storage::Layout;
 
 use super::scan_paths::{IngestedDataset, SingleNodeFixture};
@@ -141,14 +141,14 @@ async fn long_series_are_reduced_in_parts_and_windows_need_little_memory() {
                FROM observations GROUP BY unit";
     assert_eq!(check(&node, sql, 1).await, 3);
 
-    let engine = Engine::new(12 << 20, 1, overlay_air_quality::extension()).expect("the engine can be created");
-    let small = node.with_engine(engine);
+    let planner = Planner::new(12 << 20, 1, overlay_air_quality::extension()).expect("the planner can be created");
+    let small = node.with_planner(planner);
     let sql = "SELECT count(*), max(previous) FROM (SELECT lag(concentration) OVER (PARTITION BY full_aqs_id, parameter \
                ORDER BY utc) AS previous FROM observations)";
     assert_eq!(small.query(sql, ScanPath::Any).await, Ok(node.query(sql, ScanPath::Reference).await.expect(sql)));
 
     // Copying these five columns would take 3.3 MB.
-    let smaller = node.with_engine(Engine::new(3 << 20, 1, Default::default()).expect("the engine can be created"));
+    let smaller = node.with_planner(Planner::new(3 << 20, 1, Default::default()).expect("the planner can be created"));
     let sql = "SELECT full_aqs_id, median(concentration + raw_concentration + aqi + category), max(utc) \
                FROM observations GROUP BY 1";
     assert_eq!(smaller.query(sql, ScanPath::Any).await, Ok(node.query(sql, ScanPath::Any).await.expect(sql)));

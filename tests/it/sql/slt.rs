@@ -143,7 +143,7 @@ fn is_upstream(record: &Record<DefaultColumnType>) -> bool {
 /// Returns the failures of one file.
 async fn run_file(path: &Path, fixture: &SingleNodeFixture) -> Vec<String> {
     let mut overlay_runner =
-        Runner::new(|| ready(Ok(OverlaySession(fixture.with_engine(crate::engine::scan_paths::engine())))));
+        Runner::new(|| ready(Ok(OverlaySession(fixture.with_planner(crate::engine::scan_paths::planner())))));
     let mut upstream_runner = Runner::new(|| ready(Ok(UpstreamSession(SessionContext::new()))));
     let mut failures = Vec::new();
     let mut tables = String::new();

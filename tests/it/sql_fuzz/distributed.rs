@@ -83,7 +83,7 @@ fn connect(reader: &mut SingleNodeFixture, stores: &[Arc<Store>], parents: &[usi
     let mut relays = Vec::new();
     for node in (0..=node_count).rev() {
         let remote = Arc::new(children.remove(&node).unwrap_or_default());
-        let node_relay = relay(id(node), Arc::clone(&stores[node]), remote, &reader.engine);
+        let node_relay = relay(id(node), Arc::clone(&stores[node]), remote, &reader.planner);
         let remaining = AtomicIsize::new(
             failure
                 .filter(|(failed_node, _)| *failed_node == node)

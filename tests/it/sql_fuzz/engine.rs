@@ -14,7 +14,7 @@ use tokio::runtime::Runtime;
 use super::distributed::{distribute, distribute_over_six};
 use super::results::ComparableResult;
 use crate::engine::random_schemas::assert_plans_use_fast_paths;
-use crate::engine::scan_paths::{SingleNodeFixture, engine};
+use crate::engine::scan_paths::{SingleNodeFixture, planner};
 use crate::support::stored_table::StoredTable;
 
 /// A query takes milliseconds, so one that takes this long has hung.
@@ -49,7 +49,7 @@ impl EngineUnderTest {
 
     /// Returns an engine over the same rows whose planner lacks the given optimizer rules.
     pub fn without_rules(&self, rules: &[String]) -> EngineUnderTest {
-        EngineUnderTest::from_node(self.node.with_engine(engine().without_rules(rules)))
+        EngineUnderTest::from_node(self.node.with_planner(planner().without_rules(rules)))
     }
 
     /// Moves the rows to a random tree of other nodes; see [`distribute`].

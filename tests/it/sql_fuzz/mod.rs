@@ -56,7 +56,7 @@ mod windows;
 use std::rc::Rc;
 use std::time::Duration;
 
-use crate::engine::scan_paths::engine;
+use crate::engine::scan_paths::planner;
 use crate::support::stored_table::StoredTable;
 use checks::{RuleCheck, check_distributed, check_identity, check_with_duckdb, check_with_oracle};
 use engine::{EngineUnderTest, LocalEngine};
@@ -117,11 +117,11 @@ fn for_each_table(
 /// Runs the four checks that share a grammar on the statements of these seeds. The DuckDB check runs only if
 /// `with_duckdb` is set.
 fn run_checks(schemas: Schemas, seeds: &[u64], with_duckdb: bool) -> Report {
-    let engine = engine();
+    let planner = planner();
     let mut duckdb = with_duckdb.then(SqlOracle::duckdb_without_time_zones);
     for_each_table(schemas, &data::days(), seeds, |Round { table, names, seeds, shrink_time }| {
         let engine_under_test = Rc::new(EngineUnderTest::new(table));
-        let rules = RuleCheck::new(Rc::clone(&engine_under_test), &engine.rules());
+        let rules = RuleCheck::new(Rc::clone(&engine_under_test), &planner.rules());
         duckdb.iter_mut().for_each(|duckdb| duckdb.load(table));
         let local = LocalEngine::new(table);
         let mut distributed = EngineUnderTest::new(table);

@@ -30,7 +30,7 @@ use overlay_engine::storage::statistics::ZoneMap;
 use overlay_engine::storage::store::{MemoryPartition, Store};
 use overlay_engine::storage::zone::Zone;
 use overlay_engine::storage::zone_index::ZoneIndex;
-use overlay_planner::session::Engine;
+use overlay_planner::session::Planner;
 use overlay_scheduler::cancellation::CancelToken;
 use overlay_scheduler::executor::InlinePool;
 
@@ -172,7 +172,7 @@ pub type SharedRelays = Arc<OnceLock<BTreeMap<NodeId, Arc<ScanRelay>>>>;
 
 /// Generates the cluster for a seed. The caller must keep the returned `SharedRelays` alive, because links hold weak
 /// references to it.
-pub fn generate_cluster(seed: u64, engine: &Engine, fault_mode: FaultMode) -> (SimulatedCluster, SharedRelays) {
+pub fn generate_cluster(seed: u64, planner: &Planner, fault_mode: FaultMode) -> (SimulatedCluster, SharedRelays) {
     let mut rng = Rng::with_seed(seed);
     let ids: Vec<NodeId> = (0..rng.usize(4..=9)).map(|n| NodeId::from(format!("n{n}").as_str())).collect();
     let graph = connected_graph(&mut rng, &ids, fault_mode == FaultMode::OneCut);
@@ -203,7 +203,7 @@ pub fn generate_cluster(seed: u64, engine: &Engine, fault_mode: FaultMode) -> (S
             clock: Arc::new(|| Moment::START),
             work_clock: Arc::new(|| Moment::START),
 
-            functions: engine.functions(),
+            functions: planner.functions(),
             cache: None,
         })
     };

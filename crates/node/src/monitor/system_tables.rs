@@ -27,7 +27,7 @@ use super::Monitor;
 
 const NAMES: [&str; 3] = ["nodes", "partitions", "queries"];
 
-/// The `system` schema. The reference is weak because the monitor owns the engine.
+/// The `system` schema. The reference is weak because the monitor owns the planner.
 #[derive(Debug)]
 pub(crate) struct SystemTables(pub Weak<Monitor>);
 

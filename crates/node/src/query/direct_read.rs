@@ -136,7 +136,7 @@ impl Read {
         let Read { runner, context, share, .. } = self;
         let me = runner.node.me();
         let query = Query::Sql(&self.sql);
-        let plan = self.compute(Box::pin(runner.planner.engine().plan(context, &query, self.selection))).await;
+        let plan = self.compute(Box::pin(runner.planner.inner().plan(context, &query, self.selection))).await;
         let mut plan = plan.map_err(|error| plan_failure(error, me))?;
         let meter = Arc::clone(&context.meter);
         let token = context.cancel_token.clone();

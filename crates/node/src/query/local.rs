@@ -29,7 +29,7 @@ use overlay_engine::message::{ScanMessage, ScanPath, ScanRequest};
 use overlay_engine::storage::store::{MemoryPartition, Store};
 use overlay_membership::unassigned_days::{UnassignedDay, UnassignedDaySet};
 use overlay_planner::plan_cache::RowSelection;
-use overlay_planner::session::Engine;
+use overlay_planner::session::Planner;
 use overlay_runtime::version::PROTOCOL_VERSION;
 use overlay_scheduler::cancellation::CancelToken;
 use overlay_scheduler::cpu_pool::CpuPool;
@@ -45,7 +45,7 @@ use crate::configured::local_partitions::LocalDataset;
 /// A query engine over the data of all configured teams, loaded into this process.
 pub struct LocalQueryEngine {
     relay: Arc<ScanRelay>,
-    engine: Engine,
+    planner: Planner,
     /// Indexed by table id, as is `unassigned`.
     tables: Arc<Vec<PinnedTable>>,
     unassigned: Vec<UnassignedDaySet>,
@@ -93,7 +93,7 @@ impl LocalQueryEngine {
         let engine_error = |error: &dyn std::fmt::Display| NodeError::Engine(error.to_string());
 
         let threads = std::thread::available_parallelism().map_or(1, usize::from);
-        let engine = Engine::new(memory_bytes_max, threads.max(2), overlay_air_quality::extension())
+        let planner = Planner::new(memory_bytes_max, threads.max(2), overlay_air_quality::extension())
             .map_err(|error| engine_error(&error))?;
         let started = Instant::now();
         let clock: Clock = Arc::new(move || Moment::after(started.elapsed()));
@@ -105,10 +105,10 @@ impl LocalQueryEngine {
             work_clock: overlay_runtime::threads::work_clock(Arc::clone(&clock)),
             clock,
 
-            functions: engine.functions(),
+            functions: planner.functions(),
             cache: None,
         });
-        Ok(LocalQueryEngine { relay, engine, tables: Arc::new(tables), unassigned: Vec::new(), data_warning: None })
+        Ok(LocalQueryEngine { relay, planner, tables: Arc::new(tables), unassigned: Vec::new(), data_warning: None })
     }
 
     /// Loads the partitions of a directory as another table.
@@ -175,7 +175,7 @@ impl LocalQueryEngine {
         });
         let query = overlay_air_quality::engine_query(kind, &self.tables, selection.time_zone)
             .map_err(|error| plan_failure(error, me))?;
-        let plan = self.engine.plan(&context, &query, selection).await.map_err(|error| plan_failure(error, me))?;
+        let plan = self.planner.plan(&context, &query, selection).await.map_err(|error| plan_failure(error, me))?;
         let planning_time = (self.relay.clock)().since(start);
         let schema = plan.schema();
         on_batch(&schema, None)?;

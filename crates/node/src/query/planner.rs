@@ -34,7 +34,7 @@ use overlay_membership::context::NodeContext;
 use overlay_membership::{AGREEMENT_TIMEOUT, STARTUP_GRACE};
 use overlay_planner::plan_cache::RowSelection;
 use overlay_planner::query_plan::QueryPlan;
-use overlay_planner::session::{Engine, PlanError, catch_panic};
+use overlay_planner::session::{PlanError, Planner, catch_panic};
 use overlay_results::billing::Billing;
 use overlay_scheduler::cancellation::{CancelReason, CancelToken};
 use overlay_scheduler::share::Share;
@@ -86,7 +86,7 @@ pub struct QueryPlanner {
     queues: Arc<Queues>,
     /// The trait object hides DataFusion's recursive plan types. Otherwise, the compiler proves that they are `Send` for
     /// each async trait method that can reach this field, which takes up to 20 s per method.
-    engine: Box<dyn Deref<Target = Engine> + Send + Sync>,
+    planner: Box<dyn Deref<Target = Planner> + Send + Sync>,
     /// The strategy for new queries.
     pub(super) forwarding: Mutex<Arc<dyn Forwarding>>,
     /// Numbers the query contexts; see [`QueryContext::rotation`].
@@ -109,7 +109,7 @@ impl QueryPlanner {
         relay: Arc<ScanRelay>,
         billing: Arc<Billing>,
         queues: Arc<Queues>,
-        engine: Engine,
+        planner: Planner,
         forwarding: Arc<dyn Forwarding>,
     ) -> QueryPlanner {
         QueryPlanner {
@@ -118,14 +118,15 @@ impl QueryPlanner {
             node,
             relay,
             billing,
-            engine: Box::new(Box::new(engine)),
+            planner: Box::new(Box::new(planner)),
             forwarding: Mutex::new(forwarding),
             query_counter: AtomicU64::new(0),
         }
     }
 
-    pub(crate) fn engine(&self) -> &Engine {
-        &self.engine
+    /// Returns the process-wide planner, which plans without pinning a catalog or waiting for the CPU pool.
+    pub(crate) fn inner(&self) -> &Planner {
+        &self.planner
     }
 
     /// Waits until this node's catalog is current, so that neither a plan nor a cached result is stale.
@@ -172,7 +173,7 @@ impl QueryPlanner {
             let planning_started_at = self.node.now();
             let planning = Box::pin(async {
                 let query = overlay_air_quality::engine_query(&spec.kind, &context.tables, spec.time_zone)?;
-                self.engine.plan(&context, &query, row_selection(spec)).await
+                self.planner.plan(&context, &query, row_selection(spec)).await
             });
             let plan = match self.run_planner(spec, &context, planning).await {
                 Err(failure) if !is_wait_over && names_unmerged_table(&failure, &catalog) => {
@@ -222,7 +223,7 @@ impl QueryPlanner {
     ) -> Result<(QueryPlan, StagedPlan), Failure> {
         let planning = Box::pin(catch_panic(async {
             let query = overlay_air_quality::engine_query(&spec.kind, &context.tables, spec.time_zone)?;
-            let plan = self.engine.plan_for_mesh(context, &query, row_selection(spec)).await?;
+            let plan = self.planner.plan_for_mesh(context, &query, row_selection(spec)).await?;
             let stages = StagedPlan::new(&plan, context, lost).await?;
             Ok((plan, stages))
         }));
@@ -238,10 +239,10 @@ impl QueryPlanner {
         schema: SchemaRef,
         files: OperatorSpill,
     ) -> Result<QueryPlan, Failure> {
-        let grant = self.engine.memory_grant().await;
+        let grant = self.planner.memory_grant().await;
         let planning = Box::pin(async {
             let query = overlay_air_quality::engine_query(&spec.kind, &context.tables, spec.time_zone)?;
-            self.engine.plan_spilling(context, &query, row_selection(spec), schema, grant, Arc::new(files)).await
+            self.planner.plan_spilling(context, &query, row_selection(spec), schema, grant, Arc::new(files)).await
         });
         self.run_planner(spec, context, planning).await
     }

@@ -193,7 +193,7 @@ impl StatusView {
         let (rows_per_s, bytes_per_s) = node.traffic.lock().per_second(node.now());
         let pid = std::process::id();
         let rows_held = self.runner.relay.store.rows();
-        let plan_cache = runner.planner.engine().plan_cache_metrics();
+        let plan_cache = runner.planner.inner().plan_cache_metrics();
         let footer_cache = self.runner.relay.store.footers().metrics();
         let peer_metrics = |(peer, round_trip): (NodeId, Duration)| PeerMetrics {
             peer: peer.to_string(),

@@ -51,7 +51,7 @@ pub struct Stage {
 }
 
 impl StagedPlan {
-    /// Distributes a result of `Engine::plan_for_mesh` over the live members, except those that are `lost`.
+    /// Distributes a result of `Planner::plan_for_mesh` over the live members, except those that are `lost`.
     ///
     /// # Errors
     /// Fails with the reason if the statement must use the tree.
