@@ -3,16 +3,20 @@
 //! `overlay_planner` builds the plans. The engine does not depend on gRPC or on the transport crate; it
 //! reaches other nodes through the [`exchange::scan_relay::RemoteScan`] trait.
 //!
+//! Each module imports only those that precede it in this list, which `tests/it/architecture.rs` checks:
+//!
+//! - [`batches`] builds and splits record batches.
+//! - [`range_predicate`] evaluates simple predicates without DataFusion.
+//! - A [`lookup`] lets a predicate or an aggregate read a small table.
+//! - [`wire_predicate`] serializes arbitrary predicates.
+//! - [`aggregation`] defines and merges the partial aggregates that scanning nodes return instead of rows.
+//! - [`message`] defines the scan requests and responses that nodes exchange.
 //! - [`storage`] stores partitions in memory or on disk, divided into zones, with zone maps and an index.
 //! - [`scan`] evaluates scans on local zones as many small jobs on a caller-supplied executor.
-//! - [`aggregation`] defines and merges the partial aggregates that scanning nodes return instead of rows.
 //! - [`exchange`] transfers rows from other nodes: the leaf reader, the relay on each hop, and zone deduplication.
-//! - [`series`] computes windows, groupings and joins one series at a time.
 //! - [`execution`] has the leaf operator, through which all plans read tables. It runs plans in fair time slices and
 //!   accounts for their memory.
-//! - [`range_predicate`] evaluates simple predicates without DataFusion, and [`wire_predicate`] serializes arbitrary
-//!   ones. A [`lookup`] lets a predicate or an aggregate read a small table.
-//! - [`message`] defines the scan requests and responses that nodes exchange.
+//! - [`series`] computes windows, groupings and joins one series at a time.
 //!
 //! Invariant: a leaf that ends normally has accepted every zone of every requested partition, except for the partitions
 //! that its coverage lists as pruned, not needed or missing.
@@ -40,6 +44,7 @@
 #![cfg_attr(test, allow(clippy::disallowed_methods))]
 
 pub mod aggregation;
+pub mod batches;
 pub mod exchange;
 pub mod execution;
 pub mod lookup;

@@ -22,7 +22,9 @@ use overlay_columnar::ordered;
 use overlay_core::lengths::to_u32;
 use overlay_core::table::dictionary_type;
 
-use crate::aggregation::STRING_BYTES_MAX;
+/// The longest string that an expression may return, other than one of the table. It may be repeated for every row of a
+/// scan job, without being charged.
+pub(crate) const STRING_BYTES_MAX: usize = 256;
 
 type Expr = Arc<dyn PhysicalExpr>;
 

@@ -31,16 +31,12 @@ use overlay_core::table::dictionary_type;
 use overlay_functions::moments::Moments;
 use overlay_sql::walk::Walk;
 
-use crate::lookup::Lookup;
+use crate::lookup::{Lookup, STRING_BYTES_MAX};
 use crate::wire_predicate::{WIRE_BYTES_MAX, decode, encode};
 
 /// The maximum number of keys and states combined. Hand-written statements have only a few. Above the limit, the
 /// planner transfers rows instead.
 const KEYS_AND_STATES_MAX: usize = 64;
-
-/// The longest string that an expression may return, other than one of the table. It may be repeated for every row of a
-/// scan job, without being charged.
-pub(crate) const STRING_BYTES_MAX: usize = 256;
 
 /// The maximum number of nodes in one expression, which is evaluated on a whole zone without yielding. Above the limit,
 /// the planner transfers rows instead.

@@ -11,39 +11,31 @@ use std::collections::{BTreeSet, HashSet};
 use std::fmt;
 use std::sync::{Arc, OnceLock};
 
-use arrow::array::{BooleanArray, RecordBatch, RecordBatchOptions};
+use arrow::array::{RecordBatch, RecordBatchOptions};
 use arrow::buffer::Buffer;
-use arrow::datatypes::{DataType, Schema};
-use arrow::util::bit_util::{get_bit, set_bit};
+use arrow::datatypes::Schema;
+use arrow::util::bit_util::set_bit;
 use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNodeRecursion};
 use datafusion::common::{Result, ScalarValue, Statistics};
 use datafusion::execution::{SendableRecordBatchStream, TaskContext};
-use datafusion::logical_expr::{ColumnarValue, Volatility, create_udf};
+use datafusion::physical_expr::PhysicalExpr;
 use datafusion::physical_expr::expressions::{Column, in_list, lit};
 use datafusion::physical_expr::scalar_subquery::ScalarSubqueryExpr;
 use datafusion::physical_expr::utils::collect_columns;
-use datafusion::physical_expr::{PhysicalExpr, ScalarFunctionExpr};
 use datafusion::physical_plan::statistics::{ChildStats, StatisticsArgs};
 use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
 use datafusion::physical_plan::{DisplayAs, DisplayFormatType, ExecutionPlan, PlanProperties};
 use futures::{StreamExt, TryStreamExt, stream};
-use overlay_columnar::ordered::collect_mask;
 use overlay_sql::walk::Walk;
 use parking_lot::Mutex;
 
 use super::unary_operator::unary_operator;
 use crate::aggregation::encode_as_integers;
+use crate::scan::key_filter::{KEY_BITS, key_filter};
 
 /// The most rows and bytes of a build side whose keys are listed. Each key costs about a microsecond per node.
 const KEY_ROWS_MAX: usize = 4096;
 const KEY_BYTES_MAX: usize = 1 << 20;
-
-/// The size of a bitmap of keys, in which a key sets the bit `key % KEY_BITS`. At 1 MiB it fits in the CPU's cache, and
-/// tells apart 8 million consecutive identifiers.
-const KEY_BITS: usize = 1 << 23;
-
-/// The name of the function that tests a bitmap of keys.
-const KEY_FILTER: &str = "may_join";
 
 type Plan = Arc<dyn ExecutionPlan>;
 
@@ -99,24 +91,6 @@ impl fmt::Display for LateCondition {
             },
         }
     }
-}
-
-/// Returns a condition that is true for the integers whose bit is set, and arbitrary for NULL.
-fn key_filter(column: Arc<Column>, bits: Buffer, table: &Schema) -> Result<Arc<dyn PhysicalExpr>> {
-    let test = move |arguments: &[ColumnarValue]| {
-        let keys = encode_as_integers(&arguments[0].to_array(1)?)?;
-        let bytes = &bits[..KEY_BITS / 8];
-        let mask = collect_mask(keys.values(), |key| get_bit(bytes, key as usize % KEY_BITS));
-        Ok(ColumnarValue::Array(Arc::new(BooleanArray::new(mask, None))))
-    };
-    let types = vec![column.data_type(table)?];
-    let function = Arc::new(create_udf(KEY_FILTER, types, DataType::Boolean, Volatility::Immutable, Arc::new(test)));
-    Ok(Arc::new(ScalarFunctionExpr::try_new(function, vec![column], table, Arc::default())?))
-}
-
-/// Returns whether a condition tests a bitmap of keys, and so cannot be sent to other nodes.
-pub(crate) fn is_key_filter(condition: &Arc<dyn PhysicalExpr>) -> bool {
-    condition.downcast_ref::<ScalarFunctionExpr>().is_some_and(|call| call.name() == KEY_FILTER)
 }
 
 /// Replaces each part that reads no column by its value. A part that fails is left to fail on a row that needs it.

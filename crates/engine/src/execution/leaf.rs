@@ -30,12 +30,13 @@ use overlay_core::plural::plural;
 use overlay_core::{NodeId, PartitionId, TableSchema};
 
 use super::estimate::{LeafFilter, groups_per_row, leaf_statistics};
-use super::late_conditions::{LateCondition, is_key_filter};
+use super::late_conditions::LateCondition;
 use super::unary_operator::single_partition;
 use crate::aggregation::{BoundAggregate, PartialAggregate};
 use crate::exchange::leaf_reader::{LeafReader, LeafRows, LeafSpec, QueryContext};
 use crate::message::{PartialStage, ScanPath, ZoneScan};
 use crate::range_predicate::RangePredicate;
+use crate::scan::key_filter::is_key_filter;
 use crate::storage::store::MemoryPartition;
 use crate::wire_predicate::{self, WIRE_BYTES_MAX, WirePredicate};
 

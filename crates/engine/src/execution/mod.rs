@@ -2,7 +2,6 @@
 //!
 //! - [`leaf`] is the only operator that reads tables. [`estimate`] provides its statistics, and [`late_conditions`] the
 //!   parts of its predicate that other operators compute.
-//! - [`gap_fill`] executes `time_bucket_gapfill` on sorted rows.
 //! - [`scheduled_plan`] runs every operator in time slices of the fair CPU scheduler.
 //! - [`yielding_join`] lets long-running joins yield and be cancelled.
 //! - [`metered_memory`] attributes operator memory to the query that uses it.
@@ -14,7 +13,6 @@
 
 pub mod aggregate_stages;
 pub mod estimate;
-pub mod gap_fill;
 pub mod late_conditions;
 pub mod leaf;
 pub mod memory_grant;

@@ -26,8 +26,8 @@ use futures::{StreamExt, TryStreamExt};
 use overlay_columnar::array_size::batch_bytes;
 use parking_lot::Mutex;
 
+use crate::batches::split_into_batches;
 use crate::execution::unary_operator::unary_operator;
-use crate::series::split_into_batches;
 
 /// The size of a function's result for one row: a string view, or a wide number.
 const RESULT_BYTES: usize = 16;

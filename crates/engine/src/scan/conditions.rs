@@ -29,10 +29,10 @@ use overlay_core::TableSchema;
 use overlay_core::table::dictionary_type;
 use parking_lot::RwLock;
 
+use super::key_filter::is_key_filter;
 use super::memo::Memo;
 use super::predicate::project_expr;
 use crate::aggregation::is_cheap_row_expression;
-use crate::execution::late_conditions::is_key_filter;
 use crate::range_predicate::{RangePredicate, Term};
 
 /// The most entries per row of a dictionary that is evaluated as a whole. Other zones will need them too.

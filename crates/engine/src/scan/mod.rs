@@ -5,7 +5,7 @@
 //! stream. Cancellation is checked between zones. A zone that is decided by its bounds or its index needs no job.
 //!
 //! - `job` groups zones into jobs, and `parquet_scan` reads zones from disk.
-//! - [`predicate`] filters zones, using `conditions` and `short_circuit`.
+//! - [`predicate`] filters zones, using `conditions` and `short_circuit`. `key_filter` tests the keys of a join.
 //! - [`evaluation`] splits slow predicates into time slices.
 //! - [`zone_stage`] applies top-k or partial aggregation ([`zone_groups`]).
 //! - `block_builder`, `combined_zones` and [`group_merge`] combine the output of several zones.
@@ -17,6 +17,7 @@ mod conditions;
 pub mod evaluation;
 pub mod group_merge;
 mod job;
+pub(crate) mod key_filter;
 mod memo;
 mod parquet_scan;
 pub mod predicate;

@@ -18,7 +18,7 @@ use parking_lot::Mutex;
 
 use super::predicate::{Matches, ZoneFilter};
 use super::zone_groups::ZoneGroups;
-use crate::aggregation::STRING_BYTES_MAX;
+use crate::lookup::STRING_BYTES_MAX;
 use crate::message::{ColumnOrder, PartialStage, TopRows};
 use crate::storage::zone_index::{Bounds, ZoneIndex};
 

@@ -20,10 +20,11 @@ use datafusion::physical_plan::aggregates::order::GroupOrdering;
 use overlay_columnar::ordered;
 use overlay_core::lengths::to_u32;
 
-use super::buffer::{Pass, SeriesRows, schema_of};
+use super::buffer::{Pass, SeriesRows};
 use super::reduce::Reducer;
-use super::{Batches, SeriesOperation, flatten, split_into_batches};
+use super::{Batches, SeriesOperation, flatten};
 use crate::aggregation::exact_float_sum::{ExactFloatSum, all_parts, all_tenths};
+use crate::batches::{schema_of, split_into_batches};
 
 /// A grouping by the keys of a series and any further expressions.
 #[derive(Debug)]

@@ -5,12 +5,10 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use arrow::array::{
-    ArrayRef, AsArray, BooleanArray, NullArray, RecordBatch, RecordBatchOptions, StringArray, UInt32Array,
-};
+use arrow::array::{ArrayRef, AsArray, BooleanArray, NullArray, RecordBatch, StringArray, UInt32Array};
 use arrow::buffer::BooleanBuffer;
 use arrow::compute::{filter_record_batch, take, take_record_batch};
-use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
+use arrow::datatypes::{DataType, SchemaRef};
 use datafusion::common::Result;
 use datafusion::execution::TaskContext;
 use datafusion::execution::memory_pool::{MemoryConsumer, MemoryLimit, MemoryReservation};
@@ -23,9 +21,10 @@ use overlay_columnar::ordered;
 use overlay_columnar::zone_rows::gather::{PlacedSpan, SelectedRows, Span, gather};
 use overlay_core::lengths::to_u32;
 
+use super::NAME;
 use super::reduction::Normalizer;
-use super::{BATCH_ROWS, NAME};
 use crate::aggregation::merge::GroupMerger;
+use crate::batches::{BATCH_ROWS, batch_of, schema_of};
 use crate::exchange::leaf_reader::LeafRows;
 use crate::execution::leaf::as_leaf;
 
@@ -181,17 +180,6 @@ pub fn pack(sizes: impl Iterator<Item = usize>, size_max: usize) -> Vec<Range<us
         }
     }
     ranges
-}
-
-/// Returns a schema of nullable columns that are used only by position.
-pub fn schema_of(types: impl Iterator<Item = DataType>) -> SchemaRef {
-    Arc::new(Schema::new(types.map(|data_type| Field::new("", data_type, true)).collect::<Vec<_>>()))
-}
-
-/// Builds a batch whose columns are used only by position.
-pub fn batch_of(columns: Vec<ArrayRef>, rows: usize) -> Result<RecordBatch> {
-    let schema = schema_of(columns.iter().map(|column| column.data_type().clone()));
-    Ok(RecordBatch::try_new_with_options(schema, columns, &RecordBatchOptions::new().with_row_count(Some(rows)))?)
 }
 
 impl BufferedInput {

@@ -1,7 +1,7 @@
 //! Adds the missing buckets of each series to the result of a grouping.
 //!
 //! The rows of a series must be adjacent. A grouping by series produces them so, and [`FilledAggregate`] then fills each
-//! series as soon as it is grouped. Other plans sort by the keys first; see [`crate::execution::gap_fill`].
+//! series as soon as it is grouped. Other plans sort by the keys first; see [`super::sorted_gap_fill`].
 
 use std::fmt;
 use std::ops::Range;
@@ -22,9 +22,10 @@ use overlay_functions::datetime::buckets;
 use overlay_sql::syntax::gap_fill::Fill;
 
 use super::aggregate::SeriesAggregate;
-use super::buffer::{Pass, batch_of, pack};
-use super::{BATCH_ROWS, Batches, SeriesOperation, concat_next, flatten};
+use super::buffer::{Pass, pack};
+use super::{Batches, SeriesOperation, concat_next, flatten};
 use crate::aggregation::encode_as_integers;
+use crate::batches::{BATCH_ROWS, batch_of};
 
 /// The maximum number of series times the number of buckets: a year by the hour for 11,000 series.
 const ROWS_MAX: usize = 100_000_000;

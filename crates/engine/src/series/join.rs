@@ -15,10 +15,11 @@ use datafusion::physical_plan::joins::utils::{ColumnIndex, JoinFilter};
 use overlay_columnar::ordered;
 use overlay_core::lengths::to_u32;
 
-use super::buffer::{Pass, SeriesRows, batch_of};
+use super::buffer::{Pass, SeriesRows};
 use super::window::sort_by_keys;
-use super::{BATCH_ROWS, Batches, SeriesOperation};
+use super::{Batches, SeriesOperation};
 use crate::aggregation::encode_as_integers;
+use crate::batches::{BATCH_ROWS, batch_of};
 
 /// Marks a left row that has no partner.
 const NO_ROW: u32 = u32::MAX;

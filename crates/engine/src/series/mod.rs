@@ -10,7 +10,7 @@
 //! - `planner` replaces DataFusion's operators.
 //! - `buffer` lists and decodes the series.
 //! - `window` (with `frames`), `aggregate` (with `reduce`) and `join` compute the results.
-//! - `gap_fill` adds the missing buckets to a grouping.
+//! - `gap_fill` adds the missing buckets to a grouping, and `sorted_gap_fill` to sorted rows.
 //! - `reduction` computes the views of an extension.
 
 mod aggregate;
@@ -21,12 +21,13 @@ mod join;
 pub mod planner;
 mod reduce;
 pub mod reduction;
+pub mod sorted_gap_fill;
 mod window;
 
 use std::fmt;
 use std::sync::Arc;
 
-use arrow::array::{Array, ArrayRef, AsArray, MutableArrayData, RecordBatch, RecordBatchOptions, make_array};
+use arrow::array::RecordBatch;
 use arrow::compute::concat_batches;
 use arrow::datatypes::SchemaRef;
 use datafusion::common::stats::Precision;
@@ -46,13 +47,10 @@ use futures::future::{BoxFuture, Shared};
 use futures::{FutureExt, TryFutureExt, TryStreamExt, stream};
 use parking_lot::Mutex;
 
-pub use buffer::schema_of;
+use crate::batches::BATCH_ROWS;
 use buffer::{Pass, SeriesBuffer, SeriesInput};
 
 const NAME: &str = "SeriesExec";
-
-/// The number of rows in an output batch. It is DataFusion's default.
-const BATCH_ROWS: usize = 8192;
 
 /// Lazily computed batches. The plan can yield after each, so a long computation inserts empty ones.
 pub(crate) type Batches = Box<dyn Iterator<Item = Result<RecordBatch>> + Send>;
@@ -237,26 +235,4 @@ fn flatten<I: Iterator<Item = Result<RecordBatch>> + Send + 'static>(
         let (batches, error) = result.map_or_else(|error| (None, Some(Err(error))), |batches| (Some(batches), None));
         batches.into_iter().flatten().chain(error)
     }))
-}
-
-/// Splits rows into batches of their own memory. A consumer that retains a slice is charged for its whole buffer.
-pub(crate) fn split_into_batches(rows: RecordBatch) -> impl Iterator<Item = Result<RecordBatch>> + Send {
-    (0..rows.num_rows()).step_by(BATCH_ROWS).map(move |start| {
-        let len = BATCH_ROWS.min(rows.num_rows() - start);
-        let copy = |column: &ArrayRef| -> Result<ArrayRef> {
-            let data = column.to_data();
-            let mut copy = MutableArrayData::new(vec![&data], false, len);
-            copy.try_extend(0, start, start + len)?;
-            let copy = make_array(copy.freeze());
-            // Views must not keep the strings of other rows alive. If many rows share a long string, however,
-            // compacting would copy it for each row without reserving the memory.
-            Ok(match copy.as_string_view_opt() {
-                Some(views) if views.total_buffer_bytes_used() < views.get_buffer_memory_size() => Arc::new(views.gc()),
-                _ => copy,
-            })
-        };
-        let columns = rows.columns().iter().map(copy).collect::<Result<_>>()?;
-        let options = RecordBatchOptions::new().with_row_count(Some(len));
-        Ok(RecordBatch::try_new_with_options(rows.schema(), columns, &options)?)
-    })
 }

@@ -23,10 +23,10 @@ use super::aggregate::{AggregateCall, GroupKey, SeriesAggregate};
 use super::buffer::SeriesInput;
 use super::gap_fill::FilledAggregate;
 use super::join::SeriesJoin;
+use super::sorted_gap_fill::GapFillExec;
 use super::window::SeriesWindow;
 use super::{SeriesExec, SeriesOperation};
 use crate::execution::aggregate_stages::first_stage;
-use crate::execution::gap_fill::GapFillExec;
 use crate::execution::leaf::OverlayScanExec;
 use crate::execution::window_memory::window_functions;
 

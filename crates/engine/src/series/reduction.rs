@@ -15,7 +15,8 @@ use overlay_columnar::ordered;
 
 use super::buffer::{Pass, SeriesInput, SeriesRows};
 use super::window::sort_by_keys;
-use super::{Batches, SeriesExec, SeriesOperation, flatten, split_into_batches};
+use super::{Batches, SeriesExec, SeriesOperation, flatten};
+use crate::batches::split_into_batches;
 
 /// The memory that a reducer and its output may use per input row.
 const ROW_BYTES: usize = 160;

@@ -13,7 +13,8 @@ use overlay_columnar::ordered;
 use overlay_core::lengths::to_u32;
 
 use super::buffer::{Pass, SeriesRows};
-use super::{Batches, SeriesOperation, flatten, frames, split_into_batches};
+use super::{Batches, SeriesOperation, flatten, frames};
+use crate::batches::split_into_batches;
 
 /// The memory reserved per row and function. DataFusion's general evaluation holds one 64-byte scalar per row.
 const RESULT_BYTES: usize = 80;

@@ -13,8 +13,8 @@ use datafusion::logical_expr::{Expr, LogicalPlan, UserDefinedLogicalNode};
 use datafusion::physical_expr::create_physical_expr;
 use datafusion::physical_plan::ExecutionPlan;
 use datafusion::physical_planner::{DefaultPhysicalPlanner, ExtensionPlanner, PhysicalPlanner};
-use overlay_engine::execution::gap_fill::GapFillExec;
 use overlay_engine::series::gap_fill::GapFiller;
+use overlay_engine::series::sorted_gap_fill::GapFillExec;
 use overlay_sql::syntax::gap_fill::{Fill, GapFill};
 
 /// DataFusion's planner, extended to plan [`GapFill`].

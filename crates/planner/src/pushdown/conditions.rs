@@ -18,10 +18,10 @@ use datafusion::physical_plan::joins::HashJoinExec;
 use datafusion::physical_plan::projection::ProjectionExec;
 use datafusion::physical_plan::scalar_subquery::ScalarSubqueryExec;
 use overlay_core::table::dictionary_type;
-use overlay_engine::execution::gap_fill::GapFillExec;
 use overlay_engine::execution::late_conditions::{Keys, KeysExec, LateCondition, has_subquery};
 use overlay_engine::execution::leaf::OverlayScanExec;
 use overlay_engine::series::SeriesExec;
+use overlay_engine::series::sorted_gap_fill::GapFillExec;
 use overlay_sql::walk::Walk;
 
 use crate::operators::aggregate_merge::AggregateMergeExec;

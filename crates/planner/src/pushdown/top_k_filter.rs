@@ -36,9 +36,9 @@ use overlay_columnar::ordered;
 use overlay_core::table::dictionary_type;
 use overlay_engine::aggregation::encode_as_integers;
 use overlay_engine::aggregation::merge::GroupMerger;
+use overlay_engine::batches::schema_of;
 use overlay_engine::execution::unary_operator::unary_operator;
 use overlay_engine::execution::window_memory::window_functions;
-use overlay_engine::series::schema_of;
 use overlay_sql::walk::Walk;
 
 use crate::pushdown::scan_source::{ScanSource, substitute, without_string_cast};

@@ -26,9 +26,9 @@ use overlay_sql::walk::Walk;
 
 use super::branches::Branches;
 use super::{Derived, RunLookup, SMALL_DICTIONARY_MAX, ValueIndexing, Values};
+use crate::batches::schema_of;
 use crate::scan::memo::Memo;
 use crate::scan::predicate::{EvaluationError, project_expr};
-use crate::series::schema_of;
 
 type Expr = Arc<dyn PhysicalExpr>;
 

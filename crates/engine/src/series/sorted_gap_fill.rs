@@ -1,7 +1,7 @@
 //! `GapFillExec`, which fills the gaps of rows that are sorted by series.
 //!
 //! It holds one series at a time, so it also suits the mesh and a plan that spills. Elsewhere,
-//! [`crate::series::planner`] merges it with its aggregate where possible, and nothing is sorted.
+//! [`super::planner`] merges it with its aggregate where possible, and nothing is sorted.
 
 use std::fmt;
 use std::sync::Arc;
@@ -20,9 +20,9 @@ use datafusion::physical_plan::{DisplayAs, DisplayFormatType, Distribution, Exec
 use futures::{StreamExt, TryStreamExt, stream};
 use overlay_columnar::array_size::batch_bytes;
 
-use super::unary_operator::{single_partition, unary_operator};
-use super::window_memory::whole_partitions;
-use crate::series::gap_fill::GapFiller;
+use super::gap_fill::GapFiller;
+use crate::execution::unary_operator::{single_partition, unary_operator};
+use crate::execution::window_memory::whole_partitions;
 
 /// Fills the gaps of a single-partition input that is sorted by its keys.
 #[derive(Debug)]
