@@ -12,6 +12,7 @@
 //!   [`footprint`] measures their memory, and [`schema_check`] verifies their columns.
 //! - [`row_writer`] writes results for users: CSV and JSON with [`text`], Parquet with [`parquet_writer`], and Arrow.
 //!   [`plain_strings`] and [`growing_dictionaries`] convert rows to types that every Arrow reader supports.
+//! - [`line_protocol`] converts the lines that sensors send to batches.
 //! - [`sql_type`] and [`postgres_type`] name types for clients, and [`interval_text`] formats intervals.
 //! - [`ordered`] maps the values of all ordered types to sortable integers, using [`float_order`] for floats.
 //!
@@ -46,6 +47,7 @@ pub mod float_order;
 pub mod footprint;
 pub mod growing_dictionaries;
 pub mod interval_text;
+pub mod line_protocol;
 pub mod ordered;
 mod packed_column;
 pub mod parquet_writer;

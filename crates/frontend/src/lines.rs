@@ -2,8 +2,8 @@
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use overlay_columnar::line_protocol::{Precision, RejectedLines};
 use overlay_core::api::failure::Failure;
-use overlay_import::line_protocol::{Precision, RejectedLines};
 use overlay_transport::principal::Principal;
 
 /// The maximum size of a body as it is sent. It must fit in the request buffer of a connection.

@@ -13,8 +13,6 @@
 //! 5. `convert` parses the values, and `buckets` distributes the rows by time. `plan::layout` chooses the sort order and
 //!    the tags from one bucket. Each bucket is then sorted and encoded by itself.
 //!
-//! [`line_protocol`] is separate from these steps. It converts the lines that sensors send to batches in memory.
-//!
 //! Invariants:
 //!
 //! - Each input is read once, and memory does not grow with its rows. Only a workbook or a single JSON object is held whole.
@@ -42,7 +40,6 @@ mod buckets;
 mod convert;
 mod error;
 mod history;
-pub mod line_protocol;
 mod missing_marks;
 mod names;
 mod options;

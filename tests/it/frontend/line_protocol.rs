@@ -4,12 +4,12 @@ use std::io::Write;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use overlay_cluster::tokens::{AccessRole, AccessToken};
+use overlay_columnar::line_protocol::LISTED_LINES_MAX;
 use overlay_core::api::query_id::QueryId;
 use overlay_core::api::reason::Reason;
 use overlay_core::api::table_scope::TableScope;
 use overlay_frontend::lines::{BODY_BYTES_MAX, TEXT_BYTES_MAX};
 use overlay_host::os;
-use overlay_import::line_protocol::LISTED_LINES_MAX;
 use overlay_scheduler::share::{Flow, Share};
 use overlay_transport::credential::{TOKEN_PREFIX, token_hash};
 use serde_json::json;

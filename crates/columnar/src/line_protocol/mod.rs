@@ -10,7 +10,7 @@
 //! # Example
 //!
 //! ```
-//! use overlay_import::line_protocol::{LineParser, PART_BYTES_MAX, Precision};
+//! use overlay_columnar::line_protocol::{LineParser, PART_BYTES_MAX, Precision};
 //!
 //! let text = "air,site=a pm25=3.5 1597453200\nair,site=b pm25=nan\n";
 //! let mut parser = LineParser::new(text.into(), Precision::SECOND, 0, |_| true);
