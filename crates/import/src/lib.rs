@@ -1,17 +1,21 @@
 //! Turns CSV, JSON, Excel, Parquet and Arrow data of any schema into a temporary directory of sorted partitions.
 //!
-//! This crate deliberately knows nothing of clusters, and has no SQL engine. [`prepare`] runs these steps:
+//! This crate deliberately knows nothing of clusters, and has no SQL engine. [`prepare`] runs these phases:
 //!
-//! 1. `source` opens and decompresses the inputs. `read` parses them into blocks in which every text column is a
-//!    dictionary, `shape` applies null values and unpivoting, and `profile` classifies each distinct value. The blocks
-//!    are `staged` in a `spool`, which overflows to a temporary file. If the first file has the layout of a `preset`, that
-//!    completes the spec, as do the table's `stored_options`. `history` recognizes files that were imported before.
-//! 2. If the spec has a select, `select` runs it and stages its output in the same way.
-//! 3. `plan` decides the types, the time column and the key from the profiles of the whole input. `time_options` first
-//!    looks for a time in several columns or in another format.
-//! 4. `ranges` counts the rows in each time range and chooses the granularity.
-//! 5. `convert` parses the values, and `buckets` distributes the rows by time. `plan::layout` chooses the sort order and
-//!    the tags from one bucket. Each bucket is then sorted and encoded by itself.
+//! 1. `read` parses the inputs into staged blocks in which every text column is a dictionary, and profiles their values.
+//! 2. `plan` decides the types, the time column and the key from the profiles of the whole input.
+//! 3. `convert` parses the values to their types. If the spec has a select, it also runs that, and its output is planned
+//!    and converted in turn.
+//! 4. `sort` distributes the rows to buckets by time, then sorts and encodes each bucket by itself.
+//! 5. `report` explains what was decided and what became of every row.
+//!
+//! The phases share the other modules:
+//!
+//! - `options` and `spec` are the caller's input, and `settings` is their parsed form. If the first file has the layout of
+//!   a `preset`, that completes the spec, as do the table's `stored_options`.
+//! - `values`, `strings`, `sql_types` and `names` handle single values, text columns, types and column names.
+//! - `pipeline` runs jobs in parallel, and `spool` holds rows between phases. It overflows to a temporary file.
+//! - `rejects` collects bad rows, and `error` describes a failed import.
 //!
 //! Invariants:
 //!
@@ -36,34 +40,23 @@
 //! # Ok::<(), overlay_import::Error>(())
 //! ```
 
-mod buckets;
 mod convert;
 mod error;
-mod history;
-mod missing_marks;
 mod names;
 mod options;
 mod pipeline;
 mod plan;
 mod preset;
-mod profile;
-mod ranges;
 mod read;
 mod rejects;
-mod repeated_hour;
 mod report;
-mod select;
 mod settings;
-mod shape;
-mod source;
+mod sort;
 mod spec;
 mod spool;
 mod sql_types;
-mod staged;
 mod stored_options;
 mod strings;
-mod summary;
-mod time_options;
 mod values;
 
 use std::collections::BTreeSet;
@@ -76,25 +69,26 @@ use overlay_storage::replicas::IMPORTED_DATASET_NAME;
 use overlay_storage::{PartitionDir, PartitionDirWriter};
 use xxhash_rust::xxh3::Xxh3;
 
-use crate::buckets::Buckets;
-use crate::plan::{Plan, layout};
+use crate::convert::{repeated_hour, select};
+use crate::plan::{Plan, layout, time_options};
 use crate::preset::Recognizer;
 use crate::preset::readings::Findings;
-use crate::ranges::Ranges;
 use crate::read::Inputs;
+use crate::read::staged::Staged;
 use crate::rejects::RejectLog;
+use crate::report::summary::Summary;
 use crate::settings::Settings;
+use crate::sort::buckets::Buckets;
+use crate::sort::ranges::Ranges;
 use crate::spool::Spool;
-use crate::staged::Staged;
-use crate::summary::Summary;
 
 pub use error::{Error, ErrorKind};
 pub use options::{
     ArrivalTime, ExistingTable, Identity, Input, Options, Phase, PresetChoice, Progress, Select, SelectPlanner, UNNAMED,
 };
 pub use preset::{PRESETS, preset_text};
+pub use read::source::files::{is_url, list_files};
 pub use report::{ColumnReport, Reject, Report};
-pub use source::files::{is_url, list_files};
 pub use spec::{Format, ImportSpec, Labels, NO_TIME, Preset, Readings, Stamp, Unpivot};
 pub use values::time::SourceTimeZone;
 

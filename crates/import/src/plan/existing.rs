@@ -8,9 +8,9 @@ use overlay_core::{TableSchema, observations, readings};
 use super::widening::widened_type;
 use super::{Plan, time};
 use crate::convert::Target;
+use crate::read::staged::Staged;
 use crate::settings::Settings;
 use crate::sql_types::{is_convertible, is_time, type_name};
-use crate::staged::Staged;
 use crate::{Error, NO_TIME, names};
 
 const REPLACE_HINT: &str = "use --replace to start the table again, or import into another table";

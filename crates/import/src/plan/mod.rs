@@ -2,10 +2,16 @@
 //!
 //! The spec takes precedence over inference. An existing table takes precedence over inference too, and a spec that
 //! contradicts it is an error. The table's types are widened if the input needs that.
+//!
+//! - `time_options` first looks for a time in several columns or in another format.
+//! - `time` chooses the time column of a new table, and the way in which times are parsed.
+//! - `existing` matches the input to an existing table, and `widening` chooses wider types for it.
+//! - `layout` chooses the sort order and the tags, once the rows of one bucket are known.
 
 mod existing;
 pub mod layout;
 mod time;
+pub mod time_options;
 mod widening;
 
 use arrow::datatypes::DataType;
@@ -14,11 +20,11 @@ use overlay_core::table::dictionary_type;
 use overlay_core::upsert::UnstatedColumns;
 
 use crate::convert::Target;
-use crate::profile::Profile;
 use crate::read::Inputs;
+use crate::read::profile::Profile;
+use crate::read::staged::Staged;
 use crate::settings::Settings;
 use crate::sql_types::{parse_type, utc_timestamp};
-use crate::staged::Staged;
 use crate::values::Classes;
 use crate::{Error, names};
 

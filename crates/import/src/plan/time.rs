@@ -4,10 +4,10 @@ use arrow::datatypes::{DataType, TimeUnit};
 
 use super::date_format_hint;
 use crate::convert::Target;
-use crate::profile::Profile;
+use crate::read::profile::Profile;
+use crate::read::staged::Staged;
 use crate::settings::Settings;
 use crate::sql_types::{is_time, type_name, utc_timestamp};
-use crate::staged::Staged;
 use crate::values::Classes;
 use crate::values::time::{DateOrder, TimeFormat};
 use crate::{Error, names};

@@ -7,9 +7,9 @@ use overlay_core::widening::is_widening;
 use super::time::choose_syntax;
 use crate::Error;
 use crate::convert::Target;
+use crate::read::staged::Staged;
 use crate::settings::Settings;
 use crate::sql_types::{common_type, is_string, is_time};
-use crate::staged::Staged;
 use crate::values::Classes;
 use crate::values::time::SourceTimeZone;
 

@@ -6,8 +6,8 @@ use overlay_core::table::dictionary_type;
 use regex::Regex;
 
 use super::compile;
-use crate::profile::{Column, Origin};
-use crate::shape::join;
+use crate::read::profile::{Column, Origin};
+use crate::read::shape::join;
 use crate::strings::constant_text;
 use crate::{Error, ImportSpec};
 

@@ -6,9 +6,9 @@ use arrow::array::{Array, ArrayRef, Int64Array};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use crate::convert::{Target, seconds};
+use crate::read::staged::Staged;
 use crate::settings::Settings;
 use crate::sql_types::is_time;
-use crate::staged::Staged;
 use crate::strings::{as_text, to_text};
 use crate::values::time::DAY_SECONDS;
 use crate::{Error, names};

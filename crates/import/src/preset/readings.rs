@@ -6,7 +6,7 @@ use overlay_core::table::Granularity;
 use overlay_core::{TableSchema, readings};
 
 use crate::convert::Target;
-use crate::profile::Profile;
+use crate::read::profile::Profile;
 use crate::settings::Settings;
 use crate::values::time::SourceTimeZone;
 use crate::{Error, ImportSpec, Readings, Stamp};

@@ -7,8 +7,8 @@ use memchr::memchr;
 
 use super::text::{Chunk, RECORD_BYTES_MAX};
 use crate::preset::columns::Headings;
-use crate::profile::{Column, Origin};
-use crate::shape::Rows;
+use crate::read::profile::{Column, Origin};
+use crate::read::shape::Rows;
 use crate::strings::TextBuilder;
 use crate::{Error, Reject};
 

@@ -11,9 +11,9 @@ use serde_json::value::RawValue;
 
 use super::csv::{INVALID_ENCODING, too_long};
 use super::text::{CHUNK_BYTES, RECORD_BYTES_MAX};
-use crate::profile::{Column, Origin};
-use crate::shape::Rows;
-use crate::staged::too_many_columns;
+use crate::read::profile::{Column, Origin};
+use crate::read::shape::Rows;
+use crate::read::staged::too_many_columns;
 use crate::strings::TextBuilder;
 use crate::{Error, Reject, names};
 

@@ -4,12 +4,24 @@
 //! may turn out to be inside quotes. The next piece is then parsed again, together with the unfinished record.
 //!
 //! The digest of a file is known only at its end, so its blocks are kept apart until then.
+//!
+//! - `source` opens and decompresses the inputs, and `history` recognizes files that were imported before.
+//! - `text` decodes text and cuts it into chunks. `sniff` finds the layout of delimited text, and `csv` parses it.
+//! - `json` reads JSON records, and `response` finds them inside a single object.
+//! - `typed` reads Parquet and Arrow data, which `ipc_check` checks first. `workbook` converts an Excel sheet to CSV.
+//! - `shape` applies null values and unpivoting to a block, and `profile` classifies each distinct value.
+//! - `staged` holds the blocks until their types are known.
 
 mod csv;
+mod history;
 mod ipc_check;
 mod json;
+pub mod profile;
 mod response;
+pub mod shape;
 mod sniff;
+pub mod source;
+pub mod staged;
 mod text;
 pub mod typed;
 pub mod workbook;
@@ -24,18 +36,21 @@ use encoding_rs::{Encoding, UTF_8, WINDOWS_1252};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use self::csv::Dialect;
+use self::history::History;
+use self::shape::{Rows, Shaped, shape_input};
+use self::source::{Content, Meter, Visitor, charge, read_error};
+use self::staged::Staged;
 use self::text::{Chunk, Chunks};
-use crate::history::History;
 use crate::pipeline::{BLOCK_JOB_BYTES, Pipeline};
 use crate::preset::Recognizer;
 use crate::preset::columns::Headings;
-use crate::select::FILE_NAME_COLUMN;
 use crate::settings::Settings;
-use crate::shape::{Rows, Shaped, shape_input};
-use crate::source::{self, Content, Meter, Visitor, charge, read_error};
 use crate::spool::{Spool, data_bytes};
-use crate::staged::Staged;
 use crate::{Error, ErrorKind, Format, Identity, Input, Options, Phase, Progress, Reject, UNNAMED};
+
+/// The columns with which a select reads the name of a row's file, and the lines before its header.
+pub const FILE_NAME_COLUMN: &str = "file_name";
+pub const PREAMBLE_COLUMN: &str = "preamble";
 
 /// The metadata of all input files.
 #[derive(Default)]

@@ -9,10 +9,10 @@ use overlay_core::table::COLUMNS_MAX;
 
 use super::csv::{Dialect, Record, Syntax, line_end};
 use super::text::{Chunk, FOOTER_BYTES_MAX};
-use crate::profile::Origin;
+use crate::read::profile::Origin;
+use crate::read::staged::too_many_columns;
 use crate::rejects::shorten;
 use crate::settings::Settings;
-use crate::staged::too_many_columns;
 use crate::values::Classes;
 use crate::{Error, Reject, names};
 

@@ -14,7 +14,7 @@ use overlay_core::table::dictionary_type;
 use parquet::arrow::arrow_reader::ParquetRecordBatchReaderBuilder;
 
 use super::text::CHUNK_BYTES;
-use crate::profile::{Column, Origin};
+use crate::read::profile::{Column, Origin};
 use crate::sql_types::utc_timestamp;
 use crate::strings::text_from;
 use crate::{Error, Format, names};

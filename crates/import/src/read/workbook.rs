@@ -9,7 +9,7 @@ use calamine::{Data, ExcelDateTime, Reader, Sheet, SheetType, SheetVisible, Xls,
 use overlay_core::table::COLUMNS_MAX;
 
 use super::check_document_size;
-use crate::staged::too_many_columns;
+use crate::read::staged::too_many_columns;
 use crate::{Error, Options, names};
 
 /// The first bytes of an `.xls` file, which is a compound document ([MS-CFB], section 2.2).

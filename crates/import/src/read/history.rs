@@ -7,10 +7,9 @@ use std::collections::BTreeSet;
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use crate::read::SourceFile;
-use crate::select::{FILE_NAME_COLUMN, PREAMBLE_COLUMN};
+use crate::read::staged::Staged;
+use crate::read::{FILE_NAME_COLUMN, PREAMBLE_COLUMN, SourceFile};
 use crate::settings::Settings;
-use crate::staged::Staged;
 use crate::{Error, ImportSpec, Options, preset};
 
 /// The number of digests above which a table with a key records no more. It needs them only to catch corrected options,

@@ -18,9 +18,9 @@ use xxhash_rust::xxh3::xxh3_64;
 use crate::convert::{TIME_RANGE, seconds};
 use crate::pipeline::map_in_order;
 use crate::plan::Plan;
+use crate::read::staged::{Loaded, Slice, Staged};
 use crate::settings::Settings;
 use crate::spool::data_bytes;
-use crate::staged::{Loaded, Slice, Staged};
 use crate::strings::as_text;
 use crate::{Error, Options};
 

@@ -7,13 +7,13 @@ use overlay_core::TableSchema;
 use overlay_core::plural::{agree, plural};
 
 use crate::convert::Target;
-use crate::missing_marks::Extremes;
 use crate::plan::{Plan, date_format_hint};
 use crate::preset::readings;
-use crate::profile::{Profile, is_wide_decimal};
+use crate::read::profile::{Profile, is_wide_decimal};
 use crate::read::{Inputs, SourceFile};
 use crate::rejects::shorten;
 use crate::settings::Settings;
+use crate::sort::missing_marks::Extremes;
 use crate::sql_types::{is_string, is_time, type_name};
 use crate::values::Classes;
 use crate::values::time::DateOrder;

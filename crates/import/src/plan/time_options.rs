@@ -8,10 +8,10 @@ use std::ops::Range;
 use arrow::array::Array;
 use arrow::datatypes::DataType;
 
-use crate::profile::Profile;
+use crate::read::profile::Profile;
+use crate::read::staged::Staged;
 use crate::settings::Settings;
 use crate::sql_types::is_time;
-use crate::staged::Staged;
 use crate::strings::as_text;
 use crate::values::Classes;
 use crate::values::time::{DAY_SECONDS, TimeFormat};

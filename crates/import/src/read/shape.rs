@@ -8,7 +8,7 @@ use arrow::array::{Array, ArrayRef, BooleanArray, TimestampMicrosecondArray, UIn
 use arrow::compute::{nullif, take};
 
 use crate::preset::columns::Headings;
-use crate::profile::{Column, Origin, Profile};
+use crate::read::profile::{Column, Origin, Profile};
 use crate::settings::Settings;
 use crate::strings::{TextBuilder, as_text, constant_text, to_text, without_unused_values};
 use crate::values::is_null_marker;

@@ -2,6 +2,12 @@
 //!
 //! There is one way to convert: a column that does not already have its type is formatted as text, and each distinct
 //! value is parsed. Arrow's casts between numbers and between times round silently, so they are not used.
+//!
+//! - `select` runs the select of a spec over converted blocks, and stages its output.
+//! - `repeated_hour` resolves the local times that occur twice when summer time ends.
+
+pub mod repeated_hour;
+pub mod select;
 
 use std::collections::{BTreeMap, HashSet};
 use std::ops::Range;
@@ -17,10 +23,10 @@ use chrono::LocalResult::{self, Ambiguous, Single};
 use overlay_columnar::ordered;
 use overlay_core::stats::unix_seconds;
 
+use crate::read::staged::Loaded;
 use crate::rejects::shorten;
 use crate::settings::Settings;
 use crate::sql_types::{is_string, is_time, type_name};
-use crate::staged::Loaded;
 use crate::strings::{as_text, display_value, to_text, without_unused_values};
 use crate::values::number::{parse_double, parse_real, parse_scaled, with_decimal_point};
 use crate::values::time::{self, DAY_SECONDS, DateOrder, Moment, SourceTimeZone};

@@ -8,8 +8,8 @@ use std::sync::Arc;
 
 use crate::convert::{Repeated, Target, seconds};
 use crate::pipeline::map_in_order;
+use crate::read::staged::{Slice, Staged};
 use crate::settings::Settings;
-use crate::staged::{Slice, Staged};
 use crate::values::Classes;
 use crate::values::time::{DAY_SECONDS, SourceTimeZone};
 use crate::{Error, Options, names};

@@ -15,15 +15,15 @@ use overlay_storage::{PARTITION_BYTES_MAX, PARTITION_ROWS_MAX, PartitionDirWrite
 use xxhash_rust::xxh3::xxh3_128_with_seed;
 
 use crate::convert::{Tally, convert};
-use crate::missing_marks::Extremes;
 use crate::pipeline::map_in_order;
 use crate::plan::Plan;
-use crate::ranges::{Ranges, Size};
 use crate::read::Inputs;
+use crate::read::staged::{Slice, Staged};
 use crate::rejects::RejectLog;
 use crate::settings::Settings;
+use crate::sort::missing_marks::Extremes;
+use crate::sort::ranges::{Ranges, Size};
 use crate::spool::{Spool, Stored, data_bytes};
-use crate::staged::{Slice, Staged};
 use crate::strings::{display_value, without_unused_values};
 use crate::{Error, Options, Phase, Progress};
 

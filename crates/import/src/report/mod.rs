@@ -1,4 +1,8 @@
 //! Describes what an import inferred and what became of every row.
+//!
+//! - `summary` fills in the [`Report`] as the import proceeds.
+
+pub(crate) mod summary;
 
 use std::fmt;
 use std::path::PathBuf;

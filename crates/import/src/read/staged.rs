@@ -10,9 +10,9 @@ use overlay_core::table::COLUMNS_MAX;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use crate::pipeline::BLOCK_JOB_BYTES;
-use crate::profile::{Column, Origin, Profile};
+use crate::read::profile::{Column, Origin, Profile};
+use crate::read::shape::{Shaped, join_arrays};
 use crate::settings::Settings;
-use crate::shape::{Shaped, join_arrays};
 use crate::spool::{Spool, Stored};
 use crate::strings::{as_text, display_value};
 use crate::values::Classes;

@@ -11,16 +11,14 @@ use crate::convert::{Converted, Tally, Target, convert};
 use crate::pipeline::map_in_order;
 use crate::preset::intervals::Intervals;
 use crate::preset::readings;
-use crate::read::{Inputs, SourceFile, typed};
+use crate::read::shape::{Rows, Shaped, shape_output};
+use crate::read::staged::{Slice, Staged};
+use crate::read::{FILE_NAME_COLUMN, Inputs, PREAMBLE_COLUMN, SourceFile, typed};
 use crate::settings::Settings;
-use crate::shape::{Rows, Shaped, shape_output};
 use crate::spool::Spool;
-use crate::staged::{Slice, Staged};
 use crate::strings::display_value;
 use crate::{Error, Options, Reject, Select, UNNAMED};
 
-pub const FILE_NAME_COLUMN: &str = "file_name";
-pub const PREAMBLE_COLUMN: &str = "preamble";
 const INTERVAL_COLUMN: &str = "interval_s";
 
 /// The result of a select.
