@@ -1,0 +1,106 @@
+//! Starts a node: opens its state and ports, assembles its components, and spawns its background tasks.
+//!
+//! Each module builds one component from those that precede it in this list:
+//!
+//! - `foundation` opens the state directory, the sockets, the stored data and the membership.
+//! - `links` connects the node to its neighbours.
+//! - `queries` builds the components that plan and execute queries.
+//! - `tables` builds the components that write tables and keep their replicas.
+//! - `services` builds the handlers for calls from clients, peers and the console.
+//! - `servers` serves them on the node's ports.
+
+mod foundation;
+mod links;
+mod queries;
+mod servers;
+mod services;
+mod tables;
+
+use std::sync::Arc;
+
+use futures::FutureExt;
+use overlay_config::Config;
+use overlay_core::NodeId;
+use overlay_runtime::environment::Environment;
+use overlay_runtime::threads::thread_budget;
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+
+use self::foundation::Foundation;
+use self::links::Links;
+use self::services::Services;
+use self::tables::Tables;
+use crate::members::identity::maintain_identity;
+use crate::replicas::garbage::GarbageCollector;
+use crate::write::queues::Queues;
+use crate::{Node, NodeError};
+
+/// The background tasks. The node stops when one of them fails.
+type Tasks = JoinSet<Result<(), NodeError>>;
+
+impl Node {
+    /// Starts the configured node `id`. When this returns, the node is serving, though it may still be waiting for the
+    /// Leader's placement.
+    pub async fn start(config: Arc<Config>, id: &NodeId, environment: Environment) -> Result<Node, NodeError> {
+        let (shutdown, shutdown_receiver) = watch::channel(None);
+        let (close_connections, closing) = watch::channel(false);
+        let (foundation, sockets) = Foundation::open(config, id, environment, shutdown, closing).await?;
+        let Foundation { config, environment, node, data, uploads, .. } = &foundation;
+        let garbage = GarbageCollector::new(Arc::clone(&node.membership), Arc::clone(uploads), data.clone());
+        if node.membership.topology().members.len() == 1 {
+            node.membership.state_dir().check_not_lost()?;
+        }
+
+        let plan_runtime =
+            environment.threads.plan_runtime(thread_budget(config)).map_err(|error| startup_error(&error))?;
+        let links = Links::new(&foundation);
+        let (queues, new_queues) = Queues::new();
+        let queues = Arc::new(queues);
+        let runner = Arc::new(queries::runner(&foundation, &links, &queues, &plan_runtime)?);
+        let tables = Tables::open(&foundation, &links, &runner, queues)?;
+        let services = Services::new(&foundation, &links, &runner, &tables);
+
+        let mut tasks = Tasks::new();
+        let access = servers::access_control(&foundation, sockets.main.number);
+        let limiter = Arc::clone(&sockets.main.limiter);
+        let health = servers::serve(&mut tasks, &foundation, sockets.main, services.endpoints, &access).await?;
+        tasks.spawn(services.join_tokens.watch().map(|never| match never {}));
+        servers::spawn_tls_tasks(&mut tasks, &foundation);
+        links.start_probing(&mut tasks, &foundation, sockets.gossip);
+        let http_address = sockets.http.as_ref().map(|port| port.address.clone());
+        if let Some(port) = sockets.http {
+            servers::serve_http(&mut tasks, &foundation, port, services.http_routes, access)?;
+        }
+        links.spawn_tasks(&mut tasks, &foundation);
+        tasks.spawn(services.departures.resume_handovers().map(|never| match never {}));
+        tasks.spawn(maintain_identity(Arc::clone(node), links.dialer).map(Err));
+        if let Some(faults) = links.faults {
+            let config = Arc::clone(config);
+            tasks.spawn(async move { match faults.poll_file(config).await {} });
+        }
+        queries::spawn_tasks(&mut tasks, &runner, limiter);
+        tables.spawn_maintenance(&mut tasks);
+        tasks.spawn(services.alerts.run().map(|never| match never {}));
+        tables.spawn_storage_tasks(&mut tasks, &runner.relay.store, new_queues, garbage);
+        health.set_serving(true).await;
+        let data_warning = data.as_ref().and_then(|data| data.source_warning());
+        Ok(Node {
+            context: foundation.node,
+            runner,
+            adopted_links: links.adopted,
+            health,
+            tasks,
+            close_connections,
+            shutdown: shutdown_receiver,
+            log: services.log,
+            operator: services.operator,
+            _threads: [plan_runtime, foundation.probe_runtime],
+            http_address,
+            data_warning,
+        })
+    }
+}
+
+fn startup_error(error: &dyn std::fmt::Display) -> NodeError {
+    NodeError::Engine(error.to_string())
+}

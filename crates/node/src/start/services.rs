@@ -1,0 +1,162 @@
+//! Builds the handlers for calls from clients, peers and the console.
+
+use std::sync::Arc;
+
+use axum::Router;
+use overlay_config::HttpPort;
+use overlay_frontend::{HttpServices, Imports, Lines};
+use overlay_membership::join_tokens::JoinTokens;
+use overlay_membership::key_rotation::KeyRotator;
+use overlay_rpc::link_tasks::Dialer;
+use overlay_runtime::log_stream::LogStreams;
+use overlay_transport::services::ClientServices;
+
+use super::foundation::Foundation;
+use super::links::Links;
+use super::tables::Tables;
+use crate::members::join::MemberManager;
+use crate::members::leave::DepartureManager;
+use crate::monitor::Monitor;
+use crate::monitor::operator::Operator;
+use crate::monitor::system_tables::SystemTables;
+use crate::query::direct_read::DirectReads;
+use crate::query::forwarding::QueryForwarder;
+use crate::query::mesh;
+use crate::query::runner::QueryRunner;
+use crate::query::service::QueryService;
+use crate::services::client::ClientApi;
+use crate::services::objects::ObjectManager;
+use crate::services::objects::alerts::Alerts;
+use crate::services::objects::public::PublicCache;
+use crate::services::peer::PeerApi;
+use crate::services::status::StatusView;
+use crate::services::trace::Tracer;
+use crate::write::entry::importer::Importer;
+use crate::write::entry::lines::LineWriter;
+
+/// A node's handlers, and those of their parts that have a task or that the running node keeps.
+pub struct Services {
+    pub endpoints: Endpoints,
+    /// The routes of the HTTP-only port.
+    pub http_routes: Router,
+    pub join_tokens: Arc<JoinTokens>,
+    pub departures: Arc<DepartureManager>,
+    pub alerts: Arc<Alerts>,
+    pub log: Arc<LogStreams>,
+    pub operator: Arc<Operator>,
+}
+
+/// The handlers of the main port, the PostgreSQL port and the port for devices.
+pub struct Endpoints {
+    pub peers: PeerApi,
+    pub clients: ClientServices,
+    /// The routes of the main port besides the native gRPC services.
+    pub routes: Router,
+    pub importer: Imports,
+    pub lines: Lines,
+}
+
+impl Services {
+    /// Builds the handlers, and gives the planner the `system` schema.
+    pub fn new(foundation: &Foundation, links: &Links, runner: &Arc<QueryRunner>, tables: &Tables) -> Services {
+        let Foundation { config, process, environment, key, tls, node, data, .. } = foundation;
+        let Tables { writer, live, .. } = tables;
+        let connector = &environment.connector;
+        let tracer =
+            Tracer { node: Arc::clone(node), links: Arc::clone(&links.peers), store: Arc::clone(&runner.relay.store) };
+        let peers = peer_api(links, runner, tables, tracer.clone());
+
+        let log = Arc::new(LogStreams::new(foundation.closing.clone()));
+        let status_view = StatusView {
+            runner: Arc::clone(runner),
+            data: data.clone(),
+            tables: Arc::default(),
+            live: Arc::clone(live),
+            lines_rejected: Arc::default(),
+        };
+        let monitor = Arc::new(Monitor::new(status_view.clone(), Arc::clone(connector), key.clone()));
+        runner.planner.inner().set_system_schema(Arc::new(SystemTables(Arc::downgrade(&monitor))));
+        let operator = Arc::new(Operator::new(Arc::clone(&monitor), Arc::clone(&log)));
+
+        let client_api = |forwarder| ClientApi {
+            queries: QueryService::new(Arc::clone(runner)),
+            node: Arc::clone(node),
+            status_view: status_view.clone(),
+            monitor: Arc::clone(&monitor),
+            tracer: tracer.clone(),
+            log: Arc::clone(&log),
+            forwarder,
+        };
+        let leader_only = Arc::new(client_api(None));
+        let forwarder = QueryForwarder::new(Arc::clone(node), Arc::clone(connector), key.clone());
+        let any_node = Arc::new(client_api(Some(forwarder)));
+        let join_tokens = Arc::new(JoinTokens::new(Arc::clone(node)));
+        let members = Arc::new(member_manager(foundation, &links.dialer, &join_tokens));
+        let departures = Arc::clone(&members.departures);
+        let importer: Imports =
+            Arc::new(Importer::new(Arc::clone(writer), Arc::clone(live), Arc::clone(connector), key.clone()));
+        let lines: Lines =
+            Arc::new(LineWriter::new(Arc::clone(writer), Arc::clone(live), Arc::clone(&status_view.lines_rejected)));
+        let alerts = Arc::new(Alerts::new(Arc::clone(writer), Arc::clone(&leader_only) as _));
+        let objects = Arc::new(ObjectManager {
+            writer: Arc::clone(writer),
+            alerts: Arc::clone(&alerts),
+            connector: Arc::clone(connector),
+            key: key.clone(),
+        });
+        let clients = ClientServices {
+            leader_only,
+            any_node,
+            tables: Arc::clone(&tables.api) as _,
+            objects: Arc::clone(&objects) as _,
+            members,
+        };
+
+        let http_routes = match process.http_port {
+            HttpPort::Off => Router::new(),
+            HttpPort::Default | HttpPort::Fixed(_) => {
+                let public = Arc::new(PublicCache::new(Arc::clone(node), Arc::clone(&clients.any_node)));
+                let others = HttpServices { operator: Arc::clone(&operator) as _, objects, public };
+                let routes = overlay_frontend::http_routes(&clients.any_node, &importer, &lines, others, tls.is_some());
+                overlay_frontend::http::basemap::add_to(routes, config.map.clone())
+            }
+        };
+        let direct_reads = Arc::new(DirectReads::new(Arc::clone(runner), links.dialer.clone()));
+        let frontends = overlay_frontend::grpc_routes(&clients.any_node, &importer, direct_reads, tls.is_some())
+            .merge(http_routes.clone());
+        let routes = frontends.merge(mesh::routes(&runner.mesh));
+        let endpoints = Endpoints { peers, clients, routes, importer, lines };
+        Services { endpoints, http_routes, join_tokens, departures, alerts, log, operator }
+    }
+}
+
+fn peer_api(links: &Links, runner: &Arc<QueryRunner>, tables: &Tables, tracer: Tracer) -> PeerApi {
+    PeerApi {
+        logs: Arc::clone(&tables.logs),
+        live: Arc::clone(&tables.live),
+        transfers: Arc::clone(&tables.transfers),
+        node: Arc::clone(&runner.node),
+        relay: Arc::clone(&runner.relay),
+        links: Arc::clone(&links.peers),
+        adopted_links: Arc::clone(&links.adopted),
+        tracer,
+        billing: Arc::clone(&runner.billing),
+        load: {
+            let runner = Arc::clone(runner);
+            Arc::new(move || runner.load())
+        },
+    }
+}
+
+fn member_manager(foundation: &Foundation, dialer: &Dialer, tokens: &Arc<JoinTokens>) -> MemberManager {
+    let Foundation { environment, key, node, data, .. } = foundation;
+    let key_rotator =
+        KeyRotator { connector: Arc::clone(&environment.connector), key: key.clone(), tokens: Arc::clone(tokens) };
+    MemberManager {
+        node: Arc::clone(node),
+        key_rotator,
+        departures: Arc::new(DepartureManager::new(Arc::clone(node), dialer.clone(), data.clone())),
+        dialer: dialer.clone(),
+        admission_lock: Default::default(),
+    }
+}
