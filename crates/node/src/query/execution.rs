@@ -1,4 +1,4 @@
-//! Executes a planned query, and tries another plan if the first cannot finish.
+//! Executes a planned query, tries another plan if the first cannot finish, and verifies the coverage.
 //!
 //! A statement starts on the tree or the mesh, by its estimated size. If it runs out of memory there, it tries the
 //! other, and finally a plan that spills on the Leader. A mesh plan is also repeated without a lost worker.
@@ -20,16 +20,21 @@ use overlay_core::NodeId;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
 use overlay_core::api::request::{QueryKind, QuerySpec};
+use overlay_core::api::response::{CoverageSummary, NodeWork};
 use overlay_engine::exchange::leaf_reader::QueryContext;
 use overlay_engine::execution::scheduled_plan::PlanScheduling;
 use overlay_planner::query_plan::QueryPlan;
+use overlay_scheduler::cancellation::CancelToken;
 use tokio::sync::mpsc;
 
+use super::coverage_check::verify;
 use super::failure::{deadline_failure, execution_failure};
 use super::mesh::Attempt;
 use super::operator_spill::OperatorSpill;
+use super::planner::ReadyPlan;
 use super::result_cache::ResultRecorder;
 use super::runner::QueryRunner;
+use crate::write::live::tail::QuerySnapshot;
 
 /// `auto` starts on the mesh if the Leader would receive more than `memory_bytes_max` divided by this. Hash tables and
 /// sorts need several times the size of their input.
@@ -49,19 +54,56 @@ pub enum Destination<'a> {
     Write(mpsc::Sender<RowSlice>),
 }
 
-/// The execution of one query.
-pub struct Execution<'a> {
-    pub runner: &'a QueryRunner,
-    pub spec: &'a QuerySpec,
-    /// The context of the most recent plan.
+/// A query that has delivered all its rows, and has accounted for every partition.
+pub struct Executed {
+    pub snapshot: QuerySnapshot,
+    /// The context of the plan that produced the rows.
     pub context: Arc<QueryContext>,
-    /// The schema of the result.
-    pub schema: SchemaRef,
-    pub scheduling: PlanScheduling,
-    pub destination: Destination<'a>,
-    pub planning_time: Duration,
+    /// It may have gaps.
+    pub coverage: CoverageSummary,
+    pub work: Vec<NodeWork>,
+    /// The recorder, unless it has stopped recording.
     pub recorder: Option<ResultRecorder>,
-    pub has_rows: bool,
+}
+
+/// Executes a planned query, sends its rows to `destination` and `recorder`, and verifies its coverage. Computation
+/// stops soon after `abort_token` is cancelled.
+pub async fn execute(
+    runner: &QueryRunner,
+    spec: &QuerySpec,
+    ready_plan: ReadyPlan,
+    destination: Destination<'_>,
+    recorder: Option<ResultRecorder>,
+    abort_token: CancelToken,
+) -> Result<Executed, Failure> {
+    let ReadyPlan { snapshot, context, plan, planning_time } = ready_plan;
+    let share = runner.billing.scheduling_share(context.query);
+    let meter = Arc::clone(&context.meter);
+    let clock = Arc::clone(&runner.relay.work_clock);
+    let scheduling = PlanScheduling::new(runner.pool().clone(), share, meter, abort_token, clock);
+    let schema = plan.schema();
+    let mut execution =
+        Execution { runner, spec, context, schema, scheduling, destination, planning_time, recorder, has_rows: false };
+    execution.run(plan).await?;
+    let Execution { context, recorder, .. } = execution;
+    let unannounced = snapshot.catalog.unreported_nodes().to_vec();
+    let (coverage, work) = verify(&context.coverage, &context.tables, snapshot.version(), unannounced)?;
+    Ok(Executed { snapshot, context, coverage, work, recorder })
+}
+
+/// The execution of one query.
+struct Execution<'a> {
+    runner: &'a QueryRunner,
+    spec: &'a QuerySpec,
+    /// The context of the most recent plan.
+    context: Arc<QueryContext>,
+    /// The schema of the result.
+    schema: SchemaRef,
+    scheduling: PlanScheduling,
+    destination: Destination<'a>,
+    planning_time: Duration,
+    recorder: Option<ResultRecorder>,
+    has_rows: bool,
 }
 
 /// The exchange on which a query starts. `Display` gives the reason.
@@ -115,7 +157,7 @@ enum MeshOutcome {
 
 impl Execution<'_> {
     /// Stores the rows of the query, given its plan for the tree.
-    pub async fn run(&mut self, mut tree: QueryPlan) -> Result<(), Failure> {
+    async fn run(&mut self, mut tree: QueryPlan) -> Result<(), Failure> {
         let choice = self.choose(&tree);
         let mesh_use = match (tree.is_explain_analyze, tree.is_explain()) {
             (true, _) => MeshUse::Analyze,

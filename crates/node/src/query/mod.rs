@@ -4,7 +4,7 @@
 //! - [`runner`]: starts admitted queries and drives each to completion.
 //! - [`planner`]: plans a query once the partitions that it needs are available.
 //! - [`time_travel`]: provides the earlier table versions that a query names.
-//! - [`execution`]: runs a plan on the tree, on the mesh or with spilling.
+//! - [`execution`]: runs a plan on the tree, on the mesh or with spilling, for a client or for a write.
 //! - `statement`: runs a statement that writes, and its queries.
 //! - [`mesh`]: joins, windows, sorts and groupings that run on all members.
 //! - [`membership_view`]: the state of the cluster by which scans are assigned.

@@ -33,7 +33,6 @@ use overlay_core::api::snapshot::Strategies;
 use overlay_core::lengths::to_u32;
 use overlay_core::moment::Moment;
 use overlay_engine::exchange::scan_relay::ScanRelay;
-use overlay_engine::execution::scheduled_plan::PlanScheduling;
 use overlay_membership::context::{CONFIRMATION_TIMEOUT, NodeContext};
 use overlay_results::billing::Billing;
 use overlay_results::query_registry::QueryRegistry;
@@ -49,8 +48,7 @@ use tokio::runtime::Handle;
 use tokio::task::JoinSet;
 
 use super::core_monitor::CoreMonitor;
-use super::coverage_check::verify;
-use super::execution::{Destination, Execution};
+use super::execution::{self, Destination, Executed};
 use super::failure::deadline_failure;
 use super::host_cache::HostCache;
 use super::memory_pressure::MemoryMonitor;
@@ -266,41 +264,28 @@ impl QueryRunner {
         recorder: Option<ResultRecorder>,
         abort_token: CancelToken,
     ) -> Result<Footer, Failure> {
-        let ReadyPlan { snapshot, context, plan, planning_time } = match spec.ticket_rows {
+        let ready_plan = match spec.ticket_rows {
             Some(rows) => {
                 let stale = self.registry().stale(id);
                 tickets::issue(&self.node, &self.key, spec, rows, stale, ready_plan)?
             }
             None => ready_plan,
         };
+        let ReadyPlan { snapshot, context, plan, .. } = &ready_plan;
         let recorder =
             recorder.filter(|recorder| plan.is_repeatable && Some(recorder.data_version) == snapshot.data_version());
         let estimated_rows = plan.rows_estimate.unwrap_or_else(|| snapshot.total_rows(&plan.partitions));
         let tables_version = plan.is_repeatable.then(|| snapshot.version_of(&context.coverage.table_ids()));
         self.registry().record_plan(id, estimated_rows, Arc::clone(&context.meter), tables_version);
-        // Held until the last row is stored or the query ends otherwise.
-        let _reservation = self.results.reserve(spec, plan.rows_estimate, &plan.schema(), deadline).await;
-        let encoding = self.results.open(id, spec, plan.schema(), plan.rows_estimate, &context.meter).await?;
-        let pool = self.pool().clone();
-        let share = self.billing.scheduling_share(id);
-        let meter = Arc::clone(&context.meter);
-        let scheduling = PlanScheduling::new(pool, share, meter, abort_token, Arc::clone(&self.relay.work_clock));
         let schema = plan.schema();
-        let mut execution = Execution {
-            runner: self,
-            spec,
-            context,
-            schema,
-            scheduling,
-            destination: Destination::Result(&*encoding),
-            planning_time,
-            recorder,
-            has_rows: false,
-        };
-        execution.run(plan).await?;
-        let Execution { context, schema, recorder, .. } = execution;
-        let unannounced = snapshot.catalog.unreported_nodes().to_vec();
-        let (mut coverage, work) = verify(&context.coverage, &context.tables, snapshot.version(), unannounced)?;
+        let rows_estimate = plan.rows_estimate;
+        // Held until the last row is stored or the query ends otherwise.
+        let _reservation = self.results.reserve(spec, rows_estimate, &schema, deadline).await;
+        let encoding = self.results.open(id, spec, Arc::clone(&schema), rows_estimate, &context.meter).await?;
+        let planning_time = ready_plan.planning_time;
+        let destination = Destination::Result(&*encoding);
+        let Executed { snapshot, context, mut coverage, work, recorder } =
+            execution::execute(self, spec, ready_plan, destination, recorder, abort_token).await?;
         coverage.gaps.iter_mut().for_each(|gap| snapshot.explain_gap(gap));
         let queried_unassigned_days = context.coverage.unassigned_days();
         coverage.unassigned_days =

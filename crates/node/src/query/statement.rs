@@ -15,14 +15,12 @@ use overlay_core::api::reason::Reason;
 use overlay_core::api::request::{QueryKind, QuerySpec};
 use overlay_core::api::response::{CoverageSummary, Footer};
 use overlay_core::moment::Moment;
-use overlay_engine::execution::scheduled_plan::PlanScheduling;
 use overlay_scheduler::cancellation::CancelToken;
 use overlay_scheduler::meter::Meter;
 use overlay_sql::write::{self, WriteStatement};
 use tokio::sync::mpsc;
 
-use super::coverage_check::verify;
-use super::execution::{Destination, Execution};
+use super::execution::{Destination, Executed, execute};
 use super::failure::plan_failure;
 use super::planner::ReadyPlan;
 use super::runner::QueryRunner;
@@ -124,27 +122,11 @@ impl Queries for RunningStatement<'_> {
         let abort_token = CancelToken::default();
         let _cancel_on_drop = abort_token.cancel_on_drop();
         let select = async move {
-            let ReadyPlan { snapshot, context, plan, planning_time } =
-                plan(&runner, id, &spec, &cancel, deadline).await?;
-            let meter = Arc::clone(&context.meter);
-            runner.registry().record_plan(id, snapshot.total_rows(&plan.partitions), Arc::clone(&meter), None);
-            let share = runner.billing.scheduling_share(id);
-            let clock = Arc::clone(&runner.relay.work_clock);
-            let mut execution = Execution {
-                runner: &runner,
-                spec: &spec,
-                context,
-                schema: plan.schema(),
-                scheduling: PlanScheduling::new(runner.pool().clone(), share, meter, abort_token, clock),
-                destination: Destination::Write(rows),
-                planning_time,
-                recorder: None,
-                has_rows: false,
-            };
-            execution.run(plan).await?;
-            let context = execution.context;
-            let unannounced = snapshot.catalog.unreported_nodes().to_vec();
-            let (coverage, _) = verify(&context.coverage, &context.tables, snapshot.version(), unannounced)?;
+            let ready_plan = plan(&runner, id, &spec, &cancel, deadline).await?;
+            let total_rows = ready_plan.snapshot.total_rows(&ready_plan.plan.partitions);
+            runner.registry().record_plan(id, total_rows, Arc::clone(&ready_plan.context.meter), None);
+            let Executed { context, coverage, .. } =
+                execute(&runner, &spec, ready_plan, Destination::Write(rows), None, abort_token).await?;
             match coverage.is_complete() {
                 true => Ok(context.coverage.partitions_without_rows()),
                 false => Err(runner.node.fail(Reason::MissingPartitions, "some partitions could not be read")),
