@@ -15,7 +15,8 @@ use overlay_functions::datetime::calendar::SECOND;
 use overlay_functions::datetime::call;
 use overlay_functions::datetime::time_zone_rules::TimeZoneRules;
 use overlay_functions::distance;
-use overlay_planner::session::{PlanError, TableQuery};
+use overlay_planner::session::PlanError;
+use overlay_planner::tables::table_query::TableQuery;
 use overlay_planner::views::stored::with_built_in;
 use overlay_sql::error::unknown_table_message;
 

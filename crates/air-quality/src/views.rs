@@ -6,8 +6,8 @@ use std::sync::{Arc, LazyLock};
 use arrow::datatypes::DataType;
 use overlay_core::table::{ColumnDef, ColumnRole, Granularity, TableDefinition, dictionary_type};
 use overlay_core::{TableSchema, observations, readings};
+use overlay_planner::extension::{View, ViewArguments, ViewDefinition};
 use overlay_planner::tables::query_tables::{QueryTable, QueryTables};
-use overlay_planner::views::built_in::{View, ViewArguments, ViewDefinition};
 
 use super::averaging::{Daily, Hourly};
 use super::daily_rules::HOURS_MIN_DEFAULT;

@@ -31,7 +31,7 @@ use overlay_sql::upstream::semi_joins::DeduplicateSemiJoins;
 use overlay_sql::upstream::{in_subqueries, unique_keys};
 use overlay_sql::{aggregates, analysis};
 
-use crate::distribution::tree::{ExchangeStrategy, physical_rule};
+use crate::exchange_strategy::{ExchangeStrategy, physical_rule};
 use crate::extension::Extension;
 use crate::operators::gap_fill::GapFillPlanner;
 use crate::operators::plan_properties;

@@ -1,12 +1,42 @@
 //! The interface through which a subject area, such as air quality, adds SQL functions and views to the planner.
 
+use std::collections::BTreeMap;
+
+use overlay_core::TableSchema;
 use overlay_sql::extension::SqlExtension;
 
-use crate::views::built_in::View;
+use crate::tables::query_tables::{QueryTable, QueryTables};
+use crate::tables::series_view::SeriesView;
 
 /// Additional functions and views. Every node of a cluster must have the same ones.
 #[derive(Debug, Clone, Default)]
 pub struct Extension {
     pub sql: SqlExtension,
     pub views: &'static [View],
+}
+
+/// The constant arguments of a view, as in `FROM t_daily(hours_min => 9)`, by name.
+pub type ViewArguments = BTreeMap<String, String>;
+
+/// A family of views.
+#[derive(Debug)]
+pub struct View {
+    /// The text that follows the table's name in the view's name.
+    pub suffix: &'static str,
+    /// Returns whether a table has this view.
+    pub applies_to: fn(&TableSchema) -> bool,
+    /// Returns the view's columns.
+    pub schema: fn() -> TableSchema,
+    /// The names of the optional arguments.
+    pub parameters: &'static [&'static str],
+    /// Defines the view of a table, or returns a message about an invalid argument or supporting table.
+    pub define: fn(&QueryTable, &QueryTables, &ViewArguments) -> Result<ViewDefinition, String>,
+}
+
+/// The way in which a view is computed.
+pub enum ViewDefinition {
+    /// A query of stored tables.
+    Sql(String),
+    /// The rows of all parts.
+    Series(Vec<SeriesView>),
 }

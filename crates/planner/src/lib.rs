@@ -7,8 +7,9 @@
 //! - [`views`] plans stored and built-in views.
 //! - [`pushdown`] moves work to the scanning nodes.
 //! - [`string_views`] decodes dictionaries for windows and aggregates on the Leader.
+//! - An [`exchange_strategy`] chooses the physical rules of a plan.
 //! - `configuration` selects the options, rules and functions of DataFusion.
-//! - [`distribution`] adapts those rules to the tree, the mesh and spilling.
+//! - [`distribution`] has the strategies for the tree and the mesh, and the rules for spilling.
 //! - `outline` describes a plan for the log of queries.
 //! - [`query_plan`] executes a plan.
 //! - [`plan_cache`] caches plans, and [`fast_path`] plans the most common queries.
@@ -17,6 +18,7 @@
 
 mod configuration;
 pub mod distribution;
+pub mod exchange_strategy;
 pub mod extension;
 pub mod fast_path;
 pub mod operators;

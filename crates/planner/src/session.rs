@@ -26,7 +26,6 @@ use datafusion::physical_plan::analyze::AnalyzeExec;
 use datafusion::sql::parser::Statement;
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use overlay_cluster::routing::TableId;
 use overlay_columnar::decode_dictionaries::plain_schema;
 use overlay_columnar::plain_strings::with_plain_strings;
 use overlay_core::api::request::Dialect;
@@ -63,6 +62,7 @@ use crate::query_plan::{EarlyStopCauses, QueryPlan, register_leaves, unwrap_lone
 use crate::string_views::{with_dictionaries, with_views};
 use crate::tables::query_tables::QueryTables;
 use crate::tables::series_view::has_series_view;
+use crate::tables::table_query::TableQuery;
 use crate::views::stored::{ViewPlanner, with_built_in};
 
 /// The minimum total row count of the leaves for parallel execution. Below it, repartitioning and merging cost as much
@@ -96,16 +96,6 @@ impl Query<'_> {
             Query::Sql(sql) => Ok(Some(policy::parse_as(dialect, sql, &context.tables)?)),
         }
     }
-}
-
-/// Selects rows and columns of one table, without SQL.
-#[derive(Debug, Clone)]
-pub struct TableQuery {
-    pub table_id: TableId,
-    /// A condition on the table's columns, or `None` for all rows.
-    pub condition: Option<Expr>,
-    /// The indices of distinct columns, in the order of the result.
-    pub columns: Vec<usize>,
 }
 
 /// The reason that a query could not be planned.

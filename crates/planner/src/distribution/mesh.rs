@@ -17,7 +17,7 @@ use overlay_sql::upstream::offsets::UNREACHABLE_LIMIT;
 use overlay_sql::walk::{Walk, any_expr, any_node};
 
 use crate::configuration::session_state;
-use crate::distribution::tree::{ExchangeStrategy, physical_rule};
+use crate::exchange_strategy::{ExchangeStrategy, physical_rule};
 use crate::extension::Extension;
 use crate::pushdown::{aggregates, top_k};
 use crate::tables::series_view::has_series_view;

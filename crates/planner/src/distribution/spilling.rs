@@ -22,7 +22,7 @@ use overlay_engine::execution::memory_grant::MemoryGrant;
 use overlay_engine::series;
 use overlay_sql::walk::Walk;
 
-use crate::distribution::tree::physical_rule;
+use crate::exchange_strategy::physical_rule;
 use crate::operators::plan_properties;
 
 /// The most files that are merged at once. A merge would otherwise take all free memory for its buffers.

@@ -1,53 +1,16 @@
-//! Strategies for distributing a plan across the nodes: [`TreeExchange`], and the one in `super::mesh`.
-//!
-//! A strategy may insert operators into a physical plan and push parts of the plan into its leaves. It does not choose
-//! replicas or paths. It cannot lose rows silently, because it reads through leaves, whose coverage is checked.
+//! Prepares a plan for the tree exchange, in which rows flow from the scanning nodes to the Leader.
 
 use std::sync::Arc;
 
 use datafusion::common::Result;
-use datafusion::common::config::ConfigOptions;
-use datafusion::physical_optimizer::PhysicalOptimizerRule;
 use datafusion::physical_plan::ExecutionPlan;
 use overlay_engine::execution::leaf::OverlayScanExec;
 use overlay_sql::limits::allow_list::PhysicalRule;
 
+use crate::exchange_strategy::{ExchangeStrategy, physical_rule};
 use crate::operators::shared_scan;
 use crate::pushdown::{aggregates, conditions, joins, top_k, top_k_filter};
 use crate::string_views;
-
-type Optimize = fn(Arc<dyn ExecutionPlan>, &ConfigOptions) -> Result<Arc<dyn ExecutionPlan>>;
-
-/// Creates a rule from a function that preserves the schema of the plan.
-pub(crate) fn physical_rule(name: &'static str, optimize: Optimize) -> PhysicalRule {
-    Arc::new(FunctionRule { name, optimize })
-}
-
-#[derive(Debug)]
-struct FunctionRule {
-    name: &'static str,
-    optimize: Optimize,
-}
-
-impl PhysicalOptimizerRule for FunctionRule {
-    fn name(&self) -> &str {
-        self.name
-    }
-
-    fn schema_check(&self) -> bool {
-        true
-    }
-
-    fn optimize(&self, plan: Arc<dyn ExecutionPlan>, options: &ConfigOptions) -> Result<Arc<dyn ExecutionPlan>> {
-        (self.optimize)(plan, options)
-    }
-}
-
-/// A distribution strategy, selected by the configuration key `strategies.exchange`.
-pub trait ExchangeStrategy {
-    /// Returns all physical optimizer rules in order, given the rules for single-node execution.
-    fn rules(&self, single_node_rules: Vec<PhysicalRule>) -> Vec<PhysicalRule>;
-}
 
 /// Scanning nodes compute partial aggregates and top-k rows, intermediate nodes merge them, and the Leader executes the
 /// rest. Data flows only over the cluster's links, towards the Leader.

@@ -15,42 +15,15 @@ use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast::{
     Expr, FunctionArg, FunctionArgExpr, Ident, ObjectNamePart, TableFactor, VisitorMut,
 };
-use overlay_core::TableSchema;
 use overlay_core::api::request::SCHEMA;
 use overlay_sql::syntax::column_scope::normalize_ident;
 use overlay_sql::syntax::subqueries::table_alias;
 use overlay_sql::{NamedSchema, ast_walk, policy};
 
-use crate::extension::Extension;
+use crate::extension::{Extension, View, ViewArguments, ViewDefinition};
 use crate::session::{PlanError, plan_sql};
 use crate::tables::query_tables::{QueryTable, QueryTables};
-use crate::tables::series_view::{SeriesView, SeriesViewProvider};
-
-/// The constant arguments of a view, as in `FROM t_daily(hours_min => 9)`, by name.
-pub type ViewArguments = BTreeMap<String, String>;
-
-/// A family of views.
-#[derive(Debug)]
-pub struct View {
-    /// The text that follows the table's name in the view's name.
-    pub suffix: &'static str,
-    /// Returns whether a table has this view.
-    pub applies_to: fn(&TableSchema) -> bool,
-    /// Returns the view's columns.
-    pub schema: fn() -> TableSchema,
-    /// The names of the optional arguments.
-    pub parameters: &'static [&'static str],
-    /// Defines the view of a table, or returns a message about an invalid argument or supporting table.
-    pub define: fn(&QueryTable, &QueryTables, &ViewArguments) -> Result<ViewDefinition, String>,
-}
-
-/// The way in which a view is computed.
-pub enum ViewDefinition {
-    /// A query of stored tables.
-    Sql(String),
-    /// The rows of all parts.
-    Series(Vec<SeriesView>),
-}
+use crate::tables::series_view::SeriesViewProvider;
 
 /// Lists the views of `tables`.
 pub fn list(tables: &[NamedSchema], extension: &Extension) -> Vec<NamedSchema> {
