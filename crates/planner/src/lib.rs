@@ -1,6 +1,10 @@
 //! Turns SQL and table queries into physical plans over leaves. [`overlay_sql`] parses and rewrites the statements,
 //! and [`overlay_engine`] executes the plans.
 //!
+//! Each module imports only those that precede it in this list, which `tests/it/architecture.rs` checks:
+//!
+//! - `error` describes why a query cannot be planned.
+//! - `logical_plan` builds and validates the logical plan of a statement.
 //! - [`operators`] has the planner's own operators.
 //! - [`tables`] presents a query's tables to DataFusion.
 //! - An [`extension`] adds the functions and views of a subject area.
@@ -18,9 +22,11 @@
 
 mod configuration;
 pub mod distribution;
+mod error;
 pub mod exchange_strategy;
 pub mod extension;
 pub mod fast_path;
+mod logical_plan;
 pub mod operators;
 mod outline;
 pub mod plan_cache;

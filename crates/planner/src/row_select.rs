@@ -25,7 +25,9 @@ use overlay_sql::policy;
 use overlay_sql::semantics::output_names::with_unique_names;
 use overlay_sql::walk::any_node;
 
-use crate::session::{PlanError, Planner, plan_sql};
+use crate::error::PlanError;
+use crate::logical_plan::plan_sql;
+use crate::session::Planner;
 
 /// The name of the only table.
 const INPUT: &str = "input";

@@ -9,25 +9,20 @@ use std::sync::{Arc, OnceLock};
 use arrow::datatypes::SchemaRef;
 use datafusion::catalog::{
     CatalogProvider, CatalogProviderList, MemoryCatalogProvider, MemoryCatalogProviderList, MemorySchemaProvider,
-    SchemaProvider, TableProvider,
+    SchemaProvider,
 };
-use datafusion::common::{Column, TableReference};
-use datafusion::datasource::{ViewTable, provider_as_source};
-use datafusion::error::{DataFusionError, Result};
-use datafusion::execution::context::SQLOptions;
+use datafusion::error::Result;
 use datafusion::execution::disk_manager::{DiskManagerBuilder, DiskManagerMode};
 use datafusion::execution::memory_pool::FairSpillPool;
 use datafusion::execution::runtime_env::RuntimeEnvBuilder;
 use datafusion::execution::spill_file::TempFileFactory;
 use datafusion::execution::{SessionState, SessionStateBuilder, TaskContext};
-use datafusion::logical_expr::{Expr, LogicalPlan, LogicalPlanBuilder, cast};
+use datafusion::logical_expr::{Expr, LogicalPlan, LogicalPlanBuilder};
 use datafusion::physical_plan::ExecutionPlan;
 use datafusion::physical_plan::analyze::AnalyzeExec;
 use datafusion::sql::parser::Statement;
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use overlay_columnar::decode_dictionaries::plain_schema;
-use overlay_columnar::plain_strings::with_plain_strings;
 use overlay_core::api::request::Dialect;
 use overlay_engine::exchange::leaf_reader::QueryContext;
 use overlay_engine::execution::memory_grant::MemoryGrant;
@@ -37,14 +32,10 @@ use overlay_engine::message::ScanPath;
 use overlay_engine::storage::cache_metrics::CacheMetrics;
 use overlay_functions::string_reservations::FunctionMemory;
 use overlay_sql::deterministic_order::with_deterministic_order;
-use overlay_sql::error::{StatementError, planner_message};
-use overlay_sql::extension::SqlExtension;
 use overlay_sql::limits::bounded_rules::with_cancellation;
-use overlay_sql::out_of_line::{clone_statement, statement_to_plan};
-use overlay_sql::output_types::{in_time_zone, with_integer_fields};
-use overlay_sql::rejection::SqlRejection;
+use overlay_sql::out_of_line::clone_statement;
+use overlay_sql::output_types::in_time_zone;
 use overlay_sql::semantics::output_names;
-use overlay_sql::syntax::lowering;
 use overlay_sql::upstream::cast_labels;
 use overlay_sql::walk::{Walk, any_node};
 use overlay_sql::{NamedSchema, information_schema, parameter_types, policy};
@@ -55,6 +46,7 @@ use crate::distribution::tree::TreeExchange;
 use crate::distribution::{mesh, spilling};
 use crate::extension::Extension;
 use crate::fast_path::{FastPathPlanner, FastPathQuery};
+use crate::logical_plan::{StringRepresentation, plan_sql, with_strings};
 use crate::plan_cache::{PlanCache, PlanKey, RowSelection, is_repeatable};
 use crate::pushdown::aggregates::has_partial_state;
 use crate::pushdown::early_grouping;
@@ -64,6 +56,8 @@ use crate::tables::query_tables::QueryTables;
 use crate::tables::series_view::has_series_view;
 use crate::tables::table_query::TableQuery;
 use crate::views::stored::{ViewPlanner, with_built_in};
+
+pub use crate::error::PlanError;
 
 /// The minimum total row count of the leaves for parallel execution. Below it, repartitioning and merging cost as much
 /// as the computation.
@@ -96,42 +90,6 @@ impl Query<'_> {
             Query::Sql(sql) => Ok(Some(policy::parse_as(dialect, sql, &context.tables)?)),
         }
     }
-}
-
-/// The reason that a query could not be planned.
-#[derive(Debug, thiserror::Error)]
-pub enum PlanError {
-    /// The query is invalid, and the client can correct it.
-    #[error("{0}")]
-    Invalid(String),
-    #[error(transparent)]
-    Rejected(#[from] SqlRejection),
-    /// Planning failed for a reason that the client cannot correct.
-    #[error("planning failed: {0}")]
-    Failed(String),
-}
-
-impl From<DataFusionError> for PlanError {
-    fn from(error: DataFusionError) -> PlanError {
-        // The outer errors only name optimizer rules, which mean nothing to the user.
-        let root = error.find_root();
-        match root {
-            DataFusionError::ResourcesExhausted(_) => PlanError::Failed(root.strip_backtrace()),
-            DataFusionError::Internal(_) => PlanError::Failed(planner_message(root)),
-            _ => PlanError::Invalid(planner_message(root)),
-        }
-    }
-}
-
-/// The representation in which the planner sees string columns.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum StringRepresentation {
-    /// Dictionaries, as stored.
-    Dictionary,
-    /// String views. These are slower, but some functions accept no dictionaries.
-    View,
-    /// `Utf8`, for a plan that spills.
-    Contiguous,
 }
 
 /// The way in which a plan will be executed.
@@ -552,36 +510,6 @@ impl Planner {
     }
 }
 
-/// Builds and validates the logical plan of a parsed statement. `sql` is used only in error messages.
-pub(crate) async fn plan_sql(
-    session: &SessionState,
-    extension: &SqlExtension,
-    table_names: &[String],
-    sql: &str,
-    statement: Statement,
-) -> Result<LogicalPlan, PlanError> {
-    let logical = lowering::lower(plan_unchecked(session, extension, table_names, sql, statement).await?)?;
-    let read_only = SQLOptions::new().with_allow_ddl(false).with_allow_dml(false).with_allow_statements(false);
-    read_only.verify_plan(&logical)?;
-    policy::check_plan(&logical, extension)?;
-    Ok(with_integer_fields(logical)?)
-}
-
-/// The first step of [`plan_sql`], whose result is neither lowered nor validated.
-pub(crate) async fn plan_unchecked(
-    session: &SessionState,
-    extension: &SqlExtension,
-    table_names: &[String],
-    sql: &str,
-    statement: Statement,
-) -> Result<LogicalPlan, PlanError> {
-    let planned = statement_to_plan(session, statement).await;
-    planned.map_err(|error| match StatementError::from_planner_error(error.find_root(), table_names, extension) {
-        Some(statement_error) => PlanError::Invalid(statement_error.with_excerpt(sql)),
-        None => error.into(),
-    })
-}
-
 fn plan_table_query(tables: &QueryTables, query: &TableQuery) -> Result<LogicalPlan, PlanError> {
     let entry = tables.by_id(query.table_id).ok_or_else(|| PlanError::Failed("the table does not exist".to_owned()))?;
     let mut builder = LogicalPlanBuilder::scan(&*entry.name, entry.source(), None)?;
@@ -589,29 +517,6 @@ fn plan_table_query(tables: &QueryTables, query: &TableQuery) -> Result<LogicalP
         builder = builder.filter(condition.clone())?;
     }
     Ok(builder.select(query.columns.iter().copied())?.build()?)
-}
-
-/// Returns the table with its string columns cast to `representation`.
-pub(crate) fn with_strings(
-    name: &str,
-    table: Arc<dyn TableProvider>,
-    representation: StringRepresentation,
-) -> Result<Arc<dyn TableProvider>> {
-    let stored = table.schema();
-    let plain = match representation {
-        StringRepresentation::Dictionary => return Ok(table),
-        StringRepresentation::View => plain_schema(&stored),
-        StringRepresentation::Contiguous => Arc::new(with_plain_strings(&stored)),
-    };
-    let columns = stored.fields().iter().zip(plain.fields()).map(|(stored, plain)| {
-        let column = Expr::Column(Column::from_name(stored.name()));
-        match stored.data_type() == plain.data_type() {
-            true => column,
-            false => cast(column, plain.data_type().clone()).alias(plain.name()),
-        }
-    });
-    let scan = LogicalPlanBuilder::scan(TableReference::bare(name), provider_as_source(table), None)?;
-    Ok(Arc::new(ViewTable::new(scan.project(columns)?.build()?, None)))
 }
 
 /// Returns whether further passes of the optimizer would find little. They are needed where one rule enables an earlier

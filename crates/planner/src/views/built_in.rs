@@ -20,8 +20,9 @@ use overlay_sql::syntax::column_scope::normalize_ident;
 use overlay_sql::syntax::subqueries::table_alias;
 use overlay_sql::{NamedSchema, ast_walk, policy};
 
+use crate::error::PlanError;
 use crate::extension::{Extension, View, ViewArguments, ViewDefinition};
-use crate::session::{PlanError, plan_sql};
+use crate::logical_plan::plan_sql;
 use crate::tables::query_tables::{QueryTable, QueryTables};
 use crate::tables::series_view::SeriesViewProvider;
 

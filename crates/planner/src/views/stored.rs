@@ -22,8 +22,9 @@ use overlay_sql::upstream::cast_labels;
 use overlay_sql::views::{ParsedView, keeps_row_order, resolve};
 use overlay_sql::{NamedSchema, policy};
 
+use crate::error::PlanError;
 use crate::extension::Extension;
-use crate::session::{PlanError, StringRepresentation, plan_unchecked, with_strings};
+use crate::logical_plan::{StringRepresentation, plan_unchecked, with_strings};
 use crate::tables::query_tables::QueryTables;
 use crate::views::built_in;
 
