@@ -126,14 +126,14 @@ fn node_layer(path: &str) -> Option<usize> {
     NODE_LAYERS.split_whitespace().position(|layer| format!("{path}::").starts_with(&format!("{layer}::")))
 }
 
-/// Each module of the node may import only its own layer and those before it.
-#[test]
-fn imports_in_the_node_point_one_way() {
+/// Asserts that each module below `root` imports only its own layer and lower ones. `layer_of` takes a path in the crate.
+#[track_caller]
+fn assert_layered(root: &str, layer_of: impl Fn(&str) -> Option<usize>) {
     let mut violations = Vec::new();
     for (path, mut code) in sources() {
-        let Some(file) = path.strip_prefix("crates/node/src/").filter(|file| *file != "lib.rs") else { continue };
+        let Some(file) = path.strip_prefix(root).filter(|file| *file != "lib.rs") else { continue };
         let modules: Vec<&str> = file.trim_end_matches(".rs").trim_end_matches("/mod").split('/').collect();
-        let own_layer = node_layer(&modules.join("::")).unwrap_or_else(|| panic!("{path} is in no layer"));
+        let own_layer = layer_of(&modules.join("::")).unwrap_or_else(|| panic!("{path} is in no layer"));
         for depth in 0..modules.len() {
             let ancestor: String = modules[..depth].iter().map(|module| format!("{module}::")).collect();
             code = code.replace(&"super::".repeat(modules.len() - depth), &format!("crate::{ancestor}"));
@@ -144,13 +144,33 @@ fn imports_in_the_node_point_one_way() {
             let list = rest.strip_prefix('{').and_then(|list| list.split('}').next()).unwrap_or_default();
             for item in list.split(',') {
                 let name = format!("{prefix}{}", item.trim());
-                if !name.is_empty() && node_layer(&name).is_none_or(|layer| layer > own_layer) {
+                if !name.is_empty() && layer_of(&name).is_none_or(|layer| layer > own_layer) {
                     violations.push(format!("{path} imports {name}"));
                 }
             }
         }
     }
     assert!(violations.is_empty(), "{violations:#?}");
+}
+
+#[test]
+fn imports_in_the_node_point_one_way() {
+    assert_layered("crates/node/src/", node_layer);
+}
+
+/// The list in each `lib.rs` gives the order. What it does not list is an item of the root, which every module may use.
+#[test]
+fn imports_in_the_engine_and_the_planner_point_one_way() {
+    for root in ["crates/engine/src/", "crates/planner/src/"] {
+        let lib = fs::read_to_string(project_dir().join(root).join("lib.rs")).unwrap();
+        let items = lib.lines().filter(|line| line.starts_with("//! - "));
+        let listed: Vec<&str> = items.flat_map(|item| item.split('`').skip(1).step_by(2)).collect();
+        assert_layered(root, |path| {
+            let name = path.split("::").next()?;
+            let is_module = lib.contains(&format!("mod {name};"));
+            if is_module { listed.iter().position(|module| *module == name) } else { Some(0) }
+        });
+    }
 }
 
 #[test]
