@@ -6,7 +6,7 @@ use overlay_core::suggestion::suggestion;
 use overlay_core::{Date, TableSchema};
 
 use super::names::parameter_name;
-use super::sql_layout::{SqlLayout, identifier, literal};
+use super::sql_layout::{SqlLayout, identifier, is_in_range, literal};
 use super::views::{has_views, missing_views_message};
 
 /// The cluster on which the command works.
@@ -154,8 +154,7 @@ impl Rule {
         let sites = schema.sites_table().map(|sites| cluster.schema(sites)).transpose()?.flatten();
         let site = self.site.as_deref().unwrap_or_default();
         let readings = SqlLayout::new(table, schema, sites).map_err(C::invalid)?.readings_of(site);
-        let is_covered =
-            format!("coalesce(start_s >= to_unixtime({from}), true) AND coalesce(start_s < to_unixtime({to}), true)");
+        let is_covered = is_in_range("start_s", &format!("to_unixtime({from})"), &format!("to_unixtime({to})"));
         let sql = format!(
             "SELECT parameter_name(parameter), count(*) FILTER (WHERE is_valid AND {is_covered}),
                 to_timestamp_seconds(min(min(start_s)) OVER ()), to_timestamp_seconds(max(max(start_s)) OVER ())

@@ -1,5 +1,6 @@
-//! Presents the rows of a table as readings in SQL, for `TABLE_sites` and `overlay flag`. `series_layout` must agree
-//! with it. SQL lets the nodes aggregate their own rows, so these statements work on a table of any size.
+//! Presents the rows of a table as readings in SQL, for `TABLE_sites`, `TABLE_unflagged` and `overlay flag`.
+//! `series_layout` must agree with it. SQL lets the nodes aggregate their own rows, so these statements work on a table of
+//! any size.
 
 use arrow::datatypes::DataType;
 use overlay_core::declaration::{Declaration, Term};
@@ -187,28 +188,25 @@ impl<'a> SqlLayout<'a> {
 
     /// Returns rows like those of [`Self::series`] that subtract the flagged readings.
     fn flagged(&self, rules: &str, schema: &TableSchema) -> String {
-        let rules = identifier(rules);
-        let bound = |name| schema.columns.iter().find(|column| column.name == name).map_or(String::new(), unix_seconds);
         // Only the rows of flagged sites are worth turning into several readings.
         let is_flagged_site = match self.values.len() {
             1 => "true".to_owned(),
-            _ => format!("{} IN (SELECT site_id::text FROM {rules})", self.site_id),
+            _ => format!("{} IN (SELECT site_id::text FROM {})", self.site_id, identifier(rules)),
         };
         format!(
             "SELECT source, site_id, parameter, 0 - count(*), count(*), NULL, NULL, NULL, NULL, NULL, NULL, NULL
-            FROM ({}) AS reading
-            WHERE is_valid AND EXISTS (
-                SELECT 1 FROM (
-                    SELECT site_id::text AS id, parameter_name(parameter::text) AS name, {} AS from_s, {} AS to_s FROM {rules}
-                ) AS flag
-                WHERE id = reading.site_id::text AND (name IS NULL OR name = parameter_name(reading.parameter))
-                    AND (from_s IS NULL OR from_s <= reading.start_s) AND (to_s IS NULL OR reading.start_s < to_s)
-            )
-            GROUP BY source, site_id, parameter",
+            FROM ({}) AS reading WHERE is_valid AND {} GROUP BY source, site_id, parameter",
             self.readings(&is_flagged_site),
-            bound("from_utc"),
-            bound("to_utc"),
+            is_flagged(rules, schema, "reading.site_id", "reading.parameter", "reading.start_s"),
         )
+    }
+
+    /// Returns the query of `TABLE_unflagged`: the rows at whose site and time no rule covers `parameter`.
+    pub fn unflagged(&self, rules: Option<(&str, &TableSchema)>, parameter: &str) -> String {
+        let name = &self.name;
+        let Some((rules, schema)) = rules else { return format!("SELECT * FROM {name}") };
+        let is_flagged = is_flagged(rules, schema, &self.site_id, &literal(parameter), &self.start_s());
+        format!("SELECT {name}.* FROM {name} {} WHERE NOT {is_flagged}", self.join_for_start())
     }
 
     /// Returns the query of the readings of one site: `parameter`, `start_s` in Unix seconds, and `is_valid`.
@@ -218,21 +216,30 @@ impl<'a> SqlLayout<'a> {
 
     fn readings(&self, selected: &str) -> String {
         let SqlLayout { name, condition, source, site_id, .. } = self;
-        let time = identifier(time_column(self.schema).map_or("", |time| &time.name));
         let is_valid = |(column, _): &(&str, String)| match self.is_valid {
             Some(is_valid) => format!("{is_valid} AND {}", self.has_value(column)),
             None => self.has_value(column),
         };
         let positions = self.positions();
-        // Only the start of a date depends on the site.
-        let join = if self.schema.is_time_a_date() { self.join.as_str() } else { "" };
+        let join = self.join_for_start();
         format!(
-            "SELECT {source} AS source, {site_id} AS site_id, to_unixtime({}) AS start_s, {} AS parameter, {} AS is_valid
+            "SELECT {source} AS source, {site_id} AS site_id, {} AS start_s, {} AS parameter, {} AS is_valid
             FROM {name} {join} {positions} WHERE {condition} AND {selected}",
-            self.start(&time),
+            self.start_s(),
             self.parameters(),
             for_each_value(self.values.iter().map(is_valid).collect()),
         )
+    }
+
+    /// Returns the start of a row's readings in Unix seconds. It needs [`Self::join_for_start`].
+    fn start_s(&self) -> String {
+        let time = identifier(time_column(self.schema).map_or("", |time| &time.name));
+        format!("to_unixtime({})", self.start(&time))
+    }
+
+    fn join_for_start(&self) -> &str {
+        // Only the start of a date depends on the site.
+        if self.schema.is_time_a_date() { &self.join } else { "" }
     }
 
     fn parameters(&self) -> String {
@@ -268,6 +275,32 @@ impl<'a> SqlLayout<'a> {
         };
         format!("to_timestamp_seconds(to_unixtime({instant}) - {})", shift_s(declaration, self.schema))
     }
+}
+
+/// Returns the condition that a rule in the table `rules` covers a reading. The last three arguments are SQL.
+fn is_flagged(rules: &str, schema: &TableSchema, site_id: &str, parameter: &str, start_s: &str) -> String {
+    let bound = |name| schema.columns.iter().find(|column| column.name == name).map_or(String::new(), unix_seconds);
+    // The names have spaces so that they do not hide the columns of the reading.
+    format!(
+        r#"EXISTS (
+            SELECT 1 FROM (
+                SELECT site_id::text AS "flag site", parameter_name(parameter::text) AS "flag parameter",
+                    {} AS "flag from", {} AS "flag to"
+                FROM {}
+            ) AS "all flags"
+            WHERE "flag site" = {site_id}::text
+                AND ("flag parameter" IS NULL OR "flag parameter" = parameter_name({parameter})) AND {}
+        )"#,
+        bound("from_utc"),
+        bound("to_utc"),
+        identifier(rules),
+        is_in_range(start_s, r#""flag from""#, r#""flag to""#),
+    )
+}
+
+/// Returns the condition that a reading starts in the range of a rule. The arguments are SQL for Unix seconds.
+pub fn is_in_range(start_s: &str, from_s: &str, to_s: &str) -> String {
+    format!("({from_s} IS NULL OR {from_s} <= {start_s}) AND ({to_s} IS NULL OR {start_s} < {to_s})")
 }
 
 /// Selects the one of `expressions` that belongs to a row of [`SqlLayout::positions`].

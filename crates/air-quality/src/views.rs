@@ -1,5 +1,7 @@
 //! The views `TABLE_sites`, `TABLE_hourly` and `TABLE_daily`, for tables of readings, tables of AirNow observations and
 //! tables with a declaration. They exclude the readings that `TABLE_flags` covers.
+//!
+//! The console also reads views that are not listed, so that it has no rules of its own.
 
 use std::sync::{Arc, LazyLock};
 
@@ -18,15 +20,34 @@ use super::series_layout::series_views;
 use super::sql_layout::SqlLayout;
 use super::time_zones::{DAY_S, HOUR_S};
 
-pub static VIEWS: [View; 3] = [
-    View { suffix: "_sites", applies_to: has_views, schema: || SITES.clone(), parameters: &[], define: sites },
-    View { suffix: "_hourly", applies_to: has_views, schema: || HOURLY.clone(), parameters: &[], define: hourly },
+pub static VIEWS: [View; 4] = [
+    View {
+        suffix: "_sites",
+        applies_to: has_views,
+        listed_schema: Some(|| SITES.clone()),
+        parameters: &[],
+        define: sites,
+    },
+    View {
+        suffix: "_hourly",
+        applies_to: has_views,
+        listed_schema: Some(|| HOURLY.clone()),
+        parameters: &[],
+        define: hourly,
+    },
     View {
         suffix: "_daily",
         applies_to: has_views,
-        schema: || DAILY.clone(),
+        listed_schema: Some(|| DAILY.clone()),
         parameters: &["hours_min", "standard"],
         define: daily,
+    },
+    View {
+        suffix: "_unflagged",
+        applies_to: has_views,
+        listed_schema: None,
+        parameters: &["parameter"],
+        define: unflagged,
     },
 ];
 
@@ -96,7 +117,8 @@ fn sites(table: &QueryTable, tables: &QueryTables, _: &ViewArguments) -> Result<
 }
 
 fn hourly(table: &QueryTable, tables: &QueryTables, _: &ViewArguments) -> Result<ViewDefinition, String> {
-    series_views(table, tables, Arc::new(Hourly), 2 * HOUR_S).map(ViewDefinition::Series)
+    let parts = series_views(table, tables, Arc::new(Hourly), 2 * HOUR_S)?;
+    Ok(ViewDefinition::Series { parts, schema: HOURLY.clone() })
 }
 
 fn daily(table: &QueryTable, tables: &QueryTables, arguments: &ViewArguments) -> Result<ViewDefinition, String> {
@@ -109,7 +131,20 @@ fn daily(table: &QueryTable, tables: &QueryTables, arguments: &ViewArguments) ->
         .map(|name| parse_standard(name).map_err(|_| format!("standard must be '2012' or '2024', not {name}")));
     let reducer = Arc::new(Daily { hours_min, standard: standard.transpose()? });
     // The last 8-hour mean ends 31 hours after midnight, and a time zone is less than a day from UTC.
-    series_views(table, tables, reducer, 31 * HOUR_S + DAY_S).map(ViewDefinition::Series)
+    let parts = series_views(table, tables, reducer, 31 * HOUR_S + DAY_S)?;
+    Ok(ViewDefinition::Series { parts, schema: DAILY.clone() })
+}
+
+fn unflagged(table: &QueryTable, tables: &QueryTables, arguments: &ViewArguments) -> Result<ViewDefinition, String> {
+    let Some(parameter) = arguments.get("parameter") else {
+        return Err(format!(
+            "name the parameter whose flags apply, as in {}_unflagged(parameter => 'PM2.5')",
+            table.name
+        ));
+    };
+    let SupportingTables { rules, sites } = SupportingTables::of(table, tables)?;
+    let layout = SqlLayout::new(&table.name, table.schema(), sites.map(QueryTable::schema))?;
+    Ok(ViewDefinition::Sql(layout.unflagged(rules.map(|rules| (&*rules.name, rules.schema())), parameter)))
 }
 
 fn flagged() -> ColumnDef {

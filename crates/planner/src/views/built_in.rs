@@ -30,7 +30,7 @@ use crate::tables::series_view::SeriesViewProvider;
 pub fn list(tables: &[NamedSchema], extension: &Extension) -> Vec<NamedSchema> {
     let views = tables.iter().flat_map(|(name, schema)| {
         let views = extension.views.iter().filter(|view| !name.contains('@') && (view.applies_to)(schema));
-        views.map(move |view| (Arc::from(format!("{name}{}", view.suffix)), (view.schema)()))
+        views.filter_map(move |view| Some((Arc::from(format!("{name}{}", view.suffix)), view.listed_schema?())))
     });
     views.filter(|(name, _)| tables.iter().all(|(stored, _)| stored != name)).collect()
 }
@@ -51,8 +51,8 @@ pub(crate) async fn create(
     for (name, (view, table, arguments)) in finder.found {
         let provider: Arc<dyn TableProvider> =
             match (view.define)(table, tables, &arguments).map_err(PlanError::Invalid)? {
-                ViewDefinition::Series(parts) => {
-                    Arc::new(SeriesViewProvider { parts, schema: (view.schema)(), table: Arc::clone(&table.table) })
+                ViewDefinition::Series { parts, schema } => {
+                    Arc::new(SeriesViewProvider { parts, schema, table: Arc::clone(&table.table) })
                 }
                 ViewDefinition::Sql(sql) => {
                     // The hidden tables have names only while the view is planned.

@@ -4,7 +4,7 @@ import type { Term } from "../../api/types";
 import { identifier, literal } from "../../lib/sql";
 import { unitSymbol, type Reading } from "../../map/readings";
 import type { Place } from "../../map/view";
-import { covers, isUnflagged, type Flags } from "./flags";
+import type { Flags } from "./flags";
 import { select, type Row } from "./select";
 import { aqiPollutant, type Source, type Step } from "./source";
 
@@ -101,12 +101,12 @@ export async function loadParameters(source: Source, signal: AbortSignal): Promi
 
 export async function loadOverview(selection: Selection, now_ms: number, signal: AbortSignal): Promise<Overview> {
   const { source, timeZone } = selection;
-  const { time, site, keyOf, value, step, reading, from, unflagged } = clauses(selection);
+  const { time, site, keyOf, value, step, reading, all, unflagged } = clauses(selection);
   const name = source.name ? `min(${identifier(source.name)})::text` : "''";
   const lastSeen = epoch(`max(${time}) FILTER (WHERE ${time} < ${timestamp(now_ms + CLOCK_ERROR_MAX_MS)})`);
-  const loadSteps = (condition: string) =>
+  const loadSteps = (from: string) =>
     select(
-      `SELECT ${step(source.step)}, ${reading}, count(*) ${from} AND ${condition}
+      `SELECT ${step(source.step)}, ${reading}, count(*) ${from}
       GROUP BY 1 ORDER BY 1 DESC LIMIT ${STEPS_MAX}`,
       timeZone,
       signal,
@@ -114,7 +114,7 @@ export async function loadOverview(selection: Selection, now_ms: number, signal:
     );
   const [found, places, steps] = await Promise.all([
     select(
-      `SELECT ${name}, min(${value}), max(${value}), ${lastSeen}, ${site} ${from}
+      `SELECT ${name}, min(${value}), max(${value}), ${lastSeen}, ${site} ${all}
       GROUP BY ${groups(site, 5)} ORDER BY ${groups(site, 5)} LIMIT ${SITES_MAX}`,
       timeZone,
       signal,
@@ -125,7 +125,7 @@ export async function loadOverview(selection: Selection, now_ms: number, signal:
     ),
     source.declaration && loadDeclaredSites(source, signal),
     // If everything is flagged, the sites are still shown, so that their flags can be removed.
-    loadSteps(unflagged).then((steps) => (steps.length === 0 ? loadSteps("true") : steps)),
+    loadSteps(unflagged).then((steps) => (steps.length === 0 ? loadSteps(all) : steps)),
   ]);
   const [sites, unplaced]: [Site[], string[]] = [[], []];
   for (const { place, ...site } of found) {
@@ -155,14 +155,14 @@ export async function loadFrames(
   [start, end]: [number, number],
   signal: AbortSignal,
 ): Promise<Frame[]> {
-  const { time, site, step, reading, from, unflagged } = clauses(selection);
+  const { time, site, step, reading, unflagged } = clauses(selection);
   const bound = (operator: string, index: number) =>
     steps[index] ? `AND ${time} ${operator} ${timestamp(steps[index].key)}` : "";
   const unknown = () => new Float64Array(sites.length).fill(NaN);
   const frames = new Map(steps.slice(start, end).map(({ key }) => [key, { value: unknown(), aqi: unknown() }]));
   const indexOf = selection.source.declaration ? indexById(sites, 3) : indexByPosition(sites, 3);
 
-  const sql = `SELECT ${step(selection.source.step)}, ${reading}, ${site} ${from} AND ${unflagged}
+  const sql = `SELECT ${step(selection.source.step)}, ${reading}, ${site} ${unflagged}
     ${bound(">=", start)} ${bound("<", end)} GROUP BY 1, ${groups(site, 4)}`;
   await select(sql, selection.timeZone, signal, (row) => {
     const frame = frames.get(row.number(0) * 1000);
@@ -197,23 +197,29 @@ export async function loadLatest(
   [from_ms, now_ms]: [number, number],
   signal: AbortSignal,
 ): Promise<Map<string, Latest>> {
-  const { source, flags, timeZone } = selection;
-  const { time, site, keyOf, value, readingBy, from } = clauses(selection);
+  const { time, site, keyOf, value, readingBy, all, unflagged } = clauses(selection);
   const last = (sql: string) => `last_value(${sql} ORDER BY ${time}, ${value})`;
-  const forFlags =
-    source.views && flags.rules.length > 0
-      ? `${last(`${source.views.siteId}::text`)}, to_unixtime(max(${source.views.start}))`
-      : "'', 0";
-  const sql = `SELECT ${epoch(`max(${time})`)}, ${readingBy(last)}, ${forFlags}, ${site} ${from}
-    AND ${time} >= ${timestamp(from_ms)} AND ${time} < ${timestamp(now_ms + CLOCK_ERROR_MAX_MS)}
-    GROUP BY ${groups(site, 6)} LIMIT ${SITES_MAX}`;
-  const entries = await select(sql, timeZone, signal, (row) => {
-    const { key: time_ms, ...reading } = point(row, 1000);
-    const [siteId, start_ms] = [row.text(3), row.number(4) * 1000];
-    const isFlagged = flags.rules.some((rule) => covers(rule, siteId, start_ms));
-    return [keyOf(row, 5), { time_ms, ...(isFlagged ? { value: NaN, aqi: NaN } : reading) }] as const;
-  });
-  return new Map(entries);
+  const load = (from: string) =>
+    select(
+      `SELECT ${epoch(`max(${time})`)}, ${readingBy(last)}, ${site} ${from}
+      AND ${time} >= ${timestamp(from_ms)} AND ${time} < ${timestamp(now_ms + CLOCK_ERROR_MAX_MS)}
+      GROUP BY ${groups(site, 4)} LIMIT ${SITES_MAX}`,
+      selection.timeZone,
+      signal,
+      (row): [string, Latest] => [
+        keyOf(row, 3),
+        { time_ms: row.number(0) * 1000, value: row.number(1), aqi: row.number(2) },
+      ],
+    );
+  const latest = new Map(await load(all));
+  if (unflagged === all) return latest;
+  // This query is the second, so that a reading that arrives between the two does not appear to be flagged.
+  const kept = new Map(await load(unflagged));
+  for (const [key, reading] of latest) {
+    const other = kept.get(key);
+    latest.set(key, other && other.time_ms >= reading.time_ms ? other : { ...reading, value: NaN, aqi: NaN });
+  }
+  return latest;
 }
 
 /** The mean of a site's readings in one step, flagged or not. */
@@ -235,14 +241,14 @@ export async function loadSeries(
   stepName: Step,
   signal: AbortSignal,
 ): Promise<SeriesPoint[]> {
-  const { source, flags, timeZone } = selection;
-  const { time, value, step, ofSite, unflagged } = clauses(selection);
+  const { source, timeZone } = selection;
+  const { time, value, step, ofSite, all, unflagged } = clauses(selection);
   const bound = (operator: string, ms: number) => (isFinite(ms) ? `AND ${time} ${operator} ${timestamp(ms)}` : "");
   const start = source.views?.start ?? time;
-  const load = (condition: string) =>
+  const load = (from: string) =>
     select(
-      `SELECT ${step(stepName)}, avg(${value}), ${epoch(`min(${start})`)}, ${epoch(`max(${start})`)} ${ofSite(site)}
-      AND ${condition} ${bound(">=", from_ms)} ${bound("<", to_ms)} GROUP BY 1 ORDER BY 1 DESC LIMIT ${STEPS_MAX}`,
+      `SELECT ${step(stepName)}, avg(${value}), ${epoch(`min(${start})`)}, ${epoch(`max(${start})`)} ${from}
+      AND ${ofSite(site)} ${bound(">=", from_ms)} ${bound("<", to_ms)} GROUP BY 1 ORDER BY 1 DESC LIMIT ${STEPS_MAX}`,
       timeZone,
       signal,
       (row) => ({
@@ -250,9 +256,9 @@ export async function loadSeries(
         ...{ first_ms: row.number(2) * 1000, last_ms: row.number(3) * 1000 },
       }),
     );
-  const [all, kept] = await Promise.all([load("true"), flags.rules.length > 0 ? load(unflagged) : undefined]);
-  const means = new Map((kept ?? all).map(({ key, value }) => [key, value]));
-  return all.reverse().map((point) => ({ ...point, unflagged: means.get(point.key) ?? NaN }));
+  const [points, kept] = await Promise.all([load(all), unflagged === all ? undefined : load(unflagged)]);
+  const means = new Map((kept ?? points).map(({ key, value }) => [key, value]));
+  return points.reverse().map((point) => ({ ...point, unflagged: means.get(point.key) ?? NaN }));
 }
 
 export interface SiteDetails {
@@ -267,15 +273,15 @@ export interface SiteDetails {
 }
 
 export async function loadSite(selection: Selection, site: Site, signal: AbortSignal): Promise<SiteDetails> {
-  const { time, reading, ofSite } = clauses(selection);
+  const { time, reading, all, ofSite } = clauses(selection);
   const { views, declaration } = selection.source;
   if (views) {
-    const sql = `SELECT DISTINCT ${views.siteId} ${ofSite(site)} LIMIT ${SITES_MAX}`;
+    const sql = `SELECT DISTINCT ${views.siteId} ${all} AND ${ofSite(site)} LIMIT ${SITES_MAX}`;
     const ids = declaration ? [site.key] : await select(sql, "UTC", signal, (row) => row.text(0));
     if (ids.length > 0) return loadViews(views.table, selection.parameter, ids, signal);
   }
   const meansBy = async (key: string) => {
-    const sql = `SELECT ${key}, ${reading} ${ofSite(site)} GROUP BY 1 ORDER BY 1 DESC LIMIT ${STEPS_MAX}`;
+    const sql = `SELECT ${key}, ${reading} ${all} AND ${ofSite(site)} GROUP BY 1 ORDER BY 1 DESC LIMIT ${STEPS_MAX}`;
     return (await select(sql, selection.timeZone, signal, (row) => point(row, 1))).reverse();
   };
   const [days, hours] = await Promise.all([
@@ -326,14 +332,20 @@ function clauses({ source, parameter, flags }: Selection) {
     ...(source.valid ? [`${identifier(source.valid)} IS NOT FALSE`] : []),
     ...parameter.conditions,
   ];
-  const from = `FROM ${identifier(source.table)} WHERE ${conditions.join(" AND ")}`;
+  const from = (table: string) => `FROM ${table} WHERE ${conditions.join(" AND ")}`;
+  const all = from(identifier(source.table));
+  // A table of dates is read through `TABLE_daily`, which has applied the flags.
+  const hasFlags = flags.rules.length > 0 && source.table === views?.table;
   return {
-    ...{ time, value, site, readingBy, from },
+    ...{ time, value, site, readingBy, all },
     reading: readingBy((sql) => `avg(${sql})`),
     step: (step: Step) => `extract(epoch FROM date_trunc('${step}', ${time}::timestamptz))`,
-    unflagged: views ? isUnflagged(flags, parameter.name, views.siteId, views.start) : "true",
+    /** Like `all`, the FROM and WHERE clauses of the readings. It equals `all` if no flags apply. */
+    unflagged: hasFlags
+      ? from(`${identifier(`${source.table}_unflagged`)}(parameter => ${literal(parameter.name)})`)
+      : all,
     ofSite: ({ key, latitude, longitude }: Site) =>
-      `${from} AND ${declaration ? `${site[0]}::text = ${literal(key)}` : `${site[0]} = ${latitude} AND ${site[1]} = ${longitude}`}`,
+      declaration ? `${site[0]}::text = ${literal(key)}` : `${site[0]} = ${latitude} AND ${site[1]} = ${longitude}`,
     /** Returns the key of the site whose columns start at `column`. */
     keyOf: (row: Row, column: number) => site.map((_, part) => row.text(column + part)).join(),
   };

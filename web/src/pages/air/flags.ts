@@ -1,4 +1,4 @@
-// Reads and changes the rules in `TABLE_flags`, as `overlay flag` does. docs/analyse/views.md defines their meaning.
+// Lists and changes the rows of `TABLE_flags`. The node decides which readings they cover.
 
 import { runQuery } from "../../api/query";
 import type { TableDescription } from "../../api/types";
@@ -37,7 +37,9 @@ export async function loadFlags(
   signal: AbortSignal,
 ): Promise<Flags> {
   if (!table) return { rules: [] };
-  const sql = `SELECT ${columns(table)} ${ofParameter(table, parameter)} ORDER BY 1, 3 NULLS FIRST, 4 LIMIT ${RULES_MAX}`;
+  const sql = `SELECT ${columns(table)} FROM ${identifier(table.name)}
+    WHERE parameter IS NULL OR parameter_name(parameter::text) = parameter_name(${literal(parameter)})
+    ORDER BY 1, 3 NULLS FIRST, 4 LIMIT ${RULES_MAX}`;
   const rules = await select(sql, "UTC", signal, (row) => ({
     siteId: row.text(0),
     parameter: row.text(1),
@@ -46,20 +48,6 @@ export async function loadFlags(
     reason: row.text(4),
   }));
   return { rules, table };
-}
-
-export function covers(rule: Rule, siteId: string, start_ms: number): boolean {
-  return rule.siteId === siteId && rule.from_ms <= start_ms && start_ms < rule.to_ms;
-}
-
-/** Returns the condition that no rule covers a reading. `siteId` and `start` are SQL. */
-export function isUnflagged({ rules, table }: Flags, parameter: string, siteId: string, start: string): string {
-  if (!table || rules.length === 0) return "true";
-  const [site, , from, to] = columns(table);
-  return `NOT EXISTS (
-    SELECT 1 FROM (SELECT ${site} AS "flag site", ${from} AS "flag from", ${to} AS "flag to" ${ofParameter(table, parameter)}) AS flag
-    WHERE "flag site" = ${siteId}::text AND ("flag from" IS NULL OR "flag from" <= to_unixtime(${start}))
-      AND ("flag to" IS NULL OR to_unixtime(${start}) < "flag to"))`;
 }
 
 /** Stores rules for the readings of `table`. */
@@ -97,9 +85,4 @@ function columns(table: TableDescription): string[] {
   const seconds = (name: string) => `to_unixtime(${find(name) ? instant(find(name)!) : name})`;
   const reason = find("reason") ? "coalesce(reason::text, '')" : "''";
   return ["site_id::text", "coalesce(parameter::text, '')", seconds("from_utc"), seconds("to_utc"), reason];
-}
-
-function ofParameter(table: TableDescription, parameter: string): string {
-  return `FROM ${identifier(table.name)}
-    WHERE parameter IS NULL OR parameter_name(parameter::text) = parameter_name(${literal(parameter)})`;
 }
