@@ -235,6 +235,19 @@ class Declared(unittest.TestCase):
             self.assertEqual(self.rows_of(sql), kept, column)
         self.assertIn("parameter =>", self.overlay("sql 'SELECT * FROM sifted_unflagged'", code=2))
 
+    def test_current_aqi(self):
+        now = datetime.now(UTC).replace(microsecond=0)
+        rows = [("a", 2, 999), ("a", 1, 100), ("a", 0, 10), ("b", 6, 9)]
+        write_csv(self.node, "recent.csv", "site time pm25", [(site, (now - timedelta(hours=age)).isoformat(), value) for site, age, value in rows])
+        self.overlay("import recent.csv")
+        self.overlay("table declare recent --site site --value pm25")
+        self.overlay(f"flag recent --site a --to {(now - timedelta(minutes=90)).isoformat()} --reason x")
+        # The NowCast of a is (10 + 100 / 2) / 1.5. One hour is too few for a NowCast, so b has its mean.
+        self.assertEqual(self.rows_of("SELECT site_id, value, aqi FROM recent_current_aqi"), [("a", 40, 112)])
+        sql = "SELECT site_id, aqi, (SELECT count(*) FROM recent_hourly) FROM recent_current_aqi(hours => 8) ORDER BY 1"
+        self.assertEqual(self.rows_of(sql), [("a", 112, 4), ("b", 50, 4)])
+        self.assertIn("from 1 to 168", self.overlay("sql 'SELECT * FROM recent_current_aqi(hours => 0)'", code=2))
+
     def test_mistakes_are_reported(self):
         self.declare_wide("t")
         for command, message in [

@@ -58,10 +58,14 @@ test("a table with recent rows opens at the present and follows it", async ({ pa
   await expect.poll(async () => [await hasColor(page, GREEN), await hasColor(page, RED)]).toEqual([true, false]);
   await expectAccessible(page);
 
-  await cluster.writeLines([line("school", 100)]);
+  await cluster.writeLines([line("farm", 100)]);
   await expect.poll(() => hasColor(page, RED), { timeout: 5000, intervals: [200] }).toBe(true);
-  await cluster.writeLines([line("farm", 6), "town,sensor=new,lat=38.6,lon=-121.7 pm25=7", "town,sensor=lost pm25=7"]);
-  await expect(items(page, "Sites")).toHaveText([/^school/, /^new/, /^farm/, /^park/], { timeout: 5000 });
+  await cluster.writeLines([
+    line("school", 6),
+    "town,sensor=new,lat=38.6,lon=-121.7 pm25=7",
+    "town,sensor=lost pm25=7",
+  ]);
+  await expect(items(page, "Sites")).toHaveText([/^farm/, /^new/, /^school6 µg/, /^park/], { timeout: 5000 });
   await expect(region(page, "Silent sites")).toHaveCount(0);
   await expect(region(page, "Map")).toContainText("No coordinates for 1 site: lost");
   await select(page, "Silent after").selectOption("5 min");
@@ -134,6 +138,22 @@ test("flags readings by dragging or by keyboard, and removes the flags", async (
   await expect(flags).toHaveText(["From 2024-06-01 10:00Flagged PM2.5"]);
   expect(await kept()).toBe("kept 8 up to 999");
   await expect(site.locator(".current")).toContainText("999 µg/m³");
+});
+
+test("the Air page and the public page show the same index, with a flag applied", async ({ page, open, cluster }) => {
+  const now_ms = Date.now();
+  const line = (pm25: number, hours: number) =>
+    `both,sensor=school,${POSITIONS.school} pm25=${pm25},pm10=3 ${now_ms - hours * HOUR_MS}`;
+  await cluster.writeLines([line(999, 2), line(100, 1), line(10, 0)]);
+  await declareTown(cluster, "both");
+  await run(cluster, `flag both --site school --to ${new Date(now_ms - 1.5 * HOUR_MS).toISOString()} --reason test`);
+  await run(cluster, "publish both --names");
+
+  // The NowCast is (10 + 100 / 2) / 1.5 = 40 µg/m³. The last reading alone is an AQI of 53.
+  await open("air?table=both");
+  await expect(items(page, "Sites")).toHaveText([/^school10 µg\/m³ · AQI 112\d+ s ago/]);
+  await page.goto(`${cluster.url}/public/both`);
+  await expect(items(page, "Sensors")).toHaveText([/^school.*AQI 112 · /]);
 });
 
 test("the public page shows the present and a sensor's week, on a phone and in a frame", async ({

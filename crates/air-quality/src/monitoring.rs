@@ -1,4 +1,4 @@
-//! The statements of the alert templates and of the public page. They read only the views of a table.
+//! The statements of the alert templates, the public page and `TABLE_current_aqi`. They read only the views of a table.
 
 use overlay_core::TableSchema;
 
@@ -22,7 +22,9 @@ const NOWCAST_HOURS: u32 = 12;
 /// How long the last hour of a silent site counts for an alert, so that an outage does not end the alert at once.
 const ALERT_HOURS: u32 = 24;
 /// How long the last hour of a silent site is shown to visitors. Agencies publish an hour up to two hours after its end.
-const PUBLIC_HOURS: u32 = 4;
+pub(crate) const PUBLIC_HOURS: u32 = 4;
+/// The greatest age of an index that `TABLE_current_aqi` can be asked for. The console needs a little over three days.
+pub(crate) const CURRENT_HOURS_MAX: u32 = 7 * 24;
 /// The length of a site's public history.
 const HISTORY_HOURS: u32 = 7 * 24;
 
@@ -125,7 +127,7 @@ pub fn public_history(table: &str, site: &str) -> String {
 
 /// Selects the latest value and index of each site and pollutant within `hours`: the NowCast of particles if there are
 /// enough hours for it, and otherwise the hourly mean.
-fn current(table: &str, hours: u32) -> String {
+pub(crate) fn current(table: &str, hours: u32) -> String {
     let particles = hourly(table, hours + NOWCAST_HOURS, &format!("parameter IN ({PARTICLES})"));
     let others = hourly(table, hours, &format!("parameter IN ({POLLUTANTS}) AND parameter NOT IN ({PARTICLES})"));
     format!(

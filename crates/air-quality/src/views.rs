@@ -15,12 +15,13 @@ use super::averaging::{Daily, Hourly};
 use super::daily_rules::HOURS_MIN_DEFAULT;
 use super::functions::parse_standard;
 use super::lookups::SupportingTables;
+use super::monitoring::{self, CURRENT_HOURS_MAX, PUBLIC_HOURS};
 use super::scalar::{WALL_CLOCK_TYPE, instant_type};
 use super::series_layout::series_views;
 use super::sql_layout::SqlLayout;
 use super::time_zones::{DAY_S, HOUR_S};
 
-pub static VIEWS: [View; 4] = [
+pub static VIEWS: [View; 5] = [
     View {
         suffix: "_sites",
         applies_to: has_views,
@@ -48,6 +49,13 @@ pub static VIEWS: [View; 4] = [
         listed_schema: None,
         parameters: &["parameter"],
         define: unflagged,
+    },
+    View {
+        suffix: "_current_aqi",
+        applies_to: has_views,
+        listed_schema: None,
+        parameters: &["hours"],
+        define: current_aqi,
     },
 ];
 
@@ -145,6 +153,14 @@ fn unflagged(table: &QueryTable, tables: &QueryTables, arguments: &ViewArguments
     let SupportingTables { rules, sites } = SupportingTables::of(table, tables)?;
     let layout = SqlLayout::new(&table.name, table.schema(), sites.map(QueryTable::schema))?;
     Ok(ViewDefinition::Sql(layout.unflagged(rules.map(|rules| (&*rules.name, rules.schema())), parameter)))
+}
+
+fn current_aqi(table: &QueryTable, _: &QueryTables, arguments: &ViewArguments) -> Result<ViewDefinition, String> {
+    let hours = arguments.get("hours").map_or(Ok(PUBLIC_HOURS), |text| {
+        let hours = text.parse().ok().filter(|hours| (1..=CURRENT_HOURS_MAX).contains(hours));
+        hours.ok_or_else(|| format!("hours must be a whole number from 1 to {CURRENT_HOURS_MAX}, not {text}"))
+    })?;
+    Ok(ViewDefinition::OfViews(monitoring::current(&table.name, hours)))
 }
 
 fn flagged() -> ColumnDef {

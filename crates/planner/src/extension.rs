@@ -25,8 +25,8 @@ pub struct View {
     pub suffix: &'static str,
     /// Returns whether a table has this view.
     pub applies_to: fn(&TableSchema) -> bool,
-    /// Returns the view's columns.
-    pub schema: fn() -> TableSchema,
+    /// Returns the columns with which the view is listed. Without them, it can be queried but is not listed.
+    pub listed_schema: Option<fn() -> TableSchema>,
     /// The names of the optional arguments.
     pub parameters: &'static [&'static str],
     /// Defines the view of a table, or returns a message about an invalid argument or supporting table.
@@ -37,6 +37,8 @@ pub struct View {
 pub enum ViewDefinition {
     /// A query of stored tables.
     Sql(String),
+    /// A query of other built-in views, none of which may read this one.
+    OfViews(String),
     /// The rows of all parts.
-    Series(Vec<SeriesView>),
+    Series { parts: Vec<SeriesView>, schema: TableSchema },
 }

@@ -26,6 +26,8 @@ use crate::logical_plan::plan_sql;
 use crate::tables::query_tables::{QueryTable, QueryTables};
 use crate::tables::series_view::SeriesViewProvider;
 
+type NamedProvider = (String, Arc<dyn TableProvider>);
+
 /// Lists the views of `tables`.
 pub fn list(tables: &[NamedSchema], extension: &Extension) -> Vec<NamedSchema> {
     let views = tables.iter().flat_map(|(name, schema)| {
@@ -42,7 +44,7 @@ pub(crate) async fn create(
     tables: &QueryTables,
     session: &SessionState,
     extension: &Extension,
-) -> Result<Vec<(String, Arc<dyn TableProvider>)>, PlanError> {
+) -> Result<Vec<NamedProvider>, PlanError> {
     let mut finder = Finder { tables, views: extension.views, found: BTreeMap::new() };
     if let Some(query) = policy::query_of(statement) {
         ast_walk::rewrite_statement(query, &mut finder).map_err(PlanError::Invalid)?;
@@ -55,21 +57,42 @@ pub(crate) async fn create(
                     Arc::new(SeriesViewProvider { parts, schema, table: Arc::clone(&table.table) })
                 }
                 ViewDefinition::Sql(sql) => {
-                    // The hidden tables have names only while the view is planned.
-                    let schema = session.schema_for_ref(TableReference::bare(&*name))?;
-                    for hidden in tables.hidden() {
-                        schema.register_table(hidden.name.to_string(), Arc::clone(&hidden.table) as _)?;
+                    let mut hidden = Vec::new();
+                    for QueryTable { name, table, .. } in tables.hidden() {
+                        hidden.push((name.to_string(), Arc::clone(table) as Arc<dyn TableProvider>));
                     }
-                    let plan = plan_sql(session, &extension.sql, &[], &sql, policy::parse_built_in(&sql)?).await?;
-                    for hidden in tables.hidden() {
-                        schema.deregister_table(&hidden.name)?;
-                    }
-                    Arc::new(ViewTable::new(plan, None))
+                    plan_view(&sql, policy::parse_built_in(&sql)?, &hidden, session, extension).await?
+                }
+                ViewDefinition::OfViews(sql) => {
+                    let mut query = policy::parse_built_in(&sql)?;
+                    let mut inputs = Box::pin(create(&mut query, tables, session, extension)).await?;
+                    let schema = session.schema_for_ref(TableReference::bare(""))?;
+                    inputs.retain(|(input, _)| !schema.table_exist(input));
+                    plan_view(&sql, query, &inputs, session, extension).await?
                 }
             };
         created.push((name, provider));
     }
     Ok(created)
+}
+
+/// Plans the query of a view. `inputs` have names only during that time, so that the statement cannot read them.
+async fn plan_view(
+    sql: &str,
+    query: Statement,
+    inputs: &[NamedProvider],
+    session: &SessionState,
+    extension: &Extension,
+) -> Result<Arc<dyn TableProvider>, PlanError> {
+    let schema = session.schema_for_ref(TableReference::bare(""))?;
+    for (name, input) in inputs {
+        schema.register_table(name.clone(), Arc::clone(input))?;
+    }
+    let plan = plan_sql(session, &extension.sql, &[], sql, query).await?;
+    for (name, _) in inputs {
+        schema.deregister_table(name)?;
+    }
+    Ok(Arc::new(ViewTable::new(plan, None)))
 }
 
 struct Finder<'a> {

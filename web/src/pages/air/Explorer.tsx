@@ -15,6 +15,7 @@ import { Player } from "./Player";
 import { isRecent, now, usePresent, type Following } from "./present";
 import { SiteList } from "./SiteList";
 import { SitePanel } from "./SitePanel";
+import { hasCurrentIndex } from "./source";
 
 const LABEL_LENGTHS = { minute: 16, hour: 16, day: 10, month: 7 };
 /** Browsers limit how often a page may change its address. */
@@ -94,7 +95,7 @@ export function Explorer({ selection, overview, scale, following, children }: Ex
             (!isPresent ? (
               <Badge tone="warn" label={describeStep(label, now() - steps[step]!.key)} />
             ) : live.isCurrent ? (
-              <Badge tone="good" label="Now: latest readings" />
+              <Badge tone="good" label={`Now: latest readings${hasCurrentIndex(source) ? ", NowCast AQI" : ""}`} />
             ) : (
               <Badge tone="bad" label="Not updating" />
             ))}

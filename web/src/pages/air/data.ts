@@ -11,6 +11,7 @@ import { aqiPollutant, type Source, type Step } from "./source";
 export const SITES_MAX = 10_000;
 export const STEPS_MAX = 20_000;
 const PARAMETERS_MAX = 200;
+const HOUR_MS = 3_600_000;
 /** A reading that is further in the future comes from a wrong clock, and says nothing about the present. */
 const CLOCK_ERROR_MAX_MS = 600_000;
 
@@ -23,8 +24,9 @@ export interface Parameter {
   /** The column of its values, and the SQL that selects its rows. */
   column: string;
   conditions: string[];
-  /** The SQL that selects its rows in the air-quality views. */
-  viewConditions: string[];
+  /** The SQL that selects its rows in the air-quality views, and among those the rows of its column. */
+  viewCondition: string;
+  variantCondition: string;
 }
 
 /** Everything that determines which readings are shown. */
@@ -90,11 +92,8 @@ export async function loadParameters(source: Source, signal: AbortSignal): Promi
       ...{ name, column, unit: unitSymbol(storedUnit) },
       label: hasTwin ? `${name} (${column})` : hasOtherUnits ? `${name} (${storedUnit || "no unit"})` : name,
       conditions: [...ofName, ...(hasOtherUnits ? ofUnit : [])],
-      viewConditions: [
-        `parameter = ${literal(name)}`,
-        ...(hasOtherUnits && storedUnit ? [`unit = ${literal(storedUnit)}`] : []),
-        ...(hasTwin ? [`variant = ${literal(column)}`] : []),
-      ],
+      viewCondition: `parameter = ${literal(name)}${hasOtherUnits && storedUnit ? ` AND unit = ${literal(storedUnit)}` : ""}`,
+      variantCondition: hasTwin ? `variant = ${literal(column)}` : "true",
     };
   });
 }
@@ -189,6 +188,8 @@ function indexByPosition(sites: Site[], column: number) {
 /** The last reading of a site. If it is flagged, its numbers are NaN. */
 export interface Latest extends Reading {
   time_ms: number;
+  /** The ID of the site in the air-quality views, unless that is its key or the table has none. */
+  siteId: string;
 }
 
 /** Loads the last reading of each site that has one since `from_ms`, by the key of the site. */
@@ -199,16 +200,18 @@ export async function loadLatest(
 ): Promise<Map<string, Latest>> {
   const { time, site, keyOf, value, readingBy, all, unflagged } = clauses(selection);
   const last = (sql: string) => `last_value(${sql} ORDER BY ${time}, ${value})`;
+  const { views, declaration } = selection.source;
+  const siteId = views && !declaration ? last(`${views.siteId}::text`) : "''";
   const load = (from: string) =>
     select(
-      `SELECT ${epoch(`max(${time})`)}, ${readingBy(last)}, ${site} ${from}
+      `SELECT ${epoch(`max(${time})`)}, ${readingBy(last)}, ${siteId}, ${site} ${from}
       AND ${time} >= ${timestamp(from_ms)} AND ${time} < ${timestamp(now_ms + CLOCK_ERROR_MAX_MS)}
-      GROUP BY ${groups(site, 4)} LIMIT ${SITES_MAX}`,
+      GROUP BY ${groups(site, 5)} LIMIT ${SITES_MAX}`,
       selection.timeZone,
       signal,
       (row): [string, Latest] => [
-        keyOf(row, 3),
-        { time_ms: row.number(0) * 1000, value: row.number(1), aqi: row.number(2) },
+        keyOf(row, 4),
+        { time_ms: row.number(0) * 1000, value: row.number(1), aqi: row.number(2), siteId: row.text(3) },
       ],
     );
   const latest = new Map(await load(all));
@@ -220,6 +223,15 @@ export async function loadLatest(
     latest.set(key, other && other.time_ms >= reading.time_ms ? other : { ...reading, value: NaN, aqi: NaN });
   }
   return latest;
+}
+
+/** Loads the indexes that the public page shows, by site ID, for the sites with a reading of at most this age. */
+export async function loadIndexes({ source, parameter }: Selection, age_ms: number, signal: AbortSignal) {
+  // An hour is dated by its start.
+  const hours = Math.ceil(age_ms / HOUR_MS) + 1;
+  const sql = `SELECT site_id, aqi FROM ${identifier(`${source.table}_current_aqi`)}(hours => ${hours})
+    WHERE ${parameter.viewCondition} AND aqi IS NOT NULL`;
+  return new Map(await select(sql, "UTC", signal, (row) => [row.text(0), row.number(1)] as const));
 }
 
 /** The mean of a site's readings in one step, flagged or not. */
@@ -296,7 +308,7 @@ async function loadViews(table: string, parameter: Parameter, ids: string[], sig
   const run = <T>(sql: string, convert: (row: Row) => T) => select(sql, "UTC", signal, convert);
   const [sites, hourly, daily] = ["sites", "hourly", "daily"].map((suffix) => identifier(`${table}_${suffix}`));
   const ofSite = `WHERE site_id IN (${ids.map(literal)})`;
-  const ofSeries = `${ofSite} AND ${parameter.viewConditions.join(" AND ")} AND value IS NOT NULL`;
+  const ofSeries = `${ofSite} AND ${parameter.viewCondition} AND ${parameter.variantCondition} AND value IS NOT NULL`;
   const [[timeZone = ""], hours] = await Promise.all([
     run(`SELECT min(time_zone) FROM ${sites} ${ofSite}`, (row) => row.text(0)),
     run(`SELECT hour(local_time), avg(value), NULL::float8 FROM ${hourly} ${ofSeries} GROUP BY 1`, (row) =>

@@ -5,11 +5,13 @@ import { snapshot, streamError } from "../../api/cluster";
 import { useRefreshed, useTicks } from "../../lib/refresh";
 import { DAY_MS } from "../../lib/time";
 import { usualSilence } from "../../map/readings";
-import { loadLatest, SITES_MAX, type Frame, type Overview, type Selection } from "./data";
-import type { Source } from "./source";
+import { loadIndexes, loadLatest, SITES_MAX, type Frame, type Overview, type Selection } from "./data";
+import { hasCurrentIndex, type Source } from "./source";
 
 /** The snapshot of the cluster counts rows but does not reveal updates, so it cannot tell when to load them. */
 const REFRESH_MS = 2000;
+/** The indexes are loaded only at every fifth refresh, because they are computed from many hours and change slowly. */
+const INDEX_TICKS = 5;
 /** A table with a reading of at most this age opens at the present. */
 const RECENT_MS = 7 * DAY_MS;
 
@@ -54,6 +56,13 @@ export function usePresent(selection: Selection, overview: Overview, following: 
     (signal) => loadLatest(selection, [now() - silence_ms, now()], signal),
     ticks,
   );
+  const needsIndexes = isWanted && hasCurrentIndex(selection.source);
+  const indexes = useRefreshed(
+    needsIndexes ? String(silence_ms) : null,
+    (signal) => loadIndexes(selection, silence_ms, signal),
+    JSON.stringify([Math.floor(ticks / INDEX_TICKS), selection.flags.rules]),
+  );
+  const isWaiting = needsIndexes && !indexes.data && !indexes.error;
 
   useEffect(() => {
     const known = new Set([...sites.map(({ key }) => key), ...unplaced]);
@@ -62,13 +71,18 @@ export function usePresent(selection: Selection, overview: Overview, following: 
   }, [latest.data]);
 
   const data = useMemo((): Present | undefined => {
-    if (!latest.data) return undefined;
-    const readings = sites.map(({ key }) => latest.data!.get(key));
+    if (!latest.data || isWaiting) return undefined;
+    const readings = sites.map(({ key }) => {
+      const reading = latest.data!.get(key);
+      if (!reading || Number.isNaN(reading.value)) return reading;
+      return { ...reading, aqi: indexes.data?.get(reading.siteId || key) ?? reading.aqi };
+    });
     const lastSeen_ms = readings.map((reading, site) => reading?.time_ms ?? sites[site]!.lastSeen_ms);
     const isSilent = lastSeen_ms.map((ms) => !(now() - ms <= silence_ms));
     const numbers = (name: "value" | "aqi") =>
       Float64Array.from(readings, (reading, site) => (reading && !isSilent[site] ? reading[name] : NaN));
     return { value: numbers("value"), aqi: numbers("aqi"), lastSeen_ms, isSilent };
-  }, [latest.data, sites, ticks]);
-  return { data, error: latest.error, isCurrent: !latest.error && !streamError.value };
+  }, [latest.data, indexes.data, isWaiting, sites, ticks]);
+  const error = latest.error ?? indexes.error;
+  return { data, error, isCurrent: !error && !streamError.value };
 }

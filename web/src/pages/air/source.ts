@@ -139,6 +139,11 @@ export function isMappable({ declaration, latitude, longitude, value }: Source):
   return declaration ? declaration.latitude !== null : [latitude, longitude, value].every(Boolean);
 }
 
+/** Returns whether the present has the indexes of the public page. Those need hours, and a stored index comes first. */
+export function hasCurrentIndex({ views, isDaily, aqi }: Source): boolean {
+  return views !== undefined && !isDaily && !aqi;
+}
+
 /** The pollutants that `aqi()` knows, and the units in which it expects them. */
 const POLLUTANTS = [
   { pollutant: "PM2.5", pattern: /^pm.?2.?5( - local conditions)?$/i, unit: "µg/m³" },
