@@ -295,7 +295,7 @@ impl Process {
     /// Spawns a command. `label` identifies it in failure messages.
     #[track_caller]
     pub fn start(command: &mut Command, label: String) -> Process {
-        restore_default_sighup(command);
+        restore_default_sighup();
         let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
         let stdout = Arc::default();
         let stderr = Arc::default();
@@ -404,24 +404,22 @@ impl std::fmt::Display for ProcessOutput {
     }
 }
 
-/// Restores the default SIGHUP action in the child, which would otherwise ignore the signal if the tests run under
-/// `nohup`.
+/// Gives children the default SIGHUP action, also if the tests run under `nohup`.
+///
+/// A child inherits that a signal is ignored, but not a handler. Resetting the action in the child would make `spawn` fork
+/// this large process.
 #[allow(unsafe_code)]
-fn restore_default_sighup(command: &mut Command) {
+fn restore_default_sighup() {
     #[cfg(target_os = "linux")]
     {
-        use std::os::unix::process::CommandExt;
-        let reset_sighup = || {
-            // SAFETY: `signal` takes only integers, may be called between fork and exec, and affects only the child.
-            unsafe { libc::signal(libc::SIGHUP, libc::SIG_DFL) };
-            Ok(())
-        };
-        // SAFETY: the closure makes only that call; it does not allocate or take locks.
-        unsafe { command.pre_exec(reset_sighup) };
-    }
-    #[cfg(not(target_os = "linux"))]
-    {
-        let _ = command;
+        extern "C" fn ignore(_: libc::c_int) {}
+        static ONCE: std::sync::Once = std::sync::Once::new();
+        // SAFETY: the handler does nothing, and no other code of the tests changes the action of this signal.
+        ONCE.call_once(|| unsafe {
+            if libc::signal(libc::SIGHUP, ignore as *const () as libc::sighandler_t) == libc::SIG_DFL {
+                libc::signal(libc::SIGHUP, libc::SIG_DFL);
+            }
+        });
     }
 }
 
