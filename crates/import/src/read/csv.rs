@@ -9,6 +9,7 @@ use super::text::{Chunk, RECORD_BYTES_MAX};
 use crate::preset::columns::Headings;
 use crate::read::profile::{Column, Origin};
 use crate::read::shape::Rows;
+use crate::report::RejectKind;
 use crate::strings::TextBuilder;
 use crate::{Error, Reject};
 
@@ -179,17 +180,17 @@ pub fn parse(chunk: &Chunk, dialect: &Dialect) -> Result<(Rows, Option<Chunk>), 
         if fields.len() > width && fields[width - 1..].iter().all(|field| field.start == field.end) {
             fields.truncate(width);
         }
+        let has_wrong_count = fault.is_none() && !(dialect.fields_min..=width).contains(&fields.len());
+        let kind = if has_wrong_count { RejectKind::FieldCount } else { RejectKind::Other };
         let fault = fault.or_else(|| match fields.len() {
-            count if count < dialect.fields_min || count > width => {
-                Some(format!("expected {width} fields, found {count}"))
-            }
+            count if has_wrong_count => Some(format!("expected {width} fields, found {count}")),
             _ if !is_utf8 && str::from_utf8(record).is_err() => Some(INVALID_ENCODING.to_owned()),
             _ if width > 1 && record == dialect.header => Some("the record repeats the header".to_owned()),
             _ => None,
         });
         match fault {
             _ if fields.len() == 1 && record.trim_ascii().is_empty() => {}
-            Some(reason) => rejects.push(Reject::of_record(line, record, &reason)),
+            Some(reason) => rejects.push(Reject::of_record(line, record, &reason).with_kind(kind)),
             None => {
                 for (builder, field) in builders.iter_mut().zip(&fields) {
                     if field.start == field.end && !field.is_quoted {

@@ -12,6 +12,7 @@ use crate::preset::readings;
 use crate::read::profile::{Profile, is_wide_decimal};
 use crate::read::{Inputs, SourceFile};
 use crate::rejects::shorten;
+use crate::report::RejectKind;
 use crate::settings::Settings;
 use crate::sort::missing_marks::Extremes;
 use crate::sql_types::{is_string, is_time, type_name};
@@ -272,7 +273,7 @@ impl<'a> Summary<'a> {
     /// Adds the warnings that depend on all rows.
     pub fn add_warnings(&mut self) {
         let report = &mut self.report;
-        if report.rejects.iter().filter(|reject| reject.reason.contains("fields, found")).count() > 1 {
+        if report.rejects.iter().filter(|reject| reject.kind == RejectKind::FieldCount).count() > 1 {
             report.notes.push("If rows only omit their last fields, --pad-rows reads those as null.".to_owned());
         }
         if report.rows_duplicate > 0 {
