@@ -16,12 +16,12 @@ public class Client {
             expect("TimeZone\n\"America/Los_Angeles\"\n", csv(plain.executeQuery("SHOW timezone")));
             checkParameters(connection);
             checkMetadata(connection.getMetaData());
-            expect("22000", sqlState(plain, arguments[1]));
+            expect("22012", sqlState(plain, arguments[1]));
 
             connection.setAutoCommit(false);
             plain.setFetchSize(1000);
             expect(2501L, csv(plain.executeQuery("SELECT * FROM generate_series(1, 2500)")).lines().count());
-            expect("22000", sqlState(plain, arguments[1]));
+            expect("22012", sqlState(plain, arguments[1]));
             connection.rollback();
             connection.setAutoCommit(true);
 

@@ -97,7 +97,7 @@ class Protocol(unittest.TestCase):
             self.assertRegex(exchange(connection, STARTUP.replace(b"\3\0\0", b"\3\0\2")), "^vRKS+Z")
 
     def test_failure_after_rows_has_no_completion(self):
-        self.check(query(FAILS_LATE), r"TD+\(22000\)Z")
+        self.check(query(FAILS_LATE), r"TD+\(22012\)Z")
 
     def test_suspends_portal_and_skips_to_sync(self):
         self.check(parse("SELECT * FROM generate_series(1, 3)") + bind() + execute(2) * 3 + SYNC, "12DDsDCCZ")

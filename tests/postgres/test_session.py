@@ -86,7 +86,7 @@ class Session(unittest.TestCase):
 
     def test_tracks_transaction_status(self):
         self.connection.execute("BEGIN READ ONLY; SAVEPOINT a")
-        self.assert_fails("22000", "SELECT 1 / 0")
+        self.assert_fails("22012", "SELECT 1 / 0")
         self.assert_fails("25P02", "SELECT 1")
         for sql, status in [("", "INERROR"), ("ROLLBACK TO a; RELEASE a", "INTRANS"), ("COMMIT", "IDLE")]:
             self.connection.execute(sql)

@@ -9,10 +9,11 @@ use arrow::array::{
     Array, ArrayRef, AsArray, BooleanArray, Float64Array, Int8Array, Int32Array, StringArray, TimestampSecondArray,
 };
 use arrow::datatypes::{DataType, Float64Type, TimestampSecondType};
-use datafusion::common::{DataFusionError, Result, exec_datafusion_err, exec_err};
+use datafusion::common::{DataFusionError, Result};
 use datafusion::logical_expr::{Expr, ScalarUDF};
 use overlay_core::Date;
 use overlay_core::aqi::{Parameter, Pollutant, Standard, category, category_color, category_name, is_mobile};
+use overlay_functions::{sql_err, sql_error};
 
 use super::indices::{self, Index};
 use super::names::{parameter_name, unit_name};
@@ -160,7 +161,8 @@ fn aqi(args: &[ArrayRef]) -> Result<ArrayRef> {
 fn standard_at(seconds: i64, pollutant: Pollutant) -> Result<Standard> {
     match Date::from_unix_seconds(seconds).and_then(|day| Standard::in_effect_on(day, pollutant)) {
         Some(standard) => Ok(standard),
-        None => exec_err!(
+        None => sql_err!(
+            InvalidParameterValue,
             "no AQI standard is available for this date (from 2015-12-28 for ozone, 2013-03-18 for other \
              pollutants); name a standard, as in aqi(parameter, concentration, '2012')"
         ),
@@ -188,7 +190,8 @@ fn index(args: &[ArrayRef], default: &'static Index) -> Result<ArrayRef> {
         let Some((bands, value)) = index.bands(&parameter).zip(number(&args[1], row)) else { return Ok(None) };
         let Some(unit): Option<Unit> = units.get(row)? else { return Ok(None) };
         let value = unit.scale(value, Unit::MICROGRAMS).ok_or_else(|| {
-            exec_datafusion_err!(
+            sql_error!(
+                InvalidParameterValue,
                 "this index needs {parameter} by mass, not by volume; pass convert_unit(parameter, value, unit, \
                  'UG/M3', 20) and 'UG/M3' to convert it at 20 °C"
             )

@@ -5,7 +5,7 @@ use arrow::datatypes::SchemaRef;
 use overlay_import::{Select, SelectPlanner};
 use overlay_planner::row_select::RowSelect;
 use overlay_planner::session::Planner;
-use overlay_sql::error::planner_message;
+use overlay_sql::error::translate;
 
 /// Plans the `select` of a spec with the SQL engine.
 pub struct EnginePlanner;
@@ -26,6 +26,6 @@ impl Select for PlannedSelect {
     }
 
     fn apply(&self, rows: &RecordBatch) -> Result<(RecordBatch, Option<BooleanArray>), String> {
-        self.0.apply(rows).map_err(|error| planner_message(error.find_root()))
+        self.0.apply(rows).map_err(|error| translate(&error, "").message)
     }
 }

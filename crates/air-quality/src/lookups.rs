@@ -10,6 +10,7 @@ use arrow::compute::take;
 use arrow::datatypes::{DataType, Float64Type, TimestampSecondType};
 use datafusion::common::{Result, internal_datafusion_err};
 use datafusion::logical_expr::{ColumnarValue, Expr, ScalarUDF, Volatility, cast, create_udf, ident};
+use overlay_core::api::sql_state::SqlError;
 use overlay_core::flags::{self, RULES_MAX};
 use overlay_core::lengths::to_u32;
 use overlay_core::table::dictionary_type;
@@ -32,7 +33,7 @@ pub struct SupportingTables<'a> {
 
 impl<'a> SupportingTables<'a> {
     /// Finds and checks the tables. A view must fail instead of ignoring one that it cannot use.
-    pub fn of(table: &QueryTable, tables: &'a QueryTables) -> Result<SupportingTables<'a>, String> {
+    pub fn of(table: &QueryTable, tables: &'a QueryTables) -> Result<SupportingTables<'a>, SqlError> {
         let name = &table.name;
         let rules = tables.supporting(&flags::table_name(name))?;
         if let Some(rules) = rules {

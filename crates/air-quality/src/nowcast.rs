@@ -12,11 +12,12 @@ use std::sync::{Arc, LazyLock};
 use arrow::array::{Array, ArrayRef, AsArray, Float64Array};
 use arrow::compute::cast;
 use arrow::datatypes::{DataType, Field, FieldRef, Float64Type, TimeUnit, TimestampSecondType, i256};
-use datafusion::common::{Result, exec_err, internal_err, plan_err};
+use datafusion::common::{Result, internal_err};
 use datafusion::logical_expr::function::{PartitionEvaluatorArgs, WindowUDFFieldArgs};
 use datafusion::logical_expr::{LimitEffect, PartitionEvaluator, Signature, Volatility, WindowUDF, WindowUDFImpl};
 use datafusion::physical_expr::PhysicalExpr;
 use overlay_core::aqi::{Parameter, Pollutant};
+use overlay_functions::sql_err;
 
 /// The SQL name of the function.
 pub const NAME: &str = "nowcast";
@@ -58,7 +59,8 @@ impl WindowUDFImpl for NowCast {
                 let time = DataType::Timestamp(TimeUnit::Second, Some("UTC".into()));
                 Ok(vec![DataType::Float64, time, DataType::Utf8])
             }
-            _ => plan_err!(
+            _ => sql_err!(
+                UndefinedFunction,
                 "invalid arguments; use nowcast(raw_concentration) OVER (PARTITION BY full_aqs_id, parameter ORDER \
                  BY utc)"
             ),
@@ -114,7 +116,8 @@ impl PartitionEvaluator for Evaluator {
         let is_within_one_hour =
             |pair: &[Option<i64>]| matches!(pair, [Some(previous), Some(next)] if next - previous < HOUR_SECONDS);
         if timestamps.windows(2).any(is_within_one_hour) {
-            return exec_err!(
+            return sql_err!(
+                InvalidParameterValue,
                 "{NAME} requires at most one row per hour in each partition; use OVER (PARTITION BY full_aqs_id, \
                  parameter ORDER BY utc), or for sub-hourly readings the view TABLE_hourly with OVER (PARTITION BY \
                  monitor_id, parameter ORDER BY utc)"
@@ -129,11 +132,15 @@ fn decimal_places(parameter: &str) -> Result<u32> {
     match Parameter::from_name(parameter) {
         Some(Parameter::Pollutant(Pollutant::Pm25)) => Ok(1),
         Some(Parameter::Pollutant(Pollutant::Pm10)) => Ok(0),
-        Some(Parameter::Pollutant(Pollutant::Ozone)) => exec_err!(
+        Some(Parameter::Pollutant(Pollutant::Ozone)) => sql_err!(
+            InvalidParameterValue,
             "{NAME} supports only PM2.5 and PM10; add WHERE parameter = 'PM2.5', or read the ozone NowCast from \
              column `concentration`"
         ),
-        _ => exec_err!("{NAME} supports only PM2.5 and PM10, not {parameter}; add WHERE parameter = 'PM2.5'"),
+        _ => sql_err!(
+            InvalidParameterValue,
+            "{NAME} supports only PM2.5 and PM10, not {parameter}; add WHERE parameter = 'PM2.5'"
+        ),
     }
 }
 

@@ -4,8 +4,9 @@
 
 use arrow::datatypes::DataType;
 use datafusion::common::tree_node::Transformed;
-use datafusion::common::{DFSchema, Result, plan_err};
+use datafusion::common::{DFSchema, Result};
 use datafusion::logical_expr::{Expr, ExprSchemable, WindowFunctionDefinition};
+use overlay_functions::sql_err;
 
 use super::nowcast::NAME;
 
@@ -26,7 +27,8 @@ pub fn rewrite(expr: Expr, columns: &DFSchema) -> Result<Transformed<Expr>> {
         _ => None,
     };
     let (Some(parameter), Some(time)) = (parameter, time) else {
-        return plan_err!(
+        return sql_err!(
+            WindowingError,
             "{NAME} requires a window over the hours of one site and parameter; use OVER (PARTITION BY \
                  full_aqs_id, parameter ORDER BY utc)"
         );

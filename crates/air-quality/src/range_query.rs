@@ -7,6 +7,7 @@ use datafusion::logical_expr::{Expr, col, lit};
 use datafusion::scalar::ScalarValue;
 use overlay_cluster::routing::inventory::TableId;
 use overlay_core::api::request::{RangeFilter, default_table};
+use overlay_core::api::sql_state::{SqlError, SqlState};
 use overlay_core::pinned_table::PinnedTable;
 use overlay_core::time_zone::TimeZone;
 use overlay_core::view::not_a_table_message;
@@ -18,7 +19,7 @@ use overlay_functions::distance;
 use overlay_planner::session::PlanError;
 use overlay_planner::tables::table_query::TableQuery;
 use overlay_planner::views::stored::with_built_in;
-use overlay_sql::error::unknown_table_message;
+use overlay_sql::error::unknown_table;
 
 /// Resolves a range query against the tables. Dates and the hour are in `time_zone`.
 ///
@@ -31,18 +32,20 @@ pub fn table_query(filter: &RangeFilter, tables: &[PinnedTable], time_zone: Time
     let used_columns = condition.iter().flat_map(Expr::column_refs).map(|column| &column.name);
     if let Some(column) = used_columns.filter(|column| schema.index_of(column).is_err()).min() {
         let name = &table.name;
-        return Err(PlanError::Invalid(format!(
-            "this filter needs a column {column:?}, which table {name:?} does not have; use SQL instead"
-        )));
+        let message =
+            format!("this filter needs a column {column:?}, which table {name:?} does not have; use SQL instead");
+        return Err(PlanError::Invalid(SqlError::new(SqlState::UndefinedColumn, message)));
     }
     let mut columns = Vec::new();
     for name in &filter.columns {
         let column = schema.index_of(name).map_err(|_| {
             let available = schema.fields().iter().map(|field| field.name().as_str()).collect::<Vec<_>>().join(", ");
-            PlanError::Invalid(format!("column {name:?} does not exist; available columns are {available}"))
+            let message = format!("column {name:?} does not exist; available columns are {available}");
+            PlanError::Invalid(SqlError::new(SqlState::UndefinedColumn, message))
         })?;
         if columns.contains(&column) {
-            return Err(PlanError::Invalid(format!("column {name:?} specified more than once")));
+            let message = format!("column {name:?} specified more than once");
+            return Err(PlanError::Invalid(SqlError::new(SqlState::DuplicateColumn, message)));
         }
         columns.push(column);
     }
@@ -67,18 +70,22 @@ fn resolve_table<'a>(filter: &RangeFilter, tables: &'a [PinnedTable]) -> Result<
             let schemas = schemas.map(|table| (table.name.clone(), table.schema.clone())).collect();
             let is_view = with_built_in(schemas, &crate::extension()).iter().any(|(view, _)| **view == **name);
             PlanError::Invalid(if is_view {
-                not_a_table_message(name)
+                SqlError::new(SqlState::WrongObjectType, not_a_table_message(name))
             } else {
-                unknown_table_message(name, &table_names())
+                unknown_table(name, &table_names())
             })
         }),
         None => {
             let configured = visible_tables().find(|(_, table)| table.is_default);
             configured.or_else(|| find(default_table(&table_names()))).ok_or_else(|| {
-                let table_names = table_names().join(", ");
-                PlanError::Invalid(format!(
-                    "no default table; choose one of {table_names} with --table (HTTP: table=NAME)"
-                ))
+                let table_names = table_names();
+                let message = format!(
+                    "no default table; choose one of {} with --table (HTTP: table=NAME)",
+                    table_names.join(", ")
+                );
+                // The only table may be listed as the sides of a split.
+                let missing = table_names.iter().find(|name| name.contains('@'));
+                PlanError::Invalid(SqlError::undefined_table(missing.unwrap_or(&default_table(&table_names)), message))
             })
         }
     }

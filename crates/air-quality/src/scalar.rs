@@ -6,9 +6,10 @@ use std::sync::Arc;
 use arrow::array::{Array, ArrayRef, AsArray, Float64Array, Int32Array};
 use arrow::compute::cast;
 use arrow::datatypes::{DataType, Int32Type, TimeUnit};
-use datafusion::common::{DataFusionError, Result, ScalarValue, plan_err};
+use datafusion::common::{DataFusionError, Result, ScalarValue};
 use datafusion::logical_expr::{ColumnarValue, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, Volatility};
 use overlay_core::table::dictionary_type;
+use overlay_functions::sql_err;
 
 /// The type of an argument.
 #[derive(Debug, Clone, Copy)]
@@ -98,7 +99,7 @@ impl ScalarUDFImpl for Function {
         let counts = self.arguments.len() - usize::from(self.usage.contains('['))..=self.arguments.len();
         match self.arguments.iter().zip(given).map(|(argument, given)| argument.coerce(given)).collect() {
             Some(types) if counts.contains(&given.len()) => Ok(types),
-            _ => plan_err!("invalid arguments; use {}", self.usage),
+            _ => sql_err!(UndefinedFunction, "invalid arguments; use {}", self.usage),
         }
     }
 

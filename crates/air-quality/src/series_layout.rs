@@ -6,6 +6,7 @@ use arrow::array::{ArrayRef, AsArray, DictionaryArray, Int32Array, StringArray};
 use arrow::datatypes::DataType;
 use datafusion::common::{DataFusionError, Result, ScalarValue};
 use datafusion::logical_expr::{Case, Expr, ScalarUDF, cast, ident, lit, try_cast};
+use overlay_core::api::sql_state::SqlError;
 use overlay_core::declaration::{Declaration, DeclaredValue, Term};
 use overlay_core::table::dictionary_type;
 use overlay_core::{TableSchema, readings};
@@ -28,7 +29,7 @@ pub fn series_views(
     tables: &QueryTables,
     reducer: Arc<dyn Reducer>,
     margin_s: i64,
-) -> Result<Vec<SeriesView>, String> {
+) -> Result<Vec<SeriesView>, SqlError> {
     let SupportingTables { rules, sites } = SupportingTables::of(table, tables)?;
     let (rules, is_flagged) = rules.map(FlagRules::lookup).unzip();
     let view = |keys: &[&str], column: &dyn Fn(&str) -> Expr| {

@@ -6,6 +6,7 @@
 use std::sync::{Arc, LazyLock};
 
 use arrow::datatypes::DataType;
+use overlay_core::api::sql_state::SqlError;
 use overlay_core::table::{ColumnDef, ColumnRole, Granularity, TableDefinition, dictionary_type};
 use overlay_core::{TableSchema, observations, readings};
 use overlay_planner::extension::{View, ViewArguments, ViewDefinition};
@@ -118,18 +119,18 @@ pub fn missing_views_message(table: &str) -> String {
     format!("\"{table}\" has no air-quality views until you name its columns with `overlay table declare {table}`")
 }
 
-fn sites(table: &QueryTable, tables: &QueryTables, _: &ViewArguments) -> Result<ViewDefinition, String> {
+fn sites(table: &QueryTable, tables: &QueryTables, _: &ViewArguments) -> Result<ViewDefinition, SqlError> {
     let SupportingTables { rules, sites } = SupportingTables::of(table, tables)?;
     let layout = SqlLayout::new(&table.name, table.schema(), sites.map(QueryTable::schema))?;
     Ok(ViewDefinition::Sql(layout.sites(rules.map(|rules| (&*rules.name, rules.schema())))))
 }
 
-fn hourly(table: &QueryTable, tables: &QueryTables, _: &ViewArguments) -> Result<ViewDefinition, String> {
+fn hourly(table: &QueryTable, tables: &QueryTables, _: &ViewArguments) -> Result<ViewDefinition, SqlError> {
     let parts = series_views(table, tables, Arc::new(Hourly), 2 * HOUR_S)?;
     Ok(ViewDefinition::Series { parts, schema: HOURLY.clone() })
 }
 
-fn daily(table: &QueryTable, tables: &QueryTables, arguments: &ViewArguments) -> Result<ViewDefinition, String> {
+fn daily(table: &QueryTable, tables: &QueryTables, arguments: &ViewArguments) -> Result<ViewDefinition, SqlError> {
     let hours_min = arguments.get("hours_min").map_or(Ok(HOURS_MIN_DEFAULT), |text| {
         let hours = text.parse().ok().filter(|hours| (1..=24).contains(hours));
         hours.ok_or_else(|| format!("hours_min must be a whole number from 1 to 24, not {text}"))
@@ -143,19 +144,17 @@ fn daily(table: &QueryTable, tables: &QueryTables, arguments: &ViewArguments) ->
     Ok(ViewDefinition::Series { parts, schema: DAILY.clone() })
 }
 
-fn unflagged(table: &QueryTable, tables: &QueryTables, arguments: &ViewArguments) -> Result<ViewDefinition, String> {
+fn unflagged(table: &QueryTable, tables: &QueryTables, arguments: &ViewArguments) -> Result<ViewDefinition, SqlError> {
     let Some(parameter) = arguments.get("parameter") else {
-        return Err(format!(
-            "name the parameter whose flags apply, as in {}_unflagged(parameter => 'PM2.5')",
-            table.name
-        ));
+        let example = format!("{}_unflagged(parameter => 'PM2.5')", table.name);
+        return Err(format!("name the parameter whose flags apply, as in {example}").into());
     };
     let SupportingTables { rules, sites } = SupportingTables::of(table, tables)?;
     let layout = SqlLayout::new(&table.name, table.schema(), sites.map(QueryTable::schema))?;
     Ok(ViewDefinition::Sql(layout.unflagged(rules.map(|rules| (&*rules.name, rules.schema())), parameter)))
 }
 
-fn current_aqi(table: &QueryTable, _: &QueryTables, arguments: &ViewArguments) -> Result<ViewDefinition, String> {
+fn current_aqi(table: &QueryTable, _: &QueryTables, arguments: &ViewArguments) -> Result<ViewDefinition, SqlError> {
     let hours = arguments.get("hours").map_or(Ok(PUBLIC_HOURS), |text| {
         let hours = text.parse().ok().filter(|hours| (1..=CURRENT_HOURS_MAX).contains(hours));
         hours.ok_or_else(|| format!("hours must be a whole number from 1 to {CURRENT_HOURS_MAX}, not {text}"))

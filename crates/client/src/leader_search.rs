@@ -145,7 +145,7 @@ impl Candidates {
 
     /// Corrects the failure of a search if it refers to a Leader that the search has tried in vain.
     fn explain(&self, failure: Failure) -> Failure {
-        let names_candidate = self.nodes.iter().any(|node| failure.message.ends_with(&format!(" {}", node.address)));
+        let names_candidate = self.nodes.iter().any(|node| failure.leader_address.as_deref() == Some(&*node.address));
         if failure.reason != Some(Reason::NotTheLeader) || !names_candidate {
             return failure;
         }

@@ -13,6 +13,7 @@ use overlay_columnar::zone_rows::gather::SelectedRows;
 use overlay_core::api::query_id::QueryId;
 use overlay_core::api::reason::FailureKind;
 use overlay_core::api::response::NodeWork;
+use overlay_core::api::sql_state::SqlState;
 use overlay_core::{NodeId, NodeInstance, PartitionId, TableSchema, Team};
 use overlay_scheduler::share::{Flow, Share};
 
@@ -198,6 +199,8 @@ pub struct BranchFailure {
     /// The route from the reader to that node. Its last link is the one that failed.
     pub route: Vec<NodeId>,
     pub code: FailureKind,
+    /// The kind of error, if an expression of the query failed.
+    pub state: Option<SqlState>,
     pub message: String,
     /// All partitions routed through the branch. Some of their zones may already have arrived.
     pub partitions: Vec<PartitionId>,

@@ -18,6 +18,7 @@ use datafusion::logical_expr::{Expr, ScalarUDF};
 use overlay_columnar::float_order::canonical_floats;
 use overlay_columnar::text::values::as_intervals;
 
+use crate::sql_error;
 use crate::strict::{self, Notation};
 
 const DAY_NANOS: i128 = 86_400_000_000_000;
@@ -143,14 +144,14 @@ fn total_nanos(interval: IntervalMonthDayNano) -> i128 {
 /// Returns the length of an interval in nanoseconds. Fails beyond 292 years.
 pub fn interval_to_nanos(interval: IntervalMonthDayNano) -> std::result::Result<i64, ArrowError> {
     i64::try_from(total_nanos(interval)).map_err(|_| {
-        ArrowError::ComputeError("interval out of range: window functions support at most 292 years".to_owned())
+        sql_error!(DatetimeFieldOverflow, "interval out of range: window functions support at most 292 years").into()
     })
 }
 
 /// Normalizes an interval to days and time with the same sign. Normalized intervals sort by length.
 fn normalize_to_days(interval: IntervalMonthDayNano) -> std::result::Result<IntervalMonthDayNano, ArrowError> {
     let days = i32::try_from(total_nanos(interval) / DAY_NANOS);
-    let days = days.map_err(|_| ArrowError::ComputeError("interval out of range".to_owned()))?;
+    let days = days.map_err(|_| sql_error!(DatetimeFieldOverflow, "interval out of range"))?;
     Ok(IntervalMonthDayNano::new(0, days, (total_nanos(interval) % DAY_NANOS) as i64))
 }
 

@@ -17,6 +17,7 @@ use datafusion::sql::sqlparser::ast::BinaryOperator;
 
 use crate::canonical::CanonicalForm;
 use crate::datetime::signatures::INTERVAL;
+use crate::sql_error;
 use crate::strict::{self, Notation};
 
 const DAY_SECONDS: f64 = 86_400.0;
@@ -78,7 +79,7 @@ fn multiply_interval(
     let fits = months.abs() <= f64::from(i32::MAX) && days.abs() <= f64::from(i32::MAX) && micros.abs() < 9e15;
     match fits {
         true => Ok(IntervalMonthDayNano::new(months as i32, days as i32, micros as i64 * 1000)),
-        false => Err(ArrowError::ComputeError(format!("interval out of range when multiplied by {factor}"))),
+        false => Err(sql_error!(DatetimeFieldOverflow, "interval out of range when multiplied by {factor}").into()),
     }
 }
 

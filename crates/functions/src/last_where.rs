@@ -8,9 +8,11 @@ use std::sync::{Arc, LazyLock};
 use arrow::array::{ArrayRef, BooleanArray};
 use arrow::datatypes::DataType;
 use datafusion::common::cast::as_boolean_array;
-use datafusion::common::{Result, ScalarValue, not_impl_err};
+use datafusion::common::{Result, ScalarValue};
 use datafusion::logical_expr::function::AccumulatorArgs;
 use datafusion::logical_expr::{Accumulator, AggregateUDF, AggregateUDFImpl, Signature, Volatility};
+
+use crate::sql_err;
 
 /// The name of the function in plans.
 pub const NAME: &str = "last_where";
@@ -72,10 +74,10 @@ impl Accumulator for Last {
     }
 
     fn state(&mut self) -> Result<Vec<ScalarValue>> {
-        not_impl_err!("{NAME} is only a window function")
+        sql_err!(WrongObjectType, "{NAME} is only a window function")
     }
 
     fn merge_batch(&mut self, _: &[ArrayRef]) -> Result<()> {
-        not_impl_err!("{NAME} is only a window function")
+        sql_err!(WrongObjectType, "{NAME} is only a window function")
     }
 }

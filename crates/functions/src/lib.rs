@@ -12,6 +12,7 @@
 //! - [`string_limits`] bounds the output of string functions, and [`string_reservations`] charges it to the query's
 //!   memory.
 //! - [`opaque`] hides an expression from the optimizer, and [`list_of`] builds lists.
+//! - [`error`] passes Overlay's own errors through DataFusion.
 //! - [`wrapped_function`], [`finalized_accumulator`] and `strict` are helpers for defining functions.
 //!
 //! # Example
@@ -31,6 +32,7 @@ pub mod checked_arithmetic;
 pub mod checked_sum;
 pub mod datetime;
 pub mod distance;
+pub mod error;
 pub mod extremes;
 pub mod finalized_accumulator;
 pub mod interval_multiply;

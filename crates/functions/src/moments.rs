@@ -13,7 +13,7 @@ use std::sync::{Arc, LazyLock};
 use arrow::array::{Array, ArrayRef, AsArray, BooleanArray, Float64Array, Int64Array, StructArray};
 use arrow::buffer::NullBuffer;
 use arrow::datatypes::{DataType, Field, FieldRef, Fields, Float64Type};
-use datafusion::common::{Result, ScalarValue, plan_err};
+use datafusion::common::{Result, ScalarValue};
 use datafusion::logical_expr::function::{AccumulatorArgs, StateFieldsArgs};
 use datafusion::logical_expr::utils::format_state_name;
 use datafusion::logical_expr::{
@@ -22,6 +22,7 @@ use datafusion::logical_expr::{
 
 use crate::delegate;
 use crate::sliding_window::{SlidingAccumulator, WindowSummary};
+use crate::sql_err;
 
 /// The names of the columns of a state. A single argument needs only the first four.
 const STATE_COLUMNS: [&str; 8] = ["count", "y0", "dy", "syy", "x0", "dx", "sxx", "sxy"];
@@ -399,7 +400,11 @@ impl AggregateUDFImpl for MomentsFunction {
             (false, _) => Ok(Box::new(MomentsAccumulator { function: self.clone(), moments: Moments::default() })),
             (true, 1) => self.original.accumulator(args),
             // DataFusion would ignore DISTINCT.
-            (true, _) => plan_err!("{}(DISTINCT …) is not supported; use SELECT DISTINCT in a subquery", self.name()),
+            (true, _) => sql_err!(
+                FeatureNotSupported,
+                "{}(DISTINCT …) is not supported; use SELECT DISTINCT in a subquery",
+                self.name()
+            ),
         }
     }
 

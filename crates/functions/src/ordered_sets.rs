@@ -10,7 +10,7 @@ use std::sync::Arc;
 use arrow::array::ArrayRef;
 use arrow::compute::{partition, sort};
 use arrow::datatypes::{DataType, Field, FieldRef};
-use datafusion::common::{Result, ScalarValue, internal_err, plan_err};
+use datafusion::common::{Result, ScalarValue, internal_err};
 use datafusion::functions_aggregate::array_agg::ArrayAggAccumulator;
 use datafusion::logical_expr::function::{AccumulatorArgs, StateFieldsArgs};
 use datafusion::logical_expr::utils::{AggregateOrderSensitivity, format_state_name};
@@ -18,6 +18,7 @@ use datafusion::logical_expr::{Accumulator, AggregateUDF, AggregateUDFImpl, Sign
 
 use crate::finalized_accumulator::FinalizedAccumulator;
 use crate::percentile;
+use crate::sql_err;
 
 /// Returns `mode` and `percentile_disc`.
 pub fn functions() -> [AggregateUDF; 2] {
@@ -61,8 +62,11 @@ impl AggregateUDFImpl for OrderedSet {
         match (self.is_mode, arg_types) {
             (true, [value]) => Ok(vec![value_type(value)]),
             (false, [value, fraction]) if fraction.is_numeric() => Ok(vec![value_type(value), DataType::Float64]),
-            (true, _) => plan_err!("invalid arguments for mode; use mode() WITHIN GROUP (ORDER BY value)"),
-            (false, _) => plan_err!(
+            (true, _) => {
+                sql_err!(UndefinedFunction, "invalid arguments for mode; use mode() WITHIN GROUP (ORDER BY value)")
+            }
+            (false, _) => sql_err!(
+                UndefinedFunction,
                 "invalid arguments for percentile_disc; use percentile_disc(fraction) WITHIN GROUP (ORDER BY value) \
                  with a single fraction"
             ),
@@ -80,7 +84,11 @@ impl AggregateUDFImpl for OrderedSet {
 
     fn accumulator(&self, args: AccumulatorArgs) -> Result<Box<dyn Accumulator>> {
         if args.is_distinct {
-            return plan_err!("{}(DISTINCT …) is not supported; use SELECT DISTINCT in a subquery", self.name());
+            return sql_err!(
+                FeatureNotSupported,
+                "{}(DISTINCT …) is not supported; use SELECT DISTINCT in a subquery",
+                self.name()
+            );
         }
         let fraction = if self.is_mode { None } else { Some(percentile::fraction_argument(self.name(), &args)?) };
         let order = args.order_bys.first().map(|key| key.options);

@@ -18,6 +18,7 @@ use datafusion::logical_expr::{
 
 use crate::delegate;
 use crate::finalized_accumulator::{FinalizedAccumulator, FinalizedGroupsAccumulator};
+use crate::sql_err;
 
 /// Returns the replacement for DataFusion's function.
 pub fn exact(function: Arc<AggregateUDF>) -> AggregateUDF {
@@ -53,7 +54,7 @@ pub fn fraction_argument(name: &str, args: &AccumulatorArgs<'_>) -> Result<f64> 
         Some(Ok(ColumnarValue::Scalar(ScalarValue::Float64(Some(fraction))))) if (0.0..=1.0).contains(&fraction) => {
             Ok(fraction)
         }
-        _ => exec_err!("the fraction of {name} must be a constant from 0 to 1"),
+        _ => sql_err!(NumericValueOutOfRange, "the fraction of {name} must be a constant from 0 to 1"),
     }
 }
 

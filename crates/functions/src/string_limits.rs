@@ -14,12 +14,13 @@ use arrow::compute::kernels::concat_elements::concat_elements_dyn;
 use arrow::compute::kernels::length::length;
 use arrow::datatypes::{DataType, Int64Type};
 use datafusion::common::tree_node::Transformed;
-use datafusion::common::{DFSchema, Result, ScalarValue, exec_err};
+use datafusion::common::{DFSchema, Result, ScalarValue};
 use datafusion::logical_expr::expr::ScalarFunction;
 use datafusion::logical_expr::{
     BinaryExpr, ColumnarValue, Expr, ExprSchemable, Operator, ScalarFunctionArgs, ScalarUDF,
 };
 
+use crate::sql_err;
 use crate::strict::{self, Notation};
 use crate::string_reservations::reserve_array;
 use crate::wrapped_function::{is_wrapped, wrap_function};
@@ -113,7 +114,8 @@ fn check_output_size(name: &str, growth: Growth, args: &ScalarFunctionArgs) -> R
         false => (estimate, BATCH_STRING_BYTES_MAX),
     };
     if estimate > limit {
-        return exec_err!(
+        return sql_err!(
+            ProgramLimitExceeded,
             "{name} could produce {estimate} bytes of text in one call, which exceeds the limit of {limit} bytes"
         );
     }

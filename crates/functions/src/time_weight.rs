@@ -8,11 +8,13 @@ use std::sync::Arc;
 use arrow::array::{ArrayRef, AsArray, Float64Array, Int64Array, RecordBatch};
 use arrow::datatypes::{DataType, Field, FieldRef, Float64Type, Schema};
 use datafusion::common::utils::SingleRowListArrayBuilder;
-use datafusion::common::{Result, ScalarValue, internal_err, plan_err};
+use datafusion::common::{Result, ScalarValue, internal_err};
 use datafusion::logical_expr::function::{AccumulatorArgs, StateFieldsArgs};
 use datafusion::logical_expr::utils::{AggregateOrderSensitivity, format_state_name};
 use datafusion::logical_expr::{Accumulator, AggregateUDF, AggregateUDFImpl, ColumnarValue, Signature, Volatility};
 use overlay_columnar::ordered;
+
+use crate::sql_err;
 
 /// Returns the function, for registration in a session.
 pub fn function() -> AggregateUDF {
@@ -38,7 +40,10 @@ impl AggregateUDFImpl for TimeWeight {
             {
                 Ok(vec![DataType::Utf8, time.clone(), DataType::Float64])
             }
-            _ => plan_err!("invalid arguments; use average(time_weight('linear', utc, value)), or 'locf'"),
+            _ => sql_err!(
+                UndefinedFunction,
+                "invalid arguments; use average(time_weight('linear', utc, value)), or 'locf'"
+            ),
         }
     }
 
@@ -58,10 +63,12 @@ impl AggregateUDFImpl for TimeWeight {
             _ => String::new(),
         };
         match method.as_str() {
-            _ if args.is_distinct => plan_err!("time_weight(DISTINCT …) is not supported; remove DISTINCT"),
+            _ if args.is_distinct => {
+                sql_err!(FeatureNotSupported, "time_weight(DISTINCT …) is not supported; remove DISTINCT")
+            }
             "linear" | "trapezoidal" => Ok(Box::new(Readings { is_linear: true, points: Vec::new() })),
             "locf" => Ok(Box::new(Readings { is_linear: false, points: Vec::new() })),
-            _ => plan_err!("the method of time_weight must be the constant 'linear' or 'locf'"),
+            _ => sql_err!(InvalidParameterValue, "the method of time_weight must be the constant 'linear' or 'locf'"),
         }
     }
 

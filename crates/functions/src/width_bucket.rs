@@ -5,9 +5,10 @@ use std::sync::{Arc, LazyLock};
 use arrow::array::{Array, ArrayRef, AsArray, Int64Array};
 use arrow::datatypes::DataType::{Float64, Int64};
 use arrow::datatypes::{Float64Type, Int64Type};
-use datafusion::common::{Result, exec_err};
+use datafusion::common::Result;
 use datafusion::logical_expr::ScalarUDF;
 
+use crate::sql_err;
 use crate::strict::{self, Notation};
 
 /// Returns the function, for registration in a session.
@@ -30,10 +31,14 @@ fn bins([value, low, high, count]: [&ArrayRef; 4]) -> Result<ArrayRef> {
 /// Returns 0 for a value before `low`, and `count + 1` for one at or beyond `high`. The bounds may descend.
 fn bin([value, low, high]: [f64; 3], count: i64) -> Result<i64> {
     if !(1..i64::from(i32::MAX)).contains(&count) {
-        return exec_err!("the count of width_bucket must be from 1 to 2147483646, not {count}");
+        return sql_err!(
+            InvalidArgumentForWidthBucketFunction,
+            "the count of width_bucket must be from 1 to 2147483646, not {count}"
+        );
     }
     if value.is_nan() || !(high - low).is_finite() || low == high {
-        return exec_err!(
+        return sql_err!(
+            InvalidArgumentForWidthBucketFunction,
             "width_bucket requires a number and two different finite bounds, not {value}, {low} and {high}"
         );
     }

@@ -66,8 +66,9 @@ impl NodeContext {
             return Ok(());
         }
         let leader = self.membership.leader().id;
-        let message = format!("{action} only by the Leader, which is {leader} at {}", self.address_of(&leader));
-        Err(self.fail(Reason::NotTheLeader, message))
+        let address = self.address_of(&leader);
+        let message = format!("{action} only by the Leader, which is {leader} at {address}");
+        Err(Failure { leader_address: Some(address), ..self.fail(Reason::NotTheLeader, message) })
     }
 
     /// Like [`NodeContext::ensure_leader`], but also waits until this node has synchronised with the cluster.

@@ -1,7 +1,8 @@
 //! The error of planning.
 
 use datafusion::error::DataFusionError;
-use overlay_sql::error::planner_message;
+use overlay_core::api::sql_state::SqlError;
+use overlay_sql::error::translate;
 use overlay_sql::rejection::SqlRejection;
 
 /// The reason that a query could not be planned.
@@ -9,7 +10,7 @@ use overlay_sql::rejection::SqlRejection;
 pub enum PlanError {
     /// The query is invalid, and the client can correct it.
     #[error("{0}")]
-    Invalid(String),
+    Invalid(SqlError),
     #[error(transparent)]
     Rejected(#[from] SqlRejection),
     /// Planning failed for a reason that the client cannot correct.
@@ -17,14 +18,19 @@ pub enum PlanError {
     Failed(String),
 }
 
+impl PlanError {
+    /// Converts an error that occurred while the statement `sql` was planned.
+    pub(crate) fn in_statement(error: &DataFusionError, sql: &str) -> PlanError {
+        match error.find_root() {
+            root @ DataFusionError::ResourcesExhausted(_) => PlanError::Failed(root.strip_backtrace()),
+            DataFusionError::Internal(_) => PlanError::Failed(translate(error, sql).message),
+            _ => PlanError::Invalid(translate(error, sql)),
+        }
+    }
+}
+
 impl From<DataFusionError> for PlanError {
     fn from(error: DataFusionError) -> PlanError {
-        // The outer errors only name optimizer rules, which mean nothing to the user.
-        let root = error.find_root();
-        match root {
-            DataFusionError::ResourcesExhausted(_) => PlanError::Failed(root.strip_backtrace()),
-            DataFusionError::Internal(_) => PlanError::Failed(planner_message(root)),
-            _ => PlanError::Invalid(planner_message(root)),
-        }
+        PlanError::in_statement(&error, "")
     }
 }

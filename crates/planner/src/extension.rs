@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use overlay_core::TableSchema;
+use overlay_core::api::sql_state::SqlError;
 use overlay_sql::extension::SqlExtension;
 
 use crate::tables::query_tables::{QueryTable, QueryTables};
@@ -30,7 +31,7 @@ pub struct View {
     /// The names of the optional arguments.
     pub parameters: &'static [&'static str],
     /// Defines the view of a table, or returns a message about an invalid argument or supporting table.
-    pub define: fn(&QueryTable, &QueryTables, &ViewArguments) -> Result<ViewDefinition, String>,
+    pub define: fn(&QueryTable, &QueryTables, &ViewArguments) -> Result<ViewDefinition, SqlError>,
 }
 
 /// The way in which a view is computed.

@@ -12,7 +12,7 @@ use datafusion::logical_expr::{Expr, LogicalPlan, LogicalPlanBuilder, cast};
 use datafusion::sql::parser::Statement;
 use overlay_columnar::decode_dictionaries::plain_schema;
 use overlay_columnar::plain_strings::with_plain_strings;
-use overlay_sql::error::StatementError;
+use overlay_sql::error::translate_with_names;
 use overlay_sql::extension::SqlExtension;
 use overlay_sql::out_of_line::statement_to_plan;
 use overlay_sql::output_types::with_integer_fields;
@@ -45,9 +45,9 @@ pub(crate) async fn plan_unchecked(
     statement: Statement,
 ) -> Result<LogicalPlan, PlanError> {
     let planned = statement_to_plan(session, statement).await;
-    planned.map_err(|error| match StatementError::from_planner_error(error.find_root(), table_names, extension) {
-        Some(statement_error) => PlanError::Invalid(statement_error.with_excerpt(sql)),
-        None => error.into(),
+    planned.map_err(|error| match translate_with_names(&error, sql, table_names, extension) {
+        Some(translated) => PlanError::Invalid(translated),
+        None => PlanError::in_statement(&error, sql),
     })
 }
 

@@ -134,7 +134,7 @@ impl RowSelect {
                 self.steps.push(Step::Project(exprs, Arc::clone(&self.schema)));
             }
             LogicalPlan::EmptyRelation(_) => {
-                return Err(PlanError::Invalid("the WHERE clause is false for every row".to_owned()));
+                return Err(PlanError::Invalid("the WHERE clause is false for every row".to_owned().into()));
             }
             _ => return Err(not_row_by_row()),
         }
@@ -153,7 +153,7 @@ fn not_row_by_row() -> PlanError {
     PlanError::Invalid(format!(
         "the statement must have the form SELECT ... FROM {INPUT} [WHERE ...]; join, group, sort and limit the rows \
          in a query after the import"
-    ))
+    ).into())
 }
 
 /// Returns a session whose only table is the input.

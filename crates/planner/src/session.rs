@@ -383,6 +383,10 @@ impl Planner {
             Query::Sql(sql) if matches!(purpose, Purpose::Tree) => Some(PlanKey { sql: sql.to_string(), selection }),
             _ => None,
         };
+        let text: &str = match query {
+            Query::Sql(sql) => sql,
+            Query::Table(_) => "",
+        };
         let mut stored_views = Vec::new();
         let cached = key.as_ref().and_then(|key| self.plan_cache.get(key, &tables));
         let (optimized, unoptimized) = match cached {
@@ -416,7 +420,8 @@ impl Planner {
                 if is_optimized_in_one_pass(&logical) {
                     state.config_mut().options_mut().optimizer.max_passes = 1;
                 }
-                (with_cancellation(&context.cancel_token, || state.optimize(&logical))?, Some(logical))
+                let optimized = with_cancellation(&context.cancel_token, || state.optimize(&logical));
+                (optimized.map_err(|error| PlanError::in_statement(&error, text))?, Some(logical))
             }
         };
         let threads = state.config().target_partitions();
@@ -445,7 +450,8 @@ impl Planner {
             _ => with_views(optimized.clone())?,
         };
         // Call the query planner directly, because the session's method would optimize the plan again.
-        let plan = state.query_planner().create_physical_plan(&executable, &state).await?;
+        let plan = state.query_planner().create_physical_plan(&executable, &state).await;
+        let plan = plan.map_err(|error| PlanError::in_statement(&error, text))?;
         let explained = match &executable {
             LogicalPlan::Explain(explain) => {
                 state.query_planner().create_physical_plan(&explain.plan, &state).await.ok()

@@ -10,6 +10,7 @@ use overlay_core::api::failure::Failure;
 use overlay_core::api::query_id::QueryId;
 use overlay_core::api::reason::FailureKind;
 use overlay_core::api::response::NodeWork;
+use overlay_core::api::sql_state::SqlState;
 use overlay_core::lengths::to_u32;
 use overlay_core::{NodeInstance, PartitionId};
 use overlay_engine::aggregation::{PartialAggregate, PartialState, StateKind, WireExpression};
@@ -212,6 +213,7 @@ pub(crate) fn scan_message_to_wire(message: ScanMessage) -> wire::ScanReply {
             node: failure.node.to_string(),
             route: failure.route.into_wire(),
             code: wire_code(&FAILURE_KINDS, &failure.code),
+            sqlstate: failure.state.map_or("", SqlState::code).to_owned(),
             message: failure.message,
             partitions: failure.partitions.into_wire(),
             load: failure.load.into_wire(),
@@ -241,6 +243,7 @@ pub(crate) fn scan_message_from_wire(reply: wire::ScanReply) -> Result<ScanMessa
             node: Wire::from_wire(failure.node)?,
             route: Wire::from_wire(failure.route)?,
             code: FAILURE_KINDS.get(failure.code as usize).copied().unwrap_or(FailureKind::Internal),
+            state: SqlState::from_code(&failure.sqlstate),
             message: failure.message,
             partitions: Wire::from_wire(failure.partitions)?,
             load: Wire::from_wire(failure.load)?,

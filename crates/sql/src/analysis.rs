@@ -8,7 +8,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use datafusion::common::tree_node::Transformed;
-use datafusion::common::{DFSchema, Result, plan_datafusion_err};
+use datafusion::common::{DFSchema, Result};
 use datafusion::config::ConfigOptions;
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
 use datafusion::logical_expr::utils::merge_schema;
@@ -16,6 +16,7 @@ use datafusion::logical_expr::{Expr, LogicalPlan};
 use datafusion::optimizer::analyzer::type_coercion::TypeCoercion;
 use datafusion::optimizer::{Analyzer, AnalyzerRule};
 use overlay_core::time_zone::TimeZone;
+use overlay_functions::sql_error;
 use overlay_functions::string_limits;
 
 use crate::semantics::volatile_calls::VolatileCalls;
@@ -211,7 +212,7 @@ impl fmt::Debug for RewritePass {
 impl AnalyzerRule for RewritePass {
     fn analyze(&self, plan: LogicalPlan, options: &ConfigOptions) -> Result<LogicalPlan> {
         let time_zone = options.execution.time_zone.as_deref().map_or(Ok(TimeZone::UTC), str::parse);
-        let time_zone = time_zone.map_err(|error| plan_datafusion_err!("{error}"))?;
+        let time_zone = time_zone.map_err(|error| sql_error!(InvalidParameterValue, "{error}"))?;
         let mut is_changed = false;
         let rewritten = plan.transform_up_deep(|plan| {
             let apply = |rewrite: &RewriteNode, plan| rewrite(plan);

@@ -1,16 +1,25 @@
-//! Translates parser and planner errors into messages for users, with a caret under the offending token.
+//! Translates the errors of DataFusion, Arrow and sqlparser into a kind and a message for users.
 //!
-//! DataFusion's messages refer to fields, schemas and its own catalog. This module rewrites errors about unknown names,
-//! ungrouped columns and syntax. Every other message passes through [`planner_message`], which removes syntax trees,
-//! generated names and advice meant for DataFusion's developers.
+//! Many of these errors differ only in their text, and this is the only module that matches it. The text also quotes
+//! the user's names and values, which must not decide the outcome:
+//! - A known message is recognized by its beginning, which precedes anything that it quotes.
+//! - Other messages are searched for syntax trees, generated names and advice meant for DataFusion's developers, after
+//!   the user's own text has been masked.
+//!
+//! Overlay's own errors pass through DataFusion as a [`SqlError`], and are returned unchanged.
 
-use datafusion::common::SchemaError;
+use std::error::Error;
+use std::iter::successors;
+
+use arrow::error::ArrowError;
+use datafusion::common::{Column, SchemaError};
 use datafusion::error::DataFusionError;
 use datafusion::functions_window::all_default_window_functions;
 use datafusion::sql::sqlparser::dialect::GenericDialect;
 use datafusion::sql::sqlparser::parser::ParserError;
 use datafusion::sql::sqlparser::tokenizer::{Token, TokenWithSpan, Tokenizer};
 use overlay_core::api::request::{CATALOG, SCHEMA};
+use overlay_core::api::sql_state::{SqlError, SqlState};
 use overlay_core::suggestion::suggestion;
 
 use crate::extension::SqlExtension;
@@ -26,132 +35,6 @@ const EXCERPT_CHARS_MAX: usize = 100;
 /// The maximum number of quoted characters before the error position.
 const EXCERPT_CHARS_BEFORE: usize = 60;
 
-/// An error in a statement, with the token that caused it.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct StatementError {
-    message: String,
-    token: String,
-}
-
-impl StatementError {
-    /// Translates a planner error about a name. Returns `None` for other errors. `tables` lists the valid table names.
-    pub fn from_planner_error(
-        error: &DataFusionError,
-        tables: &[String],
-        extension: &SqlExtension,
-    ) -> Option<StatementError> {
-        let error_at = |message: String, token: &str| Some(StatementError { message, token: token.to_owned() });
-        let text = match error {
-            DataFusionError::SchemaError(schema, _) => {
-                let (field, valid_fields) = match schema.as_ref() {
-                    SchemaError::FieldNotFound { field, valid_fields } if !exposes_internals(&field.name) => {
-                        (field, valid_fields)
-                    }
-                    SchemaError::AmbiguousReference { field } if !exposes_internals(&field.name) => {
-                        let name = &field.name;
-                        let message =
-                            format!("column reference \"{name}\" is ambiguous; qualify it or use a different alias");
-                        return error_at(message, name);
-                    }
-                    SchemaError::DuplicateQualifiedField { qualifier, .. } => {
-                        let name = qualifier.table();
-                        return error_at(format!("table name \"{name}\" specified more than once; add an alias"), name);
-                    }
-                    _ => return error_at(NAME_CONFLICT.to_owned(), ""),
-                };
-                let mut candidates: Vec<&str> =
-                    valid_fields.iter().map(|column| strip_position_tag(&column.name)).collect();
-                candidates.retain(|name| !exposes_internals(name));
-                candidates.sort_unstable();
-                candidates.dedup();
-                let hint = if candidates.is_empty() {
-                    "no columns are available here".to_owned()
-                } else {
-                    suggestion(&field.name, &candidates)
-                };
-                return error_at(format!("column \"{}\" does not exist; {hint}", field.name), &field.name);
-            }
-            DataFusionError::Plan(text) => text,
-            _ => return None,
-        };
-        if text.starts_with("Unary operator '-' only supports") {
-            let message = "negating this type is not supported; for an unsigned integer x, write 0 - x";
-            return error_at(message.to_owned(), "");
-        }
-        // Extract an argument error raised by one of our functions from DataFusion's wrapper.
-        if let Some(message) =
-            substring_between(text, "coercion failed with: Error during planning: ", " No function matches")
-        {
-            return error_at(message.to_owned(), substring_between(text, "Function '", "'").unwrap_or_default());
-        }
-        let missing_view = |name: &str| extension.explain_missing_view.and_then(|explain| explain(name, tables));
-        if let Some(name) = substring_between(text, "table function '", "' not found") {
-            if let Some(message) = missing_view(name) {
-                return error_at(message, name);
-            }
-            let hint = function_hints::hint(name, table_functions::NAMES.into_iter())
-                .unwrap_or_else(|| format!("the table functions are {}", table_functions::NAMES.join(" and ")));
-            return error_at(format!("table function {name} does not exist; {hint}"), name);
-        }
-        if let Some(name) = substring_between(text, &format!("table '{CATALOG}."), "' not found") {
-            let schemas = [SCHEMA, DESCRIPTIONS_SCHEMA].into_iter();
-            let unqualified = schemas.filter_map(|schema| name.strip_prefix(schema)?.strip_prefix('.')).next();
-            if let Some(file) = unqualified.filter(|name| name.contains(['.', '/'])) {
-                let hint = "nodes do not read files, so use `overlay sql --local` or load it with `overlay import`";
-                return error_at(format!("table \"{file}\" does not exist; {hint}"), file);
-            }
-            let name = unqualified.unwrap_or(name);
-            let candidates: Vec<&str> = tables.iter().map(String::as_str).collect();
-            return error_at(missing_view(name).unwrap_or_else(|| unknown_table_message(name, &candidates)), name);
-        }
-        if let Some(name) = substring_between(text, "Invalid function '", "'") {
-            let window_functions = all_default_window_functions();
-            if window_functions.iter().chain(&extension.window_functions).any(|function| function.name() == name) {
-                let message = format!("window function {name} requires an OVER clause; write {name}(…) OVER (…)");
-                return error_at(message, name);
-            }
-            // The planner always suggests a name, however dissimilar. Use it only as a candidate, because it covers
-            // aliases.
-            let added: Vec<_> = allow_list::overlay_scalar_functions().collect();
-            let is_internal = |name: &str| crate::internal_functions().any(|function| function.name() == name);
-            let candidates = allow_list::listed_function_names()
-                .chain(added.iter().map(|function| function.name()))
-                .chain(extension.function_names())
-                .chain(substring_between(text, "Did you mean '", "'"))
-                .filter(|name| !allow_list::is_denied(name) && !is_internal(name));
-            let hint = function_hints::hint(name, candidates).map(|hint| format!("; {hint}"));
-            return error_at(format!("function {name} does not exist{}", hint.unwrap_or_default()), name);
-        }
-        let column = substring_between(text, "column \"", "\" must appear in the GROUP BY clause")?;
-        let column = column.rsplit('.').next().unwrap_or(column);
-        error_at(
-            format!(
-                "column \"{column}\" must appear in the GROUP BY clause or be used in an aggregate function such as \
-             max({column})"
-            ),
-            column,
-        )
-    }
-
-    /// Returns the message, followed by an excerpt of `sql` that marks the offending token.
-    pub fn with_excerpt(&self, sql: &str) -> String {
-        let tokens = tokenize(sql).unwrap_or_default();
-        let offending = tokens.iter().find(|token| match &token.token {
-            _ if self.token.is_empty() => false,
-            Token::Word(word) => word.value.eq_ignore_ascii_case(&self.token),
-            Token::SingleQuotedString(text) => *text == self.token,
-            _ => false,
-        });
-        match offending.map(|token| token.span) {
-            Some(span) => {
-                let width = span.end.column.saturating_sub(span.start.column);
-                format!("{}{}", self.message, marked_excerpt(sql, span.start.line, span.start.column, width))
-            }
-            None => self.message.clone(),
-        }
-    }
-}
-
 /// The message for a subquery that DataFusion cannot turn into a join.
 pub(crate) const UNSUPPORTED_SUBQUERY: &str = "a subquery of this form is not supported here; write it as a join, or use it in WHERE and \
     correlate it by equalities only";
@@ -159,25 +42,126 @@ pub(crate) const UNSUPPORTED_SUBQUERY: &str = "a subquery of this form is not su
 /// The message for a conflict between names that DataFusion has generated.
 const NAME_CONFLICT: &str = "column names conflict; use distinct aliases for tables and computed columns";
 
-/// Fragments of DataFusion's messages, each with a replacement for the whole message. The first match applies.
-const REPLACEMENTS: [(&[&str], &str); 14] = [
-    (&["Unnest should be rewritten"], "generate_series and unnest are not supported in this clause; use them in FROM"),
-    (&["for type interval"], "invalid interval; write '3 days', '1 year 2 months' or '3 days 02:00:00'"),
+/// The advice for errors that have no specific alternative.
+const SEE_REFERENCE_HINT: &str = "see docs/reference/sql_dialect.md for the supported syntax";
+
+/// Begins an error of execution that DataFusion has made a part of another message.
+const EXECUTION_PREFIX: &str = "Execution error: ";
+
+/// Precedes a call in the message for arguments that fit no signature of a function.
+const NO_SIGNATURE: &str = " No function matches the given name and argument types '";
+
+/// The beginnings of DataFusion's messages that are shown as they are, by their kind. The first match applies.
+const KINDS: &[(SqlState, &[&str])] = &[
     (
-        &["logical expression WindowFunction"],
+        SqlState::SyntaxError,
+        &[
+            "UNION queries have different number",
+            "INTERSECT queries have different number",
+            "EXCEPT queries have different number",
+            "INTERSECT/EXCEPT query must have the same number",
+            "Inconsistent data length across values list",
+            "Too many columns!",
+            "SELECT * with no tables",
+        ],
+    ),
+    (
+        SqlState::DatatypeMismatch,
+        &[
+            "Cannot infer common argument type for logical boolean",
+            "Unary operator 'NOT'",
+            "Failed to coerce then",
+            "Incompatible inputs for Union",
+            "Inconsistent data type across values list",
+            "Expected LIMIT to be",
+            "Expected OFFSET to be",
+        ],
+    ),
+    // PostgreSQL treats an operator as a function.
+    (
+        SqlState::UndefinedFunction,
+        &[
+            "Cannot infer common ",
+            "Cannot coerce arithmetic expression",
+            "Cannot get result type for ",
+            "There isn't a common type to coerce",
+            "Can not find compatible types to compare",
+            "Failed to coerce case",
+            "Negation only supports",
+            "Unary operator '+'",
+            "expr type ",
+        ],
+    ),
+    (SqlState::CannotCoerce, &["Unsupported CAST from", "Cannot automatically convert"]),
+    (SqlState::GroupingError, &["Aggregate functions are not allowed", "Aggregate function calls cannot"]),
+    (SqlState::WindowingError, &["Window function calls cannot", "The window "]),
+    (
+        SqlState::InvalidColumnReference,
+        &[
+            "Cannot find column with position",
+            "Order by column out of",
+            "Order by index starts",
+            "Source table contains",
+        ],
+    ),
+    (
+        SqlState::UndefinedTable,
+        &["table '", "failed to resolve schema", "failed to resolve catalog", "Invalid qualifier"],
+    ),
+    // The planner reads `a.b` as a field if `a` is a column.
+    (SqlState::UndefinedTable, &["Cannot access field at argument"]),
+    (SqlState::DuplicateAlias, &["WITH query name "]),
+    (SqlState::CardinalityViolation, &["Scalar subquery returned more than one row"]),
+    (SqlState::InvalidRowCountInLimitClause, &["LIMIT must be >="]),
+    (SqlState::InvalidRowCountInResultOffsetClause, &["OFFSET must be >="]),
+    (SqlState::InvalidArgumentForPowerFunction, &["cannot take square root", "zero raised to a negative power"]),
+    (SqlState::NumericValueOutOfRange, &["Overflow happened on", "Arithmetic Overflow", "Arithmetic overflow"]),
+    (SqlState::InvalidDatetimeFormat, &["Error parsing timestamp from"]),
+    (SqlState::InvalidEscapeSequence, &["Invalid escape character"]),
+];
+
+/// The beginnings of DataFusion's messages that are replaced, each with its kind and its replacement.
+const REPLACEMENTS: &[(&str, SqlState, &str)] = &[
+    (
+        "Cannot create filter with non-boolean predicate",
+        SqlState::DatatypeMismatch,
+        "a condition must be of type BOOLEAN; compare the value, as in x <> 0",
+    ),
+    ("HAVING clause references", SqlState::GroupingError, "HAVING requires GROUP BY or an aggregate; use WHERE"),
+    (
+        "For SELECT DISTINCT, ORDER BY",
+        SqlState::InvalidColumnReference,
+        "for SELECT DISTINCT, ORDER BY expressions must appear in the select list",
+    ),
+    ("Substring without", SqlState::UndefinedFunction, "substring requires a start position, as in substring(x, 2)"),
+    (
+        "Unary operator '-' only supports",
+        SqlState::UndefinedFunction,
+        "negating this type is not supported; for an unsigned integer x, write 0 - x",
+    ),
+    (
+        "Physical plan does not support logical expression WindowFunction",
+        SqlState::WindowingError,
         "a window function is not supported in WHERE, GROUP BY or another function; use QUALIFY or compute it in a subquery",
     ),
-    (&["logical expression AggregateFunction"], "an aggregate is not supported here; compute it in a subquery"),
     (
-        &["Subquery", "Exists", "SetComparison", "OuterRef", "outer_ref(", "outer reference", "__scalar_sq", "__corr"],
-        UNSUPPORTED_SUBQUERY,
+        "Physical plan does not support logical expression AggregateFunction",
+        SqlState::GroupingError,
+        "an aggregate is not supported here; compute it in a subquery",
     ),
-    (&["Correlated scalar", "correlated subquery", "<subquery>"], UNSUPPORTED_SUBQUERY),
-    (&["require unique expression names"], "repeating a column with * is not supported; list the columns"),
-    (&["non-boolean predicate"], "a condition must be of type BOOLEAN; compare the value, as in x <> 0"),
-    (&["HAVING clause references"], "HAVING requires GROUP BY or an aggregate; use WHERE"),
-    (&["For SELECT DISTINCT, ORDER BY"], "for SELECT DISTINCT, ORDER BY expressions must appear in the select list"),
-    (&["Substring without"], "substring requires a start position, as in substring(x, 2)"),
+    ("Physical plan does not support logical expression Exists", SqlState::FeatureNotSupported, UNSUPPORTED_SUBQUERY),
+    ("Projections require unique expression names", SqlState::FeatureNotSupported, REPEATED_COLUMN),
+];
+
+const REPEATED_COLUMN: &str = "repeating a column with * is not supported; list the columns";
+
+/// Fragments of DataFusion's other messages about unsupported features, each with a replacement for the whole message.
+/// The first match applies.
+const UNSUPPORTED: &[(&[&str], &str)] = &[
+    (&["Unnest should be rewritten"], "generate_series and unnest are not supported in this clause; use them in FROM"),
+    (&["Subquery", "SetComparison", "OuterRef", "outer_ref(", "outer reference", "__scalar_sq"], UNSUPPORTED_SUBQUERY),
+    (&["Exists", "__correlated_", "Correlated scalar", "correlated subquery", "<subquery>"], UNSUPPORTED_SUBQUERY),
+    (&["require unique expression names"], REPEATED_COLUMN),
     (&["Unsupported Value"], "this kind of literal is not supported; write a number or a string in single quotes"),
     (
         &["Unsupported Interval Expression", "Unsupported interval"],
@@ -186,74 +170,438 @@ const REPLACEMENTS: [(&[&str], &str); 14] = [
     (&["Unsupported binary operator"], "this operator is not supported; use the equivalent function"),
 ];
 
-/// Returns the message of a DataFusion error as one line that shows no internals.
-pub fn planner_message(error: &DataFusionError) -> String {
-    // Errors in names that the user wrote are handled by `StatementError`. Any other schema error comes from failed
-    // decorrelation.
-    if matches!(error, DataFusionError::SchemaError(..)) {
-        return UNSUPPORTED_SUBQUERY.to_owned();
+/// The beginnings of the names that DataFusion and Overlay's rewrites generate.
+const GENERATED_PREFIXES: &[&str] = &[
+    "__always_true",
+    "__asof_",
+    "__common_expr",
+    "__correlated_",
+    "__datafusion_extracted",
+    "__distinct_",
+    "__fill_",
+    "__first_",
+    "__grouping_id",
+    "__key_",
+    "__nearest_",
+    "__qualify_subquery",
+    "__running_",
+    "__scalar_sq",
+    "__series",
+    "__summary_",
+    "__unnest_placeholder",
+    "__value",
+    "__volatile_",
+];
+
+/// Returns the kind of an error, and a message that shows no internals. `sql` is the statement, or empty if it is not
+/// available.
+pub fn translate(error: &DataFusionError, sql: &str) -> SqlError {
+    if let Some(own) = find_cause::<SqlError>(error) {
+        return own.clone();
     }
-    let text = error.strip_backtrace();
-    if text.contains(STRING_CAST_ERROR_PREFIX) {
-        return text;
-    }
-    if let Some((_, message)) = REPLACEMENTS.iter().find(|(parts, _)| parts.iter().any(|part| text.contains(part))) {
-        return (*message).to_owned();
-    }
-    if let Some(call) = substring_between(&text, "No function matches the given name and argument types '", "'") {
-        return format!("function {call} does not exist; check the number of arguments or add explicit casts");
-    }
-    if let Some(name) = text.split_once("Unsupported SQL type ").map(|(_, name)| name) {
-        return format!("type {name} is not supported; use TEXT, BIGINT, DOUBLE PRECISION, DECIMAL or a time type");
-    }
-    let mut line = text.lines().next().unwrap_or_default();
-    for prefix in ["Error during planning: ", "This feature is not implemented: ", "Internal error: "] {
-        line = line.strip_prefix(prefix).unwrap_or(line);
-    }
-    if let Some(name) = substring_between(line, "Function '", "' ").filter(|_| exposes_internals(line)) {
-        return format!("invalid arguments for function {name}; check the number of arguments or add explicit casts");
-    }
-    match error {
-        DataFusionError::NotImplemented(_) if !exposes_internals(line) => {
-            let feature = line.trim_end().trim_end_matches(" yet").trim_end_matches(" not implemented");
-            let verb = if feature.to_lowercase().contains("support") { "" } else { " is not supported" };
-            format!("{feature}{verb}; {SEE_REFERENCE_HINT}")
+    // The outer errors only name optimizer rules, which mean nothing to the user.
+    match error.find_root() {
+        // `translate_with_names` handles the names that the user wrote. Any other comes from failed decorrelation.
+        DataFusionError::SchemaError(..) => SqlError::new(SqlState::FeatureNotSupported, UNSUPPORTED_SUBQUERY),
+        DataFusionError::SQL(..) => SqlError::new(SqlState::SyntaxError, syntax_error_message(error, sql)),
+        DataFusionError::ArrowError(arrow, _) => translate_arrow(arrow),
+        DataFusionError::Execution(text) if let Some((error, _)) = argument_error(text) => error,
+        DataFusionError::Execution(text) => {
+            let masked = mask_quoted(&mask_names(text, sql));
+            SqlError::new(state_of(text), without_internals(text, &masked))
         }
-        _ => without_internals(line),
+        DataFusionError::Plan(text) | DataFusionError::Internal(text) => translate_plan(text, sql, false),
+        DataFusionError::NotImplemented(text) => translate_plan(text, sql, true),
+        other => SqlError::new(None, other.strip_backtrace()),
     }
 }
 
-/// The prefix of a message that quotes user data, which must not be mistaken for internals.
-const STRING_CAST_ERROR_PREFIX: &str = "Cannot cast string '";
+/// Finds an error of type `E` at any depth of the error chain.
+pub fn find_cause<E: Error + 'static>(error: &DataFusionError) -> Option<&E> {
+    let first: &(dyn Error + 'static) = error;
+    successors(Some(first), |&error| error.source()).find_map(|error| error.downcast_ref())
+}
 
-/// The advice for errors that have no specific alternative.
-const SEE_REFERENCE_HINT: &str = "see docs/reference/sql_dialect.md for the supported syntax";
+fn state_of(text: &str) -> Option<SqlState> {
+    let kind = KINDS.iter().find(|(_, prefixes)| prefixes.iter().any(|prefix| text.starts_with(prefix)));
+    kind.map(|(state, _)| *state)
+}
 
-/// Truncates a message before its first clause that exposes internals. Other messages are returned unchanged.
-pub fn without_internals(message: &str) -> String {
-    if message.contains(STRING_CAST_ERROR_PREFIX) || !exposes_internals(message) {
+fn translate_plan(text: &str, sql: &str, is_unimplemented: bool) -> SqlError {
+    if let Some((_, state, message)) = REPLACEMENTS.iter().find(|(prefix, ..)| text.starts_with(prefix)) {
+        return SqlError::new(*state, *message);
+    }
+    if let Some(name) = text.strip_prefix("Unsupported SQL type ") {
+        let message =
+            format!("type {name} is not supported; use TEXT, BIGINT, DOUBLE PRECISION, DECIMAL or a time type");
+        return SqlError::new(SqlState::UndefinedObject, message);
+    }
+    let masked = mask_names(text, sql);
+    let line_end = masked.find('\n').unwrap_or(masked.len());
+    let line = &text[..line_end];
+    let masked_line = &masked[..line_end];
+    let state = state_of(text);
+    if state.is_none() {
+        if let Some(message) = unsupported_feature(&masked) {
+            return SqlError::new(SqlState::FeatureNotSupported, message);
+        }
+        if let Some(call) = substring_between(&masked, NO_SIGNATURE, "'") {
+            let message =
+                format!("function {call} does not exist; check the number of arguments or add explicit casts");
+            return SqlError::new(SqlState::UndefinedFunction, message);
+        }
+        if let Some(name) = substring_between(masked_line, "Function '", "' ")
+            && exposes_internals(masked_line)
+        {
+            let message =
+                format!("invalid arguments for function {name}; check the number of arguments or add explicit casts");
+            return SqlError::new(SqlState::UndefinedFunction, message);
+        }
+    }
+    let state = state.or(is_unimplemented.then_some(SqlState::FeatureNotSupported));
+    if !is_unimplemented || exposes_internals(masked_line) {
+        return SqlError::new(state, without_internals(line, masked_line));
+    }
+    let feature = line.trim_end().trim_end_matches(" yet").trim_end_matches(" not implemented");
+    let verb = if feature.to_lowercase().contains("support") { "" } else { " is not supported" };
+    SqlError::new(state, format!("{feature}{verb}; {SEE_REFERENCE_HINT}"))
+}
+
+fn unsupported_feature(text: &str) -> Option<&'static str> {
+    let found = UNSUPPORTED.iter().find(|(fragments, _)| fragments.iter().any(|fragment| text.contains(fragment)));
+    found.map(|(_, message)| *message)
+}
+
+fn translate_arrow(error: &ArrowError) -> SqlError {
+    let state = arrow_state(error);
+    let message = match error {
+        ArrowError::ParseError(text) if text.starts_with("Invalid input syntax for type interval") => {
+            "invalid interval; write '3 days', '1 year 2 months' or '3 days 02:00:00'".to_owned()
+        }
+        ArrowError::ArithmeticOverflow(text)
+        | ArrowError::CastError(text)
+        | ArrowError::ComputeError(text)
+        | ArrowError::InvalidArgumentError(text)
+        | ArrowError::ParseError(text)
+            if state.is_some() =>
+        {
+            text.strip_prefix(EXECUTION_PREFIX).unwrap_or(text).to_owned()
+        }
+        _ => {
+            let text = error.to_string();
+            without_internals(&text, &mask_quoted(&text))
+        }
+    };
+    SqlError::new(state, message)
+}
+
+/// Returns the kind of an error of one of Arrow's kernels, if a value caused it.
+pub fn arrow_state(error: &ArrowError) -> Option<SqlState> {
+    let text = match error {
+        ArrowError::DivideByZero => return Some(SqlState::DivisionByZero),
+        ArrowError::ArithmeticOverflow(_) => return Some(SqlState::NumericValueOutOfRange),
+        ArrowError::CastError(text)
+        | ArrowError::ComputeError(text)
+        | ArrowError::InvalidArgumentError(text)
+        | ArrowError::ParseError(text) => text,
+        _ => return None,
+    };
+    if let Some(rest) = text.strip_prefix("Cannot cast string '").or(text.strip_prefix("Cannot cast value '")) {
+        let (value, type_name) = rest.rsplit_once("' to value of ")?;
+        return Some(string_cast_state(value.trim(), type_name));
+    }
+    let starts_with = |prefixes: &[&str]| prefixes.iter().any(|prefix| text.starts_with(prefix));
+    // This message begins with the number.
+    let exceeds_precision = text.split_once(' ').is_some_and(|(_, rest)| {
+        rest.starts_with("is too large to store in a Decimal") || rest.starts_with("is too small to store in a Decimal")
+    });
+    if exceeds_precision || starts_with(&["Can't cast value ", "Cannot cast to Decimal", "value of "]) {
+        Some(SqlState::NumericValueOutOfRange)
+    } else if starts_with(&["Error parsing timestamp from", "Invalid input syntax for type interval"]) {
+        Some(SqlState::InvalidDatetimeFormat)
+    } else if starts_with(&["Overflow converting ", "Timestamp out of range", "Date arithmetic overflow"]) {
+        Some(SqlState::DatetimeFieldOverflow)
+    } else if starts_with(&["Regular expression did not compile"]) {
+        Some(SqlState::InvalidRegularExpression)
+    } else {
+        // DataFusion's mathematical functions wrap their errors as text.
+        state_of(text.strip_prefix(EXECUTION_PREFIX)?)
+    }
+}
+
+/// Tells a malformed string from one that is out of range for the type. Arrow has one message for both.
+fn string_cast_state(value: &str, type_name: &str) -> SqlState {
+    let is_digits = |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
+    let is_type = |prefixes: &[&str]| prefixes.iter().any(|prefix| type_name.starts_with(prefix));
+    if is_type(&["Time", "Date"]) {
+        let is_time_of_day = value.contains(':') && value.split([':', '.']).all(is_digits);
+        return if is_time_of_day && is_type(&["Time32", "Time64"]) {
+            SqlState::DatetimeFieldOverflow
+        } else {
+            SqlState::InvalidDatetimeFormat
+        };
+    }
+    let is_large_integer = is_type(&["Int", "UInt"]) && is_digits(value.strip_prefix(['+', '-']).unwrap_or(value));
+    let is_large_decimal = is_type(&["Decimal"]) && value.parse::<f64>().is_ok_and(f64::is_finite);
+    if is_large_integer || is_large_decimal {
+        SqlState::NumericValueOutOfRange
+    } else {
+        SqlState::InvalidTextRepresentation
+    }
+}
+
+/// Translates an error about a name in the statement `sql`, and marks the name in an excerpt. Returns `None` for other
+/// errors. `tables` lists the valid table names.
+pub fn translate_with_names(
+    error: &DataFusionError,
+    sql: &str,
+    tables: &[String],
+    extension: &SqlExtension,
+) -> Option<SqlError> {
+    let (error, token) = match error.find_root() {
+        DataFusionError::SchemaError(schema, _) => schema_error(schema, sql),
+        DataFusionError::Plan(text) => argument_error(text)
+            .or_else(|| table_error(text, tables, extension))
+            .or_else(|| function_error(text, extension))
+            .or_else(|| grouping_error(text, sql))?,
+        _ => return None,
+    };
+    Some(SqlError { message: error.message + &token_excerpt(sql, token), ..error })
+}
+
+/// An error with the token that caused it, which is empty if it is unknown.
+type ErrorAt<'a> = (SqlError, &'a str);
+
+fn schema_error<'a>(error: &'a SchemaError, sql: &str) -> ErrorAt<'a> {
+    let is_internal = |name: &str| exposes_internals(&mask_names(name, sql));
+    match error {
+        SchemaError::FieldNotFound { field, valid_fields } if !is_internal(&field.name) => {
+            if let Some(table) = field.relation.as_ref().map(|relation| relation.table())
+                && is_only_qualifier(table, sql)
+            {
+                let message = format!("missing FROM-clause entry for table \"{table}\"");
+                return (SqlError::new(SqlState::UndefinedTable, message), table);
+            }
+            let message =
+                format!("column \"{}\" does not exist; {}", field.name, column_hint(field, valid_fields, sql));
+            (SqlError::new(SqlState::UndefinedColumn, message), &field.name)
+        }
+        SchemaError::AmbiguousReference { field } if !is_internal(&field.name) => {
+            let name = &field.name;
+            let message = format!("column reference \"{name}\" is ambiguous; qualify it or use a different alias");
+            (SqlError::new(SqlState::AmbiguousColumn, message), name)
+        }
+        SchemaError::DuplicateQualifiedField { qualifier, .. } => {
+            let name = qualifier.table();
+            let message = format!("table name \"{name}\" specified more than once; add an alias");
+            (SqlError::new(SqlState::DuplicateAlias, message), name)
+        }
+        _ => (SqlError::new(SqlState::AmbiguousColumn, NAME_CONFLICT), ""),
+    }
+}
+
+fn column_hint(missing: &Column, columns: &[Column], sql: &str) -> String {
+    let mut candidates = Vec::new();
+    for column in columns {
+        let name = strip_position_tag(&column.name);
+        // A column without a table may be named after its expression.
+        let is_internal = match column.relation {
+            Some(_) => has_generated_name(name),
+            None => exposes_internals(&mask_names(name, sql)),
+        };
+        if !is_internal {
+            candidates.push(name);
+        }
+    }
+    candidates.sort_unstable();
+    candidates.dedup();
+    if candidates.is_empty() {
+        "no columns are available here".to_owned()
+    } else {
+        suggestion(&missing.name, &candidates)
+    }
+}
+
+/// Returns whether `name` occurs in the statement, and is always followed by a period. No table then has this name.
+fn is_only_qualifier(name: &str, sql: &str) -> bool {
+    let mut tokens = tokenize(sql).unwrap_or_default();
+    tokens.retain(|token| !matches!(token.token, Token::Whitespace(_)));
+    let is_name = |index: &usize| text_of(&tokens[*index].token).is_some_and(|text| text == name);
+    let positions: Vec<usize> = (0..tokens.len()).filter(is_name).collect();
+    !positions.is_empty()
+        && positions.iter().all(|index| tokens.get(index + 1).is_some_and(|next| next.token == Token::Period))
+}
+
+/// Extracts a function's own message about its arguments from DataFusion's wrapper.
+fn argument_error(text: &str) -> Option<ErrorAt<'_>> {
+    let rest = text.strip_prefix(EXECUTION_PREFIX).unwrap_or(text).strip_prefix("Function '")?;
+    let (name, cause) = rest.split_once("' user-defined coercion failed with: ")?;
+    let cause = cause.strip_prefix("External error: ").or(cause.strip_prefix("Error during planning: "))?;
+    let message = cause.rsplit_once(NO_SIGNATURE).map_or(cause, |(message, _)| message);
+    Some((SqlError::new(SqlState::UndefinedFunction, message), name))
+}
+
+fn table_error<'a>(text: &'a str, tables: &[String], extension: &SqlExtension) -> Option<ErrorAt<'a>> {
+    let text = text.strip_suffix("' not found")?;
+    let missing_view = |name: &str| {
+        let message = extension.explain_missing_view.and_then(|explain| explain(name, tables))?;
+        Some(SqlError::undefined_table(name, message))
+    };
+    if let Some(name) = text.strip_prefix("table function '") {
+        if let Some(error) = missing_view(name) {
+            return Some((error, name));
+        }
+        let hint = function_hints::hint(name, table_functions::NAMES.into_iter())
+            .unwrap_or_else(|| format!("the table functions are {}", table_functions::NAMES.join(" and ")));
+        // A built-in view with arguments is written as a table function.
+        let error = SqlError::undefined_table(name, format!("table function {name} does not exist; {hint}"));
+        return Some((SqlError { state: Some(SqlState::UndefinedFunction), ..error }, name));
+    }
+    let name = text.strip_prefix("table '")?.strip_prefix(CATALOG)?.strip_prefix('.')?;
+    let mut schemas = [SCHEMA, DESCRIPTIONS_SCHEMA].into_iter();
+    let unqualified = schemas.find_map(|schema| name.strip_prefix(schema)?.strip_prefix('.'));
+    if let Some(file) = unqualified.filter(|name| name.contains(['.', '/'])) {
+        let hint = "nodes do not read files, so use `overlay sql --local` or load it with `overlay import`";
+        return Some((SqlError::undefined_table(file, format!("table \"{file}\" does not exist; {hint}")), file));
+    }
+    let name = unqualified.unwrap_or(name);
+    let candidates: Vec<&str> = tables.iter().map(String::as_str).collect();
+    Some((missing_view(name).unwrap_or_else(|| unknown_table(name, &candidates)), name))
+}
+
+fn function_error<'a>(text: &'a str, extension: &SqlExtension) -> Option<ErrorAt<'a>> {
+    let rest = text.strip_prefix("Invalid function '")?;
+    let (name, suggested) = match rest.rsplit_once("'.\nDid you mean '") {
+        Some((name, suggested)) => (name, suggested.strip_suffix("'?")),
+        None => (rest.rsplit_once('\'')?.0, None),
+    };
+    let window_functions = all_default_window_functions();
+    if window_functions.iter().chain(&extension.window_functions).any(|function| function.name() == name) {
+        let message = format!("window function {name} requires an OVER clause; write {name}(…) OVER (…)");
+        return Some((SqlError::new(SqlState::WrongObjectType, message), name));
+    }
+    // The planner always suggests a name, however dissimilar. Use it only as a candidate, because it covers aliases.
+    let added: Vec<_> = allow_list::overlay_scalar_functions().collect();
+    let is_internal = |name: &str| crate::internal_functions().any(|function| function.name() == name);
+    let candidates = allow_list::listed_function_names()
+        .chain(added.iter().map(|function| function.name()))
+        .chain(extension.function_names())
+        .chain(suggested)
+        .filter(|name| !allow_list::is_denied(name) && !is_internal(name));
+    let hint = function_hints::hint(name, candidates).map(|hint| format!("; {hint}"));
+    let message = format!("function {name} does not exist{}", hint.unwrap_or_default());
+    Some((SqlError::new(SqlState::UndefinedFunction, message), name))
+}
+
+fn grouping_error<'a>(text: &'a str, sql: &str) -> Option<ErrorAt<'a>> {
+    let qualified = substring_between(text.strip_prefix("Column in ")?, "column \"", "\" must appear in the GROUP BY")?;
+    // The name itself may contain a period.
+    let names = names_in(sql);
+    let mut suffixes = successors(Some(qualified), |name| Some(name.split_once('.')?.1));
+    let written = suffixes.find(|suffix| names.iter().any(|name| name == suffix));
+    let column = written.or(qualified.rsplit('.').next())?;
+    let message = format!(
+        "column \"{column}\" must appear in the GROUP BY clause or be used in an aggregate function such as max({column})"
+    );
+    Some((SqlError::new(SqlState::GroupingError, message), column))
+}
+
+/// Returns the error for a table that is not in `tables`. A table that was modified on both sides of a network split is
+/// listed as `name@NODE`.
+pub fn unknown_table(name: &str, tables: &[&str]) -> SqlError {
+    let is_version = |table: &&str| table.split_once('@').is_some_and(|(base, _)| base == name);
+    let versions: Vec<&str> = tables.iter().copied().filter(is_version).collect();
+    if versions.is_empty() {
+        return SqlError::undefined_table(
+            name,
+            format!("table \"{name}\" does not exist; {}", suggestion(name, tables)),
+        );
+    }
+    let message = format!(
+        "table \"{name}\" was modified on both sides of a network split and has conflicting versions {}; run \
+         `overlay table resolve` to choose one",
+        versions.join(", ")
+    );
+    // A program that takes the table for missing would try to create it.
+    SqlError { state: None, ..SqlError::undefined_table(name, message) }
+}
+
+/// Returns a name as the planner spells it, or the value of a string.
+fn text_of(token: &Token) -> Option<String> {
+    match token {
+        Token::Word(word) if word.quote_style.is_none() => Some(word.value.to_ascii_lowercase()),
+        Token::Word(word) => Some(word.value.clone()),
+        Token::SingleQuotedString(text) => Some(text.clone()),
+        _ => None,
+    }
+}
+
+/// Returns the names and the strings of a statement.
+fn names_in(sql: &str) -> Vec<String> {
+    tokenize(sql).unwrap_or_default().iter().filter_map(|token| text_of(&token.token)).collect()
+}
+
+/// Overwrites those names and strings of `sql` in `text` that could be taken for DataFusion's own words. All positions
+/// in `text` stay the same.
+fn mask_names(text: &str, sql: &str) -> String {
+    let mut masked = text.to_owned();
+    // Most texts have nothing to mask, and the statement is not tokenized for them.
+    if !is_significant(text) {
+        return masked;
+    }
+    for name in names_in(sql).iter().filter(|name| is_significant(name)) {
+        masked = masked.replace(name, &"x".repeat(name.len()));
+    }
+    masked
+}
+
+fn is_significant(text: &str) -> bool {
+    exposes_internals(text) || unsupported_feature(text).is_some() || text.contains(NO_SIGNATURE)
+}
+
+/// Overwrites everything from the first single quote to the last, where the errors of execution quote a stored value.
+/// All positions in `text` stay the same.
+fn mask_quoted(text: &str) -> String {
+    let mut masked = text.to_owned();
+    if let Some((start, end)) = text.find('\'').zip(text.rfind('\'')) {
+        masked.replace_range(start..end, &"x".repeat(end - start));
+    }
+    masked
+}
+
+/// Truncates a message before its first clause that exposes internals. `masked` is the message without the user's text.
+fn without_internals(message: &str, masked: &str) -> String {
+    if !exposes_internals(masked) {
         return message.to_owned();
     }
-    let ends = message
+    let ends = masked
         .match_indices([':', '.', ','])
         .map(|(end, _)| end)
-        .filter(|end| message[end + 1..].starts_with([' ', '\n']));
-    match ends.map(|end| &message[..end]).take_while(|start| !exposes_internals(start)).last() {
+        .filter(|end| masked[end + 1..].starts_with([' ', '\n']));
+    match ends.take_while(|end| !exposes_internals(&masked[..*end])).last().map(|end| &message[..end]) {
+        // A label such as `Plan` or `Cast error` explains nothing.
+        Some(start) if start.split_whitespace().count() < 3 => {
+            format!("the query engine cannot run the statement in this form; {SEE_REFERENCE_HINT}")
+        }
         Some(start) => format!("{start}; {SEE_REFERENCE_HINT}"),
         None => format!("an expression or clause of this statement is not supported; {SEE_REFERENCE_HINT}"),
     }
 }
 
+/// Returns whether a word of `text` is a generated name.
+fn has_generated_name(text: &str) -> bool {
+    let mut words = text.split(|c: char| !c.is_alphanumeric() && c != '_');
+    text.contains('\u{2063}') || words.any(|word| GENERATED_PREFIXES.iter().any(|prefix| word.starts_with(prefix)))
+}
+
 /// Tests for Rust's debug format, generated names, Cargo features and requests for bug reports.
 fn exposes_internals(text: &str) -> bool {
-    const MARKERS: [&str; 14] = [
+    const MARKERS: [&str; 12] = [
         " { ",
         " BY [",
         "[\"",
         "(\"",
         "Some(",
-        "__",
-        "\u{2063}",
         "DataFusion",
         "datafusion",
         "feature flag",
@@ -268,23 +616,9 @@ fn exposes_internals(text: &str) -> bool {
     let is_type = |word: &str| types.iter().any(|name| word.starts_with(name));
     let mut words_before_paren =
         text.match_indices('(').filter_map(|(at, _)| text[..at].rsplit(|c: char| !c.is_alphanumeric()).next());
-    MARKERS.iter().any(|marker| text.contains(marker))
+    has_generated_name(text)
+        || MARKERS.iter().any(|marker| text.contains(marker))
         || words_before_paren.any(|word| is_variant(word) && !is_type(word))
-}
-
-/// Returns the error message for a table that is not in `tables`. A table that was modified on both sides of a
-/// network split is listed as `name@NODE`.
-pub fn unknown_table_message(name: &str, tables: &[&str]) -> String {
-    let is_version = |table: &&str| table.split_once('@').is_some_and(|(base, _)| base == name);
-    let versions: Vec<&str> = tables.iter().copied().filter(is_version).collect();
-    if versions.is_empty() {
-        return format!("table \"{name}\" does not exist; {}", suggestion(name, tables));
-    }
-    format!(
-        "table \"{name}\" was modified on both sides of a network split and has conflicting versions {}; run \
-             `overlay table resolve` to choose one",
-        versions.join(", ")
-    )
 }
 
 /// Returns the message for a parser error, with its position marked.
@@ -299,17 +633,50 @@ pub fn syntax_error_message(error: &DataFusionError, sql: &str) -> String {
 }
 
 /// Reformats a parser or tokenizer message, replacing its line and column by a marked excerpt of `sql`.
-pub fn mark_position(message: &str, sql: &str) -> String {
+fn mark_position(message: &str, sql: &str) -> String {
     let location = message.rsplit_once(" at Line: ").and_then(|(description, location)| {
         let (line, column) = location.split_once(", Column: ")?;
-        Some((description, line.parse().ok()?, column.parse().ok()?))
+        Some((description, (line.parse().ok()?, column.parse().ok()?)))
     });
-    let description = location.map_or(message, |(description, ..)| description);
-    let description = description.replace("Expected: ", "expected ").replace(", found: ", ", found ");
-    let description = description.replace("found EOF", "found the end of the statement");
-    let Some((_, line, column)) = location else { return description };
-    let width = description.rsplit_once("found ").map_or(1, |(_, found)| found.chars().count() as u64);
-    format!("{description}{}", marked_excerpt(sql, line, column, width))
+    let (description, position) = location.unzip();
+    let description = description.unwrap_or(message);
+    match description.strip_prefix("Expected: ").and_then(|rest| rest.split_once(", found: ")) {
+        // A word with this spelling has a position.
+        Some((expected, "EOF")) if position.is_none() => unexpected_token(expected, None, sql),
+        Some((expected, found)) => mismatch(expected, found, position, sql),
+        None => {
+            let excerpt = position.map(|(line, column)| marked_excerpt(sql, line, column, 1));
+            format!("{description}{}", excerpt.unwrap_or_default())
+        }
+    }
+}
+
+/// Returns the message for a token of `sql`, or for its end, in the place of `expected`.
+pub(crate) fn unexpected_token(expected: &str, found: Option<&TokenWithSpan>, sql: &str) -> String {
+    match found {
+        Some(TokenWithSpan { token, span }) => {
+            mismatch(expected, &token.to_string(), Some((span.start.line, span.start.column)), sql)
+        }
+        None => mismatch(expected, "the end of the statement", None, sql),
+    }
+}
+
+fn mismatch(expected: &str, found: &str, position: Option<(u64, u64)>, sql: &str) -> String {
+    let excerpt = position.map(|(line, column)| marked_excerpt(sql, line, column, found.chars().count() as u64));
+    format!("expected {expected}, found {found}{}", excerpt.unwrap_or_default())
+}
+
+/// Returns an excerpt of `sql` that marks the first name or string with this text. It is empty if there is none.
+fn token_excerpt(sql: &str, text: &str) -> String {
+    let tokens = tokenize(sql).unwrap_or_default();
+    let offending = tokens.iter().find(|token| match &token.token {
+        _ if text.is_empty() => false,
+        Token::Word(word) => word.value.eq_ignore_ascii_case(text),
+        Token::SingleQuotedString(string) => string == text,
+        _ => false,
+    });
+    let Some(TokenWithSpan { span, .. }) = offending else { return String::new() };
+    marked_excerpt(sql, span.start.line, span.start.column, span.end.column.saturating_sub(span.start.column))
 }
 
 fn substring_between<'a>(text: &'a str, before: &str, after: &str) -> Option<&'a str> {
@@ -337,7 +704,115 @@ pub fn tokenize(sql: &str) -> Result<Vec<TokenWithSpan>, SqlRejection> {
 
 #[cfg(test)]
 mod tests {
+    use arrow::array::StringArray;
+    use arrow::compute::{CastOptions, cast_with_options};
+    use arrow::datatypes::{DataType, TimeUnit};
+    use overlay_functions::datetime::text::parse_timestamp;
+    use overlay_functions::sql_error;
+
     use super::*;
+
+    /// Names and values that look like internals, or like the wording of another error.
+    const AWKWARD: [&str; 9] = [
+        "Temp(C)",
+        "a__b",
+        "__common_expr_1",
+        "Subquery",
+        "Plan",
+        "does not exist",
+        "for type interval",
+        "x' to value of Date32 type",
+        "Divide by zero",
+    ];
+
+    fn plan_error(text: &str, sql: &str) -> SqlError {
+        translate(&DataFusionError::Plan(text.to_owned()), sql)
+    }
+
+    fn cast_error(value: &str, to: &DataType) -> SqlError {
+        let strict = CastOptions { safe: false, ..CastOptions::default() };
+        translate(&cast_with_options(&StringArray::from(vec![value]), to, &strict).unwrap_err().into(), "")
+    }
+
+    fn missing_column(field: Column, valid: &[&str], sql: &str) -> SqlError {
+        let valid_fields = valid.iter().map(|name| Column::new(Some("t"), *name)).collect();
+        schema_error(&SchemaError::FieldNotFound { field: Box::new(field), valid_fields }, sql).0
+    }
+
+    #[test]
+    fn returns_own_errors_unchanged() {
+        for name in AWKWARD {
+            let error = sql_error!(UndefinedColumn, "{name}: Some(x)").context("a rule failed");
+            assert_eq!(translate(&error, ""), SqlError::new(SqlState::UndefinedColumn, format!("{name}: Some(x)")));
+        }
+    }
+
+    #[test]
+    fn names_do_not_change_the_kind_or_the_message() {
+        for name in AWKWARD {
+            let sql = format!("SELECT \"{name}\" FROM t");
+            let error = missing_column(Column::from_name(name), &["b"], &sql);
+            let message = format!("column \"{name}\" does not exist; the valid name is b");
+            assert_eq!(error, SqlError::new(SqlState::UndefinedColumn, message));
+
+            let unknown = format!("Cannot do that with t.{name}, which is a column");
+            assert_eq!(plan_error(&unknown, &sql), SqlError::new(None, &unknown));
+            let known = format!("Cannot create filter with non-boolean predicate 't.{name}' returning Int64");
+            assert_eq!(plan_error(&known, "").state, Some(SqlState::DatatypeMismatch));
+        }
+    }
+
+    #[test]
+    fn suggests_stored_columns_but_no_generated_ones() {
+        let error = missing_column(Column::from_name("x"), &["Temp(C)", "__common_expr_1", "a__b"], "SELECT x FROM t");
+        assert_eq!(error.message, "column \"x\" does not exist; the valid names are Temp(C), a__b");
+        assert_eq!(missing_column(Column::from_name("__common_expr_1"), &[], "SELECT 1").message, NAME_CONFLICT);
+    }
+
+    #[test]
+    fn tells_a_missing_table_from_a_missing_column() {
+        let state = |sql| missing_column(Column::new(Some("u"), "a"), &["b"], sql).state;
+        assert_eq!(state("SELECT u.a FROM t"), Some(SqlState::UndefinedTable));
+        assert_eq!(state("SELECT (SELECT u.a FROM t) FROM t AS U"), Some(SqlState::UndefinedColumn));
+    }
+
+    #[test]
+    fn classifies_failed_casts() {
+        for value in AWKWARD {
+            for to in [DataType::Int32, DataType::Float64, DataType::Boolean, DataType::Decimal128(9, 2)] {
+                let error = cast_error(value, &to);
+                assert_eq!(error.state, Some(SqlState::InvalidTextRepresentation), "{error}");
+                assert!(error.message.to_lowercase().contains(&value.to_lowercase()), "{error}");
+            }
+        }
+        let time = DataType::Time64(TimeUnit::Microsecond);
+        for (value, to, state) in [
+            ("-40000", DataType::Int16, SqlState::NumericValueOutOfRange),
+            ("1.5", DataType::Int16, SqlState::InvalidTextRepresentation),
+            ("1000", DataType::Decimal128(3, 1), SqlState::NumericValueOutOfRange),
+            ("25:00", time.clone(), SqlState::DatetimeFieldOverflow),
+            ("noon", time, SqlState::InvalidDatetimeFormat),
+        ] {
+            assert_eq!(cast_error(value, &to).state, Some(state), "{value}");
+        }
+    }
+
+    #[test]
+    fn tells_a_malformed_timestamp_from_an_impossible_one() {
+        let state = |text| translate(&parse_timestamp(text, None).unwrap_err(), "").state;
+        for text in ["2020-02-30", "20201301", "2020-01-01 25:00:00+02"] {
+            assert_eq!(state(text), Some(SqlState::DatetimeFieldOverflow), "{text}");
+        }
+        for text in ["Plan", "2020-01", "2020-01-01 soon"] {
+            assert_eq!(state(text), Some(SqlState::InvalidDatetimeFormat), "{text}");
+        }
+    }
+
+    #[test]
+    fn never_shortens_a_message_to_its_label() {
+        let error = plan_error("Plan: [\"SortExec\"] does not satisfy order requirements", "");
+        assert!(error.message.starts_with("the query engine cannot run the statement"), "{error}");
+    }
 
     #[test]
     fn marks_position_of_parser_error() {
@@ -345,6 +820,10 @@ mod tests {
         let message = "Expected: end of statement, found: u at Line: 2, Column: 8";
         assert_eq!(mark_position(message, sql), "expected end of statement, found u\n  FORM t u\n         ^");
         assert_eq!(mark_position("Expected: ), found: EOF", sql), "expected ), found the end of the statement");
+        assert_eq!(
+            mark_position("Expected: ), found: EOF at Line: 1, Column: 4", "(a EOF"),
+            "expected ), found EOF\n  (a EOF\n     ^^^"
+        );
     }
 
     #[test]
@@ -355,28 +834,25 @@ mod tests {
             "column '__common_expr_1' is missing.\nThis issue was likely caused by a bug in DataFusion's code",
             "Expected Int64(1)",
         ] {
-            let message = planner_message(&DataFusionError::Plan(text.to_owned()));
+            let message = plan_error(text, "").message;
             assert!(
                 message.strip_suffix(SEE_REFERENCE_HINT).is_some_and(|start| !start.contains(['(', '{', '_', '\n'])),
                 "{message}"
             );
         }
         let readable = "Cannot compare Timestamp(s, \"UTC\") with max(aqi)";
-        assert_eq!(without_internals(readable), readable);
+        assert_eq!(without_internals(readable, readable), readable);
     }
 
     #[test]
     fn places_carets_under_offending_token() {
-        let check = |sql: &str, word: &str, expected: &str| {
-            let error = StatementError { message: "no".to_owned(), token: word.to_owned() };
-            assert_eq!(error.with_excerpt(sql), expected);
-        };
-        check("SELECT aqii FROM t", "aqii", "no\n  SELECT aqii FROM t\n         ^^^^");
-        check("SELECT 1,\n\tAQII -- é\nFROM t", "aqii", "no\n   AQII -- é\n   ^^^^");
-        check("SELECT 'aqi", "aqi", "no");
-        check("SELECT 1", "aqi", "no");
+        let check = |sql: &str, word: &str, expected: &str| assert_eq!(token_excerpt(sql, word), expected);
+        check("SELECT aqii FROM t", "aqii", "\n  SELECT aqii FROM t\n         ^^^^");
+        check("SELECT 1,\n\tAQII -- é\nFROM t", "aqii", "\n   AQII -- é\n   ^^^^");
+        check("SELECT 'aqi", "aqi", "");
+        check("SELECT 1", "aqi", "");
         let long = format!("SELECT {} x FROM t", "1 + ".repeat(90));
-        let marked = StatementError { message: "no".to_owned(), token: "x".to_owned() }.with_excerpt(&long);
+        let marked = token_excerpt(&long, "x");
         let lines: Vec<&str> = marked.lines().collect();
         assert!(
             lines[1].len() <= EXCERPT_CHARS_MAX + 2 && lines[1].chars().nth(lines[2].len() - 1) == Some('x'),

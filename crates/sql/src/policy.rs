@@ -337,9 +337,11 @@ fn check_window_function(call: &WindowFunction) -> Option<SqlRejection> {
             unsupported_distinct(name)
         }
         ("first_value" | "last_value", []) | ("first_value" | "last_value" | "count", [_, _, ..]) => {
-            SqlRejection::Syntax(format!("window function {name} takes one argument"))
+            SqlRejection::FunctionArguments(format!("window function {name} takes one argument"))
         }
-        ("nth_value", [] | [_]) => SqlRejection::Syntax(format!("window function {name} takes two arguments")),
+        ("nth_value", [] | [_]) => {
+            SqlRejection::FunctionArguments(format!("window function {name} takes two arguments"))
+        }
         ("lag" | "lead" | "nth_value", [_, offset, ..]) if is_null(offset) => {
             SqlRejection::unsupported(format!("a NULL offset in {name}"), "pass an integer")
         }

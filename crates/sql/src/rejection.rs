@@ -1,5 +1,8 @@
 //! The reasons for rejecting a SQL statement, and the limits that they refer to.
 
+use overlay_core::api::failure::Failure;
+use overlay_core::api::reason::Reason;
+use overlay_core::api::sql_state::SqlState;
 use overlay_core::api::write::write_verb;
 use overlay_core::plural::{agree, plural};
 
@@ -123,6 +126,8 @@ pub enum SqlRejection {
     )]
     ParameterPosition(String),
     #[error("{0}")]
+    FunctionArguments(String),
+    #[error("{0}")]
     Syntax(String),
 }
 
@@ -146,5 +151,26 @@ impl SqlRejection {
     /// Rejects a feature by name and suggests what to write instead.
     pub fn unsupported(feature: impl Into<String>, alternative: &'static str) -> SqlRejection {
         SqlRejection::Unsupported { feature: feature.into(), alternative }
+    }
+
+    /// Converts the rejection to the failure that a client receives.
+    pub fn to_failure(&self) -> Failure {
+        Failure::new(Reason::SqlRejected, self.to_string()).with_state(self.state())
+    }
+
+    /// Returns `None` for what PostgreSQL accepts and Overlay does not support.
+    fn state(&self) -> Option<SqlState> {
+        Some(match self {
+            SqlRejection::InView(_, rejection) => return rejection.state(),
+            SqlRejection::Syntax(_) => SqlState::SyntaxError,
+            SqlRejection::FunctionArguments(_) => SqlState::UndefinedFunction,
+            SqlRejection::AmbiguousKey(_) | SqlRejection::AmbiguousUsingColumn(_) => SqlState::AmbiguousColumn,
+            SqlRejection::NoSuchWindow(_) => SqlState::UndefinedObject,
+            SqlRejection::WindowOverride(_) => SqlState::WindowingError,
+            SqlRejection::ViewCycle(..) => SqlState::InvalidObjectDefinition,
+            SqlRejection::LargeInteger(_) => SqlState::NumericValueOutOfRange,
+            SqlRejection::InvalidEscape(_) => SqlState::InvalidEscapeSequence,
+            _ => return None,
+        })
     }
 }

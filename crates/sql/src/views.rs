@@ -15,6 +15,7 @@ use datafusion::sql::sqlparser::ast::{
 };
 use overlay_core::TableSchema;
 use overlay_core::api::request::SCHEMA;
+use overlay_core::api::sql_state::{SqlError, SqlState};
 use overlay_core::pinned_table::PinnedTable;
 use overlay_core::plural::plural;
 use overlay_core::table::{ColumnDef, ColumnRole, TableDefinition};
@@ -25,7 +26,7 @@ use crate::rejection::{SQL_BYTES_MAX, SQL_OPERATORS_MAX, SqlRejection, VIEWS_MAX
 use crate::semantics::volatile_copies;
 use crate::syntax::column_scope::normalize_ident;
 use crate::upstream::ignored_clauses::is_scalar_function;
-use crate::write::stored_type;
+use crate::write::{checked_schema, stored_type};
 use crate::{ast_walk, policy};
 
 /// A stored view with its parsed query.
@@ -79,19 +80,19 @@ pub fn check_definition(name: &str, sql: &str, tables: &[PinnedTable]) -> Result
 /// Returns the schema of a view whose query `sql` has the columns `result`. The first columns get the `names`.
 ///
 /// # Errors
-/// Returns a message if there are too many names, or if a table could not have such columns.
-pub fn schema(sql: &str, names: &[String], result: &Schema) -> Result<TableSchema, String> {
+/// Fails if there are too many names, or if a table could not have such columns.
+pub fn schema(sql: &str, names: &[String], result: &Schema) -> Result<TableSchema, SqlError> {
     if names.len() > result.fields().len() {
         let columns = plural(result.fields().len(), "column");
-        return Err(format!("{} column names are listed, but the query has {columns}", names.len()));
+        let message = format!("{} column names are listed, but the query has {columns}", names.len());
+        return Err(SqlError::new(SqlState::SyntaxError, message));
     }
     let columns = result.fields().iter().enumerate().map(|(index, field)| {
         ColumnDef::new(names.get(index).unwrap_or(field.name()), stored_type(field.data_type()), ColumnRole::Field)
     });
     let sources = result.fields().iter().map(|field| field.name().clone());
     let view = Some(ViewQuery { sql: sql.to_owned(), columns: sources.collect(), document: None });
-    TableSchema::new(TableDefinition { columns: columns.collect(), view, ..TableDefinition::default() })
-        .map_err(|error| error.to_string())
+    checked_schema(TableDefinition { columns: columns.collect(), view, ..TableDefinition::default() })
 }
 
 /// Returns whether the statement only filters, projects and limits one table. If that is a view with ORDER BY, the

@@ -9,6 +9,7 @@ use overlay_core::NodeId;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::{FailureKind, Reason};
 use overlay_core::api::request::TIME_LEFT_MAX;
+use overlay_core::api::sql_state::SqlState;
 use tonic::{Code, Response, Status, TimeoutExpired};
 use tonic_types::{ErrorDetails, StatusExt};
 
@@ -58,6 +59,9 @@ const DATES_MAX: usize = 325;
 /// Converts a failure to a status. Long messages are truncated to keep the headers within their size limit.
 pub fn to_status(failure: Failure) -> Status {
     let mut metadata = HashMap::new();
+    if let Some(state) = failure.state {
+        metadata.insert("sqlstate".to_owned(), state.code().to_owned());
+    }
     if let Some(node) = &failure.node {
         metadata.insert("node".to_owned(), node.to_string());
     }
@@ -67,6 +71,9 @@ pub fn to_status(failure: Failure) -> Status {
     if !failure.dates.is_empty() {
         metadata
             .insert("dates".to_owned(), failure.dates.iter().take(DATES_MAX).cloned().collect::<Vec<_>>().join(" "));
+    }
+    if let Some(address) = &failure.leader_address {
+        metadata.insert("leader_address".to_owned(), address.clone());
     }
     let mut details = ErrorDetails::with_error_info(failure.reason_code(), ERROR_DOMAIN, metadata);
     if let Some(delay) = failure.retry_after {
@@ -98,7 +105,9 @@ pub fn from_status(status: &Status) -> Failure {
     let mut failure = Failure::without_reason(kind, message);
     if let Some(info) = details.error_info() {
         failure.reason = Some(Reason::from_code(&info.reason));
+        failure.state = info.metadata.get("sqlstate").and_then(|code| SqlState::from_code(code));
         failure.node = info.metadata.get("node").map(|node| NodeId::from(node.as_str()));
+        failure.leader_address = info.metadata.get("leader_address").cloned();
         if let Some(route) = info.metadata.get("route") {
             failure.route = route.split(' ').map(NodeId::from).collect();
         }
@@ -166,4 +175,18 @@ pub fn micros(time: Duration) -> u64 {
 /// Creates the failure for a message that violates the protocol.
 pub fn malformed(message: impl Into<String>) -> Failure {
     Failure::new(Reason::Malformed, message)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn status_keeps_the_details_of_a_failure() {
+        let duplicate = Failure::new(Reason::InvalidTableRequest, "it exists").with_state(SqlState::DuplicateTable);
+        assert_eq!(from_status(&to_status(duplicate.clone())), duplicate);
+        let redirect =
+            Failure { leader_address: Some("a:1".to_owned()), ..Failure::new(Reason::NotTheLeader, "ask A") };
+        assert_eq!(from_status(&to_status(redirect.clone())), redirect);
+    }
 }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
+use overlay_core::api::sql_state::SqlState;
 use overlay_core::row_counts::RowCounts;
 use overlay_core::view::not_a_table_message;
 use overlay_core::{DateRange, NodeId, PartitionId, TableSchema, flags};
@@ -56,13 +57,21 @@ pub enum TableError {
 
 impl From<TableError> for Failure {
     fn from(error: TableError) -> Failure {
-        let reason = match error {
-            TableError::Conflict { .. } => Reason::TableConflict,
-            TableError::CannotUndo(_) => Reason::CannotUndo,
-            TableError::LimitExceeded(_) => Reason::CatalogLimit,
-            _ => Reason::InvalidTableRequest,
+        let (reason, state) = match error {
+            TableError::Unknown(_) => (Reason::InvalidTableRequest, Some(SqlState::UndefinedTable)),
+            TableError::AlreadyExists(_) => (Reason::InvalidTableRequest, Some(SqlState::DuplicateTable)),
+            TableError::IsView(_) => (Reason::InvalidTableRequest, Some(SqlState::WrongObjectType)),
+            TableError::Conflict { .. } => (Reason::TableConflict, None),
+            TableError::CannotUndo(_) => (Reason::CannotUndo, None),
+            TableError::LimitExceeded(_) => (Reason::CatalogLimit, None),
+            TableError::NoConflict(_)
+            | TableError::UnknownSide { .. }
+            | TableError::NoTimeColumn(_)
+            | TableError::UnknownChange { .. }
+            | TableError::InvalidDeclaration { .. }
+            | TableError::DescribesSites { .. } => (Reason::InvalidTableRequest, None),
         };
-        Failure::new(reason, error.to_string())
+        Failure::new(reason, error.to_string()).with_state(state)
     }
 }
 

@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use super::reason::{FailureKind, Reason};
+use super::sql_state::SqlState;
 use crate::NodeId;
 
 /// An error with its reason, its message and the location at which it occurred.
@@ -16,6 +17,8 @@ pub struct Failure {
     pub kind: FailureKind,
     /// The reason, or `None` if the error did not originate in Overlay, such as a rejected or broken connection.
     pub reason: Option<Reason>,
+    /// What is wrong with the statement, if that is known more precisely than `reason` says.
+    pub state: Option<SqlState>,
     pub message: String,
     /// The node on which the error occurred, if known.
     pub node: Option<NodeId>,
@@ -25,6 +28,8 @@ pub struct Failure {
     pub dates: Vec<String>,
     /// The delay after which a retry may succeed.
     pub retry_after: Option<Duration>,
+    /// The address of the Leader, if the request should have been sent there.
+    pub leader_address: Option<String>,
 }
 
 /// The maximum length of a message, in bytes. Messages can quote their input, and they are stored with the query,
@@ -48,12 +53,33 @@ impl Failure {
         }
         // Truncating keeps the allocation, and the Leader retains the failures of thousands of queries.
         message.shrink_to_fit();
-        Failure { kind, reason: None, message, node: None, route: Vec::new(), dates: Vec::new(), retry_after: None }
+        Failure {
+            kind,
+            reason: None,
+            state: None,
+            message,
+            node: None,
+            route: Vec::new(),
+            dates: Vec::new(),
+            retry_after: None,
+            leader_address: None,
+        }
     }
 
     /// Returns the reason code, such as `MISSING_PARTITIONS`, or an empty string if there is no reason.
     pub fn reason_code(&self) -> &'static str {
         self.reason.map_or("", |reason| reason.row().code)
+    }
+
+    /// Returns the SQLSTATE, or `None` if the failure has neither a state nor a reason.
+    pub fn sqlstate(&self) -> Option<&'static str> {
+        self.state.map(SqlState::code).or(self.reason.map(|reason| reason.row().sqlstate))
+    }
+
+    /// Sets what is wrong with the statement.
+    pub fn with_state(mut self, state: impl Into<Option<SqlState>>) -> Failure {
+        self.state = state.into();
+        self
     }
 
     /// Sets the node on which the error occurred.

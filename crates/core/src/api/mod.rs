@@ -9,6 +9,7 @@
 //! - [`table_scope`]: the tables that a caller may use.
 //! - [`failure`]: the error type.
 //! - [`reason`]: the table of reason codes and their mapping to each protocol.
+//! - [`sql_state`]: the kinds of error in a SQL statement.
 //! - [`status`]: a node's view of itself and of the cluster.
 //! - [`snapshot`]: the live view of the cluster and its queries.
 //! - [`metrics`]: metric definitions.
@@ -24,6 +25,7 @@ pub mod reason;
 pub mod request;
 pub mod response;
 pub mod snapshot;
+pub mod sql_state;
 pub mod status;
 pub mod table_scope;
 pub mod write;

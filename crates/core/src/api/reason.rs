@@ -101,7 +101,7 @@ pub struct ReasonRow {
     pub code: &'static str,
     pub kind: FailureKind,
     pub http: u16,
-    /// The five-character SQLSTATE.
+    /// The five-character SQLSTATE, unless the failure has a [`SqlState`](super::sql_state::SqlState).
     pub sqlstate: &'static str,
     pub exit: Exit,
     /// The suggested remedy. `{after}` is a placeholder for the retry delay.
@@ -168,7 +168,7 @@ reasons! {
     /// The message is malformed, for example because a number is out of range or a field is missing.
     Malformed = "MALFORMED", InvalidArgument, 400, "08P01", USAGE;
     /// The table does not exist, its name is already in use, or the change to it is invalid.
-    InvalidTableRequest = "INVALID_TABLE_REQUEST", InvalidArgument, 400, "42P01", USAGE, "see `overlay table list`";
+    InvalidTableRequest = "INVALID_TABLE_REQUEST", InvalidArgument, 400, "42000", USAGE, "see `overlay table list`";
     /// The uploaded data is unreadable, has invalid rows, or does not fit the table.
     InvalidRows = "INVALID_ROWS", InvalidArgument, 400, "22000", USAGE;
     /// The strategy name is unknown.

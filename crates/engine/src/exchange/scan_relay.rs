@@ -160,11 +160,20 @@ impl ScanRun {
     }
 
     fn report(&self, error: RemoteError, partitions: Vec<PartitionId>, next_hop: Option<&NodeId>) -> ScanMessage {
+        ScanMessage::Failed(self.branch_failure(error, partitions, next_hop))
+    }
+
+    fn branch_failure(
+        &self,
+        error: RemoteError,
+        partitions: Vec<PartitionId>,
+        next_hop: Option<&NodeId>,
+    ) -> BranchFailure {
         let RemoteError { code, message, is_timeout } = error;
         let mut route = self.request.hops.clone();
         route.extend(next_hop.cloned());
         let node = next_hop.unwrap_or(&self.relay.node_id).clone();
-        ScanMessage::Failed(BranchFailure { node, route, code, message, partitions, load: None, is_timeout })
+        BranchFailure { node, route, code, state: None, message, partitions, load: None, is_timeout }
     }
 
     fn filter(&self) -> datafusion::error::Result<ZoneFilter> {
@@ -298,8 +307,9 @@ impl ScanRun {
                             let message = run.failure(FailureKind::Internal, reason, vec![id], None);
                             return Some((message, (Some((zones, work, skipped)), run)));
                         }
-                        Some(ZoneOutcome::QueryFailed(code, reason)) => {
-                            let message = run.failure(code, reason, Vec::new(), None);
+                        Some(ZoneOutcome::QueryFailed(code, error)) => {
+                            let failure = run.branch_failure(RemoteError::new(code, error.message), Vec::new(), None);
+                            let message = ScanMessage::Failed(BranchFailure { state: error.state, ..failure });
                             return Some((message, (None, run)));
                         }
                         None => return Some((ScanMessage::Done { work, skipped, load: None }, (None, run))),

@@ -40,6 +40,7 @@ use overlay_columnar::encoding::{checksum, size};
 use overlay_columnar::zone_rows::ZoneRows;
 use overlay_columnar::zone_rows::gather::SelectedRows;
 use overlay_core::api::reason::FailureKind;
+use overlay_core::api::sql_state::SqlError;
 use overlay_core::lengths::to_u32;
 use overlay_core::{NodeId, PartitionId};
 use overlay_scheduler::cancellation::CancelToken;
@@ -152,7 +153,7 @@ pub enum ZoneOutcome {
     /// The zone could not be scanned. Another replica may succeed.
     Failed(PartitionId, String),
     /// The query is invalid, or triggers an engine bug. Every replica would fail in the same way.
-    QueryFailed(FailureKind, String),
+    QueryFailed(FailureKind, SqlError),
 }
 
 /// A job in the pool, with the channel for its outcomes.
@@ -216,7 +217,10 @@ impl ScanJobs {
                     match receiver.await {
                         Ok(Some(outcomes)) => outcomes,
                         Ok(None) => {
-                            vec![ZoneOutcome::QueryFailed(FailureKind::Unknown, "a scan job panicked".to_owned())]
+                            vec![ZoneOutcome::QueryFailed(
+                                FailureKind::Unknown,
+                                SqlError::new(None, "a scan job panicked"),
+                            )]
                         }
                         Err(_) => requested.into_iter().map(lost).collect(),
                     }
@@ -348,7 +352,7 @@ impl ScanJobs {
     fn failure_outcome(&self, requested: PartitionId, zone: impl fmt::Display, error: &Error) -> ZoneOutcome {
         match EvaluationError::find(error.as_ref()) {
             Some(evaluation_error) => {
-                ZoneOutcome::QueryFailed(FailureKind::InvalidArgument, evaluation_error.to_string())
+                ZoneOutcome::QueryFailed(FailureKind::InvalidArgument, evaluation_error.0.clone())
             }
             None => ZoneOutcome::Failed(requested, format!("failed to scan zone {zone}: {error}")),
         }

@@ -20,7 +20,9 @@ use overlay_columnar::encoding::EncodeError;
 use overlay_columnar::encoding::row_block::RowBlock;
 use overlay_columnar::zone_rows::ZoneRows;
 use overlay_core::TableSchema;
+use overlay_core::api::sql_state::SqlError;
 use overlay_sql::display::display_condition;
+use overlay_sql::error::translate;
 
 use super::conditions::{Condition, Effort, with_used_entries};
 use super::short_circuit;
@@ -31,11 +33,8 @@ use crate::storage::zone_index::{ResolvedTerms, Verdict, ZoneIndex};
 
 /// An expression failed on some row, for example by dividing by zero. The query is at fault, not the node.
 #[derive(Debug, thiserror::Error)]
-#[error("could not evaluate {expression}: {cause}")]
-pub struct EvaluationError {
-    expression: String,
-    cause: String,
-}
+#[error("{0}")]
+pub struct EvaluationError(#[source] pub SqlError);
 
 impl EvaluationError {
     /// Returns the evaluation error inside `error`, looking through DataFusion's wrappers.
@@ -65,8 +64,9 @@ impl EvaluationError {
 
     /// Returns the error for a failure of `expression`.
     pub(super) fn of(expression: String, error: &DataFusionError) -> DataFusionError {
-        let cause = error.find_root().strip_backtrace();
-        DataFusionError::External(Box::new(EvaluationError { expression, cause }))
+        let cause = translate(error, "");
+        let message = format!("could not evaluate {expression}: {cause}");
+        DataFusionError::External(Box::new(EvaluationError(SqlError::new(cause.state, message))))
     }
 }
 

@@ -11,7 +11,7 @@ use arrow::array::{Array, ArrayRef, Int64Array, RecordBatch, UInt32Array, new_nu
 use arrow::buffer::NullBuffer;
 use arrow::compute::{partition, take};
 use arrow::datatypes::SchemaRef;
-use datafusion::common::{DataFusionError, Result, ScalarValue, exec_err};
+use datafusion::common::{DataFusionError, Result, ScalarValue};
 use datafusion::execution::memory_pool::MemoryReservation;
 use datafusion::logical_expr::Operator;
 use datafusion::physical_expr::PhysicalExpr;
@@ -19,6 +19,7 @@ use overlay_columnar::array_size::batch_bytes;
 use overlay_columnar::ordered;
 use overlay_core::lengths::to_u32;
 use overlay_functions::datetime::buckets;
+use overlay_functions::sql_err;
 use overlay_sql::syntax::gap_fill::Fill;
 
 use super::aggregate::SeriesAggregate;
@@ -76,7 +77,8 @@ impl GapFiller {
         };
         let buckets = self.buckets.get_or_init(|| list().map_err(Arc::new)).clone().map_err(DataFusionError::Shared)?;
         if series_count.saturating_mul(buckets.len()) > ROWS_MAX {
-            return exec_err!(
+            return sql_err!(
+                ProgramLimitExceeded,
                 "time_bucket_gapfill exceeds the limit of {ROWS_MAX} rows with {} buckets for each of at least \
                  {series_count} series; use a larger width, a shorter range or fewer series",
                 buckets.len()

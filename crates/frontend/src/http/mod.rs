@@ -575,6 +575,7 @@ fn error_response(failure: &Failure) -> Response {
     let error = json!({
         "reason": failure.reason_code(),
         "code": failure.kind.name(),
+        "sqlstate": failure.sqlstate(),
         "message": failure.message,
         "node": failure.node,
         "route": failure.route,

@@ -22,10 +22,7 @@ pub const INVALID_AUTHORIZATION: &str = "28000";
 pub const INVALID_CURSOR_NAME: &str = "34000";
 pub const SERIALIZATION_FAILURE: &str = "40001";
 pub const SYNTAX_ERROR: &str = "42601";
-const UNDEFINED_COLUMN: &str = "42703";
 pub const UNDEFINED_OBJECT: &str = "42704";
-const UNDEFINED_FUNCTION: &str = "42883";
-const UNDEFINED_TABLE: &str = "42P01";
 pub const DUPLICATE_CURSOR: &str = "42P03";
 pub const DUPLICATE_PREPARED_STATEMENT: &str = "42P05";
 pub const PROGRAM_LIMIT_EXCEEDED: &str = "54000";
@@ -89,36 +86,16 @@ pub fn warning(message: &str) -> NoticeResponse {
 
 impl From<Failure> for Error {
     fn from(failure: Failure) -> Error {
-        let sqlstate = match (failure.reason, failure.kind) {
+        let sqlstate = match (failure.sqlstate(), failure.kind) {
             // The class of a lost result, "no data", does not denote an error in this protocol.
             (_, FailureKind::NotFound) => QUERY_CANCELED,
-            (Some(Reason::InvalidQuery | Reason::SqlRejected), _)
-                if let Some(sqlstate) = specific(&failure.message) =>
-            {
-                sqlstate
-            }
-            (Some(reason), _) => reason.row().sqlstate,
+            (Some(sqlstate), _) => sqlstate,
             (None, FailureKind::Unavailable) => CONNECTION_FAILURE,
             (None, FailureKind::DeadlineExceeded | FailureKind::Cancelled) => QUERY_CANCELED,
             (None, _) => INTERNAL_ERROR,
         };
         Error { sqlstate, failure, is_fatal: false }
     }
-}
-
-/// Returns the SQLSTATE of the errors that programs tell apart, but that share a reason code. Their messages are worded
-/// like PostgreSQL's.
-fn specific(message: &str) -> Option<&'static str> {
-    let clause = message.split([';', '\n']).next()?;
-    Some(match clause.split_once(' ')? {
-        ("expected", rest) if rest.contains(", found ") => SYNTAX_ERROR,
-        _ if !clause.ends_with(" does not exist") => return None,
-        ("column", _) => UNDEFINED_COLUMN,
-        ("function", _) => UNDEFINED_FUNCTION,
-        ("table", rest) if rest.starts_with("function ") => UNDEFINED_FUNCTION,
-        ("table" | "view", _) => UNDEFINED_TABLE,
-        _ => return None,
-    })
 }
 
 impl From<io::Error> for Error {

@@ -6,13 +6,14 @@ use std::sync::Arc;
 
 use arrow::array::{Array, ArrayRef, AsArray, Float64Array, Int64Array, TimestampMicrosecondArray};
 use arrow::datatypes::{DataType, Float64Type, Int64Type, TimestampMicrosecondType};
-use datafusion::common::{Result, ScalarValue, exec_datafusion_err, exec_err, internal_datafusion_err};
+use datafusion::common::{Result, ScalarValue, internal_datafusion_err};
 use datafusion::logical_expr::{ColumnarValue, Operator};
 use overlay_columnar::ordered;
 
 use super::calendar::{CalendarInterval, DAY, check_range};
 use super::kernels::{in_microseconds, micros_or_integers, read_intervals, read_time_zones, to_array};
 use super::time_zone_rules::TimeZoneRules;
+use crate::{sql_err, sql_error};
 
 /// DuckDB's and TimescaleDB's default origin of `time_bucket`: Monday, 2000-01-03.
 pub(super) const ORIGIN: i64 = 10_959 * DAY;
@@ -120,7 +121,12 @@ pub fn between(
     bounds: &[(Operator, ScalarValue)],
     data_type: &DataType,
 ) -> Result<ArrayRef> {
-    let null = || exec_datafusion_err!("the width, time zone, start and finish of time_bucket_gapfill cannot be NULL");
+    let null = || {
+        sql_error!(
+            InvalidParameterValue,
+            "the width, time zone, start and finish of time_bucket_gapfill cannot be NULL"
+        )
+    };
     let buckets = Buckets::from_constants(width, Some(time_zone))?.ok_or_else(null)?;
     let unit = if *data_type == DataType::Date32 { DAY } else { 1 };
     let mut range = i64::MIN..i64::MAX;
@@ -134,7 +140,8 @@ pub fn between(
         }
     }
     let too_many = || {
-        exec_err!(
+        sql_err!(
+            ProgramLimitExceeded,
             "time_bucket_gapfill exceeds the limit of {BUCKETS_MAX} buckets per series; use a larger width or a \
              shorter range"
         )

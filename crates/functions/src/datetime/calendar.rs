@@ -6,9 +6,10 @@
 use std::str::FromStr;
 
 use chrono::{DateTime, Datelike, Months, NaiveDate, NaiveDateTime};
-use datafusion::common::{DataFusionError, Result, exec_datafusion_err, exec_err, plan_err};
+use datafusion::common::{DataFusionError, Result};
 
 use super::time_zone_rules::TimeZoneRules;
+use crate::{sql_err, sql_error};
 
 pub const SECOND: i64 = 1_000_000;
 pub const MINUTE: i64 = 60 * SECOND;
@@ -79,7 +80,12 @@ impl FromStr for TimeField {
             "timezone" => TimeField::Offset,
             "timezone_hour" => TimeField::OffsetHour,
             "timezone_minute" => TimeField::OffsetMinute,
-            _ => return plan_err!("unit {name:?} not recognized; use hour, day, week, month, year, dow, doy or epoch"),
+            _ => {
+                return sql_err!(
+                    InvalidParameterValue,
+                    "unit {name:?} not recognized; use hour, day, week, month, year, dow, doy or epoch"
+                );
+            }
         })
     }
 }
@@ -140,7 +146,12 @@ impl TimeField {
                 let days = f64::from(years) * 365.25 + f64::from(months) * 30.0 + f64::from(days);
                 days * 86_400.0 + micros as f64 / SECOND as f64
             }
-            _ => return exec_err!("unit not supported for intervals; use day, hour, minute, second or epoch"),
+            _ => {
+                return sql_err!(
+                    InvalidParameterValue,
+                    "unit not supported for intervals; use day, hour, minute, second or epoch"
+                );
+            }
         })
     }
 
@@ -161,7 +172,12 @@ impl TimeField {
                 TimeField::Century => months.div_euclid(1200),
                 TimeField::Millennium => months.div_euclid(12_000),
                 TimeField::IsoYear => date.iso_week().year().into(),
-                _ => return exec_err!("unit not supported by date_diff; use second, hour, day, week, month or year"),
+                _ => {
+                    return sql_err!(
+                        InvalidParameterValue,
+                        "unit not supported by date_diff; use second, hour, day, week, month or year"
+                    );
+                }
             })
         };
         let difference = number(last)? - number(first)?;
@@ -190,7 +206,12 @@ impl TimeField {
             TimeField::Decade => first_of(date.year().div_euclid(10) * 10, 1),
             TimeField::Century => first_of((date.year() - 1).div_euclid(100) * 100 + 1, 1),
             TimeField::Millennium => first_of((date.year() - 1).div_euclid(1000) * 1000 + 1, 1),
-            _ => return exec_err!("unit not supported by date_trunc; use hour, day, week, month or year"),
+            _ => {
+                return sql_err!(
+                    InvalidParameterValue,
+                    "unit not supported by date_trunc; use hour, day, week, month or year"
+                );
+            }
         };
         Ok(time_zone.to_instant(midnight(start.ok_or_else(out_of_range)?)))
     }
@@ -243,7 +264,10 @@ impl CalendarInterval {
                 let date = NaiveDate::from_ymd_opt(start.div_euclid(12), start.rem_euclid(12) as u32 + 1, 1);
                 check_range(date.map(midnight))
             }
-            _ => exec_err!("bucket width must be greater than zero and cannot mix months with shorter units"),
+            _ => sql_err!(
+                InvalidParameterValue,
+                "bucket width must be greater than zero and cannot mix months with shorter units"
+            ),
         }
     }
 }
@@ -264,5 +288,5 @@ pub fn check_range(time: Option<i64>) -> Result<i64> {
 }
 
 fn out_of_range() -> DataFusionError {
-    exec_datafusion_err!("timestamp out of range")
+    sql_error!(DatetimeFieldOverflow, "timestamp out of range")
 }

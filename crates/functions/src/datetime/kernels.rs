@@ -13,7 +13,7 @@ use arrow::compute::{CastOptions, cast_with_options};
 use arrow::datatypes::{
     DataType, Float64Type, Int64Type, IntervalMonthDayNanoType, TimestampMicrosecondType, TimestampNanosecondType,
 };
-use datafusion::common::{DataFusionError, Result, exec_err, internal_err, plan_datafusion_err};
+use datafusion::common::{DataFusionError, Result, internal_err};
 use overlay_columnar::interval_text::interval_text;
 
 use super::buckets::{Buckets, ORIGIN};
@@ -21,6 +21,7 @@ use super::calendar::{CalendarInterval, DAY, HOUR, SECOND, TimeField, check_rang
 use super::signatures::{INTERVAL, in_micros, is_instant};
 use super::text::{format_float, format_time_of_day, format_timestamp, parse_interval, parse_timestamp};
 use super::time_zone_rules::TimeZoneRules;
+use crate::{sql_err, sql_error};
 
 /// The maximum number of values in one series, enough for more than eleven years of hours.
 const SERIES_ROWS_MAX: usize = 100_000;
@@ -51,7 +52,8 @@ pub fn date_part(args: &[ArrayRef], _: &DataType) -> Result<ArrayRef> {
             zip_non_null(read_micros(&args[1])?, read_time_zones(args, 2)?),
             |field, (time, time_zone)| {
                 if field.needs_offset() && field != TimeField::Epoch && !is_instant(data_type) {
-                    return exec_err!(
+                    return sql_err!(
+                        InvalidParameterValue,
                         "UTC offset is not defined for type timestamp without time zone; extract it from a timestamp \
                      with time zone"
                     );
@@ -88,7 +90,8 @@ pub fn date_bin(args: &[ArrayRef], result: &DataType) -> Result<ArrayRef> {
         zip_non_null(read_micros(&args[1])?, origins),
         |width, (time, origin)| {
             if width.months != 0 {
-                return exec_err!(
+                return sql_err!(
+                    FeatureNotSupported,
                     "timestamps cannot be binned into intervals containing months or years; use date_trunc or time_bucket"
                 );
             }
@@ -228,7 +231,7 @@ pub fn generate_series(args: &[ArrayRef], result: &DataType) -> Result<ArrayRef>
 pub fn hours(args: &[ArrayRef], result: &DataType) -> Result<ArrayRef> {
     build_lists(zip_non_null(read_micros(&args[0])?, read_micros(&args[1])?), result, |(from, to)| {
         if from > to {
-            return exec_err!("hours(from, to): start time must not be after end time");
+            return sql_err!(InvalidParameterValue, "hours(from, to): start time must not be after end time");
         }
         series(from + (-from).rem_euclid(HOUR), to, 1, |time| Ok(Some(time + HOUR)))
     })
@@ -236,13 +239,14 @@ pub fn hours(args: &[ArrayRef], result: &DataType) -> Result<ArrayRef> {
 
 fn series(first: i64, last: i64, direction: i64, next: impl Fn(i64) -> Result<Option<i64>>) -> Result<Vec<i64>> {
     if direction == 0 {
-        return exec_err!("generate_series step size cannot equal zero");
+        return sql_err!(InvalidParameterValue, "generate_series step size cannot equal zero");
     }
     let mut values = Vec::new();
     let mut value = Some(first);
     while let Some(current) = value.filter(|value| if direction > 0 { *value <= last } else { *value >= last }) {
         if values.len() == SERIES_ROWS_MAX {
-            return exec_err!(
+            return sql_err!(
+                ProgramLimitExceeded,
                 "series exceeds the limit of {SERIES_ROWS_MAX} rows; use a larger step or a shorter range"
             );
         }
@@ -267,7 +271,8 @@ fn build_lists<T: Copy>(
         lengths.push(list.len());
         values.extend(list.into_iter().map(Some));
         if values.len() > SERIES_BATCH_MAX {
-            return exec_err!(
+            return sql_err!(
+                ProgramLimitExceeded,
                 "series generated for {} input rows exceed the limit of {SERIES_BATCH_MAX} values in total; join \
                      with a single series instead",
                 rows.len()
@@ -332,12 +337,12 @@ pub(super) fn read_time_zones(args: &[ArrayRef], index: usize) -> Result<Argumen
         CalendarInterval { months: 0, days: 0, micros } if micros.abs() < DAY => {
             Ok(TimeZoneRules::Fixed(micros / SECOND * SECOND))
         }
-        _ => exec_err!("interval time zone must be shorter than one day"),
+        _ => sql_err!(InvalidParameterValue, "interval time zone must be shorter than one day"),
     };
     match args.get(index) {
         None => Ok(vec![Some(TimeZoneRules::UTC); args[0].len()]),
         Some(names) if names.data_type() == &DataType::Utf8 => {
-            parse_cached(names, |error| plan_datafusion_err!("{error}"))
+            parse_cached(names, |error| sql_error!(InvalidParameterValue, "{error}"))
         }
         Some(offsets) => read_intervals(offsets)?.iter().map(|offset| offset.map(fixed).transpose()).collect(),
     }

@@ -23,7 +23,7 @@ use std::sync::{Arc, LazyLock};
 
 use arrow::array::ArrayRef;
 use arrow::datatypes::{DataType, Field, FieldRef, TimeUnit};
-use datafusion::common::{Result, ScalarValue, internal_err, plan_datafusion_err};
+use datafusion::common::{Result, ScalarValue, internal_err};
 use datafusion::logical_expr::expr::ScalarFunction;
 use datafusion::logical_expr::simplify::{ExprSimplifyResult, SimplifyContext};
 use datafusion::logical_expr::{
@@ -31,6 +31,8 @@ use datafusion::logical_expr::{
 };
 
 use signatures::{CallTypes, TIMESTAMP, timestamptz};
+
+use crate::sql_error;
 
 /// Functions that only the planner may call.
 pub const INTERNAL_FUNCTIONS: [&str; 7] = [
@@ -154,7 +156,7 @@ impl DateTimeFunction {
 
     fn call_types(&self, types: &[DataType]) -> Result<(Vec<DataType>, DataType)> {
         let DateTimeFunction { name, example, .. } = self;
-        (self.type_rule)(types).ok_or_else(|| plan_datafusion_err!("invalid arguments; use {name}({example})"))
+        (self.type_rule)(types).ok_or_else(|| sql_error!(UndefinedFunction, "invalid arguments; use {name}({example})"))
     }
 }
 

@@ -3,10 +3,12 @@
 use arrow::compute::kernels::cast_utils::{IntervalParseConfig, IntervalUnit, parse_interval_month_day_nano_config};
 use arrow::datatypes::IntervalMonthDayNano;
 use chrono::NaiveDate;
-use datafusion::common::{Result, plan_datafusion_err};
+use datafusion::common::Result;
 
 use super::calendar::{DAY, HOUR, MINUTE, SECOND, midnight, to_datetime};
 use super::time_zone_rules::{TimeZoneRules, parse_offset};
+use crate::error::{self, SqlState};
+use crate::sql_error;
 
 /// Parses `2020-09-10[ 01:00[:00[.5]][ time_zone]]`. The date may also be written `20200910`, and `T` may precede the
 /// time.
@@ -16,9 +18,15 @@ use super::time_zone_rules::{TimeZoneRules, parse_offset};
 pub fn parse_timestamp(text: &str, session: Option<TimeZoneRules>) -> Result<i64> {
     let (local, time_zone) = split_timestamp(text.trim()).ok_or_else(|| {
         let excerpt: String = text.chars().take(64).collect();
-        plan_datafusion_err!(
-            "invalid input syntax for date or timestamp: {excerpt:?}; use 2020-09-10, 2020-09-10T01:00, \
+        // Every field accepts a number that consists of ones, so only a wrong format remains an error.
+        let has_valid_format = split_timestamp(&text.trim().replace(|c: char| c.is_ascii_digit(), "1")).is_some();
+        let state = if has_valid_format { SqlState::DatetimeFieldOverflow } else { SqlState::InvalidDatetimeFormat };
+        error::wrap(
+            state,
+            format_args!(
+                "invalid input syntax for date or timestamp: {excerpt:?}; use 2020-09-10, 2020-09-10T01:00, \
                  2020-09-10 01:00:00 or 2020-09-10T01:00:00Z"
+            ),
         )
     })?;
     Ok(session.map_or(local, |session| time_zone.unwrap_or(session).to_instant(local)))
@@ -69,7 +77,8 @@ pub fn parse_interval(text: &str) -> Result<IntervalMonthDayNano> {
     let config = IntervalParseConfig::new(IntervalUnit::Second);
     parse_interval_month_day_nano_config(&expand_interval_time(text), config).map_err(|_| {
         let excerpt: String = text.chars().take(64).collect();
-        plan_datafusion_err!(
+        sql_error!(
+            InvalidDatetimeFormat,
             "invalid interval {excerpt:?}; use a value such as '3 days', '1 year 2 months' or '3 days 02:00:00'"
         )
     })

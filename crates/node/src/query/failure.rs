@@ -6,13 +6,13 @@ use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::{FailureKind, Reason};
 use overlay_engine::exchange::leaf_reader::ReadError;
 use overlay_planner::session::PlanError;
-use overlay_sql::error::{planner_message, without_internals};
+use overlay_sql::error::{find_cause, translate};
 
 /// Converts a planning error.
 pub(crate) fn plan_failure(error: PlanError, me: &NodeId) -> Failure {
     match error {
-        PlanError::Invalid(message) => Failure::new(Reason::InvalidQuery, message),
-        PlanError::Rejected(rejection) => Failure::new(Reason::SqlRejected, rejection.to_string()),
+        PlanError::Invalid(error) => error.into_failure(Reason::InvalidQuery),
+        PlanError::Rejected(rejection) => rejection.to_failure(),
         PlanError::Failed(message) => Failure::new(Reason::Plan, message),
     }
     .with_node(me)
@@ -45,12 +45,12 @@ pub(crate) fn execution_failure(error: &DataFusionError, me: &NodeId) -> Failure
                     ..fail(reason, read_error.to_string())
                 }
             }
-            ReadError::Query { code, message, node, route } => {
+            ReadError::Query { code, state, message, node, route } => {
                 let reason = match code {
                     FailureKind::InvalidArgument => Reason::Execution,
                     _ => Reason::Engine,
                 };
-                Failure::new(reason, without_internals(message)).with_node(node).with_route(route)
+                Failure::new(reason, message).with_state(*state).with_node(node).with_route(route)
             }
             ReadError::Violation(violation) => {
                 let node = violation.node().map_or_else(|| me.clone(), NodeId::from);
@@ -59,28 +59,11 @@ pub(crate) fn execution_failure(error: &DataFusionError, me: &NodeId) -> Failure
             ReadError::Cancelled => fail(Reason::Cancelled, read_error.to_string()),
         };
     }
-    let message = without_internals(&error.strip_backtrace());
-    match error.find_root() {
-        DataFusionError::ResourcesExhausted(detail) => fail(Reason::Memory, detail.clone()),
-        root @ DataFusionError::Internal(_) => fail(Reason::Engine, planner_message(root)),
-        root @ DataFusionError::NotImplemented(_) => fail(Reason::Execution, planner_message(root)),
+    let reason = match error.find_root() {
+        DataFusionError::ResourcesExhausted(detail) => return fail(Reason::Memory, detail.clone()),
+        DataFusionError::Internal(_) => Reason::Engine,
         // The remaining errors are caused by the query's values, such as a failed cast or a division by zero.
-        _ => fail(Reason::Execution, message),
-    }
-}
-
-/// Finds an error of type `E` at any depth of the error chain.
-fn find_cause<E: std::error::Error + 'static>(error: &DataFusionError) -> Option<&E> {
-    let mut source: Option<&(dyn std::error::Error + 'static)> = Some(error);
-    while let Some(error) = source {
-        if let Some(cause) = error.downcast_ref() {
-            return Some(cause);
-        }
-        source = match error.downcast_ref::<DataFusionError>() {
-            Some(DataFusionError::External(inner)) => Some(inner.as_ref()),
-            Some(DataFusionError::Shared(inner)) => Some(inner.as_ref()),
-            _ => error.source(),
-        };
-    }
-    None
+        _ => Reason::Execution,
+    };
+    translate(error, "").into_failure(reason).with_node(me)
 }

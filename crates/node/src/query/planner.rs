@@ -67,12 +67,15 @@ enum WaitReason {
     PartitionUnavailable,
 }
 
-/// Returns whether a planning error mentions a table that exists only as the sides of a split. The Leader is probably
-/// merging them.
-fn names_unmerged_table(failure: &Failure, catalog: &CatalogSnapshot) -> bool {
+/// Returns whether `missing` names a table that exists only as the sides of a split, or a version or a built-in view of
+/// one. The Leader is probably merging the sides.
+fn names_unmerged_table(missing: &str, catalog: &CatalogSnapshot) -> bool {
     let names: BTreeSet<&str> = catalog.tables().iter().map(|table| &*table.name).collect();
     let mut sides = names.iter().filter_map(|name| name.split_once('@'));
-    sides.any(|(table, _)| !names.contains(table) && failure.message.contains(table))
+    sides.any(|(table, _)| {
+        let Some(suffix) = missing.strip_prefix(table) else { return false };
+        !names.contains(table) && (suffix.is_empty() || suffix.starts_with(['@', '_']))
+    })
 }
 
 /// Plans queries on the Leader.
@@ -157,7 +160,7 @@ impl QueryPlanner {
             changes.mark_unchanged();
             let mut snapshot = self.tails.snapshot(!is_direct || flushed.is_none());
             add_named_versions(&mut snapshot, spec, self.node.membership.unix_ms())
-                .map_err(|message| plan_failure(PlanError::Invalid(message), self.node.me()))?;
+                .map_err(|error| plan_failure(PlanError::Invalid(error), self.node.me()))?;
             let catalog = Arc::clone(&snapshot.catalog);
             let is_wait_over = self.node.now() >= wait_deadline;
             if let Some((failure, is_transient)) = self.unannounced_failure(catalog.unreported_nodes()) {
@@ -171,17 +174,23 @@ impl QueryPlanner {
             }
             let context = self.build_context(id, spec, cancel, deadline, &snapshot);
             let planning_started_at = self.node.now();
+            let mut missing_table: Option<String> = None;
             let planning = Box::pin(async {
-                let query = overlay_air_quality::engine_query(&spec.kind, &context.tables, spec.time_zone)?;
-                self.planner.plan(&context, &query, row_selection(spec)).await
-            });
-            let plan = match self.run_planner(spec, &context, planning).await {
-                Err(failure) if !is_wait_over && names_unmerged_table(&failure, &catalog) => {
-                    self.wait_for_change(&mut changes, wait_deadline).await;
-                    continue;
+                let plan = match overlay_air_quality::engine_query(&spec.kind, &context.tables, spec.time_zone) {
+                    Ok(query) => self.planner.plan(&context, &query, row_selection(spec)).await,
+                    Err(error) => Err(error),
+                };
+                if let Err(PlanError::Invalid(error)) = &plan {
+                    missing_table.clone_from(&error.missing_table);
                 }
-                plan => plan?,
-            };
+                plan
+            });
+            let plan = self.run_planner(spec, &context, planning).await;
+            if !is_wait_over && missing_table.is_some_and(|name| names_unmerged_table(&name, &catalog)) {
+                self.wait_for_change(&mut changes, wait_deadline).await;
+                continue;
+            }
+            let plan = plan?;
             let planning_time = self.node.now().since(planning_started_at);
             let unflushed = snapshot.unflushed_tables(&plan.partitions, is_direct);
             if !unflushed.is_empty() && flushed.is_none() {

@@ -295,7 +295,7 @@ impl QueryService {
     }
 
     fn rejection(&self, rejection: &SqlRejection) -> Failure {
-        self.runner.node.fail(Reason::SqlRejected, rejection.to_string())
+        rejection.to_failure().with_node(self.runner.node.me())
     }
 
     /// Switches strategies, and returns those in effect. Running queries keep their forwarding and chunking strategies.
@@ -355,7 +355,7 @@ impl QueryService {
             let leader = node.membership.leader().id;
             let address = node.address_of(&leader);
             let message = format!("{} is not the Leader; send queries to {leader} at {address}", node.me());
-            return Err(node.fail(Reason::NotTheLeader, message));
+            return Err(Failure { leader_address: Some(address), ..node.fail(Reason::NotTheLeader, message) });
         }
         let invalid = |message: String| Err(node.fail(Reason::InvalidQuery, message));
         if client.len() > CLIENT_BYTES_MAX {

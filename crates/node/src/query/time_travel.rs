@@ -10,9 +10,10 @@ use overlay_cluster::routing::TableId;
 use overlay_cluster::tables::history::format_time;
 use overlay_cluster::tables::{TableEntry, TablePartition, TableVersion};
 use overlay_core::api::request::{QueryKind, QuerySpec};
+use overlay_core::api::sql_state::SqlError;
 use overlay_core::pinned_table::{PinnedPartition, PinnedTable};
 use overlay_functions::datetime::text::parse_timestamp;
-use overlay_sql::error::planner_message;
+use overlay_sql::error::translate;
 use overlay_sql::syntax::time_travel::{VersionSelector, named_versions, split_name};
 
 use crate::write::live::tail::QuerySnapshot;
@@ -24,13 +25,15 @@ const NAMED_VERSIONS_MAX: usize = 64;
 ///
 /// # Errors
 /// Explains why a version of a table that the query may use cannot be read.
-pub(super) fn add_named_versions(snapshot: &mut QuerySnapshot, spec: &QuerySpec, now_ms: u64) -> Result<(), String> {
+pub(super) fn add_named_versions(snapshot: &mut QuerySnapshot, spec: &QuerySpec, now_ms: u64) -> Result<(), SqlError> {
     let names: BTreeSet<String> = match &spec.kind {
         QueryKind::Sql(sql) => named_versions(sql),
         QueryKind::Range(filter) => filter.table.iter().cloned().collect(),
     };
     if names.len() > NAMED_VERSIONS_MAX {
-        return Err(format!("the statement names {} table versions; the limit is {NAMED_VERSIONS_MAX}", names.len()));
+        return Err(
+            format!("the statement names {} table versions; the limit is {NAMED_VERSIONS_MAX}", names.len()).into()
+        );
     }
     for name in names.iter().filter(|name| spec.tables.includes(name)) {
         let Some((table, selector)) = split_name(name) else { continue };
@@ -43,7 +46,7 @@ pub(super) fn add_named_versions(snapshot: &mut QuerySnapshot, spec: &QuerySpec,
             (None, VersionSelector::Time(_)) => {
                 return Err(format!(
                     "\"{table}\" has no history; write AS OF directly after the name of a stored table, before any alias"
-                ));
+                ).into());
             }
             (Some(entry), VersionSelector::Number(number)) => pin(
                 name,
@@ -52,7 +55,7 @@ pub(super) fn add_named_versions(snapshot: &mut QuerySnapshot, spec: &QuerySpec,
                 })?,
             ),
             (Some(entry), VersionSelector::Time(text)) => {
-                let micros = parse_timestamp(text, Some(spec.time_zone.into())).map_err(|it| planner_message(&it))?;
+                let micros = parse_timestamp(text, Some(spec.time_zone.into())).map_err(|it| translate(&it, ""))?;
                 let unix_ms = u64::try_from(micros / 1000).unwrap_or(0);
                 let tail = current.map(|(id, pinned)| (pinned, snapshot.arrivals_ms.get(&id).copied()));
                 let pinned = match unix_ms <= now_ms {
@@ -67,7 +70,8 @@ pub(super) fn add_named_versions(snapshot: &mut QuerySnapshot, spec: &QuerySpec,
         if pinned.schema.is_view() {
             return Err(format!(
                 "\"{table}\" is a view, which has no earlier rows; use its query, with a version of each table"
-            ));
+            )
+            .into());
         }
         Arc::make_mut(&mut snapshot.tables).push(pinned);
     }

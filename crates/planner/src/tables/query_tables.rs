@@ -11,9 +11,10 @@ use datafusion::error::Result;
 use datafusion::logical_expr::{LogicalPlan, TableScan, TableSource};
 use overlay_cluster::routing::TableId;
 use overlay_core::TableSchema;
+use overlay_core::api::sql_state::SqlError;
 use overlay_engine::exchange::leaf_reader::QueryContext;
 use overlay_sql::NamedSchema;
-use overlay_sql::error::unknown_table_message;
+use overlay_sql::error::unknown_table;
 use overlay_sql::walk::PlanWalk;
 
 use crate::tables::provider::OverlayTable;
@@ -82,8 +83,8 @@ impl QueryTables {
     /// Returns a table that a built-in view reads besides its own, even if the statement may not read it.
     ///
     /// # Errors
-    /// Returns a message if the table exists only as the sides of a conflict.
-    pub fn supporting(&self, name: &str) -> Result<Option<&QueryTable>, String> {
+    /// Fails if the table exists only as the sides of a conflict.
+    pub fn supporting(&self, name: &str) -> Result<Option<&QueryTable>, SqlError> {
         let all = || self.tables.iter().chain(&self.hidden);
         let is_side = |entry: &&QueryTable| {
             let version = entry.table.pinned().version.map(|version| version.to_string());
@@ -91,7 +92,7 @@ impl QueryTables {
         };
         let found = all().find(|entry| *entry.name == *name);
         let sides: Vec<&str> = all().filter(is_side).map(|entry| &*entry.name).collect();
-        if found.is_some() || sides.is_empty() { Ok(found) } else { Err(unknown_table_message(name, &sides)) }
+        if found.is_some() || sides.is_empty() { Ok(found) } else { Err(unknown_table(name, &sides)) }
     }
 
     /// Returns the tables that only built-in views may read.

@@ -47,7 +47,7 @@ pub(crate) async fn create(
 ) -> Result<Vec<NamedProvider>, PlanError> {
     let mut finder = Finder { tables, views: extension.views, found: BTreeMap::new() };
     if let Some(query) = policy::query_of(statement) {
-        ast_walk::rewrite_statement(query, &mut finder).map_err(PlanError::Invalid)?;
+        ast_walk::rewrite_statement(query, &mut finder).map_err(|message| PlanError::Invalid(message.into()))?;
     }
     let mut created = Vec::new();
     for (name, (view, table, arguments)) in finder.found {

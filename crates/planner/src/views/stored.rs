@@ -13,6 +13,7 @@ use datafusion::execution::SessionState;
 use datafusion::logical_expr::{Expr, LogicalPlan, LogicalPlanBuilder};
 use datafusion::sql::parser::Statement;
 use overlay_core::TableSchema;
+use overlay_core::api::sql_state::{SqlError, SqlState};
 use overlay_core::pinned_table::PinnedTable;
 use overlay_core::table::TableDefinition;
 use overlay_core::view::ViewQuery;
@@ -62,9 +63,12 @@ impl ViewPlanner<'_> {
             let name = Arc::clone(&view.name);
             read.stored.push((Arc::clone(&name), view.schema.clone()));
             self.register_stored(view, &mut read).await.map_err(|error| match error {
-                PlanError::Invalid(message) => PlanError::Invalid(format!(
-                    "cannot read view {name:?}: {message}\nIf its tables have changed, use CREATE OR REPLACE VIEW."
-                )),
+                PlanError::Invalid(cause) => {
+                    let message = format!(
+                        "cannot read view {name:?}: {cause}\nIf its tables have changed, use CREATE OR REPLACE VIEW."
+                    );
+                    PlanError::Invalid(SqlError { message, ..cause })
+                }
                 other => other,
             })?;
         }
@@ -120,12 +124,16 @@ fn with_declared_columns(plan: LogicalPlan, schema: &TableSchema, view: &ViewQue
     for (column, field) in columns.iter().zip(current.fields()) {
         let name = strip_position_tag(&column.name);
         if name != field.name() && !view.columns.contains(field.name()) && view.columns.iter().any(|old| old == name) {
-            return Err(PlanError::Invalid(format!("its query now has another column {name:?}")));
+            let message = format!("its query now has another column {name:?}");
+            return Err(PlanError::Invalid(SqlError::new(SqlState::AmbiguousColumn, message)));
         }
     }
     let mut selected = Vec::new();
     for (source, declared) in view.columns.iter().zip(&schema.columns) {
-        let missing = |_| PlanError::Invalid(format!("its query no longer has the column {source:?}"));
+        let missing = |_| {
+            let message = format!("its query no longer has the column {source:?}");
+            PlanError::Invalid(SqlError::new(SqlState::UndefinedColumn, message))
+        };
         let column = &columns[current.index_of(source).map_err(missing)?];
         let value = Expr::Column(column.clone());
         selected.push(if column.name == declared.name { value } else { value.alias(&declared.name) });

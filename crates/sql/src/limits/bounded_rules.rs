@@ -12,6 +12,7 @@ use datafusion::common::tree_node::{Transformed, TreeNodeRecursion};
 use datafusion::common::{Result, plan_err};
 use datafusion::logical_expr::{Expr, LogicalPlan};
 use datafusion::optimizer::{ApplyOrder, OptimizerConfig, OptimizerRule};
+use overlay_functions::sql_err;
 use overlay_scheduler::cancellation::CancelToken;
 
 use crate::walk::{PlanWalk, Walk};
@@ -90,7 +91,8 @@ impl OptimizerRule for BoundedRule {
         // A pushed-down expression ends up in a new child node, so check the inputs too.
         let mut nodes = std::iter::once(&rewritten.data).chain(rewritten.data.inputs());
         if rewritten.transformed && nodes.any(is_too_large) {
-            return plan_err!(
+            return sql_err!(
+                ProgramLimitExceeded,
                 "statement is too complex after its subqueries are inlined; use fewer column references in each \
                      subquery"
             );

@@ -10,11 +10,12 @@ use std::sync::Arc;
 
 use arrow::datatypes::{DataType, Field};
 use datafusion::common::tree_node::Transformed;
-use datafusion::common::{DFSchema, JoinType, NullEquality, Result, ScalarValue, plan_err};
+use datafusion::common::{DFSchema, JoinType, NullEquality, Result, ScalarValue};
 use datafusion::logical_expr::{
     BinaryExpr, Expr, ExprSchemable, LogicalPlan, Operator, Projection, ScalarUDF, cast, lit, when,
 };
 use overlay_functions::datetime::signatures::{INTERVAL, common_type, in_micros, is_string};
+use overlay_functions::sql_err;
 use overlay_functions::wrapped_function::with_prepared_types;
 
 use crate::walk::Walk;
@@ -293,7 +294,10 @@ fn check_no_mixed_strings<'a>(types: impl IntoIterator<Item = &'a DataType>) -> 
     });
     match other.filter(|_| !strings.is_empty()) {
         Some(other) => {
-            plan_err!("a string cannot be compared or combined with {other}; quote the constant, or use CAST")
+            sql_err!(
+                UndefinedFunction,
+                "a string cannot be compared or combined with {other}; quote the constant, or use CAST"
+            )
         }
         None => Ok(()),
     }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use arrow::datatypes::DataType::{self, Date32, Date64, Duration, Interval, Time32, Time64, Timestamp};
 use arrow::datatypes::TimeUnit;
 use datafusion::common::tree_node::{Transformed, TransformedResult};
-use datafusion::common::{DFSchema, Result, ScalarValue, plan_err};
+use datafusion::common::{DFSchema, Result, ScalarValue};
 use datafusion::logical_expr::expr::WindowFunctionParams;
 use datafusion::logical_expr::{Expr, ExprSchemable, WindowFrameBound, WindowFrameUnits, cast};
 use datafusion::physical_plan::windows::{BoundedWindowAggExec, WindowAggExec, WindowExpr};
@@ -18,6 +18,7 @@ use overlay_functions::canonical::interval_to_nanos;
 use overlay_functions::datetime::call;
 use overlay_functions::datetime::signatures::is_instant;
 use overlay_functions::datetime::text::parse_interval;
+use overlay_functions::sql_err;
 
 use crate::walk::Walk;
 
@@ -36,11 +37,17 @@ pub fn rewrite(mut expr: Expr, columns: &DFSchema) -> Result<Transformed<Expr>> 
         let (WindowFrameBound::Preceding(offset) | WindowFrameBound::Following(offset)) = bound else { continue };
         let Some(text) = offset.try_as_str().flatten() else { continue };
         if text.trim().parse::<f64>().is_ok() {
-            return plan_err!("RANGE over dates or times needs a unit; write INTERVAL '{text} hours', or use ROWS");
+            return sql_err!(
+                InvalidDatetimeFormat,
+                "RANGE over dates or times needs a unit; write INTERVAL '{text} hours', or use ROWS"
+            );
         }
         let interval = parse_interval(text)?;
         if interval.months < 0 || interval.days < 0 || interval.nanoseconds < 0 {
-            return plan_err!("the offset of a RANGE frame must not be negative; swap PRECEDING and FOLLOWING");
+            return sql_err!(
+                InvalidPrecedingOrFollowingSize,
+                "the offset of a RANGE frame must not be negative; swap PRECEDING and FOLLOWING"
+            );
         }
         needs_finer_key |= match key_type {
             Date32 | Date64 => interval.nanoseconds != 0,
@@ -95,7 +102,8 @@ pub fn check_local_days(window: &WindowFunctionParams, columns: &DFSchema) -> Re
         && (has_days(&window.window_frame.start_bound) || has_days(&window.window_frame.end_bound))
         && is_instant(&key.expr.get_type(columns)?)
     {
-        return plan_err!(
+        return sql_err!(
+            FeatureNotSupported,
             "RANGE with an offset in days or months over TIMESTAMPTZ is supported only in UTC; write '24 hours', \
                  or ORDER BY utc::timestamp"
         );

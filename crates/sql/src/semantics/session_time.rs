@@ -11,7 +11,7 @@ use std::sync::{Arc, LazyLock};
 use arrow::datatypes::DataType::{self, Date32, Date64, Duration, Interval, Time32, Time64, Timestamp};
 use arrow::datatypes::TimeUnit;
 use datafusion::common::tree_node::Transformed;
-use datafusion::common::{DFSchema, Result, ScalarValue, plan_datafusion_err, plan_err};
+use datafusion::common::{DFSchema, Result, ScalarValue};
 use datafusion::config::ConfigOptions;
 use datafusion::functions::datetime::{to_char, to_timestamp_micros};
 use datafusion::functions::math::expr_fn::floor;
@@ -25,6 +25,7 @@ use overlay_functions::datetime::text::{parse_interval, parse_timestamp};
 use overlay_functions::datetime::time_zone_rules::TimeZoneRules;
 use overlay_functions::datetime::{FIELD_FUNCTIONS, call};
 use overlay_functions::string_limits;
+use overlay_functions::{sql_err, sql_error};
 
 use super::range_frames;
 
@@ -68,13 +69,15 @@ impl SessionTime<'_> {
         let from = value.get_type(self.columns)?;
         let converted = match (&from, to) {
             (number, Timestamp(..) | Date32 | Date64 | Time32(_) | Time64(_)) if number.is_numeric() => {
-                return plan_err!(
+                return sql_err!(
+                    CannotCoerce,
                     "cannot cast a number to a date or time; quote it, as in '2020-08-21', or use \
                          to_timestamp(seconds)"
                 );
             }
             (Timestamp(..) | Date32 | Date64 | Duration(_) | Interval(_), number) if number.is_numeric() => {
-                return plan_err!(
+                return sql_err!(
+                    CannotCoerce,
                     "cannot cast a date, time or interval to a number; use extract(epoch FROM ...) to get seconds"
                 );
             }
@@ -184,7 +187,7 @@ impl SessionTime<'_> {
         Ok(Some(match (function.name(), function.args.as_slice()) {
             ("timezone", [time_zone, _]) | ("date_part" | "date_trunc" | "time_bucket", [_, _, time_zone]) => {
                 let parsed = literal_str(time_zone).map(str::parse::<TimeZoneRules>).transpose();
-                return parsed.map(|_| None).map_err(|error| plan_datafusion_err!("{error}"));
+                return parsed.map(|_| None).map_err(|error| sql_error!(InvalidParameterValue, "{error}"));
             }
             ("date_part" | "extract", [field, time]) => self.date_part(field.clone(), time)?,
             ("second", [time]) => floor(self.date_part(lit("second"), time)?),
@@ -215,7 +218,10 @@ impl SessionTime<'_> {
             }
             ("to_date", [text]) if has_string(text) => cast(self.parse(text, false, true)?, Date32),
             ("to_date", [number]) if number.get_type(self.columns)?.is_numeric() => {
-                return plan_err!("to_date requires a string argument, as in to_date('20200821', '%Y%m%d')");
+                return sql_err!(
+                    UndefinedFunction,
+                    "to_date requires a string argument, as in to_date('20200821', '%Y%m%d')"
+                );
             }
             ("to_timestamp", [time]) if has_instant(time) => time.clone(),
             (name, [text]) if name.starts_with("to_timestamp") && has_string(text) => {
@@ -284,7 +290,10 @@ impl SessionTime<'_> {
             Some(_) if !formats.iter().filter_map(literal_str).any(|format| format.contains("%Z")) => {
                 self.to_instant(call("timezone", vec![lit("UTC"), parsed])?)
             }
-            _ => plan_err!("outside UTC, to_timestamp needs one constant format without %Z, such as '%Y-%m-%d %H:%M'"),
+            _ => sql_err!(
+                FeatureNotSupported,
+                "outside UTC, to_timestamp needs one constant format without %Z, such as '%Y-%m-%d %H:%M'"
+            ),
         }
     }
 }
@@ -292,7 +301,10 @@ impl SessionTime<'_> {
 /// Translates a DuckDB `strftime` format to the chrono format that `to_char` expects.
 fn chrono_format(format: Option<&str>) -> Result<String> {
     let Some(format) = format else {
-        return plan_err!("the format of strftime must be a constant; use CASE to choose between several calls");
+        return sql_err!(
+            FeatureNotSupported,
+            "the format of strftime must be a constant; use CASE to choose between several calls"
+        );
     };
     let mut translated = String::new();
     let mut characters = format.chars();
@@ -305,7 +317,7 @@ fn chrono_format(format: Option<&str>) -> Result<String> {
             Some('c') => translated.push_str("F %T"),
             Some('x') => translated.push('F'),
             Some(specifier @ ('z' | 'Z')) => {
-                return plan_err!("strftime does not support %{specifier}; use to_char with %:z");
+                return sql_err!(FeatureNotSupported, "strftime does not support %{specifier}; use to_char with %:z");
             }
             other => translated.extend(other),
         }

@@ -11,12 +11,13 @@
 use std::sync::Arc;
 
 use datafusion::common::tree_node::{Transformed, TransformedResult};
-use datafusion::common::{Column, JoinType, Result, plan_err};
+use datafusion::common::{Column, JoinType, Result};
 use datafusion::config::ConfigOptions;
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
 use datafusion::logical_expr::{Expr, Filter, LogicalPlan, LogicalPlanBuilder, lit};
 use datafusion::optimizer::AnalyzerRule;
 use overlay_functions::opaque::opaque;
+use overlay_functions::sql_err;
 
 use crate::walk::{PlanWalk, Walk, any_expr, any_node};
 
@@ -43,7 +44,10 @@ fn is_volatile_node(node: &LogicalPlan) -> Result<bool> {
 }
 
 fn unsupported<T>(context: &str) -> Result<T> {
-    plan_err!("random() and uuid() are not supported in {context}; compute them as a column of a subquery in FROM")
+    sql_err!(
+        FeatureNotSupported,
+        "random() and uuid() are not supported in {context}; compute them as a column of a subquery in FROM"
+    )
 }
 
 #[derive(Default)]

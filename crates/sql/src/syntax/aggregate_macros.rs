@@ -10,7 +10,7 @@
 
 use arrow::datatypes::DataType;
 use datafusion::common::tree_node::Transformed;
-use datafusion::common::{DFSchema, Result, internal_err, plan_err};
+use datafusion::common::{DFSchema, Result, internal_err};
 use datafusion::functions_aggregate::first_last::{first_value_udaf, last_value_udaf};
 use datafusion::functions_aggregate::sum::sum_udaf;
 use datafusion::logical_expr::expr::NullTreatment;
@@ -19,6 +19,7 @@ use datafusion::logical_expr::{
     Accumulator, AggregateUDF, AggregateUDFImpl, Expr, Signature, TypeSignature, Volatility, WindowFunctionDefinition,
     cast,
 };
+use overlay_functions::sql_err;
 
 /// The aggregates that return the value at the least or greatest key.
 const SELECTORS: [&str; 4] = ["arg_min", "arg_max", "first", "last"];
@@ -53,7 +54,7 @@ pub fn rewrite(mut expr: Expr, _: &DFSchema) -> Result<Transformed<Expr>> {
         {
             let name = call.func.name();
             if call.params.order_by.is_empty() {
-                return plan_err!("{name} requires an order; write {name}(value, time)");
+                return sql_err!(UndefinedFunction, "{name} requires an order; write {name}(value, time)");
             }
             call.params.distinct = false;
             call.func = if name == "first" { first_value_udaf() } else { last_value_udaf() };
@@ -76,7 +77,10 @@ pub fn rewrite(mut expr: Expr, _: &DFSchema) -> Result<Transformed<Expr>> {
         }
         Expr::WindowFunction(call) if SELECTORS.contains(&call.fun.name()) => {
             let name = call.fun.name();
-            return plan_err!("{name} is not supported with OVER; use first_value(value) OVER (… ORDER BY key)");
+            return sql_err!(
+                FeatureNotSupported,
+                "{name} is not supported with OVER; use first_value(value) OVER (… ORDER BY key)"
+            );
         }
         _ => return Ok(Transformed::no(expr)),
     }

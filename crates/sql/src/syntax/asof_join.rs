@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use arrow::datatypes::Field;
 use datafusion::common::tree_node::Transformed;
-use datafusion::common::{Column, DFSchema, JoinConstraint, JoinType, Result, ScalarValue, plan_err};
+use datafusion::common::{Column, DFSchema, JoinConstraint, JoinType, Result, ScalarValue};
 use datafusion::functions_aggregate::first_last::last_value_udaf;
 use datafusion::logical_expr::expr::WindowFunction;
 use datafusion::logical_expr::utils::{conjunction, split_conjunction};
@@ -24,6 +24,7 @@ use datafusion::sql::sqlparser::ast::{self, JoinOperator, TableFactor};
 use datafusion::sql::sqlparser::keywords::Keyword;
 use datafusion::sql::sqlparser::tokenizer::{Token, TokenWithSpan};
 use overlay_functions::datetime::signatures::is_string;
+use overlay_functions::sql_err;
 
 use super::column_scope::ASOF_MARKER;
 use super::{lateral, subqueries};
@@ -150,7 +151,7 @@ pub fn lower(plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
     match &plan {
         LogicalPlan::Join(marked) if is_marker(&marked.right) => match marked.left.as_ref() {
             LogicalPlan::Join(join) => merge(join, AsofCondition::from_join(join)?, &[]).map(Transformed::yes),
-            _ => plan_err!("ASOF JOIN ... USING is not supported for these types; use ON"),
+            _ => sql_err!(FeatureNotSupported, "ASOF JOIN ... USING is not supported for these types; use ON"),
         },
         _ => Ok(Transformed::no(plan)),
     }
@@ -203,7 +204,8 @@ impl AsofCondition {
                 _ => None,
             };
             let Some((a, Some(op), b)) = comparison else {
-                return plan_err!(
+                return sql_err!(
+                    FeatureNotSupported,
                     "ASOF JOIN condition must compare the two sides with =, <, <=, > or >=; move other \
                          conditions to WHERE"
                 );
@@ -215,7 +217,7 @@ impl AsofCondition {
         for (a, op, b) in comparisons {
             // The union of the two sides would convert both to strings.
             if is_string(&a.get_type(left)?) != is_string(&b.get_type(right)?) {
-                return plan_err!("ASOF JOIN cannot compare a string with another type; add a cast");
+                return sql_err!(UndefinedFunction, "ASOF JOIN cannot compare a string with another type; add a cast");
             }
             if op != IsNotDistinctFrom {
                 filters.1.push(b.clone().is_not_null());
@@ -224,7 +226,8 @@ impl AsofCondition {
         }
         match <[_; 1]>::try_from(inequalities) {
             Ok([(times, inequality)]) => Ok(AsofCondition { keys, times, inequality, filters }),
-            Err(_) => plan_err!(
+            Err(_) => sql_err!(
+                FeatureNotSupported,
                 "ASOF JOIN requires exactly one inequality between its sides, such as a.utc >= b.utc; move any \
                      others to WHERE"
             ),

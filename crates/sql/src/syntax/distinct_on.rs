@@ -5,10 +5,11 @@
 //! [`lower`] separates the two lists again once they are resolved, checks them and builds the plan.
 
 use datafusion::common::tree_node::Transformed;
-use datafusion::common::{Column, Result, plan_datafusion_err, plan_err};
+use datafusion::common::{Column, Result};
 use datafusion::functions_aggregate::first_last::first_value;
 use datafusion::logical_expr::{Distinct, DistinctOn, Expr, LogicalPlan, LogicalPlanBuilder, SortExpr};
 use datafusion::sql::sqlparser::ast;
+use overlay_functions::{sql_err, sql_error};
 
 use crate::semantics::output_names::first_select;
 use crate::semantics::session_time::literal_str;
@@ -77,7 +78,10 @@ pub fn lower(plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
     let directions = directions.as_ref().and_then(literal_str);
     let Some((directions, key_count)) = directions.and_then(|all| Some((all, on_expr.len().checked_sub(all.len())?)))
     else {
-        return plan_err!("DISTINCT ON is not supported with unnest or generate_series; call them in a subquery");
+        return sql_err!(
+            FeatureNotSupported,
+            "DISTINCT ON is not supported with unnest or generate_series; call them in a subquery"
+        );
     };
 
     // Each distinct expression is computed once below the aggregate, and is referred to by its index from here on.
@@ -88,7 +92,9 @@ pub fn lower(plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
         let expr = match literal_str(&expr).and_then(|text| text.strip_prefix(POSITION_PREFIX)) {
             Some(position) => (position.parse::<usize>().ok())
                 .and_then(|position| values[..selected_count].get(position.checked_sub(1)?).cloned())
-                .ok_or_else(|| plan_datafusion_err!("DISTINCT ON position {position} is not in the select list"))?,
+                .ok_or_else(|| {
+                    sql_error!(InvalidColumnReference, "DISTINCT ON position {position} is not in the select list")
+                })?,
             None => expr.unalias_nested().data,
         };
         let index = values.iter().position(|value| *value == expr).unwrap_or(values.len());
@@ -117,7 +123,10 @@ pub fn lower(plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
         } else if group_order.len() == keys.len() {
             within_group.push(sort);
         } else {
-            return plan_err!("SELECT DISTINCT ON expressions must match initial ORDER BY expressions");
+            return sql_err!(
+                InvalidColumnReference,
+                "SELECT DISTINCT ON expressions must match initial ORDER BY expressions"
+            );
         }
     }
 

@@ -48,9 +48,9 @@ pub fn rewrite(table: &mut TableFactor) -> Result<(), SqlRejection> {
     let Some(name) = NAMES.into_iter().find(|candidate| has_name(name, candidate)) else { return Ok(()) };
     let values = args.drain(..).map(|arg| match arg {
         FunctionArg::Unnamed(FunctionArgExpr::Expr(value)) => Ok(value),
-        _ => {
-            Err(SqlRejection::Syntax(format!("function {name} does not accept named arguments; pass them by position")))
-        }
+        _ => Err(SqlRejection::FunctionArguments(format!(
+            "function {name} does not accept named arguments; pass them by position"
+        ))),
     });
     let expr = call("unnest", vec![call(name, values.collect::<Result<_, _>>()?)]);
     let alias = alias.take().unwrap_or_else(|| table_alias(name));

@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 use arrow::datatypes::{DataType, FieldRef};
 use datafusion::common::tree_node::Transformed;
-use datafusion::common::{DFSchema, Result, plan_err};
+use datafusion::common::{DFSchema, Result};
 use datafusion::functions_aggregate::first_last::first_value_udaf;
 use datafusion::logical_expr::expr::NullTreatment;
 use datafusion::logical_expr::function::{AccumulatorArgs, StateFieldsArgs};
@@ -23,6 +23,7 @@ use datafusion::logical_expr::{
 };
 use overlay_columnar::decode_dictionaries::is_string_dictionary;
 use overlay_functions::delegate;
+use overlay_functions::sql_err;
 
 /// Aggregates that return all their values in order.
 pub const COLLECTING_AGGREGATES: [&str; 2] = ["array_agg", "string_agg"];
@@ -34,7 +35,10 @@ pub fn rewrite(expr: Expr, _: &DFSchema) -> Result<Transformed<Expr>> {
     let Expr::AggregateFunction(mut call) = expr else { return Ok(Transformed::no(expr)) };
     let name = call.func.name();
     if call.params.distinct && name == "nth_value" {
-        return plan_err!("nth_value(DISTINCT …) is not supported; use SELECT DISTINCT in a subquery");
+        return sql_err!(
+            FeatureNotSupported,
+            "nth_value(DISTINCT …) is not supported; use SELECT DISTINCT in a subquery"
+        );
     }
     let uses_order = COLLECTING_AGGREGATES.contains(&name)
         || POSITIONAL_AGGREGATES.contains(&name)
@@ -64,7 +68,10 @@ pub fn match_distinct_key(expr: Expr, columns: &DFSchema) -> Result<Transformed<
     };
     let uncast = without_string_casts(value, columns);
     if params.order_by.iter().any(|key| without_string_casts(&key.expr, columns) != uncast) {
-        return plan_err!("in an aggregate with DISTINCT, ORDER BY expressions must appear in the argument list");
+        return sql_err!(
+            InvalidColumnReference,
+            "in an aggregate with DISTINCT, ORDER BY expressions must appear in the argument list"
+        );
     }
     params.order_by.truncate(1);
     params.order_by[0].expr = value.clone();

@@ -6,11 +6,13 @@
 //! returns one row, EXISTS becomes a constant and IN becomes a comparison with a scalar subquery, which DataFusion
 //! computes correctly. A correlated subquery is rejected if HAVING or OFFSET may remove the row.
 
+use datafusion::common::Result;
 use datafusion::common::tree_node::Transformed;
-use datafusion::common::{Result, not_impl_err};
 use datafusion::logical_expr::expr::{Exists, InSubquery};
 use datafusion::logical_expr::{Expr, FetchType, LogicalPlan, SkipType, lit};
+use overlay_functions::sql_err;
 
+use crate::error::UNSUPPORTED_SUBQUERY;
 use crate::walk::Walk;
 
 /// Rewrites `EXISTS` and `IN` over an ungrouped aggregate in the predicate of a filter.
@@ -73,5 +75,5 @@ fn cardinality(plan: &LogicalPlan) -> Result<Cardinality> {
 }
 
 fn unsupported() -> Result<Cardinality> {
-    not_impl_err!("Subquery with outer references and either HAVING on an ungrouped aggregate or OFFSET")
+    sql_err!(FeatureNotSupported, "{UNSUPPORTED_SUBQUERY}")
 }

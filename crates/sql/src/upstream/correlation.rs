@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use datafusion::common::alias::AliasGenerator;
 use datafusion::common::tree_node::Transformed;
-use datafusion::common::{Column, DFSchema, JoinType, Result, plan_err};
+use datafusion::common::{Column, DFSchema, JoinType, Result};
 use datafusion::functions_window::expr_fn::row_number;
 use datafusion::logical_expr::expr::{Exists, InSubquery};
 use datafusion::logical_expr::utils::{conjunction, merge_schema, split_conjunction_owned};
@@ -20,6 +20,7 @@ use datafusion::logical_expr::{
     SortExpr, Subquery, ident, lit, when,
 };
 use overlay_functions::opaque::opaque;
+use overlay_functions::sql_err;
 
 use super::filter_pushdown::has_grand_total;
 use crate::error::UNSUPPORTED_SUBQUERY;
@@ -374,5 +375,5 @@ fn renamed(from: &DFSchema, to: &DFSchema) -> impl Iterator<Item = Expr> + use<>
 }
 
 fn unsupported<T>() -> Result<T> {
-    plan_err!("{UNSUPPORTED_SUBQUERY}")
+    sql_err!(FeatureNotSupported, "{UNSUPPORTED_SUBQUERY}")
 }

@@ -12,10 +12,12 @@ mod schemas;
 mod selects;
 mod tokens;
 
+use overlay_core::api::sql_state::{SqlError, SqlState};
 use overlay_core::table::Granularity;
 use overlay_core::{TableSchema, suggestion};
 
 pub use grammar::parse;
+pub(crate) use schemas::checked_schema;
 pub use schemas::{Altered, alter, stored_type};
 pub use selects::{cast_query, null_casts, quote, values_queries};
 
@@ -127,25 +129,40 @@ impl ColumnChange {
 /// Returns the positions of the named columns.
 ///
 /// # Errors
-/// Returns a message if a name is unknown or repeated.
+/// Fails if a name is unknown or repeated.
 pub fn resolve_columns<'a>(
     schema: &TableSchema,
     names: impl IntoIterator<Item = &'a String>,
-) -> Result<Vec<usize>, String> {
+) -> Result<Vec<usize>, SqlError> {
     let mut positions = Vec::new();
     for name in names {
         let position = find_column(&schema.columns, name)?;
         if positions.contains(&position) {
-            return Err(format!("column {name:?} is specified more than once"));
+            return Err(SqlError::new(
+                SqlState::DuplicateColumn,
+                format!("column {name:?} is specified more than once"),
+            ));
         }
         positions.push(position);
     }
     Ok(positions)
 }
 
-fn find_column(columns: &[overlay_core::table::ColumnDef], name: &str) -> Result<usize, String> {
+/// Returns the positions of the columns that an `UPDATE` assigns.
+///
+/// # Errors
+/// Fails if a name is unknown or repeated. As in PostgreSQL, the latter is a syntax error here.
+pub fn resolve_assignments(schema: &TableSchema, assignments: &[(String, String)]) -> Result<Vec<usize>, SqlError> {
+    resolve_columns(schema, assignments.iter().map(|(name, _)| name)).map_err(|error| match error.state {
+        Some(SqlState::DuplicateColumn) => SqlError::new(SqlState::SyntaxError, error.message),
+        _ => error,
+    })
+}
+
+fn find_column(columns: &[overlay_core::table::ColumnDef], name: &str) -> Result<usize, SqlError> {
     columns.iter().position(|column| column.name == name).ok_or_else(|| {
         let names: Vec<&str> = columns.iter().map(|column| column.name.as_str()).collect();
-        format!("column {name:?} does not exist; {}", suggestion::suggestion(name, &names))
+        let message = format!("column {name:?} does not exist; {}", suggestion::suggestion(name, &names));
+        SqlError::new(SqlState::UndefinedColumn, message)
     })
 }

@@ -1,9 +1,12 @@
 //! Computes the schema of a table that a statement creates or alters.
 
+use std::collections::BTreeSet;
+
 use arrow::datatypes::{DataType, Field, Schema};
 use overlay_columnar::plain_strings::{is_string_dictionary, map_types};
 use overlay_columnar::sql_type::type_name;
 use overlay_core::TableSchema;
+use overlay_core::api::sql_state::{SqlError, SqlState};
 use overlay_core::table::{ColumnDef, ColumnRole, Granularity, TableDefinition, dictionary_type};
 
 use super::selects::{convert, quote, select_list};
@@ -30,14 +33,23 @@ fn is_time(data_type: &DataType) -> bool {
     matches!(data_type, DataType::Timestamp(..) | DataType::Date32)
 }
 
-fn validate(definition: TableDefinition) -> Result<TableSchema, String> {
+fn validate(definition: TableDefinition) -> Result<TableSchema, SqlError> {
     // Parquet has no type for months, days and nanoseconds.
     match definition.columns.iter().find(|column| matches!(column.data_type, DataType::Interval(_))) {
         Some(ColumnDef { name, .. }) => {
-            Err(format!("column {name:?} is an interval, which cannot be stored; store extract(epoch FROM {name})"))
+            let message =
+                format!("column {name:?} is an interval, which cannot be stored; store extract(epoch FROM {name})");
+            Err(SqlError::new(SqlState::FeatureNotSupported, message))
         }
-        None => TableSchema::new(definition).map_err(|error| error.to_string()),
+        None => checked_schema(definition),
     }
+}
+
+/// Returns the schema of a table or a view that a statement defines.
+pub(crate) fn checked_schema(definition: TableDefinition) -> Result<TableSchema, SqlError> {
+    let names: BTreeSet<&String> = definition.columns.iter().map(|column| &column.name).collect();
+    let state = (names.len() < definition.columns.len()).then_some(SqlState::DuplicateColumn);
+    TableSchema::new(definition).map_err(|error| SqlError::new(state, error.to_string()))
 }
 
 impl NewTable {
@@ -46,14 +58,12 @@ impl NewTable {
     /// The time column is the first timestamp or date of the key. Without a key, it is the first that cannot be null.
     ///
     /// # Errors
-    /// Returns a message if the definition is invalid.
-    pub fn schema(&self, mut types: impl Iterator<Item = DataType>, result: &Schema) -> Result<TableSchema, String> {
+    /// Fails if the definition is invalid.
+    pub fn schema(&self, mut types: impl Iterator<Item = DataType>, result: &Schema) -> Result<TableSchema, SqlError> {
         if self.query.is_some() && self.columns.len() > result.fields().len() {
-            return Err(format!(
-                "{} columns are named, but the query has {}",
-                self.columns.len(),
-                result.fields().len()
-            ));
+            let message =
+                format!("{} columns are named, but the query has {}", self.columns.len(), result.fields().len());
+            return Err(SqlError::new(SqlState::SyntaxError, message));
         }
         let mut columns = Vec::new();
         let mut first_time = None;
@@ -87,7 +97,10 @@ impl NewTable {
                 }
             }
         } else if self.granularity.is_some() {
-            return Err("a granularity needs a time column: a timestamp or date in the primary key".to_owned());
+            return Err(SqlError::new(
+                None,
+                "a granularity needs a time column: a timestamp or date in the primary key",
+            ));
         }
         validate(TableDefinition {
             columns,
@@ -111,13 +124,13 @@ pub struct Altered {
 /// Applies `changes` to the schema of `table`. `types` are those that the changes name.
 ///
 /// # Errors
-/// Returns a message if a change is invalid.
+/// Fails if a change is invalid.
 pub fn alter(
     table: &str,
     schema: &TableSchema,
     changes: &[ColumnChange],
     mut types: impl Iterator<Item = DataType>,
-) -> Result<Altered, String> {
+) -> Result<Altered, SqlError> {
     let mut definition = TableDefinition::clone(schema);
     let mut values: Vec<String> = schema.columns.iter().map(|column| quote(&column.name)).collect();
     let mut rewrites = false;
@@ -129,7 +142,8 @@ pub fn alter(
             ColumnChange::Add { name, if_not_exists: true, .. } if find(name).is_ok() => {}
             ColumnChange::Drop { name, if_exists: true } if find(name).is_err() => {}
             ColumnChange::Add { name, .. } | ColumnChange::Rename { new_name: name, .. } if find(name).is_ok() => {
-                return Err(format!("column {name:?} of table {table:?} already exists"));
+                let message = format!("column {name:?} of table {table:?} already exists");
+                return Err(SqlError::new(SqlState::DuplicateColumn, message));
             }
             ColumnChange::Add { name, .. } => {
                 definition.columns.push(ColumnDef::new(name, data_type, ColumnRole::Field));
@@ -152,7 +166,8 @@ pub fn alter(
                 let column = &mut definition.columns[index];
                 if column.role == ColumnRole::Time && !is_time(&data_type) {
                     let type_name = type_name(&data_type);
-                    return Err(format!("the time column {name:?} must be a timestamp or date, not {type_name}"));
+                    let message = format!("the time column {name:?} must be a timestamp or date, not {type_name}");
+                    return Err(SqlError::new(SqlState::DatatypeMismatch, message));
                 }
                 let repeats = column.role == ColumnRole::Tag || column.data_type == dictionary_type();
                 let data_type = if repeats && data_type == DataType::Utf8 { dictionary_type() } else { data_type };
@@ -177,12 +192,12 @@ fn forget_layout_of(definition: &mut TableDefinition, index: usize) {
     definition.count_index.take_if(|(tag, field)| *tag == index || *field == index);
 }
 
-fn drop_column(definition: &mut TableDefinition, index: usize) -> Result<(), String> {
+fn drop_column(definition: &mut TableDefinition, index: usize) -> Result<(), SqlError> {
     let ColumnDef { name, role, .. } = &definition.columns[index];
     if *role == ColumnRole::Time || (definition.has_unique_key && definition.series_key.contains(&index)) {
         return Err(format!(
             "cannot drop {name:?}, which is the time column or in the key; copy the other columns with CREATE TABLE … AS"
-        ));
+        ).into());
     }
     forget_layout_of(definition, index);
     definition.columns.remove(index);

@@ -5,6 +5,7 @@
 
 use arrow::datatypes::{DataType, Schema, TimeUnit};
 use overlay_columnar::sql_type::{sql_type, type_name};
+use overlay_core::api::sql_state::{SqlError, SqlState};
 use overlay_core::table::ColumnDef;
 
 use super::{Selection, ValuesRow};
@@ -50,8 +51,8 @@ pub fn values_queries(rows: &[ValuesRow], columns: &[&ColumnDef]) -> Vec<String>
 /// Returns `query`, whose result has the schema `result`, with each column converted for that of `columns`.
 ///
 /// # Errors
-/// Returns a message if a type cannot be assigned.
-pub fn cast_query(query: &str, result: &Schema, columns: &[&ColumnDef]) -> Result<String, String> {
+/// Fails if a type cannot be assigned.
+pub fn cast_query(query: &str, result: &Schema, columns: &[&ColumnDef]) -> Result<String, SqlError> {
     let names: Vec<String> = (0..columns.len()).map(|index| format!("c{index}")).collect();
     let mut values = Vec::new();
     for ((name, field), column) in names.iter().zip(result.fields()).zip(columns) {
@@ -93,13 +94,13 @@ impl Selection {
     /// Like [`Selection::query`], with the values converted for `columns`. `result` is the schema without conversions.
     ///
     /// # Errors
-    /// Returns a message if a type cannot be assigned.
+    /// Fails if a type cannot be assigned.
     pub fn typed_query(
         &self,
         assignments: &[(String, String)],
         result: &Schema,
         columns: &[&ColumnDef],
-    ) -> Result<String, String> {
+    ) -> Result<String, SqlError> {
         let fields = result.fields().iter().skip(result.fields().len().saturating_sub(columns.len()));
         let values = assignments.iter().zip(fields).zip(columns);
         let values = values.map(|(((_, value), field), column)| assign(value, field.data_type(), column));
@@ -115,7 +116,7 @@ pub(super) fn select_list(values: Vec<String>) -> String {
 
 /// Converts a value of type `from` for a column. A string is converted to any type, because a literal cannot be told
 /// from other strings here.
-fn assign(value: &str, from: &DataType, column: &ColumnDef) -> Result<String, String> {
+fn assign(value: &str, from: &DataType, column: &ColumnDef) -> Result<String, SqlError> {
     let to = &column.data_type;
     let is_string = |data_type: &DataType| sql_type(data_type) == Some("VARCHAR");
     let is_date = |data_type: &DataType| matches!(data_type, DataType::Timestamp(..) | DataType::Date32);
@@ -135,11 +136,14 @@ fn assign(value: &str, from: &DataType, column: &ColumnDef) -> Result<String, St
     match (is_exact, is_assignable) {
         (true, _) => Ok(format!("({value})")),
         (false, true) => Ok(convert(value, to)),
-        (false, false) => Err(format!(
-            "column {:?} is of type {}, but the expression is of type {}; rewrite or cast the expression",
-            column.name,
-            type_name(to),
-            type_name(from)
+        (false, false) => Err(SqlError::new(
+            SqlState::DatatypeMismatch,
+            format!(
+                "column {:?} is of type {}, but the expression is of type {}; rewrite or cast the expression",
+                column.name,
+                type_name(to),
+                type_name(from)
+            ),
         )),
     }
 }

@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use datafusion::sql::sqlparser::tokenizer::{Token, TokenWithSpan};
 
-use crate::error::{mark_position, tokenize};
+use crate::error::{tokenize, unexpected_token};
 use crate::parameters::ByteOffsetCursor;
 use crate::rejection::{SQL_BYTES_MAX, SqlRejection};
 use crate::syntax::column_scope::normalize_ident;
@@ -58,10 +58,8 @@ impl<'a> Tokens<'a> {
 
     /// Returns the syntax error for the next token.
     pub fn unexpected(&self, expected: &str) -> SqlRejection {
-        let found = self.tokens.get(self.position).map_or("EOF".to_owned(), |(TokenWithSpan { token, span }, _)| {
-            format!("{token} at Line: {}, Column: {}", span.start.line, span.start.column)
-        });
-        SqlRejection::Syntax(mark_position(&format!("Expected: {expected}, found: {found}"), self.sql))
+        let found = self.tokens.get(self.position).map(|(token, _)| token);
+        SqlRejection::Syntax(unexpected_token(expected, found, self.sql))
     }
 
     /// Consumes an identifier.

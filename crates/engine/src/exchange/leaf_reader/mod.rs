@@ -200,8 +200,8 @@ impl LeafReader {
                 let paths = failure.partitions.iter().filter_map(|id| self.paths_by_partition.get(id));
                 self.progress.fail_branch(&failure, paths.map(|path| path.nodes()));
                 if failure.code.is_caused_by_query() {
-                    let BranchFailure { code, message, node, route, .. } = failure;
-                    return Err(ReadError::Query { code, message, node, route });
+                    let BranchFailure { code, state, message, node, route, .. } = failure;
+                    return Err(ReadError::Query { code, state, message, node, route });
                 }
                 self.record_failure(&failure);
             }

@@ -10,6 +10,7 @@ use overlay_cluster::routing::forwarding::Forwarding;
 use overlay_cluster::routing::{Load, TableId};
 use overlay_core::api::query_id::QueryId;
 use overlay_core::api::reason::FailureKind;
+use overlay_core::api::sql_state::SqlState;
 use overlay_core::moment::Moment;
 use overlay_core::pinned_table::{PinnedPartition, PinnedTable};
 use overlay_core::plural::{agree, plural};
@@ -118,7 +119,7 @@ pub enum ReadError {
     Expired(Vec<UnreadPartition>),
     /// The query is invalid or the engine failed to execute it. See [`FailureKind::is_caused_by_query`].
     #[error("{message}")]
-    Query { code: FailureKind, message: String, node: NodeId, route: Vec<NodeId> },
+    Query { code: FailureKind, state: Option<SqlState>, message: String, node: NodeId, route: Vec<NodeId> },
     /// The query was cancelled.
     #[error("the query was cancelled")]
     Cancelled,

@@ -20,6 +20,7 @@ use overlay_columnar::array_size::batch_bytes;
 use overlay_core::NodeId;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
+use overlay_core::api::sql_state::SqlState;
 use overlay_scheduler::fairness::Cost;
 use overlay_scheduler::meter::Usage;
 use url::Url;
@@ -40,7 +41,8 @@ pub fn worker_lost(node: &NodeId, cause: &str) -> Failure {
 
 /// Wraps a failure for the consumer of a task.
 pub fn to_wire_error(failure: &Failure) -> DataFusionError {
-    let fields = serde_json::json!([failure.reason_code(), failure.node, failure.message]);
+    let fields =
+        serde_json::json!([failure.reason_code(), failure.state.map(SqlState::code), failure.node, failure.message]);
     DataFusionError::Execution(format!("{FAILURE_PREFIX}{fields}"))
 }
 
@@ -50,8 +52,13 @@ fn from_wire_error(error: &DataFusionError, producer: &NodeId) -> Failure {
         DataFusionError::Execution(text) => text.strip_prefix(FAILURE_PREFIX),
         _ => None,
     };
-    match fields.and_then(|fields| serde_json::from_str::<(String, Option<NodeId>, String)>(fields).ok()) {
-        Some((code, node, message)) => Failure { node, ..Failure::new(Reason::from_code(&code), message) },
+    match fields
+        .and_then(|fields| serde_json::from_str::<(String, Option<String>, Option<NodeId>, String)>(fields).ok())
+    {
+        Some((code, sqlstate, node, message)) => {
+            let state = sqlstate.as_deref().and_then(SqlState::from_code);
+            Failure { node, state, ..Failure::new(Reason::from_code(&code), message) }
+        }
         None => {
             tracing::info!(node = %producer, %error, "a shuffle stream failed");
             worker_lost(producer, "its rows stopped arriving")

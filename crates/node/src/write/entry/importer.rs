@@ -25,6 +25,7 @@ use overlay_client::tables::UploadCount;
 use overlay_cluster::tables::{History, IdempotencyKey, TableVersion};
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
+use overlay_core::api::sql_state::SqlState;
 use overlay_core::plural::{agree, plural};
 use overlay_core::row_counts::RowCounts;
 use overlay_core::view::not_a_table_message;
@@ -401,12 +402,13 @@ async fn base_version(client: &Client, upload: &Upload) -> Result<Option<TableVe
         (None, _) if !upload.may_create => {
             // Without a majority, the list may merely lack the table. This call then fails as the write would.
             client.list_for_write().await?;
-            Err(refuse("does not exist"))
+            Err(refuse("does not exist").with_state(SqlState::UndefinedTable))
         }
         (Some(version), _) if version.schema.is_view() => {
-            Err(Failure::new(Reason::InvalidTableRequest, not_a_table_message(&upload.table)))
+            Err(Failure::new(Reason::InvalidTableRequest, not_a_table_message(&upload.table))
+                .with_state(SqlState::WrongObjectType))
         }
-        (Some(_), IfExists::Fail) => Err(refuse("already exists")),
+        (Some(_), IfExists::Fail) => Err(refuse("already exists").with_state(SqlState::DuplicateTable)),
         _ => Ok(current.cloned()),
     }
 }

@@ -43,7 +43,8 @@ pub fn rewrite(expr: &mut Expr) -> Result<(), SqlRejection> {
         }
         _ => return Ok(()),
     };
-    let args = args.ok_or_else(|| SqlRejection::Syntax(format!("invalid arguments; use {name}({usage})")))?;
+    let args =
+        args.ok_or_else(|| SqlRejection::FunctionArguments(format!("invalid arguments; use {name}({usage})")))?;
     *expr = call(&name, args);
     Ok(())
 }

@@ -12,7 +12,7 @@ use std::cell::RefCell;
 
 use arrow::datatypes::DataType;
 use datafusion::common::tree_node::{Transformed, TransformedResult};
-use datafusion::common::{Column, JoinType, Result, ScalarValue, plan_err};
+use datafusion::common::{Column, JoinType, Result, ScalarValue};
 use datafusion::functions::core::expr_fn::coalesce;
 use datafusion::logical_expr::utils::split_conjunction;
 use datafusion::logical_expr::{
@@ -21,6 +21,7 @@ use datafusion::logical_expr::{
 };
 use overlay_functions::datetime::call;
 use overlay_functions::datetime::signatures::{INTERVAL, in_micros};
+use overlay_functions::sql_err;
 
 use super::asof_join::has_subquery;
 use crate::analysis::map_named_expressions;
@@ -53,14 +54,16 @@ fn is_fill(expr: &Expr) -> bool {
 }
 
 fn misplaced_bucket<T>() -> Result<T> {
-    plan_err!(
+    sql_err!(
+        GroupingError,
         "{BUCKET} must be exactly one key of a plain GROUP BY; group by the call itself, and cast or convert it in an \
          outer query"
     )
 }
 
 fn misplaced_fill<T>() -> Result<T> {
-    plan_err!(
+    sql_err!(
+        GroupingError,
         "locf and interpolate must enclose an aggregate in the select list of a query that groups by {BUCKET}; to fill \
          the NULLs of existing rows, use last_value(x) IGNORE NULLS OVER (ORDER BY utc)"
     )
@@ -82,7 +85,8 @@ fn lower_aggregate(Aggregate { input, mut group_expr, aggr_expr, schema, .. }: A
     let bounds = bounds.into_iter().map(|bound| cast(bound, bound_type.clone()));
     let constants: Vec<Expr> = [width, time_zone.unwrap_or_else(|| lit("UTC"))].into_iter().chain(bounds).collect();
     if !constants.iter().all(is_constant) {
-        return plan_err!(
+        return sql_err!(
+            FeatureNotSupported,
             "the width, time zone, start and finish of {BUCKET} must be constants; for bounds that come from the data, \
              LEFT JOIN the groups to generate_series"
         );
@@ -127,7 +131,8 @@ fn bounds(input: &LogicalPlan, time: &Expr, start: &Expr, finish: &Expr) -> Resu
         let inferred = comparisons.iter().filter(|(op, bound)| (*op == own || *op == other) && is_constant(bound));
         let inferred: Vec<_> = inferred.map(|(op, bound)| (*op, Expr::clone(bound))).collect();
         if is_omitted && inferred.is_empty() {
-            return plan_err!(
+            return sql_err!(
+                InvalidParameterValue,
                 "{BUCKET} has no {name}; compare its time with constants in WHERE, as in utc >= now() - INTERVAL \
                  '1 day' AND utc < now(), or pass start and finish; for bounds that come from the data, LEFT JOIN the \
                  groups to generate_series"
@@ -251,7 +256,7 @@ impl Neighbours<'_> {
                 ];
                 call("interpolate_between", std::iter::once(bucket).chain(points).collect())
             }
-            _ => plan_err!("treat_null_as_missing must be true or false"),
+            _ => sql_err!(InvalidParameterValue, "treat_null_as_missing must be true or false"),
         }
     }
 }

@@ -23,6 +23,7 @@ use overlay_cluster::tokens::AccessRole;
 use overlay_columnar::RowSlice;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
+use overlay_core::api::sql_state::SqlState;
 use overlay_core::api::write::WriteRequest;
 use overlay_core::plural::plural;
 use overlay_core::row_counts::RowCounts;
@@ -308,7 +309,8 @@ async fn plan<'a>(
     };
     let (mut write, removed_rows) = change_rows(rewriter, version, change).await?;
     if removed_rows < rows_to_remove {
-        return Err(invalid_rows("a row matches several rows of the joined tables; use a subquery instead"));
+        let failure = invalid_rows("a row matches several rows of the joined tables; use a subquery instead");
+        return Err(failure.with_state(SqlState::CardinalityViolation));
     }
     let expected_rows = match effect {
         Effect::Update | Effect::Rewrite { .. } => Some(version.rows()),
@@ -318,7 +320,8 @@ async fn plan<'a>(
     if let Some(expected) = expected_rows.filter(|expected| *expected != count_rows(&write.partitions)) {
         let key: Vec<&str> = schema.sort_columns().iter().map(|key| schema.columns[*key].name.as_str()).collect();
         let rows = plural(expected.abs_diff(count_rows(&write.partitions)), "row");
-        return Err(invalid_rows(format!("{rows} would have the same key ({}) as another row", key.join(", "))));
+        let failure = invalid_rows(format!("{rows} would have the same key ({}) as another row", key.join(", ")));
+        return Err(failure.with_state(SqlState::UniqueViolation));
     }
     match effect {
         Effect::Update => write.written = RowCounts { updated: updated_rows, ..RowCounts::default() },

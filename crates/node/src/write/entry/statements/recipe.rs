@@ -6,6 +6,7 @@ use arrow::datatypes::{DataType, Schema};
 use overlay_core::TableSchema;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
+use overlay_core::api::sql_state::{SqlError, SqlState};
 use overlay_core::plural::plural;
 use overlay_core::table::{ColumnDef, TableDefinition};
 use overlay_core::upsert::UnstatedColumns;
@@ -118,7 +119,7 @@ impl Recipe {
         assignments: &[(String, String)],
         queries: &dyn Queries,
     ) -> Result<Recipe, Failure> {
-        let targets = resolve_columns(schema, assignments.iter().map(|(name, _)| name)).map_err(invalid)?;
+        let targets = write::resolve_assignments(schema, assignments).map_err(invalid)?;
         let values = assignments.iter().map(|(_, value)| format!("({value})")).collect();
         let result = queries.describe(&rows.query(values)).await?;
         let query = rows.typed_query(assignments, &result, &columns(schema, &targets)).map_err(invalid)?;
@@ -157,7 +158,7 @@ pub fn parameter_queries(action: &Action, schema: Option<&TableSchema>) -> Resul
             write::values_queries(rows, &columns(schema, &insert_targets(schema, names, rows[0].values.len())?))
         }
         (Action::Update { rows, assignments }, Some(schema)) => {
-            let targets = resolve_columns(schema, assignments.iter().map(|(name, _)| name)).map_err(invalid)?;
+            let targets = write::resolve_assignments(schema, assignments).map_err(invalid)?;
             vec![rows.untyped_query(assignments, &columns(schema, &targets))]
         }
         (Action::Delete(rows), _) => vec![rows.query(Vec::new())],
@@ -173,7 +174,8 @@ fn insert_targets(schema: &TableSchema, names: &[String], count: usize) -> Resul
     };
     if targets.len() != count {
         let expected = plural(targets.len(), "target column");
-        return Err(invalid(format!("INSERT has {} for {expected}", plural(count, "value"))));
+        let message = format!("INSERT has {} for {expected}", plural(count, "value"));
+        return Err(invalid(SqlError::new(SqlState::SyntaxError, message)));
     }
     Ok(targets)
 }
@@ -193,7 +195,7 @@ async fn resolve_types(names: Vec<&str>, queries: &dyn Queries) -> Result<Vec<Da
 fn with_typed(schema: &TableSchema, assigned: &[usize]) -> Result<TableSchema, Failure> {
     let mut definition = TableDefinition::clone(schema);
     assigned.iter().for_each(|column| definition.columns[*column].is_untyped = false);
-    TableSchema::new(definition).map_err(|error| invalid(error.to_string()))
+    TableSchema::new(definition).map_err(|error| invalid(error.to_string().into()))
 }
 
 fn columns<'a>(schema: &'a TableSchema, positions: &[usize]) -> Vec<&'a ColumnDef> {
@@ -204,6 +206,6 @@ fn in_order(schema: &TableSchema) -> Layout {
     (0..schema.columns.len()).map(Some).collect()
 }
 
-fn invalid(message: String) -> Failure {
-    Failure::new(Reason::InvalidQuery, message)
+fn invalid(error: SqlError) -> Failure {
+    error.into_failure(Reason::InvalidQuery)
 }

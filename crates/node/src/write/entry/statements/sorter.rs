@@ -15,6 +15,8 @@ use arrow::error::ArrowError;
 use overlay_core::TableSchema;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
+use overlay_core::api::sql_state::SqlState;
+use overlay_sql::error::arrow_state;
 use overlay_storage::log::{decode_records, encode_record};
 use overlay_storage::rows::{concat_rows, sort_rows, time_ranges};
 use overlay_storage::{PARTITION_BYTES_MAX, PARTITION_ROWS_MAX, PartitionReplica};
@@ -84,12 +86,15 @@ impl Sorter {
         for (column, source) in self.schema.columns.iter().zip(&self.layout) {
             let name = &column.name;
             let values = match source.and_then(|source| result.columns().get(source)) {
-                Some(values) => cast_with_options(values, &column.data_type, &strict)
-                    .map_err(|error| invalid_rows(format!("a value does not fit column {name:?}: {error}")))?,
+                Some(values) => cast_with_options(values, &column.data_type, &strict).map_err(|error| {
+                    invalid_rows(format!("a value does not fit column {name:?}: {error}"))
+                        .with_state(arrow_state(&error))
+                })?,
                 None => new_null_array(&column.data_type, result.num_rows()),
             };
             if !column.nullable && values.logical_null_count() > 0 {
-                return Err(invalid_rows(format!("column {name:?} cannot be null; give every row a value in it")));
+                let failure = invalid_rows(format!("column {name:?} cannot be null; give every row a value in it"));
+                return Err(failure.with_state(SqlState::NotNullViolation));
             }
             columns.push(values);
         }
@@ -135,7 +140,9 @@ impl Sorter {
         self.buffer_rows = 0;
         let ranges = match self.schema.granularity {
             Some(_) => time_ranges(&self.schema, &rows).map_err(|error| match error {
-                ArrowError::InvalidArgumentError(message) => invalid_rows(message),
+                ArrowError::InvalidArgumentError(message) => {
+                    invalid_rows(message).with_state(SqlState::DatetimeFieldOverflow)
+                }
                 other => invalid_rows(other),
             })?,
             None => BTreeMap::from([(0, rows)]),

@@ -6,6 +6,7 @@ use overlay_cluster::tables::{PartitionWrite, TableError};
 use overlay_core::TableSchema;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
+use overlay_core::api::sql_state::SqlState;
 use overlay_planner::views::stored::with_built_in;
 use overlay_sql::views;
 use overlay_sql::write::{Action, NewView, WriteStatement};
@@ -35,7 +36,9 @@ impl Execution<'_> {
             }
             _ => TableError::IsView(table.clone()).to_string(),
         };
-        Err(writer.invalid_request(message))
+        let state =
+            if matches!(action, Action::CreateView(_)) { SqlState::DuplicateTable } else { SqlState::WrongObjectType };
+        Err(writer.invalid_request(message).with_state(state))
     }
 
     /// Creates or replaces the view, or drops it if `new` is `None`.
@@ -49,23 +52,30 @@ impl Execution<'_> {
         let change = Change::requested(self.id, &self.caller, table, TARGET);
         let Some(transaction) = Transaction::begin(writer, change).await? else { return self.earlier_outcome().await };
         let is_view = transaction.version()?.map(|version| version.schema.is_view());
-        let refuse = |problem: &str| Err(writer.invalid_request(format!("{table:?} {problem}")));
+        let refuse = |state: SqlState, problem: &str| {
+            Err(writer.invalid_request(format!("{table:?} {problem}")).with_state(state))
+        };
         let plan = match (new, is_view) {
             (None, Some(true)) => Plan::new(|catalog, author| catalog.remove(table, author)),
-            (None, Some(false)) => return refuse("is a table; use DROP TABLE"),
+            (None, Some(false)) => return refuse(SqlState::WrongObjectType, "is a table; use DROP TABLE"),
             (None, None) | (Some(_), Some(_)) if *is_conditional => return Ok(None),
             (None, None) => {
-                return Err(writer.invalid_request(format!("view {table:?} does not exist; see SHOW VIEWS")));
+                return Err(writer
+                    .invalid_request(format!("view {table:?} does not exist; see SHOW VIEWS"))
+                    .with_state(SqlState::UndefinedTable));
             }
-            (Some(_), Some(false)) => return refuse("is a table, which already exists; choose another name"),
+            (Some((view, _)), Some(false)) => {
+                let state = if view.replaces { SqlState::WrongObjectType } else { SqlState::DuplicateTable };
+                return refuse(state, "is a table, which already exists; choose another name");
+            }
             (Some((view, _)), Some(true)) if !view.replaces => {
-                return refuse("already exists; use CREATE OR REPLACE VIEW");
+                return refuse(SqlState::DuplicateTable, "already exists; use CREATE OR REPLACE VIEW");
             }
             (Some((view, schema)), _) => Plan::new(move |catalog, author| {
                 // Under the lock of the catalog, two statements cannot each add one half of a cycle.
                 let snapshot = writer.node.membership.catalog().snapshot();
                 views::check_definition(table, &view.query, snapshot.tables())
-                    .map_err(|rejection| writer.node.fail(Reason::SqlRejected, rejection.to_string()))?;
+                    .map_err(|rejection| rejection.to_failure().with_node(writer.node.me()))?;
                 let schema = schema.clone();
                 let proposal = match is_view {
                     None => catalog.create(table, schema, author),
@@ -82,6 +92,7 @@ impl Execution<'_> {
     async fn view_schema(&self, NewView { columns, query, .. }: &NewView) -> Result<TableSchema, Failure> {
         self.writer.check_name(&self.statement.table)?;
         let result = self.queries.describe(query).await?;
-        views::schema(query, columns, &result).map_err(|message| self.writer.node.fail(Reason::InvalidQuery, message))
+        views::schema(query, columns, &result)
+            .map_err(|error| error.into_failure(Reason::InvalidQuery).with_node(self.writer.node.me()))
     }
 }
