@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use overlay_cluster::tables::{PartitionWrite, TableEntry, TablePartition};
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
+use overlay_core::api::sql_state::SqlState;
 use overlay_core::plural::{agree, plural};
 use overlay_core::row_counts::RowCounts;
 use overlay_core::view::not_a_table_message;
@@ -37,7 +38,7 @@ pub async fn plan<'a>(
     let catalog = transaction.catalog();
     catalog.check_not_view(&request.name).map_err(|error| writer.rejection_failure(&error))?;
     if request.schema.is_view() {
-        return Err(writer.invalid_request(not_a_table_message(&request.name)));
+        return Err(writer.invalid_request(not_a_table_message(&request.name)).with_state(SqlState::WrongObjectType));
     }
     let current = transaction.version()?;
     let entry = catalog.entry(&request.name);
