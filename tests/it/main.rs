@@ -18,3 +18,7 @@ mod sql;
 mod sql_fuzz;
 mod support;
 mod writes;
+
+/// The nodes in this process use the allocator of the program.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
