@@ -174,7 +174,8 @@ impl GarbageCollector {
             if was_committed {
                 files.mark_unreferenced(&id, true);
             }
-            let is_needed = referenced.contains(&id) || is_placed(placement.as_deref(), &id);
+            let is_held = kind == FileKind::Upload && self.uploads.is_held(&id);
+            let is_needed = is_held || referenced.contains(&id) || is_placed(placement.as_deref(), &id);
             if !files.is_marked_unreferenced(&id) {
                 orphans.extend((!is_needed).then(|| files.replica_dir(&id)));
                 continue;
@@ -291,7 +292,13 @@ impl GarbageCollector {
         self.unreferenced.remove(&(kind, id));
         let uploads = Arc::clone(&self.uploads);
         let data = self.data.clone().filter(|_| kind == FileKind::Replica);
-        let remove = move || data.as_ref().map_or(uploads.files(), |data| data.replicas()).remove(&id, reason);
+        let remove = move || match data {
+            Some(data) => data.replicas().remove(&id, reason),
+            None => {
+                uploads.remove(&id, reason);
+                Ok(())
+            }
+        };
         if let Ok(Err(error)) = threads.run_blocking(remove).await {
             tracing::warn!(partition = %id, %error, "cannot delete a partition that no table uses");
         }

@@ -1,8 +1,11 @@
 //! Receives the partitions that clients upload in fragments when they import rows.
 //!
 //! A complete upload stays on disk until its replica nodes have stored it, or for an hour if no table refers to it.
-//! Tables share partitions with equal content, so a write *holds* those that it needs, and no other can delete them.
 //! An incomplete upload is kept in memory and discarded when the client stops sending.
+//!
+//! Tables share partitions with equal content, so a running write *holds* the uploads that it needs, and nothing deletes
+//! them. A held upload is *temporary* if a write computed it, if the write that received it has succeeded, or if something
+//! tried to remove it. The last write to release a temporary upload deletes it, unless a table has it by then.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -155,6 +158,11 @@ impl Uploads {
     /// Protects a partition from [`Uploads::remove`] until it is released. The upload need not exist yet.
     pub fn hold(&self, id: PartitionId) {
         self.holds.lock().entry(id).or_default().writes += 1;
+    }
+
+    /// Returns whether a running write needs a partition.
+    pub fn is_held(&self, id: &PartitionId) -> bool {
+        self.holds.lock().contains_key(id)
     }
 
     /// Has a held upload deleted once no write holds it, unless a table refers to it by then.

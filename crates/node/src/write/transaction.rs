@@ -8,11 +8,12 @@
 //!    a quorum has stored the proposal.
 //! 5. It acknowledges the change once a quorum has stored the commit, and all reachable members have it.
 //!
-//! Steps 2 and 3 take time in proportion to the rows, so other tables commit meanwhile. Validation fails only if a change
-//! came from elsewhere: from another Leader, or from a transaction on another table, such as a rename.
+//! Steps 2 and 3 take time in proportion to the rows, so other tables commit meanwhile. Step 4 therefore checks the token,
+//! the limits and the other tables again, and that neither another Leader nor a rename has changed this one.
 //!
 //! A failure before the proposal changes nothing. A later one is reported as `OUTCOME_UNKNOWN`, and the client retries.
 
+use std::cell::LazyCell;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -134,8 +135,8 @@ impl<'a> Plan<'a> {
     /// Creates a plan that commits the result of `propose`.
     ///
     /// That function must be quick and have no effects, because it runs under the lock of the catalog, and may also run
-    /// once before. In its catalog, the table is as the transaction saw it, but other tables may have changed. Checks
-    /// that involve them therefore belong in it.
+    /// once before. In its catalog, the table has the rows, schema, settings and log that the transaction saw. Its
+    /// history and the other tables may have changed, so checks that involve them belong in the function.
     pub fn new<E: Into<Failure>>(
         propose: impl Fn(&TableCatalog, &Author) -> Result<Proposal, E> + Send + Sync + 'a,
     ) -> Plan<'a> {
@@ -180,7 +181,7 @@ impl<'a> Transaction<'a> {
     /// Fails if this node cannot write as the Leader, or if one of the conditions of `change` does not hold.
     pub async fn begin(writer: &'a TableWriter, change: Change<'a>) -> Result<Option<Transaction<'a>>, Failure> {
         let table_lock = writer.locks.lock_table(change.table).await;
-        // The members agree only between two commits, which a busy Leader would otherwise never let this task see.
+        // The identity of the next change depends on the outcome of the previous one, so none may be in progress.
         let _catalog_lock = writer.locks.lock_catalog().await;
         let checked = change.check(writer).await.map_err(|failure| writer.redirect_if_full(failure))?;
         let Some((catalog, author)) = checked else { return Ok(None) };
@@ -217,15 +218,7 @@ impl<'a> Transaction<'a> {
     /// # Errors
     /// After `OUTCOME_UNKNOWN`, the change may still take effect. After any other error, nothing was changed.
     pub async fn commit(self, plan: Plan<'_>) -> Result<Committed, Failure> {
-        let writer = self.writer;
-        let committed = self.replicate_and_propose(&plan).await.map_err(|failure| writer.redirect_if_full(failure))?;
-        let uploads = &writer.transfers.uploads;
-        if !uploads.ids().is_empty() {
-            for id in self.catalog.referenced_partitions().difference(&committed.catalog.referenced_partitions()) {
-                uploads.remove(id, "a committed change removed or replaced the upload");
-            }
-        }
-        Ok(committed)
+        self.replicate_and_propose(&plan).await.map_err(|failure| self.writer.redirect_if_full(failure))
     }
 
     async fn replicate_and_propose(&self, plan: &Plan<'_>) -> Result<Committed, Failure> {
@@ -237,22 +230,25 @@ impl<'a> Transaction<'a> {
         let mut _staged = None;
         if !plan.partitions.is_empty() {
             let draft = propose(&self.catalog, &self.author)?;
+            check_retained(writer, &plan.partitions)?;
             // Replica nodes can fetch only partitions that have been announced.
             announce_available(&writer.transfers.uploads, membership, writer.transfers.data.as_deref());
             _staged = Some(Staged::new(membership, change.table, &draft));
             wait_until_replicated(writer, &plan.partitions).await?;
         }
 
-        let _catalog_lock = writer.locks.lock_catalog().await;
+        let catalog_lock = writer.locks.lock_catalog().await;
         let Some((catalog, author)) = change.check(writer).await? else {
             return acknowledge(membership, change.id, None).await;
         };
         if !catalog.is_unchanged_since(&self.catalog, change.table) {
             return Err(changed_meanwhile(change.table));
         }
+        check_retained(writer, &plan.partitions)?;
         let mut proposal = propose(&catalog, &author)?;
         if let Some(log) = proposal.opened_log() {
-            // The copies come first, so that recovery can tell an empty copy from a lost one. They name the proposal.
+            // The copies come first, so that recovery can tell an empty copy from a lost one. Unlike partitions, they
+            // cannot be created before the lock, because they record the stamp of the proposal.
             writer.logs.create(change.table, log).await?;
             writer.node.ensure_writable(WRITE_OPERATION).await?;
         }
@@ -268,8 +264,34 @@ impl<'a> Transaction<'a> {
             return Err(writer.node.fail(Reason::NotSynchronized, message));
         }
         membership.wait_until_durable().await?;
-        acknowledge(membership, change.id, Some(&proposal)).await
+        let committed = acknowledge(membership, change.id, Some(&proposal)).await?;
+        drop(catalog_lock);
+
+        let uploads = &writer.transfers.uploads;
+        if !uploads.ids().is_empty() {
+            for id in catalog.referenced_partitions().difference(&committed.catalog.referenced_partitions()) {
+                uploads.remove(id, "a committed change removed or replaced the upload");
+            }
+        }
+        Ok(committed)
     }
+}
+
+/// Fails unless each partition is an upload or belongs to some table.
+///
+/// A client does not upload a partition that another table has. If that table has dropped it since, nodes may be deleting
+/// the replicas that they still announce. The failure makes the client upload it.
+fn check_retained(writer: &TableWriter, partitions: &BTreeSet<PartitionId>) -> Result<(), Failure> {
+    let catalog = writer.node.membership.catalog();
+    let snapshot = catalog.snapshot();
+    let referenced = LazyCell::new(|| catalog.current().referenced_partitions());
+    for id in partitions {
+        if writer.transfers.uploads.entry(id).is_none() && snapshot.entry(id).is_none() && !referenced.contains(id) {
+            let message = format!("nothing was changed: partition {id} was deleted during the write; repeat it");
+            return Err(writer.node.fail(Reason::ReplicaUnavailable, message));
+        }
+    }
+    Ok(())
 }
 
 /// Returns the outcome of a change that an earlier attempt has committed, once that may be acknowledged.

@@ -260,14 +260,10 @@ impl TableApi {
             _ => None,
         };
         let change = Change { pause: pause.as_ref(), ..Change::requested(id, caller, name, target_of(edit)) };
-        let before = writer.node.membership.catalog().current();
-        let committed = match Transaction::begin(writer, change).await? {
-            Some(transaction) => {
-                let plan = self.plan_edit(&transaction, edit, caller, pause.is_some()).await?;
-                transaction.commit(plan).await?
-            }
-            None => outcome_of(writer, id).await?,
-        };
+        let Some(transaction) = Transaction::begin(writer, change).await? else { return outcome_of(writer, id).await };
+        let before = transaction.catalog().entries(name).to_vec();
+        let plan = self.plan_edit(&transaction, edit, caller, pause.is_some()).await?;
+        let committed = transaction.commit(plan).await?;
         tracing::info!(table = name, %edit, "changed the table");
         if matches!(edit, TableEdit::Purge) {
             wait_until_deleted(&writer.node.membership, &before).await;

@@ -5,12 +5,14 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use overlay_cluster::tables::{History, TableCatalog, TruncationReason};
+use overlay_cluster::tables::{History, TableCatalog, TableEntry, TruncationReason};
 use overlay_core::api::failure::Failure;
 use overlay_membership::Membership;
 use overlay_runtime::periodic;
 
 use crate::write::adoption::Target;
+use crate::write::plan::rewriter::ids;
+use crate::write::queues::changed_meanwhile;
 use crate::write::transaction::{Change, Plan, Transaction};
 use crate::write::writer::TableWriter;
 
@@ -88,19 +90,22 @@ async fn truncate_history(writer: &TableWriter, name: &str, reason: TruncationRe
     if changes == 0 {
         return Ok(());
     }
-    let plan = Plan::infallible(|catalog, author| {
+    let plan = Plan::new(|catalog, author| {
         // A write to another table may have dropped some of them since.
-        let count = droppable_changes(membership, catalog, name, reason, unix_ms);
-        catalog.truncate_history(name, count, reason, author)
+        match droppable_changes(membership, catalog, name, reason, unix_ms) {
+            0 => Err(changed_meanwhile(name)),
+            count => Ok(catalog.truncate_history(name, count, reason, author)),
+        }
     });
     transaction.commit(plan).await?;
     tracing::info!(table = name, changes, ?reason, "dropped the oldest history");
     Ok(())
 }
 
-/// Waits briefly until no reachable node has the partitions that were dropped since the catalog `before`.
-pub async fn wait_until_deleted(membership: &Membership, before: &TableCatalog) {
-    let dropped = &before.referenced_partitions() - &membership.catalog().current().referenced_partitions();
+/// Waits briefly until no reachable node has the partitions that a table has dropped since it had the entries `before`.
+pub async fn wait_until_deleted(membership: &Membership, before: &[Arc<TableEntry>]) {
+    let dropped = &ids(before.iter().flat_map(|entry| entry.partitions()))
+        - &membership.catalog().current().referenced_partitions();
     let is_stored = || {
         membership.with_announcements(|nodes| {
             let reachable = nodes.iter().filter(|node| nodes.is_reachable(&node.origin));
