@@ -27,6 +27,7 @@ use overlay_membership::Membership;
 use overlay_runtime::memory_account::release_freed_memory;
 use overlay_runtime::periodic;
 use parking_lot::Mutex;
+use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::{ObtainError, ReplicaTransfers, quarantine};
@@ -188,24 +189,51 @@ impl Loader {
 
     /// Runs a step of the round that follows `placement`, and meanwhile serves the partitions that writes add to it.
     async fn beside_writes<T>(&self, placement: &Placement, step: impl Future<Output = T>) -> T {
-        tokio::select! {
-            biased;
-            output = step => output,
-            never = self.serve_new_partitions(placement) => match never {},
+        let (sender, step_end) = watch::channel(None);
+        let step = async {
+            let output = step.await;
+            sender.send_replace(Some(Instant::now()));
+            output
+        };
+        let (output, served) = futures::join!(step, self.serve_new_partitions(placement, step_end));
+        if !served.is_empty() {
+            let files: SharedFiles = Arc::<overlay_storage::ReplicaStore>::clone(self.data.replicas());
+            let mut groups = serve_from_disk(&self.store, &*files, &served, LOAD_ROWS);
+            if groups.is_empty() {
+                groups.push(served);
+            }
+            self.deferred.lock().extend(groups.into_iter().map(|group| (group, Arc::clone(&files))));
         }
+        output
     }
 
-    /// Serves the partitions from disk that are placed here, and that `known` does not have at all. The round that
-    /// follows `known` does not touch them. It is followed by one that tries again, and reports any failure.
-    async fn serve_new_partitions(&self, known: &Placement) -> Infallible {
+    /// Serves from disk the partitions that are placed here, and that `known` does not have at all. Returns them once the
+    /// step has ended and none is waiting, or after one more round of fetches.
+    ///
+    /// The round that follows `known` does not touch them. The next one fetches any that remain, and reports failures.
+    async fn serve_new_partitions(
+        &self,
+        known: &Placement,
+        mut step_end: watch::Receiver<Option<Instant>>,
+    ) -> Vec<PartitionId> {
         let mut placements = self.membership.placement().changes();
         placements.mark_changed();
         let mut seen = BTreeSet::new();
-        // The latest come last and are served first, so that a write never waits for all partitions of an earlier one.
+        // The latest come last and are served first, so that a write does not wait for all partitions of an earlier one.
         let mut waiting = Vec::new();
+        let mut served = Vec::new();
         loop {
+            let ended_at = *step_end.borrow_and_update();
+            if ended_at.is_some_and(|ended_at| waiting.is_empty() || ended_at.elapsed() >= FETCH_ROUND_DURATION) {
+                served.sort_unstable();
+                return served;
+            }
             if waiting.is_empty() || placements.has_changed().unwrap_or(false) {
-                let _ = placements.changed().await;
+                tokio::select! {
+                    biased;
+                    _ = placements.changed() => {}
+                    _ = step_end.changed() => continue,
+                }
                 let Some(latest) = placements.borrow_and_update().clone() else { continue };
                 for id in latest.partitions_on(self.membership.me()) {
                     if latest.added.contains(&id) && !known.replica_nodes.contains_key(&id) && seen.insert(id) {
@@ -220,8 +248,8 @@ impl Loader {
                 && let Some(file) = self.data.on_disk(&id)
             {
                 self.store.insert_on_disk(file);
-                self.deferred.lock().push((vec![id], Arc::clone(self.data.replicas()) as SharedFiles));
                 self.announce_served();
+                served.push(id);
             }
         }
     }

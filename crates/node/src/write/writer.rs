@@ -29,9 +29,11 @@ pub const WRITE_OPERATION: &str = "tables are changed";
 
 /// The number of values up to which work runs on the calling thread, because a thread switch would cost as much.
 const INLINE_CELLS_MAX: usize = 2048;
-/// The maximum number of partitions that are being rewritten, in all tables together. Each takes the memory of about
-/// three partitions. A write gives up its slot after each one, so a small write never waits for all of a large one.
+/// The maximum number of large rewrites in all tables together, and that of small ones. Each takes the memory of about
+/// three partitions.
 const REWRITES_MAX: usize = 4;
+/// The number of rows up to which a rewrite is small. It then does not wait for the large ones, which can take minutes.
+const SMALL_REWRITE_ROWS: u64 = 1 << 18;
 
 /// Holds what the writes of a node share.
 pub struct TableWriter {
@@ -43,7 +45,8 @@ pub struct TableWriter {
     pub billing: Arc<Billing>,
     pub(super) locks: Locks,
     pub(super) expiry_clock: ExpiryClock,
-    rewrite_slots: Semaphore,
+    small_rewrite_slots: Semaphore,
+    large_rewrite_slots: Semaphore,
 }
 
 /// The amount of work in a job.
@@ -69,7 +72,8 @@ impl TableWriter {
             billing,
             locks: Locks::default(),
             expiry_clock: ExpiryClock::default(),
-            rewrite_slots: Semaphore::new(REWRITES_MAX),
+            small_rewrite_slots: Semaphore::new(REWRITES_MAX),
+            large_rewrite_slots: Semaphore::new(REWRITES_MAX),
         }
     }
 
@@ -93,9 +97,10 @@ impl TableWriter {
         outcome.map_err(to_failure)
     }
 
-    /// Waits until there is memory for rewriting one partition. The caller must not have such a slot already.
-    pub async fn rewrite_slot(&self) -> SemaphorePermit<'_> {
-        self.rewrite_slots.acquire().await.expect("the semaphore is never closed")
+    /// Waits until there is memory for a rewrite that reads `rows` rows. The caller must not have such a slot already.
+    pub async fn rewrite_slot(&self, rows: u64) -> SemaphorePermit<'_> {
+        let slots = if rows <= SMALL_REWRITE_ROWS { &self.small_rewrite_slots } else { &self.large_rewrite_slots };
+        slots.acquire().await.expect("the semaphore is never closed")
     }
 
     /// Reads a partition from this node's disk, or else from another node.

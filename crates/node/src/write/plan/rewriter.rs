@@ -118,7 +118,7 @@ impl<'a> Rewriter<'a> {
             if candidates.is_empty() {
                 continue;
             }
-            let _slot = self.writer.rewrite_slot().await;
+            let _slot = self.writer.rewrite_slot(known.rows() + count_rows(&candidates)).await;
             let mut upsert = self.start_upsert(columns, known).await?;
             for candidate in candidates {
                 if upsert.is_exhausted() {
@@ -169,7 +169,8 @@ impl<'a> Rewriter<'a> {
         }
 
         let team = incoming.team.clone().or_else(|| partitions[0].team.clone());
-        let _slot = self.writer.rewrite_slot().await;
+        let existing_rows: u64 = absorbed.iter().chain(&updated).map(|index| partitions[*index].rows()).sum();
+        let _slot = self.writer.rewrite_slot(incoming.rows() + existing_rows).await;
         let mut upsert = self.start_upsert(&self.match_columns, &incoming).await?;
         for index in updated {
             if upsert.is_exhausted() {
@@ -236,7 +237,7 @@ impl<'a> Rewriter<'a> {
 
     /// Stores the rows of `inputs`, which must not be empty, with the uploads as partitions that are cut by series.
     pub async fn rewrite(&self, inputs: &[TablePartition]) -> Result<Vec<TablePartition>, Failure> {
-        let _slot = self.writer.rewrite_slot().await;
+        let _slot = self.writer.rewrite_slot(count_rows(inputs)).await;
         let first = &inputs[0];
         let count = output_count(inputs);
         let mut compaction = Compaction::new(self.schema, inputs.len(), count).map_err(to_failure)?;
@@ -316,7 +317,7 @@ impl<'a> Rewriter<'a> {
         partition: &TablePartition,
         step: impl FnOnce(PartitionReplica) -> Result<T, Error> + Send + 'static,
     ) -> Result<T, Failure> {
-        let _slot = self.writer.rewrite_slot().await;
+        let _slot = self.writer.rewrite_slot(partition.rows()).await;
         let replica = self.writer.read(partition.metadata.id).await?;
         self.compute(partition, move || step(replica)).await
     }

@@ -200,7 +200,7 @@ async fn replace(
         && counts.unchanged == 0
         && rewriter.writer.partition_metadata(&existing.metadata.id).is_some()
     {
-        let _slot = rewriter.writer.rewrite_slot().await;
+        let _slot = rewriter.writer.rewrite_slot(existing.rows() + new.rows()).await;
         let mut upsert = rewriter.start_upsert(&rewriter.match_columns, new).await?;
         let replica = rewriter.writer.read(existing.metadata.id).await?;
         counts = rewriter.compute(new, move || upsert.absorb(&replica).map(|()| upsert.counts())).await?;
