@@ -16,6 +16,7 @@ use datafusion::common::{Column, SchemaError};
 use datafusion::error::DataFusionError;
 use datafusion::functions_window::all_default_window_functions;
 use datafusion::sql::sqlparser::dialect::GenericDialect;
+use datafusion::sql::sqlparser::keywords::Keyword;
 use datafusion::sql::sqlparser::parser::ParserError;
 use datafusion::sql::sqlparser::tokenizer::{Token, TokenWithSpan, Tokenizer};
 use overlay_core::api::request::{CATALOG, SCHEMA};
@@ -73,6 +74,7 @@ const KINDS: &[(SqlState, &[&str])] = &[
             "Failed to coerce then",
             "Incompatible inputs for Union",
             "Inconsistent data type across values list",
+            "Join condition must be boolean",
             "Expected LIMIT to be",
             "Expected OFFSET to be",
         ],
@@ -117,6 +119,18 @@ const KINDS: &[(SqlState, &[&str])] = &[
     (SqlState::InvalidArgumentForPowerFunction, &["cannot take square root", "zero raised to a negative power"]),
     (SqlState::NumericValueOutOfRange, &["Overflow happened on", "Arithmetic Overflow", "Arithmetic overflow"]),
     (SqlState::InvalidDatetimeFormat, &["Error parsing timestamp from"]),
+    (SqlState::DatetimeFieldOverflow, &["Month value '", "Day value '", "Unable to parse date from"]),
+    (SqlState::InvalidRegularExpression, &["regex parse error"]),
+    (
+        SqlState::InvalidParameterValue,
+        &[
+            "field position must not be zero",
+            "invalid Unicode scalar value",
+            "Failed to decode value",
+            "There is no built-in encoding named",
+            "Decimal(precision = ",
+        ],
+    ),
     (SqlState::InvalidEscapeSequence, &["Invalid escape character"]),
 ];
 
@@ -212,6 +226,9 @@ pub fn translate(error: &DataFusionError, sql: &str) -> SqlError {
         }
         DataFusionError::Plan(text) | DataFusionError::Internal(text) => translate_plan(text, sql, false),
         DataFusionError::NotImplemented(text) => translate_plan(text, sql, true),
+        DataFusionError::External(cause) if let Some(state) = state_of(&cause.to_string()) => {
+            SqlError::new(state, cause.to_string())
+        }
         other => SqlError::new(None, other.strip_backtrace()),
     }
 }
@@ -257,6 +274,10 @@ fn translate_plan(text: &str, sql: &str, is_unimplemented: bool) -> SqlError {
                 format!("invalid arguments for function {name}; check the number of arguments or add explicit casts");
             return SqlError::new(SqlState::UndefinedFunction, message);
         }
+    }
+    if state.is_some() && !is_unimplemented {
+        // A function may raise this while it runs, and quote a stored value.
+        return SqlError::new(state, without_internals(line, &mask_quoted(masked_line)));
     }
     let state = state.or(is_unimplemented.then_some(SqlState::FeatureNotSupported));
     if !is_unimplemented || exposes_internals(masked_line) {
@@ -377,7 +398,7 @@ fn schema_error<'a>(error: &'a SchemaError, sql: &str) -> ErrorAt<'a> {
     match error {
         SchemaError::FieldNotFound { field, valid_fields } if !is_internal(&field.name) => {
             if let Some(table) = field.relation.as_ref().map(|relation| relation.table())
-                && is_only_qualifier(table, sql)
+                && is_missing_table(table, field, valid_fields, sql)
             {
                 let message = format!("missing FROM-clause entry for table \"{table}\"");
                 return (SqlError::new(SqlState::UndefinedTable, message), table);
@@ -422,11 +443,20 @@ fn column_hint(missing: &Column, columns: &[Column], sql: &str) -> String {
     }
 }
 
-/// Returns whether `name` occurs in the statement, and is always followed by a period. No table then has this name.
-fn is_only_qualifier(name: &str, sql: &str) -> bool {
+/// Returns whether `column` was not found because the statement has no table with its qualifier, `table`.
+fn is_missing_table(table: &str, column: &Column, valid: &[Column], sql: &str) -> bool {
+    if valid.iter().any(|other| other.relation.as_ref().is_some_and(|relation| relation.table() == table)) {
+        return false;
+    }
     let mut tokens = tokenize(sql).unwrap_or_default();
-    tokens.retain(|token| !matches!(token.token, Token::Whitespace(_)));
-    let is_name = |index: &usize| text_of(&tokens[*index].token).is_some_and(|text| text == name);
+    tokens.retain(|token| !matches!(token.token, Token::Whitespace(_) | Token::SingleQuotedString(_)));
+    let is_select =
+        |token: &&TokenWithSpan| matches!(&token.token, Token::Word(word) if word.keyword == Keyword::SELECT);
+    if tokens.iter().filter(is_select).count() == 1 && valid.iter().any(|other| other.name == column.name) {
+        return true;
+    }
+    // `valid` lacks the tables of outer queries. No table has a name that is always followed by a period.
+    let is_name = |index: &usize| text_of(&tokens[*index].token).is_some_and(|text| text == table);
     let positions: Vec<usize> = (0..tokens.len()).filter(is_name).collect();
     !positions.is_empty()
         && positions.iter().all(|index| tokens.get(index + 1).is_some_and(|next| next.token == Token::Period))
