@@ -83,9 +83,9 @@ fn write_is_not_applied_to_a_table_that_took_its_name_meanwhile() {
     assert_eq!(cluster.query("a", "SELECT origin FROM old").unwrap(), "renamed");
 }
 
-/// Equal rows give equal partitions, so each write needs the uploads that the others delete when they end.
+/// Equal rows give equal partitions, which the writes share. There are more of them than slots for rewrites.
 #[test]
-fn concurrent_writes_of_equal_rows_share_their_uploads() {
+fn concurrent_writes_of_equal_rows_succeed_and_leave_no_upload() {
     const TABLES: u64 = 12;
     let mut cluster = LiveCluster::start(&["a", "b", "c"], 0);
     for fields in ["n=1i", "n=2i", "n=3i,added=1i"] {

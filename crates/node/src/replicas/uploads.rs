@@ -266,3 +266,36 @@ pub fn announce_available(uploads: &Uploads, membership: &Membership, data: Opti
     ids.dedup();
     membership.set_fetchable_partitions(ids);
 }
+
+#[cfg(test)]
+mod tests {
+    use arrow::array::{Int64Array, RecordBatch};
+    use arrow::datatypes::DataType;
+    use overlay_core::table::{ColumnDef, ColumnRole, TableDefinition};
+
+    use super::*;
+
+    #[test]
+    fn held_upload_is_deleted_by_its_last_write_if_it_is_temporary_and_unreferenced() {
+        let dir = tempfile::tempdir().unwrap();
+        let uploads = Uploads::open(dir.path(), &Disk::default(), Arc::default()).unwrap();
+        let columns = vec![ColumnDef::new("n", DataType::Int64, ColumnRole::Field)];
+        let schema = TableSchema::new(TableDefinition { columns, ..TableDefinition::default() }).unwrap();
+        let rows = RecordBatch::try_new(Arc::clone(schema.arrow()), vec![Arc::new(Int64Array::from(vec![1]))]).unwrap();
+        let replica = PartitionReplica::from_rows(&schema, &rows, 0).unwrap();
+        let id = replica.id();
+        for (is_removed, is_referenced, remains) in [(false, false, true), (true, true, true), (true, false, false)] {
+            uploads.insert(&replica).unwrap();
+            uploads.hold(id);
+            uploads.hold(id);
+            if is_removed {
+                uploads.remove(&id, "test");
+            }
+            uploads.release(&id, false);
+            assert_eq!(uploads.ids(), [id]);
+            uploads.release(&id, is_referenced);
+            assert_eq!(uploads.entry(&id).is_some(), remains);
+            assert!(!uploads.is_held(&id));
+        }
+    }
+}
