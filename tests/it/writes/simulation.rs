@@ -627,6 +627,13 @@ fn no_fault_loses_a_write_to_a_random_schema() {
     run_seeds(2..6, |seed, totals| run_seed(&template, SimulatedTable::random(seed), seed, totals));
 }
 
+/// In this seed, the joined node writes alone during a split, and its catalog reaches the Leader during its handover.
+#[test]
+fn leaving_node_hands_over_what_it_wrote_alone() {
+    let template = template_cluster();
+    run_seeds(41..42, |seed, totals| run_seed(&template, SimulatedTable::random(seed), seed, totals));
+}
+
 pub fn run_seeds(default_seeds: Range<u64>, run_seed: impl Fn(u64, &Arc<Mutex<SimulationCounters>>) + Sync) {
     let totals = Arc::<Mutex<SimulationCounters>>::default();
     let seeds = Mutex::new(seeds(default_seeds));

@@ -130,7 +130,14 @@ impl DepartureManager {
                 && !has_log
                 && membership.joined_nodes().has_state(id, JoinState::Leaving)
             {
-                break outcome;
+                // In the write mode `available`, the node may have written alone. Its partitions are required only once
+                // this Leader has its catalog, which may have arrived after they were selected.
+                affected.extend(self.list_replicas(id).await.into_iter().flatten());
+                affected.extend(membership.placement().partitions_attributed_to(id));
+                if self.required_partitions(&affected).keys().all(|partition| required.contains_key(partition)) {
+                    break outcome;
+                }
+                continue;
             }
             if pending_count < min_pending {
                 (min_pending, last_progress_at) = (pending_count, Instant::now());
