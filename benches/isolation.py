@@ -20,7 +20,7 @@ from nodes import Cluster, spread, timed
 
 SENSORS = 1000
 MINUTES_PER_INSERT = 1440
-# A table may have only so many columns, so the sensor moves on to a new one.
+# The number of columns in a table is limited, so the sensor moves on to a new one.
 LINES_PER_TABLE = 200
 
 
