@@ -3,9 +3,11 @@
 
 use arrow_flight::sql::client::FlightSqlServiceClient;
 use futures::TryStreamExt;
+use futures::future::join_all;
 use rustix::process::Signal;
 use serde_json::json;
 use tokio::io::AsyncReadExt;
+use tonic::transport::Channel;
 
 use crate::frontend::flight_sql;
 use crate::frontend::http::{connect, get, read_response};
@@ -21,28 +23,32 @@ async fn worker_killed_mid_result_is_an_error_for_every_client() {
     let up = sandbox.up(&[]);
     // Any node works: B forwards to the Leader.
     let addresses = [sandbox.address("A"), sandbox.address("B")];
-    // The rows of the other nodes arrive, but those of F do not.
+    let drivers = join_all(addresses.iter().map(|address| flight_sql::connect(address))).await;
+    // The rows of the other nodes arrive, but those of F do not. Its links time out after three seconds, and a later query
+    // fails at once. All requests are therefore sent before any response is awaited.
     sandbox.signal("F", Signal::STOP);
-    let mut responses = Vec::new();
+    let mut requests = Vec::new();
     for address in &addresses {
         for format in ["csv", "json", "jsonl", "arrow"] {
-            let mut stream = connect(address, &get(&format!("/api/v1/query?format={format}"))).await;
-            let mut received = vec![0; 1 << 16];
-            let bytes = stream.read(&mut received).await.expect("the response starts");
-            received.truncate(bytes);
-            responses.push((format, stream, received));
+            requests.push((format, connect(address, &get(&format!("/api/v1/query?format={format}"))).await));
         }
     }
     // Parquet sends nothing until the first row group is full, so an error status is still possible.
     let parquet = connect(&addresses[0], &get("/api/v1/query?format=parquet")).await;
-    let mut streams = Vec::new();
-    for address in &addresses {
-        let mut driver: FlightSqlServiceClient<_> = flight_sql::connect(address).await;
+    let start_reading = async |mut driver: FlightSqlServiceClient<Channel>| {
         let info = driver.execute("SELECT * FROM observations".to_owned(), None).await.expect("the query starts");
         let ticket = info.endpoint[0].ticket.clone().expect("the endpoint has a ticket");
         let mut rows = driver.do_get(ticket).await.expect("the stream opens");
         assert!(rows.try_next().await.expect("the first batch arrives").is_some());
-        streams.push(rows);
+        rows
+    };
+    let streams = join_all(drivers.into_iter().map(start_reading)).await;
+    let mut responses = Vec::new();
+    for (format, mut stream) in requests {
+        let mut received = vec![0; 1 << 16];
+        let bytes = stream.read(&mut received).await.expect("the response starts");
+        received.truncate(bytes);
+        responses.push((format, stream, received));
     }
 
     sandbox.kill("F");
