@@ -1,6 +1,6 @@
 // Tests a single node as an analyst uses it: the first page, importing, the Tables page, charts and sharing.
 
-import type { Locator, Page } from "@playwright/test";
+import type { Locator, Page, Route } from "@playwright/test";
 import { readFile } from "node:fs/promises";
 import { Cluster } from "./cluster";
 import { button, expect, pixels, region, runSql, select, seriousViolations, test as base } from "./fixtures";
@@ -51,6 +51,17 @@ test("a single node opens on its data, without the pages about clusters", async 
   await cluster.overlay(...declare, "--latitude", "north", "--longitude", "east");
   await open("");
   await expect(page).toHaveURL(/#\/air\?table=park/);
+});
+
+test("choosing the first page does not override the user's own choice", async ({ page, cluster }) => {
+  const request = new Promise<Route>((resolve) => void page.route("**/api/v1/tables", resolve, { times: 1 }));
+  await page.goto(`${cluster.url}/#session=${cluster.token}`);
+  const held = await request;
+  // After a click on a link, the address changes at once, and the event follows later.
+  await page.evaluate(() => history.pushState(null, "", "#/sql"));
+  await held.fulfill({ json: [] });
+  await expect(page.getByRole("heading", { level: 1 })).toHaveText("SQL");
+  await expect(page).toHaveURL(/#\/sql$/);
 });
 
 test("a publisher's file gives the same table as on the command line", async ({ page, open, cluster }) => {

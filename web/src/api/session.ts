@@ -34,7 +34,7 @@ async function takeToken(onInvalid: (error: Error) => void) {
   if (!token) return;
   const previous = sessionToken.value;
   sessionToken.value = token;
-  replaceHash("#/");
+  replaceHash("", "#/");
   await verifySession();
   if (sessionToken.value) return;
   onInvalid(new Error("This link is invalid or has expired. Run overlay console for a new one."));

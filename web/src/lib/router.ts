@@ -15,12 +15,15 @@ export function href(page: string, params: Params = {}): string {
 
 /** Changes parameters of the current page. An undefined value removes the parameter. */
 export function setParams(params: Params) {
-  replaceHash(href(route.value.page, { ...route.value.params, ...params }));
+  replaceHash(route.value.page, href(route.value.page, { ...route.value.params, ...params }));
 }
 
-/** Navigates without adding to the browser's history. */
-export function replaceHash(hash: string) {
-  history.replaceState(null, "", hash);
+/**
+ * Navigates from `page` without adding to the browser's history, unless the user has left it. A timer or a response can
+ * arrive between a change of the address and its event.
+ */
+export function replaceHash(page: string, hash: string) {
+  if (parse().page === page) history.replaceState(null, "", hash);
   route.value = parse();
 }
 

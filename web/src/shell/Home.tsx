@@ -19,7 +19,7 @@ export function Home() {
     findMappedTable(AbortSignal.any([signal, AbortSignal.timeout(SEARCH_MAX_MS)])),
   );
   useEffect(() => {
-    if (data !== undefined || error) replaceHash(data ? href("air", { table: data }) : href("tables"));
+    if (data !== undefined || error) replaceHash("", data ? href("air", { table: data }) : href("tables"));
   }, [data, error]);
   return <Loading />;
 }

@@ -162,7 +162,7 @@ function TableView({ table, tables, names }: { table: TableDescription; tables: 
             label="Table"
             value={table.name}
             options={names}
-            onChange={(table) => replaceHash(href("air", { table }))}
+            onChange={(table) => replaceHash("air", href("air", { table }))}
           />
           {(source.parameter || source.declaration || choices.length > 1) && parameter && (
             <Select

@@ -35,7 +35,7 @@ export function SqlPage() {
     view.value = linked ? "Chart" : "Table";
   }, [JSON.stringify(params)]);
   useEffect(() => {
-    if (q !== undefined && q !== statement.value) replaceHash(href("sql"));
+    if (q !== undefined && q !== statement.value) replaceHash("sql", href("sql"));
   }, [statement.value]);
 
   const actions = (
@@ -84,7 +84,7 @@ async function share(): Promise<string> {
   const settings =
     current.state === "done" ? settingsFor(current.result.columns, chartSettings.value) : chartSettings.value;
   const chart = view.value === "Chart" ? settings : null;
-  replaceHash(href("sql", { q: statement.value, tz: timeZone.value, ...toParams(chart) }));
+  replaceHash("sql", href("sql", { q: statement.value, tz: timeZone.value, ...toParams(chart) }));
   const isLocal = /^(localhost|127\.[\d.]+|\[::1])$/.test(location.hostname);
   const link = `a link to this ${chart ? "chart" : "statement"}.${isLocal ? " It opens only on this computer." : ""}`;
   try {
