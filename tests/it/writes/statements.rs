@@ -55,6 +55,18 @@ fn repeated_change_returns_its_first_outcome_on_the_next_leader() {
 }
 
 #[test]
+fn tag_is_dropped_from_the_key_unless_rows_would_merge() {
+    let mut cluster = LiveCluster::start(&["a"], 0);
+    cluster.write("a", &[("t,sensor=x n=1i", 0), ("t,sensor=x,rom=r n=2i", 0), ("t,sensor=x,rom=r n=3i", 1)]);
+    let failure = execute(&mut cluster, "a", "ALTER TABLE t DROP COLUMN rom").unwrap_err();
+    assert!(failure.message.contains("1 row would have the same key"), "{failure}");
+    assert_eq!(execute(&mut cluster, "a", "DELETE FROM t WHERE n = 2"), Ok(1));
+    assert_eq!(execute(&mut cluster, "a", "ALTER TABLE t DROP COLUMN rom"), Ok(0));
+    cluster.write("a", &[("t,sensor=x n=4i", 1), ("t,sensor=x n=5i", 2)]);
+    assert_eq!(cluster.query("a", "SELECT sensor, n FROM t").unwrap(), "x|1 x|4 x|5");
+}
+
+#[test]
 fn log_restores_neither_deleted_rows_nor_dropped_columns() {
     let mut cluster = LiveCluster::start(&["a"], 0);
     cluster.write("a", &[("t,sensor=x n=1i,old=1i", 0), ("t,sensor=x n=2i,old=1i", 1)]);

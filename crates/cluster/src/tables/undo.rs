@@ -216,6 +216,8 @@ impl RevertedColumns {
         (schema.granularity, schema.has_unique_key) == (current.granularity, current.has_unique_key)
             && schema.time_column().and_then(|column| sources[column]) == current.time_column()
             && (!schema.has_unique_key || current.series_key.iter().all(is_key))
+            // A later row without a dropped key column could not be matched with the row that it has updated.
+            && (!schema.has_unique_key || schema.series_key.iter().all(|key| sources[*key].is_some()))
     }
 }
 

@@ -157,6 +157,7 @@ pub fn alter(
             }
             ColumnChange::Drop { name, .. } => {
                 let index = find(name)?;
+                converts_key |= definition.series_key.contains(&index);
                 drop_column(&mut definition, index)?;
                 values.remove(index);
                 rewrites = true;
@@ -194,10 +195,9 @@ fn forget_layout_of(definition: &mut TableDefinition, index: usize) {
 
 fn drop_column(definition: &mut TableDefinition, index: usize) -> Result<(), SqlError> {
     let ColumnDef { name, role, .. } = &definition.columns[index];
-    if *role == ColumnRole::Time || (definition.has_unique_key && definition.series_key.contains(&index)) {
-        return Err(format!(
-            "cannot drop {name:?}, which is the time column or in the key; copy the other columns with CREATE TABLE … AS"
-        ).into());
+    if *role == ColumnRole::Time {
+        let remedy = "copy the other columns with CREATE TABLE … AS";
+        return Err(format!("cannot drop {name:?}, which is the time column; {remedy}").into());
     }
     forget_layout_of(definition, index);
     definition.columns.remove(index);
