@@ -45,7 +45,7 @@ def test_tokens_work_with_their_roles_and_after_a_restart(service):
     assert write("device", b"air,sensor=a pm25=7") == 204
     assert write("device", b"other,sensor=a pm25=7") == 403
     assert write("admin", b"air,sensor=b pm25=7") == 403
-    remotely("device", "DELETE FROM air WHERE sensor = 'a'", code=2, message="may not run DELETE")
+    remotely("device", "DELETE FROM air WHERE sensor = 'a'", code=2, message="may not read")
     assert service.run("sql", "SELECT sensor FROM air") == "sensor\na"
     remotely("admin", "DELETE FROM air WHERE sensor = 'a'")
     assert service.run("sql", "SELECT count(*) AS n FROM air") == "n\n0"

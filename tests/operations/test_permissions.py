@@ -45,7 +45,21 @@ class Permissions(ClientTest):
         for edit in ["remove", "log"], ["rename", "log", "other"], ["retain", "log", "9999d"]:
             self.assert_denied(sensor, "table", *edit)
         self.cluster.run("import", "log.csv", "--table", "log", OVERLAY_TOKEN=sensor)
-        self.assertEqual(self.http("query", sensor, "SELECT sum(value) AS n FROM log"), (200, "n\n3\n"))
+        with self.postgres(sensor).cursor().copy("COPY log FROM STDIN CSV HEADER") as copy:
+            copy.write(reading(4, 1))
+        self.assertEqual(self.http("query", self.writer, "SELECT sum(value) AS n FROM log"), (200, "n\n4\n"))
+
+    def test_append_token_reads_nothing(self):
+        device = self.cluster.token("device", "append")
+        self.assertEqual(self.http("tables/homes", self.writer, "time,owner\n2020-08-01T00:00:00Z,alice\n")[0], 200)
+        # The statistics of a partition list its strings.
+        self.assertIn("alice", str(self.grpc("Tables/ListTables", self.writer)))
+        self.assertNotIn("alice", str(self.grpc("Tables/ListTables", device)))
+        self.assertNotIn("homes", str(self.grpc("Overlay/GetStatus", device)))
+        for sql, values in ("SELECT * FROM homes", None), ("SELECT * FROM homes WHERE owner = %s", ["alice"]):
+            self.assertRaises(psycopg.errors.InsufficientPrivilege, self.postgres(device).execute, sql, values)
+        self.cluster.run("sql", "SELECT * FROM homes", code=2, message="may not read", OVERLAY_TOKEN=device)
+        self.assert_denied(device, "table", "history", "homes")
 
     def test_undo_needs_the_role_and_the_table_and_names_its_token(self):
         self.assertEqual(self.http("tables/undone", self.writer, reading(0, 1))[0], 200)

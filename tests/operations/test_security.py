@@ -31,8 +31,11 @@ from pyarrow import flight
 
 POLICY = re.findall(r'\("(/[^"]*)", (\w+)\)', (PROJECT / "crates/transport/src/access_policy.rs").read_text())
 ROLES = ["read", "append", "write", "admin"]
+READERS = ["read", "write", "admin"]
+#: The methods of readers that an upload needs too.
+UPLOAD_METHODS = ("/GetStatus", "/ListTables", "/Handshake", "/DoPut")
 #: The credentials that each permission admits, as in docs/operate/access.md.
-ADMITTED = {"Status": ROLES, "Read": ROLES, "Append": ROLES[1:], "Write": ROLES[2:], "Admin": ROLES[3:], "Peer": []}
+ADMITTED = {"Status": READERS, "Read": READERS, "Append": ROLES[1:], "Write": ROLES[2:], "Admin": ROLES[3:], "Peer": []}
 PORTS = ["address", "http_address", "postgres_address"]
 
 
@@ -92,7 +95,8 @@ class Security(unittest.TestCase):
         for path, permission in POLICY:
             for name, token in self.tokens.items():
                 expected = None
-                if name not in ADMITTED.get(permission, self.tokens):
+                is_upload = name == "append" and path.endswith(UPLOAD_METHODS)
+                if name not in ADMITTED.get(permission, self.tokens) and not is_upload:
                     expected = "CLUSTER_KEY" if permission == "Peer" else "FORBIDDEN" if name in ROLES else "ACCESS_TOKEN"
                 # An invalid message and a GET pass the policy, but change nothing.
                 if re.match(r"/\w+\.", path):

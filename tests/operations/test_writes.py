@@ -99,11 +99,11 @@ class Protocols(ClientTest):
         self.assertEqual(self.rows("SELECT n FROM h"), [(3,)])
 
     def test_roles_and_restricted_tokens(self):
-        for role in "read", "append":
+        for role, refusal in ("read", "may not run DELETE"), ("append", "may not read"):
             token = self.cluster.token(role, role)
             sql = "DELETE FROM readings"
             self.assertEqual(self.http("query", token, sql)[0], 403)
-            self.cluster.run("sql", sql, code=2, message="may not run DELETE", OVERLAY_TOKEN=token)
+            self.cluster.run("sql", sql, code=2, message=refusal, OVERLAY_TOKEN=token)
             self.assertRaises(psycopg.errors.InsufficientPrivilege, self.postgres(token).execute, sql)
             self.assertRaisesRegex(overlay_client.OverlayError, "may not", self.python(token).sql, sql)
             for node in "AC":

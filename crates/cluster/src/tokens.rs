@@ -18,12 +18,12 @@ pub const TOKENS_MAX: usize = 10_000;
 /// How long an expired token stays listed: 30 days.
 const EXPIRED_RETENTION_S: u64 = 30 * 86_400;
 
-/// The permission level of a token. Each level includes the ones before it.
+/// The permission level of a token. Each level includes the ones before it, except that `Append` cannot read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum AccessRole {
     Read,
-    /// Adds rows and creates tables, but cannot change or remove anything that exists.
+    /// Adds rows and creates tables, but cannot read, change or remove anything that exists.
     Append,
     Write,
     Admin,

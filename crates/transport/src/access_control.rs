@@ -134,7 +134,7 @@ pub async fn not_found(request: Request) -> Response {
 }
 
 impl AccessControl {
-    /// Checks the read permission in a protocol other than HTTP.
+    /// Identifies a caller in a protocol other than HTTP. Each query must also pass [`Principal::check_read`].
     pub async fn authorize_reader(&self, caller: &Caller, token: Option<&str>) -> Result<Principal, Failure> {
         match (&self.authenticator, caller.host) {
             (Some(authenticator), _) => authenticator.verify(token).await.map(Principal::Token),
@@ -281,6 +281,9 @@ async fn authorize_token(
     }
     require(role)?;
     let path = head.uri.path();
+    if role == AccessRole::Read && token.role == AccessRole::Append && !access_policy::is_needed_for_uploads(path) {
+        return Err(Principal::Token(token).deny("read"));
+    }
     if !token.tables.is_unrestricted() && !access_policy::is_table_scoped(path) {
         return Err(Principal::Token(token).deny(&format!("use {path}, which concerns all tables")));
     }

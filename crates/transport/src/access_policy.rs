@@ -14,10 +14,10 @@ use Permission::{Admin, Append, Join, Peer, Public, Read, Status, Write};
 pub enum Permission {
     /// Health checks, API descriptions, the console's files and published tables. Granted to every caller.
     Public,
-    /// Status and metrics. Requires a token of any role; without authentication, granted to every caller.
+    /// Status and metrics. Requires a read, write or admin token; without authentication, granted to every caller.
     Status,
-    /// Queries, rows and table metadata. Requires a token of any role; without authentication, granted to hosts of the
-    /// cluster. A token other than an administrator's reaches only the results of its team.
+    /// Queries, rows and table metadata. Requires a read, write or admin token; without authentication, granted to
+    /// hosts of the cluster. A token other than an administrator's reaches only the results of its team.
     Read,
     /// Uploads. Requires an append, write or admin token. The Leader checks what the upload would change.
     Append,
@@ -188,6 +188,15 @@ const TABLE_SCOPED_PATHS: &[&str] = &[
     "/api/v1/status",
 ];
 
+/// The paths of readers that an upload needs too. Their handlers show no rows to an append token, which is denied all
+/// other paths of readers.
+const UPLOAD_PATHS: &[&str] = &[
+    "/overlay.v1.Overlay/GetStatus",
+    "/overlay.v1.Tables/ListTables",
+    "/arrow.flight.protocol.FlightService/Handshake",
+    "/arrow.flight.protocol.FlightService/DoPut",
+];
+
 /// The kind of API that a path belongs to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ApiKind {
@@ -205,6 +214,11 @@ pub fn lookup(path: &str) -> Option<(ApiKind, Permission)> {
 /// Returns whether a token that is restricted to some tables may use this path.
 pub fn is_table_scoped(path: &str) -> bool {
     TABLE_SCOPED_PATHS.iter().any(|pattern| matches(pattern, path)) || is_line_protocol(path)
+}
+
+/// Returns whether an append token may use this path, although it has the permission `Status` or `Read`.
+pub fn is_needed_for_uploads(path: &str) -> bool {
+    UPLOAD_PATHS.contains(&path)
 }
 
 /// Returns whether the path serves the clients of InfluxDB. Only these paths accept the cluster key in the place of a

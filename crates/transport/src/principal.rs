@@ -57,6 +57,22 @@ impl Principal {
         }
     }
 
+    /// Returns whether the principal may read rows. An append token may not, because it is stored in devices and
+    /// travels without TLS.
+    pub fn may_read(&self) -> bool {
+        self.role() != AccessRole::Append
+    }
+
+    /// Fails with `FORBIDDEN`, and logs that, unless the principal may read rows.
+    pub fn check_read(&self) -> Result<(), Failure> {
+        if self.may_read() { Ok(()) } else { Err(self.deny("read")) }
+    }
+
+    /// Returns whether the principal has a token that is restricted to some tables.
+    pub fn is_restricted(&self) -> bool {
+        self.token().is_some_and(|token| !token.tables.is_unrestricted())
+    }
+
     /// Returns whether the principal may use `table`, as far as its role allows. The entries of alerts and
     /// publications are for administrators.
     pub fn may_use(&self, table: &str) -> bool {
@@ -111,15 +127,15 @@ impl Principal {
         Ok(spec)
     }
 
-    /// Removes the tables that the principal may not use from a status.
+    /// Removes the tables that the principal may not read from a status.
     pub fn restrict_status(&self, mut status: NodeStatus) -> NodeStatus {
-        status.partitions.retain(|partition| self.may_use(&partition.table));
+        status.partitions.retain(|partition| self.may_read() && self.may_use(&partition.table));
         NodeStatus { unassigned_days: self.restrict_days(status.unassigned_days), ..status }
     }
 
-    /// Removes the entries that name a table which the principal may not use.
+    /// Removes the entries that name a table which the principal may not read.
     pub fn restrict_days(&self, mut days: Vec<UnassignedDays>) -> Vec<UnassignedDays> {
-        days.retain(|days| days.table.iter().all(|table| self.may_use(table)));
+        days.retain(|days| self.may_read() && days.table.iter().all(|table| self.may_use(table)));
         days
     }
 

@@ -39,6 +39,15 @@ pub fn server(tables: Arc<dyn TableService>, objects: Arc<dyn ObjectService>) ->
         .max_encoding_message_size(MESSAGE_BYTES_MAX)
 }
 
+/// Removes what describes the rows of a table, such as the values in its statistics. An upload needs only the rest.
+fn remove_contents(entry: &mut TableEntry) {
+    entry.superseded.clear();
+    entry.receipts.clear();
+    if let Some(version) = &mut entry.version {
+        version.partitions.clear();
+    }
+}
+
 /// Exposes a [`TableService`] and an [`ObjectService`] as the generated gRPC service.
 pub struct TableAdapter(Arc<dyn TableService>, Arc<dyn ObjectService>);
 
@@ -50,6 +59,10 @@ impl Tables for TableAdapter {
         &self,
         request: Request<wire::TableListRequest>,
     ) -> Result<Response<Self::ListTablesStream>, Status> {
+        // A backup must fail instead of finding no partitions.
+        if request.get_ref().require_current || request.get_ref().with_history {
+            Principal::of(request.extensions()).check_read().map_err(to_status)?;
+        }
         if request.get_ref().require_current {
             self.0.confirm_current(Principal::of(request.extensions())).await.map_err(to_status)?;
         }
@@ -61,6 +74,10 @@ impl Tables for TableAdapter {
                 entries.iter().filter(|(_, entry)| entry.version.is_some()).map(|(name, _)| name.clone()).collect();
             entries.retain(|(name, _)| existing.contains(name));
             entries.iter_mut().for_each(|(_, entry)| entry.history = History::default());
+        }
+        if !Principal::of(request.extensions()).may_read() {
+            entries.retain(|(_, entry)| entry.view().is_none());
+            entries.iter_mut().for_each(|(_, entry)| remove_contents(entry));
         }
         let entries = entries.into_iter().map(|entry| Ok(entry_to_wire(entry)));
         Ok(Response::new(stream::iter(entries).boxed()))

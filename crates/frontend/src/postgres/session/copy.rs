@@ -62,7 +62,7 @@ impl Session<'_> {
     /// Appends the rows that the client sends to a table, all or none. Returns their number.
     pub(super) async fn copy_from(&mut self, copy: &CopyFrom) -> Result<usize> {
         let principal = self.authorize_write().await?;
-        let schema = self.plan(&copy.columns_query, false).await?;
+        let schema = self.plan_as(&principal, &copy.columns_query, false).await?;
         if !schema.fields().iter().enumerate().all(|(index, field)| schema.index_of(field.name()).ok() == Some(index)) {
             return Err(Error::new(error::SYNTAX_ERROR, "COPY lists a column more than once"));
         }

@@ -361,6 +361,12 @@ impl Session<'_> {
     /// Returns the schema of a query's result, or of its parameters, without computing rows.
     async fn plan(&mut self, sql: &str, parameters_only: bool) -> Result<SchemaRef> {
         let principal = self.login.authorize().await?;
+        principal.check_read()?;
+        self.plan_as(&principal, sql, parameters_only).await
+    }
+
+    /// Like [`Session::plan`], also for a principal that may only append.
+    async fn plan_as(&mut self, principal: &Principal, sql: &str, parameters_only: bool) -> Result<SchemaRef> {
         let query = principal.restrict_query(QuerySpec { limit: Some(0), parameters_only, ..self.query_spec(sql)? });
         Ok(self.open(query).await?.schema())
     }
@@ -395,7 +401,9 @@ impl Session<'_> {
 
     /// Starts a query, and warns if its result is possibly stale.
     async fn open_query(&mut self, sql: &str) -> Result<Cursor> {
-        let query = self.login.authorize().await?.restrict_query(self.query_spec(sql)?);
+        let principal = self.login.authorize().await?;
+        principal.check_read()?;
+        let query = principal.restrict_query(self.query_spec(sql)?);
         let cursor = self.open(query).await?;
         if let Some(reason) = cursor.stale() {
             self.socket.send(error::warning(&stale_warning(reason)))?;
