@@ -61,6 +61,25 @@ class Permissions(ClientTest):
         self.cluster.run("sql", "SELECT * FROM homes", code=2, message="may not read", OVERLAY_TOKEN=device)
         self.assert_denied(device, "table", "history", "homes")
 
+    def test_append_token_does_not_hide_or_control_views(self):
+        cluster = self.cluster
+        device = cluster.token("box", "append")
+
+        def write(lines):
+            return cluster.http(cluster.state("C"), "/write?precision=s", device, lines)
+
+        early = ["air_hourly,sensor=a value=1", "air_flags,sensor=a low_battery=true", "places,sensor=a lat=48.1,lon=9.1"]
+        self.assertEqual(write("\n".join(f"{line} 1596240000" for line in [*early, "air,sensor=a pm25=12.5"]))[0], 204)
+        self.assertEqual(self.http("tables/air_daily", device, reading(0, 1))[0], 403)
+        cluster.run(*"table declare air --site sensor --value pm25 --sites places".split())
+        for table in "air_hourly", "air_flags", "air_current_aqi", "places":
+            status, text = write(f"{table},sensor=a value=2 1596240060\nrain_daily,of={table} mm=1 1596240060")
+            self.assertEqual((status, json.loads(text)["lines_rejected"]), (400, 1), table)
+        self.assertEqual(self.http("tables/places", device, "time,sensor,lat,lon\n2020-08-02T00:00:00Z,b,1.5,1.5\n")[0], 403)
+        for table, value in ("air_hourly", 12.5), ("air_daily", 12.5), ("air_hourly_1", 1):
+            self.assertEqual(self.postgres(self.writer).execute(f"SELECT value FROM {table}").fetchall(), [(value,)])
+        self.assertEqual(self.http("query", self.writer, "SELECT count(*) AS n FROM rain_daily"), (200, "n\n4\n"))
+
     def test_undo_needs_the_role_and_the_table_and_names_its_token(self):
         self.assertEqual(self.http("tables/undone", self.writer, reading(0, 1))[0], 200)
         for token in self.cluster.token("undoer", "append"), self.restricted:

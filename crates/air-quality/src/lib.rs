@@ -7,6 +7,7 @@
 //!   `series_layout` and `sql_layout` present each kind of table as readings, and `lookups` adds its flags and sites.
 //! - [`declare`] and [`flag_command`] are the logic of `overlay table declare` and `overlay flag`.
 //! - [`monitoring`] has the statements of the alert templates and of the public page.
+//! - [`reserved_names`] recognizes the names of a table's views and flags, which devices may not take.
 //! - `import_select` evaluates the statements of presets for the importer.
 //! - `range_query` translates the filters of `overlay query` into a query on a table.
 //! - `wide` turns the parameters of a result into columns.
@@ -26,6 +27,7 @@ mod names;
 mod nowcast;
 mod nowcast_arguments;
 mod range_query;
+pub mod reserved_names;
 mod scalar;
 mod series_layout;
 mod sql_layout;

@@ -8,9 +8,12 @@ use crate::table::{ColumnDef, ColumnRole, TableDefinition, TableSchema};
 /// The maximum number of rules of a table. Every query of a view reads them all.
 pub const RULES_MAX: u64 = 10_000;
 
+/// The text that follows a table's name in the name of the table with its rules.
+pub const SUFFIX: &str = "_flags";
+
 /// Returns the name of the table that has the rules of `table`. All versions, `NAME@…`, share the current rules.
 pub fn table_name(table: &str) -> String {
-    format!("{}_flags", table.split_once('@').map_or(table, |(name, _)| name))
+    format!("{}{SUFFIX}", table.split_once('@').map_or(table, |(name, _)| name))
 }
 
 /// Returns the schema of a new table. It has no time column, so every node stores it.

@@ -1,11 +1,12 @@
 //! The access decisions that depend on the catalog or on the effect of a write.
 
-use overlay_cluster::tables::{PartitionWrite, TableVersion};
+use overlay_air_quality::reserved_names::{has_views, owner};
+use overlay_cluster::tables::{PartitionWrite, TableCatalog, TableVersion};
 use overlay_cluster::tokens::AccessRole;
-use overlay_core::TableSchema;
 use overlay_core::api::failure::Failure;
 use overlay_core::plural::plural;
 use overlay_core::table::SchemaError;
+use overlay_core::{TableSchema, flags};
 use overlay_membership::context::NodeContext;
 use overlay_membership::token_authority::check_valid;
 use overlay_transport::authentication::valid_token;
@@ -22,6 +23,49 @@ pub fn authorize(node: &NodeContext, token_hash: Option<&str>, table: &str) -> R
 /// Fails if the caller's token is no longer valid. Call it when a majority has confirmed that the tokens are current.
 pub fn check_token(node: &NodeContext, caller: &Principal) -> Result<(), Failure> {
     caller.token().map_or(Ok(()), |token| check_valid(node, token))
+}
+
+/// Fails if the caller may only append, and the table `name` would hide a view of another table or control its rows.
+pub fn check_views_unaffected(
+    node: &NodeContext,
+    catalog: &TableCatalog,
+    caller: &Principal,
+    name: &str,
+) -> Result<(), Failure> {
+    if caller.role() >= AccessRole::Write {
+        return Ok(());
+    }
+    let deny = |reason: String| Err(caller.deny(&format!("write to {name}, which {reason}")));
+    // A table has several entries during a conflict.
+    let schemas = |table: &str| catalog.entries(table).iter().filter_map(|entry| Some(&entry.current()?.schema));
+    if let Some(table) = owner(name) {
+        let is_configured = node.membership.config().datasets.iter().any(|dataset| dataset.table == table);
+        let has_rules = name.ends_with(flags::SUFFIX) && schemas(name).any(|schema| flags::check(schema).is_ok());
+        if is_configured || has_rules || schemas(table).any(has_views) {
+            return deny(format!("is reserved for the views of {table}"));
+        }
+    }
+    for (table, entries) in catalog.iter() {
+        let mut versions = entries.iter().filter_map(|entry| entry.current());
+        if versions.any(|version| version.schema.sites_table() == Some(name)) && table != name {
+            return deny(format!("describes the sites of {table}"));
+        }
+    }
+    Ok(())
+}
+
+/// Like [`check_views_unaffected`], but also rejects a new table that would affect views which are declared later. Line
+/// protocol may create such a table, because a device cannot choose another name; `overlay table declare` renames it.
+pub fn check_upload_name(
+    node: &NodeContext,
+    catalog: &TableCatalog,
+    caller: &Principal,
+    name: &str,
+) -> Result<(), Failure> {
+    if caller.role() < AccessRole::Write && owner(name).is_some() && catalog.current_version(name).is_none() {
+        return Err(caller.deny(&format!("create {name}, whose suffix is reserved for views")));
+    }
+    check_views_unaffected(node, catalog, caller, name)
 }
 
 /// Returns the schema after an append. A caller that may only append does not decide how later files are read.
@@ -45,6 +89,9 @@ pub fn replacing_schema(
     replaced: Option<&TableVersion>,
     incoming: &TableSchema,
 ) -> Result<TableSchema, Failure> {
+    if caller.role() < AccessRole::Write && incoming.declaration.is_some() {
+        return Err(caller.deny("declare a table"));
+    }
     let replaced = replaced.map(|version| &version.schema);
     // The views reveal the columns of that table.
     if let Some(sites) = incoming.sites_table()

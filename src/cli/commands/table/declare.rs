@@ -2,7 +2,9 @@
 
 use clap::Args;
 use overlay_air_quality::declare::{self, Options};
+use overlay_air_quality::reserved_names::{is_measurement, owner};
 use overlay_client::Client;
+use overlay_cluster::tables::TableEntry;
 use overlay_import::Stamp;
 use overlay_transport::services::TableEdit;
 
@@ -86,7 +88,26 @@ pub async fn run(client: &Client, args: DeclareArgs) -> Result<Exit, CliError> {
     let declaration = options.declare(&name, schema, sites).map_err(|message| CliError::new(Exit::USAGE, message))?;
     let assumptions = declare::assumptions(&declaration, schema);
     let outcome = format!("has the views {name}_sites, {name}_hourly and {name}_daily");
+    let sites_table = declaration.sites.as_ref().map(|sites| sites.table.clone());
     edit(client, &name, TableEdit::Declare(Some(Box::new(declaration))), &outcome).await?;
+    rename_measurements(client, &name, sites_table.as_deref()).await?;
     eprintln!("{assumptions}");
     Ok(Exit::OK)
+}
+
+/// Renames the tables that devices have created under the names of the views or the flags of `declared`. Call it after
+/// declaring that table, when devices can no longer create them.
+async fn rename_measurements(client: &Client, declared: &str, sites_table: Option<&str>) -> Result<(), CliError> {
+    let entries = fetch_entries(client).await?;
+    let is_measured = |entry: &TableEntry| entry.current().is_some_and(|version| is_measurement(&version.schema));
+    for (name, entry) in &entries {
+        if owner(name) != Some(declared) || sites_table == Some(name.as_str()) || !is_measured(entry) {
+            continue;
+        }
+        let mut candidates = (1..=entries.len()).map(|number| format!("{name}_{number}"));
+        let Some(new_name) = candidates.find(|free| entries.iter().all(|(taken, _)| taken != free)) else { continue };
+        let outcome = format!("is renamed to {new_name}, because the views of {declared} need its name");
+        edit(client, name, TableEdit::Rename(new_name), &outcome).await?;
+    }
+    Ok(())
 }

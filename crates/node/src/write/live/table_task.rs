@@ -31,7 +31,7 @@ use super::points::{FittedRows, extended_schema, is_keyed_by_time};
 use super::tail::{Segment, Tails};
 use super::{CELLS_MAX, CHECK_INTERVAL, LiveTables, cell_count, convert, propagate_panic};
 use crate::write::maintenance::reconciler::Reconciler;
-use crate::write::permissions::authorize;
+use crate::write::permissions::{authorize, check_views_unaffected};
 use crate::write::queues::{Queue, QueuedWrite, Request, RowWrite, changed_meanwhile};
 use crate::write::writer::{JobSize, TableWriter};
 
@@ -280,6 +280,18 @@ impl TableTask {
                     continue;
                 }
             };
+            if let Err(failure) = check_views_unaffected(&self.writer.node, &catalog, &caller, &self.queue.table) {
+                // After a denial of the whole request, a collector would repeat it instead of sending newer lines.
+                let all =
+                    RejectedRows { rows: (0..to_u32(rows.num_rows())).collect(), reason: failure.message.clone() };
+                let is_upload = upload_schema.is_some();
+                queued.reply(if is_upload {
+                    Err(failure)
+                } else {
+                    Ok(RowOutcome { is_declined: false, rejected: vec![all] })
+                });
+                continue;
+            }
             if upload_schema.is_none() {
                 match extended_schema(schema.as_ref(), rows) {
                     Ok(extended) => schema = Some(extended),

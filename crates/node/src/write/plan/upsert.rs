@@ -14,7 +14,7 @@ use overlay_transport::principal::Principal;
 use overlay_transport::services::TableWrite;
 
 use super::rewriter::{Rewriter, SMALL_PARTITION_ROWS, count_rows, ids};
-use crate::write::permissions::{check_effect, permitted_schema, replacing_schema};
+use crate::write::permissions::{check_effect, check_upload_name, permitted_schema, replacing_schema};
 use crate::write::transaction::{Plan, Transaction};
 use crate::write::workspace::Workspace;
 use crate::write::writer::TableWriter;
@@ -40,6 +40,7 @@ pub async fn plan<'a>(
     if request.schema.is_view() {
         return Err(writer.invalid_request(not_a_table_message(&request.name)).with_state(SqlState::WrongObjectType));
     }
+    check_upload_name(&writer.node, catalog, caller, &request.name)?;
     let current = transaction.version()?;
     let entry = catalog.entry(&request.name);
     let appended = current.filter(|_| !request.replace);
