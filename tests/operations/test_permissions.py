@@ -110,17 +110,54 @@ class Permissions(ClientTest):
 
     def test_views_do_not_reveal_other_tables(self):
         owner = self.postgres(self.writer)
-        reader = self.postgres(self.cluster.token("viewer", "write", "green", "--table", "mine,allowed,leaky,stolen"))
-        for name, table in ("allowed", "mine"), ("leaky", "readings"), ("unnamed", "mine"):
+        reader = self.postgres(self.cluster.token("viewer", "write", "green", "--table", "mine,allowed,granted,stolen"))
+        for name, table in ("allowed", "mine"), ("granted", "readings"), ("unnamed", "mine"):
             owner.execute(f"CREATE VIEW {name} AS SELECT count(*) > 0 AS has_rows FROM {table}")
             self.addCleanup(owner.execute, f"DROP VIEW {name}")
             # This fills the caches of plans and results.
             self.assertEqual(owner.execute(f"SELECT * FROM {name}").fetchall(), [(True,)])
-        self.assertEqual(reader.execute("SELECT * FROM allowed").fetchall(), [(True,)])
-        for sql in "SELECT * FROM leaky", "SELECT * FROM unnamed", "CREATE VIEW stolen AS SELECT * FROM readings":
+        self.assertEqual(reader.execute("SELECT * FROM allowed, granted").fetchall(), [(True, True)])
+        for sql in [
+            "SELECT * FROM granted, readings",
+            "SELECT * FROM unnamed",
+            "CREATE VIEW stolen AS SELECT * FROM readings",
+            "CREATE OR REPLACE VIEW granted AS SELECT * FROM readings",
+        ]:
             self.assertRaisesRegex(psycopg.Error, "does not exist", reader.execute, sql)
         for sql in "DROP VIEW unnamed", "CREATE VIEW other AS SELECT 1":
             self.assertRaisesRegex(psycopg.Error, "may not", reader.execute, sql)
+
+    def test_token_for_a_view_reads_only_its_rows(self):
+        cluster = self.cluster
+        lines = "town,sensor=1 pm25=5 1596240000\ntown,sensor=neighbour pm25=6 1596240000"
+        self.assertEqual(cluster.http(cluster.state("C"), "/write?precision=s", self.writer, lines)[0], 204)
+        cluster.run(*"table declare town --site sensor --value pm25".split())
+        owner = self.postgres(self.writer)
+        for name, query in [
+            ("everyone", "SELECT * FROM town"),
+            ("own", "SELECT * FROM everyone WHERE sensor LIKE '_'"),
+            ("own_hours", "SELECT value FROM town_hourly WHERE site_id = '1'"),
+        ]:
+            owner.execute(f"CREATE VIEW {name} AS {query}")
+            self.addCleanup(owner.execute, f"DROP VIEW {name}")
+        token = cluster.token("volunteer", "read", "green", "--table", "own,own_hours")
+        volunteer = self.postgres(token)
+        # Both conditions of the last statement would fail for the neighbour's row.
+        for sql in "SELECT pm25 FROM own", "SELECT * FROM own_hours", "SELECT pm25 FROM own WHERE 1 / (6 - pm25::int) = sensor::int":
+            self.assertEqual(volunteer.execute(sql).fetchall(), [(5,)], sql)
+        for other in "town", "everyone", "town_hourly", '"town@1"', "town AS OF TIMESTAMP '2020-08-02'":
+            self.assertRaisesRegex(psycopg.Error, "does not exist", volunteer.execute, f"SELECT 1 FROM own, own_hours, {other}")
+        self.assertRaisesRegex(psycopg.Error, "needs a token", volunteer.execute, "EXPLAIN SELECT * FROM own")
+        with self.assertRaisesRegex(pa.ArrowException, "a direct read can only"):
+            self.flight().get_flight_info(statement("SELECT * FROM own"), call_options(token, (b"overlay-direct-rows", b"100000")))
+
+        daily = cluster.token("daily", "read", "green", "--table", "town_daily")
+        self.assertEqual(self.postgres(daily).execute("SELECT sum(value) FROM town_daily(hours_min => 1)").fetchall(), [(11,)])
+        self.assertRaisesRegex(psycopg.Error, "does not exist", self.postgres(daily).execute, "SELECT 1 FROM town_daily, town_hourly")
+        for reader, names in (token, ["own", "own_hours"]), (daily, ["town_daily"]):
+            self.assertEqual(sorted(table["name"] for table in json.loads(self.http("tables", reader)[1])), names)
+            listed = self.postgres(reader).execute("SELECT table_name FROM information_schema.tables WHERE table_schema = 'public'")
+            self.assertEqual(sorted(name for (name,) in listed), names)
 
     def test_copy_needs_the_role_and_the_table(self):
         reader = self.cluster.token("copier", "read")

@@ -30,8 +30,10 @@ impl PinnedPartition {
 pub struct PinnedTable {
     /// The name by which queries refer to the table.
     pub name: Arc<str>,
-    /// The name of a [hidden](Self::is_hidden) table that the built-in views of other tables still read.
+    /// The name of a [hidden](Self::is_hidden) table or view that other views still read.
     pub supporting_name: Option<Arc<str>>,
+    /// The built-in views of a hidden table that queries may read nevertheless.
+    pub granted_views: Vec<String>,
     pub schema: TableSchema,
     /// Whether a range query that names no table reads this one.
     pub is_default: bool,
@@ -59,6 +61,7 @@ impl PinnedTable {
         PinnedTable {
             name: name.into(),
             supporting_name: None,
+            granted_views: Vec::new(),
             schema,
             is_default: false,
             version: None,
@@ -70,6 +73,12 @@ impl PinnedTable {
     /// Returns whether this is a placeholder without a name, which queries can neither list nor read.
     pub fn is_hidden(&self) -> bool {
         self.name.is_empty()
+    }
+
+    /// Returns the table as the query of a stored view sees it: under its supporting name, if it has one.
+    pub fn revealed(&self) -> PinnedTable {
+        let name = Arc::clone(self.supporting_name.as_ref().unwrap_or(&self.name));
+        PinnedTable { name, ..self.clone() }
     }
 
     /// Returns whether this is the current version of a table that is visible and stores rows.

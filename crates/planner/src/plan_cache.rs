@@ -4,8 +4,8 @@
 //! tables, which are compared on every hit. Partitions, statistics and replicas come from the table provider, which
 //! each query binds to its own copy of the plan (`bind_tables`). A cached plan therefore stays valid when the manifest
 //! changes. Plans that depend on the current time are not cached, because the optimizer folds calls such as `now()`
-//! into constants. Neither are plans that read a built-in view, which a new table could shadow. The query of a stored
-//! view is a part of its schema.
+//! into constants. Neither are plans that read a built-in view, which a new table could shadow, or a table that is hidden
+//! from the statement. The query of a stored view is a part of its schema.
 //!
 //! The cache holds at most [`PLANS_MAX`] plans and [`PLANS_BYTES_MAX`] bytes, for statements of up to
 //! [`CACHED_SQL_BYTES_MAX`] bytes.

@@ -55,6 +55,7 @@ use crate::string_views::{with_dictionaries, with_views};
 use crate::tables::query_tables::QueryTables;
 use crate::tables::series_view::has_series_view;
 use crate::tables::table_query::TableQuery;
+use crate::views::grants;
 use crate::views::stored::{ViewPlanner, with_built_in};
 
 pub use crate::error::PlanError;
@@ -403,7 +404,7 @@ impl Planner {
                             representation,
                         };
                         let views = planner.register(sql, &mut statement).await?;
-                        key = key.filter(|_| !views.has_built_in);
+                        key = key.filter(|_| !views.has_built_in && !views.has_hidden);
                         stored_views = views.stored;
                         plan_sql(&state, &self.extension.sql, &tables.names(), sql, statement).await?
                     }
@@ -474,7 +475,10 @@ impl Planner {
 
     /// Returns the metadata schemas for `tables`. They are rebuilt only when a name or a schema changes.
     fn metadata_schemas(&self, tables: &QueryTables) -> Result<Arc<MetadataSchemas>> {
-        let tables = tables.schemas();
+        let mut granted = grants::built_in_views(tables, &self.extension);
+        let mut tables = tables.schemas();
+        granted.retain(|(view, _)| tables.iter().all(|(stored, _)| stored != view));
+        tables.append(&mut granted);
         let mut cache = self.metadata_cache.lock();
         match cache.as_ref().filter(|cached| cached.tables == tables) {
             Some(cached) => Ok(Arc::clone(cached)),

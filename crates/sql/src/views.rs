@@ -34,22 +34,26 @@ pub struct ParsedView {
     pub name: Arc<str>,
     pub schema: TableSchema,
     pub statement: Statement,
+    /// The names of the tables and views in `statement`.
+    pub inputs: Vec<String>,
 }
 
 /// Returns the views among `tables` that `statement` reads, each after those that it reads itself. `sql` is the text of
-/// the statement.
+/// the statement. Only the queries of views can name a hidden view.
 ///
 /// # Errors
 /// Fails if a view reads itself or is rejected, or if the statement and its views together exceed a limit.
 pub fn resolve(sql: &str, statement: &mut Statement, tables: &[PinnedTable]) -> Result<Vec<ParsedView>, SqlRejection> {
-    let mut expansion = Expansion { tables, ..Expansion::default() };
     if tables.iter().any(|table| table.schema.is_view())
         && let Some(query) = policy::query_of(statement)
         && !referenced_views(query, tables).is_empty()
     {
-        expansion.add_statement(sql, query)?;
+        let revealed: Vec<PinnedTable> = tables.iter().map(PinnedTable::revealed).collect();
+        let mut expansion = Expansion { tables: &revealed, ..Expansion::default() };
+        expansion.add_statement(sql, query, tables)?;
+        return Ok(expansion.parsed);
     }
-    Ok(expansion.parsed)
+    Ok(Vec::new())
 }
 
 /// Returns the names of the tables and views that a query reads, including those that its stored views read.
@@ -59,13 +63,16 @@ pub fn resolve(sql: &str, statement: &mut Statement, tables: &[PinnedTable]) -> 
 pub fn names_read(sql: &str, tables: &[PinnedTable]) -> Result<Vec<String>, SqlRejection> {
     let mut statement = policy::parse(sql, tables)?;
     let views = resolve(sql, &mut statement, tables)?;
+    Ok(views.into_iter().flat_map(|view| view.inputs).chain(names_in(&mut statement)).collect())
+}
+
+/// Returns the names of the tables and views that a statement itself reads.
+fn names_in(statement: &mut Statement) -> Vec<String> {
     let mut finder = NameFinder::default();
-    for mut statement in views.into_iter().map(|view| view.statement).chain([statement]) {
-        if let Some(query) = policy::query_of(&mut statement) {
-            let _ = ast_walk::visit(&*query, &mut finder);
-        }
+    if let Some(query) = policy::query_of(statement) {
+        let _ = ast_walk::visit(&*query, &mut finder);
     }
-    Ok(finder.names)
+    finder.names
 }
 
 /// Checks that the view `name` could be read if `sql` were its query.
@@ -130,8 +137,13 @@ struct Expansion<'a> {
 }
 
 impl Expansion<'_> {
-    /// Adds a statement and the views that it reads. Returns the number of tables that it expands to.
-    fn add_statement(&mut self, sql: &str, statement: &mut ast::Statement) -> Result<u64, SqlRejection> {
+    /// Adds a statement and the views among `visible` that it reads. Returns the number of tables that it expands to.
+    fn add_statement(
+        &mut self,
+        sql: &str,
+        statement: &mut ast::Statement,
+        visible: &[PinnedTable],
+    ) -> Result<u64, SqlRejection> {
         self.bytes += sql.len();
         self.operators += policy::count_operators(sql)?;
         if self.bytes > SQL_BYTES_MAX {
@@ -140,7 +152,7 @@ impl Expansion<'_> {
         if self.operators > SQL_OPERATORS_MAX {
             return Err(SqlRejection::ViewsTooLarge(SQL_OPERATORS_MAX, "operators"));
         }
-        for view in referenced_views(statement, self.tables) {
+        for view in referenced_views(statement, visible) {
             self.add_view(view)?;
         }
         volatile_copies::check_views(statement, &self.volatile_views)?;
@@ -151,7 +163,7 @@ impl Expansion<'_> {
     fn add_query(&mut self, sql: &str) -> Result<(Statement, u64), SqlRejection> {
         match policy::parse(sql, self.tables) {
             Ok(Statement::Statement(mut query)) => {
-                let table_count = self.add_statement(sql, &mut query)?;
+                let table_count = self.add_statement(sql, &mut query, self.tables)?;
                 if volatile_copies::is_volatile(&query, &self.volatile_views) {
                     self.volatile_views.extend(self.path.last().map(|name| Ident::new(&**name)));
                 }
@@ -176,10 +188,11 @@ impl Expansion<'_> {
             return Err(SqlRejection::ViewsTooLarge(VIEWS_MAX, "views"));
         }
         self.path.push(Arc::clone(name));
-        let (statement, table_count) = self.add_query(&view.sql)?;
+        let (mut statement, table_count) = self.add_query(&view.sql)?;
         self.path.pop();
         self.table_counts.insert(name.to_string(), table_count);
-        self.parsed.push(ParsedView { name: Arc::clone(name), schema: schema.clone(), statement });
+        let inputs = names_in(&mut statement);
+        self.parsed.push(ParsedView { name: Arc::clone(name), schema: schema.clone(), statement, inputs });
         Ok(())
     }
 }
@@ -189,7 +202,7 @@ fn referenced_views<'a>(statement: &ast::Statement, tables: &'a [PinnedTable]) -
     let mut finder = NameFinder::default();
     let _ = ast_walk::visit(statement, &mut finder);
     let find = |name: &String| tables.iter().find(|table| table.schema.is_view() && *table.name == **name);
-    finder.names.iter().filter_map(find).collect()
+    finder.names.iter().filter_map(find).filter(|view| !view.is_hidden()).collect()
 }
 
 /// Collects the names that refer to the default schema.

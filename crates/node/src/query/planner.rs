@@ -16,6 +16,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use arrow::datatypes::SchemaRef;
+use overlay_air_quality::monitoring::is_table_or_view;
 use overlay_cluster::routing::forwarding::{self, Forwarding};
 use overlay_core::api::failure::Failure;
 use overlay_core::api::query_id::QueryId;
@@ -402,7 +403,7 @@ pub(crate) fn scan_context(
 }
 
 /// Replaces the tables outside `scope` by empty, hidden ones. No plan can then read them, however it refers to them.
-/// Only the built-in views of the other tables still read their flags and sites.
+/// Only views still read them: those that `scope` names, and those of its tables, which need their flags and sites.
 fn restrict_tables(tables: Arc<Vec<PinnedTable>>, scope: &TableScope) -> Arc<Vec<PinnedTable>> {
     if scope.is_unrestricted() {
         return tables;
@@ -413,11 +414,21 @@ fn restrict_tables(tables: Arc<Vec<PinnedTable>>, scope: &TableScope) -> Arc<Vec
         supporting.insert(flags::table_name(&table.name));
         supporting.extend(table.schema.sites_table().map(str::to_owned));
     }
+    let names = scope.names();
+    let granted_views = |table: &PinnedTable| -> Vec<String> {
+        names.iter().filter(|name| is_table_or_view(name, &table.name)).cloned().collect()
+    };
+    let names_view = tables.iter().any(|table| match scope.includes(&table.name) {
+        true => table.schema.is_view(),
+        false => !granted_views(table).is_empty(),
+    });
     let restrict = |table: &PinnedTable| match table.name.split_once('@').map_or(&*table.name, |(name, _)| name) {
+        "" => hidden.clone(),
         name if scope.includes(name) => table.clone(),
-        name if supporting.contains(name) => {
+        name if names_view || supporting.contains(name) => {
             let supporting_name = Some(Arc::clone(&table.name));
-            PinnedTable { name: "".into(), supporting_name, is_default: false, ..table.clone() }
+            let granted_views = granted_views(table);
+            PinnedTable { name: "".into(), supporting_name, granted_views, is_default: false, ..table.clone() }
         }
         _ => hidden.clone(),
     };

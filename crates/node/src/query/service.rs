@@ -278,9 +278,16 @@ impl QueryService {
     pub fn tables(&self, principal: &Principal) -> Vec<(String, TableSchema)> {
         let catalog = self.runner.node.membership.catalog().snapshot();
         let tables = catalog.tables().iter().filter(|table| !table.is_hidden() && !is_numbered_version(&table.name));
-        let tables = tables.filter(|table| principal.may_use(&table.name));
-        let tables = tables.map(|table| (Arc::clone(&table.name), table.schema.clone())).collect();
-        let tables = with_built_in(tables, &overlay_air_quality::extension());
+        let tables = tables.map(|table| (Arc::clone(&table.name), table.schema.clone()));
+        let (usable, others): (Vec<_>, Vec<_>) = tables.partition(|(name, _)| principal.may_use(name));
+        let extension = overlay_air_quality::extension();
+        let mut tables = with_built_in(usable, &extension);
+        // A token may name a built-in view without its table.
+        for (name, view) in with_built_in(others, &extension) {
+            if principal.may_use(&name) && tables.iter().all(|(listed, _)| *listed != name) {
+                tables.push((name, view));
+            }
+        }
         tables.into_iter().map(|(name, schema)| (name.to_string(), schema)).collect()
     }
 

@@ -136,13 +136,14 @@ pub fn issue(
     Ok(ReadyPlan { snapshot, context, plan, planning_time })
 }
 
-/// Returns the table of the statement, unless it names none, several or a stored view.
+/// Returns the table of the statement, unless it names none, several, a stored view, or a view of a hidden table.
 fn only_table<'a>(sql: &str, context: &'a QueryContext) -> Option<&'a PinnedTable> {
     let references = TableReferences::of(sql).ok()?;
     let scanned = context.coverage.table_ids();
     let is_named = |table: &PinnedTable| references.names.contains(&*table.name);
     let mut tables = TableId::enumerate(&context.tables).filter(|(id, table)| scanned.contains(id) || is_named(table));
-    tables.next().filter(|_| tables.next().is_none()).map(|(_, table)| table).filter(|table| !table.schema.is_view())
+    let (_, table) = tables.next()?;
+    (tables.next().is_none() && !table.schema.is_view() && !table.is_hidden()).then_some(table)
 }
 
 /// Sorts the partitions by the live nodes that store them. If there are none, this node serves the empty result.

@@ -1,7 +1,7 @@
 //! The access decisions that depend on the catalog or on the effect of a write.
 
 use overlay_air_quality::reserved_names::{has_views, owner};
-use overlay_cluster::tables::{PartitionWrite, TableCatalog, TableVersion};
+use overlay_cluster::tables::{PartitionWrite, TableCatalog, TableEntry, TableVersion};
 use overlay_cluster::tokens::AccessRole;
 use overlay_core::api::failure::Failure;
 use overlay_core::plural::plural;
@@ -66,6 +66,16 @@ pub fn check_upload_name(
         return Err(caller.deny(&format!("create {name}, whose suffix is reserved for views")));
     }
     check_views_unaffected(node, catalog, caller, name)
+}
+
+/// Fails if a restricted token would revert a change of a view. An earlier query may have read more than the current one.
+pub fn check_undo(caller: &Principal, name: &str, entry: Option<&TableEntry>) -> Result<(), Failure> {
+    let changes = entry.into_iter().flat_map(|entry| &entry.history.changes);
+    let mut earlier = changes.filter_map(|change| change.before.as_ref()?.schema.as_ref());
+    if caller.is_restricted() && earlier.any(|schema| schema.is_view()) {
+        return Err(caller.deny(&format!("restore an earlier query of the view {name}")));
+    }
+    Ok(())
 }
 
 /// Returns the schema after an append. A caller that may only append does not decide how later files are read.

@@ -24,12 +24,13 @@ use crate::tables::series_view::with_series_view;
 pub struct QueryTables {
     /// Ordered by id.
     tables: Vec<QueryTable>,
-    /// The tables that only built-in views may read.
+    /// The tables that only views may read.
     hidden: Vec<QueryTable>,
     views: Vec<NamedSchema>,
 }
 
 /// A table of one query.
+#[derive(Clone)]
 pub struct QueryTable {
     pub name: Arc<str>,
     pub table: Arc<OverlayTable>,
@@ -66,6 +67,7 @@ impl QueryTables {
         let mut all = QueryTables { tables: Vec::new(), hidden: Vec::new(), views: Vec::new() };
         for (table_id, pinned) in TableId::enumerate(&context.tables) {
             let (list, name) = match &pinned.supporting_name {
+                _ if pinned.schema.is_view() && pinned.is_hidden() => continue,
                 _ if pinned.schema.is_view() => {
                     all.views.push((Arc::clone(&pinned.name), pinned.schema.clone()));
                     continue;
@@ -95,9 +97,16 @@ impl QueryTables {
         if found.is_some() || sides.is_empty() { Ok(found) } else { Err(unknown_table(name, &sides)) }
     }
 
-    /// Returns the tables that only built-in views may read.
+    /// Returns the tables that only views may read.
     pub(crate) fn hidden(&self) -> &[QueryTable] {
         &self.hidden
+    }
+
+    /// Returns the tables as the query of a stored view sees them, with none hidden.
+    pub(crate) fn revealed(&self) -> QueryTables {
+        let mut tables = [self.tables.as_slice(), self.hidden.as_slice()].concat();
+        tables.sort_by_key(|table| table.table_id);
+        QueryTables { tables, hidden: Vec::new(), views: self.views.clone() }
     }
 
     /// Returns an iterator over the tables.

@@ -25,8 +25,18 @@ use crate::extension::{Extension, View, ViewArguments, ViewDefinition};
 use crate::logical_plan::plan_sql;
 use crate::tables::query_tables::{QueryTable, QueryTables};
 use crate::tables::series_view::SeriesViewProvider;
+use crate::views::grants::explain_denied;
 
 type NamedProvider = (String, Arc<dyn TableProvider>);
+
+/// The origin of a statement.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Author {
+    /// The statement may read only the granted views of a hidden table.
+    User,
+    /// The statement defines a built-in view by others of the same table.
+    Extension,
+}
 
 /// Lists the views of `tables`.
 pub fn list(tables: &[NamedSchema], extension: &Extension) -> Vec<NamedSchema> {
@@ -41,36 +51,42 @@ pub fn list(tables: &[NamedSchema], extension: &Extension) -> Vec<NamedSchema> {
 /// A call with arguments is replaced by a reference to such a name.
 pub(crate) async fn create(
     statement: &mut Statement,
+    author: Author,
     tables: &QueryTables,
     session: &SessionState,
     extension: &Extension,
 ) -> Result<Vec<NamedProvider>, PlanError> {
-    let mut finder = Finder { tables, views: extension.views, found: BTreeMap::new() };
+    let is_explain = matches!(statement, Statement::Explain(_));
+    let mut finder = Finder { tables, author, views: extension.views, found: BTreeMap::new() };
     if let Some(query) = policy::query_of(statement) {
         ast_walk::rewrite_statement(query, &mut finder).map_err(|message| PlanError::Invalid(message.into()))?;
     }
     let mut created = Vec::new();
     for (name, (view, table, arguments)) in finder.found {
-        let provider: Arc<dyn TableProvider> =
-            match (view.define)(table, tables, &arguments).map_err(PlanError::Invalid)? {
-                ViewDefinition::Series { parts, schema } => {
-                    Arc::new(SeriesViewProvider { parts, schema, table: Arc::clone(&table.table) })
+        if is_explain && table.table.pinned().is_hidden() {
+            return Err(explain_denied());
+        }
+        let provider: Arc<dyn TableProvider> = match (view.define)(table, tables, &arguments)
+            .map_err(PlanError::Invalid)?
+        {
+            ViewDefinition::Series { parts, schema } => {
+                Arc::new(SeriesViewProvider { parts, schema, table: Arc::clone(&table.table) })
+            }
+            ViewDefinition::Sql(sql) => {
+                let mut hidden = Vec::new();
+                for QueryTable { name, table, .. } in tables.hidden() {
+                    hidden.push((name.to_string(), Arc::clone(table) as Arc<dyn TableProvider>));
                 }
-                ViewDefinition::Sql(sql) => {
-                    let mut hidden = Vec::new();
-                    for QueryTable { name, table, .. } in tables.hidden() {
-                        hidden.push((name.to_string(), Arc::clone(table) as Arc<dyn TableProvider>));
-                    }
-                    plan_view(&sql, policy::parse_built_in(&sql)?, &hidden, session, extension).await?
-                }
-                ViewDefinition::OfViews(sql) => {
-                    let mut query = policy::parse_built_in(&sql)?;
-                    let mut inputs = Box::pin(create(&mut query, tables, session, extension)).await?;
-                    let schema = session.schema_for_ref(TableReference::bare(""))?;
-                    inputs.retain(|(input, _)| !schema.table_exist(input));
-                    plan_view(&sql, query, &inputs, session, extension).await?
-                }
-            };
+                plan_view(&sql, policy::parse_built_in(&sql)?, &hidden, session, extension).await?
+            }
+            ViewDefinition::OfViews(sql) => {
+                let mut query = policy::parse_built_in(&sql)?;
+                let mut inputs = Box::pin(create(&mut query, Author::Extension, tables, session, extension)).await?;
+                let schema = session.schema_for_ref(TableReference::bare(""))?;
+                inputs.retain(|(input, _)| !schema.table_exist(input));
+                plan_view(&sql, query, &inputs, session, extension).await?
+            }
+        };
         created.push((name, provider));
     }
     Ok(created)
@@ -97,6 +113,7 @@ async fn plan_view(
 
 struct Finder<'a> {
     tables: &'a QueryTables,
+    author: Author,
     views: &'static [View],
     found: BTreeMap<String, (&'static View, &'a QueryTable, ViewArguments)>,
 }
@@ -104,7 +121,14 @@ struct Finder<'a> {
 impl<'a> Finder<'a> {
     fn resolve(&self, name: &str) -> Option<(&'static View, &'a QueryTable)> {
         let stored = |name: &str| self.tables.iter().find(|table| &*table.name == name);
-        let found = self.views.iter().find_map(|view| Some((view, stored(name.strip_suffix(view.suffix)?)?)));
+        let is_granted = |table: &&QueryTable| {
+            self.author == Author::Extension || table.table.pinned().granted_views.iter().any(|view| view == name)
+        };
+        let hidden = |name: &str| self.tables.hidden().iter().find(|table| &*table.name == name).filter(is_granted);
+        let found = self.views.iter().find_map(|view| {
+            let table = name.strip_suffix(view.suffix)?;
+            Some((view, stored(table).or_else(|| hidden(table))?))
+        });
         found.filter(|(view, table)| stored(name).is_none() && (view.applies_to)(&table.table.pinned().schema))
     }
 }

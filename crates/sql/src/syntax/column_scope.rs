@@ -69,7 +69,8 @@ impl<'a> NamedQueries<'a> {
                 if self.names.contains(&name.value.to_lowercase()) || is_description {
                     return None;
                 }
-                let stored = self.tables.iter().find(|table| *table.name == normalize_ident(name))?;
+                let stored =
+                    self.tables.iter().find(|table| !table.is_hidden() && *table.name == normalize_ident(name))?;
                 (alias, stored.schema.columns.iter().map(|column| Ident::with_quote('"', &column.name)).collect())
             }
             TableFactor::Derived { alias: Some(alias), .. } if alias.name.value == super::summarize::MARKER => {

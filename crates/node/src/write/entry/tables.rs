@@ -23,6 +23,7 @@ use super::proofs::{UploadProofs, check_download, required_proof};
 use crate::write::adoption::{Target, check_not_configured, configuration_author, configured_table};
 use crate::write::maintenance::history::wait_until_deleted;
 use crate::write::maintenance::reconciler::Reconciler;
+use crate::write::permissions::check_undo;
 use crate::write::plan::upsert::Keys;
 use crate::write::plan::{expiry, sides, undo, upsert};
 use crate::write::transaction::{Change, Committed, Plan, Transaction, count_placed_replicas, outcome_of};
@@ -286,7 +287,10 @@ impl TableApi {
                 Plan::new(move |catalog, author| catalog.remove(name, &author.clone().doing(kind)))
                     .deleting(edit.to_string())
             }
-            TableEdit::Undo(version) => undo::plan(transaction, *version, caller).await?,
+            TableEdit::Undo(version) => {
+                check_undo(caller, name, transaction.catalog().latest(name))?;
+                undo::plan(transaction, *version, caller).await?
+            }
             TableEdit::Purge => Plan::new(move |catalog, author| catalog.purge(name, author)),
             TableEdit::Rename(to) => Plan::new(move |catalog, author| {
                 self.check_rename(catalog, name, to, caller)?;
@@ -294,6 +298,10 @@ impl TableApi {
             }),
             TableEdit::Retain(retention) => expiry::plan_retention(transaction, *retention).await?,
             TableEdit::Create(schema) => {
+                // A view reads every table that it names, and only CREATE VIEW checks that the caller may.
+                if schema.is_view() && caller.is_restricted() {
+                    return Err(caller.deny(&format!("create the view {name} other than with CREATE VIEW")));
+                }
                 // A backup restores objects in this way too.
                 if !(is_object_name(name) && schema.is_view()) {
                     self.writer.check_name(name)?;

@@ -92,6 +92,15 @@ impl Execution<'_> {
     async fn view_schema(&self, NewView { columns, query, .. }: &NewView) -> Result<TableSchema, Failure> {
         self.writer.check_name(&self.statement.table)?;
         let result = self.queries.describe(query).await?;
+        if self.caller.is_restricted() {
+            // A name that is a built-in view for the caller may be a stored table for the view.
+            let snapshot = self.writer.node.membership.catalog().snapshot();
+            for name in views::names_read(query, &[]).map_err(|rejection| rejection.to_failure())? {
+                if snapshot.tables().iter().any(|table| *table.name == *name) {
+                    self.caller.check_table(&name)?;
+                }
+            }
+        }
         views::schema(query, columns, &result)
             .map_err(|error| error.into_failure(Reason::InvalidQuery).with_node(self.writer.node.me()))
     }
