@@ -178,7 +178,7 @@ class Permissions(ClientTest):
         for listing in listings:
             self.assertIn("mine", listing)
             self.assertNotIn("readings", listing)
-        for path in "snapshot", "events", "queries/0", "logs/A", "load", "history?table=readings":
+        for path in "snapshot", "queries/0", "logs/A", "load", "history?table=readings":
             self.assertEqual(self.http(path, self.restricted)[0], 403)
 
     def test_tickets_for_other_tables_are_denied(self):

@@ -25,3 +25,28 @@ test("a token opens the console with its role, until it is revoked", ({ page }) 
     "auto",
     { tls: true },
   ));
+
+test("a token for a view lists, queries and charts only that view", ({ page }) =>
+  Cluster.runSingleNode(
+    async (cluster) => {
+      await cluster.importCsv("homes", ["sensor,total", "mine,5", "other,6"]);
+      await cluster.overlay("sql", "CREATE VIEW own AS SELECT * FROM homes WHERE sensor = 'mine'");
+      const output = await cluster.overlay("token", "create", "--role", "read", "--table", "own");
+      await page.goto(cluster.url);
+      await page.getByLabel("Access token").fill(/ovl_\w+/.exec(output)![0]);
+      const failed: string[] = [];
+      page.on("response", (response) => {
+        const isSignedIn = "authorization" in response.request().headers();
+        if (isSignedIn && !response.ok()) failed.push(response.url());
+      });
+      await button(page, "Sign in").click();
+      await expect(page.getByRole("navigation", { name: "Pages" }).getByRole("link")).toHaveText(["SQL", "Air"]);
+      await expect(page.locator(".table-name")).toHaveText(["own"]);
+      await runSql(page, "SELECT sensor, total FROM own");
+      await expect(page.getByRole("status").filter({ hasText: "1 row ·" })).toBeVisible();
+      await button(page, "Chart").click();
+      await expect(page.getByRole("img", { name: /chart of total by sensor/ })).toBeVisible();
+      expect(failed).toEqual([]);
+    },
+    { tls: true },
+  ));

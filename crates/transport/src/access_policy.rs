@@ -180,6 +180,7 @@ const TABLE_SCOPED_PATHS: &[&str] = &[
     "/api/v1/query.jsonl",
     "/api/v1/query.arrow",
     "/api/v1/query.parquet",
+    "/api/v1/events",
     "/api/v1/tables",
     "/api/v1/tables/{name}",
     "/api/v1/history",

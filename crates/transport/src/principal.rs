@@ -1,5 +1,7 @@
 //! The identity of a request, and the access decisions that depend on its content.
 
+use std::sync::Arc;
+
 use axum::http::Extensions;
 use overlay_cluster::tables::objects::is_object_name;
 use overlay_cluster::tokens::{AccessRole, AccessToken};
@@ -9,6 +11,7 @@ use overlay_core::api::query_id::QueryId;
 use overlay_core::api::reason::Reason;
 use overlay_core::api::request::QuerySpec;
 use overlay_core::api::response::UnassignedDays;
+use overlay_core::api::snapshot::ClusterSnapshot;
 use overlay_core::api::status::NodeStatus;
 use overlay_core::api::table_scope::TableScope;
 use overlay_core::api::write::write_verb;
@@ -131,6 +134,27 @@ impl Principal {
     pub fn restrict_status(&self, mut status: NodeStatus) -> NodeStatus {
         status.partitions.retain(|partition| self.may_read() && self.may_use(&partition.table));
         NodeStatus { unassigned_days: self.restrict_days(status.unassigned_days), ..status }
+    }
+
+    /// Leaves a restricted token only its own tables in a snapshot, and no nodes, links, teams or queries.
+    pub fn restrict_snapshot(&self, snapshot: Arc<ClusterSnapshot>) -> Arc<ClusterSnapshot> {
+        if !self.is_restricted() {
+            return snapshot;
+        }
+        Arc::new(ClusterSnapshot {
+            time_ms: snapshot.time_ms,
+            served_by: snapshot.served_by.clone(),
+            reported_by: snapshot.reported_by.clone(),
+            leader: snapshot.leader.clone(),
+            no_majority: snapshot.no_majority.clone(),
+            faults: false,
+            strategies: snapshot.strategies.clone(),
+            nodes: Vec::new(),
+            links: Vec::new(),
+            teams: Vec::new(),
+            tables: snapshot.tables.iter().filter(|table| self.may_use(&table.name)).cloned().collect(),
+            queries: Vec::new(),
+        })
     }
 
     /// Removes the entries that name a table which the principal may not read.

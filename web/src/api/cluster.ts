@@ -3,7 +3,7 @@
 import { batch, computed, signal } from "@preact/signals";
 import { createParser } from "eventsource-parser";
 import { record } from "./history";
-import { request } from "./http";
+import { hasAccessToken, isRestricted, request, role } from "./http";
 import { verifySession } from "./session";
 import type { ClusterSnapshot } from "./types";
 
@@ -43,7 +43,10 @@ async function readStream() {
   const parser = createParser({ onEvent: (event) => publish(JSON.parse(event.data)) });
   try {
     const response = await request("GET", "events", { signal: controller.signal });
-    void verifySession();
+    isRestricted.value = response.headers.get("overlay-restricted") === "true";
+    // A node without TLS serves the stream whatever the credentials are, so it does not confirm an operator session.
+    if (hasAccessToken.value) role.value = response.headers.get("overlay-role") ?? "read";
+    else void verifySession();
     const reader = response.body!.pipeThrough(new TextDecoderStream()).getReader();
     while (!document.hidden) {
       const { done, value } = await reader.read();

@@ -7,6 +7,8 @@ import { stored } from "../lib/stored";
 export const sessionToken = stored("session", "");
 /** The role that the node has confirmed for the token. */
 export const role = signal("read");
+/** Whether the token is restricted to some tables. The snapshot then has only those, and no nodes or queries. */
+export const isRestricted = signal(false);
 export const isOperator = computed(() => role.value === "admin");
 export const mayWrite = computed(() => role.value !== "read");
 export const hasAccessToken = computed(() => sessionToken.value.startsWith("ovl_"));
@@ -19,6 +21,11 @@ export class ApiError extends Error {
   ) {
     super(message);
   }
+}
+
+/** Returns whether a request failed because its token has too few permissions. */
+export function isForbidden(error: unknown): boolean {
+  return (error as ApiError | null)?.reason === "FORBIDDEN";
 }
 
 /** Returns whether a request failed because its token is missing or invalid. */

@@ -19,7 +19,7 @@ import {
 } from "lucide-preact";
 import { useEffect, useErrorBoundary } from "preact/hooks";
 import { hasSnapshot, isSingleNode, snapshot, streamError } from "../api/cluster";
-import { hasAccessToken, isOperator, isUnauthenticated, mayWrite } from "../api/http";
+import { hasAccessToken, isForbidden, isOperator, isRestricted, isUnauthenticated, mayWrite } from "../api/http";
 import { consoleUrl } from "../api/session";
 import { useRequest } from "../lib/hooks";
 import { href, route } from "../lib/router";
@@ -49,14 +49,18 @@ const SINGLE_NODE_PAGES = [
   ...PAGES.filter(({ name }) => name === "queries"),
 ];
 
+/** A token that is restricted to some tables can use only the pages that query them. */
+const RESTRICTED_PAGES = PAGES.filter(({ name }) => ["sql", "air"].includes(name));
+
 const OTHER_NODES_MAX = 6;
-const needsSignIn = computed(() => isUnauthenticated(streamError.value));
+const needsSignIn = computed(() => isUnauthenticated(streamError.value) || isForbidden(streamError.value));
 
 export function App() {
   const isHome = route.value.page === "" && isSingleNode.value;
-  const current = isHome ? undefined : PAGES.find((page) => page.name === (route.value.page || "cluster"));
+  const pages = isRestricted.value ? RESTRICTED_PAGES : PAGES;
+  const current = isHome ? undefined : pages.find((page) => page.name === (route.value.page || pages[0]!.name));
   const title = current?.title ?? (isHome ? "Loading" : "Page not found");
-  const links = !hasSnapshot.value ? [] : isSingleNode.value ? SINGLE_NODE_PAGES : PAGES;
+  const links = !hasSnapshot.value ? [] : isSingleNode.value ? SINGLE_NODE_PAGES : pages;
   useEffect(() => void (document.title = `${title} · Overlay`), [title]);
   return (
     <>

@@ -77,19 +77,24 @@ async fn snapshot(State(frontend): Frontend) -> Outcome {
 }
 
 /// Streams snapshots as server-sent events until the node shuts down. A slow client receives fewer of them.
-async fn events(State(frontend): Frontend) -> Outcome {
+async fn events(State(frontend): Frontend, request: Request) -> Outcome {
+    let principal = Principal::of(request.extensions()).clone();
+    let access =
+        [("overlay-role", principal.role().to_string()), ("overlay-restricted", principal.is_restricted().to_string())];
     let permit = Arc::clone(&frontend.event_streams).try_acquire_owned().map_err(|_| {
         let message = format!("the limit of {EVENT_STREAMS_MAX} event streams is reached; connect to another node");
         Failure::new(Reason::TooManyEventStreams, message)
     })?;
-    let events = stream::unfold((frontend, permit, Duration::ZERO), |(frontend, permit, delay)| async move {
+    let start = (frontend, principal, permit, Duration::ZERO);
+    let events = stream::unfold(start, |(frontend, principal, permit, delay)| async move {
         tokio::time::sleep(delay).await;
-        let snapshot = serde_json::to_string(&*frontend.service.snapshot().await.ok()?).ok()?;
-        Some((Ok::<_, Infallible>(format!("data: {snapshot}\n\n")), (frontend, permit, EVENT_INTERVAL)))
+        let snapshot = principal.restrict_snapshot(frontend.service.snapshot().await.ok()?);
+        let snapshot = serde_json::to_string(&*snapshot).ok()?;
+        Some((Ok::<_, Infallible>(format!("data: {snapshot}\n\n")), (frontend, principal, permit, EVENT_INTERVAL)))
     });
     // The last header stops nginx from buffering the stream.
     let headers = [("content-type", "text/event-stream"), ("cache-control", "no-store"), ("x-accel-buffering", "no")];
-    Ok((headers, Body::from_stream(events)).into_response())
+    Ok((headers, access, Body::from_stream(events)).into_response())
 }
 
 async fn describe_query(State(frontend): Frontend, uri: Uri) -> Outcome {

@@ -2,6 +2,7 @@
 
 import { Ban, Download, Rows3, SquareTerminal } from "lucide-preact";
 import { useMemo, useState } from "preact/hooks";
+import { isRestricted } from "../../api/http";
 import { sortedRows } from "../../lib/columns";
 import { bytes, count, duration } from "../../lib/format";
 import { useRequest } from "../../lib/hooks";
@@ -26,8 +27,13 @@ export function Results() {
   const done = current.state === "done" ? current : undefined;
   const summary = done && (
     <span role="status">
-      {count(done.result.rows, "row")} · {bytes(done.result.bytes)} · {duration(done.elapsed_ms)} ·{" "}
-      <a href={href("queries", { id: done.result.id })}>How it ran</a>
+      {count(done.result.rows, "row")} · {bytes(done.result.bytes)} · {duration(done.elapsed_ms)}
+      {!isRestricted.value && (
+        <>
+          {" · "}
+          <a href={href("queries", { id: done.result.id })}>How it ran</a>
+        </>
+      )}
     </span>
   );
   const actions = done && (

@@ -2,6 +2,7 @@
 
 import { Database, Eye, History, Link, Play, Square } from "lucide-preact";
 import { useEffect, useState } from "preact/hooks";
+import { isRestricted } from "../../api/http";
 import { builtInViews, useTables } from "../../api/tables";
 import type { TableDescription } from "../../api/types";
 import type { Loaded } from "../../lib/hooks";
@@ -115,14 +116,15 @@ function Library({ tables }: { tables: Loaded<TableDescription[]> }) {
 }
 
 function TableList({ tables }: { tables: TableDescription[] }) {
-  const sorted = tables
-    .filter(({ type, definition }) => type === "table" || definition)
-    .sort((a, b) => a.name.localeCompare(b.name));
+  // A built-in view is listed below its table, unless the token names only the view.
+  const nested = new Set(tables.flatMap(({ name }) => builtInViews(tables, name)));
+  const sorted = tables.filter((table) => !nested.has(table)).sort((a, b) => a.name.localeCompare(b.name));
+  const systemTables = isRestricted.value ? [] : ["system.nodes", "system.partitions", "system.queries"];
   return (
     <Scroll label="Tables and their columns" class="body">
       {tables.length === 0 && (
         <Empty icon={Database} title="No tables yet">
-          <a href={href("tables")}>Import a file</a>
+          {!isRestricted.value && <a href={href("tables")}>Import a file</a>}
         </Empty>
       )}
       {sorted.map(({ name, type, columns }) => (
@@ -141,7 +143,7 @@ function TableList({ tables }: { tables: TableDescription[] }) {
         </div>
       ))}
       <div>
-        {["system.nodes", "system.partitions", "system.queries"].map((name) => (
+        {systemTables.map((name) => (
           <TableButton key={name} name={name} sql={`SELECT * FROM ${name}`} kind="table" />
         ))}
       </div>
