@@ -31,10 +31,10 @@ pub enum TokenCommand {
         /// The team that is billed for the token's requests [default: the only team]
         #[arg(long)]
         team: Option<String>,
-        /// Permission level: read, append (also add rows), write (also change and remove tables) or admin
+        /// Permission level: read, append (only add rows), write (read and change tables) or admin
         #[arg(long)]
         role: AccessRole,
-        /// Restrict the token to these tables, which excludes administration [default: all tables]
+        /// Restrict the token to these tables and views, which excludes administration [default: all tables]
         #[arg(long = "table", alias = "tables", value_name = "NAME", value_delimiter = ',')]
         tables: Vec<String>,
         /// Lifetime, such as 12h or 30d [default: unlimited]
