@@ -141,6 +141,17 @@ impl Client {
         self.write(upload, |tables| tables.write(write)).await
     }
 
+    /// Uploads a partition if the cluster has no intact file of it. The nodes that should store it then fetch it.
+    pub async fn offer_replica<'a>(&'a self, replica: &PartitionReplica) -> Result<(), Failure> {
+        let upload = |tables: &'a TableConnection| async move {
+            for received in tables.offer(&[replica.id()]).await?.into_values() {
+                upload_replica(tables, replica.clone(), received, &None, &UploadCount::default()).await?;
+            }
+            Ok(())
+        };
+        self.write(upload, |_| async { Ok(()) }).await
+    }
+
     /// Edits a table. Returns how many nodes have stored the change.
     pub async fn edit_table(&self, name: &str, edit: &TableEdit, change: ChangeId) -> Result<u32, Failure> {
         // Find the Leader first, by offering no partitions. If connecting fails at that point, the edit was certainly

@@ -3,7 +3,7 @@
 //! Tables merge by union, and a revocation is permanent. Replicas therefore converge in any order, and a node that
 //! missed a revocation cannot undo it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::str::FromStr;
 
@@ -115,6 +115,40 @@ impl TokenTable {
         std::mem::replace(&mut self.digest, digest) != digest
     }
 
+    /// Returns the entries that add the tokens of a backup when they are merged.
+    ///
+    /// A known token stays as it is, unless the backup has revoked it. A valid token whose name is in use gets a part of
+    /// its hash as a suffix, so that each can be revoked alone.
+    ///
+    /// # Errors
+    /// Returns the reason if the table would exceed [`TOKENS_MAX`].
+    pub fn restored_entries(&self, saved: Vec<AccessToken>, now_s: u64) -> Result<Vec<AccessToken>, String> {
+        let valid = self.tokens.values().filter(|token| token.invalid_state(now_s).is_none());
+        let names_in_use: BTreeSet<&str> = valid.map(|token| token.name.as_str()).collect();
+        let mut entries = Vec::new();
+        for mut token in saved {
+            if let Some(known) = self.get(&token.hash) {
+                entries.push(AccessToken { is_revoked: known.is_revoked || token.is_revoked, ..known.clone() });
+                continue;
+            }
+            if token.invalid_state(now_s).is_none() && names_in_use.contains(token.name.as_str()) {
+                token.name = format!("{:.23}-{:.8}", token.name, token.hash);
+            }
+            // A time in the future would make a merge drop tokens that have not expired.
+            token.created_s = token.created_s.min(now_s);
+            entries.push(token);
+        }
+        let mut next = self.clone();
+        next.merge(entries.clone());
+        let count = next.tokens.len();
+        if count > TOKENS_MAX {
+            return Err(format!(
+                "the cluster would have {count} tokens, and the limit is {TOKENS_MAX}; use a new cluster"
+            ));
+        }
+        Ok(entries)
+    }
+
     /// Checks that `token` may be added. Adding a known token again is allowed, so that a request can be retried.
     ///
     /// # Errors
@@ -170,6 +204,30 @@ mod tests {
         assert!(second.merge([revoked]) && !second.merge([valid]));
         assert_eq!(first, second);
         assert_eq!(first.get("1").unwrap().invalid_state(10), Some("revoked"));
+    }
+
+    #[test]
+    fn restore_keeps_revocations_and_avoids_names_in_use() {
+        let revoked = |token| AccessToken { is_revoked: true, ..token };
+        let named = |name: &str, token| AccessToken { name: name.to_owned(), ..token };
+        let mut table = TokenTable::default();
+        table.merge([revoked(token(1, 5, None)), token(2, 5, None), token(3, 5, None)]);
+        let saved =
+            vec![token(1, 5, None), revoked(token(2, 5, None)), named("t3", token(4, 99, None)), token(5, 1, Some(2))];
+        let expected = [
+            revoked(token(1, 5, None)),
+            revoked(token(2, 5, None)),
+            named("t3-4", token(4, 10, None)),
+            token(5, 1, Some(2)),
+        ];
+        for is_first in [true, false] {
+            let entries = table.restored_entries(saved.clone(), 10).unwrap();
+            assert_eq!(entries, expected);
+            assert_eq!(table.merge(entries), is_first);
+        }
+        let many = |count| (1..=count).map(|number| token(number, 0, None)).collect();
+        assert!(table.restored_entries(many(TOKENS_MAX), 10).is_ok());
+        assert!(table.restored_entries(many(TOKENS_MAX + 1), 10).is_err());
     }
 
     #[test]

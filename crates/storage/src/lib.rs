@@ -47,6 +47,7 @@ mod error;
 pub mod locked_dir;
 pub mod log;
 pub mod manifest;
+pub mod merging;
 mod parquet_file;
 mod partition;
 pub mod partition_dir;

@@ -64,6 +64,7 @@ pub const GRPC_METHODS: &[(&str, Permission)] = &[
     ("/overlay.v1.Members/CreateAccessToken", Admin),
     ("/overlay.v1.Members/ListAccessTokens", Admin),
     ("/overlay.v1.Members/RevokeAccessToken", Admin),
+    ("/overlay.v1.Members/RestoreAccessTokens", Admin),
     ("/overlay.v1.Members/Leave", Admin),
     ("/overlay.v1.Members/ForceMajority", Admin),
     ("/overlay.v1.Members/RotateKey", Admin),

@@ -82,6 +82,19 @@ impl Members for MemberAdapter {
         Ok(Response::new(wire::AccessTokenChanged {}))
     }
 
+    async fn restore_access_tokens(
+        &self,
+        request: Request<wire::AccessTokenList>,
+    ) -> Result<Response<wire::AccessTokenList>, Status> {
+        let (_, extensions, saved) = request.into_parts();
+        let saved = Wire::from_wire(saved.tokens).map_err(to_status)?;
+        let tokens = self.0.restore_access_tokens(saved).await.map_err(to_status)?;
+        for token in &tokens {
+            Principal::of(&extensions).audit(&format!("restore the {} token {}", token.role, token.name));
+        }
+        Ok(Response::new(wire::AccessTokenList { tokens: tokens.into_wire() }))
+    }
+
     async fn confirm_access_token(
         &self,
         request: Request<wire::AccessToken>,
@@ -181,6 +194,13 @@ impl MemberConnection {
     pub async fn revoke_access_token(&self, name: &str) -> Result<(), Failure> {
         let request = wire::AccessTokenName { name: name.to_owned() };
         self.client.clone().revoke_access_token(request).await.map_err(to_failure).map(drop)
+    }
+
+    /// Adds the tokens of a backup, and returns them as the cluster now has them.
+    pub async fn restore_access_tokens(&self, tokens: Vec<AccessToken>) -> Result<Vec<AccessToken>, Failure> {
+        let reply =
+            self.client.clone().restore_access_tokens(wire::AccessTokenList { tokens: tokens.into_wire() }).await;
+        Wire::from_wire(reply.map_err(to_failure)?.into_inner().tokens)
     }
 
     /// Fails unless the node is the Leader and confirms that the token is valid.

@@ -275,6 +275,8 @@ pub enum TableEdit {
     /// Drops the history, also of a removed table, and deletes its files.
     Purge,
     Rename(String),
+    /// Adds the rows and columns of this other table, which has an earlier state. The existing values take precedence.
+    MergeEarlier(String),
     /// Sets or clears the retention period, and drops the rows that have expired.
     Retain(Option<Retention>),
     /// Creates the table without rows.
@@ -307,6 +309,7 @@ impl fmt::Display for TableEdit {
             TableEdit::Undo(None) => write!(f, "undo"),
             TableEdit::Purge => write!(f, "purge"),
             TableEdit::Rename(to) => write!(f, "rename to {to}"),
+            TableEdit::MergeEarlier(source) => write!(f, "merge the earlier rows in {source}"),
             TableEdit::Retain(Some(period)) => write!(f, "retain for {period}"),
             TableEdit::Retain(None) => write!(f, "retain all rows"),
             TableEdit::Create(_) => write!(f, "create"),
@@ -402,6 +405,9 @@ pub trait MemberService: Send + Sync + 'static {
 
     /// Revokes an access token, and returns when all reachable members reject it.
     async fn revoke_access_token(&self, name: &str) -> Result<(), Failure>;
+
+    /// Adds the tokens of a backup, and returns them as the cluster now has them.
+    async fn restore_access_tokens(&self, tokens: Vec<AccessToken>) -> Result<Vec<AccessToken>, Failure>;
 
     /// Fails unless this node is the Leader, has every acknowledged revocation, and finds the token valid.
     async fn confirm_access_token(&self, token: &AccessToken) -> Result<(), Failure>;

@@ -125,8 +125,8 @@ impl Tables for TableAdapter {
         let (name, edit, change) = edit_from_wire(request).map_err(to_status)?;
         let principal = Principal::of(&extensions);
         principal.check_table(&name).map_err(to_status)?;
-        if let TableEdit::Rename(to) = &edit {
-            principal.check_table(to).map_err(to_status)?;
+        if let TableEdit::Rename(other) | TableEdit::MergeEarlier(other) = &edit {
+            principal.check_table(other).map_err(to_status)?;
         }
         principal.audit(&format!("edit {name}: {edit}"));
         let nodes_notified = self.0.edit(&name, edit, change, principal).await.map_err(to_status)?;

@@ -146,6 +146,10 @@ macro_rules! reasons {
 const RETRY_HINT: &str = "try again in about {after}";
 const TIMEOUT_HINT: &str = "increase the timeout with --timeout SECONDS";
 const MISSING_NODES_HINT: &str = "start the missing nodes, or accept an incomplete result with --allow-partial";
+const MISSING_PARTITIONS_HINT: &str = "start the missing nodes, or accept an incomplete result with --allow-partial; \
+                                       if a file is corrupt or lost, run `overlay restore BACKUP --repair`";
+/// The remedy for a partition that has no intact file.
+pub const REPAIR_HINT: &str = "if its file is corrupt or lost, run `overlay restore BACKUP --repair`";
 
 reasons! {
     // Invalid requests.
@@ -236,7 +240,7 @@ reasons! {
 
     // Unavailable nodes and failed preconditions.
     /// Some partitions could not be read from any replica.
-    MissingPartitions = "MISSING_PARTITIONS", Unavailable, 503, "58000", FAILED, MISSING_NODES_HINT;
+    MissingPartitions = "MISSING_PARTITIONS", Unavailable, 503, "58000", FAILED, MISSING_PARTITIONS_HINT;
     /// A node has never reported its partitions, so the result cannot be verified as complete.
     NeverAnnounced = "NEVER_ANNOUNCED", Unavailable, 503, "58000", FAILED, MISSING_NODES_HINT;
     /// The node is draining before shutdown and accepts no new queries.

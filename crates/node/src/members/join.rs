@@ -142,6 +142,10 @@ impl MemberService for MemberManager {
         token_requests::list(&self.node).await
     }
 
+    async fn restore_access_tokens(&self, tokens: Vec<AccessToken>) -> Result<Vec<AccessToken>, Failure> {
+        token_requests::restore(&self.node, tokens).await
+    }
+
     async fn confirm_access_token(&self, token: &AccessToken) -> Result<(), Failure> {
         confirm_on_leader(&self.node, token).await
     }

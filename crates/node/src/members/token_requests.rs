@@ -1,4 +1,4 @@
-//! Lists, creates and revokes access tokens on the Leader.
+//! Lists, creates, restores and revokes access tokens on the Leader.
 
 use overlay_cluster::tokens::{AccessRole, AccessToken};
 use overlay_config::is_name;
@@ -45,6 +45,30 @@ pub async fn create(node: &NodeContext, token: AccessToken) -> Result<(), Failur
     let token = AccessToken { created_s, expires_s, ..token };
     node.membership.tokens().table().read().check_new(&token).map_err(invalid)?;
     replicate(node, vec![token]).await
+}
+
+/// Adds the tokens of a backup, and returns their entries. Leaves out those that [`create`] would reject for their role.
+pub async fn restore(node: &NodeContext, mut saved: Vec<AccessToken>) -> Result<Vec<AccessToken>, Failure> {
+    node.ensure_writable(OPERATION).await?;
+    list(node).await?;
+    let invalid = |message: String| node.fail(Reason::TokenRequest, message);
+    let config = node.membership.config();
+    saved.retain(|token| config.uses_tls() || token.role == AccessRole::Append || token.is_revoked);
+    for token in &mut saved {
+        if !is_name(&token.name) {
+            return Err(invalid(format!("the backup has the invalid token name {:?}", token.name)));
+        }
+        // The cluster may have another shape, and would reject the requests of an unknown team.
+        if !config.teams.contains_key(&token.team)
+            && let Some(team) = config.teams.keys().next()
+        {
+            token.team = team.clone();
+        }
+    }
+    let now_s = os::unix_time().as_secs();
+    let entries = node.membership.tokens().table().read().restored_entries(saved, now_s).map_err(invalid)?;
+    replicate(node, entries.clone()).await?;
+    Ok(entries)
 }
 
 /// Revokes every token with this name. Both sides of a network split may have created one.

@@ -11,12 +11,12 @@ use bytes::Bytes;
 use futures::{StreamExt, stream};
 use overlay_cluster::routing::Announcement;
 use overlay_cluster::routing::path::{Path, shortest};
-use overlay_core::PartitionId;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::query_id::QueryId;
-use overlay_core::api::reason::Reason;
+use overlay_core::api::reason::{REPAIR_HINT, Reason};
 use overlay_core::partition_id::DAY_BYTES_MAX;
 use overlay_core::plural::plural;
+use overlay_core::{NodeId, PartitionId};
 use overlay_membership::context::NodeContext;
 use overlay_rpc::peer_link::PeerLinks;
 use overlay_runtime::environment::Threads;
@@ -103,7 +103,17 @@ impl ReplicaTransfers {
         let data = self.data.clone();
         let read = self.threads.run_blocking(move || {
             let replica = match (uploads.read(&id), data) {
-                (Ok(None), Some(data)) => data.read_replica(&id),
+                (Ok(None), Some(data)) => {
+                    let replica = data.read_replica(&id);
+                    // Queries of a partition in memory never notice that its file is corrupt.
+                    if matches!(replica, Ok(None))
+                        && let Err(error) = data.replicas().verify(&id)
+                        && error.is_corruption()
+                    {
+                        quarantine(data.replicas(), &id, &error);
+                    }
+                    replica
+                }
                 (uploaded, _) => uploaded,
             };
             (replica, permit)
@@ -127,8 +137,27 @@ impl ReplicaTransfers {
     async fn read_with_permit(&self, id: PartitionId, permit: Permit) -> Result<(PartitionReplica, Permit), Failure> {
         match self.read_local(id, permit).await? {
             (Some(replica), permit) => Ok((replica, permit)),
-            (None, permit) => Ok((self.fetch(id).await?, permit)),
+            (None, permit) => match self.fetch(id).await {
+                Ok(replica) => Ok((replica, permit)),
+                Err(failure) => Err(Failure { message: format!("{}; {REPAIR_HINT}", failure.message), ..failure }),
+            },
         }
+    }
+
+    /// Returns whether every node that serves a partition has quarantined its file.
+    pub fn is_only_in_memory(&self, id: &PartitionId) -> bool {
+        let membership = &self.node.membership;
+        let has_quarantined = |node: &NodeId| {
+            if node == self.node.me() {
+                let replicas = self.data.as_ref().map(|data| data.replicas());
+                return replicas.is_some_and(|replicas| replicas.is_quarantined(id) && replicas.get(id).is_none());
+            }
+            membership.with_announcements(|announcements| {
+                announcements.iter().any(|peer| peer.origin == *node && peer.quarantined.binary_search(id).is_ok())
+            })
+        };
+        let nodes = membership.placement().replica_nodes(id);
+        nodes.iter().all(has_quarantined)
     }
 
     /// Returns whether a partition is placed on enough nodes and each has just verified its replica on disk.

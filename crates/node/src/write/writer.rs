@@ -123,6 +123,12 @@ impl TableWriter {
         is_available.then_some(KnownPartition { table_id: Default::default(), ..metadata })
     }
 
+    /// Returns whether a partition was uploaded to this node, or has a replica whose file is not known to be corrupt.
+    pub fn has_intact_partition(&self, id: &PartitionId) -> bool {
+        let is_uploaded = self.transfers.uploads.entry(id).is_some();
+        is_uploaded || (self.partition_metadata(id).is_some() && !self.transfers.is_only_in_memory(id))
+    }
+
     /// Returns the Unix time in seconds before which incoming rows have expired, if the table has a retention period.
     pub async fn incoming_limit_s(&self, name: &str, entry: Option<&TableEntry>) -> Option<i64> {
         self.expiry_clock.incoming_limit_s(&self.node.membership, name, entry).await

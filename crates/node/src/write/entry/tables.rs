@@ -25,7 +25,7 @@ use crate::write::maintenance::history::wait_until_deleted;
 use crate::write::maintenance::reconciler::Reconciler;
 use crate::write::permissions::check_undo;
 use crate::write::plan::upsert::Keys;
-use crate::write::plan::{expiry, sides, undo, upsert};
+use crate::write::plan::{expiry, merge, sides, undo, upsert};
 use crate::write::transaction::{Change, Committed, Plan, Transaction, count_placed_replicas, outcome_of};
 use crate::write::workspace::Workspace;
 use crate::write::writer::{TableWriter, WRITE_OPERATION};
@@ -99,8 +99,7 @@ impl TableService for TableApi {
         }
         // Every write begins here, and its client may list the tables next.
         self.reconciler.reconcile_all().await;
-        let is_missing =
-            |id: &PartitionId| self.proofs.is_missing(caller, *id) || writer.partition_metadata(id).is_none();
+        let is_missing = |id: &PartitionId| self.proofs.is_missing(caller, *id) || !writer.has_intact_partition(id);
         let missing = partitions.into_iter().filter(is_missing);
         Ok(missing.map(|id| (id, writer.transfers.uploads.received_bytes(&id))).collect())
     }
@@ -113,7 +112,7 @@ impl TableService for TableApi {
             let received = self.proofs.receive(writer, fragment, proof, caller).await;
             return received.map_err(|failure| writer.redirect_if_full(failure));
         }
-        if uploads.entry(&fragment.partition).is_none() && writer.partition_metadata(&fragment.partition).is_some() {
+        if uploads.entry(&fragment.partition).is_none() && writer.has_intact_partition(&fragment.partition) {
             // The cluster already has this partition. The maximum offset makes the client skip the rest of the upload.
             return Ok(u64::MAX);
         }
@@ -254,7 +253,9 @@ impl TableApi {
             self.reconciler.reconcile(name).await?;
         }
         let pause = match edit {
-            TableEdit::Rename(_) | TableEdit::Undo(_) | TableEdit::Declare(_) => Some(writer.queues.pause(name).await?),
+            TableEdit::Rename(_) | TableEdit::Undo(_) | TableEdit::Declare(_) | TableEdit::MergeEarlier(_) => {
+                Some(writer.queues.pause(name).await?)
+            }
             TableEdit::Remove => writer.queues.pause_for_removal(name).await?,
             // Logged rows also expire when they are flushed later, and the flush may need the space that this frees.
             TableEdit::Retain(_) => writer.queues.pause(name).await.ok(),
@@ -296,6 +297,7 @@ impl TableApi {
                 self.check_rename(catalog, name, to, caller)?;
                 catalog.rename(name, to, author).map_err(Failure::from)
             }),
+            TableEdit::MergeEarlier(source) => merge::plan(transaction, source, caller).await?,
             TableEdit::Retain(retention) => expiry::plan_retention(transaction, *retention).await?,
             TableEdit::Create(schema) => {
                 // A view reads every table that it names, and only CREATE VIEW checks that the caller may.
@@ -354,7 +356,7 @@ fn target_of(edit: &TableEdit) -> Target {
         TableEdit::Remove => Target::Hidden { keeps_rows: false },
         TableEdit::Rename(_) | TableEdit::Create(_) | TableEdit::Tag { .. } => Target::Hidden { keeps_rows: true },
         TableEdit::Retain(_) | TableEdit::Declare(_) => Target::Visible { keeps_rows: true },
-        TableEdit::Undo(_) => Target::NotConfigured,
+        TableEdit::Undo(_) | TableEdit::MergeEarlier(_) => Target::NotConfigured,
         TableEdit::Purge | TableEdit::Resolve { .. } | TableEdit::AbandonLog { .. } => Target::Entry,
     }
 }

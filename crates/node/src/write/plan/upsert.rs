@@ -91,7 +91,7 @@ pub async fn plan<'a>(
         }
         let mut partitions = existing.to_vec();
         if keys == Keys::New {
-            unavailable.extend(ids(existing).into_iter().filter(|id| writer.partition_metadata(id).is_none()));
+            unavailable.extend(ids(existing).into_iter().filter(|id| !writer.has_intact_partition(id)));
             // Rewriting them at every other flush would cost memory and time. Compaction merges them later.
             let large = existing.iter().filter(|partition| partition.rows() > 2 * SMALL_PARTITION_ROWS);
             untouched.extend(large.map(|partition| partition.metadata.id).chain(unavailable.iter().copied()));

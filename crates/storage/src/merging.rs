@@ -1,0 +1,246 @@
+//! Fits the rows of a table that was created anew to the columns that it had earlier, in a backup.
+//!
+//! Columns are matched by name, and the time column by its role. The earlier columns keep their order, roles and key,
+//! and their types as far as those can hold the later values. No value changes, and no two rows become one.
+
+use std::sync::Arc;
+
+use arrow::array::{Array, ArrayRef, RecordBatch, new_null_array};
+use arrow::compute::cast;
+use arrow::compute::kernels::cmp::distinct;
+use arrow::datatypes::DataType;
+use arrow::error::ArrowError;
+use overlay_core::TableSchema;
+use overlay_core::table::{ColumnDef, ColumnRole, TableDefinition};
+use overlay_core::widening::is_widening;
+
+use crate::rows::{concat_rows, sort_rows, time_ranges};
+use crate::{Error, PartitionReplica};
+
+/// The reason for refusing rows that only the later key tells apart.
+pub const SAME_KEY: &str = "some of its rows would have the same key in the backup's table";
+
+/// The columns of a merged table. The methods return the reason, as a string, if the later table does not fit.
+#[derive(Clone)]
+pub struct Merge {
+    schema: TableSchema,
+    later: TableSchema,
+    /// For each column of `schema`, the column of `later` that has its values.
+    sources: Vec<Option<usize>>,
+}
+
+impl Merge {
+    /// Adds the columns that only `later` has to `earlier`. A declaration of `later` takes precedence.
+    pub fn new(earlier: &TableSchema, later: &TableSchema) -> Result<Merge, String> {
+        if earlier.is_view() || later.is_view() {
+            return Err("only one of the two is a view".to_owned());
+        }
+        if earlier.time_column().is_some() != later.time_column().is_some() {
+            return Err("only one of the two has a time column".to_owned());
+        }
+        let mut definition = TableDefinition::clone(earlier);
+        let mut sources = vec![None; earlier.columns.len()];
+        for (index, column) in later.columns.iter().enumerate() {
+            let target = match column.role {
+                ColumnRole::Time => earlier.time_column(),
+                _ => earlier.columns.iter().position(|old| old.name == column.name),
+            };
+            let Some(target) = target else {
+                definition.series_key.extend(later.series_key.contains(&index).then_some(sources.len()));
+                definition.columns.push(ColumnDef { nullable: true, ..column.clone() });
+                sources.push(Some(index));
+                continue;
+            };
+            let old = &mut definition.columns[target];
+            if old.role == ColumnRole::Time && column.role != ColumnRole::Time {
+                return Err(format!("column {:?} is the time column only in the backup", column.name));
+            }
+            if old.is_untyped {
+                old.data_type = column.data_type.clone();
+                old.is_untyped = column.is_untyped;
+            }
+            if old.is_untyped || !column.is_untyped {
+                sources[target] = Some(index);
+            }
+        }
+        if later.declaration.is_some() {
+            definition.declaration = later.declaration.clone();
+        }
+        definition.reader_options.extend(later.reader_options.clone());
+        let schema = TableSchema::new(definition).map_err(|error| error.0)?;
+        Ok(Merge { schema, later: later.clone(), sources })
+    }
+
+    /// Returns the schema of the merged table, which [includes](TableSchema::includes) the earlier one.
+    pub fn schema(&self) -> &TableSchema {
+        &self.schema
+    }
+
+    /// Checks a later partition, and widens the types that cannot hold its values.
+    pub fn admit(mut self, partition: &PartitionReplica) -> Result<Result<Merge, String>, Error> {
+        let rows = self.later_rows(partition)?;
+        let checked = self.widen_for(&rows).and_then(|()| self.convert_rows(&rows));
+        Ok(checked.map(|_| self))
+    }
+
+    /// Converts a later partition into one for each time range. All later partitions must have been admitted.
+    pub fn convert(&self, partition: &PartitionReplica) -> Result<Result<Vec<PartitionReplica>, String>, Error> {
+        let ranges = match self.convert_rows(&self.later_rows(partition)?) {
+            Ok(ranges) => ranges,
+            Err(reason) => return Ok(Err(reason)),
+        };
+        let replicas = ranges.iter().map(|rows| PartitionReplica::from_rows(&self.schema, rows, 0));
+        replicas.collect::<Result<_, _>>().map(Ok)
+    }
+
+    fn later_rows(&self, partition: &PartitionReplica) -> Result<RecordBatch, Error> {
+        let rows = concat_rows(&self.later, &[partition.rows()?]);
+        rows.map_err(|error| Error::Encode { date: partition.id().date, source: error.into() })
+    }
+
+    fn widen_for(&mut self, rows: &RecordBatch) -> Result<(), String> {
+        let mut definition = TableDefinition::clone(&self.schema);
+        for (column, source) in definition.columns.iter_mut().zip(&self.sources) {
+            let Some(values) = source.map(|source| rows.column(source)) else { continue };
+            let wider = match (&column.data_type, values.data_type()) {
+                (DataType::Timestamp(_, zone), DataType::Timestamp(unit, _)) => {
+                    DataType::Timestamp(*unit, zone.clone())
+                }
+                (_, later) => later.clone(),
+            };
+            if is_widening(&column.data_type, &wider) && cast_exactly(values, &column.data_type).is_none() {
+                column.data_type = wider;
+            }
+        }
+        self.schema = TableSchema::new(definition).map_err(|error| error.0)?;
+        Ok(())
+    }
+
+    /// Returns the sorted rows of each time range.
+    fn convert_rows(&self, rows: &RecordBatch) -> Result<Vec<RecordBatch>, String> {
+        let schema = &self.schema;
+        if !schema.has_unique_key {
+            return Err("the backup's table has no unique key by which to match rows".to_owned());
+        }
+        let mut columns = Vec::new();
+        for (ColumnDef { name, data_type, .. }, source) in schema.columns.iter().zip(&self.sources) {
+            let Some(values) = source.map(|source| rows.column(source)) else {
+                columns.push(new_null_array(data_type, rows.num_rows()));
+                continue;
+            };
+            columns.push(cast_exactly(values, data_type).ok_or_else(|| {
+                let later = values.data_type();
+                format!(
+                    "column {name:?} has values of type {later} that do not fit its type in the backup, {data_type}"
+                )
+            })?);
+        }
+        let describe = |error: ArrowError| format!("its rows do not fit the backup's columns: {error}");
+        let converted = RecordBatch::try_new(Arc::clone(schema.arrow()), columns).map_err(describe)?;
+        let sorted = sort_rows(schema, &[converted]).map_err(describe)?;
+        if sorted.num_rows() < rows.num_rows() {
+            return Err(SAME_KEY.to_owned());
+        }
+        if schema.granularity.is_none() {
+            return Ok(vec![sorted]);
+        }
+        Ok(time_ranges(schema, &sorted).map_err(describe)?.into_values().collect())
+    }
+}
+
+/// Casts values, if casting them back restores each one.
+fn cast_exactly(values: &ArrayRef, to: &DataType) -> Option<ArrayRef> {
+    if values.data_type() == to {
+        return Some(Arc::clone(values));
+    }
+    if values.logical_null_count() == values.len() {
+        return Some(new_null_array(to, values.len()));
+    }
+    let converted = cast(values, to).ok()?;
+    let restored = cast(&converted, values.data_type()).ok()?;
+    (distinct(values, &restored).ok()?.true_count() == 0).then_some(converted)
+}
+
+#[cfg(test)]
+mod tests {
+    use arrow::array::StringArray;
+    use arrow::datatypes::TimeUnit;
+    use arrow::util::display::array_value_to_string;
+    use overlay_core::table::{Granularity, dictionary_type};
+
+    use super::*;
+
+    /// Declares a table whose key is its time and its tags.
+    fn schema(columns: Vec<ColumnDef>, granularity: Granularity) -> TableSchema {
+        let series_key = (0..columns.len()).filter(|index| columns[*index].role == ColumnRole::Tag).collect();
+        let granularity = Some(granularity);
+        let definition =
+            TableDefinition { columns, series_key, has_unique_key: true, granularity, ..Default::default() };
+        TableSchema::new(definition).unwrap()
+    }
+
+    fn earlier() -> TableSchema {
+        let columns = vec![
+            ColumnDef::new("sensor", DataType::Int64, ColumnRole::Tag),
+            ColumnDef::new("at", DataType::Timestamp(TimeUnit::Second, None), ColumnRole::Time),
+            ColumnDef::new("pm", DataType::Int32, ColumnRole::Field),
+            ColumnDef::new("rh", DataType::Float64, ColumnRole::Field),
+            ColumnDef::new("place", dictionary_type(), ColumnRole::Field),
+        ];
+        schema(columns, Granularity::Day)
+    }
+
+    /// Merges rows of time, place, room, sensor and pm. Returns the schema, and each partition's first row as text.
+    fn merge(rows: &[[&str; 5]]) -> Result<(TableSchema, Vec<String>), String> {
+        let columns = vec![
+            ColumnDef::new("time", DataType::Timestamp(TimeUnit::Nanosecond, Some("UTC".into())), ColumnRole::Time),
+            ColumnDef::new("place", dictionary_type(), ColumnRole::Tag),
+            ColumnDef::new("room", dictionary_type(), ColumnRole::Tag),
+            ColumnDef::new("sensor", dictionary_type(), ColumnRole::Tag),
+            ColumnDef::new("pm", DataType::Float64, ColumnRole::Field),
+        ];
+        let later = schema(columns, Granularity::Month);
+        let mut arrays = Vec::new();
+        for (index, column) in later.columns.iter().enumerate() {
+            let texts = StringArray::from_iter_values(rows.iter().map(|row| row[index]));
+            arrays.push(cast(&texts, &column.data_type).unwrap());
+        }
+        let batch = RecordBatch::try_new(Arc::clone(later.arrow()), arrays).unwrap();
+        let partition = PartitionReplica::from_rows(&later, &sort_rows(&later, &[batch]).unwrap(), 0).unwrap();
+
+        let merge = Merge::new(&earlier(), &later)?.admit(&partition).unwrap()?;
+        let mut first_rows = Vec::new();
+        for replica in merge.convert(&partition).unwrap()? {
+            let rows = replica.rows().unwrap();
+            let values: Vec<_> =
+                rows.columns().iter().map(|column| array_value_to_string(column, 0).unwrap()).collect();
+            first_rows.push(values.join(","));
+        }
+        Ok((merge.schema, first_rows))
+    }
+
+    #[test]
+    fn later_rows_take_the_earlier_columns_and_time_ranges() {
+        let rows = [["2026-01-01T00:00:00", "hill", "a", "7", "5"], ["2026-01-02T00:00:00", "hill", "b", "8", "6"]];
+        let (schema, rows) = merge(&rows).unwrap();
+        assert!(schema.extends(&earlier()));
+        assert_eq!(schema.series_key, [0, 5]);
+        assert_eq!(rows, ["7,2026-01-01T00:00:00,5,,hill,a", "8,2026-01-02T00:00:00,6,,hill,b"]);
+    }
+
+    #[test]
+    fn types_are_widened_for_values_that_need_it() {
+        let (schema, rows) = merge(&[["2026-01-01T00:00:00.250", "hill", "a", "7", "5.5"]]).unwrap();
+        assert!(schema.includes(&earlier()) && !schema.extends(&earlier()));
+        assert_eq!(rows, ["7,2026-01-01T00:00:00.250,5.5,,hill,a"]);
+    }
+
+    #[test]
+    fn refuses_to_change_a_value_or_to_combine_rows() {
+        const TIME: &str = "2026-01-01T00:00:00";
+        for sensor in ["garden", "007"] {
+            assert!(merge(&[[TIME, "hill", "a", sensor, "5"]]).unwrap_err().contains("\"sensor\""));
+        }
+        assert_eq!(merge(&[[TIME, "hill", "a", "7", "5"], [TIME, "lake", "a", "7", "6"]]).unwrap_err(), SAME_KEY);
+    }
+}
