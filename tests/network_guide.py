@@ -2,8 +2,10 @@
 
 import json
 import re
+import shutil
 import ssl
 import subprocess
+import tempfile
 import time
 import urllib.request
 from pathlib import Path
@@ -49,3 +51,32 @@ assert len(series["points"]) >= 6, series
 wait_until(lambda: re.search(r"silent\b.*\bok\b", run("alert", "list")), interval=0.2)
 rows = int(run("sql", "SELECT count(*) FROM air").split()[-1])
 assert f"intact: 1 table, {rows:,} rows" in run("restore", "backups", "--dry-run")
+
+
+def write(url, token, line, **options):
+    request = urllib.request.Request(f"{url}/write", line.encode(), {"Authorization": f"Token {token}"})
+    with urllib.request.urlopen(request, timeout=30, **options) as response:
+        assert response.status == 204
+
+
+# The disk fails. A device keeps its token, its ports and the authority that it trusts.
+old_token, pinned = Path("device.token").read_text().strip(), ssl.create_default_context(cafile=CA_FILE)
+recovery = (PROJECT / "docs/network.md").read_text().partition("## If the disk fails")[2]
+with tempfile.TemporaryDirectory() as elsewhere:
+    for kept, copy in ("backups", "backups"), (".overlay/ca", "keys/ca"), (".overlay/tls", "keys/tls"):
+        shutil.copytree(kept, Path(elsewhere, copy))
+    run("down")
+    for path in list(Path().iterdir()):
+        shutil.rmtree(path) if path.is_dir() else path.unlink()
+    init, restore, *certificates = (line.replace("/mnt", elsewhere).split() for line in re.findall(r"^\$ (.*)", recovery, re.M))
+    subprocess.run(init, check=True)
+    write("http://127.0.0.1:8086", Path("device.token").read_text().strip(), "air,sensor=early pm25=12.5")
+    report = subprocess.run(restore, stderr=subprocess.PIPE, text=True)
+    assert report.returncode == 0 and "restored the append token devices as devices-" in report.stderr, report.stderr
+    write("http://127.0.0.1:8086", old_token, "air,sensor=plain pm25=13.5")
+    for command in certificates:
+        subprocess.run(command, check=True)
+write(f"https://{ADDRESS}", old_token, "air,sensor=pinned pm25=14.5", context=pinned)
+assert int(run("sql", "SELECT count(*) FROM air").split()[-1]) == rows + 3
+assert re.search(r"^silent\b", run("alert", "list"), re.M)
+assert json.loads(get_anonymously("/api/v1/public/air"))["title"] == "Air in our town"

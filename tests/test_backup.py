@@ -7,8 +7,11 @@ backup test also uses the prefix in S3_URL, if it is set. The header of `test_de
 import functools
 import json
 import os
+import re
 import tempfile
 import threading
+import urllib.error
+import urllib.request
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from datetime import datetime, timedelta, timezone
@@ -163,7 +166,7 @@ def test_backup(root):
         file.write_bytes(flip_bit(file.read_bytes(), 10))
         source.run("backup", backup, "--verify", message="copied 1 partition,")
         source.load("names", [(3, "east")], header="id,name")
-        source.run("restore", backup, code=1, message="not empty")
+        source.run("restore", backup, message="kept names, which has changed since the backup")
     source.run("restore", backup, "--dry-run", message="snapshot 4 is intact")
 
     def check_restored(cluster, replicas):
@@ -209,6 +212,88 @@ def test_hidden_table(root):
         cluster.run("backup", backup, message=f"2 tables, {len(cluster.rows('air')) + 1} rows")
 
 
+def send(cluster, token, lines):
+    """Writes line protocol with times in seconds, and returns the HTTP status."""
+    url = f"http://{cluster.state()}/write?precision=s"
+    try:
+        with urllib.request.urlopen(urllib.request.Request(url, lines.encode(), {"Authorization": f"Token {token}"})) as response:
+            return response.status
+    except urllib.error.HTTPError as error:
+        return error.code
+
+
+def create_token(cluster, name):
+    return cluster.run("cluster", "token", "create", "--role", "append", "--name", name)
+
+
+def test_merges_later_readings_and_restores_tokens(root):
+    backup, day = root / "backup", 1767225600
+    with Cluster(root / "lost", "A") as lost:
+        old, leaked = (create_token(lost, name) for name in ("garden", "leaked"))
+        assert send(lost, old, f"air,sensor=a pm=1.5,rh=40.5 {day}\nair,sensor=b pm=2.5,rh=50.5 {day}\ntyped v=1.5 {day}") == 204
+        lost.run("table", "declare", "air", "--site", "sensor", "--value", "pm=PM2.5:UG/M3")
+        lost.run("backup", backup)
+        lost.run("cluster", "token", "revoke", "leaked")
+        lost.run("backup", backup)
+
+    with Cluster(root / "new", "A") as new:
+        restore = functools.partial(new.run, "restore", backup, "--snapshot", "1")
+        token = create_token(new, "garden")
+        lines = f'air,sensor=a co=7.5,pm=3.5 {day}\nair,room=x,sensor=c pm=4.5 {day}\ntyped v="text" {day}'
+        assert send(new, token, lines) == 204
+        restore(code=1, message='nothing was changed: table "typed"')
+        assert sorted(new.entries()) == ["air", "typed"] and send(new, old, f"air,sensor=a pm=0.5 {day + 1}") == 401
+        new.run("table", "rename", "typed", "other")
+
+        is_done, times = threading.Event(), []
+
+        def keep_sending():
+            while not is_done.is_set():
+                assert send(new, token, f"air,sensor=busy pm=5.5 {day + len(times)}") == 204
+                times.append(len(times))
+
+        with ThreadPoolExecutor() as threads:
+            sender = threads.submit(keep_sending)
+            try:
+                restore(message="restored the append token garden as garden-")
+            finally:
+                is_done.set()
+            sender.result()
+        assert [send(new, secret, f"air,sensor=d pm=6.5 {day}") for secret in (old, leaked)] == [204, 401]
+        expected = ["a,,3.5,40.5,7.5", "b,,2.5,50.5,", *["busy,,5.5,,"] * len(times), "c,x,4.5,,", "d,,6.5,,"]
+        assert new.rows("air", "sensor, room, pm, rh, co") == expected
+        assert sorted(new.entries()) == ["air", "other", "typed"] and "--site sensor" in new.run("table", "declare", "air")
+
+        new.run("sql", "DELETE FROM air WHERE sensor = 'b'")
+        new.run("cluster", "token", "revoke", re.search(r"garden-\w+", new.run("cluster", "token", "list"))[0])
+        restore(message="the append token garden stays revoked")
+        assert "b" not in new.rows("air", "sensor")
+
+
+def test_repairs_a_corrupt_file(root):
+    cluster, backup = Cluster(root / "single", "A"), root / "backup"
+
+    def corrupt(partition):
+        wait_until(lambda: not cluster.stored("uploads"))
+        [file] = cluster.dir.glob(f".overlay/nodes/*/copies/{partition}/*.parquet")
+        file.write_bytes(flip_bit(file.read_bytes(), 10))
+
+    with cluster:
+        cluster.load("events", [(days_ago(day), day) for day in (1, 2, 3)], "--granularity", "day")
+        cluster.run("backup", backup)
+        first, second, _ = cluster.partitions("events")
+        # The node has these rows in memory, and has not noticed the damage.
+        corrupt(first)
+        cluster.run("backup", backup, message="3 rows; copied 0 partitions")
+        cluster.run("restore", backup, "--repair", message="repaired 1 partition")
+        corrupt(second)
+    with cluster:
+        cluster.run("sql", "SELECT sum(id) FROM events", code=1, message="--repair")
+        wait_until(lambda: "--repair" in cluster.call("doctor").stdout)
+        cluster.run("restore", backup, "--repair", message="repaired 1 partition")
+        assert cluster.ids("events") == [1, 2, 3]
+
+
 def check_isolated_node(root):
     """Leaves one of three nodes, which lacks most partitions of one table."""
     with Cluster(root / "isolated", "ABC", replicas=1, write_mode="available") as cluster:
@@ -221,8 +306,8 @@ def check_isolated_node(root):
         cluster.load("readings", [(days_ago(1), 1), (days_ago(100), 100)], code=3, message="rejected 1 expired row")
         cluster.load("readings", [(soon_expired(), 90)])
         backup = root / "isolated_backup"
-        cluster.run("backup", backup, code=3, message="1 table, 2 rows")
-        for omission in "table lost", "unreachable members have (2 of 3)":
+        cluster.run("backup", backup, code=3, message="2 tables, ")
+        for omission in "a part of table lost", "unreachable members have (2 of 3)":
             cluster.run("restore", backup, "--dry-run", code=3, message=omission)
         # The retries of the backup have outlasted several checks for expiry, which needs a majority.
         assert cluster.ids("readings") == [1, 90]

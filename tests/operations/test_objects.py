@@ -177,7 +177,7 @@ class Objects(unittest.TestCase):
         cluster.run("publish", "air", code=2, message="may not", OVERLAY_TOKEN=writer)
         cluster.run("table", "remove", "overlay_alert_hooked", code=2, message="may not", OVERLAY_TOKEN=writer)
         cluster.run("sql", "CREATE VIEW overlay_public_air AS SELECT 1", code=2, OVERLAY_TOKEN=writer)
-        cluster.run("backup", "by_writer", OVERLAY_TOKEN=writer)
+        cluster.run("backup", "by_writer", message="the snapshot has no access tokens", OVERLAY_TOKEN=writer)
         seen = [cluster.http(self.address, f"/api/v1/{path}", writer)[1] for path in ["alerts", "tables", "snapshot", "status"]]
         seen += [file.read_text(errors="replace") for file in (cluster.dir / "by_writer").rglob("*") if file.is_file()]
         self.assertNotIn(f"127.0.0.1:{receiver.server_port}", "".join(seen))

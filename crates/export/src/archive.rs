@@ -18,7 +18,8 @@ use std::path::Path;
 use bytes::Bytes;
 use futures::TryStreamExt;
 use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt, PutMode};
-use overlay_cluster::tables::{Retention, TableEntry, TablePartition};
+use overlay_cluster::tables::{Retention, Stamp, TableEntry, TablePartition};
+use overlay_cluster::tokens::AccessToken;
 use overlay_core::{PartitionId, TableSchema, Team};
 use overlay_storage::{Disk, Error, PartitionReplica, ReplicaManifest};
 use serde::{Deserialize, Serialize};
@@ -31,12 +32,18 @@ use crate::store::{access_error, open_store};
 /// The version of the snapshot format.
 const FORMAT: u32 = 1;
 
+/// Begins the omission of a table that lacks some partitions. The table's name and a colon follow.
+pub const PARTIAL_TABLE_PREFIX: &str = "a part of table ";
+
 /// The current version of every table in one state of the catalog.
 #[derive(Default, Serialize, Deserialize)]
 pub struct Snapshot {
     pub tables: Vec<Table>,
     /// Descriptions of the data that could not be included.
     pub omissions: Vec<String>,
+    /// The access tokens, which have only the hashes of their secrets. `None` unless an administrator made the backup.
+    #[serde(default)]
+    pub tokens: Option<Vec<AccessToken>>,
 }
 
 /// One version of a table, with the settings of its [`TableEntry`].
@@ -48,6 +55,9 @@ pub struct Table {
     #[serde(rename = "retention_hours")]
     pub retention: Option<Retention>,
     pub sources: BTreeSet<u64>,
+    /// The latest change of the table and the number of its version. Older snapshots lack them.
+    #[serde(default)]
+    pub last_change: Option<(Stamp, u32)>,
     /// Sorted by id.
     pub partitions: Vec<Partition>,
 }
@@ -90,6 +100,9 @@ impl Snapshot {
         self.tables = vec![Table { name: new_name.to_owned(), ..self.tables.swap_remove(index) }];
         // These describe tables that are missing entirely.
         self.omissions.retain(|omission| !omission.starts_with("table "));
+        let own_prefix = format!("{PARTIAL_TABLE_PREFIX}{name}:");
+        self.omissions
+            .retain(|omission| !omission.starts_with(PARTIAL_TABLE_PREFIX) || omission.starts_with(&own_prefix));
         Ok(())
     }
 
@@ -116,8 +129,14 @@ impl Table {
             tags: entry.tags.clone(),
             retention: entry.retention,
             sources: entry.source_digests(),
+            last_change: Some((entry.stamp.clone(), version.number)),
             partitions: version.partitions.iter().map(partition).collect(),
         })
+    }
+
+    /// Returns the number of rows.
+    pub fn rows(&self) -> u64 {
+        self.partitions.iter().map(|partition| partition.rows).fold(0, u64::saturating_add)
     }
 }
 

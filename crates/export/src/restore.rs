@@ -1,9 +1,9 @@
-//! Divides the restore of a table into writes, and recognizes a table that an earlier run has restored.
+//! Divides the restore of a table into writes, and decides what to do with a table that exists.
 
 use std::collections::BTreeSet;
 
-use overlay_cluster::tables::TableEntry;
 use overlay_cluster::tables::compaction::RESTORING_PREFIX;
+use overlay_cluster::tables::{Change, ChangeKind, TableEntry};
 use overlay_core::{Date, DateRange, PartitionId, Team};
 use xxhash_rust::xxh3::Xxh3;
 
@@ -12,9 +12,41 @@ use crate::archive::{Partition, Table};
 /// The size of the rows as CSV at which a write is ended. The Leader holds at most 16 GiB of uploads, for an hour.
 const BATCH_CSV_BYTES: u64 = 4 << 30;
 
+/// How an existing table relates to the table of the same name in a snapshot.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Relation {
+    /// It has the snapshot's rows, or an earlier restore has given it them.
+    Restored,
+    /// It is the table that was backed up, with later changes. Merging would bring back the rows that those deleted.
+    Later,
+    /// It has begun without the snapshot's rows, which are to be merged into it.
+    Separate,
+}
+
+/// Compares a table of a snapshot with the `entry` of its name, which must have its history.
+pub fn relation(table: &Table, entry: &TableEntry) -> Relation {
+    let changes = &entry.history.changes;
+    let is_undone = |change: &Change| changes.iter().any(|later| later.undoes == Some(change.version));
+    let removal = changes.iter().rfind(|change| change.rows.is_none() && !is_undone(change));
+    let removal_version = removal.map_or(0, |removal| removal.version);
+
+    // A deletion makes a table forget its sources, but the history keeps them.
+    let deletions =
+        changes.iter().filter(|change| change.version > removal_version && change.kind == ChangeKind::Delete);
+    let mut sources = entry.sources.iter().chain(deletions.flat_map(|change| &change.removed_sources));
+    let digest = source_digest(table);
+    if sources.any(|source| source.digest == digest) || is_restored(table, entry) {
+        return Relation::Restored;
+    }
+    match &table.last_change {
+        Some((stamp, version)) if entry.clock.includes(stamp) && removal_version < *version => Relation::Later,
+        _ => Relation::Separate,
+    }
+}
+
 /// Returns whether `entry` has exactly the partitions of `table`, apart from any rows that have expired. If it has been
 /// compacted since, only the number of rows and the newest time can be compared.
-pub fn is_restored(table: &Table, entry: &TableEntry) -> bool {
+fn is_restored(table: &Table, entry: &TableEntry) -> bool {
     let Some(version) = entry.current() else { return false };
     let limit_s = entry.retention.map(|retention| retention.limit_s(entry.expiry.unix_ms));
     // A partition that has lost some rows has another id, but still has its newest row.
@@ -29,7 +61,7 @@ pub fn is_restored(table: &Table, entry: &TableEntry) -> bool {
         .iter()
         .filter_map(|partition| identify(partition.metadata.id, partition.newest_unix_s(&version.schema)));
     let expected = table.partitions.iter().filter_map(|partition| identify(partition.id, partition.newest_unix_s));
-    let rows = table.partitions.iter().map(|partition| partition.rows).fold(0, u64::saturating_add);
+    let rows = table.rows();
     let newest_s = version.partitions.iter().filter_map(|partition| partition.newest_unix_s(&version.schema)).max();
     let is_compacted_copy = version.partitions.iter().any(|partition| partition.is_compacted)
         && newest_s == table.partitions.iter().filter_map(|partition| partition.newest_unix_s).max()
@@ -41,11 +73,16 @@ pub fn is_restored(table: &Table, entry: &TableEntry) -> bool {
 
 /// Returns a name that depends on the table's content, so that the rows of two snapshots are never mixed.
 pub fn staging_name(table: &Table) -> String {
+    format!("{RESTORING_PREFIX}{:016x}", source_digest(table))
+}
+
+/// Returns the digest under which a restored table lists the snapshot among its imported files.
+pub fn source_digest(table: &Table) -> u64 {
     let mut hash = Xxh3::new();
     hash.update(table.name.as_bytes());
     hash.update(table.schema.json().as_bytes());
     table.partitions.iter().for_each(|partition| hash.update(&partition.id.digest.to_le_bytes()));
-    format!("{RESTORING_PREFIX}{:016x}", hash.digest())
+    hash.digest()
 }
 
 /// The partitions of one write.

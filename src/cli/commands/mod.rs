@@ -189,11 +189,13 @@ pub enum Command {
   overlay backup /mnt/backups/overlay
   overlay backup s3://my-bucket/overlay --verify")]
     Backup(backup::BackupArgs),
-    /// Load a backup into an empty cluster of any size
+    /// Load a backup into a cluster of any size
     ///
-    /// Verifies the whole snapshot before it changes anything. Run it again to continue an interrupted restore.
+    /// Verifies the whole snapshot before it changes anything. Brings back its tokens, and merges its rows with those
+    /// that have arrived since. Run it again to continue an interrupted restore.
     #[command(after_help = "Examples:
   overlay restore /mnt/backups/overlay
+  overlay restore /mnt/backups/overlay --repair
   overlay restore s3://my-bucket/overlay --snapshot 12 --dry-run")]
     Restore(backup::RestoreArgs),
     /// Diagnose problems with configuration, network, data and disks

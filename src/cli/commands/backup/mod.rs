@@ -3,7 +3,9 @@
 //! Partitions are immutable, so one listing of the catalog defines a consistent snapshot, and the cluster holds no state
 //! for a backup. If a listed partition is merged away or a node fails, the backup continues from a new listing.
 
+mod repair;
 pub mod restore;
+mod tokens;
 
 use std::collections::BTreeSet;
 use std::num::NonZeroUsize;
@@ -15,13 +17,15 @@ use overlay_cluster::tables::objects::is_object_name;
 use overlay_cluster::tables::{Origin, TableEntry};
 use overlay_core::PartitionId;
 use overlay_core::api::failure::Failure;
+use overlay_core::api::reason::Reason;
 use overlay_core::plural::plural;
-use overlay_export::archive::{Archive, Snapshot, Table};
+use overlay_export::archive::{Archive, PARTIAL_TABLE_PREFIX, Snapshot, Table};
 
 pub use self::restore::RestoreArgs;
 use overlay_output::table::{format_bytes, format_count};
 use overlay_output::unassigned_days;
 
+use super::doctor::missing_partitions::abbreviate;
 use super::table::export::check_complete;
 use super::table::{hidden_table_message, to_cli_error};
 use crate::cli::arguments::GlobalArgs;
@@ -62,6 +66,9 @@ pub fn run(global: &GlobalArgs, arguments: &BackupArgs) -> Result<Exit, CliError
         let copied = plural(progress.copied, "partition");
         let bytes = format_bytes(progress.copied_bytes);
         println!("snapshot {number} in {}: {}; copied {copied}, {bytes}", arguments.location, summarize(&snapshot));
+        if snapshot.tokens.is_none() {
+            eprintln!("note: {}", tokens::NOT_SAVED);
+        }
         if let Some(count) = arguments.keep {
             let pruned = backup.archive.prune(count).await.map_err(CliError::from_export)?;
             println!("deleted {}, {}", plural(pruned.snapshots, "older snapshot"), format_bytes(pruned.bytes));
@@ -98,6 +105,14 @@ impl AttemptError {
     }
 }
 
+/// The outcome of copying one partition.
+enum Copied {
+    Bytes(u64),
+    AlreadyStored,
+    /// No reachable node has an intact file.
+    Unavailable(Failure),
+}
+
 /// The tables that one attempt has copied.
 struct Attempt {
     snapshot: Snapshot,
@@ -106,8 +121,8 @@ struct Attempt {
 }
 
 impl Backup<'_> {
-    /// Makes attempts until one has no gaps. The last is accepted with its gaps, so that one unavailable table does not
-    /// prevent the backup of the others.
+    /// Makes attempts until one has no gaps. The last is accepted with its gaps, so that one unavailable partition does
+    /// not prevent the backup of the others.
     async fn take_snapshot(&self, progress: &mut Progress) -> Result<Snapshot, CliError> {
         for number in 1..ATTEMPTS_MAX {
             let problem = match self.attempt(progress).await {
@@ -150,6 +165,13 @@ impl Backup<'_> {
             ));
         }
         gaps.extend(stale.map(|reason| format!("any recent writes, because the catalog is possibly stale: {reason}")));
+        let tokens = self.client.call_leader(|node| node.members().list_access_tokens()).await;
+        match tokens.map_err(|failure| self.classify(failure)) {
+            Ok(tokens) => snapshot.tokens = Some(tokens),
+            // The caller is not an administrator.
+            Err(AttemptError::Permanent(_)) => {}
+            Err(AttemptError::Transient(error)) => gaps.push(format!("the access tokens: {}", error.to_single_line())),
+        }
         for sides in entries.chunk_by(|a, b| a.0 == b.0) {
             let (name, entry) = &sides[0];
             if sides.len() > 1 {
@@ -158,21 +180,21 @@ impl Backup<'_> {
             }
             match self.add_table(name, entry, &mut snapshot, progress).await {
                 Err(AttemptError::Transient(error)) => gaps.push(format!("table {name}: {}", error.to_single_line())),
-                outcome => outcome?,
+                outcome => gaps.extend(outcome?),
             }
         }
         Ok(Attempt { snapshot, gaps })
     }
 
-    /// Copies all partitions of a table, and then adds it to `snapshot`.
+    /// Copies the available partitions of a table, and then adds it to `snapshot`. Describes the others, if there are any.
     async fn add_table(
         &self,
         name: &str,
         entry: &TableEntry,
         snapshot: &mut Snapshot,
         progress: &mut Progress,
-    ) -> Result<(), AttemptError> {
-        let Some(version) = entry.current() else { return Ok(()) };
+    ) -> Result<Option<String>, AttemptError> {
+        let Some(version) = entry.current() else { return Ok(None) };
         match entry.origin {
             Origin::Configured => {
                 let unassigned =
@@ -192,32 +214,47 @@ impl Backup<'_> {
         let mut copies = stream::iter(missing)
             .map(|id| async move { (id, self.copy(id).await) })
             .buffer_unordered(CONCURRENT_COPIES);
+        let mut last_failure = None;
         while let Some((id, outcome)) = copies.next().await {
-            if let Some(bytes) = outcome? {
-                progress.copied += 1;
-                progress.copied_bytes += bytes;
+            match outcome? {
+                Copied::Bytes(bytes) => {
+                    progress.copied += 1;
+                    progress.copied_bytes += bytes;
+                }
+                Copied::AlreadyStored => {}
+                Copied::Unavailable(failure) => {
+                    last_failure = Some(failure);
+                    continue;
+                }
             }
             progress.stored.insert(id);
         }
-        snapshot.tables.extend(Table::new(name, entry));
-        Ok(())
+        let Some(mut table) = Table::new(name, entry) else { return Ok(None) };
+        let gap = last_failure.map(|failure| omit_partitions(&mut table, &progress.stored, &failure));
+        snapshot.tables.push(table);
+        Ok(gap)
     }
 
-    /// Copies a partition and returns its size, or returns `None` if the archive already has it.
-    async fn copy(&self, id: PartitionId) -> Result<Option<u64>, AttemptError> {
+    /// Copies a partition, unless the archive already has it.
+    async fn copy(&self, id: PartitionId) -> Result<Copied, AttemptError> {
         let is_stored = match self.verify {
             true => self.archive.read_partition(id).await.is_ok(),
             false => self.archive.has_partition(id).await,
         };
         if is_stored {
-            return Ok(None);
+            return Ok(Copied::AlreadyStored);
         }
-        let replica = self.client.download_partition(&id).await.map_err(|failure| {
-            self.classify(Failure { message: format!("cannot copy partition {id}: {}", failure.message), ..failure })
-        })?;
+        let replica = match self.client.download_partition(&id).await {
+            Ok(replica) => replica,
+            Err(failure) if is_unavailable(&failure) => return Ok(Copied::Unavailable(failure)),
+            Err(failure) => {
+                let message = format!("cannot copy partition {id}: {}", failure.message);
+                return Err(self.classify(Failure { message, ..failure }));
+            }
+        };
         let bytes = replica.entry().file_bytes;
         self.archive.write_partition(replica).await.map_err(CliError::from_export).map_err(AttemptError::Permanent)?;
-        Ok(Some(bytes))
+        Ok(Copied::Bytes(bytes))
     }
 
     fn classify(&self, failure: Failure) -> AttemptError {
@@ -227,10 +264,32 @@ impl Backup<'_> {
     }
 }
 
+/// Returns whether a download has failed for lack of an intact file, while the cluster responds.
+fn is_unavailable(failure: &Failure) -> bool {
+    matches!(failure.reason, Some(Reason::ReplicaUnavailable | Reason::Corrupt))
+}
+
+/// Removes the partitions that are not `stored` from a table, and describes them.
+fn omit_partitions(table: &mut Table, stored: &BTreeSet<PartitionId>, cause: &Failure) -> String {
+    let total = table.rows();
+    let omitted = table.partitions.extract_if(.., |partition| !stored.contains(&partition.id));
+    let dates: Vec<String> = omitted.map(|partition| partition.id.date_label()).collect();
+    // The missing rows may then come from any source again. Without a key, that would duplicate the others.
+    if table.schema.has_unique_key {
+        table.sources.clear();
+    }
+    let rows = plural(format_count(total - table.rows()), "row");
+    format!(
+        "{PARTIAL_TABLE_PREFIX}{}: {rows} in the partitions from {}: {}",
+        table.name,
+        abbreviate(&dates),
+        cause.message
+    )
+}
+
 /// Formats the numbers of tables and rows.
 fn summarize(snapshot: &Snapshot) -> String {
-    let partitions = snapshot.tables.iter().flat_map(|table| &table.partitions);
-    let rows = partitions.map(|partition| partition.rows).fold(0, u64::saturating_add);
+    let rows = snapshot.tables.iter().map(Table::rows).fold(0, u64::saturating_add);
     let objects = snapshot.tables.iter().filter(|table| is_object_name(&table.name)).count();
     let summary =
         format!("{}, {}", plural(snapshot.tables.len() - objects, "table"), plural(format_count(rows), "row"));

@@ -1,25 +1,27 @@
 //! `overlay restore`: loads a snapshot through ordinary writes, so that the cluster places and replicates it.
 //!
-//! Each table is built under a staging name and then renamed, so a table that has its own name is complete. Every step
-//! can be repeated, which is how an interrupted restore continues.
+//! Each table is built under a staging name, and then renamed or merged into the table that has its name. Either is one
+//! change, so devices can write throughout. Every step can be repeated, which is how an interrupted restore continues.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures::{StreamExt, TryStreamExt, stream};
 use overlay_client::Client;
 use overlay_client::tables::new_change_id;
-use overlay_cluster::tables::TableEntry;
 use overlay_cluster::tables::objects::is_object_name;
+use overlay_cluster::tables::{Origin, TableEntry, TableVersion};
 use overlay_core::PartitionId;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
+use overlay_core::api::sql_state::SqlState;
 use overlay_core::plural::plural;
 use overlay_export::archive::{Archive, Snapshot, Table};
-use overlay_export::restore::{Batch, batches, is_restored, staging_name};
+use overlay_export::restore::{Batch, Relation, batches, relation, source_digest, staging_name};
 use overlay_node::write::check_table_name;
+use overlay_storage::merging::Merge;
 use overlay_transport::services::{TableEdit, TableWrite};
 
-use super::{CONCURRENT_COPIES, report_omissions, summarize};
+use super::{CONCURRENT_COPIES, repair, report_omissions, summarize, tokens};
 use crate::cli::arguments::GlobalArgs;
 use crate::cli::commands::table::to_cli_error;
 use crate::cli::error::{CliError, Exit};
@@ -32,7 +34,7 @@ pub struct RestoreArgs {
     /// The snapshot to restore [default: the latest]
     #[arg(long, value_name = "NUMBER")]
     snapshot: Option<u32>,
-    /// Restore only this table; the cluster may have others
+    /// Restore only this table, and no tokens
     #[arg(long, value_name = "NAME")]
     table: Option<String>,
     /// Give that table another name
@@ -44,6 +46,9 @@ pub struct RestoreArgs {
     /// Leave retention off, so that rows that have expired since the backup are kept
     #[arg(long)]
     no_retention: bool,
+    /// Only replace the cluster's corrupt and lost files by their copies in the backup
+    #[arg(long, conflicts_with_all = ["snapshot", "new_name", "dry_run", "no_retention"])]
+    repair: bool,
 }
 
 fn parse_name(name: &str) -> Result<String, String> {
@@ -56,6 +61,11 @@ pub fn run(global: &GlobalArgs, arguments: &RestoreArgs) -> Result<Exit, CliErro
     let client = (!arguments.dry_run).then(|| target::leader_client(global, &runtime)).transpose()?;
     runtime.block_on(async {
         let archive = Archive::open(&arguments.location).map_err(CliError::from_export)?;
+        if arguments.repair
+            && let Some(client) = &client
+        {
+            return repair::run(client, &archive, arguments.table.as_deref()).await;
+        }
         let (number, mut snapshot) = archive.read_snapshot(arguments.snapshot).await.map_err(CliError::from_export)?;
         if let Some(name) = &arguments.table {
             let new_name = arguments.new_name.as_ref().unwrap_or(name);
@@ -76,31 +86,62 @@ pub fn run(global: &GlobalArgs, arguments: &RestoreArgs) -> Result<Exit, CliErro
             println!("snapshot {number} is intact: {}", summarize(&snapshot));
             return Ok(report_omissions(&snapshot));
         };
-        let mut entries = client.list_for_write().await.map_err(to_cli_error(client))?;
-        if let (Some(_), [table]) = (&arguments.table, &snapshot.tables[..]) {
-            entries.retain(|(name, _)| *name == table.name || *name == staging_name(table));
-            if entries.iter().any(|(name, entry)| *name == table.name && !is_restored(table, entry)) {
-                let message = format!("table {:?} already exists", table.name);
-                return Err(CliError::new(Exit::FAILED, message).hint("choose another name with --as NEW_NAME"));
+        let restore = Restore::new(client, archive).await?;
+        for table in &snapshot.tables {
+            restore.check(table).await?;
+            let entry = restore.existing.get(&table.name);
+            if arguments.table.is_some() && entry.is_some_and(|entry| relation(table, entry) == Relation::Later) {
+                let message = format!("table {:?} already exists, and has changed since the backup", table.name);
+                let hint = "choose another name with --as NEW_NAME, or replace its corrupt files with --repair";
+                return Err(CliError::new(Exit::FAILED, message).hint(hint));
             }
         }
-        check_empty(&entries, &snapshot)?;
-        verify(&archive, &snapshot).await?;
-        let restore = Restore { client, archive, existing: entries.into_iter().collect() };
+        verify(&restore.archive, &snapshot).await?;
+        // The tokens come first, because a device does not repeat a reading that was rejected.
+        let mut is_complete = true;
+        if arguments.table.is_none() {
+            is_complete = tokens::restore(client, &restore.archive, number, snapshot.tokens.take()).await?;
+        }
         // An alert runs as soon as it exists, and would report its table as missing.
         snapshot.tables.sort_by_key(|table| is_object_name(&table.name));
+        let mut kept = BTreeSet::new();
         for table in &snapshot.tables {
+            if let Some(entry) = restore.existing.get(&table.name) {
+                let outcome = repair::repair_table(client, &restore.archive, &table.name, entry).await?;
+                is_complete &= outcome.lost == 0;
+                if relation(table, entry) == Relation::Later {
+                    is_complete &= report_later(table, entry);
+                    kept.insert(table.name.clone());
+                    continue;
+                }
+            }
             restore.restore_table(table).await.map_err(|failure| {
                 eprintln!("{} was not restored; run the same command again to continue", table.name);
                 to_cli_error(client)(failure)
             })?;
-            eprintln!("restored {}", table.name);
         }
+        snapshot.tables.retain(|table| !kept.contains(&table.name));
         println!("restored snapshot {number}: {}", summarize(&snapshot));
         let exit = report_omissions(&snapshot);
         let entries = client.list_for_write().await.map_err(to_cli_error(client))?;
-        Ok(if report_expired(&entries, &snapshot) { Exit::PARTIAL } else { exit })
+        Ok(if report_expired(&entries, &snapshot) || !is_complete { Exit::PARTIAL } else { exit })
     })
+}
+
+/// Reports that a later version of a table is kept. Returns whether that has at least as many rows.
+fn report_later(table: &Table, entry: &TableEntry) -> bool {
+    let name = &table.name;
+    if is_object_name(name) {
+        return true;
+    }
+    let rows = entry.current().map_or(0, TableVersion::rows);
+    eprintln!(
+        "kept {name}, which has changed since the backup and has {} instead of {}; for its earlier rows, use --table \
+         {name} --as NEW_NAME",
+        plural(rows, "row"),
+        table.rows()
+    );
+    rows >= table.rows()
 }
 
 /// Warns about the rows of the snapshot that retention has dropped. Returns whether there are any.
@@ -108,8 +149,7 @@ fn report_expired(entries: &[(String, TableEntry)], snapshot: &Snapshot) -> bool
     let mut has_expired_rows = false;
     for table in snapshot.tables.iter().filter(|table| table.retention.is_some()) {
         let version = entries.iter().find(|(name, _)| *name == table.name).and_then(|(_, entry)| entry.current());
-        let rows = table.partitions.iter().map(|partition| partition.rows).fold(0, u64::saturating_add);
-        let expired = version.map_or(0, |version| rows.saturating_sub(version.rows()));
+        let expired = version.map_or(0, |version| table.rows().saturating_sub(version.rows()));
         if expired > 0 {
             has_expired_rows = true;
             eprintln!(
@@ -127,45 +167,104 @@ async fn verify(archive: &Archive, snapshot: &Snapshot) -> Result<(), CliError> 
     reads.buffered(CONCURRENT_COPIES).map_ok(drop).try_collect::<()>().await.map_err(CliError::from_export)
 }
 
-/// Fails if the cluster has anything that an earlier restore of this snapshot would not have left.
-fn check_empty(entries: &[(String, TableEntry)], snapshot: &Snapshot) -> Result<(), CliError> {
-    let staging_names: BTreeSet<String> = snapshot.tables.iter().map(staging_name).collect();
-    // The state of an alert changes by itself. An existing object is kept.
-    for (name, entry) in entries.iter().filter(|(name, _)| !staging_names.contains(name) && !is_object_name(name)) {
-        if !snapshot.tables.iter().any(|table| table.name == *name && is_restored(table, entry)) {
-            let message = format!("the cluster is not empty: its table {name:?} does not match the snapshot");
-            let hint = "restore into a new cluster, or restore one table with --table NAME --as NEW_NAME";
-            return Err(CliError::new(Exit::FAILED, message).hint(hint));
-        }
-    }
-    Ok(())
-}
-
 struct Restore<'a> {
     client: &'a Client,
     archive: Archive,
     /// The tables of the cluster before this run.
     existing: BTreeMap<String, TableEntry>,
+    /// Those of them that have a conflict.
+    conflicts: BTreeSet<String>,
 }
 
-impl Restore<'_> {
+impl<'a> Restore<'a> {
+    async fn new(client: &'a Client, archive: Archive) -> Result<Restore<'a>, CliError> {
+        client.list_for_write().await.map_err(to_cli_error(client))?;
+        // This listing also moves the latest readings into partitions, where they can be checked.
+        let (entries, _) = client.list_histories().await.map_err(to_cli_error(client))?;
+        let conflicts =
+            entries.windows(2).filter(|pair| pair[0].0 == pair[1].0).map(|pair| pair[0].0.clone()).collect();
+        let existing = entries.into_iter().filter(|(_, entry)| entry.current().is_some()).collect();
+        Ok(Restore { client, archive, existing, conflicts })
+    }
+
+    /// Returns whether the rows of `table` have yet to be added to the cluster.
+    fn needs_rows(&self, table: &Table) -> bool {
+        let Some(entry) = self.existing.get(&table.name) else { return true };
+        // An existing view, alert or page is kept. So is a table to which the snapshot has nothing to add.
+        let has_no_effect = table.partitions.is_empty() && !table.schema.has_unique_key;
+        if has_no_effect && table.schema.is_view() == entry.view().is_some() {
+            return false;
+        }
+        relation(table, entry) == Relation::Separate
+    }
+
+    /// Fails if the cluster has a table of this name into which `table` cannot be merged.
+    async fn check(&self, table: &Table) -> Result<(), CliError> {
+        let name = &table.name;
+        let Some(entry) = self.existing.get(name).filter(|_| !is_object_name(name)) else { return Ok(()) };
+        let refusal = |reason: String| {
+            let message = format!("nothing was changed: table {name:?} already exists, and cannot be merged: {reason}");
+            let hint =
+                format!("rename it with `overlay table rename`, or restore it with --table {name} --as NEW_NAME");
+            CliError::new(Exit::FAILED, message).hint(hint)
+        };
+        if self.conflicts.contains(name) {
+            return Err(refusal("it has a conflict; see `overlay table conflicts`".to_owned()));
+        }
+        let Some(version) = entry.current().filter(|_| self.needs_rows(table)) else { return Ok(()) };
+        if matches!(entry.origin, Origin::Configured | Origin::Hidden) {
+            return Err(refusal("its name belongs to a dataset in the configuration file".to_owned()));
+        }
+        let mut merge = Merge::new(&table.schema, &version.schema).map_err(refusal)?;
+        for partition in &version.partitions {
+            let replica = self.client.download_partition(&partition.metadata.id).await;
+            let replica = replica.map_err(to_cli_error(self.client))?;
+            let admitted = merge.admit(&replica).map_err(|error| CliError::from_error(Exit::FAILED, &error))?;
+            merge = admitted.map_err(refusal)?;
+        }
+        Ok(())
+    }
+
     async fn restore_table(&self, table: &Table) -> Result<(), Failure> {
-        if is_object_name(&table.name) && !self.existing.contains_key(&table.name) {
+        let name = &table.name;
+        let staging = staging_name(table);
+        let is_staged = self.existing.contains_key(&staging);
+        if !self.needs_rows(table) {
+            if is_staged {
+                self.edit(&staging, TableEdit::Remove).await?;
+            }
+            eprintln!("{name} is already present");
+        } else if is_object_name(name) {
             // Under a staging name, any reader could see the address of a webhook.
-            self.edit(&table.name, TableEdit::Create(table.schema.clone())).await?;
-        } else if !self.existing.contains_key(&table.name) {
-            let staging = staging_name(table);
-            if table.partitions.is_empty() && !self.existing.contains_key(&staging) {
+            self.edit(name, TableEdit::Create(table.schema.clone())).await?;
+            eprintln!("restored {name}");
+        } else {
+            if table.partitions.is_empty() && !is_staged {
                 self.edit(&staging, TableEdit::Create(table.schema.clone())).await?;
             }
             self.add_partitions(&staging, table).await?;
-            self.edit(&staging, TableEdit::Rename(table.name.clone())).await?;
+            self.rename_or_merge(&staging, name).await?;
         }
         if !table.tags.is_empty() {
-            self.edit(&table.name, TableEdit::Tag { added: table.tags.clone(), removed: BTreeSet::new() }).await?;
+            self.edit(name, TableEdit::Tag { added: table.tags.clone(), removed: BTreeSet::new() }).await?;
         }
-        if table.retention.is_some() {
-            self.edit(&table.name, TableEdit::Retain(table.retention)).await?;
+        // A period that was set since may be longer.
+        if table.retention.is_some() && self.existing.get(name).is_none_or(|entry| entry.retention.is_none()) {
+            self.edit(name, TableEdit::Retain(table.retention)).await?;
+        }
+        Ok(())
+    }
+
+    /// Moves the rows of a staging table to the table `name`, which a device may create at any moment.
+    async fn rename_or_merge(&self, staging: &str, name: &str) -> Result<(), Failure> {
+        match self.edit(staging, TableEdit::Rename(name.to_owned())).await {
+            Ok(()) => eprintln!("restored {name}"),
+            Err(failure) if failure.state == Some(SqlState::DuplicateTable) => {
+                self.edit(name, TableEdit::MergeEarlier(staging.to_owned())).await?;
+                self.edit(staging, TableEdit::Remove).await?;
+                eprintln!("restored {name}, and merged it with the rows that have arrived since");
+            }
+            Err(failure) => return Err(failure),
         }
         Ok(())
     }
@@ -177,6 +276,8 @@ impl Restore<'_> {
                 .await
                 .map_err(|error| Failure::new(Reason::Storage, CliError::from_export(error).to_single_line()))
         };
+        let mut sources = table.sources.clone();
+        sources.insert(source_digest(table));
         let mut batches = batches(table).into_iter().peekable();
         while let Some(Batch { team, partitions, .. }) = batches.next() {
             let mut table_write = TableWrite {
@@ -184,7 +285,7 @@ impl Restore<'_> {
                 schema: table.schema.clone(),
                 partitions,
                 // The Leader ignores a write whose sources it already has.
-                sources: if batches.peek().is_none() { table.sources.clone() } else { BTreeSet::new() },
+                sources: if batches.peek().is_none() { sources.clone() } else { BTreeSet::new() },
                 tags: BTreeSet::new(),
                 team,
                 billed_team: None,

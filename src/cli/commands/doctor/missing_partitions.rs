@@ -34,6 +34,13 @@ pub fn check(config: &Config, probes: &[Probe], config_flag: &str) -> Vec<Findin
     let is_alive = |node: &NodeId| status.can_reach(node) && !is_gone(probes, node);
     let is_missing = |partition: &&PartitionStatus| !partition.replica_nodes.iter().any(is_alive);
     let missing: Vec<&PartitionStatus> = status.partitions.iter().filter(is_missing).collect();
+    let repair = format!("`overlay{config_flag} restore BACKUP --repair`");
+    let corrupt = status.partitions.iter().filter(|partition| has_only_corrupt_files(partition));
+    let corrupt: Vec<String> = corrupt.map(|partition| format!("{}/{}", partition.table, partition.date)).collect();
+    if !corrupt.is_empty() {
+        let message = format!("no intact file for {}: {}", plural(corrupt.len(), "partition"), abbreviate(&corrupt));
+        findings.push(Finding::problem(message, format!("run {repair}; see docs/operate/backup.md#repair")));
+    }
     if !missing.is_empty() {
         let dates: Vec<&str> = missing.iter().map(|partition| partition.date.as_str()).collect();
         let last_replica_nodes =
@@ -51,9 +58,13 @@ pub fn check(config: &Config, probes: &[Probe], config_flag: &str) -> Vec<Findin
             plural(total, "partition"),
             abbreviate(&dates)
         );
-        let hint = format!("start the nodes that stored them; see `overlay{config_flag} status` and {}/", log::LOG_DIR);
+        let hint = format!(
+            "start the nodes that stored them, or run {repair} if their files are lost; see \
+             `overlay{config_flag} status` and {}/",
+            log::LOG_DIR
+        );
         findings.push(Finding::problem(message, hint));
-    } else if !status.partitions.is_empty() {
+    } else if !status.partitions.is_empty() && corrupt.is_empty() {
         let rows: u64 = status.partitions.iter().filter_map(|partition| partition.rows).sum();
         let message = format!(
             "{leader} lists {} with {}; all are available",
@@ -63,6 +74,11 @@ pub fn check(config: &Config, probes: &[Probe], config_flag: &str) -> Vec<Findin
         findings.push(Finding::ok(message));
     }
     findings
+}
+
+/// Returns whether a file of the partition is corrupt, and any node that still serves it has it only in memory.
+fn has_only_corrupt_files(partition: &PartitionStatus) -> bool {
+    !partition.quarantined.is_empty() && partition.replica_nodes.iter().all(|node| partition.quarantined.contains(node))
 }
 
 /// Formats the first few items, followed by the number omitted.
