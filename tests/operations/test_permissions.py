@@ -51,7 +51,7 @@ class Permissions(ClientTest):
 
     def test_append_token_reads_nothing(self):
         device = self.cluster.token("device", "append")
-        self.assertEqual(self.http("tables/homes", self.writer, "time,owner\n2020-08-01T00:00:00Z,alice\n")[0], 200)
+        self.assertEqual(self.http("tables/homes?key=time,owner", self.writer, "time,owner\n2020-08-01T00:00:00Z,alice\n")[0], 200)
         # The statistics of a partition list its strings.
         self.assertIn("alice", str(self.grpc("Tables/ListTables", self.writer)))
         self.assertNotIn("alice", str(self.grpc("Tables/ListTables", device)))
@@ -135,15 +135,16 @@ class Permissions(ClientTest):
         owner = self.postgres(self.writer)
         for name, query in [
             ("everyone", "SELECT * FROM town"),
-            ("own", "SELECT * FROM everyone WHERE sensor LIKE '_'"),
+            ("own", "SELECT * FROM everyone WHERE sensor IN (SELECT '1')"),
             ("own_hours", "SELECT value FROM town_hourly WHERE site_id = '1'"),
         ]:
             owner.execute(f"CREATE VIEW {name} AS {query}")
             self.addCleanup(owner.execute, f"DROP VIEW {name}")
         token = cluster.token("volunteer", "read", "green", "--table", "own,own_hours")
         volunteer = self.postgres(token)
-        # Both conditions of the last statement would fail for the neighbour's row.
-        for sql in "SELECT pm25 FROM own", "SELECT * FROM own_hours", "SELECT pm25 FROM own WHERE 1 / (6 - pm25::int) = sensor::int":
+        # Both conditions would fail for the neighbour's row.
+        filtered = [f"SELECT pm25 FROM own WHERE {condition}" for condition in ["1 / (6 - pm25::int) = 1", "sensor::int = 1"]]
+        for sql in "SELECT pm25 FROM own", "SELECT * FROM own_hours", *filtered:
             self.assertEqual(volunteer.execute(sql).fetchall(), [(5,)], sql)
         for other in "town", "everyone", "town_hourly", '"town@1"', "town AS OF TIMESTAMP '2020-08-02'":
             self.assertRaisesRegex(psycopg.Error, "does not exist", volunteer.execute, f"SELECT 1 FROM own, own_hours, {other}")
