@@ -56,7 +56,8 @@ pub struct TableDefinition {
     /// The query that computes the rows, if this is a view. A view has no partitions.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub view: Option<ViewQuery>,
-    /// The options with which the first file of each layout was read. Only the importer interprets them.
+    /// The options with which the first file of each layout was read. Only the importer interprets them, apart
+    /// from the entry in which line protocol records the table's database.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub reader_options: BTreeMap<String, String>,
     /// The columns that hold air-quality readings. They must exist.

@@ -2,7 +2,7 @@
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use overlay_columnar::line_protocol::{Precision, RejectedLines};
+use overlay_columnar::line_protocol::{Precision, RejectedLines, Source};
 use overlay_core::api::failure::Failure;
 use overlay_transport::principal::Principal;
 
@@ -28,4 +28,5 @@ pub struct LineRequest {
     pub body: Bytes,
     pub is_gzip: bool,
     pub precision: Precision,
+    pub source: Source,
 }

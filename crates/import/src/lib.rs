@@ -86,10 +86,12 @@ pub use error::{Error, ErrorKind};
 pub use options::{
     ArrivalTime, ExistingTable, Identity, Input, Options, Phase, PresetChoice, Progress, Select, SelectPlanner, UNNAMED,
 };
+pub use plan::existing::has_fixed_type;
 pub use preset::{PRESETS, preset_text};
 pub use read::source::files::{is_url, list_files};
 pub use report::{ColumnReport, Reject, Report};
 pub use spec::{Format, ImportSpec, Labels, NO_TIME, Preset, Readings, Stamp, Unpivot};
+pub use sql_types::common_type;
 pub use values::time::SourceTimeZone;
 
 /// The result of an import, ready to be uploaded. Dropping it deletes the partition files.

@@ -223,21 +223,24 @@ pub fn trim(partition: PartitionReplica, limit_s: i64) -> Result<Option<Partitio
     (rows.num_rows() > 0).then(|| PartitionReplica::from_rows(schema, &rows, partition.id().digest)).transpose()
 }
 
-/// Returns which of the `incoming` rows have the key of a `stored` row, and another value where both have one.
+/// Returns which of the `incoming` rows have the key of a `stored` row, and another value in one of `columns`
+/// where both have one.
 pub fn overwriting_rows(
     schema: &TableSchema,
     stored: &RecordBatch,
     incoming: &RecordBatch,
+    columns: &[usize],
 ) -> Result<BooleanBuffer, ArrowError> {
     let both = concat_rows(schema, &[stored.clone(), incoming.clone()])?;
     let both = RecordBatch::try_new(both.schema(), both.columns().iter().map(canonical_floats).collect())?;
-    let comparators = both.columns().iter().map(|column| make_comparator(column, column, Default::default()));
+    let compared: Vec<_> = columns.iter().map(|column| both.column(*column)).collect();
+    let comparators = compared.iter().map(|column| make_comparator(column, column, Default::default()));
     let comparators = comparators.collect::<Result<Vec<_>, _>>()?;
     let mut overwrites = vec![false; incoming.num_rows()];
     for group in SortOrder::new(&both, &schema.sort_columns())?.groups() {
         let old = group[0] as usize;
         for new in group[1..].iter().map(|row| *row as usize).filter(|_| old < stored.num_rows()) {
-            let mut columns = both.columns().iter().zip(&comparators);
+            let mut columns = compared.iter().zip(&comparators);
             let differs = columns
                 .any(|(column, compare)| column.is_valid(old) && column.is_valid(new) && compare(old, new).is_ne());
             if let Some(position) = new.checked_sub(stored.num_rows()) {

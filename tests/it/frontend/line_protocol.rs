@@ -137,6 +137,47 @@ async fn measurements_that_share_a_table_keep_their_rows_and_get_the_arrival_tim
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn databases_and_retention_policies_keep_their_rows() {
+    let fixture = Fixture::start().await;
+    for (target, value) in [
+        ("/write?db=home&rp=autogen", 1),
+        ("/write?db=home&rp=daily", 2),
+        ("/write?db=office", 3),
+        // These two correct the first and the second row.
+        ("/write", 4),
+        ("/api/v2/write?bucket=home%2Fdaily", 5),
+    ] {
+        assert_stored(fixture.post(target, "", format!("air,site=a v={value}i 1597453200000000000")).await);
+    }
+    let rows = fixture.rows("SELECT v, _database, _retention_policy FROM air").await;
+    assert_eq!(rows, ["3|office|null", "4|null|null", "5|null|daily"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn device_widens_an_imported_table_and_merges_no_keys() {
+    let fixture = Fixture::start().await;
+    // With this many rows, the import makes the constant columns tags, although they are not in the key.
+    let rows: String = (0..40).map(|minute| format!("2020-08-15T01:{minute:02}:00Z,7,hall,38.5,60,\n")).collect();
+    let history = format!("time,sensor,room,lat,humidity,pm10\n{rows}");
+    let headers = format!("Host: localhost\r\nConnection: close\r\noverlay-key: {}", fixture.key);
+    let head = format!("POST /api/v1/tables/air?key=sensor HTTP/1.1\r\n{headers}\r\nContent-Length: {}", history.len());
+    let upload = format!("{head}\r\n\r\n{history}");
+    assert_eq!(send_request(&fixture.address, &upload).await.status, 200);
+
+    let target = format!("/write?p={}", fixture.create_token("1", AccessRole::Append, &["air"]).await.unwrap());
+    let lines = "air,sensor=7,room=hall,lat=38.50 humidity=61 1597453200000000001\n\
+                 air,sensor=7,room=hall humidity=61.5,pm10=4.5 1597453200000000002\n\
+                 air,sensor=007,room=hall humidity=1 1597453200000000002\n\
+                 air,sensor=7,room=attic humidity=2 1597453200000000002";
+    assert_eq!(rejected_lines(&post(&fixture.device_address, &target, "", lines).await), [3, 4]);
+    let other_room = "air,sensor=7,room=attic humidity=3 1597453200000000000";
+    assert_eq!(rejected_lines(&fixture.post("/write", "", other_room).await), [1]);
+    let select = "SELECT sensor, room, lat, humidity, pm10, count(*) FROM air GROUP BY 1, 2, 3, 4, 5";
+    let expected = ["7|hall|38.5|60|null|40", "7|hall|38.5|61|null|1", "7|hall|null|61.5|4.5|1"];
+    assert_eq!(fixture.rows(select).await, expected);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn partial_write_stores_the_valid_lines() {
     let fixture = Fixture::start().await;
     assert_stored(fixture.post("/write", "", "air,site=a v=1i").await);

@@ -67,6 +67,40 @@ fn fields_merge_within_a_request_in_the_tail_and_in_partitions() {
 }
 
 #[test]
+fn integers_and_fractions_mix_in_any_order() {
+    let mut cluster = LiveCluster::start(&["a"], 0);
+    cluster.write("a", &[("t,s=x a=7i,b=7.33,c=7i,d=7i", 0), ("t,s=y a=7.33,b=7i,c=8,d=8", 0)]);
+    // The earlier rows are still in the log.
+    cluster.write("a", &[("t,s=z a=1i,b=1i,c=0.5,d=9", 0)]);
+    restart(&mut cluster, "a");
+    cluster.advance(3);
+    let expected = "x|7|7.33|7|7 y|7.33|7|8|8 z|1|1|0.5|9";
+    assert_eq!(cluster.query("a", "SELECT s, a, b, c, d FROM t").unwrap(), expected);
+}
+
+#[test]
+fn column_that_cannot_be_widened_rejects_only_the_lines_that_need_it() {
+    let mut cluster = LiveCluster::start(&["a"], 0);
+    cluster.write("a", &[("t,s=x v=9007199254740993i,w=1i", 0)]);
+    for time in [1, 2] {
+        let (status, body) = cluster.post("a", &[("t,s=y v=0.5", time), ("t,s=z v=2,w=0.5", time)]);
+        assert!(status == 400 && body.contains("rejected 1 line") && body.contains("line 1: the value"), "{body}");
+    }
+    let (status, body) = cluster.post("a", &[("t,s=y w=9007199254740993i", 3)]);
+    assert!(status == 400 && body.contains("cannot be stored exactly"), "{body}");
+    assert_eq!(cluster.query("a", ROWS).unwrap(), "x|9007199254740993 z|2 z|2");
+}
+
+#[test]
+fn tag_and_field_may_share_a_name() {
+    let mut cluster = LiveCluster::start(&["a"], 0);
+    cluster.write("a", &[("t,s=x v=1i", 0)]);
+    cluster.write("a", &[("t,s=x,v=a v=2i", 0), ("t,s=x,v=b s=3i", 0)]);
+    let select = r#"SELECT s, "v::tag", v, "s::field" FROM t"#;
+    assert_eq!(cluster.query("a", select).unwrap(), "x|a|2|null x|b|null|3 x|null|1|null");
+}
+
+#[test]
 fn backlog_of_a_silent_sensor_enters_the_log() {
     let mut cluster = LiveCluster::start(&["a"], 0);
     cluster.write("a", &[("t,s=x v=1i", 100), ("t,s=y v=2i", 0)]);
@@ -249,9 +283,9 @@ fn columns_are_added_up_to_the_limit_and_types_are_kept() {
     cluster.write("a", &[("t,s=x v=1i", 0)]);
     cluster.write("a", &[(&format!("t,s=x {}", fields.join(",")), 1)]);
     let (status, body) =
-        cluster.post("a", &[("t,s=x extra=1", 2), ("t,s=x v=1.5", 3), ("t s=1", 4), ("t,s=x v=2i", 5)]);
+        cluster.post("a", &[("t,s=x extra=1", 2), ("t,s=x v=true", 3), ("t s=1", 4), ("t,s=x v=2i", 5)]);
     assert_eq!(status, 400);
-    for reason in ["at most 1024 columns", "is already a field of type BIGINT", "is already a tag"] {
+    for reason in ["line 1: cannot add", "is already a field of type BIGINT", "line 3: cannot add"] {
         assert!(body.contains(reason), "{body}");
     }
     assert_eq!(cluster.query("a", ROWS).unwrap(), "x|1 x|2 x|null");

@@ -5,14 +5,14 @@ use std::sync::Arc;
 
 use ahash::AHashMap;
 use arrow::array::{
-    ArrayRef, BooleanArray, DictionaryArray, Float64Array, Int32Array, Int64Array, RecordBatch, StringArray,
+    Array, ArrayRef, BooleanArray, DictionaryArray, Float64Array, Int32Array, Int64Array, RecordBatch, StringArray,
     TimestampNanosecondArray, UInt64Array,
 };
 use arrow::buffer::{Buffer, NullBuffer};
 use arrow::datatypes::{Field, Schema};
 
 use super::syntax::{Line, Text, Value, quoted};
-use super::{MEASUREMENT_TAG, TIME_COLUMN, TableRows};
+use super::{MEASUREMENT_TAG, Source, TIME_COLUMN, TableRows};
 
 /// The size of a value or a null.
 const CELL_BYTES: usize = 8;
@@ -121,7 +121,7 @@ impl<'a> TableBuilder<'a> {
     }
 
     /// Returns the rows, if there are any.
-    pub fn finish(mut self) -> Option<TableRows> {
+    pub fn finish(mut self, source: &Source) -> Option<TableRows> {
         let row_count = Some(self.lines.len()).filter(|count| *count > 0)?;
         // These columns were named only by lines that were not added.
         self.columns.retain(|column| !column.cells.is_empty());
@@ -134,6 +134,12 @@ impl<'a> TableBuilder<'a> {
             let array = column.finish(row_count);
             fields.push(Field::new(name, array.data_type().clone(), true));
             arrays.push(array);
+        }
+        for (name, value) in source.tags() {
+            let keys = Int32Array::from_value(0, row_count);
+            let array = DictionaryArray::new(keys, Arc::new(StringArray::from_iter_values([value])));
+            fields.push(Field::new(name, array.data_type().clone(), true));
+            arrays.push(Arc::new(array));
         }
         let rows = RecordBatch::try_new(Arc::new(Schema::new(fields)), arrays).expect("the columns have one length");
         Some(TableRows { table: self.name, rows, lines: self.lines })

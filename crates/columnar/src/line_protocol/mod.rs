@@ -2,6 +2,7 @@
 //!
 //! - `syntax` splits the text into lines, and those into tags, fields and a timestamp.
 //! - `table_names` maps a measurement to a table.
+//! - `source` turns the database and the retention policy of a request into tags.
 //! - `columns` collects the rows of a table.
 //!
 //! The crate `influxdb-line-protocol` is not used because it reads some lines differently from InfluxDB 1; see
@@ -20,6 +21,7 @@
 //! ```
 
 mod columns;
+mod source;
 mod syntax;
 mod table_names;
 #[cfg(test)]
@@ -33,10 +35,15 @@ use arrow::array::RecordBatch;
 use bytes::Bytes;
 
 use columns::TableBuilder;
+pub use source::{DATABASE_TAG, RETENTION_POLICY_TAG, Source};
 use syntax::{Line, Scanner, Value};
 
 /// The tag that holds the name of a measurement that is not a valid table name.
 pub const MEASUREMENT_TAG: &str = "_measurement";
+/// Ends the name of the column for a tag whose own name is taken by a field. The spelling is InfluxQL's.
+pub const TAG_SUFFIX: &str = "::tag";
+/// Ends the name of the column for a field whose own name is taken by a tag.
+pub const FIELD_SUFFIX: &str = "::field";
 /// The size of a part that suits the write path. At eight bytes for each value or null, it has at most 500,000.
 pub const PART_BYTES_MAX: usize = 4_000_000;
 /// The maximum length of a line in bytes, so that any line fits in a part.
@@ -61,6 +68,8 @@ pub struct LineParser {
     is_table_name: Box<dyn Fn(&str) -> bool + Send>,
     /// The table of each measurement.
     table_names: AHashMap<Vec<u8>, String>,
+    /// Applies to the parts that are parsed after it is set.
+    pub source: Source,
     pub rejected: RejectedLines,
     /// The table of the first line whose timestamp is in January 1970, which suggests a wrong precision.
     pub table_with_early_time: Option<String>,
@@ -79,8 +88,8 @@ pub struct Part {
 #[derive(Debug)]
 pub struct TableRows {
     pub table: String,
-    /// The column `time` in nanoseconds, then the tags as dictionaries, then the fields. There is one column for each
-    /// name and type, so a name is repeated if the lines disagree about its type.
+    /// The column `time` in nanoseconds, then the tags as dictionaries, then the fields, then the tags of the
+    /// [`Source`]. There is one column for each name and type, so a name is repeated if the lines disagree about its type.
     pub rows: RecordBatch,
     /// The line number of each row, counting from 1.
     pub lines: Vec<u32>,
@@ -119,6 +128,7 @@ impl LineParser {
             arrival_ns: precision.truncate(arrival_ns),
             is_table_name: Box::new(is_table_name),
             table_names: AHashMap::new(),
+            source: Source::default(),
             rejected: RejectedLines::default(),
             table_with_early_time: None,
         }
@@ -149,7 +159,8 @@ impl LineParser {
             }
             self.position = scanner.position();
         }
-        Part { tables: part.tables.into_iter().filter_map(TableBuilder::finish).collect(), bytes: part.bytes }
+        let tables = part.tables.into_iter().filter_map(|table| table.finish(&self.source)).collect();
+        Part { tables, bytes: part.bytes }
     }
 
     /// Adds a line to its table. Returns `false` if that needs more than `room` bytes.

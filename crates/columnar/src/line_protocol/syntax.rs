@@ -8,7 +8,9 @@ use std::str::FromStr;
 
 use overlay_core::table::COLUMNS_MAX;
 
-use super::{LINE_BYTES_MAX, MEASUREMENT_TAG, TIME_COLUMN};
+use super::{
+    DATABASE_TAG, FIELD_SUFFIX, LINE_BYTES_MAX, MEASUREMENT_TAG, RETENTION_POLICY_TAG, TAG_SUFFIX, TIME_COLUMN,
+};
 
 /// Text without its escapes. It is valid UTF-8 if its line is accepted.
 pub type Text<'a> = Cow<'a, [u8]>;
@@ -152,8 +154,8 @@ impl<'a> Scanner<'a> {
         if name.is_empty() || !self.accept(b'=') {
             return Err(format!("expected a {kind} of the form name=value, found {}", quoted(&name)));
         }
-        if *name == *MEASUREMENT_TAG.as_bytes() {
-            return Err(format!("the {kind} name {MEASUREMENT_TAG:?} is reserved"));
+        if is_reserved(&name) {
+            return Err(format!("the {kind} name {} is reserved", quoted(&name)));
         }
         Ok(name)
     }
@@ -270,6 +272,13 @@ impl<'a> Scanner<'a> {
         let rest = &self.text[self.offset..];
         self.offset += memchr::memchr(b'\n', rest).unwrap_or(rest.len());
     }
+}
+
+/// Returns whether a name could be that of a column which holds something else.
+fn is_reserved(name: &[u8]) -> bool {
+    [MEASUREMENT_TAG, DATABASE_TAG, RETENTION_POLICY_TAG].iter().any(|tag| name == tag.as_bytes())
+        || name.ends_with(TAG_SUFFIX.as_bytes())
+        || name.ends_with(FIELD_SUFFIX.as_bytes())
 }
 
 fn push<'a>(line: &mut Line<'a>, name: Text<'a>, value: Value<'a>) -> Result<(), String> {

@@ -85,7 +85,8 @@ fn rejects_only_the_invalid_line() {
     let values = "nan NaN inf -inf 1e400 1e +1 1.5i 9223372036854775808i -1u tRUE 1597453200t \"x \"x\"y i -";
     let values = values.split(' ').map(|value| format!("a v={value} 1").into_bytes());
     let lines = "a|a,site=b  1|,t=1 v=1|a,t= v=1|a,=1 v=1|a,t v=1|a,t=a=b v=1|a,t=1,t=2 v=1|a,time=1 v=1|a time=1|\
-                 a v=|a =1|a v=1,|a v=1, 1|a v=1 1 2|a v=1 1.5|a v=1 +1|a,t=x\\\\ v=1 1|a,_measurement=A v=1|a\\";
+                 a v=|a =1|a v=1,|a v=1, 1|a v=1 1 2|a v=1 1.5|a v=1 +1|a,t=x\\\\ v=1 1|a,_measurement=A v=1|a\\|\
+                 a,_database=x v=1|a _retention_policy=1|a,t::tag=x v=1|a v::field=1";
     for line in values.chain(lines.split('|').map(Vec::from)).chain([b"a,t=\xff v=1".to_vec()]) {
         let (rows, rejected) = parse([b"a w=1i 1\n", &line[..], b"\na w=3i 3"].concat());
         let line = String::from_utf8_lossy(&line);
@@ -141,6 +142,23 @@ fn maps_measurements_to_tables() {
     tables.sort();
     assert!(tables.iter().all(|name| is_table_name(name)) && tables.is_sorted_by(|a, b| a < b), "{tables:?}");
     assert_eq!(parse(r#"e\ f\,g\=h\"i v=1i 1"#).0, [r#"1 e_f_g_h_i 1 _measurement:tag=e f,g=h"i v:Int64=1"#]);
+}
+
+#[test]
+fn database_and_retention_policy_become_the_last_tags() {
+    for (database, policy, expected) in [
+        ("", "autogen", ""),
+        ("home", "", " _database:tag=home"),
+        ("home/autogen", "", " _database:tag=home"),
+        ("home", "daily", " _retention_policy:tag=daily _database:tag=home"),
+        ("home/daily", "", " _retention_policy:tag=daily _database:tag=home"),
+    ] {
+        let mut parser = parser("a v=1i 1", Precision::NANOSECOND);
+        parser.source = Source::new(database.to_owned(), policy.to_owned()).unwrap();
+        assert_eq!(format_rows(&parser.next_part(PART_BYTES_MAX)), [format!("1 a 1 v:Int64=1{expected}")]);
+    }
+    assert!(Source::new("x".repeat(255), "y".repeat(255)).is_ok());
+    assert!(Source::new("x".repeat(256), String::new()).is_err());
 }
 
 #[test]

@@ -12,7 +12,7 @@ use axum::http::{HeaderValue, StatusCode, Uri, header};
 use axum::middleware;
 use axum::response::{IntoResponse, Response};
 use axum::routing::{MethodRouter, get, post};
-use overlay_columnar::line_protocol::{Precision, RejectedLines};
+use overlay_columnar::line_protocol::{Precision, RejectedLines, Source};
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::{FailureKind, Reason};
 use overlay_core::plural::plural;
@@ -96,14 +96,21 @@ async fn receive(head: &Parts, fragments: &mut BodyDataStream) -> Result<LineReq
         Some(_) => return Err(Failure::new(Reason::Malformed, "the Content-Encoding is not supported; use gzip")),
     };
     let body = read_body_up_to(fragments, BODY_BYTES_MAX).await?;
-    Ok(LineRequest { body: body.into(), is_gzip, precision })
+    Ok(LineRequest { body: body.into(), is_gzip, precision, source: source(&head.uri)? })
+}
+
+fn source(uri: &Uri) -> Result<Source, Failure> {
+    let query = uri.query().unwrap_or_default();
+    let database = parameter(query, "db")?.or(parameter(query, "bucket")?);
+    Source::new(database.unwrap_or_default(), parameter(query, "rp")?.unwrap_or_default())
+        .map_err(|message| Failure::new(Reason::Malformed, message))
 }
 
 async fn query(request: Request) -> Response {
     serve_query(request).await.unwrap_or_else(|failure| error_response(&failure))
 }
 
-/// Answers the statements with which clients prepare a database. They have no effect, because there are no databases.
+/// Answers the statements with which clients prepare a database. They have no effect, because a database is only a tag.
 async fn serve_query(request: Request) -> Result<Response, Failure> {
     let (head, body) = request.into_parts();
     let body = read_body_up_to(&mut body.into_data_stream(), REQUEST_BYTES_MAX).await?;

@@ -11,7 +11,7 @@ use crate::convert::Target;
 use crate::read::staged::Staged;
 use crate::settings::Settings;
 use crate::sql_types::{is_convertible, is_time, type_name};
-use crate::{Error, NO_TIME, names};
+use crate::{Error, ImportSpec, NO_TIME, names};
 
 const REPLACE_HINT: &str = "use --replace to start the table again, or import into another table";
 
@@ -35,9 +35,7 @@ pub fn plan(inputs: Vec<Target>, staged: &Staged, settings: &Settings, table: &T
         }
     }
 
-    // The air-quality views depend on the types of these columns.
-    let observations = observations::table();
-    let fixed = [readings::columns(), &observations.columns].into_iter().find(|columns| table.starts_with(columns));
+    let fixed_count = fixed_column_count(table);
     let stated = settings.stored.iter().flat_map(|stored| stored.types.keys()).map(String::as_str);
     let mut targets = Vec::new();
     for (index, (column, input)) in table.columns.iter().zip(matched).enumerate() {
@@ -54,7 +52,7 @@ pub fn plan(inputs: Vec<Target>, staged: &Staged, settings: &Settings, table: &T
                 }
             }
             Some(input) => {
-                let data_type = match input.source.filter(|_| index >= fixed.map_or(0, <[_]>::len)) {
+                let data_type = match input.source.filter(|_| index >= fixed_count) {
                     Some(source) => widened_type(column, &input, source, staged, settings)?,
                     None => column.data_type.clone(),
                 };
@@ -86,6 +84,27 @@ pub fn plan(inputs: Vec<Target>, staged: &Staged, settings: &Settings, table: &T
     };
     check_layout(&plan, settings, table)?;
     Ok(plan)
+}
+
+/// Returns whether a column of `table` keeps its type, whatever values arrive without options of their own.
+pub fn has_fixed_type(table: &TableSchema, index: usize) -> bool {
+    if index < fixed_column_count(table) {
+        return true;
+    }
+    let Some(Ok(spec)) = table.reader_options.get("").map(|text| ImportSpec::from_toml(text)) else { return false };
+    let column = &table.columns[index];
+    if table.time_column() == Some(index) {
+        // Stored dates would become midnights in UTC. A finer unit is always allowed, because arrival times need it.
+        return column.data_type == DataType::Date32 && spec.time_zone.is_some();
+    }
+    !column.is_untyped && names::find(spec.types.keys().map(String::as_str), &column.name).is_some()
+}
+
+/// Returns the number of leading columns on whose types the air-quality views depend.
+fn fixed_column_count(table: &TableSchema) -> usize {
+    let observations = observations::table();
+    let fixed = [readings::columns(), &observations.columns].into_iter().find(|columns| table.starts_with(columns));
+    fixed.map_or(0, <[_]>::len)
 }
 
 fn check_type(input: &Target, to: &DataType, staged: &Staged, settings: &Settings) -> Result<(), Error> {

@@ -8,7 +8,7 @@
 //! - `existing` matches the input to an existing table, and `widening` chooses wider types for it.
 //! - `layout` chooses the sort order and the tags, once the rows of one bucket are known.
 
-mod existing;
+pub mod existing;
 pub mod layout;
 mod time;
 pub mod time_options;

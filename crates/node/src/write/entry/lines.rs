@@ -125,6 +125,7 @@ impl LineWriter {
         let text = decompress(request, SMALL_TEXT_BYTES_MAX).ok()?;
         let text_bytes = text.len();
         let mut parser = LineParser::new(text, request.precision, arrival_ns, self.name_check());
+        parser.source = request.source.clone();
         let part = parser.next_part(SMALL_PART_BYTES_MAX);
         let memory = Arc::clone(&self.memory).try_acquire_many_owned(to_u32(text_bytes + 2 * part.bytes)).ok()?;
         parser.is_finished().then_some(Parsed { parser, part, _memory: memory })
@@ -142,6 +143,7 @@ impl LineWriter {
             let text = decompress(&request, TEXT_BYTES_MAX)?;
             let text_bytes = text.len();
             let mut parser = LineParser::new(text, request.precision, arrival_ns, is_table_name);
+            parser.source = request.source;
             let part = parser.next_part(PART_BYTES_MAX);
             let needed_bytes = text_bytes + if parser.is_finished() { 2 * part.bytes } else { PART_MEMORY_BYTES };
             drop(memory.split(memory.num_permits().saturating_sub(needed_bytes)));

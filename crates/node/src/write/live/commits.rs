@@ -11,6 +11,7 @@ use overlay_cluster::tables::{ChangeKind, PartitionWrite, Stamp, TableLog, Table
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
 use overlay_core::plural::plural;
+use overlay_core::table::TableDefinition;
 use overlay_core::{TableSchema, Team};
 use overlay_storage::batch_stats;
 use overlay_storage::rows::time_ranges;
@@ -21,6 +22,7 @@ use overlay_transport::services::TableWrite;
 use super::cell_count;
 use super::classify::{check_teams, merge_fields, optional_fields};
 use super::tail::{Segment, arrival_ms};
+use super::widening::WiderColumns;
 use crate::write::adoption::Target;
 use crate::write::plan::upsert::{self, Keys};
 use crate::write::queues::{changed_meanwhile, check_no_other_log};
@@ -59,6 +61,33 @@ pub async fn commit_schema(
         Some(_) => catalog.write(name, PartitionWrite::new(schema.clone()), author),
     });
     transaction.commit(plan).await.map(drop)
+}
+
+/// Gives some columns of a table wider types, and rewrites its partitions. The table must have `base` and no log.
+///
+/// # Errors
+/// `INVALID_ROWS` if a stored value would change, or the table's declaration would no longer fit.
+pub async fn widen_columns(
+    writer: &TableWriter,
+    name: &str,
+    base: &TableSchema,
+    columns: &WiderColumns,
+    billed_team: Option<Team>,
+) -> Result<TableSchema, Failure> {
+    let mut definition = TableDefinition::clone(base);
+    for (index, column) in columns {
+        definition.columns[*index] = column.clone();
+    }
+    let schema = TableSchema::new(definition).map_err(|error| Failure::new(Reason::InvalidRows, error.to_string()))?;
+    let transaction = begin(writer, live_change(writer, name, Target::NotConfigured)?).await?;
+    check_no_other_log(transaction.catalog(), name, None)?;
+    if transaction.catalog().current_version(name).is_none_or(|version| version.schema != *base) {
+        return Err(changed_meanwhile(name));
+    }
+    let request = row_request(&transaction, &schema, &[], billed_team);
+    let plan = upsert::plan(&transaction, &request, &Principal::Operator, Keys::MayExist).await?;
+    transaction.commit(plan).await?;
+    Ok(schema)
 }
 
 /// Opens the log `id` for a table whose last change is still `base`.
@@ -144,11 +173,12 @@ pub async fn upsert_points(
     transaction.commit(plan).await.map(drop)
 }
 
-/// Returns which of `points` would change a stored value, as opposed to adding one.
+/// Returns which of `points` would change a stored value in one of `columns`, as opposed to adding one.
 pub async fn find_overwrites(
     writer: &TableWriter,
     version: &TableVersion,
     points: &RecordBatch,
+    columns: &[usize],
     billed_team: Option<&Team>,
 ) -> Result<BooleanBuffer, Failure> {
     let schema = &version.schema;
@@ -161,7 +191,8 @@ pub async fn find_overwrites(
         let stored = writer.read(partition.metadata.id).await?;
         let schema = schema.clone();
         let points = points.clone();
-        let compare = move || Ok(overwriting_rows(&schema, &stored.rows()?, &points)?);
+        let columns = columns.to_vec();
+        let compare = move || Ok(overwriting_rows(&schema, &stored.rows()?, &points, &columns)?);
         overwrites = &overwrites | &writer.run_job(billed_team, JobSize::Large, compare).await?;
     }
     Ok(overwrites)

@@ -5,6 +5,7 @@
 //!
 //! - `table_task` serves one queue: it commits the waiting requests together, and flushes and recovers the log.
 //! - `points` fits rows without a schema to a table, and `classify` decides which of them may enter the log.
+//! - `targets` finds the column of each tag and field, and `widening` the types that their values need.
 //! - `key_index` recognises the keys that a table does not have yet.
 //! - `tail` holds the logged rows in memory, and adds them to the snapshots of queries.
 //! - `commits` makes the changes of the catalog.
@@ -17,6 +18,8 @@ mod key_index;
 mod points;
 mod table_task;
 pub(crate) mod tail;
+mod targets;
+mod widening;
 
 use std::convert::Infallible;
 use std::sync::Arc;

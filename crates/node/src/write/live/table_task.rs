@@ -13,7 +13,7 @@ use overlay_cluster::tables::{Retention, TableCatalog, TableLog, TableVersion};
 use overlay_cluster::tokens::AccessRole;
 use overlay_columnar::ordered;
 use overlay_core::api::failure::Failure;
-use overlay_core::api::reason::Reason;
+use overlay_core::api::reason::{FailureKind, Reason};
 use overlay_core::lengths::to_u32;
 use overlay_core::{TableSchema, Team};
 use overlay_membership::context::CONFIRMATION_TIMEOUT;
@@ -29,6 +29,7 @@ use super::commits::{self, Flush};
 use super::key_index::{self, KeyIndex};
 use super::points::{FittedRows, extended_schema, is_keyed_by_time};
 use super::tail::{Segment, Tails};
+use super::widening::{WiderColumns, add_wider_columns};
 use super::{CELLS_MAX, CHECK_INTERVAL, LiveTables, cell_count, convert, propagate_panic};
 use crate::write::maintenance::reconciler::Reconciler;
 use crate::write::permissions::{authorize, check_views_unaffected};
@@ -85,6 +86,8 @@ pub struct TableTask {
     expiry: Option<(Retention, i64, Instant)>,
     /// The team that wrote the most in the last group. It is billed for the work that the requests share.
     billed_team: Option<Team>,
+    /// The last type that each column could not get. Trying again would read the table, so that waits for a pause.
+    refused_types: WiderColumns,
 }
 
 /// A log whose unflushed rows are all in the tail.
@@ -122,6 +125,7 @@ impl TableTask {
             next_flush_at: Instant::now(),
             expiry: None,
             billed_team: None,
+            refused_types: WiderColumns::new(),
         }
     }
 
@@ -154,6 +158,7 @@ impl TableTask {
                     if let Some(resume) = resume {
                         let _dropped = resume.await;
                         self.index = None;
+                        self.refused_types.clear();
                     }
                 }
                 None => {}
@@ -198,7 +203,8 @@ impl TableTask {
         if let Err(failure) = self.prepare().await {
             return group.drain(..).for_each(|queued| queued.reply(Err(failure.clone())));
         }
-        let group = self.extend_schema(group).await;
+        let mut group = self.extend_schema(group).await;
+        self.widen_for(&mut group).await;
         if group.is_empty() {
             return;
         }
@@ -335,6 +341,55 @@ impl TableTask {
         }
     }
 
+    /// Widens the columns that are too narrow for a group. If that fails for now, so do the requests that need it.
+    async fn widen_for(&mut self, group: &mut Vec<Authorized>) {
+        let Some(schema) = self.catalog().current_version(&self.queue.table).map(|version| version.schema.clone())
+        else {
+            return;
+        };
+        let wider_columns = |requests: &[Authorized]| {
+            let mut columns = WiderColumns::new();
+            for (queued, _) in requests.iter().filter(|(queued, _)| queued.write.upload_schema.is_none()) {
+                add_wider_columns(&schema, &queued.write.rows, &mut columns);
+            }
+            columns
+        };
+        let mut columns = wider_columns(group.as_slice());
+        columns.retain(|index, column| self.refused_types.get(index) != Some(&*column));
+        if columns.is_empty() {
+            return;
+        }
+        // This future is large and rarely needed.
+        if let Err(failure) = Box::pin(self.widen(schema.clone(), columns)).await {
+            let affected = group.extract_if(.., |request| !wider_columns(std::slice::from_ref(request)).is_empty());
+            affected.for_each(|(queued, _)| queued.reply(Err(failure.clone())));
+        }
+    }
+
+    /// Closes the log, and commits those of `columns` that change no stored value.
+    async fn widen(&mut self, mut schema: TableSchema, columns: WiderColumns) -> Result<(), Failure> {
+        self.stop_appending();
+        self.flush_all().await?;
+        // Its times are in the unit of the time column.
+        self.index = None;
+        let table = &self.queue.table;
+        let mut attempts = vec![columns];
+        while let Some(columns) = attempts.pop() {
+            match commits::widen_columns(&self.writer, table, &schema, &columns, self.billed_team.clone()).await {
+                Ok(widened) => schema = widened,
+                Err(failure) if failure.kind != FailureKind::InvalidArgument => return Err(failure),
+                Err(_) if columns.len() > 1 => {
+                    attempts.extend(columns.into_iter().map(|one| WiderColumns::from([one])))
+                }
+                Err(failure) => {
+                    tracing::warn!(table, error = %failure, "cannot widen a column; rejecting the lines that need it");
+                    self.refused_types.extend(columns);
+                }
+            }
+        }
+        Ok(())
+    }
+
     /// Decides on the rows of a group, and makes those with new keys durable and visible.
     async fn log_new_rows(&mut self, writes: Vec<RowWrite>) -> Result<Vec<Decision>, Failure> {
         let writer = Arc::clone(&self.writer);
@@ -459,15 +514,18 @@ impl TableTask {
             if rows.rows.schema_ref() != version.schema.arrow() {
                 return Err(changed_meanwhile(name));
             }
-            if may_overwrite {
+            if may_overwrite && rows.labels.is_empty() {
                 points.push(rows.rows);
                 rejected.push(None);
                 continue;
             }
+            let columns = if may_overwrite { rows.labels.clone() } else { (0..rows.rows.num_columns()).collect() };
             let overwrites =
-                commits::find_overwrites(&self.writer, version, &rows.rows, self.billed_team.as_ref()).await?;
-            rejected.push(rows.rejection(&overwrites, || {
-                "an append token cannot change a stored value; use a token with the role write".to_owned()
+                commits::find_overwrites(&self.writer, version, &rows.rows, &columns, self.billed_team.as_ref())
+                    .await?;
+            rejected.push(rows.rejection(&overwrites, || match may_overwrite {
+                true => rows.label_conflict(),
+                false => "an append token cannot change a stored value; use a token with the role write".to_owned(),
             }));
             points.push(
                 rows.select(&!&overwrites).map_err(|error| Failure::new(Reason::InvalidRows, error.to_string()))?.rows,
