@@ -130,7 +130,11 @@ fn earlier_versions_are_on_disk_until_they_expire() {
     assert_eq!(residence(&mut cluster), expected);
     cluster.edit("a", TableEdit::Undo(None)).unwrap();
     assert_eq!(residence(&mut cluster), expected);
-    cluster.set_clocks(&["a"], 7 * 24 - 1);
+    // Each step is short enough to be an outage.
+    for hours in [56, 112, 7 * 24 - 1] {
+        cluster.set_clocks(&["a"], hours);
+        cluster.advance(6);
+    }
     cluster.restart("a");
     assert_eq!((cluster.rows("t@2"), residence(&mut cluster)), ("a2".into(), expected.to_vec()));
     cluster.set_clocks(&["a"], 7 * 24);
@@ -140,15 +144,50 @@ fn earlier_versions_are_on_disk_until_they_expire() {
 }
 
 #[test]
-fn full_disks_displace_history() {
-    let mut cluster = ScriptedCluster::start(&["a"], "majority");
-    (1..4).for_each(|value| cluster.write("a", &[(0, 'a', value)]));
+fn a_boot_with_a_wrong_clock_keeps_the_history() {
+    for hours in [365 * 24, -365 * 24] {
+        let mut cluster = ScriptedCluster::start(&["a"], "majority");
+        if hours > 0 {
+            cluster.write("a", &[(0, 'a', 1)]);
+        }
+        cluster.set_clocks(&["a"], hours);
+        cluster.restart("a");
+        cluster.write("a", &[(0, 'a', 2)]);
+        cluster.write("a", &[(0, 'a', 3)]);
+        cluster.restart("a");
+        cluster.set_clocks(&["a"], 0);
+        cluster.restart("a");
+        assert_eq!(cluster.entry().history.truncation, None, "{hours} hours");
+        cluster.edit("a", TableEdit::Undo(None)).unwrap();
+        assert_eq!(cluster.rows("t"), "a2", "{hours} hours");
+    }
+}
+
+/// Fills the disk for some time, and returns the reason why history was dropped, if any was.
+fn fill_disk(cluster: &mut ScriptedCluster, seconds: u64) -> Option<TruncationReason> {
     cluster.set_disk_full("a", true);
-    cluster.write_with("a", &[(0, 'a', 4)], |_| {}).unwrap_err();
-    cluster.advance(6);
+    cluster.write_with("a", &[(0, 'a', 9)], |_| {}).unwrap_err();
+    cluster.advance(seconds);
     cluster.set_disk_full("a", false);
     cluster.advance(15);
-    assert_eq!(cluster.entry().history.truncation.unwrap().reason, TruncationReason::FullDisk);
+    cluster.entry().history.truncation.map(|truncation| truncation.reason)
+}
+
+#[test]
+fn full_disks_displace_only_large_history_and_only_after_a_while() {
+    let mut cluster = ScriptedCluster::start(&["a"], "majority");
+    cluster.has_key = false;
+    let replace = |cluster: &mut ScriptedCluster, rows: &[Row]| {
+        cluster.write_with("a", rows, |write| write.replace = true).unwrap();
+    };
+    replace(&mut cluster, &[(0, 'a', u32::MAX)]);
+    // Random values cannot be compressed.
+    let mut random = Rng::with_seed(0);
+    replace(&mut cluster, &Vec::from_iter((0..150_000).map(|_| (0, 'a', random.u32(..)))));
+    assert_eq!(fill_disk(&mut cluster, 90), None, "the history has one row");
+    replace(&mut cluster, &[(0, 'a', 3)]);
+    assert_eq!(fill_disk(&mut cluster, 15), None, "the shortage is brief");
+    assert_eq!(fill_disk(&mut cluster, 90), Some(TruncationReason::FullDisk));
     assert_eq!(cluster.rows("t"), "a3");
 }
 

@@ -149,3 +149,23 @@ fn reads_the_versions_in_the_journal_of_an_earlier_release() {
     let versions = versions.map(|version| version.map_or(String::new(), |it| format_partitions(&it.partitions)));
     assert_eq!(versions, ["", "1:2", "1:2 2:3", "1:4 2:3"]);
 }
+
+#[test]
+fn full_disks_displace_only_history_that_frees_space() {
+    fn replace(replica: &mut Replica, name: &str, digests: &[u128]) {
+        for digest in digests {
+            let write = PartitionWrite { replace: true, ..table_write(vec![day(1, *digest)]) };
+            replica.commit(|catalog, author| catalog.write(name, write, author)).unwrap();
+        }
+    }
+    // A partition's digest stands for the size of its file, in KiB.
+    let file_bytes = |partition: &TablePartition| (partition.metadata.id.digest as u64) << 10;
+    let mut a = Replica::new("A");
+    replace(&mut a, "small", &[5, 1]);
+    replace(&mut a, "t", &[900, 250, 900]);
+    assert_eq!(a.catalog.history_to_displace(file_bytes), None, "the large file is current again");
+    replace(&mut a, "small", &[2]);
+    assert_eq!(a.catalog.history_to_displace(file_bytes), Some(("t", 3)));
+    replace(&mut a, "t", &[800, 3]);
+    assert_eq!(a.catalog.history_to_displace(file_bytes), Some(("t", 4)), "the newest change is kept");
+}

@@ -1,6 +1,7 @@
 //! Bounds the catalog. The current versions have priority: a write is rejected only if they alone exceed a limit, and
 //! otherwise the oldest history makes room for it.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::catalog::{Proposal, TableCatalog, is_removed};
@@ -24,6 +25,8 @@ pub(super) const CHANGES_MAX: usize = 1000;
 const HISTORY_SIZE_FACTOR: u64 = 4;
 /// The size as CSV, in bytes, that the rows in a table's history may always have.
 const HISTORY_CSV_BYTES_MIN: u64 = 8 << 30;
+/// The least space for which a full disk displaces history: what a disk needs in order not to count as full.
+pub const FREED_BYTES_MIN: u64 = 256 << 10;
 
 impl TableCatalog {
     /// Checks that the current versions would stay within the limits if `entry` replaced the table's entries.
@@ -88,6 +91,35 @@ impl TableCatalog {
         entry.history.truncate(count, reason, author.unix_ms);
         entry.record_superseded(self.entries(name));
         Proposal(vec![(name.to_owned(), Arc::new(entry))])
+    }
+
+    /// Chooses the history to drop for a full disk: a table, and the number of its oldest changes. They hold at least half
+    /// of the space of the largest history. Returns `None` if all histories together hold less than [`FREED_BYTES_MIN`].
+    pub fn history_to_displace(&self, file_bytes: impl Fn(&TablePartition) -> u64) -> Option<(&str, usize)> {
+        let current = self.iter().flat_map(|(_, entries)| entries).flat_map(|entry| entry.current_partitions());
+        let mut counted: BTreeSet<_> = current.map(|partition| partition.metadata.id).collect();
+        let mut histories = Vec::new();
+        for (name, _) in self.iter() {
+            let Some(entry) = self.latest(name) else { continue };
+            // A file is freed with the newest change that refers to it.
+            let mut sizes = Vec::new();
+            for change in entry.history.changes.iter().rev() {
+                let freed = change.removed_partitions().iter().filter(|old| counted.insert(old.metadata.id));
+                sizes.push(freed.map(&file_bytes).sum::<u64>());
+            }
+            histories.push((sizes.iter().sum::<u64>(), name, sizes));
+        }
+        if histories.iter().map(|(bytes, ..)| bytes).sum::<u64>() < FREED_BYTES_MIN {
+            return None;
+        }
+        let (bytes, name, sizes) = histories.into_iter().max()?;
+        let wanted = (bytes / 2).max(FREED_BYTES_MIN).min(bytes);
+        let mut freed = 0;
+        let last = sizes.iter().rev().position(|size| {
+            freed += size;
+            freed >= wanted
+        });
+        Some((name, last? + 1))
     }
 
     /// Proposes to drop the whole history of a table, which may have been removed.

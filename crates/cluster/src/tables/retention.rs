@@ -57,7 +57,7 @@ impl Retention {
     }
 
     /// Returns how far the clock may advance beyond the time that is known to have elapsed.
-    fn tolerance(self) -> Duration {
+    pub fn tolerance(self) -> Duration {
         TOLERANCE_MAX.min(Duration::from_secs(u64::from(self.hours()) * 3600) / 2)
     }
 }

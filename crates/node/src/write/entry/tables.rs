@@ -21,7 +21,7 @@ use tokio::time::Instant;
 
 use super::proofs::{UploadProofs, check_download, required_proof};
 use crate::write::adoption::{Target, check_not_configured, configuration_author, configured_table};
-use crate::write::maintenance::history::wait_until_deleted;
+use crate::write::maintenance::history::{is_removal_for_space, wait_until_deleted};
 use crate::write::maintenance::reconciler::Reconciler;
 use crate::write::permissions::check_undo;
 use crate::write::plan::upsert::Keys;
@@ -285,8 +285,13 @@ impl TableApi {
             TableEdit::Remove => {
                 let has_log = transaction.catalog().latest(name).is_some_and(|entry| entry.log.is_some());
                 let kind = if has_log && !is_flushed { ChangeKind::DropWithoutLog } else { ChangeKind::Drop };
-                Plan::new(move |catalog, author| catalog.remove(name, &author.clone().doing(kind)))
-                    .deleting(edit.to_string())
+                let is_for_space = is_removal_for_space(&self.writer, transaction.catalog(), name);
+                let plan = Plan::new(move |catalog, author| {
+                    let mut author = author.clone().doing(kind);
+                    author.keeps_history &= !is_for_space;
+                    catalog.remove(name, &author)
+                });
+                plan.deleting(edit.to_string())
             }
             TableEdit::Undo(version) => {
                 check_undo(caller, name, transaction.catalog().latest(name))?;

@@ -1,15 +1,19 @@
 //! Drops the changes that are older than `history_hours`, or that are in the way of writes on full disks.
 //! [`crate::replicas::garbage`] then deletes their files.
 
+use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use overlay_cluster::tables::{History, TableCatalog, TableEntry, TruncationReason};
+use overlay_cluster::tables::limits::FREED_BYTES_MIN;
+use overlay_cluster::tables::{TableCatalog, TableEntry, TablePartition, TruncationReason};
 use overlay_core::api::failure::Failure;
 use overlay_membership::Membership;
 use overlay_runtime::periodic;
+use tokio::time::Instant;
 
+use super::history_clock::HistoryClock;
 use crate::write::adoption::Target;
 use crate::write::plan::rewriter::ids;
 use crate::write::queues::changed_meanwhile;
@@ -20,41 +24,63 @@ use crate::write::writer::TableWriter;
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// The number of checks that are skipped after one that had work, so that a feed causes few additional commits.
 const CHECKS_SKIPPED: usize = 11;
+/// How long the disks must be full before history is dropped. Another program often fills them only briefly, and one
+/// write that is too large makes a disk count as full for a minute.
+const FULL_DISK_GRACE: Duration = Duration::from_secs(75);
+/// The assumed ratio of a partition's size as CSV to that of its file, if this node has no replica of it.
+const COMPRESSION_RATIO: u64 = 8;
 /// How long a purge waits for its files to be deleted. A query that still reads them delays that.
 const DELETION_TIMEOUT: Duration = Duration::from_secs(5);
 const DELETION_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
+/// The changes to drop.
+#[derive(Clone, Copy)]
+enum Excess {
+    /// Those that are too old at this Unix time in milliseconds.
+    ExpiredAt(u64),
+    /// Those that [`TableCatalog::history_to_displace`] chooses.
+    Displaced,
+}
+
 /// Drops old history whenever this node leads, until it stops.
 pub async fn expire_histories(writer: Arc<TableWriter>) -> Infallible {
     let membership = &writer.node.membership;
+    let mut clock = HistoryClock::load(membership);
     let mut checks = periodic(CHECK_INTERVAL);
     let mut skipped = 0;
+    let mut full_since = None;
     loop {
         checks.tick().await;
+        // Every node observes both, because any may become the Leader.
+        let trusted_ms = clock.check(membership);
+        full_since = are_disks_full(&writer).then(|| full_since.unwrap_or_else(Instant::now));
         if !membership.is_leader() {
             continue;
         }
-        // A single node attempts a write even if its disk is full.
-        let is_full_alone =
-            membership.topology().members.len() == 1 && !membership.placement().full_members().is_empty();
-        let reason = if is_full_alone || writer.check_disk_space(&[], 0).is_err() {
-            TruncationReason::FullDisk
-        } else if skipped > 0 {
+        let catalog = membership.catalog().current();
+        if full_since.is_some_and(|since| since.elapsed() >= FULL_DISK_GRACE)
+            && let Some((name, _)) = catalog.history_to_displace(|partition| file_bytes(&writer, partition))
+        {
+            if let Err(error) = truncate_history(&writer, name, Excess::Displaced).await {
+                tracing::warn!(table = name, %error, "cannot drop history to free space; the Leader will try again");
+            }
+            continue;
+        }
+        if skipped > 0 {
             skipped -= 1;
             continue;
-        } else if membership.catalog().is_final() {
-            // Otherwise this could be the only change of its side of a split, and cause a conflict.
-            TruncationReason::Age
-        } else {
+        }
+        // Otherwise this could be the only change of its side of a split, and cause a conflict.
+        if !membership.catalog().is_final() {
             continue;
-        };
-        let catalog = membership.catalog().current();
+        }
+        let Some(excess) = trusted_ms.map(Excess::ExpiredAt) else { continue };
         for (name, _) in catalog.iter() {
-            if droppable_changes(membership, &catalog, name, reason, membership.unix_ms()) == 0 {
+            if droppable_changes(&writer, &catalog, name, excess) == 0 {
                 continue;
             }
             skipped = CHECKS_SKIPPED;
-            if let Err(error) = truncate_history(&writer, name, reason).await {
+            if let Err(error) = truncate_history(&writer, name, excess).await {
                 tracing::warn!(table = name, %error, "cannot drop old history; the Leader will try again");
                 break;
             }
@@ -62,37 +88,64 @@ pub async fn expire_histories(writer: Arc<TableWriter>) -> Infallible {
     }
 }
 
-/// Returns how many of a table's oldest changes should be dropped for `reason`.
-fn droppable_changes(
-    membership: &Membership,
-    catalog: &TableCatalog,
-    name: &str,
-    reason: TruncationReason,
-    unix_ms: u64,
-) -> usize {
-    let Some(history @ History { changes, .. }) = catalog.latest(name).map(|entry| &entry.history) else {
-        return 0;
-    };
-    if reason == TruncationReason::FullDisk {
-        return if history.partitions().next().is_some() { changes.len().div_ceil(2) } else { 0 };
-    }
-    let limit_ms = unix_ms.saturating_sub(membership.config().history_hours * 3_600_000);
-    changes.iter().take_while(|change| change.ended_at <= limit_ms).count()
+/// Returns whether full disks prevent writes.
+fn are_disks_full(writer: &TableWriter) -> bool {
+    let membership = &writer.node.membership;
+    // A single node attempts a write even if its disk is full.
+    let is_full_alone = membership.topology().members.len() == 1 && !membership.placement().full_members().is_empty();
+    is_full_alone || writer.check_disk_space(&[], 0).is_err()
 }
 
-async fn truncate_history(writer: &TableWriter, name: &str, reason: TruncationReason) -> Result<(), Failure> {
-    let membership = &writer.node.membership;
+/// Returns the size of a partition's file, or an estimate.
+fn file_bytes(writer: &TableWriter, partition: &TablePartition) -> u64 {
+    let id = &partition.metadata.id;
+    let replica = writer.transfers.data.as_ref().and_then(|data| data.replicas().get(id));
+    let exact = replica.and_then(|replica| Some(replica.manifest().entry(id)?.file_bytes));
+    exact.unwrap_or(partition.metadata.csv_bytes / COMPRESSION_RATIO)
+}
+
+/// Returns whether removing a table is the remedy for full disks, so that no history may keep its files.
+pub fn is_removal_for_space(writer: &TableWriter, catalog: &TableCatalog, name: &str) -> bool {
+    if !are_disks_full(writer) {
+        return false;
+    }
+    let partitions = catalog.entries(name).iter().flat_map(|entry| entry.partitions());
+    let sizes: BTreeMap<_, _> = partitions.map(|it| (it.metadata.id, file_bytes(writer, it))).collect();
+    sizes.values().sum::<u64>() >= FREED_BYTES_MIN
+}
+
+/// Returns how many of a table's oldest changes should be dropped.
+fn droppable_changes(writer: &TableWriter, catalog: &TableCatalog, name: &str, excess: Excess) -> usize {
+    match excess {
+        Excess::ExpiredAt(unix_ms) => {
+            let limit_ms = unix_ms.saturating_sub(writer.node.membership.config().history_hours * 3_600_000);
+            let changes = catalog.latest(name).into_iter().flat_map(|entry| &entry.history.changes);
+            changes.take_while(|change| change.ended_at <= limit_ms).count()
+        }
+        Excess::Displaced => match catalog.history_to_displace(|partition| file_bytes(writer, partition)) {
+            Some((chosen, count)) if chosen == name => count,
+            _ => 0,
+        },
+    }
+}
+
+async fn truncate_history(writer: &TableWriter, name: &str, excess: Excess) -> Result<(), Failure> {
     let change = Change::automatic(writer, name, Target::Entry)?;
     let Some(transaction) = Transaction::begin(writer, change).await? else { return Ok(()) };
     // As with retention, the clock of one node must not destroy data.
-    let unix_ms = membership.confirmed_unix_ms().await?;
-    let changes = droppable_changes(membership, transaction.catalog(), name, reason, unix_ms);
+    let confirmed_ms = writer.node.membership.confirmed_unix_ms().await?;
+    let (excess, reason) = match excess {
+        Excess::ExpiredAt(unix_ms) => (Excess::ExpiredAt(unix_ms.min(confirmed_ms)), TruncationReason::Age),
+        Excess::Displaced if are_disks_full(writer) => (excess, TruncationReason::FullDisk),
+        Excess::Displaced => return Ok(()),
+    };
+    let changes = droppable_changes(writer, transaction.catalog(), name, excess);
     if changes == 0 {
         return Ok(());
     }
     let plan = Plan::new(|catalog, author| {
         // A write to another table may have dropped some of them since.
-        match droppable_changes(membership, catalog, name, reason, unix_ms) {
+        match droppable_changes(writer, catalog, name, excess) {
             0 => Err(changed_meanwhile(name)),
             count => Ok(catalog.truncate_history(name, count, reason, author)),
         }
