@@ -180,7 +180,8 @@ async fn stop_without_state_dir(target: &Target, id: &NodeId) -> StopOutcome {
         // The cluster key was removed with the directory, so fall back to a signal. Verify the reported process id
         // first, because any program could have sent it.
         Err(failure) if failure.reason == Some(Reason::ClusterKey) => {
-            if !is_node_process(reported_pid, id) || os::terminate(reported_pid).is_err() {
+            let process = os::Process::open(reported_pid);
+            if !is_node_process(reported_pid, id) || process.terminate().is_err() {
                 return StopOutcome::Failed(
                     "did not stop: its cluster key is not in this state directory; stop it with a signal",
                 );
@@ -235,19 +236,20 @@ pub async fn stop(target: &Target, ids: &[NodeId]) -> Vec<(NodeId, StopOutcome)>
             };
             return (id.clone(), outcome);
         }
-        let read_pid = || state_dir::local_pid(&target.config, id);
-        let original_pid = read_pid();
+        let original_pid = state_dir::local_pid(&target.config, id);
+        // Verify the process before each signal, because the node may exit or be restarted meanwhile.
+        let process = || state_dir::local_process(&target.config, id).filter(|it| Some(it.id()) == original_pid);
         if target.config.faults {
             // A paused node cannot handle the shutdown request.
-            let _ = original_pid.map(|pid| os::pause(pid, false));
+            let _ = process().map(|process| process.pause(false));
         }
         let is_accepted = match target.owner_client(id) {
             Ok(client) => client.node().shutdown(true, Duration::from_secs(2)).await.is_ok(),
             Err(_) => false,
         };
         // The key or the TLS settings may differ from the node's. The signal also makes it drain.
-        if !is_accepted && is_running() {
-            let _ = original_pid.map(os::terminate);
+        if !is_accepted {
+            let _ = process().map(|process| process.terminate());
         }
         let start = Instant::now();
         while is_running() && start.elapsed() < STOP_TIMEOUT {
@@ -256,8 +258,7 @@ pub async fn stop(target: &Target, ids: &[NodeId]) -> Vec<(NodeId, StopOutcome)>
         if !is_running() {
             return (id.clone(), StopOutcome::Stopped);
         }
-        // The node may have been restarted meanwhile, and the original pid may now belong to another process.
-        match read_pid().filter(|pid| Some(*pid) == original_pid).map(os::kill) {
+        match process().map(|process| process.kill()) {
             Some(Ok(())) => (id.clone(), StopOutcome::Failed("did not stop in time and was killed")),
             _ => (id.clone(), StopOutcome::Failed("did not stop in time")),
         }

@@ -83,7 +83,7 @@ fn is_sighup_ignored() -> bool {
 pub fn may_be_alive(pid: u32) -> bool {
     #[cfg(unix)]
     {
-        let pid = i32::try_from(pid).ok().and_then(rustix::process::Pid::from_raw);
+        let pid = to_pid(pid);
         // A permission error means that the process exists and belongs to another user.
         pid.is_some_and(|pid| rustix::process::test_kill_process(pid) != Err(rustix::io::Errno::SRCH))
     }
@@ -94,43 +94,91 @@ pub fn may_be_alive(pid: u32) -> bool {
     }
 }
 
-/// Kills a process. Succeeds if it no longer exists.
-pub fn kill(pid: u32) -> io::Result<()> {
-    #[cfg(unix)]
-    return signal(pid, rustix::process::Signal::KILL);
-    #[cfg(not(unix))]
-    Command::new("taskkill").args(["/F", "/PID", &pid.to_string()]).status().map(|_| ())
+/// A process of this user, to which signals can be sent. Sending succeeds if it no longer exists.
+///
+/// On Linux since 5.3, the handle keeps referring to the same process even if its id is reused. To signal a particular
+/// process, open the handle first, and then verify that the id is still that of the process.
+#[derive(Debug)]
+pub struct Process {
+    pid: u32,
+    #[cfg(target_os = "linux")]
+    descriptor: Option<std::os::fd::OwnedFd>,
 }
 
-/// Requests a graceful shutdown of a process of this user. Succeeds if it no longer exists.
-pub fn terminate(pid: u32) -> io::Result<()> {
-    #[cfg(unix)]
-    return signal(pid, rustix::process::Signal::TERM);
-    #[cfg(not(unix))]
-    Command::new("taskkill").args(["/PID", &pid.to_string()]).status().map(|_| ())
-}
+impl Process {
+    /// Returns the handle of the process that has this id now.
+    pub fn open(pid: u32) -> Process {
+        Process {
+            pid,
+            #[cfg(target_os = "linux")]
+            descriptor: to_pid(pid)
+                .and_then(|pid| rustix::process::pidfd_open(pid, rustix::process::PidfdFlags::empty()).ok()),
+        }
+    }
 
-/// Pauses or resumes a process of this user. Pausing fails on systems other than Unix.
-pub fn pause(pid: u32, is_paused: bool) -> io::Result<()> {
+    /// Returns the process id.
+    pub fn id(&self) -> u32 {
+        self.pid
+    }
+
+    /// Kills the process.
+    pub fn kill(&self) -> io::Result<()> {
+        #[cfg(unix)]
+        return self.signal(rustix::process::Signal::KILL);
+        #[cfg(not(unix))]
+        Command::new("taskkill").args(["/F", "/PID", &self.pid.to_string()]).status().map(|_| ())
+    }
+
+    /// Requests a graceful shutdown.
+    pub fn terminate(&self) -> io::Result<()> {
+        #[cfg(unix)]
+        return self.signal(rustix::process::Signal::TERM);
+        #[cfg(not(unix))]
+        Command::new("taskkill").args(["/PID", &self.pid.to_string()]).status().map(|_| ())
+    }
+
+    /// Pauses or resumes the process. Pausing fails on systems other than Unix.
+    pub fn pause(&self, is_paused: bool) -> io::Result<()> {
+        #[cfg(unix)]
+        return self.signal(if is_paused { rustix::process::Signal::STOP } else { rustix::process::Signal::CONT });
+        #[cfg(not(unix))]
+        return match is_paused {
+            true => Err(io::Error::new(
+                io::ErrorKind::Unsupported,
+                format!("cannot pause process {}: not supported on this system", self.pid),
+            )),
+            false => Ok(()),
+        };
+    }
+
     #[cfg(unix)]
-    return signal(pid, if is_paused { rustix::process::Signal::STOP } else { rustix::process::Signal::CONT });
-    #[cfg(not(unix))]
-    return match is_paused {
-        true => Err(io::Error::new(
-            io::ErrorKind::Unsupported,
-            format!("cannot pause process {pid}: not supported on this system"),
-        )),
-        false => Ok(()),
-    };
+    fn signal(&self, signal: rustix::process::Signal) -> io::Result<()> {
+        let pid = to_pid(self.pid).ok_or_else(|| io::Error::other("not a process id"))?;
+        #[cfg(target_os = "linux")]
+        let sent = match &self.descriptor {
+            Some(descriptor) => rustix::process::pidfd_send_signal(descriptor, signal),
+            None => rustix::process::kill_process(pid, signal),
+        };
+        #[cfg(not(target_os = "linux"))]
+        let sent = rustix::process::kill_process(pid, signal);
+        match sent {
+            Ok(()) | Err(rustix::io::Errno::SRCH) => Ok(()),
+            Err(error) => Err(error.into()),
+        }
+    }
 }
 
 #[cfg(unix)]
-fn signal(pid: u32, signal: rustix::process::Signal) -> io::Result<()> {
-    let pid = i32::try_from(pid).ok().and_then(rustix::process::Pid::from_raw);
-    match rustix::process::kill_process(pid.ok_or_else(|| io::Error::other("not a process id"))?, signal) {
-        Ok(()) | Err(rustix::io::Errno::SRCH) => Ok(()),
-        Err(error) => Err(error.into()),
-    }
+fn to_pid(pid: u32) -> Option<rustix::process::Pid> {
+    i32::try_from(pid).ok().and_then(rustix::process::Pid::from_raw)
+}
+
+/// Returns a number that is equal in two processes if a process id means the same to both. It differs between hosts, and
+/// between containers. Constant on systems other than Linux.
+pub fn pid_scope() -> u64 {
+    let boot = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default();
+    let namespace = std::fs::read_link("/proc/self/ns/pid").unwrap_or_default();
+    xxhash_rust::xxh3::xxh3_64(format!("{boot}{}", namespace.display()).as_bytes())
 }
 
 /// Returns the effective user id, as a systemd unit needs it. Linux only.

@@ -90,6 +90,8 @@ pub struct StateDir {
     fingerprint: Fingerprint,
     disk: Arc<StateDisk>,
     lock: File,
+    /// The locked [`pid_lock_path`], while the process id is published.
+    pid_lock: Mutex<Option<(File, PathBuf)>>,
     has_lost_state: AtomicBool,
     /// The directories of the partitions that are kept although the catalog does not refer to them.
     orphans: Mutex<Vec<PathBuf>>,
@@ -143,6 +145,7 @@ impl StateDir {
             fingerprint,
             disk,
             lock,
+            pid_lock: Mutex::default(),
             has_lost_state: AtomicBool::new(false),
             orphans: Mutex::default(),
         };
@@ -321,6 +324,13 @@ impl StateDir {
     pub fn write_address(&self, address: &str, pid: u32) -> Result<(), StateError> {
         self.write(FINGERPRINT_FILE, self.fingerprint.to_string().as_bytes())?;
         self.write(ADDRESS_FILE, address.as_bytes())?;
+        let path = pid_lock_path(&self.dir, pid);
+        let mut pid_lock = self.pid_lock.lock();
+        if pid_lock.is_none() {
+            let file = File::create(&path).map_err(io_error(&path))?;
+            file.lock().map_err(io_error(&path))?;
+            *pid_lock = Some((file, path));
+        }
         self.write(PID_FILE, format!("{pid}\n").as_bytes())
     }
 
@@ -344,6 +354,9 @@ impl StateDir {
         for file in [ADDRESS_FILE, HTTP_ADDRESS_FILE, POSTGRES_ADDRESS_FILE, DEVICE_ADDRESS_FILE, PID_FILE] {
             // Errors are harmless, because the lock determines whether the node is running.
             let _ = fs::remove_file(self.dir.join(file));
+        }
+        if let Some((_, path)) = self.pid_lock.lock().take() {
+            let _ = fs::remove_file(path);
         }
         // On a full disk, the next start needs the space of these files.
         self.disk.check();
@@ -427,10 +440,23 @@ pub fn dial_address(config: &Config, id: &NodeId) -> Option<String> {
     }
 }
 
-/// Returns the process id that a local node published, or `None` if it is not running.
+/// Returns the process id that a local node published. It remains after a crash, so signals must use [`local_process`].
 pub fn local_pid(config: &Config, id: &NodeId) -> Option<u32> {
     let path = node_dir(config, id).join(PID_FILE);
     read_bounded(&path).ok().flatten().and_then(|text| text.trim().parse().ok())
+}
+
+/// Returns the process of a local node, or `None` unless it is running and has published its id.
+pub fn local_process(config: &Config, id: &NodeId) -> Option<os::Process> {
+    let process = os::Process::open(local_pid(config, id)?);
+    is_held(&pid_lock_path(&node_dir(config, id), process.id())).then_some(process)
+}
+
+/// Returns the file whose lock proves that `pid` is the running node, because only that process locks it exclusively.
+/// The lock of the directory proves nothing, since a new process holds it before it has removed the old id. The leading
+/// dot makes the next start remove the file.
+fn pid_lock_path(dir: &Path, pid: u32) -> PathBuf {
+    dir.join(format!(".pid-{pid}-{:016x}", os::pid_scope()))
 }
 
 /// Returns the configuration fingerprint of a local node, or `None` if it is not running.
@@ -446,8 +472,12 @@ pub fn local_joined_nodes(config: &Config, id: &NodeId) -> JoinedNodes {
 
 /// Returns whether a process holds the lock on the node's directory.
 pub fn is_locked(config: &Config, id: &NodeId) -> bool {
-    let path = node_dir(config, id).join(LOCK_FILE);
-    File::open(path).is_ok_and(|lock| matches!(lock.try_lock(), Err(TryLockError::WouldBlock)))
+    is_held(&node_dir(config, id).join(LOCK_FILE))
+}
+
+/// Returns whether a file is locked exclusively. The test takes a shared lock, so that another test ignores it.
+fn is_held(path: &Path) -> bool {
+    File::open(path).is_ok_and(|lock| matches!(lock.try_lock_shared(), Err(TryLockError::WouldBlock)))
 }
 
 fn read_bounded(path: &Path) -> Result<Option<String>, StateError> {
@@ -523,6 +553,28 @@ mod tests {
         assert!(!is_locked(&config, &id));
         let other = open(&config, &NodeId::from("B"), &Disk::default()).unwrap();
         assert_eq!(other.next_incarnation().unwrap(), 1);
+    }
+
+    #[test]
+    fn stale_pid_is_not_the_process_of_a_node() {
+        let root = tempfile::tempdir().unwrap();
+        let config = config(&root);
+        let id = NodeId::from("A");
+        let pid = std::process::id();
+        let running_pid = || local_process(&config, &id).map(|process| process.id());
+        let state = open(&config, &id, &Disk::default()).unwrap();
+        state.write_address("127.0.0.1:1", pid).unwrap();
+        assert_eq!(running_pid(), Some(pid));
+        let dir = state.path().to_owned();
+        fs::write(dir.join(PID_FILE), "1").unwrap();
+        assert_eq!(running_pid(), None, "the id of another process");
+        fs::write(dir.join(PID_FILE), pid.to_string()).unwrap();
+        // The node crashes. The next one has locked the directory, and another command is testing the old id.
+        drop(state);
+        let _next = lock(&dir, &id).unwrap();
+        let other_test = File::open(pid_lock_path(&dir, pid)).unwrap();
+        other_test.lock_shared().unwrap();
+        assert_eq!((is_locked(&config, &id), local_pid(&config, &id), running_pid()), (true, Some(pid), None));
     }
 
     /// The incarnation survives changes to the configuration. The manifest survives only if the dates and members stay

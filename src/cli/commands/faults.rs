@@ -52,10 +52,9 @@ pub fn active_faults_note(config: &Config, config_flag: &str) -> Option<String> 
         .map(|faults| format!("injected faults: {faults}; remove them with `overlay{config_flag} fault heal`"))
 }
 
-/// Returns the process id of a running local node.
-fn running_pid(target: &Target, id: &NodeId) -> Result<u32, CliError> {
-    let pid = state_dir::local_pid(&target.config, id).filter(|_| state_dir::is_locked(&target.config, id));
-    pid.ok_or_else(|| {
+/// Returns the process of a running local node.
+fn running_process(target: &Target, id: &NodeId) -> Result<os::Process, CliError> {
+    state_dir::local_process(&target.config, id).ok_or_else(|| {
         CliError::new(Exit::FAILED, format!("{id} is not running"))
             .hint("`overlay status` shows which nodes are running")
     })
@@ -66,7 +65,7 @@ fn check_signal(id: &NodeId, send_result: io::Result<()>) -> Result<(), CliError
 }
 
 fn kill(target: &Target, id: &NodeId, config_flag: &str) -> Result<String, CliError> {
-    check_signal(id, os::kill(running_pid(target, id)?))?;
+    check_signal(id, running_process(target, id)?.kill())?;
     update_faults(target, |faults| faults.pause(id, false))?;
     let mut message = format!("killed {id}, simulating a power failure");
     if *id == target.config.leader().id {
@@ -86,7 +85,7 @@ fn describe_repair(target: &Target, killed: &ProcessConfig) -> String {
     let team = &killed.team;
     let teammates = target.config.processes.values().filter(|other| other.team == *team && other.id != killed.id);
     let running: Vec<NodeId> = teammates
-        .filter(|other| other.holds_data && running_pid(target, &other.id).is_ok())
+        .filter(|other| other.holds_data && running_process(target, &other.id).is_ok())
         .map(|other| other.id.clone())
         .collect();
     if running.is_empty() {
@@ -97,7 +96,7 @@ fn describe_repair(target: &Target, killed: &ProcessConfig) -> String {
 }
 
 fn pause(target: &Target, id: &NodeId, config_flag: &str) -> Result<String, CliError> {
-    check_signal(id, os::pause(running_pid(target, id)?, true))?;
+    check_signal(id, running_process(target, id)?.pause(true))?;
     update_faults(target, |faults| faults.pause(id, true))?;
     Ok(format!(
         "paused {id}: it no longer responds, and requests to it time out in a few seconds\nresume it with \
@@ -106,14 +105,14 @@ fn pause(target: &Target, id: &NodeId, config_flag: &str) -> Result<String, CliE
 }
 
 fn resume(target: &Target, id: &NodeId) -> Result<String, CliError> {
-    check_signal(id, os::pause(running_pid(target, id)?, false))?;
+    check_signal(id, running_process(target, id)?.pause(false))?;
     update_faults(target, |faults| faults.pause(id, false))?;
     Ok(format!("resumed {id}"))
 }
 
 fn restart(global_args: &GlobalArgs, target: &Target, id: &NodeId) -> Result<String, CliError> {
     let runtime = target::io_runtime()?;
-    if running_pid(target, id).is_ok() {
+    if running_process(target, id).is_ok() {
         runtime.block_on(spawn::stop(target, std::slice::from_ref(id)));
     }
     update_faults(target, |faults| faults.pause(id, false))?;
@@ -183,8 +182,8 @@ fn heal(target: &Target, config_flag: &str) -> Result<String, CliError> {
     })?;
     let mut stopped_nodes = Vec::new();
     for id in target.config.processes.keys() {
-        match running_pid(target, id) {
-            Ok(pid) => check_signal(id, os::pause(pid, false))?,
+        match running_process(target, id) {
+            Ok(process) => check_signal(id, process.pause(false))?,
             Err(_) => stopped_nodes.push(id),
         }
     }

@@ -249,7 +249,7 @@ impl Sandbox {
         let Some(pid) = self.pid(id) else {
             return Err(CliError::new(Exit::FAILED, format!("node {id} is not running")));
         };
-        match os::pause(pid, is_paused) {
+        match os::Process::open(pid).pause(is_paused) {
             Err(error) if error.kind() != ErrorKind::Unsupported => {
                 Err(CliError::with_cause(Exit::FAILED, format!("cannot pause node {id}"), &error))
             }
