@@ -100,7 +100,7 @@ class Minority(ClientTest):
         for arguments, succeeds, stream in [
             (["sql", "-q", TOTAL_SQL], True, "stderr"),
             (["sql", "--require-current", TOTAL_SQL], False, "stderr"),
-            (["table", "export", "readings", "-o", "exported"], True, "stderr"),
+            (["table", "export", "readings", "-o", "exported"], False, "stderr"),
             (["status"], False, "stdout"),
             (["doctor"], True, "stdout"),
         ]:

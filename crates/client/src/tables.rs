@@ -93,7 +93,7 @@ impl Client {
     }
 
     async fn list(&self, with_history: bool) -> Result<(Vec<(String, TableEntry)>, Option<String>), Failure> {
-        let stale = match self.call_leader(|node| node.tables().list_with(true, with_history)).await {
+        let mut stale = match self.call_leader(|node| node.tables().list_with(true, with_history)).await {
             Ok(entries) => return Ok((entries, None)),
             Err(failure) if matches!(failure.reason, Some(Reason::NoMajority | Reason::NotReplicated)) => {
                 Some(failure.message)
@@ -104,7 +104,14 @@ impl Client {
             }
             Err(failure) => return Err(failure),
         };
-        Ok((self.call_leader(|node| node.tables().list_with(false, with_history)).await?, stale))
+        let entries = self.call_leader(|node| node.tables().list_with(false, with_history)).await?;
+        if stale.is_none() && entries.iter().any(|(_, entry)| entry.log.is_some()) {
+            stale = Some(format!(
+                "{} is not the Leader, so it cannot flush the latest rows of live tables; give the Leader's address",
+                self.address()
+            ));
+        }
+        Ok((entries, stale))
     }
 
     /// Lists the tables before a write. Waits for a Leader and fails as the write would, but changes nothing.

@@ -8,8 +8,9 @@ use std::time::SystemTime;
 use futures::{StreamExt, stream};
 use overlay_client::Client;
 use overlay_cluster::tables::Origin;
+use overlay_core::api::failure::Failure;
 use overlay_core::api::request::{QueryKind, QuerySpec};
-use overlay_core::api::response::UnassignedDays;
+use overlay_core::api::response::{Footer, QueryState, UnassignedDays};
 use overlay_core::plural::plural;
 use overlay_core::{TableSchema, observations};
 use overlay_export::delta::DeltaTable;
@@ -19,7 +20,7 @@ use overlay_output::{OutputFileFormat, RowOutput, unassigned_days};
 use overlay_storage::rows::concat_rows;
 use overlay_storage::{Error, PartitionDirWriter, PartitionReplica};
 
-use super::{fetch_entry, to_cli_error};
+use super::{fetch_listing, find_table, to_cli_error};
 use crate::cli::error::{CliError, Exit};
 
 /// Maximum number of partitions downloaded concurrently.
@@ -126,9 +127,10 @@ fn io_error<E: std::error::Error + Send + Sync + 'static>(path: &Path) -> impl F
 }
 
 /// Exports the current version into a new or empty directory. A failed export leaves nothing there that could be
-/// imported.
+/// imported. One that may lack rows is written, and exits with [`Exit::PARTIAL`].
 pub async fn run(client: &Client, name: &str, output: &Path, format: ExportFormat) -> Result<Exit, CliError> {
-    let entry = fetch_entry(client, name).await?;
+    let (entries, stale) = fetch_listing(client).await?;
+    let entry = find_table(&entries, name)?;
     let Some(version) = entry.current() else {
         return Err(CliError::new(Exit::USAGE, format!("table {name:?} was removed, so it cannot be exported")));
     };
@@ -136,6 +138,11 @@ pub async fn run(client: &Client, name: &str, output: &Path, format: ExportForma
         Origin::Configured => check_complete(client, name, version.rows()).await?,
         _ => Vec::new(),
     };
+    let mut omissions = match count_rows(client, name, version.rows(), true).await {
+        Ok(footer) => find_omissions(footer.as_ref(), stale.as_deref()),
+        Err(failure) => vec![format!("possibly some rows, because the table cannot be counted: {failure}")],
+    };
+    omissions.extend(unassigned_days::summary_lines(&unassigned).into_iter().map(|(_, line)| line));
     let mut export = Export::create(format, output, name, &version.schema).await?;
     let ids = version.partitions.iter().map(|partition| partition.metadata.id);
     let mut downloads =
@@ -158,24 +165,78 @@ pub async fn run(client: &Client, name: &str, output: &Path, format: ExportForma
     let rows = plural(format_count(version.rows()), "row");
     let format_name = if format == ExportFormat::Csv { "CSV" } else { "Parquet" };
     println!("{partitions}, {rows}, {} of {format_name} in {}", format_bytes(total_bytes), output.display());
-    if unassigned.is_empty() {
-        return Ok(Exit::OK);
+    for omission in &omissions {
+        eprintln!("not exported: {omission}");
     }
-    for (_, line) in unassigned_days::summary_lines(&unassigned) {
-        eprintln!("not exported: {line}");
+    Ok(if omissions.is_empty() { Exit::OK } else { Exit::PARTIAL })
+}
+
+/// Describes the rows that the listed partitions may lack, given the footer of [`count_rows`] and the reason why the
+/// list is possibly stale. The list shows neither logs nor lost rows, whereas a query accounts for all of them.
+fn find_omissions(count: Option<&Footer>, stale_list: Option<&str>) -> Vec<String> {
+    let Some(count) = count else { return vec!["possibly some rows, because the table cannot be counted".to_owned()] };
+    let mut omissions = Vec::new();
+    if count.state == QueryState::Partial {
+        let cause = count.coverage.gaps.first().map_or("some nodes have not reported them", |gap| gap.message.as_str());
+        omissions.push(format!("the rows that a query reports as missing: {cause}"));
     }
-    Ok(Exit::PARTIAL)
+    if let Some(reason) = &count.stale {
+        omissions.push(format!("any recent writes, because the catalog is possibly stale: {reason}"));
+    }
+    // Another table can make the list stale. After a current list, a different count only reflects later writes.
+    if let Some(reason) = stale_list
+        && count.rows != 1
+    {
+        omissions.push(format!("the latest rows: {reason}"));
+    }
+    omissions
+}
+
+/// Counts the rows of a table with a query, whose result has one row if there are `expected` rows, and otherwise none.
+async fn count_rows(
+    client: &Client,
+    name: &str,
+    expected: u64,
+    allow_partial: bool,
+) -> Result<Option<Footer>, Failure> {
+    let query = QueryKind::Sql(format!("SELECT count(*) FROM \"{name}\" HAVING count(*) = {expected}"));
+    let mut reader = client.open(QuerySpec { allow_partial, ..QuerySpec::new(query) }).await?;
+    while reader.next().await.transpose()?.is_some() {}
+    Ok(reader.footer().cloned())
 }
 
 /// Checks that the listed partitions of a configured table are all that it has, and returns its unassigned days. The
 /// list shows only what nodes have reported so far, whereas a query verifies its coverage.
 pub async fn check_complete(client: &Client, name: &str, listed_rows: u64) -> Result<Vec<UnassignedDays>, CliError> {
-    let count =
-        QuerySpec::new(QueryKind::Sql(format!("SELECT count(*) FROM \"{name}\" HAVING count(*) = {listed_rows}")));
-    let mut reader = client.open(count).await.map_err(to_cli_error(client))?;
-    while reader.next().await.transpose().map_err(to_cli_error(client))?.is_some() {}
-    match reader.footer().filter(|footer| footer.rows == 1) {
-        Some(footer) => Ok(footer.coverage.unassigned_days.clone()),
+    let footer = count_rows(client, name, listed_rows, false).await.map_err(to_cli_error(client))?;
+    match footer.filter(|footer| footer.rows == 1) {
+        Some(footer) => Ok(footer.coverage.unassigned_days),
         None => Err(CliError::new(Exit::FAILED, format!("nodes are still loading table {name:?}; try again later"))),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use overlay_core::api::query_id::QueryId;
+
+    use super::*;
+
+    #[test]
+    fn an_export_is_complete_only_if_a_query_agrees() {
+        let equal = Footer { rows: 1, state: QueryState::Ready, ..Footer::cached(QueryId(0), Default::default()) };
+        let different = Footer { rows: 0, ..equal.clone() };
+        let partial = Footer { state: QueryState::Partial, ..equal.clone() };
+        let stale = Footer { stale: Some("no majority".to_owned()), ..equal.clone() };
+        for (count, stale_list, is_complete) in [
+            (Some(&equal), None, true),
+            (Some(&different), None, true),
+            (Some(&equal), Some("the log of another table"), true),
+            (Some(&different), Some("the log of this table"), false),
+            (Some(&partial), None, false),
+            (Some(&stale), None, false),
+            (None, None, false),
+        ] {
+            assert_eq!(find_omissions(count, stale_list).is_empty(), is_complete, "{count:?}, {stale_list:?}");
+        }
     }
 }

@@ -113,10 +113,15 @@ pub(super) fn to_cli_error(client: &Client) -> impl Fn(Failure) -> CliError + '_
 }
 
 async fn fetch_entries(client: &Client) -> Result<NamedEntries, CliError> {
+    Ok(fetch_listing(client).await?.0)
+}
+
+/// Returns the entries, and the reason why they are possibly stale, which it also prints.
+async fn fetch_listing(client: &Client) -> Result<(NamedEntries, Option<String>), CliError> {
     let (mut entries, stale) = client.list_tables().await.map_err(to_cli_error(client))?;
     entries.retain(|(name, _)| !is_object_name(name));
     warn_if_stale(stale.as_deref());
-    Ok(entries)
+    Ok((entries, stale))
 }
 
 async fn edit(client: &Client, name: &str, edit: TableEdit, outcome: &str) -> Result<Exit, CliError> {
