@@ -168,7 +168,14 @@ impl CatalogReplica {
         }
         let is_retry = self.journal.last_write_failed();
         let change = Record::new(&self.catalog, &self.saved_catalog, ledger);
-        match self.journal.record(&change, || Record::new(&self.catalog, &TableCatalog::default(), ledger)) {
+        let snapshot = || Record::new(&self.catalog, &TableCatalog::default(), ledger);
+        // The earlier lines have the statistics of purged partitions, which include values of their rows.
+        let written = if self.catalog.has_purge_since(&self.saved_catalog) {
+            self.journal.rewrite(&snapshot())
+        } else {
+            self.journal.record(&change, snapshot)
+        };
+        match written {
             Ok(()) => {
                 self.saved_catalog = Arc::clone(&self.catalog);
                 self.saved_ledger = change.ledger;

@@ -4,12 +4,19 @@ use std::fs;
 use std::path::Path;
 
 use super::import::{import, rows, run, write};
-use crate::support::program::TestSandbox;
+use crate::support::program::{TestSandbox, eventually};
 
 fn count_parquet_files(path: &Path) -> usize {
     match fs::read_dir(path) {
         Ok(entries) => entries.map(|entry| count_parquet_files(&entry.unwrap().path())).sum(),
         Err(_) => usize::from(path.extension().is_some_and(|extension| extension == "parquet")),
+    }
+}
+
+fn contains_text(path: &Path, text: &str) -> bool {
+    match fs::read_dir(path) {
+        Ok(mut entries) => entries.any(|entry| contains_text(&entry.unwrap().path(), text)),
+        Err(_) => path.is_file() && String::from_utf8_lossy(&fs::read(path).unwrap_or_default()).contains(text),
     }
 }
 
@@ -88,4 +95,24 @@ fn mistakes_are_undone_restored_and_erased() {
     }
     run(&sandbox, "restore copy --snapshot 2 --dry-run", 2, &["no snapshot 2"]);
     run(&sandbox, "restore copy --dry-run", 0, &[]);
+}
+
+#[test]
+fn purged_values_are_nowhere_in_the_state_directory() {
+    let sandbox = TestSandbox::with_config("embedded.json", |config| {
+        config.as_object_mut().unwrap().remove("dataset");
+    });
+    let up = sandbox.up(&[]);
+    write(&sandbox, "1.csv", "time,sensor,pm\n2024-01-01 00:00,a,1.5\n2024-01-01 00:00,private,987654.25\n");
+    import(&sandbox, "1.csv --table t --key sensor", 0, [2, 0, 0]);
+    sandbox.run_expecting(&["sql", "DELETE FROM t WHERE pm > 100"], 0, &[]);
+    let state_dir = sandbox.config().state_dir;
+    let find = || ["private", "987654.25"].map(|text| contains_text(&state_dir, text));
+    assert_eq!(find(), [true, true]);
+    run(&sandbox, "table purge t", 0, &[]);
+    eventually("the values are erased", || (find() == [false, false]).then_some(()));
+    run(&sandbox, "down", 0, &[]);
+    up.wait();
+    let _up = sandbox.up(&[]);
+    assert_eq!(rows(&sandbox, "SELECT sensor FROM t"), "a");
 }

@@ -131,6 +131,15 @@ impl TableCatalog {
         entry.history.truncate(usize::MAX, TruncationReason::Purge, author.unix_ms);
         Ok(self.build_proposal([(name, entry)], author, ChangeSummary::default()))
     }
+
+    /// Returns whether a history was purged since the catalog `earlier`.
+    pub fn has_purge_since(&self, earlier: &TableCatalog) -> bool {
+        let truncation = |catalog: &TableCatalog, name: &str| catalog.latest(name)?.history.truncation;
+        self.iter().any(|(name, _)| {
+            let purge = truncation(self, name).filter(|truncation| truncation.reason == TruncationReason::Purge);
+            purge.is_some() && purge != truncation(earlier, name)
+        })
+    }
 }
 
 impl TableEntry {

@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use overlay_cluster::routing::{Announcements, Placement};
-use overlay_cluster::tables::{TableCatalog, TruncationReason};
+use overlay_cluster::tables::TableCatalog;
 use overlay_core::{NodeId, PartitionId};
 use overlay_engine::storage::store::Store;
 use overlay_membership::Membership;
@@ -157,7 +157,7 @@ impl GarbageCollector {
             self.shared.extend(referenced.iter().chain(&stored));
         }
 
-        let is_purge = has_new_purge(&self.catalog, &catalog);
+        let is_purge = catalog.has_purge_since(&self.catalog);
         let placement = self.membership.placement().current();
         let now = Instant::now();
         let mut previous = std::mem::take(&mut self.unreferenced);
@@ -303,15 +303,6 @@ impl GarbageCollector {
             tracing::warn!(partition = %id, %error, "cannot delete a partition that no table uses");
         }
     }
-}
-
-/// Returns whether `next` has purged a history since `previous`.
-fn has_new_purge(previous: &TableCatalog, next: &TableCatalog) -> bool {
-    let truncation = |catalog: &TableCatalog, name: &str| catalog.latest(name)?.history.truncation;
-    next.iter().any(|(name, _)| {
-        let purge = truncation(next, name).filter(|truncation| truncation.reason == TruncationReason::Purge);
-        purge.is_some() && purge != truncation(previous, name)
-    })
 }
 
 fn committed_partitions(catalog: &TableCatalog) -> BTreeSet<PartitionId> {
