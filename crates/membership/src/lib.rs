@@ -21,6 +21,7 @@
 //! - `synchronization`: agreement with the other members.
 //! - `majority`: the votes that decide each change.
 //! - `lease`: the proof that a Leader's state is current.
+//! - `fence`: recognises the writes that their senders have abandoned.
 //! - `peer_state`, `loads`: views for other tasks and for queries.
 //!
 //! Partition lists:
@@ -56,6 +57,7 @@ mod access_tokens;
 mod catalog;
 pub mod catalog_snapshot;
 pub mod context;
+mod fence;
 mod flooding;
 mod inventories;
 pub mod join_tokens;

@@ -172,7 +172,7 @@ impl Membership {
 
     /// Returns whether there was anything new to announce.
     fn announce_once(&self, state: &mut MembershipState, now: Moment) -> bool {
-        self.update_ledger(state);
+        self.update_ledger(state, now);
         self.act_on_agreement(state, now);
         self.update_lease(state, now);
         state.store_vote();

@@ -53,12 +53,15 @@ impl MembershipState {
     }
 
     /// Copies later positions and proposals from the other members. `received` is the content of a proposal.
-    pub(crate) fn learn_votes(&mut self, received: Option<Proposal>) {
+    pub(crate) fn learn_votes(&mut self, received: Option<Proposal>, now: Moment) {
         let held = self.tables.catalog().proposal().cloned();
         let available = received.as_ref().or(held.as_ref()).map(Proposal::stamp);
         let mut consensus = self.consensus.clone();
         for peer in self.reachable().filter(|peer| self.has_same_commits(peer)) {
             consensus.learn(&peer.sync.vote.ledger, available);
+        }
+        if consensus.ledger().position != self.consensus.ledger().position {
+            self.sync.record_foreign_commit(now);
         }
         let is_accepted = |proposal: &Proposal| Some(proposal.stamp()) == consensus.ledger().proposal();
         self.tables.set_proposal(received.into_iter().chain(held).find(is_accepted));
@@ -80,8 +83,8 @@ impl MembershipState {
 
 impl Membership {
     /// Updates the ledger from the announcements: a follower promises its Leader's ballot, and a Leader begins one.
-    pub(crate) fn update_ledger(&self, state: &mut MembershipState) {
-        state.learn_votes(None);
+    pub(crate) fn update_ledger(&self, state: &mut MembershipState, now: Moment) {
+        state.learn_votes(None, now);
         let mut consensus = state.consensus.clone();
         if self.is_leader() {
             let followers = state.reachable().filter(|peer| peer.origin != self.me && state.sync.is_followed_by(peer));

@@ -7,7 +7,8 @@
 //!
 //! A new term begins when the process starts, takes over as Leader, or resumes after a pause. The node is
 //! *synchronised* from the first agreement in a term. Agreement keeps the reachable members up to date, however few
-//! they are; [`super::majority`] decides whether they are enough for a change.
+//! they are; [`super::majority`] decides whether they are enough for a change. A follower also ends its term when it
+//! abandons a write; see [`super::fence`].
 
 use std::time::Duration;
 
@@ -32,11 +33,17 @@ const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// This node's progress towards agreement.
 ///
-/// Invariant: `is_synchronized` is set only by an agreement in the current term.
+/// Invariant: `is_synchronized` is set only by an agreement since the last start, takeover or pause.
 pub(crate) struct Synchronization {
     /// Starts at a random number, so that it differs from the terms of other processes.
     term: u64,
     is_synchronized: bool,
+    /// Whether the process was synchronised at any time.
+    was_synchronized: bool,
+    /// The number of pauses that a tick has noticed.
+    pauses: u64,
+    /// When this node last learned of a change that another one has committed.
+    foreign_commit_at: Option<Moment>,
     /// When the process started or last resumed.
     awake_since: Moment,
     /// The last tick, also in Unix time: the monotonic clock stops while a machine is suspended.
@@ -49,6 +56,9 @@ impl Synchronization {
         Synchronization {
             term: initial_term,
             is_synchronized: false,
+            was_synchronized: false,
+            pauses: 0,
+            foreign_commit_at: None,
             awake_since: now,
             last_tick: (now, wall_clock()),
             wall_clock,
@@ -60,12 +70,40 @@ impl Synchronization {
         self.is_synchronized = false;
     }
 
+    pub(crate) fn term(&self) -> u64 {
+        self.term
+    }
+
+    /// Ends a follower's `term` unless it has ended already. The node stays synchronised, because it has missed nothing.
+    pub(crate) fn end_term(&mut self, term: u64) {
+        if self.term == term {
+            self.term = term.wrapping_add(1);
+        }
+    }
+
+    /// Returns the number of pauses, including one that no tick has noticed yet.
+    pub(crate) fn pauses(&self, now: Moment) -> u64 {
+        self.pauses + u64::from(self.was_paused(now))
+    }
+
+    /// Records that another node has committed a change. What a process learns while it starts precedes its requests.
+    pub(crate) fn record_foreign_commit(&mut self, now: Moment) {
+        if self.was_synchronized {
+            self.foreign_commit_at = Some(now);
+        }
+    }
+
+    pub(crate) fn has_foreign_commit_since(&self, since: Moment) -> bool {
+        self.foreign_commit_at >= Some(since)
+    }
+
     /// Records a tick, and begins a new term if it follows a pause. Returns whether it does.
     fn tick(&mut self, now: Moment) -> bool {
         let was_paused = self.was_paused(now);
         if was_paused {
             tracing::warn!("this node was paused; it synchronises with the cluster before it serves requests");
             self.begin_term();
+            self.pauses += 1;
             self.awake_since = now;
         }
         self.last_tick = (now, (self.wall_clock)());
@@ -76,7 +114,7 @@ impl Synchronization {
         peer.sync.leader_term == self.term
     }
 
-    fn was_paused(&self, now: Moment) -> bool {
+    pub(crate) fn was_paused(&self, now: Moment) -> bool {
         let (tick_at, tick_unix_time) = self.last_tick;
         now.since(tick_at).max((self.wall_clock)().saturating_sub(tick_unix_time)) >= PAUSE_MIN
     }
@@ -167,6 +205,7 @@ impl Membership {
             self.advance_ledger(state);
         }
         state.sync.is_synchronized = true;
+        state.sync.was_synchronized = true;
     }
 
     /// Returns what this node announces about its synchronisation.

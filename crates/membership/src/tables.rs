@@ -266,7 +266,8 @@ impl Membership {
         }
         let state = &mut *self.lock();
         state.tables.merge(entries);
-        state.learn_votes(state.tables.catalog().decode_proposal(proposal));
-        self.announce_locked(state, (self.clock)());
+        let now = (self.clock)();
+        state.learn_votes(state.tables.catalog().decode_proposal(proposal), now);
+        self.announce_locked(state, now);
     }
 }

@@ -160,6 +160,8 @@ pub struct ForwardedRows {
     /// The hash of the client's access token, or `None` for the cluster key.
     pub token_hash: Option<String>,
     pub billed_team: Option<Team>,
+    /// The term of the first node of the path; see [`overlay_cluster::consensus::Attempt`].
+    pub term: u64,
 }
 
 /// The outcome of a small write. The rows that it does not list are durable.

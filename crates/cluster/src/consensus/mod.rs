@@ -17,6 +17,9 @@
 //! A node that has lost its ledger votes again only after a majority of the others has supported a ballot that began
 //! after the loss (Liskov and Cowling, "Viewstamped Replication Revisited", 2012, section 4.3).
 
+mod attempt;
+#[cfg(test)]
+mod forwarding_model;
 mod ledger;
 #[cfg(test)]
 mod model;
@@ -26,6 +29,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use overlay_core::NodeId;
 
 use crate::tables::Stamp;
+pub use attempt::Attempt;
 pub use ledger::{Accepted, Ballot, Change, Ledger, Position, Standing, Vote};
 
 /// The sides of a network split that accept changes.

@@ -147,8 +147,8 @@ pub struct Announcement {
 /// The part of an announcement from which a Leader learns whether the members agree with it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct SyncReport {
-    /// An identifier that changes whenever the node starts, resumes after a pause, or becomes the Leader. Terms can be
-    /// compared only for equality.
+    /// An identifier that changes whenever the node starts, resumes after a pause, becomes the Leader, or abandons a
+    /// [`crate::consensus::Attempt`]. Terms can be compared only for equality.
     pub term: u64,
     /// The term of the Leader that the node follows, or 0 if it has no announcement from that Leader.
     pub leader_term: u64,

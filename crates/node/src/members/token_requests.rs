@@ -19,7 +19,7 @@ pub async fn list(node: &NodeContext) -> Result<Vec<AccessToken>, Failure> {
 
 /// Adds a token. Its lifetime is kept, but starts now by this node's clock.
 pub async fn create(node: &NodeContext, token: AccessToken) -> Result<(), Failure> {
-    node.ensure_writable(OPERATION).await?;
+    ensure_not_replaced(node).await?;
     list(node).await?;
     let invalid = |message: String| node.fail(Reason::TokenRequest, message);
     // Without TLS, only the line protocol routes check tokens, so no other role would have an effect.
@@ -73,7 +73,7 @@ pub async fn restore(node: &NodeContext, mut saved: Vec<AccessToken>) -> Result<
 
 /// Revokes every token with this name. Both sides of a network split may have created one.
 pub async fn revoke(node: &NodeContext, name: &str) -> Result<(), Failure> {
-    node.ensure_writable(OPERATION).await?;
+    ensure_not_replaced(node).await?;
     let named = list(node).await?.into_iter().filter(|token| token.name == name);
     let revoked: Vec<_> = named.map(|token| AccessToken { is_revoked: true, ..token }).collect();
     if revoked.is_empty() {
@@ -82,6 +82,14 @@ pub async fn revoke(node: &NodeContext, name: &str) -> Result<(), Failure> {
         );
     }
     replicate(node, revoked).await
+}
+
+/// Waits until this node can write. Fails if another has led meanwhile, because the client may have repeated its request
+/// there, and the name may belong to another token by now.
+async fn ensure_not_replaced(node: &NodeContext) -> Result<(), Failure> {
+    let arrived_at = node.now();
+    node.ensure_writable(OPERATION).await?;
+    node.membership.check_led_since(arrived_at)
 }
 
 /// Applies a change and waits until a quorum has stored it and every reachable member has it.

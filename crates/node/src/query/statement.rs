@@ -25,6 +25,7 @@ use super::failure::plan_failure;
 use super::planner::ReadyPlan;
 use super::runner::QueryRunner;
 use crate::write::entry::statements::{Queries, parameter_queries};
+use crate::write::fence::Fence;
 
 /// A statement that writes, from its admission on.
 pub struct RunningStatement<'a> {
@@ -44,7 +45,9 @@ impl RunningStatement<'_> {
             return self.store(RecordBatch::new_empty(self.parameters(&statement).await?)).await;
         };
         let tables = runner.tables.get().expect("a node sets this before it serves requests");
-        let outcome = tables.execute(&statement, request, spec.team.as_ref(), self).await?;
+        let submitted_at = runner.registry().submitted_at(self.id);
+        let fence = Fence::Arrival(submitted_at.unwrap_or(Moment::START));
+        let outcome = fence.around(tables.execute(&statement, request, spec.team.as_ref(), self)).await?;
         self.store(outcome.to_batch()).await.map_err(|failure| {
             let message = format!("the statement was applied, but its result cannot be stored: {failure}");
             runner.node.fail(Reason::OutcomeUnknown, message)

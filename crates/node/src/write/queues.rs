@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arrow::array::RecordBatch;
+use overlay_cluster::consensus::Attempt;
 use overlay_cluster::tables::TableCatalog;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
@@ -66,6 +67,7 @@ pub enum Request {
 
 pub struct QueuedWrite {
     pub write: RowWrite,
+    pub attempt: Attempt,
     reply: oneshot::Sender<Result<RowOutcome, Failure>>,
     room: [OwnedSemaphorePermit; 2],
 }
@@ -89,7 +91,7 @@ impl Queues {
     ///
     /// # Errors
     /// `UPLOADS` if the queues stay full.
-    pub async fn write(&self, write: RowWrite) -> Result<RowOutcome, Failure> {
+    pub async fn write(&self, write: RowWrite, attempt: Attempt) -> Result<RowOutcome, Failure> {
         let bytes = to_u32(size_of_rows(&write.rows).clamp(REQUEST_BYTES_MIN, TABLE_BYTES_MAX));
         let table = write.table.clone();
         let acquire = async {
@@ -102,7 +104,7 @@ impl Queues {
             return Err(Failure { retry_after, ..Failure::new(Reason::TooManyUploads, message) });
         };
         let (reply, outcome) = oneshot::channel();
-        self.send(&table, Some(Request::Write(QueuedWrite { write, reply, room })));
+        self.send(&table, Some(Request::Write(QueuedWrite { write, attempt, reply, room })));
         outcome.await.map_err(|_| Failure::new(Reason::OutcomeUnknown, "the node stopped during the write"))?
     }
 
@@ -222,9 +224,10 @@ mod tests {
         let capacity = TABLE_BYTES_MAX / REQUEST_BYTES_MIN;
         let tables = [capacity + 1, capacity, capacity, capacity, 1].into_iter().enumerate();
         let writes = tables.flat_map(|(table, count)| std::iter::repeat_n(table, count));
-        let writes = join_all(
-            writes.map(async |table| queues.write(write(table)).await.map_err(|failure| (table, failure.reason))),
-        );
+        let attempt = Attempt { sender: "A".into(), term: 1 };
+        let writes = join_all(writes.map(async |table| {
+            queues.write(write(table), attempt.clone()).await.map_err(|failure| (table, failure.reason))
+        }));
         let serve_late = async {
             tokio::time::sleep(2 * ROOM_TIMEOUT).await;
             while let Ok(mut queue) = new_queues.try_recv() {

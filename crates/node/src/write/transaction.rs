@@ -32,6 +32,7 @@ use tokio::sync::OwnedMutexGuard;
 use tokio::time::Instant;
 
 use super::adoption::Target;
+use super::fence::check_fence;
 use super::permissions::check_token;
 use super::queues::{Pause, changed_meanwhile};
 use super::workspace::Workspace;
@@ -117,6 +118,7 @@ impl<'a> Change<'a> {
         if catalog.receipt(self.id).is_some() {
             return Ok(None);
         }
+        check_fence(&node.membership)?;
         author.kind = self.kind;
         author.arrival_ms = self.arrival_ms;
         if let Some(caller) = self.caller {

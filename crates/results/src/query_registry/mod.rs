@@ -191,6 +191,11 @@ impl QueryRegistry {
         Some((Arc::clone(&query.spec), query.cancel_token.clone(), query.deadline))
     }
 
+    /// Returns when a query was submitted, unless it has been forgotten.
+    pub fn submitted_at(&self, id: QueryId) -> Option<Moment> {
+        self.queries.get(&id).map(|query| query.submitted_at)
+    }
+
     /// Records why a query may miss acknowledged writes. Its header, its chunks and its footer then carry the reason.
     pub fn mark_stale(&mut self, id: QueryId, reason: String) {
         if let Some(query) = self.queries.get_mut(&id) {

@@ -12,7 +12,7 @@ use crate::wire::log_call::Operation;
 message! { TableLog as wire::TableLog { id, opened_by, nodes, first_segment } }
 message! { LogCall as wire::LogCall { path, log, segment, operation } }
 message! { LogReply as wire::LogReply { segments, data } }
-message! { ForwardedRows as wire::ForwardedRows { path, table, record, upload_schema, token_hash, billed_team } }
+message! { ForwardedRows as wire::ForwardedRows { path, table, record, upload_schema, token_hash, billed_team, term } }
 message! { RowOutcome as wire::RowOutcome { is_declined, rejected } }
 message! { RejectedRows as wire::RejectedRows { rows, reason } }
 

@@ -35,6 +35,7 @@ use url::Url;
 use self::alerts::Alerts;
 use crate::write::entry::importer::leader_client;
 use crate::write::entry::objects::update_object;
+use crate::write::fence::Fence;
 use crate::write::writer::TableWriter;
 
 const ALERTS_MAX: usize = 50;
@@ -68,14 +69,19 @@ impl ObjectForwarder for ObjectManager {
 impl ObjectService for ObjectManager {
     async fn manage(&self, request: ObjectRequest, change: ChangeId, caller: &Principal) -> Result<Objects, Failure> {
         let node = &self.writer.node;
+        let fence = Fence::Arrival(node.now());
         node.ensure_synchronized_leader("alerts and public pages are managed").await?;
         let mut stale = None;
         match request {
             ObjectRequest::List => stale = node.membership.confirm_current(CONFIRMATION_TIMEOUT).await.err(),
-            ObjectRequest::AddAlert { name, alert } => self.change_alert(&name, Some(alert), change, caller).await?,
-            ObjectRequest::RemoveAlert { name } => self.change_alert(&name, None, change, caller).await?,
-            ObjectRequest::Publish(page) => self.publish(&page.table.clone(), Some(page), change, caller).await?,
-            ObjectRequest::Unpublish { table } => self.publish(&table, None, change, caller).await?,
+            ObjectRequest::AddAlert { name, alert } => {
+                fence.around(self.change_alert(&name, Some(alert), change, caller)).await?
+            }
+            ObjectRequest::RemoveAlert { name } => fence.around(self.change_alert(&name, None, change, caller)).await?,
+            ObjectRequest::Publish(page) => {
+                fence.around(self.publish(&page.table.clone(), Some(page), change, caller)).await?
+            }
+            ObjectRequest::Unpublish { table } => fence.around(self.publish(&table, None, change, caller)).await?,
         }
         let catalog = node.membership.catalog().current();
         let alerts = catalog.objects().into_iter().map(|alert| self.alerts.status(alert, stale.as_ref()));

@@ -21,6 +21,7 @@ use tokio::time::Instant;
 
 use super::proofs::{UploadProofs, check_download, required_proof};
 use crate::write::adoption::{Target, check_not_configured, configuration_author, configured_table};
+use crate::write::fence::Fence;
 use crate::write::maintenance::history::{is_removal_for_space, wait_until_deleted};
 use crate::write::maintenance::reconciler::Reconciler;
 use crate::write::permissions::check_undo;
@@ -126,7 +127,8 @@ impl TableService for TableApi {
         self.check_request(&request)?;
         let received = Workspace::new(writer);
         request.partitions.iter().for_each(|id| received.hold(*id));
-        let Committed { summary, nodes, catalog } = self.write_partitions(&request, caller).await?;
+        let fence = Fence::Arrival(writer.node.now());
+        let Committed { summary, nodes, catalog } = fence.around(self.write_partitions(&request, caller)).await?;
         received.mark_temporary();
 
         let dates: BTreeSet<Date> = request.partitions.iter().map(|id| id.date).collect();
@@ -149,7 +151,8 @@ impl TableService for TableApi {
     }
 
     async fn edit(&self, name: &str, edit: TableEdit, change: ChangeId, caller: &Principal) -> Result<u32, Failure> {
-        Ok(self.edit_table(name, &edit, change, caller).await?.nodes)
+        let fence = Fence::Arrival(self.writer.node.now());
+        Ok(fence.around(self.edit_table(name, &edit, change, caller)).await?.nodes)
     }
 
     async fn download(&self, partition: PartitionId, caller: &Principal) -> Result<ReplicaStream, Failure> {

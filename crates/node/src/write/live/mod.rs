@@ -29,9 +29,13 @@ use arrow::array::{ArrayRef, RecordBatch};
 use arrow::compute::cast;
 use arrow::datatypes::DataType;
 use arrow::error::ArrowError;
+use overlay_cluster::consensus::Attempt;
+use overlay_cluster::routing::path::Path;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::{FailureKind, Reason};
 use overlay_core::lengths::to_u32;
+use overlay_core::moment::Moment;
+use overlay_membership::AGREEMENT_TIMEOUT;
 use overlay_runtime::periodic;
 use overlay_storage::log::{decode_records, encode_record};
 use overlay_transport::principal::Principal;
@@ -122,35 +126,75 @@ impl LiveTables {
     pub(crate) async fn write(&self, write: RowWrite, is_uncertain: &mut bool) -> Result<RowOutcome, Failure> {
         let membership = &self.writer.node.membership;
         let started = Instant::now();
-        loop {
-            let outcome = match membership.is_leader() {
-                true => self.writer.queues.write(write.clone()).await,
+        let arrived_at = self.writer.node.now();
+        let mut start = membership.begin_attempt();
+        let was_leader = start.is_leader;
+        let pauses = start.pauses;
+        let failure = loop {
+            let outcome = match start.is_leader {
+                true => self.writer.queues.write(write.clone(), start.attempt).await,
                 // This future is large, and every request would otherwise copy it several times.
-                false => Box::pin(self.forward(write.clone())).await,
+                false => Box::pin(self.forward(write.clone(), start.attempt)).await,
             };
             let Err(failure) = outcome else { return outcome };
-            *is_uncertain |=
-                failure.reason.is_none_or(|reason| [Reason::OutcomeUnknown, Reason::Timeout].contains(&reason));
+            *is_uncertain |= may_take_effect(&failure);
             if !is_transient(&failure) || started.elapsed() >= RETRY_TIME || self.writer.node.is_shutting_down() {
-                return Err(if *is_uncertain { uncertain(failure) } else { failure });
+                break failure;
             }
             tokio::time::sleep(RETRY_PAUSE).await;
-        }
+            start = membership.begin_attempt();
+            // During a pause, the client may have repeated the rows at another node, and deleted them since.
+            if start.pauses > pauses && !(was_leader && Box::pin(self.has_led_since(arrived_at)).await) {
+                let message = "this node was paused during the write; repeat it";
+                break self.writer.node.fail(Reason::NotSynchronized, message);
+            }
+        };
+        Err(if *is_uncertain { uncertain(failure) } else { failure })
     }
 
-    async fn forward(&self, write: RowWrite) -> Result<RowOutcome, Failure> {
+    /// Catches up after a pause, and returns whether no other node has replaced this one as the Leader since `since`.
+    async fn has_led_since(&self, since: Moment) -> bool {
+        let membership = &self.writer.node.membership;
+        membership.wait_until_synchronized(AGREEMENT_TIMEOUT).await.is_ok()
+            && membership.is_leader()
+            && membership.check_led_since(since).is_ok()
+    }
+
+    /// Passes one attempt to the Leader, and abandons it if its outcome is unknown.
+    async fn forward(&self, write: RowWrite, attempt: Attempt) -> Result<RowOutcome, Failure> {
         let RowWrite { table, rows, upload_schema, token_hash, billed_team } = write;
-        let logs = &self.writer.logs;
-        let leader = self.writer.node.membership.leader().id;
-        let path = logs.path_to(&leader)?;
-        let record = encode_record(&rows).map_err(|error| Failure::new(Reason::InvalidRows, error.to_string()))?;
-        let request = ForwardedRows { path, table, record: record.into(), upload_schema, token_hash, billed_team };
-        let outcome = logs.while_reachable(&leader, self.serve_forwarded(request)).await;
-        if outcome.as_ref().is_err_and(|failure| failure.reason.is_none()) {
+        let membership = &self.writer.node.membership;
+        let leader = membership.leader().id;
+        let path = self.writer.logs.path_to(&leader)?;
+        let record = encode_record(&rows).map_err(|error| Failure::new(Reason::InvalidRows, error.to_string()))?.into();
+        let term = attempt.term;
+        let request = ForwardedRows { path: path.clone(), table, record, upload_schema, token_hash, billed_team, term };
+        let outcome = tokio::select! {
+            biased;
+            outcome = self.serve_forwarded(request) => outcome,
+            failure = self.wait_until_broken(&path) => Err(failure),
+        };
+        let Err(failure) = &outcome else { return outcome };
+        if may_take_effect(failure) {
+            membership.abandon_attempt(&attempt);
+        }
+        if failure.reason.is_none() {
             // The connection has failed. An early heartbeat starts the failover up to a second sooner.
-            self.writer.node.membership.link_notifier(&leader).notify_one();
+            membership.link_notifier(&leader).notify_one();
         }
         outcome
+    }
+
+    /// Waits until a link of the path to the Leader is down. Another path or another Leader may then take the write.
+    async fn wait_until_broken(&self, path: &Path) -> Failure {
+        let node = &self.writer.node;
+        let mut changes = node.membership.changes();
+        loop {
+            let graph = node.membership.with_announcements(|announcements| announcements.graph());
+            if path.links().any(|link| !graph.contains(&link)) || changes.changed().await.is_err() {
+                return node.fail(Reason::OutcomeUnknown, format!("the path {path} to the Leader stopped responding"));
+            }
+        }
     }
 
     /// Queues the rows that another node has received, or relays them towards the Leader.
@@ -158,10 +202,12 @@ impl LiveTables {
         if let Some(link) = self.writer.logs.next_link(&request.path)? {
             return link.write_rows(request, RETRY_TIME).await;
         }
-        let ForwardedRows { path: _, table, record, upload_schema, token_hash, billed_team } = request;
+        let ForwardedRows { path, table, record, upload_schema, token_hash, billed_team, term } = request;
+        // A path is never empty.
+        let attempt = Attempt { sender: path.nodes()[0].clone(), term };
         let rows = decode_records(&record).batches.pop();
         let rows = rows.ok_or_else(|| self.writer.node.fail(Reason::Corrupt, "the forwarded rows are corrupt"))?;
-        self.writer.queues.write(RowWrite { table, rows, upload_schema, token_hash, billed_team }).await
+        self.writer.queues.write(RowWrite { table, rows, upload_schema, token_hash, billed_team }, attempt).await
     }
 
     /// Runs the task of each queue, has the logs of earlier Leaders recovered, and deletes flushed logs, until the node
@@ -212,11 +258,17 @@ impl LiveTables {
 fn is_transient(failure: &Failure) -> bool {
     use Reason::{NoLink, NotSynchronized, NotTheLeader, OutcomeUnknown, ReplicaUnavailable, ShuttingDown};
     match failure.reason {
+        // A relay reports the failure of its connection as unlisted.
+        None | Some(Reason::Unlisted) => failure.kind != FailureKind::InvalidArgument,
         Some(reason) => {
             [NotTheLeader, NotSynchronized, OutcomeUnknown, ReplicaUnavailable, NoLink, ShuttingDown].contains(&reason)
         }
-        None => failure.kind != FailureKind::InvalidArgument,
     }
+}
+
+/// Returns whether the Leader may have executed an attempt that failed, or may still receive it.
+fn may_take_effect(failure: &Failure) -> bool {
+    failure.reason.is_none_or(|reason| [Reason::OutcomeUnknown, Reason::Timeout, Reason::Unlisted].contains(&reason))
 }
 
 /// Converts the failure of a retry, after an earlier attempt that may have taken effect.

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arrow::array::RecordBatch;
+use overlay_cluster::consensus::Attempt;
 use overlay_cluster::tables::{Retention, TableCatalog, TableLog, TableVersion};
 use overlay_cluster::tokens::AccessRole;
 use overlay_columnar::ordered;
@@ -31,6 +32,7 @@ use super::points::{FittedRows, extended_schema, is_keyed_by_time};
 use super::tail::{Segment, Tails};
 use super::widening::{WiderColumns, add_wider_columns};
 use super::{CELLS_MAX, CHECK_INTERVAL, LiveTables, cell_count, convert, propagate_panic};
+use crate::write::fence::Fence;
 use crate::write::maintenance::reconciler::Reconciler;
 use crate::write::permissions::{authorize, check_views_unaffected};
 use crate::write::queues::{Queue, QueuedWrite, Request, RowWrite, changed_meanwhile};
@@ -203,6 +205,32 @@ impl TableTask {
         if let Err(failure) = self.prepare().await {
             return group.drain(..).for_each(|queued| queued.reply(Err(failure.clone())));
         }
+        let (group, attempts) = self.reject_abandoned(group);
+        Fence::Attempts(attempts).around(self.write_prepared(group)).await;
+    }
+
+    /// Replies to the requests that their senders have abandoned. Returns the others, and their distinct attempts.
+    ///
+    /// This suffices for appending to an open log: this task has served the queue since it was opened, and another
+    /// Leader would have sealed it. Every other effect is a transaction, which checks the attempts again.
+    fn reject_abandoned(&self, group: Vec<QueuedWrite>) -> (Vec<QueuedWrite>, Vec<Attempt>) {
+        let mut current = Vec::with_capacity(group.len());
+        let mut attempts = Vec::new();
+        for queued in group {
+            if !attempts.contains(&queued.attempt) {
+                if let Err(failure) = self.writer.node.membership.check_attempt(&queued.attempt) {
+                    queued.reply(Err(failure));
+                    continue;
+                }
+                attempts.push(queued.attempt.clone());
+            }
+            current.push(queued);
+        }
+        (current, attempts)
+    }
+
+    /// Like [`TableTask::write_group`], after [`TableTask::prepare`].
+    async fn write_prepared(&mut self, group: Vec<QueuedWrite>) {
         let mut group = self.extend_schema(group).await;
         self.widen_for(&mut group).await;
         if group.is_empty() {
