@@ -358,10 +358,14 @@ impl Membership {
     }
 
     /// Records a failed call. If `is_down` is set, the neighbour's process is not running and the link goes down
-    /// immediately.
+    /// immediately. So it does if the neighbour has missed its probes too, which a busy process does not.
     pub fn announce_failed(&self, neighbor: &NodeId, outgoing: Option<OutgoingBatch>, is_down: bool) {
         let now = (self.clock)();
-        let went_down = self.lock().neighbors.record_failure(neighbor, outgoing, is_down, now);
+        let went_down = {
+            let state = &mut *self.lock();
+            let is_lost = is_down || state.liveness.is_suspected(neighbor);
+            state.neighbors.record_failure(neighbor, outgoing, is_lost, now)
+        };
         if went_down {
             tracing::warn!(%neighbor, "link down");
         }

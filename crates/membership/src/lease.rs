@@ -1,14 +1,17 @@
 //! Proves that a Leader's state is current, without a round trip for each query.
 //!
 //! The Leader announces a numbered *poll*, and its followers repeat the number. Once enough of them have, no other
-//! Leader was established when the poll was sent. A new Leader acknowledges nothing until [`LEASE`] has passed, so
-//! the proof holds for that long (Gray and Cheriton, "Leases", 1989). Only the rates of the clocks matter.
+//! Leader was established when the poll was sent. A new Leader acknowledges nothing until [`LEASE`] has passed since
+//! then, so the proof holds for that long (Gray and Cheriton, "Leases", 1989). Only the rates of the clocks matter.
+//!
+//! One node of the new Leader's quorum has answered that poll. Each node therefore announces with its promise how much
+//! of that time remains since its last answer. After the failover from a silent Leader, none does.
 //!
 //! Polls are sent on demand, so an idle cluster sends none. Each response also carries a clock reading.
 
 use std::time::Duration;
 
-use overlay_cluster::consensus::{Ballot, View, Vote, WriteMode};
+use overlay_cluster::consensus::{Ballot, Ledger, View, Vote, WriteMode};
 use overlay_cluster::routing::announcements::Poll;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
@@ -16,7 +19,7 @@ use overlay_core::moment::Moment;
 
 use super::{Membership, MembershipState};
 
-/// A longer lease delays the first write after a failover, and a shorter one needs more polls.
+/// A longer lease delays the first write after a crash of the Leader, and a shorter one needs more polls.
 const LEASE: Duration = Duration::from_secs(2);
 /// The age at which a query renews the lease, so that later queries need not wait.
 const RENEW_AFTER: Duration = Duration::from_secs(1);
@@ -37,9 +40,44 @@ pub(crate) struct Lease {
     confirmed_at: Option<Moment>,
     /// When the leases of all earlier ballots have ended.
     exclusive_from: Option<Moment>,
+    /// When this node may last have contributed to a lease, in any ballot.
+    contributed_at: Moment,
+    /// The epoch and the index of the ledger's position at that time.
+    position: (u64, u64),
+    /// The longest time that an earlier lease had left when this node, or a follower of it, promised the ballot.
+    earlier_lease: Duration,
 }
 
 impl Lease {
+    /// Creates the state of a process that starts `now`. Its predecessor may just have answered a poll.
+    pub(crate) fn new(now: Moment) -> Lease {
+        Lease { contributed_at: now, earlier_lease: TAKEOVER_DELAY, ..Lease::default() }
+    }
+
+    pub(crate) fn earlier_lease_ms(&self) -> u64 {
+        u64::try_from(self.earlier_lease.as_millis()).unwrap_or(u64::MAX)
+    }
+
+    /// Notes a new position or ballot of this node's ledger.
+    fn follow_ledger(&mut self, ledger: &Ledger, now: Moment) {
+        let position = (ledger.position.epoch, ledger.position.index);
+        if self.position != position {
+            // The voters may have changed, so the next quorum may lack every node that has answered.
+            self.position = position;
+            self.contributed_at = now;
+        }
+        if self.ballot != ledger.promised {
+            let contributed_at = self.contributed_at;
+            let earlier_lease = (contributed_at + TAKEOVER_DELAY).since(now);
+            *self = Lease { ballot: ledger.promised, contributed_at, position, earlier_lease, ..Lease::default() };
+        }
+    }
+
+    fn answer_poll(&mut self, number: u64, now: Moment, unix_ms: u64) {
+        self.poll = Poll { number, unix_ms };
+        self.contributed_at = now;
+    }
+
     pub(crate) fn poll(&self) -> Poll {
         self.poll
     }
@@ -51,7 +89,7 @@ impl Lease {
     }
 
     fn send_poll(&mut self, now: Moment, unix_ms: u64) {
-        self.poll = Poll { number: self.poll.number + 1, unix_ms };
+        self.answer_poll(self.poll.number + 1, now, unix_ms);
         self.pending_since = Some(now);
     }
 }
@@ -81,24 +119,29 @@ impl Membership {
     pub(crate) fn update_lease(&self, state: &mut MembershipState, now: Moment) {
         let ballot = state.consensus.ledger().promised;
         let has_promised = |vote: &Vote| vote.ledger.promised == ballot;
-        if state.lease.ballot != ballot {
-            state.lease = Lease { ballot, ..Lease::default() };
-        }
+        state.lease.follow_ledger(state.consensus.ledger(), now);
         if !self.is_leader() {
             let leader = state.announcements.get(&self.leader().id).filter(|leader| has_promised(&leader.sync.vote));
             let number = leader.map_or(0, |leader| leader.sync.poll.number);
             if number > state.lease.poll.number {
-                state.lease.poll = Poll { number, unix_ms: self.unix_ms() };
+                state.lease.answer_poll(number, now, self.unix_ms());
             }
             return;
         }
         if state.lease.pending_since.is_some() && state.is_poll_successful() {
             state.lease.confirmed_at = state.lease.pending_since.take();
         }
-        if state.lease.exclusive_from.is_none() && state.consensus.is_established() {
+        if state.lease.exclusive_from.is_some() {
+            return;
+        }
+        let followers = state.reachable().filter(|peer| has_promised(&peer.sync.vote));
+        let longest_ms = followers.map(|peer| peer.sync.earlier_lease_ms).max().unwrap_or(0);
+        state.lease.earlier_lease =
+            Duration::from_millis(longest_ms).min(TAKEOVER_DELAY).max(state.lease.earlier_lease);
+        if state.consensus.is_established() {
             // A node gives up its own lease when it promises another ballot.
             let is_unanimous = state.consensus.is_unanimous(&state.view(|_| true), has_promised);
-            state.lease.exclusive_from = Some(if is_unanimous { now } else { now + TAKEOVER_DELAY });
+            state.lease.exclusive_from = Some(if is_unanimous { now } else { now + state.lease.earlier_lease });
         }
     }
 
@@ -186,5 +229,29 @@ impl Membership {
             state.lease.send_poll(now, self.unix_ms());
             self.announce_locked(state, now);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn promise_reports_the_time_left_since_the_last_start_answer_or_commit() {
+        let at = |ms| Moment::START + Duration::from_millis(ms);
+        let mut lease = Lease::new(at(1_000));
+        let mut ledger = Ledger::default();
+        let promise_at = |lease: &mut Lease, ledger: &mut Ledger, ms| {
+            ledger.promised.round += 1;
+            lease.follow_ledger(ledger, at(ms));
+            lease.earlier_lease_ms()
+        };
+        assert_eq!(promise_at(&mut lease, &mut ledger, 1_200), 2_000);
+        lease.answer_poll(1, at(5_000), 0);
+        assert_eq!(promise_at(&mut lease, &mut ledger, 6_000), 1_200);
+        assert_eq!(promise_at(&mut lease, &mut ledger, 7_000), 200);
+        assert_eq!(promise_at(&mut lease, &mut ledger, 8_000), 0);
+        ledger.position.index += 1;
+        assert_eq!(promise_at(&mut lease, &mut ledger, 9_000), 2_200);
     }
 }

@@ -233,7 +233,7 @@ impl Membership {
             readers: SnapshotReaders::default(),
             sync: Synchronization::new(nonce, now, Arc::clone(&wall_clock)),
             consensus: Consensus::new(nonce, config.write_mode, ledger),
-            lease: Lease::default(),
+            lease: Lease::new(now),
             loads: LiveLoads::default(),
         };
         let membership = Membership {

@@ -30,6 +30,8 @@ pub struct ProbeTarget {
 pub(crate) struct LivenessTable {
     /// The failure detector's latest verdicts.
     verdicts: BTreeMap<NodeId, ProbeVerdict>,
+    /// When probes began to report each member as suspect or down.
+    suspected_since: BTreeMap<NodeId, Moment>,
     /// Each member's liveness, and the time at which it entered its current state.
     members: BTreeMap<NodeId, (Liveness, Moment)>,
     unlinked: UnlinkedNodes,
@@ -38,7 +40,13 @@ pub(crate) struct LivenessTable {
 
 impl LivenessTable {
     pub(crate) fn new(started_at: Moment) -> LivenessTable {
-        LivenessTable { verdicts: BTreeMap::new(), members: BTreeMap::new(), unlinked: Default::default(), started_at }
+        LivenessTable {
+            verdicts: BTreeMap::new(),
+            suspected_since: BTreeMap::new(),
+            members: BTreeMap::new(),
+            unlinked: Default::default(),
+            started_at,
+        }
     }
 
     /// Returns the time before which a silent member may be alive but not linked yet.
@@ -62,7 +70,19 @@ impl LivenessTable {
 
     /// Returns the members that count as gone because their neighbours have lost their links to them.
     pub(crate) fn unlinked_members(&self, now: Moment) -> BTreeSet<NodeId> {
-        self.unlinked.failed_nodes(now)
+        self.unlinked.failed_nodes(&self.suspected_since, now)
+    }
+
+    /// Returns whether probes report a member as suspect or down.
+    pub(crate) fn is_suspected(&self, id: &NodeId) -> bool {
+        self.suspected_since.contains_key(id)
+    }
+
+    fn set_verdicts(&mut self, verdicts: BTreeMap<NodeId, ProbeVerdict>, now: Moment) {
+        let suspected = verdicts.iter().filter(|(_, verdict)| **verdict != ProbeVerdict::Alive);
+        let since = |id: &NodeId| self.suspected_since.get(id).copied().unwrap_or(now);
+        self.suspected_since = suspected.map(|(id, _)| (id.clone(), since(id))).collect();
+        self.verdicts = verdicts;
     }
 
     pub(crate) fn update_unlinked(
@@ -128,8 +148,13 @@ impl Membership {
 
     /// Records the failure detector's latest verdicts.
     pub fn set_verdicts(&self, verdicts: BTreeMap<NodeId, ProbeVerdict>) {
-        self.lock().liveness.verdicts = verdicts;
+        self.lock().liveness.set_verdicts(verdicts, (self.clock)());
         self.announce_self();
+    }
+
+    /// Returns the members that succession skips because they have lost their links. They may not be declared down yet.
+    pub fn failed_members(&self) -> BTreeSet<NodeId> {
+        self.lock().liveness.unlinked_members((self.clock)())
     }
 
     /// Returns a member's liveness and the time it has spent in that state.

@@ -24,7 +24,7 @@ use tokio::time::Instant;
 use super::{Membership, MembershipState, STARTUP_GRACE};
 
 /// The shortest gap between two ticks that counts as a pause; ticks are normally 1 s apart. It must be less than the
-/// time after which the other nodes replace a silent Leader: 3 s for a call to time out, plus 1 s without links.
+/// time after which the other nodes replace a silent Leader: at least the 3 s in which a call times out.
 const PAUSE_MIN: Duration = Duration::from_millis(2_500);
 /// How long a request waits for agreement. An unreachable member stops counting within about 10 s.
 pub const AGREEMENT_TIMEOUT: Duration = Duration::from_secs(20);
@@ -221,6 +221,7 @@ impl Membership {
             down: state.liveness.ended_members().cloned().collect(),
             vote: state.vote(),
             poll: state.lease.poll(),
+            earlier_lease_ms: state.lease.earlier_lease_ms(),
         }
     }
 

@@ -201,7 +201,13 @@ async fn reconcile_shared_state(membership: &Membership, link: &PeerLink, neighb
     for _ in 0..SHARED_ROUNDS_MAX {
         let response = match link.reconcile(request, CALL_TIMEOUT).await {
             Ok(response) => response,
-            Err(failure) => return tracing::debug!(%neighbor, %failure, "cannot reconcile the catalog"),
+            Err(failure) => {
+                // This call has delayed the heartbeat, so it stands for one.
+                if failure.kind == FailureKind::DeadlineExceeded {
+                    membership.announce_failed(neighbor, None, false);
+                }
+                return tracing::debug!(%neighbor, %failure, "cannot reconcile the catalog");
+            }
         };
         let may_have_more = response.has_payload();
         request = membership.reconcile(response);

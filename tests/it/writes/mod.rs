@@ -4,7 +4,7 @@
 //! - `disks`: damaged state files, full disks and the deletion of superseded files.
 //! - `large_partitions`: which partitions a write rewrites.
 //! - `live`, `live_faults`: the log of small writes, step by step and under random faults, on a `live_cluster`.
-//! - `fencing`: writes that are abandoned and repeated, on a `live_cluster`.
+//! - `fencing`, `failover_time`: writes that are abandoned and repeated, and how soon, on a `live_cluster`.
 //! - `statements`: SQL that writes, on a `live_cluster`. `tests/operations/test_writes.py` covers the protocols.
 //! - `transactions`: concurrent writes to several tables, on a `live_cluster`.
 //! - `compaction`, `merges`, `retention`: background merges, network splits and wrong clocks, on a `scripted_cluster`.
@@ -18,6 +18,7 @@
 pub mod append_cost;
 pub mod compaction;
 pub mod disks;
+pub mod failover_time;
 pub mod fencing;
 pub mod imported_tables;
 pub mod large_partitions;

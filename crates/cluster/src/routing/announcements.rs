@@ -158,6 +158,8 @@ pub struct SyncReport {
     pub down: Vec<NodeId>,
     pub vote: Vote,
     pub poll: Poll,
+    /// For how long an earlier Leader's lease could still rest on this node when it promised its ballot, in milliseconds.
+    pub earlier_lease_ms: u64,
 }
 
 /// A Leader's request to confirm its ballot, or a follower's response.

@@ -49,9 +49,13 @@ impl UnlinkedNodes {
         }
     }
 
-    /// Returns the nodes that have had no links for at least `UNLINKED_MAX`.
-    pub fn failed_nodes(&self, now: Moment) -> BTreeSet<NodeId> {
-        let failed = self.unlinked_since.iter().filter(|(_, since)| now.since(**since) >= UNLINKED_MAX);
+    /// Returns the nodes without links that have lacked them, or have missed their probes, for at least `UNLINKED_MAX`.
+    pub fn failed_nodes(&self, suspected_since: &BTreeMap<NodeId, Moment>, now: Moment) -> BTreeSet<NodeId> {
+        let is_long_ago = |since: &Moment| now.since(*since) >= UNLINKED_MAX;
+        let failed = self
+            .unlinked_since
+            .iter()
+            .filter(|(node, since)| is_long_ago(since) || suspected_since.get(*node).is_some_and(is_long_ago));
         failed.map(|(node, _)| node.clone()).collect()
     }
 }
@@ -184,7 +188,7 @@ mod tests {
                 }
             }
             unlinked.update(&topology, &"A".into(), &announcements, now);
-            unlinked.failed_nodes(now).iter().map(NodeId::as_str).collect::<String>()
+            unlinked.failed_nodes(&BTreeMap::new(), now).iter().map(NodeId::as_str).collect::<String>()
         };
         assert_eq!(failed_nodes_at(["B", "ACD", "BD", "BC"], 0), "");
         assert_eq!(failed_nodes_at(["B", "AD", "BD", "B"], 500), "", "C may still reconnect");
@@ -194,5 +198,11 @@ mod tests {
         // C and D are unreachable only because of B, so they may be healthy.
         assert_eq!(failed_nodes_at(["", "ACD", "BD", "BC"], 2_000), "");
         assert_eq!(failed_nodes_at(["", "ACD", "BD", "BC"], 9_000), "B");
+
+        // B lost its links at 2 s, but probes have suspected it since 1.2 s.
+        let at = |ms| Moment::START + Duration::from_millis(ms);
+        let suspected_since = BTreeMap::from([("B".into(), at(1_200)), ("C".into(), at(0))]);
+        assert_eq!(unlinked.failed_nodes(&suspected_since, at(2_199)), BTreeSet::new());
+        assert_eq!(unlinked.failed_nodes(&suspected_since, at(2_200)), BTreeSet::from(["B".into()]));
     }
 }

@@ -338,10 +338,12 @@ impl Drop for Staged<'_> {
     }
 }
 
-/// Counts the partition's replicas, ignoring those on nodes where it is not placed.
+/// Counts the partition's replicas, ignoring those on nodes where it is not placed, or that have failed.
 pub fn count_placed_replicas(membership: &Membership, id: &PartitionId) -> usize {
     let placement = membership.placement().current();
-    let replica_nodes = membership.placement().replica_nodes(id);
+    let failed = membership.failed_members();
+    let mut replica_nodes = membership.placement().replica_nodes(id);
+    replica_nodes.retain(|node| !failed.contains(node));
     let placed = placement.iter().filter_map(|placement| placement.replica_nodes.get(id)).flatten();
     placed.filter(|node| replica_nodes.contains(node)).count()
 }
@@ -359,9 +361,11 @@ async fn wait_until_replicated(writer: &TableWriter, ids: &BTreeSet<PartitionId>
         // Another Leader would not place these partitions.
         writer.node.ensure_leader(WRITE_OPERATION)?;
         let placement = membership.placement().current();
+        // Declaring a silent node down takes seconds longer than replacing it as the Leader.
+        let failed = membership.failed_members();
         let is_pending = |id: &&PartitionId| {
             let placed = placement.iter().filter_map(|placement| placement.replica_nodes.get(id)).flatten();
-            let alive_count = placed.filter(|node| membership.is_alive(node)).count();
+            let alive_count = placed.filter(|node| membership.is_alive(node) && !failed.contains(*node)).count();
             count_placed_replicas(membership, id) < replicas_min.unwrap_or(alive_count).max(1)
         };
         let pending: Vec<&PartitionId> = ids.iter().filter(is_pending).collect();

@@ -140,6 +140,7 @@ fn announcement_to_wire(announcement: Announcement) -> wire::Announcement {
         vote: Some(announcement.sync.vote.into_wire()),
         poll: announcement.sync.poll.number,
         poll_unix_ms: announcement.sync.poll.unix_ms,
+        earlier_lease_ms: announcement.sync.earlier_lease_ms,
     }
 }
 
@@ -209,6 +210,7 @@ fn announcement_from_wire(announcement: wire::Announcement) -> Result<Announceme
             down: Wire::from_wire(announcement.down)?,
             vote: announcement.vote.map(Wire::from_wire).transpose()?.unwrap_or_default(),
             poll: Poll { number: announcement.poll, unix_ms: announcement.poll_unix_ms },
+            earlier_lease_ms: announcement.earlier_lease_ms,
         },
     })
 }
