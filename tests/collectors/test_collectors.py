@@ -85,6 +85,19 @@ def influx(influx_server):
 def proxy(influx):
     """Returns the address of a server that passes writes of any API version to /write, the only one in InfluxDB 1.6."""
 
+    def forward(path, headers, body):
+        precision = V1_PRECISIONS[dict(parse_qsl(urlsplit(path).query)).get("precision", "ns")]
+        encoding = {"Content-Encoding": headers.get("Content-Encoding", "identity")}
+        return post(f"http://{influx.address}/write?db={DATABASE}&precision={precision}", body, encoding)
+
+    with serve(forward) as address:
+        yield address
+
+
+@contextlib.contextmanager
+def serve(respond):
+    """Returns the address of a server that answers pings, and asks `respond` for the status and the body of any POST."""
+
     class Handler(BaseHTTPRequestHandler):
         def read_chunks(self):
             while size := int(self.rfile.readline(), 16):
@@ -92,18 +105,21 @@ def proxy(influx):
                 self.rfile.readline()
             self.rfile.readline()
 
+        def do_GET(self):
+            self.send_response(204)
+            self.send_header("X-Influxdb-Version", "1.6")
+            self.end_headers()
+
         def do_POST(self):
-            precision = V1_PRECISIONS[dict(parse_qsl(urlsplit(self.path).query)).get("precision", "ns")]
             length = self.headers["Content-Length"]
             body = self.rfile.read(int(length)) if length else b"".join(self.read_chunks())
-            encoding = {"Content-Encoding": self.headers.get("Content-Encoding", "identity")}
-            status, response = post(f"http://{influx.address}/write?db={DATABASE}&precision={precision}", body, encoding)
+            status, response = respond(self.path, self.headers, body)
             self.send_response(status)
             self.end_headers()
             self.wfile.write(response)
 
     with ThreadingHTTPServer(("127.0.0.1", 0), Handler) as server:
-        threading.Thread(target=server.serve_forever, args=[0.01]).start()
+        threading.Thread(target=server.serve_forever, args=[0.01], daemon=True).start()
         yield "%s:%d" % server.server_address
         server.shutdown()
 
@@ -140,6 +156,17 @@ def overlay_rows(cluster):
             tags = {name: fields.pop(name) for name in table["key"] if name != "time"}
             rows.append(row(tags.pop("_measurement", None) or table["name"], time_ns, tags, fields))
     return sorted(rows)
+
+
+def wait_for_rows(read_rows, expected):
+    """Waits for writes whose responses were not read."""
+
+    def is_stored():
+        # A table may gain columns between the list of tables and the query.
+        with contextlib.suppress(KeyError):
+            return read_rows() == expected
+
+    wait_until(is_stored, 60)
 
 
 def influx_rows(influx):
@@ -218,6 +245,29 @@ def test_client_stores_the_same_rows_as_in_influxdb(client, cluster, influx, pro
     assert overlay_rows(cluster) == expected
 
 
+@pytest.mark.parametrize("client", CLIENTS)
+def test_requests_of_client_are_stored_although_it_hangs_up(client, cluster, influx, proxy, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    write, is_v1 = CLIENTS[client]
+    requests = []
+
+    def record(path, headers, body):
+        requests.append((path, headers, body))
+        return 204, b""
+
+    with serve(record) as recorder:
+        write(recorder, cluster_key(cluster))
+    for index, (path, headers, body) in enumerate(requests):
+        encoding = {"Content-Encoding": headers.get("Content-Encoding", "identity")}
+        assert post(f"http://{influx.address if is_v1 else proxy}{path}", body, encoding)[0] == 204
+        with contextlib.closing(http.client.HTTPConnection(cluster.state(), timeout=60)) as connection:
+            connection.request("POST", path, body, dict(headers), encode_chunked="Transfer-Encoding" in headers)
+        # Nothing else orders the requests. Some clients send each point in its own, and later points change this row.
+        if b"merged" in body or index + 1 in (len(requests) // 2, len(requests)):
+            wait_for_rows(lambda: overlay_rows(cluster), influx_rows(influx))
+    assert len(overlay_rows(cluster)) == ROWS
+
+
 TELEGRAF = f"""\
 cpu,cpu=cpu-total,host=pi usage_idle=97.5,usage_user=2 {TIME_NS}
 system,host=pi load1=0.25,n_cpus=4i {TIME_NS}
@@ -255,34 +305,42 @@ REPLAYS = {
 }
 
 
-def send(address, path, headers, text, token):
-    """Sends a POST, or a GET if `text` is None. Returns the status, and whether it reports a partial write."""
+def send(address, path, headers, text, token, hangs_up=False):
+    """Sends a POST, or a GET if `text` is None. Returns the status, and whether it reports a partial write.
+
+    With `hangs_up`, closes the connection without reading the response.
+    """
     secrets = {"token": token, "basic": b64encode(f"user:{token}".encode()).decode()}
     headers = {name: value.format(**secrets) for name, value in headers.items()}
     body = None if text is None else gzip.compress(text.encode()) if "Content-Encoding" in headers else text.encode()
     with contextlib.closing(http.client.HTTPConnection(address, timeout=60)) as connection:
         method = "GET" if text is None else "POST"
         connection.request(method, path.format(**secrets), body, headers, encode_chunked="Transfer-Encoding" in headers)
+        if hangs_up:
+            return None
         response = connection.getresponse()
         return response.status, b"partial write" in response.read()
 
 
+@pytest.mark.parametrize("hangs_up", [False, True], ids=["waits", "hangs-up"])
 @pytest.mark.parametrize("collector", REPLAYS)
-def test_documented_requests_store_the_same_rows_as_in_influxdb(collector, cluster, influx, proxy):
+def test_documented_requests_store_the_same_rows_as_in_influxdb(collector, hangs_up, cluster, influx, proxy):
     count, requests = REPLAYS[collector]
     start_ns = time.time_ns()
     for path, headers, text, status in requests:
         expected = (status, status == 400)
         if "write" in path:
             assert send(influx.address if path.startswith(V1) else proxy, path, headers, text, "unused") == expected
-        assert send(cluster.state(), path, headers, text, cluster_key(cluster)) == expected, path
-    arrivals = range(start_ns, time.time_ns())
+        assert send(cluster.state(), path, headers, text, cluster_key(cluster), hangs_up) == (None if hangs_up else expected), path
 
     def without_arrival_times(rows):
+        arrivals = range(start_ns, time.time_ns())
         return [(*rest, "arrival" if time_ns in arrivals else time_ns) for *rest, time_ns in rows]
 
     expected = without_arrival_times(influx_rows(influx))
     assert len(expected) == count
+    if hangs_up:
+        wait_for_rows(lambda: without_arrival_times(overlay_rows(cluster)), expected)
     assert without_arrival_times(overlay_rows(cluster)) == expected
 
 

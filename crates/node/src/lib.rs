@@ -53,6 +53,7 @@ use overlay_runtime::threads::BackgroundRuntime;
 use overlay_scheduler::admission::AdmissionCounters;
 use overlay_scheduler::cpu_pool::CpuPool;
 use overlay_transport::connector::{SharedConnector, Tcp};
+use overlay_transport::received_writes::ReceivedWrites;
 use overlay_transport::services::{Hello, LinkKind};
 use overlay_transport::tls::TlsClient;
 use tokio::sync::watch;
@@ -94,6 +95,7 @@ pub struct Node {
     context: Arc<NodeContext>,
     runner: Arc<QueryRunner>,
     adopted_links: Arc<AdoptedLinks>,
+    received_writes: Arc<ReceivedWrites>,
     health: server::Health,
     tasks: JoinSet<Result<(), NodeError>>,
     close_connections: watch::Sender<bool>,
@@ -183,10 +185,13 @@ impl Node {
         }
     }
 
-    /// Shuts the node down: rejects new work, waits up to `timeout` for running queries and their readers, then closes
-    /// its connections.
+    /// Shuts the node down: rejects new work, waits up to `timeout` for received writes, running queries and their
+    /// readers, then closes its connections.
     pub async fn drain(mut self, timeout: Duration) {
         self.health.set_serving(false).await;
+        let deadline = tokio::time::Instant::now() + timeout;
+        // A draining Leader hands over its role, which would fail the writes in its queues.
+        let _ = tokio::time::timeout(timeout / 2, self.received_writes.finish()).await;
         self.context.shutdown.send_replace(Some(true));
         self.context.membership.set_draining();
         let until_idle = async {
@@ -200,8 +205,9 @@ impl Node {
             {
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }
+            self.received_writes.finish().await;
         };
-        if tokio::time::timeout(timeout, until_idle).await.is_err() {
+        if tokio::time::timeout_at(deadline, until_idle).await.is_err() {
             tracing::warn!("the drain timeout expired with queries still running");
         }
         self.runner.end_all(&format!("{} was shut down", self.context.membership.me()));

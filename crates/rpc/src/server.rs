@@ -132,6 +132,7 @@ fn serve_routes(
     shutdown: impl Future<Output = ()> + Send + 'static,
 ) -> impl Future<Output = Result<(), ServeError>> + Send {
     let unix_time = Arc::clone(&access.unix_time);
+    let received_writes = Arc::clone(&access.received_writes);
     let routes = routes.into_axum_router().layer(middleware::from_fn_with_state(access, access_control::enforce));
     // hyper would take the date from the system clock, which makes the sizes of simulated messages vary between runs.
     let routes = routes.layer(tower::util::MapResponseLayer::new(move |mut response: axum::response::Response| {
@@ -149,7 +150,7 @@ fn serve_routes(
         .http2_keepalive_interval(Some(KEEPALIVE_INTERVAL))
         .http2_keepalive_timeout(Some(KEEPALIVE_TIMEOUT))
         .accept_http1(true)
-        .layer(layer_fn(CallTracking))
+        .layer(layer_fn(move |service| CallTracking(service, Arc::clone(&received_writes))))
         .add_routes(Routes::from(routes))
         .serve_with_incoming_shutdown(incoming, shutdown);
     async move { serving.await.map_err(ServeError) }

@@ -29,6 +29,7 @@ use crate::credential::{Credential, TOKEN_PREFIX, line_protocol_secret, presente
 use crate::cross_site;
 use crate::grpc_status::to_status;
 use crate::principal::Principal;
+use crate::received_writes::ReceivedWrites;
 use crate::request_buffers::UploadSwitch;
 
 pub use crate::cross_site::AllowedSites;
@@ -63,6 +64,7 @@ pub struct AccessControl {
     pub unix_time: Arc<dyn Fn() -> Duration + Send + Sync>,
     /// Formats the rejection for a path that a frontend serves. Returns `None` for all other paths.
     pub frontend_rejection: fn(&str, &Failure) -> Option<Response>,
+    pub received_writes: Arc<ReceivedWrites>,
 }
 
 /// Marks a `Join` request whose caller needs no token.

@@ -7,6 +7,8 @@
 //! The cluster key grants every permission. A cluster with TLS also has authentication: it accepts access tokens, and
 //! grants nothing on account of the caller's host.
 
+use axum::http::{Method, Uri};
+
 use Permission::{Admin, Append, Join, Peer, Public, Read, Status, Write};
 
 /// The permission that a call requires.
@@ -227,6 +229,13 @@ pub fn is_needed_for_uploads(path: &str) -> bool {
 /// token, accept a token in the URL or in a cluster without authentication, and exist on the listener for devices.
 pub fn is_line_protocol(path: &str) -> bool {
     LINE_PROTOCOL_PATHS.contains(&path)
+}
+
+/// Returns whether a request sends rows over HTTP to be stored: line protocol, or an upload other than a dry run.
+pub fn is_write(method: &Method, uri: &Uri) -> bool {
+    let is_dry_run = || uri.query().unwrap_or_default().split('&').any(|pair| pair == "dry_run=true");
+    let is_upload = || matches("/api/v1/tables/{name}", uri.path()) && !is_dry_run();
+    method == Method::POST && (["/write", "/api/v2/write", "/api/v3/write_lp"].contains(&uri.path()) || is_upload())
 }
 
 fn matches(pattern: &str, path: &str) -> bool {

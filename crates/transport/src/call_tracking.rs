@@ -5,6 +5,7 @@
 //! routes, and to one request per connection so that no idle connection remains, unless a response has `KeepAlive`.
 
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
@@ -15,8 +16,10 @@ use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::{Service, http};
 
+use crate::access_policy;
 use crate::connection_limiter::{CallGuard, ConnectionLease, ConnectionState};
 use crate::connector::Caller;
+use crate::received_writes::{PendingWrite, ReceivedWrites};
 use crate::request_buffers::{RequestBody, UploadSwitch};
 use crate::response_buffers::SplitMessage;
 
@@ -24,14 +27,16 @@ use crate::response_buffers::SplitMessage;
 #[derive(Debug, Clone, Copy)]
 pub(super) struct KeepAlive;
 
-/// A service wrapper that marks a connection as busy until the last byte of each response has been sent.
+/// A service wrapper that marks a connection as busy until the last byte of each response has been sent. It
+/// also lets writes outlive their clients; see [`crate::received_writes`].
 #[derive(Debug, Clone)]
-pub struct CallTracking<S>(pub S);
+pub struct CallTracking<S>(pub S, pub Arc<ReceivedWrites>);
 
 impl<S> Service<http::Request<Body>> for CallTracking<S>
 where
     S: Service<http::Request<Body>, Response = http::Response<Body>>,
     S::Future: Send + 'static,
+    S::Error: 'static,
 {
     type Response = http::Response<TrackedBody>;
     type Error = S::Error;
@@ -52,21 +57,33 @@ where
         }
         let lease = request.extensions().get::<Caller>().and_then(|caller| caller.lease.clone());
         let call = lease.as_ref().map(ConnectionLease::begin_call);
+        let is_write = !is_grpc && access_policy::is_write(request.method(), request.uri());
+        if let Some(lease) = &lease {
+            lease.writes().begin_request(is_write);
+        }
+        let write = is_write.then(|| PendingWrite::new(&self.1, lease.clone()));
         let upload = UploadSwitch::default();
         request.extensions_mut().insert(upload.clone());
         let pending_response = self.0.call(request.map(|body| {
+            let body = match &write {
+                Some(write) => write.watch(body, is_http1),
+                None => body,
+            };
             let body = RequestBody::new(body, lease.clone(), upload);
             Body::new(if is_grpc { body } else { body.lingering() })
         }));
-        async move {
+        let handler = async move {
             let mut response =
                 pending_response.await?.map(|body| TrackedBody { body, is_grpc, lease, message: None, _call: call });
             if is_http1 && response.extensions().get::<KeepAlive>().is_none() {
                 set_connection_close(&mut response);
             }
             Ok(response)
+        };
+        match write {
+            Some(write) => write.protect(handler.boxed()),
+            None => handler.boxed(),
         }
-        .boxed()
     }
 }
 

@@ -24,6 +24,7 @@ use overlay_core::moment::Moment;
 use parking_lot::Mutex;
 
 use crate::MESSAGE_BYTES_MAX;
+use crate::received_writes::ConnectionWrites;
 use crate::response_buffers::{ResponseBuffers, SplitMessage, TRACKED_BYTES_MIN};
 
 /// The limit on incomplete requests per connection, in bytes: a neighbor's largest message plus some smaller ones.
@@ -64,6 +65,7 @@ pub struct ConnectionState {
     request_bytes: AtomicU64,
     is_evicted: AtomicBool,
     waker: AtomicWaker,
+    writes: ConnectionWrites,
 }
 
 impl ConnectionState {
@@ -192,6 +194,10 @@ impl ConnectionLease {
             )),
             false => Ok(()),
         }
+    }
+
+    pub(crate) fn writes(&self) -> &ConnectionWrites {
+        &self.0.connection.writes
     }
 
     /// Marks this as a neighbor's connection, which is never evicted.

@@ -56,6 +56,8 @@ pub struct Connection {
     write_has_yielded: bool,
     /// Called whenever data arrives.
     on_read: Option<Box<dyn Fn() + Send>>,
+    /// The end of an incoming stream or its error, while it is withheld from the reader.
+    end: Option<io::Result<()>>,
 }
 
 /// The remote end of an incoming connection, as far as it is known.
@@ -81,6 +83,7 @@ impl Connection {
             bytes_read_since_write: 0,
             write_has_yielded: false,
             on_read: None,
+            end: None,
         }
     }
 
@@ -134,6 +137,28 @@ impl Connection {
         self.caller.lease.as_ref().map_or(Ok(()), |lease| lease.check_evicted(cx))
     }
 
+    /// Reports the withheld end of the stream once every received write has a response. See [`crate::received_writes`].
+    fn poll_end(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        if let Some(lease) = &self.caller.lease {
+            ready!(lease.writes().poll_answered(cx));
+            // The server would discard the response that it is about to send.
+            if self.write_has_yielded && lease.writes().is_latest_request() {
+                cx.waker().wake_by_ref();
+                return Poll::Pending;
+            }
+        }
+        Poll::Ready(self.end.take().unwrap_or(Ok(())))
+    }
+
+    /// Reports `success` if the response to a write cannot be sent because the client has hung up. The server then
+    /// reads the requests that the client has sent after it.
+    fn ignore_hang_up<T>(&self, result: Poll<io::Result<T>>, success: T) -> Poll<io::Result<T>> {
+        let Poll::Ready(Err(error)) = &result else { return result };
+        let has_hung_up = matches!(error.kind(), ErrorKind::BrokenPipe | ErrorKind::ConnectionReset);
+        let is_write = self.caller.lease.as_ref().is_some_and(|lease| lease.writes().is_latest_request());
+        if has_hung_up && is_write { Poll::Ready(Ok(success)) } else { result }
+    }
+
     fn record_transfer(&mut self, result: Poll<io::Result<usize>>) -> Poll<io::Result<usize>> {
         match &result {
             Poll::Ready(Ok(bytes)) => self.bytes_since_yield += bytes,
@@ -148,10 +173,22 @@ impl AsyncRead for Connection {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         ready!(self.poll_yield(cx));
         self.check_evicted(cx)?;
+        if self.end.is_some() {
+            return self.poll_end(cx);
+        }
         let before = buf.filled().len();
         let read = self.stream.as_mut().poll_read(cx, buf).map_ok(|()| buf.filled().len() - before);
         if let (Some(callback), Poll::Ready(Ok(1..))) = (&self.on_read, &read) {
             callback();
+        }
+        if self.caller.lease.is_some()
+            && buf.remaining() > 0
+            && let Poll::Ready(end @ (Ok(0) | Err(_))) = read
+        {
+            // The server must start the request that it has read before it sees the end.
+            self.end = Some(end.map(drop));
+            cx.waker().wake_by_ref();
+            return Poll::Pending;
         }
         self.record_transfer(read).map_ok(|bytes| self.bytes_read_since_write += bytes)
     }
@@ -163,13 +200,15 @@ impl AsyncWrite for Connection {
         self.check_evicted(cx)?;
         ready!(self.poll_batch_write(buf.len(), cx));
         let written = self.stream.as_mut().poll_write(cx, buf);
+        let written = self.ignore_hang_up(written, buf.len());
         self.bytes_read_since_write = 0;
         self.record_transfer(written)
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         self.check_evicted(cx)?;
-        self.stream.as_mut().poll_flush(cx)
+        let flushed = self.stream.as_mut().poll_flush(cx);
+        self.ignore_hang_up(flushed, ())
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
@@ -183,8 +222,10 @@ impl AsyncWrite for Connection {
     ) -> Poll<io::Result<usize>> {
         ready!(self.poll_yield(cx));
         self.check_evicted(cx)?;
-        ready!(self.poll_batch_write(buffers.iter().map(|buffer| buffer.len()).sum(), cx));
+        let bytes = buffers.iter().map(|buffer| buffer.len()).sum();
+        ready!(self.poll_batch_write(bytes, cx));
         let written = self.stream.as_mut().poll_write_vectored(cx, buffers);
+        let written = self.ignore_hang_up(written, bytes);
         self.bytes_read_since_write = 0;
         self.record_transfer(written)
     }

@@ -310,6 +310,53 @@ async fn append_token_writes_only_its_tables_and_changes_no_value() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn complete_requests_are_written_although_the_client_hangs_up() {
+    let fixture = Fixture::start().await;
+    let target = format!("/write?precision=s&p={}", fixture.create_token("1", AccessRole::Append, &[]).await.unwrap());
+    let line = |case: &str, time: u32| format!("air,kind={case} v=1 {}\n", 1_597_453_200 + time);
+    let write = |case: &str, time: u32| request(&target, "", line(case, time).as_bytes());
+    let chunked = |case: &str, end: &str| {
+        let head = format!("POST {target} HTTP/1.1\r\nHost: pi.local\r\nTransfer-Encoding: chunked\r\n\r\n");
+        format!("{head}{:x}\r\n{}\r\n{end}", line(case, 0).len(), line(case, 0)).into_bytes()
+    };
+    let send = async |address: &str, bytes: &[u8]| {
+        let mut stream = TcpStream::connect(address).await.unwrap();
+        stream.write_all(bytes).await.unwrap();
+        stream.shutdown().await.unwrap();
+        stream
+    };
+    let mut short = write("truncated", 0);
+    short.pop();
+    let half_closed = [(write("half_closed", 0), "204"), (short, "400"), (chunked("truncated", ""), "400")];
+    for (bytes, status) in half_closed {
+        let mut status_line = String::new();
+        BufReader::new(send(&fixture.device_address, &bytes).await).read_line(&mut status_line).await.unwrap();
+        assert!(status_line.contains(status), "{status_line}");
+    }
+
+    let large: String = (0..5000).map(|time| line("large", time)).collect();
+    let pipelined: Vec<u8> = (0..5).flat_map(|time| write("pipelined", time)).collect();
+    for bytes in [write("small", 0), chunked("chunked", "0\r\n\r\n"), request(&target, "", large.as_bytes()), pipelined]
+    {
+        drop(send(&fixture.device_address, &bytes).await);
+    }
+    let csv = "time,level\n2020-08-15T00:00:00Z,1\n";
+    let headers = format!("Host: localhost\r\noverlay-key: {}\r\nContent-Length: {}", fixture.key, csv.len());
+    drop(
+        send(&fixture.address, format!("POST /api/v1/tables/levels HTTP/1.1\r\n{headers}\r\n\r\n{csv}").as_bytes())
+            .await,
+    );
+    for (statement, count) in [("SELECT count(*) FROM air", "5008"), ("SELECT count(*) FROM levels", "1")] {
+        wait_until("the rows are stored", async || match fixture.cluster.query(sql(statement)).await {
+            Ok(result) if result.rows == [count] => Ok(()),
+            outcome => Err(format!("{statement}: {:?}", outcome.map(|result| result.rows))),
+        })
+        .await;
+    }
+    assert_eq!(fixture.rows("SELECT count(*) FROM air WHERE kind = 'truncated'").await, ["0"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn answers_the_checks_of_clients() {
     let fixture = Fixture::start().await;
     for address in [&fixture.address, &fixture.device_address] {

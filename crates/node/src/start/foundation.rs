@@ -15,6 +15,7 @@ use overlay_runtime::state_dir::StateDir;
 use overlay_runtime::threads::{BackgroundRuntime, thread_budget};
 use overlay_transport::cluster_key::ClusterKey;
 use overlay_transport::listener::Listener;
+use overlay_transport::received_writes::ReceivedWrites;
 use overlay_transport::tls::NodeTls;
 use overlay_transport::unix_sockets::UnixSocketFirst;
 use parking_lot::Mutex;
@@ -41,6 +42,7 @@ pub struct Foundation {
     /// `None` if the node stores no data.
     pub data: Option<Arc<HostData>>,
     pub uploads: Arc<Uploads>,
+    pub received_writes: Arc<ReceivedWrites>,
     pub probe_runtime: BackgroundRuntime,
     /// Becomes true when the node closes its connections.
     pub closing: watch::Receiver<bool>,
@@ -122,6 +124,7 @@ impl Foundation {
             node,
             data,
             uploads,
+            received_writes: Arc::default(),
             probe_runtime,
             closing,
         };

@@ -88,6 +88,7 @@ impl Node {
             context: foundation.node,
             runner,
             adopted_links: links.adopted,
+            received_writes: foundation.received_writes,
             health,
             tasks,
             close_connections,
