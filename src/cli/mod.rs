@@ -127,6 +127,7 @@ fn run_inspect(common: &GlobalArgs, command: InspectCommand) -> Result<Exit, Cli
         InspectCommand::Peers(peers) => commands::peers::run(common, &peers),
         InspectCommand::Logs(logs) => commands::logs::run(common, &logs),
         InspectCommand::Partitions(partitions) => commands::partitions::run(common, &partitions),
+        InspectCommand::Writes(writes) => commands::writes::run(common, &writes),
     }
 }
 

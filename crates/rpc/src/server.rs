@@ -465,6 +465,14 @@ impl Overlay for ClientServiceAdapter {
         snapshot.and_then(|snapshot| json_to_wire(&*snapshot)).map(Response::new).map_err(to_status)
     }
 
+    async fn get_write_report(
+        &self,
+        request: Request<wire::SnapshotRequest>,
+    ) -> Result<Response<wire::JsonReply>, Status> {
+        let report = self.clients.leader_only.write_report(request.get_ref().own_view).await;
+        json_to_wire(&report).map(Response::new).map_err(to_status)
+    }
+
     async fn describe_query(&self, request: Request<wire::LoggedQuery>) -> Result<Response<wire::JsonReply>, Status> {
         let detail = self.service_for(request.metadata()).describe_query(&request.get_ref().id).await;
         detail.and_then(|detail| json_to_wire(&detail)).map(Response::new).map_err(to_status)

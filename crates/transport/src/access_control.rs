@@ -30,6 +30,7 @@ use crate::cross_site;
 use crate::grpc_status::to_status;
 use crate::principal::Principal;
 use crate::received_writes::ReceivedWrites;
+use crate::refusals::{Attempt, Refusals};
 use crate::request_buffers::UploadSwitch;
 
 pub use crate::cross_site::AllowedSites;
@@ -65,6 +66,7 @@ pub struct AccessControl {
     /// Formats the rejection for a path that a frontend serves. Returns `None` for all other paths.
     pub frontend_rejection: fn(&str, &Failure) -> Option<Response>,
     pub received_writes: Arc<ReceivedWrites>,
+    pub refusals: Arc<Refusals>,
 }
 
 /// Marks a `Join` request whose caller needs no token.
@@ -105,16 +107,21 @@ pub async fn enforce(State(access): State<Arc<AccessControl>>, request: Request,
         return not_found(Request::from_parts(head, body)).await;
     };
     let origin = access.sites.allowed_origin(&head, permission).filter(|_| kind == ApiKind::Http);
-    let mut response = match access.authorize(&mut head, kind, permission, origin.is_some()).await {
+    let authorization = access.authorize(&mut head, kind, permission, origin.is_some()).await;
+    let attempt = access_policy::is_write(&head.method, &head.uri).then(|| Attempt::new(&access, &head));
+    let mut response = match &authorization {
         Ok(()) if origin.is_some() && head.method == Method::OPTIONS => StatusCode::NO_CONTENT.into_response(),
         Ok(()) => access.run(Request::from_parts(head, body), permission, next).await,
-        Err(failure) => match ((access.frontend_rejection)(head.uri.path(), &failure), kind) {
+        Err(failure) => match ((access.frontend_rejection)(head.uri.path(), failure), kind) {
             (Some(response), _) => response,
-            (None, ApiKind::Grpc) => to_status(failure).into_http(),
+            (None, ApiKind::Grpc) => to_status(failure.clone()).into_http(),
             // This build has no HTTP frontend.
             (None, ApiKind::Http) => StatusCode::NOT_FOUND.into_response(),
         },
     };
+    if let Some(attempt) = attempt {
+        attempt.finish(authorization.err(), &response);
+    }
     if response.status() == StatusCode::UNAUTHORIZED && access.authenticator.is_some() {
         response.headers_mut().insert(header::WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
     }
@@ -302,5 +309,6 @@ async fn authorize_token(
 }
 
 fn reads_log(path: &str) -> bool {
-    path.starts_with("/api/v1/logs/") || path == "/overlay.v1.Overlay/GetLogs"
+    path.starts_with("/api/v1/logs/")
+        || ["/overlay.v1.Overlay/GetLogs", "/api/v1/writes", "/overlay.v1.Overlay/GetWriteReport"].contains(&path)
 }

@@ -11,7 +11,7 @@
 //! | Access control | [`access_policy`], [`access_control`], [`principal`], `cross_site` |
 //! | Credentials | [`credential`], [`cluster_key`], [`authentication`] |
 //! | Limits | [`connection_limiter`], `call_tracking`, `request_buffers`, `response_buffers` |
-//! | Writes over HTTP | [`received_writes`] |
+//! | Writes over HTTP | [`received_writes`], [`refusals`] |
 //! | Failure experiments | [`fault_injection`] |
 //!
 //! # Example
@@ -52,6 +52,7 @@ pub mod node_connection;
 pub mod objects;
 pub mod principal;
 pub mod received_writes;
+pub mod refusals;
 mod request_buffers;
 mod response_buffers;
 pub mod services;

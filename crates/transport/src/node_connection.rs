@@ -15,6 +15,7 @@ use overlay_core::api::request::QuerySpec;
 use overlay_core::api::response::{QueryHandle, QueryState, QueryStatus, ResultHeader};
 use overlay_core::api::snapshot::{ClusterSnapshot, QueryDetail, Strategies, StrategyChange};
 use overlay_core::api::status::NodeStatus;
+use overlay_core::api::write_report::WriteReport;
 use tonic::metadata::AsciiMetadataValue;
 use tonic::service::Interceptor;
 use tonic::service::interceptor::InterceptedService;
@@ -224,6 +225,12 @@ impl NodeConnection {
     pub async fn snapshot(&self, own_view: bool, timeout: Duration) -> Result<ClusterSnapshot, Failure> {
         let request = wire::SnapshotRequest { own_view };
         json_from_wire(&call_with_timeout(timeout, self.client.clone().get_snapshot(request)).await?)
+    }
+
+    /// Returns the refusals and the last writes on all members, or with `own_view` only those on this node.
+    pub async fn write_report(&self, own_view: bool, timeout: Duration) -> Result<WriteReport, Failure> {
+        let request = wire::SnapshotRequest { own_view };
+        json_from_wire(&call_with_timeout(timeout, self.client.clone().get_write_report(request)).await?)
     }
 
     /// Describes the query that a snapshot lists under `id`.

@@ -187,7 +187,7 @@ struct Protected<T: 'static> {
     write: Arc<PendingWrite>,
 }
 
-impl<T> Future for Protected<T> {
+impl<T: 'static> Future for Protected<T> {
     type Output = T;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<T> {
@@ -200,7 +200,7 @@ impl<T> Future for Protected<T> {
     }
 }
 
-impl<T> Drop for Protected<T> {
+impl<T: 'static> Drop for Protected<T> {
     /// Continues even if the handler has not read the body yet, because all of it may be buffered.
     fn drop(&mut self) {
         if let Some(handler) = self.handler.take()

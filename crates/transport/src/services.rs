@@ -28,6 +28,7 @@ use overlay_core::api::request::QuerySpec;
 use overlay_core::api::response::{Footer, QueryHandle, QueryState, QueryStatus, ResultHeader, UnassignedDays};
 use overlay_core::api::snapshot::{ClusterSnapshot, QueryDetail, Strategies, StrategyChange};
 use overlay_core::api::status::NodeStatus;
+use overlay_core::api::write_report::WriteReport;
 use overlay_core::declaration::Declaration;
 use overlay_core::upsert::UnstatedColumns;
 use overlay_core::{NodeId, PartitionId, TableSchema, Team};
@@ -572,6 +573,9 @@ pub trait ClientService: Send + Sync + 'static {
 
     /// Returns a recent snapshot of the cluster. Fails once the node is shutting down.
     fn snapshot(&self) -> BoxFuture<'_, Result<Arc<ClusterSnapshot>, Failure>>;
+
+    /// Returns the refusals and the last writes on all members, or with `own_view` only those on this node.
+    fn write_report(&self, own_view: bool) -> BoxFuture<'_, WriteReport>;
 
     /// Describes the query that a snapshot lists under `id`.
     fn describe_query<'a>(&'a self, id: &'a str) -> BoxFuture<'a, Result<QueryDetail, Failure>>;

@@ -35,6 +35,7 @@ pub(crate) mod tls;
 pub(crate) mod token;
 pub(crate) mod trace;
 pub(crate) mod up;
+pub(crate) mod writes;
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -207,7 +208,7 @@ pub enum Command {
     /// Manage members, tokens and settings, or test the cluster
     #[command(subcommand)]
     Cluster(ClusterCommand),
-    /// Show logs, metrics, peers, partitions, the queue or a trace
+    /// Show logs, metrics, refused writes, peers, partitions and more
     #[command(subcommand)]
     Inspect(InspectCommand),
     /// Print shell completions or the manual
@@ -325,6 +326,13 @@ pub enum InspectCommand {
     /// Show the Leader's admission queue, with statistics per team
     #[command(alias = "check")]
     Queue(ListArgs),
+    /// Show each token's last write, and why writes were refused
+    ///
+    /// Covers line protocol and uploads over HTTP on all nodes, since they started. It needs the role admin. The format
+    /// csv lists only the refusals.
+    ///
+    /// Exit code 3: some nodes did not respond. The output lists them.
+    Writes(ListArgs),
 }
 
 #[derive(Debug, Subcommand)]

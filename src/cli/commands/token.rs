@@ -45,6 +45,8 @@ pub enum TokenCommand {
         name: Option<String>,
     },
     /// List the tokens, without their secrets
+    ///
+    /// `overlay inspect writes` shows the last write of each, and the writes that were refused.
     List(ListArgs),
     /// Revoke a token on all nodes
     Revoke {

@@ -8,6 +8,7 @@ use overlay_columnar::line_protocol::LISTED_LINES_MAX;
 use overlay_core::api::query_id::QueryId;
 use overlay_core::api::reason::Reason;
 use overlay_core::api::table_scope::TableScope;
+use overlay_core::api::write_report::WriteReport;
 use overlay_frontend::lines::{BODY_BYTES_MAX, TEXT_BYTES_MAX};
 use overlay_host::os;
 use overlay_scheduler::share::{Flow, Share};
@@ -16,7 +17,7 @@ use serde_json::json;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 
-use super::http::{HttpResponse, get, read_response, send_request};
+use super::http::{HttpResponse, get, read_response, send_request, with_headers};
 use crate::support::client::sql;
 use crate::support::cluster::{Cluster, Setup, TestTopology, wait_until};
 
@@ -354,6 +355,55 @@ async fn complete_requests_are_written_although_the_client_hangs_up() {
         .await;
     }
     assert_eq!(fixture.rows("SELECT count(*) FROM air WHERE kind = 'truncated'").await, ["0"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn any_node_reports_refusals_and_last_writes_without_secrets() {
+    let mut fixture = Fixture::start().await;
+    let token = fixture.create_token("1", AccessRole::Append, &["air"]).await.unwrap();
+    let revoked = fixture.create_token("2", AccessRole::Append, &[]).await.unwrap();
+    fixture.cluster.client().node().members().revoke_access_token("2").await.unwrap();
+    let invalid = format!("air v=1\nair,key={token} v=\x1b");
+    for (secret, body, status) in [
+        (token.as_str(), invalid.as_str(), 400),
+        (token.as_str(), "air v=2\nother v=3", 403),
+        (revoked.as_str(), "private v=1", 401),
+        ("mistyped", "private v=1", 401),
+        ("mistyped", "private v=1", 401),
+    ] {
+        assert_eq!(post(&fixture.device_address, &format!("/write?p={secret}"), "", body).await.status, status);
+    }
+    let metrics = send_request(&fixture.address, &get("/metrics")).await;
+    for sample in ["writes_refused_total{node=\"B\"} 5\n", "writes_unauthenticated_total{node=\"B\"} 3\n"] {
+        assert!(metrics.text().contains(sample), "{sample}");
+    }
+
+    let leader = fixture.cluster.node("A").address().to_owned();
+    let report_request = with_headers(&get("/api/v1/writes"), &format!("overlay-key: {}", fixture.key));
+    let response = send_request(&leader, &report_request).await;
+    for hidden in [&token[4..30], &revoked[4..30], "mistyped", "private"] {
+        assert!(!response.text().contains(hidden), "{}", response.text());
+    }
+    let report: WriteReport = serde_json::from_slice(&response.body).unwrap();
+    let mut refusals: Vec<_> = report
+        .refusals
+        .iter()
+        .map(|refusal| (refusal.token.as_deref(), &*refusal.reason, refusal.count, &*refusal.table, &*refusal.line))
+        .collect();
+    refusals.sort_unstable();
+    let expected = [
+        (None, "ACCESS_TOKEN", 2, "", ""),
+        (Some("1"), "FORBIDDEN", 1, "other", "other v=3"),
+        (Some("1"), "INVALID_ROWS", 1, "air", r"air,key=ovl_[hidden] v=\u{1b}"),
+        (Some("2"), "ACCESS_TOKEN", 1, "", ""),
+    ];
+    assert_eq!(refusals, expected);
+    assert_eq!((report.refusals[0].node.as_str(), report.refusals[0].address), ("B", Some([127, 0, 0, 1].into())));
+    let tokens: Vec<_> = report.tokens.iter().map(|token| (&*token.state, token.last_write.is_some())).collect();
+    assert_eq!(tokens, [("valid", true), ("revoked", false)]);
+
+    fixture.cluster.kill("B");
+    assert_eq!(send_request(&leader, &report_request).await.json()["unreachable"], json!(["B"]));
 }
 
 #[tokio::test(flavor = "multi_thread")]

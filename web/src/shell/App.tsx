@@ -6,6 +6,7 @@ import {
   Bell,
   Copyright,
   Database,
+  Inbox,
   Lock,
   LogOut,
   Moon,
@@ -41,6 +42,7 @@ const PAGES = [
   { title: "Tables", icon: Database, load: async () => (await import("../pages/tables/TablesPage")).TablesPage },
   { title: "Air", icon: Wind, load: async () => (await import("../pages/air/AirPage")).AirPage },
   { title: "Alerts", icon: Bell, load: async () => (await import("../pages/alerts/AlertsPage")).AlertsPage },
+  { title: "Writes", icon: Inbox, load: async () => (await import("../pages/writes/WritesPage")).WritesPage },
 ].map((page) => ({ ...page, name: page.title.toLowerCase() }));
 
 /** A single node lists its data first, and omits the pages that compare nodes and teams. Links to them still work. */

@@ -53,6 +53,8 @@ pub const MEASUREMENTS_MAX: usize = 1000;
 /// The maximum number of rejected lines whose reasons are kept.
 pub const LISTED_LINES_MAX: usize = 100;
 
+/// The maximum length of the text that [`LineParser::excerpt`] returns, in bytes.
+const EXCERPT_BYTES_MAX: usize = 512;
 const TIME_COLUMN: &str = "time";
 const NANOSECONDS_PER_SECOND: i64 = 1_000_000_000;
 /// The end of January 1970. A current time in a coarser unit that is taken for nanoseconds falls before it.
@@ -161,6 +163,22 @@ impl LineParser {
         }
         let tables = part.tables.into_iter().filter_map(|table| table.finish(&self.source)).collect();
         Part { tables, bytes: part.bytes }
+    }
+
+    /// Returns the table of a line, or an empty string if it has none, and the start of its text.
+    pub fn excerpt(&mut self, number: u32) -> (String, String) {
+        let text = self.text.clone();
+        let previous_end =
+            number.checked_sub(2).and_then(|index| memchr::memchr_iter(b'\n', &text).nth(index as usize));
+        let rest = &text[previous_end.map_or(0, |end| end + 1)..];
+        let length = memchr::memchr(b'\n', rest).unwrap_or(rest.len());
+        let start = &rest[..length.min(EXCERPT_BYTES_MAX)];
+        let mut line = Line::default();
+        // The measurement is read first, so even an invalid line has it.
+        let _ = Scanner::new(start, (0, number)).next_line(&mut line);
+        let table =
+            if line.measurement.is_empty() { "" } else { self.table_name(&line.measurement).unwrap_or_default() };
+        (table.to_owned(), String::from_utf8_lossy(start).trim_end().to_owned())
     }
 
     /// Adds a line to its table. Returns `false` if that needs more than `room` bytes.

@@ -187,6 +187,10 @@ macro_rules! node_metrics {
             tail_age_ms: u64 = Gauge Millis;
             /// Lines of line protocol that this node has received and rejected.
             lines_rejected: u64 = Counter One;
+            /// Writes over HTTP that this node has refused in whole or in part.
+            writes_refused: u64 = Counter One;
+            /// Writes over HTTP that this node has refused because the token or key was missing or invalid.
+            writes_unauthenticated: u64 = Counter One;
         }
     };
 }

@@ -12,6 +12,7 @@
 //! - [`sql_state`]: the kinds of error in a SQL statement.
 //! - [`status`]: a node's view of itself and of the cluster.
 //! - [`snapshot`]: the live view of the cluster and its queries.
+//! - [`write_report`]: the recent refusals of writes, and the last write of each token.
 //! - [`metrics`]: metric definitions.
 //! - [`histogram`]: the distribution of durations.
 //! - [`prometheus`]: formats metrics for Prometheus.
@@ -29,3 +30,4 @@ pub mod sql_state;
 pub mod status;
 pub mod table_scope;
 pub mod write;
+pub mod write_report;

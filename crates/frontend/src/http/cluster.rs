@@ -51,7 +51,7 @@ impl IntoResponse for HttpError {
     }
 }
 
-pub(super) fn routes() -> [(&'static str, MethodRouter<Arc<HttpFrontend>>); 10] {
+pub(super) fn routes() -> [(&'static str, MethodRouter<Arc<HttpFrontend>>); 11] {
     [
         ("/api/v1/snapshot", get(snapshot)),
         ("/api/v1/events", get(events)),
@@ -59,6 +59,7 @@ pub(super) fn routes() -> [(&'static str, MethodRouter<Arc<HttpFrontend>>); 10] 
         ("/api/v1/strategies", get(strategies)),
         ("/api/v1/session", get(session)),
         ("/api/v1/logs/{name}", get(log)),
+        ("/api/v1/writes", get(writes)),
         ("/api/v1/cancel/{name}", post(cancel)),
         ("/api/v1/control", post(control)),
         ("/api/v1/faults", post(inject_fault)),
@@ -109,6 +110,10 @@ async fn cancel(State(frontend): Frontend, uri: Uri) -> Outcome {
 async fn log(State(frontend): Frontend, uri: Uri) -> Outcome {
     let lines = frontend.operator.log(&NodeId::from(last_segment(&uri))).await?;
     Ok(json_response(&json!({ "lines": lines })))
+}
+
+async fn writes(State(frontend): Frontend) -> Response {
+    json_response(&frontend.service.write_report(false).await)
 }
 
 async fn strategies() -> Response {

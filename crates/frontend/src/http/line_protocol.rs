@@ -18,6 +18,7 @@ use overlay_core::api::reason::{FailureKind, Reason};
 use overlay_core::plural::plural;
 use overlay_transport::REQUEST_BYTES_MAX;
 use overlay_transport::principal::Principal;
+use overlay_transport::refusals::{Refused, WriteDetails};
 use serde_json::{Value, json};
 
 use super::parameters::{decode_pair, parse_value};
@@ -72,15 +73,23 @@ async fn write(State(lines): State<Lines>, request: Request) -> Response {
     let (head, body) = request.into_parts();
     // The body counts towards the node's request buffers until this stream is dropped.
     let mut fragments = body.into_data_stream();
+    let mut details = WriteDetails::default();
     let outcome = match receive(&head, &mut fragments).await {
-        Ok(request) => lines.write(request, Principal::of(&head.extensions)).await,
+        Ok(request) => lines.write(request, Principal::of(&head.extensions), &mut details).await,
         Err(failure) => Err(failure),
     };
-    match outcome {
-        Ok(rejected) if rejected.count == 0 => StatusCode::NO_CONTENT.into_response(),
-        Ok(rejected) => partial_write_response(&rejected),
-        Err(failure) => error_response(&failure),
-    }
+    let (mut response, failure) = match outcome {
+        Ok(rejected) if rejected.count == 0 => return StatusCode::NO_CONTENT.into_response(),
+        Ok(rejected) => (partial_write_response(&rejected), first_rejection(&rejected)),
+        Err(failure) => (error_response(&failure), failure),
+    };
+    response.extensions_mut().insert(Refused { failure, details });
+    response
+}
+
+/// Describes a partial write without the numbers of its lines, so that its repetitions are recognized.
+fn first_rejection(rejected: &RejectedLines) -> Failure {
+    Failure::new(Reason::InvalidRows, rejected.listed.values().next().cloned().unwrap_or_default())
 }
 
 async fn receive(head: &Parts, fragments: &mut BodyDataStream) -> Result<LineRequest, Failure> {

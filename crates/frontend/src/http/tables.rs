@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use axum::body::Body;
 use axum::extract::{Request, State};
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, header};
@@ -16,6 +17,7 @@ use overlay_core::api::reason::Reason;
 use overlay_import::Format;
 use overlay_transport::access_control::authorize_upload;
 use overlay_transport::principal::Principal;
+use overlay_transport::refusals::{Refused, WriteDetails};
 use serde_json::json;
 
 use super::parameters::{decode_pair, parse_value};
@@ -53,13 +55,25 @@ pub(super) async fn list(State(frontend): State<Arc<HttpFrontend>>, request: Req
 }
 
 pub(super) async fn upload(State(frontend): State<Arc<HttpFrontend>>, request: Request) -> Response {
-    serve_upload(&frontend, request).await.unwrap_or_else(|failure| error_response(&failure))
+    let (head, body) = request.into_parts();
+    let mut failure = match serve_upload(&frontend, &head, body).await {
+        Ok(response) => return response,
+        Err(failure) => failure,
+    };
+    let mut response = error_response(&failure);
+    // Such a message quotes the parameter, which may be a password.
+    if let Err(invalid) = parse_request(&head) {
+        let message = "a parameter or a header is invalid; repeat the upload with curl to see which".to_owned();
+        failure = Failure { message, ..invalid };
+    }
+    let details = WriteDetails { table: last_segment(&head.uri).to_owned(), ..WriteDetails::default() };
+    response.extensions_mut().insert(Refused { failure, details });
+    response
 }
 
-async fn serve_upload(frontend: &HttpFrontend, request: Request) -> Result<Response, Failure> {
-    let (head, body) = request.into_parts();
+async fn serve_upload(frontend: &HttpFrontend, head: &Parts, body: Body) -> Result<Response, Failure> {
     let token = authorize_upload(&head.extensions, last_segment(&head.uri))?;
-    let upload = parse_request(&head)?;
+    let upload = parse_request(head)?;
     if body.size_hint().lower() > UPLOAD_BYTES_MAX {
         return Err(too_large());
     }

@@ -24,6 +24,7 @@ use overlay_core::api::snapshot::{
     ClusterSnapshot, LinkSnapshot, LinkState, NodeMetrics, NodeSnapshot, QueryDetail, QuerySummary, TableSnapshot,
 };
 use overlay_core::api::status::{LinkStatus, MemberStatus};
+use overlay_core::api::write_report::WriteReport;
 use overlay_core::moment::Moment;
 use overlay_host::os;
 use overlay_membership::context::NodeContext;
@@ -47,6 +48,8 @@ const METRICS_TTL: Duration = Duration::from_secs(1);
 const METRICS_TIMEOUT: Duration = Duration::from_millis(400);
 /// How long the Leader may take to respond before a node reports its own view instead.
 const LEADER_TIMEOUT: Duration = Duration::from_millis(1500);
+/// How long a member may take to report its refusals.
+const WRITE_REPORT_TIMEOUT: Duration = Duration::from_secs(3);
 /// The number of active queries, and of ended ones, in a snapshot.
 const QUERIES_MAX: usize = 30;
 /// The maximum length of a statement or an error in a snapshot.
@@ -126,6 +129,28 @@ impl Monitor {
     pub async fn own_snapshot(&self) -> Arc<ClusterSnapshot> {
         let build = async { self.build_snapshot(&*self.member_metrics().await) };
         self.own_snapshot.get(self.node(), SNAPSHOT_TTL, build).await
+    }
+
+    /// Returns the refusals and the last writes on all members, or with `own_view` only those on this node.
+    pub async fn write_report(&self, own_view: bool) -> WriteReport {
+        let node = self.node();
+        let tokens = node.membership.tokens().table();
+        let mut report = self.view.refusals.report(&tokens.read(), os::unix_time());
+        if own_view {
+            return report;
+        }
+        let members = self.view.members().into_iter().map(|member| member.process_id);
+        let requests = members.filter(|id| id != node.me()).map(|id| async move {
+            let Some(connection) = self.connection(&id) else { return Err(id) };
+            connection.write_report(true, WRITE_REPORT_TIMEOUT).await.map_err(|_| id)
+        });
+        for outcome in join_all(requests).await {
+            match outcome {
+                Ok(other) => report.merge(other),
+                Err(id) => report.unreachable.push(id),
+            }
+        }
+        report
     }
 
     /// Describes the query that this node runs or ran under the id `prefix`.

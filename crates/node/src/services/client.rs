@@ -17,6 +17,7 @@ use overlay_core::api::request::QuerySpec;
 use overlay_core::api::response::{Footer, QueryHandle, QueryState, QueryStatus, ResultHeader, UnassignedDays};
 use overlay_core::api::snapshot::{ClusterSnapshot, QueryDetail, Strategies, StrategyChange};
 use overlay_core::api::status::NodeStatus;
+use overlay_core::api::write_report::WriteReport;
 use overlay_membership::context::{CONFIRMATION_TIMEOUT, NodeContext};
 use overlay_runtime::log_stream::LogStreams;
 use overlay_transport::chunk_message::ChunkMessage;
@@ -246,6 +247,10 @@ impl ClientService for ClientApi {
                 None => self.monitor.own_snapshot().await,
             })
         })
+    }
+
+    fn write_report(&self, own_view: bool) -> BoxFuture<'_, WriteReport> {
+        Box::pin(self.monitor.write_report(own_view))
     }
 
     fn describe_query<'a>(&'a self, id: &'a str) -> BoxFuture<'a, Result<QueryDetail, Failure>> {

@@ -17,6 +17,7 @@ use overlay_membership::catalog_snapshot::CatalogSnapshot;
 use overlay_scheduler::admission::FlowCounters;
 use overlay_scheduler::fairness::Flow;
 use overlay_transport::grpc_status::micros;
+use overlay_transport::refusals::Refusals;
 
 use super::table_health::TableHealth;
 use crate::configured::local_datasets::HostData;
@@ -31,6 +32,7 @@ pub struct StatusView {
     pub tables: Arc<TableHealth>,
     pub live: Arc<LiveTables>,
     pub lines_rejected: Arc<AtomicU64>,
+    pub refusals: Arc<Refusals>,
 }
 
 impl StatusView {
@@ -295,6 +297,8 @@ impl StatusView {
             tail_bytes: tail.bytes,
             tail_age_ms: tail.age.as_millis() as u64,
             lines_rejected: self.lines_rejected.load(Ordering::Relaxed),
+            writes_refused: self.refusals.counts().total,
+            writes_unauthenticated: self.refusals.counts().unauthenticated,
             tables: self.tables.metrics(membership, &catalog),
             outcomes: totals.outcomes(),
             query_duration: totals.duration,

@@ -16,6 +16,7 @@ use overlay_runtime::threads::{BackgroundRuntime, thread_budget};
 use overlay_transport::cluster_key::ClusterKey;
 use overlay_transport::listener::Listener;
 use overlay_transport::received_writes::ReceivedWrites;
+use overlay_transport::refusals::Refusals;
 use overlay_transport::tls::NodeTls;
 use overlay_transport::unix_sockets::UnixSocketFirst;
 use parking_lot::Mutex;
@@ -43,6 +44,7 @@ pub struct Foundation {
     pub data: Option<Arc<HostData>>,
     pub uploads: Arc<Uploads>,
     pub received_writes: Arc<ReceivedWrites>,
+    pub refusals: Arc<Refusals>,
     pub probe_runtime: BackgroundRuntime,
     /// Becomes true when the node closes its connections.
     pub closing: watch::Receiver<bool>,
@@ -125,6 +127,7 @@ impl Foundation {
             data,
             uploads,
             received_writes: Arc::default(),
+            refusals: Arc::new(Refusals::new(id.clone())),
             probe_runtime,
             closing,
         };

@@ -42,6 +42,7 @@ pub fn access_control(foundation: &Foundation, port_number: u16) -> Arc<AccessCo
         unix_time: Arc::clone(&environment.wall_clock),
         frontend_rejection: overlay_frontend::rejection,
         received_writes: Arc::clone(&foundation.received_writes),
+        refusals: Arc::clone(&foundation.refusals),
     })
 }
 

@@ -73,6 +73,7 @@ impl Services {
             tables: Arc::default(),
             live: Arc::clone(live),
             lines_rejected: Arc::default(),
+            refusals: Arc::clone(&foundation.refusals),
         };
         let monitor = Arc::new(Monitor::new(status_view.clone(), Arc::clone(connector), key.clone()));
         runner.planner.inner().set_system_schema(Arc::new(SystemTables(Arc::downgrade(&monitor))));

@@ -6,7 +6,7 @@
 //! - [`export`] downloads a table and writes it to files.
 
 pub(super) mod declare;
-mod describe;
+pub(super) mod describe;
 pub(super) mod export;
 pub(super) mod flag;
 mod history;

@@ -19,6 +19,7 @@ use overlay_core::lengths::to_u32;
 use overlay_core::moment::Moment;
 use overlay_frontend::lines::{LineRequest, LineService, TEXT_BYTES_MAX};
 use overlay_transport::principal::Principal;
+use overlay_transport::refusals::WriteDetails;
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
@@ -61,7 +62,12 @@ struct Parsed {
 
 #[async_trait]
 impl LineService for LineWriter {
-    async fn write(&self, request: LineRequest, caller: &Principal) -> Result<RejectedLines, Failure> {
+    async fn write(
+        &self,
+        request: LineRequest,
+        caller: &Principal,
+        details: &mut WriteDetails,
+    ) -> Result<RejectedLines, Failure> {
         let arrival_ns = self.arrival_ns();
         let mut parsed = match self.parse_small(&request, arrival_ns) {
             Some(parsed) => parsed,
@@ -69,7 +75,7 @@ impl LineService for LineWriter {
         };
         let mut denial = None;
         loop {
-            match self.write_part(&mut parsed, caller).await {
+            match self.write_part(&mut parsed, caller, details).await {
                 // The caller may be allowed to write the tables of later lines.
                 Err(failure) if failure.reason == Some(Reason::Forbidden) => denial = Some(failure),
                 outcome => outcome?,
@@ -88,6 +94,11 @@ impl LineService for LineWriter {
             self.warn_about_early_time(table);
         }
         self.lines_rejected.fetch_add(parsed.parser.rejected.count, Ordering::Relaxed);
+        if denial.is_none()
+            && let Some(first) = parsed.parser.rejected.listed.keys().next().copied()
+        {
+            (details.table, details.line) = parsed.parser.excerpt(first);
+        }
         denial.map_or(Ok(parsed.parser.rejected), Err)
     }
 }
@@ -167,7 +178,12 @@ impl LineWriter {
 
     /// Writes every table of the current part, even if some fail. A temporary failure takes precedence over a denial,
     /// so that the client repeats the request.
-    async fn write_part(&self, parsed: &mut Parsed, caller: &Principal) -> Result<(), Failure> {
+    async fn write_part(
+        &self,
+        parsed: &mut Parsed,
+        caller: &Principal,
+        details: &mut WriteDetails,
+    ) -> Result<(), Failure> {
         let write = |TableRows { table, rows, lines }: TableRows| async move {
             (self.live.write_points(&table, rows, caller).await, lines)
         };
@@ -175,9 +191,11 @@ impl LineWriter {
         let mut outcomes = stream::iter(writes).buffer_unordered(CONCURRENT_TABLES_MAX);
         let rejected = &mut parsed.parser.rejected;
         let mut result = Ok(());
+        let mut failed_line = None;
         while let Some((outcome, lines)) = outcomes.next().await {
             match outcome {
                 Ok(groups) => {
+                    details.has_stored_rows |= groups.iter().map(|group| group.rows.len()).sum::<usize>() < lines.len();
                     for group in groups {
                         let group_lines = group.rows.iter().filter_map(|row| lines.get(*row as usize));
                         group_lines.for_each(|line| rejected.add(*line, &group.reason));
@@ -187,10 +205,17 @@ impl LineWriter {
                     lines.iter().for_each(|line| rejected.add(*line, &failure.message));
                 }
                 Err(failure) if matches!(failure.reason, Some(Reason::Forbidden | Reason::AccessToken)) => {
+                    failed_line = failed_line.or(lines.first().copied());
                     result = result.and(Err(failure));
                 }
-                Err(failure) => result = Err(Failure { kind: FailureKind::Unavailable, ..failure }),
+                Err(failure) => {
+                    failed_line = lines.first().copied();
+                    result = Err(Failure { kind: FailureKind::Unavailable, ..failure });
+                }
             }
+        }
+        if let Some(line) = failed_line {
+            (details.table, details.line) = parsed.parser.excerpt(line);
         }
         result
     }
