@@ -96,8 +96,9 @@ impl PlacementHandle<'_> {
 
     /// Chooses the nodes for the copies of a new log: this one, and its successors with those on other hosts first.
     ///
-    /// There are two even if partitions have one replica. Otherwise the Leader's failure would block the table. In
-    /// the write mode `available` every member has one, so that any split closes the log, and each side can recover it.
+    /// There are two even if partitions have one replica, and three from five members on, where a majority survives two
+    /// failures. In the write mode `available` every member has one, so that any split closes the log, and each side
+    /// can recover it.
     pub fn log_nodes(&self) -> Vec<NodeId> {
         let membership = self.membership;
         let joined = membership.joined_nodes();
@@ -112,7 +113,8 @@ impl PlacementHandle<'_> {
         if let Replicas::Count(count) = membership.config.effective_replicas(&joined)
             && membership.write_mode() == WriteMode::Majority
         {
-            nodes.truncate(count.max(2) as usize);
+            let copies_min = if membership.topology().members.len() >= 5 { 3 } else { 2 };
+            nodes.truncate(count.max(copies_min) as usize);
         }
         nodes
     }

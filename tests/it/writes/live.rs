@@ -167,24 +167,39 @@ fn expired_points_are_rejected() {
 }
 
 #[test]
-fn unreachable_log_is_reported_until_a_copy_returns() {
+fn log_of_five_members_survives_two_failures() {
     let mut cluster = LiveCluster::start(&["a", "b", "c", "d", "e"], 0);
     cluster.write("c", &[("t,s=x v=1i", 0)]);
     cluster.sim.crash("a");
     cluster.sim.crash("b");
     cluster.advance(15);
-    let failure = cluster.query("c", "SELECT count(*) FROM t").unwrap_err();
+    cluster.write("d", &[("t,s=y v=2i", 0)]);
+    assert_eq!(cluster.query("c", ROWS).unwrap(), "x|1 y|2");
+}
+
+#[test]
+fn unreachable_log_is_reported_until_a_copy_returns() {
+    let mut cluster = LiveCluster::start(&["a", "b", "c", "d", "e", "f", "g"], 0);
+    cluster.write("d", &[("t,s=x v=1i", 0)]);
+    for host in ["a", "b", "c"] {
+        cluster.sim.crash(host);
+    }
+    cluster.advance(15);
+    let failure = cluster.query("d", "SELECT count(*) FROM t").unwrap_err();
     assert_eq!(failure.reason, Some(Reason::MissingPartitions), "{failure}");
     let partial = QuerySpec { allow_partial: true, ..sql(ROWS) };
-    let gaps = cluster.call("c", async |client| collect_result(&client, partial).await.unwrap().footer.coverage.gaps);
-    assert_eq!((&*gaps[0].date, &*gaps[0].message), ("latest", "the latest rows of table \"t\" are in a log on A, B"));
-    assert!(cluster.call("c", async |client| client.list_tables().await.unwrap().1).is_some());
-    assert_eq!(cluster.post("c", &[("t,s=y v=2i", 0)]).0, 503);
-    cluster.write("c", &[("other v=1", 0)]);
+    let gaps = cluster.call("d", async |client| collect_result(&client, partial).await.unwrap().footer.coverage.gaps);
+    assert_eq!(
+        (&*gaps[0].date, &*gaps[0].message),
+        ("latest", "the latest rows of table \"t\" are in a log on A, B, C")
+    );
+    assert!(cluster.call("d", async |client| client.list_tables().await.unwrap().1).is_some());
+    assert_eq!(cluster.post("d", &[("t,s=y v=2i", 0)]).0, 503);
+    cluster.write("d", &[("other v=1", 0)]);
 
     cluster.sim.bounce("b");
     cluster.advance(15);
-    cluster.write("c", &[("t,s=y v=3i", 0)]);
+    cluster.write("d", &[("t,s=y v=3i", 0)]);
     assert_eq!(cluster.query("b", ROWS).unwrap(), "x|1 y|3");
 }
 

@@ -85,18 +85,19 @@ fn log_restores_neither_deleted_rows_nor_dropped_columns() {
 #[test]
 fn missing_log_or_partition_rejects_the_statement() {
     let mut cluster =
-        LiveCluster::start_with(&["a", "b", "c", "d", "e"], 0, |json| json["repair_after_s"] = 3600.into());
+        LiveCluster::start_with(&["a", "b", "c", "d", "e", "f", "g"], 0, |json| json["repair_after_s"] = 3600.into());
     cluster.write("a", &[("t,sensor=x n=1i", 0)]);
     cluster.sim.crash("a");
     cluster.sim.crash("b");
+    cluster.sim.crash("c");
     cluster.advance(20);
-    assert!(execute(&mut cluster, "c", "DELETE FROM t").is_err());
+    assert!(execute(&mut cluster, "d", "DELETE FROM t").is_err());
     let copy = QuerySpec { allow_partial: true, ..sql("CREATE TABLE copy AS SELECT * FROM t") };
-    let failure = cluster.call("c", async move |client| client.execute(copy).await.unwrap_err());
+    let failure = cluster.call("d", async move |client| client.execute(copy).await.unwrap_err());
     assert_eq!(failure.reason, Some(Reason::MissingPartitions), "{failure}");
     cluster.sim.bounce("b");
     cluster.advance(45);
-    let rows = ["b", "c"].into_iter().find_map(|host| cluster.query(host, "SELECT n FROM t").ok());
+    let rows = ["b", "d"].into_iter().find_map(|host| cluster.query(host, "SELECT n FROM t").ok());
     assert_eq!(rows.as_deref(), Some("1"));
 }
 
