@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
-use std::io::{self, ErrorKind, Read, Seek, SeekFrom};
+use std::io::{self, ErrorKind, Read, Seek, SeekFrom, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -23,6 +23,7 @@ use crate::disk::{Disk, FileChange};
 use crate::locked_dir::{create_dir, sync_dir};
 
 const DESCRIPTION_FILE: &str = "_log.json";
+const SYNCED_FILE: &str = "_synced";
 const HEADER_BYTES: usize = 16;
 /// The smallest alignment that Arrow allows. Its default of 64 bytes would double the size of a one-row record.
 const BUFFER_ALIGNMENT: usize = 8;
@@ -45,6 +46,8 @@ pub fn encode_record(rows: &RecordBatch) -> Result<Vec<u8>, ArrowError> {
 #[derive(Debug, Default, PartialEq)]
 pub struct Records {
     pub batches: Vec<RecordBatch>,
+    /// The offset at which the record of each batch ends.
+    pub ends: Vec<u64>,
     /// Whether the segment ends with bytes that are no record, as after a crash during an append.
     pub is_torn: bool,
     /// Whether such bytes precede an intact record, which no crash can cause.
@@ -54,12 +57,16 @@ pub struct Records {
 /// Decodes a segment, skipping whatever is not an intact record.
 pub fn decode_records(mut bytes: &[u8]) -> Records {
     let mut records = Records::default();
+    let total = bytes.len();
     while !bytes.is_empty() {
         let decoded = decode_first(bytes);
         records.is_damaged |= records.is_torn && decoded.is_some();
         records.is_torn = decoded.is_none();
         bytes = &bytes[decoded.as_ref().map_or(1, |(_, length)| *length)..];
-        records.batches.extend(decoded.map(|(batch, _)| batch));
+        if let Some((batch, _)) = decoded {
+            records.batches.push(batch);
+            records.ends.push((total - bytes.len()) as u64);
+        }
     }
     records
 }
@@ -75,6 +82,44 @@ fn decode_first(bytes: &[u8]) -> Option<(RecordBatch, usize)> {
     }
     let batch = StreamReader::try_new(payload, None).ok()?.next()?.ok()?;
     Some((batch, HEADER_BYTES + payload.len()))
+}
+
+/// The lengths up to which the last two segments of a copy were synced. No earlier segment is unflushed.
+///
+/// They are written after each sync and are not synced themselves, so they may be too small but never too large.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct SyncedLengths {
+    segment: u64,
+    bytes: u64,
+    previous_bytes: u64,
+}
+
+impl SyncedLengths {
+    /// Decodes the result of [`LogCopy::synced_lengths`]. Returns `None` if it is damaged.
+    pub fn decode(bytes: &[u8]) -> Option<SyncedLengths> {
+        let number = |index: usize| Some(u64::from_le_bytes(*bytes.get(8 * index..)?.first_chunk::<8>()?));
+        let lengths = SyncedLengths { segment: number(0)?, bytes: number(1)?, previous_bytes: number(2)? };
+        (lengths.encode() == bytes).then_some(lengths)
+    }
+
+    /// Returns whether a copy has all that it synced from `first_segment` on, given where its segments' records end.
+    pub fn are_reached(self, first_segment: u64, ends: &BTreeMap<u64, u64>) -> bool {
+        let synced = [(self.segment.saturating_sub(1), self.previous_bytes), (self.segment, self.bytes)];
+        synced.iter().all(|(segment, bytes)| *segment < first_segment || ends.get(segment).unwrap_or(&0) >= bytes)
+    }
+
+    fn add(&mut self, segment: u64, bytes: u64) {
+        if segment != self.segment {
+            *self = SyncedLengths { segment, bytes: 0, previous_bytes: self.bytes };
+        }
+        self.bytes += bytes;
+    }
+
+    fn encode(self) -> Vec<u8> {
+        let mut bytes = [self.segment, self.bytes, self.previous_bytes].map(u64::to_le_bytes).concat();
+        bytes.extend(checksum(&bytes).to_le_bytes());
+        bytes
+    }
 }
 
 /// The copies on one node, by the id of their log. No other writer may use their directory.
@@ -96,9 +141,11 @@ pub struct LogCopy {
     state: Mutex<CopyState>,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct CopyState {
     segments: BTreeSet<u64>,
+    /// What this process has appended.
+    synced: SyncedLengths,
     is_sealed: bool,
 }
 
@@ -109,7 +156,7 @@ impl LogStore {
         for (id, path) in list(&dir, |name| u64::from_str_radix(name, 16).ok())? {
             let segments = list(&path, |name| name.strip_suffix(".log")?.parse().ok())?.into_keys().collect();
             let description = fs::read(path.join(DESCRIPTION_FILE)).unwrap_or_default();
-            let state = Mutex::new(CopyState { segments, is_sealed: true });
+            let state = Mutex::new(CopyState { segments, is_sealed: true, ..CopyState::default() });
             copies.insert(id, Arc::new(LogCopy { dir: path, disk: disk.clone(), description, state }));
         }
         Ok(LogStore { dir, disk: disk.clone(), copies: Mutex::new(copies) })
@@ -119,11 +166,15 @@ impl LogStore {
     pub fn create(&self, id: u64, description: &[u8]) -> Result<(), Error> {
         let dir = self.dir.join(format!("{id:016x}"));
         let path = dir.join(DESCRIPTION_FILE);
-        let state = Mutex::new(CopyState { segments: BTreeSet::new(), is_sealed: false });
+        let state = Mutex::new(CopyState::default());
         let copy = LogCopy { dir: dir.clone(), disk: self.disk.clone(), description: description.to_vec(), state };
         // The copy is listed first, so that its directory is deleted later even if the rest fails.
         self.copies.lock().entry(id).or_insert(Arc::new(copy));
         create_dir(&dir, &self.disk)?;
+        let synced = dir.join(SYNCED_FILE);
+        if !synced.exists() {
+            self.disk.replace(&synced, &SyncedLengths::default().encode()).map_err(Error::io("write", &synced))?;
+        }
         self.disk.replace(&path, description).map_err(Error::io("write", &path))?;
         dir.ancestors().skip(1).take(2).try_for_each(|parent| sync_dir(parent, &self.disk))
     }
@@ -168,6 +219,11 @@ impl LogCopy {
             sync_dir(&self.dir, &self.disk)?;
         }
         self.disk.append(&path, record).map_err(Error::io("append to", &path))?;
+        state.synced.add(segment, record.len() as u64);
+        // The file keeps its size, which is less than a sector, so a power loss leaves an earlier content intact.
+        let path = self.dir.join(SYNCED_FILE);
+        let file = File::options().write(true).open(&path);
+        file.and_then(|mut file| file.write_all(&state.synced.encode())).map_err(Error::io("write", &path))?;
         state.is_sealed = false;
         Ok(true)
     }
@@ -179,12 +235,24 @@ impl LogCopy {
         state.segments.clone()
     }
 
+    /// Returns the encoded [`SyncedLengths`] of a sealed copy.
+    pub fn synced_lengths(&self) -> Result<Vec<u8>, Error> {
+        let path = self.dir.join(SYNCED_FILE);
+        match fs::read(&path) {
+            Err(error) if error.kind() != ErrorKind::NotFound => Err(Error::io("read", &path)(error)),
+            Err(_) if self.description.is_empty() => Ok(Vec::new()),
+            // Earlier releases did not write the file.
+            Err(_) => Ok(SyncedLengths::default().encode()),
+            Ok(bytes) => Ok(bytes),
+        }
+    }
+
     /// Returns whether the copy has no segment.
     pub fn is_empty(&self) -> bool {
         self.state.lock().segments.is_empty()
     }
 
-    /// Reads up to `bytes_max` of a segment, starting at `offset`.
+    /// Reads up to `bytes_max` of a segment, starting at `offset`. A missing segment is empty.
     pub fn read(&self, segment: u64, offset: u64, bytes_max: u64) -> Result<Vec<u8>, Error> {
         let path = self.path(segment);
         let read = || -> io::Result<Vec<u8>> {
@@ -194,7 +262,10 @@ impl LogCopy {
             file.take(bytes_max).read_to_end(&mut bytes)?;
             Ok(bytes)
         };
-        read().map_err(Error::io("read", &path))
+        match read() {
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(Vec::new()),
+            outcome => outcome.map_err(Error::io("read", &path)),
+        }
     }
 
     /// Deletes the segments before `first_needed`.
@@ -244,7 +315,8 @@ mod tests {
     fn every_prefix_of_the_last_record_is_torn_but_not_damaged() {
         let second = record(2);
         for length in 1..second.len() {
-            let expected = Records { batches: vec![batch(1)], is_torn: true, is_damaged: false };
+            let ends = vec![record(1).len() as u64];
+            let expected = Records { batches: vec![batch(1)], ends, is_torn: true, is_damaged: false };
             assert_eq!(decode_records(&[&record(1), &second[..length]].concat()), expected, "{length} bytes");
         }
     }
@@ -254,9 +326,38 @@ mod tests {
         for position in 0..record(1).len() {
             let mut bytes = [record(1), record(2)].concat();
             bytes[position] ^= 1;
-            let expected = Records { batches: vec![batch(2)], is_torn: false, is_damaged: true };
+            let ends = vec![bytes.len() as u64];
+            let expected = Records { batches: vec![batch(2)], ends, is_torn: false, is_damaged: true };
             assert_eq!(decode_records(&bytes), expected, "byte {position}");
         }
+    }
+
+    #[test]
+    fn synced_lengths_reveal_a_short_or_missing_segment() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = LogStore::open(dir.path().join("wal"), &Disk::default()).unwrap();
+        store.create(0, b"{}").unwrap();
+        let copy = store.get(0).unwrap();
+        for segment in [0, 0, 1] {
+            assert!(copy.append(segment, &[0; 10]).unwrap());
+        }
+        let encoded = copy.synced_lengths().unwrap();
+        let synced = SyncedLengths::decode(&encoded).unwrap();
+        let is_complete = |first, ends: &[(u64, u64)]| synced.are_reached(first, &ends.iter().copied().collect());
+        assert!(is_complete(0, &[(0, 20), (1, 10)]) && is_complete(1, &[(1, 20)]) && is_complete(2, &[]));
+        assert!(!is_complete(0, &[(0, 10), (1, 10)]) && !is_complete(0, &[(0, 20)]) && !is_complete(1, &[(1, 0)]));
+        for position in 0..encoded.len() {
+            let mut flipped = encoded.clone();
+            flipped[position] ^= 1;
+            assert_eq!(
+                [&flipped[..], &encoded[..position]].map(SyncedLengths::decode),
+                [None, None],
+                "byte {position}"
+            );
+        }
+
+        fs::remove_file(copy.dir.join(SYNCED_FILE)).unwrap();
+        assert_eq!(SyncedLengths::decode(&copy.synced_lengths().unwrap()), Some(SyncedLengths::default()));
     }
 
     #[test]

@@ -145,7 +145,7 @@ pub enum LogOperation {
 pub struct LogReply {
     /// The numbers of the segments, after sealing.
     pub segments: BTreeSet<u64>,
-    /// The bytes that were read. Empty at the end of the segment.
+    /// The bytes that were read, which are empty at the end of the segment. After sealing, the copy's synced lengths.
     pub data: Bytes,
 }
 

@@ -18,7 +18,7 @@ use overlay_core::api::reason::Reason;
 use overlay_membership::context::NodeContext;
 use overlay_rpc::peer_link::{PeerLink, PeerLinks};
 use overlay_runtime::environment::Threads;
-use overlay_storage::log::{LogStore, decode_records};
+use overlay_storage::log::{LogStore, SyncedLengths, decode_records};
 use overlay_transport::services::{LogCall, LogOperation, LogReply};
 use tokio::time::Instant;
 
@@ -97,8 +97,9 @@ impl LogReplicas {
     async fn read_copy(&self, node: &NodeId, log: &TableLog) -> Result<LogContent, Failure> {
         let mut content = LogContent::default();
         let mut is_torn = false;
-        let numbers = self.call(node, log.id, 0, LogOperation::Seal).await?.segments;
-        let unflushed = numbers.into_iter().filter(|number| *number >= log.first_segment);
+        let mut ends = BTreeMap::new();
+        let sealed = self.call(node, log.id, 0, LogOperation::Seal).await?;
+        let unflushed = sealed.segments.into_iter().filter(|number| *number >= log.first_segment);
         for (number, expected) in unflushed.zip(log.first_segment..) {
             let mut bytes = Vec::new();
             loop {
@@ -115,8 +116,11 @@ impl LogReplicas {
             // Only the last segment can be torn.
             content.is_damaged |= records.is_damaged || is_torn || number != expected;
             is_torn = records.is_torn;
+            ends.extend(records.ends.last().map(|end| (number, *end)));
             content.segments.insert(number, (records.batches, length));
         }
+        let synced = SyncedLengths::decode(&sealed.data);
+        content.is_damaged |= !synced.is_some_and(|synced| synced.are_reached(log.first_segment, &ends));
         Ok(content)
     }
 
@@ -145,7 +149,10 @@ impl LogReplicas {
                 (LogOperation::Append(record), Some(copy)) => {
                     return Ok(copy.append(segment, &record)?.then_some(reply));
                 }
-                (LogOperation::Seal, Some(copy)) => reply.segments = copy.seal(),
+                (LogOperation::Seal, Some(copy)) => {
+                    reply.segments = copy.seal();
+                    reply.data = copy.synced_lengths()?.into();
+                }
                 (LogOperation::Read { offset }, Some(copy)) => {
                     reply.data = copy.read(segment, offset, FRAGMENT_BYTES)?.into()
                 }
