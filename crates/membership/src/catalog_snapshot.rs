@@ -28,6 +28,7 @@ pub struct CatalogSnapshot {
     /// The index of the first history.
     histories_start: usize,
     logs: Vec<(TableId, TableLog)>,
+    gaps: Vec<(TableId, TableLog)>,
     imported: TableCatalog,
 }
 
@@ -59,6 +60,8 @@ impl CatalogSnapshot {
         }
         let logs_by_name = imported.logs();
         let mut logs = Vec::new();
+        let gaps_by_name = imported.gaps();
+        let mut gaps = Vec::new();
         let catalog = imported;
         let imported = catalog.tables();
         let mut default_name = expected.tables.first();
@@ -81,6 +84,8 @@ impl CatalogSnapshot {
             let table_id = TableId(u32::try_from(names.len()).unwrap_or(u32::MAX));
             let log = logs_by_name.iter().find(|(table, _)| *table == name);
             logs.extend(log.map(|(_, log)| (table_id, TableLog::clone(log))));
+            let own_gaps = gaps_by_name.iter().filter(|(table, _)| *table == name);
+            gaps.extend(own_gaps.map(|(_, log)| (table_id, TableLog::clone(log))));
             names.push(name);
             versions.push(Some(version));
             partitions_by_table.push(TablePartitions::for_imported_table(
@@ -117,7 +122,7 @@ impl CatalogSnapshot {
             tables.push(PinnedTable::new("", schema, Vec::new(), []));
         }
         let tables = Arc::new(tables);
-        CatalogSnapshot { partitions_by_table, tables, names, histories_start, logs, imported: catalog.clone() }
+        CatalogSnapshot { partitions_by_table, tables, names, histories_start, logs, gaps, imported: catalog.clone() }
     }
 
     /// Returns the catalog from which the snapshot was built. The snapshot keeps its earlier versions readable.
@@ -134,6 +139,11 @@ impl CatalogSnapshot {
     /// Returns the open logs. The rows in them are not among the partitions.
     pub fn logs(&self) -> &[(TableId, TableLog)] {
         &self.logs
+    }
+
+    /// Returns the closed logs whose rows may be missing.
+    pub fn gaps(&self) -> &[(TableId, TableLog)] {
+        &self.gaps
     }
 
     /// Returns the partitions, indexed by table id.

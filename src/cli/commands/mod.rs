@@ -537,7 +537,7 @@ pub enum TableCommand {
         /// Keep only that side, and discard the rows of the others
         #[arg(long, requires = "keep")]
         replace: bool,
-        /// Give up the latest rows if no copy of the table's log can be read, so that the table can be used again
+        /// Give up the rows of logs that have no intact copy, so that the table's results are complete again
         #[arg(long, conflicts_with = "replace")]
         abandon_log: bool,
     },

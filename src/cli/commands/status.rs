@@ -5,6 +5,7 @@ use std::io::IsTerminal;
 use std::time::{Duration, Instant};
 
 use overlay_client::Client;
+use overlay_cluster::tables::describe_gap;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::status::{MemberStatus, NodeStatus};
 use overlay_core::plural::plural;
@@ -89,7 +90,10 @@ pub fn not_ready_reason(status: &NodeStatus) -> Option<String> {
         return Some(format!("{} is {}", member.process_id, member.state));
     }
     let missing = status.partitions.iter().find(|partition| partition.replica_nodes.is_empty());
-    missing.map(|partition| format!("partition {} has no replica", partition.date))
+    missing.map(|partition| match partition.is_log_gap() {
+        true => format!("a log of {} has no intact copy", partition.table),
+        false => format!("partition {} has no replica", partition.date),
+    })
 }
 
 /// Waits until the Leader is reachable and the cluster is ready.
@@ -170,6 +174,9 @@ pub fn render(status: &NodeStatus, target: Option<&Target>) -> String {
     text.push_str(&render_on_disk_partitions(status));
     text.push_str(&render_hosts(status));
     text.push_str(&render_missing_partitions(status));
+    for gap in status.partitions.iter().filter(|partition| partition.is_log_gap()).take(MISSING_LINES_MAX) {
+        text.push_str(&format!("{}\n", describe_gap(&gap.table, &gap.last_replica_nodes)));
+    }
     text
 }
 

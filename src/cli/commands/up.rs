@@ -232,7 +232,9 @@ pub async fn wait_until_serving(target: &Target, started: &mut [NodeProcess]) ->
             let waiting_since = *idle_since.get_or_insert_with(Instant::now);
             // Wait for the Leader's view of the nodes; otherwise the first query could arrive too early.
             let is_cluster_ready = match leader_status(target).await {
-                Some(leader) if statuses.len() == target.config.processes.len() => {
+                Some(mut leader) if statuses.len() == target.config.processes.len() => {
+                    // A gap may last until an operator ends it.
+                    leader.partitions.retain(|partition| !partition.is_log_gap());
                     status::not_ready_reason(&leader).is_none()
                 }
                 Some(leader) => statuses.iter().all(|status| is_ready_in_leader_status(&leader, status)),

@@ -1,6 +1,7 @@
 //! Tests the life of a log, step by step: merging of fields, flushing, recovery, loss and network splits.
 
 use std::fs;
+use std::time::Duration;
 
 use overlay_cluster::tables::ChangeId;
 use overlay_core::api::failure::Failure;
@@ -180,7 +181,7 @@ fn log_of_five_members_survives_two_failures() {
 #[test]
 fn unreachable_log_is_reported_until_a_copy_returns() {
     let mut cluster = LiveCluster::start(&["a", "b", "c", "d", "e", "f", "g"], 0);
-    cluster.write("d", &[("t,s=x v=1i", 0)]);
+    cluster.write("d", &[("t,s=x v=1i", 0), ("t,s=y v=1i", 0), ("t,s=z v=1i", 0)]);
     for host in ["a", "b", "c"] {
         cluster.sim.crash(host);
     }
@@ -189,42 +190,125 @@ fn unreachable_log_is_reported_until_a_copy_returns() {
     assert_eq!(failure.reason, Some(Reason::MissingPartitions), "{failure}");
     let partial = QuerySpec { allow_partial: true, ..sql(ROWS) };
     let gaps = cluster.call("d", async |client| collect_result(&client, partial).await.unwrap().footer.coverage.gaps);
-    assert_eq!(
-        (&*gaps[0].date, &*gaps[0].message),
-        ("latest", "the latest rows of table \"t\" are in a log on A, B, C")
-    );
+    assert!(gaps[0].date == "latest" && gaps[0].message.contains("on A or B or C"), "{gaps:?}");
     assert!(cluster.call("d", async |client| client.list_tables().await.unwrap().1).is_some());
-    assert_eq!(cluster.post("d", &[("t,s=y v=2i", 0)]).0, 503);
-    cluster.write("d", &[("other v=1", 0)]);
+    cluster.write("d", &[("t,s=y v=3i,w=3i", 0), ("t,s=z w=4i", 0)]);
 
     cluster.sim.bounce("b");
     cluster.advance(15);
-    cluster.write("d", &[("t,s=y v=3i", 0)]);
-    assert_eq!(cluster.query("b", ROWS).unwrap(), "x|1 y|3");
+    // The rows of the gap supply missing values, and revert no later write.
+    assert_eq!(cluster.query("b", "SELECT s, v, w FROM t").unwrap(), "x|1|null y|3|3 z|1|4");
+}
+
+/// Replaces the bytes of the only segment on a host by the result of `damage`, or deletes it if there is none.
+fn damage_segment(cluster: &LiveCluster, host: &str, damage: impl FnOnce(Vec<u8>) -> Option<Vec<u8>>) {
+    let segment = cluster.segments(host).remove(0);
+    match damage(fs::read(&segment).unwrap()) {
+        Some(bytes) => fs::write(segment, bytes).unwrap(),
+        None => fs::remove_file(segment).unwrap(),
+    }
+}
+
+fn flipped(mut bytes: Vec<u8>, position: usize) -> Option<Vec<u8>> {
+    *bytes.get_mut(position)? ^= 1;
+    Some(bytes)
 }
 
 #[test]
-fn damaged_copy_is_replaced_by_an_intact_one_or_else_reported() {
-    for hosts in [&["a", "b", "c"][..], &["a"]] {
-        let mut cluster = LiveCluster::start(hosts, 0);
+fn damaged_copy_is_replaced_by_an_intact_one() {
+    let mut cluster = LiveCluster::start(&["a", "b", "c"], 0);
+    cluster.write("a", &[("t,s=x v=1i", 0)]);
+    cluster.write("a", &[("t,s=y v=2i", 0)]);
+    damage_segment(&cluster, "a", |bytes| flipped(bytes, 100));
+    restart(&mut cluster, "a");
+    cluster.advance(15);
+    assert_eq!(cluster.query("a", ROWS).unwrap(), "x|1 y|2");
+}
+
+#[test]
+fn damage_to_the_only_copy_is_reported_and_writes_continue() {
+    type Damage = fn(Vec<u8>) -> Option<Vec<u8>>;
+    let cases: [(Damage, &str); 5] = [
+        (|bytes| flipped(bytes, 100), "y|2 z|3"),
+        (|bytes| flipped(bytes.clone(), bytes.len() - 1), "x|1 z|3"),
+        (|bytes| Some(bytes[..bytes.len() / 2].to_vec()), "x|1 z|3"),
+        (|_| Some(Vec::new()), "z|3"),
+        (|_| None, "z|3"),
+    ];
+    for (damage, expected) in cases {
+        let mut cluster = LiveCluster::start(&["a"], 0);
         cluster.write("a", &[("t,s=x v=1i", 0)]);
         cluster.write("a", &[("t,s=y v=2i", 0)]);
-        let segment = cluster.segments("a").remove(0);
-        let mut bytes = fs::read(&segment).unwrap();
-        bytes[100] ^= 1;
-        fs::write(segment, bytes).unwrap();
+        damage_segment(&cluster, "a", damage);
         restart(&mut cluster, "a");
-        cluster.advance(15);
-        if hosts.len() > 1 {
-            assert_eq!(cluster.query("a", ROWS).unwrap(), "x|1 y|2");
-            continue;
-        }
+        cluster.advance(5);
+        cluster.write("a", &[("t,s=z v=3i", 0)]);
         let failure = cluster.query("a", ROWS).unwrap_err();
         assert!(failure.message.contains("damaged") && failure.message.contains("--abandon-log"), "{failure}");
+        let failure = cluster.call("a", async |client| client.execute(sql("DELETE FROM t")).await.unwrap_err());
+        assert_eq!(failure.reason, Some(Reason::MissingPartitions), "{failure}");
+        assert_eq!(reported_gaps(&mut cluster), (1, 1));
+
         edit(&mut cluster, "a", TableEdit::AbandonLog { keep: None }).unwrap();
-        cluster.write("a", &[("t,s=z v=3i", 0)]);
-        assert_eq!(cluster.query("a", ROWS).unwrap(), "y|2 z|3");
+        assert_eq!(cluster.query("a", ROWS).unwrap(), expected);
+        assert_eq!(reported_gaps(&mut cluster), (0, 0));
     }
+}
+
+/// Counts the missing partitions in the metrics, from which health is derived, and the gaps in the status.
+fn reported_gaps(cluster: &mut LiveCluster) -> (u64, usize) {
+    cluster.call("a", async |client| {
+        let metrics = client.metrics(Duration::from_secs(5)).await.unwrap();
+        let status = client.status(Duration::from_secs(5)).await.unwrap();
+        let missing = metrics.tables.iter().map(|table| table.partitions_missing).sum();
+        (missing, status.partitions.iter().filter(|partition| partition.is_log_gap()).count())
+    })
+}
+
+#[test]
+fn longer_copy_is_added_when_its_node_returns() {
+    // A copy that is replaced by an earlier one as a whole looks intact.
+    for is_detectable in [true, false] {
+        let mut cluster = LiveCluster::start(&["a", "b", "c"], 0);
+        cluster.write("a", &[("t,s=x v=1i", 0)]);
+        let segment = cluster.segments("b").remove(0);
+        let synced = segment.with_file_name("_synced");
+        let earlier = [&segment, &synced].map(|path| fs::read(path).unwrap());
+        cluster.write("a", &[("t,s=y v=2i", 0)]);
+        cluster.write("a", &[("t,s=z v=3i", 0)]);
+        cluster.sim.crash("a");
+        fs::write(&segment, &earlier[0]).unwrap();
+        if !is_detectable {
+            fs::write(&synced, &earlier[1]).unwrap();
+        }
+        cluster.advance(15);
+        assert_eq!(cluster.query("b", ROWS).is_err(), is_detectable);
+        cluster.write("b", &[("t,s=y v=4i", 0)]);
+
+        cluster.sim.bounce("a");
+        cluster.advance(15);
+        assert_eq!(cluster.query("a", ROWS).unwrap(), "x|1 y|4 z|3");
+        assert!(!segment.exists() && cluster.segments("a").is_empty());
+    }
+}
+
+#[test]
+fn unacknowledged_record_does_not_restore_a_deleted_row() {
+    let mut cluster = LiveCluster::start(&["a", "b", "c"], 0);
+    cluster.write("a", &[("t,s=x v=1i", 0)]);
+    let segment = cluster.segments("b").remove(0);
+    let earlier = [segment.with_file_name("_synced"), segment].map(|path| (fs::read(&path).unwrap(), path));
+    // The Leader stops when only its own copy has this record, and the client repeats it.
+    cluster.write("a", &[("t,s=y v=2i", 0)]);
+    cluster.sim.crash("a");
+    earlier.iter().for_each(|(bytes, path)| fs::write(path, bytes).unwrap());
+    cluster.advance(15);
+    cluster.write("b", &[("t,s=y v=2i", 0)]);
+    cluster.call("b", async |client| client.execute(sql("DELETE FROM t WHERE s = 'y'")).await.map(drop).unwrap());
+
+    cluster.sim.bounce("a");
+    cluster.advance(15);
+    assert_eq!((cluster.query("a", ROWS).unwrap().as_str(), cluster.segments("a").len()), ("x|1", 0));
 }
 
 #[test]

@@ -113,6 +113,7 @@ impl TableEntry {
         let (_, removal) = self.latest_sides(sides, |changes| &changes.removal);
         let (_, log) = self.latest_sides(sides, |changes| &changes.log);
         self.last_changes = LastChanges { tags, retention, discard, removal, log };
+        self.inherit_closed_logs(sides);
         self.tags = tagged.iter().flat_map(|side| &side.tags).cloned().collect();
         // The longest period wins, because merging must not delete rows that a side meant to keep.
         let periods: Option<Vec<_>> = retained.iter().map(|side| side.retention).collect();

@@ -333,6 +333,7 @@ impl TableCatalog {
                     expiry: Default::default(),
                     last_changes: Default::default(),
                     log: None,
+                    closed_logs: Vec::new(),
                     history: History::from_versions(&versions),
                     version: versions.pop(),
                     receipts: Vec::new(),

@@ -9,6 +9,7 @@ use overlay_core::{Date, DateRange, NodeId, TableSchema, Team, observations};
 use serde::{Deserialize, Serialize};
 
 use super::ancestry::{LastChanges, SupersededPartition};
+use super::closed_log::ClosedLog;
 use super::history::{History, is_zero};
 use super::log::TableLog;
 use super::retention::{Expiry, Retention};
@@ -45,6 +46,8 @@ pub struct TableEntry {
     pub last_changes: LastChanges,
     /// The log with the rows that are not in the current version yet, if one is open.
     pub log: Option<TableLog>,
+    /// The last log that was closed, and the earlier ones whose copies are still needed. Oldest first.
+    pub closed_logs: Vec<ClosedLog>,
     /// The current version. `None` in a tombstone, which prevents older entries from restoring a removed table.
     pub version: Option<TableVersion>,
     pub history: History,
@@ -296,6 +299,7 @@ impl TableEntry {
         self.tags == other.tags
             && self.retention == other.retention
             && self.log == other.log
+            && self.gaps().eq(other.gaps())
             && self.view() == other.view()
             && self.version.is_none() == other.version.is_none()
             && have_same_content(self.current_partitions(), other.current_partitions())

@@ -51,13 +51,20 @@ impl TableCatalog {
 
     /// Returns the log of each table that has one, under the names of [`TableCatalog::tables`].
     pub fn logs(&self) -> Vec<(String, &TableLog)> {
+        self.logs_of_sides(|entry| entry.log.iter().collect())
+    }
+
+    /// Returns the logs that `select` finds in each table, or in each side of a conflict.
+    pub(super) fn logs_of_sides(&self, select: fn(&TableEntry) -> Vec<&TableLog>) -> Vec<(String, &TableLog)> {
         let mut logs = Vec::new();
-        for (name, entries) in self.iter().filter(|(_, entries)| entries.iter().any(|entry| entry.log.is_some())) {
+        for (name, entries) in self.iter().filter(|(_, entries)| entries.iter().any(|entry| !select(entry).is_empty()))
+        {
             if let Some(entry) = effective_entry(entries) {
-                logs.extend(entry.log.iter().map(|log| (name.to_owned(), log)));
-            } else {
-                let sides = side_names(entries.iter().map(Arc::as_ref)).into_iter().zip(entries);
-                logs.extend(sides.filter_map(|(side, entry)| Some((format!("{name}@{side}"), entry.log.as_ref()?))));
+                logs.extend(select(entry).into_iter().map(|log| (name.to_owned(), log)));
+                continue;
+            }
+            for (side, entry) in side_names(entries.iter().map(Arc::as_ref)).into_iter().zip(entries) {
+                logs.extend(select(entry).into_iter().map(|log| (format!("{name}@{side}"), log)));
             }
         }
         logs

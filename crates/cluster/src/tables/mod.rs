@@ -13,6 +13,7 @@
 //! - `declarations`: keeps a table consistent with the tables of its sites and flags.
 //! - [`objects`]: stores alerts and publications as entries.
 //! - [`log`]: records where the rows are that are not in a partition yet.
+//! - [`closed_log`]: records the copies of earlier logs that are unread, and the gaps that they leave.
 //! - [`retention`]: decides when rows expire.
 //! - [`compaction`]: decides which partitions are merged.
 //! - [`sources`]: recognises repeated files and uploads.
@@ -23,6 +24,7 @@
 
 pub mod ancestry;
 pub mod catalog;
+pub mod closed_log;
 pub mod compaction;
 mod declarations;
 pub mod entry;
@@ -39,6 +41,7 @@ pub mod writes;
 
 pub use ancestry::{LastChanges, SupersededPartition};
 pub use catalog::{CatalogSummary, Proposal, TableCatalog, side_names};
+pub use closed_log::{ClosedLog, LogPosition, describe_gap};
 pub use compaction::CompactionJob;
 pub use entry::{ChangeId, ChangeSummary, Origin, Receipt, TableEntry, TablePartition, TableVersion};
 pub use history::{Change, ChangeKind, History, Truncation, TruncationReason, VersionDelta};
@@ -49,6 +52,8 @@ pub use sources::{IdempotencyKey, KeyedUpload, Source};
 pub use version_vector::{Stamp, VersionVector, WriterId};
 pub use writes::{Author, PartitionWrite, TableError};
 
+#[cfg(test)]
+mod closed_log_tests;
 #[cfg(test)]
 mod history_tests;
 #[cfg(test)]

@@ -8,6 +8,7 @@ use overlay_core::{Date, NodeId, PartitionId, TableSchema, observations};
 use serde::{Deserialize, Serialize};
 
 use super::ancestry::{LastChanges, SupersededPartition};
+use super::closed_log::ClosedLog;
 use super::entry::{Origin, Receipt, TableEntry, TablePartition, TableVersion, have_same_content};
 use super::history::{Change, History, Truncation};
 use super::limits::{CHANGES_MAX, RETAINED_PARTITIONS_MAX};
@@ -43,6 +44,8 @@ pub struct EntryPatch {
     pub last_changes: Option<LastChanges>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub log: Option<TableLog>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub closed_logs: Vec<ClosedLog>,
     /// The sources that are either in the entry or in the base, but not in both. The next two sets are alike.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub toggled_sources: BTreeSet<Source>,
@@ -114,6 +117,7 @@ impl EntryPatch {
             last_changes: Some(entry.last_changes.clone())
                 .filter(|last| base.is_none_or(|base| base.last_changes != *last)),
             log: entry.log.clone(),
+            closed_logs: entry.closed_logs.clone(),
             toggled_sources: toggle(&entry.sources, base.map(|base| &base.sources)),
             toggled_uploads: toggle(&entry.uploads, base.map(|base| &base.uploads)),
             toggled_superseded: toggle(&entry.superseded, base.map(|base| &base.superseded)),
@@ -146,6 +150,7 @@ impl EntryPatch {
                 .cloned()
                 .unwrap_or_default(),
             log: self.log.clone(),
+            closed_logs: self.closed_logs.clone(),
             sources: toggle(&self.toggled_sources, base.map(|base| &base.sources)),
             uploads: toggle(&self.toggled_uploads, base.map(|base| &base.uploads)),
             superseded: toggle(&self.toggled_superseded, base.map(|base| &base.superseded)),
@@ -183,7 +188,8 @@ impl EntryPatch {
         // An upper bound for one stamp, receipt, tag or partition id.
         const ITEM_BYTES: usize = 128;
         let version_items: usize = self.versions.iter().map(|version| 1 + version.removed.len()).sum();
-        let log_items = self.log.as_ref().map_or(0, |log| 2 + log.nodes.len());
+        let logs = self.log.iter().chain(self.closed_logs.iter().map(|closed| &closed.log));
+        let log_items: usize = logs.map(|log| 2 + log.nodes.len()).sum();
         let written_partitions = self.versions.iter().flat_map(|version| &version.written);
         ITEM_BYTES * (6 + log_items + self.clock.len() + self.receipts.len() + self.tags.len() + version_items)
             + written_partitions.map(TablePartition::encoded_bytes).sum::<usize>()

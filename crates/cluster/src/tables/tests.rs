@@ -90,7 +90,7 @@ impl Replica {
         self.replace_catalog(next);
     }
 
-    fn sync(&mut self, other: &mut Replica) {
+    pub fn sync(&mut self, other: &mut Replica) {
         for _ in 0..2 {
             self.pull(other);
             other.pull(self);

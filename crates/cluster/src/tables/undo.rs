@@ -105,6 +105,7 @@ impl TableCatalog {
             partitions.sort_by_key(|partition| partition.metadata.id);
             // The log is empty, but flushing it would bring back the schema of its records.
             entry.log.take_if(|_| current.is_none_or(|current| current.schema != schema));
+            entry.record_edit();
             entry.version = Some(TableVersion { number, created_at: author.unix_ms, schema, partitions });
 
             entry.sources.retain(|source| !change.added_sources.contains(&source.digest));

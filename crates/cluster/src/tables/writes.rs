@@ -285,6 +285,11 @@ impl TableCatalog {
         if write.removes_data {
             entry.last_changes.removal = Some(entry.stamp.clone());
         }
+        if write.replace {
+            entry.closed_logs.clear();
+        } else if write.is_complete {
+            entry.record_edit();
+        }
         if !write.partitions.is_empty() {
             let source = |digest| Source { digest, counter: entry.stamp.counter, newest_unix_s: write.newest_unix_s };
             entry.sources.extend((&write.sources - &entry.source_digests()).into_iter().map(source));
@@ -480,9 +485,10 @@ impl TableCatalog {
         if self.get(new_name)?.is_some() {
             return Err(TableError::AlreadyExists(new_name.to_owned()));
         }
-        let TableEntry { tags, retention, expiry, sources, uploads, version, history, receipts, .. } =
+        let TableEntry { tags, retention, expiry, sources, uploads, closed_logs, version, history, receipts, .. } =
             self.successor(name, author);
-        let mut renamed = TableEntry { tags, retention, expiry, version, ..self.tombstone(new_name, author) };
+        let mut renamed =
+            TableEntry { tags, retention, expiry, closed_logs, version, ..self.tombstone(new_name, author) };
         // The existing stamps and counters belong to the history of the old name.
         for partition in renamed.version.iter_mut().flat_map(|version| &mut version.partitions) {
             partition.stamp = Some(renamed.stamp.clone());
@@ -601,6 +607,7 @@ impl TableCatalog {
             superseded: BTreeSet::new(),
             sources: BTreeSet::new(),
             log: None,
+            closed_logs: Vec::new(),
             version: None,
             history: self.latest(name).map(|latest| latest.history.clone()).unwrap_or_default(),
             receipts: Vec::new(),

@@ -14,6 +14,9 @@ use crate::{Link, NodeId, Role, Team};
 /// rejects this node because of its configuration.
 pub const CONFIGURATIONS_DIFFER: &str = "differ in";
 
+/// The date under which the rows of a log are listed as a missing partition.
+pub const LOG_GAP_DATE: &str = "latest";
+
 /// A node's view of itself and of the cluster.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct NodeStatus {
@@ -200,4 +203,11 @@ pub struct PartitionStatus {
     pub on_disk: Vec<NodeId>,
     /// The nodes that have quarantined a corrupt replica and not yet rebuilt it.
     pub quarantined: Vec<NodeId>,
+}
+
+impl PartitionStatus {
+    /// Returns whether this stands for the rows of a log that has no intact copy.
+    pub fn is_log_gap(&self) -> bool {
+        self.date == LOG_GAP_DATE
+    }
 }

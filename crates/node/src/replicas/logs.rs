@@ -1,7 +1,7 @@
 //! Writes and reads the copies of logs, over the links of the overlay network.
 //!
-//! A record is acknowledged only when every copy has synced it. Any one copy therefore suffices for recovery, and
-//! sealing it ends the earlier Leader's writes. Copies never diverge, because a log is closed after its first failure.
+//! A record is acknowledged only when every copy has synced it. Any intact copy therefore suffices for recovery, and
+//! sealing one ends the earlier Leader's writes. Copies never diverge, because a log is closed after its first failure.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use arrow::array::RecordBatch;
 use bytes::Bytes;
 use futures::future::join_all;
 use overlay_cluster::routing::path::{Path, shortest};
-use overlay_cluster::tables::TableLog;
+use overlay_cluster::tables::{ClosedLog, LogPosition, TableLog};
 use overlay_core::NodeId;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
@@ -39,12 +39,27 @@ pub struct LogReplicas {
     pub threads: Threads,
 }
 
-/// The unflushed content of one copy.
+/// The unflushed content of some copies of a log.
 #[derive(Default)]
 pub struct LogContent {
-    /// The batches and the size in bytes of each segment, by its number.
-    pub segments: BTreeMap<u64, (Vec<RecordBatch>, usize)>,
-    is_damaged: bool,
+    /// The rows of each record, and the position at which it ends. Damaged copies may contribute the same rows twice.
+    pub records: Vec<(LogPosition, RecordBatch)>,
+    /// The end of the records, if one of the copies is intact.
+    pub end: Option<LogPosition>,
+    /// The nodes that have responded, even if their copy is damaged or missing.
+    pub nodes: Vec<NodeId>,
+}
+
+impl LogContent {
+    /// Returns the state of `log` once it is closed with these records.
+    pub fn closing(&self, log: &TableLog) -> ClosedLog {
+        ClosedLog::unread(log).after_reading(&self.nodes, self.end)
+    }
+
+    /// Returns the position at which the last record ends.
+    pub fn last_position(&self) -> Option<LogPosition> {
+        self.records.iter().map(|(end, _)| *end).max()
+    }
 }
 
 impl LogReplicas {
@@ -64,38 +79,40 @@ impl LogReplicas {
         join_all(calls).await.into_iter().try_for_each(|outcome| outcome.map(drop))
     }
 
-    /// Seals a log and returns its unflushed records. With `accepts_loss`, returns whatever can be read.
-    ///
-    /// # Errors
-    /// `NOT_HELD` if no reachable node has an intact copy.
-    pub(crate) async fn read(&self, table: &str, log: &TableLog, accepts_loss: bool) -> Result<LogContent, Failure> {
-        let mut longest: Option<LogContent> = None;
-        let mut causes = Vec::new();
-        // The longest copy is used, because a disk that was restored from a backup has only a prefix.
-        let rank = |content: &LogContent| {
-            (!content.is_damaged, content.segments.values().map(|(batches, _)| batches.len()).sum::<usize>())
-        };
+    /// Seals the copies of a log that can be reached. Returns the unflushed records of the longest intact one, and
+    /// those of damaged ones that go beyond it.
+    pub(crate) async fn read(&self, table: &str, log: &TableLog) -> LogContent {
+        let mut content = LogContent::default();
+        let mut salvaged = Vec::new();
         for node in &log.nodes {
-            match self.read_copy(node, log).await {
-                Ok(content) if content.is_damaged && !accepts_loss => {
-                    causes.push(format!("the copy on {node} is damaged"))
+            let copy = match self.read_copy(node, log).await {
+                Ok(copy) => copy,
+                Err(error) => {
+                    tracing::info!(table, %node, %error, "cannot read a copy of the log");
+                    continue;
                 }
-                Ok(content) => longest = longest.into_iter().chain([content]).max_by_key(rank),
-                Err(failure) => causes.push(failure.message),
+            };
+            content.nodes.push(node.clone());
+            if copy.end.is_none() {
+                tracing::warn!(table, %node, records = copy.records.len(), "a copy of the log is damaged or missing");
+                salvaged.extend(copy.records);
+            } else if copy.end > content.end {
+                // A directory that was restored from a backup looks intact, but has only a prefix.
+                content.records = copy.records;
+                content.end = copy.end;
             }
         }
-        longest.or_else(|| accepts_loss.then(LogContent::default)).ok_or_else(|| {
-            let message = format!(
-                "cannot read the log with the latest rows of table {table:?}: {}; start one of its nodes, or give up the \
-                 rows that cannot be read with `overlay table resolve {table} --abandon-log`",
-                causes.join(", and ")
-            );
-            self.node.fail(Reason::NotReplicated, message)
-        })
+        salvaged.retain(|(end, _)| Some(*end) > content.end);
+        content.records.extend(salvaged);
+        if content.end.is_some() {
+            content.end = content.end.max(content.last_position());
+        }
+        content
     }
 
     async fn read_copy(&self, node: &NodeId, log: &TableLog) -> Result<LogContent, Failure> {
         let mut content = LogContent::default();
+        let mut is_damaged = false;
         let mut is_torn = false;
         let mut ends = BTreeMap::new();
         let sealed = self.call(node, log.id, 0, LogOperation::Seal).await?;
@@ -110,18 +127,25 @@ impl LogReplicas {
                 }
                 bytes.extend_from_slice(&fragment.data);
             }
-            let length = bytes.len();
             let records = self.threads.run_blocking(move || decode_records(&bytes)).await;
             let records = records.map_err(|error| self.node.fail(Reason::Panic, error.to_string()))?;
             // Only the last segment can be torn.
-            content.is_damaged |= records.is_damaged || is_torn || number != expected;
+            is_damaged |= records.is_damaged || is_torn || number != expected;
             is_torn = records.is_torn;
             ends.extend(records.ends.last().map(|end| (number, *end)));
-            content.segments.insert(number, (records.batches, length));
+            content.records.extend(records.ends.into_iter().map(|end| (number, end)).zip(records.batches));
         }
         let synced = SyncedLengths::decode(&sealed.data);
-        content.is_damaged |= !synced.is_some_and(|synced| synced.are_reached(log.first_segment, &ends));
+        if !is_damaged && synced.is_some_and(|synced| synced.are_reached(log.first_segment, &ends)) {
+            content.end = Some(content.last_position().unwrap_or((log.first_segment, 0)));
+        }
         Ok(content)
+    }
+
+    /// Returns whether a call to `node` may succeed.
+    pub(crate) fn can_reach(&self, node: &NodeId) -> bool {
+        node == self.node.me()
+            || self.node.membership.with_announcements(|announcements| announcements.is_reachable(node))
     }
 
     async fn call(&self, node: &NodeId, log: u64, segment: u64, operation: LogOperation) -> Result<LogReply, Failure> {
@@ -156,6 +180,8 @@ impl LogReplicas {
                 (LogOperation::Read { offset }, Some(copy)) => {
                     reply.data = copy.read(segment, offset, FRAGMENT_BYTES)?.into()
                 }
+                // Without synced lengths, the copy counts as damaged.
+                (LogOperation::Seal, None) => {}
                 (_, None) => return Ok(None),
             }
             Ok(Some(reply))
@@ -211,11 +237,14 @@ impl LogReplicas {
     /// Deletes the segments whose rows are in partitions. `unlisted_since` belongs to this method.
     pub(crate) async fn delete_flushed(&self, unlisted_since: &mut BTreeMap<u64, Instant>) {
         let membership = &self.node.membership;
-        let copies = self.store.copies();
+        let mut copies = self.store.copies();
         let catalog = membership.catalog().current();
         // After a restart, an unsaved catalog would need the segments again.
         if copies.is_empty() || membership.catalog().lacking_members().contains(self.node.me()) {
             return;
+        }
+        for id in catalog.closed_logs_on(self.node.me()) {
+            copies.remove(&id);
         }
         let listed: BTreeSet<u64> = catalog.logs().iter().map(|(_, log)| log.id).collect();
         unlisted_since.retain(|id, _| copies.contains_key(id) && !listed.contains(id));

@@ -10,7 +10,7 @@ use overlay_cluster::routing::announcements::NodeState;
 use overlay_cluster::routing::{MemberRole, Topology};
 use overlay_core::NodeId;
 use overlay_core::api::metrics::{FlowMetrics, Metrics, PeerMetrics};
-use overlay_core::api::status::{MemberStatus, NodeStatus, PartitionStatus};
+use overlay_core::api::status::{LOG_GAP_DATE, MemberStatus, NodeStatus, PartitionStatus};
 use overlay_core::lengths::to_u32;
 use overlay_host::os;
 use overlay_membership::catalog_snapshot::CatalogSnapshot;
@@ -23,6 +23,7 @@ use super::table_health::TableHealth;
 use crate::configured::local_datasets::HostData;
 use crate::query::runner::QueryRunner;
 use crate::write::live::LiveTables;
+use crate::write::live::tail::log_partition;
 
 /// The sources of a node's status and metrics.
 #[derive(Clone)]
@@ -82,11 +83,24 @@ impl StatusView {
         topology.members.iter().map(|(id, member)| self.member_status(id, member, &topology, &catalog)).collect()
     }
 
-    /// Returns the status of every partition.
+    /// Returns the status of every partition. A gap in a log is listed as one that has no replica.
     pub fn partitions(&self) -> Vec<PartitionStatus> {
         let membership = &self.runner.node.membership;
         let catalog = membership.catalog().snapshot();
         let placement = membership.placement().current();
+        let gaps = catalog.gaps().iter().map(|(table_id, log)| PartitionStatus {
+            table: catalog.table_name(*table_id).to_owned(),
+            date: LOG_GAP_DATE.to_owned(),
+            partition: log_partition(*table_id, log).to_string(),
+            team: None,
+            rows: None,
+            csv_bytes: 0,
+            replica_nodes: Vec::new(),
+            last_replica_nodes: log.nodes.clone(),
+            target_nodes: Vec::new(),
+            on_disk: Vec::new(),
+            quarantined: Vec::new(),
+        });
         // A partition that several versions or tables share is stored, and listed, once.
         let mut listed_ids = BTreeSet::new();
         catalog
@@ -124,6 +138,7 @@ impl StatusView {
                     target_nodes: placed.cloned().unwrap_or_default(),
                 }
             })
+            .chain(gaps)
             .collect()
     }
 

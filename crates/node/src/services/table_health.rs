@@ -76,6 +76,8 @@ fn count(
             let jobs = imported.compaction_jobs(&table.name, &teams);
             metrics.compaction_debt = jobs.iter().map(|job| job.inputs.len() as u64).sum();
         }
+        let gaps = catalog.gaps().iter().filter(|(table_id, _)| catalog.table_name(*table_id) == metrics.table);
+        metrics.partitions_missing = gaps.count() as u64;
         let mut newest_s = None;
         for (id, entry) in &table_partitions.partitions {
             let first = replicas.partition_point(|replica| *replica < id);

@@ -19,7 +19,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use overlay_cluster::tables::{
-    Author, ChangeId, ChangeKind, ChangeSummary, Proposal, TableCatalog, TableLog, TableVersion,
+    Author, ChangeId, ChangeKind, ChangeSummary, Proposal, TableCatalog, TableLog, TableVersion, describe_gap,
 };
 use overlay_core::PartitionId;
 use overlay_core::api::failure::Failure;
@@ -166,10 +166,15 @@ impl<'a> Plan<'a> {
 
     /// Makes the change also advance the table's log, or close it with `None`.
     pub fn leaving_log(self, log: Option<TableLog>) -> Plan<'a> {
+        self.amended(move |proposal, _| proposal.set_log(log.clone()))
+    }
+
+    /// Has `amend` change the proposal, given the catalog that it is made for.
+    pub fn amended(self, amend: impl Fn(&mut Proposal, &TableCatalog) + Send + Sync + 'a) -> Plan<'a> {
         let Plan { propose, partitions, deletion_reason } = self;
         let propose = move |catalog: &TableCatalog, author: &Author| {
             let mut proposal = propose(catalog, author)?;
-            proposal.set_log(log.clone());
+            amend(&mut proposal, catalog);
             Ok(proposal)
         };
         Plan { propose: Box::new(propose), partitions, deletion_reason }
@@ -213,6 +218,12 @@ impl<'a> Transaction<'a> {
     pub fn version(&self) -> Result<Option<&TableVersion>, Failure> {
         let entry = self.catalog.get(self.table()).map_err(|error| self.writer.rejection_failure(&error))?;
         Ok(entry.and_then(|entry| entry.current()))
+    }
+
+    /// Fails if the table may lack rows, which a change that removes or edits rows would have to see.
+    pub fn check_no_gap(&self) -> Result<(), Failure> {
+        let Some(log) = self.catalog.entry(self.table()).and_then(|entry| entry.gaps().next()) else { return Ok(()) };
+        Err(self.writer.node.fail(Reason::MissingPartitions, describe_gap(self.table(), &log.nodes)))
     }
 
     /// Replicates the partitions of `plan`, commits it, and returns once that may be acknowledged.

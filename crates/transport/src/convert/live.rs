@@ -1,21 +1,23 @@
 //! Wire representation of small writes, and of the calls that replicate their logs.
 
-use overlay_cluster::tables::TableLog;
+use overlay_cluster::tables::{ClosedLog, TableLog};
 use overlay_core::api::failure::Failure;
 
-use super::{Wire, message, representation};
+use super::{Wire, message, representation, required};
 use crate::grpc_status::malformed;
 use crate::services::{ForwardedRows, LogCall, LogOperation, LogReply, RejectedRows, RowOutcome};
 use crate::wire;
 use crate::wire::log_call::Operation;
 
 message! { TableLog as wire::TableLog { id, opened_by, nodes, first_segment } }
+message! { ClosedLog as wire::ClosedLog { log, offset, is_gap, has_later_edits } }
 message! { LogCall as wire::LogCall { path, log, segment, operation } }
 message! { LogReply as wire::LogReply { segments, data } }
 message! { ForwardedRows as wire::ForwardedRows { path, table, record, upload_schema, token_hash, billed_team, term } }
 message! { RowOutcome as wire::RowOutcome { is_declined, rejected } }
 message! { RejectedRows as wire::RejectedRows { rows, reason } }
 
+required!(TableLog as wire::TableLog, "a closed log has no description");
 representation!(
     LogOperation as Option<Operation>,
     |operation| Some(match operation {

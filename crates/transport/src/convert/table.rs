@@ -33,6 +33,7 @@ message! {
     EntryPatch as wire::TableEntry {
         name, base, stamp, clock, changed_by, changed_at: changed_at_ms, tags, origin, toggled_sources, versions, receipts,
         retention: retention_hours, expiry, last_changes, toggled_uploads, toggled_superseded, log, history,
+        closed_logs,
     }
 }
 message! { HistoryPatch as wire::TableHistory { dropped, changes, removed_from_base, truncation } }

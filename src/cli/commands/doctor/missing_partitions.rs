@@ -33,7 +33,20 @@ pub fn check(config: &Config, probes: &[Probe], config_flag: &str) -> Vec<Findin
     // The Leader keeps listing the replicas of an unreachable or stopped node for a few seconds.
     let is_alive = |node: &NodeId| status.can_reach(node) && !is_gone(probes, node);
     let is_missing = |partition: &&PartitionStatus| !partition.replica_nodes.iter().any(is_alive);
-    let missing: Vec<&PartitionStatus> = status.partitions.iter().filter(is_missing).collect();
+    let (gaps, missing): (Vec<&PartitionStatus>, Vec<&PartitionStatus>) =
+        status.partitions.iter().filter(is_missing).partition(|partition| partition.is_log_gap());
+    for PartitionStatus { table, last_replica_nodes, .. } in &gaps {
+        let nodes = overlay_core::ids::join_ids(last_replica_nodes, " ");
+        findings.push(Finding::problem(
+            format!(
+                "{table} may lack rows: one of its logs has no intact copy on a live node; it was stored on {nodes}"
+            ),
+            format!(
+                "start a node with an intact copy, or give up the rows with \
+                 `overlay{config_flag} table resolve {table} --abandon-log`"
+            ),
+        ));
+}
     let repair = format!("`overlay{config_flag} restore BACKUP --repair`");
     let corrupt = status.partitions.iter().filter(|partition| has_only_corrupt_files(partition));
     let corrupt: Vec<String> = corrupt.map(|partition| format!("{}/{}", partition.table, partition.date)).collect();
@@ -64,7 +77,7 @@ pub fn check(config: &Config, probes: &[Probe], config_flag: &str) -> Vec<Findin
             log::LOG_DIR
         );
         findings.push(Finding::problem(message, hint));
-    } else if !status.partitions.is_empty() && corrupt.is_empty() {
+    } else if gaps.is_empty() && !status.partitions.is_empty() && corrupt.is_empty() {
         let rows: u64 = status.partitions.iter().filter_map(|partition| partition.rows).sum();
         let message = format!(
             "{leader} lists {} with {}; all are available",

@@ -98,7 +98,7 @@ pub fn run(global: &GlobalArgs, command: TableCommand) -> Result<Exit, CliError>
                 edit(&client, &name, TableEdit::Tag { added, removed }, "untagged").await
             }
             TableCommand::Resolve { name, keep, abandon_log: true, .. } => {
-                edit(&client, &name, TableEdit::AbandonLog { keep }, "has no log any more").await
+                edit(&client, &name, TableEdit::AbandonLog { keep }, "no longer waits for the rows of its logs").await
             }
             TableCommand::Resolve { name, keep, replace, .. } => {
                 edit(&client, &name, TableEdit::Resolve { keep, replace }, "resolved").await

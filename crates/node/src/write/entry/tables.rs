@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use overlay_cluster::tables::objects::is_object_name;
-use overlay_cluster::tables::{ChangeId, ChangeKind, Origin, TableCatalog, TableEntry};
+use overlay_cluster::tables::{ChangeId, ChangeKind, Origin, TableCatalog, TableEntry, describe_gap};
 use overlay_cluster::tokens::AccessRole;
 use overlay_config::DatasetConfig;
 use overlay_core::api::failure::Failure;
@@ -184,6 +184,10 @@ impl TableApi {
             let message = format!("the latest rows of table {name:?} are not in its partitions yet: {cause}");
             outcome = Err(self.writer.node.fail(Reason::NotReplicated, message));
         }
+        let catalog = self.writer.node.membership.catalog().current();
+        if let Some((name, log)) = catalog.gaps().into_iter().find(|(name, _)| caller.may_use(name)) {
+            return Err(self.writer.node.fail(Reason::NotReplicated, describe_gap(&name, &log.nodes)));
+        }
         outcome
     }
 
@@ -287,7 +291,8 @@ impl TableApi {
         Ok(match edit {
             TableEdit::Remove => {
                 let has_log = transaction.catalog().latest(name).is_some_and(|entry| entry.log.is_some());
-                let kind = if has_log && !is_flushed { ChangeKind::DropWithoutLog } else { ChangeKind::Drop };
+                let lacks_rows = has_log && !is_flushed || transaction.check_no_gap().is_err();
+ let kind = if lacks_rows { ChangeKind::DropWithoutLog } else { ChangeKind::Drop };
                 let is_for_space = is_removal_for_space(&self.writer, transaction.catalog(), name);
                 let plan = Plan::new(move |catalog, author| {
                     let mut author = author.clone().doing(kind);
@@ -298,7 +303,8 @@ impl TableApi {
             }
             TableEdit::Undo(version) => {
                 check_undo(caller, name, transaction.catalog().latest(name))?;
-                undo::plan(transaction, *version, caller).await?
+transaction.check_no_gap()?;
+undo::plan(transaction, *version, caller).await?
             }
             TableEdit::Purge => Plan::new(move |catalog, author| catalog.purge(name, author)),
             TableEdit::Rename(to) => Plan::new(move |catalog, author| {

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use arrow::array::RecordBatch;
 use arrow::buffer::BooleanBuffer;
 use overlay_cluster::routing::KnownPartition;
-use overlay_cluster::tables::{ChangeKind, PartitionWrite, Stamp, TableLog, TablePartition, TableVersion};
+use overlay_cluster::tables::{ChangeKind, ClosedLog, PartitionWrite, Stamp, TableLog, TablePartition, TableVersion};
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
 use overlay_core::plural::plural;
@@ -21,6 +21,7 @@ use overlay_transport::services::TableWrite;
 
 use super::cell_count;
 use super::classify::{check_teams, merge_fields, optional_fields};
+use super::returned_rows::merge_with_stored;
 use super::tail::{Segment, arrival_ms};
 use super::widening::WiderColumns;
 use crate::write::adoption::Target;
@@ -40,7 +41,8 @@ pub struct Flush {
     pub log: TableLog,
     /// The log's first segments.
     pub segments: Vec<Segment>,
-    pub closes_log: bool,
+    /// The state in which the log is closed, or `None` if it stays open.
+    pub closed: Option<ClosedLog>,
     pub billed_team: Option<Team>,
 }
 
@@ -118,7 +120,7 @@ pub async fn open_log(writer: &TableWriter, name: &str, id: u64, base: &Stamp) -
 
 /// Adds the rows of some segments to the table's partitions, and advances or closes its log in the same change.
 pub async fn flush(writer: Arc<TableWriter>, flush: Flush) -> Result<(), Failure> {
-    let Flush { table, schema, log, segments, closes_log, billed_team } = flush;
+    let Flush { table, schema, log, segments, closed, billed_team } = flush;
     let mut ranges: BTreeMap<i64, Vec<RecordBatch>> = BTreeMap::new();
     for (start, batches) in segments.iter().flat_map(Segment::time_ranges) {
         ranges.entry(start).or_default().extend(batches);
@@ -135,10 +137,15 @@ pub async fn flush(writer: Arc<TableWriter>, flush: Flush) -> Result<(), Failure
     }
     let request = row_request(&transaction, &schema, &partitions, billed_team);
     let first_segment = segments.last().map_or(log.first_segment, |last| last.number + 1);
-    let next_log = (!closes_log).then_some(TableLog { first_segment, ..log });
+    let next_log = closed.is_none().then_some(TableLog { first_segment, ..log });
     let commit = async {
         let plan = upsert::plan(&transaction, &request, &Principal::Operator, Keys::New).await?;
-        transaction.commit(plan.leaving_log(next_log)).await
+        let plan = plan.leaving_log(next_log).amended(move |proposal, _| {
+            if let Some(closed) = &closed {
+                proposal.add_closed_log(closed.clone());
+            }
+        });
+        transaction.commit(plan).await
     };
     // The writers that wait for this flush are not at fault, and must not discard their rows.
     commit.await.map(drop).map_err(|failure| match failure.reason {
@@ -171,6 +178,32 @@ pub async fn upsert_points(
     let request = TableWrite { unstated_columns, ..row_request(&transaction, schema, &partitions, billed_team) };
     let plan = upsert::plan(&transaction, &request, &Principal::Operator, Keys::MayExist).await?;
     transaction.commit(plan).await.map(drop)
+}
+
+/// Adds the `records` that further copies of a closed log had, and changes its state from `closed` to `next`. With any
+/// records, the table's log must be `own_log` and empty, if it has one.
+pub async fn add_returned_rows(
+    writer: &TableWriter,
+    name: &str,
+    closed: &ClosedLog,
+    next: &ClosedLog,
+    records: Vec<RecordBatch>,
+    own_log: Option<u64>,
+) -> Result<(), Failure> {
+    let transaction = begin(writer, live_change(writer, name, Target::Entry)?).await?;
+    let entry = transaction.catalog().entry(name).filter(|entry| entry.closed_logs.contains(closed));
+    let version = entry.and_then(|entry| entry.current()).ok_or_else(|| changed_meanwhile(name))?;
+    if records.is_empty() {
+        let plan = Plan::new(|catalog, author| catalog.update_closed_log(name, next, author));
+        return transaction.commit(plan).await.map(drop);
+    }
+    check_no_other_log(transaction.catalog(), name, own_log)?;
+    let ranges = merge_with_stored(writer, version, records).await?.into_iter().map(|rows| vec![rows]);
+    let workspace = Workspace::new(writer);
+    let partitions = workspace.store_rows(&version.schema, ranges, None).await?;
+    let request = row_request(&transaction, &version.schema, &partitions, None);
+    let plan = upsert::plan(&transaction, &request, &Principal::Operator, Keys::MayExist).await?;
+    transaction.commit(plan.amended(|proposal, _| proposal.update_closed_log(next))).await.map(drop)
 }
 
 /// Returns which of `points` would change a stored value in one of `columns`, as opposed to adding one.

@@ -8,6 +8,7 @@
 //! - `targets` finds the column of each tag and field, and `widening` the types that their values need.
 //! - `key_index` recognises the keys that a table does not have yet.
 //! - `tail` holds the logged rows in memory, and adds them to the snapshots of queries.
+//! - `returned_rows` merges the rows of a copy that was unreachable when its log was closed.
 //! - `commits` makes the changes of the catalog.
 //!
 //! Invariant: every key of a table is in one partition or in one run of its tail, so queries never merge rows.
@@ -16,6 +17,7 @@ mod classify;
 mod commits;
 mod key_index;
 mod points;
+mod returned_rows;
 mod table_task;
 pub(crate) mod tail;
 mod targets;
@@ -31,6 +33,7 @@ use arrow::datatypes::DataType;
 use arrow::error::ArrowError;
 use overlay_cluster::consensus::Attempt;
 use overlay_cluster::routing::path::Path;
+use overlay_cluster::tables::TableEntry;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::{FailureKind, Reason};
 use overlay_core::lengths::to_u32;
@@ -235,7 +238,7 @@ impl LiveTables {
                 if membership.is_leader() && membership.is_synchronized() {
                     let catalog = membership.catalog().current();
                     let with_log =
-                        catalog.iter().filter(|(_, entries)| entries.iter().any(|entry| entry.log.is_some()));
+                        catalog.iter().filter(|(_, entries)| entries.iter().any(|entry| self.has_log_to_serve(entry)));
                     with_log.for_each(|(name, _)| self.writer.queues.start(name));
                 }
                 self.writer.logs.delete_flushed(&mut unlisted_since).await;
@@ -246,6 +249,12 @@ impl LiveTables {
             never = serve => never,
             never = maintain => never,
         }
+    }
+
+    /// Returns whether a table has an open log, or a closed one with a copy that can be read now.
+    fn has_log_to_serve(&self, entry: &TableEntry) -> bool {
+        let mut unread = entry.closed_logs.iter().flat_map(|closed| &closed.log.nodes);
+        entry.log.is_some() || unread.any(|node| self.writer.logs.can_reach(node))
     }
 
     fn column_count(&self, table: &str) -> usize {

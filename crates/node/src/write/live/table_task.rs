@@ -5,18 +5,19 @@
 //!
 //! The task never repeats a step. After a failure it closes the log, and the write is repeated from its beginning.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use arrow::array::RecordBatch;
 use overlay_cluster::consensus::Attempt;
-use overlay_cluster::tables::{Retention, TableCatalog, TableLog, TableVersion};
+use overlay_cluster::tables::{ClosedLog, Retention, TableCatalog, TableLog, TableVersion, describe_gap};
 use overlay_cluster::tokens::AccessRole;
 use overlay_columnar::ordered;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::{FailureKind, Reason};
 use overlay_core::lengths::to_u32;
-use overlay_core::{TableSchema, Team};
+use overlay_core::{NodeId, TableSchema, Team};
 use overlay_membership::context::CONFIRMATION_TIMEOUT;
 use overlay_runtime::periodic;
 use overlay_storage::log::encode_record;
@@ -79,6 +80,11 @@ pub struct TableTask {
     /// The failure of the last recovery, which stands until `next_recovery_at`.
     recovery_failure: Option<Failure>,
     next_recovery_at: Instant,
+    /// The damaged copies of gaps, by log and node. They are read again once their node has been away.
+    damaged_copies: BTreeSet<(u64, NodeId)>,
+    /// When closed logs are read again after a failure, and the delay after the next one.
+    next_reading_at: Instant,
+    reading_delay: Duration,
     /// The table's keys and when they were indexed. Without an open log, other Leaders may add keys, so it is dropped.
     index: Option<(KeyIndex, Instant)>,
     /// Has at most one task.
@@ -103,11 +109,25 @@ struct OpenLog {
     /// The segment that takes the next record, or `None` if the log can only be closed.
     current: Option<u64>,
     last_write_at: Instant,
+    /// What was read of its copies, if another task has written it.
+    recovered: Option<ClosedLog>,
 }
 
 impl OpenLog {
     fn current_segment(&self) -> Option<&Segment> {
         self.segments.last().filter(|last| Some(last.number) == self.current)
+    }
+
+    /// Returns its state once all its segments are flushed.
+    fn closed(&self) -> ClosedLog {
+        // The writer has every acknowledged record, so it needs none of the copies.
+        let mut closed = self.recovered.clone().unwrap_or_else(|| {
+            let end = self.segments.last().map_or((0, 0), |last| (last.number, last.bytes as u64));
+            ClosedLog::unread(&self.entry).after_reading(&self.entry.nodes, Some(end))
+        });
+        // An earlier Leader may have flushed some of it since the recovery.
+        closed.advance((self.entry.first_segment, 0));
+        closed
     }
 }
 
@@ -122,6 +142,9 @@ impl TableTask {
             side_logs: Vec::new(),
             recovery_failure: None,
             next_recovery_at: Instant::now(),
+            damaged_copies: BTreeSet::new(),
+            next_reading_at: Instant::now(),
+            reading_delay: CHECK_INTERVAL,
             index: None,
             background_flush: JoinSet::new(),
             next_flush_at: Instant::now(),
@@ -167,7 +190,9 @@ impl TableTask {
             }
             if self.log.is_none() {
                 self.index = None;
-                let is_needed = next.is_some() || !self.side_logs.is_empty() || Instant::now() < self.next_recovery_at;
+                let is_waiting = Instant::now() < self.next_recovery_at.max(self.next_reading_at);
+                let has_logs = !self.side_logs.is_empty() || !self.damaged_copies.is_empty();
+                let is_needed = next.is_some() || has_logs || is_waiting;
                 if !is_needed && self.writer.queues.remove_if_empty(&self.queue) {
                     return;
                 }
@@ -466,8 +491,14 @@ impl TableTask {
             self.tails.publish(id, Vec::new());
             let entry = commits::open_log(&writer, &name, id, &entry.stamp).await;
             let entry = entry.inspect_err(|_| self.tails.remove(id))?;
-            self.log =
-                Some(OpenLog { entry, schema, segments: Vec::new(), current: Some(0), last_write_at: Instant::now() });
+            self.log = Some(OpenLog {
+                entry,
+                schema,
+                segments: Vec::new(),
+                current: Some(0),
+                last_write_at: Instant::now(),
+                recovered: None,
+            });
         }
         self.append(rows, record).await?;
         Ok(decisions)
@@ -570,6 +601,7 @@ impl TableTask {
     /// Drops the rows that the catalog has, and recovers the logs that this task does not know.
     async fn follow_catalog(&mut self) -> Result<(), Failure> {
         self.drop_flushed();
+        self.drop_incomplete();
         let catalog = self.catalog();
         let is_conflict = catalog.is_in_conflict(&self.queue.table);
         for entry in catalog.entries(&self.queue.table) {
@@ -582,32 +614,49 @@ impl TableTask {
             if let Some(failure) = self.recovery_failure.clone().filter(|_| started < self.next_recovery_at) {
                 return Err(failure);
             }
-            let segments = self.recover(log, &version.schema).await.inspect_err(|failure| {
+            let (segments, closed) = self.recover(log, &version.schema).await.inspect_err(|failure| {
                 self.recovery_failure = Some(failure.clone());
                 self.next_recovery_at = Instant::now() + RECOVERY_DELAY_MAX.min(10 * started.elapsed());
             })?;
+            if closed.is_gap {
+                self.tails.mark_gap(log.id);
+            }
             self.tails.publish(log.id, segments.clone());
             if is_conflict || self.log.is_some() {
                 self.side_logs.push(log.id);
             } else {
                 let schema = version.schema.clone();
-                self.log =
-                    Some(OpenLog { entry: log.clone(), schema, segments, current: None, last_write_at: started });
+                self.log = Some(OpenLog {
+                    entry: log.clone(),
+                    schema,
+                    segments,
+                    current: None,
+                    last_write_at: started,
+                    recovered: Some(closed),
+                });
             }
             self.drop_flushed();
         }
         Ok(())
     }
 
-    /// Seals a log, and reads its unflushed rows.
-    async fn recover(&self, log: &TableLog, schema: &TableSchema) -> Result<Vec<Segment>, Failure> {
+    /// Seals a log, and reads its unflushed rows. Also returns the state in which it can be closed.
+    async fn recover(&mut self, log: &TableLog, schema: &TableSchema) -> Result<(Vec<Segment>, ClosedLog), Failure> {
         let name = &self.queue.table;
+        let content = self.writer.logs.read(name, log).await;
+        let closed = content.closing(log);
+        let mut by_segment: BTreeMap<u64, (Vec<RecordBatch>, u64)> = BTreeMap::new();
+        for ((number, end), rows) in content.records {
+            let (batches, bytes) = by_segment.entry(number).or_default();
+            batches.push(rows);
+            *bytes = end.max(*bytes);
+        }
         let mut segments = Vec::new();
-        for (number, (batches, bytes)) in self.writer.logs.read(name, log, false).await?.segments {
+        for (number, (batches, bytes)) in by_segment {
             let tails = Arc::clone(&self.tails);
             let schema = schema.clone();
             let mut segment = Segment::new(number);
-            segment.bytes = bytes;
+            segment.bytes = bytes as usize;
             let add = move || {
                 tails.add_rows(&mut segment, &schema, &sort_rows(&schema, &batches)?)?;
                 // The log does not record when its rows arrived.
@@ -617,7 +666,83 @@ impl TableTask {
             segments.push(self.writer.run_job(None, JobSize::Large, add).await?);
         }
         tracing::info!(table = name, rows = segments.iter().map(Segment::rows).sum::<usize>(), "recovered the log");
-        Ok(segments)
+        if closed.is_gap {
+            tracing::warn!("{}", describe_gap(name, &log.nodes));
+            self.damaged_copies.extend(content.nodes.into_iter().map(|node| (log.id, node)));
+        }
+        Ok((segments, closed))
+    }
+
+    /// Reads the copies of closed logs that have become reachable.
+    async fn read_closed_logs(&mut self) {
+        let writer = Arc::clone(&self.writer);
+        let membership = &writer.node.membership;
+        let catalog = self.catalog();
+        let Some(entry) = catalog.entry(&self.queue.table).filter(|_| membership.is_leader()) else {
+            return self.damaged_copies.clear();
+        };
+        self.damaged_copies.retain(|(id, node)| {
+            entry.log.iter().chain(entry.gaps()).any(|log| log.id == *id) && writer.logs.can_reach(node)
+        });
+        for closed in &entry.closed_logs {
+            let log = TableLog { nodes: self.readable_nodes(&closed.log), ..closed.log.clone() };
+            if log.nodes.is_empty() || Instant::now() < self.next_reading_at || membership.check_majority().is_err() {
+                continue;
+            }
+            if let Err(error) = self.read_closed_log(closed, &log).await {
+                tracing::warn!(table = self.queue.table, %error, "cannot add the rows of an earlier log; trying again");
+                self.next_reading_at = Instant::now() + self.reading_delay;
+                self.reading_delay = RECOVERY_DELAY_MAX.min(2 * self.reading_delay);
+            } else {
+                self.reading_delay = CHECK_INTERVAL;
+            }
+        }
+    }
+
+    /// Reads the copies of `closed` on the nodes of `log`, and adds the rows that the table lacks.
+    async fn read_closed_log(&mut self, closed: &ClosedLog, log: &TableLog) -> Result<(), Failure> {
+        let name = self.queue.table.clone();
+        let content = self.writer.logs.read(&name, log).await;
+        let next = closed.after_reading(&content.nodes, content.end);
+        let last = content.last_position().unwrap_or_default();
+        let needed = content.records.into_iter().filter(|(end, _)| closed.needs_record(*end, last));
+        let records: Vec<RecordBatch> = needed.map(|(_, rows)| rows).collect();
+        let rows: usize = records.iter().map(RecordBatch::num_rows).sum();
+        if !records.is_empty() {
+            // The tail may have the same keys, and the index will lack the others.
+            self.flush_all().await?;
+            self.index = None;
+        }
+        if !records.is_empty() || next != *closed {
+            let own_log = self.log.as_ref().map(|log| log.entry.id);
+            commits::add_returned_rows(&self.writer, &name, closed, &next, records, own_log).await?;
+            tracing::info!(table = name, rows, has_gap = next.is_gap, "read further copies of an earlier log");
+        }
+        let has_read_all = content.nodes.len() == log.nodes.len();
+        if next.is_gap {
+            self.damaged_copies.extend(content.nodes.into_iter().map(|node| (log.id, node)));
+        }
+        if has_read_all {
+            return Ok(());
+        }
+        Err(self.writer.node.fail(Reason::ReplicaUnavailable, "one of its copies cannot be read"))
+    }
+
+    /// Drops a log that was recovered without an intact copy, if another copy can be read before it is closed.
+    fn drop_incomplete(&mut self) {
+        let Some(log) = &self.log else { return };
+        let has_gap = log.recovered.as_ref().is_some_and(|closed| closed.is_gap);
+        if has_gap && self.background_flush.is_empty() && !self.readable_nodes(&log.entry).is_empty() {
+            self.tails.remove(log.entry.id);
+            self.log = None;
+        }
+    }
+
+    /// Returns the nodes of a log that are reachable, and whose copies are not known to be damaged.
+    fn readable_nodes(&self, log: &TableLog) -> Vec<NodeId> {
+        let mut nodes = log.nodes.clone();
+        nodes.retain(|node| self.writer.logs.can_reach(node) && !self.damaged_copies.contains(&(log.id, node.clone())));
+        nodes
     }
 
     /// Drops the segments that were flushed, and the log if it was closed or this node no longer leads.
@@ -644,12 +769,13 @@ impl TableTask {
         }
     }
 
-    /// Closes a log that is idle or on the wrong nodes, and flushes an old segment.
+    /// Reads the logs of earlier Leaders, closes a log that is idle or on the wrong nodes, and flushes an old segment.
     async fn maintain(&mut self) {
         if let Err(error) = self.follow_catalog().await {
             // Queries and writes report it.
             tracing::debug!(table = self.queue.table, %error, "cannot recover the log");
         }
+        self.read_closed_logs().await;
         let Some(log) = &self.log else { return };
         let is_idle = log.last_write_at.elapsed() >= FLUSH_AGE;
         if is_idle || !self.writer.node.membership.placement().suits_log(&log.entry.nodes) {
@@ -698,7 +824,7 @@ impl TableTask {
                 schema: log.schema.clone(),
                 log: log.entry.clone(),
                 segments,
-                closes_log,
+                closed: closes_log.then(|| log.closed()),
                 billed_team: self.billed_team.clone(),
             },
         ));

@@ -11,8 +11,9 @@ use std::time::Duration;
 use arrow::array::RecordBatch;
 use arrow::error::ArrowError;
 use overlay_cluster::routing::TableId;
-use overlay_cluster::tables::TableLog;
+use overlay_cluster::tables::{TableLog, describe_gap};
 use overlay_core::api::response::MissingPartition;
+use overlay_core::api::status::LOG_GAP_DATE;
 use overlay_core::ids::join_ids;
 use overlay_core::pinned_table::{PinnedPartition, PinnedTable};
 use overlay_core::{Date, PartitionId, TableSchema};
@@ -36,6 +37,8 @@ pub struct Tails {
     membership: Arc<Membership>,
     store: Arc<Store>,
     by_log: Mutex<BTreeMap<u64, Vec<Segment>>>,
+    /// The logs that were recovered without an intact copy. Locked after `by_log`.
+    with_gap: Mutex<BTreeSet<u64>>,
     runs_built: AtomicU64,
 }
 
@@ -77,6 +80,8 @@ pub struct QuerySnapshot {
     runs: BTreeMap<PartitionId, (TableId, Arc<MemoryPartition>)>,
     /// The logs whose rows this node lacks. Each is listed as a partition that has no replica.
     missing_logs: BTreeMap<PartitionId, (TableId, TableLog)>,
+    /// Those of `missing_logs` that were recovered without an intact copy.
+    gaps: BTreeSet<PartitionId>,
     /// The Unix times in milliseconds between which the rows of each tail arrived. The first is 0 if it is unknown.
     pub arrivals_ms: BTreeMap<TableId, (u64, u64)>,
 }
@@ -129,7 +134,7 @@ fn merge_start(sizes: &[usize]) -> Option<usize> {
 
 impl Tails {
     pub fn new(membership: Arc<Membership>, store: Arc<Store>) -> Tails {
-        Tails { membership, store, by_log: Mutex::default(), runs_built: AtomicU64::new(0) }
+        Tails { membership, store, by_log: Mutex::default(), with_gap: Mutex::default(), runs_built: AtomicU64::new(0) }
     }
 
     /// Adds sorted rows to a segment. Queries do not see them until it is [published](Self::publish).
@@ -176,8 +181,14 @@ impl Tails {
         let _previous = self.by_log.lock().insert(log, segments);
     }
 
+    /// Makes queries report that a log lacks rows, even before the catalog has its gap. Call it before publishing.
+    pub(super) fn mark_gap(&self, log: u64) {
+        self.with_gap.lock().insert(log);
+    }
+
     pub(super) fn remove(&self, log: u64) {
         let _previous = self.by_log.lock().remove(&log);
+        self.with_gap.lock().remove(&log);
     }
 
     /// Returns the number of logs.
@@ -202,10 +213,18 @@ impl Tails {
         let catalog = self.membership.catalog().snapshot();
         let mut runs = BTreeMap::new();
         let mut missing_logs = BTreeMap::new();
+        let mut gaps = BTreeSet::new();
+        let with_gap = self.with_gap.lock();
+        let unclosed = catalog.logs().iter().filter(|(_, log)| with_gap.contains(&log.id));
+        for (table_id, log) in catalog.gaps().iter().chain(unclosed) {
+            missing_logs.insert(log_partition(*table_id, log), (*table_id, log.clone()));
+            gaps.insert(log_partition(*table_id, log));
+        }
+        drop(with_gap);
         let mut arrivals_ms = BTreeMap::new();
         for (table_id, log) in catalog.logs() {
             let Some(segments) = by_log.get(&log.id) else {
-                missing_logs.insert(PartitionId { date: Date::NONE, digest: log.id.into() }, (*table_id, log.clone()));
+                missing_logs.insert(log_partition(*table_id, log), (*table_id, log.clone()));
                 continue;
             };
             // The side of a conflict cannot be flushed.
@@ -224,13 +243,18 @@ impl Tails {
             let partitions = Arc::make_mut(&mut Arc::make_mut(&mut tables)[table_id.0 as usize].partitions);
             partitions.insert(partitions.partition_point(|other| other.id < id), PinnedPartition { id, stats });
         }
-        QuerySnapshot { catalog, tables, runs, missing_logs, arrivals_ms }
+        QuerySnapshot { catalog, tables, runs, missing_logs, gaps, arrivals_ms }
     }
 
     /// Lets scans find the runs of a snapshot for as long as they exist.
     pub fn serve(&self, snapshot: &QuerySnapshot) {
         self.store.lend(snapshot.runs.values().map(|(_, run)| run));
     }
+}
+
+/// Returns the id under which a missing log is listed. The sides of a conflict may share a log.
+pub(crate) fn log_partition(table_id: TableId, log: &TableLog) -> PartitionId {
+    PartitionId { date: Date::NONE, digest: u128::from(table_id.0) << 64 | u128::from(log.id) }
 }
 
 fn with_partition(version: u128, id: &PartitionId) -> u128 {
@@ -269,27 +293,33 @@ impl QuerySnapshot {
         self.catalog.total_rows(partitions) + runs.map(|(_, run)| run.stats.rows).sum::<u64>()
     }
 
-    /// Returns the tables whose missing logs are among `partitions`, and with `includes_runs` those whose runs are.
+    /// Returns the tables whose open logs are missing in `partitions`, and with `includes_runs` those with runs there.
     pub fn unflushed_tables(&self, partitions: &[PartitionId], includes_runs: bool) -> BTreeSet<&str> {
         let table_of = |id: &PartitionId| {
             let of_run = self.runs.get(id).filter(|_| includes_runs).map(|(table_id, _)| table_id);
             of_run.or_else(|| self.missing_logs.get(id).map(|(table_id, _)| table_id))
         };
-        let names = partitions.iter().filter_map(table_of).map(|table_id| self.catalog.table_name(*table_id));
+        let is_closed =
+            |id: &PartitionId| self.catalog.gaps().iter().any(|(table_id, log)| log_partition(*table_id, log) == *id);
+        let flushable = partitions.iter().filter(|id| !is_closed(id));
+        let names = flushable.filter_map(table_of).map(|table_id| self.catalog.table_name(*table_id));
         names.map(|name| name.split_once('@').map_or(name, |(table, _side)| table)).collect()
     }
 
     /// Describes the first missing log among `partitions`.
     pub fn missing_log(&self, partitions: &[PartitionId]) -> Option<String> {
-        let (table_id, log) = partitions.iter().find_map(|id| self.missing_logs.get(id))?;
+        let (id, (table_id, log)) = partitions.iter().find_map(|id| self.missing_logs.get_key_value(id))?;
         let table = self.catalog.table_name(*table_id);
+        if self.gaps.contains(id) {
+            return Some(describe_gap(table, &log.nodes));
+        }
         Some(format!("the latest rows of table {table:?} are in a log on {}", join_ids(&log.nodes, ", ")))
     }
 
     /// Describes a gap in a result as a missing log, if it is one.
     pub fn explain_gap(&self, gap: &mut MissingPartition) {
         if let Some(message) = gap.partition.parse().ok().and_then(|id| self.missing_log(&[id])) {
-            gap.date = "latest".to_owned();
+            gap.date = LOG_GAP_DATE.to_owned();
             gap.message = message;
         }
     }

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use arrow::array::RecordBatch;
 use overlay_cluster::tables::ancestry::common_ancestor;
-use overlay_cluster::tables::{TableEntry, TablePartition};
+use overlay_cluster::tables::{ClosedLog, TableEntry, TablePartition};
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
 use overlay_core::plural::plural;
@@ -41,10 +41,11 @@ pub async fn plan_resolution<'a>(
     if replace && keep.is_some() {
         sides.drain(..sides.len() - 1);
     }
-    plan_sides(transaction, sides, keep.is_some(), false).await
+    plan_sides(transaction, sides, keep.is_some()).await
 }
 
-/// Plans a change that closes the logs of a table, with the rows that can be read. Any sides are reconciled.
+/// Plans a change that closes the logs of a table with the rows that can be read, and ends its gaps. Any sides are
+/// reconciled.
 pub async fn plan_abandonment<'a>(transaction: &Transaction<'a>, keep: Option<&str>) -> Result<Plan<'a>, Failure> {
     let writer = transaction.writer;
     let catalog = transaction.catalog();
@@ -53,11 +54,12 @@ pub async fn plan_abandonment<'a>(transaction: &Transaction<'a>, keep: Option<&s
         Ok(entry) => Vec::from_iter(entry),
         Err(_) => catalog.conflict(name, keep).map_err(|error| writer.rejection_failure(&error))?,
     };
-    if sides.iter().all(|side| side.log.is_none()) {
+    if sides.iter().all(|side| side.log.is_none() && side.gaps().next().is_none()) {
         return Err(writer.invalid_request(format!("table {name:?} has no log")));
     }
     tracing::warn!(table = name, "abandoning the rows of its log that cannot be read");
-    plan_sides(transaction, sides, keep.is_some(), true).await
+    let plan = plan_sides(transaction, sides, keep.is_some()).await?;
+    Ok(plan.amended(|proposal, _| proposal.abandon_gaps()))
 }
 
 /// Plans a change that reconciles `sides` with their logs. If they changed a row in different ways, it fails unless
@@ -66,7 +68,6 @@ async fn plan_sides<'a>(
     transaction: &Transaction<'a>,
     mut sides: Vec<&TableEntry>,
     prefers_last: bool,
-    abandons_logs: bool,
 ) -> Result<Plan<'a>, Failure> {
     let writer = transaction.writer;
     let name = transaction.table();
@@ -97,10 +98,10 @@ async fn plan_sides<'a>(
     let is_widened = sides.iter().filter_map(|side| side.current()).any(|version| !schema.extends(&version.schema));
     let mut partitions: Vec<TablePartition> = Vec::new();
     let mut conflicts: BTreeMap<Date, u64> = BTreeMap::new();
-    let mut replayed = BTreeSet::new();
+    let mut replayed = Vec::new();
     for (index, side) in sides.iter().enumerate() {
         let ancestor = common_ancestor(&sides[..index], side);
-        let preferred = partitions_with_log(transaction, side, abandons_logs, &mut replayed).await?;
+        let preferred = partitions_with_log(transaction, side, &mut replayed).await?;
         let mut all_ids = &ids(&partitions) | &ids(&preferred);
         all_ids.extend(&ancestor);
         let starts = group_by_dates(writer, &sides, all_ids).await?;
@@ -150,7 +151,11 @@ async fn plan_sides<'a>(
     let computed = &ids(&partitions) - &ids(sides.iter().flat_map(|side| side.current_partitions()));
     let sides: Vec<TableEntry> = sides.into_iter().cloned().collect();
     let plan = Plan::infallible(move |catalog, author| {
-        catalog.resolve(name, &Vec::from_iter(&sides), schema.clone(), partitions.clone(), author)
+        let mut proposal = catalog.resolve(name, &Vec::from_iter(&sides), schema.clone(), partitions.clone(), author);
+        for closed in &replayed {
+            proposal.add_closed_log(closed.clone());
+        }
+        proposal
     });
     Ok(plan.replicating(computed))
 }
@@ -273,17 +278,18 @@ async fn read_ancestor(
 async fn partitions_with_log(
     transaction: &Transaction<'_>,
     side: &TableEntry,
-    accepts_loss: bool,
-    replayed: &mut BTreeSet<u64>,
+    replayed: &mut Vec<ClosedLog>,
 ) -> Result<Vec<TablePartition>, Failure> {
     let writer = transaction.writer;
     let name = transaction.table();
     let mut partitions = side.current_partitions().to_vec();
     let Some((log, version)) = side.log.as_ref().zip(side.current()) else { return Ok(partitions) };
+    let is_replayed = replayed.iter().any(|closed| closed.log.id == log.id);
     // Otherwise another side has flushed more of it.
-    if transaction.catalog().first_needed_segment(name, log) == Some(log.first_segment) && replayed.insert(log.id) {
-        let segments = writer.logs.read(name, log, accepts_loss).await?.segments;
-        let batches: Vec<RecordBatch> = segments.into_values().flat_map(|(batches, _)| batches).collect();
+    if transaction.catalog().first_needed_segment(name, log) == Some(log.first_segment) && !is_replayed {
+        let content = writer.logs.read(name, log).await;
+        replayed.push(content.closing(log));
+        let batches: Vec<RecordBatch> = content.records.into_iter().map(|(_, rows)| rows).collect();
         let schema = version.schema.clone();
         let split = move || Ok(time_ranges(&schema, &concat_rows(&schema, &batches)?)?);
         let ranges = writer.run_job(None, JobSize::Large, split).await?.into_values().map(|rows| vec![rows]);

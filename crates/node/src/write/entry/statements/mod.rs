@@ -205,6 +205,9 @@ impl Execution<'_> {
             ..Change::requested(self.id, &self.caller, table, TARGET)
         };
         let Some(transaction) = Transaction::begin(writer, change).await? else { return self.earlier_outcome().await };
+        if !only_adds {
+            transaction.check_no_gap()?;
+        }
         // Compaction changes none of these. Expiry, a removal and another Leader do not wait for the queue.
         let state =
             |version: &TableVersion| (version.schema.clone(), (!only_adds).then(|| (version.number, version.rows())));

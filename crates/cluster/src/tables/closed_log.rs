@@ -1,0 +1,187 @@
+//! The catalog's record of a log that was closed before all its copies were read.
+//!
+//! A copy that was unreachable may have records that the table lacks. It is kept until the Leader has read it. If no
+//! copy that was read was intact, the table has a *gap*, and its results are incomplete.
+//!
+//! Invariant: no statement removes or changes rows while a table has a gap, so adding its rows reverts nothing.
+
+use std::cmp::Reverse;
+use std::sync::Arc;
+
+use overlay_core::NodeId;
+use overlay_core::ids::join_ids;
+use serde::{Deserialize, Serialize};
+
+use super::catalog::{Proposal, TableCatalog};
+use super::entry::{ChangeSummary, TableEntry};
+use super::log::TableLog;
+use super::writes::{Author, TableError};
+
+/// The maximum number of closed logs of a table. Each recovery without one of the copies adds one.
+pub(super) const CLOSED_LOGS_MAX: usize = 16;
+
+/// The number of a segment, and an offset in it. Intact copies have the same bytes at the same position.
+pub type LogPosition = (u64, u64);
+
+/// A log that takes no more records.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ClosedLog {
+    /// Its `nodes` are those whose copies are still needed.
+    pub log: TableLog,
+    /// The table has received all records up to this offset in the first segment of `log`.
+    pub offset: u64,
+    /// Whether acknowledged records may follow, because no intact copy has been read.
+    pub is_gap: bool,
+    /// Whether a statement or an undo has followed. The last record of a longer copy is then ignored: it may never have
+    /// been acknowledged, and its rows may have been repeated and deleted.
+    pub has_later_edits: bool,
+}
+
+impl ClosedLog {
+    /// Describes a log of which no copy has been read.
+    pub fn unread(log: &TableLog) -> ClosedLog {
+        ClosedLog { log: log.clone(), offset: 0, is_gap: true, has_later_edits: false }
+    }
+
+    /// Returns the state after the records on `nodes` were added. `end` is their end, if one of the copies was intact.
+    pub fn after_reading(&self, nodes: &[NodeId], end: Option<LogPosition>) -> ClosedLog {
+        let mut next = self.clone();
+        if let Some(end) = end {
+            next.advance(end);
+            next.is_gap = false;
+        }
+        // A damaged copy is kept during a gap, because an operator may repair it.
+        if !next.is_gap {
+            next.log.nodes.retain(|node| !nodes.contains(node));
+        }
+        next
+    }
+
+    /// Returns the position up to which the table has received all records.
+    pub fn end(&self) -> LogPosition {
+        (self.log.first_segment, self.offset)
+    }
+
+    /// Moves the end forward to `position`, unless it is beyond that.
+    pub fn advance(&mut self, position: LogPosition) {
+        (self.log.first_segment, self.offset) = position.max(self.end());
+    }
+
+    /// Returns whether the record that ends at `end` is to be added, if the last record that was read ends at `last`.
+    ///
+    /// A record is appended only after the previous one was acknowledged, so only the last is in doubt.
+    pub fn needs_record(&self, end: LogPosition, last: LogPosition) -> bool {
+        end > self.end() && (end < last || self.is_gap || !self.has_later_edits)
+    }
+
+    /// Returns whether the table has every record that any copy may have.
+    pub(super) fn is_settled(&self) -> bool {
+        !self.is_gap && self.log.nodes.is_empty()
+    }
+}
+
+/// Describes a gap in `table`, which may name a side of a conflict, and its remedies.
+pub fn describe_gap(table: &str, nodes: &[NodeId]) -> String {
+    let name = table.split_once('@').map_or(table, |(name, _side)| name);
+    let remedy = match nodes {
+        [] => String::new(),
+        _ => format!("bring back an intact copy on {}, or ", join_ids(nodes, " or ")),
+    };
+    format!(
+        "table {table:?} may lack rows, because the copies of one of its logs are damaged or unreachable; \
+         {remedy}give up those rows with `overlay table resolve {name} --abandon-log`"
+    )
+}
+
+impl Proposal {
+    /// Records how much of the log that the change closes has been read.
+    pub fn add_closed_log(&mut self, closed: ClosedLog) {
+        let logs = &mut Arc::make_mut(&mut self.0[0].1).closed_logs;
+        logs.retain(|other| !other.is_settled() && other.log.id != closed.log.id);
+        while logs.len() >= CLOSED_LOGS_MAX {
+            let dropped = logs.remove(logs.iter().position(|other| !other.is_gap).unwrap_or(0));
+            if dropped.is_gap {
+                // A gap without nodes stands for both, and only an operator can end it.
+                logs[0].log.nodes.clear();
+            }
+        }
+        logs.push(closed);
+    }
+
+    /// Records that further copies of a closed log have been read.
+    pub fn update_closed_log(&mut self, closed: &ClosedLog) {
+        let logs = &mut Arc::make_mut(&mut self.0[0].1).closed_logs;
+        if let Some(listed) = logs.iter_mut().find(|listed| listed.log.id == closed.log.id) {
+            listed.clone_from(closed);
+        }
+    }
+
+    /// Gives up the rows that are missing from the table.
+    pub fn abandon_gaps(&mut self) {
+        Arc::make_mut(&mut self.0[0].1).closed_logs.retain(|closed| !closed.is_gap);
+    }
+}
+
+impl TableCatalog {
+    /// Proposes to record that further copies of a closed log have been read, and had no rows to add.
+    pub fn update_closed_log(&self, name: &str, closed: &ClosedLog, author: &Author) -> Result<Proposal, TableError> {
+        self.get_existing(name)?;
+        let entry = self.successor(name, author);
+        let mut proposal = self.build_proposal([(name, entry)], author, ChangeSummary::default());
+        proposal.update_closed_log(closed);
+        Ok(proposal)
+    }
+
+    /// Returns the logs whose rows may be missing, under the names of [`TableCatalog::tables`].
+    pub fn gaps(&self) -> Vec<(String, &TableLog)> {
+        self.logs_of_sides(|entry| entry.gaps().collect())
+    }
+
+    /// Returns the ids of the closed logs whose copies on `node` must be kept.
+    pub fn closed_logs_on(&self, node: &NodeId) -> impl Iterator<Item = u64> {
+        let closed = self.iter().flat_map(|(_, entries)| entries).flat_map(|entry| &entry.closed_logs);
+        closed.filter(move |closed| closed.log.nodes.contains(node)).map(|closed| closed.log.id)
+    }
+}
+
+impl TableEntry {
+    /// Returns the logs whose rows may be missing.
+    pub fn gaps(&self) -> impl Iterator<Item = &TableLog> {
+        self.closed_logs.iter().filter(|closed| closed.is_gap).map(|closed| &closed.log)
+    }
+
+    /// Returns the closed log with this id.
+    pub fn closed_log(&self, id: u64) -> Option<&ClosedLog> {
+        self.closed_logs.iter().find(|closed| closed.log.id == id)
+    }
+
+    /// Sets [`ClosedLog::has_later_edits`].
+    pub(super) fn record_edit(&mut self) {
+        for closed in &mut self.closed_logs {
+            closed.has_later_edits = true;
+        }
+    }
+
+    /// Takes over the closed logs of `sides`, each in the state of the side that has read the most of it.
+    pub(super) fn inherit_closed_logs(&mut self, sides: &[&TableEntry]) {
+        for closed in sides.iter().flat_map(|side| &side.closed_logs) {
+            let id = closed.log.id;
+            let is_done_with_it = |side: &&TableEntry| {
+                side.clock.includes(&closed.log.opened_by)
+                    && side.log_with_id(id).is_none()
+                    && side.closed_log(id).is_none()
+            };
+            if self.closed_log(id).is_some() || sides.iter().any(is_done_with_it) {
+                continue;
+            }
+            let states = || sides.iter().filter_map(|side| side.closed_log(id));
+            let best = states().max_by_key(|state| (!state.is_gap, state.end(), Reverse(state.log.nodes.len())));
+            let mut merged = best.unwrap_or(closed).clone();
+            merged.has_later_edits = states().any(|state| state.has_later_edits);
+            for open in sides.iter().filter_map(|side| side.log_with_id(id)) {
+                merged.advance((open.first_segment, 0));
+            }
+            self.closed_logs.push(merged);
+        }
+    }
+}

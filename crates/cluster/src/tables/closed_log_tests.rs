@@ -1,0 +1,98 @@
+use overlay_core::{NodeId, observations};
+
+use super::closed_log::CLOSED_LOGS_MAX;
+use super::tests::{Replica, day};
+use super::*;
+
+fn nodes(ids: &str) -> Vec<NodeId> {
+    ids.split_whitespace().map(NodeId::from).collect()
+}
+
+fn entry(replica: &Replica) -> &TableEntry {
+    replica.catalog.entry("t").unwrap()
+}
+
+fn open(replica: &mut Replica, id: u64) {
+    replica.commit(|catalog, author| catalog.open_log("t", id, nodes("A B"), author)).unwrap();
+}
+
+/// Flushes and closes the log, after reading the copies on `read`. One of them was intact if there is an `end`.
+fn close(replica: &mut Replica, read: &str, end: Option<LogPosition>) {
+    let log = entry(replica).log.clone().unwrap();
+    let partitions = vec![day(2, end.map_or(0, |(_, offset)| offset.into()))];
+    let flush = |catalog: &TableCatalog, author: &Author| {
+        let write = PartitionWrite { partitions, ..PartitionWrite::new(observations::table()) };
+        let mut proposal = catalog.write("t", write, author)?;
+        proposal.set_log(None);
+        proposal.add_closed_log(ClosedLog::unread(&log).after_reading(&nodes(read), end));
+        Ok(proposal)
+    };
+    replica.commit(flush).unwrap();
+}
+
+/// Returns two replicas that have the table `t` with an open log.
+fn with_open_log() -> (Replica, Replica) {
+    let mut a = Replica::new("A");
+    let mut b = Replica::new("B");
+    a.add("t", vec![day(1, 1)]).unwrap();
+    open(&mut a, 0);
+    a.sync(&mut b);
+    (a, b)
+}
+
+fn kept_on(replica: &Replica, node: &str) -> Vec<u64> {
+    replica.catalog.closed_logs_on(&node.into()).collect()
+}
+
+#[test]
+fn unread_copy_is_kept_across_a_restart_and_a_rename() {
+    let (_, mut b) = with_open_log();
+    close(&mut b, "B", Some((0, 10)));
+    b.commit(|catalog, author| catalog.rename("t", "u", author)).unwrap();
+    let b = b.restarted("B", 1);
+    assert_eq!((kept_on(&b, "A"), kept_on(&b, "B"), b.catalog.gaps().len()), (vec![0], vec![], 0));
+}
+
+#[test]
+fn last_record_of_a_longer_copy_is_ignored_after_an_edit_unless_there_is_a_gap() {
+    for (end, expected) in [(Some((0, 10)), [false, true, false]), (None, [true, true, true])] {
+        let (_, mut b) = with_open_log();
+        close(&mut b, "B", end);
+        assert!(entry(&b).closed_logs[0].needs_record((1, 10), (1, 10)));
+        let edit = PartitionWrite { is_complete: true, ..PartitionWrite::new(observations::table()) };
+        b.commit(|catalog, author| catalog.write("t", edit, author)).unwrap();
+        let closed = &entry(&b).closed_logs[0];
+        assert_eq!([(0, 10), (0, 20), (1, 10)].map(|end| closed.needs_record(end, (1, 10))), expected);
+    }
+}
+
+#[test]
+fn gap_outlasts_the_limit_of_closed_logs() {
+    for end in [Some((0, 10)), None] {
+        let (mut a, _) = with_open_log();
+        close(&mut a, "A", None);
+        for id in 1..=CLOSED_LOGS_MAX as u64 {
+            open(&mut a, id);
+            close(&mut a, "A", end);
+        }
+        let logs = &entry(&a).closed_logs;
+        assert_eq!((logs.len(), logs[0].is_gap), (CLOSED_LOGS_MAX, true));
+        assert_eq!(logs[0].log.nodes.is_empty(), end.is_none());
+    }
+}
+
+#[test]
+fn merge_ends_a_gap_only_if_another_side_has_read_an_intact_copy() {
+    for (end, has_later_log) in [(None, false), (Some((0, 10)), false), (Some((0, 10)), true)] {
+        let (mut a, mut b) = with_open_log();
+        close(&mut b, "B", None);
+        close(&mut a, "A B", end);
+        if has_later_log {
+            open(&mut a, 1);
+            close(&mut a, "A B", end);
+        }
+        let sides = [entry(&a), entry(&b)];
+        let merged = a.catalog.resolve("t", &sides, observations::table(), Vec::new(), &a.author);
+        assert_eq!(merged.entry("t").unwrap().gaps().count(), usize::from(end.is_none()));
+    }
+}

@@ -1,0 +1,70 @@
+//! Prepares the rows of a copy that is read after its log was closed. They are older than every stored row with the
+//! same key, so they supply only the values that the table lacks.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use arrow::array::{BooleanArray, RecordBatch, new_null_array};
+use arrow::compute::{CastOptions, cast_with_options, filter_record_batch};
+use arrow::error::ArrowError;
+use overlay_cluster::tables::TableVersion;
+use overlay_core::TableSchema;
+use overlay_core::api::failure::Failure;
+use overlay_storage::batch_stats;
+use overlay_storage::rows::{concat_rows, sort_rows, time_ranges};
+
+use super::classify::merge_fields;
+use super::key_index::keys;
+use crate::write::writer::{JobSize, TableWriter};
+
+/// Returns the rows of `records` by time range, each with the values that `version` has for its key.
+pub async fn merge_with_stored(
+    writer: &TableWriter,
+    version: &TableVersion,
+    records: Vec<RecordBatch>,
+) -> Result<Vec<RecordBatch>, Failure> {
+    let schema = version.schema.clone();
+    let prepare = move || {
+        let records: Result<Vec<_>, _> = records.iter().map(|rows| with_schema(&schema, rows)).collect();
+        let rows = sort_rows(&schema, &records?)?;
+        Ok((batch_stats(&schema, &rows), Arc::new(BTreeSet::from_iter(keys(&schema, &rows))), rows))
+    };
+    let (stats, wanted, rows) = writer.run_job(None, JobSize::Large, prepare).await?;
+    let mut batches = vec![rows];
+    let key = version.schema.sort_columns();
+    for partition in &version.partitions {
+        if partition.metadata.stats.as_ref().is_some_and(|other| !other.may_overlap(&stats, &version.schema, &key)) {
+            continue;
+        }
+        let replica = writer.read(partition.metadata.id).await?;
+        let schema = version.schema.clone();
+        let wanted = Arc::clone(&wanted);
+        // If the hashes of two keys collide, a stored row is written again unchanged.
+        let select = move || {
+            let stored = concat_rows(&schema, &[replica.rows()?])?;
+            let is_wanted: Vec<bool> = keys(&schema, &stored).iter().map(|key| wanted.contains(key)).collect();
+            Ok(filter_record_batch(&stored, &BooleanArray::from(is_wanted))?)
+        };
+        let stored = writer.run_job(None, JobSize::Large, select).await?;
+        if stored.num_rows() > 0 {
+            batches.push(stored);
+        }
+    }
+    let schema = version.schema.clone();
+    let merge = move || Ok(time_ranges(&schema, &merge_fields(&schema, &batches)?)?.into_values().collect());
+    writer.run_job(None, JobSize::Large, merge).await
+}
+
+/// Gives rows the table's current columns, which may have been added, widened or dropped since they were logged.
+fn with_schema(schema: &TableSchema, rows: &RecordBatch) -> Result<RecordBatch, ArrowError> {
+    // Otherwise a value that does not fit would become null.
+    let options = CastOptions { safe: false, ..CastOptions::default() };
+    let mut columns = Vec::new();
+    for field in schema.arrow().fields() {
+        columns.push(match rows.column_by_name(field.name()) {
+            Some(values) => cast_with_options(values, field.data_type(), &options)?,
+            None => new_null_array(field.data_type(), rows.num_rows()),
+        });
+    }
+    RecordBatch::try_new(Arc::clone(schema.arrow()), columns)
+}
