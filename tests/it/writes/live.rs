@@ -362,6 +362,25 @@ fn logs_of_both_sides_merge_unless_they_differ_in_one_row() {
 }
 
 #[test]
+fn flush_of_an_idle_side_does_not_conflict_with_a_statement() {
+    for (writer, idle, statement, expected) in [
+        ("a", "b", "DELETE FROM t WHERE s = 'y'", Some("x|1")),
+        ("b", "a", "UPDATE t SET v = 3 WHERE s = 'y'", Some("x|1 y|3")),
+        ("a", "b", "DROP TABLE t", None),
+    ] {
+        let mut cluster = LiveCluster::start(&["a", "b"], 0);
+        cluster.write("a", &[("t,s=x v=1i", 0), ("t,s=y v=2i", 0)]);
+        cluster.set_isolated(idle, true);
+        cluster.advance(15);
+        cluster.call(writer, async move |client| client.execute(sql(statement)).await.map(drop).unwrap());
+        cluster.set_isolated(idle, false);
+        cluster.advance(15);
+        assert_eq!(cluster.query("a", ROWS).ok().as_deref(), expected, "{statement}");
+        cluster.write("a", &[("t,s=z v=4i", 0)]);
+    }
+}
+
+#[test]
 fn removal_on_one_side_conflicts_with_logged_rows_on_the_other() {
     let mut cluster = LiveCluster::start_with(&["a", "b", "c"], 0, |config| config["write_mode"] = json!("available"));
     cluster.write("a", &[("t,s=x v=1i", 0)]);

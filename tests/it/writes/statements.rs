@@ -137,6 +137,8 @@ fn merging_a_split_never_restores_deleted_rows_unnoticed() {
     ] {
         execute(&mut cluster, host, statement).unwrap();
     }
+    // A side that has only flushed the log would take no part in the merge.
+    cluster.write("b", &[("t,sensor=y n=3i", 2)]);
     cluster.set_isolated("a", false);
     cluster.advance(30);
     assert_eq!(cluster.query("a", "SELECT * FROM plain").unwrap(), "2 3 4");

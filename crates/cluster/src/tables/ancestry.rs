@@ -11,7 +11,7 @@ use std::sync::Arc;
 use overlay_core::PartitionId;
 use serde::{Deserialize, Serialize};
 
-use super::catalog::Proposal;
+use super::catalog::{Proposal, TableCatalog};
 use super::entry::{TableEntry, TablePartition};
 use super::sources::Source;
 use super::version_vector::Stamp;
@@ -42,6 +42,9 @@ pub struct LastChanges {
     /// The change that opened a log, whose rows are in no partition of a common ancestor.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub log: Option<Stamp>,
+    /// The last change that was not a flush, if flushes have followed it. `None` means the entry's own change.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub write: Option<Stamp>,
 }
 
 /// Identifies one period in which a partition was current. The same rows can be written again later.
@@ -70,7 +73,20 @@ pub fn common_ancestor(ours: &[&TableEntry], theirs: &TableEntry) -> Vec<Partiti
     ancestor.into_iter().map(|(_, id)| *id).collect()
 }
 
+/// Removes the sides that have only flushed rows which another side has flushed too, and may have changed since.
+pub fn remove_idle_sides(sides: &mut Vec<&TableEntry>) {
+    let all = sides.clone();
+    sides.retain(|side| !all.iter().any(|other| side.adds_nothing_to(other)));
+}
+
 impl Proposal {
+    /// Records that the change only moves rows that table `name` has in `catalog`, and so is not a write of this side.
+    pub fn mark_as_flush(&mut self, catalog: &TableCatalog, name: &str) {
+        if let [parent] = catalog.entries(name) {
+            Arc::make_mut(&mut self.0[0].1).last_changes.write = Some(parent.last_write().clone());
+        }
+    }
+
     /// Forgets the partitions that earlier changes superseded. Call it if no member can write to an earlier catalog.
     pub fn forget_ancestors(&mut self) {
         for (_, entry) in self.0.iter_mut().filter(|(_, entry)| !entry.superseded.is_empty()) {
@@ -84,6 +100,28 @@ impl TableEntry {
     /// Returns whether a statement has removed rows or columns on this side of a split, unknown to `other`.
     pub fn has_removal_unknown_to(&self, other: &TableEntry) -> bool {
         self.last_changes.removal.as_ref().is_some_and(|stamp| !other.clock.includes(stamp))
+    }
+
+    fn last_write(&self) -> &Stamp {
+        self.last_changes.write.as_ref().unwrap_or(&self.stamp)
+    }
+
+    /// Returns whether only `other` has written since the split, and it has read as much of each log as this side.
+    fn adds_nothing_to(&self, other: &TableEntry) -> bool {
+        if !other.clock.includes(self.last_write()) || self.clock.includes(other.last_write()) {
+            return false;
+        }
+        if let Some(log) = other.log.as_ref().filter(|log| self.clock.includes(&log.opened_by))
+            && self.closed_log(log.id).is_none_or(|own| own.is_gap || own.end() > (log.first_segment, 0))
+        {
+            return false;
+        }
+        let mut unsettled = other.closed_logs.iter().filter(|theirs| !theirs.is_settled());
+        unsettled.all(|theirs| match self.closed_log(theirs.log.id) {
+            Some(own) => !theirs.is_gap && own.end() <= theirs.end(),
+            None if !self.clock.includes(&theirs.log.opened_by) => true,
+            None => !theirs.is_gap && self.log_with_id(theirs.log.id).is_none(),
+        })
     }
 
     fn known_partitions(&self) -> impl Iterator<Item = Written<'_>> {
@@ -112,7 +150,7 @@ impl TableEntry {
         let (_, discard) = self.latest_sides(sides, |changes| &changes.discard);
         let (_, removal) = self.latest_sides(sides, |changes| &changes.removal);
         let (_, log) = self.latest_sides(sides, |changes| &changes.log);
-        self.last_changes = LastChanges { tags, retention, discard, removal, log };
+        self.last_changes = LastChanges { tags, retention, discard, removal, log, write: None };
         self.inherit_closed_logs(sides);
         self.tags = tagged.iter().flat_map(|side| &side.tags).cloned().collect();
         // The longest period wins, because merging must not delete rows that a side meant to keep.

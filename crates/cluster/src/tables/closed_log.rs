@@ -129,6 +129,7 @@ impl TableCatalog {
         let entry = self.successor(name, author);
         let mut proposal = self.build_proposal([(name, entry)], author, ChangeSummary::default());
         proposal.update_closed_log(closed);
+        proposal.mark_as_flush(self, name);
         Ok(proposal)
     }
 

@@ -1,5 +1,6 @@
 use overlay_core::{NodeId, observations};
 
+use super::ancestry::remove_idle_sides;
 use super::closed_log::CLOSED_LOGS_MAX;
 use super::tests::{Replica, day};
 use super::*;
@@ -24,6 +25,7 @@ fn close(replica: &mut Replica, read: &str, end: Option<LogPosition>) {
         let write = PartitionWrite { partitions, ..PartitionWrite::new(observations::table()) };
         let mut proposal = catalog.write("t", write, author)?;
         proposal.set_log(None);
+        proposal.mark_as_flush(catalog, "t");
         proposal.add_closed_log(ClosedLog::unread(&log).after_reading(&nodes(read), end));
         Ok(proposal)
     };
@@ -94,5 +96,33 @@ fn merge_ends_a_gap_only_if_another_side_has_read_an_intact_copy() {
         let sides = [entry(&a), entry(&b)];
         let merged = a.catalog.resolve("t", &sides, observations::table(), Vec::new(), &a.author);
         assert_eq!(merged.entry("t").unwrap().gaps().count(), usize::from(end.is_none()));
+    }
+}
+
+#[test]
+fn side_is_idle_if_it_has_only_flushed_what_the_writing_side_has_read() {
+    let short = Some((0, 10));
+    let long = Some((0, 20));
+    // The ends of the copies of A and B, the sides that write after their flush, and those that remain.
+    for (end_of_a, end_of_b, writers, expected) in [
+        (long, short, "A", "A"),
+        (long, long, "B", "B"),
+        (long, None, "A", "A"),
+        (short, long, "A", "A B"),
+        (None, long, "A", "A B"),
+        (long, short, "A B", "A B"),
+        (long, short, "", "A B"),
+    ] {
+        let (mut a, mut b) = with_open_log();
+        for (replica, node, end) in [(&mut a, "A", end_of_a), (&mut b, "B", end_of_b)] {
+            close(replica, node, end);
+            if writers.contains(node) {
+                replica.add("t", vec![day(3, 1)]).unwrap();
+            }
+        }
+        let mut sides = vec![entry(&a), entry(&b)];
+        remove_idle_sides(&mut sides);
+        let remaining: Vec<NodeId> = sides.iter().map(|side| side.changed_by.clone()).collect();
+        assert_eq!(remaining, nodes(expected), "{end_of_a:?} {end_of_b:?} {writers}");
     }
 }

@@ -437,6 +437,10 @@ impl TableCatalog {
             return Ok(None);
         }
         let mut entry = self.successor(&job.table, author);
+        // A compaction that follows a flush is no write either.
+        if let [parent] = self.entries(&job.table) {
+            entry.last_changes.write.clone_from(&parent.last_changes.write);
+        }
         entry.retain_inputs(job, outputs);
         let inputs: BTreeSet<PartitionId> = job.inputs.iter().map(|input| input.metadata.id).collect();
         let stamped = |output: &TablePartition| TablePartition { stamp: Some(entry.stamp.clone()), ..output.clone() };
@@ -595,6 +599,7 @@ impl TableCatalog {
                 discard: Some(stamp.clone()),
                 removal: None,
                 log: None,
+                write: None,
             },
             stamp,
             changed_by: author.node.clone(),

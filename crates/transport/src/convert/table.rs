@@ -58,7 +58,7 @@ message! { KeyedUpload as wire::KeyedUpload { source, content, change, oldest_un
 message! { IdempotencyKey as wire::IdempotencyKey { digest, content } }
 message! { SupersededPartition as wire::SupersededPartition { id, stamp, removed_by } }
 message! { Expiry as wire::Expiry { unix_ms, is_paused } }
-message! { LastChanges as wire::LastChanges { tags, retention, discard, removal, log } }
+message! { LastChanges as wire::LastChanges { tags, retention, discard, removal, log, write } }
 message! { Receipt as wire::Receipt { change, summary } }
 message! { Stamp as wire::Stamp { counter, writer } checked by check_counter }
 message! {

@@ -137,10 +137,15 @@ pub async fn flush(writer: Arc<TableWriter>, flush: Flush) -> Result<(), Failure
     }
     let request = row_request(&transaction, &schema, &partitions, billed_team);
     let first_segment = segments.last().map_or(log.first_segment, |last| last.number + 1);
+    // Otherwise the log may have taken rows during a split, and the flush stands for those writes.
+    let is_on_all_members = writer.node.membership.topology().members.keys().all(|node| log.nodes.contains(node));
     let next_log = closed.is_none().then_some(TableLog { first_segment, ..log });
     let commit = async {
         let plan = upsert::plan(&transaction, &request, &Principal::Operator, Keys::New).await?;
-        let plan = plan.leaving_log(next_log).amended(move |proposal, _| {
+        let plan = plan.leaving_log(next_log).amended(|proposal, catalog| {
+            if is_on_all_members {
+                proposal.mark_as_flush(catalog, &table);
+            }
             if let Some(closed) = &closed {
                 proposal.add_closed_log(closed.clone());
             }

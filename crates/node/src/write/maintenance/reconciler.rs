@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use overlay_cluster::tables::Stamp;
+use overlay_cluster::tables::ancestry::remove_idle_sides;
 use overlay_cluster::tables::objects::is_object_name;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
@@ -103,11 +104,12 @@ impl Reconciler {
         let writer = &self.writer;
         let change = Change::automatic(writer, name, Target::Entry)?;
         let Some(transaction) = Transaction::begin(writer, change).await? else { return Ok(()) };
-        let Ok(sides) = transaction.catalog().conflict(name, None) else { return Ok(()) };
+        let Ok(mut sides) = transaction.catalog().conflict(name, None) else { return Ok(()) };
         let side_count = sides.len();
+        remove_idle_sides(&mut sides);
         let plan = if is_object_name(name) {
             Plan::new(|catalog, author| catalog.resolve_object(name, author))
-        } else if sides.iter().any(|side| side.current().is_none()) {
+        } else if sides.len() > 1 && sides.iter().any(|side| side.current().is_none()) {
             let message = format!("table {name:?} was removed or renamed on one side, and changed on another");
             return Err(writer.node.fail(Reason::TableConflict, message));
         } else {

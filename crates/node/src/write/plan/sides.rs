@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use arrow::array::RecordBatch;
-use overlay_cluster::tables::ancestry::common_ancestor;
+use overlay_cluster::tables::ancestry::{common_ancestor, remove_idle_sides};
 use overlay_cluster::tables::{ClosedLog, TableEntry, TablePartition};
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
@@ -40,6 +40,9 @@ pub async fn plan_resolution<'a>(
         transaction.catalog().conflict(transaction.table(), keep).map_err(|error| writer.rejection_failure(&error))?;
     if replace && keep.is_some() {
         sides.drain(..sides.len() - 1);
+    }
+    if keep.is_none() {
+        remove_idle_sides(&mut sides);
     }
     plan_sides(transaction, sides, keep.is_some()).await
 }
