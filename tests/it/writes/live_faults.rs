@@ -1,20 +1,25 @@
-//! Writes line protocol to one, two or three nodes under kills, splits, torn log records and full disks.
+//! Writes line protocol to up to five nodes under kills, splits, pauses, full disks, and torn or damaged logs.
 //!
 //! Every result that is not marked as stale must have each value that was acknowledged before it, and each key once.
+//! The table must become readable again, unless every copy of a log was damaged.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
+use std::ffi::OsString;
 use std::fs;
 use std::rc::Rc;
 use std::time::Duration;
 
 use fastrand::Rng;
 use overlay_client::Client;
+use overlay_cluster::tables::TableLog;
 use tokio::time::{sleep, timeout};
 
 use super::live_cluster::{LiveCluster, START_S, client, post};
 use super::simulation::{FAULT_PERIOD, run_for, run_seeds};
 use crate::support::client::{collect_result, sql};
+
+const HOSTS: &[&str] = &["a", "b", "c", "d", "e"];
 
 /// A sensor, the number of a reading, and its field: 0 for `a` and 1 for `b`. The value equals the number.
 type Value = (u64, u64, usize);
@@ -116,9 +121,50 @@ pub fn inject(cluster: &mut LiveCluster, hosts: &[&'static str], rng: &mut Rng, 
     }
 }
 
+/// Delays all messages of a host for longer than a failover takes. Unlike those of a split, they arrive afterwards.
+fn pause(cluster: &mut LiveCluster, hosts: &[&'static str], rng: &mut Rng) {
+    let host = hosts[if rng.bool() { 0 } else { rng.usize(..hosts.len()) }];
+    println!("{:?}: pause at {host}", cluster.sim.elapsed());
+    let others = || hosts.iter().filter(|other| **other != host);
+    others().for_each(|other| cluster.sim.hold(host, *other));
+    run_for(&mut cluster.sim, rng.u64(5_000..20_000));
+    others().for_each(|other| cluster.sim.release(host, *other));
+}
+
+/// The copies that have not been damaged, by the directory of each log that has a damaged one.
+type IntactCopies = BTreeMap<OsString, BTreeSet<String>>;
+
+/// Cuts the power, damages the segments of one host, and starts the hosts again. One of them may start late.
+fn damage_logs(cluster: &mut LiveCluster, hosts: &[&'static str], rng: &mut Rng, intact: &mut IntactCopies) {
+    hosts.iter().for_each(|host| crash(cluster, host, rng));
+    let host = hosts[rng.usize(..hosts.len().min(2))];
+    for segment in cluster.segments(host) {
+        let damage = rng.choice(["cut", "empty", "flip", "delete"]).unwrap();
+        println!("{:?}: {damage} {}", cluster.sim.elapsed(), segment.display());
+        let mut bytes = fs::read(&segment).unwrap();
+        let position = rng.usize(..bytes.len().max(1));
+        match damage {
+            "cut" => bytes.truncate(position),
+            "flip" if !bytes.is_empty() => bytes[position] ^= 1 << rng.u8(..8),
+            _ => bytes.clear(),
+        }
+        let outcome = if damage == "delete" { fs::remove_file(&segment) } else { fs::write(&segment, bytes) };
+        outcome.unwrap();
+
+        let description = fs::read(segment.with_file_name("_log.json")).unwrap();
+        let (_, log): (String, TableLog) = serde_json::from_slice(&description).unwrap();
+        let copies = log.nodes.iter().map(|node| node.as_str().to_lowercase()).collect();
+        let directory = segment.parent().unwrap().file_name().unwrap();
+        intact.entry(directory.to_owned()).or_insert(copies).remove(host);
+    }
+    let late = hosts[if rng.bool() { 0 } else { rng.usize(..hosts.len()) }];
+    hosts.iter().filter(|host| **host != late).for_each(|host| cluster.sim.bounce(*host));
+    run_for(&mut cluster.sim, rng.u64(100..15_000));
+    cluster.sim.bounce(late);
+}
+
 /// Runs one seed, and returns the number of acknowledged values.
-fn run_seed(seed: u64) -> usize {
-    let hosts = &["a", "b", "c"][..[3, 3, 2, 1][seed as usize % 4]];
+fn run_seed(seed: u64, hosts: &'static [&'static str], has_damage: bool) -> usize {
     let mut rng = Rng::with_seed(seed);
     let mut cluster = LiveCluster::start(hosts, seed);
     cluster.write("a", &[("t,sensor=0 a=0i,b=0i", -60)]);
@@ -140,14 +186,23 @@ fn run_seed(seed: u64) -> usize {
         }
         Ok(())
     });
+    let mut intact = IntactCopies::new();
     while cluster.sim.elapsed() < FAULT_PERIOD {
         run_for(&mut cluster.sim, rng.u64(..5_000));
-        inject(&mut cluster, hosts, &mut rng, true);
+        match has_damage.then(|| rng.u8(..4)) {
+            Some(0) => pause(&mut cluster, hosts, &mut rng),
+            Some(1 | 2) => damage_logs(&mut cluster, hosts, &mut rng, &mut intact),
+            _ => inject(&mut cluster, hosts, &mut rng, true),
+        }
     }
+    let may_have_gap = intact.values().any(BTreeSet::is_empty);
     cluster.sim.run().unwrap();
     let final_model = Rc::clone(&model);
     cluster.call("a", async move |client| {
         while let Err(cause) = check(&final_model, &client).await {
+            if may_have_gap && cause.contains("--abandon-log") {
+                break;
+            }
             assert!(turmoil::elapsed() < Duration::from_secs(60), "the table does not recover: {cause}");
             sleep(Duration::from_secs(1)).await;
         }
@@ -159,7 +214,15 @@ fn run_seed(seed: u64) -> usize {
 #[test]
 fn no_fault_loses_or_duplicates_an_acknowledged_point() {
     run_seeds(0..8, |seed, totals| {
-        let acknowledged = run_seed(seed);
+        let acknowledged = run_seed(seed, &HOSTS[..[3, 3, 2, 1][seed as usize % 4]], false);
+        totals.lock().acknowledged += acknowledged as u64;
+    });
+}
+
+#[test]
+fn no_fault_of_a_log_loses_a_point_unmarked_or_while_a_copy_is_intact() {
+    run_seeds(0..4, |seed, totals| {
+        let acknowledged = run_seed(seed, &HOSTS[..[3, 5, 2, 1][seed as usize % 4]], true);
         totals.lock().acknowledged += acknowledged as u64;
     });
 }

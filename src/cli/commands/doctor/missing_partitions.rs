@@ -46,7 +46,7 @@ pub fn check(config: &Config, probes: &[Probe], config_flag: &str) -> Vec<Findin
                  `overlay{config_flag} table resolve {table} --abandon-log`"
             ),
         ));
-}
+    }
     let repair = format!("`overlay{config_flag} restore BACKUP --repair`");
     let corrupt = status.partitions.iter().filter(|partition| has_only_corrupt_files(partition));
     let corrupt: Vec<String> = corrupt.map(|partition| format!("{}/{}", partition.table, partition.date)).collect();

@@ -292,7 +292,7 @@ impl TableApi {
             TableEdit::Remove => {
                 let has_log = transaction.catalog().latest(name).is_some_and(|entry| entry.log.is_some());
                 let lacks_rows = has_log && !is_flushed || transaction.check_no_gap().is_err();
- let kind = if lacks_rows { ChangeKind::DropWithoutLog } else { ChangeKind::Drop };
+                let kind = if lacks_rows { ChangeKind::DropWithoutLog } else { ChangeKind::Drop };
                 let is_for_space = is_removal_for_space(&self.writer, transaction.catalog(), name);
                 let plan = Plan::new(move |catalog, author| {
                     let mut author = author.clone().doing(kind);
@@ -303,8 +303,8 @@ impl TableApi {
             }
             TableEdit::Undo(version) => {
                 check_undo(caller, name, transaction.catalog().latest(name))?;
-transaction.check_no_gap()?;
-undo::plan(transaction, *version, caller).await?
+                transaction.check_no_gap()?;
+                undo::plan(transaction, *version, caller).await?
             }
             TableEdit::Purge => Plan::new(move |catalog, author| catalog.purge(name, author)),
             TableEdit::Rename(to) => Plan::new(move |catalog, author| {
