@@ -163,6 +163,8 @@ pub struct ForwardedRows {
     pub billed_team: Option<Team>,
     /// The term of the first node of the path; see [`overlay_cluster::consensus::Attempt`].
     pub term: u64,
+    /// If set, the rows are written only if this is the counter of the table's last change.
+    pub last_change: Option<u64>,
 }
 
 /// The outcome of a small write. The rows that it does not list are durable.

@@ -1,5 +1,7 @@
 //! Tests that a write which its sender has abandoned does not take effect after later ones.
 
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures::future::join_all;
@@ -85,4 +87,26 @@ fn write_on_a_broken_link_is_repeated_over_another_path() {
     cluster.sim.release("a", "c");
     cluster.advance(5);
     assert_eq!(cluster.query("a", "SELECT s, v FROM t").unwrap(), "a|1 c|2");
+}
+
+#[test]
+fn write_outlasts_a_pause_of_its_node_unless_the_table_has_changed() {
+    let mut cluster = LiveCluster::start(&HOSTS, 0);
+    cluster.write("c", &[("t,s=a v=1i", 0)]);
+    cluster.sim.hold("a", "c");
+    let clock_offset = Arc::clone(&cluster.clock_offsets["c"]);
+    let statuses = cluster.call("a", async move |_| {
+        let lines = ["t,s=c", "u,s=c", "u,s=a"].map(|series| format!("{series} v=999i {START_S}"));
+        let pause_and_create = async {
+            sleep(DELIVERY_TIME).await;
+            // A node cannot tell a step of its clock from a pause.
+            clock_offset.store(5, Ordering::Relaxed);
+            post("a", &lines[2]).await
+        };
+        let responses = tokio::join!(post("c", &lines[0]), post("c", &lines[1]), pause_and_create);
+        [responses.0, responses.1, responses.2].map(|response| response.unwrap().0)
+    });
+    assert_eq!(statuses, [204, 503, 204]);
+    assert_eq!(cluster.query("a", COUNT).unwrap(), "1");
+    assert_eq!(cluster.query("a", "SELECT s FROM u").unwrap(), "a");
 }

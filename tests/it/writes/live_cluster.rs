@@ -6,7 +6,7 @@ use std::fs;
 use std::path::PathBuf;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use overlay_client::Client;
@@ -30,6 +30,8 @@ pub const START_S: u64 = 1_598_918_400;
 pub struct LiveCluster {
     pub sim: Sim<'static>,
     pub config: Arc<Config>,
+    /// The seconds by which the wall clock of each host is ahead.
+    pub clock_offsets: BTreeMap<&'static str, Arc<AtomicU64>>,
     full_disks: BTreeMap<&'static str, Arc<AtomicBool>>,
     calls: u64,
     _state: TempDir,
@@ -57,14 +59,19 @@ impl LiveCluster {
         let mut sim = simulator(seed, Duration::from_secs(7200));
         let shared = environment(seed);
         let mut full_disks = BTreeMap::new();
+        let mut clock_offsets = BTreeMap::new();
         for &host in hosts {
             let disk = fillable_disk(Arc::clone(full_disks.entry(host).or_default()));
-            let environment = Environment { disk, ..shared.clone() };
+            let offset = Arc::new(AtomicU64::new(0));
+            clock_offsets.insert(host, Arc::clone(&offset));
+            let true_clock = Arc::clone(&shared.wall_clock);
+            let wall_clock = Arc::new(move || true_clock() + Duration::from_secs(offset.load(Ordering::Relaxed)));
+            let environment = Environment { wall_clock, disk, ..shared.clone() };
             let config = Arc::clone(&config);
             sim.host(host, move || serve(host, Arc::clone(&config), environment.clone()));
         }
         run_for(&mut sim, 3_000);
-        LiveCluster { sim, config, full_disks, calls: 0, _state: state }
+        LiveCluster { sim, config, clock_offsets, full_disks, calls: 0, _state: state }
     }
 
     pub fn advance(&mut self, seconds: u64) {

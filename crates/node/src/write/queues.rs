@@ -53,6 +53,8 @@ pub struct RowWrite {
     /// The hash of the caller's access token, or `None` for the cluster key.
     pub token_hash: Option<String>,
     pub billed_team: Option<Team>,
+    /// If set, the rows are written only if this is the counter of the table's last change.
+    pub last_change: Option<u64>,
 }
 
 pub enum Request {
@@ -220,6 +222,7 @@ mod tests {
             upload_schema: None,
             token_hash: None,
             billed_team: None,
+            last_change: None,
         };
         let capacity = TABLE_BYTES_MAX / REQUEST_BYTES_MIN;
         let tables = [capacity + 1, capacity, capacity, capacity, 1].into_iter().enumerate();

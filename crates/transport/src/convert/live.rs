@@ -13,7 +13,11 @@ message! { TableLog as wire::TableLog { id, opened_by, nodes, first_segment } }
 message! { ClosedLog as wire::ClosedLog { log, offset, is_gap, has_later_edits } }
 message! { LogCall as wire::LogCall { path, log, segment, operation } }
 message! { LogReply as wire::LogReply { segments, data } }
-message! { ForwardedRows as wire::ForwardedRows { path, table, record, upload_schema, token_hash, billed_team, term } }
+message! {
+    ForwardedRows as wire::ForwardedRows {
+        path, table, record, upload_schema, token_hash, billed_team, term, last_change
+    }
+}
 message! { RowOutcome as wire::RowOutcome { is_declined, rejected } }
 message! { RejectedRows as wire::RejectedRows { rows, reason } }
 

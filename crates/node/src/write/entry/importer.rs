@@ -206,6 +206,7 @@ impl Importer {
             upload_schema: Some(schema.clone()),
             token_hash: token.and_then(Credential::token_hash),
             billed_team: upload.billed_team.clone(),
+            last_change: None,
         };
         Some((write, ImportOutcome { version: Some(version.number), written, report }))
     }

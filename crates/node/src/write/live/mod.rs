@@ -103,6 +103,7 @@ impl LiveTables {
                 upload_schema: None,
                 token_hash: caller.token().map(|token| token.hash.clone()),
                 billed_team: caller.billed_team(None),
+                last_change: None,
             };
             let outcome = self.write(write, &mut false).await?;
             // The table has gained columns. The first request of a group is never declined for a single row.
@@ -126,13 +127,14 @@ impl LiveTables {
 
     /// Writes through the Leader, and repeats that after a transient failure. Sets `is_uncertain` if an attempt failed
     /// and may have taken effect nonetheless.
-    pub(crate) async fn write(&self, write: RowWrite, is_uncertain: &mut bool) -> Result<RowOutcome, Failure> {
+    pub(crate) async fn write(&self, mut write: RowWrite, is_uncertain: &mut bool) -> Result<RowOutcome, Failure> {
         let membership = &self.writer.node.membership;
         let started = Instant::now();
         let arrived_at = self.writer.node.now();
         let mut start = membership.begin_attempt();
         let was_leader = start.is_leader;
         let pauses = start.pauses;
+        let change_at_arrival = last_change_of(&self.writer, &write.table);
         let failure = loop {
             let outcome = match start.is_leader {
                 true => self.writer.queues.write(write.clone(), start.attempt).await,
@@ -146,10 +148,12 @@ impl LiveTables {
             }
             tokio::time::sleep(RETRY_PAUSE).await;
             start = membership.begin_attempt();
-            // During a pause, the client may have repeated the rows at another node, and deleted them since.
-            if start.pauses > pauses && !(was_leader && Box::pin(self.has_led_since(arrived_at)).await) {
-                let message = "this node was paused during the write; repeat it";
-                break self.writer.node.fail(Reason::NotSynchronized, message);
+            // During a pause, the client may have repeated the rows at another node, and deleted them since. That
+            // changes the table. The Leader checks it too, because this node may not have caught up yet.
+            let is_in_doubt = start.pauses > pauses && !(was_leader && Box::pin(self.has_led_since(arrived_at)).await);
+            write.last_change = is_in_doubt.then_some(change_at_arrival);
+            if let Err(failure) = check_last_change(&self.writer, &write) {
+                break failure;
             }
         };
         Err(if *is_uncertain { uncertain(failure) } else { failure })
@@ -165,13 +169,22 @@ impl LiveTables {
 
     /// Passes one attempt to the Leader, and abandons it if its outcome is unknown.
     async fn forward(&self, write: RowWrite, attempt: Attempt) -> Result<RowOutcome, Failure> {
-        let RowWrite { table, rows, upload_schema, token_hash, billed_team } = write;
+        let RowWrite { table, rows, upload_schema, token_hash, billed_team, last_change } = write;
         let membership = &self.writer.node.membership;
         let leader = membership.leader().id;
         let path = self.writer.logs.path_to(&leader)?;
         let record = encode_record(&rows).map_err(|error| Failure::new(Reason::InvalidRows, error.to_string()))?.into();
         let term = attempt.term;
-        let request = ForwardedRows { path: path.clone(), table, record, upload_schema, token_hash, billed_team, term };
+        let request = ForwardedRows {
+            path: path.clone(),
+            table,
+            record,
+            upload_schema,
+            token_hash,
+            billed_team,
+            term,
+            last_change,
+        };
         let outcome = tokio::select! {
             biased;
             outcome = self.serve_forwarded(request) => outcome,
@@ -205,12 +218,13 @@ impl LiveTables {
         if let Some(link) = self.writer.logs.next_link(&request.path)? {
             return link.write_rows(request, RETRY_TIME).await;
         }
-        let ForwardedRows { path, table, record, upload_schema, token_hash, billed_team, term } = request;
+        let ForwardedRows { path, table, record, upload_schema, token_hash, billed_team, term, last_change } = request;
         // A path is never empty.
         let attempt = Attempt { sender: path.nodes()[0].clone(), term };
         let rows = decode_records(&record).batches.pop();
         let rows = rows.ok_or_else(|| self.writer.node.fail(Reason::Corrupt, "the forwarded rows are corrupt"))?;
-        self.writer.queues.write(RowWrite { table, rows, upload_schema, token_hash, billed_team }, attempt).await
+        let write = RowWrite { table, rows, upload_schema, token_hash, billed_team, last_change };
+        self.writer.queues.write(write, attempt).await
     }
 
     /// Runs the task of each queue, has the logs of earlier Leaders recovered, and deletes flushed logs, until the node
@@ -261,6 +275,22 @@ impl LiveTables {
         let catalog = self.writer.node.membership.catalog().current();
         catalog.current_version(table).map_or(0, |version| version.schema.columns.len())
     }
+}
+
+/// Returns the counter of a table's last change, or 0 if it has none.
+fn last_change_of(writer: &TableWriter, table: &str) -> u64 {
+    let catalog = writer.node.membership.catalog().current();
+    catalog.entries(table).iter().map(|entry| entry.stamp.counter).max().unwrap_or(0)
+}
+
+/// Fails if the table has changed since [`RowWrite::last_change`].
+fn check_last_change(writer: &TableWriter, write: &RowWrite) -> Result<(), Failure> {
+    if write.last_change.is_none_or(|counter| counter == last_change_of(writer, &write.table)) {
+        return Ok(());
+    }
+    let message =
+        format!("table {:?} changed while the node that received the write was paused; repeat it", write.table);
+    Err(writer.node.fail(Reason::NotSynchronized, message))
 }
 
 /// Returns whether another attempt may succeed without the help of an operator.

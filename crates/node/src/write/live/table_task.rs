@@ -32,7 +32,7 @@ use super::key_index::{self, KeyIndex};
 use super::points::{FittedRows, extended_schema, is_keyed_by_time};
 use super::tail::{Segment, Tails};
 use super::widening::{WiderColumns, add_wider_columns};
-use super::{CELLS_MAX, CHECK_INTERVAL, LiveTables, cell_count, convert, propagate_panic};
+use super::{CELLS_MAX, CHECK_INTERVAL, LiveTables, cell_count, check_last_change, convert, propagate_panic};
 use crate::write::fence::Fence;
 use crate::write::maintenance::reconciler::Reconciler;
 use crate::write::permissions::{authorize, check_views_unaffected};
@@ -242,6 +242,10 @@ impl TableTask {
         let mut current = Vec::with_capacity(group.len());
         let mut attempts = Vec::new();
         for queued in group {
+            if let Err(failure) = check_last_change(&self.writer, &queued.write) {
+                queued.reply(Err(failure));
+                continue;
+            }
             if !attempts.contains(&queued.attempt) {
                 if let Err(failure) = self.writer.node.membership.check_attempt(&queued.attempt) {
                     queued.reply(Err(failure));
