@@ -229,7 +229,7 @@ impl NodeConnection {
 
     /// Returns the refusals and the last writes on all members, or with `own_view` only those on this node.
     pub async fn write_report(&self, own_view: bool, timeout: Duration) -> Result<WriteReport, Failure> {
-        let request = wire::SnapshotRequest { own_view };
+        let request = self.with_credential(Request::new(wire::SnapshotRequest { own_view }));
         json_from_wire(&call_with_timeout(timeout, self.client.clone().get_write_report(request)).await?)
     }
 

@@ -1,6 +1,7 @@
 //! Tests writing line protocol over HTTP, with the requests that the clients of InfluxDB send.
 
 use std::io::Write;
+use std::time::Duration;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use overlay_cluster::tokens::{AccessRole, AccessToken};
@@ -401,6 +402,8 @@ async fn any_node_reports_refusals_and_last_writes_without_secrets() {
     assert_eq!((report.refusals[0].node.as_str(), report.refusals[0].address), ("B", Some([127, 0, 0, 1].into())));
     let tokens: Vec<_> = report.tokens.iter().map(|token| (&*token.state, token.last_write.is_some())).collect();
     assert_eq!(tokens, [("valid", true), ("revoked", false)]);
+    let over_grpc = fixture.cluster.client().node().write_report(false, Duration::from_secs(10)).await.unwrap();
+    assert_eq!(over_grpc.refusals.len(), expected.len());
 
     fixture.cluster.kill("B");
     assert_eq!(send_request(&leader, &report_request).await.json()["unreachable"], json!(["B"]));
