@@ -299,7 +299,8 @@ pub(super) fn configure_socket(stream: &TcpStream) -> io::Result<()> {
     // HTTP/2 has its own keepalive, but HTTP/1 needs this to detect a dead peer. If it cannot be set, TCP still detects
     // that eventually.
     let _ = socket.set_tcp_keepalive(&TcpKeepalive::new().with_time(KEEPALIVE_IDLE).with_interval(KEEPALIVE_INTERVAL));
-    if stream.peer_addr()?.ip().to_canonical().is_loopback() {
+    // A connection that was reset has no peer, but may still hold a complete write.
+    if stream.peer_addr().is_ok_and(|peer| peer.ip().to_canonical().is_loopback()) {
         // Linux doubles the requested size, up to its own limit. On failure, the system defaults apply.
         let _ = socket.set_send_buffer_size(LOOPBACK_BUFFER_BYTES / 2);
         let _ = socket.set_recv_buffer_size(LOOPBACK_BUFFER_BYTES / 2);
@@ -376,6 +377,21 @@ mod tests {
         drop(outgoing);
         assert_eq!(listener.accept().await.unwrap().0.read(&mut [0]).await.unwrap(), 0);
         TcpListener::bind(local_address).await.expect("the port can be bound after the connection has closed");
+    }
+
+    #[cfg(target_os = "linux")]
+    #[tokio::test]
+    async fn connection_that_was_reset_while_queued_is_still_read() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let mut outgoing = dial(&listener.local_addr().unwrap().to_string()).await.unwrap();
+        outgoing.write_all(b"air v=1").await.unwrap();
+        socket2::SockRef::from(&outgoing).set_linger(Some(Duration::ZERO)).unwrap();
+        drop(outgoing);
+        let (mut incoming, _) = listener.accept().await.unwrap();
+        configure_socket(&incoming).unwrap();
+        let mut received = [0; 7];
+        incoming.read_exact(&mut received).await.unwrap();
+        assert_eq!(&received, b"air v=1");
     }
 
     /// A stream that records each write and is always readable.
