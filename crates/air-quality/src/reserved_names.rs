@@ -17,7 +17,8 @@ pub fn is_measurement(table: &TableSchema) -> bool {
     table.time_column() == Some(0)
         && matches!(table.columns[0].data_type, DataType::Timestamp(TimeUnit::Nanosecond, _))
         && table.has_unique_key
-        && table.reader_options.is_empty()
+        // An import records its options under this name. Line protocol records its database under another.
+        && !table.reader_options.contains_key("")
         && table.series_key.iter().all(|column| table.columns[*column].is_optional_key)
 }
 
