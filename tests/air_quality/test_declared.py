@@ -7,6 +7,7 @@ import random
 import re
 import shlex
 import unittest
+import urllib.error
 import urllib.request
 from collections import defaultdict
 from concurrent.futures import ThreadPoolExecutor
@@ -186,6 +187,18 @@ class Declared(unittest.TestCase):
         write([line.replace(" uptime", ",firmware=2 rssi=-60,uptime") for line in lines[800:]])
         self.check("live")
         self.check("live", self.flag_randomly("live"))
+
+    def post(self, query, lines):
+        headers = {"Authorization": f"Bearer {self.overlay('token create --team all --role append').split()[0]}"}
+        urllib.request.urlopen(urllib.request.Request(f"http://{self.node.state()}/write?{query}", lines.encode(), headers))
+
+    def test_line_does_not_turn_days_into_instants(self):
+        write_csv(self.node, "means.csv", "day sensor pm25", [("2024-07-01", "a", 40.5)])
+        self.overlay("import means.csv --key sensor")
+        self.overlay("table declare means --site sensor --value pm25 --time-zone America/Denver")
+        with self.assertRaisesRegex(urllib.error.HTTPError, "400"):
+            self.post("precision=s", "means,sensor=a pm25=1 1719968461")
+        self.assertEqual(self.rows_of("SELECT day::text, complete FROM means_daily"), [("2024-07-01", True)])
 
     def test_flagging_a_date_warns_unless_it_is_the_local_day(self):
         with Node() as node:

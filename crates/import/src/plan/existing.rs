@@ -91,6 +91,10 @@ pub fn has_fixed_type(table: &TableSchema, index: usize) -> bool {
     if index < fixed_column_count(table) {
         return true;
     }
+    // The views read a date as a whole local day, and a timestamp as an instant.
+    if table.declaration.is_some() && table.time_column() == Some(index) && table.is_time_a_date() {
+        return true;
+    }
     let Some(Ok(spec)) = table.reader_options.get("").map(|text| ImportSpec::from_toml(text)) else { return false };
     let column = &table.columns[index];
     if table.time_column() == Some(index) {
