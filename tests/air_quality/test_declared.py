@@ -200,6 +200,17 @@ class Declared(unittest.TestCase):
             self.post("precision=s", "means,sensor=a pm25=1 1719968461")
         self.assertEqual(self.rows_of("SELECT day::text, complete FROM means_daily"), [("2024-07-01", True)])
 
+    def test_databases_and_retention_policies_are_not_averaged(self):
+        for query, value in ("db=home", 10), ("db=home&rp=daily", 20), ("db=office", 90):
+            self.post(f"{query}&precision=s", f"mixed,sensor=a pm25={value} 1719968400")
+        self.overlay("table declare mixed --site sensor --value pm25")
+        expected = [("import", 10), ("import/daily", 20), ("import:office", 90)]
+        for view in "mixed_hourly", "mixed_daily":
+            self.assertEqual(self.rows_of(f"SELECT source::text, value FROM {view} ORDER BY 2"), expected)
+        self.assertEqual(self.rows_of("SELECT value FROM mixed_hourly WHERE source = 'import'"), [(10,)])
+        sites = self.rows_of("SELECT source::text, readings FROM mixed_sites")
+        self.assertEqual(sorted(sites), [(source, 1) for source, _ in expected])
+
     def test_flagging_a_date_warns_unless_it_is_the_local_day(self):
         with Node() as node:
             (node.dir / "roof.csv").write_text("time,pm25,lat,lon\n2025-07-02T10:00:00Z,5,38.5,-121.5\n")

@@ -1,5 +1,6 @@
 //! Translates between a [`Declaration`] and the options of `overlay table declare`, and suggests one for a table.
 
+use overlay_columnar::line_protocol::{DATABASE_TAG, RETENTION_POLICY_TAG};
 use overlay_core::TableSchema;
 use overlay_core::aqi::Parameter;
 use overlay_core::declaration::{Declaration, DeclaredValue, SitesTable, Term};
@@ -248,6 +249,13 @@ pub(crate) fn default_time_zone(declaration: &Declaration) -> Result<String, Str
         SourceTimeZone::Offset(seconds) => time_zones::of_offset(f64::from(seconds) / 3600.0),
         SourceTimeZone::Named(time_zone) => Ok(time_zone.name().to_owned()),
     }
+}
+
+/// Returns the columns that keep the sources of a table apart. Each comes with the text that precedes its value when
+/// that is appended to [`DECLARED_SOURCE`].
+pub(crate) fn source_tags(schema: &TableSchema) -> Vec<(&'static str, &'static str)> {
+    let tags = [(DATABASE_TAG, ":"), (RETENTION_POLICY_TAG, "/")];
+    tags.into_iter().filter(|(name, _)| is_key(schema, name)).collect()
 }
 
 pub(crate) fn duration_s(declaration: &Declaration, schema: &TableSchema) -> i64 {

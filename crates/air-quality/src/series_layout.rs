@@ -15,7 +15,7 @@ use overlay_planner::tables::query_tables::{QueryTable, QueryTables};
 use overlay_planner::tables::series_view::SeriesView;
 
 use super::averaging::ARGUMENTS;
-use super::declare::{DECLARED_SOURCE, default_time_zone, duration_s, shift_s};
+use super::declare::{DECLARED_SOURCE, default_time_zone, duration_s, shift_s, source_tags};
 use super::functions::call;
 use super::lookups::{FlagRules, Sites, SupportingTables, local_function};
 use super::names::{parameter_name, unit_name};
@@ -80,6 +80,11 @@ pub fn series_views(
             (value.unit.as_ref().and_then(Term::column), Some(unit_name as Normalizer)),
         ];
         part.keys = keys.into_iter().filter_map(|(key, normalizer)| Some((key?.to_owned(), normalizer))).collect();
+        for (tag, _) in source_tags(schema) {
+            if part.keys.iter().all(|(key, _)| key.as_str() != tag) {
+                part.keys.push((tag.to_owned(), None));
+            }
+        }
         let required = [&declaration.site, &value.parameter].into_iter().filter_map(Term::column);
         part.conditions = required.map(|name| ident(name).is_not_null()).collect();
         // The time zone is not part of a date.
@@ -132,7 +137,7 @@ impl Declared<'_> {
         };
         let is_twin = |other: &&DeclaredValue| (&other.parameter, &other.unit) == (&value.parameter, &value.unit);
         match (name, &declaration.monitor) {
-            ("source", _) => text(Some(DECLARED_SOURCE)),
+            ("source", _) => declared_source(schema),
             ("monitor_id", Some(monitor)) => term(schema, &Term::Column(monitor.clone())),
             ("site_id" | "monitor_id", _) => term(schema, &declaration.site),
             ("parameter", _) => normalized("parameter_name", &value.parameter),
@@ -161,6 +166,30 @@ impl Declared<'_> {
             shift => cast(cast(instant, DataType::Int64) - lit(shift), instant_type()),
         }
     }
+}
+
+/// Returns the source of a row of a declared table. A condition on it is not translated to the table, because pruning by
+/// the stored spellings would drop the rows without a tag.
+fn declared_source(schema: &TableSchema) -> Expr {
+    let tags = source_tags(schema);
+    if tags.is_empty() {
+        return text(Some(DECLARED_SOURCE));
+    }
+    let arguments: Vec<Expr> = tags.iter().map(|(tag, _)| cast(ident(*tag), DataType::Utf8)).collect();
+    let kernel = move |args: &[ArrayRef]| -> Result<ArrayRef> {
+        let mut sources = vec![DECLARED_SOURCE.to_owned(); args[0].len()];
+        for (names, (_, separator)) in args.iter().zip(&tags) {
+            for (source, name) in sources.iter_mut().zip(names.as_string::<i32>()) {
+                if let Some(name) = name {
+                    source.push_str(separator);
+                    source.push_str(name);
+                }
+            }
+        }
+        Ok(Arc::new(StringArray::from(sources)))
+    };
+    let function = local_function("source", vec![DataType::Utf8; arguments.len()], DataType::Utf8, kernel);
+    cast(function.call(arguments), dictionary_type())
 }
 
 /// Returns the name, latitude and longitude of a site. As in an import, an impossible coordinate is null, and so is the

@@ -7,7 +7,7 @@ use overlay_core::declaration::{Declaration, Term};
 use overlay_core::table::ColumnDef;
 use overlay_core::{TableSchema, readings};
 
-use super::declare::{DECLARED_SOURCE, default_time_zone, shift_s};
+use super::declare::{DECLARED_SOURCE, default_time_zone, shift_s, source_tags};
 use super::views::AIRNOW;
 
 /// An AQS site ID, with or without the country code and hyphens. The groups are the state and the county.
@@ -99,6 +99,11 @@ impl<'a> SqlLayout<'a> {
         } else {
             grouped.extend([site_name, latitude, longitude].into_iter().flatten().map(String::as_str));
         }
+        let mut source = literal(DECLARED_SOURCE);
+        for (tag, separator) in source_tags(self.schema) {
+            source = format!("({source} || coalesce({} || {}::text, ''))", literal(separator), identifier(tag));
+            grouped.push(tag);
+        }
         grouped.sort_unstable();
         grouped.dedup();
         let [name, north, east] = described;
@@ -107,7 +112,7 @@ impl<'a> SqlLayout<'a> {
         Ok(SqlLayout {
             grouped,
             condition,
-            source: literal(DECLARED_SOURCE),
+            source,
             site_id,
             site: [name, north, east, time_zone],
             join,
