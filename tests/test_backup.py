@@ -212,9 +212,9 @@ def test_hidden_table(root):
         cluster.run("backup", backup, message=f"2 tables, {len(cluster.rows('air')) + 1} rows")
 
 
-def send(cluster, token, lines):
+def send(cluster, token, lines, database=""):
     """Writes line protocol with times in seconds, and returns the HTTP status."""
-    url = f"http://{cluster.state()}/write?precision=s"
+    url = f"http://{cluster.state()}/write?precision=s&db={database}"
     try:
         with urllib.request.urlopen(urllib.request.Request(url, lines.encode(), {"Authorization": f"Token {token}"})) as response:
             return response.status
@@ -268,6 +268,24 @@ def test_merges_later_readings_and_restores_tokens(root):
         new.run("cluster", "token", "revoke", re.search(r"garden-\w+", new.run("cluster", "token", "list"))[0])
         restore(message="the append token garden stays revoked")
         assert "b" not in new.rows("air", "sensor")
+
+
+def test_merges_lines_as_the_lost_table_would_have_stored_them(root):
+    backup, day = root / "backup", 1767225600
+    with Cluster(root / "lost", "A") as lost:
+        token = create_token(lost, "old")
+        assert send(lost, token, f'one v=1i {day}\ntwo v=1i {day}\nroles,a=tag b="field" {day}', "raw") == 204
+        lost.run("backup", backup)
+
+    with Cluster(root / "new", "A") as new:
+        token = create_token(new, "new")
+        assert send(new, token, f"one v=2i {day}\ntwo v=2i {day}", "means") == 204
+        assert send(new, token, f'two v=3i {day}\nroles,b=tag a="field" {day}', "raw") == 204
+        new.run("restore", backup)
+        assert send(new, token, f"one v=4i {day + 1}", "raw") == 204
+        assert new.rows("one", "v, _database") == ["1,", "2,means", "4,"]
+        assert new.rows("two", "v, _database") == ["2,means", "3,"]
+        assert new.rows("roles", 'a, b, "a::field", "b::tag"') == [",,field,tag", "tag,field,,"]
 
 
 def test_repairs_a_corrupt_file(root):

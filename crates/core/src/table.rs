@@ -27,6 +27,9 @@ const JSON_BYTES_MAX: usize = 256 << 10;
 /// The maximum length of a type's name in bytes, which bounds the recursion of Arrow's type parser.
 const TYPE_BYTES_MAX: usize = 1024;
 
+/// The key under which the [reader options](TableDefinition::reader_options) have the table's database.
+pub const DATABASE_OPTION: &str = "line protocol database";
+
 /// A validated [`TableDefinition`]. Cloning and comparing are cheap, because equal schemas share one allocation.
 #[derive(Clone)]
 pub struct TableSchema(Arc<SharedSchema>);

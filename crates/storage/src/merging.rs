@@ -1,17 +1,19 @@
 //! Fits the rows of a table that was created anew to the columns that it had earlier, in a backup.
 //!
 //! Columns are matched by name, and the time column by its role. The earlier columns keep their order, roles and key,
-//! and their types as far as those can hold the later values. No value changes, and no two rows become one.
+//! and their types as far as those can hold the later values. No value changes, and no two rows become one. Rows from
+//! line protocol get the columns and the tag for their database that the earlier table would have given them.
 
 use std::sync::Arc;
 
-use arrow::array::{Array, ArrayRef, RecordBatch, new_null_array};
+use arrow::array::{Array, ArrayRef, AsArray, RecordBatch, StringArray, new_null_array};
 use arrow::compute::cast;
 use arrow::compute::kernels::cmp::distinct;
 use arrow::datatypes::DataType;
 use arrow::error::ArrowError;
+use overlay_columnar::line_protocol::{DATABASE_TAG, FIELD_SUFFIX, TAG_SUFFIX};
 use overlay_core::TableSchema;
-use overlay_core::table::{ColumnDef, ColumnRole, TableDefinition};
+use overlay_core::table::{ColumnDef, ColumnRole, DATABASE_OPTION, TableDefinition, dictionary_type};
 use overlay_core::widening::is_widening;
 
 use crate::rows::{concat_rows, sort_rows, time_ranges};
@@ -40,14 +42,24 @@ impl Merge {
         }
         let mut definition = TableDefinition::clone(earlier);
         let mut sources = vec![None; earlier.columns.len()];
+        let is_from_lines =
+            later.has_unique_key && later.series_key.iter().all(|key| later.columns[*key].is_optional_key);
         for (index, column) in later.columns.iter().enumerate() {
+            let is_key = later.series_key.contains(&index);
+            let suffix = if is_key { TAG_SUFFIX } else { FIELD_SUFFIX };
+            let plain_name = column.name.strip_suffix(suffix).unwrap_or(column.name.as_str());
+            let suffixed_name = format!("{plain_name}{suffix}");
             let target = match column.role {
                 ColumnRole::Time => earlier.time_column(),
-                _ => earlier.columns.iter().position(|old| old.name == column.name),
+                _ if is_from_lines => find_column(earlier, &suffixed_name)
+                    .or(find_column(earlier, plain_name).filter(|old| takes(earlier, *old, is_key))),
+                _ => find_column(earlier, &column.name),
             };
             let Some(target) = target else {
-                definition.series_key.extend(later.series_key.contains(&index).then_some(sources.len()));
-                definition.columns.push(ColumnDef { nullable: true, ..column.clone() });
+                let name =
+                    if find_column(earlier, &column.name).is_some() { suffixed_name } else { column.name.clone() };
+                definition.series_key.extend(is_key.then_some(sources.len()));
+                definition.columns.push(ColumnDef { name, nullable: true, ..column.clone() });
                 sources.push(Some(index));
                 continue;
             };
@@ -66,7 +78,18 @@ impl Merge {
         if later.declaration.is_some() {
             definition.declaration = later.declaration.clone();
         }
-        definition.reader_options.extend(later.reader_options.clone());
+        let mut options = later.reader_options.clone();
+        // The earlier rows without a tag for their database must not pass to another one.
+        if earlier.reader_options.contains_key(DATABASE_OPTION) || find_column(earlier, DATABASE_TAG).is_some() {
+            options.remove(DATABASE_OPTION);
+        }
+        definition.reader_options.extend(options);
+        if other_database(&definition, later).is_some() && find_column(&definition, DATABASE_TAG).is_none() {
+            let column = ColumnDef::new(DATABASE_TAG, dictionary_type(), ColumnRole::Tag);
+            definition.series_key.push(sources.len());
+            definition.columns.push(ColumnDef { is_optional_key: true, ..column });
+            sources.push(None);
+        }
         let schema = TableSchema::new(definition).map_err(|error| error.0)?;
         Ok(Merge { schema, later: later.clone(), sources })
     }
@@ -122,8 +145,16 @@ impl Merge {
         if !schema.has_unique_key {
             return Err("the backup's table has no unique key by which to match rows".to_owned());
         }
+        let describe = |error: ArrowError| format!("its rows do not fit the backup's columns: {error}");
         let mut columns = Vec::new();
         for (ColumnDef { name, data_type, .. }, source) in schema.columns.iter().zip(&self.sources) {
+            if name == DATABASE_TAG
+                && let Some(database) = other_database(schema, &self.later)
+            {
+                let tags = self.database_tags(rows, database).map_err(describe)?;
+                columns.push(cast(&tags, data_type).map_err(describe)?);
+                continue;
+            }
             let Some(values) = source.map(|source| rows.column(source)) else {
                 columns.push(new_null_array(data_type, rows.num_rows()));
                 continue;
@@ -135,7 +166,6 @@ impl Merge {
                 )
             })?);
         }
-        let describe = |error: ArrowError| format!("its rows do not fit the backup's columns: {error}");
         let converted = RecordBatch::try_new(Arc::clone(schema.arrow()), columns).map_err(describe)?;
         let sorted = sort_rows(schema, &[converted]).map_err(describe)?;
         if sorted.num_rows() < rows.num_rows() {
@@ -146,6 +176,34 @@ impl Merge {
         }
         Ok(time_ranges(schema, &sorted).map_err(describe)?.into_values().collect())
     }
+
+    /// Returns the merged table's [`DATABASE_TAG`] for each later row. Those without one belong to `later_database`.
+    fn database_tags(&self, rows: &RecordBatch, later_database: &str) -> Result<StringArray, ArrowError> {
+        let own = self.schema.reader_options.get(DATABASE_OPTION).map(String::as_str);
+        let tags = match rows.column_by_name(DATABASE_TAG) {
+            Some(tags) => cast(tags, &DataType::Utf8)?,
+            None => new_null_array(&DataType::Utf8, rows.num_rows()),
+        };
+        let databases = tags.as_string::<i32>().iter().map(|tag| tag.unwrap_or(later_database));
+        let merged: StringArray = databases.map(|name| (Some(name) != own).then_some(name)).collect();
+        Ok(merged)
+    }
+}
+
+fn find_column(table: &TableDefinition, name: &str) -> Option<usize> {
+    table.columns.iter().position(|column| column.name == name)
+}
+
+/// Returns whether line protocol writes a tag, or else a field, to the column that has its name.
+fn takes(table: &TableDefinition, column: usize, is_tag: bool) -> bool {
+    let is_key = table.series_key.contains(&column);
+    if is_tag { is_key || table.columns[column].role == ColumnRole::Tag } else { !is_key }
+}
+
+/// Returns the database of the later table, unless it is also that of the merged one.
+fn other_database<'a>(merged: &TableDefinition, later: &'a TableDefinition) -> Option<&'a str> {
+    let database = later.reader_options.get(DATABASE_OPTION)?;
+    (merged.reader_options.get(DATABASE_OPTION) != Some(database)).then_some(database.as_str())
 }
 
 /// Casts values, if casting them back restores each one.
@@ -163,10 +221,9 @@ fn cast_exactly(values: &ArrayRef, to: &DataType) -> Option<ArrayRef> {
 
 #[cfg(test)]
 mod tests {
-    use arrow::array::StringArray;
     use arrow::datatypes::TimeUnit;
     use arrow::util::display::array_value_to_string;
-    use overlay_core::table::{Granularity, dictionary_type};
+    use overlay_core::table::Granularity;
 
     use super::*;
 

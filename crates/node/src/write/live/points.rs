@@ -14,12 +14,14 @@ use overlay_columnar::line_protocol::{FIELD_SUFFIX, TAG_SUFFIX};
 use overlay_columnar::sql_type::type_name;
 use overlay_core::TableSchema;
 use overlay_core::lengths::to_u32;
-use overlay_core::table::{COLUMNS_MAX, ColumnDef, ColumnRole, Granularity, TableDefinition, dictionary_type};
+use overlay_core::table::{
+    COLUMNS_MAX, ColumnDef, ColumnRole, DATABASE_OPTION, Granularity, TableDefinition, dictionary_type,
+};
 use overlay_storage::upsert::overwriting_rows;
 use overlay_storage::widening::convert_exactly;
 use overlay_transport::services::RejectedRows;
 
-use super::targets::{DATABASE_OPTION, Targets, are_columns_of, database, is_tag, lacks_database, stored_fields};
+use super::targets::{Targets, are_columns_of, database, is_tag, lacks_database, stored_fields};
 
 /// Some rows of a request, in the schema of their table.
 #[derive(Clone)]

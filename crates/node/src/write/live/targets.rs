@@ -9,11 +9,8 @@ use arrow::array::{Array, AsArray, RecordBatch};
 use arrow::datatypes::{DataType, Field, FieldRef};
 use overlay_columnar::line_protocol::{DATABASE_TAG, FIELD_SUFFIX, TAG_SUFFIX};
 use overlay_core::TableSchema;
-use overlay_core::table::{ColumnRole, TableDefinition};
+use overlay_core::table::{ColumnRole, DATABASE_OPTION, TableDefinition};
 use rustc_hash::FxHashMap;
-
-/// The key under which the [reader options](TableDefinition::reader_options) have the table's database.
-pub const DATABASE_OPTION: &str = "line protocol database";
 
 /// The columns of a table, by the name that they have in a line and by whether that is a tag.
 pub struct Targets<'a>(FxHashMap<(&'a str, bool), usize>);
