@@ -66,7 +66,7 @@ class Permissions(ClientTest):
         device = cluster.token("box", "append")
 
         def write(lines):
-            return cluster.http(cluster.state("C"), "/write?db=home&precision=s", device, lines)
+            return cluster.http(cluster.state("C"), "/write?db=home&precision=s&db=town", device, lines)
 
         early = ["air_hourly,sensor=a value=1", "air_flags,sensor=a low_battery=true", "places,sensor=a lat=48.1,lon=9.1"]
         self.assertEqual(write("\n".join(f"{line} 1596240000" for line in [*early, "air,sensor=a pm25=12.5"]))[0], 204)

@@ -1,6 +1,7 @@
 //! The names that belong to the views of a table. A table of such a name hides a view, or holds its flags.
 
 use arrow::datatypes::{DataType, TimeUnit};
+use overlay_core::table::DATABASE_OPTION;
 use overlay_core::{TableSchema, flags};
 
 use super::views::VIEWS;
@@ -17,8 +18,7 @@ pub fn is_measurement(table: &TableSchema) -> bool {
     table.time_column() == Some(0)
         && matches!(table.columns[0].data_type, DataType::Timestamp(TimeUnit::Nanosecond, _))
         && table.has_unique_key
-        // An import records its options under this name. Line protocol records its database under another.
-        && !table.reader_options.contains_key("")
+        && table.reader_options.keys().all(|key| key == DATABASE_OPTION)
         && table.series_key.iter().all(|column| table.columns[*column].is_optional_key)
 }
 
