@@ -20,9 +20,16 @@ use super::Load;
 /// value trusts old reports longer; a lower value retries a busy node sooner.
 pub const LOAD_DECAY: Duration = Duration::from_secs(2);
 
+/// The age from which a node's service time is replaced by the latest of any node. Only scans measure it, so a node that
+/// was slow once would otherwise get none, and keep that value.
+const SERVICE_TIME_LIFETIME: Duration = Duration::from_secs(10);
+
 /// The latest load report and the outstanding assignments of each node.
 #[derive(Debug, Default)]
-pub struct LiveLoads(BTreeMap<NodeId, LoadEntry>);
+pub struct LiveLoads {
+    entries: BTreeMap<NodeId, LoadEntry>,
+    latest_service_ms: f32,
+}
 
 #[derive(Debug, Default)]
 struct LoadEntry {
@@ -35,14 +42,15 @@ struct LoadEntry {
 impl LiveLoads {
     /// Records the load that `node` reported in a response.
     pub fn record_report(&mut self, node: &NodeId, load: Load, now: Moment) {
-        let entry = self.0.entry(node.clone()).or_default();
+        let entry = self.entries.entry(node.clone()).or_default();
         entry.last_report = Some((load, now));
         entry.assigned_partitions = 0;
+        self.latest_service_ms = load.service_ms;
     }
 
     /// Records that `node` was assigned `partitions` partitions to scan.
     pub fn record_assignment(&mut self, node: &NodeId, partitions: u32, now: Moment) {
-        let entry = self.0.entry(node.clone()).or_default();
+        let entry = self.entries.entry(node.clone()).or_default();
         if now.since(entry.assigned_at) >= LOAD_DECAY {
             entry.assigned_partitions = 0;
         }
@@ -52,15 +60,18 @@ impl LiveLoads {
 
     /// Returns the time of the last report from `node`.
     pub fn reported_at(&self, node: &NodeId) -> Option<Moment> {
-        self.0.get(node)?.last_report.map(|(_, at)| at)
+        self.entries.get(node)?.last_report.map(|(_, at)| at)
     }
 
     /// Estimates the current load of `node`, given its load when idle.
     pub fn load(&self, node: &NodeId, idle_load: Load, now: Moment) -> Load {
-        let Some(entry) = self.0.get(node) else { return idle_load };
-        let decayed = entry.last_report.map_or(idle_load, |(reported, at)| {
+        let Some(entry) = self.entries.get(node) else { return idle_load };
+        let mut decayed = entry.last_report.map_or(idle_load, |(reported, at)| {
             interpolate(reported, idle_load, now.since(at).div_duration_f32(LOAD_DECAY).min(1.0))
         });
+        if entry.last_report.is_some_and(|(_, at)| now.since(at) >= SERVICE_TIME_LIFETIME) {
+            decayed.service_ms = self.latest_service_ms;
+        }
         let assigned = if now.since(entry.assigned_at) < LOAD_DECAY { entry.assigned_partitions } else { 0 };
         Load { queued: decayed.queued.saturating_add(assigned), ..decayed }
     }
@@ -138,6 +149,15 @@ mod tests {
             load_with_jobs(announced),
             "another node"
         );
+    }
+
+    #[test]
+    fn node_that_was_slow_is_tried_again() {
+        let mut loads = LiveLoads::default();
+        loads.record_report(&"B".into(), load_with_jobs(90), at_ms(0));
+        loads.record_report(&"C".into(), load_with_jobs(2), at_ms(9_000));
+        let service_ms = |now_ms| loads.load(&"B".into(), Load::default(), at_ms(now_ms)).service_ms;
+        assert_eq!((service_ms(9_999), service_ms(10_000)), (90.0, 2.0));
     }
 
     #[test]
