@@ -91,6 +91,10 @@ def by_value(row):
     return re.sub(r"(?<![^\s\[])-?\d+\.\d+(?![^\s,\]])", number, re.sub(TIMESTAMP, instant, row))
 
 
+def in_single_precision(row):
+    return re.sub(r"\d+\.\d+", lambda found: f"{float(found[0]):.7g}", without_arrow_types(row))
+
+
 def in_microseconds(row):
     return re.sub(r"(:\d\d)(\.\d{1,6})\d*", lambda found: found[1] + found[2].rstrip("0").rstrip("."), by_value(row))
 
@@ -122,7 +126,7 @@ def matches(case):
 
 def calls_spark_function(case):
     name = Path(case.path).stem
-    spellings = {"date_part": "date_?part", "substring": "substr(ing)?"}.get(name, name)
+    spellings = {"date_diff": "date_?diff", "date_part": "date_?part", "substring": "substr(ing)?"}.get(name, name)
     return case.path.startswith("spark/") and case.uses(rf"\b{spellings}\s*\(")
 
 
@@ -140,8 +144,8 @@ RULES = {
     "we reject an array, struct or map value, or a lambda":
         lambda case: case.error and case.uses(r"\[|\{|->|\b(struct|array|make_array|map|row)\s*[(<]"),
     "we reject a fixed-size Arrow type": lambda case: case.error and "FixedSize" in case.sql,
-    "we reject recursion, SELECT INTO, a variable regular expression, or to_char without a % field":
-        lambda case: re.search(r"recursive|^INTO |must be a (string )?constant|^time format ", case.error, re.I),
+    "we reject recursion, SELECT INTO, a variable regular expression or format, or to_char without a % field":
+        lambda case: re.search(r"recursive|^INTO |must be a (string )?constant|^time format |^a format that varies", case.error, re.I),
     "we reject an integer outside the signed 64-bit range":
         lambda case: re.search(r"64-bit range|out of range for type bigint|integer overflow|value \d{19,} to type Int64", case.error),
     "we reject it, and so does PostgreSQL, although it knows the syntax and the functions":
@@ -181,6 +185,12 @@ RULES = {
         lambda case: case.uses("as varchar")
         and case.agrees(case.by_postgresql, lambda row: re.sub(r"(?<=\d)T|Z|\+00", " ", without_arrow_types(row)).split()),
     "a string added to an interval is an interval": lambda case: not case.error and case.uses(r"interval '' \+ ''"),
+    "NaN is greater than every number whatever its sign, as in PostgreSQL":
+        lambda case: "'-NaN'::double < 0" in case.sql and case.ours == ["true false true false"],
+    "FLOAT has double precision, as in PostgreSQL":
+        lambda case: case.uses(r"::float\b") and case.agrees(case.expected, in_single_precision),
+    "not compared: pyarrow cannot read intervals of only months, or of days and milliseconds":
+        lambda case: re.search("YearMonth|DayTime", case.sql) and "cannot be rendered: KeyError" in str(case.ours),
 }
 
 
