@@ -5,14 +5,16 @@ use std::collections::BTreeMap;
 use std::net::TcpListener;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use overlay_config::{Config, HttpPort, JoiningProcess, ProcessConfig};
 use overlay_core::api::reason::Reason;
 use overlay_core::api::status::NodeStatus;
 use overlay_core::{NodeId, Role};
 use overlay_node::NodeError;
+use overlay_rpc::peer_link::PeerLink;
 use overlay_runtime::key_file;
+use overlay_transport::connector::Tcp;
 use overlay_transport::services::JoinApplication;
 use serde_json::json;
 
@@ -110,8 +112,12 @@ async fn nodes_join_store_their_share_and_leave() {
     let members = cluster.client().node().members().clone();
     let rejected = members.leave(&"B".into()).await.expect_err("a configured node cannot leave");
     assert!(rejected.message.contains("configuration"), "{rejected:?}");
+    // The node may still have files of the partitions that have passed to the second one, and those count too.
+    let address = cluster.node(first.as_str()).address().to_owned();
+    let link = PeerLink::new(Arc::new(Tcp), Arc::new(move || Some(address.clone())), cluster.key());
+    let files = link.list_replicas(Duration::from_secs(30)).await.expect("the node lists its files").len() as u64;
     let moved_partitions = members.leave(&first).await.expect("the remaining nodes take over the partitions");
-    assert_eq!(u64::from(moved_partitions), counts[&first]);
+    assert!((counts[&first]..=files).contains(&moved_partitions.into()), "{moved_partitions} of {files}: {counts:?}");
     check_results(&cluster, "one node has left").await;
     let mut departed_node = cluster.take_node(first.as_str());
     assert!(departed_node.exits_on_its_own().await, "the node exits after leaving");
