@@ -77,6 +77,9 @@ impl AsyncWrite for CountingStream {
     }
 }
 
+/// Compaction leaves a table with this prefix alone. It would otherwise merge the days during the measurement.
+const TABLE: &str = "restoring_fire";
+
 /// An append has two costs, each limited to 64 KiB:
 ///
 /// - The most bytes that any one node sends, including the partition and three seconds of heartbeats.
@@ -102,7 +105,7 @@ fn append_to_a_large_table_costs_at_most_64_kib_per_node() {
     run_for(&mut sim, 2_000);
     sim.client("loader", async move {
         let cache = Arc::new(PartitionDir::open(root.join(".overlay"))?);
-        let table_write = table_write("fire", &cache, ChangeId(1));
+        let table_write = table_write(TABLE, &cache, ChangeId(1));
         client.client(0).write_table(&cache, table_write, &UploadCount::default()).await?;
         while fs::read_dir(client.directory("a").join("uploads"))?.next().is_some() {
             sleep(Duration::from_secs(1)).await;
@@ -117,7 +120,7 @@ fn append_to_a_large_table_costs_at_most_64_kib_per_node() {
         counters.lines().find_map(|line| line.strip_prefix("wchar: ")?.parse().ok()).unwrap()
     };
     for (step, day) in (2..).zip(DAYS) {
-        let write = Write::Add { name: "fire", key: (day, 0), value: 0, replace: false };
+        let write = Write::Add { name: TABLE, key: (day, 0), value: 0, replace: false };
         let client = world.clone();
         // The file is written four times: as the upload, as the merged partition, and as its two replicas.
         let parquet_bytes = 4 * world.table.cache(&world.uploads, ((day, 0), 0), ChangeId(step)).manifest().partitions
