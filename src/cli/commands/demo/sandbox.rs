@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use std::{env, fs};
 
 use overlay_client::Client;
-use overlay_core::api::status::{NodeStatus, PartitionStatus};
+use overlay_core::api::status::{MemberStatus, NodeStatus, PartitionStatus};
 use overlay_core::{Date, DateRange, NodeId};
 use overlay_host::os;
 use overlay_ingest::Dataset;
@@ -43,6 +43,8 @@ pub struct Sandbox {
     /// Whether the nodes may outlive the demo.
     lifetime: Lifetime,
     processes: DemoProcesses,
+    /// The nodes that stored partitions at the start.
+    data_nodes: Vec<NodeId>,
     /// The configuration, once it is written.
     cluster: Option<(GlobalArgs, Target)>,
     directory: Option<TempDir>,
@@ -73,6 +75,7 @@ impl Sandbox {
     pub fn new(lifetime: Lifetime) -> Sandbox {
         Sandbox {
             lifetime,
+            data_nodes: Vec::new(),
             processes: DemoProcesses::default(),
             cluster: None,
             directory: None,
@@ -148,7 +151,10 @@ impl Sandbox {
         for id in &ids {
             self.spawn(id)?;
         }
-        self.wait_for_replicas().await
+        let status = self.wait_for_replicas().await?;
+        let with_data = status.members.iter().filter(|member| member.partitions > 0);
+        self.data_nodes = with_data.map(|member| member.process_id.clone()).collect();
+        Ok(status)
     }
 
     /// Restarts killed nodes and waits until the Leader reports them as ready.
@@ -165,15 +171,20 @@ impl Sandbox {
             let unmet_condition = |status: &NodeStatus| (!is_restarted(status)).then(|| format!("{id} is not ready"));
             incarnations.push((id, self.wait_for_status(id.as_str(), address, unmet_condition).await?.incarnation));
         }
+        let data_nodes = self.data_nodes.clone();
         let unmet_condition = |status: &NodeStatus| {
             let has_not_rejoined = |(id, incarnation): &&(&NodeId, u64)| {
                 !status.members.iter().any(|member| member.process_id == **id && member.incarnation >= *incarnation)
             };
             let reason =
                 incarnations.iter().find(has_not_rejoined).map(|(id, _)| format!("node {id} has not rejoined"));
-            reason.or_else(|| not_ready_reason(status))
+            // A node is ready without partitions until the Leader has placed some on it again.
+            let is_unused = |member: &&MemberStatus| member.partitions == 0 && data_nodes.contains(&member.process_id);
+            let unused = status.members.iter().find(is_unused);
+            reason.or_else(|| unused.map(|member| format!("node {} has no partition", member.process_id)))
         };
-        self.wait_for_status("the Leader", Sandbox::leader_address, unmet_condition).await.map(drop)
+        self.wait_for_status("the Leader", Sandbox::leader_address, unmet_condition).await?;
+        self.wait_for_replicas().await.map(drop)
     }
 
     fn spawn(&mut self, id: &NodeId) -> Result<(), CliError> {
