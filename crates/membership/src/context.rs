@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use overlay_cluster::consensus::WriteMode;
+use overlay_cluster::routing::path::Path;
 use overlay_config::fingerprint::Fingerprint;
 use overlay_core::NodeId;
 use overlay_core::api::failure::Failure;
@@ -105,6 +106,21 @@ impl NodeContext {
             let remedy = "start it, or remove it with `overlay cluster leave --force` and the cluster key";
             self.fail(Reason::NoMajority, format!("{action} only by both members, but {}; {remedy}", failure.message))
         })
+    }
+
+    /// Waits until a link of `path` is down, and returns the failure for a call over it.
+    ///
+    /// The connection to a paused or cut-off node takes about 15 s to fail, and a link about 3 s.
+    pub async fn wait_until_broken(&self, path: &Path) -> Failure {
+        let mut changes = self.membership.changes();
+        // The membership signals a change at least once per second, so most calls end before the first check.
+        while changes.changed().await.is_ok() {
+            let graph = self.membership.with_announcements(|announcements| announcements.graph());
+            if path.links().any(|link| !graph.contains(&link)) {
+                break;
+            }
+        }
+        self.fail(Reason::OutcomeUnknown, format!("the path {path} stopped responding"))
     }
 
     /// Returns whether shutdown has been requested.

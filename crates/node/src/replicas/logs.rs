@@ -149,12 +149,18 @@ impl LogReplicas {
     }
 
     async fn call(&self, node: &NodeId, log: u64, segment: u64, operation: LogOperation) -> Result<LogReply, Failure> {
-        let call = self.serve(LogCall { path: self.path_to(node)?, log, segment, operation });
+        let path = self.path_to(node)?;
+        let call = self.serve(LogCall { path: path.clone(), log, segment, operation });
         // Abandoning a local call would not stop it.
         if node == self.node.me() {
             return call.await;
         }
-        self.while_reachable(node, call).await.map_err(|failure| {
+        let outcome = tokio::select! {
+            biased;
+            outcome = call => outcome,
+            failure = self.node.wait_until_broken(&path) => Err(failure),
+        };
+        outcome.map_err(|failure| {
             self.node.fail(Reason::ReplicaUnavailable, format!("the copy on {node} failed ({})", failure.message))
         })
     }
@@ -215,23 +221,6 @@ impl LogReplicas {
         }
         let link = path.next_after(me).and_then(|next| self.links.get(next));
         link.map(Some).ok_or_else(|| self.node.fail(Reason::NoLink, format!("{me} has no link on the path {path}")))
-    }
-
-    /// Awaits a call to `node`, unless that becomes unreachable first.
-    pub(crate) async fn while_reachable<T>(
-        &self,
-        node: &NodeId,
-        call: impl Future<Output = Result<T, Failure>>,
-    ) -> Result<T, Failure> {
-        let membership = &self.node.membership;
-        let mut changes = membership.changes();
-        let is_lost = || !membership.with_announcements(|announcements| announcements.is_reachable(node));
-        let lost = async { while !is_lost() && changes.changed().await.is_ok() {} };
-        tokio::select! {
-            biased;
-            outcome = call => outcome,
-            () = lost => Err(self.node.fail(Reason::OutcomeUnknown, format!("{node} stopped responding"))),
-        }
     }
 
     /// Deletes the segments whose rows are in partitions. `unlisted_since` belongs to this method.

@@ -34,6 +34,8 @@ use crate::configured::local_datasets::HostData;
 const FRAGMENT_BYTES: usize = 256 << 10;
 /// The timeout for one fragment. The first also includes reading the file or parsing a day of CSV.
 const FRAGMENT_TIMEOUT: Duration = Duration::from_secs(20);
+/// Replaces [`FRAGMENT_TIMEOUT`] once a link of the path is down. A transfer that merely delays heartbeats continues.
+const BROKEN_PATH_TIMEOUT: Duration = Duration::from_secs(2);
 /// The maximum number of replicas that this node sends or relays concurrently. Each may be held in memory.
 const TRANSFERS_MAX: usize = 8;
 
@@ -389,8 +391,8 @@ impl ReplicaTransfers {
         let link = self.links.get(next).ok_or_else(|| self.node.fail(Reason::NoLink, format!("no link to {next}")))?;
         let offset = received.as_ref().map_or(0, |received| received.file.len() as u64);
         let request = FetchRequest { path: path.clone(), partition: id, offset, confirm_only: false };
-        let mut fragments = link.fetch(request, FRAGMENT_TIMEOUT).await?;
-        while let Some(fragment) = fragments.next().await {
+        let mut fragments = self.unless_stalled(path, link.fetch(request, FRAGMENT_TIMEOUT)).await??;
+        while let Some(fragment) = self.unless_stalled(path, fragments.next()).await? {
             let ReplicaFragment { manifest, data } = fragment?;
             if let Some(header_bytes) = manifest {
                 let header = self.parse_header(&header_bytes, id)?;
@@ -417,6 +419,17 @@ impl ReplicaTransfers {
             return Err(self.corruption_failure("replica transfer ended before the file was complete"));
         }
         header.with_file(file).map_err(|error| self.corruption_failure(&error.to_string()))
+    }
+
+    /// Awaits one step of a transfer, unless its path has broken. The partitions of writes wait behind the transfer.
+    async fn unless_stalled<T>(&self, path: &Path, step: impl Future<Output = T>) -> Result<T, Failure> {
+        let stalled =
+            async { tokio::join!(self.node.wait_until_broken(path), tokio::time::sleep(BROKEN_PATH_TIMEOUT)) };
+        tokio::select! {
+            biased;
+            output = step => Ok(output),
+            (failure, ()) = stalled => Err(self.no_replica(&failure.message)),
+        }
     }
 
     /// Parses a replica's header and checks that it describes the requested partition.

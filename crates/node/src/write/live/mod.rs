@@ -32,7 +32,6 @@ use arrow::compute::cast;
 use arrow::datatypes::DataType;
 use arrow::error::ArrowError;
 use overlay_cluster::consensus::Attempt;
-use overlay_cluster::routing::path::Path;
 use overlay_cluster::tables::TableEntry;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::{FailureKind, Reason};
@@ -188,7 +187,7 @@ impl LiveTables {
         let outcome = tokio::select! {
             biased;
             outcome = self.serve_forwarded(request) => outcome,
-            failure = self.wait_until_broken(&path) => Err(failure),
+            failure = self.writer.node.wait_until_broken(&path) => Err(failure),
         };
         let Err(failure) = &outcome else { return outcome };
         if may_take_effect(failure) {
@@ -199,18 +198,6 @@ impl LiveTables {
             membership.link_notifier(&leader).notify_one();
         }
         outcome
-    }
-
-    /// Waits until a link of the path to the Leader is down. Another path or another Leader may then take the write.
-    async fn wait_until_broken(&self, path: &Path) -> Failure {
-        let node = &self.writer.node;
-        let mut changes = node.membership.changes();
-        loop {
-            let graph = node.membership.with_announcements(|announcements| announcements.graph());
-            if path.links().any(|link| !graph.contains(&link)) || changes.changed().await.is_err() {
-                return node.fail(Reason::OutcomeUnknown, format!("the path {path} to the Leader stopped responding"));
-            }
-        }
     }
 
     /// Queues the rows that another node has received, or relays them towards the Leader.
