@@ -60,7 +60,7 @@ pub struct RowWrite {
 pub enum Request {
     Write(QueuedWrite),
     /// Moves all logged rows into partitions, and replies with the id of the log that stays open. If `resume` is given,
-    /// the queue then waits until its sender is dropped.
+    /// the queue then waits until its sender is dropped, or another Leader has opened a log.
     Flush {
         reply: oneshot::Sender<Result<Option<u64>, Failure>>,
         resume: Option<oneshot::Receiver<()>>,
@@ -74,11 +74,11 @@ pub struct QueuedWrite {
     room: [OwnedSemaphorePermit; 2],
 }
 
-/// While this guard exists, a table's log is empty and stays so. Its holder may add keys to the table's partitions.
+/// While [`Pause::check`] succeeds, a table's log is empty and stays so. Its holder may add keys to the table's partitions.
 pub struct Pause {
     table: String,
     log: Option<u64>,
-    _resume: oneshot::Sender<()>,
+    resume: oneshot::Sender<()>,
 }
 
 impl Queues {
@@ -119,7 +119,7 @@ impl Queues {
     pub async fn pause(&self, table: &str) -> Result<Pause, Failure> {
         let (sender, resume) = oneshot::channel();
         let log = self.request_flush(table, Some(resume)).await?;
-        Ok(Pause { table: table.to_owned(), log, _resume: sender })
+        Ok(Pause { table: table.to_owned(), log, resume: sender })
     }
 
     /// Pauses a table, so that the version before its removal has all its rows. Returns `None` if the log cannot be
@@ -180,6 +180,10 @@ impl QueuedWrite {
 impl Pause {
     /// Fails if another Leader has opened a log since the pause began.
     pub fn check(&self, catalog: &TableCatalog) -> Result<(), Failure> {
+        // The queue has resumed to recover that log, and may have closed it already.
+        if self.resume.is_closed() {
+            return Err(changed_meanwhile(&self.table));
+        }
         check_no_other_log(catalog, &self.table, self.log)
     }
 }

@@ -23,6 +23,7 @@ use overlay_runtime::periodic;
 use overlay_storage::log::encode_record;
 use overlay_storage::rows::sort_rows;
 use overlay_transport::services::{RejectedRows, RowOutcome};
+use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
@@ -36,7 +37,7 @@ use super::{CELLS_MAX, CHECK_INTERVAL, LiveTables, cell_count, check_last_change
 use crate::write::fence::Fence;
 use crate::write::maintenance::reconciler::Reconciler;
 use crate::write::permissions::{authorize, check_views_unaffected};
-use crate::write::queues::{Queue, QueuedWrite, Request, RowWrite, changed_meanwhile};
+use crate::write::queues::{Queue, QueuedWrite, Request, RowWrite, changed_meanwhile, check_no_other_log};
 use crate::write::writer::{JobSize, TableWriter};
 
 /// The size of the requests at which a group is complete.
@@ -181,7 +182,7 @@ impl TableTask {
                     let resume = resume.filter(|_| outcome.is_ok());
                     let _ = reply.send(outcome.map(|()| self.log.as_ref().map(|log| log.entry.id)));
                     if let Some(resume) = resume {
-                        let _dropped = resume.await;
+                        self.wait_while_paused(resume).await;
                         self.index = None;
                         self.refused_types.clear();
                     }
@@ -196,6 +197,21 @@ impl TableTask {
                 if !is_needed && self.writer.queues.remove_if_empty(&self.queue) {
                     return;
                 }
+            }
+        }
+    }
+
+    /// Waits until the holder of a pause has finished, or can no longer commit because another Leader has opened a log.
+    ///
+    /// The holder's own query may then be waiting for this task to recover that log.
+    async fn wait_while_paused(&self, mut resume: oneshot::Receiver<()>) {
+        let own_log = self.log.as_ref().map(|log| log.entry.id);
+        let mut changes = self.writer.node.membership.changes();
+        while check_no_other_log(&self.catalog(), &self.queue.table, own_log).is_ok() {
+            tokio::select! {
+                biased;
+                _ = &mut resume => return,
+                _ = changes.changed() => {}
             }
         }
     }
