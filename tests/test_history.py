@@ -390,15 +390,7 @@ class Faults:
 
     def restart(self, node):
         self.record(f"restart {node}")
-        old_pid = self.cluster.state(node, "pid")
-
-        def has_started():
-            with contextlib.suppress(OSError, ValueError):
-                return self.cluster.state(node, "pid") != old_pid
-
-        # The command goes on to wait until the node has nothing to load, which may never happen during writes.
-        with self.cluster.start("restart", node):
-            launcher.wait_until(has_started, WAIT_S)
+        self.cluster.run("restart", node)
         self.clients.killed.remove(node)
 
     def cut_off(self, node):

@@ -20,6 +20,9 @@ use crate::cli::error::{CliError, Exit};
 use crate::cli::spawn::{self, Lifetime};
 use crate::cli::target::{self, Target};
 
+/// How long a restart waits for a node that serves but is still loading. During writes, it may always be.
+const RESTART_LOAD_WAIT_MAX: Duration = Duration::from_secs(60);
+
 /// Runs one command and prints its effect and how to observe it.
 pub fn run(global_args: &GlobalArgs, command: &FaultCommand) -> Result<Exit, CliError> {
     let target = Target::read(global_args, &OverrideArgs::default())?;
@@ -117,7 +120,7 @@ fn restart(global_args: &GlobalArgs, target: &Target, id: &NodeId) -> Result<Str
     }
     update_faults(target, |faults| faults.pause(id, false))?;
     let mut started = [spawn::start(global_args, &OverrideArgs::default(), target, id, Lifetime::Detached)?];
-    let statuses = runtime.block_on(up::wait_until_serving(target, &mut started))?;
+    let statuses = runtime.block_on(up::wait_until_serving(target, &mut started, RESTART_LOAD_WAIT_MAX))?;
     let states: Vec<String> = statuses.iter().map(up::describe_state).collect();
     Ok(format!("restarted {id} (pid {}): {}", started[0].child.id(), states.join(", ")))
 }

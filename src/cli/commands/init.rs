@@ -117,7 +117,7 @@ fn create(config: &str, host: &str, tables: &TableScope, started: &mut Vec<NodeP
     let runtime = target::io_runtime()?;
     started.push(spawn::start(&global_args, &overrides, &target, id, Lifetime::Detached)?);
     runtime.block_on(async {
-        up::wait_until_serving(&target, started).await?;
+        up::wait_until_serving(&target, started, up::LOAD_WAIT_MAX).await?;
         let client = target.owner_client(id)?;
         for (file, name, role, tables) in [
             (ADMIN_TOKEN_FILE, "admin", AccessRole::Admin, TableScope::default()),

@@ -1,6 +1,6 @@
 //! `overlay up` and `overlay down`: start and stop the nodes of this host.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use overlay_config::Config;
@@ -28,6 +28,8 @@ const START_TIMEOUT: Duration = Duration::from_secs(60);
 const PEER_WAIT_MAX: Duration = Duration::from_secs(10);
 /// How long loading may make no progress before `up` reports the nodes as loading and continues.
 const LOAD_STALL_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long `up` and `init` wait for loading that makes progress. Parsing a large table from CSV takes minutes.
+pub const LOAD_WAIT_MAX: Duration = Duration::from_secs(600);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const LEADER_STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for the status of a started node. It is long because the node lists every partition while busy loading them.
@@ -82,7 +84,7 @@ pub fn run(global_args: &GlobalArgs, arguments: &UpArgs) -> Result<Exit, CliErro
             if !global_args.has_config_file() {
                 follow_port(&mut target, &mut started).await?;
             }
-            wait_until_serving(&target, &mut started).await
+            wait_until_serving(&target, &mut started, LOAD_WAIT_MAX).await
         };
         let ready = tokio::select! {
             ready = serving => ready,
@@ -185,13 +187,17 @@ async fn follow_port(target: &mut Target, started: &mut [NodeProcess]) -> Result
     Ok(())
 }
 
-/// Waits until every started process serves and has loaded its partitions. Fails if one of them exits.
-pub async fn wait_until_serving(target: &Target, started: &mut [NodeProcess]) -> Result<Vec<NodeStatus>, CliError> {
+/// Waits until every started process serves, and for up to `load_wait_max` until it has loaded its partitions. Fails if
+/// one of them exits.
+pub async fn wait_until_serving(
+    target: &Target,
+    started: &mut [NodeProcess],
+    load_wait_max: Duration,
+) -> Result<Vec<NodeStatus>, CliError> {
     let start = Instant::now();
     let mut last_all_responding_at = start;
     let mut idle_since = None;
-    let mut rows_loaded = 0;
-    let mut last_progress_at = start;
+    let mut first_load = FirstLoad { wait_max: load_wait_max, ..FirstLoad::default() };
     let mut has_reported = false;
     loop {
         check_running(started)?;
@@ -216,13 +222,9 @@ pub async fn wait_until_serving(target: &Target, started: &mut [NodeProcess]) ->
         if statuses.len() == started.len() {
             last_all_responding_at = Instant::now();
             let rows: u64 = statuses.iter().map(|status| status.rows).sum();
-            if rows != rows_loaded {
-                (rows_loaded, last_progress_at) = (rows, Instant::now());
-            }
+            let states: Vec<_> = statuses.iter().map(|status| (&status.process_id, status.state.as_str())).collect();
             // Loading can still fail, so the time limit for waiting on other nodes starts after it.
-            if statuses.iter().any(|status| status.state == "loading")
-                && last_progress_at.elapsed() < LOAD_STALL_TIMEOUT
-            {
+            if first_load.continues(&states, rows, start.elapsed()) {
                 idle_since = None;
                 if !has_reported && start.elapsed() > PEER_WAIT_MAX {
                     eprintln!("still loading partitions; {} so far", plural(format_count(rows), "row"));
@@ -258,6 +260,36 @@ pub async fn wait_until_serving(target: &Target, started: &mut [NodeProcess]) ->
         }
         // A status lists every partition. Polling a large cluster at the full rate would slow its loading.
         tokio::time::sleep(POLL_INTERVAL.max(polled_at.elapsed())).await;
+    }
+}
+
+/// Follows the loading of the partitions that the started nodes had at their start. Every write makes a node load again,
+/// so it may never stay ready.
+#[derive(Default)]
+struct FirstLoad {
+    wait_max: Duration,
+    /// The nodes that have been ready once.
+    finished: BTreeSet<NodeId>,
+    rows: u64,
+    /// The time from the start to the last change of `rows`.
+    last_progress: Duration,
+}
+
+impl FirstLoad {
+    /// Records the nodes' states and their total rows, `elapsed` after the start. Returns whether to wait for loading.
+    fn continues(&mut self, states: &[(&NodeId, &str)], rows: u64, elapsed: Duration) -> bool {
+        if rows != self.rows {
+            self.rows = rows;
+            self.last_progress = elapsed;
+        }
+        let mut is_loading = false;
+        for &(id, state) in states {
+            if state == "ready" {
+                self.finished.insert(id.clone());
+            }
+            is_loading |= state == "loading" && !self.finished.contains(id);
+        }
+        is_loading && elapsed < self.wait_max && elapsed < self.last_progress + LOAD_STALL_TIMEOUT
     }
 }
 
@@ -453,4 +485,34 @@ pub fn down(global_args: &GlobalArgs, arguments: &DownArgs) -> Result<Exit, CliE
         println!("no nodes were running");
     }
     Ok(exit)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn first_load() -> FirstLoad {
+        FirstLoad { wait_max: LOAD_WAIT_MAX, ..FirstLoad::default() }
+    }
+
+    #[test]
+    fn does_not_wait_for_a_node_that_has_been_ready() {
+        let a: NodeId = "A".into();
+        let b: NodeId = "B".into();
+        let mut load = first_load();
+        assert!(load.continues(&[(&a, "ready"), (&b, "loading")], 1, Duration::from_secs(1)));
+        assert!(!load.continues(&[(&a, "loading"), (&b, "ready")], 2, Duration::from_secs(2)));
+        assert!(!load.continues(&[(&a, "loading"), (&b, "loading")], 3, Duration::from_secs(3)));
+    }
+
+    #[test]
+    fn stops_waiting_for_loading_that_stalls_or_never_ends() {
+        let a: NodeId = "A".into();
+        let loading = [(&a, "loading")];
+        let mut load = first_load();
+        assert!(load.continues(&loading, 1, LOAD_STALL_TIMEOUT));
+        assert!(!load.continues(&loading, 1, LOAD_STALL_TIMEOUT * 2));
+        assert!(load.continues(&loading, 2, LOAD_STALL_TIMEOUT * 3));
+        assert!(!load.continues(&loading, 3, LOAD_WAIT_MAX));
+    }
 }
