@@ -1,7 +1,7 @@
 //! The error of planning.
 
 use datafusion::error::DataFusionError;
-use overlay_core::api::sql_state::SqlError;
+use overlay_core::api::sql_state::{SqlError, SqlState};
 use overlay_sql::error::translate;
 use overlay_sql::rejection::SqlRejection;
 
@@ -23,7 +23,14 @@ impl PlanError {
     pub(crate) fn in_statement(error: &DataFusionError, sql: &str) -> PlanError {
         match error.find_root() {
             root @ DataFusionError::ResourcesExhausted(_) => PlanError::Failed(root.strip_backtrace()),
-            DataFusionError::Internal(_) => PlanError::Failed(translate(error, sql).message),
+            DataFusionError::Internal(_) => {
+                let translated = translate(error, sql);
+                // DataFusion reports some operands of the wrong type as its own defect, such as those of BETWEEN.
+                if translated.state == Some(SqlState::UndefinedFunction) {
+                    return PlanError::Invalid(translated);
+                }
+                PlanError::Failed(translated.message)
+            }
             _ => PlanError::Invalid(translate(error, sql)),
         }
     }

@@ -77,6 +77,7 @@ const KINDS: &[(SqlState, &[&str])] = &[
             "Join condition must be boolean",
             "Expected LIMIT to be",
             "Expected OFFSET to be",
+            "Cannot automatically convert",
         ],
     ),
     // PostgreSQL treats an operator as a function.
@@ -89,14 +90,26 @@ const KINDS: &[(SqlState, &[&str])] = &[
             "There isn't a common type to coerce",
             "Can not find compatible types to compare",
             "Failed to coerce case",
+            "Failed to coerce types ",
+            "[return_type] SUM not supported",
             "Negation only supports",
             "Unary operator '+'",
             "expr type ",
         ],
     ),
-    (SqlState::CannotCoerce, &["Unsupported CAST from", "Cannot automatically convert"]),
+    (SqlState::CannotCoerce, &["Unsupported CAST from"]),
     (SqlState::GroupingError, &["Aggregate functions are not allowed", "Aggregate function calls cannot"]),
-    (SqlState::WindowingError, &["Window function calls cannot", "The window "]),
+    (SqlState::InvalidPrecedingOrFollowingSize, &["Invalid window frame: frame offsets for ROWS"]),
+    (
+        SqlState::WindowingError,
+        &[
+            "Window function calls cannot",
+            "The window ",
+            "Invalid window frame",
+            "RANGE requires exactly",
+            "GROUPS requires an",
+        ],
+    ),
     (
         SqlState::InvalidColumnReference,
         &[
@@ -240,8 +253,21 @@ pub fn find_cause<E: Error + 'static>(error: &DataFusionError) -> Option<&E> {
 }
 
 fn state_of(text: &str) -> Option<SqlState> {
+    // The cause follows the quoted value and format.
+    if text.starts_with("Error parsing timestamp from") && text.ends_with("': input is out of range") {
+        return Some(SqlState::DatetimeFieldOverflow);
+    }
     let kind = KINDS.iter().find(|(_, prefixes)| prefixes.iter().any(|prefix| text.starts_with(prefix)));
     kind.map(|(state, _)| *state)
+}
+
+/// Returns the kind of error for arguments that the function `name` does not accept.
+fn argument_state(name: &str) -> SqlState {
+    match name {
+        // In PostgreSQL these are expressions, whose arguments need a common type.
+        "coalesce" | "greatest" | "least" => SqlState::DatatypeMismatch,
+        _ => SqlState::UndefinedFunction,
+    }
 }
 
 fn translate_plan(text: &str, sql: &str, is_unimplemented: bool) -> SqlError {
@@ -265,7 +291,8 @@ fn translate_plan(text: &str, sql: &str, is_unimplemented: bool) -> SqlError {
         if let Some(call) = substring_between(&masked, NO_SIGNATURE, "'") {
             let message =
                 format!("function {call} does not exist; check the number of arguments or add explicit casts");
-            return SqlError::new(SqlState::UndefinedFunction, message);
+            let name = call.split_once('(').map_or(call, |(name, _)| name);
+            return SqlError::new(argument_state(name), message);
         }
         if let Some(name) = substring_between(masked_line, "Function '", "' ")
             && exposes_internals(masked_line)
@@ -468,7 +495,7 @@ fn argument_error(text: &str) -> Option<ErrorAt<'_>> {
     let (name, cause) = rest.split_once("' user-defined coercion failed with: ")?;
     let cause = cause.strip_prefix("External error: ").or(cause.strip_prefix("Error during planning: "))?;
     let message = cause.rsplit_once(NO_SIGNATURE).map_or(cause, |(message, _)| message);
-    Some((SqlError::new(SqlState::UndefinedFunction, message), name))
+    Some((SqlError::new(argument_state(name), message), name))
 }
 
 fn table_error<'a>(text: &'a str, tables: &[String], extension: &SqlExtension) -> Option<ErrorAt<'a>> {
