@@ -53,8 +53,9 @@ impl CliError {
         if !location.is_empty() {
             causes.push(format!("{} at {location} (request sent to {address})", failure.kind.name()));
         }
-        // Omit the dates if the message already lists them.
-        if failure.dates.iter().any(|date| !failure.message.contains(date.as_str())) {
+        let message_lists_dates =
+            matches!(failure.reason, Some(Reason::MissingPartitions | Reason::Deadline | Reason::ReplicaUnavailable));
+        if !failure.dates.is_empty() && !message_lists_dates {
             causes.push(format!("dates: {}", failure.dates.join(" ")));
         }
         CliError { causes, hint: hint_for(failure), ..CliError::new(exit, failure.message.clone()) }
@@ -137,6 +138,16 @@ fn hint_for(failure: &Failure) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn lists_dates_unless_the_reason_has_them_in_its_message() {
+        let line = |reason| {
+            let failure = Failure { dates: vec!["2020-08-15".to_owned()], ..Failure::new(reason, "t_2020-08-15") };
+            CliError::from_failure(&failure, "").to_single_line()
+        };
+        assert_eq!(line(Reason::TableConflict), "t_2020-08-15: dates: 2020-08-15");
+        assert_eq!(line(Reason::MissingPartitions), "t_2020-08-15");
+    }
 
     #[test]
     fn exit_code_follows_status_code_if_reason_is_unknown() {

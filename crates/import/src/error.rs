@@ -11,6 +11,8 @@ pub struct Error {
     pub message: String,
     /// The remedy, if one is known.
     pub hint: Option<String>,
+    /// Whether the message names the preset of the import.
+    pub(crate) names_preset: bool,
 }
 
 /// The class of an [`Error`].
@@ -35,7 +37,7 @@ impl Error {
     }
 
     pub(crate) fn new(kind: ErrorKind, message: impl Into<String>) -> Error {
-        Error { kind, message: message.into(), hint: None }
+        Error { kind, message: message.into(), hint: None, names_preset: false }
     }
 
     pub(crate) fn usage(message: impl Into<String>) -> Error {

@@ -121,9 +121,7 @@ pub fn prepare(inputs: Vec<Input>, options: &Options) -> Result<Prepared, Error>
     let mut settings = Arc::new(Settings::new(recognizer.preset(), None, options)?);
     prepare_with(inputs, recognizer, options, &mut settings).map_err(|error| {
         match settings.spec.preset.as_ref().map(Preset::to_string) {
-            Some(layout)
-                if matches!(error.kind, ErrorKind::Input | ErrorKind::Usage) && !error.message.contains(&layout) =>
-            {
+            Some(layout) if matches!(error.kind, ErrorKind::Input | ErrorKind::Usage) && !error.names_preset => {
                 Error { message: format!("{layout}: {error}"), ..error }
             }
             _ => error,

@@ -21,6 +21,7 @@ use overlay_core::api::failure::Failure;
 use overlay_core::api::query_id::QueryId;
 use overlay_core::api::reason::FailureKind;
 use overlay_core::api::request::{QueryKind, QuerySpec, RangeFilter};
+use overlay_core::api::sql_state::SqlState;
 use overlay_core::plural::plural;
 use overlay_transport::chunk_message::ChunkMessage;
 
@@ -316,9 +317,7 @@ impl Tester<'_> {
         };
         match failure {
             // An unknown table or team is also an invalid argument.
-            Some(failure) if failure.kind == FailureKind::InvalidArgument && failure.message.contains(column) => {
-                Ok(failure.message)
-            }
+            Some(failure) if failure.state == Some(SqlState::UndefinedColumn) => Ok(failure.message),
             Some(failure) => {
                 Err(format!("unexpected error for an unknown column: {} {}", failure.kind.name(), failure.message))
             }

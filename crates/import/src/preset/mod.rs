@@ -194,7 +194,8 @@ impl Recognizer {
             Some(_) => format!("expected {}, but found {found}", describe(expected)),
             None => format!("found {found}, which the earlier files do not have"),
         };
-        Err(Error::input(format!("{name}:1: {context}: {line:?}")).with_hint(
+        let error = Error::input(format!("{name}:1: {context}: {line:?}"));
+        Err(Error { names_preset: expected.is_some(), ..error }.with_hint(
             "import each layout with a command of its own and without --preset, or pass --preset none to keep the files' columns",
         ))
     }
