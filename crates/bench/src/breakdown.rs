@@ -35,11 +35,22 @@ impl Breakdown {
     }
 }
 
-/// Returns the failure messages with their counts, most frequent first.
-pub fn failure_counts(snapshot: &LiveStatsSnapshot) -> Vec<(String, u64)> {
-    let mut failures: Vec<(String, u64)> =
-        snapshot.failures.iter().map(|((status, message), count)| (format!("{status}: {message}"), *count)).collect();
-    failures.sort_by_key(|(_, count)| Reverse(*count));
+/// The number of requests that failed in the same way.
+#[derive(Debug, Clone, Serialize)]
+pub struct FailureCount {
+    /// The [name](crate::record::Status::name) of their status.
+    pub status: &'static str,
+    pub message: String,
+    pub count: u64,
+}
+
+/// Returns the failures with their counts, most frequent first.
+pub fn failure_counts(snapshot: &LiveStatsSnapshot) -> Vec<FailureCount> {
+    let mut failures = Vec::new();
+    for ((status, message), count) in snapshot.failures.clone() {
+        failures.push(FailureCount { status, message, count });
+    }
+    failures.sort_by_key(|failure| Reverse(failure.count));
     failures
 }
 

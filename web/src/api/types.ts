@@ -213,7 +213,7 @@ export interface UploadReport extends Omit<TableDescription, "name" | "type" | "
 
 export interface LoadReport {
   figures: { all: LoadFigures; teams: Record<string, LoadFigures> };
-  failures: [message: string, count: number][];
+  failures: { status: string; message: string; count: number }[];
 }
 
 export interface LoadFigures {

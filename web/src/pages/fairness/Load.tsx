@@ -96,7 +96,7 @@ export function Load() {
 
 function Report({ report }: { report: LoadReport }) {
   const rejected = report.figures.all.refused;
-  const failures = report.failures.filter(([message]) => !message.startsWith("refused"));
+  const failures = report.failures.filter(({ status }) => status !== "refused");
   return (
     <div class="load-report" ref={reveal}>
       <table class="table" aria-label="Report of the last load">
@@ -124,9 +124,9 @@ function Report({ report }: { report: LoadReport }) {
         </tbody>
       </table>
       {rejected > 0 && <p class="hint">Admission rejected {count(rejected, "query", "queries")}.</p>}
-      {failures.slice(0, FAILURES_SHOWN_MAX).map(([message, times]) => (
-        <p key={message} class="hint">
-          {count(times, "query", "queries")} {message}
+      {failures.slice(0, FAILURES_SHOWN_MAX).map(({ status, message, count: times }) => (
+        <p key={status + message} class="hint">
+          {count(times, "query", "queries")} {status}: {message}
         </p>
       ))}
     </div>

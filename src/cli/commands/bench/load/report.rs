@@ -1,6 +1,6 @@
 //! The final report: metrics for the whole run, for each team and for each query, as a table or as JSON.
 
-use overlay_bench::breakdown::Breakdown;
+use overlay_bench::breakdown::{Breakdown, FailureCount};
 use overlay_bench::summary::RunSummary;
 use overlay_output::table::{format_bytes, format_count};
 use overlay_output::{Column, tabulate};
@@ -23,8 +23,7 @@ pub struct LoadReport {
     pub statistics: Breakdown,
     /// The average number of cores that the generator used, or `None` if unavailable.
     pub generator_cores: Option<f64>,
-    /// Each failure message and its number of occurrences.
-    pub failures: Vec<(String, u64)>,
+    pub failures: Vec<FailureCount>,
 }
 
 impl LoadReport {
@@ -37,8 +36,8 @@ impl LoadReport {
         }
         text.push('\n');
         text += &render_breakdown(&self.statistics, width);
-        for (message, count) in &self.failures {
-            text += &format!("{count} {message}\n");
+        for FailureCount { status, message, count } in &self.failures {
+            text += &format!("{count} {status}: {message}\n");
         }
         if let Some(cores) = self.generator_cores {
             text += &format!("the generator used {cores:.2} cores\n");
@@ -120,7 +119,7 @@ mod tests {
             config: Value::Null,
             statistics: breakdown_of(&[("green", "small", "ok"), ("pink", "small", "ok"), ("pink", "scan", "wrong")]),
             generator_cores: Some(0.25),
-            failures: vec![("wrong: received # rows".to_owned(), 1)],
+            failures: vec![FailureCount { status: "wrong", message: "received # rows".to_owned(), count: 1 }],
         };
         let text = report.render(None);
         for expected in [
@@ -135,6 +134,7 @@ mod tests {
         }
         let json = serde_json::to_value(&report).unwrap();
         assert_eq!(json["figures"]["teams"]["pink"]["wrong"], 1);
+        assert_eq!(json["failures"][0]["status"], "wrong");
     }
 
     #[test]
