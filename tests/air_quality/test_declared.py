@@ -211,6 +211,14 @@ class Declared(unittest.TestCase):
         sites = self.rows_of("SELECT source::text, readings FROM mixed_sites")
         self.assertEqual(sorted(sites), [(source, 1) for source, _ in expected])
 
+    def test_current_aqi_reads_one_source_of_each_site(self):
+        now = int(datetime.now(UTC).timestamp())
+        for query, values in ("db=home", {"a": 10}), ("db=home&rp=daily", {"a": 20, "b": 20, "c": 30}), ("db=office", {"a": 90, "b": 80}):
+            self.post(f"{query}&precision=s", "\n".join(f"ranked,sensor={site} pm25={value},o3={value} {now}" for site, value in values.items()))
+        self.overlay(f"table declare ranked --site sensor {VALUES}")
+        expected = 2 * [("a", 10), ("b", 80), ("c", 30)]
+        self.assertEqual(self.rows_of("SELECT site_id, value FROM ranked_current_aqi ORDER BY parameter, site_id"), expected)
+
     def test_flagging_a_date_warns_unless_it_is_the_local_day(self):
         with Node() as node:
             (node.dir / "roof.csv").write_text("time,pm25,lat,lon\n2025-07-02T10:00:00Z,5,38.5,-121.5\n")

@@ -2,7 +2,7 @@
 
 use overlay_core::TableSchema;
 
-use super::declare::advice;
+use super::declare::{DECLARED_SOURCE, advice};
 use super::sql_layout::{identifier, literal};
 use super::time_zones::HOUR_S;
 use super::views::{VIEWS, has_views};
@@ -87,12 +87,14 @@ pub fn stuck_values(table: &str, seconds: u32) -> Result<String, String> {
     // The means of a constant differ by rounding. Rain and sunshine are zero for hours on end. Up to half of the hours may
     // be missing, so that a gap does not end the alert.
     Ok(format!(
-        "SELECT site_id, monitor_id, parameter, unit, variant, round(avg(value), 6) AS value FROM (
+        "SELECT site_id, monitor_id, parameter, unit, variant, min(value) AS value FROM (
+SELECT site_id, monitor_id, parameter, unit, variant, round(avg(value), 6) AS value FROM (
   SELECT *, max(value) OVER later - min(value) OVER later AS spread FROM {}
   WHERE utc BETWEEN now() - INTERVAL '{} hours' AND now() AND value IS NOT NULL AND parameter NOT IN ('PRECIP', 'SRAD')
-  WINDOW later AS (PARTITION BY site_id, monitor_id, parameter, unit, variant ORDER BY utc DESC)) AS hours
-WHERE spread < 1e-9 GROUP BY site_id, monitor_id, parameter, unit, variant
-HAVING max(utc) >= min(utc) + INTERVAL '{hours} hours' AND 2 * count(*) > {hours}",
+  WINDOW later AS (PARTITION BY source, site_id, monitor_id, parameter, unit, variant ORDER BY utc DESC)) AS hours
+WHERE spread < 1e-9 GROUP BY source, site_id, monitor_id, parameter, unit, variant
+HAVING max(utc) >= min(utc) + INTERVAL '{hours} hours' AND 2 * count(*) > {hours}
+) AS sources GROUP BY site_id, monitor_id, parameter, unit, variant",
         view(table, "hourly"),
         hours + i64::from(ALERT_HOURS)
     ))
@@ -138,17 +140,24 @@ pub(crate) fn current(table: &str, hours: u32) -> String {
     SELECT site_id, parameter, unit, utc,
       coalesce(nowcast(value) OVER (PARTITION BY site_id, parameter, unit ORDER BY utc), value) AS value
     FROM ({particles}) AS particles
-    UNION ALL {others}) AS hours
+    UNION ALL SELECT * FROM ({others}) AS others) AS hours
   WHERE utc >= now() - INTERVAL '{hours} hours' ORDER BY site_id, parameter, unit, utc DESC"
     )
 }
 
 /// Selects the means over the monitors of each site in the last `hours`.
+///
+/// Each hour comes from one database and retention policy, because another may hold means of the same readings. Default
+/// policies take precedence, and then the table's own database. The others still count where those have no reading, so
+/// that no site is left out.
 fn hourly(table: &str, hours: u32, condition: &str) -> String {
     format!(
-        "SELECT site_id::text AS site_id, parameter::text AS parameter, unit::text AS unit, utc, avg(value) AS value
+        "SELECT DISTINCT ON (site_id, parameter, unit, utc) site_id, parameter, unit, utc, value FROM (
+      SELECT site_id::text AS site_id, parameter::text AS parameter, unit::text AS unit, utc,
+        CASE WHEN source::text ~ '^{DECLARED_SOURCE}[:/]' THEN source::text ELSE '' END AS origin, avg(value) AS value
       FROM {} WHERE utc BETWEEN now() - INTERVAL '{hours} hours' AND now() AND value IS NOT NULL
-      AND {condition} GROUP BY 1, 2, 3, 4",
+      AND {condition} GROUP BY 1, 2, 3, 4, 5) AS origins
+      ORDER BY site_id, parameter, unit, utc, origin LIKE '%/%', origin",
         view(table, "hourly")
     )
 }
