@@ -16,6 +16,8 @@ use overlay_core::api::status::NodeStatus;
 use overlay_core::api::table_scope::TableScope;
 use overlay_core::api::write::write_verb;
 
+use crate::refusals::hide_parameters;
+
 /// The sender of a request, as [`crate::access_control`] has identified it.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub enum Principal {
@@ -194,7 +196,7 @@ impl Principal {
             Principal::Operator => "(cluster key)",
             Principal::Token(token) => &token.name,
         };
-        tracing::info!(token, action = action.chars().take(256).collect::<String>(), "audit");
+        tracing::info!(token, action = hide_parameters(action).chars().take(256).collect::<String>(), "audit");
     }
 }
 

@@ -29,6 +29,8 @@ const LINE_CHARS_MAX: usize = 120;
 const MESSAGE_CHARS_MAX: usize = 300;
 /// The length from which a word with a digit may be part of a secret. It exceeds that of any timestamp.
 const SECRET_CHARS_MIN: usize = 24;
+/// The characters that precede a parameter in a URL, and their encodings.
+const PARAMETER_SEPARATORS: [&str; 6] = ["?", "&", ";", "%3F", "%26", "%3B"];
 
 /// A response extension that explains why a write failed in whole or in part.
 #[derive(Debug, Clone)]
@@ -215,7 +217,7 @@ impl Drop for Attempt<'_> {
 fn sanitize(text: &str, chars_max: usize) -> String {
     let is_separator = |character: char| !character.is_ascii_alphanumeric();
     let mut clean = String::new();
-    for part in text.split_inclusive(is_separator) {
+    for part in hide_parameters(text).split_inclusive(is_separator) {
         let word = part.trim_end_matches(is_separator);
         let may_be_secret = word.len() >= SECRET_CHARS_MIN && word.bytes().any(|byte| byte.is_ascii_digit());
         clean.push_str(if may_be_secret { "[hidden]" } else { word });
@@ -230,6 +232,18 @@ fn sanitize(text: &str, chars_max: usize) -> String {
         Some((end, _)) => format!("{}…", &clean[..end]),
         None => clean,
     }
+}
+
+/// Hides the parameters that a malformed URL has left in a name, as in `air&p=secret`, up to the next space.
+pub(super) fn hide_parameters(text: &str) -> String {
+    let mut words = Vec::new();
+    for word in text.split(' ') {
+        let start = PARAMETER_SEPARATORS.into_iter().filter_map(|separator| word.find(separator)).min();
+        let (name, rest) = word.split_at(start.unwrap_or(word.len()));
+        let has_value = rest.contains('=') || rest.contains("%3D");
+        words.push(if has_value { format!("{name}[hidden]") } else { word.to_owned() });
+    }
+    words.join(" ")
 }
 
 #[cfg(test)]
@@ -247,6 +261,9 @@ mod tests {
         assert_eq!(sanitize(&format!("p=ovl_{} v=1", "a1".repeat(32)), 100), "p=ovl_[hidden] v=1");
         assert_eq!(sanitize("a\x1b[2J\r\n\u{9b}\u{202e}", 100), r"a\u{1b}[2J\r\n\u{9b}\u{202e}");
         assert_eq!(sanitize("ééé", 2), "éé…");
+        for name in ["air?u=x;p=short", "air&p=short", "air%3Fp%3Dshort"] {
+            assert_eq!(sanitize(&format!("no {name} here; try p=1"), 100), "no air[hidden] here; try p=1");
+        }
     }
 
     #[test]

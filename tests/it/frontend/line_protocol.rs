@@ -374,8 +374,12 @@ async fn any_node_reports_refusals_and_last_writes_without_secrets() {
     ] {
         assert_eq!(post(&fixture.device_address, &format!("/write?p={secret}"), "", body).await.status, status);
     }
+    for name in ["precision", "db"] {
+        let target = format!("/write?p={token}&{name}=s?u=x;p=private");
+        post(&fixture.device_address, &target, "", "air v=4").await.assert_rejected(400, "QUERY");
+    }
     let metrics = send_request(&fixture.address, &get("/metrics")).await;
-    for sample in ["writes_refused_total{node=\"B\"} 5\n", "writes_unauthenticated_total{node=\"B\"} 3\n"] {
+    for sample in ["writes_refused_total{node=\"B\"} 7\n", "writes_unauthenticated_total{node=\"B\"} 3\n"] {
         assert!(metrics.text().contains(sample), "{sample}");
     }
 
@@ -396,6 +400,8 @@ async fn any_node_reports_refusals_and_last_writes_without_secrets() {
         (None, "ACCESS_TOKEN", 2, "", ""),
         (Some("1"), "FORBIDDEN", 1, "other", "other v=3"),
         (Some("1"), "INVALID_ROWS", 1, "air", r"air,key=ovl_[hidden] v=\u{1b}"),
+        (Some("1"), "QUERY", 1, "", ""),
+        (Some("1"), "QUERY", 1, "", ""),
         (Some("2"), "ACCESS_TOKEN", 1, "", ""),
     ];
     assert_eq!(refusals, expected);

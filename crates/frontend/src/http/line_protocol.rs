@@ -21,7 +21,7 @@ use overlay_transport::principal::Principal;
 use overlay_transport::refusals::{Refused, WriteDetails};
 use serde_json::{Value, json};
 
-use super::parameters::{decode_pair, parse_value};
+use super::parameters::decode_pair;
 use super::{json_response, read_body_up_to, whole_seconds, with_security_headers};
 use crate::Lines;
 use crate::lines::{BODY_BYTES_MAX, LineRequest};
@@ -31,6 +31,8 @@ const V3_PATH: &str = "/api/v3/write_lp";
 const INFLUXDB_VERSION: &str = "1.8.0-overlay";
 /// The number of rejected lines that a message names. Clients log the message, but rarely the full list.
 const LINES_IN_MESSAGE_MAX: usize = 5;
+/// The number of hexadecimal digits in a token and in the cluster key.
+const SECRET_DIGITS: usize = 64;
 
 /// Builds a router that has only these routes.
 pub fn routes(lines: Lines) -> Router {
@@ -94,7 +96,7 @@ fn first_rejection(rejected: &RejectedLines) -> Failure {
 
 async fn receive(head: &Parts, fragments: &mut BodyDataStream) -> Result<LineRequest, Failure> {
     let precision = match parameter(head.uri.query().unwrap_or_default(), "precision")? {
-        Some(name) => parse_value("precision", &name)?,
+        Some(name) => name.trim().parse::<Precision>().map_err(|reason| invalid_parameter("precision", reason))?,
         None if head.uri.path() == V3_PATH => Precision::Auto,
         None => Precision::NANOSECOND,
     };
@@ -110,9 +112,21 @@ async fn receive(head: &Parts, fragments: &mut BodyDataStream) -> Result<LineReq
 
 fn source(uri: &Uri) -> Result<Source, Failure> {
     let query = uri.query().unwrap_or_default();
-    let database = parameter(query, "db")?.or(parameter(query, "bucket")?);
-    Source::new(database.unwrap_or_default(), parameter(query, "rp")?.unwrap_or_default())
+    let database = stored_name(query, "db")?.or(stored_name(query, "bucket")?);
+    Source::new(database.unwrap_or_default(), stored_name(query, "rp")?.unwrap_or_default())
         .map_err(|message| Failure::new(Reason::Malformed, message))
+}
+
+/// Returns a parameter whose value every reader of the table will see, unless it may contain a secret.
+fn stored_name(query: &str, name: &str) -> Result<Option<String>, Failure> {
+    let Some(value) = parameter(query, name)? else { return Ok(None) };
+    if value.contains('=') {
+        return Err(invalid_parameter(name, "it contains `=`; separate the parameters of the URL with `&`"));
+    }
+    if value.split(|character: char| !character.is_ascii_hexdigit()).any(|digits| digits.len() >= SECRET_DIGITS) {
+        return Err(invalid_parameter(name, "it looks like a token or a key; send that as the password"));
+    }
+    Ok(Some(value))
 }
 
 async fn query(request: Request) -> Response {
@@ -140,7 +154,16 @@ async fn serve_query(request: Request) -> Result<Response, Failure> {
 /// Returns the first value of a parameter that is not empty. The others are not decoded, so that no error quotes `p`.
 fn parameter(form: &str, name: &str) -> Result<Option<String>, Failure> {
     let is_match = |pair: &&str| pair.split_once('=').is_some_and(|(key, value)| key == name && !value.is_empty());
-    form.split('&').find(is_match).map(|pair| Ok(decode_pair(pair)?.1)).transpose()
+    let Some(pair) = form.split('&').find(is_match) else { return Ok(None) };
+    match decode_pair(pair) {
+        Ok((_, value)) => Ok(Some(value)),
+        Err(_) => Err(invalid_parameter(name, "it is not URL-encoded UTF-8; write %25 for `%`, and %20 for a space")),
+    }
+}
+
+/// Omits the value, because the failure is recorded, and in a malformed URL the value may run on into the password.
+fn invalid_parameter(name: &str, reason: &str) -> Failure {
+    Failure::new(Reason::InvalidQuery, format!("the parameter {name} is invalid: {reason}"))
 }
 
 fn partial_write_response(rejected: &RejectedLines) -> Response {
@@ -184,6 +207,16 @@ fn error_body(failure: &Failure, status: StatusCode) -> Value {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn secret_is_neither_a_source_nor_quoted() {
+        let token = format!("db=ovl_{}", "a1".repeat(32));
+        for query in ["db=air?u=x;p=a1a1", "bucket=air%3Fp%3Da1a1", "rp=dailyp=a1a1", "db=a1a1%", token.as_str()] {
+            let uri: Uri = format!("/write?{query}").parse().unwrap();
+            assert!(!source(&uri).unwrap_err().message.contains("a1a1"), "{query}");
+        }
+        assert!(source(&Uri::from_static("/write?db=Home+Assistant%2Fdaily&u=x&p=a1a1%")).is_ok());
+    }
 
     #[test]
     fn temporary_failures_are_503_with_retry_after() {
