@@ -230,7 +230,7 @@ def test_merges_later_readings_and_restores_tokens(root):
     backup, day = root / "backup", 1767225600
     with Cluster(root / "lost", "A") as lost:
         old, leaked = (create_token(lost, name) for name in ("garden", "leaked"))
-        assert send(lost, old, f"air,sensor=a pm=1.5,rh=40.5 {day}\nair,sensor=b pm=2.5,rh=50.5 {day}\ntyped v=1.5 {day}") == 204
+        assert send(lost, old, f"air,sensor=a pm=1.5,rh=40.5 {day}\nair,sensor=b pm=2.5,rh=50.5 {day}\ntyped v=1.5 {day}\nwind v=2.5 {day}") == 204
         lost.run("table", "declare", "air", "--site", "sensor", "--value", "pm=PM2.5:UG/M3")
         lost.run("backup", backup)
         lost.run("cluster", "token", "revoke", "leaked")
@@ -241,9 +241,7 @@ def test_merges_later_readings_and_restores_tokens(root):
         token = create_token(new, "garden")
         lines = f'air,sensor=a co=7.5,pm=3.5 {day}\nair,room=x,sensor=c pm=4.5 {day}\ntyped v="text" {day}'
         assert send(new, token, lines) == 204
-        restore(code=1, message='nothing was changed: table "typed"')
-        assert sorted(new.entries()) == ["air", "typed"] and send(new, old, f"air,sensor=a pm=0.5 {day + 1}") == 401
-        new.run("table", "rename", "typed", "other")
+        assert send(new, old, f"air,sensor=a pm=0.5 {day + 1}") == 401
 
         is_done, times = threading.Event(), []
 
@@ -255,14 +253,21 @@ def test_merges_later_readings_and_restores_tokens(root):
         with ThreadPoolExecutor() as threads:
             sender = threads.submit(keep_sending)
             try:
-                restore(message="restored the append token garden as garden-")
+                errors = restore(code=1, message="restored the append token garden as garden-")
             finally:
                 is_done.set()
             sender.result()
         assert [send(new, secret, f"air,sensor=d pm=6.5 {day}") for secret in (old, leaked)] == [204, 401]
         expected = ["a,,3.5,40.5,7.5", "b,,2.5,50.5,", *["busy,,5.5,,"] * len(times), "c,x,4.5,,", "d,,6.5,,"]
         assert new.rows("air", "sensor, room, pm, rh, co") == expected
-        assert sorted(new.entries()) == ["air", "other", "typed"] and "--site sensor" in new.run("table", "declare", "air")
+
+        # The table that cannot be merged has held up neither the tokens nor the tables before and after it.
+        assert "could not restore 1 table: typed" in errors and new.rows("wind", "v") == ["2.5"]
+        assert [new.rows(table, "v") for table in ("typed", re.search(r"loaded as (\w+)", errors)[1])] == [["text"], ["1.5"]]
+        new.run("table", "rename", "typed", "other")
+        restore(message="restored typed")
+        assert new.rows("typed", "v") == ["1.5"]
+        assert sorted(new.entries()) == ["air", "other", "typed", "wind"] and "--site sensor" in new.run("table", "declare", "air")
 
         new.run("sql", "DELETE FROM air WHERE sensor = 'b'")
         new.run("cluster", "token", "revoke", re.search(r"garden-\w+", new.run("cluster", "token", "list"))[0])

@@ -2,6 +2,7 @@
 //!
 //! Each table is built under a staging name, and then renamed or merged into the table that has its name. Either is one
 //! change, so devices can write throughout. Every step can be repeated, which is how an interrupted restore continues.
+//! A table that cannot be merged keeps its staging name, so that later backups have its rows, and the others proceed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,7 +19,6 @@ use overlay_core::plural::plural;
 use overlay_export::archive::{Archive, Snapshot, Table};
 use overlay_export::restore::{Batch, Relation, batches, relation, source_digest, staging_name};
 use overlay_node::write::check_table_name;
-use overlay_storage::merging::Merge;
 use overlay_transport::services::{TableEdit, TableWrite};
 
 use super::{CONCURRENT_COPIES, repair, report_omissions, summarize, tokens};
@@ -88,7 +88,6 @@ pub fn run(global: &GlobalArgs, arguments: &RestoreArgs) -> Result<Exit, CliErro
         };
         let restore = Restore::new(client, archive).await?;
         for table in &snapshot.tables {
-            restore.check(table).await?;
             let entry = restore.existing.get(&table.name);
             if arguments.table.is_some() && entry.is_some_and(|entry| relation(table, entry) == Relation::Later) {
                 let message = format!("table {:?} already exists, and has changed since the backup", table.name);
@@ -104,28 +103,66 @@ pub fn run(global: &GlobalArgs, arguments: &RestoreArgs) -> Result<Exit, CliErro
         }
         // An alert runs as soon as it exists, and would report its table as missing.
         snapshot.tables.sort_by_key(|table| is_object_name(&table.name));
-        let mut kept = BTreeSet::new();
+        let mut left_out = BTreeSet::new();
+        let mut problems = Vec::new();
         for table in &snapshot.tables {
+            if let Some(obstacle) = restore.obstacle(table) {
+                problems.push((table.name.clone(), obstacle.to_owned()));
+                continue;
+            }
             if let Some(entry) = restore.existing.get(&table.name) {
                 let outcome = repair::repair_table(client, &restore.archive, &table.name, entry).await?;
                 is_complete &= outcome.lost == 0;
                 if relation(table, entry) == Relation::Later {
                     is_complete &= report_later(table, entry);
-                    kept.insert(table.name.clone());
+                    left_out.insert(table.name.clone());
                     continue;
                 }
             }
-            restore.restore_table(table).await.map_err(|failure| {
+            let Err(failure) = restore.restore_table(table).await else { continue };
+            let error = to_cli_error(client)(failure);
+            // If the cluster accepts no writes, each further table would only wait for its own timeout.
+            let Ok(entries) = client.list_for_write().await else {
                 eprintln!("{} was not restored; run the same command again to continue", table.name);
-                to_cli_error(client)(failure)
-            })?;
+                return Err(error);
+            };
+            problems.push((table.name.clone(), format!("{}\n{}", error.to_single_line(), remedy(table, &entries))));
         }
-        snapshot.tables.retain(|table| !kept.contains(&table.name));
+        for (name, problem) in &problems {
+            eprintln!("{name} was not restored: {problem}");
+            left_out.insert(name.clone());
+        }
+        snapshot.tables.retain(|table| !left_out.contains(&table.name));
         println!("restored snapshot {number}: {}", summarize(&snapshot));
         let exit = report_omissions(&snapshot);
         let entries = client.list_for_write().await.map_err(to_cli_error(client))?;
-        Ok(if report_expired(&entries, &snapshot) || !is_complete { Exit::PARTIAL } else { exit })
+        let has_expired_rows = report_expired(&entries, &snapshot);
+        if !problems.is_empty() {
+            let names: Vec<&str> = problems.iter().map(|(name, _)| name.as_str()).collect();
+            let message = format!("could not restore {}: {}", plural(names.len(), "table"), names.join(", "));
+            return Err(CliError::new(Exit::FAILED, message).hint("keep this snapshot until all tables are restored"));
+        }
+        Ok(if has_expired_rows || !is_complete { Exit::PARTIAL } else { exit })
     })
+}
+
+/// Says what to do about a table whose restore has failed, given the cluster's `entries` after the failure.
+fn remedy(table: &Table, entries: &[(String, TableEntry)]) -> String {
+    let name = &table.name;
+    let staging = staging_name(table);
+    if rows_of(entries, &staging) != Some(table.rows()) || rows_of(entries, name).is_none() {
+        return "  Remove the cause, and run the same command again.".to_owned();
+    }
+    format!(
+        "  {name} is unchanged, and the snapshot's table is loaded as {staging}.\n  Make {name} fit with ALTER TABLE, or \
+         run `overlay table rename {name} NEW_NAME`. Then run the same command again."
+    )
+}
+
+/// Returns the number of rows of the table `name`, if it exists.
+fn rows_of(entries: &[(String, TableEntry)], name: &str) -> Option<u64> {
+    let (_, entry) = entries.iter().find(|(listed, _)| listed == name)?;
+    entry.current().map(TableVersion::rows)
 }
 
 /// Reports that a later version of a table is kept. Returns whether that has at least as many rows.
@@ -148,8 +185,7 @@ fn report_later(table: &Table, entry: &TableEntry) -> bool {
 fn report_expired(entries: &[(String, TableEntry)], snapshot: &Snapshot) -> bool {
     let mut has_expired_rows = false;
     for table in snapshot.tables.iter().filter(|table| table.retention.is_some()) {
-        let version = entries.iter().find(|(name, _)| *name == table.name).and_then(|(_, entry)| entry.current());
-        let expired = version.map_or(0, |version| table.rows().saturating_sub(version.rows()));
+        let expired = rows_of(entries, &table.name).map_or(0, |rows| table.rows().saturating_sub(rows));
         if expired > 0 {
             has_expired_rows = true;
             eprintln!(
@@ -198,31 +234,19 @@ impl<'a> Restore<'a> {
         relation(table, entry) == Relation::Separate
     }
 
-    /// Fails if the cluster has a table of this name into which `table` cannot be merged.
-    async fn check(&self, table: &Table) -> Result<(), CliError> {
-        let name = &table.name;
-        let Some(entry) = self.existing.get(name).filter(|_| !is_object_name(name)) else { return Ok(()) };
-        let refusal = |reason: String| {
-            let message = format!("nothing was changed: table {name:?} already exists, and cannot be merged: {reason}");
-            let hint =
-                format!("rename it with `overlay table rename`, or restore it with --table {name} --as NEW_NAME");
-            CliError::new(Exit::FAILED, message).hint(hint)
-        };
-        if self.conflicts.contains(name) {
-            return Err(refusal("it has a conflict; see `overlay table conflicts`".to_owned()));
+    /// Returns the reason and the remedy if the name of `table` cannot be written at all.
+    fn obstacle(&self, table: &Table) -> Option<&'static str> {
+        let entry = self.existing.get(&table.name)?;
+        if is_object_name(&table.name) {
+            return None;
         }
-        let Some(version) = entry.current().filter(|_| self.needs_rows(table)) else { return Ok(()) };
-        if matches!(entry.origin, Origin::Configured | Origin::Hidden) {
-            return Err(refusal("its name belongs to a dataset in the configuration file".to_owned()));
+        if self.conflicts.contains(&table.name) {
+            return Some("it has a conflict; resolve that with `overlay table conflicts`, and restore again");
         }
-        let mut merge = Merge::new(&table.schema, &version.schema).map_err(refusal)?;
-        for partition in &version.partitions {
-            let replica = self.client.download_partition(&partition.metadata.id).await;
-            let replica = replica.map_err(to_cli_error(self.client))?;
-            let admitted = merge.admit(&replica).map_err(|error| CliError::from_error(Exit::FAILED, &error))?;
-            merge = admitted.map_err(refusal)?;
+        if matches!(entry.origin, Origin::Configured | Origin::Hidden) && self.needs_rows(table) {
+            return Some("its name belongs to a dataset in the configuration file; use --table with --as NEW_NAME");
         }
-        Ok(())
+        None
     }
 
     async fn restore_table(&self, table: &Table) -> Result<(), Failure> {
