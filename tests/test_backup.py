@@ -293,6 +293,25 @@ def test_merges_lines_as_the_lost_table_would_have_stored_them(root):
         assert new.rows("roles", 'a, b, "a::field", "b::tag"') == [",,field,tag", "tag,field,,"]
 
 
+def test_merge_changes_no_value_and_replaces_no_other_row(root):
+    backup, day = root / "backup", 1767225600
+    with Cluster(root / "lost", "A") as lost:
+        # With this many rows, the import makes the constant column a tag, although it is not in the key.
+        rows = [(f"2026-01-01T00:{minute:02}:00Z", 7, "hall", minute) for minute in range(40)]
+        for table in "moved", "same":
+            lost.load(table, rows, "--key", "id", header="time,id,room,v")
+        lost.load("days", [("2026-01-01", 7, 1.5)], "--key", "id", header="day,id,pm25")
+        lost.run("table", "declare", "days", "--site", "id", "--value", "pm25")
+        assert send(lost, create_token(lost, "old"), f"switch v=0.5 {day}") == 204
+        lost.run("backup", backup)
+
+    with Cluster(root / "new", "A") as new:
+        lines = f"moved,id=7,room=attic v=99 {day}\nsame,id=7,room=hall v=99 {day}\ndays,id=7 pm25=2 {day + 1}\nswitch v=true {day + 1}"
+        assert send(new, create_token(new, "new"), lines) == 204
+        new.run("restore", backup, code=1, message="could not restore 3 tables: days, moved, switch")
+        assert sorted(map(int, new.rows("same", "v"))) == [*range(1, 40), 99]
+
+
 def test_snapshot_of_an_earlier_release_is_not_merged_after_a_deletion(root):
     backup = root / "backup"
     (backup / "snapshots").mkdir(parents=True)

@@ -8,7 +8,6 @@ use std::sync::Arc;
 
 use arrow::array::{Array, ArrayRef, AsArray, RecordBatch, StringArray, new_null_array};
 use arrow::compute::cast;
-use arrow::compute::kernels::cmp::distinct;
 use arrow::datatypes::DataType;
 use arrow::error::ArrowError;
 use overlay_columnar::line_protocol::{DATABASE_TAG, FIELD_SUFFIX, TAG_SUFFIX};
@@ -17,6 +16,8 @@ use overlay_core::table::{ColumnDef, ColumnRole, DATABASE_OPTION, TableDefinitio
 use overlay_core::widening::is_widening;
 
 use crate::rows::{concat_rows, sort_rows, time_ranges};
+use crate::upsert::overwriting_rows;
+use crate::widening::convert_exactly;
 use crate::{Error, PartitionReplica};
 
 /// The reason for refusing rows that only the later key tells apart.
@@ -41,7 +42,7 @@ impl Merge {
             return Err("only one of the two has a time column".to_owned());
         }
         let mut definition = TableDefinition::clone(earlier);
-        let mut sources = vec![None; earlier.columns.len()];
+        let mut sources: Vec<Option<usize>> = vec![None; earlier.columns.len()];
         let is_from_lines =
             later.has_unique_key && later.series_key.iter().all(|key| later.columns[*key].is_optional_key);
         for (index, column) in later.columns.iter().enumerate() {
@@ -55,7 +56,8 @@ impl Merge {
                     .or(find_column(earlier, plain_name).filter(|old| takes(earlier, *old, is_key))),
                 _ => find_column(earlier, &column.name),
             };
-            let Some(target) = target else {
+            // A tag and a field of one name may find the same column. The second gets its own.
+            let Some(target) = target.filter(|target| sources[*target].is_none()) else {
                 let name =
                     if find_column(earlier, &column.name).is_some() { suffixed_name } else { column.name.clone() };
                 definition.series_key.extend(is_key.then_some(sources.len()));
@@ -116,6 +118,28 @@ impl Merge {
         replicas.collect::<Result<_, _>>().map(Ok)
     }
 
+    /// Returns the columns that are a part of the key only in the later table.
+    pub fn labels(&self) -> Vec<usize> {
+        let mut labels = Vec::new();
+        for (column, source) in self.sources.iter().enumerate() {
+            if self.is_later_key(*source) && !self.schema.series_key.contains(&column) {
+                labels.push(column);
+            }
+        }
+        labels
+    }
+
+    /// Returns whether a `converted` row would replace an `earlier` one that has other [labels](Self::labels).
+    pub fn overwrites(&self, earlier: &PartitionReplica, converted: &PartitionReplica) -> Result<bool, Error> {
+        let rows = overwriting_rows(&self.schema, &earlier.rows()?, &converted.rows()?, &self.labels());
+        let rows = rows.map_err(|error| Error::Encode { date: earlier.id().date, source: error.into() })?;
+        Ok(rows.count_set_bits() > 0)
+    }
+
+    fn is_later_key(&self, source: Option<usize>) -> bool {
+        source.is_some_and(|source| self.later.series_key.contains(&source))
+    }
+
     fn later_rows(&self, partition: &PartitionReplica) -> Result<RecordBatch, Error> {
         let rows = concat_rows(&self.later, &[partition.rows()?]);
         rows.map_err(|error| Error::Encode { date: partition.id().date, source: error.into() })
@@ -131,7 +155,7 @@ impl Merge {
                 }
                 (_, later) => later.clone(),
             };
-            if is_widening(&column.data_type, &wider) && cast_exactly(values, &column.data_type).is_none() {
+            if is_widening(&column.data_type, &wider) && cast_exactly(values, &column.data_type, false).is_none() {
                 column.data_type = wider;
             }
         }
@@ -159,7 +183,7 @@ impl Merge {
                 columns.push(new_null_array(data_type, rows.num_rows()));
                 continue;
             };
-            columns.push(cast_exactly(values, data_type).ok_or_else(|| {
+            columns.push(cast_exactly(values, data_type, self.is_later_key(*source)).ok_or_else(|| {
                 let later = values.data_type();
                 format!(
                     "column {name:?} has values of type {later} that do not fit its type in the backup, {data_type}"
@@ -206,21 +230,30 @@ fn other_database<'a>(merged: &TableDefinition, later: &'a TableDefinition) -> O
     (merged.reader_options.get(DATABASE_OPTION) != Some(database)).then_some(database.as_str())
 }
 
-/// Casts values, if casting them back restores each one.
-fn cast_exactly(values: &ArrayRef, to: &DataType) -> Option<ArrayRef> {
+/// Converts values by the rules of line protocol, if none changes. A key of integers may also become text, because an
+/// upload that created the table may have had only numeric names.
+fn cast_exactly(values: &ArrayRef, to: &DataType, is_key: bool) -> Option<ArrayRef> {
     if values.data_type() == to {
         return Some(Arc::clone(values));
     }
     if values.logical_null_count() == values.len() {
         return Some(new_null_array(to, values.len()));
     }
-    let converted = cast(values, to).ok()?;
-    let restored = cast(&converted, values.data_type()).ok()?;
-    (distinct(values, &restored).ok()?.true_count() == 0).then_some(converted)
+    let is_same_kind = match (values.data_type(), to) {
+        (DataType::Dictionary(..), _) => true,
+        (from, DataType::Utf8 | DataType::Dictionary(..)) => *from == DataType::Utf8 || (is_key && from.is_integer()),
+        (from, _) => (from.is_numeric() && to.is_numeric()) || (from.is_temporal() && to.is_temporal()),
+    };
+    if !is_same_kind {
+        return None;
+    }
+    let converted = convert_exactly(values, to);
+    (converted.logical_null_count() == values.logical_null_count()).then_some(converted)
 }
 
 #[cfg(test)]
 mod tests {
+    use arrow::array::{BooleanArray, Float32Array, Float64Array, Int64Array};
     use arrow::datatypes::TimeUnit;
     use arrow::util::display::array_value_to_string;
     use overlay_core::table::Granularity;
@@ -290,6 +323,42 @@ mod tests {
         let (schema, rows) = merge(&[["2026-01-01T00:00:00.250", "hill", "a", "7", "5.5"]]).unwrap();
         assert!(schema.includes(&earlier()) && !schema.extends(&earlier()));
         assert_eq!(rows, ["7,2026-01-01T00:00:00.250,5.5,,hill,a"]);
+    }
+
+    #[test]
+    fn values_keep_their_kind_and_their_digits() {
+        let one: ArrayRef = Arc::new(Int64Array::from(vec![1]));
+        let boolean: ArrayRef = Arc::new(BooleanArray::from(vec![true]));
+        let text: ArrayRef = Arc::new(StringArray::from(vec!["1"]));
+        let double: ArrayRef = Arc::new(Float64Array::from(vec![f64::from(0.1_f32)]));
+        let real: ArrayRef = Arc::new(Float32Array::from(vec![0.1_f32]));
+        for (values, to, is_key, expected) in [
+            (&one, DataType::Float64, false, Some("1.0")),
+            (&one, DataType::Utf8, true, Some("1")),
+            (&one, DataType::Utf8, false, None),
+            (&one, DataType::Boolean, false, None),
+            (&one, DataType::Timestamp(TimeUnit::Second, None), false, None),
+            (&boolean, DataType::Float64, false, None),
+            (&text, DataType::Int64, false, None),
+            (&double, DataType::Float32, false, None),
+            (&real, DataType::Float64, false, Some("0.1")),
+        ] {
+            let converted = cast_exactly(values, &to, is_key).map(|values| array_value_to_string(&values, 0).unwrap());
+            assert_eq!(converted.as_deref(), expected, "{values:?} as {to}");
+        }
+    }
+
+    #[test]
+    fn tag_and_field_of_one_name_both_keep_their_values() {
+        let time = ColumnDef::new("time", DataType::Timestamp(TimeUnit::Second, None), ColumnRole::Time);
+        let label = ColumnDef::new("room", dictionary_type(), ColumnRole::Tag);
+        let keyed = schema(vec![time.clone(), label], Granularity::Day);
+        let earlier = TableSchema::new(TableDefinition { series_key: Vec::new(), ..TableDefinition::clone(&keyed) });
+        let field = ColumnDef::new("room", DataType::Utf8, ColumnRole::Field);
+        let tag =
+            ColumnDef { is_optional_key: true, ..ColumnDef::new("room::tag", dictionary_type(), ColumnRole::Tag) };
+        let merge = Merge::new(&earlier.unwrap(), &schema(vec![time, field, tag], Granularity::Day)).unwrap();
+        assert_eq!(merge.sources, [Some(0), Some(1), Some(2)]);
     }
 
     #[test]

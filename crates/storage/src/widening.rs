@@ -57,7 +57,7 @@ fn try_convert_exactly(values: &ArrayRef, to: &DataType) -> Result<ArrayRef, Arr
         (_, Float32) if from.is_integer() => return try_convert_exactly(&try_convert_exactly(values, &Float64)?, to),
         // A direct cast multiplies by a power of ten, which adds digits.
         (Float64, Decimal128(..)) => cast(&cast(values, &Utf8)?, to)?,
-        _ => canonical_floats(&cast(values, to)?),
+        _ => canonical_floats(&convert(values, to)?),
     };
     let values = canonical_floats(values);
     let mut is_changed = distinct(&values, &convert(&converted, from)?)?;

@@ -10,11 +10,14 @@ use overlay_cluster::tables::{PartitionWrite, TablePartition};
 use overlay_core::DateRange;
 use overlay_core::api::failure::Failure;
 use overlay_core::row_counts::RowCounts;
+use overlay_import::has_fixed_type;
 use overlay_storage::merging::{Merge, SAME_KEY};
 use overlay_transport::principal::Principal;
 
 use super::rewriter::{Rewriter, count_rows, ids};
 use crate::write::transaction::{Plan, Transaction};
+
+const OTHER_TAGS: &str = "a row has the key and the time of one in the backup, but differs in a tag outside that key";
 
 /// Plans adding the rows of the table `source` to the transaction's table, whose log must be empty.
 pub async fn plan<'a>(transaction: &Transaction<'a>, source: &str, caller: &Principal) -> Result<Plan<'a>, Failure> {
@@ -29,10 +32,19 @@ pub async fn plan<'a>(transaction: &Transaction<'a>, source: &str, caller: &Prin
     let team = caller.billed_team(None);
     let reader = Rewriter::by_key(&transaction.workspace, &current.schema, team.as_ref());
     let mut merge = Merge::new(&earlier.schema, &current.schema).map_err(refusal)?;
+    let unwidened = merge.schema().clone();
     for partition in &current.partitions {
         merge = reader.transform(partition, move |replica| merge.admit(&replica)).await?.map_err(refusal)?;
     }
     let schema = merge.schema().clone();
+    for (index, old) in unwidened.columns.iter().enumerate() {
+        let needed = &schema.columns[index].data_type;
+        if *needed != old.data_type && has_fixed_type(&unwidened, index) {
+            let reason =
+                format!("column {:?} would need the type {needed}, but is fixed as {}", old.name, old.data_type);
+            return Err(refusal(reason));
+        }
+    }
     let mut rewriter = Rewriter::by_key(&transaction.workspace, &schema, team.as_ref());
     // As in line protocol, a later row keeps the values that it lacks.
     let fields = (0..schema.columns.len()).filter(|column| !schema.series_key.contains(column));
@@ -68,6 +80,9 @@ pub async fn plan<'a>(transaction: &Transaction<'a>, source: &str, caller: &Prin
                 return Err(refusal(SAME_KEY.to_owned()));
             }
         }
+        if overwrites(&rewriter, &merge, &partitions, &distinct).await? {
+            return Err(refusal(OTHER_TAGS.to_owned()));
+        }
         let untouched = ids(&distinct);
         for partition in distinct {
             rewriter.append(&mut partitions, partition, &untouched).await?;
@@ -81,4 +96,26 @@ pub async fn plan<'a>(transaction: &Transaction<'a>, source: &str, caller: &Prin
     let plan = Plan::new(move |catalog, author| catalog.write(name, write.clone(), author)).replicating(to_replicate);
     // The log is empty, but flushing it would restore its schema.
     Ok(if schema == current.schema { plan } else { plan.leaving_log(None) })
+}
+
+/// Returns whether a `later` row would replace an `earlier` one from which only the later key tells it apart.
+async fn overwrites(
+    rewriter: &Rewriter<'_>,
+    merge: &Merge,
+    earlier: &[TablePartition],
+    later: &[TablePartition],
+) -> Result<bool, Failure> {
+    if merge.labels().is_empty() {
+        return Ok(false);
+    }
+    for old in earlier {
+        for new in later {
+            let merge = merge.clone();
+            let converted = rewriter.writer.read(new.metadata.id).await?;
+            if rewriter.transform(old, move |replica| merge.overwrites(&replica, &converted)).await? {
+                return Ok(true);
+            }
+        }
+    }
+    Ok(false)
 }
