@@ -89,7 +89,7 @@ pub use options::{
 pub use plan::existing::has_fixed_type;
 pub use preset::{PRESETS, preset_text};
 pub use read::source::files::{is_url, list_files};
-pub use report::{ColumnReport, Reject, Report};
+pub use report::{ColumnReport, Note, Reject, Report};
 pub use spec::{Format, ImportSpec, Labels, NO_TIME, Preset, Readings, Stamp, Unpivot};
 pub use sql_types::common_type;
 pub use values::time::SourceTimeZone;
@@ -154,7 +154,7 @@ fn prepare_with(
     }
     let mut summary = Summary::new(&inputs, settings);
     summary.report.notes.extend(inferred.map(|inferred| {
-        format!("Inferred from the values: {}.", inferred.spec.to_toml().trim_end().replace('\n', ", "))
+        Note::new(format!("Inferred from the values: {}.", inferred.spec.to_toml().trim_end().replace('\n', ", ")))
     }));
     let mut import = Import { options, settings, inputs: &inputs, existing: target.as_ref(), summary };
     let mut log = RejectLog::new(options, settings.spec.preset.is_some() && !options.allows_rejects);

@@ -8,7 +8,7 @@ use crate::plan::Plan;
 use crate::settings::Settings;
 use crate::values::Classes;
 use crate::values::time::DateOrder;
-use crate::{Error, ImportSpec, Options, names};
+use crate::{Error, ImportSpec, Note, Options, names};
 
 /// Returns the options that were stored for files of the same layout as `spec`, if the import uses any.
 pub fn load(spec: &ImportSpec, options: &Options) -> Result<Option<ImportSpec>, Error> {
@@ -72,7 +72,7 @@ pub fn applicable(stored: &ImportSpec, text: Option<&str>, options: &Options) ->
 }
 
 /// Describes the stored options that this import uses or overrides.
-pub fn notes(settings: &Settings, options: &Options) -> Vec<String> {
+pub fn notes(settings: &Settings, options: &Options) -> Vec<Note> {
     let given = &options.spec;
     let differences = |a: ImportSpec, b: ImportSpec| {
         let known = b.to_toml();
@@ -81,22 +81,21 @@ pub fn notes(settings: &Settings, options: &Options) -> Vec<String> {
     let mut notes = Vec::new();
     let reused = differences(given.clone().over(settings.inherited.clone()), given.clone());
     if !reused.is_empty() {
-        notes.push(format!("As in the table's first import: {reused}."));
+        notes.push(Note::new(format!("As in the table's first import: {reused}.")));
     }
     if options.existing.is_none() || (settings.stored.is_none() && settings.spec.preset.is_some()) {
         return notes;
     }
     let stored = settings.stored.clone().unwrap_or_default();
     if stored.select.is_some() && settings.spec.select.is_none() {
-        notes.push(
-            "Warning: the select of the table's first import is not applied; pass its --spec to apply it.".into(),
-        );
+        notes
+            .push(Note::warning("the select of the table's first import is not applied; pass its --spec to apply it."));
     }
     let changed = differences(value_options(settings.chosen.clone()), value_options(stored));
     if !changed.is_empty() {
-        notes.push(format!(
+        notes.push(Note::new(format!(
             "For these rows only: {changed}. To change the table's options, import all files with --replace."
-        ));
+        )));
     }
     notes
 }

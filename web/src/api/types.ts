@@ -209,6 +209,15 @@ export interface UploadReport extends Omit<TableDescription, "name" | "type" | "
   rows_rejected: number;
   rejects: { line: number; column: string; reason: string }[];
   notes: string[];
+  note_details: UploadNote[];
+}
+
+export interface UploadNote {
+  text: string;
+  is_warning: boolean;
+  options: string[];
+  /** The value that is advised for the only option. */
+  value: string | null;
 }
 
 export interface LoadReport {

@@ -80,6 +80,7 @@ async fn serve_upload(frontend: &HttpFrontend, head: &Parts, body: Body) -> Resu
     let table = upload.table.clone();
     let body = body.into_data_stream().map_err(|error| body_failure(&error)).boxed();
     let ImportOutcome { version, written, report } = frontend.imports.import(upload, body, token).await?;
+    let notes: Vec<String> = report.notes.iter().map(ToString::to_string).collect();
     Ok(json_response(&json!({
         "table": table,
         "version": version,
@@ -98,7 +99,8 @@ async fn serve_upload(frontend: &HttpFrontend, head: &Parts, body: Body) -> Resu
         "rows_updated": written.updated,
         "rows_unchanged": written.unchanged,
         "rejects": report.rejects,
-        "notes": report.notes,
+        "notes": notes,
+        "note_details": report.notes,
     })))
 }
 

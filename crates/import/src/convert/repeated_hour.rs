@@ -12,7 +12,7 @@ use crate::read::staged::{Slice, Staged};
 use crate::settings::Settings;
 use crate::values::Classes;
 use crate::values::time::{DAY_SECONDS, SourceTimeZone};
-use crate::{Error, Options, names};
+use crate::{Error, Note, Options, names};
 
 /// A row whose local time has two instants.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -42,7 +42,7 @@ pub fn resolve(
     staged: &Staged,
     settings: &Arc<Settings>,
     options: &Options,
-) -> Result<Option<String>, Error> {
+) -> Result<Option<Note>, Error> {
     if !matches!(settings.time_zone, SourceTimeZone::Named(_)) {
         return Ok(None);
     }
@@ -74,10 +74,11 @@ pub fn resolve(
         target.earlier_rows = Arc::new(earlier_rows);
     }
     Ok(is_decided.map(|is_decided| match is_decided {
-        true => "Some local times occur twice, as summer time ends. The order of the rows tells them apart.".to_owned(),
-        false => "Warning: some local times occur twice, as summer time ends. Where the order of the rows does not \
-                  tell them apart, the later instant is used."
-            .to_owned(),
+        true => Note::new("Some local times occur twice, as summer time ends. The order of the rows tells them apart."),
+        false => Note::warning(
+            "some local times occur twice, as summer time ends. Where the order of the rows does not tell them \
+             apart, the later instant is used.",
+        ),
     }))
 }
 

@@ -17,7 +17,7 @@ use regex::{Regex, RegexBuilder};
 
 use self::columns::Patterns;
 use crate::rejects::shorten;
-use crate::{Error, ImportSpec, Options, Preset, PresetChoice};
+use crate::{Error, ImportSpec, Note, Options, Preset, PresetChoice};
 
 macro_rules! presets {
     ($($name:literal),* $(,)?) => {
@@ -158,7 +158,7 @@ impl Recognizer {
     ///
     /// # Errors
     /// Fails if the file has another layout than the earlier files, or that of another preset than the stated one.
-    pub fn examine(&mut self, name: &str, start: &str) -> Result<Option<String>, Error> {
+    pub fn examine(&mut self, name: &str, start: &str) -> Result<Option<Note>, Error> {
         let start = start.trim_start();
         let line = start.lines().next().unwrap_or_default();
         let labels: Vec<String> = line.split([',', ';', '|', '\t', '"']).map(|label| label.trim().to_owned()).collect();
@@ -172,12 +172,12 @@ impl Recognizer {
                 .filter(|_| self.chosen.is_none())
                 .filter_map(|layout| Some((layout, layout.missing(&labels)?)));
             return Ok(near.min_by_key(|(_, missing)| missing.len()).map(|(layout, missing)| {
-                format!(
-                    "Warning: the file resembles {}, but no column matches {}. The publisher's missing values and \
+                Note::warning(format!(
+                    "the file resembles {}, but no column matches {}. The publisher's missing values and \
                      time conventions are therefore not applied.",
                     layout.preset,
                     missing.join(" or ")
-                )
+                ))
             }));
         }
         let found = found.map(|layout| &layout.preset);

@@ -9,7 +9,7 @@ use crate::convert::Target;
 use crate::read::profile::Profile;
 use crate::settings::Settings;
 use crate::values::time::SourceTimeZone;
-use crate::{Error, ImportSpec, Readings, Stamp};
+use crate::{Error, ImportSpec, Note, Readings, Stamp};
 
 /// The name of the time if it is in the site's standard time. It is used where `utc` is null.
 pub const LOCAL_TIME: &str = "local_time";
@@ -137,7 +137,7 @@ pub fn complete(select: &str, output: &Schema, spec: &ImportSpec, rules: Reading
 pub struct Findings {
     /// The indices of the columns that the files do not state.
     pub unstated: Vec<usize>,
-    pub warning: Option<String>,
+    pub warning: Option<Note>,
 }
 
 impl Findings {
@@ -162,7 +162,7 @@ impl Findings {
         Findings {
             unstated: (0..columns.len()).filter(|column| is_unstated(&columns[*column].name)).collect(),
             warning: (impossible > 0)
-                .then(|| format!("Warning: an impossible coordinate is null in {}.", plural(impossible, "row"))),
+                .then(|| Note::warning(format!("an impossible coordinate is null in {}.", plural(impossible, "row")))),
         }
     }
 }

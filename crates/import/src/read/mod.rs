@@ -46,7 +46,7 @@ use crate::preset::Recognizer;
 use crate::preset::columns::Headings;
 use crate::settings::Settings;
 use crate::spool::{Spool, data_bytes};
-use crate::{Error, ErrorKind, Format, Identity, Input, Options, Phase, Progress, Reject, UNNAMED};
+use crate::{Error, ErrorKind, Format, Identity, Input, Note, Options, Phase, Progress, Reject, UNNAMED};
 
 /// The columns with which a select reads the name of a row's file, and the lines before its header.
 pub const FILE_NAME_COLUMN: &str = "file_name";
@@ -79,8 +79,8 @@ pub struct SourceFile {
     pub preamble: String,
     /// The ignored lines at the end.
     pub footer: Vec<String>,
-    /// Sentences for the report.
-    pub notes: Vec<String>,
+    /// The notes for the report.
+    pub notes: Vec<Note>,
     pub is_workbook: bool,
     /// Whether the last line has no line end, so that it may still be being written.
     pub is_unterminated: bool,

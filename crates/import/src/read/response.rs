@@ -11,7 +11,7 @@ use serde_json::value::RawValue;
 
 use super::text::RECORD_BYTES_MAX;
 use crate::values::Classes;
-use crate::{Error, names};
+use crate::{Error, Note, names};
 
 /// The nesting to which records are searched and flattened. Each level parses its text again.
 const DEPTH_MAX: usize = 6;
@@ -49,7 +49,7 @@ pub fn may_be_one_object(text: &[u8]) -> bool {
 
 /// Returns the records at `path`, or else the largest list of them, and a note. Returns `None` if the text is not one
 /// object, or is itself a record.
-pub fn find<'a>(name: &str, text: &'a [u8], path: Option<&str>) -> Result<Option<(Records<'a>, String)>, Error> {
+pub fn find<'a>(name: &str, text: &'a [u8], path: Option<&str>) -> Result<Option<(Records<'a>, Note)>, Error> {
     let Some(root) = str::from_utf8(text).ok().and_then(members) else { return Ok(None) };
     let mut found = Vec::new();
     search(&root, "", Vec::new(), 0, &mut found);
@@ -74,12 +74,11 @@ pub fn find<'a>(name: &str, text: &'a [u8], path: Option<&str>) -> Result<Option
                 .with_hint(format!("pass --records {:?}", records.path)));
         }
         None if !others.is_empty() => {
-            format!(
-                "Warning: only the records at {:?} are imported. Pass --records for one of {others:?}.",
-                records.path
-            )
+            let text =
+                format!("only the records at {:?} are imported. Pass --records for one of {others:?}.", records.path);
+            Note::warning(text).with_options(&["records"])
         }
-        _ => format!("The records are at {:?}.", records.path),
+        _ => Note::new(format!("The records are at {:?}.", records.path)),
     };
     Ok(Some((records, note)))
 }

@@ -14,7 +14,7 @@ use crate::read::staged::too_many_columns;
 use crate::rejects::shorten;
 use crate::settings::Settings;
 use crate::values::Classes;
-use crate::{Error, Reject, names};
+use crate::{Error, Note, Reject, names};
 
 /// The number of records that are examined, which also bounds the preamble that is found without `skip_lines`.
 const RECORDS_MAX: usize = 256;
@@ -32,7 +32,7 @@ const VALUE_DIGITS_MAX: usize = 27;
 
 /// The start of a file.
 pub struct Sniffed {
-    pub notes: Vec<String>,
+    pub notes: Vec<Note>,
     pub dialect: Dialect,
     pub skip_lines: usize,
     /// The skipped lines.
@@ -123,17 +123,20 @@ pub fn sniff(chunk: &Chunk, delimiter: Option<char>, settings: &Settings) -> Res
     let shortest = sample.shortest_record(records, named).filter(|_| is_inferred && spec.pad_rows.is_none());
     let fields_min = if spec.pad_rows == Some(true) { 1 } else { shortest.unwrap_or(named) };
     let mut notes =
-        Vec::from_iter(shortest.map(|_| "Some rows omit their last fields, which are read as null.".to_owned()));
+        Vec::from_iter(shortest.map(|_| Note::new("Some rows omit their last fields, which are read as null.")));
     notes.extend(units.first().map(|first| {
-        format!(
+        let text = format!(
             "Skipped {} below the header, such as {:?}. --unit-lines changes that.",
             plural(units.len(), "line"),
             shorten(&first.fields.join(","))
-        )
+        );
+        Note::new(text).with_options(&["unit_lines"])
     }));
     let is_record = |line: &Line| line.fields[0].bytes().filter(u8::is_ascii_digit).count() > VALUE_DIGITS_MAX;
     if width == 1 && records.last().is_some_and(is_record) {
-        notes.push("Warning: no delimiter was found, so each line is one value. Pass --delimiter and --skip-lines; columns of fixed width are not supported.".to_owned());
+        let text = "no delimiter was found, so each line is one value. Pass --delimiter and --skip-lines; columns of \
+                    fixed width are not supported.";
+        notes.push(Note::warning(text).with_options(&["delimiter", "skip_lines"]));
     }
     let header_end = if has_header { line.end } else { line.start };
     let body_start = units.last().map_or(header_end, |last| last.end);

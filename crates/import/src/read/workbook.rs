@@ -10,7 +10,7 @@ use overlay_core::table::COLUMNS_MAX;
 
 use super::check_document_size;
 use crate::read::staged::too_many_columns;
-use crate::{Error, Options, names};
+use crate::{Error, Note, Options, names};
 
 /// The first bytes of an `.xls` file, which is a compound document ([MS-CFB], section 2.2).
 pub const XLS_MAGIC: &[u8] = &[0xd0, 0xcf, 0x11, 0xe0, 0xa1, 0xb1, 0x1a, 0xe1];
@@ -36,7 +36,7 @@ pub fn to_csv(
     is_xls: bool,
     wanted: Option<&str>,
     options: &Options,
-) -> Result<(String, Option<String>), Error> {
+) -> Result<(String, Option<Note>), Error> {
     let converted = catch_unwind(AssertUnwindSafe(|| convert(name, file, is_xls, wanted, options)));
     let converted = converted.unwrap_or_else(|_| Err("the workbook is corrupt".into()));
     converted.map_err(|error| error.downcast().map_or_else(|other| Error::unreadable(name, other), |error| *error))
@@ -48,7 +48,7 @@ fn convert(
     is_xls: bool,
     wanted: Option<&str>,
     options: &Options,
-) -> Fallible<(String, Option<String>)> {
+) -> Fallible<(String, Option<Note>)> {
     let mut workbook = Workbook::open(file, is_xls, options)?;
     let sheets = workbook.sheets();
     let listed = || sheets.iter().map(|sheet| sheet.name.as_str());
@@ -73,7 +73,8 @@ fn convert(
         }
     }
     others.retain(|other| *other != chosen);
-    let note = format!("Warning: only the largest sheet, {chosen:?}, is imported. Pass --sheet for one of {others:?}.");
+    let text = format!("only the largest sheet, {chosen:?}, is imported. Pass --sheet for one of {others:?}.");
+    let note = Note::warning(text).with_options(&["sheet"]);
     Ok((format_csv(largest, options)?, (!others.is_empty()).then_some(note)))
 }
 

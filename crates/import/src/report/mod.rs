@@ -1,7 +1,9 @@
 //! Describes what an import inferred and what became of every row.
 //!
+//! - `note` has the assumptions and warnings.
 //! - `summary` fills in the [`Report`] as the import proceeds.
 
+mod note;
 pub(crate) mod summary;
 
 use std::fmt;
@@ -10,6 +12,8 @@ use std::path::PathBuf;
 use overlay_core::plural::plural;
 use overlay_core::table::{ColumnRole, Granularity};
 use serde::Serialize;
+
+pub use note::Note;
 
 /// The outcome of an import.
 ///
@@ -57,8 +61,8 @@ pub struct Report {
     pub rejects: Vec<Reject>,
     /// The file with all rejected rows, if one was written.
     pub rejects_path: Option<PathBuf>,
-    /// Assumptions and warnings, one sentence or two each.
-    pub notes: Vec<String>,
+    #[serde(serialize_with = "note::serialize_texts")]
+    pub notes: Vec<Note>,
 }
 
 /// A column of the table.
@@ -160,7 +164,7 @@ impl fmt::Display for Report {
         self.rejects.iter().for_each(|reject| add("Rejected:", reject.to_string()));
         self.rejects_path.iter().for_each(|path| add("", format!("all rejected rows are in {}", path.display())));
         self.assumptions.iter().for_each(|assumption| add("Assumed:", assumption.clone()));
-        self.notes.iter().for_each(|note| add("Note:", note.clone()));
+        self.notes.iter().for_each(|note| add("Note:", note.to_string()));
         f.write_str(&lines.join("\n"))
     }
 }

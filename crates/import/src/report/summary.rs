@@ -18,12 +18,10 @@ use crate::sort::missing_marks::Extremes;
 use crate::sql_types::{is_string, is_time, type_name};
 use crate::values::Classes;
 use crate::values::time::DateOrder;
-use crate::{ColumnReport, Format, ImportSpec, NO_TIME, Report, names};
+use crate::{ColumnReport, Format, ImportSpec, NO_TIME, Note, Report, names};
 
 /// The number of columns that a note names.
 const LISTED_MAX: usize = 8;
-/// Completes advice that comes when the rows may have been stored already.
-const REPEAT: &str = "with --replace to start the table again";
 
 /// The report and the resolved spec, which are filled in as the import proceeds.
 pub struct Summary<'a> {
@@ -70,7 +68,9 @@ impl<'a> Summary<'a> {
         if let Some(file) = files().find(|file| !file.footer.is_empty()) {
             let lines = plural(files().map(|file| file.footer.len()).sum::<usize>(), "line");
             let last = shorten(file.footer[file.footer.len() - 1].trim_end_matches([',', ';', '\t', '|']));
-            report.notes.push(format!("Ignored {lines} after the last row, such as {last:?} in {}.", file.name));
+            report
+                .notes
+                .push(Note::new(format!("Ignored {lines} after the last row, such as {last:?} in {}.", file.name)));
         }
         Summary { report, spec, settings }
     }
@@ -87,7 +87,7 @@ impl<'a> Summary<'a> {
         }
         if columns.iter().any(|(_, target, _)| target.has_decimal_comma) {
             self.spec.decimal = Some(',');
-            self.report.notes.push("Numbers are read with a decimal comma.".to_owned());
+            self.report.notes.push(Note::new("Numbers are read with a decimal comma."));
         }
         let columns: Vec<_> = columns.into_iter().filter(|(index, ..)| is_new(*index)).collect();
         let inferred = || columns.iter().filter(|(_, target, _)| !target.is_declared).map(|(_, t, p)| (*t, *p));
@@ -95,16 +95,17 @@ impl<'a> Summary<'a> {
         let notes = &mut self.report.notes;
 
         if columns.iter().any(|(_, target, profile)| target.name != profile.label) {
-            notes.push("Column names are folded to lower case, as SQL folds names that are not quoted.".to_owned());
+            notes.push(Note::new("Column names are folded to lower case, as SQL folds names that are not quoted."));
         }
         if let Some(names) = list(inferred().filter(|(target, _)| target.is_untyped)) {
-            notes.push(format!("No values yet, so the first one will decide the type: {names}."));
+            notes.push(Note::new(format!("No values yet, so the first one will decide the type: {names}.")));
         }
         let is_code = |profile: &Profile| profile.classes.only(Classes::NUMERIC);
         if let Some(names) = list(strings().filter(|(_, profile)| is_code(profile))) {
-            notes.push(format!(
+            let text = format!(
                 "VARCHAR because a number would lose zeros, digits or separators: {names}. --type overrides that."
-            ));
+            );
+            notes.push(Note::new(text).with_options(&["type"]));
         }
         let mostly = |classes| {
             strings().filter(move |(_, profile)| {
@@ -112,33 +113,46 @@ impl<'a> Summary<'a> {
             })
         };
         if let Some((names, (_, first))) = list(mostly(Classes::NUMERIC)).zip(mostly(Classes::NUMERIC).next()) {
-            let cause = match first.words.first() {
-                Some(word) => format!("values such as {word:?}: {names}. Pass --null {word:?} if it means none"),
-                None => format!("quotes: {names}. Pass --type '{}=DOUBLE' to compute with them", first.name),
+            let start = "numbers are VARCHAR because of";
+            let note = match first.words.first() {
+                Some(word) => {
+                    let text =
+                        format!("{start} values such as {word:?}: {names}. Pass --null {word:?} if it means none.");
+                    Note::warning(text).with_options(&["null"]).with_value(word)
+                }
+                None => {
+                    let value = format!("{}=DOUBLE", first.name);
+                    let text = format!("{start} quotes: {names}. Pass --type '{value}' to compute with them.");
+                    Note::warning(text).with_options(&["type"]).with_value(value)
+                }
             };
-            notes.push(format!("Warning: numbers are VARCHAR because of {cause}, {REPEAT}."));
+            notes.push(note.with_replace());
         }
         for (Target { name, .. }, Profile { words, .. }) in mostly(Classes::DATES).take(LISTED_MAX) {
-            notes.push(format!("Warning: {name} is VARCHAR because of values such as {words:?}. Pass --time '{name}' to reject those rows, {REPEAT}."));
+            let text = format!(
+                "{name} is VARCHAR because of values such as {words:?}. Pass --time '{name}' to reject those rows."
+            );
+            notes.push(Note::warning(text).with_options(&["time"]).with_value(name).with_replace());
         }
         if let Some(names) =
             list(strings().filter(|(_, profile)| profile.words.iter().any(|word| word.starts_with(['{', '[']))))
         {
-            notes.push(format!("Warning: nested values are stored as JSON text: {names}."));
+            notes.push(Note::warning(format!("nested values are stored as JSON text: {names}.")));
         }
         for (target, profile) in strings().filter(|(_, profile)| profile.classes.only(Classes::DATES)) {
             let name = &target.name;
             let hint = date_format_hint(profile);
-            notes.push(format!("{name} is VARCHAR because its dates do not show whether the day is first; {hint}."));
+            let text = format!("{name} is VARCHAR because its dates do not show whether the day is first; {hint}.");
+            notes.push(Note::new(text).with_options(&["time_format"]));
         }
         let is_narrowed = |(target, profile): &(&Target, &Profile)| {
             target.data_type == DataType::Float64
                 && profile.types.iter().chain(&profile.empty_type).any(is_wide_decimal)
         };
         if let Some(names) = list(inferred().filter(is_narrowed)) {
-            notes.push(format!(
-                "DOUBLE instead of a wide DECIMAL, with the same digits: {names}. Pass --type to keep it."
-            ));
+            let text =
+                format!("DOUBLE instead of a wide DECIMAL, with the same digits: {names}. Pass --type to keep it.");
+            notes.push(Note::new(text).with_options(&["type"]));
         }
     }
 
@@ -161,15 +175,15 @@ impl<'a> Summary<'a> {
         if let Some(column) =
             offset_column.filter(|_| self.report.assumed_time_zone.is_some() && self.spec.time_zone.is_none())
         {
-            self.report.notes.push(format!(
-                "Warning: times are read as UTC, whatever {} says. --time-zone changes that.",
-                column.name
-            ));
+            let text = format!("times are read as UTC, whatever {} says. --time-zone changes that.", column.name);
+            self.report.notes.push(Note::warning(text).with_options(&["time_zone"]));
         }
         for (order, first) in [(DateOrder::Day, "day"), (DateOrder::Month, "month")] {
             let proven = times().filter(|(_, target, _)| target.date_order == order && !target.uses_format);
             if let Some(names) = list(proven.map(|(_, target, profile)| (target, profile))) {
-                self.report.notes.push(format!("The {first} is read first, as some dates require: {names}."));
+                self.report
+                    .notes
+                    .push(Note::new(format!("The {first} is read first, as some dates require: {names}.")));
             }
         }
     }
@@ -193,17 +207,25 @@ impl<'a> Summary<'a> {
             Some((time, date)) if date.data_type == DataType::Date32 => {
                 let clock = columns().skip(time).find(of_day).or_else(|| columns().find(of_day));
                 clock.map(|(_, clock, _)| {
-                    format!("Pass --time '{},{}' to include the time of day.", date.name, clock.name)
+                    let value = format!("{},{}", date.name, clock.name);
+                    let text = format!("Pass --time '{value}' to include the time of day.");
+                    Note::new(text).with_options(&["time"]).with_value(value)
                 })
             }
             Some(_) => None,
             None => columns().find(|(_, target, _)| is_time(&target.data_type)).map(|(_, Target { name, .. }, _)| {
-                format!("{name} has nulls, so it is not the time column. Pass --time '{name}' to reject those rows.")
+                let text = format!(
+                    "{name} has nulls, so it is not the time column. Pass --time '{name}' to reject those rows."
+                );
+                Note::new(text).with_options(&["time"]).with_value(name)
             }),
         };
         let unread = columns().find(|(_, target, _)| plan.time.is_none() && names::is_time(&target.name));
         let unread = unread.map(|(_, Target { name, .. }, _)| {
-            format!("No time column was recognized. If {name} is one, or part of one, pass --time and --time-format.")
+            let text = format!(
+                "No time column was recognized. If {name} is one, or part of one, pass --time and --time-format."
+            );
+            Note::new(text).with_options(&["time", "time_format"])
         });
         self.report.notes.extend(note.or(unread));
     }
@@ -231,10 +253,10 @@ impl<'a> Summary<'a> {
             .filter(|(old, new)| old.data_type != new.data_type)
         {
             let [from, to] = [old, new].map(|column| type_name(&column.data_type));
-            report.notes.push(match old.is_untyped {
+            report.notes.push(Note::new(match old.is_untyped {
                 true => format!("{} has its first values, and becomes {to}.", new.name),
                 false => format!("{} is widened from {from} to {to}, also in the stored rows.", new.name),
-            });
+            }));
         }
         // A name that `time` cannot express was inferred, and will be inferred again.
         let is_special = |name: &String| name.contains(',') || name.eq_ignore_ascii_case(NO_TIME);
@@ -264,9 +286,8 @@ impl<'a> Summary<'a> {
         }
         for (mark, columns) in by_mark.into_iter().take(LISTED_MAX) {
             let names = list(columns.into_iter().map(|target| (target, ()))).unwrap_or_default();
-            self.report.notes.push(format!(
-                "Warning: {mark} looks like a mark for missing values in {names}. If so, pass --null {mark}, {REPEAT}."
-            ));
+            let text = format!("{mark} looks like a mark for missing values in {names}. If so, pass --null {mark}.");
+            self.report.notes.push(Note::warning(text).with_options(&["null"]).with_value(mark).with_replace());
         }
     }
 
@@ -274,13 +295,15 @@ impl<'a> Summary<'a> {
     pub fn add_warnings(&mut self) {
         let report = &mut self.report;
         if report.rejects.iter().filter(|reject| reject.kind == RejectKind::FieldCount).count() > 1 {
-            report.notes.push("If rows only omit their last fields, --pad-rows reads those as null.".to_owned());
+            let text = "If rows only omit their last fields, --pad-rows reads those as null.";
+            report.notes.push(Note::new(text).with_options(&["pad_rows"]).with_value("true"));
         }
         if report.rows_duplicate > 0 {
             let rows = plural(report.rows_duplicate, "row");
             let were = agree(report.rows_duplicate, "was", "were");
             let key = report.key.join(", ");
-            report.notes.push(format!("Warning: {rows} {were} replaced by a later row with the same key ({key})."));
+            let text = format!("{rows} {were} replaced by a later row with the same key ({key}).");
+            report.notes.push(Note::warning(text));
         }
     }
 }

@@ -96,6 +96,15 @@ fn warns_about_likely_missing_marks() {
 }
 
 #[test]
+fn takes_no_advice_from_the_name_of_a_column() {
+    let prepared = import("--pad-rows\n1\n2\noff\n", "header = true");
+    let advising = prepared.report.notes.iter().filter(|note| note.value.is_some());
+    let advice: Vec<_> =
+        advising.map(|note| (note.is_warning, note.options.join(","), note.value.as_deref())).collect();
+    assert_eq!(advice, [(true, "null".to_owned(), Some("off"))], "{}", prepared.report);
+}
+
+#[test]
 fn finds_the_records_of_a_response() {
     for text in [
         r#"{"id": 7, "sent": "2025-01-01", "results": [{"at": {"utc": "2024-01-01"}, "v": 1}, {"at": {"utc": "2024-01-02"}}]}"#,

@@ -93,7 +93,7 @@ fn rejects(prepared: &Prepared) -> Vec<(u64, &str)> {
 }
 
 fn has_note(prepared: &Prepared, text: &str) -> bool {
-    prepared.report.notes.iter().any(|note| note.contains(text))
+    prepared.report.notes.iter().any(|note| note.to_string().contains(text))
 }
 
 fn seeded() -> fastrand::Rng {

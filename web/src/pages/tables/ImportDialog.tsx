@@ -4,7 +4,7 @@ import { SlidersHorizontal, Upload } from "lucide-preact";
 import { useEffect, useRef, useState } from "preact/hooks";
 import { snapshot } from "../../api/cluster";
 import { ApiError, postJson } from "../../api/http";
-import type { UploadReport } from "../../api/types";
+import type { UploadNote, UploadReport } from "../../api/types";
 import { bytes, capitalize, count } from "../../lib/format";
 import { useRequest } from "../../lib/hooks";
 import { setParams } from "../../lib/router";
@@ -36,7 +36,7 @@ const FIELDS = {
   sheet: ["Sheet of a workbook", "The largest"],
 } as const;
 type FieldName = keyof typeof FIELDS;
-/** The other fields are folded away until a message names them. */
+/** The other fields are folded away until a note names them, or the file cannot be read. */
 const USUAL_FIELDS: FieldName[] = ["table", "time", "time_format", "time_zone", "key", "null"];
 
 /** The parameters of an upload. Empty values are inferred. */
@@ -76,10 +76,14 @@ export function ImportDialog({ file, onImport, onClose }: { file: File; onImport
     }
   }
   const error = write.error ?? preview.error;
-  const messages = [error?.message, ...(preview.data?.assumptions ?? []), ...(preview.data?.notes ?? [])].join(" ");
+  const isUnreadable = !!preview.error && !!options.table;
+  useEffect(() => {
+    if (isUnreadable) setShowsAll(true);
+  }, [isUnreadable]);
   // A field must not disappear under the pointer while the next preview is loading.
   const advised = useRef(new Set<string>()).current;
-  for (const [, flag] of messages.matchAll(/--([a-z-]+)/g)) advised.add(flag!.replaceAll("-", "_"));
+  for (const name of preview.data?.note_details.flatMap((note) => note.options) ?? []) advised.add(name);
+  if (preview.data?.layout) advised.add("stamp");
   const isShown = (name: FieldName) => showsAll || USUAL_FIELDS.includes(name) || advised.has(name) || !!options[name];
   const inferred: Partial<Record<FieldName, string | null>> = {
     time: preview.data?.time,
@@ -204,12 +208,10 @@ interface PreviewProps {
 
 function Preview({ report, exists, options, onChange }: PreviewProps) {
   const { layout, assumptions, formats, rows_accepted, granularity, columns, first_rows, notes } = report;
-  // The notes are written for an import that has already happened.
-  const messages = [...assumptions, ...notes].map((note) =>
-    exists ? note : note.replace(", with --replace to start the table again", ""),
-  );
-  const needsAttention = (note: string) => note.startsWith("Warning") || !!advisedChanges(note, options);
-  const others = messages.filter((note) => !needsAttention(note));
+  // Only `notes` have the advice to replace the table.
+  const details = report.note_details.map((note, index) => (exists ? { ...note, text: notes[index]! } : note));
+  const needsAttention = (note: UploadNote) => note.is_warning || note.value !== null;
+  const others = [...assumptions, ...details.filter((note) => !needsAttention(note)).map(({ text }) => text)];
   return (
     <div class="section">
       {exists && !options.replace && report.key.length === 0 && (
@@ -218,11 +220,11 @@ function Preview({ report, exists, options, onChange }: PreviewProps) {
           correct an earlier import, replace its rows.
         </Notice>
       )}
-      {messages.filter(needsAttention).map((note) => {
+      {details.filter(needsAttention).map((note) => {
         const changes = advisedChanges(note, options);
         return (
-          <Notice key={note} tone="warn">
-            {capitalize(note)} {changes && <Button onClick={() => onChange(changes)}>Apply</Button>}
+          <Notice key={note.text} tone="warn">
+            {capitalize(note.text)} {changes && <Button onClick={() => onChange(changes)}>Apply</Button>}
           </Notice>
         );
       })}
@@ -283,14 +285,14 @@ function Preview({ report, exists, options, onChange }: PreviewProps) {
   );
 }
 
-/** Returns the options that a note advises, if it names a flag together with its value. */
-function advisedChanges(note: string, options: Options): Partial<Options> | undefined {
-  const [, flag, ...spellings] =
-    /[Pp]ass --(null|time|type) (?:"([^"\\;]+)"|'([^']+)'|(-?\d+(?:\.\d+)?))/.exec(note) ?? [];
-  const value = spellings.find(Boolean);
-  if (!value) return note.includes("--pad-rows") ? { pad_rows: true } : undefined;
-  if (flag === "time") return { time: value };
-  if (flag === "null") return { null: options.null ? `${options.null}; ${value}` : value };
+/** Returns the options that a note advises, if it has a value. */
+function advisedChanges({ options: [name], value }: UploadNote, options: Options): Partial<Options> | undefined {
+  if (value === null) return undefined;
+  if (name === "pad_rows") return { pad_rows: true };
+  if (name === "time") return { time: value };
+  // The field separates its values by semicolons.
+  if (name === "null" && !value.includes(";")) return { null: options.null ? `${options.null}; ${value}` : value };
+  if (name !== "type") return undefined;
   const separator = value.lastIndexOf("=");
   return { types: { ...options.types, [value.slice(0, separator)]: value.slice(separator + 1) } };
 }

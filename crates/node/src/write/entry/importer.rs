@@ -33,7 +33,9 @@ use overlay_frontend::upload::{
     IfExists, ImportOutcome, ImportService, UPLOAD_BYTES_MAX, Upload, UploadBody, too_large,
 };
 use overlay_host::os;
-use overlay_import::{ErrorKind, ExistingTable, Identity, Input, Options, Prepared, PresetChoice, Report, UNNAMED};
+use overlay_import::{
+    ErrorKind, ExistingTable, Identity, Input, Note, Options, Prepared, PresetChoice, Report, UNNAMED,
+};
 use overlay_membership::context::NodeContext;
 use overlay_storage::rows::concat_rows;
 use overlay_transport::cluster_key::ClusterKey;
@@ -255,7 +257,8 @@ impl Importer {
                         report.rows_accepted = report.rows_accepted.saturating_sub(expired);
                         report.rows_rejected += expired;
                         let rows = plural(expired, "expired row");
-                        report.notes.push(format!("Rejected {rows}, older than the retention period of the table."));
+                        let text = format!("Rejected {rows}, older than the retention period of the table.");
+                        report.notes.push(Note::new(text));
                     }
                     return Ok(ImportOutcome {
                         version: Some(added.summary.version),
