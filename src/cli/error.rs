@@ -118,14 +118,13 @@ fn reason_of(failure: &Failure) -> Option<Reason> {
     }
 }
 
-/// Suggests a remedy for a failed connection. The gRPC library reports the cause only as text.
+/// Suggests a remedy for a failed connection. The gRPC library reports the operating system's error only as text.
 fn connection_hint(cause: &str) -> &'static str {
-    if cause.contains("TLS handshake") {
-        "check that the node uses TLS, that OVERLAY_CA names its ca.crt, and that its certificate covers this address"
-    } else if cause.contains("refused") {
+    if cause.contains("refused") {
         "start the cluster with `overlay up --detach`, or diagnose it with `overlay doctor`"
     } else {
-        "start the cluster with `overlay up --detach`, or diagnose it with `overlay doctor`; for TLS, use tls://HOST:PORT"
+        "start the cluster with `overlay up --detach`, or diagnose it with `overlay doctor`; for TLS, use \
+         tls://HOST:PORT, and check that OVERLAY_CA names its ca.crt and that the certificate covers this address"
     }
 }
 

@@ -263,8 +263,8 @@ pub async fn wait_until_serving(
     }
 }
 
-/// Follows the loading of the partitions that the started nodes had at their start. Every write makes a node load again,
-/// so it may never stay ready.
+/// Follows the loading of the partitions that the started nodes had at their start. Every write makes a node load
+/// again, so it may never stay ready.
 #[derive(Default)]
 struct FirstLoad {
     wait_max: Duration,
