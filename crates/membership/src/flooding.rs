@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use overlay_cluster::routing::{Announcement, Announcements};
 use overlay_core::NodeId;
+use overlay_core::api::reason::Reason;
 use overlay_core::moment::Moment;
 use overlay_transport::services::{AnnounceResponse, AnnouncementBatch, HelloResponse};
 use tokio::sync::Notify;
@@ -27,8 +28,8 @@ const UPDATE_ENTRIES_MAX: usize = 100_000;
 /// and is queued again if that call fails.
 pub(crate) struct NeighborTable {
     links: BTreeMap<NodeId, Neighbor>,
-    /// The message with which a neighbour last rejected a link, for `status`.
-    rejection: Option<String>,
+    /// The reason and the message with which a neighbour last rejected a link, for `status`.
+    rejection: Option<(Option<Reason>, String)>,
     /// A neighbour that rejected this process because it is linked to another one with the same id.
     id_rejected_by: Option<NodeId>,
 }
@@ -219,7 +220,7 @@ impl NeighborTable {
     }
 
     pub(crate) fn rejection(&self) -> Option<&str> {
-        self.rejection.as_deref()
+        self.rejection.as_ref().map(|(_, message)| message.as_str())
     }
 
     pub(crate) fn record_id_rejection(&mut self, neighbor: &NodeId) {
@@ -381,9 +382,15 @@ impl Membership {
         self.lock().neighbors.round_trips(now)
     }
 
-    /// Records the message with which a neighbour rejected the link.
-    pub fn link_rejected(&self, rejection: String) {
-        self.lock().neighbors.rejection = Some(rejection);
+    /// Records the reason and the message with which a neighbour rejected the link.
+    pub fn link_rejected(&self, reason: Option<Reason>, message: String) {
+        self.lock().neighbors.rejection = Some((reason, message));
+    }
+
+    /// Returns whether a neighbour has rejected the link because its configuration differs.
+    pub fn is_configuration_rejected(&self) -> bool {
+        let state = self.lock();
+        matches!(state.neighbors.rejection, Some((Some(Reason::Fingerprint), _)))
     }
 
     /// Returns the nonce of the neighbour's process at the last call, or `None` if the link is not live.

@@ -122,7 +122,7 @@ pub async fn maintain_link(
                     return rejection;
                 }
                 tracing::error!("{rejection}");
-                membership.link_rejected(rejection);
+                membership.link_rejected(None, rejection);
                 tokio::time::sleep(REJECTION_RETRY_DELAY).await;
                 continue 'greet;
             }
@@ -141,7 +141,7 @@ pub async fn maintain_link(
                 }
                 if is_rejected {
                     tracing::error!(%neighbor, %failure, "the neighbour rejected the link");
-                    membership.link_rejected(format!("{neighbor} rejected the link: {failure}"));
+                    membership.link_rejected(failure.reason, format!("{neighbor} rejected the link: {failure}"));
                 }
                 membership.announce_failed(&neighbor, None, failure.kind == FailureKind::Unavailable);
                 // A new connection failed too. Abort the old one so that its scans fail over to other nodes now.

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use overlay_config::Config;
 use overlay_core::NodeId;
-use overlay_core::api::status::{CONFIGURATIONS_DIFFER, NodeStatus};
+use overlay_core::api::status::NodeStatus;
 use overlay_core::plural::plural;
 use overlay_host::os;
 use overlay_output::table::{TextTable, format_count};
@@ -212,7 +212,7 @@ pub async fn wait_until_serving(
                 statuses.push(status);
             }
         }
-        if let Some(rejected) = statuses.iter().find(|status| status.waiting_for.contains(CONFIGURATIONS_DIFFER)) {
+        if let Some(rejected) = statuses.iter().find(|status| status.is_configuration_rejected) {
             let message = format!("{} cannot join the running cluster: {}", rejected.process_id, rejected.waiting_for);
             return Err(CliError::new(Exit::FAILED, message).hint(
                 "these keys must be equal on all nodes; undo the change, or run `overlay down` on every host and then \

@@ -268,6 +268,7 @@ async fn configuration_mismatch_is_rejected_with_differing_key() {
     cluster.start_node_with_config(&"F".into(), config).await.expect("the node starts");
     wait_until_link_rejected(&cluster, "E rejected the link: the configurations of E and F differ in dataset.table")
         .await;
+    assert!(cluster.status("F").await.is_configuration_rejected);
 }
 
 #[tokio::test]
@@ -290,6 +291,7 @@ async fn rejects_second_process_with_same_id() {
     let original_node = cluster.take_node("F");
     cluster.start_node_with_config(&"F".into(), config).await.expect("the node starts");
     wait_until_link_rejected(&cluster, "E rejected the link: another node is already running as F").await;
+    assert!(!cluster.status("F").await.is_configuration_rejected);
     cluster.kill("F");
     cluster.put_node("F", original_node);
     check_complete(&cluster, "the first process still serves").await;

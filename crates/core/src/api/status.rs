@@ -10,10 +10,6 @@ use serde::Serialize;
 use super::response::UnassignedDays;
 use crate::{Link, NodeId, Role, Team};
 
-/// The phrase that precedes the list of differing configuration keys in [`NodeStatus::waiting_for`], when a neighbor
-/// rejects this node because of its configuration.
-pub const CONFIGURATIONS_DIFFER: &str = "differ in";
-
 /// The date under which the rows of a log are listed as a missing partition.
 pub const LOG_GAP_DATE: &str = "latest";
 
@@ -28,6 +24,9 @@ pub struct NodeStatus {
     pub state: String,
     /// The condition that the node is waiting for, such as `A at 127.0.0.1:60051`. Empty if it is not waiting.
     pub waiting_for: String,
+    /// Whether a neighbor rejects the node because their configurations differ. `waiting_for` then names the keys.
+    #[serde(skip)]
+    pub is_configuration_rejected: bool,
     /// The number of rows stored on the node.
     pub rows: u64,
     pub pid: u32,

@@ -11,7 +11,6 @@ use overlay_cluster::routing::trace::{TraceHop, TraceRequest};
 use overlay_config::fingerprint::Fingerprint;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
-use overlay_core::api::status::CONFIGURATIONS_DIFFER;
 use overlay_core::{NodeId, PartitionId};
 use overlay_engine::exchange::scan_relay::{ScanRelay, ScanStream};
 use overlay_engine::message::{BranchFailure, ScanMessage, ScanRequest};
@@ -65,7 +64,7 @@ impl PeerService for PeerApi {
         let differences = self.node.fingerprint.differences(&peer_fingerprint);
         if !differences.is_empty() {
             let keys = differences.join(", ");
-            let message = format!("the configurations of {me} and {} {CONFIGURATIONS_DIFFER} {keys}", hello.process_id);
+            let message = format!("the configurations of {me} and {} differ in {keys}", hello.process_id);
             return reject(Reason::Fingerprint, message);
         }
         if hello.process_id == *me && hello.nonce != self.node.membership.nonce() {

@@ -54,6 +54,7 @@ impl StatusView {
             team: own_member.team,
             state: state.name().to_owned(),
             waiting_for,
+            is_configuration_rejected: membership.is_configuration_rejected(),
             rows: self.runner.relay.store.rows(),
             pid: std::process::id(),
             incarnation: membership.instance().incarnation,

@@ -215,6 +215,7 @@ pub(super) mod tests {
             team: "green".into(),
             state: "ready".to_owned(),
             waiting_for: String::new(),
+            is_configuration_rejected: false,
             rows: 0,
             pid: 1,
             incarnation: 1,
