@@ -219,6 +219,17 @@ class Declared(unittest.TestCase):
         expected = 2 * [("a", 10), ("b", 80), ("c", 30)]
         self.assertEqual(self.rows_of("SELECT site_id, value FROM ranked_current_aqi ORDER BY parameter, site_id"), expected)
 
+    def test_doctor_reports_a_site_that_arrives_as_a_field(self):
+        self.post("precision=s", "turned,sensor=a pm25=1 1719968400")
+        self.overlay("table declare turned --site sensor --value pm25")
+        self.post("precision=s", 'turned sensor="a",pm25=2 1719968460')
+        warning = 'the views of turned omit readings that have "sensor::field" instead of "sensor"'
+        self.assertIn(warning, self.node.call("doctor").stdout)
+        self.node.run("sql", 'UPDATE turned SET sensor = "sensor::field" WHERE sensor IS NULL')
+        self.node.run("sql", 'ALTER TABLE turned DROP COLUMN "sensor::field"')
+        self.assertEqual(self.rows_of("SELECT readings FROM turned_sites"), [(2,)])
+        self.assertNotIn(warning, self.node.call("doctor").stdout)
+
     def test_flagging_a_date_warns_unless_it_is_the_local_day(self):
         with Node() as node:
             (node.dir / "roof.csv").write_text("time,pm25,lat,lon\n2025-07-02T10:00:00Z,5,38.5,-121.5\n")

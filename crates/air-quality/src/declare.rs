@@ -1,6 +1,6 @@
 //! Translates between a [`Declaration`] and the options of `overlay table declare`, and suggests one for a table.
 
-use overlay_columnar::line_protocol::{DATABASE_TAG, RETENTION_POLICY_TAG};
+use overlay_columnar::line_protocol::{DATABASE_TAG, FIELD_SUFFIX, RETENTION_POLICY_TAG, TAG_SUFFIX};
 use overlay_core::TableSchema;
 use overlay_core::aqi::Parameter;
 use overlay_core::declaration::{Declaration, DeclaredValue, SitesTable, Term};
@@ -241,6 +241,32 @@ pub fn assumptions(declaration: &Declaration, schema: &TableSchema) -> String {
         }
         None => days,
     }
+}
+
+/// Returns a warning for each column in which readings escape the views of the table `name`. Line protocol adds one when
+/// the site, a value or its parameter arrives as a tag after it was a field, or the reverse.
+pub fn unread_columns(name: &str, schema: &TableSchema) -> Vec<String> {
+    let Some(declaration) = schema.declaration.as_deref() else { return Vec::new() };
+    let mut declared = Vec::from_iter(declaration.site.column());
+    for value in &declaration.values {
+        declared.push(value.column.as_str());
+        declared.extend(value.parameter.column());
+    }
+    let mut warnings = Vec::new();
+    for column in &schema.columns {
+        let unread = column.name.as_str();
+        if declared.contains(&unread) {
+            continue;
+        }
+        if let Some(read) = declared.iter().find(|read| name_in_line(read) == name_in_line(unread)) {
+            warnings.push(format!("the views of {name} omit readings that have {unread:?} instead of {read:?}"));
+        }
+    }
+    warnings
+}
+
+fn name_in_line(column: &str) -> &str {
+    column.strip_suffix(TAG_SUFFIX).or(column.strip_suffix(FIELD_SUFFIX)).unwrap_or(column)
 }
 
 /// Returns the name of the time zone of sites without coordinates.

@@ -7,7 +7,7 @@
 //! - [`nodes`], [`links`], [`clocks`], [`shared_disks`] and [`missing_partitions`] evaluate the responses.
 //! - [`node_storage`] reports the full disks and damaged files that the nodes have found.
 //! - [`unassigned_days`] uses the local files and the Leader's status to find days that no node serves.
-//! - [`retention`] asks the Leader for tables whose retention is paused.
+//! - [`tables`] asks the Leader for tables whose retention is paused, or whose declaration misses readings.
 //! - [`finding`] renders the report.
 
 mod clocks;
@@ -20,8 +20,8 @@ pub(super) mod missing_partitions;
 mod node_storage;
 mod nodes;
 mod probe;
-mod retention;
 mod shared_disks;
+mod tables;
 mod unassigned_days;
 
 use std::sync::Arc;
@@ -94,17 +94,20 @@ fn run_checks(global_args: &GlobalArgs, report: &mut DoctorReport) -> Result<(),
     });
     report.add("links", fault_warning.into_iter().chain(links::check_links(&target.config, &probes)).collect());
     report.add("this host", host_sharing::check_host_sharing(&target.config, &local_ids, &probes));
-    let mut clock_findings = clocks::check_clocks(&probes);
+    let mut entries = Vec::new();
     if probe::leader_status(&probes, &target.config.leader().id).is_some()
         && let Ok(client) = target::leader_client(global_args, &runtime)
     {
-        clock_findings.extend(runtime.block_on(retention::check(&client, &flag)));
+        entries = runtime.block_on(tables::list(&client));
     }
+    let mut clock_findings = clocks::check_clocks(&probes);
+    clock_findings.extend(tables::check_retention(&entries, &flag));
     report.add("clocks", clock_findings);
-    let data = match data {
+    let mut data = match data {
         Ok((findings, unassigned)) => [findings, unassigned_days::check(&target.config, &unassigned, &probes)].concat(),
         Err(error) => vec![Finding::problem(format!("cannot check the data: {error}"), "try again")],
     };
+    data.extend(tables::check_declarations(&entries));
     report.add("data", data);
     report.add("overlay", missing_partitions::check(&target.config, &probes, &flag));
     let mut disk_findings = local_host::check_disks(&target.config);
