@@ -1,6 +1,6 @@
 //! Stores a large value that changes in small steps, as a snapshot followed by a log of changes.
 //!
-//! `docs/reference/disk_formats.md#journal` specifies the two files. They are rewritten once the changes outgrow the
+//! `docs/reference/disk_formats.md#journal` specifies the two files. They are rewritten before the changes outgrow the
 //! snapshot, so the amortised cost of a change is proportional to its own size.
 //!
 //! Invariant: a crash leaves at least one file intact, and damage to one file loses no write that succeeded.
@@ -17,7 +17,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::state_dir::StateError;
 use super::state_disk::StateDisk;
 
-/// Changes up to this many bytes never trigger a rewrite, so that small values are not rewritten all the time.
+/// The room for changes after a small snapshot, so that small values are not rewritten all the time.
 const CHANGES_BYTES_MIN: usize = 256 << 10;
 /// The maximum size of the changes on a full disk, where they use up the reserve.
 const FULL_DISK_CHANGES_BYTES_MAX: usize = 16 << 10;
@@ -96,7 +96,12 @@ impl Journal {
             Some(_) if self.disk.is_full() => FULL_DISK_CHANGES_BYTES_MAX,
             Some(bytes) => bytes.max(CHANGES_BYTES_MIN),
         };
-        if self.changes_bytes > capacity { self.rewrite(&snapshot()) } else { self.write(StateDisk::append, &line) }
+        // Leave room for another change of this size. Otherwise a large change could fill the file, and the next small
+        // one would pay for the rewrite.
+        if self.changes_bytes + line.len() > capacity {
+            return self.rewrite(&snapshot());
+        }
+        self.write(StateDisk::append, &line)
     }
 
     /// Replaces the file with a snapshot.
@@ -415,6 +420,21 @@ mod tests {
             assert_eq!((push(&mut journal, &mut list, item).is_err(), journal.last_write_failed()), (fails, fails));
         }
         assert_eq!(open(&path, &disk).unwrap().1, list);
+    }
+
+    /// An import is stored twice at nearly the same size: as a proposal, and then as a commit.
+    #[test]
+    fn small_change_is_appended_after_large_ones() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("list.json");
+        let (mut journal, _) = open(&path, &Arc::default()).unwrap();
+        let large = "x".repeat(2 * CHANGES_BYTES_MIN);
+        for _ in 0..2 {
+            journal.record(&large, || [&large]).unwrap();
+        }
+        let before = fs::read(&path).unwrap();
+        journal.record(&"small", || [large.as_str(), "small"]).unwrap();
+        assert!(fs::read(&path).unwrap().starts_with(&before), "the file was rewritten");
     }
 
     #[test]
