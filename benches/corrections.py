@@ -38,6 +38,7 @@ def main():
             rows += f" AND full_aqs_id = '{node.table(f'SELECT max(full_aqs_id) FROM {rows}')[0][0]}'"
             count = node.count(rows)
             before = partitions(node)
+            assert before, "the table has no partitions"
             seconds, left = timed(lambda: node.run("sql", f"DELETE FROM {rows}") and node.count(rows))
             assert left == 0 and node.count("observations") == total - count < total
             print(f"{day}: deleted {count} of {total:,} rows; rewrote {len(before - partitions(node))} of {len(before)} partitions")

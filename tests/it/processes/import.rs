@@ -191,6 +191,7 @@ fn configured_table_is_listed_appended_to_exported_and_removed() {
     write(&sandbox, "later/data/20201030/20201030-01.csv", &format!("{row}\n"));
     run(&sandbox, "import later --table observations --time utc", 2, &["AirNow"]);
     run(&sandbox, "import later --table observations", 0, &["no longer follows"]);
+    assert_eq!(rows(&sandbox, "SELECT count(*) FROM system.partitions WHERE table_name = ''"), "0");
     let repeated = sandbox.run(&["import", "later", "--table", "observations"]);
     assert!(repeated.code == Some(0) && !repeated.stderr.contains("no longer follows"), "{repeated}");
     run(&sandbox, "table export observations -o backup", 0, &[]);

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use overlay_cluster::liveness::{Liveness, MemberState};
 use overlay_cluster::routing::announcements::NodeState;
-use overlay_cluster::routing::{MemberRole, Topology};
+use overlay_cluster::routing::{KnownPartition, MemberRole, TableId, Topology};
 use overlay_core::NodeId;
 use overlay_core::api::metrics::{FlowMetrics, Metrics, PeerMetrics};
 use overlay_core::api::status::{LOG_GAP_DATE, MemberStatus, NodeStatus, PartitionStatus};
@@ -114,7 +114,7 @@ impl StatusView {
                 let table = entry.partition.table_id.get_in(catalog.tables().as_slice()).filter(|it| !it.is_hidden());
                 let stats = entry.partition.stats.as_ref();
                 PartitionStatus {
-                    table: catalog.table_name(entry.partition.table_id).to_owned(),
+                    table: listed_table_name(&catalog, &entry.partition).to_owned(),
                     date: table.map_or_else(|| id.date_label(), |table| id.span_label(stats, &table.schema)),
                     partition: id.to_string(),
                     team: entry.team.clone(),
@@ -327,6 +327,22 @@ impl StatusView {
     fn data_source(&self) -> String {
         self.data.as_ref().map(|data| data.describe_sources()).unwrap_or_default()
     }
+}
+
+/// Returns the name of the table under which a partition is listed.
+fn listed_table_name<'a>(catalog: &'a CatalogSnapshot, partition: &KnownPartition) -> &'a str {
+    let name = catalog.table_name(partition.table_id);
+    if !name.is_empty() {
+        return name;
+    }
+    // A configured table loses its name when it is adopted, and shares its partitions with the table that replaces it.
+    for (table_id, table) in TableId::enumerate(catalog.partitions_by_table()) {
+        let name = catalog.table_name(table_id);
+        if !name.is_empty() && table.entry(&partition.id).is_some() {
+            return name;
+        }
+    }
+    ""
 }
 
 fn flow_metrics(flow: &Flow, counters: &FlowCounters) -> FlowMetrics {
