@@ -342,7 +342,7 @@ class Times:
 
 def check_ours(label, rows, expected):
     """Exits with a message unless the DuckDB relation `rows` has the expected count and sum."""
-    actual = rows.aggregate(TOTALS).fetchone()
+    actual = rows.aggregate(TOTALS).fetchall()[0]
     if actual != expected:
         sys.exit(f"{label}: Overlay has {actual}, expected {expected}")
 
