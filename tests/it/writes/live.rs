@@ -255,6 +255,32 @@ fn damage_to_the_only_copy_is_reported_and_writes_continue() {
     }
 }
 
+#[test]
+fn version_with_a_gap_stays_incomplete_when_it_is_read_or_restored() {
+    let mut cluster = LiveCluster::start(&["a"], 0);
+    cluster.write("a", &[("t,s=x v=1i", 0)]);
+    cluster.write("a", &[("t,s=y v=2i", 0)]);
+    damage_segment(&cluster, "a", |bytes| flipped(bytes, 100));
+    restart(&mut cluster, "a");
+    cluster.advance(5);
+    let (_, entry) = cluster.call("a", async |client| client.list_tables().await.unwrap().0.remove(0));
+    let earlier = format!("SELECT s, v FROM \"t@{}\"", entry.current().unwrap().number);
+    edit(&mut cluster, "a", TableEdit::Remove).unwrap();
+    let failure = cluster.query("a", &earlier).unwrap_err();
+    assert_eq!(failure.reason, Some(Reason::MissingPartitions), "{failure}");
+    let partial = QuerySpec { allow_partial: true, ..sql(&earlier) };
+    let result = cluster.call("a", async |client| collect_result(&client, partial).await.unwrap());
+    assert_eq!(result.rows, ["y|2"]);
+    assert!(result.footer.coverage.gaps[0].message.contains("may lack rows"));
+
+    cluster.advance(1);
+    edit(&mut cluster, "a", TableEdit::Undo(None)).unwrap();
+    assert_eq!(cluster.query("a", ROWS).unwrap_err().reason, Some(Reason::MissingPartitions));
+    cluster.advance(1);
+    edit(&mut cluster, "a", TableEdit::AbandonLog { keep: None }).unwrap();
+    assert_eq!(cluster.query("a", ROWS).unwrap(), "y|2");
+}
+
 /// Counts the missing partitions in the metrics, from which health is derived, and the gaps in the status.
 fn reported_gaps(cluster: &mut LiveCluster) -> (u64, usize) {
     cluster.call("a", async |client| {

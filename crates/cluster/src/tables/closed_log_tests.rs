@@ -1,8 +1,9 @@
+use overlay_core::row_counts::RowCounts;
 use overlay_core::{NodeId, observations};
 
 use super::ancestry::remove_idle_sides;
 use super::closed_log::CLOSED_LOGS_MAX;
-use super::tests::{Replica, day};
+use super::tests::{Replica, day, table_write};
 use super::*;
 
 fn nodes(ids: &str) -> Vec<NodeId> {
@@ -65,6 +66,34 @@ fn last_record_of_a_longer_copy_is_ignored_after_an_edit_unless_there_is_a_gap()
         b.commit(|catalog, author| catalog.write("t", edit, author)).unwrap();
         let closed = &entry(&b).closed_logs[0];
         assert_eq!([(0, 10), (0, 20), (1, 10)].map(|end| closed.needs_record(end, (1, 10))), expected);
+    }
+}
+
+#[test]
+fn undo_of_a_replacement_or_a_removal_restores_the_gap() {
+    for (end, is_removal) in [(None, false), (None, true), (Some((0, 10)), false), (Some((0, 10)), true)] {
+        let (mut a, _) = with_open_log();
+        close(&mut a, "A", end);
+        let number = entry(&a).current().unwrap().number;
+        if is_removal {
+            a.commit(|catalog, author| catalog.remove("t", author)).unwrap();
+        } else {
+            let write = PartitionWrite { replace: true, ..table_write(vec![day(3, 1)]) };
+            a.commit(|catalog, author| catalog.write("t", write, author)).unwrap();
+        }
+        let mut a = a.restarted("A", 1);
+        let latest = a.catalog.latest("t").unwrap();
+        assert_eq!((latest.gaps().count(), latest.version_has_gap(number)), (0, end.is_none()));
+        assert!(!latest.version_has_gap(1));
+
+        a.commit(|catalog, author| {
+            let undo = catalog.find_undo("t", None)?;
+            let result = undo.before.clone().map(|before| (before.schema, before.partitions));
+            catalog.undo(&undo, result, RowCounts::default(), author)
+        })
+        .unwrap();
+        a.add("t", vec![day(4, 1)]).unwrap();
+        assert_eq!(entry(&a).gaps().count(), usize::from(end.is_none()));
     }
 }
 

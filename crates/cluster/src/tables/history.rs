@@ -130,6 +130,9 @@ pub struct VersionDelta {
     pub tags: BTreeSet<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub retention: Option<Retention>,
+    /// Whether the version may lack acknowledged rows, because of a [gap](super::closed_log) or an unflushed log.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_gap: bool,
 }
 
 impl TableCatalog {
@@ -165,10 +168,12 @@ impl TableCatalog {
         let inserted = written.inserted.max(rows.unwrap_or(0).saturating_sub(rows_before));
         let no_sources = BTreeSet::new();
         let old_sources = parent.map_or(&no_sources, |parent| &parent.sources);
+        let kind = author.kind.unwrap_or(kind);
+        let has_gap = kind == ChangeKind::DropWithoutLog || parent.is_some_and(|parent| parent.gaps().next().is_some());
         let mut change = Change {
             version: self.next_version(name),
             id: author.change,
-            kind: author.kind.unwrap_or(kind),
+            kind,
             user: author.user.clone(),
             undoes: None,
             started_at: if started_at == 0 { before.map_or(0, |version| version.created_at) } else { started_at },
@@ -177,7 +182,7 @@ impl TableCatalog {
             updated: written.updated,
             deleted: rows_before.saturating_add(inserted).saturating_sub(rows.unwrap_or(0)),
             rows,
-            before: before.map(|before| VersionDelta::new(before, entry.current())),
+            before: before.map(|before| VersionDelta::new(before, entry.current(), has_gap)),
             added_sources: entry.sources.difference(old_sources).map(|source| source.digest).collect(),
             removed_sources: old_sources - &entry.sources,
         };
@@ -189,7 +194,7 @@ impl TableCatalog {
             && let Some(last) = entry.history.changes.pop_if(|last| change.continues(last))
         {
             let earlier = parent.version_before(entry.history.changes.len());
-            change.before = earlier.map(|earlier| VersionDelta::new(&earlier, entry.current()));
+            change.before = earlier.map(|earlier| VersionDelta::new(&earlier, entry.current(), last.follows_gap()));
             change.started_at = change.started_at.min(last.started_at);
             change.ended_at = change.ended_at.max(last.ended_at);
             change.inserted = change.inserted.saturating_add(last.inserted);
@@ -212,6 +217,15 @@ impl TableEntry {
         let follows = |change: &Arc<Change>| change.before.as_ref().is_some_and(|before| before.number == number);
         let index = self.history.changes.iter().position(follows).unwrap_or(self.history.changes.len());
         self.version_before(index).filter(|version| version.number == number)
+    }
+
+    /// Returns whether the retained version with this number may lack acknowledged rows.
+    pub fn version_has_gap(&self, number: u32) -> bool {
+        if self.current().is_some_and(|current| current.number == number) {
+            return self.gaps().next().is_some();
+        }
+        let mut earlier = self.history.changes.iter().filter_map(|change| change.before.as_ref());
+        earlier.any(|before| before.number == number && before.has_gap)
     }
 
     /// Returns the version before the change at `index`, or the current one if that is the number of changes. Returns
@@ -307,7 +321,7 @@ impl History {
             updated: 0,
             deleted: before.rows().saturating_sub(after.rows()),
             rows: Some(after.rows()),
-            before: Some(VersionDelta::new(before, Some(after))),
+            before: Some(VersionDelta::new(before, Some(after), false)),
             added_sources: BTreeSet::new(),
             removed_sources: BTreeSet::new(),
         };
@@ -353,6 +367,11 @@ impl Change {
         self.before.as_ref().map_or(&[], |before| &before.removed)
     }
 
+    /// Returns whether the version before the change may lack acknowledged rows.
+    pub(super) fn follows_gap(&self) -> bool {
+        self.before.as_ref().is_some_and(|before| before.has_gap)
+    }
+
     fn continues(&self, last: &Change) -> bool {
         (self.kind, last.kind) == (ChangeKind::Live, ChangeKind::Live)
             && self.ended_at.saturating_sub(last.started_at) <= LIVE_CHANGE_MS_MAX
@@ -360,7 +379,7 @@ impl Change {
 }
 
 impl VersionDelta {
-    fn new(before: &TableVersion, after: Option<&TableVersion>) -> VersionDelta {
+    fn new(before: &TableVersion, after: Option<&TableVersion>, has_gap: bool) -> VersionDelta {
         let removed = before.partitions.iter().filter(|old| after.is_none_or(|after| after.find(old).is_none()));
         let added = after.into_iter().flat_map(|after| &after.partitions).filter(|new| before.find(new).is_none());
         VersionDelta {
@@ -371,6 +390,7 @@ impl VersionDelta {
             added: added.map(|new| new.metadata.id).collect(),
             tags: BTreeSet::new(),
             retention: None,
+            has_gap,
         }
     }
 }

@@ -9,8 +9,10 @@ use overlay_core::row_counts::RowCounts;
 use overlay_core::table::TableDefinition;
 
 use super::catalog::{Proposal, TableCatalog};
+use super::closed_log::ClosedLog;
 use super::entry::{ChangeSummary, TableEntry, TablePartition, TableVersion, have_same_content};
 use super::history::{Change, ChangeKind};
+use super::log::TableLog;
 use super::retention::Expiry;
 use super::sources::Source;
 use super::writes::{Author, TableError};
@@ -131,7 +133,17 @@ impl TableCatalog {
         if let Some(recorded) = entry.history.changes.last_mut() {
             Arc::make_mut(recorded).undoes = Some(change.version);
         }
-        Ok(self.build_proposal([(name, entry)], author, ChangeSummary { version: number, ..ChangeSummary::default() }))
+        let stamp = entry.stamp.clone();
+        let summary = ChangeSummary { version: number, ..ChangeSummary::default() };
+        let mut proposal = self.build_proposal([(name, entry)], author, summary);
+        // These changes discarded the gap together with the rows. Its copies are deleted, so only an operator can end it.
+        if matches!(change.kind, ChangeKind::Replace | ChangeKind::Drop | ChangeKind::DropWithoutLog)
+            && change.follows_gap()
+        {
+            let log = TableLog { id: author.change.0, opened_by: stamp, nodes: Vec::new(), first_segment: 0 };
+            proposal.add_closed_log(ClosedLog::unread(&log));
+        }
+        Ok(proposal)
     }
 }
 

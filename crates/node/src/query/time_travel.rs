@@ -1,7 +1,7 @@
 //! Adds the table versions that a query names, as `"t@4"` or with `AS OF TIMESTAMP`, to its snapshot.
 //!
 //! A numbered version never changes, so it excludes the tail even while it is the current one. A time is accepted only
-//! if the rows that the table had then are known exactly.
+//! if the rows that the table had then are known exactly. A version that had a gap is reported as incomplete.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use overlay_functions::datetime::text::parse_timestamp;
 use overlay_sql::error::translate;
 use overlay_sql::syntax::time_travel::{VersionSelector, named_versions, split_name};
 
-use crate::write::live::tail::QuerySnapshot;
+use crate::write::live::tail::{QuerySnapshot, VERSION_GAP};
 
 /// The maximum number of versions that one query may name. Each is reconstructed from the history.
 const NAMED_VERSIONS_MAX: usize = 64;
@@ -50,6 +50,7 @@ pub(super) fn add_named_versions(snapshot: &mut QuerySnapshot, spec: &QuerySpec,
             }
             (Some(entry), VersionSelector::Number(number)) => pin(
                 name,
+                entry,
                 entry.version_numbered(number).ok_or_else(|| {
                     format!("table \"{table}\" has no version {number}; see `overlay table history {table}`")
                 })?,
@@ -88,7 +89,7 @@ fn version_at(
     let position = entry.position_at(table, unix_ms)?;
     let version = entry.version_before(position).ok_or("it did not exist then")?;
     match tail.filter(|_| position == entry.history.changes.len()) {
-        Some((_, Some((first_ms, _)))) if unix_ms < first_ms => Ok(pin(table, version)),
+        Some((_, Some((first_ms, _)))) if unix_ms < first_ms => Ok(pin(table, entry, version)),
         Some((_, Some((first_ms, last_ms)))) if unix_ms < last_ms => Err(format!(
             "its rows changed gradually from {} to {}, and the time of each write is not kept; read \"{table}@{}\" or \
              {table}, and filter by the time column",
@@ -98,12 +99,19 @@ fn version_at(
         )),
         // This includes a log that is not recovered yet, which makes the planner recover it and start again.
         Some((current, _)) => Ok(current.clone()),
-        None => Ok(pin(table, version)),
+        None => Ok(pin(table, entry, version)),
     }
 }
 
-fn pin(name: &str, version: TableVersion) -> PinnedTable {
+fn pin(name: &str, entry: &TableEntry, version: TableVersion) -> PinnedTable {
     let pin_partition = |it: TablePartition| PinnedPartition { id: it.metadata.id, stats: it.metadata.stats };
     let partitions = version.partitions.into_iter().map(pin_partition).collect();
-    PinnedTable { version: Some(version.number), ..PinnedTable::new(name, version.schema, partitions, []) }
+    let mut table =
+        PinnedTable { version: Some(version.number), ..PinnedTable::new(name, version.schema, partitions, []) };
+    if entry.version_has_gap(version.number) {
+        let partitions = Arc::make_mut(&mut table.partitions);
+        let index = partitions.partition_point(|other| other.id < VERSION_GAP);
+        partitions.insert(index, PinnedPartition { id: VERSION_GAP, stats: None });
+    }
+    table
 }

@@ -46,7 +46,7 @@ message! {
 }
 message! {
     VersionDelta as wire::VersionDelta {
-        number, created_at: made_at_ms, schema, removed, added, tags, retention: retention_hours,
+        number, created_at: made_at_ms, schema, removed, added, tags, retention: retention_hours, has_gap,
     }
 }
 message! {

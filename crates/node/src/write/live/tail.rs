@@ -31,6 +31,8 @@ use xxhash_rust::xxh3::xxh3_128;
 const MERGED_RUNS: usize = 8;
 /// The number of rows from which a run is not merged, because that would delay the next writes.
 const LARGE_RUN_ROWS: usize = 1 << 15;
+/// The partition that stands for the rows that a named version of a table may lack. It has no replica.
+pub(crate) const VERSION_GAP: PartitionId = PartitionId { date: Date::NONE, digest: u128::MAX };
 
 /// The tails of all logs that this node writes or has recovered.
 pub struct Tails {
@@ -308,6 +310,14 @@ impl QuerySnapshot {
 
     /// Describes the first missing log among `partitions`.
     pub fn missing_log(&self, partitions: &[PartitionId]) -> Option<String> {
+        if partitions.contains(&VERSION_GAP) {
+            let table = self.tables.iter().find(|table| table.partitions.iter().any(|it| it.id == VERSION_GAP))?;
+            let name = table.name.split('@').next()?;
+            let number = table.version?;
+            return Some(format!(
+                "version {number} of table {name:?} may lack rows, because one of its logs could not be read at that time"
+            ));
+        }
         let (id, (table_id, log)) = partitions.iter().find_map(|id| self.missing_logs.get_key_value(id))?;
         let table = self.catalog.table_name(*table_id);
         if self.gaps.contains(id) {
