@@ -310,10 +310,15 @@ fn longer_copy_is_added_when_its_node_returns() {
         cluster.advance(15);
         assert_eq!(cluster.query("b", ROWS).is_err(), is_detectable);
         cluster.write("b", &[("t,s=y v=4i", 0)]);
+        if !is_detectable {
+            let update = sql("UPDATE t SET v = 5 WHERE s = 'x'");
+            cluster.call("b", async |client| client.execute(update).await.map(drop).unwrap());
+        }
 
         cluster.sim.bounce("a");
         cluster.advance(15);
-        assert_eq!(cluster.query("a", ROWS).unwrap(), "x|1 y|4 z|3");
+        let expected = if is_detectable { "x|1 y|4 z|3" } else { "x|5 y|4 z|3" };
+        assert_eq!(cluster.query("a", ROWS).unwrap(), expected);
         assert!(!segment.exists() && cluster.segments("a").is_empty());
     }
 }

@@ -32,8 +32,7 @@ pub struct ClosedLog {
     pub offset: u64,
     /// Whether acknowledged records may follow, because no intact copy has been read.
     pub is_gap: bool,
-    /// Whether a statement or an undo has followed. The last record of a longer copy is then ignored: it may never have
-    /// been acknowledged, and its rows may have been repeated and deleted.
+    /// Whether an undo or a statement other than `INSERT` has followed; see [`ClosedLog::needed_records`].
     pub has_later_edits: bool,
 }
 
@@ -67,11 +66,18 @@ impl ClosedLog {
         (self.log.first_segment, self.offset) = position.max(self.end());
     }
 
-    /// Returns whether the record that ends at `end` is to be added, if the last record that was read ends at `last`.
+    /// Selects the records to add, given the position at which each ends. Damaged copies may repeat a position.
     ///
-    /// A record is appended only after the previous one was acknowledged, so only the last is in doubt.
-    pub fn needs_record(&self, end: LogPosition, last: LogPosition) -> bool {
-        end > self.end() && (end < last || self.is_gap || !self.has_later_edits)
+    /// A crash during an append leaves one copy longer by a single unacknowledged record. That is ignored after an edit,
+    /// because its rows may have been repeated and then deleted. A crash cannot explain two further records, since the
+    /// second is appended only after every copy has the first. The shorter copy has then lost acknowledged records.
+    pub fn needed_records<T>(&self, mut records: Vec<(LogPosition, T)>) -> Vec<T> {
+        records.retain(|(end, _)| *end > self.end());
+        let is_single_record = records.windows(2).all(|pair| pair[0].0 == pair[1].0);
+        if is_single_record && self.has_later_edits && !self.is_gap {
+            return Vec::new();
+        }
+        records.into_iter().map(|(_, record)| record).collect()
     }
 
     /// Returns whether the table has every record that any copy may have.

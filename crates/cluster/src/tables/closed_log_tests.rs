@@ -57,15 +57,24 @@ fn unread_copy_is_kept_across_a_restart_and_a_rename() {
 }
 
 #[test]
-fn last_record_of_a_longer_copy_is_ignored_after_an_edit_unless_there_is_a_gap() {
-    for (end, expected) in [(Some((0, 10)), [false, true, false]), (None, [true, true, true])] {
+fn single_further_record_is_ignored_after_an_edit_unless_there_is_a_gap() {
+    let needed = |replica: &Replica, offsets: &[u64]| {
+        let records: Vec<(LogPosition, u64)> = offsets.iter().map(|offset| ((0, *offset), *offset)).collect();
+        entry(replica).closed_logs[0].needed_records(records)
+    };
+    for (end, kind, expected) in [
+        (Some((0, 10)), ChangeKind::Delete, vec![]),
+        (Some((0, 10)), ChangeKind::Insert, vec![20, 20]),
+        (None, ChangeKind::Delete, vec![10, 20, 20]),
+    ] {
         let (_, mut b) = with_open_log();
         close(&mut b, "B", end);
-        assert!(entry(&b).closed_logs[0].needs_record((1, 10), (1, 10)));
+        assert_eq!(needed(&b, &[20]), [20]);
+        b.author.kind = Some(kind);
         let edit = PartitionWrite { is_complete: true, ..PartitionWrite::new(observations::table()) };
         b.commit(|catalog, author| catalog.write("t", edit, author)).unwrap();
-        let closed = &entry(&b).closed_logs[0];
-        assert_eq!([(0, 10), (0, 20), (1, 10)].map(|end| closed.needs_record(end, (1, 10))), expected);
+        assert_eq!(needed(&b, &[10, 20, 20]), expected, "{end:?} {kind}");
+        assert_eq!(needed(&b, &[20, 30]), [20, 30]);
     }
 }
 

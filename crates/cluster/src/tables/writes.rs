@@ -287,7 +287,7 @@ impl TableCatalog {
         }
         if write.replace {
             entry.closed_logs.clear();
-        } else if write.is_complete {
+        } else if write.is_complete && author.kind != Some(ChangeKind::Insert) {
             entry.record_edit();
         }
         if !write.partitions.is_empty() {

@@ -724,9 +724,11 @@ impl TableTask {
         let name = self.queue.table.clone();
         let content = self.writer.logs.read(&name, log).await;
         let next = closed.after_reading(&content.nodes, content.end);
-        let last = content.last_position().unwrap_or_default();
-        let needed = content.records.into_iter().filter(|(end, _)| closed.needs_record(*end, last));
-        let records: Vec<RecordBatch> = needed.map(|(_, rows)| rows).collect();
+        let is_longer = content.last_position().is_some_and(|last| last > closed.end());
+        let records = closed.needed_records(content.records);
+        if is_longer && records.is_empty() {
+            tracing::warn!(table = name, "ignoring the last record of a longer copy; it was probably not acknowledged");
+        }
         let rows: usize = records.iter().map(RecordBatch::num_rows).sum();
         if !records.is_empty() {
             // The tail may have the same keys, and the index will lack the others.
