@@ -8,6 +8,7 @@ import functools
 import json
 import os
 import re
+import signal
 import tempfile
 import threading
 import urllib.error
@@ -349,6 +350,26 @@ def test_repairs_a_corrupt_file(root):
         wait_until(lambda: "--repair" in cluster.call("doctor").stdout)
         cluster.run("restore", backup, "--repair", message="repaired 1 partition")
         assert cluster.ids("events") == [1, 2, 3]
+
+
+def test_backs_up_a_table_with_a_gap(root):
+    cluster, backup = Cluster(root / "single", "A"), root / "backup"
+    now = int(NOON.timestamp())
+    with cluster:
+        token = create_token(cluster, "sensor")
+        for number in 1, 2:
+            assert send(cluster, token, f"air id={number}i {now + number}") == 204
+        os.kill(int(cluster.state(name="pid")), signal.SIGKILL)
+    [segment] = cluster.dir.glob(".overlay/nodes/*/wal/*/*.log")
+    segment.write_bytes(flip_bit(segment.read_bytes(), 100))
+    with cluster:
+        errors = cluster.run("sql", "SELECT id FROM air", code=1, message="--abandon-log")
+        assert "--allow-partial" in errors and "--repair" not in errors
+        cluster.run("sql", "SELECT id FROM air", "--allow-partial", code=3, message='missing: table "air" may lack rows')
+        errors = cluster.run("backup", backup, code=3, message="1 table, 1 row")
+        assert "--abandon-log" in errors and "retrying" not in errors
+        cluster.run("restore", backup, "--table", "air", "--as", "copy", code=3, message="may lack rows")
+        assert cluster.ids("copy") == [2]
 
 
 def check_isolated_node(root):

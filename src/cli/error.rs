@@ -3,6 +3,7 @@
 use overlay_core::api::failure::Failure;
 pub use overlay_core::api::reason::Exit;
 use overlay_core::api::reason::{FailureKind, Reason};
+use overlay_core::api::status::LOG_GAP_DATE;
 use overlay_core::plural::{agree, plural};
 use overlay_export::ExportError;
 
@@ -129,6 +130,10 @@ fn connection_hint(cause: &str) -> &'static str {
 }
 
 fn hint_for(failure: &Failure) -> Option<String> {
+    // A backup cannot repair a log.
+    if failure.dates == [LOG_GAP_DATE] {
+        return Some("a query can read the other rows with --allow-partial".to_owned());
+    }
     let hint = reason_of(failure)?.row().hint?;
     let after = failure.retry_after.map_or(1.0, |after| after.as_secs_f64());
     Some(hint.replace("{after}", &format!("{after:.1} s")))

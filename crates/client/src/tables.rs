@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::{StreamExt, TryFutureExt, TryStreamExt, stream};
-use overlay_cluster::tables::{ChangeId, TableEntry};
+use overlay_cluster::tables::{ChangeId, TableEntry, describe_gap};
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
 use overlay_core::{PartitionId, Team};
@@ -84,12 +84,24 @@ impl Client {
 
     /// Lists the tables. Also returns the reason why the list may lack acknowledged writes, if there is one.
     pub async fn list_tables(&self) -> Result<(Vec<(String, TableEntry)>, Option<String>), Failure> {
+        self.list_with_gaps(false).await
+    }
+
+    /// Like [`Client::list_tables`], but leaves it to the caller to report the [gaps](TableEntry::gaps) of the tables.
+    /// Unlike the other reasons, they may last until an operator ends them.
+    pub async fn list_for_backup(&self) -> Result<(Vec<(String, TableEntry)>, Option<String>), Failure> {
         self.list(false).await
     }
 
     /// Like [`Client::list_tables`], but includes the histories, and the removed tables that have one.
     pub async fn list_histories(&self) -> Result<(Vec<(String, TableEntry)>, Option<String>), Failure> {
-        self.list(true).await
+        self.list_with_gaps(true).await
+    }
+
+    async fn list_with_gaps(&self, with_history: bool) -> Result<(Vec<(String, TableEntry)>, Option<String>), Failure> {
+        let (entries, stale) = self.list(with_history).await?;
+        let gap = entries.iter().find_map(|(name, entry)| Some(describe_gap(name, &entry.gaps().next()?.nodes)));
+        Ok((entries, stale.or(gap)))
     }
 
     async fn list(&self, with_history: bool) -> Result<(Vec<(String, TableEntry)>, Option<String>), Failure> {

@@ -169,8 +169,12 @@ fn render_bar(start: Duration, end: Duration, total: Duration) -> String {
 fn describe_gaps(footer: &Footer) -> Vec<String> {
     let mut causes: Vec<(String, Vec<&str>)> = Vec::new();
     for gap in &footer.coverage.gaps {
-        let node = gap.node.as_ref().map_or("no node", NodeId::as_str);
-        let cause = format!("missing: {node} ({}): {} {}", format_route(footer, &gap.route), gap.code, gap.message);
+        let cause = match &gap.node {
+            Some(node) => {
+                format!("missing: {node} ({}): {} {}", format_route(footer, &gap.route), gap.code, gap.message)
+            }
+            None => format!("missing: {}", gap.message),
+        };
         match causes.iter_mut().find(|(existing, _)| *existing == cause) {
             // A date can have several partitions.
             Some((_, dates)) if dates.last() == Some(&gap.date.as_str()) => {}

@@ -22,6 +22,7 @@ use overlay_core::api::failure::Failure;
 use overlay_core::api::query_id::QueryId;
 use overlay_core::api::reason::Reason;
 use overlay_core::api::request::{QueryKind, QuerySpec};
+use overlay_core::api::status::LOG_GAP_DATE;
 use overlay_core::api::table_scope::TableScope;
 use overlay_core::moment::Moment;
 use overlay_core::pinned_table::PinnedTable;
@@ -201,7 +202,8 @@ impl QueryPlanner {
             }
             if let Some(log) = snapshot.missing_log(&plan.partitions).filter(|_| !spec.allow_partial) {
                 let message = flushed.and_then(Result::err).map_or(log, |failure| failure.message);
-                return Err(self.node.fail(Reason::MissingPartitions, message));
+                let failure = self.node.fail(Reason::MissingPartitions, message);
+                return Err(Failure { dates: vec![LOG_GAP_DATE.to_owned()], ..failure });
             }
             match self.wait_reason(&catalog, &plan.partitions) {
                 None => return Ok(ReadyPlan { snapshot, context, plan, planning_time }),

@@ -24,6 +24,7 @@ use overlay_cluster::tables::{
 use overlay_core::PartitionId;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
+use overlay_core::api::status::LOG_GAP_DATE;
 use overlay_core::lengths::to_u32;
 use overlay_core::plural::{agree, plural};
 use overlay_membership::Membership;
@@ -223,7 +224,8 @@ impl<'a> Transaction<'a> {
     /// Fails if the table may lack rows, which a change that removes or edits rows would have to see.
     pub fn check_no_gap(&self) -> Result<(), Failure> {
         let Some(log) = self.catalog.entry(self.table()).and_then(|entry| entry.gaps().next()) else { return Ok(()) };
-        Err(self.writer.node.fail(Reason::MissingPartitions, describe_gap(self.table(), &log.nodes)))
+        let failure = self.writer.node.fail(Reason::MissingPartitions, describe_gap(self.table(), &log.nodes));
+        Err(Failure { dates: vec![LOG_GAP_DATE.to_owned()], ..failure })
     }
 
     /// Replicates the partitions of `plan`, commits it, and returns once that may be acknowledged.

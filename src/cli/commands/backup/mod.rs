@@ -14,7 +14,7 @@ use std::time::Duration;
 use futures::{StreamExt, stream};
 use overlay_client::Client;
 use overlay_cluster::tables::objects::is_object_name;
-use overlay_cluster::tables::{Origin, TableEntry};
+use overlay_cluster::tables::{Origin, TableEntry, describe_gap};
 use overlay_core::PartitionId;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
@@ -151,7 +151,7 @@ impl Backup<'_> {
 
     /// Lists the tables and copies their partitions.
     async fn attempt(&self, progress: &mut Progress) -> Result<Attempt, AttemptError> {
-        let (entries, stale) = self.client.list_tables().await.map_err(|failure| self.classify(failure))?;
+        let (entries, stale) = self.client.list_for_backup().await.map_err(|failure| self.classify(failure))?;
         let members = self.client.status(STATUS_TIMEOUT).await.map_err(|failure| self.classify(failure))?.members;
         progress.has_reached_cluster = true;
         let mut snapshot = Snapshot::default();
@@ -207,6 +207,10 @@ impl Backup<'_> {
                 snapshot.omissions.push(format!("the configured table {name}: {}", hidden_table_message(name)))
             }
             Origin::Imported | Origin::Adopted => {}
+        }
+        // Another attempt would not help, because the gap may last until an operator ends it.
+        if let Some(log) = entry.gaps().next() {
+            snapshot.omissions.push(format!("{PARTIAL_TABLE_PREFIX}{name}: {}", describe_gap(name, &log.nodes)));
         }
         // Start with the newest partitions, which appends replace soonest.
         let ids = version.partitions.iter().rev().map(|partition| partition.metadata.id);

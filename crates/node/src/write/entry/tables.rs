@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use overlay_cluster::tables::objects::is_object_name;
-use overlay_cluster::tables::{ChangeId, ChangeKind, Origin, TableCatalog, TableEntry, describe_gap};
+use overlay_cluster::tables::{ChangeId, ChangeKind, Origin, TableCatalog, TableEntry};
 use overlay_cluster::tokens::AccessRole;
 use overlay_config::DatasetConfig;
 use overlay_core::api::failure::Failure;
@@ -183,10 +183,6 @@ impl TableApi {
             };
             let message = format!("the latest rows of table {name:?} are not in its partitions yet: {cause}");
             outcome = Err(self.writer.node.fail(Reason::NotReplicated, message));
-        }
-        let catalog = self.writer.node.membership.catalog().current();
-        if let Some((name, log)) = catalog.gaps().into_iter().find(|(name, _)| caller.may_use(name)) {
-            return Err(self.writer.node.fail(Reason::NotReplicated, describe_gap(&name, &log.nodes)));
         }
         outcome
     }
