@@ -3,7 +3,7 @@
 //!
 //! This module is the entrance. It passes rows to the Leader, repeats them across a failover, and queues them there.
 //!
-//! - `table_task` serves one queue: it commits the waiting requests together, and flushes and recovers the log.
+//! - `table_task` serves one queue: its modules commit groups, change columns, and flush and recover the log.
 //! - `points` fits rows without a schema to a table, and `classify` decides which of them may enter the log.
 //! - `targets` finds the column of each tag and field, and `widening` the types that their values need.
 //! - `key_index` recognises the keys that a table does not have yet.

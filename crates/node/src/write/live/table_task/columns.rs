@@ -1,0 +1,139 @@
+//! Authorizes the requests of a group, and adds or widens the columns that they need.
+//!
+//! Either change closes the log, so all records of a log have one schema.
+
+use overlay_cluster::tokens::AccessRole;
+use overlay_core::TableSchema;
+use overlay_core::api::failure::Failure;
+use overlay_core::api::reason::FailureKind;
+use overlay_core::lengths::to_u32;
+use overlay_transport::services::{RejectedRows, RowOutcome};
+
+use super::{Authorized, TableTask};
+use crate::write::live::CELLS_MAX;
+use crate::write::live::commits;
+use crate::write::live::points::{extended_schema, is_keyed_by_time};
+use crate::write::live::widening::{WiderColumns, add_wider_columns};
+use crate::write::permissions::{authorize, check_views_unaffected};
+use crate::write::queues::{QueuedWrite, RowWrite};
+
+impl TableTask {
+    /// Creates or extends the table for a group. Replies to the requests that cannot be written, and returns the others.
+    pub(super) async fn extend_schema(&mut self, group: Vec<QueuedWrite>) -> Vec<Authorized> {
+        let catalog = self.catalog();
+        let base = catalog.current_version(&self.queue.table).map(|version| &version.schema);
+        let mut schema = base.cloned();
+        let mut authorized = Vec::new();
+        for queued in group {
+            let RowWrite { rows, upload_schema, .. } = &queued.write;
+            let caller = match authorize(&self.writer.node, queued.write.token_hash.as_deref(), &queued.write.table) {
+                Ok(caller) => caller,
+                Err(failure) => {
+                    queued.reply(Err(failure));
+                    continue;
+                }
+            };
+            if let Err(failure) = check_views_unaffected(&self.writer.node, &catalog, &caller, &self.queue.table) {
+                // After a denial of the whole request, a collector would repeat it instead of sending newer lines.
+                let all =
+                    RejectedRows { rows: (0..to_u32(rows.num_rows())).collect(), reason: failure.message.clone() };
+                let is_upload = upload_schema.is_some();
+                queued.reply(if is_upload {
+                    Err(failure)
+                } else {
+                    Ok(RowOutcome { is_declined: false, rejected: vec![all] })
+                });
+                continue;
+            }
+            if upload_schema.is_none() {
+                match extended_schema(schema.as_ref(), rows) {
+                    Ok(extended) => schema = Some(extended),
+                    Err(reason) => {
+                        let rejected = vec![RejectedRows { rows: (0..to_u32(rows.num_rows())).collect(), reason }];
+                        queued.reply(Ok(RowOutcome { is_declined: false, rejected }));
+                        continue;
+                    }
+                }
+            } else if !base.is_some_and(is_keyed_by_time) {
+                queued.reply(Ok(RowOutcome::DECLINED));
+                continue;
+            }
+            authorized.push((queued, caller.role() >= AccessRole::Write));
+        }
+        // The group was formed before the table had these columns.
+        let mut cells = 0;
+        let columns = schema.as_ref().map_or(0, |schema| schema.columns.len());
+        let is_excess = |(queued, _): &mut Authorized| {
+            cells += queued.write.rows.num_rows() * columns;
+            cells > CELLS_MAX
+        };
+        authorized.extract_if(.., is_excess).for_each(|(queued, _)| queued.reply(Ok(RowOutcome::DECLINED)));
+        if let Err(failure) = self.change_schema(base, schema).await {
+            authorized.drain(..).for_each(|(queued, _)| queued.reply(Err(failure.clone())));
+        }
+        authorized
+    }
+
+    /// Commits `schema` if it differs from the table's, which is `base`. Closes a log that has another one.
+    async fn change_schema(&mut self, base: Option<&TableSchema>, schema: Option<TableSchema>) -> Result<(), Failure> {
+        let Some(schema) = schema else { return Ok(()) };
+        if self.log.as_ref().is_some_and(|log| log.schema != schema) {
+            self.stop_appending();
+            self.flush_all().await?;
+        }
+        if Some(&schema) == base {
+            Ok(())
+        } else {
+            commits::commit_schema(&self.writer, &self.queue.table, base, schema).await
+        }
+    }
+
+    /// Widens the columns that are too narrow for a group. If that fails for now, so do the requests that need it.
+    pub(super) async fn widen_for(&mut self, group: &mut Vec<Authorized>) {
+        let Some(schema) = self.catalog().current_version(&self.queue.table).map(|version| version.schema.clone())
+        else {
+            return;
+        };
+        let wider_columns = |requests: &[Authorized]| {
+            let mut columns = WiderColumns::new();
+            for (queued, _) in requests.iter().filter(|(queued, _)| queued.write.upload_schema.is_none()) {
+                add_wider_columns(&schema, &queued.write.rows, &mut columns);
+            }
+            columns
+        };
+        let mut columns = wider_columns(group.as_slice());
+        columns.retain(|index, column| self.refused_types.get(index) != Some(&*column));
+        if columns.is_empty() {
+            return;
+        }
+        // This future is large and rarely needed.
+        if let Err(failure) = Box::pin(self.widen(schema.clone(), columns)).await {
+            let affected = group.extract_if(.., |request| !wider_columns(std::slice::from_ref(request)).is_empty());
+            affected.for_each(|(queued, _)| queued.reply(Err(failure.clone())));
+        }
+    }
+
+    /// Closes the log, and commits those of `columns` that change no stored value.
+    async fn widen(&mut self, mut schema: TableSchema, columns: WiderColumns) -> Result<(), Failure> {
+        self.stop_appending();
+        self.flush_all().await?;
+        // Its times are in the unit of the time column.
+        self.index = None;
+        let table = &self.queue.table;
+        let mut attempts = vec![columns];
+        while let Some(columns) = attempts.pop() {
+            match commits::widen_columns(&self.writer, table, &schema, &columns, self.billed_team.clone()).await {
+                Ok(widened) => schema = widened,
+                Err(failure) if failure.kind != FailureKind::InvalidArgument => return Err(failure),
+                Err(_) if columns.len() > 1 => {
+                    attempts.extend(columns.into_iter().map(|one| WiderColumns::from([one])))
+                }
+                Err(failure) => {
+                    tracing::warn!(table, error = %failure, "cannot widen a column; rejecting the lines that need it");
+                    self.refused_types.extend(columns);
+                }
+            }
+        }
+        Ok(())
+    }
+}
