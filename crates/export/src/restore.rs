@@ -12,7 +12,7 @@ use crate::archive::{Partition, Table};
 /// The size of the rows as CSV at which a write is ended. The Leader holds at most 16 GiB of uploads, for an hour.
 const BATCH_CSV_BYTES: u64 = 4 << 30;
 
-/// How an existing table relates to the table of the same name in a snapshot.
+/// The relation of an existing table to the table of the same name in a snapshot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Relation {
     /// It has the snapshot's rows, or an earlier restore has given it them.

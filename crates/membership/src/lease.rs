@@ -5,7 +5,7 @@
 //! then, so the proof holds for that long (Gray and Cheriton, "Leases", 1989). Only the rates of the clocks matter.
 //!
 //! One node of the new Leader's quorum has answered that poll. Each node therefore announces with its promise how much
-//! of that time remains since its last answer. After the failover from a silent Leader, none does.
+//! of that time remains since its last answer. If the old Leader stopped responding, that time has expired by the failover.
 //!
 //! Polls are sent on demand, so an idle cluster sends none. Each response also carries a clock reading.
 

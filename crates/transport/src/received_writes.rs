@@ -59,7 +59,7 @@ impl ReceivedWrites {
     }
 }
 
-/// What a connection must know about its writes.
+/// Tracks the writes in progress on one connection.
 #[derive(Debug, Default)]
 pub(crate) struct ConnectionWrites {
     is_latest_request: AtomicBool,

@@ -39,7 +39,7 @@ pub struct Refused {
     pub details: WriteDetails,
 }
 
-/// What a handler has learned about a write from its content.
+/// The details of a write that its handler extracts from the body.
 #[derive(Debug, Clone, Default)]
 pub struct WriteDetails {
     /// The table of the first refused line, and the start of that line.

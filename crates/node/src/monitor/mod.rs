@@ -48,7 +48,7 @@ const METRICS_TTL: Duration = Duration::from_secs(1);
 const METRICS_TIMEOUT: Duration = Duration::from_millis(400);
 /// How long the Leader may take to respond before a node reports its own view instead.
 const LEADER_TIMEOUT: Duration = Duration::from_millis(1500);
-/// How long a member may take to report its refusals.
+/// The timeout for a member's report of its refusals.
 const WRITE_REPORT_TIMEOUT: Duration = Duration::from_secs(3);
 /// The number of active queries, and of ended ones, in a snapshot.
 const QUERIES_MAX: usize = 30;

@@ -37,7 +37,7 @@ use crate::query::runner::QueryRunner;
 use crate::query::runtimes::QueryRuntimes;
 use crate::write::queues::Queues;
 
-/// How often to check for overdue queries.
+/// The interval between checks for overdue queries.
 const EXPIRE_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Builds the query runner, with its threads and spill directories.

@@ -40,7 +40,7 @@ use super::workspace::Workspace;
 use super::writer::{TableWriter, WRITE_OPERATION};
 use crate::replicas::uploads::announce_available;
 
-/// How long replication may continue without completing another partition.
+/// The maximum time for which replication may continue without completing another partition.
 const REPLICATION_STALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// Replaces [`REPLICATION_STALL_TIMEOUT`] if too few nodes have disk space. It lets the placement react first.
 const FULL_DISK_TIMEOUT: Duration = Duration::from_secs(2);

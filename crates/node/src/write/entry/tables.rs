@@ -31,7 +31,7 @@ use crate::write::transaction::{Change, Committed, Plan, Transaction, count_plac
 use crate::write::workspace::Workspace;
 use crate::write::writer::{TableWriter, WRITE_OPERATION};
 
-/// How long a listing waits for the logs to be flushed, which may have to wait for a large import.
+/// The timeout for flushing the logs before a listing. A flush may have to wait for a large import.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Serves the table calls of clients, and their SQL statements that write.

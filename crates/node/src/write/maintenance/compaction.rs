@@ -24,7 +24,7 @@ use crate::write::writer::TableWriter;
 
 /// The interval between checks. A check reads only the catalog in memory.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
-/// How long the inputs of a job must be unchanged, so that a range is not rewritten while it is being filled.
+/// The time for which the inputs of a job must be unchanged, so that a range is not rewritten while it is being filled.
 const QUIET_PERIOD: Duration = Duration::from_secs(60);
 /// The delay after a job has failed.
 const RETRY_DELAY: Duration = Duration::from_secs(300);

@@ -24,12 +24,12 @@ use crate::write::writer::TableWriter;
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// The number of checks that are skipped after one that had work, so that a feed causes few additional commits.
 const CHECKS_SKIPPED: usize = 11;
-/// How long the disks must be full before history is dropped. Another program often fills them only briefly, and one
-/// write that is too large makes a disk count as full for a minute.
+/// The time for which the disks must be full before history is dropped. Another program often fills them only briefly,
+/// and one write that is too large makes a disk count as full for a minute.
 const FULL_DISK_GRACE: Duration = Duration::from_secs(75);
 /// The assumed ratio of a partition's size as CSV to that of its file, if this node has no replica of it.
 const COMPRESSION_RATIO: u64 = 8;
-/// How long a purge waits for its files to be deleted. A query that still reads them delays that.
+/// The timeout for the deletion of a purge's files. A query that still reads them delays it.
 const DELETION_TIMEOUT: Duration = Duration::from_secs(5);
 const DELETION_POLL_INTERVAL: Duration = Duration::from_millis(100);
 

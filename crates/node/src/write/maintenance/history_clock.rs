@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 const CLOCK_FILE: &str = "clock.json";
-/// How far the clock moves before the record is stored again. It is well below the least tolerance, which is 30 minutes.
+/// The advance of the clock after which the record is stored again. It is well below the minimum tolerance of 30 minutes.
 const STORE_INTERVAL_MS: u64 = 10 * 60_000;
 
 /// Observes the clock of this node, across restarts.
@@ -30,7 +30,7 @@ pub struct HistoryClock {
 struct Record {
     /// The last reading of the clock.
     unix_ms: u64,
-    /// How long the node must still run before it trusts the clock.
+    /// The remaining running time until the node trusts the clock.
     wait_ms: u64,
 }
 

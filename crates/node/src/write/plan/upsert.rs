@@ -19,7 +19,7 @@ use crate::write::transaction::{Plan, Transaction};
 use crate::write::workspace::Workspace;
 use crate::write::writer::TableWriter;
 
-/// What is known about the keys of incoming rows.
+/// States whether the table may already have the keys of incoming rows.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Keys {
     MayExist,

@@ -79,7 +79,7 @@ struct OpenLog {
     /// The segment that takes the next record, or `None` if the log can only be closed.
     current: Option<u64>,
     last_write_at: Instant,
-    /// What was read of its copies, if another task has written it.
+    /// The result of reading its copies, or `None` if this task opened the log.
     recovered: Option<ClosedLog>,
 }
 
