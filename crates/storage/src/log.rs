@@ -144,7 +144,7 @@ pub struct LogCopy {
 #[derive(Debug, Default)]
 struct CopyState {
     segments: BTreeSet<u64>,
-    /// What this process has appended.
+    /// The lengths of the segments that this process has appended to.
     synced: SyncedLengths,
     is_sealed: bool,
 }

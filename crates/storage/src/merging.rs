@@ -1,4 +1,4 @@
-//! Fits the rows of a table that was created anew to the columns that it had earlier, in a backup.
+//! Fits the rows of a table that was created again to the columns that it had earlier, in a backup.
 //!
 //! Columns are matched by name, and the time column by its role. The earlier columns keep their order, roles and key,
 //! and their types as far as those can hold the later values. No value changes, and no two rows become one. Rows from

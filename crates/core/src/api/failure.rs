@@ -17,7 +17,7 @@ pub struct Failure {
     pub kind: FailureKind,
     /// The reason, or `None` if the error did not originate in Overlay, such as a rejected or broken connection.
     pub reason: Option<Reason>,
-    /// What is wrong with the statement, if that is known more precisely than `reason` says.
+    /// The SQLSTATE, if it is more specific than that of `reason`.
     pub state: Option<SqlState>,
     pub message: String,
     /// The node on which the error occurred, if known.
@@ -76,7 +76,7 @@ impl Failure {
         self.state.map(SqlState::code).or(self.reason.map(|reason| reason.row().sqlstate))
     }
 
-    /// Sets what is wrong with the statement.
+    /// Sets the SQLSTATE.
     pub fn with_state(mut self, state: impl Into<Option<SqlState>>) -> Failure {
         self.state = state.into();
         self

@@ -14,7 +14,7 @@ pub const REFUSALS_MAX: usize = 500;
 /// The maximum number of refusals with the same token and address.
 pub const SENDER_REFUSALS_MAX: usize = 10;
 
-/// What the nodes have seen since they started.
+/// The writes and refusals that the nodes have recorded since they started.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WriteReport {
     /// The tokens that may write, by name.
