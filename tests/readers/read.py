@@ -1,6 +1,6 @@
 """Reads an Overlay result with every reader, compares each value with the CSV output, and prints compatibility tables.
 
-Started by `run`: read.py DIRECTORY CACHE [DOCUMENT_TO_UPDATE]
+Started by `run`: read.py DIRECTORY CACHE [--write]
 """
 
 import csv
@@ -32,6 +32,7 @@ import pyarrow.parquet
 
 warnings.simplefilter("ignore")
 DIRECTORY, CACHE = Path(sys.argv[1]), sys.argv[2]
+DOCUMENT = Path(__file__).resolve().parents[2] / "docs/analyse/formats.md"
 IDS = ["aqs_id", "full_aqs_id"]
 FLOATS = ["latitude", "longitude", "concentration", "raw_concentration"]
 INTEGERS = ["aqi", "category"]
@@ -254,11 +255,12 @@ def main():
         table(["Reader", "Format", "Call"], calls),
     ])
     print(text)
-    if len(sys.argv) > 3:
-        document = Path(sys.argv[3])
-        before, rest = document.read_text().split("<!-- tests/readers/run -->\n", 1)
-        after = rest.split("<!-- end -->", 1)[1]
-        document.write_text(f"{before}<!-- tests/readers/run -->\n{text}\n<!-- end -->{after}")
+    before, rest = DOCUMENT.read_text().split("<!-- tests/readers/run -->\n", 1)
+    documented, after = rest.split("<!-- end -->", 1)
+    if "--write" in sys.argv:
+        DOCUMENT.write_text(f"{before}<!-- tests/readers/run -->\n{text}\n<!-- end -->{after}")
+    elif changed := [line for line in text.splitlines() if line not in documented.splitlines()]:
+        sys.exit("\n".join([f"these rows differ from {DOCUMENT}; if that is intended, run tests/readers/run --write", *changed]))
 
 
 if __name__ == "__main__":
