@@ -53,7 +53,7 @@ import collections, csv, sys
 work_dir, is_partial = sys.argv[1], sys.argv[2] == "3"
 expected = collections.Counter((row[2][:13], row[3], row[12]) for row in csv.reader(open(f"{work_dir}/all.csv")))
 actual = collections.Counter((utc[:13], *rest) for utc, *rest in list(csv.reader(open(f"{work_dir}/rows")))[1:])
-missing = {utc[:10].replace("-", "") for utc, *_ in expected - actual}
+missing = {utc[:10] for utc, *_ in expected - actual}
 output = open(f"{work_dir}/output").read()
 assert not actual - expected, "duplicate or unexpected rows"
 assert all(is_partial and day in output for day in missing), f"rows of {missing} are missing but were not reported"
