@@ -193,6 +193,9 @@ fn correlated(choices: &mut Choices, q: &str, from: &str) -> String {
 
 /// Generates a column, or a cast or function of one, which may or may not preserve its order.
 fn key(choices: &mut Choices, q: &str) -> String {
+    // The oracles hold the decimals of a random table as floats, whose ties round differently.
+    let is_float = choices.names.0.is_empty();
+    let rounded = if is_float { "CAST(@.x3 AS BIGINT)" } else { "CAST(CAST(@.x3 AS DOUBLE PRECISION) AS BIGINT)" };
     let key = match choices.one_in(2) {
         false => choices.pick(&["@.x4", "@.x4", "@.x1", "@.x2"]),
         true => choices.pick(&[
@@ -201,7 +204,7 @@ fn key(choices: &mut Choices, q: &str) -> String {
             "CAST(CAST(@.x4 AS TIMESTAMP) AS TIME)",
             "CAST(@.x2 AS TEXT)",
             "CAST(@.x2 AS DOUBLE PRECISION)",
-            "CAST(@.x3 AS BIGINT)",
+            rounded,
             "(- @.x3)",
             "abs(@.x2)",
             "(@.x2 > 1 OR NULL)",
