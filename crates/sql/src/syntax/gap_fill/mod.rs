@@ -248,6 +248,11 @@ impl Neighbours<'_> {
                     true => given.clone(),
                     false => cast(given.clone(), time_type.clone()),
                 };
+                // Together with a signed `prev` or `next`, an unsigned value would become a decimal, and not be rounded.
+                let value = &match value.get_type(self.node.input.schema()) {
+                    Ok(DataType::UInt64) => cast(value.clone(), DataType::Int64),
+                    _ => value.clone(),
+                };
                 let points = [
                     self.nearest(Fill::Previous, &bucket, &time(previous_time))?,
                     self.nearest(Fill::Previous, value, previous)?,
