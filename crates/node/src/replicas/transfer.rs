@@ -34,7 +34,8 @@ use crate::configured::local_datasets::HostData;
 const FRAGMENT_BYTES: usize = 256 << 10;
 /// The timeout for one fragment. The first also includes reading the file or parsing a day of CSV.
 const FRAGMENT_TIMEOUT: Duration = Duration::from_secs(20);
-/// Replaces [`FRAGMENT_TIMEOUT`] once a link of the path is down. A transfer that merely delays heartbeats continues.
+/// Replaces [`FRAGMENT_TIMEOUT`] once a link of the path is down, so that a transfer which merely delays heartbeats
+/// continues. One that has not begun ends at once.
 const BROKEN_PATH_TIMEOUT: Duration = Duration::from_secs(2);
 /// The maximum number of replicas that this node sends or relays concurrently. Each may be held in memory.
 const TRANSFERS_MAX: usize = 8;
@@ -391,8 +392,8 @@ impl ReplicaTransfers {
         let link = self.links.get(next).ok_or_else(|| self.node.fail(Reason::NoLink, format!("no link to {next}")))?;
         let offset = received.as_ref().map_or(0, |received| received.file.len() as u64);
         let request = FetchRequest { path: path.clone(), partition: id, offset, confirm_only: false };
-        let mut fragments = self.unless_stalled(path, link.fetch(request, FRAGMENT_TIMEOUT)).await??;
-        while let Some(fragment) = self.unless_stalled(path, fragments.next()).await? {
+        let mut fragments = self.unless_stalled(path, Duration::ZERO, link.fetch(request, FRAGMENT_TIMEOUT)).await??;
+        while let Some(fragment) = self.unless_stalled(path, BROKEN_PATH_TIMEOUT, fragments.next()).await? {
             let ReplicaFragment { manifest, data } = fragment?;
             if let Some(header_bytes) = manifest {
                 let header = self.parse_header(&header_bytes, id)?;
@@ -421,10 +422,15 @@ impl ReplicaTransfers {
         header.with_file(file).map_err(|error| self.corruption_failure(&error.to_string()))
     }
 
-    /// Awaits one step of a transfer, unless its path has broken. The partitions of writes wait behind the transfer.
-    async fn unless_stalled<T>(&self, path: &Path, step: impl Future<Output = T>) -> Result<T, Failure> {
-        let stalled =
-            async { tokio::join!(self.node.wait_until_broken(path), tokio::time::sleep(BROKEN_PATH_TIMEOUT)) };
+    /// Awaits one step of a transfer, unless it takes over `timeout` and its path has broken. The partitions of writes
+    /// wait behind the transfer.
+    async fn unless_stalled<T>(
+        &self,
+        path: &Path,
+        timeout: Duration,
+        step: impl Future<Output = T>,
+    ) -> Result<T, Failure> {
+        let stalled = async { tokio::join!(self.node.wait_until_broken(path), tokio::time::sleep(timeout)) };
         tokio::select! {
             biased;
             output = step => Ok(output),
