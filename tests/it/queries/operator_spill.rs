@@ -89,6 +89,16 @@ async fn concurrent_statements_spill_and_return_the_same_rows() {
     assert!(plan.contains("SortExec") && !plan.contains("RepartitionExec"), "{plan}");
 }
 
+/// Few batches have a bitmap of nulls, so together they need less memory than their concatenation.
+#[tokio::test]
+async fn sorts_a_column_with_few_nulls() {
+    let cluster = start(TestTopology::Embedded, json!({ "memory_bytes_max": MEMORY })).await;
+    let statement = "SELECT nullif(n % 5000, 0) FROM generate_series(1, 4) AS s(m), generate_series(1, 100000) AS t(n) \
+                     ORDER BY 1 LIMIT 1 OFFSET 390000";
+    // Each value occurs 80 times.
+    assert_eq!(cluster.query(sql(statement)).await.unwrap().rows, ["4876"]);
+}
+
 #[tokio::test]
 async fn reports_what_fits_neither_in_memory_nor_on_disk() {
     let cluster = start(TestTopology::Embedded, json!({ "memory_bytes_max": MEMORY, "spill_bytes_max": "1MiB" })).await;

@@ -45,6 +45,8 @@ pub(crate) fn session(
     let batch_rows = (grant.bytes() / GRANT_BYTES_PER_BATCH_ROW).clamp(BATCH_ROWS_MIN, config.batch_size());
     // The grant already keeps memory free for merging.
     let config = config.with_target_partitions(1).with_batch_size(batch_rows).with_sort_spill_reservation_bytes(0);
+    // A sort would concatenate small batches, and fail if that exceeded its share, as it can by a bitmap of nulls.
+    let config = config.with_sort_in_place_threshold_bytes(0);
     let disk = DiskManagerBuilder::default().with_temp_file_factory(Arc::new(SortFiles(files)));
     let runtime = RuntimeEnv {
         memory_pool: Arc::new(grant),
