@@ -10,7 +10,7 @@
 //! Snapshots are never overwritten.
 
 use std::collections::BTreeSet;
-use std::fmt::Display;
+use std::fmt::{self, Display};
 use std::fs::File;
 use std::num::NonZeroUsize;
 use std::path::Path;
@@ -32,18 +32,31 @@ use crate::store::{access_error, open_store};
 /// The version of the snapshot format.
 const FORMAT: u32 = 1;
 
-/// Begins the omission of a table that lacks some partitions. The table's name and a colon follow.
-pub const PARTIAL_TABLE_PREFIX: &str = "a part of table ";
-
 /// The current version of every table in one state of the catalog.
 #[derive(Default, Serialize, Deserialize)]
 pub struct Snapshot {
     pub tables: Vec<Table>,
-    /// Descriptions of the data that could not be included.
-    pub omissions: Vec<String>,
+    pub omissions: Vec<Omission>,
     /// The access tokens, which have only the hashes of their secrets. `None` unless an administrator made the backup.
     #[serde(default)]
     pub tokens: Option<Vec<AccessToken>>,
+}
+
+/// Data that a snapshot could not include. `Display` describes it.
+#[derive(Serialize, Deserialize)]
+#[serde(untagged)]
+pub enum Omission {
+    /// All or a part of one table.
+    Table { table: String, description: String },
+    /// Data that may belong to any table. Snapshots of earlier releases have only this kind.
+    General(String),
+}
+
+impl Display for Omission {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (Omission::Table { description, .. } | Omission::General(description)) = self;
+        f.write_str(description)
+    }
 }
 
 /// One version of a table, with the settings of its [`TableEntry`].
@@ -98,11 +111,10 @@ impl Snapshot {
             return Err(error.hint("an earlier --snapshot may have it"));
         };
         self.tables = vec![Table { name: new_name.to_owned(), ..self.tables.swap_remove(index) }];
-        // These describe tables that are missing entirely.
-        self.omissions.retain(|omission| !omission.starts_with("table "));
-        let own_prefix = format!("{PARTIAL_TABLE_PREFIX}{name}:");
-        self.omissions
-            .retain(|omission| !omission.starts_with(PARTIAL_TABLE_PREFIX) || omission.starts_with(&own_prefix));
+        self.omissions.retain(|omission| match omission {
+            Omission::Table { table, .. } => table == name,
+            Omission::General(_) => true,
+        });
         Ok(())
     }
 
@@ -345,4 +357,28 @@ fn cause(error: Error) -> String {
 fn no_backup(location: &str) -> ExportError {
     ExportError::usage(format!("{location} has no snapshots"))
         .hint("give the directory or s3:// URL to which `overlay backup` wrote")
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn selected_table_keeps_only_the_omissions_that_may_concern_it() {
+        let column = json!({ "name": "id", "type": "Int64", "nullable": false, "role": "field" });
+        let schema = json!({ "columns": [column], "series_key": [0], "has_unique_key": true });
+        let table = json!({ "name": "t", "schema": schema, "tags": [], "sources": [], "partitions": [] });
+        let omissions = json!([
+            { "table": "t", "description": "table t" },
+            { "table": "t: u", "description": "a part of table t: u" },
+            "table of an earlier release",
+        ]);
+        let text = json!({ "tables": [table], "omissions": omissions }).to_string();
+        let mut snapshot: Snapshot = serde_json::from_str(&text).unwrap();
+        snapshot.select("t", "copy").unwrap();
+        let kept = Vec::from_iter(snapshot.omissions.iter().map(Omission::to_string));
+        assert_eq!(kept, ["table t", "table of an earlier release"]);
+    }
 }

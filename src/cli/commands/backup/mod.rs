@@ -19,7 +19,7 @@ use overlay_core::PartitionId;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
 use overlay_core::plural::plural;
-use overlay_export::archive::{Archive, PARTIAL_TABLE_PREFIX, Snapshot, Table};
+use overlay_export::archive::{Archive, Omission, Snapshot, Table};
 
 pub use self::restore::RestoreArgs;
 use overlay_output::table::{format_bytes, format_count};
@@ -117,7 +117,7 @@ enum Copied {
 struct Attempt {
     snapshot: Snapshot,
     /// Further omissions, which another attempt may avoid.
-    gaps: Vec<String>,
+    gaps: Vec<Omission>,
 }
 
 impl Backup<'_> {
@@ -140,7 +140,8 @@ impl Backup<'_> {
         }
         let Attempt { mut snapshot, gaps } = self.attempt(progress).await.map_err(AttemptError::into_inner)?;
         if snapshot.tables.is_empty() && !gaps.is_empty() {
-            let message = format!("no snapshot was added; missing {}", gaps.join("; "));
+            let descriptions = Vec::from_iter(gaps.iter().map(Omission::to_string));
+            let message = format!("no snapshot was added; missing {}", descriptions.join("; "));
             return Err(
                 CliError::new(Exit::FAILED, message).hint("start the nodes that are down; see `overlay status`")
             );
@@ -159,27 +160,34 @@ impl Backup<'_> {
         // An isolated node also leads, but its catalog may be far behind, whatever the write mode.
         let unreachable = members.iter().filter(|member| !member.is_reachable()).count();
         if 2 * unreachable >= members.len() {
-            gaps.push(format!(
-                "any writes that only the unreachable members have ({unreachable} of {})",
-                members.len()
-            ));
+            let total = members.len();
+            let description = format!("any writes that only the unreachable members have ({unreachable} of {total})");
+            gaps.push(Omission::General(description));
         }
-        gaps.extend(stale.map(|reason| format!("any recent writes, because the catalog is possibly stale: {reason}")));
+        if let Some(reason) = stale {
+            gaps.push(Omission::General(format!("any recent writes, because the catalog is possibly stale: {reason}")));
+        }
         let tokens = self.client.call_leader(|node| node.members().list_access_tokens()).await;
         match tokens.map_err(|failure| self.classify(failure)) {
             Ok(tokens) => snapshot.tokens = Some(tokens),
             // The caller is not an administrator.
             Err(AttemptError::Permanent(_)) => {}
-            Err(AttemptError::Transient(error)) => gaps.push(format!("the access tokens: {}", error.to_single_line())),
+            Err(AttemptError::Transient(error)) => {
+                gaps.push(Omission::General(format!("the access tokens: {}", error.to_single_line())))
+            }
         }
         for sides in entries.chunk_by(|a, b| a.0 == b.0) {
             let (name, entry) = &sides[0];
             if sides.len() > 1 {
-                snapshot.omissions.push(format!("table {name}, which has a conflict; see `overlay table conflicts`"));
+                let description = format!("table {name}, which has a conflict; see `overlay table conflicts`");
+                snapshot.omissions.push(Omission::Table { table: name.clone(), description });
                 continue;
             }
             match self.add_table(name, entry, &mut snapshot, progress).await {
-                Err(AttemptError::Transient(error)) => gaps.push(format!("table {name}: {}", error.to_single_line())),
+                Err(AttemptError::Transient(error)) => {
+                    let description = format!("table {name}: {}", error.to_single_line());
+                    gaps.push(Omission::Table { table: name.clone(), description });
+                }
                 outcome => gaps.extend(outcome?),
             }
         }
@@ -193,24 +201,25 @@ impl Backup<'_> {
         entry: &TableEntry,
         snapshot: &mut Snapshot,
         progress: &mut Progress,
-    ) -> Result<Option<String>, AttemptError> {
+    ) -> Result<Option<Omission>, AttemptError> {
         let Some(version) = entry.current() else { return Ok(None) };
         match entry.origin {
             Origin::Configured => {
                 let unassigned =
                     check_complete(self.client, name, version.rows()).await.map_err(AttemptError::Transient)?;
-                snapshot
-                    .omissions
-                    .extend(unassigned_days::summary_lines(&unassigned).into_iter().map(|(_, line)| line));
+                for (_, description) in unassigned_days::summary_lines(&unassigned) {
+                    snapshot.omissions.push(Omission::Table { table: name.to_owned(), description });
+                }
             }
             Origin::Hidden => {
-                snapshot.omissions.push(format!("the configured table {name}: {}", hidden_table_message(name)))
+                let description = format!("the configured table {name}: {}", hidden_table_message(name));
+                snapshot.omissions.push(Omission::Table { table: name.to_owned(), description });
             }
             Origin::Imported | Origin::Adopted => {}
         }
         // Another attempt would not help, because the gap may last until an operator ends it.
         if let Some(log) = entry.gaps().next() {
-            snapshot.omissions.push(format!("{PARTIAL_TABLE_PREFIX}{name}: {}", describe_gap(name, &log.nodes)));
+            snapshot.omissions.push(partial_table(name, &describe_gap(name, &log.nodes)));
         }
         // Start with the newest partitions, which appends replace soonest.
         let ids = version.partitions.iter().rev().map(|partition| partition.metadata.id);
@@ -274,7 +283,7 @@ fn is_unavailable(failure: &Failure) -> bool {
 }
 
 /// Removes the partitions that are not `stored` from a table, and describes them.
-fn omit_partitions(table: &mut Table, stored: &BTreeSet<PartitionId>, cause: &Failure) -> String {
+fn omit_partitions(table: &mut Table, stored: &BTreeSet<PartitionId>, cause: &Failure) -> Omission {
     let total = table.rows();
     let omitted = table.partitions.extract_if(.., |partition| !stored.contains(&partition.id));
     let dates: Vec<String> = omitted.map(|partition| partition.id.date_label()).collect();
@@ -283,12 +292,11 @@ fn omit_partitions(table: &mut Table, stored: &BTreeSet<PartitionId>, cause: &Fa
         table.sources.clear();
     }
     let rows = plural(format_count(total - table.rows()), "row");
-    format!(
-        "{PARTIAL_TABLE_PREFIX}{}: {rows} in the partitions from {}: {}",
-        table.name,
-        abbreviate(&dates),
-        cause.message
-    )
+    partial_table(&table.name, &format!("{rows} in the partitions from {}: {}", abbreviate(&dates), cause.message))
+}
+
+fn partial_table(name: &str, detail: &str) -> Omission {
+    Omission::Table { table: name.to_owned(), description: format!("a part of table {name}: {detail}") }
 }
 
 /// Formats the numbers of tables and rows.
