@@ -310,9 +310,13 @@ fn translate_plan(text: &str, sql: &str, is_unimplemented: bool) -> SqlError {
     if !is_unimplemented || exposes_internals(masked_line) {
         return SqlError::new(state, without_internals(line, masked_line));
     }
-    let feature = line.trim_end().trim_end_matches(" yet").trim_end_matches(" not implemented");
-    let verb = if feature.to_lowercase().contains("support") { "" } else { " is not supported" };
-    SqlError::new(state, format!("{feature}{verb}; {SEE_REFERENCE_HINT}"))
+    // DataFusion gives either a sentence or the name of a feature.
+    let line = line.trim_end().trim_end_matches(" yet");
+    if line.to_lowercase().contains("support") || line.contains(" must ") {
+        return SqlError::new(state, format!("{line}; {SEE_REFERENCE_HINT}"));
+    }
+    let feature = line.trim_end_matches(" not implemented").trim_end_matches(" is");
+    SqlError::new(state, format!("{feature} is not supported; {SEE_REFERENCE_HINT}"))
 }
 
 fn unsupported_feature(text: &str) -> Option<&'static str> {
@@ -325,6 +329,9 @@ fn translate_arrow(error: &ArrowError) -> SqlError {
     let message = match error {
         ArrowError::ParseError(text) if text.starts_with("Invalid input syntax for type interval") => {
             "invalid interval; write '3 days', '1 year 2 months' or '3 days 02:00:00'".to_owned()
+        }
+        ArrowError::CastError(text) if text == "Format error" => {
+            "invalid time format; use the specifiers of strftime, as in '%Y-%m-%d %H:%M'".to_owned()
         }
         ArrowError::ArithmeticOverflow(text)
         | ArrowError::CastError(text)
