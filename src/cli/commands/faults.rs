@@ -141,7 +141,7 @@ fn slow(target: &Target, id: &NodeId, delay: Duration, config_flag: &str) -> Res
     Ok(match delay.as_millis() {
         0 => format!("removed the delay of {id}"),
         delay => format!(
-            "messages to and from {id} are delayed by {delay} ms; see `overlay{config_flag} inspect trace`\nremove \
+            "messages to and from {id} are delayed by {delay} ms\nsee `overlay{config_flag} inspect trace`\nremove \
              the delay with `overlay{config_flag} fault heal`"
         ),
     })
@@ -166,7 +166,7 @@ fn cut(target: &Target, link: &str, config_flag: &str) -> Result<String, CliErro
         return Ok(format!("{a} and {b} have no configured link, and now cannot adopt one either"));
     }
     Ok(format!(
-        "cut the link between {a} and {b}; see `overlay{config_flag} inspect peers` in a few seconds\nrestore it \
+        "cut the link between {a} and {b}\nsee `overlay{config_flag} inspect peers` in a few seconds\nrestore it \
          with `overlay{config_flag} fault heal`"
     ))
 }

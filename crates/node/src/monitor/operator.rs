@@ -116,7 +116,7 @@ impl OperatorService for Operator {
         // An interrupted restart would leave the node stopped.
         let output = self.run(&arguments, COMMAND_TIMEOUT, false).await?;
         // The other lines suggest commands.
-        Ok(output.lines().next().unwrap_or_default().split("; see `").next().unwrap_or_default().to_owned())
+        Ok(output.lines().next().unwrap_or_default().to_owned())
     }
 
     async fn generate_load(&self, Load { sql, rates, duration_s }: Load) -> Result<String, Failure> {
