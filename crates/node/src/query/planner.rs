@@ -70,8 +70,8 @@ enum WaitReason {
 }
 
 /// Returns whether `missing` names a table that exists only as the sides of a split, or a version or a built-in view of
-/// one. The Leader is probably merging the sides.
-fn names_unmerged_table(missing: &str, catalog: &CatalogSnapshot) -> bool {
+/// one. The Leader is probably reconciling the sides.
+fn names_unreconciled_table(missing: &str, catalog: &CatalogSnapshot) -> bool {
     let names: BTreeSet<&str> = catalog.tables().iter().map(|table| &*table.name).collect();
     let mut sides = names.iter().filter_map(|name| name.split_once('@'));
     sides.any(|(table, _)| {
@@ -188,7 +188,7 @@ impl QueryPlanner {
                 plan
             });
             let plan = self.run_planner(spec, &context, planning).await;
-            if !is_wait_over && missing_table.is_some_and(|name| names_unmerged_table(&name, &catalog)) {
+            if !is_wait_over && missing_table.is_some_and(|name| names_unreconciled_table(&name, &catalog)) {
                 self.wait_for_change(&mut changes, wait_deadline).await;
                 continue;
             }

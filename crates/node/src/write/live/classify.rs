@@ -55,7 +55,7 @@ impl Classifier {
         let mut new_rows = Vec::new();
         let decisions: Result<_, _> =
             writes.into_iter().map(|write| self.decide_one(index, write, &mut new_rows)).collect();
-        Ok((decisions?, merge_fields(&self.schema, &new_rows)?))
+        Ok((decisions?, upsert_fields(&self.schema, &new_rows)?))
     }
 
     fn decide_one(
@@ -133,6 +133,6 @@ pub fn optional_fields(schema: &TableSchema) -> UnstatedColumns {
 }
 
 /// Sorts rows, and merges the fields of those with one key.
-pub fn merge_fields(schema: &TableSchema, batches: &[RecordBatch]) -> Result<RecordBatch, ArrowError> {
+pub fn upsert_fields(schema: &TableSchema, batches: &[RecordBatch]) -> Result<RecordBatch, ArrowError> {
     sort_partial_rows(schema, batches, &optional_fields(schema))
 }

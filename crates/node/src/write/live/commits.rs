@@ -20,8 +20,8 @@ use overlay_transport::principal::Principal;
 use overlay_transport::services::TableWrite;
 
 use super::cell_count;
-use super::classify::{check_teams, merge_fields, optional_fields};
-use super::returned_rows::merge_with_stored;
+use super::classify::{check_teams, optional_fields, upsert_fields};
+use super::returned_rows::upsert_into_stored;
 use super::tail::{Segment, arrival_ms};
 use super::widening::WiderColumns;
 use crate::write::adoption::Target;
@@ -170,7 +170,7 @@ pub async fn upsert_points(
 ) -> Result<(), Failure> {
     let table = schema.clone();
     let size = JobSize::Cells(points.iter().map(cell_count).sum());
-    let split = move || Ok(time_ranges(&table, &merge_fields(&table, &points)?)?);
+    let split = move || Ok(time_ranges(&table, &upsert_fields(&table, &points)?)?);
     let ranges = writer.run_job(billed_team.as_ref(), size, split).await?.into_values().map(|rows| vec![rows]);
     let workspace = Workspace::new(writer);
     let partitions = workspace.store_rows(schema, ranges, billed_team.as_ref()).await?;
@@ -203,7 +203,7 @@ pub async fn add_returned_rows(
         return transaction.commit(plan).await.map(drop);
     }
     check_no_other_log(transaction.catalog(), name, own_log)?;
-    let ranges = merge_with_stored(writer, version, records).await?.into_iter().map(|rows| vec![rows]);
+    let ranges = upsert_into_stored(writer, version, records).await?.into_iter().map(|rows| vec![rows]);
     let workspace = Workspace::new(writer);
     let partitions = workspace.store_rows(&version.schema, ranges, None).await?;
     let request = row_request(&transaction, &version.schema, &partitions, None);

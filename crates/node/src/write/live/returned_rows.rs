@@ -13,12 +13,12 @@ use overlay_core::api::failure::Failure;
 use overlay_storage::batch_stats;
 use overlay_storage::rows::{concat_rows, sort_rows, time_ranges};
 
-use super::classify::merge_fields;
+use super::classify::upsert_fields;
 use super::key_index::keys;
 use crate::write::writer::{JobSize, TableWriter};
 
 /// Returns the rows of `records` by time range, each with the values that `version` has for its key.
-pub async fn merge_with_stored(
+pub async fn upsert_into_stored(
     writer: &TableWriter,
     version: &TableVersion,
     records: Vec<RecordBatch>,
@@ -51,7 +51,7 @@ pub async fn merge_with_stored(
         }
     }
     let schema = version.schema.clone();
-    let merge = move || Ok(time_ranges(&schema, &merge_fields(&schema, &batches)?)?.into_values().collect());
+    let merge = move || Ok(time_ranges(&schema, &upsert_fields(&schema, &batches)?)?.into_values().collect());
     writer.run_job(None, JobSize::Large, merge).await
 }
 

@@ -75,7 +75,7 @@ impl Reconciler {
         self.commit(name).await.inspect_err(|failure| {
             if retry_delay == RETRY_DELAY_MIN {
                 let hint = "see `overlay table conflicts`";
-                tracing::warn!(table = name, error = %failure, hint, "cannot merge the sides of a network split");
+                tracing::warn!(table = name, error = %failure, hint, "cannot reconcile the sides of a network split");
             }
             let failed = FailedAttempt { sides, failure: failure.clone(), failed_at: Instant::now(), retry_delay };
             self.failures.lock().insert(name.to_owned(), failed);
@@ -116,7 +116,7 @@ impl Reconciler {
             plan_resolution(&transaction, None, false).await?
         };
         transaction.commit(plan).await?;
-        tracing::info!(table = name, sides = side_count, "merged the sides of a network split");
+        tracing::info!(table = name, sides = side_count, "reconciled the sides of a network split");
         Ok(())
     }
 }
