@@ -31,6 +31,9 @@ fn nodes(table: &StoredTable) -> [(&'static str, SingleNodeFixture); 3] {
     [("in memory", node(false)), ("on disk", node(true)), ("on six nodes", reader)]
 }
 
+/// Parts of the messages with which Arrow and DataFusion reject a value that its type cannot hold.
+const OVERFLOWS: [&str; 4] = ["verflow", "out of range", "too large to store", "too small to store"];
+
 /// Set `OVERLAY_SEEDS` to run other seeds.
 #[tokio::test]
 async fn fast_paths_match_the_reference_on_random_schemas() {
@@ -57,7 +60,7 @@ async fn fast_paths_match_the_reference_on_random_schemas() {
             with_rows += usize::from(reference.as_ref().is_ok_and(|rows| !rows.is_empty()));
             match &reference {
                 // Sums of extreme values do not fit their type.
-                Err(error) if error.contains("verflow") || error.contains("out of range") => continue,
+                Err(error) if OVERFLOWS.iter().any(|text| error.contains(text)) => continue,
                 Err(error) => failures.push(format!("seed {seed}: {sql}: {error}")),
                 Ok(_) => {}
             }
