@@ -9,12 +9,32 @@ use std::sync::Arc;
 use datafusion::common::tree_node::Transformed;
 use datafusion::common::{DFSchema, Result};
 use datafusion::logical_expr::expr::{Exists, InSubquery};
-use datafusion::logical_expr::{Expr, LogicalPlan, Subquery};
+use datafusion::logical_expr::{Expr, Join, LogicalPlan, Subquery, SubqueryAlias};
 
 use crate::walk::{PlanWalk, Walk};
 
 /// Updates the outer references in this node's subqueries to the types in `columns`.
 pub fn refresh(plan: LogicalPlan, columns: &DFSchema) -> Result<Transformed<LogicalPlan>> {
+    let refreshed = match plan {
+        LogicalPlan::Join(join) => refresh_lateral(join)?.update_data(LogicalPlan::Join),
+        other => Transformed::no(other),
+    };
+    refreshed.transform_data(|plan| refresh_expressions(plan, columns))
+}
+
+/// Updates the right side of `join`, if it is `LATERAL`, to the types of the left side.
+fn refresh_lateral(join: Join) -> Result<Transformed<Join>> {
+    let LogicalPlan::SubqueryAlias(right) = join.right.as_ref() else { return Ok(Transformed::no(join)) };
+    let LogicalPlan::Subquery(subquery) = right.input.as_ref() else { return Ok(Transformed::no(join)) };
+    let refreshed = refresh_subquery(subquery.clone(), join.left.schema())?;
+    if !refreshed.transformed {
+        return Ok(Transformed::no(join));
+    }
+    let right = SubqueryAlias::try_new(Arc::new(LogicalPlan::Subquery(refreshed.data)), right.alias.clone())?;
+    Ok(Transformed::yes(Join { right: Arc::new(LogicalPlan::SubqueryAlias(right)), ..join }))
+}
+
+fn refresh_expressions(plan: LogicalPlan, columns: &DFSchema) -> Result<Transformed<LogicalPlan>> {
     plan.map_exprs(|expr| {
         expr.transform_up(|expr| {
             let (subquery, wrap): (Subquery, Box<dyn FnOnce(Subquery) -> Expr>) = match expr {
