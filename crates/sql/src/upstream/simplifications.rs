@@ -2,8 +2,8 @@
 
 use arrow::datatypes::DataType;
 use datafusion::common::tree_node::Transformed;
-use datafusion::common::{DFSchema, Result};
-use datafusion::logical_expr::{BinaryExpr, Expr, ExprSchemable, LogicalPlan, Operator, case, lit, when};
+use datafusion::common::{DFSchema, Result, ScalarValue};
+use datafusion::logical_expr::{BinaryExpr, Cast, Expr, ExprSchemable, LogicalPlan, Operator, case, lit, when};
 use overlay_functions::opaque::opaque;
 
 use crate::policy::is_regex;
@@ -24,6 +24,17 @@ pub fn rewrite(mut expr: Expr, columns: &DFSchema) -> Result<Transformed<Expr>> 
         Expr::BinaryExpr(BinaryExpr { left, op: Operator::Modulo, right }) if type_of(left).is_decimal() => {
             let column = left.column_refs().into_iter().min().cloned().map(Expr::Column);
             **right = opaque(std::mem::take(right), column);
+        }
+        // A decimal times 0 would become that 0, which has another precision and scale than the product.
+        Expr::BinaryExpr(BinaryExpr { left, op: Operator::Multiply, right })
+            if type_of(left).is_decimal() || type_of(right).is_decimal() =>
+        {
+            let (factor, other) = if may_become_zero(right) { (right, left) } else { (left, right) };
+            let column = other.column_refs().into_iter().min().cloned().map(Expr::Column);
+            if column.is_none() || !may_become_zero(factor) {
+                return Ok(Transformed::no(expr));
+            }
+            **factor = opaque(std::mem::take(factor), column);
         }
         // The result would be converted to the type of the tested value (datafusion#26498).
         Expr::ScalarFunction(call) if call.name() == "nvl2" && call.args.len() == 3 => {
@@ -47,6 +58,18 @@ pub fn rewrite(mut expr: Expr, columns: &DFSchema) -> Result<Transformed<Expr>> 
         _ => return Ok(Transformed::no(expr)),
     }
     Ok(Transformed::yes(expr))
+}
+
+/// Returns whether constant folding may turn `expr` into a literal 0.
+fn may_become_zero(expr: &Expr) -> bool {
+    match expr {
+        Expr::Literal(value, _) if value.data_type().is_numeric() => {
+            matches!(value.cast_to(&DataType::Float64), Ok(ScalarValue::Float64(Some(0.0))))
+        }
+        Expr::Cast(Cast { expr, .. }) | Expr::Negative(expr) => may_become_zero(expr),
+        Expr::BinaryExpr(_) | Expr::ScalarFunction(_) => !expr.any_column_refs() && !expr.contains_outer(),
+        _ => false,
+    }
 }
 
 fn divides(expr: &Expr) -> bool {
