@@ -136,7 +136,7 @@ fn print_by_kind(findings: &[Finding], shown_max: usize) {
             let count_before = findings.len();
             let shown_words = keywords(failure);
             findings.retain(|finding| !shown_words.is_subset(&keywords(&finding.failure)));
-            let statement = truncate(&failure.statement);
+            let statement = &failure.statement;
             let detail = truncate(&failure.detail);
             let alike = count_before - findings.len();
             println!("      {statement}\n          {detail} [{alike} alike; {}]", replay_settings(*seed));
