@@ -320,8 +320,12 @@ impl WriteSimulation {
             port: PORT,
             token: None,
         };
-        let Ok(acceptance) = client.call_leader(|node| node.members().join(offer.clone())).await else {
-            return Ok(());
+        // A failed attempt may have been admitted. If N gave up, it would remain a member that never responds.
+        let acceptance = loop {
+            match client.call_leader(|node| node.members().join(offer.clone())).await {
+                Ok(acceptance) => break acceptance,
+                Err(_) => sleep(Duration::from_secs(1)).await,
+            }
         };
         let process = ProcessConfig {
             id: acceptance.id.clone(),
