@@ -64,9 +64,12 @@ test("shows a site in the session time zone", async ({ page, open }) => {
   await expect(days).toHaveText(["151", "50"]);
   const profile = site.getByRole("img", { name: /by hour of the day/ });
   await expect(profile.locator("canvas")).toBeVisible();
-  const tallest = (await pixels(profile.locator("canvas"), "#3560dd"))[0]!;
-  await page.mouse.move(tallest.x + 2, tallest.y + 10);
-  await expect(profile).toContainText(/22:00.*55\.5/);
+  // Each section has its own query, so the bar may still be drawn again or move.
+  await expect(async () => {
+    const tallest = (await pixels(profile.locator("canvas"), "#3560dd"))[0]!;
+    await page.mouse.move(tallest.x + 2, tallest.y + 10);
+    await expect(profile).toContainText(/22:00.*55\.5/, { timeout: 1000 });
+  }).toPass({ timeout: 20_000 });
 });
 
 test("reads the columns that the user chooses, whatever their names", async ({ page, open, cluster }) => {
