@@ -4,8 +4,8 @@
 //! Leader was established when the poll was sent. A new Leader acknowledges nothing until [`LEASE`] has passed since
 //! then, so the proof holds for that long (Gray and Cheriton, "Leases", 1989). Only the rates of the clocks matter.
 //!
-//! One node of the new Leader's quorum has responded to that poll. Each node's promise therefore states how much remains
-//! of the last lease that it granted. If the old Leader stopped responding, that lease has expired by the failover.
+//! The new Leader's quorum includes a node that responded to that poll. Each promise therefore includes the remaining
+//! duration of the sender's most recent lease grant. That duration is zero if the old Leader timed out.
 //!
 //! Polls are sent on demand, so an idle cluster sends none. Each response also carries a clock reading.
 
