@@ -23,6 +23,7 @@ use overlay_storage::{Layout, PartitionDir, PartitionDirWriter, PartitionReplica
 use overlay_transport::services::{TableEdit, TableWrite};
 use serde_json::json;
 
+use super::live_cluster::LiveCluster;
 use super::scripted_cluster::{Row, START_S, ScriptedCluster};
 use crate::support::client::{collect_result, sql};
 use crate::support::cluster::ingest;
@@ -433,4 +434,21 @@ fn a_compacted_airnow_partition_is_exported_as_its_hourly_files() {
         paths.map(|path| (path.strip_prefix(root).unwrap().to_owned(), lines(&path))).collect()
     };
     assert_eq!(files(&exported), files(&root));
+}
+
+#[test]
+fn the_finished_months_of_a_sensor_table_are_merged_by_year() {
+    let mut cluster = LiveCluster::start(&["a"], 0);
+    // These are in September, August and July 2020, and in December and November 2019.
+    let days = [0, -10, -40, -260, -290];
+    cluster.write("a", &days.map(|day| ("t,s=a v=1", day * 86_400)));
+    let count_partitions = |cluster: &mut LiveCluster| {
+        let (entries, _) = cluster.call("a", async |client| client.list_histories().await.unwrap());
+        entries[0].1.current_partitions().len()
+    };
+    assert_eq!(count_partitions(&mut cluster), 5);
+    cluster.advance(COMPACTION_S);
+    assert_eq!(count_partitions(&mut cluster), 3);
+    cluster.write("a", &[("t,s=a v=2", -10 * 86_400), ("t,s=a v=4", 1)]);
+    assert_eq!(cluster.query("a", "SELECT count(*), sum(v)::INT FROM t").unwrap(), "6|10");
 }

@@ -3,6 +3,9 @@
 //! A job takes partitions of one calendar year, month, day or hour. It uses the longest of these whose parts are small,
 //! so that a query for one series visits few partitions, and a query for one day still reads few rows.
 //!
+//! Line protocol creates a monthly table for each measurement, and there may be a thousand. Such a *sensor table* is
+//! compacted sooner than others, so that a small one has one partition for each year and one for its newest month.
+//!
 //! Invariants:
 //!
 //! - A job never crosses the boundary of a team's dates, so every row stays with its team.
@@ -16,6 +19,7 @@ use overlay_core::{DateRange, TableSchema, Team};
 
 use super::catalog::TableCatalog;
 use super::entry::{TableEntry, TablePartition, TableVersion};
+use super::history::ChangeKind;
 
 /// The start of the name of a table that is being restored. It is not compacted, because an interrupted restore
 /// continues by comparing the ids of partitions.
@@ -115,7 +119,18 @@ fn due_inputs(entry: &TableEntry, teams: &BTreeMap<Team, DateRange>) -> Option<V
         .collect();
     timed.sort_by_key(|(times, _)| times.min);
     let newest_s = timed.iter().map(|(times, _)| times.max).max()?;
-    let is_short = newest_s.saturating_sub(timed[0].0.min) < TABLE_RANGES_MIN * length_s(granularity);
+    let is_sensor_table = granularity == Granularity::Month && has_live_writes(entry);
+    let is_short =
+        !is_sensor_table && newest_s.saturating_sub(timed[0].0.min) < TABLE_RANGES_MIN * length_s(granularity);
+    let newest_year = Granularity::Year.start(newest_s);
+    let of_newest_year = timed.iter().filter(|(times, _)| Granularity::Year.start(times.min) == newest_year);
+    let newest_year_size: u64 = of_newest_year.map(|(_, partition)| size(partition)).sum();
+    let mut written_s = Some(newest_s);
+    // Otherwise a thousand small tables would reach the limit of partitions within their first year.
+    if is_sensor_table && newest_year_size < TARGET_SIZE {
+        timed.retain(|(times, _)| granularity.start(times.max) != granularity.start(newest_s));
+        written_s = None;
+    }
     let retention_s = entry.retention.map_or(i64::MAX, |retention| i64::from(retention.hours()) * 3600);
     let is_allowed = |unit: &Granularity| {
         *unit == granularity
@@ -128,27 +143,40 @@ fn due_inputs(entry: &TableEntry, teams: &BTreeMap<Team, DateRange>) -> Option<V
     };
     let mut jobs = Vec::new();
     for owned in timed.chunk_by(|(_, a), (_, b)| a.team == b.team && boundaries_passed(a) == boundaries_passed(b)) {
-        add_candidates(owned, &units, newest_s, &mut jobs);
+        add_candidates(owned, &units, written_s, &mut jobs);
     }
     jobs.retain(|inputs| {
         let outputs = output_count(inputs);
         let separates_series = inputs.len() > 1 && outputs > 1 && !schema.series_key.is_empty();
-        separates_series || inputs.len() >= outputs + SAVED_PARTITIONS_MIN
+        // Late rows within the dates of a merged partition do not count, so they cause no rewrite.
+        let disjoint_dates = DateRange::join_overlapping(inputs.iter().map(|input| input.dates(schema)));
+        let joins_months = is_sensor_table && outputs == 1 && disjoint_dates.len() > 1;
+        separates_series || joins_months || inputs.len() >= outputs + SAVED_PARTITIONS_MIN
     });
     Some(jobs)
 }
 
+/// Returns whether a table has received [small writes](super::log). Only the history shows those that bypassed the log.
+fn has_live_writes(entry: &TableEntry) -> bool {
+    entry.last_changes.log.is_some() || entry.history.changes.iter().any(|change| change.kind == ChangeKind::Live)
+}
+
 /// Adds the batches of `partitions` that could be jobs. `units` are the permitted ranges, from the longest to the
-/// table's granularity.
-fn add_candidates(partitions: &[Timed<'_>], units: &[Granularity], newest_s: i64, jobs: &mut Vec<Vec<TablePartition>>) {
+/// table's granularity. The ranges that include the time `written_s` are still being written, and are not merged.
+fn add_candidates(
+    partitions: &[Timed<'_>],
+    units: &[Granularity],
+    written_s: Option<i64>,
+    jobs: &mut Vec<Vec<TablePartition>>,
+) {
     let [unit, shorter @ ..] = units else { return };
     for range in partitions.chunk_by(|(a, _), (b, _)| unit.start(a.min) == unit.start(b.min)) {
         let start = unit.start(range[0].0.min);
         let total: u64 = range.iter().map(|(_, partition)| size(partition)).sum();
         let parts = shorter.first().map(|part| (length_s(*unit) / length_s(*part)).unsigned_abs());
-        // The range of the newest row is still being written.
-        if start == unit.start(newest_s) || parts.is_some_and(|parts| total >= SMALL_SIZE * parts) {
-            add_candidates(range, shorter, newest_s, jobs);
+        let is_written = written_s.is_some_and(|time_s| unit.start(time_s) == start);
+        if is_written || parts.is_some_and(|parts| total >= SMALL_SIZE * parts) {
+            add_candidates(range, shorter, written_s, jobs);
             continue;
         }
         let is_finished = |partition: &TablePartition| partition.is_compacted && size(partition) >= TARGET_SIZE / 2;
@@ -171,6 +199,7 @@ fn length_s(unit: Granularity) -> i64 {
 #[cfg(test)]
 mod tests {
     use overlay_core::stats::{ColumnStats, PartitionStats};
+    use overlay_core::table::TableDefinition;
     use overlay_core::{Date, PartitionId, observations};
 
     use super::super::{Author, ChangeId, PartitionWrite};
@@ -200,7 +229,10 @@ mod tests {
         let catalog = catalog.with_committed(&catalog.write(name, write, &author).unwrap());
         let catalog = catalog.with_committed(&catalog.retain(name, retention.parse().ok(), &author).unwrap());
         let teams = teams.iter().map(|dates| (dates.from.compact().as_str().into(), *dates)).collect();
-        let jobs = catalog.compaction_jobs(name, &teams);
+        describe(&catalog.compaction_jobs(name, &teams))
+    }
+
+    fn describe(jobs: &[CompactionJob]) -> String {
         Vec::from_iter(jobs.iter().map(|job| format!("{}>{}", job.inputs.len(), output_count(&job.inputs)))).join(" ")
     }
 
@@ -213,6 +245,38 @@ mod tests {
         assert_eq!(jobs(daily("2021-01-01", "2021-03-05", 10)), "");
         assert_eq!(jobs(daily("2021-01-01", "2021-03-06", 10)), "31>1 28>1");
         assert_eq!(jobs_of("restoring_1", daily("2021-01-01", "2021-03-06", 10), "off", &[]), "");
+    }
+
+    /// Returns a partition for each of `count` months from January 2021.
+    fn monthly(count: usize, rows: u64) -> Vec<TablePartition> {
+        let first_days = dates("2021-01-01", "2025-12-31").days().filter(|date| date.ymd().2 == 1);
+        first_days.take(count).map(|date| partition(date, 0, rows)).collect()
+    }
+
+    /// Returns the jobs of a table that one change of `kind` has created.
+    fn jobs_after(kind: ChangeKind, granularity: Granularity, partitions: Vec<TablePartition>) -> String {
+        let definition = TableDefinition::clone(&observations::table());
+        let schema = TableSchema::new(TableDefinition { granularity: Some(granularity), ..definition }).unwrap();
+        let author = Author::new("A".into(), "A".into(), ChangeId(1), 0).doing(kind);
+        let write = PartitionWrite { partitions, ..PartitionWrite::new(schema) };
+        let catalog = TableCatalog::default();
+        let catalog = catalog.with_committed(&catalog.write("t", write, &author).unwrap());
+        describe(&catalog.compaction_jobs("t", &BTreeMap::new()))
+    }
+
+    #[test]
+    fn a_small_sensor_table_keeps_one_partition_per_year_and_its_newest_month() {
+        let sensor_jobs = |partitions| jobs_after(ChangeKind::Live, Granularity::Month, partitions);
+        assert_eq!(sensor_jobs(monthly(60, 1)), "12>1 12>1 12>1 12>1 11>1");
+        assert_eq!(sensor_jobs(monthly(2, 1)), "");
+        assert_eq!(sensor_jobs(monthly(4, TARGET_SIZE / 4 - 1)), "3>1");
+        assert_eq!(sensor_jobs(monthly(4, TARGET_SIZE / 4)), "");
+        let mut with_late_row = monthly(2, 1);
+        with_late_row.push(partition("2021-01-01".parse().unwrap(), 1, 1));
+        assert_eq!(sensor_jobs(with_late_row), "");
+
+        assert_eq!(jobs_after(ChangeKind::Import, Granularity::Month, monthly(60, 1)), "");
+        assert_eq!(jobs_after(ChangeKind::Live, Granularity::Day, daily("2021-01-01", "2021-03-05", 1)), "");
     }
 
     #[test]
