@@ -12,6 +12,7 @@
 //! - Every job reduces the number of partitions or of uncompacted rows, so compaction ends.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use overlay_core::stats::Bounds;
 use overlay_core::table::Granularity;
@@ -58,6 +59,41 @@ impl CompactionJob {
     /// Returns whether the outputs can replace the inputs in `version`.
     pub fn applies_to(&self, version: &TableVersion) -> bool {
         has_all(version, &self.inputs) && version.schema.extends(&self.schema)
+    }
+}
+
+/// The jobs of all tables. A table is searched again only when it has changed, so an idle one costs nothing.
+#[derive(Default)]
+pub struct DueJobs {
+    searched: Arc<TableCatalog>,
+    /// Has only the tables with jobs.
+    by_table: BTreeMap<String, Vec<CompactionJob>>,
+}
+
+impl DueJobs {
+    /// Finds the jobs of the tables that have changed since the last call. `teams` must be the same in every call.
+    pub fn update(&mut self, catalog: Arc<TableCatalog>, teams: &BTreeMap<Team, DateRange>) {
+        if Arc::ptr_eq(&self.searched, &catalog) {
+            return;
+        }
+        self.by_table.retain(|name, _| !catalog.is_absent(name));
+        for (name, entries) in catalog.iter() {
+            if entries.iter().map(Arc::as_ptr).eq(self.searched.entries(name).iter().map(Arc::as_ptr)) {
+                continue;
+            }
+            let jobs = catalog.compaction_jobs(name, teams);
+            if jobs.is_empty() {
+                self.by_table.remove(name);
+            } else {
+                self.by_table.insert(name.to_owned(), jobs);
+            }
+        }
+        self.searched = catalog;
+    }
+
+    /// Returns the jobs, ordered by table and then by age.
+    pub fn jobs(&self) -> impl Iterator<Item = &CompactionJob> {
+        self.by_table.values().flatten()
     }
 }
 
@@ -291,6 +327,33 @@ mod tests {
         assert_eq!(with_later_row(daily("2021-04-01", "2021-04-30", SMALL_SIZE)), "");
         assert_eq!(with_later_row(daily("2021-04-01", "2021-04-05", 1)), "5>1");
         assert_eq!(with_later_row(daily("2021-04-01", "2021-04-04", 1)), "");
+    }
+
+    #[test]
+    fn only_changed_tables_are_searched_again() {
+        let author = Author::new("A".into(), "A".into(), ChangeId(1), 0);
+        let with_table = |catalog: &TableCatalog, name: &str| {
+            let partitions = daily("2021-01-01", "2021-03-06", 10);
+            let write = PartitionWrite { partitions, ..PartitionWrite::new(observations::table()) };
+            Arc::new(catalog.with_committed(&catalog.write(name, write, &author).unwrap()))
+        };
+        let sizes = |due: &DueJobs| Vec::from_iter(due.jobs().map(|job| job.inputs.len()));
+        let mut due = DueJobs::default();
+        let first = with_table(&TableCatalog::default(), "a");
+        due.update(Arc::clone(&first), &BTreeMap::new());
+        assert_eq!(sizes(&due), [31, 28]);
+
+        // The team's dates divide January, and so reveal which tables were searched.
+        let teams = BTreeMap::from([(Team::from("green"), dates("2021-01-11", "2021-12-31"))]);
+        let second = with_table(&first, "b");
+        due.update(Arc::clone(&second), &teams);
+        assert_eq!(sizes(&due), [31, 28, 10, 21, 28]);
+        let retained = second.retain("b", "299d".parse().ok(), &author).unwrap();
+        let third = Arc::new(second.with_committed(&retained));
+        due.update(Arc::clone(&third), &teams);
+        assert_eq!(sizes(&due), [31, 28]);
+        due.update(Arc::new(third.with_committed(&third.remove("a", &author).unwrap())), &teams);
+        assert_eq!(due.jobs().count(), 0);
     }
 
     #[test]

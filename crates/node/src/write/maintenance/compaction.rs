@@ -8,6 +8,7 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
+use overlay_cluster::tables::compaction::DueJobs;
 use overlay_cluster::tables::{CompactionJob, TableCatalog, TablePartition};
 use overlay_core::PartitionId;
 use overlay_core::api::failure::Failure;
@@ -22,7 +23,7 @@ use crate::write::transaction::{Change, Plan, Transaction};
 use crate::write::workspace::Workspace;
 use crate::write::writer::TableWriter;
 
-/// The interval between checks. A check reads only the catalog in memory.
+/// The interval between checks. A check examines only the tables that have changed.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// The time for which the inputs of a job must be unchanged, so that a range is not rewritten while it is being filled.
 const QUIET_PERIOD: Duration = Duration::from_secs(60);
@@ -35,17 +36,24 @@ pub async fn compact_tables(writer: Arc<TableWriter>) -> Infallible {
     let membership = &writer.node.membership;
     let mut last_final = membership.catalog().current();
     let mut start_times: BTreeMap<Vec<PartitionId>, Instant> = BTreeMap::new();
+    let teams = membership.config().team_ranges();
+    let mut due = DueJobs::default();
     loop {
         checks.tick().await;
         update_last_final(membership, &mut last_final);
+        if membership.is_leader() {
+            due.update(membership.catalog().current(), &teams);
+        } else {
+            due = DueJobs::default();
+        }
         let previous = std::mem::take(&mut start_times);
         let first_start = Instant::now() + QUIET_PERIOD;
-        for job in compaction_jobs(membership) {
+        for job in due.jobs() {
             let inputs: Vec<PartitionId> = job.inputs.iter().map(|input| input.metadata.id).collect();
             let mut start = previous.get(&inputs).copied().unwrap_or(first_start);
             if start <= Instant::now()
-                && may_compact(membership, &job, &mut last_final)
-                && let Err(error) = compact(&writer, &job).await
+                && may_compact(membership, job, &mut last_final)
+                && let Err(error) = compact(&writer, job).await
             {
                 tracing::warn!(table = job.table, %error, "cannot compact partitions; the Leader will try again");
                 start = Instant::now() + RETRY_DELAY;
@@ -53,16 +61,6 @@ pub async fn compact_tables(writer: Arc<TableWriter>) -> Infallible {
             start_times.insert(inputs, start);
         }
     }
-}
-
-/// Returns the jobs of all tables if this node leads.
-fn compaction_jobs(membership: &Membership) -> Vec<CompactionJob> {
-    if !membership.is_leader() {
-        return Vec::new();
-    }
-    let catalog = membership.catalog().current();
-    let teams = membership.config().team_ranges();
-    catalog.iter().flat_map(|(name, _)| catalog.compaction_jobs(name, &teams)).collect()
 }
 
 /// Remembers the catalog if no other side of a split can contradict it, and returns whether that is so.
