@@ -48,20 +48,26 @@ class InfluxDB(contextlib.ExitStack):
 
     def __enter__(self):
         with contextlib.ExitStack() as stack:
-            directory = stack.enter_context(tempfile.TemporaryDirectory(prefix="overlay-influxdb-"))
-            settings = {
-                "BIND_ADDRESS": "127.0.0.1:0", "HTTP_BIND_ADDRESS": "127.0.0.1:0",
-                "META_DIR": "meta", "DATA_DIR": "data", "DATA_WAL_DIR": "wal",
-                # These would cost time that Overlay does not spend.
-                "HTTP_LOG_ENABLED": "false", "MONITOR_STORE_ENABLED": "false",
-            }
-            variables = {f"INFLUXDB_{name}": value for name, value in settings.items()}
-            command = ["influxd", "run", "-config", os.devnull]
-            self.pid, match = stack.enter_context(serving(command, directory, r"Listening on HTTP.* addr=(\S+) ", **variables))
-            self.address = match[1]
+            self.directory = stack.enter_context(tempfile.TemporaryDirectory(prefix="overlay-influxdb-"))
+            self.process = stack.enter_context(contextlib.ExitStack())
+            self.restart()
             self.query(f"CREATE DATABASE {DATABASE}")
             self.push(stack.pop_all())
         return self
+
+    def restart(self):
+        """Kills the server if it is running, and starts it on another port."""
+        self.process.close()
+        settings = {
+            "BIND_ADDRESS": "127.0.0.1:0", "HTTP_BIND_ADDRESS": "127.0.0.1:0",
+            "META_DIR": "meta", "DATA_DIR": "data", "DATA_WAL_DIR": "wal",
+            # These would cost time that Overlay does not spend.
+            "HTTP_LOG_ENABLED": "false", "MONITOR_STORE_ENABLED": "false",
+        }
+        variables = {f"INFLUXDB_{name}": value for name, value in settings.items()}
+        command = ["influxd", "run", "-config", os.devnull]
+        self.pid, match = self.process.enter_context(serving(command, self.directory, r"Listening on HTTP.* addr=(\S+) ", **variables))
+        self.address = match[1]
 
     def query(self, statement):
         """Runs InfluxQL, and returns the series of its result. Times are in nanoseconds."""
