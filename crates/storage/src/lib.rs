@@ -9,7 +9,7 @@
 //! - [`partition_dir`] loads committed partitions, and [`partition_file`] reads parts of them.
 //! - [`upsert`] and [`widening`] rewrite partitions for writes to a running cluster, and [`compaction`] combines them.
 //! - [`reverting`] gives rows the columns of an earlier version.
-//! - [`log`] stores the rows of small writes until they become partitions.
+//! - [`log`] stores the rows of small writes until they become partitions, and [`points`] computes their effect.
 //!
 //! All changes to caches and replicas go through [`disk`].
 //!
@@ -52,6 +52,7 @@ mod parquet_file;
 mod partition;
 pub mod partition_dir;
 pub mod partition_file;
+pub mod points;
 pub mod replicas;
 pub mod reverting;
 pub mod rows;

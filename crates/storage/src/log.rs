@@ -3,7 +3,7 @@
 //! Invariant: a copy accepts records only from its creation until it is sealed, an append fails or the process ends.
 //! A torn record is therefore always the last one.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Read, Seek, SeekFrom, Write};
 use std::path::{Path, PathBuf};
@@ -15,18 +15,76 @@ use arrow::ipc::MetadataVersion;
 use arrow::ipc::reader::StreamReader;
 use arrow::ipc::writer::{IpcWriteOptions, StreamWriter};
 use overlay_columnar::encoding::checksum;
+use overlay_core::TableSchema;
 use overlay_core::lengths::to_u32;
 use parking_lot::Mutex;
 
 use crate::Error;
 use crate::disk::{Disk, FileChange};
 use crate::locked_dir::{create_dir, sync_dir};
+use crate::rows::concat_rows;
 
 const DESCRIPTION_FILE: &str = "_log.json";
 const SYNCED_FILE: &str = "_synced";
 const HEADER_BYTES: usize = 16;
 /// The smallest alignment that Arrow allows. Its default of 64 bytes would double the size of a one-row record.
 const BUFFER_ALIGNMENT: usize = 8;
+
+/// The keys in a record's metadata that count the rows of its first two parts. A missing key stands for none.
+const PART_KEYS: [&str; 2] = ["overlay.overwritten", "overlay.updated"];
+
+/// The effect of a group of writes, which is the content of one record. Each part has complete rows, sorted by key.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Changes {
+    /// The rows with new keys.
+    pub inserted: RecordBatch,
+    /// The rows that replace those with their keys.
+    pub updated: RecordBatch,
+    /// The earlier state of those updated rows in which a value was changed, as opposed to added.
+    pub overwritten: RecordBatch,
+}
+
+impl Changes {
+    /// Describes writes that have only new keys.
+    pub fn inserting(rows: RecordBatch) -> Changes {
+        let empty = RecordBatch::new_empty(rows.schema());
+        Changes { inserted: rows, updated: empty.clone(), overwritten: empty }
+    }
+
+    /// Divides the rows of a decoded record into their parts.
+    pub fn from_record(rows: &RecordBatch) -> Changes {
+        let mut start = 0;
+        let [overwritten, updated] = PART_KEYS.map(|key| {
+            let count = rows.schema_ref().metadata().get(key).and_then(|text| text.parse::<usize>().ok());
+            let part = rows.slice(start, count.unwrap_or(0).min(rows.num_rows() - start));
+            start += part.num_rows();
+            part
+        });
+        Changes { inserted: rows.slice(start, rows.num_rows() - start), updated, overwritten }
+    }
+
+    /// Encodes the changes as one record.
+    pub fn encode(&self, schema: &TableSchema) -> Result<Vec<u8>, ArrowError> {
+        if self.updated.num_rows() == 0 {
+            return encode_record(&self.inserted);
+        }
+        let parts = [self.overwritten.clone(), self.updated.clone(), self.inserted.clone()];
+        let counts = PART_KEYS.iter().zip(&parts).map(|(key, part)| ((*key).to_owned(), part.num_rows().to_string()));
+        let counts: HashMap<String, String> = counts.collect();
+        let with_counts = schema.arrow().as_ref().clone().with_metadata(counts);
+        encode_record(&RecordBatch::try_new(Arc::new(with_counts), concat_rows(schema, &parts)?.columns().to_vec())?)
+    }
+
+    /// Returns the rows as they are after the changes.
+    pub fn results(&self) -> [RecordBatch; 2] {
+        [self.inserted.clone(), self.updated.clone()]
+    }
+
+    /// Returns whether the writes had no effect.
+    pub fn is_empty(&self) -> bool {
+        self.inserted.num_rows() == 0 && self.updated.num_rows() == 0
+    }
+}
 
 /// Encodes rows as one record.
 pub fn encode_record(rows: &RecordBatch) -> Result<Vec<u8>, ArrowError> {

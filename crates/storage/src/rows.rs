@@ -110,15 +110,19 @@ pub fn concat_rows(schema: &TableSchema, batches: &[RecordBatch]) -> Result<Reco
         let part = |batch: &RecordBatch| {
             batch.columns().get(index).cloned().unwrap_or_else(|| new_null_array(&column.data_type, batch.num_rows()))
         };
-        let parts: Vec<ArrayRef> = batches.iter().map(part).collect();
-        match (&column.data_type, parts.as_slice()) {
-            (DataType::Dictionary(..), _) => concat_dictionaries(&parts),
-            (data_type, []) => Ok(new_empty_array(data_type)),
-            (_, [only]) => Ok(Arc::clone(only)),
-            _ => concat(&parts.iter().map(AsRef::as_ref).collect::<Vec<_>>()),
-        }
+        concat_columns(&column.data_type, &Vec::from_iter(batches.iter().map(part)))
     });
     RecordBatch::try_new(Arc::clone(schema.arrow()), columns.collect::<Result<_, _>>()?)
+}
+
+/// Concatenates parts of a column.
+pub fn concat_columns(data_type: &DataType, parts: &[ArrayRef]) -> Result<ArrayRef, ArrowError> {
+    match (data_type, parts) {
+        (DataType::Dictionary(..), _) => concat_dictionaries(parts),
+        (_, []) => Ok(new_empty_array(data_type)),
+        (_, [only]) => Ok(Arc::clone(only)),
+        _ => concat(&parts.iter().map(AsRef::as_ref).collect::<Vec<_>>()),
+    }
 }
 
 fn concat_dictionaries(parts: &[ArrayRef]) -> Result<ArrayRef, ArrowError> {

@@ -114,11 +114,12 @@ fn backlog_of_a_silent_sensor_enters_the_log() {
 }
 
 #[test]
-fn rows_of_too_many_months_bypass_the_log() {
-    for (months, expected) in [(32, (0, true)), (33, (33, false))] {
+fn segment_with_rows_of_many_months_is_flushed() {
+    for (months, expected) in [(255, (0, true)), (256, (256, true))] {
         let mut cluster = LiveCluster::start(&["a"], 0);
         let lines: Vec<_> = (0..months).map(|month| ("t v=1", month * 31 * 86_400)).collect();
         cluster.write("a", &lines);
+        cluster.advance(10);
         assert_eq!(stored(&mut cluster), expected);
     }
 }
@@ -130,6 +131,7 @@ fn compaction_keeps_the_rows_of_an_open_log() {
     let mut cluster = LiveCluster::start(&["a"], 0);
     let history: Vec<_> = (1..=70).map(|month| ("t,s=x v=1i", -month * MONTH_S)).collect();
     cluster.write("a", &history);
+    cluster.flush();
     // The second row belongs to a year that is compacted while the row is in the log.
     cluster.write("a", &[("t,s=x v=1i", 0), ("t,s=y v=1i", -30 * MONTH_S)]);
     cluster.write("a", &[("t,s=y v=1i", -29 * MONTH_S)]);

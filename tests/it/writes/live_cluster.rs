@@ -128,6 +128,11 @@ impl LiveCluster {
         assert_eq!(self.post(host, lines), (204, String::new()));
     }
 
+    /// Moves the logged rows of all tables into partitions.
+    pub fn flush(&mut self) {
+        self.call("a", async |client| client.list_tables().await.map(drop).unwrap());
+    }
+
     /// Returns the sorted rows of a statement, separated by spaces.
     pub fn query(&mut self, host: &str, statement: &str) -> Result<String, Failure> {
         let query = sql(statement);

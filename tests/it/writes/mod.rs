@@ -4,6 +4,7 @@
 //! - `disks`: damaged state files, full disks and the deletion of superseded files.
 //! - `large_partitions`: which partitions a write rewrites.
 //! - `live`, `live_faults`: the log of small writes, step by step and under random faults, on a `live_cluster`.
+//! - `late_rows`: repeated rows, filled gaps, added fields and corrections, on a `live_cluster`.
 //! - `fencing`, `failover_time`: writes that are abandoned and repeated, and how soon, on a `live_cluster`.
 //! - `statements`: SQL that writes, on a `live_cluster`. `tests/operations/test_writes.py` covers the protocols.
 //! - `transactions`: concurrent writes to several tables, on a `live_cluster`.
@@ -22,6 +23,7 @@ pub mod failover_time;
 pub mod fencing;
 pub mod imported_tables;
 pub mod large_partitions;
+pub mod late_rows;
 pub mod live;
 pub mod live_cluster;
 pub mod live_faults;

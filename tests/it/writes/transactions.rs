@@ -51,7 +51,7 @@ fn execute(cluster: &mut LiveCluster, statement: &str) {
 #[test]
 fn stalled_write_holds_up_no_other_table() {
     let (mut cluster, outcome) = start_stalled_write();
-    // These create the table, open its log, flush it for a new field, and rewrite a partition for a late row.
+    // These create the table, open its log, flush it for a new field, and correct a flushed row.
     for line in [("t,sensor=x n=1i", 0), ("t,sensor=x n=2i,added=1i", 1), ("t,sensor=x n=3i", 0)] {
         let start = cluster.sim.elapsed();
         cluster.write("a", &[line]);
@@ -88,7 +88,8 @@ fn write_is_not_applied_to_a_table_that_took_its_name_meanwhile() {
 fn concurrent_writes_of_equal_rows_succeed_and_leave_no_upload() {
     const TABLES: u64 = 12;
     let mut cluster = LiveCluster::start(&["a", "b", "c"], 0);
-    for fields in ["n=1i", "n=2i", "n=3i,added=1i"] {
+    // Each new field flushes the rows before it. The second flush has corrections, and rewrites a partition.
+    for fields in ["n=1i", "n=2i,first=1i", "n=3i,second=1i"] {
         let statuses = cluster.call("a", async move |_| {
             let write = async |table: u64| {
                 tokio::time::sleep(Duration::from_millis(15 * table)).await;

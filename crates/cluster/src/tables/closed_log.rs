@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use overlay_core::NodeId;
 use overlay_core::ids::join_ids;
+use overlay_core::stats::Bounds;
 use serde::{Deserialize, Serialize};
 
 use super::catalog::{Proposal, TableCatalog};
@@ -24,7 +25,7 @@ pub(super) const CLOSED_LOGS_MAX: usize = 16;
 pub type LogPosition = (u64, u64);
 
 /// A log that takes no more records.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct ClosedLog {
     /// Its `nodes` are those whose copies are still needed.
     pub log: TableLog,
@@ -34,12 +35,19 @@ pub struct ClosedLog {
     pub is_gap: bool,
     /// Whether an undo or a statement other than `INSERT` has followed; see [`ClosedLog::needed_records`].
     pub has_later_edits: bool,
+    /// If set, the log was read, and the gap consists only of its updates within these Unix times in seconds. A partition
+    /// with such rows was unavailable.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub deferred_s: Option<Bounds<i64>>,
 }
+
+// `Bounds` lacks this only because it may have floats.
+impl Eq for ClosedLog {}
 
 impl ClosedLog {
     /// Describes a log of which no copy has been read.
     pub fn unread(log: &TableLog) -> ClosedLog {
-        ClosedLog { log: log.clone(), offset: 0, is_gap: true, has_later_edits: false }
+        ClosedLog { log: log.clone(), offset: 0, is_gap: true, has_later_edits: false, deferred_s: None }
     }
 
     /// Returns the state after the records on `nodes` were added. `end` is their end, if one of the copies was intact.
@@ -48,6 +56,7 @@ impl ClosedLog {
         if let Some(end) = end {
             next.advance(end);
             next.is_gap = false;
+            next.deferred_s = None;
         }
         // A damaged copy is kept during a gap, because an operator may repair it.
         if !next.is_gap {
@@ -91,11 +100,11 @@ pub fn describe_gap(table: &str, nodes: &[NodeId]) -> String {
     let name = table.split_once('@').map_or(table, |(name, _side)| name);
     let remedy = match nodes {
         [] => String::new(),
-        _ => format!("bring back an intact copy on {}, or ", join_ids(nodes, " or ")),
+        _ => format!("bring back that partition or an intact copy on {}, or ", join_ids(nodes, " or ")),
     };
     format!(
-        "table {table:?} may lack rows, because the copies of one of its logs are damaged or unreachable; \
-         {remedy}give up those rows with `overlay table resolve {name} --abandon-log`"
+        "table {table:?} may lack rows, because the copies of one of its logs are damaged or unreachable, or it \
+         updates an unavailable partition; {remedy}give up those rows with `overlay table resolve {name} --abandon-log`"
     )
 }
 

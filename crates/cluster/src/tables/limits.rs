@@ -29,6 +29,18 @@ const HISTORY_CSV_BYTES_MIN: u64 = 8 << 30;
 pub const FREED_BYTES_MIN: u64 = 256 << 10;
 
 impl TableCatalog {
+    /// Checks that the current versions could gain this many partitions.
+    pub fn check_room_for(&self, partitions: usize) -> Result<(), TableError> {
+        let entries = self.iter().flat_map(|(_, entries)| entries);
+        let count = partitions + entries.map(|entry| entry.current_partitions().len()).sum::<usize>();
+        if count <= PARTITIONS_MAX {
+            return Ok(());
+        }
+        Err(TableError::LimitExceeded(format!(
+            "the catalog would have {count} partitions, and the limit is {PARTITIONS_MAX}; remove a table first"
+        )))
+    }
+
     /// Checks that the current versions would stay within the limits if `entry` replaced the table's entries.
     pub(super) fn check_limits(&self, name: &str, entry: &TableEntry) -> Result<(), TableError> {
         let other_tables = || self.iter().filter(|(other, entries)| *other != name && !is_removed(entries));

@@ -3,7 +3,7 @@
 //! A log has one writer and a fixed set of copies, like a ledger in BookKeeper (Junqueira et al., "Durability with
 //! BookKeeper", 2013). Opening, flushing and closing it are changes of the catalog. Appending to it is not.
 //!
-//! Invariant: no key is both in the unflushed segments of an entry's log and in its current partitions.
+//! Invariant: the unflushed segments of an entry's log insert no key that its current partitions have. They may update one.
 
 use std::sync::Arc;
 

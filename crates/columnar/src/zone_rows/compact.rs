@@ -32,19 +32,27 @@ pub(crate) fn compact(table: &TableSchema, batch: &RecordBatch) -> Result<Shared
         if run_columns.contains(&index) {
             return Ok(StoredColumn::ByRun(copy_rows(column, &run_starts)?));
         }
-        let coded = match DictionaryColumn::encode(column) {
-            Some(coded) if coded.value_count() <= CACHED_VALUES_MAX => return Ok(StoredColumn::Coded(coded)),
-            coded => coded,
-        };
-        let copy = copy_rows(column, every_row())?;
-        Ok(match (coded, PackedColumn::encode(&copy)) {
-            (Some(coded), Some(packed)) if coded.memory_bytes() < packed.memory_bytes() => StoredColumn::Coded(coded),
-            (_, Some(packed)) => StoredColumn::Packed(packed),
-            (coded, None) => coded.map_or(StoredColumn::ByRow(copy), StoredColumn::Coded),
-        })
+        encode_by_row(column, || copy_rows(column, every_row()))
     });
     let columns = columns.collect::<Result<Vec<_>, ArrowError>>()?;
     Ok(SharedRows { columns, run_ends, run_sharers: 1 })
+}
+
+/// Chooses among the encodings that have one entry per row. `copy` returns the column in buffers that may be retained.
+pub(super) fn encode_by_row(
+    column: &ArrayRef,
+    copy: impl FnOnce() -> Result<ArrayRef, ArrowError>,
+) -> Result<StoredColumn, ArrowError> {
+    let coded = match DictionaryColumn::encode(column) {
+        Some(coded) if coded.value_count() <= CACHED_VALUES_MAX => return Ok(StoredColumn::Coded(coded)),
+        coded => coded,
+    };
+    let copy = copy()?;
+    Ok(match (coded, PackedColumn::encode(&copy)) {
+        (Some(coded), Some(packed)) if coded.memory_bytes() < packed.memory_bytes() => StoredColumn::Coded(coded),
+        (_, Some(packed)) => StoredColumn::Packed(packed),
+        (coded, None) => coded.map_or(StoredColumn::ByRow(copy), StoredColumn::Coded),
+    })
 }
 
 /// Copies the given rows of a column, and its dictionary, into new buffers. A decoder's buffers may be twice as large

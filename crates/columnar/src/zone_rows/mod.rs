@@ -36,7 +36,7 @@ use crate::encoding::row_block::{self, RowBlock, RowsByRun};
 use crate::ordered;
 use crate::packed_column::PackedColumn;
 use crate::row_slice::new_batch;
-use compact::compact;
+use compact::{compact, encode_by_row};
 
 use selection::Selection;
 
@@ -253,6 +253,21 @@ impl ZoneRows {
 
     /// Copies the rows that are set in `mask`, and keeps their runs and codes. Only `columns` can be read afterwards.
     pub fn filter(&self, columns: &[usize], mask: &BooleanBuffer) -> Result<ZoneRows, ArrowError> {
+        Ok(ZoneRows::new(Arc::clone(&self.schema), self.copy(columns, mask)?, mask.count_set_bits()))
+    }
+
+    /// Copies the rows, with other values in some columns. The remaining columns keep their dictionaries.
+    pub fn with_columns(&self, replaced: Vec<(usize, ArrayRef)>) -> Result<ZoneRows, ArrowError> {
+        let mut kept = Vec::from_iter(0..self.schema.fields().len());
+        kept.retain(|column| replaced.iter().all(|(other, _)| other != column));
+        let mut copy = self.copy(&kept, &BooleanBuffer::new_set(self.rows))?;
+        for (column, values) in replaced {
+            copy.columns[column] = encode_by_row(&values, || Ok(Arc::clone(&values)))?;
+        }
+        Ok(ZoneRows::new(Arc::clone(&self.schema), copy, self.rows))
+    }
+
+    fn copy(&self, columns: &[usize], mask: &BooleanBuffer) -> Result<SharedRows, ArrowError> {
         let selection = Selection::new(self, Some(mask));
         let has_runs = columns.iter().any(|column| self.all_run_values(*column).is_some());
         let (runs, mut run_ends) = if has_runs { selection.selected_runs() } else { Default::default() };
@@ -265,7 +280,7 @@ impl ZoneRows {
             _ => selection.column(column).map(StoredColumn::ByRow),
         };
         let columns = (0..self.schema.fields().len()).map(copy).collect::<Result<_, _>>()?;
-        Ok(ZoneRows::new(Arc::clone(&self.schema), SharedRows { columns, run_ends, run_sharers: 1 }, selection.count))
+        Ok(SharedRows { columns, run_ends, run_sharers: 1 })
     }
 
     /// Like [`ZoneRows::select`], but encodes the rows as a block for sending to another node.

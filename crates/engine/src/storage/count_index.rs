@@ -23,14 +23,14 @@ const ROWS_PER_VALUE_MIN: usize = 2;
 const VALUES_MAX: usize = 256;
 
 /// The count index of one zone.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct CountIndex {
     /// Sorted by key.
     groups: Box<[Group]>,
 }
 
 /// The counts for one dictionary key of the string column.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 struct Group {
     key: i64,
     /// The number of rows, including those whose measurement is null.
@@ -39,7 +39,7 @@ struct Group {
     counts: Option<Counts>,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 struct Counts {
     /// The codes of the distinct values, ascending.
     codes: Box<[u16]>,

@@ -2,6 +2,7 @@
 //!
 //! - [`store`] contains all partitions; [`disk_partition`] handles those that do not fit in memory.
 //! - [`zone`] defines the unit of scanning.
+//! - `patching` finds and replaces rows by their keys.
 //! - [`statistics`] exposes zone and partition bounds for pruning.
 //! - [`zone_index`] and [`count_index`] evaluate range predicates.
 //! - [`pre_aggregates`] caches per-zone totals.
@@ -10,6 +11,7 @@
 pub mod cache_metrics;
 pub mod count_index;
 pub mod disk_partition;
+mod patching;
 pub mod pre_aggregates;
 pub mod statistics;
 pub mod store;

@@ -30,6 +30,12 @@ pub enum StateColumn {
 #[derive(Debug, Default)]
 pub struct PreAggregates(Mutex<Vec<(StateColumn, ArrayRef)>>);
 
+impl Clone for PreAggregates {
+    fn clone(&self) -> PreAggregates {
+        PreAggregates(Mutex::new(self.0.lock().clone()))
+    }
+}
+
 impl PreAggregates {
     /// Returns the named columns, if all of them are cached.
     pub fn get(&self, names: &[StateColumn]) -> Option<Vec<ArrayRef>> {

@@ -20,7 +20,7 @@ use super::zone::Zone;
 use crate::range_predicate::{RangePredicate, Term};
 
 /// The index over the zones of one partition.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub struct ZoneIndex {
     /// Indexed by column, then by zone. `None` for a column of an unsupported type.
     bounds: Vec<Option<Vec<Bounds>>>,
@@ -97,6 +97,30 @@ impl ZoneIndex {
             pre_aggregates: zones.iter().map(|_| PreAggregates::default()).collect(),
             rows_per_zone: zones.iter().map(|zone| zone.rows.len()).collect(),
         }
+    }
+
+    /// Returns the index of `zones`, which differ from the indexed ones in the values of those that are `changed`.
+    pub(super) fn updated(&self, zones: &[Zone], changed: &[usize]) -> ZoneIndex {
+        if self.bounds.len() < zones[0].rows.schema().fields().len() {
+            // The table has gained columns since this index was built.
+            return ZoneIndex::build(zones, self.count_columns);
+        }
+        let mut index = self.clone();
+        for zone in changed.iter().copied() {
+            let mut own = ZoneIndex::build(&zones[zone..=zone], self.count_columns);
+            for (bounds, own) in index.bounds.iter_mut().zip(&own.bounds) {
+                match (bounds.as_mut(), own) {
+                    (Some(bounds), Some(own)) => bounds[zone] = own[0],
+                    _ => *bounds = None,
+                }
+            }
+            for (dictionary, own) in index.dictionaries.iter_mut().zip(&own.dictionaries) {
+                dictionary.take_if(|shared| own.as_ref().is_none_or(|own| !shared.is(&own.strings)));
+            }
+            index.counts[zone] = own.counts.remove(0);
+            index.pre_aggregates[zone] = PreAggregates::default();
+        }
+        index
     }
 
     /// Builds an index that has only the dictionaries, for zones that are compared once. Its bounds decide nothing.
@@ -337,7 +361,7 @@ fn array_bounds(column: &ArrayRef) -> Option<Bounds> {
 }
 
 /// The dictionary of a string column in all zones. It has no nulls.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 struct SharedDictionary {
     strings: ArrayRef,
     /// Whether the strings strictly ascend, as they do in memory. In a file, they are in order of first appearance.
@@ -350,12 +374,19 @@ impl SharedDictionary {
         let first = first.as_any_dictionary_opt()?.values();
         let strings = first.as_string_opt::<i32>()?;
         let is_sorted = (1..strings.len()).all(|index| strings.value(index - 1) < strings.value(index));
+        let dictionary = SharedDictionary { strings: Arc::clone(first), is_sorted };
         let is_shared = column.all(|other| {
             let Some(other) = other.into_values() else { return false };
-            let other = other.as_any_dictionary_opt().and_then(|other| other.values().as_string_opt::<i32>());
-            other.is_some_and(|other| strings.values().ptr_eq(other.values()) && strings.offsets() == other.offsets())
+            other.as_any_dictionary_opt().is_some_and(|other| dictionary.is(other.values()))
         });
-        (is_shared && strings.null_count() == 0).then(|| SharedDictionary { strings: Arc::clone(first), is_sorted })
+        (is_shared && strings.null_count() == 0).then_some(dictionary)
+    }
+
+    /// Returns whether `other` has these strings, in the same buffer.
+    fn is(&self, other: &ArrayRef) -> bool {
+        let strings = self.strings.as_string::<i32>();
+        let Some(other) = other.as_string_opt::<i32>() else { return false };
+        strings.values().ptr_eq(other.values()) && strings.offsets() == other.offsets()
     }
 
     /// Returns the ascending keys of those strings that occur.

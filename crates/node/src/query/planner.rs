@@ -11,8 +11,8 @@
 
 use std::collections::BTreeSet;
 use std::ops::Deref;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use arrow::datatypes::SchemaRef;
@@ -47,8 +47,10 @@ use super::membership_view::MembershipView;
 use super::mesh::StagedPlan;
 use super::operator_spill::OperatorSpill;
 use super::time_travel::add_named_versions;
+use crate::write::live::lookup::PartitionLoader;
 use crate::write::live::tail::{QuerySnapshot, Tails};
 use crate::write::queues::Queues;
+use crate::write::writer::TableWriter;
 
 /// The maximum time that a query waits for the cluster to settle. Nodes check for new data every second. A longer wait
 /// tolerates slower disks, but delays the error for a conflict that needs an operator.
@@ -89,6 +91,8 @@ pub struct QueryPlanner {
     billing: Arc<Billing>,
     pub(crate) tails: Arc<Tails>,
     queues: Arc<Queues>,
+    /// Set before the node serves requests.
+    loader: OnceLock<Arc<PartitionLoader>>,
     /// The trait object hides DataFusion's recursive plan types. Otherwise, the compiler proves that they are `Send` for
     /// each async trait method that can reach this field, which takes up to 20 s per method.
     planner: Box<dyn Deref<Target = Planner> + Send + Sync>,
@@ -120,6 +124,7 @@ impl QueryPlanner {
         QueryPlanner {
             tails: Arc::new(Tails::new(Arc::clone(&node.membership), Arc::clone(&relay.store))),
             queues,
+            loader: OnceLock::new(),
             node,
             relay,
             billing,
@@ -127,6 +132,11 @@ impl QueryPlanner {
             forwarding: Mutex::new(forwarding),
             query_counter: AtomicU64::new(0),
         }
+    }
+
+    /// Creates the loader of the partitions whose rows are updated, which queries share with writes.
+    pub(crate) fn create_loader(&self, writer: Arc<TableWriter>) -> Arc<PartitionLoader> {
+        Arc::clone(self.loader.get_or_init(|| Arc::new(PartitionLoader::new(writer, Arc::clone(&self.relay.store)))))
     }
 
     /// Returns the process-wide planner, which plans without pinning a catalog or waiting for the CPU pool.
@@ -205,7 +215,20 @@ impl QueryPlanner {
                 let failure = self.node.fail(Reason::MissingPartitions, message);
                 return Err(Failure { dates: vec![LOG_GAP_DATE.to_owned()], ..failure });
             }
-            match self.wait_reason(&catalog, &plan.partitions) {
+            if let Some(loader) = self.loader.get().filter(|_| snapshot.has_patches(&plan.partitions)) {
+                let time_left = deadline.before(DEADLINE_MARGIN).since(self.node.now());
+                let patching = Box::pin(snapshot.apply_patches(&plan.partitions, loader, spec.team.as_ref()));
+                let patched = tokio::time::timeout(time_left, patching).await;
+                if let Err(table) = patched.map_err(|_| deadline_failure(self.node.me()))?
+                    && flushed.is_none()
+                {
+                    flushed = Some(self.flush(BTreeSet::from([table.as_str()]), deadline).await);
+                    continue;
+                }
+                self.tails.serve(&snapshot);
+            }
+            let sources = Vec::from_iter(plan.partitions.iter().map(|id| snapshot.source_of(*id)));
+            match self.wait_reason(&catalog, &sources) {
                 None => return Ok(ReadyPlan { snapshot, context, plan, planning_time }),
                 Some(WaitReason::PartitionUnavailable) if is_wait_over => {
                     return Ok(ReadyPlan { snapshot, context, plan, planning_time });

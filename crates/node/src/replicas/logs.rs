@@ -103,6 +103,8 @@ impl LogReplicas {
             }
         }
         salvaged.retain(|(end, _)| Some(*end) > content.end);
+        // A later record may update the rows of an earlier one.
+        salvaged.sort_by_key(|(end, _)| *end);
         content.records.extend(salvaged);
         if content.end.is_some() {
             content.end = content.end.max(content.last_position());

@@ -66,8 +66,8 @@ impl Tables {
         let reconciler = Arc::new(Reconciler::new(Arc::clone(&writer)));
         let api = Arc::new(TableApi::new(Arc::clone(&writer), Arc::clone(&reconciler)));
         runner.tables.get_or_init(|| Arc::clone(&api));
-        let live =
-            Arc::new(LiveTables::new(Arc::clone(&writer), Arc::clone(&reconciler), Arc::clone(&runner.planner.tails)));
+        let loader = runner.planner.create_loader(Arc::clone(&writer));
+        let live = Arc::new(LiveTables::new(loader, Arc::clone(&reconciler), Arc::clone(&runner.planner.tails)));
         Ok(Tables { transfers, logs, writer, reconciler, api, live })
     }
 

@@ -2,6 +2,7 @@
 
 use overlay_cluster::tables::{ClosedLog, TableLog};
 use overlay_core::api::failure::Failure;
+use overlay_core::stats::Bounds;
 
 use super::{Wire, message, representation, required};
 use crate::grpc_status::malformed;
@@ -10,7 +11,7 @@ use crate::wire;
 use crate::wire::log_call::Operation;
 
 message! { TableLog as wire::TableLog { id, opened_by, nodes, first_segment } }
-message! { ClosedLog as wire::ClosedLog { log, offset, is_gap, has_later_edits } }
+message! { ClosedLog as wire::ClosedLog { log, offset, is_gap, has_later_edits, deferred_s } }
 message! { LogCall as wire::LogCall { path, log, segment, operation } }
 message! { LogReply as wire::LogReply { segments, data } }
 message! {
@@ -22,6 +23,9 @@ message! { RowOutcome as wire::RowOutcome { is_declined, rejected } }
 message! { RejectedRows as wire::RejectedRows { rows, reason } }
 
 required!(TableLog as wire::TableLog, "a closed log has no description");
+representation!(Bounds<i64> as wire::IntBounds, |times| wire::IntBounds { min: times.min, max: times.max }, |times| {
+    Ok(Bounds { min: times.min, max: times.max })
+});
 representation!(
     LogOperation as Option<Operation>,
     |operation| Some(match operation {

@@ -1,29 +1,46 @@
-//! Decides for each row of a group of requests whether it enters the log, takes the ordinary write path, or is rejected.
+//! Decides which rows of a group of requests are accepted, and which of those certainly have new keys.
 //!
-//! Only new keys enter the log. The other rows are *late*: corrections, further fields of a row, and filled gaps.
+//! The others are *late*, and need a lookup: corrections, repeated rows, further fields of a row, and filled gaps.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use arrow::array::RecordBatch;
 use arrow::buffer::BooleanBuffer;
 use arrow::error::ArrowError;
+use overlay_cluster::tables::TableCatalog;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
-use overlay_core::stats::unix_seconds;
+use overlay_core::stats::{Bounds, unix_seconds};
 use overlay_core::upsert::UnstatedColumns;
 use overlay_core::{Date, DateRange, TableSchema, Team};
+use overlay_storage::points::ConflictRule;
 use overlay_storage::rows::{sort_partial_rows, time_ranges};
 use overlay_transport::services::RowOutcome;
 
+use super::deferral::are_within;
 use super::key_index::{self, KeyIndex};
 use super::points::{FittedRows, fit};
 use crate::write::queues::RowWrite;
 
 /// The maximum number of series that are written to one table in an hour. Each takes about 80 bytes of memory.
 pub const SERIES_MAX: usize = 1_000_000;
-/// The maximum number of time ranges in a segment. Each becomes a partition, and a flush has nobody to tell that the
-/// catalog is full.
-const TIME_RANGES_MAX: usize = 32;
+/// The maximum number of time ranges in a segment. Each has its own runs, and becomes a partition.
+pub const TIME_RANGES_MAX: usize = 1024;
+/// The number of time ranges beyond which the catalog must have room for them. A flush has nobody to tell that it is full.
+const UNCHECKED_TIME_RANGES: usize = 32;
+
+/// Says whether a request may change the values that a table has.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Access {
+    Overwrite,
+    /// Its token may only append.
+    Append,
+    /// It has waited on a paused node, and may be older than the stored values.
+    Delayed,
+    /// It is an upload, which is declined unless all its keys are new.
+    Upload,
+}
 
 /// What the decisions depend on.
 pub struct Classifier {
@@ -34,41 +51,32 @@ pub struct Classifier {
     pub teams_down: Vec<(Team, DateRange)>,
     /// The starts of the time ranges in the log's current segment, in Unix seconds.
     pub time_ranges: BTreeSet<i64>,
+    pub catalog: Arc<TableCatalog>,
 }
 
 /// The decisions for one request.
-#[derive(Default)]
 pub struct Decision {
     pub outcome: RowOutcome,
-    pub late_rows: Option<FittedRows>,
-    /// The reason why none of its rows can be written now.
+    /// The reason why some or all of its rows cannot be written now.
     pub failure: Option<Failure>,
+    pub access: Access,
+    /// The rows to write.
+    pub rows: FittedRows,
+    /// Which of `rows` may have a stored key.
+    pub is_late: BooleanBuffer,
 }
 
 impl Classifier {
-    /// Decides on each request, and records its keys in `index`. Also returns the rows for the log, sorted.
-    pub fn decide(
-        mut self,
-        index: &mut KeyIndex,
-        writes: Vec<RowWrite>,
-    ) -> Result<(Vec<Decision>, RecordBatch), ArrowError> {
-        let mut new_rows = Vec::new();
-        let decisions: Result<_, _> =
-            writes.into_iter().map(|write| self.decide_one(index, write, &mut new_rows)).collect();
-        Ok((decisions?, upsert_fields(&self.schema, &new_rows)?))
-    }
-
-    fn decide_one(
-        &mut self,
-        index: &mut KeyIndex,
-        write: RowWrite,
-        new_rows: &mut Vec<RecordBatch>,
-    ) -> Result<Decision, ArrowError> {
+    /// Decides on a request, and records its keys in `index`.
+    pub fn decide(&mut self, index: &mut KeyIndex, write: RowWrite, access: Access) -> Result<Decision, ArrowError> {
         let schema = &self.schema;
         let mut outcome = RowOutcome::default();
-        let declined = || Decision { outcome: RowOutcome::DECLINED, ..Decision::default() };
+        let without_rows = |outcome, failure| {
+            let rows = FittedRows::all(RecordBatch::new_empty(Arc::clone(schema.arrow())));
+            Ok(Decision { outcome, failure, access, rows, is_late: BooleanBuffer::new_unset(0) })
+        };
         let mut rows = match &write.upload_schema {
-            Some(upload_schema) if upload_schema != schema => return Ok(declined()),
+            Some(upload_schema) if upload_schema != schema => return without_rows(RowOutcome::DECLINED, None),
             Some(_) => FittedRows::all(write.rows),
             None => fit(schema, write.rows, &mut outcome.rejected)?,
         };
@@ -85,33 +93,97 @@ impl Classifier {
         }
 
         let mut ranges: BTreeSet<i64> = time_ranges(schema, &rows.rows)?.into_keys().collect();
-        let failure = check_teams(&self.teams_down, ranges.iter()).err();
+        let mut failure = check_teams(&self.teams_down, ranges.iter()).err();
+        let is_divisible = ranges.len() > 1;
         ranges.extend(&self.time_ranges);
-        let has_room = ranges.len() <= TIME_RANGES_MAX;
-        let is_new: BooleanBuffer = keys.iter().map(|key| has_room && index.is_new(*key)).collect();
-        if write.upload_schema.is_some() {
-            let may_exceed_series = index.written_series() + keys.len() > SERIES_MAX;
-            if is_new.count_set_bits() < keys.len()
-                || !outcome.rejected.is_empty()
-                || failure.is_some()
-                || may_exceed_series
-            {
-                return Ok(declined());
+        if ranges.len() > TIME_RANGES_MAX && is_divisible {
+            return without_rows(RowOutcome::DECLINED, None);
+        }
+        failure = failure.or_else(|| self.check_room(ranges.len()).err());
+        if access == Access::Upload {
+            let may_exceed_series = index.series() + keys.len() > SERIES_MAX;
+            if !outcome.rejected.is_empty() || failure.is_some() || may_exceed_series {
+                return without_rows(RowOutcome::DECLINED, None);
             }
         } else if failure.is_some() {
-            return Ok(Decision { failure, ..Decision::default() });
+            return without_rows(RowOutcome::default(), failure);
         }
-        if has_room {
-            self.time_ranges = ranges;
-        }
+        self.time_ranges = ranges;
+
+        let mut is_late: BooleanBuffer = keys.iter().map(|key| !index.is_new(*key)).collect();
         let is_admitted: BooleanBuffer = keys.iter().map(|key| index.insert(*key, SERIES_MAX)).collect();
-        outcome.rejected.extend(rows.rejection(&!&is_admitted, || {
+        if let Some(rejected) = rows.rejection(&!&is_admitted, || {
             format!("too many series: a table takes {SERIES_MAX} combinations of tags in an hour; make the varying tag a field")
-        }));
-        new_rows.push(rows.select(&(&is_admitted & &is_new))?.rows);
-        let is_late = &is_admitted & &!&is_new;
-        let late_rows = (is_late.count_set_bits() > 0).then(|| rows.select(&is_late)).transpose()?;
-        Ok(Decision { outcome, late_rows, failure: None })
+        }) {
+            outcome.rejected.push(rejected);
+            rows = rows.select(&is_admitted)?;
+            is_late = is_admitted.set_indices().map(|row| is_late.value(row)).collect();
+        }
+        Ok(Decision { outcome, failure: None, access, rows, is_late })
+    }
+
+    /// Fails unless the segment may have this many time ranges.
+    fn check_room(&self, ranges: usize) -> Result<(), Failure> {
+        if ranges <= UNCHECKED_TIME_RANGES.max(self.time_ranges.len()) {
+            return Ok(());
+        }
+        if ranges > TIME_RANGES_MAX {
+            let message =
+                format!("the table has unflushed rows in {TIME_RANGES_MAX} time ranges; see the Leader's log");
+            return Err(Failure::new(Reason::NotReplicated, message));
+        }
+        Ok(self.catalog.check_room_for(ranges)?)
+    }
+}
+
+impl Decision {
+    pub fn has_late_rows(&self) -> bool {
+        self.is_late.count_set_bits() > 0
+    }
+
+    pub fn conflict_rule(&self) -> ConflictRule {
+        match self.access {
+            Access::Overwrite => ConflictRule::Protect(self.rows.labels.clone()),
+            Access::Append | Access::Delayed => ConflictRule::Protect((0..self.rows.rows.num_columns()).collect()),
+            Access::Upload => ConflictRule::NewKeysOnly,
+        }
+    }
+
+    /// Records which rows have broken the [rule](Self::conflict_rule).
+    pub fn reject_conflicts(&mut self, is_conflict: &BooleanBuffer) {
+        let reason = || match self.access {
+            Access::Append => {
+                "an append token cannot change a stored value; use a token with the role write".to_owned()
+            }
+            Access::Delayed => "the line waited on a paused node, and the row has other values; repeat it".to_owned(),
+            Access::Overwrite | Access::Upload => self.rows.label_conflict(),
+        };
+        match self.rows.rejection(is_conflict, reason) {
+            Some(_) if self.access == Access::Upload => self.outcome = RowOutcome::DECLINED,
+            rejected => self.outcome.rejected.extend(rejected),
+        }
+    }
+
+    /// Drops the late rows within these Unix times in seconds, because the rows with their keys cannot be read.
+    pub fn fail_within(
+        &mut self,
+        schema: &TableSchema,
+        times: Bounds<i64>,
+        failure: &Failure,
+    ) -> Result<(), ArrowError> {
+        let mut is_kept = !&(&are_within(schema, &self.rows.rows, times) & &self.is_late);
+        if is_kept.count_set_bits() == is_kept.len() {
+            return Ok(());
+        }
+        if self.access == Access::Upload {
+            self.outcome = RowOutcome::DECLINED;
+            is_kept = BooleanBuffer::new_unset(is_kept.len());
+        } else {
+            self.failure = Some(failure.clone());
+        }
+        self.rows = self.rows.select(&is_kept)?;
+        self.is_late = is_kept.set_indices().map(|row| self.is_late.value(row)).collect();
+        Ok(())
     }
 }
 
@@ -127,7 +199,7 @@ pub fn check_teams<'a>(teams_down: &[(Team, DateRange)], starts: impl Iterator<I
 }
 
 /// Returns the columns in which a point without a value keeps the stored one.
-pub fn optional_fields(schema: &TableSchema) -> UnstatedColumns {
+fn optional_fields(schema: &TableSchema) -> UnstatedColumns {
     let is_optional = |column: &usize| schema.columns[*column].nullable && !schema.series_key.contains(column);
     UnstatedColumns((0..schema.columns.len()).filter(is_optional).collect())
 }

@@ -5,22 +5,21 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use arrow::array::RecordBatch;
-use arrow::buffer::BooleanBuffer;
 use overlay_cluster::routing::KnownPartition;
-use overlay_cluster::tables::{ChangeKind, ClosedLog, PartitionWrite, Stamp, TableLog, TablePartition, TableVersion};
+use overlay_cluster::tables::{ChangeKind, ClosedLog, PartitionWrite, Stamp, TableLog};
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
 use overlay_core::plural::plural;
+use overlay_core::stats::Bounds;
 use overlay_core::table::TableDefinition;
 use overlay_core::{TableSchema, Team};
-use overlay_storage::batch_stats;
-use overlay_storage::rows::time_ranges;
-use overlay_storage::upsert::overwriting_rows;
 use overlay_transport::principal::Principal;
 use overlay_transport::services::TableWrite;
 
-use super::cell_count;
-use super::classify::{check_teams, optional_fields, upsert_fields};
+use super::classify::check_teams;
+use super::deferral::{self, partition_times, to_seconds};
+use super::invalid_rows;
+use super::key_index::{contains, overlap};
 use super::returned_rows::upsert_into_stored;
 use super::tail::{Segment, arrival_ms};
 use super::widening::WiderColumns;
@@ -29,7 +28,7 @@ use crate::write::plan::upsert::{self, Keys};
 use crate::write::queues::{changed_meanwhile, check_no_other_log};
 use crate::write::transaction::{Change, Plan, Transaction};
 use crate::write::workspace::Workspace;
-use crate::write::writer::{JobSize, TableWriter};
+use crate::write::writer::TableWriter;
 
 const FLUSH_OPERATION: &str = "logs are flushed";
 
@@ -119,19 +118,50 @@ pub async fn open_log(writer: &TableWriter, name: &str, id: u64, base: &Stamp) -
 }
 
 /// Adds the rows of some segments to the table's partitions, and advances or closes its log in the same change.
+///
+/// If a partition with updated rows is unavailable, closing the log [defers](deferral) its updates, and advancing it fails.
 pub async fn flush(writer: Arc<TableWriter>, flush: Flush) -> Result<(), Failure> {
-    let Flush { table, schema, log, segments, closed, billed_team } = flush;
+    let Flush { table, schema, log, segments, mut closed, billed_team } = flush;
+    let writer = &*writer;
     let mut ranges: BTreeMap<i64, Vec<RecordBatch>> = BTreeMap::new();
-    for (start, batches) in segments.iter().flat_map(Segment::time_ranges) {
-        ranges.entry(start).or_default().extend(batches);
+    for (start, rows) in segments.iter().flat_map(Segment::new_rows) {
+        ranges.entry(start).or_default().push(rows.clone());
     }
     // A flush that cannot succeed would encode its rows again every few seconds, and hold its table until the timeout.
     writer.node.ensure_writable(FLUSH_OPERATION).await?;
     check_teams(&writer.node.membership.placement().teams_down(), ranges.keys())?;
-    let workspace = Workspace::new(&writer);
+    let updates = Vec::from_iter(segments.iter().flat_map(Segment::updates_by_range));
+    let mut updated_s = Vec::new();
+    for (_, updates) in &updates {
+        let Bounds { min, max } = updates.times;
+        updated_s.push(Bounds { min: to_seconds(&schema, min), max: to_seconds(&schema, max) });
+    }
+    let deferred_s = deferral::times_to_defer(writer, &table, &schema, &updated_s).await;
+    let mut has_deferred = false;
+    for (start, updates) in updates {
+        let mut rows = updates.rows.clone();
+        if let Some(times) = deferred_s {
+            let (deferred, others) = deferral::split(&schema, &rows, times).map_err(invalid_rows)?;
+            has_deferred |= deferred.num_rows() > 0;
+            rows = others;
+        }
+        if rows.num_rows() > 0 {
+            ranges.entry(start).or_default().push(rows);
+        }
+    }
+    if has_deferred {
+        let message = format!("table {table:?} has updated rows in a partition that is unavailable");
+        let Some(closed) = &mut closed else { return Err(writer.node.fail(Reason::ReplicaUnavailable, message)) };
+        tracing::warn!("{message}; it has a gap until that returns");
+        // A log that lacks records must be added as a whole.
+        if !closed.is_gap {
+            *closed = ClosedLog { deferred_s, ..ClosedLog::unread(&log) };
+        }
+    }
+    let workspace = Workspace::new(writer);
     let partitions = workspace.store_rows(&schema, ranges.into_values(), billed_team.as_ref()).await?;
-    let change = Change { arrival_ms: arrival_ms(segments.iter()), ..live_change(&writer, &table, Target::Entry)? };
-    let transaction = begin(&writer, change).await?;
+    let change = Change { arrival_ms: arrival_ms(segments.iter()), ..live_change(writer, &table, Target::Entry)? };
+    let transaction = begin(writer, change).await?;
     if transaction.catalog().entry(&table).and_then(|entry| entry.log.as_ref()) != Some(&log) {
         return Err(changed_meanwhile(&table));
     }
@@ -140,8 +170,16 @@ pub async fn flush(writer: Arc<TableWriter>, flush: Flush) -> Result<(), Failure
     // Otherwise the log may have taken rows during a split, and the flush stands for those writes.
     let is_on_all_members = writer.node.membership.topology().members.keys().all(|node| log.nodes.contains(node));
     let next_log = closed.is_none().then_some(TableLog { first_segment, ..log });
+    let mut updated = BTreeSet::new();
+    for partition in transaction.version()?.into_iter().flat_map(|version| version.partitions.iter()) {
+        let times = partition_times(&schema, partition);
+        let is_deferred = deferred_s.is_some_and(|all| contains(all, times.min) && contains(all, times.max));
+        if !is_deferred && updated_s.iter().any(|updated| overlap(*updated, times)) {
+            updated.insert(partition.metadata.id);
+        }
+    }
     let commit = async {
-        let plan = upsert::plan(&transaction, &request, &Principal::Operator, Keys::New).await?;
+        let plan = upsert::plan(&transaction, &request, &Principal::Operator, Keys::OnlyIn(&updated)).await?;
         let plan = plan.leaving_log(next_log).amended(|proposal, catalog| {
             if is_on_all_members {
                 proposal.mark_as_flush(catalog, &table);
@@ -157,32 +195,6 @@ pub async fn flush(writer: Arc<TableWriter>, flush: Flush) -> Result<(), Failure
         Some(Reason::CatalogLimit) => writer.node.fail(Reason::NotReplicated, failure.message),
         _ => failure,
     })
-}
-
-/// Upserts points into the table's partitions. Its log, if it has one, must be `own_log` and empty.
-pub async fn upsert_points(
-    writer: &TableWriter,
-    name: &str,
-    schema: &TableSchema,
-    points: Vec<RecordBatch>,
-    own_log: Option<u64>,
-    billed_team: Option<Team>,
-) -> Result<(), Failure> {
-    let table = schema.clone();
-    let size = JobSize::Cells(points.iter().map(cell_count).sum());
-    let split = move || Ok(time_ranges(&table, &upsert_fields(&table, &points)?)?);
-    let ranges = writer.run_job(billed_team.as_ref(), size, split).await?.into_values().map(|rows| vec![rows]);
-    let workspace = Workspace::new(writer);
-    let partitions = workspace.store_rows(schema, ranges, billed_team.as_ref()).await?;
-    let transaction = begin(writer, live_change(writer, name, Target::NotConfigured)?).await?;
-    check_no_other_log(transaction.catalog(), name, own_log)?;
-    if transaction.catalog().current_version(name).is_none_or(|version| version.schema != *schema) {
-        return Err(changed_meanwhile(name));
-    }
-    let unstated_columns = optional_fields(schema);
-    let request = TableWrite { unstated_columns, ..row_request(&transaction, schema, &partitions, billed_team) };
-    let plan = upsert::plan(&transaction, &request, &Principal::Operator, Keys::MayExist).await?;
-    transaction.commit(plan).await.map(drop)
 }
 
 /// Adds the `records` that further copies of a closed log had, and changes its state from `closed` to `next`. With any
@@ -203,37 +215,15 @@ pub async fn add_returned_rows(
         return transaction.commit(plan).await.map(drop);
     }
     check_no_other_log(transaction.catalog(), name, own_log)?;
-    let ranges = upsert_into_stored(writer, version, records).await?.into_iter().map(|rows| vec![rows]);
+    let ranges = upsert_into_stored(writer, version, records, closed).await?;
+    // The commit would otherwise hold up the table's writes until its timeout.
+    check_teams(&writer.node.membership.placement().teams_down(), ranges.keys())?;
+    let ranges = ranges.into_values().map(|rows| vec![rows]);
     let workspace = Workspace::new(writer);
     let partitions = workspace.store_rows(&version.schema, ranges, None).await?;
     let request = row_request(&transaction, &version.schema, &partitions, None);
     let plan = upsert::plan(&transaction, &request, &Principal::Operator, Keys::MayExist).await?;
     transaction.commit(plan.amended(|proposal, _| proposal.update_closed_log(next))).await.map(drop)
-}
-
-/// Returns which of `points` would change a stored value in one of `columns`, as opposed to adding one.
-pub async fn find_overwrites(
-    writer: &TableWriter,
-    version: &TableVersion,
-    points: &RecordBatch,
-    columns: &[usize],
-    billed_team: Option<&Team>,
-) -> Result<BooleanBuffer, Failure> {
-    let schema = &version.schema;
-    let stats = batch_stats(schema, points);
-    let may_match = |partition: &&TablePartition| {
-        partition.metadata.stats.as_ref().is_none_or(|other| other.may_overlap(&stats, schema, &schema.sort_columns()))
-    };
-    let mut overwrites = BooleanBuffer::new_unset(points.num_rows());
-    for partition in version.partitions.iter().filter(may_match) {
-        let stored = writer.read(partition.metadata.id).await?;
-        let schema = schema.clone();
-        let points = points.clone();
-        let columns = columns.to_vec();
-        let compare = move || Ok(overwriting_rows(&schema, &stored.rows()?, &points, &columns)?);
-        overwrites = &overwrites | &writer.run_job(billed_team, JobSize::Large, compare).await?;
-    }
-    Ok(overwrites)
 }
 
 fn live_change<'a>(writer: &TableWriter, table: &'a str, target: Target) -> Result<Change<'a>, Failure> {

@@ -4,18 +4,22 @@
 //! This module is the entrance. It passes rows to the Leader, repeats them across a failover, and queues them there.
 //!
 //! - `table_task` serves one queue: its modules commit groups, change columns, and flush and recover the log.
-//! - `points` fits rows without a schema to a table, and `classify` decides which of them may enter the log.
+//! - `points` fits rows without a schema to a table, and `classify` decides which of them are accepted.
 //! - `targets` finds the column of each tag and field, and `widening` the types that their values need.
-//! - `key_index` recognises the keys that a table does not have yet.
+//! - `key_index` recognises the keys that a table does not have yet, and `lookup` finds the rows with the others.
 //! - `tail` holds the logged rows in memory, and adds them to the snapshots of queries.
+//! - `patches` gives queries copies of the partitions whose rows the tail has updated.
 //! - `returned_rows` merges the rows of a copy that was unreachable when its log was closed.
-//! - `commits` makes the changes of the catalog.
+//! - `commits` makes the changes of the catalog, and `deferral` sets aside the updates that it cannot flush.
 //!
 //! Invariant: every key of a table is in one partition or in one run of its tail, so queries never merge rows.
 
 mod classify;
 mod commits;
+mod deferral;
 mod key_index;
+pub(crate) mod lookup;
+mod patches;
 mod points;
 mod returned_rows;
 mod table_task;
@@ -47,6 +51,7 @@ use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
+use self::lookup::PartitionLoader;
 use self::table_task::TableTask;
 pub use self::tail::TailMetrics;
 use self::tail::Tails;
@@ -67,11 +72,12 @@ pub struct LiveTables {
     writer: Arc<TableWriter>,
     reconciler: Arc<Reconciler>,
     tails: Arc<Tails>,
+    loader: Arc<PartitionLoader>,
 }
 
 impl LiveTables {
-    pub(crate) fn new(writer: Arc<TableWriter>, reconciler: Arc<Reconciler>, tails: Arc<Tails>) -> LiveTables {
-        LiveTables { writer, reconciler, tails }
+    pub(crate) fn new(loader: Arc<PartitionLoader>, reconciler: Arc<Reconciler>, tails: Arc<Tails>) -> LiveTables {
+        LiveTables { writer: Arc::clone(&loader.writer), reconciler, tails, loader }
     }
 
     /// Adds points to a table, which is created or extended as necessary. Returns when they are durable, with the rows
@@ -172,7 +178,7 @@ impl LiveTables {
         let membership = &self.writer.node.membership;
         let leader = membership.leader().id;
         let path = self.writer.logs.path_to(&leader)?;
-        let record = encode_record(&rows).map_err(|error| Failure::new(Reason::InvalidRows, error.to_string()))?.into();
+        let record = encode_record(&rows).map_err(invalid_rows)?.into();
         let term = attempt.term;
         let request = ForwardedRows {
             path: path.clone(),
@@ -242,6 +248,7 @@ impl LiveTables {
                         catalog.iter().filter(|(_, entries)| entries.iter().any(|entry| self.has_log_to_serve(entry)));
                     with_log.for_each(|(name, _)| self.writer.queues.start(name));
                 }
+                self.loader.drop_idle();
                 self.writer.logs.delete_flushed(&mut unlisted_since).await;
             }
         };
@@ -314,6 +321,10 @@ fn propagate_panic<T>(ended: Result<T, tokio::task::JoinError>) -> Option<T> {
 /// Like Arrow's `cast`, which copies the metadata of an array even if it has the type already.
 fn convert(values: &ArrayRef, data_type: &DataType) -> Result<ArrayRef, ArrowError> {
     if values.data_type() == data_type { Ok(Arc::clone(values)) } else { cast(values, data_type) }
+}
+
+fn invalid_rows(error: ArrowError) -> Failure {
+    Failure::new(Reason::InvalidRows, error.to_string())
 }
 
 fn cell_count(rows: &RecordBatch) -> usize {

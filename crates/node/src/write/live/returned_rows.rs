@@ -1,36 +1,54 @@
 //! Prepares the rows of a copy that is read after its log was closed. They are older than every stored row with the
-//! same key, so they supply only the values that the table lacks.
+//! same key, so they supply only the values that the table lacks, and correct those that they have overwritten.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use arrow::array::{BooleanArray, RecordBatch, new_null_array};
 use arrow::compute::{CastOptions, cast_with_options, filter_record_batch};
 use arrow::error::ArrowError;
-use overlay_cluster::tables::TableVersion;
+use overlay_cluster::tables::{ClosedLog, TableVersion};
 use overlay_core::TableSchema;
 use overlay_core::api::failure::Failure;
 use overlay_storage::batch_stats;
+use overlay_storage::log::Changes;
+use overlay_storage::points::apply_delayed;
 use overlay_storage::rows::{concat_rows, sort_rows, time_ranges};
 
-use super::classify::upsert_fields;
+use super::deferral;
 use super::key_index::keys;
 use crate::write::writer::{JobSize, TableWriter};
 
-/// Returns the rows of `records` by time range, each with the values that `version` has for its key.
+/// Returns the rows of `records` by the start of their time range in Unix seconds, each with the values that `version` has for its key.
 pub async fn upsert_into_stored(
     writer: &TableWriter,
     version: &TableVersion,
     records: Vec<RecordBatch>,
-) -> Result<Vec<RecordBatch>, Failure> {
+    closed: &ClosedLog,
+) -> Result<BTreeMap<i64, RecordBatch>, Failure> {
     let schema = version.schema.clone();
+    let ClosedLog { is_gap, deferred_s, .. } = *closed;
     let prepare = move || {
-        let records: Result<Vec<_>, _> = records.iter().map(|rows| with_schema(&schema, rows)).collect();
-        let rows = sort_rows(&schema, &records?)?;
-        Ok((batch_stats(&schema, &rows), Arc::new(BTreeSet::from_iter(keys(&schema, &rows))), rows))
+        let select = |rows: RecordBatch| {
+            let rows = with_schema(&schema, &rows)?;
+            let Some(times) = deferred_s else { return Ok(rows) };
+            deferral::split(&schema, &rows, times).map(|(deferred, _)| deferred)
+        };
+        let mut changes = Vec::new();
+        for record in &records {
+            let Changes { inserted, updated, mut overwritten } = Changes::from_record(record);
+            if !is_gap && records.len() == 1 {
+                // It was probably not acknowledged. It may have been repeated, and the old value written again.
+                overwritten = overwritten.slice(0, 0);
+            }
+            let [inserted, updated, overwritten] = [inserted, updated, overwritten].map(select);
+            changes.push(Changes { inserted: inserted?, updated: updated?, overwritten: overwritten? });
+        }
+        let rows = sort_rows(&schema, &Vec::from_iter(changes.iter().flat_map(Changes::results)))?;
+        Ok((batch_stats(&schema, &rows), Arc::new(BTreeSet::from_iter(keys(&schema, &rows))), changes))
     };
-    let (stats, wanted, rows) = writer.run_job(None, JobSize::Large, prepare).await?;
-    let mut batches = vec![rows];
+    let (stats, wanted, changes) = writer.run_job(None, JobSize::Large, prepare).await?;
+    let mut batches = Vec::new();
     let key = version.schema.sort_columns();
     for partition in &version.partitions {
         if partition.metadata.stats.as_ref().is_some_and(|other| !other.may_overlap(&stats, &version.schema, &key)) {
@@ -39,7 +57,6 @@ pub async fn upsert_into_stored(
         let replica = writer.read(partition.metadata.id).await?;
         let schema = version.schema.clone();
         let wanted = Arc::clone(&wanted);
-        // If the hashes of two keys collide, a stored row is written again unchanged.
         let select = move || {
             let stored = concat_rows(&schema, &[replica.rows()?])?;
             let is_wanted: Vec<bool> = keys(&schema, &stored).iter().map(|key| wanted.contains(key)).collect();
@@ -51,7 +68,7 @@ pub async fn upsert_into_stored(
         }
     }
     let schema = version.schema.clone();
-    let merge = move || Ok(time_ranges(&schema, &upsert_fields(&schema, &batches)?)?.into_values().collect());
+    let merge = move || Ok(time_ranges(&schema, &apply_delayed(&schema, &batches, &changes)?)?);
     writer.run_job(None, JobSize::Large, merge).await
 }
 

@@ -2,6 +2,9 @@
 //!
 //! A *tail* consists of *runs*: sorted, immutable partitions that exist only on the Leader. Each group of writes adds
 //! one, and small runs are merged in size tiers. Scans and coverage treat a run like any other partition.
+//!
+//! Runs have only the rows with new keys. Rows that replace others are kept beside them as *updates*, which
+//! [`super::patches`] shows to queries. Invariant: the key of an update is in exactly one run or partition.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -16,15 +19,19 @@ use overlay_core::api::response::MissingPartition;
 use overlay_core::api::status::LOG_GAP_DATE;
 use overlay_core::ids::join_ids;
 use overlay_core::pinned_table::{PinnedPartition, PinnedTable};
-use overlay_core::{Date, PartitionId, TableSchema};
+use overlay_core::{Date, PartitionId, TableSchema, Team};
 use overlay_engine::storage::store::{MemoryPartition, Store};
 use overlay_membership::Membership;
 use overlay_membership::catalog_snapshot::CatalogSnapshot;
+use overlay_storage::log::Changes;
 use overlay_storage::rows::{sort_rows, time_ranges};
 use overlay_storage::{Partition, ZONE_ROWS, batch_stats};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_128;
+
+use super::lookup::{PartitionLoader, SortedRows};
+use super::patches::{Patch, PatchCache, PatchError, TableUpdates, Updates};
 
 /// The number of runs of similar size that are merged into one. Each row is sorted once per tier, and each run costs a
 /// query about 10 µs.
@@ -50,6 +57,10 @@ pub(super) struct Segment {
     pub number: u64,
     /// The runs of each time range, by its start in Unix seconds.
     runs: BTreeMap<i64, Vec<Run>>,
+    /// The updates of each time range, oldest first.
+    updates: BTreeMap<i64, Vec<Updates>>,
+    /// Serves all segments from this one on, so that a flush ends it.
+    patch_cache: Arc<PatchCache>,
     /// The size of the records.
     pub bytes: usize,
     pub created_at: Instant,
@@ -59,7 +70,7 @@ pub(super) struct Segment {
 
 #[derive(Clone)]
 struct Run {
-    rows: RecordBatch,
+    rows: Arc<SortedRows>,
     partition: Arc<MemoryPartition>,
 }
 
@@ -80,6 +91,8 @@ pub struct QuerySnapshot {
     pub tables: Arc<Vec<PinnedTable>>,
     /// Keeps the runs in the store.
     runs: BTreeMap<PartitionId, (TableId, Arc<MemoryPartition>)>,
+    /// The partitions of `tables` that stand for others with updated rows.
+    patches: BTreeMap<PartitionId, Patch>,
     /// The logs whose rows this node lacks. Each is listed as a partition that has no replica.
     missing_logs: BTreeMap<PartitionId, (TableId, TableLog)>,
     /// Those of `missing_logs` that were recovered without an intact copy.
@@ -90,34 +103,83 @@ pub struct QuerySnapshot {
 
 impl Segment {
     pub fn new(number: u64) -> Segment {
-        Segment { number, runs: BTreeMap::new(), bytes: 0, created_at: Instant::now(), arrival_ms: None }
+        Segment {
+            number,
+            runs: BTreeMap::new(),
+            updates: BTreeMap::new(),
+            patch_cache: Arc::default(),
+            bytes: 0,
+            created_at: Instant::now(),
+            arrival_ms: None,
+        }
     }
 
+    /// Returns the number of new and updated rows.
     pub fn rows(&self) -> usize {
-        self.runs.values().flatten().map(|run| run.rows.num_rows()).sum()
+        let runs = self.runs.values().flatten().map(|run| &run.rows);
+        runs.chain(self.updates().map(|updates| &updates.rows)).map(|sorted| sorted.rows.num_rows()).sum()
     }
 
     pub fn time_range_starts(&self) -> impl Iterator<Item = i64> {
-        self.runs.keys().copied()
+        self.runs.keys().chain(self.updates.keys().filter(|start| !self.runs.contains_key(*start))).copied()
     }
 
-    /// Returns the rows of each time range, by its start in Unix seconds.
-    pub fn time_ranges(&self) -> impl Iterator<Item = (i64, Vec<RecordBatch>)> {
-        self.runs.iter().map(|(start, runs)| (*start, runs.iter().map(|run| run.rows.clone()).collect()))
+    /// Returns the updates. Those of one key are in order.
+    pub fn updates(&self) -> impl Iterator<Item = &Updates> {
+        self.updates.values().flatten()
     }
 
-    /// Returns the number of values that adding `rows` sorts, at most.
-    pub fn cells_to_add(&self, rows: &RecordBatch) -> usize {
-        let merged = self.runs.values().map(|runs| {
-            let mut sizes: Vec<usize> = runs.iter().map(|run| run.rows.num_rows()).chain([rows.num_rows()]).collect();
-            while let Some(start) = merge_start(&sizes) {
-                let merged = sizes.drain(start..).sum();
-                sizes.push(merged);
-            }
-            sizes.last().copied().unwrap_or(0)
-        });
-        merged.max().unwrap_or(rows.num_rows()) * rows.num_columns()
+    /// Like [`Segment::updates`], each with the start of its time range in Unix seconds.
+    pub fn updates_by_range(&self) -> impl Iterator<Item = (i64, &SortedRows)> {
+        self.updates.iter().flat_map(|(start, updates)| updates.iter().map(|updates| (*start, &*updates.rows)))
     }
+
+    /// Returns the rows with new keys, each batch with the start of its time range in Unix seconds.
+    pub fn new_rows(&self) -> impl Iterator<Item = (i64, &RecordBatch)> {
+        self.runs.iter().flat_map(|(start, runs)| runs.iter().map(|run| (*start, &run.rows.rows)))
+    }
+
+    /// Returns the number of values that adding `changes` sorts, at most.
+    pub fn cells_to_add(&self, changes: &Changes) -> usize {
+        let runs = self.runs.values().map(|runs| plan_merge(runs, |run| &run.rows, &changes.inserted).1);
+        let updates = self.updates.values().map(|updates| plan_merge(updates, |it| &it.rows, &changes.updated).1);
+        let rows =
+            runs.max().unwrap_or(changes.inserted.num_rows()) + updates.max().unwrap_or(changes.updated.num_rows());
+        rows * changes.inserted.num_columns()
+    }
+}
+
+/// Returns all runs of `segments`, and then their updates. Of the rows with one key, the last is the current one.
+pub(super) fn sorted_rows(segments: &[Segment]) -> Vec<Arc<SortedRows>> {
+    let runs = segments.iter().flat_map(|segment| segment.runs.values().flatten()).map(|run| &run.rows);
+    runs.chain(segments.iter().flat_map(Segment::updates).map(|updates| &updates.rows)).cloned().collect()
+}
+
+/// Returns the first of the `runs` that are merged with `rows`, and the number of rows in the result.
+fn plan_merge<R>(runs: &[R], rows_of: fn(&R) -> &Arc<SortedRows>, rows: &RecordBatch) -> (usize, usize) {
+    if rows.num_rows() == 0 {
+        return (runs.len(), 0);
+    }
+    let mut sizes = Vec::from_iter(runs.iter().map(|run| rows_of(run).rows.num_rows()).chain([rows.num_rows()]));
+    while let Some(start) = merge_start(&sizes) {
+        let merged = sizes.drain(start..).sum();
+        sizes.push(merged);
+    }
+    (sizes.len() - 1, sizes[sizes.len() - 1])
+}
+
+/// Removes the newest `runs` if they should be merged with sorted `rows`, and returns the rows of the next run.
+fn merge_newest<R>(
+    schema: &TableSchema,
+    runs: &mut Vec<R>,
+    rows_of: fn(&R) -> &Arc<SortedRows>,
+    rows: RecordBatch,
+) -> Result<RecordBatch, ArrowError> {
+    let (first, _) = plan_merge(runs, rows_of, &rows);
+    if first == runs.len() {
+        return Ok(rows);
+    }
+    sort_rows(schema, &Vec::from_iter(runs.drain(first..).map(|run| rows_of(&run).rows.clone()).chain([rows])))
 }
 
 /// Returns the times between which the rows of all `segments` arrived.
@@ -139,26 +201,19 @@ impl Tails {
         Tails { membership, store, by_log: Mutex::default(), with_gap: Mutex::default(), runs_built: AtomicU64::new(0) }
     }
 
-    /// Adds sorted rows to a segment. Queries do not see them until it is [published](Self::publish).
-    pub(super) fn add_rows(
-        &self,
-        segment: &mut Segment,
-        schema: &TableSchema,
-        rows: &RecordBatch,
-    ) -> Result<(), ArrowError> {
+    /// Adds changes to a segment. Queries do not see them until it is [published](Self::publish).
+    pub(super) fn add(&self, segment: &mut Segment, schema: &TableSchema, changes: &Changes) -> Result<(), ArrowError> {
         let now = self.membership.unix_ms();
         segment.arrival_ms = Some(segment.arrival_ms.map_or((now, now), |(first, last)| (first, last.max(now))));
-        for (start, rows) in time_ranges(schema, rows)? {
+        for (start, rows) in time_ranges(schema, &changes.inserted)? {
             let runs = segment.runs.entry(start).or_default();
-            let mut sizes: Vec<usize> = runs.iter().map(|run| run.rows.num_rows()).chain([rows.num_rows()]).collect();
-            let mut batches = vec![rows];
-            while let Some(first) = merge_start(&sizes) {
-                batches.extend(runs.drain(first..).map(|run| run.rows));
-                let merged = sizes.drain(first..).sum();
-                sizes.push(merged);
-            }
-            let rows = if batches.len() > 1 { sort_rows(schema, &batches)? } else { batches.remove(0) };
+            let rows = merge_newest(schema, runs, |run| &run.rows, rows)?;
             runs.push(self.build_run(schema, start, rows));
+        }
+        for (start, rows) in time_ranges(schema, &changes.updated)? {
+            let updates = segment.updates.entry(start).or_default();
+            let rows = Arc::new(SortedRows::new(schema, merge_newest(schema, updates, |it| &it.rows, rows)?));
+            updates.push(Updates { rows, sequence: self.runs_built.fetch_add(1, Ordering::Relaxed) });
         }
         Ok(())
     }
@@ -175,7 +230,7 @@ impl Tails {
             csv_bytes: 0,
             stats: batch_stats(schema, &rows),
         });
-        Run { rows, partition: Arc::new(partition) }
+        Run { rows: Arc::new(SortedRows::new(schema, rows)), partition: Arc::new(partition) }
     }
 
     /// Replaces the segments of a log that queries see.
@@ -224,6 +279,7 @@ impl Tails {
         }
         drop(with_gap);
         let mut arrivals_ms = BTreeMap::new();
+        let mut updated_tables = Vec::new();
         for (table_id, log) in catalog.logs() {
             let Some(segments) = by_log.get(&log.id) else {
                 missing_logs.insert(log_partition(*table_id, log), (*table_id, log.clone()));
@@ -233,6 +289,14 @@ impl Tails {
             let includes_runs = includes_runs || catalog.table_name(*table_id).contains('@');
             let unflushed = segments.iter().filter(|segment| includes_runs && segment.number >= log.first_segment);
             arrivals_ms.extend(arrival_ms(unflushed.clone()).map(|times| (*table_id, times)));
+            let updates = Vec::from_iter(unflushed.clone().flat_map(Segment::updates).cloned());
+            if let Some(first) = unflushed.clone().next().filter(|_| !updates.is_empty()) {
+                updated_tables.push(TableUpdates {
+                    table_id: *table_id,
+                    updates,
+                    cache: Arc::clone(&first.patch_cache),
+                });
+            }
             let partitions = unflushed.flat_map(|segment| segment.runs.values().flatten()).map(|run| &run.partition);
             runs.extend(partitions.map(|partition| (partition.id, (*table_id, Arc::clone(partition)))));
         }
@@ -245,12 +309,24 @@ impl Tails {
             let partitions = Arc::make_mut(&mut Arc::make_mut(&mut tables)[table_id.0 as usize].partitions);
             partitions.insert(partitions.partition_point(|other| other.id < id), PinnedPartition { id, stats });
         }
-        QuerySnapshot { catalog, tables, runs, missing_logs, gaps, arrivals_ms }
+        let mut patches = BTreeMap::new();
+        for updates in updated_tables {
+            let table = &mut Arc::make_mut(&mut tables)[updates.table_id.0 as usize];
+            let partitions = Arc::make_mut(&mut table.partitions);
+            for pinned in partitions.iter_mut() {
+                if let Some(patch) = updates.patch(&table.schema, pinned, self.membership.nonce()) {
+                    patches.insert(pinned.id, patch);
+                }
+            }
+            partitions.sort_by_key(|pinned| pinned.id);
+        }
+        QuerySnapshot { catalog, tables, runs, patches, missing_logs, gaps, arrivals_ms }
     }
 
-    /// Lets scans find the runs of a snapshot for as long as they exist.
+    /// Lets scans find the runs and the applied patches of a snapshot for as long as they exist.
     pub fn serve(&self, snapshot: &QuerySnapshot) {
-        self.store.lend(snapshot.runs.values().map(|(_, run)| run));
+        let patches = snapshot.patches.values().filter_map(|patch| patch.copy.as_ref());
+        self.store.lend(snapshot.runs.values().map(|(_, run)| run).chain(patches));
     }
 }
 
@@ -286,19 +362,59 @@ impl QuerySnapshot {
 
     fn with_runs(&self, version: u128, includes: impl Fn(&TableId) -> bool) -> u128 {
         let runs = self.runs.iter().filter(|(_, (table_id, _))| includes(table_id));
-        runs.map(|(id, _)| id).fold(version, with_partition)
+        let patches = self.patches.iter().filter(|(_, patch)| includes(&patch.table_id));
+        runs.map(|(id, _)| id).chain(patches.map(|(id, _)| id)).fold(version, with_partition)
+    }
+
+    /// Applies the patches among `partitions`. One that fails has no replica, so queries report it as missing.
+    ///
+    /// # Errors
+    /// Returns a table whose patches take too much memory. Flushing it helps.
+    pub async fn apply_patches(
+        &mut self,
+        partitions: &[PartitionId],
+        loader: &PartitionLoader,
+        billed_team: Option<&Team>,
+    ) -> Result<(), String> {
+        let needed: BTreeSet<PartitionId> = self.patches.values().map(|patch| patch.original).collect();
+        for id in partitions {
+            let Some(patch) = self.patches.get_mut(id) else { continue };
+            let run = self.runs.get(&patch.original).map(|(_, run)| Arc::clone(run));
+            match patch.apply(*id, run, &needed, loader, billed_team).await {
+                Ok(()) => {}
+                Err(PatchError::Failed(error)) => tracing::debug!(%error, "cannot apply the updates of a partition"),
+                Err(PatchError::TooLarge) => {
+                    let name = self.catalog.table_name(patch.table_id);
+                    return Err(name.split_once('@').map_or(name, |(table, _side)| table).to_owned());
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns whether one of `partitions` is a patch.
+    pub fn has_patches(&self, partitions: &[PartitionId]) -> bool {
+        !self.patches.is_empty() && partitions.iter().any(|id| self.patches.contains_key(id))
+    }
+
+    /// Returns the partition that must be available for reading `id`: the original of a patch that was not applied.
+    pub fn source_of(&self, id: PartitionId) -> PartitionId {
+        self.patches.get(&id).filter(|patch| patch.copy.is_none()).map_or(id, |patch| patch.original)
     }
 
     /// Returns the total rows of those partitions that have statistics.
     pub fn total_rows(&self, partitions: &[PartitionId]) -> u64 {
         let runs = partitions.iter().filter_map(|id| self.runs.get(id));
-        self.catalog.total_rows(partitions) + runs.map(|(_, run)| run.stats.rows).sum::<u64>()
+        let patches = partitions.iter().filter_map(|id| self.patches.get(id));
+        let stats = runs.map(|(_, run)| &run.stats).chain(patches.map(|patch| &patch.stats));
+        self.catalog.total_rows(partitions) + stats.map(|stats| stats.rows).sum::<u64>()
     }
 
     /// Returns the tables whose open logs are missing in `partitions`, and with `includes_runs` those with runs there.
     pub fn unflushed_tables(&self, partitions: &[PartitionId], includes_runs: bool) -> BTreeSet<&str> {
         let table_of = |id: &PartitionId| {
-            let of_run = self.runs.get(id).filter(|_| includes_runs).map(|(table_id, _)| table_id);
+            let of_patch = self.patches.get(id).map(|patch| &patch.table_id);
+            let of_run = self.runs.get(id).map(|(table_id, _)| table_id).or(of_patch).filter(|_| includes_runs);
             of_run.or_else(|| self.missing_logs.get(id).map(|(table_id, _)| table_id))
         };
         let is_closed =

@@ -13,6 +13,7 @@ use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
 use overlay_core::plural::plural;
 use overlay_core::{Date, DateRange, PartitionId};
+use overlay_storage::log::Changes;
 use overlay_storage::rows::{concat_rows, time_ranges};
 
 use super::rewriter::{Rewriter, count_rows, ids};
@@ -292,12 +293,22 @@ async fn partitions_with_log(
     if transaction.catalog().first_needed_segment(name, log) == Some(log.first_segment) && !is_replayed {
         let content = writer.logs.read(name, log).await;
         replayed.push(content.closing(log));
-        let batches: Vec<RecordBatch> = content.records.into_iter().map(|(_, rows)| rows).collect();
+        let changes = Vec::from_iter(content.records.iter().map(|(_, rows)| Changes::from_record(rows)));
+        let has_updates = changes.iter().any(|changes| changes.updated.num_rows() > 0);
+        let batches: Vec<RecordBatch> = changes.iter().flat_map(Changes::results).collect();
         let schema = version.schema.clone();
         let split = move || Ok(time_ranges(&schema, &concat_rows(&schema, &batches)?)?);
         let ranges = writer.run_job(None, JobSize::Large, split).await?.into_values().map(|rows| vec![rows]);
         let stored = transaction.workspace.store_rows(&version.schema, ranges, None).await?;
-        partitions.extend(stored.into_iter().map(TablePartition::new));
+        let rewriter = Rewriter::by_key(&transaction.workspace, &version.schema, None);
+        let incoming = Vec::from_iter(stored.into_iter().map(TablePartition::new));
+        let untouched = ids(&incoming);
+        for rows in incoming {
+            let mut in_range =
+                Vec::from_iter(partitions.extract_if(.., |it| has_updates && rewriter.share_range(it, &rows)));
+            rewriter.append(&mut in_range, rows, &untouched).await?;
+            partitions.extend(in_range);
+        }
     }
     Ok(partitions)
 }

@@ -9,7 +9,7 @@ use overlay_core::api::sql_state::SqlState;
 use overlay_core::plural::{agree, plural};
 use overlay_core::row_counts::RowCounts;
 use overlay_core::view::not_a_table_message;
-use overlay_core::{Date, DateRange, TableSchema};
+use overlay_core::{Date, DateRange, PartitionId, TableSchema};
 use overlay_transport::principal::Principal;
 use overlay_transport::services::TableWrite;
 
@@ -21,10 +21,10 @@ use crate::write::writer::TableWriter;
 
 /// States whether the table may already have the keys of incoming rows.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Keys {
+pub enum Keys<'a> {
     MayExist,
-    /// The table has none of them, so the write needs none of its partitions.
-    New,
+    /// Only these partitions may have some, so the write needs no others.
+    OnlyIn(&'a BTreeSet<PartitionId>),
 }
 
 /// Plans adding the partitions of `request`, which this node must be able to read, to the transaction's table.
@@ -32,7 +32,7 @@ pub async fn plan<'a>(
     transaction: &Transaction<'a>,
     request: &TableWrite,
     caller: &Principal,
-    keys: Keys,
+    keys: Keys<'_>,
 ) -> Result<Plan<'a>, Failure> {
     let writer = transaction.writer;
     let catalog = transaction.catalog();
@@ -59,7 +59,7 @@ pub async fn plan<'a>(
     };
     let is_repeated = !schema.has_unique_key && has_sources(writer, entry.filter(|_| !request.replace), request)?;
     let mut rewriter = rewriter_for(&transaction.workspace, &schema, request);
-    rewriter.match_columns.retain(|_| keys == Keys::MayExist);
+    rewriter.match_columns.retain(|_| keys != Keys::OnlyIn(&BTreeSet::new()));
     let mut incoming = incoming_partitions(writer, request)?;
     if !schema.extends(&request.schema) {
         rewriter.widen(&mut incoming).await?;
@@ -90,10 +90,11 @@ pub async fn plan<'a>(
             incoming = rewriter.combine_incoming(version, existing, incoming).await?;
         }
         let mut partitions = existing.to_vec();
-        if keys == Keys::New {
-            unavailable.extend(ids(existing).into_iter().filter(|id| !writer.has_intact_partition(id)));
+        if let Keys::OnlyIn(needed) = keys {
+            let others = existing.iter().filter(|partition| !needed.contains(&partition.metadata.id));
+            unavailable.extend(ids(others.clone()).into_iter().filter(|id| !writer.has_intact_partition(id)));
             // Rewriting them at every other flush would cost memory and time. Compaction merges them later.
-            let large = existing.iter().filter(|partition| partition.rows() > 2 * SMALL_PARTITION_ROWS);
+            let large = others.filter(|partition| partition.rows() > 2 * SMALL_PARTITION_ROWS);
             untouched.extend(large.map(|partition| partition.metadata.id).chain(unavailable.iter().copied()));
         }
         if widened.is_some() {

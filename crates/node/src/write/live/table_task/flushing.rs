@@ -4,9 +4,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use overlay_core::api::failure::Failure;
+use overlay_core::api::reason::Reason;
 use tokio::time::Instant;
 
 use super::{FLUSH_AGE, TableTask};
+use crate::write::live::classify::TIME_RANGES_MAX;
 use crate::write::live::commits::{self, Flush};
 use crate::write::live::propagate_panic;
 use crate::write::live::tail::Segment;
@@ -18,6 +20,8 @@ const FLUSH_BYTES_MAX: usize = 48 << 20;
 /// The sizes at which the segments of all tables are flushed add up to at most this. One segment of a table may be
 /// flushing while the next fills, and each may have twice that size.
 const ALL_FLUSH_BYTES_MAX: usize = 128 << 20;
+/// A segment is flushed when it has rows in this many time ranges.
+const FLUSH_TIME_RANGES: usize = TIME_RANGES_MAX / 4;
 const FLUSH_RETRY_DELAY: Duration = Duration::from_secs(5);
 
 impl TableTask {
@@ -91,6 +95,18 @@ impl TableTask {
         Ok(())
     }
 
+    /// Like [`TableTask::flush_all`], for a caller that cannot wait for a partition to return. Closing the log defers its
+    /// updates; see [`commits::flush`].
+    pub(super) async fn flush_or_close(&mut self) -> Result<(), Failure> {
+        match self.flush_all().await {
+            Err(failure) if failure.reason == Some(Reason::ReplicaUnavailable) => {
+                self.stop_appending();
+                self.flush_all().await
+            }
+            outcome => outcome,
+        }
+    }
+
     /// Drops the segments that were flushed, and the log if it was closed or this node no longer leads.
     pub(super) fn drop_flushed(&mut self) {
         let catalog = self.catalog();
@@ -117,10 +133,12 @@ impl TableTask {
 
     /// Returns the size of a segment as a multiple of that at which it is flushed, rounded down.
     pub(super) fn fill(&self, segment: &Segment) -> usize {
-        (segment.bytes / self.flush_bytes()).max(segment.rows() / FLUSH_ROWS)
+        (segment.bytes / self.flush_bytes())
+            .max(segment.rows() / FLUSH_ROWS)
+            .max(segment.time_range_starts().count() / FLUSH_TIME_RANGES)
     }
 
-    pub(super) fn flush_bytes(&self) -> usize {
+    fn flush_bytes(&self) -> usize {
         FLUSH_BYTES_MAX.min(ALL_FLUSH_BYTES_MAX / self.tails.count().max(1))
     }
 }

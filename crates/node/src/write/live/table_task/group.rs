@@ -5,25 +5,26 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use arrow::array::RecordBatch;
 use overlay_cluster::consensus::Attempt;
-use overlay_cluster::tables::{Retention, TableVersion};
-use overlay_columnar::ordered;
+use overlay_cluster::tables::{ClosedLog, Retention, TableVersion};
+use overlay_core::TableSchema;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
 use overlay_membership::context::CONFIRMATION_TIMEOUT;
-use overlay_storage::log::encode_record;
-use overlay_transport::services::RejectedRows;
+use overlay_storage::log::Changes;
+use overlay_storage::points::{self, Points};
 use tokio::time::Instant;
 
-use super::{OPERATION, OpenLog, TableTask};
+use super::{Authorized, OPERATION, OpenLog, TableTask};
 use crate::write::fence::Fence;
-use crate::write::live::classify::{Classifier, Decision, SERIES_MAX};
+use crate::write::live::classify::{Access, Classifier, Decision, SERIES_MAX, upsert_fields};
 use crate::write::live::commits;
-use crate::write::live::key_index::{self, KeyIndex};
-use crate::write::live::points::{FittedRows, is_keyed_by_time};
-use crate::write::live::tail::Segment;
-use crate::write::live::{CELLS_MAX, cell_count, check_last_change, convert};
+use crate::write::live::deferral::partition_times;
+use crate::write::live::key_index::{KeyIndex, time_bounds};
+use crate::write::live::lookup::WantedKeys;
+use crate::write::live::points::is_keyed_by_time;
+use crate::write::live::tail::{Segment, sorted_rows};
+use crate::write::live::{CELLS_MAX, cell_count, check_last_change, invalid_rows};
 use crate::write::queues::{QueuedWrite, Request, RowWrite, changed_meanwhile};
 use crate::write::writer::JobSize;
 
@@ -31,15 +32,33 @@ use crate::write::writer::JobSize;
 const GROUP_BYTES_MAX: usize = 4 << 20;
 /// The number of values that take as long to classify as a request by itself.
 const REQUEST_COST_CELLS: usize = 256;
-/// The maximum number of series in the key indexes of all tables, at about 50 bytes each. A table that exceeds its
+/// The maximum number of series in the key indexes of all tables, at about 20 bytes each. A table that exceeds its
 /// share starts a new index.
 const INDEXED_SERIES_MAX: usize = 8 << 20;
-/// The number of bytes of a segment for which the key index holds one key in each generation.
-const BYTES_PER_RECENT_KEY: usize = 128;
 /// The period to which [`SERIES_MAX`] applies.
 const SERIES_PERIOD: Duration = Duration::from_secs(3600);
 /// How long the start of the retention period is reused, because confirming the time takes a round trip.
 const EXPIRY_LIFETIME: Duration = Duration::from_secs(60);
+
+/// The changes of a group and their record, or `None` if it changes nothing.
+type Record = Option<(Changes, Vec<u8>)>;
+
+fn to_record(schema: &TableSchema, changes: Changes) -> Result<Record, overlay_storage::Error> {
+    if changes.is_empty() {
+        return Ok(None);
+    }
+    let bytes = changes.encode(schema)?;
+    Ok(Some((changes, bytes)))
+}
+
+fn access((queued, may_overwrite): &Authorized) -> Access {
+    match &queued.write {
+        RowWrite { upload_schema: Some(_), .. } => Access::Upload,
+        _ if !may_overwrite => Access::Append,
+        RowWrite { last_change: Some(_), .. } => Access::Delayed,
+        _ => Access::Overwrite,
+    }
+}
 
 impl TableTask {
     /// Returns the writes at the head of the queue that fit in one record, and the request that follows them.
@@ -107,7 +126,8 @@ impl TableTask {
         if group.is_empty() {
             return;
         }
-        let decisions = match self.log_new_rows(group.iter().map(|(queued, _)| queued.write.clone()).collect()).await {
+        let writes = group.iter().map(|request| (request.0.write.clone(), access(request))).collect();
+        let decisions = match self.log_rows(writes).await {
             Ok(decisions) => decisions,
             Err(failure) => {
                 // The index may have keys that the table lacks, and the copies may differ.
@@ -115,24 +135,8 @@ impl TableTask {
                 return group.into_iter().for_each(|(queued, _)| queued.reply(Err(failure.clone())));
             }
         };
-        let mut waiting = Vec::new();
-        let mut late = Vec::new();
-        for ((queued, may_overwrite), Decision { outcome, late_rows, failure }) in group.into_iter().zip(decisions) {
-            if let Some(failure) = failure {
-                queued.reply(Err(failure));
-            } else if let Some(rows) = late_rows {
-                waiting.push((queued, outcome));
-                late.push((rows, may_overwrite));
-            } else {
-                queued.reply(Ok(outcome));
-            }
-        }
-        if !late.is_empty() {
-            let merged = self.upsert_late_rows(late).await;
-            for (position, (queued, mut outcome)) in waiting.into_iter().enumerate() {
-                outcome.rejected.extend(merged.iter().flat_map(|rejected| rejected[position].clone()));
-                queued.reply(merged.as_ref().map(|_| outcome).map_err(Failure::clone));
-            }
+        for ((queued, _), Decision { outcome, failure, .. }) in group.into_iter().zip(decisions) {
+            queued.reply(failure.map_or(Ok(outcome), Err));
         }
         self.flush_if_due();
     }
@@ -149,7 +153,7 @@ impl TableTask {
         self.follow_catalog().await?;
         let Some(log) = &self.log else { return Ok(()) };
         if self.index.as_ref().is_some_and(|(index, created_at)| {
-            let has_old_count = index.written_series() >= SERIES_MAX / 2 && created_at.elapsed() >= SERIES_PERIOD;
+            let has_old_count = index.series() >= SERIES_MAX / 2 && created_at.elapsed() >= SERIES_PERIOD;
             has_old_count || index.series() > INDEXED_SERIES_MAX / self.tails.count().max(1)
         }) {
             self.flush_all().await?;
@@ -163,15 +167,15 @@ impl TableTask {
             self.finish_background_flush().await?;
             // The segments before the current one are left from a flush that failed.
             if self.log.as_ref().is_some_and(|log| log.segments.len() > 1) {
-                return self.flush_all().await;
+                return self.flush_or_close().await;
             }
             self.flush_if_due();
         }
         Ok(())
     }
 
-    /// Decides on the rows of a group, and makes those with new keys durable and visible.
-    async fn log_new_rows(&mut self, writes: Vec<RowWrite>) -> Result<Vec<Decision>, Failure> {
+    /// Decides on the rows of a group, and makes their changes durable and visible.
+    async fn log_rows(&mut self, writes: Vec<(RowWrite, Access)>) -> Result<Vec<Decision>, Failure> {
         let writer = Arc::clone(&self.writer);
         let name = self.queue.table.clone();
         let catalog = self.catalog();
@@ -191,26 +195,34 @@ impl TableTask {
             self.expiry = entry.retention.zip(limit_s).map(|(period, limit_s)| (period, limit_s, Instant::now()));
         }
         let segment = self.log.as_ref().and_then(OpenLog::current_segment).cloned();
-        let classifier = Classifier {
+        let mut classifier = Classifier {
             schema: schema.clone(),
             expired_before_s: self.expiry.map(|(_, limit_s, _)| limit_s),
             teams_down: writer.node.membership.placement().teams_down(),
             time_ranges: segment.iter().flat_map(Segment::time_range_starts).collect(),
+            catalog: Arc::clone(&catalog),
         };
-        let (index, created_at) = self.index.take().unwrap_or_else(|| (KeyIndex::new(version), Instant::now()));
-        let mut index = self.cover_times(index, version, &writes).await?;
-        let keys_max = self.flush_bytes() / BYTES_PER_RECENT_KEY;
-        let cells = writes.iter().map(|write| REQUEST_COST_CELLS + cell_count(&write.rows)).sum();
+        let (mut index, created_at) = self.index.take().unwrap_or_else(|| (KeyIndex::new(version), Instant::now()));
+        let cells = writes.iter().map(|(write, _)| REQUEST_COST_CELLS + cell_count(&write.rows)).sum();
         let decide = move || {
-            index.limit_recent_keys(keys_max);
-            let (decisions, rows) = classifier.decide(&mut index, writes)?;
-            let record = (rows.num_rows() > 0).then(|| encode_record(&rows)).transpose()?;
-            Ok((index, decisions, record.map(|record| (rows, record))))
+            let decisions = writes.into_iter().map(|(write, access)| classifier.decide(&mut index, write, access));
+            let decisions = decisions.collect::<Result<Vec<_>, _>>()?;
+            if decisions.iter().any(Decision::has_late_rows) {
+                return Ok((index, decisions, None));
+            }
+            let rows = Vec::from_iter(decisions.iter().map(|decision| decision.rows.rows.clone()));
+            let changes = Changes::inserting(upsert_fields(&classifier.schema, &rows)?);
+            Ok((index, decisions, Some(to_record(&classifier.schema, changes)?)))
         };
-        let (index, decisions, new_rows) =
+        let (index, decisions, record) =
             writer.run_job(self.billed_team.as_ref(), JobSize::Cells(cells), decide).await?;
         self.index = Some((index, created_at));
-        let Some((rows, record)) = new_rows else { return Ok(decisions) };
+        let (decisions, record) = match record {
+            Some(record) => (decisions, record),
+            // This future is large, and most groups do not need it.
+            None => Box::pin(self.apply_to_stored(version, &entry.closed_logs, decisions, cells)).await?,
+        };
+        let Some((changes, record)) = record else { return Ok(decisions) };
 
         if self.log.is_none() {
             let id = writer.new_change_id()?.0;
@@ -227,51 +239,87 @@ impl TableTask {
                 recovered: None,
             });
         }
-        self.append(rows, record).await?;
+        self.append(changes, record).await?;
         Ok(decisions)
     }
 
-    /// Extends the index to the earliest time of `writes`, as far as it can.
-    async fn cover_times(
+    /// Looks up the keys of a group's late rows, and applies the group to the rows that have them.
+    async fn apply_to_stored(
         &self,
-        mut index: KeyIndex,
         version: &TableVersion,
-        writes: &[RowWrite],
-    ) -> Result<KeyIndex, Failure> {
-        let schema = &version.schema;
-        let earliest_time = |write: &RowWrite| {
-            let column = write.upload_schema.as_ref().map_or(Some(0), |schema| schema.time_column())?;
-            let times = convert(write.rows.columns().get(column)?, &schema.columns[schema.time_column()?].data_type);
-            Some(ordered::key_bounds(&times.ok()?)?.0)
-        };
-        let earliest = writes.iter().filter_map(earliest_time).min();
-        let Some(extension) = earliest.and_then(|time| index.plan_extension(version, time)) else { return Ok(index) };
-        for id in &extension.partitions {
-            // The rows then count as late, and merging them reports the failure if they need this partition.
-            let Ok(replica) = self.writer.read(*id).await else { return Ok(index) };
-            let schema = schema.clone();
-            let add = move || {
-                index.add_stored(&key_index::keys(&schema, &replica.rows()?));
-                Ok(index)
-            };
-            index = self.writer.run_job(self.billed_team.as_ref(), JobSize::Large, add).await?;
+        closed_logs: &[ClosedLog],
+        mut decisions: Vec<Decision>,
+        cells: usize,
+    ) -> Result<(Vec<Decision>, Record), Failure> {
+        let writer = &self.writer;
+        let team = self.billed_team.as_ref();
+        let schema = version.schema.clone();
+        for times in closed_logs.iter().filter_map(|closed| closed.deferred_s) {
+            let message = format!("table {:?} has updates that wait for an unavailable partition", self.queue.table);
+            let failure = writer.node.fail(Reason::ReplicaUnavailable, message);
+            for decision in &mut decisions {
+                decision.fail_within(&schema, times, &failure).map_err(invalid_rows)?;
+            }
         }
-        index.extend(&extension);
-        Ok(index)
+        let mut late = Vec::new();
+        for decision in decisions.iter().filter(|decision| decision.has_late_rows()) {
+            late.push(decision.rows.select(&decision.is_late).map_err(invalid_rows)?.rows);
+        }
+        let size = JobSize::Cells(late.iter().map(cell_count).sum());
+        let table = schema.clone();
+        let wanted = Arc::new(writer.run_job(team, size, move || Ok(WantedKeys::new(&table, &late)?)).await?);
+
+        let mut stored = Vec::new();
+        for partition in &version.partitions {
+            let positions = wanted.within(time_bounds(&schema, partition.metadata.stats.as_ref()));
+            if positions.is_empty() {
+                continue;
+            }
+            match self.loader.load(partition.metadata.id, &schema, team).await {
+                Ok(partition) => {
+                    let size = JobSize::Cells(positions.len() * REQUEST_COST_CELLS);
+                    let wanted = Arc::clone(&wanted);
+                    let find = move || Ok(wanted.find_in_partition(&partition, &positions)?);
+                    stored.extend(writer.run_job(team, size, find).await?);
+                }
+                Err(failure) => {
+                    let times = partition_times(&schema, partition);
+                    for decision in &mut decisions {
+                        decision.fail_within(&schema, times, &failure).map_err(invalid_rows)?;
+                    }
+                }
+            }
+        }
+
+        // A flush may already have put some of these into `version`. They are still the newest state of their keys.
+        let runs = sorted_rows(self.log.as_ref().map_or(&[][..], |log| log.segments.as_slice()));
+        let apply = move || {
+            for run in &runs {
+                stored.extend(wanted.find_in_run(run)?);
+            }
+            let to_points = |it: &Decision| Points { rows: it.rows.rows.clone(), rule: it.conflict_rule() };
+            let (changes, conflicts) =
+                points::apply(&schema, &stored, &Vec::from_iter(decisions.iter().map(to_points)))?;
+            for (decision, is_conflict) in decisions.iter_mut().zip(&conflicts) {
+                decision.reject_conflicts(is_conflict);
+            }
+            Ok((decisions, to_record(&schema, changes)?))
+        };
+        writer.run_job(team, JobSize::Cells(cells), apply).await
     }
 
-    /// Appends the record of sorted rows to all copies of the log, and then publishes the rows.
-    async fn append(&mut self, rows: RecordBatch, record: Vec<u8>) -> Result<(), Failure> {
+    /// Appends a record to all copies of the log, and then publishes its changes.
+    async fn append(&mut self, changes: Changes, record: Vec<u8>) -> Result<(), Failure> {
         let writer = &self.writer;
         let Some((number, log)) = self.log.as_mut().and_then(|log| Some((log.current?, log))) else {
             return Err(changed_meanwhile(&self.queue.table));
         };
         let mut segment = log.current_segment().cloned().unwrap_or_else(|| Segment::new(number));
         segment.bytes += record.len();
-        let cells = segment.cells_to_add(&rows);
+        let cells = segment.cells_to_add(&changes);
         let schema = log.schema.clone();
         let tails = Arc::clone(&self.tails);
-        let add = move || Ok(tails.add_rows(&mut segment, &schema, &rows).map(|()| segment)?);
+        let add = move || Ok(tails.add(&mut segment, &schema, &changes).map(|()| segment)?);
         // The run is built while the disks work.
         let (appended, segment) = futures::join!(
             writer.logs.append(&log.entry, number, record.into()),
@@ -286,42 +334,5 @@ impl TableTask {
         log.last_write_at = Instant::now();
         self.tails.publish(log.entry.id, log.segments.clone());
         Ok(())
-    }
-
-    /// Writes the late rows of some requests as one change. Returns the rows of each that may not overwrite a value.
-    async fn upsert_late_rows(&mut self, late: Vec<(FittedRows, bool)>) -> Result<Vec<Option<RejectedRows>>, Failure> {
-        self.flush_all().await?;
-        let name = &self.queue.table;
-        let catalog = self.catalog();
-        let version = catalog.current_version(name).ok_or_else(|| changed_meanwhile(name))?;
-        let mut points = Vec::new();
-        let mut rejected = Vec::new();
-        for (rows, may_overwrite) in late {
-            if rows.rows.schema_ref() != version.schema.arrow() {
-                return Err(changed_meanwhile(name));
-            }
-            if may_overwrite && rows.labels.is_empty() {
-                points.push(rows.rows);
-                rejected.push(None);
-                continue;
-            }
-            let columns = if may_overwrite { rows.labels.clone() } else { (0..rows.rows.num_columns()).collect() };
-            let overwrites =
-                commits::find_overwrites(&self.writer, version, &rows.rows, &columns, self.billed_team.as_ref())
-                    .await?;
-            rejected.push(rows.rejection(&overwrites, || match may_overwrite {
-                true => rows.label_conflict(),
-                false => "an append token cannot change a stored value; use a token with the role write".to_owned(),
-            }));
-            points.push(
-                rows.select(&!&overwrites).map_err(|error| Failure::new(Reason::InvalidRows, error.to_string()))?.rows,
-            );
-        }
-        if points.iter().any(|rows| rows.num_rows() > 0) {
-            let own_log = self.log.as_ref().map(|log| log.entry.id);
-            commits::upsert_points(&self.writer, name, &version.schema, points, own_log, self.billed_team.clone())
-                .await?;
-        }
-        Ok(rejected)
     }
 }

@@ -25,6 +25,7 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use crate::write::live::key_index::KeyIndex;
+use crate::write::live::lookup::PartitionLoader;
 use crate::write::live::tail::{Segment, Tails};
 use crate::write::live::widening::WiderColumns;
 use crate::write::live::{CHECK_INTERVAL, LiveTables, propagate_panic};
@@ -43,6 +44,7 @@ pub struct TableTask {
     writer: Arc<TableWriter>,
     reconciler: Arc<Reconciler>,
     tails: Arc<Tails>,
+    loader: Arc<PartitionLoader>,
     queue: Queue,
     log: Option<OpenLog>,
     /// The logs of other sides of a conflict, whose tails are held for queries.
@@ -107,6 +109,7 @@ impl TableTask {
             writer: Arc::clone(&tables.writer),
             reconciler: Arc::clone(&tables.reconciler),
             tails: Arc::clone(&tables.tails),
+            loader: Arc::clone(&tables.loader),
             queue,
             log: None,
             side_logs: Vec::new(),
@@ -147,7 +150,7 @@ impl TableTask {
                     self.write_group(group).await;
                 }
                 Some(Request::Flush { reply, resume }) => {
-                    let outcome = self.flush_all().await;
+                    let outcome = if resume.is_some() { self.flush_or_close().await } else { self.flush_all().await };
                     let resume = resume.filter(|_| outcome.is_ok());
                     let _ = reply.send(outcome.map(|()| self.log.as_ref().map(|log| log.entry.id)));
                     if let Some(resume) = resume {

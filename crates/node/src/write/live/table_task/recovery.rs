@@ -9,12 +9,14 @@ use overlay_cluster::tables::{ClosedLog, TableLog, describe_gap};
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
 use overlay_core::{NodeId, TableSchema};
+use overlay_storage::log::Changes;
 use overlay_storage::rows::sort_rows;
 use tokio::time::Instant;
 
 use super::{OPERATION, OpenLog, TableTask};
 use crate::write::live::CHECK_INTERVAL;
 use crate::write::live::commits;
+use crate::write::live::deferral::unavailable_partitions;
 use crate::write::live::tail::Segment;
 use crate::write::writer::JobSize;
 
@@ -69,20 +71,23 @@ impl TableTask {
         let name = &self.queue.table;
         let content = self.writer.logs.read(name, log).await;
         let closed = content.closing(log);
-        let mut by_segment: BTreeMap<u64, (Vec<RecordBatch>, u64)> = BTreeMap::new();
+        let mut by_segment: BTreeMap<u64, (Vec<Changes>, u64)> = BTreeMap::new();
         for ((number, end), rows) in content.records {
-            let (batches, bytes) = by_segment.entry(number).or_default();
-            batches.push(rows);
+            let (records, bytes) = by_segment.entry(number).or_default();
+            records.push(Changes::from_record(&rows));
             *bytes = end.max(*bytes);
         }
         let mut segments = Vec::new();
-        for (number, (batches, bytes)) in by_segment {
+        for (number, (records, bytes)) in by_segment {
             let tails = Arc::clone(&self.tails);
             let schema = schema.clone();
             let mut segment = Segment::new(number);
             segment.bytes = bytes as usize;
             let add = move || {
-                tails.add_rows(&mut segment, &schema, &sort_rows(&schema, &batches)?)?;
+                let (inserted, updated): (Vec<_>, Vec<_>) =
+                    records.into_iter().map(|it| (it.inserted, it.updated)).unzip();
+                let inserted = Changes::inserting(sort_rows(&schema, &inserted)?);
+                tails.add(&mut segment, &schema, &Changes { updated: sort_rows(&schema, &updated)?, ..inserted })?;
                 // The log does not record when its rows arrived.
                 segment.arrival_ms = segment.arrival_ms.map(|(_, last)| (0, last));
                 Ok(segment)
@@ -108,9 +113,13 @@ impl TableTask {
         self.damaged_copies.retain(|(id, node)| {
             entry.log.iter().chain(entry.gaps()).any(|log| log.id == *id) && writer.logs.can_reach(node)
         });
-        for closed in &entry.closed_logs {
+        // A stored value counts as newer than a returned one, so the newest log comes first.
+        for closed in entry.closed_logs.iter().rev() {
             let log = TableLog { nodes: self.readable_nodes(&closed.log), ..closed.log.clone() };
             if log.nodes.is_empty() || Instant::now() < self.next_reading_at || membership.check_majority().is_err() {
+                continue;
+            }
+            if !unavailable_partitions(&writer, &self.queue.table, closed.deferred_s.as_slice()).is_empty() {
                 continue;
             }
             if let Err(error) = self.read_closed_log(closed, &log).await {
