@@ -4,6 +4,7 @@
 //! sealing one ends the earlier Leader's writes. Copies never diverge, because a log is closed after its first failure.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,10 +19,12 @@ use overlay_core::api::reason::Reason;
 use overlay_membership::context::NodeContext;
 use overlay_rpc::peer_link::{PeerLink, PeerLinks};
 use overlay_runtime::environment::Threads;
-use overlay_storage::log::{LogStore, SyncedLengths, decode_records};
+use overlay_runtime::periodic;
+use overlay_storage::log::{Append, LogStore, SyncedLengths, decode_records};
 use overlay_transport::services::{LogCall, LogOperation, LogReply};
 use tokio::time::Instant;
 
+use super::shared_appends::SharedAppends;
 use super::uploads::to_failure;
 
 /// The size in which a segment is fetched.
@@ -30,6 +33,8 @@ const FRAGMENT_BYTES: u64 = 1 << 20;
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long an empty copy is kept if the catalog never lists its log.
 const UNLISTED_RETENTION: Duration = Duration::from_secs(3600);
+/// The interval at which segments are synced whose records have shared a sync.
+const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Serves this node's copies, and calls the nodes that have the others.
 pub struct LogReplicas {
@@ -37,6 +42,7 @@ pub struct LogReplicas {
     pub links: Arc<PeerLinks>,
     pub store: Arc<LogStore>,
     pub threads: Threads,
+    pub appends: Arc<SharedAppends>,
 }
 
 /// The unflushed content of some copies of a log.
@@ -173,16 +179,21 @@ impl LogReplicas {
             return link.call_log(call, CALL_TIMEOUT).await;
         }
         let LogCall { path: _, log, segment, operation } = call;
+        let unusable = || self.node.fail(Reason::ReplicaUnavailable, format!("{} has no usable copy", self.node.me()));
+        if let LogOperation::Append(record) = operation {
+            let outcome = self.appends.append(&self.store, self.threads, Append { log, segment, record }).await;
+            let outcome = outcome.ok_or_else(|| self.node.fail(Reason::ShuttingDown, "the append was interrupted"))?;
+            let is_appended = outcome.map_err(|error| self.disk_failure(error))?;
+            return is_appended.then(LogReply::default).ok_or_else(unusable);
+        }
         let store = Arc::clone(&self.store);
         let apply = move || -> Result<Option<LogReply>, overlay_storage::Error> {
             let mut reply = LogReply::default();
             match (operation, store.get(log)) {
                 (LogOperation::Create(description), _) => store.create(log, &description)?,
-                (LogOperation::Append(record), Some(copy)) => {
-                    return Ok(copy.append(segment, &record)?.then_some(reply));
-                }
                 (LogOperation::Seal, Some(copy)) => {
                     reply.segments = copy.seal();
+                    store.repair(log)?;
                     reply.data = copy.synced_lengths()?.into();
                 }
                 (LogOperation::Read { offset }, Some(copy)) => {
@@ -190,16 +201,31 @@ impl LogReplicas {
                 }
                 // Without synced lengths, the copy counts as damaged.
                 (LogOperation::Seal, None) => {}
-                (_, None) => return Ok(None),
+                (LogOperation::Append(_), _) | (_, None) => return Ok(None),
             }
             Ok(Some(reply))
         };
         let outcome = self.threads.run_blocking(apply).await;
         let outcome = outcome.map_err(|error| self.node.fail(Reason::ShuttingDown, error.to_string()))?;
-        let disk = self.node.membership.state_dir().disk();
-        let reply = outcome.inspect_err(|error| disk.record_failed_write(error, 0)).map_err(to_failure)?;
-        reply
-            .ok_or_else(|| self.node.fail(Reason::ReplicaUnavailable, format!("{} has no usable copy", self.node.me())))
+        outcome.map_err(|error| self.disk_failure(error))?.ok_or_else(unusable)
+    }
+
+    fn disk_failure(&self, error: overlay_storage::Error) -> Failure {
+        self.node.membership.state_dir().disk().record_failed_write(&error, 0);
+        to_failure(error)
+    }
+
+    /// Makes checkpoints until the node stops.
+    pub(crate) async fn run_checkpoints(&self) -> Infallible {
+        let mut checks = periodic(CHECKPOINT_INTERVAL);
+        loop {
+            checks.tick().await;
+            let store = Arc::clone(&self.store);
+            if let Ok(Err(error)) = self.threads.run_blocking(move || store.checkpoint()).await {
+                let error = self.disk_failure(error);
+                tracing::warn!(%error, "cannot sync the logs; the node will try again");
+            }
+        }
     }
 
     /// Returns the shortest path to a node, which may be this one.

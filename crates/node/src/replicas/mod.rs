@@ -7,7 +7,7 @@
 //! - [`scrubber`] schedules the periodic verification of replicas.
 //! - [`placement_follower`] loads and drops partitions as the placement changes.
 //! - [`garbage`] deletes the files that no table needs.
-//! - [`logs`] writes and reads the copies of write-ahead logs.
+//! - [`logs`] writes and reads the copies of write-ahead logs, and [`shared_appends`] lets them share a sync.
 //!
 //! [`overlay_cluster::routing::placement`] decides which nodes store each partition.
 
@@ -16,6 +16,7 @@ pub(crate) mod logs;
 mod maintenance;
 pub(crate) mod placement_follower;
 mod scrubber;
+mod shared_appends;
 mod transfer;
 pub(crate) mod uploads;
 

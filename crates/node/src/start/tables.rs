@@ -60,6 +60,7 @@ impl Tables {
             links: Arc::clone(&links.peers),
             store: Arc::new(log_store.map_err(|error| startup_error(&error))?),
             threads: environment.threads,
+            appends: Arc::default(),
         });
         let writer =
             Arc::new(TableWriter::new(Arc::clone(&transfers), Arc::clone(&logs), queues, Arc::clone(&runner.billing)));

@@ -256,6 +256,7 @@ impl LiveTables {
             biased;
             never = serve => never,
             never = maintain => never,
+            never = self.writer.logs.run_checkpoints() => never,
         }
     }
 

@@ -3,6 +3,8 @@
 //! Invariant: a copy accepts records only from its creation until it is sealed, an append fails or the process ends.
 //! A torn record is therefore always the last one.
 
+mod redo;
+
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Read, Seek, SeekFrom, Write};
@@ -14,11 +16,13 @@ use arrow::error::ArrowError;
 use arrow::ipc::MetadataVersion;
 use arrow::ipc::reader::StreamReader;
 use arrow::ipc::writer::{IpcWriteOptions, StreamWriter};
+use bytes::Bytes;
 use overlay_columnar::encoding::checksum;
 use overlay_core::TableSchema;
 use overlay_core::lengths::to_u32;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 
+use self::redo::{Placed, RedoFiles};
 use crate::Error;
 use crate::disk::{Disk, FileChange};
 use crate::locked_dir::{create_dir, sync_dir};
@@ -92,12 +96,17 @@ pub fn encode_record(rows: &RecordBatch) -> Result<Vec<u8>, ArrowError> {
     let mut writer = StreamWriter::try_new_with_options(vec![0; HEADER_BYTES], &rows.schema(), options)?;
     writer.write(rows)?;
     let mut record = writer.into_inner()?;
+    write_header(&mut record);
+    Ok(record)
+}
+
+/// Fills in the first [`HEADER_BYTES`] of a record.
+fn write_header(record: &mut [u8]) {
     let length = to_u32(record.len() - HEADER_BYTES).to_le_bytes();
     let payload_checksum = checksum(&record[HEADER_BYTES..]);
     record[..4].copy_from_slice(&length);
     record[4..8].copy_from_slice(&checksum(&length).to_le_bytes()[..4]);
     record[8..HEADER_BYTES].copy_from_slice(&payload_checksum.to_le_bytes());
-    Ok(record)
 }
 
 /// The intact records of a segment.
@@ -131,15 +140,18 @@ pub fn decode_records(mut bytes: &[u8]) -> Records {
 
 /// Returns the rows and the length of the record with which `bytes` start.
 fn decode_first(bytes: &[u8]) -> Option<(RecordBatch, usize)> {
+    let payload = first_payload(bytes)?;
+    let batch = StreamReader::try_new(payload, None).ok()?.next()?.ok()?;
+    Some((batch, HEADER_BYTES + payload.len()))
+}
+
+/// Returns the payload of the record with which `bytes` start, if that is intact.
+fn first_payload(bytes: &[u8]) -> Option<&[u8]> {
     let (length, rest) = bytes.split_first_chunk::<4>()?;
     let rest = rest.strip_prefix(&checksum(length).to_le_bytes()[..4])?;
     let (payload_checksum, rest) = rest.split_first_chunk::<8>()?;
     let payload = rest.get(..u32::from_le_bytes(*length) as usize)?;
-    if checksum(payload) != u64::from_le_bytes(*payload_checksum) {
-        return None;
-    }
-    let batch = StreamReader::try_new(payload, None).ok()?.next()?.ok()?;
-    Some((batch, HEADER_BYTES + payload.len()))
+    (checksum(payload) == u64::from_le_bytes(*payload_checksum)).then_some(payload)
 }
 
 /// The lengths up to which the last two segments of a copy were synced. No earlier segment is unflushed.
@@ -186,7 +198,19 @@ pub struct LogStore {
     dir: PathBuf,
     disk: Disk,
     copies: Mutex<BTreeMap<u64, Arc<LogCopy>>>,
+    redo: RedoFiles,
 }
+
+/// A record for the end of a segment.
+#[derive(Debug, Clone)]
+pub struct Append {
+    pub log: u64,
+    pub segment: u64,
+    pub record: Bytes,
+}
+
+/// Whether a copy has taken a record. It has not if it is sealed or missing.
+pub type Appended = Result<bool, Error>;
 
 /// One copy of a log.
 #[derive(Debug)]
@@ -217,12 +241,13 @@ impl LogStore {
             let state = Mutex::new(CopyState { segments, is_sealed: true, ..CopyState::default() });
             copies.insert(id, Arc::new(LogCopy { dir: path, disk: disk.clone(), description, state }));
         }
-        Ok(LogStore { dir, disk: disk.clone(), copies: Mutex::new(copies) })
+        let redo = RedoFiles::open(&dir, disk)?;
+        Ok(LogStore { dir, disk: disk.clone(), copies: Mutex::new(copies), redo })
     }
 
     /// Creates an empty copy that survives a power loss. An existing one is left as it is.
     pub fn create(&self, id: u64, description: &[u8]) -> Result<(), Error> {
-        let dir = self.dir.join(format!("{id:016x}"));
+        let dir = copy_dir(&self.dir, id);
         let path = dir.join(DESCRIPTION_FILE);
         let state = Mutex::new(CopyState::default());
         let copy = LogCopy { dir: dir.clone(), disk: self.disk.clone(), description: description.to_vec(), state };
@@ -235,6 +260,42 @@ impl LogStore {
         }
         self.disk.replace(&path, description).map_err(Error::io("write", &path))?;
         dir.ancestors().skip(1).take(2).try_for_each(|parent| sync_dir(parent, &self.disk))
+    }
+
+    /// Appends records to different logs, and makes them durable. Several records share one sync.
+    pub fn append(&self, appends: &[Append]) -> Vec<Appended> {
+        let mut outcomes = Vec::from_iter(appends.iter().map(|_| Ok(false)));
+        // The order of the ids is that of the locks.
+        let mut copies = BTreeMap::new();
+        for (index, append) in appends.iter().enumerate() {
+            if let Some(copy) = self.get(append.log) {
+                copies.entry(append.log).or_insert((index, copy));
+            }
+        }
+        let mut written = Vec::new();
+        for (index, copy) in copies.values() {
+            match copy.write(&appends[*index]) {
+                Ok(unsynced) => written.extend(unsynced.map(|unsynced| (*index, unsynced))),
+                Err(error) => outcomes[*index] = Err(error),
+            }
+        }
+        let placed = Vec::from_iter(written.iter().map(|(_, unsynced)| unsynced.placed()));
+        // If the shared sync fails, each segment has its own, which reports any fault of the disk.
+        let is_durable = placed.len() > 1 && self.redo.write(&placed).unwrap_or(false);
+        for (index, unsynced) in written {
+            outcomes[index] = unsynced.finish(is_durable).map(|()| true);
+        }
+        outcomes
+    }
+
+    /// Restores the records that a power loss has removed from the segments. Call this before reading a copy.
+    pub fn repair(&self, id: u64) -> Result<(), Error> {
+        self.redo.repair(id)
+    }
+
+    /// Syncs the segments whose records have shared a sync, and frees the space of the shared files.
+    pub fn checkpoint(&self) -> Result<(), Error> {
+        self.redo.checkpoint()
     }
 
     /// Returns the copy of a log, if this node has one.
@@ -261,29 +322,62 @@ impl LogStore {
     }
 }
 
+/// A record that is in its segment, but may not be durable. Its copy stays sealed unless the append is finished.
+struct Unsynced<'a> {
+    copy: &'a LogCopy,
+    state: MutexGuard<'a, CopyState>,
+    append: &'a Append,
+    file: File,
+}
+
+impl<'a> Unsynced<'a> {
+    fn placed(&self) -> Placed<'a> {
+        let Append { log, segment, record } = self.append;
+        let synced = self.state.synced;
+        let offset = if synced.segment == *segment { synced.bytes } else { 0 };
+        Placed { log: *log, segment: *segment, offset, record }
+    }
+
+    /// Syncs the segment unless the record `is_durable` already, and lets the copy take the next one.
+    fn finish(mut self, is_durable: bool) -> Result<(), Error> {
+        if !is_durable {
+            let path = self.copy.path(self.append.segment);
+            let sync = self.copy.disk.check_allowed(FileChange::Sync, &path).and_then(|()| self.file.sync_data());
+            sync.map_err(Error::io("append to", &path))?;
+        }
+        self.state.synced.add(self.append.segment, self.append.record.len() as u64);
+        // The file keeps its size, which is less than a sector, so a power loss leaves an earlier content intact.
+        let path = self.copy.dir.join(SYNCED_FILE);
+        let file = File::options().write(true).open(&path);
+        file.and_then(|mut file| file.write_all(&self.state.synced.encode())).map_err(Error::io("write", &path))?;
+        self.state.is_sealed = false;
+        Ok(())
+    }
+}
+
 impl LogCopy {
-    /// Appends a record to a segment and syncs it. Returns `false` if the copy is sealed.
-    pub fn append(&self, segment: u64, record: &[u8]) -> Result<bool, Error> {
+    /// Writes a record to the end of its segment. Returns `None` if the copy is sealed.
+    fn write<'a>(&'a self, append: &'a Append) -> Result<Option<Unsynced<'a>>, Error> {
         let mut state = self.state.lock();
         if state.is_sealed {
-            return Ok(false);
+            return Ok(None);
         }
         state.is_sealed = true;
-        let path = self.path(segment);
-        if !state.segments.contains(&segment) {
+        let path = self.path(append.segment);
+        if !state.segments.contains(&append.segment) {
             let creation = self.disk.check_allowed(FileChange::Write, &path).and_then(|()| File::create_new(&path));
             creation.map_err(Error::io("create", &path))?;
-            state.segments.insert(segment);
+            state.segments.insert(append.segment);
             sync_dir(&self.dir, &self.disk)?;
         }
-        self.disk.append(&path, record).map_err(Error::io("append to", &path))?;
-        state.synced.add(segment, record.len() as u64);
-        // The file keeps its size, which is less than a sector, so a power loss leaves an earlier content intact.
-        let path = self.dir.join(SYNCED_FILE);
-        let file = File::options().write(true).open(&path);
-        file.and_then(|mut file| file.write_all(&state.synced.encode())).map_err(Error::io("write", &path))?;
-        state.is_sealed = false;
-        Ok(true)
+        let write = || -> io::Result<File> {
+            self.disk.check_allowed(FileChange::Write, &path)?;
+            let mut file = File::options().append(true).open(&path)?;
+            file.write_all(&append.record)?;
+            Ok(file)
+        };
+        let file = write().map_err(Error::io("append to", &path))?;
+        Ok(Some(Unsynced { copy: self, state, append, file }))
     }
 
     /// Rejects all further records, and returns the numbers of the segments.
@@ -340,8 +434,16 @@ impl LogCopy {
     }
 
     fn path(&self, segment: u64) -> PathBuf {
-        self.dir.join(format!("{segment}.log"))
+        segment_path(&self.dir, segment)
     }
+}
+
+fn copy_dir(store_dir: &Path, log: u64) -> PathBuf {
+    store_dir.join(format!("{log:016x}"))
+}
+
+fn segment_path(copy_dir: &Path, segment: u64) -> PathBuf {
+    copy_dir.join(format!("{segment}.log"))
 }
 
 /// Lists the entries of a directory whose names `parse` accepts. A missing directory is empty.
@@ -367,6 +469,80 @@ mod tests {
 
     fn record(value: i64) -> Vec<u8> {
         encode_record(&batch(value)).unwrap()
+    }
+
+    fn appending(log: u64, value: i64) -> Append {
+        Append { log, segment: 0, record: record(value).into() }
+    }
+
+    fn read_all(store: &LogStore, log: u64) -> Records {
+        decode_records(&store.get(log).unwrap().read(0, 0, u64::MAX).unwrap())
+    }
+
+    #[test]
+    fn records_of_several_logs_share_a_sync_and_survive_the_loss_of_unsynced_bytes() {
+        let dir = tempfile::tempdir().unwrap();
+        let synced = Arc::new(Mutex::new(Vec::new()));
+        let gate = Arc::clone(&synced);
+        let disk = Disk::gated(move |change, path| {
+            gate.lock().extend((change == FileChange::Sync).then(|| path.to_owned()));
+            Ok(())
+        });
+        let store = LogStore::open(dir.path().to_owned(), &disk).unwrap();
+        (0..4).for_each(|log| store.create(log, b"{}").unwrap());
+        let append = |value| store.append(&[3, 2, 1, 0].map(|log| appending(log, value)));
+        assert!(append(1).iter().all(|outcome| matches!(outcome, Ok(true))));
+        store.checkpoint().unwrap();
+        assert!(append(2).iter().all(|outcome| matches!(outcome, Ok(true))));
+        store.get(2).unwrap().seal();
+        store.remove(3).unwrap();
+        synced.lock().clear();
+        assert_eq!(Vec::from_iter(append(3).into_iter().map(Result::unwrap)), [false, false, true, true]);
+        assert_eq!(*synced.lock(), [dir.path().join("1.redo")]);
+
+        // A file may lose its new length, or keep it and lose the content.
+        for (log, zeros) in [(0, 0), (1, 2 * record(1).len()), (2, 7)] {
+            fs::write(store.get(log).unwrap().path(0), [record(1), vec![0; zeros]].concat()).unwrap();
+        }
+        let store = LogStore::open(dir.path().to_owned(), &disk).unwrap();
+        for (log, count) in [(0, 3), (1, 3), (2, 2)] {
+            store.repair(log).unwrap();
+            let records = read_all(&store, log);
+            assert_eq!(records.batches, Vec::from_iter((1..=count).map(batch)));
+            assert!(!records.is_torn && !records.is_damaged);
+        }
+        assert!(!dir.path().join("1.redo").exists());
+    }
+
+    #[test]
+    fn segments_are_synced_if_the_shared_sync_fails() {
+        let dir = tempfile::tempdir().unwrap();
+        let fails = |path: &Path| path.ends_with("0.redo") || path.ends_with("0000000000000001/0.log");
+        let disk = Disk::gated(move |change, path| match change == FileChange::Sync && fails(path) {
+            true => Err(ErrorKind::StorageFull.into()),
+            false => Ok(()),
+        });
+        let store = LogStore::open(dir.path().to_owned(), &disk).unwrap();
+        (0..3).for_each(|log| store.create(log, b"{}").unwrap());
+        assert!(matches!(store.append(&[appending(0, 1), appending(1, 1)])[..], [Ok(true), Err(_)]));
+        let outcomes = store.append(&[0, 1, 2, 2].map(|log| appending(log, 2)));
+        assert!(matches!(outcomes[..], [Ok(true), Ok(false), Ok(true), Ok(false)]));
+    }
+
+    #[test]
+    fn read_only_disk_makes_only_those_copies_unreadable_that_lack_records() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = LogStore::open(dir.path().to_owned(), &Disk::default()).unwrap();
+        (0..2).for_each(|log| store.create(log, b"{}").unwrap());
+        store.append(&[appending(0, 1), appending(1, 1)]);
+        fs::write(store.get(0).unwrap().path(0), []).unwrap();
+        let read_only = Disk::gated(|_, _| Err(ErrorKind::ReadOnlyFilesystem.into()));
+        let store = LogStore::open(dir.path().to_owned(), &read_only).unwrap();
+        assert_eq!([1, 0].map(|log| store.repair(log).is_ok()), [true, false]);
+
+        let store = LogStore::open(dir.path().to_owned(), &Disk::default()).unwrap();
+        store.repair(0).unwrap();
+        assert_eq!(read_all(&store, 0).batches, [batch(1)]);
     }
 
     #[test]
@@ -397,7 +573,7 @@ mod tests {
         store.create(0, b"{}").unwrap();
         let copy = store.get(0).unwrap();
         for segment in [0, 0, 1] {
-            assert!(copy.append(segment, &[0; 10]).unwrap());
+            assert!(store.append(&[Append { log: 0, segment, record: vec![0; 10].into() }]).remove(0).unwrap());
         }
         let encoded = copy.synced_lengths().unwrap();
         let synced = SyncedLengths::decode(&encoded).unwrap();
@@ -428,7 +604,7 @@ mod tests {
             false => Ok(()),
         });
         let store = LogStore::open(dir.path().join("wal"), &disk).unwrap();
-        let append = |store: &LogStore, id| store.get(id).unwrap().append(0, &record(1));
+        let append = |store: &LogStore, id| store.append(&[appending(id, 1)]).remove(0);
         for id in 0..3 {
             store.create(id, b"{}").unwrap();
             assert!(append(&store, id).unwrap());
@@ -442,6 +618,6 @@ mod tests {
 
         let store = LogStore::open(dir.path().join("wal"), &disk).unwrap();
         assert!(!append(&store, 2).unwrap());
-        assert_eq!(decode_records(&store.get(2).unwrap().read(0, 0, u64::MAX).unwrap()).batches.len(), 2);
+        assert_eq!(read_all(&store, 2).batches.len(), 2);
     }
 }
