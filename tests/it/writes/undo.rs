@@ -1,12 +1,14 @@
 //! Tests the history of a table: undo against a model, reading the past, and what happens to old files.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use fastrand::Rng;
 use overlay_cluster::tables::history::format_time;
 use overlay_cluster::tables::{ChangeId, TruncationReason};
 use overlay_core::api::failure::Failure;
+use overlay_core::api::request::QuerySpec;
 use overlay_core::table::Granularity;
 use overlay_transport::services::TableEdit;
 use serde_json::json;
@@ -223,15 +225,52 @@ fn a_removed_live_table_returns_once_with_its_logged_and_later_rows() {
     assert_eq!(operations(&mut cluster, "b").replace(char::is_numeric, ""), "live, drop, live, undo , live");
 }
 
+/// Returns the time of the node `a`, a second apart from any request.
+fn now(cluster: &mut LiveCluster) -> String {
+    cluster.advance(1);
+    let start_s = START_S + cluster.clock_offsets["a"].load(Ordering::Relaxed);
+    let time = format_time(start_s * 1000 + cluster.sim.elapsed().as_millis() as u64);
+    cluster.advance(1);
+    time
+}
+
+/// Returns the number of rows at `time` and the reason why it is stale, or an error message.
+fn count_as_of(cluster: &mut LiveCluster, time: &str, require_current: bool) -> String {
+    let query = QuerySpec { require_current, ..sql(&format!("SELECT count(t.v) FROM t AS OF TIMESTAMP '{time}'")) };
+    match cluster.call("a", async move |client| collect_result(&client, query).await) {
+        Ok(result) => match &result.footer.stale {
+            Some(reason) => format!("{} stale: {reason}", result.rows[0]),
+            None => format!("{} exact", result.rows[0]),
+        },
+        Err(failure) => failure.message,
+    }
+}
+
 #[test]
-fn as_of_is_exact_or_fails() {
+fn as_of_reads_an_earlier_flush_and_names_its_time() {
     let mut cluster = LiveCluster::start(&["a"], 0);
-    let now = |cluster: &mut LiveCluster| {
-        cluster.advance(1);
-        let time = format_time(START_S * 1000 + cluster.sim.elapsed().as_millis() as u64);
-        cluster.advance(1);
-        time
-    };
+    cluster.write("a", &[("t,s=a v=1", 0)]);
+    cluster.flush();
+    cluster.clock_offsets["a"].store(900, Ordering::Relaxed);
+    cluster.advance(12);
+    let before = now(&mut cluster);
+    cluster.write("a", &[("t,s=a v=1", 1)]);
+    let between = now(&mut cluster);
+    cluster.write("a", &[("t,s=a v=1", 2)]);
+    // The later rows are first in the tail, and then in a version.
+    for _ in 0..2 {
+        assert_eq!(count_as_of(&mut cluster, &before, true), "1 exact");
+        let text = count_as_of(&mut cluster, &between, false);
+        let since = text.strip_prefix("1 stale: table \"t\" is read as it was before ").expect(&text);
+        assert!((before.as_str()..between.as_str()).contains(&since), "{text}");
+        assert!(count_as_of(&mut cluster, &between, true).contains("needs exact rows"));
+        cluster.flush();
+    }
+}
+
+#[test]
+fn as_of_is_exact_or_marked() {
+    let mut cluster = LiveCluster::start(&["a"], 0);
     let mut times = vec![now(&mut cluster)];
     for second in 0..2 {
         cluster.write("a", &[("t,s=a v=1", second)]);
@@ -239,12 +278,11 @@ fn as_of_is_exact_or_fails() {
     }
     let check = |cluster: &mut LiveCluster, times: &[String], expected: &[&str]| {
         for (time, expected) in times.iter().zip(expected) {
-            let outcome = cluster.query("a", &format!("SELECT 'rows: ' || count(t.v) FROM t AS OF TIMESTAMP '{time}'"));
-            let text = outcome.unwrap_or_else(|failure| failure.message);
+            let text = count_as_of(cluster, time, false);
             assert!(text.contains(expected), "{time}: {text}");
         }
     };
-    let expected = ["history begins at", "changed gradually", "rows: 2", "did not exist", "rows: 2", "rows: 3"];
+    let expected = ["history begins at", "0 stale", "2 exact", "did not exist", "2 exact", "3 exact"];
     check(&mut cluster, &times, &expected);
     edit(&mut cluster, "a", TableEdit::Remove, 1).unwrap();
     times.push(now(&mut cluster));
@@ -259,7 +297,7 @@ fn as_of_is_exact_or_fails() {
     cluster.sim.crash("a");
     cluster.sim.bounce("a");
     cluster.advance(12);
-    check(&mut cluster, &times[2..], &["rows: 2", "did not exist", "changed gradually", "changed gradually"]);
+    check(&mut cluster, &times[2..], &["2 exact", "did not exist", "2 stale", "2 stale"]);
     let tables = |count: u32| Vec::from_iter((0..count).map(|number| format!("\"t@{number}\""))).join(",");
     for (count, message) in [(64, "has no version 0"), (65, "the limit is 64")] {
         let failure = cluster.query("a", &format!("SELECT 1 FROM {}", tables(count))).unwrap_err();

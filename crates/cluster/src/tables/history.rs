@@ -3,6 +3,9 @@
 //! The history is an undo log, like the reverse deltas of RCS (Tichy, 1985): each change lists the partitions in which
 //! the version before it differs from the version after it. Its size therefore depends on the changes, and not on the
 //! size of the table. It is always a suffix of the table's changes; [`super::limits`] decides where it begins.
+//!
+//! Each flush of a log is a change. Consecutive ones are *joined* as they age, like the buckets of an exponential
+//! histogram (Datar et al., 2002), so that a week of them leaves about 40 versions.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -19,6 +22,10 @@ use super::retention::Retention;
 use super::sources::Source;
 use super::writes::Author;
 
+/// The time for which consecutive live writes always form one change. It is the age at which a log is flushed.
+const LIVE_CHANGE_MS_MIN: u64 = 600 * 1000;
+/// Live changes are joined once they are this many times as old as they are long.
+const LIVE_CHANGE_AGE_FACTOR: u64 = 4;
 /// The longest time for which consecutive live writes form one change. Without a limit, that change would never become
 /// old, and the version before it would be kept forever.
 const LIVE_CHANGE_MS_MAX: u64 = 24 * 3600 * 1000;
@@ -30,6 +37,15 @@ pub struct History {
     pub changes: Vec<Arc<Change>>,
     /// The last time that older changes were dropped.
     pub truncation: Option<Truncation>,
+}
+
+/// The last version that has no write after a given time.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Position {
+    /// The index for [`TableEntry::version_before`].
+    pub index: usize,
+    /// The Unix time in milliseconds from which the version may lack writes, or `None` if it has all up to the given time.
+    pub inexact_since: Option<u64>,
 }
 
 /// Records that the oldest changes were dropped.
@@ -190,17 +206,6 @@ impl TableCatalog {
             delta.tags = parent.tags.clone();
             delta.retention = parent.retention;
         }
-        if let Some(parent) = parent
-            && let Some(last) = entry.history.changes.pop_if(|last| change.continues(last))
-        {
-            let earlier = parent.version_before(entry.history.changes.len());
-            change.before = earlier.map(|earlier| VersionDelta::new(&earlier, entry.current(), last.follows_gap()));
-            change.started_at = change.started_at.min(last.started_at);
-            change.ended_at = change.ended_at.max(last.ended_at);
-            change.inserted = change.inserted.saturating_add(last.inserted);
-            change.updated = change.updated.saturating_add(last.updated);
-            change.deleted = change.deleted.saturating_add(last.deleted);
-        }
         if let Some(version) = &mut entry.version {
             version.created_at = change.ended_at;
         }
@@ -251,29 +256,36 @@ impl TableEntry {
         Some(TableVersion { number, created_at, schema: schema.clone(), partitions })
     }
 
-    /// Returns the number of changes that had taken effect at `unix_ms`, as an index for [`Self::version_before`].
+    /// Returns the position after the changes that had ended at `unix_ms`.
     ///
     /// # Errors
-    /// Returns the reason, to follow the table's name, if the rows at that time are not known exactly.
-    pub fn position_at(&self, name: &str, unix_ms: u64) -> Result<usize, String> {
+    /// Returns the reason, to follow the table's name, if the history begins later.
+    pub fn position_at(&self, unix_ms: u64) -> Result<Position, String> {
         let changes = &self.history.changes;
-        let index = changes.iter().take_while(|change| change.ended_at <= unix_ms).count();
-        if let Some(change) = changes[index..].iter().find(|change| change.started_at <= unix_ms) {
-            let before = change.before.as_ref().map(|before| format!("\"{name}@{}\" or ", before.number));
-            return Err(format!(
-                "its rows changed gradually from {} to {}, and the time of each write is not kept; read {}\"{name}@{}\", \
-                 and filter by the time column",
-                format_time(change.started_at),
-                format_time(change.ended_at),
-                before.unwrap_or_default(),
-                change.version
-            ));
-        }
         let oldest_ms = match changes.first() {
             Some(first) => first.before.as_ref().map_or(first.started_at, |before| before.created_at),
             None => self.current().map_or(self.changed_at, |current| current.created_at),
         };
-        if unix_ms < oldest_ms { Err(format!("its history begins at {}", format_time(oldest_ms))) } else { Ok(index) }
+        if unix_ms < oldest_ms {
+            return Err(format!("its history begins at {}", format_time(oldest_ms)));
+        }
+        let index = changes.iter().take_while(|change| change.ended_at <= unix_ms).count();
+        let next_ms = changes[index..].iter().map(|change| change.started_at).min();
+        Ok(Position { index, inexact_since: next_ms.filter(|next_ms| *next_ms <= unix_ms) })
+    }
+
+    /// Joins the change at `index` and the next, which drops the version between them.
+    pub(super) fn join_changes(&mut self, index: usize) {
+        let before = self.version_before(index);
+        let after = self.version_before(index + 2);
+        let first = self.history.changes.remove(index);
+        let joined = Arc::make_mut(&mut self.history.changes[index]);
+        joined.before = before.map(|before| VersionDelta::new(&before, after.as_ref(), first.follows_gap()));
+        joined.started_at = joined.started_at.min(first.started_at);
+        joined.ended_at = joined.ended_at.max(first.ended_at);
+        joined.inserted = joined.inserted.saturating_add(first.inserted);
+        joined.updated = joined.updated.saturating_add(first.updated);
+        joined.deleted = joined.deleted.saturating_add(first.deleted);
     }
 
     /// Returns the schemas of the versions that have all of `partitions`, from the current version backwards.
@@ -345,6 +357,13 @@ impl History {
         undone
     }
 
+    /// Returns the index of the oldest change that is due to be joined with the next at `unix_ms`.
+    pub(super) fn find_joinable(&self, unix_ms: u64) -> Option<usize> {
+        // An undo names the change that it has reverted, which therefore must keep its extent.
+        let is_undone = |change: &Arc<Change>| self.changes.iter().any(|later| later.undoes == Some(change.version));
+        self.changes.windows(2).position(|pair| pair[0].joins(&pair[1], unix_ms) && !pair.iter().any(is_undone))
+    }
+
     /// Drops the `count` oldest changes.
     pub(super) fn truncate(&mut self, count: usize, reason: TruncationReason, unix_ms: u64) {
         self.changes.drain(..count.min(self.changes.len()));
@@ -372,9 +391,13 @@ impl Change {
         self.before.as_ref().is_some_and(|before| before.has_gap)
     }
 
-    fn continues(&self, last: &Change) -> bool {
-        (self.kind, last.kind) == (ChangeKind::Live, ChangeKind::Live)
-            && self.ended_at.saturating_sub(last.started_at) <= LIVE_CHANGE_MS_MAX
+    /// Returns whether this change and the `next` are live, and together short enough for their age at `unix_ms`.
+    fn joins(&self, next: &Change, unix_ms: u64) -> bool {
+        let ended_at = self.ended_at.max(next.ended_at);
+        let length_ms = ended_at.saturating_sub(self.started_at.min(next.started_at));
+        let age_ms = unix_ms.saturating_sub(ended_at);
+        (self.kind, next.kind) == (ChangeKind::Live, ChangeKind::Live)
+            && length_ms <= (age_ms / LIVE_CHANGE_AGE_FACTOR).clamp(LIVE_CHANGE_MS_MIN, LIVE_CHANGE_MS_MAX)
     }
 }
 

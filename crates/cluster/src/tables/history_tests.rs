@@ -8,6 +8,9 @@ use super::limits::{CHANGES_MAX, PARTITIONS_MAX};
 use super::tests::{Replica, day, format_partitions, table_write};
 use super::*;
 
+const MINUTE_MS: u64 = 60_000;
+const DAY_MS: u64 = 24 * 60 * MINUTE_MS;
+
 fn history<'a>(replica: &'a Replica, name: &str) -> &'a History {
     &replica.catalog.latest(name).unwrap().history
 }
@@ -16,6 +19,15 @@ fn history<'a>(replica: &'a Replica, name: &str) -> &'a History {
 fn extent(replica: &Replica, name: &str) -> (usize, Option<TruncationReason>) {
     let History { changes, truncation } = history(replica, name);
     (changes.len(), truncation.map(|truncation| truncation.reason))
+}
+
+/// Commits a live change to the table `t` that counts one updated row.
+fn flush(replica: &mut Replica, partition: TablePartition, unix_ms: u64) {
+    replica.author.kind = Some(ChangeKind::Live);
+    replica.author.unix_ms = unix_ms;
+    let written = RowCounts { updated: 1, ..RowCounts::default() };
+    let write = PartitionWrite { written, ..table_write(vec![partition]) };
+    replica.commit(|catalog, author| catalog.write("t", write, author)).unwrap();
 }
 
 /// The model keeps a copy of every version. A partition's digest stands for its rows, and compaction adds 2^64 to it.
@@ -32,6 +44,7 @@ fn earlier_versions_keep_their_rows() {
             let current = a.catalog.get("t").unwrap().and_then(TableEntry::current).cloned();
             let write = table_write(vec![day(random.i64(1..6), random.u128(..4))]);
             a.author.kind = random.bool().then_some(ChangeKind::Live);
+            a.author.unix_ms = step * seed * 10_000;
             match (random.u8(..10), current) {
                 (0, Some(_)) => {
                     a.author.kind = None;
@@ -59,8 +72,10 @@ fn earlier_versions_keep_their_rows() {
                 let version = entry.version_numbered(change.version).unwrap();
                 assert_eq!(rows(&version), model[&change.version], "seed {seed}, step {step}");
             }
-            let mut pairs = entry.history.changes.windows(2);
-            assert!(pairs.all(|pair| pair.iter().any(|change| change.kind != ChangeKind::Live)), "seed {seed}");
+            for pair in entry.history.changes.windows(2) {
+                let is_live = pair.iter().all(|change| change.kind == ChangeKind::Live);
+                assert!(!is_live || pair[1].ended_at - pair[0].started_at > 10 * MINUTE_MS, "seed {seed}");
+            }
         }
     }
 }
@@ -103,17 +118,82 @@ fn the_longest_history_makes_room_for_a_write_to_another_table() {
 }
 
 #[test]
-fn live_writes_form_one_change_per_day() {
+fn a_week_of_flushes_has_the_stated_precision() {
+    const FLUSH_MS: u64 = 10 * MINUTE_MS;
+    const FLUSHES: u64 = 7 * DAY_MS / FLUSH_MS;
     let mut a = Replica::new("A");
-    a.author.kind = Some(ChangeKind::Live);
-    for hour in 0..50 {
-        a.author.unix_ms = hour * 3_600_000;
-        let written = RowCounts { updated: 1, ..RowCounts::default() };
-        let write = PartitionWrite { written, ..table_write(vec![day(1, hour.into())]) };
-        a.commit(|catalog, author| catalog.write("t", write, author)).unwrap();
+    for number in 1..=FLUSHES {
+        let end_ms = (number + 1) * FLUSH_MS;
+        a.author.arrival_ms = Some((number * FLUSH_MS, end_ms - 1));
+        flush(&mut a, day(1, number.into()), end_ms);
+        assert!(extent(&a, "t").0 <= 45);
     }
-    let changes = history(&a, "t").changes.iter().map(|change| (change.version, change.updated));
-    assert_eq!(Vec::from_iter(changes), [(25, 25), (50, 25)]);
+    let now_ms = a.author.unix_ms;
+    let a = a.restarted("A", 1);
+    let entry = a.catalog.latest("t").unwrap();
+    assert_eq!(entry.history.changes.iter().map(|change| change.updated).sum::<u64>(), FLUSHES);
+    for number in 1..=FLUSHES {
+        let unix_ms = (number + 1) * FLUSH_MS - 2;
+        let position = entry.position_at(unix_ms).unwrap();
+        let since_ms = position.inexact_since.unwrap();
+        assert!(unix_ms - since_ms <= ((now_ms - unix_ms) / 4).clamp(FLUSH_MS, DAY_MS), "flush {number}");
+        let digest = entry.version_before(position.index).map_or(0, |it| it.partitions[0].metadata.id.digest);
+        assert_eq!(digest, u128::from(since_ms / FLUSH_MS - 1), "flush {number}");
+    }
+    for change in &entry.history.changes {
+        assert_eq!(entry.position_at(change.ended_at).unwrap().inexact_since, None);
+    }
+}
+
+#[test]
+fn live_changes_are_joined_up_to_a_day() {
+    let mut a = Replica::new("A");
+    for hour in 0..50_u64 {
+        flush(&mut a, day(1, hour.into()), hour * 60 * MINUTE_MS);
+    }
+    flush(&mut a, day(1, 50), 30 * DAY_MS);
+    let changes = &history(&a, "t").changes;
+    assert!(changes.iter().all(|change| change.ended_at - change.started_at <= DAY_MS));
+    assert!(changes.windows(2).all(|pair| pair[1].ended_at - pair[0].started_at > DAY_MS));
+}
+
+#[test]
+fn live_versions_leave_room_for_the_changes_of_users() {
+    let large = |digest| {
+        let mut partition = day(1, digest);
+        partition.metadata.csv_bytes = 1 << 30;
+        partition
+    };
+    let mut a = Replica::new("A");
+    a.add("t", vec![large(0)]).unwrap();
+    for number in 1..=20_u64 {
+        flush(&mut a, large(number.into()), number * 11 * MINUTE_MS);
+    }
+    assert_eq!(extent(&a, "t"), (5, None), "four versions take half of the 8 GiB");
+
+    for (other_partitions, changes) in [(PARTITIONS_MAX - 3, 3), (PARTITIONS_MAX - 2, 2)] {
+        let mut a = Replica::new("A");
+        a.add("other", (0..other_partitions as i64).map(|n| day(n, 0)).collect()).unwrap();
+        a.add("t", vec![day(1, 1)]).unwrap();
+        for number in 2..5_u64 {
+            flush(&mut a, day(1, number.into()), number * 11 * MINUTE_MS);
+        }
+        assert_eq!(extent(&a, "t"), (changes, None));
+    }
+}
+
+#[test]
+fn an_undone_live_change_is_not_joined() {
+    let mut a = Replica::new("A");
+    for number in 1..=3_i64 {
+        flush(&mut a, day(number, 1), number.cast_unsigned() * 11 * MINUTE_MS);
+    }
+    a.author.kind = None;
+    a.author.unix_ms = DAY_MS;
+    let result = Some((observations::table(), vec![day(1, 1), day(3, 1)]));
+    a.commit(|catalog, author| catalog.undo(&catalog.find_undo("t", Some(2))?, result, RowCounts::default(), author))
+        .unwrap();
+    assert_eq!(Vec::from_iter(history(&a, "t").changes.iter().map(|change| change.version)), [1, 2, 3, 4]);
 }
 
 #[test]

@@ -25,6 +25,9 @@ pub(super) const CHANGES_MAX: usize = 1000;
 const HISTORY_SIZE_FACTOR: u64 = 4;
 /// The size as CSV, in bytes, that the rows in a table's history may always have.
 const HISTORY_CSV_BYTES_MIN: u64 = 8 << 30;
+/// The versions within a day of live writes are kept only within the limits divided by this. The rest is left for the
+/// changes of users, because a table that is no longer written does not give its versions up.
+const LIVE_LIMITS_DIVISOR: usize = 2;
 /// The least space for which a full disk displaces history: what a disk needs in order not to count as full.
 pub const FREED_BYTES_MIN: u64 = 256 << 10;
 
@@ -61,6 +64,9 @@ impl TableCatalog {
     /// Returns the proposal of `entries`, with as much history dropped as the limits require. If the catalog as a whole
     /// is too large, the table with the most changes loses its oldest, so a frequent feed displaces its own history first.
     pub(super) fn within_limits(&self, mut entries: Vec<(String, TableEntry)>, author: &Author) -> Proposal {
+        for (name, entry) in &mut entries {
+            self.join_live_changes(name, entry, author.unix_ms);
+        }
         let is_unchanged = |name: &str| entries.iter().all(|(changed, _)| changed != name);
         let others = self.iter().filter(|(name, _)| is_unchanged(name));
         let others = others.flat_map(|(name, sides)| sides.iter().map(move |side| (name, &**side, sides.len() == 1)));
@@ -70,7 +76,7 @@ impl TableCatalog {
         let mut histories: Vec<(String, usize, &[Arc<Change>])> = Vec::new();
         for (name, entry, may_change) in entries.iter().map(|(name, entry)| (&**name, entry, true)).chain(others) {
             let changes = &entry.history.changes;
-            let kept = &changes[if may_change { entry.excess_changes() } else { 0 }..];
+            let kept = &changes[if may_change { entry.excess_changes(1) } else { 0 }..];
             partitions += entry.current_partitions().len();
             partitions += kept.iter().map(|change| change.removed_partitions().len()).sum::<usize>();
             bytes += entry.current_bytes() + kept.iter().map(|change| change.encoded_bytes()).sum::<usize>();
@@ -95,6 +101,35 @@ impl TableCatalog {
             entries[index].1.history.truncate(count, TruncationReason::Limit, author.unix_ms);
         }
         Proposal(entries.into_iter().map(|(name, entry)| (name, Arc::new(entry))).collect())
+    }
+
+    /// Joins the live changes of `entry` that are due at `unix_ms`, and further ones while the histories are crowded.
+    fn join_live_changes(&self, name: &str, entry: &mut TableEntry, unix_ms: u64) {
+        while let Some(index) = entry.history.find_joinable(unix_ms) {
+            entry.join_changes(index);
+        }
+        while let Some(index) = entry.history.find_joinable(u64::MAX) {
+            if !self.is_crowded(name, entry) {
+                break;
+            }
+            entry.join_changes(index);
+        }
+    }
+
+    /// Returns whether the share of a limit for live versions would be exceeded if `entry` replaced the table's entries.
+    fn is_crowded(&self, name: &str, entry: &TableEntry) -> bool {
+        if entry.excess_changes(LIVE_LIMITS_DIVISOR) > 0 {
+            return true;
+        }
+        let others = self.iter().filter(|(other, _)| *other != name).flat_map(|(_, entries)| entries);
+        let mut partitions = 0;
+        let mut bytes = 0;
+        for entry in others.map(Arc::as_ref).chain([entry]) {
+            partitions += entry.current_partitions().len() + entry.history.partitions().count();
+            bytes += entry.current_bytes();
+            bytes += entry.history.changes.iter().map(|change| change.encoded_bytes()).sum::<usize>();
+        }
+        partitions > RETAINED_PARTITIONS_MAX / LIVE_LIMITS_DIVISOR || bytes > METADATA_BYTES_MAX / LIVE_LIMITS_DIVISOR
     }
 
     /// Proposes to drop the `count` oldest changes of a table. It creates no receipt, which would displace a user's.
@@ -162,19 +197,19 @@ impl TableEntry {
             + self.sources.len() * SOURCE_BYTES
     }
 
-    /// Returns the number of changes that exceed the limits of one table.
-    fn excess_changes(&self) -> usize {
+    /// Returns the number of changes that exceed the limits of one table, divided by `divisor`.
+    fn excess_changes(&self, divisor: usize) -> usize {
         let sizes = self.history.changes.iter().map(|change| {
             change.removed_partitions().iter().map(|old| old.metadata.csv_bytes).fold(0, u64::saturating_add)
         });
         let largest = sizes.clone().chain(self.current().map(TableVersion::csv_bytes)).max().unwrap_or(0);
-        let budget = largest.saturating_mul(HISTORY_SIZE_FACTOR).max(HISTORY_CSV_BYTES_MIN);
+        let budget = largest.saturating_mul(HISTORY_SIZE_FACTOR).max(HISTORY_CSV_BYTES_MIN) / divisor as u64;
         let mut total: u64 = 0;
         let fits = |size: &u64| {
             total = total.saturating_add(*size);
             total <= budget
         };
-        self.history.changes.len() - sizes.rev().take(CHANGES_MAX).take_while(fits).count()
+        self.history.changes.len() - sizes.rev().take(CHANGES_MAX / divisor).take_while(fits).count()
     }
 }
 

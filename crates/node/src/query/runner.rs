@@ -261,9 +261,16 @@ impl QueryRunner {
         spec: &QuerySpec,
         deadline: Moment,
         ready_plan: ReadyPlan,
-        recorder: Option<ResultRecorder>,
+        mut recorder: Option<ResultRecorder>,
         abort_token: CancelToken,
     ) -> Result<Footer, Failure> {
+        if !ready_plan.snapshot.stale_reasons.is_empty() {
+            let mut reasons = ready_plan.snapshot.stale_reasons.clone();
+            reasons.extend(self.registry().stale(id));
+            self.registry().mark_stale(id, reasons.join("; "));
+            // A cached result would lose the mark.
+            recorder = None;
+        }
         let ready_plan = match spec.ticket_rows {
             Some(rows) => {
                 let stale = self.registry().stale(id);

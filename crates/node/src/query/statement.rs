@@ -86,6 +86,8 @@ impl RunningStatement<'_> {
             team: self.spec.team.clone(),
             tables: self.spec.tables.clone(),
             parameters_only: self.spec.parameters_only,
+            // Stored rows cannot be marked as stale.
+            require_current: true,
             ..QuerySpec::new(QueryKind::Sql(sql.to_owned()))
         }
     }

@@ -1,13 +1,14 @@
 //! Adds the table versions that a query names, as `"t@4"` or with `AS OF TIMESTAMP`, to its snapshot.
 //!
-//! A numbered version never changes, so it excludes the tail even while it is the current one. A time is accepted only
-//! if the rows that the table had then are known exactly. A version that had a gap is reported as incomplete.
+//! A numbered version never changes, so it excludes the tail even while it is the current one. A time in the middle of
+//! live writes selects the last version before it, and marks the result as possibly stale. A version that had a gap is
+//! reported as incomplete.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use overlay_cluster::routing::TableId;
-use overlay_cluster::tables::history::format_time;
+use overlay_cluster::tables::history::{Position, format_time};
 use overlay_cluster::tables::{TableEntry, TablePartition, TableVersion};
 use overlay_core::api::request::{QueryKind, QuerySpec};
 use overlay_core::api::sql_state::SqlError;
@@ -59,13 +60,26 @@ pub(super) fn add_named_versions(snapshot: &mut QuerySnapshot, spec: &QuerySpec,
                 let micros = parse_timestamp(text, Some(spec.time_zone.into())).map_err(|it| translate(&it, ""))?;
                 let unix_ms = u64::try_from(micros / 1000).unwrap_or(0);
                 let tail = current.map(|(id, pinned)| (pinned, snapshot.arrivals_ms.get(&id).copied()));
-                let pinned = match unix_ms <= now_ms {
+                let outcome = match unix_ms <= now_ms {
                     true => version_at(table, entry, tail, unix_ms),
                     false => Err(format!("it is only {} now", format_time(now_ms))),
                 };
                 let explain =
-                    |reason| format!("cannot read table \"{table}\" as of {}: {reason}", format_time(unix_ms));
-                PinnedTable { name: name.as_str().into(), ..pinned.map_err(explain)? }
+                    |reason: String| format!("cannot read table \"{table}\" as of {}: {reason}", format_time(unix_ms));
+                let (pinned, inexact_since) = outcome.map_err(explain)?;
+                if let Some(since) = inexact_since.map(format_time) {
+                    if spec.require_current {
+                        let reason = format!(
+                            "the times of its writes from {since} on are not kept, and this statement needs exact rows; \
+                             name a version from `overlay table history {table}` instead"
+                        );
+                        return Err(explain(reason).into());
+                    }
+                    snapshot.stale_reasons.push(format!(
+                        "table \"{table}\" is read as it was before {since}, because the times of its next writes are not kept"
+                    ));
+                }
+                PinnedTable { name: name.as_str().into(), ..pinned }
             }
         };
         if pinned.schema.is_view() {
@@ -79,28 +93,33 @@ pub(super) fn add_named_versions(snapshot: &mut QuerySnapshot, spec: &QuerySpec,
     Ok(())
 }
 
-/// Returns a table as it was at `unix_ms`. `tail` is the current table, with the times at which its logged rows arrived.
+/// Returns a table as it was at `unix_ms` or earlier, and its [`Position::inexact_since`]. `tail` is the current table,
+/// with the times at which its logged rows arrived.
 fn version_at(
     table: &str,
     entry: &TableEntry,
     tail: Option<(&PinnedTable, Option<(u64, u64)>)>,
     unix_ms: u64,
-) -> Result<PinnedTable, String> {
-    let position = entry.position_at(table, unix_ms)?;
-    let version = entry.version_before(position).ok_or("it did not exist then")?;
-    match tail.filter(|_| position == entry.history.changes.len()) {
-        Some((_, Some((first_ms, _)))) if unix_ms < first_ms => Ok(pin(table, entry, version)),
-        Some((_, Some((first_ms, last_ms)))) if unix_ms < last_ms => Err(format!(
-            "its rows changed gradually from {} to {}, and the time of each write is not kept; read \"{table}@{}\" or \
-             {table}, and filter by the time column",
-            format_time(first_ms.max(version.created_at)),
-            format_time(last_ms),
-            version.number
-        )),
+) -> Result<(PinnedTable, Option<u64>), String> {
+    let Position { index, mut inexact_since } = entry.position_at(unix_ms)?;
+    if let Some((current, arrivals_ms)) = tail {
         // This includes a log that is not recovered yet, which makes the planner recover it and start again.
-        Some((current, _)) => Ok(current.clone()),
-        None => Ok(pin(table, entry, version)),
+        if index == entry.history.changes.len() && arrivals_ms.is_none_or(|(_, last_ms)| last_ms <= unix_ms) {
+            return Ok((current.clone(), None));
+        }
+        let first_ms = match arrivals_ms {
+            Some((0, _)) => entry.current().map(|version| version.created_at),
+            other => other.map(|(first_ms, _)| first_ms),
+        };
+        inexact_since = inexact_since.into_iter().chain(first_ms).filter(|since_ms| *since_ms <= unix_ms).min();
     }
+    let mut version = entry.version_before(index);
+    // The writes that created the table had begun, so it existed.
+    if version.is_none() && inexact_since.is_some() {
+        let created = entry.version_before(index + 1);
+        version = created.map(|created| TableVersion { number: 0, partitions: Vec::new(), ..created });
+    }
+    Ok((pin(table, entry, version.ok_or("it did not exist then")?), inexact_since))
 }
 
 fn pin(name: &str, entry: &TableEntry, version: TableVersion) -> PinnedTable {

@@ -99,6 +99,8 @@ pub struct QuerySnapshot {
     gaps: BTreeSet<PartitionId>,
     /// The Unix times in milliseconds between which the rows of each tail arrived. The first is 0 if it is unknown.
     pub arrivals_ms: BTreeMap<TableId, (u64, u64)>,
+    /// Describes each version in `tables` that is older than the time for which the query names it.
+    pub stale_reasons: Vec<String>,
 }
 
 impl Segment {
@@ -320,7 +322,7 @@ impl Tails {
             }
             partitions.sort_by_key(|pinned| pinned.id);
         }
-        QuerySnapshot { catalog, tables, runs, patches, missing_logs, gaps, arrivals_ms }
+        QuerySnapshot { catalog, tables, runs, patches, missing_logs, gaps, arrivals_ms, stale_reasons: Vec::new() }
     }
 
     /// Lets scans find the runs and the applied patches of a snapshot for as long as they exist.
