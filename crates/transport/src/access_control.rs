@@ -170,7 +170,14 @@ impl AccessControl {
             response.extensions_mut().insert(KeepAlive);
             return response;
         }
-        let Some(authenticator) = &self.authenticator else { return next.run(request).await };
+        let Some(authenticator) = &self.authenticator else {
+            let mut response = next.run(request).await;
+            // Dashboards send many small queries.
+            if permission == Permission::Read && response.status().is_success() {
+                response.extensions_mut().insert(KeepAlive);
+            }
+            return response;
+        };
         // The console polls the log, which would fill it with these lines.
         let reads_log = reads_log(request.uri().path());
         if permission == Permission::Admin && !reads_log {

@@ -186,7 +186,9 @@ async fn every_format_has_the_same_rows() {
     // The request that `read.csv` of R 4.2 sends.
     let r_request =
         format!("GET {path}csv HTTP/1.1\r\nHost: {address}\r\nUser-Agent: libcurl/7.88.1\r\nAccept: */*\r\n\r\n");
-    let reply = send_request(&address, &r_request).await;
+    // The connection stays open, so a second request closes it.
+    let reply = send_request(&address, &format!("{r_request}{}", get("/api/v1/query?sql=SELECT+1"))).await;
+    assert!(!reply.headers.contains("connection: close"), "{}", reply.headers);
     assert!(reply.is_complete && reply.text().lines().count() == expected.len() + 1, "{}", reply.headers);
     let sql = "SELECT count(*) AS n FROM observations";
     let post_request = format!(
