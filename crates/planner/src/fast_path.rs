@@ -12,9 +12,9 @@ use arrow::datatypes::Schema;
 use datafusion::common::{DFSchemaRef, ToDFSchema};
 use datafusion::execution::SessionState;
 use datafusion::execution::context::ExecutionProps;
-use datafusion::logical_expr::Expr;
 use datafusion::logical_expr::physical_planning_context::PhysicalPlanningContext;
 use datafusion::logical_expr::simplify::SimplifyContext;
+use datafusion::logical_expr::{Expr, Operator};
 use datafusion::optimizer::simplify_expressions::ExprSimplifier;
 use datafusion::physical_expr::expressions::Column;
 use datafusion::physical_expr::projection::ProjectionExpr;
@@ -40,6 +40,7 @@ use overlay_sql::walk::Walk;
 use overlay_sql::{analysis, policy};
 
 use crate::operators::row_count::RowCountExec;
+use crate::plan_cache::may_vary;
 use crate::tables::table_query::TableQuery;
 
 /// A query that the fast path has recognized.
@@ -58,6 +59,11 @@ impl FastPathQuery {
         let selection = FastPathSelection::Columns(columns);
         let columns = Arc::clone(table_id.get_in(tables)?.schema.arrow()).to_dfschema_ref().ok()?;
         Some(FastPathQuery { table_id, columns, selection, condition })
+    }
+
+    /// Returns whether the result depends only on the data.
+    pub(crate) fn is_repeatable(&self) -> bool {
+        !self.condition.as_ref().is_some_and(reads_clock)
     }
 }
 
@@ -147,13 +153,9 @@ impl FastPathPlanner {
         let table =
             query.table_id.get_in(&context.tables).filter(|table| !table.is_hidden() && !table.schema.is_view())?;
         let table_schema = table.schema.arrow();
-        let (predicate, conjunction) = match &query.condition {
-            None => (None, RangePredicate::default()),
-            Some(condition) => {
-                let predicate = to_physical(condition, &query.columns, state, time_zone)?;
-                let conjunction = RangePredicate::from_expr(&predicate, table_schema)?;
-                (Some(predicate), conjunction)
-            }
+        let predicate = match &query.condition {
+            None => None,
+            Some(condition) => Some(to_physical(condition, &query.columns, state, time_zone)?),
         };
         let (columns, is_count) = match &query.selection {
             FastPathSelection::Columns(columns) => (columns.clone(), false),
@@ -168,26 +170,10 @@ impl FastPathPlanner {
         if projection.len() < columns.len() {
             return None;
         }
-        let may_match = |partition: &&PinnedPartition| conjunction.may_match_partition(partition);
-
-        let (remaining, pruned): (Vec<&PinnedPartition>, Vec<&PinnedPartition>) =
-            table.partitions.iter().partition(may_match);
         let schema = Arc::new(table_schema.project(&projection).ok()?);
-        let scan = ZoneScan {
-            table: table.schema.clone(),
-            leaf: 0,
-            projection: projection.clone(),
-            predicate: WirePredicate::from_expression(predicate.as_ref(), table_schema).ok()?,
-            stage: None,
-            scan_path: context.scan_path,
-        };
-        let unassigned_days = table.unassigned_days.iter().filter(may_match).map(|day| day.id.date).collect();
-        context.coverage.record_unassigned_days(scan.leaf, unassigned_days);
-        let partitions = remaining.into_iter().cloned().collect();
-        let spec = LeafSpec { scan: Arc::new(scan), table_id: query.table_id, partitions, schema, limit };
-        let pruned = pruned.into_iter().map(|partition| partition.id).collect();
-        let mut plan: Arc<dyn ExecutionPlan> =
-            Arc::new(OverlayScanExec::new(Arc::clone(context), spec, predicate, pruned));
+        let scan = Arc::new(ZoneScan::new(table.schema.clone(), projection.clone()));
+        let spec = LeafSpec { scan, table_id: query.table_id, partitions: Vec::new(), schema, limit };
+        let mut plan: Arc<dyn ExecutionPlan> = Arc::new(filtered_leaf(context, spec, predicate)?);
         if is_count {
             return Some(Arc::new(RowCountExec::new(plan)));
         }
@@ -206,24 +192,71 @@ impl FastPathPlanner {
     }
 }
 
+/// Returns the only leaf of a plan, with the output of `spec`. It reads the table's partitions that may match
+/// `predicate`, whichever `spec` lists. Returns `None` unless the predicate is a [`RangePredicate`].
+pub(crate) fn filtered_leaf(
+    context: &Arc<QueryContext>,
+    spec: LeafSpec,
+    predicate: Option<Arc<dyn PhysicalExpr>>,
+) -> Option<OverlayScanExec> {
+    let table = spec.table_id.get_in(&context.tables)?;
+    let table_schema = table.schema.arrow();
+    let conjunction = match &predicate {
+        None => RangePredicate::default(),
+        Some(predicate) => RangePredicate::from_expr(predicate, table_schema)?,
+    };
+    let may_match = |partition: &&PinnedPartition| conjunction.may_match_partition(partition);
+    let (remaining, pruned): (Vec<&PinnedPartition>, Vec<&PinnedPartition>) =
+        table.partitions.iter().partition(may_match);
+    let scan = ZoneScan {
+        predicate: WirePredicate::from_expression(predicate.as_ref(), table_schema).ok()?,
+        scan_path: context.scan_path,
+        ..ZoneScan::clone(&spec.scan)
+    };
+    let unassigned_days = table.unassigned_days.iter().filter(may_match).map(|day| day.id.date).collect();
+    context.coverage.record_unassigned_days(scan.leaf, unassigned_days);
+    let partitions = remaining.into_iter().cloned().collect();
+    let spec = LeafSpec { scan: Arc::new(scan), partitions, ..spec };
+    let pruned = pruned.into_iter().map(|partition| partition.id).collect();
+    Some(OverlayScanExec::new(Arc::clone(context), spec, predicate, pruned))
+}
+
+/// Returns whether a condition calls a function such as `now()`.
+pub(crate) fn reads_clock(condition: &Expr) -> bool {
+    condition.exists(|expr| Ok(may_vary(expr))).unwrap_or(true)
+}
+
+/// Returns whether `expr` itself is cheap to evaluate. Simplification folds constants, and [`policy::check_plan`] has not
+/// seen the condition.
+fn is_plain(expr: &Expr) -> bool {
+    match expr {
+        Expr::Column(_) | Expr::Literal(..) | Expr::Between(_) | Expr::InList(_) | Expr::IsNotNull(_) => true,
+        Expr::BinaryExpr(binary) => binary.op != Operator::BitwiseXor,
+        Expr::Cast(cast) => cast.field.data_type().is_primitive() || cast.field.data_type().is_string(),
+        Expr::ScalarFunction(call) => match call.name() {
+            "now" | "current_date" | "date_trunc" | "in_microseconds" | "timezone" => true,
+            "to_timestamp" => call.args.len() == 1,
+            _ => false,
+        },
+        _ => false,
+    }
+}
+
 /// Converts the condition to a physical expression over the table's columns, with constants cast to the column
 /// types.
-fn to_physical(
+pub(crate) fn to_physical(
     condition: &Expr,
     columns: &DFSchemaRef,
     state: &SessionState,
     time_zone: TimeZone,
 ) -> Option<Arc<dyn PhysicalExpr>> {
-    // Simplification folds constants, so accept only expressions that are cheap to evaluate.
-    let is_plain = |expr: &Expr| {
-        matches!(expr, Expr::Column(_) | Expr::Literal(..) | Expr::BinaryExpr(_) | Expr::Between(_) | Expr::InList(_))
-    };
     if condition.exists(|expr| Ok(!is_plain(expr))).ok()? {
         return None;
     }
     let context = SimplifyContext::builder()
         .with_schema(Arc::clone(columns))
         .with_config_options(Arc::clone(state.config_options()))
+        .with_current_time()
         .build();
     let simplifier = ExprSimplifier::new(context);
     let coerce = |expr| simplifier.coerce(expr, columns);
@@ -242,7 +275,7 @@ fn column_index(item: &ast::SelectItem, schema: &Schema) -> Option<usize> {
 }
 
 /// Removes and returns the name of the first table, if it is unqualified.
-fn take_table_name(select: &mut ast::Select) -> Option<String> {
+pub(crate) fn take_table_name(select: &mut ast::Select) -> Option<String> {
     let ast::TableFactor::Table { name, .. } = &mut select.from.first_mut()?.relation else { return None };
     match std::mem::take(&mut name.0).as_slice() {
         [name] => name.as_ident().map(normalize_ident),
@@ -251,7 +284,7 @@ fn take_table_name(select: &mut ast::Select) -> Option<String> {
 }
 
 /// Returns the statement's `SELECT`, or `None` if the statement is not a single `SELECT`.
-fn as_select_mut(statement: &mut Statement) -> Option<&mut ast::Select> {
+pub(crate) fn as_select_mut(statement: &mut Statement) -> Option<&mut ast::Select> {
     let Statement::Statement(statement) = statement else { return None };
     let ast::Statement::Query(query) = statement.as_mut() else { return None };
     match query.body.as_mut() {

@@ -17,6 +17,7 @@
 //! - `outline` describes a plan for the log of queries.
 //! - [`query_plan`] executes a plan.
 //! - [`plan_cache`] caches plans, and [`fast_path`] plans the most common queries.
+//! - `templates` shares physical plans between statements that differ only in their conditions.
 //! - [`session`] plans queries. It is the entry point.
 //! - [`row_select`] applies the `SELECT` of an import spec to batches.
 
@@ -36,4 +37,5 @@ pub mod row_select;
 pub mod session;
 pub mod string_views;
 pub mod tables;
+mod templates;
 pub mod views;

@@ -32,7 +32,7 @@ pub const PLANS_MAX: usize = 128;
 
 /// The maximum length in bytes of a statement whose plan is cached. A list of ten thousand literals takes megabytes as
 /// a plan and is rarely repeated.
-const CACHED_SQL_BYTES_MAX: usize = 4 << 10;
+pub(crate) const CACHED_SQL_BYTES_MAX: usize = 4 << 10;
 
 /// The maximum total size of the cached plans. A short statement can have a large plan, because a WITH query is copied
 /// at each reference.
@@ -134,6 +134,11 @@ impl PlanCache {
         plans.push_back(CachedPlan { key, tables: read_tables, plan, bytes });
     }
 
+    /// Counts a query that was planned from a template as a hit.
+    pub(crate) fn record_hit(&self) {
+        self.lookups.record_hit();
+    }
+
     /// Returns the cache's usage metrics and approximate size in bytes.
     pub fn metrics(&self) -> CacheMetrics {
         let plans = self.plans.lock();
@@ -147,7 +152,7 @@ fn total_bytes(plans: &VecDeque<CachedPlan>) -> usize {
 
 /// Estimates the size of a plan from its nodes, its expressions and its literals, including those computed during
 /// planning.
-fn estimate_bytes(plan: &LogicalPlan) -> usize {
+pub(crate) fn estimate_bytes(plan: &LogicalPlan) -> usize {
     let mut bytes = 0;
     let walk = plan.apply_deep(|node| {
         bytes += NODE_BYTES;
@@ -199,9 +204,10 @@ pub fn is_repeatable(plan: &LogicalPlan) -> bool {
 
 /// Returns whether every scalar function in `plan` is immutable.
 fn is_immutable(plan: &LogicalPlan) -> bool {
-    let may_vary = |expr: &Expr| match expr {
-        Expr::ScalarFunction(call) => call.func.signature().volatility != Volatility::Immutable,
-        _ => false,
-    };
     !any_node(plan, |node| any_expr(node, may_vary)).unwrap_or(true)
+}
+
+/// Returns whether `expr` itself is a call such as `now()`, whose result does not depend only on its arguments.
+pub(crate) fn may_vary(expr: &Expr) -> bool {
+    matches!(expr, Expr::ScalarFunction(call) if call.func.signature().volatility != Volatility::Immutable)
 }

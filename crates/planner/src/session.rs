@@ -14,7 +14,7 @@ use datafusion::catalog::{
 use datafusion::error::Result;
 use datafusion::execution::disk_manager::{DiskManagerBuilder, DiskManagerMode};
 use datafusion::execution::memory_pool::FairSpillPool;
-use datafusion::execution::runtime_env::RuntimeEnvBuilder;
+use datafusion::execution::runtime_env::{RuntimeEnv, RuntimeEnvBuilder};
 use datafusion::execution::spill_file::TempFileFactory;
 use datafusion::execution::{SessionState, SessionStateBuilder, TaskContext};
 use datafusion::logical_expr::{Expr, LogicalPlan, LogicalPlanBuilder};
@@ -47,7 +47,7 @@ use crate::distribution::{mesh, spilling};
 use crate::extension::Extension;
 use crate::fast_path::{FastPathPlanner, FastPathQuery};
 use crate::logical_plan::{StringRepresentation, plan_sql, with_strings};
-use crate::plan_cache::{PlanCache, PlanKey, RowSelection, is_repeatable};
+use crate::plan_cache::{CACHED_SQL_BYTES_MAX, PlanCache, PlanKey, RowSelection, is_repeatable};
 use crate::pushdown::aggregates::has_partial_state;
 use crate::pushdown::early_grouping;
 use crate::query_plan::{EarlyStopCauses, QueryPlan, register_leaves, unwrap_lone_leaf};
@@ -55,6 +55,7 @@ use crate::string_views::{with_dictionaries, with_views};
 use crate::tables::query_tables::QueryTables;
 use crate::tables::series_view::has_series_view;
 use crate::tables::table_query::TableQuery;
+use crate::templates::{self, SplitStatement, Templates};
 use crate::views::grants;
 use crate::views::stored::{ViewPlanner, with_built_in};
 
@@ -110,6 +111,8 @@ struct PhysicalPlan {
     task_context: Arc<TaskContext>,
     /// See [`QueryPlan::is_repeatable`].
     is_repeatable: bool,
+    /// The number of rows below which the plan may serve as a template, if it is eligible.
+    template_rows_max: Option<f64>,
 }
 
 /// The metadata schemas for one list of tables.
@@ -128,6 +131,7 @@ pub struct Planner {
     pub(crate) extension: Extension,
     fast_path: FastPathPlanner,
     plan_cache: PlanCache,
+    templates: Templates,
     /// The metadata schemas for the most recently used list of tables.
     metadata_cache: Mutex<Option<Arc<MetadataSchemas>>>,
     system_schema: OnceLock<Arc<dyn SchemaProvider>>,
@@ -152,6 +156,7 @@ impl Planner {
             extension,
             fast_path,
             plan_cache: PlanCache::default(),
+            templates: Templates::default(),
             metadata_cache: Mutex::default(),
             system_schema: OnceLock::new(),
         })
@@ -203,21 +208,26 @@ impl Planner {
         Box::pin(async move {
             let statement = query.parse(context, selection.dialect)?;
             let selection = without_huge_limit(selection);
-            let allows_fast_path = !selection.fixed_order && !selection.parameters_only;
-            let fast_plan =
-                self.plan_fast_path(context, query, statement.as_ref(), selection).filter(|_| allows_fast_path);
-            let is_fast_path = fast_plan.is_some();
-            let physical = match fast_plan {
-                // The fast path accepts only columns and literals, so its result is always repeatable.
-                Some(plan) => PhysicalPlan {
-                    plan,
-                    explained: None,
-                    task_context: Arc::clone(&self.task_context),
-                    is_repeatable: true,
-                },
-                None => self.plan_full(Purpose::Tree, context, query, statement, selection).await?,
-            };
-            Ok(QueryPlan { is_fast_path, ..Self::finish_plan(physical, context, query, selection)? })
+            let needs_full_planner =
+                selection.fixed_order || selection.parameters_only || context.scan_path == ScanPath::Reference;
+            let mut split: Option<SplitStatement> = None;
+            if !needs_full_planner {
+                if let Some(physical) =
+                    unless_panic(|| self.plan_fast_path(context, query, statement.as_ref(), selection))
+                {
+                    let plan = Self::finish_plan(physical, context, query, selection)?;
+                    return Ok(QueryPlan { is_fast_path: true, ..plan });
+                }
+                split = statement.as_ref().and_then(|parsed| SplitStatement::new(parsed, &context.tables, selection));
+            }
+            if let Some(physical) = unless_panic(|| self.plan_from_template(context, split.as_ref()?)) {
+                return Ok(Self::finish_plan(physical, context, query, selection)?);
+            }
+            let physical = self.plan_full(Purpose::Tree, context, query, statement, selection).await?;
+            if let (Some(split), Some(rows_max)) = (split, physical.template_rows_max) {
+                self.templates.insert(split, &physical.plan, rows_max);
+            }
+            Ok(Self::finish_plan(physical, context, query, selection)?)
         })
     }
 
@@ -278,7 +288,7 @@ impl Planner {
 
     /// Registers the leaves of a plan with the query's coverage, and describes its result.
     fn finish_plan(
-        PhysicalPlan { plan, explained, task_context, is_repeatable }: PhysicalPlan,
+        PhysicalPlan { plan, explained, task_context, is_repeatable, .. }: PhysicalPlan,
         context: &QueryContext,
         query: &Query<'_>,
         RowSelection { limit, time_zone, dialect, .. }: RowSelection,
@@ -322,16 +332,26 @@ impl Planner {
         query: &Query<'_>,
         statement: Option<&Statement>,
         RowSelection { limit, time_zone, .. }: RowSelection,
-    ) -> Option<Arc<dyn ExecutionPlan>> {
-        // The reference scan path always uses the full planner.
-        if context.scan_path == ScanPath::Reference {
-            return None;
-        }
+    ) -> Option<PhysicalPlan> {
         let recognized = match (query, statement) {
             (Query::Table(query), _) => FastPathQuery::from_table_query(query, &context.tables)?,
             (Query::Sql(_), statement) => self.fast_path.recognize_sql(statement?, &context.tables, &self.state)?,
         };
-        self.fast_path.plan(&recognized, context, &self.state, limit, time_zone)
+        Some(PhysicalPlan {
+            plan: self.fast_path.plan(&recognized, context, &self.state, limit, time_zone)?,
+            explained: None,
+            task_context: Arc::clone(&self.task_context),
+            is_repeatable: recognized.is_repeatable(),
+            template_rows_max: None,
+        })
+    }
+
+    /// Tries to plan the query with the operators of an earlier one that had another condition.
+    fn plan_from_template(&self, context: &Arc<QueryContext>, statement: &SplitStatement) -> Option<PhysicalPlan> {
+        let (plan, is_repeatable) = self.templates.plan(statement, context, &self.state)?;
+        self.plan_cache.record_hit();
+        let task_context = plan_context(&self.state, with_metered_pool(self.state.runtime_env(), &context.meter));
+        Some(PhysicalPlan { plan, explained: None, task_context, is_repeatable, template_rows_max: None })
     }
 
     /// Plans the query with DataFusion's full planner. If SQL fails to plan, retries with plain strings and labelled
@@ -428,12 +448,17 @@ impl Planner {
         let threads = state.config().target_partitions();
         let has_window = has_window(&optimized);
         let runtime = with_metered_pool(state.runtime_env(), &context.meter);
+        let rows_max = parallel_rows_min(&optimized);
+        let is_small = tables.estimate_scanned_rows(&optimized).is_some_and(|rows| rows < rows_max);
+        let is_template = is_small
+            && text.len() <= CACHED_SQL_BYTES_MAX
+            && unoptimized.as_ref().is_some_and(|logical| templates::is_eligible(logical, &optimized));
         let options = state.config_mut().options_mut();
-        options.extensions.insert(FunctionMemory::new(&runtime.memory_pool));
-        options.execution.target_partitions = match tables.estimate_scanned_rows(&optimized) {
-            Some(rows) if !is_for_mesh && rows < parallel_rows_min(&optimized) => 1,
-            _ => threads,
-        };
+        // A template outlives this query and its reservations.
+        if !is_template {
+            options.extensions.insert(FunctionMemory::new(&runtime.memory_pool));
+        }
+        options.execution.target_partitions = if is_small && !is_for_mesh { 1 } else { threads };
         if matches!(purpose, Purpose::Tree) {
             // Sharing one hash table saves repartitioning the other side, which is the larger.
             options.optimizer.hash_join_single_partition_threshold = SHARED_BUILD_BYTES_MAX;
@@ -466,11 +491,9 @@ impl Planner {
         if let (Some(key), Some(logical)) = (key, unoptimized) {
             self.plan_cache.insert(key, &logical, &optimized, &tables, stored_views);
         }
-        // The plan already contains its functions, so the task context needs no function registry.
-        let session = state.session_id().to_owned();
-        let config = template.config().clone();
-        let task = TaskContext::new(None, session, config, [].into(), [].into(), [].into(), [].into(), runtime);
-        Ok(PhysicalPlan { plan, explained, task_context: Arc::new(task), is_repeatable })
+        let task_context = plan_context(template, runtime);
+        let template_rows_max = is_template.then_some(rows_max);
+        Ok(PhysicalPlan { plan, explained, task_context, is_repeatable, template_rows_max })
     }
 
     /// Returns the metadata schemas for `tables`. They are rebuilt only when a name or a schema changes.
@@ -518,6 +541,18 @@ impl Planner {
         state.mark_start_execution();
         Ok(state)
     }
+}
+
+/// Returns the context in which a plan runs. The plan already contains its functions, so it needs no function registry.
+fn plan_context(state: &SessionState, runtime: Arc<RuntimeEnv>) -> Arc<TaskContext> {
+    let session = state.session_id().to_owned();
+    let config = state.config().clone();
+    Arc::new(TaskContext::new(None, session, config, [].into(), [].into(), [].into(), [].into(), runtime))
+}
+
+/// Runs a shortcut of the planner. If it panics, the query is left to the full planner, which reports the error.
+fn unless_panic(shortcut: impl FnOnce() -> Option<PhysicalPlan>) -> Option<PhysicalPlan> {
+    std::panic::catch_unwind(AssertUnwindSafe(shortcut)).ok().flatten()
 }
 
 fn plan_table_query(tables: &QueryTables, query: &TableQuery) -> Result<LogicalPlan, PlanError> {

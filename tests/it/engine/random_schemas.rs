@@ -39,10 +39,12 @@ const OVERFLOWS: [&str; 4] = ["verflow", "out of range", "too large to store", "
 async fn fast_paths_match_the_reference_on_random_schemas() {
     let mut statements = 0;
     let mut with_rows = 0;
+    let mut shared_plans = 0;
     let mut failures = Vec::new();
     for seed in seeds(0..12) {
         let generated = RandomTable::new(seed);
         let mut rng = Rng::with_seed(!seed);
+        let mut template_rng = Rng::with_seed(seed);
         let table = StoredTable::new(&generated, seed);
         let nodes = nodes(&table);
         let failures_before = failures.len();
@@ -64,6 +66,13 @@ async fn fast_paths_match_the_reference_on_random_schemas() {
                 Err(error) => failures.push(format!("seed {seed}: {sql}: {error}")),
                 Ok(_) => {}
             }
+            // The nodes that have not planned the statement may take its plan from one with another condition.
+            let condition = random_condition(&mut template_rng, &generated);
+            let narrower = sql.replacen(" WHERE ", &format!(" WHERE {condition} AND "), 1);
+            for (_, node) in nodes[1..].iter().filter(|_| narrower != sql) {
+                // A constant may overflow, which only leaves no template.
+                let _ = node.plan(&narrower, ScanPath::Any).await;
+            }
             for (place, node) in &nodes {
                 let result = node.query(&sql, ScanPath::Any).await;
                 if result != reference {
@@ -71,12 +80,14 @@ async fn fast_paths_match_the_reference_on_random_schemas() {
                 }
             }
         }
+        shared_plans += nodes[1].1.planner.plan_cache_metrics().hits as usize;
         if failures.len() > failures_before {
             println!("seed {seed}: {:?}", table.schema);
         }
     }
     assert!(failures.is_empty(), "{}", failures.join("\n"));
     assert!(with_rows * 2 > statements, "only {with_rows} of {statements} statements returned rows");
+    assert!(shared_plans * 50 > statements, "only {shared_plans} of {statements} statements shared a plan");
 }
 
 fn random_query(rng: &mut Rng, table: &RandomTable) -> String {

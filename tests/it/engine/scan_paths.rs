@@ -378,6 +378,89 @@ async fn cached_plan_reads_the_data_of_the_current_query() {
     assert!(stats.bytes <= PLANS_BYTES_MAX as u64, "{stats:?}");
 }
 
+/// Like [`SingleNodeFixture::query`], but keeps the order of the rows.
+async fn ordered_rows(node: &SingleNodeFixture, sql: &str, scan_path: ScanPath) -> Vec<String> {
+    let (batches, _) = node.batches(sql, scan_path).await.unwrap_or_else(|error| panic!("{sql}: {error}"));
+    batches.iter().flat_map(format_rows).collect()
+}
+
+#[tokio::test]
+async fn statements_that_differ_in_their_condition_share_a_plan() {
+    let conditions = [
+        "aqi > 20",
+        "utc BETWEEN '2020-08-11T03:00:00Z' AND '2020-08-12T05:00:00Z'",
+        "utc >= TIMESTAMPTZ '2020-08-11 06:00:00.5+00' AND parameter IN ('OZONE', 'PM2.5')",
+        "utc < '2020-08-12'::TIMESTAMPTZ - INTERVAL '1 day' AND aqi IS NOT NULL",
+        "utc::DATE = DATE '2020-08-11'",
+        "utc > to_timestamp(1597150000)",
+        "utc > now()",
+        "utc < now() - INTERVAL '1 hour'",
+        "utc < current_date",
+    ];
+    let statements = [
+        ("utc, aqi", "ORDER BY 1, 2", true),
+        ("utc, aqi", "ORDER BY 1 DESC, 2 LIMIT 5", true),
+        ("date_bin(INTERVAL '3 hours', utc), max(aqi)", "GROUP BY 1 ORDER BY 1", true),
+        ("parameter, time_bucket(INTERVAL '1 day', utc), count(*)", "GROUP BY 1, 2 ORDER BY 1, 2", true),
+        ("parameter, last(utc, utc)", "GROUP BY 1 ORDER BY 1", true),
+        ("last(utc, utc)", "", true),
+        // The fast path needs no template.
+        ("count(*)", "", false),
+        // HAVING becomes a part of the leaf's predicate.
+        ("parameter, count(*)", "GROUP BY 1 HAVING parameter = 'OZONE'", false),
+        ("max(utc) < now()", "", false),
+    ];
+    let mut node = SingleNodeFixture::new(5);
+    let mut reference = node.with_planner(planner());
+    let time_zones = [TimeZone::UTC, "America/Los_Angeles".parse().unwrap()];
+    for (index, (items, tail, is_shared)) in statements.into_iter().enumerate() {
+        node.time_zone = time_zones[index % 2];
+        reference.time_zone = node.time_zone;
+        let hits_before = node.planner.plan_cache_metrics().hits;
+        for condition in conditions {
+            let sql = format!("SELECT {items} FROM observations WHERE {condition} {tail}");
+            let expected = ordered_rows(&reference, &sql, ScanPath::Reference).await;
+            assert_eq!(ordered_rows(&node, &sql, ScanPath::Any).await, expected, "{sql}");
+        }
+        let hits = node.planner.plan_cache_metrics().hits - hits_before;
+        assert_eq!(hits, if is_shared { conditions.len() as u64 - 1 } else { 0 }, "{items} {tail}");
+    }
+
+    // The result cache must not keep a result that depends on the time.
+    node.time_zone = TimeZone::UTC;
+    for tail in ["", "ORDER BY 1, 2"] {
+        for (bound, is_repeatable) in [("now()", false), ("current_date", false), ("DATE '2020-08-11'", true)] {
+            let sql = format!("SELECT utc, aqi FROM observations WHERE utc < {bound} {tail}");
+            let (_, plan) = node.plan(&sql, ScanPath::Any).await.unwrap();
+            assert_eq!(plan.is_repeatable, is_repeatable, "{sql}");
+        }
+    }
+
+    // A template reads the data of the current query.
+    let mut other = SingleNodeFixture::new(6);
+    let sql = "SELECT utc, aqi FROM observations WHERE aqi > 30 ORDER BY 1, 2";
+    let expected = ordered_rows(&other, sql, ScanPath::Reference).await;
+    other.planner = node.planner;
+    assert_eq!(ordered_rows(&other, sql, ScanPath::Any).await, expected);
+}
+
+#[tokio::test]
+async fn least_recently_used_template_is_evicted() {
+    let node = SingleNodeFixture::new(5);
+    let is_hit = async |number: usize, bound: u32| {
+        let hits_before = node.planner.plan_cache_metrics().hits;
+        let sql = format!("SELECT max(aqi) + {number} FROM observations WHERE aqi > {bound}");
+        node.plan(&sql, ScanPath::Any).await.unwrap();
+        node.planner.plan_cache_metrics().hits > hits_before
+    };
+    for number in 0..=PLANS_MAX {
+        assert!(!is_hit(number, 1).await, "{number}");
+    }
+    assert!(is_hit(1, 2).await);
+    assert!(!is_hit(0, 2).await);
+    assert!(is_hit(1, 3).await);
+}
+
 /// Returns a random statement.
 fn random_query(random: &mut Rng) -> String {
     const PROJECTIONS: [&str; 6] =
