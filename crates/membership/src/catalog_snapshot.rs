@@ -58,7 +58,7 @@ impl CatalogSnapshot {
             let referenced = imported.referenced_partitions();
             table_partitions.partitions.retain(|id, _| referenced.contains(id));
         }
-        let logs_by_name = imported.logs();
+        let logs_by_name: BTreeMap<String, &TableLog> = imported.logs().into_iter().collect();
         let mut logs = Vec::new();
         let gaps_by_name = imported.gaps();
         let mut gaps = Vec::new();
@@ -75,15 +75,15 @@ impl CatalogSnapshot {
         }
         let replica_nodes =
             if catalog.iter().next().is_none() { Default::default() } else { stored.replica_nodes_by_partition() };
+        let configured_count = names.len();
         for (name, version) in imported {
             // If a configured table has the same name, it takes precedence. The imported one is hidden until it is
             // renamed.
-            if names.contains(&name) {
+            if names[..configured_count].contains(&name) {
                 continue;
             }
             let table_id = TableId(u32::try_from(names.len()).unwrap_or(u32::MAX));
-            let log = logs_by_name.iter().find(|(table, _)| *table == name);
-            logs.extend(log.map(|(_, log)| (table_id, TableLog::clone(log))));
+            logs.extend(logs_by_name.get(&name).map(|log| (table_id, TableLog::clone(log))));
             let own_gaps = gaps_by_name.iter().filter(|(table, _)| *table == name);
             gaps.extend(own_gaps.map(|(_, log)| (table_id, TableLog::clone(log))));
             names.push(name);

@@ -241,9 +241,11 @@ impl Membership {
         let lost_members = key.gone.iter().chain(leaving_members(state.members.nodes())).cloned().collect();
         let pending_catalog = (!key.staged.is_empty()).then(|| state.tables.catalog().with_replaced(&key.staged));
         let pending_snapshot = pending_catalog.as_ref().map(|next| self.build_catalog(state, &topology, next));
-        let pending_snapshot_ids =
-            pending_snapshot.iter().flat_map(|next| next.entries()).map(|entry| entry.partition.id);
-        let pending_partitions = pending_snapshot_ids.filter(|id| catalog.entry(id).is_none()).collect();
+        let mut pending_partitions: BTreeSet<PartitionId> =
+            pending_snapshot.iter().flat_map(|next| next.entries()).map(|entry| entry.partition.id).collect();
+        for entry in catalog.entries() {
+            pending_partitions.remove(&entry.partition.id);
+        }
         let mut seen_ids = BTreeSet::new();
         // Versions of a table share most of their partitions.
         let entries = catalog.entries().chain(pending_snapshot.iter().flat_map(|next| next.entries()));

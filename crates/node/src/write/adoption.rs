@@ -66,7 +66,9 @@ pub fn configured_table(
 
 /// Returns whether queries read the files of a configured table under this name.
 pub fn is_configured(node: &NodeContext, catalog: &TableCatalog, name: &str) -> bool {
-    configured_table(node, catalog, &node.membership.catalog().snapshot(), name).is_some()
+    // Every write asks this, and a snapshot may have to be built first.
+    node.membership.config().datasets.iter().any(|dataset| dataset.table == name)
+        && configured_table(node, catalog, &node.membership.catalog().snapshot(), name).is_some()
 }
 
 /// Fails if an imported table of this name would be hidden, so that no query would see a write to it.

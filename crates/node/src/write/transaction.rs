@@ -298,7 +298,7 @@ impl<'a> Transaction<'a> {
 /// the replicas that they still announce. The failure makes the client upload it.
 fn check_retained(writer: &TableWriter, partitions: &BTreeSet<PartitionId>) -> Result<(), Failure> {
     let catalog = writer.node.membership.catalog();
-    let snapshot = catalog.snapshot();
+    let snapshot = LazyCell::new(|| catalog.snapshot());
     let referenced = LazyCell::new(|| catalog.current().referenced_partitions());
     for id in partitions {
         if writer.transfers.uploads.entry(id).is_none() && snapshot.entry(id).is_none() && !referenced.contains(id) {

@@ -59,7 +59,7 @@ impl Reconciler {
     pub async fn reconcile_all(&self) {
         let catalog = self.writer.node.membership.catalog().current();
         self.failures.lock().retain(|name, _| catalog.is_in_conflict(name));
-        for (name, _) in catalog.iter() {
+        for (name, _) in catalog.iter().filter(|(_, entries)| entries.len() > 1) {
             // The failure has been logged.
             let _ = self.reconcile(name).await;
         }
