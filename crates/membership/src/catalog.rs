@@ -52,13 +52,17 @@ impl CatalogHandle<'_> {
     /// removes them again.
     pub fn stage(&self, table: &str, next: Option<Arc<TableEntry>>) {
         {
-            let tables = &mut self.membership.lock().tables;
-            let mut staged = StagedEntries::clone(&tables.staged);
+            let mut state = self.membership.lock();
+            let mut staged = StagedEntries::clone(&state.tables.staged);
+            // A write that is alone has no other with which to share a placement.
+            if staged.is_empty() {
+                state.placer.allow_update();
+            }
             match next {
                 Some(entry) => staged.insert(table.to_owned(), entry),
                 None => staged.remove(table),
             };
-            tables.staged = Arc::new(staged);
+            state.tables.staged = Arc::new(staged);
         }
         self.membership.announce_self();
     }

@@ -10,6 +10,7 @@ use overlay_cluster::routing::announcements::Announcements;
 use overlay_cluster::routing::inventory::KnownPartition;
 use overlay_cluster::routing::placement::{PartitionToPlace, Placement, PlacementInput, place};
 use overlay_cluster::tables::TableCatalog;
+use overlay_core::lengths::to_u32;
 use overlay_core::moment::Moment;
 use overlay_core::{NodeId, PartitionId};
 use overlay_runtime::journal::Journal;
@@ -28,6 +29,10 @@ const PLACEMENT_FILE: &str = "placement.json";
 /// just busy, so new replicas would be wasted. The wait is limited because the member cannot serve queries.
 const UNREACHABLE_GRACE: Duration = Duration::from_secs(30);
 
+/// The time between two placements, for each full hundred of tables. Computing one takes time in proportion to the
+/// catalog, so changes of many tables must share it.
+const UPDATE_INTERVAL_PER_100_TABLES: Duration = Duration::from_millis(20);
+
 /// The placement that this node follows, and the state from which a Leader computes the next one.
 ///
 /// Invariants: every new version of the placement is passed to the journal, and `gone` is a subset of `absent_since`.
@@ -37,6 +42,8 @@ pub(crate) struct Placer {
     /// The most recently built catalog.
     catalog: Option<(CatalogKey, Arc<CatalogSnapshot>)>,
     last_inputs: Option<(PlacementKey, Availability)>,
+    /// No placement is computed before this time. The first announcement after it catches up.
+    next_update_at: Option<Moment>,
     /// When each absent data member disappeared. Every node tracks this, because any may become the Leader.
     absent_since: BTreeMap<NodeId, Moment>,
     /// The members that have been absent for long enough to have their replicas placed elsewhere.
@@ -57,6 +64,7 @@ impl Placer {
             journal,
             catalog: None,
             last_inputs: None,
+            next_update_at: None,
             absent_since: Default::default(),
             gone: Default::default(),
         })
@@ -64,6 +72,11 @@ impl Placer {
 
     pub(crate) fn current(&self) -> Option<&Arc<Placement>> {
         self.current.as_ref()
+    }
+
+    /// Lets the next announcement compute a placement, however recent the last one is.
+    pub(crate) fn allow_update(&mut self) {
+        self.next_update_at = None;
     }
 
     /// Makes `placement` the current one. Returns whether its version differs from the previous one's.
@@ -193,6 +206,12 @@ impl Availability {
     }
 }
 
+/// Returns the least time between two placements: zero below 100 tables, and 200 ms at the limit of 1,000.
+pub(crate) fn update_interval(catalog: &TableCatalog) -> Duration {
+    let tables = catalog.iter().filter(|(_, entries)| entries.iter().any(|entry| entry.current().is_some()));
+    UPDATE_INTERVAL_PER_100_TABLES * to_u32(tables.count() / 100)
+}
+
 fn announced_files(announcements: &Announcements) -> Vec<[Arc<Vec<PartitionId>>; 2]> {
     announcements.iter().map(|peer| [Arc::clone(&peer.loaded_partitions), Arc::clone(&peer.stored_replicas)]).collect()
 }
@@ -223,9 +242,13 @@ fn is_available(announcements: &Announcements, id: &PartitionId) -> bool {
 
 impl Membership {
     pub(crate) fn update_placement(&self, state: &mut MembershipState, now: Moment) {
+        self.update_absent_members(state, now);
+        // A late placement is safe: it keeps dropped partitions for longer, and a write waits until it has the new ones.
+        if state.placer.next_update_at.is_some_and(|next| now < next) {
+            return;
+        }
         let catalog = self.catalog_snapshot(state);
         let topology = self.topology();
-        self.update_absent_members(state, now);
         let unreachable_members: BTreeSet<NodeId> =
             topology.members.keys().filter(|member| !state.announcements.is_reachable(member)).cloned().collect();
         let staged = Arc::clone(&state.tables.staged);
@@ -238,6 +261,8 @@ impl Membership {
             &state.announcements,
         );
         let Some(key) = key else { return };
+        let interval = update_interval(state.tables.catalog());
+        state.placer.next_update_at = (!interval.is_zero()).then_some(now + interval);
         let lost_members = key.gone.iter().chain(leaving_members(state.members.nodes())).cloned().collect();
         let pending_catalog = (!key.staged.is_empty()).then(|| state.tables.catalog().with_replaced(&key.staged));
         let pending_snapshot = pending_catalog.as_ref().map(|next| self.build_catalog(state, &topology, next));

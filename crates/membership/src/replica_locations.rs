@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 use overlay_cluster::consensus::WriteMode;
 use overlay_cluster::routing::{NodeState, Placement, Replicas};
@@ -10,6 +11,7 @@ use tokio::sync::watch;
 
 use crate::Membership;
 use crate::member_table::leaving_members;
+use crate::placement::update_interval;
 
 /// Reads the placement and the locations of replicas. Each call takes the membership lock; the handle does not hold it.
 #[derive(Clone, Copy)]
@@ -33,6 +35,11 @@ impl PlacementHandle<'_> {
     /// Subscribes to changes of the placement.
     pub fn changes(&self) -> watch::Receiver<Option<Arc<Placement>>> {
         self.membership.placement.subscribe()
+    }
+
+    /// Returns the least time between two placements, which is zero unless there are many tables.
+    pub fn update_interval(&self) -> Duration {
+        update_interval(&self.membership.catalog().current())
     }
 
     /// Returns the live nodes that currently serve a partition.

@@ -53,6 +53,21 @@ fn rows_are_visible_at_once_and_flushed_by_age() {
     assert_eq!(cluster.query("a", "SELECT count(*) FROM t").unwrap(), "71");
 }
 
+/// From 100 tables on, concurrent writes wait for a common placement.
+#[test]
+fn listing_flushes_many_tables_together() {
+    let mut cluster = LiveCluster::start(&["a"], 0);
+    cluster.call("a", async |_| {
+        for number in 0..100 {
+            assert_eq!(post("a", &format!("t{number},s=x v={number}i {START_S}")).await.unwrap().0, 204);
+        }
+    });
+    let (tables, stale) = cluster.call("a", async |client| client.list_tables().await.unwrap());
+    assert_eq!(stale, None);
+    assert_eq!(Vec::from_iter(tables.iter().map(|(_, entry)| entry.current().unwrap().rows())), [1; 100]);
+    assert_eq!(cluster.query("a", "SELECT v FROM t0 UNION ALL SELECT v FROM t99").unwrap(), "0 99");
+}
+
 #[test]
 fn fields_merge_within_a_request_in_the_tail_and_in_partitions() {
     let mut cluster = LiveCluster::start(&["a"], 0);

@@ -25,6 +25,7 @@ use overlay_runtime::periodic;
 use overlay_storage::ReplicaStore;
 use tokio::time::Instant;
 
+use super::placement_follower::wait_for_changes;
 use super::uploads::Uploads;
 use crate::configured::local_datasets::HostData;
 use crate::partitions::served_partitions;
@@ -119,7 +120,7 @@ impl GarbageCollector {
                 biased;
                 _ = ticks.tick() => {}
                 // Frequent appends supersede a partition in less than one interval.
-                Ok(()) = changes.changed() => {
+                () = wait_for_changes(&self.membership, &mut changes) => {
                     if Arc::ptr_eq(&self.catalog, &self.membership.catalog().current()) && was_agreed == self.is_agreed() {
                         continue;
                     }

@@ -117,9 +117,19 @@ pub async fn follow_placement(
                 }
             }
             _ = placements.changed() => {}
-            _ = changes.changed() => {}
+            () = wait_for_changes(&loader.membership, &mut changes) => {}
             () = std::future::ready(()), if has_deferred => {}
         }
+    }
+}
+
+/// Waits for a change of the membership. With many tables, it then waits for more, because a round visits all of them.
+pub(super) async fn wait_for_changes(membership: &Membership, changes: &mut watch::Receiver<()>) {
+    let _ = changes.changed().await;
+    let interval = membership.placement().update_interval();
+    if !interval.is_zero() {
+        tokio::time::sleep(interval).await;
+        changes.mark_unchanged();
     }
 }
 

@@ -404,6 +404,16 @@ async fn wait_until_replicated(writer: &TableWriter, ids: &BTreeSet<PartitionId>
             let dates = pending.iter().map(|id| id.date_label()).collect();
             return Err(Failure { dates, ..writer.node.fail(Reason::NotReplicated, message) });
         }
+        let is_placed = |id: &PartitionId| placement.as_ref().is_some_and(|it| it.replica_nodes.contains_key(id));
+        if !ids.iter().all(is_placed) {
+            let interval = membership.placement().update_interval();
+            // Otherwise a placement that was put off would wait for the next tick.
+            if !interval.is_zero() {
+                tokio::time::sleep(interval).await;
+                membership.announce_self();
+                continue;
+            }
+        }
         // The membership signals a change at least once per second.
         let _ = tokio::time::timeout(REPLICATION_STALL_TIMEOUT / 30, changes.changed()).await;
     }

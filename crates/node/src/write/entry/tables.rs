@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use futures::future::join_all;
 use overlay_cluster::tables::objects::is_object_name;
 use overlay_cluster::tables::{ChangeId, ChangeKind, Origin, TableCatalog, TableEntry};
 use overlay_cluster::tokens::AccessRole;
@@ -33,6 +34,8 @@ use crate::write::writer::{TableWriter, WRITE_OPERATION};
 
 /// The timeout for flushing the logs before a listing. A flush may have to wait for a large import.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(60);
+/// The number of logs that a listing flushes at once. They share their placements and the rounds that load them.
+const CONCURRENT_FLUSHES_MAX: usize = 64;
 
 /// Serves the table calls of clients, and their SQL statements that write.
 pub struct TableApi {
@@ -174,17 +177,29 @@ impl TableApi {
         let catalog = self.writer.node.membership.catalog().current();
         let deadline = Instant::now() + FLUSH_TIMEOUT;
         let mut outcome = Ok(());
+        let mut names: Vec<String> = catalog.logs().into_iter().map(|(name, _)| name).collect();
         // The sides of a conflict cannot be flushed.
-        for (name, _) in catalog.logs().into_iter().filter(|(name, _)| !name.contains('@') && caller.may_use(name)) {
-            let cause = match tokio::time::timeout_at(deadline, self.writer.queues.flush(&name)).await {
-                Ok(Ok(())) => continue,
-                Ok(Err(failure)) => failure.message,
-                Err(_) => "flushing its log takes too long".to_owned(),
-            };
-            let message = format!("the latest rows of table {name:?} are not in its partitions yet: {cause}");
-            outcome = Err(self.writer.node.fail(Reason::NotReplicated, message));
+        names.retain(|name| !name.contains('@') && caller.may_use(name));
+        for group in names.chunks(CONCURRENT_FLUSHES_MAX) {
+            let mut flushes = Vec::new();
+            for name in group {
+                flushes.push(self.flush_log(name, deadline));
+            }
+            for flushed in join_all(flushes).await {
+                outcome = flushed.and(outcome);
+            }
         }
         outcome
+    }
+
+    async fn flush_log(&self, name: &str, deadline: Instant) -> Result<(), Failure> {
+        let cause = match tokio::time::timeout_at(deadline, self.writer.queues.flush(name)).await {
+            Ok(Ok(())) => return Ok(()),
+            Ok(Err(failure)) => failure.message,
+            Err(_) => "flushing its log takes too long".to_owned(),
+        };
+        let message = format!("the latest rows of table {name:?} are not in its partitions yet: {cause}");
+        Err(self.writer.node.fail(Reason::NotReplicated, message))
     }
 
     /// Checks the parts of a request that do not depend on the catalog.
