@@ -50,11 +50,7 @@ struct Record {
 
 impl Record {
     fn new(catalog: &TableCatalog, earlier: &TableCatalog, ledger: &Ledger) -> Record {
-        Record {
-            entries: catalog.patches_since(earlier),
-            proposal: catalog.proposal_for(&catalog.summary()),
-            ledger: ledger.clone(),
-        }
+        Record { entries: catalog.patches_since(earlier), proposal: catalog.proposal_patches(), ledger: ledger.clone() }
     }
 
     /// Parses a line. Earlier releases stored a list of patches, and before that a map from names to entries.

@@ -27,9 +27,9 @@ const RECONCILED_BYTES_MAX: usize = 8 << 20;
 #[derive(Debug, Clone, Default)]
 pub struct TableCatalog {
     /// Committed entries, sorted by node and stamp.
-    entries: BTreeMap<String, Vec<Arc<TableEntry>>>,
+    entries: Arc<BTreeMap<String, Vec<Arc<TableEntry>>>>,
     /// The previous entry of each table. It is kept as a patch base for neighbors that are one change behind.
-    replaced: BTreeMap<String, Arc<TableEntry>>,
+    replaced: Arc<BTreeMap<String, Arc<TableEntry>>>,
     /// The uncommitted change that [`crate::consensus`] has accepted, if any. It is invisible to queries.
     proposal: Option<Proposal>,
 }
@@ -155,7 +155,8 @@ impl TableCatalog {
     /// Returns the catalog with each of `entries` as the only entry of its table, whatever their version vectors say.
     pub fn with_replaced(&self, entries: &BTreeMap<String, Arc<TableEntry>>) -> TableCatalog {
         let mut next = self.clone();
-        next.entries.extend(entries.iter().map(|(name, entry)| (name.clone(), vec![Arc::clone(entry)])));
+        Arc::make_mut(&mut next.entries)
+            .extend(entries.iter().map(|(name, entry)| (name.clone(), vec![Arc::clone(entry)])));
         next
     }
 
@@ -194,14 +195,14 @@ impl TableCatalog {
             return false;
         }
         let is_tombstone = entry.version.is_none();
-        let entries = self.entries.entry(name.to_owned()).or_default();
+        let entries = Arc::make_mut(&mut self.entries).entry(name.to_owned()).or_default();
         if let Some(replaced) = entries.extract_if(.., |committed| entry.clock.includes(&committed.stamp)).last() {
-            self.replaced.insert(name.to_owned(), replaced);
+            Arc::make_mut(&mut self.replaced).insert(name.to_owned(), replaced);
         }
         entries.push(entry);
         entries.sort_by(|a, b| (&a.changed_by, &a.stamp).cmp(&(&b.changed_by, &b.stamp)));
         if is_tombstone {
-            self.replaced.remove(name);
+            Arc::make_mut(&mut self.replaced).remove(name);
             self.drop_old_tombstones();
         }
         true
@@ -217,7 +218,7 @@ impl TableCatalog {
         let oldest_names: Vec<String> =
             removed.iter().rev().skip(TOMBSTONES_MAX).map(|(_, name)| name.to_string()).collect();
         for name in oldest_names {
-            self.entries.remove(&name);
+            Arc::make_mut(&mut self.entries).remove(&name);
         }
     }
 
@@ -256,9 +257,37 @@ impl TableCatalog {
         entries.map(|(name, entry)| self.patch(name, entry, peer_summary)).collect()
     }
 
+    /// Returns the proposal as patches for a replica that has the same committed entries.
+    pub fn proposal_patches(&self) -> Vec<EntryPatch> {
+        let mut summary = CatalogSummary::default();
+        for (name, _) in self.proposal.iter().flat_map(|proposal| &proposal.0) {
+            summary.stamps.insert(name.clone(), self.entries(name).iter().map(|entry| entry.stamp.clone()).collect());
+        }
+        self.proposal_for(&summary)
+    }
+
+    /// Returns the tables that may differ from those of `earlier`, because they do not share their entries with it.
+    pub(super) fn changed_since(&self, earlier: &TableCatalog) -> Vec<(&str, &[Arc<TableEntry>])> {
+        let mut changed = Vec::new();
+        if Arc::ptr_eq(&self.entries, &earlier.entries) {
+            return changed;
+        }
+        // Both are sorted by name, so no table needs a search.
+        let mut others = earlier.iter().peekable();
+        for (name, entries) in self.iter() {
+            while others.next_if(|(other, _)| *other < name).is_some() {}
+            let before = others.next_if(|(other, _)| *other == name).map_or(&[][..], |(_, before)| before);
+            if !before.iter().map(Arc::as_ptr).eq(entries.iter().map(Arc::as_ptr)) {
+                changed.push((name, entries));
+            }
+        }
+        changed
+    }
+
     /// Returns patches for all committed entries that `earlier`, a previous state of this replica, does not have.
     pub fn patches_since(&self, earlier: &TableCatalog) -> Vec<EntryPatch> {
-        let all_entries = self.iter().flat_map(|(name, entries)| entries.iter().map(move |entry| (name, entry)));
+        let changed = self.changed_since(earlier).into_iter();
+        let all_entries = changed.flat_map(|(name, entries)| entries.iter().map(move |entry| (name, entry)));
         let patch = |(name, entry): (&str, &Arc<TableEntry>)| {
             // Use a base only if the table has a single entry. With several entries, applying the first patch could
             // remove the base that the next one needs.

@@ -73,7 +73,7 @@ impl TableCatalog {
         let mut partitions = 0;
         let mut bytes = 0;
         // Each table that may lose history, with its length and the changes that remain.
-        let mut histories: Vec<(String, usize, &[Arc<Change>])> = Vec::new();
+        let mut histories: Vec<(&str, usize, &[Arc<Change>])> = Vec::new();
         for (name, entry, may_change) in entries.iter().map(|(name, entry)| (&**name, entry, true)).chain(others) {
             let changes = &entry.history.changes;
             let kept = &changes[if may_change { entry.excess_changes(1) } else { 0 }..];
@@ -81,7 +81,7 @@ impl TableCatalog {
             partitions += kept.iter().map(|change| change.removed_partitions().len()).sum::<usize>();
             bytes += entry.current_bytes() + kept.iter().map(|change| change.encoded_bytes()).sum::<usize>();
             if may_change && !changes.is_empty() {
-                histories.push((name.to_owned(), changes.len(), kept));
+                histories.push((name, changes.len(), kept));
             }
         }
         while partitions > RETAINED_PARTITIONS_MAX || bytes > METADATA_BYTES_MAX {
@@ -90,8 +90,10 @@ impl TableCatalog {
             partitions -= oldest.removed_partitions().len();
             bytes -= oldest.encoded_bytes();
         }
-        let excess: Vec<_> = histories.into_iter().map(|(name, length, kept)| (name, length - kept.len())).collect();
-        for (name, count) in excess.into_iter().filter(|(_, count)| *count > 0) {
+        histories.retain(|(_, length, kept)| kept.len() < *length);
+        let excess: Vec<(String, usize)> =
+            histories.into_iter().map(|(name, length, kept)| (name.to_owned(), length - kept.len())).collect();
+        for (name, count) in excess {
             let index = entries.iter().position(|(changed, _)| *changed == name).unwrap_or(entries.len());
             if index == entries.len() {
                 let mut entry = self.successor(&name, author);
@@ -182,7 +184,7 @@ impl TableCatalog {
     /// Returns whether a history was purged since the catalog `earlier`.
     pub fn has_purge_since(&self, earlier: &TableCatalog) -> bool {
         let truncation = |catalog: &TableCatalog, name: &str| catalog.latest(name)?.history.truncation;
-        self.iter().any(|(name, _)| {
+        self.changed_since(earlier).into_iter().any(|(name, _)| {
             let purge = truncation(self, name).filter(|truncation| truncation.reason == TruncationReason::Purge);
             purge.is_some() && purge != truncation(earlier, name)
         })
