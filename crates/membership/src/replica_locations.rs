@@ -134,7 +134,7 @@ impl PlacementHandle<'_> {
     }
 
     /// Returns the members that can take the records of a log, in the order of succession.
-    fn log_candidates(&self) -> Vec<NodeId> {
+    pub fn log_candidates(&self) -> Vec<NodeId> {
         let topology = self.membership.topology();
         let state = self.membership.lock();
         let leaving: Vec<&NodeId> = leaving_members(state.members.nodes()).collect();

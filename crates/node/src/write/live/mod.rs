@@ -42,6 +42,7 @@ use overlay_core::api::reason::{FailureKind, Reason};
 use overlay_core::lengths::to_u32;
 use overlay_core::moment::Moment;
 use overlay_membership::AGREEMENT_TIMEOUT;
+use overlay_runtime::change_signal::ChangeSignal;
 use overlay_runtime::periodic;
 use overlay_storage::log::{decode_records, encode_record};
 use overlay_transport::principal::Principal;
@@ -73,11 +74,19 @@ pub struct LiveTables {
     reconciler: Arc<Reconciler>,
     tails: Arc<Tails>,
     loader: Arc<PartitionLoader>,
+    /// Wakes the tasks of idle tables after a change of the catalog, the Leader, or the nodes that can take a log.
+    cluster_changed: ChangeSignal,
 }
 
 impl LiveTables {
     pub(crate) fn new(loader: Arc<PartitionLoader>, reconciler: Arc<Reconciler>, tails: Arc<Tails>) -> LiveTables {
-        LiveTables { writer: Arc::clone(&loader.writer), reconciler, tails, loader }
+        LiveTables {
+            writer: Arc::clone(&loader.writer),
+            reconciler,
+            tails,
+            loader,
+            cluster_changed: ChangeSignal::default(),
+        }
     }
 
     /// Adds points to a table, which is created or extended as necessary. Returns when they are durable, with the rows
@@ -240,10 +249,19 @@ impl LiveTables {
         let maintain = async {
             let mut checks = periodic(CHECK_INTERVAL);
             let mut unlisted_since = Default::default();
+            let mut last_catalog = membership.catalog().current();
+            let mut last_roles = (false, Vec::new(), Vec::new());
             loop {
                 checks.tick().await;
+                let catalog = membership.catalog().current();
+                let placement = membership.placement();
+                let roles = (membership.is_leader(), placement.log_candidates(), placement.log_nodes());
+                if !Arc::ptr_eq(&catalog, &last_catalog) || roles != last_roles {
+                    last_catalog = Arc::clone(&catalog);
+                    last_roles = roles;
+                    self.cluster_changed.notify();
+                }
                 if membership.is_leader() && membership.is_synchronized() {
-                    let catalog = membership.catalog().current();
                     let with_log =
                         catalog.iter().filter(|(_, entries)| entries.iter().any(|entry| self.has_log_to_serve(entry)));
                     with_log.for_each(|(name, _)| self.writer.queues.start(name));

@@ -20,7 +20,7 @@ use overlay_cluster::tables::{ClosedLog, Retention, TableCatalog, TableLog};
 use overlay_core::api::failure::Failure;
 use overlay_core::{NodeId, TableSchema, Team};
 use overlay_runtime::periodic;
-use tokio::sync::oneshot;
+use tokio::sync::{oneshot, watch};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
@@ -35,6 +35,8 @@ use crate::write::writer::TableWriter;
 
 /// A segment is flushed at this age, and an empty log is closed after this long without a write.
 const FLUSH_AGE: Duration = Duration::from_secs(600);
+/// The interval at which an idle log is checked, in case a brief change of the cluster was not signalled.
+const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 const OPERATION: &str = "rows are written";
 
 /// A queued write, and whether its sender may change stored values.
@@ -46,6 +48,7 @@ pub struct TableTask {
     tails: Arc<Tails>,
     loader: Arc<PartitionLoader>,
     queue: Queue,
+    cluster_changes: watch::Receiver<()>,
     log: Option<OpenLog>,
     /// The logs of other sides of a conflict, whose tails are held for queries.
     side_logs: Vec<u64>,
@@ -111,6 +114,7 @@ impl TableTask {
             tails: Arc::clone(&tables.tails),
             loader: Arc::clone(&tables.loader),
             queue,
+            cluster_changes: tables.cluster_changed.subscribe(),
             log: None,
             side_logs: Vec::new(),
             recovery_failure: None,
@@ -130,6 +134,7 @@ impl TableTask {
     /// Serves requests until the table has neither a request nor a log.
     pub async fn run(mut self) {
         let mut checks = periodic(CHECK_INTERVAL);
+        let mut is_idle = false;
         let mut next = self.queue.requests.try_recv().ok();
         loop {
             tokio::select! {
@@ -137,11 +142,21 @@ impl TableTask {
                 Some(ended) = self.background_flush.join_next() => drop(self.end_flush(propagate_panic(ended))),
                 _ = checks.tick() => {
                     self.maintain().await;
+                    let idle_time = self.idle_time();
+                    is_idle = idle_time.is_some();
                     // Otherwise a slow check would be followed by the next one, and never by a request.
-                    checks.reset();
+                    checks.reset_after(idle_time.unwrap_or(CHECK_INTERVAL));
+                }
+                Ok(()) = self.cluster_changes.changed(), if is_idle => {
+                    is_idle = false;
+                    checks.reset_immediately();
                 }
                 () = std::future::ready(()), if next.is_some() => {}
                 request = self.queue.requests.recv() => next = request,
+            }
+            if is_idle && next.is_some() {
+                is_idle = false;
+                checks.reset();
             }
             match next.take() {
                 Some(Request::Write(first)) => {
@@ -201,6 +216,23 @@ impl TableTask {
             self.stop_appending();
         }
         self.flush_if_due();
+    }
+
+    /// Returns how long the next check can wait, unless a request arrives or the cluster changes. Returns `None` if
+    /// the table has work left.
+    fn idle_time(&self) -> Option<Duration> {
+        let log = self.log.as_ref()?;
+        let current = log.current?;
+        let catalog = self.catalog();
+        let [entry] = catalog.entries(&self.queue.table) else { return None };
+        let has_unread_copies = entry.closed_logs.iter().any(|closed| !closed.log.nodes.is_empty());
+        let has_other_logs = entry.log.as_ref() != Some(&log.entry) || has_unread_copies || !self.side_logs.is_empty();
+        let needs_flush = log.segments.iter().any(|segment| segment.number != current || self.fill(segment) >= 1);
+        if has_other_logs || needs_flush || !self.background_flush.is_empty() {
+            return None;
+        }
+        let since = log.segments.first().map_or(log.last_write_at, |segment| segment.created_at);
+        Some(FLUSH_AGE.saturating_sub(since.elapsed()).clamp(CHECK_INTERVAL, IDLE_CHECK_INTERVAL))
     }
 
     fn stop_appending(&mut self) {
