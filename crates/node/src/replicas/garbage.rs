@@ -195,6 +195,8 @@ impl GarbageCollector {
         }
         if is_final && is_current && !self.membership.catalog().lacking_members().contains(self.membership.me()) {
             self.membership.state_dir().finish_recovery();
+            // A file loses its mark when it is deleted.
+            orphans.retain(|dir| dir.exists());
             self.membership.state_dir().set_orphans(orphans);
         }
         self.unreferenced = unreferenced;
