@@ -21,8 +21,12 @@ use crate::support::client::{collect_result, sql};
 
 const HOSTS: &[&str] = &["a", "b", "c", "d", "e"];
 
-/// A sensor, the number of a reading, and its field: 0 for `a` and 1 for `b`. The value equals the number.
+/// A sensor, the number of a reading, and its field: 0 for `a`, 1 for `b`, or [`CORRECTION`]. The value equals the number.
 type Value = (u64, u64, usize);
+
+/// Stands for the field `a` once [`CORRECTION_OFFSET`] has been added to it.
+const CORRECTION: usize = 2;
+const CORRECTION_OFFSET: u64 = 1_000_000;
 
 #[derive(Default)]
 struct Model {
@@ -35,7 +39,8 @@ type SharedModel = Rc<RefCell<Model>>;
 /// Formats a value. The readings cross the start of a month, and some sensors have a further tag.
 fn line((sensor, number, field): Value, has_varying_tags: bool) -> String {
     let tag = if has_varying_tags && sensor == 2 { ",kind=x" } else { "" };
-    format!("t,sensor={sensor}{tag} {}={number}i {}\n", ["a", "b"][field], START_S - 60 + number)
+    let value = if field == CORRECTION { number + CORRECTION_OFFSET } else { number };
+    format!("t,sensor={sensor}{tag} {}={value}i {}\n", ["a", "b", "a"][field], START_S - 60 + number)
 }
 
 async fn write(model: SharedModel, hosts: &'static [&'static str], sensor: u64, mut rng: Rng) -> turmoil::Result {
@@ -47,8 +52,17 @@ async fn write(model: SharedModel, hosts: &'static [&'static str], sensor: u64, 
         if has_one_writer && rng.u8(..8) == 0 {
             values.push((sensor, rng.u64(1..numbers.start), 1));
         }
+        // The first write of a row that was not acknowledged may still follow its correction.
+        let earlier = rng.u64(1..numbers.start);
+        if has_one_writer && rng.u8(..4) == 0 && model.borrow().acknowledged.contains(&(sensor, earlier, 0)) {
+            values.push((sensor, earlier, CORRECTION));
+        }
         model.borrow_mut().attempted.extend(&values);
-        let body: String = values.iter().map(|value| line(*value, has_one_writer)).collect();
+        let mut body: String = values.iter().map(|value| line(*value, has_one_writer)).collect();
+        if has_one_writer && rng.u8(..8) == 0 {
+            // The records of both tables share a sync.
+            body += &format!("other,sensor={sensor} a=1i {}\n", START_S + numbers.start);
+        }
         let patience = Duration::from_millis(if rng.u8(..8) == 0 { rng.u64(..300) } else { 8_000 });
         match timeout(patience, post(hosts[rng.usize(..hosts.len())], &body)).await {
             Ok(Some((204, _))) => model.borrow_mut().acknowledged.extend(values),
@@ -70,11 +84,13 @@ async fn check(model: &SharedModel, client: &Client) -> Result<(), String> {
     for row in &result.rows {
         let columns: Vec<Option<u64>> = row.split('|').map(|column| column.parse().ok()).collect();
         let number = columns[1].unwrap() + 60 - START_S;
-        assert!(columns[2..].iter().flatten().all(|value| *value == number), "{row} has the value of another row");
-        assert!(rows.insert((columns[0].unwrap(), number), [columns[2], columns[3]]).is_none(), "{row} occurs twice");
+        let is_own = |value: &u64| *value % CORRECTION_OFFSET == number;
+        assert!(columns[2..].iter().flatten().all(is_own), "{row} has the value of another row");
+        let fields = [columns[2], columns[3], columns[2].filter(|a| *a >= CORRECTION_OFFSET)];
+        assert!(rows.insert((columns[0].unwrap(), number), fields).is_none(), "{row} occurs twice");
     }
     let values = rows.iter().flat_map(|((sensor, number), fields)| {
-        (0..2).filter(|field| fields[*field].is_some()).map(|field| (*sensor, *number, field))
+        (0..3).filter(|field| fields[*field].is_some()).map(|field| (*sensor, *number, field))
     });
     let stored: BTreeSet<Value> = values.filter(|(sensor, ..)| *sensor > 0).collect();
     assert!(stored.is_subset(&model.borrow().attempted), "{stored:?}");
@@ -152,7 +168,10 @@ fn damage_logs(cluster: &mut LiveCluster, hosts: &[&'static str], rng: &mut Rng,
         outcome.unwrap();
 
         let description = fs::read(segment.with_file_name("_log.json")).unwrap();
-        let (_, log): (String, TableLog) = serde_json::from_slice(&description).unwrap();
+        let (table, log): (String, TableLog) = serde_json::from_slice(&description).unwrap();
+        if table != "t" {
+            continue;
+        }
         let copies = log.nodes.iter().map(|node| node.as_str().to_lowercase()).collect();
         let directory = segment.parent().unwrap().file_name().unwrap();
         intact.entry(directory.to_owned()).or_insert(copies).remove(host);
