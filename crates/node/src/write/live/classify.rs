@@ -27,7 +27,8 @@ use crate::write::queues::RowWrite;
 pub const SERIES_MAX: usize = 1_000_000;
 /// The maximum number of time ranges in a segment. Each has its own runs, and becomes a partition.
 pub const TIME_RANGES_MAX: usize = 1024;
-/// The number of time ranges beyond which the catalog must have room for them. A flush has nobody to tell that it is full.
+/// A write that gives a segment more time ranges first checks that the catalog has room for their partitions. A later
+/// flush could not report a full catalog to the client.
 const UNCHECKED_TIME_RANGES: usize = 32;
 
 /// Says whether a request may change the values that a table has.
