@@ -55,6 +55,21 @@ impl Proposal {
     pub fn entry(&self, name: &str) -> Option<&Arc<TableEntry>> {
         self.0.iter().find(|(affected, _)| affected == name).map(|(_, entry)| entry)
     }
+
+    /// Returns the number of tables that the change affects.
+    pub fn table_count(&self) -> usize {
+        self.0.len()
+    }
+
+    /// Adds a change that was planned as if this one were committed. Returns false, and adds nothing, if they have a
+    /// table in common.
+    pub fn append(&mut self, next: &Proposal) -> bool {
+        if next.0.iter().any(|(name, _)| self.entry(name).is_some()) {
+            return false;
+        }
+        self.0.extend(next.0.iter().cloned());
+        true
+    }
 }
 
 impl TableCatalog {
@@ -146,10 +161,15 @@ impl TableCatalog {
     /// Returns the catalog with `proposal` committed.
     pub fn with_committed(&self, proposal: &Proposal) -> TableCatalog {
         let mut next = self.clone();
-        for (name, entry) in &proposal.0 {
-            next.merge(name, Arc::clone(entry));
-        }
+        next.commit(proposal);
         next
+    }
+
+    /// Adds those entries of `proposal` that the catalog does not include yet.
+    pub fn commit(&mut self, proposal: &Proposal) {
+        for (name, entry) in &proposal.0 {
+            self.merge(name, Arc::clone(entry));
+        }
     }
 
     /// Returns the catalog with each of `entries` as the only entry of its table, whatever their version vectors say.

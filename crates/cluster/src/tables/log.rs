@@ -33,9 +33,13 @@ impl Proposal {
         Arc::make_mut(&mut self.0[0].1).log = log;
     }
 
-    /// Returns the log that the change opens, if any.
-    pub fn opened_log(&self) -> Option<&TableLog> {
-        self.0[0].1.log.as_ref().filter(|log| log.opened_by == *self.stamp())
+    /// Returns the logs that the change opens, each with the name of its table.
+    pub fn opened_logs(&self) -> Vec<(&str, &TableLog)> {
+        let mut logs = Vec::new();
+        for (name, entry) in &self.0 {
+            logs.extend(entry.log.iter().filter(|log| log.opened_by == entry.stamp).map(|log| (name.as_str(), log)));
+        }
+        logs
     }
 }
 

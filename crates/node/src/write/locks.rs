@@ -8,11 +8,13 @@ use std::sync::{Arc, Weak};
 
 use tokio::sync::{Mutex, MutexGuard, OwnedMutexGuard};
 
+use super::batch::Batch;
+
 #[derive(Default)]
 pub struct Locks {
     /// Has an item for each table with a transaction.
     tables: parking_lot::Mutex<BTreeMap<String, Weak<Mutex<()>>>>,
-    catalog: Mutex<()>,
+    catalog: Mutex<Option<Batch>>,
 }
 
 impl Locks {
@@ -28,8 +30,9 @@ impl Locks {
         lock.lock_owned().await
     }
 
-    /// Excludes all other commits, because the consensus decides one change at a time.
-    pub async fn lock_catalog(&self) -> MutexGuard<'_, ()> {
+    /// Excludes all other commits, because the consensus decides one change at a time. The guard has the changes that
+    /// wait to be proposed together.
+    pub async fn lock_catalog(&self) -> MutexGuard<'_, Option<Batch>> {
         self.catalog.lock().await
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! Each module imports only those that precede it in this list, which `tests/it/architecture.rs` checks:
 //!
-//! 1. `queues`, `locks` and `expiry_clock`: the state that writes share. `fence`: ends abandoned requests.
+//! 1. `queues`, `batch`, `locks` and `expiry_clock`: the state that writes share. `fence`: ends abandoned requests.
 //! 2. `writer`: holds that state, and runs and bills the work of writes.
 //! 3. `permissions` and `adoption`: what a token may do, and how a write treats a configured table.
 //! 4. `workspace`: the partitions that one write has received or computed.
@@ -13,6 +13,7 @@
 //! 9. [`entry`]: serves the requests that write.
 
 mod adoption;
+mod batch;
 pub mod entry;
 mod expiry_clock;
 pub(crate) mod fence;

@@ -11,6 +11,9 @@
 //! Steps 2 and 3 take time in proportion to the rows, so other tables commit meanwhile. Step 4 therefore checks the token,
 //! the limits and the other tables again, and that neither another Leader nor a rename has changed this one.
 //!
+//! The changes that small writes need come in bursts, so those that wait for step 4 together share a proposal; see
+//! [`Batch`].
+//!
 //! A failure before the proposal changes nothing. A later one is reported as `OUTCOME_UNKNOWN`, and the client retries.
 
 use std::cell::LazyCell;
@@ -18,6 +21,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::join_all;
 use overlay_cluster::tables::{
     Author, ChangeId, ChangeKind, ChangeSummary, Proposal, TableCatalog, TableLog, TableVersion, describe_gap,
 };
@@ -33,6 +37,7 @@ use tokio::sync::OwnedMutexGuard;
 use tokio::time::Instant;
 
 use super::adoption::Target;
+use super::batch::Batch;
 use super::fence::check_fence;
 use super::permissions::check_token;
 use super::queues::{Pause, changed_meanwhile};
@@ -252,43 +257,135 @@ impl<'a> Transaction<'a> {
             wait_until_replicated(writer, &plan.partitions).await?;
         }
 
-        let catalog_lock = writer.locks.lock_catalog().await;
+        if change.kind == Some(ChangeKind::Live)
+            && plan.deletion_reason.is_none()
+            && let Some(committed) = Box::pin(self.commit_in_batch(plan)).await?
+        {
+            return Ok(committed);
+        }
+
+        let mut catalog_lock = writer.locks.lock_catalog().await;
+        // This change would make it invalid.
+        if let Some(batch) = catalog_lock.take() {
+            Box::pin(propose_batch(writer, batch)).await;
+        }
         let Some((catalog, author)) = change.check(writer).await? else {
             return acknowledge(membership, change.id, None).await;
         };
-        if !catalog.is_unchanged_since(&self.catalog, change.table) {
-            return Err(changed_meanwhile(change.table));
-        }
-        check_retained(writer, &plan.partitions)?;
-        let mut proposal = propose(&catalog, &author)?;
-        if let Some(log) = proposal.opened_log() {
-            // The copies come first, so that recovery can tell an empty copy from a lost one. Unlike partitions, they
-            // cannot be created before the lock, because they record the stamp of the proposal.
-            writer.logs.create(change.table, log).await?;
-            writer.node.ensure_writable(WRITE_OPERATION).await?;
-        }
+        self.check_plan(plan, &catalog)?;
+        let proposal = propose(&catalog, &author)?;
+        create_logs(writer, &proposal).await?;
         if let Some(reason) = &plan.deletion_reason {
             log_deletion(&catalog, &proposal, change.table, reason);
         }
-        if membership.catalog().is_final() {
-            proposal.forget_ancestors();
-        }
-        if !membership.catalog().propose(proposal.clone()) {
-            writer.node.ensure_leader(WRITE_OPERATION)?;
-            let message = "another Leader changed the catalog during the write; nothing was changed";
-            return Err(writer.node.fail(Reason::NotSynchronized, message));
-        }
+        start_deciding(writer, proposal.clone())?;
         membership.wait_until_durable().await?;
         let committed = acknowledge(membership, change.id, Some(&proposal)).await?;
         drop(catalog_lock);
-
-        let uploads = &writer.transfers.uploads;
-        if !uploads.ids().is_empty() {
-            for id in catalog.referenced_partitions().difference(&committed.catalog.referenced_partitions()) {
-                uploads.remove(id, "a committed change removed or replaced the upload");
-            }
-        }
+        remove_dropped_uploads(writer, &catalog, &committed.catalog);
         Ok(committed)
+    }
+
+    /// Commits a plan together with the others that wait for the catalog. Returns `None` if it has had no effect, and must
+    /// be committed alone.
+    async fn commit_in_batch(&self, plan: &Plan<'_>) -> Result<Option<Committed>, Failure> {
+        let Transaction { writer, change, .. } = *self;
+        let membership = &writer.node.membership;
+        let mut catalog_lock = writer.locks.lock_catalog().await;
+        if let Some(batch) = catalog_lock.take_if(|batch| batch.is_full()) {
+            propose_batch(writer, batch).await;
+        }
+        let Some((catalog, author)) = change.check(writer).await? else { return Ok(None) };
+        self.check_plan(plan, &catalog)?;
+        let member = Batch::join(&mut catalog_lock, &catalog, |catalog| (plan.propose)(catalog, &author).ok());
+        let Some(member) = member else { return Ok(None) };
+
+        // The lock is fair, so the transactions that are ready now join before this one has it again.
+        drop(catalog_lock);
+        tokio::task::yield_now().await;
+        let mut catalog_lock = writer.locks.lock_catalog().await;
+        if let Some(batch) = catalog_lock.take_if(|batch| batch.contains(&member)) {
+            propose_batch(writer, batch).await;
+        }
+        match member.outcome() {
+            Some(Ok(())) => {}
+            // The copies of its log may exist, and have the stamp of this proposal.
+            Some(Err(failure)) if !member.proposal.opened_logs().is_empty() => return Err(failure),
+            Some(Err(_)) | None => return Ok(None),
+        }
+        membership.wait_until_durable().await?;
+        let committed = acknowledge(membership, change.id, Some(&member.proposal)).await?;
+        drop(catalog_lock);
+        remove_dropped_uploads(writer, &catalog, &committed.catalog);
+        Ok(Some(committed))
+    }
+
+    /// Fails unless `plan` still holds for the latest catalog.
+    fn check_plan(&self, plan: &Plan<'_>, catalog: &TableCatalog) -> Result<(), Failure> {
+        if !catalog.is_unchanged_since(&self.catalog, self.change.table) {
+            return Err(changed_meanwhile(self.change.table));
+        }
+        check_retained(self.writer, &plan.partitions)
+    }
+}
+
+/// Proposes a batch if it is still valid, and tells its members. The caller holds the lock of the catalog.
+async fn propose_batch(writer: &TableWriter, batch: Batch) {
+    let membership = &writer.node.membership;
+    let is_writable = writer.node.ensure_writable(WRITE_OPERATION).await.is_ok();
+    if !is_writable || !batch.is_valid_for(&membership.catalog().current()) {
+        return;
+    }
+    // This outcome also stands if the caller is cancelled.
+    let message = "the change of the catalog was interrupted; nothing was changed";
+    batch.set_outcome(Err(writer.node.fail(Reason::NotSynchronized, message)));
+    if let Err(failure) = create_logs(writer, batch.proposal()).await {
+        batch.set_outcome(Err(failure));
+    } else if batch.is_valid_for(&membership.catalog().current()) {
+        batch.set_outcome(start_deciding(writer, batch.proposal().clone()));
+    }
+}
+
+/// Creates the copies of the logs that `proposal` opens.
+///
+/// The copies come first, so that recovery can tell an empty copy from a lost one. Unlike partitions, they cannot be
+/// created before the catalog is locked, because they record the stamp of the proposal.
+async fn create_logs(writer: &TableWriter, proposal: &Proposal) -> Result<(), Failure> {
+    let mut creations = Vec::new();
+    for (table, log) in proposal.opened_logs() {
+        creations.push(writer.logs.create(table, log));
+    }
+    if creations.is_empty() {
+        return Ok(());
+    }
+    for outcome in join_all(creations).await {
+        outcome?;
+    }
+    writer.node.ensure_writable(WRITE_OPERATION).await
+}
+
+/// Hands a proposal to the consensus. After a failure, nothing was changed.
+fn start_deciding(writer: &TableWriter, mut proposal: Proposal) -> Result<(), Failure> {
+    let membership = &writer.node.membership;
+    if membership.catalog().is_final() {
+        proposal.forget_ancestors();
+    }
+    if membership.catalog().propose(proposal) {
+        return Ok(());
+    }
+    writer.node.ensure_leader(WRITE_OPERATION)?;
+    let message = "another Leader changed the catalog during the write; nothing was changed";
+    Err(writer.node.fail(Reason::NotSynchronized, message))
+}
+
+/// Deletes the uploads that only the catalog `before` a commit refers to.
+fn remove_dropped_uploads(writer: &TableWriter, before: &TableCatalog, after: &TableCatalog) {
+    let uploads = &writer.transfers.uploads;
+    if uploads.ids().is_empty() {
+        return;
+    }
+    for id in before.referenced_partitions().difference(&after.referenced_partitions()) {
+        uploads.remove(id, "a committed change removed or replaced the upload");
     }
 }
 
