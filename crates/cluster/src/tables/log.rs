@@ -33,6 +33,11 @@ impl Proposal {
         Arc::make_mut(&mut self.0[0].1).log = log;
     }
 
+    /// Makes a change of one table also open a log. The table must have none.
+    pub fn open_log(&mut self, id: u64, nodes: Vec<NodeId>) {
+        Arc::make_mut(&mut self.0[0].1).open_log(id, nodes);
+    }
+
     /// Returns the logs that the change opens, each with the name of its table.
     pub fn opened_logs(&self) -> Vec<(&str, &TableLog)> {
         let mut logs = Vec::new();
@@ -48,8 +53,7 @@ impl TableCatalog {
     pub fn open_log(&self, name: &str, id: u64, nodes: Vec<NodeId>, author: &Author) -> Result<Proposal, TableError> {
         self.get_existing(name)?;
         let mut entry = self.successor(name, author);
-        entry.log = Some(TableLog { id, opened_by: entry.stamp.clone(), nodes, first_segment: 0 });
-        entry.last_changes.log = Some(entry.stamp.clone());
+        entry.open_log(id, nodes);
         Ok(self.build_proposal([(name, entry)], author, ChangeSummary::default()))
     }
 
@@ -91,5 +95,10 @@ impl TableEntry {
     /// Returns the open log if it has this id.
     pub fn log_with_id(&self, id: u64) -> Option<&TableLog> {
         self.log.as_ref().filter(|log| log.id == id)
+    }
+
+    fn open_log(&mut self, id: u64, nodes: Vec<NodeId>) {
+        self.log = Some(TableLog { id, opened_by: self.stamp.clone(), nodes, first_segment: 0 });
+        self.last_changes.log = Some(self.stamp.clone());
     }
 }

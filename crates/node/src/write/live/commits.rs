@@ -6,13 +6,13 @@ use std::sync::Arc;
 
 use arrow::array::RecordBatch;
 use overlay_cluster::routing::KnownPartition;
-use overlay_cluster::tables::{ChangeKind, ClosedLog, PartitionWrite, Stamp, TableLog};
+use overlay_cluster::tables::{ChangeKind, ClosedLog, PartitionWrite, Stamp, TableCatalog, TableLog};
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
 use overlay_core::plural::plural;
 use overlay_core::stats::Bounds;
 use overlay_core::table::TableDefinition;
-use overlay_core::{TableSchema, Team};
+use overlay_core::{NodeId, TableSchema, Team};
 use overlay_transport::principal::Principal;
 use overlay_transport::services::TableWrite;
 
@@ -45,22 +45,40 @@ pub struct Flush {
     pub billed_team: Option<Team>,
 }
 
-/// Creates a table with `schema`, or gives it that schema if it still has `base`.
+/// Creates a table, and opens the log `id` for it in the same change.
+pub async fn create_table(
+    writer: &TableWriter,
+    name: &str,
+    schema: &TableSchema,
+    id: u64,
+) -> Result<TableLog, Failure> {
+    writer.check_name(name)?;
+    let transaction = begin(writer, live_change(writer, name, Target::NotConfigured)?).await?;
+    if transaction.catalog().current_version(name).is_some() {
+        return Err(changed_meanwhile(name));
+    }
+    let plan = Plan::new(|catalog, author| {
+        let mut proposal = catalog.create(name, schema.clone(), author)?;
+        proposal.open_log(id, log_nodes(writer)?);
+        Ok::<_, Failure>(proposal)
+    });
+    let committed = transaction.commit(plan).await?;
+    listed_log(&committed.catalog, name, id)
+}
+
+/// Gives a table `schema` if it still has `base`.
 pub async fn commit_schema(
     writer: &TableWriter,
     name: &str,
-    base: Option<&TableSchema>,
+    base: &TableSchema,
     schema: TableSchema,
 ) -> Result<(), Failure> {
     writer.check_name(name)?;
     let transaction = begin(writer, live_change(writer, name, Target::NotConfigured)?).await?;
-    if transaction.catalog().current_version(name).map(|version| &version.schema) != base {
+    if transaction.catalog().current_version(name).is_none_or(|version| version.schema != *base) {
         return Err(changed_meanwhile(name));
     }
-    let plan = Plan::new(|catalog, author| match base {
-        None => catalog.create(name, schema.clone(), author),
-        Some(_) => catalog.write(name, PartitionWrite::new(schema.clone()), author),
-    });
+    let plan = Plan::new(|catalog, author| catalog.write(name, PartitionWrite::new(schema.clone()), author));
     transaction.commit(plan).await.map(drop)
 }
 
@@ -93,28 +111,35 @@ pub async fn widen_columns(
 
 /// Opens the log `id` for a table whose last change is still `base`.
 pub async fn open_log(writer: &TableWriter, name: &str, id: u64, base: &Stamp) -> Result<TableLog, Failure> {
-    let membership = &writer.node.membership;
     let transaction = begin(writer, live_change(writer, name, Target::NotConfigured)?).await?;
     if transaction.catalog().entry(name).is_none_or(|entry| entry.stamp != *base) {
         return Err(changed_meanwhile(name));
     }
-    let plan = Plan::new(|catalog, author| {
-        let nodes = membership.placement().log_nodes();
-        writer.check_disk_space(&[], 0)?;
-        if let Some(min) = membership.config().replicas_min
-            && nodes.len() < min as usize
-        {
-            let message = format!(
-                "nothing was added: only {} can store the rows, and replicas_min is {min}",
-                plural(nodes.len(), "node")
-            );
-            return Err(Failure::new(Reason::NotReplicated, message));
-        }
-        Ok(catalog.open_log(name, id, nodes, author)?)
-    });
-    let catalog = transaction.commit(plan).await?.catalog;
-    let opened = catalog.entries(name).iter().find_map(|entry| entry.log_with_id(id));
-    opened.cloned().ok_or_else(|| changed_meanwhile(name))
+    let plan = Plan::new(|catalog, author| Ok::<_, Failure>(catalog.open_log(name, id, log_nodes(writer)?, author)?));
+    let committed = transaction.commit(plan).await?;
+    listed_log(&committed.catalog, name, id)
+}
+
+/// Returns the nodes for the copies of a new log, or fails if too few can take one.
+fn log_nodes(writer: &TableWriter) -> Result<Vec<NodeId>, Failure> {
+    let membership = &writer.node.membership;
+    let nodes = membership.placement().log_nodes();
+    writer.check_disk_space(&[], 0)?;
+    if let Some(min) = membership.config().replicas_min
+        && nodes.len() < min as usize
+    {
+        let message = format!(
+            "nothing was added: only {} can store the rows, and replicas_min is {min}",
+            plural(nodes.len(), "node")
+        );
+        return Err(Failure::new(Reason::NotReplicated, message));
+    }
+    Ok(nodes)
+}
+
+fn listed_log(catalog: &TableCatalog, name: &str, id: u64) -> Result<TableLog, Failure> {
+    let listed = catalog.entries(name).iter().find_map(|entry| entry.log_with_id(id));
+    listed.cloned().ok_or_else(|| changed_meanwhile(name))
 }
 
 /// Adds the rows of some segments to the table's partitions, and advances or closes its log in the same change.

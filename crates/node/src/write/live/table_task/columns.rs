@@ -15,7 +15,7 @@ use crate::write::live::commits;
 use crate::write::live::points::{extended_schema, is_keyed_by_time};
 use crate::write::live::widening::{WiderColumns, add_wider_columns};
 use crate::write::permissions::{authorize, check_views_unaffected};
-use crate::write::queues::{QueuedWrite, RowWrite};
+use crate::write::queues::{QueuedWrite, RowWrite, changed_meanwhile};
 
 impl TableTask {
     /// Creates or extends the table for a group. Replies to the requests that cannot be written, and returns the others.
@@ -81,10 +81,12 @@ impl TableTask {
             self.stop_appending();
             self.flush_all().await?;
         }
-        if Some(&schema) == base {
-            Ok(())
-        } else {
-            commits::commit_schema(&self.writer, &self.queue.table, base, schema).await
+        match base {
+            Some(base) if *base == schema => Ok(()),
+            Some(base) => commits::commit_schema(&self.writer, &self.queue.table, base, schema).await,
+            // The table was just removed. The next group drops its log.
+            None if self.log.is_some() => Err(changed_meanwhile(&self.queue.table)),
+            None => Box::pin(self.open_log(schema, None)).await,
         }
     }
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use overlay_cluster::consensus::Attempt;
-use overlay_cluster::tables::{ClosedLog, Retention, TableVersion};
+use overlay_cluster::tables::{ClosedLog, Retention, Stamp, TableVersion};
 use overlay_core::TableSchema;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
@@ -225,22 +225,31 @@ impl TableTask {
         let Some((changes, record)) = record else { return Ok(decisions) };
 
         if self.log.is_none() {
-            let id = writer.new_change_id()?.0;
-            // Queries must find the tail as soon as the catalog lists the log.
-            self.tails.publish(id, Vec::new());
-            let entry = commits::open_log(&writer, &name, id, &entry.stamp).await;
-            let entry = entry.inspect_err(|_| self.tails.remove(id))?;
-            self.log = Some(OpenLog {
-                entry,
-                schema,
-                segments: Vec::new(),
-                current: Some(0),
-                last_write_at: Instant::now(),
-                recovered: None,
-            });
+            Box::pin(self.open_log(schema, Some(&entry.stamp))).await?;
         }
         self.append(changes, record).await?;
         Ok(decisions)
+    }
+
+    /// Opens a log for the table, whose last change must still be `base`. Without one, the table is created too.
+    pub(super) async fn open_log(&mut self, schema: TableSchema, base: Option<&Stamp>) -> Result<(), Failure> {
+        let id = self.writer.new_change_id()?.0;
+        // Queries must find the tail as soon as the catalog lists the log.
+        self.tails.publish(id, Vec::new());
+        let entry = match base {
+            Some(base) => commits::open_log(&self.writer, &self.queue.table, id, base).await,
+            None => commits::create_table(&self.writer, &self.queue.table, &schema, id).await,
+        };
+        let entry = entry.inspect_err(|_| self.tails.remove(id))?;
+        self.log = Some(OpenLog {
+            entry,
+            schema,
+            segments: Vec::new(),
+            current: Some(0),
+            last_write_at: Instant::now(),
+            recovered: None,
+        });
+        Ok(())
     }
 
     /// Looks up the keys of a group's late rows, and applies the group to the rows that have them.
