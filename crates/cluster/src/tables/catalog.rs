@@ -32,6 +32,8 @@ pub struct TableCatalog {
     replaced: Arc<BTreeMap<String, Arc<TableEntry>>>,
     /// The uncommitted change that [`crate::consensus`] has accepted, if any. It is invisible to queries.
     proposal: Option<Proposal>,
+    /// The highest counter in the version vector of any entry that was added.
+    last_counter: u64,
 }
 
 /// A change that is not committed yet: the new entry of each table that it affects. Never empty.
@@ -177,7 +179,29 @@ impl TableCatalog {
         let mut next = self.clone();
         Arc::make_mut(&mut next.entries)
             .extend(entries.iter().map(|(name, entry)| (name.clone(), vec![Arc::clone(entry)])));
+        entries.values().for_each(|entry| next.count_stamps(entry));
         next
+    }
+
+    /// Returns a counter that is higher than that of every committed change.
+    pub(super) fn next_counter(&self) -> u64 {
+        self.last_counter + 1
+    }
+
+    fn count_stamps(&mut self, entry: &TableEntry) {
+        self.last_counter = entry.clock.stamps().map(|stamp| stamp.counter).fold(self.last_counter, u64::max);
+    }
+
+    /// Returns whether committing `proposal` may leave a partition unreferenced.
+    pub fn may_drop_partitions(&self, proposal: &Proposal) -> bool {
+        proposal.0.iter().any(|(name, entry)| match self.entries(name) {
+            [] => false,
+            [parent] => {
+                let kept: BTreeSet<PartitionId> = entry.partitions().map(|partition| partition.metadata.id).collect();
+                parent.partitions().any(|partition| !kept.contains(&partition.metadata.id))
+            }
+            _ => true,
+        })
     }
 
     /// Returns whether a plan for table `name` that was made against `earlier` still holds.
@@ -214,6 +238,7 @@ impl TableCatalog {
         if self.includes(name, &entry.stamp) {
             return false;
         }
+        self.count_stamps(&entry);
         let is_tombstone = entry.version.is_none();
         let entries = Arc::make_mut(&mut self.entries).entry(name.to_owned()).or_default();
         if let Some(replaced) = entries.extract_if(.., |committed| entry.clock.includes(&committed.stamp)).last() {

@@ -587,9 +587,7 @@ impl TableCatalog {
     /// Returns an entry that includes all entries of the table, and has only its history.
     pub(super) fn tombstone(&self, name: &str, author: &Author) -> TableEntry {
         // Counting across all tables keeps a writer's stamps unique after a tombstone has been dropped.
-        let stamps = self.iter().flat_map(|(_, entries)| entries).flat_map(|entry| entry.clock.stamps());
-        let counter = stamps.map(|stamp| stamp.counter).max().unwrap_or(0) + 1;
-        let stamp = Stamp { counter, writer: author.writer.clone() };
+        let stamp = Stamp { counter: self.next_counter(), writer: author.writer.clone() };
         let parents = self.entries(name);
         let mut entry = TableEntry {
             clock: parents.iter().flat_map(|parent| parent.clock.stamps()).chain([stamp.clone()]).collect(),

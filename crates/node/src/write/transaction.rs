@@ -282,7 +282,7 @@ impl<'a> Transaction<'a> {
         membership.wait_until_durable().await?;
         let committed = acknowledge(membership, change.id, Some(&proposal)).await?;
         drop(catalog_lock);
-        remove_dropped_uploads(writer, &catalog, &committed.catalog);
+        remove_dropped_uploads(writer, &proposal, &catalog, &committed.catalog);
         Ok(committed)
     }
 
@@ -316,7 +316,7 @@ impl<'a> Transaction<'a> {
         membership.wait_until_durable().await?;
         let committed = acknowledge(membership, change.id, Some(&member.proposal)).await?;
         drop(catalog_lock);
-        remove_dropped_uploads(writer, &catalog, &committed.catalog);
+        remove_dropped_uploads(writer, &member.proposal, &catalog, &committed.catalog);
         Ok(Some(committed))
     }
 
@@ -378,10 +378,10 @@ fn start_deciding(writer: &TableWriter, mut proposal: Proposal) -> Result<(), Fa
     Err(writer.node.fail(Reason::NotSynchronized, message))
 }
 
-/// Deletes the uploads that only the catalog `before` a commit refers to.
-fn remove_dropped_uploads(writer: &TableWriter, before: &TableCatalog, after: &TableCatalog) {
+/// Deletes the uploads that only the catalog `before` the commit of `proposal` refers to.
+fn remove_dropped_uploads(writer: &TableWriter, proposal: &Proposal, before: &TableCatalog, after: &TableCatalog) {
     let uploads = &writer.transfers.uploads;
-    if uploads.ids().is_empty() {
+    if uploads.ids().is_empty() || !before.may_drop_partitions(proposal) {
         return;
     }
     for id in before.referenced_partitions().difference(&after.referenced_partitions()) {
