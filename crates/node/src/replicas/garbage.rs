@@ -63,6 +63,8 @@ pub struct GarbageCollector {
     shared: BTreeSet<PartitionId>,
     absent: AbsentMembers,
     unreferenced: BTreeMap<(FileKind, PartitionId), Unreferenced>,
+    /// The files of the last pass, if its catalog was final and stored, and referred to all of them.
+    clean_files: Option<Vec<(FileKind, PartitionId, bool)>>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -107,6 +109,7 @@ impl GarbageCollector {
             shared,
             absent: Vec::new(),
             unreferenced: BTreeMap::new(),
+            clean_files: None,
         }
     }
 
@@ -146,10 +149,15 @@ impl GarbageCollector {
         let is_agreed = self.is_agreed();
         // Both must describe `catalog`, and not a later one.
         let is_current = Arc::ptr_eq(&catalog, &self.membership.catalog().current());
+        let absent = absent_members(&self.membership);
+        let stored_files = self.stored_files();
+        let is_unchanged = Arc::ptr_eq(&catalog, &self.catalog) && absent == self.absent;
+        if is_final && is_unchanged && self.clean_files.as_ref() == Some(&stored_files) {
+            return;
+        }
         let referenced = catalog.referenced_partitions();
         let committed = committed_partitions(&catalog);
 
-        let absent = absent_members(&self.membership);
         if is_final {
             self.shared.clear();
         }
@@ -164,11 +172,13 @@ impl GarbageCollector {
         let mut previous = std::mem::take(&mut self.unreferenced);
         let mut unreferenced = BTreeMap::new();
         let mut orphans = Vec::new();
+        let mut is_clean = stored_files.iter().all(|(_, _, is_marked)| !is_marked);
         for (kind, files, id) in self.catalog_files(&catalog) {
             if committed.contains(&id) {
                 files.mark_unreferenced(&id, false);
                 continue;
             }
+            is_clean = false;
             // The entry of an adopted table is itself the evidence that its other partitions were dropped.
             let is_adopted = self.data.as_ref().is_some_and(|data| data.table_of_replica(&id).is_some());
             let was_committed = self.committed.contains(&id) || (kind == FileKind::Replica && is_adopted);
@@ -198,11 +208,24 @@ impl GarbageCollector {
             // A file loses its mark when it is deleted.
             orphans.retain(|dir| dir.exists());
             self.membership.state_dir().set_orphans(orphans);
+        } else {
+            is_clean = false;
         }
+        self.clean_files = (is_clean && !self.membership.state_dir().has_lost_state()).then_some(stored_files);
         self.unreferenced = unreferenced;
         self.catalog = catalog;
         self.committed = committed;
         self.absent = absent;
+    }
+
+    /// Returns all uploads and replicas, each with whether it is marked.
+    fn stored_files(&self) -> Vec<(FileKind, PartitionId, bool)> {
+        let replicas = self.data.iter().map(|data| (FileKind::Replica, &**data.replicas()));
+        let mut stored = Vec::new();
+        for (kind, files) in replicas.chain([(FileKind::Upload, self.uploads.files())]) {
+            stored.extend(files.ids().into_iter().map(|id| (kind, id, files.is_marked_unreferenced(&id))));
+        }
+        stored
     }
 
     /// Returns the uploads, and the replicas of imported and adopted tables. The catalog decides how long they are

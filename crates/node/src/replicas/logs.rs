@@ -252,13 +252,15 @@ impl LogReplicas {
     }
 
     /// Deletes the segments whose rows are in partitions. `unlisted_since` belongs to this method.
-    pub(crate) async fn delete_flushed(&self, unlisted_since: &mut BTreeMap<u64, Instant>) {
+    ///
+    /// Returns whether it has checked some copies, and nothing is left to do until the catalog changes.
+    pub(crate) async fn delete_flushed(&self, unlisted_since: &mut BTreeMap<u64, Instant>) -> bool {
         let membership = &self.node.membership;
         let mut copies = self.store.copies();
         let catalog = membership.catalog().current();
         // After a restart, an unsaved catalog would need the segments again.
         if copies.is_empty() || membership.catalog().lacking_members().contains(self.node.me()) {
-            return;
+            return false;
         }
         for id in catalog.closed_logs_on(self.node.me()) {
             copies.remove(&id);
@@ -273,6 +275,7 @@ impl LogReplicas {
         let old: BTreeSet<u64> = unlisted_since.iter().filter_map(is_old).collect();
         let store = Arc::clone(&self.store);
         let delete = move || {
+            let mut has_succeeded = true;
             for (id, copy) in copies {
                 let description = serde_json::from_slice::<(String, TableLog)>(&copy.description);
                 let outcome =
@@ -282,10 +285,12 @@ impl LogReplicas {
                     };
                 if let Err(error) = outcome {
                     tracing::debug!(%error, "cannot delete a flushed log; the node will try again");
+                    has_succeeded = false;
                 }
             }
+            has_succeeded
         };
         // The task fails only if the process is exiting.
-        let _ = self.threads.run_blocking(delete).await;
+        self.threads.run_blocking(delete).await.unwrap_or(false) && unlisted_since.is_empty()
     }
 }

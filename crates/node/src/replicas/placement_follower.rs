@@ -289,7 +289,11 @@ impl Loader {
         let is_needed =
             |id: &PartitionId| placement.replica_nodes.contains_key(id) && !self.is_fully_replicated(placement, id);
         let mut required: BTreeSet<PartitionId> = placed.filter(|id| local.contains(id) || must_fetch(id)).collect();
-        required.extend(self.data.replicas().ids().into_iter().filter(is_needed));
+        for id in self.data.replicas().ids() {
+            if !required.contains(&id) && is_needed(&id) {
+                required.insert(id);
+            }
+        }
         required
     }
 

@@ -29,6 +29,7 @@ mod widening;
 
 use std::convert::Infallible;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use arrow::array::{ArrayRef, RecordBatch};
@@ -67,6 +68,9 @@ const RETRY_TIME: Duration = Duration::from_secs(30);
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// The interval at which logs are checked for work.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// The interval at which this node's copies of logs are checked while the catalog is unchanged. A delayed call can still
+/// create a copy or a segment then.
+const IDLE_DELETION_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Serves small writes on every node.
 pub struct LiveTables {
@@ -234,11 +238,16 @@ impl LiveTables {
     pub(crate) async fn run(self: Arc<Self>, mut new_queues: UnboundedReceiver<Queue>) -> Infallible {
         let membership = &self.writer.node.membership;
         let mut tasks = JoinSet::new();
+        // Whether a table may have a log to serve, and no task.
+        let may_lack_task = AtomicBool::new(true);
         let serve = async {
             loop {
                 tokio::select! {
                     biased;
-                    Some(ended) = tasks.join_next() => propagate_panic(ended).unwrap_or_default(),
+                    Some(ended) = tasks.join_next() => {
+                        propagate_panic(ended).unwrap_or_default();
+                        may_lack_task.store(true, Ordering::Relaxed);
+                    }
                     Some(queue) = new_queues.recv() => {
                         tasks.spawn(TableTask::new(&self, queue).run());
                     }
@@ -249,6 +258,7 @@ impl LiveTables {
         let maintain = async {
             let mut checks = periodic(CHECK_INTERVAL);
             let mut unlisted_since = Default::default();
+            let mut next_deletion_at = Instant::now();
             let mut last_catalog = membership.catalog().current();
             let mut last_roles = (false, Vec::new(), Vec::new());
             loop {
@@ -260,14 +270,24 @@ impl LiveTables {
                     last_catalog = Arc::clone(&catalog);
                     last_roles = roles;
                     self.cluster_changed.notify();
+                    may_lack_task.store(true, Ordering::Relaxed);
+                    next_deletion_at = Instant::now();
                 }
-                if membership.is_leader() && membership.is_synchronized() {
+                if membership.is_leader() && membership.is_synchronized() && may_lack_task.load(Ordering::Relaxed) {
+                    // An unread copy can become reachable at any time.
+                    let has_unread_copies = catalog
+                        .iter()
+                        .flat_map(|(_, entries)| entries)
+                        .any(|entry| entry.closed_logs.iter().any(|closed| !closed.log.nodes.is_empty()));
+                    may_lack_task.store(has_unread_copies, Ordering::Relaxed);
                     let with_log =
                         catalog.iter().filter(|(_, entries)| entries.iter().any(|entry| self.has_log_to_serve(entry)));
                     with_log.for_each(|(name, _)| self.writer.queues.start(name));
                 }
                 self.loader.drop_idle();
-                self.writer.logs.delete_flushed(&mut unlisted_since).await;
+                if Instant::now() >= next_deletion_at && self.writer.logs.delete_flushed(&mut unlisted_since).await {
+                    next_deletion_at = Instant::now() + IDLE_DELETION_INTERVAL;
+                }
             }
         };
         tokio::select! {
