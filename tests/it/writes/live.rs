@@ -1,5 +1,6 @@
 //! Tests the life of a log, step by step: merging of fields, flushing, recovery, loss and network splits.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::time::Duration;
 
@@ -66,6 +67,22 @@ fn listing_flushes_many_tables_together() {
     assert_eq!(stale, None);
     assert_eq!(Vec::from_iter(tables.iter().map(|(_, entry)| entry.current().unwrap().rows())), [1; 100]);
     assert_eq!(cluster.query("a", "SELECT v FROM t0 UNION ALL SELECT v FROM t99").unwrap(), "0 99");
+}
+
+#[test]
+fn request_creates_its_tables_and_their_logs_together() {
+    let mut cluster = LiveCluster::start(&["a", "b", "c"], 0);
+    let body: String = (0..12).map(|number| format!("t{number},s=x v={number}i {START_S}\n")).collect();
+    assert_eq!(cluster.call("a", async move |_| post("a", &body).await), Some((204, String::new())));
+    let tables = cluster.call("a", async |client| client.list_for_write().await.unwrap());
+    assert_eq!(tables.iter().filter(|(_, entry)| entry.log.is_some()).count(), 12);
+    // One change after another would each be planned some round trips later.
+    let times = BTreeSet::from_iter(tables.iter().map(|(_, entry)| entry.changed_at));
+    assert!(times.len() <= 3, "{times:?}");
+
+    cluster.sim.crash("a");
+    cluster.advance(15);
+    assert_eq!(cluster.query("b", "SELECT v FROM t0 UNION ALL SELECT v FROM t9").unwrap(), "0 9");
 }
 
 #[test]
