@@ -209,3 +209,53 @@ fn optional_fields(schema: &TableSchema) -> UnstatedColumns {
 pub fn upsert_fields(schema: &TableSchema, batches: &[RecordBatch]) -> Result<RecordBatch, ArrowError> {
     sort_partial_rows(schema, batches, &optional_fields(schema))
 }
+
+#[cfg(test)]
+mod tests {
+    use arrow::array::Date32Array;
+    use arrow::datatypes::DataType;
+    use overlay_cluster::tables::TableVersion;
+    use overlay_core::table::{ColumnDef, ColumnRole, Granularity, TableDefinition};
+
+    use super::*;
+
+    #[test]
+    fn divides_or_fails_requests_beyond_the_time_ranges_of_a_segment() {
+        let definition = TableDefinition {
+            columns: vec![ColumnDef::new("day", DataType::Date32, ColumnRole::Time)],
+            has_unique_key: true,
+            granularity: Some(Granularity::Day),
+            ..TableDefinition::default()
+        };
+        let schema = TableSchema::new(definition).unwrap();
+        let version = TableVersion { number: 1, created_at: 0, schema: schema.clone(), partitions: Vec::new() };
+        let mut index = KeyIndex::new(&version);
+        let mut classifier = Classifier {
+            schema: schema.clone(),
+            expired_before_s: None,
+            teams_down: Vec::new(),
+            time_ranges: BTreeSet::new(),
+            catalog: Arc::default(),
+        };
+        // Returns the number of accepted rows, whether the request is declined, and the reason of its failure.
+        let mut decide = |days: Vec<i32>| {
+            let rows = RecordBatch::try_new(Arc::clone(schema.arrow()), vec![Arc::new(Date32Array::from(days))]);
+            let write = RowWrite {
+                table: "t".to_owned(),
+                rows: rows.unwrap(),
+                upload_schema: None,
+                token_hash: None,
+                billed_team: None,
+                last_change: None,
+            };
+            let Decision { rows, outcome, failure, .. } =
+                classifier.decide(&mut index, write, Access::Overwrite).unwrap();
+            (rows.rows.num_rows(), outcome.is_declined, failure.and_then(|failure| failure.reason))
+        };
+        let limit = i32::try_from(TIME_RANGES_MAX).unwrap();
+        assert_eq!(decide((0..=limit).collect()), (0, true, None));
+        assert_eq!(decide((0..limit).collect()), (TIME_RANGES_MAX, false, None));
+        assert_eq!(decide(vec![limit]), (0, false, Some(Reason::NotReplicated)));
+        assert_eq!(decide(vec![0]), (1, false, None));
+    }
+}

@@ -150,19 +150,63 @@ impl PartitionLoader {
             Ok(MemoryPartition::new(&Partition { id, schema, batch, zone_rows: ZONE_ROWS, csv_bytes: 0, stats }))
         };
         let partition = Arc::new(self.writer.run_job(billed_team, JobSize::Large, decode).await?);
-        let mut loaded = self.loaded.lock();
-        let mut bytes: u64 = loaded.iter().map(|(other, _)| other.memory_bytes).sum();
-        while bytes + partition.memory_bytes > LOADED_BYTES_MAX
-            && let Some((oldest, _)) = loaded.pop_front()
-        {
-            bytes -= oldest.memory_bytes;
-        }
-        loaded.push_back((Arc::clone(&partition), Instant::now()));
+        keep_loaded(&mut self.loaded.lock(), Arc::clone(&partition));
         Ok(partition)
     }
 
     /// Drops the partitions that have not been used for some minutes.
     pub fn drop_idle(&self) {
         self.loaded.lock().retain(|(_, used_at)| used_at.elapsed() < LOADED_IDLE_TIME);
+    }
+}
+
+/// Adds a partition to `loaded`, and drops the least recently used ones that no longer fit.
+fn keep_loaded(loaded: &mut VecDeque<(Arc<MemoryPartition>, Instant)>, partition: Arc<MemoryPartition>) {
+    let mut bytes: u64 = loaded.iter().map(|(other, _)| other.memory_bytes).sum();
+    while bytes + partition.memory_bytes > LOADED_BYTES_MAX
+        && let Some((oldest, _)) = loaded.pop_front()
+    {
+        bytes -= oldest.memory_bytes;
+    }
+    loaded.push_back((partition, Instant::now()));
+}
+
+/// Returns a partition of one row that claims to take `memory_bytes`.
+#[cfg(test)]
+pub fn partition_of_size(digest: u128, memory_bytes: u64) -> Arc<MemoryPartition> {
+    use arrow::array::Int64Array;
+    use arrow::datatypes::DataType;
+    use overlay_core::Date;
+    use overlay_core::table::{ColumnDef, ColumnRole, TableDefinition};
+
+    let columns = vec![ColumnDef::new("n", DataType::Int64, ColumnRole::Field)];
+    let schema = TableSchema::new(TableDefinition { columns, ..TableDefinition::default() }).unwrap();
+    let batch = RecordBatch::try_new(Arc::clone(schema.arrow()), vec![Arc::new(Int64Array::from(vec![1]))]).unwrap();
+    let stats = overlay_storage::batch_stats(&schema, &batch);
+    let id = PartitionId { date: Date::NONE, digest };
+    let mut partition =
+        MemoryPartition::new(&Partition { id, schema, batch, zone_rows: ZONE_ROWS, csv_bytes: 0, stats });
+    partition.memory_bytes = memory_bytes;
+    Arc::new(partition)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn drops_the_oldest_loaded_partitions_at_the_limit() {
+        let mut loaded = VecDeque::new();
+        let steps: [(u128, u64, &[u128]); 5] = [
+            (1, LOADED_BYTES_MAX - 1, &[1]),
+            (2, 1, &[1, 2]),
+            (3, 1, &[2, 3]),
+            (4, LOADED_BYTES_MAX + 1, &[4]),
+            (5, 1, &[5]),
+        ];
+        for (digest, bytes, expected) in steps {
+            keep_loaded(&mut loaded, partition_of_size(digest, bytes));
+            assert_eq!(Vec::from_iter(loaded.iter().map(|(partition, _)| partition.id.digest)), expected);
+        }
     }
 }

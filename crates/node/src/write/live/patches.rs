@@ -119,9 +119,7 @@ impl Patch {
             self.copy = Some(Arc::clone(&copy.partition));
             return Ok(());
         }
-        // Merges and compaction replace originals. A later snapshot may have some that this one lacks.
-        cache.retain(|original, copies| needed.contains(original) || copies.iter().any(|it| it.sequence > sequence));
-        if cache.values().filter_map(|copies| copies.last()).map(PatchedCopy::bytes).sum::<u64>() > PATCHED_BYTES_MAX {
+        if !make_room(&mut cache, needed, sequence) {
             return Err(PatchError::TooLarge);
         }
 
@@ -148,9 +146,7 @@ impl Patch {
         copy.own_zones.extend(changed_zones);
         self.copy = Some(Arc::clone(&copy.partition));
 
-        let copies = cache.entry(self.original).or_default();
-        copies.insert(copies.partition_point(|other| other.sequence <= sequence), copy);
-        copies.drain(..copies.len().saturating_sub(COPIES_MAX));
+        add_copy(cache.entry(self.original).or_default(), copy);
         Ok(())
     }
 }
@@ -164,5 +160,55 @@ impl PatchedCopy {
     fn bytes(&self) -> u64 {
         let zones = self.own_zones.iter().map(|zone| self.partition.zones[*zone].rows.memory_bytes() as u64);
         self.original_bytes + zones.sum::<u64>()
+    }
+}
+
+/// Drops the copies that no snapshot from `sequence` on needs. Returns whether the rest leave room for another.
+fn make_room(
+    cache: &mut BTreeMap<PartitionId, Vec<PatchedCopy>>,
+    needed: &BTreeSet<PartitionId>,
+    sequence: u64,
+) -> bool {
+    // Merges and compaction replace originals. A later snapshot may have some that this one lacks.
+    cache.retain(|original, copies| needed.contains(original) || copies.iter().any(|it| it.sequence > sequence));
+    cache.values().filter_map(|copies| copies.last()).map(PatchedCopy::bytes).sum::<u64>() <= PATCHED_BYTES_MAX
+}
+
+/// Adds a copy to those of its partition, and keeps the newest.
+fn add_copy(copies: &mut Vec<PatchedCopy>, copy: PatchedCopy) {
+    let position = copies.partition_point(|other| other.sequence <= copy.sequence);
+    copies.insert(position, copy);
+    copies.drain(..copies.len().saturating_sub(COPIES_MAX));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::write::live::lookup::partition_of_size;
+
+    fn copy(digest: u128, bytes: u64, sequence: u64) -> PatchedCopy {
+        PatchedCopy { sequence, ..PatchedCopy::of(partition_of_size(digest, bytes), false) }
+    }
+
+    #[test]
+    fn keeps_the_newest_copies_of_a_partition() {
+        let mut copies = Vec::new();
+        for sequence in [2, 5, 3, 6, 4, 1] {
+            add_copy(&mut copies, copy(1, 1, sequence));
+        }
+        assert_eq!(Vec::from_iter(copies.iter().map(|copy| copy.sequence)), [3, 4, 5, 6]);
+    }
+
+    #[test]
+    fn has_no_room_while_the_newest_needed_copies_exceed_the_limit() {
+        let large = copy(1, PATCHED_BYTES_MAX, 1);
+        let small = copy(2, 1, 2);
+        let needed = BTreeSet::from([large.partition.id]);
+        let mut cache = BTreeMap::from([(large.partition.id, vec![large.clone(), large])]);
+        assert!(make_room(&mut cache, &needed, 1));
+        cache.insert(small.partition.id, vec![small.clone()]);
+        assert!(!make_room(&mut cache, &needed, 1));
+        assert!(make_room(&mut cache, &needed, 2));
+        assert!(!cache.contains_key(&small.partition.id));
     }
 }
