@@ -311,6 +311,40 @@ async fn append_token_writes_only_its_tables_and_changes_no_value() {
     assert_eq!(fixture.rows("SELECT v FROM air").await, ["1", "3"]);
 }
 
+async fn post_twenty(address: &str, target: &str, body: fn(usize) -> String) -> Vec<HttpResponse> {
+    futures::future::join_all((0..20).map(|number| post(address, target, "", body(number)))).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn concurrent_requests_keep_their_own_outcomes() {
+    let fixture = Fixture::start().await;
+    let target = format!("/write?p={}", fixture.create_token("1", AccessRole::Append, &["air"]).await.unwrap());
+    post_twenty(&fixture.address, &target, |site| format!("air,site={site} v=1i 1"))
+        .await
+        .into_iter()
+        .for_each(assert_stored);
+
+    let corrections = post_twenty(&fixture.address, &target, |site| {
+        format!("air,site={site} v=1i 2\nair,site={site} v={}i 1", site % 2)
+    })
+    .await;
+    let typos = post_twenty(&fixture.address, &target, |site| {
+        format!("air,site={site} v=1i 3\nair,site={site} v={} 4", ["x", "1i"][site % 2])
+    })
+    .await;
+    for (site, response) in corrections.into_iter().chain(typos).enumerate() {
+        if site % 2 == 0 { assert_eq!(rejected_lines(&response), [2]) } else { assert_stored(response) }
+    }
+
+    let rivals = post_twenty(&fixture.address, &target, |value| format!("air,site=x v={value}i 1")).await;
+    let stored =
+        Vec::from_iter((0..20).filter(|value: &usize| rivals[*value].status == 204).map(|value| value.to_string()));
+    assert_eq!(fixture.rows("SELECT v FROM air WHERE site = 'x'").await, stored);
+
+    post_twenty(&fixture.address, &target, |_| "air,site=y v=1i".to_owned()).await.into_iter().for_each(assert_stored);
+    assert_eq!(fixture.rows("SELECT count(*), sum(v) FROM air WHERE site <> 'x'").await, ["90|90"]);
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn complete_requests_are_written_although_the_client_hangs_up() {
     let fixture = Fixture::start().await;

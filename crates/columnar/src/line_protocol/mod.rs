@@ -28,6 +28,7 @@ mod table_names;
 mod tests;
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::str::FromStr;
 
 use ahash::AHashMap;
@@ -106,7 +107,7 @@ pub struct RejectedLines {
 }
 
 /// The unit of timestamps.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Precision {
     /// A unit of this many nanoseconds.
     Unit(i64),
@@ -161,8 +162,33 @@ impl LineParser {
             }
             self.position = scanner.position();
         }
-        let tables = part.tables.into_iter().filter_map(|table| table.finish(&self.source)).collect();
-        Part { tables, bytes: part.bytes }
+        part.finish(&self.source)
+    }
+
+    /// Parses `texts`, each with its arrival time, as one part. The parser's own text and arrival time are not used.
+    ///
+    /// Returns the part and the line numbers of each text in it, or `None` if a line is invalid or the rows would
+    /// exceed `bytes_max`.
+    pub fn parse_together(&mut self, texts: &[(Bytes, i64)], bytes_max: usize) -> Option<(Part, Vec<Range<u32>>)> {
+        let mut line = Line::default();
+        let mut part = PartBuilder::default();
+        let mut ranges = Vec::with_capacity(texts.len());
+        let mut first = 1;
+        for (text, arrival_ns) in texts {
+            self.arrival_ns = self.precision.truncate(*arrival_ns);
+            let mut scanner = Scanner::new(text, (0, first));
+            while let Some(scanned) = scanner.next_line(&mut line) {
+                let room = bytes_max.saturating_sub(part.bytes);
+                if scanned.is_err() || self.add(&mut line, &mut part, room) != Ok(true) {
+                    return None;
+                }
+            }
+            // The last line may lack its line break.
+            let end = scanner.position().1 + 1;
+            ranges.push(first..end);
+            first = end;
+        }
+        Some((part.finish(&self.source), ranges))
     }
 
     /// Returns the table of a line, or an empty string if it has none, and the start of its text.
@@ -237,6 +263,11 @@ impl PartBuilder<'_> {
             self.tables.push(TableBuilder::new(name));
             self.tables.len() - 1
         })
+    }
+
+    fn finish(self, source: &Source) -> Part {
+        let tables = self.tables.into_iter().filter_map(|table| table.finish(source)).collect();
+        Part { tables, bytes: self.bytes }
     }
 }
 

@@ -11,7 +11,7 @@ const DEFAULT_RETENTION_POLICY: &str = "autogen";
 const NAME_BYTES_MAX: usize = 255;
 
 /// The place to which a request would write in InfluxDB. An empty name stands for the default.
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Source {
     database: String,
     retention_policy: String,

@@ -242,3 +242,16 @@ fn result_does_not_depend_on_the_size_of_parts() {
     }
     assert!(row_count > 100, "{row_count}");
 }
+
+#[test]
+fn texts_that_are_parsed_together_keep_their_lines_and_arrival_times() {
+    let together = |texts: [&'static str; 2], bytes_max| {
+        let texts = [(Bytes::from(texts[0]), 7), (Bytes::from(texts[1]), 8)];
+        parser("", Precision::NANOSECOND).parse_together(&texts, bytes_max)
+    };
+    let (part, ranges) = together(["a,s=x v=1i", "b v=2i 5\na,s=x v=3i\n"], PART_BYTES_MAX).unwrap();
+    assert_eq!(format_rows(&part), ["1 a 7 s:tag=x v:Int64=1", "3 a 8 s:tag=x v:Int64=3", "2 b 5 v:Int64=2"]);
+    assert_eq!(ranges, [1..2, 2..5]);
+    assert!(together(["a v=\"x", "a v=\" 5"], PART_BYTES_MAX).is_none(), "a string must end within its text");
+    assert!(together(["a v=1i", "b v=1i"], 1000).is_none());
+}

@@ -123,7 +123,7 @@ impl ImportService for Importer {
         let mut is_uncertain = false;
         if is_small
             && let Some((write, outcome)) = self.to_row_write(&upload, &file, token.as_ref()).await
-            && !self.live.write(write, &mut is_uncertain).await?.is_declined
+            && !self.live.write(write, &self.live.arrival(), &mut is_uncertain).await?.is_declined
         {
             return Ok(outcome);
         }

@@ -2,6 +2,9 @@
 //!
 //! A small request is parsed on the thread that received it, because switching threads would take longer. A larger one
 //! is parsed and written one part at a time, so that its rows need bounded memory however sparse they are.
+//!
+//! Small requests that wait for the same tables are parsed and written together, in a [round](super::rounds). A request
+//! that its round has not stored completely continues by itself, and so gets its own errors and line numbers.
 
 use std::io::Read;
 use std::sync::Arc;
@@ -20,10 +23,12 @@ use overlay_core::moment::Moment;
 use overlay_frontend::lines::{LineRequest, LineService, TEXT_BYTES_MAX};
 use overlay_transport::principal::Principal;
 use overlay_transport::refusals::WriteDetails;
+use overlay_transport::services::RowOutcome;
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use crate::write::live::LiveTables;
+use super::rounds::{LaneKey, Lanes, Progress, Signal, Turn, during_turn, own_rejections};
+use crate::write::live::{Arrival, LiveTables, may_take_effect};
 use crate::write::writer::{TableWriter, check_table_name};
 
 /// The memory for the decompressed text and the rows of all requests. Further requests wait.
@@ -33,6 +38,8 @@ const PART_MEMORY_BYTES: usize = 2 * PART_BYTES_MAX;
 /// The maximum sizes of the text and of the rows of a small request.
 const SMALL_TEXT_BYTES_MAX: usize = 8 << 10;
 const SMALL_PART_BYTES_MAX: usize = 64 << 10;
+/// The maximum size of the rows of a round.
+const ROUND_PART_BYTES_MAX: usize = 512 << 10;
 /// The maximum number of tables that one request writes concurrently.
 const CONCURRENT_TABLES_MAX: usize = 32;
 /// The minimum time between two warnings about timestamps.
@@ -48,8 +55,17 @@ pub(crate) struct LineWriter {
     lines_rejected: Arc<AtomicU64>,
     /// One permit for each byte of [`MEMORY_BYTES_MAX`].
     memory: Arc<Semaphore>,
+    lanes: Arc<Lanes<SmallRequest>>,
     last_arrival_ns: Mutex<i64>,
     last_warning: Mutex<Option<Moment>>,
+}
+
+/// The parts of a small request that differ within its lane.
+#[derive(Clone)]
+struct SmallRequest {
+    text: Bytes,
+    arrival_ns: i64,
+    arrival: Arrival,
 }
 
 /// A request with the rows that are to be written next.
@@ -69,13 +85,137 @@ impl LineService for LineWriter {
         details: &mut WriteDetails,
     ) -> Result<RejectedLines, Failure> {
         let arrival_ns = self.arrival_ns();
+        let request = decompress_if_small(request);
+        let arrival = is_small(&request).then(|| self.live.arrival());
+        let (progress, turn) = match &arrival {
+            Some(arrival) => self.join_round(&request, arrival_ns, arrival, caller).await,
+            None => (Progress::default(), None),
+        };
+        if progress.is_complete {
+            return Ok(RejectedLines::default());
+        }
+        let write = self.write_alone(request, arrival_ns, arrival.as_ref(), &progress, caller, details);
+        during_turn(turn, Box::pin(write)).await
+    }
+}
+
+impl LineWriter {
+    pub fn new(writer: Arc<TableWriter>, live: Arc<LiveTables>, lines_rejected: Arc<AtomicU64>) -> LineWriter {
+        LineWriter {
+            writer,
+            live,
+            lines_rejected,
+            memory: Arc::new(Semaphore::new(MEMORY_BYTES_MAX)),
+            lanes: Arc::default(),
+            last_arrival_ns: Mutex::new(0),
+            last_warning: Mutex::new(None),
+        }
+    }
+
+    /// Writes a small request together with the others of its lane. Returns the turn instead if there are none.
+    async fn join_round(
+        &self,
+        request: &LineRequest,
+        arrival_ns: i64,
+        arrival: &Arrival,
+        caller: &Principal,
+    ) -> (Progress, Option<Turn<SmallRequest>>) {
+        let own = SmallRequest { text: request.body.clone(), arrival_ns, arrival: arrival.clone() };
+        let turn = match self.lanes.join(LaneKey::new(request, caller), own.clone(), request.body.len()).await {
+            Some(Signal::Turn(turn)) => turn,
+            Some(Signal::Done(progress)) => return (progress, None),
+            None => {
+                // The attempt of the cancelled round may still be on its way to the Leader.
+                self.writer.node.membership.abandon_attempt(&arrival.attempt);
+                return (Progress { is_uncertain: true, ..Progress::default() }, None);
+            }
+        };
+        let (others, turn) = turn.start_round();
+        if others.is_empty() {
+            return (Progress::default(), turn);
+        }
+        let mut members = vec![&own];
+        members.extend(others.iter().map(|other| &other.request));
+        let mut progress = during_turn(turn, Box::pin(self.write_round(members, request, caller))).await;
+        let own_progress = progress.remove(0);
+        for (other, progress) in others.into_iter().zip(progress) {
+            other.reply(progress);
+        }
+        (own_progress, None)
+    }
+
+    /// Makes one attempt to write `members`, which have the parameters of `request`. Returns the progress of each.
+    async fn write_round(
+        &self,
+        members: Vec<&SmallRequest>,
+        request: &LineRequest,
+        caller: &Principal,
+    ) -> Vec<Progress> {
+        let mut progress = vec![Progress::default(); members.len()];
+        let mut texts = Vec::with_capacity(members.len());
+        let mut oldest = &members[0].arrival;
+        for member in &members {
+            texts.push((member.text.clone(), member.arrival_ns));
+            if member.arrival.attempt.term < oldest.attempt.term {
+                oldest = &member.arrival;
+            }
+        }
+        let mut parser = LineParser::new(Bytes::new(), request.precision, 0, self.name_check());
+        parser.source = request.source.clone();
+        let Some((part, ranges)) = parser.parse_together(&texts, ROUND_PART_BYTES_MAX) else { return progress };
+        let text_bytes: usize = texts.iter().map(|(text, _)| text.len()).sum();
+        let Ok(_memory) = self.memory.try_acquire_many(to_u32(text_bytes + 2 * part.bytes)) else { return progress };
+        if let Some(table) = &parser.table_with_early_time {
+            self.warn_about_early_time(table);
+        }
+
+        let write = |TableRows { table, rows, lines }: TableRows| async move {
+            let outcome = self.live.write_combined(&table, rows, caller, oldest).await;
+            (table, lines, outcome)
+        };
+        let writes: Vec<_> = part.tables.into_iter().map(write).collect();
+        let mut pending = stream::iter(writes).buffer_unordered(CONCURRENT_TABLES_MAX);
+        let mut written = Vec::new();
+        let mut is_complete = true;
+        let mut is_uncertain = false;
+        while let Some((table, lines, outcome)) = pending.next().await {
+            is_complete &= outcome.as_ref().is_ok_and(|outcome| *outcome == RowOutcome::default());
+            match outcome {
+                Ok(outcome) if outcome.is_declined => {}
+                Ok(outcome) => written.push((table, lines, outcome.rejected)),
+                Err(failure) => is_uncertain |= may_take_effect(&failure),
+            }
+        }
+        for (progress, own_lines) in progress.iter_mut().zip(&ranges) {
+            progress.is_complete = is_complete;
+            progress.is_uncertain = is_uncertain;
+            if is_complete {
+                continue;
+            }
+            for (table, lines, rejected) in &written {
+                progress.written.insert(table.clone(), own_rejections(rejected, lines, own_lines));
+            }
+        }
+        progress
+    }
+
+    /// Writes what a round has left of a request. Only a small request has an `arrival`.
+    async fn write_alone(
+        &self,
+        request: LineRequest,
+        arrival_ns: i64,
+        arrival: Option<&Arrival>,
+        progress: &Progress,
+        caller: &Principal,
+        details: &mut WriteDetails,
+    ) -> Result<RejectedLines, Failure> {
         let mut parsed = match self.parse_small(&request, arrival_ns) {
             Some(parsed) => parsed,
             None => self.parse_large(request, arrival_ns, caller).await?,
         };
         let mut denial = None;
         loop {
-            match self.write_part(&mut parsed, caller, details).await {
+            match self.write_part(&mut parsed, arrival, progress, caller, details).await {
                 // The caller may be allowed to write the tables of later lines.
                 Err(failure) if failure.reason == Some(Reason::Forbidden) => denial = Some(failure),
                 outcome => outcome?,
@@ -101,19 +241,6 @@ impl LineService for LineWriter {
         }
         denial.map_or(Ok(parsed.parser.rejected), Err)
     }
-}
-
-impl LineWriter {
-    pub fn new(writer: Arc<TableWriter>, live: Arc<LiveTables>, lines_rejected: Arc<AtomicU64>) -> LineWriter {
-        LineWriter {
-            writer,
-            live,
-            lines_rejected,
-            memory: Arc::new(Semaphore::new(MEMORY_BYTES_MAX)),
-            last_arrival_ns: Mutex::new(0),
-            last_warning: Mutex::new(None),
-        }
-    }
 
     fn arrival_ns(&self) -> i64 {
         let now_ns = i64::try_from(self.writer.node.membership.unix_time().as_nanos()).unwrap_or(i64::MAX);
@@ -130,10 +257,10 @@ impl LineWriter {
 
     /// Parses a request completely, unless it is large or unreadable, or must wait for memory.
     fn parse_small(&self, request: &LineRequest, arrival_ns: i64) -> Option<Parsed> {
-        if request.body.len() > SMALL_TEXT_BYTES_MAX {
+        if !is_small(request) {
             return None;
         }
-        let text = decompress(request, SMALL_TEXT_BYTES_MAX).ok()?;
+        let text = request.body.clone();
         let text_bytes = text.len();
         let mut parser = LineParser::new(text, request.precision, arrival_ns, self.name_check());
         parser.source = request.source.clone();
@@ -181,11 +308,17 @@ impl LineWriter {
     async fn write_part(
         &self,
         parsed: &mut Parsed,
+        arrival: Option<&Arrival>,
+        progress: &Progress,
         caller: &Principal,
         details: &mut WriteDetails,
     ) -> Result<(), Failure> {
         let write = |TableRows { table, rows, lines }: TableRows| async move {
-            (self.live.write_points(&table, rows, caller).await, lines)
+            // A request that fits in a round has only one part.
+            if let Some(rejected) = progress.written.get(&table) {
+                return (Ok(rejected.clone()), lines);
+            }
+            (self.live.write_points(&table, rows, caller, arrival, progress.is_uncertain).await, lines)
         };
         let writes: Vec<_> = parsed.part.tables.drain(..).map(write).collect();
         let mut outcomes = stream::iter(writes).buffer_unordered(CONCURRENT_TABLES_MAX);
@@ -238,6 +371,22 @@ fn is_permanent(failure: &Failure) -> bool {
 /// Returns a time that is later than the last one, so that two readings of a series do not merge.
 fn next_arrival_ns(last_ns: i64, now_ns: i64) -> i64 {
     if last_ns - now_ns > CLOCK_STEP_NS_MAX { now_ns } else { now_ns.max(last_ns.saturating_add(1)) }
+}
+
+fn is_small(request: &LineRequest) -> bool {
+    !request.is_gzip && request.body.len() <= SMALL_TEXT_BYTES_MAX
+}
+
+/// Replaces a compressed body by its text, unless that is large or unreadable.
+fn decompress_if_small(mut request: LineRequest) -> LineRequest {
+    if request.is_gzip
+        && request.body.len() <= SMALL_TEXT_BYTES_MAX
+        && let Ok(text) = decompress(&request, SMALL_TEXT_BYTES_MAX)
+    {
+        request.body = text;
+        request.is_gzip = false;
+    }
+    request
 }
 
 /// Returns the text of a request. `bytes_max` applies only if it is compressed.

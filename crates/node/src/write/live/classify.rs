@@ -17,10 +17,12 @@ use overlay_core::{Date, DateRange, TableSchema, Team};
 use overlay_storage::points::ConflictRule;
 use overlay_storage::rows::{sort_partial_rows, time_ranges};
 use overlay_transport::services::RowOutcome;
+use rustc_hash::FxHashSet;
 
+use super::CELLS_MAX;
 use super::deferral::are_within;
 use super::key_index::{self, KeyIndex};
-use super::points::{FittedRows, fit};
+use super::points::{FittedRows, fit, is_keyed_by_time};
 use crate::write::queues::RowWrite;
 
 /// The maximum number of series that are written to one table in an hour. Each takes about 80 bytes of memory.
@@ -186,6 +188,22 @@ impl Decision {
         self.is_late = is_kept.set_indices().map(|row| self.is_late.value(row)).collect();
         Ok(())
     }
+}
+
+/// Returns whether the points of several requests have the same effect if they are written as one request.
+///
+/// That needs all of them to fit the table as it is. Lines of one request may overwrite each other, so the keys must
+/// also be distinct unless the caller may overwrite values.
+pub fn can_combine(schema: &TableSchema, points: &RecordBatch, may_overwrite: bool) -> bool {
+    if !is_keyed_by_time(schema) || points.num_rows() * schema.columns.len() > CELLS_MAX {
+        return false;
+    }
+    let mut rejected = Vec::new();
+    let Ok(fitted) = fit(schema, points.clone(), &mut rejected) else { return false };
+    if !rejected.is_empty() || !fitted.labels.is_empty() {
+        return false;
+    }
+    may_overwrite || FxHashSet::from_iter(key_index::keys(schema, &fitted.rows)).len() == points.num_rows()
 }
 
 /// Fails if one of the time ranges with these starts, in Unix seconds, belongs to a team that is down.

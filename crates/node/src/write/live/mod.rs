@@ -37,7 +37,8 @@ use arrow::compute::cast;
 use arrow::datatypes::DataType;
 use arrow::error::ArrowError;
 use overlay_cluster::consensus::Attempt;
-use overlay_cluster::tables::TableEntry;
+use overlay_cluster::tables::{TableCatalog, TableEntry};
+use overlay_cluster::tokens::AccessRole;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::{FailureKind, Reason};
 use overlay_core::lengths::to_u32;
@@ -82,6 +83,16 @@ pub struct LiveTables {
     cluster_changed: ChangeSignal,
 }
 
+/// The state of this node when it received a request. It reveals a pause or a change that has happened since.
+#[derive(Clone)]
+pub struct Arrival {
+    pub(crate) attempt: Attempt,
+    is_leader: bool,
+    pauses: u64,
+    at: Moment,
+    catalog: Arc<TableCatalog>,
+}
+
 impl LiveTables {
     pub(crate) fn new(loader: Arc<PartitionLoader>, reconciler: Arc<Reconciler>, tails: Arc<Tails>) -> LiveTables {
         LiveTables {
@@ -93,11 +104,21 @@ impl LiveTables {
         }
     }
 
+    /// Describes a request that arrives now.
+    pub(crate) fn arrival(&self) -> Arrival {
+        let membership = &self.writer.node.membership;
+        let at = self.writer.node.now();
+        let start = membership.begin_attempt();
+        let catalog = membership.catalog().current();
+        Arrival { attempt: start.attempt, is_leader: start.is_leader, pauses: start.pauses, at, catalog }
+    }
+
     /// Adds points to a table, which is created or extended as necessary. Returns when they are durable, with the rows
     /// that were rejected instead. Rows with one key merge their fields.
     ///
     /// The first column of `rows` is the time in nanoseconds. Dictionary columns are tags, and the others are fields. A
-    /// name may occur with several types.
+    /// name may occur with several types. Without an `arrival`, the rows arrive now. `was_uncertain` is whether an
+    /// earlier attempt may have stored them.
     ///
     /// # Errors
     /// After any error, some of the rows may have been stored. Repeating them is safe.
@@ -106,24 +127,21 @@ impl LiveTables {
         table: &str,
         rows: RecordBatch,
         caller: &Principal,
+        arrival: Option<&Arrival>,
+        was_uncertain: bool,
     ) -> Result<Vec<RejectedRows>, Failure> {
         caller.check_table(table)?;
         let mut slice_rows = (CELLS_MAX / (self.column_count(table) + rows.num_columns())).max(1);
         let mut rejected = Vec::new();
         let mut start = 0;
         while start < rows.num_rows() {
-            let write = RowWrite {
-                table: table.to_owned(),
-                rows: match slice_rows.min(rows.num_rows() - start) {
-                    all if all == rows.num_rows() => rows.clone(),
-                    length => rows.slice(start, length),
-                },
-                upload_schema: None,
-                token_hash: caller.token().map(|token| token.hash.clone()),
-                billed_team: caller.billed_team(None),
-                last_change: None,
+            let slice = match slice_rows.min(rows.num_rows() - start) {
+                all if all == rows.num_rows() => rows.clone(),
+                length => rows.slice(start, length),
             };
-            let outcome = self.write(write, &mut false).await?;
+            let arrival = arrival.cloned().unwrap_or_else(|| self.arrival());
+            let mut is_uncertain = was_uncertain;
+            let outcome = self.write(to_write(table, slice, caller), &arrival, &mut is_uncertain).await?;
             // The table has gained columns. The first request of a group is never declined for a single row.
             if outcome.is_declined {
                 slice_rows = slice_rows.min(rows.num_rows() - start).div_ceil(2);
@@ -138,43 +156,77 @@ impl LiveTables {
         Ok(rejected)
     }
 
+    /// Makes one attempt to write the points of several requests of one caller. `arrival` is that of the oldest.
+    ///
+    /// Declines the points unless each request would have the same effect by itself. An error may concern only one of
+    /// the requests, so each must then be repeated with [`LiveTables::write_points`].
+    pub(crate) async fn write_combined(
+        &self,
+        table: &str,
+        rows: RecordBatch,
+        caller: &Principal,
+        arrival: &Arrival,
+    ) -> Result<RowOutcome, Failure> {
+        let catalog = self.writer.node.membership.catalog().current();
+        let Some(version) = catalog.current_version(table) else { return Ok(RowOutcome::DECLINED) };
+        let may_overwrite = caller.role() >= AccessRole::Write;
+        if !caller.may_use(table) || !classify::can_combine(&version.schema, &rows, may_overwrite) {
+            return Ok(RowOutcome::DECLINED);
+        }
+        self.write_once(to_write(table, rows, caller), arrival.attempt.clone(), arrival.is_leader).await
+    }
+
     /// Returns the size and the age of the rows that this node has yet to flush.
     pub fn metrics(&self) -> TailMetrics {
         self.tails.metrics()
     }
 
     /// Writes through the Leader, and repeats that after a transient failure. Sets `is_uncertain` if an attempt failed
-    /// and may have taken effect nonetheless.
-    pub(crate) async fn write(&self, mut write: RowWrite, is_uncertain: &mut bool) -> Result<RowOutcome, Failure> {
+    /// and may have taken effect nonetheless. If it is set already, the first attempt is a repetition too.
+    pub(crate) async fn write(
+        &self,
+        mut write: RowWrite,
+        arrival: &Arrival,
+        is_uncertain: &mut bool,
+    ) -> Result<RowOutcome, Failure> {
         let membership = &self.writer.node.membership;
         let started = Instant::now();
-        let arrived_at = self.writer.node.now();
-        let mut start = membership.begin_attempt();
-        let was_leader = start.is_leader;
-        let pauses = start.pauses;
-        let change_at_arrival = last_change_of(&self.writer, &write.table);
+        let mut attempt = arrival.attempt.clone();
+        let mut is_leader = arrival.is_leader;
+        // Only the success of a later term shows that the Leader will no longer execute an abandoned attempt.
+        let mut is_repeated = *is_uncertain;
         let failure = loop {
-            let outcome = match start.is_leader {
-                true => self.writer.queues.write(write.clone(), start.attempt).await,
-                // This future is large, and every request would otherwise copy it several times.
-                false => Box::pin(self.forward(write.clone(), start.attempt)).await,
-            };
+            if is_repeated {
+                tokio::time::sleep(RETRY_PAUSE).await;
+                let start = membership.begin_attempt();
+                attempt = start.attempt;
+                is_leader = start.is_leader;
+                // During a pause, the client may have repeated the rows at another node, and deleted them since. That
+                // changes the table. The Leader checks it too, because this node may not have caught up yet.
+                let is_in_doubt = start.pauses > arrival.pauses
+                    && !(arrival.is_leader && Box::pin(self.has_led_since(arrival.at)).await);
+                write.last_change = is_in_doubt.then_some(last_change_of(&arrival.catalog, &write.table));
+                if let Err(failure) = check_last_change(&self.writer, &write) {
+                    break failure;
+                }
+            }
+            let outcome = self.write_once(write.clone(), attempt.clone(), is_leader).await;
             let Err(failure) = outcome else { return outcome };
             *is_uncertain |= may_take_effect(&failure);
             if !is_transient(&failure) || started.elapsed() >= RETRY_TIME || self.writer.node.is_shutting_down() {
                 break failure;
             }
-            tokio::time::sleep(RETRY_PAUSE).await;
-            start = membership.begin_attempt();
-            // During a pause, the client may have repeated the rows at another node, and deleted them since. That
-            // changes the table. The Leader checks it too, because this node may not have caught up yet.
-            let is_in_doubt = start.pauses > pauses && !(was_leader && Box::pin(self.has_led_since(arrived_at)).await);
-            write.last_change = is_in_doubt.then_some(change_at_arrival);
-            if let Err(failure) = check_last_change(&self.writer, &write) {
-                break failure;
-            }
+            is_repeated = true;
         };
         Err(if *is_uncertain { uncertain(failure) } else { failure })
+    }
+
+    async fn write_once(&self, write: RowWrite, attempt: Attempt, is_leader: bool) -> Result<RowOutcome, Failure> {
+        if is_leader {
+            return self.writer.queues.write(write, attempt).await;
+        }
+        // This future is large, and every request would otherwise copy it several times.
+        Box::pin(self.forward(write, attempt)).await
     }
 
     /// Catches up after a pause, and returns whether no other node has replaced this one as the Leader since `since`.
@@ -310,15 +362,26 @@ impl LiveTables {
     }
 }
 
+fn to_write(table: &str, points: RecordBatch, caller: &Principal) -> RowWrite {
+    RowWrite {
+        table: table.to_owned(),
+        rows: points,
+        upload_schema: None,
+        token_hash: caller.token().map(|token| token.hash.clone()),
+        billed_team: caller.billed_team(None),
+        last_change: None,
+    }
+}
+
 /// Returns the counter of a table's last change, or 0 if it has none.
-fn last_change_of(writer: &TableWriter, table: &str) -> u64 {
-    let catalog = writer.node.membership.catalog().current();
+fn last_change_of(catalog: &TableCatalog, table: &str) -> u64 {
     catalog.entries(table).iter().map(|entry| entry.stamp.counter).max().unwrap_or(0)
 }
 
 /// Fails if the table has changed since [`RowWrite::last_change`].
 fn check_last_change(writer: &TableWriter, write: &RowWrite) -> Result<(), Failure> {
-    if write.last_change.is_none_or(|counter| counter == last_change_of(writer, &write.table)) {
+    let Some(counter) = write.last_change else { return Ok(()) };
+    if counter == last_change_of(&writer.node.membership.catalog().current(), &write.table) {
         return Ok(());
     }
     let message =
@@ -339,7 +402,7 @@ fn is_transient(failure: &Failure) -> bool {
 }
 
 /// Returns whether the Leader may have executed an attempt that failed, or may still receive it.
-fn may_take_effect(failure: &Failure) -> bool {
+pub(crate) fn may_take_effect(failure: &Failure) -> bool {
     failure.reason.is_none_or(|reason| [Reason::OutcomeUnknown, Reason::Timeout, Reason::Unlisted].contains(&reason))
 }
 
