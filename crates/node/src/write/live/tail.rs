@@ -7,8 +7,9 @@
 //! [`super::patches`] shows to queries. Invariant: the key of an update is in exactly one run or partition.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::ops::Deref;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use arrow::array::RecordBatch;
@@ -38,6 +39,8 @@ use super::patches::{Patch, PatchCache, PatchError, TableUpdates, Updates};
 const MERGED_RUNS: usize = 8;
 /// The number of rows from which a run is not merged, because that would delay the next writes.
 const LARGE_RUN_ROWS: usize = 1 << 15;
+/// The number of rows from which the writer encodes a run. Most smaller ones are merged before any query needs them.
+const ENCODED_RUN_ROWS: usize = MERGED_RUNS * MERGED_RUNS;
 /// The partition that stands for the rows that a named version of a table may lack. It has no replica.
 pub(crate) const VERSION_GAP: PartitionId = PartitionId { date: Date::NONE, digest: u128::MAX };
 
@@ -71,7 +74,21 @@ pub(super) struct Segment {
 #[derive(Clone)]
 struct Run {
     rows: Arc<SortedRows>,
-    partition: Arc<MemoryPartition>,
+    partition: LazyPartition,
+}
+
+/// A partition that is encoded when it is first used.
+#[derive(Clone)]
+struct LazyPartition(Arc<LazyLock<Arc<MemoryPartition>, EncodeRun>>);
+
+type EncodeRun = Box<dyn FnOnce() -> Arc<MemoryPartition> + Send>;
+
+impl Deref for LazyPartition {
+    type Target = Arc<MemoryPartition>;
+
+    fn deref(&self) -> &Arc<MemoryPartition> {
+        LazyLock::force(&*self.0)
+    }
 }
 
 /// The rows that are logged but not flushed.
@@ -224,15 +241,19 @@ impl Tails {
         // Caches rely on equal ids meaning equal rows, also across processes.
         let number = self.runs_built.fetch_add(1, Ordering::Relaxed);
         let digest = u128::from(self.membership.nonce()) << 64 | u128::from(number);
-        let partition = MemoryPartition::new(&Partition {
-            id: PartitionId { date: Date::from_unix_seconds(start).unwrap_or(Date::NONE), digest },
-            schema: schema.clone(),
-            batch: rows.clone(),
-            zone_rows: ZONE_ROWS,
-            csv_bytes: 0,
-            stats: batch_stats(schema, &rows),
+        let id = PartitionId { date: Date::from_unix_seconds(start).unwrap_or(Date::NONE), digest };
+        let sorted = Arc::new(SortedRows::new(schema, rows.clone()));
+        let schema = schema.clone();
+        let encode: EncodeRun = Box::new(move || {
+            let stats = batch_stats(&schema, &rows);
+            let partition = Partition { id, schema, batch: rows, zone_rows: ZONE_ROWS, csv_bytes: 0, stats };
+            Arc::new(MemoryPartition::new(&partition))
         });
-        Run { rows: Arc::new(SortedRows::new(schema, rows)), partition: Arc::new(partition) }
+        let partition = LazyLock::new(encode);
+        if sorted.rows.num_rows() >= ENCODED_RUN_ROWS {
+            let _ = LazyLock::force(&partition);
+        }
+        Run { rows: sorted, partition: LazyPartition(Arc::new(partition)) }
     }
 
     /// Replaces the segments of a log that queries see.
