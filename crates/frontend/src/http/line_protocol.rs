@@ -37,10 +37,7 @@ const SECRET_DIGITS: usize = 64;
 /// Builds a router that has only these routes.
 pub fn routes(lines: Lines) -> Router {
     let router = handlers().into_iter().fold(Router::new(), |router, (path, handler)| router.route(path, handler));
-    router
-        .layer(middleware::map_response(with_version))
-        .layer(middleware::map_response(with_security_headers))
-        .with_state(lines)
+    router.layer(middleware::map_response(with_headers)).with_state(lines)
 }
 
 pub(super) fn handlers() -> [(&'static str, MethodRouter<Lines>); 6] {
@@ -54,9 +51,9 @@ pub(super) fn handlers() -> [(&'static str, MethodRouter<Lines>); 6] {
     ]
 }
 
-async fn with_version(mut response: Response) -> Response {
+async fn with_headers(mut response: Response) -> Response {
     response.headers_mut().insert("x-influxdb-version", HeaderValue::from_static(INFLUXDB_VERSION));
-    response
+    with_security_headers(response).await
 }
 
 async fn ping(uri: Uri) -> Response {
