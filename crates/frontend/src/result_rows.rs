@@ -20,9 +20,13 @@ use tokio::sync::oneshot;
 
 use super::Service;
 
-/// A result within both limits is decoded on the sending thread, which is cheaper than passing it to the CPU pool.
-const INLINE_ROWS_MAX: u64 = 32;
-const INLINE_BYTES_MAX: usize = 4 << 10;
+/// The most values of a result that is converted on the sending thread. That is cheaper than passing it to the CPU pool.
+const INLINE_VALUES_MAX: u64 = 1024;
+/// The limit on the rows times the bytes of such a result. It bounds the output, in which every row may repeat one long
+/// string of a dictionary.
+const INLINE_OUTPUT_BYTES_MAX: u64 = 2 << 20;
+/// The most bytes of such a result, however few rows it has.
+const INLINE_BYTES_MAX: u64 = 16 << 10;
 
 /// The minimum number of rows decoded and encoded per time slice. This many decoded rows take about 600 kB, so they
 /// stay in the CPU cache until sent, and their memory is reused for the next rows. Fewer rows would mean more time
@@ -43,6 +47,8 @@ pub struct ResultRowReader {
     unread: Option<OpenMessage>,
     /// Bytes already billed as sent when the frontend received them.
     billed_bytes: usize,
+    /// Whether the result has arrived in one message, and [`fits_inline`].
+    is_small: bool,
     stale: Option<String>,
 }
 
@@ -94,6 +100,7 @@ impl ResultRowReader {
             chunks_left,
             unread: None,
             billed_bytes: 0,
+            is_small: false,
             stale: None,
         }
     }
@@ -114,18 +121,18 @@ impl ResultRowReader {
         &mut self,
         convert: impl FnOnce(FrontendBatch) -> Result<T, Failure> + Send + 'static,
     ) -> Result<T, Failure> {
-        let (message, is_small) = match self.unread.take() {
-            Some(unread) => (unread, false),
+        let message = match self.unread.take() {
+            Some(unread) => unread,
             None => self.next_message().await?,
         };
         let decode = move || message.split().and_then(|(batch, unread)| Ok((convert(batch)?, unread)));
-        let (converted, unread) = if is_small { decode()? } else { self.run_on_cpu_pool(decode).await?? };
+        let (converted, unread) = self.compute(decode).await??;
         self.unread = unread;
         Ok(converted)
     }
 
-    /// Receives the next message. The flag is set if it is a complete result small enough to decode inline.
-    async fn next_message(&mut self) -> Result<(OpenMessage, bool), Failure> {
+    /// Receives the next message.
+    async fn next_message(&mut self) -> Result<OpenMessage, Failure> {
         let no_footer = || {
             Failure::new(
                 Reason::NoFooter,
@@ -146,9 +153,9 @@ impl ResultRowReader {
         }
         let is_last = footer.is_some() || self.chunks_left == Some(0);
         let rows: u64 = chunks.iter().map(|chunk| chunk.rows).sum();
-        let is_small = is_first && is_last && rows <= INLINE_ROWS_MAX && data.len() <= INLINE_BYTES_MAX;
+        self.is_small = is_first && is_last && fits_inline(rows, schema.fields().len() as u64, data.len() as u64);
         let next_chunk = chunks.last().map(|chunk| chunk.index.saturating_add(1));
-        Ok((OpenMessage { schema, rows: PackedRows::new(data, &chunks), footer, is_last, next_chunk }, is_small))
+        Ok(OpenMessage { schema, rows: PackedRows::new(data, &chunks), footer, is_last, next_chunk })
     }
 
     /// Bills the query for `bytes` of encoded output, less the bytes already billed.
@@ -156,6 +163,19 @@ impl ResultRowReader {
         let already_billed = bytes.min(self.billed_bytes);
         self.billed_bytes -= already_billed;
         self.service.bill_bytes_sent(self.id, (bytes - already_billed) as u64);
+    }
+
+    /// Converts rows of the result with `work`, and bills that to the query. A small result needs no other thread.
+    pub async fn compute<T: Send + 'static>(
+        &mut self,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, Failure> {
+        if !self.is_small {
+            return self.run_on_cpu_pool(work).await;
+        }
+        let mut output = None;
+        self.service.compute_inline(self.id, Box::new(|| output = Some(work())));
+        Ok(output.expect("the service has run the work"))
     }
 
     /// Runs `work` on the node's CPU pool under fair scheduling and bills it to the query.
@@ -171,6 +191,13 @@ impl ResultRowReader {
         self.service.compute(self.id, work).await?;
         receiver.await.map_err(|_| Failure::new(Reason::Panic, "cannot encode the result: the encoder panicked"))
     }
+}
+
+/// Returns whether a result of `bytes` in the row block encoding may be converted on the sending thread.
+fn fits_inline(rows: u64, columns: u64, bytes: u64) -> bool {
+    bytes <= INLINE_BYTES_MAX
+        && rows.saturating_mul(columns.max(1)) <= INLINE_VALUES_MAX
+        && rows * bytes <= INLINE_OUTPUT_BYTES_MAX
 }
 
 /// Prefetches one item, so that the next item is computed while the current one is being sent.
@@ -198,4 +225,19 @@ pub fn encoding_failure(error: impl std::fmt::Display) -> Failure {
 /// Builds the failure for rows or metadata that cannot be converted to another format.
 pub fn conversion_failure(error: &dyn std::error::Error) -> Failure {
     Failure::new(Reason::Encoding, error.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_results_with_little_output_are_converted_inline() {
+        assert!(fits_inline(512, 2, 4096));
+        assert!(!fits_inline(513, 2, 100));
+        assert!(!fits_inline(512, 2, 4097));
+        assert!(fits_inline(1, 1, INLINE_BYTES_MAX));
+        assert!(!fits_inline(1, 1, INLINE_BYTES_MAX + 1));
+        assert!(!fits_inline(u64::MAX, 0, 100));
+    }
 }

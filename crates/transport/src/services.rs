@@ -537,6 +537,9 @@ pub trait ClientService: Send + Sync + 'static {
     /// Runs `work` under the node's fair CPU scheduler and bills it to the query.
     fn compute(&self, id: QueryId, work: Box<dyn FnOnce() + Send>) -> BoxFuture<'_, Result<(), Failure>>;
 
+    /// Like [`ClientService::compute`], but runs `work` at once on this thread. It must take well under a millisecond.
+    fn compute_inline(&self, id: QueryId, work: Box<dyn FnOnce() + '_>);
+
     /// Bills a query for bytes that a frontend sends. Rows in a frontend's format can be many times larger than in the
     /// internal encoding.
     fn bill_bytes_sent(&self, id: QueryId, bytes: u64);

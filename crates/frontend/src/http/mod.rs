@@ -500,20 +500,8 @@ impl EncodedResult {
 
     /// Encodes buffered rows or receives the next message. Only the footer finishes the output.
     async fn step(&mut self) -> Result<Bytes, Failure> {
-        if let Some(encoder) = self.encoder.take_if(|_| !self.batches.is_empty()) {
-            let mut batches = std::mem::take(&mut self.batches);
-            let write_some = move |encoder: &mut RowEncoder| encoder.write_some(&mut batches).map(|()| batches);
-            let (bytes, rest) = self.write(encoder, write_some).await?;
-            self.batches = rest;
-            return Ok(bytes);
-        }
-        if let Some(footer) = self.footer.take()
-            && let Some(encoder) = self.encoder.take()
-        {
-            self.data_version.clone_from(&footer.coverage.manifest_version);
-            let (final_bytes, ()) = self.write(encoder, move |encoder| encoder.finish(&footer)).await?;
-            self.is_finished = true;
-            return Ok(final_bytes);
+        if let Some(encoder) = self.encoder.take_if(|_| !self.batches.is_empty() || self.footer.is_some()) {
+            return self.write(encoder).await;
         }
         let FrontendBatch { rows, footer, .. } = self.rows.next().await?;
         if self.encoder.is_none() {
@@ -545,20 +533,36 @@ impl EncodedResult {
         Ok(ready)
     }
 
-    async fn write<T: Send + 'static>(
-        &mut self,
-        mut encoder: RowEncoder,
-        write: impl FnOnce(&mut RowEncoder) -> Result<T, Failure> + Send + 'static,
-    ) -> Result<(Bytes, T), Failure> {
-        let write_task = self.rows.run_on_cpu_pool(move || {
-            let output = write(&mut encoder)?;
+    /// Encodes buffered rows. The last rows also finish the output, so that a short response is sent in one write.
+    async fn write(&mut self, mut encoder: RowEncoder) -> Result<Bytes, Failure> {
+        let mut batches = std::mem::take(&mut self.batches);
+        let footer = self.footer.take();
+        let encode = move || {
+            encoder.write_some(&mut batches)?;
+            if batches.is_empty()
+                && let Some(footer) = &footer
+            {
+                encoder.finish(footer)?;
+            }
             let bytes = encoder.take_output()?;
-            Ok::<_, Failure>((encoder, bytes, output))
-        });
-        let (encoder, bytes, output) = write_task.await??;
+            Ok::<_, Failure>((encoder, batches, footer, bytes))
+        };
+        let (encoder, batches, footer, bytes) = match self.format {
+            // Parquet compresses and describes each column, which is slow even for few rows.
+            RowFormat::Parquet => self.rows.run_on_cpu_pool(encode).await??,
+            _ => self.rows.compute(encode).await??,
+        };
+        if batches.is_empty()
+            && let Some(footer) = &footer
+        {
+            self.data_version.clone_from(&footer.coverage.manifest_version);
+            self.is_finished = true;
+        }
         self.encoder = Some(encoder);
+        self.batches = batches;
+        self.footer = footer;
         self.rows.bill_sent(bytes.len());
-        Ok((bytes, output))
+        Ok(bytes)
     }
 }
 

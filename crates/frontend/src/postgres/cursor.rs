@@ -61,7 +61,7 @@ impl Cursor {
         }
         let batch = self.unsent.clone();
         let encode = move || rows::encode(&batch, &formats, rows_max).map(|(rows, count)| (convert(rows), count));
-        let encoded = self.reader.run_on_cpu_pool(encode).await?;
+        let encoded = self.reader.compute(encode).await?;
         let (messages, count) = encoded.map_err(encoding_failure)?;
         self.unsent = self.unsent.slice(count, self.unsent.num_rows() - count);
         self.reader.bill_sent(messages.len());

@@ -520,6 +520,15 @@ impl QueryService {
         Ok(())
     }
 
+    /// Runs a frontend's short work on this thread, and bills it as if it had run on the CPU pool.
+    pub fn compute_inline(&self, id: QueryId, work: Box<dyn FnOnce() + '_>) {
+        let start = (self.runner.relay.work_clock)();
+        work();
+        let cpu = (self.runner.relay.work_clock)().since(start);
+        self.runner.registry().charge(id, Cost::cpu(cpu), 0);
+        self.runner.pool().charge(&self.runner.billing.scheduling_share(id), cpu);
+    }
+
     /// Bills a query for the bytes that a frontend sends.
     pub fn bill_sent(&self, id: QueryId, bytes: u64) {
         self.runner.registry().charge(id, Cost::network(bytes), 0);

@@ -187,6 +187,10 @@ impl ClientService for ClientApi {
         Box::pin(self.queries.compute(id, work))
     }
 
+    fn compute_inline(&self, id: QueryId, work: Box<dyn FnOnce() + '_>) {
+        self.queries.compute_inline(id, work);
+    }
+
     fn query_status(&self, id: QueryId) -> BoxFuture<'_, Result<QueryStatus, Failure>> {
         Box::pin(async move {
             match self.remote_owner(id) {
