@@ -51,6 +51,7 @@ use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::yielding_join::with_yielding_condition;
+use crate::scan::plan_slice;
 
 const NAME: &str = "ScheduledExec";
 
@@ -123,6 +124,7 @@ impl PlanScheduling {
     fn begin_slice(&self, slice: TimeSlice, permit: OwnedSemaphorePermit) {
         let started = (self.work_clock)();
         ACTIVE_SLICE.set(Some(ActiveSlice { started, slice, permit }));
+        plan_slice::begin();
     }
 
     /// Releases this thread's time slice and charges the CPU time used.
@@ -131,7 +133,7 @@ impl PlanScheduling {
         drop(slice);
         let cpu = (self.work_clock)().since(started);
         self.cpu_nanos.fetch_add(u64::try_from(cpu.as_nanos()).unwrap_or(u64::MAX), Ordering::Relaxed);
-        self.meter.add(Usage { cpu, ..Usage::default() });
+        self.meter.add(Usage { cpu: cpu.saturating_sub(plan_slice::end()), ..Usage::default() });
         Some(permit)
     }
 }

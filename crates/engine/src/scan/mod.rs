@@ -5,6 +5,7 @@
 //! stream. Cancellation is checked between zones. A zone that is decided by its bounds or its index needs no job.
 //!
 //! - `job` groups zones into jobs, and `parquet_scan` reads zones from disk.
+//! - `plan_slice` lets a small scan run on the thread of the plan that reads it.
 //! - [`predicate`] filters zones, using `conditions` and `short_circuit`. `key_filter` tests the keys of a join.
 //! - [`evaluation`] splits slow predicates into time slices.
 //! - [`zone_stage`] applies top-k or partial aggregation ([`zone_groups`]).
@@ -20,6 +21,7 @@ mod job;
 pub(crate) mod key_filter;
 mod memo;
 mod parquet_scan;
+pub(crate) mod plan_slice;
 pub mod predicate;
 mod short_circuit;
 pub mod zone_groups;
@@ -196,7 +198,9 @@ impl ScanJobs {
             };
             (Arc::clone(&jobs), partitions.iter().map(zone_count).collect())
         });
-        let outcomes = stream::iter(Tasks::new(&jobs, partitions))
+        let mut tasks = Tasks::new(&jobs, partitions);
+        let runs_in_plan = plan_slice::is_active() && tasks.join_if_small();
+        let outcomes = stream::iter(tasks)
             .map(move |task| {
                 let requested = task.partitions();
                 if requested.is_empty() {
@@ -205,7 +209,7 @@ impl ScanJobs {
                 if jobs.should_stop() {
                     return Either::Left(std::future::ready(requested.into_iter().map(ZoneOutcome::Skipped).collect()));
                 }
-                let runs_inline = task.should_run_inline();
+                let runs_inline = runs_in_plan || task.should_run_inline();
                 let lost = |id| ZoneOutcome::Failed(id, "a scan job was dropped before it finished".to_owned());
                 let (sender, receiver) = oneshot::channel();
                 let job = ScanJob { jobs: Arc::clone(&jobs), task, sender };
@@ -379,7 +383,9 @@ impl ScanJobs {
         }
         outcomes.extend(combined.finish(self));
         let evaluation_cpu: Duration = zones.iter().map(PendingZone::evaluation_cpu).sum();
-        charge(&mut outcomes, evaluation_cpu + (self.work_clock)().since(start));
+        let scan_cpu = (self.work_clock)().since(start);
+        plan_slice::record(scan_cpu);
+        charge(&mut outcomes, evaluation_cpu + scan_cpu);
         outcomes
     }
 

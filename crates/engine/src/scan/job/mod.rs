@@ -46,6 +46,13 @@ const ZONES_PER_READ: usize = 4;
 /// threads would take longer: a zone takes 20 µs, or 200 µs if all its rows match.
 const INLINE_ZONES_MAX: usize = 2;
 
+/// The most zones of a scan that runs in the time slice of its plan. The runs of a tail are many small zones.
+const SMALL_SCAN_ZONES_MAX: usize = 64;
+
+/// The limit on the rows of such a scan, each times its [`FilterMethod::weight`]. It is the work of one full job, for
+/// which the pool would use one thread too.
+const SMALL_SCAN_ROWS_MAX: usize = ZONES_PER_JOB * 8192;
+
 /// The maximum number of partitions in one task that are resolved without scanning. Bounds the message size.
 const RESOLVED_PARTITIONS_MAX: usize = 256;
 
@@ -126,6 +133,15 @@ impl JobZones {
         self.resolved.is_empty() && self.pending.is_empty()
     }
 
+    /// Returns whether all zones together are no more work than a job, and none may have to yield.
+    fn is_small(&self) -> bool {
+        let weighted_rows = |pending: &PendingZone| pending.filter_method.weight() * pending.stored_zone().rows.len();
+        self.resolved.len() < RESOLVED_PARTITIONS_MAX
+            && self.pending.len() <= SMALL_SCAN_ZONES_MAX
+            && self.pending.iter().all(|pending| !matches!(pending.filter_method, FilterMethod::Evaluate(_)))
+            && self.pending.iter().map(weighted_rows).sum::<usize>() <= SMALL_SCAN_ROWS_MAX
+    }
+
     /// Returns how many of the pending zones fit in one job: at least one, unless there are none.
     fn fitting_count(&self, weight_max: usize) -> usize {
         let mut weight = 0;
@@ -199,6 +215,20 @@ impl Tasks {
             file: None,
             weight_max,
         }
+    }
+
+    /// Makes the whole scan one task if it is small and in memory, and returns whether it is. Must be called first.
+    pub fn join_if_small(&mut self) -> bool {
+        while self.zones.is_small() {
+            let Some((requested, storage, zone_ids)) = self.partitions.as_slice().first() else {
+                self.weight_max = usize::MAX;
+                return true;
+            };
+            let PartitionStorage::InMemory(partition) = storage else { return false };
+            self.jobs.plan_partition(*requested, partition, zone_ids.clone(), &mut self.zones);
+            self.partitions.next();
+        }
+        false
     }
 }
 

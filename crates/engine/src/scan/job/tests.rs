@@ -19,7 +19,7 @@ use overlay_scheduler::share::{Flow, Share};
 use overlay_storage::{Layout, PartitionDir};
 use tempfile::TempDir;
 
-use super::super::{JOBS_PER_THREAD, Output, PART_BYTES_MAX, RowBudget};
+use super::super::{JOBS_PER_THREAD, Output, PART_BYTES_MAX, RowBudget, plan_slice};
 use super::*;
 use crate::message::ScanPath;
 use crate::scan::evaluation::RowCost;
@@ -270,6 +270,40 @@ fn tiny_scan_bypasses_pool() {
     };
     assert!(matching_rows(1) > 0 && matching_rows(2) > matching_rows(1));
     assert_eq!(matching_rows(3), 0, "three zones must wait for the pool");
+}
+
+#[test]
+fn small_scan_runs_in_the_time_slice_of_its_plan() {
+    let partitions = partitions_with_zone_rows(5);
+    // Returns the results of the first `count` zones. The pool drops every job.
+    let scan = |count: usize| {
+        let base = Arc::into_inner(scan_jobs(vec![0, 4], CancelToken::default())).expect("the Arc is not shared");
+        let millis = AtomicU64::new(0);
+        let clock = move || Moment::after(Duration::from_millis(millis.fetch_add(1, Ordering::Relaxed)));
+        let jobs =
+            ScanJobs { pool: Arc::new(StalledPool), work_clock: Arc::new(clock), output: Output::Batches, ..base };
+        let zones_of = |index: usize| {
+            let before: usize = partitions[..index].iter().map(|partition| partition.zones.len()).sum();
+            Some(Vec::from_iter(0..to_u32(count.saturating_sub(before).min(partitions[index].zones.len()))))
+        };
+        let mut results = Vec::new();
+        for outcome in futures::executor::block_on_stream(Box::pin(jobs.run(targets(&partitions, zones_of)))) {
+            if let ZoneOutcome::Completed(completed, _) = outcome {
+                results.extend(completed);
+            }
+        }
+        results
+    };
+    assert!(scan(SMALL_SCAN_ZONES_MAX).is_empty(), "without a time slice, the scan waits for the pool");
+
+    plan_slice::begin();
+    assert!(scan(SMALL_SCAN_ZONES_MAX + 1).is_empty());
+    let results = scan(SMALL_SCAN_ZONES_MAX);
+    assert_eq!(results.len(), SMALL_SCAN_ZONES_MAX);
+    let reported: Duration = results.iter().map(|result| result.cpu).sum();
+    assert!(reported > Duration::ZERO);
+    assert_eq!(plan_slice::end(), reported);
+    assert!(!plan_slice::is_active());
 }
 
 /// A pool that runs each job immediately and counts how often jobs yield.
