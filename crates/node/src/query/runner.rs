@@ -9,7 +9,8 @@
 //!   ([`overlay_runtime::sql_threads`]), because a statement may block them.
 //! - A pass-through range query runs on the I/O threads that receive its rows. Inspecting a block once and passing it
 //!   on costs less than two thread switches.
-//! - On a node that also scans, the query's task itself runs on the plan threads, because I/O must not wait for scans.
+//! - On a node that also scans, pass-through plans run on the plan threads too, because I/O must not wait for scans. So
+//!   does the task of a range query or a write.
 //! - A plan that is not pass-through always has a task of its own, so that its query can time out even if the plan
 //!   computes for a long time without yielding.
 
@@ -119,7 +120,10 @@ impl QueryRunner {
             };
             self.cores.record_query_start();
             let runner = Arc::clone(self);
-            self.runtimes.for_query_tasks().spawn(async move {
+            let spec = self.registry().spec(id);
+            let is_sql_query =
+                spec.is_ok_and(|spec| matches!(spec.kind, QueryKind::Sql(_)) && spec.kind.as_write().is_none());
+            self.runtimes.for_query_tasks(is_sql_query).spawn(async move {
                 let guard = PanicGuard { runner: Arc::clone(&runner), id };
                 let outcome = runner.run(id).await;
                 runner.finish(id, outcome);
@@ -222,7 +226,7 @@ impl QueryRunner {
                         Some(ready_plan) => ready_plan,
                         None => runner.planner.plan_when_settled(id, &spec, &cancel_token, deadline).await?,
                     };
-                    if ready_plan.plan.is_pass_through() {
+                    if ready_plan.plan.is_pass_through() && runner.runtimes.relays_in_query_task(is_sql) {
                         return Ok(ControlFlow::Continue((ready_plan, recorder)));
                     }
                     runner.execute(id, &spec, deadline, ready_plan, recorder, abort_token).await.map(ControlFlow::Break)

@@ -12,7 +12,7 @@ pub struct QueryRuntimes {
     sql: SqlThreads,
     /// Receives and sends rows.
     io: Handle,
-    /// Whether this node also scans. If so, query tasks stay off the I/O runtime, which must not wait for scans.
+    /// Whether this node also scans. If so, plans stay off the I/O runtime, which must not wait for scans.
     stores_data: bool,
 }
 
@@ -22,9 +22,15 @@ impl QueryRuntimes {
         QueryRuntimes { cpu, sql, io: Handle::current(), stores_data }
     }
 
-    /// Returns the runtime for the task that drives a query from start to end.
-    pub fn for_query_tasks(&self) -> &Handle {
-        if self.stores_data { &self.cpu } else { &self.io }
+    /// Returns the runtime for the task that drives a query from start to end. That of a SQL query only waits for the
+    /// SQL threads, so it stays with the connection that waits for it.
+    pub fn for_query_tasks(&self, is_sql_query: bool) -> &Handle {
+        if self.stores_data && !is_sql_query { &self.cpu } else { &self.io }
+    }
+
+    /// Returns whether a pass-through plan runs in its query's task.
+    pub fn relays_in_query_task(&self, is_sql: bool) -> bool {
+        !(self.stores_data && is_sql)
     }
 
     /// Returns the only runtime that can drive connections.
