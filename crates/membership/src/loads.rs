@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use overlay_cluster::routing::assignment::{ScanOrder, Snapshot};
 use overlay_cluster::routing::{Cores, Load};
-use overlay_core::NodeId;
 use overlay_core::lengths::to_u32;
+use overlay_core::{NodeId, PartitionId};
 
 use super::Membership;
 
@@ -36,11 +36,12 @@ impl Membership {
     }
 
     /// Returns the live nodes with their partitions, links and current loads.
-    pub fn routing_snapshot(&self) -> Snapshot {
+    /// With `only`, it lists no other partitions.
+    pub fn routing_snapshot(&self, only: Option<&[PartitionId]>) -> Snapshot {
         let now = (self.clock)();
         let topology = self.topology();
         let state = self.lock();
-        let mut snapshot = Snapshot::new(self.me.clone(), &topology, &state.announcements);
+        let mut snapshot = Snapshot::new(self.me.clone(), &topology, &state.announcements, only);
         for (node, view) in &mut snapshot.nodes {
             view.load = state.loads.load(node, view.load, now);
         }

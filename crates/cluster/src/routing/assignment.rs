@@ -47,15 +47,24 @@ pub struct Snapshot {
 
 impl Snapshot {
     /// Builds a snapshot from the members' announcements. Draining nodes count as not alive, so they receive no new
-    /// work.
-    pub fn new(reader: NodeId, topology: &Topology, announcements: &Announcements) -> Snapshot {
+    /// work. With `only`, the nodes list no other partitions.
+    pub fn new(
+        reader: NodeId,
+        topology: &Topology,
+        announcements: &Announcements,
+        only: Option<&[PartitionId]>,
+    ) -> Snapshot {
         let nodes = topology.members.iter().map(|(node, member)| {
             let announcement = announcements.get(node);
             let loaded = announcement.map_or(&[][..], |announcement| &announcement.loaded_partitions);
+            let loaded: HashSet<PartitionId> = match only {
+                Some(only) => only.iter().filter(|id| loaded.binary_search(id).is_ok()).copied().collect(),
+                None => loaded.iter().copied().collect(),
+            };
             let view = NodeView {
                 team: Some(member.team.clone()),
                 role: member.role,
-                loaded_partitions: Arc::new(loaded.iter().copied().collect()),
+                loaded_partitions: Arc::new(loaded),
                 load: announcement.map(|announcement| announcement.load).unwrap_or_default(),
                 is_alive: announcement.is_some_and(|announcement| announcement.state != NodeState::Draining),
             };

@@ -163,9 +163,15 @@ impl Store {
         lent.extend(partitions.map(|partition| (partition.id, Arc::downgrade(partition))));
     }
 
-    /// Returns the IDs of the stored and the lent partitions.
-    pub fn scannable_ids(&self) -> HashSet<PartitionId> {
-        self.partitions.read().keys().chain(self.lent.read().keys()).copied().collect()
+    /// Returns the IDs of the stored and the lent partitions. With `only`, it returns no others.
+    pub fn scannable_ids(&self, only: Option<&[PartitionId]>) -> HashSet<PartitionId> {
+        let stored = self.partitions.read();
+        let lent = self.lent.read();
+        let is_lent = |id: &PartitionId| lent.get(id).is_some_and(|partition| partition.strong_count() > 0);
+        match only {
+            Some(only) => only.iter().filter(|id| stored.contains_key(*id) || is_lent(id)).copied().collect(),
+            None => stored.keys().chain(lent.keys().filter(|id| is_lent(id))).copied().collect(),
+        }
     }
 
     /// Returns the partition with this ID, if it is in memory.

@@ -17,15 +17,25 @@ pub struct MembershipView {
     pub relay: Arc<ScanRelay>,
 }
 
-impl ClusterStateSource for MembershipView {
-    fn snapshot(&self) -> Snapshot {
-        let mut snapshot = self.membership.routing_snapshot();
+impl MembershipView {
+    fn snapshot_with(&self, only: Option<&[PartitionId]>) -> Snapshot {
+        let mut snapshot = self.membership.routing_snapshot(only);
         // The local store is more recent than this node's last announcement.
         if let Some(own_view) = snapshot.nodes.get_mut(self.membership.me()) {
-            own_view.loaded_partitions = Arc::new(self.relay.store.scannable_ids());
+            own_view.loaded_partitions = Arc::new(self.relay.store.scannable_ids(only));
             own_view.is_alive = true;
         }
         snapshot
+    }
+}
+
+impl ClusterStateSource for MembershipView {
+    fn snapshot(&self) -> Snapshot {
+        self.snapshot_with(None)
+    }
+
+    fn snapshot_for(&self, partitions: &[PartitionId]) -> Snapshot {
+        self.snapshot_with(Some(partitions))
     }
 
     fn record_load(&self, node: &NodeId, load: Load) {

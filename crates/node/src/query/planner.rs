@@ -374,7 +374,7 @@ impl QueryPlanner {
             );
             return Some(WaitReason::PartitionsUnknown(self.node.fail(Reason::Conflict, message)));
         }
-        let snapshot = self.cluster_view().snapshot();
+        let snapshot = self.cluster_view().snapshot_for(read_partitions);
         let reachable = snapshot.graph.reachable(self.node.me());
         let is_up = |node: &NodeId| node == self.node.me() || reachable.contains(node);
         let placement = self.node.membership.placement().current();

@@ -28,6 +28,11 @@ pub trait ClusterStateSource: Send + Sync {
     /// Returns the current state of the cluster.
     fn snapshot(&self) -> Snapshot;
 
+    /// Like [`ClusterStateSource::snapshot`], but the nodes need not list any other than these partitions.
+    fn snapshot_for(&self, _partitions: &[PartitionId]) -> Snapshot {
+        self.snapshot()
+    }
+
     /// Records the load that a node reported in a response.
     fn record_load(&self, _node: &NodeId, _load: Load) {}
 
@@ -86,7 +91,8 @@ impl fmt::Debug for QueryContext {
 impl QueryContext {
     /// Assigns each partition to a replica and a path in the current cluster state, avoiding `failed_paths`.
     pub fn assignment(&self, partitions: &[PartitionId], failed_paths: &FailedPaths) -> Assignment {
-        assign(&self.cluster.snapshot(), partitions, &*self.forwarding, self.asynchronous, self.rotation, failed_paths)
+        let snapshot = self.cluster.snapshot_for(partitions);
+        assign(&snapshot, partitions, &*self.forwarding, self.asynchronous, self.rotation, failed_paths)
     }
 }
 
