@@ -5,6 +5,7 @@
 //! and its file deleted, the scan fails with an error that names it.
 
 use std::collections::{BTreeMap, HashSet};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 
 use arrow::array::RecordBatch;
@@ -142,6 +143,8 @@ pub struct Store {
     partitions: RwLock<BTreeMap<PartitionId, PartitionStorage>>,
     /// See [`Store::lend`].
     lent: RwLock<BTreeMap<PartitionId, Weak<MemoryPartition>>>,
+    /// The size of `lent` from which the entries of dropped partitions are removed.
+    lent_sweep_at: AtomicUsize,
     footers: Arc<FooterBudget>,
 }
 
@@ -159,7 +162,11 @@ impl Store {
     /// Lets scans find partitions for as long as the caller holds them. They do not count as stored.
     pub fn lend<'a>(&self, partitions: impl Iterator<Item = &'a Arc<MemoryPartition>>) {
         let mut lent = self.lent.write();
-        lent.retain(|_, partition| partition.strong_count() > 0);
+        // Sweeping only after the map has doubled takes constant time per partition.
+        if lent.len() >= self.lent_sweep_at.load(Ordering::Relaxed) {
+            lent.retain(|_, partition| partition.strong_count() > 0);
+            self.lent_sweep_at.store(2 * lent.len(), Ordering::Relaxed);
+        }
         lent.extend(partitions.map(|partition| (partition.id, Arc::downgrade(partition))));
     }
 

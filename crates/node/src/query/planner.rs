@@ -311,7 +311,6 @@ impl QueryPlanner {
         deadline: Moment,
         snapshot: &QuerySnapshot,
     ) -> Arc<QueryContext> {
-        self.tails.serve(snapshot);
         Arc::new(QueryContext {
             team: spec.team.clone(),
             tables: restrict_tables(Arc::clone(&snapshot.tables), &spec.tables),

@@ -285,8 +285,9 @@ impl QueryRunner {
         let ReadyPlan { snapshot, context, plan, .. } = &ready_plan;
         let recorder =
             recorder.filter(|recorder| plan.is_repeatable && Some(recorder.data_version) == snapshot.data_version());
-        let estimated_rows = plan.rows_estimate.unwrap_or_else(|| snapshot.total_rows(&plan.partitions));
-        let tables_version = plan.is_repeatable.then(|| snapshot.version_of(&context.coverage.table_ids()));
+        let table_ids = context.coverage.table_ids();
+        let estimated_rows = plan.rows_estimate.unwrap_or_else(|| snapshot.total_rows(&plan.partitions, &table_ids));
+        let tables_version = plan.is_repeatable.then(|| snapshot.version_of(&table_ids));
         self.registry().record_plan(id, estimated_rows, Arc::clone(&context.meter), tables_version);
         let schema = plan.schema();
         let rows_estimate = plan.rows_estimate;

@@ -128,7 +128,8 @@ impl Queries for RunningStatement<'_> {
         let _cancel_on_drop = abort_token.cancel_on_drop();
         let select = async move {
             let ready_plan = plan(&runner, id, &spec, &cancel, deadline).await?;
-            let total_rows = ready_plan.snapshot.total_rows(&ready_plan.plan.partitions);
+            let table_ids = ready_plan.context.coverage.table_ids();
+            let total_rows = ready_plan.snapshot.total_rows(&ready_plan.plan.partitions, &table_ids);
             runner.registry().record_plan(id, total_rows, Arc::clone(&ready_plan.context.meter), None);
             let Executed { context, coverage, .. } =
                 execute(&runner, &spec, ready_plan, Destination::Write(rows), None, abort_token).await?;

@@ -100,7 +100,7 @@ pub fn issue(
             node.fail(Reason::InvalidQuery, "a direct read cannot report a partial result; turn allow-partial off")
         );
     }
-    let rows = rows.max(snapshot.total_rows(&plan.partitions) / TICKETS_TARGET_MAX);
+    let rows = rows.max(snapshot.total_rows(&plan.partitions, &context.coverage.table_ids()) / TICKETS_TARGET_MAX);
     let mut endpoints = Vec::new();
     for (mut nodes, partitions) in by_replica_nodes(node, &context, table, &plan.partitions)? {
         for group in groups(&partitions, rows) {

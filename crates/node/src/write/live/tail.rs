@@ -48,10 +48,30 @@ pub(crate) const VERSION_GAP: PartitionId = PartitionId { date: Date::NONE, dige
 pub struct Tails {
     membership: Arc<Membership>,
     store: Arc<Store>,
-    by_log: Mutex<BTreeMap<u64, Vec<Segment>>>,
+    by_log: Mutex<BTreeMap<u64, Arc<Tail>>>,
     /// The logs that were recovered without an intact copy. Locked after `by_log`.
     with_gap: Mutex<BTreeSet<u64>>,
     runs_built: AtomicU64,
+}
+
+/// The segments of one log, as they were published.
+struct Tail {
+    segments: Vec<Segment>,
+    /// Built by the first query, so that later ones do not visit the runs until the table is written again.
+    pinned: Mutex<Option<Arc<PinnedTail>>>,
+}
+
+/// The runs of a [`Tail`], as queries read them.
+struct PinnedTail {
+    /// The first segment that is not in `flushed`.
+    first_segment: u64,
+    /// The table's partitions without the runs.
+    flushed: Arc<Vec<PinnedPartition>>,
+    /// The table's partitions with the runs.
+    partitions: Arc<Vec<PinnedPartition>>,
+    runs: BTreeMap<PartitionId, Arc<MemoryPartition>>,
+    /// Identifies `runs`.
+    digest: u128,
 }
 
 /// The rows of one segment of a log. Cheap to clone.
@@ -106,8 +126,8 @@ pub struct QuerySnapshot {
     pub catalog: Arc<CatalogSnapshot>,
     /// The tables of `catalog`, with their runs.
     pub tables: Arc<Vec<PinnedTable>>,
-    /// Keeps the runs in the store.
-    runs: BTreeMap<PartitionId, (TableId, Arc<MemoryPartition>)>,
+    /// The tails that have runs. They keep those in the store.
+    tails: Vec<(TableId, Arc<PinnedTail>)>,
     /// The partitions of `tables` that stand for others with updated rows.
     patches: BTreeMap<PartitionId, Patch>,
     /// The logs whose rows this node lacks. Each is listed as a partition that has no replica.
@@ -118,6 +138,33 @@ pub struct QuerySnapshot {
     pub arrivals_ms: BTreeMap<TableId, (u64, u64)>,
     /// Describes each version in `tables` that is older than the time for which the query names it.
     pub stale_reasons: Vec<String>,
+}
+
+impl Tail {
+    /// Adds the runs from `first_segment` on to the partitions `flushed`, and lets scans find them in `store`.
+    fn pin(&self, flushed: &Arc<Vec<PinnedPartition>>, first_segment: u64, store: &Store) -> Arc<PinnedTail> {
+        let mut cached = self.pinned.lock();
+        if let Some(pinned) = cached.as_ref()
+            && pinned.first_segment == first_segment
+            && Arc::ptr_eq(&pinned.flushed, flushed)
+        {
+            return Arc::clone(pinned);
+        }
+        let unflushed = self.segments.iter().filter(|segment| segment.number >= first_segment);
+        let mut runs = BTreeMap::new();
+        let mut partitions = flushed.to_vec();
+        for Run { partition, .. } in unflushed.flat_map(|segment| segment.runs.values().flatten()) {
+            runs.insert(partition.id, Arc::clone(partition));
+            let position = partitions.partition_point(|other| other.id < partition.id);
+            partitions.insert(position, PinnedPartition { id: partition.id, stats: Some(partition.stats.clone()) });
+        }
+        store.lend(runs.values());
+        let digest = runs.keys().map(|id| id.digest).fold(0, with_digest);
+        let flushed = Arc::clone(flushed);
+        let pinned = Arc::new(PinnedTail { first_segment, flushed, partitions: Arc::new(partitions), runs, digest });
+        *cached = Some(Arc::clone(&pinned));
+        pinned
+    }
 }
 
 impl Segment {
@@ -258,7 +305,8 @@ impl Tails {
 
     /// Replaces the segments of a log that queries see.
     pub(super) fn publish(&self, log: u64, segments: Vec<Segment>) {
-        let _previous = self.by_log.lock().insert(log, segments);
+        let tail = Arc::new(Tail { segments, pinned: Mutex::default() });
+        let _previous = self.by_log.lock().insert(log, tail);
     }
 
     /// Makes queries report that a log lacks rows, even before the catalog has its gap. Call it before publishing.
@@ -278,7 +326,7 @@ impl Tails {
 
     pub fn metrics(&self) -> TailMetrics {
         let mut metrics = TailMetrics::default();
-        for segment in self.by_log.lock().values().flatten() {
+        for segment in self.by_log.lock().values().flat_map(|tail| &tail.segments) {
             metrics.rows += segment.rows() as u64;
             metrics.bytes += segment.bytes as u64;
             metrics.age = metrics.age.max(segment.created_at.elapsed());
@@ -291,7 +339,7 @@ impl Tails {
         // A segment is dropped only after the catalog has its rows, so the catalog must not be read first.
         let by_log = self.by_log.lock();
         let catalog = self.membership.catalog().snapshot();
-        let mut runs = BTreeMap::new();
+        let published = Vec::from_iter(catalog.logs().iter().map(|(_, log)| by_log.get(&log.id).cloned()));
         let mut missing_logs = BTreeMap::new();
         let mut gaps = BTreeSet::new();
         let with_gap = self.with_gap.lock();
@@ -301,16 +349,22 @@ impl Tails {
             gaps.insert(log_partition(*table_id, log));
         }
         drop(with_gap);
+        drop(by_log);
+
+        let mut tables = Arc::clone(catalog.tables());
+        let mut tails = Vec::new();
         let mut arrivals_ms = BTreeMap::new();
         let mut updated_tables = Vec::new();
-        for (table_id, log) in catalog.logs() {
-            let Some(segments) = by_log.get(&log.id) else {
+        for ((table_id, log), tail) in catalog.logs().iter().zip(published) {
+            let Some(tail) = tail else {
                 missing_logs.insert(log_partition(*table_id, log), (*table_id, log.clone()));
                 continue;
             };
             // The side of a conflict cannot be flushed.
-            let includes_runs = includes_runs || catalog.table_name(*table_id).contains('@');
-            let unflushed = segments.iter().filter(|segment| includes_runs && segment.number >= log.first_segment);
+            if !includes_runs && !catalog.table_name(*table_id).contains('@') {
+                continue;
+            }
+            let unflushed = tail.segments.iter().filter(|segment| segment.number >= log.first_segment);
             arrivals_ms.extend(arrival_ms(unflushed.clone()).map(|times| (*table_id, times)));
             let updates = Vec::from_iter(unflushed.clone().flat_map(Segment::updates).cloned());
             if let Some(first) = unflushed.clone().next().filter(|_| !updates.is_empty()) {
@@ -320,17 +374,15 @@ impl Tails {
                     cache: Arc::clone(&first.patch_cache),
                 });
             }
-            let partitions = unflushed.flat_map(|segment| segment.runs.values().flatten()).map(|run| &run.partition);
-            runs.extend(partitions.map(|partition| (partition.id, (*table_id, Arc::clone(partition)))));
+            let pinned = tail.pin(&tables[table_id.0 as usize].partitions, log.first_segment, &self.store);
+            if !pinned.runs.is_empty() {
+                Arc::make_mut(&mut tables)[table_id.0 as usize].partitions = Arc::clone(&pinned.partitions);
+                tails.push((*table_id, pinned));
+            }
         }
-        drop(by_log);
-
-        let mut tables = Arc::clone(catalog.tables());
-        let present = runs.iter().map(|(id, (table_id, run))| (table_id, *id, Some(run.stats.clone())));
-        let missing = missing_logs.iter().map(|(id, (table_id, _))| (table_id, *id, None));
-        for (table_id, id, stats) in present.chain(missing) {
+        for (&id, (table_id, _)) in &missing_logs {
             let partitions = Arc::make_mut(&mut Arc::make_mut(&mut tables)[table_id.0 as usize].partitions);
-            partitions.insert(partitions.partition_point(|other| other.id < id), PinnedPartition { id, stats });
+            partitions.insert(partitions.partition_point(|other| other.id < id), PinnedPartition { id, stats: None });
         }
         let mut patches = BTreeMap::new();
         for updates in updated_tables {
@@ -343,13 +395,12 @@ impl Tails {
             }
             partitions.sort_by_key(|pinned| pinned.id);
         }
-        QuerySnapshot { catalog, tables, runs, patches, missing_logs, gaps, arrivals_ms, stale_reasons: Vec::new() }
+        QuerySnapshot { catalog, tables, tails, patches, missing_logs, gaps, arrivals_ms, stale_reasons: Vec::new() }
     }
 
-    /// Lets scans find the runs and the applied patches of a snapshot for as long as they exist.
+    /// Lets scans find the applied patches of a snapshot for as long as they exist. They already find its runs.
     pub fn serve(&self, snapshot: &QuerySnapshot) {
-        let patches = snapshot.patches.values().filter_map(|patch| patch.copy.as_ref());
-        self.store.lend(snapshot.runs.values().map(|(_, run)| run).chain(patches));
+        self.store.lend(snapshot.patches.values().filter_map(|patch| patch.copy.as_ref()));
     }
 }
 
@@ -358,8 +409,16 @@ pub(crate) fn log_partition(table_id: TableId, log: &TableLog) -> PartitionId {
     PartitionId { date: Date::NONE, digest: u128::from(table_id.0) << 64 | u128::from(log.id) }
 }
 
-fn with_partition(version: u128, id: &PartitionId) -> u128 {
-    xxh3_128(&[version.to_le_bytes(), id.digest.to_le_bytes()].concat())
+fn with_digest(version: u128, digest: u128) -> u128 {
+    xxh3_128([version.to_le_bytes(), digest.to_le_bytes()].as_flattened())
+}
+
+/// Returns the run `id` and its table, if it is in one of `tails`.
+fn find_run<'a>(
+    mut tails: impl Iterator<Item = &'a (TableId, Arc<PinnedTail>)>,
+    id: &PartitionId,
+) -> Option<(&'a TableId, &'a Arc<MemoryPartition>)> {
+    tails.find_map(|(table_id, tail)| Some((table_id, tail.runs.get(id)?)))
 }
 
 impl QuerySnapshot {
@@ -373,7 +432,7 @@ impl QuerySnapshot {
         let added = table_ids.iter().filter(|table_id| table_id.0 as usize >= self.catalog.tables().len());
         let added =
             added.filter_map(|table_id| table_id.get_in(&self.tables)).flat_map(|table| table.partitions.iter());
-        let version = added.map(|partition| &partition.id).fold(self.catalog.version_of(table_ids), with_partition);
+        let version = added.map(|partition| partition.id.digest).fold(self.catalog.version_of(table_ids), with_digest);
         self.with_runs(version, |table_id| table_ids.contains(table_id))
     }
 
@@ -384,9 +443,9 @@ impl QuerySnapshot {
     }
 
     fn with_runs(&self, version: u128, includes: impl Fn(&TableId) -> bool) -> u128 {
-        let runs = self.runs.iter().filter(|(_, (table_id, _))| includes(table_id));
+        let tails = self.tails.iter().filter(|(table_id, _)| includes(table_id));
         let patches = self.patches.iter().filter(|(_, patch)| includes(&patch.table_id));
-        runs.map(|(id, _)| id).chain(patches.map(|(id, _)| id)).fold(version, with_partition)
+        tails.map(|(_, tail)| tail.digest).chain(patches.map(|(id, _)| id.digest)).fold(version, with_digest)
     }
 
     /// Applies the patches among `partitions`. One that fails has no replica, so queries report it as missing.
@@ -402,7 +461,8 @@ impl QuerySnapshot {
         let needed: BTreeSet<PartitionId> = self.patches.values().map(|patch| patch.original).collect();
         for id in partitions {
             let Some(patch) = self.patches.get_mut(id) else { continue };
-            let run = self.runs.get(&patch.original).map(|(_, run)| Arc::clone(run));
+            let tails = self.tails.iter().filter(|(table_id, _)| *table_id == patch.table_id);
+            let run = find_run(tails, &patch.original).map(|(_, run)| Arc::clone(run));
             match patch.apply(*id, run, &needed, loader, billed_team).await {
                 Ok(()) => {}
                 Err(PatchError::Failed(error)) => tracing::debug!(%error, "cannot apply the updates of a partition"),
@@ -425,9 +485,10 @@ impl QuerySnapshot {
         self.patches.get(&id).filter(|patch| patch.copy.is_none()).map_or(id, |patch| patch.original)
     }
 
-    /// Returns the total rows of those partitions that have statistics.
-    pub fn total_rows(&self, partitions: &[PartitionId]) -> u64 {
-        let runs = partitions.iter().filter_map(|id| self.runs.get(id));
+    /// Returns the total rows of those partitions that have statistics. Runs count if they belong to `table_ids`.
+    pub fn total_rows(&self, partitions: &[PartitionId], table_ids: &BTreeSet<TableId>) -> u64 {
+        let tails = Vec::from_iter(self.tails.iter().filter(|(table_id, _)| table_ids.contains(table_id)));
+        let runs = partitions.iter().filter_map(|id| find_run(tails.iter().copied(), id));
         let patches = partitions.iter().filter_map(|id| self.patches.get(id));
         let stats = runs.map(|(_, run)| &run.stats).chain(patches.map(|patch| &patch.stats));
         self.catalog.total_rows(partitions) + stats.map(|stats| stats.rows).sum::<u64>()
@@ -436,9 +497,12 @@ impl QuerySnapshot {
     /// Returns the tables whose open logs are missing in `partitions`, and with `includes_runs` those with runs there.
     pub fn unflushed_tables(&self, partitions: &[PartitionId], includes_runs: bool) -> BTreeSet<&str> {
         let table_of = |id: &PartitionId| {
+            let of_missing_log = self.missing_logs.get(id).map(|(table_id, _)| table_id);
+            if !includes_runs {
+                return of_missing_log;
+            }
             let of_patch = self.patches.get(id).map(|patch| &patch.table_id);
-            let of_run = self.runs.get(id).map(|(table_id, _)| table_id).or(of_patch).filter(|_| includes_runs);
-            of_run.or_else(|| self.missing_logs.get(id).map(|(table_id, _)| table_id))
+            find_run(self.tails.iter(), id).map(|(table_id, _)| table_id).or(of_patch).or(of_missing_log)
         };
         let is_closed =
             |id: &PartitionId| self.catalog.gaps().iter().any(|(table_id, log)| log_partition(*table_id, log) == *id);
@@ -477,6 +541,18 @@ impl QuerySnapshot {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn pinned_tail_is_reused_until_its_table_changes() {
+        let tail = Tail { segments: vec![Segment::new(1)], pinned: Mutex::default() };
+        let store = Store::default();
+        let flushed = Arc::new(Vec::new());
+        let pinned = tail.pin(&flushed, 1, &store);
+        assert!(Arc::ptr_eq(&pinned, &tail.pin(&flushed, 1, &store)));
+        assert_eq!(tail.pin(&flushed, 2, &store).first_segment, 2);
+        let imported = Arc::new(vec![PinnedPartition { id: VERSION_GAP, stats: None }]);
+        assert_eq!(tail.pin(&imported, 2, &store).partitions.len(), 1);
+    }
 
     #[test]
     fn number_of_small_runs_is_bounded() {
