@@ -13,9 +13,10 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use datafusion::common::ToDFSchema;
+use datafusion::common::{TableReference, ToDFSchema};
 use datafusion::execution::SessionState;
-use datafusion::logical_expr::{Expr, LogicalPlan};
+use datafusion::logical_expr::utils::split_conjunction;
+use datafusion::logical_expr::{Aggregate, Expr, LogicalPlan};
 use datafusion::physical_plan::ExecutionPlan;
 use datafusion::physical_plan::empty::EmptyExec;
 use datafusion::physical_plan::execution_plan::{ChildrenPropertiesMode, ReplaceChildrenOptions};
@@ -31,6 +32,7 @@ use overlay_engine::wire_predicate::WirePredicate;
 use overlay_functions::string_limits::{self, GROWTH_BY_FUNCTION};
 use overlay_sql::NamedSchema;
 use overlay_sql::out_of_line::{clone_statement, is_same_statement};
+use overlay_sql::syntax::column_scope::normalize_ident;
 use overlay_sql::walk::{any_expr, any_node};
 use parking_lot::Mutex;
 
@@ -39,10 +41,11 @@ use crate::plan_cache::{PLANS_BYTES_MAX, PLANS_MAX, RowSelection, estimate_bytes
 use crate::tables::query_tables::reads_stored_table;
 
 /// The operators of which [`with_leaf`] makes independent copies.
-const REUSABLE_OPERATORS: [&str; 11] = [
+const REUSABLE_OPERATORS: [&str; 12] = [
     "AggregateExec",
     "AggregateMergeExec",
     "CooperativeExec",
+    "FilterExec",
     "GlobalLimitExec",
     "LocalLimitExec",
     "ProjectionExec",
@@ -59,12 +62,18 @@ type Plan = Arc<dyn ExecutionPlan>;
 pub(crate) struct SplitStatement {
     key: TemplateKey,
     table_id: TableId,
+    /// The name by which the condition refers to the table.
+    qualifier: TableReference,
     condition: ast::Expr,
 }
 
 impl SplitStatement {
     /// Returns `None` unless the statement is a `SELECT` with a WHERE clause, whose first table is one of `tables`.
     pub fn new(statement: &Statement, tables: &[PinnedTable], selection: RowSelection) -> Option<SplitStatement> {
+        // A WITH query may have the name of a table.
+        if has_with_clause(statement) {
+            return None;
+        }
         let mut remainder = clone_statement(statement);
         let select = as_select_mut(&mut remainder)?;
         let condition = select.selection.take()?;
@@ -73,9 +82,19 @@ impl SplitStatement {
         if table.is_hidden() || table.schema.is_view() {
             return None;
         }
+        let qualifier = match &select.from.first()?.relation {
+            ast::TableFactor::Table { alias: Some(alias), .. } if !alias.columns.is_empty() => return None,
+            ast::TableFactor::Table { alias: Some(alias), .. } => TableReference::bare(normalize_ident(&alias.name)),
+            _ => TableReference::bare(Arc::clone(&table.name)),
+        };
         let key = TemplateKey { remainder, table: (Arc::clone(&table.name), table.schema.clone()), selection };
-        Some(SplitStatement { key, table_id, condition })
+        Some(SplitStatement { key, table_id, qualifier, condition })
     }
+}
+
+fn has_with_clause(statement: &Statement) -> bool {
+    let Statement::Statement(statement) = statement else { return false };
+    matches!(statement.as_ref(), ast::Statement::Query(query) if query.with.is_some())
 }
 
 struct TemplateKey {
@@ -117,7 +136,8 @@ impl Templates {
     ) -> Option<(Plan, bool)> {
         let template = self.find(&statement.key)?;
         let table = statement.table_id.get_in(&context.tables)?;
-        let columns = Arc::clone(table.schema.arrow()).to_dfschema_ref().ok()?;
+        let columns = Arc::clone(table.schema.arrow()).to_dfschema().ok()?;
+        let columns = Arc::new(columns.replace_qualifier(statement.qualifier.clone()));
         let parsed = ast::ExprWithAlias { expr: statement.condition.clone(), alias: None };
         let condition = state.create_logical_expr_from_sql_expr(parsed, &columns).ok()?;
         let predicate = to_physical(&condition, &columns, state, statement.key.selection.time_zone)?;
@@ -158,21 +178,36 @@ impl Templates {
 /// Returns whether a statement with these plans may become a template. It then calls no function that reserves memory,
 /// so its operators need no [`FunctionMemory`](overlay_functions::string_reservations::FunctionMemory).
 pub(crate) fn is_eligible(unoptimized: &LogicalPlan, optimized: &LogicalPlan) -> bool {
-    use LogicalPlan::{Aggregate, Filter, Limit, Projection, Sort, TableScan};
+    use LogicalPlan::{Aggregate, Distinct, Filter, Limit, Projection, Sort, SubqueryAlias, TableScan};
     let is_unsupported = |node: &LogicalPlan| match node {
         TableScan(scan) => Ok(!reads_stored_table(scan)),
-        // Another filter, such as HAVING, could be merged into the leaf's predicate, which a template replaces.
-        Filter(filter) => Ok(!matches!(*filter.input, TableScan(_))),
-        Aggregate(_) | Limit(_) | Projection(_) | Sort(_) => any_expr(node, may_vary),
+        SubqueryAlias(alias) => Ok(!matches!(*alias.input, TableScan(_))),
+        Filter(filter) => match &*filter.input {
+            TableScan(_) | SubqueryAlias(_) => Ok(false),
+            Aggregate(aggregate) if tests_only_aggregates(&filter.predicate, aggregate) => any_expr(node, may_vary),
+            // Another filter could be merged into the leaf's predicate, which a template replaces.
+            _ => Ok(true),
+        },
+        Aggregate(_) | Distinct(_) | Limit(_) | Projection(_) | Sort(_) => any_expr(node, may_vary),
         _ => Ok(true),
     };
     let prevents_reuse = |node: &LogicalPlan| match node {
-        Filter(_) => Ok(true),
+        Filter(filter) if !matches!(*filter.input, Aggregate(_)) => Ok(true),
         _ => any_expr(node, reserves_memory),
     };
     !any_node(unoptimized, is_unsupported).unwrap_or(true)
         && !any_node(optimized, prevents_reuse).unwrap_or(true)
         && estimate_bytes(optimized) <= PLANS_BYTES_MAX / PLANS_MAX
+}
+
+/// Returns whether each part of a HAVING clause reads the results of aggregate functions, and no key.
+fn tests_only_aggregates(having: &Expr, aggregate: &Aggregate) -> bool {
+    let key_count = aggregate.schema.fields().len() - aggregate.aggr_expr.len();
+    split_conjunction(having).into_iter().all(|part| {
+        let columns = part.column_refs();
+        let mut indices = columns.iter().map(|column| aggregate.schema.maybe_index_of_column(column));
+        !columns.is_empty() && indices.all(|index| index.is_some_and(|index| index >= key_count))
+    })
 }
 
 fn reserves_memory(expr: &Expr) -> bool {

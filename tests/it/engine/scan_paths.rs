@@ -404,6 +404,10 @@ async fn statements_that_differ_in_their_condition_share_a_plan() {
         ("parameter, time_bucket(INTERVAL '1 day', utc), count(*)", "GROUP BY 1, 2 ORDER BY 1, 2", true),
         ("parameter, last(utc, utc)", "GROUP BY 1 ORDER BY 1", true),
         ("last(utc, utc)", "", true),
+        ("DISTINCT parameter", "ORDER BY 1", true),
+        ("parameter, count(*)", "GROUP BY 1 HAVING max(aqi) > 40 ORDER BY 1", true),
+        ("parameter, count(*)", "GROUP BY 1 HAVING max(aqi) > 40 AND parameter = 'OZONE'", false),
+        ("parameter, count(*)", "GROUP BY 1 HAVING max(utc) < now() ORDER BY 1", false),
         // The fast path needs no template.
         ("count(*)", "", false),
         // HAVING becomes a part of the leaf's predicate.
@@ -426,8 +430,25 @@ async fn statements_that_differ_in_their_condition_share_a_plan() {
         assert_eq!(hits, if is_shared { conditions.len() as u64 - 1 } else { 0 }, "{items} {tail}");
     }
 
-    // The result cache must not keep a result that depends on the time.
     node.time_zone = TimeZone::UTC;
+    reference.time_zone = TimeZone::UTC;
+    for (with, table, qualifier, hits) in [
+        ("", "observations", "observations", 1),
+        ("", "observations AS O", "o", 1),
+        ("WITH observations AS (SELECT utc, aqi + 9 AS aqi FROM observations)", "observations o", "o", 0),
+    ] {
+        let hits_before = node.planner.plan_cache_metrics().hits;
+        for bound in [20, 40] {
+            let sql = format!("{with} SELECT min(aqi), count(utc) FROM {table} WHERE {qualifier}.aqi > {bound}");
+            let expected = ordered_rows(&reference, &sql, ScanPath::Reference).await;
+            assert_eq!(ordered_rows(&node, &sql, ScanPath::Any).await, expected, "{sql}");
+        }
+        assert_eq!(node.planner.plan_cache_metrics().hits - hits_before, hits, "{with} {table}");
+    }
+    let hidden_name = "SELECT min(aqi), count(utc) FROM observations AS O WHERE observations.aqi > 20";
+    assert!(node.plan(hidden_name, ScanPath::Any).await.is_err());
+
+    // The result cache must not keep a result that depends on the time.
     for tail in ["", "ORDER BY 1, 2"] {
         for (bound, is_repeatable) in [("now()", false), ("current_date", false), ("DATE '2020-08-11'", true)] {
             let sql = format!("SELECT utc, aqi FROM observations WHERE utc < {bound} {tail}");
