@@ -48,6 +48,8 @@ pub struct ZoneScan {
     /// An operation that scanning nodes apply to the matching rows. A scan with a stage has no limit.
     pub stage: Option<Arc<PartialStage>>,
     pub scan_path: ScanPath,
+    /// Whether the scan may omit a row if a later one with the same tags matches. Other nodes are not told.
+    pub needs_only_latest: bool,
 }
 
 impl ZoneScan {
@@ -60,6 +62,7 @@ impl ZoneScan {
             predicate: Default::default(),
             stage: Default::default(),
             scan_path: Default::default(),
+            needs_only_latest: false,
         }
     }
 }

@@ -126,6 +126,7 @@ pub fn zone_scan_from_wire(request: &mut wire::ScanRequest) -> Result<ZoneScan, 
         predicate: WirePredicate::from_bytes(std::mem::take(&mut request.predicate)),
         stage: request.stage.take().map(stage_from_wire).transpose()?.map(Arc::new),
         scan_path: *SCAN_PATHS.get(request.scan_path as usize).ok_or_else(|| malformed("unknown scan path"))?,
+        needs_only_latest: false,
     })
 }
 

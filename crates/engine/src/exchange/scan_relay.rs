@@ -260,6 +260,7 @@ impl ScanRun {
             work_clock: Arc::clone(&self.relay.work_clock),
             filter,
             stage,
+            needs_only_latest: self.request.scan.needs_only_latest,
             row_budget: Arc::clone(&self.row_budget),
             copy_budget: CopyBudget::new(self.relay.functions.memory_pool().memory_limit()),
             row_cost: RowCost::default(),

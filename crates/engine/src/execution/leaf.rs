@@ -184,6 +184,15 @@ impl OverlayScanExec {
         Ok(self.with_spec(LeafSpec { schema, scan: Arc::new(scan), ..self.spec.clone() }))
     }
 
+    /// Returns a copy of the leaf that may omit all but the latest matching row of each series.
+    pub fn with_only_latest_rows(&self) -> OverlayScanExec {
+        let scan = ZoneScan { needs_only_latest: true, ..self.spec.scan.as_ref().clone() };
+        OverlayScanExec {
+            no_pushdown_reason: self.no_pushdown_reason.clone(),
+            ..self.with_spec(LeafSpec { scan: Arc::new(scan), ..self.spec.clone() })
+        }
+    }
+
     /// Returns a copy of the leaf that divides its partitions among `streams` outputs. The leaf must have no limit.
     pub fn split(&self, streams: usize) -> OverlayScanExec {
         let properties = PlanProperties::clone(&self.properties);
@@ -279,6 +288,9 @@ impl OverlayScanExec {
             }
             Some(PartialStage::Aggregate(_)) => f.write_str(", stage=partial aggregate")?,
             Some(PartialStage::Top(top)) => write!(f, ", stage=top {}", top.count)?,
+        }
+        if self.spec.scan.needs_only_latest {
+            f.write_str(", needs only the latest rows")?;
         }
         if self.spec.table_id != TableId::default() {
             write!(f, ", table_id={}", self.spec.table_id.0)?;

@@ -8,7 +8,7 @@
 //! - `plan_slice` lets a small scan run on the thread of the plan that reads it.
 //! - [`predicate`] filters zones, using `conditions` and `short_circuit`. `key_filter` tests the keys of a join.
 //! - [`evaluation`] splits slow predicates into time slices.
-//! - [`zone_stage`] applies top-k or partial aggregation ([`zone_groups`]).
+//! - [`zone_stage`] applies top-k or partial aggregation ([`zone_groups`]), and `latest_rows` omits earlier rows.
 //! - `block_builder`, `combined_zones` and [`group_merge`] combine the output of several zones.
 //! - `memo` remembers what has been computed for the dictionaries and runs that zones share.
 
@@ -19,6 +19,7 @@ pub mod evaluation;
 pub mod group_merge;
 mod job;
 pub(crate) mod key_filter;
+mod latest_rows;
 mod memo;
 mod parquet_scan;
 pub(crate) mod plan_slice;
@@ -137,6 +138,8 @@ pub struct ScanJobs {
     pub filter: Arc<ZoneFilter>,
     /// The operation applied to the matching rows before they are emitted.
     pub stage: Option<ZoneStage>,
+    /// See [`ZoneScan::needs_only_latest`](crate::message::ZoneScan::needs_only_latest).
+    pub needs_only_latest: bool,
     pub row_budget: Arc<RowBudget>,
     pub copy_budget: CopyBudget,
     pub row_cost: RowCost,
@@ -418,9 +421,12 @@ impl ScanJobs {
             let states = groups.aggregate_all(&stored_zone.rows, index.pre_aggregates(pending.zone as usize))?;
             return Ok(Some(vec![Self::emit_states(result, states)]));
         }
-        let matches = self.apply_top_k(&stored_zone.rows, self.matches(pending)?)?;
+        let mut matches = self.apply_top_k(&stored_zone.rows, self.matches(pending)?)?;
         if matches.rows == 0 {
             return Ok(Some(vec![result]));
+        }
+        if self.needs_only_latest {
+            matches = latest_rows::select(&self.filter, &stored_zone.rows, matches);
         }
         if self.output == Output::Stored {
             let rows = SelectedRows::new(&stored_zone.rows, self.filter.projection(), matches.mask());

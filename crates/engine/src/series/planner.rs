@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use arrow::datatypes::DataType;
 use datafusion::common::tree_node::{Transformed, TransformedResult};
-use datafusion::common::{JoinSide, JoinType, NullEquality, Result};
+use datafusion::common::{JoinSide, JoinType, NullEquality, Result, ScalarValue};
 use datafusion::physical_expr::PhysicalExpr;
-use datafusion::physical_expr::expressions::{CastExpr, Column};
+use datafusion::physical_expr::expressions::{CastExpr, Column, Literal};
 use datafusion::physical_expr::utils::collect_columns;
 use datafusion::physical_expr_common::physical_expr::is_volatile;
 use datafusion::physical_plan::ExecutionPlan;
@@ -104,7 +104,35 @@ fn gap_fill(plan: &Arc<dyn ExecutionPlan>) -> Option<Replacement> {
 }
 
 fn aggregate(plan: &Arc<dyn ExecutionPlan>) -> Option<Replacement> {
-    series_aggregate(plan).map(|(source, aggregate)| (vec![source], Arc::new(aggregate) as _))
+    let (mut source, aggregate) = series_aggregate(plan)?;
+    let leaf = source.child.downcast_ref::<OverlayScanExec>()?;
+    // Without a unique key, several rows of a series may be the latest.
+    if leaf.table().has_unique_key
+        && aggregate.has_one_row_per_series()
+        && aggregate.calls.iter().all(|call| reads_only_latest_row(call, &source, leaf))
+    {
+        source.child = Arc::new(leaf.with_only_latest_rows());
+    }
+    Some((vec![source], Arc::new(aggregate)))
+}
+
+/// Returns whether the result of `call` depends only on the row of its group that has the greatest time.
+fn reads_only_latest_row(call: &AggregateCall, source: &Source, leaf: &OverlayScanExec) -> bool {
+    let is_time = |expr: &Arc<dyn PhysicalExpr>| {
+        source.key(expr).is_some_and(|(_, column)| Some(leaf.projection()[column]) == leaf.table().time_column())
+    };
+    let is_true = |filter: &Arc<dyn PhysicalExpr>| {
+        filter.downcast_ref::<Literal>().is_some_and(|literal| *literal.value() == ScalarValue::Boolean(Some(true)))
+    };
+    if call.function.ignore_nulls() || !call.filter.as_ref().is_none_or(is_true) {
+        return false;
+    }
+    match (call.function.fun().name(), call.function.order_bys().first()) {
+        ("first_value", Some(order)) => order.options.descending && is_time(&order.expr),
+        ("last_value", Some(order)) => !order.options.descending && is_time(&order.expr),
+        ("max", None) => call.operands.first().is_some_and(is_time),
+        _ => false,
+    }
 }
 
 fn series_aggregate(plan: &Arc<dyn ExecutionPlan>) -> Option<(Source, SeriesAggregate)> {

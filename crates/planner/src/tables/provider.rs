@@ -170,6 +170,7 @@ impl TableProvider for OverlayTable {
             predicate: WirePredicate::from_expression(predicate.as_ref(), &self.schema)?,
             stage: None,
             scan_path: self.context.scan_path,
+            needs_only_latest: false,
         };
         let leaf = scan.leaf;
         let limit = limit.map(|limit| limit as u64);
