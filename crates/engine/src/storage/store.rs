@@ -247,3 +247,39 @@ impl Store {
         self.partitions.read().values().map(bytes).sum()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use overlay_core::{Date, observations};
+
+    use super::*;
+
+    fn empty_partition(digest: u128) -> Arc<MemoryPartition> {
+        let schema = observations::table();
+        Arc::new(MemoryPartition::new(&Partition {
+            id: PartitionId { date: Date::NONE, digest },
+            batch: RecordBatch::new_empty(Arc::clone(schema.arrow())),
+            schema,
+            zone_rows: 1,
+            csv_bytes: 0,
+            stats: PartitionStats::new(0, Vec::new()),
+        }))
+    }
+
+    #[test]
+    fn dropped_partitions_are_not_scannable_and_do_not_accumulate() {
+        let store = Store::default();
+        let held = [0, 1, 2].map(empty_partition);
+        store.lend(held.iter());
+        for digest in 3..20 {
+            let dropped = empty_partition(digest);
+            let ids = [held[0].id, dropped.id];
+            store.lend(std::iter::once(&dropped));
+            assert_eq!(store.scannable_ids(Some(&ids[..])), HashSet::from(ids));
+            drop(dropped);
+            assert_eq!(store.scannable_ids(Some(&ids[..])), HashSet::from([held[0].id]));
+            assert_eq!(store.scannable_ids(None).len(), held.len());
+            assert!(store.lent.read().len() <= 2 * held.len());
+        }
+    }
+}
