@@ -3,6 +3,7 @@
 //! - `slt`, `distributed`: results of general SQL.
 //! - `air_quality`, `local_time`: air-quality functions and time zones.
 //! - `planning`: the use of statistics by the planner.
+//! - `pruning`: skipping partitions and zones does not change a result.
 //! - `rejected`, `expensive`, `long_running`: statements that are invalid or too costly.
 
 pub mod air_quality;
@@ -12,5 +13,6 @@ pub mod local_time;
 pub mod long_running;
 #[cfg(unix)]
 pub mod planning;
+pub mod pruning;
 pub mod rejected;
 pub mod slt;

@@ -21,6 +21,7 @@ mod job;
 pub(crate) mod key_filter;
 mod latest_rows;
 mod memo;
+mod monotonic;
 mod parquet_scan;
 pub(crate) mod plan_slice;
 pub mod predicate;

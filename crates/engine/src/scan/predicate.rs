@@ -25,7 +25,7 @@ use overlay_sql::display::display_condition;
 use overlay_sql::error::translate;
 
 use super::conditions::{Condition, Effort, with_used_entries};
-use super::short_circuit;
+use super::{monotonic, short_circuit};
 use crate::message::ScanPath;
 use crate::range_predicate::RangePredicate;
 use crate::storage::store::MemoryPartition;
@@ -349,8 +349,8 @@ pub fn project_expr(
 
 /// Builds a pruning predicate, or returns `None` if statistics can never exclude anything.
 pub fn build_pruning_predicate(predicate: &Arc<dyn PhysicalExpr>, schema: &SchemaRef) -> Option<PruningPredicate> {
-    let pruning =
-        PruningPredicateBuilder::new().with_file_schema(Arc::clone(schema)).try_build(Arc::clone(predicate)).ok()?;
+    let prunable = monotonic::prunable_part(predicate, schema);
+    let pruning = PruningPredicateBuilder::new().with_file_schema(Arc::clone(schema)).try_build(prunable).ok()?;
     (!pruning.always_true()).then_some(pruning)
 }
 
