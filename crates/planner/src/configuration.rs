@@ -50,6 +50,8 @@ pub(crate) fn session_state(
         .with_default_catalog_and_schema(CATALOG, SCHEMA);
     let options = config.options_mut();
     options.execution.enable_recursive_ctes = false;
+    // `semantics::subquery_order` removes only the sorts that a statement cannot observe.
+    options.sql_parser.enable_subquery_sort_elimination = false;
     // Functions that are registered with this setting return instants. Each query then sets its own time zone.
     options.execution.time_zone = Some(TimeZone::UTC.name().to_owned());
     // An expression such as CASE or coalesce can be non-nullable in the logical plan but nullable in the physical plan.

@@ -17,6 +17,7 @@ use overlay_sql::extension::SqlExtension;
 use overlay_sql::out_of_line::statement_to_plan;
 use overlay_sql::output_types::with_integer_fields;
 use overlay_sql::policy;
+use overlay_sql::semantics::subquery_order;
 use overlay_sql::syntax::lowering;
 
 use crate::error::PlanError;
@@ -33,7 +34,7 @@ pub(crate) async fn plan_sql(
     let read_only = SQLOptions::new().with_allow_ddl(false).with_allow_dml(false).with_allow_statements(false);
     read_only.verify_plan(&logical)?;
     policy::check_plan(&logical, extension)?;
-    Ok(with_integer_fields(logical)?)
+    Ok(with_integer_fields(subquery_order::rewrite(logical)?)?)
 }
 
 /// The first step of [`plan_sql`], whose result is neither lowered nor validated.

@@ -21,7 +21,7 @@ pub fn with_deterministic_order(plan: LogicalPlan) -> Result<LogicalPlan> {
         }
         // These nodes preserve the order of their input.
         LogicalPlan::Limit(_) => with_ordered_inputs(plan),
-        LogicalPlan::Projection(_) if is_ordered(&plan) => with_ordered_inputs(plan),
+        LogicalPlan::Projection(_) | LogicalPlan::SubqueryAlias(_) if is_ordered(&plan) => with_ordered_inputs(plan),
         other => {
             let order = sort_keys_for_all_columns(&other);
             if order.is_empty() { Ok(other) } else { LogicalPlanBuilder::from(other).sort(order)?.build() }
@@ -41,6 +41,7 @@ fn is_ordered(plan: &LogicalPlan) -> bool {
         LogicalPlan::Sort(_) => true,
         LogicalPlan::Limit(limit) => is_ordered(&limit.input),
         LogicalPlan::Projection(projection) => is_ordered(&projection.input),
+        LogicalPlan::SubqueryAlias(alias) => is_ordered(&alias.input),
         _ => false,
     }
 }

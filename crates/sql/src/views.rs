@@ -10,9 +10,7 @@ use std::sync::Arc;
 
 use arrow::datatypes::Schema;
 use datafusion::sql::parser::Statement;
-use datafusion::sql::sqlparser::ast::{
-    self, Expr, GroupByExpr, Ident, ObjectName, Query, SetExpr, TableFactor, TableWithJoins, Visitor,
-};
+use datafusion::sql::sqlparser::ast::{self, Ident, ObjectName, Query, Visitor};
 use overlay_core::TableSchema;
 use overlay_core::api::request::SCHEMA;
 use overlay_core::api::sql_state::{SqlError, SqlState};
@@ -25,7 +23,6 @@ use crate::limits::expanded_size;
 use crate::rejection::{SQL_BYTES_MAX, SQL_OPERATORS_MAX, SqlRejection, VIEWS_MAX};
 use crate::semantics::volatile_copies;
 use crate::syntax::column_scope::normalize_ident;
-use crate::upstream::ignored_clauses::is_scalar_function;
 use crate::write::{checked_schema, stored_type};
 use crate::{ast_walk, policy};
 
@@ -100,24 +97,6 @@ pub fn schema(sql: &str, names: &[String], result: &Schema) -> Result<TableSchem
     let sources = result.fields().iter().map(|field| field.name().clone());
     let view = Some(ViewQuery { sql: sql.to_owned(), columns: sources.collect(), document: None });
     checked_schema(TableDefinition { columns: columns.collect(), view, ..TableDefinition::default() })
-}
-
-/// Returns whether the statement only filters, projects and limits one table. If that is a view with ORDER BY, the
-/// result is then expected in that order, as in PostgreSQL.
-pub fn keeps_row_order(statement: &ast::Statement) -> bool {
-    let ast::Statement::Query(query) = statement else { return false };
-    let SetExpr::Select(select) = query.body.as_ref() else { return false };
-    let [TableWithJoins { relation: TableFactor::Table { .. }, joins }] = select.from.as_slice() else { return false };
-    let combines_rows = |expr: &Expr| match expr {
-        Expr::Function(function) => !is_scalar_function(&function.name),
-        _ => matches!(expr, Expr::Subquery(_) | Expr::InSubquery { .. } | Expr::Exists { .. }),
-    };
-    joins.is_empty()
-        && query.with.is_none()
-        && query.order_by.is_none()
-        && select.distinct.is_none()
-        && matches!(&select.group_by, GroupByExpr::Expressions(keys, _) if keys.is_empty())
-        && !ast_walk::any_expr(statement, combines_rows)
 }
 
 /// The views of one statement, and the size of all of them together.

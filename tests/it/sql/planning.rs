@@ -31,6 +31,20 @@ async fn aggregates_scan_even_if_statistics_would_suffice() {
 }
 
 #[tokio::test]
+async fn subquery_is_sorted_only_if_its_order_is_observed() {
+    let node = SingleNodeFixture::new(5);
+    for (query, is_sorted) in [
+        ("SELECT aqi + 1 FROM x", true),
+        ("SELECT sum(aqi) FROM x", false),
+        ("SELECT DISTINCT aqi FROM x", false),
+        ("SELECT max(n) FROM (SELECT count(*) OVER () AS n FROM x) y", false),
+    ] {
+        let plan = plan_of(&node, &format!("WITH x AS (SELECT aqi FROM observations ORDER BY utc) {query}")).await;
+        assert_eq!(plan.contains("Sort:"), is_sorted, "{query}: {plan}");
+    }
+}
+
+#[tokio::test]
 async fn small_inputs_are_not_repartitioned() {
     let node = SingleNodeFixture::new(6);
     for sql in [

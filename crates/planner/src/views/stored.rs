@@ -21,7 +21,7 @@ use overlay_core::view::ViewQuery;
 use overlay_sql::semantics::output_names::with_unique_names;
 use overlay_sql::syntax::column_scope::strip_position_tag;
 use overlay_sql::upstream::cast_labels;
-use overlay_sql::views::{ParsedView, keeps_row_order, resolve};
+use overlay_sql::views::{ParsedView, resolve};
 use overlay_sql::{NamedSchema, policy};
 
 use crate::error::PlanError;
@@ -137,7 +137,7 @@ impl ViewPlanner<'_> {
         Ok(())
     }
 
-    /// Registers the built-in views that a statement names, and decides whether it keeps the order of a stored one.
+    /// Registers the built-in views that a statement names.
     async fn prepare(&mut self, statement: &mut Statement, read: &mut ReadViews) -> Result<(), PlanError> {
         let schema = self.default_schema()?;
         for (name, view) in built_in::create(statement, Author::User, self.tables, self.session, self.extension).await?
@@ -147,10 +147,6 @@ impl ViewPlanner<'_> {
                 schema.register_table(name, view)?;
                 read.has_built_in = true;
             }
-        }
-        if !read.stored.is_empty() {
-            let keeps_order = policy::query_of(statement).is_some_and(|query| keeps_row_order(query));
-            self.session.config_mut().options_mut().sql_parser.enable_subquery_sort_elimination = !keeps_order;
         }
         Ok(())
     }

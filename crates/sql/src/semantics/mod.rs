@@ -21,6 +21,8 @@
 //! Repairs after these rewrites:
 //! - [`outer_types`] propagates changed column types into correlated subqueries;
 //! - [`windows`] regroups window functions by sort key.
+//!
+//! [`subquery_order`] keeps the order of a subquery where the enclosing query observes it.
 
 pub mod aggregate_filters;
 pub mod common_types;
@@ -37,6 +39,7 @@ pub mod rounded_casts;
 pub mod session_time;
 pub mod signed_results;
 pub mod sliding_windows;
+pub mod subquery_order;
 pub mod times;
 pub mod volatile_calls;
 pub mod volatile_copies;
