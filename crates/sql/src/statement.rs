@@ -11,7 +11,7 @@ use crate::semantics::{decimal_literals, output_names, volatile_copies};
 use crate::syntax::column_scope::NamedQueries;
 use crate::syntax::{
     asof_join, call_forms, distinct_on, fetch, function_call, gap_fill, like_escape, quantified, row_values,
-    table_functions, time_patterns, time_syntax, time_travel, unsupported,
+    table_functions, time_patterns, time_syntax, time_travel, unsupported, whole_rows,
 };
 use crate::upstream::{ignored_clauses, join_using, named_windows, precedence, similar_to};
 
@@ -87,6 +87,7 @@ impl VisitorMut for SyntaxRewritePass<'_> {
         self.uses_named_windows |= named_windows::uses_named_window(expr);
         precedence::regroup_operators(expr);
         row_values::rewrite(expr);
+        break_on_error(whole_rows::mark(expr))?;
         break_on_error(like_escape::rewrite(expr).and_then(|()| similar_to::rewrite(expr)))
     }
 
@@ -122,6 +123,7 @@ impl VisitorMut for SyntaxRewritePass<'_> {
         if self.uses_named_windows {
             break_on_error(named_windows::rewrite(query))?;
         }
+        whole_rows::mark_table_names(query, &self.ctes);
         break_on_error(join_using::rewrite(query, &self.ctes))?;
         distinct_on::encode(query);
         ControlFlow::Continue(())

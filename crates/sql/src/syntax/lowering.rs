@@ -4,13 +4,14 @@ use datafusion::common::Result;
 use datafusion::common::tree_node::Transformed;
 use datafusion::logical_expr::LogicalPlan;
 
-use super::{asof_join, distinct_on, gap_fill, lateral, quantified};
+use super::{asof_join, distinct_on, gap_fill, lateral, quantified, whole_rows};
 use crate::walk::PlanWalk;
 
 /// Lowers gap filling, ASOF JOIN, DISTINCT ON, LATERAL, ANY and ALL in a plan and its subqueries.
 pub fn lower(plan: LogicalPlan) -> Result<LogicalPlan> {
     // This comes first, because it relies on the order in which DataFusion stacks the nodes of a SELECT.
-    let lowered = plan.transform_up_deep(gap_fill::lower)?.transform_data(|plan| {
+    let lowered = plan.transform_up_deep(|plan| whole_rows::lower(plan)?.transform_data(gap_fill::lower))?;
+    let lowered = lowered.transform_data(|plan| {
         plan.transform_down_up_deep(asof_join::filter_left_side, |plan| {
             distinct_on::lower(plan)?.transform_data(asof_join::lower)?.transform_data(lateral::lower)
         })

@@ -3,7 +3,8 @@
 //!
 //! Handled in the parsed statement and then in the plan ([`lowering`]):
 //! - [`asof_join`], [`distinct_on`], and [`quantified`] for `ANY` and `ALL`;
-//! - [`gap_fill`], [`summarize`], and [`lateral`] for the nearest row and for a series per row.
+//! - [`gap_fill`], [`summarize`], and [`lateral`] for the nearest row and for a series per row;
+//! - [`whole_rows`] for `count(t.*)`.
 //!
 //! Expanded to simpler syntax:
 //! - [`pivot`] with [`pivot_tokens`], [`fetch`], [`like_escape`], and [`row_values`] for row comparisons;
@@ -36,3 +37,4 @@ pub mod time_patterns;
 pub mod time_syntax;
 pub mod time_travel;
 pub mod unsupported;
+pub mod whole_rows;
