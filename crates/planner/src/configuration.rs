@@ -24,7 +24,7 @@ use overlay_sql::semantics::decimals::DecimalOperators;
 use overlay_sql::semantics::number_types::WideOperands;
 use overlay_sql::semantics::signed_results::SignedResults;
 use overlay_sql::semantics::times::TimePlanner;
-use overlay_sql::semantics::{common_types, output_names, range_frames};
+use overlay_sql::semantics::{common_types, join_columns, output_names, range_frames};
 use overlay_sql::syntax::summarize::SummaryPlanner;
 use overlay_sql::upstream::join_using::MergedColumnPlanner;
 use overlay_sql::upstream::semi_joins::DeduplicateSemiJoins;
@@ -80,6 +80,7 @@ pub(crate) fn session_state(
         .with_query_planner(Arc::new(GapFillPlanner))
         .with_relation_planners(vec![
             Arc::new(SummaryPlanner),
+            Arc::new(join_columns::SharedColumnsFirst),
             Arc::new(output_names::UniqueSubqueryColumns),
             Arc::new(unique_keys::TablesWithoutKeys),
         ])

@@ -23,6 +23,7 @@
 //! - [`windows`] regroups window functions by sort key.
 //!
 //! [`subquery_order`] keeps the order of a subquery where the enclosing query observes it.
+//! [`join_columns`] puts the shared columns of a join first.
 
 pub mod aggregate_filters;
 pub mod common_types;
@@ -30,6 +31,7 @@ pub mod decimal_literals;
 pub mod decimals;
 pub mod integers;
 pub mod intervals;
+pub mod join_columns;
 pub mod negative_zero;
 pub mod number_types;
 pub mod outer_types;

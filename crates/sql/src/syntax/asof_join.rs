@@ -26,7 +26,7 @@ use datafusion::sql::sqlparser::tokenizer::{Token, TokenWithSpan};
 use overlay_functions::datetime::signatures::is_string;
 use overlay_functions::sql_err;
 
-use super::column_scope::ASOF_MARKER;
+use super::column_scope::{ASOF_MARKER, NamedQueries};
 use super::{lateral, subqueries};
 use crate::rejection::SqlRejection;
 use crate::upstream::join_using;
@@ -49,7 +49,7 @@ pub fn mark_joins(select: &mut ast::Select) -> Result<(), SqlRejection> {
     if joins.any(|join| join.global && matches!(constraint(join), Some(ast::JoinConstraint::Using(_)))) {
         let rejection =
             || SqlRejection::unsupported("this form of * with ASOF JOIN ... USING", "use ON or list columns");
-        join_using::expand_wildcard(select).ok_or_else(rejection)?;
+        join_using::expand_wildcard(select, &NamedQueries::new(&[])).ok_or_else(rejection)?;
     }
     select.from.iter_mut().try_for_each(mark_joins_in)
 }

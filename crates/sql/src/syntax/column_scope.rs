@@ -61,7 +61,8 @@ impl<'a> NamedQueries<'a> {
         columns.map(|columns| columns.concat())
     }
 
-    fn columns(&self, table: &TableFactor) -> Option<Vec<Ident>> {
+    /// Returns the columns of one table, or `None` if the syntax does not determine them.
+    pub fn columns(&self, table: &TableFactor) -> Option<Vec<Ident>> {
         let (alias, columns) = match table {
             TableFactor::Table { name, alias, args: None, .. } => {
                 let is_description = name.0.iter().rev().nth(1).is_some_and(|schema| schema.to_string() != SCHEMA);
@@ -77,6 +78,10 @@ impl<'a> NamedQueries<'a> {
                 return None;
             }
             TableFactor::Derived { subquery, alias, .. } => (alias, self.output_columns(&subquery.body)?),
+            TableFactor::NestedJoin { table_with_joins, alias } => {
+                let columns: Option<Vec<_>> = tables_of(table_with_joins).map(|table| self.columns(table)).collect();
+                (alias, columns?.concat())
+            }
             _ => return None,
         };
         // A renamed column is listed under both names. An extra column is harmless, because it only prevents a name

@@ -25,6 +25,7 @@ use overlay_functions::datetime::signatures::common_type;
 
 use crate::ast_walk;
 use crate::rejection::SqlRejection;
+use crate::semantics::join_columns;
 use crate::syntax::column_scope::{ASOF_MARKER, NamedQueries, normalize_ident, table_name, tables_of};
 use crate::syntax::function_call::call;
 use crate::syntax::subqueries::binary;
@@ -77,8 +78,12 @@ fn rewrite_selects(body: &mut SetExpr, ctes: &NamedQueries<'_>) -> Result<(), Sq
 
 /// Rewrites one SELECT and returns its merged columns.
 fn rewrite_select(select: &mut Select, ctes: &NamedQueries<'_>) -> Result<Vec<UsingColumn>, SqlRejection> {
-    if select.from.iter().any(prefers_right_side) && expand_wildcard(select).is_none() {
-        let feature = "SELECT * with this LEFT JOIN ... USING or NATURAL LEFT JOIN";
+    // Reordering the columns for `*` would also reorder those of `t.*`.
+    let has_table_wildcard = select.projection.iter().any(|item| matches!(item, SelectItem::QualifiedWildcard(..)));
+    let needs_expansion = select.from.iter().any(prefers_right_side)
+        || (has_table_wildcard && select.from.iter().any(join_columns::has_shared_columns));
+    if needs_expansion && expand_wildcard(select, ctes).is_none() {
+        let feature = "SELECT * with this JOIN ... USING or NATURAL JOIN";
         return Err(SqlRejection::unsupported(feature, "list the columns"));
     }
     let has_wildcard = select.projection.iter().any(|item| matches!(item, SelectItem::Wildcard(_)));
@@ -91,6 +96,9 @@ fn rewrite_select(select: &mut Select, ctes: &NamedQueries<'_>) -> Result<Vec<Us
             prepare_select_item(item, &merged)?;
         }
         let _ = visit_clauses(select, &mut UsingColumnExpander::new(&merged, ctes));
+    }
+    if has_wildcard {
+        select.from = std::mem::take(&mut select.from).into_iter().map(join_columns::mark).collect();
     }
     Ok(merged)
 }
@@ -106,42 +114,71 @@ fn prefers_right_side(from: &TableWithJoins) -> bool {
         && !tables_of(from).filter_map(table_name).map(|name| normalize_ident(&name)).is_sorted()
 }
 
-/// Rewrites `*` to `a.*, b.* EXCLUDE (columns of USING)`, which has the left side's columns. Returns `None` and changes
-/// nothing if `*` has options or a join is not an inner, left or cross join of named tables.
-pub fn expand_wildcard(select: &mut Select) -> Option<()> {
-    use JoinOperator::{CrossJoin, Inner, Join, Left, LeftOuter};
+/// Rewrites `*` to `a.c, a.* EXCLUDE (c), b.* EXCLUDE (c)` for `USING (c)`, which has the left side's column. Returns
+/// `None` and changes nothing if `*` has options, a join is not an inner, left or cross join of named tables, or it is
+/// unknown which of several tables has the column.
+pub fn expand_wildcard(select: &mut Select, ctes: &NamedQueries<'_>) -> Option<()> {
     let Some(position) = select.projection.iter().position(|item| matches!(item, SelectItem::Wildcard(_))) else {
         return Some(());
     };
     if select.projection[position] != SelectItem::Wildcard(WildcardAdditionalOptions::default()) {
         return None;
     }
-    let wildcard = |table: &TableFactor, excluded: &[ObjectName]| {
-        let table = SelectItemQualifiedWildcardKind::ObjectName(table_name(table)?.into());
-        let shared =
-            excluded.iter().filter_map(|name| Some(Ident::new(normalize_ident(name.0.last()?.as_ident()?)).into()));
-        let opt_exclude = Some(ExcludeSelectItem::Multiple(shared.collect()));
-        Some(SelectItem::QualifiedWildcard(table, WildcardAdditionalOptions { opt_exclude, ..Default::default() }))
-    };
-    let mut wildcards = Vec::new();
+    let mut items = Vec::new();
     for from in &select.from {
-        wildcards.push(wildcard(&from.relation, &[])?);
-        // The table that marks an ASOF JOIN has no columns.
-        for join in
-            from.joins.iter().filter(|join| table_name(&join.relation).is_none_or(|name| name.value != ASOF_MARKER))
-        {
-            let (Join(on) | Inner(on) | Left(on) | LeftOuter(on) | CrossJoin(on)) = &join.join_operator else {
-                return None;
-            };
-            wildcards.push(match on {
-                JoinConstraint::Using(shared) => wildcard(&join.relation, shared)?,
-                JoinConstraint::On(_) | JoinConstraint::None => wildcard(&join.relation, &[])?,
-                JoinConstraint::Natural => return None,
-            });
-        }
+        items.extend(wildcard_items(from, ctes)?);
     }
-    select.projection.splice(position..=position, wildcards);
+    select.projection.splice(position..=position, items);
     Some(())
+}
+
+/// Returns what `*` stands for in one item of FROM.
+fn wildcard_items(from: &TableWithJoins, ctes: &NamedQueries<'_>) -> Option<Vec<SelectItem>> {
+    use JoinOperator::{CrossJoin, Inner, Join, Left, LeftOuter};
+    // Each table with its shared columns, and each shared column with the index of the table that provides its value.
+    let mut tables: Vec<(&TableFactor, Vec<Ident>)> = vec![(&from.relation, Vec::new())];
+    let mut shared: Vec<(Ident, usize)> = Vec::new();
+    // The table that marks an ASOF JOIN has no columns.
+    for join in from.joins.iter().filter(|join| table_name(&join.relation).is_none_or(|name| name.value != ASOF_MARKER))
+    {
+        let (Join(on) | Inner(on) | Left(on) | LeftOuter(on) | CrossJoin(on)) = &join.join_operator else {
+            return None;
+        };
+        let names: Vec<Ident> = match on {
+            JoinConstraint::Using(names) => {
+                names.iter().filter_map(|name| name.0.last()?.as_ident().cloned()).collect()
+            }
+            JoinConstraint::On(_) | JoinConstraint::None => Vec::new(),
+            JoinConstraint::Natural => return None,
+        };
+        for name in names.iter().rev() {
+            if let Some(index) = shared.iter().position(|(other, _)| is_same_name(other, name)) {
+                shared[..=index].rotate_right(1);
+                continue;
+            }
+            let has_column = |table: &TableFactor| {
+                ctes.columns(table).is_some_and(|columns| columns.iter().any(|column| is_same_name(column, name)))
+            };
+            let owner = if tables.len() == 1 { 0 } else { tables.iter().position(|(table, _)| has_column(table))? };
+            tables[owner].1.push(name.clone());
+            shared.insert(0, (name.clone(), owner));
+        }
+        tables.push((&join.relation, names));
+    }
+    let mut items = Vec::new();
+    for (name, owner) in &shared {
+        items.push(SelectItem::UnnamedExpr(qualified_column(tables[*owner].0, name)?));
+    }
+    for (table, names) in tables {
+        let table = SelectItemQualifiedWildcardKind::ObjectName(table_name(table)?.into());
+        let excluded = names.iter().map(|name| ObjectName::from(vec![Ident::new(normalize_ident(name))]));
+        let opt_exclude = Some(ExcludeSelectItem::Multiple(excluded.collect()));
+        items.push(SelectItem::QualifiedWildcard(
+            table,
+            WildcardAdditionalOptions { opt_exclude, ..Default::default() },
+        ));
+    }
+    Some(items)
 }
 
 /// Visits every clause of a SELECT that can refer to the columns of its FROM.
