@@ -65,7 +65,14 @@ fn parse_time(text: &str) -> Option<i64> {
     let mut parts = text.splitn(3, ':');
     let hour: u8 = parts.next()?.parse().ok()?;
     let minute: u8 = parts.next()?.parse().ok()?;
-    let second: f64 = parts.next().map_or(Some(0.0), |second| second.parse().ok())?;
+    let second = parts.next().unwrap_or("0");
+    // Stored nanoseconds are rounded down too, so that a row is equal to its printed time.
+    let (second, excess) =
+        second.find('.').and_then(|point| second.split_at_checked(point + 7)).unwrap_or((second, ""));
+    if !excess.bytes().all(|byte| byte.is_ascii_digit()) {
+        return None;
+    }
+    let second: f64 = second.parse().ok()?;
     let fraction = (second.min(61.0) * SECOND as f64).round_ties_even() as i64;
     let time = i64::from(hour) * HOUR + i64::from(minute) * MINUTE + fraction;
     (minute < 60 && second <= 60.0 && time <= DAY).then_some(time)

@@ -10,7 +10,8 @@ use std::sync::Arc;
 
 use arrow::datatypes::{DataType, Field};
 use datafusion::common::tree_node::Transformed;
-use datafusion::common::{DFSchema, JoinType, NullEquality, Result, ScalarValue};
+use datafusion::common::{Column, DFSchema, JoinType, NullEquality, Result, ScalarValue};
+use datafusion::logical_expr::expr::InSubquery;
 use datafusion::logical_expr::{
     BinaryExpr, Expr, ExprSchemable, LogicalPlan, Operator, Projection, ScalarUDF, cast, lit, when,
 };
@@ -70,7 +71,7 @@ pub fn rewrite(mut expr: Expr, columns: &DFSchema) -> Result<Transformed<Expr>> 
             if let Some(subquery_type) = subquery_type.filter(|_| !matches!(*test.expr, Expr::Literal(..))) {
                 check_no_mixed_strings([&type_of(&test.expr), subquery_type])?;
             }
-            false
+            unify_subquery_unit(test, columns)?
         }
         Expr::Case(case) => {
             let is_unwrapped = case.when_then_expr.iter_mut().fold(false, |any, (_, then)| any | unwrap_untyped(then));
@@ -167,14 +168,49 @@ pub fn rewrite_node(mut plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
             unify_columns(vec![&mut join.left, &mut join.right])?
         }
         LogicalPlan::Join(join) => {
-            for (left, right) in &join.on {
-                check_no_mixed_strings([&left.get_type(join.left.schema())?, &right.get_type(join.right.schema())?])?;
+            let mut is_cast = false;
+            for (left, right) in &mut join.on {
+                let left_type = left.get_type(join.left.schema())?;
+                let right_type = right.get_type(join.right.schema())?;
+                check_no_mixed_strings([&left_type, &right_type])?;
+                if let Some(common) = common_type_of_units(&left_type, &right_type) {
+                    cast_operand(left, common.clone());
+                    is_cast = cast_operand(right, common);
+                }
             }
-            false
+            is_cast
         }
         _ => false,
     };
     Ok(Transformed::new_transformed(plan, is_changed))
+}
+
+/// Returns the type in which two timestamps of different units are compared. DataFusion would choose one of the units.
+fn common_type_of_units(left: &DataType, right: &DataType) -> Option<DataType> {
+    match (left, right) {
+        (DataType::Timestamp(left_unit, _), DataType::Timestamp(right_unit, _)) if left_unit != right_unit => {
+            common_type([left, right])
+        }
+        _ => None,
+    }
+}
+
+/// Casts both sides of `x IN (SELECT …)` if they are timestamps of different units. Returns whether they were.
+fn unify_subquery_unit(test: &mut InSubquery, columns: &DFSchema) -> Result<bool> {
+    let values = Arc::clone(&test.subquery.subquery);
+    let Some((table, field)) = values.schema().iter().next() else { return Ok(false) };
+    let value_type = test.expr.get_type(columns).unwrap_or(DataType::Null);
+    let Some(common) = common_type_of_units(&value_type, field.data_type()) else { return Ok(false) };
+    if *field.data_type() != common {
+        let column = Expr::Column(Column::new(table.cloned(), field.name()));
+        let converted = cast(column, common.clone()).alias_qualified(table.cloned(), field.name());
+        let projection = Projection::try_new(vec![converted], Arc::clone(&values))?;
+        test.subquery.subquery = Arc::new(LogicalPlan::Projection(projection));
+    }
+    if value_type != common {
+        cast_operand(&mut test.expr, common);
+    }
+    Ok(true)
 }
 
 /// Unwraps `untyped(literal)`, which [`crate::syntax::time_syntax`] inserts to hide a literal's type from the planner.

@@ -13,6 +13,8 @@ use crate::rejection::{SQL_BYTES_MAX, SQL_OPERATORS_MAX};
 
 /// The operators that a cast adds: the keyword and the type.
 const CAST_OPERATORS: usize = 2;
+/// The operators that [`with_nanoseconds`] adds to a cast: the plus sign and `INTERVAL`.
+const NANOSECOND_OPERATORS: usize = 2;
 
 /// Returns a name as a quoted identifier.
 pub fn quote(name: &str) -> String {
@@ -31,9 +33,14 @@ pub fn values_queries(rows: &[ValuesRow], columns: &[&ColumnDef]) -> Vec<String>
     let mut queries: Vec<String> = Vec::new();
     let mut operators = 0;
     for row in rows {
-        let values = row.values.iter().zip(columns).map(|(value, column)| convert(value, &column.data_type));
-        let text = format!("({})", values.collect::<Vec<_>>().join(", "));
-        let added = row.operators + CAST_OPERATORS * columns.len();
+        let mut added = row.operators + CAST_OPERATORS * columns.len();
+        let mut values = Vec::new();
+        for (value, column) in row.values.iter().zip(columns) {
+            let exact = with_nanoseconds(value, &column.data_type);
+            added += if exact.is_some() { NANOSECOND_OPERATORS } else { 0 };
+            values.push(exact.unwrap_or_else(|| convert(value, &column.data_type)));
+        }
+        let text = format!("({})", values.join(", "));
         operators += added;
         match queries.last_mut() {
             Some(query) if operators < SQL_OPERATORS_MAX && query.len() + text.len() < SQL_BYTES_MAX / 2 => {
@@ -135,7 +142,7 @@ fn assign(value: &str, from: &DataType, column: &ColumnDef) -> Result<String, Sq
         || (sql_type(from) == sql_type(to) && !from.is_numeric());
     match (is_exact, is_assignable) {
         (true, _) => Ok(format!("({value})")),
-        (false, true) => Ok(convert(value, to)),
+        (false, true) => Ok(with_nanoseconds(value, to).unwrap_or_else(|| convert(value, to))),
         (false, false) => Err(SqlError::new(
             SqlState::DatatypeMismatch,
             format!(
@@ -146,6 +153,24 @@ fn assign(value: &str, from: &DataType, column: &ColumnDef) -> Result<String, Sq
             ),
         )),
     }
+}
+
+/// Converts a literal with more than six fractional digits for a column of nanoseconds, so that the printed time of a row
+/// is its key. Returns `None` for any other value or type.
+fn with_nanoseconds(value: &str, to: &DataType) -> Option<String> {
+    let DataType::Timestamp(TimeUnit::Nanosecond, zone) = to else { return None };
+    let (before, rest) = value.split_once('\'')?;
+    let (text, after) = rest.split_once('\'')?;
+    let type_name = format!("{before}{}", after.trim().trim_start_matches("::")).trim().to_uppercase();
+    if !["", "TIMESTAMP", "TIMESTAMPTZ", "TIMESTAMP WITH TIME ZONE"].contains(&type_name.as_str()) {
+        return None;
+    }
+    let (_, fraction) = text.split_once('.')?;
+    let digits: String = fraction.chars().take_while(char::is_ascii_digit).skip(6).take(3).collect();
+    let nanoseconds = format!("{digits:0<3}").parse::<u32>().ok().filter(|nanoseconds| *nanoseconds > 0)?;
+    let zone = if zone.is_some() { "Some(\"UTC\")" } else { "None" };
+    let time = format!("arrow_cast({}, 'Timestamp(Nanosecond, {zone})')", convert(value, to));
+    Some(format!("{time} + INTERVAL '{nanoseconds} nanoseconds'"))
 }
 
 /// Casts a value to the SQL type that is closest to `to`, if there is one.
