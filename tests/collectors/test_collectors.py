@@ -53,8 +53,9 @@ LATER_POINTS = [
     ("air", {"site": "merged"}, {"count": 2, "note": "later"}),
     ("air", {"site": "merged", "wing": "east"}, {"pm1": 0.5}),
 ]
+# Each precision gets a microsecond of its own.
 BATCHES = [
-    (precision, [{"measurement": name, "tags": tags, "fields": fields, "time": TIME_NS // unit} for name, tags, fields in points])
+    (precision, [{"measurement": name, "tags": tags, "fields": fields, "time": (TIME_NS + 1000 * (unit == 1)) // unit} for name, tags, fields in points])
     for points in [POINTS, LATER_POINTS]
     for precision, unit in UNITS_NS.items()
 ]
@@ -138,10 +139,10 @@ def select(address, sql):
 
 
 def row(measurement, time_ns, tags, fields):
-    """Returns a form that both systems share. Fields are compared by `repr`, because 1 == 1.0 == True."""
+    """Returns a form that both systems share, in whole microseconds. Fields are compared by `repr`, because 1 == 1.0 == True."""
     tags = sorted((name, value) for name, value in tags.items() if value is not None)
     fields = sorted((name, repr(value)) for name, value in fields.items() if value is not None)
-    return measurement, tags, fields, time_ns
+    return measurement, tags, fields, time_ns - time_ns % 1000
 
 
 def overlay_rows(cluster):
@@ -151,8 +152,8 @@ def overlay_rows(cluster):
         if table["name"] == "observations" or table["type"] == "view":
             continue
         result = select(cluster.state(), f'SELECT * FROM "{table["name"]}"')
-        assert result["time"].type.unit == "ns"
-        for time_ns, fields in zip(result["time"].cast("int64").to_pylist(), result.drop_columns("time").to_pylist()):
+        times = result["time"].cast(pyarrow.timestamp("ns", "UTC"))
+        for time_ns, fields in zip(times.cast("int64").to_pylist(), result.drop_columns("time").to_pylist()):
             tags = {name: fields.pop(name) for name in table["key"] if name != "time"}
             rows.append(row(tags.pop("_measurement", None) or table["name"], time_ns, tags, fields))
     return sorted(rows)
@@ -367,7 +368,7 @@ def test_acknowledged_rows_survive_kills_exactly_once(nodes, kills):
             while not stop.is_set():
                 id = next(ids)
                 try:
-                    status, _ = send(cluster.state(node), V1, TOKEN, f"air,sensor=s{id % 7} id={id}i {TIME_NS + id}", key)
+                    status, _ = send(cluster.state(node), V1, TOKEN, f"air,sensor=s{id % 7} id={id}i {TIME_NS + 1000 * id}", key)
                 # The file with the address may be missing while the node starts.
                 except (OSError, ValueError, http.client.HTTPException):
                     status = 503

@@ -16,7 +16,8 @@ pub fn owner(name: &str) -> Option<&str> {
 /// Returns whether a table has the layout that line protocol gives to the tables that it creates.
 pub fn is_measurement(table: &TableSchema) -> bool {
     table.time_column() == Some(0)
-        && matches!(table.columns[0].data_type, DataType::Timestamp(TimeUnit::Nanosecond, _))
+        && table.columns[0].name == "time"
+        && matches!(table.columns[0].data_type, DataType::Timestamp(TimeUnit::Microsecond | TimeUnit::Nanosecond, _))
         && table.has_unique_key
         && table.reader_options.keys().all(|key| key == DATABASE_OPTION)
         && table.series_key.iter().all(|column| table.columns[*column].is_optional_key)

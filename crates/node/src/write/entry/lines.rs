@@ -368,9 +368,10 @@ fn is_permanent(failure: &Failure) -> bool {
     failure.kind == FailureKind::InvalidArgument || failure.reason == Some(Reason::CatalogLimit)
 }
 
-/// Returns a time that is later than the last one, so that two readings of a series do not merge.
+/// Returns a whole microsecond that is later than the last one, so that two readings of a series do not merge.
 fn next_arrival_ns(last_ns: i64, now_ns: i64) -> i64 {
-    if last_ns - now_ns > CLOCK_STEP_NS_MAX { now_ns } else { now_ns.max(last_ns.saturating_add(1)) }
+    let now_ns = now_ns - now_ns % 1000;
+    if last_ns - now_ns > CLOCK_STEP_NS_MAX { now_ns } else { now_ns.max(last_ns.saturating_add(1000)) }
 }
 
 fn is_small(request: &LineRequest) -> bool {
@@ -413,9 +414,9 @@ mod tests {
 
     #[test]
     fn arrival_times_increase_unless_the_clock_is_corrected() {
-        assert_eq!(next_arrival_ns(5, 9), 9);
-        assert_eq!(next_arrival_ns(9, 9), 10);
-        assert_eq!(next_arrival_ns(9 + CLOCK_STEP_NS_MAX, 9), 10 + CLOCK_STEP_NS_MAX);
-        assert_eq!(next_arrival_ns(10 + CLOCK_STEP_NS_MAX, 9), 9);
+        assert_eq!(next_arrival_ns(5000, 9999), 9000);
+        assert_eq!(next_arrival_ns(9000, 9001), 10_000);
+        assert_eq!(next_arrival_ns(9000 + CLOCK_STEP_NS_MAX, 9000), 10_000 + CLOCK_STEP_NS_MAX);
+        assert_eq!(next_arrival_ns(10_000 + CLOCK_STEP_NS_MAX, 9000), 9000);
     }
 }

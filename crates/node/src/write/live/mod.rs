@@ -5,6 +5,7 @@
 //!
 //! - `table_task` serves one queue: its modules commit groups, change columns, and flush and recover the log.
 //! - `points` fits rows without a schema to a table, and `classify` decides which of them are accepted.
+//! - `precision` rounds the times of points to microseconds.
 //! - `targets` finds the column of each tag and field, and `widening` the types that their values need.
 //! - `key_index` recognises the keys that a table does not have yet, and `lookup` finds the rows with the others.
 //! - `tail` holds the logged rows in memory, and adds them to the snapshots of queries.
@@ -21,6 +22,7 @@ mod key_index;
 pub(crate) mod lookup;
 mod patches;
 mod points;
+mod precision;
 mod returned_rows;
 mod table_task;
 pub(crate) mod tail;
@@ -55,6 +57,7 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use self::lookup::PartitionLoader;
+use self::precision::RecentPoints;
 use self::table_task::TableTask;
 pub use self::tail::TailMetrics;
 use self::tail::Tails;
@@ -81,6 +84,7 @@ pub struct LiveTables {
     loader: Arc<PartitionLoader>,
     /// Wakes the tasks of idle tables after a change of the catalog, the Leader, or the nodes that can take a log.
     cluster_changed: ChangeSignal,
+    recent_points: RecentPoints,
 }
 
 /// The state of this node when it received a request. It reveals a pause or a change that has happened since.
@@ -101,6 +105,7 @@ impl LiveTables {
             tails,
             loader,
             cluster_changed: ChangeSignal::default(),
+            recent_points: RecentPoints::default(),
         }
     }
 
@@ -131,6 +136,7 @@ impl LiveTables {
         was_uncertain: bool,
     ) -> Result<Vec<RejectedRows>, Failure> {
         caller.check_table(table)?;
+        let rows = self.in_microseconds(table, rows);
         let mut slice_rows = (CELLS_MAX / (self.column_count(table) + rows.num_columns())).max(1);
         let mut rejected = Vec::new();
         let mut start = 0;
@@ -169,11 +175,19 @@ impl LiveTables {
     ) -> Result<RowOutcome, Failure> {
         let catalog = self.writer.node.membership.catalog().current();
         let Some(version) = catalog.current_version(table) else { return Ok(RowOutcome::DECLINED) };
+        let rows = self.in_microseconds(table, rows);
         let may_overwrite = caller.role() >= AccessRole::Write;
         if !caller.may_use(table) || !classify::can_combine(&version.schema, &rows, may_overwrite) {
             return Ok(RowOutcome::DECLINED);
         }
         self.write_once(to_write(table, rows, caller), arrival.attempt.clone(), arrival.is_leader).await
+    }
+
+    /// Rounds the times of points, unless their table needs nanoseconds.
+    fn in_microseconds(&self, table: &str, points: RecordBatch) -> RecordBatch {
+        let catalog = self.writer.node.membership.catalog().current();
+        let schema = catalog.current_version(table).map(|version| &version.schema);
+        self.recent_points.in_microseconds(table, schema, points)
     }
 
     /// Returns the size and the age of the rows that this node has yet to flush.
