@@ -12,6 +12,7 @@
 //! - [`string_limits`] bounds the output of string functions, and [`string_reservations`] charges it to the query's
 //!   memory.
 //! - [`opaque`] hides an expression from the optimizer, and [`list_of`] builds lists.
+//! - [`single_row`] checks the number of rows of a scalar subquery.
 //! - [`error`] passes Overlay's own errors through DataFusion.
 //! - [`wrapped_function`], [`finalized_accumulator`] and `strict` are helpers for defining functions.
 //!
@@ -42,6 +43,7 @@ pub mod moments;
 pub mod opaque;
 pub mod ordered_sets;
 pub mod percentile;
+pub mod single_row;
 pub mod sliding_window;
 mod strict;
 pub mod string_limits;

@@ -37,8 +37,8 @@ const EXCERPT_CHARS_MAX: usize = 100;
 const EXCERPT_CHARS_BEFORE: usize = 60;
 
 /// The message for a subquery that DataFusion cannot turn into a join.
-pub(crate) const UNSUPPORTED_SUBQUERY: &str = "a subquery of this form is not supported here; write it as a join, or use it in WHERE and \
-    correlate it by equalities only";
+pub(crate) const UNSUPPORTED_SUBQUERY: &str = "a subquery of this form is not supported here; write it as a join, or see \
+    docs/reference/sql_dialect.md for the supported forms";
 
 /// The message for a conflict between names that DataFusion has generated.
 const NAME_CONFLICT: &str = "column names conflict; use distinct aliases for tables and computed columns";

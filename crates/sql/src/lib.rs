@@ -86,6 +86,7 @@ pub fn internal_functions() -> impl Iterator<Item = Arc<ScalarUDF>> {
         cast_labels::function(),
         string_limits::function(),
         opaque::function(),
+        overlay_functions::single_row::function(),
         list_of::function(),
         interval_multiply::function(),
     ])

@@ -12,7 +12,7 @@ use datafusion::logical_expr::{Expr, ExprSchemable, cast};
 use datafusion::sql::sqlparser::ast::BinaryOperator;
 
 /// The functions and aggregates that return one of their arguments, or its exact absolute value.
-const EXACT_FUNCTIONS: [&str; 18] = [
+const EXACT_FUNCTIONS: [&str; 19] = [
     "abs",
     "any_value",
     "arg_max",
@@ -30,6 +30,7 @@ const EXACT_FUNCTIONS: [&str; 18] = [
     "nullif",
     "nvl",
     "opaque",
+    "single_row",
     crate::upstream::cast_labels::NAME,
 ];
 

@@ -4,7 +4,7 @@
 //!   [ASOF join](super::asof_join). It may be `LATERAL` or a scalar subquery.
 //! - `LATERAL generate_series` becomes `unnest` of a list that is computed for each row.
 //!
-//! Any other subquery is left to [`crate::upstream::correlation`].
+//! Any other subquery is left to [`super::dependent_join`].
 
 use std::cell::RefCell;
 use std::sync::Arc;

@@ -4,6 +4,7 @@
 //! Handled in the parsed statement and then in the plan ([`lowering`]):
 //! - [`asof_join`], [`distinct_on`], and [`quantified`] for `ANY` and `ALL`;
 //! - [`gap_fill`], [`summarize`], and [`lateral`] for the nearest row and for a series per row;
+//! - [`dependent_join`] for other correlated subqueries, with [`outer_references`];
 //! - [`whole_rows`] for `count(t.*)`.
 //!
 //! Expanded to simpler syntax:
@@ -19,6 +20,7 @@ pub mod aggregate_macros;
 pub mod asof_join;
 pub mod call_forms;
 pub mod column_scope;
+pub mod dependent_join;
 pub mod distinct_on;
 pub mod fetch;
 pub mod function_call;
@@ -26,6 +28,7 @@ pub mod gap_fill;
 pub mod lateral;
 pub mod like_escape;
 pub mod lowering;
+pub mod outer_references;
 pub mod pivot;
 pub mod pivot_tokens;
 pub mod quantified;

@@ -4,25 +4,29 @@
 //! literal is therefore expanded to `IN` or to single comparisons, which can also prune partitions.
 //!
 //! Over a subquery, DataFusion compares every row with every value, and only in WHERE and HAVING. An uncorrelated
-//! subquery is therefore reduced to scalar subqueries.
+//! subquery is therefore reduced to scalar subqueries. So are `IN`, `EXISTS` and correlated comparisons where DataFusion
+//! cannot join them.
 
 use std::sync::Arc;
 
 use datafusion::common::tree_node::Transformed;
-use datafusion::common::{Column, DFSchema, ExprSchema, Result, ScalarValue};
-use datafusion::functions_aggregate::expr_fn::{bool_or, max, min};
-use datafusion::logical_expr::expr::{InSubquery, SetComparison, SetQuantifier};
-use datafusion::logical_expr::expr_rewriter::NamePreserver;
+use datafusion::common::{Column, DFSchema, Result, ScalarValue};
+use datafusion::functions_aggregate::expr_fn::{bool_or, count, max, min};
+use datafusion::logical_expr::expr::{Exists, InSubquery, SetComparison, SetQuantifier};
+use datafusion::logical_expr::utils::merge_schema;
 use datafusion::logical_expr::{
     Expr, LogicalPlan, LogicalPlanBuilder, Operator, Subquery, binary_expr, lit, scalar_subquery,
 };
 use datafusion::sql::sqlparser::ast::{self, ArrayElemTypeDef, BinaryOperator, Value};
 
+use super::outer_references::{as_outer_value, outer_columns, subquery_of};
 use super::subqueries::combine_balanced;
+use crate::analysis::map_named_expressions;
 use crate::ast_walk;
 use crate::parameter_types::ARRAY_SUFFIX;
 use crate::rejection::SqlRejection;
-use crate::walk::{PlanWalk, Walk};
+use crate::upstream::correlation;
+use crate::walk::{Walk, any_expr};
 
 /// Returns how many copies of an operand of `expr` the rewrites in this module make, at most.
 pub fn operand_copy_count(expr: &ast::Expr) -> u64 {
@@ -150,29 +154,51 @@ fn parse_array(text: &str) -> Option<Vec<Value>> {
     Some(values)
 }
 
-/// Rewrites the uncorrelated ANY and ALL subqueries of a plan node, and IN subqueries in a select list, into forms
-/// that DataFusion evaluates correctly.
+/// Reduces the ANY, ALL, IN and EXISTS subqueries of a plan node to scalar subqueries, unless they become semi joins.
 pub fn lower(plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
-    let is_projection = matches!(plan, LogicalPlan::Projection(_));
-    let is_reducible = |expr: &Expr| match expr {
-        Expr::SetComparison(comparison) => comparison.subquery.outer_ref_columns.is_empty(),
-        Expr::InSubquery(test) => is_projection && test.subquery.outer_ref_columns.is_empty(),
-        _ => false,
-    };
-    let inputs: Vec<_> = plan.inputs().into_iter().map(|input| Arc::clone(input.schema())).collect();
-    let names = NamePreserver::new(&plan);
-    plan.map_exprs(|expr| {
-        if !expr.exists(|expr| Ok(is_reducible(expr)))? {
-            return Ok(Transformed::no(expr));
-        }
-        let name = names.save(&expr);
-        let reduced = expr.transform_up(|expr| match (is_reducible(&expr), expr, inputs.first()) {
-            (true, Expr::SetComparison(comparison), _) => compare_with_extremes(comparison).map(Transformed::yes),
-            (true, Expr::InSubquery(test), Some(input)) => lower_in_subquery(test, input).map(Transformed::yes),
-            (_, other, _) => Ok(Transformed::no(other)),
-        })?;
-        Ok(reduced.update_data(|expr| name.restore(expr)))
+    if !any_expr(&plan, |expr| subquery_of(expr).is_some())? {
+        return Ok(Transformed::no(plan));
+    }
+    let input = merge_schema(&plan.inputs());
+    map_named_expressions(plan.clone(), |expr| {
+        expr.transform_up(|expr| {
+            if !is_reducible(&plan, &expr)? {
+                return Ok(Transformed::no(expr));
+            }
+            match expr {
+                Expr::SetComparison(comparison) => compare_with_extremes(comparison).map(Transformed::yes),
+                Expr::InSubquery(test) => lower_in_subquery(test, &input).map(Transformed::yes),
+                Expr::Exists(test) => lower_exists(test).map(Transformed::yes),
+                other => Ok(Transformed::no(other)),
+            }
+        })
     })
+}
+
+fn is_reducible(node: &LogicalPlan, expr: &Expr) -> Result<bool> {
+    let Some(subquery) = subquery_of(expr) else { return Ok(false) };
+    let is_correlated = !outer_columns(&subquery.subquery)?.is_empty();
+    Ok(match (expr, node) {
+        (Expr::ScalarSubquery(_), _) => false,
+        (Expr::SetComparison(_), _) if !is_correlated => true,
+        (_, LogicalPlan::Filter(_)) => is_correlated && !correlation::can_join(node, expr),
+        (_, LogicalPlan::Projection(_) | LogicalPlan::Aggregate(_) | LogicalPlan::Window(_) | LogicalPlan::Sort(_)) => {
+            true
+        }
+        _ => false,
+    })
+}
+
+fn lower_exists(Exists { subquery, negated }: Exists) -> Result<Expr> {
+    let is_correlated = !outer_columns(&subquery.subquery)?.is_empty();
+    let rows = LogicalPlanBuilder::from(subquery.subquery);
+    let count = row_count(if is_correlated { rows } else { rows.limit(0, Some(1))? })?;
+    Ok(if negated { count.eq(lit(0_i64)) } else { count.gt(lit(0_i64)) })
+}
+
+/// Returns a scalar subquery that counts `rows`.
+pub(super) fn row_count(rows: LogicalPlanBuilder) -> Result<Expr> {
+    aggregate_subquery(rows.project([lit(true).alias("__value")])?.alias("__values")?, count(lit(1_i64)))
 }
 
 /// Rewrites a comparison to use the subquery's minimum and maximum. `x < ANY (values)` holds if it holds for either of
@@ -202,17 +228,10 @@ fn lower_in_subquery(InSubquery { expr, subquery, negated }: InSubquery, input: 
         // DataFusion cannot decorrelate a condition on an ungrouped aggregate.
         (*expr).eq(aggregate_subquery(subquery_values(&subquery)?, max(value_column()))?)
     } else {
-        let outer = expr.as_ref().clone().transform_up(|expr| match expr {
-            Expr::Column(column) => {
-                Ok(Transformed::yes(Expr::OuterReferenceColumn(Arc::clone(input.field_from_column(&column)?), column)))
-            }
-            other => Ok(Transformed::no(other)),
-        })?;
-        let is_found = aggregate_subquery(
-            subquery_values(&subquery)?.filter(value_column().eq(outer.data))?,
-            max(value_column()),
-        )?
-        .is_not_null();
+        let outer = as_outer_value(expr.as_ref().clone(), input)?;
+        let is_found =
+            aggregate_subquery(subquery_values(&subquery)?.filter(value_column().eq(outer))?, max(value_column()))?
+                .is_not_null();
         is_found.or(expr.is_null().and(null_boolean()))
     };
     let is_in = with_any_semantics(outcome, &subquery)?;
@@ -240,17 +259,17 @@ fn with_any_semantics(outcome: Expr, subquery: &Subquery) -> Result<Expr> {
 }
 
 /// Renames the subquery's column to [`value_column`], which cannot collide with an outer column.
-fn subquery_values(subquery: &Subquery) -> Result<LogicalPlanBuilder> {
+pub(super) fn subquery_values(subquery: &Subquery) -> Result<LogicalPlanBuilder> {
     let column = subquery.subquery.schema().columns().into_iter().take(1);
     let column = column.map(|column| Expr::Column(column).alias("__value"));
     LogicalPlanBuilder::from(Arc::clone(&subquery.subquery)).project(column)?.alias("__values")
 }
 
-fn value_column() -> Expr {
+pub(super) fn value_column() -> Expr {
     Expr::Column(Column::new(Some("__values"), "__value"))
 }
 
-fn aggregate_subquery(values: LogicalPlanBuilder, aggregate: Expr) -> Result<Expr> {
+pub(super) fn aggregate_subquery(values: LogicalPlanBuilder, aggregate: Expr) -> Result<Expr> {
     let aggregated = values.aggregate(Vec::<Expr>::new(), [aggregate])?;
     let column = aggregated.schema().columns().into_iter().map(Expr::Column);
     Ok(scalar_subquery(Arc::new(aggregated.project(column)?.build()?)))

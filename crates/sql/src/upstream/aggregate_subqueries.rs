@@ -36,6 +36,11 @@ pub fn rewrite(plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
     Ok(Transformed::new_transformed(LogicalPlan::Filter(filter), rewritten.transformed))
 }
 
+/// Returns whether a subquery always has exactly one row. Fails if [`rewrite`] would reject it.
+pub(crate) fn has_one_row(plan: &LogicalPlan) -> Result<bool> {
+    Ok(cardinality(plan)? == Cardinality::One)
+}
+
 /// The number of rows that a subquery returns, independent of the outer row.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Cardinality {

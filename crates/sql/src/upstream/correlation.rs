@@ -6,6 +6,8 @@
 //!
 //! The inner operands of the conditions become *keys*, which are columns with unique names. If all conditions are
 //! equalities, each outer row matches one value of the keys. A grouping, window or limit is then computed for each value.
+//!
+//! `can_join` tries this before the plan is analyzed. Other subqueries go to [`crate::syntax::dependent_join`].
 
 use std::sync::Arc;
 
@@ -16,16 +18,46 @@ use datafusion::functions_window::expr_fn::row_number;
 use datafusion::logical_expr::expr::{Exists, InSubquery};
 use datafusion::logical_expr::utils::{conjunction, merge_schema, split_conjunction_owned};
 use datafusion::logical_expr::{
-    BinaryExpr, Expr, ExprFunctionExt, FetchType, Join, Limit, LogicalPlan, LogicalPlanBuilder, Operator, SkipType,
-    SortExpr, Subquery, ident, lit, when,
+    BinaryExpr, Distinct, Expr, ExprFunctionExt, FetchType, Join, Limit, LogicalPlan, LogicalPlanBuilder, Operator,
+    SkipType, SortExpr, Subquery, check_subquery_expr, ident, lit, when,
 };
 use overlay_functions::opaque::opaque;
 use overlay_functions::sql_err;
 
+use super::aggregate_subqueries::has_one_row;
 use super::filter_pushdown::has_grand_total;
 use crate::error::UNSUPPORTED_SUBQUERY;
 use crate::limits::bounded_rules::Rule;
+use crate::syntax::outer_references::{nested_outer_columns, subquery_of};
 use crate::walk::{PlanWalk, Walk, any_expr};
+
+/// Returns whether the guarded rules can turn `expr`, a correlated subquery of `node`, into a join.
+pub(crate) fn can_join(node: &LogicalPlan, expr: &Expr) -> bool {
+    let Some(subquery) = subquery_of(expr) else { return false };
+    let plan = subquery.subquery.as_ref();
+    let usage = match (expr, has_one_row(plan)) {
+        (Expr::ScalarSubquery(_), _) | (Expr::InSubquery(_), Ok(true)) => Usage::Scalar,
+        (_, Err(_)) => return false,
+        (Expr::Exists(_), Ok(true)) => return true,
+        (Expr::Exists(_), Ok(false)) => Usage::Exists,
+        _ => Usage::In,
+    };
+    let lifter = Lifter { outer: &merge_schema(&node.inputs()), usage, names: &AliasGenerator::new() };
+    !has_nested_references(plan) && check_subquery_expr(node, plan, expr).is_ok() && lifter.rewrite(plan).is_ok()
+}
+
+/// Returns whether [`guard_lateral`] can turn a `LATERAL` join into an ordinary one.
+pub(crate) fn can_join_lateral(join: &Join) -> bool {
+    let LogicalPlan::SubqueryAlias(right) = join.right.as_ref() else { return false };
+    let LogicalPlan::Subquery(subquery) = right.input.as_ref() else { return false };
+    let lifter = Lifter { outer: join.left.schema(), usage: Usage::Lateral, names: &AliasGenerator::new() };
+    !has_nested_references(&subquery.subquery) && lifter.lift(&subquery.subquery).is_ok()
+}
+
+/// Returns whether a subquery within `plan` refers to a query around `plan`.
+fn has_nested_references(plan: &LogicalPlan) -> bool {
+    plan.exists(|node| Ok(!nested_outer_columns(node)?.is_empty())).unwrap_or(true)
+}
 
 /// Guards the rule that turns `EXISTS` and `IN` into joins.
 pub fn guard_predicates(plan: LogicalPlan, rule: Rule) -> Result<Transformed<LogicalPlan>> {
@@ -230,8 +262,16 @@ impl Lifter<'_> {
                 input.order.clear();
                 input.plan.aggregate(groups.group_expr.iter().chain(&input.keys).cloned(), groups.aggr_expr.clone())?
             }
+            LogicalPlan::Distinct(Distinct::All(_)) if !input.has_inequality || is_set => {
+                input.order.clear();
+                input.plan.aggregate(columns(plan.schema()).chain(input.keys.clone()), Vec::<Expr>::new())?
+            }
             _ if input.has_inequality => return unsupported(),
             LogicalPlan::Aggregate(total) if total.group_expr.is_empty() && !is_set => {
+                // DataFusion moves no other condition past an aggregate.
+                if !input.conditions.iter().all(is_key_equality) {
+                    return unsupported();
+                }
                 let rows = input.with_conditions_applied()?.plan;
                 let plan = rows.aggregate(Vec::<Expr>::new(), total.aggr_expr.clone())?.build()?;
                 return Ok(Lifted { is_total: true, ..Lifted::new(plan) });
@@ -335,6 +375,10 @@ fn has_own_correlation(expr: &Expr) -> bool {
     }
 }
 
+fn is_key_equality(condition: &Expr) -> bool {
+    matches!(condition, Expr::BinaryExpr(BinaryExpr { op: Operator::Eq, .. })) && condition.any_column_refs()
+}
+
 /// Returns the inner side of an equality between an inner and an outer value.
 fn inner_operand(condition: &Expr) -> Option<&Expr> {
     let Expr::BinaryExpr(BinaryExpr { left, op: Operator::Eq | Operator::IsNotDistinctFrom, right }) = condition else {
@@ -347,7 +391,7 @@ fn inner_operand(condition: &Expr) -> Option<&Expr> {
 }
 
 /// Adds `keys` to the partitioning of a window function, and keeps its name.
-fn partitioned(call: &Expr, keys: &[Expr]) -> Expr {
+pub(crate) fn partitioned(call: &Expr, keys: &[Expr]) -> Expr {
     let mut partitioned = call.clone().unalias_nested().data;
     if let Expr::WindowFunction(function) = &mut partitioned {
         function.params.partition_by.splice(0..0, keys.iter().cloned());
@@ -356,7 +400,7 @@ fn partitioned(call: &Expr, keys: &[Expr]) -> Expr {
 }
 
 /// Returns the numbers of the last skipped row and the last returned row.
-fn bounds(limit: &Limit) -> Result<(u64, u64)> {
+pub(crate) fn bounds(limit: &Limit) -> Result<(u64, u64)> {
     match (limit.get_skip_type()?, limit.get_fetch_type()?) {
         (SkipType::Literal(skip), FetchType::Literal(fetch)) => {
             Ok((skip as u64, fetch.map_or(u64::MAX, |fetch| skip.saturating_add(fetch) as u64)))
@@ -365,15 +409,15 @@ fn bounds(limit: &Limit) -> Result<(u64, u64)> {
     }
 }
 
-fn columns(schema: &DFSchema) -> impl Iterator<Item = Expr> + use<> {
+pub(crate) fn columns(schema: &DFSchema) -> impl Iterator<Item = Expr> + use<> {
     schema.columns().into_iter().map(Expr::Column)
 }
 
 /// Returns the columns of `from` under the names of `to`.
-fn renamed(from: &DFSchema, to: &DFSchema) -> impl Iterator<Item = Expr> + use<> {
+pub(crate) fn renamed(from: &DFSchema, to: &DFSchema) -> impl Iterator<Item = Expr> + use<> {
     columns(from).zip(to.columns()).map(|(value, to)| value.alias_qualified(to.relation, to.name))
 }
 
-fn unsupported<T>() -> Result<T> {
+pub(crate) fn unsupported<T>() -> Result<T> {
     sql_err!(FeatureNotSupported, "{UNSUPPORTED_SUBQUERY}")
 }
