@@ -12,7 +12,7 @@ use datafusion::sql::sqlparser::ast::{Expr, GroupByExpr, Ident, ObjectName, Quer
 use crate::ast_walk;
 use crate::rejection::{GROUPINGS_MAX, SqlRejection, TABLES_MAX};
 use crate::syntax::column_scope::normalize_ident;
-use crate::syntax::{call_forms, quantified};
+use crate::syntax::{call_forms, quantified, row_values};
 
 /// The maximum number of expression copies that the planner may create. Each nested BETWEEN doubles its operand.
 const COPIES_MAX: u64 = 20_000;
@@ -146,9 +146,10 @@ fn duplication_factor(expr: &Expr) -> u64 {
             "arg_max" | "arg_min" | "max_by" | "min_by" | "first" | "last" => 2,
             _ => call_forms::operand_copy_count(function),
         },
-        // The rewrite in `in_subqueries` uses the subquery up to three times.
+        // The rewrite in `in_subqueries` uses the subquery up to three times, and `row_values` a row five times.
+        Expr::InSubquery { expr: row, .. } if row_values::is_row(row) => 5,
         Expr::InSubquery { .. } => 3,
-        other => quantified::operand_copy_count(other),
+        other => quantified::operand_copy_count(other).max(row_values::operand_copy_count(other)),
     }
 }
 

@@ -4,7 +4,7 @@ use datafusion::common::Result;
 use datafusion::common::tree_node::Transformed;
 use datafusion::logical_expr::LogicalPlan;
 
-use super::{asof_join, dependent_join, distinct_on, gap_fill, lateral, quantified, whole_rows};
+use super::{asof_join, dependent_join, distinct_on, gap_fill, lateral, quantified, row_values, whole_rows};
 use crate::walk::{PlanWalk, any_node};
 
 /// Lowers gap filling, ASOF JOIN, DISTINCT ON, LATERAL, ANY, ALL and correlated subqueries in a plan and its subqueries.
@@ -29,5 +29,6 @@ fn lower_subqueries(plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
     if !any_node(&plan, |node| Ok(matches!(node, LogicalPlan::Subquery(_))))? {
         return Ok(Transformed::no(plan));
     }
-    plan.transform_up_deep(quantified::lower)?.transform_data(dependent_join::lower)
+    let reduced = plan.transform_up_deep(|node| row_values::lower(node)?.transform_data(quantified::lower))?;
+    reduced.transform_data(dependent_join::lower)
 }
