@@ -10,8 +10,8 @@ use crate::rejection::SqlRejection;
 use crate::semantics::{decimal_literals, output_names, volatile_copies};
 use crate::syntax::column_scope::NamedQueries;
 use crate::syntax::{
-    asof_join, call_forms, distinct_on, fetch, function_call, gap_fill, like_escape, quantified, row_values,
-    table_functions, time_patterns, time_syntax, time_travel, unsupported, whole_rows,
+    asof_join, call_forms, distinct_on, fetch, function_call, gap_fill, grouping_keys, like_escape, quantified,
+    row_values, table_functions, time_patterns, time_syntax, time_travel, unsupported, whole_rows,
 };
 use crate::upstream::{ignored_clauses, join_using, named_windows, precedence, similar_to};
 
@@ -94,7 +94,7 @@ impl VisitorMut for SyntaxRewritePass<'_> {
 
     fn pre_visit_query(&mut self, query: &mut Query) -> ControlFlow<SqlRejection> {
         self.ctes.register(query);
-        ControlFlow::Continue(())
+        break_on_error(grouping_keys::rewrite(query, &self.ctes))
     }
 
     fn post_visit_table_factor(&mut self, table: &mut TableFactor) -> ControlFlow<SqlRejection> {

@@ -61,17 +61,22 @@ impl<'a> NamedQueries<'a> {
         columns.map(|columns| columns.concat())
     }
 
+    /// Returns the stored table or view that an item of FROM names.
+    pub fn stored_table(&self, table: &TableFactor) -> Option<&'a PinnedTable> {
+        let TableFactor::Table { name, args: None, .. } = table else { return None };
+        let is_description = name.0.iter().rev().nth(1).is_some_and(|schema| schema.to_string() != SCHEMA);
+        let name = name.0.last()?.as_ident()?;
+        if self.names.contains(&name.value.to_lowercase()) || is_description {
+            return None;
+        }
+        self.tables.iter().find(|table| !table.is_hidden() && *table.name == normalize_ident(name))
+    }
+
     /// Returns the columns of one table, or `None` if the syntax does not determine them.
     pub fn columns(&self, table: &TableFactor) -> Option<Vec<Ident>> {
         let (alias, columns) = match table {
-            TableFactor::Table { name, alias, args: None, .. } => {
-                let is_description = name.0.iter().rev().nth(1).is_some_and(|schema| schema.to_string() != SCHEMA);
-                let name = name.0.last()?.as_ident()?;
-                if self.names.contains(&name.value.to_lowercase()) || is_description {
-                    return None;
-                }
-                let stored =
-                    self.tables.iter().find(|table| !table.is_hidden() && *table.name == normalize_ident(name))?;
+            TableFactor::Table { alias, .. } => {
+                let stored = self.stored_table(table)?;
                 (alias, stored.schema.columns.iter().map(|column| Ident::with_quote('"', &column.name)).collect())
             }
             TableFactor::Derived { alias: Some(alias), .. } if alias.name.value == super::summarize::MARKER => {

@@ -11,6 +11,7 @@
 //! - [`pivot`] with [`pivot_tokens`], [`fetch`], [`like_escape`], and [`row_values`] for row comparisons;
 //! - [`time_syntax`] turns `AT TIME ZONE` into a call, and [`table_functions`] turns series into subqueries;
 //! - [`time_travel`] turns `AS OF TIMESTAMP` into the name of a version, and [`time_patterns`] `YYYY` into `%Y`;
+//! - [`grouping_keys`] resolves positions in grouping sets, and adds the columns that depend on a primary key;
 //! - [`aggregate_macros`] defines aggregates in terms of others, and [`call_forms`] expands calls.
 //!
 //! [`unsupported`] rejects other syntax by name. [`column_scope`], [`function_call`] and [`subqueries`] read and build
@@ -25,6 +26,7 @@ pub mod distinct_on;
 pub mod fetch;
 pub mod function_call;
 pub mod gap_fill;
+pub mod grouping_keys;
 pub mod lateral;
 pub mod like_escape;
 pub mod lowering;
