@@ -14,7 +14,7 @@ use arrow::datatypes::DataType;
 use datafusion::common::tree_node::{Transformed, TransformedResult};
 use datafusion::common::{Column, JoinType, Result, ScalarValue};
 use datafusion::functions::core::expr_fn::coalesce;
-use datafusion::logical_expr::utils::split_conjunction;
+use datafusion::logical_expr::utils::{grouping_set_to_exprlist, split_conjunction};
 use datafusion::logical_expr::{
     Aggregate, Between, BinaryExpr, Expr, ExprSchemable, LogicalPlan, LogicalPlanBuilder, Operator, cast, ident, lit,
     when,
@@ -69,7 +69,12 @@ fn misplaced_fill<T>() -> Result<T> {
     )
 }
 
-fn lower_aggregate(Aggregate { input, mut group_expr, aggr_expr, schema, .. }: Aggregate) -> Result<LogicalPlan> {
+fn lower_aggregate(Aggregate { input, group_expr, aggr_expr, schema, .. }: Aggregate) -> Result<LogicalPlan> {
+    if group_expr.iter().any(|key| matches!(key, Expr::GroupingSet(_))) {
+        return misplaced_bucket();
+    }
+    // A repeated key has only one column. Without the repetitions, the position of a key is that of its column.
+    let mut group_expr: Vec<Expr> = grouping_set_to_exprlist(&group_expr)?.into_iter().cloned().collect();
     let Some(position) = group_expr.iter().position(|key| is_bucket(&key.clone().unalias())) else {
         return misplaced_bucket();
     };
@@ -95,9 +100,8 @@ fn lower_aggregate(Aggregate { input, mut group_expr, aggr_expr, schema, .. }: A
     let mut fills = vec![Fill::Key; group_expr.len()];
     fills[position] = Fill::Bucket;
     fills.resize(schema.fields().len(), Fill::Null);
-    let has_sets = group_expr.iter().any(|key| matches!(key, Expr::GroupingSet(_)));
     let groups = LogicalPlan::Aggregate(Aggregate::try_new(input, group_expr, aggr_expr)?);
-    if has_sets || any_expr(&groups, is_bucket)? {
+    if any_expr(&groups, is_bucket)? {
         return misplaced_bucket();
     }
     // Later rewrites expect a projection that reads the results of an aggregate.
