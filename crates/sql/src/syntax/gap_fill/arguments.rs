@@ -7,14 +7,15 @@
 //! | `interpolate` | value, the time and value of `prev`, the time and value of `next` |
 
 use datafusion::sql::sqlparser::ast::{
-    DataType, Expr, FunctionArg, FunctionArgExpr, FunctionArguments, SelectItem, SetExpr, Value, ValueWithSpan,
+    DataType, Expr, FunctionArg, FunctionArgExpr, FunctionArguments, OrderByKind, Query, SelectItem, SetExpr, Value,
+    ValueWithSpan,
 };
 use overlay_functions::datetime::text::parse_timestamp;
 
 use super::BUCKET;
 use crate::rejection::SqlRejection;
 use crate::syntax::column_scope::normalize_ident;
-use crate::syntax::function_call::{call, name_of};
+use crate::syntax::function_call::{arguments, call, name_of};
 
 /// The literal that stands for an omitted start or finish.
 pub(super) const OMITTED: bool = false;
@@ -110,9 +111,24 @@ fn split_point(point: Expr) -> Option<[Expr; 2]> {
         Expr::Value(ValueWithSpan { value: Value::Null, .. }) => Some([point.clone(), point]),
         Expr::Nested(inner) => split_point(*inner),
         Expr::Tuple(fields) => fields.try_into().ok(),
+        Expr::Function(row) if name_of(&row) == "row" => {
+            split_point(Expr::Tuple(arguments(&row).into_iter().cloned().collect()))
+        }
+        Expr::Cast { expr, data_type, .. } if data_type.to_string().eq_ignore_ascii_case("record") => {
+            split_point(*expr)
+        }
         Expr::Subquery(query) => {
             let SetExpr::Select(select) = query.body.as_ref() else { return None };
-            let [SelectItem::UnnamedExpr(fields @ Expr::Tuple(_))] = select.projection.as_slice() else { return None };
+            // The PostgreSQL port has given every column an alias.
+            let [SelectItem::UnnamedExpr(fields) | SelectItem::ExprWithAlias { expr: fields, .. }] =
+                select.projection.as_slice()
+            else {
+                return None;
+            };
+            // The two halves would then come from different rows.
+            if select.distinct.is_some() || orders_by_position(&query) {
+                return None;
+            }
             Some(split_point(fields.clone())?.map(|field| {
                 let mut query = query.clone();
                 if let SetExpr::Select(select) = query.body.as_mut() {
@@ -122,5 +138,12 @@ fn split_point(point: Expr) -> Option<[Expr; 2]> {
             }))
         }
         _ => None,
+    }
+}
+
+fn orders_by_position(query: &Query) -> bool {
+    match query.order_by.as_ref().map(|order_by| &order_by.kind) {
+        Some(OrderByKind::Expressions(keys)) => keys.iter().any(|key| matches!(key.expr, Expr::Value(_))),
+        _ => false,
     }
 }
