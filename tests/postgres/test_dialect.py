@@ -10,7 +10,7 @@ import pytest
 
 from .support import cluster
 
-TOPICS = ["any_all", "asof_join", "datetime_functions", "distinct_on", "gap_fill", "generate_series", "pivot", "time_series"]
+TOPICS = ["any_all", "asof_join", "datetime_functions", "distinct_on", "gap_fill", "generate_series", "pivot", "time_bucket", "time_series"]
 
 
 def statements(topic):

@@ -10,8 +10,8 @@ use crate::rejection::SqlRejection;
 use crate::semantics::{decimal_literals, output_names, volatile_copies};
 use crate::syntax::column_scope::NamedQueries;
 use crate::syntax::{
-    asof_join, call_forms, distinct_on, fetch, function_call, gap_fill, grouping_keys, like_escape, quantified,
-    row_values, table_functions, time_patterns, time_syntax, time_travel, unsupported, whole_rows,
+    asof_join, call_forms, distinct_on, fetch, function_call, gap_fill, grouping_keys, like_escape, named_arguments,
+    quantified, row_values, table_functions, time_patterns, time_syntax, time_travel, unsupported, whole_rows,
 };
 use crate::upstream::{ignored_clauses, join_using, named_windows, precedence, similar_to};
 
@@ -61,7 +61,7 @@ impl VisitorMut for DesugarPass {
             }
         }
         break_on_error(gap_fill::arguments::rewrite(expr).and_then(|()| call_forms::rewrite(expr)))?;
-        break_on_error(time_patterns::rewrite(expr))?;
+        break_on_error(named_arguments::rewrite(expr).and_then(|()| time_patterns::rewrite(expr)))?;
         break_on_error(quantified::rewrite(expr).and_then(|()| unsupported::check_expr(expr)))
     }
 }

@@ -11,12 +11,12 @@ use datafusion::logical_expr::{ColumnarValue, Operator};
 use overlay_columnar::ordered;
 
 use super::calendar::{CalendarInterval, DAY, check_range};
-use super::kernels::{in_microseconds, micros_or_integers, read_intervals, read_time_zones, to_array};
+use super::kernels::{in_microseconds, micros_or_integers, negated, read_intervals, read_time_zones, to_array};
 use super::time_zone_rules::TimeZoneRules;
 use crate::{sql_err, sql_error};
 
 /// DuckDB's and TimescaleDB's default origin of `time_bucket`: Monday, 2000-01-03.
-pub(super) const ORIGIN: i64 = 10_959 * DAY;
+const ORIGIN: i64 = 10_959 * DAY;
 
 /// The maximum number of buckets that are filled in one series: nearly two years by the minute.
 pub const BUCKETS_MAX: usize = 1_000_000;
@@ -52,10 +52,23 @@ impl Buckets {
     /// Returns the start of the bucket that contains `time`.
     pub fn start(self, time: i64) -> Result<i64> {
         let Buckets { width, origin, time_zone } = self;
-        let local = width.bucket(time_zone.to_local(check_range(Some(time))?), origin)?;
+        self.start_instant(width.bucket(time_zone.to_local(check_range(Some(time))?), origin)?, time)
+    }
+
+    /// Like [`Buckets::start`], for buckets that are aligned to the instant `origin`, and then moved by `offset` on the
+    /// wall clock.
+    pub fn shifted_start(self, time: i64, origin: Option<i64>, offset: CalendarInterval) -> Result<i64> {
+        let origin = origin.map_or(self.origin, |origin| self.time_zone.to_local(origin));
+        let local = negated(offset).add_to(self.time_zone.to_local(time), TimeZoneRules::UTC)?;
+        self.start_instant(offset.add_to(self.width.bucket(local, origin)?, TimeZoneRules::UTC)?, time)
+    }
+
+    /// Converts `local`, the start of the bucket of `time` on the wall clock, to an instant.
+    fn start_instant(self, local: i64, time: i64) -> Result<i64> {
+        let Buckets { width, time_zone, .. } = self;
         let start = if width.micros == 0 { time_zone.to_first_instant(local) } else { time_zone.to_instant(local) };
         // A repeated or skipped start can lie after the time. TimescaleDB then steps back by whole widths.
-        if start > time { width.bucket(time, start) } else { Ok(start) }
+        if start > time && width.months == 0 { width.bucket(time, start) } else { Ok(start) }
     }
 
     /// Returns the start of the bucket that contains `time`, and a later time before which the bucket does not change.

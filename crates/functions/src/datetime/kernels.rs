@@ -16,7 +16,7 @@ use arrow::datatypes::{
 use datafusion::common::{DataFusionError, Result, internal_err};
 use overlay_columnar::interval_text::interval_text;
 
-use super::buckets::{Buckets, ORIGIN};
+use super::buckets::Buckets;
 use super::calendar::{CalendarInterval, DAY, HOUR, SECOND, TimeField, check_range};
 use super::signatures::{INTERVAL, in_micros, is_instant};
 use super::text::{format_float, format_time_of_day, format_timestamp, parse_interval, parse_timestamp};
@@ -101,21 +101,38 @@ pub fn date_bin(args: &[ArrayRef], result: &DataType) -> Result<ArrayRef> {
     to_array(bins, result)
 }
 
-/// `time_bucket(width, time [, origin | offset | time_zone])`.
+/// `time_bucket`, in the forms of [`super::signatures::time_bucket`].
 pub fn time_bucket(args: &[ArrayRef], result: &DataType) -> Result<ArrayRef> {
     if result.is_integer() {
-        let start = |width, time| Buckets::of_integers(width).start(time);
-        let starts = try_zip_with(micros_or_integers(&args[0])?, micros_or_integers(&args[1])?, start)?;
+        let rows = zip_non_null(micros_or_integers(&args[0])?, micros_or_integers(&args[1])?);
+        let offsets = args.get(2).map_or_else(|| Ok(vec![Some(0); args[0].len()]), micros_or_integers)?;
+        let starts = try_zip_with(rows, offsets, |(width, time), offset| {
+            let start = Buckets::of_integers(width).start(check_range(time.checked_sub(offset))?)?;
+            check_range(start.checked_add(offset))
+        })?;
         return Ok(Arc::new(Int64Array::from(starts)));
     }
     let rows = zip_non_null(read_intervals(&args[0])?, read_micros(&args[1])?);
+    if let [leading @ .., origins, offsets] = args
+        && args.len() > 3
+    {
+        let rows = zip_non_null(rows, read_time_zones(leading, 2)?);
+        let shifts = read_micros(origins)?.into_iter().zip(read_intervals(offsets)?).map(Some).collect();
+        let starts = try_zip_with(
+            rows,
+            shifts,
+            |((width, time), time_zone), (origin, offset): (Option<i64>, Option<CalendarInterval>)| {
+                Buckets::of_times(width, time_zone).shifted_start(time, origin, offset.unwrap_or_default())
+            },
+        )?;
+        return to_array(starts, result);
+    }
     let buckets = match args.get(2).map(Array::data_type) {
         None | Some(DataType::Utf8) => try_zip_with(rows, read_time_zones(args, 2)?, |(width, time), time_zone| {
             Buckets::of_times(width, time_zone).start(time)
         }),
         Some(DataType::Interval(_)) => try_zip_with(rows, read_intervals(&args[2])?, |(width, time), offset| {
-            let shifted = negated(offset).add_to(time, TimeZoneRules::UTC)?;
-            offset.add_to(width.bucket(shifted, ORIGIN)?, TimeZoneRules::UTC)
+            Buckets::of_times(width, TimeZoneRules::UTC).shifted_start(time, None, offset)
         }),
         Some(_) => try_zip_with(rows, read_micros(&args[2])?, |(width, time), origin| width.bucket(time, origin)),
     };
@@ -135,7 +152,7 @@ pub fn add_interval(args: &[ArrayRef], result: &DataType) -> Result<ArrayRef> {
     to_array(sums, result)
 }
 
-fn negated(CalendarInterval { months, days, micros }: CalendarInterval) -> CalendarInterval {
+pub(super) fn negated(CalendarInterval { months, days, micros }: CalendarInterval) -> CalendarInterval {
     CalendarInterval { months: months.saturating_neg(), days: days.saturating_neg(), micros: -micros }
 }
 

@@ -142,8 +142,29 @@ pub fn date_bin(types: &[DataType]) -> CallTypes {
     Some((args[..types.len()].to_vec(), result))
 }
 
+/// `time_bucket(width, time [, origin | offset | time_zone])` and `time_bucket(width, time [, time_zone], origin, offset)`.
+/// In the second form, a NULL origin or offset stands for the default.
 pub fn time_bucket(types: &[DataType]) -> CallTypes {
     match types {
+        [width, value, time_zone, origin, offset] => {
+            let origin = coerce_time(origin).map(|_| timestamptz())?;
+            let time_zone = coerce_string(time_zone)?;
+            Some((
+                vec![coerce_interval(width)?, coerce_instant(value)?, time_zone, origin, coerce_interval(offset)?],
+                timestamptz(),
+            ))
+        }
+        [width, value, origin, offset] => {
+            // A string or NULL takes the type of the time.
+            let origin = if coerce_string(origin).is_some() { value } else { origin };
+            let origin = if *origin == Date32 { Date32 } else { coerce_time(origin)? };
+            let (mut args, result) = time_bucket(&[width.clone(), value.clone(), origin])?;
+            args.push(coerce_interval(offset)?);
+            Some((args, result))
+        }
+        [_, value, _] if value.is_integer() => {
+            types.iter().all(|number| number.is_integer() || *number == Null).then(|| (vec![Int64; 3], Int64))
+        }
         [width, value] if value.is_integer() && (width.is_integer() || *width == Null) => {
             Some((vec![Int64, Int64], Int64))
         }

@@ -185,7 +185,9 @@ impl SessionTime<'_> {
         let local_now = || call("timezone", vec![self.time_zone_name(), call("now", Vec::new())?]);
         let with_args = |args: Vec<Expr>| function.func.call(args);
         Ok(Some(match (function.name(), function.args.as_slice()) {
-            ("timezone", [time_zone, _]) | ("date_part" | "date_trunc" | "time_bucket", [_, _, time_zone]) => {
+            ("timezone", [time_zone, _])
+            | ("date_part" | "date_trunc" | "time_bucket", [_, _, time_zone])
+            | ("time_bucket", [_, _, time_zone, _, _]) => {
                 let parsed = literal_str(time_zone).map(str::parse::<TimeZoneRules>).transpose();
                 return parsed.map(|_| None).map_err(|error| sql_error!(InvalidParameterValue, "{error}"));
             }

@@ -12,7 +12,8 @@
 //! - [`time_syntax`] turns `AT TIME ZONE` into a call, and [`table_functions`] turns series into subqueries;
 //! - [`time_travel`] turns `AS OF TIMESTAMP` into the name of a version, and [`time_patterns`] `YYYY` into `%Y`;
 //! - [`grouping_keys`] resolves positions in grouping sets, and adds the columns that depend on a primary key;
-//! - [`aggregate_macros`] defines aggregates in terms of others, and [`call_forms`] expands calls.
+//! - [`aggregate_macros`] defines aggregates in terms of others, and [`call_forms`] expands calls;
+//! - [`named_arguments`] puts arguments in their positions.
 //!
 //! [`unsupported`] rejects other syntax by name. [`column_scope`], [`function_call`] and [`subqueries`] read and build
 //! syntax trees for the rewrites of all groups.
@@ -31,6 +32,7 @@ pub mod lateral;
 pub mod like_escape;
 pub mod lowering;
 pub mod outer_references;
+pub mod named_arguments;
 pub mod pivot;
 pub mod pivot_tokens;
 pub mod quantified;

@@ -51,7 +51,7 @@ pub fn rewrite(expr: &mut Expr) -> Result<(), SqlRejection> {
 }
 
 /// Matches arguments to parameters. Returns `None` if there are too many, or if a name is unknown or repeated.
-fn by_position<const N: usize>(args: &[FunctionArg], parameters: [&str; N]) -> Option<[Option<Expr>; N]> {
+pub(crate) fn by_position<const N: usize>(args: &[FunctionArg], parameters: [&str; N]) -> Option<[Option<Expr>; N]> {
     let mut values = [const { None }; N];
     for (index, arg) in args.iter().enumerate() {
         let (index, value) = match arg {
