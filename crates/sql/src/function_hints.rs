@@ -12,13 +12,10 @@ const GAP_FILLING: &str =
 
 /// Functions of PostgreSQL, TimescaleDB, InfluxDB, DuckDB, QuestDB and ClickHouse, with what to write instead.
 const ALTERNATIVES: &[(&str, &str)] = &[
-    ("age date_sub datesub", "subtract the times, as in extract(epoch FROM b - a) / 3600, or use date_diff"),
+    ("date_sub datesub", "subtract the times, as in extract(epoch FROM b - a) / 3600, or use date_diff"),
     ("timestampdiff timestamp_diff", "write date_diff('hour', a, b), which counts the boundaries between a and b"),
     ("date_add dateadd timestampadd", "add an interval, as in utc + INTERVAL '3 hours'"),
-    ("make_interval", "multiply an interval, as in n * INTERVAL '1 hour'"),
-    ("make_timestamp make_timestamptz", "write make_date(y, m, d) + make_time(h, mi, s)"),
     ("strptime", "write to_timestamp(text, '%d.%m.%Y %H:%M')"),
-    ("mod", "write a % b"),
     ("format printf", "join the parts with || or concat"),
     ("strrpos", "search the reversed string, as in strpos(reverse(text), 'x')"),
     ("distance st_distance earth_distance", "for kilometres on the Earth, use distance_km(lat, lon, lat, lon)"),

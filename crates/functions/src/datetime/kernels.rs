@@ -303,7 +303,7 @@ fn build_lists<T: Copy>(
 }
 
 /// Applies a function to the rows in which neither value is NULL.
-fn try_zip_with<A, B, R>(
+pub(super) fn try_zip_with<A, B, R>(
     left: ArgumentValues<A>,
     right: ArgumentValues<B>,
     function: impl Fn(A, B) -> Result<R>,
@@ -326,7 +326,7 @@ pub(super) fn micros_or_integers(values: &ArrayRef) -> Result<ArgumentValues<i64
     }
 }
 
-fn read_micros(times: &ArrayRef) -> Result<ArgumentValues<i64>> {
+pub(super) fn read_micros(times: &ArrayRef) -> Result<ArgumentValues<i64>> {
     let micros = in_microseconds(std::slice::from_ref(times), &in_micros(times.data_type()))?;
     let micros = checked_cast(&micros, &DataType::Int64)?;
     micros.as_primitive::<Int64Type>().iter().map(|time| time.map(|time| check_range(Some(time))).transpose()).collect()

@@ -8,11 +8,12 @@
 //! - [`buckets`] divides time into buckets.
 //! - [`text`] parses and formats values.
 //! - [`signatures`] defines argument and result types.
-//! - `kernels` evaluates the functions on arrays, and [`distinct_times`] avoids evaluating repeated times.
+//! - `kernels` and `fields` evaluate the functions on arrays, and [`distinct_times`] avoids evaluating repeated times.
 
 pub mod buckets;
 pub mod calendar;
 pub mod distinct_times;
+mod fields;
 mod kernels;
 pub mod signatures;
 pub mod text;
@@ -83,6 +84,10 @@ pub fn functions() -> impl Iterator<Item = Arc<ScalarUDF>> {
             ("interpolate", "avg(x), where x is a number", s::interpolate, None),
             ("interpolate_between", "", s::interpolate_between, Some(buckets::interpolate)),
             ("date_diff", "'hour', earlier, later", s::date_diff, Some(k::date_diff)),
+            ("age", "[later, ]earlier", s::age, Some(fields::age)),
+            ("make_interval", "days => 1, hours => 12", s::make_interval, Some(fields::make_interval)),
+            ("make_timestamp", "2020, 9, 10, 1, 0, 0", s::make_timestamp, Some(fields::make_timestamp)),
+            ("make_timestamptz", "2020, 9, 10, 1, 0, 0 [, time_zone]", s::make_timestamptz, Some(fields::make_timestamp)),
             ("to_timestamp", "seconds since 1970", s::to_timestamp, Some(k::to_timestamp)),
             ("generate_series", "first, last, step", s::generate_series, Some(k::generate_series)),
             ("hours", "'2020-08-10', '2020-08-12T23:00'", s::hours, Some(k::hours)),

@@ -208,6 +208,35 @@ pub fn date_diff(types: &[DataType]) -> CallTypes {
     Some(([coerce_string(unit)?, time.clone(), time, Utf8][..types.len()].to_vec(), Int64))
 }
 
+pub fn age(types: &[DataType]) -> CallTypes {
+    let [first, second] = types else { return None };
+    Some((vec![common_time(first, second)?; 2], INTERVAL))
+}
+
+/// Coerces `count` fields of a time or an interval. They are floats, because `extract` returns floats.
+fn coerce_fields(types: &[DataType], count: usize) -> Option<Vec<DataType>> {
+    let is_number = |data_type: &DataType| data_type.is_numeric() || coerce_string(data_type).is_some();
+    (types.len() == count && types.iter().all(is_number)).then(|| vec![Float64; count])
+}
+
+pub fn make_interval(types: &[DataType]) -> CallTypes {
+    Some((coerce_fields(types, 7)?, INTERVAL))
+}
+
+pub fn make_timestamp(types: &[DataType]) -> CallTypes {
+    Some((coerce_fields(types, 6)?, TIMESTAMP))
+}
+
+pub fn make_timestamptz(types: &[DataType]) -> CallTypes {
+    let mut args = coerce_fields(types.get(..6)?, 6)?;
+    match &types[6..] {
+        [] => {}
+        [time_zone] => args.push(coerce_string(time_zone)?),
+        _ => return None,
+    }
+    Some((args, timestamptz()))
+}
+
 pub fn add_interval(types: &[DataType]) -> CallTypes {
     let [value, added, _, _] = types else { return None };
     Some((vec![coerce_instant(value)?, coerce_interval(added)?, Boolean, Utf8], coerce_instant(value)?))

@@ -205,6 +205,12 @@ impl SessionTime<'_> {
                 literal_str(unit).map(str::parse::<TimeField>).transpose()?;
                 with_args(self.with_time_zone_argument(args.to_vec(), has_instant(first)))
             }
+            ("age", [first, second]) if has_instant(first) => {
+                with_args(vec![self.to_wall_clock(first.clone())?, self.to_wall_clock(second.clone())?])
+            }
+            ("make_timestamptz", args) if args.len() == 6 => {
+                with_args(self.with_time_zone_argument(args.to_vec(), true))
+            }
             ("date", [date]) => date.clone(),
             ("localtimestamp", []) => local_now()?,
             ("current_date", []) => cast(local_now()?, Date32),

@@ -6,6 +6,7 @@
 //! | A percentile of an array of fractions | A list with one call for each fraction |
 //! | `width_bucket(x, ARRAY[a, b])` | `CASE WHEN x >= b THEN 2 WHEN x >= a THEN 1 WHEN x < a THEN 0 END` |
 //! | `average(time_weight(…))` | `time_weight(…)` |
+//! | `mod`, `sign` and other functions of PostgreSQL | What DataFusion has under another name |
 
 use datafusion::sql::sqlparser::ast::helpers::attached_token::AttachedToken;
 use datafusion::sql::sqlparser::ast::{
@@ -76,9 +77,31 @@ pub fn rewrite(expr: &mut Expr) -> Result<(), SqlRejection> {
         {
             Expr::clone(summary)
         }
+        (name, args)
+            if function.over.is_none()
+                && let Some(equivalent) = equivalent(name, args) =>
+        {
+            equivalent
+        }
         _ => return Ok(()),
     };
     Ok(())
+}
+
+/// Returns the definition of a function of PostgreSQL in terms of others. It uses each argument once.
+fn equivalent(name: &str, args: &[&Expr]) -> Option<Expr> {
+    let nested = |expr: Expr| Expr::Nested(Box::new(expr));
+    Some(match (name, args) {
+        ("age", &[time]) => call("age", vec![call("current_date", Vec::new()), time.clone()]),
+        ("ceiling", &[number]) => call("ceil", vec![number.clone()]),
+        ("mod", &[left, right]) => nested(binary(nested(left.clone()), BinaryOperator::Modulo, nested(right.clone()))),
+        ("sign", &[number]) => {
+            let zero = Expr::value(Value::Number("0".to_owned(), false));
+            call("nanvl", vec![call("signum", vec![number.clone()]), zero])
+        }
+        ("statement_timestamp" | "transaction_timestamp", &[]) => call("now", Vec::new()),
+        _ => return None,
+    })
 }
 
 /// Returns a copy of a call that has other arguments and the same clauses.

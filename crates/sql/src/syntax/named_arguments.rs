@@ -19,6 +19,10 @@ pub fn rewrite(expr: &mut Expr) -> Result<(), SqlRejection> {
         "time_bucket" if has_names || list.args.len() > 3 => {
             (bucket_arguments(&list.args), r#"bucket_width, ts [, timezone] [, origin] [, "offset"]"#)
         }
+        "make_interval" => (interval_arguments(&list.args), "years, months, weeks, days, hours, mins, secs"),
+        "make_timestamp" | "make_timestamptz" if has_names => {
+            (timestamp_arguments(&list.args), "year, month, mday, hour, min, sec")
+        }
         _ => return Ok(()),
     };
     let Some(args) = args else {
@@ -43,5 +47,18 @@ fn bucket_arguments(args: &[FunctionArg]) -> Option<Vec<Expr>> {
             args.extend([origin, offset].map(|shift| shift.unwrap_or_else(|| Expr::value(Value::Null))));
         }
     }
+    Some(args)
+}
+
+fn interval_arguments(args: &[FunctionArg]) -> Option<Vec<Expr>> {
+    let fields = by_position(args, ["years", "months", "weeks", "days", "hours", "mins", "secs"])?;
+    let zero = || Expr::value(Value::Number("0".to_owned(), false));
+    Some(fields.into_iter().map(|field| field.unwrap_or_else(zero)).collect())
+}
+
+fn timestamp_arguments(args: &[FunctionArg]) -> Option<Vec<Expr>> {
+    let [fields @ .., time_zone] = by_position(args, ["year", "month", "mday", "hour", "min", "sec", "timezone"])?;
+    let mut args: Vec<Expr> = fields.into_iter().collect::<Option<_>>()?;
+    args.extend(time_zone);
     Some(args)
 }
