@@ -9,6 +9,7 @@
 //! - [`moments`] computes variances, correlations and regressions, and [`time_weight`] means over time.
 //! - [`percentile`] and [`ordered_sets`] compute percentiles and the mode, and [`extremes`] minima and maxima.
 //! - [`canonical`] converts equal values to one representation.
+//! - [`mod@format`] fills the placeholders of a template.
 //! - [`string_limits`] bounds the output of string functions, and [`string_reservations`] charges it to the query's
 //!   memory.
 //! - [`opaque`] hides an expression from the optimizer, and [`list_of`] builds lists.
@@ -36,6 +37,7 @@ pub mod distance;
 pub mod error;
 pub mod extremes;
 pub mod finalized_accumulator;
+pub mod format;
 pub mod interval_multiply;
 pub mod last_where;
 pub mod list_of;

@@ -13,8 +13,9 @@ use arrow::compute::cast;
 use arrow::compute::kernels::concat_elements::concat_elements_dyn;
 use arrow::compute::kernels::length::length;
 use arrow::datatypes::{DataType, Int64Type};
+use datafusion::common::cast::as_int64_array;
 use datafusion::common::tree_node::Transformed;
-use datafusion::common::{DFSchema, Result, ScalarValue};
+use datafusion::common::{DFSchema, Result, ScalarValue, internal_err};
 use datafusion::logical_expr::expr::ScalarFunction;
 use datafusion::logical_expr::{
     BinaryExpr, ColumnarValue, Expr, ExprSchemable, Operator, ScalarFunctionArgs, ScalarUDF,
@@ -30,6 +31,8 @@ use crate::wrapped_function::{is_wrapped, wrap_function};
 pub const BATCH_STRING_BYTES_MAX: u64 = 8 << 20;
 /// The maximum size of a constant computed from other constants, equal to the size limit of a statement.
 pub const CONSTANT_BYTES_MAX: u64 = 64 << 10;
+/// The longest encoding of a character in UTF-8.
+const CHARACTER_BYTES_MAX: u64 = 4;
 
 /// An upper bound on a function's output length, in terms of the lengths of its arguments.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -42,20 +45,29 @@ pub enum Growth {
     /// The length of the first argument times the length of the argument with this index. For example, `replace` may
     /// insert its replacement at every position of the input.
     Product(usize),
+    /// As many characters as the second argument says, as in `lpad`.
+    Padded,
+    /// The length of the first argument times the value of the second.
+    Repeated,
 }
 
 /// The functions that allocate strings, with their growth. Other functions return no more than their input.
-pub const GROWTH_BY_FUNCTION: [(&str, Growth); 14] = [
+pub const GROWTH_BY_FUNCTION: [(&str, Growth); 18] = [
     ("concat", Growth::Sum(1)),
     ("concat_ws", Growth::Separated),
     ("encode", Growth::Sum(2)),
+    // This bounds its arguments. The function checks the size of its output as it writes it.
+    ("format", Growth::Sum(1)),
     ("initcap", Growth::Sum(3)),
     ("levenshtein", Growth::Product(1)),
     ("lower", Growth::Sum(3)),
+    ("lpad", Growth::Padded),
     ("overlay", Growth::Sum(1)),
     ("regexp_match", Growth::Product(1)),
     ("regexp_replace", Growth::Product(2)),
+    ("repeat", Growth::Repeated),
     ("replace", Growth::Product(2)),
+    ("rpad", Growth::Padded),
     ("to_char", Growth::Sum(8)),
     // The output is no longer than the input, but it is a copy instead of a slice.
     ("reverse", Growth::Sum(1)),
@@ -76,11 +88,29 @@ fn growth(name: &str) -> Option<Growth> {
     GROWTH_BY_FUNCTION.iter().find(|(function, _)| *function == name).map(|(_, growth)| *growth)
 }
 
-fn invoke_bounded(function: &ScalarUDF, args: ScalarFunctionArgs) -> Result<ColumnarValue> {
+fn invoke_bounded(function: &ScalarUDF, mut args: ScalarFunctionArgs) -> Result<ColumnarValue> {
     if let Some(growth) = growth(function.name()) {
+        if let (Growth::Padded | Growth::Repeated, Some(counts)) = (growth, args.args.get_mut(1)) {
+            clamp_counts(counts)?;
+        }
         check_output_size(function.name(), growth, &args)?;
     }
     invoke_reserved(function, args)
+}
+
+/// Limits counts to a range in which their sum cannot overflow. A negative count means 0, and the largest exceeds every
+/// limit.
+fn clamp_counts(counts: &mut ColumnarValue) -> Result<()> {
+    let clamp = |count: i64| count.clamp(0, i64::from(i32::MAX));
+    match counts {
+        ColumnarValue::Scalar(ScalarValue::Int64(count)) => *count = count.map(clamp),
+        ColumnarValue::Scalar(other) => return internal_err!("expected a 64-bit count, got {}", other.data_type()),
+        ColumnarValue::Array(array) => {
+            let clamped = as_int64_array(array.as_ref())?.unary::<_, Int64Type>(clamp);
+            *array = Arc::new(clamped);
+        }
+    }
+    Ok(())
 }
 
 /// Calls the function and charges an array result to the query's memory.
@@ -94,8 +124,12 @@ fn invoke_reserved(function: &ScalarUDF, args: ScalarFunctionArgs) -> Result<Col
 
 /// Fails if the result could exceed the limit.
 fn check_output_size(name: &str, growth: Growth, args: &ScalarFunctionArgs) -> Result<()> {
-    let rows = args.number_rows as u64;
-    let lengths: Vec<StringLengths> = args.args.iter().map(StringLengths::new).collect::<Result<_>>()?;
+    // A call with constants is evaluated once even for an empty batch.
+    let rows = args.number_rows.max(1) as u64;
+    let mut lengths: Vec<StringLengths> = args.args.iter().map(StringLengths::new).collect::<Result<_>>()?;
+    if let (Growth::Padded | Growth::Repeated, Some(counts)) = (growth, args.args.get(1)) {
+        lengths[1] = StringLengths::from_counts(counts)?;
+    }
     let total = || lengths.iter().map(|lengths| lengths.sum(rows)).fold(0, u64::saturating_add);
     let estimate = match (growth, lengths.as_slice()) {
         (Growth::Sum(factor), _) => total().saturating_mul(factor),
@@ -106,11 +140,13 @@ fn check_output_size(name: &str, growth: Growth, args: &ScalarFunctionArgs) -> R
             Some(other) => first.product(other, rows).saturating_add(total()),
             None => total(),
         },
+        (Growth::Padded, [_, widths, ..]) => widths.sum(rows).saturating_mul(CHARACTER_BYTES_MAX),
+        (Growth::Repeated, [text, counts]) => text.product(counts, rows),
         _ => 0,
     };
     let is_constant = lengths.iter().all(|lengths| matches!(lengths, StringLengths::Constant(_)));
     let (estimate, limit) = match is_constant {
-        true => (estimate / rows.max(1), CONSTANT_BYTES_MAX),
+        true => (estimate / rows, CONSTANT_BYTES_MAX),
         false => (estimate, BATCH_STRING_BYTES_MAX),
     };
     if estimate > limit {
@@ -144,6 +180,18 @@ impl StringLengths {
                 // Other types, such as patterns, positions and times, do not count.
                 _ => StringLengths::Constant(0),
             },
+        })
+    }
+
+    /// Takes the lengths from integers, to which [`clamp_counts`] has been applied.
+    fn from_counts(counts: &ColumnarValue) -> Result<StringLengths> {
+        Ok(match counts {
+            ColumnarValue::Scalar(ScalarValue::Int64(Some(count))) => StringLengths::Constant(*count as u64),
+            ColumnarValue::Scalar(_) => StringLengths::Constant(0),
+            ColumnarValue::Array(array) => {
+                let counts = as_int64_array(array.as_ref())?;
+                StringLengths::PerRow(counts.iter().map(|count| count.unwrap_or(0) as u64).collect())
+            }
         })
     }
 

@@ -16,7 +16,7 @@ const ALTERNATIVES: &[(&str, &str)] = &[
     ("timestampdiff timestamp_diff", "write date_diff('hour', a, b), which counts the boundaries between a and b"),
     ("date_add dateadd timestampadd", "add an interval, as in utc + INTERVAL '3 hours'"),
     ("strptime", "write to_timestamp(text, '%d.%m.%Y %H:%M')"),
-    ("format printf", "join the parts with || or concat"),
+    ("printf", "use format('%s', x), or join the parts with ||"),
     ("strrpos", "search the reversed string, as in strpos(reverse(text), 'x')"),
     ("distance st_distance earth_distance", "for kilometres on the Earth, use distance_km(lat, lon, lat, lon)"),
     ("selector_last last_row last_not_null", "write last(value, time), and max(time) for its time"),

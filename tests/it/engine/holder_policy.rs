@@ -102,11 +102,11 @@ async fn scanning_node_rejects_disallowed_plans() {
     let top_row_by =
         |column| TopRows { count: 1, order: vec![ColumnOrder { column, descending: false, nulls_first: false }] };
     for (forged_scan, expected) in [
-        (filter_scan(&plan_unchecked("repeat(unit, 2) = ''")), "repeat"),
+        (filter_scan(&plan_unchecked("named_struct('a', unit) IS NULL")), "named_struct"),
         (filter_scan(&plan_unchecked("site_name ~ agency")), "a non-constant regular expression"),
         (filter_scan(&plan_unchecked("regexp_like(site_name, agency)")), "a non-constant regular expression"),
         (filter_scan(&(Arc::new(IsNullExpr::new(fixed_size_cast)) as _)), "a fixed-size type"),
-        (grouped_count_scan(&["length(lpad(unit, 9))"], 0), "lpad"),
+        (grouped_count_scan(&["named_struct('a', unit) IS NULL"], 0), "named_struct"),
         (grouped_count_scan(&["upper(unit)"], 0), "is not supported as a group key"),
         (grouped_count_scan(&["aqi"], 2), "2 extra keys but has only 1"),
         (grouped_count_scan(&["aqi"; 64], 0), "more than 64 keys and states"),

@@ -275,11 +275,12 @@ async fn a_worker_limits_its_sessions_and_applies_the_allow_list() {
     assert_eq!(worker.open_session(session(32)).await.unwrap_err().code(), tonic::Code::ResourceExhausted);
 
     let row: Arc<dyn ExecutionPlan> = Arc::new(PlaceholderRowExec::new(Arc::new(Schema::empty())));
-    let repeat = datafusion::functions::string::repeat();
+    let denied = datafusion::functions::core::named_struct();
     let options = Arc::new(ConfigOptions::default());
-    let call = ScalarFunctionExpr::try_new(repeat, vec![lit("a"), lit(2_i64)], &row.schema(), options).unwrap();
+    let call = ScalarFunctionExpr::try_new(denied, vec![lit("a"), lit(2_i64)], &row.schema(), options).unwrap();
     let projection = ProjectionExec::try_new([(Arc::new(call) as Arc<dyn PhysicalExpr>, "a".to_owned())], row.clone());
-    for (plan, text) in [(row, "PlaceholderRowExec is not allowed"), (Arc::new(projection.unwrap()), "function repeat")]
+    for (plan, text) in
+        [(row, "PlaceholderRowExec is not allowed"), (Arc::new(projection.unwrap()), "function named_struct")]
     {
         let plan = physical_plan_to_bytes(plan).unwrap().into();
         let task = wire::MeshTask { session: session(0).id, stage: 1, plan, leaves: Vec::new() };

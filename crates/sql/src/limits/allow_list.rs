@@ -12,7 +12,7 @@ use datafusion::optimizer::Optimizer;
 use datafusion::physical_optimizer::PhysicalOptimizerRule;
 use datafusion::physical_optimizer::optimizer::PhysicalOptimizer;
 use overlay_functions::string_limits::GROWTH_BY_FUNCTION;
-use overlay_functions::{datetime, distance, width_bucket};
+use overlay_functions::{datetime, distance, format, width_bucket};
 
 use super::bounded_rules::{Guard, LogicalRule, UNGUARDED, bounded};
 use crate::extension::SqlExtension;
@@ -89,7 +89,9 @@ pub fn physical_rules() -> impl Iterator<Item = PhysicalRule> {
 
 /// Returns the scalar functions that Overlay adds to DataFusion's.
 pub fn overlay_scalar_functions() -> impl Iterator<Item = Arc<ScalarUDF>> {
-    crate::internal_functions().chain([distance::function(), width_bucket::function()]).chain(datetime::functions())
+    crate::internal_functions()
+        .chain([distance::function(), format::function(), width_bucket::function()])
+        .chain(datetime::functions())
 }
 
 /// Returns the names of the allowed functions other than [`overlay_scalar_functions`].
@@ -196,6 +198,6 @@ mod tests {
             names.remove(function.name());
         }
         let excluded: Vec<&String> = names.iter().filter(|name| !is_listed(name)).collect();
-        assert_eq!(excluded, ["lpad", "named_struct", "repeat", "rpad", "struct"]);
+        assert_eq!(excluded, ["named_struct", "struct"]);
     }
 }
