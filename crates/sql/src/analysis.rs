@@ -24,7 +24,7 @@ use crate::semantics::{
     aggregate_filters, common_types, decimals, integers, intervals, negative_zero, number_types, outer_types,
     range_frames, rounded_casts, session_time, sliding_windows, times, windows,
 };
-use crate::syntax::aggregate_macros;
+use crate::syntax::{aggregate_macros, values};
 use crate::upstream::{
     aggregate_order, aggregate_subqueries, boolean_tests, cast_equalities, in_lists, in_subqueries, join_using,
     multiset_operations, offsets, running_extrema, simplifications, string_arguments,
@@ -83,7 +83,7 @@ const TYPE_DEPENDENT: RewritePass = RewritePass {
         string_limits::rewrite,
     ],
     extension: &[],
-    nodes_last: &[],
+    nodes_last: &[values::refresh_types],
     changes_types: true,
     applies_time_zone: false,
 };

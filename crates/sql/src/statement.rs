@@ -11,7 +11,7 @@ use crate::semantics::{decimal_literals, output_names, volatile_copies};
 use crate::syntax::column_scope::NamedQueries;
 use crate::syntax::{
     asof_join, call_forms, distinct_on, fetch, function_call, gap_fill, grouping_keys, like_escape, named_arguments,
-    quantified, row_values, table_functions, time_patterns, time_syntax, time_travel, unsupported, whole_rows,
+    quantified, row_values, table_functions, time_patterns, time_syntax, time_travel, unsupported, values, whole_rows,
 };
 use crate::upstream::{ignored_clauses, join_using, named_windows, precedence, similar_to};
 
@@ -34,6 +34,7 @@ impl VisitorMut for DesugarPass {
 
     fn pre_visit_query(&mut self, query: &mut Query) -> ControlFlow<SqlRejection> {
         output_names::assign_names(query);
+        values::cast_strings(query);
         break_on_error(unsupported::check_order(query).and_then(|()| fetch::rewrite(query)))
     }
 
@@ -48,6 +49,7 @@ impl VisitorMut for DesugarPass {
 
     fn pre_visit_table_factor(&mut self, table: &mut TableFactor) -> ControlFlow<SqlRejection> {
         time_travel::add_alias(table);
+        values::complete_alias(table);
         break_on_error(unsupported::check_table(table))
     }
 

@@ -13,7 +13,7 @@
 //! - [`time_travel`] turns `AS OF TIMESTAMP` into the name of a version, and [`time_patterns`] `YYYY` into `%Y`;
 //! - [`grouping_keys`] resolves positions in grouping sets, and adds the columns that depend on a primary key;
 //! - [`aggregate_macros`] defines aggregates in terms of others, and [`call_forms`] expands calls;
-//! - [`named_arguments`] puts arguments in their positions.
+//! - [`named_arguments`] puts arguments in their positions, and [`values`] completes the types and names of `VALUES`.
 //!
 //! [`unsupported`] rejects other syntax by name. [`column_scope`], [`function_call`] and [`subqueries`] read and build
 //! syntax trees for the rewrites of all groups.
@@ -31,8 +31,8 @@ pub mod grouping_keys;
 pub mod lateral;
 pub mod like_escape;
 pub mod lowering;
-pub mod outer_references;
 pub mod named_arguments;
+pub mod outer_references;
 pub mod pivot;
 pub mod pivot_tokens;
 pub mod quantified;
@@ -44,4 +44,5 @@ pub mod time_patterns;
 pub mod time_syntax;
 pub mod time_travel;
 pub mod unsupported;
+pub mod values;
 pub mod whole_rows;
