@@ -97,6 +97,10 @@ fn bucket_arguments(args: &[FunctionArg]) -> Option<Vec<Expr>> {
 fn is_time_zone(value: &Expr) -> bool {
     match value {
         Expr::Nested(inner) => is_time_zone(inner),
+        Expr::Case { conditions, .. } => conditions.iter().any(|branch| is_time_zone(&branch.result)),
+        Expr::Function(function) if name_of(function) == "coalesce" => {
+            arguments(function).into_iter().any(is_time_zone)
+        }
         Expr::Cast { data_type, .. } => matches!(data_type, DataType::Text | DataType::Varchar(_)),
         Expr::Value(ValueWithSpan { value: Value::SingleQuotedString(text), .. }) => {
             !text.starts_with(|first: char| first.is_ascii_digit()) && parse_timestamp(text, None).is_err()

@@ -20,13 +20,14 @@ use datafusion::logical_expr::{
     when,
 };
 use overlay_functions::datetime::call;
-use overlay_functions::datetime::signatures::{INTERVAL, in_micros};
+use overlay_functions::datetime::signatures::{INTERVAL, in_micros, is_instant};
 use overlay_functions::sql_err;
 
 use super::asof_join::has_subquery;
 use crate::analysis::map_named_expressions;
+use crate::semantics::session_time::literal_str;
 use crate::upstream::in_lists::is_null;
-use crate::walk::{Walk, any_expr};
+use crate::walk::{PlanWalk, Walk, any_expr};
 pub use node::{Fill, GapFill};
 
 const BUCKET: &str = "time_bucket_gapfill";
@@ -39,7 +40,9 @@ pub fn lower(plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
     let lowered = match plan {
         LogicalPlan::Aggregate(aggregate) if !any_expr(&plan, is_fill)? => lower_aggregate(aggregate)?,
         LogicalPlan::Aggregate(_) => return misplaced_fill(),
+        LogicalPlan::Filter(_) if !any_expr(&plan, is_fill)? => lower_condition(plan)?,
         _ if any_expr(&plan, is_bucket)? => return misplaced_bucket(),
+        _ if matches!(plan.inputs().as_slice(), [LogicalPlan::EmptyRelation(_)]) => lower_single_row(plan)?,
         _ => lower_fills(plan)?,
     };
     Ok(Transformed::yes(lowered))
@@ -69,6 +72,42 @@ fn misplaced_fill<T>() -> Result<T> {
     )
 }
 
+/// Returns the call of `time_bucket` for the arguments of [`BUCKET`].
+fn plain_bucket(args: &[Expr]) -> Result<Expr> {
+    let [width, time, _, _, time_zone @ ..] = args else { return misplaced_bucket() };
+    let mut args = vec![width.clone(), time.clone()];
+    if let Some(name) = time_zone.first() {
+        // A bare literal is checked during planning.
+        args.push(if literal_str(name).is_some() { name.clone() } else { cast(name.clone(), DataType::Utf8) });
+    }
+    call("time_bucket", args)
+}
+
+/// Replaces the calls in WHERE, which tests the bucket of a row before any row is added.
+fn lower_condition(plan: LogicalPlan) -> Result<LogicalPlan> {
+    let replaced = plan.map_exprs(|condition| {
+        condition.transform_up(|expr| match &expr {
+            Expr::ScalarFunction(call) if is_bucket(&expr) => plain_bucket(&call.args).map(Transformed::yes),
+            _ => Ok(Transformed::no(expr)),
+        })
+    });
+    replaced.data()
+}
+
+/// Replaces `locf` and `interpolate` of a constant with that constant, in a SELECT without FROM.
+fn lower_single_row(plan: LogicalPlan) -> Result<LogicalPlan> {
+    let replaced = map_named_expressions(plan, |expr| {
+        expr.transform_up(|expr| match &expr {
+            Expr::ScalarFunction(call) if is_fill(&expr) => match call.args.first() {
+                Some(value) if is_constant(value) => Ok(Transformed::yes(value.clone())),
+                _ => misplaced_fill(),
+            },
+            _ => Ok(Transformed::no(expr)),
+        })
+    });
+    replaced.data()
+}
+
 fn lower_aggregate(Aggregate { input, group_expr, aggr_expr, schema, .. }: Aggregate) -> Result<LogicalPlan> {
     if group_expr.iter().any(|key| matches!(key, Expr::GroupingSet(_))) {
         return misplaced_bucket();
@@ -81,7 +120,7 @@ fn lower_aggregate(Aggregate { input, group_expr, aggr_expr, schema, .. }: Aggre
     let Expr::ScalarFunction(original) = group_expr[position].clone().unalias() else { return misplaced_bucket() };
     let [width, time, start, finish, time_zone @ ..] = original.args.as_slice() else { return misplaced_bucket() };
     let time_zone = time_zone.first().map(|name| cast(name.clone(), DataType::Utf8));
-    let bucket = call("time_bucket", [width.clone(), time.clone()].into_iter().chain(time_zone.clone()).collect())?;
+    let bucket = plain_bucket(&original.args)?;
     let bound_type = in_micros(&bucket.get_type(input.schema())?);
     group_expr[position] = bucket.alias(schema.field(position).name());
 
@@ -235,12 +274,30 @@ impl Neighbours<'_> {
         when(is_outside, default.clone()).otherwise(copied)
     }
 
+    /// Returns the condition that a row precedes the first bucket of the range. `prev` is the value at that bucket, so it
+    /// says nothing about such a row.
+    fn is_before_start(&self) -> Result<Expr> {
+        let bucket = self.node.bucket();
+        let [width, time_zone, bounds @ ..] = self.node.constants.as_slice() else { return misplaced_bucket() };
+        // Any other lower bound comes from WHERE, which leaves no earlier rows.
+        let start = self.node.operators.iter().zip(bounds).find(|(op, _)| **op == Operator::GtEq);
+        let Some((_, start)) = start else { return Ok(lit(false)) };
+        let mut args = vec![width.clone(), start.clone()];
+        if is_instant(&bucket.get_type(self.node.input.schema())?) {
+            args.push(time_zone.clone());
+        }
+        Ok(bucket.lt(call("time_bucket", args)?))
+    }
+
     /// Returns the expression for a call of `locf`, which has three arguments, or of `interpolate`, which has five.
     fn definition(&self, args: &[Expr]) -> Result<Expr> {
         match args {
             [value, previous, Expr::Literal(ScalarValue::Boolean(Some(true)), _)] => {
                 let carried = self.column(Fill::PreviousNotNull, value)?;
-                Ok(if is_null(previous) { carried } else { coalesce(vec![carried, previous.clone()]) })
+                if is_null(previous) {
+                    return Ok(carried);
+                }
+                when(self.is_before_start()?, carried.clone()).otherwise(coalesce(vec![carried, previous.clone()]))
             }
             [value, previous, Expr::Literal(ScalarValue::Boolean(_) | ScalarValue::Null, _)] => {
                 self.nearest(Fill::Previous, value, previous)
