@@ -11,7 +11,7 @@ use arrow::array::{Array, ArrayRef, Int64Array, RecordBatch, UInt32Array, new_nu
 use arrow::buffer::NullBuffer;
 use arrow::compute::{partition, take};
 use arrow::datatypes::SchemaRef;
-use datafusion::common::{DataFusionError, Result, ScalarValue};
+use datafusion::common::{DataFusionError, Result, ScalarValue, internal_err};
 use datafusion::execution::memory_pool::MemoryReservation;
 use datafusion::logical_expr::Operator;
 use datafusion::physical_expr::PhysicalExpr;
@@ -46,9 +46,10 @@ pub struct GapFiller {
     pub fills: Vec<Fill>,
     /// The index of the column of the buckets.
     pub bucket: usize,
-    pub width: ScalarValue,
-    pub time_zone: ScalarValue,
-    pub bounds: Vec<(Operator, ScalarValue)>,
+    /// The width, the time zone and the bounds. A subquery among them has its value only during execution.
+    pub constants: Vec<Arc<dyn PhysicalExpr>>,
+    /// For each bound, how a time must compare with it.
+    pub operators: Vec<Operator>,
     pub schema: SchemaRef,
     /// The keys of all buckets in ascending order. They are listed on first use, so that planning stays cheap.
     pub buckets: OnceLock<Result<Int64Array, Arc<DataFusionError>>>,
@@ -71,11 +72,11 @@ impl GapFiller {
     /// # Errors
     /// Fails if the arguments are invalid, or if there are too many buckets for `series_count` series.
     pub fn checked_buckets(&self, series_count: usize) -> Result<Int64Array> {
-        let list = || -> Result<Int64Array> {
-            let data_type = self.schema.field(self.bucket).data_type();
-            Ok(encode_as_integers(&buckets::between(&self.width, &self.time_zone, &self.bounds, data_type)?)?)
-        };
-        let buckets = self.buckets.get_or_init(|| list().map_err(Arc::new)).clone().map_err(DataFusionError::Shared)?;
+        let buckets = self
+            .buckets
+            .get_or_init(|| self.list_buckets().map_err(Arc::new))
+            .clone()
+            .map_err(DataFusionError::Shared)?;
         if series_count.saturating_mul(buckets.len()) > ROWS_MAX {
             return sql_err!(
                 ProgramLimitExceeded,
@@ -85,6 +86,20 @@ impl GapFiller {
             );
         }
         Ok(buckets)
+    }
+
+    fn list_buckets(&self) -> Result<Int64Array> {
+        let row = batch_of(Vec::new(), 1)?;
+        let mut values = Vec::new();
+        for constant in &self.constants {
+            values.push(ScalarValue::try_from_array(&constant.evaluate(&row)?.into_array(1)?, 0)?);
+        }
+        let [width, time_zone, bounds @ ..] = values.as_slice() else {
+            return internal_err!("time_bucket_gapfill lacks its width");
+        };
+        let bounds: Vec<_> = self.operators.iter().copied().zip(bounds.iter().cloned()).collect();
+        let data_type = self.schema.field(self.bucket).data_type();
+        Ok(encode_as_integers(&buckets::between(width, time_zone, &bounds, data_type)?)?)
     }
 
     /// Returns the rows of whole `series` together with the missing ones. `memory` is resized to cover `rows` too.

@@ -2,11 +2,10 @@
 
 use std::sync::{Arc, OnceLock};
 
-use arrow::array::RecordBatch;
 use arrow::datatypes::{Field, Schema};
 use async_trait::async_trait;
 use datafusion::catalog::Session;
-use datafusion::common::{DFSchema, Result, ScalarValue, internal_err};
+use datafusion::common::{DFSchema, Result, internal_err};
 use datafusion::execution::context::QueryPlanner;
 use datafusion::logical_expr::physical_planning_context::PhysicalPlanningContext;
 use datafusion::logical_expr::{Expr, LogicalPlan, UserDefinedLogicalNode};
@@ -41,15 +40,12 @@ impl ExtensionPlanner for GapFillPlanner {
         context: &PhysicalPlanningContext,
     ) -> Result<Option<Arc<dyn ExecutionPlan>>> {
         let (Some(gaps), [input]) = (node.as_any().downcast_ref::<GapFill>(), inputs) else { return Ok(None) };
-        let evaluate = |constant: &Expr| {
-            let constant = create_physical_expr(constant, &DFSchema::empty(), session.execution_props(), context)?;
-            let value = constant.evaluate(&RecordBatch::new_empty(Arc::new(Schema::empty())))?;
-            ScalarValue::try_from_array(&value.into_array(1)?, 0)
-        };
-        let constants = gaps.constants.iter().map(evaluate).collect::<Result<Vec<_>>>()?;
-        let bucket = gaps.fills.iter().position(|fill| *fill == Fill::Bucket);
-        let (Some(bucket), [width, time_zone, bounds @ ..]) = (bucket, constants.as_slice()) else {
-            return internal_err!("time_bucket_gapfill lacks its bucket or its width");
+        // This fails for a subquery in a plan for the mesh, so such a statement uses the tree.
+        let to_physical =
+            |constant: &Expr| create_physical_expr(constant, &DFSchema::empty(), session.execution_props(), context);
+        let constants = gaps.constants.iter().map(to_physical).collect::<Result<Vec<_>>>()?;
+        let Some(bucket) = gaps.fills.iter().position(|fill| *fill == Fill::Bucket) else {
+            return internal_err!("time_bucket_gapfill lacks its bucket");
         };
         let input_schema = input.schema();
         let fields = node.schema().fields().iter().zip(input_schema.fields());
@@ -57,9 +53,8 @@ impl ExtensionPlanner for GapFillPlanner {
         let filler = GapFiller {
             fills: gaps.fills.clone(),
             bucket,
-            width: width.clone(),
-            time_zone: time_zone.clone(),
-            bounds: gaps.operators.iter().copied().zip(bounds.iter().cloned()).collect(),
+            constants,
+            operators: gaps.operators.clone(),
             schema: Arc::new(Schema::new_with_metadata(fields.collect::<Vec<_>>(), node.schema().metadata().clone())),
             buckets: OnceLock::new(),
         };

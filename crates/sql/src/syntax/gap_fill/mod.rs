@@ -23,7 +23,6 @@ use overlay_functions::datetime::call;
 use overlay_functions::datetime::signatures::{INTERVAL, in_micros, is_instant};
 use overlay_functions::sql_err;
 
-use super::asof_join::has_subquery;
 use crate::analysis::map_named_expressions;
 use crate::semantics::session_time::literal_str;
 use crate::upstream::in_lists::is_null;
@@ -131,8 +130,8 @@ fn lower_aggregate(Aggregate { input, group_expr, aggr_expr, schema, .. }: Aggre
     if !constants.iter().all(is_constant) {
         return sql_err!(
             FeatureNotSupported,
-            "the width, time zone, start and finish of {BUCKET} must be constants; for bounds that come from the data, \
-             LEFT JOIN the groups to generate_series"
+            "the width, time zone, start and finish of {BUCKET} must be constants or uncorrelated subqueries; for \
+             bounds that differ by series, LEFT JOIN the groups to generate_series"
         );
     }
 
@@ -148,8 +147,17 @@ fn lower_aggregate(Aggregate { input, group_expr, aggr_expr, schema, .. }: Aggre
     Ok(GapFill::new(input, fills, constants, operators)?.into_plan())
 }
 
+/// Returns whether `expr` has one value in the whole statement. An uncorrelated scalar subquery runs before the rest.
 fn is_constant(expr: &Expr) -> bool {
-    !expr.any_column_refs() && !expr.is_volatile() && !has_subquery(expr)
+    let may_vary = |part: &Expr| {
+        Ok(match part {
+            Expr::ScalarSubquery(subquery) => !subquery.outer_ref_columns.is_empty(),
+            Expr::Column(_) | Expr::OuterReferenceColumn(..) => true,
+            Expr::InSubquery(_) | Expr::Exists(_) | Expr::SetComparison(_) => true,
+            _ => false,
+        })
+    };
+    !expr.is_volatile() && !expr.exists(may_vary).unwrap_or(true)
 }
 
 /// Returns the comparisons that limit `time`. An argument takes precedence over the conditions of `input`.
@@ -177,8 +185,8 @@ fn bounds(input: &LogicalPlan, time: &Expr, start: &Expr, finish: &Expr) -> Resu
             return sql_err!(
                 InvalidParameterValue,
                 "{BUCKET} has no {name}; compare its time with constants in WHERE, as in utc >= now() - INTERVAL \
-                 '1 day' AND utc < now(), or pass start and finish; for bounds that come from the data, LEFT JOIN the \
-                 groups to generate_series"
+                 '1 day' AND utc < now(), or pass start and finish; a bound can be a subquery, such as \
+                 (SELECT min(utc) FROM t)"
             );
         }
         // A NULL is reported only during execution, because it stands for a parameter while a statement is described.
