@@ -1,0 +1,2 @@
+def documented_difference(sql, ours, theirs, values):
+    return None
