@@ -147,7 +147,7 @@ RULES = {
     "we reject recursion, SELECT INTO, a variable regular expression or format, or to_char without a % field":
         lambda case: re.search(r"recursive|^INTO |must be a (string )?constant|^time format |^a format that varies", case.error, re.I),
     "we reject an integer outside the signed 64-bit range":
-        lambda case: re.search(r"64-bit range|out of range for type bigint|integer overflow|value \d{19,} to type Int64", case.error),
+        lambda case: re.search(r"64-bit range|out of range for type bigint|integer overflow|value \d{19,} to type BIGINT", case.error),
     "we reject it, and so does PostgreSQL, although it knows the syntax and the functions":
         lambda case: case.error and isinstance(case.by_postgresql, str),
     "the file has changed a setting of DataFusion that affects the meaning (SETTINGS)": lambda case: case.settings,

@@ -33,6 +33,8 @@ SQLLOGICTEST_STATEMENTS = 20_000
 REGRESSION_TESTS = """boolean char varchar text int2 int4 int8 float4 float8 numeric numerology strings date time timetz timestamp
     timestamptz interval horology expressions insert insert_conflict select select_into select_distinct select_distinct_on
     select_implicit select_having subselect union case join aggregates arrays update delete groupingsets window limit with""".split()
+# Further inserts of a regression test that differ only in their numbers are copied from PostgreSQL, which is much faster.
+SIMILAR_INSERTS_MAX = 10
 REJECTED_PERCENT_MAX = {"select": 3, "timescaledb": 15}
 # The time zone of the expected files.
 TIME_ZONE = "America/Los_Angeles"
@@ -336,8 +338,14 @@ def run_postgresql(databases, directory, is_selected):
     for name in REGRESSION_TESTS:
         if is_selected("postgresql", name):
             databases.start_file("postgresql", name, is_fresh=False)
+            inserts = collections.Counter()
             for sql, data in suite_files.regression_test(directory / f"regress/sql/{name}.sql"):
-                databases.run(sql, data)
+                form = re.sub(r"[-\d.]+", "0", sql)
+                inserts[form] += sql.lower().startswith("insert")
+                if inserts[form] > SIMILAR_INSERTS_MAX:
+                    databases.change(sql)
+                else:
+                    databases.run(sql, data)
 
 
 def run_timescaledb(databases, directory, is_selected):

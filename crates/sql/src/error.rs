@@ -5,6 +5,7 @@
 //! - A known message is recognized by its beginning, which precedes anything that it quotes.
 //! - Other messages are searched for syntax trees, generated names and advice meant for DataFusion's developers, after
 //!   the user's own text has been masked.
+//! - In every message, Arrow's names of types are replaced by SQL's, and labels such as `Cast error` are removed.
 //!
 //! Overlay's own errors pass through DataFusion as a [`SqlError`], and are returned unchanged.
 
@@ -48,6 +49,22 @@ const SEE_REFERENCE_HINT: &str = "see docs/reference/sql_dialect.md for the supp
 
 /// Begins an error of execution that DataFusion has made a part of another message.
 const EXECUTION_PREFIX: &str = "Execution error: ";
+
+/// The labels that DataFusion and Arrow put before a message, also in the middle of another.
+const LABELS: &[&str] = &[
+    EXECUTION_PREFIX,
+    "Arrow error: ",
+    "Cast error: ",
+    "Compute error: ",
+    "Error during planning: ",
+    "External error: ",
+    "Internal error: ",
+    "Invalid argument error: ",
+    "Not yet implemented: ",
+    "Parser error: ",
+    "Schema error: ",
+    "This feature is not implemented: ",
+];
 
 /// Precedes a call in the message for arguments that fit no signature of a function.
 const NO_SIGNATURE: &str = " No function matches the given name and argument types '";
@@ -226,6 +243,11 @@ pub fn translate(error: &DataFusionError, sql: &str) -> SqlError {
     if let Some(own) = find_cause::<SqlError>(error) {
         return own.clone();
     }
+    let translated = translate_foreign(error, sql);
+    SqlError { message: in_sql_terms(&translated.message, sql), ..translated }
+}
+
+fn translate_foreign(error: &DataFusionError, sql: &str) -> SqlError {
     // The outer errors only name optimizer rules, which mean nothing to the user.
     match error.find_root() {
         // `translate_with_names` handles the names that the user wrote. Any other comes from failed decorrelation.
@@ -244,6 +266,87 @@ pub fn translate(error: &DataFusionError, sql: &str) -> SqlError {
         }
         other => SqlError::new(None, other.strip_backtrace()),
     }
+}
+
+/// Replaces Arrow's names of types in `text` by SQL's, and removes [`LABELS`]. Words that occur in the statement `sql`
+/// are kept. If that is empty, so is everything in single quotes, where a stored value may be.
+pub fn in_sql_terms(text: &str, sql: &str) -> String {
+    let is_word = |c: char| c.is_alphanumeric() || c == '_';
+    let mut translated = String::new();
+    let mut rest = text;
+    while let Some(first) = rest.chars().next() {
+        let length = if is_word(first) {
+            rest.find(|c| !is_word(c)).unwrap_or(rest.len())
+        } else if first == '\'' && sql.is_empty() && !translated.ends_with(is_word) {
+            rest.rfind('\'').unwrap_or(0) + 1
+        } else {
+            first.len_utf8()
+        };
+        let (word, after) = rest.split_at(length);
+        let arguments = leading_parentheses(after);
+        if let Some(label) = LABELS.iter().find(|label| rest.starts_with(**label) && !sql.contains(**label)) {
+            rest = &rest[label.len()..];
+        } else if let Some(name) = sql_type_name(word, arguments).filter(|_| !sql.contains(word)) {
+            translated.push_str(name);
+            // The precision and the scale are written as in SQL.
+            rest = if name == "DECIMAL" { after } else { &after[arguments.len()..] };
+        } else {
+            translated.push_str(word);
+            rest = after;
+        }
+    }
+    translated
+}
+
+/// Returns the balanced parentheses with which `text` begins, or an empty string.
+fn leading_parentheses(text: &str) -> &str {
+    let mut depth = 0;
+    for (index, byte) in text.bytes().enumerate() {
+        match byte {
+            b'(' => depth += 1,
+            _ if depth == 0 => break,
+            b')' if depth == 1 => return &text[..=index],
+            b')' => depth -= 1,
+            _ => {}
+        }
+    }
+    ""
+}
+
+/// Returns SQL's name for the type that Arrow prints as `word`, followed by `arguments` in parentheses.
+fn sql_type_name(word: &str, arguments: &str) -> Option<&'static str> {
+    Some(match word.strip_suffix("Array").unwrap_or(word) {
+        "Null" => "NULL",
+        "Boolean" => "BOOLEAN",
+        "Int8" => "TINYINT",
+        "Int16" => "SMALLINT",
+        "Int32" => "INTEGER",
+        "Int64" => "BIGINT",
+        "UInt8" => "TINYINT UNSIGNED",
+        "UInt16" => "SMALLINT UNSIGNED",
+        "UInt32" => "INTEGER UNSIGNED",
+        "UInt64" => "BIGINT UNSIGNED",
+        "Float16" | "Float32" => "REAL",
+        "Float64" => "DOUBLE PRECISION",
+        "Decimal32" | "Decimal64" | "Decimal128" | "Decimal256" => "DECIMAL",
+        "Utf8" | "LargeUtf8" | "Utf8View" => "TEXT",
+        "Binary" | "LargeBinary" | "BinaryView" | "FixedSizeBinary" => "BYTEA",
+        "Date32" | "Date64" => "DATE",
+        "Time32" | "Time64" => "TIME",
+        // The remaining names are also English words.
+        _ if arguments.is_empty() => return None,
+        "Timestamp" if arguments.contains('"') => "TIMESTAMPTZ",
+        "Timestamp" => "TIMESTAMP",
+        "Interval" | "Duration" => "INTERVAL",
+        "List" | "LargeList" | "FixedSizeList" => "ARRAY",
+        "Struct" => "ROW",
+        "Dictionary" => {
+            let (_, values) = arguments.strip_suffix(')')?.split_once(", ")?;
+            let (name, rest) = values.split_at(values.find('(').unwrap_or(values.len()));
+            return sql_type_name(name, rest);
+        }
+        _ => return None,
+    })
 }
 
 /// Finds an error of type `E` at any depth of the error chain.
@@ -415,8 +518,10 @@ pub fn translate_with_names(
 ) -> Option<SqlError> {
     let (error, token) = match error.find_root() {
         DataFusionError::SchemaError(schema, _) => schema_error(schema, sql),
-        DataFusionError::Plan(text) => argument_error(text)
-            .or_else(|| table_error(text, tables, extension))
+        DataFusionError::Plan(text) if let Some((error, name)) = argument_error(text) => {
+            (SqlError { message: in_sql_terms(&error.message, sql), ..error }, name)
+        }
+        DataFusionError::Plan(text) => table_error(text, tables, extension)
             .or_else(|| function_error(text, extension))
             .or_else(|| grouping_error(text, sql))?,
         _ => return None,
@@ -660,7 +765,7 @@ fn has_generated_name(text: &str) -> bool {
 
 /// Tests for Rust's debug format, generated names, Cargo features and requests for bug reports.
 fn exposes_internals(text: &str) -> bool {
-    const MARKERS: [&str; 12] = [
+    const MARKERS: [&str; 14] = [
         " { ",
         " BY [",
         "[\"",
@@ -673,6 +778,8 @@ fn exposes_internals(text: &str) -> bool {
         "ast node",
         "TypeSignature",
         "Native(",
+        "ScalarValue",
+        "LogicalPlan",
     ];
     // A typed constant such as `Int64(1)`, or one enum variant inside another.
     let is_variant = |word: &str| word.starts_with(char::is_uppercase) && word.contains(char::is_lowercase);
@@ -859,6 +966,31 @@ mod tests {
         ] {
             assert_eq!(cast_error(value, &to).state, Some(state), "{value}");
         }
+    }
+
+    #[test]
+    fn names_types_as_sql_does() {
+        let dictionary = DataType::Dictionary(Box::new(DataType::Int32), Box::new(DataType::Utf8));
+        for (data_type, name) in [
+            (DataType::Utf8View, "TEXT"),
+            (dictionary, "TEXT"),
+            (DataType::Decimal128(9, 2), "DECIMAL(9, 2)"),
+            (DataType::Timestamp(TimeUnit::Microsecond, None), "TIMESTAMP"),
+            (DataType::Timestamp(TimeUnit::Second, Some("UTC".into())), "TIMESTAMPTZ"),
+            (DataType::Duration(TimeUnit::Second), "INTERVAL"),
+            (DataType::new_list(DataType::Int64, true), "ARRAY"),
+        ] {
+            let message = in_sql_terms(&format!("Cast error: Can't add f({data_type}) to Int64"), "");
+            assert_eq!(message, format!("Can't add f({name}) to BIGINT"));
+        }
+    }
+
+    #[test]
+    fn keeps_values_and_names_that_look_like_types() {
+        let message = cast_error("it's Utf8", &DataType::Int32).message;
+        assert_eq!(message, "Cannot cast string 'it's Utf8' to value of INTEGER type");
+        assert_eq!(in_sql_terms("t.Int64 is Utf8", "SELECT \"Int64\" FROM t"), "t.Int64 is TEXT");
+        assert_eq!(in_sql_terms("Timestamp out of range (", ""), "Timestamp out of range (");
     }
 
     #[test]

@@ -16,7 +16,7 @@ use overlay_core::TableSchema;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
 use overlay_core::api::sql_state::SqlState;
-use overlay_sql::error::arrow_state;
+use overlay_sql::error::{arrow_state, in_sql_terms};
 use overlay_storage::log::{decode_records, encode_record};
 use overlay_storage::rows::{concat_rows, sort_rows, time_ranges};
 use overlay_storage::{PARTITION_BYTES_MAX, PARTITION_ROWS_MAX, PartitionReplica};
@@ -87,7 +87,8 @@ impl Sorter {
             let name = &column.name;
             let values = match source.and_then(|source| result.columns().get(source)) {
                 Some(values) => cast_with_options(values, &column.data_type, &strict).map_err(|error| {
-                    invalid_rows(format!("a value does not fit column {name:?}: {error}"))
+                    let cause = in_sql_terms(&error.to_string(), "");
+                    invalid_rows(format!("a value does not fit column {name:?}: {cause}"))
                         .with_state(arrow_state(&error))
                 })?,
                 None => new_null_array(&column.data_type, result.num_rows()),
