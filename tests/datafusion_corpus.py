@@ -143,6 +143,8 @@ RULES = {
         lambda case: re.search(r"^(table )?function \w+ does not exist|function \w+ is not available|the function \w+ is not supported", case.error),
     "we reject an array, struct or map value, or a lambda":
         lambda case: case.error and case.uses(r"\[|\{|->|\b(struct|array|make_array|map|row)\s*[(<]"),
+    "we reject CHAR, BYTEA, a hexadecimal literal, escapes in bytes, or a letter after a number":
+        lambda case: re.search(r"type (CHAR|BYTEA) is not|^a hexadecimal literal|^escapes in a string|a space after the number", case.error),
     "we reject a fixed-size Arrow type": lambda case: case.error and "FixedSize" in case.sql,
     "we reject recursion, SELECT INTO, a variable regular expression or format, or to_char without a % field":
         lambda case: re.search(r"recursive|^INTO |must be a (string )?constant|^time format |^a format that varies", case.error, re.I),

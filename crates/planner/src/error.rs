@@ -25,8 +25,9 @@ impl PlanError {
             root @ DataFusionError::ResourcesExhausted(_) => PlanError::Failed(root.strip_backtrace()),
             DataFusionError::Internal(_) => {
                 let translated = translate(error, sql);
-                // DataFusion reports some operands of the wrong type as its own defect, such as those of BETWEEN.
-                if translated.state == Some(SqlState::UndefinedFunction) {
+                // DataFusion reports some operands of the wrong type as its own defect, such as those of BETWEEN, and
+                // also a subquery in VALUES.
+                if matches!(translated.state, Some(SqlState::UndefinedFunction | SqlState::FeatureNotSupported)) {
                     return PlanError::Invalid(translated);
                 }
                 PlanError::Failed(translated.message)

@@ -21,7 +21,7 @@ use overlay_functions::string_limits;
 
 use crate::semantics::volatile_calls::VolatileCalls;
 use crate::semantics::{
-    aggregate_filters, common_types, decimals, integers, intervals, negative_zero, number_types, outer_types,
+    aggregate_filters, common_types, decimals, integers, intervals, literals, negative_zero, number_types, outer_types,
     range_frames, rounded_casts, session_time, sliding_windows, times, windows,
 };
 use crate::syntax::{aggregate_macros, values};
@@ -78,6 +78,7 @@ const TYPE_DEPENDENT: RewritePass = RewritePass {
         integers::rewrite,
         decimals::rewrite,
         rounded_casts::rewrite,
+        literals::rewrite,
         sliding_windows::rewrite,
         string_arguments::rewrite,
         string_limits::rewrite,

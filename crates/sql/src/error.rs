@@ -37,6 +37,9 @@ const EXCERPT_CHARS_MAX: usize = 100;
 /// The maximum number of quoted characters before the error position.
 const EXCERPT_CHARS_BEFORE: usize = 60;
 
+/// The maximum length of the parentheses after a type. A quoted value may have thousands that are never closed.
+const TYPE_ARGUMENTS_BYTES_MAX: usize = 512;
+
 /// The message for a subquery that DataFusion cannot turn into a join.
 pub(crate) const UNSUPPORTED_SUBQUERY: &str = "a subquery of this form is not supported here; write it as a join, or see \
     docs/reference/sql_dialect.md for the supported forms";
@@ -301,7 +304,7 @@ pub fn in_sql_terms(text: &str, sql: &str) -> String {
 /// Returns the balanced parentheses with which `text` begins, or an empty string.
 fn leading_parentheses(text: &str) -> &str {
     let mut depth = 0;
-    for (index, byte) in text.bytes().enumerate() {
+    for (index, byte) in text.bytes().enumerate().take(TYPE_ARGUMENTS_BYTES_MAX) {
         match byte {
             b'(' => depth += 1,
             _ if depth == 0 => break,
@@ -398,7 +401,7 @@ fn translate_plan(text: &str, sql: &str, is_unimplemented: bool) -> SqlError {
             return SqlError::new(argument_state(name), message);
         }
         if let Some(name) = substring_between(masked_line, "Function '", "' ")
-            && exposes_internals(masked_line)
+            && (exposes_internals(masked_line) || masked_line.contains("' failed to match any signature"))
         {
             let message =
                 format!("invalid arguments for function {name}; check the number of arguments or add explicit casts");

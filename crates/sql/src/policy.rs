@@ -127,6 +127,7 @@ fn parse_checked(dialect: Dialect, sql: &str, tables: &[PinnedTable]) -> Result<
             postgres::rewrite_tokens(&mut tokens);
         }
         unsupported::check_tokens(&tokens)?;
+        crate::semantics::literals::check_tokens(&tokens, sql)?;
         summarize::rewrite_tokens(&mut tokens);
         pivot_tokens::rewrite(&mut tokens)?;
         time_travel::rewrite_tokens(&mut tokens)?;

@@ -7,7 +7,7 @@ use overlay_core::pinned_table::PinnedTable;
 
 use crate::ast_walk;
 use crate::rejection::SqlRejection;
-use crate::semantics::{decimal_literals, output_names, volatile_copies};
+use crate::semantics::{decimal_literals, literals, output_names, volatile_copies};
 use crate::syntax::column_scope::NamedQueries;
 use crate::syntax::{
     asof_join, call_forms, distinct_on, fetch, function_call, gap_fill, grouping_keys, like_escape, named_arguments,
@@ -64,6 +64,7 @@ impl VisitorMut for DesugarPass {
         }
         break_on_error(gap_fill::arguments::rewrite(expr).and_then(|()| call_forms::rewrite(expr)))?;
         break_on_error(named_arguments::rewrite(expr).and_then(|()| time_patterns::rewrite(expr)))?;
+        break_on_error(literals::rewrite_syntax(expr))?;
         break_on_error(quantified::rewrite(expr).and_then(|()| unsupported::check_expr(expr)))
     }
 }

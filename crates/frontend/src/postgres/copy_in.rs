@@ -185,6 +185,11 @@ impl Decoder {
     fn write_batch(&mut self) -> Result<()> {
         let columns = self.schema.fields().iter().zip(&mut self.columns).map(|(field, texts)| {
             let texts = texts.finish();
+            // Arrow's cast would make each string the only element.
+            if field.data_type().is_nested() && texts.null_count() < texts.len() {
+                let message = format!("COPY cannot read the arrays of column {}; nothing was written", field.name());
+                return Err(Error::new(INVALID_TEXT_REPRESENTATION, message));
+            }
             let values = cast(&texts, field.data_type()).map_err(|error| conversion_failure(&error))?;
             match (0..texts.len()).find(|row| texts.is_valid(*row) && is_invalid(texts.value(*row), &values, *row)) {
                 Some(row) => {
@@ -210,7 +215,10 @@ fn normalize(text: &mut String, data_type: &DataType) {
     let is_zone = |character: char| character.is_alphabetic() || matches!(character, '+' | '-');
     let zone_start = time.and_then(|time| time.find(is_zone)).map(|start| DATE_BYTES + 1 + start);
     match (data_type, zone_start) {
-        (DataType::Date32, _) if time.is_some() => text.truncate(DATE_BYTES),
+        // The cast rejects an era, which must not be dropped with the time.
+        (DataType::Date32, _) if time.is_some_and(|time| !time.to_ascii_uppercase().contains("BC")) => {
+            text.truncate(DATE_BYTES)
+        }
         (DataType::Timestamp(_, None), Some(start)) if text[start..].starts_with(['+', '-']) => {
             text.truncate(text[..start].trim_end().len());
         }

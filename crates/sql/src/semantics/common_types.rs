@@ -92,6 +92,16 @@ pub fn rewrite(mut expr: Expr, columns: &DFSchema) -> Result<Transformed<Expr>> 
             is_equal.transformed
         }
         Expr::ScalarFunction(call) if COMMON_TYPE_FUNCTIONS.contains(&call.name()) => unify(&mut call.args, columns)?,
+        // These print a boolean as a result does, and not as a cast does.
+        Expr::ScalarFunction(call) if matches!(call.name(), "concat" | "concat_ws") => {
+            let mut has_boolean = false;
+            for flag in call.args.iter_mut().filter(|arg| type_of(arg) == DataType::Boolean) {
+                let mut letter = datafusion::logical_expr::case(std::mem::take(flag));
+                *flag = letter.when(lit(true), lit("t")).when(lit(false), lit("f")).end()?;
+                has_boolean = true;
+            }
+            has_boolean
+        }
         Expr::WindowFunction(call) if matches!(call.fun.name(), "lag" | "lead") => match &mut call.params.args[..] {
             [value, _, default] => unify_with_default(value, default, columns)?,
             _ => false,
@@ -271,6 +281,10 @@ fn unify<'a>(operands: impl IntoIterator<Item = &'a mut Expr>, columns: &DFSchem
         Some(time) => time,
         None if literals.is_empty() => return Ok(false),
         None if types().any(|data_type| matches!(data_type, DataType::Interval(_) | DataType::Duration(_))) => INTERVAL,
+        // As a `double precision`, '0.1' would not equal the `real` that prints so.
+        None if types().next().is_some() && types().all(|data_type| *data_type == DataType::Float32) => {
+            DataType::Float32
+        }
         None if types().any(|data_type| data_type.is_floating() || data_type.is_decimal()) => DataType::Float64,
         None if types().any(DataType::is_integer) => DataType::Int64,
         None if types().any(|data_type| *data_type == DataType::Boolean) => DataType::Boolean,

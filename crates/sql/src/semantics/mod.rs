@@ -10,7 +10,7 @@
 //!
 //! Types, times and comparisons:
 //! - [`times`] and [`common_types`] choose PostgreSQL's types, and [`session_time`] applies the session time zone;
-//! - [`range_frames`] parses temporal frame offsets;
+//! - [`range_frames`] parses temporal frame offsets, and [`literals`] arrays and the lengths of strings;
 //! - [`negative_zero`] and [`intervals`] make equal values compare equal.
 //!
 //! Names and evaluation:
@@ -32,6 +32,7 @@ pub mod decimals;
 pub mod integers;
 pub mod intervals;
 pub mod join_columns;
+pub mod literals;
 pub mod negative_zero;
 pub mod number_types;
 pub mod outer_types;

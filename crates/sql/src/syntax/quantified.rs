@@ -122,7 +122,7 @@ pub(crate) fn array_elements(array: &ast::Expr) -> Option<Vec<ast::Expr>> {
 }
 
 /// Parses PostgreSQL's text format for a one-dimensional array, such as `{a, "b c", NULL}`.
-fn parse_array(text: &str) -> Option<Vec<Value>> {
+pub(crate) fn parse_array(text: &str) -> Option<Vec<Value>> {
     let mut rest = text.trim().strip_prefix('{')?.strip_suffix('}')?.trim();
     let mut values = Vec::new();
     while !rest.is_empty() {

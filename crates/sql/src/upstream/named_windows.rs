@@ -39,6 +39,12 @@ fn rewrite_body(body: &mut SetExpr) -> Result<WindowDefinitions, SqlRejection> {
         SetExpr::Select(select) => {
             let mut windows = WindowDefinitions::default();
             for NamedWindowDefinition(name, window) in std::mem::take(&mut select.named_window) {
+                if windows.find(&name).is_ok() {
+                    return Err(SqlRejection::Syntax(format!(
+                        "window {:?} is already defined; rename one",
+                        name.value
+                    )));
+                }
                 let window = match window {
                     NamedWindowExpr::NamedWindow(other) => windows.find(&other)?.clone(),
                     NamedWindowExpr::WindowSpec(window) => windows.resolve(window)?,

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use arrow::array::{Array, RecordBatch, new_null_array};
 use arrow::compute::{CastOptions, cast_with_options};
 use arrow::error::ArrowError;
+use overlay_columnar::sql_type::sql_type;
 use overlay_core::TableSchema;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
@@ -86,6 +87,12 @@ impl Sorter {
         for (column, source) in self.schema.columns.iter().zip(&self.layout) {
             let name = &column.name;
             let values = match source.and_then(|source| result.columns().get(source)) {
+                // Arrow's cast would make the string the only element.
+                Some(values) if column.data_type.is_nested() && sql_type(values.data_type()) == Some("VARCHAR") => {
+                    let message =
+                        format!("a string cannot be assigned to the array {name:?}; cast it, as in '{{1,2}}'::int[]");
+                    return Err(invalid_rows(message).with_state(SqlState::DatatypeMismatch));
+                }
                 Some(values) => cast_with_options(values, &column.data_type, &strict).map_err(|error| {
                     let cause = in_sql_terms(&error.to_string(), "");
                     invalid_rows(format!("a value does not fit column {name:?}: {cause}"))
