@@ -26,7 +26,7 @@ from ask_oracle import temporary_postgresql
 from psycopg.pq import DiagnosticField, ExecStatus, TransactionStatus
 
 from . import suite_files
-from .suite_differences import documented_difference
+from .suite_differences import DOUBLE, NUMBERS, NUMERIC, REAL, check_entry, documented_difference
 from .support import Cluster
 
 SQLLOGICTEST_STATEMENTS = 20_000
@@ -65,9 +65,6 @@ DESCRIPTION = """
     FROM pg_class c WHERE oid = to_regclass('"%s"')"""
 RELATIONS = "SELECT relname FROM pg_class WHERE relkind IN ('r', 'p', 'v', 'm') AND oid >= 16384 AND pg_table_is_visible(oid)"
 
-INTEGERS = {20, 21, 23}
-REAL, DOUBLE, NUMERIC = 700, 701, 1700
-NUMBERS = INTEGERS | {REAL, DOUBLE, NUMERIC}
 TIMES = {1082: "date", 1114: "timestamp", 1184: "timestamptz", 1186: "interval"}
 
 
@@ -116,7 +113,7 @@ def differing_values(ours, theirs, is_ordered):
         if a == b or a is None or b is None or not set(pair) <= NUMBERS:
             return a == b
         # The last digits of a float depend on the order of the operations.
-        tolerance = 1e-6 if REAL in pair else 1e-13 if DOUBLE in pair else 0
+        tolerance = 1e-6 if REAL in pair else 1e-13 if DOUBLE in pair and NUMERIC not in pair else 0
         return Decimal(a) == Decimal(b) or tolerance > 0 and math.isclose(float(a), float(b), rel_tol=tolerance)
 
     rows = [result.rows if is_ordered else sorted(result.rows, key=sort_key) for result in (ours, theirs)]
@@ -204,6 +201,9 @@ class Databases:
         return columns, is_special == "t", int(rules)
 
     def read(self, name):
+        # An error would abort the transaction of the test.
+        if name not in self.relations:
+            return None, Result()
         return self.describe(name)[0], execute(self.postgresql, f'SELECT * FROM "{name}"')
 
     def drop(self, name):
@@ -228,6 +228,11 @@ class Databases:
             self.contents[name] = content
 
     def record(self, sql, ours, theirs, outcome, entry=""):
+        # A query that exceeds PostgreSQL's timeout has no oracle, nor has one in a failed transaction.
+        if theirs.state in ("57014", "25P02") and not ours.state:
+            return
+        if entry:
+            check_entry(entry)
         self.counts[self.suite][outcome] += 1
         if outcome != EQUAL:
             print(f"## {outcome}: {self.suite}/{self.file} {entry}\n{sql}\n   Overlay: {ours}\n   Oracle:  {theirs}\n", file=self.details)
@@ -252,9 +257,7 @@ class Databases:
         outcome = judge(sql, ours, theirs)
         if outcome[0] == UNDOCUMENTED and not theirs.state:
             outcome = self.judge_unspecified(sql, ours, theirs) or outcome
-        # A query that exceeds PostgreSQL's timeout has no oracle.
-        if theirs.state != "57014" or ours.state:
-            self.record(sql, ours, theirs, *outcome)
+        self.record(sql, ours, theirs, *outcome)
 
     def judge_unspecified(self, sql, ours, theirs):
         """Returns the outcome of a query whose result SQL does not determine, or None if it does."""
@@ -273,8 +276,8 @@ class Databases:
     def write(self, sql, plain, name):
         self.synchronize(names_in(sql))
         _, is_special, rules = self.describe(name)
-        if is_special or rules != self.defined.get(name, (set(), 0))[1]:
-            # Overlay lacks the trigger, partition, key or default on which the result depends.
+        if is_special or rules != self.defined.get(name, (set(), 0))[1] or "random()" in sql:
+            # The result depends on chance, or on a trigger, partition, key or default that Overlay's copy lacks.
             self.change(sql)
             return
         ours = self.ask(plain)
