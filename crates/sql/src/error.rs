@@ -118,17 +118,11 @@ const KINDS: &[(SqlState, &[&str])] = &[
         ],
     ),
     (SqlState::CannotCoerce, &["Unsupported CAST from"]),
-    (SqlState::GroupingError, &["Aggregate functions are not allowed", "Aggregate function calls cannot"]),
+    (SqlState::GroupingError, &["Aggregate functions are not allowed"]),
     (SqlState::InvalidPrecedingOrFollowingSize, &["Invalid window frame: frame offsets for ROWS"]),
     (
         SqlState::WindowingError,
-        &[
-            "Window function calls cannot",
-            "The window ",
-            "Invalid window frame",
-            "RANGE requires exactly",
-            "GROUPS requires an",
-        ],
+        &["The window ", "Invalid window frame", "RANGE requires exactly", "GROUPS requires an"],
     ),
     (
         SqlState::InvalidColumnReference,
@@ -173,6 +167,21 @@ const REPLACEMENTS: &[(&str, SqlState, &str)] = &[
         "Cannot create filter with non-boolean predicate",
         SqlState::DatatypeMismatch,
         "a condition must be of type BOOLEAN; compare the value, as in x <> 0",
+    ),
+    (
+        "Aggregate function calls cannot be nested",
+        SqlState::GroupingError,
+        "aggregate function calls cannot be nested; compute the inner one in a subquery",
+    ),
+    (
+        "Window function calls cannot be nested",
+        SqlState::WindowingError,
+        "window function calls cannot be nested; compute the inner one in a subquery",
+    ),
+    (
+        "Aggregate function calls cannot contain window",
+        SqlState::GroupingError,
+        "aggregate function calls cannot contain window function calls; compute the window in a subquery",
     ),
     ("HAVING clause references", SqlState::GroupingError, "HAVING requires GROUP BY or an aggregate; use WHERE"),
     (
