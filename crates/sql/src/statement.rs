@@ -11,7 +11,8 @@ use crate::semantics::{decimal_literals, literals, output_names, volatile_copies
 use crate::syntax::column_scope::NamedQueries;
 use crate::syntax::{
     asof_join, call_forms, distinct_on, fetch, function_call, gap_fill, grouping_keys, like_escape, named_arguments,
-    quantified, row_values, table_functions, time_patterns, time_syntax, time_travel, unsupported, values, whole_rows,
+    quantified, row_values, table_functions, time_patterns, time_syntax, time_travel, unnest, unsupported, values,
+    whole_rows,
 };
 use crate::upstream::{ignored_clauses, join_using, named_windows, precedence, similar_to};
 
@@ -50,6 +51,7 @@ impl VisitorMut for DesugarPass {
     fn pre_visit_table_factor(&mut self, table: &mut TableFactor) -> ControlFlow<SqlRejection> {
         time_travel::add_alias(table);
         values::complete_alias(table);
+        unnest::rewrite(table);
         break_on_error(unsupported::check_table(table))
     }
 

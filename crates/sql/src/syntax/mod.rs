@@ -43,6 +43,7 @@ pub mod table_functions;
 pub mod time_patterns;
 pub mod time_syntax;
 pub mod time_travel;
+pub mod unnest;
 pub mod unsupported;
 pub mod values;
 pub mod whole_rows;
