@@ -176,6 +176,8 @@ class Permissions(ClientTest):
         for catalog in ["pg_class", "pg_tables", "information_schema.columns", "(SELECT attrelid::regclass FROM pg_attribute)"]:
             self.assertIn("readings", str(self.postgres(self.writer).execute(f"SELECT * FROM {catalog}").fetchall()))
             listings.append(str(self.postgres(self.restricted).execute(f"SELECT * FROM {catalog}").fetchall()))
+        privileges = "SELECT has_table_privilege('mine', 'select'), has_table_privilege('readings', 'select')"
+        self.assertEqual(self.postgres(self.restricted).execute(privileges).fetchone(), (True, False))
         for listing in listings:
             self.assertIn("mine", listing)
             self.assertNotIn("readings", listing)

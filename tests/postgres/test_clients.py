@@ -1,4 +1,7 @@
-"""Runs the oracle queries, and a query that fails after its first rows, through each client."""
+"""Runs the oracle queries, and a query that fails after its first rows, through each client.
+
+QGIS and GDAL must show the same for Overlay as for PostgreSQL.
+"""
 
 import contextlib
 import csv
@@ -13,11 +16,14 @@ from pathlib import Path
 import psycopg
 import psycopg2
 
+from . import tools
 from .support import FAILS_LATE, SLOW, cluster, run
 
 HERE = Path(__file__).parent
 ORACLE = os.environ.get("ORACLE")
 JDBC_JAR = Path("/usr/share/java/postgresql.jar")
+# The distribution installs the bindings of QGIS for its own Python.
+SYSTEM_PYTHON = "/usr/bin/python3"
 
 
 class Clients(unittest.TestCase):
@@ -90,3 +96,26 @@ class Clients(unittest.TestCase):
     def test_r(self):
         self.check_program("Rscript", HERE / "client.R", *map(str, cluster().address()), FAILS_LATE, *self.queries)
         self.check_results()
+
+    @unittest.skipUnless(Path("/usr/lib/python3/dist-packages/qgis").exists(), "requires python3-qgis and qgis-providers")
+    def test_qgis(self):
+        with tools.servers() as urls:
+            overlay, postgresql = (run(SYSTEM_PYTHON, "-B", HERE / "qgis_layers.py", url) for url in urls)
+        self.assertEqual((overlay.returncode, postgresql.returncode), (0, 0), overlay.stderr + postgresql.stderr)
+        self.assertEqual(overlay.stdout, postgresql.stdout)
+
+    @unittest.skipUnless(shutil.which("ogr2ogr"), "requires gdal-bin")
+    def test_gdal(self):
+        to_csv = ["ogr2ogr", "-f", "CSV", "/vsistdout/"]
+        with tools.servers() as urls:
+            for command, options in [
+                (["ogrinfo", "-so"], ["air", "high"]),
+                (to_csv, ["air", "-where", "level < 0"]),
+                (to_csv, ["high"]),
+                (to_csv, ["-sql", 'SELECT time, site, pm25, n, ok, day FROM air ORDER BY "time"']),
+            ]:
+                overlay, postgresql = (self.check_program(*command, f"PG:{url}", *options) for url in urls)
+                # The first line of ogrinfo has the URL.
+                self.assertEqual(*(re.sub(r"INFO: Open of.*", "", output) for output in (overlay, postgresql)))
+            listings = [re.findall(r"^\d+: (\w+)", self.check_program("ogrinfo", "-ro", f"PG:{url}"), re.MULTILINE) for url in urls]
+            self.assertEqual([sorted(names) for names in listings], [["air", "high"]] * 2)

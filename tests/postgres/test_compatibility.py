@@ -158,6 +158,47 @@ def test_cursor_returns_rows_in_steps(both, binary):
     assert steps(both[0]) == steps(both[1])
 
 
+def test_fetching_no_rows_describes_the_columns(both):
+    def steps(connection):
+        with connection.transaction(force_rollback=True):
+            connection.execute("DECLARE c NO SCROLL CURSOR FOR SELECT site FROM air ORDER BY time")
+            return [outcome(connection, f"FETCH {count} IN c") for count in [0, 0, 5, 0]]
+
+    assert steps(both[0]) == steps(both[1])
+    both[0].execute("BEGIN; DECLARE c CURSOR FOR SELECT site FROM air; FETCH 1 IN c")
+    assert outcome(both[0], "FETCH 0 IN c") == "0A000"
+
+
+def test_ctid_identifies_a_row(both):
+    overlay = both[0]
+    rows = overlay.execute("SELECT ctid, site FROM public.air").fetchall()
+    assert len(rows) == 3
+    for ctid, site in rows:
+        assert overlay.execute(f"SELECT site FROM air WHERE ctid = '({ctid >> 16},{ctid & 0xFFFF})'").fetchall() == [(site,)]
+    assert outcome(overlay, "SELECT min(ctid) FROM air") == "42703"
+    system_columns = "SELECT relname FROM pg_class c JOIN pg_attribute ON attrelid = c.oid WHERE attname = 'ctid' AND relname IN ('air', 'high')"
+    assert outcome(overlay, system_columns) == outcome(both[1], system_columns)
+
+
+def test_session_without_a_key_has_only_the_privilege_to_read(urls):
+    with psycopg.connect(urls[0], user="analyst", password="") as reader:
+        calls = ["has_table_privilege('air', 'select')", "has_table_privilege('air', 'insert')", "has_table_privilege('absent', 'select')"]
+        calls += ["has_schema_privilege('public', 'usage')", "has_schema_privilege('public', 'create')", "pg_has_role('overlay', 'member')"]
+        assert reader.execute(f"SELECT {', '.join(calls)}").fetchone() == (True, False, False, True, False, False)
+
+
+def test_computed_names_are_bounded(both):
+    sql = f"SELECT substr('{'a' * 1025}', 1, i)::regclass::oid IS NULL FROM generate_series(1024, 1025) s(i) ORDER BY i"
+    assert both[0].execute(sql).fetchall() == [(False,), (True,)]
+
+
+def test_columns_of_empty_relations_are_bounded(both):
+    sql = "SELECT * FROM pg_enum"
+    for _ in range(20):
+        sql = f"SELECT *, * FROM ({sql}) s"
+    assert len(both[0].execute(sql).description) < 600
+
+
 def test_cursors_are_bounded(both):
     declare = lambda number: outcome(both[0], f"DECLARE c{number} CURSOR FOR SELECT 1")
     both[0].execute("BEGIN")
@@ -214,6 +255,28 @@ def test_repeatable_read_fails_if_the_data_changes(empty, urls):
         "SELECT relname, i.indisunique FROM pg_class c LEFT JOIN pg_index i ON indrelid = c.oid WHERE relname = 'air'",
         "WITH pg_index AS (SELECT 1 AS n), pg_class AS (SELECT 2 AS m) SELECT * FROM pg_index, pg_class",
         "SELECT column_name, data_type, udt_name FROM information_schema.columns WHERE table_name = 'air' ORDER BY ordinal_position",
+        "SELECT udt_schema, is_identity, is_generated, domain_name FROM information_schema.columns WHERE table_name = 'high'",
+        "SELECT table_name, check_option FROM information_schema.views WHERE table_schema = 'public'",
+        "SELECT character_set_name IS NULL FROM information_schema.character_sets",
+        "SELECT * FROM pg_inherits",
+        "SELECT e.enumlabel, e.* FROM pg_enum e JOIN pg_type t ON t.oid = e.enumtypid",
+        "SELECT typname, typcategory, rngsubtype FROM pg_type t LEFT JOIN pg_range ON rngtypid = t.oid "
+        "WHERE typname IN ('bool', 'date', 'float8', 'interval', 'text', '_text') ORDER BY t.oid",
+        "SELECT attname, indisunique FROM pg_attribute LEFT JOIN (SELECT indrelid, indisunique FROM pg_index) i ON indrelid = attrelid "
+        "WHERE attrelid = regclass('high') ORDER BY attnum",
+        "SELECT typname, proname FROM pg_type t JOIN pg_proc ON pg_proc.oid = t.typreceive WHERE t.oid IN (23, 1007) ORDER BY t.oid",
+        "SELECT typname FROM pg_type WHERE typinput = 'pg_catalog.array_in'::regproc AND typelem = 23",
+        "SELECT schemaname, relname FROM pg_stat_user_tables WHERE relname IN ('air', 'high')",
+        "SELECT word FROM pg_get_keywords() WHERE word IN ('limit', 'pm25')",
+        "SELECT pg_get_partkeydef(oid), boolout(relkind = 'r')::text FROM pg_class WHERE relname IN ('air', 'high') ORDER BY relname",
+        "SELECT ('public.\"' || tablename || '\"')::regclass::oid = 'air'::regclass::oid FROM pg_tables WHERE tablename = 'air'",
+        "SELECT has_table_privilege('air', 'INSERT, TRIGGER'), has_column_privilege('air', 'n', 'select'), "
+        "has_schema_privilege('public', 'create'), has_database_privilege(current_user, 'overlay', 'connect')",
+        "SELECT relname, pg_has_role(relowner, 'member') FROM pg_class WHERE relnamespace = 2200 AND relname = 'air' "
+        "AND pg_catalog.has_any_column_privilege(current_user, oid, 'update')",
+        "SELECT * FROM unnest(current_schemas(true)) WITH ORDINALITY AS path(name, place) ORDER BY place",
+        "SELECT (current_schemas(true))[i] AS name FROM generate_series(1, array_upper(current_schemas(true), 1)) s(i) ORDER BY i",
+        "SET search_path = '', public; SET SESSION AUTHORIZATION DEFAULT",
     ],
 )
 def test_same_names_and_rows_or_error_code(both, sql):

@@ -23,6 +23,8 @@ pub struct Cursor {
     has_footer: bool,
     /// The version of the data, if the result is complete and depends on a partition.
     pub version: Option<String>,
+    /// Whether the position is neither before the first row nor after the last.
+    pub is_on_row: bool,
 }
 
 impl Cursor {
@@ -31,7 +33,15 @@ impl Cursor {
         let id = service.submit(query, client).await?.id;
         let reader = ResultRowReader::open(service, id, None);
         let unsent = RecordBatch::new_empty(Schema::empty().into());
-        let mut cursor = Cursor { service: Arc::clone(service), id, reader, unsent, has_footer: false, version: None };
+        let mut cursor = Cursor {
+            service: Arc::clone(service),
+            id,
+            reader,
+            unsent,
+            has_footer: false,
+            version: None,
+            is_on_row: false,
+        };
         cursor.read_batch().await?;
         Ok(cursor)
     }
@@ -55,6 +65,7 @@ impl Cursor {
     ) -> Result<Option<(Bytes, usize)>> {
         while self.unsent.num_rows() == 0 {
             if self.has_footer {
+                self.is_on_row = false;
                 return Ok(None);
             }
             self.read_batch().await?;
@@ -64,6 +75,7 @@ impl Cursor {
         let encoded = self.reader.compute(encode).await?;
         let (messages, count) = encoded.map_err(encoding_failure)?;
         self.unsent = self.unsent.slice(count, self.unsent.num_rows() - count);
+        self.is_on_row = true;
         self.reader.bill_sent(messages.len());
         Ok(Some((messages, count)))
     }

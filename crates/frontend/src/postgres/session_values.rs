@@ -6,8 +6,18 @@ use super::error::{Error, FEATURE_NOT_SUPPORTED, PROGRAM_LIMIT_EXCEEDED, Result}
 use super::settings::{SERVER_VERSION, Settings};
 use super::statement::{replace, texts, tokenize};
 
+/// The functions to which the session adds a first argument: whether it may write. The engine evaluates them.
+const PRIVILEGE_FUNCTIONS: [&str; 6] = [
+    "has_any_column_privilege",
+    "has_column_privilege",
+    "has_database_privilege",
+    "has_schema_privilege",
+    "has_table_privilege",
+    "pg_has_role",
+];
+
 /// Returns the query to run for a statement whose parameters are bound.
-pub fn substitute(sql: &str, settings: &Settings, process_id: i32) -> Result<String> {
+pub fn substitute(sql: &str, settings: &Settings, process_id: i32, may_write: bool) -> Result<String> {
     let tokens = tokenize(sql)?;
     let words = texts(&tokens);
     let shown = match words[..] {
@@ -28,6 +38,9 @@ pub fn substitute(sql: &str, settings: &Settings, process_id: i32) -> Result<Str
         let start = next;
         let previous = words[next - 1];
         next += 1;
+        if matches!(words[..start], [.., function, "("] if PRIVILEGE_FUNCTIONS.contains(&function)) {
+            edits.push((tokens[start - 1].bytes.clone(), format!("({may_write},")));
+        }
         match previous {
             "(" | "[" => depth += 1,
             ")" | "]" => depth -= 1,

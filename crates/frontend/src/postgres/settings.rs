@@ -116,7 +116,8 @@ impl Settings {
                 value = if *flag { "on" } else { "off" };
             }
             _ if !Settings::has_effect(name) => {}
-            ("client_encoding", "utf8" | "unicode" | "sqlascii") | ("search_path", "userpublic") => return Ok(()),
+            ("client_encoding", "utf8" | "unicode" | "sqlascii") => return Ok(()),
+            ("search_path", _) if is_default_path(value) => return Ok(()),
             ("DateStyle", style) if style.starts_with("iso") => return Ok(()),
             _ if value.eq_ignore_ascii_case(current) => return Ok(()),
             _ => return Err(Error::new(FEATURE_NOT_SUPPORTED, format!("{name} is always {current:?}"))),
@@ -140,6 +141,12 @@ impl Settings {
     pub fn has_effect(name: &str) -> bool {
         !WITHOUT_EFFECT.iter().any(|(known, ..)| known.eq_ignore_ascii_case(name))
     }
+}
+
+/// Returns whether a search path finds the same tables as the default.
+fn is_default_path(path: &str) -> bool {
+    let schemas: Vec<_> = path.split(',').map(|schema| schema.trim().trim_matches('"')).collect();
+    schemas.contains(&SCHEMA) && schemas.iter().all(|schema| [SCHEMA, "pg_catalog", "$user", ""].contains(schema))
 }
 
 /// Converts a POSIX offset in whole hours, such as JDBC's `GMT+08:00`. The IANA name has the same sign.

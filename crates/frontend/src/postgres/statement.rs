@@ -144,7 +144,7 @@ fn parse(sql: &str, tokens: &[Lexeme]) -> Result<Statement> {
             let count = match direction.iter().copied().filter(|word| !is_noise(word)).collect::<Vec<_>>()[..] {
                 [] => 1,
                 ["all"] => usize::MAX,
-                [count] if let Ok(count @ 1..) = count.parse() => count,
+                [count] if let Ok(count) = count.parse() => count,
                 _ => return unsupported("a cursor moves only forward; use FETCH [count | ALL] FROM name"),
             };
             Statement::Fetch(last.value.clone(), count)
@@ -205,6 +205,8 @@ fn command(tokens: &[Lexeme]) -> Result<Option<Command>> {
             ["characteristics", ..] => is_read_only.map_or(Command::Ignored("SET"), |is_read_only| {
                 Command::Set("default_transaction_read_only".to_owned(), Some(is_read_only.to_string()))
             }),
+            // The user of a session never changes.
+            ["authorization", "default"] => Command::Ignored("SET"),
             ["time", "zone", value @ ..] => set("timezone", value),
             ["names", value @ ..] => set("client_encoding", value),
             [name, "=" | "to", value @ ..] => set(name, value),

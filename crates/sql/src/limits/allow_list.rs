@@ -92,6 +92,7 @@ pub fn overlay_scalar_functions() -> impl Iterator<Item = Arc<ScalarUDF>> {
     crate::internal_functions()
         .chain([distance::function(), format::function(), width_bucket::function()])
         .chain(datetime::functions())
+        .chain(crate::postgres::functions::all())
 }
 
 /// Returns the names of the allowed functions other than [`overlay_scalar_functions`].

@@ -3,6 +3,7 @@
 //! They describe the tables that a statement may read, and so respect the restrictions of its token. An OID is a
 //! `bigint`.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use arrow::array::{ArrayRef, RecordBatch, new_empty_array};
@@ -11,26 +12,46 @@ use async_trait::async_trait;
 use datafusion::catalog::{SchemaProvider, TableProvider};
 use datafusion::common::{Result, ScalarValue};
 use datafusion::datasource::MemTable;
+use datafusion::sql::sqlparser::keywords::{RESERVED_FOR_COLUMN_ALIAS, RESERVED_FOR_TABLE_ALIAS};
 use overlay_columnar::postgres_type::PostgresType;
 use overlay_core::api::request::{CATALOG, SCHEMA};
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::row_ids;
 use crate::NamedSchema;
 use crate::information_schema::{INFORMATION_SCHEMA, yes_or_no};
 
 /// The name of the schema.
 pub const NAME: &str = "pg_catalog";
 /// The relations of this schema.
-pub const RELATIONS: [&str; 8] =
-    ["pg_attribute", "pg_class", "pg_database", "pg_description", "pg_namespace", "pg_tables", "pg_type", "pg_views"];
+pub const RELATIONS: [&str; 12] = [
+    "pg_attribute",
+    "pg_class",
+    "pg_database",
+    "pg_description",
+    "pg_namespace",
+    "pg_stat_all_tables",
+    "pg_stat_user_tables",
+    "pg_tables",
+    "pg_type",
+    "pg_views",
+    KEYWORDS,
+    RECEIVE_FUNCTIONS,
+];
+/// The result of the table function of this name.
+pub const KEYWORDS: &str = "pg_get_keywords";
+/// The rows of `pg_proc` that `pg_type.typreceive` refers to. Their OIDs are their names, as in that column.
+pub const RECEIVE_FUNCTIONS: &str = "pg_receive_functions";
 /// The relations that stand in for those of `information_schema`. `columns` has PostgreSQL's names of types.
-pub const INFORMATION_RELATIONS: [&str; 2] = ["columns", "schemata"];
+pub const INFORMATION_RELATIONS: [&str; 4] = ["character_sets", "columns", "schemata", "views"];
 
 /// PostgreSQL's OIDs of its two schemas and of the first user.
 const PG_CATALOG_OID: i64 = 11;
 const PUBLIC_OID: i64 = 2200;
 const OWNER_OID: i64 = 10;
-const SCHEMAS: [(i64, &str); 3] = [(PG_CATALOG_OID, NAME), (PUBLIC_OID, SCHEMA), (13_000, INFORMATION_SCHEMA)];
+/// The OID and the name of each schema.
+pub(super) const SCHEMAS: [(i64, &str); 3] =
+    [(PG_CATALOG_OID, NAME), (PUBLIC_OID, SCHEMA), (13_000, INFORMATION_SCHEMA)];
 /// The lowest OID of an object that a user has created.
 const FIRST_USER_OID: u64 = 16_384;
 const NULL: Option<&str> = None;
@@ -68,7 +89,7 @@ impl SchemaProvider for Catalog {
 /// A column of a table or a view.
 struct Attribute<'a> {
     table: &'a str,
-    /// Starts at 1.
+    /// Starts at 1, and is negative for a system column.
     number: i32,
     field: &'a Field,
     description: &'a str,
@@ -114,6 +135,8 @@ impl Catalog {
                     .constant("datlocprovider", "c")
                     .constant("datistemplate", false)
                     .constant("datallowconn", true)
+                    .constant("datconnlimit", -1)
+                    .constant("dattablespace", 0_i64)
                     .constant("datacl daticulocale daticurules datlocale", NULL)
                     .columns
             }
@@ -136,7 +159,8 @@ impl Catalog {
                     .constant("relam relchecks reloftype relpages reltablespace reltoastrelid reltype", 0_i64)
                     .constant("reltuples", -1_f32)
                     .constant("relforcerowsecurity relhasindex relhasrules relhassubclass relhastriggers", false)
-                    .constant("relispartition relrowsecurity", false)
+                    .constant("relispartition relisshared relrowsecurity", false)
+                    .constant("relispopulated", true)
                     .constant("relpersistence", "p")
                     .constant("relreplident", "d")
                     .constant("relacl reloptions relpartbound", NULL)
@@ -145,7 +169,11 @@ impl Catalog {
             "pg_attribute" => {
                 // The modifier of `numeric` packs both numbers, and adds the size of a header.
                 let modifier = |(precision, scale): (i32, i32)| (precision << 16) + scale + 4;
-                Relation::of(self.attributes())
+                let field = Field::new(row_ids::COLUMN, DataType::Int64, false);
+                let row_ids = tables()
+                    .filter(|(_, table)| !table.is_view() && table.arrow().index_of(row_ids::COLUMN).is_err())
+                    .map(|(table, _)| Attribute { table, number: -1, field: &field, description: "" });
+                Relation::of(self.attributes().chain(row_ids))
                     .column("attrelid", |it| table_oid(it.table))
                     .column("attname", |it| it.field.name().as_str())
                     .column("attnum", |it| it.number)
@@ -155,10 +183,12 @@ impl Catalog {
                     .column("attnotnull", |it| !it.field.is_nullable())
                     .constant("attcollation attndims", 0_i64)
                     .constant("attstattarget", -1)
-                    .constant("atthasdef attisdropped", false)
+                    .constant("atthasdef atthasmissing attisdropped", false)
+                    .constant("attislocal", true)
+                    .constant("attinhcount", 0)
                     .constant("attcompression attgenerated attidentity", "")
                     .constant("attstorage", "p")
-                    .constant("attacl attoptions", NULL)
+                    .constant("attacl attfdwoptions attoptions", NULL)
                     .columns
             }
             "pg_description" => {
@@ -179,13 +209,43 @@ impl Catalog {
                     .column("typreceive", |&(item, is_array)| function_prefix(item, is_array) + "recv")
                     .column("typsend", |&(item, is_array)| function_prefix(item, is_array) + "send")
                     .column("typinput", |&(item, is_array)| function_prefix(item, is_array) + "in")
+                    .column("typoutput", |&(item, is_array)| function_prefix(item, is_array) + "out")
+                    .column("typcategory", |&(item, is_array)| category(item, is_array))
                     .constant("typnamespace", PG_CATALOG_OID)
+                    .constant("typowner", OWNER_OID)
+                    .constant("typisdefined", true)
+                    .constant("typndims", 0)
                     .constant("typtype", "b")
                     .constant("typdelim", ",")
                     .constant("typbasetype typcollation typrelid", 0_i64)
                     .constant("typtypmod", -1)
                     .constant("typnotnull", false)
-                    .constant("typdefault", NULL)
+                    .constant("typacl typdefault", NULL)
+                    .columns
+            }
+            RECEIVE_FUNCTIONS => {
+                let names: BTreeSet<_> =
+                    types.map(|(item, is_array)| function_prefix(item, is_array) + "recv").collect();
+                Relation::of(names).column("oid", String::clone).column("proname", String::clone).columns
+            }
+            KEYWORDS => {
+                let reserved = RESERVED_FOR_COLUMN_ALIAS.iter().chain(RESERVED_FOR_TABLE_ALIAS);
+                let words: BTreeSet<_> = reserved.map(|keyword| format!("{keyword:?}").to_lowercase()).collect();
+                Relation::of(words)
+                    .column("word", String::clone)
+                    .constant("catcode", "R")
+                    .constant("catdesc", "reserved")
+                    .columns
+            }
+            // The catalog has only schemas, so the statistics are unknown.
+            "pg_stat_all_tables" | "pg_stat_user_tables" => {
+                Relation::of(tables().filter(|(_, table)| !table.is_view()))
+                    .column("relid", |(name, _)| table_oid(name))
+                    .constant("schemaname", SCHEMA)
+                    .column("relname", |(name, _)| &**name)
+                    .constant("seq_scan seq_tup_read idx_scan idx_tup_fetch", None::<i64>)
+                    .constant("n_tup_ins n_tup_upd n_tup_del n_live_tup n_dead_tup", None::<i64>)
+                    .constant("last_vacuum last_autovacuum last_analyze last_autoanalyze", NULL)
                     .columns
             }
             "pg_tables" => {
@@ -193,6 +253,8 @@ impl Catalog {
                     .constant("schemaname", SCHEMA)
                     .column("tablename", |(name, _)| &**name)
                     .constant("tableowner", CATALOG)
+                    .constant("tablespace", NULL)
+                    .constant("hasindexes hasrules hastriggers rowsecurity", false)
                     .columns
             }
             "pg_views" => {
@@ -204,6 +266,17 @@ impl Catalog {
                     .columns
             }
             "schemata" => Relation::of([()]).constant("catalog_name", CATALOG).constant("schema_name", SCHEMA).columns,
+            "character_sets" => Relation::of([()]).constant("character_set_name form_of_use", "UTF8").columns,
+            "views" => {
+                Relation::of(tables().filter(|(_, table)| table.is_view()))
+                    .constant("table_catalog", CATALOG)
+                    .constant("table_schema", SCHEMA)
+                    .column("table_name", |(name, _)| &**name)
+                    .column("view_definition", |(_, view)| view.view_sql().unwrap_or_default())
+                    .constant("check_option", "NONE")
+                    .constant("is_updatable is_insertable_into", "NO")
+                    .columns
+            }
             "columns" => {
                 Relation::of(self.attributes())
                     .constant("table_catalog", CATALOG)
@@ -216,8 +289,16 @@ impl Catalog {
                     .column("udt_name", |it| it.postgres_type().name)
                     .column("numeric_precision", |it| it.precision_and_scale().map(|(precision, _)| precision))
                     .column("numeric_scale", |it| it.precision_and_scale().map(|(_, scale)| scale))
-                    .constant("character_maximum_length", None::<i32>)
-                    .constant("column_default", NULL)
+                    .constant("character_maximum_length character_octet_length", None::<i32>)
+                    .constant("datetime_precision numeric_precision_radix", None::<i32>)
+                    .constant("udt_catalog", CATALOG)
+                    .constant("udt_schema", NAME)
+                    .constant("is_identity", "NO")
+                    .constant("is_generated", "NEVER")
+                    .constant("column_default generation_expression identity_generation", NULL)
+                    .constant("character_set_catalog character_set_schema character_set_name", NULL)
+                    .constant("collation_catalog collation_schema collation_name", NULL)
+                    .constant("domain_catalog domain_schema domain_name", NULL)
                     .columns
             }
             _ => return None,
@@ -231,6 +312,18 @@ fn function_prefix(item: PostgresType, is_array: bool) -> String {
         _ if is_array => "array_".to_owned(),
         "bool" | "int2" | "int4" | "int8" | "float4" | "float8" | "text" => item.name.to_owned(),
         name => format!("{name}_"),
+    }
+}
+
+/// Returns the code of a type's category ("typcategory Codes" in the PostgreSQL manual).
+fn category(item: PostgresType, is_array: bool) -> &'static str {
+    match item.name {
+        _ if is_array => "A",
+        "bool" => "B",
+        "date" | "time" | "timestamp" | "timestamptz" => "D",
+        "interval" => "T",
+        "text" => "S",
+        _ => "N",
     }
 }
 

@@ -1,14 +1,14 @@
 //! Resolves the names of catalog relations, and evaluates the parts of a statement that read one without rows.
 //!
 //! A SELECT that needs a row of such a relation has no rows, whatever else it contains. It becomes
-//! `SELECT NULL AS a, NULL AS b WHERE false` without being planned, so these relations need no list of columns.
+//! `SELECT NULL AS a, NULL AS b WHERE false` without being planned, so the columns of these relations need no types.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::ops::ControlFlow;
 
 use datafusion::sql::sqlparser::ast::{
     Expr, Function, FunctionArguments, GroupByExpr, Ident, JoinConstraint, JoinOperator, ObjectName, Query, Select,
-    SelectItem, SetExpr, Statement, TableFactor, TableWithJoins, Value, VisitorMut,
+    SelectItem, SelectItemQualifiedWildcardKind, SetExpr, Statement, TableFactor, TableWithJoins, Value, VisitorMut,
 };
 use overlay_core::pinned_table::PinnedTable;
 
@@ -17,17 +17,14 @@ use crate::ast_walk;
 use crate::information_schema::INFORMATION_SCHEMA;
 use crate::limits::allow_list;
 use crate::semantics::output_names::default_name;
-use crate::syntax::column_scope::{normalize_ident, table_name};
+use crate::syntax::column_scope::{normalize_ident, strip_position_tag, table_name, tables_of};
 use crate::syntax::function_call::name_of;
 use crate::syntax::subqueries::{derived_table, select, table_alias};
 
-/// The relations of `pg_catalog` that list objects which Overlay does not have.
-const EMPTY: &str = "pg_am pg_attrdef pg_auth_members pg_collation pg_constraint pg_depend pg_enum pg_extension \
-    pg_foreign_table pg_index pg_indexes pg_inherits pg_matviews pg_opclass pg_partitioned_table pg_policy pg_proc \
-    pg_publication pg_publication_namespace pg_publication_rel pg_range pg_rewrite pg_roles pg_sequence \
-    pg_shdescription pg_statistic_ext pg_tablespace pg_trigger";
-/// The empty relations of `information_schema`.
-const EMPTY_INFORMATION: &str = "key_column_usage referential_constraints routines table_constraints triggers";
+/// The name and the columns of each empty relation, in one line.
+const EMPTY: &str = include_str!("empty_relations.txt");
+/// The number of columns from which a `*` is no longer expanded. Nested subqueries would otherwise multiply them.
+const EXPANDED_COLUMNS_MAX: usize = 256;
 
 /// Rewrites all queries of a statement. Each of `tables` hides a relation of the same name, as a WITH query does.
 pub fn rewrite(statement: &mut Statement, tables: &[PinnedTable]) {
@@ -55,6 +52,33 @@ impl VisitorMut for Pruner {
         let with = query.with.iter().flat_map(|with| &with.cte_tables);
         let pending = with.map(|table| normalize_ident(&table.alias.name)).collect();
         self.scopes.push(WithScope { pending, visible: Vec::new() });
+        ControlFlow::Continue(())
+    }
+
+    /// Npgsql recognizes array types by joining `pg_proc`, which is otherwise empty.
+    fn pre_visit_select(&mut self, select: &mut Select) -> ControlFlow<()> {
+        let is_receive_function = |expr: &Expr| {
+            matches!(expr, Expr::Identifier(_) | Expr::CompoundIdentifier(_)) && default_name(expr) == "typreceive"
+        };
+        for join in select.from.iter_mut().flat_map(|from| &mut from.joins) {
+            if let TableFactor::Table { name, alias, .. } = &mut join.relation
+                && parts(name) == ["pg_proc"]
+                && self.with_query("pg_proc").is_none()
+                && ast_walk::any_expr(&join.join_operator, is_receive_function)
+            {
+                *name = ObjectName::from(vec![Ident::new(catalog::RECEIVE_FUNCTIONS)]);
+                *alias = alias.take().or_else(|| Some(table_alias("pg_proc")));
+            }
+        }
+        ControlFlow::Continue(())
+    }
+
+    fn pre_visit_table_factor(&mut self, table: &mut TableFactor) -> ControlFlow<()> {
+        if let TableFactor::Table { name, args, .. } = table
+            && parts(name) == [catalog::KEYWORDS]
+        {
+            *args = None;
+        }
         ControlFlow::Continue(())
     }
 
@@ -122,17 +146,61 @@ impl Pruner {
         visible.rev().find(|(visible, _)| visible == name).map(|(_, is_empty)| *is_empty)
     }
 
+    /// Returns the columns of a table without rows, as far as they are known; `None` for any other table.
+    fn empty_columns(&self, table: &TableFactor) -> Option<Vec<String>> {
+        let (alias, columns) = match table {
+            TableFactor::Table { name, alias, args: None, .. } => {
+                let name = parts(name).join(".");
+                match self.with_query(&name) {
+                    Some(true) => (alias, Vec::new()),
+                    Some(false) => return None,
+                    None => (alias, listed_columns(&name)?),
+                }
+            }
+            TableFactor::Derived { subquery, alias, .. } if is_empty(&subquery.body) => {
+                (alias, column_aliases(&subquery.body))
+            }
+            _ => return None,
+        };
+        let renamed = alias.as_ref().map_or(&[][..], |alias| &alias.columns[..]);
+        let names = renamed.iter().map(|column| normalize_ident(&column.name));
+        Some(names.chain(columns.into_iter().skip(renamed.len())).collect())
+    }
+
     fn is_empty_table(&self, table: &TableFactor) -> bool {
-        let lists = |list: &str, name: &str| list.split(' ').any(|listed| listed == name);
-        match table {
-            TableFactor::Table { name, args: None, .. } => match &parts(name)[..] {
-                [name] => self.with_query(name).unwrap_or_else(|| lists(EMPTY, name)),
-                [schema, name] => schema == INFORMATION_SCHEMA && lists(EMPTY_INFORMATION, name),
-                _ => false,
-            },
-            TableFactor::Derived { subquery, .. } => is_empty(&subquery.body),
-            _ => false,
+        self.empty_columns(table).is_some()
+    }
+
+    /// Returns the names of the columns of `select`. A `*` has only those of the tables without rows.
+    fn output_names(&self, select: &Select) -> Vec<String> {
+        let mut names = Vec::new();
+        for item in &select.projection {
+            let qualifier = match item {
+                SelectItem::ExprWithAlias { alias, .. } => {
+                    names.push(normalize_ident(alias));
+                    continue;
+                }
+                SelectItem::UnnamedExpr(expr) => {
+                    names.push(default_name(expr));
+                    continue;
+                }
+                SelectItem::QualifiedWildcard(SelectItemQualifiedWildcardKind::ObjectName(name), _) => {
+                    parts(name).pop()
+                }
+                _ => None,
+            };
+            let start = names.len();
+            for table in select.from.iter().flat_map(tables_of) {
+                let is_selected = qualifier.is_none() || qualifier == table_name(table).as_ref().map(normalize_ident);
+                if is_selected && names.len() < EXPANDED_COLUMNS_MAX {
+                    names.extend(self.empty_columns(table).unwrap_or_default());
+                }
+            }
+            if names.len() == start {
+                names.push("?column?".to_owned());
+            }
         }
+        names
     }
 
     fn is_empty_join(&self, from: &TableWithJoins) -> bool {
@@ -152,16 +220,30 @@ impl Pruner {
                 self.prune(left, references);
                 self.prune(right, references);
             }
-            SetExpr::Select(select) if select.from.iter().any(|from| self.is_empty_join(from)) => evaluate(select),
+            SetExpr::Select(select) if select.from.iter().any(|from| self.is_empty_join(from)) => {
+                let names = self.output_names(select);
+                evaluate(select, names);
+            }
             SetExpr::Select(select) => {
                 for join in select.from.iter_mut().flat_map(|from| &mut from.joins) {
                     if let JoinOperator::Left(constraint) | JoinOperator::LeftOuter(constraint) =
                         &mut join.join_operator
-                        && self.is_empty_table(&join.relation)
+                        && let Some(mut columns) = self.empty_columns(&join.relation)
                         && let Some(name) = table_name(&join.relation).as_ref().map(normalize_ident)
                     {
-                        let columns = references.iter().filter(|(table, _)| *table == name).map(|(_, column)| column);
-                        let columns = columns.cloned().chain([format!("{name} row")]);
+                        // The other table provides a column of USING.
+                        if let JoinConstraint::Using(shared) = &*constraint {
+                            columns.retain(|column| !shared.iter().any(|name| parts(name).contains(column)));
+                        }
+                        // A WITH query has no list here, and other versions of PostgreSQL have more columns.
+                        for (table, column) in references {
+                            if *table == name && !columns.contains(column) {
+                                columns.push(column.clone());
+                            }
+                        }
+                        if columns.is_empty() {
+                            columns.push(format!("{name} row"));
+                        }
                         join.relation = derived_table(without_rows(columns), Some(table_alias(&name)));
                         *constraint = JoinConstraint::On(Expr::value(Value::Boolean(false)));
                     }
@@ -173,7 +255,7 @@ impl Pruner {
 }
 
 /// Replaces a SELECT whose input has no rows by its result. An unusual one is left for the planner to reject.
-fn evaluate(query: &mut Select) {
+fn evaluate(query: &mut Select, names: Vec<String>) {
     let is_aggregate = |expr: &Expr| match expr {
         Expr::Function(call) => call.over.is_none() && allow_list::is_aggregate(&name_of(call)),
         _ => false,
@@ -186,11 +268,7 @@ fn evaluate(query: &mut Select) {
     });
     let is_grouped = !matches!(&query.group_by, GroupByExpr::Expressions(keys, _) if keys.is_empty());
     if is_grouped || !ast_walk::any_expr(&own_columns, is_aggregate) {
-        *query = without_rows(query.projection.iter().map(|item| match item {
-            SelectItem::ExprWithAlias { alias, .. } => normalize_ident(alias),
-            SelectItem::UnnamedExpr(expr) => default_name(expr),
-            _ => "?column?".to_owned(),
-        }));
+        *query = without_rows(names);
     } else if own_columns == query.projection && query.having.is_none() {
         ast_walk::rewrite_exprs(&mut own_columns, |expr| match expr {
             Expr::Function(call) if name_of(call) == "count" => *expr = Expr::value(Value::Number("0".into(), false)),
@@ -201,8 +279,31 @@ fn evaluate(query: &mut Select) {
     }
 }
 
-fn without_rows(names: impl Iterator<Item = String>) -> Select {
-    let columns = names.map(|name| SelectItem::ExprWithAlias { expr: null(), alias: Ident::with_quote('"', name) });
+/// Returns the columns of the empty relation `name`, or `None` if there is no such relation.
+fn listed_columns(name: &str) -> Option<Vec<String>> {
+    let mut lines = EMPTY.lines().filter(|line| !line.starts_with('#'));
+    let columns = lines.find_map(|line| line.split_once(' ').filter(|(listed, _)| *listed == name))?.1;
+    Some(columns.split(' ').map(str::to_owned).collect())
+}
+
+/// Returns the names of the columns of a query that [is empty](is_empty).
+fn column_aliases(body: &SetExpr) -> Vec<String> {
+    match body {
+        SetExpr::SetOperation { left, .. } => column_aliases(left),
+        SetExpr::Select(select) => {
+            let names = select.projection.iter().filter_map(|item| match item {
+                SelectItem::ExprWithAlias { alias, .. } => Some(strip_position_tag(&normalize_ident(alias)).to_owned()),
+                _ => None,
+            });
+            names.collect()
+        }
+        _ => Vec::new(),
+    }
+}
+
+fn without_rows(names: Vec<String>) -> Select {
+    let columns =
+        names.into_iter().map(|name| SelectItem::ExprWithAlias { expr: null(), alias: Ident::with_quote('"', name) });
     Select { selection: Some(Expr::value(Value::Boolean(false))), ..select(columns.collect(), None) }
 }
 

@@ -5,9 +5,10 @@
 
 use std::ops::ControlFlow;
 
+use datafusion::sql::sqlparser::ast::helpers::attached_token::AttachedToken;
 use datafusion::sql::sqlparser::ast::{
-    AccessExpr, Array, ArrayElemTypeDef, BinaryOperator, DataType, Expr, Ident, Select, SelectItem, SetExpr, Statement,
-    Subscript, TableFactor, Value, VisitorMut,
+    AccessExpr, Array, ArrayElemTypeDef, BinaryOperator, CaseWhen, DataType, Expr, Ident, Select, SelectItem, SetExpr,
+    Statement, Subscript, TableFactor, Value, VisitorMut,
 };
 use datafusion::sql::sqlparser::dialect::GenericDialect;
 use datafusion::sql::sqlparser::parser::Parser;
@@ -16,26 +17,36 @@ use overlay_core::api::request::SCHEMA;
 
 use super::catalog::{self, table_oid};
 use super::empty_relations::{is_null, null};
+use super::functions::RELATION_OID;
+use super::{privileges, row_ids};
 use crate::ast_walk;
 use crate::rejection::SqlRejection;
 use crate::semantics::output_names::default_name;
 use crate::syntax::column_scope::{normalize_ident, table_name};
 use crate::syntax::function_call::{arguments, call, name_of, string, string_constant};
 use crate::syntax::quantified::array_elements;
-use crate::syntax::subqueries::{self, binary, table_alias};
+use crate::syntax::subqueries::{self, binary};
 
 /// The maximum number of expressions that the expansions of one statement may have together.
 const EXPANDED_MAX: u64 = 20_000;
+/// The maximum length of a qualified name. It bounds the tokens of a name that is computed for each row.
+const NAME_BYTES_MAX: usize = 1024;
 
 /// Functions, separated by spaces, and their definition.
-const DEFINITIONS: [(&str, &str); 12] = [
+const DEFINITIONS: [(&str, &str); 14] = [
     ("pg_table_is_visible pg_type_is_visible", "true"),
     ("pg_is_in_recovery", "false"),
     ("pg_my_temp_schema", "0"),
     ("pg_advisory_unlock_all", "''"),
     ("pg_get_userbyid", "'overlay'"),
     ("pg_encoding_to_char", "'UTF8'"),
-    ("obj_description pg_get_constraintdef pg_get_expr pg_get_indexdef pg_table_size", "NULL"),
+    (
+        "obj_description pg_get_constraintdef pg_get_expr pg_get_functiondef pg_get_indexdef pg_get_partkeydef \
+         pg_get_ruledef pg_get_serial_sequence pg_get_triggerdef shobj_description",
+        "NULL",
+    ),
+    ("pg_database_size pg_indexes_size pg_relation_size pg_table_size pg_total_relation_size", "NULL"),
+    ("boolout", "CASE $1 WHEN true THEN 't' WHEN false THEN 'f' END"),
     ("quote_ident", r#"CASE WHEN $1 ~ '^[a-z_][a-z0-9_]*$' THEN $1 ELSE '"' || replace($1, '"', '""') || '"' END"#),
     ("pg_numeric_modifier", "CASE WHEN $1 > 4 THEN '(' || (($1 - 4) / 65536) || ',' || (($1 - 4) % 65536) || ')' END"),
     // The columns are renamed, so that they hide none that the arguments refer to.
@@ -56,10 +67,13 @@ const DEFINITIONS: [(&str, &str); 12] = [
     ),
 ];
 
-/// Returns whether this module defines a function or a type of this name.
+/// Returns whether this module defines a function, a type or a column of this name.
 pub fn defines(name: &str) -> bool {
     let others = ["current_schemas", "format_type", "parse_ident", "regclass", "regtype", "to_regclass", "to_regtype"];
-    others.contains(&name) || definition(name).is_some()
+    others.contains(&name)
+        || name == row_ids::COLUMN
+        || privileges::FUNCTIONS.contains(&name)
+        || definition(name).is_some()
 }
 
 fn definition(name: &str) -> Option<&'static str> {
@@ -104,21 +118,6 @@ impl VisitorMut for Expander {
         ControlFlow::Continue(())
     }
 
-    fn pre_visit_table_factor(&mut self, table: &mut TableFactor) -> ControlFlow<SqlRejection> {
-        if let TableFactor::UNNEST { array_exprs, alias, with_ordinality: false, .. } = table
-            && let [schemas @ Expr::Function(function)] = &array_exprs[..]
-            && name_of(function) == "current_schemas"
-            && let Some(Expr::Subquery(subquery)) = substitute(
-                "(SELECT nspname AS unnest FROM pg_catalog.pg_namespace WHERE nspname = ANY($1))",
-                &[schemas],
-            )
-        {
-            let alias = alias.take().or_else(|| Some(table_alias("unnest")));
-            *table = TableFactor::Derived { lateral: false, subquery, alias, sample: None };
-        }
-        ControlFlow::Continue(())
-    }
-
     fn pre_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<SqlRejection> {
         match &*expr {
             Expr::Cast { expr: object, data_type: DataType::Text | DataType::Varchar(_), .. }
@@ -153,7 +152,7 @@ impl VisitorMut for Expander {
 fn name_of_object(expr: &Expr) -> Option<Expr> {
     let type_name = match expr {
         Expr::Cast { data_type, .. } => data_type.to_string().to_lowercase(),
-        Expr::Function(function) => name_of(function).strip_prefix("to_")?.to_owned(),
+        Expr::Function(function) => name_of(function).trim_start_matches("to_").to_owned(),
         _ => return None,
     };
     match &*type_name {
@@ -170,6 +169,8 @@ fn expand(expr: &mut Expr) -> Option<Expr> {
         Expr::Cast { expr: operand, data_type, .. } => {
             *data_type = match &*data_type.to_string().to_lowercase() {
                 type_name @ ("regclass" | "regtype") => return Some(to_oid(type_name, operand)),
+                // The catalog has the names of functions in place of their OIDs.
+                "regproc" => return Some(string(parse_name(string_constant(operand)?)?.last()?)),
                 "oid" => DataType::BigInt(None),
                 "oid[]" => DataType::Array(ArrayElemTypeDef::SquareBracket(Box::new(DataType::BigInt(None)), None)),
                 "name" | "\"char\"" => DataType::Text,
@@ -179,8 +180,23 @@ fn expand(expr: &mut Expr) -> Option<Expr> {
         }
         Expr::CompoundFieldAccess { root, access_chain } => {
             let [AccessExpr::Subscript(Subscript::Index { index })] = &access_chain[..] else { return None };
-            let index = index.to_string().parse::<usize>().ok()?.checked_sub(1)?;
-            Some(array_elements(root)?.into_iter().nth(index).unwrap_or_else(null))
+            let elements = array_elements(root)?;
+            if let Ok(index) = index.to_string().parse::<usize>() {
+                return Some(elements.into_iter().nth(index.checked_sub(1)?).unwrap_or_else(null));
+            }
+            if elements.is_empty() {
+                return Some(null());
+            }
+            let branches = elements.into_iter().zip(1..);
+            Some(Expr::Case {
+                case_token: AttachedToken::empty(),
+                end_token: AttachedToken::empty(),
+                operand: Some(Box::new(index.clone())),
+                conditions: branches
+                    .map(|(result, position)| CaseWhen { condition: number(position), result })
+                    .collect(),
+                else_result: None,
+            })
         }
         // A lookup by OID finds at most one row, but DataFusion decorrelates only an aggregate.
         Expr::Subquery(query) => {
@@ -213,14 +229,15 @@ fn expand(expr: &mut Expr) -> Option<Expr> {
     }
 }
 
-fn expand_call(name: &str, args: &[&Expr]) -> Option<Expr> {
+pub(super) fn expand_call(name: &str, args: &[&Expr]) -> Option<Expr> {
     match (name, args) {
         ("to_regclass", [text]) => substitute(
             "(SELECT max(pg_oid) FROM (SELECT oid pg_oid FROM pg_catalog.pg_class) pg_row WHERE pg_oid = $1)",
             &[&to_oid("regclass", text)],
         ),
         ("pg_size_pretty", [size]) if is_null(size) => Some(null()),
-        ("to_regtype", [text]) => Some(to_oid("regtype", text)),
+        ("regclass", [text]) => Some(to_oid("regclass", text)),
+        ("regtype" | "to_regtype", [text]) => Some(to_oid("regtype", text)),
         ("format_type", [oid, modifier]) => {
             let branches = PostgresType::ALL.map(|PostgresType { oid, array_oid, sql_name, .. }| {
                 format!("WHEN {oid} THEN '{sql_name}' WHEN {array_oid} THEN '{sql_name}[]'")
@@ -236,10 +253,13 @@ fn expand_call(name: &str, args: &[&Expr]) -> Option<Expr> {
             let elem = parse_name(string_constant(text)?)?.iter().map(|part| string(part)).collect();
             Some(Expr::Array(Array { elem, named: true }))
         }
-        ("array_length" | "array_to_string", [array, _]) if is_null(array) || ast_walk::any_expr(*array, is_absent) => {
+        ("array_length" | "array_to_string" | "array_upper", [array, _])
+            if is_null(array) || ast_walk::any_expr(*array, is_absent) =>
+        {
             Some(null())
         }
-        ("array_length", [array, _]) => Some(number(array_elements(array)?.len() as i64)),
+        ("array_length" | "array_upper", [array, _]) => Some(number(array_elements(array)?.len() as i64)),
+        _ if privileges::FUNCTIONS.contains(&name) => privileges::expand(name, args),
         _ => substitute(definition(name)?, args),
     }
 }
@@ -254,16 +274,33 @@ fn is_absent(expr: &Expr) -> bool {
 fn to_oid(type_name: &str, value: &Expr) -> Expr {
     let Some(text) = string_constant(value) else {
         // A parameter is a name, and must not be inferred to be a number.
-        return if value.to_string().starts_with('$') { null() } else { value.clone() };
+        if value.to_string().starts_with('$') {
+            return null();
+        }
+        if type_name == "regtype" || matches!(value, Expr::Value(_)) {
+            return value.clone();
+        }
+        return substitute(&format!("{RELATION_OID}(CAST($1 AS text))"), &[value]).unwrap_or_else(null);
     };
-    let oid = text.parse().ok().or_else(|| match type_name {
-        "regtype" => PostgresType::named(&text.to_lowercase()).map(|known| known.oid.into()),
-        _ => match &parse_name(text)?[..] {
-            [.., schema, _] if schema != SCHEMA && schema != catalog::NAME => None,
-            parts => parts.last().map(|name| table_oid(name)),
-        },
-    });
+    let oid = match type_name {
+        "regtype" => text.parse().ok().or_else(|| Some(i64::from(PostgresType::named(&text.to_lowercase())?.oid))),
+        _ => relation_oid(text),
+    };
     oid.map_or_else(null, number)
+}
+
+/// Returns the OID that a relation of this name would have. A number is an OID already.
+pub(super) fn relation_oid(text: &str) -> Option<i64> {
+    if let Ok(oid) = text.parse() {
+        return Some(oid);
+    }
+    if text.len() > NAME_BYTES_MAX {
+        return None;
+    }
+    match &parse_name(text)?[..] {
+        [.., schema, _] if schema != SCHEMA && schema != catalog::NAME => None,
+        parts => parts.last().map(|name| table_oid(name)),
+    }
 }
 
 /// Splits a name such as `public."Air"` into its parts.
@@ -273,7 +310,7 @@ fn parse_name(text: &str) -> Option<Vec<String>> {
 }
 
 /// Parses `definition` and replaces `$1` and `$2`. Returns `None` if an argument is missing.
-fn substitute(definition: &str, args: &[&Expr]) -> Option<Expr> {
+pub(super) fn substitute(definition: &str, args: &[&Expr]) -> Option<Expr> {
     let mut expansion = Parser::new(&GenericDialect {}).try_with_sql(definition).ok()?.parse_expr().ok()?;
     let mut is_complete = true;
     ast_walk::rewrite_exprs(&mut expansion, |expr| {
@@ -293,6 +330,6 @@ fn substitute(definition: &str, args: &[&Expr]) -> Option<Expr> {
     })
 }
 
-fn number(value: i64) -> Expr {
+pub(super) fn number(value: i64) -> Expr {
     Expr::value(Value::Number(value.to_string(), false))
 }

@@ -4,12 +4,17 @@
 //! - [`catalog`] provides the relations that have rows.
 //! - [`empty_relations`] removes the parts of a statement that read indexes, constraints and other objects that Overlay
 //!   does not have. Nearly all uses of arrays and JSON are in those parts.
-//! - [`expressions`] expands the functions, casts and operators that remain.
+//! - [`expressions`] expands the functions, casts and operators that remain, with the help of [`privileges`] and
+//!   [`functions`].
+//! - [`row_ids`] provides the system column `ctid`.
 
 pub mod catalog;
 pub mod column_names;
 pub mod empty_relations;
 pub mod expressions;
+pub mod functions;
+pub mod privileges;
+pub mod row_ids;
 
 use datafusion::sql::sqlparser::ast::Statement;
 use datafusion::sql::sqlparser::tokenizer::{Token, TokenWithSpan};
@@ -68,5 +73,6 @@ fn word(token: &Token) -> Option<String> {
 /// Fails if the expansion is too large.
 pub fn rewrite_catalog_query(statement: &mut Statement, tables: &[PinnedTable]) -> Result<(), SqlRejection> {
     empty_relations::rewrite(statement, tables);
+    row_ids::rewrite(statement, tables);
     expressions::rewrite(statement)
 }

@@ -13,7 +13,8 @@
 //! - [`time_travel`] turns `AS OF TIMESTAMP` into the name of a version, and [`time_patterns`] `YYYY` into `%Y`;
 //! - [`grouping_keys`] resolves positions in grouping sets, and adds the columns that depend on a primary key;
 //! - [`aggregate_macros`] defines aggregates in terms of others, and [`call_forms`] expands calls;
-//! - [`named_arguments`] puts arguments in their positions, and [`values`] completes the types and names of `VALUES`.
+//! - [`named_arguments`] puts arguments in their positions, and [`values`] completes the types and names of `VALUES`;
+//! - [`unnest`] turns an array in `FROM` into `VALUES`.
 //!
 //! [`unsupported`] rejects other syntax by name. [`column_scope`], [`function_call`] and [`subqueries`] read and build
 //! syntax trees for the rewrites of all groups.

@@ -9,6 +9,7 @@ use std::sync::{Arc, OnceLock};
 
 use arrow::datatypes::{Schema, SchemaRef};
 use bytes::Bytes;
+use overlay_cluster::tokens::AccessRole;
 use overlay_columnar::encoding::row_block;
 use overlay_core::api::request::{Dialect, QueryKind, QuerySpec, SQL_BYTES_MAX};
 use overlay_core::api::response::stale_warning;
@@ -367,7 +368,8 @@ impl Session<'_> {
 
     /// Like [`Session::plan`], also for a principal that may only append.
     async fn plan_as(&mut self, principal: &Principal, sql: &str, parameters_only: bool) -> Result<SchemaRef> {
-        let query = principal.restrict_query(QuerySpec { limit: Some(0), parameters_only, ..self.query_spec(sql)? });
+        let query =
+            principal.restrict_query(QuerySpec { limit: Some(0), parameters_only, ..self.query_spec(principal, sql)? });
         Ok(self.open(query).await?.schema())
     }
 
@@ -403,7 +405,7 @@ impl Session<'_> {
     async fn open_query(&mut self, sql: &str) -> Result<Cursor> {
         let principal = self.login.authorize().await?;
         principal.check_read()?;
-        let query = principal.restrict_query(self.query_spec(sql)?);
+        let query = principal.restrict_query(self.query_spec(&principal, sql)?);
         let cursor = self.open(query).await?;
         if let Some(reason) = cursor.stale() {
             self.socket.send(error::warning(&stale_warning(reason)))?;
@@ -411,8 +413,9 @@ impl Session<'_> {
         Ok(cursor)
     }
 
-    fn query_spec(&self, sql: &str) -> Result<QuerySpec> {
-        let sql = session_values::substitute(sql, &self.settings, self.login.process_id())?;
+    fn query_spec(&self, principal: &Principal, sql: &str) -> Result<QuerySpec> {
+        let may_write = principal.role() >= AccessRole::Write;
+        let sql = session_values::substitute(sql, &self.settings, self.login.process_id(), may_write)?;
         Ok(QuerySpec {
             dialect: Dialect::Postgres,
             time_zone: self.settings.time_zone,
@@ -459,7 +462,7 @@ impl Session<'_> {
     /// Executes a write and returns its completion tag.
     async fn write(&mut self, sql: &str) -> Result<String> {
         let principal = self.authorize_write().await?;
-        let spec = principal.permit_write(principal.restrict_query(self.query_spec(sql)?))?;
+        let spec = principal.permit_write(principal.restrict_query(self.query_spec(&principal, sql)?))?;
         let client = self.client_name();
         let service = &self.login.server.service;
         let executed = self.socket.interruptible(async { Ok(service.execute(spec, &client).await) }).await;
@@ -508,7 +511,13 @@ impl Session<'_> {
         let name = Some(name);
         let mut portal = self.take_portal(&name)?;
         let not_open = || Error::new(error::INVALID_CURSOR_NAME, "the portal has no open query");
-        let sent = self.send_rows(portal.cursor.as_mut().ok_or_else(not_open)?, formats, rows_max).await?;
+        let cursor = portal.cursor.as_mut().ok_or_else(not_open)?;
+        // Before the first row, GDAL learns the columns in this way.
+        if rows_max == 0 && cursor.is_on_row {
+            let message = "FETCH 0 would repeat the current row, but a cursor moves only forward";
+            return Err(Error::new(error::FEATURE_NOT_SUPPORTED, message));
+        }
+        let sent = self.send_rows(cursor, formats, rows_max).await?;
         self.portals.insert(name, portal);
         Ok(sent)
     }
