@@ -3,9 +3,10 @@
 
     python3 -m pip install -r benches/requirements.txt
     cargo build --release
-    python3 benches/generated.py                  # 300 queries on five sensor networks, with a new seed
+    python3 benches/generated.py                  # 300 queries on six sensor networks, half with lookup tables, with a new seed
     python3 benches/generated.py --seed 1 --tables 2 --queries 60 --rows 4 6 --keep /tmp/seed1
-    python3 benches/generated.py --suite h2o      # or tsbs
+    python3 benches/generated.py --suite h2o      # or tsbs, or only the wide or the long sensor tables
+    python3 benches/generated.py --previous OLD   # also compares with another build of Overlay
     python3 benches/generated.py --tpch DIR       # after `tests/tpch.py --write DIR`
 
 Method:
@@ -41,6 +42,7 @@ from analyst import THREADS, are_equal
 from nodes import timed
 
 FAILED_SPEEDUP = 0.01
+PREVIOUS = "the previous build"
 
 
 def open_duckdb(directory, tables):
@@ -70,8 +72,9 @@ def open_clickhouse(directory, tables, stack):
             # Otherwise, background merges would compete with the queries.
             session.query(f"OPTIMIZE TABLE {table.name} FINAL")
     session.query("SET aggregate_functions_null_for_empty = 1, max_execution_time = 20")
-    # Its `median` is approximate.
-    exact = lambda sql: sql.replace("median(", "quantileExactInclusive(0.5)(")
+    # Its `median` is approximate, and it has no WITHIN GROUP.
+    percentile = re.compile(r"percentile_cont\(([\d.]+)\) WITHIN GROUP \(ORDER BY ")
+    exact = lambda sql: percentile.sub(r"quantileExactInclusive(\1)(", sql.replace("median(", "quantileExactInclusive(0.5)("))
     return lambda sql: pyarrow.ipc.open_stream(session.query(exact(sql), "ArrowStream").bytes()).read_all()
 
 
@@ -93,6 +96,19 @@ def open_datafusion(directory, tables):
     for table in tables:
         context.register_parquet(table.name, str(directory / f"{table.name}.sorted"), file_extension=".sorted")
     return lambda sql: context.sql(sql).to_arrow_table()
+
+
+def open_overlay(program, home, directory, tables, stack):
+    """Returns a running node in `home` that has loaded the files of `directory`."""
+    home.mkdir(exist_ok=True)
+    node = importing.new_node(program, home)
+    is_imported = (home / ".overlay").exists()
+    with node:
+        for table in [] if is_imported else tables:
+            node.run("import", str(directory / f"{table.name}.parquet"))
+        node.wait_until_compacted()
+    stack.enter_context(node).wait_until_loaded()
+    return node
 
 
 @dataclasses.dataclass
@@ -140,17 +156,13 @@ def run(directory, tables, queries, arguments):
     directory.mkdir(parents=True, exist_ok=True)
     with contextlib.ExitStack() as stack:
         systems = {"DuckDB": open_duckdb(directory, tables)}
-        node = importing.new_node(arguments.overlay, directory)
-        is_imported = (directory / ".overlay").exists()
-        with node:
-            for table in [] if is_imported else tables:
-                node.run("import", f"{table.name}.parquet")
-            if "ClickHouse" in arguments.peers:
-                systems["ClickHouse"] = open_clickhouse(directory, tables, stack)
-            node.wait_until_compacted()
+        if "ClickHouse" in arguments.peers:
+            systems["ClickHouse"] = open_clickhouse(directory, tables, stack)
         if "DataFusion" in arguments.peers:
             systems["DataFusion"] = open_datafusion(directory, tables)
-        stack.enter_context(node).wait_until_loaded()
+        if arguments.previous:
+            systems[PREVIOUS] = open_overlay(arguments.previous, directory / "previous", directory, tables, stack).table
+        node = open_overlay(arguments.overlay, directory, directory, tables, stack)
         rows = sum(node.count(table.name) for table in tables)
         print(f"{rows:,} rows; {node.resident() / rows:.1f} resident bytes per row, {node.metric('data_bytes_held')[0] / rows:.1f} for data", flush=True)
         for shape, sql in queries:
@@ -167,7 +179,7 @@ def report(measurements):
     print("| Speedup over | Queries | Geometric mean | Minimum | 10th percentile | Median | 90th percentile | At least 0.8 |\n" + "|---" * 8 + "|")
     shapes = sorted({measurement.shape for measurement in measurements})
     rows = [("the faster of DuckDB and ClickHouse", ["DuckDB", "ClickHouse"], shapes)]
-    rows += [(peer, [peer], shapes) for peer in ("DuckDB", "ClickHouse", "DataFusion")]
+    rows += [(peer, [peer], shapes) for peer in ("DuckDB", "ClickHouse", "DataFusion", PREVIOUS)]
     rows += [(f"the faster, for {shape}", ["DuckDB", "ClickHouse"], [shape]) for shape in shapes]
     for name, peers, included in rows:
         speedups = sorted(filter(None, (it.speedup(*peers) for it in measurements if it.shape in included)))
@@ -182,10 +194,10 @@ def report(measurements):
 
 def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--suite", choices=["sensors", "h2o", "tsbs"], default="sensors")
+    parser.add_argument("--suite", choices=["sensors", "wide", "long", "h2o", "tsbs"], default="sensors")
     parser.add_argument("--tpch", type=Path, metavar="DIR", help="run the TPC-H queries on the files in DIR instead")
     parser.add_argument("--seed", type=int, default=random.randrange(10**6))
-    parser.add_argument("--tables", type=int, default=5)
+    parser.add_argument("--tables", type=int, default=6)
     parser.add_argument("--queries", type=int, default=300, help="for all tables together")
     parser.add_argument("--rows", type=float, nargs=2, default=[20, 50], metavar=("MIN", "MAX"), help="millions per table; h2o and tsbs have MIN")
     parser.add_argument("--rounds", type=int, default=3)
@@ -193,11 +205,14 @@ def main():
     parser.add_argument("--only", default="", metavar="REGEX", help="run only the queries whose shape or text matches")
     parser.add_argument("--verbose", action="store_true", help="print the times of every query")
     parser.add_argument("--overlay", type=os.path.abspath, default="target/release/overlay", help="the program (default: %(default)s)")
+    parser.add_argument("--previous", type=os.path.abspath, metavar="PROGRAM", help="another build, which imports and holds its own copy of the tables")
     parser.add_argument("--keep", type=os.path.abspath, metavar="DIR", help="keep the loaded data here, for runs with the same tables")
     arguments = parser.parse_args()
     rows = [int(millions * 1e6) for millions in arguments.rows]
     suites = {
-        "sensors": workloads.sensors(arguments.seed, arguments.tables, arguments.queries, rows),
+        "sensors": workloads.sensors(arguments.seed, arguments.tables, arguments.queries, rows, [workloads.Network, workloads.LongNetwork]),
+        "wide": workloads.sensors(arguments.seed, arguments.tables, arguments.queries, rows, [workloads.Network]),
+        "long": workloads.sensors(arguments.seed, arguments.tables, arguments.queries, rows, [workloads.LongNetwork]),
         "h2o": workloads.h2o(rows[0]),
         "tsbs": workloads.tsbs(rows[0]),
     }

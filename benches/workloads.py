@@ -1,6 +1,6 @@
-"""Tables and queries for `benches/generated.py`: random sensor networks, and the shapes of three public benchmarks.
+"""Tables and queries for `benches/generated.py`: random sensor networks, wide or with lookup tables, and the shapes of three public benchmarks.
 
-A query is in the SQL that PostgreSQL and DuckDB share. Its result is small, and depends on neither ties nor row order.
+A query is in the SQL that PostgreSQL and DuckDB share. Its result is small unless it is a download, and depends on neither ties nor row order.
 """
 
 import dataclasses
@@ -8,6 +8,7 @@ import datetime
 import itertools
 import math
 import random
+import re
 
 START = datetime.datetime(2024, 1, 1)
 
@@ -173,6 +174,131 @@ class Network:
         return grouped(rng, self.keys(rng, 1), ["count(*)", "avg(pm - mean)"], source)
 
 
+class LongNetwork:
+    """A long table with integer ids, and the lookup tables of its sensors, their sites and regions, and its parameters."""
+
+    def __init__(self, name, rng, rows):
+        self.name = name
+        self.rows = rows
+        self.sensors = log_uniform(rng, 100, 5_000)
+        self.parameters = rng.choice([1, 4, 8])
+        self.sites = self.sensors // rng.choice([1, 4, 10])
+        self.regions = rng.choice([8, 50])
+        self.days = rng.choice([30, 90, 365])
+        self.decimals = rng.choice([1, 2, 3])
+        self.integer_type = rng.choice(["INTEGER", "BIGINT"])
+
+    __str__ = Network.__str__
+    period = Network.period
+
+    def tables(self):
+        series = self.sensors * self.parameters
+        step_s = max(1, self.days * 86400 * series // self.rows)
+        key = lambda value, name: f"({value})::{self.integer_type} AS {name}"
+        readings = f"""SELECT {key(f'i % {series} // {self.parameters}', 'sensor_id')}, {key(f'i % {self.parameters}', 'parameter_id')},
+            TIMESTAMPTZ '{START}Z' + to_seconds(i // {series} * {step_s}) AS ts,
+            round(-12 * ln(({noise(1, 1 << 40)} + 1) / {1 << 40}) + i % {series} % 9, {self.decimals}) AS reading,
+            {key(f'{noise(2, 40)} // 37', 'quality')} FROM range({self.rows}) AS t(i)"""
+        lookups = {
+            "sensors": (self.sensors, f"""'sensor ' || i AS sensor, {key(noise(3, self.sites), 'site_id')},
+                'model ' || {noise(4, 5)} AS model, 1 + {noise(5, 100)} / 200 AS gain"""),
+            "sites": (self.sites, f"'site ' || i AS site, {key(noise(6, self.regions), 'region_id')}, {noise(7, 300)} AS height"),
+            "regions": (self.regions, "'region ' || i AS region"),
+            "parameters": (self.parameters, "'parameter ' || i AS parameter, 'unit ' || i % 3 AS unit"),
+        }
+        tables = [Table(self.name, readings, "sensor_id, parameter_id, ts")]
+        for name, (count, columns) in lookups.items():
+            tables.append(Table(f"{self.name}_{name}", f"SELECT {key('i', 'id')}, {columns} FROM range({count}) AS t(i)"))
+        return tables
+
+    def query(self, rng):
+        """Returns the name of a shape, and a random statement of that shape."""
+        shapes = {self.chosen_series: 6, self.joined_groups: 5, self.subquery: 3, self.percentiles: 2, self.distinct: 1, self.page: 2, self.download: 2}
+        [shape] = rng.choices([*shapes], [*shapes.values()])
+        return shape.__name__, shape(rng)
+
+    def few_series(self, rng):
+        names = ", ".join(f"'sensor {rng.randrange(self.sensors)}'" for _ in range(rng.randint(1, 8)))
+        region = f"g.region = 'region {rng.randrange(self.regions)}'"
+        return rng.choice([f"s.sensor IN ({names})", f"t.site = 'site {rng.randrange(self.sites)}'", region, f"{region} AND t.height < 100"])
+
+    def conditions(self, rng):
+        conditions = [
+            self.period(rng, self.days // rng.choice([2, 4, 30])),
+            f"p.parameter = 'parameter {rng.randrange(self.parameters)}'",
+            f"s.model <> 'model {rng.randrange(5)}'",
+            "quality = 0",
+            f"reading > {rng.choice([10, 35])}.0001",
+        ]
+        return rng.sample(conditions, rng.choice([0, 1, 1, 2]))
+
+    def source(self, rng, conditions, columns):
+        """Returns what follows FROM, with the tables that the conditions and columns need, in any connected order."""
+        names = {"r": "", "s": "_sensors", "t": "_sites", "g": "_regions", "p": "_parameters"}
+        links = {"rs": "r.sensor_id = s.id", "st": "s.site_id = t.id", "tg": "t.region_id = g.id", "rp": "r.parameter_id = p.id"}
+        paths = {"r": "r", "s": "s", "t": "st", "g": "stg", "p": "p"}
+        used = re.findall(r"\b([stgp])\.", " ".join([*conditions, *columns]))
+        remaining = sorted({alias for last in ["r", *used] for alias in paths[last]})
+        style = rng.choice(["JOIN", "JOIN", "JOIN", "LEFT JOIN", ","])
+        joined = [rng.choice(["r", "r" if style == "LEFT JOIN" else rng.choice(remaining)])]
+        remaining.remove(joined[0])
+        text = f"{self.name}{names[joined[0]]} {joined[0]}"
+        while remaining:
+            alias, link = rng.choice([(new, link) for pair, link in links.items() for new, old in (pair, pair[::-1]) if new in remaining and old in joined])
+            text += f" {style} {self.name}{names[alias]} {alias}"
+            if style == ",":
+                conditions = [*conditions, link]
+            else:
+                text += f" ON {link}"
+            remaining.remove(alias)
+            joined.append(alias)
+        return f"{text} WHERE {' AND '.join(conditions)}" if conditions else text
+
+    def keys(self, rng):
+        few = ["g.region", "s.model", "p.parameter", "p.unit", "date_trunc('month', ts)", "extract(hour FROM ts)"]
+        return [rng.choice([*few[:3], "t.site", "s.sensor", "date_trunc('day', ts)"]), *rng.sample(few[3:], rng.choice([0, 1]))]
+
+    def measures(self, rng):
+        measures = ["count(*)", "avg(reading)", "max(reading)", "min(reading)", "sum(reading)", "stddev_samp(reading)", "avg(reading * s.gain)"]
+        return rng.sample(measures, rng.randint(1, 3))
+
+    def groups(self, rng, keys, measures, *required):
+        return grouped(rng, keys, measures, self.source(rng, [*required, *self.conditions(rng)], [*keys, *measures]))
+
+    def chosen_series(self, rng):
+        return self.groups(rng, self.keys(rng), self.measures(rng), self.few_series(rng))
+
+    def joined_groups(self, rng):
+        return self.groups(rng, self.keys(rng), self.measures(rng))
+
+    def subquery(self, rng):
+        sensors = f"""FROM {self.name}_sensors s JOIN {self.name}_sites t ON s.site_id = t.id
+            JOIN {self.name}_regions g ON t.region_id = g.id WHERE {self.few_series(rng)}"""
+        condition = rng.choice([f"r.sensor_id IN (SELECT s.id {sensors})", f"EXISTS (SELECT 1 {sensors} AND s.id = r.sensor_id)"])
+        key = rng.choice(["r.sensor_id", "r.parameter_id", "date_trunc('day', ts)"])
+        return grouped(rng, [key], ["count(*)", "avg(reading)"], f"{self.name} r WHERE {condition}")
+
+    def percentiles(self, rng):
+        shares = sorted(rng.sample([0.05, 0.25, 0.5, 0.75, 0.95, 0.98], rng.randint(2, 4)))
+        return self.groups(rng, self.keys(rng)[:1], [f"percentile_cont({share}) WITHIN GROUP (ORDER BY reading)" for share in shares])
+
+    def distinct(self, rng):
+        value = rng.choice(["reading", "ts", "r.sensor_id", "t.site"])
+        return self.groups(rng, rng.choice([[], ["g.region"], ["s.model"]]), [f"count(DISTINCT {value})"])
+
+    def selection(self, rng, *required):
+        columns = ["r.sensor_id", "r.parameter_id", "reading", *rng.sample(["s.sensor", "t.site", "p.unit"], rng.randint(0, 2))]
+        return f"SELECT {', '.join(columns)} FROM {self.source(rng, [*required, *self.conditions(rng)], columns)}"
+
+    def page(self, rng):
+        order = rng.choice(["reading DESC, ts", "ts DESC", "ts"])
+        rows = self.selection(rng, *rng.choice([[], [self.few_series(rng)]]))
+        return f"{rows} ORDER BY {order}, r.sensor_id, r.parameter_id LIMIT 100 OFFSET {rng.choice([100, 5_000, 100_000])}"
+
+    def download(self, rng):
+        return self.selection(rng, self.few_series(rng), self.period(rng, self.days // 6))
+
+
 def named(expressions, prefix):
     return ", ".join(f"{expression} AS {prefix}{index}" for index, expression in enumerate(expressions))
 
@@ -191,11 +317,11 @@ def grouped(rng, keys, measures, source):
     return summary(query, len(measures))
 
 
-def sensors(seed, tables, queries, rows):
-    """Yields the description, the tables and the named queries of each network. `rows` is a range."""
+def sensors(seed, tables, queries, rows, kinds):
+    """Yields the description, the tables and the named queries of each network. `rows` is a range, and the `kinds` take turns."""
     for index in range(tables):
         rng = random.Random(f"{seed} {index}")
-        network = Network(f"readings{index}", rng, rng.randint(*rows))
+        network = kinds[index % len(kinds)](f"readings{index}", rng, rng.randint(*rows))
         yield str(network), network.tables(), [network.query(rng) for _ in range(queries // tables)]
 
 
