@@ -228,6 +228,17 @@ async fn joins_on_tags_are_computed_by_the_scan() {
     }
 }
 
+#[tokio::test]
+async fn joins_skip_the_zones_of_other_series() {
+    let node = network(7, 1000);
+    let all_bytes = bytes_scanned(&node, "SELECT sum(level) FROM observations WHERE level <> 2").await;
+    let sql =
+        "SELECT n, sum(level) FROM observations JOIN (VALUES ('t07', 1), ('t40', 2)) v (s, n) ON s = sensor GROUP BY 1";
+    assert!(analyze(&node, sql).await.contains(PUSHED_DOWN));
+    assert!(bytes_scanned(&node, sql).await * 5 < all_bytes);
+    assert_eq!(check_against_reference(&node, sql, 1).await, 2);
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn join_with_too_many_rows_continues_on_the_leader() {
     let node = network(4, 3000);

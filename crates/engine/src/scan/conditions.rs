@@ -20,19 +20,21 @@ use arrow::compute::take;
 use arrow::datatypes::{ArrowNativeType, Field, Int32Type, Schema, SchemaRef};
 use arrow::error::ArrowError;
 use datafusion::logical_expr::Operator;
-use datafusion::physical_expr::expressions::{BinaryExpr, CastExpr, Column, IsNullExpr, LikeExpr, Literal};
+use datafusion::physical_expr::expressions::{BinaryExpr, CastExpr, Column, InListExpr, IsNullExpr, LikeExpr, Literal};
 use datafusion::physical_expr::utils::collect_columns;
 use datafusion::physical_expr::{PhysicalExpr, split_conjunction};
 use overlay_columnar::ordered::{self, collect_mask};
 use overlay_columnar::zone_rows::ZoneRows;
 use overlay_core::TableSchema;
 use overlay_core::table::dictionary_type;
+use overlay_sql::walk::Walk;
 use parking_lot::RwLock;
 
 use super::key_filter::is_key_filter;
 use super::memo::Memo;
 use super::predicate::project_expr;
 use crate::aggregation::is_cheap_row_expression;
+use crate::lookup::Lookup;
 use crate::range_predicate::{RangePredicate, Term};
 
 /// The most entries per row of a dictionary that is evaluated as a whole. Other zones will need them too.
@@ -40,6 +42,10 @@ const ENTRIES_PER_ROW_MAX: usize = 16;
 
 /// The runs of later zones that are evaluated in advance. They cost about as much as starting another evaluation.
 const RUNS_AHEAD: usize = 512;
+
+/// The most runs of a partition whose zones are excluded by their series. This happens before the scan is divided into
+/// jobs, so it is not interrupted.
+const SELECTION_RUNS_MAX: usize = 1 << 16;
 
 /// The states of a dictionary entry.
 const UNKNOWN: u8 = 0;
@@ -72,6 +78,8 @@ pub(super) struct Expression {
     columns: Vec<usize>,
     schema: SchemaRef,
     is_on_tags: bool,
+    /// Whether this tests tags against a list, or against the table of a join.
+    selects_series: bool,
     /// Whether a whole zone can be evaluated without exceeding a time slice.
     is_cheap: bool,
     /// The result for each run, once it is known. Keyed by the values of one tag, because partitions share all or none.
@@ -146,6 +154,19 @@ impl Condition {
         Some(&mask & &candidates)
     }
 
+    /// Returns whether a list or a lookup of tags is false for every series of the zone. No row is read.
+    pub fn excludes_all_series(&self, zone: &ZoneRows) -> bool {
+        let Condition::All(parts) = self else { return false };
+        parts.iter().any(|part| match part {
+            Condition::Other(expression) if expression.selects_series => {
+                let values = expression.run_values(zone);
+                let Some(values) = values.filter(|values| values.len() <= SELECTION_RUNS_MAX) else { return false };
+                expression.run_mask(zone, values, Effort::Cheap).is_some_and(|runs| runs.count_set_bits() == 0)
+            }
+            _ => false,
+        })
+    }
+
     /// Like [`Condition::mask`] for all rows and little effort. Applies `narrow` after the conditions on tags.
     pub fn narrowed_mask(
         &self,
@@ -185,13 +206,22 @@ impl Expression {
             let pattern = like.pattern().downcast_ref::<Literal>();
             text.is::<Column>() && pattern.is_some_and(|pattern| pattern.value().size() <= 256)
         });
+        // A list of constants, such as the keys of a join, is a hash set.
+        let is_list_of_tags = expr.downcast_ref::<InListExpr>().is_some_and(|list| {
+            is_on_tags && list.expr().is::<Column>() && list.list().iter().all(|item| item.is::<Literal>())
+        });
+        let has_lookup = expr.exists(|part| Ok(part.is::<Lookup>())).ok()?;
         let schema = Arc::new(table.arrow().project(&columns).ok()?);
         let (expr, bounds) =
             as_computed_range(&expr, &schema).map_or((expr, None), |(expr, bounds)| (expr, Some(bounds)));
         Some(Expression {
             bounds,
-            is_cheap: is_plain_like || is_key_filter(condition) || is_cheap_row_expression(condition, table.arrow()),
+            is_cheap: is_plain_like
+                || is_list_of_tags
+                || is_key_filter(condition)
+                || is_cheap_row_expression(condition, table.arrow()),
             is_on_tags,
+            selects_series: is_list_of_tags || (is_on_tags && has_lookup),
             schema,
             expr,
             columns,
@@ -203,9 +233,7 @@ impl Expression {
 
     /// Returns a mask that is right for the `candidates`.
     fn mask(&self, zone: &ZoneRows, candidates: &BooleanBuffer, effort: Effort) -> Option<BooleanBuffer> {
-        if let Some(values) = self.columns.first().and_then(|column| zone.all_run_values(*column))
-            && self.columns.iter().all(|column| zone.all_run_values(*column).is_some())
-        {
+        if let Some(values) = self.run_values(zone) {
             return Some(zone.mask_of(&zone.rows_of_runs(&self.run_mask(zone, values, effort)?)));
         }
         let new_states = |entries: usize| Ok::<_, ()>((0..=entries).map(|_| AtomicU8::new(UNKNOWN)).collect());
@@ -236,6 +264,12 @@ impl Expression {
             _ if !self.is_allowed(effort) => None,
             _ => zone.test_rows(&self.columns, candidates, |values, rows| self.evaluate(values, rows)),
         }
+    }
+
+    /// Returns the values of the first column in all runs of the partition, if every column is run-end encoded.
+    fn run_values<'a>(&self, zone: &'a ZoneRows) -> Option<&'a ArrayRef> {
+        let has_runs = self.columns.iter().all(|column| zone.all_run_values(*column).is_some());
+        if has_runs { zone.all_run_values(*self.columns.first()?) } else { None }
     }
 
     /// Returns the result for each run of the zone. `values` are those of the first column in all runs of the partition.

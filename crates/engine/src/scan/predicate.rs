@@ -157,6 +157,12 @@ impl ZoneFilter {
         may_match
     }
 
+    /// Returns whether the tags of a zone show that none of its rows matches. Unlike bounds, they decide the lookups of
+    /// a join and long lists of keys.
+    pub fn excludes_all_series(&self, zone: &ZoneRows) -> bool {
+        self.condition.as_ref().is_some_and(|condition| condition.excludes_all_series(zone))
+    }
+
     /// Resolves the predicate against a partition's index, if direct comparisons can evaluate it there.
     pub fn resolve(&self, zones: &Arc<ZoneIndex>) -> Option<ResolvedTerms> {
         zones.resolve(self.conjunction.as_ref()?)

@@ -366,7 +366,9 @@ impl ScanJobs {
                     resolve(ZoneAccess::ZoneMap, 0);
                     continue;
                 }
-                None if may_match.get(zone as usize).copied().unwrap_or(true) => {
+                None if may_match.get(zone as usize).copied().unwrap_or(true)
+                    && !self.filter.excludes_all_series(&stored_zone.rows) =>
+                {
                     FilterMethod::Evaluate(Evaluation::new())
                 }
                 None => {
