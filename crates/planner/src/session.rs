@@ -49,7 +49,7 @@ use crate::fast_path::{FastPathPlanner, FastPathQuery};
 use crate::logical_plan::{StringRepresentation, plan_sql, with_strings};
 use crate::plan_cache::{CACHED_SQL_BYTES_MAX, PlanCache, PlanKey, RowSelection, is_repeatable};
 use crate::pushdown::aggregates::has_partial_state;
-use crate::pushdown::early_grouping;
+use crate::pushdown::{early_grouping, join_order};
 use crate::query_plan::{EarlyStopCauses, QueryPlan, register_leaves, unwrap_lone_leaf};
 use crate::string_views::{with_dictionaries, with_views};
 use crate::tables::query_tables::QueryTables;
@@ -472,7 +472,11 @@ impl Planner {
         state.execution_props_mut().config_options = Some(Arc::clone(state.config().options()));
         let executable = match context.scan_path {
             ScanPath::Reference => optimized.clone(),
-            _ if matches!(purpose, Purpose::Tree) => with_views(early_grouping::rewrite(optimized.clone())?)?,
+            _ if matches!(purpose, Purpose::Tree) => {
+                // With few rows, estimating the inputs of joins would cost more than their order does.
+                let ordered = if is_small { optimized.clone() } else { join_order::rewrite(optimized.clone())? };
+                with_views(early_grouping::rewrite(ordered)?)?
+            }
             _ => with_views(optimized.clone())?,
         };
         // Call the query planner directly, because the session's method would optimize the plan again.

@@ -228,6 +228,40 @@ async fn joins_on_tags_are_computed_by_the_scan() {
     }
 }
 
+/// Each table has rows without a partner, and NULL as a key. One site is in two areas.
+#[tokio::test(flavor = "multi_thread")]
+async fn small_tables_are_joined_with_each_other_first() {
+    // The joins of a smaller table are not reordered.
+    let node = network(6, 3100);
+    let sensors = "(VALUES ('t00', 1), ('t05', 2), ('t06', 2), ('t07', 3), ('t08', 4), ('t09', 9), ('t49', NULL), \
+        ('new', 1), (NULL, 1)) sensors (s, site)";
+    let sites = "(VALUES (1, 10), (2, 10), (2, 20), (3, 90), (4, NULL), (5, 20), (NULL, 10)) sites (t, area)";
+    let areas = "(VALUES (10, 'north'), (20, 'south'), (30, 'west'), (NULL, 'east')) areas (a, label)";
+    let results = "label, count(*), count(site), count(area), sum(level)";
+    for kinds in 0..8 {
+        let [first, second, third] = [1, 2, 4].map(|bit| if kinds & bit == 0 { "JOIN" } else { "LEFT JOIN" });
+        let sql = format!(
+            "SELECT {results} FROM observations {first} {sensors} ON s = sensor {second} {sites} ON t = site \
+             {third} {areas} ON a = area GROUP BY 1"
+        );
+        let plan = analyze(&node, &sql).await;
+        assert_eq!(plan.matches("JoinSideExec").count(), 1, "{sql}\n{plan}");
+        assert!(check_against_reference(&node, &sql, 1).await > 0, "{sql}");
+    }
+    let regions = "(VALUES ('t00', 1), ('t01', 2)) regions (r, weight)";
+    for rest in [
+        format!("JOIN {sensors} ON s = sensor LEFT JOIN {regions} ON r = region JOIN {sites} ON t = site"),
+        format!("LEFT JOIN {sensors} ON s = sensor AND level > site LEFT JOIN {sites} ON t = site"),
+        format!("LEFT JOIN {sensors} ON s = sensor WHERE site IN (SELECT t FROM {sites})"),
+        // These joins match rows that the first has padded with NULL, so they must stay above it.
+        format!("LEFT JOIN {sensors} ON s = sensor JOIN {sites} ON t = coalesce(site, 5)"),
+        format!("LEFT JOIN {sensors} ON s = sensor JOIN {sites} ON t IS NOT DISTINCT FROM site"),
+    ] {
+        let sql = format!("SELECT site, count(*), sum(level) FROM observations {rest} GROUP BY 1");
+        assert!(check_against_reference(&node, &sql, 1).await > 0, "{sql}");
+    }
+}
+
 #[tokio::test]
 async fn joins_skip_the_zones_of_other_series() {
     let node = network(7, 1000);

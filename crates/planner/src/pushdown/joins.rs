@@ -36,7 +36,7 @@ use crate::pushdown::scan_source::{ScanSource, SideRows};
 use crate::pushdown::{aggregates, top_k};
 
 /// The most rows of a side that is sent to the scanning nodes. Indexing them takes each node a few milliseconds.
-const SIDE_ROWS_MAX: usize = 1 << 16;
+pub(super) const SIDE_ROWS_MAX: usize = 1 << 16;
 
 type Plan = Arc<dyn ExecutionPlan>;
 

@@ -2,6 +2,7 @@
 //!
 //! - [`aggregates`] and [`top_k`] move a grouping or a top-k selection to the scanning nodes.
 //! - `joins` also moves the joins below them there.
+//! - `join_order` joins small tables with each other first.
 //! - `early_grouping` splits a grouping so that a part can be pushed down.
 //! - `conditions` passes the results of subqueries and the keys of joins to leaves.
 //! - `top_k_filter` discards rows before a window or a sort of which only the first rows are wanted.
@@ -10,6 +11,7 @@
 pub mod aggregates;
 pub(crate) mod conditions;
 pub(crate) mod early_grouping;
+pub(crate) mod join_order;
 pub(crate) mod joins;
 mod scan_source;
 pub mod top_k;
