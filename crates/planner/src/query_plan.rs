@@ -23,6 +23,7 @@ use overlay_core::PartitionId;
 use overlay_core::api::snapshot::PlanOperator;
 use overlay_engine::exchange::leaf_reader::QueryContext;
 use overlay_engine::execution::leaf::OverlayScanExec;
+use overlay_engine::execution::packed_sort::PackedSortExec;
 use overlay_engine::execution::scheduled_plan::{PlanScheduling, with_scheduling, without_scheduling};
 use overlay_engine::series::SeriesExec;
 use overlay_scheduler::meter::Meter;
@@ -223,7 +224,7 @@ pub(crate) fn register_leaves(
         context.coverage.register_leaf(leaf.leaf_id(), leaf.table_id(), leaf_may_stop, leaf.pruned_partitions());
         on_leaf(leaf);
     }
-    if plan.is::<SortExec>() || plan.is::<SeriesExec>() {
+    if plan.is::<SortExec>() || plan.is::<PackedSortExec>() || plan.is::<SeriesExec>() {
         may_stop.limit = false;
     } else {
         may_stop.limit |= plan.fetch().is_some_and(|fetch| fetch < UNREACHABLE_LIMIT as usize);

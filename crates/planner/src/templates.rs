@@ -41,13 +41,14 @@ use crate::plan_cache::{PLANS_BYTES_MAX, PLANS_MAX, RowSelection, estimate_bytes
 use crate::tables::query_tables::reads_stored_table;
 
 /// The operators of which [`with_leaf`] makes independent copies.
-const REUSABLE_OPERATORS: [&str; 12] = [
+const REUSABLE_OPERATORS: [&str; 13] = [
     "AggregateExec",
     "AggregateMergeExec",
     "CooperativeExec",
     "FilterExec",
     "GlobalLimitExec",
     "LocalLimitExec",
+    "PackedSortExec",
     "ProjectionExec",
     "RowCountExec",
     "SeriesExec",

@@ -452,6 +452,44 @@ async fn first_rows_by_an_expression_match_the_reference() {
 }
 
 #[tokio::test]
+async fn later_pages_match_the_reference() {
+    let node = network_in_zones(21, 200, 8192);
+    for (order, offset, rows) in [
+        ("id DESC", 4500, 50),
+        ("pm DESC, id", 4500, 50),
+        ("level NULLS FIRST, status DESC, id", 6000, 50),
+        ("status, pm, seen, id", 9000, 50),
+        ("pm + level, pm DESC NULLS LAST, id", 5000, 50),
+        ("upper(sensor) DESC, ok, id", 5000, 50),
+        ("seen, id", 19_990, 10),
+        ("seen, id", 30_000, 0),
+    ] {
+        let sql = format!("SELECT id, sensor, status FROM observations ORDER BY {order} LIMIT 50 OFFSET {offset}");
+        assert!(explain(&node, &sql).await.contains("PackedSortExec"), "{sql}");
+        assert_eq!(check_against_reference(&node, &sql, 3).await, rows, "{sql}");
+    }
+}
+
+#[tokio::test]
+async fn sorts_of_many_rows_match_the_reference() {
+    let node = network_in_zones(22, 2700, 8192);
+    for (sql, operator) in [
+        // The scan selects up to one row in 64.
+        ("SELECT id FROM observations ORDER BY pm DESC NULLS LAST, id LIMIT 18 OFFSET 4200", "stage=top 4218"),
+        ("SELECT id FROM observations ORDER BY pm DESC NULLS LAST, id LIMIT 19 OFFSET 4200", "sends rows"),
+        // The sum depends on the position of every row.
+        (
+            "SELECT sum(id * n) FROM (SELECT id, row_number() OVER (ORDER BY level, id DESC) AS n FROM observations)",
+            "PackedSortExec",
+        ),
+    ] {
+        let plan = explain(&node, sql).await;
+        assert!(plan.contains(operator), "{sql}\n{plan}");
+        check_against_reference(&node, sql, 1).await;
+    }
+}
+
+#[tokio::test]
 async fn subquery_is_not_computed_to_filter_no_partitions() {
     let node = network(12, 10);
     let mean = "(SELECT avg(pm) FROM observations)";

@@ -377,6 +377,17 @@ impl OverlayScanExec {
     }
 }
 
+/// The row count from which a statement takes long enough to be worth the operators for large inputs.
+const MANY_ROWS: usize = 1 << 18;
+
+/// Returns whether a leaf of `plan` is expected to return many plain rows.
+pub fn reads_many_rows(plan: &Arc<dyn ExecutionPlan>) -> bool {
+    let Some(leaf) = plan.downcast_ref::<OverlayScanExec>() else {
+        return plan.children().into_iter().any(reads_many_rows);
+    };
+    leaf.accepts_stage() && leaf.estimated_statistics().num_rows.get_value().is_some_and(|rows| *rows >= MANY_ROWS)
+}
+
 /// Returns the leaf that `plan` is, apart from a wrapper that only yields.
 pub fn as_leaf(plan: &Arc<dyn ExecutionPlan>) -> Option<&OverlayScanExec> {
     plan.downcast_ref::<CooperativeExec>().map_or(plan, CooperativeExec::input).downcast_ref()

@@ -10,6 +10,7 @@
 //! - [`result_reservations`] delays queries until the result store has space for their estimated results.
 //! - [`unary_operator`] has the methods that operators with one input share, and [`aggregate_stages`] inspects
 //!   aggregates.
+//! - [`packed_sort`] sorts many rows.
 
 pub mod aggregate_stages;
 pub mod estimate;
@@ -17,6 +18,7 @@ pub mod late_conditions;
 pub mod leaf;
 pub mod memory_grant;
 pub mod metered_memory;
+pub mod packed_sort;
 pub mod result_reservations;
 pub mod scheduled_plan;
 pub mod unary_operator;

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use datafusion::common::Result;
 use datafusion::physical_plan::ExecutionPlan;
 use overlay_engine::execution::leaf::OverlayScanExec;
+use overlay_engine::execution::packed_sort;
 use overlay_sql::limits::allow_list::PhysicalRule;
 
 use crate::exchange_strategy::{ExchangeStrategy, physical_rule};
@@ -33,7 +34,11 @@ impl ExchangeStrategy for TreeExchange {
                 physical_rule("join_keys", |plan, _| conditions::push_join_keys(plan)),
                 physical_rule("view_keys", |plan, _| string_views::with_view_keys(plan)),
             ],
-            "SanityCheckPlan" => vec![rule, physical_rule("shared_scans", |plan, _| shared_scan::optimize(plan))],
+            "SanityCheckPlan" => vec![
+                rule,
+                physical_rule("shared_scans", |plan, _| shared_scan::optimize(plan)),
+                physical_rule("packed_sorts", |plan, _| packed_sort::optimize(plan)),
+            ],
             _ => vec![rule],
         });
         pushdown_rules.into_iter().chain(single_node_rules).collect()
@@ -55,7 +60,7 @@ fn annotate_subtree(plan: &Arc<dyn ExecutionPlan>, inherited: Option<&str>) {
         "FilterExec" => Some("the condition cannot be pushed down completely"),
         "AggregateExec" => Some("the aggregate is not directly above the table scan"),
         name if name.starts_with("SortExec") && plan.fetch().is_some() => {
-            Some("top-k pushdown requires ordering by columns and at most 4,096 rows")
+            Some("top-k pushdown requires ordering by columns and a smaller limit")
         }
         _ => inherited,
     };

@@ -14,6 +14,7 @@ use datafusion::physical_plan::ExecutionPlan;
 use datafusion::physical_plan::execution_plan::replace_children_if_necessary;
 use datafusion::physical_plan::projection::ProjectionExec;
 use datafusion::physical_plan::sorts::sort::SortExec;
+use overlay_columnar::ordered;
 use overlay_engine::execution::late_conditions::LateCondition;
 use overlay_engine::execution::leaf::OverlayScanExec;
 use overlay_engine::message::{ColumnOrder, PartialStage, TopRows};
@@ -21,14 +22,24 @@ use overlay_sql::walk::Walk;
 
 use crate::pushdown::scan_source::ScanSource;
 
-/// The largest limit that is pushed down. Selecting more than half of a zone's rows is not worth the cost.
+/// The largest limit that is always pushed down. Selecting more than half of a zone's rows is not worth the cost.
 pub(crate) const LIMIT_MAX: usize = 4096;
+
+/// The largest limit, including its offset, that is pushed down to a large table. The best rows so far then still
+/// exclude most zones and rows. A scan keeps two sort keys for each row, which take 8 MiB.
+const PAGE_END_MAX: usize = 1 << 17;
+
+/// Like [`PAGE_END_MAX`] if a sort key may be a string, of which a scan keeps up to 256 bytes.
+const STRING_PAGE_END_MAX: usize = 1 << 14;
+
+/// The fewest rows of a table for each row of a limit above [`LIMIT_MAX`]. Below it, too few rows would be excluded.
+const ROWS_PER_PAGE_ROW_MIN: u64 = 64;
 
 /// Pushes each sort's limit into its leaf. Must run before DataFusion's rules insert operators between the two.
 pub fn optimize(plan: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>> {
     let rewritten = plan.transform_down(|plan| {
         let Some(sort) = plan.downcast_ref::<SortExec>() else { return Ok(Transformed::no(plan)) };
-        let Some(count) = sort.fetch().filter(|count| *count <= LIMIT_MAX) else {
+        let Some(count) = sort.fetch().filter(|count| *count <= PAGE_END_MAX) else {
             return Ok(Transformed::no(plan));
         };
         let order: Vec<&PhysicalSortExpr> = sort.expr().iter().collect();
@@ -52,7 +63,7 @@ pub(crate) fn push_down(sort: &SortExec, source: &ScanSource<'_>) -> Result<Opti
     };
     let columns: Option<Vec<_>> = sort.input().schema().fields().iter().enumerate().map(column).collect();
     let condition = conjunction_opt(source.conditions.iter().cloned()).filter(|condition| leaf.can_send(condition));
-    let count = sort.fetch().filter(|count| *count <= LIMIT_MAX);
+    let count = sort.fetch().filter(|count| *count <= PAGE_END_MAX);
     let (Some(columns), Some(condition), Some(count)) = (columns, condition, count) else { return Ok(None) };
     let filtered = Arc::new(leaf.with_late_condition(LateCondition::Filter(condition)));
     let input: Arc<dyn ExecutionPlan> = Arc::new(ProjectionExec::try_new(columns, filtered)?);
@@ -78,6 +89,9 @@ fn push_into_leaf(
     let Some(leaf) = plan.downcast_ref::<OverlayScanExec>().filter(|leaf| leaf.accepts_stage()) else {
         return Ok(None);
     };
+    if count > LIMIT_MAX && !is_worth_large_limit(leaf, &indices, count) {
+        return Ok(None);
+    }
     let order = indices.iter().zip(order).map(|(index, order)| ColumnOrder {
         column: leaf.projection()[*index],
         descending: order.options.descending,
@@ -87,4 +101,12 @@ fn push_into_leaf(
     let mut seen = std::collections::BTreeSet::new();
     let order = order.filter(|key| seen.insert(key.column)).collect();
     Ok(Some(Arc::new(leaf.with_stage(PartialStage::Top(TopRows { count, order }))?)))
+}
+
+/// Returns whether `leaf` should select its first `count` rows by its output columns `keys`.
+fn is_worth_large_limit(leaf: &OverlayScanExec, keys: &[usize], count: usize) -> bool {
+    let schema = leaf.schema();
+    let has_only_numbers = keys.iter().all(|key| ordered::is_ordered(schema.field(*key).data_type()));
+    let is_large_table = leaf.rows_estimate().is_some_and(|rows| rows / ROWS_PER_PAGE_ROW_MIN >= count as u64);
+    is_large_table && (has_only_numbers || count <= STRING_PAGE_END_MAX)
 }
