@@ -490,6 +490,25 @@ async fn sorts_of_many_rows_match_the_reference() {
 }
 
 #[tokio::test]
+async fn percentiles_and_distinct_counts_of_many_rows_match_the_reference() {
+    let node = network_in_zones(23, 2700, 8192);
+    let percentiles = "median(pm), quantile_cont(pm, 0.1), percentile_cont(0.25) WITHIN GROUP (ORDER BY pm DESC), \
+        quantile_disc(pm, 0.1), percentile_disc(0.3) WITHIN GROUP (ORDER BY request DESC), count(DISTINCT pm), count(*)";
+    let by_level = format!("level, {percentiles}");
+    for (columns, clauses, key_count, function) in [
+        (percentiles, "", 0, "percentiles("),
+        (by_level.as_str(), "GROUP BY 1", 1, "percentiles("),
+        ("count(DISTINCT id)", "", 1, "distinct_count("),
+        ("level, count(DISTINCT id)", "GROUP BY 1", 2, "distinct_count("),
+    ] {
+        let sql = format!("SELECT {columns} FROM observations {clauses}");
+        let plan = explain(&node, &sql).await;
+        assert!(plan.contains(function), "{sql}\n{plan}");
+        check_against_reference(&node, &sql, key_count).await;
+    }
+}
+
+#[tokio::test]
 async fn subquery_is_not_computed_to_filter_no_partitions() {
     let node = network(12, 10);
     let mean = "(SELECT avg(pm) FROM observations)";

@@ -344,6 +344,24 @@ impl OverlayScanExec {
         self.context.relay.store.get_in_memory(&partitions.get(partitions.len() / 2)?.id)
     }
 
+    /// Returns whether nearly all values of a column differ within a sample zone, so that grouping a zone by it would
+    /// save nothing. The time column does not count, because other series repeat its values.
+    pub fn has_mostly_distinct_numbers(&self, column: usize) -> bool {
+        let sample = || {
+            let rows = self.local_partition()?.zones.first()?.rows.select(&[column], None).ok()?;
+            overlay_columnar::ordered::keys(rows.column(0).as_ref())
+        };
+        if self.table().time_column() == Some(column) {
+            return false;
+        }
+        let Some(keys) = sample() else { return false };
+        let mut keys: Vec<i64> = keys.iter().flatten().collect();
+        let count = keys.len();
+        keys.sort_unstable();
+        keys.dedup();
+        count >= DISTINCT_SAMPLE_ROWS_MIN && keys.len() >= count - count / 50
+    }
+
     /// Estimates the ratio of the groups of `aggregate` to the rows, from 0 to 1.
     pub fn groups_per_row(&self, aggregate: &BoundAggregate) -> f64 {
         groups_per_row(aggregate, &self.spec.partitions, self.table(), self.local_partition().as_deref())
@@ -376,6 +394,9 @@ impl OverlayScanExec {
         self.spec.partitions.iter().map(PinnedPartition::rows).sum()
     }
 }
+
+/// The fewest values from which a sample tells that a column has many. If all but 2% of them differ, it has about 100,000.
+const DISTINCT_SAMPLE_ROWS_MIN: usize = 4096;
 
 /// The row count from which a statement takes long enough to be worth the operators for large inputs.
 const MANY_ROWS: usize = 1 << 18;

@@ -10,7 +10,7 @@
 //! - [`result_reservations`] delays queries until the result store has space for their estimated results.
 //! - [`unary_operator`] has the methods that operators with one input share, and [`aggregate_stages`] inspects
 //!   aggregates.
-//! - [`packed_sort`] sorts many rows.
+//! - [`packed_sort`] sorts many rows, and [`value_sets`] computes their percentiles and distinct counts.
 
 pub mod aggregate_stages;
 pub mod estimate;
@@ -22,5 +22,6 @@ pub mod packed_sort;
 pub mod result_reservations;
 pub mod scheduled_plan;
 pub mod unary_operator;
+pub mod value_sets;
 pub mod window_memory;
 pub mod yielding_join;

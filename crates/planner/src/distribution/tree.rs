@@ -5,7 +5,7 @@ use std::sync::Arc;
 use datafusion::common::Result;
 use datafusion::physical_plan::ExecutionPlan;
 use overlay_engine::execution::leaf::OverlayScanExec;
-use overlay_engine::execution::packed_sort;
+use overlay_engine::execution::{packed_sort, value_sets};
 use overlay_sql::limits::allow_list::PhysicalRule;
 
 use crate::exchange_strategy::{ExchangeStrategy, physical_rule};
@@ -34,6 +34,7 @@ impl ExchangeStrategy for TreeExchange {
                 physical_rule("join_keys", |plan, _| conditions::push_join_keys(plan)),
                 physical_rule("view_keys", |plan, _| string_views::with_view_keys(plan)),
             ],
+            "by_series" => vec![rule, physical_rule("value_sets", value_sets::optimize)],
             "SanityCheckPlan" => vec![
                 rule,
                 physical_rule("shared_scans", |plan, _| shared_scan::optimize(plan)),

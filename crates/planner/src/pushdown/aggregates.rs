@@ -11,7 +11,7 @@
 use std::sync::Arc;
 
 use arrow::datatypes::{DataType, Schema};
-use datafusion::common::tree_node::{Transformed, TransformedResult};
+use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNodeRecursion};
 use datafusion::common::{Result, ScalarValue};
 use datafusion::logical_expr::{AggregateUDF, Operator};
 use datafusion::physical_expr::aggregate::AggregateFunctionExpr;
@@ -27,7 +27,8 @@ use overlay_engine::aggregation::{
 use overlay_engine::execution::aggregate_stages::first_stage;
 use overlay_engine::execution::estimate::has_dense_key;
 use overlay_engine::execution::late_conditions::LateCondition;
-use overlay_engine::execution::leaf::OverlayScanExec;
+use overlay_engine::execution::leaf::{OverlayScanExec, reads_many_rows};
+use overlay_engine::execution::value_sets::counted_grouping;
 use overlay_engine::message::PartialStage;
 use overlay_functions::checked_sum::{self, SUMMED_TYPE};
 use overlay_functions::moments::Formula;
@@ -53,7 +54,11 @@ pub fn has_partial_state(function: &AggregateUDF) -> bool {
 /// Pushes down eligible aggregates. Must run before DataFusion's rules insert operators between an aggregate and its
 /// leaf.
 pub fn optimize(plan: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>> {
-    let replace = |plan| {
+    let replace = |plan: Arc<dyn ExecutionPlan>| {
+        if let Some(leaf) = leaf_with_many_counted_values(&plan) {
+            leaf.set_no_pushdown_reason("nearly all of the counted values in a zone differ".to_owned());
+            return Ok(Transformed::new(plan, false, TreeNodeRecursion::Jump));
+        }
         let replacement = match first_stage(&plan).filter(|stage| is_row_count(stage)) {
             Some(stage) => Some(Arc::new(RowCountExec::with_schema(Arc::clone(stage.input()), plan.schema())) as _),
             None => try_push_down(&plan)?,
@@ -61,6 +66,16 @@ pub fn optimize(plan: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>> 
         Ok(replacement.map_or(Transformed::no(plan), Transformed::yes))
     };
     plan.transform_down(replace).data()
+}
+
+/// Returns the leaf if `plan` counts the distinct values of a column that has very many. Its states would be as large
+/// as its rows, and be merged on one thread.
+fn leaf_with_many_counted_values(plan: &Arc<dyn ExecutionPlan>) -> Option<&OverlayScanExec> {
+    let grouping = counted_grouping(plan).filter(|grouping| reads_many_rows(grouping.input()))?;
+    let source = ScanSource::new(grouping.input(), &|_| None)?;
+    let (value, _) = grouping.group_expr().expr().last()?;
+    let column = source.over_table(value)?.downcast_ref::<Column>()?.index();
+    source.leaf.has_mostly_distinct_numbers(column).then_some(source.leaf)
 }
 
 /// Returns whether an aggregate is only `count(*)` of a leaf, which then reads no column.
