@@ -86,6 +86,9 @@ pub struct ColumnDef {
     /// One line for `DESCRIBE`; may be empty.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub description: String,
+    /// The SQL expression that `INSERT` evaluates if it has no value for the column. Without one, that value is null.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub default: Option<Box<str>>,
 }
 
 /// The purpose of a column, which determines its encoding.
@@ -364,6 +367,7 @@ impl ColumnDef {
             is_untyped: false,
             is_optional_key: false,
             description: String::new(),
+            default: None,
         }
     }
 

@@ -32,6 +32,8 @@ pub struct Upsert {
     /// The columns by which an incoming row is matched with an existing one. If empty, no row matches.
     match_columns: Vec<usize>,
     unstated: UnstatedColumns,
+    /// The columns that an update leaves as they are, whatever the incoming row has.
+    fixed_columns: Vec<usize>,
     /// The incoming rows that have not matched an existing row.
     unmatched: RecordBatch,
     /// The rows of the absorbed partitions, with their updates.
@@ -73,6 +75,7 @@ impl Upsert {
             incoming,
             match_columns,
             unstated: UnstatedColumns::default(),
+            fixed_columns: Vec::new(),
             absorbed: Vec::new(),
             has_updated_absorbed_rows: false,
             equals_incoming: true,
@@ -83,6 +86,11 @@ impl Upsert {
     /// Makes updates keep the stored values that the incoming rows do not state.
     pub fn keeping(self, unstated: UnstatedColumns) -> Upsert {
         Upsert { unstated, ..self }
+    }
+
+    /// Makes the incoming values of some columns of the schema apply only to new rows.
+    pub fn with_fixed_columns(self, fixed_columns: Vec<usize>) -> Upsert {
+        Upsert { fixed_columns, ..self }
     }
 
     /// Updates the matching rows of a partition that stays separate. Returns its replacement if a row has changed.
@@ -189,7 +197,12 @@ impl Upsert {
         let mut pairs: Vec<[u32; 2]> = (0..to_u32(existing.num_rows())).map(|row| [row; 2]).collect();
         old_rows.iter().zip(&new_rows).for_each(|(old, new)| pairs[*old as usize][1] = *new);
         let combined = combine_rows(&self.schema, &both, pairs.iter().map(|pair| &pair[..]), &self.unstated)?;
-        self.equals_incoming &= self.unstated.0.is_empty();
+        let mut columns = combined.columns().to_vec();
+        for column in &self.fixed_columns {
+            columns[*column] = both.column(*column).slice(0, existing.num_rows());
+        }
+        let combined = RecordBatch::try_new(combined.schema(), columns)?;
+        self.equals_incoming &= self.unstated.0.is_empty() && self.fixed_columns.is_empty();
         let matched = old_rows.len() as u64;
         let updated = count_differences(&both, &combined, &old_rows)?;
         let counts = RowCounts { inserted: 0, updated, unchanged: matched - updated };

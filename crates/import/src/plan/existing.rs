@@ -61,6 +61,10 @@ pub fn plan(inputs: Vec<Target>, staged: &Staged, settings: &Settings, table: &T
                 }
                 Target { name: name.clone(), data_type, is_untyped: column.is_untyped && input.is_untyped, ..input }
             }
+            None if column.default.is_some() => {
+                return Err(Error::input(format!("the input lacks the column {name:?}, which has a default"))
+                    .with_hint("only INSERT applies defaults; add the column to the input"));
+            }
             None if column.nullable && (!is_key || column.is_optional_key) => {
                 Target { is_untyped: column.is_untyped, ..Target::new(name, column.data_type.clone()) }
             }

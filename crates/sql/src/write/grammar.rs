@@ -3,7 +3,10 @@
 use overlay_core::api::request::{CATALOG, SCHEMA};
 
 use super::tokens::{Result, Tokens};
-use super::{Action, ColumnChange, NewColumn, NewTable, NewView, Selection, Source, ValuesRow, WriteStatement};
+use super::{
+    Action, ColumnChange, DEFAULT, NewColumn, NewTable, NewView, OnConflict, Selection, Source, ValuesRow,
+    WriteStatement,
+};
 use crate::rejection::SqlRejection;
 
 /// Clauses of PostgreSQL that are not supported, each with an alternative.
@@ -15,8 +18,8 @@ const UNSUPPORTED: [(&str, &str); 15] = [
     ("TEMPORARY VIEW", "use CREATE VIEW, or a WITH query"),
     ("RECURSIVE VIEW", "use a window function or a fixed number of joins"),
     ("RETURNING", "run a SELECT before or after the statement"),
-    ("ON CONFLICT", "INSERT updates the row that has the same key; to keep that row, use SELECT … WHERE NOT EXISTS"),
-    ("DEFAULT", "state the value in INSERT, or set it with UPDATE"),
+    ("SET DEFAULT", "declare the default in CREATE TABLE or ADD COLUMN"),
+    ("DROP DEFAULT", "write NULL in INSERT, or copy the rows with CREATE TABLE … AS"),
     ("UNIQUE", "declare one PRIMARY KEY in CREATE TABLE"),
     ("CHECK", "omit it"),
     ("REFERENCES", "omit it"),
@@ -28,6 +31,9 @@ const UNSUPPORTED: [(&str, &str); 15] = [
 /// The words that end the type of a column.
 const TYPE_ENDS: [&str; 11] =
     [",", "NOT", "NULL", "PRIMARY", "CONSTRAINT", "USING", "DEFAULT", "UNIQUE", "CHECK", "REFERENCES", "GENERATED"];
+
+/// The words that end the source of an `INSERT`. A join condition may also start with a column named `conflict`.
+const SOURCE_ENDS: [&str; 4] = ["ON CONFLICT (", "ON CONFLICT ON", "ON CONFLICT DO", "RETURNING"];
 
 /// The words that end the tables after `FROM` or `USING`. Most would otherwise become clauses of the statement's query.
 const TABLE_ENDS: [&str; 13] = [
@@ -82,11 +88,11 @@ fn statement(tokens: &mut Tokens<'_>) -> Result<WriteStatement> {
     let table = table_name(tokens)?;
     let all_rows = Selection { table: table.clone(), alias: None, joined: None, condition: None };
     let action = match verb.as_str() {
-        "insert" => insert(tokens)?,
+        "insert" => insert(tokens, &table)?,
         "update" => {
             let alias = alias(tokens)?;
             tokens.expect("SET")?;
-            let assignments = tokens.list(assignment)?;
+            let assignments = tokens.list(assignment)?.concat();
             Action::Update { rows: selection(tokens, "FROM", Selection { alias, ..all_rows })?, assignments }
         }
         "delete" => {
@@ -139,18 +145,32 @@ fn column_names(tokens: &mut Tokens<'_>) -> Result<Vec<String>> {
     tokens.expect(")").map(|()| names)
 }
 
-/// Parses an assigned value. Every column's default is null.
+/// Parses an assigned value.
 fn value(tokens: &mut Tokens<'_>) -> Result<String> {
-    if tokens.accept("DEFAULT") {
-        return Ok("NULL".to_owned());
+    if tokens.accept(DEFAULT) {
+        return Ok(DEFAULT.to_owned());
     }
     tokens.text_until("an expression", &[",", "FROM", "WHERE", "RETURNING", "OVER"])
 }
 
-fn assignment(tokens: &mut Tokens<'_>) -> Result<(String, String)> {
-    let column = tokens.name("a column name")?;
+/// Parses `a = x` or `(a, b) = (x, y)`.
+fn assignment(tokens: &mut Tokens<'_>) -> Result<Vec<(String, String)>> {
+    if !tokens.is_at("(") {
+        let column = tokens.name("a column name")?;
+        tokens.expect("=")?;
+        return Ok(vec![(column, value(tokens)?)]);
+    }
+    let columns = column_names(tokens)?;
     tokens.expect("=")?;
-    Ok((column, value(tokens)?))
+    tokens.accept("ROW");
+    if tokens.is_at("( SELECT") {
+        return Err(SqlRejection::unsupported("assigning a subquery to a list of columns", "assign each column"));
+    }
+    let values = values_row(tokens)?.values;
+    if values.len() != columns.len() {
+        return Err(SqlRejection::Syntax("the number of columns does not match the number of values".to_owned()));
+    }
+    Ok(columns.into_iter().zip(values).collect())
 }
 
 fn selection(tokens: &mut Tokens<'_>, join_word: &str, mut rows: Selection) -> Result<Selection> {
@@ -163,9 +183,46 @@ fn selection(tokens: &mut Tokens<'_>, join_word: &str, mut rows: Selection) -> R
     Ok(rows)
 }
 
-fn insert(tokens: &mut Tokens<'_>) -> Result<Action> {
+fn insert(tokens: &mut Tokens<'_>, table: &str) -> Result<Action> {
+    let alias = if tokens.accept("AS") { Some(tokens.name("an alias")?) } else { None };
     let is_at_query = ["( SELECT", "( WITH", "( VALUES", "( ("].iter().any(|start| tokens.is_at(start));
     let columns = if tokens.is_at("(") && !is_at_query { column_names(tokens)? } else { Vec::new() };
+    let source = if columns.is_empty() && tokens.accept("DEFAULT VALUES") {
+        Source::Values(vec![ValuesRow { values: vec![DEFAULT.to_owned()], operators: 1 }])
+    } else {
+        source(tokens)?
+    };
+    let on_conflict = if tokens.accept("ON CONFLICT") { Some(on_conflict(tokens, table, alias)?) } else { None };
+    Ok(Action::Insert { columns, source, on_conflict })
+}
+
+fn on_conflict(tokens: &mut Tokens<'_>, table: &str, alias: Option<String>) -> Result<OnConflict> {
+    let key = if tokens.accept("ON CONSTRAINT") {
+        tokens.name("a constraint name")?;
+        Some(Vec::new())
+    } else if tokens.is_at("(") {
+        Some(column_names(tokens)?)
+    } else {
+        None
+    };
+    let mut clause = OnConflict { table: table.to_owned(), alias, key, assignments: Vec::new(), condition: None };
+    if tokens.accept("DO NOTHING") {
+        return Ok(clause);
+    }
+    if !tokens.accept("DO UPDATE SET") {
+        return Err(tokens.unexpected("DO NOTHING or DO UPDATE SET"));
+    }
+    if clause.key.is_none() {
+        return Err(SqlRejection::Syntax("DO UPDATE needs the key, as in ON CONFLICT (sensor, time)".to_owned()));
+    }
+    clause.assignments = tokens.list(assignment)?.concat();
+    if tokens.accept("WHERE") {
+        clause.condition = Some(tokens.text_until("a condition", &["RETURNING"])?);
+    }
+    Ok(clause)
+}
+
+fn source(tokens: &mut Tokens<'_>) -> Result<Source> {
     let start = tokens.position;
     if tokens.accept("VALUES") {
         let rows = tokens.list(values_row)?;
@@ -173,13 +230,12 @@ fn insert(tokens: &mut Tokens<'_>) -> Result<Action> {
             return Err(SqlRejection::Syntax("VALUES lists must all be the same length".to_owned()));
         }
         // Otherwise the list is only the start of a query.
-        if tokens.is_at_end() {
-            return Ok(Action::Insert { columns, source: Source::Values(rows) });
+        if tokens.is_at_end() || tokens.is_at("ON CONFLICT") {
+            return Ok(Source::Values(rows));
         }
         tokens.position = start;
     }
-    let query = tokens.text_until("VALUES or a query", &["ON CONFLICT", "RETURNING"])?;
-    Ok(Action::Insert { columns, source: Source::Query(query) })
+    tokens.text_until("VALUES or a query", &SOURCE_ENDS).map(Source::Query)
 }
 
 fn values_row(tokens: &mut Tokens<'_>) -> Result<ValuesRow> {
@@ -231,16 +287,40 @@ fn table_element(tokens: &mut Tokens<'_>, table: &mut NewTable) -> Result<()> {
     let has_type = !tokens.is_at(")") && !TYPE_ENDS.iter().any(|end| tokens.is_at(end));
     let type_name = has_type.then(|| tokens.text_until("a type", &TYPE_ENDS)).transpose()?;
     let mut is_required = false;
+    let mut default = None;
     loop {
         if tokens.accept("PRIMARY KEY") {
             set_key(vec![name.clone()])?;
         } else if tokens.accept("NOT NULL") {
             is_required = true;
-        } else if !tokens.accept("NULL") && !tokens.accept("DEFAULT NULL") {
-            table.columns.push(NewColumn { name, type_name, is_required });
+        } else if tokens.accept(DEFAULT) {
+            default = default_value(tokens)?;
+        } else if !tokens.accept("NULL") {
+            table.columns.push(NewColumn { name, type_name, is_required, default });
             return Ok(());
         }
     }
+}
+
+/// Parses the expression after `DEFAULT`. Returns `None` if it is null.
+fn default_value(tokens: &mut Tokens<'_>) -> Result<Option<Box<str>>> {
+    if tokens.accept("NULL") {
+        if tokens.accept("::") {
+            tokens.text_until("a type", &TYPE_ENDS)?;
+        }
+        return Ok(None);
+    }
+    let start = tokens.position;
+    let expression = tokens.text_until("an expression", &TYPE_ENDS)?;
+    // A subquery would read tables with the permissions of whoever inserts a row.
+    for position in start..tokens.position {
+        tokens.position = position;
+        if ["SELECT", "( FROM", "( TABLE", "( PIVOT", "( SUMMARIZE"].iter().any(|words| tokens.is_at(words)) {
+            return Err(SqlRejection::unsupported("a subquery in a default", "state the value in INSERT"));
+        }
+        tokens.position += 1;
+    }
+    Ok(Some(expression.into()))
 }
 
 fn column_change(tokens: &mut Tokens<'_>) -> Result<ColumnChange> {
@@ -260,11 +340,15 @@ fn column_change(tokens: &mut Tokens<'_>) -> Result<ColumnChange> {
     Ok(match verb {
         "ADD" => {
             let type_name = tokens.text_until("a type", &TYPE_ENDS)?;
-            if tokens.is_at("NOT NULL") {
-                return Err(SqlRejection::unsupported("adding a NOT NULL column", "omit NOT NULL"));
-            }
+            let mut is_required = tokens.accept("NOT NULL");
             tokens.accept("NULL");
-            ColumnChange::Add { name, type_name, if_not_exists: is_conditional }
+            let default = if tokens.accept(DEFAULT) { default_value(tokens)? } else { None };
+            is_required |= tokens.accept("NOT NULL");
+            tokens.accept("NULL");
+            if is_required && default.is_none() {
+                return Err(SqlRejection::unsupported("adding a NOT NULL column", "omit NOT NULL, or add a DEFAULT"));
+            }
+            ColumnChange::Add { name, type_name, is_required, default, if_not_exists: is_conditional }
         }
         "DROP" => ColumnChange::Drop { name, if_exists: is_conditional },
         "RENAME" => {

@@ -5,8 +5,10 @@
 //!
 //! - `grammar` parses a statement, with the help of `tokens`.
 //! - `selects` builds the queries, with PostgreSQL's assignment casts.
+//! - `conflicts` checks `ON CONFLICT`, and builds the query of the rows that it updates.
 //! - `schemas` computes the schema of a table that is created or altered.
 
+mod conflicts;
 mod grammar;
 mod schemas;
 mod selects;
@@ -19,7 +21,10 @@ use overlay_core::{TableSchema, suggestion};
 pub use grammar::parse;
 pub(crate) use schemas::checked_schema;
 pub use schemas::{Altered, alter, stored_type};
-pub use selects::{cast_query, null_casts, quote, values_queries};
+pub use selects::{cast_query, defaults_query, null_casts, quote, values_queries, with_defaults};
+
+/// The text of a value that stands for its column's default. No expression has this text.
+const DEFAULT: &str = "DEFAULT";
 
 /// A statement that changes one table.
 #[derive(Debug, Clone, PartialEq)]
@@ -37,6 +42,7 @@ pub enum Action {
     Insert {
         columns: Vec<String>,
         source: Source,
+        on_conflict: Option<OnConflict>,
     },
     /// Assigns each column an expression.
     Update {
@@ -68,6 +74,18 @@ pub enum Source {
     /// At least one row. All have the same length.
     Values(Vec<ValuesRow>),
     Query(String),
+}
+
+/// The `ON CONFLICT` clause of an `INSERT`.
+#[derive(Debug, Clone, PartialEq)]
+pub struct OnConflict {
+    table: String,
+    alias: Option<String>,
+    /// The columns that the clause names as the key. A constraint is an empty list.
+    key: Option<Vec<String>>,
+    /// Empty for `DO NOTHING`.
+    pub assignments: Vec<(String, String)>,
+    condition: Option<String>,
 }
 
 /// One row of `VALUES`.
@@ -105,12 +123,13 @@ pub struct NewColumn {
     /// `None` takes the type from the query.
     pub type_name: Option<String>,
     is_required: bool,
+    default: Option<Box<str>>,
 }
 
 /// One action of `ALTER TABLE`.
 #[derive(Debug, Clone, PartialEq)]
 pub enum ColumnChange {
-    Add { name: String, type_name: String, if_not_exists: bool },
+    Add { name: String, type_name: String, is_required: bool, default: Option<Box<str>>, if_not_exists: bool },
     Drop { name: String, if_exists: bool },
     Rename { name: String, new_name: String },
     SetType { name: String, type_name: String, using: Option<String> },

@@ -78,7 +78,8 @@ impl NewTable {
                 first_time.get_or_insert(index);
             }
             let column = ColumnDef::new(name.cloned().unwrap_or_default(), data_type, ColumnRole::Field);
-            columns.push(ColumnDef { nullable, ..column });
+            let default = declared.and_then(|column| column.default.clone());
+            columns.push(ColumnDef { nullable, default, ..column });
         }
         let mut key = self.key.iter().map(|name| find_column(&columns, name)).collect::<Result<Vec<_>, _>>()?;
         let time =
@@ -145,9 +146,11 @@ pub fn alter(
                 let message = format!("column {name:?} of table {table:?} already exists");
                 return Err(SqlError::new(SqlState::DuplicateColumn, message));
             }
-            ColumnChange::Add { name, .. } => {
-                definition.columns.push(ColumnDef::new(name, data_type, ColumnRole::Field));
-                values.push("NULL".to_owned());
+            ColumnChange::Add { name, is_required, default, .. } => {
+                values.push(convert(default.as_deref().unwrap_or("NULL"), &data_type));
+                let column = ColumnDef::new(name, data_type, ColumnRole::Field);
+                definition.columns.push(ColumnDef { nullable: !*is_required, default: default.clone(), ..column });
+                rewrites |= default.is_some();
             }
             ColumnChange::Rename { name, new_name } => {
                 let index = find(name)?;

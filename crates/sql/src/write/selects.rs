@@ -8,7 +8,8 @@ use overlay_columnar::sql_type::{sql_type, type_name};
 use overlay_core::api::sql_state::{SqlError, SqlState};
 use overlay_core::table::ColumnDef;
 
-use super::{Selection, ValuesRow};
+use super::{DEFAULT, Selection, ValuesRow};
+use crate::policy::count_operators;
 use crate::rejection::{SQL_BYTES_MAX, SQL_OPERATORS_MAX};
 
 /// The operators that a cast adds: the keyword and the type.
@@ -28,22 +29,29 @@ pub fn null_casts(type_names: &[&str]) -> String {
 }
 
 /// Returns queries that together yield `rows`, converted for `columns`. Each is within the limits of a statement, unless
-/// a single row is not.
-pub fn values_queries(rows: &[ValuesRow], columns: &[&ColumnDef]) -> Vec<String> {
+/// a single row is not. The columns after those of a row get their defaults. `enclose` turns a `VALUES` list into its
+/// query.
+pub fn values_queries(rows: &[ValuesRow], columns: &[&ColumnDef], enclose: impl Fn(&str) -> String) -> Vec<String> {
+    let count = |sql: &str| count_operators(sql).unwrap_or(SQL_OPERATORS_MAX);
+    let enclosure = enclose("");
+    let operators_max = SQL_OPERATORS_MAX.saturating_sub(count(&enclosure));
+    let bytes_max = SQL_BYTES_MAX.saturating_sub(enclosure.len()) / 2;
+    let default_operators: usize = columns.iter().filter_map(|column| column.default.as_deref()).map(count).sum();
     let mut queries: Vec<String> = Vec::new();
     let mut operators = 0;
     for row in rows {
-        let mut added = row.operators + CAST_OPERATORS * columns.len();
+        let mut added = row.operators + default_operators + CAST_OPERATORS * columns.len();
         let mut values = Vec::new();
-        for (value, column) in row.values.iter().zip(columns) {
+        for (index, column) in columns.iter().enumerate() {
+            let value = row.values.get(index).map_or(DEFAULT, String::as_str);
             let exact = with_nanoseconds(value, &column.data_type);
             added += if exact.is_some() { NANOSECOND_OPERATORS } else { 0 };
-            values.push(exact.unwrap_or_else(|| convert(value, &column.data_type)));
+            values.push(exact.unwrap_or_else(|| convert_for(value, column)));
         }
         let text = format!("({})", values.join(", "));
         operators += added;
         match queries.last_mut() {
-            Some(query) if operators < SQL_OPERATORS_MAX && query.len() + text.len() < SQL_BYTES_MAX / 2 => {
+            Some(query) if operators < operators_max && query.len() + text.len() < bytes_max => {
                 query.extend([",\n", &text]);
             }
             _ => {
@@ -52,22 +60,42 @@ pub fn values_queries(rows: &[ValuesRow], columns: &[&ColumnDef]) -> Vec<String>
             }
         }
     }
-    queries
+    queries.iter().map(|values| enclose(values)).collect()
 }
 
-/// Returns `query`, whose result has the schema `result`, with each column converted for that of `columns`.
+/// Returns a query that can be planned only if the defaults of `columns` are valid, or `None` if there are none.
+pub fn defaults_query(columns: &[ColumnDef]) -> Option<String> {
+    let with_default = columns.iter().filter(|column| column.default.is_some());
+    let values: Vec<String> = with_default.map(|column| convert_for(DEFAULT, column)).collect();
+    (!values.is_empty()).then(|| format!("VALUES\n({})", values.join(", ")))
+}
+
+/// Replaces the keyword `DEFAULT` in the assignments to `columns`.
+pub fn with_defaults(assignments: &[(String, String)], columns: &[&ColumnDef]) -> Vec<(String, String)> {
+    let mut resolved = assignments.to_vec();
+    for ((_, value), column) in resolved.iter_mut().zip(columns) {
+        if value.as_str() == DEFAULT {
+            *value = convert_for(DEFAULT, column);
+        }
+    }
+    resolved
+}
+
+/// Returns `query`, whose result has the schema `result`, with each column converted for that of `columns`. Any further
+/// columns get their defaults.
 ///
 /// # Errors
 /// Fails if a type cannot be assigned.
 pub fn cast_query(query: &str, result: &Schema, columns: &[&ColumnDef]) -> Result<String, SqlError> {
-    let names: Vec<String> = (0..columns.len()).map(|index| format!("c{index}")).collect();
+    let names: Vec<String> = (0..result.fields().len()).map(|index| format!("c{index}")).collect();
     let mut values = Vec::new();
     for ((name, field), column) in names.iter().zip(result.fields()).zip(columns) {
         values.push(assign(name, field.data_type(), column)?);
     }
-    if values.iter().all(|value| value.starts_with('(')) {
+    if values.len() == columns.len() && values.iter().all(|value| value.starts_with('(')) {
         return Ok(query.to_owned());
     }
+    values.extend(columns.iter().skip(names.len()).map(|column| convert_for(DEFAULT, column)));
     Ok(format!("SELECT {} FROM (\n{query}\n) AS source({})", select_list(values), names.join(", ")))
 }
 
@@ -94,7 +122,7 @@ impl Selection {
 
     /// Like [`Selection::query`], with the values converted for `columns`, before their types are known.
     pub fn untyped_query(&self, assignments: &[(String, String)], columns: &[&ColumnDef]) -> String {
-        let values = assignments.iter().zip(columns).map(|((_, value), column)| convert(value, &column.data_type));
+        let values = assignments.iter().zip(columns).map(|((_, value), column)| convert_for(value, column));
         self.query(values.collect())
     }
 
@@ -171,6 +199,12 @@ fn with_nanoseconds(value: &str, to: &DataType) -> Option<String> {
     let zone = if zone.is_some() { "Some(\"UTC\")" } else { "None" };
     let time = format!("arrow_cast({}, 'Timestamp(Nanosecond, {zone})')", convert(value, to));
     Some(format!("{time} + INTERVAL '{nanoseconds} nanoseconds'"))
+}
+
+/// Like [`convert`], for a value that may be the keyword `DEFAULT`.
+pub(super) fn convert_for(value: &str, column: &ColumnDef) -> String {
+    let value = if value == DEFAULT { column.default.as_deref().unwrap_or("NULL") } else { value };
+    convert(value, &column.data_type)
 }
 
 /// Casts a value to the SQL type that is closest to `to`, if there is one.

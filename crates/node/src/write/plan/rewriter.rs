@@ -41,6 +41,8 @@ pub struct Rewriter<'a> {
     /// See [`Upsert::new`].
     pub match_columns: Vec<usize>,
     pub unstated: UnstatedColumns,
+    /// See [`Upsert::with_fixed_columns`].
+    pub fixed_columns: Vec<usize>,
     workspace: &'a Workspace<'a>,
     /// The team to bill, instead of that of each partition.
     billed_team: Option<&'a Team>,
@@ -55,7 +57,15 @@ impl<'a> Rewriter<'a> {
     ) -> Rewriter<'a> {
         let match_columns = if schema.has_unique_key { schema.sort_columns() } else { Vec::new() };
         let unstated = UnstatedColumns::default();
-        Rewriter { writer: workspace.writer, schema, match_columns, unstated, workspace, billed_team }
+        Rewriter {
+            writer: workspace.writer,
+            schema,
+            match_columns,
+            unstated,
+            fixed_columns: Vec::new(),
+            workspace,
+            billed_team,
+        }
     }
 
     /// Returns whether two partitions have a time range in common. A table without a time column has one range.
@@ -204,7 +214,7 @@ impl<'a> Rewriter<'a> {
         let columns = columns.to_vec();
         let replica = self.writer.read(incoming.metadata.id).await?;
         let upsert = self.compute(incoming, move || Upsert::new(&schema, replica, columns)).await?;
-        Ok(upsert.keeping(self.unstated.clone()))
+        Ok(upsert.keeping(self.unstated.clone()).with_fixed_columns(self.fixed_columns.clone()))
     }
 
     /// Combines the incoming partitions if one of `existing`, the partitions of `version` for their dates, is

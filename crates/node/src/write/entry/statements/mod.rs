@@ -165,7 +165,7 @@ impl Execution<'_> {
     async fn change_table(&self) -> Result<Option<Committed>, Failure> {
         let Execution { writer, statement: WriteStatement { table, is_conditional, action }, queries, .. } = *self;
         self.api.reconciler.reconcile(table).await?;
-        let only_adds = matches!(action, Action::Insert { .. } | Action::Create(_));
+        let only_adds = matches!(action, Action::Insert { on_conflict: None, .. } | Action::Create(_));
         let pause = if only_adds { None } else { Some(writer.queues.pause(table).await?) };
         let Some(catalog) = self.catalog_without_lock().await? else { return self.earlier_outcome().await };
         let catalog = TARGET.resolve(&writer.node, catalog, table, &configuration_author(&writer.node))?;
@@ -178,8 +178,8 @@ impl Execution<'_> {
                 writer.check_name(table)?;
                 Recipe::create(new_table, queries).await?
             }
-            (Action::Insert { columns, source }, Some(schema)) => {
-                Recipe::insert(schema, columns, source, queries).await?
+            (Action::Insert { columns, source, on_conflict }, Some(schema)) => {
+                Recipe::insert(schema, columns, source, on_conflict.as_ref(), queries).await?
             }
             (Action::Update { rows, assignments }, Some(schema)) => {
                 Recipe::update(schema, rows, assignments, queries).await?
@@ -192,7 +192,7 @@ impl Execution<'_> {
         };
         let workspace = Workspace::new(writer);
         let mut rewriter = Rewriter::by_key(&workspace, &recipe.schema, self.billed_team);
-        rewriter.unstated.clone_from(&recipe.unstated);
+        rewriter.fixed_columns.clone_from(&recipe.fixed_columns);
         let selected = self.select(&recipe, &rewriter).await.map_err(|failure| writer.redirect_if_full(failure))?;
 
         let pause = match pause {
@@ -230,10 +230,15 @@ impl Execution<'_> {
     async fn select(&self, recipe: &Recipe, rewriter: &Rewriter<'_>) -> Result<Selected, Failure> {
         let Execution { writer, billed_team, queries, .. } = *self;
         let dir = writer.node.membership.state_dir().imports_dir();
+        let keeps_first = recipe.effect == Effect::InsertNew;
         let mut sorters = Vec::new();
         for layout in [&recipe.removed, &recipe.added] {
             let origin = writer.node.new_query_id()?.0;
-            sorters.push(layout.clone().map(|layout| Sorter::new(recipe.schema.clone(), layout, origin, dir.clone())));
+            sorters.push(
+                layout
+                    .clone()
+                    .map(|layout| Sorter::new(recipe.schema.clone(), layout, keeps_first, origin, dir.clone())),
+            );
         }
         let (sender, mut receiver) = mpsc::channel::<RowSlice>(QUEUED_BATCHES_MAX);
         let produce = async move {
@@ -294,8 +299,12 @@ async fn plan<'a>(
         }
         None => &empty,
     };
-    if effect == Effect::Insert {
+    if matches!(effect, Effect::Insert | Effect::InsertNew | Effect::InsertOrUpdate) {
         check_not_expired(transaction, schema, &added).await?;
+    }
+    if effect == Effect::InsertOrUpdate && repeats_key(rewriter, &added, selected_rows).await? {
+        let failure = invalid_rows("ON CONFLICT DO UPDATE cannot affect a row a second time; propose each key once");
+        return Err(failure.with_state(SqlState::CardinalityViolation));
     }
     let rows_to_remove = count_rows(&removed);
     let updates_in_place = effect == Effect::Update && recipe.removed.is_none();
@@ -328,6 +337,7 @@ async fn plan<'a>(
     }
     match effect {
         Effect::Update => write.written = RowCounts { updated: updated_rows, ..RowCounts::default() },
+        Effect::InsertNew => write.written.unchanged = 0,
         Effect::Rewrite { .. } => write.written = RowCounts::default(),
         _ => {}
     }
@@ -341,6 +351,26 @@ async fn plan<'a>(
         plan = plan.leaving_log(None);
     }
     Ok(if is_deletion { plan.deleting("DELETE") } else { plan })
+}
+
+/// Returns whether two of the `rows` that were sorted into `added` had the same key.
+async fn repeats_key(rewriter: &Rewriter<'_>, added: &[TablePartition], rows: u64) -> Result<bool, Failure> {
+    if count_rows(added) < rows {
+        return Ok(true);
+    }
+    // The partitions of one time range are adjacent, and are sorted separately.
+    let mut range_start = 0;
+    for (index, partition) in added.iter().enumerate() {
+        if !rewriter.share_range(&added[range_start], partition) {
+            range_start = index;
+        }
+        let earlier = &added[range_start..index];
+        let rest = rewriter.subtract(&rewriter.match_columns, earlier, std::slice::from_ref(partition)).await?;
+        if count_rows(&rest) < count_rows(earlier) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 /// Fails if one of the rows is older than the table's retention period.

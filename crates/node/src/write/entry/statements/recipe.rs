@@ -9,8 +9,9 @@ use overlay_core::api::reason::Reason;
 use overlay_core::api::sql_state::{SqlError, SqlState};
 use overlay_core::plural::plural;
 use overlay_core::table::{ColumnDef, TableDefinition};
-use overlay_core::upsert::UnstatedColumns;
-use overlay_sql::write::{self, Action, ColumnChange, NewTable, Selection, Source, resolve_columns};
+use overlay_sql::write::{
+    self, Action, ColumnChange, NewTable, OnConflict, Selection, Source, ValuesRow, resolve_columns,
+};
 
 use super::Queries;
 use super::sorter::Layout;
@@ -26,12 +27,16 @@ pub struct Recipe {
     /// The place of the rows to add in the results.
     pub added: Option<Layout>,
     /// The columns in which an added row keeps the stored value.
-    pub unstated: UnstatedColumns,
+    pub fixed_columns: Vec<usize>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Effect {
     Insert,
+    /// Skips the rows whose key is in the table, or in an earlier row.
+    InsertNew,
+    /// Like `Insert`, but no two rows may have the same key.
+    InsertOrUpdate,
     /// Without rows to remove, the added ones update those with the same keys.
     Update,
     Delete,
@@ -47,7 +52,7 @@ pub enum Effect {
 
 impl Recipe {
     fn new(effect: Effect, schema: TableSchema, queries: Vec<String>) -> Recipe {
-        Recipe { effect, schema, queries, removed: None, added: None, unstated: UnstatedColumns::default() }
+        Recipe { effect, schema, queries, removed: None, added: None, fixed_columns: Vec::new() }
     }
 
     /// Returns the steps of `CREATE TABLE`.
@@ -56,14 +61,13 @@ impl Recipe {
             resolve_types(table.columns.iter().filter_map(|column| column.type_name.as_deref()).collect(), queries);
         let types = types.await?.into_iter();
         let Some(query) = &table.query else {
-            return Ok(Recipe::new(
-                Effect::Create,
-                table.schema(types, &Schema::empty()).map_err(invalid)?,
-                Vec::new(),
-            ));
+            let schema = table.schema(types, &Schema::empty()).map_err(invalid)?;
+            check_defaults(&schema, queries).await?;
+            return Ok(Recipe::new(Effect::Create, schema, Vec::new()));
         };
         let result = queries.describe(query).await?;
         let schema = table.schema(types, &result).map_err(invalid)?;
+        check_defaults(&schema, queries).await?;
         let query = write::cast_query(query, &result, &Vec::from_iter(&schema.columns)).map_err(invalid)?;
         Ok(Recipe { added: Some(in_order(&schema)), ..Recipe::new(Effect::Create, schema, vec![query]) })
     }
@@ -79,6 +83,7 @@ impl Recipe {
         let write::Altered { schema, query, converts_key } =
             write::alter(table, schema, changes, types.into_iter()).map_err(invalid)?;
         let Some(query) = query else { return Ok(Recipe::new(Effect::Extend, schema, Vec::new())) };
+        check_defaults(&schema, queries).await?;
         let added = Some(in_order(&schema));
         Ok(Recipe { added, ..Recipe::new(Effect::Rewrite { converts_key }, schema, vec![query]) })
     }
@@ -88,27 +93,42 @@ impl Recipe {
         schema: &TableSchema,
         names: &[String],
         source: &Source,
+        on_conflict: Option<&OnConflict>,
         queries: &dyn Queries,
     ) -> Result<Recipe, Failure> {
-        let (targets, queries) = match source {
+        let (effect, assigned) = match on_conflict {
+            Some(clause) => {
+                let assigned = clause.assigned_columns(schema).map_err(invalid)?;
+                (if assigned.is_empty() { Effect::InsertNew } else { Effect::InsertOrUpdate }, Some(assigned))
+            }
+            None => (Effect::Insert, None),
+        };
+        let join = on_conflict.filter(|clause| clause.needs_join());
+        let (stated, queries) = match source {
             Source::Values(rows) => {
-                let targets = insert_targets(schema, names, rows[0].values.len())?;
-                let queries = write::values_queries(rows, &columns(schema, &targets));
-                (targets, queries)
+                let stated = insert_targets(schema, names, rows[0].values.len())?;
+                let queries = values_queries(schema, &stated, rows, join);
+                (stated, queries)
             }
             Source::Query(query) => {
                 let result = queries.describe(query).await?;
-                let targets = insert_targets(schema, names, result.fields().len())?;
+                let stated = insert_targets(schema, names, result.fields().len())?;
+                let targets = with_default_columns(schema, &stated);
                 let query = write::cast_query(query, &result, &columns(schema, &targets)).map_err(invalid)?;
-                (targets, vec![query])
+                (stated, vec![joined(schema, &targets, &query, join)])
             }
         };
+        let targets = with_default_columns(schema, &stated);
+        let updated = assigned.unwrap_or(stated);
+        let key = schema.sort_columns();
         let position = |column: usize| targets.iter().position(|target| *target == column);
-        let is_unstated = |column: &usize| !targets.contains(column) && !schema.series_key.contains(column);
+        let is_fixed = |column: &usize| !updated.contains(column) && !key.contains(column);
+        let added = if join.is_some() { in_order(schema) } else { (0..schema.columns.len()).map(position).collect() };
+        let typed = with_typed(&with_typed(schema, &targets)?, &updated)?;
         Ok(Recipe {
-            added: Some((0..schema.columns.len()).map(position).collect()),
-            unstated: UnstatedColumns((0..schema.columns.len()).filter(is_unstated).collect()),
-            ..Recipe::new(Effect::Insert, with_typed(schema, &targets)?, queries)
+            added: Some(added),
+            fixed_columns: (0..schema.columns.len()).filter(is_fixed).collect(),
+            ..Recipe::new(effect, typed, queries)
         })
     }
 
@@ -120,9 +140,10 @@ impl Recipe {
         queries: &dyn Queries,
     ) -> Result<Recipe, Failure> {
         let targets = write::resolve_assignments(schema, assignments).map_err(invalid)?;
+        let assignments = write::with_defaults(assignments, &columns(schema, &targets));
         let values = assignments.iter().map(|(_, value)| format!("({value})")).collect();
         let result = queries.describe(&rows.query(values)).await?;
-        let query = rows.typed_query(assignments, &result, &columns(schema, &targets)).map_err(invalid)?;
+        let query = rows.typed_query(&assignments, &result, &columns(schema, &targets)).map_err(invalid)?;
         let mut added = in_order(schema);
         for (position, target) in targets.iter().enumerate() {
             added[*target] = Some(schema.columns.len() + position);
@@ -154,8 +175,9 @@ pub fn parameter_queries(action: &Action, schema: Option<&TableSchema>) -> Resul
         ) => {
             vec![query.clone()]
         }
-        (Action::Insert { columns: names, source: Source::Values(rows) }, Some(schema)) => {
-            write::values_queries(rows, &columns(schema, &insert_targets(schema, names, rows[0].values.len())?))
+        (Action::Insert { columns: names, source: Source::Values(rows), on_conflict }, Some(schema)) => {
+            let join = on_conflict.as_ref().filter(|clause| clause.needs_join());
+            values_queries(schema, &insert_targets(schema, names, rows[0].values.len())?, rows, join)
         }
         (Action::Update { rows, assignments }, Some(schema)) => {
             let targets = write::resolve_assignments(schema, assignments).map_err(invalid)?;
@@ -178,6 +200,39 @@ fn insert_targets(schema: &TableSchema, names: &[String], count: usize) -> Resul
         return Err(invalid(SqlError::new(SqlState::SyntaxError, message)));
     }
     Ok(targets)
+}
+
+/// Returns the `stated` columns, followed by the others that have a default.
+fn with_default_columns(schema: &TableSchema, stated: &[usize]) -> Vec<usize> {
+    let gets_default = |column: &usize| schema.columns[*column].default.is_some() && !stated.contains(column);
+    stated.iter().copied().chain((0..schema.columns.len()).filter(gets_default)).collect()
+}
+
+/// Returns the queries for `rows`, which have the `stated` columns.
+fn values_queries(
+    schema: &TableSchema,
+    stated: &[usize],
+    rows: &[ValuesRow],
+    join: Option<&OnConflict>,
+) -> Vec<String> {
+    let targets = with_default_columns(schema, stated);
+    write::values_queries(rows, &columns(schema, &targets), |values| joined(schema, &targets, values, join))
+}
+
+/// Joins the rows of `source` with the table, if there is a clause that needs it.
+fn joined(schema: &TableSchema, targets: &[usize], source: &str, join: Option<&OnConflict>) -> String {
+    match join {
+        Some(clause) => clause.join_query(schema, targets, source),
+        None => source.to_owned(),
+    }
+}
+
+/// Fails if a default is not an expression for its column's type, or refers to a column.
+async fn check_defaults(schema: &TableSchema, queries: &dyn Queries) -> Result<(), Failure> {
+    if let Some(query) = write::defaults_query(&schema.columns) {
+        queries.describe(&query).await?;
+    }
+    Ok(())
 }
 
 /// Returns the stored type for each name, as `CAST` understands it.

@@ -9,8 +9,8 @@ use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use arrow::array::{Array, RecordBatch, new_null_array};
-use arrow::compute::{CastOptions, cast_with_options};
+use arrow::array::{Array, RecordBatch, UInt64Array, new_null_array};
+use arrow::compute::{CastOptions, cast_with_options, take_record_batch};
 use arrow::error::ArrowError;
 use overlay_columnar::sql_type::sql_type;
 use overlay_core::TableSchema;
@@ -40,6 +40,8 @@ pub type Layout = Vec<Option<usize>>;
 pub struct Sorter {
     schema: TableSchema,
     layout: Layout,
+    /// Whether the first of the rows with one key is kept, instead of the last.
+    keeps_first: bool,
     /// See [`PartitionReplica::from_rows`].
     origin: u128,
     buffer: Vec<RecordBatch>,
@@ -65,10 +67,11 @@ enum Location {
 
 impl Sorter {
     /// Creates a sorter whose temporary file is in `dir`. `origin` must be random.
-    pub fn new(schema: TableSchema, layout: Layout, origin: u128, dir: PathBuf) -> Sorter {
+    pub fn new(schema: TableSchema, layout: Layout, keeps_first: bool, origin: u128, dir: PathBuf) -> Sorter {
         Sorter {
             schema,
             layout,
+            keeps_first,
             origin,
             buffer: Default::default(),
             buffer_bytes: Default::default(),
@@ -119,7 +122,7 @@ impl Sorter {
     pub fn next_partition(&mut self) -> Result<Option<PartitionReplica>, Failure> {
         self.distribute(false)?;
         let Some((start, mut pieces)) = self.ranges.pop_first() else { return Ok(None) };
-        let mut batches = Vec::new();
+        let mut batches: Vec<RecordBatch> = Vec::new();
         let mut rows = 0;
         let mut bytes = 0;
         while let Some(piece) = pieces.pop_front() {
@@ -131,6 +134,13 @@ impl Sorter {
                 break;
             }
             batches.push(self.load(piece).map_err(storage_failure)?);
+        }
+        if self.keeps_first && self.schema.has_unique_key {
+            batches.reverse();
+            for batch in &mut batches {
+                let backwards = UInt64Array::from_iter_values((0..batch.num_rows() as u64).rev());
+                *batch = take_record_batch(batch, &backwards).map_err(invalid_rows)?;
+            }
         }
         let sorted = sort_rows(&self.schema, &batches).map_err(invalid_rows)?;
         drop(batches);
