@@ -216,6 +216,10 @@ def main():
         from . import superset
 
         rows.append((superset.superset, "Superset", superset.version(), "Through its API: tables, columns, SQL Lab and a time-series chart"))
+    if os.environ.get("DBT_PYTHON"):
+        from . import dbt_project
+
+        rows.append((dbt_project.dbt, "dbt-postgres", dbt_project.version(), "Two builds with a seed, tests, and view, table and incremental models"))
     print("| Tool | Version | Compared | Result |\n|---|---|---|---|")
     failures = 0
     with servers() as urls:

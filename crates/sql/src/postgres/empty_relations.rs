@@ -85,7 +85,7 @@ impl VisitorMut for Pruner {
     fn pre_visit_relation(&mut self, name: &mut ObjectName) -> ControlFlow<()> {
         let relation = match &parts(name)[..] {
             [name] if catalog::RELATIONS.contains(&&**name) && self.with_query(name).is_none() => name.clone(),
-            [schema, name] if schema == INFORMATION_SCHEMA && catalog::INFORMATION_RELATIONS.contains(&&**name) => {
+            [.., schema, name] if schema == INFORMATION_SCHEMA && catalog::INFORMATION_RELATIONS.contains(&&**name) => {
                 name.clone()
             }
             _ => return ControlFlow::Continue(()),

@@ -4,13 +4,13 @@ use overlay_core::api::request::{CATALOG, SCHEMA};
 
 use super::tokens::{Result, Tokens};
 use super::{
-    Action, ColumnChange, DEFAULT, NewColumn, NewTable, NewView, OnConflict, Selection, Source, ValuesRow,
+    Action, ColumnChange, DEFAULT, NewColumn, NewTable, NewView, OnConflict, Readers, Selection, Source, ValuesRow,
     WriteStatement,
 };
 use crate::rejection::SqlRejection;
 
 /// Clauses of PostgreSQL that are not supported, each with an alternative.
-const UNSUPPORTED: [(&str, &str); 15] = [
+const UNSUPPORTED: [(&str, &str); 14] = [
     ("LIMIT", "select the rows in a subquery"),
     ("OVER", "compute the window in a subquery after FROM"),
     ("MATERIALIZED VIEW", "use CREATE VIEW, or store the rows with CREATE TABLE AS"),
@@ -25,7 +25,6 @@ const UNSUPPORTED: [(&str, &str); 15] = [
     ("REFERENCES", "omit it"),
     ("FOREIGN KEY", "omit it"),
     ("GENERATED", "compute the value in INSERT"),
-    ("CASCADE", "omit it"),
 ];
 
 /// The words that end the type of a column.
@@ -68,7 +67,8 @@ pub fn parse(sql: &str) -> Result<WriteStatement> {
 fn statement(tokens: &mut Tokens<'_>) -> Result<WriteStatement> {
     if tokens.accept("DROP VIEW") {
         let is_conditional = tokens.accept("IF EXISTS");
-        return Ok(WriteStatement { table: table_name(tokens)?, is_conditional, action: Action::DropView });
+        let table = table_name(tokens)?;
+        return Ok(WriteStatement { table, is_conditional, action: Action::DropView(readers(tokens)) });
     }
     let replaces = tokens.accept("CREATE OR REPLACE VIEW");
     if replaces || tokens.accept("CREATE VIEW") {
@@ -99,14 +99,27 @@ fn statement(tokens: &mut Tokens<'_>) -> Result<WriteStatement> {
             let alias = alias(tokens)?;
             Action::Delete(selection(tokens, "USING", Selection { alias, ..all_rows })?)
         }
-        "truncate" => Action::Delete(all_rows),
+        "truncate" => {
+            // The words concern foreign keys, which do not exist.
+            readers(tokens);
+            Action::Delete(all_rows)
+        }
         "create" => Action::Create(new_table(tokens)?),
         "alter" if tokens.accept("RENAME TO") => Action::Rename(table_name(tokens)?),
         "alter" => Action::Alter(tokens.list(column_change)?),
-        "drop" => Action::Drop,
+        "drop" => Action::Drop(readers(tokens)),
         _ => return Err(SqlRejection::NotAQuery(verb.to_uppercase())),
     };
     Ok(WriteStatement { table, is_conditional, action })
+}
+
+/// Parses an optional `CASCADE` or `RESTRICT`.
+fn readers(tokens: &mut Tokens<'_>) -> Readers {
+    if tokens.accept("RESTRICT") {
+        return Readers::Restrict;
+    }
+    tokens.accept("CASCADE");
+    Readers::Keep
 }
 
 fn create_view(tokens: &mut Tokens<'_>, replaces: bool) -> Result<WriteStatement> {
@@ -350,7 +363,10 @@ fn column_change(tokens: &mut Tokens<'_>) -> Result<ColumnChange> {
             }
             ColumnChange::Add { name, type_name, is_required, default, if_not_exists: is_conditional }
         }
-        "DROP" => ColumnChange::Drop { name, if_exists: is_conditional },
+        "DROP" => {
+            tokens.accept("CASCADE");
+            ColumnChange::Drop { name, if_exists: is_conditional }
+        }
         "RENAME" => {
             tokens.expect("TO")?;
             ColumnChange::Rename { name, new_name: tokens.name("a column name")? }

@@ -53,9 +53,17 @@ pub enum Action {
     Create(NewTable),
     Alter(Vec<ColumnChange>),
     Rename(String),
-    Drop,
+    Drop(Readers),
     CreateView(NewView),
-    DropView,
+    DropView(Readers),
+}
+
+/// What `DROP` does if views read its table or view.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Readers {
+    Keep,
+    /// The statement has `RESTRICT`, and fails.
+    Restrict,
 }
 
 /// The definition in `CREATE VIEW`.

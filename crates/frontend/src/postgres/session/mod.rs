@@ -38,6 +38,7 @@ use super::transaction::Transaction;
 use super::{parameters, session_values};
 
 mod copy;
+mod dbt;
 
 /// The maximum size of a message: the longest statement, with room for names and types.
 const MESSAGE_BYTES_MAX: usize = SQL_BYTES_MAX + (16 << 10);
@@ -64,6 +65,8 @@ pub struct Session<'a> {
     transaction: Transaction,
     statements: BTreeMap<Name, Prepared>,
     portals: BTreeMap<Name, Portal>,
+    /// The tables to drop when the session ends, as their statements have named them.
+    temporary_tables: Vec<String>,
 }
 
 #[derive(Clone)]
@@ -113,11 +116,18 @@ impl Session<'_> {
             transaction: Default::default(),
             statements: Default::default(),
             portals: Default::default(),
+            temporary_tables: Vec::new(),
         }
     }
 
     /// Handles messages until the client leaves or an error ends the session.
     pub async fn run(mut self) -> Result<()> {
+        let outcome = self.handle_messages().await;
+        let dropped = self.drop_temporary_tables().await;
+        outcome.and(dropped)
+    }
+
+    async fn handle_messages(&mut self) -> Result<()> {
         self.report_ready().await?;
         // After an error in the extended protocol, messages are discarded until the next `Sync`.
         let mut is_discarding = false;
@@ -481,6 +491,7 @@ impl Session<'_> {
         // Executing the portal again must not repeat a write.
         let tag = match std::mem::replace(&mut portal.statement, Statement::Empty) {
             Statement::Empty => return self.socket.send(EmptyQueryResponse::new()),
+            Statement::Query(sql) if sql.contains(dbt::NAME_MARK) => self.write_for_dbt(&sql).await?,
             Statement::Query(sql) => self.write(&sql).await?,
             Statement::Declare { name, sql, is_binary } => self.declare(name, &sql, is_binary).await?.to_owned(),
             Statement::Fetch(name, count) => format!("FETCH {}", self.fetch(name, &portal.formats, count).await?),

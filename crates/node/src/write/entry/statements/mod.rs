@@ -132,10 +132,11 @@ impl Execution<'_> {
             return self.earlier_outcome().await;
         }
         self.check_target()?;
+        self.check_readers()?;
         match &self.statement.action {
             Action::CreateView(view) => self.change_view(Some(view)).await,
-            Action::DropView => self.change_view(None).await,
-            Action::Drop => self.edit(TableEdit::Remove).await,
+            Action::DropView(_) => self.change_view(None).await,
+            Action::Drop(_) => self.edit(TableEdit::Remove).await,
             Action::Rename(new_name) => {
                 self.caller.check_table(new_name)?;
                 self.edit(TableEdit::Rename(new_name.clone())).await

@@ -9,7 +9,7 @@ use overlay_core::api::reason::Reason;
 use overlay_core::api::sql_state::SqlState;
 use overlay_planner::views::stored::with_built_in;
 use overlay_sql::views;
-use overlay_sql::write::{Action, NewView, WriteStatement};
+use overlay_sql::write::{Action, NewView, Readers, WriteStatement};
 
 use super::{Execution, TARGET};
 use crate::write::transaction::{Change, Committed, Plan, Transaction};
@@ -28,10 +28,10 @@ impl Execution<'_> {
         let is_stored = view.view_sql().is_some();
         let message = match action {
             Action::Create(_) => return Ok(()),
-            Action::CreateView(_) | Action::DropView | Action::Rename(_) if is_stored => return Ok(()),
-            Action::Drop if is_stored => format!("{table:?} is a view; use DROP VIEW"),
+            Action::CreateView(_) | Action::DropView(_) | Action::Rename(_) if is_stored => return Ok(()),
+            Action::Drop(_) if is_stored => format!("{table:?} is a view; use DROP VIEW"),
             Action::CreateView(_) => format!("{table:?} is a built-in view; choose another name"),
-            Action::Drop | Action::DropView | Action::Rename(_) => {
+            Action::Drop(_) | Action::DropView(_) | Action::Rename(_) => {
                 format!("{table:?} is a built-in view, which exists as long as its table does")
             }
             _ => TableError::IsView(table.clone()).to_string(),
@@ -39,6 +39,26 @@ impl Execution<'_> {
         let state =
             if matches!(action, Action::CreateView(_)) { SqlState::DuplicateTable } else { SqlState::WrongObjectType };
         Err(writer.invalid_request(message).with_state(state))
+    }
+
+    /// Fails if the statement is `DROP … RESTRICT`, and a stored view reads its target.
+    pub(super) fn check_readers(&self) -> Result<(), Failure> {
+        let Execution { writer, statement: WriteStatement { table, action, .. }, .. } = *self;
+        if !matches!(action, Action::Drop(Readers::Restrict) | Action::DropView(Readers::Restrict)) {
+            return Ok(());
+        }
+        let snapshot = writer.node.membership.catalog().snapshot();
+        if !snapshot.tables().iter().any(|stored| *stored.name == **table) {
+            return Ok(());
+        }
+        for stored in snapshot.tables().iter().filter(|stored| !stored.is_hidden()) {
+            if let Some(sql) = stored.schema.view_sql()
+                && views::names_read(sql, &[]).is_ok_and(|names| names.contains(table))
+            {
+                return Err(writer.invalid_request(format!("a view reads {table:?}; drop it first, or omit RESTRICT")));
+            }
+        }
+        Ok(())
     }
 
     /// Creates or replaces the view, or drops it if `new` is `None`.
