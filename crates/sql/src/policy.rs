@@ -30,7 +30,7 @@ use crate::extension::SqlExtension;
 use crate::limits::{allow_list, expanded_size};
 use crate::rejection::{COLLECTED_ROWS_MAX, SQL_BYTES_MAX, SQL_NESTING_MAX, SQL_OPERATORS_MAX, SqlRejection};
 use crate::semantics::session_time::literal_str;
-use crate::syntax::{asof_join, pivot, pivot_tokens, summarize, time_travel, unsupported};
+use crate::syntax::{asof_join, keywords, pivot, pivot_tokens, summarize, time_travel, unsupported};
 use crate::upstream::aggregate_order::COLLECTING_AGGREGATES;
 use crate::upstream::in_lists::is_null;
 use crate::walk::{PlanWalk, Walk};
@@ -132,6 +132,7 @@ fn parse_checked(dialect: Dialect, sql: &str, tables: &[PinnedTable]) -> Result<
         pivot_tokens::rewrite(&mut tokens)?;
         time_travel::rewrite_tokens(&mut tokens)?;
         asof_join::mark_tokens(&mut tokens);
+        keywords::mark_names(&mut tokens);
         DFParserBuilder::new(tokens)
             .with_dialect(&GenericDialect {})
             .with_recursion_limit(SQL_NESTING_MAX * 4)

@@ -163,7 +163,7 @@ fn value(tokens: &mut Tokens<'_>) -> Result<String> {
     if tokens.accept(DEFAULT) {
         return Ok(DEFAULT.to_owned());
     }
-    tokens.text_until("an expression", &[",", "FROM", "WHERE", "RETURNING", "OVER"])
+    tokens.text_until("an expression", &[",", "FROM", "WHERE", "RETURNING", "OVER ("])
 }
 
 /// Parses `a = x` or `(a, b) = (x, y)`.
@@ -198,7 +198,7 @@ fn selection(tokens: &mut Tokens<'_>, join_word: &str, mut rows: Selection) -> R
 
 fn insert(tokens: &mut Tokens<'_>, table: &str) -> Result<Action> {
     let alias = if tokens.accept("AS") { Some(tokens.name("an alias")?) } else { None };
-    let is_at_query = ["( SELECT", "( WITH", "( VALUES", "( ("].iter().any(|start| tokens.is_at(start));
+    let is_at_query = ["( SELECT", "( WITH", "( VALUES (", "( ("].iter().any(|start| tokens.is_at(start));
     let columns = if tokens.is_at("(") && !is_at_query { column_names(tokens)? } else { Vec::new() };
     let source = if columns.is_empty() && tokens.accept("DEFAULT VALUES") {
         Source::Values(vec![ValuesRow { values: vec![DEFAULT.to_owned()], operators: 1 }])
