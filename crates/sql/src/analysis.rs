@@ -102,7 +102,7 @@ const AFTER_COERCION: RewritePass = RewritePass {
         aggregate_order::match_distinct_key,
     ],
     extension: &[],
-    nodes_last: &[intervals::rewrite_keys, negative_zero::rewrite_results, windows::regroup],
+    nodes_last: &[intervals::rewrite_keys, negative_zero::rewrite_results, windows::project_keys, windows::regroup],
     changes_types: false,
     applies_time_zone: true,
 };
