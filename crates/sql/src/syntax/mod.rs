@@ -8,7 +8,7 @@
 //! - [`whole_rows`] for `count(t.*)`.
 //!
 //! Expanded to simpler syntax:
-//! - [`pivot`] with [`pivot_tokens`], [`fetch`], [`like_escape`], and [`row_values`] for row comparisons;
+//! - [`pivot`] with [`pivot_tokens`], [`unpivot`], [`fetch`], [`like_escape`], and [`row_values`] for row comparisons;
 //! - [`time_syntax`] turns `AT TIME ZONE` into a call, and [`table_functions`] turns series into subqueries;
 //! - [`time_travel`] turns `AS OF TIMESTAMP` into the name of a version, and [`time_patterns`] `YYYY` into `%Y`;
 //! - [`grouping_keys`] resolves positions in grouping sets, and adds the columns that depend on a primary key;
@@ -47,6 +47,7 @@ pub mod time_patterns;
 pub mod time_syntax;
 pub mod time_travel;
 pub mod unnest;
+pub mod unpivot;
 pub mod unsupported;
 pub mod values;
 pub mod whole_rows;

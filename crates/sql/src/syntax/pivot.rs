@@ -14,13 +14,13 @@ use datafusion::sql::sqlparser::ast::{
 
 use super::column_scope::normalize_ident;
 use super::subqueries::binary;
-use super::{pivot_tokens, subqueries};
+use super::{pivot_tokens, subqueries, unpivot};
 use crate::ast_walk;
 use crate::limits::allow_list;
 use crate::rejection::{PIVOT_BYTES_MAX, SqlRejection};
 use crate::semantics::output_names::default_name;
 
-/// Rewrites every PIVOT of a statement. Must run before [`crate::limits::expanded_size`] measures it.
+/// Rewrites every PIVOT and UNPIVOT of a statement. Must run before [`crate::limits::expanded_size`] measures it.
 pub fn rewrite(statement: &mut Statement) -> Result<(), SqlRejection> {
     ast_walk::visit_mut(statement, &mut PivotExpansion { bytes: 0 }).break_value().map_or(Ok(()), Err)
 }
@@ -40,6 +40,10 @@ impl VisitorMut for PivotExpansion {
 
 impl PivotExpansion {
     fn expand(&mut self, pivot: &mut TableFactor) -> Result<(), SqlRejection> {
+        self.bytes += unpivot::expand(pivot)?;
+        if self.bytes > PIVOT_BYTES_MAX {
+            return Err(SqlRejection::PivotTooLarge);
+        }
         let TableFactor::Pivot { table, aggregate_functions, value_column, value_source, default_on_null, alias } =
             pivot
         else {

@@ -13,7 +13,7 @@ use crate::function_hints;
 use crate::limits::allow_list;
 use crate::rejection::SqlRejection;
 
-const UNPIVOT_ALTERNATIVE: &str = "use UNION ALL with one SELECT per column";
+const UNPIVOT_ALTERNATIVE: &str = "write FROM t UNPIVOT (value FOR name IN (a, b))";
 const ARRAY_ALTERNATIVE: &str = "use IN (a, b), = ANY (ARRAY[a, b]) or rows of VALUES";
 const BUCKET_ALTERNATIVE: &str = "select and group by time_bucket('1 hour', utc), or time_bucket_gapfill with \
     locf(avg(x)) or interpolate(avg(x)) to fill gaps";
@@ -27,8 +27,8 @@ const LATEST_ALTERNATIVE: &str =
 const UNSUPPORTED_PHRASES: [(&str, &str, &str); 28] = [
     ("MATCH_CONDITION (", "Snowflake's form of ASOF JOIN", "write a ASOF JOIN b ON a.k = b.k AND a.utc >= b.utc"),
     ("POSITIONAL JOIN", "POSITIONAL JOIN", "join on row_number() OVER (ORDER BY ...)"),
-    ("^ UNPIVOT", "UNPIVOT", UNPIVOT_ALTERNATIVE),
-    ("( UNPIVOT _ ON", "UNPIVOT", UNPIVOT_ALTERNATIVE),
+    ("^ UNPIVOT", "UNPIVOT as a statement", UNPIVOT_ALTERNATIVE),
+    ("( UNPIVOT _ ON", "UNPIVOT as a statement", UNPIVOT_ALTERNATIVE),
     ("SAMPLE BY", "SAMPLE BY", BUCKET_ALTERNATIVE),
     ("TIME ( 0 ? )", "GROUP BY time(...)", BUCKET_ALTERNATIVE),
     ("TIME ( 0 ? ,", "GROUP BY time(...)", BUCKET_ALTERNATIVE),
@@ -114,7 +114,6 @@ pub fn check_joins(select: &Select) -> Result<(), SqlRejection> {
 /// Checks one item of FROM.
 pub fn check_table(table: &TableFactor) -> Result<(), SqlRejection> {
     let (feature, alternative) = match table {
-        TableFactor::Unpivot { .. } => ("UNPIVOT", UNPIVOT_ALTERNATIVE),
         TableFactor::MatchRecognize { .. } => ("MATCH_RECOGNIZE", "use the window functions lag and lead"),
         TableFactor::JsonTable { .. } | TableFactor::OpenJsonTable { .. } => ("JSON as a table", "use VALUES"),
         TableFactor::XmlTable { .. } => ("XMLTABLE", "use VALUES"),
