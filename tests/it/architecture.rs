@@ -36,11 +36,17 @@ fn assert_confined(patterns: &[&str], allowed: &[&str]) {
     let mut violations = Vec::new();
     for (path, code) in sources() {
         if !allowed.iter().any(|prefix| path.starts_with(prefix)) {
-            let found_patterns = patterns.iter().filter(|pattern| code.contains(**pattern));
+            let found_patterns = patterns.iter().filter(|pattern| mentions(&code, pattern));
             violations.extend(found_patterns.map(|pattern| format!("{path} contains {pattern}")));
         }
     }
     assert!(violations.is_empty(), "{violations:#?}");
+}
+
+/// Returns whether `code` contains `pattern` other than as the end of a word, as `monotonic::` contains `tonic::`.
+fn mentions(code: &str, pattern: &str) -> bool {
+    let starts_with_word = pattern.starts_with(char::is_alphabetic);
+    code.match_indices(pattern).any(|(start, _)| !starts_with_word || !code[..start].ends_with(char::is_alphabetic))
 }
 
 /// Returns the packages that `package` depends on in `Cargo.lock`, directly or indirectly, including for its tests.
