@@ -80,7 +80,9 @@ fn selected_at(projection: &[SelectItem], position: usize) -> Option<&Expr> {
 fn dependent_columns(select: &Select, order_by: Option<&OrderBy>, tables: &NamedQueries<'_>) -> Vec<Expr> {
     let mut dependent = Vec::new();
     let GroupByExpr::Expressions(keys, _) = &select.group_by else { return dependent };
-    if keys.is_empty() {
+    // A further key would be in all grouping sets, also in those that should omit it.
+    let has_sets = keys.iter().any(|key| matches!(key, Expr::Rollup(_) | Expr::Cube(_) | Expr::GroupingSets(_)));
+    if keys.is_empty() || has_sets {
         return dependent;
     }
     for from in &select.from {
