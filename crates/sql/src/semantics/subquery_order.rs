@@ -1,7 +1,7 @@
 //! Keeps the order of a subquery, a WITH query or a view where PostgreSQL does, and removes it elsewhere.
 //!
 //! The order passes through projections, filters and limits. It is observed by the result of the statement, by a limit,
-//! by windows without keys, and by aggregates such as `string_agg`. DataFusion may reorder rows between any two
+//! by windows without ORDER BY, and by aggregates such as `string_agg`. DataFusion may reorder rows between any two
 //! operators, so the sort keys are passed up as hidden columns, and the observer sorts by them.
 
 use std::sync::Arc;
@@ -57,7 +57,7 @@ fn rewrite_node(plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
             aggregate.input = Arc::new(input);
             order_calls(LogicalPlan::Aggregate(aggregate), &keys)?
         }
-        LogicalPlan::Window(mut window) if window.window_expr.iter().all(has_no_keys) => {
+        LogicalPlan::Window(mut window) if window.window_expr.iter().all(has_no_order) => {
             let columns = window.schema.columns();
             let (input, keys) = expose_keys(Arc::unwrap_or_clone(window.input))?;
             window.input = Arc::new(input);
@@ -67,6 +67,11 @@ fn rewrite_node(plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
         other => other.map_children(without_sort)?.data,
     };
     Ok(Transformed::yes(rewritten))
+}
+
+/// Returns whether `plan` has an order that a join above it would lose. Exposed keys are sorted by further up.
+pub(crate) fn has_implicit_order(plan: &LogicalPlan) -> bool {
+    is_sorted(plan) && !plan.schema().fields().iter().any(|field| field.name().starts_with(KEY_PREFIX))
 }
 
 /// Returns whether the rows of `plan` have the order of an ORDER BY.
@@ -127,7 +132,7 @@ fn sort_last(plan: LogicalPlan) -> Result<LogicalPlan> {
 }
 
 /// Replaces the sort of a sorted plan with further output columns, and returns the keys that restore the order.
-fn expose_keys(plan: LogicalPlan) -> Result<(LogicalPlan, Vec<SortExpr>)> {
+pub(crate) fn expose_keys(plan: LogicalPlan) -> Result<(LogicalPlan, Vec<SortExpr>)> {
     match plan {
         LogicalPlan::Sort(sort) if sort.expr.iter().all(is_hidden_key) => {
             Ok((Arc::unwrap_or_clone(sort.input), sort.expr))
@@ -175,17 +180,22 @@ fn is_hidden_key(key: &SortExpr) -> bool {
     key.expr.try_as_col().is_some_and(|column| column.name.starts_with(KEY_PREFIX))
 }
 
-fn sort(keys: Vec<SortExpr>, input: LogicalPlan) -> LogicalPlan {
+pub(crate) fn sort(keys: Vec<SortExpr>, input: LogicalPlan) -> LogicalPlan {
     LogicalPlan::Sort(Sort { expr: keys, input: Arc::new(input), fetch: None })
 }
 
-fn project(columns: Vec<Column>, input: LogicalPlan) -> Result<LogicalPlan> {
+pub(crate) fn project(columns: Vec<Column>, input: LogicalPlan) -> Result<LogicalPlan> {
     let values = columns.into_iter().map(Expr::Column).collect();
     Projection::try_new(values, Arc::new(input)).map(LogicalPlan::Projection)
 }
 
 /// Adds `keys` to each call of an aggregate or window node that depends on the order of its input.
 fn order_calls(plan: LogicalPlan, keys: &[SortExpr]) -> Result<LogicalPlan> {
+    map_named_expressions(plan, |expr| with_order(expr, keys))?.data.recompute_schema()
+}
+
+/// Adds `keys` to each call in `expr` that depends on the order of its input.
+pub(crate) fn with_order(expr: Expr, keys: &[SortExpr]) -> Result<Transformed<Expr>> {
     let add_keys = |mut expr: Expr| {
         let is_ordered = is_ordered_aggregate(&expr);
         match &mut expr {
@@ -195,7 +205,7 @@ fn order_calls(plan: LogicalPlan, keys: &[SortExpr]) -> Result<LogicalPlan> {
         }
         Ok(Transformed::yes(expr))
     };
-    map_named_expressions(plan, |expr| expr.transform_up(add_keys))?.data.recompute_schema()
+    expr.transform_up(add_keys)
 }
 
 /// Returns whether `expr` is an aggregate call that takes its rows in the order of their arrival.
@@ -206,7 +216,7 @@ fn is_ordered_aggregate(expr: &Expr) -> bool {
     ORDERED_AGGREGATES.contains(&name) && call.params.order_by.is_empty() && !call.params.distinct && !has_time_argument
 }
 
-/// Returns whether the result of a window function without keys depends on the order of its input.
+/// Returns whether a window function has no ORDER BY, and its result depends on the order of its input.
 fn is_ordered_window(call: &WindowFunction) -> bool {
     let frame = &call.params.window_frame;
     let has_all_rows = frame.start_bound.is_unbounded() && frame.end_bound.is_unbounded();
@@ -215,13 +225,13 @@ fn is_ordered_window(call: &WindowFunction) -> bool {
         WindowFunctionDefinition::WindowUDF(_) => !RANKS.contains(&name),
         WindowFunctionDefinition::AggregateUDF(_) => !has_all_rows || ORDERED_AGGREGATES.contains(&name),
     };
-    depends_on_order && frame.units == WindowFrameUnits::Rows
+    depends_on_order && call.params.order_by.is_empty() && frame.units == WindowFrameUnits::Rows
 }
 
-fn has_no_keys(function: &Expr) -> bool {
+fn has_no_order(function: &Expr) -> bool {
     match function {
-        Expr::Alias(alias) => has_no_keys(&alias.expr),
-        Expr::WindowFunction(call) => call.params.partition_by.is_empty() && call.params.order_by.is_empty(),
+        Expr::Alias(alias) => has_no_order(&alias.expr),
+        Expr::WindowFunction(call) => call.params.order_by.is_empty(),
         _ => false,
     }
 }

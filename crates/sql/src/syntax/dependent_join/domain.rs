@@ -18,9 +18,9 @@ use datafusion::logical_expr::{
 
 use super::{Unnester, repeatable};
 use crate::analysis::map_named_expressions;
+use crate::semantics::subquery_order::{expose_keys, has_implicit_order, with_order};
 use crate::syntax::asof_join::has_subquery;
 use crate::syntax::outer_references::{is_lateral, outer_columns, redirect_lateral, redirect_nested};
-use crate::upstream::aggregate_order::COLLECTING_AGGREGATES;
 use crate::upstream::correlation::{bounds, columns, partitioned, renamed, unsupported};
 use crate::walk::Walk;
 
@@ -93,15 +93,36 @@ impl<'a> Domain<'a> {
     pub(super) fn bind(&self, plan: &LogicalPlan) -> Result<Bound> {
         stacker::maybe_grow(LEVEL_STACK_BYTES, 4 * LEVEL_STACK_BYTES, || match (plan, plan.inputs().as_slice()) {
             (LogicalPlan::Subquery(subquery), _) => self.bind(&subquery.subquery),
-            _ if outer_columns(plan)?.is_empty() => {
-                let values = self.values()?;
-                Ok(Bound::unordered(values.plan.cross_join(plan.clone())?, values.keys))
-            }
+            _ if outer_columns(plan)?.is_empty() => self.uncorrelated(plan),
             (LogicalPlan::Join(join), _) => self.join(join),
             (LogicalPlan::Union(union), _) => self.union(union),
             (_, [input]) => self.unary(plan, self.bind(input)?),
             _ => unsupported(),
         })
+    }
+
+    /// Repeats the rows of a plan without outer references for each value.
+    fn uncorrelated(&self, plan: &LogicalPlan) -> Result<Bound> {
+        let values = self.values()?;
+        if !has_implicit_order(plan) {
+            return Ok(Bound::unordered(values.plan.cross_join(plan.clone())?, values.keys));
+        }
+        let (rows, sort_keys) = expose_keys(plan.clone())?;
+        let mut selected: Vec<Expr> = columns(plan.schema()).collect();
+        let order = self.select_order(&sort_keys, &mut selected);
+        let rows = LogicalPlanBuilder::from(rows).project(selected)?.build()?;
+        Ok(Bound { plan: values.plan.cross_join(rows)?, keys: values.keys, order })
+    }
+
+    /// Adds the sort keys to `selected` under unique names, and returns the order by these columns.
+    fn select_order(&self, sort_keys: &[SortExpr], selected: &mut Vec<Expr>) -> Vec<SortExpr> {
+        let mut order = Vec::new();
+        for key in sort_keys {
+            let name = self.unnester.new_name();
+            selected.push(key.expr.clone().unalias().alias(&name));
+            order.push(key.with_expr(ident(name)));
+        }
+        order
     }
 
     fn targets(&self, keys: &[Column]) -> BTreeMap<Column, Column> {
@@ -152,16 +173,15 @@ impl<'a> Domain<'a> {
             }
             LogicalPlan::Sort(sort) if sort.fetch.is_none() => {
                 let mut selected: Vec<Expr> = columns(input.plan.schema()).collect();
-                input.order.clear();
-                for key in &sort.expr {
-                    let name = self.unnester.new_name();
-                    selected.push(key.expr.clone().unalias().alias(&name));
-                    input.order.push(key.with_expr(ident(name)));
-                }
+                input.order = self.select_order(&sort.expr, &mut selected);
                 input.plan.project(selected)?
             }
             LogicalPlan::Window(window) => {
-                input.plan.window(window.window_expr.iter().map(|call| partitioned(call, &keys)))?
+                let mut calls = Vec::new();
+                for call in &window.window_expr {
+                    calls.push(with_order(partitioned(call, &keys), &input.order)?.data);
+                }
+                input.plan.window(calls)?
             }
             LogicalPlan::Unnest(unnest) => {
                 input.plan.unnest_columns_with_options(unnest.exec_columns, unnest.options)?
@@ -194,13 +214,9 @@ impl<'a> Domain<'a> {
         let mut functions = Vec::new();
         for call in aggregate.aggr_expr {
             let (_, name) = call.qualified_name();
-            let Expr::AggregateFunction(mut call) = call.unalias() else { return unsupported() };
-            let params = &mut call.params;
-            if COLLECTING_AGGREGATES.contains(&call.func.name()) && params.order_by.is_empty() && !params.distinct {
-                params.order_by.clone_from(&input.order);
-            }
+            let Expr::AggregateFunction(call) = call.unalias() else { return unsupported() };
             functions.push(Arc::clone(&call.func));
-            calls.push(Expr::AggregateFunction(call).alias(name));
+            calls.push(with_order(Expr::AggregateFunction(call), &input.order)?.data.alias(name));
         }
         let is_total = aggregate.group_expr.is_empty();
         let group_keys = aggregate.group_expr.into_iter().chain(input.key_exprs());

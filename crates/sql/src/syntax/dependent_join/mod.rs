@@ -29,6 +29,7 @@ use super::outer_references::{is_lateral, outer_columns};
 use super::quantified::{aggregate_subquery, row_count, subquery_values, value_column};
 use crate::analysis::map_named_expressions;
 use crate::rejection::TABLES_MAX;
+use crate::semantics::subquery_order;
 use crate::upstream::aggregate_subqueries::has_one_row;
 use crate::upstream::correlation::{self, columns, unsupported};
 use crate::walk::{PlanWalk, Walk, any_expr, any_node};
@@ -70,7 +71,7 @@ impl Unnester {
                 self.join_lateral(join)
             }
             LogicalPlan::Projection(_) | LogicalPlan::Filter(_) if !scalars.is_empty() => {
-                self.join_scalars(&node, scalars)
+                self.join_scalars_in_order(&node, scalars)
             }
             LogicalPlan::Aggregate(_) | LogicalPlan::Window(_) | LogicalPlan::Sort(_) | LogicalPlan::Join(_)
                 if !scalars.is_empty() =>
@@ -118,6 +119,16 @@ impl Unnester {
         conditions.extend(join.filter.clone());
         let joined = LogicalPlanBuilder::from(outer).join_on(right.plan.build()?, join.join_type, conditions)?;
         joined.project(columns(&join.schema))?.build().map(Some)
+    }
+
+    /// Calls [`Self::join_scalars`], and restores the order of the node's input, which the joins lose.
+    fn join_scalars_in_order(&self, node: &LogicalPlan, scalars: Vec<Scalar>) -> Result<Option<LogicalPlan>> {
+        if !subquery_order::has_implicit_order(node) {
+            return self.join_scalars(node, scalars);
+        }
+        let (rows, keys) = subquery_order::expose_keys(node.clone())?;
+        let Some(joined) = self.join_scalars(&rows, scalars)? else { return Ok(None) };
+        subquery_order::project(node.schema().columns(), subquery_order::sort(keys, joined)).map(Some)
     }
 
     /// Replaces the subqueries of a projection or filter that cannot be joined directly.
