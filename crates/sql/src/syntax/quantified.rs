@@ -271,8 +271,13 @@ pub(super) fn value_column() -> Expr {
 
 pub(super) fn aggregate_subquery(values: LogicalPlanBuilder, aggregate: Expr) -> Result<Expr> {
     let aggregated = values.aggregate(Vec::<Expr>::new(), [aggregate])?;
-    let column = aggregated.schema().columns().into_iter().map(Expr::Column);
-    Ok(scalar_subquery(Arc::new(aggregated.project(column)?.build()?)))
+    // DataFusion joins the column to the outer rows, which may have an aggregate of the same name.
+    let mut selected = Vec::new();
+    for column in aggregated.schema().columns() {
+        let name = format!("__{}", column.name);
+        selected.push(Expr::Column(column).alias(name));
+    }
+    Ok(scalar_subquery(Arc::new(aggregated.project(selected)?.build()?)))
 }
 
 fn null_boolean() -> Expr {
