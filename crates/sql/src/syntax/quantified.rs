@@ -182,6 +182,7 @@ fn is_reducible(node: &LogicalPlan, expr: &Expr) -> Result<bool> {
         (Expr::ScalarSubquery(_), _) => false,
         (Expr::SetComparison(_), _) if !is_correlated => true,
         (_, LogicalPlan::Filter(_)) => is_correlated && !correlation::can_join(node, expr),
+        (_, LogicalPlan::Join(_)) => is_correlated,
         (_, LogicalPlan::Projection(_) | LogicalPlan::Aggregate(_) | LogicalPlan::Window(_) | LogicalPlan::Sort(_)) => {
             true
         }
