@@ -37,7 +37,9 @@ use crate::walk::{PlanWalk, Walk, any_expr, any_node};
 /// Lowers the correlated subqueries of a statement, from the outermost to the innermost.
 pub fn lower(plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
     let unnester = Unnester::default();
-    plan.transform_down_up_deep(|node| unnester.lower(node), |node| Ok(refresh_references(node)))
+    let lowered = unnester.lower_all(plan)?;
+    // The joins for a nested subquery may prevent the one around it from being joined directly.
+    if lowered.transformed { lowered.transform_data(|plan| unnester.lower_all(plan)) } else { Ok(lowered) }
 }
 
 /// Updates the list by which DataFusion decides whether a subquery is correlated.
@@ -64,6 +66,10 @@ struct Unnester {
 }
 
 impl Unnester {
+    fn lower_all(&self, plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
+        plan.transform_down_up_deep(|node| self.lower(node), |node| Ok(refresh_references(node)))
+    }
+
     fn lower(&self, node: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
         let scalars = correlated_scalars(&node)?;
         let lowered = match &node {
