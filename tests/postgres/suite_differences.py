@@ -37,6 +37,7 @@ ERRORS = [
     ("Lenient names", r"invalid reference to FROM-clause entry .*", r"^(update|delete).*\blateral\b"),
     ("Lenient names", r'column "\w+\.\w+" must appear in the GROUP BY clause .*', r"\busing \("),
     ("Lenient names", r'column reference "\w+" is ambiguous', r"\bjoin \([^()]* join [^()]*\) \w+ on\b"),
+    ("Lenient names", r'table reference "\w+" is ambiguous', r"\blateral\b"),
     ("Restrictions of TimescaleDB", r"multiple (time_bucket_gapfill|window function|interpolate/locf function) calls.*", ""),
     ("Restrictions of TimescaleDB", r"\w+ must be toplevel function call|window functions .* not supported", ""),
     ("Restrictions of TimescaleDB", r"invalid time_bucket_gapfill argument: ts cannot be NULL", ""),
