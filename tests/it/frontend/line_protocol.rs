@@ -180,6 +180,19 @@ async fn device_widens_an_imported_table_and_merges_no_keys() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn lines_are_rounded_for_a_table_with_a_declared_key() {
+    let fixture = Fixture::start().await;
+    let history = "site,time,v\na,2020-08-15T01:00:00Z,1\n";
+    let headers = format!("Host: localhost\r\nConnection: close\r\noverlay-key: {}", fixture.key);
+    let head = format!("POST /api/v1/tables/air?key=site HTTP/1.1\r\n{headers}\r\nContent-Length: {}", history.len());
+    assert_eq!(send_request(&fixture.address, &format!("{head}\r\n\r\n{history}")).await.status, 200);
+
+    assert_stored(fixture.post("/write", "", "air,site=a v=2i 1597453200123456789").await);
+    assert_stored(fixture.post("/write", "", "air,site=a v=3i 1597453200123456000").await);
+    assert_eq!(fixture.rows("SELECT v FROM air").await, ["1", "3"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn partial_write_stores_the_valid_lines() {
     let fixture = Fixture::start().await;
     assert_stored(fixture.post("/write", "", "air,site=a v=1i").await);

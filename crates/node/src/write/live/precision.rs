@@ -13,6 +13,8 @@ use arrow::datatypes::{
 use overlay_core::TableSchema;
 use parking_lot::Mutex;
 
+use super::targets::Targets;
+
 /// The number of points in one generation of [`RecentPoints`], which then takes about 2 MiB.
 const RECENT_POINTS_MAX: usize = 1 << 16;
 /// The end of January 1970. An earlier time is probably in another unit, so its last digits may be whole seconds.
@@ -23,22 +25,22 @@ const EARLY_TIME_END_NS: i64 = 31 * 86_400 * 1_000_000_000;
 pub struct RecentPoints(Mutex<[HashMap<u64, i64>; 2]>);
 
 impl RecentPoints {
-    /// Returns `points` with times in microseconds, if their table is new or was created with that unit by other points.
+    /// Returns `points` with times in microseconds, unless their table has nanoseconds or needs them.
     pub fn in_microseconds(&self, table: &str, schema: Option<&TableSchema>, points: RecordBatch) -> RecordBatch {
-        if !schema.is_none_or(rounds_times) {
+        if schema.is_some_and(stores_nanoseconds) {
             return points;
         }
-        self.rounded(table, &points).unwrap_or(points)
+        self.rounded(table, schema, &points).unwrap_or(points)
     }
 
     /// Returns `None` if the points must keep their nanoseconds.
-    fn rounded(&self, table: &str, points: &RecordBatch) -> Option<RecordBatch> {
+    fn rounded(&self, table: &str, schema: Option<&TableSchema>, points: &RecordBatch) -> Option<RecordBatch> {
         let times = points.columns().first()?.as_primitive_opt::<TimestampNanosecondType>()?;
         if times.values().iter().any(|time| (0..EARLY_TIME_END_NS).contains(time)) {
             return None;
         }
         let has_nanoseconds = times.values().iter().any(|time| time % 1000 != 0);
-        if has_nanoseconds && self.record(&series_hashes(table, points), times.values()) {
+        if has_nanoseconds && self.record(&series_hashes(table, schema, points), times.values()) {
             return None;
         }
         let rounded = times.unary::<_, TimestampMicrosecondType>(|time| time.div_euclid(1000)).with_timezone("UTC");
@@ -68,17 +70,22 @@ impl RecentPoints {
     }
 }
 
-/// Returns whether the table has microseconds, and no key other than the tags of points.
-fn rounds_times(table: &TableSchema) -> bool {
-    table.time_column() == Some(0)
-        && matches!(table.columns[0].data_type, DataType::Timestamp(TimeUnit::Microsecond, _))
-        && table.series_key.iter().all(|column| table.columns[*column].is_optional_key)
+fn stores_nanoseconds(table: &TableSchema) -> bool {
+    let Some(time) = table.time_column() else { return false };
+    matches!(table.columns[time].data_type, DataType::Timestamp(TimeUnit::Nanosecond, _))
 }
 
-/// Returns a hash of the table and the tags of each point, which does not depend on the order of the columns.
-fn series_hashes(table: &str, points: &RecordBatch) -> Vec<u64> {
+/// Returns a hash of the table and the series of each point, which does not depend on the order of the columns.
+fn series_hashes(table: &str, schema: Option<&TableSchema>, points: &RecordBatch) -> Vec<u64> {
     let mut hashes = vec![hash(table); points.num_rows()];
+    let targets = schema.map(|schema| (schema, Targets::new(schema)));
     for (field, column) in points.schema_ref().fields().iter().zip(points.columns()) {
+        // An imported table may store a tag outside its key.
+        if let Some((schema, targets)) = &targets
+            && targets.find(field).is_some_and(|target| !schema.series_key.contains(&target))
+        {
+            continue;
+        }
         let Some(tags) = column.as_dictionary_opt::<Int32Type>() else { continue };
         let Some(values) = tags.values().as_string_opt::<i32>() else { continue };
         let value_hashes: Vec<u64> = values.iter().map(|value| hash((field.name(), value))).collect();
