@@ -5,10 +5,11 @@
 
 use std::collections::BTreeSet;
 
+use arrow::datatypes::{DataType, TimeUnit};
 use overlay_core::TableSchema;
 use overlay_core::api::sql_state::{SqlError, SqlState};
 
-use super::selects::{convert_for, quote, select_list};
+use super::selects::{convert_for, in_nanoseconds, quote, select_list};
 use super::tokens::Tokens;
 use super::{OnConflict, resolve_assignments, resolve_columns};
 
@@ -60,7 +61,14 @@ impl OnConflict {
         let mut values = Vec::new();
         for (index, column) in schema.columns.iter().enumerate() {
             let name = quote(&column.name);
-            proposed.push(if targets.contains(&index) { name.clone() } else { format!("NULL AS {name}") });
+            proposed.push(match &column.data_type {
+                _ if !targets.contains(&index) => format!("NULL AS {name}"),
+                // Times of different units are compared in microseconds, but the merge by key is exact.
+                DataType::Timestamp(TimeUnit::Nanosecond, zone) => {
+                    format!("{} AS {name}", in_nanoseconds(&name, zone.is_some()))
+                }
+                _ => name.clone(),
+            });
             values.push(match self.assignments.iter().find(|(assigned, _)| *assigned == column.name) {
                 Some((_, value)) if !is_proposed_value(&column.name, value) => {
                     let value = convert_for(value, column);

@@ -196,9 +196,14 @@ fn with_nanoseconds(value: &str, to: &DataType) -> Option<String> {
     let (_, fraction) = text.split_once('.')?;
     let digits: String = fraction.chars().take_while(char::is_ascii_digit).skip(6).take(3).collect();
     let nanoseconds = format!("{digits:0<3}").parse::<u32>().ok().filter(|nanoseconds| *nanoseconds > 0)?;
-    let zone = if zone.is_some() { "Some(\"UTC\")" } else { "None" };
-    let time = format!("arrow_cast({}, 'Timestamp(Nanosecond, {zone})')", convert(value, to));
+    let time = in_nanoseconds(&convert(value, to), zone.is_some());
     Some(format!("{time} + INTERVAL '{nanoseconds} nanoseconds'"))
+}
+
+/// Converts a timestamp to nanoseconds, which `CAST` cannot do.
+pub(super) fn in_nanoseconds(time: &str, has_zone: bool) -> String {
+    let zone = if has_zone { "Some(\"UTC\")" } else { "None" };
+    format!("arrow_cast({time}, 'Timestamp(Nanosecond, {zone})')")
 }
 
 /// Like [`convert`], for a value that may be the keyword `DEFAULT`.
