@@ -309,3 +309,11 @@ def test_psql_prints_the_same(urls, command):
 def test_psql_lists_details(urls, command):
     result = run("psql", "-X", urls[0], "-c", command)
     assert result.returncode == 0, result.stderr
+
+
+def test_catalog_shows_defaults(both):
+    for connection in both:
+        connection.execute("CREATE TABLE filled (t timestamptz DEFAULT now(), n int DEFAULT 5, x int)")
+        rows = connection.execute("SELECT column_default FROM information_schema.columns WHERE table_name = 'filled' ORDER BY ordinal_position").fetchall()
+        connection.execute("DROP TABLE filled")
+        assert rows == [("now()",), ("5",), (None,)]

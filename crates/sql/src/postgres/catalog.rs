@@ -93,6 +93,7 @@ struct Attribute<'a> {
     number: i32,
     field: &'a Field,
     description: &'a str,
+    default: Option<&'a str>,
 }
 
 impl Attribute<'_> {
@@ -117,6 +118,7 @@ impl Catalog {
                 number,
                 field,
                 description: &column.description,
+                default: column.default.as_deref(),
             })
         })
     }
@@ -172,7 +174,7 @@ impl Catalog {
                 let field = Field::new(row_ids::COLUMN, DataType::Int64, false);
                 let row_ids = tables()
                     .filter(|(_, table)| !table.is_view() && table.arrow().index_of(row_ids::COLUMN).is_err())
-                    .map(|(table, _)| Attribute { table, number: -1, field: &field, description: "" });
+                    .map(|(table, _)| Attribute { table, number: -1, field: &field, description: "", default: None });
                 Relation::of(self.attributes().chain(row_ids))
                     .column("attrelid", |it| table_oid(it.table))
                     .column("attname", |it| it.field.name().as_str())
@@ -295,7 +297,8 @@ impl Catalog {
                     .constant("udt_schema", NAME)
                     .constant("is_identity", "NO")
                     .constant("is_generated", "NEVER")
-                    .constant("column_default generation_expression identity_generation", NULL)
+                    .column("column_default", |it| it.default)
+                    .constant("generation_expression identity_generation", NULL)
                     .constant("character_set_catalog character_set_schema character_set_name", NULL)
                     .constant("collation_catalog collation_schema collation_name", NULL)
                     .constant("domain_catalog domain_schema domain_name", NULL)
