@@ -317,3 +317,11 @@ def test_catalog_shows_defaults(both):
         rows = connection.execute("SELECT column_default FROM information_schema.columns WHERE table_name = 'filled' ORDER BY ordinal_position").fetchall()
         connection.execute("DROP TABLE filled")
         assert rows == [("now()",), ("5",), (None,)]
+
+
+def test_cascade_warns_that_views_are_kept(both):
+    warnings = []
+    both[0].add_notice_handler(lambda notice: warnings.append(notice.message_primary))
+    both[0].execute("DROP TABLE IF EXISTS absent")
+    both[0].execute("DROP TABLE IF EXISTS absent CASCADE")
+    assert len(warnings) == 1 and "views" in warnings[0]

@@ -477,7 +477,12 @@ impl Session<'_> {
         let service = &self.login.server.service;
         let executed = self.socket.interruptible(async { Ok(service.execute(spec, &client).await) }).await;
         let executed = executed.map_err(Error::of_interrupted_write).and_then(|executed| Ok(executed?));
-        statement::write_tag(sql, self.record_write(executed)?.0.rows)
+        let tag = statement::write_tag(sql, self.record_write(executed)?.0.rows)?;
+        if tag.starts_with("DROP") && statement::texts(&statement::tokenize(sql)?).contains(&"cascade") {
+            let message = "CASCADE has no effect: any views that read this name are kept; remove them with DROP VIEW";
+            self.socket.send(error::warning(message))?;
+        }
+        Ok(tag)
     }
 
     /// Runs the statement of a started portal, or sends up to `rows_max` of its rows.
