@@ -325,3 +325,10 @@ def test_cascade_warns_that_views_are_kept(both):
     both[0].execute("DROP TABLE IF EXISTS absent")
     both[0].execute("DROP TABLE IF EXISTS absent CASCADE")
     assert len(warnings) == 1 and "views" in warnings[0]
+
+
+def test_unpivot_is_bounded(both):
+    sql = "SELECT count(*) FROM (SELECT 1 AS a) t UNPIVOT (v FOR n IN (a{}))"
+    assert both[0].execute(sql.format(", a" * 99)).fetchone() == (100,)
+    with pytest.raises(psycopg.Error, match="PIVOT expands to more than"):
+        both[0].execute(sql.format(", a" * 1500))

@@ -69,7 +69,7 @@ pub enum SqlRejection {
     Unsupported { feature: String, alternative: &'static str },
     #[error("column reference \"{0}\" is ambiguous; order by position or use distinct aliases for the output columns")]
     AmbiguousKey(String),
-    #[error("PIVOT expands to more than {PIVOT_BYTES_MAX} bytes of SQL; list fewer values or aggregates")]
+    #[error("PIVOT or UNPIVOT expands to more than {PIVOT_BYTES_MAX} bytes of SQL; list fewer values or aggregates")]
     PivotTooLarge,
     #[error("recursive queries are not supported; use a window function or a fixed number of joins")]
     Recursive,
