@@ -64,9 +64,15 @@ pub fn make_timestamp(args: &[ArrayRef], result: &DataType) -> Result<ArrayRef> 
     if let Some(names) = args.get(6) {
         for (time_zone, name) in time_zones.iter_mut().zip(names.as_string::<i32>().iter()) {
             // Unlike in AT TIME ZONE, `+02` is ahead of UTC here.
-            if let Some(offset) = name.and_then(parse_offset) {
-                *time_zone = Some(TimeZoneRules::Fixed(offset));
+            let Some(name) = name else { continue };
+            let Some(offset) = parse_offset(name) else { continue };
+            if !name.starts_with(['+', '-']) || offset.abs() >= 16 * HOUR {
+                return sql_err!(
+                    InvalidParameterValue,
+                    "invalid time zone offset {name:?}; use -15:59 to +15:59, with a sign"
+                );
             }
+            *time_zone = Some(TimeZoneRules::Fixed(offset));
         }
     }
     let times = try_zip_with(read_fields::<6>(args), time_zones, |fields, time_zone| {

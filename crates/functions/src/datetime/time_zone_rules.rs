@@ -14,7 +14,7 @@ use super::calendar::{DAY, HOUR, MINUTE, SECOND};
 /// IANA database has a time zone of the same name with daylight saving time.
 const ABBREVIATIONS: &str = "UTC 0 GMT 0 Z 0 WET 0 BST 1 CET 1 MET 1 CEST 2 EET 2 EEST 3 JST 9 KST 9 AEST 10 AEDT 11 \
     NZST 12 NZDT 13 ADT -3 AST -4 EDT -4 EST -5 CDT -5 CST -6 MDT -6 MST -7 PDT -7 PST -8 AKDT -8 AKST -9 HST -10 \
-    SAST 2 MSK 3 AWST 8 HKT 8";
+    SAST 2 AWST 8 HKT 8";
 
 /// A time zone in a SQL expression.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

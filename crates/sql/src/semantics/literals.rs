@@ -8,6 +8,7 @@
 //! | `char(n)` | Neither pads nor truncates, and compares trailing spaces | Rejected |
 //! | `'\x1f'::bytea` | The bytes of the four characters | Rejected |
 //! | `X'1f'`, `0x1f` | Bytes, where PostgreSQL has bits and an integer | Rejected |
+//! | `'23:59:60'::time` | A time that cannot be printed | Rejected |
 //! | `'{a,b}'::text[]` | An array of one string | An array of two strings |
 
 use arrow::datatypes::DataType;
@@ -99,7 +100,7 @@ fn truncate(value: ast::Expr, length: u64) -> ast::Expr {
     call("left", vec![text, ast::Expr::value(Value::Number(length.to_string(), false))])
 }
 
-/// Rewrites a cast of a string to an array or to bytes. Runs after type coercion, which adds such casts.
+/// Rewrites a cast of a string to an array, a time or bytes. Runs after type coercion, which adds such casts.
 pub fn rewrite(mut expr: Expr, columns: &DFSchema) -> Result<Transformed<Expr>> {
     let (Expr::Cast(Cast { expr: value, field }) | Expr::TryCast(TryCast { expr: value, field })) = &mut expr else {
         return Ok(Transformed::no(expr));
@@ -112,6 +113,11 @@ pub fn rewrite(mut expr: Expr, columns: &DFSchema) -> Result<Transformed<Expr>> 
             FeatureNotSupported,
             "escapes in a string of bytes are not supported; use decode('1f', 'hex')"
         );
+    }
+    if matches!(to, DataType::Time32(_) | DataType::Time64(_))
+        && literal_str(value).is_some_and(|text| text.starts_with("23:59:60"))
+    {
+        return sql_err!(DatetimeFieldOverflow, "time field value out of range; the latest time is 23:59:59.999999");
     }
     if !to.is_nested() || !value.get_type(columns).is_ok_and(|from| is_string(&from)) {
         return Ok(Transformed::no(expr));
