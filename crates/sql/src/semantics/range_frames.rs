@@ -16,7 +16,7 @@ use datafusion::physical_plan::windows::{BoundedWindowAggExec, WindowAggExec, Wi
 use datafusion::physical_plan::{ExecutionPlan, InputOrderMode};
 use overlay_functions::canonical::interval_to_nanos;
 use overlay_functions::datetime::call;
-use overlay_functions::datetime::signatures::is_instant;
+use overlay_functions::datetime::signatures::{is_instant, is_string};
 use overlay_functions::datetime::text::parse_interval;
 use overlay_functions::sql_err;
 
@@ -29,6 +29,16 @@ pub fn rewrite(mut expr: Expr, columns: &DFSchema) -> Result<Transformed<Expr>> 
     let WindowFunctionParams { window_frame: frame, order_by, .. } = &mut window.params;
     let Some(key) = order_by.first_mut().map(|key| &mut key.expr) else { return Ok(Transformed::no(expr)) };
     let key_type = key.get_type(columns)?;
+    // DataFusion would accept the offset, which has no meaning for these types.
+    if frame.units == WindowFrameUnits::Range
+        && (is_string(&key_type) || key_type == DataType::Boolean)
+        && (has_offset(&frame.start_bound) || has_offset(&frame.end_bound))
+    {
+        return sql_err!(
+            FeatureNotSupported,
+            "RANGE with an offset requires a number or a time in ORDER BY; use ROWS or GROUPS"
+        );
+    }
     if frame.units != WindowFrameUnits::Range || !key_type.is_temporal() {
         return Ok(Transformed::no(expr));
     }
@@ -66,6 +76,10 @@ pub fn rewrite(mut expr: Expr, columns: &DFSchema) -> Result<Transformed<Expr>> 
         *key = cast(cast(std::mem::take(key), Time64(TimeUnit::Nanosecond)), DataType::Int64);
     }
     Ok(Transformed::yes(expr))
+}
+
+fn has_offset(bound: &WindowFrameBound) -> bool {
+    matches!(bound, WindowFrameBound::Preceding(offset) | WindowFrameBound::Following(offset) if !offset.is_null())
 }
 
 /// Computes a window on whole partitions if a frame ends before the current row and its key may be NULL. The frame of
