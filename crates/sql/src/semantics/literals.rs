@@ -58,12 +58,14 @@ pub fn rewrite_syntax(expr: &mut ast::Expr) -> Result<(), SqlRejection> {
             Err(SqlRejection::unsupported("a hexadecimal literal", "write a decimal number, or decode('1f', 'hex')"))
         }
         ast::Expr::TypedString(typed) => {
+            shorten_name(&mut typed.data_type);
             if let Some(length) = length_limit(&typed.data_type)? {
                 *expr = truncate(ast::Expr::Value(typed.value.clone()), length);
             }
             Ok(())
         }
         ast::Expr::Cast { expr: value, data_type, .. } => {
+            shorten_name(data_type);
             // The types of new columns are planned as casts of NULL.
             let is_null = matches!(value.as_ref(), ast::Expr::Value(literal) if literal.value == Value::Null);
             if let Some(length) = length_limit(data_type)?
@@ -76,6 +78,14 @@ pub fn rewrite_syntax(expr: &mut ast::Expr) -> Result<(), SqlRejection> {
             Ok(())
         }
         _ => Ok(()),
+    }
+}
+
+/// Replaces `CHARACTER VARYING` with `VARCHAR`, the only name that DataFusion knows.
+fn shorten_name(data_type: &mut ast::DataType) {
+    if let ast::DataType::CharacterVarying(length) | ast::DataType::CharVarying(length) = data_type {
+        let length = length.take();
+        *data_type = ast::DataType::Varchar(length);
     }
 }
 
