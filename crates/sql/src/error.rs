@@ -111,7 +111,6 @@ const KINDS: &[(SqlState, &[&str])] = &[
             "Can not find compatible types to compare",
             "Failed to coerce case",
             "Failed to coerce types ",
-            "[return_type] SUM not supported",
             "Negation only supports",
             "Unary operator '+'",
             "expr type ",
@@ -137,8 +136,6 @@ const KINDS: &[(SqlState, &[&str])] = &[
         SqlState::UndefinedTable,
         &["table '", "failed to resolve schema", "failed to resolve catalog", "Invalid qualifier"],
     ),
-    // The planner reads `a.b` as a field if `a` is a column.
-    (SqlState::UndefinedTable, &["Cannot access field at argument"]),
     (SqlState::DuplicateAlias, &["WITH query name "]),
     (SqlState::CardinalityViolation, &["Scalar subquery returned more than one row"]),
     (SqlState::InvalidRowCountInLimitClause, &["LIMIT must be >="]),
@@ -155,7 +152,6 @@ const KINDS: &[(SqlState, &[&str])] = &[
             "invalid Unicode scalar value",
             "Failed to decode value",
             "There is no built-in encoding named",
-            "Decimal(precision = ",
         ],
     ),
     (SqlState::InvalidEscapeSequence, &["Invalid escape character"]),
@@ -206,6 +202,22 @@ const REPLACEMENTS: &[(&str, SqlState, &str)] = &[
         "an aggregate is not supported here; compute it in a subquery",
     ),
     ("Physical plan does not support logical expression Exists", SqlState::FeatureNotSupported, UNSUPPORTED_SUBQUERY),
+    // The planner reads `a.b` as a field if `a` is a column.
+    (
+        "Cannot access field at argument",
+        SqlState::UndefinedTable,
+        "the name before a period must be a table, not a column",
+    ),
+    (
+        "[return_type] SUM not supported",
+        SqlState::UndefinedFunction,
+        "sum requires a number or an interval; add a cast",
+    ),
+    (
+        "Decimal(precision = ",
+        SqlState::InvalidParameterValue,
+        "invalid precision or scale of DECIMAL; use a precision from 1 to 38, and a scale from 0 to the precision",
+    ),
     ("Projections require unique expression names", SqlState::FeatureNotSupported, REPEATED_COLUMN),
 ];
 
@@ -267,6 +279,7 @@ fn translate_foreign(error: &DataFusionError, sql: &str) -> SqlError {
         DataFusionError::SQL(..) => SqlError::new(SqlState::SyntaxError, syntax_error_message(error, sql)),
         DataFusionError::ArrowError(arrow, _) => translate_arrow(arrow),
         DataFusionError::Execution(text) if let Some((error, _)) = argument_error(text) => error,
+        DataFusionError::Execution(text) if let Some(error) = replacement(text) => error,
         DataFusionError::Execution(text) => {
             let masked = mask_quoted(&mask_names(text, sql));
             SqlError::new(state_of(text), without_internals(text, &masked))
@@ -385,9 +398,14 @@ fn argument_state(name: &str) -> SqlState {
     }
 }
 
+fn replacement(text: &str) -> Option<SqlError> {
+    let (_, state, message) = REPLACEMENTS.iter().find(|(prefix, ..)| text.starts_with(prefix))?;
+    Some(SqlError::new(*state, *message))
+}
+
 fn translate_plan(text: &str, sql: &str, is_unimplemented: bool) -> SqlError {
-    if let Some((_, state, message)) = REPLACEMENTS.iter().find(|(prefix, ..)| text.starts_with(prefix)) {
-        return SqlError::new(*state, *message);
+    if let Some(error) = replacement(text) {
+        return error;
     }
     if let Some(name) = text.strip_prefix("Unsupported SQL type ") {
         let message =
