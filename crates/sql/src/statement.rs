@@ -57,6 +57,7 @@ impl VisitorMut for DesugarPass {
 
     fn pre_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<SqlRejection> {
         row_values::rewrite_constructor(expr);
+        values::rewrite_membership(expr);
         if let Expr::Function(function) = expr {
             let name = function_call::name_of(function);
             // Internal functions are reserved for rewrites; a direct call could violate their preconditions.

@@ -7,6 +7,8 @@ use datafusion::sql::sqlparser::ast::{
     CastKind, DataType, Expr, Query, SetExpr, TableAliasColumnDef, TableFactor, Value, ValueWithSpan, Values,
 };
 
+use super::subqueries;
+
 /// Casts the strings of a column to the date or timestamp type that its other values are written with.
 pub fn cast_strings(query: &mut Query) {
     let SetExpr::Values(values) = query.body.as_mut() else { return };
@@ -55,6 +57,18 @@ pub fn complete_alias(table: &mut TableFactor) {
         let unnamed = alias.columns.len()..column_count(values);
         alias.columns.extend(unnamed.map(|index| TableAliasColumnDef::from_name(format!("column{}", index + 1))));
     }
+}
+
+/// Replaces `x IN (VALUES (a), (b))`, which DataFusion cannot turn into a join, with `x IN (a, b)`.
+pub fn rewrite_membership(expr: &mut Expr) {
+    let Expr::InSubquery { expr: tested, subquery, negated } = &*expr else { return };
+    let SetExpr::Values(values) = subquery.body.as_ref() else { return };
+    let has_clauses = **subquery != subqueries::query(SetExpr::Values(values.clone()));
+    if has_clauses || values.rows.iter().any(|row| row.content.len() != 1) {
+        return;
+    }
+    let list = values.rows.iter().map(|row| row.content[0].clone()).collect();
+    *expr = Expr::InList { expr: tested.clone(), list, negated: *negated };
 }
 
 /// Infers the types of the columns again if a rewrite has widened a value, such as `-3::smallint`.
