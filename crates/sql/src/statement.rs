@@ -45,6 +45,7 @@ impl VisitorMut for DesugarPass {
 
     fn pre_visit_select(&mut self, select: &mut Select) -> ControlFlow<SqlRejection> {
         table_functions::mark_lateral(select);
+        unnest::move_to_from(select);
         break_on_error(unsupported::check_joins(select).and_then(|()| asof_join::mark_joins(select)))
     }
 

@@ -1,7 +1,10 @@
 //! Rewrites `unnest` of an array literal in `FROM`, also `WITH ORDINALITY`, to rows of `VALUES`.
 
-use datafusion::sql::sqlparser::ast::{Expr, Parens, SetExpr, TableAliasColumnDef, TableFactor, Value, Values};
+use datafusion::sql::sqlparser::ast::{
+    Expr, Ident, Parens, Select, SelectItem, SetExpr, TableAliasColumnDef, TableFactor, TableWithJoins, Value, Values,
+};
 
+use super::function_call::{arguments, name_of};
 use super::quantified::array_elements;
 use super::subqueries::{query, table_alias};
 use crate::ast_walk;
@@ -34,6 +37,33 @@ pub fn rewrite(table: &mut TableFactor) {
     }
     let subquery = Box::new(query(SetExpr::Values(Values { explicit_row: false, value_keyword: false, rows })));
     *table = TableFactor::Derived { lateral: false, subquery, alias: Some(alias), sample: None };
+}
+
+/// Rewrites `SELECT unnest(ARRAY[…])` without `FROM` to a selection from the rows of the array.
+pub fn move_to_from(select: &mut Select) {
+    if !select.from.is_empty() {
+        return;
+    }
+    let [SelectItem::UnnamedExpr(expr) | SelectItem::ExprWithAlias { expr, .. }] = &mut select.projection[..] else {
+        return;
+    };
+    let Expr::Function(function) = &*expr else { return };
+    if name_of(function) != "unnest" || function.filter.is_some() || function.over.is_some() {
+        return;
+    }
+    let array_exprs: Vec<Expr> = arguments(function).into_iter().cloned().collect();
+    let mut relation = TableFactor::UNNEST {
+        alias: None,
+        array_exprs,
+        with_offset: false,
+        with_offset_alias: None,
+        with_ordinality: false,
+    };
+    rewrite(&mut relation);
+    if matches!(relation, TableFactor::Derived { .. }) {
+        *expr = Expr::Identifier(Ident::new("unnest"));
+        select.from.push(TableWithJoins { relation, joins: Vec::new() });
+    }
 }
 
 /// Returns whether `array` lists its elements in one dimension. NULL and a parameter do not.
