@@ -8,14 +8,14 @@ from launcher import PROJECT
 INTEGERS = {20, 21, 23}
 REAL, DOUBLE, NUMERIC = 700, 701, 1700
 NUMBERS = INTEGERS | {REAL, DOUBLE, NUMERIC}
-BYTEA = 17
+BOOLEAN, BYTEA, VARCHAR = 16, 17, 1043
 # Arrays of booleans, integers, strings, floats and numerics.
 ARRAYS = {1000, 1005, 1007, 1016, 1009, 1015, 1021, 1022, 1231}
 EXTREME_LITERAL = r"\de-?(\d{4,}|[4-9]\d\d)\b"
 
 # The oracle fails and Overlay does not: the entry, a pattern for the oracle's message, and one for the statement.
 ERRORS = [
-    ("Integers", r"(smallint|integer) out of range", r"[-+*/]|\b(abs|gcd|lcm)\b"),
+    ("Integers", r"(smallint|integer) out of range", r"(?<!select)[\w)'] ?[-+*/] ?[\w(']|\b(abs|gcd|lcm)\("),
     ("Decimal literals", r"value overflows numeric format", rf"\.\d+ \^|{EXTREME_LITERAL}"),
     ("Decimal literals", r"bigint out of range", r"\d{16}\.\d"),
     ("Range of floats", r'".*" is out of range for type (real|double precision)|value out of range: (over|under)flow', ""),
@@ -31,8 +31,9 @@ ERRORS = [
     ("Unused expressions", r"division by zero", r"\b(case|coalesce|nullif)\b|\bnull\b"),
     ("Lenient input", r"invalid input syntax for type interval: .*", r"(\.\d+ seconds|:\d\d) \d+ m(illi|icro)seconds"),
     ("Lenient input", r'date/time field value out of range: ".*:60"', r"to_timestamp\("),
+    ("Lenient input", r"operator is not unique: time without time zone \+ time without time zone", ""),
     ("Lenient input", r"null character not permitted", r"chr\(0\)"),
-    ("Lenient input", r"thresholds array must not contain NULLs|cannot accumulate null arrays", ""),
+    ("Lenient input", r"thresholds array must not contain NULLs|cannot accumulate (null arrays|empty arrays|arrays of different dimensionality)", ""),
     ("Lenient input", r"argument of nth_value must be greater than zero|count\(\*\) must be used .*", ""),
     ("Lenient names", r"invalid reference to FROM-clause entry .*", r"^(update|delete).*\blateral\b"),
     ("Lenient names", r'column "\w+\.\w+" must appear in the GROUP BY clause .*', r"\busing \("),
@@ -40,6 +41,7 @@ ERRORS = [
     ("Lenient names", r'table reference "\w+" is ambiguous', r"\blateral\b"),
     ("Restrictions of TimescaleDB", r"multiple (time_bucket_gapfill|window function|interpolate/locf function) calls.*", ""),
     ("Restrictions of TimescaleDB", r"\w+ must be toplevel function call|window functions .* not supported", ""),
+    ("Restrictions of TimescaleDB", r"(first|second) argument of interpolate returned record must match .*", r"::float"),
     ("Restrictions of TimescaleDB", r"invalid time_bucket_gapfill argument: ts cannot be NULL", ""),
 ]
 
@@ -49,18 +51,21 @@ def is_close(a, b, relative, absolute=0):
 
 
 def elements(array):
-    texts = [text.strip(' "') for text in array[1:-1].split(",")]
+    """Returns the elements of an array and the brackets of its dimensions."""
+    texts = [text.strip(' "') for text in re.split(r",|([][])", array.replace("{", "[").replace("}", "]")) if text and text.strip()]
     return [float(text) if re.fullmatch(r"-?[\d.]+", text) else text.replace("NULL", "null") for text in texts]
 
 
 def value_entry(sql, ours, theirs, our_type, their_type):
     """Returns the entry that explains one unequal value, or None."""
-    if re.search(EXTREME_LITERAL, sql):
+    if re.search(EXTREME_LITERAL, sql) and their_type in (NUMERIC, BOOLEAN):
         return "Decimal literals"
     if ours is None or theirs is None:
         return None
     if their_type in ARRAYS and elements(ours) == elements(theirs) or their_type == BYTEA and "\\x" + ours == theirs:
         return "Arrays and bytes in results"
+    if their_type == VARCHAR and ours.rstrip(" ") == theirs and sql.startswith("(insert"):
+        return "`varchar(n)`"
     # A power or a logarithm of a literal near 1 magnifies its rounding error.
     tolerance = 1e-6 if re.search(r"\^ \(?-?\d{9}", sql) else 1e-10 if re.search(r"\^|\b(ln|log)\(", sql) else 1e-13
     if (our_type, their_type) == (DOUBLE, NUMERIC) and is_close(ours, theirs, tolerance):

@@ -6,7 +6,11 @@ The suites are `select`, `sqllogictest`, `postgresql` and `timescaledb`; `postgr
 describes the directory. Prints the table of docs/reference/sql_dialect.md.
 
 A PostgreSQL server is the oracle, except for TimescaleDB's queries, which have expected files. PostgreSQL runs every write.
-Before Overlay runs a statement, each table that it names is copied from PostgreSQL if the two differ.
+Before Overlay runs a statement, each table that it names is copied from PostgreSQL if the two differ. If
+Overlay rejects a type or a row, such as `char(8)` or an infinite date, it is first removed from PostgreSQL's table.
+
+Only PostgreSQL runs the statements that are neither queries nor writes to tables and views, such as `CREATE INDEX` and `BEGIN`.
+Queries of the catalog, `EXPLAIN` and settings other than the time zone are left out.
 """
 
 import argparse
@@ -35,6 +39,8 @@ REGRESSION_TESTS = """boolean char varchar text int2 int4 int8 float4 float8 num
     select_implicit select_having subselect union case join aggregates arrays update delete groupingsets window limit with""".split()
 # Further inserts of a regression test that differ only in their numbers are copied from PostgreSQL, which is much faster.
 SIMILAR_INSERTS_MAX = 10
+# A larger table is left out if Overlay rejects one of its rows.
+FILTERED_ROWS_MAX = 200
 REJECTED_PERCENT_MAX = {"select": 3, "timescaledb": 15}
 # The time zone of the expected files.
 TIME_ZONE = "America/Los_Angeles"
@@ -43,10 +49,11 @@ OUTCOMES = ["equal", "error in both", "rejected", "documented difference", "undo
 EQUAL, BOTH_FAIL, REJECTED, DOCUMENTED, UNDOCUMENTED, INTERNAL, INTERNALS_SHOWN = OUTCOMES
 INTERNALS = re.compile(
     r"\b(?:(?:Large)?Utf8\w*|U?Int\d+|Float\d+|Decimal\d+|Date\d+|Time\d+|Boolean|(?:Large)?Binary(?:View)?\b(?! [a-z])|LogicalPlan|DataFusion|Arrow)\b"
-    r"|\b(?:Timestamp|Interval|Duration|Dictionary|List|Struct|Some)\(|\w \{ \w+:|\b[A-Z]\w+Exec\b|\b__[a-z]"
+    r"|\b(?:Timestamp|Interval|Duration|Decimal|Dictionary|List|Struct|Some)\(|\bStruct\b|\[return_type\]|\w \{ \w+:|\b[A-Z]\w+Exec\b|\b__[a-z]"
     r"|(?:Execution|External|Internal|Schema|Cast|Compute|Parser|argument) error|Error during planning|feature is not implemented|Optimizer rule"
 )
 
+ORDER_BY = re.compile(r"(?i)\border\s+by\b")
 QUERY = re.compile(r"(?i)[(\s]*(select|values|with|table)\b")
 WRITE = re.compile(
     r"(?i)(?:insert\s+into|update|delete\s+from|truncate(?:\s+table)?|(?:create(?:\s+or\s+replace)?|drop|alter)\s+(?:table|view))"
@@ -56,13 +63,17 @@ WRITE = re.compile(
 IGNORED = re.compile(r"(?is)(explain|vacuum|analyze|do|(re)?set(?!\s+(local\s+)?time\s*zone))\b|copy\b.*\bto\b|(select|with)\b.*\b(pg_(?!typeof)|information_schema)")
 # The columns of a relation, and whether a write depends on more than a copy of its rows and columns has.
 DESCRIPTION = """
-    SELECT (SELECT string_agg(format('"%%s" %%s', attname, replace(format_type(atttypid, atttypmod), 'name', 'text'))
+    SELECT (SELECT string_agg(format('"%%s" %%s', attname, replace(replace(format_type(atttypid, atttypmod), 'name', 'text'), 'character varying', 'varchar'))
                 || CASE WHEN attnotnull THEN ' NOT NULL' ELSE '' END, ', ' ORDER BY attnum)
             FROM pg_attribute WHERE attrelid = c.oid AND attnum > 0 AND NOT attisdropped),
         relkind <> 'r' OR relhastriggers OR relhasrules OR relhassubclass OR relispartition OR relchecks > 0,
         (SELECT count(*) FROM pg_index WHERE indrelid = c.oid AND indisunique) + (SELECT count(*) FROM pg_attrdef WHERE adrelid = c.oid)
             + (SELECT count(*) FROM pg_attribute WHERE attrelid = c.oid AND attidentity <> '')
     FROM pg_class c WHERE oid = to_regclass('"%s"')"""
+# The changes that give a table's columns the nearest types that Overlay has.
+CONVERSIONS = r"""
+    SELECT format('ALTER TABLE %%s ALTER %%I TYPE %%s', attrelid::regclass, attname, replace(atttypid::regtype::text, 'character', 'text'))
+    FROM pg_attribute WHERE attrelid = to_regclass('"%s"') AND format_type(atttypid, atttypmod) ~ '^(time|timestamp|character)\('"""
 RELATIONS = "SELECT relname FROM pg_class WHERE relkind IN ('r', 'p', 'v', 'm') AND oid >= 16384 AND pg_table_is_visible(oid)"
 
 TIMES = {1082: "date", 1114: "timestamp", 1184: "timestamptz", 1186: "interval"}
@@ -129,7 +140,7 @@ def judge(sql, ours, theirs):
         # A message may quote the statement.
         is_shown = any(found not in sql for found in INTERNALS.findall(ours.message))
         return INTERNALS_SHOWN if is_shown else BOTH_FAIL if theirs.state else REJECTED, ""
-    values = None if theirs.state else differing_values(ours, theirs, bool(re.search(r"\border\s+by\b", suite_files.outline(sql))))
+    values = None if theirs.state else differing_values(ours, theirs, bool(ORDER_BY.search(suite_files.outline(sql))))
     if values == []:
         return EQUAL, ""
     entry = documented_difference(sql, ours, theirs, values)
@@ -141,8 +152,12 @@ def with_total_order(sql, columns):
     outline = suite_files.outline(sql)
     limit = re.search(r"\b(limit|offset|fetch)\b", outline)
     end = limit.start() if limit else len(sql)
-    separator = "," if re.search(r"\border\s+by\b", outline) else " ORDER BY"
+    separator = "," if ORDER_BY.search(outline) else " ORDER BY"
     return f"{sql[:end]}{separator} {', '.join(str(column + 1) for column in range(columns))} {sql[end:]}"
+
+
+def csv_line(row):
+    return ",".join("" if value is None else '"' + value.replace('"', '""') + '"' for value in row) + "\n"
 
 
 def names_in(sql):
@@ -161,6 +176,8 @@ class Databases:
         self.contents = {}
         # The relations for which Overlay has run the definition itself: the names in it, and the number of keys and defaults.
         self.defined = {}
+        # The columns and lines of CSV that Overlay has accepted.
+        self.storable = set()
         self.overlay = self.postgresql = None
 
     def start_file(self, suite, name, is_fresh):
@@ -217,15 +234,40 @@ class Databases:
         for name in names & (self.relations | set(self.contents)) - self.checked:
             self.checked.add(name)
             self.synchronize(self.defined.get(name, (set(), 0))[0])
-            columns, table = content = self.read(name)
+            content = self.read(name)
             if content == self.contents.get(name):
                 continue
-            self.drop(name)
-            if columns and not table.state and not execute(self.overlay, f'CREATE TABLE "{name}" ({columns})').state:
-                lines = (",".join("" if value is None else '"' + value.replace('"', '""') + '"' for value in row) + "\n" for row in table.rows)
-                if table.rows and execute(self.overlay, f'COPY "{name}" FROM STDIN CSV', "".join(lines)).state:
-                    self.drop(name)
+            # An error would abort the transaction of the test.
+            if not self.copy(name, *content) and self.postgresql.info.transaction_status == TransactionStatus.IDLE:
+                self.simplify(name)
+                content = self.read(name)
+                self.copy(name, *content)
             self.contents[name] = content
+
+    def copy(self, name, columns, table):
+        """Replaces a relation of Overlay, and returns whether it could be stored."""
+        self.drop(name)
+        if not columns or table.state or execute(self.overlay, f'CREATE TABLE "{name}" ({columns})').state:
+            return False
+        lines = [csv_line(row) for row in table.rows]
+        if lines and execute(self.overlay, f'COPY "{name}" FROM STDIN CSV', "".join(lines)).state:
+            self.drop(name)
+            return False
+        self.storable.update((columns, line) for line in lines[:FILTERED_ROWS_MAX])
+        return True
+
+    def simplify(self, name):
+        """Removes the types and rows that Overlay rejects from PostgreSQL's table, so that queries of the rest are compared."""
+        for [conversion] in execute(self.postgresql, CONVERSIONS % name).rows:
+            execute(self.postgresql, conversion)
+        columns = self.describe(name)[0]
+        rows = execute(self.postgresql, f'SELECT ctid, * FROM ONLY "{name}"').rows
+        if len(rows) > FILTERED_ROWS_MAX or not rows or not self.copy(name, columns, Result()):
+            return
+        for place, *row in rows:
+            line = csv_line(row)
+            if (columns, line) not in self.storable and execute(self.overlay, f'COPY "{name}" FROM STDIN CSV', line).state:
+                execute(self.postgresql, f"""DELETE FROM ONLY "{name}" WHERE ctid = '{place}'""")
 
     def record(self, sql, ours, theirs, outcome, entry=""):
         # A query that exceeds PostgreSQL's timeout has no oracle, nor has one in a failed transaction.
@@ -247,6 +289,8 @@ class Databases:
             self.query(sql)
         elif write := WRITE.match(plain):
             self.write(sql, plain, write[1].lower())
+        elif QUERY.match(sql):
+            self.check_error(sql, sql)
         else:
             self.change(sql, data)
 
@@ -261,11 +305,13 @@ class Databases:
 
     def judge_unspecified(self, sql, ours, theirs):
         """Returns the outcome of a query whose result SQL does not determine, or None if it does."""
-        if re.search(r"\b(order\s+by|limit|offset|fetch)\b", suite_files.outline(sql)):
+        outline = suite_files.outline(sql)
+        # Without its own ORDER BY, a query has the order of a sorted subquery.
+        inherits_order = ORDER_BY.search(sql) and not ORDER_BY.search(outline)
+        if re.search(r"\b(order\s+by|limit|offset|fetch)\b", outline) and not inherits_order:
             ordered = with_total_order(sql, len(theirs.types))
-            outcome = judge(ordered, self.ask(ordered), execute(self.postgresql, ordered))
-            if outcome[0] in (EQUAL, DOCUMENTED):
-                return outcome
+            if judge(ordered, self.ask(ordered), execute(self.postgresql, ordered))[0] in (EQUAL, DOCUMENTED):
+                return DOCUMENTED, "Unspecified results"
         # PostgreSQL's own result may depend on the time, on chance, or on the order in which the rows are stored.
         tables = [f'"{name}" AS (SELECT * FROM "{name}" ORDER BY row_number() OVER () DESC)' for name in names_in(sql) & self.relations]
         again = execute(self.postgresql, f"WITH {', '.join(tables)} SELECT * FROM ({sql}) q" if tables else sql)
@@ -273,12 +319,23 @@ class Databases:
             return DOCUMENTED, "Unspecified results"
         return None
 
+    def check_error(self, sql, plain):
+        """Runs a statement whose effects cannot be compared. It is counted only if Overlay fails."""
+        names = names_in(sql)
+        self.synchronize(names)
+        ours = self.ask(plain)
+        theirs = self.change(sql)
+        if ours.state:
+            self.record(sql, ours, theirs, *judge(sql, ours, theirs))
+        else:
+            self.contents.update(dict.fromkeys(names & (self.relations | set(self.contents))))
+
     def write(self, sql, plain, name):
         self.synchronize(names_in(sql))
         _, is_special, rules = self.describe(name)
         if is_special or rules != self.defined.get(name, (set(), 0))[1] or "random()" in sql:
             # The result depends on chance, or on a trigger, partition, key or default that Overlay's copy lacks.
-            self.change(sql)
+            self.check_error(sql, plain)
             return
         ours = self.ask(plain)
         theirs = self.change(sql)
