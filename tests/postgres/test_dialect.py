@@ -45,3 +45,9 @@ def test_documented_forms_run(topic):
             if expected not in (None, count):
                 failures.append((sql, f"{count} rows instead of {expected}"))
     assert failures == []
+
+
+def test_times_have_no_trailing_zeros():
+    with cluster().connect() as connection:
+        result = connection.pgconn.exec_(b"SELECT TIME '10:20:30.25', TIME '10:20:30', TIME '10:20:30.0000001'")
+    assert [result.get_value(0, column) for column in range(3)] == [b"10:20:30.25", b"10:20:30", b"10:20:30"]

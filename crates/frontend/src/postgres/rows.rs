@@ -145,9 +145,15 @@ fn value_writer(column: &ArrayRef, is_binary: bool) -> Result<ValueWriter<'_>, A
             out.extend_from_slice(text.as_bytes());
         })?,
         (&Type::NUMERIC, true) => from_text(column, write_numeric)?,
-        // Drivers reject more than six fractional digits.
+        // Drivers reject more than six fractional digits, and PostgreSQL omits trailing zeros.
         (&(Type::TIME | Type::INTERVAL), false) => from_text(column, |text, out| {
-            out.extend(text.bytes().take(text.rfind('.').map_or(text.len(), |point| point + 7)));
+            let (whole, fraction) = text.rsplit_once('.').unwrap_or((text, ""));
+            let fraction = fraction.get(..6).unwrap_or(fraction).trim_end_matches('0');
+            out.extend_from_slice(whole.as_bytes());
+            if !fraction.is_empty() {
+                out.push(b'.');
+                out.extend_from_slice(fraction.as_bytes());
+            }
         })?,
         (&Type::INTERVAL, true) => {
             let values = as_intervals(column)?;
