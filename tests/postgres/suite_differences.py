@@ -15,7 +15,7 @@ EXTREME_LITERAL = r"\de-?(\d{4,}|[4-9]\d\d)\b"
 
 # The oracle fails and Overlay does not: the entry, a pattern for the oracle's message, and one for the statement.
 ERRORS = [
-    ("Integers", r"(smallint|integer) out of range", r"(?<!select)[\w)'] ?[-+*/] ?[\w(']|\b(abs|gcd|lcm)\("),
+    ("Integers", r"(smallint|integer) out of range", r"[\w)'](?<!select) ?[-+*/][-+ ]*[\w(']|\b(abs|gcd|lcm)\("),
     ("Decimal literals", r"value overflows numeric format", rf"\.\d+ \^|{EXTREME_LITERAL}"),
     ("Decimal literals", r"bigint out of range", r"\d{16}\.\d"),
     ("Range of floats", r'".*" is out of range for type (real|double precision)|value out of range: (over|under)flow', ""),
