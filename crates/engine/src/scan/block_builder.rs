@@ -40,7 +40,6 @@ impl ScanJobs {
                 builder.outcomes.push(ZoneOutcome::Skipped(requested));
                 continue;
             }
-            let start = (self.work_clock)();
             let matches = match self
                 .matches(pending)
                 .and_then(|matches| self.apply_top_k(&pending.stored_zone().rows, matches))
@@ -54,7 +53,6 @@ impl ScanJobs {
             let entry = pending.stored_zone();
             let mut result = self.empty_result(requested, entry, pending.partition.zones.len(), ZoneAccess::Scanned);
             result.bytes_scanned = self.filter.bytes_of(&entry.rows);
-            result.cpu = pending.evaluation_cpu() + (self.work_clock)().since(start);
             builder.add(result, &entry.rows, matches);
         }
         builder.finish()
@@ -65,16 +63,9 @@ impl ScanJobs {
     }
 
     fn finish_span(&self, requested: PartitionId, span: ZoneSpan) -> ZoneOutcome {
-        let start = (self.work_clock)();
         let zone = span.results.first().map_or(0, |result| result.zone);
         match self.pack(span) {
-            Ok(mut results) => {
-                if let Some(first) = results.first_mut() {
-                    first.cpu += (self.work_clock)().since(start);
-                }
-                let cpu_time: Duration = results.iter().map(|result| result.cpu).sum();
-                ZoneOutcome::Completed(results, cpu_time)
-            }
+            Ok(results) => ZoneOutcome::Completed(results, Duration::ZERO),
             Err(error) => {
                 ZoneOutcome::Failed(requested, format!("failed to scan the zones starting at {zone}: {error}"))
             }

@@ -25,6 +25,9 @@ const STEP_ROWS_MIN: usize = 16;
 /// The maximum number of rows per step: a quarter of a zone. The cost estimate can be far too low, because a cheap
 /// condition may have spared the previous rows an expensive one.
 const STEP_ROWS_MAX: usize = 2048;
+/// The number of rows with only cheap conditions after which the clock is read: two zones. Reading it is a system call,
+/// which takes longer than testing one series.
+const UNMEASURED_ROWS_MAX: usize = 1 << 14;
 
 /// The most recently measured cost of one row in nanoseconds, or 0 if unknown. Shared by all jobs of a scan.
 #[derive(Debug, Default)]
@@ -54,9 +57,14 @@ impl RowCost {
         should_stop: impl Fn() -> bool,
         zones: impl Iterator<Item = (&'a mut Evaluation, &'a ZoneRows)>,
     ) -> bool {
+        let mut zones = zones.peekable();
+        if zones.peek().is_none() {
+            return true;
+        }
         let start = work_clock();
         let mut spent = Duration::ZERO;
-        for (evaluation, rows) in zones {
+        let mut unmeasured_rows = 0;
+        while let Some((evaluation, rows)) = zones.next() {
             while !evaluation.is_complete(rows) {
                 if should_stop() {
                     return true;
@@ -64,17 +72,25 @@ impl RowCost {
                 if spent >= TIME_SLICE {
                     return false;
                 }
-                let known = evaluation.mask.is_empty().then(|| cheap_matches(rows)).flatten();
-                let evaluated_rows = match known {
-                    Some(matches) => {
-                        matches.append_to(rows.len(), &mut evaluation.mask);
-                        None
+                if evaluation.mask.is_empty() {
+                    evaluation.cheap_matches = cheap_matches(rows);
+                }
+                let mut step_rows = 0;
+                if evaluation.cheap_matches.is_some() {
+                    unmeasured_rows += rows.len();
+                    if unmeasured_rows < UNMEASURED_ROWS_MAX && zones.peek().is_some() {
+                        break;
                     }
-                    None => Some(evaluation.advance(filter, rows, self.rows_in(TIME_SLICE - spent))),
-                };
+                } else {
+                    step_rows = evaluation.advance(filter, rows, self.rows_in(TIME_SLICE - spent));
+                }
                 let previously_spent = std::mem::replace(&mut spent, work_clock().since(start));
                 evaluation.cpu += spent - previously_spent;
-                evaluated_rows.inspect(|rows| self.record(*rows, spent - previously_spent));
+                // Otherwise the time is not that of a step alone.
+                if unmeasured_rows == 0 {
+                    self.record(step_rows, spent - previously_spent);
+                }
+                unmeasured_rows = 0;
             }
         }
         true
@@ -83,21 +99,23 @@ impl RowCost {
 
 /// The progress of evaluating a predicate on one zone.
 pub(super) struct Evaluation {
+    /// The result, if it was found without steps.
+    cheap_matches: Option<Matches>,
     /// The match bits of the rows evaluated so far.
     mask: BooleanBufferBuilder,
     error: Option<Arc<DataFusionError>>,
-    /// The CPU time spent so far.
+    /// The CPU time spent so far. It may include that of earlier zones of the job.
     pub cpu: Duration,
 }
 
 impl Evaluation {
     /// Creates the state for a zone of which no row has been evaluated.
     pub fn new() -> Evaluation {
-        Evaluation { mask: BooleanBufferBuilder::new(0), error: None, cpu: Duration::ZERO }
+        Evaluation { cheap_matches: None, mask: BooleanBufferBuilder::new(0), error: None, cpu: Duration::ZERO }
     }
 
     fn is_complete(&self, rows: &ZoneRows) -> bool {
-        self.error.is_some() || self.mask.len() >= rows.len()
+        self.cheap_matches.is_some() || self.error.is_some() || self.mask.len() >= rows.len()
     }
 
     /// Evaluates up to `rows_max` more rows and returns their number. A failing slice is halved until a single row
@@ -120,6 +138,9 @@ impl Evaluation {
 
     /// Returns the matching rows. If evaluation is incomplete, evaluates the whole zone now.
     pub fn matches(&self, filter: &ZoneFilter, rows: &ZoneRows) -> Result<Matches> {
+        if let Some(matches) = &self.cheap_matches {
+            return Ok(matches.clone().simplified());
+        }
         match &self.error {
             Some(error) => Err(DataFusionError::Shared(Arc::clone(error))),
             None if self.is_complete(rows) => Ok(Matches::from_mask(self.mask.finish_cloned()).simplified()),

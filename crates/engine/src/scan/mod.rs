@@ -271,19 +271,30 @@ impl ScanJobs {
     fn execute(&self, task: Task) -> Vec<ZoneOutcome> {
         let outcomes = match task {
             Task::Zones(JobZones { resolved: mut outcomes, pending }) => {
-                let is_same_partition =
-                    |previous: &PendingZone, next: &PendingZone| previous.requested == next.requested;
-                match self.shares_blocks() {
-                    true => outcomes
-                        .extend(pending.chunk_by(is_same_partition).flat_map(|zones| self.scan_into_blocks(zones))),
-                    false if pending.is_empty() => {}
-                    false => outcomes.extend(self.scan_zones(&pending)),
+                if !pending.is_empty() {
+                    outcomes.extend(self.scan_pending(&pending));
                 }
                 outcomes
             }
             Task::Read(file) => self.scan_file(file),
         };
         if self.is_aggregating() || !self.output.is_packed() { Self::coalesce(outcomes) } else { outcomes }
+    }
+
+    /// Scans the in-memory zones of a job, and measures their CPU time together.
+    fn scan_pending(&self, zones: &[PendingZone]) -> Vec<ZoneOutcome> {
+        let start = (self.work_clock)();
+        let mut outcomes: Vec<ZoneOutcome> = if self.shares_blocks() {
+            let partitions = zones.chunk_by(|previous, next| previous.requested == next.requested);
+            partitions.flat_map(|zones| self.scan_into_blocks(zones)).collect()
+        } else {
+            self.scan_zones(zones)
+        };
+        let evaluation_cpu: Duration = zones.iter().map(PendingZone::evaluation_cpu).sum();
+        let scan_cpu = (self.work_clock)().since(start);
+        plan_slice::record(scan_cpu);
+        charge(&mut outcomes, evaluation_cpu + scan_cpu);
+        outcomes
     }
 
     /// Returns whether the zones of a job are packed into shared blocks. A limit prevents this, because it is applied
@@ -367,7 +378,6 @@ impl ScanJobs {
     }
 
     fn scan_zones(&self, zones: &[PendingZone]) -> Vec<ZoneOutcome> {
-        let start = (self.work_clock)();
         let mut outcomes = Vec::new();
         let mut combined = CombinedZones::default();
         for pending in zones {
@@ -386,10 +396,6 @@ impl ScanJobs {
             });
         }
         outcomes.extend(combined.finish(self));
-        let evaluation_cpu: Duration = zones.iter().map(PendingZone::evaluation_cpu).sum();
-        let scan_cpu = (self.work_clock)().since(start);
-        plan_slice::record(scan_cpu);
-        charge(&mut outcomes, evaluation_cpu + scan_cpu);
         outcomes
     }
 

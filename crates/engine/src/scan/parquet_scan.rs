@@ -99,12 +99,7 @@ impl ScanJobs {
                 return vec![self.failure_outcome(file.requested, format_args!("{first} and later zones"), &error)];
             }
         };
-        let cpu_time_of = |outcome: &ZoneOutcome| match outcome {
-            ZoneOutcome::Completed(_, cpu_time) => *cpu_time,
-            ZoneOutcome::Skipped(_) | ZoneOutcome::Failed(..) | ZoneOutcome::QueryFailed(..) => Duration::ZERO,
-        };
-        let attributed_cpu: Duration = outcomes.iter().map(cpu_time_of).sum();
-        let read_cpu = earlier_cpu + (self.work_clock)().since(start).saturating_sub(attributed_cpu);
+        let read_cpu = earlier_cpu + (self.work_clock)().since(start);
         charge(&mut outcomes, read_cpu);
         outcomes
     }

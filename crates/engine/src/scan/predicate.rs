@@ -278,6 +278,7 @@ fn value_bytes(data_type: &DataType) -> usize {
 }
 
 /// The matching rows of one zone, before they are copied out.
+#[derive(Clone)]
 pub struct Matches {
     /// The number of matching rows.
     pub rows: usize,
