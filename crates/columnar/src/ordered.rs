@@ -11,6 +11,7 @@
 //! | `Decimal128` | The unscaled value. An array in which one exceeds 64 bits has no keys. |
 //! | `Boolean` | 0 or 1 |
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use arrow::array::{Array, ArrayData, ArrayRef, AsArray, BooleanArray, Decimal128Array, Int64Array, make_array};
@@ -179,6 +180,21 @@ pub fn mask_between(array: &dyn Array, low: i64, high: i64) -> Option<BooleanBuf
     with_number_type!(array.data_type(), N => Some(collect_mask(&numbers::<N>(array)?, |number| within(number.key()))), _ => None)
 }
 
+/// Returns `results[key - low]` for the key of each value in `range`, whether or not it is null. Returns `None` if a key
+/// has no result.
+pub fn look_up(array: &dyn Array, range: Range<usize>, low: i64, results: &[bool]) -> Option<BooleanBuffer> {
+    fn of_numbers<N: Number>(numbers: &[N], low: i64, results: &[bool]) -> Option<BooleanBuffer> {
+        // For a key below `low`, the subtraction wraps to an index that is too large.
+        let index = |number: N| number.key().wrapping_sub(low) as u64;
+        let last = numbers.iter().fold(0_u64, |last, number| last.max(index(*number)));
+        if last >= results.len() as u64 {
+            return None;
+        }
+        Some(collect_mask(numbers, |number| results[index(number) as usize]))
+    }
+    with_number_type!(array.data_type(), N => of_numbers::<N>(&numbers::<N>(array)?[range], low, results), _ => None)
+}
+
 /// Computes one bit per value.
 pub fn collect_mask<T: Copy>(values: &[T], is_match: impl Fn(T) -> bool) -> BooleanBuffer {
     let mut words = vec![0; values.len().div_ceil(64)];
@@ -272,6 +288,16 @@ mod tests {
     use arrow::datatypes::TimeUnit;
 
     use super::*;
+
+    #[test]
+    fn looks_up_only_keys_that_have_a_result() {
+        let values = Int64Array::from(vec![i64::MIN, -2, -1, 1, 0, 2, i64::MAX]);
+        let results = [true, false, true];
+        assert_eq!(look_up(&values, 2..5, -1, &results), Some(BooleanBuffer::from(vec![true, true, false])));
+        for range in [0..1, 1..5, 2..6, 6..7] {
+            assert_eq!(look_up(&values, range, -1, &results), None);
+        }
+    }
 
     #[test]
     fn keys_preserve_order_and_round_trip() {

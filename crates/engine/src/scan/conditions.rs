@@ -3,6 +3,7 @@
 //! | Condition | Evaluated |
 //! |---|---|
 //! | On run-end encoded columns, such as `site_name LIKE '%,%'` | Once per run, also for partitions that share the runs |
+//! | On one such column of integers, such as `sensor_id IN (…)` | Once per integer, if their range is small |
 //! | A range of one field, or `IS NULL` | By comparing codes or keys |
 //! | Any other on one dictionary-encoded column | Once per dictionary entry that occurs |
 //! | Any other | By DataFusion, on the rows that earlier conditions have not decided |
@@ -11,10 +12,12 @@
 //! row. If a condition raises an error, the caller falls back to [`super::short_circuit`], because another condition may
 //! exclude the rows that cause the error.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
+use std::sync::{Arc, OnceLock};
 
-use arrow::array::{Array, ArrayRef, AsArray, DictionaryArray, Int32Array, RecordBatch, RecordBatchOptions};
+use arrow::array::{
+    Array, ArrayRef, AsArray, DictionaryArray, Int32Array, Int64Array, RecordBatch, RecordBatchOptions,
+};
 use arrow::buffer::{BooleanBuffer, Buffer};
 use arrow::compute::take;
 use arrow::datatypes::{ArrowNativeType, Field, Int32Type, Schema, SchemaRef};
@@ -47,6 +50,9 @@ const RUNS_AHEAD: usize = 512;
 /// jobs, so it is not interrupted.
 const SELECTION_RUNS_MAX: usize = 1 << 16;
 
+/// The number of consecutive integers that are evaluated in advance even if a partition has few runs.
+const SMALL_INTEGER_RANGE: usize = 1 << 12;
+
 /// The states of a dictionary entry.
 const UNKNOWN: u8 = 0;
 const IS_MATCH: u8 = 1;
@@ -67,7 +73,7 @@ pub(super) enum Condition {
     Null {
         column: usize,
     },
-    Other(Expression),
+    Other(Box<Expression>),
 }
 
 /// A condition for DataFusion, rewritten over only the columns that it references.
@@ -84,6 +90,8 @@ pub(super) struct Expression {
     is_cheap: bool,
     /// The result for each run, once it is known. Keyed by the values of one tag, because partitions share all or none.
     runs: Memo<ArrayRef, Arc<RwLock<Vec<Option<bool>>>>>,
+    /// The smallest integer of a tag in the first partition, and the result for each from there to the largest.
+    integers: OnceLock<Option<(i64, Vec<bool>)>>,
     /// For each dictionary, the state of every entry, followed by that of NULL.
     strings: Memo<ArrayRef, Arc<[AtomicU8]>>,
     numbers: Memo<Buffer, Arc<[AtomicU8]>>,
@@ -105,7 +113,7 @@ impl Condition {
             let is_on_tags = collect_columns(part).iter().all(|column| table.is_tag(column.index()));
             let null_column = part.downcast_ref::<IsNullExpr>().and_then(|test| test.arg().downcast_ref::<Column>());
             if is_on_tags {
-                parts.push(Condition::Other(Expression::new(part, table, true)?));
+                parts.push(Condition::Other(Box::new(Expression::new(part, table, true)?)));
             } else if let Some(range) = RangePredicate::from_expr(part, table.arrow())
                 && let [Term::Number { column, low, high }] = range.terms[..]
             {
@@ -120,7 +128,7 @@ impl Condition {
                 let operands = [Condition::new(either.left(), table)?, Condition::new(either.right(), table)?];
                 parts.push(Condition::Any(Box::new(operands)));
             } else {
-                parts.push(Condition::Other(Expression::new(part, table, false)?));
+                parts.push(Condition::Other(Box::new(Expression::new(part, table, false)?)));
             }
         }
         parts.extend(ranges.terms.into_iter().filter_map(|term| match term {
@@ -226,6 +234,7 @@ impl Expression {
             expr,
             columns,
             runs: Memo::default(),
+            integers: OnceLock::new(),
             strings: Memo::default(),
             numbers: Memo::default(),
         })
@@ -274,6 +283,12 @@ impl Expression {
 
     /// Returns the result for each run of the zone. `values` are those of the first column in all runs of the partition.
     fn run_mask(&self, zone: &ZoneRows, values: &ArrayRef, effort: Effort) -> Option<BooleanBuffer> {
+        if values.null_count() == 0
+            && let Some((low, results)) = self.integers.get_or_init(|| self.evaluate_integers(values))
+            && let Some(mask) = ordered::look_up(values.as_ref(), zone.runs(), *low, results)
+        {
+            return Some(mask);
+        }
         let new_results = || Ok::<_, ()>(Arc::new(RwLock::new(vec![None; values.len()])));
         let results = self.runs.get(values, Arc::ptr_eq, new_results).ok()?;
         {
@@ -292,6 +307,22 @@ impl Expression {
         let mask = self.evaluate(&columns, runs.len())?;
         results.write()[runs.clone()].iter_mut().zip(&mask).for_each(|(result, is_match)| *result = Some(is_match));
         Some(mask.slice(0, zone.runs().len()))
+    }
+
+    /// Returns the smallest of the `values` of a partition's runs, and the result for each integer from there to the
+    /// largest. Returns `None` if that would cost more than evaluating the runs, or if an integer raises an error.
+    fn evaluate_integers(&self, values: &ArrayRef) -> Option<(i64, Vec<bool>)> {
+        if !self.is_cheap || self.columns.len() != 1 || !values.data_type().is_integer() {
+            return None;
+        }
+        let (low, high) = ordered::key_bounds(values.as_ref())?;
+        let count_max = (values.len() / 2).clamp(SMALL_INTEGER_RANGE, SELECTION_RUNS_MAX);
+        if high.abs_diff(low) >= count_max as u64 {
+            return None;
+        }
+        let keys = Int64Array::from_iter_values(low..=high);
+        let integers = ordered::from_keys(&keys, values.data_type()).ok()?;
+        Some((low, self.evaluate(&[integers], keys.len())?.iter().collect()))
     }
 
     /// Returns the result for each row, given its index into `states`. `entries` returns the values at some indices.
