@@ -22,7 +22,7 @@ use crate::ordered::{self, Number, with_number_type};
 use crate::row_slice::new_batch;
 
 /// The length from which the cost of visiting a run is negligible.
-const LONG_RUN_ROWS: usize = 64;
+pub(super) const LONG_RUN_ROWS: usize = 64;
 
 /// Some rows and columns of a zone, still in their stored encoding.
 #[derive(Debug, Clone)]
@@ -81,12 +81,6 @@ impl SelectedRows {
     /// Returns the number of selected rows.
     pub fn count(&self) -> usize {
         self.mask.as_ref().map_or(self.zone.len(), BooleanBuffer::count_set_bits)
-    }
-
-    /// Returns whether the partition shares its runs with others, and they are short enough for [`interleave_runs`] to
-    /// pay.
-    pub fn has_short_shared_runs(&self) -> bool {
-        self.zone.shared.run_sharers > 1 && self.zone.len() < self.zone.runs.len() * LONG_RUN_ROWS
     }
 
     /// Returns the bytes per row that [`interleave_runs`] copies, or `None` if a column has values of variable size.

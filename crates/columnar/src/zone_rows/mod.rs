@@ -352,6 +352,12 @@ impl ZoneRows {
         self.runs.clone()
     }
 
+    /// Returns whether the partition shares its runs with others, and they are short enough for
+    /// [`gather::interleave_runs`] to pay.
+    pub fn has_short_shared_runs(&self) -> bool {
+        self.shared.run_sharers > 1 && self.rows < self.runs.len() * gather::LONG_RUN_ROWS
+    }
+
     /// Returns the rows of the runs that are set in `runs`, which has one bit for each of [`ZoneRows::runs`]. The
     /// ranges ascend and are not empty.
     pub fn rows_of_runs(&self, runs: &BooleanBuffer) -> Vec<Range<usize>> {

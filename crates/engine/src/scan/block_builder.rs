@@ -40,10 +40,7 @@ impl ScanJobs {
                 builder.outcomes.push(ZoneOutcome::Skipped(requested));
                 continue;
             }
-            let matches = match self
-                .matches(pending)
-                .and_then(|matches| self.apply_top_k(&pending.stored_zone().rows, matches))
-            {
+            let matches = match self.matches(pending).and_then(|matches| self.apply_top_k(pending.rows(), matches)) {
                 Ok(matches) => matches,
                 Err(error) => {
                     builder.outcomes.push(self.failure_outcome(requested, zone, &error.into()));
@@ -53,7 +50,7 @@ impl ScanJobs {
             let entry = pending.stored_zone();
             let mut result = self.empty_result(requested, entry, pending.partition.zones.len(), ZoneAccess::Scanned);
             result.bytes_scanned = self.filter.bytes_of(&entry.rows);
-            builder.add(result, &entry.rows, matches);
+            builder.add(result, pending.rows(), matches);
         }
         builder.finish()
     }

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use arrow::array::RecordBatch;
 use datafusion::execution::memory_pool::MemoryLimit;
+use overlay_columnar::zone_rows::ZoneRows;
 use overlay_columnar::zone_rows::gather::{SelectedRows, concat, interleave_runs, join};
 
 use super::predicate::Matches;
@@ -84,15 +85,22 @@ enum Method {
 }
 
 impl CombinedZones {
-    /// Adds a zone that has `count` matching rows, or returns its result if it should be handled separately.
-    pub fn add(&mut self, jobs: &ScanJobs, result: ZoneResult, rows: SelectedRows, count: usize) -> Option<ZoneResult> {
+    /// Adds the `count` matching `rows` of a zone, or returns its result if it should be handled separately.
+    pub fn add(
+        &mut self,
+        jobs: &ScanJobs,
+        zone: &ZoneRows,
+        result: ZoneResult,
+        rows: SelectedRows,
+        count: usize,
+    ) -> Option<ZoneResult> {
         let is_by_series = match &jobs.stage {
             None => true,
             Some(ZoneStage::Groups(groups)) => groups.is_by_tags(),
             Some(ZoneStage::Top(_)) => false,
         };
         let is_narrow = || rows.interleaved_row_bytes().is_some_and(|bytes| bytes <= INTERLEAVED_ROW_BYTES_MAX);
-        let method = if is_by_series && rows.has_short_shared_runs() && is_narrow() {
+        let method = if is_by_series && zone.has_short_shared_runs() && is_narrow() {
             Method::Interleave
         } else if jobs.stage.is_some() || count * VIEW_ROWS_PER_MATCH_MAX <= result.rows_scanned as usize {
             Method::Concatenate

@@ -12,6 +12,7 @@
 //! row. If a condition raises an error, the caller falls back to [`super::short_circuit`], because another condition may
 //! exclude the rows that cause the error.
 
+use std::ops::Range;
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::sync::{Arc, OnceLock};
 
@@ -49,6 +50,9 @@ const RUNS_AHEAD: usize = 512;
 /// The most runs of a partition whose zones are excluded by their series. This happens before the scan is divided into
 /// jobs, so it is not interrupted.
 const SELECTION_RUNS_MAX: usize = 1 << 16;
+
+/// The most chosen runs of a zone for which the rows before and after them are cut off. More leave little to cut.
+const CHOSEN_RUNS_MAX: usize = 8;
 
 /// The number of consecutive integers that are evaluated in advance even if a partition has few runs.
 const SMALL_INTEGER_RANGE: usize = 1 << 12;
@@ -146,7 +150,7 @@ impl Condition {
 
     /// Returns the rows of `candidates` that match. Returns `None` if a condition fails or needs more `effort`.
     pub fn mask(&self, zone: &ZoneRows, candidates: BooleanBuffer, effort: Effort) -> Option<BooleanBuffer> {
-        if candidates.count_set_bits() == 0 {
+        if !candidates.has_true() {
             return Some(candidates);
         }
         let mask = match self {
@@ -162,17 +166,34 @@ impl Condition {
         Some(&mask & &candidates)
     }
 
-    /// Returns whether a list or a lookup of tags is false for every series of the zone. No row is read.
-    pub fn excludes_all_series(&self, zone: &ZoneRows) -> bool {
-        let Condition::All(parts) = self else { return false };
-        parts.iter().any(|part| match part {
-            Condition::Other(expression) if expression.selects_series => {
-                let values = expression.run_values(zone);
-                let Some(values) = values.filter(|values| values.len() <= SELECTION_RUNS_MAX) else { return false };
-                expression.run_mask(zone, values, Effort::Cheap).is_some_and(|runs| runs.count_set_bits() == 0)
+    /// Returns a range of the zone's rows outside which a list or a lookup of tags is false, or `None` if one is false for
+    /// all of them. No row is read.
+    pub fn chosen_rows(&self, zone: &ZoneRows) -> Option<Range<usize>> {
+        let Condition::All(parts) = self else { return Some(0..zone.len()) };
+        let mut chosen: Option<BooleanBuffer> = None;
+        for part in parts {
+            if let Condition::Other(expression) = part
+                && expression.selects_series
+                && let Some(values) = expression.run_values(zone)
+                && values.len() <= SELECTION_RUNS_MAX
+                && let Some(mut runs) = expression.run_mask(zone, values, Effort::Cheap)
+            {
+                if let Some(earlier) = &chosen {
+                    runs = &runs & earlier;
+                }
+                if !runs.has_true() {
+                    return None;
+                }
+                chosen = Some(runs);
             }
-            _ => false,
-        })
+        }
+        match chosen {
+            Some(runs) if runs.count_set_bits() <= CHOSEN_RUNS_MAX => {
+                let ranges = zone.rows_of_runs(&runs);
+                Some(ranges.first()?.start..ranges.last()?.end)
+            }
+            _ => Some(0..zone.len()),
+        }
     }
 
     /// Like [`Condition::mask`] for all rows and little effort. Applies `narrow` after the conditions on tags.
@@ -220,6 +241,11 @@ impl Expression {
         });
         let has_lookup = expr.exists(|part| Ok(part.is::<Lookup>())).ok()?;
         let schema = Arc::new(table.arrow().project(&columns).ok()?);
+        // A short list has been rewritten as comparisons.
+        let is_short_list =
+            expr.downcast_ref::<BinaryExpr>().is_some_and(|it| matches!(it.op(), Operator::Eq | Operator::Or))
+                && columns.len() == 1
+                && schema.field(0).data_type().is_integer();
         let (expr, bounds) =
             as_computed_range(&expr, &schema).map_or((expr, None), |(expr, bounds)| (expr, Some(bounds)));
         Some(Expression {
@@ -229,7 +255,7 @@ impl Expression {
                 || is_key_filter(condition)
                 || is_cheap_row_expression(condition, table.arrow()),
             is_on_tags,
-            selects_series: is_list_of_tags || (is_on_tags && has_lookup),
+            selects_series: is_list_of_tags || (is_on_tags && (has_lookup || is_short_list)),
             schema,
             expr,
             columns,

@@ -400,7 +400,7 @@ impl ScanJobs {
     }
 
     fn matches(&self, pending: &PendingZone) -> datafusion::error::Result<Matches> {
-        let zone_rows = &pending.stored_zone().rows;
+        let zone_rows = pending.rows();
         match &pending.filter_method {
             FilterMethod::Compare(terms, undecided) => self.filter.apply_comparisons(zone_rows, terms, undecided),
             FilterMethod::TakeAll => Ok(Matches::all(zone_rows)),
@@ -428,23 +428,26 @@ impl ScanJobs {
             let states = groups.aggregate_all(&stored_zone.rows, index.pre_aggregates(pending.zone as usize))?;
             return Ok(Some(vec![Self::emit_states(result, states)]));
         }
-        let mut matches = self.apply_top_k(&stored_zone.rows, self.matches(pending)?)?;
+        let zone_rows = pending.rows();
+        let mut matches = self.apply_top_k(zone_rows, self.matches(pending)?)?;
         if matches.rows == 0 {
             return Ok(Some(vec![result]));
         }
         if self.needs_only_latest {
-            matches = latest_rows::select(&self.filter, &stored_zone.rows, matches);
+            matches = latest_rows::select(&self.filter, zone_rows, matches);
         }
         if self.output == Output::Stored {
-            let rows = SelectedRows::new(&stored_zone.rows, self.filter.projection(), matches.mask());
-            let Some(declined) = combined.add(self, result, rows, matches.rows) else { return Ok(Some(Vec::new())) };
+            let rows = SelectedRows::new(zone_rows, self.filter.projection(), matches.mask());
+            let Some(declined) = combined.add(self, &stored_zone.rows, result, rows, matches.rows) else {
+                return Ok(Some(Vec::new()));
+            };
             result = declined;
         }
         if self.may_emit_views() {
-            let view = SelectedRows::new(&stored_zone.rows, self.filter.projection(), matches.mask());
+            let view = SelectedRows::new(zone_rows, self.filter.projection(), matches.mask());
             return Ok(Some(vec![Self::emit_view(result, view)]));
         }
-        self.emit_rows(result, &stored_zone.rows, &matches)
+        self.emit_rows(result, zone_rows, &matches)
     }
 
     fn may_emit_views(&self) -> bool {

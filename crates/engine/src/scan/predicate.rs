@@ -157,10 +157,13 @@ impl ZoneFilter {
         may_match
     }
 
-    /// Returns whether the tags of a zone show that none of its rows matches. Unlike bounds, they decide the lookups of
-    /// a join and long lists of keys.
-    pub fn excludes_all_series(&self, zone: &ZoneRows) -> bool {
-        self.condition.as_ref().is_some_and(|condition| condition.excludes_all_series(zone))
+    /// Returns a range of the zone's rows that includes all matches, or `None` if its tags show that there are none. Unlike
+    /// bounds, they decide the lookups of a join and long lists of keys.
+    pub fn chosen_rows(&self, zone: &ZoneRows) -> Option<Range<usize>> {
+        match &self.condition {
+            Some(condition) => condition.chosen_rows(zone),
+            None => Some(0..zone.len()),
+        }
     }
 
     /// Resolves the predicate against a partition's index, if direct comparisons can evaluate it there.

@@ -78,6 +78,8 @@ pub(super) struct PendingZone {
     pub requested: PartitionId,
     pub partition: Arc<MemoryPartition>,
     pub zone: u32,
+    /// The part of the zone that has the chosen series, unless that is all of it.
+    pub chosen_rows: Option<ZoneRows>,
     pub filter_method: FilterMethod,
 }
 
@@ -111,10 +113,21 @@ impl PendingZone {
         &self.partition.zones[self.zone as usize]
     }
 
+    /// Returns the rows to filter. No other row of the zone matches.
+    pub fn rows(&self) -> &ZoneRows {
+        self.chosen_rows.as_ref().unwrap_or(&self.stored_zone().rows)
+    }
+
+    /// Returns the relative cost. A few series cost no more than comparing a zone.
+    fn weight(&self) -> usize {
+        if self.rows().len() * 2 < self.stored_zone().rows.len() { 1 } else { self.filter_method.weight() }
+    }
+
     /// Returns the evaluation state and the rows, if DataFusion evaluates the predicate for this zone.
     pub fn evaluation(&mut self) -> Option<(&mut Evaluation, &ZoneRows)> {
+        let rows = self.chosen_rows.as_ref().unwrap_or(&self.partition.zones[self.zone as usize].rows);
         match &mut self.filter_method {
-            FilterMethod::Evaluate(evaluation) => Some((evaluation, &self.partition.zones[self.zone as usize].rows)),
+            FilterMethod::Evaluate(evaluation) => Some((evaluation, rows)),
             FilterMethod::Compare(..) | FilterMethod::TakeAll => None,
         }
     }
@@ -147,7 +160,7 @@ impl JobZones {
         let mut weight = 0;
         let fits = self.pending.iter().take_while(|pending| {
             let fits = weight < weight_max;
-            weight += pending.filter_method.weight();
+            weight += pending.weight();
             fits
         });
         fits.count()
@@ -182,7 +195,7 @@ pub(super) struct Tasks {
     zones: JobZones,
     /// The remaining zones of a partition on disk. They follow the zones in memory.
     file: Option<PendingFile>,
-    /// The total [`FilterMethod::weight`] at which a job is full.
+    /// The total [`PendingZone::weight`] at which a job is full.
     weight_max: usize,
 }
 
@@ -361,14 +374,21 @@ impl ScanJobs {
                 let result = self.empty_result(requested, stored_zone, partition.zones.len(), access);
                 resolved.push(ZoneResult { rows: matching_rows, ..result });
             };
+            let mut chosen_rows = None;
             let filter_method = match &terms {
                 _ if self.cannot_improve(&partition.index, zone) => {
                     resolve(ZoneAccess::ZoneMap, 0);
                     continue;
                 }
-                None if may_match.get(zone as usize).copied().unwrap_or(true)
-                    && !self.filter.excludes_all_series(&stored_zone.rows) =>
-                {
+                None if may_match.get(zone as usize).copied().unwrap_or(true) => {
+                    let Some(range) = self.filter.chosen_rows(&stored_zone.rows) else {
+                        resolve(ZoneAccess::ZoneMap, 0);
+                        continue;
+                    };
+                    // Only whole zones are adjacent, and so can share a block.
+                    if range.len() < stored_zone.rows.len() && !self.shares_blocks() {
+                        chosen_rows = Some(stored_zone.rows.slice(range.start, range.len()));
+                    }
                     FilterMethod::Evaluate(Evaluation::new())
                 }
                 None => {
@@ -405,7 +425,13 @@ impl ScanJobs {
                     }
                 },
             };
-            job.pending.push(PendingZone { requested, partition: Arc::clone(partition), zone, filter_method });
+            job.pending.push(PendingZone {
+                requested,
+                partition: Arc::clone(partition),
+                zone,
+                chosen_rows,
+                filter_method,
+            });
         }
         if !resolved.is_empty() {
             job.resolved.push(ZoneOutcome::Completed(resolved, Duration::ZERO));

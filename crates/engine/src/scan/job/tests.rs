@@ -3,7 +3,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 use arrow::datatypes::DataType;
-use datafusion::common::ToDFSchema;
+use datafusion::common::{ScalarValue, ToDFSchema};
 use datafusion::logical_expr::{Operator, binary_expr, cast};
 use datafusion::prelude::{SessionContext, col, lit};
 use futures::{FutureExt, StreamExt};
@@ -146,6 +146,7 @@ fn only_small_comparisons_run_inline() {
             requested: partition.id,
             partition: Arc::clone(&partition),
             zone: 0,
+            chosen_rows: None,
             filter_method,
         };
         let pending = filter_methods.into_iter().map(pending_zone).collect();
@@ -157,6 +158,36 @@ fn only_small_comparisons_run_inline() {
     check(vec![compare(), compare(), compare()], false);
     check(vec![FilterMethod::TakeAll], false);
     check(vec![compare(), FilterMethod::Evaluate(Evaluation::new())], false);
+}
+
+#[test]
+fn scans_only_the_rows_around_the_chosen_series() {
+    let partitions = partitions_with_zone_rows(100);
+    let schema = overlay_core::observations::table();
+    let column = schema.arrow().index_of("full_aqs_id").unwrap();
+    let sites = partitions[0].zones[0].rows.select(&[column], None).unwrap();
+    let site = ScalarValue::try_from_array(sites.column(0), 0).unwrap();
+    // A second conjunct keeps the predicate from being compared directly.
+    let condition =
+        col("full_aqs_id").in_list(vec![lit(site); 4], false).and((col("concentration") + lit(1.0)).gt(lit(-1e9)));
+    let predicate = SessionContext::new()
+        .create_physical_expr(condition, &Arc::clone(schema.arrow()).to_dfschema().unwrap())
+        .unwrap();
+    // Returns whether fewer rows are filtered than the zones have, and the number of matches.
+    let scan = |path: ScanPath| {
+        let filter = ZoneFilter::new(Some(Arc::clone(&predicate)), vec![column], &schema, path).unwrap();
+        let base = Arc::into_inner(scan_jobs(vec![column], CancelToken::default())).expect("the Arc is not shared");
+        let jobs = ScanJobs { filter: Arc::new(filter), output: Output::Batches, ..base };
+        let mut zones = JobZones::default();
+        partitions.iter().for_each(|partition| jobs.plan_partition(partition.id, partition, None, &mut zones));
+        let filtered: usize = zones.pending.iter().map(|pending| pending.rows().len()).sum();
+        let stored: usize = zones.pending.iter().map(|pending| pending.stored_zone().rows.len()).sum();
+        let matching: usize = zones.pending.iter().map(|pending| jobs.matches(pending).unwrap().rows).sum();
+        (filtered < stored, matching)
+    };
+    let (is_narrowed, expected) = scan(ScanPath::Reference);
+    assert!(!is_narrowed && expected > 0, "{expected} rows");
+    assert_eq!(scan(ScanPath::Any), (true, expected));
 }
 
 #[test]
