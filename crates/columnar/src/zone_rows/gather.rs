@@ -16,6 +16,7 @@ use arrow::error::ArrowError;
 use overlay_core::lengths::to_u32;
 use overlay_core::table::dictionary_type;
 
+use super::selection::Selection;
 use super::{SharedRows, StoredColumn, ZoneRows};
 use crate::dictionary_column::DictionaryColumn;
 use crate::ordered::{self, Number, with_number_type};
@@ -23,6 +24,9 @@ use crate::row_slice::new_batch;
 
 /// The length from which the cost of visiting a run is negligible.
 pub(super) const LONG_RUN_ROWS: usize = 64;
+
+/// The factor by which the rows from the first source to the last must exceed those of the sources, for [`join`] to copy.
+const SPARSE_JOIN_FACTOR: usize = 4;
 
 /// Some rows and columns of a zone, still in their stored encoding.
 #[derive(Debug, Clone)]
@@ -97,11 +101,6 @@ impl SelectedRows {
     /// Returns whether `next` has later rows of the same partition.
     pub fn precedes(&self, next: &SelectedRows) -> bool {
         Arc::ptr_eq(&self.zone.shared, &next.zone.shared) && self.zone.start + self.zone.rows <= next.zone.start
-    }
-
-    /// Returns the number of rows from the first of this zone to the last of a zone that it [precedes](Self::precedes).
-    pub fn rows_through(&self, last: &SelectedRows) -> usize {
-        last.zone.start + last.zone.rows - self.zone.start
     }
 
     /// Decodes the selected rows, in batches of at most `rows_max` that are not empty.
@@ -230,11 +229,27 @@ pub fn gather(
     }
 }
 
-/// Returns one view from the first of `sources` to the last, and the rows that they select in it. Nothing is copied. Each
-/// source must [precede](SelectedRows::precedes) the next.
-pub fn join(sources: &[SelectedRows]) -> Result<(ZoneRows, BooleanBuffer), ArrowError> {
-    let first = &sources.first().ok_or_else(not_decodable)?.zone;
-    let mut mask = BooleanBufferBuilder::new(0);
+/// Returns one view that includes the rows of all `sources`, and the rows that they select in it, or `None` for all. Each
+/// source must [precede](SelectedRows::precedes) the next, and have the same projection.
+///
+/// If the sources are far apart, their selected rows are copied without being decoded. Otherwise nothing is copied.
+pub fn join(sources: &[SelectedRows]) -> Result<(ZoneRows, Option<BooleanBuffer>), ArrowError> {
+    let SelectedRows { zone: first, projection, .. } = sources.first().ok_or_else(not_decodable)?;
+    let rows = spanned_rows(sources);
+    let view = ZoneRows { rows, runs: first.shared.runs_of(first.start..first.start + rows), ..first.clone() };
+    if rows_read_by_join(sources) < rows {
+        let mut ranges = Vec::with_capacity(sources.len());
+        for SelectedRows { zone, mask, .. } in sources {
+            match mask {
+                Some(mask) => ranges.extend(mask.set_slices().map(|(start, end)| zone.start + start..zone.start + end)),
+                None => ranges.push(zone.start..zone.start + zone.rows),
+            }
+        }
+        let selection = Selection::of_ranges(&view, ranges);
+        let copy = view.copy(projection, &selection)?;
+        return Ok((ZoneRows::new(Arc::clone(&view.schema), copy, selection.count), None));
+    }
+    let mut mask = BooleanBufferBuilder::new(rows);
     for source in sources {
         mask.append_n(source.zone.start - first.start - mask.len(), false);
         match &source.mask {
@@ -242,8 +257,20 @@ pub fn join(sources: &[SelectedRows]) -> Result<(ZoneRows, BooleanBuffer), Arrow
             None => mask.append_n(source.zone.rows, true),
         }
     }
-    let runs = first.shared.runs_of(first.start..first.start + mask.len());
-    Ok((ZoneRows { rows: mask.len(), runs, ..first.clone() }, mask.finish()))
+    Ok((view, Some(mask.finish())))
+}
+
+/// Returns the number of rows, selected or not, that it takes to [`join`] the sources and read the result.
+pub fn rows_read_by_join(sources: &[SelectedRows]) -> usize {
+    let own: usize = sources.iter().map(|source| source.zone.rows).sum();
+    let spanned = spanned_rows(sources);
+    if own * SPARSE_JOIN_FACTOR <= spanned { own } else { spanned }
+}
+
+/// Returns the number of rows from the start of the first source to the end of the last.
+fn spanned_rows(sources: &[SelectedRows]) -> usize {
+    let Some((first, last)) = sources.first().zip(sources.last()) else { return 0 };
+    last.zone.start + last.zone.rows - first.zone.start
 }
 
 /// Decodes the selected rows of `sources`, one after another. They must have the same projection.

@@ -253,22 +253,22 @@ impl ZoneRows {
 
     /// Copies the rows that are set in `mask`, and keeps their runs and codes. Only `columns` can be read afterwards.
     pub fn filter(&self, columns: &[usize], mask: &BooleanBuffer) -> Result<ZoneRows, ArrowError> {
-        Ok(ZoneRows::new(Arc::clone(&self.schema), self.copy(columns, mask)?, mask.count_set_bits()))
+        let selection = Selection::new(self, Some(mask));
+        Ok(ZoneRows::new(Arc::clone(&self.schema), self.copy(columns, &selection)?, selection.count))
     }
 
     /// Copies the rows, with other values in some columns. The remaining columns keep their dictionaries.
     pub fn with_columns(&self, replaced: Vec<(usize, ArrayRef)>) -> Result<ZoneRows, ArrowError> {
         let mut kept = Vec::from_iter(0..self.schema.fields().len());
         kept.retain(|column| replaced.iter().all(|(other, _)| other != column));
-        let mut copy = self.copy(&kept, &BooleanBuffer::new_set(self.rows))?;
+        let mut copy = self.copy(&kept, &Selection::new(self, None))?;
         for (column, values) in replaced {
             copy.columns[column] = encode_by_row(&values, || Ok(Arc::clone(&values)))?;
         }
         Ok(ZoneRows::new(Arc::clone(&self.schema), copy, self.rows))
     }
 
-    fn copy(&self, columns: &[usize], mask: &BooleanBuffer) -> Result<SharedRows, ArrowError> {
-        let selection = Selection::new(self, Some(mask));
+    fn copy(&self, columns: &[usize], selection: &Selection<'_>) -> Result<SharedRows, ArrowError> {
         let has_runs = columns.iter().any(|column| self.all_run_values(*column).is_some());
         let (runs, mut run_ends) = if has_runs { selection.selected_runs() } else { Default::default() };
         (1..run_ends.len()).for_each(|run| run_ends[run] += run_ends[run - 1]);
@@ -481,6 +481,27 @@ mod tests {
                 let block = zone.pack(&projection, selected).unwrap();
                 let block = RowBlock::open(block.bytes().clone(), &expected.schema()).unwrap();
                 assert_eq!(block.to_batch().unwrap(), expected, "{start} {rows}");
+            }
+        }
+    }
+
+    #[test]
+    fn joins_near_and_distant_views() {
+        let batch = sorted_partition();
+        let compacted = ZoneRows::compact(&observations::table(), &batch);
+        let projection = Vec::from_iter(0..batch.num_columns());
+        let mut random = fastrand::Rng::with_seed(5);
+        for (rows, step, is_copied) in [(30, 40, false), (30, 200, true), (3, 50, true)] {
+            for has_masks in [false, true] {
+                let mut views = Vec::new();
+                for start in [7, 7 + step, 7 + 2 * step] {
+                    let mask = BooleanBuffer::collect_bool(rows, |_| random.bool());
+                    let zone = compacted.slice(start, rows);
+                    views.push(gather::SelectedRows::new(&zone, &projection, has_masks.then_some(&mask)));
+                }
+                let (joined, mask) = gather::join(&views).unwrap();
+                assert_eq!(mask.is_none(), is_copied);
+                assert_eq!(joined.select(&projection, mask.as_ref()).unwrap(), gather::concat(&views).unwrap());
             }
         }
     }

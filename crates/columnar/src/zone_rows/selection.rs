@@ -1,6 +1,7 @@
 //! Extracts the selected rows of a zone from its encoded columns.
 
 use std::cell::OnceCell;
+use std::ops::Range;
 
 use arrow::array::{Array, ArrayRef, BooleanBufferBuilder, UInt32Array, new_null_array};
 use arrow::buffer::BooleanBuffer;
@@ -20,7 +21,7 @@ pub(super) struct Selection<'a> {
     zone: &'a ZoneRows,
     /// The number of selected rows.
     pub count: usize,
-    /// The selected rows, or `None` if all are selected.
+    /// The selected rows, or `None` if all are selected or `rows` was given.
     mask: Option<&'a BooleanBuffer>,
     rows: OnceCell<Rows>,
     runs: OnceCell<UInt32Array>,
@@ -33,6 +34,17 @@ impl<'a> Selection<'a> {
         Selection { zone, count, mask, rows: OnceCell::new(), runs: OnceCell::new() }
     }
 
+    /// Selects ascending ranges of the zone's rows, which are numbered within the partition.
+    pub fn of_ranges(zone: &'a ZoneRows, ranges: Vec<Range<usize>>) -> Selection<'a> {
+        let count: usize = ranges.iter().map(Range::len).sum();
+        let rows = if count > ranges.len() * RANGE_ROWS_MIN {
+            Rows::Ranges(ranges)
+        } else {
+            Rows::Indices(UInt32Array::from_iter_values(ranges.into_iter().flatten().map(to_u32)))
+        };
+        Selection { zone, count, mask: None, rows: OnceCell::from(rows), runs: OnceCell::new() }
+    }
+
     pub fn column(&self, column: usize) -> Result<ArrayRef, ArrowError> {
         let zone = self.zone;
         let Some(stored) = zone.shared.columns.get(column) else {
@@ -43,7 +55,7 @@ impl<'a> Selection<'a> {
                 Err(ArrowError::ComputeError("cannot select a column that was not loaded".to_owned()))
             }
             (StoredColumn::ByRow(values), Rows::Indices(indices)) => take(values, indices, None),
-            (StoredColumn::ByRow(values), Rows::Ranges(_)) if self.mask.is_none() => {
+            (StoredColumn::ByRow(values), Rows::Ranges(_)) if self.count == zone.rows => {
                 Ok(values.slice(zone.start, zone.rows))
             }
             (StoredColumn::ByRow(values), Rows::Ranges(ranges)) if values.data_type().is_primitive() => {
@@ -53,7 +65,7 @@ impl<'a> Selection<'a> {
             (StoredColumn::ByRow(values), Rows::Ranges(ranges)) => {
                 take(values, &UInt32Array::from_iter_values(ranges.iter().cloned().flatten().map(to_u32)), None)
             }
-            (StoredColumn::Coded(coded), _) if self.mask.is_none() => {
+            (StoredColumn::Coded(coded), _) if self.count == zone.rows => {
                 Ok(coded.slice(zone.start..zone.start + zone.rows))
             }
             (StoredColumn::Coded(coded), rows) => Ok(coded.take(rows)),

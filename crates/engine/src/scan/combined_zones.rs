@@ -12,7 +12,7 @@ use std::time::Duration;
 use arrow::array::RecordBatch;
 use datafusion::execution::memory_pool::MemoryLimit;
 use overlay_columnar::zone_rows::ZoneRows;
-use overlay_columnar::zone_rows::gather::{SelectedRows, concat, interleave_runs, join};
+use overlay_columnar::zone_rows::gather::{SelectedRows, concat, interleave_runs, join, rows_read_by_join};
 
 use super::predicate::Matches;
 use super::zone_stage::ZoneStage;
@@ -29,7 +29,7 @@ const CONCATENATED_ROWS: usize = 1 << 14;
 /// The average number of matches from which each partition is handled separately, in its own encoding.
 const PARTITION_ROWS_MIN: usize = 256;
 
-/// A partition's zones are joined under one mask. With more bits per match, reading it costs more than copying the rows.
+/// Joining a partition's zones reads their masks. With more bits per match, that costs more than decoding the rows.
 const MASK_ROWS_PER_MATCH_MAX: usize = 256;
 
 /// The number of partitions from which longer runs make up for copying the rows.
@@ -137,15 +137,17 @@ impl Combination {
         let projection = jobs.filter.projection();
         let groups = if let Some(ZoneStage::Groups(groups)) = &jobs.stage { Some(groups) } else { None };
         let partitions = self.rows.chunk_by(SelectedRows::precedes);
-        let rows_min = |zones: &[SelectedRows]| {
-            PARTITION_ROWS_MIN.max(zones[0].rows_through(&zones[zones.len() - 1]) / MASK_ROWS_PER_MATCH_MAX)
-        };
+        let rows_min =
+            |zones: &[SelectedRows]| PARTITION_ROWS_MIN.max(rows_read_by_join(zones) / MASK_ROWS_PER_MATCH_MAX);
         match (self.method, groups) {
             (Method::Concatenate, _) if self.count >= partitions.clone().map(rows_min).sum() => {
                 let mut results = self.results.as_mut_slice();
                 for zones in partitions {
                     let (rows, mask) = join(zones)?;
-                    let matches = Matches::from_mask(mask).simplified();
+                    let matches = match mask {
+                        Some(mask) => Matches::from_mask(mask).simplified(),
+                        None => Matches::all(&rows),
+                    };
                     let batch = match groups {
                         Some(groups) => groups.aggregate(&rows, &matches)?,
                         None => rows.select(projection, matches.mask())?,
