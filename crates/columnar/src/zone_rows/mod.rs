@@ -43,6 +43,9 @@ use selection::Selection;
 /// Copying a row costs about as much as decoding and comparing this many.
 const ROWS_PER_COPY_MIN: usize = 4;
 
+/// The most ranges of candidates that are compared separately. With more, all rows are compared.
+const COMPARED_RANGES_MAX: usize = 8;
+
 /// A zero-copy view of a range of rows in a partition.
 #[derive(Debug, Clone)]
 pub struct ZoneRows {
@@ -247,7 +250,16 @@ impl ZoneRows {
             return self.test_rows(&[column], candidates, |values, _| ordered::values_between(&values[0], low, high));
         };
         let mut words = vec![0; self.rows.div_ceil(64)];
-        coded.set_matching_bits(rows.clone(), &coded.codes_between(low, high), rows.start, &mut words);
+        let codes = coded.codes_between(low, high);
+        let mut ranges = Vec::from_iter(candidates.set_slices().take(COMPARED_RANGES_MAX + 1));
+        if ranges.len() > COMPARED_RANGES_MAX {
+            ranges = vec![(0, self.rows)];
+        }
+        for (start, end) in ranges {
+            // Whole words are compared faster.
+            let range = rows.start + start / 64 * 64..rows.end.min(rows.start + end.next_multiple_of(64));
+            coded.set_matching_bits(range, &codes, rows.start, &mut words);
+        }
         Some(candidates & &BooleanBuffer::new(words.into(), 0, self.rows))
     }
 
@@ -503,6 +515,22 @@ mod tests {
                 assert_eq!(mask.is_none(), is_copied);
                 assert_eq!(joined.select(&projection, mask.as_ref()).unwrap(), gather::concat(&views).unwrap());
             }
+        }
+    }
+
+    #[test]
+    fn compares_few_and_many_ranges_of_candidates() {
+        let batch = sorted_partition();
+        let column = batch.schema().index_of("utc").unwrap();
+        let zone = ZoneRows::compact(&observations::table(), &batch).slice(5, 500);
+        let plain = ZoneRows::plain(&batch).slice(5, 500);
+        assert!(zone.coded(column).is_some());
+        let (low, high) = ordered::key_bounds(batch.column(column)).unwrap();
+        for count in [0, 1, COMPARED_RANGES_MAX, COMPARED_RANGES_MAX + 1, COMPARED_RANGES_MAX + 2] {
+            let ranges = Vec::from_iter((0..count).map(|index| index * 50 + 20..index * 50 + 50));
+            let candidates = zone.mask_of(&ranges);
+            let expected = plain.rows_between(column, low, low.midpoint(high), &candidates).unwrap();
+            assert_eq!(zone.rows_between(column, low, low.midpoint(high), &candidates), Some(expected), "{count}");
         }
     }
 
