@@ -35,7 +35,7 @@ const DEFAULT_SELECTIVITY: f64 = 0.2;
 /// The selectivity of a range on a field. Measurements cluster near their minimum, so interpolating between the
 /// bounds would be misleading.
 const RANGE_SELECTIVITY: f64 = 0.33;
-/// The selectivity of an equality on a field.
+/// The selectivity of an equality on a field with many values.
 const EQUALITY_SELECTIVITY: f64 = 0.02;
 /// The selectivity of an equality on a tag whose values are not listed. A partition has a few hundred series.
 const SERIES_SELECTIVITY: f64 = 0.002;
@@ -255,6 +255,12 @@ fn selectivity(term: &Term, stats: &PartitionStats, table: &TableSchema) -> f64 
             (any_of.len() as f64 * share).min(1.0)
         }
         (Term::Number { low: i64::MIN, high: i64::MAX, .. }, _) => 1.0,
+        // A flag or a status code has few values.
+        (Term::Number { low, high, .. }, Some(ColumnStats::Integers(span)))
+            if column.role == ColumnRole::Field && low == high =>
+        {
+            (1.0 / (span.max.abs_diff(span.min) as f64 + 1.0)).max(EQUALITY_SELECTIVITY)
+        }
         (Term::Number { low, high, .. }, _) if column.role == ColumnRole::Field && low == high => EQUALITY_SELECTIVITY,
         (Term::Number { .. }, _) if column.role == ColumnRole::Field => RANGE_SELECTIVITY,
         (Term::Number { low, high, .. }, Some(ColumnStats::Floats(span))) => span_selectivity(*span, *low, *high),
@@ -382,6 +388,19 @@ mod tests {
             leaf_statistics(&[partition(10, 1), without_stats], &no_filter, &schema, &[4], None).num_rows,
             Precision::Absent
         );
+    }
+
+    #[test]
+    fn equality_on_few_integers_matches_many_rows() {
+        for (max, rows) in [(0, 1000.0), (3, 250.0), (500, 20.0)] {
+            let stats = PartitionStats::from_columns(1000, [(7, ColumnStats::Integers(Bounds { min: 0, max }))]);
+            let partitions = [PinnedPartition { stats: Some(stats), ..partition(10, 1000) }];
+            let mut ranges = RangePredicate::default();
+            ranges.insert_number(column("aqi"), 0, 0);
+            let filter = LeafFilter { ranges, has_others: false };
+            let estimate = estimate_matching_rows(&partitions, &filter, &observations::table());
+            assert_eq!(estimate.map(f64::round), Some(rows), "{max}");
+        }
     }
 
     #[test]
