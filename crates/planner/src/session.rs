@@ -52,7 +52,7 @@ use crate::pushdown::aggregates::has_partial_state;
 use crate::pushdown::{early_grouping, join_order};
 use crate::query_plan::{EarlyStopCauses, QueryPlan, register_leaves, unwrap_lone_leaf};
 use crate::string_views::{with_dictionaries, with_views};
-use crate::tables::query_tables::QueryTables;
+use crate::tables::query_tables::{QueryTables, has_lookup_tables};
 use crate::tables::series_view::has_series_view;
 use crate::tables::table_query::TableQuery;
 use crate::templates::{self, SplitStatement, Templates};
@@ -450,6 +450,7 @@ impl Planner {
         let runtime = with_metered_pool(state.runtime_env(), &context.meter);
         let rows_max = parallel_rows_min(&optimized);
         let is_small = tables.estimate_scanned_rows(&optimized).is_some_and(|rows| rows < rows_max);
+        let has_lookups = has_lookup_tables(&optimized);
         let is_template = is_small
             && text.len() <= CACHED_SQL_BYTES_MAX
             && unoptimized.as_ref().is_some_and(|logical| templates::is_eligible(logical, &optimized));
@@ -463,6 +464,8 @@ impl Planner {
             // Sharing one hash table saves repartitioning the other side, which is the larger.
             options.optimizer.hash_join_single_partition_threshold = SHARED_BUILD_BYTES_MAX;
             options.optimizer.hash_join_single_partition_threshold_rows = SHARED_BUILD_BYTES_MAX / 16;
+            // Lookup tables then stay on one thread. Between large tables, an estimate that is too low would cost more.
+            options.execution.use_row_number_estimates_to_optimize_partitioning = has_lookups;
         }
         // This optimization pushes a LIMIT through a window, which then sees too few rows (datafusion#25350).
         options.optimizer.enable_distinct_aggregation_soft_limit = !has_window;
@@ -474,7 +477,8 @@ impl Planner {
             ScanPath::Reference => optimized.clone(),
             _ if matches!(purpose, Purpose::Tree) => {
                 // With few rows, estimating the inputs of joins would cost more than their order does.
-                let ordered = if is_small { optimized.clone() } else { join_order::rewrite(optimized.clone())? };
+                let has_few_rows = is_small && !has_lookups;
+                let ordered = if has_few_rows { optimized.clone() } else { join_order::rewrite(optimized.clone())? };
                 with_views(early_grouping::rewrite(ordered)?)?
             }
             _ => with_views(optimized.clone())?,

@@ -534,3 +534,27 @@ async fn joins_that_filter_a_top_k_are_computed_by_the_scan() {
         assert_eq!(check_against_reference(&node, &sql, 3).await, 70, "{sql}");
     }
 }
+
+const SENSORS: &str = "(VALUES ('t00', 1), ('t05', 2), ('t07', 3), ('t09', 9), (NULL, 1)) sensors (s, site)";
+const SITES: &str = "(VALUES (1, 10), (2, 10), (3, 20), (4, NULL)) sites (t, area)";
+const AREAS: &str = "(VALUES (10, 'north'), (20, 'south'), (30, 'west')) areas (a, label)";
+
+/// The table is large enough for a parallel plan, unless a condition is expected to exclude most rows.
+#[tokio::test(flavor = "multi_thread")]
+async fn lookup_tables_choose_the_series_on_one_thread() {
+    let node = network(15, 3100);
+    let joins =
+        format!("LEFT JOIN {SENSORS} ON s = sensor LEFT JOIN {SITES} ON t = site LEFT JOIN {AREAS} ON a = area");
+    let chosen = format!("SELECT s FROM {SENSORS} JOIN {SITES} ON t = site JOIN {AREAS} ON a = area");
+    for (rest, is_parallel) in [
+        (format!("{joins} WHERE label = 'north'"), true),
+        (format!("{joins} WHERE label = 'north' AND level = 1"), false),
+        (format!("WHERE sensor IN ({chosen} WHERE label = 'north')"), true),
+    ] {
+        let sql = format!("SELECT id FROM observations {rest}");
+        let plan = analyze(&node, &sql).await;
+        assert!(plan.contains("sensor@0 IN (2 join keys)") && !plan.contains("RepartitionExec"), "{sql}\n{plan}");
+        assert_eq!(plan.contains("SharedScanExec"), is_parallel, "{sql}\n{plan}");
+        assert!(check_against_reference(&node, &sql, 1).await > 1000, "{sql}");
+    }
+}

@@ -12,6 +12,7 @@ use datafusion::logical_expr::{LogicalPlan, TableScan, TableSource};
 use overlay_cluster::routing::TableId;
 use overlay_core::TableSchema;
 use overlay_core::api::sql_state::SqlError;
+use overlay_core::pinned_table::PinnedPartition;
 use overlay_engine::exchange::leaf_reader::QueryContext;
 use overlay_sql::NamedSchema;
 use overlay_sql::error::unknown_table;
@@ -19,6 +20,9 @@ use overlay_sql::walk::PlanWalk;
 
 use crate::tables::provider::OverlayTable;
 use crate::tables::series_view::with_series_view;
+
+/// The most rows of a lookup table. Joining that many on one thread takes about a millisecond.
+const LOOKUP_ROWS_MAX: u64 = 1 << 16;
 
 /// The tables of one query.
 pub struct QueryTables {
@@ -58,6 +62,33 @@ impl QueryTable {
 pub fn reads_stored_table(scan: &TableScan) -> bool {
     let provider = source_as_provider(&scan.source);
     provider.is_ok_and(|provider| provider.as_ref().downcast_ref::<OverlayTable>().is_some())
+}
+
+/// Returns whether `plan` reads one large table, and otherwise only small ones, of which there is at least one. This
+/// counts the stored rows, so it does not depend on estimates.
+pub(crate) fn has_lookup_tables(plan: &LogicalPlan) -> bool {
+    let mut large_count = 0;
+    let mut small_count = 0;
+    let walk = plan.apply_deep(|node| {
+        match node {
+            LogicalPlan::TableScan(scan) => match stored_rows(scan) {
+                None => return Ok(TreeNodeRecursion::Stop),
+                Some(0..=LOOKUP_ROWS_MAX) => small_count += 1,
+                Some(_) => large_count += 1,
+            },
+            LogicalPlan::Values(_) => small_count += 1,
+            _ => {}
+        }
+        Ok(TreeNodeRecursion::Continue)
+    });
+    walk.is_ok_and(|end| end != TreeNodeRecursion::Stop) && large_count == 1 && small_count > 0
+}
+
+/// Returns the row count of the table that `scan` reads, or `None` unless it is a stored table with statistics.
+fn stored_rows(scan: &TableScan) -> Option<u64> {
+    let provider = source_as_provider(&scan.source).ok()?;
+    let table = provider.as_ref().downcast_ref::<OverlayTable>()?;
+    table.pinned().partitions.iter().map(PinnedPartition::rows).sum()
 }
 
 impl QueryTables {
