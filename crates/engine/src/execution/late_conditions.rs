@@ -62,22 +62,29 @@ impl LateCondition {
             LateCondition::Filter(condition) => with_constants_evaluated(Arc::clone(condition)).map(Some),
             LateCondition::JoinKeys(column, keys) => {
                 let column = Arc::new(column.clone());
-                // A grouping between the join and the leaf may have changed the representation of strings.
-                let literal = |key: &ScalarValue| key.cast_to(&column.data_type(table)?).map(lit);
                 let condition = |keys: &Keys| match keys {
-                    Keys::List(keys) if keys.is_empty() => Ok(lit(false)),
-                    Keys::List(keys) => in_list(
-                        Arc::clone(&column) as _,
-                        keys.iter().map(literal).collect::<Result<_>>()?,
-                        &false,
-                        table,
-                    ),
+                    Keys::List(keys) => in_keys(Arc::clone(&column), keys, table),
                     Keys::Bitmap(bits) => key_filter(Arc::clone(&column), bits.clone(), table),
                 };
                 keys.get().map(condition).transpose()
             }
         }
     }
+}
+
+/// Returns the condition that `column` has one of the `keys`, which may be wider integers or other kinds of strings.
+fn in_keys(column: Arc<Column>, keys: &[ScalarValue], table: &Schema) -> Result<Arc<dyn PhysicalExpr>> {
+    let data_type = column.data_type(table)?;
+    let mut literals = Vec::with_capacity(keys.len());
+    for key in keys {
+        match key.cast_to(&data_type) {
+            Ok(key) => literals.push(lit(key)),
+            // No row has a key that is out of the column's range.
+            Err(_) if data_type.is_integer() && key.data_type().is_integer() => {}
+            Err(error) => return Err(error),
+        }
+    }
+    if literals.is_empty() { Ok(lit(false)) } else { in_list(column, literals, &false, table) }
 }
 
 impl fmt::Display for LateCondition {

@@ -2,11 +2,11 @@
 
 use std::sync::{Arc, OnceLock};
 
-use arrow::datatypes::DataType;
+use arrow::datatypes::{DataType, Schema};
 use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNodeRecursion};
 use datafusion::common::{JoinSide, JoinType, NullEquality, Result, ScalarValue};
 use datafusion::physical_expr::PhysicalExpr;
-use datafusion::physical_expr::expressions::{Column, lit};
+use datafusion::physical_expr::expressions::{CastExpr, Column, lit};
 use datafusion::physical_expr::scalar_subquery::ScalarSubqueryExpr;
 use datafusion::physical_expr::utils::reassign_expr_columns;
 use datafusion::physical_expr_common::physical_expr::is_volatile;
@@ -17,6 +17,7 @@ use datafusion::physical_plan::filter::FilterExec;
 use datafusion::physical_plan::joins::HashJoinExec;
 use datafusion::physical_plan::projection::ProjectionExec;
 use datafusion::physical_plan::scalar_subquery::ScalarSubqueryExec;
+use overlay_core::stats::ColumnStats;
 use overlay_core::table::dictionary_type;
 use overlay_engine::execution::late_conditions::{Keys, KeysExec, LateCondition, has_subquery};
 use overlay_engine::execution::leaf::OverlayScanExec;
@@ -25,6 +26,10 @@ use overlay_engine::series::sorted_gap_fill::GapFillExec;
 use overlay_sql::walk::Walk;
 
 use crate::operators::aggregate_merge::AggregateMergeExec;
+use crate::pushdown::scan_source::without_string_cast;
+
+/// The most rows of a table without a condition that may be a list of chosen series.
+const LISTED_ROWS_MAX: u64 = 64;
 
 type Plan = Arc<dyn ExecutionPlan>;
 
@@ -71,7 +76,7 @@ fn filtering_leaf(plan: &Plan) -> Option<Plan> {
     is_pushable.then(|| Arc::new(leaf.with_late_condition(LateCondition::Filter(condition))) as _)
 }
 
-/// Passes the keys of filtered build sides to the leaves of the other sides. Must run after the sides are chosen, and
+/// Passes the keys of selective build sides to the leaves of the other sides. Must run after the sides are chosen, and
 /// before exchanges are inserted.
 pub(crate) fn push_join_keys(plan: Plan) -> Result<Plan> {
     // The keys of one join can filter the build side of another below it.
@@ -80,35 +85,82 @@ pub(crate) fn push_join_keys(plan: Plan) -> Result<Plan> {
 
 fn with_join_keys(plan: &Plan) -> Option<Plan> {
     let join = plan.downcast_ref::<HashJoinExec>()?;
-    let drops_unmatched =
-        matches!(join.join_type(), JoinType::Inner | JoinType::Left | JoinType::LeftSemi | JoinType::RightSemi);
-    // The keys of a whole table usually exclude nothing.
-    let has_filter = |plan: &Plan| {
-        Ok(plan.is::<FilterExec>() || plan.downcast_ref::<OverlayScanExec>().is_some_and(OverlayScanExec::is_filtered))
+    let drops_unmatched = match join.join_type() {
+        JoinType::Inner | JoinType::Left | JoinType::LeftSemi | JoinType::RightSemi => true,
+        JoinType::LeftAnti => !join.null_aware,
+        _ => false,
     };
-    if !drops_unmatched
-        || join.null_equality() != NullEquality::NullEqualsNothing
-        || !join.left().exists(has_filter).ok()?
-    {
+    if !drops_unmatched || join.null_equality() != NullEquality::NullEqualsNothing {
         return None;
+    }
+    // The keys of a whole table usually exclude nothing.
+    let mut listed_rows = None;
+    if !join.left().exists(|plan| Ok(chooses_rows(plan))).ok()? {
+        listed_rows = Some(stored_rows(join.left()).filter(|rows| *rows <= LISTED_ROWS_MAX)?);
     }
     let keys = Arc::default();
     let (key, (probe, is_tag)) =
         join.on().iter().filter(|(key, _)| !is_volatile(key)).find_map(|(key, probe_key)| {
-            Some((Arc::clone(key), with_keys(join.right(), probe_key.downcast_ref::<Column>()?.index(), &keys)?))
+            let index = key_column(probe_key, &join.right().schema())?;
+            Some((Arc::clone(key), with_keys(join.right(), index, &keys, listed_rows)?))
         })?;
     let build = Arc::new(KeysExec::publishing(Arc::clone(join.left()), key, is_tag, keys).ok()?);
     replace_children_if_necessary(Arc::clone(plan), vec![build, probe]).ok()
 }
 
+/// Returns whether an operator has a condition or a limit, or returns rows that the statement lists.
+fn chooses_rows(plan: &Plan) -> bool {
+    match plan.downcast_ref::<OverlayScanExec>() {
+        _ if plan.fetch().is_some() => true,
+        Some(leaf) => leaf.is_filtered(),
+        None => plan.is::<FilterExec>() || plan.children().is_empty(),
+    }
+}
+
+/// Returns the total row count of the partitions that `plan` reads, or `None` if one has no statistics.
+fn stored_rows(plan: &Plan) -> Option<u64> {
+    match plan.downcast_ref::<OverlayScanExec>() {
+        Some(leaf) => leaf.rows_estimate(),
+        None => plan.children().into_iter().map(stored_rows).sum(),
+    }
+}
+
+/// Returns whether `column` is a tag of which `key_count` keys are likely to exclude most values.
+fn excludes_most_values(leaf: &OverlayScanExec, column: usize, key_count: u64) -> bool {
+    let Some(stats) = leaf.pinned_partitions().first().and_then(|partition| partition.stats.as_ref()) else {
+        return false;
+    };
+    let value_count = match stats.column(column) {
+        Some(ColumnStats::Integers(bounds)) => bounds.max.abs_diff(bounds.min).saturating_add(1),
+        Some(ColumnStats::Texts(texts)) => texts.len() as u64,
+        // There are too many strings to list.
+        _ => u64::MAX,
+    };
+    leaf.table().is_tag(column) && value_count > 2 * key_count
+}
+
+/// Returns the column that `key` is, apart from a cast that preserves every value.
+fn key_column(key: &Arc<dyn PhysicalExpr>, input: &Schema) -> Option<usize> {
+    let key = without_string_cast(Arc::clone(key), input);
+    let Some(cast) = key.downcast_ref::<CastExpr>() else { return key.downcast_ref::<Column>().map(Column::index) };
+    let from = cast.expr().data_type(input).ok()?;
+    let to = cast.cast_type();
+    let is_widening =
+        from.is_signed_integer() && to.is_signed_integer() && from.primitive_width() <= to.primitive_width();
+    if is_widening { cast.expr().downcast_ref::<Column>().map(Column::index) } else { None }
+}
+
 /// Returns `plan` with a leaf that omits rows unless they give the output column `index` one of the `keys`, and
-/// whether that column is a tag.
-fn with_keys(plan: &Plan, index: usize, keys: &Arc<OnceLock<Keys>>) -> Option<(Plan, bool)> {
+/// whether that column is a tag. `listed_rows` is the row count of a build side that has no condition.
+fn with_keys(plan: &Plan, index: usize, keys: &Arc<OnceLock<Keys>>, listed_rows: Option<u64>) -> Option<(Plan, bool)> {
     if plan.fetch().is_some() {
         return None;
     }
     if let Some(leaf) = plan.downcast_ref::<OverlayScanExec>() {
         let column = leaf.source_column(index).filter(|_| !leaf.is_reference())?;
+        if listed_rows.is_some_and(|rows| !excludes_most_values(leaf, column, rows)) {
+            return None;
+        }
         let field = leaf.table_schema().field(column);
         let data_type = field.data_type();
         let is_key = data_type.is_integer() || *data_type == dictionary_type() || *data_type == DataType::Utf8;
@@ -118,14 +170,14 @@ fn with_keys(plan: &Plan, index: usize, keys: &Arc<OnceLock<Keys>>) -> Option<(P
     let (child, index) = input_column(plan, index)?;
     let mut children: Vec<Plan> = plan.children().into_iter().cloned().collect();
     let is_tag;
-    (children[child], is_tag) = with_keys(&children[child], index, keys)?;
+    (children[child], is_tag) = with_keys(&children[child], index, keys, listed_rows)?;
     Some((replace_children_if_necessary(Arc::clone(plan), children).ok()?, is_tag))
 }
 
 /// Returns the input and its column from which the output column `index` is copied, if removing the input rows with some
 /// value removes exactly the output rows with that value.
 fn input_column(plan: &Plan, index: usize) -> Option<(usize, usize)> {
-    let copied = |expr: &Arc<dyn PhysicalExpr>| Some((0, expr.downcast_ref::<Column>()?.index()));
+    let copied = |expr: &Arc<dyn PhysicalExpr>| Some((0, key_column(expr, &plan.children().first()?.schema())?));
     if let Some(projection) = plan.downcast_ref::<ProjectionExec>() {
         copied(&projection.expr()[index].expr)
     } else if let Some(filter) = plan.downcast_ref::<FilterExec>() {
@@ -139,9 +191,10 @@ fn input_column(plan: &Plan, index: usize) -> Option<(usize, usize)> {
         let index = join.projection.as_ref().map_or(index, |columns| columns[index]);
         let left_count = join.left().schema().fields().len();
         let (side, index) = match join.join_type() {
-            JoinType::Inner if index >= left_count => (JoinSide::Right, index - left_count),
-            JoinType::Inner | JoinType::LeftSemi => (JoinSide::Left, index),
-            JoinType::RightSemi => (JoinSide::Right, index),
+            JoinType::Inner | JoinType::Right if index >= left_count => (JoinSide::Right, index - left_count),
+            JoinType::Inner | JoinType::Left if index < left_count => (JoinSide::Left, index),
+            JoinType::LeftSemi | JoinType::LeftAnti => (JoinSide::Left, index),
+            JoinType::RightSemi | JoinType::RightAnti => (JoinSide::Right, index),
             _ => return None,
         };
         Some((usize::from(side == JoinSide::Right), index))
