@@ -231,6 +231,7 @@ pub(crate) fn register_leaves(
     }
     may_stop.branch |= may_stop.limit && (plan.is::<UnionExec>() || plan.is::<InterleaveExec>());
     may_stop.branch |= plan.is::<HashJoinExec>()
+        || plan.is::<JoinPushdownExec>()
         || plan.is::<NestedLoopJoinExec>()
         || plan.is::<SortMergeJoinExec>()
         || plan.is::<SymmetricHashJoinExec>()

@@ -558,3 +558,22 @@ async fn lookup_tables_choose_the_series_on_one_thread() {
         assert!(check_against_reference(&node, &sql, 1).await > 1000, "{sql}");
     }
 }
+
+#[tokio::test]
+async fn empty_side_ends_a_pushed_down_join_without_a_scan() {
+    let node = network(16, 100);
+    let side = "(SELECT sensor AS s FROM observations WHERE pm * level > 1000 GROUP BY 1) chosen";
+    for (columns, join, rest, rows, is_scanned) in [
+        ("count(*), max(pm)", "JOIN", "", 1, false),
+        ("region, max(pm)", "JOIN", "GROUP BY 1", 0, false),
+        ("id, pm", "JOIN", "ORDER BY id LIMIT 5", 0, false),
+        ("count(*), max(pm)", "LEFT JOIN", "WHERE s IS NULL", 1, true),
+    ] {
+        let sql = format!("SELECT {columns} FROM observations {join} {side} ON s = sensor {rest}");
+        assert!(analyze(&node, &sql).await.contains("the scan has joined"), "{sql}");
+        let (_, reports) = node.query_with_reports(&sql, ScanPath::Any).await.unwrap();
+        let read_count = reports.iter().filter(|leaf| !leaf.outcomes.is_empty()).count();
+        assert_eq!(read_count, 1 + usize::from(is_scanned), "{sql}");
+        assert_eq!(check_against_reference(&node, &sql, 0).await, rows, "{sql}");
+    }
+}

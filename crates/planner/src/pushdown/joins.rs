@@ -7,7 +7,7 @@
 //!
 //! It needs a side with few rows and unique keys, which is known only once the side has been read. [`JoinPushdownExec`]
 //! therefore keeps the usual plan as its input, and otherwise executes that, starting with the rows that it has read.
-//! Either way, each leaf is read once.
+//! Either way, each leaf is read at most once.
 
 use std::fmt;
 use std::sync::{Arc, OnceLock};
@@ -19,6 +19,7 @@ use datafusion::common::{Result, Statistics, internal_datafusion_err};
 use datafusion::execution::memory_pool::MemoryConsumer;
 use datafusion::execution::{SendableRecordBatchStream, TaskContext};
 use datafusion::physical_expr::PhysicalExpr;
+use datafusion::physical_plan::empty::EmptyExec;
 use datafusion::physical_plan::execution_plan::{EmissionType, replace_children_if_necessary};
 use datafusion::physical_plan::sorts::sort::SortExec;
 use datafusion::physical_plan::statistics::{ChildStats, StatisticsArgs};
@@ -111,8 +112,19 @@ impl Pushdown {
             tables.push((&side.plan, rows));
         }
         let rows_of = |side: &Plan| Some(tables.iter().find(|(plan, _)| Arc::ptr_eq(plan, side))?.1.clone());
-        source_of(&self.consumer, &rows_of).map_or(Ok(None), |source| push_down(&self.consumer, &source))
+        let Some(source) = source_of(&self.consumer, &rows_of) else { return Ok(None) };
+        let plan = push_down(&self.consumer, &source)?;
+        if source.is_empty { plan.map(without_scan).transpose() } else { Ok(plan) }
     }
+}
+
+/// Replaces the leaf of `plan` with an input that has no rows.
+fn without_scan(plan: Plan) -> Result<Plan> {
+    let rewritten = plan.transform_up(|plan| match plan.children().is_empty() {
+        true => Ok(Transformed::yes(Arc::new(EmptyExec::new(plan.schema())) as Plan)),
+        false => Ok(Transformed::no(plan)),
+    });
+    rewritten.data()
 }
 
 impl Side {

@@ -41,6 +41,8 @@ pub(crate) struct ScanSource<'a> {
     pub conditions: Vec<Expr>,
     /// The inputs of joins that have become [`Lookup`]s.
     pub sides: Vec<&'a Plan>,
+    /// Whether a join with an empty side drops all rows.
+    pub is_empty: bool,
     /// The output columns, over the table's columns.
     columns: Vec<Expr>,
 }
@@ -55,7 +57,7 @@ impl<'a> ScanSource<'a> {
         if let Some(leaf) = plan.downcast_ref::<OverlayScanExec>().filter(|leaf| leaf.accepts_stage()) {
             let column = |index: &usize| Arc::new(Column::new(leaf.table_schema().field(*index).name(), *index)) as _;
             let columns = leaf.projection().iter().map(column).collect();
-            return Some(ScanSource { leaf, conditions: Vec::new(), sides: Vec::new(), columns });
+            return Some(ScanSource { leaf, conditions: Vec::new(), sides: Vec::new(), is_empty: false, columns });
         }
         if depth == DEPTH_MAX || plan.fetch().is_some() {
             return None;
@@ -131,6 +133,7 @@ impl<'a> ScanSource<'a> {
             let columns = filter.column_indices().iter().map(|it| Arc::clone(&self.columns[first(it.side) + it.index]));
             self.add_condition(substitute(filter.expression(), &columns.collect::<Vec<_>>())?)?;
         }
+        self.is_empty |= rows.num_rows() == 0 && matches!(join_type, JoinType::Inner | JoinType::LeftSemi);
         self.sides.push(side);
         Some(self.project(join.projection.as_deref()))
     }
