@@ -14,7 +14,6 @@ use std::sync::{Arc, OnceLock};
 use arrow::array::{RecordBatch, RecordBatchOptions};
 use arrow::buffer::Buffer;
 use arrow::datatypes::Schema;
-use arrow::util::bit_util::set_bit;
 use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNodeRecursion};
 use datafusion::common::{Result, ScalarValue, Statistics};
 use datafusion::execution::{SendableRecordBatchStream, TaskContext};
@@ -31,7 +30,7 @@ use parking_lot::Mutex;
 
 use super::unary_operator::unary_operator;
 use crate::aggregation::encode_as_integers;
-use crate::scan::key_filter::{KEY_BITS, key_filter};
+use crate::scan::key_filter::{KEY_BITS, key_filter, set_keys};
 
 /// The most rows and bytes of a build side whose keys are listed. Each key costs about a microsecond per node.
 const KEY_ROWS_MAX: usize = 4096;
@@ -152,9 +151,7 @@ impl KeyCollector {
         }
         let values = self.key.evaluate(rows)?.into_array(rows.num_rows())?;
         if has_bitmap {
-            progress.bitmap.resize(KEY_BITS / 8, 0);
-            let keys = encode_as_integers(&values)?;
-            keys.iter().flatten().for_each(|key| set_bit(&mut progress.bitmap, key as usize % KEY_BITS));
+            set_keys(&mut progress.bitmap, &encode_as_integers(&values)?);
         }
         for row in 0..rows.num_rows() {
             let Some(list) = &mut progress.list else { break };
