@@ -17,7 +17,7 @@ use datafusion::execution::memory_pool::FairSpillPool;
 use datafusion::execution::runtime_env::{RuntimeEnv, RuntimeEnvBuilder};
 use datafusion::execution::spill_file::TempFileFactory;
 use datafusion::execution::{SessionState, SessionStateBuilder, TaskContext};
-use datafusion::logical_expr::{Expr, LogicalPlan, LogicalPlanBuilder};
+use datafusion::logical_expr::{Expr, JoinType, LogicalPlan, LogicalPlanBuilder};
 use datafusion::physical_plan::ExecutionPlan;
 use datafusion::physical_plan::analyze::AnalyzeExec;
 use datafusion::sql::parser::Statement;
@@ -438,10 +438,7 @@ impl Planner {
                 };
                 let logical = if selection.fixed_order { with_deterministic_order(logical)? } else { logical };
                 let logical = if is_for_mesh { mesh::checked_query(logical)? } else { logical };
-                if is_optimized_in_one_pass(&logical) {
-                    state.config_mut().options_mut().optimizer.max_passes = 1;
-                }
-                let optimized = with_cancellation(&context.cancel_token, || state.optimize(&logical));
+                let optimized = with_cancellation(&context.cancel_token, || optimize(&mut state, &logical));
                 (optimized.map_err(|error| PlanError::in_statement(&error, text))?, Some(logical))
             }
         };
@@ -570,6 +567,48 @@ fn plan_table_query(tables: &QueryTables, query: &TableQuery) -> Result<LogicalP
         builder = builder.filter(condition.clone())?;
     }
     Ok(builder.select(query.columns.iter().copied())?.build()?)
+}
+
+/// Runs the analyzer and the logical optimizer, without the passes that would find little.
+fn optimize(state: &mut SessionState, plan: &LogicalPlan) -> Result<LogicalPlan> {
+    let needs_one_pass = is_optimized_in_one_pass(plan);
+    if !needs_one_pass && !has_lookup_tables(plan) {
+        return state.optimize(plan);
+    }
+    let passes_max = std::mem::replace(&mut state.config_mut().options_mut().optimizer.max_passes, 1);
+    let optimized = state.optimize(plan)?;
+    if needs_one_pass || has_finished_joins(&optimized) {
+        return Ok(optimized);
+    }
+    // An EXPLAIN records the steps and errors of one run.
+    if matches!(plan, LogicalPlan::Explain(_)) {
+        state.config_mut().options_mut().optimizer.max_passes = passes_max;
+        return state.optimize(plan);
+    }
+    state.config_mut().options_mut().optimizer.max_passes = passes_max - 1;
+    state.optimizer().optimize(optimized, &*state, |_, _| {})
+}
+
+/// Returns whether the first pass has made every subquery a join on keys, and has moved every condition to its table.
+fn has_finished_joins(plan: &LogicalPlan) -> bool {
+    use LogicalPlan::{
+        Aggregate, Analyze, Explain, Filter, Join, Limit, Projection, Sort, SubqueryAlias, TableScan, Values,
+    };
+    let needs_more = |node: &LogicalPlan| {
+        Ok(match node {
+            Join(join) => {
+                let is_plain = matches!(join.join_type, JoinType::Inner | JoinType::Left | JoinType::LeftSemi);
+                !is_plain || join.on.is_empty() || join.filter.is_some()
+            }
+            Filter(filter) => !matches!(*filter.input, Aggregate(_) | Values(_)),
+            Limit(limit) => !matches!(*limit.input, Sort(_)),
+            // Where duplicates do not matter, the next pass replaces inner joins with semi joins.
+            Aggregate(grouping) => grouping.aggr_expr.is_empty() && has_lookup_tables(&grouping.input),
+            Analyze(_) | Explain(_) | Projection(_) | Sort(_) | SubqueryAlias(_) | TableScan(_) | Values(_) => false,
+            _ => true,
+        })
+    };
+    any_node(plan, needs_more).is_ok_and(|needs_more| !needs_more)
 }
 
 /// Returns whether further passes of the optimizer would find little. They are needed where one rule enables an earlier

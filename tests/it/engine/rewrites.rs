@@ -577,3 +577,21 @@ async fn empty_side_ends_a_pushed_down_join_without_a_scan() {
         assert_eq!(check_against_reference(&node, &sql, 0).await, rows, "{sql}");
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn lookups_are_optimized_again_only_if_a_condition_remains() {
+    let node = network(17, 700);
+    let chosen = format!("SELECT s FROM {SENSORS} JOIN {SITES} ON t = site JOIN {AREAS} ON a = area");
+    let left_joins = format!("LEFT JOIN {SENSORS} ON s = sensor LEFT JOIN {SITES} ON t = site");
+    for (rest, join, count) in [
+        // A second pass would make the join with the areas a semi join too.
+        (format!("WHERE sensor IN ({chosen} WHERE label = 'north')"), "LeftSemi Join", 1),
+        // Only the second pass finds that the first join needs no padding.
+        (format!("{left_joins} WHERE site < 3"), "Left Join", 1),
+    ] {
+        let sql = format!("SELECT count(*), sum(level) FROM observations {rest}");
+        let plan = explain(&node, &sql).await;
+        assert_eq!(plan.matches(join).count(), count, "{sql}\n{plan}");
+        check_against_reference(&node, &sql, 0).await;
+    }
+}
