@@ -520,6 +520,27 @@ async fn subquery_is_not_computed_to_filter_no_partitions() {
 }
 
 #[tokio::test]
+async fn joined_columns_of_a_top_k_are_looked_up_after_the_scan() {
+    let node = network(14, 100);
+    let sensors =
+        "VALUES ('t00', 'ann', 1.5), ('t05', 'bob', NULL), ('t49', NULL, 2), ('new', 'cy', 1), (NULL, 'cy', 1)";
+    let repeated = format!("{sensors}, ('t00', 'ann', 1.5)");
+    for (join, rows, outcome) in [
+        ("JOIN", sensors, "has joined and selected"),
+        ("LEFT JOIN", sensors, "has joined and selected"),
+        ("JOIN", repeated.as_str(), JOINED_BY_LEADER),
+    ] {
+        let sql = format!(
+            "SELECT id, owner, pm * gain FROM observations {join} ({rows}) i (s, owner, gain) ON s = sensor \
+             ORDER BY pm DESC NULLS LAST, id LIMIT 300 OFFSET 20"
+        );
+        let plan = analyze(&node, &sql).await;
+        assert!(plan.contains(outcome), "{sql}\n{plan}");
+        assert_eq!(check_against_reference(&node, &sql, 2).await, 300, "{sql}");
+    }
+}
+
+#[tokio::test]
 async fn joins_that_filter_a_top_k_are_computed_by_the_scan() {
     let node = network(13, 100);
     let side = |keys: &str| format!("(SELECT {keys} FROM observations WHERE level = 1 AND pm < 3)");

@@ -83,7 +83,7 @@ impl OverlayScanExec {
     }
 
     /// Returns a leaf with the same conditions that reads `spec`.
-    fn with_spec(&self, spec: LeafSpec) -> OverlayScanExec {
+    pub fn with_spec(&self, spec: LeafSpec) -> OverlayScanExec {
         let leaf = OverlayScanExec::new(Arc::clone(&self.context), spec, self.predicate.clone(), self.pruned.clone());
         OverlayScanExec { late_conditions: self.late_conditions.clone(), ..leaf }
     }

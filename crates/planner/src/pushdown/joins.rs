@@ -2,8 +2,8 @@
 //!
 //! In `SELECT owner, avg(pm * gain) FROM readings JOIN sensors USING (sensor) GROUP BY 1`, the small side of the join is
 //! read first. Its columns then become [lookups](overlay_engine::lookup) in the partial aggregate, and no reading is
-//! sent or joined. This is a broadcast join. Below a top-k, the joins may only filter the rows, as
-//! `sensor IN (SELECT …)` does.
+//! sent or joined. This is a broadcast join. Below a top-k, the scan only filters the rows, and the Leader looks
+//! up the columns for those that it receives.
 //!
 //! It needs a side with few rows and unique keys, which is known only once the side has been read. [`JoinPushdownExec`]
 //! therefore keeps the usual plan as its input, and otherwise executes that, starting with the rows that it has read.

@@ -6,10 +6,11 @@
 use std::sync::Arc;
 
 use arrow::datatypes::FieldRef;
-use datafusion::common::Result;
 use datafusion::common::tree_node::{Transformed, TransformedResult};
+use datafusion::common::{Result, internal_err};
 use datafusion::physical_expr::expressions::Column;
 use datafusion::physical_expr::{PhysicalExpr, PhysicalSortExpr, conjunction_opt};
+use datafusion::physical_expr_common::physical_expr::is_volatile;
 use datafusion::physical_plan::ExecutionPlan;
 use datafusion::physical_plan::execution_plan::replace_children_if_necessary;
 use datafusion::physical_plan::projection::ProjectionExec;
@@ -52,23 +53,42 @@ pub fn optimize(plan: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>> 
     rewritten.data()
 }
 
-/// Returns the replacement for the input of `sort`, which is `source`, if that only filters the columns of its leaf.
+/// Returns the replacement for the input of `sort`, which is `source`, if the sort keys are columns of its leaf. The
+/// Leader computes the other columns, including those of joined tables, only for the rows that the scan has selected.
 pub(crate) fn push_down(sort: &SortExec, source: &ScanSource<'_>) -> Result<Option<Arc<dyn ExecutionPlan>>> {
     let leaf = source.leaf;
     let column = |(index, field): (usize, &FieldRef)| {
         let definition = source.over_table(&(Arc::new(Column::new(field.name(), index)) as _))?;
-        let stored = definition.downcast_ref::<Column>()?;
-        let position = leaf.projection().iter().position(|column| *column == stored.index())?;
-        Some((Arc::new(Column::new(stored.name(), position)) as Arc<dyn PhysicalExpr>, field.name().clone()))
+        Some((over_leaf(definition, leaf)?, field.name().clone()))
     };
     let columns: Option<Vec<_>> = sort.input().schema().fields().iter().enumerate().map(column).collect();
-    let condition = conjunction_opt(source.conditions.iter().cloned()).filter(|condition| leaf.can_send(condition));
     let count = sort.fetch().filter(|count| *count <= PAGE_END_MAX);
-    let (Some(columns), Some(condition), Some(count)) = (columns, condition, count) else { return Ok(None) };
-    let filtered = Arc::new(leaf.with_late_condition(LateCondition::Filter(condition)));
-    let input: Arc<dyn ExecutionPlan> = Arc::new(ProjectionExec::try_new(columns, filtered)?);
+    let (Some(columns), Some(count)) = (columns, count) else { return Ok(None) };
+    let filtered = match conjunction_opt(source.conditions.iter().cloned()) {
+        Some(condition) if leaf.can_send(&condition) => leaf.with_late_condition(LateCondition::Filter(condition)),
+        Some(_) => return Ok(None),
+        // A left join keeps all rows.
+        None => leaf.with_spec(leaf.spec().clone()),
+    };
+    let input: Arc<dyn ExecutionPlan> = Arc::new(ProjectionExec::try_new(columns, Arc::new(filtered))?);
     let order: Vec<&PhysicalSortExpr> = sort.expr().iter().collect();
     push_into_leaf(&input, order.iter().map(|order| Arc::clone(&order.expr)).collect(), &order, count)
+}
+
+/// Rewrites an expression over the table's columns in terms of the output of `leaf`.
+fn over_leaf(expr: Arc<dyn PhysicalExpr>, leaf: &OverlayScanExec) -> Option<Arc<dyn PhysicalExpr>> {
+    // Several columns may contain what was one call.
+    if is_volatile(&expr) {
+        return None;
+    }
+    let rewritten = expr.transform_up(|part| {
+        let Some(stored) = part.downcast_ref::<Column>() else { return Ok(Transformed::no(part)) };
+        let Some(position) = leaf.projection().iter().position(|column| *column == stored.index()) else {
+            return internal_err!("the scan does not read {stored}");
+        };
+        Ok(Transformed::yes(Arc::new(Column::new(stored.name(), position)) as Arc<dyn PhysicalExpr>))
+    });
+    rewritten.data().ok()
 }
 
 /// Returns `plan` with a leaf that emits only the first `count` rows of each zone in `order`. `columns` are the sort
