@@ -498,6 +498,10 @@ async fn percentiles_and_distinct_counts_of_many_rows_match_the_reference() {
     for (columns, clauses, key_count, function) in [
         (percentiles, "", 0, "percentiles("),
         (by_level.as_str(), "GROUP BY 1", 1, "percentiles("),
+        // These values repeat, and are counted.
+        ("median(round(pm)), quantile_disc(level, 0.3)", "", 0, "percentiles("),
+        ("ok, median(round(pm)), count(DISTINCT status)", "GROUP BY 1", 1, "distinct_count("),
+        ("count(DISTINCT status || id::text)", "", 1, "distinct_count("),
         ("count(DISTINCT id)", "", 1, "distinct_count("),
         ("level, count(DISTINCT id)", "GROUP BY 1", 2, "distinct_count("),
     ] {

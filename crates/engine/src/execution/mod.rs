@@ -13,6 +13,7 @@
 //! - [`packed_sort`] sorts many rows, and [`value_sets`] computes their percentiles and distinct counts.
 
 pub mod aggregate_stages;
+mod distinct_counts;
 pub mod estimate;
 pub mod late_conditions;
 pub mod leaf;

@@ -1,7 +1,7 @@
-//! Computes percentiles and distinct counts of many rows from the [`ordered`] keys of their values.
+//! Computes percentiles and distinct counts of many rows.
 //!
-//! - DataFusion collects the values again for each percentile. Here all percentiles of one expression share a list,
-//!   and each continues the selection where the previous one ended.
+//! - DataFusion collects the values again for each percentile. Here all percentiles of one expression share the
+//!   [`ordered`] keys of its values, and repeated keys are only counted.
 //! - DataFusion counts distinct values by grouping twice, and exchanges nearly every row between threads. Here each
 //!   thread fills a set for each group.
 //!
@@ -17,7 +17,7 @@ use arrow::buffer::OffsetBuffer;
 use arrow::datatypes::{DataType, Field, FieldRef, Fields, Float64Type, Int64Type, Schema};
 use datafusion::common::config::ConfigOptions;
 use datafusion::common::tree_node::{Transformed, TransformedResult};
-use datafusion::common::{HashSet, Result, ScalarValue};
+use datafusion::common::{HashMap, Result, ScalarValue};
 use datafusion::functions::core::get_field;
 use datafusion::logical_expr::function::{AccumulatorArgs, StateFieldsArgs};
 use datafusion::logical_expr::utils::format_state_name;
@@ -36,6 +36,7 @@ use overlay_sql::walk::Walk;
 
 use crate::aggregation::encode_as_integers;
 use crate::execution::aggregate_stages::first_stage;
+use crate::execution::distinct_counts::{DistinctCounts, is_string, selected_rows};
 use crate::execution::leaf::reads_many_rows;
 
 type Plan = Arc<dyn ExecutionPlan>;
@@ -80,7 +81,7 @@ fn rewrite(plan: &Plan, options: &ConfigOptions) -> Option<Plan> {
     }
     if let Some(inner) = counted_grouping(plan) {
         let ((value, _), keys) = inner.group_expr().expr().split_last()?;
-        if !has_keys(value, &inner.input().schema()) {
+        if !is_supported(value, &inner.input().schema()) {
             return None;
         }
         let grouping = new_grouping(plan, inner.input(), keys, vec![Call::DistinctCount(Arc::clone(value))])?;
@@ -91,7 +92,7 @@ fn rewrite(plan: &Plan, options: &ConfigOptions) -> Option<Plan> {
     let mut results = Vec::new();
     for (call, filter) in stage.aggr_expr().iter().zip(stage.filter_expr()) {
         let arguments = call.expressions();
-        let value = arguments.first().filter(|value| filter.is_none() && has_keys(value, &rows));
+        let value = arguments.first().filter(|value| filter.is_none() && is_supported(value, &rows));
         if let Some(value) = value
             && let Some(percentile) = Percentile::of(call, &value.data_type(&rows).ok()?)
         {
@@ -112,8 +113,8 @@ fn rewrite(plan: &Plan, options: &ConfigOptions) -> Option<Plan> {
     with_schema_of(plan, grouping, &results, options)
 }
 
-fn has_keys(value: &Expr, rows: &Schema) -> bool {
-    !is_volatile(value) && value.data_type(rows).is_ok_and(|data_type| ordered::always_has_keys(&data_type))
+fn is_supported(value: &Expr, rows: &Schema) -> bool {
+    !is_volatile(value) && value.data_type(rows).is_ok_and(|it| ordered::always_has_keys(&it) || is_string(&it))
 }
 
 /// Adds a percentile to the call for `value`. Returns the index of that call, and of the field of its result.
@@ -210,7 +211,7 @@ enum Percentile {
 impl Percentile {
     /// Recognizes a call. DataFusion does not expose the direction of `WITHIN GROUP`, so it is tried on two values.
     fn of(call: &AggregateFunctionExpr, value_type: &DataType) -> Option<Percentile> {
-        if call.is_distinct() {
+        if call.is_distinct() || is_string(value_type) {
             return None;
         }
         let result_for = |values: ArrayRef| {
@@ -277,9 +278,9 @@ impl ValueSet {
 
     fn groups(&self) -> Box<dyn GroupsAccumulator> {
         if self.percentiles.is_empty() {
-            Box::new(Groups::<HashSet<i64>> { function: self.clone(), groups: Vec::new(), capacity: 0 })
+            Box::new(DistinctCounts::new(&self.value_type))
         } else {
-            Box::new(Groups::<Vec<i64>> { function: self.clone(), groups: Vec::new(), capacity: 0 })
+            Box::new(Percentiles { function: self.clone(), groups: Vec::new(), bytes: 0 })
         }
     }
 }
@@ -302,7 +303,13 @@ impl AggregateUDFImpl for ValueSet {
     }
 
     fn state_fields(&self, args: StateFieldsArgs) -> Result<Vec<FieldRef>> {
-        Ok(vec![Arc::new(Field::new(format_state_name(args.name, "keys"), DataType::LargeList(key_field()), true))])
+        let field =
+            |name: &str, data_type: DataType| Arc::new(Field::new(format_state_name(args.name, name), data_type, true));
+        if self.percentiles.is_empty() {
+            return Ok(vec![field("values", DataType::LargeBinary)]);
+        }
+        let list = DataType::LargeList(key_field());
+        Ok(vec![field("listed", list.clone()), field("counted", list)])
     }
 
     fn accumulator(&self, _: AccumulatorArgs) -> Result<Box<dyn Accumulator>> {
@@ -325,93 +332,153 @@ fn key_field() -> FieldRef {
     Arc::new(Field::new_list_field(DataType::Int64, true))
 }
 
-/// The keys of one group.
-trait Keys: Default + Extend<i64> + IntoIterator<Item = i64> + Send + Sync + 'static {
-    /// The bytes for each key of the capacity.
-    const SLOT_BYTES: usize;
+/// The lengths at which a list is tested for repeated keys. The tests cost at most a third more than the last one.
+const TRIAL_LENGTHS: [usize; 3] = [1 << 12, 1 << 14, 1 << 16];
 
-    fn add(&mut self, key: i64);
-
-    fn count(&self) -> usize;
-
-    fn slots(&self) -> usize;
-
-    /// Returns the result of `function` for each group.
-    fn finish(groups: Vec<Self>, function: &ValueSet) -> Result<ArrayRef>;
+/// The keys of one group in no order. Measurements repeat, so they are counted if that takes less memory than a list.
+#[derive(Default)]
+struct GroupKeys {
+    list: Vec<i64>,
+    histogram: Option<Box<Histogram>>,
 }
 
-impl Keys for HashSet<i64> {
-    /// A key and its control byte, divided by the maximum load factor of 7/8.
-    const SLOT_BYTES: usize = 11;
-
-    fn add(&mut self, key: i64) {
-        self.insert(key);
-    }
-
-    fn count(&self) -> usize {
-        self.len()
-    }
-
-    fn slots(&self) -> usize {
-        self.capacity()
-    }
-
-    fn finish(groups: Vec<Self>, _: &ValueSet) -> Result<ArrayRef> {
-        Ok(Arc::new(Int64Array::from_iter_values(groups.iter().map(|keys| keys.len() as i64))))
-    }
+#[derive(Default)]
+struct Histogram {
+    counts: HashMap<i64, usize>,
+    total: usize,
 }
 
-impl Keys for Vec<i64> {
-    const SLOT_BYTES: usize = size_of::<i64>();
-
-    fn add(&mut self, key: i64) {
-        self.push(key);
-    }
-
-    fn count(&self) -> usize {
-        self.len()
-    }
-
-    fn slots(&self) -> usize {
-        self.capacity()
-    }
-
-    fn finish(mut groups: Vec<Self>, function: &ValueSet) -> Result<ArrayRef> {
-        let mut indices = Vec::new();
-        for keys in groups.iter_mut().filter(|keys| !keys.is_empty()) {
-            indices.clear();
-            for percentile in &function.percentiles {
-                let position = percentile.position(keys.len());
-                indices.extend([position.floor() as usize, position.ceil() as usize]);
-            }
-            indices.sort_unstable();
-            indices.dedup();
-            let mut start = 0;
-            for index in &indices {
-                keys[start..].select_nth_unstable(index - start);
-                start = index + 1;
+impl Histogram {
+    /// Counts `keys`, unless fewer than three quarters of them are repetitions.
+    fn of_repeated(keys: &[i64]) -> Option<Box<Histogram>> {
+        let mut histogram = Histogram::default();
+        for chunk in keys.chunks(256) {
+            histogram.add(chunk);
+            if histogram.counts.len() > keys.len() / 4 {
+                return None;
             }
         }
-        let columns = function.percentiles.iter().map(|it| percentile_column(&groups, *it, &function.value_type));
-        Ok(Arc::new(StructArray::try_new(function.fields(), columns.collect::<Result<_>>()?, None)?))
+        Some(Box::new(histogram))
+    }
+
+    fn add(&mut self, keys: &[i64]) {
+        self.total += keys.len();
+        for key in keys {
+            *self.counts.entry(*key).or_default() += 1;
+        }
+    }
+
+    /// Returns the keys at `indices` in ascending order.
+    fn select(&self, indices: &[usize]) -> Vec<i64> {
+        let mut ends: Vec<(i64, usize)> = self.counts.iter().map(|(key, count)| (*key, *count)).collect();
+        ends.sort_unstable();
+        let mut total = 0;
+        for (_, count) in &mut ends {
+            total += *count;
+            *count = total;
+        }
+        indices.iter().map(|index| ends[ends.partition_point(|(_, end)| end <= index)].0).collect()
     }
 }
 
-/// Returns a percentile of each group. The keys next to its position must be where sorting would put them.
-fn percentile_column(groups: &[Vec<i64>], percentile: Percentile, value_type: &DataType) -> Result<ArrayRef> {
-    let values_at = |round: fn(f64) -> f64| {
-        let key = |keys: &Vec<i64>| (!keys.is_empty()).then(|| keys[round(percentile.position(keys.len())) as usize]);
-        ordered::from_keys(&groups.iter().map(key).collect::<Int64Array>(), value_type)
-    };
-    let lows = values_at(f64::floor)?;
+impl GroupKeys {
+    fn count(&self) -> usize {
+        self.list.len() + self.histogram.as_ref().map_or(0, |histogram| histogram.total)
+    }
+
+    fn bytes(&self) -> usize {
+        // An entry and its control byte, divided by the maximum load factor of 7/8.
+        let histogram = self.histogram.as_ref().map_or(0, |it| size_of::<Histogram>() + it.counts.capacity() * 20);
+        self.list.capacity() * size_of::<i64>() + histogram
+    }
+
+    fn add(&mut self, keys: &[i64]) {
+        if let Some(histogram) = &mut self.histogram {
+            histogram.add(keys);
+            if histogram.counts.len() > histogram.total / 2 {
+                self.stop_counting();
+            }
+            return;
+        }
+        let earlier = self.list.len();
+        self.list.extend_from_slice(keys);
+        if TRIAL_LENGTHS.iter().any(|length| earlier < *length && *length <= self.list.len()) {
+            self.histogram = Histogram::of_repeated(&self.list);
+            if self.histogram.is_some() {
+                self.list = Vec::new();
+            }
+        }
+    }
+
+    fn stop_counting(&mut self) {
+        let Some(histogram) = self.histogram.take() else { return };
+        self.list.reserve(histogram.total);
+        for (key, count) in &histogram.counts {
+            self.list.extend(std::iter::repeat_n(*key, *count));
+        }
+    }
+
+    /// Adds a state: listed keys, and keys that are each followed by their count.
+    fn merge(&mut self, listed: &[i64], counted: &[i64]) {
+        self.list.extend_from_slice(listed);
+        for [key, count] in counted.as_chunks::<2>().0 {
+            let histogram = self.histogram.get_or_insert_default();
+            *histogram.counts.entry(*key).or_default() += *count as usize;
+            histogram.total += *count as usize;
+        }
+    }
+
+    /// Returns the keys at `indices` in ascending order. The indices must strictly ascend.
+    fn select(mut self, indices: &[usize]) -> Vec<i64> {
+        if let Some(histogram) = &mut self.histogram
+            && histogram.total >= self.list.len()
+        {
+            histogram.add(&self.list);
+            return histogram.select(indices);
+        }
+        self.stop_counting();
+        let mut start = 0;
+        let mut keys = Vec::with_capacity(indices.len());
+        for index in indices {
+            keys.push(*self.list[start..].select_nth_unstable(index - start).1);
+            start = index + 1;
+        }
+        keys
+    }
+}
+
+/// The keys on either side of a percentile, and the weight of the higher one.
+#[derive(Clone, Copy)]
+struct Neighbors {
+    low: i64,
+    high: i64,
+    weight: f64,
+}
+
+/// Returns the neighbors of each percentile. The group must not be empty.
+fn neighbors(group: GroupKeys, percentiles: &[Percentile]) -> Vec<Neighbors> {
+    let positions: Vec<f64> = percentiles.iter().map(|percentile| percentile.position(group.count())).collect();
+    let mut indices: Vec<usize> = positions.iter().flat_map(|it| [it.floor() as usize, it.ceil() as usize]).collect();
+    indices.sort_unstable();
+    indices.dedup();
+    let keys = group.select(&indices);
+    let key = |position: f64| keys[indices.partition_point(|index| *index < position as usize)];
+    positions.iter().map(|it| Neighbors { low: key(it.floor()), high: key(it.ceil()), weight: it.fract() }).collect()
+}
+
+/// Returns a percentile of each group.
+fn percentile_column(groups: &[Option<Neighbors>], percentile: Percentile, value_type: &DataType) -> Result<ArrayRef> {
+    let lows: Int64Array = groups.iter().map(|group| group.map(|it| it.low)).collect();
+    let lows = ordered::from_keys(&lows, value_type)?;
     if matches!(percentile, Percentile::Discrete { .. }) {
         return Ok(lows);
     }
-    let highs = values_at(f64::ceil)?;
+    let highs: Int64Array = groups.iter().map(|group| group.map(|it| it.high)).collect();
+    let highs = ordered::from_keys(&highs, value_type)?;
     let pairs = lows.as_primitive::<Float64Type>().iter().zip(highs.as_primitive::<Float64Type>().iter());
-    let values = pairs.zip(groups).map(|((low, high), keys)| {
+    let values = pairs.zip(groups).map(|((low, high), group)| {
         let (low, high) = low.zip(high)?;
-        let weight = percentile.position(keys.len()).fract();
+        let weight = group.as_ref()?.weight;
         Some(match percentile {
             _ if weight == 0.0 => low,
             Percentile::Median => low.midpoint(high),
@@ -421,31 +488,45 @@ fn percentile_column(groups: &[Vec<i64>], percentile: Percentile, value_type: &D
     Ok(Arc::new(values.collect::<Float64Array>()))
 }
 
-struct Groups<K> {
+/// The accumulator of percentiles. Its state has the two lists that [`GroupKeys::merge`] takes.
+struct Percentiles {
     function: ValueSet,
-    groups: Vec<K>,
-    /// The total of the groups' slots.
-    capacity: usize,
+    groups: Vec<GroupKeys>,
+    /// The total of the groups' bytes.
+    bytes: usize,
 }
 
-impl<K: Keys> Groups<K> {
-    fn take(&mut self, emit_to: EmitTo) -> Vec<K> {
+impl Percentiles {
+    fn add(&mut self, mut keys: &[i64], group_indices: &[usize]) {
+        for run in group_indices.chunk_by(|left, right| left == right) {
+            let (run_keys, rest) = keys.split_at(run.len());
+            keys = rest;
+            let group = &mut self.groups[run[0]];
+            self.bytes -= group.bytes();
+            group.add(run_keys);
+            self.bytes += group.bytes();
+        }
+    }
+
+    fn take(&mut self, emit_to: EmitTo) -> Vec<GroupKeys> {
         let groups = emit_to.take_needed(&mut self.groups);
-        self.capacity -= groups.iter().map(K::slots).sum::<usize>();
+        self.bytes -= groups.iter().map(GroupKeys::bytes).sum::<usize>();
         groups
     }
 }
 
-fn is_selected(keys: &Int64Array, filter: Option<&BooleanArray>, row: usize) -> bool {
-    keys.is_valid(row) && filter.is_none_or(|filter| filter.is_valid(row) && filter.value(row))
-}
-
-fn state_of(lengths: Vec<usize>, keys: Vec<i64>) -> Result<Vec<ArrayRef>> {
+fn lists_of(lengths: Vec<usize>, keys: Vec<i64>) -> Result<ArrayRef> {
     let keys = Arc::new(Int64Array::from(keys));
-    Ok(vec![Arc::new(LargeListArray::try_new(key_field(), OffsetBuffer::from_lengths(lengths), keys, None)?)])
+    Ok(Arc::new(LargeListArray::try_new(key_field(), OffsetBuffer::from_lengths(lengths), keys, None)?))
 }
 
-impl<K: Keys> GroupsAccumulator for Groups<K> {
+fn each_list(lists: &ArrayRef) -> impl Iterator<Item = &[i64]> {
+    let lists = lists.as_list::<i64>();
+    let keys: &[i64] = lists.values().as_primitive::<Int64Type>().values();
+    lists.value_offsets().windows(2).map(move |offsets| &keys[offsets[0] as usize..offsets[1] as usize])
+}
+
+impl GroupsAccumulator for Percentiles {
     fn update_batch(
         &mut self,
         values: &[ArrayRef],
@@ -453,57 +534,74 @@ impl<K: Keys> GroupsAccumulator for Groups<K> {
         filter: Option<&BooleanArray>,
         total_num_groups: usize,
     ) -> Result<()> {
-        self.groups.resize_with(total_num_groups, K::default);
+        self.groups.resize_with(total_num_groups, GroupKeys::default);
         let keys = encode_as_integers(values[0].as_ref())?;
-        let takes_all = keys.null_count() == 0 && filter.is_none();
-        for (row, (key, group)) in keys.values().iter().zip(group_indices).enumerate() {
-            if takes_all || is_selected(&keys, filter, row) {
-                let group = &mut self.groups[*group];
-                let slots = group.slots();
-                group.add(*key);
-                self.capacity += group.slots() - slots;
-            }
+        if keys.null_count() == 0 && filter.is_none() {
+            self.add(keys.values(), group_indices);
+            return Ok(());
         }
+        let rows = selected_rows(&keys, filter);
+        let selected: Vec<i64> = rows.iter().map(|row| keys.value(*row)).collect();
+        let groups: Vec<usize> = rows.iter().map(|row| group_indices[*row]).collect();
+        self.add(&selected, &groups);
         Ok(())
     }
 
     fn merge_batch(&mut self, values: &[ArrayRef], group_indices: &[usize], total_num_groups: usize) -> Result<()> {
-        self.groups.resize_with(total_num_groups, K::default);
-        let lists = values[0].as_list::<i64>();
-        let keys: &[i64] = lists.values().as_primitive::<Int64Type>().values();
-        for (offsets, group) in lists.value_offsets().windows(2).zip(group_indices) {
+        self.groups.resize_with(total_num_groups, GroupKeys::default);
+        for ((listed, counted), group) in each_list(&values[0]).zip(each_list(&values[1])).zip(group_indices) {
             let group = &mut self.groups[*group];
-            let slots = group.slots();
-            group.extend(keys[offsets[0] as usize..offsets[1] as usize].iter().copied());
-            self.capacity += group.slots() - slots;
+            self.bytes -= group.bytes();
+            group.merge(listed, counted);
+            self.bytes += group.bytes();
         }
         Ok(())
     }
 
     fn evaluate(&mut self, emit_to: EmitTo) -> Result<ArrayRef> {
         let groups = self.take(emit_to);
-        K::finish(groups, &self.function)
+        let ValueSet { percentiles, value_type, .. } = &self.function;
+        let mut columns: Vec<Vec<Option<Neighbors>>> = vec![vec![None; groups.len()]; percentiles.len()];
+        for (row, group) in groups.into_iter().enumerate() {
+            if group.count() > 0 {
+                for (column, found) in columns.iter_mut().zip(neighbors(group, percentiles)) {
+                    column[row] = Some(found);
+                }
+            }
+        }
+        let columns = columns.iter().zip(percentiles).map(|(column, it)| percentile_column(column, *it, value_type));
+        Ok(Arc::new(StructArray::try_new(self.function.fields(), columns.collect::<Result<_>>()?, None)?))
     }
 
     fn state(&mut self, emit_to: EmitTo) -> Result<Vec<ArrayRef>> {
         let groups = self.take(emit_to);
-        let lengths: Vec<usize> = groups.iter().map(K::count).collect();
-        let mut keys: Vec<i64> = Vec::with_capacity(lengths.iter().sum());
+        let listed_lengths: Vec<usize> = groups.iter().map(|group| group.list.len()).collect();
+        let counted_lengths: Vec<usize> =
+            groups.iter().map(|group| group.histogram.as_ref().map_or(0, |it| 2 * it.counts.len())).collect();
+        let mut listed: Vec<i64> = Vec::with_capacity(listed_lengths.iter().sum());
+        let mut counted: Vec<i64> = Vec::with_capacity(counted_lengths.iter().sum());
         for group in groups {
-            keys.extend(group);
+            listed.extend_from_slice(&group.list);
+            if let Some(histogram) = &group.histogram {
+                counted.extend(histogram.counts.iter().flat_map(|(key, count)| [*key, *count as i64]));
+            }
         }
-        state_of(lengths, keys)
+        Ok(vec![lists_of(listed_lengths, listed)?, lists_of(counted_lengths, counted)?])
     }
 
     fn convert_to_state(&self, values: &[ArrayRef], filter: Option<&BooleanArray>) -> Result<Vec<ArrayRef>> {
         let keys = encode_as_integers(values[0].as_ref())?;
-        let lengths: Vec<usize> = (0..keys.len()).map(|row| usize::from(is_selected(&keys, filter, row))).collect();
-        let selected = (0..keys.len()).filter(|row| lengths[*row] > 0).map(|row| keys.value(row)).collect();
-        state_of(lengths, selected)
+        let mut lengths = vec![0; keys.len()];
+        let mut selected = Vec::new();
+        for row in selected_rows(&keys, filter) {
+            lengths[row] = 1;
+            selected.push(keys.value(row));
+        }
+        Ok(vec![lists_of(lengths, selected)?, lists_of(vec![0; keys.len()], Vec::new())?])
     }
 
     fn size(&self) -> usize {
-        self.groups.capacity() * size_of::<K>() + self.capacity * K::SLOT_BYTES
+        self.groups.capacity() * size_of::<GroupKeys>() + self.bytes
     }
 }
 
@@ -531,10 +629,42 @@ impl Accumulator for OneGroup {
 
     fn state(&mut self) -> Result<Vec<ScalarValue>> {
         let states = self.0.get_mut().state(EmitTo::All)?;
-        Ok(vec![ScalarValue::LargeList(Arc::new(states[0].as_list::<i64>().clone()))])
+        states.iter().map(|state| ScalarValue::try_from_array(state, 0)).collect()
     }
 
     fn size(&self) -> usize {
         self.0.lock().size()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn selects_keys_in_every_representation() {
+        let repeated: Vec<i64> = (0..10_000).map(|row| row % 100 - 50).collect();
+        let distinct: Vec<i64> = (0..30_000).map(|row| row * 7919 % 30_011).collect();
+        for (parts, is_counted) in [
+            (vec![&repeated[..100]], false),
+            (vec![&repeated[..]], true),
+            (vec![&distinct[..]], false),
+            (vec![&repeated[..], &distinct[..]], false),
+        ] {
+            // The merged list is shorter than the counted keys, or longer.
+            for listed in [&distinct[..10], &distinct[..]] {
+                let mut keys = parts.concat();
+                let mut group = GroupKeys::default();
+                keys.chunks(1000).for_each(|chunk| group.add(chunk));
+                assert_eq!(group.histogram.is_some(), is_counted);
+                group.merge(listed, &[-70, 2, 3, 1]);
+                keys.extend_from_slice(listed);
+                keys.extend([-70, -70, 3]);
+                keys.sort_unstable();
+                assert_eq!(group.count(), keys.len());
+                let indices = [0, 1, 2, keys.len() / 2, keys.len() - 1];
+                assert_eq!(group.select(&indices), indices.map(|index| keys[index]));
+            }
+        }
     }
 }
