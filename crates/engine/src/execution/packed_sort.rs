@@ -165,13 +165,13 @@ impl ExecutionPlan for PackedSortExec {
             while let Some(batch) = input.try_next().await? {
                 candidates.add(batch)?;
                 if candidates.rows / 2 >= candidates.count.max(1) {
-                    candidates.cut_back()?;
+                    candidates.cut_back().await?;
                     tokio::task::yield_now().await;
                 }
             }
             let rows = candidates.take_rows()?;
             tokio::task::yield_now().await;
-            let output = Output::new(rows, &candidates.order, wanted, candidates.memory)?;
+            let output = Output::new(rows, &candidates.order, wanted, candidates.memory).await?;
             Ok::<_, DataFusionError>(stream::try_unfold(output, move |output| output.next_batch(batch_rows)))
         };
         Ok(Box::pin(RecordBatchStreamAdapter::new(self.schema(), stream::once(start).try_flatten())))
@@ -223,9 +223,9 @@ impl Candidates {
     }
 
     /// Keeps only the first `count` rows. There must be more than that.
-    fn cut_back(&mut self) -> Result<()> {
+    async fn cut_back(&mut self) -> Result<()> {
         let rows = self.take_rows()?;
-        let mut entries = Entries::new(&rows, &self.order)?;
+        let mut entries = Entries::new(&rows, &self.order).await?;
         entries.split(0..rows.num_rows(), self.count);
         let mut is_kept = vec![false; rows.num_rows()];
         for entry in &entries.packed[..self.count] {
@@ -279,6 +279,13 @@ fn integer_keys(values: &ArrayRef) -> Option<Int64Array> {
     Some(Int64Array::new(keys.collect(), values.logical_nulls()))
 }
 
+/// Yields after a pass over `rows` rows, if it was long. Other queries can then run, and this one can be cancelled.
+async fn yield_after(rows: usize) {
+    if rows > STEP_ROWS_MAX {
+        tokio::task::yield_now().await;
+    }
+}
+
 fn position(entry: u128) -> usize {
     entry as u32 as usize
 }
@@ -291,7 +298,7 @@ struct Entries {
 }
 
 impl Entries {
-    fn new(rows: &RecordBatch, order: &LexOrdering) -> Result<Entries> {
+    async fn new(rows: &RecordBatch, order: &LexOrdering) -> Result<Entries> {
         let mut packed: Vec<u128> = (0..rows.num_rows()).map(|row| row as u128).collect();
         let mut free_bits = u128::BITS - POSITION_BITS;
         let mut other_keys = Vec::new();
@@ -301,6 +308,7 @@ impl Entries {
             if !integers.is_some_and(|integers| pack(&mut packed, &mut free_bits, &integers, key.options)) {
                 other_keys.push(SortColumn { values, options: Some(key.options) });
             }
+            yield_after(rows.num_rows()).await;
         }
         let other_keys =
             if other_keys.is_empty() { None } else { Some(LexicographicalComparator::try_new(&other_keys)?) };
@@ -368,11 +376,17 @@ struct Output {
 }
 
 impl Output {
-    fn new(rows: RecordBatch, order: &LexOrdering, wanted: Range<usize>, memory: MemoryReservation) -> Result<Output> {
-        let mut entries = Entries::new(&rows, order)?;
+    async fn new(
+        rows: RecordBatch,
+        order: &LexOrdering,
+        wanted: Range<usize>,
+        memory: MemoryReservation,
+    ) -> Result<Output> {
+        let mut entries = Entries::new(&rows, order).await?;
         let end = wanted.end.min(rows.num_rows());
         let start = wanted.start.min(end);
         entries.split(0..rows.num_rows(), end);
+        yield_after(rows.num_rows()).await;
         entries.split(0..end, start);
         Ok(Output { rows, entries, sorted: start..start, ends: vec![end], _memory: memory })
     }
