@@ -335,6 +335,9 @@ fn key_field() -> FieldRef {
 /// The lengths at which a list is tested for repeated keys. The tests cost at most a third more than the last one.
 const TRIAL_LENGTHS: [usize; 3] = [1 << 12, 1 << 14, 1 << 16];
 
+/// The mean number of adjacent rows of one group from which they are added together.
+const RUN_ROWS_MIN: usize = 8;
+
 /// The keys of one group in no order. Measurements repeat, so they are counted if that takes less memory than a list.
 #[derive(Default)]
 struct GroupKeys {
@@ -408,6 +411,15 @@ impl GroupKeys {
                 self.list = Vec::new();
             }
         }
+    }
+
+    /// Lists a key, unless that would allocate memory or could reach one of the [`TRIAL_LENGTHS`].
+    fn try_push(&mut self, key: i64) -> bool {
+        let has_room = self.list.len() < self.list.capacity() && !(self.list.len() + 1).is_power_of_two();
+        if has_room {
+            self.list.push(key);
+        }
+        has_room
     }
 
     fn stop_counting(&mut self) {
@@ -498,14 +510,27 @@ struct Percentiles {
 
 impl Percentiles {
     fn add(&mut self, mut keys: &[i64], group_indices: &[usize]) {
+        let changes = group_indices.windows(2).filter(|pair| pair[0] != pair[1]).count();
+        if changes > keys.len() / RUN_ROWS_MIN {
+            for (key, group) in keys.iter().zip(group_indices) {
+                if !self.groups[*group].try_push(*key) {
+                    self.add_run(&[*key], *group);
+                }
+            }
+            return;
+        }
         for run in group_indices.chunk_by(|left, right| left == right) {
             let (run_keys, rest) = keys.split_at(run.len());
             keys = rest;
-            let group = &mut self.groups[run[0]];
-            self.bytes -= group.bytes();
-            group.add(run_keys);
-            self.bytes += group.bytes();
+            self.add_run(run_keys, run[0]);
         }
+    }
+
+    fn add_run(&mut self, keys: &[i64], group: usize) {
+        let group = &mut self.groups[group];
+        self.bytes -= group.bytes();
+        group.add(keys);
+        self.bytes += group.bytes();
     }
 
     fn take(&mut self, emit_to: EmitTo) -> Vec<GroupKeys> {
