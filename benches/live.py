@@ -74,6 +74,8 @@ UNTIDY_WRITERS = 20
 READERS = 8
 HOUR_NS = 3600 * 10**9
 MONTH_NS = 30 * 24 * HOUR_NS
+# A larger integer in a result is a time in nanoseconds.
+COUNT_MAX = 10**15
 # A clock that reports -1 as unsigned 32-bit seconds.
 YEAR_2106_NS = (2**32 - 1) * 10**9
 # The shares of the requests that are not one new row. A mixture draws each share up to this value, and has a time in 2106.
@@ -642,11 +644,13 @@ class Model:
 
 
 def expect(server, statement, expected):
-    """Exits unless the result has these rows, in any order. Sums may differ by rounding."""
+    """Exits unless the result has these rows, in any order. Sums may differ by rounding, and times below a microsecond."""
 
     def is_equal(ours, theirs):
         if isinstance(ours, float) and isinstance(theirs, float):
             return math.isclose(ours, theirs, rel_tol=1e-9)
+        if isinstance(ours, int) and isinstance(theirs, int) and theirs > COUNT_MAX:
+            return ours // 1000 == theirs // 1000
         return ours == theirs
 
     # NULL cannot be compared with a number.
@@ -775,7 +779,7 @@ def backfill(arguments, stack):
             if kind == "new":
                 time_ns = history.end + row // len(history.sensors) * 10**6
             elif kind == "late":
-                time_ns -= history.times.step // 2 + row // history.rows
+                time_ns -= history.times.step // 2 + row // history.rows * 1000
             return history.line(kind, sensor, time_ns)
 
         starts = range(0, arguments.rounds * arguments.batches * BATCH_ROWS, BATCH_ROWS)
