@@ -38,7 +38,7 @@ impl RowFormat {
     pub fn check_columns(self, schema: &Schema) -> Result<(), String> {
         match schema.fields().iter().find(|field| field.data_type().is_nested()) {
             Some(field) if matches!(self, RowFormat::Csv | RowFormat::Tsv) => {
-                Err(format!("CSV cannot represent column {:?} of type {}", field.name(), field.data_type()))
+                Err(format!("CSV cannot represent the arrays or rows in column {:?}", field.name()))
             }
             _ => Ok(()),
         }
