@@ -170,6 +170,8 @@ RULES = {
         or case.error and case.uses(r"from_unixtime\([^)]*,"),
     "a series has at most 100,000 rows, and an average of decimals at most 18 integer digits":
         lambda case: "series exceeds the limit" in case.error or "Overflowing on" in case.error and case.uses(r"avg\("),
+    "a function produces at most 64 KiB of text from constants":
+        lambda case: "bytes of text in one call" in case.error,
     "generate_series in a select list returns rows, not a list":
         lambda case: not case.error and case.uses(r"select\s+generate_series"),
     "the query has a time with nanoseconds, and we compute in microseconds":
