@@ -104,7 +104,7 @@ fn read_fields<const N: usize>(args: &[ArrayRef]) -> Vec<Option<[f64; N]>> {
     (0..args[0].len()).map(read_row).collect()
 }
 
-/// Converts a field that must be a 32-bit integer. So many hours and minutes fit in 64 bits of microseconds.
+/// Converts a field that must be a 32-bit integer. This limit keeps hours and minutes within 64 bits of microseconds.
 fn whole(field: f64) -> Result<i64> {
     if f64::from(field as i32) != field {
         return sql_err!(

@@ -112,8 +112,8 @@ fn dependent_columns(select: &Select, order_by: Option<&OrderBy>, tables: &Named
     dependent
 }
 
-/// Returns whether an unqualified name still has the value of a table's column after `join`. `USING` may give it that
-/// of the other side.
+/// Returns whether an unqualified name still has the value of a table's column after `join`. With `USING`, the name may
+/// refer to the other table's column instead.
 fn keeps_names(join: &Join, is_first_table: bool) -> bool {
     use JoinOperator::{CrossJoin, FullOuter, Inner, Left, LeftOuter, Right, RightOuter};
     match &join.join_operator {

@@ -325,7 +325,7 @@ fn default_value(tokens: &mut Tokens<'_>) -> Result<Option<Box<str>>> {
     }
     let start = tokens.position;
     let expression = tokens.text_until("an expression", &TYPE_ENDS)?;
-    // A subquery would read tables with the permissions of whoever inserts a row.
+    // Subqueries are rejected, because they would run with the permissions of the inserting client.
     for position in start..tokens.position {
         tokens.position = position;
         if ["SELECT", "( FROM", "( TABLE", "( PIVOT", "( SUMMARIZE"].iter().any(|words| tokens.is_at(words)) {

@@ -58,7 +58,7 @@ pub enum Action {
     DropView(Readers),
 }
 
-/// What `DROP` does if views read its table or view.
+/// The behaviour of `DROP` when views depend on the dropped table or view.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Readers {
     Keep,

@@ -30,7 +30,7 @@ const TURN_TIME_MAX: Duration = Duration::from_millis(20);
 /// The waiting requests of each lane in which some request has the turn.
 pub struct Lanes<R>(Mutex<BTreeMap<Arc<LaneKey>, VecDeque<Waiter<R>>>>);
 
-/// What the requests of a lane have in common.
+/// Identifies a lane by the token, the parameters and the measurements of its requests.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 pub struct LaneKey {
     token_hash: Option<String>,
@@ -59,7 +59,7 @@ pub struct Turn<R> {
     key: Arc<LaneKey>,
 }
 
-/// What a round has done for one request. The request writes the rest by itself.
+/// The outcome of a round for one request. Lines that the round did not store are then written separately.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Progress {
     /// Whether all its lines are stored. The other fields are then empty.
