@@ -3,7 +3,7 @@
 use overlay_columnar::line_protocol::{DATABASE_TAG, FIELD_SUFFIX, RETENTION_POLICY_TAG, TAG_SUFFIX};
 use overlay_core::TableSchema;
 use overlay_core::aqi::Parameter;
-use overlay_core::declaration::{Declaration, DeclaredValue, SitesTable, Term};
+use overlay_core::declaration::{Checks, Declaration, DeclaredValue, SitesTable, Term};
 use overlay_core::table::ColumnDef;
 use overlay_import::{ImportSpec, SourceTimeZone};
 
@@ -71,6 +71,9 @@ impl Options {
             time_zone: self.time_zone.or(imported.and_then(|spec| spec.time_zone)),
             duration_s: self.duration_s,
             is_end_stamped: self.is_end_stamped,
+            interval_s: None,
+            is_checked: false,
+            site_status: None,
         };
         if declaration.site.column().is_none()
             && let Some(site) = find(schema, SITE_NAMES).filter(|site| is_key(schema, site))
@@ -127,7 +130,7 @@ impl Options {
             },
             (name, ..) => Some(Term::Constant(unit_name(name))),
         };
-        Ok(DeclaredValue { column: column.to_owned(), parameter, unit })
+        Ok(DeclaredValue { column: column.to_owned(), parameter, unit, expression: None, checks: Checks::default() })
     }
 
     fn sites_of(&self, schema: &TableSchema) -> Result<SitesTable, String> {
@@ -148,7 +151,7 @@ pub fn command(table: &str, declaration: &Declaration) -> String {
         _ => String::new(),
     };
     let mut options = vec![("site", site.column().map(str::to_owned)), ("monitor", monitor.clone())];
-    for DeclaredValue { column, parameter, unit } in values {
+    for DeclaredValue { column, parameter, unit, .. } in values {
         let meaning = format!("{}:{}", constant(Some(parameter)), constant(unit.as_ref()));
         options.push(("value", Some(format!("{column}={meaning}").trim_end_matches([':', '=']).to_owned())));
     }
@@ -183,13 +186,25 @@ pub fn suggest(table: &str, schema: &TableSchema) -> Option<String> {
         has_pollutant |= is_pollutant(&parameter);
         let parameter = Term::Constant(parameter);
         if values.iter().all(|value| value.parameter != parameter) {
-            values.push(DeclaredValue { column: name.clone(), parameter, unit });
+            values.push(DeclaredValue {
+                column: name.clone(),
+                parameter,
+                unit,
+                expression: None,
+                checks: Checks::default(),
+            });
         }
     }
     if !has_pollutant {
         let unit = Some(find(schema, UNIT_NAMES).map_or_else(unknown_unit, Term::Column));
         let parameter = Term::Column(find(schema, PARAMETER_NAMES)?);
-        values = vec![DeclaredValue { column: find(schema, VALUE_NAMES)?, parameter, unit }];
+        values = vec![DeclaredValue {
+            column: find(schema, VALUE_NAMES)?,
+            parameter,
+            unit,
+            expression: None,
+            checks: Checks::default(),
+        }];
     }
     let first_key = schema.series_key.iter().map(|key| &schema.columns[*key].name).find(|_| has_pollutant);
     let site = find(schema, SITE_NAMES).or(first_key.filter(|_| schema.has_unique_key).cloned());
@@ -205,6 +220,9 @@ pub fn suggest(table: &str, schema: &TableSchema) -> Option<String> {
         time_zone: None,
         duration_s: None,
         is_end_stamped: false,
+        interval_s: None,
+        is_checked: false,
+        site_status: None,
     };
     declaration.check(schema).ok().map(|()| command(table, &declaration))
 }

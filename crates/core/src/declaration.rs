@@ -30,6 +30,15 @@ pub struct Declaration {
     pub duration_s: Option<u32>,
     /// Whether a time is the end of its reading instead of the start.
     pub is_end_stamped: bool,
+    /// The seconds from one reading of a series to the next, at least 1. By default they are inferred.
+    #[serde(default)]
+    pub interval_s: Option<u32>,
+    /// Whether an agency has checked the readings, so that only flags remove any.
+    #[serde(default)]
+    pub is_checked: bool,
+    /// The column that says whether a site is outdoor, indoor, private or retired. It is where `site_name` is.
+    #[serde(default)]
+    pub site_status: Option<String>,
 }
 
 /// A string that each row has in a column, or that all rows share.
@@ -40,12 +49,47 @@ pub enum Term {
     Constant(String),
 }
 
-/// A column of measurements.
+/// A column of measurements, or an expression that computes them.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeclaredValue {
+    /// The column. With an `expression`, it is only the name of the value.
     pub column: String,
     pub parameter: Term,
     pub unit: Option<Term>,
+    /// SQL over the columns of a row.
+    #[serde(default)]
+    pub expression: Option<String>,
+    #[serde(default)]
+    pub checks: Checks,
+}
+
+/// How the readings of a value are checked and corrected.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Checks {
+    /// The lowest and the highest valid reading, in the unit of the value. The default depends on the parameter.
+    pub range: Option<[Number; 2]>,
+    /// The readings by which the instrument reports an error.
+    pub error_values: Vec<Number>,
+    /// Whether the value is one of the two channels of an instrument. A parameter and unit has none or two.
+    pub is_channel: bool,
+    /// The correction of the hours that no calibration covers.
+    pub correction: Option<Correction>,
+}
+
+/// A finite number.
+#[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct Number(pub f64);
+
+impl Eq for Number {}
+
+/// A published correction that needs no fit.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Correction {
+    /// EPA's correction of PM2.5 from PurpleAir sensors, which needs the relative humidity.
+    Epa,
 }
 
 /// A table that describes sites.
@@ -90,6 +134,11 @@ impl ColumnKind {
         };
         if fits || column.is_untyped { Ok(()) } else { Err(format!("column {name:?} must hold {expected}")) }
     }
+
+    /// Like [`ColumnKind::check`], but accepts a table without the column.
+    pub fn check_if_present(self, table: &TableDefinition, name: &str) -> Result<(), String> {
+        if table.columns.iter().any(|column| column.name == name) { self.check(table, name) } else { Ok(()) }
+    }
 }
 
 impl Term {
@@ -116,14 +165,14 @@ impl Declaration {
         let mut columns = Vec::new();
         if self.sites.is_some() == of_sites {
             columns.extend([(self.site_name.as_mut(), Id), (self.latitude.as_mut(), Coordinate)]);
-            columns.push((self.longitude.as_mut(), Coordinate));
+            columns.extend([(self.longitude.as_mut(), Coordinate), (self.site_status.as_mut(), Text)]);
         }
         if of_sites {
             columns.push((self.sites.as_mut().map(|sites| &mut sites.site), Id));
         } else {
             columns.extend([(self.site.column_mut(), Id), (self.monitor.as_mut(), Id)]);
-            for DeclaredValue { column, parameter, unit } in &mut self.values {
-                columns.extend([(Some(column), Number), (parameter.column_mut(), Text)]);
+            for DeclaredValue { column, parameter, unit, expression, .. } in &mut self.values {
+                columns.extend([(expression.is_none().then_some(column), Number), (parameter.column_mut(), Text)]);
                 columns.push((unit.as_mut().and_then(Term::column_mut), Text));
             }
         }

@@ -11,6 +11,9 @@ pub const RULES_MAX: u64 = 10_000;
 /// The text that follows a table's name in the name of the table with its rules.
 pub const SUFFIX: &str = "_flags";
 
+/// The optional column that limits a rule to the readings with this `variant` or `monitor_id`.
+pub const CHANNEL: &str = "channel";
+
 /// Returns the name of the table that has the rules of `table`. All versions, `NAME@…`, share the current rules.
 pub fn table_name(table: &str) -> String {
     format!("{}{SUFFIX}", table.split_once('@').map_or(table, |(name, _)| name))
@@ -26,6 +29,7 @@ pub fn table() -> TableSchema {
         column("from_utc", time_type(), "the rule covers readings that start at or after this time; null for no limit"),
         column("to_utc", time_type(), "the rule covers readings that start before this time; null for no limit"),
         column("reason", DataType::Utf8, "why the readings are flagged"),
+        column(CHANNEL, DataType::Utf8, "the variant or monitor_id of the readings, or null for all"),
     ];
     TableSchema::new(TableDefinition { columns, ..TableDefinition::default() }).expect("the definition is valid")
 }
@@ -37,5 +41,6 @@ pub fn table() -> TableSchema {
 pub fn check(table: &TableDefinition) -> Result<(), String> {
     use ColumnKind::{Id, Text, Time};
     let columns = [("site_id", Id), ("parameter", Text), ("from_utc", Time), ("to_utc", Time)];
-    columns.into_iter().try_for_each(|(name, kind)| kind.check(table, name))
+    columns.into_iter().try_for_each(|(name, kind)| kind.check(table, name))?;
+    Id.check_if_present(table, CHANNEL)
 }

@@ -7,7 +7,8 @@
 //! - [`ids`], [`partition_id`]: identifiers of nodes, teams, links and partitions.
 //! - [`date`], [`moment`], [`time_zone`]: calendar dates, monotonic time and session time zones.
 //! - [`table`]: the schema of a table. [`observations`] is the schema of the AirNow data.
-//! - [`declaration`], [`flags`]: which columns of a table are air-quality readings, and the rules that exclude some.
+//! - [`declaration`]: which columns of a table are air-quality readings. [`flags`] exclude some, and [`calibrations`]
+//!   correct them.
 //! - [`pinned_table`]: the snapshot of a table that a query reads.
 //! - [`aqi`]: the breakpoints of the Air Quality Index, for SQL functions and generated data.
 //! - [`stats`], [`row_counts`]: partition statistics and the row counts of writes.
@@ -29,6 +30,7 @@
 
 pub mod api;
 pub mod aqi;
+pub mod calibrations;
 pub mod date;
 pub mod date_summary;
 pub mod declaration;
