@@ -75,6 +75,7 @@ class Permissions(ClientTest):
         for table in "air_hourly", "air_flags", "air_current_aqi", "places":
             status, text = write(f"{table},sensor=a value=2 1596240060\nrain_daily,of={table} mm=1 1596240060")
             self.assertEqual((status, json.loads(text)["lines_rejected"]), (400, 1), table)
+        self.assertEqual(write("air_calibrations,site_id=a slope=0 1596240060")[0], 400)
         self.assertEqual(self.http("tables/places", device, "time,sensor,lat,lon\n2020-08-02T00:00:00Z,b,1.5,1.5\n")[0], 403)
         for table, value in ("air_hourly", 12.5), ("air_daily", 12.5), ("air_hourly_1", 1):
             self.assertEqual(self.postgres(self.writer).execute(f"SELECT value FROM {table}").fetchall(), [(value,)])

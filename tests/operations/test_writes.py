@@ -135,6 +135,12 @@ class Protocols(ClientTest):
         for command in ["sql", "SELECT * FROM air_sites, air_flags"], ["sql", "SELECT * FROM places"], declare:
             self.cluster.run(*command, code=2, OVERLAY_TOKEN=token)
 
+        self.postgres(self.writer).execute("""DELETE FROM air_flags;
+            CREATE TABLE air_calibrations AS SELECT 'a' AS site_id, 'PM2.5' AS parameter, NULL::timestamptz AS from_utc,
+                NULL::timestamptz AS to_utc, 'linear' AS model, 1::float8 AS intercept, 2::float8 AS slope""")
+        self.assertEqual(self.postgres(token).execute("SELECT raw, value FROM air_checked").fetchall(), [(5, 11)])
+        self.cluster.run("sql", "SELECT * FROM air_calibrations", code=2, OVERLAY_TOKEN=token)
+
 
 class Effects(unittest.TestCase):
     """One node without TLS, where writes need the cluster key."""

@@ -1,15 +1,15 @@
-//! The names that belong to the views of a table. A table of such a name hides a view, or holds its flags.
+//! The names that belong to the views of a table. A table of such a name hides a view, or supports the views.
 
 use arrow::datatypes::{DataType, TimeUnit};
 use overlay_core::table::DATABASE_OPTION;
-use overlay_core::{TableSchema, flags};
+use overlay_core::{TableSchema, supporting};
 
 use super::views::VIEWS;
 pub use super::views::has_views;
 
-/// Returns the table whose view or flags would have this name, such as `air` for `air_hourly` and `air_flags`.
+/// Returns the table whose view or supporting table would have this name, such as `air` for `air_hourly` and `air_flags`.
 pub fn owner(name: &str) -> Option<&str> {
-    let mut suffixes = VIEWS.iter().map(|view| view.suffix).chain([flags::SUFFIX]);
+    let mut suffixes = VIEWS.iter().map(|view| view.suffix).chain(supporting::KINDS.map(|kind| kind.suffix));
     suffixes.find_map(|suffix| name.strip_suffix(suffix))
 }
 
@@ -35,5 +35,6 @@ mod tests {
         for name in ["air", "airflags", "air_hourly_1"] {
             assert_eq!(owner(name), None, "{name}");
         }
+        assert_eq!(owner("air_calibrations"), Some("air"));
     }
 }

@@ -4,6 +4,7 @@
 use arrow_schema::{DataType, TimeUnit};
 
 use crate::declaration::ColumnKind;
+use crate::supporting;
 use crate::table::{ColumnDef, ColumnRole, TableDefinition, TableSchema};
 
 /// The maximum number of calibrations of a table. Every query of a checked view reads them all.
@@ -14,7 +15,7 @@ pub const SUFFIX: &str = "_calibrations";
 
 /// Returns the name of the table that has the calibrations of `table`. All versions, `NAME@…`, share the current ones.
 pub fn table_name(table: &str) -> String {
-    format!("{}{SUFFIX}", table.split_once('@').map_or(table, |(name, _)| name))
+    supporting::CALIBRATIONS.table_name(table)
 }
 
 /// Returns the schema of a new table. It has no time column, so every node stores it.

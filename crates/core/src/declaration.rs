@@ -6,9 +6,12 @@ use serde::{Deserialize, Serialize};
 
 use crate::suggestion::suggestion;
 use crate::table::{SchemaError, TableDefinition};
+use crate::value_expression;
 
 /// The maximum number of value columns. The views scan the table once for each.
 pub const VALUES_MAX: usize = 20;
+/// The maximum number of error values of a value. Every reading is compared with each.
+pub const ERROR_VALUES_MAX: usize = 16;
 
 /// The meaning of a table's columns. The time of a reading is in the time column.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -31,13 +34,13 @@ pub struct Declaration {
     /// Whether a time is the end of its reading instead of the start.
     pub is_end_stamped: bool,
     /// The seconds from one reading of a series to the next, at least 1. By default they are inferred.
-    #[serde(default)]
+    #[serde(default, skip_serializing_if = "is_default")]
     pub interval_s: Option<u32>,
     /// Whether an agency has checked the readings, so that only flags remove any.
-    #[serde(default)]
+    #[serde(default, skip_serializing_if = "is_default")]
     pub is_checked: bool,
     /// The column that says whether a site is outdoor, indoor, private or retired. It is where `site_name` is.
-    #[serde(default)]
+    #[serde(default, skip_serializing_if = "is_default")]
     pub site_status: Option<String>,
 }
 
@@ -56,10 +59,10 @@ pub struct DeclaredValue {
     pub column: String,
     pub parameter: Term,
     pub unit: Option<Term>,
-    /// SQL over the columns of a row.
-    #[serde(default)]
+    /// SQL over the columns of a row, in the stored form of [`value_expression`].
+    #[serde(default, skip_serializing_if = "is_default")]
     pub expression: Option<String>,
-    #[serde(default)]
+    #[serde(default, skip_serializing_if = "is_default")]
     pub checks: Checks,
 }
 
@@ -109,6 +112,8 @@ pub enum ColumnKind {
     Number,
     /// A number or a string, because a tag of line protocol is always a string.
     Coordinate,
+    /// A number, a string or a Boolean. An expression with a time could depend on the session time zone.
+    Operand,
     /// A timestamp or a date.
     Time,
 }
@@ -130,6 +135,9 @@ impl ColumnKind {
             ColumnKind::Text => (is_text, "strings"),
             ColumnKind::Number => (data_type.is_numeric(), "numbers"),
             ColumnKind::Coordinate => (is_text || data_type.is_numeric(), "numbers"),
+            ColumnKind::Operand => {
+                (is_text || data_type.is_numeric() || *data_type == DataType::Boolean, "numbers, strings or Booleans")
+            }
             ColumnKind::Time => (matches!(data_type, DataType::Timestamp(..) | DataType::Date32), "timestamps"),
         };
         if fits || column.is_untyped { Ok(()) } else { Err(format!("column {name:?} must hold {expected}")) }
@@ -158,8 +166,61 @@ impl Term {
     }
 }
 
+impl DeclaredValue {
+    /// Returns whether two values have the same parameter and unit. The views tell such values apart by `variant`.
+    pub fn is_twin_of(&self, other: &DeclaredValue) -> bool {
+        self.parameter == other.parameter && self.unit == other.unit
+    }
+
+    fn has_parameter(&self, name: &str) -> bool {
+        matches!(&self.parameter, Term::Constant(parameter) if parameter == name)
+    }
+
+    /// Checks the expression and the [`Checks`] of one of `values`.
+    fn check(&self, values: &[DeclaredValue], table: &TableDefinition) -> Result<(), String> {
+        if let Some(sql) = &self.expression {
+            value_expression::columns(sql)?.iter().try_for_each(|name| ColumnKind::Operand.check(table, name))?;
+            if values.iter().filter(|other| other.column == self.column).count() > 1 {
+                return Err("another value has the same name".to_owned());
+            }
+        }
+        let Checks { range, error_values, is_channel, correction } = &self.checks;
+        if let Some([Number(min), Number(max)]) = range
+            && min >= max
+        {
+            return Err(format!("its range must end above its start, but is from {min} to {max}"));
+        }
+        if error_values.len() > ERROR_VALUES_MAX {
+            return Err(format!("it has {} error values, and the limit is {ERROR_VALUES_MAX}", error_values.len()));
+        }
+        let channels = values.iter().filter(|other| other.checks.is_channel && other.is_twin_of(self));
+        if *is_channel && channels.clone().count() != 2 {
+            return Err("exactly two values of a parameter and unit must be channels".to_owned());
+        }
+        if *is_channel && channels.clone().any(|other| other.checks.correction != *correction) {
+            return Err("both channels must have the same correction; name their parameter instead of one".to_owned());
+        }
+        if correction.is_some() {
+            if !self.has_parameter("PM2.5") || self.unit != Some(Term::Constant("UG/M3".to_owned())) {
+                return Err("EPA's correction applies only to PM2.5 in UG/M3".to_owned());
+            }
+            if !values.iter().any(|other| other.has_parameter("RHUM")) {
+                return Err("EPA's correction needs the humidity; add --value COLUMN=RHUM".to_owned());
+            }
+        }
+        Ok(())
+    }
+}
+
 impl Declaration {
-    /// Returns the names of the columns of the declared table, or with `of_sites` those of its table of sites.
+    /// Returns the `variant` of the readings of one of the values: its name, if it has a twin.
+    pub fn variant<'a>(&self, value: &'a DeclaredValue) -> Option<&'a str> {
+        let has_twin = self.values.iter().filter(|other| other.is_twin_of(value)).count() > 1;
+        has_twin.then_some(value.column.as_str())
+    }
+
+    /// Returns the names of the columns of the declared table, or with `of_sites` those of its table of sites. The
+    /// columns of expressions are not included.
     pub fn columns_mut(&mut self, of_sites: bool) -> Vec<(&mut String, ColumnKind)> {
         use ColumnKind::{Coordinate, Id, Number, Text};
         let mut columns = Vec::new();
@@ -184,6 +245,14 @@ impl Declaration {
         for (name, _) in self.columns_mut(false).into_iter().filter(|(name, _)| *name == from) {
             to.clone_into(name);
         }
+        for value in &mut self.values {
+            let Some(sql) = &value.expression else { continue };
+            let renamed = value_expression::rename_column(sql, from, to);
+            if value.column == value_expression::default_name(sql) {
+                value.column = value_expression::default_name(&renamed);
+            }
+            value.expression = Some(renamed);
+        }
     }
 
     /// Checks that the declaration fits the declared table.
@@ -199,6 +268,12 @@ impl Declaration {
         }
         if self.latitude.is_some() != self.longitude.is_some() {
             return Err("a latitude and a longitude must be declared together".to_owned());
+        }
+        if self.interval_s == Some(0) {
+            return Err("the interval must be at least 1 s".to_owned());
+        }
+        for value in &self.values {
+            value.check(&self.values, table).map_err(|reason| format!("value {}: {reason}", value.column))?;
         }
         self.clone().columns_mut(false).into_iter().try_for_each(|(name, kind)| kind.check(table, name))
     }
@@ -216,5 +291,26 @@ impl Declaration {
     /// Parses the result of [`Declaration::to_json`].
     pub fn from_json(json: &str) -> Result<Declaration, SchemaError> {
         serde_json::from_str(json).map_err(|error| SchemaError(format!("invalid declaration: {error}")))
+    }
+}
+
+/// Returns whether a field is omitted from the JSON. The digests of partitions and backups cover that text, so it must not
+/// change for a declaration that an earlier version has stored.
+fn is_default<T: Default + PartialEq>(field: &T) -> bool {
+    *field == T::default()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn declaration_without_checks_keeps_its_json() {
+        let json = concat!(
+            r#"{"site":{"column":"s"},"monitor":null,"values":[{"column":"v","parameter":{"constant":"CO"},"unit":null}],"#,
+            r#""sites":null,"site_name":null,"latitude":null,"longitude":null,"time_zone":null,"duration_s":null,"#,
+            r#""is_end_stamped":false}"#
+        );
+        assert_eq!(Declaration::from_json(json).unwrap().to_json(), json);
     }
 }

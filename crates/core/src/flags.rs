@@ -3,6 +3,7 @@
 use arrow_schema::{DataType, TimeUnit};
 
 use crate::declaration::ColumnKind;
+use crate::supporting;
 use crate::table::{ColumnDef, ColumnRole, TableDefinition, TableSchema};
 
 /// The maximum number of rules of a table. Every query of a view reads them all.
@@ -16,7 +17,7 @@ pub const CHANNEL: &str = "channel";
 
 /// Returns the name of the table that has the rules of `table`. All versions, `NAME@…`, share the current rules.
 pub fn table_name(table: &str) -> String {
-    format!("{}{SUFFIX}", table.split_once('@').map_or(table, |(name, _)| name))
+    supporting::FLAGS.table_name(table)
 }
 
 /// Returns the schema of a new table. It has no time column, so every node stores it.

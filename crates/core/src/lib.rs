@@ -8,7 +8,7 @@
 //! - [`date`], [`moment`], [`time_zone`]: calendar dates, monotonic time and session time zones.
 //! - [`table`]: the schema of a table. [`observations`] is the schema of the AirNow data.
 //! - [`declaration`]: which columns of a table are air-quality readings. [`flags`] exclude some, and [`calibrations`]
-//!   correct them.
+//!   correct them; both are [`supporting`] tables. [`value_expression`] checks the text of a computed value.
 //! - [`pinned_table`]: the snapshot of a table that a query reads.
 //! - [`aqi`]: the breakpoints of the Air Quality Index, for SQL functions and generated data.
 //! - [`stats`], [`row_counts`]: partition statistics and the row counts of writes.
@@ -46,9 +46,11 @@ pub mod readings;
 pub mod row_counts;
 pub mod stats;
 pub mod suggestion;
+pub mod supporting;
 pub mod table;
 pub mod time_zone;
 pub mod upsert;
+pub mod value_expression;
 pub mod view;
 pub mod widening;
 

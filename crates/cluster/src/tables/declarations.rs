@@ -1,7 +1,8 @@
 //! Declares air-quality columns, and finds the tables on which the views of a table depend.
 
+use overlay_core::TableSchema;
 use overlay_core::declaration::Declaration;
-use overlay_core::{TableSchema, flags};
+use overlay_core::supporting::{self, SupportingKind};
 
 use super::catalog::{Proposal, TableCatalog};
 use super::entry::TableEntry;
@@ -25,14 +26,19 @@ impl TableCatalog {
         self.write(name, PartitionWrite::new(schema), author)
     }
 
-    /// Returns the name of the table with the flags of `name`, if there is one.
+    /// Returns the kinds of supporting tables that the table `name` has.
     ///
     /// # Errors
-    /// Returns [`TableError::Conflict`] if that table has a conflict.
-    pub fn flags_table(&self, name: &str) -> Result<Option<String>, TableError> {
-        let rules = flags::table_name(name);
-        let version = self.get(&rules)?.and_then(TableEntry::current);
-        Ok(version.filter(|version| flags::check(&version.schema).is_ok()).map(|_| rules))
+    /// Returns [`TableError::Conflict`] if one of them has a conflict.
+    pub fn supporting_kinds(&self, name: &str) -> Result<Vec<SupportingKind>, TableError> {
+        let mut kinds = Vec::new();
+        for kind in supporting::KINDS {
+            let version = self.get(&kind.table_name(name))?.and_then(TableEntry::current);
+            if version.is_some_and(|version| (kind.check)(&version.schema).is_ok()) {
+                kinds.push(kind);
+            }
+        }
+        Ok(kinds)
     }
 
     /// Fails if a declaration takes its sites from the table `name`, and would not find them once that has `schema`.

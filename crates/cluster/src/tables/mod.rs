@@ -10,7 +10,7 @@
 //! - [`history`]: records recent changes, and reconstructs earlier versions.
 //! - [`undo`]: reverts one of those changes.
 //! - [`limits`]: bounds the catalog, and drops the oldest history.
-//! - `declarations`: keeps a table consistent with the tables of its sites and flags.
+//! - `declarations`: keeps a table consistent with the tables of its sites, flags and calibrations.
 //! - [`objects`]: stores alerts and publications as entries.
 //! - [`log`]: records where the rows are that are not in a partition yet.
 //! - [`closed_log`]: records the copies of earlier logs that are unread, and the gaps that they leave.

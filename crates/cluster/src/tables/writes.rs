@@ -8,7 +8,7 @@ use overlay_core::api::reason::Reason;
 use overlay_core::api::sql_state::SqlState;
 use overlay_core::row_counts::RowCounts;
 use overlay_core::view::not_a_table_message;
-use overlay_core::{DateRange, NodeId, PartitionId, TableSchema, flags};
+use overlay_core::{DateRange, NodeId, PartitionId, TableSchema};
 
 use super::ancestry::LastChanges;
 use super::catalog::{Proposal, TableCatalog, effective_entry, is_removed, side_names};
@@ -472,12 +472,16 @@ impl TableCatalog {
         entry
     }
 
-    /// Proposes to rename a table, and the table of its flags if it has one, to names that are not in use. The history
+    /// Proposes to rename a table, and its tables of flags and calibrations, to names that are not in use. The history
     /// moves with a table, unless that would replace the history of a removed one.
     pub fn rename(&self, name: &str, new_name: &str, author: &Author) -> Result<Proposal, TableError> {
         let mut proposal = self.rename_one(name, new_name, author)?;
-        if let Some(rules) = self.flags_table(name)? {
-            let renamed = self.with_committed(&proposal).rename_one(&rules, &flags::table_name(new_name), author)?;
+        for kind in self.supporting_kinds(name)? {
+            let renamed = self.with_committed(&proposal).rename_one(
+                &kind.table_name(name),
+                &kind.table_name(new_name),
+                author,
+            )?;
             proposal.0.extend(renamed.0);
         }
         Ok(proposal)

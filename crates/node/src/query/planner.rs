@@ -27,7 +27,7 @@ use overlay_core::api::table_scope::TableScope;
 use overlay_core::moment::Moment;
 use overlay_core::pinned_table::PinnedTable;
 use overlay_core::plural::agree;
-use overlay_core::{Date, NodeId, PartitionId, flags, observations};
+use overlay_core::{Date, NodeId, PartitionId, observations, supporting};
 use overlay_engine::exchange::leaf_reader::{ClusterStateSource, QueryContext};
 use overlay_engine::exchange::scan_relay::ScanRelay;
 use overlay_engine::message::ScanPath;
@@ -427,7 +427,7 @@ pub(crate) fn scan_context(
 }
 
 /// Replaces the tables outside `scope` by empty, hidden ones. No plan can then read them, however it refers to them.
-/// Only views still read them: those that `scope` names, and those of its tables, which need their flags and sites.
+/// Only views still read them: those that `scope` names, and those of its tables, which need their supporting tables.
 fn restrict_tables(tables: Arc<Vec<PinnedTable>>, scope: &TableScope) -> Arc<Vec<PinnedTable>> {
     if scope.is_unrestricted() {
         return tables;
@@ -435,7 +435,7 @@ fn restrict_tables(tables: Arc<Vec<PinnedTable>>, scope: &TableScope) -> Arc<Vec
     let hidden = PinnedTable::new("", observations::table(), Vec::new(), []);
     let mut supporting = BTreeSet::new();
     for table in tables.iter().filter(|table| scope.includes(&table.name)) {
-        supporting.insert(flags::table_name(&table.name));
+        supporting.extend(supporting::KINDS.map(|kind| kind.table_name(&table.name)));
         supporting.extend(table.schema.sites_table().map(str::to_owned));
     }
     let names = scope.names();

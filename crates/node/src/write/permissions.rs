@@ -6,7 +6,7 @@ use overlay_cluster::tokens::AccessRole;
 use overlay_core::api::failure::Failure;
 use overlay_core::plural::plural;
 use overlay_core::table::SchemaError;
-use overlay_core::{TableSchema, flags};
+use overlay_core::{TableSchema, supporting};
 use overlay_membership::context::NodeContext;
 use overlay_membership::token_authority::check_valid;
 use overlay_transport::authentication::valid_token;
@@ -40,7 +40,8 @@ pub fn check_views_unaffected(
     let schemas = |table: &str| catalog.entries(table).iter().filter_map(|entry| Some(&entry.current()?.schema));
     if let Some(table) = owner(name) {
         let is_configured = node.membership.config().datasets.iter().any(|dataset| dataset.table == table);
-        let has_rules = name.ends_with(flags::SUFFIX) && schemas(name).any(|schema| flags::check(schema).is_ok());
+        let kind = supporting::KINDS.into_iter().find(|kind| name.ends_with(kind.suffix));
+        let has_rules = kind.is_some_and(|kind| schemas(name).any(|schema| (kind.check)(schema).is_ok()));
         if is_configured || has_rules || schemas(table).any(has_views) {
             return deny(format!("is reserved for the views of {table}"));
         }

@@ -72,9 +72,12 @@ pub fn run(global: &GlobalArgs, arguments: &RestoreArgs) -> Result<Exit, CliErro
             if is_object_name(name) && new_name != name {
                 return Err(CliError::new(Exit::USAGE, format!("{name} is an alert or a public page; omit --as")));
             }
-            let [rules, new_rules] = [name, new_name].map(|table| overlay_core::flags::table_name(table));
-            if snapshot.tables.iter().any(|table| table.name == rules) {
-                eprintln!("note: the flags of {name} are a table of their own; restore them with --table {rules} --as {new_rules}");
+            for kind in overlay_core::supporting::KINDS {
+                let [old, new] = [name, new_name].map(|table| kind.table_name(table));
+                if snapshot.tables.iter().any(|table| table.name == old) {
+                    let contents = kind.contents();
+                    eprintln!("note: the {contents} of {name} are a table of their own; restore them with --table {old} --as {new}");
+                }
             }
             snapshot.select(name, new_name).map_err(CliError::from_export)?;
         }

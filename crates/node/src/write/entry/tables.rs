@@ -13,7 +13,7 @@ use overlay_config::DatasetConfig;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
 use overlay_core::lengths::to_u32;
-use overlay_core::{Date, DateRange, PartitionId, flags};
+use overlay_core::{Date, DateRange, PartitionId};
 use overlay_membership::AGREEMENT_TIMEOUT;
 use overlay_membership::context::CONFIRMATION_TIMEOUT;
 use overlay_transport::principal::Principal;
@@ -353,7 +353,7 @@ impl TableApi {
         })
     }
 
-    /// Fails if the new name belongs to a configured table, or if the table has flags that cannot be renamed with it.
+    /// Fails if the new name belongs to a configured table, or if the table has a supporting one that cannot be renamed with it.
     fn check_rename(
         &self,
         catalog: &TableCatalog,
@@ -363,14 +363,18 @@ impl TableApi {
     ) -> Result<(), Failure> {
         let writer = &self.writer;
         check_not_configured(&writer.node, catalog, new_name)?;
-        let Some(rules) = catalog.flags_table(name)? else { return Ok(()) };
-        let renamed = flags::table_name(new_name);
-        writer.check_name(&renamed)?;
-        check_not_configured(&writer.node, catalog, &renamed)?;
-        caller.check_table(&rules)?;
-        caller.check_table(&renamed)?;
-        if catalog.entries(&rules).iter().any(|entry| entry.log.is_some()) {
-            return Err(writer.invalid_request(format!("table {rules:?} is being written to; rename it first")));
+        for kind in catalog.supporting_kinds(name)? {
+            let supporting = kind.table_name(name);
+            let renamed = kind.table_name(new_name);
+            writer.check_name(&renamed)?;
+            check_not_configured(&writer.node, catalog, &renamed)?;
+            caller.check_table(&supporting)?;
+            caller.check_table(&renamed)?;
+            if catalog.entries(&supporting).iter().any(|entry| entry.log.is_some()) {
+                return Err(
+                    writer.invalid_request(format!("table {supporting:?} is being written to; rename it first"))
+                );
+            }
         }
         Ok(())
     }
