@@ -1,12 +1,16 @@
 //! Translates between a [`Declaration`] and the options of `overlay table declare`, and suggests one for a table.
 
 use overlay_columnar::line_protocol::{DATABASE_TAG, FIELD_SUFFIX, RETENTION_POLICY_TAG, TAG_SUFFIX};
-use overlay_core::TableSchema;
 use overlay_core::aqi::Parameter;
 use overlay_core::declaration::{Checks, Declaration, DeclaredValue, SitesTable, Term};
 use overlay_core::table::ColumnDef;
+use overlay_core::{TableSchema, value_expression};
 use overlay_import::{ImportSpec, SourceTimeZone};
 
+use super::declared_checks;
+pub use super::declared_checks::{CheckOptions, twin_notes};
+use super::declared_value::check_expression;
+pub use super::declared_value::{value_expr, value_sql};
 use super::names::{fold, is_known_parameter, is_known_unit, parameter_name, unit_name};
 use super::time_zones::{self, DAY_S};
 use super::views::has_views;
@@ -18,6 +22,7 @@ pub(crate) const DECLARED_SOURCE: &str = "import";
 const SITE_NAMES: &str = "siteid site stationid station sensorid sensor sensorindex deviceid device locationid location \
     monitorid monitor nodeid node serial serialno serialnumber id sitename stationname name";
 const SITE_NAME_NAMES: &str = "sitename stationname sensorname locationname name";
+const SITE_STATUS_NAMES: &str = "sitestatus";
 const LATITUDE_NAMES: &str = "latitude lat";
 const LONGITUDE_NAMES: &str = "longitude lon lng long";
 const PARAMETER_NAMES: &str = "parameter parametername pollutant species variable param";
@@ -28,12 +33,13 @@ const UNIT_NAMES: &str = "unit units unitsofmeasure";
 #[derive(Debug, Default)]
 pub struct Options {
     pub site: Option<String>,
-    /// Each is `COLUMN[=PARAMETER[:UNIT]]`.
+    /// Each is `COLUMN[=PARAMETER[:UNIT]]` or `EXPRESSION [AS NAME]=PARAMETER[:UNIT]`.
     pub values: Vec<String>,
     pub parameter: Option<String>,
     pub unit: Option<String>,
     pub monitor: Option<String>,
     pub site_name: Option<String>,
+    pub site_status: Option<String>,
     pub latitude: Option<String>,
     pub longitude: Option<String>,
     /// `TABLE[.COLUMN]`.
@@ -42,6 +48,9 @@ pub struct Options {
     pub time_zone: Option<String>,
     pub duration_s: Option<u32>,
     pub is_end_stamped: bool,
+    pub interval_s: Option<u32>,
+    pub is_checked: bool,
+    pub checks: CheckOptions,
 }
 
 impl Options {
@@ -61,7 +70,7 @@ impl Options {
         }
         let imported = schema.reader_options.get("").and_then(|spec| ImportSpec::from_toml(spec).ok());
         let mut declaration = Declaration {
-            values: self.values.iter().map(|value| self.value(value)).collect::<Result<_, _>>()?,
+            values: self.values.iter().map(|value| self.value(value, schema)).collect::<Result<_, _>>()?,
             sites: sites.map(|sites| self.sites_of(sites)).transpose()?,
             site: self.site.map_or(Term::Constant(name.to_owned()), Term::Column),
             monitor: self.monitor,
@@ -71,9 +80,9 @@ impl Options {
             time_zone: self.time_zone.or(imported.and_then(|spec| spec.time_zone)),
             duration_s: self.duration_s,
             is_end_stamped: self.is_end_stamped,
-            interval_s: None,
-            is_checked: false,
-            site_status: None,
+            interval_s: self.interval_s,
+            is_checked: self.is_checked,
+            site_status: self.site_status.or_else(|| find(sites?, SITE_STATUS_NAMES)),
         };
         if declaration.site.column().is_none()
             && let Some(site) = find(schema, SITE_NAMES).filter(|site| is_key(schema, site))
@@ -99,14 +108,20 @@ impl Options {
         if let Some(repeated) = values.iter().find(|a| values.iter().filter(|b| a.column == b.column).count() > 1) {
             return Err(format!("--value names the column {:?} twice", repeated.column));
         }
+        self.checks.apply(&mut declaration.values)?;
+        declaration.values.iter().try_for_each(|value| check_expression(value, schema))?;
         default_time_zone(&declaration)?;
         Ok(declaration)
     }
 
-    fn value(&self, text: &str) -> Result<DeclaredValue, String> {
+    fn value(&self, text: &str, schema: &TableSchema) -> Result<DeclaredValue, String> {
         let (column, meaning) = text.rsplit_once('=').unwrap_or((text, ""));
+        let (name, expression) = name_and_expression(column, schema)
+            .map_err(|reason| format!("{column} in --value is neither a column nor a valid expression: {reason}"))?;
         let (parameter, unit) = meaning.split_once(':').unwrap_or((meaning, ""));
-        let (named_parameter, named_unit) = meaning_of(column).unzip();
+        // The text of an expression such as `pm10 - pm25` does not state its parameter.
+        let named = if expression.is_none() || is_word(&name) { meaning_of(&name) } else { None };
+        let (named_parameter, named_unit) = named.unzip();
         let parameter = match (parameter.trim(), &self.parameter) {
             ("", Some(column)) => Term::Column(column.clone()),
             ("", None) => Term::Constant(named_parameter.ok_or_else(|| {
@@ -130,7 +145,7 @@ impl Options {
             },
             (name, ..) => Some(Term::Constant(unit_name(name))),
         };
-        Ok(DeclaredValue { column: column.to_owned(), parameter, unit, expression: None, checks: Checks::default() })
+        Ok(DeclaredValue { column: name, parameter, unit, expression, checks: Checks::default() })
     }
 
     fn sites_of(&self, schema: &TableSchema) -> Result<SitesTable, String> {
@@ -143,31 +158,65 @@ impl Options {
     }
 }
 
-/// Returns the arguments of `overlay` that make this declaration, quoted for a shell.
-pub fn command(table: &str, declaration: &Declaration) -> String {
-    let Declaration { site, monitor, values, sites, site_name, latitude, longitude, time_zone, .. } = declaration;
+/// Interprets `COLUMN` or `EXPRESSION [AS NAME]`. By default, an expression is named by its text without quotes.
+fn name_and_expression(text: &str, schema: &TableSchema) -> Result<(String, Option<String>), String> {
+    let columns: Vec<&str> = schema.columns.iter().map(|column| column.name.as_str()).collect();
+    if is_word(text) || columns.iter().any(|name| name.eq_ignore_ascii_case(text)) {
+        return Ok((text.to_owned(), None));
+    }
+    let text = text.trim();
+    let (sql, name) = match text.to_ascii_lowercase().rfind(" as ") {
+        Some(start) if is_word(&text[start + 4..]) => (&text[..start], Some(&text[start + 4..])),
+        _ => (text, None),
+    };
+    let sql = value_expression::quote_columns(sql, &columns)?;
+    Ok((name.map_or_else(|| value_expression::default_name(&sql), str::to_owned), Some(sql)))
+}
+
+fn is_word(text: &str) -> bool {
+    text.chars().all(|character| character.is_alphanumeric() || character == '_' || character == '.')
+}
+
+/// Returns the argument of `--value` that declares `value`.
+fn value_argument(value: &DeclaredValue) -> String {
     let constant = |term: Option<&Term>| match term {
         Some(Term::Constant(text)) => text.clone(),
         _ => String::new(),
     };
-    let mut options = vec![("site", site.column().map(str::to_owned)), ("monitor", monitor.clone())];
-    for DeclaredValue { column, parameter, unit, .. } in values {
-        let meaning = format!("{}:{}", constant(Some(parameter)), constant(unit.as_ref()));
-        options.push(("value", Some(format!("{column}={meaning}").trim_end_matches([':', '=']).to_owned())));
+    let source = match &value.expression {
+        Some(sql) if value.column == value_expression::default_name(sql) => sql.clone(),
+        Some(sql) => format!("{sql} AS {}", value.column),
+        None => value.column.clone(),
+    };
+    let meaning = format!("{}:{}", constant(Some(&value.parameter)), constant(value.unit.as_ref()));
+    match meaning.trim_end_matches(':') {
+        "" if !source.contains('=') => source,
+        meaning => format!("{source}={meaning}"),
     }
+}
+
+/// Returns the arguments of `overlay` that make this declaration, quoted for a shell.
+pub fn command(table: &str, declaration: &Declaration) -> String {
+    let Declaration { site, monitor, values, sites, site_name, latitude, longitude, time_zone, .. } = declaration;
+    let mut options = vec![("site", site.column().map(str::to_owned)), ("monitor", monitor.clone())];
+    options.extend(values.iter().map(|value| ("value", Some(value_argument(value)))));
+    options.extend(declared_checks::options(values).into_iter().map(|(name, argument)| (name, Some(argument))));
     options.extend([
         ("parameter", values.iter().find_map(|value| value.parameter.column()).map(str::to_owned)),
         ("unit", values.iter().find_map(|value| value.unit.as_ref()?.column()).map(str::to_owned)),
         ("sites", sites.as_ref().map(|sites| format!("{}.{}", sites.table, sites.site))),
         ("site-name", site_name.clone()),
+        ("site-status", declaration.site_status.clone()),
         ("latitude", latitude.clone()),
         ("longitude", longitude.clone()),
         ("time-zone", time_zone.clone()),
         ("duration", declaration.duration_s.map(|seconds| format!("{seconds}s"))),
+        ("interval", declaration.interval_s.map(|seconds| format!("{seconds}s"))),
         ("stamp", declaration.is_end_stamped.then(|| "end".to_owned())),
     ]);
     let options = options.into_iter().filter_map(|(name, value)| Some(format!(" --{name} {}", quote(&value?))));
-    format!("table declare {table}{}", options.collect::<String>())
+    let checked = if declaration.is_checked { " --checked" } else { "" };
+    format!("table declare {table}{}{checked}", options.collect::<String>())
 }
 
 /// Returns the [`command`] that the names of a table's columns suggest, unless it has views or seems to hold other data.
@@ -177,7 +226,7 @@ pub fn suggest(table: &str, schema: &TableSchema) -> Option<String> {
         return None;
     }
     let unknown_unit = || Term::Constant("UNIT".to_owned());
-    let mut values = Vec::<DeclaredValue>::new();
+    let mut candidates = Vec::new();
     let mut has_pollutant = false;
     for ColumnDef { name, .. } in schema.columns.iter().filter(|column| column.data_type.is_numeric()) {
         let Some((parameter, unit)) = meaning_of(name) else { continue };
@@ -185,16 +234,15 @@ pub fn suggest(table: &str, schema: &TableSchema) -> Option<String> {
         let unit = unit.or_else(|| is_pollutant(&parameter).then(unknown_unit));
         has_pollutant |= is_pollutant(&parameter);
         let parameter = Term::Constant(parameter);
-        if values.iter().all(|value| value.parameter != parameter) {
-            values.push(DeclaredValue {
-                column: name.clone(),
-                parameter,
-                unit,
-                expression: None,
-                checks: Checks::default(),
-            });
-        }
+        candidates.push(DeclaredValue {
+            column: name.clone(),
+            parameter,
+            unit,
+            expression: None,
+            checks: Checks::default(),
+        });
     }
+    let mut values = declared_checks::main_values(&candidates);
     if !has_pollutant {
         let unit = Some(find(schema, UNIT_NAMES).map_or_else(unknown_unit, Term::Column));
         let parameter = Term::Column(find(schema, PARAMETER_NAMES)?);
@@ -222,7 +270,7 @@ pub fn suggest(table: &str, schema: &TableSchema) -> Option<String> {
         is_end_stamped: false,
         interval_s: None,
         is_checked: false,
-        site_status: None,
+        site_status: find(schema, SITE_STATUS_NAMES),
     };
     declaration.check(schema).ok().map(|()| command(table, &declaration))
 }
@@ -266,8 +314,12 @@ pub fn assumptions(declaration: &Declaration, schema: &TableSchema) -> String {
 pub fn unread_columns(name: &str, schema: &TableSchema) -> Vec<String> {
     let Some(declaration) = schema.declaration.as_deref() else { return Vec::new() };
     let mut declared = Vec::from_iter(declaration.site.column());
+    let expressions = declaration.values.iter().filter_map(|value| value.expression.as_deref());
+    let operands: Vec<String> =
+        expressions.flat_map(|sql| value_expression::columns(sql).unwrap_or_default()).collect();
+    declared.extend(operands.iter().map(String::as_str));
     for value in &declaration.values {
-        declared.push(value.column.as_str());
+        declared.extend(value.expression.is_none().then_some(value.column.as_str()));
         declared.extend(value.parameter.column());
     }
     let mut warnings = Vec::new();
@@ -342,7 +394,7 @@ fn find(schema: &TableSchema, names: &str) -> Option<String> {
 }
 
 fn quote(word: &str) -> String {
-    match word.chars().all(|c| c.is_ascii_alphanumeric() || "_-+.:/=%".contains(c)) {
+    match word.chars().all(|c| c.is_ascii_alphanumeric() || "_-+.,:/=%".contains(c)) {
         true => word.to_owned(),
         false => format!("'{}'", word.replace('\'', r"'\''")),
     }

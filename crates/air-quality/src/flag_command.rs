@@ -1,11 +1,13 @@
 //! Lists, adds and removes the rules of `overlay flag`, with the same SQL that a user could write.
 
+use overlay_core::declaration::Term;
 use overlay_core::flags::{self, RULES_MAX};
 use overlay_core::plural::plural;
 use overlay_core::suggestion::suggestion;
 use overlay_core::{Date, TableSchema};
 
 use super::names::parameter_name;
+use super::site_command;
 use super::sql_layout::{SqlLayout, identifier, is_in_range, literal};
 use super::views::{has_views, missing_views_message};
 
@@ -31,8 +33,12 @@ pub trait Cluster {
 #[derive(Debug, Default)]
 pub struct Rule {
     pub table: String,
+    /// The ID. [`Rule::resolve`] also accepts a name.
     pub site: Option<String>,
+    /// [`Rule::resolve`] also accepts the name of a declared value.
     pub parameter: Option<String>,
+    /// A `variant` or a `monitor_id`.
+    pub channel: Option<String>,
     /// A date or a time, in the session time zone unless it states one.
     pub from: Option<String>,
     /// A date, which is included, or a time, which is not.
@@ -48,20 +54,58 @@ pub struct Added {
 }
 
 /// The columns of a rule, in the order of [`Rule::values`].
-pub const COLUMNS: [&str; 5] = ["site_id", "parameter", "from_utc", "to_utc", "reason"];
+pub const COLUMNS: [&str; 6] = ["site_id", "parameter", "from_utc", "to_utc", "reason", flags::CHANNEL];
 
 impl Rule {
+    /// Replaces the name of a site by its ID, and that of a declared value by its parameter and channel. Other text is
+    /// kept, because rules outlast their readings and their table.
+    ///
+    /// # Errors
+    /// Fails if several sites have the name.
+    pub async fn resolve<C: Cluster>(mut self, cluster: &C) -> Result<Rule, C::Error> {
+        let Some(schema) = cluster.schema(&self.table)?.filter(|schema| has_views(schema)) else { return Ok(self) };
+        self.resolve_value(schema);
+        let Some(site) = &self.site else { return Ok(self) };
+        // Looking for an ID reads one site, and looking for a name reads all.
+        if !cluster.run(format!("SELECT 1 FROM ({}) AS reading LIMIT 1", self.readings(cluster)?)).await?.is_empty() {
+            return Ok(self);
+        }
+        let mut sites = Vec::new();
+        for row in cluster.run(site_command::resolve_sql(&self.table, site)).await? {
+            let [id, name] = first_row::<2>(vec![row]);
+            sites.push((id, (!name.is_empty()).then_some(name)));
+        }
+        if !sites.is_empty() {
+            self.site = Some(site_command::choose(site, sites).map_err(C::invalid)?);
+        }
+        Ok(self)
+    }
+
+    fn resolve_value(&mut self, schema: &TableSchema) {
+        let Some(declaration) = schema.declaration.as_deref() else { return };
+        let Some(name) = self.parameter.as_deref() else { return };
+        // `pm25` means all channels, even if one of them has that name.
+        if declaration.values.iter().any(|value| value.parameter == Term::Constant(parameter_name(name))) {
+            return;
+        }
+        let Some(value) = declaration.values.iter().find(|value| value.column.eq_ignore_ascii_case(name)) else {
+            return;
+        };
+        if let Term::Constant(parameter) = &value.parameter {
+            self.parameter = Some(parameter.clone());
+            self.channel = self.channel.take().or_else(|| declaration.variant(value).map(str::to_owned));
+        }
+    }
+
     /// Returns the [`COLUMNS`] of the matching rules.
     pub async fn list<C: Cluster>(&self, cluster: &C) -> Result<Vec<Vec<String>>, C::Error> {
         let rules = flags::table_name(&self.table);
-        if cluster.schema(&rules)?.is_none() {
-            return self.schema(cluster).map(|_| Vec::new());
-        }
-        let columns = COLUMNS.join(", ");
-        let order = "site_id, from_utc NULLS FIRST, to_utc, parameter NULLS FIRST, reason";
-        cluster
-            .run(format!("SELECT {columns} FROM {} WHERE {} ORDER BY {order}", identifier(&rules), self.condition()))
-            .await
+        let Some(schema) = cluster.schema(&rules)? else { return self.schema(cluster).map(|_| Vec::new()) };
+        let has_channel = has_channel(schema);
+        let columns = format!("{}, {} AS channel", COLUMNS[..5].join(", "), channel_sql(has_channel));
+        let condition = self.condition(has_channel);
+        let order = "site_id, from_utc NULLS FIRST, to_utc, parameter NULLS FIRST, reason, channel NULLS FIRST";
+        cluster.run(format!("SELECT {columns} FROM {} WHERE {condition} ORDER BY {order}", identifier(&rules))).await
     }
 
     /// Removes the matching rules, and returns them.
@@ -76,17 +120,18 @@ impl Rule {
                 self.table
             )));
         }
-        let rules = identifier(&flags::table_name(&self.table));
-        cluster.run(format!("DELETE FROM {rules} WHERE {}", self.condition())).await?;
+        let rules = flags::table_name(&self.table);
+        let condition = self.condition(cluster.schema(&rules)?.is_some_and(has_channel));
+        cluster.run(format!("DELETE FROM {} WHERE {condition}", identifier(&rules))).await?;
         Ok(matching)
     }
 
     /// Stores the rule, unless an equal one exists.
     ///
     /// # Errors
-    /// Fails if the table has no views, lacks the site or its parameter, or has [`RULES_MAX`] rules.
+    /// Fails if the table has no views, lacks the site, its parameter or its channel, or has [`RULES_MAX`] rules.
     pub async fn add<C: Cluster>(&self, cluster: &C) -> Result<Added, C::Error> {
-        let [_, _, from, to, _] = self.values().map(|value| value.unwrap_or_else(|| "NULL::timestamptz".to_owned()));
+        let [_, _, from, to, ..] = self.values().map(|value| value.unwrap_or_else(|| "NULL::timestamptz".to_owned()));
         let range = match first_row::<3>(cluster.run(format!("SELECT {from}, {to}, {from} >= {to}")).await?) {
             [from, to, is_empty] if is_empty == "true" => {
                 return Err(C::invalid(format!(
@@ -109,21 +154,30 @@ impl Rule {
             })?,
             None => cluster.create(&name, flags::table()).await?,
         }
-        let absent = COLUMNS.iter().zip(self.values()).filter(|(_, value)| value.is_none());
-        let is_equal =
-            absent.fold(self.condition(), |condition, (column, _)| format!("{condition} AND {column} IS NULL"));
+        let mut has_channel = cluster.schema(&name)?.is_none_or(has_channel);
+        if !has_channel && self.channel.is_some() {
+            cluster.run(format!("ALTER TABLE {rules} ADD COLUMN IF NOT EXISTS {} TEXT", flags::CHANNEL)).await?;
+            has_channel = true;
+        }
+        let columns = if has_channel { &COLUMNS[..] } else { &COLUMNS[..5] };
+        let absent = columns.iter().zip(self.values()).filter(|(_, value)| value.is_none());
+        let is_equal = absent
+            .fold(self.condition(has_channel), |condition, (column, _)| format!("{condition} AND {column} IS NULL"));
         let sql = format!("SELECT count(*) >= {RULES_MAX}, count(*) FILTER (WHERE {is_equal}) > 0 FROM {rules}");
         let [is_full, exists] = first_row::<2>(cluster.run(sql).await?).map(|value| value == "true");
         if !exists && is_full {
             return Err(C::invalid(format!("{name} has {RULES_MAX} rules, which is the limit; remove or join some")));
         }
         if !exists {
-            let values = self.values().map(|value| value.unwrap_or_else(|| "NULL".to_owned())).join(", ");
-            cluster.run(format!("INSERT INTO {rules} ({}) VALUES ({values})", COLUMNS.join(", "))).await?;
+            let values = self.values().map(|value| value.unwrap_or_else(|| "NULL".to_owned()));
+            let values = values[..columns.len()].join(", ");
+            cluster.run(format!("INSERT INTO {rules} ({}) VALUES ({values})", columns.join(", "))).await?;
         }
         let state = if exists { "was already in" } else { "is stored in" };
         let site = self.site.as_deref().unwrap_or_default();
-        let message = format!("flagged {} of site {site}{range}; the rule {state} {name}", plural(readings, "reading"));
+        let channel = self.channel.as_ref().map(|channel| format!(" in channel {channel}")).unwrap_or_default();
+        let message =
+            format!("flagged {} of site {site}{channel}{range}; the rule {state} {name}", plural(readings, "reading"));
         Ok(Added { message, warnings: warning.into_iter().chain(self.other_midnight(cluster).await).collect() })
     }
 
@@ -150,11 +204,12 @@ impl Rule {
     /// Returns the number of valid readings that the rule covers, and a warning if that is 0.
     async fn count<C: Cluster>(&self, cluster: &C, from: &str, to: &str) -> Result<(u64, Option<String>), C::Error> {
         let table = &self.table;
-        let schema = self.schema(cluster)?;
-        let sites = schema.sites_table().map(|sites| cluster.schema(sites)).transpose()?.flatten();
         let site = self.site.as_deref().unwrap_or_default();
-        let readings = SqlLayout::new(table, schema, sites).map_err(C::invalid)?.readings_of(site);
-        let is_covered = is_in_range("start_s", &format!("to_unixtime({from})"), &format!("to_unixtime({to})"));
+        let readings = self.readings(cluster)?;
+        let mut is_covered = is_in_range("start_s", &format!("to_unixtime({from})"), &format!("to_unixtime({to})"));
+        if let Some(channel) = self.channel.as_deref().map(literal) {
+            is_covered = format!("{is_covered} AND (monitor_id = {channel} OR variant = {channel})");
+        }
         let sql = format!(
             "SELECT parameter_name(parameter), count(*) FILTER (WHERE is_valid AND {is_covered}),
                 to_timestamp_seconds(min(min(start_s)) OVER ()), to_timestamp_seconds(max(max(start_s)) OVER ())
@@ -176,9 +231,36 @@ impl Rule {
             }
             rows.retain(|row| row.first() == Some(&parameter));
         }
+        self.check_channel(cluster, &readings).await?;
         let count = rows.iter().filter_map(|row| row.get(1)?.parse::<u64>().ok()).sum();
         let warning = format!("the range has no valid readings yet; those of site {site} are from {first} to {last}");
         Ok((count, (count == 0).then_some(warning)))
+    }
+
+    /// Fails if the rule has a channel that none of the site's `readings` of its parameter has.
+    async fn check_channel<C: Cluster>(&self, cluster: &C, readings: &str) -> Result<(), C::Error> {
+        let Some(channel) = self.channel.as_deref() else { return Ok(()) };
+        let mut sql = format!("SELECT DISTINCT variant, monitor_id FROM ({readings}) AS reading");
+        if let Some(parameter) = &self.parameter {
+            sql = format!("{sql} WHERE parameter_name(parameter) = {}", literal(&parameter_name(parameter)));
+        }
+        let rows = cluster.run(sql).await?;
+        let mut names: Vec<&str> = rows.iter().flatten().map(String::as_str).filter(|name| !name.is_empty()).collect();
+        if names.contains(&channel) {
+            return Ok(());
+        }
+        names.sort_unstable();
+        names.dedup();
+        let site = self.site.as_deref().unwrap_or_default();
+        Err(C::invalid(format!("site {site:?} has no channel {channel:?}; its channels are {}", names.join(", "))))
+    }
+
+    /// Returns the query of the readings of the rule's site.
+    fn readings<C: Cluster>(&self, cluster: &C) -> Result<String, C::Error> {
+        let schema = self.schema(cluster)?;
+        let sites = site_command::site_tables(cluster, &self.table)?;
+        let layout = SqlLayout::new(&self.table, schema, &sites).map_err(C::invalid)?;
+        Ok(layout.readings_of(self.site.as_deref().unwrap_or_default()))
     }
 
     fn schema<'a, C: Cluster>(&self, cluster: &'a C) -> Result<&'a TableSchema, C::Error> {
@@ -191,7 +273,7 @@ impl Rule {
     }
 
     /// Returns the given ones of the [`COLUMNS`] as SQL.
-    fn values(&self) -> [Option<String>; 5] {
+    fn values(&self) -> [Option<String>; 6] {
         let time = |text: &str| format!("{}::timestamptz", literal(text));
         let end = |text: &str| match text.parse::<Date>() {
             Ok(date) => format!("('{date}'::date + 1)::timestamptz"),
@@ -203,14 +285,25 @@ impl Rule {
             self.from.as_deref().map(time),
             self.to.as_deref().map(end),
             self.reason.as_deref().map(literal),
+            self.channel.as_deref().map(literal),
         ]
     }
 
-    fn condition(&self) -> String {
-        let columns = ["site_id::text", "parameter_name(parameter)", "from_utc", "to_utc", "reason"];
+    fn condition(&self, has_channel: bool) -> String {
+        let columns =
+            ["site_id::text", "parameter_name(parameter)", "from_utc", "to_utc", "reason", channel_sql(has_channel)];
         let given = columns.into_iter().zip(self.values()).filter_map(|(column, value)| Some((column, value?)));
         given.fold("true".to_owned(), |condition, (column, value)| format!("{condition} AND {column} = {value}"))
     }
+}
+
+/// Returns whether a table of rules has the optional column for a channel.
+fn has_channel(rules: &TableSchema) -> bool {
+    rules.columns.iter().any(|column| column.name == flags::CHANNEL)
+}
+
+fn channel_sql(has_channel: bool) -> &'static str {
+    if has_channel { "channel::text" } else { "NULL::text" }
 }
 
 fn first_row<const N: usize>(rows: Vec<Vec<String>>) -> [String; N] {

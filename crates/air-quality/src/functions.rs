@@ -64,7 +64,11 @@ pub fn functions() -> Vec<Arc<ScalarUDF>> {
             each_row::<Int32Array, _>(args, |row| Ok(number(&args[0], row).map(indices::aqhi_plus)))
         }),
         function("purpleair_pm25(pm25_atm, humidity)", &[Number; 2], Float64, |args| {
-            each_row::<Float64Array, _>(args, |row| Ok(numbers(args, row).map(indices::purpleair_pm25)))
+            // Failed sensors send such values, and EPA's ASNAT rejects them too.
+            let is_possible = |[raw, humidity]: &[f64; 2]| *raw >= 0.0 && (0.0..=100.0).contains(humidity);
+            each_row::<Float64Array, _>(args, |row| {
+                Ok(numbers(args, row).filter(is_possible).map(indices::purpleair_pm25))
+            })
         }),
         function(
             "convert_unit(parameter, value, unit, new_unit [, celsius])",

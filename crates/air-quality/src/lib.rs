@@ -5,7 +5,8 @@
 //! - `nowcast` is a window function, to which `nowcast_arguments` passes the window's keys.
 //! - `views` defines the sites, hours and days of a table. `averaging` computes the latter two by the `daily_rules`.
 //!   `series_layout` and `sql_layout` present each kind of table as readings, and `lookups` adds its flags and sites.
-//! - [`declare`] and [`flag_command`] are the logic of `overlay table declare` and `overlay flag`.
+//! - [`declare`] and [`flag_command`] are the logic of `overlay table declare` and `overlay flag`. `declared_checks` has
+//!   the options for checks, and `declared_value` computes a value that is an expression.
 //! - [`monitoring`] has the statements of the alert templates and of the public page.
 //! - [`reserved_names`] recognizes the names of a table's views and flags, which devices may not take.
 //! - `import_select` evaluates the statements of presets for the importer.
@@ -17,6 +18,8 @@
 mod averaging;
 mod daily_rules;
 pub mod declare;
+mod declared_checks;
+mod declared_value;
 pub mod flag_command;
 mod functions;
 mod import_select;

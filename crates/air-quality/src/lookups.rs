@@ -8,11 +8,12 @@ use arrow::array::{ArrayRef, AsArray, BooleanArray, RecordBatch, UInt32Array};
 use arrow::buffer::BooleanBuffer;
 use arrow::compute::take;
 use arrow::datatypes::{DataType, Float64Type, TimestampSecondType};
-use datafusion::common::{Result, internal_datafusion_err};
-use datafusion::logical_expr::{ColumnarValue, Expr, ScalarUDF, Volatility, cast, create_udf, ident};
+use datafusion::common::{Result, ScalarValue, internal_datafusion_err};
+use datafusion::logical_expr::{ColumnarValue, Expr, ScalarUDF, Volatility, cast, create_udf, ident, lit};
 use overlay_core::api::sql_state::SqlError;
-use overlay_core::flags::{self, RULES_MAX};
+use overlay_core::flags;
 use overlay_core::lengths::to_u32;
+use overlay_core::supporting::{self, SupportingKind};
 use overlay_core::table::dictionary_type;
 use overlay_engine::series::reduction::LookupTarget;
 use overlay_planner::tables::query_tables::{QueryTable, QueryTables};
@@ -28,6 +29,8 @@ const SITE_ROWS_MAX: u64 = 100_000;
 pub struct SupportingTables<'a> {
     /// `None` if there is no rule.
     pub rules: Option<&'a QueryTable>,
+    /// `None` if there is no calibration.
+    pub calibrations: Option<&'a QueryTable>,
     pub sites: Option<&'a QueryTable>,
 }
 
@@ -35,13 +38,8 @@ impl<'a> SupportingTables<'a> {
     /// Finds and checks the tables. A view must fail instead of ignoring one that it cannot use.
     pub fn of(table: &QueryTable, tables: &'a QueryTables) -> Result<SupportingTables<'a>, SqlError> {
         let name = &table.name;
-        let rules = tables.supporting(&flags::table_name(name))?;
-        if let Some(rules) = rules {
-            let checked = flags::check(rules.schema()).and_then(|()| check_rows(rules, RULES_MAX));
-            checked.map_err(|reason| {
-                format!("correct or rename table \"{}\", which must hold the flags of \"{name}\": {reason}", rules.name)
-            })?;
-        }
+        let rules = find_supporting(supporting::FLAGS, name, tables)?;
+        let calibrations = find_supporting(supporting::CALIBRATIONS, name, tables)?;
         let schema = table.schema();
         let mut sites = None;
         if let Some((declaration, sites_name)) = schema.declaration.as_ref().zip(schema.sites_table()) {
@@ -56,8 +54,22 @@ impl<'a> SupportingTables<'a> {
             check_rows(found, SITE_ROWS_MAX).map_err(invalid)?;
             sites = Some(found);
         }
-        Ok(SupportingTables { rules: rules.filter(|rules| !rules.table.pinned().partitions.is_empty()), sites })
+        Ok(SupportingTables { rules, calibrations, sites })
     }
+}
+
+/// Returns the supporting table of the table `name`, if it exists and has rows.
+fn find_supporting<'a>(
+    kind: SupportingKind,
+    name: &str,
+    tables: &'a QueryTables,
+) -> Result<Option<&'a QueryTable>, SqlError> {
+    let Some(found) = tables.supporting(&kind.table_name(name))? else { return Ok(None) };
+    if let Err(reason) = (kind.check)(found.schema()).and_then(|()| check_rows(found, kind.rows_max)) {
+        let purpose = format!("which must hold the {} of \"{name}\"", kind.contents());
+        return Err(format!("correct or rename table \"{}\", {purpose}: {reason}", found.name).into());
+    }
+    Ok((!found.table.pinned().partitions.is_empty()).then_some(found))
 }
 
 fn check_rows(table: &QueryTable, rows_max: u64) -> Result<(), String> {
@@ -82,21 +94,41 @@ fn loaded<T>(lookup: &OnceLock<T>) -> Result<&T> {
     lookup.get().ok_or_else(|| internal_datafusion_err!("a lookup was used before it was loaded"))
 }
 
-/// The rules of a table by site: the parameter, unless a rule covers all, and the times in Unix seconds.
+/// The rules of a table by site, in the order of their start.
 #[derive(Debug, Default)]
 pub struct FlagRules(OnceLock<HashMap<String, Vec<Rule>>>);
 
-type Rule = (Option<String>, Range<i64>);
+#[derive(Debug)]
+struct Rule {
+    /// `None` covers all parameters.
+    parameter: Option<String>,
+    /// The `monitor_id` or `variant`. `None` covers all.
+    channel: Option<String>,
+    /// In Unix seconds.
+    times: Range<i64>,
+}
+
+impl Rule {
+    fn applies_to(&self, parameter: Option<&str>, channels: [Option<&str>; 2]) -> bool {
+        (self.parameter.is_none() || self.parameter.as_deref() == parameter)
+            && (self.channel.is_none() || channels.contains(&self.channel.as_deref()))
+    }
+}
 
 impl FlagRules {
-    /// Returns the lookup of `table`, and the function `is_flagged(site_id, parameter, utc)` that it serves.
+    /// Returns the lookup of `table`, and the function `is_flagged(site_id, parameter, utc, monitor_id, variant)`.
     pub fn lookup(table: &QueryTable) -> (Lookup, ScalarUDF) {
         let rules = Arc::new(FlagRules::default());
         let texts = ["site_id", "parameter"].map(|name| cast(ident(name), DataType::Utf8));
         let times = ["from_utc", "to_utc"].map(|name| cast(ident(name), instant_type()));
+        let has_channel = table.schema().columns.iter().any(|column| column.name == flags::CHANNEL);
+        let channel =
+            if has_channel { cast(ident(flags::CHANNEL), DataType::Utf8) } else { lit(ScalarValue::Utf8(None)) };
+        let columns = texts.into_iter().chain(times).chain([channel]).collect();
         let target = Arc::clone(&rules) as Arc<dyn LookupTarget>;
-        let lookup = Lookup { table: Arc::clone(&table.table), columns: [texts, times].concat(), target };
-        let arguments = vec![dictionary_type(), dictionary_type(), instant_type()];
+        let lookup = Lookup { table: Arc::clone(&table.table), columns, target };
+        let arguments =
+            vec![dictionary_type(), dictionary_type(), instant_type(), dictionary_type(), dictionary_type()];
         (lookup, local_function("is_flagged", arguments, DataType::Boolean, move |args| rules.cover(args)))
     }
 
@@ -104,17 +136,22 @@ impl FlagRules {
         let rules = loaded(&self.0)?;
         let mut sites = Strings::<Arc<str>>::new(&args[0], |site| Ok(site.into()))?;
         let mut parameters = Strings::<Arc<str>>::new(&args[1], |name| Ok(parameter_name(name).into()))?;
+        let mut monitors = Strings::<Arc<str>>::new(&args[3], |monitor| Ok(monitor.into()))?;
+        let mut variants = Strings::<Arc<str>>::new(&args[4], |variant| Ok(variant.into()))?;
         let times = args[2].as_primitive::<TimestampSecondType>().values();
         let mut is_flagged = Vec::with_capacity(times.len());
         let mut series = None;
         let mut ranges = Vec::new();
         for (row, time) in times.iter().enumerate() {
             // The rows of a series are adjacent.
-            if series.replace((sites.key(row), parameters.key(row))) != series {
+            if series.replace((sites.key(row), parameters.key(row), monitors.key(row), variants.key(row))) != series {
                 let parameter = parameters.get(row)?;
+                let monitor = monitors.get(row)?;
+                let variant = variants.get(row)?;
                 let of_site = sites.get(row)?.and_then(|site| rules.get(&*site)).into_iter().flatten();
-                let applies = |(only, _): &&Rule| only.is_none() || only.as_deref() == parameter.as_deref();
-                ranges = disjoint(of_site.filter(applies).map(|(_, times)| times.clone()));
+                let applies =
+                    |rule: &&Rule| rule.applies_to(parameter.as_deref(), [monitor.as_deref(), variant.as_deref()]);
+                ranges = disjoint(of_site.filter(applies).map(|rule| rule.times.clone()));
             }
             let next = ranges.get(ranges.partition_point(|range| range.end <= *time));
             is_flagged.push(next.is_some_and(|range| range.start <= *time));
@@ -137,16 +174,19 @@ fn disjoint(ranges: impl Iterator<Item = Range<i64>>) -> Vec<Range<i64>> {
 
 impl LookupTarget for FlagRules {
     fn load(&self, rows: &RecordBatch) -> Result<()> {
-        let [sites, parameters] = [0, 1].map(|column| rows.column(column).as_string::<i32>());
+        let [sites, parameters, channels] = [0, 1, 4].map(|column| rows.column(column).as_string::<i32>());
         let [starts, ends] = [2, 3].map(|column| rows.column(column).as_primitive::<TimestampSecondType>());
         self.0.get_or_init(|| {
             let mut by_site = HashMap::<String, Vec<Rule>>::new();
-            for ((site, parameter), (start, end)) in sites.iter().zip(parameters).zip(starts.iter().zip(ends)) {
+            let texts = sites.iter().zip(parameters).zip(channels);
+            for (((site, parameter), channel), (start, end)) in texts.zip(starts.iter().zip(ends)) {
                 let Some(site) = site else { continue };
                 let times = start.unwrap_or(i64::MIN)..end.unwrap_or(i64::MAX);
-                by_site.entry(site.to_owned()).or_default().push((parameter.map(parameter_name), times));
+                let rule =
+                    Rule { parameter: parameter.map(parameter_name), channel: channel.map(str::to_owned), times };
+                by_site.entry(site.to_owned()).or_default().push(rule);
             }
-            by_site.values_mut().for_each(|rules| rules.sort_by_key(|(_, times)| times.start));
+            by_site.values_mut().for_each(|rules| rules.sort_by_key(|rule| rule.times.start));
             by_site
         });
         Ok(())

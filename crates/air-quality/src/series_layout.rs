@@ -15,7 +15,7 @@ use overlay_planner::tables::query_tables::{QueryTable, QueryTables};
 use overlay_planner::tables::series_view::SeriesView;
 
 use super::averaging::ARGUMENTS;
-use super::declare::{DECLARED_SOURCE, default_time_zone, duration_s, shift_s, source_tags};
+use super::declare::{DECLARED_SOURCE, default_time_zone, duration_s, shift_s, source_tags, value_expr};
 use super::functions::call;
 use super::lookups::{FlagRules, Sites, SupportingTables, local_function};
 use super::names::{parameter_name, unit_name};
@@ -30,11 +30,13 @@ pub fn series_views(
     reducer: Arc<dyn Reducer>,
     margin_s: i64,
 ) -> Result<Vec<SeriesView>, SqlError> {
-    let SupportingTables { rules, sites } = SupportingTables::of(table, tables)?;
+    let SupportingTables { rules, sites, .. } = SupportingTables::of(table, tables)?;
     let (rules, is_flagged) = rules.map(FlagRules::lookup).unzip();
     let view = |keys: &[&str], column: &dyn Fn(&str) -> Expr| {
         let argument = |name| match (name, &is_flagged) {
-            ("is_flagged", Some(is_flagged)) => is_flagged.call(["site_id", "parameter", "utc"].map(column).into()),
+            ("is_flagged", Some(is_flagged)) => {
+                is_flagged.call(["site_id", "parameter", "utc", "monitor_id", "variant"].map(column).into())
+            }
             ("is_flagged", None) => lit(false),
             _ => column(name),
         };
@@ -71,8 +73,9 @@ pub fn series_views(
         None => text(Some(&default)),
     };
     let declared = Declared { schema, declaration, name, latitude, longitude, time_zone };
-    let part = |value: &DeclaredValue| {
-        let mut part = view(&[], &|name| declared.column(value, name));
+    let part = |value: &DeclaredValue| -> Result<SeriesView, SqlError> {
+        let computed = value_expr(value, schema)?;
+        let mut part = view(&[], &|name| if name == "value" { computed.clone() } else { declared.column(value, name) });
         let keys = [
             (declaration.site.column(), None),
             (declaration.monitor.as_deref(), None),
@@ -90,9 +93,9 @@ pub fn series_views(
         // The time zone is not part of a date.
         part.margin_s += shift_s(declaration, schema) + if schema.is_time_a_date() { DAY_S } else { 0 };
         part.lookups.extend(sites.clone());
-        part
+        Ok(part)
     };
-    Ok(declaration.values.iter().map(part).collect())
+    declaration.values.iter().map(part).collect()
 }
 
 /// Returns a column of a reading as the views use it. A reading that was marked as invalid may still have its value.
@@ -135,17 +138,15 @@ impl Declared<'_> {
             Term::Column(name) => cast(call(function, vec![ident(name)]), dictionary_type()),
             Term::Constant(constant) => text(Some(constant)),
         };
-        let is_twin = |other: &&DeclaredValue| (&other.parameter, &other.unit) == (&value.parameter, &value.unit);
         match (name, &declaration.monitor) {
             ("source", _) => declared_source(schema),
             ("monitor_id", Some(monitor)) => term(schema, &Term::Column(monitor.clone())),
             ("site_id" | "monitor_id", _) => term(schema, &declaration.site),
             ("parameter", _) => normalized("parameter_name", &value.parameter),
             ("unit", _) => value.unit.as_ref().map_or(text(None), |unit| normalized("unit_name", unit)),
-            ("variant", _) if declaration.values.iter().filter(is_twin).count() > 1 => text(Some(&value.column)),
+            ("variant", _) => text(declaration.variant(value)),
             ("utc", _) => self.start(),
             ("duration", _) => lit(duration_s(declaration, schema)),
-            ("value", _) => cast(ident(&value.column), DataType::Float64),
             ("site_name", _) => cast(self.name.clone(), dictionary_type()),
             ("latitude", _) => self.latitude.clone(),
             ("longitude", _) => self.longitude.clone(),

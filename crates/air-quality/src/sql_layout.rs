@@ -3,11 +3,12 @@
 //! any size.
 
 use arrow::datatypes::DataType;
-use overlay_core::declaration::{Declaration, Term};
+use overlay_core::declaration::{Declaration, DeclaredValue, Term};
 use overlay_core::table::ColumnDef;
-use overlay_core::{TableSchema, readings};
+use overlay_core::{TableSchema, flags, readings};
 
-use super::declare::{DECLARED_SOURCE, default_time_zone, shift_s, source_tags};
+use super::declare::{DECLARED_SOURCE, default_time_zone, shift_s, source_tags, value_sql};
+use super::declared_value::check_expression;
 use super::views::AIRNOW;
 
 /// An AQS site ID, with or without the country code and hyphens. The groups are the state and the county.
@@ -69,6 +70,7 @@ impl<'a> SqlLayout<'a> {
             Term::Column(name) => format!("{function}({}::text)", identifier(name)),
             Term::Constant(constant) => literal(constant),
         };
+        values.iter().try_for_each(|value| check_expression(value, self.schema))?;
         let site_id = term("", site);
         let mut grouped: Vec<&str> =
             values.iter().map(|value| &value.parameter).chain([site]).filter_map(Term::column).collect();
@@ -166,7 +168,7 @@ impl<'a> SqlLayout<'a> {
         let mut counts = Vec::new();
         for (index, (column, _)) in self.values.iter().enumerate() {
             let filter = self.finite(column).map(|finite| format!(" FILTER (WHERE {finite})")).unwrap_or_default();
-            columns.push(format!(r#"count({}){filter} AS "count {index}""#, identifier(column)));
+            columns.push(format!(r#"count({}){filter} AS "count {index}""#, self.value(column)));
             counts.push(match self.is_valid {
                 Some(is_valid) => format!(r#"CASE WHEN {is_valid} THEN "count {index}" ELSE 0 END"#),
                 None => format!(r#""count {index}""#),
@@ -202,19 +204,32 @@ impl<'a> SqlLayout<'a> {
             "SELECT source, site_id, parameter, 0 - count(*), count(*), NULL, NULL, NULL, NULL, NULL, NULL, NULL
             FROM ({}) AS reading WHERE is_valid AND {} GROUP BY source, site_id, parameter",
             self.readings(&is_flagged_site),
-            is_flagged(rules, schema, "reading.site_id", "reading.parameter", "reading.start_s"),
+            is_flagged(
+                rules,
+                schema,
+                "reading.site_id",
+                "reading.parameter",
+                "reading.start_s",
+                ["reading.monitor_id", "reading.variant"]
+            ),
         )
     }
 
-    /// Returns the query of `TABLE_unflagged`: the rows at whose site and time no rule covers `parameter`.
+    /// Returns the query of `TABLE_unflagged`: the rows at whose site and time no rule covers `parameter`. That may also
+    /// be the name of a declared value.
     pub fn unflagged(&self, rules: Option<(&str, &TableSchema)>, parameter: &str) -> String {
         let name = &self.name;
         let Some((rules, schema)) = rules else { return format!("SELECT * FROM {name}") };
-        let is_flagged = is_flagged(rules, schema, &self.site_id, &literal(parameter), &self.start_s());
+        let channels = [self.monitor_id(), self.variant(parameter)];
+        let named = self.values.iter().find(|(column, _)| *column == parameter);
+        let parameter = named.map_or_else(|| literal(parameter), |(_, parameter)| parameter.clone());
+        let is_flagged =
+            is_flagged(rules, schema, &self.site_id, &parameter, &self.start_s(), [&channels[0], &channels[1]]);
         format!("SELECT {name}.* FROM {name} {} WHERE NOT {is_flagged}", self.join_for_start())
     }
 
-    /// Returns the query of the readings of one site: `parameter`, `start_s` in Unix seconds, and `is_valid`.
+    /// Returns the query of the readings of one site: `parameter`, `start_s` in Unix seconds, `is_valid`, `monitor_id` and
+    /// `variant`.
     pub fn readings_of(&self, site: &str) -> String {
         self.readings(&format!("{} = {}", self.site_id, literal(site)))
     }
@@ -228,12 +243,41 @@ impl<'a> SqlLayout<'a> {
         let positions = self.positions();
         let join = self.join_for_start();
         format!(
-            "SELECT {source} AS source, {site_id} AS site_id, {} AS start_s, {} AS parameter, {} AS is_valid
+            "SELECT {source} AS source, {site_id} AS site_id, {} AS start_s, {} AS parameter, {} AS is_valid,
+                {} AS monitor_id, {} AS variant
             FROM {name} {join} {positions} WHERE {condition} AND {selected}",
             self.start_s(),
             self.parameters(),
             for_each_value(self.values.iter().map(is_valid).collect()),
+            self.monitor_id(),
+            for_each_value(self.values.iter().map(|(column, _)| self.variant(column)).collect()),
         )
+    }
+
+    fn monitor_id(&self) -> String {
+        let column = match self.schema.declaration.as_deref() {
+            Some(declaration) => declaration.monitor.as_deref(),
+            None => readings::is_table(self.schema).then_some("monitor_id"),
+        };
+        format!("{}::text", column.map_or_else(|| self.site_id.clone(), identifier))
+    }
+
+    /// Returns the `variant` of the readings of the value `name`.
+    fn variant(&self, name: &str) -> String {
+        let variant = match self.schema.declaration.as_deref() {
+            Some(declaration) => self.declared_value(name).and_then(|value| declaration.variant(value)).map(literal),
+            None => readings::is_table(self.schema).then(|| identifier("variant")),
+        };
+        format!("{}::text", variant.as_deref().unwrap_or("NULL"))
+    }
+
+    /// Returns the column or the expression of the value `name`.
+    fn value(&self, name: &str) -> String {
+        self.declared_value(name).map_or_else(|| identifier(name), value_sql)
+    }
+
+    fn declared_value(&self, name: &str) -> Option<&DeclaredValue> {
+        self.schema.declaration.as_ref()?.values.iter().find(|value| value.column == name)
     }
 
     /// Returns the start of a row's readings in Unix seconds. It needs [`Self::join_for_start`].
@@ -265,8 +309,10 @@ impl<'a> SqlLayout<'a> {
 
     /// Returns the condition that excludes NaN and infinity, if the column can have them. An import has removed them.
     fn finite(&self, column: &str) -> Option<String> {
-        let field = self.schema.arrow().field_with_name(column).ok().filter(|_| self.schema.declaration.is_some())?;
-        field.data_type().is_floating().then(|| format!("{} BETWEEN -1e308 AND 1e308", identifier(column)))
+        let value = self.declared_value(column)?;
+        let is_float =
+            value.expression.is_some() || self.schema.arrow().field_with_name(column).ok()?.data_type().is_floating();
+        is_float.then(|| format!("{} BETWEEN -1e308 AND 1e308", value_sql(value)))
     }
 
     /// Converts a value of the time column to the start of its reading.
@@ -282,18 +328,34 @@ impl<'a> SqlLayout<'a> {
     }
 }
 
-/// Returns the condition that a rule in the table `rules` covers a reading. The last three arguments are SQL.
-fn is_flagged(rules: &str, schema: &TableSchema, site_id: &str, parameter: &str, start_s: &str) -> String {
+/// Returns the condition that a rule in the table `rules` covers a reading. The arguments after `schema` are SQL.
+/// `channels` are the `monitor_id` and the `variant`.
+fn is_flagged(
+    rules: &str,
+    schema: &TableSchema,
+    site_id: &str,
+    parameter: &str,
+    start_s: &str,
+    channels: [&str; 2],
+) -> String {
     let bound = |name| schema.columns.iter().find(|column| column.name == name).map_or(String::new(), unix_seconds);
+    let mut channel = String::new();
+    let mut is_channel = String::new();
+    if schema.columns.iter().any(|column| column.name == flags::CHANNEL) {
+        let [monitor_id, variant] = channels;
+        channel = format!(r#", {}::text AS "flag channel""#, flags::CHANNEL);
+        is_channel =
+            format!(r#"AND ("flag channel" IS NULL OR "flag channel" = {monitor_id} OR "flag channel" = {variant})"#);
+    }
     // The names have spaces so that they do not hide the columns of the reading.
     format!(
         r#"EXISTS (
             SELECT 1 FROM (
                 SELECT site_id::text AS "flag site", parameter_name(parameter::text) AS "flag parameter",
-                    {} AS "flag from", {} AS "flag to"
+                    {} AS "flag from", {} AS "flag to"{channel}
                 FROM {}
             ) AS "all flags"
-            WHERE "flag site" = {site_id}::text
+            WHERE "flag site" = {site_id}::text {is_channel}
                 AND ("flag parameter" IS NULL OR "flag parameter" = parameter_name({parameter})) AND {}
         )"#,
         bound("from_utc"),

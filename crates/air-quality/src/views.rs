@@ -120,7 +120,7 @@ pub fn missing_views_message(table: &str) -> String {
 }
 
 fn sites(table: &QueryTable, tables: &QueryTables, _: &ViewArguments) -> Result<ViewDefinition, SqlError> {
-    let SupportingTables { rules, sites } = SupportingTables::of(table, tables)?;
+    let SupportingTables { rules, sites, .. } = SupportingTables::of(table, tables)?;
     let layout = SqlLayout::new(&table.name, table.schema(), sites.map(QueryTable::schema))?;
     Ok(ViewDefinition::Sql(layout.sites(rules.map(|rules| (&*rules.name, rules.schema())))))
 }
@@ -149,7 +149,7 @@ fn unflagged(table: &QueryTable, tables: &QueryTables, arguments: &ViewArguments
         let example = format!("{}_unflagged(parameter => 'PM2.5')", table.name);
         return Err(format!("name the parameter whose flags apply, as in {example}").into());
     };
-    let SupportingTables { rules, sites } = SupportingTables::of(table, tables)?;
+    let SupportingTables { rules, sites, .. } = SupportingTables::of(table, tables)?;
     let layout = SqlLayout::new(&table.name, table.schema(), sites.map(QueryTable::schema))?;
     Ok(ViewDefinition::Sql(layout.unflagged(rules.map(|rules| (&*rules.name, rules.schema())), parameter)))
 }

@@ -16,14 +16,14 @@ use datafusion::common::cast::as_boolean_array;
 use datafusion::datasource::empty::EmptyTable;
 use datafusion::error::{DataFusionError, Result};
 use datafusion::execution::SessionState;
-use datafusion::logical_expr::{Expr, LogicalPlan};
+use datafusion::logical_expr::{Expr, LogicalPlan, Volatility};
 use datafusion::physical_expr::{PhysicalExpr, create_physical_expr};
 use futures::FutureExt;
 use overlay_columnar::decode_dictionaries::plain_schema;
 use overlay_core::api::request::{CATALOG, SCHEMA};
 use overlay_sql::policy;
 use overlay_sql::semantics::output_names::with_unique_names;
-use overlay_sql::walk::any_node;
+use overlay_sql::walk::{Walk, any_node};
 
 use crate::error::PlanError;
 use crate::logical_plan::plan_sql;
@@ -52,14 +52,37 @@ impl RowSelect {
     /// # Errors
     /// Fails if the statement is invalid, or if it combines, orders or counts rows.
     pub fn plan(planner: &Planner, sql: &str, input: &SchemaRef) -> Result<RowSelect, PlanError> {
+        RowSelect::plan_checked(planner, sql, input, |logical| {
+            if any_node(logical, |node| Ok(!is_row_by_row(node)))? { Err(not_row_by_row()) } else { Ok(()) }
+        })
+    }
+
+    /// Plans the expression `sql` over the columns of `input`.
+    ///
+    /// # Errors
+    /// Fails if the expression is invalid, or if its result depends on anything but one row.
+    pub fn plan_expression(planner: &Planner, sql: &str, input: &SchemaRef) -> Result<RowSelect, PlanError> {
+        RowSelect::plan_checked(planner, &format!("SELECT ({sql}) AS result FROM {INPUT}"), input, |logical| {
+            if any_node(logical, |node| Ok(!is_row_by_row(node) || !is_immutable(node)?))? {
+                let message = "it must depend on one row only, and not on an aggregate, a window, a query or the clock";
+                return Err(PlanError::Invalid(message.to_owned().into()));
+            }
+            Ok(())
+        })
+    }
+
+    fn plan_checked(
+        planner: &Planner,
+        sql: &str,
+        input: &SchemaRef,
+        check: fn(&LogicalPlan) -> Result<(), PlanError>,
+    ) -> Result<RowSelect, PlanError> {
         let input = plain_schema(input);
         let state = session(planner, &input)?;
         let names = [INPUT.to_owned()];
         let planned = plan_sql(&state, &planner.extension.sql, &names, sql, policy::parse(sql, &[])?).now_or_never();
         let logical = planned.ok_or_else(|| PlanError::Failed("the catalog did not respond at once".to_owned()))??;
-        if any_node(&logical, |node| Ok(!is_row_by_row(node)))? {
-            return Err(not_row_by_row());
-        }
+        check(&logical)?;
         let optimized = state.optimize(&logical)?;
         let empty = Arc::new(Schema::empty());
         let mut select =
@@ -147,6 +170,20 @@ fn is_row_by_row(node: &LogicalPlan) -> bool {
         LogicalPlan::TableScan(scan) => scan.table_name.table() == INPUT,
         _ => matches!(node, LogicalPlan::Projection(_) | LogicalPlan::Filter(_) | LogicalPlan::SubqueryAlias(_)),
     }
+}
+
+/// Returns whether the expressions of `node` have no subquery, and no function whose result can change.
+fn is_immutable(node: &LogicalPlan) -> Result<bool> {
+    for expr in node.expressions() {
+        let can_change = expr.exists(|part| match part {
+            Expr::ScalarFunction(call) => Ok(call.func.signature().volatility != Volatility::Immutable),
+            _ => Ok(matches!(part, Expr::ScalarSubquery(_) | Expr::InSubquery(_) | Expr::Exists(_))),
+        })?;
+        if can_change {
+            return Ok(false);
+        }
+    }
+    Ok(true)
 }
 
 fn not_row_by_row() -> PlanError {

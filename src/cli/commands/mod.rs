@@ -442,11 +442,13 @@ pub enum TableCommand {
         #[arg(long, value_enum)]
         format: Option<ListFormat>,
     },
-    /// Name the air-quality columns of a table, which then has NAME_sites, NAME_hourly and NAME_daily
+    /// Name the air-quality columns of a table, which then has views such as NAME_checked and NAME_daily
     ///
     /// No data is copied. A new declaration replaces the previous one. Without options, prints the current one.
     #[command(after_help = "Examples:
   overlay table declare wide --site sensor --value pm25 --value o3=OZONE:PPB --latitude lat --longitude lon
+  overlay table declare air --site sensor --value pm25_a --value pm25_b --value humidity --correction epa
+  overlay table declare air --site sensor --value '0.8 * raw + 1.5=PM2.5' --interval 2m
   overlay table declare long --site station --value value --parameter pollutant --unit unit --sites stations")]
     Declare(Box<table::declare::DeclareArgs>),
     /// Exclude readings from the air-quality views, or list or remove such rules

@@ -1,7 +1,7 @@
 //! `overlay table declare`: shows, sets or removes the declaration of a table's air-quality columns.
 
 use clap::Args;
-use overlay_air_quality::declare::{self, Options};
+use overlay_air_quality::declare::{self, CheckOptions, Options};
 use overlay_air_quality::reserved_names::{is_measurement, owner};
 use overlay_client::Client;
 use overlay_cluster::tables::TableEntry;
@@ -15,7 +15,9 @@ use crate::cli::error::{CliError, Exit};
 pub struct DeclareArgs {
     name: String,
     /// A column of measurements: COLUMN[=PARAMETER[:UNIT]]; repeat it for a wide table
-    #[arg(long = "value", value_name = "COLUMN=…")]
+    ///
+    /// It can also be SQL over a row: 'EXPRESSION [AS NAME]=PARAMETER[:UNIT]'.
+    #[arg(long = "value", value_name = "COLUMN=…", allow_hyphen_values = true)]
     values: Vec<String>,
     /// The column of site IDs [default: one site, named like the table]
     #[arg(long, value_name = "COLUMN", requires = "values")]
@@ -35,6 +37,9 @@ pub struct DeclareArgs {
     /// The column of site names
     #[arg(long, value_name = "COLUMN", requires = "values")]
     site_name: Option<String>,
+    /// The column that says whether a site is outdoor, indoor, private or retired
+    #[arg(long, value_name = "COLUMN", requires = "values")]
+    site_status: Option<String>,
     /// The column of degrees north; coordinates determine a site's time zone
     #[arg(long, value_name = "COLUMN", requires_all = ["values", "longitude"])]
     latitude: Option<String>,
@@ -50,6 +55,24 @@ pub struct DeclareArgs {
     /// Whether a time is the start or the end of its reading [default: start]
     #[arg(long, value_name = "start|end", requires = "values")]
     stamp: Option<Stamp>,
+    /// The time from one reading to the next, such as 2m; it decides whether an hour is complete [default: inferred]
+    #[arg(long, value_name = "DURATION", requires = "values", value_parser = declare::parse_duration)]
+    interval: Option<u32>,
+    /// The valid readings of a value or a parameter, such as PM2.5=0:1000
+    #[arg(long = "range", value_name = "[VALUE=]MIN:MAX", requires = "values", allow_hyphen_values = true)]
+    ranges: Vec<String>,
+    /// A reading that means an error, such as -999 or PM2.5=999.9; repeat it for several
+    #[arg(long = "error-value", value_name = "[VALUE=]NUMBER", requires = "values", allow_hyphen_values = true)]
+    error_values: Vec<String>,
+    /// Two values that are the channels of one instrument, or none [default: by names such as pm25_a and pm25_b]
+    #[arg(long, value_name = "A,B", requires = "values")]
+    channels: Vec<String>,
+    /// Correct PM2.5 from PurpleAir or AirGradient sensors as EPA does; it needs a value for the humidity
+    #[arg(long = "correction", value_name = "[VALUE=]epa", requires = "values")]
+    corrections: Vec<String>,
+    /// An agency has checked the readings, so only flags remove any
+    #[arg(long, requires = "values", conflicts_with_all = ["ranges", "error_values"])]
+    checked: bool,
     /// Remove the declaration and the views
     #[arg(long, conflicts_with = "values")]
     remove: bool,
@@ -83,19 +106,30 @@ pub async fn run(client: &Client, args: DeclareArgs) -> Result<Exit, CliError> {
         time_zone: args.time_zone,
         duration_s: args.duration,
         is_end_stamped: args.stamp == Some(Stamp::End),
+        site_status: args.site_status,
+        interval_s: args.interval,
+        is_checked: args.checked,
+        checks: CheckOptions {
+            ranges: args.ranges,
+            error_values: args.error_values,
+            channels: args.channels,
+            corrections: args.corrections,
+        },
     };
     let sites = options.sites_table().map(|sites| find_schema(&entries, sites)).transpose()?;
     let declaration = options.declare(&name, schema, sites).map_err(|message| CliError::new(Exit::USAGE, message))?;
     let assumptions = declare::assumptions(&declaration, schema);
-    let outcome = format!("has the views {name}_sites, {name}_hourly and {name}_daily");
+    let notes = declare::twin_notes(&name, &declaration.values);
+    let outcome = format!("has the views {name}_sites, {name}_hourly, {name}_checked and {name}_daily");
     let sites_table = declaration.sites.as_ref().map(|sites| sites.table.clone());
     edit(client, &name, TableEdit::Declare(Some(Box::new(declaration))), &outcome).await?;
     rename_measurements(client, &name, sites_table.as_deref()).await?;
     eprintln!("{assumptions}");
+    notes.iter().for_each(|note| eprintln!("{note}"));
     Ok(Exit::OK)
 }
 
-/// Renames the tables that devices have created under the names of the views or the flags of `declared`. Call it after
+/// Renames the tables that devices have created under the names of the views or supporting tables of `declared`. Call it after
 /// declaring that table, when devices can no longer create them.
 async fn rename_measurements(client: &Client, declared: &str, sites_table: Option<&str>) -> Result<(), CliError> {
     let entries = fetch_entries(client).await?;

@@ -20,12 +20,15 @@ use crate::cli::error::{CliError, Exit};
 #[command(group = clap::ArgGroup::new("action").args(["reason", "list", "remove"]).multiple(true))]
 pub struct FlagArgs {
     table: String,
-    /// The site, as site_id in the views
-    #[arg(long, value_name = "ID", requires = "action", allow_hyphen_values = true)]
+    /// The site, by its site_id or its name
+    #[arg(long, value_name = "SITE", requires = "action", allow_hyphen_values = true)]
     site: Option<String>,
-    /// The parameter, such as PM2.5 [default: all]
+    /// The parameter, such as PM2.5, or a declared value [default: all]
     #[arg(long, value_name = "NAME", requires = "action")]
     parameter: Option<String>,
+    /// One channel or instrument, as variant or monitor_id in TABLE_hourly [default: all]
+    #[arg(long, value_name = "NAME", requires = "action", allow_hyphen_values = true)]
+    channel: Option<String>,
     /// The first date or time [default: no limit]
     #[arg(long, value_name = "TIME", requires = "action")]
     from: Option<String>,
@@ -47,9 +50,9 @@ pub struct FlagArgs {
 }
 
 pub async fn run(client: &Client, args: FlagArgs) -> Result<Exit, CliError> {
-    let FlagArgs { table, site, parameter, from, to, reason, list, remove, time_zone } = args;
-    let rule = Rule { table, site, parameter, from, to, reason };
+    let FlagArgs { table, site, parameter, channel, from, to, reason, list, remove, time_zone } = args;
     let cluster = Session { client, time_zone, entries: fetch_entries(client).await? };
+    let rule = Rule { table, site, parameter, channel, from, to, reason }.resolve(&cluster).await?;
     if rule.reason.is_some() && !list && !remove {
         let added = rule.add(&cluster).await?;
         println!("{}", added.message);
