@@ -108,7 +108,7 @@ impl Options {
         if let Some(repeated) = values.iter().find(|a| values.iter().filter(|b| a.column == b.column).count() > 1) {
             return Err(format!("--value names the column {:?} twice", repeated.column));
         }
-        self.checks.apply(&mut declaration.values)?;
+        self.checks.apply(&mut declaration.values, declaration.is_checked)?;
         declaration.values.iter().try_for_each(|value| check_expression(value, schema))?;
         default_time_zone(&declaration)?;
         Ok(declaration)

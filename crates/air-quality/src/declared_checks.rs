@@ -23,11 +23,11 @@ pub struct CheckOptions {
 }
 
 impl CheckOptions {
-    /// Sets the checks of `values`.
+    /// Sets the checks of `values`. If an agency has checked them, they have no channels.
     ///
     /// # Errors
     /// Returns a message if an option is malformed or names no value.
-    pub(crate) fn apply(&self, values: &mut [DeclaredValue]) -> Result<(), String> {
+    pub(crate) fn apply(&self, values: &mut [DeclaredValue], is_checked: bool) -> Result<(), String> {
         for text in &self.ranges {
             let (name, range) = split_name(text);
             if name.is_none() && values.iter().any(|value| !value.is_twin_of(&values[0])) {
@@ -51,9 +51,13 @@ impl CheckOptions {
             let selected = if name.is_some() { select(values, name)? } else { select_parameter(values, "PM2.5")? };
             selected.into_iter().for_each(|checks| checks.correction = Some(Correction::Epa));
         }
-        let mut channels = if self.channels.is_empty() { recognize_channels(values) } else { Vec::new() };
+        let mut channels =
+            if self.channels.is_empty() && !is_checked { recognize_channels(values) } else { Vec::new() };
         for text in self.channels.iter().filter(|text| *text != NO_CHANNELS) {
             channels.push(find_channels(values, text)?);
+        }
+        if is_checked && !channels.is_empty() {
+            return Err("with --checked, channels are not compared; omit it or --channels".to_owned());
         }
         channels.into_iter().flatten().for_each(|index| values[index].checks.is_channel = true);
         Ok(())
@@ -80,23 +84,21 @@ pub fn options(values: &[DeclaredValue]) -> Vec<(&'static str, String)> {
 /// Explains how the views of `table` treat values that have the same parameter and unit.
 pub fn twin_notes(table: &str, values: &[DeclaredValue]) -> Vec<String> {
     let mut notes = Vec::new();
-    for [a, b] in channel_pairs(values) {
-        notes.push(format!(
-            "{} and {} are the two channels of one instrument, so {table}_checked compares and averages them; \
-             --channels {NO_CHANNELS} changes that.",
-            a.column, b.column
-        ));
-    }
-    for value in values.iter().filter(|value| !value.checks.is_channel) {
-        let mut twins = values.iter().filter(|other| other.is_twin_of(value));
-        let channel = twins.clone().find(|other| other.checks.is_channel);
-        let used = channel.or_else(|| twins.next()).unwrap_or(value);
-        if used.column != value.column {
-            let choice = if used.checks.is_channel { "the channels" } else { "the first" };
+    for value in values {
+        let Some(first) = values.iter().find(|other| other.is_twin_of(value)) else { continue };
+        if first.column == value.column {
+            continue;
+        }
+        let names = format!("{} and {}", first.column, value.column);
+        if first.checks.is_channel && value.checks.is_channel {
             notes.push(format!(
-                "{} has the parameter and unit of {}. {table}_hourly has a row for each, but {table}_checked, the public \
-                 page and the alerts use only {choice}.",
-                value.column, used.column
+                "{names} are the two channels of one instrument, so {table}_checked compares and averages them; \
+                 --channels {NO_CHANNELS} changes that."
+            ));
+        } else {
+            notes.push(format!(
+                "{names} have the same parameter and unit. {table}_hourly has a row for each, but {table}_checked, the \
+                 public page and the alerts use only the first."
             ));
         }
     }

@@ -228,8 +228,8 @@ impl<'a> SqlLayout<'a> {
         format!("SELECT {name}.* FROM {name} {} WHERE NOT {is_flagged}", self.join_for_start())
     }
 
-    /// Returns the query of the readings of one site: `parameter`, `start_s` in Unix seconds, `is_valid`, `monitor_id` and
-    /// `variant`.
+    /// Returns the query of the readings of one site: `parameter`, `start_s` in Unix seconds, `is_valid`, `monitor_id`
+    /// and `variant`.
     pub fn readings_of(&self, site: &str) -> String {
         self.readings(&format!("{} = {}", self.site_id, literal(site)))
     }

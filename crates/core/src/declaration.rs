@@ -294,8 +294,8 @@ impl Declaration {
     }
 }
 
-/// Returns whether a field is omitted from the JSON. The digests of partitions and backups cover that text, so it must not
-/// change for a declaration that an earlier version has stored.
+/// Returns whether a field is omitted from the JSON. The digests of partitions and backups cover that text, so it must
+/// not change for a declaration that an earlier version has stored.
 fn is_default<T: Default + PartialEq>(field: &T) -> bool {
     *field == T::default()
 }

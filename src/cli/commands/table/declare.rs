@@ -71,7 +71,7 @@ pub struct DeclareArgs {
     #[arg(long = "correction", value_name = "[VALUE=]epa", requires = "values")]
     corrections: Vec<String>,
     /// An agency has checked the readings, so only flags remove any
-    #[arg(long, requires = "values", conflicts_with_all = ["ranges", "error_values"])]
+    #[arg(long, requires = "values", conflicts_with_all = ["ranges", "error_values", "corrections"])]
     checked: bool,
     /// Remove the declaration and the views
     #[arg(long, conflicts_with = "values")]
@@ -129,8 +129,8 @@ pub async fn run(client: &Client, args: DeclareArgs) -> Result<Exit, CliError> {
     Ok(Exit::OK)
 }
 
-/// Renames the tables that devices have created under the names of the views or supporting tables of `declared`. Call it after
-/// declaring that table, when devices can no longer create them.
+/// Renames the tables that devices have created under the names of the views or supporting tables of `declared`. Call it
+/// after declaring that table, when devices can no longer create them.
 async fn rename_measurements(client: &Client, declared: &str, sites_table: Option<&str>) -> Result<(), CliError> {
     let entries = fetch_entries(client).await?;
     let is_measured = |entry: &TableEntry| entry.current().is_some_and(|version| is_measurement(&version.schema));

@@ -353,7 +353,7 @@ impl TableApi {
         })
     }
 
-    /// Fails if the new name belongs to a configured table, or if the table has a supporting one that cannot be renamed with it.
+    /// Fails if the new name belongs to a configured table, or if a supporting table cannot be renamed too.
     fn check_rename(
         &self,
         catalog: &TableCatalog,
