@@ -103,7 +103,7 @@ class DeclaredValues(unittest.TestCase):
         printed = self.printed("paired")
         for option in "pm25_a,pm25_b", "pm25_b=-5:999.9", "humidity=-1", "pm25_a=epa", "--interval 120s", "--site-status kind":
             self.assertIn(option, printed)
-        self.assertIn("use only the first", self.overlay(f"table declare paired {CHANNELS} --channels none --checked"))
+        self.assertIn("use the first", self.overlay(f"table declare paired {CHANNELS} --channels none --checked"))
         self.assertRegex(self.printed("paired"), "--channels none .*--checked")
 
     def test_one_channel_is_flagged_in_an_older_table_of_rules(self):

@@ -98,7 +98,7 @@ pub fn twin_notes(table: &str, values: &[DeclaredValue]) -> Vec<String> {
         } else {
             notes.push(format!(
                 "{names} have the same parameter and unit. {table}_hourly has a row for each, but {table}_checked, the \
-                 public page and the alerts use only the first."
+                 public page and the alerts use the first wherever it has readings."
             ));
         }
     }
