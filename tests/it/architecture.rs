@@ -246,6 +246,7 @@ fn only_air_quality_code_names_columns() {
         "crates/air-quality/src/",
         "crates/core/src/observations.rs",
         "crates/core/src/readings.rs",
+        "crates/core/src/site_edits.rs",
         "crates/import/src/preset/",
         "crates/sql/src/syntax/table_functions.rs",
     ];

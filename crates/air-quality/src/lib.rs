@@ -9,6 +9,8 @@
 //!   the options for checks, and `declared_value` computes a value that is an expression.
 //! - [`monitoring`] has the statements of the alert templates and of the public page.
 //! - [`reserved_names`] recognizes the names of a table's views and flags, which devices may not take.
+//! - `site_tables` defines the name, position and status of a site over time, and `site_columns` gives them to readings.
+//!   [`site_command`] is the logic of `overlay site`, and finds a site by its name.
 //! - `import_select` evaluates the statements of presets for the importer.
 //! - `range_query` translates the filters of `overlay query` into a query on a table.
 //! - `wide` turns the parameters of a result into columns.
@@ -33,6 +35,9 @@ mod range_query;
 pub mod reserved_names;
 mod scalar;
 mod series_layout;
+mod site_columns;
+pub mod site_command;
+mod site_tables;
 mod sql_layout;
 mod time_zones;
 mod units;

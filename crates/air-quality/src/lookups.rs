@@ -4,15 +4,14 @@ use std::collections::HashMap;
 use std::ops::Range;
 use std::sync::{Arc, OnceLock};
 
-use arrow::array::{ArrayRef, AsArray, BooleanArray, RecordBatch, UInt32Array};
+use arrow::array::{ArrayRef, AsArray, BooleanArray, RecordBatch};
 use arrow::buffer::BooleanBuffer;
-use arrow::compute::take;
-use arrow::datatypes::{DataType, Float64Type, TimestampSecondType};
+use arrow::datatypes::{DataType, TimestampSecondType};
 use datafusion::common::{Result, ScalarValue, internal_datafusion_err};
-use datafusion::logical_expr::{ColumnarValue, Expr, ScalarUDF, Volatility, cast, create_udf, ident, lit};
+use datafusion::logical_expr::{ColumnarValue, ScalarUDF, Volatility, cast, create_udf, ident, lit};
 use overlay_core::api::sql_state::SqlError;
 use overlay_core::flags;
-use overlay_core::lengths::to_u32;
+use overlay_core::site_edits;
 use overlay_core::supporting::{self, SupportingKind};
 use overlay_core::table::dictionary_type;
 use overlay_engine::series::reduction::LookupTarget;
@@ -22,16 +21,14 @@ use overlay_planner::tables::series_view::Lookup;
 use super::names::parameter_name;
 use super::scalar::{Strings, column_or_scalar, instant_type};
 
-/// The maximum number of rows in a table of sites. Every query of a view holds them in memory.
-const SITE_ROWS_MAX: u64 = 100_000;
-
 /// The tables that the views of a table read besides that one.
 pub struct SupportingTables<'a> {
     /// `None` if there is no rule.
     pub rules: Option<&'a QueryTable>,
     /// `None` if there is no calibration.
     pub calibrations: Option<&'a QueryTable>,
-    pub sites: Option<&'a QueryTable>,
+    /// The declared table of sites and the table of edits, of those that exist.
+    pub sites: Vec<&'a QueryTable>,
 }
 
 impl<'a> SupportingTables<'a> {
@@ -41,7 +38,7 @@ impl<'a> SupportingTables<'a> {
         let rules = find_supporting(supporting::FLAGS, name, tables)?;
         let calibrations = find_supporting(supporting::CALIBRATIONS, name, tables)?;
         let schema = table.schema();
-        let mut sites = None;
+        let mut sites = Vec::new();
         if let Some((declaration, sites_name)) = schema.declaration.as_ref().zip(schema.sites_table()) {
             let invalid = |reason: String| {
                 format!(
@@ -51,9 +48,10 @@ impl<'a> SupportingTables<'a> {
             };
             let found = tables.supporting(sites_name)?.ok_or_else(|| invalid("it does not exist".to_owned()))?;
             declaration.check_sites(found.schema()).map_err(invalid)?;
-            check_rows(found, SITE_ROWS_MAX).map_err(invalid)?;
-            sites = Some(found);
+            check_rows(found, site_edits::ROWS_MAX).map_err(invalid)?;
+            sites.push(found);
         }
+        sites.extend(find_supporting(supporting::SITE_EDITS, name, tables)?);
         Ok(SupportingTables { rules, calibrations, sites })
     }
 }
@@ -90,7 +88,8 @@ pub fn local_function(
     create_udf(name, arguments, returns, Volatility::Volatile, Arc::new(invoke))
 }
 
-fn loaded<T>(lookup: &OnceLock<T>) -> Result<&T> {
+/// Returns the content of a lookup, which the operator loads before it evaluates any expression.
+pub fn loaded<T>(lookup: &OnceLock<T>) -> Result<&T> {
     lookup.get().ok_or_else(|| internal_datafusion_err!("a lookup was used before it was loaded"))
 }
 
@@ -188,64 +187,6 @@ impl LookupTarget for FlagRules {
             }
             by_site.values_mut().for_each(|rules| rules.sort_by_key(|rule| rule.times.start));
             by_site
-        });
-        Ok(())
-    }
-}
-
-/// The rows of a table of sites, and the row that describes each site.
-#[derive(Debug, Default)]
-pub struct Sites(OnceLock<(RecordBatch, HashMap<String, u32>)>);
-
-impl Sites {
-    /// Returns the lookup of `table`, and the functions from a site's ID to its name, latitude and longitude. `columns`
-    /// are the ID and the name as `Utf8`, and the coordinates as `Float64`.
-    pub fn lookup(table: &QueryTable, columns: [Expr; 4]) -> (Lookup, [ScalarUDF; 3]) {
-        let sites = Arc::new(Sites::default());
-        let schema = table.schema();
-        let time = schema.time_column().map(|time| cast(ident(&schema.columns[time].name), instant_type()));
-        let columns = columns.into_iter().chain(time).collect();
-        let functions = [("site_name", 1), ("site_latitude", 2), ("site_longitude", 3)].map(|(name, column)| {
-            let sites = Arc::clone(&sites);
-            let returns = if column == 1 { DataType::Utf8 } else { DataType::Float64 };
-            local_function(name, vec![dictionary_type()], returns, move |args| sites.describe(&args[0], column))
-        });
-        (Lookup { table: Arc::clone(&table.table), columns, target: sites }, functions)
-    }
-
-    fn describe(&self, ids: &ArrayRef, column: usize) -> Result<ArrayRef> {
-        let (rows, by_id) = loaded(&self.0)?;
-        let mut strings = Strings::<Arc<str>>::new(ids, |id| Ok(id.into()))?;
-        let mut previous = (None, None);
-        let find = |row| {
-            if strings.key(row) != previous.0 {
-                previous = (strings.key(row), strings.get(row)?.and_then(|id| by_id.get(&*id).copied()));
-            }
-            Ok(previous.1)
-        };
-        Ok(take(rows.column(column), &(0..ids.len()).map(find).collect::<Result<UInt32Array>>()?, None)?)
-    }
-}
-
-impl LookupTarget for Sites {
-    /// Chooses among the rows of a site as `TABLE_sites` does: the latest one with coordinates, then the greatest.
-    fn load(&self, rows: &RecordBatch) -> Result<()> {
-        self.0.get_or_init(|| {
-            let [ids, names] = [0, 1].map(|column| Vec::from_iter(rows.column(column).as_string::<i32>()));
-            let [north, east] = [2, 3].map(|column| Vec::from_iter(rows.column(column).as_primitive::<Float64Type>()));
-            let times = rows.columns().get(4).map(|times| times.as_primitive::<TimestampSecondType>());
-            let rank = |row: usize| {
-                (north[row].is_some(), times.map(|times| times.value(row)), north[row], east[row], names[row])
-            };
-            let mut by_id = HashMap::new();
-            for (row, id) in ids.iter().enumerate() {
-                let Some(id) = id else { continue };
-                let best = by_id.entry((*id).to_owned()).or_insert(to_u32(row));
-                if rank(row) > rank(*best as usize) {
-                    *best = to_u32(row);
-                }
-            }
-            (rows.clone(), by_id)
         });
         Ok(())
     }

@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use arrow::array::{ArrayRef, AsArray, DictionaryArray, Int32Array, StringArray};
+use arrow::array::{ArrayRef, AsArray, StringArray};
 use arrow::datatypes::DataType;
-use datafusion::common::{DataFusionError, Result, ScalarValue};
-use datafusion::logical_expr::{Case, Expr, ScalarUDF, cast, ident, lit, try_cast};
+use datafusion::common::{Result, ScalarValue};
+use datafusion::logical_expr::{Case, Expr, cast, ident, lit};
 use overlay_core::api::sql_state::SqlError;
 use overlay_core::declaration::{Declaration, DeclaredValue, Term};
 use overlay_core::table::dictionary_type;
@@ -15,12 +15,13 @@ use overlay_planner::tables::query_tables::{QueryTable, QueryTables};
 use overlay_planner::tables::series_view::SeriesView;
 
 use super::averaging::ARGUMENTS;
-use super::declare::{DECLARED_SOURCE, default_time_zone, duration_s, shift_s, source_tags, value_expr};
+use super::declare::{DECLARED_SOURCE, duration_s, shift_s, source_tags, value_expr};
 use super::functions::call;
-use super::lookups::{FlagRules, Sites, SupportingTables, local_function};
+use super::lookups::{FlagRules, SupportingTables, local_function};
 use super::names::{parameter_name, unit_name};
-use super::scalar::{WALL_CLOCK_TYPE, finite, instant_type};
-use super::time_zones::{self, DAY_S, HOUR_S};
+use super::scalar::{WALL_CLOCK_TYPE, instant_type};
+use super::site_columns::SiteColumns;
+use super::time_zones::{DAY_S, HOUR_S};
 use super::views::{AIRNOW, SERIES, SITE};
 
 /// Defines a view that applies `reducer` to the readings of `table`. See [`SeriesView::margin_s`] for `margin_s`.
@@ -32,7 +33,9 @@ pub fn series_views(
 ) -> Result<Vec<SeriesView>, SqlError> {
     let SupportingTables { rules, sites, .. } = SupportingTables::of(table, tables)?;
     let (rules, is_flagged) = rules.map(FlagRules::lookup).unzip();
-    let view = |keys: &[&str], column: &dyn Fn(&str) -> Expr| {
+    let sites = SiteColumns::new(table.schema(), &sites)?;
+    let view = |keys: &[&str], of_reading: &dyn Fn(&str) -> Expr| {
+        let column = |name: &str| sites.column(name, of_reading);
         let argument = |name| match (name, &is_flagged) {
             ("is_flagged", Some(is_flagged)) => {
                 is_flagged.call(["site_id", "parameter", "utc", "monitor_id", "variant"].map(column).into())
@@ -47,7 +50,7 @@ pub fn series_views(
             arguments: ARGUMENTS.map(argument).into(),
             reducer: Arc::clone(&reducer),
             margin_s,
-            lookups: rules.iter().cloned().collect(),
+            lookups: rules.iter().chain(&sites.lookups).cloned().collect(),
         }
     };
     let schema = table.schema();
@@ -58,21 +61,7 @@ pub fn series_views(
         }]);
     };
 
-    let [name, latitude, longitude] = site_columns(declaration);
-    let (sites, [name, latitude, longitude]) = match sites.zip(declaration.sites.as_ref()) {
-        Some((table, sites)) => {
-            let (lookup, functions) =
-                Sites::lookup(table, [cast(ident(&sites.site), DataType::Utf8), name, latitude, longitude]);
-            (Some(lookup), functions.map(|function| function.call(vec![term(schema, &declaration.site)])))
-        }
-        None => (None, [name, latitude, longitude]),
-    };
-    let default = default_time_zone(declaration)?;
-    let time_zone = match declaration.latitude {
-        Some(_) => site_time_zone(default).call(vec![latitude.clone(), longitude.clone()]),
-        None => text(Some(&default)),
-    };
-    let declared = Declared { schema, declaration, name, latitude, longitude, time_zone };
+    let declared = Declared { schema, declaration, sites: &sites };
     let part = |value: &DeclaredValue| -> Result<SeriesView, SqlError> {
         let computed = value_expr(value, schema)?;
         let mut part = view(&[], &|name| if name == "value" { computed.clone() } else { declared.column(value, name) });
@@ -92,7 +81,6 @@ pub fn series_views(
         part.conditions = required.map(|name| ident(name).is_not_null()).collect();
         // The time zone is not part of a date.
         part.margin_s += shift_s(declaration, schema) + if schema.is_time_a_date() { DAY_S } else { 0 };
-        part.lookups.extend(sites.clone());
         Ok(part)
     };
     declaration.values.iter().map(part).collect()
@@ -115,7 +103,6 @@ fn observations_column(name: &str) -> Expr {
         "duration" => lit(HOUR_S),
         // `concentration` is already an average over several hours.
         "value" => ident("raw_concentration"),
-        "time_zone" => cast(call("time_zone_at", vec![ident("latitude"), ident("longitude")]), dictionary_type()),
         _ => ident(name),
     }
 }
@@ -124,10 +111,7 @@ fn observations_column(name: &str) -> Expr {
 struct Declared<'a> {
     schema: &'a TableSchema,
     declaration: &'a Declaration,
-    name: Expr,
-    latitude: Expr,
-    longitude: Expr,
-    time_zone: Expr,
+    sites: &'a SiteColumns,
 }
 
 impl Declared<'_> {
@@ -147,10 +131,6 @@ impl Declared<'_> {
             ("variant", _) => text(declaration.variant(value)),
             ("utc", _) => self.start(),
             ("duration", _) => lit(duration_s(declaration, schema)),
-            ("site_name", _) => cast(self.name.clone(), dictionary_type()),
-            ("latitude", _) => self.latitude.clone(),
-            ("longitude", _) => self.longitude.clone(),
-            ("time_zone", _) => self.time_zone.clone(),
             _ => text(None),
         }
     }
@@ -159,7 +139,10 @@ impl Declared<'_> {
     fn start(&self) -> Expr {
         let time = ident(self.schema.time_column().map_or("", |time| &self.schema.columns[time].name));
         let instant = match self.schema.is_time_a_date() {
-            true => call("from_standard_time", vec![cast(time, WALL_CLOCK_TYPE), self.time_zone.clone()]),
+            true => {
+                let time_zone = self.sites.time_zone_of_dates(term(self.schema, &self.declaration.site));
+                call("from_standard_time", vec![cast(time, WALL_CLOCK_TYPE), time_zone])
+            }
             false => cast(time, instant_type()),
         };
         match shift_s(self.declaration, self.schema) {
@@ -191,43 +174,6 @@ fn declared_source(schema: &TableSchema) -> Expr {
     };
     let function = local_function("source", vec![DataType::Utf8; arguments.len()], DataType::Utf8, kernel);
     cast(function.call(arguments), dictionary_type())
-}
-
-/// Returns the name, latitude and longitude of a site. As in an import, an impossible coordinate is null, and so is the
-/// position 0, 0, which a sensor reports before it has a fix.
-fn site_columns(declaration: &Declaration) -> [Expr; 3] {
-    let name = cast(declaration.site_name.as_ref().map_or(lit(ScalarValue::Utf8(None)), ident), DataType::Utf8);
-    let Some((latitude, longitude)) = declaration.latitude.as_ref().zip(declaration.longitude.as_ref()) else {
-        return [name, lit(ScalarValue::Float64(None)), lit(ScalarValue::Float64(None))];
-    };
-    let [north, east] = [latitude, longitude].map(|name| try_cast(ident(name), DataType::Float64));
-    let is_set = north.clone().not_eq(lit(0.0)).or(east.clone().not_eq(lit(0.0)));
-    let within = |degrees: Expr, max: f64| {
-        only_if(is_set.clone().and(degrees.clone().gt_eq(lit(-max))).and(degrees.clone().lt_eq(lit(max))), degrees)
-    };
-    [name, within(north, 90.0), within(east, 180.0)]
-}
-
-/// Returns the function from coordinates to their time zone, or to `default` if they have none.
-fn site_time_zone(default: String) -> ScalarUDF {
-    let kernel = move |args: &[ArrayRef]| -> Result<ArrayRef> {
-        let mut names = Vec::new();
-        let mut keys = Vec::with_capacity(args[0].len());
-        let mut previous = None;
-        for row in 0..args[0].len() {
-            let position = finite(args[0].as_primitive(), row).zip(finite(args[1].as_primitive(), row));
-            if previous.replace(position) != previous {
-                let found = position.map_or(Ok(None), |position| time_zones::at(position.into()));
-                let name = found.map_err(DataFusionError::Execution)?.unwrap_or(&default);
-                if names.last() != Some(&name) {
-                    names.push(name);
-                }
-            }
-            keys.push(names.len() as i32 - 1);
-        }
-        Ok(Arc::new(DictionaryArray::try_new(Int32Array::from(keys), Arc::new(StringArray::from(names)))?))
-    };
-    local_function("site_time_zone", vec![DataType::Float64; 2], dictionary_type(), kernel)
 }
 
 /// Returns an ID as a dictionary of strings.

@@ -9,6 +9,7 @@ use overlay_core::{TableSchema, flags, readings};
 
 use super::declare::{DECLARED_SOURCE, default_time_zone, shift_s, source_tags, value_sql};
 use super::declared_value::check_expression;
+use super::site_tables::{OUTDOOR, Properties, SiteTable, present, status_rank};
 use super::views::AIRNOW;
 
 /// An AQS site ID, with or without the country code and hyphens. The groups are the state and the county.
@@ -24,9 +25,9 @@ pub struct SqlLayout<'a> {
     condition: String,
     source: String,
     site_id: String,
-    /// The name, latitude, longitude and time zone of the site.
-    site: [String; 4],
-    /// Adds the columns of the table of sites, or is empty.
+    /// The name, latitude, longitude, time zone and status that the site has now. The status may be NULL.
+    site: [String; 5],
+    /// Adds the columns of the tables that describe the sites, or is empty.
     join: String,
     /// The column and the parameter of each reading of a row.
     values: Vec<(&'a str, String)>,
@@ -35,8 +36,8 @@ pub struct SqlLayout<'a> {
 }
 
 impl<'a> SqlLayout<'a> {
-    /// Describes a table that has the views. `sites` is the schema of its declared table of sites.
-    pub fn new(name: &str, schema: &'a TableSchema, sites: Option<&TableSchema>) -> Result<SqlLayout<'a>, String> {
+    /// Describes a table that has the views. `sites` are the tables that describe its sites.
+    pub fn new(name: &str, schema: &'a TableSchema, sites: &[SiteTable]) -> Result<SqlLayout<'a>, String> {
         let stored = SqlLayout {
             name: identifier(name),
             schema,
@@ -44,28 +45,49 @@ impl<'a> SqlLayout<'a> {
             condition: "true".to_owned(),
             source: "source".to_owned(),
             site_id: "site_id".to_owned(),
-            site: ["site_name", "latitude", "longitude", "time_zone"].map(str::to_owned),
+            site: ["site_name", "latitude", "longitude", "time_zone", "NULL"].map(str::to_owned),
             join: String::new(),
             values: vec![("value", "parameter::text".to_owned())],
             is_valid: Some("valid"),
         };
-        match schema.declaration.as_deref() {
-            Some(declaration) => stored.declared(declaration, sites),
-            None if readings::is_table(schema) => Ok(stored),
-            None => Ok(SqlLayout {
+        let layout = match schema.declaration.as_deref() {
+            Some(declaration) => stored.declared(declaration)?,
+            None if readings::is_table(schema) => stored,
+            None => SqlLayout {
                 grouped: vec!["full_aqs_id", "site_name", "latitude", "longitude", "parameter"],
                 source: literal(AIRNOW),
                 site_id: "full_aqs_id".to_owned(),
-                site: ["site_name", "latitude", "longitude", "time_zone_at(latitude, longitude)"].map(str::to_owned),
+                site: ["site_name", "latitude", "longitude", "time_zone_at(latitude, longitude)", "NULL"]
+                    .map(str::to_owned),
                 values: vec![("raw_concentration", "parameter::text".to_owned())],
                 is_valid: None,
                 ..stored
-            }),
-        }
+            },
+        };
+        Ok(if sites.is_empty() { layout } else { layout.described_by(sites) })
     }
 
-    fn declared(self, declaration: &'a Declaration, sites: Option<&TableSchema>) -> Result<SqlLayout<'a>, String> {
-        let Declaration { site, site_name, latitude, longitude, values, .. } = declaration;
+    /// Gives the properties in `sites` precedence over those in the readings.
+    fn described_by(self, sites: &[SiteTable]) -> SqlLayout<'a> {
+        let join = format!(
+            r#"LEFT JOIN ({}) AS "all sites"("site id", "site name", "site latitude", "site longitude", "site status", "site since")
+                ON "site id" = {}::text"#,
+            present(sites),
+            self.site_id,
+        );
+        let [name, north, east, time_zone, status] = &self.site;
+        let site = [
+            format!(r#"coalesce("site name", {name}::text)"#),
+            format!(r#"coalesce("site latitude", {north})"#),
+            format!(r#"coalesce("site longitude", {east})"#),
+            format!(r#"coalesce(time_zone_at("site latitude", "site longitude"), {time_zone}::text)"#),
+            format!(r#"coalesce("site status", {status}::text)"#),
+        ];
+        SqlLayout { site, join, ..self }
+    }
+
+    fn declared(self, declaration: &'a Declaration) -> Result<SqlLayout<'a>, String> {
+        let Declaration { site, site_name, latitude, longitude, site_status, values, .. } = declaration;
         let term = |function: &str, term: &Term| match term {
             Term::Column(name) => format!("{function}({}::text)", identifier(name)),
             Term::Constant(constant) => literal(constant),
@@ -76,30 +98,8 @@ impl<'a> SqlLayout<'a> {
             values.iter().map(|value| &value.parameter).chain([site]).filter_map(Term::column).collect();
         let condition = site.column().map_or("true".to_owned(), |site| format!("{} IS NOT NULL", identifier(site)));
 
-        let column = |name: &Option<String>| name.as_deref().map_or("NULL".to_owned(), identifier);
-        let [north, east] = [latitude, longitude].map(|name| format!("try_cast({} AS float8)", column(name)));
-        let within = |degrees, max| {
-            format!("CASE WHEN ({north} <> 0 OR {east} <> 0) AND abs({degrees}) <= {max} THEN {degrees} END")
-        };
-        let mut described = [format!("{}::text", column(site_name)), within(&north, 90), within(&east, 180)];
-        let mut join = String::new();
-        if let Some((table, schema)) = declaration.sites.as_ref().zip(sites) {
-            let [name, north, east] = described;
-            let time = time_column(schema).map_or("0".to_owned(), unix_seconds);
-            let latest = "ORDER BY north IS NOT NULL, time_s, north, east NULLS FIRST, name NULLS FIRST";
-            described = [r#""site name""#, r#""site latitude""#, r#""site longitude""#].map(str::to_owned);
-            join = format!(
-                r#"LEFT JOIN (
-                    SELECT id AS "site id", last_value(name {latest}) AS "site name",
-                        last_value(north {latest}) AS "site latitude", last_value(east {latest}) AS "site longitude"
-                    FROM (SELECT {}::text AS id, {name} AS name, {north} AS north, {east} AS east, {time} AS time_s FROM {})
-                    GROUP BY id
-                ) AS "all sites" ON "site id" = {site_id}"#,
-                identifier(&table.site),
-                identifier(&table.table),
-            );
-        } else {
-            grouped.extend([site_name, latitude, longitude].into_iter().flatten().map(String::as_str));
+        if declaration.sites.is_none() {
+            grouped.extend([site_name, latitude, longitude, site_status].into_iter().flatten().map(String::as_str));
         }
         let mut source = literal(DECLARED_SOURCE);
         for (tag, separator) in source_tags(self.schema) {
@@ -108,7 +108,7 @@ impl<'a> SqlLayout<'a> {
         }
         grouped.sort_unstable();
         grouped.dedup();
-        let [name, north, east] = described;
+        let [name, north, east, status] = Properties::of_readings(declaration).sql();
         let time_zone =
             format!("coalesce(time_zone_at({north}, {east}), {})", literal(&default_time_zone(declaration)?));
         Ok(SqlLayout {
@@ -116,8 +116,7 @@ impl<'a> SqlLayout<'a> {
             condition,
             source,
             site_id,
-            site: [name, north, east, time_zone],
-            join,
+            site: [name, north, east, time_zone, status],
             values: values
                 .iter()
                 .map(|value| (value.column.as_str(), term("parameter_name", &value.parameter)))
@@ -137,6 +136,8 @@ impl<'a> SqlLayout<'a> {
             ),
         };
         let latest = "ORDER BY latitude IS NOT NULL, last_utc NULLS FIRST, latitude, longitude, site_name";
+        let latest_status =
+            format!("ORDER BY site_status IS NOT NULL, last_utc NULLS FIRST, {}", status_rank("site_status"));
         // Other publishers have numeric IDs of their own.
         let is_aqs = format!("site_id::text ~ '{AQS_ID}' AND source::text ~ '^({AIRNOW}|aqs|{DECLARED_SOURCE})'");
         let code =
@@ -145,6 +146,7 @@ impl<'a> SqlLayout<'a> {
             "SELECT source, site_id, last_value(site_name {latest}) AS site_name,
                 last_value(latitude {latest}) AS latitude, last_value(longitude {latest}) AS longitude,
                 last_value(time_zone {latest}) AS time_zone,
+                coalesce(last_value(site_status {latest_status}), '{OUTDOOR}') AS site_status,
                 string_agg(DISTINCT measured, ',' ORDER BY measured) AS parameters,
                 min(first_utc) AS first_utc, max(last_utc) AS last_utc, sum(readings)::bigint AS readings,
                 sum(flagged)::bigint AS flagged, max(last_seen) AS last_seen, {} AS state_code, {} AS county_code
@@ -162,7 +164,7 @@ impl<'a> SqlLayout<'a> {
     /// nodes compute it.
     fn series(&self) -> String {
         let SqlLayout { name, condition, source, site_id, join, .. } = self;
-        let [site_name, latitude, longitude, time_zone] = &self.site;
+        let [site_name, latitude, longitude, time_zone, status] = &self.site;
         let time = identifier(time_column(self.schema).map_or("", |time| &time.name));
         let mut columns: Vec<String> = self.grouped.iter().copied().map(identifier).collect();
         let mut counts = Vec::new();
@@ -180,7 +182,8 @@ impl<'a> SqlLayout<'a> {
         format!(
             r#"SELECT {source} AS source, {site_id} AS site_id, {} AS parameter, {} AS readings, 0::bigint AS flagged,
                 {site_name}::text AS site_name, {latitude} AS latitude, {longitude} AS longitude,
-                {time_zone}::text AS time_zone, {first} AS first_utc, {last} AS last_utc, {seen} AS last_seen
+                {time_zone}::text AS time_zone, {status}::text AS site_status,
+                {first} AS first_utc, {last} AS last_utc, {seen} AS last_seen
             FROM (
                 SELECT {}, min({time}) AS "first time", max({time}) AS "last time",
                     max({time}) FILTER (WHERE {has_value}) AS "last seen"
@@ -201,7 +204,7 @@ impl<'a> SqlLayout<'a> {
             _ => format!("{} IN (SELECT site_id::text FROM {})", self.site_id, identifier(rules)),
         };
         format!(
-            "SELECT source, site_id, parameter, 0 - count(*), count(*), NULL, NULL, NULL, NULL, NULL, NULL, NULL
+            "SELECT source, site_id, parameter, 0 - count(*), count(*), NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL
             FROM ({}) AS reading WHERE is_valid AND {} GROUP BY source, site_id, parameter",
             self.readings(&is_flagged_site),
             is_flagged(
@@ -394,7 +397,8 @@ fn as_instant(time: &str, data_type: &DataType) -> String {
     }
 }
 
-fn unix_seconds(column: &ColumnDef) -> String {
+/// Returns the times in a column as Unix seconds.
+pub fn unix_seconds(column: &ColumnDef) -> String {
     format!("to_unixtime({})", as_instant(&identifier(&column.name), &column.data_type))
 }
 

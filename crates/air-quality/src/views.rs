@@ -19,10 +19,11 @@ use super::lookups::SupportingTables;
 use super::monitoring::{self, CURRENT_HOURS_MAX, PUBLIC_HOURS};
 use super::scalar::{WALL_CLOCK_TYPE, instant_type};
 use super::series_layout::series_views;
+use super::site_tables::{self, SiteTable};
 use super::sql_layout::SqlLayout;
 use super::time_zones::{DAY_S, HOUR_S};
 
-pub static VIEWS: [View; 5] = [
+pub static VIEWS: [View; 6] = [
     View {
         suffix: "_sites",
         applies_to: has_views,
@@ -30,6 +31,7 @@ pub static VIEWS: [View; 5] = [
         parameters: &[],
         define: sites,
     },
+    View { suffix: "_site_details", applies_to: has_views, listed_schema: None, parameters: &[], define: site_details },
     View {
         suffix: "_hourly",
         applies_to: has_views,
@@ -63,7 +65,7 @@ pub static VIEWS: [View; 5] = [
 /// The columns that identify a series. Values in different units are never averaged.
 pub const SERIES: [&str; 6] = ["source", "site_id", "monitor_id", "parameter", "unit", "variant"];
 /// The columns that describe a site.
-pub const SITE: [&str; 4] = ["site_name", "latitude", "longitude", "time_zone"];
+pub const SITE: [&str; 5] = ["site_name", "latitude", "longitude", "time_zone", "site_status"];
 /// The `source` of observations.
 pub const AIRNOW: &str = "airnow";
 
@@ -121,8 +123,17 @@ pub fn missing_views_message(table: &str) -> String {
 
 fn sites(table: &QueryTable, tables: &QueryTables, _: &ViewArguments) -> Result<ViewDefinition, SqlError> {
     let SupportingTables { rules, sites, .. } = SupportingTables::of(table, tables)?;
-    let layout = SqlLayout::new(&table.name, table.schema(), sites.map(QueryTable::schema))?;
+    let layout = SqlLayout::new(&table.name, table.schema(), &described_by(table, &sites)?)?;
     Ok(ViewDefinition::Sql(layout.sites(rules.map(|rules| (&*rules.name, rules.schema())))))
+}
+
+fn site_details(table: &QueryTable, tables: &QueryTables, _: &ViewArguments) -> Result<ViewDefinition, SqlError> {
+    let sites = SupportingTables::of(table, tables)?.sites;
+    Ok(ViewDefinition::Sql(site_tables::present(&described_by(table, &sites)?)))
+}
+
+fn described_by(table: &QueryTable, sites: &[&QueryTable]) -> Result<Vec<SiteTable>, String> {
+    sites.iter().map(|sites| SiteTable::new(&sites.name, sites.schema(), table.schema())).collect()
 }
 
 fn hourly(table: &QueryTable, tables: &QueryTables, _: &ViewArguments) -> Result<ViewDefinition, SqlError> {
@@ -150,7 +161,7 @@ fn unflagged(table: &QueryTable, tables: &QueryTables, arguments: &ViewArguments
         return Err(format!("name the parameter whose flags apply, as in {example}").into());
     };
     let SupportingTables { rules, sites, .. } = SupportingTables::of(table, tables)?;
-    let layout = SqlLayout::new(&table.name, table.schema(), sites.map(QueryTable::schema))?;
+    let layout = SqlLayout::new(&table.name, table.schema(), &described_by(table, &sites)?)?;
     Ok(ViewDefinition::Sql(layout.unflagged(rules.map(|rules| (&*rules.name, rules.schema())), parameter)))
 }
 
@@ -170,9 +181,11 @@ fn field(name: &str, data_type: DataType, description: &str) -> ColumnDef {
     ColumnDef::new(name, data_type, ColumnRole::Field).described(description)
 }
 
-/// Returns columns of a reading.
+/// Returns columns of a reading and of its site.
 fn copied(names: &[&str]) -> Vec<ColumnDef> {
-    let columns = readings::columns().iter().filter(|column| names.contains(&column.name.as_str()));
+    let status = ColumnDef::new("site_status", dictionary_type(), ColumnRole::Tag)
+        .described("outdoor, indoor, private or retired");
+    let columns = readings::columns().iter().chain([&status]).filter(|column| names.contains(&column.name.as_str()));
     columns.map(|column| ColumnDef { nullable: true, ..column.clone() }).collect()
 }
 

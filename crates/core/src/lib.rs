@@ -10,6 +10,7 @@
 //! - [`declaration`]: which columns of a table are air-quality readings. [`flags`] exclude some, and [`calibrations`]
 //!   correct them; both are [`supporting`] tables. [`value_expression`] checks the text of a computed value.
 //! - [`pinned_table`]: the snapshot of a table that a query reads.
+//! - [`site_edits`]: the changes of the names, positions and statuses of air-quality sites.
 //! - [`aqi`]: the breakpoints of the Air Quality Index, for SQL functions and generated data.
 //! - [`stats`], [`row_counts`]: partition statistics and the row counts of writes.
 //! - [`date_summary`], [`plural`], [`suggestion`]: helpers for formatting messages.
@@ -44,6 +45,7 @@ pub mod pinned_table;
 pub mod plural;
 pub mod readings;
 pub mod row_counts;
+pub mod site_edits;
 pub mod stats;
 pub mod suggestion;
 pub mod supporting;

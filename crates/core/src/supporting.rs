@@ -1,8 +1,8 @@
-//! The ordinary tables that belong to the air-quality views of a table by their name: its [`flags`] and its
-//! [`calibrations`]. They are renamed with it, its views read them for any token, and devices cannot write to them.
+//! The ordinary tables that belong to the air-quality views of a table by their name: its [`flags`], [`calibrations`] and
+//! [`site_edits`]. They are renamed with it, its views read them for any token, and devices cannot write to them.
 
 use crate::table::TableDefinition;
-use crate::{calibrations, flags};
+use crate::{calibrations, flags, site_edits};
 
 /// A kind of supporting table.
 #[derive(Debug, Clone, Copy)]
@@ -19,7 +19,9 @@ pub const FLAGS: SupportingKind =
     SupportingKind { suffix: flags::SUFFIX, rows_max: flags::RULES_MAX, check: flags::check };
 pub const CALIBRATIONS: SupportingKind =
     SupportingKind { suffix: calibrations::SUFFIX, rows_max: calibrations::ROWS_MAX, check: calibrations::check };
-pub const KINDS: [SupportingKind; 2] = [FLAGS, CALIBRATIONS];
+pub const SITE_EDITS: SupportingKind =
+    SupportingKind { suffix: site_edits::SUFFIX, rows_max: site_edits::ROWS_MAX, check: site_edits::check };
+pub const KINDS: [SupportingKind; 3] = [FLAGS, CALIBRATIONS, SITE_EDITS];
 
 impl SupportingKind {
     /// Returns the name of the table of this kind that supports `table`. All versions, `NAME@…`, share the current one.

@@ -66,6 +66,12 @@ const FLAG_EXAMPLES: &str = "Examples:
   overlay flag air                       # list the rules
   overlay flag air --site s7 --remove";
 
+const SITE_EXAMPLES: &str = "Examples:
+  overlay site air                       # list the sites
+  overlay site air s7 --name Library --position 42.1,-122.7
+  overlay site air Library --status indoor
+  overlay site air s7 --name Freeway --position 42.3,-122.7 --from 2024-06-15";
+
 const PUBLISH_EXAMPLES: &str = "Examples:
   overlay publish air --title 'Air in Springfield' --embed https://example.org
   overlay publish                        # list the public pages
@@ -224,6 +230,9 @@ pub enum Command {
     /// Short for `overlay table publish`
     #[command(after_help = PUBLISH_EXAMPLES)]
     Publish(publish::PublishArgs),
+    /// Short for `overlay table site`
+    #[command(after_help = SITE_EXAMPLES)]
+    Site(table::site::SiteArgs),
     /// Short for `overlay table get`
     #[command(after_help = GET_EXAMPLES)]
     Get(GetArgs),
@@ -461,6 +470,11 @@ pub enum TableCommand {
     /// Visitors see only the pollutants of this table. Publishing it again replaces all settings. It needs the role admin.
     #[command(after_help = PUBLISH_EXAMPLES)]
     Publish(publish::PublishArgs),
+    /// List the sites of a table, or edit the name, position or status of one
+    ///
+    /// An edit is a row of the table TABLE_site_edits. It takes precedence over the readings and a declared table of sites.
+    #[command(after_help = SITE_EXAMPLES)]
+    Site(table::site::SiteArgs),
     /// Fetch observations by site id or prefix, or fetch all of them
     #[command(after_help = GET_EXAMPLES)]
     Get(GetArgs),

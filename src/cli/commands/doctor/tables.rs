@@ -1,4 +1,6 @@
-//! Checks for tables whose retention is paused, and for readings that a declaration misses.
+//! Checks for tables whose retention is paused, for readings that a declaration misses, and for mistakes about sites.
+
+use std::time::Duration;
 
 use overlay_air_quality::declare;
 use overlay_client::Client;
@@ -6,7 +8,10 @@ use overlay_cluster::tables::TableEntry;
 
 use super::finding::Finding;
 use super::probe::PROBE_TIMEOUT;
-use crate::cli::commands::table::PAUSE_CAUSE;
+use crate::cli::commands::table::{PAUSE_CAUSE, site};
+
+/// How long to wait for the statements that read all tables of sites.
+const SITES_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Returns the tables, or none after a failure. Other checks report a Leader that does not respond.
 pub async fn list(client: &Client) -> Vec<(String, TableEntry)> {
@@ -36,4 +41,10 @@ pub fn check_declarations(entries: &[(String, TableEntry)]) -> Vec<Finding> {
         }
     }
     findings
+}
+
+/// Returns a warning for each mistake in a table of sites, or none if the tables cannot be read in time.
+pub async fn check_sites(client: &Client, entries: &[(String, TableEntry)]) -> Vec<Finding> {
+    let problems = tokio::time::timeout(SITES_TIMEOUT, site::problems(client, entries)).await.unwrap_or_default();
+    problems.into_iter().map(|problem| Finding::warning(problem.text, problem.remedy)).collect()
 }

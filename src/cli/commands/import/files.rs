@@ -156,6 +156,9 @@ impl Import<'_> {
         more_sources: BTreeSet<u64>,
         replace: bool,
     ) -> Result<bool, CliError> {
+        if !replace && let Some(refusal) = &self.append_refusal {
+            return Err(CliError::new(Exit::USAGE, refusal.clone()));
+        }
         let partitions = prepared.partition_dir.manifest().partitions.iter().map(|entry| entry.id).collect();
         self.write(Rows {
             partition_dir: &prepared.partition_dir,

@@ -20,6 +20,7 @@ mod write;
 
 use std::time::Duration;
 
+use overlay_air_quality::site_command;
 use overlay_client::Client;
 use overlay_cluster::tables::TableEntry;
 use overlay_core::TableSchema;
@@ -56,6 +57,8 @@ struct Import<'a> {
     config_flag: String,
     /// The table's catalog entry when it was last fetched, or `None` if the table is new.
     entry: Option<TableEntry>,
+    /// Why files cannot be added to the table at that time, unless they replace its rows.
+    append_refusal: Option<String>,
 }
 
 /// Runs `overlay import`.
@@ -95,8 +98,16 @@ pub fn run(global: &GlobalArgs, ImportArgs { paths, table, options, feed }: Impo
         }
         let client = &client?;
         let config_flag = target::config_flag(global);
-        let mut import =
-            Import { client, interrupt: &interrupt, options: &options, table, given, config_flag, entry: None };
+        let mut import = Import {
+            client,
+            interrupt: &interrupt,
+            options: &options,
+            table,
+            given,
+            config_flag,
+            entry: None,
+            append_refusal: None,
+        };
         import.fetch_entry().await?;
         if let Some(from) = feed.from {
             return feed::run(&import, from, &feed).await;
@@ -119,6 +130,8 @@ impl Import<'_> {
     async fn fetch_entry(&mut self) -> Result<(), CliError> {
         let entries = self.interrupt.guard(self.client.list_for_write()).await?.map_err(to_cli_error(self.client))?;
         self.entry = find_entry(&entries, &self.table)?.cloned();
+        let tables = Vec::from_iter(entries.iter().map(|(name, entry)| (name.as_str(), entry)));
+        self.append_refusal = site_command::check_append(&self.table, &tables).err();
         match self.entry.as_ref().and_then(TableEntry::view) {
             Some(_) => Err(CliError::new(Exit::USAGE, not_a_table_message(&self.table))),
             None => Ok(()),

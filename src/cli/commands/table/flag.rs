@@ -70,10 +70,10 @@ pub async fn run(client: &Client, args: FlagArgs) -> Result<Exit, CliError> {
     Ok(Exit::OK)
 }
 
-struct Session<'a> {
-    client: &'a Client,
-    time_zone: TimeZone,
-    entries: NamedEntries,
+pub(super) struct Session<'a> {
+    pub client: &'a Client,
+    pub time_zone: TimeZone,
+    pub entries: NamedEntries,
 }
 
 impl Cluster for Session<'_> {

@@ -3,6 +3,7 @@
 //! - [`declare`] and [`flag`] control the air-quality views.
 //! - [`describe`] prints catalog entries.
 //! - [`history`] lists, reverts and erases changes.
+//! - [`site`] lists and edits sites.
 //! - [`export`] downloads a table and writes it to files.
 
 pub(super) mod declare;
@@ -10,6 +11,7 @@ pub(super) mod describe;
 pub(super) mod export;
 pub(super) mod flag;
 mod history;
+pub(super) mod site;
 
 use std::collections::BTreeSet;
 
@@ -76,6 +78,7 @@ pub fn run(global: &GlobalArgs, command: TableCommand) -> Result<Exit, CliError>
             TableCommand::Declare(args) => declare::run(&client, *args).await,
             TableCommand::Get(_) | TableCommand::Publish(_) => unreachable!("these commands make their own clients"),
             TableCommand::Flag(args) => flag::run(&client, args).await,
+            TableCommand::Site(args) => site::run(&client, args).await,
             TableCommand::Remove { name } => edit(&client, &name, TableEdit::Remove, "removed").await,
             TableCommand::History { name, format } => {
                 history::list(&client, &name, format.unwrap_or(ListFormat::Table)).await

@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use futures::{StreamExt, TryStreamExt, stream};
-use overlay_air_quality::EnginePlanner;
+use overlay_air_quality::{EnginePlanner, site_command};
 use overlay_client::Client;
 use overlay_client::tables::UploadCount;
 use overlay_cluster::tables::{History, IdempotencyKey, TableVersion};
@@ -235,6 +235,11 @@ impl Importer {
                 let no_rows = || Failure::new(Reason::InvalidRows, "nothing was changed: the upload has no rows");
                 let version = base.filter(|_| upload.if_exists == IfExists::Append).ok_or_else(no_rows)?.number;
                 return Ok(ImportOutcome { version: Some(version), written: Default::default(), report });
+            }
+            if upload.if_exists == IfExists::Append {
+                let catalog = self.writer.node.membership.catalog().current();
+                let checked = site_command::check_append(&upload.table, &catalog.existing_tables());
+                checked.map_err(|message| Failure::new(Reason::InvalidTableRequest, message))?;
             }
             let write = TableWrite {
                 name: upload.table.clone(),
