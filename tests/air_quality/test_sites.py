@@ -47,16 +47,13 @@ class Sites(unittest.TestCase):
         (self.node.dir / f"{name}.csv").write_text("\n".join(lines) + "\n")
         return self.overlay(f"import '{name}.csv' {options}", code=code)
 
-    def post(self, path, role, body):
-        """Returns the status of a request with a new token."""
-        token = self.overlay(f"token create --team all --role {role}").split()[0]
+    def refusal(self, path, token, body):
+        """Returns the response to a request that must be rejected."""
         request = urllib.request.Request(f"http://{self.node.state()}{path}", body.encode(), {"Authorization": f"Bearer {token}"})
-        try:
-            with urllib.request.urlopen(request) as response:
-                return response.status
-        except urllib.error.HTTPError as error:
-            error.close()
-            return error.code
+        with self.assertRaises(urllib.error.HTTPError) as caught:
+            urllib.request.urlopen(request)
+        with caught.exception as response:
+            return response.read().decode()
 
     def test_readings_have_the_row_in_force_at_their_time(self):
         generator = random.Random(SEED)
@@ -112,13 +109,16 @@ class Sites(unittest.TestCase):
         self.load("air", ["time,sensor,pm25", f"{at(0)},a,5"])
         self.load("listed", sites("Old", 42.2))
         self.load("listed", sites("Twice", 42.3))
+        self.overlay("table declare air --site sensor --value pm25 --sites listed")
+        self.assertIn("--site-status status", self.overlay("site air"))
         self.overlay("table declare air --site sensor --value pm25 --sites listed --site-status status")
         report = self.node.call("doctor").stdout
         self.assertIn("listed has contradictory rows for these sites of air: a", report)
         self.assertIn("these statuses in listed are unknown, and count as private: active", report)
         self.assertIn("already up to date", self.load("listed", sites("Twice", 42.3)))
         self.assertIn("--replace --key sensor", self.load("listed", sites("New", 42.1), code=2))
-        self.assertEqual(self.post("/api/v1/tables/listed", "write", "\n".join(sites("New", 42.1))), 400)
+        key = (self.node.dir / ".overlay/cluster.key").read_text().strip()
+        self.assertIn("--replace --key sensor", self.refusal("/api/v1/tables/listed", key, "\n".join(sites("New", 42.1)) + "\n"))
         self.load("listed", sites("New", 42.1), "--replace --key sensor")
         self.load("listed", sites("Newer", 42.05))
         self.assertEqual(self.rows_of("SELECT site_name, latitude FROM air_sites"), [("Newer", 42.05)])
@@ -150,7 +150,8 @@ class Sites(unittest.TestCase):
         ]:
             self.assertIn(message, self.overlay(command, code=2), command)
         self.overlay("site fixed 8 --name 7")
-        self.assertEqual(self.post("/api/v1/tables/fixed_site_edits", "append", "site_id,site_status\n7,outdoor\n"), 403)
+        device = self.overlay("token create --team all --role append").split()[0]
+        self.assertIn("reserved for the views", self.refusal("/write", device, 'fixed_site_edits,site_id=7 site_status="outdoor"'))
         self.overlay("table rename fixed renamed")
         self.assertIn("removed 2 edits of site 7", self.overlay("site renamed 7 --reset --from 2024-06-01T01:00"))
         self.assertEqual(self.rows_of(f"SELECT {SITE} FROM renamed_sites"), [("Jo's", 42.3, -122.7, "America/Los_Angeles", "outdoor")])

@@ -178,7 +178,8 @@ pub struct Problem {
     pub remedy: String,
 }
 
-/// Finds contradictory rows in the declared table of sites of `table`, and unknown statuses there and in its edits.
+/// Finds contradictory rows and ignored statuses in the declared table of sites of `table`, and unknown statuses there
+/// and in its edits.
 pub async fn problems<C: Cluster>(cluster: &C, table: &str) -> Result<Vec<Problem>, C::Error> {
     let mut problems = Vec::new();
     for sites in site_tables(cluster, table)? {
@@ -191,6 +192,18 @@ pub async fn problems<C: Cluster>(cluster: &C, table: &str) -> Result<Vec<Proble
                     remedy: format!("import the right rows with `--table {name} --replace --key {}`", sites.id),
                 });
             }
+        }
+        let mut columns = cluster.schema(name)?.into_iter().flat_map(|schema| &schema.columns);
+        if sites.properties.status.is_none()
+            && let Some(column) = columns.find(|column| column.name.eq_ignore_ascii_case("status"))
+        {
+            problems.push(Problem {
+                text: format!(
+                    "the column {} of {name} is not declared, so it keeps no site of {table} private",
+                    column.name
+                ),
+                remedy: format!("add --site-status {} to `overlay table declare {table}`, or rename it", column.name),
+            });
         }
         if sites.properties.status.is_some() {
             let words = first_column(cluster.run(sites.unknown_statuses()).await?);
