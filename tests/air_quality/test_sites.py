@@ -65,8 +65,8 @@ class Sites(unittest.TestCase):
         def cells(name, position, status):
             return [name, *(position or (None, None)), status]
 
-        # Row 0 gives every column a type. Hour 10**6 is in the future.
-        hours = [*range(0, 12, 2), 10**6]
+        # Row 0 gives every column a type. Hour 600_000 is in the future.
+        hours = [*range(0, 12, 2), 600_000]
         histories = {site: [] for site in range(1, 31)}
         lines = ["sensor,time,name,lat,lon,state", f"0,{at(0)},Depot,1.5,1.5,indoor"]
         edits = []
