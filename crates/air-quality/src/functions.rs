@@ -12,6 +12,7 @@ use arrow::datatypes::{DataType, Float64Type, TimestampSecondType};
 use datafusion::common::{DataFusionError, Result};
 use datafusion::logical_expr::{Expr, ScalarUDF};
 use overlay_core::Date;
+use overlay_core::air_index::AirIndex;
 use overlay_core::aqi::{Parameter, Pollutant, Standard, category, category_color, category_name, is_mobile};
 use overlay_functions::{sql_err, sql_error};
 
@@ -62,6 +63,19 @@ pub fn functions() -> Vec<Arc<ScalarUDF>> {
         }),
         function("aqhi_plus(pm25)", &[Number], Int32, |args| {
             each_row::<Int32Array, _>(args, |row| Ok(number(&args[0], row).map(indices::aqhi_plus)))
+        }),
+        function("hourly_index(index, parameter, value, unit)", &[Text, Text, Number, Text], Int32, hourly_index),
+        function("index_category(index, aqi)", &[Text, Argument::Index], Int8, |args| {
+            let mut names = Strings::new(&args[0], str::parse::<AirIndex>)?;
+            each_row::<Int8Array, _>(args, |row| Ok(names.get(row)?.and_then(|index| category_of(index, args, row))))
+        }),
+        function("index_category_name(index, aqi)", &[Text, Argument::Index], Utf8, |args| {
+            let mut names = Strings::new(&args[0], str::parse::<AirIndex>)?;
+            each_row::<StringArray, _>(args, |row| {
+                let Some(index) = names.get(row)? else { return Ok(None) };
+                let category = category_of(index, args, row).and_then(|number| index.scale().category(number));
+                Ok(category.map(|category| category.name))
+            })
         }),
         function("purpleair_pm25(pm25_atm, humidity)", &[Number; 2], Float64, |args| {
             // Failed sensors send such values, and EPA's ASNAT rejects them too.
@@ -201,6 +215,24 @@ fn index(args: &[ArrayRef], default: &'static Index) -> Result<ArrayRef> {
             )
         })?;
         Ok(Some((index.rate)(bands, value)))
+    })
+}
+
+/// Returns the number of the category of the second argument.
+fn category_of(index: AirIndex, args: &[ArrayRef], row: usize) -> Option<i8> {
+    index.scale().category_number(number(&args[1], row)?.round() as i64)
+}
+
+/// Rates each row. An unknown unit is not an error here, so that one sensor cannot fail the statement of a whole network.
+fn hourly_index(args: &[ArrayRef]) -> Result<ArrayRef> {
+    let mut names = Strings::new(&args[0], str::parse::<AirIndex>)?;
+    let mut parameters = Strings::new(&args[1], shared_parameter_name)?;
+    let mut units = Strings::new(&args[3], |name| Ok(name.parse::<Unit>().ok()))?;
+    each_row::<Int32Array, _>(args, |row| {
+        let Some(index) = names.get(row)? else { return Ok(None) };
+        let Some(parameter) = parameters.get(row)? else { return Ok(None) };
+        let Some(unit) = units.get(row)?.flatten() else { return Ok(None) };
+        Ok(number(&args[2], row).and_then(|value| indices::hourly_index(index, &parameter, value, unit)))
     })
 }
 

@@ -1,6 +1,68 @@
-//! The air-quality indices of Europe, the United Kingdom, India and Canada, and EPA's correction for PurpleAir sensors.
+//! The air-quality indices of Europe, the United Kingdom, India and Canada, the rating of one hour by any index, and EPA's
+//! correction for PurpleAir sensors.
 //!
 //! `docs/reference/air_quality_functions.md` gives the averaging periods, and states which rules are unverified.
+
+use overlay_core::air_index::AirIndex;
+use overlay_core::aqi::{Parameter, Pollutant, Standard};
+
+use super::units::{Unit, convert};
+
+/// The temperature at which Europe and the United Kingdom state a gas by mass (Directive 2008/50/EC, annex VI).
+const EUROPEAN_CELSIUS: f64 = 20.0;
+/// The temperature at which the other indices do (40 CFR 50.3).
+const STANDARD_CELSIUS: f64 = 25.0;
+/// The lowest concentration that noise can explain, in µg/m³. A lower one may be an error value, and is not clean air.
+const MICROGRAMS_MIN: f64 = -10.0;
+
+/// Rates the concentration of one hour, or the mean that `index_mean` computes. For Canada, it returns the AQHI-Plus.
+///
+/// Returns `None` if the index does not cover the parameter, if the unit does not suit it, or if the value is too negative.
+pub fn hourly_index(index: AirIndex, parameter: &str, value: f64, unit: Unit) -> Option<i32> {
+    let (banded, celsius) = match index {
+        AirIndex::Us => return us_index(parameter, value, unit),
+        AirIndex::Canada if parameter != "PM2.5" => return None,
+        AirIndex::Canada => return micrograms(parameter, value, unit, STANDARD_CELSIUS).map(aqhi_plus),
+        AirIndex::Eu => (&EUROPE, EUROPEAN_CELSIUS),
+        AirIndex::Uk => (&UNITED_KINGDOM, EUROPEAN_CELSIUS),
+        AirIndex::India => (&INDIA, STANDARD_CELSIUS),
+    };
+    Some((banded.rate)(banded.bands(parameter)?, micrograms(parameter, value, unit, celsius)?))
+}
+
+fn micrograms(parameter: &str, value: f64, unit: Unit, celsius: f64) -> Option<f64> {
+    convert(parameter, value, unit, Unit::MICROGRAMS, Some(celsius)).ok().filter(|value| *value >= MICROGRAMS_MIN)
+}
+
+/// Returns the US AQI by the breakpoints of 2024 (EPA-454/B-24-002).
+fn us_index(parameter: &str, value: f64, unit: Unit) -> Option<i32> {
+    let Parameter::Pollutant(pollutant) = Parameter::from_name(parameter)? else { return None };
+    let regulated_unit = match pollutant {
+        Pollutant::Pm25 | Pollutant::Pm10 => Unit::MICROGRAMS,
+        Pollutant::Ozone | Pollutant::No2 | Pollutant::So2 => Unit::PPB,
+        Pollutant::Co => Unit::PPM,
+    };
+    let value = convert(parameter, value, unit, regulated_unit, Some(STANDARD_CELSIUS)).ok()?;
+    match pollutant {
+        Pollutant::Ozone => us_ozone_index(value),
+        // Only a 24-hour mean can rate SO2 above 200, the index of 304 ppb.
+        Pollutant::So2 => pollutant.aqi(Standard::Revision2024, value.min(304.0)),
+        _ => pollutant.aqi(Standard::Revision2024, value),
+    }
+}
+
+/// Rates one hour of ozone by the 8-hour mean that AirNow predicts from it without a history (USEPA/O3-Nowcast).
+///
+/// The 8-hour table ends at 200 ppb with the index 300. The 1-hour table exceeds that from 405 ppb, which has the index
+/// 301, and rises by one for each ppb. Below, it is never the greater of the two.
+fn us_ozone_index(ppb: f64) -> Option<i32> {
+    // A conversion from ppm can fall just short of a whole number.
+    let whole_ppb = (ppb + 5e-7) as i32;
+    if whole_ppb >= 405 {
+        return Some(whole_ppb - 405 + 301);
+    }
+    Pollutant::Ozone.aqi(Standard::Revision2024, (0.85 * ppb + 4.5).min(200.0))
+}
 
 /// An index that rates each pollutant by bands of concentration.
 pub struct Index {

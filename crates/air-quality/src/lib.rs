@@ -7,6 +7,7 @@
 //!   `series_layout` and `sql_layout` present each kind of table as readings, and `lookups` adds its flags and sites.
 //! - [`declare`] and [`flag_command`] are the logic of `overlay table declare` and `overlay flag`. `declared_checks` has
 //!   the options for checks, and `declared_value` computes a value that is an expression.
+//! - `current` defines the present index of each site, from the means of the window function `index_mean`.
 //! - [`monitoring`] has the statements of the alert templates and of the public page.
 //! - [`reserved_names`] recognizes the names of a table's views and flags, which devices may not take.
 //! - `site_tables` defines the name, position and status of a site over time, and `site_columns` gives them to readings.
@@ -18,6 +19,7 @@
 #![cfg_attr(test, allow(clippy::disallowed_methods))]
 
 mod averaging;
+mod current;
 mod daily_rules;
 pub mod declare;
 mod declared_checks;
@@ -25,6 +27,7 @@ mod declared_value;
 pub mod flag_command;
 mod functions;
 mod import_select;
+mod index_mean;
 mod indices;
 mod lookups;
 pub mod monitoring;
@@ -59,7 +62,7 @@ pub use wide::WideTable;
 pub fn extension() -> Extension {
     let sql = SqlExtension {
         scalar_functions: functions::functions(),
-        window_functions: vec![nowcast::function()],
+        window_functions: vec![nowcast::function(), index_mean::function()],
         rewrites: &[nowcast_arguments::rewrite],
         explain_missing_view: Some(views::explain_missing_view),
     };

@@ -1,30 +1,17 @@
-//! The statements of the alert templates, the public page and `TABLE_current_aqi`. They read only the views of a table.
+//! The statements of the alert templates and of the public page. They read only the views of a table.
 
+use overlay_cluster::alerts::AlertRule;
 use overlay_core::TableSchema;
+use overlay_core::air_index::AirIndex;
 
-use super::declare::{DECLARED_SOURCE, advice};
+use super::current::{self, is_pollutant, pollutants, source_order};
+use super::declare::advice;
 use super::sql_layout::{identifier, literal};
 use super::time_zones::HOUR_S;
 use super::views::{VIEWS, has_views};
 
-/// The parameters that a public page shows. Others, such as an indoor temperature, could reveal who is at home.
-const POLLUTANTS: &str = "'PM1', 'PM2.5', 'PM10', 'OZONE', 'NO2', 'SO2', 'CO'";
-/// The parameters that have a NowCast.
-const PARTICLES: &str = "'PM2.5', 'PM10'";
-/// The US AQI of `value`, or NULL if `parameter` has none in `unit`. Ozone has none above 200 ppb, which must not pass for
-/// clean air.
-const INDEX: &str = "aqi(CASE WHEN parameter IN ('PM2.5', 'PM10') AND unit = 'UG/M3'
-      OR parameter IN ('OZONE', 'NO2', 'SO2', 'CO') AND unit IN ('PPB', 'PPM') THEN parameter END,
-    least(round(value * CASE WHEN unit = 'PPM' THEN 1000 ELSE 1 END / CASE WHEN parameter = 'CO' THEN 1000 ELSE 1 END, 6),
-      CASE WHEN parameter = 'OZONE' THEN 200 ELSE 1e6 END), '2024')";
-/// The number of hours from which the NowCast is computed.
-const NOWCAST_HOURS: u32 = 12;
 /// How long the last hour of a silent site counts for an alert, so that an outage does not end the alert at once.
 const ALERT_HOURS: u32 = 24;
-/// How long the last hour of a silent site is shown to visitors. Agencies publish an hour up to two hours after its end.
-pub(crate) const PUBLIC_HOURS: u32 = 4;
-/// The greatest age of an index that `TABLE_current_aqi` can be asked for. The console needs a little over three days.
-pub(crate) const CURRENT_HOURS_MAX: u32 = 7 * 24;
 /// The length of a site's public history.
 const HISTORY_HOURS: u32 = 7 * 24;
 
@@ -47,35 +34,50 @@ pub fn is_table_or_view(name: &str, table: &str) -> bool {
 }
 
 /// Selects the sites that have had no reading for `seconds`, and those whose silence a reading from the future would hide.
+/// Retired sites are omitted.
 pub fn silent_sites(table: &str, seconds: u32) -> String {
     format!(
         "SELECT site_id, max(last_seen) AS last_seen FROM {} GROUP BY site_id
-HAVING max(coalesce(last_seen, first_utc)) < now() - INTERVAL '{seconds} seconds'
-  OR max(last_seen) > now() + INTERVAL '1 day'",
+HAVING (max(coalesce(last_seen, first_utc)) < now() - INTERVAL '{seconds} seconds'
+  OR max(last_seen) > now() + INTERVAL '1 day') AND NOT bool_or(site_status = 'retired')",
         view(table, "sites")
     )
 }
 
-/// Selects the sites and pollutants whose current US AQI is at least `index`.
-pub fn high_aqi(table: &str, index: u32) -> String {
-    format!(
-        "SELECT site_id, parameter, unit, value, aqi FROM ({}) AS air WHERE aqi >= {index}",
-        current(table, ALERT_HOURS)
-    )
+/// Selects the outdoor and private sites, and their pollutants, whose current `index` is at least `lowest`.
+///
+/// # Errors
+/// Returns a message if the index never reaches `lowest`.
+pub fn high_aqi(table: &str, index: AirIndex, lowest: u32) -> Result<String, String> {
+    if let Some(highest) = index.highest()
+        && lowest > highest
+    {
+        return Err(format!("the {} never reaches {lowest}; choose at most {highest}", index.scale().label));
+    }
+    // The status in `TABLE_current` is that of the last reading, which can precede the site's retirement.
+    Ok(format!(
+        "SELECT site_id, parameter, unit, value, aqi FROM {}
+WHERE aqi >= {lowest} AND site_status IN ('outdoor', 'private') AND {}",
+        bridged(table, index, ALERT_HOURS),
+        lacks_status(table, "'indoor', 'retired'")
+    ))
 }
 
 /// Selects a `problem` unless some site has an index from the last `seconds`, or from the last day if that is 0.
-pub fn missing_aqi(table: &str, seconds: u32) -> String {
+pub fn missing_aqi(table: &str, index: AirIndex, seconds: u32) -> String {
     // An hour is dated by its start.
     let hours = if seconds == 0 { ALERT_HOURS } else { seconds.div_ceil(3600) + 1 };
+    let problem = format!("no site has a recent {}; see the column status of {table}_current", index.scale().label);
     format!(
-        "SELECT 'no recent reading has a US AQI, which needs particles in UG/M3 or gases in PPB or PPM' AS problem
-FROM ({}) AS hours HAVING count({INDEX}) = 0",
-        hourly(table, hours, &format!("parameter IN ({POLLUTANTS})"))
+        "SELECT {} AS problem FROM {}
+HAVING count(aqi) FILTER (WHERE last_utc >= now() - INTERVAL '{hours} hours') = 0",
+        literal(&problem),
+        bridged(table, index, hours.clamp(ALERT_HOURS, current::HOURS_MAX))
     )
 }
 
-/// Selects the sites and parameters whose hourly means have been equal for `seconds`.
+/// Selects the sites and parameters whose hourly means have been equal for `seconds`, unless the site is retired or
+/// the value is at an end of its physical range.
 ///
 /// # Errors
 /// Returns a message unless that is a whole number of hours, and at least two.
@@ -84,8 +86,8 @@ pub fn stuck_values(table: &str, seconds: u32) -> Result<String, String> {
     if hours < 2 || hours * HOUR_S != i64::from(seconds) {
         return Err(format!("a stuck value is detected in whole hours, at least 2, but the period is {seconds} s"));
     }
-    // The means of a constant differ by rounding. Rain and sunshine are zero for hours on end. Up to half of the hours may
-    // be missing, so that a gap does not end the alert.
+    // The means of a constant differ by rounding. Up to half of the hours may be missing, so that a gap does not end the
+    // alert. Healthy sensors report no ozone all night, saturated air in fog, and north in a calm.
     Ok(format!(
         "SELECT site_id, monitor_id, parameter, unit, variant, min(value) AS value FROM (
 SELECT site_id, monitor_id, parameter, unit, variant, round(avg(value), 6) AS value FROM (
@@ -94,74 +96,159 @@ SELECT site_id, monitor_id, parameter, unit, variant, round(avg(value), 6) AS va
   WINDOW later AS (PARTITION BY source, site_id, monitor_id, parameter, unit, variant ORDER BY utc DESC)) AS hours
 WHERE spread < 1e-9 GROUP BY source, site_id, monitor_id, parameter, unit, variant
 HAVING max(utc) >= min(utc) + INTERVAL '{hours} hours' AND 2 * count(*) > {hours}
-) AS sources GROUP BY site_id, monitor_id, parameter, unit, variant",
+) AS sources
+WHERE value <> 0 AND NOT (parameter = 'RHUM' AND value BETWEEN 99 AND 100)
+  AND NOT (parameter IN ('WD', 'RWD') AND value = 360) AND {}
+GROUP BY site_id, monitor_id, parameter, unit, variant",
         view(table, "hourly"),
-        hours + i64::from(ALERT_HOURS)
+        hours + i64::from(ALERT_HOURS),
+        lacks_status(table, "'retired'")
     ))
 }
 
-/// Selects each site that has a position and a pollutant, with its worst. The columns are `id`, `name`, `north`, `east`,
-/// `last_seen` in Unix milliseconds, `parameter`, `unit`, `value` and `aqi`.
-pub fn public_sites(table: &str) -> String {
-    let pollutants = POLLUTANTS.replace('\'', "").replace(", ", "|");
+/// Returns `rule` with the present statements of its template, if an earlier release stored it.
+///
+/// A rule has the statement but not the options of its template, so they are read from the statement. The text columns
+/// are the same, so the instances that fire continue.
+pub fn upgrade(rule: &AlertRule) -> AlertRule {
+    let mut upgraded = rule.clone();
+    let (true, Some(table)) = (rule.is_template, rule.table.as_deref()) else { return upgraded };
+    let sql = rule.sql.as_str();
+    let mut statement = None;
+    if sql.starts_with("SELECT site_id, max(last_seen) AS last_seen FROM ") {
+        statement = number_after(sql, "now() - INTERVAL '").map(|seconds| silent_sites(table, seconds));
+    } else if let Some(hours) = number_after(sql, " AND 2 * count(*) > ") {
+        statement = stuck_values(table, hours.saturating_mul(3600)).ok();
+    } else if let Some(lowest) = number_after(sql, ") AS air WHERE aqi >= ") {
+        statement = high_aqi(table, AirIndex::Us, lowest).ok();
+        upgraded.check = Some(missing_aqi(table, AirIndex::Us, rule.stale_after_s));
+    }
+    AlertRule { sql: statement.unwrap_or_else(|| sql.to_owned()), ..upgraded }
+}
+
+fn number_after(text: &str, prefix: &str) -> Option<u32> {
+    let (_, rest) = text.split_once(prefix)?;
+    rest.split(|character: char| !character.is_ascii_digit()).next()?.parse().ok()
+}
+
+/// Selects each outdoor site that has a position and a pollutant, with the worst of its fresh pollutants.
+///
+/// The columns are `id`, `name`, `north`, `east`, `last_seen` in Unix milliseconds, `status`, `parameter`, `unit`,
+/// `value`, `aqi`, `category`, `is_calibrated`, and `unrated`, which has the pollutants that the index should include but
+/// does not, separated by commas. A site is not put in the best category while a pollutant has an unknown unit.
+pub fn public_sites(table: &str, index: AirIndex) -> String {
     format!(
-        "SELECT DISTINCT ON (site.site_id) site.site_id AS id, site_name AS name, latitude AS north, longitude AS east,
-            least(to_unixtime(last_seen), to_unixtime(now())) * 1000 AS last_seen, parameter, unit, value, aqi
-        FROM {} AS site LEFT JOIN ({}) AS air ON air.site_id = site.site_id
-        WHERE latitude BETWEEN -90 AND 90 AND longitude BETWEEN -180 AND 180 AND last_seen IS NOT NULL
-            AND parameters::text ~ '(^|, ?)({pollutants})(,|$)'
-        ORDER BY site.site_id, site.last_seen DESC, aqi DESC NULLS LAST, parameter DESC",
-        view(table, "sites"),
-        current(table, PUBLIC_HOURS)
+        "SELECT site.site_id AS id, site.site_name AS name, site.latitude AS north, site.longitude AS east,
+            least(to_unixtime(coalesce(last_utc, last_seen)), to_unixtime(now())) * 1000 AS last_seen,
+            CASE WHEN coalesce(is_stale, true) THEN 'silent' WHEN is_shown OR aqi IS NULL THEN status
+                ELSE 'no index' END AS status,
+            parameter, unit, CASE WHEN is_shown THEN value END AS value, CASE WHEN is_shown THEN aqi END AS aqi,
+            CASE WHEN is_shown THEN category END AS category,
+            coalesce(is_shown AND calibration IS NOT NULL, false) AS is_calibrated, coalesce(unrated, '') AS unrated
+        FROM (
+            SELECT site_id, site_name, latitude, longitude, site_status, last_seen,
+                row_number() OVER (PARTITION BY site_id ORDER BY last_seen DESC, source) AS recency
+            FROM {sites}
+            WHERE latitude BETWEEN -90 AND 90 AND longitude BETWEEN -180 AND 180 AND last_seen IS NOT NULL
+                AND parameters::text ~ '(^|, ?)({pollutants})(,|$)'
+        ) AS site LEFT JOIN (
+            SELECT *, NOT is_stale AND aqi IS NOT NULL AND (category > 1 OR NOT has_unknown_unit) AS is_shown FROM (
+                SELECT *, row_number() OVER (PARTITION BY site_id
+                        ORDER BY is_stale, aqi DESC NULLS LAST, status = 'no index', parameter DESC) AS severity,
+                    string_agg(CASE WHEN is_covered AND (is_stale OR aqi IS NULL) THEN parameter::text END, ',')
+                        OVER (PARTITION BY site_id) AS unrated,
+                    bool_or(is_covered AND NOT is_stale AND hourly_index({name}, parameter, 0, unit) IS NULL)
+                        OVER (PARTITION BY site_id) AS has_unknown_unit
+                FROM (
+                    SELECT site_id, parameter, unit, last_utc, value, status, calibration, aqi, category, is_stale,
+                        hourly_index({name}, parameter, 0, 'UG/M3') IS NOT NULL AS is_covered
+                    FROM {current}(index => {name}) WHERE site_status = 'outdoor'
+                ) AS outdoor
+            ) AS ranked WHERE severity = 1
+        ) AS air ON air.site_id::text = site.site_id::text
+        WHERE recency = 1 AND site.site_status = 'outdoor' ORDER BY id",
+        sites = view(table, "sites"),
+        current = view(table, "current"),
+        pollutants = pollutants(index).join("|"),
+        name = literal(index.scale().name),
     )
 }
 
-/// Selects the recent hourly means of a site, ordered by series and time. The columns are `parameter`, `unit`, `time` in
-/// Unix milliseconds, `value` and `aqi`.
-pub fn public_history(table: &str, site: &str) -> String {
-    let hours = hourly(table, HISTORY_HOURS, &format!("parameter IN ({POLLUTANTS}) AND site_id = {}", literal(site)));
+/// Selects the recent checked hours in which a site was outdoors, ordered by series and time. The columns are `parameter`,
+/// `unit`, `time` in Unix milliseconds, `value` and `aqi`.
+pub fn public_history(table: &str, index: AirIndex, site: &str) -> String {
     format!(
         "SELECT parameter, unit, to_unixtime(utc) * 1000 AS time, round(value, 3) AS value,
-            {INDEX} AS aqi
-        FROM ({hours}) AS hours ORDER BY parameter, unit, utc"
+            hourly_index({name}, parameter, value, unit) AS aqi
+        FROM (
+            SELECT parameter::text AS parameter, unit::text AS unit, utc, value, site_status,
+                row_number() OVER (PARTITION BY parameter, unit, utc ORDER BY {source_order}, value IS NULL, source)
+                    AS preference
+            FROM {checked}
+            WHERE site_id = {site} AND {is_pollutant} AND utc BETWEEN now() - INTERVAL '{HISTORY_HOURS} hours' AND now()
+        ) AS hours
+        WHERE preference = 1 AND value IS NOT NULL AND site_status = 'outdoor' ORDER BY parameter, unit, utc",
+        name = literal(index.scale().name),
+        source_order = source_order(),
+        checked = view(table, "checked"),
+        site = literal(site),
+        is_pollutant = is_pollutant(index),
     )
 }
 
-/// Selects the latest value and index of each site and pollutant within `hours`: the NowCast of particles if there are
-/// enough hours for it, and otherwise the hourly mean.
-pub(crate) fn current(table: &str, hours: u32) -> String {
-    let particles = hourly(table, hours + NOWCAST_HOURS, &format!("parameter IN ({PARTICLES})"));
-    let others = hourly(table, hours, &format!("parameter IN ({POLLUTANTS}) AND parameter NOT IN ({PARTICLES})"));
-    format!(
-        "
-  SELECT DISTINCT ON (site_id, parameter, unit) site_id, parameter, unit, round(value, 3) AS value,
-    {INDEX} AS aqi
-  FROM (
-    SELECT site_id, parameter, unit, utc,
-      coalesce(nowcast(value) OVER (PARTITION BY site_id, parameter, unit ORDER BY utc), value) AS value
-    FROM ({particles}) AS particles
-    UNION ALL SELECT * FROM ({others}) AS others) AS hours
-  WHERE utc >= now() - INTERVAL '{hours} hours' ORDER BY site_id, parameter, unit, utc DESC"
-    )
+/// Returns the call of `TABLE_current` for alerts, in which a gap in the readings does not remove an index.
+fn bridged(table: &str, index: AirIndex, hours: u32) -> String {
+    let name = literal(index.scale().name);
+    format!("{}(hours => {hours}, index => {name}, bridge_gaps => true)", view(table, "current"))
 }
 
-/// Selects the means over the monitors of each site in the last `hours`.
-///
-/// Each hour comes from one database and retention policy, because another may hold means of the same readings. Default
-/// policies take precedence, and then the table's own database. The others still count where those have no reading, so
-/// that no site is left out.
-fn hourly(table: &str, hours: u32, condition: &str) -> String {
-    format!(
-        "SELECT DISTINCT ON (site_id, parameter, unit, utc) site_id, parameter, unit, utc, value FROM (
-      SELECT site_id::text AS site_id, parameter::text AS parameter, unit::text AS unit, utc,
-        CASE WHEN source::text ~ '^{DECLARED_SOURCE}[:/]' THEN source::text ELSE '' END AS origin, avg(value) AS value
-      FROM {} WHERE utc BETWEEN now() - INTERVAL '{hours} hours' AND now() AND value IS NOT NULL
-      AND {condition} GROUP BY 1, 2, 3, 4, 5) AS origins
-      ORDER BY site_id, parameter, unit, utc, origin LIKE '%/%', origin",
-        view(table, "hourly")
-    )
+/// Returns the condition that the latest status of `site_id` is none of `statuses`, which are SQL literals.
+fn lacks_status(table: &str, statuses: &str) -> String {
+    let sites = view(table, "sites");
+    format!("site_id::text NOT IN (SELECT site_id::text FROM {sites} WHERE site_status IN ({statuses}))")
 }
 
 fn view(table: &str, suffix: &str) -> String {
     identifier(&format!("{table}_{suffix}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn template(sql: &str) -> AlertRule {
+        AlertRule {
+            name: "test".to_owned(),
+            sql: sql.to_owned(),
+            interval_s: 60,
+            table: Some("air".to_owned()),
+            stale_after_s: 3600,
+            is_template: true,
+            check: None,
+            webhook: None,
+            team: None,
+        }
+    }
+
+    /// The statements are those of the earlier release, without their middle.
+    #[test]
+    fn stored_templates_are_upgraded_with_their_options() {
+        let silent = "SELECT site_id, max(last_seen) AS last_seen FROM \"air_sites\" GROUP BY site_id
+HAVING max(coalesce(last_seen, first_utc)) < now() - INTERVAL '1800 seconds'
+  OR max(last_seen) > now() + INTERVAL '1 day'";
+        let stuck = "SELECT site_id, monitor_id, parameter, unit, variant, min(value) AS value FROM (…
+HAVING max(utc) >= min(utc) + INTERVAL '6 hours' AND 2 * count(*) > 6
+) AS sources GROUP BY site_id, monitor_id, parameter, unit, variant";
+        let high = "SELECT site_id, parameter, unit, value, aqi FROM (…) AS air WHERE aqi >= 151";
+        assert_eq!(upgrade(&template(silent)), template(&silent_sites("air", 1800)));
+        assert_eq!(upgrade(&template(stuck)), template(&stuck_values("air", 6 * 3600).unwrap()));
+        let upgraded = upgrade(&template(high));
+        assert_eq!(upgraded.sql, high_aqi("air", AirIndex::Us, 151).unwrap());
+        assert_eq!(upgraded.check, Some(missing_aqi("air", AirIndex::Us, 3600)));
+
+        let own = AlertRule { is_template: false, ..template(high) };
+        for unchanged in [own, upgraded, template(&high_aqi("air", AirIndex::Eu, 4).unwrap())] {
+            assert_eq!(upgrade(&unchanged), unchanged);
+        }
+    }
 }

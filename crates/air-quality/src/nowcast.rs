@@ -23,7 +23,7 @@ use overlay_functions::sql_err;
 pub const NAME: &str = "nowcast";
 
 /// The length of the window in hours, including the current hour.
-const WINDOW_HOURS: usize = 12;
+pub const WINDOW_HOURS: usize = 12;
 const HOUR_SECONDS: i64 = 3600;
 
 /// Returns the function, for registration in a session.
@@ -145,7 +145,7 @@ fn decimal_places(parameter: &str) -> Result<u32> {
 }
 
 /// Computes the NowCast of hourly concentrations, ordered from newest to oldest.
-fn nowcast(hours: &[Option<f64>; WINDOW_HOURS], digits: u32) -> Option<f64> {
+pub fn nowcast(hours: &[Option<f64>; WINDOW_HOURS], digits: u32) -> Option<f64> {
     if hours.iter().take(3).flatten().count() < 2 {
         return None;
     }

@@ -13,10 +13,10 @@ use overlay_planner::extension::{View, ViewArguments, ViewDefinition};
 use overlay_planner::tables::query_tables::{QueryTable, QueryTables};
 
 use super::averaging::{Daily, Hourly};
+use super::current;
 use super::daily_rules::HOURS_MIN_DEFAULT;
 use super::functions::parse_standard;
 use super::lookups::SupportingTables;
-use super::monitoring::{self, CURRENT_HOURS_MAX, PUBLIC_HOURS};
 use super::scalar::{WALL_CLOCK_TYPE, instant_type};
 use super::series_layout::series_views;
 use super::site_tables::{self, SiteTable};
@@ -54,11 +54,11 @@ pub static VIEWS: [View; 6] = [
         define: unflagged,
     },
     View {
-        suffix: "_current_aqi",
+        suffix: "_current",
         applies_to: has_views,
-        listed_schema: None,
-        parameters: &["hours"],
-        define: current_aqi,
+        listed_schema: Some(current_schema),
+        parameters: current::PARAMETERS,
+        define: |table, _, arguments| Ok(ViewDefinition::OfViews(current::query(&table.name, arguments)?)),
     },
 ];
 
@@ -165,12 +165,23 @@ fn unflagged(table: &QueryTable, tables: &QueryTables, arguments: &ViewArguments
     Ok(ViewDefinition::Sql(layout.unflagged(rules.map(|rules| (&*rules.name, rules.schema())), parameter)))
 }
 
-fn current_aqi(table: &QueryTable, _: &QueryTables, arguments: &ViewArguments) -> Result<ViewDefinition, SqlError> {
-    let hours = arguments.get("hours").map_or(Ok(PUBLIC_HOURS), |text| {
-        let hours = text.parse().ok().filter(|hours| (1..=CURRENT_HOURS_MAX).contains(hours));
-        hours.ok_or_else(|| format!("hours must be a whole number from 1 to {CURRENT_HOURS_MAX}, not {text}"))
-    })?;
-    Ok(ViewDefinition::OfViews(monitoring::current(&table.name, hours)))
+fn current_schema() -> TableSchema {
+    let computed = vec![
+        field("last_utc", instant_type(), "start of the pollutant's last reading"),
+        field("raw", DataType::Float64, "mean of the newest hour, before checks and calibration"),
+        field("value", DataType::Float64, "checked concentration, averaged as the index requires; null if unusable"),
+        field("status", dictionary_type(), "ok, extrapolated, or the reason why there is no index"),
+        field("calibration", dictionary_type(), "calibration of the newest hour"),
+        field("aqi", DataType::Int32, "US AQI of value, or the index that the argument index names"),
+        field("category", DataType::Int8, "category of aqi, from 1"),
+        field("category_name", dictionary_type(), "name of the category"),
+    ];
+    let states = vec![
+        field("site_status", dictionary_type(), "outdoor, indoor, private or retired"),
+        field("is_stale", DataType::Boolean, "whether the last reading is too old to describe the present"),
+    ];
+    let series = copied(&["site_id", "parameter", "unit"]);
+    schema([series, computed, copied(&["site_name", "latitude", "longitude"]), states].concat())
 }
 
 fn flagged() -> ColumnDef {

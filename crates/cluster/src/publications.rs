@@ -1,5 +1,6 @@
 //! The settings of a table's public page, and the coarsening of positions.
 
+use overlay_core::air_index::AirIndex;
 use serde::{Deserialize, Serialize};
 
 use crate::tables::objects::{Object, PUBLICATION_PREFIX};
@@ -19,6 +20,9 @@ pub struct Publication {
     pub grid_m: u32,
     /// Whether visitors see the names of the sites, or their IDs if they have none.
     pub shows_names: bool,
+    /// The index by which the sites are rated.
+    #[serde(default)]
+    pub index: AirIndex,
     /// The origins whose pages may embed this one, or `*`.
     pub embedders: Vec<String>,
     /// The secret from which the public IDs of the sites are derived. The Leader chooses it, and omits it from responses.
@@ -63,6 +67,7 @@ mod tests {
             title: String::new(),
             grid_m: 500,
             shows_names: false,
+            index: AirIndex::Us,
             embedders: Vec::new(),
             salt: String::new(),
         };

@@ -8,6 +8,7 @@
 //! is therefore relative to a [`Standard`].
 
 use crate::Date;
+use crate::air_index::AirIndex;
 
 /// A revision of the AQI breakpoints.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -170,21 +171,17 @@ impl Pollutant {
 
 /// Returns the category of an index, from 1 to 6, or `None` if the index is negative.
 pub fn category(aqi: i64) -> Option<i8> {
-    const BOUNDS: [i64; 5] = [50, 100, 150, 200, 300];
-    (aqi >= 0).then(|| 1 + BOUNDS.iter().filter(|bound| aqi > **bound).count() as i8)
+    AirIndex::Us.scale().category_number(aqi)
 }
 
 /// Returns the name of a category.
 pub fn category_name(category: i8) -> Option<&'static str> {
-    const NAMES: [&str; 6] =
-        ["Good", "Moderate", "Unhealthy for Sensitive Groups", "Unhealthy", "Very Unhealthy", "Hazardous"];
-    (1..=6).contains(&category).then(|| NAMES[category as usize - 1])
+    Some(AirIndex::Us.scale().category(category)?.name)
 }
 
 /// Returns the color of a category as `#RRGGBB`, from table 2 of EPA-454/B-24-002.
 pub fn category_color(category: i8) -> Option<&'static str> {
-    const COLORS: [&str; 6] = ["#00E400", "#FFFF00", "#FF7E00", "#FF0000", "#8F3F97", "#7E0023"];
-    (1..=6).contains(&category).then(|| COLORS[category as usize - 1])
+    Some(AirIndex::Us.scale().category(category)?.color)
 }
 
 /// Returns whether a short or full site ID belongs to a mobile monitor. Such a monitor's coordinates are its last

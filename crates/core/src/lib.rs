@@ -29,6 +29,7 @@
 
 #![cfg_attr(test, allow(clippy::disallowed_methods))]
 
+pub mod air_index;
 pub mod api;
 pub mod aqi;
 pub mod calibrations;

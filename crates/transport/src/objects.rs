@@ -5,6 +5,7 @@ use overlay_cluster::alerts::{AlertRule, Instance};
 use overlay_cluster::publications::Publication;
 use overlay_cluster::tables::ChangeId;
 use overlay_cluster::tokens::AccessRole;
+use overlay_core::air_index::AirIndex;
 use overlay_core::api::failure::Failure;
 use serde::{Deserialize, Serialize};
 
@@ -37,8 +38,10 @@ pub struct NewAlert {
     pub table: Option<String>,
     /// Fires for a site without a reading in this many seconds.
     pub silent_s: Option<u32>,
-    /// Fires for a site and pollutant with at least this US AQI.
+    /// Fires for a site and pollutant with at least this value of `index`.
     pub aqi: Option<u32>,
+    /// The index of `aqi`. The default is the US AQI.
+    pub index: Option<AirIndex>,
     /// Fires for a site and parameter whose value has not changed in this many seconds.
     pub stuck_s: Option<u32>,
     pub interval_s: Option<u32>,

@@ -4,7 +4,7 @@ use overlay_core::observations;
 use overlay_output::table::{TextTable, wrap};
 
 /// The functions provided in addition to standard SQL.
-const FUNCTIONS: [(&str, &str); 15] = [
+const FUNCTIONS: [(&str, &str); 16] = [
     ("aqi(parameter, concentration, utc)", "Air Quality Index; pass '2012' or '2024' as utc to choose the breakpoints"),
     ("aqi_category(aqi)", "category number, 1 to 6"),
     ("aqi_category_name(aqi)", "category name, such as Moderate"),
@@ -12,6 +12,7 @@ const FUNCTIONS: [(&str, &str); 15] = [
     ("nowcast(raw_concentration) OVER (…)", "PARTITION BY full_aqs_id, parameter ORDER BY utc; for particles"),
     ("eu_aqi(parameter, value, unit)", "European index; also uk_daqi and india_aqi"),
     ("aqhi(ozone_ppb, no2_ppb, pm25)", "Canadian index; also aqhi_plus(pm25)"),
+    ("hourly_index(index, parameter, …)", "then value and unit; rates one hour by us, eu, uk, india or canada"),
     ("purpleair_pm25(pm25_atm, humidity)", "EPA's correction for PurpleAir sensors"),
     ("convert_unit(parameter, value, …)", "then unit, new_unit and, between mass and volume, celsius"),
     ("time_zone_at(lat, lon)", "IANA time zone"),

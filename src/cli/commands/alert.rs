@@ -2,6 +2,7 @@
 
 use clap::{ArgGroup, Args, Subcommand};
 use overlay_air_quality::declare::parse_duration;
+use overlay_core::air_index::AirIndex;
 use overlay_core::plural::plural;
 use overlay_output::table::TextTable;
 use overlay_transport::objects::{AlertState, AlertStatus, NewAlert, ObjectRequest};
@@ -43,9 +44,12 @@ pub struct AddArgs {
     /// Fire for each site without a reading for this long, such as 30m
     #[arg(long, value_name = "DURATION", requires = "table", value_parser = parse_duration)]
     silent: Option<u32>,
-    /// Fire for each site and pollutant whose current US AQI is at least this
-    #[arg(long, value_name = "INDEX", requires = "table")]
+    /// Fire for each site and pollutant whose current index is at least this
+    #[arg(long, value_name = "VALUE", requires = "table")]
     aqi: Option<u32>,
+    /// The index of --aqi: us, eu, uk, india or canada [default: us]
+    #[arg(long, value_name = "NAME", requires = "aqi")]
+    index: Option<AirIndex>,
     /// Fire for each site and parameter whose value has not changed for this many hours, such as 6h
     #[arg(long, value_name = "DURATION", requires = "table", value_parser = parse_duration)]
     stuck: Option<u32>,
@@ -67,12 +71,13 @@ pub struct AddArgs {
 pub fn run(global: &GlobalArgs, command: AlertCommand) -> Result<Exit, CliError> {
     let manage = |request| call_leader(global, async |client| Ok(client.manage_objects(&request).await?.alerts));
     match command {
-        AlertCommand::Add(AddArgs { name, table, silent, aqi, stuck, sql, every, stale_after, webhook }) => {
+        AlertCommand::Add(AddArgs { name, table, silent, aqi, index, stuck, sql, every, stale_after, webhook }) => {
             let alert = NewAlert {
                 sql,
                 table,
                 silent_s: silent,
                 aqi,
+                index,
                 stuck_s: stuck,
                 interval_s: every,
                 stale_after_s: stale_after,

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use clap::Args;
 use overlay_cluster::publications::Publication;
+use overlay_core::air_index::AirIndex;
 use overlay_transport::objects::ObjectRequest;
 
 use super::{call_leader, console};
@@ -27,23 +28,32 @@ pub struct PublishArgs {
     /// Show the names of the sites, or their IDs if they have none
     #[arg(long, requires = "table")]
     names: bool,
+    /// The index that rates the sites: us, eu, uk, india or canada
+    #[arg(long, value_name = "NAME", requires = "table", default_value = "us")]
+    index: AirIndex,
     /// Let pages of this site embed the map, such as https://example.org, or * for all; can be repeated
     #[arg(long, value_name = "ORIGIN", requires = "table")]
     embed: Vec<String>,
     /// Stop publishing the table
-    #[arg(long, requires = "table", conflicts_with_all = ["title", "grid", "names", "embed"])]
+    #[arg(long, requires = "table", conflicts_with_all = ["title", "grid", "names", "index", "embed"])]
     remove: bool,
 }
 
 /// Runs `overlay publish`.
 pub fn run(global: &GlobalArgs, args: PublishArgs) -> Result<Exit, CliError> {
-    let PublishArgs { table, title, grid: grid_m, names: shows_names, embed: embedders, remove } = args;
+    let PublishArgs { table, title, grid: grid_m, names: shows_names, index, embed: embedders, remove } = args;
     let request = match table.clone() {
         None => ObjectRequest::List,
         Some(table) if remove => ObjectRequest::Unpublish { table },
-        Some(table) => {
-            ObjectRequest::Publish(Publication { table, title, grid_m, shows_names, embedders, salt: String::new() })
-        }
+        Some(table) => ObjectRequest::Publish(Publication {
+            table,
+            title,
+            grid_m,
+            shows_names,
+            index,
+            embedders,
+            salt: String::new(),
+        }),
     };
     let (mut pages, status, uses_tls) = call_leader(global, async |client| {
         let pages = client.manage_objects(&request).await?.publications;
@@ -57,13 +67,16 @@ pub fn run(global: &GlobalArgs, args: PublishArgs) -> Result<Exit, CliError> {
     pages.retain(|page| table.as_ref().is_none_or(|table| page.table == *table));
     let target = Target::read(global, &OverrideArgs::default()).ok().filter(|_| global.leader.is_empty());
     let root = console::address(target.as_ref(), &status).map_or("/".to_owned(), |it| console_url(it, uses_tls));
-    for Publication { table, grid_m, shows_names, embedders, .. } in pages {
+    for Publication { table, grid_m, shows_names, index, embedders, .. } in pages {
         println!("{root}public/{table}");
         let positions =
             if grid_m == 0 { "exact positions".to_owned() } else { format!("positions on a {grid_m} m grid") };
         let names = if shows_names { "with" } else { "without" };
         let embedders = if embedders.is_empty() { "no site".to_owned() } else { embedders.join(" ") };
-        eprintln!("anyone can see the pollutants of {table}, at {positions}, {names} names; {embedders} may embed it");
+        let label = index.scale().label;
+        eprintln!(
+            "anyone can see the pollutants and the {label} of {table}, at {positions}, {names} names; {embedders} may embed it"
+        );
     }
     Ok(Exit::OK)
 }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arrow::datatypes::{DataType, Field};
-use overlay_air_quality::monitoring::is_table_or_view;
+use overlay_air_quality::monitoring::{is_table_or_view, upgrade};
 use overlay_cluster::alerts::{
     Alert, AlertRule, Evaluation, INSTANCES_MAX, Instance, InstanceKind, Row, repeated_labels,
 };
@@ -124,7 +124,7 @@ impl Alerts {
             None => AlertState::Pending,
         };
         AlertStatus {
-            rule: AlertRule { webhook: rule.webhook.as_deref().and_then(web_origin), ..rule },
+            rule: AlertRule { webhook: rule.webhook.as_deref().and_then(web_origin), ..upgrade(&rule) },
             state,
             message: problem.map(|(_, message)| message),
             evaluated_at: last.map(|last| last.unix_ms),
@@ -137,7 +137,7 @@ impl Alerts {
 
     /// Runs the statement of a rule, and checks that its tables are fresh.
     pub(super) async fn evaluate(&self, rule: &AlertRule) -> Evaluation {
-        self.try_evaluate(rule).await.unwrap_or_else(|failure| {
+        self.try_evaluate(&upgrade(rule)).await.unwrap_or_else(|failure| {
             let is_missing = failure.kind == FailureKind::Unavailable
                 || matches!(failure.reason, Some(Reason::MissingPartitions | Reason::NoMajority));
             let kind = if is_missing { InstanceKind::NoData } else { InstanceKind::Error };

@@ -132,12 +132,18 @@ impl ObjectManager {
 
     /// Expands a template, applies the defaults, and checks the limits.
     fn rule(&self, name: &str, new: NewAlert, caller: &Principal) -> Result<AlertRule, Failure> {
+        if new.index.is_some() && new.aqi.is_none() {
+            return Err(invalid("only the template aqi has an index; omit it"));
+        }
+        let index = new.index.unwrap_or_default();
         let table = new.table.as_deref();
         let is_template = new.sql.is_none();
         let sql = match (new.sql, new.silent_s, new.aqi, new.stuck_s) {
             (Some(sql), None, None, None) => sql,
             (None, Some(seconds), None, None) => monitoring::silent_sites(self.with_views(table)?, seconds),
-            (None, None, Some(index), None) => monitoring::high_aqi(self.with_views(table)?, index),
+            (None, None, Some(lowest), None) => {
+                monitoring::high_aqi(self.with_views(table)?, index, lowest).map_err(invalid)?
+            }
             (None, None, None, Some(seconds)) => {
                 monitoring::stuck_values(self.with_views(table)?, seconds).map_err(invalid)?
             }
@@ -162,7 +168,7 @@ impl ObjectManager {
             name: name.to_owned(),
             sql,
             interval_s,
-            check: new.aqi.and(table).map(|table| monitoring::missing_aqi(table, stale_after_s)),
+            check: new.aqi.and(table).map(|table| monitoring::missing_aqi(table, index, stale_after_s)),
             table: new.table,
             stale_after_s,
             is_template,

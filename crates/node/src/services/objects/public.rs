@@ -12,6 +12,7 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use overlay_air_quality::monitoring;
 use overlay_cluster::publications::{PUBLIC_TEAM, Publication};
+use overlay_core::air_index::AirIndex;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
 use overlay_core::api::request::{QueryKind, QuerySpec};
@@ -22,7 +23,7 @@ use overlay_membership::context::NodeContext;
 use overlay_transport::services::ClientService;
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::{Value, json};
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep_until, timeout};
@@ -93,10 +94,23 @@ struct Site {
     #[serde(alias = "east")]
     longitude: f64,
     last_seen: i64,
+    status: String,
     aqi: Option<i32>,
+    category: Option<i8>,
     parameter: Option<String>,
     value: Option<f64>,
     unit: Option<String>,
+    is_calibrated: bool,
+    #[serde(deserialize_with = "sorted_names")]
+    unrated: Vec<String>,
+}
+
+/// Reads names that are separated by commas.
+fn sorted_names<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<String>, D::Error> {
+    let text = String::deserialize(deserializer)?;
+    let mut names: Vec<String> = text.split_terminator(',').map(str::to_owned).collect();
+    names.sort();
+    Ok(names)
 }
 
 /// A row of [`monitoring::public_history`].
@@ -125,6 +139,7 @@ impl PublicPages for PublicCache {
     async fn data(&self, table: &str, site: Option<&str>) -> Result<CachedJson, Failure> {
         let page = self.publication(table).ok_or_else(not_published)?;
         let settings = json!(page).to_string();
+        let index = page.index;
         let source = Arc::clone(&self.source);
         let sites = async move { Response::compute(SITES_LIFETIME, source.sites(page)).await };
         let sites = self.get((settings.clone(), None), Some(sites.boxed())).await?;
@@ -137,7 +152,7 @@ impl PublicPages for PublicCache {
             let mut next = source.next_history.lock().await;
             sleep_until(*next).await;
             let started = Instant::now();
-            let response = Response::compute(HISTORY_LIFETIME, source.history(table, id)).await;
+            let response = Response::compute(HISTORY_LIFETIME, source.history(table, index, id)).await;
             *next = Instant::now() + started.elapsed();
             drop(place);
             response
@@ -206,7 +221,7 @@ fn slot(slots: &mut BTreeMap<Key, Arc<Slot>>, key: Key) -> Option<Arc<Slot>> {
 
 impl Source {
     async fn sites(&self, page: Publication) -> Result<Content, Failure> {
-        let sql = monitoring::public_sites(&page.table);
+        let sql = monitoring::public_sites(&page.table, page.index);
         let (mut sites, is_complete) = self.select::<Site>(&page.table, sql, SITES_MAX).await?;
         let mut site_ids = BTreeMap::new();
         for site in &mut sites {
@@ -222,14 +237,16 @@ impl Source {
             "title": page.title,
             "generated_at": self.node.membership.unix_ms(),
             "grid_m": page.grid_m,
+            "index": page.index,
+            "scale": page.index.scale(),
             "is_complete": is_complete,
             "sites": sites,
         }));
         Ok(Content { json, site_ids })
     }
 
-    async fn history(&self, table: String, site: String) -> Result<Content, Failure> {
-        let sql = monitoring::public_history(&table, &site);
+    async fn history(&self, table: String, index: AirIndex, site: String) -> Result<Content, Failure> {
+        let sql = monitoring::public_history(&table, index, &site);
         let (hours, is_complete) = self.select::<Hour>(&table, sql, POINTS_MAX).await?;
         let series = hours.chunk_by(|a, b| a.parameter == b.parameter && a.unit == b.unit).map(|hours| Series {
             parameter: &hours[0].parameter,
