@@ -211,13 +211,13 @@ class Declared(unittest.TestCase):
         sites = self.rows_of("SELECT source::text, readings FROM mixed_sites")
         self.assertEqual(sorted(sites), [(source, 1) for source, _ in expected])
 
-    def test_current_aqi_reads_one_source_of_each_site(self):
+    def test_current_reads_one_source_of_each_site(self):
         now = int(datetime.now(UTC).timestamp())
         for query, values in ("db=home", {"a": 10}), ("db=home&rp=daily", {"a": 20, "b": 20, "c": 30}), ("db=office", {"a": 90, "b": 80}):
-            self.post(f"{query}&precision=s", "\n".join(f"ranked,sensor={site} pm25={value},o3={value} {now}" for site, value in values.items()))
+            self.post(f"{query}&precision=s", "\n".join(f"ranked,sensor={site} pm25={value},o3={value} {now - age}" for site, value in values.items() for age in (0, 3600)))
         self.overlay(f"table declare ranked --site sensor {VALUES}")
         expected = 2 * [("a", 10), ("b", 80), ("c", 30)]
-        self.assertEqual(self.rows_of("SELECT site_id, value FROM ranked_current_aqi ORDER BY parameter, site_id"), expected)
+        self.assertEqual(self.rows_of("SELECT site_id, value FROM ranked_current ORDER BY parameter, site_id"), expected)
 
     def test_doctor_reports_a_site_that_arrives_as_a_field(self):
         self.post("precision=s", "turned,sensor=a pm25=1 1719968400")
@@ -278,18 +278,18 @@ class Declared(unittest.TestCase):
             self.assertEqual(self.rows_of(sql), kept, column)
         self.assertIn("parameter =>", self.overlay("sql 'SELECT * FROM sifted_unflagged'", code=2))
 
-    def test_current_aqi(self):
+    def test_current(self):
         now = datetime.now(UTC).replace(microsecond=0)
-        rows = [("a", 2, 999), ("a", 1, 100), ("a", 0, 10), ("b", 6, 9)]
+        rows = [("a", 2, 999), ("a", 1, 100), ("a", 0, 10), ("b", 7, 9), ("b", 6, 9)]
         write_csv(self.node, "recent.csv", "site time pm25", [(site, (now - timedelta(hours=age)).isoformat(), value) for site, age, value in rows])
         self.overlay("import recent.csv")
         self.overlay("table declare recent --site site --value pm25")
         self.overlay(f"flag recent --site a --to {(now - timedelta(minutes=90)).isoformat()} --reason x")
-        # The NowCast of a is (10 + 100 / 2) / 1.5. One hour is too few for a NowCast, so b has its mean.
-        self.assertEqual(self.rows_of("SELECT site_id, value, aqi FROM recent_current_aqi"), [("a", 40, 112)])
-        sql = "SELECT site_id, aqi, (SELECT count(*) FROM recent_hourly) FROM recent_current_aqi(hours => 8) ORDER BY 1"
-        self.assertEqual(self.rows_of(sql), [("a", 112, 4), ("b", 50, 4)])
-        self.assertIn("from 1 to 168", self.overlay("sql 'SELECT * FROM recent_current_aqi(hours => 0)'", code=2))
+        # The NowCast of a is (10 + 100 / 2) / 1.5.
+        self.assertEqual(self.rows_of("SELECT site_id, value, aqi FROM recent_current"), [("a", 40, 112)])
+        sql = "SELECT site_id, aqi, is_stale, (SELECT count(*) FROM recent_hourly) FROM recent_current(hours => 8) ORDER BY 1"
+        self.assertEqual(self.rows_of(sql), [("a", 112, False, 5), ("b", 50, True, 5)])
+        self.assertIn("from 1 to 168", self.overlay("sql 'SELECT * FROM recent_current(hours => 0)'", code=2))
 
     def test_mistakes_are_reported(self):
         self.declare_wide("t")

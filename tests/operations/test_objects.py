@@ -124,10 +124,11 @@ class Objects(unittest.TestCase):
         now = int(time.time())
         lines = [f"odd,sensor=gap{gap} no2=2000,lat=1,lon=1 {now - hour * HOUR_S}" for gap in range(1, 7) for hour in range(12) if hour != gap]
         lines += [f"odd,sensor=varying no2={hour % 3},lat=1,lon=1 {now - hour * HOUR_S}" for hour in range(12)]
-        lines += [f"odd,sensor=ahead o3=1 {now + 400 * 24 * HOUR_S}", "odd,sensor=indoor temp=20,o3=0.3,lat=1,lon=1"]
+        lines += [f"odd,sensor=ahead o3=1 {now + 400 * 24 * HOUR_S}"]
+        lines += [f"odd,sensor=indoor temp=20,o3=0.3,lat=1,lon=1 {now - hour * HOUR_S}" for hour in range(2)]
         lines += ["odd_sites,site_id=x last_seen=1"]
         self.assertEqual(cluster.http(self.address, "/write?precision=s", cluster.admin, "\n".join(lines))[0], 204)
-        declare = "table declare odd --site sensor --latitude lat --longitude lon --value no2=NO2:UG/M3 --value temp=TEMP:C".split()
+        declare = "table declare odd --site sensor --latitude lat --longitude lon --value no2=NO2:PERCENT --value temp=TEMP:C".split()
         cluster.run(*declare)
         self.add("gas", "--table", "odd", "--aqi", "300")
         self.add("gaps", "--table", "odd", "--stuck", "5h")
@@ -141,7 +142,7 @@ class Objects(unittest.TestCase):
             return sorted(instance["labels"]["site_id"] for instance in self.wait_for(name, "firing")["instances"])
 
         self.assertEqual(firing("gaps"), gaps)
-        self.assertIn("no recent reading has a US AQI", self.wait_for("gas", "no_data")["message"])
+        self.assertIn("no site has a recent US AQI", self.wait_for("gas", "no_data")["message"])
         cluster.run(*declare, "--value", "o3=OZONE:PPM")
         self.add("clock", "--table", "odd", "--silent", "30m")
         self.assertEqual((firing("gas"), firing("clock")), (["indoor"], ["ahead"]))
@@ -154,6 +155,7 @@ class Objects(unittest.TestCase):
             (["--sql", "SELECT percentile_cont(ARRAY[0.1, 0.9]) WITHIN GROUP (ORDER BY pm25) AS range FROM air"], "convert it to text"),
             (["--sql", f"SELECT '{'x' * 8192}'"], "the limit is 8192"),
             (["--table", "readings", "--aqi", "1"], "overlay table declare"),
+            (["--table", "air", "--aqi", "151", "--index", "eu"], "at most 6"),
             (["--table", "air", "--stuck", "90m"], "whole hours"),
             (["--table", "air", "--aqi", "1", "--every", "0s"], "interval"),
             (["--table", "air", "--aqi", "1", "--webhook", "mailto:a@example.org"], "http://"),

@@ -72,7 +72,7 @@ class Permissions(ClientTest):
         self.assertEqual(write("\n".join(f"{line} 1596240000" for line in [*early, "air,sensor=a pm25=12.5"]))[0], 204)
         self.assertEqual(self.http("tables/air_daily", device, reading(0, 1))[0], 403)
         cluster.run(*"table declare air --site sensor --value pm25 --sites places".split())
-        for table in "air_hourly", "air_flags", "air_current_aqi", "places":
+        for table in "air_hourly", "air_flags", "air_current", "places":
             status, text = write(f"{table},sensor=a value=2 1596240060\nrain_daily,of={table} mm=1 1596240060")
             self.assertEqual((status, json.loads(text)["lines_rejected"]), (400, 1), table)
         self.assertEqual(write("air_calibrations,site_id=a slope=0 1596240060")[0], 400)

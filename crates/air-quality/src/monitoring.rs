@@ -137,6 +137,8 @@ fn number_after(text: &str, prefix: &str) -> Option<u32> {
 /// `value`, `aqi`, `category`, `is_calibrated`, and `unrated`, which has the pollutants that the index should include but
 /// does not, separated by commas. A site is not put in the best category while a pollutant has an unknown unit.
 pub fn public_sites(table: &str, index: AirIndex) -> String {
+    let worst = ["parameter", "unit", "last_utc", "value", "status", "calibration", "aqi", "category"];
+    let worst = worst.map(|column| format!("max(CASE WHEN severity = 1 THEN {column} END) AS {column}")).join(", ");
     format!(
         "SELECT site.site_id AS id, site.site_name AS name, site.latitude AS north, site.longitude AS east,
             least(to_unixtime(coalesce(last_utc, last_seen)), to_unixtime(now())) * 1000 AS last_seen,
@@ -153,19 +155,21 @@ pub fn public_sites(table: &str, index: AirIndex) -> String {
                 AND parameters::text ~ '(^|, ?)({pollutants})(,|$)'
         ) AS site LEFT JOIN (
             SELECT *, NOT is_stale AND aqi IS NOT NULL AND (category > 1 OR NOT has_unknown_unit) AS is_shown FROM (
-                SELECT *, row_number() OVER (PARTITION BY site_id
-                        ORDER BY is_stale, aqi DESC NULLS LAST, status = 'no index', parameter DESC) AS severity,
-                    string_agg(CASE WHEN is_covered AND (is_stale OR aqi IS NULL) THEN parameter::text END, ',')
-                        OVER (PARTITION BY site_id) AS unrated,
+                SELECT site_id, {worst},
+                    string_agg(CASE WHEN is_covered AND (is_stale OR aqi IS NULL) THEN parameter END, ',') AS unrated,
                     bool_or(is_covered AND NOT is_stale AND hourly_index({name}, parameter, 0, unit) IS NULL)
-                        OVER (PARTITION BY site_id) AS has_unknown_unit
+                        AS has_unknown_unit,
+                    bool_and(is_stale) AS is_stale
                 FROM (
-                    SELECT site_id, parameter, unit, last_utc, value, status, calibration, aqi, category, is_stale,
-                        hourly_index({name}, parameter, 0, 'UG/M3') IS NOT NULL AS is_covered
+                    SELECT site_id::text AS site_id, parameter::text AS parameter, unit::text AS unit, last_utc, value,
+                        status, calibration::text AS calibration, aqi, category, is_stale,
+                        hourly_index({name}, parameter, 0, 'UG/M3') IS NOT NULL AS is_covered,
+                        row_number() OVER (PARTITION BY site_id
+                            ORDER BY is_stale, aqi DESC NULLS LAST, status = 'no index', parameter DESC) AS severity
                     FROM {current}(index => {name}) WHERE site_status = 'outdoor'
-                ) AS outdoor
-            ) AS ranked WHERE severity = 1
-        ) AS air ON air.site_id::text = site.site_id::text
+                ) AS ranked GROUP BY site_id
+            ) AS worst
+        ) AS air ON air.site_id = site.site_id::text
         WHERE recency = 1 AND site.site_status = 'outdoor' ORDER BY id",
         sites = view(table, "sites"),
         current = view(table, "current"),

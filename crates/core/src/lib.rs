@@ -12,6 +12,7 @@
 //! - [`pinned_table`]: the snapshot of a table that a query reads.
 //! - [`site_edits`]: the changes of the names, positions and statuses of air-quality sites.
 //! - [`aqi`]: the breakpoints of the Air Quality Index, for SQL functions and generated data.
+//! - [`air_index`]: the indices that an operator can choose, with their categories.
 //! - [`stats`], [`row_counts`]: partition statistics and the row counts of writes.
 //! - [`date_summary`], [`plural`], [`suggestion`]: helpers for formatting messages.
 //! - [`lengths`]: checked integer narrowing.
