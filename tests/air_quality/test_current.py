@@ -22,7 +22,7 @@ NETWORK = {
     "clean": [(HOURS, {"pm25": 5})],
     "failed": [(HOURS, {"pm10_a": 5, "pm10_b": 900})],
     "error": [(HOURS, {"pm25": -1})],
-    "stuck": [(DAY, {"pm25": 999.9})],
+    "stuck": [(DAY, {"pm25": 500})],
     "new": [([0], {"pm25": 400, "o3_ppb": 150})],
     "spike": [([0], {"pm25": 65}), (DAY[1:], {"pm25": 5})],
     "mass": [(HOURS, {"pm25": 5, "o3_ugm3": 261})],

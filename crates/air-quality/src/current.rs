@@ -6,7 +6,6 @@
 use overlay_core::air_index::AirIndex;
 use overlay_planner::extension::ViewArguments;
 
-use super::declare::DECLARED_SOURCE;
 use super::index_mean::Averaging;
 use super::sql_layout::{identifier, literal};
 
@@ -35,17 +34,6 @@ pub fn pollutants(index: AirIndex) -> &'static [&'static str] {
 /// Returns the condition that `parameter` is one of the [`pollutants`].
 pub fn is_pollutant(index: AirIndex) -> String {
     format!("parameter IN ('{}')", pollutants(index).join("', '"))
-}
-
-/// Returns the sort keys that put the preferred `source` of a site first.
-///
-/// Only one database and retention policy counts, because another may hold means of the same readings. Default policies
-/// take precedence, and then the table's own database.
-pub fn source_order() -> String {
-    format!(
-        "source::text LIKE '{DECLARED_SOURCE}%/%', CASE WHEN source::text LIKE '{DECLARED_SOURCE}%' THEN source::text \
-         ELSE '' END"
-    )
 }
 
 /// Returns the query of the view of `table`.
@@ -93,6 +81,7 @@ fn parse_hours(text: &str) -> Result<u32, String> {
 /// Selects the newest hour of each site and pollutant, with the `mean` that the index rates.
 ///
 /// A mean has only hours with the site's newest status, so that indoor air is not published after a sensor is put outside.
+/// An incomplete hour has no calibration, so it takes that of the hours before it.
 fn means(table: &str, index: AirIndex, hours: u32, lag_max: u32, at: Option<&str>) -> String {
     let periods = pollutants(index).iter().map(|parameter| Averaging::of(index, parameter).period_hours());
     let hours_read = hours as usize + periods.max().unwrap_or(0);
@@ -101,21 +90,20 @@ fn means(table: &str, index: AirIndex, hours: u32, lag_max: u32, at: Option<&str
         None => ("now()".to_owned(), String::new()),
     };
     format!(
-        "SELECT * FROM (
-            SELECT *, row_number() OVER (PARTITION BY site_id, parameter
-                ORDER BY is_stale, {source_order}, mean IS NULL, last_utc DESC, source, unit) AS preference
-            FROM (
-                SELECT source, site_id, parameter, unit, last_utc, hours_ago, raw, value, status::text AS status,
-                    calibration, site_name, latitude, longitude, site_status,
-                    to_unixtime({now}) - to_unixtime(last_utc) > 3600 * CASE WHEN is_agency THEN {AGENCY_HOURS}
-                        WHEN expected > 1 THEN {SENSOR_HOURS} ELSE {HOURLY_SENSOR_HOURS} END AS is_stale,
-                    index_mean({name}, {lag_max}, parameter, unit, hours_ago, value, status, is_agency, expected)
-                        OVER (PARTITION BY source, site_id, parameter, unit, site_status) AS mean
-                FROM {recent}(hours => {hours_read}{at}) WHERE {is_pollutant}
-            ) AS recent_hours
-            WHERE hours_ago = 0 AND last_utc >= {now} - INTERVAL '{hours} hours'
-        ) AS newest_hours WHERE preference = 1",
-        source_order = source_order(),
+        "SELECT site_id, parameter, unit, last_utc, raw, value, status, mean, site_name, latitude, longitude, site_status,
+            CASE WHEN status = 'incomplete' THEN earlier_calibration ELSE calibration END AS calibration,
+            to_unixtime({now}) - to_unixtime(last_utc) > 3600 * CASE WHEN is_agency THEN {AGENCY_HOURS}
+                WHEN expected > 1 THEN {SENSOR_HOURS} ELSE {HOURLY_SENSOR_HOURS} END AS is_stale
+        FROM (
+            SELECT site_id, parameter, unit, last_utc, hours_ago, raw, value, status::text AS status, is_agency, expected,
+                calibration::text AS calibration, site_name, latitude, longitude, site_status,
+                index_mean({name}, {lag_max}, parameter, unit, hours_ago, value, status, is_agency, expected)
+                    OVER series AS mean,
+                max(CASE WHEN hours_ago < 3 THEN calibration::text END) OVER series AS earlier_calibration
+            FROM {recent}(hours => {hours_read}{at}) WHERE {is_pollutant}
+            WINDOW series AS (PARTITION BY site_id, parameter, unit, site_status)
+        ) AS recent_hours
+        WHERE hours_ago = 0 AND last_utc >= {now} - INTERVAL '{hours} hours'",
         name = literal(index.scale().name),
         recent = identifier(&format!("{table}_recent")),
         is_pollutant = is_pollutant(index),

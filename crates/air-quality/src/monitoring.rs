@@ -4,7 +4,7 @@ use overlay_cluster::alerts::AlertRule;
 use overlay_core::TableSchema;
 use overlay_core::air_index::AirIndex;
 
-use super::current::{self, is_pollutant, pollutants, source_order};
+use super::current::{self, is_pollutant, pollutants};
 use super::declare::advice;
 use super::sql_layout::{identifier, literal};
 use super::time_zones::HOUR_S;
@@ -182,18 +182,13 @@ pub fn public_sites(table: &str, index: AirIndex) -> String {
 /// `unit`, `time` in Unix milliseconds, `value` and `aqi`.
 pub fn public_history(table: &str, index: AirIndex, site: &str) -> String {
     format!(
-        "SELECT parameter, unit, to_unixtime(utc) * 1000 AS time, round(value, 3) AS value,
+        "SELECT parameter::text AS parameter, unit::text AS unit, to_unixtime(utc) * 1000 AS time, round(value, 3) AS value,
             hourly_index({name}, parameter, value, unit) AS aqi
-        FROM (
-            SELECT parameter::text AS parameter, unit::text AS unit, utc, value, site_status,
-                row_number() OVER (PARTITION BY parameter, unit, utc ORDER BY {source_order}, value IS NULL, source)
-                    AS preference
-            FROM {checked}
-            WHERE site_id = {site} AND {is_pollutant} AND utc BETWEEN now() - INTERVAL '{HISTORY_HOURS} hours' AND now()
-        ) AS hours
-        WHERE preference = 1 AND value IS NOT NULL AND site_status = 'outdoor' ORDER BY parameter, unit, utc",
+        FROM {checked}
+        WHERE site_id = {site} AND {is_pollutant} AND utc BETWEEN now() - INTERVAL '{HISTORY_HOURS} hours' AND now()
+            AND value IS NOT NULL AND site_status = 'outdoor'
+        ORDER BY 1, 2, 3",
         name = literal(index.scale().name),
-        source_order = source_order(),
         checked = view(table, "checked"),
         site = literal(site),
         is_pollutant = is_pollutant(index),
