@@ -80,6 +80,7 @@ pub fn run() -> ExitCode {
         Command::Sql(sql) => commands::query::run_sql(common, sql),
         Command::Shell(shell) => commands::shell::run(common, &shell),
         Command::Import(import) => commands::import::run(common, *import),
+        Command::Calibrate(args) => commands::table::run(common, TableCommand::Calibrate(args)),
         Command::Console => commands::console::run(common),
         Command::Table(command) => commands::table::run(common, command),
         Command::Flag(args) => commands::table::run(common, TableCommand::Flag(args)),

@@ -1,4 +1,4 @@
-"""Tests on the publishers' real files in the directory SAMPLES, and on the 2020 fire season in FIRE."""
+"""Tests on the publishers' real files in the directories SAMPLES and DATASETS, and on the 2020 fire season in FIRE."""
 
 import os
 from pathlib import Path

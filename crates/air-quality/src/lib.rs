@@ -12,6 +12,7 @@
 //! - [`reserved_names`] recognizes the names of a table's views and flags, which devices may not take.
 //! - `site_tables` defines the name, position and status of a site over time, and `site_columns` gives them to readings.
 //!   [`site_command`] is the logic of `overlay site`, and finds a site by its name.
+//! - [`calibration`] is the logic of `overlay calibrate`.
 //! - `import_select` evaluates the statements of presets for the importer.
 //! - `range_query` translates the filters of `overlay query` into a query on a table.
 //! - `wide` turns the parameters of a result into columns.
@@ -19,6 +20,7 @@
 #![cfg_attr(test, allow(clippy::disallowed_methods))]
 
 mod averaging;
+pub mod calibration;
 mod current;
 mod daily_rules;
 pub mod declare;

@@ -33,6 +33,7 @@ pub mod table;
 pub mod unassigned_days;
 
 pub use format::{OutputFileFormat, OutputFormat};
+pub use markdown::escape as escape_markdown;
 
 /// The name under which queries without a team are counted.
 pub const NO_TEAM: &str = "none";

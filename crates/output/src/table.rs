@@ -71,6 +71,11 @@ impl TextTable {
         self.render_within(terminal_width(&Term::stdout()))
     }
 
+    /// Renders the table in GitHub Flavored Markdown.
+    pub fn render_markdown(&self) -> String {
+        crate::markdown::render_cells(&self.rows[0], &self.is_right_aligned, &self.rows[1..])
+    }
+
     /// Renders the table in at most `width` terminal columns, or completely if `width` is `None`.
     pub fn render_within(mut self, width: Option<usize>) -> String {
         let notes = width.map(|width| self.fit(width)).unwrap_or_default();

@@ -77,6 +77,11 @@ const PUBLISH_EXAMPLES: &str = "Examples:
   overlay publish                        # list the public pages
   overlay publish air --remove";
 
+const CALIBRATE_EXAMPLES: &str = "Examples:
+  overlay calibrate air --site s7        # compare with the nearest monitor
+  overlay calibrate air --site s7 --reference airnow:060670010 --from 2024-06-01 --humidity --apply
+  overlay calibrate air                  # list the calibrations";
+
 const GET_EXAMPLES: &str = "Examples:
   overlay get --key 840060670010 840410390060
   overlay get --prefix 84006 -o california.parquet";
@@ -233,6 +238,9 @@ pub enum Command {
     /// Short for `overlay table site`
     #[command(after_help = SITE_EXAMPLES)]
     Site(table::site::SiteArgs),
+    /// Short for `overlay table calibrate`
+    #[command(after_help = CALIBRATE_EXAMPLES)]
+    Calibrate(Box<table::calibrate::CalibrateArgs>),
     /// Short for `overlay table get`
     #[command(after_help = GET_EXAMPLES)]
     Get(GetArgs),
@@ -475,6 +483,14 @@ pub enum TableCommand {
     /// An edit is a row of the table TABLE_site_edits. It takes precedence over the readings and a declared table of sites.
     #[command(after_help = SITE_EXAMPLES)]
     Site(table::site::SiteArgs),
+    /// Compare a sensor with a reference monitor and correct it, or list the calibrations
+    ///
+    /// Fits a line to the first part of the period, tests it on the rest, and prints EPA's metrics. A calibration is a
+    /// row of the table TABLE_calibrations, and changes no stored value.
+    ///
+    /// Exit codes: 0 success, 1 --apply was refused, 2 the data allow no fit.
+    #[command(after_help = CALIBRATE_EXAMPLES)]
+    Calibrate(Box<table::calibrate::CalibrateArgs>),
     /// Fetch observations by site id or prefix, or fetch all of them
     #[command(after_help = GET_EXAMPLES)]
     Get(GetArgs),

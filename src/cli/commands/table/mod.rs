@@ -1,11 +1,12 @@
 //! `overlay table`: lists, edits and removes the tables of a running cluster.
 //!
-//! - [`declare`] and [`flag`] control the air-quality views.
+//! - [`declare`], [`flag`] and [`calibrate`] control the air-quality views.
 //! - [`describe`] prints catalog entries.
 //! - [`history`] lists, reverts and erases changes.
 //! - [`site`] lists and edits sites.
 //! - [`export`] downloads a table and writes it to files.
 
+pub(super) mod calibrate;
 pub(super) mod declare;
 pub(super) mod describe;
 pub(super) mod export;
@@ -75,6 +76,7 @@ pub fn run(global: &GlobalArgs, command: TableCommand) -> Result<Exit, CliError>
                     None => show(name.clone(), find_table(&entries, &name)?, format),
                 }
             }
+            TableCommand::Calibrate(args) => calibrate::run(&client, *args).await,
             TableCommand::Declare(args) => declare::run(&client, *args).await,
             TableCommand::Get(_) | TableCommand::Publish(_) => unreachable!("these commands make their own clients"),
             TableCommand::Flag(args) => flag::run(&client, args).await,

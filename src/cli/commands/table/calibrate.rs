@@ -1,0 +1,292 @@
+//! `overlay calibrate`: compares sensors with a reference, and stores or lists calibrations.
+
+use clap::{Args, ValueEnum};
+use overlay_air_quality::calibration::{
+    self, COLUMNS, Evaluation, Fit, Interval, Period, Precision, Report, Request, SiteReport, Targets, Values,
+};
+use overlay_client::Client;
+use overlay_core::calibrations;
+use overlay_core::plural::plural;
+use overlay_core::time_zone::TimeZone;
+use overlay_output::table::TextTable;
+use overlay_output::{Column, escape_markdown, tabulate};
+use serde_json::{Map, Value};
+
+use super::fetch_entries;
+use super::flag::Session;
+use crate::cli::error::{CliError, Exit};
+use crate::cli::json::to_json;
+
+/// The columns of a stored calibration that hold numbers.
+const NUMBER_COLUMNS: [&str; 5] = ["intercept", "slope", "humidity_slope", "raw_min", "raw_max"];
+
+#[derive(Debug, Args)]
+pub struct CalibrateArgs {
+    table: String,
+    /// The sensor's site, by name or ID; repeat it to compare several sensors at one place
+    #[arg(long = "site", value_name = "SITE", allow_hyphen_values = true)]
+    sites: Vec<String>,
+    /// The parameter [default: PM2.5, or the site's only pollutant]
+    #[arg(long, value_name = "NAME")]
+    parameter: Option<String>,
+    /// The reference's table, and its site by name or ID [default: the nearest agency monitor in any table]
+    #[arg(long, value_name = "TABLE[:SITE]", requires = "sites")]
+    reference: Option<String>,
+    /// The first date or time [default: no limit]
+    #[arg(long, value_name = "TIME", requires = "sites")]
+    from: Option<String>,
+    /// The last date, or the first time that is not used [default: no limit]
+    #[arg(long, value_name = "TIME", requires = "sites")]
+    to: Option<String>,
+    /// Fit the hours before this date or time, and test on the others [default: the middle]
+    #[arg(long, value_name = "TIME", requires = "sites")]
+    test_from: Option<String>,
+    /// Also correct for the site's relative humidity
+    #[arg(long, requires = "sites")]
+    humidity: bool,
+    /// Store a fit to all hours, unless the test is worse than without it
+    #[arg(long, requires = "sites")]
+    apply: bool,
+    /// The date or time from which it applies, or `now` [default: the first compared hour]
+    #[arg(long, value_name = "TIME", requires = "apply")]
+    apply_from: Option<String>,
+    /// The time zone of dates and times that state none
+    #[arg(long = "tz", env = "OVERLAY_TZ", value_name = "ZONE", default_value_t)]
+    time_zone: TimeZone,
+    /// Output format; json has all digits, and the pairs
+    #[arg(long, value_enum, default_value_t)]
+    format: Format,
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, ValueEnum)]
+enum Format {
+    #[default]
+    #[value(alias = "text")]
+    Table,
+    Markdown,
+    Json,
+}
+
+pub async fn run(client: &Client, args: CalibrateArgs) -> Result<Exit, CliError> {
+    let entries = fetch_entries(client).await?;
+    let request = Request {
+        table: args.table,
+        sites: args.sites,
+        parameter: args.parameter,
+        reference: args.reference,
+        tables: entries.iter().map(|(name, _)| name.clone()).collect(),
+        from: args.from,
+        to: args.to,
+        test_from: args.test_from,
+        uses_humidity: args.humidity,
+        is_applied: args.apply,
+        apply_from: args.apply_from,
+    };
+    let cluster = Session { client, time_zone: args.time_zone, entries };
+    if request.sites.is_empty() {
+        print_stored(calibration::list(&cluster, &request.table, request.parameter.as_deref()).await?, args.format)?;
+        return Ok(Exit::OK);
+    }
+    let report = request.run(&cluster).await?;
+    match args.format {
+        Format::Json => println!("{}", to_json(&report)?),
+        format => print!("{}", render(&report, format)),
+    }
+    let mut refusals = Vec::new();
+    for site in &report.sites {
+        for warning in &site.warnings {
+            eprintln!("warning: site {}: {warning}", site.site_id);
+        }
+        if let Some(reason) = &site.refusal {
+            refusals.push(format!("the calibration of site {} is not stored: {reason}", site.site_id));
+        }
+    }
+    if request.is_applied && !refusals.is_empty() {
+        let hint =
+            format!("try another period or reference; `overlay calibrate {}` lists those in force", report.table);
+        return Err(CliError::new(Exit::FAILED, refusals.join("; ")).hint(hint));
+    }
+    Ok(Exit::OK)
+}
+
+fn print_stored(rows: Vec<Vec<String>>, format: Format) -> Result<(), CliError> {
+    let summary = plural(rows.len(), "calibration");
+    if format == Format::Json {
+        let objects: Vec<Map<String, Value>> = rows.iter().map(|row| stored_object(row)).collect();
+        println!("{}", to_json(&objects)?);
+    } else if !rows.is_empty() {
+        let columns = COLUMNS.into_iter().map(|name| (name.to_owned(), NUMBER_COLUMNS.contains(&name)));
+        let mut table = TextTable::from_columns(columns, "use --format json to see everything");
+        rows.into_iter().for_each(|row| table.add_row(row));
+        print!("{}", format.table(table));
+    }
+    eprintln!("{summary}");
+    Ok(())
+}
+
+fn stored_object(row: &[String]) -> Map<String, Value> {
+    let mut object = Map::new();
+    for (name, cell) in COLUMNS.into_iter().zip(row) {
+        let value = match cell.parse::<f64>() {
+            Ok(number) if NUMBER_COLUMNS.contains(&name) => Value::from(number),
+            _ if cell.is_empty() => Value::Null,
+            _ => Value::from(cell.as_str()),
+        };
+        object.insert(name.to_owned(), value);
+    }
+    object
+}
+
+impl Format {
+    fn heading(self, text: &str) -> String {
+        if self == Format::Markdown { format!("## {}\n", escape_markdown(text)) } else { format!("{text}\n") }
+    }
+
+    fn list(self, items: &[String]) -> String {
+        let mut text = String::new();
+        for item in items {
+            if self == Format::Markdown {
+                text += &format!("- {}\n", escape_markdown(item));
+            } else {
+                text += &format!("{item}\n");
+            }
+        }
+        text
+    }
+
+    fn table(self, table: TextTable) -> String {
+        if self == Format::Markdown { table.render_markdown() } else { table.render() }
+    }
+}
+
+fn render(report: &Report, format: Format) -> String {
+    let mut blocks = Vec::new();
+    for site in &report.sites {
+        let unit = if site.unit.is_empty() { String::new() } else { format!(", in {}", site.unit) };
+        let name = site_label(&site.site_id, site.site_name.as_deref());
+        blocks.push(format.heading(&format!("{} at site {name}{unit}", report.parameter)));
+        blocks.push(format.list(&setup(site)));
+        blocks.push(format.table(evaluation_table(&site.evaluations)));
+        let mut conclusions: Vec<String> = site.targets.iter().map(describe_targets).collect();
+        conclusions.push(format!("Fit to all hours: {}", formula(&site.final_fit)));
+        conclusions.push(outcome(site, &report.table));
+        // A document is read without the terminal, to which the warnings go.
+        if format == Format::Markdown {
+            conclusions.extend(site.warnings.iter().map(|warning| format!("Warning: {warning}")));
+        }
+        blocks.push(format.list(&conclusions));
+    }
+    if !report.precision.is_empty() {
+        blocks.push(format.heading("Agreement between the sensors"));
+        blocks.push(format.table(precision_table(&report.precision)));
+        if let Some(targets) = report.sites.first().and_then(|site| site.targets) {
+            let text = format!("EPA's target: SD at most {:.2}, or CV at most {}%", targets.sd_max, targets.cv_max);
+            blocks.push(format.list(&[text]));
+        }
+    }
+    blocks.join("\n")
+}
+
+fn setup(site: &SiteReport) -> [String; 3] {
+    let reference = &site.reference;
+    let name = site_label(&reference.site_id, reference.site_name.as_deref());
+    let distance = reference.distance_km.map_or(String::new(), |km| format!(", {km:.1} km away"));
+    let fitted = site.tested_fit.pairs;
+    [
+        format!("Reference: {}:{name}{distance}", reference.table),
+        format!("Fit: {fitted} hours from {}; {}", site.from_utc, formula(&site.tested_fit)),
+        format!("Test: {} hours from {} to {}", site.pairs.len() - fitted, site.test_from_utc, site.to_utc),
+    ]
+}
+
+fn outcome(site: &SiteReport, table: &str) -> String {
+    match (&site.applied_from_utc, &site.refusal) {
+        (Some(from), _) => format!("It is stored in {}, and applies from {from}.", calibrations::table_name(table)),
+        (None, Some(reason)) => format!("It cannot be applied: {reason}."),
+        (None, None) => "Add --apply to store it.".to_owned(),
+    }
+}
+
+fn site_label(site_id: &str, site_name: Option<&str>) -> String {
+    site_name.map_or(site_id.to_owned(), |name| format!("{site_id} ({name})"))
+}
+
+fn formula(fit: &Fit) -> String {
+    let mut text = format!("corrected = {:.4}", fit.intercept);
+    for (slope, input) in [(Some(fit.slope), "raw"), (fit.humidity_slope, "humidity")] {
+        if let Some(slope) = slope {
+            text += &format!(" {} {:.4} × {input}", if slope < 0.0 { '-' } else { '+' }, slope.abs());
+        }
+    }
+    format!("{text}, for raw from {:.2} to {:.2}", fit.raw_min, fit.raw_max)
+}
+
+fn describe_targets(targets: &Targets) -> String {
+    let Targets { slope_min, slope_max, intercept_max, r2_min, rmse_max, .. } = targets;
+    let alternative = targets.nrmse_max.map_or(String::new(), |max| format!(" or NRMSE at most {max}%"));
+    format!(
+        "EPA's targets for {}: slope {slope_min} to {slope_max}, intercept within ±{intercept_max:.2}, R² at least \
+         {r2_min}, RMSE at most {rmse_max:.2}{alternative}",
+        interval_name(targets.interval)
+    )
+}
+
+fn evaluation_table(evaluations: &[Evaluation]) -> TextTable {
+    let columns: [Column<Evaluation>; 11] = [
+        ("means", |row| interval_name(row.interval).to_owned()),
+        ("period", |row| if row.period == Period::Test { "test" } else { "all" }.to_owned()),
+        ("values", |row| values_name(row.values).to_owned()),
+        (">pairs", |row| row.metrics.pairs.to_string()),
+        (">slope", |row| figure(row.metrics.slope)),
+        (">intercept", |row| figure(row.metrics.intercept)),
+        (">R²", |row| figure(row.metrics.r2)),
+        (">bias", |row| figure(Some(row.metrics.bias))),
+        (">RMSE", |row| figure(Some(row.metrics.rmse))),
+        (">NRMSE", |row| percentage(row.metrics.nrmse)),
+        ("targets", |row| verdict(row.missed.as_deref())),
+    ];
+    tabulate(evaluations, &columns)
+}
+
+fn precision_table(rows: &[Precision]) -> TextTable {
+    let columns: [Column<Precision>; 6] = [
+        ("means", |row| interval_name(row.interval).to_owned()),
+        ("values", |row| values_name(row.values).to_owned()),
+        (">count", |row| row.spread.intervals.to_string()),
+        (">SD", |row| figure(Some(row.spread.sd))),
+        (">CV", |row| percentage(row.spread.cv)),
+        ("target", |row| row.meets_target.map_or("", |is_met| if is_met { "met" } else { "missed" }).to_owned()),
+    ];
+    tabulate(rows, &columns)
+}
+
+fn verdict(missed: Option<&[&str]>) -> String {
+    match missed {
+        None => String::new(),
+        Some([]) => "met".to_owned(),
+        Some(names) => format!("missed: {}", names.join(", ")),
+    }
+}
+
+fn figure(value: Option<f64>) -> String {
+    value.map_or(String::new(), |value| format!("{value:.3}"))
+}
+
+fn percentage(value: Option<f64>) -> String {
+    value.map_or(String::new(), |value| format!("{value:.1}%"))
+}
+
+fn interval_name(interval: Interval) -> &'static str {
+    match interval {
+        Interval::Hour => "hours",
+        Interval::Day => "days",
+    }
+}
+
+fn values_name(values: Values) -> &'static str {
+    match values {
+        Values::Raw => "raw",
+        Values::InForce => "in force",
+        Values::Corrected => "corrected",
+    }
+}
