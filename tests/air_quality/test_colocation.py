@@ -82,7 +82,8 @@ def test_humidity(node):
 
 
 def test_nowcast_of_checked_hours(node):
-    sql = "SELECT site_id, utc, nowcast(value) OVER (PARTITION BY site_id ORDER BY utc) FROM toco_checked WHERE parameter = 'PM2.5'"
+    nowcast = "nowcast(value) OVER (PARTITION BY site_id, parameter ORDER BY utc)"
+    sql = f"SELECT site_id, utc, {nowcast} FROM toco_checked WHERE parameter = 'PM2.5'"
     expected = {(row["sensor"], row["utc"]): float(row["pm25_nowcast"]) for row in oracle("hourly") if row["pm25_nowcast"]}
     assert select(node, sql, 2) == near(expected)
 
