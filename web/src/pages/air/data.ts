@@ -1,11 +1,11 @@
 // The queries of the Air page. A site's reading is the mean of its rows in one step, or its latest row in the present.
 
+import { select, type Row } from "../../api/select";
 import type { Term } from "../../api/types";
 import { identifier, literal } from "../../lib/sql";
 import { unitSymbol, type Reading } from "../../map/readings";
 import type { Place } from "../../map/view";
 import type { Flags } from "./flags";
-import { select, type Row } from "./select";
 import { aqiPollutant, type Source, type Step } from "./source";
 
 export const SITES_MAX = 10_000;

@@ -1,10 +1,10 @@
 // Lists and changes the rows of `TABLE_flags`. The node decides which readings they cover.
 
 import { runQuery } from "../../api/query";
+import { select } from "../../api/select";
 import type { TableDescription } from "../../api/types";
 import { count } from "../../lib/format";
 import { identifier, literal } from "../../lib/sql";
-import { select } from "./select";
 import { instant } from "./source";
 
 /** With more rules, the views fail. */

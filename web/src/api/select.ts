@@ -1,6 +1,6 @@
 // Runs a query and converts its rows.
 
-import { runQuery } from "../../api/query";
+import { runQuery } from "./query";
 
 /** The current row of a result. NULL is an empty string or NaN. */
 export interface Row {
