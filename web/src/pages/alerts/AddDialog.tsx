@@ -3,42 +3,67 @@
 import { useState } from "preact/hooks";
 import { isOperator, request } from "../../api/http";
 import { builtInViews, useTables } from "../../api/tables";
+import { route } from "../../lib/router";
 import { ActionDialog } from "../../ui/ActionDialog";
 import { Select } from "../../ui/controls";
 
 /** The templates by their fields in the request. `factor` converts the unit of `label` to that of the field. */
 const TEMPLATES = {
   silent_s: { title: "A sensor is silent", label: "Minutes without a reading", initial: 30, factor: 60 },
-  aqi: { title: "The AQI is high", label: "Lowest US AQI that fires", initial: 151, factor: 1 },
+  aqi: { title: "The AQI is high", label: "Lowest index that fires", initial: 151, factor: 1 },
   stuck_s: { title: "A value is stuck", label: "Hours without a change", initial: 6, factor: 3600 },
 };
-type Condition = keyof typeof TEMPLATES | "sql";
+type Condition = keyof typeof TEMPLATES | "health" | "sql";
 const CONDITIONS = [
   ...Object.entries(TEMPLATES).map(([field, { title }]) => [field as Condition, title] as const),
+  ["health", "A sensor has a problem"] as const,
   ["sql", "A statement returns rows"] as const,
 ];
 
+/** `initial` is the start of the category that corresponds best to the US "Unhealthy". */
+const INDICES = {
+  us: { title: "US AQI", initial: 151 },
+  eu: { title: "European AQI", initial: 4 },
+  uk: { title: "UK DAQI", initial: 7 },
+  india: { title: "India AQI", initial: 201 },
+  canada: { title: "Canadian AQHI", initial: 7 },
+};
+type Index = keyof typeof INDICES;
+const INDEX_OPTIONS = Object.entries(INDICES).map(([index, { title }]) => [index as Index, title] as const);
+
+/** The parameters `add` and `table` of the page choose the initial condition and table. */
 export function AddDialog(props: { names: string[]; onAdd: () => void; onClose: () => void }) {
+  const { params } = route.value;
   const all = useTables().data ?? [];
   const tables = all.filter(({ name }) => builtInViews(all, name).length > 0).map(({ name }) => name);
-  const [condition, setCondition] = useState<Condition>("silent_s");
+  const [condition, setCondition] = useState(CONDITIONS.find(([name]) => name === params.add)?.[0] ?? "silent_s");
   const [texts, setTexts] = useState<Record<string, string>>({
     ...Object.fromEntries(Object.entries(TEMPLATES).map(([field, { initial }]) => [field, String(initial)])),
-    interval_s: "60",
     stale_min: "60",
   });
-  const table = texts.table ?? tables[0] ?? "";
+  const [index, setIndex] = useState<Index>("us");
+  // The health view reads days of readings, so the node evaluates it less often by default.
+  const interval_s = texts.interval_s ?? (condition === "health" ? "900" : "60");
+  const table = texts.table ?? tables.find((name) => name === params.table) ?? tables[0] ?? "";
   const set = (field: string, text: string) => setTexts((texts) => ({ ...texts, [field]: text }));
 
+  function chooseIndex(index: Index) {
+    setIndex(index);
+    set("aqi", String(INDICES[index].initial));
+  }
+  function conditionFields() {
+    if (condition === "sql") return { sql: texts.sql };
+    if (condition === "health") return { table, health: true };
+    const limit = Math.round(Number(texts[condition]) * TEMPLATES[condition].factor);
+    return { table, [condition]: limit, index: condition === "aqi" ? index : undefined };
+  }
   async function add() {
     const name = texts.name!;
     if (props.names.includes(name))
       throw new Error(`An alert named ${name} exists. Choose another name, or remove it.`);
     const alert = {
-      ...(condition === "sql"
-        ? { sql: texts.sql }
-        : { table, [condition]: Math.round(Number(texts[condition]) * TEMPLATES[condition].factor) }),
-      interval_s: Number(texts.interval_s),
+      ...conditionFields(),
+      interval_s: Number(interval_s),
       stale_after_s: Number(texts.stale_min) * 60,
       webhook: texts.webhook || undefined,
     };
@@ -82,11 +107,12 @@ export function AddDialog(props: { names: string[]; onAdd: () => void; onClose: 
       ) : (
         <div class="fields">
           <Select label="Table" value={table} options={tables} onChange={(table) => set("table", table)} />
-          {input(condition, TEMPLATES[condition].label, { ...number, step: "any" })}
+          {condition === "aqi" && <Select label="Index" value={index} options={INDEX_OPTIONS} onChange={chooseIndex} />}
+          {condition !== "health" && input(condition, TEMPLATES[condition].label, { ...number, step: "any" })}
         </div>
       )}
       <div class="fields">
-        {input("interval_s", "Seconds between evaluations", { ...number, min: 1 })}
+        {input("interval_s", "Seconds between evaluations", { ...number, min: 1, value: interval_s })}
         {input("stale_min", "Minutes until the data is stale", number)}
       </div>
       {input("webhook", "Webhook", {

@@ -5,6 +5,7 @@ import { useEffect, useState } from "preact/hooks";
 import { getJson, isOperator, mayWrite, request } from "../../api/http";
 import { count, duration } from "../../lib/format";
 import { useRequest } from "../../lib/hooks";
+import { route, setParams } from "../../lib/router";
 import type { Status } from "../../lib/status";
 import { ActionDialog } from "../../ui/ActionDialog";
 import { Badge, Card, Empty, Figures, Notice, Pending, Scroll } from "../../ui/content";
@@ -45,7 +46,7 @@ export function AlertsPage() {
     return () => clearInterval(timer);
   }, []);
   const alerts = useRequest("alerts", (signal) => getJson<Alert[]>("alerts", signal), version);
-  const [isAdding, setAdding] = useState(false);
+  const isAdding = route.value.params.add !== undefined && mayWrite.value;
   const [removing, setRemoving] = useState<string>();
 
   async function remove() {
@@ -54,7 +55,7 @@ export function AlertsPage() {
     return `Removed the alert ${removing}.`;
   }
   const add = (
-    <Button icon={Plus} kind="primary" disabled={!mayWrite.value} onClick={() => setAdding(true)}>
+    <Button icon={Plus} kind="primary" disabled={!mayWrite.value} onClick={() => setParams({ add: "" })}>
       Add an alert
     </Button>
   );
@@ -80,7 +81,7 @@ export function AlertsPage() {
         <AddDialog
           names={alerts.data?.map(({ name }) => name) ?? []}
           onAdd={refresh}
-          onClose={() => setAdding(false)}
+          onClose={() => setParams({ add: undefined, table: undefined })}
         />
       )}
       {removing && (
