@@ -11,6 +11,7 @@ import {
   LogOut,
   Moon,
   Network,
+  RadioTower,
   Scale,
   SearchX,
   ShieldCheck,
@@ -41,6 +42,7 @@ const PAGES = [
   { title: "SQL", icon: SquareTerminal, load: async () => (await import("../pages/sql/SqlPage")).SqlPage },
   { title: "Tables", icon: Database, load: async () => (await import("../pages/tables/TablesPage")).TablesPage },
   { title: "Air", icon: Wind, load: async () => (await import("../pages/air/AirPage")).AirPage },
+  { title: "Sensors", icon: RadioTower, load: async () => (await import("../pages/sensors/SensorsPage")).SensorsPage },
   { title: "Alerts", icon: Bell, load: async () => (await import("../pages/alerts/AlertsPage")).AlertsPage },
   { title: "Writes", icon: Inbox, load: async () => (await import("../pages/writes/WritesPage")).WritesPage },
 ].map((page) => ({ ...page, name: page.title.toLowerCase() }));

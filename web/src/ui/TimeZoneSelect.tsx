@@ -1,4 +1,4 @@
-// The session time zone, which the SQL and Air pages share.
+// The session time zone, which the pages share.
 
 import { stored } from "../lib/stored";
 import { Select } from "./controls";

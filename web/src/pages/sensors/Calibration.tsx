@@ -1,0 +1,141 @@
+// Chooses a sensor, a reference and a period to compare.
+
+import { ChartScatter } from "lucide-preact";
+import { snapshot } from "../../api/cluster";
+import type { TableDescription } from "../../api/types";
+import { useRequest } from "../../lib/hooks";
+import { route, setParams } from "../../lib/router";
+import { Empty, Pending, Scroll } from "../../ui/content";
+import { Select } from "../../ui/controls";
+import { Comparison, StoredCalibrations } from "./Comparison";
+import { nearestMonitor, nearestSite } from "./monitors";
+import { loadCalibrations, loadSensor } from "./pairs";
+import { loadSites, siteLabel, type Site } from "./sites";
+
+interface CalibrationProps {
+  table: string;
+  tables: TableDescription[];
+  withViews: TableDescription[];
+}
+
+export function Calibration(props: CalibrationProps) {
+  const request = useRequest(props.table, (signal) => loadSites(props.table, signal));
+  if (!request.data) return <Pending request={request} what="the sites" />;
+  const sites = request.data.filter(({ parameters }) => parameters.length > 0);
+  if (sites.length === 0) return <Empty icon={ChartScatter} title="The table has no readings yet" />;
+  return <Chooser {...props} sites={sites} />;
+}
+
+function Chooser({ table, tables, withViews, sites }: CalibrationProps & { sites: Site[] }) {
+  const { params } = route.value;
+  const site = sites.find(({ id }) => id === params.site) ?? sites[0]!;
+  const parameter =
+    [params.parameter, "PM2.5"].find((name) => site.parameters.includes(name ?? "")) ?? site.parameters[0]!;
+  const choice = { table, id: site.id, parameter, from: validDay(params.from), to: validDay(params.to) };
+  const key = JSON.stringify(choice);
+  const sensor = useRequest(key, (signal) => loadSensor(choice, signal));
+
+  const storedTable = tables.find(({ name }) => name === `${table}_calibrations`);
+  const version = `${storedTable?.name} ${snapshot.value!.tables.find(({ name }) => name === storedTable?.name)?.rows}`;
+  const stored = useRequest(key, (signal) => loadCalibrations(storedTable, site.id, parameter, signal), version);
+
+  const names = withViews.map(({ name }) => name);
+  const chosen = { table: params.reference_table ?? "", id: params.reference ?? "" };
+  const known = [chosen, ...(stored.data ?? []).map((row) => row.reference)].find((it) => names.includes(it.table));
+  const isSearching = sensor.data && stored.data && !known?.id;
+  const nearest = useRequest(isSearching ? `${key} ${known?.table}` : null, (signal) =>
+    known ? nearestSite(sensor.data!, known.table, signal) : nearestMonitor(sensor.data!, withViews, signal),
+  );
+  const preferred = nearest.data ?? known;
+  const referenceTable = preferred?.table ?? table;
+  const others = useRequest(referenceTable, async (signal) =>
+    referenceTable === table ? sites : loadSites(referenceTable, signal),
+  );
+  const candidates = (others.data ?? []).filter(
+    ({ id, parameters }) => parameters.includes(parameter) && !(referenceTable === table && id === site.id),
+  );
+  const reference = candidates.find(({ id }) => id === preferred?.id);
+
+  let content;
+  const requests = isSearching ? [sensor, stored, nearest, others] : [sensor, stored, others];
+  const pending = requests.find(({ error }) => error) ?? requests.find(({ data }) => data === undefined);
+  if (pending) {
+    content = <Pending request={pending} what="the sensor and its reference" />;
+  } else if (!sensor.data) {
+    content = (
+      <Empty icon={ChartScatter} title="The site has no usable hour">
+        Choose another period, or see the column <code>status</code> of <code>{table}_checked</code>.
+      </Empty>
+    );
+  } else if (!reference) {
+    content = (
+      <Empty icon={ChartScatter} title="Choose a reference">
+        No monitor of {parameter} was found for this period. A reference can be a site of any table with air-quality
+        views.
+      </Empty>
+    );
+  } else {
+    content = (
+      <Comparison
+        sensor={sensor.data}
+        reference={{ table: referenceTable, id: reference.id }}
+        stored={stored.data![0]}
+        version={version}
+      />
+    );
+  }
+  const option = (site: Site) => [site.id, siteLabel(site)] as const;
+  const noReference = { reference_table: undefined, reference: undefined };
+  const day = (label: string, name: string, value: string) => (
+    <label class="field">
+      <span>{label}</span>
+      <input
+        type="date"
+        max="9999-12-31"
+        defaultValue={value}
+        onChange={(event) => setParams({ [name]: event.currentTarget.value || undefined })}
+      />
+    </label>
+  );
+  return (
+    <Scroll label="Calibration" class="stack grow">
+      <section class="card body" aria-label="Comparison">
+        <div class="fields">
+          <Select
+            label="Site"
+            value={site.id}
+            options={sites.map(option)}
+            onChange={(site) => setParams({ site, ...noReference })}
+          />
+          <Select
+            label="Parameter"
+            value={parameter}
+            options={site.parameters}
+            onChange={(parameter) => setParams({ parameter, ...noReference })}
+          />
+          <Select
+            label="Reference table"
+            value={referenceTable}
+            options={names}
+            onChange={(name) => setParams({ reference_table: name, reference: undefined })}
+          />
+          <Select
+            label="Reference"
+            value={reference?.id ?? ""}
+            options={[...(reference ? [] : [["", "None"] as const]), ...candidates.map(option)]}
+            onChange={(id) => setParams({ reference_table: referenceTable, reference: id })}
+          />
+          {day("First day, UTC", "from", choice.from)}
+          {day("Last day, UTC", "to", choice.to)}
+        </div>
+      </section>
+      {content}
+      {stored.data && <StoredCalibrations rows={stored.data} />}
+    </Scroll>
+  );
+}
+
+/** Returns a day such as `2024-06-01`, or an empty string. A year that is still being typed starts with 0. */
+function validDay(text = ""): string {
+  return /^[12]\d{3}-\d\d-\d\d$/.test(text) && !Number.isNaN(Date.parse(text)) ? text : "";
+}

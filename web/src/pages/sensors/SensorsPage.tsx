@@ -1,0 +1,66 @@
+// The Sensors page: chooses a table with air-quality views, and shows its health, sites or calibration.
+
+import { RadioTower } from "lucide-preact";
+import { useRef } from "preact/hooks";
+import { builtInViews, useTables } from "../../api/tables";
+import { href, replaceHash, route, setParams } from "../../lib/router";
+import { Empty, Pending } from "../../ui/content";
+import { Segmented, Select } from "../../ui/controls";
+import { TimeZoneSelect } from "../../ui/TimeZoneSelect";
+import { Calibration } from "./Calibration";
+import { Health } from "./Health";
+import "./sensors.css";
+import { SiteTable } from "./SiteTable";
+
+const TABS = [
+  ["health", "Health"],
+  ["sites", "Sites"],
+  ["calibration", "Calibration"],
+] as const;
+
+export function SensorsPage() {
+  const request = useTables();
+  // The tables are loaded again after each write, and a failure of that must not close the editor.
+  const last = useRef(request.data);
+  const tables = (last.current = request.data ?? last.current);
+  if (!tables) return <Pending request={request} what="the tables" />;
+
+  const { params } = route.value;
+  const withViews = tables.filter(({ name }) => builtInViews(tables, name).length > 0);
+  const table =
+    withViews.find(({ name }) => name === params.table) ??
+    withViews.find(({ declaration }) => declaration && !declaration.is_checked) ??
+    withViews[0];
+  if (!table) {
+    return (
+      <div class="card grow">
+        <Empty icon={RadioTower} title="No table has air-quality views">
+          <p>
+            <a href={href("tables")}>Import a file of readings</a>, or name the columns of a table with{" "}
+            <code>overlay table declare</code>.
+          </p>
+        </Empty>
+      </div>
+    );
+  }
+  const tab = TABS.find(([name]) => name === params.tab)?.[0] ?? "health";
+  return (
+    <>
+      <section class="card sensors-settings" aria-label="Settings">
+        <div class="row">
+          <Segmented label="Tab" value={tab} options={TABS} onChange={(tab) => setParams({ table: table.name, tab })} />
+          <Select
+            label="Table"
+            value={table.name}
+            options={withViews.map(({ name }) => name)}
+            onChange={(table) => replaceHash("sensors", href("sensors", { table, tab }))}
+          />
+          <TimeZoneSelect />
+        </div>
+      </section>
+      {tab === "health" && <Health key={table.name} table={table.name} />}
+      {tab === "sites" && <SiteTable key={table.name} table={table.name} />}
+      {tab === "calibration" && <Calibration key={table.name} table={table.name} {...{ tables, withViews }} />}
+    </>
+  );
+}

@@ -1,0 +1,96 @@
+// Lists and searches the sites of a table, and opens the editor.
+
+import { Pencil, Search } from "lucide-preact";
+import { useState } from "preact/hooks";
+import { mayWrite } from "../../api/http";
+import { capitalize, count } from "../../lib/format";
+import { useRequest } from "../../lib/hooks";
+import { Badge, Card, Empty, Pending, Scroll } from "../../ui/content";
+import { Button, OperatorHint } from "../../ui/controls";
+import { SiteEditor } from "./SiteEditor";
+import { loadSites, localTime, mapLink, siteLabel, type Site } from "./sites";
+
+/** Only this many rows are drawn, so that typing stays fast. The search covers all sites. */
+const LISTED_MAX = 200;
+
+export function SiteTable({ table }: { table: string }) {
+  const [edits, setEdits] = useState(0);
+  const request = useRequest(table, (signal) => loadSites(table, signal), edits);
+  const [search, setSearch] = useState("");
+  const [editing, setEditing] = useState<Site>();
+
+  const wanted = search.trim().toLowerCase();
+  const matches = request.data?.filter((site) => `${siteLabel(site)} ${site.status}`.toLowerCase().includes(wanted));
+  const shown = matches && matches.length > LISTED_MAX ? `first ${LISTED_MAX} of ` : "";
+  const input = (
+    <input
+      type="search"
+      aria-label="Find a site"
+      placeholder="Name, ID or status"
+      value={search}
+      onInput={(event) => setSearch(event.currentTarget.value)}
+    />
+  );
+  return (
+    <Card title="Sites" note={matches && shown + count(matches.length, "site")} actions={input} class="grow site-table">
+      {!matches ? (
+        <Pending request={request} what="the sites" />
+      ) : matches.length === 0 ? (
+        <Empty icon={Search} title={wanted ? "No site matches" : "The table has no sites yet"} />
+      ) : (
+        <Scroll label="List of sites">
+          <table class="table">
+            <thead>
+              <tr>
+                {mayWrite.value && <th>Edit</th>}
+                <th>Site</th>
+                <th>Status</th>
+                <th>Latitude, longitude</th>
+                <th>Parameters</th>
+                <th>Last seen</th>
+              </tr>
+            </thead>
+            <tbody>
+              {matches.slice(0, LISTED_MAX).map((site) => (
+                <tr key={site.id}>
+                  {mayWrite.value && (
+                    <td class="edit">
+                      <Button
+                        icon={Pencil}
+                        kind="quiet"
+                        label={`Edit ${siteLabel(site)}`}
+                        onClick={() => setEditing(site)}
+                      />
+                    </td>
+                  )}
+                  <th scope="row">
+                    <a href={mapLink(table, site.id)}>{siteLabel(site)}</a>
+                  </th>
+                  <td>
+                    <Badge tone={site.status === "outdoor" ? "good" : "idle"} label={capitalize(site.status)} />
+                  </td>
+                  <td>{Number.isNaN(site.latitude) ? "None" : `${site.latitude}°, ${site.longitude}°`}</td>
+                  <td>{site.parameters.join(", ")}</td>
+                  <td>{localTime(site.lastSeen_ms)}</td>
+                </tr>
+              ))}
+            </tbody>
+          </table>
+        </Scroll>
+      )}
+      {!mayWrite.value && (
+        <footer>
+          <OperatorHint action="edit sites" />
+        </footer>
+      )}
+      {editing && (
+        <SiteEditor
+          table={table}
+          site={editing}
+          onSave={() => setEdits(edits + 1)}
+          onClose={() => setEditing(undefined)}
+        />
+      )}
+    </Card>
+  );
+}

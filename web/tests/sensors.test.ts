@@ -1,0 +1,150 @@
+// Tests the three tabs of the Sensors page against the views of a node.
+
+import type { Page } from "@playwright/test";
+import { Cluster } from "./cluster";
+import { button, expect, region, select, seriousViolations, test as base } from "./fixtures";
+
+const HOUR_MS = 3_600_000;
+const HOURS = 96;
+/** The last reading is a few minutes old, so that no sensor is silent while the tests run. */
+const LAST_MS = Date.now() - 60_000;
+/** This ID must be quoted in SQL and in a shell. */
+const PARK = "o'park";
+
+/** The hours of the sensor in the park and the monitor beside it, the latest first. */
+const PAIRS = Array.from({ length: HOURS }, (_, age) => {
+  const reference = 5 + ((age * 7) % 23);
+  return { ms: LAST_MS - age * HOUR_MS, reference, raw: 3 + 1.6 * reference + ((age * 3) % 5) };
+});
+
+const run = (cluster: Cluster, command: string) => cluster.overlay(...command.split(" "));
+const query = (cluster: Cluster, sql: string) => cluster.overlay("sql", "-q", "--format", "csv", sql);
+
+/** Writes three sensors, of which the farm has been silent for 30 hours, and two monitors in another table. */
+async function writeTown(cluster: Cluster) {
+  await cluster.writeLines(
+    PAIRS.flatMap(({ ms, raw, reference }, age) => [
+      `town,sensor=${PARK},lat=38.56,lon=-121.73 pm25=${raw} ${ms}`,
+      `town,sensor=school,lat=38.55,lon=-121.76 pm25=${raw + 1} ${ms}`,
+      ...(age >= 30 ? [`town,sensor=farm,lat=38.53,lon=-121.72 pm25=${raw} ${ms}`] : []),
+      `agency,sensor=near,lat=38.561,lon=-121.73 pm25=${reference} ${ms}`,
+      `agency,sensor=far,lat=38.58,lon=-121.73 pm25=${reference + 2} ${ms}`,
+    ]),
+  );
+  const columns = "--site sensor --value pm25 --latitude lat --longitude lon --interval 1h";
+  await run(cluster, `table declare town ${columns}`);
+  await run(cluster, `table declare agency ${columns} --checked`);
+}
+
+const test = base.extend({
+  cluster: [
+    ({}, use) =>
+      Cluster.runSingleNode(async (cluster) => {
+        await writeTown(cluster);
+        await use(cluster);
+      }),
+    { scope: "worker" },
+  ],
+});
+
+async function expectAccessibleOnPhone(page: Page) {
+  for (const colorScheme of ["dark", "light"] as const) {
+    await page.emulateMedia({ colorScheme });
+    await expect(page.locator("html")).toHaveCSS("color-scheme", colorScheme);
+    expect(await seriousViolations(page), colorScheme).toEqual([]);
+  }
+  await page.setViewportSize({ width: 360, height: 740 });
+  await expect.poll(() => page.evaluate(() => document.documentElement.scrollWidth)).toBe(360);
+  await page.setViewportSize({ width: 1280, height: 720 });
+}
+
+test("the health tab names a silent sensor, and leads to the map and to an alert", async ({ page, open }) => {
+  await open("sensors?table=agency");
+  await expect(page.getByText("No problem was found")).toBeVisible();
+
+  await select(page, "Table").selectOption("town");
+  const farm = region(page, "Sensors to distrust").getByRole("link", { name: /^farm.*Silent/ });
+  await expect(farm).toContainText(/Since \d{4}-\d\d-\d\d \d\d:\d\d/);
+  await expectAccessibleOnPhone(page);
+  await farm.click();
+  await expect(region(page, "farm")).toBeVisible();
+
+  await page.goBack();
+  await page.getByRole("link", { name: "Add an alert" }).click();
+  await expect(select(page, "Table")).toHaveValue("town");
+  await expect(select(page, "Fire when")).toHaveValue("health");
+  await page.getByLabel("Name").fill("distrust");
+  await button(page, "Add").click();
+  await expect(region(page, "Alert distrust").getByRole("cell", { name: "silent", exact: true })).toBeVisible();
+});
+
+test("a correction covers earlier readings of a site, and a move does not", async ({ page, open, cluster }) => {
+  await open("sensors?table=town&tab=sites", { session: false });
+  const sites = region(page, "Sites").getByRole("rowheader");
+  await expect(sites).toHaveText(["farm", PARK, "school"]);
+  await expect(button(page, /^Edit /)).toHaveCount(0);
+
+  await open("sensors?table=town&tab=sites");
+  await page.getByRole("searchbox", { name: "Find a site" }).fill("SCH");
+  await expect(sites).toHaveText(["school"]);
+  await button(page, "Edit school").click();
+  await page.getByRole("dialog").getByLabel("Name").fill("St Mary's");
+  await button(page, "Save").click();
+  await expect(sites).toHaveText(["St Mary's (school)"]);
+
+  await button(page, "Edit St Mary's (school)").click();
+  await page.getByLabel("Latitude").fill("38.5");
+  await select(page, "Status").selectOption("indoor");
+  await button(page, "Move or change at a date").click();
+  await page.getByLabel("From, in UTC").fill(new Date(LAST_MS - 24 * HOUR_MS).toISOString().slice(0, 16));
+  await expectAccessibleOnPhone(page);
+  await button(page, "Save").click();
+  await expect(region(page, "Sites").getByRole("row").last()).toContainText(/Indoor38\.5°, -121\.76°/);
+  await expectAccessibleOnPhone(page);
+
+  const places = `SELECT DISTINCT site_name, latitude, site_status FROM town_checked
+    WHERE site_id = 'school' ORDER BY latitude DESC`;
+  expect(await query(cluster, places)).toContain("site_status\nSt Mary's,38.55,outdoor\nSt Mary's,38.5,indoor\n");
+});
+
+test("the calibration tab fits the nearest monitor, and its command stores the line", async ({
+  page,
+  open,
+  cluster,
+}) => {
+  const mean = (term: (pair: (typeof PAIRS)[number]) => number) => PAIRS.reduce((sum, it) => sum + term(it), 0) / HOURS;
+  const x = mean(({ raw }) => raw);
+  const y = mean(({ reference }) => reference);
+  const covariance = mean(({ raw, reference }) => (raw - x) * (reference - y));
+  const slope = covariance / mean(({ raw }) => (raw - x) ** 2);
+  const intercept = y - slope * x;
+  const r2 = (slope * covariance) / mean(({ reference }) => (reference - y) ** 2);
+  const figures = (intercept: number, slope: number) => {
+    const rmse = Math.sqrt(mean(({ raw, reference }) => (intercept + slope * raw - reference) ** 2));
+    return [HOURS, r2, rmse].map((figure) => String(Number(figure.toPrecision(3))));
+  };
+  const cells = (name: string) => page.getByRole("row", { name: new RegExp(`^${name} `) }).getByRole("cell");
+
+  await open("sensors?table=town&tab=calibration");
+  await select(page, "Site").selectOption(PARK);
+  await expect(select(page, "Reference")).toHaveValue("near");
+  await expect(cells("Raw")).toHaveText(figures(0, 1));
+  await expect(cells("Least squares")).toHaveText(figures(intercept, slope));
+  await expect(cells("Corrected")).toHaveText(["0", "–", "–"]);
+
+  const lastDay = new Date(LAST_MS - 48 * HOUR_MS).toISOString().slice(0, 10);
+  const earlier = PAIRS.filter(({ ms }) => ms < Date.parse(lastDay) + 24 * HOUR_MS);
+  await page.getByLabel("Last day").fill(lastDay);
+  await expect(cells("Raw").first()).toHaveText(String(earlier.length));
+  await page.getByLabel("Last day").fill("");
+
+  const command = region(page, "Store a calibration").locator("pre");
+  await expect(command).toHaveText(
+    String.raw`overlay calibrate town --site 'o'\''park' --parameter PM2.5 --reference agency:near --apply`,
+  );
+  await run(cluster, `calibrate town --site ${PARK} --parameter PM2.5 --reference agency:near --apply`);
+  await expect(region(page, "Stored calibrations")).toContainText(`+ ${Number(slope.toPrecision(3))} × raw`);
+  await expect(cells("Corrected")).toHaveText(figures(intercept, slope));
+  await expect(page.getByRole("img", { name: /^Scatter chart/ }).locator("canvas")).toBeVisible();
+  await expectAccessibleOnPhone(page);
+});
