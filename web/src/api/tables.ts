@@ -14,7 +14,7 @@ export function useTables(version: number | string = 0): Loaded<TableDescription
 /** Returns the air-quality views of a table, if it has them. */
 export function builtInViews(tables: TableDescription[], table: string): TableDescription[] {
   const isBuiltIn = ({ type, definition }: TableDescription) => type === "view" && !definition;
-  return ["sites", "hourly", "daily"].flatMap((suffix) =>
+  return ["sites", "hourly", "checked", "daily", "current", "health"].flatMap((suffix) =>
     tables.filter((view) => view.name === `${table}_${suffix}` && isBuiltIn(view)),
   );
 }

@@ -154,6 +154,8 @@ export interface TableDescription {
   /** Whether `overlay table declare` has named its air-quality columns. */
   is_declared?: boolean;
   declaration?: Declaration | null;
+  /** The name of the index on the table's public page, if it has one. */
+  public_index?: string | null;
   columns: Column[];
 }
 
@@ -163,12 +165,24 @@ export type Term = { column: string } | { constant: string };
 /** The meaning of a table's columns, as `overlay table declare` states it. */
 export interface Declaration {
   site: Term;
-  values: { column: string; parameter: Term; unit: Term | null }[];
+  values: DeclaredValue[];
   /** The table that has the coordinates, unless the declared one does. */
   sites: { table: string } | null;
   latitude: string | null;
   duration_s: number | null;
   is_end_stamped: boolean;
+  /** Whether the readings are an agency's, to which only flags apply. */
+  is_checked?: boolean;
+}
+
+export interface DeclaredValue {
+  /** With an expression, this is only its name. */
+  column: string;
+  parameter: Term;
+  unit: Term | null;
+  /** SQL over a row. */
+  expression?: string | null;
+  checks?: { is_channel?: boolean };
 }
 
 export interface TableChange {

@@ -1,17 +1,20 @@
 // Explains the colours of a map.
 
 import { count } from "../lib/format";
-import { SILENT, span, type Scale } from "./readings";
+import { SILENT, span, UNUSABLE, type Scale } from "./readings";
 
 export function Swatch({ scale, index }: { scale: Scale; index: number }) {
-  return (
-    <span class={index === SILENT ? "swatch silent" : "swatch"} style={{ "--fill": scale.classes[index]?.color }} />
-  );
+  const kind = index === SILENT ? "silent" : index === UNUSABLE ? "unusable" : "";
+  return <span class={`swatch ${kind}`} style={{ "--fill": scale.classes[index]?.color }} />;
 }
 
-/** Has an entry for silent sites if `silence_ms`, the age at which they count as such, is given. */
+/**
+ * Has an entry for silent sites if `silence_ms`, the age at which they count as such, is given, and one for sites without
+ * a usable value if there are any.
+ */
 export function Legend({ scale, classes, silence_ms }: { scale: Scale; classes: Int8Array; silence_ms?: number }) {
   const entries = scale.classes.map(({ label, range }, index) => ({ label, range, index }));
+  if (classes.includes(UNUSABLE)) entries.push({ label: "No usable value", range: "", index: UNUSABLE });
   if (silence_ms) entries.push({ label: "Silent", range: `over ${span(silence_ms)}`, index: SILENT });
   return (
     <div class="legend-frame">
@@ -19,7 +22,7 @@ export function Legend({ scale, classes, silence_ms }: { scale: Scale; classes: 
         {entries.map(({ label, range, index }) => (
           <li key={index} style={{ borderColor: scale.classes[index]?.color }}>
             <span class="truncate" title={label}>
-              {index === SILENT && <Swatch scale={scale} index={index} />}
+              {index < 0 && <Swatch scale={scale} index={index} />}
               {label.replace("Unhealthy for Sensitive Groups", "Sensitive groups")}
             </span>
             <span class="note">

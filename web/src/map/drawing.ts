@@ -2,7 +2,7 @@
 
 import { number } from "../lib/format";
 import { themeValue } from "../lib/theme";
-import { SILENT, UNKNOWN, type Class } from "./readings";
+import { SILENT, UNKNOWN, UNUSABLE, type Class } from "./readings";
 import { stamp, type Paint } from "./stamp";
 import { clear, isInside, locate, type MapSite, type Place, type Position, type View } from "./view";
 
@@ -35,7 +35,7 @@ export function layOut(sites: Place[], view: View): Layout {
 }
 
 export interface Markers {
-  /** The class of each site, `UNKNOWN` or `SILENT`. */
+  /** The class of each site, `UNKNOWN`, `SILENT` or `UNUSABLE`. */
   classes: Int8Array;
   /** The number in each marker. */
   measures: number[];
@@ -49,10 +49,11 @@ export function drawSites(canvas: HTMLCanvasElement, haloCanvas: HTMLCanvasEleme
   const { classes, measures, styles, selected } = markers;
   const crowding = (visible.length * 300) / (view.width * view.height);
   const magnification = Math.max(0.55, Math.min(visible.length < 100 ? 1.4 : 1, 1 / Math.sqrt(crowding)));
-  const groups = [UNKNOWN, SILENT, ...styles.keys()].map((index) => {
-    const small = RADII[index] ?? (index === SILENT ? 4 : 1.8);
+  const groups = [UNKNOWN, SILENT, UNUSABLE, ...styles.keys()].map((index) => {
+    const step = Math.round((index * (RADII.length - 1)) / Math.max(styles.length - 1, 1));
+    const small = index >= 0 ? RADII[step]! : index === UNKNOWN ? 1.8 : 4;
     const radius = isLarge ? (index >= 0 ? LARGE_RADIUS : 2 * small) : small * magnification;
-    const paint: Paint = (context, center) => marker(context, center, radius, styles[index], index === SILENT);
+    const paint: Paint = (context, center) => marker(context, center, radius, styles[index], index);
     return { index, radius, paint, sites: visible.filter((site) => classes[site] === index) };
   });
 
@@ -90,16 +91,17 @@ export function drawSites(canvas: HTMLCanvasElement, haloCanvas: HTMLCanvasEleme
   context.stroke();
 }
 
-/** Draws a marker. Without a style it is a ring, which is crossed out for a silent site. */
+/** Draws a marker. Without a style it is a ring, which is crossed out for a silent site and grey for an unusable value. */
 function marker(
   context: CanvasRenderingContext2D,
   [x, y]: Position,
   radius: number,
   style: Class | undefined,
-  isSilent: boolean,
+  index: number,
 ) {
+  const isSilent = index === SILENT;
   circle(context, [x, y], radius);
-  context.fillStyle = style?.color ?? (isSilent ? themeValue("surface") : "transparent");
+  context.fillStyle = style?.color ?? (index === UNKNOWN ? "transparent" : themeValue(isSilent ? "surface" : "grey"));
   context.fill();
   const arm = 0.42 * radius;
   for (const side of isSilent ? [-arm, arm] : []) {

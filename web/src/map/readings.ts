@@ -1,6 +1,6 @@
 // Classifies and describes readings and their ages.
 
-import { count, number } from "../lib/format";
+import { capitalize, count, number } from "../lib/format";
 
 /** Either number is NaN if it is unknown. */
 export interface Reading {
@@ -21,6 +21,8 @@ export interface Class {
 
 export interface Scale {
   title: string;
+  /** The word before a number, such as `AQI`, if this is the scale of an index. */
+  label?: string;
   classes: Class[];
   /** Returns the number that determines the class, or NaN. */
   measure(reading: Reading): number;
@@ -32,10 +34,26 @@ export interface Scale {
 export const UNKNOWN = -1;
 /** Takes the place of a class for a site that has stopped reporting. */
 export const SILENT = -2;
+/** Takes the place of a class for a site whose readings have failed a check. */
+export const UNUSABLE = -3;
+
+/** The statuses of the views whose own words would not tell a visitor enough. */
+const STATUS_WORDS = new Map([
+  ["incomplete", "Too few readings"],
+  ["stuck", "Stuck at one value"],
+  ["channel missing", "One channel missing"],
+  ["extrapolated", "Beyond the calibrated range"],
+]);
+
+/** Returns a status of the air-quality views in words, such as `Channels disagree`. */
+export function describeStatus(status: string): string {
+  return STATUS_WORDS.get(status) ?? capitalize(status);
+}
 
 /** The categories and colours of EPA-454/B-24-002, as `aqi_category_name` and `aqi_color` return them. */
 export const AQI_SCALE: Scale = {
   title: "Air Quality Index",
+  label: "AQI",
   classes: [
     { label: "Good", range: "AQI 0–50", color: "#00e400", ink: "#000" },
     { label: "Moderate", range: "AQI 51–100", color: "#ffff00", ink: "#000" },
@@ -48,16 +66,48 @@ export const AQI_SCALE: Scale = {
   classify: classifier([51, 101, 151, 201, 301]),
 };
 
+/** An index, as the data of a public page describes it. */
+export interface IndexScale {
+  name: string;
+  label: string;
+  /** In ascending order. `from` is the least index of a category. */
+  categories: { from: number; name: string; color: string }[];
+}
+
+export function scaleOf({ name, label, categories }: IndexScale): Scale {
+  // The number of the US index is commonly given as just the AQI.
+  const word = name === "us" ? "AQI" : label;
+  const classes = categories.map(({ from, name, color }, index): Class => {
+    const to = (categories[index + 1]?.from ?? Infinity) - 1;
+    const range = to === from ? `${from}` : isFinite(to) ? `${from}–${to}` : `${from}+`;
+    return {
+      label: name,
+      range: `${word} ${range}`,
+      color,
+      ink: inkOn(color),
+      hasHalo: 3 * index >= categories.length,
+    };
+  });
+  const classify = classifier(categories.slice(1).map(({ from }) => from));
+  return { title: label, label: word, classes, measure: AQI_SCALE.measure, classify };
+}
+
+/** Returns black or white, whichever has more contrast with a `#rrggbb` colour, by the luminance of WCAG 2. */
+function inkOn(color: string): string {
+  const linear = (at: number) => ((parseInt(color.slice(at, at + 2), 16) / 255 + 0.055) / 1.055) ** 2.4;
+  return 0.2126 * linear(1) + 0.7152 * linear(3) + 0.0722 * linear(5) > 0.179 ? "#000" : "#fff";
+}
+
 /** `limits` are the least values of all classes but the first. */
 export function classifier(limits: number[]) {
   return (measure: number) => (Number.isNaN(measure) ? UNKNOWN : limits.findLastIndex((limit) => measure >= limit) + 1);
 }
 
 /** Returns text such as `55.4 µg/m³ · AQI 150`. The name of the parameter stands in for an unknown unit. */
-export function describe({ value, aqi }: Reading, parameter: { name: string; unit: string }): string {
+export function describe({ value, aqi }: Reading, parameter: { name: string; unit: string }, label = "AQI"): string {
   if (Number.isNaN(value)) return "No reading";
   const amount = parameter.unit ? `${number(value)} ${parameter.unit}` : `${parameter.name} ${number(value)}`;
-  return Number.isNaN(aqi) ? amount : `${amount} · AQI ${number(Math.round(aqi))}`;
+  return Number.isNaN(aqi) ? amount : `${amount} · ${label} ${number(Math.round(aqi))}`;
 }
 
 /** Returns the usual spelling of a unit of concentration, or else the unit as it is. */

@@ -3,7 +3,7 @@
 import { useState } from "preact/hooks";
 import { number, roundStep, sum } from "../lib/format";
 import { useRefreshed, useTicks } from "../lib/refresh";
-import { AQI_SCALE, describe, unitSymbol } from "../map/readings";
+import { describe, unitSymbol, type Scale } from "../map/readings";
 import { loadHistory, now, type Series } from "./api";
 
 const POLL_MS = 60_000;
@@ -19,7 +19,7 @@ const hour = new Intl.DateTimeFormat("en-US", {
   hourCycle: "h23",
 });
 
-export function History({ id }: { id: string }) {
+export function History({ id, scale }: { id: string; scale: Scale }) {
   const { data, error } = useRefreshed(id, (signal) => loadHistory(id, signal), useTicks(POLL_MS));
   if (!data) return <p class="hint">{error ? "The history cannot be loaded." : "Loading…"}</p>;
   const hasAqi = ({ points }: Series) => Number(points.some(([, , aqi]) => aqi !== null));
@@ -30,9 +30,9 @@ export function History({ id }: { id: string }) {
   return (
     <>
       {(error || !data.is_complete) && <p class="hint">Some hours may be missing or out of date.</p>}
-      {series.length === 0 && <p class="hint">There are no readings in the last {DAYS} days.</p>}
+      {series.length === 0 && <p class="hint">There are no usable readings in the last {DAYS} days.</p>}
       {series.map((series) => (
-        <Week key={`${series.parameter} ${series.unit}`} {...series} />
+        <Week key={`${series.parameter} ${series.unit}`} {...series} scale={scale} />
       ))}
     </>
   );
@@ -40,7 +40,7 @@ export function History({ id }: { id: string }) {
 
 type Hour = [start_ms: number, value: number, aqi: number | null];
 
-function Week({ parameter, unit: storedUnit, points }: Series) {
+function Week({ parameter, unit: storedUnit, points, scale }: Series & { scale: Scale }) {
   const [pointed, setPointed] = useState<Hour>();
   const unit = unitSymbol(storedUnit);
   // Days are those of the visitor. The last midnight is the coming one.
@@ -71,7 +71,7 @@ function Week({ parameter, unit: storedUnit, points }: Series) {
         {parameter}{" "}
         <span class="note">
           {pointed
-            ? `${hour.format(pointed[0])} · ${describe({ value: pointed[1], aqi: pointed[2] ?? NaN }, { name: "", unit })}`
+            ? `${hour.format(pointed[0])} · ${describe({ value: pointed[1], aqi: pointed[2] ?? NaN }, { name: "", unit }, scale.label)}`
             : `hourly means${unit && ` in ${unit}`}`}
         </span>
       </h3>
@@ -95,7 +95,7 @@ function Week({ parameter, unit: storedUnit, points }: Series) {
               key={ms}
               {...{ x: (ms - start) / HOUR_MS, y: -Math.max(value, 0), width: 1, height: Math.abs(value) }}
               class={ms === pointed?.[0] ? "pointed" : undefined}
-              fill={AQI_SCALE.classes[AQI_SCALE.classify(aqi ?? NaN)]?.color}
+              fill={scale.classes[scale.classify(aqi ?? NaN)]?.color}
             />
           ))}
           <path class="outline" d={shown.map(outline).join("")} />

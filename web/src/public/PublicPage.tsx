@@ -5,7 +5,7 @@ import { useEffect, useMemo, useRef, useState } from "preact/hooks";
 import { count, number, sum } from "../lib/format";
 import { useRefreshed, useTicks } from "../lib/refresh";
 import { Legend, Swatch } from "../map/Legend";
-import { AQI_SCALE, SILENT, span, unitSymbol, usualSilence } from "../map/readings";
+import { describeStatus, scaleOf, SILENT, span, unitSymbol, UNUSABLE, usualSilence } from "../map/readings";
 import { SiteMap } from "../map/SiteMap";
 import { loadNetwork, NotPublished, now, type Network, type PublicSite } from "./api";
 import { History } from "./History";
@@ -50,17 +50,21 @@ function Sensors({ network, ticks }: { network: Network; ticks: number }) {
   const [selectedId, select] = useSelectedId();
   const [search, setSearch] = useState("");
   const sites = useMemo(() => withNames(network.sites), [network]);
+  const scale = useMemo(() => scaleOf(network.scale), [network]);
   const { silence_ms, measures, classes } = useMemo(() => {
     const silence_ms = usualSilence(sites.map((site) => site.last_seen));
-    const isSilent = sites.map((site) => now() - site.last_seen > silence_ms);
+    const isSilent = sites.map((site) => site.status === "silent" || now() - site.last_seen > silence_ms);
     const measures = sites.map(({ aqi }, site) => (aqi === null || isSilent[site] ? NaN : Math.round(aqi)));
-    const classes = Int8Array.from(measures, (aqi, site) => (isSilent[site] ? SILENT : AQI_SCALE.classify(aqi)));
+    const classes = Int8Array.from(measures, (aqi, site) =>
+      isSilent[site] ? SILENT : Number.isNaN(aqi) ? UNUSABLE : scale.classify(aqi),
+    );
     return { silence_ms, measures, classes };
   }, [sites, ticks]);
   const age = (site: number) => `${span(now() - sites[site]!.last_seen)} ago`;
   function status(site: number): string {
-    const category = AQI_SCALE.classes[classes[site]!];
-    return category ? `AQI ${measures[site]} · ${category.label}` : classes[site] === SILENT ? "Silent" : "No AQI";
+    const category = scale.classes[classes[site]!];
+    if (category) return `${scale.label} ${measures[site]} · ${category.label}`;
+    return classes[site] === SILENT ? "Silent" : describeStatus(sites[site]!.status);
   }
 
   const found = sites.findIndex(({ id }) => id === selectedId);
@@ -74,7 +78,9 @@ function Sensors({ network, ticks }: { network: Network; ticks: number }) {
   }
 
   function details(site: number) {
-    const { id, name, parameter, value, unit } = sites[site]!;
+    const { id, name, parameter, value, unit, is_calibrated } = sites[site]!;
+    const isExtrapolated = sites[site]!.status === "extrapolated";
+    const calibration = isExtrapolated ? "calibrated, but beyond the tested range" : is_calibrated && "calibrated";
     return (
       <section ref={panel} class="card" aria-label={name}>
         <header class="sensor-title">
@@ -88,17 +94,17 @@ function Sensors({ network, ticks }: { network: Network; ticks: number }) {
         <div class="scroll body" tabIndex={0} role="group" aria-label="Details of the sensor">
           <div>
             <p class="status">
-              <Swatch scale={AQI_SCALE} index={classes[site]!} />
+              <Swatch scale={scale} index={classes[site]!} />
               {status(site)}
             </p>
             <p class="note">
               {value !== null &&
                 classes[site] !== SILENT &&
-                `${parameter} ${number(value)} ${unitSymbol(unit ?? "")} · `}
+                `${parameter} ${number(value)} ${unitSymbol(unit ?? "")}${calibration ? `, ${calibration}` : ""} · `}
               last seen {age(site)}
             </p>
           </div>
-          <History key={id} id={id} />
+          <History key={id} id={id} scale={scale} />
         </div>
       </section>
     );
@@ -137,7 +143,7 @@ function Sensors({ network, ticks }: { network: Network; ticks: number }) {
           {matches.slice(0, LISTED_MAX).map((site) => (
             <li key={sites[site]!.id}>
               <button onClick={() => onSelect(site)}>
-                <Swatch scale={AQI_SCALE} index={classes[site]!} />
+                <Swatch scale={scale} index={classes[site]!} />
                 <span class="truncate">{sites[site]!.name}</span>
                 <span class="note">{age(site)}</span>
                 <span class="note reading">{status(site)}</span>
@@ -155,15 +161,15 @@ function Sensors({ network, ticks }: { network: Network; ticks: number }) {
         <section class="card" aria-label="Map">
           <SiteMap
             {...{ sites, classes, measures, selected, onSelect }}
-            styles={AQI_SCALE.classes}
+            styles={scale.classes}
             describe={(site) => `${status(site)} · ${age(site)}`}
           />
-          <Legend scale={AQI_SCALE} {...{ classes, silence_ms }} />
+          <Legend scale={scale} {...{ classes, silence_ms }} />
         </section>
         {selected === undefined ? list() : details(selected)}
       </div>
       <footer class="note">
-        The US Air Quality Index (AQI), from readings that may not have been checked.{" "}
+        {scale.title}. {describeCalibration(sites)}{" "}
         {!!network.grid_m && `Positions are rounded to ${count(network.grid_m, "metre")}. `}
         <a href="/assets/licenses.txt" target="_blank">
           Licences
@@ -171,6 +177,16 @@ function Sensors({ network, ticks }: { network: Network; ticks: number }) {
       </footer>
     </>
   );
+}
+
+/** Returns a sentence that says how many of the values on the map are corrected. */
+function describeCalibration(sites: PublicSite[]): string {
+  const rated = sites.filter(({ aqi }) => aqi !== null);
+  const calibrated = rated.filter(({ is_calibrated }) => is_calibrated).length;
+  if (rated.length === 0) return "";
+  if (calibrated === 0) return "No calibration has been applied here.";
+  if (calibrated === rated.length) return "Values are calibrated.";
+  return `Values are calibrated at ${number(calibrated)} of ${count(rated.length, "sensor")}.`;
 }
 
 /** Names the sites that have no name by their position, so that a visitor can choose one without the map. */

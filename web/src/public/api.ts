@@ -1,11 +1,16 @@
 // Requests the data of the table whose page this is. The requests carry no token.
 
+import type { IndexScale } from "../map/readings";
+
 export interface PublicSite {
   id: string;
   name: string | null;
   latitude: number;
   longitude: number;
   last_seen: number;
+  /** `ok`, `extrapolated`, `silent`, or the reason why the site has no `aqi`. */
+  status: string;
+  is_calibrated: boolean;
   aqi: number | null;
   /** The parameter that determines `aqi`. */
   parameter: string | null;
@@ -20,13 +25,14 @@ export interface Network {
   grid_m: number | null;
   /** False if data may be missing or stale. */
   is_complete: boolean;
+  scale: IndexScale;
   sites: PublicSite[];
 }
 
 export interface Series {
   parameter: string;
   unit: string;
-  /** The hourly means of the last 7 days. An hour whose readings are all flagged has no value. */
+  /** The checked hours of the last 7 days. An hour that has failed a check has no value. */
   points: [start_ms: number, value: number | null, aqi: number | null][];
 }
 

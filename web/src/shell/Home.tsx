@@ -30,8 +30,9 @@ async function findMappedTable(signal: AbortSignal): Promise<string | null> {
   const rows = ({ name }: TableDescription) => snapshot.peek()!.tables.find((table) => table.name === name)?.rows ?? 0;
   const candidates = tables.filter((table) => rows(table) > 0 && builtInViews(tables, table.name).length > 0);
   for (const { name, is_declared } of candidates.sort((a, b) => rows(b) - rows(a)).slice(0, CANDIDATES_MAX)) {
-    // The coordinates of a declared table can have any name, or be in another table.
-    const body = `SELECT 1 FROM ${identifier(is_declared ? `${name}_sites` : name)} WHERE latitude IS NOT NULL LIMIT 1`;
+    // The coordinates of a declared table can have any name, and those of any table can be in another.
+    const hasEdits = tables.some((table) => table.name === `${name}_site_edits`);
+    const body = `SELECT 1 FROM ${identifier(is_declared || hasEdits ? `${name}_sites` : name)} WHERE latitude IS NOT NULL LIMIT 1`;
     const found = await postJson<unknown[]>("query", { params: { format: "json", client: "console" }, body, signal });
     if (found.length > 0) return name;
   }

@@ -18,8 +18,9 @@ import { loadOverview, loadParameters } from "./data";
 import { Explorer } from "./Explorer";
 import { flagsTable, loadFlags } from "./flags";
 import { defaultSilence, isRecent, now, SILENCES } from "./present";
-import { valueScale } from "./scale";
+import { loadPublicScale, valueScale } from "./scale";
 import {
+  asDaily,
   coordinateColumns,
   findSource,
   isMappable,
@@ -49,9 +50,14 @@ export function AirPage() {
     .filter((table) => (table.type === "view" ? table.definition : !isEmpty(table)))
     .sort((a, b) => rowsOf(b.name) - rowsOf(a.name));
   const isSuitable = (source: Source) => isMappable(source) && source.time !== "";
+  const suitable = bySize.filter((table) => isSuitable(findSource(table, tables)));
+  // Loading the sites of every table to choose the first would be slow.
+  const hasPositions = ({ name, declaration }: TableDescription) =>
+    declaration?.latitude !== null || rowsOf(`${name}_site_edits`) > 0;
   const table =
     bySize.find(({ name }) => name === route.value.params.table) ??
-    bySize.find((table) => isSuitable(findSource(table, tables))) ??
+    suitable.find(hasPositions) ??
+    suitable[0] ??
     bySize[0];
   if (table) return <TableView key={table.name} {...{ table, tables }} names={bySize.map(({ name }) => name)} />;
   return (
@@ -70,16 +76,25 @@ function rowsOf(name: string | undefined): number {
 
 function TableView({ table, tables, names }: { table: TableDescription; tables: TableDescription[]; names: string[] }) {
   const { params } = route.value;
-  const source = findSource(table, tables, params);
-  const [isEditing, setEditing] = useState(!isMappable(source));
+  const columns = findSource(table, tables, params);
+  const [isEditing, setEditing] = useState(!isMappable(columns));
 
-  const parametersKey = JSON.stringify([source.table, source.values]);
-  const parameters = useRequest(isMappable(source) ? parametersKey : null, (signal) => loadParameters(source, signal));
+  const parametersKey = JSON.stringify([columns.table, columns.values]);
+  const parameters = useRequest(isMappable(columns) ? parametersKey : null, (signal) =>
+    loadParameters(columns, signal),
+  );
   const choices = parameters.data ?? [];
   const parameter =
     choices.find(({ label }) => label === params.show) ??
     choices.find(({ name }) => /^pm.?2/i.test(name)) ??
     choices[0];
+  const source = parameter?.isDaily ? asDaily(columns) : columns;
+
+  // Days have only the US index.
+  const publicIndex = source.views && source.step === "hour" && table.public_index !== "us" && table.public_index;
+  const publicScale = useRequest(publicIndex || null, (signal) => loadPublicScale(table.name, signal));
+  const index = publicIndex && !publicScale.error && params.index !== "us" ? publicIndex : "us";
+  const indexScale = index === "us" ? AQI_SCALE : publicScale.data;
 
   const rulesTable = source.views && tables.find(({ name }) => name === flagsTable(table.name));
   const flags = useRefreshed(
@@ -87,13 +102,15 @@ function TableView({ table, tables, names }: { table: TableDescription; tables: 
     (signal) => loadFlags(rulesTable, parameter!.name, signal),
     `${rulesTable?.name} ${rowsOf(rulesTable?.name)}`,
   );
-  const selection = parameter && flags.data && { source, parameter, timeZone: timeZone.value, flags: flags.data };
+  const selection = parameter &&
+    flags.data && { source, parameter, timeZone: timeZone.value, flags: flags.data, index };
   const key = selection ? JSON.stringify({ ...selection, flags: null }) : null;
 
   // Which tables a stored view reads is unknown here.
   const rows = table.definition ? tablesVersion.value! : rowsOf(table.name);
   const [isLive, setLive] = useState(false);
   const [newSites, setNewSites] = useState("");
+  const rulesVersion = JSON.stringify([flags.data?.rules, rowsOf(`${table.name}_calibrations`)]);
   const overview = useRefreshed(
     key,
     (signal) => loadOverview(selection!, now(), signal),
@@ -102,7 +119,8 @@ function TableView({ table, tables, names }: { table: TableDescription; tables: 
       useTicks(isLive ? OVERVIEW_REFRESH_MS : null),
       newSites,
       rowsOf(source.declaration?.sites?.table),
-      flags.data?.rules,
+      rowsOf(`${table.name}_site_edits`),
+      rulesVersion,
     ]),
   );
   useEffect(
@@ -112,8 +130,8 @@ function TableView({ table, tables, names }: { table: TableDescription; tables: 
   const hasAqi = useMemo(() => overview.data?.steps.some(({ aqi }) => !Number.isNaN(aqi)), [overview.data]);
   const color = hasAqi && params.color !== "Value" ? "AQI" : "Value";
   const scale = useMemo(
-    () => overview.data && (color === "AQI" ? AQI_SCALE : valueScale(overview.data.sites, parameter!)),
-    [overview.data, color],
+    () => overview.data && (color === "AQI" ? indexScale : valueScale(overview.data.sites, parameter!)),
+    [overview.data, color, indexScale],
   );
   const silence_ms = useMemo(() => {
     const chosen = SILENCES.find((minutes) => String(minutes) === params.silent);
@@ -124,10 +142,10 @@ function TableView({ table, tables, names }: { table: TableDescription; tables: 
   if (!isMappable(source) || (overview.data?.sites.length === 0 && overview.data.unplaced.length > 0)) {
     content = (
       <Placeholder title="This table cannot be mapped yet">
-        {source.declaration ? (
+        {source.views ? (
           <p>
-            Its sites have no coordinates. Add <code>--latitude</code> and <code>--longitude</code>, or{" "}
-            <code>--sites</code>, to <code>overlay table declare</code>.
+            Its sites have no coordinates. Set them with <code>overlay site</code>, or name their columns or their table
+            with <code>overlay table declare</code>.
           </p>
         ) : (
           <p>
@@ -139,11 +157,11 @@ function TableView({ table, tables, names }: { table: TableDescription; tables: 
     );
   } else if (parameters.data?.length === 0 || overview.data?.steps.length === 0) {
     content = <Placeholder title="No readings">No row has a time, valid coordinates and a value.</Placeholder>;
-  } else if (selection && overview.data && scale && silence_ms) {
-    const following = { silence_ms, onNewSites: setNewSites };
-    const error = flags.error ?? overview.error;
+  } else if (selection && overview.data && scale && indexScale && silence_ms) {
+    const following = { silence_ms, rulesVersion, onNewSites: setNewSites };
+    const error = flags.error ?? overview.error ?? publicScale.error;
     content = (
-      <Explorer key={key} {...{ selection, scale, following }} overview={overview.data}>
+      <Explorer key={key} {...{ selection, scale, following }} overview={overview.data} indexLabel={indexScale.label!}>
         {error && <Failure title="Cannot load the changes" error={error} />}
       </Explorer>
     );
@@ -173,7 +191,12 @@ function TableView({ table, tables, names }: { table: TableDescription; tables: 
             />
           )}
           {source.time && (
-            <Select label="Step" value={source.step} options={STEPS} onChange={(step) => setParams({ step })} />
+            <Select
+              label="Step"
+              value={source.step}
+              options={source.views && source.isDaily ? STEPS.slice(2) : STEPS}
+              onChange={(step) => setParams({ step })}
+            />
           )}
           <TimeZoneSelect />
           {isLive && silence_ms && (
@@ -182,6 +205,17 @@ function TableView({ table, tables, names }: { table: TableDescription; tables: 
               value={String(silence_ms / MINUTE_MS)}
               options={SILENCES.map((minutes) => [String(minutes), span(minutes * MINUTE_MS)] as const)}
               onChange={(silent) => setParams({ silent })}
+            />
+          )}
+          {publicIndex && publicScale.data && (
+            <Select
+              label="Index"
+              value={index}
+              options={[
+                [publicIndex, publicScale.data.title],
+                ["us", "US AQI"],
+              ]}
+              onChange={(index) => setParams({ index })}
             />
           )}
           <div class="actions">

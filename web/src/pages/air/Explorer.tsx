@@ -2,11 +2,11 @@
 
 import type { ComponentChildren } from "preact";
 import { useEffect, useMemo, useRef, useState } from "preact/hooks";
-import { count } from "../../lib/format";
+import { capitalize, count } from "../../lib/format";
 import { route, setParams } from "../../lib/router";
 import { dateTime, wallClock } from "../../lib/time";
 import { Legend, Swatch } from "../../map/Legend";
-import { describe, SILENT, span, type Reading, type Scale } from "../../map/readings";
+import { describe, describeStatus, SILENT, span, UNUSABLE, type Reading, type Scale } from "../../map/readings";
 import { SiteMap } from "../../map/SiteMap";
 import { Badge, Failure, Notice } from "../../ui/content";
 import { SITES_MAX, STEPS_MAX, type Frame, type Overview, type Selection } from "./data";
@@ -15,7 +15,7 @@ import { Player } from "./Player";
 import { isRecent, now, usePresent, type Following } from "./present";
 import { SiteList } from "./SiteList";
 import { SitePanel } from "./SitePanel";
-import { hasCurrentIndex } from "./source";
+import { showsRaw } from "./source";
 
 const LABEL_LENGTHS = { minute: 16, hour: 16, day: 10, month: 7 };
 /** Browsers limit how often a page may change its address. */
@@ -26,12 +26,14 @@ interface ExplorerProps {
   selection: Selection;
   overview: Overview;
   scale: Scale;
+  /** The word before an index, such as `AQI`. */
+  indexLabel: string;
   following: Following;
   /** Messages for the map. */
   children: ComponentChildren;
 }
 
-export function Explorer({ selection, overview, scale, following, children }: ExplorerProps) {
+export function Explorer({ selection, overview, scale, indexLabel, following, children }: ExplorerProps) {
   const { sites, unplaced, steps } = overview;
   const { parameter, source, timeZone } = selection;
   const table = source.views?.table ?? source.table;
@@ -60,9 +62,15 @@ export function Explorer({ selection, overview, scale, following, children }: Ex
   const frame = shown.current;
   const reading = (site: number): Reading => ({ value: frame?.value[site] ?? NaN, aqi: frame?.aqi[site] ?? NaN });
   const measures = useMemo(() => sites.map((_, site) => scale.measure(reading(site))), [frame, sites, scale]);
-  const classes = useMemo(
-    () => Int8Array.from(measures.map((measure, site) => (present?.isSilent[site] ? SILENT : scale.classify(measure)))),
-    [measures],
+  function classify(measure: number, site: number): number {
+    if (present?.isSilent[site]) return SILENT;
+    return frame?.reasons.has(site) ? UNUSABLE : scale.classify(measure);
+  }
+  const classes = useMemo(() => Int8Array.from(measures, classify), [measures]);
+  // The map is laid out again only when a position changes.
+  const places = useMemo(
+    () => sites.map((site, index) => frame?.moved.get(index) ?? site),
+    [sites, JSON.stringify([...(frame?.moved ?? [])].sort(([a], [b]) => a - b))],
   );
   const describeAge = (site: number) => {
     const age_ms = now() - present!.lastSeen_ms[site]!;
@@ -71,7 +79,8 @@ export function Explorer({ selection, overview, scale, following, children }: Ex
   function describeReading(site: number): string {
     if (!frame) return "Loading…";
     if (present?.isSilent[site]) return "Silent";
-    return present && Number.isNaN(frame.value[site]) ? "Flagged" : describe(reading(site), parameter);
+    const reason = frame.reasons.get(site);
+    return reason ? describeStatus(reason) : describe(reading(site), parameter, indexLabel);
   }
 
   const found = sites.findIndex(({ key }) => key === route.value.params.site);
@@ -87,18 +96,25 @@ export function Explorer({ selection, overview, scale, following, children }: Ex
     <div ref={page} class="page air-page">
       <section class="card" aria-label="Map" aria-busy={isLoading}>
         <SiteMap
-          {...{ sites, classes, measures, selected, onSelect }}
+          {...{ classes, measures, selected, onSelect }}
+          sites={places}
           styles={scale.classes}
-          describe={(site) => describeReading(site) + (present ? ` · ${describeAge(site)}` : "")}
+          describe={(site) =>
+            [describeReading(site), present && describeAge(site), sites[site]!.status].filter(Boolean).join(" · ")
+          }
         >
           {source.time &&
             (!isPresent ? (
               <Badge tone="warn" label={describeStep(label, now() - steps[step]!.key)} />
             ) : live.isCurrent ? (
-              <Badge tone="good" label={`Now: latest readings${hasCurrentIndex(source) ? ", NowCast AQI" : ""}`} />
+              <Badge
+                tone="good"
+                label={source.views && !showsRaw(source) ? "Now: checked values" : "Now: latest readings"}
+              />
             ) : (
               <Badge tone="bad" label="Not updating" />
             ))}
+          {showsRaw(source) && <Badge tone="warn" label="Raw readings, without checks, flags or calibration" />}
           {children}
           {loaded.error && <Failure title="Cannot load the readings" error={loaded.error} />}
           {isLoading && <span class="spinner" />}
@@ -143,6 +159,7 @@ export function Explorer({ selection, overview, scale, following, children }: Ex
         >
           <Swatch scale={scale} index={classes[selected]!} />
           <strong>{describeReading(selected)}</strong> {scale.classes[classes[selected]!]?.label}
+          {sites[selected]!.status && <Badge tone="warn" label={`${capitalize(sites[selected]!.status)} site`} />}
           {present && <span class="note">last seen {describeAge(selected)}</span>}
         </SitePanel>
       )}

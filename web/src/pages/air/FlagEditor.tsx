@@ -4,19 +4,20 @@ import { Flag, Trash2 } from "lucide-preact";
 import { useLayoutEffect, useRef, useState } from "preact/hooks";
 import { mayWrite } from "../../api/http";
 import { capitalize } from "../../lib/format";
+import { useRequest } from "../../lib/hooks";
 import { dateTime, fromWallClock, wallClock } from "../../lib/time";
 import { Failure } from "../../ui/content";
-import { Button, Checkbox, OperatorHint } from "../../ui/controls";
+import { Button, Checkbox, OperatorHint, Select } from "../../ui/controls";
 import { report } from "../../ui/toast";
-import type { Selection } from "./data";
-import { addRules, removeRule, type Rule } from "./flags";
+import type { Selection, Site } from "./data";
+import { addRule, removeRule, type Rule } from "./flags";
+import { loadChannels } from "./views";
 
 export type Range = Pick<Rule, "from_ms" | "to_ms">;
 
 interface FlagEditorProps {
   selection: Selection;
-  /** The IDs of the site. It has none if the table has no air-quality views. */
-  ids: string[];
+  site: Site;
   rules: Rule[];
   /** The range in the form, if that is open. */
   draft: Range | undefined;
@@ -24,12 +25,12 @@ interface FlagEditorProps {
   onStart: () => void;
 }
 
-export function FlagEditor({ selection, ids, rules, draft, onDraft, onStart }: FlagEditorProps) {
+export function FlagEditor({ selection, site, rules, draft, onDraft, onStart }: FlagEditorProps) {
   const { flags, timeZone } = selection;
   const hint = useRef<HTMLDivElement>(null);
   // The control that had the keyboard focus disappears.
   const restoreFocus = () => requestAnimationFrame(() => hint.current?.querySelector("button")?.focus());
-  if (ids.length === 0) {
+  if (!selection.source.views) {
     return (
       <p class="hint">
         Only a table with air-quality views has flags. See <code>overlay table declare</code>.
@@ -48,7 +49,7 @@ export function FlagEditor({ selection, ids, rules, draft, onDraft, onStart }: F
         <OperatorHint action="flag readings" />
       ) : draft ? (
         <FlagForm
-          {...{ selection, ids, draft, onDraft }}
+          {...{ selection, site, draft, onDraft }}
           onClose={() => {
             onDraft(undefined);
             restoreFocus();
@@ -69,7 +70,13 @@ export function FlagEditor({ selection, ids, rules, draft, onDraft, onStart }: F
               <span>
                 {capitalize(describeRange(rule, timeZone))}
                 <span class="note">
-                  {[`Flagged ${rule.parameter || "for all parameters"}`, rule.reason].filter(Boolean).join(" · ")}
+                  {[
+                    `Flagged ${rule.parameter || "for all parameters"}`,
+                    rule.channel && `only ${rule.channel}`,
+                    rule.reason,
+                  ]
+                    .filter(Boolean)
+                    .join(" · ")}
                 </span>
               </span>
               {mayWrite.value && (
@@ -88,12 +95,14 @@ export function FlagEditor({ selection, ids, rules, draft, onDraft, onStart }: F
   );
 }
 
-type FlagFormProps = Pick<FlagEditorProps, "selection" | "ids" | "onDraft"> & { draft: Range; onClose: () => void };
+type FlagFormProps = Pick<FlagEditorProps, "selection" | "site" | "onDraft"> & { draft: Range; onClose: () => void };
 
-function FlagForm({ selection, ids, draft, onDraft, onClose }: FlagFormProps) {
+function FlagForm({ selection, site, draft, onDraft, onClose }: FlagFormProps) {
   const { source, parameter, flags, timeZone } = selection;
   const [reason, setReason] = useState("");
   const [isForAll, setForAll] = useState(false);
+  const [channel, setChannel] = useState("");
+  const channels = useRequest("channels", (signal) => loadChannels(selection, site, signal)).data ?? [];
   const [isSaving, setSaving] = useState(false);
   const [error, setError] = useState<Error>();
   const form = useRef<HTMLFormElement>(null);
@@ -102,10 +111,15 @@ function FlagForm({ selection, ids, draft, onDraft, onClose }: FlagFormProps) {
   async function save(event: Event) {
     event.preventDefault();
     if (draft.from_ms >= draft.to_ms) return setError(new Error("“Until” must be later than “From”."));
-    const rule = { ...draft, parameter: isForAll ? "" : parameter.name, reason: reason.trim() };
-    const rules = ids.map((siteId) => ({ ...rule, siteId }));
+    const rule = {
+      ...draft,
+      siteId: site.key,
+      parameter: isForAll ? "" : parameter.name,
+      channel,
+      reason: reason.trim(),
+    };
     setSaving(true);
-    await addRules(source.views!.table, flags, rules).then(onClose, setError);
+    await addRule(source.views!.table, flags, rule).then(onClose, setError);
     setSaving(false);
   }
   const timeField = (label: string, name: keyof Range, unlimited: number) => (
@@ -132,6 +146,9 @@ function FlagForm({ selection, ids, draft, onDraft, onClose }: FlagFormProps) {
       {timeField("From", "from_ms", -Infinity)}
       {timeField("Until just before", "to_ms", Infinity)}
       <p class="hint">Times are in {timeZone}. An empty field is no limit.</p>
+      {channels.length > 0 && (
+        <Select label="Channel" value={channel} options={[["", "All"], ...channels]} onChange={setChannel} />
+      )}
       <label class="field">
         <span>Reason</span>
         <input value={reason} onInput={(event) => setReason(event.currentTarget.value)} />

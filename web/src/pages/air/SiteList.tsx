@@ -47,7 +47,10 @@ export function SiteList(props: SiteListProps) {
         <li key={lastSeen_ms ? sites[site]!.key : position}>
           <button onClick={() => onSelect(site)}>
             <Swatch scale={scale} index={classes[site]!} />
-            <span class="truncate">{sites[site]!.name}</span>
+            <span class="truncate">
+              {sites[site]!.name}
+              {sites[site]!.status && <span class="note"> ({sites[site]!.status})</span>}
+            </span>
             <span class="note truncate">
               {classes[site] === SILENT ? `last seen ${describeAge(site)}` : describe(site)}
             </span>

@@ -8,11 +8,12 @@ import { number } from "../../lib/format";
 import { useRequest } from "../../lib/hooks";
 import { theme, themeValue } from "../../lib/theme";
 import { DAY_MS, dateTime, standardTime, wallClock } from "../../lib/time";
-import { describe, type Scale } from "../../map/readings";
+import { AQI_SCALE, describe, type Scale } from "../../map/readings";
 import { Card, Pending, Scroll } from "../../ui/content";
 import { Button } from "../../ui/controls";
 import { loadSite, type Point, type Selection, type Site, type SiteDetails } from "./data";
 import { chartOption, TimeSeries } from "./TimeSeries";
+import { loadCheckedSite } from "./views";
 
 const WEEK_MS = 7 * DAY_MS;
 const WEEKS_MAX = 53;
@@ -34,7 +35,10 @@ interface SitePanelProps {
 export function SitePanel({ selection, scale, site, time_ms, isPresent, onClose, children }: SitePanelProps) {
   const { source, parameter, timeZone } = selection;
   const load = async (signal: AbortSignal) => {
-    const [details, { Chart }] = await Promise.all([loadSite(selection, site, signal), import("../../ui/Chart")]);
+    const [details, { Chart }] = await Promise.all([
+      (source.views ? loadCheckedSite : loadSite)(selection, site, signal),
+      import("../../ui/Chart"),
+    ]);
     return { ...details, Chart };
   };
   // `site` is replaced whenever the overview is loaded again.
@@ -46,9 +50,11 @@ export function SitePanel({ selection, scale, site, time_ms, isPresent, onClose,
   const local =
     data?.official && isInstant ? standardTime(time_ms, data.official.timeZone) : wallClock(time_ms, timeZone);
   const today = Math.floor(local / DAY_MS) * DAY_MS;
+  // The days of the views have only the US index.
+  const dayScale = scale.label ? AQI_SCALE : scale;
   const calendar = useMemo(
-    () => data && <Calendar days={data.days} today={today} scale={scale} selection={selection} />,
-    [data, today, scale],
+    () => data && <Calendar days={data.days} today={today} scale={dayScale} selection={selection} />,
+    [data, today, dayScale],
   );
 
   return (
@@ -59,7 +65,7 @@ export function SitePanel({ selection, scale, site, time_ms, isPresent, onClose,
         </p>
         {data && hours ? (
           <>
-            <TimeSeries {...{ selection, site, time_ms, isPresent }} ids={data.ids} Chart={data.Chart} />
+            <TimeSeries {...{ selection, site, time_ms, isPresent }} Chart={data.Chart} />
             <div class="section">
               <h3>
                 Diurnal profile <span class="note">mean {parameter.unit || parameter.name} by local hour</span>
@@ -67,21 +73,24 @@ export function SitePanel({ selection, scale, site, time_ms, isPresent, onClose,
               {data.hours.length > 1 ? (
                 <data.Chart label={`Mean ${parameter.name} by hour of the day`} option={hours} />
               ) : (
-                <p class="hint">All readings have the same time of day.</p>
+                <p class="hint">
+                  {data.hours.length === 0 && !source.isDaily
+                    ? "The site has no usable hours."
+                    : "All readings have the same time of day."}
+                </p>
               )}
             </div>
             <div class="section">
               <h3>
                 Calendar{" "}
                 <span class="note">
-                  {scale.title}, daily {data.official?.statistic ?? "mean"}
+                  {dayScale.title}, daily {data.official?.statistic ?? "mean"}
                 </span>
               </h3>
               {calendar}
               {data.official && (
                 <p class="hint">
-                  Days and hours are in the standard time of {data.official.timeZone}. * marks an incomplete day, by a
-                  threshold of {data.official.hoursMin} hours.
+                  Days and hours are in the standard time of {data.official.timeZone}. * marks an incomplete day.
                 </p>
               )}
             </div>

@@ -1,21 +1,23 @@
-// Shows the readings of one site over time, and its flags. Dragging over the chart starts a new flag.
+// Shows the raw and the checked values of one site over time, and its flags. Dragging over the chart starts a new flag.
 
 import type { EChartsOption } from "echarts";
 import { useMemo, useRef, useState } from "preact/hooks";
 import { mayWrite } from "../../api/http";
-import { compact } from "../../lib/format";
+import { compact, count } from "../../lib/format";
 import { useRequest } from "../../lib/hooks";
 import { theme, themeValue } from "../../lib/theme";
 import { DAY_MS, fromWallClock, wallClock } from "../../lib/time";
-import { describe } from "../../map/readings";
+import { describe, describeStatus } from "../../map/readings";
 import type { Chart } from "../../ui/Chart";
 import { Pending } from "../../ui/content";
 import { Segmented } from "../../ui/controls";
 import { loadSeries, type Selection, type SeriesPoint, type Site } from "./data";
 import { FlagEditor, type Range } from "./FlagEditor";
 import { quantity } from "./scale";
+import { loadHours, type Hour } from "./views";
 
 const MINUTE_MS = 60_000;
+const HOUR_MS = 3_600_000;
 const PERIODS = {
   Day: { days: 1, step: "minute" },
   Week: { days: 7, step: "hour" },
@@ -25,16 +27,30 @@ const PERIODS = {
 const MARGINS = { left: 38, right: 8, top: 8, bottom: 22 };
 const DRAG_PX_MIN = 4;
 
+/** A table without checked hours has only `raw`. */
+interface Lines {
+  raw: SeriesPoint[];
+  hours: Hour[];
+}
+
+interface Line {
+  name: string;
+  /** A colour of the theme. */
+  color: string;
+  points: { key: number; value: number }[];
+  /** Whether this is the line of the values that the map shows. */
+  isMain?: boolean;
+}
+
 interface TimeSeriesProps {
   selection: Selection;
   site: Site;
-  ids: string[];
   time_ms: number;
   isPresent: boolean;
   Chart: typeof Chart;
 }
 
-export function TimeSeries({ selection, site, ids, time_ms, isPresent, Chart }: TimeSeriesProps) {
+export function TimeSeries({ selection, site, time_ms, isPresent, Chart }: TimeSeriesProps) {
   const { source, parameter, timeZone, flags } = selection;
   const [period, setPeriod] = useState<keyof typeof PERIODS>(isPresent && !source.isDaily ? "Day" : "All");
   const [draft, setDraft] = useState<Range>();
@@ -48,20 +64,31 @@ export function TimeSeries({ selection, site, ids, time_ms, isPresent, Chart }: 
   const to_ms = isPresent || period === "All" ? Infinity : midnight;
   const request = useRequest(
     period,
-    (signal) => loadSeries(selection, site, [from_ms, to_ms], step, signal),
+    async (signal): Promise<Lines> => {
+      const hasHours = source.views && !source.isDaily;
+      const [raw, hours] = await Promise.all([
+        hasHours && step !== "minute" ? undefined : loadSeries(selection, site, [from_ms, to_ms], step, signal),
+        hasHours ? loadHours(selection, site, [from_ms, to_ms], signal) : [],
+      ]);
+      return { raw: raw ?? hours, hours };
+    },
     useMemo(() => ({}), [from_ms, to_ms, site]),
   );
   // New readings would move the chart under the pointer.
   const frozen = useRef(request.data);
-  const series = (frozen.current = dragged ? frozen.current : request.data);
+  const lines = (frozen.current = dragged ? frozen.current : request.data);
+  const series = lines?.raw;
 
-  const [first, last] = [series?.[0], series?.at(-1)].map((point) => wallClock(point?.key ?? 0, timeZone));
+  const start_ms = Math.min(series?.[0]?.key ?? 0, lines?.hours[0]?.key ?? Infinity);
+  const [first, last] = [start_ms, series?.at(-1)?.key ?? 0].map((ms) => wallClock(ms, timeZone));
   const padding = Math.max((last! - first!) / 50, MINUTE_MS);
   const [min, max] = [first! - padding, last! + padding];
-  const option = useMemo(() => series && seriesOption(series, [min, max], selection), [series, theme.value]);
+  const drawn = useMemo(() => lines && chooseLines(lines), [lines]);
+  const option = useMemo(() => drawn && seriesOption(drawn, [min, max], selection), [drawn, theme.value]);
+  const removed = useMemo(() => removedRuns(lines?.hours ?? []), [lines]);
 
-  const rules = flags.rules.filter(({ siteId }) => ids.includes(siteId));
-  const isFlaggable = ids.length > 0 && mayWrite.value;
+  const rules = flags.rules.filter(({ siteId }) => siteId === site.key);
+  const isFlaggable = source.views !== undefined && mayWrite.value;
   // These return the position of an instant or a pointer across the plot, from 0 to 1.
   const clamp = (fraction: number) => Math.max(0, Math.min(1, fraction));
   const ofTime = (ms: number) => clamp(isFinite(ms) ? (wallClock(ms, timeZone) - min) / (max - min) : ms);
@@ -76,10 +103,14 @@ export function TimeSeries({ selection, site, ids, time_ms, isPresent, Chart }: 
     const covered = series!.filter(({ key }) => start <= ofTime(key) && ofTime(key) <= end);
     if (covered.length > 0 && (end - start) * plot.current!.clientWidth >= DRAG_PX_MIN) setDraft(rangeOf(covered));
   }
-  const band = (start: number, end: number, name = "") =>
+  const band = (start: number, end: number, name = "", title?: string) =>
     Math.max(start, end) > 0 &&
     Math.min(start, end) < 1 && (
-      <div class={name} style={{ left: `${100 * Math.min(start, end)}%`, width: `${100 * Math.abs(end - start)}%` }} />
+      <div
+        class={name}
+        title={title}
+        style={{ left: `${100 * Math.min(start, end)}%`, width: `${100 * Math.abs(end - start)}%` }}
+      />
     );
 
   return (
@@ -116,13 +147,15 @@ export function TimeSeries({ selection, site, ids, time_ms, isPresent, Chart }: 
             class="bands"
             style={{ inset: `${MARGINS.top}px ${MARGINS.right}px ${MARGINS.bottom}px ${MARGINS.left}px` }}
           >
+            {removed.map((run) => band(ofTime(run.from_ms), ofTime(run.to_ms), "removed", describeStatus(run.status)))}
             {rules.map((rule) => band(ofTime(rule.from_ms), ofTime(rule.to_ms)))}
             {dragged ? band(...dragged, "draft") : draft && band(ofTime(draft.from_ms), ofTime(draft.to_ms), "draft")}
           </div>
         </div>
       )}
+      {lines && drawn && lines.hours.length > 0 && <Key lines={drawn} hours={lines.hours} />}
       <FlagEditor
-        {...{ selection, ids, rules, draft }}
+        {...{ selection, site, rules, draft }}
         onDraft={setDraft}
         onStart={() =>
           setDraft(rangeOf([series?.findLast(({ key }) => key <= time_ms) ?? { first_ms: time_ms, last_ms: time_ms }]))
@@ -130,6 +163,42 @@ export function TimeSeries({ selection, site, ids, time_ms, isPresent, Chart }: 
       />
     </div>
   );
+}
+
+/** Names the lines, the calibrations, and the reasons for which hours were removed. */
+function Key({ lines, hours }: { lines: Line[]; hours: Hour[] }) {
+  const calibrations = new Set(hours.map(({ calibration }) => calibration).filter(Boolean));
+  const marked = new Map<string, number>();
+  for (const { status } of hours) if (status !== "ok") marked.set(status, (marked.get(status) ?? 0) + 1);
+  return (
+    <ul class="series-key" aria-label="Key of the time series">
+      {lines.map(({ name, color }) => (
+        <li key={name}>
+          <span class="stroke" style={{ background: `var(--${color})` }} />
+          {name}
+        </li>
+      ))}
+      {[...marked].map(([status, hours]) => (
+        <li key={status}>
+          {status !== "extrapolated" && <span class="removed" />}
+          {describeStatus(status)}: {count(hours, "hour")}
+        </li>
+      ))}
+      {calibrations.size > 0 && <li>Calibration: {[...calibrations].join(", ")}</li>}
+    </ul>
+  );
+}
+
+/** Returns the ranges of consecutive hours that have no checked value, for the same reason. */
+function removedRuns(hours: Hour[]) {
+  const runs: (Range & { status: string })[] = [];
+  for (const { key, checked, status } of hours) {
+    if (!Number.isNaN(checked)) continue;
+    const last = runs.at(-1);
+    if (last?.to_ms === key && last.status === status) last.to_ms += HOUR_MS;
+    else runs.push({ from_ms: key, to_ms: key + HOUR_MS, status });
+  }
+  return runs;
 }
 
 /** Returns the whole minutes that cover the readings of some points. */
@@ -146,28 +215,43 @@ export function chartOption({ parameter }: Selection): EChartsOption {
   };
 }
 
-function seriesOption(series: SeriesPoint[], [min, max]: [number, number], selection: Selection): EChartsOption {
-  // An interval that is much longer than usual is drawn as a gap.
-  const intervals = Float64Array.from(series.slice(1), ({ key }, index) => key - series[index]!.key);
-  const usual = intervals.toSorted()[intervals.length >> 1] ?? 0;
-  const line = (valueOf: (point: SeriesPoint) => number) => ({
-    ...{ type: "line" as const, sampling: "minmax" as const, showSymbol: series.length < 50 },
-    lineStyle: { width: 1.4 },
-    data: series.flatMap((at, index) => {
-      const point = [wallClock(at.key, selection.timeZone), valueOf(at)];
-      return intervals[index]! > 3 * usual ? [point, [point[0]! + usual, NaN]] : [point];
-    }),
-  });
-  const flagged = ({ value, unflagged }: SeriesPoint) => (Number.isNaN(unflagged) ? value : NaN);
-  const hasFlagged = series.some((point) => Number.isNaN(point.unflagged));
+/** Returns the lines that differ from each other, from the back to the front. */
+function chooseLines({ raw, hours }: Lines): Line[] {
+  if (hours.length === 0) return [{ name: "Reading", color: "blue", points: raw, isMain: true }];
+  const pointsOf = (name: "checked" | "channelA" | "channelB") =>
+    hours.map((hour) => ({ key: hour.key, value: hour[name] }));
+  const lines: Line[] = [];
+  if (raw !== hours || hours.some(({ value, checked }) => !Object.is(value, checked))) {
+    lines.push({ name: "Raw", color: "grey", points: raw });
+  }
+  if (hours.some(({ channelA, channelB }) => !Number.isNaN(channelA) || !Number.isNaN(channelB))) {
+    lines.push({ name: "Channel A", color: "orange", points: pointsOf("channelA") });
+    lines.push({ name: "Channel B", color: "purple", points: pointsOf("channelB") });
+  }
+  const name = hours.some(({ calibration }) => calibration) ? "Corrected" : "Checked";
+  return [...lines, { name, color: "blue", points: pointsOf("checked"), isMain: true }];
+}
+
+function seriesOption(lines: Line[], [min, max]: [number, number], selection: Selection): EChartsOption {
+  function draw({ name, color, points, isMain }: Line) {
+    // An interval that is much longer than usual is drawn as a gap.
+    const intervals = Float64Array.from(points.slice(1), ({ key }, index) => key - points[index]!.key);
+    const usual = intervals.toSorted()[intervals.length >> 1] ?? 0;
+    return {
+      ...{ type: "line" as const, sampling: "minmax" as const, showSymbol: points.length < 50 },
+      ...{ name, color: themeValue(color), lineStyle: { width: isMain ? 1.4 : 1 } },
+      areaStyle: isMain ? { opacity: 0.15 } : undefined,
+      data: points.flatMap(({ key, value }, index) => {
+        const point = [wallClock(key, selection.timeZone), value];
+        return intervals[index]! > 3 * usual ? [point, [point[0]! + usual, NaN]] : [point];
+      }),
+    };
+  }
   return {
     ...chartOption(selection),
     grid: { ...MARGINS, outerBoundsMode: "none" },
     yAxis: { type: "value", splitNumber: 2, axisLabel: { margin: 4, formatter: compact } },
     xAxis: { type: "time", splitNumber: 3, min, max },
-    series: [
-      { ...line((point) => point.unflagged), color: themeValue("blue"), areaStyle: { opacity: 0.15 } },
-      ...(hasFlagged ? [{ ...line(flagged), name: "Flagged", color: themeValue("grey") }] : []),
-    ],
+    series: lines.map(draw),
   };
 }

@@ -1,8 +1,10 @@
-// The queries of the Air page. A site's reading is the mean of its rows in one step, or its latest row in the present.
+// The queries of the Air page that aggregate the table itself, which the nodes do in parallel. A site's reading is the
+// mean of its rows in one step, or its latest row in the present. `views.ts` has the queries of checked values.
 
 import { select, type Row } from "../../api/select";
 import type { Term } from "../../api/types";
 import { identifier, literal } from "../../lib/sql";
+import { DAY_MS } from "../../lib/time";
 import { unitSymbol, type Reading } from "../../map/readings";
 import type { Place } from "../../map/view";
 import type { Flags } from "./flags";
@@ -11,7 +13,6 @@ import { aqiPollutant, type Source, type Step } from "./source";
 export const SITES_MAX = 10_000;
 export const STEPS_MAX = 20_000;
 const PARAMETERS_MAX = 200;
-const HOUR_MS = 3_600_000;
 /** A reading that is further in the future comes from a wrong clock, and says nothing about the present. */
 const CLOCK_ERROR_MAX_MS = 600_000;
 
@@ -21,12 +22,14 @@ export interface Parameter {
   unit: string;
   /** Distinguishes this parameter from the table's others. */
   label: string;
-  /** The column of its values, and the SQL that selects its rows. */
-  column: string;
+  storedUnit: string;
+  /** Whether all its readings are known to last a day or longer. */
+  isDaily: boolean;
+  /** The SQL for the raw value of a row, and the SQL that selects its rows. */
+  value: string;
   conditions: string[];
-  /** The SQL that selects its rows in the air-quality views, and among those the rows of its column. */
+  /** The SQL that selects its rows in the air-quality views. */
   viewCondition: string;
-  variantCondition: string;
 }
 
 /** Everything that determines which readings are shown. */
@@ -35,11 +38,15 @@ export interface Selection {
   parameter: Parameter;
   timeZone: string;
   flags: Flags;
+  /** The name of the index, such as `us`. */
+  index: string;
 }
 
 export interface Site extends Place {
-  /** The ID of a declared site, or else `LATITUDE,LONGITUDE`. */
+  /** The ID of the site in the air-quality views, or else `LATITUDE,LONGITUDE`. */
   key: string;
+  /** `indoor`, `private` or `retired`, or an empty string for an outdoor site. */
+  status: string;
   least: number;
   most: number;
   /** The time of the last reading, even a flagged one, or NaN if all are in the future. */
@@ -53,127 +60,195 @@ export interface Point extends Reading {
 
 export interface Overview {
   sites: Site[];
-  /** The IDs of the declared sites that have readings but no coordinates. */
+  /** The IDs of the sites that have readings but no coordinates. */
   unplaced: string[];
-  /** The steps that have data, in order, with their means over all sites. */
+  /** The steps that have data, in order, with the means of their raw readings over all sites. */
   steps: (Point & { rows: number })[];
+  /** Whether all readings are an agency's, so that their checked values are the stored ones unless they are flagged. */
+  isAgency: boolean;
 }
 
-/** The readings of all sites in one step. */
+/** The readings of all sites in one step. The maps are keyed by the index of a site. */
 export interface Frame {
   value: Float64Array;
   aqi: Float64Array;
+  /** The status in the views of each site that has readings but no usable value. */
+  reasons: Map<number, string>;
+  /** The sites that stood elsewhere than they do now. */
+  moved: Map<number, Place>;
 }
 
+export function emptyFrame(sites: Site[]): Frame {
+  const unknown = () => new Float64Array(sites.length).fill(NaN);
+  return { value: unknown(), aqi: unknown(), reasons: new Map(), moved: new Map() };
+}
+
+/** The rows of one value column that have one parameter and unit. */
+interface Part extends Pick<Parameter, "name" | "storedUnit" | "isDaily" | "value"> {
+  isChannel: boolean;
+  ofName: string[];
+  ofUnit: string[];
+}
+
+/** Returns one entry for each parameter and unit, however many columns have it. */
 export async function loadParameters(source: Source, signal: AbortSignal): Promise<Parameter[]> {
   const sqlOf = (term: Term | null, normalizer: string) => {
     if (!term || "constant" in term) return literal(term?.constant ?? "");
     return `${source.declaration ? normalizer : ""}(${identifier(term.column)}::text)`;
   };
-  const ofColumns = source.values.map(async ({ column, parameter, unit }) => {
+  const ofColumns = source.values.map(async ({ column, expression, checks, parameter, unit }) => {
     const [nameSql, unitSql] = [sqlOf(parameter, "parameter_name"), `coalesce(${sqlOf(unit, "unit_name")}, '')`];
-    const choice = (name: string, storedUnit: string) => ({
-      ...{ column, name, storedUnit },
+    const part = (name: string, storedUnit: string, isDaily: boolean): Part => ({
+      ...{ name, storedUnit, isDaily, isChannel: checks?.is_channel ?? false },
+      value: `${expression ? `(${expression})` : identifier(column)}::float8`,
       ofName: "column" in parameter ? [`${nameSql} = ${literal(name)}`] : [],
       ofUnit: unit && "column" in unit ? [`${unitSql} = ${literal(storedUnit)}`] : [],
     });
     if ("constant" in parameter && (!unit || "constant" in unit))
-      return [choice(parameter.constant, unit?.constant ?? "")];
-    const sql = `SELECT DISTINCT ${nameSql} AS name, ${unitSql} AS unit FROM ${identifier(source.table)}
-      WHERE ${nameSql} IS NOT NULL ORDER BY 1, 2 LIMIT ${PARAMETERS_MAX}`;
-    return select(sql, "UTC", signal, (row) => choice(row.text(0), row.text(1)));
+      return [part(parameter.constant, unit?.constant ?? "", false)];
+    const [duration, grouping] = source.views?.isPreset ? [", min(duration)", "GROUP BY 1, 2"] : [", 0", ""];
+    const sql = `SELECT DISTINCT ${nameSql} AS name, ${unitSql} AS unit${duration} FROM ${identifier(source.table)}
+      WHERE ${nameSql} IS NOT NULL ${grouping} ORDER BY 1, 2 LIMIT ${PARAMETERS_MAX}`;
+    return select(sql, "UTC", signal, (row) => part(row.text(0), row.text(1), row.number(2) * 1000 >= DAY_MS));
   });
-  const choices = (await Promise.all(ofColumns)).flat();
-  return choices.map(({ column, name, storedUnit, ofName, ofUnit }) => {
-    const namesakes = choices.filter((other) => other.name === name);
-    const hasOtherUnits = namesakes.some((other) => other.storedUnit !== storedUnit);
-    const hasTwin = namesakes.some((other) => other.storedUnit === storedUnit && other.column !== column);
-    return {
-      ...{ name, column, unit: unitSymbol(storedUnit) },
-      label: hasTwin ? `${name} (${column})` : hasOtherUnits ? `${name} (${storedUnit || "no unit"})` : name,
-      conditions: [...ofName, ...(hasOtherUnits ? ofUnit : [])],
+  const parts = (await Promise.all(ofColumns)).flat();
+  return parts.flatMap((part): Parameter[] => {
+    const { name, storedUnit, isDaily } = part;
+    const namesakes = parts.filter((other) => other.name === name);
+    const twins = namesakes.filter((other) => other.storedUnit === storedUnit);
+    if (twins[0] !== part) return [];
+    const hasOtherUnits = twins.length < namesakes.length;
+    const isSingle = twins.length === 1;
+    const parameter = {
+      ...{ name, storedUnit, isDaily, unit: unitSymbol(storedUnit) },
+      label: hasOtherUnits ? `${name} (${storedUnit || "no unit"})` : name,
+      value: isSingle ? part.value : rawValue(twins),
+      conditions: isSingle ? [...part.ofName, ...(hasOtherUnits ? part.ofUnit : [])] : [],
       viewCondition: `parameter = ${literal(name)}${hasOtherUnits && storedUnit ? ` AND unit = ${literal(storedUnit)}` : ""}`,
-      variantCondition: hasTwin ? `variant = ${literal(column)}` : "true",
     };
+    return [parameter];
   });
+}
+
+/** Returns the SQL for the raw value of a row that has several: the mean of two channels, or else the first. */
+function rawValue(twins: Part[]): string {
+  const valueOf = ({ value, ofName, ofUnit }: Part) =>
+    `CASE WHEN ${[...ofName, ...ofUnit, isFiniteSql(value)].join(" AND ")} THEN ${value} END`;
+  const [a, b] = twins.filter(({ isChannel }) => isChannel).map(valueOf);
+  return `coalesce(${[...(b ? [`(${a} + ${b}) / 2`] : []), ...twins.map(valueOf)]})`;
 }
 
 export async function loadOverview(selection: Selection, now_ms: number, signal: AbortSignal): Promise<Overview> {
   const { source, timeZone } = selection;
-  const { time, site, keyOf, value, step, reading, all, unflagged } = clauses(selection);
+  const { time, value, step, reading, all } = clauses(selection);
+  const { views, declaration } = source;
   const name = source.name ? `min(${identifier(source.name)})::text` : "''";
   const lastSeen = epoch(`max(${time}) FILTER (WHERE ${time} < ${timestamp(now_ms + CLOCK_ERROR_MAX_MS)})`);
-  const loadSteps = (from: string) =>
+  const keys = [
+    ...(declaration ? ["NULL::float8", "NULL::float8 AS east"] : [float(source.latitude), float(source.longitude)]),
+    ...(views ? [views.siteId] : []),
+    ...(views?.isPreset ? ["source"] : []),
+  ];
+  const grouping = declaration ? "7" : groups(keys, 5);
+  const [found, described, steps] = await Promise.all([
     select(
-      `SELECT ${step(source.step)}, ${reading}, count(*) ${from}
-      GROUP BY 1 ORDER BY 1 DESC LIMIT ${STEPS_MAX}`,
-      timeZone,
-      signal,
-      (row) => ({ ...point(row, 1000), rows: row.number(3) }),
-    );
-  const [found, places, steps] = await Promise.all([
-    select(
-      `SELECT ${name}, min(${value}), max(${value}), ${lastSeen}, ${site} ${all}
-      GROUP BY ${groups(site, 5)} ORDER BY ${groups(site, 5)} LIMIT ${SITES_MAX}`,
+      `SELECT ${name}, min(${value}), max(${value}), ${lastSeen}, ${keys} ${all}
+      GROUP BY ${grouping} ORDER BY ${grouping} LIMIT ${SITES_MAX}`,
       timeZone,
       signal,
       (row) => ({
-        ...{ key: keyOf(row, 4), least: row.number(1), most: row.number(2), lastSeen_ms: row.number(3) * 1000 },
-        place: source.declaration ? undefined : place(row, 4, row.text(0)),
+        ...{ least: row.number(1), most: row.number(2), lastSeen_ms: row.number(3) * 1000 },
+        ...{ name: row.text(0), latitude: row.number(4), longitude: row.number(5) },
+        key: views ? row.text(6) : `${row.text(4)},${row.text(5)}`,
+        publisher: views?.isPreset ? row.text(7) : "",
       }),
     ),
-    source.declaration && loadDeclaredSites(source, signal),
-    // If everything is flagged, the sites are still shown, so that their flags can be removed.
-    loadSteps(unflagged).then((steps) => (steps.length === 0 ? loadSteps(all) : steps)),
+    views && loadDescriptions(source, signal),
+    select(
+      `SELECT ${step(source.step)}, ${reading}, count(*) ${all} GROUP BY 1 ORDER BY 1 DESC LIMIT ${STEPS_MAX}`,
+      timeZone,
+      signal,
+      (row) => ({ ...point(row, 1000), rows: row.number(3) }),
+    ),
   ]);
-  const [sites, unplaced]: [Site[], string[]] = [[], []];
-  for (const { place, ...site } of found) {
-    const located = place ?? places?.get(site.key);
-    if (located) sites.push({ ...site, ...located });
+  // A site whose readings have several positions is where it was last.
+  const byKey = new Map<string, (typeof found)[number]>();
+  for (const site of found) {
+    const other = byKey.get(site.key);
+    if (!other || site.lastSeen_ms > (other.lastSeen_ms || -Infinity)) byKey.set(site.key, site);
+  }
+
+  const sites: Site[] = [];
+  const unplaced: string[] = [];
+  for (const site of byKey.values()) {
+    const description = described?.get(site.key);
+    const { latitude, longitude } = description && isPosition(description) ? description : site;
+    const name = (description?.name || site.name).trim() || (views ? site.key : `${latitude}, ${longitude}`);
+    const placed = { ...site, name, latitude, longitude, status: description?.status ?? "" };
+    if (isPosition(placed)) sites.push(placed);
     else unplaced.push(site.key);
   }
-  return { sites, unplaced, steps: steps.reverse() };
+  const isAgency = views?.isPreset
+    ? await areAgencies(selection, [...new Map(found.map((site) => [site.publisher, site])).values()], signal)
+    : views !== undefined && (!declaration || declaration.is_checked === true);
+  return { sites, unplaced, steps: steps.reverse(), isAgency };
 }
 
-async function loadDeclaredSites({ views }: Source, signal: AbortSignal): Promise<Map<string, Place>> {
-  const sql = `SELECT site_id, site_name, latitude, longitude FROM ${identifier(`${views!.table}_sites`)}
-    WHERE latitude IS NOT NULL AND longitude IS NOT NULL`;
-  const entry = (row: Row) => [row.text(0), place(row, 2, row.text(1) || row.text(0))] as const;
+function isPosition({ latitude, longitude }: Place): boolean {
+  return Math.abs(latitude) <= 90 && Math.abs(longitude) <= 180;
+}
+
+/** Loads the name, position and status that the views give each site now, by its ID. */
+async function loadDescriptions({ views, declaration }: Source, signal: AbortSignal) {
+  // `TABLE_sites` reads the whole table. Other tables than declared ones need only the edits of their sites.
+  const view = identifier(`${views!.table}_${declaration ? "sites" : "site_details"}`);
+  const sql = `SELECT site_id, site_name, latitude, longitude, nullif(site_status::text, 'outdoor') FROM ${view}
+    ORDER BY latitude IS NOT NULL`;
+  const entry = (row: Row) =>
+    [
+      row.text(0),
+      { name: row.text(1), latitude: row.number(2), longitude: row.number(3), status: row.text(4) },
+    ] as const;
   return new Map(await select(sql, "UTC", signal, entry));
 }
 
-function place(row: Row, column: number, name: string): Place {
-  const [latitude, longitude] = [row.number(column), row.number(column + 1)];
-  return { latitude, longitude, name: name.trim() || `${latitude}, ${longitude}` };
+/** Asks the views whether the last readings of these sites, one of each publisher, are an agency's. */
+async function areAgencies(selection: Selection, sites: Pick<Site, "key" | "lastSeen_ms">[], signal: AbortSignal) {
+  for (const { key, lastSeen_ms } of sites) {
+    if (Number.isNaN(lastSeen_ms)) return false;
+    const sql = `SELECT is_agency::int FROM ${identifier(`${selection.source.table}_checked`)}
+      WHERE site_id = ${literal(key)} AND ${selection.parameter.viewCondition}
+      AND utc > ${timestamp(lastSeen_ms - DAY_MS)} AND utc <= ${timestamp(lastSeen_ms)}`;
+    const answers = await select(sql, "UTC", signal, (row) => row.number(0) === 1);
+    if (answers.length === 0 || answers.includes(false)) return false;
+  }
+  return true;
 }
 
-/** Loads the frames of the steps from `start` up to, but excluding, `end`. */
-export async function loadFrames(
+/** Fills the frames of the steps from `start` on with the means of the stored readings. */
+export async function loadMeans(
   selection: Selection,
   { sites, steps }: Overview,
-  [start, end]: [number, number],
+  start: number,
+  frames: Frame[],
   signal: AbortSignal,
-): Promise<Frame[]> {
-  const { time, site, step, reading, unflagged } = clauses(selection);
-  const bound = (operator: string, index: number) =>
-    steps[index] ? `AND ${time} ${operator} ${timestamp(steps[index].key)}` : "";
-  const unknown = () => new Float64Array(sites.length).fill(NaN);
-  const frames = new Map(steps.slice(start, end).map(({ key }) => [key, { value: unknown(), aqi: unknown() }]));
-  const indexOf = selection.source.declaration ? indexById(sites, 3) : indexByPosition(sites, 3);
+) {
+  const { time, site, step, reading, all } = clauses(selection);
+  const byKey = new Map(frames.map((frame, index) => [steps[start + index]!.key, frame]));
+  const indexOf = selection.source.views ? indexById(sites, 3) : indexByPosition(sites, 3);
 
-  const sql = `SELECT ${step(selection.source.step)}, ${reading}, ${site} ${unflagged}
-    ${bound(">=", start)} ${bound("<", end)} GROUP BY 1, ${groups(site, 4)}`;
+  const sql = `SELECT ${step(selection.source.step)}, ${reading}, ${site} ${all}
+    ${within(time, steps[start]!.key, steps[start + frames.length]?.key ?? Infinity)} GROUP BY 1, ${groups(site, 4)}`;
   await select(sql, selection.timeZone, signal, (row) => {
-    const frame = frames.get(row.number(0) * 1000);
+    const frame = byKey.get(row.number(0) * 1000);
     const site = indexOf(row);
     if (!frame || site === undefined) return;
     frame.value[site] = row.number(1);
     frame.aqi[site] = row.number(2);
   });
-  return [...frames.values()];
 }
 
-function indexById(sites: Site[], column: number) {
+export function indexById(sites: Site[], column: number) {
   const indexes = new Map(sites.map(({ key }, index) => [key, index]));
   return (row: Row) => indexes.get(row.text(column));
 }
@@ -185,11 +260,9 @@ function indexByPosition(sites: Site[], column: number) {
   return (row: Row) => indexes.get(row.number(column))?.get(row.number(column + 1));
 }
 
-/** The last reading of a site. If it is flagged, its numbers are NaN. */
+/** The last stored reading of a site. */
 export interface Latest extends Reading {
   time_ms: number;
-  /** The ID of the site in the air-quality views, unless that is its key or the table has none. */
-  siteId: string;
 }
 
 /** Loads the last reading of each site that has one since `from_ms`, by the key of the site. */
@@ -198,48 +271,22 @@ export async function loadLatest(
   [from_ms, now_ms]: [number, number],
   signal: AbortSignal,
 ): Promise<Map<string, Latest>> {
-  const { time, site, keyOf, value, readingBy, all, unflagged } = clauses(selection);
+  const { time, site, keyOf, value, readingBy, all } = clauses(selection);
   const last = (sql: string) => `last_value(${sql} ORDER BY ${time}, ${value})`;
-  const { views, declaration } = selection.source;
-  const siteId = views && !declaration ? last(`${views.siteId}::text`) : "''";
-  const load = (from: string) =>
-    select(
-      `SELECT ${epoch(`max(${time})`)}, ${readingBy(last)}, ${siteId}, ${site} ${from}
-      AND ${time} >= ${timestamp(from_ms)} AND ${time} < ${timestamp(now_ms + CLOCK_ERROR_MAX_MS)}
-      GROUP BY ${groups(site, 5)} LIMIT ${SITES_MAX}`,
-      selection.timeZone,
-      signal,
-      (row): [string, Latest] => [
-        keyOf(row, 4),
-        { time_ms: row.number(0) * 1000, value: row.number(1), aqi: row.number(2), siteId: row.text(3) },
-      ],
-    );
-  const latest = new Map(await load(all));
-  if (unflagged === all) return latest;
-  // This query is the second, so that a reading that arrives between the two does not appear to be flagged.
-  const kept = new Map(await load(unflagged));
-  for (const [key, reading] of latest) {
-    const other = kept.get(key);
-    latest.set(key, other && other.time_ms >= reading.time_ms ? other : { ...reading, value: NaN, aqi: NaN });
-  }
-  return latest;
+  // With views, a single reading has no index.
+  const reading = selection.source.views ? `${last(value)}, NULL::float8` : readingBy(last);
+  const sql = `SELECT ${epoch(`max(${time})`)}, ${reading}, ${site} ${all}
+    AND ${time} >= ${timestamp(from_ms)} AND ${time} < ${timestamp(now_ms + CLOCK_ERROR_MAX_MS)}
+    GROUP BY ${groups(site, 4)} LIMIT ${SITES_MAX}`;
+  const entry = (row: Row) =>
+    [keyOf(row, 3), { time_ms: row.number(0) * 1000, value: row.number(1), aqi: row.number(2) }] as const;
+  return new Map(await select(sql, selection.timeZone, signal, entry));
 }
 
-/** Loads the indexes that the public page shows, by site ID, for the sites with a reading of at most this age. */
-export async function loadIndexes({ source, parameter }: Selection, age_ms: number, signal: AbortSignal) {
-  // An hour is dated by its start.
-  const hours = Math.ceil(age_ms / HOUR_MS) + 1;
-  const sql = `SELECT site_id, aqi FROM ${identifier(`${source.table}_current_aqi`)}(hours => ${hours})
-    WHERE ${parameter.viewCondition} AND aqi IS NOT NULL`;
-  return new Map(await select(sql, "UTC", signal, (row) => [row.text(0), row.number(1)] as const));
-}
-
-/** The mean of a site's readings in one step, flagged or not. */
+/** The mean of a site's raw readings in one step. */
 export interface SeriesPoint {
   key: number;
   value: number;
-  /** The mean without the flagged readings, or NaN. */
-  unflagged: number;
   /** The starts of the first and the last reading. */
   first_ms: number;
   last_ms: number;
@@ -254,44 +301,29 @@ export async function loadSeries(
   signal: AbortSignal,
 ): Promise<SeriesPoint[]> {
   const { source, timeZone } = selection;
-  const { time, value, step, ofSite, all, unflagged } = clauses(selection);
-  const bound = (operator: string, ms: number) => (isFinite(ms) ? `AND ${time} ${operator} ${timestamp(ms)}` : "");
+  const { time, value, step, ofSite, all } = clauses(selection);
   const start = source.views?.start ?? time;
-  const load = (from: string) =>
-    select(
-      `SELECT ${step(stepName)}, avg(${value}), ${epoch(`min(${start})`)}, ${epoch(`max(${start})`)} ${from}
-      AND ${ofSite(site)} ${bound(">=", from_ms)} ${bound("<", to_ms)} GROUP BY 1 ORDER BY 1 DESC LIMIT ${STEPS_MAX}`,
-      timeZone,
-      signal,
-      (row) => ({
-        ...{ key: row.number(0) * 1000, value: row.number(1) },
-        ...{ first_ms: row.number(2) * 1000, last_ms: row.number(3) * 1000 },
-      }),
-    );
-  const [points, kept] = await Promise.all([load(all), unflagged === all ? undefined : load(unflagged)]);
-  const means = new Map((kept ?? points).map(({ key, value }) => [key, value]));
-  return points.reverse().map((point) => ({ ...point, unflagged: means.get(point.key) ?? NaN }));
+  const sql = `SELECT ${step(stepName)}, avg(${value}), ${epoch(`min(${start})`)}, ${epoch(`max(${start})`)} ${all}
+    AND ${ofSite(site)} ${within(time, from_ms, to_ms)} GROUP BY 1 ORDER BY 1 DESC LIMIT ${STEPS_MAX}`;
+  const points = await select(sql, timeZone, signal, (row) => ({
+    ...{ key: row.number(0) * 1000, value: row.number(1) },
+    ...{ first_ms: row.number(2) * 1000, last_ms: row.number(3) * 1000 },
+  }));
+  return points.reverse();
 }
 
 export interface SiteDetails {
-  /** The IDs that the views and flags use for the site. Several may be at one position. */
-  ids: string[];
   /** Keyed by the wall-clock time of their start. */
   days: (Point & { isIncomplete?: boolean })[];
   /** The means by hour of the day. */
   hours: Point[];
   /** Describes days and hours that come from the table's views. Otherwise they are means in the session time zone. */
-  official?: { timeZone: string; statistic: string; hoursMin: number };
+  official?: { timeZone: string; statistic: string };
 }
 
+/** Loads the days and hours of a site of a table without views. */
 export async function loadSite(selection: Selection, site: Site, signal: AbortSignal): Promise<SiteDetails> {
   const { time, reading, all, ofSite } = clauses(selection);
-  const { views, declaration } = selection.source;
-  if (views) {
-    const sql = `SELECT DISTINCT ${views.siteId} ${all} AND ${ofSite(site)} LIMIT ${SITES_MAX}`;
-    const ids = declaration ? [site.key] : await select(sql, "UTC", signal, (row) => row.text(0));
-    if (ids.length > 0) return loadViews(views.table, selection.parameter, ids, signal);
-  }
   const meansBy = async (key: string) => {
     const sql = `SELECT ${key}, ${reading} ${all} AND ${ofSite(site)} GROUP BY 1 ORDER BY 1 DESC LIMIT ${STEPS_MAX}`;
     return (await select(sql, selection.timeZone, signal, (row) => point(row, 1))).reverse();
@@ -300,72 +332,66 @@ export async function loadSite(selection: Selection, site: Site, signal: AbortSi
     meansBy(`${time}::date`),
     meansBy(`extract(hour FROM ${time}::timestamptz)`),
   ]);
-  return { ids: [], days, hours };
+  return { days, hours };
 }
 
-/** Loads the days and hours of some sites from the air-quality views of `table`. */
-async function loadViews(table: string, parameter: Parameter, ids: string[], signal: AbortSignal) {
-  const run = <T>(sql: string, convert: (row: Row) => T) => select(sql, "UTC", signal, convert);
-  const [sites, hourly, daily] = ["sites", "hourly", "daily"].map((suffix) => identifier(`${table}_${suffix}`));
-  const ofSite = `WHERE site_id IN (${ids.map(literal)})`;
-  const ofSeries = `${ofSite} AND ${parameter.viewCondition} AND ${parameter.variantCondition} AND value IS NOT NULL`;
-  const [[timeZone = ""], hours] = await Promise.all([
-    run(`SELECT min(time_zone) FROM ${sites} ${ofSite}`, (row) => row.text(0)),
-    run(`SELECT hour(local_time), avg(value), NULL::float8 FROM ${hourly} ${ofSeries} GROUP BY 1`, (row) =>
-      point(row, 1),
-    ),
-  ]);
-  // A day needs three quarters of its hours. Some datasets have only every second hour.
-  const hoursMin = hours.length === 12 && hours.every(({ key }) => key % 2 === hours[0]!.key % 2) ? 9 : 18;
-  const days = await run(
-    `SELECT DISTINCT ON (day) day, value, aqi, complete::int, statistic FROM ${daily}(hours_min => ${hoursMin})
-    ${ofSeries} ORDER BY day DESC, complete DESC, value DESC LIMIT ${STEPS_MAX}`,
-    (row) => ({ ...point(row, 1), isIncomplete: !row.number(3), statistic: row.text(4) }),
-  );
-  const official = { timeZone: timeZone || "UTC", statistic: days[0]?.statistic ?? "mean", hoursMin };
-  return { ids, days: days.reverse(), hours, official };
+/** Returns whether the table has the index that its publisher computed. */
+export function hasStoredIndex({ source, index }: Selection): boolean {
+  return source.aqi !== "" && index === "us";
 }
 
-function clauses({ source, parameter, flags }: Selection) {
-  const { timeSql: time, views, declaration } = source;
-  const float = (name: string) => `try_cast(${identifier(name)} AS float8)`;
-  const value = `${identifier(parameter.column)}::float8`;
-  const site = declaration ? [views!.siteId] : [float(source.latitude), float(source.longitude)];
-  const pollutant = aqiPollutant(parameter.name, parameter.unit);
-  const readingBy = (aggregate: (sql: string) => string) => {
-    const computed = pollutant ? `aqi(${literal(pollutant)}, ${aggregate(value)}, '2024')` : "NULL::float8";
-    return `${aggregate(value)}, ${source.aqi ? aggregate(float(source.aqi)) : computed}`;
+/** Returns the SQL for the index of one hour's value. */
+export function hourlyIndex({ index, parameter }: Selection, value: string): string {
+  return `hourly_index(${literal(index)}, ${literal(parameter.name)}, ${value}, ${literal(parameter.storedUnit)})`;
+}
+
+function clauses(selection: Selection) {
+  const { source, parameter } = selection;
+  const { timeSql: time, views } = source;
+  // `concentration` is already a mean of several hours, which only its publisher's index rates.
+  const isAveraged = views && source.value === "concentration" && !hasStoredIndex(selection);
+  const value = isAveraged ? float("raw_concentration") : parameter.value;
+  const site = views ? [views.siteId] : [float(source.latitude), float(source.longitude)];
+  const indexBy = (aggregate: (sql: string) => string) => {
+    if (views && source.step === "minute") return "NULL::float8";
+    if (hasStoredIndex(selection)) return aggregate(float(source.aqi));
+    // The map takes the index of a day from `TABLE_daily`. This one shows only whether there is any, and the worst step.
+    if (views) return source.step === "month" ? "NULL::float8" : hourlyIndex(selection, aggregate(value));
+    const pollutant = aqiPollutant(parameter.name, parameter.unit);
+    return pollutant ? `aqi(${literal(pollutant)}, ${aggregate(value)}, '2024')` : "NULL::float8";
   };
+  const readingBy = (aggregate: (sql: string) => string) => `${aggregate(value)}, ${indexBy(aggregate)}`;
   const conditions = [
-    ...(declaration
-      ? [`${site[0]} IS NOT NULL`, `${value} BETWEEN -1e308 AND 1e308`]
-      : [`${site[0]} BETWEEN -90 AND 90`, `${site[1]} BETWEEN -180 AND 180`, `${value} IS NOT NULL`]),
+    ...(views ? [`${site[0]} IS NOT NULL`] : [`${site[0]} BETWEEN -90 AND 90`, `${site[1]} BETWEEN -180 AND 180`]),
+    source.declaration ? isFiniteSql(value) : `${value} IS NOT NULL`,
     `${time} IS NOT NULL`,
     ...(source.valid ? [`${identifier(source.valid)} IS NOT FALSE`] : []),
     ...parameter.conditions,
   ];
-  const from = (table: string) => `FROM ${table} WHERE ${conditions.join(" AND ")}`;
-  const all = from(identifier(source.table));
-  // A table of dates is read through `TABLE_daily`, which has applied the flags.
-  const hasFlags = flags.rules.length > 0 && source.table === views?.table;
   return {
-    ...{ time, value, site, readingBy, all },
+    ...{ time, value, site, readingBy },
+    /** The FROM and WHERE clauses of the readings. */
+    all: `FROM ${identifier(source.table)} WHERE ${conditions.join(" AND ")}`,
     reading: readingBy((sql) => `avg(${sql})`),
     step: (step: Step) => `extract(epoch FROM date_trunc('${step}', ${time}::timestamptz))`,
-    /** Like `all`, the FROM and WHERE clauses of the readings. It equals `all` if no flags apply. */
-    unflagged: hasFlags
-      ? from(`${identifier(`${source.table}_unflagged`)}(parameter => ${literal(parameter.name)})`)
-      : all,
     ofSite: ({ key, latitude, longitude }: Site) =>
-      declaration ? `${site[0]}::text = ${literal(key)}` : `${site[0]} = ${latitude} AND ${site[1]} = ${longitude}`,
+      views ? `${site[0]}::text = ${literal(key)}` : `${site[0]} = ${latitude} AND ${site[1]} = ${longitude}`,
     /** Returns the key of the site whose columns start at `column`. */
     keyOf: (row: Row, column: number) => site.map((_, part) => row.text(column + part)).join(),
   };
 }
 
-/** Returns the positions of the columns of a site in a select list, given that of the first. */
-function groups(site: string[], first: number): string {
-  return site.map((_, part) => first + part).join();
+function float(column: string): string {
+  return `try_cast(${identifier(column)} AS float8)`;
+}
+
+function isFiniteSql(value: string): string {
+  return `${value} BETWEEN -1e308 AND 1e308`;
+}
+
+/** Returns the positions of some columns in a select list, given that of the first. */
+function groups(columns: string[], first: number): string {
+  return columns.map((_, part) => first + part).join();
 }
 
 function epoch(sql: string): string {
@@ -376,6 +402,12 @@ function timestamp(ms: number): string {
   return `to_timestamp(${Math.floor(ms / 1000)})`;
 }
 
-function point(row: Row, keyFactor: number): Point {
+/** Returns further conditions that limit `time` to a range, whose end is excluded. Either limit may be infinite. */
+export function within(time: string, from_ms: number, to_ms: number): string {
+  const bound = (operator: string, ms: number) => (isFinite(ms) ? `AND ${time} ${operator} ${timestamp(ms)}` : "");
+  return `${bound(">=", from_ms)} ${bound("<", to_ms)}`;
+}
+
+export function point(row: Row, keyFactor: number): Point {
   return { key: row.number(0) * keyFactor, value: row.number(1), aqi: row.number(2) };
 }

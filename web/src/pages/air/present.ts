@@ -1,17 +1,18 @@
-// Follows the last reading of each site.
+// Follows the present value of each site: that of the air-quality views, or else its last reading.
 
 import { useEffect, useMemo } from "preact/hooks";
 import { snapshot, streamError } from "../../api/cluster";
 import { useRefreshed, useTicks } from "../../lib/refresh";
 import { DAY_MS } from "../../lib/time";
 import { usualSilence } from "../../map/readings";
-import { loadIndexes, loadLatest, SITES_MAX, type Frame, type Overview, type Selection } from "./data";
-import { hasCurrentIndex, type Source } from "./source";
+import { emptyFrame, loadLatest, SITES_MAX, type Frame, type Overview, type Selection } from "./data";
+import { showsRaw, type Source } from "./source";
+import { loadCurrent } from "./views";
 
 /** The snapshot of the cluster counts rows but does not reveal updates, so it cannot tell when to load them. */
 const REFRESH_MS = 2000;
-/** The indexes are loaded only at every fifth refresh, because they are computed from many hours and change slowly. */
-const INDEX_TICKS = 5;
+/** Checked values are loaded only at every fifth refresh, because they are computed from many hours and change slowly. */
+const CHECKED_TICKS = 5;
 /** A table with a reading of at most this age opens at the present. */
 const RECENT_MS = 7 * DAY_MS;
 
@@ -34,7 +35,7 @@ export function defaultSilence(source: Source, { sites }: Overview): number {
   return source.isDaily ? 3 * DAY_MS : usualSilence(sites.map((site) => site.lastSeen_ms));
 }
 
-/** The last readings of the sites. Silent sites have none. */
+/** The present values of the sites. Silent sites have none. */
 export interface Present extends Frame {
   lastSeen_ms: number[];
   isSilent: boolean[];
@@ -42,6 +43,8 @@ export interface Present extends Frame {
 
 export interface Following {
   silence_ms: number;
+  /** Changes when the flags or the calibrations do. */
+  rulesVersion: string;
   /** Receives the keys of reporting sites that the overview lacks. */
   onNewSites: (keys: string) => void;
 }
@@ -56,13 +59,13 @@ export function usePresent(selection: Selection, overview: Overview, following: 
     (signal) => loadLatest(selection, [now() - silence_ms, now()], signal),
     ticks,
   );
-  const needsIndexes = isWanted && hasCurrentIndex(selection.source);
-  const indexes = useRefreshed(
-    needsIndexes ? String(silence_ms) : null,
-    (signal) => loadIndexes(selection, silence_ms, signal),
-    JSON.stringify([Math.floor(ticks / INDEX_TICKS), selection.flags.rules]),
+  const isChecked = selection.source.views !== undefined && !showsRaw(selection.source);
+  // A site that starts to report does not wait for the next interval, and neither does a new flag or calibration.
+  const checked = useRefreshed(
+    isWanted && isChecked && latest.data ? String(silence_ms) : null,
+    (signal) => loadCurrent(selection, [silence_ms, now()], signal),
+    JSON.stringify([Math.floor(ticks / CHECKED_TICKS), latest.data?.size, following.rulesVersion]),
   );
-  const isWaiting = needsIndexes && !indexes.data && !indexes.error;
 
   useEffect(() => {
     const known = new Set([...sites.map(({ key }) => key), ...unplaced]);
@@ -71,18 +74,19 @@ export function usePresent(selection: Selection, overview: Overview, following: 
   }, [latest.data]);
 
   const data = useMemo((): Present | undefined => {
-    if (!latest.data || isWaiting) return undefined;
-    const readings = sites.map(({ key }) => {
-      const reading = latest.data!.get(key);
-      if (!reading || Number.isNaN(reading.value)) return reading;
-      return { ...reading, aqi: indexes.data?.get(reading.siteId || key) ?? reading.aqi };
-    });
-    const lastSeen_ms = readings.map((reading, site) => reading?.time_ms ?? sites[site]!.lastSeen_ms);
+    if (!latest.data || (isChecked && !checked.data)) return undefined;
+    const lastSeen_ms = sites.map((site) => (latest.data!.get(site.key) ?? { time_ms: site.lastSeen_ms }).time_ms);
     const isSilent = lastSeen_ms.map((ms) => !(now() - ms <= silence_ms));
-    const numbers = (name: "value" | "aqi") =>
-      Float64Array.from(readings, (reading, site) => (reading && !isSilent[site] ? reading[name] : NaN));
-    return { value: numbers("value"), aqi: numbers("aqi"), lastSeen_ms, isSilent };
-  }, [latest.data, indexes.data, isWaiting, sites, ticks]);
-  const error = latest.error ?? indexes.error;
+    const frame = emptyFrame(sites);
+    sites.forEach(({ key }, site) => {
+      const reading = (isChecked ? checked : latest).data!.get(key);
+      if (!reading || isSilent[site]) return;
+      frame.value[site] = reading.value;
+      frame.aqi[site] = reading.aqi;
+      if ("reason" in reading && Number.isNaN(reading.value)) frame.reasons.set(site, reading.reason);
+    });
+    return { ...frame, lastSeen_ms, isSilent };
+  }, [latest.data, checked.data, sites, ticks]);
+  const error = latest.error ?? checked.error;
   return { data, error, isCurrent: !error && !streamError.value };
 }

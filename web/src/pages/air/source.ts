@@ -4,6 +4,7 @@
 import { builtInViews } from "../../api/tables";
 import type { Column, Declaration, TableDescription, Term } from "../../api/types";
 import { identifier, literal } from "../../lib/sql";
+import { DAY_MS } from "../../lib/time";
 
 const PATTERNS = {
   latitude: [/^lat(itude)?$/i, /(^|[\W_])lat(itude)?($|[\W_])/i],
@@ -40,10 +41,19 @@ export interface Source extends Record<Role, string> {
   step: Step;
   /** The columns of measurements. */
   values: Declaration["values"];
-  /** If the table is declared, a site is an ID that `TABLE_sites` describes. Otherwise it is a pair of coordinates. */
   declaration?: Declaration;
-  /** The table whose air-quality views and flags apply, and the SQL for the site ID and the start of a reading. */
-  views?: { table: string; siteId: string; start: string };
+  /** With air-quality views, a site is an ID. Otherwise it is a pair of coordinates. */
+  views?: Views;
+}
+
+export interface Views {
+  /** The table whose views and flags apply. */
+  table: string;
+  /** The SQL for the site ID and the start of a reading. */
+  siteId: string;
+  start: string;
+  /** Whether the table has the layout of the presets, with the source and the duration of each reading. */
+  isPreset?: boolean;
 }
 
 export function numericColumns(table: TableDescription): Column[] {
@@ -101,8 +111,13 @@ export function findSource(
         unit: unit ? { column: unit } : null,
       },
     ],
-    views: siteId ? { table: table.name, siteId, start: "utc" } : undefined,
+    views: siteId ? { table: table.name, siteId, start: "utc", isPreset: value === "value" } : undefined,
   };
+}
+
+/** Returns `source` for readings that last a day or longer, which the views do not divide into hours. */
+export function asDaily(source: Source): Source {
+  return { ...source, isDaily: true, step: source.step === "month" ? "month" : "day" };
 }
 
 function findStep(name: string | undefined, isDaily: boolean): Step {
@@ -118,12 +133,13 @@ function declaredSource(table: TableDescription, declaration: Declaration, step:
     // When a date starts depends on the time zone of its site, which the view has.
     const views = { table: table.name, siteId: "site_id", start: "from_standard_time(day::timestamp, time_zone)" };
     const values = [{ column: "value", parameter: { column: "parameter" }, unit: { column: "unit" } }];
-    return { ...source, table: `${table.name}_daily`, timeSql: "day", values, views };
+    return asDaily({ ...source, table: `${table.name}_daily`, timeSql: "day", values, views });
   }
   const { site, values, is_end_stamped, duration_s } = declaration;
   const start = is_end_stamped ? `(${instant(time)} - interval '${duration_s} seconds')` : instant(time);
   const views = { table: table.name, siteId: termSql(site), start };
-  return { ...source, table: table.name, timeSql: start, values, views };
+  const timed = { ...source, table: table.name, timeSql: start, values, views };
+  return (duration_s ?? 0) * 1000 >= DAY_MS ? asDaily(timed) : timed;
 }
 
 /** Returns the SQL that reads a time column as the views do: a time without a time zone is in UTC. */
@@ -135,16 +151,17 @@ function termSql(term: Term): string {
   return "column" in term ? identifier(term.column) : literal(term.constant);
 }
 
-export function isMappable({ declaration, latitude, longitude, value }: Source): boolean {
-  return declaration ? declaration.latitude !== null : [latitude, longitude, value].every(Boolean);
+/** Returns whether the table can have positions. With views, its sites must be loaded to know whether it has any. */
+export function isMappable({ views, latitude, longitude, value }: Source): boolean {
+  return views !== undefined || [latitude, longitude, value].every(Boolean);
 }
 
-/** Returns whether the present has the indexes of the public page. Those need hours, and a stored index comes first. */
-export function hasCurrentIndex({ views, isDaily, aqi }: Source): boolean {
-  return views !== undefined && !isDaily && !aqi;
+/** Returns whether the map shows the readings of a table with views as they are stored, because the views have no minutes. */
+export function showsRaw({ views, step }: Source): boolean {
+  return views !== undefined && step === "minute";
 }
 
-/** The pollutants that `aqi()` knows, and the units in which it expects them. */
+/** The pollutants that `aqi()` knows, and the units in which it expects them. Only tables without views need these. */
 const POLLUTANTS = [
   { pollutant: "PM2.5", pattern: /^pm.?2.?5( - local conditions)?$/i, unit: "µg/m³" },
   { pollutant: "PM10", pattern: /^pm.?10$/i, unit: "µg/m³" },

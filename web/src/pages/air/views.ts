@@ -1,0 +1,175 @@
+// The queries of the Air page that read the air-quality views. They decide every value, index and status.
+//
+// The Leader computes these views, so each query is limited to one site or to a short range of time.
+
+import { select, type Row } from "../../api/select";
+import { identifier, literal } from "../../lib/sql";
+import { DAY_MS, wallClock } from "../../lib/time";
+import type { Reading } from "../../map/readings";
+import { hourlyIndex, indexById, point, STEPS_MAX, within } from "./data";
+import type { Frame, Overview, Selection, SeriesPoint, Site, SiteDetails } from "./data";
+
+const HOUR_MS = 3_600_000;
+/** The value, the index and the status of a row of `TABLE_daily`. An incomplete day is not rated on the map. */
+const DAY_READING = `CASE WHEN complete THEN value END AS amount, CASE WHEN complete THEN aqi END AS rating,
+  CASE WHEN value IS NULL AND flagged > 0 THEN 'flagged' ELSE 'too few hours' END AS reason`;
+/** Puts first the row that stands for a site's day, if it has several sources, monitors or variants. */
+const DAY_ORDER = "complete DESC, value IS NULL, source, variant NULLS FIRST, monitor_id";
+
+/** A reading of the views. If it has no value, `reason` is its status. */
+export interface Checked extends Reading {
+  reason: string;
+}
+
+/**
+ * Fills the frames of the steps from `start` on with checked hours, days or months. With `flaggedSites`, it replaces only
+ * the steps of those sites that have flagged readings.
+ */
+export async function loadChecked(
+  selection: Selection,
+  { sites, steps }: Overview,
+  [start, frames]: [number, Frame[]],
+  flaggedSites: string[] | undefined,
+  signal: AbortSignal,
+) {
+  const { source, parameter, timeZone } = selection;
+  const isHourly = source.step === "hour";
+  const [from_ms, to_ms] = [steps[start]!.key, steps[start + frames.length]?.key ?? Infinity];
+  const condition = `${parameter.viewCondition} ${flaggedSites ? `AND site_id IN (${flaggedSites.map(literal)})` : ""}`;
+  const columns = "site_id, latitude, longitude, flagged";
+  let sql;
+  if (isHourly) {
+    sql = `SELECT extract(epoch FROM date_trunc('hour', utc)), value, ${hourlyIndex(selection, "value")}, status, ${columns}
+      FROM ${view(selection, "checked")} WHERE ${condition} ${within("utc", from_ms, to_ms)}`;
+  } else {
+    const end = isFinite(to_ms) ? `AND day < ${date(to_ms, timeZone)}` : "";
+    sql = `SELECT DISTINCT ON (site_id, day) day, ${DAY_READING}, ${columns} FROM ${view(selection, "daily")}
+      WHERE ${condition} AND day >= ${date(from_ms, timeZone)} ${end} ORDER BY site_id, day, ${DAY_ORDER}`;
+  }
+  if (source.step === "month") {
+    sql = `SELECT date_trunc('month', day::timestamp)::date AS month, avg(amount), NULL::float8, max(reason), site_id,
+        last_value(latitude ORDER BY day), last_value(longitude ORDER BY day), sum(flagged)
+      FROM (${sql}) AS days GROUP BY 1, 5`;
+  }
+
+  // A local standard day belongs to the step that has its date.
+  const keyOf = (step_ms: number) => (isHourly ? step_ms / 1000 : midnight(step_ms, timeZone));
+  const byKey = new Map(frames.map((frame, index) => [keyOf(steps[start + index]!.key), frame]));
+  const indexOf = indexById(sites, 4);
+  await select(sql, timeZone, signal, (row) => {
+    const frame = byKey.get(row.number(0));
+    const site = indexOf(row);
+    if (!frame || site === undefined) return;
+    if (flaggedSites ? row.number(7) === 0 : !Number.isNaN(frame.value[site])) return;
+    frame.value[site] = row.number(1);
+    frame.aqi[site] = row.number(2);
+    if (Number.isNaN(row.number(1))) frame.reasons.set(site, row.text(3));
+    else frame.reasons.delete(site);
+    const { name, latitude, longitude } = sites[site]!;
+    if (row.text(5) && (row.number(5) !== latitude || row.number(6) !== longitude)) {
+      frame.moved.set(site, { name, latitude: row.number(5), longitude: row.number(6) });
+    }
+  });
+}
+
+/** Loads the present value of each site that has a reading of at most this age, by its ID. */
+export async function loadCurrent(selection: Selection, [age_ms, now_ms]: [number, number], signal: AbortSignal) {
+  const { source, parameter, index } = selection;
+  const entry = (row: Row): [string, Checked] => [
+    row.text(0),
+    { value: row.number(1), aqi: row.number(2), reason: row.text(3) },
+  ];
+  const load = async (sql: string) => new Map(await select(sql, "UTC", signal, entry));
+  if (source.isDaily) {
+    return load(`SELECT DISTINCT ON (site_id) site_id, ${DAY_READING} FROM ${view(selection, "daily")}
+      WHERE ${parameter.viewCondition} AND day BETWEEN ${date(now_ms - age_ms - DAY_MS, "UTC")} AND ${date(now_ms + DAY_MS, "UTC")}
+      ORDER BY site_id, day DESC, ${DAY_ORDER}`);
+  }
+  // An hour is dated by its start.
+  const hours = Math.ceil(age_ms / HOUR_MS) + 1;
+  const current = await load(`SELECT site_id, value, aqi, status
+    FROM ${view(selection, "current")}(hours => ${hours}, index => ${literal(index)}) WHERE ${parameter.viewCondition}`);
+  if (current.size > 0) return current;
+  // Only pollutants are in `TABLE_current`.
+  return load(`SELECT site_id, value, NULL::float8, status FROM ${view(selection, "recent")}(hours => ${hours})
+    WHERE ${parameter.viewCondition} AND hours_ago = 0`);
+}
+
+/** A row of `TABLE_checked`. Its `value` is the raw one. */
+export interface Hour extends SeriesPoint {
+  checked: number;
+  status: string;
+  calibration: string;
+  channelA: number;
+  channelB: number;
+}
+
+/** Loads the hours of a site in a range of time, whose limits may be infinite. */
+export async function loadHours(
+  selection: Selection,
+  site: Site,
+  [from_ms, to_ms]: [number, number],
+  signal: AbortSignal,
+): Promise<Hour[]> {
+  const sql = `SELECT DISTINCT ON (utc) to_unixtime(utc), raw, value, status, calibration, channel_a, channel_b
+    FROM ${view(selection, "checked")} WHERE ${ofSite(selection, site)} ${within("utc", from_ms, to_ms)}
+    ORDER BY utc DESC, value IS NULL, source LIMIT ${STEPS_MAX}`;
+  const hours = await select(sql, "UTC", signal, (row) => {
+    const key = row.number(0) * 1000;
+    return {
+      ...{ key, first_ms: key, last_ms: key + HOUR_MS - 1, value: row.number(1), checked: row.number(2) },
+      ...{ status: row.text(3), calibration: row.text(4), channelA: row.number(5), channelB: row.number(6) },
+    };
+  });
+  return hours.reverse();
+}
+
+/** Loads the days of a site, and the means of its checked values by hour of the day. */
+export async function loadCheckedSite(selection: Selection, site: Site, signal: AbortSignal): Promise<SiteDetails> {
+  const condition = `${ofSite(selection, site)} AND value IS NOT NULL`;
+  const [hours, days] = await Promise.all([
+    select(
+      `SELECT hour(local_time), avg(value), NULL::float8 FROM ${view(selection, "checked")} WHERE ${condition} GROUP BY 1`,
+      "UTC",
+      signal,
+      (row) => point(row, 1),
+    ),
+    select(
+      `SELECT DISTINCT ON (day) day, value, aqi, complete::int, statistic, time_zone FROM ${view(selection, "daily")}
+      WHERE ${condition} ORDER BY day DESC, ${DAY_ORDER} LIMIT ${STEPS_MAX}`,
+      "UTC",
+      signal,
+      (row) => ({ ...point(row, 1), isIncomplete: !row.number(3), statistic: row.text(4), timeZone: row.text(5) }),
+    ),
+  ]);
+  const official = { timeZone: days[0]?.timeZone || "UTC", statistic: days[0]?.statistic ?? "mean" };
+  return { days: days.reverse(), hours, official };
+}
+
+/** Loads the names by which a flag can cover only a part of a site's readings: its variants and its monitors. */
+export async function loadChannels(selection: Selection, site: Site, signal: AbortSignal): Promise<string[]> {
+  const sql = `SELECT DISTINCT variant::text, monitor_id::text FROM ${view(selection, "hourly")}
+    WHERE ${ofSite(selection, site)} ORDER BY 1, 2`;
+  const series = await select(sql, "UTC", signal, (row) => [row.text(0), row.text(1)]);
+  return [0, 1].flatMap((column) => {
+    const names = new Set(series.map((names) => names[column]!));
+    return names.size > 1 ? [...names].filter(Boolean) : [];
+  });
+}
+
+function view({ source }: Selection, suffix: string): string {
+  return identifier(`${source.views!.table}_${suffix}`);
+}
+
+function ofSite({ parameter }: Selection, site: Site): string {
+  return `site_id = ${literal(site.key)} AND ${parameter.viewCondition}`;
+}
+
+/** Returns the wall-clock time at which the day of an instant starts. */
+function midnight(ms: number, timeZone: string): number {
+  return Math.floor(wallClock(ms, timeZone) / DAY_MS) * DAY_MS;
+}
+
+function date(ms: number, timeZone: string): string {
+  return `DATE '${new Date(midnight(ms, timeZone)).toISOString().slice(0, 10)}'`;
+}
