@@ -46,6 +46,7 @@ pub(super) async fn list(State(frontend): State<Arc<HttpFrontend>>, request: Req
             "granularity": schema.granularity,
             "is_declared": schema.declaration.is_some(),
             "declaration": schema.declaration.as_deref(),
+            "public_index": frontend.public.publication(&name).map(|page| page.index),
             "columns": columns.collect::<Vec<_>>(),
         })
     };
