@@ -112,7 +112,7 @@ test("the present", async ({ page, open, cluster }) => {
   await cluster.overlay(
     ..."table declare network --site sensor --value pm25 --latitude lat --longitude lon".split(" "),
   );
-  await open("air?table=network");
+  await open("air?table=network&step=minute");
   const highest = region(page, "Sites").getByRole("listitem").first();
   await expect(highest).toContainText("11 µg/m³");
   const times = [];

@@ -4,6 +4,7 @@ import type { Page } from "@playwright/test";
 import { once } from "node:events";
 import { createServer } from "node:http";
 import type { AddressInfo } from "node:net";
+import { sum } from "../src/lib/format";
 import { Cluster } from "./cluster";
 import { button, expect, pixels, region, select, seriousViolations, test as base } from "./fixtures";
 
@@ -12,6 +13,8 @@ const test = base.extend({ cluster: [({}, use) => Cluster.runSingleNode(use), { 
 const [MINUTE_MS, HOUR_MS, DAY_MS] = [60_000, 3_600_000, 86_400_000];
 /** The colours of EPA-454/B-24-002. Of PM2.5, 5 µg/m³ is an AQI of 28, and 100 µg/m³ one of 182. */
 const [GREEN, RED] = ["#00e400", "#ff0000"];
+/** The ages of enough readings for a NowCast. */
+const AGES_MS = [2 * HOUR_MS, HOUR_MS, 0];
 const POSITIONS = { school: "lat=38.55,lon=-121.76", park: "lat=38.56,lon=-121.73", farm: "lat=38.53,lon=-121.72" };
 
 const map = (page: Page) => page.getByRole("img", { name: "Map of the sites" });
@@ -26,10 +29,7 @@ async function writeTown(cluster: Cluster, table: string) {
   await cluster.writeLines([
     ...(["school", "park", "farm"] as const).map((sensor) => line(sensor, 100, 9 * DAY_MS)),
     line("farm", 100, 30 * HOUR_MS),
-    ...[2 * HOUR_MS, HOUR_MS, 0].flatMap((age_ms) => [
-      line("school", 5, age_ms),
-      line("park", 4, age_ms + 5 * MINUTE_MS),
-    ]),
+    ...AGES_MS.flatMap((age_ms) => [line("school", 5, age_ms), line("park", 4, age_ms + 5 * MINUTE_MS)]),
   ]);
   return line;
 }
@@ -54,18 +54,22 @@ test("a table with recent rows opens at the present and follows it", async ({ pa
   await page.reload();
   await expect(items(page, "Sites")).toHaveText([/^school5 µg\/m³ · AQI 28\d+ s ago/, /^park.*5 min ago/]);
   await expect(items(page, "Silent sites")).toHaveText(["farmlast seen 30 h ago"]);
-  await expect(region(page, "Map")).toContainText("Now: latest readings");
+  await expect(region(page, "Map")).toContainText("Now: checked values");
   await expect.poll(async () => [await hasColor(page, GREEN), await hasColor(page, RED)]).toEqual([true, false]);
   await expectAccessible(page);
 
-  await cluster.writeLines([line("farm", 100)]);
+  await cluster.writeLines(AGES_MS.map((age_ms) => line("farm", 100, age_ms)));
   await expect.poll(() => hasColor(page, RED), { timeout: 5000, intervals: [200] }).toBe(true);
   await cluster.writeLines([
     line("school", 6),
-    "town,sensor=new,lat=38.6,lon=-121.7 pm25=7",
+    ...AGES_MS.map((age_ms) => `town,sensor=new,lat=38.6,lon=-121.7 pm25=7 ${Date.now() - age_ms}`),
     "town,sensor=lost pm25=7",
   ]);
-  await expect(items(page, "Sites")).toHaveText([/^farm/, /^new/, /^school6 µg/, /^park/], { timeout: 5000 });
+  await expect(items(page, "Sites")).toHaveText([/^farm/, /^new/, /^school/, /^park/], { timeout: 5000 });
+  await select(page, "Step").selectOption("minute");
+  await expect(items(page, "Sites").filter({ hasText: "school" })).toHaveText(/^school6 µg\/m³\d+ s ago/);
+  await expect(region(page, "Map")).toContainText("Raw readings");
+  await select(page, "Step").selectOption("hour");
   await expect(region(page, "Silent sites")).toHaveCount(0);
   await expect(region(page, "Map")).toContainText("No coordinates for 1 site: lost");
   await select(page, "Silent after").selectOption("5 min");
@@ -120,11 +124,11 @@ test("flags readings by dragging or by keyboard, and removes the flags", async (
   await expectAccessible(page);
   await button(site, "Flag readings").click();
   const flags = site.getByRole("list", { name: "Flags" }).getByRole("listitem");
-  await expect(flags).toHaveText(["From 2024-06-01 06:00 until 2024-06-01 07:01Flagged PM2.5 · it's stuck"]);
+  await expect(flags).toHaveText(["From 2024-06-01 06:00 until 2024-06-01 08:00Flagged PM2.5 · it's stuck"]);
   expect(await kept()).toBe("kept 8 up to 5");
-  expect(await run(cluster, "flag tall")).toMatch(/PM2\.5.*04:00.*05:01.*it's stuck/);
+  expect(await run(cluster, "flag tall")).toMatch(/PM2\.5.*04:00.*06:00.*it's stuck/);
   await page.goto(`${cluster.url}/#/air?table=tall&site=7&time=2024-06-01T05:00Z`);
-  await expect(site.locator(".current")).not.toContainText("999");
+  await expect(site.locator(".current")).toHaveText("Flagged");
 
   await button(site, "Flag…").press("Enter");
   await expect(site.getByLabel("From", { exact: true })).toBeFocused();
@@ -151,9 +155,104 @@ test("the Air page and the public page show the same index, with a flag applied"
 
   // The NowCast is (10 + 100 / 2) / 1.5 = 40 µg/m³. The last reading alone is an AQI of 53.
   await open("air?table=both");
-  await expect(items(page, "Sites")).toHaveText([/^school10 µg\/m³ · AQI 112\d+ s ago/]);
+  await expect(items(page, "Sites")).toHaveText([/^school40 µg\/m³ · AQI 112\d+ s ago/]);
   await page.goto(`${cluster.url}/public/both`);
   await expect(items(page, "Sensors")).toHaveText([/^school.*AQI 112 · /]);
+});
+
+test("every page, an alert and SQL agree on a calibrated site, and none rates a failed channel", async ({
+  page,
+  open,
+  cluster,
+}) => {
+  // Both sensors report every 2 minutes. Channel B of the park has failed.
+  const now_ms = Math.floor(Date.now() / 1000) * 1000;
+  const LEVELS = [42, 30, 22];
+  const readings = LEVELS.flatMap((level, hour) =>
+    Array.from({ length: 30 }, (_, index) => ({ level, time_ms: now_ms - hour * HOUR_MS - 2 * index * MINUTE_MS })),
+  );
+  await cluster.writeLines(
+    readings.flatMap(({ level, time_ms }) => [
+      `pair,sensor=school,${POSITIONS.school} pm25_a=${level + 2},pm25_b=${level - 2},rh=60 ${time_ms}`,
+      `pair,sensor=park,${POSITIONS.park} pm25_a=22,pm25_b=${1500 + level},rh=60 ${time_ms}`,
+    ]),
+  );
+  const values = "--value pm25_a --value pm25_b --value rh=RHUM:PERCENT";
+  await run(cluster, `table declare pair --site sensor ${values} --latitude lat --longitude lon`);
+  await cluster.overlay(
+    "sql",
+    `CREATE TABLE pair_calibrations AS SELECT NULL::text AS site_id, 'PM2.5' AS parameter,
+      NULL::timestamptz AS from_utc, NULL::timestamptz AS to_utc, 'linear' AS model, 2::float8 AS intercept,
+      0.5::float8 AS slope, -0.05::float8 AS humidity_slope`,
+  );
+  await run(cluster, "publish pair --names");
+  await run(cluster, "alert add smoke --table pair --aqi 51 --every 1s");
+
+  const corrected = (raw: number) => 2 + 0.5 * raw - 0.05 * 60;
+  const truncated = (pm25: number) => Math.floor(pm25 * 10 + 1e-6) / 10;
+  // From 9.1 to 35.4 µg/m³, the AQI rises from 51 to 100 (EPA-454/B-24-002).
+  const aqiOf = (pm25: number) => Math.round(51 + (49 * (truncated(pm25) - 9.1)) / (35.4 - 9.1));
+  // The lowest hour is half the highest, so each hour of the NowCast has half the weight of the next.
+  const nowcast = truncated(sum([0, 1, 2], (hour) => corrected(LEVELS[hour]!) / 2 ** hour) / 1.75);
+  const aqi = aqiOf(nowcast);
+
+  const sql = "SELECT site_id, value, aqi, status FROM pair_current WHERE parameter = 'PM2.5' ORDER BY 1";
+  expect(await cluster.overlay("sql", "--format", "csv", sql)).toContain(
+    `park,,,channels disagree\nschool,${nowcast},${aqi},ok\n`,
+  );
+  await expect.poll(() => run(cluster, "alert list")).toMatch(new RegExp(`site_id=school.* aqi=${aqi}\\b`));
+  expect(await run(cluster, "alert list")).not.toContain("park");
+  await run(cluster, "alert remove smoke");
+
+  await page.goto(`${cluster.url}/public/pair`);
+  await expect(items(page, "Sensors")).toHaveText([
+    new RegExp(`^school.*agoAQI ${aqi} · Moderate$`),
+    /^park.*agoChannels disagree$/,
+  ]);
+  await expect(region(page, "Map")).toContainText("No usable value");
+  await expect(page.getByText("Values are calibrated.")).toBeVisible();
+  await button(page, /^school/).click();
+  await expect(region(page, "school")).toContainText(`PM2.5 ${nowcast} µg/m³, calibrated`);
+
+  await open("air?table=pair");
+  await expect(select(page, "Parameter").getByRole("option")).toHaveText(["PM2.5", "RHUM"]);
+  await expect(items(page, "Sites")).toHaveText([
+    new RegExp(`^school${nowcast} µg/m³ · AQI ${aqi}\\d+ (s|min) ago$`),
+    /^parkChannels disagree\d+ (s|min) ago$/,
+  ]);
+  await expect(region(page, "Map")).toContainText("No usable value");
+  await button(page, /^park/).click();
+  const park = region(page, "park");
+  await expect(park.getByRole("list", { name: /^Key/ })).toContainText(
+    /RawChannel AChannel B.*Channels disagree: \d hours/,
+  );
+  await expectAccessible(page);
+
+  // Without its failed channel, the park has a value.
+  await button(park, "Flag…").click();
+  await park.getByLabel("From", { exact: true }).fill("");
+  await park.getByLabel("Until just before").fill("");
+  await select(page, "Channel").selectOption("pm25_b");
+  await button(park, "Flag readings").click();
+  await expect(park.getByRole("list", { name: "Flags" })).toContainText("only pm25_b");
+  await expect(park.locator(".current")).toContainText(`${corrected(22)} µg/m³ · AQI ${aqiOf(corrected(22))}`);
+
+  // A past hour is rated by itself.
+  const hour_ms = (Math.floor(now_ms / HOUR_MS) - 1) * HOUR_MS;
+  const ofHour = readings.filter(({ time_ms }) => time_ms >= hour_ms && time_ms < hour_ms + HOUR_MS);
+  const mean = corrected(sum(ofHour, ({ level }) => level) / ofHour.length);
+  await page.goto(`${cluster.url}/#/air?table=pair&site=school&time=${new Date(hour_ms).toISOString()}`);
+  const school = region(page, "school");
+  await expect(school.locator(".current")).toContainText(`${truncated(mean)} µg/m³ · AQI ${aqiOf(mean)}`);
+  await expect(school.getByRole("list", { name: /^Key/ })).toContainText(/Corrected.*Calibration: linear/);
+
+  // The newest hour, 20 µg/m³, is in the European band from 16 to 50.
+  await run(cluster, "publish pair --names --index eu");
+  await run(cluster, "site pair park --status indoor");
+  await page.goto(`${cluster.url}/public/pair`);
+  await expect(items(page, "Sensors")).toHaveText([/^school.*agoEuropean AQI 3 · Moderate$/]);
+  await open("air?table=pair");
+  await expect(items(page, "Sites")).toHaveText([/^school20 µg\/m³ · European AQI 3/, /^park \(indoor\)/]);
 });
 
 test("the public page shows the present and a sensor's week, on a phone and in a frame", async ({
@@ -187,7 +286,7 @@ test("the public page shows the present and a sensor's week, on a phone and in a
   await expect(page.getByText("Positions are rounded to 500 metres")).toBeVisible();
   await expect.poll(async () => [await hasColor(page, GREEN), await hasColor(page, RED)]).toEqual([true, false]);
   await expectAccessible(page);
-  await cluster.writeLines([line("farm", 100)]);
+  await cluster.writeLines(AGES_MS.map((age_ms) => line("farm", 100, age_ms)));
   await expect.poll(() => hasColor(page, RED)).toBe(true);
 
   await button(page, /^school/).press("Enter");

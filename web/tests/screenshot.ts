@@ -38,13 +38,12 @@ test("README picture", async ({ page, open, cluster }) => {
 test("picture of the Air page", async ({ page }) => {
   await Cluster.runSingleNode(async (cluster) => {
     await cluster.simulate("--sensors", "50", "--interval", "60", "--history", "172800", "--duration", "0");
-    // Two more sensors have stopped, and one stands near a fire.
+    // Two more sensors have stopped.
     const line = (sensor: string, position: string, pm25: number, age_s: number) =>
       `air,sensor=${sensor} pm25=${pm25},${position} ${Date.now() - age_s * 1000}`;
     await cluster.writeLines([
       line("s0050", "latitude=38.566,longitude=-121.79", 8, 3 * 3600),
       line("s0051", "latitude=38.528,longitude=-121.695", 8, 30 * 3600),
-      line("s0052", "latitude=38.57,longitude=-121.7", 71, 5),
     ]);
     const options = "--site sensor --value pm25 --value pm10 --latitude latitude --longitude longitude";
     await cluster.overlay("table", "declare", "air", ...options.split(" "));
@@ -54,8 +53,10 @@ test("picture of the Air page", async ({ page }) => {
     await page.goto(`${cluster.url}/#/air?table=air`);
     await expect(region(page, "Silent sites")).toContainText("s0051");
     await (await names).finished();
-    // The names have been drawn by the time that the next reading is listed.
-    await cluster.writeLines([line("s0052", "latitude=38.57,longitude=-121.7", 74, 0)]);
+    // The names have been drawn by the time that the next sensor is listed. It stands near a fire.
+    await cluster.writeLines(
+      [7200, 3600, 0].map((age_s) => line("s0052", "latitude=38.57,longitude=-121.7", 74, age_s)),
+    );
     await expect(region(page, "Sites")).toContainText("74 µg/m³");
     const picture = await page.screenshot({ path: join(REPOSITORY, "docs/images/air.png"), scale: "css" });
     expect(picture.length).toBeLessThan(250_000);

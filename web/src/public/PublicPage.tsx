@@ -78,7 +78,7 @@ function Sensors({ network, ticks }: { network: Network; ticks: number }) {
   }
 
   function details(site: number) {
-    const { id, name, parameter, value, unit, is_calibrated } = sites[site]!;
+    const { id, name, parameter, value, unit, is_calibrated, unrated } = sites[site]!;
     const isExtrapolated = sites[site]!.status === "extrapolated";
     const calibration = isExtrapolated ? "calibrated, but beyond the tested range" : is_calibrated && "calibrated";
     return (
@@ -103,6 +103,7 @@ function Sensors({ network, ticks }: { network: Network; ticks: number }) {
                 `${parameter} ${number(value)} ${unitSymbol(unit ?? "")}${calibration ? `, ${calibration}` : ""} · `}
               last seen {age(site)}
             </p>
+            {classes[site]! >= 0 && unrated.length > 0 && <p class="note">No usable value of {unrated.join(", ")}.</p>}
           </div>
           <History key={id} id={id} scale={scale} />
         </div>

@@ -11,6 +11,8 @@ export interface PublicSite {
   /** `ok`, `extrapolated`, `silent`, or the reason why the site has no `aqi`. */
   status: string;
   is_calibrated: boolean;
+  /** The pollutants that the site measures, but that `aqi` does not include at present. */
+  unrated: string[];
   aqi: number | null;
   /** The parameter that determines `aqi`. */
   parameter: string | null;

@@ -13,8 +13,10 @@ const HOUR_MS = 3_600_000;
 /** The value, the index and the status of a row of `TABLE_daily`. An incomplete day is not rated on the map. */
 const DAY_READING = `CASE WHEN complete THEN value END AS amount, CASE WHEN complete THEN aqi END AS rating,
   CASE WHEN value IS NULL AND flagged > 0 THEN 'flagged' ELSE 'too few hours' END AS reason`;
+/** Puts a site's default retention policy first, as `TABLE_current` does. */
+const SOURCE_ORDER = "source::text LIKE '%/%', source";
 /** Puts first the row that stands for a site's day, if it has several sources, monitors or variants. */
-const DAY_ORDER = "complete DESC, value IS NULL, source, variant NULLS FIRST, monitor_id";
+const DAY_ORDER = `complete DESC, value IS NULL, ${SOURCE_ORDER}, variant NULLS FIRST, monitor_id`;
 
 /** A reading of the views. If it has no value, `reason` is its status. */
 export interface Checked extends Reading {
@@ -40,7 +42,8 @@ export async function loadChecked(
   let sql;
   if (isHourly) {
     sql = `SELECT extract(epoch FROM date_trunc('hour', utc)), value, ${hourlyIndex(selection, "value")}, status, ${columns}
-      FROM ${view(selection, "checked")} WHERE ${condition} ${within("utc", from_ms, to_ms)}`;
+      FROM ${view(selection, "checked")} WHERE ${condition} ${within("utc", from_ms, to_ms)}
+      ORDER BY ${SOURCE_ORDER}`;
   } else {
     const end = isFinite(to_ms) ? `AND day < ${date(to_ms, timeZone)}` : "";
     sql = `SELECT DISTINCT ON (site_id, day) day, ${DAY_READING}, ${columns} FROM ${view(selection, "daily")}
@@ -113,7 +116,7 @@ export async function loadHours(
 ): Promise<Hour[]> {
   const sql = `SELECT DISTINCT ON (utc) to_unixtime(utc), raw, value, status, calibration, channel_a, channel_b
     FROM ${view(selection, "checked")} WHERE ${ofSite(selection, site)} ${within("utc", from_ms, to_ms)}
-    ORDER BY utc DESC, value IS NULL, source LIMIT ${STEPS_MAX}`;
+    ORDER BY utc DESC, value IS NULL, ${SOURCE_ORDER} LIMIT ${STEPS_MAX}`;
   const hours = await select(sql, "UTC", signal, (row) => {
     const key = row.number(0) * 1000;
     return {
