@@ -209,7 +209,7 @@ test("every page, an alert and SQL agree on a calibrated site, and none rates a 
     new RegExp(`^school.*agoAQI ${aqi} · Moderate$`),
     /^park.*agoChannels disagree$/,
   ]);
-  await expect(region(page, "Map")).toContainText("No usable value");
+  await expect(region(page, "Map")).toContainText("Unusable");
   await expect(page.getByText("Values are calibrated.")).toBeVisible();
   await button(page, /^school/).click();
   await expect(region(page, "school")).toContainText(`PM2.5 ${nowcast} µg/m³, calibrated`);
@@ -220,7 +220,7 @@ test("every page, an alert and SQL agree on a calibrated site, and none rates a 
     new RegExp(`^school${nowcast} µg/m³ · AQI ${aqi}\\d+ (s|min) ago$`),
     /^parkChannels disagree\d+ (s|min) ago$/,
   ]);
-  await expect(region(page, "Map")).toContainText("No usable value");
+  await expect(region(page, "Map")).toContainText("Unusable");
   await button(page, /^park/).click();
   const park = region(page, "park");
   await expect(park.getByRole("list", { name: /^Key/ })).toContainText(

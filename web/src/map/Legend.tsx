@@ -14,7 +14,7 @@ export function Swatch({ scale, index }: { scale: Scale; index: number }) {
  */
 export function Legend({ scale, classes, silence_ms }: { scale: Scale; classes: Int8Array; silence_ms?: number }) {
   const entries = scale.classes.map(({ label, range }, index) => ({ label, range, index }));
-  if (classes.includes(UNUSABLE)) entries.push({ label: "No usable value", range: "", index: UNUSABLE });
+  if (classes.includes(UNUSABLE)) entries.push({ label: "Unusable", range: "no value", index: UNUSABLE });
   if (silence_ms) entries.push({ label: "Silent", range: `over ${span(silence_ms)}`, index: SILENT });
   return (
     <div class="legend-frame">

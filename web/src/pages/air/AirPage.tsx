@@ -100,7 +100,7 @@ function TableView({ table, tables, names }: { table: TableDescription; tables: 
   const flags = useRefreshed(
     parameter ? `${parameter.name} ${source.views?.siteId}` : null,
     (signal) => loadFlags(rulesTable, parameter!.name, signal),
-    `${rulesTable?.name} ${rowsOf(rulesTable?.name)}`,
+    `${rulesTable?.name} ${rulesTable?.columns.length} ${rowsOf(rulesTable?.name)}`,
   );
   const selection = parameter &&
     flags.data && { source, parameter, timeZone: timeZone.value, flags: flags.data, index };
