@@ -61,12 +61,12 @@ test("a table with recent rows opens at the present and follows it", async ({ pa
   await cluster.writeLines(AGES_MS.map((age_ms) => line("farm", 100, age_ms)));
   await expect.poll(() => hasColor(page, RED), { timeout: 5000, intervals: [200] }).toBe(true);
   await cluster.writeLines([
-    line("school", 6),
     ...AGES_MS.map((age_ms) => `town,sensor=new,lat=38.6,lon=-121.7 pm25=7 ${Date.now() - age_ms}`),
     "town,sensor=lost pm25=7",
   ]);
   await expect(items(page, "Sites")).toHaveText([/^farm/, /^new/, /^school/, /^park/], { timeout: 5000 });
   await select(page, "Step").selectOption("minute");
+  await cluster.writeLines([line("school", 6)]);
   await expect(items(page, "Sites").filter({ hasText: "school" })).toHaveText(/^school6 µg\/m³\d+ s ago/);
   await expect(region(page, "Map")).toContainText("Raw readings");
   await select(page, "Step").selectOption("hour");

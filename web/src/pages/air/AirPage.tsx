@@ -102,15 +102,17 @@ function TableView({ table, tables, names }: { table: TableDescription; tables: 
     (signal) => loadFlags(rulesTable, parameter!.name, signal),
     `${rulesTable?.name} ${rulesTable?.columns.length} ${rowsOf(rulesTable?.name)}`,
   );
+  const calibrations = rowsOf(`${table.name}_calibrations`);
+  const hasCalibrations = calibrations > 0;
   const selection = parameter &&
-    flags.data && { source, parameter, timeZone: timeZone.value, flags: flags.data, index };
+    flags.data && { source, parameter, timeZone: timeZone.value, flags: flags.data, index, hasCalibrations };
   const key = selection ? JSON.stringify({ ...selection, flags: null }) : null;
 
   // Which tables a stored view reads is unknown here.
   const rows = table.definition ? tablesVersion.value! : rowsOf(table.name);
   const [isLive, setLive] = useState(false);
   const [newSites, setNewSites] = useState("");
-  const rulesVersion = JSON.stringify([flags.data?.rules, rowsOf(`${table.name}_calibrations`)]);
+  const rulesVersion = JSON.stringify([flags.data?.rules, calibrations]);
   const overview = useRefreshed(
     key,
     (signal) => loadOverview(selection!, now(), signal),

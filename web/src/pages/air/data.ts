@@ -40,6 +40,7 @@ export interface Selection {
   flags: Flags;
   /** The name of the index, such as `us`. */
   index: string;
+  hasCalibrations: boolean;
 }
 
 export interface Site extends Place {
@@ -64,7 +65,7 @@ export interface Overview {
   unplaced: string[];
   /** The steps that have data, in order, with the means of their raw readings over all sites. */
   steps: (Point & { rows: number })[];
-  /** Whether all readings are an agency's, so that their checked values are the stored ones unless they are flagged. */
+  /** Whether all readings are an agency's and none is calibrated, so that only flags change their checked values. */
   isAgency: boolean;
 }
 
@@ -191,7 +192,7 @@ export async function loadOverview(selection: Selection, now_ms: number, signal:
   const isAgency = views?.isPreset
     ? await areAgencies(selection, [...new Map(found.map((site) => [site.publisher, site])).values()], signal)
     : views !== undefined && (!declaration || declaration.is_checked === true);
-  return { sites, unplaced, steps: steps.reverse(), isAgency };
+  return { sites, unplaced, steps: steps.reverse(), isAgency: isAgency && !selection.hasCalibrations };
 }
 
 function isPosition({ latitude, longitude }: Place): boolean {

@@ -16,7 +16,7 @@ const DAY_READING = `CASE WHEN complete THEN value END AS amount, CASE WHEN comp
 /** Puts a site's default retention policy first, as `TABLE_current` does. */
 const SOURCE_ORDER = "source::text LIKE '%/%', source";
 /** Puts first the row that stands for a site's day, if it has several sources, monitors or variants. */
-const DAY_ORDER = `complete DESC, value IS NULL, ${SOURCE_ORDER}, variant NULLS FIRST, monitor_id`;
+const DAY_ORDER = `complete DESC NULLS LAST, value IS NULL, ${SOURCE_ORDER}, variant NULLS FIRST, monitor_id`;
 
 /** A reading of the views. If it has no value, `reason` is its status. */
 export interface Checked extends Reading {
