@@ -268,16 +268,6 @@ class Declared(unittest.TestCase):
         self.overlay(shown)
         self.check("moved")
 
-    def test_unflagged_rows(self):
-        self.declare_wide("sifted")
-        self.assertEqual(self.rows_of("SELECT count(*) FROM sifted_unflagged(parameter => 'pm25')"), [(len(self.rows),)])
-        rules = self.flag_randomly("sifted")
-        for column in COLUMNS:
-            kept = [(it.site, int(it.time.timestamp())) for it in self.readings if it.column == column and not is_covered(it, rules)]
-            sql = f"SELECT sensor::text, to_unixtime(time) FROM sifted_unflagged(parameter => '{column}') ORDER BY 1, 2"
-            self.assertEqual(self.rows_of(sql), kept, column)
-        self.assertIn("parameter =>", self.overlay("sql 'SELECT * FROM sifted_unflagged'", code=2))
-
     def test_current(self):
         now = datetime.now(UTC).replace(microsecond=0)
         rows = [("a", 2, 999), ("a", 1, 100), ("a", 0, 10), ("b", 7, 9), ("b", 6, 9)]
@@ -332,7 +322,6 @@ class Declared(unittest.TestCase):
         sql = "SELECT day::text, aqi, flagged FROM days_daily WHERE variant = 'pm25_3' ORDER BY 1"
         self.assertEqual(self.rows_of(sql), [("2024-07-01", None, 1), ("2024-07-02", 113, 0)])
         self.assertEqual(self.rows_of("SELECT hour(first_utc), readings, flagged FROM days_sites"), [(5, 20, 20)])
-        self.assertEqual(self.rows_of("SELECT date::text FROM days_unflagged(parameter => 'PM2.5')"), [("2024-07-02",)])
 
         ids = ["840060670010", "06-067-0010", "060670010", "000050308", "840MMFS10101"]
         write_csv(self.node, "ends.csv", "site time pm10", [(id, "2024-07-02T00:00Z", 7) for id in ids])

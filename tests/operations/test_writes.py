@@ -131,7 +131,6 @@ class Protocols(ClientTest):
         token = self.cluster.token("air-only", "write", "green", "--table", "air")
         sql = "SELECT (SELECT sum(flagged) FROM air_sites), sum(flagged), max(latitude) FROM air_daily"
         self.assertEqual(self.postgres(token).execute(sql).fetchall(), [(1, 1, 51.5)])
-        self.assertEqual(self.postgres(token).execute("SELECT * FROM air_unflagged(parameter => 'PM2.5')").fetchall(), [])
         for command in ["sql", "SELECT * FROM air_sites, air_flags"], ["sql", "SELECT * FROM places"], declare:
             self.cluster.run(*command, code=2, OVERLAY_TOKEN=token)
 

@@ -29,7 +29,7 @@ mod tests {
 
     #[test]
     fn listed_and_unlisted_views_and_flags_have_an_owner() {
-        for name in ["air_sites", "air_hourly", "air_daily", "air_unflagged", "air_current", "air_flags"] {
+        for name in ["air_sites", "air_hourly", "air_daily", "air_current", "air_flags"] {
             assert_eq!(owner(name), Some("air"), "{name}");
         }
         for name in ["air", "airflags", "air_hourly_1"] {

@@ -1,4 +1,4 @@
-//! Presents the rows of a table as readings in SQL, for `TABLE_sites`, `TABLE_unflagged` and `overlay flag`.
+//! Presents the rows of a table as readings in SQL, for `TABLE_sites` and `overlay flag`.
 //! `series_layout` must agree with it. SQL lets the nodes aggregate their own rows, so these statements work on a table of
 //! any size.
 
@@ -216,19 +216,6 @@ impl<'a> SqlLayout<'a> {
                 ["reading.monitor_id", "reading.variant"]
             ),
         )
-    }
-
-    /// Returns the query of `TABLE_unflagged`: the rows at whose site and time no rule covers `parameter`. That may also
-    /// be the name of a declared value.
-    pub fn unflagged(&self, rules: Option<(&str, &TableSchema)>, parameter: &str) -> String {
-        let name = &self.name;
-        let Some((rules, schema)) = rules else { return format!("SELECT * FROM {name}") };
-        let channels = [self.monitor_id(), self.variant(parameter)];
-        let named = self.values.iter().find(|(column, _)| *column == parameter);
-        let parameter = named.map_or_else(|| literal(parameter), |(_, parameter)| parameter.clone());
-        let is_flagged =
-            is_flagged(rules, schema, &self.site_id, &parameter, &self.start_s(), [&channels[0], &channels[1]]);
-        format!("SELECT {name}.* FROM {name} {} WHERE NOT {is_flagged}", self.join_for_start())
     }
 
     /// Returns the query of the readings of one site: `parameter`, `start_s` in Unix seconds, `is_valid`, `monitor_id`

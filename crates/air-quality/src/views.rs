@@ -23,7 +23,7 @@ use super::site_tables::{self, SiteTable};
 use super::sql_layout::SqlLayout;
 use super::time_zones::{DAY_S, HOUR_S};
 
-pub static VIEWS: [View; 6] = [
+pub static VIEWS: [View; 5] = [
     View {
         suffix: "_sites",
         applies_to: has_views,
@@ -45,13 +45,6 @@ pub static VIEWS: [View; 6] = [
         listed_schema: Some(|| DAILY.clone()),
         parameters: &["hours_min", "standard"],
         define: daily,
-    },
-    View {
-        suffix: "_unflagged",
-        applies_to: has_views,
-        listed_schema: None,
-        parameters: &["parameter"],
-        define: unflagged,
     },
     View {
         suffix: "_current",
@@ -153,16 +146,6 @@ fn daily(table: &QueryTable, tables: &QueryTables, arguments: &ViewArguments) ->
     // The last 8-hour mean ends 31 hours after midnight, and a time zone is less than a day from UTC.
     let parts = series_views(table, tables, reducer, 31 * HOUR_S + DAY_S)?;
     Ok(ViewDefinition::Series { parts, schema: DAILY.clone() })
-}
-
-fn unflagged(table: &QueryTable, tables: &QueryTables, arguments: &ViewArguments) -> Result<ViewDefinition, SqlError> {
-    let Some(parameter) = arguments.get("parameter") else {
-        let example = format!("{}_unflagged(parameter => 'PM2.5')", table.name);
-        return Err(format!("name the parameter whose flags apply, as in {example}").into());
-    };
-    let SupportingTables { rules, sites, .. } = SupportingTables::of(table, tables)?;
-    let layout = SqlLayout::new(&table.name, table.schema(), &described_by(table, &sites)?)?;
-    Ok(ViewDefinition::Sql(layout.unflagged(rules.map(|rules| (&*rules.name, rules.schema())), parameter)))
 }
 
 fn current_schema() -> TableSchema {
