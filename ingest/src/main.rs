@@ -69,8 +69,10 @@ fn generate_live(url: Url, seed: u64, options: &LiveOptions) -> ExitCode {
         "writing to the table air at {} with seed {seed}; press Ctrl-C to stop",
         url.origin().ascii_serialization()
     );
+    let network = live::network(seed, options);
+    print(&network.scenario.to_string());
     let mut summary = Summary::default();
-    let outcome = live::run(url, seed, options, &mut summary);
+    let outcome = live::run(url, &network, options, &mut summary);
     let rows = plural(summary.rows, "row");
     let requests = plural(summary.requests, "request");
     print(&format!("{rows} in {requests}, {}\n", plural(summary.retries, "retry")));

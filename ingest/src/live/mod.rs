@@ -1,5 +1,6 @@
 //! Writes the readings of a simulated sensor network to a URL, as InfluxDB line protocol.
 
+mod scenario;
 mod sensors;
 
 use std::thread::sleep;
@@ -12,6 +13,7 @@ use ureq::http::StatusCode;
 use ureq::http::header::{AUTHORIZATION, RETRY_AFTER};
 use url::Url;
 
+use self::scenario::{Scenario, ScenarioOptions};
 use self::sensors::Network;
 
 /// The batch size that InfluxDB recommends.
@@ -41,6 +43,11 @@ pub struct LiveOptions {
     /// Stop after this time; 0 writes only the history [default: until interrupted].
     #[arg(long, conflicts_with = "dir", value_name = "SECONDS")]
     duration: Option<u32>,
+    /// Write only a history that ends at this Unix time, so that the run can be repeated exactly.
+    #[arg(long, conflicts_with_all = ["dir", "duration"], value_name = "SECONDS")]
+    until: Option<u32>,
+    #[command(flatten)]
+    scenario: ScenarioOptions,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -87,18 +94,26 @@ pub fn parse_url(text: &str) -> Result<Url, &'static str> {
     Ok(url)
 }
 
+/// Returns the network that the options describe. Its history ends now, unless they name another time.
+pub fn network(seed: u64, options: &LiveOptions) -> Network {
+    let end_s = options.until.map_or_else(|| now().as_secs(), u64::from);
+    let start_s = end_s.saturating_sub(options.history.into());
+    let interval_s = u64::from(options.interval);
+    let scenario = Scenario::new(&options.scenario, seed, options.sensors, start_s..end_s);
+    Network { seed, interval_s, first_round: start_s / interval_s, scenario }
+}
+
 /// Writes readings until the duration ends. `summary` is also valid after an error.
-pub fn run(url: Url, seed: u64, options: &LiveOptions, summary: &mut Summary) -> Result<(), LiveError> {
+pub fn run(url: Url, network: &Network, options: &LiveOptions, summary: &mut Summary) -> Result<(), LiveError> {
     let config = Agent::config_builder().timeout_global(Some(TIMEOUT)).http_status_as_error(false);
     let agent = config.max_redirects(0).proxy(None).build().new_agent();
     let token = variable("OVERLAY_TOKEN").or_else(|| variable("OVERLAY_KEY"));
     let mut writer = Writer { agent, url, token, lines: Vec::new(), summary };
-    let start_s = now().as_secs();
-    let interval_s = u64::from(options.interval);
-    let first_round = start_s.saturating_sub(options.history.into()) / interval_s;
-    let last_round = options.duration.map_or(u64::MAX, |duration_s| (start_s + u64::from(duration_s)) / interval_s);
-    let network = Network { seed, interval_s, first_round };
-    for round in first_round..=last_round {
+    let start_s = network.scenario.history_s.end;
+    let interval_s = network.interval_s;
+    let duration_s = if options.until.is_some() { Some(0) } else { options.duration };
+    let last_round = duration_s.map_or(u64::MAX, |duration_s| (start_s + u64::from(duration_s)) / interval_s);
+    for round in network.first_round..=last_round {
         let due = Duration::from_secs(round * interval_s);
         if due > now() {
             writer.flush()?;
