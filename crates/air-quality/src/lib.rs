@@ -9,6 +9,7 @@
 //!   the options for checks, and `declared_value` computes a value that is an expression.
 //! - `current` defines the present index of each site, from the means of the window function `index_mean`.
 //! - [`monitoring`] has the statements of the alert templates and of the public page.
+//! - [`health`] lists the sensors to distrust, as a view and an alert template.
 //! - [`reserved_names`] recognizes the names of a table's views and flags, which devices may not take.
 //! - `site_tables` defines the name, position and status of a site over time, and `site_columns` gives them to readings.
 //!   [`site_command`] is the logic of `overlay site`, and finds a site by its name.
@@ -28,6 +29,7 @@ mod declared_checks;
 mod declared_value;
 pub mod flag_command;
 mod functions;
+pub mod health;
 mod import_select;
 mod index_mean;
 mod indices;

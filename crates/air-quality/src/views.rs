@@ -23,7 +23,8 @@ use super::site_tables::{self, SiteTable};
 use super::sql_layout::SqlLayout;
 use super::time_zones::{DAY_S, HOUR_S};
 
-pub static VIEWS: [View; 5] = [
+pub static VIEWS: [View; 6] = [
+    super::health::VIEW,
     View {
         suffix: "_sites",
         applies_to: has_views,

@@ -29,7 +29,7 @@ pub enum ObjectRequest {
     Unpublish { table: String },
 }
 
-/// The definition of an alert as a user gives it: `sql`, or `table` with one of the three templates.
+/// The definition of an alert as a user gives it: `sql`, or `table` with one of the templates.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct NewAlert {
@@ -44,6 +44,9 @@ pub struct NewAlert {
     pub index: Option<AirIndex>,
     /// Fires for a site and parameter whose value has not changed in this many seconds.
     pub stuck_s: Option<u32>,
+    /// Fires for a site and problem that `TABLE_health` lists.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub health: bool,
     pub interval_s: Option<u32>,
     /// 0 turns the check for stale tables off.
     pub stale_after_s: Option<u32>,

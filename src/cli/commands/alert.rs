@@ -16,11 +16,12 @@ use crate::cli::json::to_json;
 pub enum AlertCommand {
     /// Add an alert, or replace the one of this name
     ///
-    /// Each row that the statement returns is a firing instance, which its text columns identify. The three templates
+    /// Each row that the statement returns is a firing instance, which its text columns identify. The templates
     /// need a table with air-quality views.
     #[command(after_help = r#"Examples:
   overlay alert add silent --table air --silent 30m --webhook https://example.org/hook
   overlay alert add smoke --table air --aqi 151
+  overlay alert add sensors --table air --health
   overlay alert add hot --sql "SELECT DISTINCT sensor FROM air WHERE temp > 60 AND time > now() - INTERVAL '10 min'""#)]
     Add(AddArgs),
     /// List the alerts, their states and their firing rows
@@ -35,7 +36,7 @@ pub enum AlertCommand {
 
 #[derive(Debug, Args)]
 #[group(skip)]
-#[command(group = ArgGroup::new("condition").args(["sql", "silent", "aqi", "stuck"]).required(true))]
+#[command(group = ArgGroup::new("condition").args(["sql", "silent", "aqi", "stuck", "health"]).required(true))]
 pub struct AddArgs {
     name: String,
     /// The table of a template; with --sql, the only table that must be fresh [default: all that it reads]
@@ -53,10 +54,13 @@ pub struct AddArgs {
     /// Fire for each site and parameter whose value has not changed for this many hours, such as 6h
     #[arg(long, value_name = "DURATION", requires = "table", value_parser = parse_duration)]
     stuck: Option<u32>,
+    /// Fire for each sensor that cannot be trusted, with the reason
+    #[arg(long, requires = "table")]
+    health: bool,
     /// Fire for each row of this statement
     #[arg(long, value_name = "SELECT")]
     sql: Option<String>,
-    /// The time between evaluations [default: 1m]
+    /// The time between evaluations [default: 1m, or 15m with --health]
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     every: Option<u32>,
     /// Report no data if a table has no row from this period; 0s turns the check off [default: 1h]
@@ -71,7 +75,19 @@ pub struct AddArgs {
 pub fn run(global: &GlobalArgs, command: AlertCommand) -> Result<Exit, CliError> {
     let manage = |request| call_leader(global, async |client| Ok(client.manage_objects(&request).await?.alerts));
     match command {
-        AlertCommand::Add(AddArgs { name, table, silent, aqi, index, stuck, sql, every, stale_after, webhook }) => {
+        AlertCommand::Add(AddArgs {
+            name,
+            table,
+            silent,
+            aqi,
+            index,
+            stuck,
+            health,
+            sql,
+            every,
+            stale_after,
+            webhook,
+        }) => {
             let alert = NewAlert {
                 sql,
                 table,
@@ -79,6 +95,7 @@ pub fn run(global: &GlobalArgs, command: AlertCommand) -> Result<Exit, CliError>
                 aqi,
                 index,
                 stuck_s: stuck,
+                health,
                 interval_s: every,
                 stale_after_s: stale_after,
                 webhook,

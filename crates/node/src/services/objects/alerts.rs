@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arrow::datatypes::{DataType, Field};
+use overlay_air_quality::health::REASON_COLUMN;
 use overlay_air_quality::monitoring::{is_table_or_view, upgrade};
 use overlay_cluster::alerts::{
     Alert, AlertRule, Evaluation, INSTANCES_MAX, Instance, InstanceKind, Row, repeated_labels,
@@ -206,7 +207,7 @@ impl Alerts {
             return Err(invalid(message));
         }
         let split = |mut values: serde_json::Map<String, Value>| {
-            let texts = schema.fields().iter().filter(|field| is_text(field));
+            let texts = schema.fields().iter().filter(|field| is_label(rule, field));
             let labels = texts.filter_map(|it| Some((it.name().clone(), values.remove(it.name())?.as_str()?.into())));
             Row { labels: labels.collect(), values }
         };
@@ -305,7 +306,11 @@ impl Alerts {
     }
 }
 
-fn is_text(field: &Field) -> bool {
+/// Returns whether a column identifies instances. All text does, except the reason that a template gives.
+fn is_label(rule: &AlertRule, field: &Field) -> bool {
+    if rule.is_template && field.name() == REASON_COLUMN {
+        return false;
+    }
     match field.data_type() {
         DataType::Dictionary(_, values) => values.is_string(),
         other => other.is_string(),

@@ -14,7 +14,7 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use overlay_air_quality::monitoring;
+use overlay_air_quality::{health, monitoring};
 use overlay_cluster::alerts::{Alert, AlertRule, InstanceKind};
 use overlay_cluster::publications::Publication;
 use overlay_cluster::tables::ChangeId;
@@ -48,6 +48,7 @@ const TEXT_BYTES_MAX: usize = 2000;
 const INTERVAL_S: RangeInclusive<u32> = 1..=86_400;
 const INTERVAL_S_DEFAULT: u32 = 60;
 const STALE_AFTER_S_DEFAULT: u32 = 3600;
+const ONE_CONDITION: &str = "an alert needs exactly one of sql, silent_s, aqi, stuck_s and health";
 
 /// The implementation of [`ObjectService`] and [`ObjectForwarder`].
 pub struct ObjectManager {
@@ -139,6 +140,8 @@ impl ObjectManager {
         let table = new.table.as_deref();
         let is_template = new.sql.is_none();
         let sql = match (new.sql, new.silent_s, new.aqi, new.stuck_s) {
+            (None, None, None, None) if new.health => health::alert(self.with_views(table)?),
+            _ if new.health => return Err(invalid(ONE_CONDITION)),
             (Some(sql), None, None, None) => sql,
             (None, Some(seconds), None, None) => monitoring::silent_sites(self.with_views(table)?, seconds),
             (None, None, Some(lowest), None) => {
@@ -147,10 +150,11 @@ impl ObjectManager {
             (None, None, None, Some(seconds)) => {
                 monitoring::stuck_values(self.with_views(table)?, seconds).map_err(invalid)?
             }
-            _ => return Err(invalid("an alert needs exactly one of sql, silent_s, aqi and stuck_s")),
+            _ => return Err(invalid(ONE_CONDITION)),
         };
         check_length("the statement", &sql, SQL_BYTES_MAX)?;
-        let interval_s = new.interval_s.unwrap_or(INTERVAL_S_DEFAULT);
+        let interval_s =
+            new.interval_s.unwrap_or(if new.health { health::ALERT_INTERVAL_S } else { INTERVAL_S_DEFAULT });
         if !INTERVAL_S.contains(&interval_s) {
             return Err(invalid(format!("the interval is {interval_s} s; choose one from 1 s to 1 day")));
         }
