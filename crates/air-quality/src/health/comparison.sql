@@ -69,8 +69,11 @@ evidence AS (
       THEN humidity_range / their_humidity_range END AS humidity_swing,
     CASE WHEN their_pm_range >= {CLEAN_AIR} AND pm_blocks >= {BLOCKS_MIN} THEN correlation END AS following,
     CASE
+      WHEN pm_blocks < {BLOCKS_MIN} THEN 'unknown'
+      WHEN pm_range < 1e-6 AND their_low >= {CLEAN_AIR} THEN 'flat'
       -- Neighbours that differ from each other are in a plume.
-      WHEN pm_blocks < {BLOCKS_MIN} OR their_high > {UNLIKE_FACTOR} * greatest(their_low, {CLEAN_AIR}) THEN 'unknown'
+      WHEN their_high > {UNLIKE_FACTOR} * greatest(their_low, {CLEAN_AIR}) THEN 'unknown'
+      WHEN their_high > {SMOKE} AND their_high > {ALIKE_FACTOR} * their_low THEN 'unknown'
       WHEN their_calibrated >= {CLEAN_AIR} AND calibrated BETWEEN their_calibrated / {ALIKE_FACTOR} AND their_calibrated * {ALIKE_FACTOR}
         THEN 'alike'
       WHEN pm > {UNLIKE_FACTOR} * greatest(their_pm, 0) + {CLEAN_AIR} AND pm > {ALIKE_FACTOR} * their_high THEN 'high'
@@ -109,7 +112,7 @@ comparisons AS (
     first_value(start_s ORDER BY unlike_score DESC, day) AS unlike_since_s,
     first_value(pm ORDER BY unlike_vote DESC, day) AS pm,
     first_value(their_pm ORDER BY unlike_vote DESC, day) AS their_pm,
-    first_value(pm_range ORDER BY unlike_vote DESC, day) < 1e-6 AS is_flat,
+    first_value(level ORDER BY unlike_vote DESC, day) = 'flat' AS is_flat,
     avg(following) FILTER (WHERE unlike_vote = 1) AS following,
     coalesce(sum(indoor_vote) FILTER (WHERE unlike_vote = 1), 0) < 0 AS has_outdoor_weather
   FROM scores GROUP BY site_id

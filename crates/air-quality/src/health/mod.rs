@@ -19,7 +19,10 @@ use std::sync::LazyLock;
 use arrow::datatypes::DataType;
 use overlay_core::TableSchema;
 use overlay_core::api::sql_state::SqlError;
-use overlay_core::table::{ColumnDef, ColumnRole, TableDefinition};
+use overlay_core::table::{ColumnDef, ColumnRole, TableDefinition, dictionary_type};
+use overlay_functions::datetime::calendar::SECOND;
+use overlay_functions::datetime::text::parse_timestamp;
+use overlay_functions::datetime::time_zone_rules::TimeZoneRules;
 use overlay_planner::extension::{View, ViewArguments, ViewDefinition};
 use overlay_planner::tables::query_tables::{QueryTable, QueryTables};
 
@@ -60,7 +63,7 @@ const THRESHOLDS: &[(&str, f64)] = &[
     ("SERIES_DAYS", 21.0),
     // The days that are compared with the neighbours. They outlast most episodes of smoke, which cannot be judged.
     ("COMPARISON_DAYS", 14.0),
-    // A problem that is found by votes ends when most of this many newest days vote against it.
+    // A problem that is found by votes ends when the votes of this many newest days are against it.
     ("RECOVERY_DAYS", 3.0),
     // Below this many µg/m³, the offsets of optical sensors make ratios meaningless.
     ("CLEAN_AIR", 4.0),
@@ -76,6 +79,8 @@ const THRESHOLDS: &[(&str, f64)] = &[
     ("FAULTY_WEEK_HOURS", 17.0),
     // Gaps are listed if they take a fifth of a week, because many days are then incomplete.
     ("LOST_WEEK_HOURS", 34.0),
+    // The share of its usual readings that a sensor must send, as for a complete hour.
+    ("READINGS_SHARE", 0.75),
     // A channel that reads less than this share of the other is dead, even if the air is too clean for EPA's rule.
     ("DEAD_SHARE", 0.1),
     // The gap of two channels is their difference over their mean. Plantower specifies ±10 % for each, so 0.2 is normal.
@@ -101,6 +106,8 @@ const THRESHOLDS: &[(&str, f64)] = &[
     ("UNLIKE_FACTOR", 1.8),
     // A sensor is like its neighbours within this factor of their quartiles, or of their calibrated median.
     ("ALIKE_FACTOR", 1.3),
+    // Air above this many µg/m³, EPA's daily standard, may be smoke. It is judged only if the neighbours are alike.
+    ("SMOKE", 35.0),
     // The votes that show an unlike sensor. A plume seldom covers one sensor and spares its neighbours for so long.
     ("UNLIKE_DAYS", 3.0),
     // The daily ranges of the neighbours, in °C and in percentage points, below which outdoors is as steady as a room.
@@ -120,11 +127,11 @@ const THRESHOLDS: &[(&str, f64)] = &[
 
 static SCHEMA: LazyLock<TableSchema> = LazyLock::new(|| {
     let columns = [
-        ("site_id", DataType::Utf8, "the site of the sensor"),
-        ("site_name", DataType::Utf8, "latest name of the site"),
-        ("parameter", DataType::Utf8, "the affected pollutant; null if the problem is the whole site's"),
-        ("problem", DataType::Utf8, "the kind of problem, such as silent, stuck or probably indoors"),
-        ("reason", DataType::Utf8, "the evidence, as a sentence with figures"),
+        ("site_id", dictionary_type(), "the site of the sensor"),
+        ("site_name", dictionary_type(), "latest name of the site"),
+        ("parameter", dictionary_type(), "the affected pollutant; null if the problem is the whole site's"),
+        ("problem", dictionary_type(), "the kind of problem, such as silent, stuck or probably indoors"),
+        ("reason", dictionary_type(), "the evidence, as a sentence with figures"),
         ("since_utc", instant_type(), "estimated start of the problem"),
         ("removes_values", DataType::Boolean, "whether hours have no value because of the problem"),
     ];
@@ -143,7 +150,11 @@ pub fn alert(table: &str) -> String {
 
 fn define(table: &QueryTable, _: &QueryTables, arguments: &ViewArguments) -> Result<ViewDefinition, SqlError> {
     let at = match arguments.get("at") {
-        Some(text) => format!("{}::timestamptz", literal(text)),
+        Some(text) => {
+            let microseconds = parse_timestamp(text, Some(TimeZoneRules::Fixed(0)))
+                .map_err(|_| format!("at must be a time such as '2024-06-01 12:00Z', not {text}"))?;
+            format!("to_timestamp_seconds({})", microseconds.div_euclid(SECOND))
+        }
         None => "now()".to_owned(),
     };
     Ok(ViewDefinition::OfViews(statement(&table.name, &at)))

@@ -1,5 +1,5 @@
 -- Names and explains the problems. The first that applies to a series wins, because it explains the later ones.
-known_sites AS (
+network AS (
   SELECT site_id::text AS site_id,
     last_value(site_name::text ORDER BY last_utc) AS site_name,
     last_value(site_status::text ORDER BY last_utc) AS site_status,
@@ -29,6 +29,8 @@ facts AS (
         THEN 'channels disagree'
       WHEN lost_day >= 2 * {BAD_DAY_HOURS} OR least(lost_day, lost_two_days - lost_day) > {BAD_DAY_HOURS}
         OR lost_two_days >= {BAD_DAY_HOURS} AND lost_week >= {LOST_WEEK_HOURS} THEN 'incomplete'
+      -- An interval that is inferred grows with the losses, and hides most of them. A new but steady interval loses no hours.
+      WHEN lost_two_days > 1 AND hourly_readings < {READINGS_SHARE} * expected THEN 'thinned'
       WHEN is_drifting THEN 'channels drift'
       WHEN preference > 1 OR site_status = 'indoor' THEN NULL
       WHEN is_sheltered THEN 'sheltered'
@@ -36,7 +38,7 @@ facts AS (
       WHEN is_unlike AND pm < their_pm AND following < {FOLLOWING} AND NOT has_outdoor_weather THEN 'filtered'
       WHEN is_unlike THEN 'unlike neighbours'
     END AS symptom
-  FROM known_sites LEFT JOIN series USING (site_id) LEFT JOIN comparisons USING (site_id)
+  FROM network LEFT JOIN series USING (site_id) LEFT JOIN comparisons USING (site_id)
   WHERE site_status <> 'retired' AND began_s <= {at_s}
 ),
 findings AS (
@@ -44,7 +46,7 @@ findings AS (
     CASE
       WHEN {at_s} - heard_s > silence_s THEN 'silent site'
       WHEN is_agency THEN NULL
-      WHEN site_last_s - last_s > silence_s THEN 'silent'
+      WHEN heard_s - last_s > silence_s THEN 'silent'
       ELSE symptom
     END AS finding
   FROM facts
@@ -53,7 +55,7 @@ problems AS (
   SELECT site_id, site_name,
     CASE WHEN finding NOT IN ('silent site', 'sheltered', 'filtered') THEN parameter END AS parameter,
     CASE finding
-      WHEN 'silent site' THEN 'silent' WHEN 'flat' THEN 'stuck'
+      WHEN 'silent site' THEN 'silent' WHEN 'thinned' THEN 'incomplete' WHEN 'flat' THEN 'stuck'
       WHEN 'sheltered' THEN 'probably indoors' WHEN 'filtered' THEN 'probably indoors'
       ELSE finding
     END AS problem,
@@ -61,7 +63,7 @@ problems AS (
       WHEN 'silent site' THEN concat('No reading has arrived for ',
         CASE WHEN {at_s} - heard_s < 72 * 3600 THEN concat(({at_s} - heard_s) / 3600, ' hours.')
           ELSE concat('at least ', ({at_s} - heard_s) / 86400, ' days.') END)
-      WHEN 'silent' THEN concat('The sensor reports, but has sent no ', parameter, ' for ', (site_last_s - last_s) / 3600, ' hours.')
+      WHEN 'silent' THEN concat('The sensor reports, but has sent no ', parameter, ' for ', (heard_s - last_s) / 3600, ' hours.')
       WHEN 'stuck' THEN concat(parameter, ' was stuck at ', round(faulty_raw, 1), ' ', unit, ' in ', stuck, ' of the last 24 hours.')
       WHEN 'out of range' THEN concat(parameter, ' was out of range or an error value in ', out_of_range,
         ' of the last 24 hours, with a mean of ', round(faulty_raw, 1), ' ', unit, '.')
@@ -72,6 +74,8 @@ problems AS (
         CASE WHEN 2 * without_humidity > lost_day THEN ' lacked the humidity for its calibration in ' ELSE ' had too few readings in ' END,
         lost_day, ' of the last ', least(observed, 24), ' hours',
         CASE WHEN observed > 24 THEN concat(', and in ', lost_week, ' of the last ', least(observed, 168)) END, '.')
+      WHEN 'thinned' THEN concat(parameter, ' has had ', round(hourly_readings, 1), ' readings an hour for two days, instead of ',
+        expected, '.')
       WHEN 'channels drift' THEN concat('The channels of ', parameter, ' are ', round(200 * abs(drift_a - drift_b) / (drift_a + drift_b))::bigint,
         ' % apart: over a day, A read ', round(drift_a, 1), ' and B ', round(drift_b, 1), ' ', unit, '.')
       WHEN 'sheltered' THEN
@@ -89,13 +93,13 @@ problems AS (
     CASE
       WHEN finding = 'silent site' THEN heard_s
       WHEN finding = 'silent' THEN last_s + 3600
-      WHEN finding = 'incomplete' THEN coalesce(incomplete_since_s, first_s)
+      WHEN finding IN ('incomplete', 'thinned') THEN coalesce(incomplete_since_s, first_s)
       WHEN finding = 'channels drift' THEN drift_since_s
       WHEN finding = 'sheltered' THEN sheltered_since_s
       WHEN finding IN ('flat', 'filtered', 'unlike neighbours') THEN unlike_since_s
       ELSE coalesce(faulty_since_s, drift_since_s)
     END AS since_s,
-    finding IN ('silent site', 'silent', 'incomplete')
+    finding IN ('silent site', 'silent', 'incomplete', 'thinned')
       OR finding IN ('stuck', 'out of range', 'channels disagree') AND faulty > 0 AS removes_values,
     preference
   FROM findings WHERE finding IS NOT NULL

@@ -2,10 +2,11 @@
 --
 -- `age` is 0 for the newest hour that has ended, and `day` is 0 for the newest 24 such hours.
 hours AS (
-  SELECT site_id, parameter, unit, is_agency, status, raw, flagged, expected, channel_a, channel_b,
+  SELECT site_id, parameter, unit, is_agency, status, raw, readings, flagged, expected, channel_a, channel_b,
     to_unixtime(utc) AS start_s, ({at_s} - to_unixtime(utc)) / 3600 - 1 AS age,
     status IN ('ok', 'extrapolated', 'no humidity') AS is_sound,
     CASE
+      WHEN {at_s} - to_unixtime(utc) < 3600 OR raw IS NULL THEN NULL
       WHEN status IN ('channels disagree', 'channel missing') THEN 'channels disagree'
       -- One channel that is stuck or out of range beside a working one has failed.
       WHEN status IN ('stuck', 'out of range') THEN
@@ -21,7 +22,8 @@ days AS (
     max(start_s) FILTER (WHERE raw IS NOT NULL OR flagged > 0) AS last_s,
     count(*) FILTER (WHERE raw IS NOT NULL OR flagged > 0) AS reported,
     max(expected) AS expected,
-    count(*) FILTER (WHERE age >= 0 AND status NOT IN ('incomplete', 'no humidity')) AS complete,
+    avg(readings + flagged) FILTER (WHERE age >= 0 AND readings + flagged > 0) AS hourly_readings,
+    count(*) FILTER (WHERE age >= 0 AND readings + flagged > 0 AND status NOT IN ('incomplete', 'no humidity')) AS complete,
     count(*) FILTER (WHERE status = 'no humidity') AS without_humidity,
     count(fault) AS faulty,
     count(fault) FILTER (WHERE age < {ONSET_HOURS}) AS newly_faulty,
@@ -63,6 +65,8 @@ totals AS (
   SELECT site_id::text AS site_id, parameter::text AS parameter, replace(unit::text, 'UG/M3', 'µg/m³') AS unit,
     bool_or(is_agency) AS is_agency, min(first_s) AS first_s, max(last_s) AS last_s,
     ({at_s} - min(first_s)) / 3600 AS observed,
+    percentile_disc(0.9) WITHIN GROUP (ORDER BY expected) AS expected,
+    max(hourly_readings) FILTER (WHERE day < 2) AS hourly_readings,
     -- The hours from one reading to the next, on the best day.
     CASE WHEN max(expected) > 1 THEN 1
       ELSE greatest(1, coalesce(min((last_s - first_s) / 3600 / nullif(reported - 1, 0)), 24)) END AS step,
