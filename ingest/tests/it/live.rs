@@ -87,6 +87,28 @@ fn seed_determines_the_readings() {
 }
 
 #[test]
+fn prints_the_faults_and_repeats_a_history_exactly() {
+    let arguments = "--sensors 4 --interval 3600 --history 360000 --until 720000 --two-channels --faults silent";
+    let run = generate(arguments, &[204]);
+    let words: Vec<&str> = run.output.split_whitespace().take(5).collect();
+    let ["fault", sensor, "silent", "from", onset_s] = words[..] else { panic!("{}", run.output) };
+    let onset_s: usize = onset_s.parse().unwrap();
+    let body = &run.requests[0].1;
+    // The rounds are the hours from 100 to 200.
+    let before_onset = onset_s.div_ceil(3600) - 100;
+    assert_eq!(body.matches(&format!("sensor={sensor} pm25_a=")).count(), before_onset);
+    assert_eq!(body.lines().count(), 3 * 101 + before_onset);
+    assert_eq!(*body, generate(arguments, &[204]).requests[0].1);
+}
+
+#[test]
+fn faults_of_a_channel_need_two_channels() {
+    let run = generate("--duration 0 --faults stuck,failed-channel", &[400]);
+    assert_eq!(run.code, Some(2), "{}", run.output);
+    assert!(run.output.contains("--two-channels"), "{}", run.output);
+}
+
+#[test]
 fn retries_only_overload_and_only_eight_times() {
     for (statuses, code, attempts, message) in [
         (&[503, 503, 204][..], 0, 3, "1 row in 1 request, 2 retries"),
