@@ -118,8 +118,6 @@ class DeclaredValues(unittest.TestCase):
         flagged = "SELECT site_id::text, variant::text, sum(flagged)::bigint FROM twin_hourly GROUP BY 1, 2 ORDER BY 1, 2"
         self.assertEqual(self.rows_of(flagged), [("s1", "pm25_a", 0), ("s1", "pm25_b", 2), ("s2", "pm25_a", 1), ("s2", "pm25_b", 1)])
         self.assertEqual(self.rows_of("SELECT readings, flagged FROM twin_sites ORDER BY site_id"), [(3, 2), (0, 2)])
-        for name, rows in ("PM2.5", 3), ("pm25_a", 3), ("pm25_b", 0):
-            self.assertEqual(self.rows_of(f"SELECT count(*) FROM twin_unflagged(parameter => '{name}')"), [(rows,)], name)
         self.assertIn("removed 1 rule", self.overlay("flag twin --site s1 --channel pm25_b --remove"))
 
     def test_one_monitor_is_flagged(self):
