@@ -5,6 +5,8 @@
 //! - `nowcast` is a window function, to which `nowcast_arguments` passes the window's keys.
 //! - `views` defines the sites, hours and days of a table. `averaging` computes the latter two by the `daily_rules`.
 //!   `series_layout` and `sql_layout` present each kind of table as readings, and `lookups` adds its flags and sites.
+//! - `checked_hours` and `checked_days` compute the checked views, which `checked_layout` plans. `site_readings` divides
+//!   the rows of a site into series, and `instruments` applies the `checks` and the `calibration_rules` to them.
 //! - [`declare`] and [`flag_command`] are the logic of `overlay table declare` and `overlay flag`. `declared_checks` has
 //!   the options for checks, and `declared_value` computes a value that is an expression.
 //! - `current` defines the present index of each site, from the means of the window function `index_mean`.
@@ -22,6 +24,11 @@
 
 mod averaging;
 pub mod calibration;
+mod calibration_rules;
+mod checked_days;
+mod checked_hours;
+mod checked_layout;
+mod checks;
 mod current;
 mod daily_rules;
 pub mod declare;
@@ -33,6 +40,7 @@ pub mod health;
 mod import_select;
 mod index_mean;
 mod indices;
+mod instruments;
 mod lookups;
 pub mod monitoring;
 mod names;
@@ -44,6 +52,7 @@ mod scalar;
 mod series_layout;
 mod site_columns;
 pub mod site_command;
+mod site_readings;
 mod site_tables;
 mod sql_layout;
 mod time_zones;

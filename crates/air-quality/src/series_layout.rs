@@ -45,11 +45,13 @@ pub fn series_views(
         };
         SeriesView {
             keys: keys.iter().map(|key| ((*key).to_owned(), None)).collect(),
+            inner_key: None,
             conditions: Vec::new(),
             copied: SERIES.into_iter().chain(SITE).map(|name| (name, column(name))).collect(),
             arguments: ARGUMENTS.map(argument).into(),
             reducer: Arc::clone(&reducer),
             margin_s,
+            look_back_s: 0,
             lookups: rules.iter().chain(&sites.lookups).cloned().collect(),
         }
     };
@@ -187,7 +189,7 @@ fn term(schema: &TableSchema, term: &Term) -> Expr {
     }
 }
 
-fn text(text: Option<&str>) -> Expr {
+pub fn text(text: Option<&str>) -> Expr {
     lit(ScalarValue::Dictionary(Box::new(DataType::Int32), Box::new(text.into())))
 }
 

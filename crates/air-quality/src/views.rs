@@ -1,5 +1,5 @@
-//! The views `TABLE_sites`, `TABLE_hourly` and `TABLE_daily`, for tables of readings, tables of AirNow observations and
-//! tables with a declaration. They exclude the readings that `TABLE_flags` covers.
+//! The views `TABLE_sites`, `TABLE_hourly`, `TABLE_checked` and `TABLE_daily`, for tables of readings, of AirNow
+//! observations and with a declaration. They exclude the readings that `TABLE_flags` covers.
 //!
 //! The console also reads views that are not listed, so that it has no rules of its own.
 
@@ -9,12 +9,19 @@ use arrow::datatypes::DataType;
 use overlay_core::api::sql_state::SqlError;
 use overlay_core::table::{ColumnDef, ColumnRole, Granularity, TableDefinition, dictionary_type};
 use overlay_core::{TableSchema, observations, readings};
-use overlay_planner::extension::{View, ViewArguments, ViewDefinition};
+use overlay_engine::series::reduction::Reducer;
+use overlay_functions::datetime::calendar::SECOND;
+use overlay_functions::datetime::text::parse_timestamp;
+use overlay_functions::datetime::time_zone_rules::TimeZoneRules;
+use overlay_planner::extension::{STATEMENT_TIME, View, ViewArguments, ViewDefinition};
 use overlay_planner::tables::query_tables::{QueryTable, QueryTables};
 
-use super::averaging::{Daily, Hourly};
+use super::averaging::{Daily, Hourly, hours_min_for};
+use super::checked_days::CheckedDays;
+use super::checked_hours::CheckedHours;
+use super::checked_layout::{is_from_agencies, site_views, starts_between};
+use super::checks::LOOK_BACK_S;
 use super::current;
-use super::daily_rules::HOURS_MIN_DEFAULT;
 use super::functions::parse_standard;
 use super::lookups::SupportingTables;
 use super::scalar::{WALL_CLOCK_TYPE, instant_type};
@@ -23,7 +30,7 @@ use super::site_tables::{self, SiteTable};
 use super::sql_layout::SqlLayout;
 use super::time_zones::{DAY_S, HOUR_S};
 
-pub static VIEWS: [View; 6] = [
+pub static VIEWS: [View; 8] = [
     super::health::VIEW,
     View {
         suffix: "_sites",
@@ -39,6 +46,20 @@ pub static VIEWS: [View; 6] = [
         listed_schema: Some(|| HOURLY.clone()),
         parameters: &[],
         define: hourly,
+    },
+    View {
+        suffix: "_checked",
+        applies_to: has_views,
+        listed_schema: Some(|| CHECKED.clone()),
+        parameters: &[],
+        define: checked,
+    },
+    View {
+        suffix: "_recent",
+        applies_to: has_views,
+        listed_schema: None,
+        parameters: &["hours", "at"],
+        define: recent,
     },
     View {
         suffix: "_daily",
@@ -63,6 +84,12 @@ pub const SITE: [&str; 5] = ["site_name", "latitude", "longitude", "time_zone", 
 /// The `source` of observations.
 pub const AIRNOW: &str = "airnow";
 
+/// The default and the greatest number of hours of `TABLE_recent`.
+const RECENT_HOURS_DEFAULT: i64 = 24;
+const RECENT_HOURS_MAX: i64 = 366 * 24;
+/// The time by which a sensor's clock may be ahead before `TABLE_recent` ignores its readings.
+const CLOCK_LEAD_MAX_S: i64 = 600;
+
 static SITES: LazyLock<TableSchema> = LazyLock::new(|| {
     let computed = vec![
         field("parameters", dictionary_type(), "parameters that have a valid reading, separated by commas"),
@@ -86,11 +113,21 @@ static HOURLY: LazyLock<TableSchema> = LazyLock::new(|| {
     ])
 });
 
+static CHECKED: LazyLock<TableSchema> = LazyLock::new(|| schema(checked_columns(ColumnRole::Time)));
+
+/// Has no time column, because its hours depend on the last reading. A condition on `utc` must not limit the scan.
+static RECENT: LazyLock<TableSchema> = LazyLock::new(|| {
+    let mut columns = checked_columns(ColumnRole::Field);
+    columns.push(field("hours_ago", DataType::Int64, "0 for the newest hour of the site and parameter"));
+    columns.push(field("last_utc", instant_type(), "start of the last reading of the site and parameter"));
+    schema(columns)
+});
+
 static DAILY: LazyLock<TableSchema> = LazyLock::new(|| {
     series_schema(vec![
         ColumnDef::new("day", DataType::Date32, ColumnRole::Time).described("date in local standard time"),
         field("hours", DataType::Int32, "hours with a value; null for a reading that was published as daily"),
-        field("complete", DataType::Boolean, "whether the day has enough hours: 18, or the argument hours_min"),
+        field("complete", DataType::Boolean, "whether the day has 75% of its sampled hours, or hours_min"),
         field("value", DataType::Float64, "the statistic, truncated as in 40 CFR 50"),
         field("aqi", DataType::Int32, "US AQI of value, by the breakpoints of that day or the argument standard"),
         field("category", DataType::Int8, "category of aqi, from 1 (Good) to 6 (Hazardous)"),
@@ -135,17 +172,58 @@ fn hourly(table: &QueryTable, tables: &QueryTables, _: &ViewArguments) -> Result
     Ok(ViewDefinition::Series { parts, schema: HOURLY.clone() })
 }
 
-fn daily(table: &QueryTable, tables: &QueryTables, arguments: &ViewArguments) -> Result<ViewDefinition, SqlError> {
-    let hours_min = arguments.get("hours_min").map_or(Ok(HOURS_MIN_DEFAULT), |text| {
-        let hours = text.parse().ok().filter(|hours| (1..=24).contains(hours));
-        hours.ok_or_else(|| format!("hours_min must be a whole number from 1 to 24, not {text}"))
+fn checked(table: &QueryTable, tables: &QueryTables, _: &ViewArguments) -> Result<ViewDefinition, SqlError> {
+    let reducer = |layout| Arc::new(CheckedHours { layout, recent_from: None }) as Arc<dyn Reducer>;
+    let parts = site_views(table, tables, &reducer, 2 * HOUR_S, LOOK_BACK_S)?;
+    Ok(ViewDefinition::Series { parts, schema: CHECKED.clone() })
+}
+
+fn recent(table: &QueryTable, tables: &QueryTables, arguments: &ViewArguments) -> Result<ViewDefinition, SqlError> {
+    let hours = arguments.get("hours").map_or(Ok(RECENT_HOURS_DEFAULT), |text| {
+        let hours = text.parse().ok().filter(|hours| (1..=RECENT_HOURS_MAX).contains(hours));
+        hours.ok_or_else(|| format!("hours must be a whole number from 1 to {RECENT_HOURS_MAX}, not {text}"))
     })?;
+    let given = arguments.get("at");
+    let invalid =
+        || format!("at must be a time such as '2024-06-01 12:00Z', not {}", given.map_or("missing", String::as_str));
+    let at: Option<i64> = match given {
+        Some(text) => parse_timestamp(text, Some(TimeZoneRules::Fixed(0))).ok().map(|time| time.div_euclid(SECOND)),
+        None => arguments.get(STATEMENT_TIME).and_then(|now| now.parse().ok()),
+    };
+    let at = at.ok_or_else(invalid)?;
+    let from = at - hours * HOUR_S;
+    // The oldest hour can start an hour before its reading.
+    let is_read =
+        starts_between(table.schema(), from - HOUR_S - LOOK_BACK_S, at + CLOCK_LEAD_MAX_S).ok_or_else(invalid)?;
+    let reducer = |layout| Arc::new(CheckedHours { layout, recent_from: Some(from) }) as Arc<dyn Reducer>;
+    let mut parts = site_views(table, tables, &reducer, 0, 0)?;
+    for part in &mut parts {
+        part.conditions.push(is_read.clone());
+    }
+    Ok(ViewDefinition::Series { parts, schema: RECENT.clone() })
+}
+
+fn daily(table: &QueryTable, tables: &QueryTables, arguments: &ViewArguments) -> Result<ViewDefinition, SqlError> {
+    let hours_min = arguments.get("hours_min").map(|text| {
+        let hours = text.parse::<usize>().ok().filter(|hours| (1..=24).contains(hours));
+        hours.ok_or_else(|| format!("hours_min must be a whole number from 1 to 24, not {text}"))
+    });
+    let interval_s = table.schema().declaration.as_ref().and_then(|declaration| declaration.interval_s);
+    let hours_min = hours_min.transpose()?.or(interval_s.map(|seconds| hours_min_for(seconds.into())));
     let standard = arguments
         .get("standard")
         .map(|name| parse_standard(name).map_err(|_| format!("standard must be '2012' or '2024', not {name}")));
-    let reducer = Arc::new(Daily { hours_min, standard: standard.transpose()? });
-    // The last 8-hour mean ends 31 hours after midnight, and a time zone is less than a day from UTC.
-    let parts = series_views(table, tables, reducer, 31 * HOUR_S + DAY_S)?;
+    let daily = Daily { hours_min, standard: standard.transpose()? };
+    // The last 8-hour mean ends 31 hours after midnight, and a time zone is less than a day from UTC. The first one
+    // starts 7 hours before midnight, so this also covers the look-back of its checks.
+    let margin_s = 31 * HOUR_S + DAY_S;
+    // Without checks and calibrations, each series can be read and computed by itself, which is faster.
+    let parts = if is_from_agencies(table) && SupportingTables::of(table, tables)?.calibrations.is_none() {
+        series_views(table, tables, Arc::new(daily), margin_s)?
+    } else {
+        let reducer = |layout| Arc::new(CheckedDays { layout, daily }) as Arc<dyn Reducer>;
+        site_views(table, tables, &reducer, margin_s, 0)?
+    };
     Ok(ViewDefinition::Series { parts, schema: DAILY.clone() })
 }
 
@@ -166,6 +244,26 @@ fn current_schema() -> TableSchema {
     ];
     let series = copied(&["site_id", "parameter", "unit"]);
     schema([series, computed, copied(&["site_name", "latitude", "longitude"]), states].concat())
+}
+
+fn checked_columns(utc_role: ColumnRole) -> Vec<ColumnDef> {
+    let computed = vec![
+        ColumnDef::new("utc", instant_type(), utc_role).described("start of the hour"),
+        field("local_time", WALL_CLOCK_TYPE, "start of the hour in local standard time"),
+        field("raw", DataType::Float64, "mean of the readings that are not flagged"),
+        field("value", DataType::Float64, "checked and calibrated mean; null unless status is ok or extrapolated"),
+        field("status", dictionary_type(), "ok, extrapolated, or the first check that failed"),
+        field("calibration", dictionary_type(), "the calibration of value, if any"),
+        field("uncalibrated", DataType::Float64, "checked mean before the calibration"),
+        field("readings", DataType::Int64, "number of readings that are not flagged"),
+        field("expected", DataType::Int64, "number of readings in a full hour; null if the interval is unknown"),
+        flagged(),
+        field("channel_a", DataType::Float64, "raw mean of the first channel"),
+        field("channel_b", DataType::Float64, "raw mean of the second channel"),
+        field("humidity", DataType::Float64, "mean relative humidity, if the calibration needs it"),
+        field("is_agency", DataType::Boolean, "whether an agency has checked the readings, so that only flags apply"),
+    ];
+    [copied(&["source", "site_id", "parameter", "unit"]), computed, copied(&SITE)].concat()
 }
 
 fn flagged() -> ColumnDef {

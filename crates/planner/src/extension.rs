@@ -19,6 +19,9 @@ pub struct Extension {
 /// The constant arguments of a view, as in `FROM t_daily(hours_min => 9)`, by name.
 pub type ViewArguments = BTreeMap<String, String>;
 
+/// The entry of [`ViewArguments`] that the planner adds: the value of `now()` in Unix seconds.
+pub const STATEMENT_TIME: &str = "statement time";
+
 /// A family of views.
 #[derive(Debug)]
 pub struct View {

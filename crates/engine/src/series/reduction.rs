@@ -21,7 +21,7 @@ use crate::batches::split_into_batches;
 /// The memory that a reducer and its output may use per input row.
 const ROW_BYTES: usize = 160;
 
-/// Computes at most one output row per input row.
+/// Computes a few output rows per input row at most.
 pub trait Reducer: fmt::Debug + Send + Sync {
     /// Reduces consecutive series. Each range is the rows of one series in `arguments`, in time order, and is not empty.
     fn reduce(&self, arguments: &[ArrayRef], series: &[Range<usize>]) -> Result<Reduced>;

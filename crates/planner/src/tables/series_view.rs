@@ -45,6 +45,8 @@ pub struct SeriesView {
     /// The columns of the table that identify a series. `copied` and `arguments` see them normalized, but a condition on
     /// the table does not, so an expression in `copied` must normalize them too.
     pub keys: Vec<(String, Option<Normalizer>)>,
+    /// The column by which `reducer` divides a series further, if any.
+    pub inner_key: Option<InnerKey>,
     /// The conditions on the rows of the table that the view reads.
     pub conditions: Vec<Expr>,
     /// The columns of the view that `reducer` does not compute, as expressions over a row of the table.
@@ -53,8 +55,19 @@ pub struct SeriesView {
     pub reducer: Arc<dyn Reducer>,
     /// The greatest distance between the time of a row of the view and that of a row it depends on, in seconds.
     pub margin_s: i64,
+    /// The seconds by which a row that it depends on may be earlier still.
+    pub look_back_s: i64,
     /// The other tables that the expressions use. The functions that do so must be volatile.
     pub lookups: Vec<Lookup>,
+}
+
+/// A copied column of a view that is not a key, but whose conditions still limit the rows that are read.
+#[derive(Debug)]
+pub struct InnerKey {
+    pub column: &'static str,
+    /// The condition on `column` for the rows of the table on which any row of the view may depend. Apart from those, a
+    /// row depends only on rows with its own value of `column`.
+    pub companion: Option<Expr>,
 }
 
 /// A small table that is read completely before a view is computed. Coverage accounts for it as for any other.
@@ -173,9 +186,13 @@ impl SeriesViewProvider {
         })
     }
 
-    /// Translates a condition that keeps or removes whole series.
+    /// Translates a condition that keeps or removes whole series, or their parts with one value of the inner key.
     fn series_condition(&self, part: &SeriesView, filter: &Expr) -> Option<Expr> {
-        let is_key = |column: &&Column| part.keys.iter().any(|(key, _)| *key == column.name);
+        let inner_key =
+            part.inner_key.as_ref().filter(|key| filter.column_refs().iter().all(|column| column.name == key.column));
+        let widened = inner_key.and_then(|key| Some(filter.clone().or(key.companion.clone()?)));
+        let filter = widened.as_ref().unwrap_or(filter);
+        let is_key = |column: &&Column| inner_key.is_some() || part.keys.iter().any(|(key, _)| *key == column.name);
         let of_series = |name: &str| part.copied(name).filter(|expr| expr.column_refs().iter().all(is_key));
         let sources = filter.column_refs().iter().map(|column| of_series(&column.name)).collect::<Option<Vec<_>>>()?;
         let substituted = filter.clone().transform_up(|expr| {
@@ -220,7 +237,7 @@ impl SeriesViewProvider {
             let time = ScalarValue::TimestampSecond(Some(seconds.checked_add(offset)?), Some("UTC".into()));
             time.cast_to(&table_time.data_type).ok().map(lit)
         };
-        let from = ident(&table_time.name).gt_eq(shifted(-part.margin_s)?);
+        let from = ident(&table_time.name).gt_eq(shifted(-part.margin_s - part.look_back_s)?);
         let to = ident(&table_time.name).lt_eq(shifted(part.margin_s)?);
         match op {
             Operator::Eq => Some(from.and(to)),

@@ -21,7 +21,7 @@ use overlay_sql::syntax::subqueries::table_alias;
 use overlay_sql::{NamedSchema, ast_walk, policy};
 
 use crate::error::PlanError;
-use crate::extension::{Extension, View, ViewArguments, ViewDefinition};
+use crate::extension::{Extension, STATEMENT_TIME, View, ViewArguments, ViewDefinition};
 use crate::logical_plan::plan_sql;
 use crate::tables::query_tables::{QueryTable, QueryTables};
 use crate::tables::series_view::SeriesViewProvider;
@@ -62,9 +62,12 @@ pub(crate) async fn create(
         ast_walk::rewrite_statement(query, &mut finder).map_err(|message| PlanError::Invalid(message.into()))?;
     }
     let mut created = Vec::new();
-    for (name, (view, table, arguments)) in finder.found {
+    for (name, (view, table, mut arguments)) in finder.found {
         if is_explain && table.table.pinned().is_hidden() {
             return Err(explain_denied());
+        }
+        if let Some(now) = session.execution_props().query_execution_start_time {
+            arguments.insert(STATEMENT_TIME.to_owned(), now.timestamp().to_string());
         }
         let provider: Arc<dyn TableProvider> = match (view.define)(table, tables, &arguments)
             .map_err(PlanError::Invalid)?
