@@ -76,7 +76,7 @@ impl CheckedDays {
         let mut by_unit = BTreeMap::<Option<&str>, Vec<Outcome<'a>>>::new();
         let mut flagged = Vec::new();
         for same_kind in instrument.chunk_by(|a, b| a.labels.daily == b.labels.daily) {
-            let periods = check_series(same_kind, Grid::Clock, time_zone)?;
+            let periods = check_series(same_kind, Grid::Clock, i64::MIN, time_zone)?;
             for outcome in site.outcomes(&periods)? {
                 if outcome.readings + outcome.flagged > 0 || outcome.series.limits.is_agency {
                     by_unit.entry(outcome.series.labels.unit).or_default().push(outcome);

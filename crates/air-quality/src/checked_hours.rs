@@ -72,8 +72,8 @@ impl CheckedHours {
         let oldest = first_time_from(parameter, from);
         let mut outcomes = Vec::new();
         for instrument in parameter.chunk_by(Series::has_same_instrument) {
-            let periods = check_series(instrument, grid, time_zone)?;
-            outcomes.extend(site.outcomes(&periods[periods.partition_point(|it| it.period.window.end <= oldest)..])?);
+            let periods = check_series(instrument, grid, oldest, time_zone)?;
+            outcomes.extend(site.outcomes(&periods)?);
         }
         outcomes.retain(|outcome| outcome.readings + outcome.flagged > 0);
         outcomes.sort_by_key(|outcome| outcome.window.start);

@@ -125,7 +125,7 @@ pub struct Period {
     /// The mean of the values that are not flagged, and of those that are also in range.
     pub raw: Option<f64>,
     pub mean: Option<f64>,
-    /// The value, if all that are in range are equal, and how many of them are a minute apart.
+    /// For particles, the value if all that are in range are equal, and how many of them are a minute apart.
     constant: Option<(f64, usize)>,
 }
 
@@ -149,6 +149,13 @@ struct Gaps {
     typical: f64,
     min: i64,
     max: i64,
+}
+
+/// Counts the ascending times that are at least `spacing_s` after the last counted one.
+struct SpacedCount {
+    spacing_s: i64,
+    next: i64,
+    count: usize,
 }
 
 impl Limits {
@@ -184,28 +191,37 @@ impl Limits {
         !reading.is_flagged && self.range.contains(&reading.value) && !self.error_values.contains(&single)
     }
 
-    /// Checks the hours of a series. `readings` are in time order, and each window comes with its part of them.
-    pub fn check_hours(&self, readings: &[Reading], windows: &[(Window, Range<usize>)]) -> Vec<Period> {
-        let mut hours = Vec::<Period>::with_capacity(windows.len());
-        let mut history = Vec::<(i64, Gaps)>::new();
+    /// Checks the hours of a series that end after the Unix time `from`. `readings` are in time order, and each window
+    /// comes with its part of them.
+    pub fn check_hours(&self, readings: &[Reading], windows: &[(Window, Range<usize>)], from: i64) -> Vec<Period> {
+        let first_shown = windows.partition_point(|(window, _)| window.end <= from);
+        // Earlier hours matter to the stuck test only since the values last varied.
+        let varying = windows[..first_shown].iter().rposition(|(_, part)| self.varies(&readings[part.clone()]));
+        let first_checked = varying.map_or(0, |index| index + 1);
+
+        let mut hours = Vec::<Period>::with_capacity(windows.len() - first_checked);
+        let mut history = Vec::<(i64, Gaps)>::with_capacity(windows.len());
         let mut previous = None;
         let mut scratch = Vec::new();
-        for (window, part) in windows {
+        for (index, (window, part)) in windows.iter().enumerate() {
             let readings = &readings[part.clone()];
-            let interval_s = match self.stated_interval_s(readings) {
-                Some(interval_s) => Some(interval_s),
-                None => {
-                    history.extend(find_gaps(readings, &mut previous, &mut scratch).map(|gaps| (window.start, gaps)));
-                    let oldest = window.start - (LOOK_BACK_S - GAP_MAX_S);
-                    estimate_interval_s(&history[history.partition_point(|(start, _)| *start < oldest)..])
-                }
-            };
+            let stated_s = self.stated_interval_s(readings);
+            if stated_s.is_none() {
+                history.extend(find_gaps(readings, &mut previous, &mut scratch).map(|gaps| (window.start, gaps)));
+            }
+            if index < first_checked {
+                continue;
+            }
+            let oldest = window.start - (LOOK_BACK_S - GAP_MAX_S);
+            let recent = &history[history.partition_point(|(start, _)| *start < oldest)..];
+            let interval_s = stated_s.or_else(|| estimate_interval_s(recent));
             let mut hour = self.check(*window, readings, interval_s.map(readings_per_hour));
             if hour.status == Status::Ok && self.is_stuck(&hour, &hours) {
                 hour.status = Status::Stuck;
             }
             hours.push(hour);
         }
+        hours.drain(..first_shown - first_checked);
         hours
     }
 
@@ -220,41 +236,54 @@ impl Limits {
 
     /// Applies the flags and the range to the readings of one window, and requires 75% of those that are `expected`.
     pub fn check(&self, window: Window, readings: &[Reading], expected: Option<usize>) -> Period {
-        let mut unflagged = 0;
+        let full = if self.is_agency { 1 } else { expected.unwrap_or(1) };
+        let required = (3 * full).div_ceil(4);
+        // Duplicates and the readings of a burst count once.
+        let mut samples = SpacedCount::new((HOUR_S / 4 / full as i64).max(1));
+        let mut passed = 0_usize;
+        let mut rejected = 0_usize;
         let mut flagged = 0;
-        for reading in readings.iter().filter(|reading| reading.has_value()) {
-            unflagged += usize::from(!reading.is_flagged);
-            flagged += usize::from(reading.is_flagged);
+        let mut sum = 0.0;
+        for reading in readings {
+            if self.accepts(reading) {
+                passed += 1;
+                sum += reading.value;
+                samples.add(reading.utc);
+            } else if reading.has_value() {
+                flagged += usize::from(reading.is_flagged);
+                rejected += usize::from(!reading.is_flagged);
+            }
         }
+        let unflagged = passed + rejected;
         let accepted = readings.iter().filter(|reading| self.accepts(reading));
-        let (passed, mean) = self.rules.average(accepted.clone().map(|reading| reading.value));
+        let mean = if self.rules.is_direction {
+            self.rules.average(accepted.clone().map(|reading| reading.value)).1
+        } else {
+            (passed > 0).then(|| sum / passed as f64)
+        };
         let mut raw = mean;
-        if passed < unflagged {
+        if rejected > 0 {
             let all = readings.iter().filter(|reading| reading.has_value() && !reading.is_flagged);
             raw = self.rules.average(all.map(|reading| reading.value)).1;
         }
 
-        let full = if self.is_agency { 1 } else { expected.unwrap_or(1) };
-        let required = (3 * full).div_ceil(4);
-        // Duplicates and the readings of a burst count once.
-        let spacing_s = (HOUR_S / 4 / full as i64).max(1);
-        let status = if count_spaced(accepted.clone(), spacing_s) >= required {
+        let status = if samples.count >= required {
             Status::Ok
         } else if passed > 0 && unflagged + flagged < required {
             Status::Incomplete
         } else if unflagged < required && readings.iter().any(|reading| reading.is_flagged) {
             Status::Flagged
-        } else if passed < unflagged {
+        } else if rejected > 0 {
             Status::OutOfRange
         } else {
             Status::Incomplete
         };
 
         let mut constant = None;
-        if let Some(first) = accepted.clone().next()
-            && accepted.clone().all(|reading| reading.value == first.value)
-        {
-            constant = Some((first.value, count_spaced(accepted, 60)));
+        if self.micrograms.is_some() && !self.varies(readings) {
+            let mut minutes = SpacedCount::new(60);
+            accepted.clone().for_each(|reading| minutes.add(reading.utc));
+            constant = accepted.clone().next().map(|first| (first.value, minutes.count));
         }
         Period { window, status, readings: unflagged, flagged, expected, raw, mean, constant }
     }
@@ -277,6 +306,13 @@ impl Limits {
     fn stated_interval_s(&self, readings: &[Reading]) -> Option<f64> {
         let seconds = self.interval_s.or_else(|| readings.iter().map(|reading| reading.duration_s).max())?;
         (seconds > 0).then_some(f64::from(seconds))
+    }
+
+    /// Returns whether the accepted ones of `readings` have different values.
+    fn varies(&self, readings: &[Reading]) -> bool {
+        let mut accepted = readings.iter().filter(|reading| self.accepts(reading));
+        let Some(first) = accepted.next() else { return false };
+        accepted.any(|reading| reading.value != first.value)
     }
 
     fn is_stuck(&self, hour: &Period, earlier: &[Period]) -> bool {
@@ -309,17 +345,18 @@ pub fn is_particles(parameter: &str) -> bool {
     parameter.starts_with("PM")
 }
 
-/// Counts the readings that are at least `spacing_s` after the last counted one.
-fn count_spaced<'a>(readings: impl Iterator<Item = &'a Reading>, spacing_s: i64) -> usize {
-    let mut count = 0;
-    let mut next = i64::MIN;
-    for reading in readings {
-        if reading.utc >= next {
-            count += 1;
-            next = reading.utc.saturating_add(spacing_s);
+impl SpacedCount {
+    fn new(spacing_s: i64) -> SpacedCount {
+        SpacedCount { spacing_s, next: i64::MIN, count: 0 }
+    }
+
+    #[inline]
+    fn add(&mut self, utc: i64) {
+        if utc >= self.next {
+            self.count += 1;
+            self.next = utc.saturating_add(self.spacing_s);
         }
     }
-    count
 }
 
 /// Returns the readings that every full hour has, and at least 1. A slightly slow clock does not lose one.
@@ -336,6 +373,7 @@ fn is_even(min_s: i64, max_s: i64) -> bool {
 /// is advanced. `gaps` is working memory.
 fn find_gaps(readings: &[Reading], previous: &mut Option<i64>, gaps: &mut Vec<i64>) -> Option<Gaps> {
     gaps.clear();
+    gaps.reserve(readings.len());
     let mut bursts_s = 0;
     for reading in readings.iter().filter(|reading| reading.has_value()) {
         let gap = previous.replace(reading.utc).map_or(0, |before| reading.utc - before);
@@ -392,6 +430,10 @@ mod tests {
     }
 
     fn check(limits: &Limits, readings: &[Reading]) -> Vec<Period> {
+        check_from(limits, readings, i64::MIN)
+    }
+
+    fn check_from(limits: &Limits, readings: &[Reading], from: i64) -> Vec<Period> {
         let mut windows = Vec::new();
         let mut first = 0;
         for hour in readings.chunk_by(|a, b| a.utc / HOUR_S == b.utc / HOUR_S) {
@@ -400,7 +442,7 @@ mod tests {
             windows.push((window, first..first + hour.len()));
             first += hour.len();
         }
-        limits.check_hours(readings, &windows)
+        limits.check_hours(readings, &windows, from)
     }
 
     fn last_status(limits: &Limits, readings: &[Reading]) -> Status {
@@ -499,6 +541,14 @@ mod tests {
         assert_eq!(last_status(&limits("PM2.5"), &readings), Status::Ok);
         let agency = Limits::new("PM2.5", "UG/M3", &Checks::default(), Some(60), true);
         assert_eq!(last_status(&agency, &constant(0..30, 600, 350.0)), Status::Ok);
+    }
+
+    #[test]
+    fn hours_that_are_not_shown_still_count() {
+        let mut readings = constant(0..30, 120, 7.0);
+        readings[5 * 30].value = 8.0;
+        let hours = check_from(&limits("PM2.5"), &readings, 28 * HOUR_S);
+        assert_eq!(Vec::from_iter(hours.iter().map(|hour| hour.status)), [Status::Ok, Status::Stuck]);
     }
 
     #[test]

@@ -6,7 +6,7 @@ use overlay_core::aqi::{Parameter, Pollutant, Standard};
 
 use super::units::Unit;
 
-/// The hours that a complete day has by default: 75% (appendix N, section 3.0).
+/// The hours that a complete day of an hourly series has: 75% (appendix N, section 3.0).
 pub const HOURS_MIN_DEFAULT: usize = 18;
 
 /// The hours before and after a day that its 8-hour means can include.
@@ -36,7 +36,8 @@ pub struct Rules {
     pub pollutant: Option<Pollutant>,
     /// The unit of the values and that of the regulation, unless one is by mass and the other by volume.
     units: Option<(Unit, Unit)>,
-    is_direction: bool,
+    /// Whether the values are wind directions in degrees.
+    pub is_direction: bool,
 }
 
 /// The summary of a day. Values are in the unit of the input.

@@ -208,20 +208,21 @@ fn combine<'a>(periods: &[SeriesPeriod<'a>]) -> Outcome<'a> {
 }
 
 /// Checks the series of an instrument, which must all be hourly or all of one kind of daily readings. The result is
-/// sorted by time, and then in the order of `instrument`.
+/// sorted by time, and then in the order of `instrument`. It omits the hours that end by the Unix time `from`.
 ///
 /// # Errors
 /// Fails if a time zone is unknown.
 pub fn check_series<'a>(
     instrument: &'a [Series<'a>],
     grid: Grid,
+    from: i64,
     time_zone: &mut StandardTime,
 ) -> Result<Vec<SeriesPeriod<'a>>> {
     let mut all = Vec::new();
     for series in instrument {
         let Series { readings, limits, .. } = series;
         let periods = match series.labels.daily {
-            None => limits.check_hours(readings, &hours(readings, grid, time_zone)?),
+            None => limits.check_hours(readings, &hours(readings, grid, time_zone)?, from),
             Some(_) => {
                 let days = days(readings, time_zone)?;
                 days.into_iter().map(|(window, part)| limits.check(window, &readings[part], None)).collect()

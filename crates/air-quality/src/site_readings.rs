@@ -72,7 +72,7 @@ pub struct Series<'a> {
     /// Whether EPA's correction applies where no calibration does.
     pub is_corrected: bool,
     pub is_auxiliary: bool,
-    /// In time order. A sensor's missing values are omitted, except those of a channel.
+    /// In time order.
     pub readings: Vec<Reading>,
 }
 
@@ -163,10 +163,10 @@ impl Layout {
         // Rows are matched by their dictionary keys. Strings are compared only for new keys, which may repeat a string.
         let mut by_keys = HashMap::<[u32; 5], usize>::default();
         let mut by_labels = HashMap::<Labels<'a>, usize>::default();
-        let mut previous = None;
+        let mut previous = None::<([u32; 5], usize)>;
         let row_count = rows.len();
         for row in rows {
-            let mut keys = [0; 5];
+            let mut keys = [0_u32; 5];
             for (key, dictionary) in keys.iter_mut().zip(&dictionaries) {
                 *key = dictionary.key(row).map_or(u32::MAX, to_u32);
             }
@@ -194,7 +194,7 @@ impl Layout {
             previous = (!is_daily).then_some((keys, index));
             let series = &mut all[index];
             let value = finite(values, row);
-            if value.is_some() || series.channel.is_some() || series.limits.is_agency {
+            if value.is_some() || series.keeps_missing_values() {
                 series.readings.push(Reading {
                     utc: times[row],
                     value: value.unwrap_or(f64::NAN),
@@ -266,6 +266,11 @@ impl<'a> Series<'a> {
 
     pub fn has_same_instrument(&self, other: &Series<'a>) -> bool {
         self.labels.source == other.labels.source && self.instrument == other.instrument
+    }
+
+    /// Returns whether a row without a value matters. It shows that a channel is missing, or that an agency has a day.
+    fn keeps_missing_values(&self) -> bool {
+        self.channel.is_some() || self.limits.is_agency || self.labels.source == PURPLEAIR
     }
 
     /// Interprets the monitors and variants of the preset `purpleair`.
