@@ -17,6 +17,7 @@ from zoneinfo import ZoneInfo
 
 from launcher import Cluster, generate_dataset, linked_config
 
+from .checks import check_series, clock_hours
 from .support import DAILY_COLUMNS, DAILY_SQL, Node, comparable
 
 SEED = int(os.environ.get("SEED", random.randrange(2**32)))
@@ -91,7 +92,7 @@ class Declared(unittest.TestCase):
 
     def check(self, table, rules=()):
         """Compares all three views with the oracles."""
-        hours, flagged_days, sites, kept = defaultdict(list), defaultdict(int), defaultdict(list), []
+        hours, flagged_days, sites, series = defaultdict(list), defaultdict(int), defaultdict(list), defaultdict(list)
         for reading in self.readings:
             parameter, unit = COLUMNS[reading.column]
             offset_s = int(SITES[reading.site][3] * 3600)
@@ -101,7 +102,12 @@ class Declared(unittest.TestCase):
             hours[reading.site, parameter, local.replace(minute=0, second=0)].append((value, is_flagged))
             flagged_days[reading.site, parameter, local.date()] += is_flagged
             sites[reading.site].append((parameter, int(reading.time.timestamp()), reading.value, value, is_flagged))
-            kept.append((reading.site, parameter, unit, reading.time.isoformat(), value, offset_s))
+            if reading.value is not None:
+                series[reading.site, parameter, unit, offset_s].append((int(reading.time.timestamp()), reading.value, is_flagged))
+        kept = []
+        for (site, parameter, unit, offset_s), readings in series.items():
+            for start, hour in check_series(readings, parameter, unit, clock_hours(offset_s)).items():
+                kept.append((site, parameter, unit, datetime.fromtimestamp(start, UTC).isoformat(), hour.value, offset_s))
         write_csv(self.node, "kept.csv", "site_id parameter unit utc value offset_s", kept)
         readings = "(SELECT *, site_id AS monitor_id, NULL::text AS variant, 0 AS duration, 'mean' AS statistic, NULL AS flag"
         readings += f" FROM read_csv('{self.node.dir}/kept.csv', types = {{site_id: 'text', value: 'double'}}))"
@@ -208,6 +214,7 @@ class Declared(unittest.TestCase):
         for view in "mixed_hourly", "mixed_daily":
             self.assertEqual(self.rows_of(f"SELECT source::text, value FROM {view} ORDER BY 2"), expected)
         self.assertEqual(self.rows_of("SELECT value FROM mixed_hourly WHERE source = 'import'"), [(10,)])
+        self.assertEqual(self.rows_of("SELECT source::text, value FROM mixed_checked"), expected[:1])
         sites = self.rows_of("SELECT source::text, readings FROM mixed_sites")
         self.assertEqual(sorted(sites), [(source, 1) for source, _ in expected])
 
@@ -319,8 +326,9 @@ class Declared(unittest.TestCase):
         self.assertIn("1 to 20", self.overlay(f"table declare days {' '.join(values)}", code=2))
         self.overlay(f"table declare days {' '.join(values[:20])} --time-zone -05:00")
         self.assertIn("flagged 20 readings", self.overlay("flag days --site days --to 2024-07-01 --reason x"))
-        sql = "SELECT day::text, aqi, flagged FROM days_daily WHERE variant = 'pm25_3' ORDER BY 1"
+        sql = "SELECT day::text, aqi, flagged FROM days_daily WHERE variant = 'pm25_0' ORDER BY 1"
         self.assertEqual(self.rows_of(sql), [("2024-07-01", None, 1), ("2024-07-02", 113, 0)])
+        self.assertEqual(self.rows_of("SELECT count(value), sum(flagged) FROM days_daily"), [(1, 20)])
         self.assertEqual(self.rows_of("SELECT hour(first_utc), readings, flagged FROM days_sites"), [(5, 20, 20)])
 
         ids = ["840060670010", "06-067-0010", "060670010", "000050308", "840MMFS10101"]

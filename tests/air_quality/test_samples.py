@@ -4,10 +4,12 @@ import os
 import random
 import re
 import unittest
+from collections import defaultdict
 from datetime import datetime, timedelta
 from zoneinfo import ZoneInfo
 
 from . import required_directory
+from .checks import check_series, clock_hours
 from .support import DAILY_COLUMNS, DAILY_SQL, Node, comparable
 
 SAMPLES = required_directory("SAMPLES")
@@ -50,11 +52,25 @@ class Samples(unittest.TestCase):
         cls.node = cls.enterClassContext(Node())
         cls.node.run("import", FIRE, "--table", "fire")
 
-    def check_daily(self, view, readings, offset, hours_min=18):
+    def apply_checks(self, offset_s):
+        """Replaces the sensors' readings in the table `result` with their checked hours."""
+        db = self.node.db
+        key = "site_id, monitor_id, parameter, unit"
+        series = defaultdict(list)
+        for *labels, time, value in db.sql(f"SELECT {key}, epoch(utc)::BIGINT, value FROM result WHERE valid ORDER BY utc").fetchall():
+            series[tuple(labels)].append((time, value, False))
+        db.execute("DELETE FROM result")
+        for labels, readings in series.items():
+            for start, hour in check_series(readings, *labels[2:], clock_hours(offset_s)).items():
+                db.execute(f"INSERT INTO result ({key}, utc, value, duration) VALUES (?, ?, ?, ?, to_timestamp(?), ?, 0)", [*labels, start, hour.value])
+
+    def check_daily(self, view, readings, offset, hours_min=18, is_sensor=False):
         db = self.node.db
         time_zones = self.node.query(readings).aggregate("time_zone, min(utc)::TIMESTAMP").fetchall()
         offsets = " ".join(f"WHEN '{time_zone}' THEN {standard_offset_s(time_zone, time)}" for time_zone, time in time_zones)
         offset_s = f"CASE time_zone {offsets} END" if offset is None else int(offset * 3600)
+        if is_sensor:
+            self.apply_checks(offset_s)
         expected = db.sql(DAILY_SQL.format(readings=f"(SELECT *, {offset_s} AS offset_s FROM result)", hours_min=hours_min)).fetchall()
         actual = self.node.query(f"SELECT {DAILY_COLUMNS} FROM {view}").fetchall()
         self.assertTrue(len(actual) == len(expected) > 0, (len(actual), len(expected)))
@@ -72,14 +88,21 @@ class Samples(unittest.TestCase):
                 times = [datetime.fromisoformat(time) - shift for time in (first, last)]
                 self.assertEqual(actual, [int(readings), int(sites), int(missing), *times])
                 self.assertAlmostEqual(actual_total, float(total), delta=6e-5)
-                self.check_daily("t_daily", "SELECT * FROM t", offset)
+                self.check_daily("t_daily", "SELECT * FROM t", offset, is_sensor=preset == "sensor-community")
 
     def test_days_of_the_fire_season(self):
         readings = """SELECT full_aqs_id AS site_id, full_aqs_id AS monitor_id, parameter, unit, utc, raw_concentration AS value,
             3600 AS duration, NULL::text AS variant, NULL::text AS flag, 'mean' AS statistic, time_zone_at(latitude, longitude) AS time_zone
             FROM fire WHERE full_aqs_id LIKE '84006%'"""
-        for hours_min in (9, 18):
-            self.check_daily(f"fire_daily(hours_min => {hours_min}) WHERE site_id LIKE '84006%'", readings, -8, hours_min)
+        # The season has only every second hour.
+        for view, hours_min in ("fire_daily", 9), ("fire_daily(hours_min => 18)", 18):
+            self.check_daily(f"{view} WHERE site_id LIKE '84006%'", readings, -8, hours_min)
+
+    def test_no_hour_of_the_fire_season_is_removed(self):
+        checked = self.node.query("SELECT count(value), round(sum(value)) FROM fire_checked WHERE site_id LIKE '8400603%'").fetchall()
+        stored = "SELECT count(raw_concentration), round(sum(raw_concentration)) FROM fire WHERE full_aqs_id LIKE '8400603%'"
+        self.assertEqual(checked, self.node.query(stored).fetchall())
+        self.assertGreater(checked[0][0], 0)
 
     def test_openaq_equals_airnow_at_the_same_instant(self):
         self.node.run("import", SAMPLES / "openaq-archive/location-2178-2020.csv", "--table", "openaq", "--stamp", "start")

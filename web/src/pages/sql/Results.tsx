@@ -94,7 +94,7 @@ function Rows({ done: { result, statement } }: { done: Done }) {
         Columns: {result.columns.map((column) => column.name).join(", ")}
         {daily && (
           <p>
-            A day is complete if it has 18 hours. For sparser readings, use{" "}
+            A day is complete if it has 75% of its sampled hours. To accept fewer, use{" "}
             <code>
               {daily[0]}(hours_min ={">"} 9)
             </code>
