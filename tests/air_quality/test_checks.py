@@ -3,6 +3,7 @@
 import csv
 import os
 import random
+import re
 from collections import defaultdict
 from datetime import UTC, date, datetime, timedelta
 
@@ -204,7 +205,7 @@ def test_condition_on_a_long_table_keeps_the_humidity(node):
     sql = "SELECT value, uncalibrated, humidity FROM long_checked WHERE parameter = 'PM2.5'"
     assert select(node, sql) == [(30, 25, 50)]
     plan = node.run("sql", f"EXPLAIN {sql}")
-    assert "pm25" in plan and "no2" not in plan, plan
+    assert re.search(r"OverlayScanExec.*predicate=.*PM2\.5.*RHUM", plan), plan
     assert select(node, "SELECT value FROM long_checked WHERE parameter = 'NO2'") == [(-53,)]
     assert select(node, "SELECT monitor_id, value FROM long_daily WHERE parameter = 'PM2.5'") == [("a", 25), ("b", 35), ("c", None)]
     node.run("sql", "UPDATE long_calibrations SET model = 'cubic'")

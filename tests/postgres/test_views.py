@@ -193,7 +193,7 @@ def test_views_store_no_rows(cluster, sql):
 def test_listings_and_backups(tmp_path):
     config = launcher.linked_config("A", node_settings={"postgres_port": 0})
     query = "SELECT day, max(aqi) AS aqi\nFROM fire_daily GROUP BY day ORDER BY day"
-    expected = {"fire": "table", "fire_current": "view", "fire_daily": "view", "fire_health": "view", "fire_hourly": "view", "fire_sites": "view", "peaks": "view"}
+    expected = {"fire": "table", "peaks": "view"} | {f"fire_{view}": "view" for view in ("checked", "current", "daily", "health", "hourly", "sites")}
     launcher.generate_dataset(tmp_path / "data", days=2, sites=3)
     with Cluster(config) as cluster, connect_as_operator(cluster, "A") as connection:
         cluster.run("import", tmp_path / "data", "--table", "fire")

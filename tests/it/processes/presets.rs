@@ -155,7 +155,7 @@ fn views_and_wide_output_on_a_cluster() {
     assert_eq!(rows(&sandbox, hour), "3,17.0 3,19.0 3,5.0");
     let sites = "SELECT site_name, time_zone, parameters, readings FROM t_sites ORDER BY site_id";
     assert_eq!(rows(&sandbox, sites), "Honolulu,Pacific/Honolulu,OZONE,7 Delhi,Asia/Kolkata,\"PM2.5,WD\",12");
-    for view in ["t_sites", "t_hourly", "t_daily", "t_current"] {
+    for view in ["t_sites", "t_hourly", "t_checked", "t_daily", "t_current"] {
         let header = sandbox.run_expecting(&["sql", &format!("SELECT * FROM {view} LIMIT 0")], 0, &[]);
         let listed = format!(
             "SELECT column_name FROM information_schema.columns WHERE table_name = '{view}' ORDER BY ordinal_position"
