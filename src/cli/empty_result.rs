@@ -67,8 +67,9 @@ pub fn check_complete_days(sql: &str) -> Option<String> {
             .any(|word| word.eq_ignore_ascii_case(name))
     };
     let view = TableReferences::of(sql).ok()?.names.into_iter().find(|name| name.ends_with("_daily"))?;
-    (mentions("complete") && !mentions("hours_min"))
-        .then(|| format!("a day is complete if it has 75% of its sampled hours; to accept fewer, use {view}(hours_min => 9)"))
+    (mentions("complete") && !mentions("hours_min")).then(|| {
+        format!("a day is complete if it has 75% of its sampled hours; to accept fewer, use {view}(hours_min => 9)")
+    })
 }
 
 /// Returns a note that lists the keys without rows, or `None` if there are none or the check fails.
