@@ -30,7 +30,8 @@ ROWS = """
         CASE WHEN hash(i, 1) % 10 > 0 THEN hash(i) % 900 / 10 END AS value, 3600 AS duration, 'mean' AS statistic,
         NULL::TEXT AS variant, NULL::TEXT AS flag, 36 + i // 4 % {sites} / {sites} AS latitude, -120::DOUBLE AS longitude
     FROM range({rows}) AS t(i)"""
-SPEC = 'select = "SELECT * FROM input"\n[readings]\nstamp = "start"\n'
+# The source is an agency, because the statement for DuckDB has no checks.
+SPEC = '''select = "SELECT *, 'aqs-hourly' AS source FROM input"\n[readings]\nstamp = "start"\n'''
 # The shortest statement for the simplest question, without windows or an index.
 MEAN_SQL = """SELECT make_timestamp(epoch_us(utc) - 28800000000)::DATE AS day, count(value) AS hours, cut(avg(value), 10) AS value
     FROM {readings} WHERE parameter = 'PM2.5' GROUP BY 1"""
