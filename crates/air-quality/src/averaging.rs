@@ -161,14 +161,14 @@ pub fn day_of_daily_reading(local: i64) -> i64 {
     (local + DAY_S / 2 - 1).div_euclid(DAY_S)
 }
 
-/// Returns the hours of a complete day for a series that has a reading every `interval_s`: 75% of those that it can have.
+/// Returns the hours of a complete day for a series with a reading every `interval_s`: 75% of those that it can have.
 pub fn hours_min_for(interval_s: i64) -> usize {
     let step_hours = (interval_s / HOUR_S).max(1) as usize;
     HOURS_MIN_DEFAULT.div_ceil(step_hours)
 }
 
-/// Returns the hours that `day` needs to be complete. A series is taken to be sampled every second or third hour only if
-/// it has no row between those, from the day before to the end of the last 8-hour mean. `hours` are in local order.
+/// Returns the hours that `day` needs to be complete. A series is taken to be sampled every second or third hour only
+/// if it has no row between those, from the day before to the end of the last 8-hour mean. `hours` are in local order.
 fn required_hours(hours: &[Hour], day: i64) -> usize {
     let end = (day + 1) * DAY_S + MARGIN_HOURS as i64 * HOUR_S;
     let from_day_before = &hours[hours.partition_point(|hour| hour.local < (day - 1) * DAY_S)..];

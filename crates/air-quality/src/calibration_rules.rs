@@ -107,7 +107,7 @@ impl Calibrations {
         (Lookup { table: Arc::clone(&table.table), columns, target }, calibrations)
     }
 
-    /// Returns the rows for a parameter of a site, in order of precedence. Those for all sites do not apply to an agency.
+    /// Returns the rows for a parameter of a site, in order of precedence. An agency's site has only its own.
     ///
     /// # Errors
     /// Fails if the table has not been loaded.
