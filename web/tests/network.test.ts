@@ -144,20 +144,34 @@ test("flags readings by dragging or by keyboard, and removes the flags", async (
   await expect(site.locator(".current")).toContainText("999 µg/m³");
 });
 
-test("the Air page and the public page show the same index, with a flag applied", async ({ page, open, cluster }) => {
+test("the Air page and the public page show the same indices and silent sites, with a flag applied", async ({
+  page,
+  open,
+  cluster,
+}) => {
   const now_ms = Date.now();
-  const line = (pm25: number, hours: number) =>
-    `both,sensor=school,${POSITIONS.school} pm25=${pm25},pm10=3 ${now_ms - hours * HOUR_MS}`;
-  await cluster.writeLines([line(999, 2), line(100, 1), line(10, 0)]);
+  const line = (sensor: keyof typeof POSITIONS, pm25: number, hours: number) =>
+    `both,sensor=${sensor},${POSITIONS[sensor]} pm25=${pm25},pm10=3 ${now_ms - hours * HOUR_MS}`;
+  await cluster.writeLines([line("school", 999, 2), line("school", 100, 1), line("school", 10, 0)]);
+  // A sensor that reports hourly is silent after three hours.
+  await cluster.writeLines([0, 1, 2].flatMap((hours) => [line("park", 5, hours + 1.5), line("farm", 5, hours + 3.5)]));
   await declareTown(cluster, "both");
   await run(cluster, `flag both --site school --to ${new Date(now_ms - 1.5 * HOUR_MS).toISOString()} --reason test`);
   await run(cluster, "publish both --names");
 
   // The NowCast is (10 + 100 / 2) / 1.5 = 40 µg/m³. The last reading alone is an AQI of 53.
   await open("air?table=both");
-  await expect(items(page, "Sites")).toHaveText([/^school40 µg\/m³ · AQI 112\d+ s ago/]);
+  await expect(items(page, "Sites")).toHaveText([
+    /^school40 µg\/m³ · AQI 112\d+ (s|min) ago/,
+    "park5 µg/m³ · AQI 281 h ago",
+  ]);
+  await expect(items(page, "Silent sites")).toHaveText(["farmlast seen 3 h ago"]);
   await page.goto(`${cluster.url}/public/both`);
-  await expect(items(page, "Sensors")).toHaveText([/^school.*AQI 112 · /]);
+  await expect(items(page, "Sensors")).toHaveText([
+    /^school.*AQI 112 · /,
+    "park1 h agoAQI 28 · Good",
+    "farm3 h agoSilent",
+  ]);
 });
 
 test("every page, an alert and SQL agree on a calibrated site, and none rates a failed channel", async ({

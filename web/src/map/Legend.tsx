@@ -1,21 +1,18 @@
 // Explains the colours of a map.
 
 import { count } from "../lib/format";
-import { SILENT, span, UNUSABLE, type Scale } from "./readings";
+import { SILENT, UNUSABLE, type Scale } from "./readings";
 
 export function Swatch({ scale, index }: { scale: Scale; index: number }) {
   const kind = index === SILENT ? "silent" : index === UNUSABLE ? "unusable" : "";
   return <span class={`swatch ${kind}`} style={{ "--fill": scale.classes[index]?.color }} />;
 }
 
-/**
- * Has an entry for silent sites if `silence_ms`, the age at which they count as such, is given, and one for sites without
- * a usable value if there are any.
- */
-export function Legend({ scale, classes, silence_ms }: { scale: Scale; classes: Int8Array; silence_ms?: number }) {
+/** Has an entry for silent sites if `silence` describes them, and one for sites without a usable value if there are any. */
+export function Legend({ scale, classes, silence }: { scale: Scale; classes: Int8Array; silence?: string }) {
   const entries = scale.classes.map(({ label, range }, index) => ({ label, range, index }));
   if (classes.includes(UNUSABLE)) entries.push({ label: "Unusable", range: "no value", index: UNUSABLE });
-  if (silence_ms) entries.push({ label: "Silent", range: `over ${span(silence_ms)}`, index: SILENT });
+  if (silence) entries.push({ label: "Silent", range: silence, index: SILENT });
   return (
     <div class="legend-frame">
       <ul class="legend" aria-label={scale.title}>

@@ -37,6 +37,9 @@ export const SILENT = -2;
 /** Takes the place of a class for a site whose readings have failed a check. */
 export const UNUSABLE = -3;
 
+/** No reading of `TABLE_current` is fresh for longer. A page that cannot be updated shows no older value. */
+export const FRESH_MAX_MS = 4 * 3_600_000;
+
 /** The statuses of the views whose own words would not tell a visitor enough. */
 const STATUS_WORDS = new Map([
   ["incomplete", "Too few readings"],
@@ -125,14 +128,4 @@ export function span(ms: number): string {
   if (seconds < 48 * 3600) return `${Math.floor(seconds / 3600)} h`;
   const days = Math.floor(seconds / 86_400);
   return days < 731 ? count(days, "day") : count(Math.floor(days / 365.25), "year");
-}
-
-/**
- * Returns the age at which a site counts as silent, given the time of each site's last reading. Hourly means are
- * stamped with their start and published late, so they get longer. In some countries, they start at half past.
- */
-export function usualSilence(lastSeen_ms: number[]): number {
-  const HALF_HOUR_MS = 1_800_000;
-  const hourly = lastSeen_ms.filter((ms) => ms % HALF_HOUR_MS === 0);
-  return hourly.length > lastSeen_ms.length / 2 ? 6 * HALF_HOUR_MS : HALF_HOUR_MS;
 }

@@ -5,7 +5,7 @@ import { useEffect, useMemo, useRef, useState } from "preact/hooks";
 import { count, number, sum } from "../lib/format";
 import { useRefreshed, useTicks } from "../lib/refresh";
 import { Legend, Swatch } from "../map/Legend";
-import { describeStatus, scaleOf, SILENT, span, unitSymbol, UNUSABLE, usualSilence } from "../map/readings";
+import { describeStatus, FRESH_MAX_MS, scaleOf, SILENT, span, unitSymbol, UNUSABLE } from "../map/readings";
 import { SiteMap } from "../map/SiteMap";
 import { loadNetwork, NotPublished, now, type Network, type PublicSite } from "./api";
 import { History } from "./History";
@@ -51,14 +51,13 @@ function Sensors({ network, ticks }: { network: Network; ticks: number }) {
   const [search, setSearch] = useState("");
   const sites = useMemo(() => withNames(network.sites), [network]);
   const scale = useMemo(() => scaleOf(network.scale), [network]);
-  const { silence_ms, measures, classes } = useMemo(() => {
-    const silence_ms = usualSilence(sites.map((site) => site.last_seen));
-    const isSilent = sites.map((site) => site.status === "silent" || now() - site.last_seen > silence_ms);
+  const { measures, classes } = useMemo(() => {
+    const isSilent = sites.map((site) => site.status === "silent" || now() - site.last_seen > FRESH_MAX_MS);
     const measures = sites.map(({ aqi }, site) => (aqi === null || isSilent[site] ? NaN : Math.round(aqi)));
     const classes = Int8Array.from(measures, (aqi, site) =>
       isSilent[site] ? SILENT : Number.isNaN(aqi) ? UNUSABLE : scale.classify(aqi),
     );
-    return { silence_ms, measures, classes };
+    return { measures, classes };
   }, [sites, ticks]);
   const age = (site: number) => `${span(now() - sites[site]!.last_seen)} ago`;
   function status(site: number): string {
@@ -165,7 +164,7 @@ function Sensors({ network, ticks }: { network: Network; ticks: number }) {
             styles={scale.classes}
             describe={(site) => `${status(site)} · ${age(site)}`}
           />
-          <Legend scale={scale} {...{ classes, silence_ms }} />
+          <Legend scale={scale} classes={classes} silence="not reporting" />
         </section>
         {selected === undefined ? list() : details(selected)}
       </div>

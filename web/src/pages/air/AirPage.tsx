@@ -135,10 +135,8 @@ function TableView({ table, tables, names }: { table: TableDescription; tables: 
     () => overview.data && (color === "AQI" ? indexScale : valueScale(overview.data.sites, parameter!)),
     [overview.data, color, indexScale],
   );
-  const silence_ms = useMemo(() => {
-    const chosen = SILENCES.find((minutes) => String(minutes) === params.silent);
-    return chosen ? chosen * MINUTE_MS : overview.data && defaultSilence(source, overview.data);
-  }, [overview.data, params.silent]);
+  const silentMinutes = SILENCES.find((minutes) => String(minutes) === params.silent);
+  const silence_ms = silentMinutes ? silentMinutes * MINUTE_MS : overview.data && defaultSilence(source, overview.data);
 
   let content;
   if (!isMappable(source) || (overview.data?.sites.length === 0 && overview.data.unplaced.length > 0)) {
@@ -160,7 +158,12 @@ function TableView({ table, tables, names }: { table: TableDescription; tables: 
   } else if (parameters.data?.length === 0 || overview.data?.steps.length === 0) {
     content = <Placeholder title="No readings">No row has a time, valid coordinates and a value.</Placeholder>;
   } else if (selection && overview.data && scale && indexScale && silence_ms) {
-    const following = { silence_ms, rulesVersion, onNewSites: setNewSites };
+    const following = {
+      silence_ms,
+      isSilenceChosen: silentMinutes !== undefined,
+      rulesVersion,
+      onNewSites: setNewSites,
+    };
     const error = flags.error ?? overview.error ?? publicScale.error;
     content = (
       <Explorer key={key} {...{ selection, scale, following }} overview={overview.data} indexLabel={indexScale.label!}>
@@ -201,12 +204,15 @@ function TableView({ table, tables, names }: { table: TableDescription; tables: 
             />
           )}
           <TimeZoneSelect />
-          {isLive && silence_ms && (
+          {isLive && (
             <Select
               label="Silent after"
-              value={String(silence_ms / MINUTE_MS)}
-              options={SILENCES.map((minutes) => [String(minutes), span(minutes * MINUTE_MS)] as const)}
-              onChange={(silent) => setParams({ silent })}
+              value={String(silentMinutes ?? "")}
+              options={[
+                ["", "Automatic"],
+                ...SILENCES.map((minutes) => [String(minutes), span(minutes * MINUTE_MS)] as const),
+              ]}
+              onChange={(silent) => setParams({ silent: silent || undefined })}
             />
           )}
           {publicIndex && publicScale.data && (

@@ -91,6 +91,7 @@ export function Explorer({ selection, overview, scale, indexLabel, following, ch
     // The list that had the keyboard focus is replaced. On a phone, this also scrolls to the details.
     requestAnimationFrame(() => page.current?.querySelector<HTMLElement>(".current")?.focus());
   }
+  const silence = following.isSilenceChosen ? `over ${span(following.silence_ms)}` : "not reporting";
   const isLoading = !loaded.data && !loaded.error;
   return (
     <div ref={page} class="page air-page">
@@ -131,7 +132,7 @@ export function Explorer({ selection, overview, scale, indexLabel, following, ch
             {unplaced.length > UNPLACED_NAMED_MAX && ", …"}
           </p>
         )}
-        <Legend scale={scale} classes={classes} silence_ms={isPresent ? following.silence_ms : undefined} />
+        <Legend scale={scale} classes={classes} silence={isPresent ? silence : undefined} />
         {source.time && (
           <Player
             {...{ steps, step, label, isPresent }}

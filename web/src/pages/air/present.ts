@@ -4,7 +4,7 @@ import { useEffect, useMemo } from "preact/hooks";
 import { snapshot, streamError } from "../../api/cluster";
 import { useRefreshed, useTicks } from "../../lib/refresh";
 import { DAY_MS } from "../../lib/time";
-import { usualSilence } from "../../map/readings";
+import { FRESH_MAX_MS } from "../../map/readings";
 import { emptyFrame, loadLatest, SITES_MAX, type Frame, type Overview, type Selection } from "./data";
 import { showsRaw, type Source } from "./source";
 import { loadCurrent } from "./views";
@@ -15,6 +15,7 @@ const REFRESH_MS = 2000;
 const CHECKED_TICKS = 5;
 /** A table with a reading of at most this age opens at the present. */
 const RECENT_MS = 7 * DAY_MS;
+const HALF_HOUR_MS = 1_800_000;
 
 /** The choices for the age at which a site counts as silent, in minutes. */
 export const SILENCES = [5, 10, 30, 60, 180, 1440, 4320];
@@ -31,8 +32,14 @@ export function isRecent({ sites }: Overview): boolean {
   return sites.some(({ lastSeen_ms }) => now() - lastSeen_ms < RECENT_MS);
 }
 
+/**
+ * Returns the age at which a site counts as silent, unless the user or `TABLE_current` decides. Hourly means are stamped
+ * with their start and published late, so they get longer. In some countries, they start at half past.
+ */
 export function defaultSilence(source: Source, { sites }: Overview): number {
-  return source.isDaily ? 3 * DAY_MS : usualSilence(sites.map((site) => site.lastSeen_ms));
+  if (source.isDaily) return 3 * DAY_MS;
+  const hourly = sites.filter(({ lastSeen_ms }) => lastSeen_ms % HALF_HOUR_MS === 0);
+  return hourly.length > sites.length / 2 ? 6 * HALF_HOUR_MS : HALF_HOUR_MS;
 }
 
 /** The present values of the sites. Silent sites have none. */
@@ -43,6 +50,8 @@ export interface Present extends Frame {
 
 export interface Following {
   silence_ms: number;
+  /** Whether the user has chosen `silence_ms`. Otherwise `TABLE_current` decides for its sites, as on the public page. */
+  isSilenceChosen: boolean;
   /** Changes when the flags or the calibrations do. */
   rulesVersion: string;
   /** Receives the keys of reporting sites that the overview lacks. */
@@ -51,7 +60,7 @@ export interface Following {
 
 /** Returns the present, unless `isWanted` is false. It is kept, and ages, while it cannot be loaded again. */
 export function usePresent(selection: Selection, overview: Overview, following: Following, isWanted: boolean) {
-  const { silence_ms, onNewSites } = following;
+  const { silence_ms, isSilenceChosen, onNewSites } = following;
   const { sites, unplaced } = overview;
   const ticks = useTicks(isWanted ? REFRESH_MS : null);
   const latest = useRefreshed(
@@ -76,7 +85,12 @@ export function usePresent(selection: Selection, overview: Overview, following: 
   const data = useMemo((): Present | undefined => {
     if (!latest.data || (isChecked && !checked.data)) return undefined;
     const lastSeen_ms = sites.map((site) => (latest.data!.get(site.key) ?? { time_ms: site.lastSeen_ms }).time_ms);
-    const isSilent = lastSeen_ms.map((ms) => !(now() - ms <= silence_ms));
+    const isSilent = sites.map(({ key }, site) => {
+      const age_ms = now() - lastSeen_ms[site]!;
+      const isStale = checked.data?.get(key)?.isStale;
+      if (isSilenceChosen || isStale === undefined) return !(age_ms <= silence_ms);
+      return isStale || age_ms > FRESH_MAX_MS;
+    });
     const frame = emptyFrame(sites);
     sites.forEach(({ key }, site) => {
       const reading = (isChecked ? checked : latest).data!.get(key);
@@ -86,7 +100,7 @@ export function usePresent(selection: Selection, overview: Overview, following: 
       if ("reason" in reading && Number.isNaN(reading.value)) frame.reasons.set(site, reading.reason);
     });
     return { ...frame, lastSeen_ms, isSilent };
-  }, [latest.data, checked.data, sites, ticks]);
+  }, [latest.data, checked.data, sites, ticks, isSilenceChosen]);
   const error = latest.error ?? checked.error;
   return { data, error, isCurrent: !error && !streamError.value };
 }

@@ -5,7 +5,7 @@
 import { select, type Row } from "../../api/select";
 import { identifier, literal } from "../../lib/sql";
 import { DAY_MS, wallClock } from "../../lib/time";
-import type { Reading } from "../../map/readings";
+import { FRESH_MAX_MS, type Reading } from "../../map/readings";
 import { hourlyIndex, indexById, point, STEPS_MAX, within } from "./data";
 import type { Frame, Overview, Selection, SeriesPoint, Site, SiteDetails } from "./data";
 
@@ -21,6 +21,8 @@ const DAY_ORDER = `complete DESC NULLS LAST, value IS NULL, ${SOURCE_ORDER}, var
 /** A reading of the views. If it has no value, `reason` is its status. */
 export interface Checked extends Reading {
   reason: string;
+  /** Only `TABLE_current` tells this. */
+  isStale?: boolean;
 }
 
 /**
@@ -75,26 +77,32 @@ export async function loadChecked(
   });
 }
 
-/** Loads the present value of each site that has a reading of at most this age, by its ID. */
+/** Loads the present value of each site that has a reading of at most this age, or a fresh one, by its ID. */
 export async function loadCurrent(selection: Selection, [age_ms, now_ms]: [number, number], signal: AbortSignal) {
   const { source, parameter, index } = selection;
   const entry = (row: Row): [string, Checked] => [
     row.text(0),
-    { value: row.number(1), aqi: row.number(2), reason: row.text(3) },
+    {
+      value: row.number(1),
+      aqi: row.number(2),
+      reason: row.text(3),
+      isStale: row.text(4) ? row.text(4) === "true" : undefined,
+    },
   ];
   const load = async (sql: string) => new Map(await select(sql, "UTC", signal, entry));
   if (source.isDaily) {
-    return load(`SELECT DISTINCT ON (site_id) site_id, ${DAY_READING} FROM ${view(selection, "daily")}
+    return load(`SELECT DISTINCT ON (site_id) site_id, ${DAY_READING}, NULL::boolean FROM ${view(selection, "daily")}
       WHERE ${parameter.viewCondition} AND day BETWEEN ${date(now_ms - age_ms - DAY_MS, "UTC")} AND ${date(now_ms + DAY_MS, "UTC")}
       ORDER BY site_id, day DESC, ${DAY_ORDER}`);
   }
   // An hour is dated by its start.
-  const hours = Math.ceil(age_ms / HOUR_MS) + 1;
-  const current = await load(`SELECT site_id, value, aqi, status
+  const hours = Math.max(Math.ceil(age_ms / HOUR_MS) + 1, FRESH_MAX_MS / HOUR_MS);
+  const current = await load(`SELECT site_id, value, aqi, status, is_stale
     FROM ${view(selection, "current")}(hours => ${hours}, index => ${literal(index)}) WHERE ${parameter.viewCondition}`);
   if (current.size > 0) return current;
   // Only pollutants are in `TABLE_current`.
-  return load(`SELECT site_id, value, NULL::float8, status FROM ${view(selection, "recent")}(hours => ${hours})
+  return load(`SELECT site_id, value, NULL::float8, status, NULL::boolean
+    FROM ${view(selection, "recent")}(hours => ${hours})
     WHERE ${parameter.viewCondition} AND hours_ago = 0`);
 }
 
