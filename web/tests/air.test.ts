@@ -149,3 +149,20 @@ test("shows the local standard days of an air-quality table", async ({ page, ope
   await page.getByRole("slider").press("ArrowRight");
   await expect(outlined).toHaveText("151*");
 });
+
+test("does not average the variants of a preset", async ({ page, open, cluster }) => {
+  // Sensor 2 has only the variant cf_1.
+  await cluster.importCsv("purple", [
+    "time_stamp,sensor_index,latitude,longitude,pm2.5_atm,pm2.5_cf_1",
+    "1725948000,1,45,-123,10,100",
+    "1725948000,2,46,-122,,7",
+    "1725951600,1,45,-123,20,30",
+  ]);
+  await open("air?table=purple&step=minute&time=2024-09-10T07:00Z");
+  const sites = region(page, "Sites").getByRole("listitem");
+  await expect(sites).toHaveText(["120 µg/m³", "2No reading"]);
+  // The curve rises from half its height.
+  await expect(page.locator(".slider path")).toHaveAttribute("d", "M0,1 0,0.5 1,0 1,1Z");
+  await page.getByRole("slider").press("Home");
+  await expect(sites).toHaveText(["110 µg/m³", "27 µg/m³"]);
+});

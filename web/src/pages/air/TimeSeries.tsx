@@ -66,10 +66,8 @@ export function TimeSeries({ selection, site, time_ms, isPresent, Chart }: TimeS
     period,
     async (signal): Promise<Lines> => {
       const hasHours = source.views && !source.isDaily;
-      // The rows of a preset may have several variants, of which only the views know the right one.
-      const hasMinutes = step === "minute" && !source.views?.isPreset;
       const [raw, hours] = await Promise.all([
-        hasHours && !hasMinutes ? undefined : loadSeries(selection, site, [from_ms, to_ms], step, signal),
+        hasHours && step !== "minute" ? undefined : loadSeries(selection, site, [from_ms, to_ms], step, signal),
         hasHours ? loadHours(selection, site, [from_ms, to_ms], signal) : [],
       ]);
       return { raw: raw ?? hours, hours };

@@ -13,6 +13,8 @@ import { aqiPollutant, type Source, type Step } from "./source";
 export const SITES_MAX = 10_000;
 export const STEPS_MAX = 20_000;
 const PARAMETERS_MAX = 200;
+const VARIANTS_MAX = 32;
+const VARIANT = "coalesce(variant::text, '')";
 /** A reading that is further in the future comes from a wrong clock, and says nothing about the present. */
 const CLOCK_ERROR_MAX_MS = 600_000;
 
@@ -28,6 +30,8 @@ export interface Parameter {
   /** The SQL for the raw value of a row, and the SQL that selects its rows. */
   value: string;
   conditions: string[];
+  /** The variants of a preset, the preferred one first. They are alternatives, so they are never averaged. */
+  variants: string[];
   /** The SQL that selects its rows in the air-quality views. */
   viewCondition: string;
 }
@@ -85,7 +89,7 @@ export function emptyFrame(sites: Site[]): Frame {
 }
 
 /** The rows of one value column that have one parameter and unit. */
-interface Part extends Pick<Parameter, "name" | "storedUnit" | "isDaily" | "value"> {
+interface Part extends Pick<Parameter, "name" | "storedUnit" | "isDaily" | "value" | "variants"> {
   isChannel: boolean;
   ofName: string[];
   ofUnit: string[];
@@ -99,29 +103,40 @@ export async function loadParameters(source: Source, signal: AbortSignal): Promi
   };
   const ofColumns = source.values.map(async ({ column, expression, checks, parameter, unit }) => {
     const [nameSql, unitSql] = [sqlOf(parameter, "parameter_name"), `coalesce(${sqlOf(unit, "unit_name")}, '')`];
-    const part = (name: string, storedUnit: string, isDaily: boolean): Part => ({
-      ...{ name, storedUnit, isDaily, isChannel: checks?.is_channel ?? false },
+    const part = (name: string, storedUnit: string, isDaily = false, variants: string[] = []): Part => ({
+      ...{ name, storedUnit, isDaily, variants, isChannel: checks?.is_channel ?? false },
       value: `${expression ? `(${expression})` : identifier(column)}::float8`,
       ofName: "column" in parameter ? [`${nameSql} = ${literal(name)}`] : [],
       ofUnit: unit && "column" in unit ? [`${unitSql} = ${literal(storedUnit)}`] : [],
     });
     if ("constant" in parameter && (!unit || "constant" in unit))
-      return [part(parameter.constant, unit?.constant ?? "", false)];
-    const [duration, grouping] = source.views?.isPreset ? [", min(duration)", "GROUP BY 1, 2"] : [", 0", ""];
-    const sql = `SELECT DISTINCT ${nameSql} AS name, ${unitSql} AS unit${duration} FROM ${identifier(source.table)}
-      WHERE ${nameSql} IS NOT NULL ${grouping} ORDER BY 1, 2 LIMIT ${PARAMETERS_MAX}`;
-    return select(sql, "UTC", signal, (row) => part(row.text(0), row.text(1), row.number(2) * 1000 >= DAY_MS));
+      return [part(parameter.constant, unit?.constant ?? "")];
+    const names = `${nameSql} AS name, ${unitSql} AS unit`;
+    const rows = `FROM ${identifier(source.table)} WHERE ${nameSql} IS NOT NULL`;
+    const limit = `ORDER BY 1, 2 LIMIT ${PARAMETERS_MAX}`;
+    if (!source.views?.isPreset) {
+      return select(`SELECT DISTINCT ${names} ${rows} ${limit}`, "UTC", signal, (row) =>
+        part(row.text(0), row.text(1)),
+      );
+    }
+    // Like the views, prefer PurpleAir's variant `atm`.
+    const sql = `SELECT name, unit, min(shortest), string_agg(kind, chr(10) ORDER BY kind <> 'atm', kind)
+      FROM (SELECT ${names}, ${VARIANT} AS kind, min(duration) AS shortest ${rows} GROUP BY 1, 2, 3) AS kinds
+      GROUP BY 1, 2 ${limit}`;
+    return select(sql, "UTC", signal, (row) =>
+      part(row.text(0), row.text(1), row.number(2) * 1000 >= DAY_MS, row.text(3).split("\n", VARIANTS_MAX)),
+    );
   });
   const parts = (await Promise.all(ofColumns)).flat();
   return parts.flatMap((part): Parameter[] => {
-    const { name, storedUnit, isDaily } = part;
+    const { name, storedUnit, isDaily, variants } = part;
     const namesakes = parts.filter((other) => other.name === name);
     const twins = namesakes.filter((other) => other.storedUnit === storedUnit);
     if (twins[0] !== part) return [];
     const hasOtherUnits = twins.length < namesakes.length;
     const isSingle = twins.length === 1;
     const parameter = {
-      ...{ name, storedUnit, isDaily, unit: unitSymbol(storedUnit) },
+      ...{ name, storedUnit, isDaily, variants, unit: unitSymbol(storedUnit) },
       label: hasOtherUnits ? `${name} (${storedUnit || "no unit"})` : name,
       value: isSingle ? part.value : rawValue(twins),
       conditions: isSingle ? [...part.ofName, ...(hasOtherUnits ? part.ofUnit : [])] : [],
@@ -273,7 +288,7 @@ export async function loadLatest(
   signal: AbortSignal,
 ): Promise<Map<string, Latest>> {
   const { time, site, keyOf, value, readingBy, all } = clauses(selection);
-  const last = (sql: string) => `last_value(${sql} ORDER BY ${time}, ${value})`;
+  const last = (sql: string) => ofFirstVariant(selection, `last_value(${sql} ORDER BY ${time}, ${value})`);
   // With views, a single reading has no index.
   const reading = selection.source.views ? `${last(value)}, NULL::float8` : readingBy(last);
   const sql = `SELECT ${epoch(`max(${time})`)}, ${reading}, ${site} ${all}
@@ -304,7 +319,8 @@ export async function loadSeries(
   const { source, timeZone } = selection;
   const { time, value, step, ofSite, all } = clauses(selection);
   const start = source.views?.start ?? time;
-  const sql = `SELECT ${step(stepName)}, avg(${value}), ${epoch(`min(${start})`)}, ${epoch(`max(${start})`)} ${all}
+  const sql = `SELECT ${step(stepName)}, ${ofFirstVariant(selection, `avg(${value})`)},
+      ${epoch(`min(${start})`)}, ${epoch(`max(${start})`)} ${all}
     AND ${ofSite(site)} ${within(time, from_ms, to_ms)} GROUP BY 1 ORDER BY 1 DESC LIMIT ${STEPS_MAX}`;
   const points = await select(sql, timeZone, signal, (row) => ({
     ...{ key: row.number(0) * 1000, value: row.number(1) },
@@ -373,13 +389,19 @@ function clauses(selection: Selection) {
     ...{ time, value, site, readingBy },
     /** The FROM and WHERE clauses of the readings. */
     all: `FROM ${identifier(source.table)} WHERE ${conditions.join(" AND ")}`,
-    reading: readingBy((sql) => `avg(${sql})`),
+    reading: readingBy((sql) => ofFirstVariant(selection, `avg(${sql})`)),
     step: (step: Step) => `extract(epoch FROM date_trunc('${step}', ${time}::timestamptz))`,
     ofSite: ({ key, latitude, longitude }: Site) =>
       views ? `${site[0]}::text = ${literal(key)}` : `${site[0]} = ${latitude} AND ${site[1]} = ${longitude}`,
     /** Returns the key of the site whose columns start at `column`. */
     keyOf: (row: Row, column: number) => site.map((_, part) => row.text(column + part)).join(),
   };
+}
+
+/** Returns the SQL that applies an aggregate function to the rows of only one variant, the first that has any. */
+function ofFirstVariant({ parameter: { variants } }: Selection, aggregate: string): string {
+  if (variants.length < 2) return aggregate;
+  return `coalesce(${variants.map((variant) => `${aggregate} FILTER (WHERE ${VARIANT} = ${literal(variant)})`)})`;
 }
 
 function float(column: string): string {
