@@ -128,6 +128,8 @@ test("the calibration tab fits the nearest monitor, and its command stores the l
   await open("sensors?table=town&tab=calibration");
   await select(page, "Site").selectOption(PARK);
   await expect(select(page, "Reference")).toHaveValue("near");
+  // A degree of latitude is 111 km.
+  await expect(select(page, "Reference").getByRole("option")).toHaveText(["near, 0.1 km", "far, 2.2 km"]);
   await expect(cells("Raw")).toHaveText(figures(0, 1));
   await expect(cells("Least squares")).toHaveText(figures(intercept, slope));
   await expect(cells("Corrected")).toHaveText(["0", "–", "–"]);

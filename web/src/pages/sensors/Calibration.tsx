@@ -8,8 +8,7 @@ import { route, setParams } from "../../lib/router";
 import { Empty, Pending, Scroll } from "../../ui/content";
 import { Select } from "../../ui/controls";
 import { Comparison, StoredCalibrations } from "./Comparison";
-import { nearestMonitor, nearestSite } from "./monitors";
-import { loadCalibrations, loadSensor } from "./pairs";
+import { loadCalibrations, loadReferences, loadSensor, type Reference } from "./pairs";
 import { loadSites, siteLabel, type Site } from "./sites";
 
 interface CalibrationProps {
@@ -42,22 +41,20 @@ function Chooser({ table, tables, withViews, sites }: CalibrationProps & { sites
   const names = withViews.map(({ name }) => name);
   const chosen = { table: params.reference_table ?? "", id: params.reference ?? "" };
   const known = [chosen, ...(stored.data ?? []).map((row) => row.reference)].find((it) => names.includes(it.table));
-  const isSearching = sensor.data && stored.data && !known?.id;
-  const nearest = useRequest(isSearching ? `${key} ${known?.table}` : null, (signal) =>
-    known ? nearestSite(sensor.data!, known.table, signal) : nearestMonitor(sensor.data!, withViews, signal),
+  const monitors = withViews.find(
+    ({ name, declaration }) => name !== table && (!declaration || declaration.is_checked),
   );
-  const preferred = nearest.data ?? known;
-  const referenceTable = preferred?.table ?? table;
-  const others = useRequest(referenceTable, async (signal) =>
-    referenceTable === table ? sites : loadSites(referenceTable, signal),
+  const referenceTable = known?.table ?? monitors?.name ?? table;
+  const others = useRequest(sensor.data && stored.data ? `${key} ${referenceTable}` : null, (signal) =>
+    loadReferences(sensor.data!, referenceTable, signal),
   );
-  const candidates = (others.data ?? []).filter(
-    ({ id, parameters }) => parameters.includes(parameter) && !(referenceTable === table && id === site.id),
-  );
-  const reference = candidates.find(({ id }) => id === preferred?.id);
+  const candidates = others.data ?? [];
+  // The nearest site of the sensor's own table is probably another sensor, so it is not suggested.
+  const nearest = referenceTable === table ? undefined : candidates[0];
+  const reference = known?.id ? candidates.find(({ id }) => id === known.id) : nearest;
 
   let content;
-  const requests = isSearching ? [sensor, stored, nearest, others] : [sensor, stored, others];
+  const requests = sensor.data ? [sensor, stored, others] : [sensor, stored];
   const pending = requests.find(({ error }) => error) ?? requests.find(({ data }) => data === undefined);
   if (pending) {
     content = <Pending request={pending} what="the sensor and its reference" />;
@@ -70,8 +67,7 @@ function Chooser({ table, tables, withViews, sites }: CalibrationProps & { sites
   } else if (!reference) {
     content = (
       <Empty icon={ChartScatter} title="Choose a reference">
-        No monitor of {parameter} was found for this period. A reference can be a site of any table with air-quality
-        views.
+        It can be any site that measured {parameter} in this period, in any table with air-quality views.
       </Empty>
     );
   } else {
@@ -84,7 +80,6 @@ function Chooser({ table, tables, withViews, sites }: CalibrationProps & { sites
       />
     );
   }
-  const option = (site: Site) => [site.id, siteLabel(site)] as const;
   const noReference = { reference_table: undefined, reference: undefined };
   const day = (label: string, name: string, value: string) => (
     <label class="field">
@@ -104,7 +99,7 @@ function Chooser({ table, tables, withViews, sites }: CalibrationProps & { sites
           <Select
             label="Site"
             value={site.id}
-            options={sites.map(option)}
+            options={sites.map((site) => [site.id, siteLabel(site)] as const)}
             onChange={(site) => setParams({ site, ...noReference })}
           />
           <Select
@@ -122,7 +117,7 @@ function Chooser({ table, tables, withViews, sites }: CalibrationProps & { sites
           <Select
             label="Reference"
             value={reference?.id ?? ""}
-            options={[...(reference ? [] : [["", "None"] as const]), ...candidates.map(option)]}
+            options={[...(reference ? [] : [["", "None"] as const]), ...candidates.map(referenceOption)]}
             onChange={(id) => setParams({ reference_table: referenceTable, reference: id })}
           />
           {day("First day, UTC", "from", choice.from)}
@@ -133,6 +128,11 @@ function Chooser({ table, tables, withViews, sites }: CalibrationProps & { sites
       {stored.data && <StoredCalibrations rows={stored.data} />}
     </Scroll>
   );
+}
+
+function referenceOption(site: Reference) {
+  const distance = Number.isNaN(site.distance_km) ? "" : `, ${site.distance_km.toFixed(1)} km`;
+  return [site.id, siteLabel(site) + distance] as const;
 }
 
 /** Returns a day such as `2024-06-01`, or an empty string. A year that is still being typed starts with 0. */

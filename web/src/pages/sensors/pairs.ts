@@ -8,6 +8,7 @@ import { DAY_MS } from "../../lib/time";
 /** Over two years. The figures cover all hours, but the charts only this many of the latest. */
 export const HOURS_MAX = 20_000;
 const CALIBRATIONS_MAX = 200;
+const REFERENCES_MAX = 10_000;
 
 /** A site of a table. */
 export interface Place {
@@ -54,6 +55,7 @@ export interface Pairs {
   fit: Agreement & { intercept: number; slope: number };
 }
 
+export type Reference = Awaited<ReturnType<typeof loadReferences>>[number];
 export type Stored = Awaited<ReturnType<typeof loadCalibrations>>[number];
 
 /** Returns null if the site has no usable hour. */
@@ -75,6 +77,20 @@ export async function loadSensor(choice: Choice, signal: AbortSignal): Promise<S
     longitude: row.number(4),
   }));
   return sensors[0] ?? null;
+}
+
+/** Returns the other sites of a table that measure the sensor's parameter and overlap its period, the nearest first. */
+export function loadReferences(sensor: Sensor, table: string, signal: AbortSignal) {
+  const { id, parameter, first_ms, last_ms, latitude, longitude } = sensor;
+  const distance = Number.isNaN(latitude)
+    ? "NULL::double"
+    : `distance_km(latitude, longitude, ${latitude}, ${longitude})`;
+  const sql = `SELECT site_id, max(site_name::text), min(${distance}) AS km FROM ${identifier(`${table}_sites`)}
+    WHERE strpos(',' || parameters::text || ',', ${literal(`,${parameter},`)}) > 0
+      AND last_utc >= ${timestamp(first_ms)} AND first_utc <= ${timestamp(last_ms)}
+      ${table === sensor.table ? `AND site_id <> ${literal(id)}` : ""}
+    GROUP BY site_id ORDER BY km NULLS LAST, site_id LIMIT ${REFERENCES_MAX}`;
+  return select(sql, "UTC", signal, (row) => ({ id: row.text(0), name: row.text(1), distance_km: row.number(2) }));
 }
 
 export async function loadPairs(sensor: Sensor, reference: Place, signal: AbortSignal): Promise<Pairs> {
@@ -137,7 +153,7 @@ function inUnitOf({ parameter, unit }: Sensor, column: string): string {
 }
 
 /** Returns the SQL condition for the parameter and the period of a sensor. */
-export function during({ parameter, first_ms, last_ms }: Sensor): string {
+function during({ parameter, first_ms, last_ms }: Sensor): string {
   return `parameter = ${literal(parameter)} AND utc >= ${timestamp(first_ms)} AND utc <= ${timestamp(last_ms)}`;
 }
 
