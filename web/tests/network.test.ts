@@ -260,9 +260,10 @@ test("every page, an alert and SQL agree on a calibrated site, and none rates a 
   await expect(school.locator(".current")).toContainText(`${truncated(mean)} µg/m³ · AQI ${aqiOf(mean)}`);
   await expect(school.getByRole("list", { name: /^Key/ })).toContainText(/Corrected.*Calibration: linear/);
 
-  // The newest hour, 20 µg/m³, is in the European band from 16 to 50.
-  await run(cluster, "publish pair --names --index eu");
+  // The edit comes first, because the open console reads a new publication at once, and the node caches that response.
   await run(cluster, "site pair park --status indoor");
+  await run(cluster, "publish pair --names --index eu");
+  // The newest hour, 20 µg/m³, is in the European band from 16 to 50.
   await page.goto(`${cluster.url}/public/pair`);
   await expect(items(page, "Sensors")).toHaveText([/^school.*agoEuropean AQI 3 · Moderate$/]);
   await open("air?table=pair");
