@@ -9,7 +9,7 @@ import { Legend, Swatch } from "../../map/Legend";
 import { describe, describeStatus, SILENT, span, UNUSABLE, type Reading, type Scale } from "../../map/readings";
 import { SiteMap } from "../../map/SiteMap";
 import { Badge, Failure, Notice } from "../../ui/content";
-import { SITES_MAX, STEPS_MAX, type Frame, type Overview, type Selection } from "./data";
+import { SITES_MAX, STEPS_MAX, type Frame, type Overview, type Selection, type Site } from "./data";
 import { useFrame } from "./frames";
 import { Player } from "./Player";
 import { isRecent, now, usePresent, type Following } from "./present";
@@ -69,7 +69,7 @@ export function Explorer({ selection, overview, scale, indexLabel, following, ch
   const classes = useMemo(() => Int8Array.from(measures, classify), [measures]);
   // The map is laid out again only when a position changes.
   const places = useMemo(
-    () => sites.map((site, index) => frame?.moved.get(index) ?? site),
+    () => sites.map((site, index) => ({ ...(frame?.moved.get(index) ?? site), name: labelOf(site) })),
     [sites, JSON.stringify([...(frame?.moved ?? [])].sort(([a], [b]) => a - b))],
   );
   const describeAge = (site: number) => {
@@ -100,9 +100,7 @@ export function Explorer({ selection, overview, scale, indexLabel, following, ch
           {...{ classes, measures, selected, onSelect }}
           sites={places}
           styles={scale.classes}
-          describe={(site) =>
-            [describeReading(site), present && describeAge(site), sites[site]!.status].filter(Boolean).join(" · ")
-          }
+          describe={(site) => [describeReading(site), present && describeAge(site)].filter(Boolean).join(" · ")}
         >
           {source.time &&
             (!isPresent ? (
@@ -184,6 +182,11 @@ function useTime(table: string): [Time | undefined, (time: Time) => void] {
   const { time = "" } = route.value.params;
   const parsed = Date.parse(time);
   return [pending ?? (time === "now" ? time : Number.isNaN(parsed) ? undefined : parsed), setPending];
+}
+
+/** Adds the status to the name of a site, so that clean air indoors is not mistaken for that of the street. */
+function labelOf({ name, status }: Site): string {
+  return status ? `${name} (${status})` : name;
 }
 
 function describeStep(label: string, age_ms: number): string {

@@ -237,13 +237,20 @@ function seriesOption(lines: Line[], [min, max]: [number, number], selection: Se
     // An interval that is much longer than usual is drawn as a gap.
     const intervals = Float64Array.from(points.slice(1), ({ key }, index) => key - points[index]!.key);
     const usual = intervals.toSorted()[intervals.length >> 1] ?? 0;
+    const endsLine = (index: number) => intervals[index]! > 3 * usual;
+    const isJoined = (index: number) =>
+      !endsLine(index) && !Number.isNaN((points[index]?.value ?? NaN) + (points[index + 1]?.value ?? NaN));
+    const hasSymbols = isMain && points.length < 50;
     return {
-      ...{ type: "line" as const, sampling: "minmax" as const, showSymbol: points.length < 50 },
+      ...{ type: "line" as const, sampling: "minmax" as const, symbol: "none", symbolSize: 4 },
       ...{ name, color: themeValue(color), lineStyle: { width: isMain ? 1.4 : 1 } },
       areaStyle: isMain ? { opacity: 0.15 } : undefined,
       data: points.flatMap(({ key, value }, index) => {
-        const point = [wallClock(key, selection.timeZone), value];
-        return intervals[index]! > 3 * usual ? [point, [point[0]! + usual, NaN]] : [point];
+        const time = wallClock(key, selection.timeZone);
+        // A line alone does not show a point without neighbours.
+        const hasSymbol = hasSymbols || !(isJoined(index - 1) || isJoined(index));
+        const point = hasSymbol ? { value: [time, value], symbol: "circle" } : [time, value];
+        return endsLine(index) ? [point, [time + usual, NaN]] : [point];
       }),
     };
   }

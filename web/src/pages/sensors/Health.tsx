@@ -54,7 +54,7 @@ export function Health({ table }: { table: string }) {
                     {[
                       problem.parameter,
                       !Number.isNaN(problem.since_ms) && `Since ${localTime(problem.since_ms)}`,
-                      problem.removesValues ? "Values are withheld" : "Notice only",
+                      problem.removesValues ? "The affected hours have no value" : "Notice only",
                     ]
                       .filter(Boolean)
                       .join(" · ")}
