@@ -166,3 +166,10 @@ test("does not average the variants of a preset", async ({ page, open, cluster }
   await page.getByRole("slider").press("Home");
   await expect(sites).toHaveText(["110 µg/m³", "27 µg/m³"]);
 });
+
+test("draws AirNow's published mean beside its hours", async ({ page, open }) => {
+  await open("air?table=observations");
+  await region(page, "Sites").getByRole("listitem").first().click();
+  const key = page.getByRole("list", { name: /^Key/ }).getByRole("listitem");
+  await expect(key).toHaveText(["Published mean, as on the map", "Checked hours"]);
+});

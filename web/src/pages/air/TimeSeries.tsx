@@ -11,7 +11,7 @@ import { describe, describeStatus } from "../../map/readings";
 import type { Chart } from "../../ui/Chart";
 import { Pending } from "../../ui/content";
 import { Segmented } from "../../ui/controls";
-import { loadSeries, type Selection, type SeriesPoint, type Site } from "./data";
+import { loadSeries, showsPublishedMean, type Selection, type SeriesPoint, type Site } from "./data";
 import { FlagEditor, type Range } from "./FlagEditor";
 import { quantity } from "./scale";
 import { loadHours, type Hour } from "./views";
@@ -38,7 +38,7 @@ interface Line {
   /** A colour of the theme. */
   color: string;
   points: { key: number; value: number }[];
-  /** Whether this is the line of the values that the map shows. */
+  /** Whether the line is emphasised. */
   isMain?: boolean;
 }
 
@@ -66,8 +66,9 @@ export function TimeSeries({ selection, site, time_ms, isPresent, Chart }: TimeS
     period,
     async (signal): Promise<Lines> => {
       const hasHours = source.views && !source.isDaily;
+      const needsReadings = !hasHours || step === "minute" || showsPublishedMean(selection);
       const [raw, hours] = await Promise.all([
-        hasHours && step !== "minute" ? undefined : loadSeries(selection, site, [from_ms, to_ms], step, signal),
+        needsReadings ? loadSeries(selection, site, [from_ms, to_ms], step, signal) : undefined,
         hasHours ? loadHours(selection, site, [from_ms, to_ms], signal) : [],
       ]);
       return { raw: raw ?? hours, hours };
@@ -83,7 +84,7 @@ export function TimeSeries({ selection, site, time_ms, isPresent, Chart }: TimeS
   const [first, last] = [start_ms, series?.at(-1)?.key ?? 0].map((ms) => wallClock(ms, timeZone));
   const padding = Math.max((last! - first!) / 50, MINUTE_MS);
   const [min, max] = [first! - padding, last! + padding];
-  const drawn = useMemo(() => lines && chooseLines(lines), [lines]);
+  const drawn = useMemo(() => lines && chooseLines(lines, selection), [lines]);
   const option = useMemo(() => drawn && seriesOption(drawn, [min, max], selection), [drawn, theme.value]);
   const removed = useMemo(() => removedRuns(lines?.hours ?? []), [lines]);
 
@@ -216,19 +217,23 @@ export function chartOption({ parameter }: Selection): EChartsOption {
 }
 
 /** Returns the lines that differ from each other, from the back to the front. */
-function chooseLines({ raw, hours }: Lines): Line[] {
+function chooseLines({ raw, hours }: Lines, selection: Selection): Line[] {
   if (hours.length === 0) return [{ name: "Reading", color: "blue", points: raw, isMain: true }];
   const pointsOf = (name: "checked" | "channelA" | "channelB") =>
     hours.map((hour) => ({ key: hour.key, value: hour[name] }));
   const lines: Line[] = [];
   if (raw !== hours || hours.some(({ value, checked }) => !Object.is(value, checked))) {
-    lines.push({ name: "Raw", color: "grey", points: raw });
+    lines.push({
+      name: showsPublishedMean(selection) ? "Published mean, as on the map" : "Raw",
+      color: "grey",
+      points: raw,
+    });
   }
   if (hours.some(({ channelA, channelB }) => !Number.isNaN(channelA) || !Number.isNaN(channelB))) {
     lines.push({ name: "Channel A", color: "orange", points: pointsOf("channelA") });
     lines.push({ name: "Channel B", color: "purple", points: pointsOf("channelB") });
   }
-  const name = hours.some(({ calibration }) => calibration) ? "Corrected" : "Checked";
+  const name = hours.some(({ calibration }) => calibration) ? "Corrected hours" : "Checked hours";
   return [...lines, { name, color: "blue", points: pointsOf("checked"), isMain: true }];
 }
 

@@ -357,6 +357,13 @@ export function hasStoredIndex({ source, index }: Selection): boolean {
   return source.aqi !== "" && index === "us";
 }
 
+/** Returns whether the map shows AirNow's `concentration`, a mean of several hours, and not the hours of the views. */
+export function showsPublishedMean(selection: Selection): boolean {
+  return (
+    selection.source.views !== undefined && selection.source.value === "concentration" && hasStoredIndex(selection)
+  );
+}
+
 /** Returns the SQL for the index of one hour's value. */
 export function hourlyIndex({ index, parameter }: Selection, value: string): string {
   return `hourly_index(${literal(index)}, ${literal(parameter.name)}, ${value}, ${literal(parameter.storedUnit)})`;
