@@ -268,6 +268,9 @@ test("every page, an alert and SQL agree on a calibrated site, and none rates a 
   await expect(items(page, "Sensors")).toHaveText([/^school.*agoEuropean AQI 3 · Moderate$/]);
   await open("air?table=pair");
   await expect(items(page, "Sites")).toHaveText([/^school20 µg\/m³ · European AQI 3/, /^park \(indoor\)/]);
+  await page.goto(`${cluster.url}/#/alerts?add=aqi&table=pair`);
+  await expect(select(page, "Index")).toHaveValue("eu");
+  await expect(page.getByLabel("Lowest index that fires")).toHaveValue("4");
 });
 
 test("the public page shows the present and a sensor's week, on a phone and in a frame", async ({

@@ -55,7 +55,7 @@ export function describeStatus(status: string): string {
 
 /** The categories and colours of EPA-454/B-24-002, as `aqi_category_name` and `aqi_color` return them. */
 export const AQI_SCALE: Scale = {
-  title: "Air Quality Index",
+  title: "US AQI",
   label: "AQI",
   classes: [
     { label: "Good", range: "AQI 0–50", color: "#00e400", ink: "#000" },

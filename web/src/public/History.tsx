@@ -34,6 +34,9 @@ export function History({ id, scale }: { id: string; scale: Scale }) {
       {series.map((series) => (
         <Week key={`${series.parameter} ${series.unit}`} {...series} scale={scale} />
       ))}
+      {series.length > 0 && (
+        <p class="hint">A gap means that an hour has no usable value, not that the air was clean.</p>
+      )}
     </>
   );
 }

@@ -9,9 +9,9 @@ import { Select } from "../../ui/controls";
 
 /** The templates by their fields in the request. `factor` converts the unit of `label` to that of the field. */
 const TEMPLATES = {
-  silent_s: { title: "A sensor is silent", label: "Minutes without a reading", initial: 30, factor: 60 },
-  aqi: { title: "The AQI is high", label: "Lowest index that fires", initial: 151, factor: 1 },
-  stuck_s: { title: "A value is stuck", label: "Hours without a change", initial: 6, factor: 3600 },
+  silent_s: { title: "A sensor is silent", label: "Minutes without a reading", factor: 60 },
+  aqi: { title: "The AQI is high", label: "Lowest index that fires", factor: 1 },
+  stuck_s: { title: "A value is stuck", label: "Hours without a change", factor: 3600 },
 };
 type Condition = keyof typeof TEMPLATES | "health" | "sql";
 const CONDITIONS = [
@@ -37,14 +37,18 @@ export function AddDialog(props: { names: string[]; onAdd: () => void; onClose: 
   const all = useTables().data ?? [];
   const tables = all.filter(({ name }) => builtInViews(all, name).length > 0).map(({ name }) => name);
   const [condition, setCondition] = useState(CONDITIONS.find(([name]) => name === params.add)?.[0] ?? "silent_s");
-  const [texts, setTexts] = useState<Record<string, string>>({
-    ...Object.fromEntries(Object.entries(TEMPLATES).map(([field, { initial }]) => [field, String(initial)])),
+  const [typed, setTexts] = useState<Record<string, string>>({
+    silent_s: "30",
+    stuck_s: "6",
     stale_min: "60",
   });
-  const [index, setIndex] = useState<Index>("us");
+  const [chosenIndex, setIndex] = useState<Index>();
   // The health view reads days of readings, so the node evaluates it less often by default.
-  const interval_s = texts.interval_s ?? (condition === "health" ? "900" : "60");
-  const table = texts.table ?? tables.find((name) => name === params.table) ?? tables[0] ?? "";
+  const interval_s = typed.interval_s ?? (condition === "health" ? "900" : "60");
+  const table = typed.table ?? tables.find((name) => name === params.table) ?? tables[0] ?? "";
+  const published = all.find(({ name }) => name === table)?.public_index;
+  const index = chosenIndex ?? INDEX_OPTIONS.find(([name]) => name === published)?.[0] ?? "us";
+  const texts: Record<string, string> = { aqi: String(INDICES[index].initial), ...typed };
   const set = (field: string, text: string) => setTexts((texts) => ({ ...texts, [field]: text }));
 
   function chooseIndex(index: Index) {
