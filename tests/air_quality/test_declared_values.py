@@ -62,6 +62,17 @@ class DeclaredValues(unittest.TestCase):
         check()
         self.assertIn("flagged 3 readings", self.overlay("flag computed --site s1 --parameter half --reason x"))
 
+    def test_a_row_that_an_expression_cannot_compute_is_a_missing_reading(self):
+        (self.node.dir / "odd.csv").write_text(
+            "time,square,divisor,word\n2024-06-01T00:00:00Z,36,2,1\n2024-06-01T01:00:00Z,-1,2,1\n"
+            "2024-06-01T02:00:00Z,36,0,1\n2024-06-01T03:00:00Z,36,2,ERR\n"
+        )
+        self.overlay("import odd.csv")
+        self.overlay("table declare odd --value 'sqrt(square) + 8 / divisor + word::float8=PM2.5'")
+        self.assertEqual(self.rows_of("SELECT value FROM odd_checked"), [(11,)])
+        self.assertEqual(self.rows_of("SELECT readings FROM odd_sites"), [(1,)])
+        self.printed("odd")
+
     def test_invalid_declarations_are_refused(self):
         self.load("refused")
         for expression, message in [

@@ -6,6 +6,7 @@ use overlay_core::declaration::{Checks, Declaration, DeclaredValue, SitesTable, 
 use overlay_core::table::ColumnDef;
 use overlay_core::{TableSchema, value_expression};
 use overlay_import::{ImportSpec, SourceTimeZone};
+use overlay_sql::syntax::guards::guard_expression;
 
 use super::declared_checks;
 pub use super::declared_checks::{CheckOptions, twin_notes};
@@ -170,6 +171,8 @@ fn name_and_expression(text: &str, schema: &TableSchema) -> Result<(String, Opti
         _ => (text, None),
     };
     let sql = value_expression::quote_columns(sql, &columns)?;
+    // The guards are stored, because the views, `overlay flag` and the console each evaluate the text.
+    let sql = guard_expression(&sql).unwrap_or(sql);
     Ok((name.map_or_else(|| value_expression::default_name(&sql), str::to_owned), Some(sql)))
 }
 

@@ -16,7 +16,7 @@
 //! - [`named_arguments`] puts arguments in their positions, and [`values`] completes the types and names of `VALUES`;
 //! - [`unnest`] turns an array in `FROM` into `VALUES`.
 //!
-//! [`keywords`] lets the keywords of other dialects be names.
+//! [`keywords`] lets the keywords of other dialects be names. [`guards`] keeps a stored expression from failing for a row.
 //! [`unsupported`] rejects other syntax by name. [`column_scope`], [`function_call`] and [`subqueries`] read and build
 //! syntax trees for the rewrites of all groups.
 
@@ -30,6 +30,7 @@ pub mod fetch;
 pub mod function_call;
 pub mod gap_fill;
 pub mod grouping_keys;
+pub mod guards;
 pub mod keywords;
 pub mod lateral;
 pub mod like_escape;
