@@ -29,6 +29,15 @@ pub trait Cluster {
     fn invalid(message: String) -> Self::Error;
 }
 
+/// Returns the schema of a table that has the air-quality views.
+pub(crate) fn schema_with_views<'a, C: Cluster>(cluster: &'a C, table: &str) -> Result<&'a TableSchema, C::Error> {
+    match cluster.schema(table)? {
+        Some(schema) if has_views(schema) => Ok(schema),
+        Some(_) => Err(C::invalid(missing_views_message(table))),
+        None => Err(C::invalid(format!("table {table:?} does not exist; see `overlay table list`"))),
+    }
+}
+
 /// A rule to add, or the values that rules must have to be listed or removed.
 #[derive(Debug, Default)]
 pub struct Rule {
@@ -100,7 +109,9 @@ impl Rule {
     /// Returns the [`COLUMNS`] of the matching rules.
     pub async fn list<C: Cluster>(&self, cluster: &C) -> Result<Vec<Vec<String>>, C::Error> {
         let rules = flags::table_name(&self.table);
-        let Some(schema) = cluster.schema(&rules)? else { return self.schema(cluster).map(|_| Vec::new()) };
+        let Some(schema) = cluster.schema(&rules)? else {
+            return schema_with_views(cluster, &self.table).map(|_| Vec::new());
+        };
         let has_channel = has_channel(schema);
         let columns = format!("{}, {} AS channel", COLUMNS[..5].join(", "), channel_sql(has_channel));
         let condition = self.condition(has_channel);
@@ -257,19 +268,10 @@ impl Rule {
 
     /// Returns the query of the readings of the rule's site.
     fn readings<C: Cluster>(&self, cluster: &C) -> Result<String, C::Error> {
-        let schema = self.schema(cluster)?;
+        let schema = schema_with_views(cluster, &self.table)?;
         let sites = site_command::site_tables(cluster, &self.table)?;
         let layout = SqlLayout::new(&self.table, schema, &sites).map_err(C::invalid)?;
         Ok(layout.readings_of(self.site.as_deref().unwrap_or_default()))
-    }
-
-    fn schema<'a, C: Cluster>(&self, cluster: &'a C) -> Result<&'a TableSchema, C::Error> {
-        let table = &self.table;
-        match cluster.schema(table)? {
-            Some(schema) if has_views(schema) => Ok(schema),
-            Some(_) => Err(C::invalid(missing_views_message(table))),
-            None => Err(C::invalid(format!("table {table:?} does not exist; see `overlay table list`"))),
-        }
     }
 
     /// Returns the given ones of the [`COLUMNS`] as SQL.

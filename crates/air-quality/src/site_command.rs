@@ -1,14 +1,12 @@
 //! Finds, lists and edits sites for `overlay site` and other commands, with the same SQL that a user could write.
 
 use overlay_cluster::tables::{TableEntry, TableVersion};
-use overlay_core::TableSchema;
 use overlay_core::site_edits::{self, ROWS_MAX};
 
-use super::flag_command::Cluster;
+use super::flag_command::{Cluster, schema_with_views};
 pub use super::site_tables::STATUSES;
 use super::site_tables::{OUTDOOR, SiteTable};
 use super::sql_layout::{identifier, literal};
-use super::views::{has_views, missing_views_message};
 
 /// The columns of [`list`].
 pub const COLUMNS: [&str; 7] =
@@ -253,14 +251,6 @@ pub fn check_append(name: &str, tables: &[(&str, &TableEntry)]) -> Result<(), St
         }
     }
     Ok(())
-}
-
-fn schema_with_views<'a, C: Cluster>(cluster: &'a C, table: &str) -> Result<&'a TableSchema, C::Error> {
-    match cluster.schema(table)? {
-        Some(schema) if has_views(schema) => Ok(schema),
-        Some(_) => Err(C::invalid(missing_views_message(table))),
-        None => Err(C::invalid(format!("table {table:?} does not exist; see `overlay table list`"))),
-    }
 }
 
 fn view(table: &str, suffix: &str) -> String {

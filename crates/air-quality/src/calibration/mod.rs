@@ -10,19 +10,18 @@ mod statistics;
 mod store;
 mod targets;
 
+use overlay_core::Date;
 use overlay_core::suggestion::suggestion;
-use overlay_core::{Date, TableSchema};
 
 use self::hours::{HOURS_MAX, Hour, Window};
 use self::reference::Search;
 use self::report::{Sensor, format_utc};
 use self::statistics::Series;
-use super::flag_command::Cluster;
+use super::flag_command::{Cluster, schema_with_views};
 use super::names::parameter_name;
 use super::site_command;
 use super::sql_layout::{identifier, literal};
 use super::time_zones::{DAY_S, HOUR_S};
-use super::views::{has_views, missing_views_message};
 
 pub use self::report::{Evaluation, Period, Precision, Reference, Report, SiteReport, Values};
 pub use self::statistics::{ClockShift, Fit, Metrics, Pair, Spread};
@@ -215,14 +214,6 @@ async fn read<C: Cluster>(
     hours::parse(&rows).ok_or_else(|| {
         C::invalid(format!("site {site_id} has more than {HOURS_MAX} hours; choose a period with --from and --to"))
     })
-}
-
-fn schema_with_views<'a, C: Cluster>(cluster: &'a C, table: &str) -> Result<&'a TableSchema, C::Error> {
-    match cluster.schema(table)? {
-        Some(schema) if has_views(schema) => Ok(schema),
-        Some(_) => Err(C::invalid(missing_views_message(table))),
-        None => Err(C::invalid(format!("table {table:?} does not exist; see `overlay table list`"))),
-    }
 }
 
 fn check_site_count(count: usize) -> Result<(), String> {

@@ -4,8 +4,8 @@ use overlay_core::TableSchema;
 
 use super::hours::{Window, checked_view, number};
 use super::report::{PAIRS_MIN, Reference};
-use super::{Request, non_empty, schema_with_views};
-use crate::flag_command::Cluster;
+use super::{Request, non_empty};
+use crate::flag_command::{Cluster, schema_with_views};
 use crate::site_command;
 use crate::sql_layout::literal;
 use crate::views::has_views;

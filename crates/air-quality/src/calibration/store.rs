@@ -4,8 +4,7 @@ use overlay_core::TableSchema;
 use overlay_core::calibrations::{self, ROWS_MAX};
 
 use super::report::{Report, SiteReport};
-use super::schema_with_views;
-use crate::flag_command::Cluster;
+use crate::flag_command::{Cluster, schema_with_views};
 use crate::names::parameter_name;
 use crate::sql_layout::{identifier, literal};
 
