@@ -93,21 +93,23 @@ pub fn loaded<T>(lookup: &OnceLock<T>) -> Result<&T> {
     lookup.get().ok_or_else(|| internal_datafusion_err!("a lookup was used before it was loaded"))
 }
 
-/// The rules of a table by site, in the order of their start.
+/// The rules of a table by site.
 #[derive(Debug, Default)]
-pub struct FlagRules(OnceLock<HashMap<String, Vec<Rule>>>);
+pub struct FlagRules(OnceLock<HashMap<String, HashMap<Scope, Times>>>);
 
-#[derive(Debug)]
-struct Rule {
+/// Disjoint ranges of Unix seconds, in ascending order.
+type Times = Vec<Range<i64>>;
+
+/// The series of a site that a rule covers.
+#[derive(Debug, PartialEq, Eq, Hash)]
+struct Scope {
     /// `None` covers all parameters.
     parameter: Option<String>,
     /// The `monitor_id` or `variant`. `None` covers all.
     channel: Option<String>,
-    /// In Unix seconds.
-    times: Range<i64>,
 }
 
-impl Rule {
+impl Scope {
     fn applies_to(&self, parameter: Option<&str>, channels: [Option<&str>; 2]) -> bool {
         (self.parameter.is_none() || self.parameter.as_deref() == parameter)
             && (self.channel.is_none() || channels.contains(&self.channel.as_deref()))
@@ -140,29 +142,37 @@ impl FlagRules {
         let times = args[2].as_primitive::<TimestampSecondType>().values();
         let mut is_flagged = Vec::with_capacity(times.len());
         let mut series = None;
-        let mut ranges = Vec::new();
+        let mut of_series = Vec::<&Times>::new();
         for (row, time) in times.iter().enumerate() {
-            // The rows of a series are adjacent.
+            // The series of a site may alternate from row to row, so a change must not cost a step for each rule.
             if series.replace((sites.key(row), parameters.key(row), monitors.key(row), variants.key(row))) != series {
+                of_series.clear();
                 let parameter = parameters.get(row)?;
                 let monitor = monitors.get(row)?;
                 let variant = variants.get(row)?;
-                let of_site = sites.get(row)?.and_then(|site| rules.get(&*site)).into_iter().flatten();
-                let applies =
-                    |rule: &&Rule| rule.applies_to(parameter.as_deref(), [monitor.as_deref(), variant.as_deref()]);
-                ranges = disjoint(of_site.filter(applies).map(|rule| rule.times.clone()));
+                for (scope, ranges) in sites.get(row)?.and_then(|site| rules.get(&*site)).into_iter().flatten() {
+                    if scope.applies_to(parameter.as_deref(), [monitor.as_deref(), variant.as_deref()]) {
+                        of_series.push(ranges);
+                    }
+                }
             }
-            let next = ranges.get(ranges.partition_point(|range| range.end <= *time));
-            is_flagged.push(next.is_some_and(|range| range.start <= *time));
+            is_flagged.push(of_series.iter().any(|ranges| contains(ranges, *time)));
         }
         Ok(Arc::new(BooleanArray::new(BooleanBuffer::from(is_flagged), None)))
     }
 }
 
-/// Merges the overlapping ones of ranges that are sorted by their start.
-fn disjoint(ranges: impl Iterator<Item = Range<i64>>) -> Vec<Range<i64>> {
-    let mut merged = Vec::<Range<i64>>::new();
-    for range in ranges.filter(|range| !range.is_empty()) {
+/// Returns whether one of the ascending, disjoint `ranges` has `time`.
+fn contains(ranges: &[Range<i64>], time: i64) -> bool {
+    let next = ranges.get(ranges.partition_point(|range| range.end <= time));
+    next.is_some_and(|range| range.start <= time)
+}
+
+/// Sorts ranges, and merges those that overlap.
+fn disjoint(mut ranges: Vec<Range<i64>>) -> Times {
+    ranges.sort_by_key(|range| range.start);
+    let mut merged = Times::new();
+    for range in ranges.into_iter().filter(|range| !range.is_empty()) {
         match merged.last_mut() {
             Some(last) if range.start <= last.end => last.end = last.end.max(range.end),
             _ => merged.push(range),
@@ -176,16 +186,17 @@ impl LookupTarget for FlagRules {
         let [sites, parameters, channels] = [0, 1, 4].map(|column| rows.column(column).as_string::<i32>());
         let [starts, ends] = [2, 3].map(|column| rows.column(column).as_primitive::<TimestampSecondType>());
         self.0.get_or_init(|| {
-            let mut by_site = HashMap::<String, Vec<Rule>>::new();
+            let mut by_site = HashMap::<String, HashMap<Scope, Times>>::new();
             let texts = sites.iter().zip(parameters).zip(channels);
             for (((site, parameter), channel), (start, end)) in texts.zip(starts.iter().zip(ends)) {
                 let Some(site) = site else { continue };
                 let times = start.unwrap_or(i64::MIN)..end.unwrap_or(i64::MAX);
-                let rule =
-                    Rule { parameter: parameter.map(parameter_name), channel: channel.map(str::to_owned), times };
-                by_site.entry(site.to_owned()).or_default().push(rule);
+                let scope = Scope { parameter: parameter.map(parameter_name), channel: channel.map(str::to_owned) };
+                by_site.entry(site.to_owned()).or_default().entry(scope).or_default().push(times);
             }
-            by_site.values_mut().for_each(|rules| rules.sort_by_key(|rule| rule.times.start));
+            for ranges in by_site.values_mut().flat_map(HashMap::values_mut) {
+                *ranges = disjoint(std::mem::take(ranges));
+            }
             by_site
         });
         Ok(())
