@@ -114,6 +114,10 @@ class DeclaredValues(unittest.TestCase):
         printed = self.printed("paired")
         for option in "pm25_a,pm25_b", "pm25_b=-5:999.9", "humidity=-1", "pm25_a=epa", "--interval 120s", "--site-status kind":
             self.assertIn(option, printed)
+        unpaired = "the views of paired do not compare pm25_a,pm25_b"
+        self.assertNotIn(unpaired, self.node.call("doctor").stdout)
+        self.overlay(f"table declare paired {CHANNELS} --channels none")
+        self.assertIn(unpaired, self.node.call("doctor").stdout)
         self.assertIn("use the first", self.overlay(f"table declare paired {CHANNELS} --channels none --checked"))
         self.assertRegex(self.printed("paired"), "--channels none .*--checked")
 

@@ -9,7 +9,7 @@ use overlay_import::{ImportSpec, SourceTimeZone};
 use overlay_sql::syntax::guards::guard_expression;
 
 use super::declared_checks;
-pub use super::declared_checks::{CheckOptions, twin_notes};
+pub use super::declared_checks::{CheckOptions, twin_notes, unpaired_channels};
 use super::declared_value::check_expression;
 pub use super::declared_value::{value_expr, value_sql};
 use super::names::{fold, is_known_parameter, is_known_unit, parameter_name, unit_name};

@@ -105,6 +105,18 @@ pub fn twin_notes(table: &str, values: &[DeclaredValue]) -> Vec<String> {
     notes
 }
 
+/// Returns the `A,B` of each two values that are named like channels, but are not declared as such. Declarations of
+/// earlier versions have no channels.
+pub fn unpaired_channels(values: &[DeclaredValue]) -> Vec<String> {
+    let mut pairs = Vec::new();
+    for [first, second] in recognize_channels(values) {
+        if !values.iter().any(|value| value.checks.is_channel && value.is_twin_of(&values[first])) {
+            pairs.push(format!("{},{}", values[first].column, values[second].column));
+        }
+    }
+    pairs
+}
+
 /// Chooses the values to suggest: the first of each parameter, together with its other channel.
 pub fn main_values(candidates: &[DeclaredValue]) -> Vec<DeclaredValue> {
     let mut values = Vec::<DeclaredValue>::new();

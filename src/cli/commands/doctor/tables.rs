@@ -30,7 +30,8 @@ pub fn check_retention(entries: &[(String, TableEntry)], config_flag: &str) -> V
     findings.collect()
 }
 
-/// Returns a warning for each column whose readings the air-quality views omit.
+/// Returns a warning for each column whose readings the air-quality views omit, and for channels that they do not
+/// compare.
 pub fn check_declarations(entries: &[(String, TableEntry)]) -> Vec<Finding> {
     let hint = "send the name always as a tag or always as a field; see docs/analyse/views.md#tags-and-fields";
     let mut findings = Vec::new();
@@ -38,6 +39,18 @@ pub fn check_declarations(entries: &[(String, TableEntry)]) -> Vec<Finding> {
         let Some(version) = entry.current() else { continue };
         for warning in declare::unread_columns(name, &version.schema) {
             findings.push(Finding::warning(warning, hint));
+        }
+        let Some(declaration) = version.schema.declaration.as_deref() else { continue };
+        if declaration.is_checked {
+            continue;
+        }
+        for pair in declare::unpaired_channels(&declaration.values) {
+            let warning = format!("the views of {name} do not compare {pair}, so they miss a failure of the first");
+            let remedy = format!(
+                "if they are the channels of one instrument, run the command that `overlay table declare {name}` prints, \
+                 with --channels {pair} instead of --channels none"
+            );
+            findings.push(Finding::warning(warning, remedy));
         }
     }
     findings
