@@ -230,6 +230,15 @@ def test_purpleair_is_corrected_as_by_epa(node):
     assert select(node, "SELECT monitor_id, variant, value FROM purple_daily WHERE site_id = '0' AND parameter = 'PM2.5'") == [("0", "atm", 27.6)]
 
 
+def test_purpleair_without_atm_is_corrected_from_cf_1(node):
+    # The values follow from the equations of Barkjohn et al. (2022).
+    cases = [(100, 53.84), (590, 345.6523696), (1000, 816.44)]
+    readings = [(text(START), raw, raw, 1, 50) for raw, _ in cases]
+    import_rows(node, "heavy", "time_stamp sensor_index pm2.5_cf_1 pm2.5_alt humidity", readings)
+    expected = [(*case, "epa") for case in cases]
+    assert select(node, "SELECT raw, value, calibration FROM heavy_checked WHERE parameter = 'PM2.5'") == comparable(expected)
+
+
 def test_agency_data_lose_no_hour(node):
     values = {"gappy": [999.9] * 24 + [-2, None] * 12, "sparse": [5, None] * 24}
     readings = [(site, text(START + hour * HOUR), value) for site in values for hour, value in enumerate(values[site]) if value]

@@ -17,7 +17,7 @@ use overlay_planner::tables::query_tables::QueryTable;
 use overlay_planner::tables::series_view::Lookup;
 
 use super::checks::Status;
-use super::indices::purpleair_pm25;
+use super::indices::{purpleair_cf_1, purpleair_pm25};
 use super::names::parameter_name;
 use super::scalar::finite;
 
@@ -45,6 +45,8 @@ pub enum Model {
     Unchanged,
     /// EPA's correction for Plantower sensors.
     Epa,
+    /// The form of [`Model::Epa`] for the variant `cf_1` of PurpleAir's files.
+    EpaCf1,
     Linear {
         name: String,
         intercept: f64,
@@ -59,7 +61,7 @@ impl Model {
     pub fn name(&self) -> Option<&str> {
         match self {
             Model::Unchanged => None,
-            Model::Epa => Some("epa"),
+            Model::Epa | Model::EpaCf1 => Some("epa"),
             Model::Linear { name, .. } => Some(name.as_str()),
         }
     }
@@ -67,7 +69,7 @@ impl Model {
     pub fn needs_humidity(&self) -> bool {
         match self {
             Model::Unchanged => false,
-            Model::Epa => true,
+            Model::Epa | Model::EpaCf1 => true,
             Model::Linear { humidity_slope, .. } => *humidity_slope != 0.0,
         }
     }
@@ -81,6 +83,7 @@ impl Model {
         match self {
             Model::Unchanged => (Status::Ok, Some(raw)),
             Model::Epa => (Status::Ok, Some(purpleair_pm25([raw, humidity]))),
+            Model::EpaCf1 => (Status::Ok, Some(purpleair_cf_1(raw, humidity))),
             Model::Linear { intercept, slope, humidity_slope, fitted, .. } => {
                 let status = if fitted.contains(&raw) { Status::Ok } else { Status::Extrapolated };
                 (status, Some(intercept + slope * raw + humidity_slope * humidity))

@@ -170,6 +170,16 @@ pub fn purpleair_pm25([raw, humidity]: [f64; 2]) -> f64 {
     blend(linear, 2.966 + 0.69 * raw + 0.000_884 * raw * raw, 210.0, 260.0).max(0.0)
 }
 
+/// Corrects a PurpleAir sensor's `pm2.5_cf_1` in µg/m³, given its relative humidity in percent. This is EPA's US-wide
+/// correction as extended to extreme smoke (Barkjohn et al., 2022). The result is never negative.
+pub fn purpleair_cf_1(raw: f64, humidity: f64) -> f64 {
+    let linear = 0.524 * raw - 0.0862 * humidity + 5.75;
+    let quadratic = 0.000_421 * raw * raw + 0.392 * raw + 3.44;
+    // It rises from 0 at about 570 µg/m³ to 1 at about 611.
+    let weight = (0.0244 * raw - 13.9).clamp(0.0, 1.0);
+    (linear * (1.0 - weight) + quadratic * weight).max(0.0)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -9,7 +9,7 @@ use datafusion::common::Result;
 use super::averaging::day_of_daily_reading;
 use super::calibration_rules::{Calibration, Model};
 use super::checks::{HUMIDITY, HUMIDITY_RANGE, Period, Reading, Status, Window};
-use super::site_readings::{Channel, Layout, Series};
+use super::site_readings::{CF_1, Channel, Layout, Series};
 use super::time_zones::{DAY_S, HOUR_S, StandardTime};
 
 /// The way in which readings are divided into hours.
@@ -91,11 +91,15 @@ impl<'a> Site<'a> {
 
     fn calibrate(&self, outcome: &mut Outcome<'a>, calibrations: &[&'a Calibration]) {
         let Some(mean) = outcome.uncalibrated else { return };
-        let model: &'a Model = match calibrations.iter().copied().find(|row| row.times.contains(&outcome.window.utc)) {
-            Some(row) => &row.model,
-            None if outcome.series.is_corrected => &EPA,
-            None => return,
-        };
+        let mut model: &'a Model =
+            match calibrations.iter().copied().find(|row| row.times.contains(&outcome.window.utc)) {
+                Some(row) => &row.model,
+                None if outcome.series.is_corrected => &EPA,
+                None => return,
+            };
+        if matches!(model, Model::Epa) && outcome.series.labels.variant == Some(CF_1) {
+            model = &EPA_CF_1;
+        }
         if model.needs_humidity() {
             outcome.humidity = self.humidity(outcome.series, outcome.window);
         }
@@ -135,6 +139,7 @@ impl<'a> Site<'a> {
 }
 
 static EPA: Model = Model::Epa;
+static EPA_CF_1: Model = Model::EpaCf1;
 
 impl<'a> Outcome<'a> {
     /// Orders outcomes so that those with a reading come first, and then those with a flagged one.

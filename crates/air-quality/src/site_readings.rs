@@ -15,9 +15,10 @@ use super::calibration_rules::Calibrations;
 use super::checks::{Limits, Reading, is_particles};
 use super::scalar::finite;
 
-/// The `source` of PurpleAir's files, and the variant to which EPA's correction applies.
+/// The `source` of PurpleAir's files, and the variants to which EPA's correction applies, from the preferred one.
 const PURPLEAIR: &str = "purpleair";
-const ATM: &str = "atm";
+const CORRECTED_VARIANTS: [&str; 2] = ["atm", CF_1];
+pub const CF_1: &str = "cf_1";
 
 /// The first words of the presets whose publishers check their data, or pass on that of agencies.
 const AGENCIES: [&str; 6] = ["airnow", "aqs", "cpcb", "eea", "openaq", "uk-air"];
@@ -282,10 +283,11 @@ impl<'a> Series<'a> {
                 self.channel = is_particles(parameter).then_some(channel);
             }
         }
-        self.is_corrected = parameter == "PM2.5" && variant == Some(ATM);
+        let rank = CORRECTED_VARIANTS.into_iter().position(|corrected| variant == Some(corrected));
+        self.is_corrected = parameter == "PM2.5" && rank.is_some();
         // Other parameters have no channels, so each monitor is an alternative.
         let name = if is_particles(parameter) { variant } else { monitor };
-        self.alternative = (usize::from(variant != Some(ATM)), unit, name);
+        self.alternative = (rank.unwrap_or(CORRECTED_VARIANTS.len()), unit, name);
     }
 }
 
