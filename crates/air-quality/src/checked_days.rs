@@ -63,6 +63,10 @@ impl Reducer for CheckedDays {
         ]);
         Ok(reduced)
     }
+
+    fn extra_bytes(&self, arguments: &[ArrayRef], sites: &[Range<usize>]) -> usize {
+        self.layout.hours_bytes(arguments, sites)
+    }
 }
 
 impl CheckedDays {

@@ -50,6 +50,10 @@ impl Reducer for CheckedHours {
         }
         Ok(Reduced { rows: rows.iter().map(|row| row.outcome.window.row).collect(), columns: columns(&rows) })
     }
+
+    fn extra_bytes(&self, arguments: &[ArrayRef], sites: &[Range<usize>]) -> usize {
+        self.layout.hours_bytes(arguments, sites)
+    }
 }
 
 impl CheckedHours {

@@ -13,7 +13,12 @@ use overlay_core::lengths::to_u32;
 use super::averaging::{DAILY_DURATION_MIN_S, INCOMPLETE_FLAG, text};
 use super::calibration_rules::Calibrations;
 use super::checks::{Limits, Reading, is_particles};
+use super::instruments::{Outcome, SeriesPeriod};
 use super::scalar::finite;
+use super::time_zones::HOUR_S;
+
+/// The memory for one hour of one series: its period, and its outcome for the instrument, the parameter and the view.
+const HOUR_BYTES: usize = size_of::<SeriesPeriod<'static>>() + 3 * size_of::<Outcome<'static>>();
 
 /// The `source` of PurpleAir's files, and the variants to which EPA's correction applies, from the preferred one.
 const PURPLEAIR: &str = "purpleair";
@@ -108,6 +113,16 @@ pub fn is_agency(source: &str) -> bool {
     rests.any(|rest| rest.is_empty() || rest.starts_with('-'))
 }
 
+/// Estimates the hours of all series in ascending `times`. Rows with equal times are taken to be of different series.
+fn count_series_hours(mut times: &[i64]) -> usize {
+    let mut count = 0;
+    while let Some(&first) = times.first() {
+        count += times.iter().take_while(|time| **time == first).count();
+        times = &times[times.partition_point(|time| time.abs_diff(first) < HOUR_S.unsigned_abs())..];
+    }
+    count
+}
+
 impl Label {
     pub fn get<'a>(&'a self, arguments: &'a [ArrayRef], row: usize) -> Option<&'a str> {
         match self {
@@ -141,6 +156,13 @@ impl Layout {
             (parameter, precedence, series.instrument, series.agency_alternative(), daily, series.alternative, monitor)
         });
         series
+    }
+
+    /// Estimates the bytes that the checked hours of `sites` need while they are computed.
+    pub fn hours_bytes(&self, arguments: &[ArrayRef], sites: &[Range<usize>]) -> usize {
+        let times = arguments[self.utc].as_primitive::<TimestampSecondType>().values();
+        let hours: usize = sites.iter().map(|site| count_series_hours(&times[site.clone()])).sum();
+        hours * self.inputs.len() * HOUR_BYTES
     }
 
     fn read_input<'a>(
@@ -294,6 +316,13 @@ impl<'a> Series<'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn hours_are_counted_for_each_series_and_not_for_each_reading() {
+        let minutes = Vec::from_iter((0..3 * HOUR_S).step_by(60));
+        assert_eq!(count_series_hours(&minutes), 3);
+        assert_eq!(count_series_hours(&[0, 0, 60, 60, HOUR_S, HOUR_S, i64::MAX]), 5);
+    }
 
     #[test]
     fn only_the_presets_of_agencies_are_checked_already() {

@@ -16,7 +16,7 @@ use overlay_columnar::ordered;
 use super::buffer::{Pass, SeriesInput, SeriesRows};
 use super::window::sort_by_keys;
 use super::{Batches, SeriesExec, SeriesOperation, flatten};
-use crate::batches::split_into_batches;
+use crate::batches::{BATCH_ROWS, split_into_batches};
 
 /// The memory that a reducer and its output may use per input row.
 const ROW_BYTES: usize = 160;
@@ -25,6 +25,12 @@ const ROW_BYTES: usize = 160;
 pub trait Reducer: fmt::Debug + Send + Sync {
     /// Reduces consecutive series. Each range is the rows of one series in `arguments`, in time order, and is not empty.
     fn reduce(&self, arguments: &[ArrayRef], series: &[Range<usize>]) -> Result<Reduced>;
+
+    /// Estimates the bytes that [`Self::reduce`] needs beyond the 160 that are reserved for each input row. It is only
+    /// asked about a series that is longer than a batch.
+    fn extra_bytes(&self, _arguments: &[ArrayRef], _series: &[Range<usize>]) -> usize {
+        0
+    }
 }
 
 /// Maps the spellings of a string to one of them.
@@ -77,7 +83,7 @@ impl SeriesReduction {
         Arc::new(plan)
     }
 
-    fn evaluate(&self, unit: &SeriesRows) -> Result<RecordBatch> {
+    fn evaluate(&self, unit: &SeriesRows, memory: &MemoryReservation) -> Result<RecordBatch> {
         let Some(times) = ordered::keys(unit.batch.column(self.time)) else { return internal_err!("invalid time") };
         let sorted = match sort_by_keys(unit, times.values()) {
             Some(indices) => take_record_batch(&unit.batch, &UInt32Array::from(indices))?,
@@ -87,6 +93,10 @@ impl SeriesReduction {
             |expr: &Arc<dyn PhysicalExpr>, rows: &RecordBatch| expr.evaluate(rows)?.into_array(rows.num_rows());
         let arguments = self.arguments.iter().map(|expr| evaluate(expr, &sorted)).collect::<Result<Vec<_>>>()?;
         let series: Vec<_> = unit.ranges().filter(|rows| !rows.is_empty()).collect();
+        let extra_memory = memory.new_empty();
+        if sorted.num_rows() > BATCH_ROWS {
+            extra_memory.try_grow(self.reducer.extra_bytes(&arguments, &series))?;
+        }
         let reduced = self.reducer.reduce(&arguments, &series)?;
         let rows = take_record_batch(&sorted, &reduced.rows)?;
         let columns = self.copied.iter().zip(self.schema.fields()).map(|(copied, field)| {
@@ -115,9 +125,6 @@ impl SeriesOperation for SeriesReduction {
     fn compute(self: Arc<Self>, pass: Pass, memory: MemoryReservation) -> Result<Batches> {
         let rows = pass.decode(0, &memory)?;
         memory.try_grow(rows.ranges().map(|rows| rows.len()).max().unwrap_or(0) * ROW_BYTES)?;
-        Ok(flatten(rows.into_units().map(move |unit| {
-            let _keep_reserved = &memory;
-            self.evaluate(&unit).map(split_into_batches)
-        })))
+        Ok(flatten(rows.into_units().map(move |unit| self.evaluate(&unit, &memory).map(split_into_batches))))
     }
 }
