@@ -20,6 +20,8 @@ ORACLE = required_directory("ORACLE") / "colocation"
 SENSORS = ["RT01", "RT02", "RT03"]
 TEST_FROM = "2019-08-16T05:00:00Z"
 READINGS_MIN = 45
+# The goal for the RMSE of days that a fit has not seen.
+RMSE_MAX = {"PM2.5": 1.5, "OZONE": 3.5}
 
 
 @pytest.fixture(scope="module")
@@ -126,6 +128,10 @@ def test_fits_and_metrics(node, parameter, model):
         assert (site["reference"]["site_id"], site["clock_shift"], site["refusal"]) == ("Burdens Creek", None, None)
         assert ["narrow" in warning for warning in site["warnings"]] == ([True] if parameter == "PM2.5" else [])
 
+    # Least squares miss the goal for one sensor's ozone, also in the oracle: 3.66 ppb, or 3.53 with humidity.
+    missed = [name for name, site in sites.items() if evaluation(site, "test", "corrected", "hour")["rmse"] > RMSE_MAX[parameter]]
+    assert missed == (["RT03"] if parameter == "OZONE" else [])
+
     metrics = [row for row in oracle("evaluation") if row["parameter"] == parameter]
     assert len(metrics) == (6 if parameter == "PM2.5" else 3)
     for row in metrics:
@@ -139,8 +145,8 @@ def test_fits_and_metrics(node, parameter, model):
     assert [actual[name] for name in names] == near([float(expected[name]) for name in names], 0.001)
 
 
-@pytest.mark.parametrize(("parameter", "rmse_max"), [("PM2.5", 1.5), ("OZONE", 3.5)])
-def test_applied_fits_correct_the_later_days(node, parameter, rmse_max):
+@pytest.mark.parametrize("parameter", RMSE_MAX)
+def test_applied_fits_correct_the_later_days(node, parameter):
     """The stored fit has seen these days. `test_fits_and_metrics` checks the errors of one that has not."""
     calibrate(node, parameter, "--apply")
     try:
@@ -153,7 +159,7 @@ def test_applied_fits_correct_the_later_days(node, parameter, rmse_max):
     for row in fits:
         errors = [value - reference[utc,] for (site, utc), value in sensors.items() if site == row["sensor"] and (utc,) in reference]
         assert len(errors) == int(row["test_pairs"])
-        assert math.sqrt(sum(error**2 for error in errors) / len(errors)) <= rmse_max, row["sensor"]
+        assert math.sqrt(sum(error**2 for error in errors) / len(errors)) <= RMSE_MAX[parameter], row["sensor"]
 
 
 def test_purpleair_preset_checks_and_corrects_as_asnat_does(node):

@@ -76,6 +76,20 @@ class Samples(unittest.TestCase):
         self.assertTrue(len(actual) == len(expected) > 0, (len(actual), len(expected)))
         self.assertEqual([pair for pair in zip(comparable(actual), comparable(expected)) if pair[0] != pair[1]][:3], [])
 
+    def check_hours_are_kept(self, table):
+        """Compares the checked hours with the means of the valid readings of each site."""
+        readings = self.node.query(f"SELECT site_id, parameter, utc, value, time_zone FROM {table} WHERE valid AND duration < 82800")
+        hours = defaultdict(list)
+        for site, parameter, time, value, time_zone in readings.project("* REPLACE (utc::TIMESTAMP AS utc)").fetchall():
+            local = time + timedelta(seconds=standard_offset_s(time_zone, time))
+            hours[site, parameter, local.replace(minute=0, second=0)].append(value)
+        checked = self.node.query(f"SELECT site_id, parameter, local_time, value FROM {table}_checked WHERE status = 'ok'").fetchall()
+        actual = {(site, parameter, local.replace(minute=0)): value for site, parameter, local, value in checked}
+        self.assertEqual(actual.keys() ^ hours.keys(), set())
+        # Directions are averaged as vectors.
+        means = {key: sum(values) / len(values) for key, values in hours.items() if not key[1].endswith("WD")}
+        self.assertEqual([key for key, mean in means.items() if abs(actual[key] - mean) > 1e-6][:3], [])
+
     def test_figures_and_days(self):
         for path, preset, offset, (readings, _, sites, first, last, missing, total) in samples():
             with self.subTest(path.name):
@@ -89,6 +103,8 @@ class Samples(unittest.TestCase):
                 self.assertEqual(actual, [int(readings), int(sites), int(missing), *times])
                 self.assertAlmostEqual(actual_total, float(total), delta=6e-5)
                 self.check_daily("t_daily", "SELECT * FROM t", offset, is_sensor=preset == "sensor-community")
+                if preset != "sensor-community":
+                    self.check_hours_are_kept("t")
 
     def test_days_of_the_fire_season(self):
         readings = """SELECT full_aqs_id AS site_id, full_aqs_id AS monitor_id, parameter, unit, utc, raw_concentration AS value,
