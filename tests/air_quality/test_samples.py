@@ -115,8 +115,8 @@ class Samples(unittest.TestCase):
             self.check_daily(f"{view} WHERE site_id LIKE '84006%'", readings, -8, hours_min)
 
     def test_no_hour_of_the_fire_season_is_removed(self):
-        checked = self.node.query("SELECT count(value), round(sum(value)) FROM fire_checked WHERE site_id LIKE '8400603%'").fetchall()
-        stored = "SELECT count(raw_concentration), round(sum(raw_concentration)) FROM fire WHERE full_aqs_id LIKE '8400603%'"
+        checked = self.node.query("SELECT count(value), round(sum(value)) FROM fire_checked").fetchall()
+        stored = "SELECT count(raw_concentration), round(sum(raw_concentration)) FROM fire"
         self.assertEqual(checked, self.node.query(stored).fetchall())
         self.assertGreater(checked[0][0], 0)
 
