@@ -38,8 +38,8 @@ NETWORK = {
     "private": [(HOURS, {"pm25": 80})],
     "retired": [(range(300, 600, 10), {"pm25": 80})],
 }
-#: The sites whose values have noise, so that a day of them is not stuck. It is too small to change a truncated mean.
-VARYING = {"smoke", "spike"}
+#: The sites whose values have noise, so that they are not stuck. It is too small to change a truncated mean.
+VARYING = {"smoke", "spike", "failed"}
 
 
 def timestamp(seconds):

@@ -47,9 +47,9 @@ class Sites(unittest.TestCase):
         (self.node.dir / f"{name}.csv").write_text("\n".join(lines) + "\n")
         return self.overlay(f"import '{name}.csv' {options}", code=code)
 
-    def refusal(self, path, token, body):
+    def refusal(self, path, headers, body):
         """Returns the response to a request that must be rejected."""
-        request = urllib.request.Request(f"http://{self.node.state()}{path}", body.encode(), {"Authorization": f"Bearer {token}"})
+        request = urllib.request.Request(f"http://{self.node.state()}{path}", body.encode(), headers)
         with self.assertRaises(urllib.error.HTTPError) as caught:
             urllib.request.urlopen(request)
         with caught.exception as response:
@@ -117,7 +117,7 @@ class Sites(unittest.TestCase):
         self.assertIn("these statuses in listed are unknown, and count as private: active", report)
         self.assertIn("already up to date", self.load("listed", sites("Twice", 42.3)))
         self.assertIn("--replace --key sensor", self.load("listed", sites("New", 42.1), code=2))
-        key = (self.node.dir / ".overlay/cluster.key").read_text().strip()
+        key = {"overlay-key": (self.node.dir / ".overlay/cluster.key").read_text().strip()}
         self.assertIn("--replace --key sensor", self.refusal("/api/v1/tables/listed", key, "\n".join(sites("New", 42.1)) + "\n"))
         self.load("listed", sites("New", 42.1), "--replace --key sensor")
         self.load("listed", sites("Newer", 42.05))
@@ -150,7 +150,7 @@ class Sites(unittest.TestCase):
         ]:
             self.assertIn(message, self.overlay(command, code=2), command)
         self.overlay("site fixed 8 --name 7")
-        device = self.overlay("token create --team all --role append").split()[0]
+        device = {"Authorization": "Bearer " + self.overlay("token create --team all --role append").split()[0]}
         self.assertIn("reserved for the views", self.refusal("/write", device, 'fixed_site_edits,site_id=7 site_status="outdoor"'))
         self.overlay("table rename fixed renamed")
         self.assertIn("removed 2 edits of site 7", self.overlay("site renamed 7 --reset --from 2024-06-01T01:00"))
