@@ -183,6 +183,8 @@ def test_alert_names_each_fault_once_and_spares_real_air(towns):
 def test_agency_monitors_can_only_be_silent(towns):
     towns.run("import", "air.csv", "--table", "agency")
     towns.run(*DECLARE.replace(" air ", " agency ").split(), "--value", "pm25", "--checked")
+    # The view of this name is an input of the health view, which the table must not replace.
+    towns.run("sql", "CREATE TABLE agency_sites AS SELECT 1 AS x")
     rows = select(towns, "SELECT site_id, problem FROM agency_health ORDER BY site_id")
     assert rows == [{"site_id": site, "problem": "silent"} for site in ["1_gone_retired", "2_gone"]]
 

@@ -65,6 +65,8 @@ class Current(unittest.TestCase):
         cls.node.run("import", "air.csv")
         declare = "table declare air --site sensor --latitude lat --longitude lon --site-status state".split()
         cls.node.run(*declare, *(f"--value={value}" for value in VALUES))
+        # The view of this name is an input of the present state, which the table must not replace.
+        cls.node.run("sql", "CREATE TABLE air_recent AS SELECT 1 AS x")
 
     def rows(self, sql):
         return self.node.run("sql", sql, "--format", "csv").splitlines()[1:]

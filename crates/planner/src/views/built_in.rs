@@ -1,7 +1,7 @@
 //! Views that an extension defines for every suitable table, such as `TABLE_daily`.
 //!
 //! A view is not stored. It is created for each statement that names it, and reads the table version that the statement
-//! has pinned. A stored table of the same name takes precedence.
+//! has pinned. A stored table of the same name takes precedence, except within the definition of another view.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -132,7 +132,10 @@ impl<'a> Finder<'a> {
             let table = name.strip_suffix(view.suffix)?;
             Some((view, stored(table).or_else(|| hidden(table))?))
         });
-        found.filter(|(view, table)| stored(name).is_none() && (view.applies_to)(&table.table.pinned().schema))
+        if self.author == Author::User && stored(name).is_some() {
+            return None;
+        }
+        found.filter(|(view, table)| (view.applies_to)(&table.table.pinned().schema))
     }
 }
 
@@ -156,7 +159,8 @@ impl VisitorMut for Finder<'_> {
                     }
                 });
             };
-            if !arguments.is_empty() {
+            // The input of a view needs a name that no stored table has.
+            if !arguments.is_empty() || self.author == Author::Extension {
                 alias.get_or_insert_with(|| table_alias(&name));
                 let list: Vec<_> = given.iter().map(ToString::to_string).collect();
                 *identifier = Ident::with_quote('"', format!("{name}({})", list.join(", ")));
