@@ -177,3 +177,18 @@ class Sites(unittest.TestCase):
             self.assertEqual([site["name"] for site in json.load(response)["sites"]], ["open"])
         expected = [("open", "outdoor"), ("room", "indoor"), ("shy", "outdoor"), ("typo", "private")]
         self.assertEqual(self.rows_of("SELECT DISTINCT site_id, site_status FROM homes_hourly ORDER BY 1"), expected)
+
+    def test_nothing_is_published_while_a_status_is_unavailable(self):
+        node = Node()
+        (node.dir / "air.csv").write_text(f"time,sensor,pm25\n{at(0)},home,5\n")
+        (node.dir / "places.csv").write_text(f"sensor,time,lat,lon,status\nhome,{at(0)},42.1,-122.7,\nhome,{at(48)},,,private\n")
+        with node:
+            node.run("import", "air.csv")
+            node.run(*"import places.csv --granularity day".split())
+            node.run(*"table declare air --site sensor --value pm25 --sites places --site-status status".split())
+            node.run("publish", "air")
+        [partition] = node.dir.glob(".overlay/nodes/*/copies/20240603-*/*.parquet")
+        partition.write_bytes(b"lost")
+        with node, self.assertRaises(urllib.error.HTTPError) as caught:
+            urllib.request.urlopen(f"http://{node.state()}/api/v1/public/air")
+        self.assertEqual(caught.exception.code, 503)

@@ -195,6 +195,11 @@ pub fn public_history(table: &str, index: AirIndex, site: &str) -> String {
     )
 }
 
+/// Reads all rows that give a status to a site, and no reading.
+pub fn site_statuses(table: &str) -> String {
+    format!("SELECT count(site_status) AS statuses FROM {}", view(table, "site_details"))
+}
+
 /// Returns the call of `TABLE_current` for alerts, in which a gap in the readings does not remove an index.
 fn bridged(table: &str, index: AirIndex, hours: u32) -> String {
     let name = literal(index.scale().name);

@@ -17,7 +17,7 @@ use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
 use overlay_core::api::request::{QueryKind, QuerySpec};
 use overlay_core::api::table_scope::TableScope;
-use overlay_frontend::json_rows;
+use overlay_frontend::json_rows::{self, JsonRows};
 use overlay_frontend::objects::{CachedJson, PublicPages, not_published};
 use overlay_membership::context::NodeContext;
 use overlay_transport::services::ClientService;
@@ -258,25 +258,38 @@ impl Source {
     }
 
     /// Returns up to `rows_max` rows of a statement that may read only `table`, and whether they are all and current.
+    ///
+    /// Readings may be missing. Rows about the sites may not, because one of them could make a site private.
     async fn select<T: DeserializeOwned>(
         &self,
         table: &str,
         sql: String,
         rows_max: usize,
     ) -> Result<(Vec<T>, bool), Failure> {
+        let JsonRows { rows, footer, .. } = self.run(table, sql, rows_max + 1).await?;
+        if !footer.coverage.gaps.is_empty() {
+            let statuses = self.run(table, monitoring::site_statuses(table), 1).await?;
+            if !statuses.footer.coverage.gaps.is_empty() {
+                let message = format!("some rows about the sites of {table} are unavailable; run `overlay status`");
+                return Err(Failure::new(Reason::MissingPartitions, message));
+            }
+        }
+        let is_complete = rows.len() <= rows_max && footer.coverage.is_complete() && footer.stale.is_none();
+        let rows = rows.into_iter().take(rows_max).map(|row| serde_json::from_value(Value::Object(row)));
+        let rows = rows.collect::<Result<_, _>>().map_err(|error| Failure::new(Reason::Encoding, error.to_string()))?;
+        Ok((rows, is_complete))
+    }
+
+    async fn run(&self, table: &str, sql: String, limit: usize) -> Result<JsonRows, Failure> {
         let spec = QuerySpec {
             team: Some(PUBLIC_TEAM.into()),
             tables: TableScope::new(vec![table.to_owned()]).map_err(|_| not_published())?,
             time_left: Some(QUERY_TIMEOUT),
             allow_partial: true,
-            limit: Some(rows_max as u64 + 1),
+            limit: Some(limit as u64),
             ..QuerySpec::new(QueryKind::Sql(sql))
         };
-        let json_rows::JsonRows { rows, footer, .. } = json_rows::select(&self.queries, spec, PUBLIC_TEAM).await?;
-        let is_complete = rows.len() <= rows_max && footer.coverage.is_complete() && footer.stale.is_none();
-        let rows = rows.into_iter().take(rows_max).map(|row| serde_json::from_value(Value::Object(row)));
-        let rows = rows.collect::<Result<_, _>>().map_err(|error| Failure::new(Reason::Encoding, error.to_string()))?;
-        Ok((rows, is_complete))
+        json_rows::select(&self.queries, spec, PUBLIC_TEAM).await
     }
 }
 
