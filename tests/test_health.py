@@ -97,8 +97,17 @@ def scaled(age, gain, offset=0):
     return gain * pm25 + offset, temperature, humidity
 
 
+def fog(age):
+    return 60 + age % 3, 10 + age % 2, 99.9
+
+
 def room(age):
     return 3 + age % 5 / 10, 21 + math.cos(age * math.tau / 24), 40
+
+
+def high_before_fog(age):
+    """Returns a reading that is too high until one ordinary day, after which fog prevents a comparison."""
+    return fog(age) if age <= 48 else scaled(age, 1 if age <= 72 else 3)
 
 
 def plume(position):
@@ -113,7 +122,7 @@ TOWNS = [
     | {
         "stove": (lambda age: scaled(age, 1, 60 * (age % 24 < 4)), None),
         "road": (lambda age: scaled(age, 1.2, 3), None),
-        "foggy": (lambda age: (60 + age % 3, 10 + age % 2, 99.9) if age < 100 else outdoors(age), None),
+        "foggy": (lambda age: fog(age) if age < 100 else outdoors(age), None),
         "high": (lambda age: scaled(age, 3 if age < 100 else 1), "unlike neighbours"),
     },
     ORDINARY
@@ -135,6 +144,10 @@ TOWNS = [
         "repaired": (lambda age: scaled(age, 3 if age > 80 else 1), None),
         "low": (lambda age: (outdoors(age)[0] / 4, None, None), "unlike neighbours"),
     },
+    dict(list(ORDINARY.items())[:5])
+    | {f"high{index}": (lambda age: scaled(age, 2.5), "unlike neighbours") for index in range(3)}
+    | {"low_among_high": (lambda age: scaled(age, 0.25), "unlike neighbours")},
+    dict(list(ORDINARY.items())[:3]) | {"high_before_fog": (high_before_fog, "unlike neighbours")},
     {f"plume{position}": (plume(position), None) for position in range(6)},
     {f"clean{gain}": (lambda age, gain=gain: scaled(age, gain / 100), None) for gain in (1, 10, 11, 12, 13, 30)},
     {f"trio{index}": (lambda age, gain=gain: scaled(age, gain), None) for index, gain in enumerate((1, 1, 4))},

@@ -71,8 +71,9 @@ evidence AS (
     CASE
       WHEN pm_blocks < {BLOCKS_MIN} THEN 'unknown'
       WHEN pm_range < 1e-6 AND their_low >= {CLEAN_AIR} THEN 'flat'
-      -- Neighbours that differ from each other are in a plume.
-      WHEN their_high > {UNLIKE_FACTOR} * greatest(their_low, {CLEAN_AIR}) THEN 'unknown'
+      -- Neighbours that differ from each other are in a plume, or faulty. Without smoke, a sensor can be unlike all of them.
+      WHEN their_high > {UNLIKE_FACTOR} * greatest(their_low, {CLEAN_AIR})
+        AND pm BETWEEN their_low / {UNLIKE_FACTOR} AND their_high * {UNLIKE_FACTOR} THEN 'unknown'
       WHEN their_high > {SMOKE} AND their_high > {ALIKE_FACTOR} * their_low THEN 'unknown'
       WHEN their_calibrated >= {CLEAN_AIR} AND calibrated BETWEEN their_calibrated / {ALIKE_FACTOR} AND their_calibrated * {ALIKE_FACTOR}
         THEN 'alike'
@@ -102,13 +103,15 @@ scores AS (
 ),
 comparisons AS (
   SELECT site_id, max(neighbours) AS neighbours,
-    max(indoor_score) >= {INDOOR_DAYS} AND sum(CASE WHEN day < {RECOVERY_DAYS} THEN indoor_vote ELSE 0 END) >= 0 AS is_sheltered,
+    max(indoor_score) >= {INDOOR_DAYS} AND count(*) FILTER (WHERE day <= {RECOVERY_DAYS} AND indoor_vote < 0) < {RECOVERY_DAYS}
+      AS is_sheltered,
     first_value(start_s ORDER BY indoor_score DESC, day) AS sheltered_since_s,
     avg(temperature_range) FILTER (WHERE indoor_vote = 1 AND temperature_swing IS NOT NULL) AS temperature_range,
     avg(their_temperature_range) FILTER (WHERE indoor_vote = 1 AND temperature_swing IS NOT NULL) AS their_temperature_range,
     avg(humidity_range) FILTER (WHERE indoor_vote = 1) AS humidity_range,
     avg(their_humidity_range) FILTER (WHERE indoor_vote = 1) AS their_humidity_range,
-    max(unlike_score) >= {UNLIKE_DAYS} AND sum(CASE WHEN day < {RECOVERY_DAYS} THEN unlike_vote ELSE 0 END) >= 0 AS is_unlike,
+    max(unlike_score) >= {UNLIKE_DAYS} AND count(*) FILTER (WHERE day <= {RECOVERY_DAYS} AND unlike_vote < 0) < {RECOVERY_DAYS}
+      AS is_unlike,
     first_value(start_s ORDER BY unlike_score DESC, day) AS unlike_since_s,
     first_value(pm ORDER BY unlike_vote DESC, day) AS pm,
     first_value(their_pm ORDER BY unlike_vote DESC, day) AS their_pm,

@@ -63,8 +63,8 @@ const THRESHOLDS: &[(&str, f64)] = &[
     ("SERIES_DAYS", 21.0),
     // The days that are compared with the neighbours. They outlast most episodes of smoke, which cannot be judged.
     ("COMPARISON_DAYS", 14.0),
-    // A problem that is found by votes ends when the votes of this many newest days are against it.
-    ("RECOVERY_DAYS", 3.0),
+    // A problem that is found by votes ends when this many of the newest days are against it, with at most one other day.
+    ("RECOVERY_DAYS", 2.0),
     // Below this many µg/m³, the offsets of optical sensors make ratios meaningless.
     ("CLEAN_AIR", 4.0),
     // Silence must outlast a restart of a router, and the two hours by which agencies publish late.

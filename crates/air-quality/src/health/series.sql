@@ -84,7 +84,7 @@ totals AS (
     max(faulty_raw) FILTER (WHERE day = 0) AS faulty_raw,
     max(CASE WHEN faulty > 0 THEN faulty_a ELSE a END) FILTER (WHERE day = 0) AS today_a,
     max(CASE WHEN faulty > 0 THEN faulty_b ELSE b END) FILTER (WHERE day = 0) AS today_b,
-    max(score) >= {DRIFT_DAYS} AND sum(CASE WHEN day < {RECOVERY_DAYS} THEN vote ELSE 0 END) >= 0 AS is_drifting,
+    max(score) >= {DRIFT_DAYS} AND count(*) FILTER (WHERE day <= {RECOVERY_DAYS} AND vote < 0) < {RECOVERY_DAYS} AS is_drifting,
     first_value(first_s ORDER BY score DESC, day) AS drift_since_s,
     first_value(a ORDER BY vote DESC, day) AS drift_a,
     first_value(b ORDER BY vote DESC, day) AS drift_b
