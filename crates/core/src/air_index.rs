@@ -65,7 +65,7 @@ static EU: Scale = Scale {
     ],
 };
 
-/// Defra's four bands.
+/// Defra's four bands, with the colours that openair gives them.
 static UK: Scale = Scale {
     name: "uk",
     label: "UK DAQI",
@@ -77,15 +77,15 @@ static UK: Scale = Scale {
     ],
 };
 
-/// The categories of the Central Pollution Control Board. The colours are unverified.
+/// The categories of the Central Pollution Control Board. The colours follow OpenAQ's AQI Hub.
 static INDIA: Scale = Scale {
     name: "india",
     label: "India AQI",
     categories: &[
         Category { from: 0, name: "Good", color: "#00B050" },
-        Category { from: 51, name: "Satisfactory", color: "#92D050" },
+        Category { from: 51, name: "Satisfactory", color: "#92D051" },
         Category { from: 101, name: "Moderate", color: "#FFFF00" },
-        Category { from: 201, name: "Poor", color: "#FF9900" },
+        Category { from: 201, name: "Poor", color: "#FF6500" },
         Category { from: 301, name: "Very Poor", color: "#FF0000" },
         Category { from: 401, name: "Severe", color: "#C00000" },
     ],
