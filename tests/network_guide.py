@@ -43,9 +43,13 @@ assert "/assets/" in get_anonymously("/public/air")
 page = json.loads(get_anonymously("/api/v1/public/air"))
 assert (page["title"], page["is_complete"], len(page["sites"])) == ("Air in our town", True, SENSORS), page
 exact = {(site["latitude"], site["longitude"]) for site in mapped}
-assert all(site["aqi"] is not None and (site["latitude"], site["longitude"]) not in exact for site in page["sites"]), page
-[series] = json.loads(get_anonymously(f"/api/v1/public/air?site={page['sites'][0]['id']}"))["series"]
-assert len(series["points"]) >= 6, series
+assert all((site["latitude"], site["longitude"]) not in exact for site in page["sites"]), page
+# Three simulated sensors are offline for a third of every hour.
+assert [site["status"] for site in page["sites"] if site["aqi"] is None] == 3 * ["too few hours"], page
+rated = next(site for site in page["sites"] if site["aqi"] is not None)
+[series] = json.loads(get_anonymously(f"/api/v1/public/air?site={rated['id']}"))["series"]
+# Six hours of readings cover five whole hours of the clock.
+assert len(series["points"]) >= 5, series
 
 # No simulated sensor is silent for more than 20 minutes.
 wait_until(lambda: re.search(r"silent\b.*\bok\b", run("alert", "list")), interval=0.2)

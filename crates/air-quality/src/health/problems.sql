@@ -74,8 +74,7 @@ problems AS (
         CASE WHEN 2 * without_humidity > lost_day THEN ' lacked the humidity for its calibration in ' ELSE ' had too few readings in ' END,
         lost_day, ' of the last ', least(observed, 24), ' hours',
         CASE WHEN observed > 24 THEN concat(', and in ', lost_week, ' of the last ', least(observed, 168)) END, '.')
-      WHEN 'thinned' THEN concat(parameter, ' has had ', round(hourly_readings, 1), ' readings an hour for two days, instead of ',
-        expected, '.')
+      WHEN 'thinned' THEN concat(parameter, ' has ', round(hourly_readings, 1), ' readings an hour instead of ', expected, '.')
       WHEN 'channels drift' THEN concat('The channels of ', parameter, ' are ', round(200 * abs(drift_a - drift_b) / (drift_a + drift_b))::bigint,
         ' % apart: over a day, A read ', round(drift_a, 1), ' and B ', round(drift_b, 1), ' ', unit, '.')
       WHEN 'sheltered' THEN
