@@ -1,5 +1,6 @@
 //! Defines scalar SQL functions by a list of argument types and a kernel over arrays.
 
+use std::borrow::Cow;
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
@@ -160,6 +161,14 @@ impl<T: Clone> Strings<T> {
 #[inline]
 pub fn finite(column: &Float64Array, row: usize) -> Option<f64> {
     column.is_valid(row).then(|| column.value(row)).filter(|value| value.is_finite())
+}
+
+/// Returns the values of a column, with NaN for NULL.
+pub fn values_or_nan(column: &Float64Array) -> Cow<'_, [f64]> {
+    if column.null_count() == 0 {
+        return Cow::Borrowed(&column.values()[..]);
+    }
+    Cow::Owned(column.iter().map(|value| value.unwrap_or(f64::NAN)).collect())
 }
 
 /// Builds an array of type `A` from a result for each row of `arguments`.

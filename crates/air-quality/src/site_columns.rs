@@ -19,7 +19,7 @@ use overlay_planner::tables::series_view::Lookup;
 use super::declare::default_time_zone;
 use super::functions::call;
 use super::lookups::{loaded, local_function};
-use super::scalar::{Strings, WALL_CLOCK_TYPE, finite, instant_type};
+use super::scalar::{Strings, WALL_CLOCK_TYPE, finite, instant_type, values_or_nan};
 use super::site_tables::{OUTDOOR, Properties, STATUSES, SiteTable, status_index};
 use super::time_zones;
 
@@ -93,8 +93,8 @@ fn own_columns(schema: &TableSchema) -> Result<[Expr; 5], String> {
     let properties = Properties::of_readings(declaration);
     let [latitude, longitude] = coordinates(&properties);
     let default = default_time_zone(declaration)?;
-    let time_zone = match properties.position {
-        Some(_) => time_zone_or(default).call(vec![latitude.clone(), longitude.clone()]),
+    let time_zone = match &properties.position {
+        Some((north, east)) => time_zone_or(default).call(vec![stored_degrees(north), stored_degrees(east)]),
         None => constant(&default),
     };
     let status = match properties.status {
@@ -139,7 +139,7 @@ fn coordinates(properties: &Properties) -> [Expr; 2] {
     let Some((latitude, longitude)) = &properties.position else {
         return [lit(ScalarValue::Float64(None)), lit(ScalarValue::Float64(None))];
     };
-    let [north, east] = [latitude, longitude].map(|name| try_cast(ident(name), DataType::Float64));
+    let [north, east] = [stored_degrees(latitude), stored_degrees(longitude)];
     let is_set = north.clone().not_eq(lit(0.0)).or(east.clone().not_eq(lit(0.0)));
     let within = |degrees: Expr, max: f64| {
         let is_valid = is_set.clone().and(degrees.clone().gt_eq(lit(-max))).and(degrees.clone().lt_eq(lit(max)));
@@ -148,22 +148,34 @@ fn coordinates(properties: &Properties) -> [Expr; 2] {
     [within(north, 90.0), within(east, 180.0)]
 }
 
+fn stored_degrees(column: &str) -> Expr {
+    try_cast(ident(column), DataType::Float64)
+}
+
 /// Returns the function from coordinates to their time zone, or to `default` if they have none.
+///
+/// It ignores the positions that [`coordinates`] removes. It gets every reading, and testing each run of equal positions
+/// is much faster than evaluating those expressions for each row.
 fn time_zone_or(default: String) -> ScalarUDF {
     let kernel = move |args: &[ArrayRef]| -> Result<ArrayRef> {
-        let mut names = Vec::new();
-        let mut keys = Vec::with_capacity(args[0].len());
-        let mut previous = None;
-        for row in 0..args[0].len() {
-            let position = finite(args[0].as_primitive(), row).zip(finite(args[1].as_primitive(), row));
-            if previous.replace(position) != previous {
-                let found = position.map_or(Ok(None), |position| time_zones::at(position.into()));
-                let name = found.map_err(DataFusionError::Execution)?.unwrap_or(&default);
-                if names.last() != Some(&name) {
-                    names.push(name);
-                }
+        let latitudes = values_or_nan(args[0].as_primitive());
+        let longitudes = values_or_nan(args[1].as_primitive());
+        let mut names = Vec::<&str>::new();
+        let mut keys = Vec::with_capacity(latitudes.len());
+        while keys.len() < latitudes.len() {
+            let first = keys.len();
+            let north = latitudes[first];
+            let east = longitudes[first];
+            let mut name = default.as_str();
+            if north.abs() <= 90.0 && east.abs() <= 180.0 && (north != 0.0 || east != 0.0) {
+                name = time_zones::at([north, east]).map_err(DataFusionError::Execution)?.unwrap_or(name);
             }
-            keys.push(names.len() as i32 - 1);
+            if names.last() != Some(&name) {
+                names.push(name);
+            }
+            let positions = latitudes[first..].iter().zip(&longitudes[first..]);
+            let run = positions.take_while(|(y, x)| y.to_bits() == north.to_bits() && x.to_bits() == east.to_bits());
+            keys.resize(first + run.count(), names.len() as i32 - 1);
         }
         Ok(Arc::new(DictionaryArray::try_new(Int32Array::from(keys), Arc::new(StringArray::from(names)))?))
     };

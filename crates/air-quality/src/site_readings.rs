@@ -4,7 +4,7 @@ use std::fmt;
 use std::ops::Range;
 use std::sync::Arc;
 
-use arrow::array::{ArrayRef, AsArray};
+use arrow::array::{ArrayRef, AsArray, DictionaryArray};
 use arrow::datatypes::{Float64Type, Int32Type, Int64Type, TimestampSecondType};
 use datafusion::common::HashMap;
 use overlay_core::declaration::Checks;
@@ -186,27 +186,30 @@ impl Layout {
         // Rows are matched by their dictionary keys. Strings are compared only for new keys, which may repeat a string.
         let mut by_keys = HashMap::<[u32; 5], usize>::default();
         let mut by_labels = HashMap::<Labels<'a>, usize>::default();
-        let mut previous = None::<([u32; 5], usize)>;
-        let row_count = rows.len();
-        for row in rows {
+        let mut next = rows.start;
+        while next < rows.end {
+            let first = next;
             let mut keys = [0_u32; 5];
             for (key, dictionary) in keys.iter_mut().zip(&dictionaries) {
-                *key = dictionary.key(row).map_or(u32::MAX, to_u32);
+                *key = key_of(dictionary, first);
             }
-            let is_daily = durations[row] >= DAILY_DURATION_MIN_S;
-            let known = match previous {
-                _ if is_daily => None,
-                Some((previous_keys, index)) if previous_keys == keys => Some(index),
-                _ => by_keys.get(&keys).copied(),
+            let duration_s = durations[first];
+            // Daily readings have further labels, so they are taken one at a time.
+            let is_daily = duration_s >= DAILY_DURATION_MIN_S;
+            let ends_run = |row: &usize| {
+                is_daily
+                    || durations[*row] != duration_s
+                    || dictionaries.iter().zip(&keys).any(|(dictionary, key)| key_of(dictionary, *row) != *key)
             };
-            let index = match known {
-                Some(index) => index,
-                None => {
-                    let Some(labels) = self.labels(input, arguments, row, durations[row]) else { continue };
+            next = (first + 1..rows.end).find(ends_run).unwrap_or(rows.end);
+
+            let index = match by_keys.get(&keys).copied() {
+                Some(index) if !is_daily => index,
+                _ => {
+                    let Some(labels) = self.labels(input, arguments, first, duration_s) else { continue };
                     let index = *by_labels.entry(labels).or_insert(all.len());
                     if index == all.len() {
                         all.push(self.new_series(position, labels));
-                        all[index].readings.reserve(if dictionaries.is_empty() { row_count } else { 0 });
                     }
                     if !is_daily {
                         by_keys.insert(keys, index);
@@ -214,17 +217,20 @@ impl Layout {
                     index
                 }
             };
-            previous = (!is_daily).then_some((keys, index));
             let series = &mut all[index];
-            let value = finite(values, row);
-            if value.is_some() || series.keeps_missing_values() {
-                series.readings.push(Reading {
-                    utc: times[row],
-                    value: value.unwrap_or(f64::NAN),
-                    row: to_u32(row),
-                    duration_s: u32::try_from(durations[row]).unwrap_or(0),
-                    is_flagged: flags.value(row),
-                });
+            let duration_s = u32::try_from(duration_s).unwrap_or(0);
+            let run = (first..next).map(|row| Reading {
+                utc: times[row],
+                value: finite(values, row).unwrap_or(f64::NAN),
+                row: to_u32(row),
+                duration_s,
+                is_flagged: flags.value(row),
+            });
+            if series.keeps_missing_values() {
+                series.readings.extend(run);
+            } else {
+                series.readings.reserve(next - first);
+                series.readings.extend(run.filter(Reading::has_value));
             }
         }
     }
@@ -279,6 +285,12 @@ impl Layout {
         }
         series
     }
+}
+
+/// Returns the dictionary key of a row, or `u32::MAX` for NULL.
+#[inline]
+fn key_of(dictionary: &DictionaryArray<Int32Type>, row: usize) -> u32 {
+    dictionary.key(row).map_or(u32::MAX, to_u32)
 }
 
 impl<'a> Series<'a> {
