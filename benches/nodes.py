@@ -64,6 +64,11 @@ class Cluster(launcher.Cluster):
         statuses = [Path("/proc", pid.split()[0], "status").read_text() for pid in self.states("pid")]
         return sum(int(re.search(rf"{field}:\s*(\d+)", status)[1]) << 10 for status in statuses)
 
+    def cpu_s(self):
+        """Returns the CPU time of all nodes in seconds."""
+        # Python lacks clock_getcpuclockid(3), and /proc counts only in ticks of 10 ms.
+        return sum(time.clock_gettime(~int(pid.split()[0]) << 3 | 2) for pid in self.states("pid"))
+
     def wait_until_compacted(self):
         """Waits until no table has partitions that await compaction."""
         while re.search(r"^overlay_table_compaction_debt\S* [1-9]", body(f"http://{self.address}/metrics").decode(), re.M):
