@@ -176,7 +176,7 @@ impl Layout {
         let times = arguments[self.utc].as_primitive::<TimestampSecondType>().values();
         let durations = arguments[self.duration].as_primitive::<Int64Type>().values();
         let values = arguments[input.value].as_primitive::<Float64Type>();
-        let flags = arguments[input.is_flagged].as_boolean();
+        let flags = arguments[input.is_flagged].as_boolean().values();
         let mut dictionaries = Vec::new();
         for label in [&self.source, &self.monitor, &input.parameter, &input.unit, &input.variant] {
             if let Label::Argument(index) = label {
