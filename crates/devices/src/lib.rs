@@ -1,0 +1,36 @@
+//! Converts the messages of air sensors to line protocol. `docs/reference/mappings.md` specifies the format.
+//!
+//! - `mapping` parses the files, of which `mappings/` has the shipped ones.
+//! - `message` flattens a body to keys and values, `convert` makes a line of them, and `units` converts its numbers.
+//! - `declare` gives the columns their parameters and checks.
+//!
+//! Invariant: a message yields at most one line, and chooses neither its table nor the names of its columns.
+//!
+//! ```
+//! use overlay_devices::{Mapping, Message};
+//!
+//! let message = Message { topic: "porch/sensor/pm2_5/state", body: b"7.5", received_ns: 1000 };
+//! let mut lines = String::new();
+//! Mapping::shipped("esphome").unwrap().convert(&message, "air", None, &mut lines).unwrap();
+//! assert_eq!(lines, "air,sensor=porch pm25=7.5 1000\n");
+//! ```
+
+mod convert;
+mod declare;
+mod mapping;
+mod message;
+mod units;
+
+pub use declare::declaration;
+pub use mapping::{Endpoints, Mapping, MappingError};
+pub use message::{Message, MessageError};
+
+/// The tag that holds the ID of a site.
+pub const SITE_TAG: &str = "sensor";
+
+const POSITION_COLUMNS: [&str; 2] = ["latitude", "longitude"];
+const STATUS_COLUMN: &str = "site_status";
+/// Holds the numbers that have no column, as a JSON object. A column for each would let one device fill a shared table.
+const OTHER_COLUMN: &str = "other_values";
+/// The endings of the columns of two channels.
+const CHANNEL_SUFFIXES: [&str; 2] = ["_a", "_b"];

@@ -1,0 +1,232 @@
+//! Parses and validates mapping files.
+
+use std::collections::BTreeMap;
+use std::sync::LazyLock;
+
+use overlay_core::declaration::{Correction, ERROR_VALUES_MAX, Number};
+use regex::{Regex, RegexBuilder};
+use serde::Deserialize;
+
+use crate::{CHANNEL_SUFFIXES, OTHER_COLUMN, SITE_TAG, STATUS_COLUMN, units};
+
+/// The maximum size of a file, and that of a compiled pattern. Both bound the memory of a user's mapping.
+const FILE_BYTES_MAX: usize = 16 << 10;
+const PATTERN_BYTES_MAX: usize = 256 << 10;
+
+static SHIPPED: LazyLock<[Mapping; 9]> = LazyLock::new(|| {
+    let files = [
+        include_str!("../mappings/airgradient.toml"),
+        include_str!("../mappings/chirpstack.toml"),
+        include_str!("../mappings/ecowitt.toml"),
+        include_str!("../mappings/esphome.toml"),
+        include_str!("../mappings/purpleair.toml"),
+        include_str!("../mappings/sensor-community.toml"),
+        include_str!("../mappings/tasmota.toml"),
+        include_str!("../mappings/things-stack.toml"),
+        include_str!("../mappings/zigbee2mqtt.toml"),
+    ];
+    files.map(|file| Mapping::parse(file).expect("the shipped mappings are tested"))
+});
+
+/// The columns that all mappings share, and the usual spellings of their keys.
+pub static STANDARD: LazyLock<Mapping> =
+    LazyLock::new(|| toml::from_str(include_str!("../mappings/shared/standard.toml")).expect("the file is tested"));
+
+/// Describes the messages of one kind of device. `docs/reference/mappings.md` explains the fields.
+#[derive(Debug, Clone, Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct Mapping {
+    pub name: String,
+    pub title: String,
+    /// Whether one sender forwards the messages of many sites.
+    pub is_gateway: bool,
+    instructions: String,
+    subscribe: Option<String>,
+    pub(crate) format: Format,
+    pub(crate) pairs: Option<[String; 2]>,
+    pub(crate) topic: Pattern,
+    pub(crate) ignore_topics: Pattern,
+    pub(crate) ignore: Pattern,
+    pub(crate) site: Pattern,
+    pub(crate) time: Pattern,
+    pub(crate) time_format: Option<String>,
+    pub(crate) indoor: Pattern,
+    pub(crate) outdoor: Pattern,
+    pub(crate) usual: Pattern,
+    pub(crate) skip: Pattern,
+    pub(crate) keep: Pattern,
+    pub(crate) values: Vec<Rule>,
+    pub(crate) columns: BTreeMap<String, Column>,
+}
+
+#[derive(Debug, Clone, Copy, Default, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Format {
+    #[default]
+    Json,
+    Form,
+    Value,
+}
+
+/// Says which key fills a column.
+#[derive(Debug, Clone, Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct Rule {
+    pub column: String,
+    pub key: Pattern,
+    pub key_b: Pattern,
+    pub unit: Option<String>,
+    pub unit_key: Pattern,
+    pub scale: Option<f64>,
+    pub missing: Vec<f64>,
+    pub is_indoor: bool,
+}
+
+/// The meaning of a column. Without a parameter, it is stored but not declared.
+#[derive(Debug, Clone, Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct Column {
+    pub parameter: Option<String>,
+    pub unit: Option<String>,
+    pub range: Option<[Number; 2]>,
+    pub error_values: Vec<Number>,
+    pub correction: Option<Correction>,
+}
+
+/// A regular expression that must match a whole string, ignoring case. The default matches nothing.
+#[derive(Debug, Clone, Default, Deserialize)]
+#[serde(try_from = "String")]
+pub struct Pattern(pub Option<Regex>);
+
+/// The addresses at which devices reach a node, each as `host:port`.
+#[derive(Debug, Clone, Default)]
+pub struct Endpoints {
+    /// HTTP without TLS.
+    pub http: Option<String>,
+    pub https: Option<String>,
+    pub mqtt: Option<String>,
+}
+
+/// A mapping file is invalid.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("invalid mapping: {0}")]
+pub struct MappingError(pub String);
+
+impl Mapping {
+    /// Returns the shipped mapping of this name.
+    pub fn shipped(name: &str) -> Option<&'static Mapping> {
+        SHIPPED.iter().find(|mapping| mapping.name == name)
+    }
+
+    /// Returns the shipped mappings, sorted by name.
+    pub fn all_shipped() -> &'static [Mapping] {
+        SHIPPED.as_slice()
+    }
+
+    /// Parses a mapping file.
+    ///
+    /// # Errors
+    /// Fails if the file is too large or malformed, or if a column or a unit is unknown.
+    pub fn parse(text: &str) -> Result<Mapping, MappingError> {
+        if text.len() > FILE_BYTES_MAX {
+            return Err(MappingError(format!("it has {} bytes, and the limit is {FILE_BYTES_MAX}", text.len())));
+        }
+        let mapping: Mapping = toml::from_str(text).map_err(|error| MappingError(error.to_string()))?;
+        if !is_name(&mapping.name.replace('-', "_")) {
+            return Err(MappingError("set name to a word in lower case, as in name = \"my-sensor\"".to_owned()));
+        }
+        if mapping.values.is_empty() && mapping.usual.0.is_none() {
+            return Err(MappingError("it reads no value; add [[values]] or usual".to_owned()));
+        }
+        for (name, column) in &mapping.columns {
+            column.check(name).map_err(|reason| MappingError(format!("[columns.{name}]: {reason}")))?;
+        }
+        for (index, rule) in mapping.values.iter().enumerate() {
+            mapping.check_rule(rule).map_err(|reason| MappingError(format!("value {}: {reason}", index + 1)))?;
+        }
+        Ok(mapping)
+    }
+
+    /// Returns the MQTT topic filter that a subscription has by default.
+    pub fn topic_filter(&self) -> Option<&str> {
+        self.subscribe.as_deref()
+    }
+
+    /// Returns the settings to enter in a device. An address that the node lacks is shown as `HOST:PORT`.
+    pub fn instructions(&self, endpoints: &Endpoints, token: &str, site: &str) -> String {
+        let http = endpoints.http.as_deref().unwrap_or("HOST:PORT");
+        let url = match &endpoints.https {
+            Some(https) if endpoints.http.is_none() => format!("https://{https}"),
+            _ => format!("http://{http}"),
+        };
+        let mut text = self.instructions.trim_end().replace("{url}", &url);
+        for (name, address) in [("http", http), ("mqtt", endpoints.mqtt.as_deref().unwrap_or("HOST:PORT"))] {
+            let (host, port) = address.rsplit_once(':').unwrap_or((address, ""));
+            text = text.replace(&format!("{{{name}_host}}"), host).replace(&format!("{{{name}_port}}"), port);
+        }
+        text.replace("{token}", token).replace("{site}", site)
+    }
+
+    pub(crate) fn column(&self, name: &str) -> Option<&Column> {
+        STANDARD.columns.get(name).or(self.columns.get(name))
+    }
+
+    fn check_rule(&self, rule: &Rule) -> Result<(), String> {
+        let Rule { column: name, key, unit, .. } = rule;
+        let Some(column) = self.column(name) else {
+            let known = Vec::from_iter(STANDARD.columns.keys().map(String::as_str)).join(", ");
+            return Err(format!("the column {name:?} is unknown; use one of {known}, or add [columns.{name}]"));
+        };
+        match unit {
+            _ if key.0.is_none() => Err("it has no key".to_owned()),
+            Some(unit) if column.convert(0.0, unit).is_none() => Err(format!("cannot convert {unit:?}; use scale")),
+            _ => Ok(()),
+        }
+    }
+}
+
+impl Column {
+    /// Converts a value to the unit of the column, if that is possible.
+    pub fn convert(&self, value: f64, unit: &str) -> Option<f64> {
+        units::convert(value, unit, self.unit.as_deref()?)
+    }
+
+    fn check(&self, name: &str) -> Result<(), String> {
+        let is_reserved = ["time", SITE_TAG, STATUS_COLUMN, OTHER_COLUMN].contains(&name)
+            || STANDARD.columns.contains_key(name)
+            || CHANNEL_SUFFIXES.iter().any(|suffix| name.ends_with(suffix));
+        if is_reserved || !is_name(name) {
+            return Err("choose a name of a to z, digits and _ that is not a standard column or a channel".to_owned());
+        }
+        let is_range_valid = self.range.is_none_or(|[min, max]| min.0 < max.0);
+        let is_finite = self.range.iter().flatten().chain(&self.error_values).all(|number| number.0.is_finite());
+        if !is_range_valid || !is_finite || self.error_values.len() > ERROR_VALUES_MAX {
+            return Err(format!("give a rising range and at most {ERROR_VALUES_MAX} error values, all finite"));
+        }
+        if self.correction.is_some() {
+            return Err("for EPA's correction, use the column pm25_atm".to_owned());
+        }
+        Ok(())
+    }
+}
+
+impl Pattern {
+    pub fn matches(&self, text: &str) -> bool {
+        self.0.as_ref().is_some_and(|regex| regex.is_match(text))
+    }
+}
+
+impl TryFrom<String> for Pattern {
+    type Error = regex::Error;
+
+    fn try_from(text: String) -> Result<Pattern, regex::Error> {
+        let regex = RegexBuilder::new(&format!("(?is)^(?:{text})$")).size_limit(PATTERN_BYTES_MAX).build()?;
+        Ok(Pattern(Some(regex)))
+    }
+}
+
+/// Returns whether a name needs no quotes in SQL and no escapes in line protocol.
+fn is_name(name: &str) -> bool {
+    let is_word = name.bytes().all(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'_');
+    is_word && name.len() <= 60 && name.starts_with(|first: char| first.is_ascii_lowercase())
+}
