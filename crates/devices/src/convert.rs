@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use chrono::{DateTime, NaiveDateTime};
 
-use crate::mapping::{Mapping, Pattern, Rule, STANDARD};
+use crate::mapping::{Mapping, Rule, STANDARD};
 use crate::message::{Entries, Message, MessageError};
 use crate::{CHANNEL_SUFFIXES, OTHER_COLUMN, POSITION_COLUMNS, SITE_TAG, STATUS_COLUMN};
 
@@ -12,7 +12,7 @@ use crate::{CHANNEL_SUFFIXES, OTHER_COLUMN, POSITION_COLUMNS, SITE_TAG, STATUS_C
 const TIME_MIN_US: i64 = 1_262_304_000_000_000;
 /// The greatest lead of a device's clock that is believed: one day.
 const LEAD_MAX_US: i64 = 86_400_000_000;
-const NAME_BYTES_MAX: usize = 256;
+const SITE_BYTES_MAX: usize = 256;
 /// The size of the keys in [`OTHER_COLUMN`] above which further ones are dropped.
 const OTHER_KEY_BYTES_MAX: usize = 4096;
 const LISTED_KEYS_MAX: usize = 40;
@@ -23,6 +23,8 @@ type Numbers<'a> = Vec<(&'a str, f64)>;
 /// The values that the rules have found so far.
 #[derive(Default)]
 struct Row<'a> {
+    /// The entries that the next rule may use.
+    candidates: Numbers<'a>,
     /// One value for each column, or two for its channels.
     columns: BTreeMap<&'a str, Numbers<'a>>,
     /// Whether the key of a measurement was found, even without a value.
@@ -31,7 +33,7 @@ struct Row<'a> {
 
 impl Mapping {
     /// Appends a line with a time in nanoseconds for `table`, and returns 1. Returns 0 if the message is not a reading,
-    /// or if all its values are missing. `site` replaces the site that the message names.
+    /// or if all its values are missing. `site` replaces the site that the message names. `table` must be a valid name.
     ///
     /// # Errors
     /// Fails, and appends nothing, if the message is too large or malformed, or has no site or no known value.
@@ -69,71 +71,60 @@ impl Mapping {
             fields.push(format!("{STATUS_COLUMN}=\"{}\"", if is_indoor { "indoor" } else { "outdoor" }));
         }
         fields.extend(self.other_field(&numbers, &row));
-        let site = site.or_else(|| entries.text(&self.site)).or_else(|| message.group(&self.topic, "site"));
-        let site = escape(site.ok_or(MessageError::NoSite)?)?;
+        let site = site.or_else(|| entries.text(&self.site)).or_else(|| self.topic.group(message.topic, "site"));
+        let site = escape(site.unwrap_or_default())?;
         let time_ns = self.time_ns(&entries, message.received_ns).unwrap_or(message.received_ns);
-        lines.push_str(&format!("{},{SITE_TAG}={site} {} {time_ns}\n", escape(table)?, fields.join(",")));
+        lines.push_str(&format!("{table},{SITE_TAG}={site} {} {time_ns}\n", fields.join(",")));
         Ok(1)
     }
 
     /// Applies the mapping's own rules, and then the usual spellings.
     fn row<'a>(&'a self, entries: &Entries, numbers: &Numbers<'a>, is_indoor: bool) -> Result<Row<'a>, MessageError> {
-        let mut row = Row::default();
-        let mut candidates = numbers.clone();
-        candidates.retain(|(key, _)| !self.skip.matches(key));
-        // Of several keys that match, `temperature` is a better choice than `probe_temperature`.
-        candidates.sort_by_key(|(key, _)| key.len());
+        let mut row = Row { candidates: numbers.clone(), ..Row::default() };
+        row.candidates.retain(|(key, _)| !self.skip.matches(key));
+        // Of several keys that match, `temperature` is a better choice than `outdoor_temperature`.
+        row.candidates.sort_by_key(|(key, _)| key.len());
         for rule in self.values.iter().filter(|rule| is_indoor || !rule.is_indoor) {
-            self.apply(rule, entries, &candidates, &mut row)?;
+            self.apply(rule, entries, &mut row)?;
         }
-        candidates.retain(|(key, _)| self.usual.matches(key) && !STANDARD.skip.matches(key) && !row.has_key(key));
+        row.candidates.retain(|(key, _)| self.usual.matches(key) && !STANDARD.skip.matches(key));
         for rule in &STANDARD.values {
-            self.apply(rule, entries, &candidates, &mut row)?;
+            self.apply(rule, entries, &mut row)?;
         }
         Ok(row)
     }
 
-    fn apply<'a>(
-        &self,
-        rule: &'a Rule,
-        entries: &Entries,
-        candidates: &Numbers<'a>,
-        row: &mut Row<'a>,
-    ) -> Result<(), MessageError> {
+    /// Fills the column of `rule`, unless an earlier rule has. A key fills at most one column.
+    fn apply<'a>(&self, rule: &'a Rule, entries: &Entries, row: &mut Row<'a>) -> Result<(), MessageError> {
         let column = rule.column.as_str();
         if row.columns.contains_key(column) {
             return Ok(());
         }
-        let mut values = Vec::new();
         for pattern in [&rule.key, &rule.key_b] {
-            for &(key, raw) in matching(candidates, pattern) {
+            while let Some(index) = row.candidates.iter().position(|(key, _)| pattern.matches(key)) {
+                let (key, raw) = row.candidates.remove(index);
                 row.is_recognised |= !POSITION_COLUMNS.contains(&column);
-                let value = self.convert_value(rule, entries, raw)?;
-                if value.is_finite() && !rule.missing.contains(&raw) {
-                    values.push((key, value));
+                let mut value = raw * rule.scale.unwrap_or(1.0);
+                if let Some(unit) = entries.text(&rule.unit_key).or(rule.unit.as_deref()) {
+                    let converted = self.column(column).and_then(|target| target.convert(value, unit));
+                    value = converted.ok_or_else(|| MessageError::UnknownUnit(unit.to_owned(), key.to_owned()))?;
+                }
+                if value.is_finite() && !rule.error_values.contains(&raw) {
+                    row.columns.entry(column).or_default().push((key, value));
                     break;
                 }
             }
         }
-        if !values.is_empty() {
-            row.columns.insert(column, values);
-        }
         Ok(())
-    }
-
-    fn convert_value(&self, rule: &Rule, entries: &Entries, raw: f64) -> Result<f64, MessageError> {
-        let scaled = raw * rule.scale.unwrap_or(1.0);
-        let Some(unit) = entries.text(&rule.unit_key).or(rule.unit.as_deref()) else { return Ok(scaled) };
-        let converted = self.column(&rule.column).and_then(|column| column.convert(scaled, unit));
-        converted.ok_or_else(|| MessageError::UnknownUnit { unit: excerpt(unit), column: rule.column.clone() })
     }
 
     /// Returns the field of the numbers that are kept without a column, if there are any.
     fn other_field(&self, numbers: &Numbers, row: &Row) -> Option<String> {
         let mut kept = BTreeMap::new();
         let mut key_bytes = 0;
-        for &(key, value) in matching(numbers, &self.keep) {
-            if value.is_finite() && !row.has_key(key) && key_bytes + key.len() <= OTHER_KEY_BYTES_MAX {
+        for &(key, value) in numbers.iter().filter(|(key, value)| value.is_finite() && self.keep.matches(key)) {
+            let is_stored = row.columns.values().flatten().any(|(stored, _)| *stored == key);
+            if !is_stored && key_bytes + key.len() <= OTHER_KEY_BYTES_MAX {
                 key_bytes += key.len();
                 kept.insert(key, value);
             }
@@ -164,33 +155,16 @@ impl Mapping {
     }
 }
 
-impl Row<'_> {
-    fn has_key(&self, key: &str) -> bool {
-        self.columns.values().flatten().any(|(used, _)| *used == key)
-    }
-}
-
-fn matching<'a, 'k>(numbers: &'a Numbers<'k>, pattern: &'a Pattern) -> impl Iterator<Item = &'a (&'k str, f64)> {
-    numbers.iter().filter(move |(key, _)| pattern.matches(key))
-}
-
 /// Parses a number, or returns NaN for a mark of a missing one.
 fn number(text: &str) -> Option<f64> {
     let is_missing = ["", "none", "null"].iter().any(|mark| mark.eq_ignore_ascii_case(text));
     if is_missing { Some(f64::NAN) } else { text.parse().ok() }
 }
 
-/// Escapes a measurement or the value of a tag. Line protocol has no escape for a backslash or a line break there.
-fn escape(name: &str) -> Result<String, MessageError> {
-    if name.is_empty() {
-        return Err(MessageError::NoSite);
+/// Escapes the value of the tag. Line protocol has no escape for a backslash or a line break there.
+fn escape(site: &str) -> Result<String, MessageError> {
+    if !(1..=SITE_BYTES_MAX).contains(&site.len()) || site.contains(|c: char| c.is_control() || c == '\\') {
+        return Err(MessageError::InvalidSite(site.chars().take(60).collect()));
     }
-    if name.len() > NAME_BYTES_MAX || name.contains(|c: char| c.is_control() || c == '\\') {
-        return Err(MessageError::InvalidName(excerpt(name)));
-    }
-    Ok(name.replace(',', "\\,").replace(' ', "\\ ").replace('=', "\\="))
-}
-
-fn excerpt(text: &str) -> String {
-    text.chars().take(60).collect()
+    Ok(site.replace(',', "\\,").replace(' ', "\\ ").replace('=', "\\="))
 }

@@ -1,10 +1,13 @@
 //! Extends the declaration of a table as devices add columns to it.
 
-use overlay_core::declaration::{Checks, ColumnKind, Declaration, DeclaredValue, Term, VALUES_MAX};
+use overlay_core::declaration::{Checks, ColumnKind, Correction, Declaration, DeclaredValue, Term, VALUES_MAX};
 use overlay_core::table::TableDefinition;
 
 use crate::mapping::{Column, Mapping, STANDARD};
-use crate::{CHANNEL_SUFFIXES, POSITION_COLUMNS, SITE_TAG, STATUS_COLUMN};
+use crate::{CHANNEL_SUFFIXES, POSITION_COLUMNS, SITE_TAG, STATUS_COLUMN, UNCORRECTED_COLUMN};
+
+/// A declaration with nothing but the site.
+const EMPTY: &str = r#"{"site": {"column": "sensor"}, "values": [], "is_end_stamped": false}"#;
 
 /// Returns the declaration that `table` should have now, or `None` if `current` should stay.
 ///
@@ -15,7 +18,7 @@ pub fn declaration(
     mapping: Option<&Mapping>,
     table: &TableDefinition,
 ) -> Option<Declaration> {
-    let mut next = current.cloned().unwrap_or_else(empty_declaration);
+    let mut next = current.cloned().or_else(|| Declaration::from_json(EMPTY).ok())?;
     if next.site.column() != Some(SITE_TAG) || next.is_checked {
         return None;
     }
@@ -62,7 +65,7 @@ fn insert(values: &mut Vec<DeclaredValue>, index: usize, names: &[String], colum
         parameter: Term::Constant(parameter.clone()),
         unit: column.unit.clone().map(Term::Constant),
         expression: None,
-        checks: Checks { range: column.range, error_values: column.error_values.clone(), ..Checks::default() },
+        checks: Checks { range: column.range, ..Checks::default() },
     };
     // A parameter can have one pair of channels. A second pair becomes two alternatives.
     let has_pair = values.iter().any(|other| other.checks.is_channel && other.is_twin_of(&value));
@@ -79,29 +82,9 @@ fn add_corrections(values: &mut [DeclaredValue], before: &[DeclaredValue]) {
         return;
     }
     let had_humidity = before.iter().any(|value| value.parameter == humidity);
-    for value in values {
-        let name = value.column.as_str();
-        let base = CHANNEL_SUFFIXES.into_iter().find_map(|suffix| name.strip_suffix(suffix)).unwrap_or(name);
-        if !had_humidity || before.iter().all(|old| old.column != name) {
-            value.checks.correction = STANDARD.columns.get(base).and_then(|column| column.correction);
+    for value in values.iter_mut().filter(|value| value.column.starts_with(UNCORRECTED_COLUMN)) {
+        if !had_humidity || before.iter().all(|old| old.column != value.column) {
+            value.checks.correction = Some(Correction::Epa);
         }
-    }
-}
-
-fn empty_declaration() -> Declaration {
-    Declaration {
-        site: Term::Column(SITE_TAG.to_owned()),
-        monitor: None,
-        values: Vec::new(),
-        sites: None,
-        site_name: None,
-        latitude: None,
-        longitude: None,
-        time_zone: None,
-        duration_s: None,
-        is_end_stamped: false,
-        interval_s: None,
-        is_checked: false,
-        site_status: None,
     }
 }

@@ -1,7 +1,7 @@
 //! Converts the messages of air sensors to line protocol. `docs/reference/mappings.md` specifies the format.
 //!
 //! - `mapping` parses the files, of which `mappings/` has the shipped ones.
-//! - `message` flattens a body to keys and values, `convert` makes a line of them, and `units` converts its numbers.
+//! - `message` flattens a body to keys and values, and `convert` makes a line of them.
 //! - `declare` gives the columns their parameters and checks.
 //!
 //! Invariant: a message yields at most one line, and chooses neither its table nor the names of its columns.
@@ -19,7 +19,6 @@ mod convert;
 mod declare;
 mod mapping;
 mod message;
-mod units;
 
 pub use declare::declaration;
 pub use mapping::{Endpoints, Mapping, MappingError};
@@ -32,5 +31,7 @@ const POSITION_COLUMNS: [&str; 2] = ["latitude", "longitude"];
 const STATUS_COLUMN: &str = "site_status";
 /// Holds the numbers that have no column, as a JSON object. A column for each would let one device fill a shared table.
 const OTHER_COLUMN: &str = "other_values";
+/// The standard column that needs EPA's correction, as do its channels.
+const UNCORRECTED_COLUMN: &str = "pm25_atm";
 /// The endings of the columns of two channels.
 const CHANNEL_SUFFIXES: [&str; 2] = ["_a", "_b"];

@@ -3,15 +3,13 @@
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
-use overlay_core::declaration::{Correction, ERROR_VALUES_MAX, Number};
-use regex::{Regex, RegexBuilder};
+use overlay_core::declaration::Number;
+use regex::Regex;
 use serde::Deserialize;
 
-use crate::{CHANNEL_SUFFIXES, OTHER_COLUMN, SITE_TAG, STATUS_COLUMN, units};
+use crate::{CHANNEL_SUFFIXES, OTHER_COLUMN, SITE_TAG, STATUS_COLUMN, UNCORRECTED_COLUMN};
 
-/// The maximum size of a file, and that of a compiled pattern. Both bound the memory of a user's mapping.
 const FILE_BYTES_MAX: usize = 16 << 10;
-const PATTERN_BYTES_MAX: usize = 256 << 10;
 
 static SHIPPED: LazyLock<[Mapping; 9]> = LazyLock::new(|| {
     let files = [
@@ -78,7 +76,7 @@ pub struct Rule {
     pub unit: Option<String>,
     pub unit_key: Pattern,
     pub scale: Option<f64>,
-    pub missing: Vec<f64>,
+    pub error_values: Vec<f64>,
     pub is_indoor: bool,
 }
 
@@ -89,8 +87,6 @@ pub struct Column {
     pub parameter: Option<String>,
     pub unit: Option<String>,
     pub range: Option<[Number; 2]>,
-    pub error_values: Vec<Number>,
-    pub correction: Option<Correction>,
 }
 
 /// A regular expression that must match a whole string, ignoring case. The default matches nothing.
@@ -186,27 +182,32 @@ impl Mapping {
 }
 
 impl Column {
-    /// Converts a value to the unit of the column, if that is possible.
+    /// Converts a value to the unit of the column, if possible. The factors are from NIST Special Publication 811.
     pub fn convert(&self, value: f64, unit: &str) -> Option<f64> {
-        units::convert(value, unit, self.unit.as_deref()?)
+        let converted = match (unit, self.unit.as_deref()?) {
+            ("C", "C") | ("hPa", "MILLIBAR") => value,
+            ("F", "C") => (value - 32.0) / 1.8,
+            // Air on the ground has from 300 to 1,100 hPa, so the two cannot be confused.
+            ("Pa or hPa", "MILLIBAR") if value < 10_000.0 => value,
+            ("Pa" | "Pa or hPa", "MILLIBAR") => value / 100.0,
+            ("mmHg", "MILLIBAR") => value * 1.333_224,
+            ("inHg", "MILLIBAR") => value * 33.863_89,
+            _ => return None,
+        };
+        // Otherwise 71.6 °F would be 21.999999999999996 °C.
+        Some((converted * 1e4).round() / 1e4)
     }
 
     fn check(&self, name: &str) -> Result<(), String> {
         let is_reserved = ["time", SITE_TAG, STATUS_COLUMN, OTHER_COLUMN].contains(&name)
             || STANDARD.columns.contains_key(name)
+            || name.starts_with(UNCORRECTED_COLUMN)
             || CHANNEL_SUFFIXES.iter().any(|suffix| name.ends_with(suffix));
         if is_reserved || !is_name(name) {
             return Err("choose a name of a to z, digits and _ that is not a standard column or a channel".to_owned());
         }
-        let is_range_valid = self.range.is_none_or(|[min, max]| min.0 < max.0);
-        let is_finite = self.range.iter().flatten().chain(&self.error_values).all(|number| number.0.is_finite());
-        if !is_range_valid || !is_finite || self.error_values.len() > ERROR_VALUES_MAX {
-            return Err(format!("give a rising range and at most {ERROR_VALUES_MAX} error values, all finite"));
-        }
-        if self.correction.is_some() {
-            return Err("for EPA's correction, use the column pm25_atm".to_owned());
-        }
-        Ok(())
+        let is_valid = self.range.is_none_or(|[min, max]| min.0 < max.0 && (max.0 - min.0).is_finite());
+        if is_valid { Ok(()) } else { Err("the range must be finite, and end above its start".to_owned()) }
     }
 }
 
@@ -214,14 +215,18 @@ impl Pattern {
     pub fn matches(&self, text: &str) -> bool {
         self.0.as_ref().is_some_and(|regex| regex.is_match(text))
     }
+
+    /// Returns the part of `text` that a named group matches.
+    pub fn group<'a>(&self, text: &'a str, name: &str) -> Option<&'a str> {
+        Some(self.0.as_ref()?.captures(text)?.name(name)?.as_str())
+    }
 }
 
 impl TryFrom<String> for Pattern {
     type Error = regex::Error;
 
     fn try_from(text: String) -> Result<Pattern, regex::Error> {
-        let regex = RegexBuilder::new(&format!("(?is)^(?:{text})$")).size_limit(PATTERN_BYTES_MAX).build()?;
-        Ok(Pattern(Some(regex)))
+        Ok(Pattern(Some(Regex::new(&format!("(?is)^(?:{text})$"))?)))
     }
 }
 

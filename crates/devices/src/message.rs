@@ -29,20 +29,18 @@ pub struct Message<'a> {
 }
 
 /// The reason why a message is refused. Sending it again does not help.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[derive(Debug, thiserror::Error)]
 pub enum MessageError {
     #[error("the message has more than {limit} {what}")]
     TooLarge { limit: usize, what: &'static str },
     #[error("the body is not a JSON object: {0}; check the kind of the device")]
-    Malformed(String),
+    Malformed(#[from] serde_json::Error),
     #[error("no value is recognised; check the kind of the device, or write a mapping for its keys {0:?}")]
     Unrecognised(Vec<String>),
-    #[error("the message names no site; give the device a token of its own")]
-    NoSite,
-    #[error("the name {0:?} is too long, or has a backslash or a control character; rename the device")]
-    InvalidName(String),
-    #[error("the unit {unit:?} is not known for the column {column}")]
-    UnknownUnit { unit: String, column: String },
+    #[error("the site {0:?} is empty or too long, or has a backslash or a control character; give the device a name")]
+    InvalidSite(String),
+    #[error("the unit {0:?} of {1:?} is unknown; set the device to °C and hPa")]
+    UnknownUnit(String, String),
 }
 
 /// The values of a message as text, by key. A null is the empty string.
@@ -72,7 +70,7 @@ impl Entries {
                     entries.add(&key, &value)?;
                 }
             }
-            Format::Value => entries.add(message.group(&mapping.topic, "key").unwrap_or("value"), body)?,
+            Format::Value => entries.add(mapping.topic.group(message.topic, "key").unwrap_or("value"), body)?,
         }
         Ok(entries)
     }
@@ -117,20 +115,6 @@ impl Entries {
             _ => self.add(key, text)?,
         }
         Ok(())
-    }
-}
-
-impl<'a> Message<'a> {
-    /// Returns the part of the topic that a named group of `pattern` matches.
-    pub(crate) fn group(&self, pattern: &Pattern, name: &str) -> Option<&'a str> {
-        Some(pattern.0.as_ref()?.captures(self.topic)?.name(name)?.as_str())
-    }
-}
-
-impl From<serde_json::Error> for MessageError {
-    fn from(error: serde_json::Error) -> MessageError {
-        // The error quotes a body that is one string.
-        MessageError::Malformed(error.to_string().chars().take(200).collect())
     }
 }
 
