@@ -85,6 +85,7 @@ fn heavy_dependencies_stay_in_their_layers() {
         ("overlay-air-quality", &["tonic"]),
         ("overlay-config", &["datafusion-common", "arrow-array", "tonic"]),
         ("overlay-delivery", &["datafusion-common", "tonic"]),
+        ("overlay-devices", &["datafusion-common", "tonic"]),
         ("overlay-output", &["datafusion-common", "tonic"]),
         ("overlay-frontend", &["datafusion-common"]),
         ("overlay-runtime", &["datafusion-common", "overlay-membership"]),
@@ -247,6 +248,7 @@ fn only_air_quality_code_names_columns() {
         "crates/core/src/observations.rs",
         "crates/core/src/readings.rs",
         "crates/core/src/site_edits.rs",
+        "crates/devices/src/",
         "crates/import/src/preset/",
         "crates/sql/src/syntax/table_functions.rs",
     ];

@@ -36,8 +36,6 @@ pub static STANDARD: LazyLock<Mapping> =
 pub struct Mapping {
     pub name: String,
     pub title: String,
-    /// Whether one sender forwards the messages of many sites.
-    pub is_gateway: bool,
     instructions: String,
     subscribe: Option<String>,
     pub(crate) format: Format,
@@ -105,7 +103,7 @@ pub struct Endpoints {
 
 /// A mapping file is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("invalid mapping: {0}")]
+#[error("{0}")]
 pub struct MappingError(pub String);
 
 impl Mapping {

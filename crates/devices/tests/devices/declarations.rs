@@ -1,0 +1,99 @@
+//! Tests how a declaration follows the columns of a table.
+
+use arrow::datatypes::{DataType, TimeUnit};
+use overlay_core::declaration::{Declaration, Number, SitesTable, Term};
+use overlay_core::table::{ColumnDef, ColumnRole, TableDefinition, dictionary_type};
+use overlay_devices::{Mapping, declaration};
+
+/// Returns a table with a time, the site, and these fields.
+fn table(fields: &str) -> TableDefinition {
+    let time = DataType::Timestamp(TimeUnit::Microsecond, Some("UTC".into()));
+    let mut columns = vec![
+        ColumnDef::new("time", time, ColumnRole::Time),
+        ColumnDef::new("sensor", dictionary_type(), ColumnRole::Tag),
+    ];
+    for name in fields.split(' ') {
+        let data_type = if name == "site_status" { DataType::Utf8 } else { DataType::Float64 };
+        columns.push(ColumnDef::new(name, data_type, ColumnRole::Field));
+    }
+    TableDefinition { columns, ..TableDefinition::default() }
+}
+
+fn next(current: Option<&Declaration>, fields: &str) -> Option<Declaration> {
+    declaration(current, None, &table(fields))
+}
+
+/// Lists the values, with `|` after a channel and `*` after a corrected value.
+fn summary(declaration: &Declaration) -> String {
+    let mut names = Vec::new();
+    for value in &declaration.values {
+        let channel = if value.checks.is_channel { "|" } else { "" };
+        let correction = if value.checks.correction.is_some() { "*" } else { "" };
+        names.push(format!("{}{channel}{correction}", value.column));
+    }
+    names.join(" ")
+}
+
+#[test]
+fn mixed_devices_share_a_declaration() {
+    let first = next(None, "humidity pm25_atm").unwrap();
+    assert_eq!(summary(&first), "humidity pm25_atm*");
+    let fields = "humidity pm25_atm latitude longitude pm25_atm_a pm25_atm_b site_status pm25 unknown";
+    let second = next(Some(&first), fields).unwrap();
+    assert_eq!(summary(&second), "humidity pm25_atm_a|* pm25_atm_b|* pm25_atm* pm25");
+    assert_eq!(second.longitude.as_deref(), Some("longitude"));
+    assert_eq!(second.site_status.as_deref(), Some("site_status"));
+    assert_eq!(next(Some(&second), fields), None);
+}
+
+#[test]
+fn correction_waits_for_a_humidity() {
+    let first = next(None, "pm25_atm_a pm25_atm_b").unwrap();
+    assert_eq!(summary(&first), "pm25_atm_a| pm25_atm_b|");
+    let second = next(Some(&first), "pm25_atm_a pm25_atm_b humidity pm25_a pm25_b").unwrap();
+    assert_eq!(summary(&second), "pm25_atm_a|* pm25_atm_b|* humidity pm25_a pm25_b");
+}
+
+#[test]
+fn changes_of_a_user_are_kept() {
+    let fields = "humidity latitude longitude temperature pm25_atm";
+    let mut changed = next(None, fields).unwrap();
+    changed.values.retain(|value| value.column != "temperature");
+    changed.values[0].checks.range = Some([Number(5.0), Number(95.0)]);
+    changed.values[1].checks.correction = None;
+    changed.latitude = None;
+    changed.longitude = None;
+    changed.interval_s = Some(120);
+    assert_eq!(next(Some(&changed), fields), None);
+
+    let mut extended = next(Some(&changed), &format!("{fields} co2")).unwrap();
+    assert_eq!(extended.values.pop().unwrap().column, "co2");
+    assert_eq!(extended, changed);
+}
+
+#[test]
+fn other_declarations_are_left_alone() {
+    let own = next(None, "pm25").unwrap();
+    let other_site = Declaration { site: Term::Constant("roof".to_owned()), ..own.clone() };
+    let checked = Declaration { is_checked: true, ..own.clone() };
+    assert_eq!(next(Some(&other_site), "pm25 pm10"), None);
+    assert_eq!(next(Some(&checked), "pm25 pm10"), None);
+    let sites = Some(SitesTable { table: "sites".to_owned(), site: "id".to_owned() });
+    assert_eq!(next(Some(&Declaration { sites, ..own }), "pm25 latitude longitude site_status"), None);
+    assert_eq!(next(None, "unknown"), None);
+}
+
+#[test]
+fn columns_of_a_mapping_are_declared_up_to_the_limit() {
+    let mut text = "name = 'many'\nusual = '.*'\n".to_owned();
+    let mut fields = "pm25".to_owned();
+    for index in 10..35 {
+        text.push_str(&format!("columns.gas{index} = {{ parameter = 'GAS{index}', unit = 'PPB' }}\n"));
+        fields.push_str(&format!(" gas{index}"));
+    }
+    let mapping = Mapping::parse(&text).unwrap();
+    let full = declaration(None, Some(&mapping), &table(&fields)).unwrap();
+    assert_eq!(full.values.len(), 20);
+    assert_eq!(full.values[19].parameter, Term::Constant("GAS28".to_owned()));
+    assert_eq!(declaration(Some(&full), Some(&mapping), &table(&fields)), None);
+}
