@@ -9,7 +9,7 @@
 //! - [`consensus`]: decides the order of changes by majority.
 //! - [`tables`]: the catalog of tables, replicated with version vectors.
 //! - [`tokens`]: the replicated table of access tokens.
-//! - [`alerts`] and [`publications`]: the other objects in the catalog.
+//! - [`alerts`], [`publications`] and [`devices`]: the other objects in the catalog.
 //!
 //! # Example
 //!
@@ -32,6 +32,7 @@
 
 pub mod alerts;
 pub mod consensus;
+pub mod devices;
 pub mod liveness;
 pub mod publications;
 pub mod routing;

@@ -12,6 +12,8 @@ use overlay_core::api::table_scope::TableScope;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
+use crate::devices::DeviceGrant;
+
 /// The maximum number of tokens, including revoked ones. Such a table takes about 2 MB, and 13 MB if
 /// every token names as many tables as it can.
 pub const TOKENS_MAX: usize = 10_000;
@@ -64,6 +66,9 @@ pub struct AccessToken {
     pub expires_s: Option<u64>,
     #[serde(default, skip_serializing_if = "TableScope::is_unrestricted")]
     pub tables: TableScope,
+    /// Set if `overlay device add` has created the token. Its role is then `Append`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub device: Option<DeviceGrant>,
 }
 
 impl AccessToken {
@@ -191,6 +196,7 @@ mod tests {
             created_s,
             expires_s,
             tables: TableScope::default(),
+            device: None,
         }
     }
 

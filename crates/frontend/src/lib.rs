@@ -2,7 +2,7 @@
 //!
 //! Each frontend translates its protocol into [`ClientService`] calls and never bypasses that service, so admission,
 //! fairness, coverage and deadlines apply as for any other client. Rows are written through
-//! [`upload::ImportService`] and [`lines::LineService`], and an operator's commands go to
+//! [`upload::ImportService`], [`lines::LineService`] and [`devices::DeviceService`], and an operator's commands go to
 //! [`operator::OperatorService`]. The tickets that the Leader has issued are read through
 //! [`direct_read::DirectReadService`].
 //!
@@ -21,6 +21,7 @@ use overlay_core::api::failure::Failure;
 use overlay_core::api::request::QuerySpec;
 use overlay_transport::services::ClientService;
 
+pub mod devices;
 pub mod direct_read;
 pub mod flight_sql;
 pub mod http;
@@ -36,6 +37,7 @@ type Service = Arc<dyn ClientService>;
 type DirectReads = Arc<dyn direct_read::DirectReadService>;
 type Operator = Arc<dyn operator::OperatorService>;
 pub type Imports = Arc<dyn upload::ImportService>;
+pub type Devices = Arc<dyn devices::DeviceService>;
 pub type Lines = Arc<dyn lines::LineService>;
 
 /// The services that only HTTP offers.

@@ -100,7 +100,8 @@ pub(super) fn generate(
     let created_s = os::unix_time().as_secs();
     let name = name.unwrap_or_else(|| format!("{role}-{hash:.8}"));
     let expires_s = lifetime.map(|lifetime| created_s + lifetime.as_secs());
-    Ok((secret, AccessToken { is_revoked: false, hash, name, team: team.into(), role, created_s, expires_s, tables }))
+    let team = team.into();
+    Ok((secret, AccessToken { is_revoked: false, hash, name, team, role, created_s, expires_s, tables, device: None }))
 }
 
 /// Returns the only team of the configuration. Without a configuration, assumes the default, which the Leader checks.

@@ -1,4 +1,4 @@
-//! Stores alerts and publications in the catalog, which replicates them and includes them in backups.
+//! Stores alerts, publications and the settings of devices in the catalog, which is replicated and backed up.
 //!
 //! An object is an entry with a reserved name and a JSON document, and has no partitions or history. Queries do not see
 //! it. Only an administrator may list or edit it as an entry, because a webhook's address is a secret.
@@ -14,6 +14,8 @@ use super::writes::{Author, TableError};
 
 pub(crate) const ALERT_PREFIX: &str = "overlay_alert_";
 pub(crate) const PUBLICATION_PREFIX: &str = "overlay_public_";
+pub(crate) const SUBSCRIPTION_PREFIX: &str = "overlay_broker_";
+pub(crate) const MAPPING_PREFIX: &str = "overlay_mapping_";
 
 /// A kind of object in the catalog.
 pub trait Object: Serialize + DeserializeOwned {
@@ -23,7 +25,9 @@ pub trait Object: Serialize + DeserializeOwned {
 
 /// Returns whether the name of an entry is reserved for an object.
 pub fn is_object_name(name: &str) -> bool {
-    [ALERT_PREFIX, PUBLICATION_PREFIX].iter().any(|prefix| name.starts_with(prefix))
+    [ALERT_PREFIX, PUBLICATION_PREFIX, SUBSCRIPTION_PREFIX, MAPPING_PREFIX]
+        .iter()
+        .any(|prefix| name.starts_with(prefix))
 }
 
 impl TableCatalog {

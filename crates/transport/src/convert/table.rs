@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use overlay_cluster::devices::DeviceGrant;
 use overlay_cluster::routing::inventory::{Inventory, KnownPartition, ListVersion, UNLISTED};
 use overlay_cluster::routing::{JoinState, JoinedNode, JoinedNodes};
 use overlay_cluster::tables::{
@@ -186,8 +187,9 @@ impl Wire<wire::Inventory> for (NodeId, Inventory) {
 }
 
 representation!(AccessRole as String, |role| role.to_string(), |name| name.parse().map_err(malformed));
+message! { DeviceGrant as wire::DeviceGrant { table, site, mapping } }
 message! {
-    AccessToken as wire::AccessToken { hash, name, team, role, created_s, expires_s, is_revoked, tables }
+    AccessToken as wire::AccessToken { hash, name, team, role, created_s, expires_s, is_revoked, tables, device }
     checked by check_hash
 }
 

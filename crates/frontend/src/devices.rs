@@ -1,0 +1,33 @@
+//! The interface through which HTTP and MQTT write the messages of devices.
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use overlay_core::api::failure::Failure;
+use overlay_transport::principal::Principal;
+use overlay_transport::refusals::WriteDetails;
+
+/// Converts the messages of devices to readings, and writes them.
+#[async_trait]
+pub trait DeviceService: Send + Sync + 'static {
+    /// Converts the messages with the mapping of the caller's token, and writes them as one request. Returns after the
+    /// commit, with the index and the reason of each message that was refused for good. `details` describes the first.
+    ///
+    /// # Errors
+    /// Fails like [`crate::lines::LineService::write`], or if the caller has no token with a mapping.
+    async fn write(
+        &self,
+        messages: &[DeviceMessage],
+        caller: &Principal,
+        details: &mut WriteDetails,
+    ) -> Result<Vec<(usize, Failure)>, Failure>;
+}
+
+/// A completely received message.
+#[derive(Debug, Clone)]
+pub struct DeviceMessage {
+    /// The MQTT topic, or the HTTP path after the route and the token, with its query.
+    pub topic: String,
+    pub body: Bytes,
+    /// The Unix time of its arrival in nanoseconds.
+    pub received_ns: i64,
+}
