@@ -76,6 +76,7 @@ pub fn run() -> ExitCode {
         Command::Query(query) => commands::query::run_range(common, query),
         Command::Get(get) | Command::Table(TableCommand::Get(get)) => commands::get::run(common, get),
         Command::Publish(page) | Command::Table(TableCommand::Publish(page)) => commands::publish::run(common, page),
+        Command::Device(command) => commands::device::run(common, command),
         Command::Alert(command) => commands::alert::run(common, command),
         Command::Sql(sql) => commands::query::run_sql(common, sql),
         Command::Shell(shell) => commands::shell::run(common, &shell),

@@ -14,6 +14,7 @@ use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
 use overlay_core::{PartitionId, Team};
 use overlay_storage::{PartitionDir, PartitionEntry, PartitionReplica, ReplicaManifest};
+use overlay_transport::devices::DeviceRequest;
 use overlay_transport::node_connection::NodeConnection;
 use overlay_transport::objects::{ObjectRequest, Objects};
 use overlay_transport::services::{TableEdit, TableWrite, UploadFragment, WriteOutcome};
@@ -182,7 +183,9 @@ impl Client {
     pub async fn manage_objects<'a>(&'a self, request: &ObjectRequest) -> Result<Objects, Failure> {
         let change = new_change_id()?;
         match request {
-            ObjectRequest::List => self.call_leader(|node| node.tables().manage_objects(request, change)).await,
+            ObjectRequest::List | ObjectRequest::Devices(DeviceRequest::List) => {
+                self.call_leader(|node| node.tables().manage_objects(request, change)).await
+            }
             _ => {
                 // Find the Leader first, as for an edit.
                 let find_leader = |tables: &'a TableConnection| tables.manage_objects(&ObjectRequest::List, change);

@@ -6,11 +6,15 @@ use overlay_core::api::failure::Failure;
 use overlay_transport::principal::Principal;
 use overlay_transport::refusals::WriteDetails;
 
+/// The arrival time of a message that the service takes from its own clock.
+pub const ARRIVES_NOW: i64 = 0;
+
 /// Converts the messages of devices to readings, and writes them.
 #[async_trait]
 pub trait DeviceService: Send + Sync + 'static {
     /// Converts the messages with the mapping of the caller's token, and writes them as one request. Returns after the
     /// commit, with the index and the reason of each message that was refused for good. `details` describes the first.
+    /// Of those that the table rejects, only the first 100 lines are reported.
     ///
     /// # Errors
     /// Fails like [`crate::lines::LineService::write`], or if the caller has no token with a mapping.
@@ -28,6 +32,6 @@ pub struct DeviceMessage {
     /// The MQTT topic, or the HTTP path after the route and the token, with its query.
     pub topic: String,
     pub body: Bytes,
-    /// The Unix time of its arrival in nanoseconds.
+    /// The Unix time of its arrival in nanoseconds, or [`ARRIVES_NOW`].
     pub received_ns: i64,
 }

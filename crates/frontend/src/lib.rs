@@ -63,6 +63,11 @@ pub fn line_routes(lines: &Lines) -> Router {
     http::line_protocol::routes(Arc::clone(lines))
 }
 
+/// Returns the HTTP route to which devices post JSON or forms.
+pub fn device_routes(devices: &Devices) -> Router {
+    http::devices::routes(Arc::clone(devices))
+}
+
 /// Returns the Flight SQL routes.
 pub fn grpc_routes(clients: &Service, imports: &Imports, direct_reads: DirectReads, uses_tls: bool) -> Router {
     flight_sql::routes(Arc::clone(clients), Arc::clone(imports), direct_reads, uses_tls)

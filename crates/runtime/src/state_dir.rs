@@ -275,6 +275,11 @@ impl StateDir {
         self.read_port(HTTP_ADDRESS_FILE)
     }
 
+    /// Returns the port that was last published for devices.
+    pub fn device_port(&self) -> Option<u16> {
+        self.read_port(DEVICE_ADDRESS_FILE)
+    }
+
     fn read_port(&self, file: &str) -> Option<u16> {
         let address = read_bounded(&self.dir.join(file)).ok().flatten()?;
         address.trim().rsplit_once(':')?.1.parse().ok()

@@ -20,7 +20,7 @@ use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
 use tonic::Status;
 
-use crate::access_policy::{self, ApiKind, Permission};
+use crate::access_policy::{self, ApiKind, DEVICE_PATH, Permission};
 use crate::authentication::Authenticator;
 use crate::call_tracking::KeepAlive;
 use crate::cluster_key::{ClusterKey, HEADER, SESSION_HEADER};
@@ -35,8 +35,7 @@ use crate::request_buffers::UploadSwitch;
 
 pub use crate::cross_site::AllowedSites;
 
-const DEVICE_TOKENS_ONLY: &str =
-    "this port has no TLS, and accepts only a token from `overlay cluster token create --role append`";
+const DEVICE_TOKENS_ONLY: &str = "this port has no TLS, and accepts only a token from `overlay device add` or `overlay cluster token create --role append`";
 
 /// Identifies callers that do not present the cluster key.
 #[async_trait]
@@ -104,7 +103,14 @@ pub async fn enforce(State(access): State<Arc<AccessControl>>, request: Request,
     let (mut head, body) = request.into_parts();
     let is_served = !access.is_for_devices || access_policy::is_line_protocol(head.uri.path());
     let Some((kind, permission)) = access_policy::lookup(head.uri.path()).filter(|_| is_served) else {
-        return not_found(Request::from_parts(head, body)).await;
+        let attempt = (access.is_for_devices && head.method == Method::POST).then(|| Attempt::new(&access, &head));
+        let response = not_found(Request::from_parts(head, body)).await;
+        if let Some(attempt) = attempt {
+            let failure =
+                Failure::new(Reason::Malformed, "the path is unknown; use /device, or /write for line protocol");
+            attempt.finish(Some(failure), &response);
+        }
+        return response;
     };
     let origin = access.sites.allowed_origin(&head, permission).filter(|_| kind == ApiKind::Http);
     let authorization = access.authorize(&mut head, kind, permission, origin.is_some()).await;
@@ -146,7 +152,10 @@ impl AccessControl {
     /// Identifies a caller in a protocol other than HTTP. Each query must also pass [`Principal::check_read`].
     pub async fn authorize_reader(&self, caller: &Caller, token: Option<&str>) -> Result<Principal, Failure> {
         match (&self.authenticator, caller.host) {
-            (Some(authenticator), _) => authenticator.verify(token).await.map(Principal::Token),
+            (Some(authenticator), _) => {
+                let principal = Principal::Token(authenticator.verify(token).await?);
+                if principal.device().is_some() { Err(principal.deny("read or upload")) } else { Ok(principal) }
+            }
             (None, Some(host)) => self.trust.check_host(host).await.map(|()| Principal::Anonymous),
             // Only a pipe within this process has no address.
             (None, None) => Ok(Principal::Anonymous),
@@ -291,12 +300,15 @@ async fn authorize_token(
             || format!("the request needs the role {role}, but the token {} has the role {}", token.name, token.role);
         if token.role >= role { Ok(()) } else { Err(Failure::new(Reason::Forbidden, message())) }
     };
+    let path = if access_policy::is_device_route(head.uri.path()) { DEVICE_PATH } else { head.uri.path() };
     // Only writes and administrative requests can fail here. The console probes its role with the session route.
-    if token.role < role && head.uri.path() != "/api/v1/session" {
-        Principal::Token(token.clone()).audit(&format!("denied: {}", head.uri.path()));
+    if token.role < role && path != "/api/v1/session" {
+        Principal::Token(token.clone()).audit(&format!("denied: {path}"));
     }
     require(role)?;
-    let path = head.uri.path();
+    if token.device.is_some() && !access_policy::is_line_protocol(path) {
+        return Err(Principal::Token(token).deny("do anything but send the readings of its device"));
+    }
     if role == AccessRole::Read && token.role == AccessRole::Append && !access_policy::is_needed_for_uploads(path) {
         return Err(Principal::Token(token).deny("read"));
     }
@@ -317,5 +329,6 @@ async fn authorize_token(
 
 fn reads_log(path: &str) -> bool {
     path.starts_with("/api/v1/logs/")
-        || ["/overlay.v1.Overlay/GetLogs", "/api/v1/writes", "/overlay.v1.Overlay/GetWriteReport"].contains(&path)
+        || ["/overlay.v1.Overlay/GetLogs", "/api/v1/writes", "/api/v1/devices", "/overlay.v1.Overlay/GetWriteReport"]
+            .contains(&path)
 }

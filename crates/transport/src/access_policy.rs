@@ -109,7 +109,8 @@ pub const GRPC_METHODS: &[(&str, Permission)] = &[
     ("/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo", Public),
 ];
 
-/// HTTP routes, by request path. A row applies to every request method. A final `{name}` matches one path segment.
+/// HTTP routes, by request path. A row applies to every request method. A final `{name}` matches one path segment,
+/// and `{*rest}` any number.
 pub const HTTP_ROUTES: &[(&str, Permission)] = &[
     ("/api/v1/query", Read),
     ("/api/v1/query.csv", Read),
@@ -127,6 +128,8 @@ pub const HTTP_ROUTES: &[(&str, Permission)] = &[
     ("/api/v1/session", Append),
     ("/api/v1/alerts", Read),
     ("/api/v1/alerts/{name}", Write),
+    ("/api/v1/devices", Admin),
+    ("/api/v1/devices/{name}", Admin),
     ("/api/v1/logs/{name}", Admin),
     ("/api/v1/writes", Admin),
     ("/api/v1/cancel/{name}", Admin),
@@ -150,9 +153,15 @@ pub const HTTP_ROUTES: &[(&str, Permission)] = &[
     ("/api/v2/write", Append),
     ("/api/v3/write_lp", Append),
     ("/query", Append),
+    ("/device", Append),
+    ("/device/", Append),
+    ("/device/{*rest}", Append),
     ("/ping", Public),
     ("/health", Public),
 ];
+
+/// The route to which devices post JSON or forms. The rest of its path may hold a token, and must not be logged.
+pub const DEVICE_PATH: &str = "/device";
 
 /// The routes for the clients of InfluxDB. See [`is_line_protocol`].
 const LINE_PROTOCOL_PATHS: &[&str] = &["/write", "/api/v2/write", "/api/v3/write_lp", "/query", "/ping", "/health"];
@@ -227,20 +236,30 @@ pub fn is_needed_for_uploads(path: &str) -> bool {
     UPLOAD_PATHS.contains(&path)
 }
 
-/// Returns whether the path serves the clients of InfluxDB. Only these paths accept the cluster key in the place of a
-/// token, accept a token in the URL or in a cluster without authentication, and exist on the listener for devices.
+/// Returns whether the path serves devices or the clients of InfluxDB. Only these paths accept the cluster key in the
+/// place of a token, accept a token in the URL or in a cluster without authentication, accept the token of a device,
+/// and exist on the listener for devices.
 pub fn is_line_protocol(path: &str) -> bool {
-    LINE_PROTOCOL_PATHS.contains(&path)
+    LINE_PROTOCOL_PATHS.contains(&path) || is_device_route(path)
 }
 
-/// Returns whether a request sends rows over HTTP to be stored: line protocol, or an upload other than a dry run.
+/// Returns whether the path is [`DEVICE_PATH`] or below it.
+pub fn is_device_route(path: &str) -> bool {
+    path.strip_prefix(DEVICE_PATH).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+}
+
+/// Returns whether a request sends rows over HTTP to be stored: lines, a message, or an upload other than a dry run.
 pub fn is_write(method: &Method, uri: &Uri) -> bool {
     let is_dry_run = || uri.query().unwrap_or_default().split('&').any(|pair| pair == "dry_run=true");
     let is_upload = || matches("/api/v1/tables/{name}", uri.path()) && !is_dry_run();
-    method == Method::POST && (["/write", "/api/v2/write", "/api/v3/write_lp"].contains(&uri.path()) || is_upload())
+    let has_lines = ["/write", "/api/v2/write", "/api/v3/write_lp"].contains(&uri.path());
+    method == Method::POST && (has_lines || is_device_route(uri.path()) || is_upload())
 }
 
 fn matches(pattern: &str, path: &str) -> bool {
+    if let Some(prefix) = pattern.strip_suffix("{*rest}") {
+        return path.starts_with(prefix);
+    }
     match pattern.strip_suffix("{name}") {
         Some(prefix) => path.strip_prefix(prefix).is_some_and(|name| !name.is_empty() && !name.contains('/')),
         None => pattern == path,

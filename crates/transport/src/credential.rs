@@ -8,10 +8,13 @@ use tonic::metadata::{AsciiMetadataValue, MetadataMap};
 use tonic::service::Interceptor;
 use tonic::{Request, Status};
 
+use crate::access_policy::is_device_route;
 use crate::cluster_key::{ClusterKey, KEY_HEX_DIGITS};
 
-/// Precedes the 64 hexadecimal digits of an access token, so that secret scanners can recognize it.
+/// Precedes the hexadecimal digits of an access token, so that secret scanners can recognize it.
 pub const TOKEN_PREFIX: &str = "ovl_";
+/// The number of digits in a device's token. Others have 64, but some firmware limits a password to 64 characters.
+pub const DEVICE_TOKEN_DIGITS: usize = 32;
 
 /// The secret that authenticates a request. The default is an empty key, which adds no header.
 #[derive(Clone)]
@@ -31,7 +34,8 @@ impl Credential {
     /// Wraps the secret of an access token. Returns `None` if it does not have the form of one.
     pub fn token(secret: &str) -> Option<Credential> {
         let digits = secret.strip_prefix(TOKEN_PREFIX)?;
-        let is_token = digits.len() == 64 && digits.bytes().all(|byte| byte.is_ascii_hexdigit());
+        let is_token =
+            [DEVICE_TOKEN_DIGITS, 64].contains(&digits.len()) && digits.bytes().all(|byte| byte.is_ascii_hexdigit());
         let mut value = AsciiMetadataValue::try_from(format!("Bearer {secret}")).ok().filter(|_| is_token)?;
         // Keeps the token out of the debug output of requests.
         value.set_sensitive(true);
@@ -66,7 +70,7 @@ impl Interceptor for Credential {
     }
 }
 
-/// Returns the hash under which a token is stored. The secret has 256 random bits, so it needs no salt or stretching.
+/// Returns the hash under which a token is stored. The secret has at least 128 random bits, so it needs no salt or stretching.
 pub fn token_hash(secret: &str) -> String {
     blake3::hash(secret.as_bytes()).to_string()
 }
@@ -74,11 +78,25 @@ pub fn token_hash(secret: &str) -> String {
 /// Returns the secret that a client of InfluxDB presents: that of [`presented_token`], or the parameter `p`. If it has
 /// both, the parameter is used unless the header has the form of a token or a key, because some always send `root:root`.
 pub(super) fn line_protocol_secret(head: &Parts) -> Option<String> {
+    if is_device_route(head.uri.path())
+        && let Some(token) = token_anywhere(head)
+    {
+        return Some(token);
+    }
     let parameters = head.uri.query().unwrap_or_default().split('&');
     let parameter = parameters.filter_map(|pair| pair.strip_prefix("p=")).find(|value| !value.is_empty());
     let is_plausible = |secret: &String| secret.starts_with(TOKEN_PREFIX) || secret.len() == KEY_HEX_DIGITS;
     let in_header = presented_token(&head.headers).filter(|secret| parameter.is_none() || is_plausible(secret));
     in_header.or(parameter.map(str::to_owned))
+}
+
+/// Returns the first token in the credentials, the path, the query or any header. A device may offer only one of them.
+fn token_anywhere(head: &Parts) -> Option<String> {
+    let presented = presented_token(&head.headers).unwrap_or_default();
+    let headers = head.headers.values().filter_map(|value| value.to_str().ok());
+    let places = [presented.as_str(), head.uri.path(), head.uri.query().unwrap_or_default()].into_iter().chain(headers);
+    let mut words = places.flat_map(|text| text.split(|letter: char| !letter.is_ascii_alphanumeric() && letter != '_'));
+    words.find(|word| word.starts_with(TOKEN_PREFIX)).map(str::to_owned)
 }
 
 /// Returns the secret of a request: a Bearer token (RFC 6750), the password of Basic authentication (RFC 7617), or

@@ -6,7 +6,7 @@
 //! | Area | Modules |
 //! |---|---|
 //! | Protocol | [`wire`] (generated), `convert`, `grpc_status`, `codec`, `chunk_batch`, [`chunk_message`] |
-//! | Services and clients | [`services`], [`node_connection`], [`tables`], [`objects`], [`members`] |
+//! | Services and clients | [`services`], [`node_connection`], [`tables`], [`objects`], [`devices`], [`members`] |
 //! | Connections | [`connector`], [`listener`], [`tls`], [`channel`], [`unix_sockets`], [`datagrams`], `coalescing` |
 //! | Access control | [`access_policy`], [`access_control`], [`principal`], `cross_site` |
 //! | Credentials | [`credential`], [`cluster_key`], [`authentication`] |
@@ -44,6 +44,7 @@ pub mod convert;
 pub mod credential;
 mod cross_site;
 pub mod datagrams;
+pub mod devices;
 pub mod fault_injection;
 pub mod grpc_status;
 pub mod listener;

@@ -9,6 +9,7 @@ use overlay_core::air_index::AirIndex;
 use overlay_core::api::failure::Failure;
 use serde::{Deserialize, Serialize};
 
+use crate::devices::{DeviceReply, DeviceRequest};
 use crate::principal::Principal;
 
 /// Manages alerts and publications on the Leader.
@@ -27,6 +28,7 @@ pub enum ObjectRequest {
     RemoveAlert { name: String },
     Publish(Publication),
     Unpublish { table: String },
+    Devices(DeviceRequest),
 }
 
 /// The definition of an alert as a user gives it: `sql`, or `table` with one of the templates.
@@ -58,6 +60,9 @@ pub struct NewAlert {
 pub struct Objects {
     pub alerts: Vec<AlertStatus>,
     pub publications: Vec<Publication>,
+    /// Empty unless the request was about devices.
+    #[serde(default)]
+    pub devices: DeviceReply,
 }
 
 /// An alert and what the Leader knows about it.

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use axum::http::Extensions;
+use overlay_cluster::devices::DeviceGrant;
 use overlay_cluster::tables::objects::is_object_name;
 use overlay_cluster::tokens::{AccessRole, AccessToken};
 use overlay_core::Team;
@@ -41,6 +42,11 @@ impl Principal {
             Principal::Token(token) => Some(token),
             Principal::Anonymous | Principal::Operator => None,
         }
+    }
+
+    /// Returns the grant of the principal's token, if that belongs to a device.
+    pub fn device(&self) -> Option<&DeviceGrant> {
+        self.token()?.device.as_ref()
     }
 
     /// Returns the name under which the history of a table lists the principal's changes.

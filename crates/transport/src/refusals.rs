@@ -39,6 +39,10 @@ pub struct Refused {
     pub details: WriteDetails,
 }
 
+/// A response extension that marks a message without readings, which does not count as the last write of its token.
+#[derive(Debug, Clone, Copy)]
+pub struct NoReadings;
+
 /// The details of a write that its handler extracts from the body.
 #[derive(Debug, Clone, Default)]
 pub struct WriteDetails {
@@ -195,7 +199,8 @@ impl<'a> Attempt<'a> {
         if let Some(refused) = refused {
             self.access.refusals.record_refusal(&sender, refused, response.status(), now);
         }
-        if refused.map_or(response.status().is_success(), |refused| refused.details.has_stored_rows) {
+        let has_readings = response.status().is_success() && response.extensions().get::<NoReadings>().is_none();
+        if refused.map_or(has_readings, |refused| refused.details.has_stored_rows) {
             self.access.refusals.record_write(sender, now);
         }
     }

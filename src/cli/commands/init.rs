@@ -4,7 +4,7 @@
 
 use std::fs;
 use std::io::{self, Write};
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, UdpSocket};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener};
 use std::path::Path;
 
 use clap::Args;
@@ -58,7 +58,8 @@ pub fn run(global_args: &GlobalArgs, arguments: InitArgs) -> Result<Exit, CliErr
             .hint("run `overlay init` in an empty directory, or start the existing node with `overlay up --detach`"));
     }
     let tables = TableScope::new(arguments.tables).map_err(|message| CliError::new(Exit::USAGE, message))?;
-    let host = arguments.host.unwrap_or_else(|| network_address().unwrap_or(Ipv4Addr::LOCALHOST.into()).to_string());
+    let host =
+        arguments.host.unwrap_or_else(|| os::network_address().unwrap_or(Ipv4Addr::LOCALHOST.into()).to_string());
     let ip = listening_address(&host);
     // Both ports stay bound until both are known, so that they differ.
     let (listener, port) = bind(ip, arguments.port, "--port")?;
@@ -177,14 +178,6 @@ fn write_secret(name: &str, secret: &str) -> io::Result<()> {
 
 fn write_error(name: &str, error: &io::Error) -> CliError {
     CliError::with_cause(Exit::FAILED, format!("cannot write {name}"), error)
-}
-
-/// Returns the address from which this machine reaches other networks, if it has a default route.
-fn network_address() -> Option<IpAddr> {
-    let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).ok()?;
-    // Connecting a UDP socket selects a route and sends nothing. The address is reserved for documentation.
-    socket.connect((Ipv4Addr::new(203, 0, 113, 1), 9)).ok()?;
-    socket.local_addr().ok().map(|address| address.ip())
 }
 
 /// Returns the address to bind. Beyond loopback it is a wildcard, because `host` may belong to a router.

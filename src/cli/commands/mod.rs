@@ -10,6 +10,7 @@ pub(crate) mod config_check;
 pub(crate) mod console;
 pub(crate) mod control;
 pub(crate) mod demo;
+pub(crate) mod device;
 pub(crate) mod doctor;
 pub(crate) mod faults;
 pub(crate) mod get;
@@ -188,6 +189,9 @@ pub enum Command {
   overlay table export sensors -o exported"#)]
     #[command(subcommand, alias = "dataset")]
     Table(TableCommand),
+    /// Connect a sensor with one command, or list or remove devices
+    #[command(subcommand)]
+    Device(device::DeviceCommand),
     /// Watch the data, and call a webhook when something is wrong
     #[command(subcommand)]
     Alert(alert::AlertCommand),

@@ -82,7 +82,7 @@ fn cells(refusal: &Refusal) -> [String; 9] {
     ]
 }
 
-fn format_time(time_ms: u64) -> String {
+pub(super) fn format_time(time_ms: u64) -> String {
     timestamp_ms_to_datetime(time_ms.cast_signed()).map(|time| time.format("%FT%TZ").to_string()).unwrap_or_default()
 }
 

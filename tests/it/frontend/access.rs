@@ -210,7 +210,8 @@ async fn foreign_hosts_without_the_key_reach_only_public_paths() {
                 "tables/{name} undo/{name} alerts/{name} session logs/{name} writes cancel/{name} control faults load"
                     .split(' ')
                     .any(|route| route == name)
-                    || ["/write", "/api/v2/write", "/api/v3/write_lp", "/query"].contains(path);
+                    || ["/write", "/api/v2/write", "/api/v3/write_lp", "/query"].contains(path)
+                    || path.contains("/device");
             assert_eq!((is_rejected, reply.status == 401), (reads, needs_key), "{path}: {}", reply.status);
         }
     }

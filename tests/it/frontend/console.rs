@@ -194,7 +194,7 @@ async fn changes_need_a_valid_session_and_a_post_from_the_same_origin() {
         let status = send_request(address, &with_headers(&get(&path), &operator)).await.status;
         assert_eq!(
             status == 405,
-            !["/api/v1/session", "/api/v1/logs/x", "/api/v1/writes", "/query"].contains(&&*path),
+            !["/api/v1/session", "/api/v1/logs/x", "/api/v1/writes", "/api/v1/devices", "/query"].contains(&&*path),
             "{path}: {status}"
         );
     }

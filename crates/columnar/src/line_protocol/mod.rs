@@ -3,6 +3,7 @@
 //! - `syntax` splits the text into lines, and those into tags, fields and a timestamp.
 //! - `table_names` maps a measurement to a table.
 //! - `source` turns the database and the retention policy of a request into tags.
+//! - `confinement` applies the rules of a device's token to its lines.
 //! - `columns` collects the rows of a table.
 //!
 //! The crate `influxdb-line-protocol` is not used because it reads some lines differently from InfluxDB 1; see
@@ -21,6 +22,7 @@
 //! ```
 
 mod columns;
+mod confinement;
 mod source;
 mod syntax;
 mod table_names;
@@ -36,6 +38,7 @@ use arrow::array::RecordBatch;
 use bytes::Bytes;
 
 use columns::TableBuilder;
+pub use confinement::Confinement;
 pub use source::{DATABASE_TAG, RETENTION_POLICY_TAG, Source};
 use syntax::{Line, Scanner, Value};
 
@@ -73,6 +76,7 @@ pub struct LineParser {
     table_names: AHashMap<Vec<u8>, String>,
     /// Applies to the parts that are parsed after it is set.
     pub source: Source,
+    pub confinement: Confinement,
     pub rejected: RejectedLines,
     /// The table of the first line whose timestamp is in January 1970, which suggests a wrong precision.
     pub table_with_early_time: Option<String>,
@@ -132,6 +136,7 @@ impl LineParser {
             is_table_name: Box::new(is_table_name),
             table_names: AHashMap::new(),
             source: Source::default(),
+            confinement: Confinement::default(),
             rejected: RejectedLines::default(),
             table_with_early_time: None,
         }
@@ -215,6 +220,7 @@ impl LineParser {
             })?,
             None => self.arrival_ns,
         };
+        self.confinement.apply(line)?;
         let (index, is_renamed) = match part.by_measurement.get(&line.measurement) {
             Some(known) => *known,
             None => {
@@ -238,6 +244,9 @@ impl LineParser {
     }
 
     fn table_name(&mut self, measurement: &[u8]) -> Result<&str, String> {
+        if let Some(table) = &self.confinement.home_assistant_table {
+            return Ok(table.as_str());
+        }
         if !self.table_names.contains_key(measurement) {
             if self.table_names.len() == MEASUREMENTS_MAX {
                 return Err(format!("the request has more than {MEASUREMENTS_MAX} measurements"));

@@ -17,6 +17,7 @@ use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::{FailureKind, Reason};
 use overlay_core::plural::plural;
 use overlay_transport::REQUEST_BYTES_MAX;
+use overlay_transport::credential::{DEVICE_TOKEN_DIGITS, TOKEN_PREFIX};
 use overlay_transport::principal::Principal;
 use overlay_transport::refusals::{Refused, WriteDetails};
 use serde_json::{Value, json};
@@ -120,7 +121,8 @@ fn stored_name(query: &str, name: &str) -> Result<Option<String>, Failure> {
     if value.contains('=') {
         return Err(invalid_parameter(name, "it contains `=`; separate the parameters of the URL with `&`"));
     }
-    if value.split(|character: char| !character.is_ascii_hexdigit()).any(|digits| digits.len() >= SECRET_DIGITS) {
+    let digits_min = if value.contains(TOKEN_PREFIX) { DEVICE_TOKEN_DIGITS } else { SECRET_DIGITS };
+    if value.split(|character: char| !character.is_ascii_hexdigit()).any(|digits| digits.len() >= digits_min) {
         return Err(invalid_parameter(name, "it looks like a token or a key; send that as the password"));
     }
     Ok(Some(value))

@@ -9,7 +9,7 @@
 //! - `byte_ranges` and `retained_results` serve HEAD and Range requests.
 //! - `objects` serves alerts and public pages.
 //! - `tables` lists tables and serves uploads, and `history` lists and reverts their changes.
-//! - `line_protocol` serves the clients of InfluxDB.
+//! - `line_protocol` serves the clients of InfluxDB, and `devices` those that send JSON or forms.
 //! - [`basemap`] serves the background of maps.
 //! - `health` checks that all data is available.
 //! - `console` serves the files of the web console, and `cluster` the routes that observe and operate the cluster.
@@ -19,6 +19,7 @@ mod byte_ranges;
 mod cluster;
 mod compression;
 mod console;
+pub(crate) mod devices;
 mod formats;
 mod health;
 mod history;
@@ -123,8 +124,9 @@ pub fn routes(service: Service, imports: Imports, services: HttpServices, uses_t
 
 /// Lists the paths of all routes. Each needs a row in [`overlay_transport::access_policy`].
 pub fn paths() -> impl Iterator<Item = String> {
-    let others = line_protocol::handlers().map(|(path, _)| path).into_iter().chain(basemap::PATHS).map(str::to_owned);
-    handlers().map(|(path, _)| path).chain(others)
+    let others =
+        line_protocol::handlers().map(|(path, _)| path).into_iter().chain(basemap::PATHS).chain(devices::PATHS);
+    handlers().map(|(path, _)| path).chain(others.map(str::to_owned))
 }
 
 /// Formats an access failure, if `path` is an HTTP route.
@@ -157,6 +159,7 @@ fn handlers() -> impl Iterator<Item = (String, MethodRouter<Arc<HttpFrontend>>)>
         .into_iter()
         .chain(cluster::routes())
         .chain(objects::routes())
+        .chain(devices::management_routes())
         .map(|(path, handler)| (path.to_owned(), handler))
         .chain(extension_routes)
 }

@@ -8,4 +8,4 @@ pub(crate) mod identity;
 pub(crate) mod join;
 pub(crate) mod leave;
 pub mod retirement;
-mod token_requests;
+pub(crate) mod token_requests;

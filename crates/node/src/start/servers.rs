@@ -56,7 +56,7 @@ pub async fn serve(
     access: &Arc<AccessControl>,
 ) -> Result<server::Health, NodeError> {
     let Foundation { process, plain_listener, tls, node, .. } = foundation;
-    let Endpoints { peers, clients, routes, importer, lines } = endpoints;
+    let Endpoints { peers, clients, routes, importer, lines, devices: messages } = endpoints;
     let postgres = ports::open_postgres_port(process, node, &port.limiter).await?.map(|incoming| {
         let service = Arc::clone(&clients.any_node);
         let entropy = Arc::clone(&node.entropy);
@@ -73,7 +73,7 @@ pub async fn serve(
     }
     if let Some(incoming) = devices {
         let access = Arc::new(AccessControl { is_for_devices: true, ..AccessControl::clone(access) });
-        let routes = overlay_frontend::line_routes(&lines);
+        let routes = overlay_frontend::line_routes(&lines).merge(overlay_frontend::device_routes(&messages));
         let serving = server::serve_http(incoming, routes, access, foundation.closed());
         tasks.spawn(async move { serving.await.map_err(NodeError::Serve) });
     }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use axum::Router;
 use overlay_config::HttpPort;
-use overlay_frontend::{HttpServices, Imports, Lines};
+use overlay_frontend::{Devices, HttpServices, Imports, Lines};
 use overlay_membership::join_tokens::JoinTokens;
 use overlay_membership::key_rotation::KeyRotator;
 use overlay_rpc::link_tasks::Dialer;
@@ -27,10 +27,12 @@ use crate::query::service::QueryService;
 use crate::services::client::ClientApi;
 use crate::services::objects::ObjectManager;
 use crate::services::objects::alerts::Alerts;
+use crate::services::objects::devices::DeviceManager;
 use crate::services::objects::public::PublicCache;
 use crate::services::peer::PeerApi;
 use crate::services::status::StatusView;
 use crate::services::trace::Tracer;
+use crate::write::entry::devices::DeviceWriter;
 use crate::write::entry::importer::Importer;
 use crate::write::entry::lines::LineWriter;
 
@@ -54,6 +56,7 @@ pub struct Endpoints {
     pub routes: Router,
     pub importer: Imports,
     pub lines: Lines,
+    pub devices: Devices,
 }
 
 impl Services {
@@ -96,12 +99,28 @@ impl Services {
         let departures = Arc::clone(&members.departures);
         let importer: Imports =
             Arc::new(Importer::new(Arc::clone(writer), Arc::clone(live), Arc::clone(connector), key.clone()));
-        let lines: Lines =
-            Arc::new(LineWriter::new(Arc::clone(writer), Arc::clone(live), Arc::clone(&status_view.lines_rejected)));
+        let messages = Arc::new(DeviceWriter {
+            node: Arc::clone(node),
+            lines: LineWriter::new(Arc::clone(writer), Arc::clone(live), Arc::clone(&status_view.lines_rejected)),
+            connector: Arc::clone(connector),
+            key: key.clone(),
+            parsed: Default::default(),
+            examined: Arc::default(),
+        });
+        let lines: Lines = Arc::clone(&messages) as _;
+        let devices: Devices = Arc::clone(&messages) as _;
         let alerts = Arc::new(Alerts::new(Arc::clone(writer), Arc::clone(&leader_only) as _));
         let objects = Arc::new(ObjectManager {
             writer: Arc::clone(writer),
             alerts: Arc::clone(&alerts),
+            devices: DeviceManager {
+                writer: Arc::clone(writer),
+                messages,
+                tables: Arc::clone(&tables.api) as _,
+                queries: Arc::clone(&any_node) as _,
+                listener: process.device_address,
+                turn: Default::default(),
+            },
             connector: Arc::clone(connector),
             key: key.clone(),
         });
@@ -119,14 +138,17 @@ impl Services {
                 let public = Arc::new(PublicCache::new(Arc::clone(node), Arc::clone(&clients.any_node)));
                 let others = HttpServices { operator: Arc::clone(&operator) as _, objects, public };
                 let routes = overlay_frontend::http_routes(&clients.any_node, &importer, &lines, others, tls.is_some());
-                overlay_frontend::http::basemap::add_to(routes, config.map.clone())
+                overlay_frontend::http::basemap::add_to(
+                    routes.merge(overlay_frontend::device_routes(&devices)),
+                    config.map.clone(),
+                )
             }
         };
         let direct_reads = Arc::new(DirectReads::new(Arc::clone(runner), links.dialer.clone()));
         let frontends = overlay_frontend::grpc_routes(&clients.any_node, &importer, direct_reads, tls.is_some())
             .merge(http_routes.clone());
         let routes = frontends.merge(mesh::routes(&runner.mesh));
-        let endpoints = Endpoints { peers, clients, routes, importer, lines };
+        let endpoints = Endpoints { peers, clients, routes, importer, lines, devices };
         Services { endpoints, http_routes, join_tokens, departures, alerts, log, operator }
     }
 }

@@ -20,7 +20,7 @@ pub(crate) mod fence;
 pub mod live;
 mod locks;
 pub(crate) mod maintenance;
-mod permissions;
+pub(crate) mod permissions;
 mod plan;
 pub(crate) mod queues;
 mod transaction;

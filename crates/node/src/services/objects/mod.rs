@@ -4,9 +4,12 @@
 //!
 //! - [`alerts`]: evaluates alerts on the Leader.
 //! - [`webhook`]: delivers their notifications.
+//! - [`devices`]: adds, lists and removes devices, and `device_settings` finds their addresses.
 //! - [`public`]: computes and caches the data of public pages, on every node.
 
 pub(crate) mod alerts;
+mod device_settings;
+pub(crate) mod devices;
 pub(crate) mod public;
 mod webhook;
 
@@ -25,14 +28,17 @@ use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
 use overlay_frontend::objects::ObjectForwarder;
 use overlay_membership::context::CONFIRMATION_TIMEOUT;
+use overlay_runtime::key_file;
 use overlay_transport::cluster_key::ClusterKey;
 use overlay_transport::connector::SharedConnector;
 use overlay_transport::credential::Credential;
+use overlay_transport::devices::{DeviceReply, DeviceRequest};
 use overlay_transport::objects::{NewAlert, ObjectRequest, ObjectService, Objects};
 use overlay_transport::principal::Principal;
 use url::Url;
 
 use self::alerts::Alerts;
+use self::devices::DeviceManager;
 use crate::write::entry::importer::leader_client;
 use crate::write::entry::objects::update_object;
 use crate::write::fence::Fence;
@@ -54,13 +60,18 @@ const ONE_CONDITION: &str = "an alert needs exactly one of sql, silent_s, aqi, s
 pub struct ObjectManager {
     pub writer: Arc<TableWriter>,
     pub alerts: Arc<Alerts>,
+    pub devices: DeviceManager,
     pub connector: SharedConnector,
     pub key: ClusterKey,
 }
 
 #[async_trait]
 impl ObjectForwarder for ObjectManager {
-    async fn forward(&self, request: ObjectRequest, token: Option<Credential>) -> Result<Objects, Failure> {
+    async fn forward(&self, mut request: ObjectRequest, token: Option<Credential>) -> Result<Objects, Failure> {
+        if let ObjectRequest::Devices(DeviceRequest::Add { random_digits, .. }) = &mut request {
+            *random_digits = key_file::generate()
+                .map_err(|error| Failure::new(Reason::Random, format!("cannot generate a token: {error}")))?;
+        }
         let credential = token.unwrap_or_else(|| self.key.clone().into());
         leader_client(&self.writer.node, &self.connector, credential).manage_objects(&request).await
     }
@@ -71,10 +82,14 @@ impl ObjectService for ObjectManager {
     async fn manage(&self, request: ObjectRequest, change: ChangeId, caller: &Principal) -> Result<Objects, Failure> {
         let node = &self.writer.node;
         let fence = Fence::Arrival(node.now());
-        node.ensure_synchronized_leader("alerts and public pages are managed").await?;
+        node.ensure_synchronized_leader("alerts, public pages and devices are managed").await?;
         let mut stale = None;
+        let mut devices = DeviceReply::default();
         match request {
             ObjectRequest::List => stale = node.membership.confirm_current(CONFIRMATION_TIMEOUT).await.err(),
+            ObjectRequest::Devices(request) => {
+                devices = fence.around(Box::pin(self.devices.manage(request, caller))).await?
+            }
             ObjectRequest::AddAlert { name, alert } => {
                 fence.around(self.change_alert(&name, Some(alert), change, caller)).await?
             }
@@ -87,7 +102,7 @@ impl ObjectService for ObjectManager {
         let catalog = node.membership.catalog().current();
         let alerts = catalog.objects().into_iter().map(|alert| self.alerts.status(alert, stale.as_ref()));
         let publications = catalog.objects().into_iter().map(|page| Publication { salt: String::new(), ..page });
-        Ok(Objects { alerts: alerts.collect(), publications: publications.collect() }.restricted_for(caller))
+        Ok(Objects { alerts: alerts.collect(), publications: publications.collect(), devices }.restricted_for(caller))
     }
 }
 

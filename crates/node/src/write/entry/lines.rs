@@ -15,11 +15,13 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use flate2::bufread::MultiGzDecoder;
 use futures::{StreamExt, stream};
-use overlay_columnar::line_protocol::{LineParser, PART_BYTES_MAX, Part, RejectedLines, TableRows};
+use overlay_cluster::devices::HOME_ASSISTANT;
+use overlay_columnar::line_protocol::{Confinement, LineParser, PART_BYTES_MAX, Part, RejectedLines, TableRows};
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::{FailureKind, Reason};
 use overlay_core::lengths::to_u32;
 use overlay_core::moment::Moment;
+use overlay_devices::SITE_TAG;
 use overlay_frontend::lines::{LineRequest, LineService, TEXT_BYTES_MAX};
 use overlay_transport::principal::Principal;
 use overlay_transport::refusals::WriteDetails;
@@ -162,6 +164,7 @@ impl LineWriter {
         }
         let mut parser = LineParser::new(Bytes::new(), request.precision, 0, self.name_check());
         parser.source = request.source.clone();
+        parser.confinement = confinement(caller);
         let Some((part, ranges)) = parser.parse_together(&texts, ROUND_PART_BYTES_MAX) else { return progress };
         let text_bytes: usize = texts.iter().map(|(text, _)| text.len()).sum();
         let Ok(_memory) = self.memory.try_acquire_many(to_u32(text_bytes + 2 * part.bytes)) else { return progress };
@@ -209,7 +212,7 @@ impl LineWriter {
         caller: &Principal,
         details: &mut WriteDetails,
     ) -> Result<RejectedLines, Failure> {
-        let mut parsed = match self.parse_small(&request, arrival_ns) {
+        let mut parsed = match self.parse_small(&request, arrival_ns, caller) {
             Some(parsed) => parsed,
             None => self.parse_large(request, arrival_ns, caller).await?,
         };
@@ -242,7 +245,8 @@ impl LineWriter {
         denial.map_or(Ok(parsed.parser.rejected), Err)
     }
 
-    fn arrival_ns(&self) -> i64 {
+    /// Returns the time for a reading that arrives now without one.
+    pub(super) fn arrival_ns(&self) -> i64 {
         let now_ns = i64::try_from(self.writer.node.membership.unix_time().as_nanos()).unwrap_or(i64::MAX);
         let mut last_ns = self.last_arrival_ns.lock();
         *last_ns = next_arrival_ns(*last_ns, now_ns);
@@ -256,7 +260,7 @@ impl LineWriter {
     }
 
     /// Parses a request completely, unless it is large or unreadable, or must wait for memory.
-    fn parse_small(&self, request: &LineRequest, arrival_ns: i64) -> Option<Parsed> {
+    fn parse_small(&self, request: &LineRequest, arrival_ns: i64, caller: &Principal) -> Option<Parsed> {
         if !is_small(request) {
             return None;
         }
@@ -264,6 +268,7 @@ impl LineWriter {
         let text_bytes = text.len();
         let mut parser = LineParser::new(text, request.precision, arrival_ns, self.name_check());
         parser.source = request.source.clone();
+        parser.confinement = confinement(caller);
         let part = parser.next_part(SMALL_PART_BYTES_MAX);
         let memory = Arc::clone(&self.memory).try_acquire_many_owned(to_u32(text_bytes + 2 * part.bytes)).ok()?;
         parser.is_finished().then_some(Parsed { parser, part, _memory: memory })
@@ -276,12 +281,14 @@ impl LineWriter {
         let reservation = Arc::clone(&self.memory).acquire_many_owned(to_u32(text_bytes_max + PART_MEMORY_BYTES));
         let mut memory = reservation.await.expect("the semaphore is never closed");
         let is_table_name = self.name_check();
+        let confinement = confinement(caller);
         // The thread owns the reservation, because it outlives a cancelled request.
         let parse = move || -> Result<Parsed, Failure> {
             let text = decompress(&request, TEXT_BYTES_MAX)?;
             let text_bytes = text.len();
             let mut parser = LineParser::new(text, request.precision, arrival_ns, is_table_name);
             parser.source = request.source;
+            parser.confinement = confinement;
             let part = parser.next_part(PART_BYTES_MAX);
             let needed_bytes = text_bytes + if parser.is_finished() { 2 * part.bytes } else { PART_MEMORY_BYTES };
             drop(memory.split(memory.num_permits().saturating_sub(needed_bytes)));
@@ -360,6 +367,15 @@ impl LineWriter {
             *last_warning = Some(now);
             tracing::warn!(table, "lines have times in January 1970; check the client's clock and its precision");
         }
+    }
+}
+
+/// Returns the rules for the lines of a device. The scope of its token confines it to its table.
+fn confinement(caller: &Principal) -> Confinement {
+    let Some(grant) = caller.device() else { return Confinement::default() };
+    Confinement {
+        site: grant.site.clone().map(|site| (SITE_TAG, site)),
+        home_assistant_table: (grant.kind() == HOME_ASSISTANT).then(|| grant.table.clone()),
     }
 }
 

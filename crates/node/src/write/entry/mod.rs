@@ -3,9 +3,11 @@
 //! - `tables` serves the table calls of clients, and `proofs` confines the uploads and downloads of their tokens.
 //! - `statements` executes SQL that writes.
 //! - [`importer`] imports the files that arrive over HTTP and Flight SQL, and `lines` writes line protocol.
+//! - `devices` converts the messages of devices for `lines`, and declares their tables.
 //! - `rounds` collects the small requests that `lines` writes together.
 //! - `objects` changes alerts and publications.
 
+pub(crate) mod devices;
 pub mod importer;
 pub(crate) mod lines;
 pub(crate) mod objects;

@@ -1,0 +1,67 @@
+//! Confines the lines of a device to its site, and fits those of Home Assistant into one table.
+
+use serde_json::{Map, Value as Json};
+
+use super::syntax::{Line, Value, quoted};
+
+/// The strings of Home Assistant that keep a column: the state, and the attributes that identify a reading.
+const TEXT_FIELDS: [&str; 4] = ["state", "friendly_name_str", "device_class_str", "unit_of_measurement_str"];
+const NUMBER_FIELD: &str = "value";
+const ATTRIBUTES_FIELD: &str = "attributes";
+
+/// The rules for the lines of one device. The default changes nothing.
+#[derive(Debug, Clone, Default)]
+pub struct Confinement {
+    /// The name and the value of a tag. A line without the tag gets it, and one with another value is rejected.
+    pub site: Option<(&'static str, String)>,
+    /// The table for all measurements of Home Assistant. Their attributes become one JSON object, because as columns
+    /// they would conflict in their types and exceed the width of a table.
+    pub home_assistant_table: Option<String>,
+}
+
+impl Confinement {
+    /// Changes a line as the rules require, or returns the reason for rejecting it.
+    pub(super) fn apply(&self, line: &mut Line<'_>) -> Result<(), String> {
+        if self.home_assistant_table.is_some() {
+            gather_attributes(line);
+        }
+        let Some((tag, site)) = &self.site else { return Ok(()) };
+        for (name, value) in &line.values {
+            let Value::Tag(given) = value else { continue };
+            if **name != *tag.as_bytes() {
+                continue;
+            }
+            // A repeated tag is rejected later.
+            if **given == *site.as_bytes() {
+                return Ok(());
+            }
+            return Err(format!("the token writes only the site {site}, not {}; omit the tag {tag}", quoted(given)));
+        }
+        line.values.insert(0, (tag.as_bytes().into(), Value::Tag(site.clone().into_bytes().into())));
+        Ok(())
+    }
+}
+
+fn gather_attributes(line: &mut Line<'_>) {
+    let mut attributes = Map::new();
+    line.values.retain(|(name, value)| {
+        let name = String::from_utf8_lossy(name);
+        let json = match value {
+            Value::Tag(_) => return true,
+            Value::Float(_) if name == NUMBER_FIELD => return true,
+            Value::String(_) if TEXT_FIELDS.contains(&&*name) => return true,
+            Value::Float(float) => Json::from(*float),
+            Value::Integer(integer) => Json::from(*integer),
+            Value::Unsigned(unsigned) => Json::from(*unsigned),
+            Value::Boolean(boolean) => Json::from(*boolean),
+            Value::String(text) => Json::from(String::from_utf8_lossy(text).into_owned()),
+        };
+        attributes.insert(name.into_owned(), json);
+        false
+    });
+    if !attributes.is_empty() {
+        let text = Json::Object(attributes).to_string();
+        line.bytes = line.bytes.max(text.len());
+        line.values.push((ATTRIBUTES_FIELD.as_bytes().into(), Value::String(text.into_bytes().into())));
+    }
+}

@@ -1,0 +1,132 @@
+//! `overlay device`: adds, lists and removes devices. The Leader does the work, as it does for the console.
+
+use std::path::Path;
+
+use clap::{Args, Subcommand};
+use overlay_air_quality::site_command::STATUSES;
+use overlay_core::ids::join_ids;
+use overlay_output::table::TextTable;
+use overlay_runtime::key_file;
+use overlay_transport::devices::{DeviceReply, DeviceRequest, DeviceStatus, NewDevice};
+use overlay_transport::objects::ObjectRequest;
+
+use super::call_leader;
+use super::table::describe::print_csv;
+use super::writes::format_time;
+use crate::cli::arguments::{GlobalArgs, ListArgs, ListFormat};
+use crate::cli::error::{CliError, Exit};
+use crate::cli::json::to_json;
+
+const COLUMNS: [&str; 7] = ["name", "kind", "table", "site", "subscription", "last reading", "last refusal"];
+
+#[derive(Debug, Subcommand)]
+pub enum DeviceCommand {
+    /// Create a device's token and site, and print the settings to enter
+    ///
+    /// The token writes only that site and table. The first reading creates and declares the table.
+    #[command(after_help = "Examples:
+  overlay device add airgradient library --position 42.19,-122.71
+  overlay device add chirpstack town --gateway
+  overlay device add zigbee2mqtt home --broker mqtt://overlay:PASSWORD@192.0.2.9
+  overlay device add my-sensor.toml roof")]
+    Add(AddArgs),
+    /// List the devices, each with its last reading and refusal since the nodes started
+    List(ListArgs),
+    /// Revoke a device's token and end its subscription; its readings stay
+    Remove { name: String },
+}
+
+#[derive(Debug, Args)]
+pub struct AddArgs {
+    /// A built-in kind such as purpleair, line-protocol or home-assistant, or the path of a mapping file
+    kind: String,
+    /// The name of the token, and the ID of the site
+    name: String,
+    /// The table for the readings [default: air, or home_assistant]
+    #[arg(long, value_name = "NAME")]
+    table: Option<String>,
+    /// The position of the site, in degrees north and east
+    #[arg(long, value_name = "LAT,LON", allow_hyphen_values = true)]
+    position: Option<String>,
+    /// The status of the site; only outdoor sites are published
+    #[arg(long, value_parser = STATUSES)]
+    status: Option<String>,
+    /// Take the sites from the messages, for a source that forwards many sensors
+    #[arg(long, conflicts_with_all = ["position", "status"])]
+    gateway: bool,
+    /// Subscribe to this MQTT broker, such as mqtt://USER:PASSWORD@HOST or mqtts://HOST:8883
+    #[arg(long, value_name = "URL")]
+    broker: Option<String>,
+    /// The topic filter; a wildcard implies --gateway, unless the site is described [default: the mapping's]
+    #[arg(long, value_name = "FILTER", requires = "broker")]
+    topic: Option<String>,
+    /// The team that is billed for the writes [default: the first]
+    #[arg(long)]
+    team: Option<String>,
+}
+
+/// Runs `overlay device`.
+pub fn run(global: &GlobalArgs, command: DeviceCommand) -> Result<Exit, CliError> {
+    match command {
+        DeviceCommand::Add(args) => add(global, args)?,
+        DeviceCommand::List(ListArgs { format }) => return list(global, format.unwrap_or(ListFormat::Table)),
+        DeviceCommand::Remove { name } => {
+            send(global, DeviceRequest::Remove { name: name.clone() })?;
+            println!("removed {name} and revoked its token; its readings stay");
+        }
+    }
+    Ok(Exit::OK)
+}
+
+fn send(global: &GlobalArgs, request: DeviceRequest) -> Result<DeviceReply, CliError> {
+    let request = ObjectRequest::Devices(request);
+    Ok(call_leader(global, async |client| client.manage_objects(&request).await)?.devices)
+}
+
+fn add(global: &GlobalArgs, args: AddArgs) -> Result<(), CliError> {
+    let AddArgs { kind, name, table, position, status, gateway, broker, topic, team } = args;
+    let path = Path::new(&kind);
+    let mut mapping = None;
+    if path.components().count() > 1 || path.extension().is_some_and(|extension| extension == "toml") {
+        let unreadable = |error| CliError::new(Exit::USAGE, format!("cannot read the mapping {kind}: {error}"));
+        mapping = Some(std::fs::read_to_string(path).map_err(unreadable)?);
+    }
+    let device = Box::new(NewDevice { kind, mapping, table, team, position, status, gateway, broker, topic });
+    let random_digits = key_file::generate().map_err(|error| CliError::from_error(Exit::FAILED, &error))?;
+    let reply = send(global, DeviceRequest::Add { name, device, random_digits })?;
+    println!("{}", reply.settings.trim_end());
+    reply.notes.iter().for_each(|note| eprintln!("{note}"));
+    Ok(())
+}
+
+fn list(global: &GlobalArgs, format: ListFormat) -> Result<Exit, CliError> {
+    let DeviceReply { devices, unreachable, .. } = send(global, DeviceRequest::List)?;
+    match format {
+        ListFormat::Table if devices.is_empty() => eprintln!("there are no devices; see `overlay device add --help`"),
+        ListFormat::Table => {
+            let mut table = TextTable::new(&COLUMNS);
+            devices.iter().for_each(|device| table.add_row(cells(device).to_vec()));
+            print!("{}", table.render());
+        }
+        ListFormat::Csv => print_csv(COLUMNS, &devices.iter().map(cells).collect::<Vec<_>>())?,
+        ListFormat::Json => println!("{}", to_json(&devices)?),
+    }
+    if unreachable.is_empty() {
+        return Ok(Exit::OK);
+    }
+    eprintln!("warning: no response from {}, whose readings and refusals are missing", join_ids(&unreachable, ", "));
+    Ok(Exit::PARTIAL)
+}
+
+fn cells(device: &DeviceStatus) -> [String; 7] {
+    let refusal = device.last_refusal.as_ref();
+    [
+        device.name.clone(),
+        device.kind.clone(),
+        device.table.clone(),
+        device.site.clone().unwrap_or_else(|| "(gateway)".to_owned()),
+        device.subscription.clone().unwrap_or_default(),
+        device.last_write.map_or_else(|| "none since the start".to_owned(), |write| format_time(write.time_ms)),
+        refusal.map(|refusal| format!("{} {}", format_time(refusal.time_ms), refusal.message)).unwrap_or_default(),
+    ]
+}
