@@ -1,4 +1,4 @@
-// The Sensors page: chooses a table with air-quality views, and shows its health, sites or calibration.
+// The Sensors page: chooses a table with air-quality views, and shows its health, sites or calibration; or the devices.
 
 import { RadioTower } from "lucide-preact";
 import { useRef } from "preact/hooks";
@@ -8,6 +8,7 @@ import { Empty, Pending } from "../../ui/content";
 import { Segmented, Select } from "../../ui/controls";
 import { TimeZoneSelect } from "../../ui/TimeZoneSelect";
 import { Calibration } from "./Calibration";
+import { Devices } from "./Devices";
 import { Health } from "./Health";
 import "./sensors.css";
 import { SiteTable } from "./SiteTable";
@@ -16,6 +17,7 @@ const TABS = [
   ["health", "Health"],
   ["sites", "Sites"],
   ["calibration", "Calibration"],
+  ["devices", "Devices"],
 ] as const;
 
 export function SensorsPage() {
@@ -31,36 +33,42 @@ export function SensorsPage() {
     withViews.find(({ name }) => name === params.table) ??
     withViews.find(({ declaration }) => declaration && !declaration.is_checked) ??
     withViews[0];
-  if (!table) {
-    return (
-      <div class="card grow">
-        <Empty icon={RadioTower} title="No table has air-quality views">
-          <p>
-            <a href={href("tables")}>Import a file of readings</a>, or name the columns of a table with{" "}
-            <code>overlay table declare</code>.
-          </p>
-        </Empty>
-      </div>
-    );
-  }
   const tab = TABS.find(([name]) => name === params.tab)?.[0] ?? "health";
   return (
     <>
       <section class="card sensors-settings" aria-label="Settings">
         <div class="row">
-          <Segmented label="Tab" value={tab} options={TABS} onChange={(tab) => setParams({ table: table.name, tab })} />
-          <Select
-            label="Table"
-            value={table.name}
-            options={withViews.map(({ name }) => name)}
-            onChange={(table) => replaceHash("sensors", href("sensors", { table, tab }))}
+          <Segmented
+            label="Tab"
+            value={tab}
+            options={TABS}
+            onChange={(tab) => setParams({ table: table?.name, tab })}
           />
-          <TimeZoneSelect />
+          {table && tab !== "devices" && (
+            <Select
+              label="Table"
+              value={table.name}
+              options={withViews.map(({ name }) => name)}
+              onChange={(table) => replaceHash("sensors", href("sensors", { table, tab }))}
+            />
+          )}
+          {tab !== "devices" && <TimeZoneSelect />}
         </div>
       </section>
-      {tab === "health" && <Health key={table.name} table={table.name} />}
-      {tab === "sites" && <SiteTable key={table.name} table={table.name} />}
-      {tab === "calibration" && <Calibration key={table.name} table={table.name} {...{ tables, withViews }} />}
+      {tab === "devices" && <Devices />}
+      {tab !== "devices" && !table && (
+        <div class="card grow">
+          <Empty icon={RadioTower} title="No table has air-quality views">
+            <p>
+              Add a device under Devices, <a href={href("tables")}>import a file of readings</a>, or name the columns of
+              a table with <code>overlay table declare</code>.
+            </p>
+          </Empty>
+        </div>
+      )}
+      {table && tab === "health" && <Health key={table.name} table={table.name} />}
+      {table && tab === "sites" && <SiteTable key={table.name} table={table.name} />}
+      {table && tab === "calibration" && <Calibration key={table.name} table={table.name} {...{ tables, withViews }} />}
     </>
   );
 }

@@ -1,0 +1,161 @@
+// Adds, lists and removes devices, and shows the settings and the first reading of a new one.
+
+import { Plus, Trash2 } from "lucide-preact";
+import { useEffect, useState } from "preact/hooks";
+import { getJson, isOperator, postJson, request } from "../../api/http";
+import { runQuery } from "../../api/query";
+import { useRequest } from "../../lib/hooks";
+import { identifier, literal } from "../../lib/sql";
+import { ActionDialog } from "../../ui/ActionDialog";
+import { Card, Notice, Pending, Scroll } from "../../ui/content";
+import { Button, Checkbox, OperatorHint, Select } from "../../ui/controls";
+
+const REFRESH_MS = 2000;
+const HEADINGS = ["Name", "Kind", "Table", "Site", "Last reading", "Last refusal", "Remove"];
+const FIELDS = {
+  name: "Name",
+  table: "Table",
+  position: "Position, as LAT,LON",
+  broker: "MQTT broker",
+  topic: "Topic",
+};
+
+/** The response of `/api/v1/devices`. Times are in Unix milliseconds. */
+type Reply = { devices: Device[]; kinds: [string, string][]; settings: string; notes: string[] };
+type Added = Reply & { name: string };
+interface Device {
+  name: string;
+  kind: string;
+  table: string;
+  site: string | null;
+  last_write: { time_ms: number } | null;
+  last_refusal: { time_ms: number; message: string } | null;
+}
+
+export function Devices() {
+  const [version, setVersion] = useState(0);
+  useEffect(() => {
+    const timer = setInterval(() => setVersion((version) => version + 1), REFRESH_MS);
+    return () => clearInterval(timer);
+  }, []);
+  const list = useRequest(isOperator.value ? "devices" : null, (signal) => getJson<Reply>("devices", signal), version);
+  const [kinds, setKinds] = useState<Reply["kinds"]>();
+  const [added, setAdded] = useState<Added>();
+  const [removing, setRemoving] = useState("");
+  if (!isOperator.value) return <OperatorHint action="manage devices" />;
+
+  async function remove() {
+    await request("DELETE", `devices/${removing}`);
+    if (added?.name === removing) setAdded(undefined);
+    return `Removed ${removing}.`;
+  }
+  const add = (
+    <Button icon={Plus} kind="primary" disabled={!list.data} onClick={() => setKinds(list.data?.kinds)}>
+      Add a device
+    </Button>
+  );
+  const dialog = { title: `Remove ${removing}`, action: "Remove", onSubmit: remove, onClose: () => setRemoving("") };
+  return (
+    <>
+      {added && <Setup added={added} device={list.data?.devices.find(({ name }) => name === added.name)} />}
+      <Card title="Devices" class="grow" note="Readings and refusals since the nodes started" actions={add}>
+        {!list.data && <Pending request={list} what="the devices" />}
+        <Scroll label="List of devices">
+          <table class="table">
+            <thead>
+              <tr>
+                {HEADINGS.map((heading) => (
+                  <th key={heading}>{heading}</th>
+                ))}
+              </tr>
+            </thead>
+            <tbody>
+              {list.data?.devices.map(({ name, kind, table, site, last_write, last_refusal }) => (
+                <tr key={name}>
+                  <td>{name}</td>
+                  <td>{kind}</td>
+                  <td>{table}</td>
+                  <td>{site ?? "(gateway)"}</td>
+                  <td>{last_write ? utc(last_write.time_ms) : "None"}</td>
+                  <td>{last_refusal && `${utc(last_refusal.time_ms)} ${last_refusal.message}`}</td>
+                  <td>
+                    <Button icon={Trash2} label={`Remove ${name}`} kind="quiet" onClick={() => setRemoving(name)} />
+                  </td>
+                </tr>
+              ))}
+            </tbody>
+          </table>
+        </Scroll>
+      </Card>
+      {kinds && <AddDialog kinds={kinds} onAdd={setAdded} onClose={() => setKinds(undefined)} />}
+      {removing && (
+        <ActionDialog kind="danger" {...dialog}>
+          Its token is revoked, and its readings stay.
+        </ActionDialog>
+      )}
+    </>
+  );
+}
+
+function AddDialog({
+  kinds,
+  onAdd,
+  onClose,
+}: {
+  kinds: Reply["kinds"];
+  onAdd: (it: Added) => void;
+  onClose: () => void;
+}) {
+  const [texts, setTexts] = useState<Record<string, string | undefined>>({ kind: kinds[0]![0] });
+  const [gateway, setGateway] = useState(false);
+  const set = (field: string, text: string) => setTexts((texts) => ({ ...texts, [field]: text.trim() || undefined }));
+  async function add() {
+    const { name = "", ...device } = texts;
+    const body = JSON.stringify({ ...device, gateway });
+    onAdd({ ...(await postJson<Reply>(`devices/${encodeURIComponent(name)}`, { body })), name });
+    return `Added ${name}.`;
+  }
+  const statuses = [["", "Default"] as const, "outdoor", "indoor", "private"];
+  return (
+    <ActionDialog title="Add a device" action="Add" kind="primary" onSubmit={add} onClose={onClose}>
+      <div class="fields">
+        <Select label="Kind" value={texts.kind!} options={kinds} onChange={(kind) => set("kind", kind)} />
+        <Select label="Status" value={texts.status ?? ""} options={statuses} onChange={(it) => set("status", it)} />
+      </div>
+      {Object.entries(FIELDS).map(([field, label]) => (
+        <label class="field" key={field}>
+          <span>{field === "name" ? label : `${label} (optional)`}</span>
+          <input required={field === "name"} onInput={(event) => set(field, event.currentTarget.value)} />
+        </label>
+      ))}
+      <Checkbox label="A gateway, whose messages name many sites" checked={gateway} onChange={setGateway} />
+    </ActionDialog>
+  );
+}
+
+function Setup({ added, device }: { added: Added; device?: Device }) {
+  const writtenAt = device?.last_write?.time_ms ?? 0;
+  const reading = useRequest(writtenAt ? added.name : null, (signal) => lastReading(device!, signal), writtenAt);
+  const refusal = (device?.last_refusal?.time_ms ?? 0) > writtenAt && device?.last_refusal?.message;
+  const progress = writtenAt ? `Received a reading: ${reading.data ?? "…"}` : "Waiting for the first reading…";
+  return (
+    <Card title={`Settings for ${added.name}`} note="The token cannot be shown again">
+      <div class="body">
+        <pre>{[added.settings, ...added.notes].join("\n\n")}</pre>
+        <Notice tone={refusal ? "bad" : writtenAt ? "good" : "idle"}>
+          {refusal ? `Refused: ${refusal}` : progress}
+        </Notice>
+      </div>
+    </Card>
+  );
+}
+
+async function lastReading({ table, site }: Device, signal: AbortSignal): Promise<string> {
+  const sql = `SELECT * FROM ${identifier(table)} WHERE ${site ? `sensor = ${literal(site)}` : "true"} ORDER BY time DESC LIMIT 1`;
+  const { columns } = await runQuery(sql, { timeZone: "UTC", signal });
+  return columns.flatMap((column) => (column.text(0) ? `${column.name} ${column.text(0)}` : [])).join(", ");
+}
+
+function utc(ms: number): string {
+  return `${new Date(ms).toISOString().slice(0, 19)}Z`;
+}

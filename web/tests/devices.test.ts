@@ -1,0 +1,32 @@
+// Adds a device in a cluster without tables, watches its first messages arrive, and removes it.
+
+import { Cluster } from "./cluster";
+import { expect, region, test } from "./fixtures";
+
+test("an operator connects a device", ({ page }) =>
+  Cluster.runSingleNode(async (cluster) => {
+    await page.goto(`${cluster.url}/#session=${cluster.token}`);
+    await expect(page.getByRole("banner")).toContainText(/Live from A.*Operator/);
+    await page.goto(`${cluster.url}/#/sensors?tab=devices`);
+    await page.getByRole("button", { name: "Add a device" }).click();
+    const dialog = page.getByRole("dialog");
+    await dialog.getByLabel("Kind").selectOption("line-protocol");
+    await dialog.getByLabel("Name", { exact: true }).fill("porch");
+    await dialog.getByLabel("Position").fill("42.1,-122.7");
+    await dialog.getByRole("button", { name: "Add", exact: true }).click();
+
+    const settings = region(page, "Settings for porch");
+    await expect(settings).toContainText(/listener for devices is off.*Waiting for the first reading/s);
+    const token = /ovl_[0-9a-f]{32}/.exec(await settings.innerText())![0];
+    const write = async (body: string) =>
+      (await fetch(`${cluster.url}/write?p=${token}`, { method: "POST", body })).status;
+    expect(await write("air,sensor=other pm25=1")).toBe(400);
+    await expect(settings).toContainText("Refused: the token writes only the site porch");
+    expect(await write("air pm25=12.5")).toBe(204);
+    await expect(settings).toContainText(/Received a reading:.*sensor porch, pm25 12\.5/);
+
+    await page.getByRole("button", { name: "Remove porch" }).click();
+    await dialog.getByRole("button", { name: "Remove", exact: true }).click();
+    await expect(page.getByRole("button", { name: "Remove porch" })).toHaveCount(0);
+    expect(await write("air pm25=1")).toBe(401);
+  }));
