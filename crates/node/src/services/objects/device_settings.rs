@@ -1,10 +1,10 @@
-//! Finds the addresses at which devices reach the cluster, and words the settings of the kinds without a mapping.
+//! Finds the addresses at which devices reach the cluster, and words their settings.
 
 use std::net::SocketAddr;
 
 use overlay_cluster::devices::{DeviceGrant, HOME_ASSISTANT};
 use overlay_config::{is_loopback, join_host_port};
-use overlay_devices::{Endpoints, SITE_TAG};
+use overlay_devices::{Endpoints, Mapping, SITE_TAG};
 use overlay_host::os;
 use overlay_membership::context::NodeContext;
 
@@ -42,13 +42,17 @@ pub fn endpoints(node: &NodeContext, own: Option<SocketAddr>, notes: &mut Vec<St
     Endpoints { http: plain.clone(), https: config.uses_tls().then(|| node.address.clone()), mqtt: plain }
 }
 
-/// Returns the settings of a device that writes line protocol.
-pub fn line_protocol_settings(grant: &DeviceGrant, endpoints: &Endpoints, secret: &str) -> String {
-    let (scheme, address) = match (&endpoints.http, &endpoints.https) {
+/// Returns the settings to enter in the device `name`. They always include its secret.
+pub fn settings(grant: &DeviceGrant, mapping: Option<&Mapping>, at: &Endpoints, secret: &str, name: &str) -> String {
+    let (scheme, address) = match (&at.http, &at.https) {
         (Some(address), _) => ("http", address.as_str()),
         (None, Some(address)) => ("https", address.as_str()),
         (None, None) => ("http", "HOST:8086"),
     };
+    if let Some(mapping) = mapping {
+        let text = mapping.instructions(at, secret, name);
+        return if text.contains(secret) { text } else { format!("{text}\nURL: {scheme}://{address}/device/{secret}") };
+    }
     let table = &grant.table;
     if grant.kind() == HOME_ASSISTANT {
         return format!(

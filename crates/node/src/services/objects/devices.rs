@@ -25,7 +25,7 @@ use overlay_transport::principal::Principal;
 use overlay_transport::services::{ClientService, TableEdit, TableService};
 use url::Url;
 
-use super::device_settings::{endpoints, line_protocol_settings};
+use super::device_settings::{endpoints, settings};
 use super::{TEXT_BYTES_MAX, check_length, invalid, require};
 use crate::members::token_requests;
 use crate::write::check_table_name;
@@ -121,7 +121,8 @@ impl DeviceManager {
         }
         let mapping = own_mapping.as_ref().or(Mapping::shipped(&kind));
         let subscription = subscription(name, new, mapping)?;
-        let grant = grant(name, new, kind, subscription.as_ref())?;
+        let has_wildcard = subscription.as_ref().is_some_and(|subscription| subscription.topic.contains(['+', '#']));
+        let grant = grant(name, new, kind, has_wildcard || mapping.is_some_and(|mapping| mapping.is_gateway))?;
         self.check_table(&grant)?;
         let secret = format!("{TOKEN_PREFIX}{digits:.DEVICE_TOKEN_DIGITS$}");
         Credential::token(&secret).ok_or_else(|| invalid("the request has no random digits for the token"))?;
@@ -168,18 +169,11 @@ impl DeviceManager {
         token_requests::create(node, token).await?;
 
         let mut notes = vec![site_note(name, &grant, new)];
-        let settings = match &subscription {
-            Some(subscription) => {
-                format!("Overlay subscribes to {}. The devices need no change.", describe(subscription))
-            }
-            None => {
-                let endpoints = endpoints(node, self.listener, &mut notes);
-                match mapping {
-                    Some(mapping) => mapping.instructions(&endpoints, &secret, name),
-                    None => line_protocol_settings(&grant, &endpoints, &secret),
-                }
-            }
-        };
+        if let Some(subscription) = &subscription {
+            let settings = format!("Overlay subscribes to {}. The devices need no change.", describe(subscription));
+            return Ok(DeviceReply { settings, notes, ..DeviceReply::default() });
+        }
+        let settings = settings(&grant, mapping, &endpoints(node, self.listener, &mut notes), &secret, name);
         Ok(DeviceReply { settings, notes, ..DeviceReply::default() })
     }
 
@@ -330,21 +324,13 @@ fn subscription(name: &str, new: &NewDevice, mapping: Option<&Mapping>) -> Resul
     }))
 }
 
-/// Returns the grant of a new device. A topic with wildcards normally covers several sensors, and implies a gateway.
-fn grant(
-    name: &str,
-    new: &NewDevice,
-    kind: String,
-    subscription: Option<&Subscription>,
-) -> Result<DeviceGrant, Failure> {
+/// Returns the grant of a new device. A source of `many` sensors is a gateway, unless the user describes one site.
+fn grant(name: &str, new: &NewDevice, kind: String, many: bool) -> Result<DeviceGrant, Failure> {
     let describes_site = new.position.is_some() || new.status.is_some();
-    let has_wildcard = subscription.is_some_and(|subscription| subscription.topic.contains(['+', '#']));
-    let is_gateway = new.gateway || (has_wildcard && (new.topic.is_none() || !describes_site));
-    if is_gateway && describes_site {
-        return Err(invalid(
-            "a gateway or a default topic has many sites; set their positions and statuses with `overlay site`",
-        ));
+    if describes_site && (new.gateway || (new.broker.is_some() && new.topic.is_none())) {
+        return Err(invalid("a gateway or a default topic has many sites; describe each with `overlay site`"));
     }
+    let is_gateway = new.gateway || (many && !describes_site);
     let default_table = if kind == HOME_ASSISTANT { "home_assistant" } else { "air" };
     Ok(DeviceGrant {
         table: new.table.as_deref().unwrap_or(default_table).to_owned(),
@@ -355,7 +341,8 @@ fn grant(
 
 fn site_note(name: &str, grant: &DeviceGrant, new: &NewDevice) -> String {
     let table = &grant.table;
-    let added = format!("added {name}, which writes to the table {table}");
+    let sites = if grant.site.is_some() { "its own site" } else { "the sites that its messages name" };
+    let added = format!("added {name}, which writes {sites} to the table {table}");
     if new.position.is_some() || grant.kind() == HOME_ASSISTANT {
         return added;
     }
