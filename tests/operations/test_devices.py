@@ -84,7 +84,7 @@ class Devices(unittest.TestCase):
 
         stored = {row["sensor"]: row for row in self.rows("SELECT * FROM air")}
         self.assertEqual(len(stored), len(readings))
-        columns = {re.sub("_[ab]$", "", name) for reading in readings for name in reading["values"]}
+        columns = {name for reading in readings for name in reading["values"]}
         launcher.wait_until(lambda: all(name in cluster.call("table", "declare", "air").stdout for name in columns))
         hours = self.rows("SELECT site_id, parameter, unit, value FROM air_hourly WHERE value IS NOT NULL")
         for reading in readings:

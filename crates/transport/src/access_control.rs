@@ -35,7 +35,8 @@ use crate::request_buffers::UploadSwitch;
 
 pub use crate::cross_site::AllowedSites;
 
-const DEVICE_TOKENS_ONLY: &str = "this port has no TLS, and accepts only a token from `overlay device add` or `overlay cluster token create --role append`";
+const DEVICE_TOKENS_ONLY: &str = "this port has no TLS, and accepts only a token from `overlay device add` or \
+                                  `overlay cluster token create --role append`";
 
 /// Identifies callers that do not present the cluster key.
 #[async_trait]

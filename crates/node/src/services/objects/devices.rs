@@ -122,7 +122,7 @@ impl DeviceManager {
         let mapping = own_mapping.as_ref().or(Mapping::shipped(&kind));
         let subscription = subscription(name, new, mapping)?;
         let has_wildcard = subscription.as_ref().is_some_and(|subscription| subscription.topic.contains(['+', '#']));
-        let grant = grant(name, new, kind, has_wildcard || mapping.is_some_and(|mapping| mapping.is_gateway))?;
+        let grant = grant(name, new, kind, has_wildcard)?;
         self.check_table(&grant)?;
         let secret = format!("{TOKEN_PREFIX}{digits:.DEVICE_TOKEN_DIGITS$}");
         Credential::token(&secret).ok_or_else(|| invalid("the request has no random digits for the token"))?;
@@ -324,13 +324,13 @@ fn subscription(name: &str, new: &NewDevice, mapping: Option<&Mapping>) -> Resul
     }))
 }
 
-/// Returns the grant of a new device. A source of `many` sensors is a gateway, unless the user describes one site.
-fn grant(name: &str, new: &NewDevice, kind: String, many: bool) -> Result<DeviceGrant, Failure> {
+/// Returns the grant of a new device. A topic with a wildcard implies a gateway, unless the user describes one site.
+fn grant(name: &str, new: &NewDevice, kind: String, has_wildcard: bool) -> Result<DeviceGrant, Failure> {
     let describes_site = new.position.is_some() || new.status.is_some();
     if describes_site && (new.gateway || (new.broker.is_some() && new.topic.is_none())) {
         return Err(invalid("a gateway or a default topic has many sites; describe each with `overlay site`"));
     }
-    let is_gateway = new.gateway || (many && !describes_site);
+    let is_gateway = new.gateway || (has_wildcard && !describes_site);
     let default_table = if kind == HOME_ASSISTANT { "home_assistant" } else { "air" };
     Ok(DeviceGrant {
         table: new.table.as_deref().unwrap_or(default_table).to_owned(),
