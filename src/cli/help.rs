@@ -9,7 +9,7 @@ use super::commands::Arguments;
 const COMMAND_GROUPS: [(&str, &[&str]); 4] = [
     ("Start", &["demo", "init", "up", "down", "node", "generate"]),
     ("Query", &["query", "sql", "shell"]),
-    ("Data", &["import", "device", "table", "alert", "backup", "restore"]),
+    ("Data", &["import", "table", "alert", "backup", "restore"]),
     ("Operate", &["status", "console", "doctor", "inspect", "cluster", "fault"]),
 ];
 

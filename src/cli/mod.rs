@@ -76,7 +76,9 @@ pub fn run() -> ExitCode {
         Command::Query(query) => commands::query::run_range(common, query),
         Command::Get(get) | Command::Table(TableCommand::Get(get)) => commands::get::run(common, get),
         Command::Publish(page) | Command::Table(TableCommand::Publish(page)) => commands::publish::run(common, page),
-        Command::Device(command) => commands::device::run(common, command),
+        Command::Device(command) | Command::Table(TableCommand::Device(command)) => {
+            commands::device::run(common, command)
+        }
         Command::Alert(command) => commands::alert::run(common, command),
         Command::Sql(sql) => commands::query::run_sql(common, sql),
         Command::Shell(shell) => commands::shell::run(common, &shell),

@@ -97,6 +97,7 @@ const GET_EXAMPLES: &str = "Examples:
   overlay up --detach             # start a node in this directory
   overlay import sensors.csv      # load CSV, JSON, Excel, Parquet or Arrow files
   overlay sql "SELECT * FROM sensors LIMIT 5"
+  overlay device add --help       # connect a sensor
   overlay publish sensors         # serve a public map of a table
   overlay import --help           # all options of a command"#)]
 #[command(version, max_term_width = 110)]
@@ -189,9 +190,6 @@ pub enum Command {
   overlay table export sensors -o exported"#)]
     #[command(subcommand, alias = "dataset")]
     Table(TableCommand),
-    /// Connect a sensor with one command, or list or remove devices
-    #[command(subcommand)]
-    Device(device::DeviceCommand),
     /// Watch the data, and call a webhook when something is wrong
     #[command(subcommand)]
     Alert(alert::AlertCommand),
@@ -233,6 +231,9 @@ pub enum Command {
     #[command(subcommand)]
     Fault(FaultCommand),
     // The commands of a group also work without its name. The help does not list them.
+    /// Short for `overlay table device`
+    #[command(subcommand)]
+    Device(device::DeviceCommand),
     /// Short for `overlay table flag`
     #[command(after_help = FLAG_EXAMPLES)]
     Flag(table::flag::FlagArgs),
@@ -472,6 +473,9 @@ pub enum TableCommand {
   overlay table declare air --site sensor --value '0.8 * raw + 1.5=PM2.5' --interval 2m
   overlay table declare long --site station --value value --parameter pollutant --unit unit --sites stations")]
     Declare(Box<table::declare::DeclareArgs>),
+    /// Connect a sensor with one command, or list or remove devices
+    #[command(subcommand)]
+    Device(device::DeviceCommand),
     /// Exclude readings from the air-quality views, or list or remove such rules
     ///
     /// A rule is a row of the table TABLE_flags. It changes no stored value, and also covers readings that arrive later.

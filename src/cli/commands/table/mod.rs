@@ -78,7 +78,9 @@ pub fn run(global: &GlobalArgs, command: TableCommand) -> Result<Exit, CliError>
             }
             TableCommand::Calibrate(args) => calibrate::run(&client, *args).await,
             TableCommand::Declare(args) => declare::run(&client, *args).await,
-            TableCommand::Get(_) | TableCommand::Publish(_) => unreachable!("these commands make their own clients"),
+            TableCommand::Get(_) | TableCommand::Publish(_) | TableCommand::Device(_) => {
+                unreachable!("these commands make their own clients")
+            }
             TableCommand::Flag(args) => flag::run(&client, args).await,
             TableCommand::Site(args) => site::run(&client, args).await,
             TableCommand::Remove { name } => edit(&client, &name, TableEdit::Remove, "removed").await,
