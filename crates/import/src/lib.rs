@@ -275,6 +275,16 @@ fn check_columns(staged: &Staged, settings: &Settings) -> Result<(), Error> {
     if let Some((name, _)) = listed.zip(&settings.unpivot_found).find(|(_, found)| !found.load(Ordering::Relaxed)) {
         return Err(Error::usage(format!("unpivot names the column {name:?}, which the input does not have")));
     }
+    let spec = &settings.spec;
+    // After these steps, the profiles no longer name the columns of the input.
+    if spec.unpivot.is_none() && spec.columns.is_empty() && staged.rows > 0 {
+        let labels = staged.profiles.iter().map(|profile| profile.label.as_str());
+        for name in settings.chosen.column_nulls.keys() {
+            if settings.stored.as_ref().is_none_or(|stored| !stored.column_nulls.contains_key(name)) {
+                names::resolve(labels.clone(), name, "--null")?;
+            }
+        }
+    }
     match staged.first_reject()? {
         _ if !staged.profiles.is_empty() => Ok(()),
         Some(Reject { line, reason, .. }) => Err(Error::input(format!("no record can be read; line {line}: {reason}"))),

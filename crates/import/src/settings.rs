@@ -3,6 +3,7 @@
 use std::sync::atomic::AtomicBool;
 
 use encoding_rs::Encoding;
+use regex::{Regex, RegexBuilder};
 
 use crate::preset::columns::Patterns;
 use crate::sql_types::parse_type;
@@ -11,6 +12,9 @@ use crate::{ArrivalTime, Error, ImportSpec, NO_TIME, Options, stored_options};
 
 /// The name of a time column that is joined from several columns.
 const JOINED_TIME_NAME: &str = "datetime";
+
+/// The size of a compiled expression for file names, which may come with an upload.
+const PATTERN_BYTES_MAX: usize = 1 << 20;
 
 /// A valid spec, shared by all jobs.
 pub struct Settings {
@@ -22,6 +26,8 @@ pub struct Settings {
     /// The given and the stored options, without those of a built-in preset.
     pub chosen: ImportSpec,
     pub patterns: Patterns,
+    /// The `file_columns` of the spec. `None` stands for the name without its extension.
+    pub file_patterns: Vec<(String, Option<Regex>)>,
     pub encoding: Option<&'static Encoding>,
     pub quote: Option<u8>,
     pub time_format: Option<TimeFormat>,
@@ -91,7 +97,14 @@ impl Settings {
         let time_parts = spec.time.iter().filter(|time| time.contains(',')).flat_map(|time| time.split(','));
         let listed = spec.unpivot.iter().flat_map(|unpivot| unpivot.columns.iter().chain(&unpivot.keep));
         let time_zone = spec.time_zone.as_deref().map(SourceTimeZone::new).transpose()?;
+        let mut file_patterns = Vec::new();
+        for (name, pattern) in &spec.file_columns {
+            let compiled = RegexBuilder::new(pattern).size_limit(PATTERN_BYTES_MAX).build();
+            let compiled = compiled.map_err(|error| Error::usage(format!("invalid file column {name:?}: {error}")))?;
+            file_patterns.push((name.clone(), (!pattern.is_empty()).then_some(compiled)));
+        }
         Ok(Settings {
+            file_patterns,
             patterns: Patterns::new(&spec)?,
             encoding: encoding.transpose()?,
             quote: quote.bytes().next(),

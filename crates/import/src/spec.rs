@@ -51,7 +51,8 @@ pub struct ImportSpec {
     /// The time column, or [`NO_TIME`]. Several columns separated by commas, such as a date and a time of day, are joined
     /// with spaces into a new column named `datetime`.
     pub time: Option<String>,
-    /// A `strftime` format such as `%d/%m/%Y %H:%M`, or `epoch`, `epoch_ms`, `epoch_us` or `epoch_ns`.
+    /// A `strftime` format such as `%d/%m/%Y %H:%M`, or `epoch`, `epoch_ms`, `epoch_us` or `epoch_ns`, or a count
+    /// from an origin, such as `seconds since 2020-01-01` or `days since 2020-01-01 12:00 UTC`.
     pub time_format: Option<String>,
     /// Whether the day is first in a date column whose values allow both orders.
     pub day_first: Option<bool>,
@@ -88,6 +89,16 @@ pub struct ImportSpec {
     /// The SQL types of the columns before the select, such as `VARCHAR` or `DECIMAL(15,2)`.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub types: BTreeMap<String, String>,
+    /// Like `nulls`, for single columns of the input.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub column_nulls: BTreeMap<String, Vec<String>>,
+    /// New columns that hold the first group of a regular expression in the name of a row's file, or the whole match if
+    /// there is no group. An empty expression stands for the name without its extension.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub file_columns: BTreeMap<String, String>,
+    /// New columns that have the same value in every row.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub constants: BTreeMap<String, String>,
     /// Turns columns into rows.
     pub unpivot: Option<Unpivot>,
 }
@@ -198,6 +209,20 @@ impl ImportSpec {
         self.readings.is_some_and(|readings| readings.keeps_file_times)
     }
 
+    /// Adds a null value, given as `VALUE` or `COLUMN=VALUE`. `=VALUE` applies to all columns, and may contain `=`.
+    pub fn add_null(&mut self, text: &str) {
+        match text.split_once('=').unwrap_or(("", text)) {
+            ("", value) => self.nulls.push(value.to_owned()),
+            (column, value) => self.column_nulls.entry(column.to_owned()).or_default().push(value.to_owned()),
+        }
+    }
+
+    /// Adds one of `file_columns`, given as `COLUMN` or `COLUMN=REGEX`.
+    pub fn add_file_column(&mut self, text: &str) {
+        let (column, pattern) = text.split_once('=').unwrap_or((text, ""));
+        self.file_columns.insert(column.to_owned(), pattern.to_owned());
+    }
+
     /// Returns `base` with the settings of this spec applied to it. Null values and types are added to those of `base`.
     pub fn over(mut self, mut base: ImportSpec) -> ImportSpec {
         // A table with a key is sorted by it.
@@ -207,6 +232,17 @@ impl ImportSpec {
         self.nulls.append(&mut base.nulls);
         self.nulls.sort();
         self.nulls.dedup();
+        for (column, nulls) in std::mem::take(&mut base.column_nulls) {
+            let own = self.column_nulls.entry(column).or_default();
+            own.extend(nulls);
+            own.sort();
+            own.dedup();
+        }
+        for (own, other) in
+            [(&mut self.file_columns, &mut base.file_columns), (&mut self.constants, &mut base.constants)]
+        {
+            other.append(own);
+        }
         // Only the settings that are given are serialized.
         let settings = [base, self].map(|spec| toml::Table::try_from(spec).expect("a spec has only plain values"));
         let mut spec: ImportSpec =

@@ -19,7 +19,11 @@ pub fn load(spec: &ImportSpec, options: &Options) -> Result<Option<ImportSpec>, 
     Ok(Some(match &options.replaced {
         // The time is part of the key, which stays.
         Some(table) if table.has_unique_key => {
-            ImportSpec { time: stored.time.clone(), nulls: Vec::new(), ..value_options(stored) }
+            let mut kept = ImportSpec { time: stored.time.clone(), nulls: Vec::new(), ..value_options(stored) };
+            kept.column_nulls.clear();
+            let key = table.series_key.iter().map(|column| table.columns[*column].name.as_str());
+            kept.file_columns.retain(|name, _| names::find(key.clone(), name).is_some());
+            kept
         }
         // Replacing is how wrong options are dropped, but omitting these would shift every row unnoticed.
         Some(_) => ImportSpec { time_zone: stored.time_zone, stamp: stored.stamp, ..ImportSpec::default() },
@@ -151,7 +155,9 @@ fn storable(spec: ImportSpec) -> ImportSpec {
     }
 }
 
-/// Returns the options that determine what values mean, in any format.
-fn value_options(ImportSpec { nulls, time_format, day_first, time_zone, stamp, .. }: ImportSpec) -> ImportSpec {
-    ImportSpec { nulls, time_format, day_first, time_zone, stamp, ..ImportSpec::default() }
+/// Returns the options that determine what values mean, in any format. A constant is not among them, because it
+/// would label the file of another sensor.
+fn value_options(spec: ImportSpec) -> ImportSpec {
+    let ImportSpec { nulls, column_nulls, file_columns, time_format, day_first, time_zone, stamp, .. } = spec;
+    ImportSpec { nulls, column_nulls, file_columns, time_format, day_first, time_zone, stamp, ..ImportSpec::default() }
 }

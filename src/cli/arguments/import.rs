@@ -97,7 +97,7 @@ pub struct SpecArgs {
     /// Time column; several that are joined, such as date,time; or none
     #[arg(long, value_name = "COLUMN")]
     time: Option<String>,
-    /// Format of times, such as '%d/%m/%Y %H:%M', or epoch, epoch_ms, epoch_us or epoch_ns
+    /// Format of times, such as '%d/%m/%Y %H:%M' or 'days since 2020-01-01', or epoch, epoch_ms, epoch_us or epoch_ns
     #[arg(long, value_name = "FORMAT")]
     time_format: Option<String>,
     /// Time zone of times that state none, such as Europe/London or +05:30 [default: as in the table's first import, or
@@ -110,9 +110,15 @@ pub struct SpecArgs {
     /// Columns that, with the time, identify a row; importing the same key again updates the row
     #[arg(long, value_name = "COLUMN,…", value_delimiter = ',')]
     key: Option<Vec<String>>,
-    /// A value that means null, such as -999; may be repeated
-    #[arg(long = "null", value_name = "VALUE", allow_hyphen_values = true)]
+    /// A value that means null, such as -999, or gust=999.9 for one column; may be repeated
+    #[arg(long = "null", value_name = "[COLUMN=]VALUE", allow_hyphen_values = true)]
     nulls: Vec<String>,
+    /// Add a column with the file's name, or with a group of it, as in 'sensor=unit(\d+)'; may be repeated
+    #[arg(long = "file-column", value_name = "COLUMN[=REGEX]")]
+    file_columns: Vec<String>,
+    /// Add a column with one value, such as sensor=roof; may be repeated
+    #[arg(long = "constant", value_name = "COLUMN=VALUE", value_parser = parse_constant)]
+    constants: Vec<(String, String)>,
     /// Type of a column, such as zip=VARCHAR or 'price=DECIMAL(15,2)'; may be repeated
     #[arg(long = "type", value_name = "COLUMN=TYPE", value_parser = parse_column_type)]
     types: Vec<(String, String)>,
@@ -168,8 +174,8 @@ impl SpecArgs {
     }
 
     fn flags(&self) -> ImportSpec {
-        ImportSpec {
-            nulls: self.nulls.clone(),
+        let mut spec = ImportSpec {
+            constants: self.constants.iter().cloned().collect(),
             types: self.types.iter().cloned().collect(),
             stamp: self.stamp,
             time: self.time.clone(),
@@ -188,7 +194,10 @@ impl SpecArgs {
             encoding: self.encoding.clone(),
             header: (self.header || self.no_header).then_some(self.header),
             ..ImportSpec::default()
-        }
+        };
+        self.nulls.iter().for_each(|null| spec.add_null(null));
+        self.file_columns.iter().for_each(|column| spec.add_file_column(column));
+        spec
     }
 }
 
@@ -204,6 +213,11 @@ fn parse_hour(text: &str, default_hour: u8) -> Result<i64, String> {
 fn parse_column_type(text: &str) -> Result<(String, String), String> {
     let (column, data_type) = text.rsplit_once('=').ok_or("expected COLUMN=TYPE, such as zip=VARCHAR")?;
     Ok((column.to_owned(), data_type.to_owned()))
+}
+
+fn parse_constant(text: &str) -> Result<(String, String), String> {
+    let (column, value) = text.split_once('=').ok_or("expected COLUMN=VALUE, such as sensor=roof")?;
+    Ok((column.to_owned(), value.to_owned()))
 }
 
 fn parse_delimiter(text: &str) -> Result<char, String> {

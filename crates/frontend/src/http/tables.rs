@@ -120,7 +120,7 @@ fn parse_request(head: &Parts) -> Result<Upload, Failure> {
         if value.is_empty() {
             return Err(invalid_option(&name, "", &"the value is empty; specify a value or omit the parameter"));
         }
-        if !seen.insert(name.clone()) && !["type", "null"].contains(&&*name) {
+        if !seen.insert(name.clone()) && !["type", "null", "file_column", "constant"].contains(&&*name) {
             return Err(invalid_option(&name, &value, &"the parameter appears twice; specify it once"));
         }
         match &*name {

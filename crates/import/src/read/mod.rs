@@ -10,8 +10,9 @@
 //! - `json` reads JSON records, and `response` finds them inside a single object.
 //! - `typed` reads Parquet and Arrow data, which `ipc_check` checks first. `workbook` converts an Excel sheet to CSV.
 //! - `shape` applies null values and unpivoting to a block, and `profile` classifies each distinct value.
-//! - `staged` holds the blocks until their types are known.
+//! - `staged` holds the blocks until their types are known, and `added_columns` has the values that a spec adds to them.
 
+pub mod added_columns;
 mod csv;
 mod history;
 mod ipc_check;
@@ -410,8 +411,14 @@ impl Reader<'_> {
             }
             Step::Block { shaped, folds_names } => self.current.add(shaped, file_index, folds_names, self.spool)?,
             Step::EndOfFile(file) => {
-                let blocks = std::mem::take(&mut self.current);
-                match file.digest.filter(|_| self.options.identity == Identity::Digest) {
+                let mut blocks = std::mem::take(&mut self.current);
+                let added = added_columns::values(&file, &blocks.profiles, self.settings)?;
+                blocks.add_constants(&added, self.settings, self.spool)?;
+                // The files of two sensors differ even if their content is equal.
+                let with_added = |digest: u64| {
+                    added.iter().fold(digest, |seed, (_, value)| xxh3_64_with_seed(value.as_bytes(), seed))
+                };
+                match file.digest.map(with_added).filter(|_| self.options.identity == Identity::Digest) {
                     Some(digest) if !self.history.admit(&file, digest, &blocks, self.settings)? => {
                         self.inputs.skipped.push(file.name);
                     }

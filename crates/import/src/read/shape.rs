@@ -37,6 +37,11 @@ pub fn shape_input(mut rows: Rows, headings: &Headings, settings: &Settings) -> 
             column.values = with_nulls(&column.values, &settings.spec.nulls)?;
         }
     }
+    for (name, nulls) in &settings.spec.column_nulls {
+        if let Some(index) = names::find(rows.columns.iter().map(|column| column.label.as_str()), name) {
+            rows.columns[index].values = with_nulls(&rows.columns[index].values, nulls)?;
+        }
+    }
     if let Some(arrival) = &settings.arrival_time {
         rows.columns.push(arrival_column(arrival, &rows)?);
     }
@@ -167,7 +172,7 @@ fn unpivoted(
 }
 
 /// Joins the parts of the time with spaces. Returns `None` if there are none, or the block lacks one.
-fn joined_time(columns: &[Column], settings: &Settings) -> Result<Option<Column>, Error> {
+pub fn joined_time(columns: &[Column], settings: &Settings) -> Result<Option<Column>, Error> {
     let parts: Option<Vec<_>> = settings.time_parts.iter().map(|name| find(columns, name)).collect();
     parts.filter(|parts| !parts.is_empty()).map(|parts| join(&parts, &settings.joined_time_name)).transpose()
 }

@@ -11,10 +11,10 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use crate::pipeline::BLOCK_JOB_BYTES;
 use crate::read::profile::{Column, Origin, Profile};
-use crate::read::shape::{Shaped, join_arrays};
+use crate::read::shape::{Shaped, join_arrays, joined_time};
 use crate::settings::Settings;
 use crate::spool::{Spool, Stored};
-use crate::strings::{as_text, display_value};
+use crate::strings::{as_text, constant_text, display_value};
 use crate::values::Classes;
 use crate::{Error, Reject, names, rejects};
 
@@ -84,6 +84,47 @@ impl Staged {
             arrays.push(Arc::clone(&lines));
             self.rows += lines.len() as u64;
             self.blocks.push(Block { file, columns, stored: Arc::new(spool.store(arrays)?), rejects: rejects.take() });
+        }
+        Ok(())
+    }
+
+    /// Adds columns, each given with its name and its only value, and the time if it is joined from one of them.
+    pub fn add_constants(
+        &mut self,
+        added: &[(String, String)],
+        settings: &Settings,
+        spool: &Spool,
+    ) -> Result<(), Error> {
+        if added.is_empty() {
+            return Ok(());
+        }
+        let has_time = self.by_label.contains_key(&settings.joined_time_name);
+        for index in 0..self.blocks.len() {
+            let rows = self.blocks[index].stored.rows;
+            if rows == 0 {
+                continue;
+            }
+            let mut arrays = self.blocks[index].stored.load()?;
+            let lines = arrays.pop();
+            let text = |label: &str, values| Column { label: label.to_owned(), origin: Origin::Text, values };
+            let own = self.blocks[index].columns.iter().zip(&arrays);
+            let mut columns =
+                Vec::from_iter(own.map(|(own, array)| text(&self.profiles[*own].label, Arc::clone(array))));
+            columns.extend(added.iter().map(|(name, value)| text(name, constant_text(value, rows))));
+            if !has_time && settings.spec.select.is_none() {
+                let joined = joined_time(&columns, settings)?;
+                columns.extend(joined);
+            }
+            for column in columns.split_off(arrays.len()) {
+                let mut profile = Profile::of(&column, settings.time_format.as_ref())?;
+                profile.name = column.label.to_ascii_lowercase();
+                let known = self.profiles.iter().position(|known| known.name == profile.name);
+                let position = self.merge_profile(known, profile)?;
+                self.blocks[index].columns.push(position);
+                arrays.push(column.values);
+            }
+            arrays.extend(lines);
+            self.blocks[index].stored = Arc::new(spool.store(arrays)?);
         }
         Ok(())
     }

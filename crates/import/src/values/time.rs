@@ -9,6 +9,10 @@ use crate::Error;
 
 pub const DAY_SECONDS: i64 = 86_400;
 
+/// The units of [`TimeFormat::Since`], each with its milliseconds.
+const UNITS_MS: [(&str, i128); 5] =
+    [("millisecond", 1), ("second", 1000), ("minute", 60_000), ("hour", 3_600_000), ("day", 86_400_000)];
+
 /// A date or time as it was written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Moment {
@@ -153,6 +157,9 @@ impl Cursor<'_> {
 pub enum TimeFormat {
     /// A number of units since 1970, where a unit is 10 to the power of `scale` nanoseconds.
     Epoch { scale: i32 },
+    /// A number of units since an origin, as in the CF conventions. It is rounded to microseconds, or to seconds if the
+    /// unit is longer than that, because 0.333333 days stand for 08:00.
+    Since { unit_ns: i128, origin: Moment },
     /// A `strftime` format. If it describes only the date, a time of day may follow as in [`parse`].
     Pattern(Vec<Item<'static>>),
 }
@@ -162,6 +169,15 @@ impl TimeFormat {
         let epochs = [("epoch", 9), ("epoch_s", 9), ("%s", 9), ("epoch_ms", 6), ("epoch_us", 3), ("epoch_ns", 0)];
         if let Some((_, scale)) = epochs.into_iter().find(|(name, _)| *name == format) {
             return Ok(TimeFormat::Epoch { scale });
+        }
+        if let Some((unit, origin)) = format.split_once(" since ") {
+            let unit = UNITS_MS.iter().find(|(name, _)| name.eq_ignore_ascii_case(unit.trim().trim_end_matches('s')));
+            let Some(((_, unit_ms), origin)) = unit.zip(parse(origin.trim(), DateOrder::Year)) else {
+                return Err(Error::usage(format!("{format:?} has an invalid unit or origin")).with_hint(
+                    "use milliseconds, seconds, minutes, hours or days, as in 'seconds since 2020-01-01 00:00'",
+                ));
+            };
+            return Ok(TimeFormat::Since { unit_ns: unit_ms * 1_000_000, origin });
         }
         let items = StrftimeItems::new(format).parse_to_owned().ok().filter(|_| format.contains('%'));
         items.map(TimeFormat::Pattern).ok_or_else(|| {
@@ -179,6 +195,7 @@ impl TimeFormat {
                 let nanoseconds = total.rem_euclid(1_000_000_000) as u32;
                 Some(Moment { seconds, nanoseconds, offset_seconds: Some(0), has_time: true })
             }
+            TimeFormat::Since { unit_ns, origin } => parse_count(text, *unit_ns, *origin),
             TimeFormat::Pattern(items) => parse_pattern(text, items).or_else(|| {
                 // chrono has no hour 24.
                 let mut candidates =
@@ -190,6 +207,19 @@ impl TimeFormat {
             }),
         }
     }
+}
+
+/// Parses a value of [`TimeFormat::Since`].
+fn parse_count(text: &str, unit_ns: i128, origin: Moment) -> Option<Moment> {
+    const SECOND_NS: i128 = 1_000_000_000;
+    const DECIMALS: u32 = 18;
+    let scaled = parse_scaled(&text.replace(',', "."), DECIMALS as i32)?;
+    let elapsed_ns = scaled.checked_mul(unit_ns)? / 10i128.pow(DECIMALS);
+    let step_ns = if unit_ns > SECOND_NS { SECOND_NS } else { 1000 };
+    let total_ns = (elapsed_ns + step_ns / 2).div_euclid(step_ns) * step_ns + i128::from(origin.nanoseconds);
+    let seconds = i64::try_from(total_ns.div_euclid(SECOND_NS)).ok()?.checked_add(origin.seconds)?;
+    DateTime::from_timestamp(seconds, 0).filter(|time| (1..=9999).contains(&time.year()))?;
+    Some(Moment { seconds, nanoseconds: total_ns.rem_euclid(SECOND_NS) as u32, has_time: true, ..origin })
 }
 
 fn parse_pattern(text: &str, items: &[Item<'static>]) -> Option<Moment> {
@@ -285,6 +315,10 @@ mod tests {
             ("%m/%d/%Y", "04/10/24", None),
             ("epoch", "-0.5", Some("1969-12-31 23:59:59.500")),
             ("epoch", "1700000000000", None),
+            ("seconds since 2020-01-01", "36000.25", Some("2020-01-01 10:00:00.250")),
+            ("days since 2020-01-01", "59.333333", Some("2020-02-29 08:00:00")),
+            ("hours since 2020-01-01 06:00 +02:00", "-1,5", Some("2020-01-01 02:30:00")),
+            ("days since 2020-01-01", "1e19", None),
             ("epoch_ms", "1700000000000", Some("2023-11-14 22:13:20")),
         ] {
             assert_eq!(in_utc(TimeFormat::new(format).unwrap().parse(text)).as_deref(), expected, "{text}");
