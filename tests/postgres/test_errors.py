@@ -206,7 +206,7 @@ def test_same_sqlstate(both, sqlstate, sql):
 @pytest.mark.parametrize(
     ("sql", "message"),
     [
-        ('SELECT "Temp(F)" FROM odd', 'column "Temp(F)" does not exist; did you mean Temp(C)?'),
+        ('SELECT "Temp(F)" FROM odd', 'column "Temp(F)" does not exist; did you mean "Temp(C)"?'),
         ("SELECT a__bb FROM odd", 'column "a__bb" does not exist; did you mean a__b?'),
         ('SELECT "pm2.5", count(*) FROM odd', 'column "pm2.5" must appear in the GROUP BY clause'),
         ("SELECT decode('00', 'Some(x)')", "encoding named 'Some(x)'"),

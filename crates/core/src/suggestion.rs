@@ -4,9 +4,23 @@ use crate::plural::agree;
 
 /// Returns `did you mean X?` if a known name resembles `input`, and otherwise lists all known names.
 pub fn suggestion(input: &str, valid_names: &[&str]) -> String {
+    spelled_suggestion(input, valid_names, str::to_owned)
+}
+
+/// Like [`suggestion`], but quotes a name if SQL requires that.
+pub fn column_suggestion(input: &str, valid_names: &[&str]) -> String {
+    spelled_suggestion(input, valid_names, |name| {
+        let is_word = name.chars().all(|c| matches!(c, 'a'..='z' | '0'..='9' | '_'));
+        let is_plain = is_word && !name.starts_with(char::is_numeric);
+        if is_plain { name.to_owned() } else { format!("\"{}\"", name.replace('"', "\"\"")) }
+    })
+}
+
+fn spelled_suggestion(input: &str, valid_names: &[&str], spell: fn(&str) -> String) -> String {
+    let spelled = Vec::from_iter(valid_names.iter().copied().map(spell));
     match closest_name(input, valid_names) {
-        Some(name) => format!("did you mean {name}?"),
-        None => format!("the valid {} {}", agree(valid_names.len(), "name is", "names are"), valid_names.join(", ")),
+        Some(name) => format!("did you mean {}?", spell(name)),
+        None => format!("the valid {} {}", agree(spelled.len(), "name is", "names are"), spelled.join(", ")),
     }
 }
 

@@ -608,7 +608,7 @@ fn column_hint(missing: &Column, columns: &[Column], sql: &str) -> String {
     if candidates.is_empty() {
         "no columns are available here".to_owned()
     } else {
-        suggestion(&missing.name, &candidates)
+        overlay_core::suggestion::column_suggestion(&missing.name, &candidates)
     }
 }
 
@@ -966,7 +966,7 @@ mod tests {
     #[test]
     fn suggests_stored_columns_but_no_generated_ones() {
         let error = missing_column(Column::from_name("x"), &["Temp(C)", "__common_expr_1", "a__b"], "SELECT x FROM t");
-        assert_eq!(error.message, "column \"x\" does not exist; the valid names are Temp(C), a__b");
+        assert_eq!(error.message, "column \"x\" does not exist; the valid names are \"Temp(C)\", a__b");
         assert_eq!(missing_column(Column::from_name("__common_expr_1"), &[], "SELECT 1").message, NAME_CONFLICT);
     }
 

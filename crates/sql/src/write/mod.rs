@@ -189,7 +189,7 @@ pub fn resolve_assignments(schema: &TableSchema, assignments: &[(String, String)
 fn find_column(columns: &[overlay_core::table::ColumnDef], name: &str) -> Result<usize, SqlError> {
     columns.iter().position(|column| column.name == name).ok_or_else(|| {
         let names: Vec<&str> = columns.iter().map(|column| column.name.as_str()).collect();
-        let message = format!("column {name:?} does not exist; {}", suggestion::suggestion(name, &names));
+        let message = format!("column {name:?} does not exist; {}", suggestion::column_suggestion(name, &names));
         SqlError::new(SqlState::UndefinedColumn, message)
     })
 }
