@@ -92,7 +92,9 @@ test("the import dialog has fields for what it advises", async ({ page, open, cl
   expect(await seriousViolations(page)).toEqual([]);
 
   await button(dialog, "Apply").click();
-  await expect(dialog.getByLabel("--null")).toHaveValue("off");
+  await expect(dialog.getByLabel("--null")).toHaveValue("level=off");
+  await expect(dialog).toContainText("Range of level: 1.5 to 5.5");
+  await expect(dialog).toContainText('Skipped units of gauge.csv: ",cm"');
   await expect(select(page, "Type of level")).toHaveValue("DOUBLE");
   await dialog.getByLabel("--null").fill("off; 5.5");
   await dialog.getByLabel("--time-zone").fill("Asia/Tokyo");

@@ -23,9 +23,6 @@ pub const UPLOAD_BYTES_MAX: u64 = 1 << 30;
 /// The limit of common file systems.
 const FILE_NAME_BYTES_MAX: usize = 255;
 
-/// The number of regular expressions that an upload can make a node compile.
-const FILE_COLUMNS_MAX: usize = 8;
-
 /// The options that [`Upload::set_option`] accepts.
 pub const OPTION_NAMES: [&str; 23] = [
     "time",
@@ -145,7 +142,7 @@ impl Upload {
         }
     }
 
-    /// Sets one of [`OPTION_NAMES`]. `type`, `null`, `file_column` and `constant` add to their earlier values.
+    /// Sets one of [`OPTION_NAMES`]. `type`, `null` and `constant` add to their earlier values.
     pub fn set_option(&mut self, name: &str, value: &str) -> Result<(), Failure> {
         let invalid = |reason: &dyn Display| invalid_option(name, value, reason);
         let spec = &mut self.spec;
@@ -161,9 +158,6 @@ impl Upload {
                 spec.types.insert(column.to_owned(), sql_type.to_owned());
             }
             "null" => spec.add_null(value),
-            "file_column" if spec.file_columns.len() == FILE_COLUMNS_MAX => {
-                return Err(invalid(&format!("the limit is {FILE_COLUMNS_MAX} such columns")));
-            }
             "file_column" => spec.add_file_column(value),
             "constant" => {
                 let (column, constant) = value.split_once('=').ok_or_else(|| invalid(&"expected COLUMN=VALUE"))?;

@@ -217,7 +217,11 @@ impl Import<'_> {
             Some(table) => layout::extended_table(&plan, table)?,
             None => layout::new_table(&plan, spec, granularity, buckets.sample(&plan)?.as_deref())?,
         };
-        self.summary.add_missing_marks(&plan.targets, &buckets.extremes, &schema);
+        self.summary.add_missing_marks(&plan, &buckets.extremes, &schema);
+        self.summary.report.notes.extend(buckets.time_sample.notes(&schema, inputs)?);
+        if options.dry_run {
+            self.summary.add_preview(inputs, &plan.targets, &buckets.ends);
+        }
         self.summary.report.notes.extend(stored_options::notes(settings, options));
         Ok((stored_options::store(schema, &plan, settings, options)?, buckets))
     }
@@ -249,10 +253,11 @@ impl Import<'_> {
             let is_new =
                 |column: usize| existing.and_then(|table| table.columns.get(column)).is_none_or(|old| old.is_untyped);
             self.summary.add_input_columns(&plan.targets, &staged.profiles, is_new);
+            self.summary.add_unparsed(&plan.targets, &staged, options, is_new)?;
         }
         self.summary.add_times(&plan.targets, &staged.profiles);
         if existing.is_none() {
-            self.summary.add_time_advice(&plan, &staged.profiles);
+            self.summary.add_time_advice(&plan, &staged)?;
         }
         Ok((staged, plan))
     }
@@ -275,14 +280,11 @@ fn check_columns(staged: &Staged, settings: &Settings) -> Result<(), Error> {
     if let Some((name, _)) = listed.zip(&settings.unpivot_found).find(|(_, found)| !found.load(Ordering::Relaxed)) {
         return Err(Error::usage(format!("unpivot names the column {name:?}, which the input does not have")));
     }
-    let spec = &settings.spec;
-    // After these steps, the profiles no longer name the columns of the input.
-    if spec.unpivot.is_none() && spec.columns.is_empty() && staged.rows > 0 {
-        let labels = staged.profiles.iter().map(|profile| profile.label.as_str());
-        for name in settings.chosen.column_nulls.keys() {
-            if settings.stored.as_ref().is_none_or(|stored| !stored.column_nulls.contains_key(name)) {
-                names::resolve(labels.clone(), name, "--null")?;
-            }
+    // After further steps, the profiles no longer name the columns of the input.
+    if !stored_options::has_steps(&settings.spec) && staged.rows > 0 {
+        let is_given = |name: &&String| !settings.inherited.column_nulls.contains_key(*name);
+        for name in settings.chosen.column_nulls.keys().filter(is_given) {
+            names::resolve(staged.profiles.iter().map(|profile| profile.label.as_str()), name, "--null")?;
         }
     }
     match staged.first_reject()? {

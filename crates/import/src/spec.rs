@@ -238,11 +238,8 @@ impl ImportSpec {
             own.sort();
             own.dedup();
         }
-        for (own, other) in
-            [(&mut self.file_columns, &mut base.file_columns), (&mut self.constants, &mut base.constants)]
-        {
-            other.append(own);
-        }
+        base.file_columns.append(&mut self.file_columns);
+        base.constants.append(&mut self.constants);
         // Only the settings that are given are serialized.
         let settings = [base, self].map(|spec| toml::Table::try_from(spec).expect("a spec has only plain values"));
         let mut spec: ImportSpec =

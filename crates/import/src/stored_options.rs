@@ -122,7 +122,8 @@ fn layout_name(spec: &ImportSpec) -> &str {
     spec.preset.as_ref().map_or("", |preset| &preset.name)
 }
 
-fn has_steps(spec: &ImportSpec) -> bool {
+/// Returns whether the spec makes other columns from those of the input.
+pub fn has_steps(spec: &ImportSpec) -> bool {
     spec.select.is_some() || spec.unpivot.is_some() || !spec.columns.is_empty()
 }
 

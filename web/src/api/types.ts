@@ -219,6 +219,7 @@ export interface UploadReport extends Omit<TableDescription, "name" | "type" | "
   formats: string[];
   columns: (Column & { is_added: boolean })[];
   first_rows: (string | null)[][];
+  preview: string[];
   rows_accepted: number;
   rows_rejected: number;
   rejects: { line: number; column: string; reason: string }[];

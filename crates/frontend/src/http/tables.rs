@@ -90,6 +90,7 @@ async fn serve_upload(frontend: &HttpFrontend, head: &Parts, body: Body) -> Resu
         "formats": report.formats,
         "columns": report.columns,
         "first_rows": report.first_rows,
+        "preview": report.preview,
         "time": report.time,
         "key": report.key,
         "granularity": report.granularity,
@@ -120,7 +121,7 @@ fn parse_request(head: &Parts) -> Result<Upload, Failure> {
         if value.is_empty() {
             return Err(invalid_option(&name, "", &"the value is empty; specify a value or omit the parameter"));
         }
-        if !seen.insert(name.clone()) && !["type", "null", "file_column", "constant"].contains(&&*name) {
+        if !seen.insert(name.clone()) && !["type", "null", "constant"].contains(&&*name) {
             return Err(invalid_option(&name, &value, &"the parameter appears twice; specify it once"));
         }
         match &*name {

@@ -28,6 +28,8 @@ use crate::sql_types::{parse_type, utc_timestamp};
 use crate::values::Classes;
 use crate::{Error, names};
 
+pub use time::choose_syntax;
+
 /// The number of distinct strings up to which a column is a dictionary even if no value repeats. The first import into
 /// a table may be a single row.
 const FEW_STRINGS: u64 = 64;
@@ -176,6 +178,9 @@ fn has_decimal_comma(profiles: &[Profile], inputs: &Inputs, settings: &Settings)
 pub fn date_format_hint(profile: &Profile) -> String {
     let example = profile.date_example.as_deref().unwrap_or_default();
     let s = example.chars().find(|c| !c.is_ascii_digit()).unwrap_or('/');
-    let year = if profile.classes.any(Classes::SHORT_YEAR) { "%y" } else { "%Y" };
-    format!("pass --time-format '%d{s}%m{s}{year}' or --time-format '%m{s}%d{s}{year}'")
+    // Only this class proves that both formats fit every value.
+    if !profile.classes.only(Classes::EITHER_FIRST) {
+        return "they have two-digit years or several orders, and --time-format states one order".to_owned();
+    }
+    format!("pass --time-format '%d{s}%m{s}%Y' or --time-format '%m{s}%d{s}%Y'")
 }

@@ -78,6 +78,8 @@ pub struct SourceFile {
     pub encoding: Option<&'static Encoding>,
     pub csv: Option<CsvLayout>,
     pub preamble: String,
+    /// The ignored lines below the header.
+    pub units: String,
     /// The ignored lines at the end.
     pub footer: Vec<String>,
     /// The notes for the report.
@@ -270,6 +272,9 @@ impl Reader<'_> {
         let sniffed = loop {
             let Some(chunk) = next(chunks)? else { return Ok(()) };
             if let Some(sniffed) = sniff::sniff(&chunk, delimiter, self.settings)? {
+                let above = &chunk.bytes[..chunk.bytes.len().saturating_sub(sniffed.body.bytes.len())];
+                let header_end = sniffed.skip_lines + memchr::memchr_iter(b'\n', &sniffed.dialect.header).count();
+                file.units = String::from_utf8_lossy(above).split_inclusive('\n').skip(header_end).collect();
                 break sniffed;
             }
         };
@@ -413,7 +418,7 @@ impl Reader<'_> {
             Step::EndOfFile(file) => {
                 let mut blocks = std::mem::take(&mut self.current);
                 let added = added_columns::values(&file, &blocks.profiles, self.settings)?;
-                blocks.add_constants(&added, self.settings, self.spool)?;
+                blocks.add_constants(&added, self.spool)?;
                 // The files of two sensors differ even if their content is equal.
                 let with_added = |digest: u64| {
                     added.iter().fold(digest, |seed, (_, value)| xxh3_64_with_seed(value.as_bytes(), seed))

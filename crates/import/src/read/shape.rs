@@ -172,7 +172,7 @@ fn unpivoted(
 }
 
 /// Joins the parts of the time with spaces. Returns `None` if there are none, or the block lacks one.
-pub fn joined_time(columns: &[Column], settings: &Settings) -> Result<Option<Column>, Error> {
+fn joined_time(columns: &[Column], settings: &Settings) -> Result<Option<Column>, Error> {
     let parts: Option<Vec<_>> = settings.time_parts.iter().map(|name| find(columns, name)).collect();
     parts.filter(|parts| !parts.is_empty()).map(|parts| join(&parts, &settings.joined_time_name)).transpose()
 }

@@ -11,7 +11,7 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use crate::pipeline::BLOCK_JOB_BYTES;
 use crate::read::profile::{Column, Origin, Profile};
-use crate::read::shape::{Shaped, join_arrays, joined_time};
+use crate::read::shape::{Shaped, join_arrays};
 use crate::settings::Settings;
 use crate::spool::{Spool, Stored};
 use crate::strings::{as_text, constant_text, display_value};
@@ -88,43 +88,22 @@ impl Staged {
         Ok(())
     }
 
-    /// Adds columns, each given with its name and its only value, and the time if it is joined from one of them.
-    pub fn add_constants(
-        &mut self,
-        added: &[(String, String)],
-        settings: &Settings,
-        spool: &Spool,
-    ) -> Result<(), Error> {
-        if added.is_empty() {
-            return Ok(());
-        }
-        let has_time = self.by_label.contains_key(&settings.joined_time_name);
-        for index in 0..self.blocks.len() {
-            let rows = self.blocks[index].stored.rows;
-            if rows == 0 {
-                continue;
+    /// Adds columns to the blocks of one file. Each is given with its name and its only value.
+    pub fn add_constants(&mut self, added: &[(String, String)], spool: &Spool) -> Result<(), Error> {
+        for (name, value) in added {
+            let of_rows =
+                |rows| Column { label: name.clone(), origin: Origin::Text, values: constant_text(value, rows) };
+            let mut profile = Profile::of(&of_rows(0), None)?;
+            profile.name = name.to_ascii_lowercase();
+            for block in self.blocks.iter_mut().filter(|block| block.stored.rows > 0) {
+                let column = of_rows(block.stored.rows);
+                profile.merge(Profile::of(&column, None)?);
+                let mut arrays = block.stored.load()?;
+                arrays.insert(block.columns.len(), column.values);
+                block.columns.push(self.profiles.len());
+                block.stored = Arc::new(spool.store(arrays)?);
             }
-            let mut arrays = self.blocks[index].stored.load()?;
-            let lines = arrays.pop();
-            let text = |label: &str, values| Column { label: label.to_owned(), origin: Origin::Text, values };
-            let own = self.blocks[index].columns.iter().zip(&arrays);
-            let mut columns =
-                Vec::from_iter(own.map(|(own, array)| text(&self.profiles[*own].label, Arc::clone(array))));
-            columns.extend(added.iter().map(|(name, value)| text(name, constant_text(value, rows))));
-            if !has_time && settings.spec.select.is_none() {
-                let joined = joined_time(&columns, settings)?;
-                columns.extend(joined);
-            }
-            for column in columns.split_off(arrays.len()) {
-                let mut profile = Profile::of(&column, settings.time_format.as_ref())?;
-                profile.name = column.label.to_ascii_lowercase();
-                let known = self.profiles.iter().position(|known| known.name == profile.name);
-                let position = self.merge_profile(known, profile)?;
-                self.blocks[index].columns.push(position);
-                arrays.push(column.values);
-            }
-            arrays.extend(lines);
-            self.blocks[index].stored = Arc::new(spool.store(arrays)?);
+            self.merge_profile(None, profile)?;
         }
         Ok(())
     }

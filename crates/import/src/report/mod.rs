@@ -1,10 +1,14 @@
 //! Describes what an import inferred and what became of every row.
 //!
 //! - `note` has the assumptions and warnings.
-//! - `summary` fills in the [`Report`] as the import proceeds.
+//! - `summary` fills in the [`Report`] as the import proceeds, and `advice` adds the options that would help.
+//! - `unparsed` counts the values that are not numbers or times, and `preview` has what only a dry run shows.
 
+mod advice;
 mod note;
+pub(crate) mod preview;
 pub(crate) mod summary;
+mod unparsed;
 
 use std::fmt;
 use std::path::PathBuf;
@@ -38,6 +42,9 @@ pub struct Report {
     /// In a dry run, the first few accepted rows as text, in the order of `columns`. Long values are shortened.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub first_rows: Vec<Vec<Option<String>>>,
+    /// In a dry run, lines of text with the skipped lines, and each column's range and unparsed values.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub preview: Vec<String>,
     /// The name of the time column.
     pub time: Option<String>,
     /// The time zone that was assumed for times without one. `None` if there were no such times.
@@ -144,6 +151,11 @@ impl fmt::Display for Report {
             let unit = self.granularity.map_or("size".to_owned(), |granularity| granularity.to_string());
             let count = if self.partitions > 0 { format!("{}, ", self.partitions) } else { String::new() };
             add("Partitions:", format!("{count}by {unit}"));
+        }
+        self.preview.iter().for_each(|line| add("Preview:", line.clone()));
+        for (index, row) in self.first_rows.iter().enumerate() {
+            let cells = Vec::from_iter(row.iter().map(|cell| cell.as_deref().unwrap_or("NULL")));
+            add(if index == 0 { "First rows:" } else { "" }, cells.join(" | ").replace(char::is_control, " "));
         }
         if !self.skipped_files.is_empty() {
             add(

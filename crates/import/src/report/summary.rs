@@ -1,33 +1,36 @@
 //! Explains the decisions of an import, as a report for people and as a spec that repeats them.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use arrow::datatypes::DataType;
 use overlay_core::TableSchema;
 use overlay_core::plural::{agree, plural};
 
 use crate::convert::Target;
-use crate::plan::{Plan, date_format_hint};
+use crate::plan::date_format_hint;
 use crate::preset::readings;
 use crate::read::profile::{Profile, is_wide_decimal};
 use crate::read::{Inputs, SourceFile};
 use crate::rejects::shorten;
 use crate::report::RejectKind;
+use crate::report::unparsed::Unparsed;
 use crate::settings::Settings;
-use crate::sort::missing_marks::Extremes;
 use crate::sql_types::{is_string, is_time, type_name};
 use crate::values::Classes;
 use crate::values::time::DateOrder;
 use crate::{ColumnReport, Format, ImportSpec, NO_TIME, Note, Report, names};
 
 /// The number of columns that a note names.
-const LISTED_MAX: usize = 8;
+pub(super) const LISTED_MAX: usize = 8;
 
 /// The report and the resolved spec, which are filled in as the import proceeds.
 pub struct Summary<'a> {
     pub report: Report,
     pub spec: ImportSpec,
-    settings: &'a Settings,
+    pub(super) unparsed: Vec<Unparsed>,
+    /// The advised null values, each as `COLUMN=VALUE`.
+    pub(super) nulls: Vec<String>,
+    pub(super) settings: &'a Settings,
 }
 
 impl<'a> Summary<'a> {
@@ -72,7 +75,7 @@ impl<'a> Summary<'a> {
                 .notes
                 .push(Note::new(format!("Ignored {lines} after the last row, such as {last:?} in {}.", file.name)));
         }
-        Summary { report, spec, settings }
+        Summary { report, spec, unparsed: Vec::new(), nulls: Vec::new(), settings }
     }
 
     /// Describes how columns of the input are read. `is_new` tells whether this import decides a column's type.
@@ -107,33 +110,6 @@ impl<'a> Summary<'a> {
             );
             notes.push(Note::new(text).with_options(&["type"]));
         }
-        let mostly = |classes| {
-            strings().filter(move |(_, profile)| {
-                profile.typed_balance > 0 && profile.classes.any(classes) && profile.classes.any(Classes::TEXT)
-            })
-        };
-        if let Some((names, (_, first))) = list(mostly(Classes::NUMERIC)).zip(mostly(Classes::NUMERIC).next()) {
-            let start = "numbers are VARCHAR because of";
-            let note = match first.words.first() {
-                Some(word) => {
-                    let text =
-                        format!("{start} values such as {word:?}: {names}. Pass --null {word:?} if it means none.");
-                    Note::warning(text).with_options(&["null"]).with_value(word)
-                }
-                None => {
-                    let value = format!("{}=DOUBLE", first.name);
-                    let text = format!("{start} quotes: {names}. Pass --type '{value}' to compute with them.");
-                    Note::warning(text).with_options(&["type"]).with_value(value)
-                }
-            };
-            notes.push(note.with_replace());
-        }
-        for (Target { name, .. }, Profile { words, .. }) in mostly(Classes::DATES).take(LISTED_MAX) {
-            let text = format!(
-                "{name} is VARCHAR because of values such as {words:?}. Pass --time '{name}' to reject those rows."
-            );
-            notes.push(Note::warning(text).with_options(&["time"]).with_value(name).with_replace());
-        }
         if let Some(names) =
             list(strings().filter(|(_, profile)| profile.words.iter().any(|word| word.starts_with(['{', '[']))))
         {
@@ -151,7 +127,7 @@ impl<'a> Summary<'a> {
         };
         if let Some(names) = list(inferred().filter(is_narrowed)) {
             let text =
-                format!("DOUBLE instead of a wide DECIMAL, with the same digits: {names}. Pass --type to keep it.");
+                format!("DOUBLE instead of a wide DECIMAL, with the same digits: {names}. --type overrides that.");
             notes.push(Note::new(text).with_options(&["type"]));
         }
     }
@@ -196,40 +172,6 @@ impl<'a> Summary<'a> {
         }));
     }
 
-    /// Suggests a better time column for a new table.
-    pub fn add_time_advice(&mut self, plan: &Plan, profiles: &[Profile]) {
-        if self.settings.spec.time.is_some() {
-            return;
-        }
-        let columns = || with_profiles(&plan.targets, profiles);
-        let of_day = |(_, _, profile): &(usize, &Target, &Profile)| profile.classes.only(Classes::TIME_OF_DAY);
-        let note = match plan.time.map(|time| (time, &plan.targets[time])) {
-            Some((time, date)) if date.data_type == DataType::Date32 => {
-                let clock = columns().skip(time).find(of_day).or_else(|| columns().find(of_day));
-                clock.map(|(_, clock, _)| {
-                    let value = format!("{},{}", date.name, clock.name);
-                    let text = format!("Pass --time '{value}' to include the time of day.");
-                    Note::new(text).with_options(&["time"]).with_value(value)
-                })
-            }
-            Some(_) => None,
-            None => columns().find(|(_, target, _)| is_time(&target.data_type)).map(|(_, Target { name, .. }, _)| {
-                let text = format!(
-                    "{name} has nulls, so it is not the time column. Pass --time '{name}' to reject those rows."
-                );
-                Note::new(text).with_options(&["time"]).with_value(name)
-            }),
-        };
-        let unread = columns().find(|(_, target, _)| plan.time.is_none() && names::is_time(&target.name));
-        let unread = unread.map(|(_, Target { name, .. }, _)| {
-            let text = format!(
-                "No time column was recognized. If {name} is one, or part of one, pass --time and --time-format."
-            );
-            Note::new(text).with_options(&["time", "time_format"])
-        });
-        self.report.notes.extend(note.or(unread));
-    }
-
     /// Describes the table.
     pub fn add_table(&mut self, schema: &TableSchema, existing: Option<&TableSchema>) {
         let name = |column: usize| schema.columns[column].name.clone();
@@ -272,31 +214,14 @@ impl<'a> Summary<'a> {
         spec.count_index = Some(schema.count_index.map_or(Vec::new(), |(tag, field)| names(&[tag, field])));
     }
 
-    /// Warns about numbers that seem to stand for missing values.
-    pub fn add_missing_marks(&mut self, targets: &[Target], extremes: &[Extremes], schema: &TableSchema) {
-        let mut by_mark: BTreeMap<String, Vec<&Target>> = BTreeMap::new();
-        for (column, target) in targets
-            .iter()
-            .enumerate()
-            .filter(|(column, target)| !schema.series_key.contains(column) && !target.name.ends_with("id"))
-        {
-            for mark in extremes[column].marks() {
-                by_mark.entry(format!("{mark:?}").trim_end_matches(".0").to_owned()).or_default().push(target);
-            }
-        }
-        for (mark, columns) in by_mark.into_iter().take(LISTED_MAX) {
-            let names = list(columns.into_iter().map(|target| (target, ()))).unwrap_or_default();
-            let text = format!("{mark} looks like a mark for missing values in {names}. If so, pass --null {mark}.");
-            self.report.notes.push(Note::warning(text).with_options(&["null"]).with_value(mark).with_replace());
-        }
-    }
-
     /// Adds the warnings that depend on all rows.
     pub fn add_warnings(&mut self) {
         let report = &mut self.report;
         if report.rejects.iter().filter(|reject| reject.kind == RejectKind::FieldCount).count() > 1 {
-            let text = "If rows only omit their last fields, --pad-rows reads those as null.";
-            report.notes.push(Note::new(text).with_options(&["pad_rows"]).with_value("true"));
+            // No check can tell which fields a short record lacks, so this is not advice to apply.
+            let text = "Some rows have a wrong number of fields. --pad-rows accepts short ones, but puts values into \
+                        the wrong columns unless the missing fields are the last.";
+            report.notes.push(Note::new(text).with_options(&["pad_rows"]));
         }
         if report.rows_duplicate > 0 {
             let rows = plural(report.rows_duplicate, "row");
@@ -308,7 +233,7 @@ impl<'a> Summary<'a> {
     }
 }
 
-fn with_profiles<'a>(
+pub(super) fn with_profiles<'a>(
     targets: &'a [Target],
     profiles: &'a [Profile],
 ) -> impl Iterator<Item = (usize, &'a Target, &'a Profile)> {

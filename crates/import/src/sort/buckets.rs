@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use arrow::array::{Array, ArrayRef, RecordBatch, UInt32Array};
-use arrow::compute::take;
+use arrow::compute::{concat, take};
 use overlay_core::TableSchema;
 use overlay_core::table::{ColumnDef, ColumnRole, TableDefinition};
 use overlay_core::upsert::UnstatedColumns;
@@ -20,9 +20,11 @@ use crate::plan::Plan;
 use crate::read::Inputs;
 use crate::read::staged::{Slice, Staged};
 use crate::rejects::RejectLog;
+use crate::report::preview;
 use crate::settings::Settings;
 use crate::sort::missing_marks::Extremes;
 use crate::sort::ranges::{Ranges, Size};
+use crate::sort::repeats::{self, TimeSample};
 use crate::spool::{Spool, Stored, data_bytes};
 use crate::strings::{display_value, without_unused_values};
 use crate::{Error, Options, Phase, Progress};
@@ -45,6 +47,9 @@ pub struct Buckets {
     pub extremes: Vec<Extremes>,
     /// See [`crate::Report::first_rows`].
     pub first_rows: Vec<Vec<Option<String>>>,
+    /// In a dry run, the [`preview::ends`] of each column.
+    pub ends: Vec<ArrayRef>,
+    pub time_sample: TimeSample,
     ranges: Arc<Ranges>,
     /// The pieces of each bucket, in input order.
     pieces: Vec<Vec<Stored>>,
@@ -80,6 +85,8 @@ impl Buckets {
             unstated: plan.unstated.clone(),
             extremes: vec![Extremes::default(); plan.targets.len()],
             first_rows: Vec::new(),
+            ends: Vec::new(),
+            time_sample: TimeSample::default(),
             ranges: Arc::new(ranges),
             pieces,
             input_bytes: inputs.bytes,
@@ -88,6 +95,7 @@ impl Buckets {
         let ranges = Arc::clone(&buckets.ranges);
         let settings = Arc::clone(settings);
         let is_dry_run = options.dry_run;
+        let samples_large_input = is_dry_run || inputs.files.len() > 1;
         let job = move |slice: Slice| {
             let converted = convert(&slice.load()?, &job_plan.targets, &settings)?;
             let mut rejects = [slice.rejects()?, converted.rejects].concat();
@@ -97,11 +105,20 @@ impl Buckets {
             let extremes = converted.columns.iter().map(Extremes::of).collect::<Result<Vec<_>, _>>()?;
             let pieces = split(&converted.columns, &ranges.buckets_of(&converted.columns)?)
                 .map(|(bucket, columns)| Ok((bucket, spool.store(columns?)?)));
-            let first = if is_dry_run { first_rows(&converted.columns) } else { Vec::new() };
-            Ok((file, pieces.collect::<Result<Vec<_>, Error>>()?, rejects, converted.tally, extremes, first))
+            let previewed: &[ArrayRef] = if is_dry_run { &converted.columns } else { &[] };
+            let ends = previewed.iter().map(preview::ends).collect::<Result<Vec<_>, _>>()?;
+            let sampled = repeats::select(&converted.columns, &job_plan, total_rows, samples_large_input)?;
+            let observed = (extremes, first_rows(previewed), ends, sampled);
+            Ok((file, pieces.collect::<Result<Vec<_>, Error>>()?, rejects, converted.tally, observed))
         };
         let mut tally = Tally::default();
-        map_in_order(options, slices, job, |(file, pieces, rejects, block_tally, extremes, first)| {
+        map_in_order(options, slices, job, |(file, pieces, rejects, block_tally, observed)| {
+            let (extremes, first, mut ends, sampled) = observed;
+            for (block, earlier) in ends.iter_mut().zip(&buckets.ends) {
+                *block = preview::ends(&concat(&[block.as_ref(), earlier.as_ref()])?)?;
+            }
+            buckets.ends = ends;
+            buckets.time_sample.add(file, sampled);
             for (bucket, piece) in pieces {
                 buckets.rows += piece.rows as u64;
                 buckets.pieces[bucket as usize].push(piece);

@@ -63,12 +63,12 @@ impl Extremes {
     }
 
     /// Returns the marks that are far beyond all other values. A pressure of 999.9 is not.
-    pub fn marks(&self) -> impl Iterator<Item = f64> {
+    pub fn marks(&self) -> impl Iterator<Item = String> {
         let sides = [(-1.0, &self.low), (1.0, &self.high)].into_iter();
         sides
             .filter(|(_, side)| side.mark > 2.0 * side.other)
             .filter(|(sign, side)| *sign < 0.0 || side.other > 0.0 || side.mark > 100.0)
-            .map(|(sign, side)| sign * side.mark)
+            .map(|(sign, side)| format!("{:?}", sign * side.mark).trim_end_matches(".0").to_owned())
     }
 }
 

@@ -82,10 +82,10 @@ fn order_of_rows_decides_the_repeated_hour() {
 #[test]
 fn warns_about_likely_missing_marks() {
     for (values, flag) in [
-        ("1 -999", Some("--null -999,")),
-        ("1.5 -99.9", Some("--null -99.9,")),
-        ("360 9999", Some("--null 9999,")),
-        ("1 2 off", Some("--null \"off\"")),
+        ("1 -999", Some("--null v=-999 ")),
+        ("1.5 -99.9", Some("--null v=-99.9 ")),
+        ("360 9999", Some("--null v=9999 ")),
+        ("1 2 off", Some("--null v=off ")),
         ("998 999.9", None),
         ("-80 -99", None),
         ("1 -998", None),
@@ -101,7 +101,7 @@ fn takes_no_advice_from_the_name_of_a_column() {
     let advising = prepared.report.notes.iter().filter(|note| note.value.is_some());
     let advice: Vec<_> =
         advising.map(|note| (note.is_warning, note.options.join(","), note.value.as_deref())).collect();
-    assert_eq!(advice, [(true, "null".to_owned(), Some("off"))], "{}", prepared.report);
+    assert_eq!(advice, [(true, "null".to_owned(), Some("--pad-rows=off"))], "{}", prepared.report);
 }
 
 #[test]

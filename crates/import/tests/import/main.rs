@@ -1,5 +1,6 @@
 //! Tests `prepare` as its callers use it: bytes and options in, partitions and a report out.
 
+mod advice;
 mod append;
 mod field_files;
 mod layout;

@@ -24,7 +24,9 @@ const FIELDS = {
   time_format: ["Time format", "Such as %m/%d/%Y %H:%M"],
   time_zone: ["Time zone", "UTC"],
   key: ["Key columns", "None"],
-  null: ["Missing values", "Such as -999; n/a"],
+  null: ["Missing values", "Such as -999; gust=999.9"],
+  file_column: ["Column from the file name", "Such as sensor=unit(\\d+)"],
+  constant: ["Constant columns", "Such as sensor=roof; height=2"],
   preset: ["Publisher's layout", "Recognised; or a name, or none"],
   stamp: ["Times of intervals", "start or end"],
   granularity: ["Partition by", "hour, day, month or year"],
@@ -275,6 +277,12 @@ function Preview({ report, exists, options, onChange }: PreviewProps) {
           </tbody>
         </table>
       </Scroll>
+      <h3>Skipped lines and values</h3>
+      <ul class="assumptions note">
+        {report.preview.map((line, index) => (
+          <li key={index}>{line}</li>
+        ))}
+      </ul>
       {others.length > 0 && <h3>Assumptions</h3>}
       <ul class="assumptions note">
         {others.map((note) => (
@@ -288,10 +296,9 @@ function Preview({ report, exists, options, onChange }: PreviewProps) {
 /** Returns the options that a note advises, if it has a value. */
 function advisedChanges({ options: [name], value }: UploadNote, options: Options): Partial<Options> | undefined {
   if (value === null) return undefined;
-  if (name === "pad_rows") return { pad_rows: true };
   if (name === "time") return { time: value };
   // The field separates its values by semicolons.
-  if (name === "null" && !value.includes(";")) return { null: options.null ? `${options.null}; ${value}` : value };
+  if (name === "null") return { null: options.null ? `${options.null}; ${value}` : value };
   if (name !== "type") return undefined;
   const separator = value.lastIndexOf("=");
   return { types: { ...options.types, [value.slice(0, separator)]: value.slice(separator + 1) } };
@@ -308,6 +315,7 @@ async function upload(file: File, { table, types, ...options }: Options, dry_run
   const params = {
     ...options,
     null: options.null?.split(";").map((mark) => mark.trim()),
+    constant: options.constant?.split(";").map((pair) => pair.trim()),
     type,
     dry_run,
     file_name: file.name,
