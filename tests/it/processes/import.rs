@@ -148,6 +148,14 @@ fn imports_append_update_and_replace_rows() {
     assert_eq!(rows(&sandbox, "SELECT pm25 FROM keyed ORDER BY time, sensor"), "3.5 8 NA");
     let shown: Value = serde_json::from_str(&run(&sandbox, "table show keyed --format json", 0, &[])).unwrap();
     assert_eq!(shown["versions"].as_array().unwrap().last().unwrap()["key"], json!(["sensor", "time"]));
+
+    // Only the names of these files tell their sensors apart.
+    write(&sandbox, "cards/a.csv", "time,gust,hpa\n2024-01-01 00:00,999.9,999.9\n2024-01-01 01:00,2.5,998.5\n");
+    write(&sandbox, "cards/b.csv", "time,gust,hpa\n2024-01-01 00:00,1.5,997.5\n2024-01-01 01:00,3.5,996.5\n");
+    run(&sandbox, "import cards --dry-run", 0, &["--file-column file", "--null gust=999.9", "hpa: 996.5 to 999.9"]);
+    import(&sandbox, "cards --file-column card --key card --constant town=Bend --null gust=999.9", 0, [4, 0, 0]);
+    let counts = "SELECT card, town, count(gust), count(hpa) FROM cards GROUP BY 1, 2 ORDER BY 1";
+    assert_eq!(rows(&sandbox, counts), "a,Bend,1,2 b,Bend,2,2");
 }
 
 /// Runs the example of the documentation.
