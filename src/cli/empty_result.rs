@@ -60,6 +60,18 @@ pub async fn check_parameter_names(executor: QueryExecutor<'_>, sql: &str) -> Op
     Some(unknown_parameter_note(unknown, &existing_names))
 }
 
+/// Returns a warning if a column of `table` has numbers that the SQL function `normalizer` does not know as AQS codes.
+pub async fn check_codes(executor: QueryExecutor<'_>, table: &str, column: &str, normalizer: &str) -> Option<String> {
+    let quoted = column.replace('"', "\"\"");
+    let sql = format!(
+        r#"SELECT code FROM (SELECT DISTINCT "{quoted}" AS code FROM "{table}") AS codes
+        WHERE {normalizer}(code) ~ '^[0-9]+$' ORDER BY code"#
+    );
+    let lookup = executor.query_rows(QueryKind::Sql(sql), PARAMETERS_MAX);
+    let codes = tokio::time::timeout(DIAGNOSIS_TIMEOUT, lookup).await.ok().flatten()?.concat().join(", ");
+    (!codes.is_empty()).then(|| format!("Warning: {column} has unknown AQS codes, whose readings get no AQI: {codes}."))
+}
+
 /// Returns a note if a statement asks for the complete days of a daily view, and leaves their definition at its default.
 pub fn check_complete_days(sql: &str) -> Option<String> {
     let mentions = |name: &str| {

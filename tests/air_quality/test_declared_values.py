@@ -41,6 +41,19 @@ class DeclaredValues(unittest.TestCase):
         self.assertEqual(self.overlay(f"table declare {table}").removeprefix("overlay "), command)
         return command
 
+    def test_aqs_codes_name_parameters_and_units(self):
+        readings = ["88101,105,40.0", "42602,8,20.0", "99999,105,1.0"]
+        lines = [f"2024-06-05T{hour:02}:00:00Z,a,{reading}\n" for hour in range(24) for reading in readings]
+        (self.node.dir / "codes.csv").write_text("time,site,code,unit,value\n" + "".join(lines))
+        for table, options in [("integers", ""), ("strings", "--type code=VARCHAR --type unit=VARCHAR")]:
+            self.overlay(f"import codes.csv --table {table} {options}")
+            output = self.overlay(f"table declare {table} --site site --value value --parameter code --unit unit --duration 1h")
+            self.assertIn("code has unknown AQS codes, whose readings get no AQI: 99999.", output)
+            # 40.0 µg/m³ is AQI 112 under the breakpoints of 2024.
+            days = self.rows_of(f"SELECT unit, value, aqi FROM {table}_daily WHERE parameter = 'PM2.5'")
+            self.assertEqual(days, [("UG/M3", 40.0, 112)])
+            self.assertEqual(self.rows_of(f"SELECT count(*) FROM {table}_hourly WHERE unit = 'PPB'"), [(24,)])
+
     def test_expressions_follow_their_columns(self):
         self.load("computed")
         corrected = 'purpleair_pm25("raw pm", HUMIDITY)=PM2.5'

@@ -26,9 +26,9 @@ const SITE_NAME_NAMES: &str = "sitename stationname sensorname locationname name
 const SITE_STATUS_NAMES: &str = "sitestatus";
 const LATITUDE_NAMES: &str = "latitude lat";
 const LONGITUDE_NAMES: &str = "longitude lon lng long";
-const PARAMETER_NAMES: &str = "parameter parametername pollutant species variable param";
-const VALUE_NAMES: &str = "value concentration measurement samplemeasurement reading";
-const UNIT_NAMES: &str = "unit units unitsofmeasure";
+const PARAMETER_NAMES: &str = "parameter parametername pollutant species variable param parametercode";
+const VALUE_NAMES: &str = "value concentration measurement samplemeasurement reading parametervalue";
+const UNIT_NAMES: &str = "unit units unitsofmeasure unitcode";
 
 /// The options of `overlay table declare`. Unless stated otherwise, they name columns, ignoring case.
 #[derive(Debug, Default)]

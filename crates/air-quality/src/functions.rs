@@ -18,7 +18,7 @@ use overlay_functions::{sql_err, sql_error};
 
 use super::indices::{self, Index};
 use super::names::{parameter_name, unit_name};
-use super::scalar::Argument::{self, Instant, Number, Text, WallClock};
+use super::scalar::Argument::{self, Instant, Name, Number, Text, WallClock};
 use super::scalar::{Strings, WALL_CLOCK_TYPE, each_row, finite, function, instant_type};
 use super::time_zones::{self, StandardTime};
 use super::units::{self, Unit};
@@ -90,10 +90,10 @@ pub fn functions() -> Vec<Arc<ScalarUDF>> {
             Float64,
             convert_unit,
         ),
-        function("parameter_name(text)", &[Text], Utf8, |args| {
+        function("parameter_name(text)", &[Name], Utf8, |args| {
             map_strings::<StringArray, _>(args, shared_parameter_name)
         }),
-        function("unit_name(text)", &[Text], Utf8, |args| {
+        function("unit_name(text)", &[Name], Utf8, |args| {
             map_strings::<StringArray, Arc<str>>(args, |name| Ok(unit_name(name).into()))
         }),
         function("is_mobile(full_aqs_id)", &[Text], Boolean, |args| {

@@ -1,46 +1,49 @@
 //! Normalises the names of parameters and units to AirNow's, which `observations` uses.
 
-/// Each name with its aliases, which are in the form that [`fold`] returns.
+/// Each name with its aliases, which are in the form that [`fold`] returns. Numbers are codes of EPA's Air Quality
+/// System (AQS), from its code tables of parameters and units.
 type Aliases = &'static [(&'static str, &'static str)];
 
 const PARAMETERS: Aliases = &[
     ("PM1", "pm1particulatematter"),
-    ("PM2.5", "pm25 pm25localconditions acceptablepm25aqispeciationmass pm25particulatematter"),
-    ("PM10", "pm10total010umstp pm10lc pm10particulatematter"),
-    ("PMC", "pm1025localconditions"),
-    ("OZONE", "o3"),
-    ("NO", "nitricoxide nitricoxideno"),
-    ("NO2", "nitrogendioxide nitrogendioxideno2"),
-    ("NOX", "nitrogenoxidesasnitrogendioxide oxidesofnitrogennox"),
-    ("NOY", "reactiveoxidesofnitrogennoy"),
-    ("SO2", "sulfurdioxide sulphurdioxide"),
-    ("CO", "carbonmonoxide"),
-    ("NH3", "ammonia"),
-    ("BC", "blackcarbon"),
-    ("TEMP", "at temperature outdoortemperature ambienttemperature modelledtemperature"),
-    ("RHUM", "rh humidity relativehumidity"),
-    ("BARPR", "bp pressure barometricpressure"),
-    ("WS", "windspeed windspeedscalar modelledwindspeed"),
-    ("WD", "winddirection winddirectionscalar modelledwinddirection"),
-    ("RWS", "windspeedresultant"),
-    ("RWD", "winddirectionresultant"),
-    ("SRAD", "sr solarradiation"),
-    ("PRECIP", "rf rainfall"),
+    ("PM2.5", "pm25 pm25localconditions acceptablepm25aqispeciationmass pm25particulatematter 88101 88502"),
+    ("PM10", "pm10total010umstp pm10lc pm10particulatematter 81102 85101"),
+    ("PMC", "pm1025localconditions 86101"),
+    ("OZONE", "o3 44201"),
+    ("NO", "nitricoxide nitricoxideno 42601"),
+    ("NO2", "nitrogendioxide nitrogendioxideno2 42602"),
+    ("NOX", "nitrogenoxidesasnitrogendioxide oxidesofnitrogennox 42603"),
+    ("NOY", "reactiveoxidesofnitrogennoy 42600"),
+    ("SO2", "sulfurdioxide sulphurdioxide 42401"),
+    ("CO", "carbonmonoxide 42101"),
+    ("NH3", "ammonia 42604"),
+    ("BC", "blackcarbon 84313 88313"),
+    ("TEMP", "at temperature outdoortemperature ambienttemperature modelledtemperature 62101"),
+    ("RHUM", "rh humidity relativehumidity 62201"),
+    ("BARPR", "bp pressure barometricpressure 64101"),
+    ("WS", "windspeed windspeedscalar modelledwindspeed 61101"),
+    ("WD", "winddirection winddirectionscalar modelledwinddirection 61102"),
+    ("RWS", "windspeedresultant 61103"),
+    ("RWD", "winddirectionresultant 61104"),
+    ("SRAD", "sr solarradiation 63301"),
+    ("PRECIP", "rf rainfall 65102"),
 ];
 
 const UNITS: Aliases = &[
-    ("UG/M3", "ugm3 ugm3lc ugm3sc microgramscubicmeterlc microgramscubicmeter25c"),
-    ("MG/M3", "mgm3"),
-    ("NG/M3", "ngm3 nanogramscubicmeterlc nanogramscubicmeter25c"),
-    ("PPB", "partsperbillion"),
-    ("PPM", "partspermillion"),
-    ("C", "c degc degreec degreescentigrade"),
-    ("F", "f degf degreesfahrenheit"),
-    ("PERCENT", "% percentrelativehumidity"),
-    ("MILLIBAR", "mb hpa millibars"),
-    ("M/S", "ms1 meterssecond"),
-    ("DEGREES", "deg degree degreescompass"),
-    ("WATTS/M2", "wm2 wmt2"),
+    ("UG/M3", "ugm3 ugm3lc ugm3sc microgramscubicmeterlc microgramscubicmeter25c 1 105"),
+    ("MG/M3", "mgm3 5 109"),
+    ("NG/M3", "ngm3 nanogramscubicmeterlc nanogramscubicmeter25c 3 108"),
+    ("PPB", "partsperbillion 8"),
+    ("PPM", "partspermillion 7"),
+    ("C", "c degc degreec degreescentigrade 17"),
+    ("F", "f degf degreesfahrenheit 15"),
+    ("PERCENT", "% percentrelativehumidity 19 107"),
+    ("MILLIBAR", "mb hpa millibars 16"),
+    ("M/S", "ms1 meterssecond 11"),
+    ("MILES/HOUR", "12"),
+    ("KNOTS", "13"),
+    ("DEGREES", "deg degree degreescompass 14"),
+    ("WATTS/M2", "wm2 wmt2 79"),
 ];
 
 /// Returns the usual name of a parameter, or else the given one in upper case.
@@ -58,9 +61,9 @@ pub fn is_known_parameter(name: &str) -> bool {
     is_known(name, PARAMETERS)
 }
 
-/// Returns whether `name` is a spelling of a listed unit.
+/// Returns whether `name` is a spelling of a listed unit. A code is not, because `no2_1` states no unit.
 pub fn is_known_unit(name: &str) -> bool {
-    is_known(name, UNITS)
+    name.parse::<u32>().is_err() && is_known(name, UNITS)
 }
 
 fn is_known(name: &str, known: Aliases) -> bool {
@@ -69,7 +72,12 @@ fn is_known(name: &str, known: Aliases) -> bool {
 }
 
 fn normalize(name: &str, known: Aliases) -> String {
-    let folded = fold(name);
+    let folded = match name.trim().parse::<u32>() {
+        Ok(code) => code.to_string(),
+        // Folding would turn `1.05` into a code.
+        Err(_) if fold(name).parse::<u32>().is_ok() => return name.trim().to_ascii_uppercase(),
+        Err(_) => fold(name),
+    };
     let found = known.iter().find(|(_, aliases)| aliases.split(' ').any(|alias| alias == folded));
     found.map_or_else(|| name.trim().to_ascii_uppercase(), |(usual, _)| (*usual).to_owned())
 }

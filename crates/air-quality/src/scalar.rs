@@ -17,6 +17,8 @@ use overlay_functions::sql_err;
 pub enum Argument {
     /// A string. Dictionaries are preserved, so that each distinct string is processed once.
     Text,
+    /// Like `Text`, or an integer code, as its digits.
+    Name,
     /// Any number, as `Float64`.
     Number,
     /// An AQI, as `Float64`. `Int8` is rejected because it is the type of a category, which would always be "Good".
@@ -53,6 +55,8 @@ impl Argument {
     fn coerce(self, given: &DataType) -> Option<DataType> {
         use DataType::{Date32, Dictionary, Float64, Int8, LargeUtf8, Null, Timestamp, Utf8, Utf8View};
         match (self, given) {
+            (Self::Name, _) if given.is_integer() => Some(Utf8),
+            (Self::Name, _) => Self::Text.coerce(given),
             (Self::Text | Self::Standard, Dictionary(_, values)) if **values == Utf8 => Some(given.clone()),
             (Self::Text | Self::Standard, Utf8 | Utf8View | LargeUtf8 | Null | Dictionary(..)) => Some(Utf8),
             (Self::Instant | Self::Standard, Timestamp(_, Some(_)) | Null) => Some(instant_type()),

@@ -121,7 +121,7 @@ impl Declared<'_> {
     fn column(&self, value: &DeclaredValue, name: &str) -> Expr {
         let Declared { schema, declaration, .. } = *self;
         let normalized = |function, given: &Term| match given {
-            Term::Column(name) => cast(call(function, vec![ident(name)]), dictionary_type()),
+            Term::Column(_) => cast(call(function, vec![term(schema, given)]), dictionary_type()),
             Term::Constant(constant) => text(Some(constant)),
         };
         match (name, &declaration.monitor) {

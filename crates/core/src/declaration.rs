@@ -233,8 +233,8 @@ impl Declaration {
         } else {
             columns.extend([(self.site.column_mut(), Id), (self.monitor.as_mut(), Id)]);
             for DeclaredValue { column, parameter, unit, expression, .. } in &mut self.values {
-                columns.extend([(expression.is_none().then_some(column), Number), (parameter.column_mut(), Text)]);
-                columns.push((unit.as_mut().and_then(Term::column_mut), Text));
+                columns.extend([(expression.is_none().then_some(column), Number), (parameter.column_mut(), Id)]);
+                columns.push((unit.as_mut().and_then(Term::column_mut), Id));
             }
         }
         columns.into_iter().filter_map(|(name, kind)| Some((name?, kind))).collect()

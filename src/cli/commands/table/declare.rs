@@ -5,10 +5,12 @@ use overlay_air_quality::declare::{self, CheckOptions, Options};
 use overlay_air_quality::reserved_names::{is_measurement, owner};
 use overlay_client::Client;
 use overlay_cluster::tables::TableEntry;
+use overlay_core::time_zone::TimeZone;
 use overlay_import::Stamp;
 use overlay_transport::services::TableEdit;
 
 use super::{edit, fetch_entries, find_schema};
+use crate::cli::empty_result::{QueryExecutor, check_codes};
 use crate::cli::error::{CliError, Exit};
 
 #[derive(Debug, Args)]
@@ -119,7 +121,13 @@ pub async fn run(client: &Client, args: DeclareArgs) -> Result<Exit, CliError> {
     let sites = options.sites_table().map(|sites| find_schema(&entries, sites)).transpose()?;
     let declaration = options.declare(&name, schema, sites).map_err(|message| CliError::new(Exit::USAGE, message))?;
     let assumptions = declare::assumptions(&declaration, schema);
-    let notes = declare::twin_notes(&name, &declaration.values);
+    let mut notes = declare::twin_notes(&name, &declaration.values);
+    let parameter = declaration.values.iter().find_map(|value| value.parameter.column());
+    let unit = declaration.values.iter().find_map(|value| value.unit.as_ref()?.column());
+    for (column, normalizer) in [(parameter, "parameter_name"), (unit, "unit_name")] {
+        let Some(column) = column else { continue };
+        notes.extend(check_codes(QueryExecutor::Leader(client, TimeZone::default()), &name, column, normalizer).await);
+    }
     let outcome = format!("has the views {name}_sites, {name}_hourly, {name}_checked and {name}_daily");
     let sites_table = declaration.sites.as_ref().map(|sites| sites.table.clone());
     edit(client, &name, TableEdit::Declare(Some(Box::new(declaration))), &outcome).await?;
