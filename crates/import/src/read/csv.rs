@@ -31,7 +31,32 @@ pub struct Dialect {
     pub fields_min: usize,
     /// The text of the header record. Empty if there is none.
     pub header: Vec<u8>,
+    /// The fields of the header and of the lines of units below it. Concatenated files repeat them.
+    pub header_lines: Vec<Vec<String>>,
+    /// The first fields of the lines above the header, if no row can start like them.
+    pub preamble_labels: Vec<String>,
+    /// Whether these rows decide the types of the columns.
+    pub infers_types: bool,
     pub headings: Headings,
+}
+
+impl Dialect {
+    /// Returns whether a record repeats a line before the first row. The header may follow the start of a cut line.
+    fn repeats_header(&self, text: &[u8], fields: &[Field], buffer: &mut Vec<u8>) -> bool {
+        let first = text[fields[0].start..fields[0].end].trim_ascii();
+        let follows_cut = |name: &str| {
+            let cut = first.strip_suffix(b"\"").unwrap_or(first).strip_suffix(name.as_bytes());
+            !name.is_empty() && fields.len() > 1 && cut.is_some_and(|cut| cut.iter().any(u8::is_ascii_digit))
+        };
+        for (line, names) in self.header_lines.iter().enumerate().filter(|(_, names)| names.len() == fields.len()) {
+            let mut is_equal =
+                |at: usize| self.syntax.content(text, fields[at], buffer).trim_ascii() == names[at].as_bytes();
+            if (1..names.len()).all(&mut is_equal) && (is_equal(0) || (line == 0 && follows_cut(&names[0]))) {
+                return true;
+            }
+        }
+        self.preamble_labels.iter().any(|label| label.as_bytes() == first)
+    }
 }
 
 /// The position of a field's content.
@@ -149,8 +174,8 @@ pub fn line_end(text: &[u8], position: usize) -> usize {
 }
 
 /// Parses a chunk that starts at a record. If it ends inside quotes, also returns the unfinished record, which must be
-/// parsed again with the next chunk. Blank lines are not records.
-pub fn parse(chunk: &Chunk, dialect: &Dialect) -> Result<(Rows, Option<Chunk>), Error> {
+/// parsed again with the next chunk. Skips lines without a value, and rejects those in the sorted list `damaged`.
+pub fn parse(chunk: &Chunk, dialect: &Dialect, damaged: &[u64]) -> Result<(Rows, Option<Chunk>), Error> {
     let text = &chunk.bytes[..];
     let syntax = dialect.syntax;
     let width = dialect.columns.len();
@@ -162,9 +187,12 @@ pub fn parse(chunk: &Chunk, dialect: &Dialect) -> Result<(Rows, Option<Chunk>), 
     let mut fields = Vec::new();
     let mut buffer = Vec::new();
     let is_utf8 = str::from_utf8(text).is_ok();
+    let has_nul = memchr(0, text).is_some();
     let mut start = 0;
     let mut line = chunk.first_line;
     while start < text.len() {
+        // Each of several concatenated files may start with a byte order mark.
+        start += encoding_rs::Encoding::for_bom(&text[start..]).map_or(0, |(_, length)| length);
         let (end, line_count, fault) = match syntax.read_record(text, start, &mut fields) {
             Record::Complete { end, lines } if end - start <= RECORD_BYTES_MAX => (end, lines, None),
             Record::Complete { end, lines } => (end, lines, Some(too_long())),
@@ -180,16 +208,20 @@ pub fn parse(chunk: &Chunk, dialect: &Dialect) -> Result<(Rows, Option<Chunk>), 
         if fields.len() > width && fields[width - 1..].iter().all(|field| field.start == field.end) {
             fields.truncate(width);
         }
+        let is_blank = |field: &Field| text[field.start..field.end].trim_ascii().is_empty();
+        let is_empty = fault.is_none() && fields.iter().all(is_blank) && (fields.len() > 1 || !fields[0].is_quoted);
         let has_wrong_count = fault.is_none() && !(dialect.fields_min..=width).contains(&fields.len());
         let kind = if has_wrong_count { RejectKind::FieldCount } else { RejectKind::Other };
         let fault = fault.or_else(|| match fields.len() {
             count if has_wrong_count => Some(format!("expected {width} fields, found {count}")),
             _ if !is_utf8 && str::from_utf8(record).is_err() => Some(INVALID_ENCODING.to_owned()),
-            _ if width > 1 && record == dialect.header => Some("the record repeats the header".to_owned()),
+            _ if has_nul && record.contains(&0) => Some("the record has a NUL byte".to_owned()),
+            _ if damaged.binary_search(&line).is_ok() => Some(GARBLED.to_owned()),
+            _ if dialect.repeats_header(text, &fields, &mut buffer) => Some("the record repeats the header".to_owned()),
             _ => None,
         });
         match fault {
-            _ if fields.len() == 1 && record.trim_ascii().is_empty() => {}
+            _ if is_empty => {}
             Some(reason) => rejects.push(Reject::of_record(line, record, &reason).with_kind(kind)),
             None => {
                 for (builder, field) in builders.iter_mut().zip(&fields) {
@@ -211,6 +243,7 @@ pub fn parse(chunk: &Chunk, dialect: &Dialect) -> Result<(Rows, Option<Chunk>), 
     Ok((Rows { columns: columns.collect::<Result<_, Error>>()?, lines, rejects }, unfinished))
 }
 
+const GARBLED: &str = "a time or number is garbled; to keep it as text, state the --type of its column";
 pub const INVALID_ENCODING: &str = "the record has bytes that are invalid in the file's encoding";
 
 pub fn too_long() -> String {

@@ -7,13 +7,16 @@
 //!
 //! - `source` opens and decompresses the inputs, and `history` recognizes files that were imported before.
 //! - `text` decodes text and cuts it into chunks. `sniff` finds the layout of delimited text, and `csv` parses it.
+//! - `damage` finds garbled lines. `ames` reads ICARTT and NASA Ames files.
 //! - `json` reads JSON records, and `response` finds them inside a single object.
 //! - `typed` reads Parquet and Arrow data, which `ipc_check` checks first. `workbook` converts an Excel sheet to CSV.
 //! - `shape` applies null values and unpivoting to a block, and `profile` classifies each distinct value.
 //! - `staged` holds the blocks until their types are known, and `added_columns` has the values that a spec adds to them.
 
 pub mod added_columns;
+mod ames;
 mod csv;
+mod damage;
 mod history;
 mod ipc_check;
 mod json;
@@ -72,7 +75,7 @@ pub struct Inputs {
 #[derive(Default)]
 pub struct SourceFile {
     pub name: String,
-    /// `None` for [`Input::Batches`] and for an empty file.
+    /// `None` for [`Input::Batches`], an empty file and a NASA Ames file.
     pub format: Option<Format>,
     /// `None` unless the file is text that is not ASCII.
     pub encoding: Option<&'static Encoding>,
@@ -193,7 +196,7 @@ impl Visitor for Reader<'_> {
                 self.read_batches(&name, batches, true)?;
                 file.format = Some(format);
             }
-            _ if head.contains(&0) && text::evident_encoding(&head).is_none() && self.settings.encoding.is_none() => {
+            _ if text::is_binary_file(&head) && self.settings.encoding.is_none() => {
                 return Err(Error::unreadable(&name, "it is not CSV, JSON, Excel, Parquet or Arrow data"));
             }
             format => {
@@ -267,6 +270,10 @@ impl Reader<'_> {
     }
 
     fn read_csv(&mut self, chunks: &mut Chunks<'_>, file: &mut SourceFile) -> Result<(), Error> {
+        let start = chunks.peek().map_err(|error| read_error(&file.name, error))?;
+        if self.settings.spec.skip_lines.is_none() && ames::is_ames(&String::from_utf8_lossy(start)) {
+            return self.read_ames(chunks, file);
+        }
         let next = |chunks: &mut Chunks<'_>| chunks.next_lines().map_err(|error| read_error(&file.name, error));
         let delimiter = if file.is_workbook { Some(',') } else { self.settings.spec.delimiter };
         let sniffed = loop {
@@ -285,7 +292,8 @@ impl Reader<'_> {
         let has_header = !sniffed.dialect.header.is_empty();
         file.csv = Some(CsvLayout { delimiter, skip_lines: sniffed.skip_lines, has_header });
         (file.format, file.preamble) = (Some(Format::Csv), sniffed.preamble);
-        let dialect = Arc::new(sniffed.dialect);
+        let infers_types = self.options.existing.is_none() && self.settings.spec.preset.is_none();
+        let dialect = Arc::new(Dialect { infers_types, ..sniffed.dialect });
         let mut pending = Some(sniffed.body);
         let mut truncated = None;
         while let Some(mut chunk) = pending {
@@ -304,6 +312,21 @@ impl Reader<'_> {
         }
         let Some(reject) = truncated else { return Ok(()) };
         self.submit_rows(true, || Ok(Rows { columns: Vec::new(), lines: Vec::new(), rejects: vec![reject] }))
+    }
+
+    fn read_ames(&mut self, chunks: &mut Chunks<'_>, file: &mut SourceFile) -> Result<(), Error> {
+        let mut next = || chunks.next_lines().map_err(|error| read_error(&file.name, error));
+        let Some(mut first) = next()? else { return Ok(()) };
+        let mut parser = ames::Parser::new(&file.name, &mut first)?;
+        let mut pending = Some(first);
+        while let Some(chunk) = pending {
+            let rows = parser.parse(&file.name, &chunk)?;
+            self.submit_rows(true, move || Ok(rows))?;
+            pending = next()?;
+        }
+        file.preamble = parser.header;
+        file.notes.extend(parser.notes);
+        Ok(())
     }
 
     fn read_json(&mut self, chunks: &mut Chunks<'_>, file: &mut SourceFile) -> Result<(), Error> {
@@ -457,7 +480,13 @@ fn check_document_size(bytes: u64, options: &Options) -> Result<(), Error> {
 }
 
 fn parse_csv(chunk: &Chunk, dialect: &Dialect, settings: &Settings) -> Result<(Shaped, Option<Chunk>), Error> {
-    let (rows, unfinished) = csv::parse(chunk, dialect)?;
+    let (rows, unfinished) = csv::parse(chunk, dialect, &[])?;
+    let shaped = shape_input(rows, &dialect.headings, settings)?;
+    let damaged = if dialect.infers_types { damage::damaged_lines(&shaped, &settings.spec) } else { Vec::new() };
+    if damaged.is_empty() {
+        return Ok((shaped, unfinished));
+    }
+    let (rows, unfinished) = csv::parse(chunk, dialect, &damaged)?;
     Ok((shape_input(rows, &dialect.headings, settings)?, unfinished))
 }
 

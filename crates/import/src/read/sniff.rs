@@ -8,6 +8,7 @@ use overlay_core::plural::plural;
 use overlay_core::table::COLUMNS_MAX;
 
 use super::csv::{Dialect, Record, Syntax, line_end};
+use super::damage::is_binary;
 use super::text::{Chunk, FOOTER_BYTES_MAX};
 use crate::read::profile::Origin;
 use crate::read::staged::too_many_columns;
@@ -142,8 +143,21 @@ pub fn sniff(chunk: &Chunk, delimiter: Option<char>, settings: &Settings) -> Res
     let body_start = units.last().map_or(header_end, |last| last.end);
     let preamble = String::from_utf8_lossy(&text[..line.start]).lines().collect::<Vec<_>>().join("\n");
     let headings = settings.patterns.headings(sample.lines[..first].iter().map(|line| line.fields.as_slice()));
-    let dialect =
-        Dialect { syntax: sample.syntax, columns, fields_min, header: text[line.start..header_end].to_vec(), headings };
+    // In a single column of words, a value may equal the name.
+    let is_distinctive = has_header && (width > 1 || sample.header_votes(first).0 > 0);
+    let header_lines = std::iter::once(line).chain(units).filter(|_| is_distinctive);
+    let has_times = sample.has_below(first, 0, Classes::DATES | Classes::TIME_OF_DAY);
+    let labels = sample.lines[..first].iter().filter_map(|line| line.fields.first()).filter(|_| has_times);
+    let dialect = Dialect {
+        syntax: sample.syntax,
+        columns,
+        fields_min,
+        header: text[line.start..header_end].to_vec(),
+        header_lines: header_lines.map(|line| line.fields.clone()).collect(),
+        preamble_labels: labels.filter(|label| label.starts_with(char::is_alphabetic)).cloned().collect(),
+        infers_types: false,
+        headings,
+    };
     let first_line = chunk.first_line + count_lines(body_start) as u64;
     let body = Chunk { bytes: chunk.bytes.slice(body_start..), first_line, is_last: chunk.is_last };
     Ok(Some(Sniffed { notes, dialect, skip_lines: count_lines(line.start), preamble, body }))
@@ -275,7 +289,9 @@ impl<'a> Sample<'a> {
         let words_above = |classes| {
             (0..fields.len())
                 .filter(|column| {
-                    self.classes(&fields[*column]).any(Classes::TEXT) && self.has_below(index, *column, classes)
+                    self.classes(&fields[*column]).any(Classes::TEXT)
+                        && self.has_below(index, *column, classes)
+                        && !(is_cut_time(&fields[*column]) && self.has_below(index, *column, Classes::DATES))
                 })
                 .count()
         };
@@ -327,7 +343,8 @@ impl<'a> Sample<'a> {
         }
         let count = |line: &Line, classes| line.fields.iter().filter(|field| self.classes(field).any(classes)).count();
         let is_wordy = |line: &&Line| {
-            count(line, Classes::DATES | Classes::TIME_OF_DAY) == 0
+            !self.is_damaged(line)
+                && count(line, Classes::DATES | Classes::TIME_OF_DAY) == 0
                 && count(line, Classes::TEXT) >= 2 * count(line, typed())
         };
         let candidates: Vec<&Line> =
@@ -350,10 +367,19 @@ impl<'a> Sample<'a> {
             let units = candidates.iter().rposition(is_units).map_or(0, |last| last + 1);
             // Numbers without a date that follow such lines, such as channel ids, belong to them.
             let mut following = self.lines[header + 1 + units..].iter().take(UNIT_LINES_MAX - units);
-            units + following.position(|line| count(line, Classes::DATES) > 0).filter(|_| units > 0).unwrap_or(0)
+            let is_row = |line: &Line| count(line, Classes::DATES) > 0 || self.is_damaged(line);
+            units + following.position(is_row).filter(|_| units > 0).unwrap_or(0)
         } else {
             candidates.into_iter().take_while(is_units).count()
         }
+    }
+
+    /// Returns whether a record is binary data or the remains of a row.
+    fn is_damaged(&self, line: &Line) -> bool {
+        let first = line.fields.first().map_or("", |field| field.trim_start_matches('"'));
+        line.fields.iter().any(|field| is_binary(field.as_bytes()))
+            || (line.fields.len() < self.width && first.starts_with(char::is_numeric))
+            || (is_cut_time(first) && self.classes(first).any(Classes::TEXT))
     }
 
     /// Returns the least number of fields among `records`, if their writer habitually omits some of the `width`.
@@ -376,6 +402,11 @@ impl<'a> Sample<'a> {
     fn classes(&self, field: &str) -> Classes {
         if self.nulls.iter().any(|null| null == field) { Classes::MARKER } else { Classes::of(field, None) }
     }
+}
+
+/// Returns whether a field has digits, and no letters but those of ISO 8601.
+fn is_cut_time(field: &str) -> bool {
+    field.contains(char::is_numeric) && field.matches(char::is_alphabetic).all(|letter| matches!(letter, "T" | "Z"))
 }
 
 /// Returns the classes of all values but words.

@@ -12,6 +12,8 @@ use encoding_rs::{Encoding, UTF_8, UTF_16BE, UTF_16LE, WINDOWS_1252};
 use encoding_rs_io::DecodeReaderBytesBuilder;
 use memchr::{memchr, memchr_iter, memmem, memrchr};
 
+use super::damage::is_binary;
+
 /// The size of a chunk. Larger chunks have fewer distinct values per row, and smaller ones need less memory.
 pub const CHUNK_BYTES: usize = 4 << 20;
 
@@ -55,6 +57,13 @@ pub fn evident_encoding(head: &[u8]) -> Option<(&'static Encoding, usize)> {
         [0, 1..=127, 0, 1..=127, ..] => Some((UTF_16BE, 0)),
         _ => None,
     })
+}
+
+/// Returns whether the first bytes of a file have a NUL, and do not start with a line of text.
+pub fn is_binary_file(head: &[u8]) -> bool {
+    let line = &head[..memchr(b'\n', head).unwrap_or(head.len())];
+    // The signatures of PNG and HDF5 end with a line end too.
+    head.contains(&0) && evident_encoding(head).is_none() && (is_binary(line) || line.starts_with(&[0x89]))
 }
 
 impl<'a> Chunks<'a> {
@@ -143,12 +152,12 @@ impl<'a> Chunks<'a> {
 
     fn decode(&mut self, mut bytes: Vec<u8>) -> Bytes {
         if self.encoding.is_none() && !bytes.is_ascii() {
-            // Latin-1 text is almost never valid UTF-8, so a few invalid bytes among valid characters are damage.
-            let (valid, invalid) = bytes.utf8_chunks().fold((0, 0), |(valid, invalid), chunk| {
-                let characters = chunk.valid().bytes().filter(|byte| *byte >= 0xc0).count();
-                (valid + characters, invalid + usize::from(!chunk.invalid().is_empty()))
-            });
-            self.encoding = Some(if valid >= invalid { UTF_8 } else { legacy_encoding(&bytes) });
+            // Latin-1 text is almost never valid UTF-8, so a few invalid lines among valid ones are damage. JSON may
+            // have only one line, so each object counts as one.
+            let lines = bytes.split_inclusive(|byte| matches!(byte, b'\n' | b'}'));
+            let lines: Vec<&[u8]> = lines.filter(|line| !line.is_ascii() && !is_binary(line)).collect();
+            let valid = lines.iter().filter(|line| str::from_utf8(line).is_ok()).count();
+            self.encoding = Some(if valid * 2 >= lines.len() { UTF_8 } else { legacy_encoding(&lines.concat()) });
         }
         if let Some(encoding) = self.encoding.filter(|encoding| *encoding != UTF_8) {
             if encoding.is_ascii_compatible() {

@@ -1,7 +1,9 @@
 //! Tests `prepare` as its callers use it: bytes and options in, partitions and a report out.
 
 mod advice;
+mod ames;
 mod append;
+mod damage;
 mod field_files;
 mod layout;
 mod sources;

@@ -1,0 +1,57 @@
+//! Finds the lines that were cut or merged but have the right number of fields, and so would make a column text.
+
+use arrow::array::{Array, ArrayRef, AsArray};
+use arrow::datatypes::{DataType, UInt64Type};
+
+use super::shape::Shaped;
+use crate::strings::as_text;
+use crate::values::Classes;
+use crate::{ImportSpec, names};
+
+/// The number of intact values that a column needs for its first damaged one, and for each further one.
+const INTACT_MIN: usize = 5;
+const INTACT_PER_DAMAGED: usize = 1000;
+
+/// Returns the damaged lines of a block, ascending. Columns whose type `spec` states are left to the conversion.
+pub fn damaged_lines(block: &Shaped, spec: &ImportSpec) -> Vec<u64> {
+    let numbers = block.lines.as_primitive::<UInt64Type>();
+    let mut lines = Vec::new();
+    for (profile, column) in block.parts.iter().flatten() {
+        let stated = spec.types.keys().chain(&spec.time).map(String::as_str);
+        if profile.inferred_type(false) != DataType::Utf8 || names::find(stated, &profile.label).is_some() {
+            continue;
+        }
+        let year_last = Classes::DAY_FIRST | Classes::MONTH_FIRST | Classes::EITHER_FIRST;
+        let mut kinds = vec![Classes::YEAR_FIRST, year_last, Classes::NUMERIC];
+        // Versions and scores look like these.
+        if names::is_time(&profile.label) {
+            kinds.extend([Classes::SHORT_YEAR, Classes::TIME_OF_DAY]);
+        }
+        for kind in kinds.into_iter().filter(|kind| profile.classes.any(*kind) && !profile.classes.only(*kind)) {
+            lines.extend(damaged_rows(column, kind).into_iter().flatten().map(|row| numbers.value(row)));
+        }
+    }
+    lines.sort_unstable();
+    lines
+}
+
+/// Returns the rows whose values are not of `kind`, unless they are too many or one of them is an ordinary word.
+fn damaged_rows(column: &ArrayRef, kind: Classes) -> Option<Vec<usize>> {
+    let (keys, values) = as_text(column)?;
+    let mut is_damaged = Vec::new();
+    for value in values.iter().map(Option::unwrap_or_default) {
+        let fits = Classes::of(value, None).any(kind | Classes::MARKER);
+        let is_broken = kind != Classes::NUMERIC || value.contains('"') || value.matches('.').count() > 1;
+        let is_garbled = (is_broken && value.contains(char::is_numeric)) || is_binary(value.as_bytes());
+        is_damaged.push((fits || is_garbled).then_some(!fits)?);
+    }
+    let rows =
+        Vec::from_iter((0..keys.len()).filter(|row| keys.is_valid(*row) && is_damaged[keys.value(*row) as usize]));
+    let count = keys.len() - keys.null_count();
+    (rows.len() + INTACT_MIN <= count && rows.len() <= 1 + count / INTACT_PER_DAMAGED).then_some(rows)
+}
+
+/// Returns whether there is a control character other than white space.
+pub fn is_binary(bytes: &[u8]) -> bool {
+    bytes.iter().any(|byte| byte.is_ascii_control() && !byte.is_ascii_whitespace())
+}
