@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use arrow::array::{Float64Array, TimestampMicrosecondArray};
 use chrono::{Datelike, NaiveDate, NaiveTime};
+use overlay_core::table::COLUMNS_MAX;
 
 use super::profile::{Column, Origin};
 use super::shape::Rows;
@@ -148,6 +149,9 @@ impl<'a> Header<'a> {
         let date = date.filter(|date| date.year() >= 1000).ok_or("the date is invalid")?;
         let mut descriptions = vec![self.text(2)?[1]];
         let count = self.numbers::<usize>(1, "the number of variables")?[0];
+        if count >= COLUMNS_MAX {
+            return Err(format!("it has {count} variables, but a table has at most {COLUMNS_MAX} columns"));
+        }
         let scales = self.numbers::<f64>(count, "a scale factor for each variable")?;
         let missing = self.numbers::<f64>(count, "a missing mark for each variable")?;
         descriptions.extend(self.text(count)?);
@@ -162,28 +166,24 @@ impl<'a> Header<'a> {
 
         let keyword = |key: &str| comments.iter().find_map(|line| line.trim_start().strip_prefix(key));
         let flags = ["LLOD_FLAG:", "ULOD_FLAG:"].into_iter().filter_map(keyword).flat_map(fields);
-        let flags: Vec<f64> = flags.filter_map(|flag| flag.parse().ok()).collect();
-        let mut variables = vec![(1.0, Vec::new())];
-        variables.extend(scales.into_iter().zip(missing.into_iter().map(|mark| [vec![mark], flags.clone()].concat())));
+        let flags: Vec<f64> = flags.filter_map(|flag| flag.parse().ok()).take(2 * count).collect();
+        let marks = missing.into_iter().map(|mark| [vec![mark], flags.clone()].concat());
         let is_icartt = keyword("LLOD_FLAG:").is_some();
         // Only ICARTT and EBAS define the last comment as the names. Elsewhere it may hold the units.
         let mut labels = fields(comments.last().copied().unwrap_or_default());
         if labels.len() != count + 1 || !(is_icartt || keyword("Data definition:").is_some()) {
             labels = descriptions.iter().map(|line| line.split([',', '(', '{']).next().unwrap_or_default()).collect();
         }
-        let variable_list = shorten(&descriptions.join("; "));
-        let mut notes = vec![Note::new(format!("Read as ICARTT or NASA Ames, with the variables: {variable_list}."))];
+        let mut notes = vec![Note::new(shorten(&format!("Read as ICARTT or NASA Ames: {}.", descriptions.join("; "))))];
         let unit_s = unit_s(descriptions[0], date, is_icartt);
         if unit_s.is_none() {
-            let variable = shorten(descriptions[0]);
-            notes
-                .push(Note::warning(format!("{variable:?} is not a time from the file's date, so it stays a number.")));
+            notes.push(Note::warning("the first variable is not a time from the file's date, so it stays a number."));
         }
         Ok(Parser {
             header: self.lines[..self.read].join("\n"),
             notes,
             labels: names::distinct_labels(["datetime"].into_iter().chain(labels)),
-            variables,
+            variables: [(1.0, Vec::new())].into_iter().chain(scales.into_iter().zip(marks)).collect(),
             origin_us: date.and_time(NaiveTime::MIN).and_utc().timestamp_micros(),
             unit_s,
             first_line_values: None,
