@@ -205,6 +205,11 @@ impl ConnectionLease {
         self.0.connection.is_neighbor.store(true, Ordering::Relaxed);
     }
 
+    /// Stops counting the connection, which is then never evicted. The caller must apply a limit of its own.
+    pub fn release_slot(&self) {
+        self.0.limiter.state.lock().remove(self.0.host, &self.0.connection);
+    }
+
     /// Accounts for `bytes` of request data. Returns `false` if that exceeds a limit. The bytes count until they are
     /// released, even in that case.
     pub fn reserve_request_bytes(&self, bytes: u64) -> bool {
@@ -291,6 +296,17 @@ mod tests {
         drop((busiest_host_leases, other_host_lease, new_host_lease, extra_lease));
         let state = limiter.state.lock();
         assert_eq!((state.count, state.by_host.len()), (0, 0));
+    }
+
+    #[test]
+    fn released_connection_neither_counts_nor_is_evicted() {
+        let limiter = ConnectionLimiter::new(1);
+        let publisher = limiter.try_acquire(host(1)).unwrap();
+        publisher.release_slot();
+        let strangers = [1, 2].map(|number| limiter.try_acquire(host(number)).unwrap());
+        assert!(!is_evicted(&publisher) && is_evicted(&strangers[0]));
+        drop(publisher);
+        assert_eq!(limiter.state.lock().count, 1);
     }
 
     #[test]

@@ -10,7 +10,7 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use socket2::TcpKeepalive;
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 use tokio::net::{TcpSocket, TcpStream, lookup_host};
 use tonic::transport::server::Connected;
 
@@ -58,6 +58,8 @@ pub struct Connection {
     on_read: Option<Box<dyn Fn() + Send>>,
     /// The end of an incoming stream or its error, while it is withheld from the reader.
     end: Option<io::Result<()>>,
+    /// The byte that [`Connection::peek`] has taken from the stream.
+    peeked: Option<u8>,
 }
 
 /// The remote end of an incoming connection, as far as it is known.
@@ -84,6 +86,7 @@ impl Connection {
             write_has_yielded: false,
             on_read: None,
             end: None,
+            peeked: None,
         }
     }
 
@@ -102,6 +105,13 @@ impl Connection {
     /// Returns the remote end of an incoming connection.
     pub fn caller(&self) -> &Caller {
         &self.caller
+    }
+
+    /// Waits for the next byte, and leaves it to be read.
+    pub async fn peek(&mut self) -> io::Result<u8> {
+        let byte = self.read_u8().await?;
+        self.peeked = Some(byte);
+        Ok(byte)
     }
 
     /// Marks the connection as having arrived over a Unix socket.
@@ -173,6 +183,10 @@ impl AsyncRead for Connection {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         ready!(self.poll_yield(cx));
         self.check_evicted(cx)?;
+        if let Some(byte) = self.peeked.take_if(|_| buf.remaining() > 0) {
+            buf.put_slice(&[byte]);
+            return Poll::Ready(Ok(()));
+        }
         if self.end.is_some() {
             return self.poll_end(cx);
         }

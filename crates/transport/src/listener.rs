@@ -32,6 +32,8 @@ pub const PREFACE_TIMEOUT: Duration = Duration::from_secs(5);
 pub const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// The HTTP/2 connection preface. A connection that starts with anything else is treated as HTTP/1.
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
+/// The first byte of an MQTT connection (MQTT 3.1.1, 3.1.1). No HTTP request starts with it.
+pub const MQTT_CONNECT: u8 = 0x10;
 /// The maximum size of an HTTP/1 request head. The server itself would buffer 400 KiB of an unterminated one.
 const HEAD_BYTES_MAX: usize = 16 << 10;
 /// The size of an HTTP/2 frame header: three bytes of length, one of type, and five more (RFC 9113, 4.1).
@@ -234,6 +236,10 @@ impl Handshake {
     /// Consumes the next bytes. Returns whether an HTTP/2 request starts, or an HTTP/1 request head ends, within them.
     /// Fails if that head is too long.
     fn feed(&mut self, mut bytes: &[u8]) -> io::Result<bool> {
+        // The port for devices limits MQTT itself, and the other servers reject this byte at once.
+        if !self.is_protocol_known && self.bytes_to_skip == PREFACE.len() && bytes.first() == Some(&MQTT_CONNECT) {
+            return Ok(true);
+        }
         while !bytes.is_empty() {
             if let Some(head) = &mut self.http1 {
                 return head.feed(bytes);

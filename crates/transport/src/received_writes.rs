@@ -50,6 +50,11 @@ impl Default for ReceivedWrites {
 }
 
 impl ReceivedWrites {
+    /// Counts a write as received until the returned value is dropped.
+    pub fn hold(&self) -> Arc<()> {
+        Arc::clone(&self.generation.lock())
+    }
+
     /// Waits for the writes whose bodies have arrived by now. Later ones are ignored, because devices never pause.
     pub async fn finish(&self) {
         let generation = std::mem::take(&mut *self.generation.lock());
@@ -114,8 +119,7 @@ impl PendingWrite {
     }
 
     fn mark_received(&self) {
-        let generation = Arc::clone(&self.writes.generation.lock());
-        if self.generation.set(generation).is_ok()
+        if self.generation.set(self.writes.hold()).is_ok()
             && let Some(lease) = &self.lease
         {
             lease.writes().unanswered.fetch_add(1, Ordering::AcqRel);

@@ -1,6 +1,6 @@
-//! Records the outcomes of the writes that a node receives over HTTP, because devices do not show their errors.
+//! Records the outcomes of the writes that a node receives over HTTP and MQTT, because devices show no errors.
 //!
-//! [`crate::access_control`] records each write. A handler explains its failure with a [`Refused`] in the response.
+//! [`crate::access_control`] records each HTTP write. A handler explains its failure with a [`Refused`] in the response.
 //! Credentials, URLs and the bodies of unauthorized requests are never kept, and all other text passes `sanitize`.
 
 use std::collections::BTreeMap;
@@ -77,10 +77,11 @@ pub struct RefusalCounts {
     pub unauthenticated: u64,
 }
 
+/// The origin of a write, as far as it is known: the name of its token, and its address.
 #[derive(Clone, PartialEq)]
-struct Sender {
-    token: Option<String>,
-    address: Option<IpAddr>,
+pub struct Sender {
+    pub token: Option<String>,
+    pub address: Option<IpAddr>,
 }
 
 impl Refusals {
@@ -112,7 +113,8 @@ impl Refusals {
         WriteReport { tokens: by_name.into_values().collect(), refusals: state.list.to_vec(), unreachable: Vec::new() }
     }
 
-    fn record_write(&self, sender: Sender, now: Duration) {
+    /// Records that a write has stored rows at the Unix time `now`.
+    pub fn record_write(&self, sender: Sender, now: Duration) {
         let Some(token) = sender.token else { return };
         let last_writes = &mut self.state.lock().last_writes;
         last_writes.insert(token, LastWrite { time_ms: now.as_millis() as u64, address: sender.address });
@@ -123,7 +125,8 @@ impl Refusals {
         }
     }
 
-    fn record_refusal(&self, sender: &Sender, refused: &Refused, status: StatusCode, now: Duration) {
+    /// Records a refusal at the Unix time `now`, and may log it. `status` selects the counters.
+    pub fn record_refusal(&self, sender: &Sender, refused: &Refused, status: StatusCode, now: Duration) {
         let refusal = Refusal {
             time_ms: now.as_millis() as u64,
             count: 1,

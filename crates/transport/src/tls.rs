@@ -91,6 +91,12 @@ impl TlsClient {
         Ok(TlsClient { config: Arc::new(config), verifier })
     }
 
+    /// Stops offering HTTP/2, which a server of another protocol may refuse.
+    pub fn without_alpn(mut self) -> TlsClient {
+        Arc::make_mut(&mut self.config).alpn_protocols.clear();
+        self
+    }
+
     /// Trusts the [`CA_FILE`] of a certificate directory, if it has one.
     pub fn for_directory(dir: &Path) -> Result<TlsClient, TlsError> {
         let path = dir.join(CA_FILE);
