@@ -9,7 +9,8 @@
 //! - [`http`] serves curl, pandas, browsers, Prometheus and the clients of InfluxDB.
 //! - [`flight_sql`] serves ADBC, JDBC and the Python package.
 //! - [`postgres`] serves psql, Grafana, R and PostgreSQL drivers.
-//! - `result_rows` reads result rows for all of them, and [`json_rows`] for alerts and public pages.
+//! - [`mqtt`] takes readings from publishers and brokers.
+//! - `result_rows` reads result rows for the first three, and [`json_rows`] for alerts and public pages.
 
 #![cfg_attr(test, allow(clippy::disallowed_methods))]
 
@@ -27,6 +28,7 @@ pub mod flight_sql;
 pub mod http;
 pub mod json_rows;
 pub mod lines;
+pub mod mqtt;
 pub mod objects;
 pub mod operator;
 pub mod postgres;

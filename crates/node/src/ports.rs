@@ -19,6 +19,13 @@ use super::NodeError;
 /// The maximum number of incoming connections, whose memory is not otherwise accounted for. The limit is also capped at
 /// half of the process's file descriptors, leaving the rest for files and outgoing connections.
 const CONNECTIONS_MAX: usize = 4096;
+/// The maximum number of MQTT publishers, which do not count towards [`CONNECTIONS_MAX`].
+const PUBLISHERS_MAX: usize = 4096;
+
+/// Returns the limit on MQTT publishers, which may use a quarter of the process's file descriptors.
+pub fn publishers_max() -> usize {
+    os::descriptors_max().map_or(PUBLISHERS_MAX, |limit| PUBLISHERS_MAX.min(limit / 4))
+}
 
 /// A listening port.
 pub struct Port {

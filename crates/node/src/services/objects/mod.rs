@@ -6,11 +6,13 @@
 //! - [`webhook`]: delivers their notifications.
 //! - [`devices`]: adds, lists and removes devices, and `device_settings` finds their addresses.
 //! - [`public`]: computes and caches the data of public pages, on every node.
+//! - [`subscriptions`]: subscribes to MQTT brokers on the Leader.
 
 pub(crate) mod alerts;
 mod device_settings;
 pub(crate) mod devices;
 pub(crate) mod public;
+pub(crate) mod subscriptions;
 mod webhook;
 
 use std::ops::RangeInclusive;

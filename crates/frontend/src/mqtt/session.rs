@@ -1,0 +1,201 @@
+//! Serves a connection after its handshake.
+//!
+//! One batch of messages is written while the next is collected, so pings are answered and times of arrival stay
+//! accurate during a slow write. However the connection ends, the messages that have arrived are written first.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::FutureExt;
+use futures::future::{BoxFuture, Fuse, FusedFuture};
+use overlay_core::api::failure::Failure;
+use overlay_core::api::reason::Reason;
+use rumqttc::mqttbytes::QoS;
+use rumqttc::mqttbytes::v4::{Packet, PubAck, PubComp, PubRec, Publish, SubAck, SubscribeReasonCode, UnsubAck};
+use tokio::time::{Instant, sleep_until};
+
+use super::link::{Link, PACKET_BYTES_MAX, Received};
+use super::source::Source;
+use crate::devices::DeviceMessage;
+
+/// The size from which a batch takes no more messages.
+const BATCH_BYTES_MAX: usize = 64 << 10;
+/// The size with which a message counts besides its topic and body, which limits a batch to 512 messages.
+const MESSAGE_OVERHEAD_BYTES: usize = 128;
+/// The interval at which a broker is pinged.
+pub const PING_INTERVAL: Duration = Duration::from_secs(15);
+/// The largest step back of the wall clock that times of arrival ignore.
+const CLOCK_STEP_NS_MAX: i64 = 60_000_000_000;
+
+/// The other end of a connection.
+#[derive(Clone, Copy, PartialEq)]
+pub enum Peer {
+    Publisher,
+    Broker,
+}
+
+/// Messages that are written as one request.
+#[derive(Default)]
+struct Batch {
+    messages: Vec<DeviceMessage>,
+    /// Includes those of skipped messages, to keep their order.
+    acknowledgements: Vec<Packet>,
+    bytes: usize,
+    /// Makes a node that shuts down wait for the batch.
+    guard: Option<Arc<()>>,
+}
+
+struct Session<'a> {
+    link: &'a mut Link,
+    source: &'a Source,
+    peer: Peer,
+    waiting: Batch,
+    last_activity: Instant,
+    last_arrival_ns: i64,
+    /// Set once no more packets are taken.
+    outcome: Option<Result<(), Failure>>,
+}
+
+/// Takes messages until the other end disconnects, or sends no packet for `idle_max`.
+///
+/// # Errors
+/// Fails if the other end breaks the protocol, or a batch cannot be written. The caller must record the failure.
+pub async fn run(link: &mut Link, source: &Source, peer: Peer, idle_max: Duration) -> Result<(), Failure> {
+    let last_activity = Instant::now();
+    let mut session =
+        Session { link, source, peer, waiting: Batch::default(), last_activity, last_arrival_ns: 0, outcome: None };
+    let mut next_ping = last_activity + PING_INTERVAL;
+    let mut writing: Fuse<BoxFuture<Result<Vec<Packet>, Failure>>> = Fuse::terminated();
+    let mut writing_bytes = 0;
+    loop {
+        session.take_packets();
+        if writing.is_terminated() {
+            writing_bytes = session.waiting.bytes;
+            if writing_bytes > 0 {
+                writing = write(source, std::mem::take(&mut session.waiting)).boxed().fuse();
+                // More packets may be buffered. They must be taken before the end of the stream is read.
+                continue;
+            }
+            if let Some(outcome) = session.outcome.take() {
+                return outcome;
+            }
+        }
+        let is_within_limit = session.link.reserve(writing_bytes + session.waiting.bytes);
+        let has_room = writing.is_terminated() || (is_within_limit && session.waiting.bytes < BATCH_BYTES_MAX);
+        let may_read = has_room && session.outcome.is_none();
+        tokio::select! {
+            biased;
+            written = &mut writing => session.acknowledge(&written?),
+            () = sleep_until(next_ping), if peer == Peer::Broker => {
+                session.link.queue(&Packet::PingReq);
+                next_ping = Instant::now() + PING_INTERVAL;
+            }
+            transferred = session.link.transfer(may_read) => {
+                if transferred.is_err() {
+                    session.end();
+                }
+            }
+            () = sleep_until(session.last_activity + idle_max), if may_read => session.end(),
+        }
+    }
+}
+
+/// Writes a batch, and returns its acknowledgements.
+async fn write(source: &Source, batch: Batch) -> Result<Vec<Packet>, Failure> {
+    if !batch.messages.is_empty() {
+        source.store(&batch.messages).await?;
+    }
+    drop(batch.guard);
+    Ok(batch.acknowledgements)
+}
+
+impl Session<'_> {
+    /// Handles the packets that have arrived, until the batch is full.
+    fn take_packets(&mut self) {
+        while self.outcome.is_none() && self.waiting.bytes < BATCH_BYTES_MAX {
+            match self.link.next_packet() {
+                Ok(Some(Received::Packet(packet))) => self.handle(packet),
+                Ok(Some(Received::Oversized(start))) => self.add(start, true),
+                Ok(None) => return,
+                Err(failure) => self.outcome = Some(Err(failure)),
+            }
+            self.last_activity = Instant::now();
+        }
+    }
+
+    fn handle(&mut self, packet: Packet) {
+        let is_refusal = |ack: &SubAck| ack.return_codes.contains(&SubscribeReasonCode::Failure);
+        match (packet, self.peer) {
+            (Packet::Publish(publish), _) => self.add(publish, false),
+            (Packet::PubRel(release), _) => self.link.queue(&Packet::PubComp(PubComp::new(release.pkid))),
+            (Packet::Disconnect, _) => self.outcome = Some(Ok(())),
+            (Packet::PingReq, Peer::Publisher) => self.link.queue(&Packet::PingResp),
+            (Packet::Subscribe(request), Peer::Publisher) => {
+                let codes = vec![SubscribeReasonCode::Success(QoS::AtMostOnce); request.filters.len()];
+                self.link.queue(&Packet::SubAck(SubAck::new(request.pkid, codes)));
+            }
+            (Packet::Unsubscribe(request), Peer::Publisher) => {
+                self.link.queue(&Packet::UnsubAck(UnsubAck::new(request.pkid)));
+            }
+            (Packet::SubAck(ack), Peer::Broker) if is_refusal(&ack) => {
+                self.fail(Reason::Forbidden, "the topic filter was refused; check it and the user's permissions");
+            }
+            (Packet::SubAck(_) | Packet::PingResp, Peer::Broker) => {}
+            _ => self.fail(Reason::Malformed, "an MQTT packet of an unexpected type arrived"),
+        }
+    }
+
+    fn add(&mut self, publish: Publish, is_oversized: bool) {
+        match publish.qos {
+            QoS::AtMostOnce => {}
+            QoS::AtLeastOnce => self.waiting.acknowledgements.push(Packet::PubAck(PubAck::new(publish.pkid))),
+            QoS::ExactlyOnce => self.waiting.acknowledgements.push(Packet::PubRec(PubRec::new(publish.pkid))),
+        }
+        self.waiting.bytes += MESSAGE_OVERHEAD_BYTES;
+        self.waiting.guard.get_or_insert_with(|| self.source.intake.access.received_writes.hold());
+        // A broker sets the flag only on an old message that it replays to a new subscriber (MQTT 3.1.1, 3.3.1.3).
+        if publish.retain && self.peer == Peer::Broker {
+            return;
+        }
+        if is_oversized {
+            let failure = Failure::new(Reason::RequestBytes, format!("the message exceeds {PACKET_BYTES_MAX} bytes"));
+            self.source.refuse_message(failure, &publish.topic, &publish.payload);
+            return;
+        }
+        self.waiting.bytes += publish.topic.len() + publish.payload.len();
+        let received_ns = self.arrival_ns();
+        // The payload shares a larger buffer, which the batch does not count.
+        let body = Bytes::copy_from_slice(&publish.payload);
+        self.waiting.messages.push(DeviceMessage { topic: publish.topic, body, received_ns });
+    }
+
+    /// Returns a whole microsecond that is later than the last one, so that two readings of a site do not merge.
+    fn arrival_ns(&mut self) -> i64 {
+        let now_us = i64::try_from(self.source.now().as_micros()).unwrap_or(i64::MAX);
+        let now_ns = now_us.saturating_mul(1000);
+        let is_behind = (0..CLOCK_STEP_NS_MAX).contains(&(self.last_arrival_ns - now_ns));
+        self.last_arrival_ns = if is_behind { self.last_arrival_ns.saturating_add(1000) } else { now_ns };
+        self.last_arrival_ns
+    }
+
+    fn acknowledge(&mut self, acknowledgements: &[Packet]) {
+        for packet in acknowledgements {
+            self.link.queue(packet);
+        }
+        // The other end may have been waiting for these.
+        self.last_activity = Instant::now();
+    }
+
+    /// Stops after the other end has hung up or fallen silent.
+    fn end(&mut self) {
+        self.outcome = Some(Ok(()));
+        if self.link.has_partial_packet() {
+            self.fail(Reason::Malformed, "the connection ended or stalled within an MQTT packet");
+        }
+    }
+
+    fn fail(&mut self, reason: Reason, message: &str) {
+        self.outcome = Some(Err(Failure::new(reason, message)));
+    }
+}

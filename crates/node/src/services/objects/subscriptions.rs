@@ -1,0 +1,56 @@
+//! Runs the subscriptions to MQTT brokers while this node leads.
+
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use overlay_cluster::devices::Subscription;
+use overlay_frontend::mqtt::{Intake, subscriber};
+use overlay_membership::Membership;
+use overlay_runtime::periodic;
+use tokio::task::{AbortHandle, JoinSet};
+
+/// The interval at which a node looks for changed subscriptions, and checks whether it leads.
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Runs a task for each subscription whenever this node leads, until it stops.
+pub async fn run(membership: Arc<Membership>, intake: Intake) -> Infallible {
+    let mut tasks = JoinSet::new();
+    // A name keeps its task until the old session has ended, which could otherwise end its successor's.
+    let mut running: BTreeMap<String, AbortHandle> = BTreeMap::new();
+    let mut checks = periodic(CHECK_INTERVAL);
+    loop {
+        checks.tick().await;
+        while tasks.try_join_next().is_some() {}
+        running.retain(|_, task| !task.is_finished());
+        if !membership.is_leader() || !membership.is_synchronized() {
+            continue;
+        }
+        for subscription in membership.catalog().current().objects::<Subscription>() {
+            let entry = running.entry(subscription.name.clone());
+            entry.or_insert_with(|| tasks.spawn(run_one(Arc::clone(&membership), intake.clone(), subscription)));
+        }
+    }
+}
+
+/// Subscribes until this node no longer leads, or the subscription is removed or changed.
+async fn run_one(membership: Arc<Membership>, intake: Intake, subscription: Subscription) {
+    let exists =
+        || membership.catalog().current().object::<Subscription>(&subscription.name).as_ref() == Some(&subscription);
+    let until_unwanted = async {
+        while membership.is_leader() && exists() {
+            tokio::time::sleep(CHECK_INTERVAL).await;
+        }
+    };
+    tokio::select! {
+        biased;
+        () = until_unwanted => {}
+        never = subscriber::subscribe(&intake, &subscription) => match never {},
+    }
+    if !exists()
+        && let Err(error) = subscriber::end_session(&intake, &subscription).await
+    {
+        tracing::warn!(device = subscription.token_name, %error, "cannot end the session of a removed subscription");
+    }
+}
