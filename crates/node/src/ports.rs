@@ -103,7 +103,7 @@ pub async fn open_device_port(
     let opened = listener.listen(address.clone(), Arc::clone(limiter)).await;
     let (bound, incoming) = opened.map_err(|source| NodeError::Listen { id: process.id.clone(), address, source })?;
     let address = bound.to_string();
-    tracing::info!(address, "accepting line protocol from devices, without TLS");
+    tracing::info!(address, "accepting HTTP and MQTT from devices, without TLS");
     node.membership.state_dir().write_device_address(&address)?;
     Ok(Some(incoming))
 }

@@ -57,9 +57,8 @@ impl Link {
                 Err(Error::InsufficientBytes(_)) => {}
                 Err(error) => return Err(malformed(error)),
             }
-            if self.transfer(true).await.is_err() {
-                return Err(Failure::new(Reason::Malformed, "the connection ended during the MQTT handshake"));
-            }
+            let transferred = self.transfer(true).await;
+            transferred.map_err(|_| Failure::new(Reason::Malformed, "the connection ended in the MQTT handshake"))?;
         }
     }
 

@@ -32,6 +32,8 @@ const VERSION_3_1: &[u8] = b"\x00\x06MQIsdp\x03";
 /// The time without a packet after which a publisher is disconnected, whatever its keep-alive.
 const IDLE_MAX: Duration = Duration::from_secs(2 * 3600);
 
+type Queue = mpsc::UnboundedSender<Connection>;
+
 /// Divides the connections of a port by their first byte. Returns those that are not MQTT, and a future that serves up
 /// to `publishers_max` of the others until `closed` completes.
 pub fn divide(
@@ -51,9 +53,8 @@ pub fn divide(
                 () = &mut closed => return,
                 Some(_) = tasks.join_next() => {}
                 Some(accepted) = incoming.next() => {
-                    if let Ok(connection) = accepted {
-                        tasks.spawn(dispatch(connection, intake.clone(), Arc::clone(&slots), others.clone()));
-                    }
+                    let Ok(connection) = accepted else { continue };
+                    tasks.spawn(dispatch(connection, intake.clone(), Arc::clone(&slots), others.clone()));
                 }
             }
         }
@@ -61,19 +62,12 @@ pub fn divide(
     (stream::poll_fn(move |context| receiver.poll_recv(context)).map(Ok).boxed(), serving)
 }
 
-async fn dispatch(
-    mut connection: Connection,
-    intake: Intake,
-    slots: Arc<Semaphore>,
-    others: mpsc::UnboundedSender<Connection>,
-) {
-    // The port's listener limits the time until the first byte.
-    let Ok(first_byte) = connection.peek().await else { return };
-    if first_byte == MQTT_CONNECT {
-        Box::pin(serve_publisher(connection, intake, &slots)).await;
-    } else {
-        // This fails only while the node stops.
-        let _ = others.send(connection);
+async fn dispatch(mut connection: Connection, intake: Intake, slots: Arc<Semaphore>, http: Queue) {
+    // The port's listener limits the time until the first byte. Sending fails only while the node stops.
+    match connection.peek().await {
+        Ok(MQTT_CONNECT) => Box::pin(serve_publisher(connection, intake, &slots)).await,
+        Ok(_) => drop(http.send(connection)),
+        Err(_) => {}
     }
 }
 
@@ -97,7 +91,7 @@ async fn serve_publisher(connection: Connection, intake: Intake, slots: &Semapho
         (Err(failure), _) => Err(failure),
     };
     if let Err(failure) = outcome {
-        source.refuse(failure);
+        source.refuse(failure, String::new());
     }
     link.close().await;
 }
@@ -131,10 +125,10 @@ async fn authenticate(source: &mut Source, login: Option<Login>) -> Result<(), F
         return Err(Failure::new(Reason::AccessToken, "the MQTT password must be a token from `overlay device add`"));
     }
     let authenticator = &source.intake.access.line_authenticator;
+    let verified = authenticator.verify(Some(&secret)).await;
     // The table also has revoked and expired tokens.
     source.sender.token = authenticator.tokens.read().get(&token_hash(&secret)).map(|token| token.name.clone());
-    let token = authenticator.verify(Some(&secret)).await?;
-    source.sender.token = Some(token.name.clone());
+    let token = verified?;
     if token.role != AccessRole::Append || token.device.is_none() {
         return Err(Failure::new(Reason::Forbidden, "MQTT accepts only a token from `overlay device add`"));
     }

@@ -91,11 +91,7 @@ pub async fn run(link: &mut Link, source: &Source, peer: Peer, idle_max: Duratio
                 session.link.queue(&Packet::PingReq);
                 next_ping = Instant::now() + PING_INTERVAL;
             }
-            transferred = session.link.transfer(may_read) => {
-                if transferred.is_err() {
-                    session.end();
-                }
-            }
+            transferred = session.link.transfer(may_read) => transferred.unwrap_or_else(|_| session.end()),
             () = sleep_until(session.last_activity + idle_max), if may_read => session.end(),
         }
     }
@@ -180,9 +176,7 @@ impl Session<'_> {
     }
 
     fn acknowledge(&mut self, acknowledgements: &[Packet]) {
-        for packet in acknowledgements {
-            self.link.queue(packet);
-        }
+        acknowledgements.iter().for_each(|packet| self.link.queue(packet));
         // The other end may have been waiting for these.
         self.last_activity = Instant::now();
     }

@@ -7,7 +7,6 @@ use axum::http::StatusCode;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::FailureKind;
 use overlay_transport::access_control::AccessControl;
-use overlay_transport::authentication::valid_token;
 use overlay_transport::principal::Principal;
 use overlay_transport::refusals::{Refused, Sender, WriteDetails};
 use tokio::time::{Instant, sleep};
@@ -62,11 +61,11 @@ impl Source {
         let deadline = Instant::now() + RETRY_TIME;
         let mut details = WriteDetails::default();
         let refused = loop {
-            self.check_token()?;
             match self.intake.devices.write(messages, &self.caller, &mut details).await {
                 Ok(refused) => break refused,
                 Err(failure) if is_permanent(&failure) && messages.len() == 1 => break vec![(0, failure)],
-                Err(failure) if is_permanent(&failure) || Instant::now() >= deadline => return Err(failure),
+                Err(failure) if failure.kind != FailureKind::Unavailable => return Err(failure),
+                Err(failure) if Instant::now() >= deadline => return Err(failure),
                 Err(_) => sleep(RETRY_PAUSE).await,
             }
         };
@@ -79,24 +78,14 @@ impl Source {
         Ok(())
     }
 
-    fn check_token(&self) -> Result<(), Failure> {
-        let Some(token) = self.caller.token() else { return Ok(()) };
-        let tokens = self.intake.access.line_authenticator.tokens.read();
-        valid_token(&tokens, &token.hash, self.now()).map(drop)
-    }
-
-    /// Records the failure of a connection.
-    pub fn refuse(&self, failure: Failure) {
-        self.record(failure, String::new());
-    }
-
     /// Records the failure of a message, with its start.
     pub fn refuse_message(&self, failure: Failure, topic: &str, body: &[u8]) {
         let start = String::from_utf8_lossy(&body[..body.len().min(EXCERPT_BYTES_MAX)]);
-        self.record(failure, format!("{topic:.200} {start}"));
+        self.refuse(failure, format!("{topic:.200} {start}"));
     }
 
-    fn record(&self, failure: Failure, line: String) {
+    /// Records a failure. `line` is empty if it concerns the connection.
+    pub fn refuse(&self, failure: Failure, line: String) {
         let is_unauthenticated = failure.kind == FailureKind::Unauthenticated;
         let status = if is_unauthenticated { StatusCode::UNAUTHORIZED } else { StatusCode::BAD_REQUEST };
         let grant = self.caller.token().and_then(|token| token.device.as_ref());

@@ -38,20 +38,17 @@ pub async fn subscribe(intake: &Intake, subscription: &Subscription) -> Infallib
     let mut source = Source { intake: intake.clone(), caller: Principal::Anonymous, sender };
     let mut pause = RETRY_PAUSE_MIN;
     loop {
-        let started = Instant::now();
-        let Err(failure) = receive(&mut source, subscription).await;
-        source.refuse(Failure { message: format!("the subscription to the broker failed: {failure}"), ..failure });
-        if started.elapsed() > RETRY_PAUSE_MAX {
-            pause = RETRY_PAUSE_MIN;
-        }
+        // The first pause gives a new device the time to get its token.
         sleep(pause).await;
-        pause = RETRY_PAUSE_MAX.min(2 * pause);
+        let started = Instant::now();
+        let Err(mut failure) = receive(&mut source, subscription).await;
+        failure.message.insert_str(0, "the subscription failed: ");
+        source.refuse(failure, String::new());
+        pause = if started.elapsed() > RETRY_PAUSE_MAX { RETRY_PAUSE_MIN } else { RETRY_PAUSE_MAX.min(2 * pause) };
     }
 }
 
 /// Makes the broker discard the session of a subscription, for which it would otherwise keep queueing messages.
-///
-/// # Errors
 /// Fails if the broker is unreachable or refuses the connection.
 pub async fn end_session(intake: &Intake, subscription: &Subscription) -> Result<(), Failure> {
     let tokens = tokens_of(intake, subscription);
@@ -104,9 +101,15 @@ async fn connect(url: &str, mut request: Connect) -> Result<Link, Failure> {
         let mut link = Link::new(dial(&url).await?);
         link.queue(&Packet::Connect(request));
         let mut frame = link.first_frame().await?;
-        match Packet::read(&mut frame, usize::MAX).map_err(malformed)? {
-            Packet::ConnAck(ack) => check_accepted(ack.code).map(|()| link),
-            _ => Err(unavailable("the server is not an MQTT broker; check the port, and whether it needs mqtts://")),
+        let Packet::ConnAck(ack) = Packet::read(&mut frame, usize::MAX).map_err(malformed)? else {
+            return Err(unavailable("the server is not an MQTT broker; check the port"));
+        };
+        match ack.code {
+            ConnectReturnCode::Success => Ok(link),
+            ConnectReturnCode::BadUserNamePassword | ConnectReturnCode::NotAuthorized => {
+                Err(Failure::new(Reason::Forbidden, "the broker refused the user name or the password"))
+            }
+            code => Err(unavailable(format!("the broker refused the connection with return code {}", code as u8))),
         }
     };
     let outcome = timeout(CONNECT_TIMEOUT, handshake).await;
@@ -124,16 +127,6 @@ async fn dial(url: &Url) -> Result<Connection, Failure> {
         Tcp.connect(address.clone())
     };
     connecting.await.map_err(|error| unavailable(format!("cannot connect to {address}: {error}")))
-}
-
-fn check_accepted(code: ConnectReturnCode) -> Result<(), Failure> {
-    match code {
-        ConnectReturnCode::Success => Ok(()),
-        ConnectReturnCode::BadUserNamePassword | ConnectReturnCode::NotAuthorized => {
-            Err(Failure::new(Reason::Forbidden, "the broker refused the user name or the password"))
-        }
-        _ => Err(unavailable(format!("the broker refused the connection with return code {}", code as u8))),
-    }
 }
 
 fn unavailable(message: impl Into<String>) -> Failure {

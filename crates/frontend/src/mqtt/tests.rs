@@ -46,7 +46,9 @@ impl DeviceService for FakeNode {
         _: &mut WriteDetails,
     ) -> Result<Vec<(usize, Failure)>, Failure> {
         sleep(COMMIT_TIME).await;
-        for (topic, reason) in [("denied", Reason::Forbidden), ("down", Reason::NoMajority)] {
+        for (topic, reason) in
+            [("denied", Reason::Forbidden), ("down", Reason::NoMajority), ("revoked", Reason::AccessToken)]
+        {
             if messages.iter().any(|message| message.topic == topic) {
                 return Err(Failure::new(reason, topic));
             }
@@ -242,14 +244,11 @@ async fn lasting_temporary_failure_closes_the_connection_without_an_acknowledgem
 }
 
 #[tokio::test(start_paused = true)]
-async fn revoked_token_ends_an_open_connection() {
+async fn revoked_token_closes_the_connection_without_an_acknowledgement() {
     let fixture = Fixture::new();
-    let mut client = fixture.send(&connect(60)).await;
-    assert_eq!(client.read_u32().await.unwrap().to_be_bytes(), ACCEPTED);
-    fixture.access.line_authenticator.tokens.write().merge([AccessToken { is_revoked: true, ..token() }]);
-    client.write_all(&publish("a", 1, 9)).await.unwrap();
-    assert!(read_all(client).await.is_empty());
-    assert!(fixture.batches().is_empty());
+    let started = Instant::now();
+    assert_eq!(read_all(fixture.send(&[connect(60), publish("revoked", 1, 20)].concat()).await).await, ACCEPTED);
+    assert!(started.elapsed() < RETRY_TIME);
     assert_eq!(fixture.refusals(), ["ACCESS_TOKEN"]);
 }
 

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use axum::Router;
 use futures::FutureExt;
+use overlay_frontend::mqtt::{Intake, listener};
 use overlay_host::os;
 use overlay_membership::known_hosts::KnownHosts;
 use overlay_membership::token_authority::LeaderAuthority;
@@ -15,6 +16,7 @@ use super::Tasks;
 use super::foundation::Foundation;
 use super::services::Endpoints;
 use crate::ports::Port;
+use crate::services::objects::subscriptions;
 use crate::{NodeError, ports};
 
 /// Builds the access control of a node whose main port has the number `port_number`.
@@ -47,7 +49,7 @@ pub fn access_control(foundation: &Foundation, port_number: u16) -> Arc<AccessCo
 }
 
 /// Opens the PostgreSQL port and the port for devices if they are enabled, and serves them and the main `port`.
-/// Publishes the node's address once all are open.
+/// Publishes the node's address once all are open, and starts the task of the subscriptions to brokers.
 pub async fn serve(
     tasks: &mut Tasks,
     foundation: &Foundation,
@@ -71,7 +73,11 @@ pub async fn serve(
     if let Some(serving) = postgres {
         tasks.spawn(serving.map(Ok));
     }
+    let intake = Intake { devices: Arc::clone(&messages), access: Arc::clone(access) };
+    tasks.spawn(subscriptions::run(Arc::clone(&node.membership), intake.clone()).map(|never| match never {}));
     if let Some(incoming) = devices {
+        let (incoming, publishers) = listener::divide(incoming, intake, ports::publishers_max(), foundation.closed());
+        tasks.spawn(publishers.map(Ok));
         let access = Arc::new(AccessControl { is_for_devices: true, ..AccessControl::clone(access) });
         let routes = overlay_frontend::line_routes(&lines).merge(overlay_frontend::device_routes(&messages));
         let serving = server::serve_http(incoming, routes, access, foundation.closed());
