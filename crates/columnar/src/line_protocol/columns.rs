@@ -12,7 +12,7 @@ use arrow::buffer::{Buffer, NullBuffer};
 use arrow::datatypes::{Field, Schema};
 
 use super::syntax::{Line, Text, Value, quoted};
-use super::{MEASUREMENT_TAG, Source, TIME_COLUMN, TableRows};
+use super::{EXACT_TIMES_KEY, MEASUREMENT_TAG, Precision, Source, TIME_COLUMN, TableRows};
 
 /// The size of a value or a null.
 const CELL_BYTES: usize = 8;
@@ -121,7 +121,7 @@ impl<'a> TableBuilder<'a> {
     }
 
     /// Returns the rows, if there are any.
-    pub fn finish(mut self, source: &Source) -> Option<TableRows> {
+    pub fn finish(mut self, source: &Source, precision: Precision) -> Option<TableRows> {
         let row_count = Some(self.lines.len()).filter(|count| *count > 0)?;
         // These columns were named only by lines that were not added.
         self.columns.retain(|column| !column.cells.is_empty());
@@ -141,7 +141,11 @@ impl<'a> TableBuilder<'a> {
             fields.push(Field::new(name, array.data_type().clone(), true));
             arrays.push(Arc::new(array));
         }
-        let rows = RecordBatch::try_new(Arc::new(Schema::new(fields)), arrays).expect("the columns have one length");
+        let mut schema = Schema::new(fields);
+        if precision == Precision::Exact {
+            schema.metadata.insert(EXACT_TIMES_KEY.to_owned(), String::new());
+        }
+        let rows = RecordBatch::try_new(Arc::new(schema), arrays).expect("the columns have one length");
         Some(TableRows { table: self.name, rows, lines: self.lines })
     }
 }

@@ -5,6 +5,7 @@
 //! - `source` turns the database and the retention policy of a request into tags.
 //! - `confinement` applies the rules of a device's token to its lines.
 //! - `columns` collects the rows of a table.
+//! - `split` finds the parts of a line for an import.
 //!
 //! The crate `influxdb-line-protocol` is not used because it reads some lines differently from InfluxDB 1; see
 //! `findings/influxdb-line-protocol-differs-from-influxdb.sh`.
@@ -24,6 +25,7 @@
 mod columns;
 mod confinement;
 mod source;
+mod split;
 mod syntax;
 mod table_names;
 #[cfg(test)]
@@ -40,7 +42,9 @@ use bytes::Bytes;
 use columns::TableBuilder;
 pub use confinement::Confinement;
 pub use source::{DATABASE_TAG, RETENTION_POLICY_TAG, Source};
+pub use split::{Split, is_line_protocol, split_line};
 use syntax::{Line, Scanner, Value};
+pub use table_names::table_name;
 
 /// The tag that holds the name of a measurement that is not a valid table name.
 pub const MEASUREMENT_TAG: &str = "_measurement";
@@ -56,13 +60,15 @@ pub const LINE_BYTES_MAX: usize = 1 << 20;
 pub const MEASUREMENTS_MAX: usize = 1000;
 /// The maximum number of rejected lines whose reasons are kept.
 pub const LISTED_LINES_MAX: usize = 100;
+/// The key in the metadata of rows whose times must not be rounded. See [`Precision::Exact`].
+pub const EXACT_TIMES_KEY: &str = "exact_times";
 
 /// The maximum length of the text that [`LineParser::excerpt`] returns, in bytes.
 const EXCERPT_BYTES_MAX: usize = 512;
 const TIME_COLUMN: &str = "time";
 const NANOSECONDS_PER_SECOND: i64 = 1_000_000_000;
 /// The end of January 1970. A current time in a coarser unit that is taken for nanoseconds falls before it.
-const EARLY_TIME_END_NS: i64 = 31 * 86_400 * NANOSECONDS_PER_SECOND;
+pub const EARLY_TIME_END_NS: i64 = 31 * 86_400 * NANOSECONDS_PER_SECOND;
 
 /// Parses a text in parts of bounded size.
 pub struct LineParser {
@@ -117,6 +123,8 @@ pub enum Precision {
     Unit(i64),
     /// Seconds, milliseconds, microseconds or nanoseconds, according to the size of each timestamp.
     Auto,
+    /// Nanoseconds that are never rounded to microseconds.
+    Exact,
 }
 
 impl LineParser {
@@ -167,7 +175,7 @@ impl LineParser {
             }
             self.position = scanner.position();
         }
-        part.finish(&self.source)
+        part.finish(&self.source, self.precision)
     }
 
     /// Parses `texts`, each with its arrival time, as one part. The parser's own text and arrival time are not used.
@@ -193,7 +201,7 @@ impl LineParser {
             ranges.push(first..end);
             first = end;
         }
-        Some((part.finish(&self.source), ranges))
+        Some((part.finish(&self.source, self.precision), ranges))
     }
 
     /// Returns the table of a line, or an empty string if it has none, and the start of its text.
@@ -274,8 +282,8 @@ impl PartBuilder<'_> {
         })
     }
 
-    fn finish(self, source: &Source) -> Part {
-        let tables = self.tables.into_iter().filter_map(|table| table.finish(source)).collect();
+    fn finish(self, source: &Source, precision: Precision) -> Part {
+        let tables = self.tables.into_iter().filter_map(|table| table.finish(source, precision)).collect();
         Part { tables, bytes: self.bytes }
     }
 }
@@ -305,14 +313,14 @@ impl Precision {
             (Precision::Auto, ..5_000_000_000) => NANOSECONDS_PER_SECOND,
             (Precision::Auto, ..5_000_000_000_000) => 1_000_000,
             (Precision::Auto, ..5_000_000_000_000_000) => 1000,
-            (Precision::Auto, _) => 1,
+            (Precision::Auto | Precision::Exact, _) => 1,
         })
     }
 
     fn truncate(self, time_ns: i64) -> i64 {
         match self {
             Precision::Unit(unit_ns) => time_ns - time_ns.rem_euclid(unit_ns),
-            Precision::Auto => time_ns,
+            Precision::Auto | Precision::Exact => time_ns,
         }
     }
 }
@@ -330,6 +338,7 @@ impl FromStr for Precision {
             "m" => Precision::Unit(60 * NANOSECONDS_PER_SECOND),
             "h" => Precision::Unit(3600 * NANOSECONDS_PER_SECOND),
             "auto" => Precision::Auto,
+            "exact" => Precision::Exact,
             _ => return Err("expected ns, us, ms, s, m, h or auto"),
         })
     }

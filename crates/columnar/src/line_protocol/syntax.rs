@@ -4,6 +4,7 @@
 //! delimiter, so two backslashes remain two. A string may contain line breaks.
 
 use std::borrow::Cow;
+use std::ops::Range;
 use std::str::FromStr;
 
 use overlay_core::table::COLUMNS_MAX;
@@ -25,6 +26,9 @@ pub struct Line<'a> {
     /// The names and values of the tags and fields.
     pub values: Vec<(Text<'a>, Value<'a>)>,
     pub timestamp: Option<i64>,
+    /// The offsets of the tags, with their leading comma, and of the fields.
+    pub tags: Range<usize>,
+    pub fields: Range<usize>,
 }
 
 #[derive(Clone)]
@@ -115,6 +119,7 @@ impl<'a> Scanner<'a> {
         if line.measurement.is_empty() {
             return Err("the line has no measurement".to_owned());
         }
+        line.tags.start = self.offset;
         while self.accept(b',') {
             let name = self.name(&TAG, "tag")?;
             let value = self.token(&TAG);
@@ -129,7 +134,9 @@ impl<'a> Scanner<'a> {
             }
             push(line, name, Value::Tag(value))?;
         }
+        line.tags.end = self.offset;
         self.skip_blanks();
+        line.fields.start = self.offset;
         let tag_count = line.values.len();
         let mut has_field = !self.is_at_line_end();
         while has_field {
@@ -144,6 +151,7 @@ impl<'a> Scanner<'a> {
         if line.values.len() == tag_count {
             return Err("the line has no fields".to_owned());
         }
+        line.fields.end = self.offset;
         line.timestamp = self.timestamp()?;
         Ok(())
     }

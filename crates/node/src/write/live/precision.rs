@@ -10,6 +10,7 @@ use arrow::array::{AsArray, RecordBatch};
 use arrow::datatypes::{
     DataType, Field, Int32Type, Schema, TimeUnit, TimestampMicrosecondType, TimestampNanosecondType,
 };
+use overlay_columnar::line_protocol::{EARLY_TIME_END_NS, EXACT_TIMES_KEY};
 use overlay_core::TableSchema;
 use parking_lot::Mutex;
 
@@ -17,8 +18,6 @@ use super::targets::Targets;
 
 /// The number of points in one generation of [`RecentPoints`], which then takes about 2 MiB.
 const RECENT_POINTS_MAX: usize = 1 << 16;
-/// The end of January 1970. An earlier time is probably in another unit, so its last digits may be whole seconds.
-const EARLY_TIME_END_NS: i64 = 31 * 86_400 * 1_000_000_000;
 
 /// The exact times of recent points, by a hash of their table, series and microsecond. The first generation is the newer.
 #[derive(Default)]
@@ -27,6 +26,10 @@ pub struct RecentPoints(Mutex<[HashMap<u64, i64>; 2]>);
 impl RecentPoints {
     /// Returns `points` with times in microseconds, unless their table has nanoseconds or needs them.
     pub fn in_microseconds(&self, table: &str, schema: Option<&TableSchema>, points: RecordBatch) -> RecordBatch {
+        if points.schema_ref().metadata().contains_key(EXACT_TIMES_KEY) {
+            let unmarked = Arc::new(Schema::new(points.schema_ref().fields().clone()));
+            return RecordBatch::try_new(unmarked, points.columns().to_vec()).unwrap_or(points);
+        }
         if schema.is_some_and(stores_nanoseconds) {
             return points;
         }
@@ -36,6 +39,7 @@ impl RecentPoints {
     /// Returns `None` if the points must keep their nanoseconds.
     fn rounded(&self, table: &str, schema: Option<&TableSchema>, points: &RecordBatch) -> Option<RecordBatch> {
         let times = points.columns().first()?.as_primitive_opt::<TimestampNanosecondType>()?;
+        // Such a time is probably in another unit, so its last digits may be whole seconds.
         if times.values().iter().any(|time| (0..EARLY_TIME_END_NS).contains(time)) {
             return None;
         }
