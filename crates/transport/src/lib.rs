@@ -11,7 +11,7 @@
 //! | Access control | [`access_policy`], [`access_control`], [`principal`], `cross_site` |
 //! | Credentials | [`credential`], [`cluster_key`], [`authentication`] |
 //! | Limits | [`connection_limiter`], `call_tracking`, `request_buffers`, `response_buffers` |
-//! | Writes over HTTP | [`received_writes`], [`refusals`] |
+//! | Writes over HTTP | [`lines`], [`received_writes`], [`refusals`] |
 //! | Failure experiments | [`fault_injection`] |
 //!
 //! # Example
@@ -47,6 +47,7 @@ pub mod datagrams;
 pub mod devices;
 pub mod fault_injection;
 pub mod grpc_status;
+pub mod lines;
 pub mod listener;
 pub mod members;
 pub mod node_connection;

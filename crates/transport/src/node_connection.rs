@@ -31,6 +31,7 @@ use crate::convert::query::{batch_from_wire, chunk_from_wire, parse_query_id, pa
 use crate::convert::snapshot::json_from_wire;
 use crate::credential::Credential;
 use crate::grpc_status::{call_with_timeout, malformed, millis, to_failure};
+use crate::lines::{self, Rejections};
 use crate::members::MemberConnection;
 use crate::services::LogRequest;
 use crate::tables::TableConnection;
@@ -60,6 +61,7 @@ pub struct NodeConnection {
     credential: Credential,
     tables: TableConnection,
     members: MemberConnection,
+    channel: Channel,
 }
 
 impl NodeConnection {
@@ -81,10 +83,15 @@ impl NodeConnection {
         let channel = channel(connector, Arc::new(move || Some(address.clone())));
         let tables = TableConnection::new(channel.clone(), credential.clone());
         let members = MemberConnection::new(channel.clone(), credential.clone());
-        let client = OverlayClient::with_interceptor(channel, headers)
+        let client = OverlayClient::with_interceptor(channel.clone(), headers)
             .max_decoding_message_size(MESSAGE_BYTES_MAX)
             .max_encoding_message_size(MESSAGE_BYTES_MAX);
-        NodeConnection { client, credential, tables, members }
+        NodeConnection { client, credential, tables, members, channel }
+    }
+
+    /// Writes line protocol. `query` has the URL-encoded parameters. A temporary failure has the kind `Unavailable`.
+    pub async fn write_lines(&self, query: &str, text: bytes::Bytes) -> Result<Rejections, Failure> {
+        lines::write(self.channel.clone(), &self.credential, query, text).await
     }
 
     /// Returns the membership client, which shares this connection.
