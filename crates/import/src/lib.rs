@@ -88,6 +88,7 @@ pub use options::{
 };
 pub use plan::existing::has_fixed_type;
 pub use preset::{PRESETS, preset_text};
+pub use read::points::{Batch, Points};
 pub use read::source::files::{is_url, list_files};
 pub use report::{ColumnReport, Note, Reject, Report};
 pub use spec::{Format, ImportSpec, Labels, NO_TIME, Preset, Readings, Stamp, Unpivot};

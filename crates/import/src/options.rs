@@ -9,8 +9,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use arrow::array::{BooleanArray, RecordBatch, RecordBatchReader};
 use arrow::datatypes::SchemaRef;
 use overlay_core::TableSchema;
+use parking_lot::Mutex;
 
-use crate::{Error, ErrorKind, ImportSpec};
+use crate::{Error, ErrorKind, ImportSpec, Points};
 
 /// The name of an input that has no file name. The column `file_name` of a select is then null.
 pub const UNNAMED: &str = "upload";
@@ -48,6 +49,9 @@ pub struct Options {
     /// The file for all rejected rows, which is created only if there is one. It is JSON Lines if its extension is
     /// `jsonl` or `json`, and CSV otherwise.
     pub rejects_path: Option<PathBuf>,
+    /// Receives line protocol, which has no single table and therefore always fails [`crate::prepare`]. The caller can
+    /// write the points instead if they are [complete](Points::is_complete).
+    pub points: Option<Arc<Mutex<Points>>>,
     /// Called often and from any thread.
     pub progress: Option<Arc<dyn Fn(Progress) + Send + Sync>>,
     /// Makes the import fail with [`ErrorKind::Cancelled`] soon after it is set.
@@ -151,6 +155,7 @@ impl Default for Options {
             arrival_time: None,
             planner: None,
             rejects_path: None,
+            points: None,
             progress: None,
             cancel: Arc::default(),
             temp_dir: None,

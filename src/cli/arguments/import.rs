@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use clap::Args;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
+use overlay_columnar::line_protocol::Precision;
 use overlay_core::Date;
 use overlay_core::table::Granularity;
 use overlay_import::{Format, ImportSpec, Options, PRESETS, PresetChoice, Stamp};
@@ -73,6 +74,12 @@ pub struct ImportOptions {
     /// Team that stores the rows [default: the team that owns each date, or else all nodes]
     #[arg(long)]
     pub team: Option<String>,
+    /// Database or bucket for all line protocol [default: those that an export names, or none]
+    #[arg(long, value_name = "NAME[/POLICY]", conflicts_with = "watch")]
+    pub database: Option<String>,
+    /// Unit of the timestamps of line protocol: ns, us, ms, s, m, h or auto [default: ns]
+    #[arg(long, value_name = "UNIT", conflicts_with = "watch")]
+    pub precision: Option<Precision>,
     #[command(flatten)]
     pub spec: SpecArgs,
 }

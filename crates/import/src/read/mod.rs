@@ -8,6 +8,7 @@
 //! - `source` opens and decompresses the inputs, and `history` recognizes files that were imported before.
 //! - `text` decodes text and cuts it into chunks. `sniff` finds the layout of delimited text, and `csv` parses it.
 //! - `damage` finds garbled lines. `ames` reads ICARTT and NASA Ames files.
+//! - `points` reads line protocol, and `annotated` InfluxDB's annotated CSV.
 //! - `json` reads JSON records, and `response` finds them inside a single object.
 //! - `typed` reads Parquet and Arrow data, which `ipc_check` checks first. `workbook` converts an Excel sheet to CSV.
 //! - `shape` applies null values and unpivoting to a block, and `profile` classifies each distinct value.
@@ -15,11 +16,13 @@
 
 pub mod added_columns;
 mod ames;
+mod annotated;
 mod csv;
 mod damage;
 mod history;
 mod ipc_check;
 mod json;
+pub mod points;
 pub mod profile;
 mod response;
 pub mod shape;
@@ -140,6 +143,10 @@ pub fn read(
         inputs: Inputs::default(),
     };
     source::visit(inputs, options, &meter, &mut reader)?;
+    if let Some(points) = options.points.as_ref().filter(|points| !points.lock().key_files.is_empty()) {
+        points.lock().finish().map_err(Error::storage)?;
+        return Err(line_protocol_error("the input"));
+    }
     while let Some(step) = reader.pipeline.pop() {
         reader.consume(step?)?;
     }
@@ -203,10 +210,19 @@ impl Visitor for Reader<'_> {
                 let unreadable = |error| read_error(&name, error);
                 let mut chunks = Chunks::new(&mut content, &head, self.settings.encoding).map_err(unreadable)?;
                 let start = chunks.peek().map_err(unreadable)?;
+                let is_annotated = annotated::is_annotated(start) && self.options.spec.skip_lines.is_none();
+                if self.options.spec.format.is_none() && points::is_points(start) {
+                    let points = self.options.points.as_ref().filter(|_| self.is_first_file);
+                    let mut points = points.ok_or_else(|| line_protocol_error(&name))?.lock();
+                    return points.read(&mut chunks, &name, self.spool, self.options);
+                }
                 let is_json = format.map_or_else(|| json::is_json(start), |format| format == Format::Json);
                 self.recognize(&mut file, &String::from_utf8_lossy(start), !is_json)?;
                 if is_json {
                     self.read_json(&mut chunks, &mut file)?;
+                } else if is_annotated {
+                    file.format = Some(Format::Csv);
+                    annotated::read(&mut chunks, &name, |block| self.submit_rows(true, move || block.parse()))?;
                 } else {
                     chunks.encoding = chunks.encoding.or(self.settings.encoding);
                     self.read_csv(&mut chunks, &mut file)?;
@@ -241,6 +257,13 @@ impl Visitor for Reader<'_> {
 
 impl Reader<'_> {
     fn recognize(&mut self, file: &mut SourceFile, start: &str, is_delimited: bool) -> Result<(), Error> {
+        if let Some(points) = &self.options.points {
+            let points = points.lock();
+            if points.is_required || !points.key_files.is_empty() {
+                return Err(Error::usage(format!("{} is not line protocol", file.name))
+                    .with_hint("import it by itself, with --table and without --database or --precision"));
+            }
+        }
         file.notes.extend(self.recognizer.examine(&file.name, start)?);
         if std::mem::take(&mut self.is_first_file) {
             *self.settings =
@@ -464,6 +487,11 @@ impl Reader<'_> {
         self.options.report_progress(Progress { phase: Phase::Reading, bytes_done, bytes_total, rows });
         self.options.check_cancelled()
     }
+}
+
+fn line_protocol_error(name: &str) -> Error {
+    Error::input(format!("{name} is InfluxDB line protocol"))
+        .with_hint("give it to overlay import without other formats or --watch, or send it to /write")
 }
 
 /// Fails if a file that must be held in memory is too large, or if the import was cancelled.

@@ -5,6 +5,7 @@ mod ames;
 mod append;
 mod damage;
 mod field_files;
+mod influx;
 mod layout;
 mod sources;
 mod steps;

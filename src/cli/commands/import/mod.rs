@@ -2,6 +2,7 @@
 //!
 //! - [`files`] imports files of any schema, and [`directory`] a directory of AirNow files or an export.
 //! - [`write`](mod@write) uploads the partitions of either, and prints the outcome.
+//! - [`points`] writes line protocol, which goes to several tables and is not atomic.
 //! - [`watch`] repeats the import whenever [`finished_files`] reports new files.
 //! - [`feed`] imports the files that [`download`] fetches from AirNow.
 //! - [`table_name`] derives a name from a path, and [`progress`] draws the progress bar.
@@ -13,11 +14,13 @@ mod download;
 mod feed;
 pub(super) mod files;
 mod finished_files;
+mod points;
 mod progress;
 mod table_name;
 mod watch;
 mod write;
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use overlay_air_quality::site_command;
@@ -26,8 +29,9 @@ use overlay_cluster::tables::TableEntry;
 use overlay_core::TableSchema;
 use overlay_core::view::not_a_table_message;
 use overlay_host::os;
-use overlay_import::{Options, is_url, preset_text};
+use overlay_import::{Options, Points, is_url, preset_text};
 use overlay_node::write::check_table_name;
+use parking_lot::Mutex;
 use tokio::task::JoinHandle;
 
 use super::table::{find_entry, to_cli_error};
@@ -72,7 +76,11 @@ pub fn run(global: &GlobalArgs, ImportArgs { paths, table, options, feed }: Impo
         print!("{}", preset.and_then(preset_text).filter(|_| options.dry_run).ok_or_else(missing)?);
         return Ok(Exit::OK);
     }
+    let stated_table = table.clone();
+    // Line protocol names its own tables.
+    let is_unnamed = table.is_none() && paths == [STDIN];
     let table = table
+        .or_else(|| is_unnamed.then(|| "stdin".to_owned()))
         .or_else(|| paths.first().map_or(Some(AIRNOW_FEED.to_owned()), |path| table_name::from_location(path)))
         .ok_or_else(|| {
             CliError::new(Exit::USAGE, "cannot derive a table name from the first path").hint("add --table NAME")
@@ -81,12 +89,23 @@ pub fn run(global: &GlobalArgs, ImportArgs { paths, table, options, feed }: Impo
     if options.watch && paths.iter().any(|path| path == STDIN || is_url(path)) {
         return Err(CliError::new(Exit::USAGE, "--watch needs local paths, not stdin or a URL"));
     }
-    let given = Options { allows_rejects: options.rejects.is_some(), ..options.spec.to_options()? };
+    let mut points = Points::default();
+    points.precision = options.precision;
+    points.is_required = is_unnamed || options.precision.is_some() || options.database.is_some();
+    let points = Arc::new(Mutex::new(points));
+    let given = Options {
+        allows_rejects: options.rejects.is_some(),
+        points: (!options.watch).then(|| Arc::clone(&points)),
+        ..options.spec.to_options()?
+    };
     let directory = directory::recognize(&paths, &options)?;
     let interrupt = Interrupt::listen(CLEANUP_TIMEOUT)?;
     let runtime = target::io_runtime()?;
     let client = target::leader_client(global, &runtime);
-    let outcome = runtime.block_on(async {
+    let mut outcome = runtime.block_on(async {
+        if is_unnamed {
+            return files::stage(&paths, given, &interrupt).await?.map(|_| Exit::OK).map_err(CliError::from_import);
+        }
         if options.dry_run {
             let entry = async {
                 let client = client.ok()?;
@@ -120,6 +139,12 @@ pub fn run(global: &GlobalArgs, ImportArgs { paths, table, options, feed }: Impo
             None => import.add_files(&paths).await,
         }
     });
+    // After Ctrl-C, the thread that reads may still have the lock.
+    if let Some(mut points) = points.try_lock().filter(|points| points.is_complete) {
+        let client = (!options.dry_run).then(|| target::leader_client(global, &runtime)).transpose()?;
+        let write = points::write(std::mem::take(&mut *points), stated_table, &options, client.as_ref(), &interrupt);
+        outcome = runtime.block_on(write);
+    }
     // After Ctrl-C, a thread may still be parsing or waiting for input.
     runtime.shutdown_background();
     outcome
