@@ -1,0 +1,156 @@
+"""Imports InfluxDB's exports, and compares the result with InfluxDB and with live writes of the same lines.
+
+Debian's InfluxDB has no `influx_inspect`, so the exports are written here in its format.
+"""
+
+import gzip
+import json
+import random
+import re
+import time
+import urllib.parse
+import urllib.request
+
+import pyarrow
+import pyarrow.ipc
+import pytest
+from influx import DATABASE, InfluxDB, post
+from launcher import PROJECT, Cluster
+
+QUERIES = re.findall(r"^\| `(.+)` \| `(.+)` \|$", (PROJECT / "docs/analyse/from_influxdb.md").read_text(), re.M)
+TIME_NS = 1_700_000_000_000_000_000
+
+
+def export(sections):
+    """Returns the text of an export with the lines of each database and policy."""
+    text = "# INFLUXDB EXPORT: 1677-09-21T00:12:43Z - 2262-04-11T23:47:16Z\n# DDL\n"
+    text += "".join(f"CREATE DATABASE {database} WITH NAME {policy}\n" for database, policy in sections) + "# DML\n"
+    for (database, policy), lines in sections.items():
+        text += f"# CONTEXT-DATABASE:{database}\n# CONTEXT-RETENTION-POLICY:{policy}\n# writing tsm data\n{lines}"
+    return text
+
+
+def table(cluster, sql):
+    parameters = urllib.parse.urlencode({"sql": sql, "format": "arrow"}, quote_via=urllib.parse.quote)
+    with urllib.request.urlopen(f"http://{cluster.state()}/api/v1/query?{parameters}") as response:
+        return pyarrow.ipc.open_stream(response.read()).read_all()
+
+
+def rows(cluster, sql):
+    """Returns the rows as dictionaries, with times in nanoseconds."""
+    result = table(cluster, sql)
+    if "time" in result.column_names:
+        times = result["time"].cast(pyarrow.timestamp("ns", "UTC")).cast(pyarrow.int64())
+        result = result.drop_columns("time").append_column("time", times)
+    return result.to_pylist()
+
+
+def write_live(cluster, lines, database="", policy=""):
+    [key] = cluster.dir.glob(".overlay/**/*key")
+    parameters = urllib.parse.urlencode({"db": database, "rp": policy, "p": key.read_text().strip()})
+    assert post(f"http://{cluster.state()}/write?{parameters}", lines.encode())[0] == 204
+
+
+@pytest.fixture(scope="module")
+def cluster():
+    with Cluster() as cluster:
+        yield cluster
+
+
+@pytest.fixture(scope="module")
+def influx(cluster):
+    """Gives both systems two days of readings. None is near the start of the last hour."""
+    seed = random.randrange(10**6)
+    print(f"seed {seed}")
+    generator = random.Random(seed)
+    now_s = int(time.time())
+    fields = {"pm25": lambda: generator.randrange(10**9) / 2**20, "particles": lambda: f"{generator.randrange(99)}i", "status": lambda: f'"s{generator.randrange(4)}"'}
+    lines = "".join(
+        f"air,site={site} {name}={value()} {now_s - age_s}000000000\n"
+        for site in "abc"
+        for name, value in fields.items()
+        for age_s in range(60, 2 * 86400, 1900)
+        if age_s == 60 or generator.random() < 0.8
+    )
+    (cluster.dir / "history").write_bytes(gzip.compress(export({(DATABASE, "autogen"): lines}).encode()))
+    cluster.run("import", "history")
+    with InfluxDB() as influx:
+        assert post(f"http://{influx.address}/write?db={DATABASE}", lines.encode())[0] == 204
+        yield influx
+
+
+def test_page_has_fifteen_queries():
+    assert len(QUERIES) == 15
+
+
+@pytest.mark.parametrize("influxql, sql", QUERIES)
+def test_sql_returns_the_rows_of_influxql(cluster, influx, influxql, sql):
+    found = rows(cluster, sql)
+    expected = [series.get("tags", {}) | dict(zip(series["columns"], values)) for series in influx.query(influxql) for values in series["values"]]
+    assert found and len(found) == len(expected)
+    if "time" not in found[0]:
+        expected = [{name: value for name, value in row.items() if name != "time"} for row in expected]
+
+    def order(row):
+        return row.get("time", 0), row.get("site", ""), row.get("value", ""), row.get("pm25") or 0
+
+    for row, expected_row in zip(sorted(found, key=order), sorted(expected, key=order)):
+        assert row == {name: pytest.approx(value, rel=1e-9) if isinstance(value, float) else value for name, value in expected_row.items()}
+
+
+def test_import_equals_live_writes_and_can_be_repeated(cluster):
+    sections = {
+        ("home", "autogen"): (
+            f"NAME,a=1,b=x\\ y count=7i {TIME_NS + 123}\nNAME,a=1,b=x\\ y count=8i {TIME_NS + 10**9}\n"
+            f'NAME,a=1,b=x\\ y note="one\n# CONTEXT-DATABASE:no\nNAME v=1 1\n\\"" {TIME_NS + 123}\n'
+            f"NAME,a=2 ok=true {TIME_NS}\n# writing wal data\nNAME,b=x\\ y,a=1 count=9i {TIME_NS + 123}\n"
+            f"NAME,a=1,b=x\\ y count=10i {TIME_NS + 10**9}\n"
+        ),
+        ("home", "daily"): f"NAME,a=2 count=1.5 {TIME_NS}\n",
+        ("my school", "autogen"): f"NAME,a=2 count=2i {TIME_NS}\nNAME,a=2 count=2.5 {TIME_NS}\r\n",
+    }
+    for (database, policy), lines in sections.items():
+        write_live(cluster, lines.replace("NAME", "live"), database, policy)
+    (cluster.dir / "export.csv").write_text(export(sections).replace("NAME,", "moved,").replace("NAME v", "live v"))
+    for _ in range(2):
+        assert cluster.run("import", "export.csv") == "moved: 9 lines written"
+        live, moved = (table(cluster, f"SELECT * FROM {name} ORDER BY time, a, count") for name in ["live", "moved"])
+        assert live.num_rows == 5
+        assert (moved.schema.types, moved.to_pylist()) == (live.schema.types, live.to_pylist())
+
+
+def test_points_within_a_microsecond_stay_apart_in_any_file(cluster):
+    (cluster.dir / "1.lp").write_text(f"close v=1 {TIME_NS}\nclose v=2 {TIME_NS + 5001}\n")
+    (cluster.dir / "2.lp").write_text(f"close v=3 {TIME_NS + 1}\n")
+    for _ in range(2):
+        cluster.run("import", "1.lp", "2.lp", message="nanoseconds")
+        assert [(row["time"] - TIME_NS, row["v"]) for row in rows(cluster, "SELECT * FROM close ORDER BY time")] == [(0, 1), (1, 3), (5001, 2)]
+
+
+def test_only_the_bad_lines_are_rejected_with_their_numbers(cluster):
+    lines = ['bad v=1,s="a\nb" 1', "", "bad w=2 2", 'bad v="text" 2', "bad v=nan 3", "bad v=4", "bad v=5 5"]
+    (cluster.dir / "bad.txt").write_text("\n".join(lines))
+    errors = cluster.run("import", "bad.txt", "--precision", "s", code=3, message="1970")
+    assert re.findall(r"^bad.txt:(\d+):", errors, re.M) == ["5", "6", "7"]
+    assert rows(cluster, "SELECT count(*) AS n, sum(v) AS v, sum(w) AS w FROM bad") == [{"n": 3, "v": 6, "w": 2}]
+
+
+def test_long_input_from_stdin_keeps_strings_whole_and_lists_100_rejects(cluster):
+    # The text is read in chunks of 65,536 lines at most, and written in batches of 4 MiB.
+    note = "x" * 500 + "\n" * 9
+    text = "".join(f'notes s="{note}" {TIME_NS + 1000 * n}\n' for n in range(10_000)) + "notes s=\n" * 101
+    (cluster.dir / "notes").write_text(text)
+    with (cluster.dir / "notes").open() as file:
+        result = cluster.call("import", "-", stdin=file)
+    assert result.returncode == 3 and "rejected 101 lines" in result.stderr
+    assert re.findall(r"^stdin:(\d+):", result.stderr, re.M) == [str(line) for line in range(100_001, 100_101)]
+    assert rows(cluster, "SELECT count(*) AS n, min(length(s)) AS bytes FROM notes") == [{"n": 10_000, "bytes": 509}]
+
+
+def test_nothing_is_written_by_a_dry_run_or_from_mixed_formats(cluster):
+    (cluster.dir / "one.lp").write_text(f"one v=1 {TIME_NS}\n")
+    (cluster.dir / "rows.json").write_text(json.dumps([{"v": 1}]))
+    assert cluster.run("import", "one.lp", "--dry-run") == "one: 1 line read"
+    cluster.run("import", "one.lp", "rows.json", code=2, message="rows.json is not line protocol")
+    cluster.run("import", "one.lp", "--table", "renamed", message="renamed: 1 line written")
+    cluster.run("sql", "SELECT * FROM one", code=2)
