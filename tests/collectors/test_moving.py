@@ -136,7 +136,7 @@ def test_only_the_bad_lines_are_rejected_with_their_numbers(cluster):
 
 
 def test_long_input_from_stdin_keeps_strings_whole_and_lists_100_rejects(cluster):
-    # The text is read in chunks of 65,536 lines at most, and written in batches of 4 MiB.
+    # The text is read in chunks of 65,536 lines at most, so a chunk ends within a string.
     note = "x" * 500 + "\n" * 9
     text = "".join(f'notes s="{note}" {TIME_NS + 1000 * n}\n' for n in range(10_000)) + "notes s=\n" * 101
     (cluster.dir / "notes").write_text(text)

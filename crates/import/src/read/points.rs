@@ -25,7 +25,7 @@ use crate::{Error, Options};
 const WINDOW_BYTES: usize = 64 << 20;
 const WINDOW_BYTES_MAX: usize = 192 << 20;
 /// The size of a batch as separate lines. With one more line, it must fit in a request.
-const BATCH_BYTES_MAX: usize = 4 << 20;
+const BATCH_BYTES_MAX: usize = 8 << 20;
 /// The length of a timestamp and the separators of a line.
 const LINE_OVERHEAD_BYTES: usize = 23;
 /// The number of rejected lines whose reasons are kept.
