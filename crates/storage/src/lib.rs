@@ -58,6 +58,7 @@ pub mod reverting;
 pub mod rows;
 mod schema;
 pub mod sources;
+mod string_pages;
 pub mod upsert;
 pub mod widening;
 

@@ -16,6 +16,7 @@ use bytes::Bytes;
 use overlay_core::TableSchema;
 use parquet::arrow::ArrowWriter;
 use parquet::arrow::arrow_reader::ParquetRecordBatchReaderBuilder;
+use parquet::arrow::arrow_writer::compute_leaves;
 use parquet::basic::{Compression, ZstdLevel};
 use parquet::errors::ParquetError;
 use parquet::file::metadata::SortingColumn;
@@ -23,6 +24,7 @@ use parquet::file::properties::WriterProperties;
 
 use crate::rows::concat_rows;
 use crate::schema::{check_file_schema, parquet_schema};
+use crate::string_pages;
 
 /// The number of values passed to a column writer at a time, if the zone size is a multiple of it.
 const WRITE_BATCH_VALUES: usize = 1024;
@@ -30,19 +32,41 @@ const WRITE_BATCH_VALUES: usize = 1024;
 /// Encodes a batch as one zstd-compressed row group whose pages end at zone boundaries. The file includes statistics,
 /// the sort order and the Arrow schema, so that dictionary columns are restored as dictionaries.
 pub(crate) fn encode(schema: &TableSchema, batch: &RecordBatch, zone_rows: usize) -> Result<Vec<u8>, ParquetError> {
+    let batch = with_types_of(batch, &parquet_schema(schema.arrow()))?;
+    let writer = ArrowWriter::try_new(Vec::new(), batch.schema(), Some(properties(schema, zone_rows)))?;
+    let (mut file, factory) = writer.into_serialized_writer()?;
+    if batch.num_rows() == 0 {
+        return file.into_inner();
+    }
+    let descriptors = file.schema_descr().columns().to_vec();
+    let mut leaves = factory.create_column_writers(0)?.into_iter().zip(descriptors).peekable();
+    let mut group = file.next_row_group()?;
+    for (field, column) in batch.schema_ref().fields().iter().zip(batch.columns()) {
+        if let Some((_, descriptor)) = leaves.peek()
+            && let Some((chunk, summary)) = string_pages::encode(column, descriptor, zone_rows)?
+        {
+            group.append_column(&chunk, summary)?;
+            leaves.next();
+            continue;
+        }
+        for (values, (mut writer, _)) in compute_leaves(field, column)?.iter().zip(&mut leaves) {
+            writer.write(values)?;
+            writer.close()?.append_to_row_group(&mut group)?;
+        }
+    }
+    group.close()?;
+    file.into_inner()
+}
+
+fn properties(schema: &TableSchema, zone_rows: usize) -> WriterProperties {
     // A page can end only at the end of a write batch.
     let write_batch_size = if zone_rows.is_multiple_of(WRITE_BATCH_VALUES) { WRITE_BATCH_VALUES } else { zone_rows };
-    let properties = WriterProperties::builder()
-        .set_compression(Compression::ZSTD(ZstdLevel::try_new(1)?))
-        .set_max_row_group_row_count(Some(batch.num_rows().max(1)))
+    WriterProperties::builder()
+        .set_compression(Compression::ZSTD(ZstdLevel::default()))
         .set_data_page_row_count_limit(zone_rows)
         .set_write_batch_size(write_batch_size)
         .set_sorting_columns(sorting_columns(schema))
-        .build();
-    let batch = with_types_of(batch, &parquet_schema(schema.arrow()))?;
-    let mut writer = ArrowWriter::try_new(Vec::new(), batch.schema(), Some(properties))?;
-    writer.write(&batch)?;
-    writer.into_inner()
+        .build()
 }
 
 /// Returns the sort order. Parquet refers to leaf columns, which are the table's columns only if none is nested.
@@ -88,5 +112,89 @@ fn decode_batches(file: Bytes) -> Result<RecordBatch, ParquetError> {
     match batches.len() {
         1 => Ok(batches.remove(0)),
         _ => Ok(concat_batches(&schema, &batches)?),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use arrow::array::{DictionaryArray, Int32Array, ListArray, StringArray};
+    use arrow::datatypes::Int32Type;
+    use overlay_core::table::{ColumnDef, ColumnRole, TableDefinition};
+    use parquet::schema::types::ColumnDescPtr;
+
+    use super::*;
+
+    /// Returns `rows` strings out of `distinct`, in runs of up to `run_max`, and in one of three orders.
+    fn strings(random: &mut fastrand::Rng, rows: usize, distinct: i32, run_max: usize, width: usize) -> ArrayRef {
+        let mut keys = Vec::new();
+        while keys.len() < rows {
+            keys.resize(keys.len() + random.usize(1..=run_max), random.i32(0..distinct));
+        }
+        keys.truncate(rows);
+        match random.u8(0..4) {
+            0 => keys.sort(),
+            1 => keys.sort_by(|a, b| b.cmp(a)),
+            _ => {}
+        }
+        let values = StringArray::from_iter_values((0..distinct).map(|key| format!("{key:0width$}")));
+        Arc::new(DictionaryArray::new(Int32Array::from(keys), Arc::new(values)))
+    }
+
+    /// Asserts that the file equals that of Arrow's writer, and returns the descriptor of its last column.
+    fn assert_same_file(columns: Vec<ArrayRef>, nullable: bool, zone_rows: usize, case: &str) -> ColumnDescPtr {
+        let mut definition = TableDefinition::default();
+        for (index, column) in columns.iter().enumerate() {
+            let column = ColumnDef::new(format!("c{index}"), column.data_type().clone(), ColumnRole::Field);
+            definition.columns.push(ColumnDef { nullable, ..column });
+        }
+        let schema = TableSchema::new(definition).unwrap();
+        let batch = RecordBatch::try_new(Arc::clone(schema.arrow()), columns).unwrap();
+        let mut expected = Vec::new();
+        let properties = properties(&schema, zone_rows);
+        let mut writer = ArrowWriter::try_new(&mut expected, batch.schema(), Some(properties)).unwrap();
+        writer.write(&batch).unwrap();
+        let metadata = writer.close().unwrap();
+        assert!(encode(&schema, &batch, zone_rows).unwrap() == expected, "{case}");
+        metadata.file_metadata().schema_descr().columns().last().unwrap().clone()
+    }
+
+    #[test]
+    fn strings_have_the_bytes_of_arrows_writer() {
+        let seed = std::env::var("OVERLAY_SEED").ok().and_then(|text| text.parse().ok()).unwrap_or(1);
+        let mut random = fastrand::Rng::with_seed(seed);
+        for case in 0..300 {
+            let case = format!("seed {seed}, case {case}");
+            let rows = random.choice([1, 7, 8, 9, 100, 504, 513, 3000]).unwrap();
+            let distinct = random.choice([1, 2, 3, 256, 257, 2000]).unwrap();
+            let run_max = random.choice([1, 3, 12, 200]).unwrap();
+            let zone_rows = random.choice([rows / 20 + 1, 1000, 1024, 8192]).unwrap();
+            let column = strings(&mut random, rows, distinct, run_max, 5);
+            let descriptor = assert_same_file(vec![column.clone()], random.bool(), zone_rows, &case);
+            assert!(string_pages::encode(&column, &descriptor, zone_rows).unwrap().is_some(), "{case}");
+        }
+    }
+
+    #[test]
+    fn strings_at_and_beyond_the_limits_have_the_bytes_of_arrows_writer() {
+        let random = &mut fastrand::Rng::with_seed(1);
+        let listed = |strings: &[Option<&str>]| -> ArrayRef {
+            Arc::new(DictionaryArray::<Int32Type>::from_iter(strings.iter().copied()))
+        };
+        let cases = [
+            ("longest bounds", strings(random, 50, 5, 3, 64), true),
+            ("truncated bounds", strings(random, 50, 5, 3, 65), false),
+            ("largest dictionary", strings(random, 30_000, 16_384, 1, 12), true),
+            ("larger dictionary", strings(random, 50, 16_385, 1, 12), false),
+            ("slice", strings(random, 50, 20, 3, 2).slice(11, 20), true),
+            ("empty and non-ASCII", listed(&[Some(""), Some("z"), Some("é"), Some("")]), true),
+            ("unsorted dictionary", listed(&[Some("b"), Some("a")]), false),
+            ("null", listed(&[Some("a"), None]), false),
+        ];
+        for (case, column, is_supported) in cases {
+            let lists = ListArray::from_iter_primitive::<Int32Type, _, _>(vec![Some([Some(1), None]); column.len()]);
+            let descriptor = assert_same_file(vec![Arc::new(lists), column.clone()], true, 8192, case);
+            assert_eq!(string_pages::encode(&column, &descriptor, 8192).unwrap().is_some(), is_supported, "{case}");
+        }
+        assert_same_file(vec![listed(&[])], true, 8192, "no rows");
     }
 }
