@@ -30,7 +30,7 @@ impl SyncQueue {
 
 /// Runs `work` and finishes every file that it submits. Returns the error of `work` if it fails, otherwise the first
 /// error of a file.
-pub(crate) fn with_background_sync(work: impl FnOnce(&SyncQueue) -> Result<(), Error>) -> Result<(), Error> {
+pub(crate) fn with_background_sync<T>(work: impl FnOnce(&SyncQueue) -> Result<T, Error>) -> Result<T, Error> {
     let (sender, receiver) = sync_channel(QUEUED_FILES_MAX);
     let receiver = Mutex::new(receiver);
     thread::scope(|scope| {
@@ -38,7 +38,8 @@ pub(crate) fn with_background_sync(work: impl FnOnce(&SyncQueue) -> Result<(), E
         // The sender is dropped when `work` returns, which stops the threads.
         let work_result = work(&SyncQueue(sender));
         let results = threads.into_iter().map(|thread| thread.join().unwrap_or_else(|panic| resume_unwind(panic)));
-        work_result.and(results.fold(Ok(()), Result::and))
+        let sync_result = results.fold(Ok(()), Result::and);
+        work_result.and_then(|value| sync_result.map(|()| value))
     })
 }
 

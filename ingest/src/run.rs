@@ -11,14 +11,12 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicUsize, Ordering};
 
 use overlay_core::{Date, DateRange};
 use overlay_storage::locked_dir::{LockedDir, encode_partition};
 use overlay_storage::manifest::{FORMAT_VERSION, RejectsSpan, manifest_path, read_dataset_name};
 use overlay_storage::sources::{FileRejection, SourceEntry};
 use overlay_storage::{Disk, Error, LAYOUT_VERSION, Layout, Manifest, PartitionEntry};
-use parking_lot::Mutex;
 use rayon::prelude::*;
 
 use crate::airnow::day_files::digest_file;
@@ -243,19 +241,9 @@ fn build_all(
 ) -> Result<Vec<BuiltDay>, Error> {
     let mut largest_first = dates.to_vec();
     largest_first.sort_by_key(|&date| std::cmp::Reverse(dataset.csv_bytes(date)));
-    // Each task ignores its own list element and takes the next day from a shared counter. Rayon splits lists in half,
-    // so it would not process the days in order, and a large day could be left to run alone at the end.
-    let next = AtomicUsize::new(0);
-    let built = Mutex::new(Vec::with_capacity(dates.len()));
-    with_background_sync(|sync_queue| {
-        largest_first.par_iter().with_max_len(1).try_for_each(|_| {
-            let date = largest_first[next.fetch_add(1, Ordering::Relaxed)];
-            let day = build_day(dataset, options, writer, date, progress, sync_queue)?;
-            built.lock().push(day);
-            Ok(())
-        })
-    })?;
-    Ok(built.into_inner())
+    // The bridge starts the days in order. Rayon would split a list in half, and could leave a large day to the end.
+    let days = largest_first.into_iter().par_bridge();
+    with_background_sync(|queue| days.map(|date| build_day(dataset, options, writer, date, progress, queue)).collect())
 }
 
 fn build_day(

@@ -3,90 +3,34 @@
 //! A canonical dictionary is sorted bytewise and has no duplicate or unused values. A partition's dictionaries
 //! therefore depend only on its rows, not on the order in which files were read or on how Parquet encoded them.
 
+use ahash::AHashMap;
 use arrow::array::StringArray;
-
 use overlay_core::lengths::to_u32;
-use xxhash_rust::xxh3::xxh3_64;
-
-const EMPTY: u32 = u32::MAX;
 
 /// Assigns consecutive IDs, starting at 0, to distinct strings.
-///
-/// This is an open-addressing hash table over one arena. A lookup typically takes one probe and one comparison, and a
-/// string equal to the previous one is not even hashed.
-pub(crate) struct Interner {
-    arena: Vec<u8>,
-    /// The end offset of each string in `arena`. Each string starts where the previous one ends.
-    ends: Vec<usize>,
-    hashes: Vec<u64>,
-    /// The hash table of IDs. Its length is a power of two, and it is at most half full.
-    table: Vec<u32>,
-    last_id: u32,
-}
-
-impl Default for Interner {
-    fn default() -> Interner {
-        Interner { arena: Vec::new(), ends: Vec::new(), hashes: Vec::new(), table: vec![EMPTY; 64], last_id: EMPTY }
-    }
-}
+#[derive(Default)]
+pub(crate) struct Interner(AHashMap<Box<[u8]>, u32>);
 
 impl Interner {
     pub(crate) fn intern(&mut self, text: &[u8]) -> u32 {
-        if self.last_id != EMPTY && self.text(self.last_id) == text {
-            return self.last_id;
+        if let Some(id) = self.0.get(text) {
+            return *id;
         }
-        let hash = xxh3_64(text);
-        let mask = self.table.len() - 1;
-        let mut slot = hash as usize & mask;
-        self.last_id = loop {
-            match self.table[slot] {
-                EMPTY => break self.insert(text, hash, slot),
-                id if self.hashes[id as usize] == hash && self.text(id) == text => break id,
-                _ => slot = (slot + 1) & mask,
-            }
-        };
-        self.last_id
-    }
-
-    fn text(&self, id: u32) -> &[u8] {
-        let start = if id == 0 { 0 } else { self.ends[id as usize - 1] };
-        &self.arena[start..self.ends[id as usize]]
-    }
-
-    fn insert(&mut self, text: &[u8], hash: u64, slot: usize) -> u32 {
-        let id = to_u32(self.ends.len());
-        self.arena.extend_from_slice(text);
-        self.ends.push(self.arena.len());
-        self.hashes.push(hash);
-        self.table[slot] = id;
-        if self.ends.len() * 2 > self.table.len() {
-            self.grow();
-        }
+        let id = to_u32(self.0.len());
+        self.0.insert(text.into(), id);
         id
-    }
-
-    fn grow(&mut self) {
-        let mask = self.table.len() * 2 - 1;
-        self.table = vec![EMPTY; mask + 1];
-        for (id, &hash) in self.hashes.iter().enumerate() {
-            let mut slot = hash as usize & mask;
-            while self.table[slot] != EMPTY {
-                slot = (slot + 1) & mask;
-            }
-            self.table[slot] = id as u32;
-        }
     }
 
     /// Returns the strings in sorted order, and for each ID the index of its string in that order.
     pub(crate) fn sorted_with_ranks(&self) -> (StringArray, Vec<i32>) {
-        let mut order: Vec<u32> = (0..to_u32(self.ends.len())).collect();
-        order.sort_unstable_by_key(|&id| self.text(id));
-        let mut ranks = vec![0; order.len()];
-        for (rank, &id) in order.iter().enumerate() {
-            ranks[id as usize] = rank as i32;
+        let mut sorted = Vec::from_iter(self.0.iter().map(|(text, id)| (&**text, *id)));
+        sorted.sort_unstable();
+        let mut ranks = vec![0; sorted.len()];
+        for (rank, (_, id)) in sorted.iter().enumerate() {
+            ranks[*id as usize] = rank as i32;
         }
-        let text = |id: &u32| std::str::from_utf8(self.text(*id)).expect("the splitter accepts only valid UTF-8");
-        (StringArray::from_iter_values(order.iter().map(text)), ranks)
+        let text = |(text, _)| std::str::from_utf8(text).expect("the splitter accepts only valid UTF-8");
+        (StringArray::from_iter_values(sorted.into_iter().map(text)), ranks)
     }
 }
 
