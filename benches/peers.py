@@ -13,7 +13,7 @@ Method:
 - A time counts only if the row count matches DuckDB's in the same round. For Overlay's range results and Parquet files, the
   sum of the concentrations in tenths is also compared.
 - The peers run in process. Overlay runs as one node and as six, and its Python package queries them over Flight SQL.
-  `cold_count` starts `overlay sql --local`, and `csv_to_parquet` starts `overlay-ingest`.
+  `cold_count` starts `overlay sql --local`, and `csv_to_parquet` starts `overlay-ingest`, which sorts and syncs its files.
 
 Prints the median in milliseconds, the spread (minimum to maximum), and the ratio of the best peer's median to Overlay's.
 """
@@ -379,6 +379,7 @@ def main():
 def measure(arguments, rng, directory, duck, engines, flight):
     times = Times()
     *_, files, one_node, six_nodes = engines
+    polars = next(engine for engine in engines if engine.name == "polars")
     statements = dict(STATEMENTS)
     if arguments.statements:
         statements |= {path.stem: path.read_text() for path in sorted(arguments.statements.glob("*.sql"))}
@@ -399,6 +400,7 @@ def measure(arguments, rng, directory, duck, engines, flight):
                     times.measure(workload, engine.name, expected, lambda: call(*inputs), counts)
 
         run("csv_to_parquet", None, directory)
+        times.measure("csv_to_parquet", "polars, unsorted", None, lambda: polars.csv_rows().sink_parquet(f"{directory}/unsorted.parquet"), counts)
         for workload in ("cold_count", "warm_count", "warm_rows"):
             run(workload, rows, query)
         literal = round(rng.uniform(0, 3), 2)
@@ -426,7 +428,6 @@ def measure(arguments, rng, directory, duck, engines, flight):
         sizes[f"{peer}, Parquet bytes"] = os.path.getsize(f"{directory}/{peer}.parquet")
     used = duck.database.execute("SELECT sum(memory_usage_bytes) FROM duckdb_memory()").fetchone()[0]
     sizes["duckdb, bytes in memory per row"] = round(used / all_rows)
-    polars = next(engine for engine in engines if engine.name == "polars")
     sizes["polars, bytes in memory per row"] = round(polars.database.estimated_size() / all_rows)
     return times, sizes
 
