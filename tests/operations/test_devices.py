@@ -164,6 +164,17 @@ class Devices(unittest.TestCase):
             psycopg.connect(f"postgresql://me:{token}@{cluster.state('C', 'postgres_address')}")
         self.assertEqual(self.rows("SELECT sensor, count(*) AS n FROM yard GROUP BY 1"), [{"sensor": "porch", "n": "6"}])
 
+    def test_indoor_device_stays_indoors_in_any_declaration(self):
+        cluster = self.cluster
+        token = self.add("purpleair", "hall", "--table", "rooms")
+        self.assertEqual(self.post(f"/device/{token}", '{"place": "inside", "pm2_5_atm": 4}')[0], 200)
+        (cluster.dir / "places.csv").write_text("sensor,latitude,longitude\nhall,42.1,-122.7\n")
+        cluster.run("import", "places.csv")
+        for options in [], ["--sites", "places"]:
+            cluster.run("table", "declare", "rooms", "--site", "sensor", "--value", "pm25_atm=PM2.5:UG/M3", *options)
+            for view in "rooms_sites", "rooms_checked":
+                self.assertEqual(self.rows(f"SELECT site_status FROM {view}"), [{"site_status": "indoor"}], (view, options))
+
     def test_home_assistant_has_one_table(self):
         token = self.add("home-assistant", "house")
         attributes = ",".join(f"a{number}=1" for number in range(1000))

@@ -90,7 +90,7 @@ fn own_columns(schema: &TableSchema) -> Result<[Expr; 5], String> {
         };
         return Ok([ident("site_name"), ident("latitude"), ident("longitude"), time_zone, constant(OUTDOOR)]);
     };
-    let properties = Properties::of_readings(declaration);
+    let properties = Properties::of_readings(declaration, schema);
     let [latitude, longitude] = coordinates(&properties);
     let default = default_time_zone(declaration)?;
     let time_zone = match &properties.position {

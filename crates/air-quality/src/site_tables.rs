@@ -13,7 +13,7 @@
 
 use arrow::datatypes::DataType;
 use overlay_core::TableSchema;
-use overlay_core::declaration::Declaration;
+use overlay_core::declaration::{ColumnKind, Declaration, STATUS_COLUMN};
 use overlay_core::table::ColumnDef;
 
 use super::declare::default_time_zone;
@@ -48,9 +48,15 @@ pub struct SiteTable {
 }
 
 impl Properties {
-    /// Returns the columns that describe a site in the readings themselves.
-    pub fn of_readings(declaration: &Declaration) -> Properties {
-        if declaration.sites.is_some() { Properties::default() } else { Properties::declared(declaration) }
+    /// Returns the columns that describe a site in the readings themselves. The status that devices report counts in
+    /// any declaration, because omitting it would publish indoor air.
+    pub fn of_readings(declaration: &Declaration, schema: &TableSchema) -> Properties {
+        let mut own =
+            if declaration.sites.is_some() { Properties::default() } else { Properties::declared(declaration) };
+        if own.status.is_none() && ColumnKind::Text.check(schema, STATUS_COLUMN).is_ok() {
+            own.status = Some(STATUS_COLUMN.to_owned());
+        }
+        own
     }
 
     fn declared(declaration: &Declaration) -> Properties {

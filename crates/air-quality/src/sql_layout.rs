@@ -87,7 +87,7 @@ impl<'a> SqlLayout<'a> {
     }
 
     fn declared(self, declaration: &'a Declaration) -> Result<SqlLayout<'a>, String> {
-        let Declaration { site, site_name, latitude, longitude, site_status, values, .. } = declaration;
+        let Declaration { site, values, .. } = declaration;
         let term = |function: &str, term: &Term| match term {
             Term::Column(name) => format!("{function}({}::text)", identifier(name)),
             Term::Constant(constant) => literal(constant),
@@ -98,9 +98,11 @@ impl<'a> SqlLayout<'a> {
             values.iter().map(|value| &value.parameter).chain([site]).filter_map(Term::column).collect();
         let condition = site.column().map_or("true".to_owned(), |site| format!("{} IS NOT NULL", identifier(site)));
 
-        if declaration.sites.is_none() {
-            grouped.extend([site_name, latitude, longitude, site_status].into_iter().flatten().map(String::as_str));
-        }
+        let own = Properties::of_readings(declaration, self.schema);
+        let (latitude, longitude) = own.position.clone().unzip();
+        let described = [own.name.clone(), latitude, longitude, own.status.clone()];
+        let names = self.schema.columns.iter().map(|column| column.name.as_str());
+        grouped.extend(names.filter(|name| described.iter().flatten().any(|other| other.as_str() == *name)));
         let mut source = literal(DECLARED_SOURCE);
         for (tag, separator) in source_tags(self.schema) {
             source = format!("({source} || coalesce({} || {}::text, ''))", literal(separator), identifier(tag));
@@ -108,7 +110,7 @@ impl<'a> SqlLayout<'a> {
         }
         grouped.sort_unstable();
         grouped.dedup();
-        let [name, north, east, status] = Properties::of_readings(declaration).sql();
+        let [name, north, east, status] = own.sql();
         let time_zone =
             format!("coalesce(time_zone_at({north}, {east}), {})", literal(&default_time_zone(declaration)?));
         Ok(SqlLayout {

@@ -12,6 +12,8 @@ use crate::value_expression;
 pub const VALUES_MAX: usize = 20;
 /// The maximum number of error values of a value. Every reading is compared with each.
 pub const ERROR_VALUES_MAX: usize = 16;
+/// The column in which devices report the status of their site. It need not be declared.
+pub const STATUS_COLUMN: &str = "site_status";
 
 /// The meaning of a table's columns. The time of a reading is in the time column.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

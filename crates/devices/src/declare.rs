@@ -4,7 +4,7 @@ use overlay_core::declaration::{Checks, ColumnKind, Correction, Declaration, Dec
 use overlay_core::table::TableDefinition;
 
 use crate::mapping::{Column, Mapping, STANDARD};
-use crate::{CHANNEL_SUFFIXES, POSITION_COLUMNS, SITE_TAG, STATUS_COLUMN, UNCORRECTED_COLUMN};
+use crate::{CHANNEL_SUFFIXES, POSITION_COLUMNS, SITE_TAG, UNCORRECTED_COLUMN};
 
 /// A declaration with nothing but the site.
 const EMPTY: &str = r#"{"site": {"column": "sensor"}, "values": [], "is_end_stamped": false}"#;
@@ -42,14 +42,8 @@ pub fn declaration(
     add_corrections(&mut next.values, current.map_or(&[][..], |current| &current.values[..]));
 
     // With a table of sites, these fields name its columns.
-    if next.sites.is_none() {
-        if next.latitude.is_none() && POSITION_COLUMNS.into_iter().all(is_new) {
-            [next.latitude, next.longitude] = POSITION_COLUMNS.map(|name| Some(name.to_owned()));
-        }
-        // The status is declared even if it was left out, because it keeps indoor air off the public page.
-        if next.site_status.is_none() && ColumnKind::Text.check(table, STATUS_COLUMN).is_ok() {
-            next.site_status = Some(STATUS_COLUMN.to_owned());
-        }
+    if next.sites.is_none() && next.latitude.is_none() && POSITION_COLUMNS.into_iter().all(is_new) {
+        [next.latitude, next.longitude] = POSITION_COLUMNS.map(|name| Some(name.to_owned()));
     }
     (current != Some(&next) && next.check(table).is_ok()).then_some(next)
 }

@@ -23,12 +23,12 @@ mod message;
 pub use declare::declaration;
 pub use mapping::{Endpoints, Mapping, MappingError};
 pub use message::{Message, MessageError};
+pub use overlay_core::declaration::STATUS_COLUMN;
 
 /// The tag that holds the ID of a site.
 pub const SITE_TAG: &str = "sensor";
 
 const POSITION_COLUMNS: [&str; 2] = ["latitude", "longitude"];
-const STATUS_COLUMN: &str = "site_status";
 /// Holds the numbers that have no column, as a JSON object. A column for each would let one device fill a shared table.
 const OTHER_COLUMN: &str = "other_values";
 /// The standard column that needs EPA's correction, as do its channels.

@@ -42,7 +42,6 @@ fn mixed_devices_share_a_declaration() {
     let second = next(Some(&first), fields).unwrap();
     assert_eq!(summary(&second), "humidity pm25_atm_a|* pm25_atm_b|* pm25_atm* pm25");
     assert_eq!(second.longitude.as_deref(), Some("longitude"));
-    assert_eq!(second.site_status.as_deref(), Some("site_status"));
     assert_eq!(next(Some(&second), fields), None);
 }
 
