@@ -175,6 +175,17 @@ class Devices(unittest.TestCase):
             for view in "rooms_sites", "rooms_checked":
                 self.assertEqual(self.rows(f"SELECT site_status FROM {view}"), [{"site_status": "indoor"}], (view, options))
 
+    def test_removed_value_stays_removed(self):
+        cluster = self.cluster
+        path = "/write?p=" + self.add("line-protocol", "barn", "--table", "farm")
+        self.assertEqual(self.post(path, "farm pm25=1,temperature=20")[0], 204)
+        launcher.wait_until(lambda: "temperature" in cluster.call("table", "declare", "farm").stdout)
+        for _ in range(2):
+            cluster.run("table", "declare", "farm", "--site", "sensor", "--value", "pm25")
+        self.assertEqual(self.post(path, "farm pm25=1,temperature=20,co2=500")[0], 204)
+        launcher.wait_until(lambda: "co2" in cluster.call("table", "declare", "farm").stdout)
+        self.assertNotIn("temperature", cluster.run("table", "declare", "farm"))
+
     def test_home_assistant_has_one_table(self):
         token = self.add("home-assistant", "house")
         attributes = ",".join(f"a{number}=1" for number in range(1000))

@@ -84,6 +84,7 @@ impl Options {
             interval_s: self.interval_s,
             is_checked: self.is_checked,
             site_status: self.site_status.or_else(|| find(sites?, SITE_STATUS_NAMES)),
+            removed: Default::default(),
         };
         if declaration.site.column().is_none()
             && let Some(site) = find(schema, SITE_NAMES).filter(|site| is_key(schema, site))
@@ -108,6 +109,11 @@ impl Options {
         let values = &declaration.values;
         if let Some(repeated) = values.iter().find(|a| values.iter().filter(|b| a.column == b.column).count() > 1) {
             return Err(format!("--value names the column {:?} twice", repeated.column));
+        }
+        if let Some(before) = &schema.declaration {
+            let names = before.values.iter().map(|value| &value.column).chain(&before.removed);
+            declaration.removed =
+                names.filter(|name| values.iter().all(|value| value.column != **name)).cloned().collect();
         }
         self.checks.apply(&mut declaration.values, declaration.is_checked)?;
         declaration.values.iter().try_for_each(|value| check_expression(value, schema))?;
@@ -274,6 +280,7 @@ pub fn suggest(table: &str, schema: &TableSchema) -> Option<String> {
         interval_s: None,
         is_checked: false,
         site_status: find(schema, SITE_STATUS_NAMES),
+        removed: Default::default(),
     };
     declaration.check(schema).ok().map(|()| command(table, &declaration))
 }

@@ -1,6 +1,8 @@
 //! Declares which columns of a table hold air-quality readings. The air-quality views interpret the declaration; here it
 //! is only stored and checked against the columns.
 
+use std::collections::BTreeSet;
+
 use arrow_schema::DataType;
 use serde::{Deserialize, Serialize};
 
@@ -44,6 +46,9 @@ pub struct Declaration {
     /// The column that says whether a site is outdoor, indoor, private or retired. It is where `site_name` is.
     #[serde(default, skip_serializing_if = "is_default")]
     pub site_status: Option<String>,
+    /// The values that earlier declarations had. Devices do not declare them again.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub removed: BTreeSet<String>,
 }
 
 /// A string that each row has in a column, or that all rows share.

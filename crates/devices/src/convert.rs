@@ -67,8 +67,6 @@ impl Mapping {
             let suffixes = if values.len() == 2 { CHANNEL_SUFFIXES } else { [""; 2] };
             fields.extend(values.iter().zip(suffixes).map(|((_, value), end)| format!("{column}{end}={value:?}")));
         }
-        // `declaration` restores no value that precedes a declared one, and PM2.5 is the least likely to be removed.
-        fields.sort_by_key(|field| field.starts_with("pm25"));
         if is_indoor || is_outdoor {
             fields.push(format!("{STATUS_COLUMN}=\"{}\"", if is_indoor { "indoor" } else { "outdoor" }));
         }

@@ -1,7 +1,7 @@
 //! Extends the declaration of a table as devices add columns to it.
 
 use overlay_core::declaration::{Checks, ColumnKind, Correction, Declaration, DeclaredValue, Term, VALUES_MAX};
-use overlay_core::table::TableDefinition;
+use overlay_core::table::{ColumnDef, TableDefinition};
 
 use crate::mapping::{Column, Mapping, STANDARD};
 use crate::{CHANNEL_SUFFIXES, POSITION_COLUMNS, SITE_TAG, UNCORRECTED_COLUMN};
@@ -24,7 +24,13 @@ pub fn declaration(
     }
     let position = |name: &str| table.columns.iter().position(|column| column.name == name);
     let last = next.values.iter().filter_map(|value| position(&value.column)).max();
-    let is_new = |name: &str| position(name) > last && ColumnKind::Number.check(table, name).is_ok();
+    // EPA's correction needs a humidity, even one that was left out before the first device that needs it came.
+    let is_later = |column: &ColumnDef| column.name.starts_with(UNCORRECTED_COLUMN) && position(&column.name) > last;
+    let needs_humidity = table.columns.iter().any(is_later) && !next.values.iter().any(is_humidity);
+    let is_new = |name: &str| {
+        let is_wanted = position(name) > last || (needs_humidity && name == "humidity");
+        is_wanted && !next.removed.contains(name) && ColumnKind::Number.check(table, name).is_ok()
+    };
 
     let own_columns = mapping.iter().flat_map(|mapping| &mapping.columns);
     for (name, column) in STANDARD.columns.iter().chain(own_columns) {
@@ -71,14 +77,17 @@ fn insert(values: &mut Vec<DeclaredValue>, index: usize, names: &[String], colum
 
 /// Corrects the values that are new, or that could not be corrected `before` for lack of a humidity.
 fn add_corrections(values: &mut [DeclaredValue], before: &[DeclaredValue]) {
-    let humidity = Term::Constant("RHUM".to_owned());
-    if !values.iter().any(|value| value.parameter == humidity) {
+    if !values.iter().any(is_humidity) {
         return;
     }
-    let had_humidity = before.iter().any(|value| value.parameter == humidity);
+    let had_humidity = before.iter().any(is_humidity);
     for value in values.iter_mut().filter(|value| value.column.starts_with(UNCORRECTED_COLUMN)) {
         if !had_humidity || before.iter().all(|old| old.column != value.column) {
             value.checks.correction = Some(Correction::Epa);
         }
     }
+}
+
+fn is_humidity(value: &DeclaredValue) -> bool {
+    matches!(&value.parameter, Term::Constant(parameter) if parameter == "RHUM")
 }

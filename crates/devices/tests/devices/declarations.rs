@@ -71,6 +71,22 @@ fn changes_of_a_user_are_kept() {
 }
 
 #[test]
+fn removed_last_value_does_not_return() {
+    let mut changed = next(None, "pm25 temperature").unwrap();
+    let last = changed.values.pop().unwrap();
+    changed.removed.insert(last.column);
+    assert_eq!(next(Some(&changed), "pm25 temperature"), None);
+}
+
+#[test]
+fn first_uncorrected_column_brings_in_an_undeclared_humidity() {
+    let mut own = next(None, "humidity pm25").unwrap();
+    own.values.retain(|value| value.column == "pm25");
+    assert_eq!(next(Some(&own), "humidity pm25"), None);
+    assert_eq!(summary(&next(Some(&own), "humidity pm25 pm25_atm").unwrap()), "pm25 humidity pm25_atm*");
+}
+
+#[test]
 fn other_declarations_are_left_alone() {
     let own = next(None, "pm25").unwrap();
     let other_site = Declaration { site: Term::Constant("roof".to_owned()), ..own.clone() };

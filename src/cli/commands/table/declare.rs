@@ -75,7 +75,7 @@ pub struct DeclareArgs {
     /// An agency has checked the readings, so only flags remove any
     #[arg(long, requires = "values", conflicts_with_all = ["ranges", "error_values", "corrections"])]
     checked: bool,
-    /// Remove the declaration and the views
+    /// Remove the declaration and the views; the next reading of a device declares its table again
     #[arg(long, conflicts_with = "values")]
     remove: bool,
 }

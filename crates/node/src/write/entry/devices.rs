@@ -34,8 +34,8 @@ const DECLARATION_WAIT: Duration = Duration::from_secs(2);
 /// The length of the start of a refused message that is passed on to the record of refusals.
 const EXCERPT_BYTES_MAX: usize = 512;
 
-/// The version of each table that has been examined for a kind of device, by table and kind.
-type Examined = BTreeMap<(String, String), u32>;
+/// The number and the time of the last examined version, by table and kind. A table that is created again repeats numbers.
+type Examined = BTreeMap<(String, String), (u32, u64)>;
 
 /// Serves the routes of devices and of line protocol.
 pub(crate) struct DeviceWriter {
@@ -146,7 +146,7 @@ impl DeviceWriter {
     /// examined once for each kind. After a temporary failure, the next write tries again.
     async fn declare(&self, grant: &DeviceGrant) {
         let catalog = self.node.membership.catalog().current();
-        let Some(version) = catalog.current_version(&grant.table).map(|version| version.number) else { return };
+        let Some(version) = catalog.current_version(&grant.table).map(|it| (it.number, it.created_at)) else { return };
         let key = (grant.table.clone(), grant.kind().to_owned());
         let previous = self.examined.lock().insert(key.clone(), version);
         if previous == Some(version) || self.next_declaration(&catalog, &grant.table, grant.kind()).is_none() {
