@@ -175,6 +175,32 @@ class Devices(unittest.TestCase):
             for view in "rooms_sites", "rooms_checked":
                 self.assertEqual(self.rows(f"SELECT site_status FROM {view}"), [{"site_status": "indoor"}], (view, options))
 
+    def test_one_device_cannot_displace_the_columns_of_others(self):
+        path = "/write?p=" + self.add("line-protocol", "first", "--table", "shared")
+        for fields in 'pm10="n/a"', "pm10=true", "pm1=1,site_status=1":
+            self.assertEqual(self.post(path, f"shared {fields}")[0], 400, fields)
+        self.assertEqual(self.post(path, 'shared,latitude=1.5,site_status=outdoor pm10="3"')[0], 204)
+        token = self.add("purpleair", "second", "--table", "shared")
+        self.assertEqual(self.post(f"/device/{token}", '{"place": "inside", "lat": 2.5, "pm10_0_atm": 4}')[0], 200)
+        rows = self.rows("SELECT latitude, site_status, pm10 FROM shared ORDER BY sensor")
+        self.assertEqual([list(row.values()) for row in rows], [["1.5", "outdoor", "3.0"], ["2.5", "indoor", "4.0"]])
+
+    def test_merging_an_application_is_warned_about(self):
+        self.cluster.run("device", "add", "chirpstack", "single", "--table", "merged", message="become the one site single")
+
+    def test_with_50_subscriptions_another_is_refused(self):
+        cluster = self.cluster
+        admin = cluster.token("chief", "admin")
+
+        def subscribe(number):
+            device = json.dumps({"kind": "tasmota", "broker": "mqtt://127.0.0.1:1"})
+            return cluster.http(cluster.state("A"), f"/api/v1/devices/broker{number}", admin, device)
+
+        self.assertEqual([subscribe(number)[0] for number in range(50)], [200] * 50)
+        self.assertIn("50 subscriptions, which is the limit", subscribe(50)[1])
+        cluster.run("device", "remove", "broker0")
+        self.assertEqual(subscribe(50)[0], 200)
+
     def test_removed_value_stays_removed(self):
         cluster = self.cluster
         path = "/write?p=" + self.add("line-protocol", "barn", "--table", "farm")

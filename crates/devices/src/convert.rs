@@ -6,7 +6,7 @@ use chrono::{DateTime, NaiveDateTime};
 
 use crate::mapping::{Mapping, Rule, STANDARD};
 use crate::message::{Entries, Message, MessageError};
-use crate::{CHANNEL_SUFFIXES, OTHER_COLUMN, POSITION_COLUMNS, SITE_TAG, STATUS_COLUMN};
+use crate::{CHANNEL_SUFFIXES, OTHER_COLUMN, POSITION_COLUMNS, SENDER_COLUMN, SITE_TAG, STATUS_COLUMN};
 
 /// The start of 2010. A clock that was never set counts from 1970 or 2000.
 const TIME_MIN_US: i64 = 1_262_304_000_000_000;
@@ -68,11 +68,14 @@ impl Mapping {
             fields.extend(values.iter().zip(suffixes).map(|((_, value), end)| format!("{column}{end}={value:?}")));
         }
         if is_indoor || is_outdoor {
-            fields.push(format!("{STATUS_COLUMN}=\"{}\"", if is_indoor { "indoor" } else { "outdoor" }));
+            fields.push(text_field(STATUS_COLUMN, if is_indoor { "indoor" } else { "outdoor" }));
         }
         fields.extend(self.other_field(&numbers, &row));
-        let site = site.or_else(|| entries.text(&self.site)).or_else(|| self.topic.group(message.topic, "site"));
-        let site = escape(site.unwrap_or_default())?;
+        let own_site = entries.text(&self.site).or_else(|| self.topic.group(message.topic, "site"));
+        if self.is_gateway && site.is_some() {
+            fields.extend(own_site.map(|sender| text_field(SENDER_COLUMN, sender)));
+        }
+        let site = escape(site.or(own_site).unwrap_or_default())?;
         let time_ns = self.time_ns(&entries, message.received_ns).unwrap_or(message.received_ns);
         lines.push_str(&format!("{table},{SITE_TAG}={site} {} {time_ns}\n", fields.join(",")));
         Ok(1)
@@ -132,8 +135,7 @@ impl Mapping {
         if kept.is_empty() {
             return None;
         }
-        let json = serde_json::to_string(&kept).ok()?;
-        Some(format!("{OTHER_COLUMN}=\"{}\"", json.replace('\\', "\\\\").replace('"', "\\\"")))
+        Some(text_field(OTHER_COLUMN, &serde_json::to_string(&kept).ok()?))
     }
 
     /// Returns the message's own time, if it has one that is plausible and not local.
@@ -159,6 +161,11 @@ impl Mapping {
 fn number(text: &str) -> Option<f64> {
     let is_missing = ["", "none", "null"].iter().any(|mark| mark.eq_ignore_ascii_case(text));
     if is_missing { Some(f64::NAN) } else { text.parse().ok() }
+}
+
+/// Formats a field of text, on one line.
+fn text_field(name: &str, text: &str) -> String {
+    format!("{name}=\"{}\"", text.replace('\\', "\\\\").replace('"', "\\\"").replace(['\n', '\r'], " "))
 }
 
 /// Escapes the value of the tag. Line protocol has no escape for a backslash or a line break there.

@@ -21,16 +21,20 @@ mod mapping;
 mod message;
 
 pub use declare::declaration;
-pub use mapping::{Endpoints, Mapping, MappingError};
+pub use mapping::{Endpoints, Mapping, MappingError, NUMBER_COLUMNS};
 pub use message::{Message, MessageError};
 pub use overlay_core::declaration::STATUS_COLUMN;
 
 /// The tag that holds the ID of a site.
 pub const SITE_TAG: &str = "sensor";
+/// The columns of strings that all mappings share.
+pub const TEXT_COLUMNS: [&str; 3] = [STATUS_COLUMN, OTHER_COLUMN, SENDER_COLUMN];
 
 const POSITION_COLUMNS: [&str; 2] = ["latitude", "longitude"];
 /// Holds the numbers that have no column, as a JSON object. A column for each would let one device fill a shared table.
 const OTHER_COLUMN: &str = "other_values";
+/// Holds the site that a gateway has named, if a token for one site has replaced it. It tells merged devices apart.
+const SENDER_COLUMN: &str = "sender";
 /// The standard column that needs EPA's correction, as do its channels.
 const UNCORRECTED_COLUMN: &str = "pm25_atm";
 /// The endings of the columns of two channels.

@@ -7,7 +7,7 @@ use overlay_core::declaration::Number;
 use regex::Regex;
 use serde::Deserialize;
 
-use crate::{CHANNEL_SUFFIXES, OTHER_COLUMN, SITE_TAG, STATUS_COLUMN, UNCORRECTED_COLUMN};
+use crate::{CHANNEL_SUFFIXES, SITE_TAG, TEXT_COLUMNS, UNCORRECTED_COLUMN};
 
 const FILE_BYTES_MAX: usize = 16 << 10;
 
@@ -30,6 +30,12 @@ static SHIPPED: LazyLock<[Mapping; 9]> = LazyLock::new(|| {
 pub static STANDARD: LazyLock<Mapping> =
     LazyLock::new(|| toml::from_str(include_str!("../mappings/shared/standard.toml")).expect("the file is tested"));
 
+/// The numeric columns that all mappings share, with their channels.
+pub static NUMBER_COLUMNS: LazyLock<Vec<String>> = LazyLock::new(|| {
+    let [a, b] = CHANNEL_SUFFIXES;
+    STANDARD.columns.keys().flat_map(|name| ["", a, b].map(|suffix| format!("{name}{suffix}"))).collect()
+});
+
 /// Describes the messages of one kind of device. `docs/reference/mappings.md` explains the fields.
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
@@ -38,6 +44,7 @@ pub struct Mapping {
     pub title: String,
     instructions: String,
     subscribe: Option<String>,
+    pub is_gateway: bool,
     pub(crate) format: Format,
     pub(crate) pairs: Option<[String; 2]>,
     pub(crate) topic: Pattern,
@@ -197,7 +204,8 @@ impl Column {
     }
 
     fn check(&self, name: &str) -> Result<(), String> {
-        let is_reserved = ["time", SITE_TAG, STATUS_COLUMN, OTHER_COLUMN].contains(&name)
+        let is_reserved = ["time", SITE_TAG].contains(&name)
+            || TEXT_COLUMNS.contains(&name)
             || STANDARD.columns.contains_key(name)
             || name.starts_with(UNCORRECTED_COLUMN)
             || CHANNEL_SUFFIXES.iter().any(|suffix| name.ends_with(suffix));

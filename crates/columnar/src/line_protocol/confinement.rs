@@ -17,6 +17,9 @@ pub struct Confinement {
     /// The table for all measurements of Home Assistant. Their attributes become one JSON object, because as columns
     /// they would conflict in their types and exceed the width of a table.
     pub home_assistant_table: Option<String>,
+    /// The numeric and the text fields that devices share. As a tag or in another type, one would displace the others'.
+    pub numbers: &'static [String],
+    pub texts: &'static [&'static str],
 }
 
 impl Confinement {
@@ -24,6 +27,25 @@ impl Confinement {
     pub(super) fn apply(&self, line: &mut Line<'_>) -> Result<(), String> {
         if self.home_assistant_table.is_some() {
             gather_attributes(line);
+        }
+        if self.site.is_none() && self.numbers.is_empty() && self.texts.is_empty() {
+            return Ok(());
+        }
+        for (name, value) in &mut line.values {
+            let is_number = self.numbers.iter().any(|shared| *shared.as_bytes() == **name);
+            let is_text = self.texts.iter().any(|shared| *shared.as_bytes() == **name);
+            *value = match &*value {
+                Value::Tag(text) | Value::String(text) if is_number => {
+                    match String::from_utf8_lossy(text).parse::<f64>() {
+                        Ok(number) if number.is_finite() => Value::Float(number),
+                        _ => return Err(format!("{} must be a number, not {}", quoted(name), quoted(text))),
+                    }
+                }
+                Value::Tag(text) | Value::String(text) if is_text => Value::String(text.clone()),
+                Value::Boolean(_) if is_number => return Err(format!("{} must be a number", quoted(name))),
+                _ if is_text => return Err(format!("{} must be a string", quoted(name))),
+                _ => continue,
+            };
         }
         let Some((tag, site)) = &self.site else { return Ok(()) };
         for (name, value) in &line.values {

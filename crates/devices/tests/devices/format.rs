@@ -108,3 +108,10 @@ fn other_values_are_bounded() {
     let row = row(&plain_mapping(), &format!(r#"{{"id":"a","pm25":1,{}}}"#, keys.join(",")));
     assert_eq!(serde_json::from_str::<BTreeMap<String, f64>>(&row.texts["other_values"]).unwrap().len(), 4096 / 64);
 }
+
+#[test]
+fn devices_that_a_token_merges_can_be_told_apart() {
+    let body = br#"{"end_device_ids": {"device_id": "park"}, "uplink_message": {"decoded_payload": {"pm25": 1}}}"#;
+    let row = convert(Mapping::shipped("things-stack").unwrap(), "", body, Some("roof")).unwrap().unwrap();
+    assert_eq!((row.site.as_str(), row.texts["sender"].as_str()), ("roof", "park"));
+}

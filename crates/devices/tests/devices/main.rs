@@ -52,7 +52,7 @@ fn convert(mapping: &Mapping, topic: &str, body: &[u8], site: Option<&str>) -> R
             }
             _ if name == SITE_TAG => row.site = text(),
             _ => {
-                assert!(name == "site_status" || name == "other_values", "{lines}");
+                assert!(["site_status", "other_values", "sender"].contains(&name.as_str()), "{lines}");
                 row.texts.insert(name, text());
             }
         }

@@ -169,11 +169,17 @@ impl DeviceManager {
         token_requests::create(node, token).await?;
 
         let mut notes = vec![site_note(name, &grant, new)];
-        if let Some(subscription) = &subscription {
-            let settings = format!("Overlay subscribes to {}. The devices need no change.", describe(subscription));
-            return Ok(DeviceReply { settings, notes, ..DeviceReply::default() });
+        if grant.site.is_some() && mapping.is_some_and(|mapping| mapping.is_gateway) {
+            notes.push(format!(
+                "warning: all devices that {} forwards become the one site {name}; if there are several, remove it, and \
+                 add it again with --gateway",
+                grant.kind()
+            ));
         }
-        let settings = settings(&grant, mapping, &endpoints(node, self.listener, &mut notes), &secret, name);
+        let settings = match &subscription {
+            Some(subscription) => format!("Overlay subscribes to {}.", describe(subscription)),
+            None => settings(&grant, mapping, &endpoints(node, self.listener, &mut notes), &secret, name),
+        };
         Ok(DeviceReply { settings, notes, ..DeviceReply::default() })
     }
 

@@ -21,7 +21,7 @@ use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::{FailureKind, Reason};
 use overlay_core::lengths::to_u32;
 use overlay_core::moment::Moment;
-use overlay_devices::SITE_TAG;
+use overlay_devices::{NUMBER_COLUMNS, SITE_TAG, TEXT_COLUMNS};
 use overlay_frontend::lines::{LineRequest, LineService, TEXT_BYTES_MAX};
 use overlay_transport::principal::Principal;
 use overlay_transport::refusals::WriteDetails;
@@ -376,6 +376,8 @@ fn confinement(caller: &Principal) -> Confinement {
     Confinement {
         site: grant.site.clone().map(|site| (SITE_TAG, site)),
         home_assistant_table: (grant.kind() == HOME_ASSISTANT).then(|| grant.table.clone()),
+        numbers: NUMBER_COLUMNS.as_slice(),
+        texts: &TEXT_COLUMNS,
     }
 }
 
