@@ -48,10 +48,10 @@ class Devices(unittest.TestCase):
     def add(self, *words):
         return re.search(r"ovl_[0-9a-f]{32}\b", self.cluster.run("device", "add", *words))[0]
 
-    def post(self, path, body, headers={}):
+    def post(self, path, body, headers={}, method="POST"):
         connection = http.client.HTTPConnection(self.cluster.state("C", "device_address"), timeout=60)
         try:
-            connection.request("POST", path, body.encode() if isinstance(body, str) else body, headers)
+            connection.request(method, path, body.encode() if isinstance(body, str) else body, headers)
             response = connection.getresponse()
             return response.status, response.read().decode()
         finally:
@@ -126,6 +126,8 @@ class Devices(unittest.TestCase):
 
         self.assertEqual(self.post(f"/device/{token}", f"token={token}")[0], 400)
         self.assertIn("JSON", self.device("roof")["last_refusal"]["message"])
+        self.assertEqual(self.post(f"/device/{token}?dust=2", None, method="GET")[0], 404)
+        self.assertIn("not POST", self.device("roof")["last_refusal"]["message"])
         reader = cluster.token("reader")
         self.assertEqual(self.post(f"/device/{reader}", "{}")[0], 403)
         self.assertEqual(self.post(f"/data/{token}", "{}")[0], 404)
