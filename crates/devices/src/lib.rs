@@ -21,7 +21,7 @@ mod mapping;
 mod message;
 
 pub use declare::declaration;
-pub use mapping::{Endpoints, Mapping, MappingError, NUMBER_COLUMNS};
+pub use mapping::{Mapping, MappingError, NUMBER_COLUMNS};
 pub use message::{Message, MessageError};
 pub use overlay_core::declaration::STATUS_COLUMN;
 

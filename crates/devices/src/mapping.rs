@@ -99,15 +99,6 @@ pub struct Column {
 #[serde(try_from = "String")]
 pub struct Pattern(pub Option<Regex>);
 
-/// The addresses at which devices reach a node, each as `host:port`.
-#[derive(Debug, Clone, Default)]
-pub struct Endpoints {
-    /// HTTP without TLS.
-    pub http: Option<String>,
-    pub https: Option<String>,
-    pub mqtt: Option<String>,
-}
-
 /// A mapping file is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
@@ -153,18 +144,10 @@ impl Mapping {
         self.subscribe.as_deref()
     }
 
-    /// Returns the settings to enter in a device. An address that the node lacks is shown as `HOST:PORT`.
-    pub fn instructions(&self, endpoints: &Endpoints, token: &str, site: &str) -> String {
-        let http = endpoints.http.as_deref().unwrap_or("HOST:PORT");
-        let url = match &endpoints.https {
-            Some(https) if endpoints.http.is_none() => format!("https://{https}"),
-            _ => format!("http://{http}"),
-        };
-        let mut text = self.instructions.trim_end().replace("{url}", &url);
-        for (name, address) in [("http", http), ("mqtt", endpoints.mqtt.as_deref().unwrap_or("HOST:PORT"))] {
-            let (host, port) = address.rsplit_once(':').unwrap_or((address, ""));
-            text = text.replace(&format!("{{{name}_host}}"), host).replace(&format!("{{{name}_port}}"), port);
-        }
+    /// Returns the settings to enter in a device. `url` is for HTTP, and `listener` is the `host:port` without TLS.
+    pub fn instructions(&self, url: &str, listener: &str, token: &str, site: &str) -> String {
+        let (host, port) = listener.rsplit_once(':').unwrap_or((listener, ""));
+        let text = self.instructions.trim_end().replace("{url}", url).replace("{host}", host).replace("{port}", port);
         text.replace("{token}", token).replace("{site}", site)
     }
 

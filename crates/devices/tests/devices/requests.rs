@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use chrono::DateTime;
-use overlay_devices::{Endpoints, Mapping};
+use overlay_devices::Mapping;
 use serde::Deserialize;
 
 use crate::{ARRIVAL_NS, convert};
@@ -124,14 +124,12 @@ fn damaged_requests_give_at_most_one_row_of_the_tokens_site() {
 
 #[test]
 fn instructions_have_the_token_and_the_address() {
-    let address = Some("192.0.2.7:8086".to_owned());
-    let endpoints = Endpoints { http: address.clone(), https: None, mqtt: address };
     for mapping in Mapping::all_shipped().iter().filter(|mapping| mapping.name != "zigbee2mqtt") {
-        let text = mapping.instructions(&endpoints, "SECRET", "roof");
+        let text = mapping.instructions("http://192.0.2.7:8086", "192.0.2.7:8086", "SECRET", "roof");
         assert!(["SECRET", "192.0.2.7", "8086"].iter().all(|part| text.contains(*part)), "{text}");
         assert!(!text.replace("{\"", "").contains('{'), "{text}");
     }
-    let only_tls = Endpoints { https: Some("air.example:443".to_owned()), ..Endpoints::default() };
-    let text = Mapping::shipped("purpleair").unwrap().instructions(&only_tls, "SECRET", "roof");
+    let text =
+        Mapping::shipped("purpleair").unwrap().instructions("https://air.example:443", "HOST:8086", "SECRET", "roof");
     assert!(text.contains("https://air.example:443/device/SECRET"), "{text}");
 }

@@ -92,12 +92,10 @@ impl DeviceService for DeviceWriter {
         for (index, DeviceMessage { topic, body, received_ns }) in messages.iter().enumerate() {
             let received_ns = if *received_ns == ARRIVES_NOW { self.lines.arrival_ns() } else { *received_ns };
             let message = Message { topic, body, received_ns };
-            let start = text.len();
-            if let Err(error) = mapping.convert(&message, &grant.table, grant.site.as_deref(), &mut text) {
-                text.truncate(start);
-                refused.insert(index, Failure::new(Reason::InvalidRows, error.to_string()));
+            match mapping.convert(&message, &grant.table, grant.site.as_deref(), &mut text) {
+                Ok(line_count) => message_of_line.extend(std::iter::repeat_n(index, line_count)),
+                Err(error) => drop(refused.insert(index, Failure::new(Reason::InvalidRows, error.to_string()))),
             }
-            message_of_line.extend(text[start..].lines().map(|_| index));
         }
         if !text.is_empty() {
             let source = Source::default();
