@@ -38,7 +38,8 @@ pub enum DeviceCommand {
 
 #[derive(Debug, Args)]
 pub struct AddArgs {
-    /// A built-in kind such as purpleair, line-protocol or home-assistant, or the path of a mapping file
+    /// airgradient, chirpstack, ecowitt, esphome, purpleair, sensor-community, tasmota, things-stack, zigbee2mqtt,
+    /// line-protocol, home-assistant, or the path of a mapping file
     kind: String,
     /// The name of the token, and the ID of the site
     name: String,

@@ -39,7 +39,7 @@ pub struct InitArgs {
     /// The port of the console and of clients, with TLS; 0 chooses a free one
     #[arg(long, default_value_t = 60_051)]
     port: u16,
-    /// The port on which devices write line protocol, without TLS; 0 chooses a free one
+    /// The port on which devices write, without TLS; 0 chooses a free one
     #[arg(long, default_value_t = 8086, value_name = "PORT")]
     device_port: u16,
     /// The tables to which the device token may add rows
@@ -78,7 +78,7 @@ pub fn run(global_args: &GlobalArgs, arguments: InitArgs) -> Result<Exit, CliErr
       "port": {port},
       // The address in links. After changing its host, run `overlay cluster tls init`.
       "advertise": "{address}",
-      // Accepts only line protocol with append tokens, and has no TLS.
+      // Accepts only the readings of devices, and has no TLS.
       "device_address": "{device_address}"
     }}
   }}
@@ -143,6 +143,7 @@ fn print_next_steps(address: &str, device_address: &str, tables: &TableScope) {
     println!("         It may add rows to: {tables}");
     println!("try      curl -H \"Authorization: Token $(cat {DEVICE_TOKEN_FILE})\" http://{device_address}/write \\");
     println!("           -d '{},sensor=garden pm25=12.5'", tables.names().first().map_or("air", String::as_str));
+    println!("connect  overlay device add --help    (PurpleAir, AirGradient and others, each with its own token)");
     println!("stop     overlay down");
     println!("start    overlay up --detach");
     if os::systemd_user_id().is_some() {

@@ -183,7 +183,7 @@ pub enum Command {
     /// End a statement with a semicolon. Tab completes names, Ctrl-R searches the history, Ctrl-C cancels a statement,
     /// and Ctrl-D exits. Statements from a pipe are run in order until one fails.
     Shell(shell::ShellArgs),
-    /// List, declare, flag, publish, export and remove tables
+    /// Connect devices; list, declare, flag, publish and remove tables
     #[command(after_help = r#"Examples:
   overlay table list
   overlay table show sensors
@@ -231,7 +231,7 @@ pub enum Command {
     #[command(subcommand)]
     Fault(FaultCommand),
     // The commands of a group also work without its name. The help does not list them.
-    /// Short for `overlay table device`
+    /// Connect a sensor, or list or remove devices; also `overlay table device`
     #[command(subcommand)]
     Device(device::DeviceCommand),
     /// Short for `overlay table flag`
