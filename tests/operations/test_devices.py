@@ -199,7 +199,7 @@ class Devices(unittest.TestCase):
             return cluster.http(cluster.state("A"), f"/api/v1/devices/broker{number}", admin, device)
 
         self.assertEqual([subscribe(number)[0] for number in range(50)], [200] * 50)
-        self.assertIn("50 subscriptions, which is the limit", subscribe(50)[1])
+        self.assertIn("50 subscriptions are the limit", subscribe(50)[1])
         cluster.run("device", "remove", "broker0")
         self.assertEqual(subscribe(50)[0], 200)
 

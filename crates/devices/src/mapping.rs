@@ -43,7 +43,7 @@ pub struct Mapping {
     pub name: String,
     pub title: String,
     instructions: String,
-    subscribe: Option<String>,
+    pub subscribe: Option<String>,
     pub is_gateway: bool,
     pub(crate) format: Format,
     pub(crate) pairs: Option<[String; 2]>,
@@ -137,11 +137,6 @@ impl Mapping {
             mapping.check_rule(rule).map_err(|reason| MappingError(format!("value {}: {reason}", index + 1)))?;
         }
         Ok(mapping)
-    }
-
-    /// Returns the MQTT topic filter that a subscription has by default.
-    pub fn topic_filter(&self) -> Option<&str> {
-        self.subscribe.as_deref()
     }
 
     /// Returns the settings to enter in a device. `url` is for HTTP, and `listener` is the `host:port` without TLS.

@@ -97,15 +97,9 @@ export function Devices() {
   );
 }
 
-function AddDialog({
-  kinds,
-  onAdd,
-  onClose,
-}: {
-  kinds: Reply["kinds"];
-  onAdd: (it: Added) => void;
-  onClose: () => void;
-}) {
+type AddProps = { kinds: Reply["kinds"]; onAdd: (it: Added) => void; onClose: () => void };
+
+function AddDialog({ kinds, onAdd, onClose }: AddProps) {
   const [texts, setTexts] = useState<Record<string, string | undefined>>({ kind: kinds[0]![0] });
   const [gateway, setGateway] = useState(false);
   const set = (field: string, text: string) => setTexts((texts) => ({ ...texts, [field]: text.trim() || undefined }));

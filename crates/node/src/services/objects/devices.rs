@@ -115,9 +115,7 @@ impl DeviceManager {
         let kind = own_mapping.as_ref().map_or_else(|| new.kind.clone(), |mapping| object_name(&mapping.name));
         if own_mapping.is_none() && kinds().iter().all(|(known, _)| *known != kind) {
             let names = Vec::from_iter(kinds().into_iter().map(|(name, _)| name)).join(", ");
-            return Err(invalid(format!(
-                "unknown kind of device \"{kind:.64}\"; use a mapping file, or one of {names}"
-            )));
+            return Err(invalid(format!("unknown kind \"{kind:.64}\"; use a mapping file, or one of {names}")));
         }
         let mapping = own_mapping.as_ref().or(Mapping::shipped(&kind));
         let subscription = subscription(name, new, mapping)?;
@@ -142,10 +140,7 @@ impl DeviceManager {
         if let Some(rival) = self.valid_tokens().into_iter().find(is_rival) {
             let current: Option<StoredMapping> = node.membership.catalog().current().object(grant.kind());
             if stored.is_none() || stored == current || rival.device != token.device {
-                let rival = rival.name;
-                return Err(invalid(format!(
-                    "a device or a token named {rival} exists; remove it, or use another name"
-                )));
+                return Err(invalid(format!("a device or token named {} exists; use another name", rival.name)));
             }
             self.store(grant.kind(), stored, caller).await?;
             let notes = vec![format!("replaced only the mapping {}; {name} keeps its token and site", grant.kind())];
@@ -154,9 +149,7 @@ impl DeviceManager {
         let subscriptions: Vec<Subscription> = node.membership.catalog().current().objects();
         let other_count = subscriptions.iter().filter(|other| other.token_name != name).count();
         if subscription.is_some() && other_count >= SUBSCRIPTIONS_MAX {
-            return Err(invalid(format!(
-                "there are {SUBSCRIPTIONS_MAX} subscriptions, which is the limit; remove one"
-            )));
+            return Err(invalid(format!("{SUBSCRIPTIONS_MAX} subscriptions are the limit; remove one")));
         }
 
         if let Some(site) = &grant.site {
@@ -170,11 +163,7 @@ impl DeviceManager {
 
         let mut notes = vec![site_note(name, &grant, new)];
         if grant.site.is_some() && mapping.is_some_and(|mapping| mapping.is_gateway) {
-            notes.push(format!(
-                "warning: all devices that {} forwards become the one site {name}; if there are several, remove it, and \
-                 add it again with --gateway",
-                grant.kind()
-            ));
+            notes.push(format!("warning: all its devices become the one site {name}; for several, use --gateway"));
         }
         let settings = match &subscription {
             Some(subscription) => format!("Overlay subscribes to {}.", describe(subscription)),
@@ -314,7 +303,7 @@ fn subscription(name: &str, new: &NewDevice, mapping: Option<&Mapping>) -> Resul
     if !Url::parse(url).is_ok_and(is_broker) || url.contains(['?', '#']) {
         return Err(invalid("the broker must be mqtt[s]://[USER:PASSWORD@]HOST[:PORT]; percent-encode / ? # and %"));
     }
-    let topic = new.topic.as_deref().or(mapping.topic_filter());
+    let topic = new.topic.as_deref().or(mapping.subscribe.as_deref());
     let topic = topic.ok_or_else(|| invalid(format!("the mapping {} has no default topic; give one", mapping.name)))?;
     check_length("the topic", topic, TEXT_BYTES_MAX)?;
     // MQTT 3.1.1, section 4.7: a wildcard is a whole level, and `#` is the last.
@@ -322,12 +311,8 @@ fn subscription(name: &str, new: &NewDevice, mapping: Option<&Mapping>) -> Resul
     if topic.is_empty() || leading.split('/').any(|level| level != "+" && level.contains(['+', '#', '\0'])) {
         return Err(invalid(format!("invalid topic {topic:?}: + must be a whole level, and # the last one")));
     }
-    Ok(Some(Subscription {
-        name: object_name(name),
-        url: url.clone(),
-        topic: topic.to_owned(),
-        token_name: name.to_owned(),
-    }))
+    let topic = topic.to_owned();
+    Ok(Some(Subscription { name: object_name(name), url: url.clone(), topic, token_name: name.to_owned() }))
 }
 
 /// Returns the grant of a new device. A topic with a wildcard implies a gateway, unless the user describes one site.
