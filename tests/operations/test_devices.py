@@ -146,6 +146,7 @@ class Devices(unittest.TestCase):
         for path in "/write", "/api/v2/write", "/api/v3/write_lp":
             lines = ["yard pm25=1", "yard,sensor=porch pm25=1", "yard,sensor=shed pm25=1", "yard,sensor=porch,sensor=shed pm25=1", "other pm25=1"]
             self.assertEqual([self.post(f"{path}?p={token}", line)[0] for line in lines], [204, 204, 400, 400, 403])
+        self.assertEqual(self.post(f"/write?p={token}", 'yard,sensor=porch sensor="shed",pm25=1')[0], 400)
         # A large request is parsed on another thread.
         self.assertEqual(self.post(f"/write?p={token}", "yard,sensor=shed pm25=1\n" * 1000)[0], 400)
         self.assertEqual(self.post(f"/device/{token}", "{}")[0], 403)

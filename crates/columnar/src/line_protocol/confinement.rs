@@ -48,18 +48,21 @@ impl Confinement {
             };
         }
         let Some((tag, site)) = &self.site else { return Ok(()) };
-        for (name, value) in &line.values {
-            let Value::Tag(given) = value else { continue };
-            if **name != *tag.as_bytes() {
-                continue;
+        let mut has_site = false;
+        for (_, value) in line.values.iter().filter(|(name, _)| **name == *tag.as_bytes()) {
+            // In some tables, a field of this name would fill the column of the site.
+            let Value::Tag(given) = value else { return Err(format!("{tag} must be a tag; omit the field")) };
+            if **given != *site.as_bytes() {
+                return Err(format!(
+                    "the token writes only the site {site}, not {}; omit the tag {tag}",
+                    quoted(given)
+                ));
             }
-            // A repeated tag is rejected later.
-            if **given == *site.as_bytes() {
-                return Ok(());
-            }
-            return Err(format!("the token writes only the site {site}, not {}; omit the tag {tag}", quoted(given)));
+            has_site = true;
         }
-        line.values.insert(0, (tag.as_bytes().into(), Value::Tag(site.clone().into_bytes().into())));
+        if !has_site {
+            line.values.insert(0, (tag.as_bytes().into(), Value::Tag(site.clone().into_bytes().into())));
+        }
         Ok(())
     }
 }
