@@ -147,6 +147,31 @@ def test_long_input_from_stdin_keeps_strings_whole_and_lists_100_rejects(cluster
     assert rows(cluster, "SELECT count(*) AS n, min(length(s)) AS bytes FROM notes") == [{"n": 10_000, "bytes": 509}]
 
 
+def test_time_without_a_clock_in_a_later_file_adds_no_row_twice(cluster):
+    (cluster.dir / "late.lp").write_text(f"clock v=1 {TIME_NS + 123}\n")
+    (cluster.dir / "early.lp").write_text(f"clock v=2 5000000000\nclock w=3 {TIME_NS + 123}\n")
+    for _ in range(2):
+        cluster.run("import", "late.lp", "early.lp", message="some times are in January 1970")
+        assert rows(cluster, "SELECT * FROM clock ORDER BY time") == [{"time": 5 * 10**9, "v": 2, "w": None}, {"time": TIME_NS + 123, "v": 1, "w": 3}]
+
+
+def test_wrong_units_and_overwriting_policies_are_refused_before_writing(cluster):
+    (cluster.dir / "seconds.txt").write_text("# DDL\n\nCREATE DATABASE a\n\n# DML\n\n# CONTEXT-DATABASE: a\n\nrefused v=1 1700000000\n")
+    cluster.run("import", "seconds.txt", code=2, message="--precision s")
+    cluster.run("import", "seconds.txt", "--precision", "s", "--dry-run", message="times from 2023-11-14 22:13:20 to")
+    (cluster.dir / "policies").write_text(export({("a", policy): f"refused v=1 {TIME_NS}\n" for policy in ["raw", "daily"]}))
+    cluster.run("import", "policies", "--database", "a", code=2, message="several databases or policies")
+    cluster.run("sql", "SELECT * FROM refused", code=2)
+
+
+def test_failure_after_some_batches_is_reported(cluster):
+    # The node refuses the name of the second database.
+    (cluster.dir / "halves").write_text(export({(database, "autogen"): f"half v=1 {TIME_NS}\n" for database in ["a", "p=b"]}))
+    result = cluster.call("import", "halves")
+    assert result.returncode in (1, 2) and "some lines may have been written" in result.stderr and not result.stdout
+    assert rows(cluster, "SELECT count(*) AS n FROM half") == [{"n": 1}]
+
+
 def test_nothing_is_written_by_a_dry_run_or_from_mixed_formats(cluster):
     (cluster.dir / "one.lp").write_text(f"one v=1 {TIME_NS}\n")
     (cluster.dir / "rows.json").write_text(json.dumps([{"v": 1}]))

@@ -214,7 +214,7 @@ impl Visitor for Reader<'_> {
                 if self.options.spec.format.is_none() && points::is_points(start) {
                     let points = self.options.points.as_ref().filter(|_| self.is_first_file);
                     let mut points = points.ok_or_else(|| line_protocol_error(&name))?.lock();
-                    return points.read(&mut chunks, &name, self.spool, self.options);
+                    return points.read(&mut chunks, &name, self.spool, self.options, self.meter);
                 }
                 let is_json = format.map_or_else(|| json::is_json(start), |format| format == Format::Json);
                 self.recognize(&mut file, &String::from_utf8_lossy(start), !is_json)?;

@@ -16,16 +16,16 @@ use overlay_columnar::line_protocol::{EARLY_TIME_END_NS, MEASUREMENTS_MAX, Preci
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::csv::line_end;
-use super::source::read_error;
+use super::source::{Meter, read_error};
 use super::text::{Chunks, RECORD_BYTES_MAX};
+use crate::pipeline::Pipeline;
 use crate::spool::{Spool, Stored};
-use crate::{Error, Options};
+use crate::{Error, Options, Phase, Progress};
 
-/// The size from which a window ends at the start of a series, and that at which it ends in any case.
-const WINDOW_BYTES: usize = 64 << 20;
-const WINDOW_BYTES_MAX: usize = 192 << 20;
-/// The size of a batch as separate lines. With one more line, it must fit in a request.
-const BATCH_BYTES_MAX: usize = 8 << 20;
+/// The size of its separate lines from which a batch ends at the start of a point.
+const BATCH_BYTES: usize = 8 << 20;
+/// The size at which a batch ends in any case. With one more line, it must fit in a request.
+const BATCH_BYTES_MAX: usize = 10 << 20;
 /// The length of a timestamp and the separators of a line.
 const LINE_OVERHEAD_BYTES: usize = 23;
 /// The number of rejected lines whose reasons are kept.
@@ -45,10 +45,10 @@ pub struct Points {
     /// The spelling and the name of each measurement.
     pub measurements: Vec<(Vec<u8>, String)>,
     pub batches: Vec<Batch>,
-    /// The measurements that have two points within one microsecond of a series.
+    /// The measurements that have two points within one microsecond of a series, or a time in January 1970.
     pub exact_measurements: BTreeSet<usize>,
-    /// Whether a time is in January 1970, which suggests a wrong precision.
-    pub has_early_time: bool,
+    /// The earliest and the latest time in nanoseconds.
+    pub times_ns: Option<(i64, i64)>,
     pub rejected_count: u64,
     /// The file, the line and the reason of the first rejected lines.
     pub rejected: Vec<(String, u64, String)>,
@@ -67,16 +67,32 @@ pub struct Batch {
     pub columns: Stored,
 }
 
-/// The part of a file that is in memory.
+/// Reads one file. A window ends with a series once it has a third of [`Options::buffer_bytes_max`], or else at that size.
+struct Collector<'a> {
+    points: &'a mut Points,
+    file: &'a str,
+    source: [String; 2],
+    spool: &'a Spool,
+    options: &'a Options,
+    meter: &'a Meter,
+    window: Window,
+    /// Stores the previous window while this one is read.
+    pipeline: Pipeline<Result<Window, Error>>,
+}
+
+/// A part of a file in memory.
 #[derive(Default)]
 struct Window {
-    file: String,
-    source: [String; 2],
     text: Vec<u8>,
     /// The offset of the next line.
     offset: usize,
+    /// The measurement and the tags of the last line.
+    last_series: Range<usize>,
     lines: Vec<Line>,
     first_lines: AHashMap<(u128, i64), u64>,
+    batches: Vec<Batch>,
+    /// For each point: its measurement, a hash of its source, series and microsecond, and its last three digits.
+    keys: Vec<u128>,
 }
 
 struct Line {
@@ -85,6 +101,7 @@ struct Line {
     time_ns: i64,
     number: u64,
     first_line: u64,
+    bytes: usize,
     tags: Range<usize>,
     fields: Range<usize>,
 }
@@ -107,82 +124,21 @@ impl Points {
     pub(super) fn read(
         &mut self,
         chunks: &mut Chunks<'_>,
-        name: &str,
+        file: &str,
         spool: &Spool,
         options: &Options,
+        meter: &Meter,
     ) -> Result<(), Error> {
         while self.key_files.len() < KEY_FILES {
             self.key_files.push(BufWriter::new(tempfile::tempfile_in(options.temp_dir()).map_err(Error::storage)?));
         }
-        let mut window = Window { file: name.to_owned(), ..Window::default() };
-        let mut number = 1;
-        let mut is_ddl = false;
-        while let Some(chunk) = chunks.next_lines().map_err(|error| read_error(name, error))? {
-            window.text.extend_from_slice(&chunk.bytes);
-            // A string may continue in the next chunk.
-            let margin = if chunk.is_last { 0 } else { RECORD_BYTES_MAX };
-            while window.offset + margin < window.text.len() {
-                let end = line_end(&window.text, window.offset);
-                let line = window.text[window.offset..end].trim_ascii();
-                if !line.is_empty() && line[0] != b'#' && (!is_ddl || is_line_protocol(line)) {
-                    number += self.add_line(&mut window, number, spool)?;
-                    continue;
-                }
-                let comment = String::from_utf8_lossy(line).into_owned();
-                window.offset = end;
-                number += 1;
-                let (key, value) = comment.split_once(':').unwrap_or((comment.as_str(), ""));
-                is_ddl = key == "# DDL" || (is_ddl && key != "# DML");
-                if let Some(index) =
-                    ["# CONTEXT-DATABASE", "# CONTEXT-RETENTION-POLICY"].iter().position(|name| *name == key)
-                {
-                    self.flush(&mut window, spool)?;
-                    window.source[index] = value.trim().to_owned();
-                }
-            }
-            if chunk.is_last || window.offset >= WINDOW_BYTES_MAX {
-                self.flush(&mut window, spool)?;
-            }
-        }
-        Ok(())
-    }
-
-    /// Adds or rejects the next line, and returns the number of its line breaks.
-    fn add_line(&mut self, window: &mut Window, number: u64, spool: &Spool) -> Result<u64, Error> {
-        let start = window.offset;
-        let text = &window.text[start..];
-        let (length, split) = split_line(text, self.precision.unwrap_or(Precision::NANOSECOND));
-        let line_breaks = memchr::memchr_iter(b'\n', &text[..length]).count() as u64;
-        window.offset += length;
-        let split = match split {
-            Ok(split) => split,
-            Err(reason) => {
-                self.reject(&window.file, number, &reason);
-                return Ok(line_breaks);
-            }
-        };
-        let previous = window.lines.last().filter(|previous| previous.series == split.series);
-        let measurement = match previous {
-            Some(previous) => previous.measurement,
-            None => self.measurement_index(&text[..split.tags.start], &split.measurement)?,
-        };
-        let is_full = previous.is_none() && start >= WINDOW_BYTES;
-        let first_line = *window.first_lines.entry((split.series, split.time_ns)).or_insert(number);
-        let tags = start + split.tags.start..start + split.tags.end;
-        let fields = start + split.fields.start..start + split.fields.end;
-        window.lines.push(Line {
-            measurement,
-            series: split.series,
-            time_ns: split.time_ns,
-            number,
-            first_line,
-            tags,
-            fields,
-        });
-        if is_full {
-            self.flush(window, spool)?;
-        }
-        Ok(line_breaks)
+        let source = Default::default();
+        let window = Window::default();
+        let pipeline = Pipeline::new();
+        let mut collector = Collector { points: self, file, source, spool, options, meter, window, pipeline };
+        collector.read_lines(chunks)?;
+        collector.flush()?;
+        collector.collect().map(drop)
     }
 
     fn measurement_index(&mut self, spelling: &[u8], name: &[u8]) -> Result<usize, Error> {
@@ -190,43 +146,11 @@ impl Points {
             return Ok(index);
         }
         if self.measurements.len() == MEASUREMENTS_MAX {
-            return Err(Error::input(format!("the input has more than {MEASUREMENTS_MAX} measurements")));
+            return Err(Error::input(format!("the input has more than {MEASUREMENTS_MAX} measurements"))
+                .with_hint("each becomes a table, so import only those that you need"));
         }
         self.measurements.push((spelling.trim_ascii_start().to_vec(), String::from_utf8_lossy(name).into_owned()));
         Ok(self.measurements.len() - 1)
-    }
-
-    /// Stores the lines of the window, and a key for each point: its measurement, a hash, and its last three digits.
-    fn flush(&mut self, window: &mut Window, spool: &Spool) -> Result<(), Error> {
-        let source = xxh3_64(window.source.join("/").as_bytes());
-        for line in window.lines.iter().filter(|line| line.number == line.first_line) {
-            self.has_early_time |= (0..EARLY_TIME_END_NS).contains(&line.time_ns);
-            let hash = xxh3_64_with_seed(&line.time_ns.div_euclid(1000).to_le_bytes(), source ^ line.series as u64);
-            let key =
-                ((line.measurement as u128) << 96) | (u128::from(hash) << 32) | line.time_ns.rem_euclid(1000) as u128;
-            self.key_files[hash as usize % KEY_FILES].write_all(&key.to_le_bytes()).map_err(Error::storage)?;
-        }
-        let mut order: Vec<&Line> = window.lines.iter().collect();
-        order.sort_by_key(|line| (line.measurement, line.first_line));
-        let mut rest = &order[..];
-        while let Some(first) = rest.first() {
-            let measurement = first.measurement;
-            let mut bytes = 0;
-            let length = rest.iter().position(|line| {
-                let is_beyond = bytes >= BATCH_BYTES_MAX || line.measurement != measurement;
-                bytes +=
-                    line.tags.len() + line.fields.len() + self.measurements[measurement].0.len() + LINE_OVERHEAD_BYTES;
-                is_beyond
-            });
-            let (lines, later) = rest.split_at(length.unwrap_or(rest.len()));
-            let columns = spool.store(columns(lines, &window.text))?;
-            self.batches.push(Batch { file: window.file.clone(), source: window.source.clone(), measurement, columns });
-            rest = later;
-        }
-        window.text.drain(..std::mem::take(&mut window.offset));
-        window.lines.clear();
-        window.first_lines.clear();
-        Ok(())
     }
 
     /// Finds the measurements that need nanoseconds.
@@ -243,6 +167,161 @@ impl Points {
         }
         self.is_complete = true;
         Ok(())
+    }
+}
+
+impl Collector<'_> {
+    fn read_lines(&mut self, chunks: &mut Chunks<'_>) -> Result<(), Error> {
+        let precision = self.points.precision.unwrap_or(Precision::NANOSECOND);
+        let mut number = 1;
+        let mut is_ddl = false;
+        while let Some(chunk) = chunks.next_lines().map_err(|error| read_error(self.file, error))? {
+            self.window.text.extend_from_slice(&chunk.bytes);
+            // A string may continue in the next chunk.
+            let margin = if chunk.is_last { 0 } else { RECORD_BYTES_MAX };
+            while self.window.offset + margin < self.window.text.len() {
+                let end = line_end(&self.window.text, self.window.offset);
+                let line = self.window.text[self.window.offset..end].trim_ascii();
+                if !line.is_empty() && line[0] != b'#' && (!is_ddl || is_line_protocol(line)) {
+                    number += self.add_line(number, precision)?;
+                    continue;
+                }
+                let comment = String::from_utf8_lossy(line).into_owned();
+                self.window.offset = end;
+                number += 1;
+                let (key, value) = comment.split_once(':').unwrap_or((comment.as_str(), ""));
+                is_ddl = key == "# DDL" || (is_ddl && key != "# DML");
+                let index = ["# CONTEXT-DATABASE", "# CONTEXT-RETENTION-POLICY"].iter().position(|name| *name == key);
+                if let Some(index) = index
+                    && self.source[index] != value.trim()
+                {
+                    self.flush()?;
+                    self.source[index] = value.trim().to_owned();
+                }
+            }
+            self.end_chunk()?;
+        }
+        Ok(())
+    }
+
+    /// Adds or rejects the next line, and returns the number of its line breaks.
+    fn add_line(&mut self, number: u64, precision: Precision) -> Result<u64, Error> {
+        if self.window.bytes() >= self.options.buffer_bytes_max / 3 && self.window.is_at_new_series() {
+            self.flush()?;
+        }
+        let window = &mut self.window;
+        let start = window.offset;
+        let text = &window.text[start..];
+        let (length, split) = split_line(text, precision);
+        let line_breaks = memchr::memchr_iter(b'\n', &text[..length]).count() as u64;
+        window.offset += length;
+        let split = match split {
+            Ok(split) => split,
+            Err(reason) => {
+                self.points.reject(self.file, number, &reason);
+                return Ok(line_breaks);
+            }
+        };
+        let measurement = match window.lines.last().filter(|previous| previous.series == split.series) {
+            Some(previous) => previous.measurement,
+            None => self.points.measurement_index(&text[..split.tags.start], &split.measurement)?,
+        };
+        let time_ns = split.time_ns;
+        let (first_ns, last_ns) = self.points.times_ns.unwrap_or((time_ns, time_ns));
+        self.points.times_ns = Some((first_ns.min(time_ns), last_ns.max(time_ns)));
+        // The node widens the table for such a time. Rows that it had rounded before would no longer match their lines.
+        if (0..EARLY_TIME_END_NS).contains(&time_ns) {
+            self.points.exact_measurements.insert(measurement);
+        }
+        window.last_series = start..start + split.fields.start;
+        window.lines.push(Line {
+            measurement,
+            series: split.series,
+            time_ns,
+            number,
+            first_line: number,
+            bytes: split.fields.end + LINE_OVERHEAD_BYTES,
+            tags: start + split.tags.start..start + split.tags.end,
+            fields: start + split.fields.start..start + split.fields.end,
+        });
+        Ok(line_breaks)
+    }
+
+    fn end_chunk(&mut self) -> Result<(), Error> {
+        let stored: usize = self.points.batches.iter().map(|batch| batch.columns.rows).sum();
+        self.options.report_progress(Progress {
+            phase: Phase::Reading,
+            bytes_done: self.meter.read.get(),
+            bytes_total: self.meter.total.get(),
+            rows: (stored + self.window.lines.len()) as u64,
+        });
+        if self.window.bytes() >= self.options.buffer_bytes_max { self.flush() } else { Ok(()) }
+    }
+
+    /// Starts to store the window, and continues with the memory of the previous one.
+    fn flush(&mut self) -> Result<(), Error> {
+        let mut next = self.collect()?;
+        next.text.extend_from_slice(&self.window.text[self.window.offset..]);
+        let window = std::mem::replace(&mut self.window, next);
+        let file = self.file.to_owned();
+        let source = self.source.clone();
+        let spool = self.spool.clone();
+        self.pipeline.push(window.bytes(), move || window.store(&file, &source, &spool));
+        Ok(())
+    }
+
+    /// Waits until the previous window is stored, and returns it empty.
+    fn collect(&mut self) -> Result<Window, Error> {
+        let mut window = self.pipeline.pop().transpose()?.unwrap_or_default();
+        self.points.batches.append(&mut window.batches);
+        for key in window.keys.drain(..) {
+            let file = &mut self.points.key_files[(key >> 32) as usize % KEY_FILES];
+            file.write_all(&key.to_le_bytes()).map_err(Error::storage)?;
+        }
+        Ok(window)
+    }
+}
+
+impl Window {
+    fn bytes(&self) -> usize {
+        self.offset + self.lines.len() * size_of::<Line>()
+    }
+
+    fn is_at_new_series(&self) -> bool {
+        !self.text[self.offset..].starts_with(&self.text[self.last_series.clone()])
+    }
+
+    /// Replaces the text and the lines with batches and keys.
+    fn store(mut self, file: &str, source: &[String; 2], spool: &Spool) -> Result<Window, Error> {
+        let seed = xxh3_64(source.join("/").as_bytes());
+        for line in &mut self.lines {
+            line.first_line = *self.first_lines.entry((line.series, line.time_ns)).or_insert(line.number);
+            if line.first_line == line.number {
+                let hash = xxh3_64_with_seed(&line.time_ns.div_euclid(1000).to_le_bytes(), seed ^ line.series as u64);
+                let digits = line.time_ns.rem_euclid(1000) as u128;
+                self.keys.push(((line.measurement as u128) << 96) | (u128::from(hash) << 32) | digits);
+            }
+        }
+        let mut order: Vec<&Line> = self.lines.iter().collect();
+        order.sort_by_key(|line| (line.measurement, line.first_line));
+        let mut rest = &order[..];
+        while let Some(first) = rest.first() {
+            let measurement = first.measurement;
+            let mut bytes = 0;
+            let length = rest.iter().position(|line| {
+                let is_full = bytes >= if line.first_line == line.number { BATCH_BYTES } else { BATCH_BYTES_MAX };
+                bytes += line.bytes;
+                is_full || line.measurement != measurement
+            });
+            let (lines, later) = rest.split_at(length.unwrap_or(rest.len()));
+            let columns = spool.store(columns(lines, &self.text))?;
+            self.batches.push(Batch { file: file.to_owned(), source: source.clone(), measurement, columns });
+            rest = later;
+        }
+        self.text.clear();
+        self.lines.clear();
+        self.first_lines.clear();
+        Ok(Window { offset: 0, last_series: 0..0, ..self })
     }
 }
 

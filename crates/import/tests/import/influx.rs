@@ -1,6 +1,63 @@
 //! InfluxDB's formats. `tests/collectors/test_moving.py` tests the import of line protocol.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use overlay_import::{Points, Progress};
+use parking_lot::Mutex;
+
 use super::*;
+
+/// The start of an export, by which it is recognized even if its lines are very long.
+const HEADER: &str = "# DDL\n# DML\n";
+
+/// Returns the points of a text, or the error if they are incomplete.
+fn points(text: &str, options: Options) -> Result<Points, Error> {
+    let points = Arc::new(Mutex::new(Points::default()));
+    let error = failure(text, &Options { points: Some(Arc::clone(&points)), ..options });
+    let points = std::mem::take(&mut *points.lock());
+    if points.is_complete { Ok(points) } else { Err(error) }
+}
+
+fn batch_lines(points: &Points) -> Vec<usize> {
+    points.batches.iter().map(|batch| batch.columns.rows).collect()
+}
+
+#[test]
+fn full_window_ends_with_a_series() {
+    let text = "m,s=a v=1 1\nm,s=a v=1 2\nm,s=a w=1 1\nm,s=ab v=1 1\nm,s=ab w=1 1\nm,s=c v=1 1\n";
+    assert_eq!(batch_lines(&points(text, options("")).unwrap()), [6]);
+    assert_eq!(batch_lines(&points(text, Options { buffer_bytes_max: 1, ..options("") }).unwrap()), [3, 2, 1]);
+}
+
+#[test]
+fn long_series_is_divided_among_windows_with_progress() {
+    let line = format!("m v=\"{}\" 1\n", "x".repeat(100_000));
+    let reports = Arc::new(AtomicU64::new(0));
+    let counter = Arc::clone(&reports);
+    let mut options = Options { buffer_bytes_max: 1 << 20, ..options("") };
+    options.progress = Some(Arc::new(move |_: Progress| {
+        counter.fetch_add(1, Ordering::Relaxed);
+    }));
+    let lines = batch_lines(&points(&(HEADER.to_owned() + &line.repeat(50)), options).unwrap());
+    assert_eq!((lines.len(), lines.iter().sum::<usize>()), (2, 50));
+    assert!(reports.load(Ordering::Relaxed) >= 2);
+}
+
+#[test]
+fn batch_ends_with_a_point_unless_that_exceeds_a_request() {
+    // Eight MiB are reached by the ninth line, and ten by the eleventh.
+    let lines = |time: u32, count: usize| format!("m v=\"{}\" {time}\n", "x".repeat(1_000_000)).repeat(count);
+    let text = HEADER.to_owned() + &lines(1, 10) + &lines(2, 12);
+    assert_eq!(batch_lines(&points(&text, options("")).unwrap()), [10, 11, 1]);
+}
+
+#[test]
+fn measurements_are_limited() {
+    let lines: Vec<String> = (0..1001).map(|index| format!("m{index} v=1 1\n")).collect();
+    assert_eq!(points(&lines[..1000].concat(), options("")).unwrap().measurements.len(), 1000);
+    assert!(points(&lines.concat(), options("")).is_err_and(|error| error.message.contains("1000 measurements")));
+}
 
 #[test]
 fn annotated_tables_are_matched_by_their_headers() {

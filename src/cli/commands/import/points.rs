@@ -6,17 +6,20 @@ use std::time::Duration;
 
 use arrow::array::{ArrayRef, AsArray};
 use arrow::datatypes::{Int64Type, UInt64Type};
+use arrow::temporal_conversions::timestamp_ns_to_datetime;
 use bytes::Bytes;
+use futures::{StreamExt, stream};
 use overlay_client::Client;
-use overlay_columnar::line_protocol::table_name;
+use overlay_columnar::line_protocol::{EARLY_TIME_END_NS, table_name};
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::FailureKind;
 use overlay_core::plural::plural;
-use overlay_import::Points;
+use overlay_import::{Batch, Points};
 use overlay_node::write::check_table_name;
 use overlay_transport::lines::Rejections;
 
 use super::progress::ImportProgress;
+use super::{parser_stopped, spawn_parser};
 use crate::cli::arguments::{ImportOptions, SpecArgs};
 use crate::cli::commands::table::to_cli_error;
 use crate::cli::error::{CliError, Exit};
@@ -33,13 +36,7 @@ pub(super) async fn write(
     client: Option<&Client>,
     interrupt: &Interrupt,
 ) -> Result<Exit, CliError> {
-    let has_table_options = options.replace || options.team.is_some() || !options.tags.is_empty();
-    if has_table_options || options.rejects.is_some() || options.spec != SpecArgs::default() {
-        return Err(CliError::new(
-            Exit::USAGE,
-            "line protocol takes only --table, --database, --precision and --dry-run",
-        ));
-    }
+    check(&points, options)?;
     let table_of = |name: &str| table_name(name, |name| check_table_name(name).is_ok());
     match (table, &mut points.measurements[..]) {
         (Some(table), [only]) if table != table_of(&only.1) => *only = (table.clone().into_bytes(), table),
@@ -50,33 +47,23 @@ pub(super) async fn write(
     }
     let tables: Vec<String> = points.measurements.iter().map(|(_, name)| table_of(name)).collect();
     let exact: BTreeSet<&String> = points.exact_measurements.iter().map(|index| &tables[*index]).collect();
-    if points.has_early_time {
-        eprintln!("warning: some times are in January 1970; if they are not in nanoseconds, pass --precision");
-    }
-    let batches = std::mem::take(&mut points.batches);
-    let progress = ImportProgress::new();
     let mut accepted = BTreeMap::<&String, u64>::new();
-    for (index, batch) in batches.iter().enumerate() {
-        progress.show_step("writing", index as u64, Some(batches.len() as u64), accepted.values().sum());
-        let table = &tables[batch.measurement];
-        *accepted.entry(table).or_default() += batch.columns.rows as u64;
-        let Some(client) = client else { continue };
-        let source = options.database.clone().map_or_else(|| batch.source.clone(), |name| [name, String::new()]);
-        let precision = if exact.contains(table) { "exact" } else { "ns" };
-        let pairs = [("db", source[0].as_str()), ("rp", source[1].as_str()), ("precision", precision)];
-        let query = url::form_urlencoded::Serializer::new(String::new()).extend_pairs(pairs).finish();
-        let columns = batch.columns.load().map_err(CliError::from_import)?;
-        let request = Request { client, query, measurement: &points.measurements[batch.measurement].0, columns };
-        let outcome = interrupt.guard(request.write()).await.and_then(|outcome| outcome.map_err(to_cli_error(client)));
-        let (count, listed) = outcome.inspect_err(|_| {
-            progress.clear();
+    for batch in &points.batches {
+        *accepted.entry(&tables[batch.measurement]).or_default() += batch.columns.rows as u64;
+    }
+    if let Some(client) = client {
+        let precisions: Vec<_> =
+            tables.iter().map(|table| if exact.contains(table) { "exact" } else { "ns" }).collect();
+        let progress = ImportProgress::new();
+        let outcome = interrupt.guard(send_all(&mut points, &precisions, options, client, &progress)).await;
+        progress.clear();
+        let rejected = outcome.flatten().inspect_err(|_| {
             eprintln!("note: some lines may have been written; run the same command again, which adds none twice");
         })?;
-        listed.iter().for_each(|(line, reason)| points.reject(&batch.file, *line, reason));
-        points.rejected_count += count.saturating_sub(listed.len() as u64);
-        accepted.entry(table).and_modify(|lines| *lines = lines.saturating_sub(count));
+        for (table, count) in tables.iter().zip(rejected) {
+            accepted.entry(table).and_modify(|lines| *lines = lines.saturating_sub(count));
+        }
     }
-    progress.clear();
     for (table, count) in &accepted {
         let note = if exact.contains(table) { ", with times in nanoseconds" } else { "" };
         println!("{table}: {} {}{note}", plural(count, "line"), if client.is_some() { "written" } else { "read" });
@@ -93,58 +80,130 @@ pub(super) async fn write(
     Ok(Exit::PARTIAL)
 }
 
-/// The [columns of a batch](overlay_import::Batch::columns), and their destination.
-struct Request<'a> {
-    client: &'a Client,
-    query: String,
-    measurement: &'a [u8],
-    columns: Vec<ArrayRef>,
+/// Prints the range of the times, and fails if the options do not suit the points.
+fn check(points: &Points, options: &ImportOptions) -> Result<(), CliError> {
+    let has_table_options = options.replace || options.team.is_some() || !options.tags.is_empty();
+    if has_table_options || options.rejects.is_some() || options.spec != SpecArgs::default() {
+        let error =
+            CliError::new(Exit::USAGE, "line protocol takes only --table, --database, --precision and --dry-run");
+        return Err(error.hint("to read the input as delimited text, add --format csv"));
+    }
+    if options.database.is_some() && points.batches.windows(2).any(|pair| pair[0].source != pair[1].source) {
+        let message = "the input has several databases or policies, whose rows --database would write over each other";
+        return Err(CliError::new(Exit::USAGE, message).hint("omit it, or export one at a time"));
+    }
+    let Some((first_ns, last_ns)) = points.times_ns else { return Ok(()) };
+    let [first, last] = [first_ns, last_ns].map(|time| timestamp_ns_to_datetime(time).unwrap_or_default());
+    eprintln!("times from {first} to {last} UTC");
+    if first_ns >= 0 && last_ns < EARLY_TIME_END_NS && options.precision.is_none() {
+        let error = CliError::new(Exit::USAGE, "nothing was added: all times would be in January 1970");
+        return Err(error.hint("state the unit of the timestamps, such as --precision s"));
+    }
+    if (0..EARLY_TIME_END_NS).contains(&first_ns) {
+        eprintln!("warning: some times are in January 1970; their sensor had no clock, or --precision is wrong");
+    }
+    Ok(())
 }
 
-impl Request<'_> {
-    /// Writes one line for each point. If any is rejected, writes the original lines, so that only the bad ones are lost.
-    async fn write(&self) -> Result<Rejections, Failure> {
-        let numbers = self.columns[3].as_primitive::<UInt64Type>().values();
-        let first_lines = self.columns[4].as_primitive::<UInt64Type>().values();
-        match self.send(first_lines).await? {
-            (0, _) => Ok(Rejections::default()),
-            _ => self.send(numbers).await,
-        }
+/// Writes the batches in order, with the precision of each measurement. Returns the number of lines rejected for each.
+async fn send_all(
+    points: &mut Points,
+    precisions: &[&str],
+    options: &ImportOptions,
+    client: &Client,
+    progress: &ImportProgress,
+) -> Result<Vec<u64>, CliError> {
+    let measurements = std::mem::take(&mut points.measurements);
+    let batches = std::mem::take(&mut points.batches);
+    let bytes_total: u64 = batches.iter().map(|batch| batch.columns.bytes as u64).sum();
+    let prepare = |batch: Batch| {
+        let [database, policy] = options.database.clone().map_or(batch.source.clone(), |name| [name, String::new()]);
+        let pairs = [("db", database.as_str()), ("rp", policy.as_str()), ("precision", precisions[batch.measurement])];
+        let query = url::form_urlencoded::Serializer::new(String::new()).extend_pairs(pairs).finish();
+        let measurement = measurements[batch.measurement].0.clone();
+        spawn_parser(move || Request::new(batch, measurement, query))
+    };
+    // The next request is prepared while the node writes this one.
+    let mut requests = stream::iter(batches).map(prepare).buffered(2);
+    let mut rejected = vec![0; measurements.len()];
+    let mut bytes_done = 0;
+    let mut lines = 0;
+    while let Some(request) = requests.next().await {
+        progress.show_step("writing", bytes_done, Some(bytes_total), lines);
+        let request = request.map_err(|error| parser_stopped(&error))?.map_err(CliError::from_import)?;
+        let (count, listed) = request.write(client).await.map_err(to_cli_error(client))?;
+        listed.iter().for_each(|(line, reason)| points.reject(&request.batch.file, *line, reason));
+        points.rejected_count += count.saturating_sub(listed.len() as u64);
+        rejected[request.batch.measurement] += count;
+        bytes_done += request.batch.columns.bytes as u64;
+        lines += request.batch.columns.rows as u64;
+    }
+    Ok(rejected)
+}
+
+struct Request {
+    batch: Batch,
+    measurement: Vec<u8>,
+    query: String,
+    /// See [`Batch::columns`].
+    columns: Vec<ArrayRef>,
+    /// One line for each point.
+    joined: Bytes,
+}
+
+impl Request {
+    fn new(batch: Batch, measurement: Vec<u8>, query: String) -> Result<Request, overlay_import::Error> {
+        let columns = batch.columns.load()?;
+        let joined = join(&measurement, &columns, columns[4].as_primitive::<UInt64Type>().values());
+        Ok(Request { batch, measurement, query, columns, joined })
     }
 
-    /// Joins the adjacent rows that have the same one of `numbers`, by which it also lists the rejected lines.
-    async fn send(&self, numbers: &[u64]) -> Result<Rejections, Failure> {
-        let tags = self.columns[0].as_binary::<i32>();
-        let fields = self.columns[1].as_binary::<i32>();
-        let times = self.columns[2].as_primitive::<Int64Type>();
-        let mut text = Vec::new();
-        // The number for each line of the text. A string may span several.
-        let mut origins = Vec::new();
-        for (row, number) in numbers.iter().enumerate() {
-            if row > 0 && numbers[row - 1] == *number {
-                text.push(b',');
-            } else {
-                text.extend_from_slice(self.measurement);
-                text.extend_from_slice(tags.value(row));
-                text.push(b' ');
-                origins.push(*number);
-            }
-            text.extend_from_slice(fields.value(row));
-            origins.extend(fields.value(row).iter().filter(|byte| **byte == b'\n').map(|_| *number));
-            if numbers.get(row + 1) != Some(number) {
-                writeln!(text, " {}", times.value(row)).expect("a vector accepts all bytes");
-            }
+    /// Writes the joined lines. If any is rejected, writes the original ones, so that only the bad ones are lost.
+    async fn write(&self, client: &Client) -> Result<Rejections, Failure> {
+        if self.send(client, &self.joined).await?.0 == 0 {
+            return Ok(Rejections::default());
         }
-        let text = Bytes::from(text);
-        let mut attempts = 1;
-        let (count, listed) = loop {
-            match self.client.call_leader(|node| node.write_lines(&self.query, text.clone())).await {
-                Err(failure) if failure.kind == FailureKind::Unavailable && attempts < ATTEMPTS_MAX => attempts += 1,
-                outcome => break outcome?,
-            }
-            tokio::time::sleep(Duration::from_secs(1)).await;
-        };
+        let numbers = self.columns[3].as_primitive::<UInt64Type>().values();
+        let (count, listed) = self.send(client, &join(&self.measurement, &self.columns, numbers)).await?;
+        // The number in the file of each line of the request. A string may span several.
+        let mut origins = Vec::new();
+        for (fields, number) in self.columns[1].as_binary::<i32>().iter().flatten().zip(numbers.iter()) {
+            origins.extend(fields.split(|byte| *byte == b'\n').map(|_| *number));
+        }
         let origin = |line: u64| origins.get((line as usize).checked_sub(1)?).copied();
         Ok((count, listed.into_iter().filter_map(|(line, reason)| Some((origin(line)?, reason))).collect()))
     }
+
+    async fn send(&self, client: &Client, text: &Bytes) -> Result<Rejections, Failure> {
+        let mut attempts = 1;
+        loop {
+            match client.call_leader(|node| node.write_lines(&self.query, text.clone())).await {
+                Err(failure) if failure.kind == FailureKind::Unavailable && attempts < ATTEMPTS_MAX => attempts += 1,
+                outcome => return outcome,
+            }
+            tokio::time::sleep(Duration::from_secs(1)).await;
+        }
+    }
+}
+
+/// Returns a line for each run of rows that have the same one of `numbers`.
+fn join(measurement: &[u8], columns: &[ArrayRef], numbers: &[u64]) -> Bytes {
+    let tags = columns[0].as_binary::<i32>();
+    let fields = columns[1].as_binary::<i32>();
+    let times = columns[2].as_primitive::<Int64Type>();
+    let mut text = Vec::new();
+    for (row, number) in numbers.iter().enumerate() {
+        if row > 0 && numbers[row - 1] == *number {
+            text.push(b',');
+        } else {
+            text.extend_from_slice(measurement);
+            text.extend_from_slice(tags.value(row));
+            text.push(b' ');
+        }
+        text.extend_from_slice(fields.value(row));
+        if numbers.get(row + 1) != Some(number) {
+            writeln!(text, " {}", times.value(row)).expect("a vector accepts all bytes");
+        }
+    }
+    text.into()
 }
