@@ -119,6 +119,28 @@ def test_import_equals_live_writes_and_can_be_repeated(cluster):
         assert (moved.schema.types, moved.to_pylist()) == (live.schema.types, live.to_pylist())
 
 
+def test_annotated_csv_with_a_database_equals_live_writes(cluster):
+    def result(value_type, *records):
+        head = f"#datatype,string,long,dateTime:RFC3339,dateTime:RFC3339,{value_type},string,string,string\r\n#default,_result,,,,,,,\r\n"
+        lines = [f",,0,2020-01-01T00:00:00Z,2023-11-14T22:13:{record}\r\n" for record in records]
+        return head + ",result,table,_start,_time,_value,_field,_measurement,site\r\n" + "".join(lines) + "\r\n"
+
+    text = (
+        result("double", '20Z,7,pm 25,flux,"a, b=c"', "21.5Z,1e-7,pm 25,flux,", "22Z,,pm 25,flux,", "23Z,NaN,pm 25,flux,")
+        + result("long", '20Z,7,count,flux,"a, b=c"', "99Z,8,count,flux,", '24Z,9,count,flux,"x\nflux count=1i 1"', "25Z")
+        + result("string", '20Z,"say ""7""\n\\",note,flux,"a, b=c"')
+        + result("boolean", "21.5Z,true,ok,flux,")
+    )
+    (cluster.dir / "query.csv").write_bytes(text.encode())
+    errors = cluster.run("import", "query.csv", "--database", "home", code=3, message="flux: 5 lines written")
+    assert re.findall(r"^query.csv:(\d+):", errors, re.M) == ["7", "13", "14", "16"]
+    lines = f'sent,site=a\\,\\ b\\=c pm\\ 25=7,count=7i,note="say \\"7\\"\n\\\\" {TIME_NS}\nsent pm\\ 25=1e-7,ok=t {TIME_NS + 1_500_000_000}'
+    write_live(cluster, lines, "home")
+    live, moved = (table(cluster, f"SELECT * FROM {name} ORDER BY time") for name in ["sent", "flux"])
+    assert (moved.schema.types, moved.to_pylist()) == (live.schema.types, live.to_pylist())
+    cluster.run("import", "query.csv", "--dry-run", code=3, message="--database BUCKET")
+
+
 def test_points_within_a_microsecond_stay_apart_in_any_file(cluster):
     (cluster.dir / "1.lp").write_text(f"close v=1 {TIME_NS}\nclose v=2 {TIME_NS + 5001}\n")
     (cluster.dir / "2.lp").write_text(f"close v=3 {TIME_NS + 1}\n")

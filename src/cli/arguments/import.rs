@@ -74,7 +74,7 @@ pub struct ImportOptions {
     /// Team that stores the rows [default: the team that owns each date, or else all nodes]
     #[arg(long)]
     pub team: Option<String>,
-    /// Database or bucket for all line protocol [default: those that an export names, or none]
+    /// Database or bucket for line protocol or annotated CSV, stored as live writes are [default: those of an export]
     #[arg(long, value_name = "NAME[/POLICY]", conflicts_with = "watch")]
     pub database: Option<String>,
     /// Unit of the timestamps of line protocol: ns, us, ms, s, m, h or auto [default: ns]

@@ -211,7 +211,8 @@ impl Visitor for Reader<'_> {
                 let mut chunks = Chunks::new(&mut content, &head, self.settings.encoding).map_err(unreadable)?;
                 let start = chunks.peek().map_err(unreadable)?;
                 let is_annotated = annotated::is_annotated(start) && self.options.spec.skip_lines.is_none();
-                if self.options.spec.format.is_none() && points::is_points(start) {
+                let needs_points = self.options.points.as_ref().is_some_and(|points| points.lock().is_required);
+                if self.options.spec.format.is_none() && (points::is_points(start) || (is_annotated && needs_points)) {
                     let points = self.options.points.as_ref().filter(|_| self.is_first_file);
                     let mut points = points.ok_or_else(|| line_protocol_error(&name))?.lock();
                     return points.read(&mut chunks, &name, self.spool, self.options, self.meter);
@@ -222,6 +223,9 @@ impl Visitor for Reader<'_> {
                     self.read_json(&mut chunks, &mut file)?;
                 } else if is_annotated {
                     file.format = Some(Format::Csv);
+                    if memchr::memmem::find(start, b",_field").is_some() {
+                        file.notes.push(Note::new("For a column per _field, use overlay import --database BUCKET."));
+                    }
                     annotated::read(&mut chunks, &name, |block| self.submit_rows(true, move || block.parse()))?;
                 } else {
                     chunks.encoding = chunks.encoding.or(self.settings.encoding);

@@ -15,6 +15,7 @@ use arrow::array::{ArrayRef, BinaryArray, Int64Array, UInt64Array};
 use overlay_columnar::line_protocol::{EARLY_TIME_END_NS, MEASUREMENTS_MAX, Precision, is_line_protocol, split_line};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
+use super::annotated::{self, Block};
 use super::csv::line_end;
 use super::source::{Meter, read_error};
 use super::text::{Chunks, RECORD_BYTES_MAX};
@@ -38,7 +39,7 @@ const KEY_FILES: usize = 64;
 pub struct Points {
     /// The unit of timestamps, if it is not the nanosecond.
     pub precision: Option<Precision>,
-    /// Whether inputs of other formats are an error.
+    /// Whether annotated CSV is read as points too, and inputs of other formats are an error.
     pub is_required: bool,
     /// Whether all inputs have been read, and were points.
     pub is_complete: bool,
@@ -136,7 +137,11 @@ impl Points {
         let window = Window::default();
         let pipeline = Pipeline::new();
         let mut collector = Collector { points: self, file, source, spool, options, meter, window, pipeline };
-        collector.read_lines(chunks)?;
+        if annotated::is_annotated(chunks.peek().map_err(|error| read_error(file, error))?) {
+            annotated::read(chunks, file, |block| collector.add_block(block))?;
+        } else {
+            collector.read_lines(chunks)?;
+        }
         collector.flush()?;
         collector.collect().map(drop)
     }
@@ -202,6 +207,19 @@ impl Collector<'_> {
             self.end_chunk()?;
         }
         Ok(())
+    }
+
+    fn add_block(&mut self, block: Block) -> Result<(), Error> {
+        let file = self.file;
+        let rejects = block.convert_to_lines(file, |line, number| {
+            self.window.text.extend_from_slice(line.as_bytes());
+            self.add_line(number, Precision::NANOSECOND)?;
+            // A line break in a name ends the line early, and has it rejected.
+            self.window.offset = self.window.text.len();
+            Ok(())
+        })?;
+        rejects.iter().for_each(|reject| self.points.reject(file, reject.line, &reject.reason));
+        self.end_chunk()
     }
 
     /// Adds or rejects the next line, and returns the number of its line breaks.

@@ -79,6 +79,21 @@ fn time_of_a_point_is_preferred_to_that_of_the_query() {
 }
 
 #[test]
+fn file_for_influx_write_keeps_its_names() {
+    let text = "#constant measurement,air\n#datatype tag,double,long\n#default north,,\nsite,humidity,light\n,1.5,2\n";
+    let prepared = import(text, "");
+    assert_eq!(
+        prepared.report.columns.iter().map(|column| &column.name).collect::<Vec<_>>(),
+        ["site", "humidity", "light"]
+    );
+    assert_eq!(rows(&prepared), ["north|1.5|2"]);
+    for annotation in ["#timezone -0600", "#constant tag,site,north"] {
+        let text = format!("#datatype long\n{annotation}\nlight\n1\n");
+        assert!(failure(text, &options("")).message.contains("line 2"), "{annotation}");
+    }
+}
+
+#[test]
 fn result_of_a_failed_query_is_an_error() {
     let text = "#datatype,long\n,_value\n,1\n\n#datatype,string,string\n,error,reference\n,out of memory,\n";
     assert!(failure(text, &options("")).message.contains("line 6"));
