@@ -3,6 +3,8 @@
 //! The tokenizer is our own for three reasons: a quoted empty field differs from an unquoted one, a stray quote must cost
 //! one line and not the rest of the file, and fields are not copied.
 
+use std::collections::BTreeMap;
+
 use memchr::memchr;
 
 use super::text::{Chunk, RECORD_BYTES_MAX};
@@ -174,8 +176,12 @@ pub fn line_end(text: &[u8], position: usize) -> usize {
 }
 
 /// Parses a chunk that starts at a record. If it ends inside quotes, also returns the unfinished record, which must be
-/// parsed again with the next chunk. Skips lines without a value, and rejects those in the sorted list `damaged`.
-pub fn parse(chunk: &Chunk, dialect: &Dialect, damaged: &[u64]) -> Result<(Rows, Option<Chunk>), Error> {
+/// parsed again with the next chunk. Skips lines without a value, and rejects those that are `damaged` in a column.
+pub fn parse(
+    chunk: &Chunk,
+    dialect: &Dialect,
+    damaged: &BTreeMap<u64, String>,
+) -> Result<(Rows, Option<Chunk>), Error> {
     let text = &chunk.bytes[..];
     let syntax = dialect.syntax;
     let width = dialect.columns.len();
@@ -216,7 +222,9 @@ pub fn parse(chunk: &Chunk, dialect: &Dialect, damaged: &[u64]) -> Result<(Rows,
             count if has_wrong_count => Some(format!("expected {width} fields, found {count}")),
             _ if !is_utf8 && str::from_utf8(record).is_err() => Some(INVALID_ENCODING.to_owned()),
             _ if has_nul && record.contains(&0) => Some("the record has a NUL byte".to_owned()),
-            _ if damaged.binary_search(&line).is_ok() => Some(GARBLED.to_owned()),
+            _ if damaged.contains_key(&line) => {
+                Some(format!("{} is garbled; to keep such values, state its type as VARCHAR", damaged[&line]))
+            }
             _ if dialect.repeats_header(text, &fields, &mut buffer) => Some("the record repeats the header".to_owned()),
             _ => None,
         });
@@ -243,7 +251,6 @@ pub fn parse(chunk: &Chunk, dialect: &Dialect, damaged: &[u64]) -> Result<(Rows,
     Ok((Rows { columns: columns.collect::<Result<_, Error>>()?, lines, rejects }, unfinished))
 }
 
-const GARBLED: &str = "a time or number is garbled; to keep it as text, state the --type of its column";
 pub const INVALID_ENCODING: &str = "the record has bytes that are invalid in the file's encoding";
 
 pub fn too_long() -> String {

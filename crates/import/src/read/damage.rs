@@ -1,5 +1,7 @@
 //! Finds the lines that were cut or merged but have the right number of fields, and so would make a column text.
 
+use std::collections::BTreeMap;
+
 use arrow::array::{Array, ArrayRef, AsArray};
 use arrow::datatypes::{DataType, UInt64Type};
 
@@ -12,26 +14,37 @@ use crate::{ImportSpec, names};
 const INTACT_MIN: usize = 5;
 const INTACT_PER_DAMAGED: usize = 1000;
 
-/// Returns the damaged lines of a block, ascending. Columns whose type `spec` states are left to the conversion.
-pub fn damaged_lines(block: &Shaped, spec: &ImportSpec) -> Vec<u64> {
+/// Returns the damaged lines of a block, each with the label of its garbled column. Columns whose type `spec` states
+/// are left to the conversion.
+///
+/// Only the logs of instruments are examined. Elsewhere, `1.2.3` and `1950` are more often versions and vague dates.
+pub fn damaged_lines(block: &Shaped, spec: &ImportSpec) -> BTreeMap<u64, String> {
     let numbers = block.lines.as_primitive::<UInt64Type>();
-    let mut lines = Vec::new();
-    for (profile, column) in block.parts.iter().flatten() {
+    let columns = || block.parts.iter().flat_map(|part| part.iter().enumerate());
+    let is_log =
+        columns().any(|(_, (profile, _))| profile.classes.any(Classes::DATES) || names::is_time(&profile.label));
+    let mut lines = BTreeMap::new();
+    for (position, (profile, column)) in columns().filter(|_| is_log) {
         let stated = spec.types.keys().chain(&spec.time).map(String::as_str);
         if profile.inferred_type(false) != DataType::Utf8 || names::find(stated, &profile.label).is_some() {
             continue;
         }
-        let year_last = Classes::DAY_FIRST | Classes::MONTH_FIRST | Classes::EITHER_FIRST;
-        let mut kinds = vec![Classes::YEAR_FIRST, year_last, Classes::NUMERIC];
+        let mut kinds = Vec::new();
+        if !names::is_source(&profile.label) && !names::mentions(&profile.label, &["VERSION", "FIRMWARE"]) {
+            kinds.push(Classes::NUMERIC);
+        }
+        if position == 0 || profile.classes.any(Classes::HAS_TIME) {
+            kinds.extend([Classes::YEAR_FIRST, Classes::DAY_FIRST | Classes::MONTH_FIRST | Classes::EITHER_FIRST]);
+        }
         // Versions and scores look like these.
         if names::is_time(&profile.label) {
             kinds.extend([Classes::SHORT_YEAR, Classes::TIME_OF_DAY]);
         }
         for kind in kinds.into_iter().filter(|kind| profile.classes.any(*kind) && !profile.classes.only(*kind)) {
-            lines.extend(damaged_rows(column, kind).into_iter().flatten().map(|row| numbers.value(row)));
+            let rows = damaged_rows(column, kind).unwrap_or_default();
+            lines.extend(rows.into_iter().map(|row| (numbers.value(row), profile.label.clone())));
         }
     }
-    lines.sort_unstable();
     lines
 }
 

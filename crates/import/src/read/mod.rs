@@ -33,7 +33,7 @@ mod text;
 pub mod typed;
 pub mod workbook;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::path::Path;
 use std::sync::Arc;
@@ -319,7 +319,12 @@ impl Reader<'_> {
         let has_header = !sniffed.dialect.header.is_empty();
         file.csv = Some(CsvLayout { delimiter, skip_lines: sniffed.skip_lines, has_header });
         (file.format, file.preamble) = (Some(Format::Csv), sniffed.preamble);
-        let infers_types = self.options.existing.is_none() && self.settings.spec.preset.is_none();
+        let spec = &self.settings.spec;
+        // A select may parse the values itself, and chosen columns are text.
+        let infers_types = self.options.existing.is_none()
+            && spec.preset.is_none()
+            && spec.select.is_none()
+            && spec.columns.is_empty();
         let dialect = Arc::new(Dialect { infers_types, ..sniffed.dialect });
         let mut pending = Some(sniffed.body);
         let mut truncated = None;
@@ -512,9 +517,9 @@ fn check_document_size(bytes: u64, options: &Options) -> Result<(), Error> {
 }
 
 fn parse_csv(chunk: &Chunk, dialect: &Dialect, settings: &Settings) -> Result<(Shaped, Option<Chunk>), Error> {
-    let (rows, unfinished) = csv::parse(chunk, dialect, &[])?;
+    let (rows, unfinished) = csv::parse(chunk, dialect, &BTreeMap::new())?;
     let shaped = shape_input(rows, &dialect.headings, settings)?;
-    let damaged = if dialect.infers_types { damage::damaged_lines(&shaped, &settings.spec) } else { Vec::new() };
+    let damaged = if dialect.infers_types { damage::damaged_lines(&shaped, &settings.spec) } else { BTreeMap::new() };
     if damaged.is_empty() {
         return Ok((shaped, unfinished));
     }

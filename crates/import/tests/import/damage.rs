@@ -89,9 +89,24 @@ fn only_rare_garbled_values_are_damage() {
         (50, "a,<0.5\n", "VARCHAR"),
         (50, "a,off\n", "VARCHAR"),
     ] {
-        let prepared = read(format!("k,v\n{}{others}", "a,1.5\n".repeat(intact)));
-        assert_eq!(columns(&prepared), format!("k VARCHAR, v {sql_type}"), "{intact} {others}");
+        let prepared = read(format!("day,v\n{}{others}", "a,1.5\n".repeat(intact)));
+        assert_eq!(columns(&prepared), format!("day VARCHAR, v {sql_type}"), "{intact} {others}");
     }
+}
+
+#[test]
+fn unusual_names_and_vague_dates_are_not_damage() {
+    for (header, usual, unusual) in [
+        ("name,section", "a,1.5", "b,1.2.3"),
+        ("name,born", "a,1950-03-04", "b,1950"),
+        ("date,firmware", "2024-01-01,7.02", "2024-01-01,7.2.1"),
+        ("date,room", "2024-01-01,12", "2024-01-01,14A"),
+    ] {
+        let prepared = read(format!("{header}\n{}{unusual}\n", format!("{usual}\n").repeat(9)));
+        assert_eq!(prepared.report.rows_accepted, 10, "{unusual}");
+    }
+    let prepared = read(format!("date,pm\n{}2024-01-01,1.2.3\n", "2024-01-01,1.5\n".repeat(9)));
+    assert!(prepared.report.rejects[0].reason.starts_with("pm is garbled"));
 }
 
 #[test]
