@@ -155,13 +155,14 @@ impl<'a> Header<'a> {
         let scales = self.numbers::<f64>(count, "a scale factor for each variable")?;
         let missing = self.numbers::<f64>(count, "a missing mark for each variable")?;
         descriptions.extend(self.text(count)?);
-        let mut comments: Vec<&str> = Vec::new();
-        for _ in ["special", "normal"] {
-            let lines = self.numbers::<usize>(1, "the number of comment lines")?[0];
-            comments.extend(self.text(lines)?);
-        }
-        if self.read != first[0] {
-            return Err(format!("the header ends here, but its first line states {} lines", first[0]));
+        // Published files omit or misstate the numbers of comment lines, so the length of the header decides.
+        let comments = self.text(first[0].saturating_sub(self.read))?;
+        let last = fields(comments.last().copied().unwrap_or_default());
+        let next = fields(self.lines[self.read..].iter().find(|line| !line.trim().is_empty()).unwrap_or(&""));
+        let is_number = |field: &&str| field.parse::<f64>().is_ok();
+        let hides_record = last.len() > 1 && last.iter().all(is_number);
+        if self.read != first[0] || hides_record || !next.first().is_none_or(is_number) {
+            return Err(format!("the header does not end here, but its first line states {} lines", first[0]));
         }
 
         let keyword = |key: &str| comments.iter().find_map(|line| line.trim_start().strip_prefix(key));
@@ -170,7 +171,7 @@ impl<'a> Header<'a> {
         let marks = missing.into_iter().map(|mark| [vec![mark], flags.clone()].concat());
         let is_icartt = keyword("LLOD_FLAG:").is_some();
         // Only ICARTT and EBAS define the last comment as the names. Elsewhere it may hold the units.
-        let mut labels = fields(comments.last().copied().unwrap_or_default());
+        let mut labels = last;
         if labels.len() != count + 1 || !(is_icartt || keyword("Data definition:").is_some()) {
             labels = descriptions.iter().map(|line| line.split([',', '(', '{']).next().unwrap_or_default()).collect();
         }
@@ -226,7 +227,7 @@ fn unit_s(description: &str, date: NaiveDate, is_icartt: bool) -> Option<f64> {
         return None;
     }
     // Seconds take precedence, because "from 0 hours" may precede them.
-    if words.iter().any(|word| ["sec", "secs", "second", "seconds"].contains(word)) {
+    if words.iter().any(|word| ["sec", "secs", "second", "seconds"].contains(word) || (is_icartt && *word == "s")) {
         return Some(1.0);
     }
     let stated = words.iter().find_map(|word| match *word {

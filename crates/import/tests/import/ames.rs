@@ -47,6 +47,13 @@ fn ebas_counts_days_and_names_its_columns_last() {
 }
 
 #[test]
+fn header_may_lack_the_numbers_of_comment_lines() {
+    let text = icartt("2020, 01, 01", "1, 1", "60, 1, 2\n").replace("\n0\n3\n", "\n").replace("19, 1001", "17, 1001");
+    let text = text.replace("seconds, from 0 hours UTC", "s, start of a 1 min mean");
+    assert_eq!(rows(&import(text, "")), ["2020-01-01T00:01:00Z|60.0|1.0|2.0"]);
+}
+
+#[test]
 fn records_may_have_several_lines() {
     let prepared = import(ames("Time (s)", "s ppb m\n", "10 1.5\n2\n3\n20 2.5\n99\n30 1\n"), "sort = []");
     assert_eq!(columns(&prepared), "datetime TIMESTAMP, time DOUBLE, ozone DOUBLE, height DOUBLE");
@@ -68,10 +75,11 @@ fn refuses_what_the_header_does_not_describe() {
     let valid = icartt("2020, 01, 01", "1, 1", "0, 1, 2\n");
     for (text, line, reason) in [
         (valid.replace("1001", "2110"), 1, "only 1001"),
-        (valid.replace("19, 1001", "20, 1001"), 19, "states 20 lines"),
+        (valid.replace("19, 1001", "20, 1001"), 20, "states 20 lines"),
+        (valid.replace("19, 1001", "18, 1001"), 18, "states 18 lines"),
         (valid.replace("2020, 01", "2020, 13"), 7, "date is invalid"),
         (valid.replace("-9999, -99", "-9999"), 13, "a missing mark"),
-        (valid.replace("\n0\n3\n", "\n0\n9\n"), 16, "ends within the header"),
+        (valid.replace("19, 1001", "99, 1001"), 14, "ends within the header"),
         (valid.repeat(2), 21, "another header"),
     ] {
         let message = failure(text, &options("")).message;
