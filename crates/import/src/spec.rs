@@ -209,10 +209,11 @@ impl ImportSpec {
         self.readings.is_some_and(|readings| readings.keeps_file_times)
     }
 
-    /// Adds a null value, given as `VALUE` or `COLUMN=VALUE`. `=VALUE` applies to all columns, and may contain `=`.
+    /// Adds a null value, given as `VALUE` or `COLUMN=VALUE`. `=VALUE` and bounds such as `<=1` apply to all columns.
     pub fn add_null(&mut self, text: &str) {
         match text.split_once('=').unwrap_or(("", text)) {
             ("", value) => self.nulls.push(value.to_owned()),
+            ("<" | ">", _) => self.nulls.push(text.to_owned()),
             (column, value) => self.column_nulls.entry(column.to_owned()).or_default().push(value.to_owned()),
         }
     }

@@ -30,6 +30,13 @@ fn advised_nulls_keep_the_values_of_other_columns() {
 }
 
 #[test]
+fn null_values_may_contain_an_equals_sign() {
+    let mut options = options("sort = []");
+    ["<=1", "=a=b", "v=c=d"].into_iter().for_each(|null| options.spec.add_null(null));
+    assert_eq!(rows(&import_with("n,v\n1,<=1\n2,a=b\n3,c=d\n4,5\n", &options)), ["1|~", "2|~", "3|~", "4|5"]);
+}
+
+#[test]
 fn one_command_handles_all_unparsed_values() {
     let text = "n,PM 10\n1,1.5\n2,ERR\n3,<1\n4,-999\n5,ERR\n6,2.5\n";
     let first = import(text, "");
