@@ -28,7 +28,8 @@ impl<'a> History<'a> {
         History { options, added: BTreeSet::new() }
     }
 
-    /// Records a file whose bytes have the digest `content`. Returns `false` if it must be skipped as a repetition.
+    /// Records a file whose bytes have the digest `content`, and that gets the `added` columns with their values.
+    /// Returns `false` if it must be skipped as a repetition.
     ///
     /// # Errors
     /// Fails if importing it would duplicate rows, or if skipping it would ignore options.
@@ -36,6 +37,7 @@ impl<'a> History<'a> {
         &mut self,
         file: &SourceFile,
         content: u64,
+        added: &[(String, String)],
         rows: &Staged,
         settings: &Settings,
     ) -> Result<bool, Error> {
@@ -51,6 +53,14 @@ impl<'a> History<'a> {
             return edges.map_or(Ok(()), |[first, ..]| self.check_times(file, first, settings)).map(|()| true);
         }
 
+        // Adding or omitting the columns changes every other digest of a file.
+        let with_columns = tagged(content, "added");
+        if rows.rows > 0 && self.has(if added.is_empty() { with_columns } else { tagged(content, "content") }) {
+            return Err(other_options(file));
+        }
+        self.add((!added.is_empty()).then_some(with_columns));
+        // The files of two sensors differ even if their content is equal.
+        let content = added.iter().fold(content, |digest, (_, value)| tagged(digest, value));
         // Earlier builds recorded only this digest, so the options of such a file are unknown.
         if self.has(content) {
             return Ok(false);

@@ -474,12 +474,8 @@ impl Reader<'_> {
                 let mut blocks = std::mem::take(&mut self.current);
                 let added = added_columns::values(&file, &blocks.profiles, self.settings)?;
                 blocks.add_constants(&added, self.spool)?;
-                // The files of two sensors differ even if their content is equal.
-                let with_added = |digest: u64| {
-                    added.iter().fold(digest, |seed, (_, value)| xxh3_64_with_seed(value.as_bytes(), seed))
-                };
-                match file.digest.map(with_added).filter(|_| self.options.identity == Identity::Digest) {
-                    Some(digest) if !self.history.admit(&file, digest, &blocks, self.settings)? => {
+                match file.digest.filter(|_| self.options.identity == Identity::Digest) {
+                    Some(digest) if !self.history.admit(&file, digest, &added, &blocks, self.settings)? => {
                         self.inputs.skipped.push(file.name);
                     }
                     _ => {

@@ -89,6 +89,17 @@ fn adds_columns_that_can_be_in_the_key() {
 }
 
 #[test]
+fn adding_or_omitting_a_column_does_not_store_a_file_twice() {
+    let text = "t,v\n2024-01-01,1\n";
+    let constant = "constants = { sensor = 'roof' }";
+    for (first, second) in [("", constant), (constant, "")] {
+        assert!(failure(text, &appending(&import(text, first), second)).message.contains("with other options"));
+    }
+    let repeated = prepare(vec![file("data", text)], &appending(&import(text, constant), constant)).unwrap();
+    assert_eq!(repeated.report.skipped_files, ["data"]);
+}
+
+#[test]
 fn warns_about_files_with_equal_times() {
     let day = |day: u8, site: &str, value: u8| -> String {
         let lines = (0..5).map(|hour| format!("2024-01-0{day} 0{hour}:00,{site},{value}.{hour}\n"));
