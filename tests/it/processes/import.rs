@@ -94,6 +94,11 @@ fn imports_append_update_and_replace_rows() {
     run(&sandbox, "table export sensors -o backup", 0, &[]);
     run(&sandbox, "import backup --key sensor", 2, &["is an export"]);
     import(&sandbox, "backup --table copy", 0, [6, 0, 0]);
+    for (row, warns) in [("00:30,007", true), ("00:30,099", false), ("05:00,007", false)] {
+        write(&sandbox, "late.csv", &format!("Time,Sensor,PM25\n2024-01-01 {row},4\n"));
+        let output = sandbox.run(&["import", "late.csv", "--table", "sensors"]);
+        assert_eq!(output.stderr.contains("rows of this period"), warns, "{row}");
+    }
     write(&sandbox, "one.csv", "Time,Sensor,PM25\n2024-01-01 02:00,012,0.5\n");
     import(&sandbox, "one.csv --table copy", 0, [1, 0, 0]);
     import(&sandbox, "backup --table copy", 0, [0, 0, 6]);

@@ -9,6 +9,8 @@ use std::time::Duration;
 use overlay_air_quality::EnginePlanner;
 use overlay_client::tables::new_change_id;
 use overlay_cluster::tables::TableEntry;
+use overlay_core::TableSchema;
+use overlay_core::stats::{ColumnStats, PartitionStats};
 use overlay_import::{ExistingTable, Input, Options, Prepared, Report};
 use overlay_transport::services::TableEdit;
 use tempfile::TempDir;
@@ -120,6 +122,33 @@ fn exit_for(report: &Report) -> Result<Exit, CliError> {
     Err(CliError::new(Exit::FAILED, format!("nothing was added: {reason}")))
 }
 
+/// Returns whether a table without a key has a partition of the same period and source as a new one, judged by their
+/// statistics.
+fn mixes_with_stored_rows(Prepared { schema, partition_dir, .. }: &Prepared, entry: &TableEntry) -> bool {
+    let Some(version) = entry.current().filter(|_| !schema.has_unique_key) else { return false };
+    for old in version.partitions.iter().filter_map(|partition| partition.metadata.stats.as_ref()) {
+        for new in partition_dir.manifest().partitions.iter().map(|partition| &partition.stats) {
+            let Some((a, b)) = new.time_bounds(schema).zip(old.time_bounds(&version.schema)) else { continue };
+            if a.min <= b.max && b.min <= a.max && !have_other_sources(new, old, schema) {
+                return true;
+            }
+        }
+    }
+    false
+}
+
+/// Returns whether some column may tell the rows of two partitions apart.
+fn have_other_sources(new: &PartitionStats, old: &PartitionStats, schema: &TableSchema) -> bool {
+    use ColumnStats::{Floats, Integers, Texts};
+    (0..schema.columns.len()).any(|column| match (new.column(column), old.column(column)) {
+        (Some(Texts(a)), Some(Texts(b))) => a != b && !a.iter().any(|text| b.contains(text)),
+        (Some(Integers(a)), Some(Integers(b))) => a.min == a.max && !(b.min..=b.max).contains(&a.min),
+        (Some(Floats(a)), Some(Floats(b))) => a.min == a.max && !(b.min..=b.max).contains(&a.min),
+        // Many distinct strings have no statistics.
+        _ => schema.series_key.contains(&column),
+    })
+}
+
 impl Import<'_> {
     /// Imports the locations once.
     pub(super) async fn add_files(&mut self, locations: &[String]) -> Result<Exit, CliError> {
@@ -131,6 +160,13 @@ impl Import<'_> {
         let staged = stage(locations, options, self.interrupt).await?.map_err(CliError::from_import)?;
         eprintln!("{}", staged.prepared.report);
         let exit = exit_for(&staged.prepared.report)?;
+        if !replace && self.entry.as_ref().is_some_and(|entry| mixes_with_stored_rows(&staged.prepared, entry)) {
+            eprintln!(
+                "warning: {} has no key and already has rows of this period, which no column seems to tell from these; \
+                 if the files are of several sensors, import them all with --file-column NAME --replace",
+                self.table
+            );
+        }
         let had_retention = self.entry.as_ref().is_some_and(|entry| entry.expiry.unix_ms > 0);
         if had_retention && !staged.prepared.report.skipped_files.is_empty() {
             eprintln!(
