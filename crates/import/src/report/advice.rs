@@ -11,11 +11,13 @@ use crate::convert::Target;
 use crate::plan::{Plan, choose_syntax};
 use crate::read::profile::Profile;
 use crate::read::staged::Staged;
+use crate::settings::Settings;
 use crate::sort::missing_marks::Extremes;
 use crate::sql_types::{is_string, is_time, utc_timestamp};
 use crate::stored_options::has_steps;
 use crate::values::Classes;
-use crate::{Error, Note, Options, names};
+use crate::values::time::DateOrder;
+use crate::{Error, ImportSpec, Note, Options, names};
 
 impl Summary<'_> {
     /// Explains why columns of numbers or times are text. `is_new` tells whether this import decides a column's type.
@@ -114,13 +116,15 @@ impl Summary<'_> {
         let dates = &staged.profiles[source];
         let repeats = dates.distinct_strings() * 2 <= dates.values + 1;
         let clock = staged.profiles.iter().position(|other| {
-            let is_clock = other.classes.any(Classes::TIME_OF_DAY) || ["hour", "hr", "hh"].contains(&&*other.name);
+            let is_clock = other.classes.any(Classes::TIME_OF_DAY)
+                || ["hour", "hr", "hh"].contains(&&*other.name)
+                || (repeats && other.name == "time" && dates.name != "time");
             is_clock && !has_clock(date) && (repeats || names::is_time(&other.name))
         });
         if plan.time.is_some() && clock.is_none() {
             return Ok(());
         }
-        let dated_rows = self.count_times(date, &[source], staged)?;
+        let dated_rows = count_times(date, &[source], staged, self.settings)?;
         let mut value = date.name.clone();
         let mut text = match plan.time {
             Some(_) => format!("The time column {value} has no time of day."),
@@ -131,36 +135,60 @@ impl Summary<'_> {
         };
         // Dates that repeat may have their hours in a column that was not recognized.
         let mut is_lossless = has_clock(date) || !repeats;
+        let mut format = None;
         if let Some(clock) = clock {
             value = format!("{value},{}", staged.profiles[clock].name);
-            is_lossless = self.count_times(date, &[source, clock], staged)? == dated_rows
-                && plan.targets.iter().all(|target| target.name != self.settings.joined_time_name);
+            let parts = [source, clock];
+            is_lossless = count_times(date, &parts, staged, self.settings)? == dated_rows;
+            if !is_lossless {
+                format = dotted_format(date, &parts, staged, dated_rows)?;
+                is_lossless = format.is_some();
+            }
+            is_lossless &= plan.targets.iter().all(|target| target.name != self.settings.joined_time_name);
         }
-        let note = if is_lossless && dated_rows > 0 && value.matches(',').count() == usize::from(clock.is_some()) {
-            let effect = if plan.time.is_some() { "include it" } else { "reject those rows" };
+        let effect = if plan.time.is_some() { "include it" } else { "reject those rows" };
+        let note = if !is_lossless || dated_rows == 0 || value.matches(',').count() != usize::from(clock.is_some()) {
+            Note::warning(text)
+        } else if let Some(format) = format {
+            text += &format!(" Pass --time {} --time-format '{format}' to {effect}.", quoted(&value));
+            Note::warning(text).with_options(&["time", "time_format"]).with_replace()
+        } else {
             text += &format!(" Pass --time {} to {effect}.", quoted(&value));
             Note::new(text).with_options(&["time"]).with_value(value).with_replace()
-        } else {
-            Note::warning(text)
         };
         self.report.notes.push(note);
         Ok(())
     }
+}
 
-    /// Counts the rows that have a time if the input columns `parts` are joined. The first is the source of `date`.
-    fn count_times(&self, date: &Target, parts: &[usize], staged: &Staged) -> Result<u64, Error> {
-        let data_type = if has_clock(date) { date.data_type.clone() } else { utc_timestamp(TimeUnit::Microsecond) };
-        let probe = Target { data_type, ..date.clone() };
-        let mut count = 0;
-        for (_, slice) in staged.slices(1) {
-            let mut block = slice.load()?;
-            let Some(joined) = block.joined(parts)? else { continue };
-            block.columns.insert(parts[0], joined);
-            let times = probe.parse(&block, self.settings)?.column;
-            count += (times.len() - times.null_count()) as u64;
-        }
-        Ok(count)
+/// Counts the rows that have a time if the input columns `parts` are joined. The first is the source of `date`.
+fn count_times(date: &Target, parts: &[usize], staged: &Staged, settings: &Settings) -> Result<u64, Error> {
+    let data_type = if has_clock(date) { date.data_type.clone() } else { utc_timestamp(TimeUnit::Microsecond) };
+    let probe = Target { data_type, ..date.clone() };
+    let mut count = 0;
+    for (_, slice) in staged.slices(1) {
+        let mut block = slice.load()?;
+        let Some(joined) = block.joined(parts)? else { continue };
+        block.columns.insert(parts[0], joined);
+        let times = probe.parse(&block, settings)?.column;
+        count += (times.len() - times.null_count()) as u64;
     }
+    Ok(count)
+}
+
+/// Returns the format of `date` with a time of day such as `18.00.00`, if it fits `rows` of the joined `parts`.
+fn dotted_format(date: &Target, parts: &[usize], staged: &Staged, rows: u64) -> Result<Option<String>, Error> {
+    let example = staged.profiles[parts[0]].date_example.as_deref().unwrap_or_default();
+    let s = example.matches(['-', '/', '.']).next().unwrap_or("-");
+    let format = match date.date_order {
+        DateOrder::Year => format!("%Y{s}%m{s}%d %H.%M.%S"),
+        DateOrder::Day => format!("%d{s}%m{s}%Y %H.%M.%S"),
+        DateOrder::Month => format!("%m{s}%d{s}%Y %H.%M.%S"),
+    };
+    let spec = ImportSpec { time_format: Some(format.clone()), ..ImportSpec::default() };
+    let settings = Settings::new(None, None, &Options { spec, ..Options::default() })?;
+    let probe = Target { uses_format: true, ..date.clone() };
+    Ok((count_times(&probe, parts, staged, &settings)? == rows).then_some(format))
 }
 
 fn has_clock(time: &Target) -> bool {

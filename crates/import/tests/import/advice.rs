@@ -68,6 +68,17 @@ fn advised_time_keeps_the_hours() {
 }
 
 #[test]
+fn advises_a_format_for_hours_between_points() {
+    let text =
+        |clock: &str| format!("Date;Time;v\n13/03/2004;18.00.00;1\n13/03/2004;{clock};2\n13/03/2004;20.00.00;3\n");
+    assert!(has_note(&import(text("19.00.00"), ""), "--time date,time --time-format '%d/%m/%Y %H.%M.%S' "));
+    let advised = import(text("19.00.00"), "time = 'date,time'\ntime_format = '%d/%m/%Y %H.%M.%S'");
+    assert!(rows(&advised)[2].ends_with("|2004-03-13T20:00:00Z"));
+    let unfit = import(text("dusk"), "");
+    assert!(has_note(&unfit, "has no time of day") && !has_note(&unfit, "Pass --time"));
+}
+
+#[test]
 fn counts_times_from_an_origin() {
     let spec = "time = 'start'\ntime_format = 'days since 2020-01-01'\ntime_zone = '+01:00'";
     let prepared = import("start,v\n0,1\n31.041667,2\n", spec);
