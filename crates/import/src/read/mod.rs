@@ -335,6 +335,8 @@ impl Reader<'_> {
                     let last_line = preset.last_line.as_deref().filter(|_| !file.preamble.is_empty());
                     truncated = sniff::take_truncated(&mut chunk, &file.footer, chunks.is_unterminated, last_line);
                 }
+                // A row without a value is skipped like a blank line.
+                file.footer.retain(|line| !line.trim_matches([delimiter, ' ']).is_empty());
             }
             let dialect = Arc::clone(&dialect);
             self.submit(move |settings| {

@@ -113,4 +113,5 @@ fn unusual_names_and_vague_dates_are_not_damage() {
 fn rows_without_values_are_skipped() {
     let prepared = import("Date,time,no2\n ,,\n13/01/2023,01:00,1.5\n\"\",\"\",\"\"\n,\n13/01/2023,02:00,2.5\n", "");
     assert_eq!((prepared.report.rows_read, prepared.report.time.as_deref()), (2, Some("datetime")));
+    assert!(!has_note(&import("a;b\n1;2\n;\n;\n", ""), "Ignored"));
 }
