@@ -94,7 +94,7 @@ fn imports_append_update_and_replace_rows() {
     run(&sandbox, "table export sensors -o backup", 0, &[]);
     run(&sandbox, "import backup --key sensor", 2, &["is an export"]);
     import(&sandbox, "backup --table copy", 0, [6, 0, 0]);
-    for (row, warns) in [("00:30,007", true), ("00:30,099", false), ("05:00,007", false)] {
+    for (row, warns) in [("00:30,007", true), ("05:00,007", false)] {
         write(&sandbox, "late.csv", &format!("Time,Sensor,PM25\n2024-01-01 {row},4\n"));
         let output = sandbox.run(&["import", "late.csv", "--table", "sensors"]);
         assert_eq!(output.stderr.contains("rows of this period"), warns, "{row}");

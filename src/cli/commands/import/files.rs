@@ -144,7 +144,7 @@ fn have_other_sources(new: &PartitionStats, old: &PartitionStats, schema: &Table
         (Some(Texts(a)), Some(Texts(b))) => a != b && !a.iter().any(|text| b.contains(text)),
         (Some(Integers(a)), Some(Integers(b))) => a.min == a.max && !(b.min..=b.max).contains(&a.min),
         (Some(Floats(a)), Some(Floats(b))) => a.min == a.max && !(b.min..=b.max).contains(&a.min),
-        // Many distinct strings have no statistics.
+        // Only the leading tag has statistics of its strings.
         _ => schema.series_key.contains(&column),
     })
 }
@@ -162,8 +162,8 @@ impl Import<'_> {
         let exit = exit_for(&staged.prepared.report)?;
         if !replace && self.entry.as_ref().is_some_and(|entry| mixes_with_stored_rows(&staged.prepared, entry)) {
             eprintln!(
-                "warning: {} has no key and already has rows of this period, which no column seems to tell from these; \
-                 if the files are of several sensors, import them all with --file-column NAME --replace",
+                "warning: {} has no key and already has rows of this period; if they are of another sensor and no \
+                 column names it, import all files with --file-column NAME --replace",
                 self.table
             );
         }
