@@ -79,8 +79,8 @@ pub fn applicable(stored: &ImportSpec, text: Option<&str>, options: &Options) ->
 pub fn notes(settings: &Settings, options: &Options) -> Vec<Note> {
     let given = &options.spec;
     let differences = |a: ImportSpec, b: ImportSpec| {
-        let known = b.to_toml();
-        a.to_toml().lines().filter(|line| !known.lines().any(|other| other == *line)).collect::<Vec<_>>().join(", ")
+        let known = dotted_lines(&b);
+        dotted_lines(&a).into_iter().filter(|line| !known.contains(line)).collect::<Vec<_>>().join(", ")
     };
     let mut notes = Vec::new();
     let reused = differences(given.clone().over(settings.inherited.clone()), given.clone());
@@ -102,6 +102,19 @@ pub fn notes(settings: &Settings, options: &Options) -> Vec<Note> {
         )));
     }
     notes
+}
+
+/// Returns the settings of a spec as lines of TOML that need no section, such as `column_nulls.gust = ["999.9"]`.
+fn dotted_lines(spec: &ImportSpec) -> Vec<String> {
+    let mut section = String::new();
+    let mut lines = Vec::new();
+    for line in spec.to_toml().lines().filter(|line| !line.is_empty()) {
+        match line.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')) {
+            Some(name) => section = format!("{name}."),
+            None => lines.push(format!("{section}{line}")),
+        }
+    }
+    lines
 }
 
 /// Returns whether the line at `index` has a date or starts with a digit, and has the shape of the one at `row`.

@@ -94,6 +94,7 @@ fn adds_columns_that_can_be_in_the_key() {
     assert_eq!(rows(&first), ["2024-01-01|1|Bend|01", "2024-01-01|1|Bend|02"]);
     let later = prepare(vec![file("unit03.csv", text)], &appending(&first, "")).unwrap();
     assert_eq!(rows(&later), ["2024-01-01|1|~|03"]);
+    assert!(has_note(&later, "first import: file_columns.sensor = "), "{}", later.report);
     assert!(failure(text, &appending(&first, "")).is_usage());
     assert!(failure(text, &options("constants = { V = '1' }")).is_usage());
     assert_eq!(two_files(text, text, "file_columns = { sensor = '' }").report.rows_accepted, 2);
