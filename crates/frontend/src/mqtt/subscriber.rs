@@ -28,9 +28,10 @@ use super::source::{Intake, Source};
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
 /// The keep-alive that the broker is told. It allows for a lost ping.
 const KEEP_ALIVE_S: u16 = 3 * PING_INTERVAL.as_secs() as u16;
-/// The pause before connecting again. It doubles until a connection has outlasted the maximum.
+/// The pause before connecting again. It doubles until a connection has outlasted the maximum, which is short because
+/// a broker drops the messages with QoS 0 meanwhile.
 const RETRY_PAUSE_MIN: Duration = Duration::from_millis(500);
-const RETRY_PAUSE_MAX: Duration = Duration::from_secs(30);
+const RETRY_PAUSE_MAX: Duration = Duration::from_secs(5);
 
 /// Writes the messages of a subscription, and connects again after every failure, which it records.
 pub async fn subscribe(intake: &Intake, subscription: &Subscription) -> Infallible {

@@ -24,7 +24,7 @@ pub async fn run(membership: Arc<Membership>, intake: Intake) -> Infallible {
         checks.tick().await;
         while tasks.try_join_next().is_some() {}
         running.retain(|_, task| !task.is_finished());
-        if !membership.is_leader() || !membership.is_synchronized() {
+        if !may_subscribe(&membership) || !membership.is_synchronized() {
             continue;
         }
         for subscription in membership.catalog().current().objects::<Subscription>() {
@@ -34,12 +34,17 @@ pub async fn run(membership: Arc<Membership>, intake: Intake) -> Infallible {
     }
 }
 
-/// Subscribes until this node no longer leads, or the subscription is removed or changed.
+/// Excludes the Leader of a minority, which would take the session from the other side and could not store its messages.
+fn may_subscribe(membership: &Membership) -> bool {
+    membership.is_leader() && membership.check_majority().is_ok()
+}
+
+/// Subscribes until this node no longer may, or the subscription is removed or changed.
 async fn run_one(membership: Arc<Membership>, intake: Intake, subscription: Subscription) {
     let exists =
         || membership.catalog().current().object::<Subscription>(&subscription.name).as_ref() == Some(&subscription);
     let until_unwanted = async {
-        while membership.is_leader() && exists() {
+        while may_subscribe(&membership) && exists() {
             tokio::time::sleep(CHECK_INTERVAL).await;
         }
     };
