@@ -1,7 +1,7 @@
 //! Serves a connection after its handshake.
 //!
 //! One batch of messages is written while the next is collected, so pings are answered and times of arrival stay
-//! accurate during a slow write. However the connection ends, the messages that have arrived are written first.
+//! accurate during a slow write. If the other end hangs up, the messages that have arrived are written first.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,7 +23,7 @@ use crate::devices::DeviceMessage;
 const BATCH_BYTES_MAX: usize = 64 << 10;
 /// The size with which a message counts besides its topic and body, which limits a batch to 512 messages.
 const MESSAGE_OVERHEAD_BYTES: usize = 128;
-/// The interval at which a broker is pinged.
+/// The interval at which a broker is pinged, and at which the token of any connection is checked.
 pub const PING_INTERVAL: Duration = Duration::from_secs(15);
 /// The largest step back of the wall clock that times of arrival ignore.
 const CLOCK_STEP_NS_MAX: i64 = 60_000_000_000;
@@ -60,7 +60,7 @@ struct Session<'a> {
 /// Takes messages until the other end disconnects, or sends no packet for `idle_max`.
 ///
 /// # Errors
-/// Fails if the other end breaks the protocol, or a batch cannot be written. The caller must record the failure.
+/// Fails if the other end breaks the protocol or loses its token, or a batch cannot be written. The caller records it.
 pub async fn run(link: &mut Link, source: &Source, peer: Peer, idle_max: Duration) -> Result<(), Failure> {
     let last_activity = Instant::now();
     let mut session =
@@ -87,8 +87,12 @@ pub async fn run(link: &mut Link, source: &Source, peer: Peer, idle_max: Duratio
         tokio::select! {
             biased;
             written = &mut writing => session.acknowledge(&written?),
-            () = sleep_until(next_ping), if peer == Peer::Broker => {
-                session.link.queue(&Packet::PingReq);
+            () = sleep_until(next_ping) => {
+                // Only readings reach the Leader's check, so a revoked token could otherwise keep every slot.
+                source.check_token()?;
+                if peer == Peer::Broker {
+                    session.link.queue(&Packet::PingReq);
+                }
                 next_ping = Instant::now() + PING_INTERVAL;
             }
             transferred = session.link.transfer(may_read) => transferred.unwrap_or_else(|_| session.end()),

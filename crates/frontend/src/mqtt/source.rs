@@ -7,6 +7,7 @@ use axum::http::StatusCode;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::FailureKind;
 use overlay_transport::access_control::AccessControl;
+use overlay_transport::authentication::valid_token;
 use overlay_transport::principal::Principal;
 use overlay_transport::refusals::{Refused, Sender, WriteDetails};
 use tokio::time::{Instant, sleep};
@@ -38,6 +39,12 @@ impl Source {
     /// Returns the Unix time.
     pub fn now(&self) -> Duration {
         (self.intake.access.unix_time)()
+    }
+
+    /// Fails if the token has been revoked or has expired.
+    pub fn check_token(&self) -> Result<(), Failure> {
+        let hash = self.caller.token().map_or("", |token| token.hash.as_str());
+        valid_token(&self.intake.access.line_authenticator.tokens.read(), hash, self.now()).map(drop)
     }
 
     /// Returns once each message is committed, ignored, or recorded as refused for good.

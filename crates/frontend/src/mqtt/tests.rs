@@ -253,6 +253,18 @@ async fn revoked_token_closes_the_connection_without_an_acknowledgement() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn revoked_token_loses_a_connection_without_readings() {
+    let fixture = Fixture::new();
+    let started = Instant::now();
+    let mut client = fixture.send(&connect(0)).await;
+    assert_eq!(client.read_u32().await.unwrap().to_be_bytes(), ACCEPTED);
+    fixture.access.line_authenticator.tokens.write().merge([AccessToken { is_revoked: true, ..token() }]);
+    assert!(read_all(client).await.is_empty());
+    assert_eq!(started.elapsed().as_secs(), 15);
+    assert_eq!(fixture.refusals(), ["ACCESS_TOKEN"]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn silent_connections_are_closed() {
     let fixture = Fixture::new();
     let stalled = [connect(10), vec![0x30, 9, 0]].concat();
