@@ -79,9 +79,14 @@ def test_publishers_need_a_valid_token_of_a_device(cluster):
     # The exit code is that of CONNACK.
     assert mosquitto_pub(address, TOPIC, reading(90), password="ovl_" + "0" * 32) == 4
     assert mosquitto_pub(address, TOPIC, reading(91), password=(cluster.dir / ".overlay/cluster.key").read_text().strip()) == 4
-    assert mosquitto_pub(address, TOPIC, reading(92), password=cluster.run("cluster", "token", "create", "--role", "write")) == 5
+    plain = cluster.run("cluster", "token", "create", "--role", "append", "--name", "plain")
+    for name, other in [("plain", plain), ("lines", add_device(cluster, "line-protocol", "lines"))]:
+        assert mosquitto_pub(address, TOPIC, reading(92), password=other) == 5
+        assert ["overlay device add" in refusal["message"] for refusal in refusals(cluster, name)] == [True]
     assert mosquitto_pub(address, TOPIC, reading(93), "-V", "mqttv5", password=token) != 0
     assert {refusal["reason"] for refusal in refusals(cluster, None)} == {"ACCESS_TOKEN", "MALFORMED"}
+    assert mosquitto_pub(address, TOPIC, reading(93), "--tls-use-os-certs", password=token) != 0
+    assert any("no TLS" in refusal["message"] for refusal in refusals(cluster, None))
 
     with paho_client(address, password=token) as client:
         acknowledged = []

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::{StreamExt, stream};
+use overlay_cluster::devices::{HOME_ASSISTANT, LINE_PROTOCOL};
 use overlay_cluster::tokens::AccessRole;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::{FailureKind, Reason};
@@ -29,6 +30,8 @@ use super::source::{Intake, Source};
 /// The protocol's name and level in CONNECT. The two versions differ in nothing else that matters here.
 const VERSION_3_1_1: &[u8] = b"\x00\x04MQTT\x04";
 const VERSION_3_1: &[u8] = b"\x00\x06MQIsdp\x03";
+/// The first byte of a TLS connection (RFC 8446, 5.1).
+const TLS_HANDSHAKE: u8 = 22;
 /// The time without a packet after which a publisher is disconnected, whatever its keep-alive.
 const IDLE_MAX: Duration = Duration::from_secs(2 * 3600);
 
@@ -63,29 +66,34 @@ pub fn divide(
 }
 
 async fn dispatch(mut connection: Connection, intake: Intake, slots: Arc<Semaphore>, http: Queue) {
+    let sender = Sender { token: None, address: connection.caller().host.map(|host| host.to_canonical()) };
+    let source = Source { intake, caller: Principal::Anonymous, sender };
     // The port's listener limits the time until the first byte. Sending fails only while the node stops.
     match connection.peek().await {
-        Ok(MQTT_CONNECT) => Box::pin(serve_publisher(connection, intake, &slots)).await,
+        Ok(MQTT_CONNECT) => Box::pin(serve_publisher(connection, source, &slots)).await,
+        Ok(TLS_HANDSHAKE) => {
+            let message = "the port for devices has no TLS; use mqtt:// or http://";
+            source.refuse(Failure::new(Reason::Malformed, message), String::new());
+        }
         Ok(_) => drop(http.send(connection)),
         Err(_) => {}
     }
 }
 
-async fn serve_publisher(connection: Connection, intake: Intake, slots: &Semaphore) {
-    let caller = connection.caller().clone();
-    let sender = Sender { token: None, address: caller.host.map(|host| host.to_canonical()) };
-    let mut source = Source { intake, caller: Principal::Anonymous, sender };
+async fn serve_publisher(connection: Connection, mut source: Source, slots: &Semaphore) {
+    let lease = connection.caller().lease.clone();
     let mut link = Link::new(connection);
     let outcome = match (handshake(&mut link, &mut source).await, slots.try_acquire()) {
         (Ok(idle_max), Ok(_slot)) => {
-            if let Some(lease) = &caller.lease {
+            if let Some(lease) = lease {
                 lease.release_slot();
             }
             link.queue(&Packet::ConnAck(ConnAck::new(ConnectReturnCode::Success, false)));
             session::run(&mut link, &source, Peer::Publisher, idle_max).await
         }
         (Ok(_), Err(_)) => {
-            let message = "the node has reached its limit of MQTT publishers; use another node, or a broker";
+            let message =
+                "the node has its maximum of MQTT publishers; raise `ulimit -Hn` to 16384, or use another node";
             Err(reject(&mut link, Failure::new(Reason::RequestBufferFull, message)))
         }
         (Err(failure), _) => Err(failure),
@@ -129,8 +137,10 @@ async fn authenticate(source: &mut Source, login: Option<Login>) -> Result<(), F
     // The table also has revoked and expired tokens.
     source.sender.token = authenticator.tokens.read().get(&token_hash(&secret)).map(|token| token.name.clone());
     let token = verified?;
-    if token.role != AccessRole::Append || token.device.is_none() {
-        return Err(Failure::new(Reason::Forbidden, "MQTT accepts only a token from `overlay device add`"));
+    let kind = token.device.as_ref().map_or(LINE_PROTOCOL, |grant| grant.kind());
+    if token.role != AccessRole::Append || [LINE_PROTOCOL, HOME_ASSISTANT].contains(&kind) {
+        let message = "MQTT needs a token from `overlay device add`, for a kind of device that has a mapping";
+        return Err(Failure::new(Reason::Forbidden, message));
     }
     source.caller = Principal::Token(token);
     Ok(())
