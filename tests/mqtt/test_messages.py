@@ -107,13 +107,16 @@ def test_subscription_skips_retained_and_oversized_messages(cluster, tmp_path):
     # A message that is not acknowledged blocks all later ones.
     with Mosquitto(tmp_path, "max_inflight_messages 1") as broker:
         assert mosquitto_pub(broker.address, TOPIC, reading(0), "-r") == 0
-        add_device(cluster, "tasmota", "house", "--table", "subscribed", "--broker", broker.url())
+        add_device(cluster, "tasmota", "house", "--table", "subscribed", "--broker", broker.url(), "--topic", "#")
         client_id = broker.wait_for_subscriber()
+        assert mosquitto_pub(broker.address, "tele/shed/STATE", " " * 100_000) == 0
         for body in [reading(1), reading(90) + " " * 3_000_000, "{", reading(1), reading(2)]:
             assert mosquitto_pub(broker.address, TOPIC, body, "-r") == 0
         wait_until(lambda: 2 in numbers(cluster, "subscribed"))
         assert numbers(cluster, "subscribed") == [1, 2]
-        assert sorted(refusal["reason"] for refusal in refusals(cluster, "house")) == ["INVALID_ROWS", "REQUEST_BYTES"]
+        [malformed, oversized] = refusals(cluster, "house")
+        assert "not a JSON object" in malformed["message"]
+        assert "more than 65536 bytes" in oversized["message"] and oversized["count"] == 1
         cluster.run("device", "remove", "house")
         # A connection with a clean session discards the stored one.
         wait_until(lambda: f"as {client_id} (p2, c1" in broker.log())

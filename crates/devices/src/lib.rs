@@ -22,7 +22,7 @@ mod message;
 
 pub use declare::declaration;
 pub use mapping::{Mapping, MappingError, NUMBER_COLUMNS};
-pub use message::{Message, MessageError};
+pub use message::{BODY_BYTES_MAX, Message, MessageError};
 pub use overlay_core::declaration::STATUS_COLUMN;
 
 /// The tag that holds the ID of a site.

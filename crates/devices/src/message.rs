@@ -9,7 +9,7 @@ use serde_json::value::RawValue;
 use crate::mapping::{Format, Mapping, Pattern};
 
 /// The limits of a message. A LoRaWAN uplink has about 1 KiB for each gateway, and PurpleAir sends about 70 keys.
-const BODY_BYTES_MAX: usize = 128 << 10;
+pub const BODY_BYTES_MAX: usize = 64 << 10;
 const TOPIC_BYTES_MAX: usize = 1024;
 const KEYS_MAX: usize = 500;
 const KEY_BYTES_MAX: usize = 256;

@@ -83,7 +83,7 @@ fn messages_are_accepted_up_to_each_limit() {
         let keys: Vec<String> = (0..498 + excess).map(|index| format!(r#""k{index}":1"#)).collect();
         let members = [
             // The rest of the body has 26 bytes.
-            format!(r#""s":"{}""#, "a".repeat(131_072 - 26 + excess)),
+            format!(r#""s":"{}""#, "a".repeat(65_536 - 26 + excess)),
             format!(r#""{}":1"#, "k".repeat(256 + excess)),
             format!("{}\"a\":1{}", "\"a\":{".repeat(15 + excess), "}".repeat(15 + excess)),
             keys.join(","),

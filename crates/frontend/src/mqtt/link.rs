@@ -15,9 +15,9 @@ use rumqttc::mqttbytes::v4::{Packet, Publish};
 use rumqttc::mqttbytes::{Error, FixedHeader, PacketType, check};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-/// The maximum size of a packet after its fixed header. It exceeds the longest topic, so the start of a larger message
-/// always contains the identifier with which it is acknowledged.
-pub const PACKET_BYTES_MAX: usize = 80 << 10;
+/// The maximum size of a packet after its fixed header. A larger message is cut to this size, which includes its
+/// identifier after the longest topic. It is still too large for a mapping, which refuses it or ignores its topic.
+pub const PACKET_BYTES_MAX: usize = overlay_devices::BODY_BYTES_MAX + (16 << 10);
 /// The maximum size of the first packet, which anyone can send.
 const FIRST_PACKET_BYTES_MAX: usize = 4 << 10;
 const READ_BYTES_MAX: usize = 16 << 10;
@@ -26,18 +26,11 @@ const UNSENT_BYTES_MAX: usize = 32 << 10;
 /// How long the last packets may take to be sent.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// A received packet.
-pub enum Received {
-    Packet(Packet),
-    /// The start of a message that exceeds [`PACKET_BYTES_MAX`]. The rest is discarded as it arrives.
-    Oversized(Publish),
-}
-
 /// One end of an MQTT connection. It holds no buffer while it is idle.
 pub struct Link {
     connection: Connection,
     incoming: BytesMut,
-    /// The rest of an oversized message.
+    /// The rest of an oversized message, which is discarded as it arrives.
     bytes_to_skip: usize,
     outgoing: BytesMut,
     /// The bytes that count towards the node's limit on partly received requests.
@@ -66,7 +59,7 @@ impl Link {
     ///
     /// # Errors
     /// Fails if the packet is malformed, or if the other end does not read the responses.
-    pub fn next_packet(&mut self) -> Result<Option<Received>, Failure> {
+    pub fn next_packet(&mut self) -> Result<Option<Packet>, Failure> {
         if self.outgoing.len() > UNSENT_BYTES_MAX {
             return Err(Failure::new(Reason::RequestBufferFull, "the MQTT responses are not being read"));
         }
@@ -77,23 +70,23 @@ impl Link {
             self.incoming = BytesMut::new();
         }
         match Packet::read(&mut self.incoming, PACKET_BYTES_MAX) {
-            Ok(packet) => Ok(Some(Received::Packet(packet))),
+            Ok(packet) => Ok(Some(packet)),
             Err(Error::InsufficientBytes(_)) => Ok(None),
             Err(Error::PayloadSizeLimitExceeded(bytes)) if self.incoming[0] >> 4 == PacketType::Publish as u8 => {
-                self.skip_message(bytes)
+                self.cut_message(bytes)
             }
             Err(error) => Err(malformed(error)),
         }
     }
 
-    fn skip_message(&mut self, remaining_bytes: usize) -> Result<Option<Received>, Failure> {
+    fn cut_message(&mut self, remaining_bytes: usize) -> Result<Option<Packet>, Failure> {
         if self.incoming.len() < PACKET_BYTES_MAX {
             return Ok(None);
         }
         let start = self.incoming.split_to(PACKET_BYTES_MAX).freeze();
         let header = FixedHeader::new(start[0], length_bytes(&start), remaining_bytes);
         self.bytes_to_skip = header.frame_length() - PACKET_BYTES_MAX;
-        Ok(Some(Received::Oversized(Publish::read(header, start).map_err(malformed)?)))
+        Ok(Some(Packet::Publish(Publish::read(header, start).map_err(malformed)?)))
     }
 
     /// Returns whether a packet has arrived in part.

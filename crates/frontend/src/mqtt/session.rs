@@ -15,7 +15,7 @@ use rumqttc::mqttbytes::QoS;
 use rumqttc::mqttbytes::v4::{Packet, PubAck, PubComp, PubRec, Publish, SubAck, SubscribeReasonCode, UnsubAck};
 use tokio::time::{Instant, sleep_until};
 
-use super::link::{Link, PACKET_BYTES_MAX, Received};
+use super::link::Link;
 use super::source::Source;
 use crate::devices::DeviceMessage;
 
@@ -115,8 +115,7 @@ impl Session<'_> {
     fn take_packets(&mut self) {
         while self.outcome.is_none() && self.waiting.bytes < BATCH_BYTES_MAX {
             match self.link.next_packet() {
-                Ok(Some(Received::Packet(packet))) => self.handle(packet),
-                Ok(Some(Received::Oversized(start))) => self.add(start, true),
+                Ok(Some(packet)) => self.handle(packet),
                 Ok(None) => return,
                 Err(failure) => self.outcome = Some(Err(failure)),
             }
@@ -127,7 +126,7 @@ impl Session<'_> {
     fn handle(&mut self, packet: Packet) {
         let is_refusal = |ack: &SubAck| ack.return_codes.contains(&SubscribeReasonCode::Failure);
         match (packet, self.peer) {
-            (Packet::Publish(publish), _) => self.add(publish, false),
+            (Packet::Publish(publish), _) => self.add(publish),
             (Packet::PubRel(release), _) => self.link.queue(&Packet::PubComp(PubComp::new(release.pkid))),
             (Packet::Disconnect, _) => self.outcome = Some(Ok(())),
             (Packet::PingReq, Peer::Publisher) => self.link.queue(&Packet::PingResp),
@@ -146,7 +145,7 @@ impl Session<'_> {
         }
     }
 
-    fn add(&mut self, publish: Publish, is_oversized: bool) {
+    fn add(&mut self, publish: Publish) {
         match publish.qos {
             QoS::AtMostOnce => {}
             QoS::AtLeastOnce => self.waiting.acknowledgements.push(Packet::PubAck(PubAck::new(publish.pkid))),
@@ -156,11 +155,6 @@ impl Session<'_> {
         self.waiting.guard.get_or_insert_with(|| self.source.intake.access.received_writes.hold());
         // A broker sets the flag only on an old message that it replays to a new subscriber (MQTT 3.1.1, 3.3.1.3).
         if publish.retain && self.peer == Peer::Broker {
-            return;
-        }
-        if is_oversized {
-            let failure = Failure::new(Reason::RequestBytes, format!("the message exceeds {PACKET_BYTES_MAX} bytes"));
-            self.source.refuse_message(failure, &publish.topic, &publish.payload);
             return;
         }
         self.waiting.bytes += publish.topic.len() + publish.payload.len();

@@ -80,15 +80,11 @@ impl Source {
             self.intake.access.refusals.record_write(self.sender.clone(), self.now());
         }
         for (index, failure) in refused {
-            self.refuse_message(failure, &messages[index].topic, &messages[index].body);
+            let DeviceMessage { topic, body, .. } = &messages[index];
+            let start = String::from_utf8_lossy(&body[..body.len().min(EXCERPT_BYTES_MAX)]);
+            self.refuse(failure, format!("{topic:.200} {start}"));
         }
         Ok(())
-    }
-
-    /// Records the failure of a message, with its start.
-    pub fn refuse_message(&self, failure: Failure, topic: &str, body: &[u8]) {
-        let start = String::from_utf8_lossy(&body[..body.len().min(EXCERPT_BYTES_MAX)]);
-        self.refuse(failure, format!("{topic:.200} {start}"));
     }
 
     /// Records a failure. `line` is empty if it concerns the connection.

@@ -215,14 +215,17 @@ async fn all_messages_of_a_publisher_that_hangs_up_are_written_in_bounded_batche
 }
 
 #[tokio::test(start_paused = true)]
-async fn oversized_message_is_refused_and_acknowledged_in_order() {
+async fn oversized_message_is_cut_and_acknowledged_in_order() {
     let fixture = Fixture::new();
     let longest_topic = "t".repeat(u16::MAX.into());
     let oversized = publish(&longest_topic, 2, PACKET_BYTES_MAX + 1);
     let responses = fixture.exchange(&[publish("a", 1, PACKET_BYTES_MAX), oversized, publish("b", 3, 9)]).await;
     assert_eq!(responses, acknowledgements(&[1, 2, 3]));
-    assert_eq!(fixture.batches().concat(), ["a", "b"]);
-    assert_eq!(fixture.refusals(), ["REQUEST_BYTES"]);
+    assert_eq!(fixture.batches().concat(), ["a", longest_topic.as_str(), "b"]);
+    let batches = fixture.node.batches.lock();
+    let sizes: Vec<usize> = batches.iter().flatten().map(|message| message.topic.len() + message.body.len()).collect();
+    // The topic's length and the identifier have 4 bytes, and the long packets have a fixed header of 4.
+    assert_eq!(sizes, [PACKET_BYTES_MAX - 4, PACKET_BYTES_MAX - 8, 5]);
 }
 
 #[tokio::test(start_paused = true)]
