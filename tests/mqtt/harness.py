@@ -129,7 +129,10 @@ def select(cluster, sql, node="A"):
     except urllib.error.HTTPError as error:
         with error:
             print(f"{sql}: {error.read().decode()}")
-        return []
+    except urllib.error.URLError as error:
+        # A node redirects to a dead Leader until it has noticed the failure.
+        print(f"{sql}: {error}")
+    return []
 
 
 def count(cluster, table, node="A"):

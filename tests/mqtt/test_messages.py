@@ -171,3 +171,6 @@ def test_no_message_is_lost_or_duplicated_when_the_broker_and_the_leader_are_kil
         assert numbers(cluster, "air", "B") == list(range(total))
         # The repeated messages were accepted.
         assert [refusal for refusal in refusals(cluster, "town") if refusal["line"]] == []
+        # A Leader without a majority leaves the session to the other side of a split.
+        os.kill(int(cluster.state("C", "pid")), signal.SIGKILL)
+        wait_until(lambda: f"Client {client_id} " in broker.log().rpartition(f" as {client_id} ")[2], 60)
