@@ -154,7 +154,8 @@ impl Session<'_> {
         self.waiting.bytes += MESSAGE_OVERHEAD_BYTES;
         self.waiting.guard.get_or_insert_with(|| self.source.intake.access.received_writes.hold());
         // A broker sets the flag only on an old message that it replays to a new subscriber (MQTT 3.1.1, 3.3.1.3).
-        if publish.retain && self.peer == Peer::Broker {
+        // An empty message only clears a retained one.
+        if (publish.retain && self.peer == Peer::Broker) || publish.payload.is_empty() {
             return;
         }
         self.waiting.bytes += publish.topic.len() + publish.payload.len();

@@ -206,7 +206,7 @@ async fn pipelined_messages_are_one_batch_and_pings_do_not_wait_for_its_commit()
 #[tokio::test(start_paused = true)]
 async fn all_messages_of_a_publisher_that_hangs_up_are_written_in_bounded_batches() {
     let fixture = Fixture::new();
-    drop(fixture.send(&[connect(60), publish("a", 1, 5).repeat(2000)].concat()).await);
+    drop(fixture.send(&[connect(60), publish("a", 1, 6).repeat(2000)].concat()).await);
     sleep(10 * COMMIT_TIME).await;
     let sizes: Vec<usize> = fixture.batches().iter().map(Vec::len).collect();
     assert_eq!(sizes.iter().sum::<usize>(), 2000);
@@ -226,6 +226,13 @@ async fn oversized_message_is_cut_and_acknowledged_in_order() {
     let sizes: Vec<usize> = batches.iter().flatten().map(|message| message.topic.len() + message.body.len()).collect();
     // The topic's length and the identifier have 4 bytes, and the long packets have a fixed header of 4.
     assert_eq!(sizes, [PACKET_BYTES_MAX - 4, PACKET_BYTES_MAX - 8, 5]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn empty_message_is_only_acknowledged() {
+    let fixture = Fixture::new();
+    assert_eq!(fixture.exchange(&[publish("a", 1, 5), publish("b", 2, 6)]).await, acknowledgements(&[1, 2]));
+    assert_eq!(fixture.batches(), [["b"]]);
 }
 
 #[tokio::test(start_paused = true)]
