@@ -305,7 +305,7 @@ fn summarize(snapshot: &Snapshot) -> String {
     let objects = snapshot.tables.iter().filter(|table| is_object_name(&table.name)).count();
     let summary =
         format!("{}, {}", plural(snapshot.tables.len() - objects, "table"), plural(format_count(rows), "row"));
-    if objects == 0 { summary } else { format!("{summary}, alerts and public pages: {objects}") }
+    if objects == 0 { summary } else { format!("{summary}, alerts, public pages and settings of devices: {objects}") }
 }
 
 /// Prints the omissions and returns the exit code that they imply.
