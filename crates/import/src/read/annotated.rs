@@ -109,7 +109,7 @@ impl Block {
             headings: Default::default(),
         };
         let chunk = Chunk { bytes: self.text.into(), first_line: self.first_line, is_last: true };
-        let (mut rows, _) = csv::parse(&chunk, &dialect, &[])?;
+        let (mut rows, _) = csv::parse(&chunk, &dialect, &BTreeMap::new())?;
         for (column, default) in rows.columns.iter_mut().zip(&self.defaults).filter(|(_, default)| !default.is_empty())
         {
             let values = cast(&column.values, &DataType::Utf8)?;
