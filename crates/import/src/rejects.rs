@@ -5,10 +5,9 @@ use std::io::{self, BufWriter, Seek, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use arrow::array::{ArrayRef, AsArray, StringArray, UInt8Array, UInt64Array};
-use arrow::datatypes::{UInt8Type, UInt64Type};
+use arrow::array::{ArrayRef, AsArray, StringArray, UInt64Array};
+use arrow::datatypes::UInt64Type;
 
-use crate::report::RejectKind;
 use crate::spool::{Spool, Stored};
 use crate::{Error, ErrorKind, Options, Reject, Report, UNNAMED};
 
@@ -26,18 +25,7 @@ pub fn shorten(text: &str) -> String {
 impl Reject {
     /// Describes a rejected row. [`RejectLog::add`] fills in the file.
     pub(crate) fn new(line: u64, column: &str, value: &str, reason: &str) -> Reject {
-        Reject {
-            file: String::new(),
-            line,
-            column: column.to_owned(),
-            value: shorten(value),
-            reason: shorten(reason),
-            kind: RejectKind::Other,
-        }
-    }
-
-    pub(crate) fn with_kind(self, kind: RejectKind) -> Reject {
-        Reject { kind, ..self }
+        Reject { file: String::new(), line, column: column.to_owned(), value: shorten(value), reason: shorten(reason) }
     }
 
     /// Describes a record that could not be split into values.
@@ -56,8 +44,7 @@ pub fn store(spool: &Spool, rejects: &[Reject]) -> Result<Option<Stored>, Error>
         Arc::new(StringArray::from_iter_values(rejects.iter().map(text)))
     };
     let lines = Arc::new(UInt64Array::from_iter_values(rejects.iter().map(|reject| reject.line)));
-    let kinds = Arc::new(UInt8Array::from_iter_values(rejects.iter().map(|reject| reject.kind as u8)));
-    spool.store(vec![lines, strings(|r| &r.column), strings(|r| &r.value), strings(|r| &r.reason), kinds]).map(Some)
+    spool.store(vec![lines, strings(|r| &r.column), strings(|r| &r.value), strings(|r| &r.reason)]).map(Some)
 }
 
 /// Reverses [`store`].
@@ -65,15 +52,7 @@ pub fn load(stored: &Stored) -> Result<Vec<Reject>, Error> {
     let columns = stored.load()?;
     let text = |column: usize, row| columns[column].as_string::<i32>().value(row);
     let lines = columns[0].as_primitive::<UInt64Type>().values().iter().enumerate();
-    let kinds = columns[4].as_primitive::<UInt8Type>();
-    let mut rejects = Vec::new();
-    for (row, line) in lines {
-        let kind =
-            [RejectKind::FieldCount, RejectKind::InvalidTime].into_iter().find(|kind| *kind as u8 == kinds.value(row));
-        let reject = Reject::new(*line, text(1, row), text(2, row), text(3, row));
-        rejects.push(reject.with_kind(kind.unwrap_or(RejectKind::Other)));
-    }
-    Ok(rejects)
+    Ok(lines.map(|(row, line)| Reject::new(*line, text(1, row), text(2, row), text(3, row))).collect())
 }
 
 /// The rejects of an import.
@@ -101,11 +80,8 @@ impl RejectLog {
                     "if the site is named after the file, pass its file_name; preset=none keeps the file's own columns",
                 ));
             }
-            let is_date = reject.kind == RejectKind::InvalidTime;
-            let format = if is_date { "pass a --time-format if a spreadsheet has changed its dates, " } else { "" };
-            return Err(Error::input(reject.to_string()).with_hint(format!(
-                "nothing was changed; repair or download the file again, {format}or pass --rejects FILE to import its other rows"
-            )));
+            return Err(Error::input(reject.to_string())
+                .with_hint("nothing was changed; repair the file, or pass --rejects FILE to import its other rows"));
         }
         self.write(&reject).map_err(Error::storage)?;
         self.count += 1;

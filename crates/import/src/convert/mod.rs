@@ -25,7 +25,6 @@ use overlay_core::stats::unix_seconds;
 
 use crate::read::staged::Loaded;
 use crate::rejects::shorten;
-use crate::report::RejectKind;
 use crate::settings::Settings;
 use crate::sql_types::{is_string, is_time, type_name};
 use crate::strings::{as_text, display_value, to_text, without_unused_values};
@@ -117,11 +116,9 @@ pub fn convert(block: &Loaded, targets: &[Target], settings: &Settings) -> Resul
         }
         for (row, reason) in faults {
             rejects.entry(row).or_insert_with(|| {
-                let is_time = matches!(target.data_type, DataType::Timestamp(..) | DataType::Date32);
-                let kind = if reason == INVALID && is_time { RejectKind::InvalidTime } else { RejectKind::Other };
                 let reason =
                     if reason == INVALID { &format!("{INVALID} {}", type_name(&target.data_type)) } else { reason };
-                Reject::new(block.lines.value(row), &target.name, &value(row), reason).with_kind(kind)
+                Reject::new(block.lines.value(row), &target.name, &value(row), reason)
             });
         }
         columns.push(column);

@@ -11,7 +11,6 @@ use super::text::{Chunk, RECORD_BYTES_MAX};
 use crate::preset::columns::Headings;
 use crate::read::profile::{Column, Origin};
 use crate::read::shape::Rows;
-use crate::report::RejectKind;
 use crate::strings::TextBuilder;
 use crate::{Error, Reject};
 
@@ -216,10 +215,10 @@ pub fn parse(
         }
         let is_blank = |field: &Field| text[field.start..field.end].trim_ascii().is_empty();
         let is_empty = fault.is_none() && fields.iter().all(is_blank) && (fields.len() > 1 || !fields[0].is_quoted);
-        let has_wrong_count = fault.is_none() && !(dialect.fields_min..=width).contains(&fields.len());
-        let kind = if has_wrong_count { RejectKind::FieldCount } else { RejectKind::Other };
         let fault = fault.or_else(|| match fields.len() {
-            count if has_wrong_count => Some(format!("expected {width} fields, found {count}")),
+            count if count < dialect.fields_min || count > width => {
+                Some(format!("expected {width} fields, found {count}"))
+            }
             _ if !is_utf8 && str::from_utf8(record).is_err() => Some(INVALID_ENCODING.to_owned()),
             _ if has_nul && record.contains(&0) => Some("the record has a NUL byte".to_owned()),
             _ if damaged.contains_key(&line) => {
@@ -230,7 +229,7 @@ pub fn parse(
         });
         match fault {
             _ if is_empty => {}
-            Some(reason) => rejects.push(Reject::of_record(line, record, &reason).with_kind(kind)),
+            Some(reason) => rejects.push(Reject::of_record(line, record, &reason)),
             None => {
                 for (builder, field) in builders.iter_mut().zip(&fields) {
                     if field.start == field.end && !field.is_quoted {

@@ -94,18 +94,6 @@ pub struct Reject {
     /// The value or record, shortened if it is long.
     pub value: String,
     pub reason: String,
-    #[serde(skip)]
-    pub(crate) kind: RejectKind,
-}
-
-/// The faults for which an import suggests an option.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum RejectKind {
-    /// The record has too few or too many fields.
-    FieldCount,
-    /// The value is not a valid date or timestamp.
-    InvalidTime,
-    Other,
 }
 
 impl fmt::Display for Reject {

@@ -12,7 +12,6 @@ use crate::preset::readings;
 use crate::read::profile::{Profile, is_wide_decimal};
 use crate::read::{Inputs, SourceFile};
 use crate::rejects::shorten;
-use crate::report::RejectKind;
 use crate::report::unparsed::Unparsed;
 use crate::settings::Settings;
 use crate::sql_types::{is_string, is_time, type_name};
@@ -217,12 +216,6 @@ impl<'a> Summary<'a> {
     /// Adds the warnings that depend on all rows.
     pub fn add_warnings(&mut self) {
         let report = &mut self.report;
-        if report.rejects.iter().filter(|reject| reject.kind == RejectKind::FieldCount).count() > 1 {
-            // No check can tell which fields a short record lacks, so this is not advice to apply.
-            let text = "Some rows have a wrong number of fields. --pad-rows accepts short ones, but puts values into \
-                        the wrong columns unless the missing fields are the last.";
-            report.notes.push(Note::new(text).with_options(&["pad_rows"]));
-        }
         if report.rows_duplicate > 0 {
             let rows = plural(report.rows_duplicate, "row");
             let were = agree(report.rows_duplicate, "was", "were");

@@ -126,7 +126,7 @@ export function ImportDialog({ file, onImport, onClose }: { file: File; onImport
                 checked={!!options.skip_invalid}
                 onChange={(skip_invalid) => change({ skip_invalid })}
               />
-              {(showsAll || advised.has("pad_rows")) && (
+              {(showsAll || options.pad_rows) && (
                 <Checkbox
                   label="Pad short rows with NULL"
                   checked={!!options.pad_rows}
