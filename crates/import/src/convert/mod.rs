@@ -90,9 +90,9 @@ pub struct Converted {
     pub tally: Tally,
 }
 
-/// Records for each column whether any value fitted its type, and the first that did not.
+/// Records for each column whether any value fitted its type, and the first that did not, with the reason.
 #[derive(Default)]
-pub struct Tally(Vec<(bool, Option<String>)>);
+pub struct Tally(Vec<(bool, Option<(String, &'static str)>)>);
 
 /// The rows of a column that are rejected, each with its reason.
 type Faults = Vec<(usize, &'static str)>;
@@ -106,7 +106,8 @@ pub fn convert(block: &Loaded, targets: &[Target], settings: &Settings) -> Resul
         let source = target.source.and_then(|source| block.columns.get(&source));
         let value = |row| source.map(|source| display_value(source, row)).unwrap_or_default();
         let (column, mut faults) = target.convert(block, settings)?;
-        tally.0.push((column.null_count() < column.len(), faults.first().map(|(row, _)| shorten(&value(*row)))));
+        let misfit = faults.first().map(|(row, reason)| (shorten(&value(*row)), *reason));
+        tally.0.push((column.null_count() < column.len(), misfit));
         if target.is_required && column.null_count() > 0 {
             faults.extend((0..column.len()).filter(|row| column.is_null(*row)).map(|row| (row, "a value is required")));
         }
@@ -151,21 +152,13 @@ impl Tally {
     /// Fails if a column has values but none fits, which means that its type is wrong and not its rows.
     pub fn check(&self, targets: &[Target]) -> Result<(), Error> {
         for (target, tally) in targets.iter().zip(&self.0) {
-            let (false, Some(value)) = tally else { continue };
+            let (false, Some((value, reason))) = tally else { continue };
             let name = &target.name;
             let data_type = type_name(&target.data_type);
             let message = format!("no value of column {name:?} is a valid {data_type}; the first is {value:?}");
             let error = if target.is_declared { Error::usage(message) } else { Error::input(message) };
-            return Err(error.with_hint(match is_time(&target.data_type) {
-                true => "pass a --time-format that describes the values",
-                false if target.is_declared => "choose another --type, or pass --null if it means a missing value",
-                false if value.starts_with('0') => {
-                    "to drop leading zeros, state the column's type with --type; to keep them, use --replace"
-                }
-                false => {
-                    "pass --null if it means a missing value; changing the type of a table's column needs --replace"
-                }
-            }));
+            let options = "--type, --time-format and --null state how values are read; stored columns need --replace";
+            return Err(error.with_hint(if *reason == INVALID { options } else { *reason }));
         }
         Ok(())
     }

@@ -129,11 +129,10 @@ fn check_type(input: &Target, to: &DataType, staged: &Staged, settings: &Setting
     };
     let mut types = input.source.iter().flat_map(|source| &staged.profiles[*source].types);
     match types.find(|from| !is_convertible(from, to) && !is_parsed(from)) {
-        Some(from) => Err(Error::input(mismatch(from)).with_hint(format!(
-            "pass --type '{}={}' to convert it, or {REPLACE_HINT}",
-            input.name,
-            type_name(to)
-        ))),
+        Some(from) => {
+            Err(Error::input(mismatch(from))
+                .with_hint(format!("--type converts the values that fit; or {REPLACE_HINT}")))
+        }
         None => Ok(()),
     }
 }

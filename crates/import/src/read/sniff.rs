@@ -135,8 +135,8 @@ pub fn sniff(chunk: &Chunk, delimiter: Option<char>, settings: &Settings) -> Res
     }));
     let is_record = |line: &Line| line.fields[0].bytes().filter(u8::is_ascii_digit).count() > VALUE_DIGITS_MAX;
     if width == 1 && records.last().is_some_and(is_record) {
-        let text = "no delimiter was found, so each line is one value. Pass --delimiter and --skip-lines; columns of \
-                    fixed width are not supported.";
+        let text = "no delimiter was found, so each line is one value. --delimiter and --skip-lines change that; \
+                    columns of fixed width are not supported.";
         notes.push(Note::warning(text).with_options(&["delimiter", "skip_lines"]));
     }
     let header_end = if has_header { line.end } else { line.start };
