@@ -16,8 +16,7 @@ use crate::sort::missing_marks::Extremes;
 use crate::sql_types::{is_string, is_time, utc_timestamp};
 use crate::stored_options::has_steps;
 use crate::values::Classes;
-use crate::values::time::DateOrder;
-use crate::{Error, ImportSpec, Note, Options, names};
+use crate::{Error, Note, Options, names};
 
 impl Summary<'_> {
     /// Explains why columns of numbers or times are text. `is_new` tells whether this import decides a column's type.
@@ -135,23 +134,15 @@ impl Summary<'_> {
         };
         // Dates that repeat may have their hours in a column that was not recognized.
         let mut is_lossless = has_clock(date) || !repeats;
-        let mut format = None;
         if let Some(clock) = clock {
             value = format!("{value},{}", staged.profiles[clock].name);
-            let parts = [source, clock];
-            is_lossless = count_times(date, &parts, staged, self.settings)? == dated_rows;
-            if !is_lossless {
-                format = dotted_format(date, &parts, staged, dated_rows)?;
-                is_lossless = format.is_some();
-            }
+            is_lossless = count_times(date, &[source, clock], staged, self.settings)? == dated_rows;
             is_lossless &= plan.targets.iter().all(|target| target.name != self.settings.joined_time_name);
         }
         let effect = if plan.time.is_some() { "include it" } else { "reject those rows" };
         let note = if !is_lossless || dated_rows == 0 || value.matches(',').count() != usize::from(clock.is_some()) {
-            Note::warning(text)
-        } else if let Some(format) = format {
-            text += &format!(" Pass --time {} --time-format '{format}' to {effect}.", quoted(&value));
-            Note::warning(text).with_options(&["time", "time_format"]).with_replace()
+            text += " --time and --time-format describe a time.";
+            Note::warning(text).with_options(&["time", "time_format"])
         } else {
             text += &format!(" Pass --time {} to {effect}.", quoted(&value));
             Note::new(text).with_options(&["time"]).with_value(value).with_replace()
@@ -174,21 +165,6 @@ fn count_times(date: &Target, parts: &[usize], staged: &Staged, settings: &Setti
         count += (times.len() - times.null_count()) as u64;
     }
     Ok(count)
-}
-
-/// Returns the format of `date` with a time of day such as `18.00.00`, if it fits `rows` of the joined `parts`.
-fn dotted_format(date: &Target, parts: &[usize], staged: &Staged, rows: u64) -> Result<Option<String>, Error> {
-    let example = staged.profiles[parts[0]].date_example.as_deref().unwrap_or_default();
-    let s = example.matches(['-', '/', '.']).next().unwrap_or("-");
-    let format = match date.date_order {
-        DateOrder::Year => format!("%Y{s}%m{s}%d %H.%M.%S"),
-        DateOrder::Day => format!("%d{s}%m{s}%Y %H.%M.%S"),
-        DateOrder::Month => format!("%m{s}%d{s}%Y %H.%M.%S"),
-    };
-    let spec = ImportSpec { time_format: Some(format.clone()), ..ImportSpec::default() };
-    let settings = Settings::new(None, None, &Options { spec, ..Options::default() })?;
-    let probe = Target { uses_format: true, ..date.clone() };
-    Ok((count_times(&probe, parts, staged, &settings)? == rows).then_some(format))
 }
 
 fn has_clock(time: &Target) -> bool {

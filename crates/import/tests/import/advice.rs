@@ -68,14 +68,12 @@ fn advised_time_keeps_the_hours() {
 }
 
 #[test]
-fn advises_a_format_for_hours_between_points() {
-    let text =
-        |clock: &str| format!("Date;Time;v\n13/03/2004;18.00.00;1\n13/03/2004;{clock};2\n13/03/2004;20.00.00;3\n");
-    assert!(has_note(&import(text("19.00.00"), ""), "--time date,time --time-format '%d/%m/%Y %H.%M.%S' "));
-    let advised = import(text("19.00.00"), "time = 'date,time'\ntime_format = '%d/%m/%Y %H.%M.%S'");
-    assert!(rows(&advised)[2].ends_with("|2004-03-13T20:00:00Z"));
-    let unfit = import(text("dusk"), "");
-    assert!(has_note(&unfit, "has no time of day") && !has_note(&unfit, "Pass --time"));
+fn warns_about_hours_that_need_a_format() {
+    let text = "Date;Time;v\n13/03/2004;18.00.00;1\n13/03/2004;19.00.00;2\n13/03/2004;20.00.00;3\n";
+    let first = import(text, "");
+    assert!(has_note(&first, "has no time of day") && !has_note(&first, "Pass --time"), "{}", first.report);
+    let stated = import(text, "time = 'date,time'\ntime_format = '%d/%m/%Y %H.%M.%S'");
+    assert!(rows(&stated)[2].ends_with("|2004-03-13T20:00:00Z"));
 }
 
 #[test]
