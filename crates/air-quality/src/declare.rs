@@ -3,6 +3,7 @@
 use overlay_columnar::line_protocol::{DATABASE_TAG, FIELD_SUFFIX, RETENTION_POLICY_TAG, TAG_SUFFIX};
 use overlay_core::aqi::Parameter;
 use overlay_core::declaration::{Checks, Declaration, DeclaredValue, SitesTable, Term};
+use overlay_core::suggestion::shell_quote;
 use overlay_core::table::ColumnDef;
 use overlay_core::{TableSchema, value_expression};
 use overlay_import::{ImportSpec, SourceTimeZone};
@@ -91,7 +92,7 @@ impl Options {
         {
             return Err(format!(
                 "the table seems to have several sites; name their column, as in --site {}",
-                quote(&site)
+                shell_quote(&site)
             ));
         }
         if sites.is_some() && declaration.latitude.is_none() && declaration.site_name.is_none() {
@@ -223,7 +224,7 @@ pub fn command(table: &str, declaration: &Declaration) -> String {
         ("interval", declaration.interval_s.map(|seconds| format!("{seconds}s"))),
         ("stamp", declaration.is_end_stamped.then(|| "end".to_owned())),
     ]);
-    let options = options.into_iter().filter_map(|(name, value)| Some(format!(" --{name} {}", quote(&value?))));
+    let options = options.into_iter().filter_map(|(name, value)| Some(format!(" --{name} {}", shell_quote(&value?))));
     let checked = if declaration.is_checked { " --checked" } else { "" };
     format!("table declare {table}{}{checked}", options.collect::<String>())
 }
@@ -401,11 +402,4 @@ fn is_key(schema: &TableSchema, name: &str) -> bool {
 fn find(schema: &TableSchema, names: &str) -> Option<String> {
     let found = names.split(' ').find_map(|name| schema.columns.iter().find(|column| fold(&column.name) == name));
     found.map(|column| column.name.clone())
-}
-
-fn quote(word: &str) -> String {
-    match word.chars().all(|c| c.is_ascii_alphanumeric() || "_-+.,:/=%".contains(c)) {
-        true => word.to_owned(),
-        false => format!("'{}'", word.replace('\'', r"'\''")),
-    }
 }

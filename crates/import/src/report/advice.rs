@@ -4,6 +4,7 @@ use arrow::array::Array;
 use arrow::datatypes::{DataType, TimeUnit};
 use overlay_core::TableSchema;
 use overlay_core::plural::plural;
+use overlay_core::suggestion::shell_quote;
 
 use super::summary::{LISTED_MAX, Summary, with_profiles};
 use super::unparsed::Unparsed;
@@ -64,7 +65,7 @@ impl Summary<'_> {
         let is_number = found.target.data_type == DataType::Float64;
         if is_number && found.words().next().is_none() {
             let value = format!("{}=DOUBLE", target.name);
-            let text = format!("{start} quotes. Pass --type {} to compute with its numbers.", quoted(&value));
+            let text = format!("{start} quotes. Pass --type {} to compute with its numbers.", shell_quote(&value));
             return Note::warning(text).with_options(&["type"]).with_value(value).with_replace();
         }
         if is_number && found.has_only_marks() {
@@ -89,7 +90,7 @@ impl Summary<'_> {
             && self.nulls.iter().all(|null| null.matches('=').count() == 1 && !null.contains(';'));
         let start = "some values look like marks for missing values";
         self.report.notes.push(if is_expressible {
-            let flags = Vec::from_iter(self.nulls.iter().map(|null| format!("--null {}", quoted(null))));
+            let flags = Vec::from_iter(self.nulls.iter().map(|null| format!("--null {}", shell_quote(null))));
             let note = Note::warning(format!("{start}. Pass {} if they are.", flags.join(" ")));
             note.with_options(&["null"]).with_value(self.nulls.join("; ")).with_replace()
         } else {
@@ -144,7 +145,7 @@ impl Summary<'_> {
             text += " --time and --time-format describe a time.";
             Note::warning(text).with_options(&["time", "time_format"])
         } else {
-            text += &format!(" Pass --time {} to {effect}.", quoted(&value));
+            text += &format!(" Pass --time {} to {effect}.", shell_quote(&value));
             Note::new(text).with_options(&["time"]).with_value(value).with_replace()
         };
         self.report.notes.push(note);
@@ -169,12 +170,4 @@ fn count_times(date: &Target, parts: &[usize], staged: &Staged, settings: &Setti
 
 fn has_clock(time: &Target) -> bool {
     time.data_type != DataType::Date32
-}
-
-/// Quotes an argument for a POSIX shell, if it needs that.
-fn quoted(argument: &str) -> String {
-    if argument.chars().all(|c| c.is_ascii_alphanumeric() || "_-.,=/".contains(c)) {
-        return argument.to_owned();
-    }
-    format!("'{}'", argument.replace('\'', r"'\''"))
 }
