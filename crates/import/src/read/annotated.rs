@@ -102,7 +102,6 @@ impl Block {
             syntax: SYNTAX,
             columns,
             fields_min: self.header.len(),
-            header: Vec::new(),
             header_lines: Vec::new(),
             preamble_labels: Vec::new(),
             infers_types: false,

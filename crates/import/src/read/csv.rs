@@ -30,8 +30,6 @@ pub struct Dialect {
     pub columns: Vec<(String, Origin)>,
     /// The number of fields that a record must have. Further ones may be omitted.
     pub fields_min: usize,
-    /// The text of the header record. Empty if there is none.
-    pub header: Vec<u8>,
     /// The fields of the header and of the lines of units below it. Concatenated files repeat them.
     pub header_lines: Vec<Vec<String>>,
     /// The first fields of the lines above the header, if no row can start like them.

@@ -306,9 +306,6 @@ impl Reader<'_> {
         let sniffed = loop {
             let Some(chunk) = next(chunks)? else { return Ok(()) };
             if let Some(sniffed) = sniff::sniff(&chunk, delimiter, self.settings)? {
-                let above = &chunk.bytes[..chunk.bytes.len().saturating_sub(sniffed.body.bytes.len())];
-                let header_end = sniffed.skip_lines + memchr::memchr_iter(b'\n', &sniffed.dialect.header).count();
-                file.units = String::from_utf8_lossy(above).split_inclusive('\n').skip(header_end).collect();
                 break sniffed;
             }
         };
@@ -316,9 +313,9 @@ impl Reader<'_> {
         self.check_labels(&file.name, sniffed.skip_lines + 1, &labels)?;
         file.notes.extend(sniffed.notes);
         let delimiter = sniffed.dialect.syntax.delimiter.into();
-        let has_header = !sniffed.dialect.header.is_empty();
-        file.csv = Some(CsvLayout { delimiter, skip_lines: sniffed.skip_lines, has_header });
+        file.csv = Some(CsvLayout { delimiter, skip_lines: sniffed.skip_lines, has_header: sniffed.has_header });
         (file.format, file.preamble) = (Some(Format::Csv), sniffed.preamble);
+        file.units = sniffed.units;
         let spec = &self.settings.spec;
         // A select may parse the values itself, and chosen columns are text.
         let infers_types = self.options.existing.is_none()

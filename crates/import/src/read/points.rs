@@ -12,7 +12,9 @@ use std::sync::Arc;
 
 use ahash::AHashMap;
 use arrow::array::{ArrayRef, BinaryArray, Int64Array, UInt64Array};
-use overlay_columnar::line_protocol::{EARLY_TIME_END_NS, MEASUREMENTS_MAX, Precision, is_line_protocol, split_line};
+use overlay_columnar::line_protocol::{
+    self, EARLY_TIME_END_NS, MEASUREMENTS_MAX, Precision, is_line_protocol, split_line,
+};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::annotated::{self, Block};
@@ -29,8 +31,6 @@ const BATCH_BYTES: usize = 8 << 20;
 const BATCH_BYTES_MAX: usize = 10 << 20;
 /// The length of a timestamp and the separators of a line.
 const LINE_OVERHEAD_BYTES: usize = 23;
-/// The number of rejected lines whose reasons are kept.
-const LISTED_LINES_MAX: usize = 100;
 /// The number of files among which the keys of all points are divided. One at a time is sorted in memory.
 const KEY_FILES: usize = 64;
 
@@ -116,7 +116,7 @@ impl Points {
     /// Records a rejected line.
     pub fn reject(&mut self, file: &str, line: u64, reason: &str) {
         self.rejected_count += 1;
-        if self.rejected.len() < LISTED_LINES_MAX {
+        if self.rejected.len() < line_protocol::LISTED_LINES_MAX {
             self.rejected.push((file.to_owned(), line, reason.to_owned()));
         }
     }

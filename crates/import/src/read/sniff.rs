@@ -36,8 +36,10 @@ pub struct Sniffed {
     pub notes: Vec<Note>,
     pub dialect: Dialect,
     pub skip_lines: usize,
-    /// The skipped lines.
+    pub has_header: bool,
+    /// The skipped lines above the header, and those below it.
     pub preamble: String,
+    pub units: String,
     /// The first chunk without the preamble and the header.
     pub body: Chunk,
 }
@@ -152,7 +154,6 @@ pub fn sniff(chunk: &Chunk, delimiter: Option<char>, settings: &Settings) -> Res
         syntax: sample.syntax,
         columns,
         fields_min,
-        header: text[line.start..header_end].to_vec(),
         header_lines: header_lines.map(|line| line.fields.clone()).collect(),
         preamble_labels: labels.filter(|label| label.starts_with(char::is_alphabetic)).cloned().collect(),
         infers_types: false,
@@ -160,7 +161,8 @@ pub fn sniff(chunk: &Chunk, delimiter: Option<char>, settings: &Settings) -> Res
     };
     let first_line = chunk.first_line + count_lines(body_start) as u64;
     let body = Chunk { bytes: chunk.bytes.slice(body_start..), first_line, is_last: chunk.is_last };
-    Ok(Some(Sniffed { notes, dialect, skip_lines: count_lines(line.start), preamble, body }))
+    let units = String::from_utf8_lossy(&text[header_end..body_start]).into_owned();
+    Ok(Some(Sniffed { notes, dialect, skip_lines: count_lines(line.start), has_header, preamble, units, body }))
 }
 
 impl<'a> Sample<'a> {
