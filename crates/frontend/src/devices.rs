@@ -6,9 +6,6 @@ use overlay_core::api::failure::Failure;
 use overlay_transport::principal::Principal;
 use overlay_transport::refusals::WriteDetails;
 
-/// The arrival time of a message that the service takes from its own clock.
-pub const ARRIVES_NOW: i64 = 0;
-
 /// Converts the messages of devices to readings, and writes them.
 #[async_trait]
 pub trait DeviceService: Send + Sync + 'static {
@@ -32,6 +29,6 @@ pub struct DeviceMessage {
     /// The MQTT topic, or the HTTP path after the route and the token, with its query.
     pub topic: String,
     pub body: Bytes,
-    /// The Unix time of its arrival in nanoseconds, or [`ARRIVES_NOW`].
-    pub received_ns: i64,
+    /// The Unix time of its arrival in nanoseconds. `None` takes it from the service's clock.
+    pub received_ns: Option<i64>,
 }

@@ -11,6 +11,8 @@ use overlay_transport::refusals::WriteDetails;
 pub const BODY_BYTES_MAX: usize = 16 << 20;
 /// The maximum size of a body after decompression.
 pub const TEXT_BYTES_MAX: usize = 32 << 20;
+/// The largest step back of the wall clock that arrival times ignore. A clock that was far ahead must be able to return.
+const CLOCK_STEP_NS_MAX: i64 = 60_000_000_000;
 
 /// Writes lines to the tables of their measurements.
 #[async_trait]
@@ -35,4 +37,23 @@ pub struct LineRequest {
     pub is_gzip: bool,
     pub precision: Precision,
     pub source: Source,
+}
+
+/// Returns a whole microsecond that is later than the last one, so that two readings of a series do not merge.
+pub fn next_arrival_ns(last_ns: i64, now_ns: i64) -> i64 {
+    let now_ns = now_ns - now_ns % 1000;
+    if last_ns - now_ns > CLOCK_STEP_NS_MAX { now_ns } else { now_ns.max(last_ns.saturating_add(1000)) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn arrival_times_increase_unless_the_clock_is_corrected() {
+        assert_eq!(next_arrival_ns(5000, 9999), 9000);
+        assert_eq!(next_arrival_ns(9000, 9001), 10_000);
+        assert_eq!(next_arrival_ns(9000 + CLOCK_STEP_NS_MAX, 9000), 10_000 + CLOCK_STEP_NS_MAX);
+        assert_eq!(next_arrival_ns(10_000 + CLOCK_STEP_NS_MAX, 9000), 9000);
+    }
 }

@@ -24,7 +24,7 @@ use super::cluster::{Frontend, Outcome};
 use super::line_protocol::error_response;
 use super::{HttpFrontend, json_response, last_segment, read_body, read_body_up_to, with_security_headers};
 use crate::Devices;
-use crate::devices::{ARRIVES_NOW, DeviceMessage};
+use crate::devices::DeviceMessage;
 
 pub(super) const PATHS: [&str; 3] = [DEVICE_PATH, "/device/", "/device/{*rest}"];
 /// The maximum size of a message. It is converted without switching threads.
@@ -47,7 +47,7 @@ async fn write(State(devices): State<Devices>, request: Request) -> Response {
     let mut details = WriteDetails::default();
     let outcome = match read_body_up_to(&mut fragments, MESSAGE_BYTES_MAX).await {
         Ok(body) => {
-            let messages = [DeviceMessage { topic: topic(&head.uri), body: body.into(), received_ns: ARRIVES_NOW }];
+            let messages = [DeviceMessage { topic: topic(&head.uri), body: body.into(), received_ns: None }];
             devices.write(&messages, Principal::of(&head.extensions), &mut details).await
         }
         Err(failure) => Err(failure),

@@ -18,6 +18,7 @@ use tokio::time::{Instant, sleep_until};
 use super::link::Link;
 use super::source::Source;
 use crate::devices::DeviceMessage;
+use crate::lines::next_arrival_ns;
 
 /// The size from which a batch takes no more messages.
 const BATCH_BYTES_MAX: usize = 64 << 10;
@@ -25,8 +26,6 @@ const BATCH_BYTES_MAX: usize = 64 << 10;
 const MESSAGE_OVERHEAD_BYTES: usize = 128;
 /// The interval at which a broker is pinged, and at which the token of any connection is checked.
 pub const PING_INTERVAL: Duration = Duration::from_secs(15);
-/// The largest step back of the wall clock that times of arrival ignore.
-const CLOCK_STEP_NS_MAX: i64 = 60_000_000_000;
 
 /// The other end of a connection.
 #[derive(Clone, Copy, PartialEq)]
@@ -159,19 +158,15 @@ impl Session<'_> {
             return;
         }
         self.waiting.bytes += publish.topic.len() + publish.payload.len();
-        let received_ns = self.arrival_ns();
+        let now_ns = i64::try_from(self.source.now().as_nanos()).unwrap_or(i64::MAX);
+        self.last_arrival_ns = next_arrival_ns(self.last_arrival_ns, now_ns);
         // The payload shares a larger buffer, which the batch does not count.
         let body = Bytes::copy_from_slice(&publish.payload);
-        self.waiting.messages.push(DeviceMessage { topic: publish.topic, body, received_ns });
-    }
-
-    /// Returns a whole microsecond that is later than the last one, so that two readings of a site do not merge.
-    fn arrival_ns(&mut self) -> i64 {
-        let now_us = i64::try_from(self.source.now().as_micros()).unwrap_or(i64::MAX);
-        let now_ns = now_us.saturating_mul(1000);
-        let is_behind = (0..CLOCK_STEP_NS_MAX).contains(&(self.last_arrival_ns - now_ns));
-        self.last_arrival_ns = if is_behind { self.last_arrival_ns.saturating_add(1000) } else { now_ns };
-        self.last_arrival_ns
+        self.waiting.messages.push(DeviceMessage {
+            topic: publish.topic,
+            body,
+            received_ns: Some(self.last_arrival_ns),
+        });
     }
 
     fn acknowledge(&mut self, acknowledgements: &[Packet]) {

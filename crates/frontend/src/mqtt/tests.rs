@@ -200,7 +200,7 @@ async fn pipelined_messages_are_one_batch_and_pings_do_not_wait_for_its_commit()
     assert_eq!(client.read_u8().await.unwrap(), 0x40);
     assert_eq!(fixture.batches(), [["a", "b"]]);
     let batch = fixture.node.batches.lock().remove(0);
-    assert_eq!([batch[0].received_ns, batch[1].received_ns], [100_000_000_000, 100_000_001_000]);
+    assert_eq!([batch[0].received_ns, batch[1].received_ns], [Some(100_000_000_000), Some(100_000_001_000)]);
 }
 
 #[tokio::test(start_paused = true)]

@@ -15,7 +15,7 @@ use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::{FailureKind, Reason};
 use overlay_core::declaration::Declaration;
 use overlay_devices::{Mapping, Message};
-use overlay_frontend::devices::{ARRIVES_NOW, DeviceMessage, DeviceService};
+use overlay_frontend::devices::{DeviceMessage, DeviceService};
 use overlay_frontend::lines::{LineRequest, LineService};
 use overlay_membership::context::NodeContext;
 use overlay_transport::cluster_key::ClusterKey;
@@ -90,7 +90,7 @@ impl DeviceService for DeviceWriter {
         let mut refused = BTreeMap::new();
         let mut message_of_line = Vec::new();
         for (index, DeviceMessage { topic, body, received_ns }) in messages.iter().enumerate() {
-            let received_ns = if *received_ns == ARRIVES_NOW { self.lines.arrival_ns() } else { *received_ns };
+            let received_ns = received_ns.unwrap_or_else(|| self.lines.arrival_ns());
             let message = Message { topic, body, received_ns };
             match mapping.convert(&message, &grant.table, grant.site.as_deref(), &mut text) {
                 Ok(line_count) => message_of_line.extend(std::iter::repeat_n(index, line_count)),

@@ -22,7 +22,7 @@ use overlay_core::api::reason::{FailureKind, Reason};
 use overlay_core::lengths::to_u32;
 use overlay_core::moment::Moment;
 use overlay_devices::{NUMBER_COLUMNS, SITE_TAG, TEXT_COLUMNS};
-use overlay_frontend::lines::{LineRequest, LineService, TEXT_BYTES_MAX};
+use overlay_frontend::lines::{LineRequest, LineService, TEXT_BYTES_MAX, next_arrival_ns};
 use overlay_transport::principal::Principal;
 use overlay_transport::refusals::WriteDetails;
 use overlay_transport::services::RowOutcome;
@@ -46,8 +46,6 @@ const ROUND_PART_BYTES_MAX: usize = 512 << 10;
 const CONCURRENT_TABLES_MAX: usize = 32;
 /// The minimum time between two warnings about timestamps.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
-/// The largest step back of the wall clock that arrival times ignore. A clock that was far ahead must be able to return.
-const CLOCK_STEP_NS_MAX: i64 = 60_000_000_000;
 
 /// Serves the line protocol routes.
 pub(crate) struct LineWriter {
@@ -386,12 +384,6 @@ fn is_permanent(failure: &Failure) -> bool {
     failure.kind == FailureKind::InvalidArgument || failure.reason == Some(Reason::CatalogLimit)
 }
 
-/// Returns a whole microsecond that is later than the last one, so that two readings of a series do not merge.
-fn next_arrival_ns(last_ns: i64, now_ns: i64) -> i64 {
-    let now_ns = now_ns - now_ns % 1000;
-    if last_ns - now_ns > CLOCK_STEP_NS_MAX { now_ns } else { now_ns.max(last_ns.saturating_add(1000)) }
-}
-
 fn is_small(request: &LineRequest) -> bool {
     !request.is_gzip && request.body.len() <= SMALL_TEXT_BYTES_MAX
 }
@@ -424,17 +416,4 @@ fn decompress(request: &LineRequest, bytes_max: usize) -> Result<Bytes, Failure>
     }
     text.shrink_to_fit();
     Ok(text.into())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn arrival_times_increase_unless_the_clock_is_corrected() {
-        assert_eq!(next_arrival_ns(5000, 9999), 9000);
-        assert_eq!(next_arrival_ns(9000, 9001), 10_000);
-        assert_eq!(next_arrival_ns(9000 + CLOCK_STEP_NS_MAX, 9000), 10_000 + CLOCK_STEP_NS_MAX);
-        assert_eq!(next_arrival_ns(10_000 + CLOCK_STEP_NS_MAX, 9000), 9000);
-    }
 }
