@@ -32,20 +32,14 @@ struct Row<'a> {
 }
 
 impl Mapping {
-    /// Appends a line with a time in nanoseconds for `table`, and returns 1. Returns 0 if the message is not a reading,
-    /// or if all its values are missing. `site` replaces the site that the message names. `table` must be a valid name.
+    /// Returns a line with a time in nanoseconds for `table`, or `None` if the message is not a reading or all its values
+    /// are missing. `site` replaces the site that the message names. `table` must be a valid name.
     ///
     /// # Errors
-    /// Fails, and appends nothing, if the message is too large or malformed, or has no site or no known value.
-    pub fn convert(
-        &self,
-        message: &Message,
-        table: &str,
-        site: Option<&str>,
-        lines: &mut String,
-    ) -> Result<usize, MessageError> {
+    /// Fails if the message is too large or malformed, or has no site or no known value.
+    pub fn convert(&self, message: &Message, table: &str, site: Option<&str>) -> Result<Option<String>, MessageError> {
         if self.ignore_topics.matches(message.topic) {
-            return Ok(0);
+            return Ok(None);
         }
         let entries = Entries::read(message, self)?;
         let numbers: Numbers = entries.0.iter().filter_map(|(key, text)| Some((key.as_str(), number(text)?))).collect();
@@ -54,7 +48,7 @@ impl Mapping {
         let row = self.row(&entries, &numbers, is_indoor)?;
         if row.columns.keys().all(|column| POSITION_COLUMNS.contains(column)) {
             if row.is_recognised || entries.has(&self.ignore) {
-                return Ok(0);
+                return Ok(None);
             }
             let mut keys: Vec<String> = entries.0.keys().cloned().collect();
             keys.sort_by_key(|key| !self.keep.matches(key));
@@ -77,8 +71,7 @@ impl Mapping {
         }
         let site = escape(site.or(own_site).unwrap_or_default())?;
         let time_ns = self.time_ns(&entries, message.received_ns).unwrap_or(message.received_ns);
-        lines.push_str(&format!("{table},{SITE_TAG}={site} {} {time_ns}\n", fields.join(",")));
-        Ok(1)
+        Ok(Some(format!("{table},{SITE_TAG}={site} {} {time_ns}\n", fields.join(","))))
     }
 
     /// Applies the mapping's own rules, and then the usual spellings.

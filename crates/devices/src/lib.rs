@@ -10,9 +10,8 @@
 //! use overlay_devices::{Mapping, Message};
 //!
 //! let message = Message { topic: "porch/sensor/pm2_5/state", body: b"7.5", received_ns: 1000 };
-//! let mut lines = String::new();
-//! Mapping::shipped("esphome").unwrap().convert(&message, "air", None, &mut lines).unwrap();
-//! assert_eq!(lines, "air,sensor=porch pm25=7.5 1000\n");
+//! let line = Mapping::shipped("esphome").unwrap().convert(&message, "air", None).unwrap();
+//! assert_eq!(line.unwrap(), "air,sensor=porch pm25=7.5 1000\n");
 //! ```
 
 mod convert;

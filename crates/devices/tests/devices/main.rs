@@ -25,13 +25,8 @@ struct Row {
 
 /// Converts a message. Panics unless it yields nothing, or one valid row of the table `air` with only the tag of the site.
 fn convert(mapping: &Mapping, topic: &str, body: &[u8], site: Option<&str>) -> Result<Option<Row>, MessageError> {
-    let mut lines = String::new();
-    let outcome = mapping.convert(&Message { topic, body, received_ns: ARRIVAL_NS }, "air", site, &mut lines);
-    if !matches!(outcome, Ok(1)) {
-        assert_eq!(lines, "");
-        assert_eq!(outcome?, 0);
-        return Ok(None);
-    }
+    let message = Message { topic, body, received_ns: ARRIVAL_NS };
+    let Some(lines) = mapping.convert(&message, "air", site)? else { return Ok(None) };
     assert_eq!(lines.find('\n'), Some(lines.len() - 1), "{lines}");
     let mut parser = LineParser::new(lines.clone().into(), Precision::NANOSECOND, 0, |_| true);
     let part = parser.next_part(PART_BYTES_MAX);

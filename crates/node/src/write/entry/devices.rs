@@ -92,8 +92,12 @@ impl DeviceService for DeviceWriter {
         for (index, DeviceMessage { topic, body, received_ns }) in messages.iter().enumerate() {
             let received_ns = received_ns.unwrap_or_else(|| self.lines.arrival_ns());
             let message = Message { topic, body, received_ns };
-            match mapping.convert(&message, &grant.table, grant.site.as_deref(), &mut text) {
-                Ok(line_count) => message_of_line.extend(std::iter::repeat_n(index, line_count)),
+            match mapping.convert(&message, &grant.table, grant.site.as_deref()) {
+                Ok(None) => {}
+                Ok(Some(line)) => {
+                    text.push_str(&line);
+                    message_of_line.push(index);
+                }
                 Err(error) => drop(refused.insert(index, Failure::new(Reason::InvalidRows, error.to_string()))),
             }
         }
