@@ -49,25 +49,14 @@ pub struct HttpServices {
     pub public: Arc<dyn objects::PublicPages>,
 }
 
-/// Returns the HTTP routes.
-pub fn http_routes(
-    clients: &Service,
-    imports: &Imports,
-    lines: &Lines,
-    others: HttpServices,
-    uses_tls: bool,
-) -> Router {
-    http::routes(Arc::clone(clients), Arc::clone(imports), others, uses_tls).merge(line_routes(lines))
+/// Returns the HTTP routes, except for [`device_routes`].
+pub fn http_routes(clients: &Service, imports: &Imports, others: HttpServices, uses_tls: bool) -> Router {
+    http::routes(Arc::clone(clients), Arc::clone(imports), others, uses_tls)
 }
 
-/// Returns the part of the HTTP routes that serves the clients of InfluxDB.
-pub fn line_routes(lines: &Lines) -> Router {
-    http::line_protocol::routes(Arc::clone(lines))
-}
-
-/// Returns the HTTP route to which devices post JSON or forms.
-pub fn device_routes(devices: &Devices) -> Router {
-    http::devices::routes(Arc::clone(devices))
+/// Returns the HTTP routes for the clients of InfluxDB, and for devices that post JSON or forms.
+pub fn device_routes(lines: Lines, devices: Devices) -> Router {
+    http::line_protocol::routes(lines).merge(http::devices::routes(devices))
 }
 
 /// Returns the Flight SQL routes.

@@ -58,7 +58,7 @@ pub async fn serve(
     access: &Arc<AccessControl>,
 ) -> Result<server::Health, NodeError> {
     let Foundation { process, plain_listener, tls, node, .. } = foundation;
-    let Endpoints { peers, clients, routes, importer, lines, devices: messages } = endpoints;
+    let Endpoints { peers, clients, routes, importer, device_routes, devices: messages } = endpoints;
     let postgres = ports::open_postgres_port(process, node, &port.limiter).await?.map(|incoming| {
         let service = Arc::clone(&clients.any_node);
         let entropy = Arc::clone(&node.entropy);
@@ -73,14 +73,13 @@ pub async fn serve(
     if let Some(serving) = postgres {
         tasks.spawn(serving.map(Ok));
     }
-    let intake = Intake { devices: Arc::clone(&messages), access: Arc::clone(access) };
+    let intake = Intake { devices: messages, access: Arc::clone(access) };
     tasks.spawn(subscriptions::run(Arc::clone(&node.membership), intake.clone()).map(|never| match never {}));
     if let Some(incoming) = devices {
         let (incoming, publishers) = listener::divide(incoming, intake, ports::publishers_max(), foundation.closed());
         tasks.spawn(publishers.map(Ok));
         let access = Arc::new(AccessControl { is_for_devices: true, ..AccessControl::clone(access) });
-        let routes = overlay_frontend::line_routes(&lines).merge(overlay_frontend::device_routes(&messages));
-        let serving = server::serve_http(incoming, routes, access, foundation.closed());
+        let serving = server::serve_http(incoming, device_routes, access, foundation.closed());
         tasks.spawn(async move { serving.await.map_err(NodeError::Serve) });
     }
     tasks.spawn(async move { serving.await.map_err(NodeError::Serve) });

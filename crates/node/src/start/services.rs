@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use axum::Router;
 use overlay_config::HttpPort;
-use overlay_frontend::{Devices, HttpServices, Imports, Lines};
+use overlay_frontend::{Devices, HttpServices, Imports};
 use overlay_membership::join_tokens::JoinTokens;
 use overlay_membership::key_rotation::KeyRotator;
 use overlay_rpc::link_tasks::Dialer;
@@ -55,7 +55,8 @@ pub struct Endpoints {
     /// The routes of the main port besides the native gRPC services.
     pub routes: Router,
     pub importer: Imports,
-    pub lines: Lines,
+    /// The HTTP routes of the port for devices.
+    pub device_routes: Router,
     pub devices: Devices,
 }
 
@@ -107,8 +108,8 @@ impl Services {
             parsed: Default::default(),
             examined: Arc::default(),
         });
-        let lines: Lines = Arc::clone(&messages) as _;
         let devices: Devices = Arc::clone(&messages) as _;
+        let device_routes = overlay_frontend::device_routes(Arc::clone(&messages) as _, Arc::clone(&devices));
         let alerts = Arc::new(Alerts::new(Arc::clone(writer), Arc::clone(&leader_only) as _));
         let objects = Arc::new(ObjectManager {
             writer: Arc::clone(writer),
@@ -137,18 +138,15 @@ impl Services {
             HttpPort::Default | HttpPort::Fixed(_) => {
                 let public = Arc::new(PublicCache::new(Arc::clone(node), Arc::clone(&clients.any_node)));
                 let others = HttpServices { operator: Arc::clone(&operator) as _, objects, public };
-                let routes = overlay_frontend::http_routes(&clients.any_node, &importer, &lines, others, tls.is_some());
-                overlay_frontend::http::basemap::add_to(
-                    routes.merge(overlay_frontend::device_routes(&devices)),
-                    config.map.clone(),
-                )
+                let routes = overlay_frontend::http_routes(&clients.any_node, &importer, others, tls.is_some());
+                overlay_frontend::http::basemap::add_to(routes.merge(device_routes.clone()), config.map.clone())
             }
         };
         let direct_reads = Arc::new(DirectReads::new(Arc::clone(runner), links.dialer.clone()));
         let frontends = overlay_frontend::grpc_routes(&clients.any_node, &importer, direct_reads, tls.is_some())
             .merge(http_routes.clone());
         let routes = frontends.merge(mesh::routes(&runner.mesh));
-        let endpoints = Endpoints { peers, clients, routes, importer, lines, devices };
+        let endpoints = Endpoints { peers, clients, routes, importer, device_routes, devices };
         Services { endpoints, http_routes, join_tokens, departures, alerts, log, operator }
     }
 }
