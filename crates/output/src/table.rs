@@ -56,6 +56,12 @@ impl TextTable {
         self.rows.push(cells);
     }
 
+    /// Adds rows, each with one cell per column.
+    pub fn with_rows<Row: Into<Vec<String>>>(mut self, rows: impl IntoIterator<Item = Row>) -> TextTable {
+        rows.into_iter().for_each(|row| self.add_row(row.into()));
+        self
+    }
+
     /// Removes the columns that say nothing about a node without peers, if `is_single_node` is true.
     pub fn omit_cluster_columns(&mut self, is_single_node: bool) {
         for index in (0..self.is_right_aligned.len()).rev() {

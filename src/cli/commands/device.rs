@@ -102,14 +102,11 @@ fn add(global: &GlobalArgs, args: AddArgs) -> Result<(), CliError> {
 
 fn list(global: &GlobalArgs, format: ListFormat) -> Result<Exit, CliError> {
     let DeviceReply { devices, unreachable, .. } = send(global, DeviceRequest::List)?;
+    let rows: Vec<_> = devices.iter().map(cells).collect();
     match format {
         ListFormat::Table if devices.is_empty() => eprintln!("there are no devices; see `overlay device add --help`"),
-        ListFormat::Table => {
-            let mut table = TextTable::new(&COLUMNS);
-            devices.iter().for_each(|device| table.add_row(cells(device).to_vec()));
-            print!("{}", table.render());
-        }
-        ListFormat::Csv => print_csv(COLUMNS, &devices.iter().map(cells).collect::<Vec<_>>())?,
+        ListFormat::Table => print!("{}", TextTable::new(&COLUMNS).with_rows(rows).render()),
+        ListFormat::Csv => print_csv(COLUMNS, &rows)?,
         ListFormat::Json => println!("{}", to_json(&devices)?),
     }
     if unreachable.is_empty() {

@@ -137,11 +137,7 @@ fn print_list(mut tokens: Vec<AccessToken>, format: Option<ListFormat>) -> Resul
         ]
     });
     match format.unwrap_or(ListFormat::Table) {
-        ListFormat::Table => {
-            let mut table = TextTable::new(&COLUMNS);
-            rows.for_each(|row| table.add_row(row));
-            print!("{}", table.render());
-        }
+        ListFormat::Table => print!("{}", TextTable::new(&COLUMNS).with_rows(rows).render()),
         ListFormat::Csv => {
             println!("{}", COLUMNS.join(","));
             rows.for_each(|row| println!("{}", row.join(",")));

@@ -195,9 +195,7 @@ pub fn show(name: String, entry: TableEntry, format: ListFormat) -> Result<Exit,
         println!("configured: it follows its directory until it is first changed");
     }
     let Some(TableVersion { schema, .. }) = entry.current() else { return Ok(Exit::OK) };
-    let mut table = TextTable::new(&COLUMN_HEADINGS);
-    columns.into_iter().for_each(|column| table.add_row(column.into()));
-    print!("\n{}", table.render());
+    print!("\n{}", TextTable::new(&COLUMN_HEADINGS).with_rows(columns).render());
     println!("key: {}", if schema.has_unique_key { key_names(schema).join(", ") } else { "none".to_owned() });
     println!("partitioned by: {}", schema.granularity.map_or("size".to_owned(), |unit| unit.to_string()));
     if let Some(declaration) = &schema.declaration {

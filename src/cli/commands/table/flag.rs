@@ -62,9 +62,7 @@ pub async fn run(client: &Client, args: FlagArgs) -> Result<Exit, CliError> {
     let rules = if remove { rule.remove(&cluster).await? } else { rule.list(&cluster).await? };
     let summary = format!("{}{}", if remove { "removed " } else { "" }, plural(rules.len(), "rule"));
     if !rules.is_empty() {
-        let mut table = TextTable::new(&COLUMNS);
-        rules.into_iter().for_each(|rule| table.add_row(rule));
-        print!("{}", table.render());
+        print!("{}", TextTable::new(&COLUMNS).with_rows(rules).render());
     }
     eprintln!("{summary}");
     Ok(Exit::OK)

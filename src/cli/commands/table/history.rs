@@ -39,11 +39,7 @@ pub async fn list(client: &Client, name: &str, format: ListFormat) -> Result<Exi
         ListFormat::Json => drop(print_json(&values.collect())?),
         ListFormat::Csv => print_csv(headings, &rows)?,
         ListFormat::Table if rows.is_empty() => eprintln!("{name} has no retained changes"),
-        ListFormat::Table => {
-            let mut table = TextTable::new(&HEADINGS);
-            rows.into_iter().for_each(|row| table.add_row(row.into()));
-            print!("{}", table.render());
-        }
+        ListFormat::Table => print!("{}", TextTable::new(&HEADINGS).with_rows(rows).render()),
     }
     history.truncation.iter().for_each(|truncation| eprintln!("note: {truncation}"));
     Ok(Exit::OK)

@@ -66,9 +66,7 @@ pub async fn run(client: &Client, args: SiteArgs) -> Result<Exit, CliError> {
     let sites = site_command::list(&cluster, &table, site.as_deref()).await?;
     let count = sites.len();
     if count > 0 {
-        let mut listing = TextTable::new(&COLUMNS);
-        sites.into_iter().for_each(|site| listing.add_row(site));
-        print!("{}", listing.render());
+        print!("{}", TextTable::new(&COLUMNS).with_rows(sites).render());
     }
     if site.is_none() {
         eprintln!("{}", plural(count, "site"));
