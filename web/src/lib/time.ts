@@ -48,6 +48,11 @@ export function dateTime(wallMs: number): string {
   return new Date(wallMs).toISOString().slice(0, 16).replace("T", " ");
 }
 
+/** Formats an instant as the node does: `2020-09-10T07:00:00Z`. */
+export function utc(ms: number): string {
+  return `${new Date(ms).toISOString().slice(0, 19)}Z`;
+}
+
 /** Formats an instant as `07:00:00` in the browser's time zone. */
 export function timeOfDay(ms: number): string {
   return new Date(ms).toTimeString().slice(0, 8);

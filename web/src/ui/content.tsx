@@ -153,3 +153,18 @@ export function Scroll(props: { label: string; class?: string; children: Compone
     </div>
   );
 }
+
+/** The head of a table. The `numeric` columns follow the others. */
+export function Headings({ names, numeric = [] }: { names: string[]; numeric?: string[] }) {
+  return (
+    <thead>
+      <tr>
+        {[...names, ...numeric].map((name, index) => (
+          <th key={index} class={index < names.length ? undefined : "numeric"}>
+            {name}
+          </th>
+        ))}
+      </tr>
+    </thead>
+  );
+}

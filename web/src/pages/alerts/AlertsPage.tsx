@@ -7,8 +7,9 @@ import { count, duration } from "../../lib/format";
 import { useRequest } from "../../lib/hooks";
 import { route, setParams } from "../../lib/router";
 import type { Status } from "../../lib/status";
+import { utc } from "../../lib/time";
 import { ActionDialog } from "../../ui/ActionDialog";
-import { Badge, Card, Empty, Figures, Notice, Pending, Scroll } from "../../ui/content";
+import { Badge, Card, Empty, Figures, Headings, Notice, Pending, Scroll } from "../../ui/content";
 import { Button, OperatorHint } from "../../ui/controls";
 import { AddDialog } from "./AddDialog";
 import "./alerts.css";
@@ -130,14 +131,7 @@ function AlertDetails({ alert, onRemove }: { alert: Alert; onRemove: () => void 
       {rows.length > 0 && (
         <Scroll label={`Firing rows of ${name}`}>
           <table class="table">
-            <thead>
-              <tr>
-                <th>Firing since</th>
-                {columns.map((column) => (
-                  <th key={column}>{column}</th>
-                ))}
-              </tr>
-            </thead>
+            <Headings names={["Firing since", ...columns]} />
             <tbody>
               {instances.map(({ id, started_at }, index) => (
                 <tr key={id}>
@@ -157,9 +151,4 @@ function AlertDetails({ alert, onRemove }: { alert: Alert; onRemove: () => void 
       </details>
     </section>
   );
-}
-
-/** Formats a time as the node formats the values beside it. */
-function utc(ms: number): string {
-  return `${new Date(ms).toISOString().slice(0, 19)}Z`;
 }

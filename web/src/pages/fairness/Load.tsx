@@ -8,7 +8,7 @@ import type { LoadReport } from "../../api/types";
 import { count, duration, number } from "../../lib/format";
 import type { Loaded } from "../../lib/hooks";
 import { fullScan } from "../../lib/sql";
-import { Failure, Team } from "../../ui/content";
+import { Failure, Headings, Team } from "../../ui/content";
 import { Button } from "../../ui/controls";
 
 /** The node's limits. */
@@ -100,14 +100,7 @@ function Report({ report }: { report: LoadReport }) {
   return (
     <div class="load-report" ref={reveal}>
       <table class="table" aria-label="Report of the last load">
-        <thead>
-          <tr>
-            <th>Last load</th>
-            <th class="numeric">Succeeded</th>
-            <th class="numeric">p50</th>
-            <th class="numeric">p99</th>
-          </tr>
-        </thead>
+        <Headings names={["Last load"]} numeric={["Succeeded", "p50", "p99"]} />
         <tbody>
           {Object.entries(report.figures.teams).map(([team, figures]) => (
             <tr key={team}>

@@ -7,7 +7,7 @@ import { useRequest } from "../../lib/hooks";
 import { theme } from "../../lib/theme";
 import { unitSymbol } from "../../map/readings";
 import { Chart } from "../../ui/Chart";
-import { Card, Empty, Pending, Scroll } from "../../ui/content";
+import { Card, Empty, Headings, Pending, Scroll } from "../../ui/content";
 import { Button } from "../../ui/controls";
 import { timeZone } from "../../ui/TimeZoneSelect";
 import { report } from "../../ui/toast";
@@ -83,14 +83,7 @@ function Agreements({ pairs, unit }: { pairs: Pairs; unit: string }) {
   return (
     <Scroll label="Figures">
       <table class="table">
-        <thead>
-          <tr>
-            <th>Values</th>
-            <th class="numeric">Hours</th>
-            <th class="numeric">R²</th>
-            <th class="numeric">RMSE{unit && `, ${unit}`}</th>
-          </tr>
-        </thead>
+        <Headings names={["Values"]} numeric={["Hours", "R²", unit ? `RMSE, ${unit}` : "RMSE"]} />
         <tbody>
           {rows.map(([label, { hours, r2, rmse }]) => (
             <tr key={label}>
@@ -113,13 +106,7 @@ export function StoredCalibrations({ rows }: { rows: Stored[] }) {
       {rows.length > 0 && (
         <Scroll label="List of calibrations">
           <table class="table">
-            <thead>
-              <tr>
-                {["From", "Until", "Sites", "Value", "Fitted raw range", "Reference", "Note"].map((name) => (
-                  <th key={name}>{name}</th>
-                ))}
-              </tr>
-            </thead>
+            <Headings names={["From", "Until", "Sites", "Value", "Fitted raw range", "Reference", "Note"]} />
             <tbody>
               {rows.map((row, index) => (
                 <tr key={index}>

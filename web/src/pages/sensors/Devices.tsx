@@ -1,17 +1,18 @@
 // Adds, lists and removes devices, and shows the settings and the first reading of a new one.
 
 import { Plus, Trash2 } from "lucide-preact";
-import { useEffect, useState } from "preact/hooks";
+import { useState } from "preact/hooks";
 import { getJson, isOperator, postJson, request } from "../../api/http";
 import { runQuery } from "../../api/query";
 import { useRequest } from "../../lib/hooks";
+import { useTicks } from "../../lib/refresh";
 import { identifier, literal } from "../../lib/sql";
+import { utc } from "../../lib/time";
 import { ActionDialog } from "../../ui/ActionDialog";
-import { Card, Notice, Pending, Scroll } from "../../ui/content";
+import { Card, Headings, Notice, Pending, Scroll } from "../../ui/content";
 import { Button, Checkbox, OperatorHint, Select } from "../../ui/controls";
 
 const REFRESH_MS = 2000;
-const HEADINGS = ["Name", "Kind", "Table", "Site", "Last reading", "Last refusal", "Remove"];
 const FIELDS = {
   name: "Name",
   table: "Table",
@@ -33,11 +34,7 @@ interface Device {
 }
 
 export function Devices() {
-  const [version, setVersion] = useState(0);
-  useEffect(() => {
-    const timer = setInterval(() => setVersion((version) => version + 1), REFRESH_MS);
-    return () => clearInterval(timer);
-  }, []);
+  const version = useTicks(REFRESH_MS);
   const list = useRequest(isOperator.value ? "devices" : null, (signal) => getJson<Reply>("devices", signal), version);
   const [kinds, setKinds] = useState<Reply["kinds"]>();
   const [added, setAdded] = useState<Added>();
@@ -62,13 +59,7 @@ export function Devices() {
         {!list.data && <Pending request={list} what="the devices" />}
         <Scroll label="List of devices">
           <table class="table">
-            <thead>
-              <tr>
-                {HEADINGS.map((heading) => (
-                  <th key={heading}>{heading}</th>
-                ))}
-              </tr>
-            </thead>
+            <Headings names={["Name", "Kind", "Table", "Site", "Last reading", "Last refusal", "Remove"]} />
             <tbody>
               {list.data?.devices.map(({ name, kind, table, site, last_write, last_refusal }) => (
                 <tr key={name}>
@@ -148,8 +139,4 @@ async function lastReading({ table, site }: Device, signal: AbortSignal): Promis
   const sql = `SELECT * FROM ${identifier(table)} WHERE ${site ? `sensor = ${literal(site)}` : "true"} ORDER BY time DESC LIMIT 1`;
   const { columns } = await runQuery(sql, { timeZone: "UTC", signal });
   return columns.flatMap((column) => (column.text(0) ? `${column.name} ${column.text(0)}` : [])).join(", ");
-}
-
-function utc(ms: number): string {
-  return `${new Date(ms).toISOString().slice(0, 19)}Z`;
 }

@@ -5,13 +5,14 @@ import { useState } from "preact/hooks";
 import { mayWrite } from "../../api/http";
 import { capitalize, count } from "../../lib/format";
 import { useRequest } from "../../lib/hooks";
-import { Badge, Card, Empty, Pending, Scroll } from "../../ui/content";
+import { Badge, Card, Empty, Headings, Pending, Scroll } from "../../ui/content";
 import { Button, OperatorHint } from "../../ui/controls";
 import { SiteEditor } from "./SiteEditor";
 import { loadSites, localTime, mapLink, siteLabel, type Site } from "./sites";
 
 /** Only this many rows are drawn, so that typing stays fast. The search covers all sites. */
 const LISTED_MAX = 200;
+const HEADINGS = ["Site", "Status", "Latitude, longitude", "Parameters", "Last seen"];
 
 export function SiteTable({ table }: { table: string }) {
   const [edits, setEdits] = useState(0);
@@ -40,16 +41,7 @@ export function SiteTable({ table }: { table: string }) {
       ) : (
         <Scroll label="List of sites">
           <table class="table">
-            <thead>
-              <tr>
-                {mayWrite.value && <th>Edit</th>}
-                <th>Site</th>
-                <th>Status</th>
-                <th>Latitude, longitude</th>
-                <th>Parameters</th>
-                <th>Last seen</th>
-              </tr>
-            </thead>
+            <Headings names={mayWrite.value ? ["Edit", ...HEADINGS] : HEADINGS} />
             <tbody>
               {matches.slice(0, LISTED_MAX).map((site) => (
                 <tr key={site.id}>

@@ -7,7 +7,7 @@ import type { TableDescription } from "../../api/types";
 import { count, number } from "../../lib/format";
 import { useRequest, type Loaded } from "../../lib/hooks";
 import { identifier } from "../../lib/sql";
-import { Empty, Failure, Notice, Pending, Scroll } from "../../ui/content";
+import { Empty, Failure, Headings, Notice, Pending, Scroll } from "../../ui/content";
 import { Grid, type Sort } from "../../ui/Grid";
 import { timeZone } from "../../ui/TimeZoneSelect";
 
@@ -72,18 +72,7 @@ export function Columns({ schema, hasViews, version }: ContentProps & { hasViews
       {summary.data && <StaleNotice result={summary.data} />}
       <Scroll label="Columns and their statistics" class="grow">
         <table class="table statistics">
-          <thead>
-            <tr>
-              <th>Column</th>
-              <th>Type</th>
-              <th>Role</th>
-              {Object.values(STATISTICS).map((heading) => (
-                <th key={heading} class="numeric">
-                  {heading}
-                </th>
-              ))}
-            </tr>
-          </thead>
+          <Headings names={["Column", "Type", "Role"]} numeric={Object.values(STATISTICS)} />
           <tbody>
             {schema.columns.map(({ name, type, role }) => (
               <tr key={name}>

@@ -1,10 +1,11 @@
 // Shows why devices are silent: the recent refusals on all nodes, and the last write of each token.
 
-import { useEffect, useState } from "preact/hooks";
 import { getJson, isOperator } from "../../api/http";
 import { count, number } from "../../lib/format";
 import { useRequest } from "../../lib/hooks";
-import { Badge, Card, Notice, Pending, Scroll } from "../../ui/content";
+import { useTicks } from "../../lib/refresh";
+import { utc } from "../../lib/time";
+import { Badge, Card, Headings, Notice, Pending, Scroll } from "../../ui/content";
 import { OperatorHint } from "../../ui/controls";
 import "./writes.css";
 
@@ -28,11 +29,7 @@ interface Report {
 }
 
 export function WritesPage() {
-  const [version, setVersion] = useState(0);
-  useEffect(() => {
-    const timer = setInterval(() => setVersion((version) => version + 1), REFRESH_MS);
-    return () => clearInterval(timer);
-  }, []);
+  const version = useTicks(REFRESH_MS);
   const request = useRequest(
     isOperator.value ? "writes" : null,
     (signal) => getJson<Report>("writes", signal),
@@ -121,20 +118,4 @@ function Tokens({ report }: { report: Report }) {
       </table>
     </Scroll>
   );
-}
-
-function Headings({ names }: { names: string[] }) {
-  return (
-    <thead>
-      <tr>
-        {names.map((name) => (
-          <th key={name}>{name}</th>
-        ))}
-      </tr>
-    </thead>
-  );
-}
-
-function utc(ms: number): string {
-  return `${new Date(ms).toISOString().slice(0, 19)}Z`;
 }
