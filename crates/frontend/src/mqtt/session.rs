@@ -160,13 +160,10 @@ impl Session<'_> {
         self.waiting.bytes += publish.topic.len() + publish.payload.len();
         let now_ns = i64::try_from(self.source.now().as_nanos()).unwrap_or(i64::MAX);
         self.last_arrival_ns = next_arrival_ns(self.last_arrival_ns, now_ns);
+        let received_ns = Some(self.last_arrival_ns);
         // The payload shares a larger buffer, which the batch does not count.
         let body = Bytes::copy_from_slice(&publish.payload);
-        self.waiting.messages.push(DeviceMessage {
-            topic: publish.topic,
-            body,
-            received_ns: Some(self.last_arrival_ns),
-        });
+        self.waiting.messages.push(DeviceMessage { topic: publish.topic, body, received_ns });
     }
 
     fn acknowledge(&mut self, acknowledgements: &[Packet]) {
