@@ -154,8 +154,26 @@ export function Scroll(props: { label: string; class?: string; children: Compone
   );
 }
 
-/** The head of a table. The `numeric` columns follow the others. */
-export function Headings({ names, numeric = [] }: { names: string[]; numeric?: string[] }) {
+/** The names of the columns of a table. The `numeric` ones follow the others. */
+type ColumnNames = { names: string[]; numeric?: string[] };
+
+/** A table that can be scrolled with the keyboard. Its children are the rows. */
+export function ScrollTable({
+  label,
+  children,
+  ...columns
+}: ColumnNames & { label: string; children: ComponentChildren }) {
+  return (
+    <Scroll label={label}>
+      <table class="table">
+        <Headings {...columns} />
+        <tbody>{children}</tbody>
+      </table>
+    </Scroll>
+  );
+}
+
+export function Headings({ names, numeric = [] }: ColumnNames) {
   return (
     <thead>
       <tr>

@@ -1,15 +1,16 @@
 // Lists the alerts with their firing rows, and adds and removes them.
 
 import { Bell, Plus, Trash2 } from "lucide-preact";
-import { useEffect, useState } from "preact/hooks";
+import { useState } from "preact/hooks";
 import { getJson, isOperator, mayWrite, request } from "../../api/http";
 import { count, duration } from "../../lib/format";
 import { useRequest } from "../../lib/hooks";
+import { useTicks } from "../../lib/refresh";
 import { route, setParams } from "../../lib/router";
 import type { Status } from "../../lib/status";
 import { utc } from "../../lib/time";
 import { ActionDialog } from "../../ui/ActionDialog";
-import { Badge, Card, Empty, Figures, Headings, Notice, Pending, Scroll } from "../../ui/content";
+import { Badge, Card, Empty, Figures, Notice, Pending, Scroll, ScrollTable } from "../../ui/content";
 import { Button, OperatorHint } from "../../ui/controls";
 import { AddDialog } from "./AddDialog";
 import "./alerts.css";
@@ -42,11 +43,8 @@ interface Alert {
 export function AlertsPage() {
   const [version, setVersion] = useState(0);
   const refresh = () => setVersion((version) => version + 1);
-  useEffect(() => {
-    const timer = setInterval(refresh, REFRESH_MS);
-    return () => clearInterval(timer);
-  }, []);
-  const alerts = useRequest("alerts", (signal) => getJson<Alert[]>("alerts", signal), version);
+  const ticks = useTicks(REFRESH_MS);
+  const alerts = useRequest("alerts", (signal) => getJson<Alert[]>("alerts", signal), version + ticks);
   const isAdding = route.value.params.add !== undefined && mayWrite.value;
   const [removing, setRemoving] = useState<string>();
 
@@ -129,21 +127,16 @@ function AlertDetails({ alert, onRemove }: { alert: Alert; onRemove: () => void 
       )}
       {alert.dropped > 0 && <Notice tone="warn">Gave up {count(alert.dropped, "notification")}.</Notice>}
       {rows.length > 0 && (
-        <Scroll label={`Firing rows of ${name}`}>
-          <table class="table">
-            <Headings names={["Firing since", ...columns]} />
-            <tbody>
-              {instances.map(({ id, started_at }, index) => (
-                <tr key={id}>
-                  <td>{utc(started_at)}</td>
-                  {columns.map((column) => (
-                    <td key={column}>{String(rows[index]![column] ?? "")}</td>
-                  ))}
-                </tr>
+        <ScrollTable label={`Firing rows of ${name}`} names={["Firing since", ...columns]}>
+          {instances.map(({ id, started_at }, index) => (
+            <tr key={id}>
+              <td>{utc(started_at)}</td>
+              {columns.map((column) => (
+                <td key={column}>{String(rows[index]![column] ?? "")}</td>
               ))}
-            </tbody>
-          </table>
-        </Scroll>
+            </tr>
+          ))}
+        </ScrollTable>
       )}
       <details>
         <summary>Statement</summary>

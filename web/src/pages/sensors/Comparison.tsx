@@ -7,7 +7,7 @@ import { useRequest } from "../../lib/hooks";
 import { theme } from "../../lib/theme";
 import { unitSymbol } from "../../map/readings";
 import { Chart } from "../../ui/Chart";
-import { Card, Empty, Headings, Pending, Scroll } from "../../ui/content";
+import { Card, Empty, Pending, ScrollTable } from "../../ui/content";
 import { Button } from "../../ui/controls";
 import { timeZone } from "../../ui/TimeZoneSelect";
 import { report } from "../../ui/toast";
@@ -81,21 +81,16 @@ export function Comparison({ sensor, reference, stored, version }: ComparisonPro
 function Agreements({ pairs, unit }: { pairs: Pairs; unit: string }) {
   const rows = Object.entries({ Raw: pairs.raw, Corrected: pairs.corrected, "Least squares": pairs.fit });
   return (
-    <Scroll label="Figures">
-      <table class="table">
-        <Headings names={["Values"]} numeric={["Hours", "R²", unit ? `RMSE, ${unit}` : "RMSE"]} />
-        <tbody>
-          {rows.map(([label, { hours, r2, rmse }]) => (
-            <tr key={label}>
-              <th scope="row">{label}</th>
-              <td class="numeric">{number(hours)}</td>
-              <td class="numeric">{number(round(r2))}</td>
-              <td class="numeric">{number(round(rmse))}</td>
-            </tr>
-          ))}
-        </tbody>
-      </table>
-    </Scroll>
+    <ScrollTable label="Figures" names={["Values"]} numeric={["Hours", "R²", unit ? `RMSE, ${unit}` : "RMSE"]}>
+      {rows.map(([label, { hours, r2, rmse }]) => (
+        <tr key={label}>
+          <th scope="row">{label}</th>
+          <td class="numeric">{number(hours)}</td>
+          <td class="numeric">{number(round(r2))}</td>
+          <td class="numeric">{number(round(rmse))}</td>
+        </tr>
+      ))}
+    </ScrollTable>
   );
 }
 
@@ -104,24 +99,22 @@ export function StoredCalibrations({ rows }: { rows: Stored[] }) {
   return (
     <Card title="Stored calibrations" note={rows.length === 0 ? "none" : "the first that covers an hour applies"}>
       {rows.length > 0 && (
-        <Scroll label="List of calibrations">
-          <table class="table">
-            <Headings names={["From", "Until", "Sites", "Value", "Fitted raw range", "Reference", "Note"]} />
-            <tbody>
-              {rows.map((row, index) => (
-                <tr key={index}>
-                  <td>{localTime(row.from_ms, "No limit")}</td>
-                  <td>{localTime(row.to_ms, "No limit")}</td>
-                  <td>{row.isShared ? "All" : "This site"}</td>
-                  <td>{row.model === "linear" ? formula(row) : (models[row.model] ?? row.model)}</td>
-                  <td>{Number.isNaN(row.rawMax) ? "–" : `${number(row.rawMin)} to ${number(row.rawMax)}`}</td>
-                  <td>{row.reference.id && `${row.reference.table}:${row.reference.id}`}</td>
-                  <td>{row.note}</td>
-                </tr>
-              ))}
-            </tbody>
-          </table>
-        </Scroll>
+        <ScrollTable
+          label="List of calibrations"
+          names={["From", "Until", "Sites", "Value", "Fitted raw range", "Reference", "Note"]}
+        >
+          {rows.map((row, index) => (
+            <tr key={index}>
+              <td>{localTime(row.from_ms, "No limit")}</td>
+              <td>{localTime(row.to_ms, "No limit")}</td>
+              <td>{row.isShared ? "All" : "This site"}</td>
+              <td>{row.model === "linear" ? formula(row) : (models[row.model] ?? row.model)}</td>
+              <td>{Number.isNaN(row.rawMax) ? "–" : `${number(row.rawMin)} to ${number(row.rawMax)}`}</td>
+              <td>{row.reference.id && `${row.reference.table}:${row.reference.id}`}</td>
+              <td>{row.note}</td>
+            </tr>
+          ))}
+        </ScrollTable>
       )}
     </Card>
   );

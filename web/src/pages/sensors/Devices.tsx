@@ -9,7 +9,7 @@ import { useTicks } from "../../lib/refresh";
 import { identifier, literal } from "../../lib/sql";
 import { utc } from "../../lib/time";
 import { ActionDialog } from "../../ui/ActionDialog";
-import { Card, Headings, Notice, Pending, Scroll } from "../../ui/content";
+import { Card, Notice, Pending, ScrollTable } from "../../ui/content";
 import { Button, Checkbox, OperatorHint, Select } from "../../ui/controls";
 
 const REFRESH_MS = 2000;
@@ -57,26 +57,24 @@ export function Devices() {
       {added && <Setup added={added} device={list.data?.devices.find(({ name }) => name === added.name)} />}
       <Card title="Devices" class="grow" note="Readings and refusals since the nodes started" actions={add}>
         {!list.data && <Pending request={list} what="the devices" />}
-        <Scroll label="List of devices">
-          <table class="table">
-            <Headings names={["Name", "Kind", "Table", "Site", "Last reading", "Last refusal", "Remove"]} />
-            <tbody>
-              {list.data?.devices.map(({ name, kind, table, site, last_write, last_refusal }) => (
-                <tr key={name}>
-                  <td>{name}</td>
-                  <td>{kind}</td>
-                  <td>{table}</td>
-                  <td>{site ?? "(gateway)"}</td>
-                  <td>{last_write ? utc(last_write.time_ms) : "None"}</td>
-                  <td>{last_refusal && `${utc(last_refusal.time_ms)} ${last_refusal.message}`}</td>
-                  <td>
-                    <Button icon={Trash2} label={`Remove ${name}`} kind="quiet" onClick={() => setRemoving(name)} />
-                  </td>
-                </tr>
-              ))}
-            </tbody>
-          </table>
-        </Scroll>
+        <ScrollTable
+          label="List of devices"
+          names={["Name", "Kind", "Table", "Site", "Last reading", "Last refusal", "Remove"]}
+        >
+          {list.data?.devices.map(({ name, kind, table, site, last_write, last_refusal }) => (
+            <tr key={name}>
+              <td>{name}</td>
+              <td>{kind}</td>
+              <td>{table}</td>
+              <td>{site ?? "(gateway)"}</td>
+              <td>{last_write ? utc(last_write.time_ms) : "None"}</td>
+              <td>{last_refusal && `${utc(last_refusal.time_ms)} ${last_refusal.message}`}</td>
+              <td>
+                <Button icon={Trash2} label={`Remove ${name}`} kind="quiet" onClick={() => setRemoving(name)} />
+              </td>
+            </tr>
+          ))}
+        </ScrollTable>
       </Card>
       {kinds && <AddDialog kinds={kinds} onAdd={setAdded} onClose={() => setKinds(undefined)} />}
       {removing && (

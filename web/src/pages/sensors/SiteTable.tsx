@@ -5,7 +5,7 @@ import { useState } from "preact/hooks";
 import { mayWrite } from "../../api/http";
 import { capitalize, count } from "../../lib/format";
 import { useRequest } from "../../lib/hooks";
-import { Badge, Card, Empty, Headings, Pending, Scroll } from "../../ui/content";
+import { Badge, Card, Empty, Pending, ScrollTable } from "../../ui/content";
 import { Button, OperatorHint } from "../../ui/controls";
 import { SiteEditor } from "./SiteEditor";
 import { loadSites, localTime, mapLink, siteLabel, type Site } from "./sites";
@@ -39,36 +39,31 @@ export function SiteTable({ table }: { table: string }) {
       ) : matches.length === 0 ? (
         <Empty icon={Search} title={wanted ? "No site matches" : "The table has no sites yet"} />
       ) : (
-        <Scroll label="List of sites">
-          <table class="table">
-            <Headings names={mayWrite.value ? ["Edit", ...HEADINGS] : HEADINGS} />
-            <tbody>
-              {matches.slice(0, LISTED_MAX).map((site) => (
-                <tr key={site.id}>
-                  {mayWrite.value && (
-                    <td class="edit">
-                      <Button
-                        icon={Pencil}
-                        kind="quiet"
-                        label={`Edit ${siteLabel(site)}`}
-                        onClick={() => setEditing(site)}
-                      />
-                    </td>
-                  )}
-                  <th scope="row">
-                    <a href={mapLink(table, site.id)}>{siteLabel(site)}</a>
-                  </th>
-                  <td>
-                    <Badge tone={site.status === "outdoor" ? "good" : "idle"} label={capitalize(site.status)} />
-                  </td>
-                  <td>{Number.isNaN(site.latitude) ? "None" : `${site.latitude}°, ${site.longitude}°`}</td>
-                  <td>{site.parameters.join(", ")}</td>
-                  <td>{localTime(site.lastSeen_ms)}</td>
-                </tr>
-              ))}
-            </tbody>
-          </table>
-        </Scroll>
+        <ScrollTable label="List of sites" names={mayWrite.value ? ["Edit", ...HEADINGS] : HEADINGS}>
+          {matches.slice(0, LISTED_MAX).map((site) => (
+            <tr key={site.id}>
+              {mayWrite.value && (
+                <td class="edit">
+                  <Button
+                    icon={Pencil}
+                    kind="quiet"
+                    label={`Edit ${siteLabel(site)}`}
+                    onClick={() => setEditing(site)}
+                  />
+                </td>
+              )}
+              <th scope="row">
+                <a href={mapLink(table, site.id)}>{siteLabel(site)}</a>
+              </th>
+              <td>
+                <Badge tone={site.status === "outdoor" ? "good" : "idle"} label={capitalize(site.status)} />
+              </td>
+              <td>{Number.isNaN(site.latitude) ? "None" : `${site.latitude}°, ${site.longitude}°`}</td>
+              <td>{site.parameters.join(", ")}</td>
+              <td>{localTime(site.lastSeen_ms)}</td>
+            </tr>
+          ))}
+        </ScrollTable>
       )}
       {!mayWrite.value && (
         <footer>

@@ -5,7 +5,7 @@ import { count, number } from "../../lib/format";
 import { useRequest } from "../../lib/hooks";
 import { useTicks } from "../../lib/refresh";
 import { utc } from "../../lib/time";
-import { Badge, Card, Headings, Notice, Pending, Scroll } from "../../ui/content";
+import { Badge, Card, Notice, Pending, ScrollTable } from "../../ui/content";
 import { OperatorHint } from "../../ui/controls";
 import "./writes.css";
 
@@ -68,54 +68,44 @@ export function WritesPage() {
 function Refusals({ report }: { report: Report }) {
   if (report.refusals.length === 0) return <div class="body">No write was refused.</div>;
   return (
-    <Scroll label="List of refusals">
-      <table class="table">
-        <Headings names={["Time", "Count", "Token", "Address", "Node", "Table", "Reason"]} />
-        <tbody>
-          {report.refusals.map((refusal, index) => (
-            <tr key={index}>
-              <td>{utc(refusal.time_ms)}</td>
-              <td>{number(refusal.count)}</td>
-              <td>{refusal.token ?? "(unknown)"}</td>
-              <td>{refusal.address}</td>
-              <td>{refusal.node}</td>
-              <td>{refusal.table}</td>
-              <td class="cause">
-                <div>
-                  <code>{refusal.reason}</code> {refusal.message}
-                </div>
-                {refusal.line && <code>{refusal.line}</code>}
-              </td>
-            </tr>
-          ))}
-        </tbody>
-      </table>
-    </Scroll>
+    <ScrollTable label="List of refusals" names={["Time", "Count", "Token", "Address", "Node", "Table", "Reason"]}>
+      {report.refusals.map((refusal, index) => (
+        <tr key={index}>
+          <td>{utc(refusal.time_ms)}</td>
+          <td>{number(refusal.count)}</td>
+          <td>{refusal.token ?? "(unknown)"}</td>
+          <td>{refusal.address}</td>
+          <td>{refusal.node}</td>
+          <td>{refusal.table}</td>
+          <td class="cause">
+            <div>
+              <code>{refusal.reason}</code> {refusal.message}
+            </div>
+            {refusal.line && <code>{refusal.line}</code>}
+          </td>
+        </tr>
+      ))}
+    </ScrollTable>
   );
 }
 
 function Tokens({ report }: { report: Report }) {
   return (
-    <Scroll label="List of tokens">
-      <table class="table">
-        <Headings names={["Token", "State", "Last write", "From", "Last refusal"]} />
-        <tbody>
-          {report.tokens.map(({ name, state, last_write }) => {
-            const refusal = report.refusals.find(({ token }) => token === name);
-            return (
-              <tr key={name}>
-                <td>{name}</td>
-                <td>
-                  <Badge tone={state === "valid" ? "good" : "idle"} label={state} />
-                </td>
-                <td>{last_write ? utc(last_write.time_ms) : "None since the start"}</td>
-                <td>{last_write?.address}</td>
-                <td>{refusal && `${utc(refusal.time_ms)} ${refusal.reason}`}</td>
-              </tr>
-            );
-          })}
-        </tbody>
-      </table>
-    </Scroll>
+    <ScrollTable label="List of tokens" names={["Token", "State", "Last write", "From", "Last refusal"]}>
+      {report.tokens.map(({ name, state, last_write }) => {
+        const refusal = report.refusals.find(({ token }) => token === name);
+        return (
+          <tr key={name}>
+            <td>{name}</td>
+            <td>
+              <Badge tone={state === "valid" ? "good" : "idle"} label={state} />
+            </td>
+            <td>{last_write ? utc(last_write.time_ms) : "None since the start"}</td>
+            <td>{last_write?.address}</td>
+            <td>{refusal && `${utc(refusal.time_ms)} ${refusal.reason}`}</td>
+          </tr>
+        );
+      })}
+    </ScrollTable>
   );
 }
