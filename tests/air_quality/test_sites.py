@@ -173,10 +173,23 @@ class Sites(unittest.TestCase):
         self.overlay("table declare homes --site sensor --value pm25 --latitude lat --longitude lon --site-status status")
         self.overlay(f"site homes shy --status private --from {(now - timedelta(minutes=1)).isoformat()}")
         self.overlay("publish homes --names")
-        with urllib.request.urlopen(f"http://{self.node.state()}/api/v1/public/homes") as response:
-            self.assertEqual([site["name"] for site in json.load(response)["sites"]], ["open"])
+
+        def public(query=""):
+            with urllib.request.urlopen(f"http://{self.node.state()}/api/v1/public/homes{query}") as response:
+                return json.load(response)
+
+        [site] = public()["sites"]
+        self.assertEqual(site["name"], "open")
         expected = [("open", "outdoor"), ("room", "indoor"), ("shy", "outdoor"), ("typo", "private")]
         self.assertEqual(self.rows_of("SELECT DISTINCT site_id, site_status FROM homes_hourly ORDER BY 1"), expected)
+
+        # Both responses are cached, and neither outlives the edit.
+        history = f"?site={site['id']}"
+        self.assertIn("series", public(history))
+        self.overlay("site homes open --status private")
+        with self.assertRaises(urllib.error.HTTPError) as caught:
+            public(history)
+        self.assertEqual((caught.exception.code, public()["sites"]), (404, []))
 
     def test_nothing_is_published_while_a_status_is_unavailable(self):
         node = Node()

@@ -2,6 +2,8 @@
 //!
 //! Visitors choose only among fixed statements, and their number does not affect how often one runs. An expired response
 //! is served while its successor is computed, as with `stale-while-revalidate` of RFC 5861.
+//!
+//! No response is served after an edit of the sites, which may have hidden one. Visitors then wait for its successor.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,11 +14,13 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use overlay_air_quality::monitoring;
 use overlay_cluster::publications::{PUBLIC_TEAM, Publication};
+use overlay_cluster::tables::TableCatalog;
 use overlay_core::air_index::AirIndex;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
 use overlay_core::api::request::{QueryKind, QuerySpec};
 use overlay_core::api::table_scope::TableScope;
+use overlay_core::site_edits;
 use overlay_frontend::json_rows::{self, JsonRows};
 use overlay_frontend::objects::{CachedJson, PublicPages, not_published};
 use overlay_membership::context::NodeContext;
@@ -57,6 +61,9 @@ pub struct PublicCache {
 /// The JSON of a publication, so that no response outlives its settings, and the public ID of a site for its history.
 type Key = (String, Option<String>);
 
+/// A digest of a table's declaration, and of the versions of the tables that describe its sites.
+type SitesVersion = blake3::Hash;
+
 #[derive(Default)]
 struct Slot {
     response: Mutex<Option<Arc<Response>>>,
@@ -65,6 +72,11 @@ struct Slot {
 }
 
 struct Response {
+    /// A version that was current before `started`.
+    version: SitesVersion,
+    started: Instant,
+    /// The earliest start of its successor, so that constant edits keep a statement running at most half of the time.
+    next_start: Instant,
     expires: Instant,
     /// `None` after a failure, which is cached too.
     content: Option<Content>,
@@ -140,24 +152,15 @@ impl PublicPages for PublicCache {
         let page = self.publication(table).ok_or_else(not_published)?;
         let settings = json!(page).to_string();
         let index = page.index;
+        let version = sites_version(&self.source.node.membership.catalog().current(), table);
         let source = Arc::clone(&self.source);
-        let sites = async move { Response::compute(SITES_LIFETIME, source.sites(page)).await };
-        let sites = self.get((settings.clone(), None), Some(sites.boxed())).await?;
+        let sites = async move { Response::compute(SITES_LIFETIME, version, source.sites(page)).await }.boxed();
+        let sites = self.slot((settings.clone(), None))?.get(version, move || Some(sites)).await?;
         let sites = sites.content.as_ref().ok_or_else(unavailable)?;
         let Some(site) = site else { return Ok(sites.json.clone()) };
         let id = sites.site_ids.get(site).ok_or_else(not_published)?.clone();
-        let source = Arc::clone(&self.source);
-        let table = table.to_owned();
-        let history = Arc::clone(&self.waiting_histories).try_acquire_owned().ok().map(|place| async move {
-            let mut next = source.next_history.lock().await;
-            sleep_until(*next).await;
-            let started = Instant::now();
-            let response = Response::compute(HISTORY_LIFETIME, source.history(table, index, id)).await;
-            *next = Instant::now() + started.elapsed();
-            drop(place);
-            response
-        });
-        let history = self.get((settings, Some(site.to_owned())), history.map(FutureExt::boxed)).await?;
+        let slot = self.slot((settings, Some(site.to_owned())))?;
+        let history = slot.get(version, move || self.queue_history(table.to_owned(), index, id, version)).await?;
         Ok(history.content.as_ref().ok_or_else(unavailable)?.json.clone())
     }
 }
@@ -171,39 +174,116 @@ impl PublicCache {
         }
     }
 
-    /// Returns the response for `key`. If it has expired, runs `compute` unless another visitor has started that.
-    async fn get(&self, key: Key, compute: Option<BoxFuture<'static, Response>>) -> Result<Arc<Response>, Failure> {
-        let slot = slot(&mut self.slots.lock(), key).ok_or_else(unavailable)?;
-        let within = |grace: Duration| slot.response.lock().clone().filter(|it| Instant::now() < it.expires + grace);
+    fn slot(&self, key: Key) -> Result<Arc<Slot>, Failure> {
+        slot(&mut self.slots.lock(), key).ok_or_else(unavailable)
+    }
+
+    /// Returns the computation of a history, or `None` if [`WAITING_HISTORIES_MAX`] are waiting.
+    fn queue_history(
+        &self,
+        table: String,
+        index: AirIndex,
+        site: String,
+        version: SitesVersion,
+    ) -> Option<BoxFuture<'static, Response>> {
+        let place = Arc::clone(&self.waiting_histories).try_acquire_owned().ok()?;
+        let source = Arc::clone(&self.source);
+        let history = async move {
+            let mut next = source.next_history.lock().await;
+            sleep_until(*next).await;
+            let response = Response::compute(HISTORY_LIFETIME, version, source.history(table, index, site)).await;
+            *next = response.next_start;
+            drop(place);
+            response
+        };
+        Some(history.boxed())
+    }
+}
+
+impl Slot {
+    /// Returns a response that includes the edits of `version`. Calls `compute` if there is none or it has expired,
+    /// unless another visitor's computation will do.
+    async fn get(
+        self: Arc<Self>,
+        version: SitesVersion,
+        compute: impl FnOnce() -> Option<BoxFuture<'static, Response>>,
+    ) -> Result<Arc<Response>, Failure> {
+        let arrived = Instant::now();
+        let within = |grace: Duration| self.usable(version, arrived, grace);
         if let Some(response) = within(Duration::ZERO) {
             return Ok(response);
         }
-        if let Some(compute) = compute
-            && let Ok(guard) = Arc::clone(&slot.computing).try_lock_owned()
-        {
-            let slot = Arc::clone(&slot);
-            // The task goes on if the visitor leaves. Otherwise each aborted request would cause another statement.
-            let task = tokio::spawn(async move {
-                let response = compute.await;
-                *slot.response.lock() = Some(Arc::new(response));
-                drop(guard);
-            });
-            let _ = timeout(REPLACEMENT_WAIT, task).await;
+        let guard = match Arc::clone(&self.computing).try_lock_owned() {
+            Ok(guard) => guard,
+            Err(_) => {
+                if let Some(response) = within(GRACE) {
+                    return Ok(response);
+                }
+                Arc::clone(&self.computing).lock_owned().await
+            }
+        };
+        if let Some(response) = within(Duration::ZERO) {
+            return Ok(response);
         }
+        let Some(computation) = compute() else { return within(GRACE).ok_or_else(unavailable) };
+        let start = self.response.lock().as_ref().map_or(arrived, |previous| previous.next_start);
+        let slot = Arc::clone(&self);
+        // The task goes on if the visitor leaves. Otherwise each aborted request would cause another statement.
+        let mut task = tokio::spawn(async move {
+            sleep_until(start).await;
+            let response = computation.await;
+            *slot.response.lock() = Some(Arc::new(response));
+            drop(guard);
+        });
+        let is_finished = timeout(REPLACEMENT_WAIT, &mut task).await.is_ok();
         if let Some(response) = within(GRACE) {
             return Ok(response);
         }
-        let _computed = slot.computing.lock().await;
+        if !is_finished {
+            let _ = task.await;
+        }
         within(GRACE).ok_or_else(unavailable)
+    }
+
+    /// Returns the response, unless it expired more than `grace` ago or may lack an edit that preceded a request.
+    fn usable(&self, version: SitesVersion, arrived: Instant, grace: Duration) -> Option<Arc<Response>> {
+        let response = self.response.lock().clone()?;
+        let has_edits = response.version == version || response.started > arrived;
+        (has_edits && Instant::now() < response.expires + grace).then_some(response)
     }
 }
 
 impl Response {
-    async fn compute(lifetime: Duration, content: impl Future<Output = Result<Content, Failure>>) -> Response {
+    async fn compute(
+        lifetime: Duration,
+        version: SitesVersion,
+        content: impl Future<Output = Result<Content, Failure>>,
+    ) -> Response {
         let started = Instant::now();
         let content = content.await.inspect_err(|error| tracing::warn!(%error, "cannot update a public page")).ok();
-        Response { expires: Instant::now() + lifetime.max(started.elapsed() * LIFETIME_FACTOR), content }
+        let elapsed = started.elapsed();
+        let finished = started + elapsed;
+        let expires = finished + lifetime.max(elapsed * LIFETIME_FACTOR);
+        Response { version, started, next_start: finished + elapsed, expires, content }
     }
+}
+
+/// Returns the present version of the sites of `table`. Rows in a write-ahead log change it only once they are flushed.
+fn sites_version(catalog: &TableCatalog, table: &str) -> SitesVersion {
+    let mut hasher = blake3::Hasher::new();
+    let mut entries = catalog.entries(&site_edits::table_name(table)).to_vec();
+    if let Some(readings) = catalog.entry(table).and_then(|entry| entry.current()) {
+        if let Some(declaration) = &readings.schema.declaration {
+            hasher.update(declaration.to_json().as_bytes());
+        }
+        if let Some(sites) = readings.schema.sites_table() {
+            entries.extend_from_slice(catalog.entries(sites));
+        }
+    }
+    for entry in entries {
+        hasher.update(json!(entry.stamp).to_string().as_bytes());
+    }
+    hasher.finalize()
 }
 
 /// Returns the slot for `key`. At the limit, it replaces the idle slot that expires first, and fails if none is idle.
@@ -300,7 +380,43 @@ fn unavailable() -> Failure {
 
 #[cfg(test)]
 mod tests {
+    use futures::future::join_all;
+    use tokio::time::sleep;
+
     use super::*;
+
+    const STATEMENT_TIME: Duration = Duration::from_secs(1);
+
+    /// Requests a response after `delay`, when the sites have had `edits` edits. Returns the start of its statement.
+    async fn visit(slot: Arc<Slot>, delay: Duration, edits: u64) -> Instant {
+        sleep(delay).await;
+        let version = blake3::hash(&edits.to_le_bytes());
+        let content = async {
+            sleep(STATEMENT_TIME).await;
+            Err(unavailable())
+        };
+        let computation = Response::compute(SITES_LIFETIME, version, content).boxed();
+        slot.get(version, move || Some(computation)).await.unwrap().started
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn constant_edits_are_seen_at_once_and_statements_take_half_of_the_time() {
+        let slot = Arc::new(Slot::default());
+        let first = visit(Arc::clone(&slot), Duration::ZERO, 0).await;
+        assert_eq!(visit(Arc::clone(&slot), Duration::ZERO, 0).await, first);
+
+        let begin = Instant::now();
+        let delay = |edits: u64| Duration::from_millis(70 * edits);
+        let mut starts = join_all((1..=100).map(|edits| visit(Arc::clone(&slot), delay(edits), edits))).await;
+        for (edits, start) in (1..=100).zip(&starts) {
+            let arrived = begin + delay(edits);
+            assert!((arrived..arrived + 3 * STATEMENT_TIME).contains(start), "{edits}");
+        }
+        starts.dedup();
+        for pair in starts.windows(2) {
+            assert!(pair[1] >= pair[0] + 2 * STATEMENT_TIME);
+        }
+    }
 
     #[test]
     fn a_full_cache_evicts_only_idle_slots_and_histories_first() {
