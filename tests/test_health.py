@@ -202,6 +202,23 @@ def test_agency_monitors_can_only_be_silent(towns):
     assert rows == [{"site_id": site, "problem": "silent"} for site in ["1_gone_retired", "2_gone"]]
 
 
+def test_dead_channel_in_clean_air_is_named_until_the_table_is_an_archive(towns):
+    # Every hour passes EPA's rule, because the channels differ by less than 5 µg/m³.
+    rows = [(site, iso(END_S - age * HOUR_S), 4 + age % 5 / 5, gain * (4 + age % 3 / 5)) for site, gain in [("dead", 0), ("sound", 1)] for age in range(48)]
+    with open(towns.dir / "clean.csv", "w", newline="") as file:
+        csv.writer(file).writerows([("sensor", "time", "pm25_a", "pm25_b"), *rows])
+    towns.run("import", "clean.csv")
+    towns.run(*"table declare clean --site sensor --value pm25_a --value pm25_b".split())
+
+    def problems(days_later):
+        rows = select(towns, f"SELECT site_id, problem FROM clean_health(at => '{iso(END_S + days_later * DAY_S)}') ORDER BY 1")
+        return [(row["site_id"], row["problem"]) for row in rows]
+
+    assert problems(0) == [("dead", "channels disagree")]
+    assert problems(20) == [("dead", "silent"), ("sound", "silent")]
+    assert problems(22) == []
+
+
 def test_invalid_time_is_rejected(towns):
     result = towns.call("sql", "SELECT * FROM air_health(at => 'soon')")
     assert result.returncode != 0 and "at must be a time" in result.stderr

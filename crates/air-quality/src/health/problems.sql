@@ -11,6 +11,11 @@ network AS (
       / nullif(readings + flagged, 0)), 0) AS interval_s
   FROM {sites} GROUP BY 1
 ),
+-- A table without any reading in the days that are read is an archive, whose sensors nobody expects to report.
+active AS (
+  SELECT * FROM (SELECT *, max(seen_s) OVER () AS table_seen_s FROM network) AS sites
+  WHERE table_seen_s > {at_s} - {SERIES_DAYS} * 86400
+),
 facts AS (
   SELECT *,
     CASE
@@ -38,7 +43,7 @@ facts AS (
       WHEN is_unlike AND pm < their_pm AND following < {FOLLOWING} AND NOT has_outdoor_weather THEN 'filtered'
       WHEN is_unlike THEN 'unlike neighbours'
     END AS symptom
-  FROM network LEFT JOIN series USING (site_id) LEFT JOIN comparisons USING (site_id)
+  FROM active LEFT JOIN series USING (site_id) LEFT JOIN comparisons USING (site_id)
   WHERE site_status <> 'retired' AND began_s <= {at_s}
 ),
 findings AS (

@@ -37,7 +37,8 @@ export function Health({ table }: { table: string }) {
       ) : problems.length === 0 ? (
         <Empty icon={CircleCheck} title="No problem was found">
           A sensor is listed here if it is silent, incomplete, out of range or stuck, if its channels differ, or if it
-          seems to be indoors or unlike its neighbours.
+          seems to be indoors or unlike its neighbours. A table without a reading in the last three weeks is not
+          examined.
         </Empty>
       ) : (
         <Scroll label="List of problems">
