@@ -167,6 +167,8 @@ pub enum Command {
     /// input. Later imports reuse the reader options of the first, and widen types if they need to. An import is
     /// atomic, and it is safe to repeat; a file that grows needs --key. Temporary files go to $TMPDIR, or else to /var/tmp.
     ///
+    /// It also reads ICARTT, NASA Ames and InfluxDB's exports. An import of line protocol is not atomic.
+    ///
     /// Exit codes: 0 success, 1 nothing was imported, 2 usage error, 3 some rows were rejected, 130 interrupted.
     #[command(after_help = "Examples:
   overlay import sensors.csv
