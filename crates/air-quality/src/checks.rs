@@ -17,7 +17,7 @@ pub const LOOK_BACK_S: i64 = 24 * HOUR_S;
 pub const HUMIDITY: &str = "RHUM";
 pub const HUMIDITY_RANGE: RangeInclusive<f64> = 0.0..=100.0;
 
-/// The highest concentration in µg/m³ that a particle sensor is trusted with, as in the R package AirSensor.
+/// The highest valid concentration of a particle sensor in µg/m³, as in the R package AirSensor.
 const PARTICLES_MAX: f64 = 2000.0;
 /// The values that a failed SDS011 sends for PM2.5 and PM10.
 const PARTICLE_ERROR_VALUES: [f32; 2] = [999.9, 1999.9];

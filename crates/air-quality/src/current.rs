@@ -14,16 +14,16 @@ pub const HOURS_MAX: u32 = 7 * 24;
 /// The hours after which an agency's reading is stale, and the default of `hours`. An hour is dated by its start, is
 /// published up to two hours after its end, and is replaced an hour later.
 const AGENCY_HOURS: u32 = 4;
-/// The same for a sensor that reports at most hourly. It can miss one report.
+/// The hours after which a reading is stale if its sensor reports at most hourly. It can miss one report.
 const HOURLY_SENSOR_HOURS: u32 = 3;
-/// The same for a sensor that reports more often.
+/// The hours after which a reading is stale if its sensor reports more often.
 const SENSOR_HOURS: u32 = 2;
 
 /// The names of the arguments.
 pub const PARAMETERS: &[&str] = &["hours", "index", "at", "bridge_gaps"];
 
-/// Returns the parameters that the view and a public page show. Others, such as an indoor temperature, could reveal who
-/// is at home.
+/// Returns the parameters that the view and a public page show. Others, such as an indoor temperature, could reveal
+/// whether a home is occupied.
 pub fn pollutants(index: AirIndex) -> &'static [&'static str] {
     match index {
         AirIndex::India => &["PM1", "PM2.5", "PM10", "OZONE", "NO2", "SO2", "CO", "NH3"],

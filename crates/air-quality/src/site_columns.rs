@@ -20,6 +20,7 @@ use super::declare::default_time_zone;
 use super::functions::call;
 use super::lookups::{loaded, local_function};
 use super::scalar::{Strings, WALL_CLOCK_TYPE, finite, instant_type, values_or_nan};
+use super::series_layout;
 use super::site_tables::{OUTDOOR, Properties, STATUSES, SiteTable, status_index};
 use super::time_zones;
 
@@ -88,21 +89,27 @@ fn own_columns(schema: &TableSchema) -> Result<[Expr; 5], String> {
             true => ident("time_zone"),
             false => cast(call("time_zone_at", vec![ident("latitude"), ident("longitude")]), dictionary_type()),
         };
-        return Ok([ident("site_name"), ident("latitude"), ident("longitude"), time_zone, constant(OUTDOOR)]);
+        return Ok([
+            ident("site_name"),
+            ident("latitude"),
+            ident("longitude"),
+            time_zone,
+            series_layout::text(Some(OUTDOOR)),
+        ]);
     };
     let properties = Properties::of_readings(declaration, schema);
     let [latitude, longitude] = coordinates(&properties);
     let default = default_time_zone(declaration)?;
     let time_zone = match &properties.position {
         Some((north, east)) => time_zone_or(default).call(vec![stored_degrees(north), stored_degrees(east)]),
-        None => constant(&default),
+        None => series_layout::text(Some(&default)),
     };
     let status = match properties.status {
         Some(_) => {
             let function = local_function("own_status", vec![DataType::Utf8], dictionary_type(), own_status);
             function.call(vec![text_column(&properties.status)])
         }
-        None => constant(OUTDOOR),
+        None => series_layout::text(Some(OUTDOOR)),
     };
     Ok([cast(text_column(&properties.name), dictionary_type()), latitude, longitude, time_zone, status])
 }
@@ -184,10 +191,6 @@ fn time_zone_or(default: String) -> ScalarUDF {
 
 fn text_column(name: &Option<String>) -> Expr {
     cast(name.as_ref().map_or(lit(ScalarValue::Utf8(None)), ident), DataType::Utf8)
-}
-
-fn constant(text: &str) -> Expr {
-    lit(ScalarValue::Dictionary(Box::new(DataType::Int32), Box::new(text.into())))
 }
 
 /// Returns the functions of [`SiteColumns::functions`]. A NULL time stands for the last row of a site.
@@ -350,7 +353,7 @@ impl Sites {
         Ok(Arc::new(DictionaryArray::try_new(keys.finish(), Arc::new(StringArray::from(values)))?))
     }
 
-    /// Like [`Sites::texts`], for the latitude if `axis` is 0 and the longitude if it is 1.
+    /// Returns the latitude if `axis` is 0 and the longitude if it is 1, as [`Sites::texts`] returns other properties.
     fn degrees(&self, args: &[ArrayRef], axis: usize) -> Result<ArrayRef> {
         let own = args[2].as_primitive::<Float64Type>();
         let mut degrees = Float64Builder::with_capacity(own.len());

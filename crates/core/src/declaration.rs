@@ -150,7 +150,7 @@ impl ColumnKind {
         if fits || column.is_untyped { Ok(()) } else { Err(format!("column {name:?} must hold {expected}")) }
     }
 
-    /// Like [`ColumnKind::check`], but accepts a table without the column.
+    /// Checks a column as [`ColumnKind::check`] does, but accepts a table without it.
     pub fn check_if_present(self, table: &TableDefinition, name: &str) -> Result<(), String> {
         if table.columns.iter().any(|column| column.name == name) { self.check(table, name) } else { Ok(()) }
     }

@@ -7,7 +7,7 @@ pub fn suggestion(input: &str, valid_names: &[&str]) -> String {
     spelled_suggestion(input, valid_names, str::to_owned)
 }
 
-/// Like [`suggestion`], but quotes a name if SQL requires that.
+/// Returns a [`suggestion`] in which a name is quoted if SQL requires that.
 pub fn column_suggestion(input: &str, valid_names: &[&str]) -> String {
     spelled_suggestion(input, valid_names, |name| {
         let is_word = name.chars().all(|c| matches!(c, 'a'..='z' | '0'..='9' | '_'));

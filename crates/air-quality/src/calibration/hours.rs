@@ -8,7 +8,7 @@ use super::targets::US_CELSIUS;
 use crate::sql_layout::{identifier, literal};
 use crate::units::convert;
 
-/// The most hours that are read of one site: two years.
+/// The maximum number of hours that are read for one site: two years.
 pub const HOURS_MAX: usize = 731 * 24;
 
 /// A period in seconds since 1970, without its end. `None` is no limit.
@@ -68,7 +68,7 @@ pub fn checked_view(table: &str) -> String {
     identifier(&format!("{table}_checked"))
 }
 
-/// Returns the statement whose rows [`parse`] takes.
+/// Returns the statement that selects the input of [`parse`].
 pub fn statement(table: &str, site_id: &str, parameter: &str, window: Window) -> String {
     format!(
         "SELECT to_unixtime(utc) AS utc_s, to_unixtime(local_time) - to_unixtime(utc) AS offset_s, uncalibrated, value,

@@ -28,7 +28,7 @@ pub use self::statistics::{ClockShift, Fit, Metrics, Pair, Spread};
 pub use self::store::{COLUMNS, list};
 pub use self::targets::{Interval, Targets};
 
-/// The most sites of one command, whose hours are all in memory.
+/// The maximum number of sites in one command, whose hours are all in memory.
 const SITES_MAX: usize = 20;
 
 /// The sensors to calibrate. Times are dates, times in the session time zone unless they state one, or `now`.
@@ -152,7 +152,7 @@ impl Request {
         Ok((site_name, parameters))
     }
 
-    /// Adds the site's humidity, and removes the hours without one. Like the views, it does not use a calibrated one.
+    /// Adds the site's humidity, and removes the hours without one. As in the views, it is not calibrated.
     async fn add_humidity<C: Cluster>(&self, cluster: &C, sensor: &mut Sensor, window: Window) -> Result<(), C::Error> {
         for hour in read(cluster, &self.table, &sensor.site_id, "RHUM", window).await? {
             if let Some(percent) = hour.uncalibrated.filter(|percent| (0.0..=100.0).contains(percent)) {

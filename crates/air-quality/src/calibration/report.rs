@@ -8,11 +8,11 @@ use super::statistics::{ClockShift, Fit, FitError, Metrics, Pair, Series, Spread
 use super::targets::{Interval, Targets};
 use crate::time_zones::{DAY_S, HOUR_S};
 
-/// The fewest pairs for a fit, and for its test: twice the number of coefficients.
+/// The minimum number of pairs for a fit, and for its test: twice the number of coefficients.
 pub const PAIRS_MIN: usize = 6;
 /// The pairs of the 30 days that EPA asks for, if 75% of their hours are complete.
 const PAIRS_ADVISED: usize = 540;
-/// The fewest days that are evaluated. A line passes through any two.
+/// The minimum number of days that are evaluated. A line passes through any two.
 const DAYS_MIN: usize = 3;
 /// The R² below which the sensor explains less of the reference than it leaves unexplained.
 const WEAK_R2: f64 = 0.5;
@@ -327,7 +327,7 @@ mod tests {
     use super::*;
     use crate::calibration::statistics::tests::{air, assert_near, hours, noise};
 
-    /// The length of the made-up series: 30 days.
+    /// The length of the synthetic series: 30 days.
     const HOURS: i64 = 720;
 
     fn sensor(value: impl Fn(i64) -> f64) -> Sensor {

@@ -11,7 +11,7 @@ network AS (
       / nullif(readings + flagged, 0)), 0) AS interval_s
   FROM {sites} GROUP BY 1
 ),
--- A table without any reading in the days that are read is an archive, whose sensors nobody expects to report.
+-- A table without any reading in the days that are read is an archive, so its sensors are not expected to report.
 active AS (
   SELECT * FROM (SELECT *, max(seen_s) OVER () AS table_seen_s FROM network) AS sites
   WHERE table_seen_s > {at_s} - {SERIES_DAYS} * 86400
@@ -20,10 +20,10 @@ facts AS (
   SELECT *,
     CASE
       WHEN seen_s <= {at_s} THEN seen_s
-      -- The site has later readings, so only its hours tell when it was last heard. Daily readings have no hours.
+      -- The site has later readings, so only its hours tell when it last reported. Daily readings have no hours.
       WHEN site_last_s IS NOT NULL THEN site_last_s + 3600
       WHEN has_pollutant AND interval_s <= 3600 THEN greatest(began_s, {at_s} - {SERIES_DAYS} * 86400)
-    END AS heard_s,
+    END AS reported_s,
     greatest({SILENT_HOURS} * 3600, {SILENT_INTERVALS} * coalesce(step * 3600 * sign(step - 1)::bigint, interval_s)) AS silence_s,
     CASE
       WHEN newly_stuck > 0 AND stuck >= disagreeing THEN 'stuck'
@@ -49,9 +49,9 @@ facts AS (
 findings AS (
   SELECT *,
     CASE
-      WHEN {at_s} - heard_s > silence_s THEN 'silent site'
+      WHEN {at_s} - reported_s > silence_s THEN 'silent site'
       WHEN is_agency THEN NULL
-      WHEN heard_s - last_s > silence_s THEN 'silent'
+      WHEN reported_s - last_s > silence_s THEN 'silent'
       ELSE symptom
     END AS finding
   FROM facts
@@ -66,9 +66,9 @@ problems AS (
     END AS problem,
     CASE finding
       WHEN 'silent site' THEN concat('No reading has arrived for ',
-        CASE WHEN {at_s} - heard_s < 72 * 3600 THEN concat(({at_s} - heard_s) / 3600, ' hours.')
-          ELSE concat('at least ', ({at_s} - heard_s) / 86400, ' days.') END)
-      WHEN 'silent' THEN concat('The sensor reports, but has sent no ', parameter, ' for ', (heard_s - last_s) / 3600, ' hours.')
+        CASE WHEN {at_s} - reported_s < 72 * 3600 THEN concat(({at_s} - reported_s) / 3600, ' hours.')
+          ELSE concat('at least ', ({at_s} - reported_s) / 86400, ' days.') END)
+      WHEN 'silent' THEN concat('The sensor reports, but has sent no ', parameter, ' for ', (reported_s - last_s) / 3600, ' hours.')
       WHEN 'stuck' THEN concat(parameter, ' was stuck at ', round(faulty_raw, 1), ' ', unit, ' in ', stuck, ' of the last 24 hours.')
       WHEN 'out of range' THEN concat(parameter, ' was out of range or an error value in ', out_of_range,
         ' of the last 24 hours, with a mean of ', round(faulty_raw, 1), ' ', unit, '.')
@@ -95,7 +95,7 @@ problems AS (
         ' days: over a day, it read ', round(pm, 1), ' µg/m³ and they read ', round(their_pm, 1), '.')
     END AS reason,
     CASE
-      WHEN finding = 'silent site' THEN heard_s
+      WHEN finding = 'silent site' THEN reported_s
       WHEN finding = 'silent' THEN last_s + 3600
       WHEN finding IN ('incomplete', 'thinned') THEN coalesce(incomplete_since_s, first_s)
       WHEN finding = 'channels drift' THEN drift_since_s
@@ -112,9 +112,9 @@ problems AS (
 instruments AS (
   SELECT *, row_number() OVER (
     PARTITION BY site_id, CASE WHEN parameter LIKE 'PM%' THEN 'PM' ELSE parameter END ORDER BY removes_values DESC, preference
-  ) AS gravity
+  ) AS severity
   FROM problems
 )
 SELECT DISTINCT ON (site_id, problem) site_id, site_name, parameter, problem, reason,
   to_timestamp_seconds(since_s) AS since_utc, removes_values
-FROM instruments WHERE gravity = 1 ORDER BY site_id, problem, preference
+FROM instruments WHERE severity = 1 ORDER BY site_id, problem, preference
