@@ -61,7 +61,7 @@ struct Import<'a> {
     config_flag: String,
     /// The table's catalog entry when it was last fetched, or `None` if the table is new.
     entry: Option<TableEntry>,
-    /// Why files cannot be added to the table at that time, unless they replace its rows.
+    /// The reason why files could not be added to the table at that time, unless they replace its rows.
     append_refusal: Option<String>,
 }
 
