@@ -26,9 +26,9 @@ use crate::spool::{Spool, Stored};
 use crate::{Error, Options, Phase, Progress};
 
 /// The size of its separate lines from which a batch ends at the start of a point.
-const BATCH_BYTES: usize = 8 << 20;
-/// The size at which a batch ends in any case. With one more line, it must fit in a request.
-const BATCH_BYTES_MAX: usize = 10 << 20;
+const BATCH_BYTES: usize = 7 << 20;
+/// The size at which a batch ends in any case. Two, with one more line each, must fit in a connection's buffer.
+const BATCH_BYTES_MAX: usize = 8 << 20;
 /// The length of a timestamp and the separators of a line.
 const LINE_OVERHEAD_BYTES: usize = 23;
 /// The number of files among which the keys of all points are divided. One at a time is sorted in memory.
@@ -48,6 +48,8 @@ pub struct Points {
     pub batches: Vec<Batch>,
     /// The measurements that have two points within one microsecond of a series, or a time in January 1970.
     pub exact_measurements: BTreeSet<usize>,
+    /// Whether some point has lines in several batches, which must then be written in order.
+    pub has_divided_points: bool,
     /// The earliest and the latest time in nanoseconds.
     pub times_ns: Option<(i64, i64)>,
     pub rejected_count: u64,
@@ -68,7 +70,7 @@ pub struct Batch {
     pub columns: Stored,
 }
 
-/// Reads one file. A window ends with a series once it has a third of [`Options::buffer_bytes_max`], or else at that size.
+/// Reads one file. A window ends with a series once it has an eighth of [`Options::buffer_bytes_max`], or else at that size.
 struct Collector<'a> {
     points: &'a mut Points,
     file: &'a str,
@@ -94,6 +96,8 @@ struct Window {
     batches: Vec<Batch>,
     /// For each point: its measurement, a hash of its source, series and microsecond, and its last three digits.
     keys: Vec<u128>,
+    /// Whether a batch has ended within a point.
+    has_divided_points: bool,
 }
 
 struct Line {
@@ -167,6 +171,7 @@ impl Points {
             file.read_to_end(&mut bytes)?;
             let mut keys: Vec<u128> = bytes.as_chunks::<16>().0.iter().map(|key| u128::from_le_bytes(*key)).collect();
             keys.sort_unstable();
+            self.has_divided_points |= keys.windows(2).any(|pair| pair[0] == pair[1]);
             let close = keys.windows(2).filter(|pair| pair[0] != pair[1] && (pair[0] >> 32) == (pair[1] >> 32));
             self.exact_measurements.extend(close.map(|pair| (pair[0] >> 96) as usize));
         }
@@ -224,22 +229,36 @@ impl Collector<'_> {
 
     /// Adds or rejects the next line, and returns the number of its line breaks.
     fn add_line(&mut self, number: u64, precision: Precision) -> Result<u64, Error> {
-        if self.window.bytes() >= self.options.buffer_bytes_max / 3 && self.window.is_at_new_series() {
+        let is_at_new_series = self.window.is_at_new_series();
+        if is_at_new_series && self.window.bytes() >= self.options.buffer_bytes_max / 8 {
             self.flush()?;
         }
         let window = &mut self.window;
         let start = window.offset;
         let text = &window.text[start..];
-        let (length, split) = split_line(text, precision);
-        let line_breaks = memchr::memchr_iter(b'\n', &text[..length]).count() as u64;
+        // Most lines repeat the series of the previous one. Its last letter then stands in for it.
+        let skipped = match text.get(..window.last_series.len()) {
+            Some([rest @ .., last, b' ']) if !is_at_new_series && last.is_ascii_alphanumeric() => rest.len(),
+            _ => 0,
+        };
+        let (length, split) = split_line(&text[skipped..], precision);
+        let length = skipped + length;
+        let line_breaks = text[skipped..length].iter().map(|byte| u64::from(*byte == b'\n')).sum();
         window.offset += length;
-        let split = match split {
+        let mut split = match split {
             Ok(split) => split,
             Err(reason) => {
                 self.points.reject(self.file, number, &reason);
                 return Ok(line_breaks);
             }
         };
+        if skipped > 0
+            && let Some(previous) = window.lines.last()
+        {
+            split.series = previous.series;
+            split.tags = previous.tags.start - window.last_series.start..previous.tags.end - window.last_series.start;
+            split.fields = skipped + split.fields.start..skipped + split.fields.end;
+        }
         let measurement = match window.lines.last().filter(|previous| previous.series == split.series) {
             Some(previous) => previous.measurement,
             None => self.points.measurement_index(&text[..split.tags.start], &split.measurement)?,
@@ -292,6 +311,7 @@ impl Collector<'_> {
     fn collect(&mut self) -> Result<Window, Error> {
         let mut window = self.pipeline.pop().transpose()?.unwrap_or_default();
         self.points.batches.append(&mut window.batches);
+        self.points.has_divided_points |= window.has_divided_points;
         for key in window.keys.drain(..) {
             let file = &mut self.points.key_files[(key >> 32) as usize % KEY_FILES];
             file.write_all(&key.to_le_bytes()).map_err(Error::storage)?;
@@ -325,6 +345,7 @@ impl Window {
         let mut rest = &order[..];
         while let Some(first) = rest.first() {
             let measurement = first.measurement;
+            self.has_divided_points |= first.first_line != first.number;
             let mut bytes = 0;
             let length = rest.iter().position(|line| {
                 let is_full = bytes >= if line.first_line == line.number { BATCH_BYTES } else { BATCH_BYTES_MAX };

@@ -46,10 +46,19 @@ fn long_series_is_divided_among_windows_with_progress() {
 
 #[test]
 fn batch_ends_with_a_point_unless_that_exceeds_a_request() {
-    // Eight MiB are reached by the ninth line, and ten by the eleventh.
+    // Seven MiB are reached by the eighth line, and eight by the ninth.
     let lines = |time: u32, count: usize| format!("m v=\"{}\" {time}\n", "x".repeat(1_000_000)).repeat(count);
-    let text = HEADER.to_owned() + &lines(1, 10) + &lines(2, 12);
-    assert_eq!(batch_lines(&points(&text, options("")).unwrap()), [10, 11, 1]);
+    let text = HEADER.to_owned() + &lines(1, 9) + &lines(2, 10);
+    let points = points(&text, options("")).unwrap();
+    assert_eq!(batch_lines(&points), [9, 9, 1]);
+    assert!(points.has_divided_points);
+}
+
+#[test]
+fn point_in_two_windows_is_divided() {
+    let small = || Options { buffer_bytes_max: 1, ..options("") };
+    assert!(!points("m,s=a v=1 1\nm,s=a w=1 1\nm,s=b v=1 1\nm,s=a v=2 2\n", small()).unwrap().has_divided_points);
+    assert!(points("m,s=a v=1 1\nm,s=b v=1 1\nm,s=a v=2 1\n", small()).unwrap().has_divided_points);
 }
 
 #[test]

@@ -17,6 +17,7 @@ use overlay_core::plural::plural;
 use overlay_import::{Batch, Points};
 use overlay_node::write::check_table_name;
 use overlay_transport::lines::Rejections;
+use tokio::task::JoinError;
 
 use super::progress::ImportProgress;
 use super::{parser_stopped, spawn_parser};
@@ -27,6 +28,8 @@ use crate::cli::interrupt::Interrupt;
 
 /// The number of attempts to write a batch, one per second. Together they outlast a failover.
 const ATTEMPTS_MAX: u32 = 30;
+/// The number of batches that are written at once, if their order does not matter.
+const CONCURRENT_REQUESTS: usize = 2;
 
 /// Writes the points to the tables of their measurements, or those of a single one to `table`. A dry run has no client.
 pub(super) async fn write(
@@ -105,7 +108,7 @@ fn check(points: &Points, options: &ImportOptions) -> Result<(), CliError> {
     Ok(())
 }
 
-/// Writes the batches in order, with the precision of each measurement. Returns the number of lines rejected for each.
+/// Writes the batches, with the precision of each measurement. Returns the number of lines rejected for each.
 async fn send_all(
     points: &mut Points,
     precisions: &[&str],
@@ -124,14 +127,16 @@ async fn send_all(
         spawn_parser(move || Request::new(batch, measurement, query))
     };
     // The next request is prepared while the node writes this one.
-    let mut requests = stream::iter(batches).map(prepare).buffered(2);
+    let requests = stream::iter(batches).map(prepare).buffered(2);
+    // The node parses one request while it commits another, but the last line of a point must win.
+    let concurrent = if points.has_divided_points { 1 } else { CONCURRENT_REQUESTS };
+    let mut written = requests.map(|request| send_one(request, client)).buffered(concurrent);
     let mut rejected = vec![0; measurements.len()];
     let mut bytes_done = 0;
     let mut lines = 0;
-    while let Some(request) = requests.next().await {
+    while let Some(outcome) = written.next().await {
         progress.show_step("writing", bytes_done, Some(bytes_total), lines);
-        let request = request.map_err(|error| parser_stopped(&error))?.map_err(CliError::from_import)?;
-        let (count, listed) = request.write(client).await.map_err(to_cli_error(client))?;
+        let (request, (count, listed)) = outcome?;
         listed.iter().for_each(|(line, reason)| points.reject(&request.batch.file, *line, reason));
         points.rejected_count += count.saturating_sub(listed.len() as u64);
         rejected[request.batch.measurement] += count;
@@ -139,6 +144,15 @@ async fn send_all(
         lines += request.batch.columns.rows as u64;
     }
     Ok(rejected)
+}
+
+async fn send_one(
+    prepared: Result<Result<Request, overlay_import::Error>, JoinError>,
+    client: &Client,
+) -> Result<(Request, Rejections), CliError> {
+    let request = prepared.map_err(|error| parser_stopped(&error))?.map_err(CliError::from_import)?;
+    let rejections = request.write(client).await.map_err(to_cli_error(client))?;
+    Ok((request, rejections))
 }
 
 struct Request {
