@@ -200,8 +200,9 @@ class Sites(unittest.TestCase):
             node.run(*"import places.csv --granularity day".split())
             node.run(*"table declare air --site sensor --value pm25 --sites places --site-status status".split())
             node.run("publish", "air")
-        [partition] = node.dir.glob(".overlay/nodes/*/copies/20240603-*/*.parquet")
-        partition.write_bytes(b"lost")
+        # The node may still have the upload, from which it would repair the replica.
+        for copy in node.dir.glob(".overlay/nodes/*/*/20240603-*/**/*.parquet"):
+            copy.write_bytes(b"lost")
         with node, self.assertRaises(urllib.error.HTTPError) as caught:
             urllib.request.urlopen(f"http://{node.state()}/api/v1/public/air")
         self.assertEqual(caught.exception.code, 503)
