@@ -17,6 +17,7 @@ use overlay_core::plural::plural;
 use overlay_import::{Batch, Points};
 use overlay_node::write::check_table_name;
 use overlay_transport::lines::Rejections;
+use tokio::sync::RwLock;
 use tokio::task::JoinError;
 
 use super::progress::ImportProgress;
@@ -119,18 +120,21 @@ async fn send_all(
     let measurements = std::mem::take(&mut points.measurements);
     let batches = std::mem::take(&mut points.batches);
     let bytes_total: u64 = batches.iter().map(|batch| batch.columns.bytes as u64).sum();
+    let mut begun = BTreeSet::new();
     let prepare = |batch: Batch| {
+        let is_first = begun.insert((batch.source.clone(), batch.measurement));
         let [database, policy] = options.database.clone().map_or(batch.source.clone(), |name| [name, String::new()]);
         let pairs = [("db", database.as_str()), ("rp", policy.as_str()), ("precision", precisions[batch.measurement])];
         let query = url::form_urlencoded::Serializer::new(String::new()).extend_pairs(pairs).finish();
         let measurement = measurements[batch.measurement].0.clone();
-        spawn_parser(move || Request::new(batch, measurement, query))
+        spawn_parser(move || Request::new(batch, measurement, query, is_first))
     };
     // The next request is prepared while the node writes this one.
     let requests = stream::iter(batches).map(prepare).buffered(2);
     // The node parses one request while it commits another, but the last line of a point must win.
     let concurrent = if points.has_divided_points { 1 } else { CONCURRENT_REQUESTS };
-    let mut written = requests.map(|request| send_one(request, client)).buffered(concurrent);
+    let turns = RwLock::new(());
+    let mut written = requests.map(|request| send_one(request, &turns, client)).buffered(concurrent);
     let mut rejected = vec![0; measurements.len()];
     let mut bytes_done = 0;
     let mut lines = 0;
@@ -146,11 +150,15 @@ async fn send_all(
     Ok(rejected)
 }
 
+/// Writes a request. The first of a source and measurement runs alone, so that the columns get the order of the file.
 async fn send_one(
     prepared: Result<Result<Request, overlay_import::Error>, JoinError>,
+    turns: &RwLock<()>,
     client: &Client,
 ) -> Result<(Request, Rejections), CliError> {
     let request = prepared.map_err(|error| parser_stopped(&error))?.map_err(CliError::from_import)?;
+    let _alone = if request.is_first { Some(turns.write().await) } else { None };
+    let _shared = if request.is_first { None } else { Some(turns.read().await) };
     let rejections = request.write(client).await.map_err(to_cli_error(client))?;
     Ok((request, rejections))
 }
@@ -159,6 +167,8 @@ struct Request {
     batch: Batch,
     measurement: Vec<u8>,
     query: String,
+    /// Whether no earlier batch has this source and measurement.
+    is_first: bool,
     /// See [`Batch::columns`].
     columns: Vec<ArrayRef>,
     /// One line for each point.
@@ -166,10 +176,15 @@ struct Request {
 }
 
 impl Request {
-    fn new(batch: Batch, measurement: Vec<u8>, query: String) -> Result<Request, overlay_import::Error> {
+    fn new(
+        batch: Batch,
+        measurement: Vec<u8>,
+        query: String,
+        is_first: bool,
+    ) -> Result<Request, overlay_import::Error> {
         let columns = batch.columns.load()?;
         let joined = join(&measurement, &columns, columns[4].as_primitive::<UInt64Type>().values());
-        Ok(Request { batch, measurement, query, columns, joined })
+        Ok(Request { batch, measurement, query, is_first, columns, joined })
     }
 
     /// Writes the joined lines. If any is rejected, writes the original ones, so that only the bad ones are lost.
