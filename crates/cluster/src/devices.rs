@@ -1,4 +1,4 @@
-//! What the cluster stores about devices: the grant in a device's token, subscriptions to brokers, and users' mappings.
+//! Defines the stored settings of devices: the grant in a device's token, subscriptions to brokers, and users' mappings.
 
 use serde::{Deserialize, Serialize};
 

@@ -11,7 +11,7 @@ use overlay_transport::refusals::WriteDetails;
 pub trait DeviceService: Send + Sync + 'static {
     /// Converts the messages with the mapping of the caller's token, and writes them as one request. Returns after the
     /// commit, with the index and the reason of each message that was refused for good. `details` describes the first.
-    /// Of those that the table rejects, only the first 100 lines are reported.
+    /// Only the first 100 lines that the table rejects are reported.
     ///
     /// # Errors
     /// Fails like [`crate::lines::LineService::write`], or if the caller has no token with a mapping.

@@ -52,7 +52,7 @@ pub struct DeviceReply {
     pub unreachable: Vec<NodeId>,
     /// The settings to enter in a new device, including its secret.
     pub settings: String,
-    /// What the user should know or do about a new device.
+    /// Warnings and next steps for a new device.
     pub notes: Vec<String>,
 }
 

@@ -195,7 +195,7 @@ impl ClockShift {
                 pairs = count;
             }
         }
-        // Within four days, one of so many shifts often correlates moderately by chance.
+        // With only four days of pairs, some shift often has a moderate correlation by chance.
         let correlation_min = if pairs < 96 { 0.9 } else { 0.5 };
         // Fisher's z has a standard error of about 1 / √n. Hours are not independent, so the margin has a floor.
         let margin = (2.0 / (pairs as f64).sqrt()).max(0.05);
