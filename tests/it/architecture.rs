@@ -61,6 +61,8 @@ fn dependencies(package: &str) -> BTreeSet<String> {
         let dependency_lines =
             entries.iter().flat_map(|entry| entry.lines()).filter_map(|line| line.strip_prefix(" \""));
         let names = dependency_lines.filter_map(|line| line.split([' ', '"']).next()).map(str::to_owned);
+        // No code can use a package through this crate.
+        let names = names.filter(|name| name != "overlay-features");
         pending.extend(names.filter(|name| visited.insert(name.clone())));
     }
     visited
