@@ -6,6 +6,7 @@
 //! - `target` resolves the configuration and node that a command addresses, and `access` how it connects.
 //! - `local_state` and `unconfigured` support clusters without a configuration file.
 //! - `spawn` starts and stops node processes, and `memory` fits them and the commands to the machine.
+//! - `sandbox` runs a temporary cluster, and `page` writes HTML pages with charts.
 //! - `error` and `interrupt` handle errors and Ctrl-C.
 //! - [`overlay_output`] writes results. `empty_result` explains why one has no rows, and `json` serializes reports.
 
@@ -22,6 +23,8 @@ mod interrupt;
 mod json;
 mod local_state;
 mod memory;
+mod page;
+mod sandbox;
 mod spawn;
 mod target;
 mod unconfigured;

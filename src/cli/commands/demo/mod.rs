@@ -9,7 +9,6 @@ mod diagram;
 mod next_commands;
 mod printer;
 mod queries;
-mod sandbox;
 mod steps;
 mod summary;
 
@@ -19,11 +18,11 @@ use std::time::Instant;
 use next_commands::Invocation;
 use overlay_host::os;
 use printer::{Printer, Style};
-use sandbox::Sandbox;
 use steps::Demo;
 
 use crate::cli::arguments::DemoArgs;
 use crate::cli::error::{CliError, Exit};
+use crate::cli::sandbox::Sandbox;
 use crate::cli::spawn::Lifetime;
 use crate::cli::target;
 

@@ -6,7 +6,7 @@ use std::path::Path;
 
 use overlay_core::NodeId;
 
-use super::sandbox::CONFIG_FILE;
+use crate::cli::sandbox::CONFIG_FILE;
 
 /// Longer commands are continued with a backslash, except on Windows.
 const LINE_CHARS_MAX: usize = 76;

@@ -15,8 +15,8 @@ use overlay_core::api::request::{QueryKind, QuerySpec};
 use overlay_core::api::response::Footer;
 use overlay_output::format_cells;
 
-use super::sandbox::Sandbox;
 use crate::cli::error::{CliError, Exit};
+use crate::cli::sandbox::Sandbox;
 
 /// A command that runs longer is assumed to hang.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);

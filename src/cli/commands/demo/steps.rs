@@ -11,10 +11,10 @@ use overlay_output::table::{TextTable, format_bytes, format_count, wrap};
 
 use super::printer::{Printer, Style};
 use super::queries::{QueryResult, RunningQuery, run_command};
-use super::sandbox::{DemoData, Sandbox};
 use super::{DemoError, diagram, summary};
 use crate::cli::arguments::DemoArgs;
 use crate::cli::error::{CliError, Exit};
+use crate::cli::sandbox::{DemoData, Sandbox};
 
 /// The range query selects good to moderate PM2.5 concentrations, in µg/m³.
 const PARAMETER: &str = "PM2.5";

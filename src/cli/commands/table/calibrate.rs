@@ -19,6 +19,7 @@ use super::flag::Session;
 use super::report as pages;
 use crate::cli::error::{CliError, Exit};
 use crate::cli::json::to_json;
+use crate::cli::page;
 
 /// The columns of a stored calibration that hold numbers.
 const NUMBER_COLUMNS: [&str; 5] = ["intercept", "slope", "humidity_slope", "raw_min", "raw_max"];
@@ -85,7 +86,7 @@ pub struct CalibrateArgs {
     #[arg(long, value_enum, default_value_t)]
     format: Format,
     /// Also write the comparison with its charts to an HTML file
-    #[arg(short, long, value_name = "FILE", value_parser = pages::parse_html_path)]
+    #[arg(short, long, value_name = "FILE", value_parser = page::parse_html_path)]
     output: Option<PathBuf>,
 }
 
@@ -139,7 +140,7 @@ pub async fn run(client: &Client, args: CalibrateArgs) -> Result<Exit, CliError>
         format => print!("{}", render(&report, format)),
     }
     if let Some(path) = &args.output {
-        pages::write(path, &pages::calibration::render(&report))?;
+        page::write(path, &pages::calibration::render(&report))?;
         eprintln!("wrote {}", path.display());
     }
     let mut refusals = Vec::new();

@@ -4,11 +4,11 @@ use maud::{Markup, html};
 use overlay_air_quality::calibration::{Interval, Metrics, Pair, Period, Report, SiteReport, Values};
 use overlay_output::Column;
 
-use super::chart::{Axis, Chart, Mark, Series};
-use super::page::{document, minute, table, unit_label};
 use crate::cli::commands::table::calibrate::{
     EVALUATION_COLUMNS, PRECISION_COLUMNS, describe_spread_target, describe_targets, formula, setup, site_label,
 };
+use crate::cli::page::chart::{Axis, Chart, Mark, Series};
+use crate::cli::page::{document, minute, table, unit_label};
 
 /// Returns the page.
 pub fn render(report: &Report) -> String {

@@ -1,14 +1,11 @@
 //! `overlay report`: writes a month of one parameter as a page that needs no other file.
 //!
-//! `monthly` is that page, and [`calibration`] the page of `overlay calibrate -o`. `page` has their common parts, and
-//! `chart` the data that the script from `web/src/report` draws.
+//! `monthly` is that page, and [`calibration`] the page of `overlay calibrate -o`.
 
 pub(super) mod calibration;
-mod chart;
 mod monthly;
-mod page;
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use clap::Args;
 use overlay_air_quality::report::{Limit, Month, Request};
@@ -20,6 +17,7 @@ use overlay_core::time_zone::TimeZone;
 use super::fetch_listing;
 use super::flag::Session;
 use crate::cli::error::{CliError, Exit};
+use crate::cli::page::{parse_html_path, write};
 
 #[derive(Debug, Args)]
 pub struct ReportArgs {
@@ -114,18 +112,4 @@ fn describe_scope(has_sites: bool, within: Option<&str>) -> Option<String> {
         Some(distance) => Some(format!("This report is limited to {sites} within {distance} of a chosen point.")),
         None => has_sites.then(|| format!("This report is limited to {sites}.")),
     }
-}
-
-/// Accepts only the name of an HTML file, so that `-o report.pdf` does not produce a file that nothing opens.
-pub(super) fn parse_html_path(text: &str) -> Result<PathBuf, String> {
-    let lowercase = text.to_ascii_lowercase();
-    if lowercase.ends_with(".html") || lowercase.ends_with(".htm") {
-        return Ok(PathBuf::from(text));
-    }
-    Err("the name must end in .html; for a PDF, print that page from a browser".to_owned())
-}
-
-pub(super) fn write(path: &Path, page: &str) -> Result<(), CliError> {
-    std::fs::write(path, page)
-        .map_err(|error| CliError::with_cause(Exit::FAILED, format!("cannot write {}", path.display()), &error))
 }

@@ -5,8 +5,8 @@ use overlay_air_quality::report::{Day, Exceedance, Limit, Report, weekday};
 use overlay_core::air_index::{AirIndex, Category};
 use overlay_core::plural::{agree, plural};
 
-use super::chart::{Axis, Chart, Mark, Series};
-use super::page::{document, minute, table, unit_label};
+use crate::cli::page::chart::{Axis, Chart, Mark, Series};
+use crate::cli::page::{document, minute, table, unit_label};
 
 const WEEKDAYS: [&str; 7] = ["Monday", "Tuesday", "Wednesday", "Thursday", "Friday", "Saturday", "Sunday"];
 

@@ -1,10 +1,15 @@
 //! The frame and the tables of a report. All text is static HTML, which `maud` escapes.
 
+pub mod chart;
+
 use std::io::Read;
+use std::path::{Path, PathBuf};
 
 use flate2::read::GzDecoder;
 use maud::{DOCTYPE, Markup, PreEscaped, html};
 use overlay_air_quality::unit_symbol;
+
+use super::error::{CliError, Exit};
 
 /// The maximum number of rows in a table: about three printed pages.
 const ROWS_MAX: usize = 100;
@@ -98,6 +103,20 @@ pub fn minute(time: &str) -> String {
         return "no limit".to_owned();
     }
     time.get(..16).unwrap_or(time).replace('T', " ")
+}
+
+/// Accepts only the name of an HTML file, so that `-o report.pdf` does not produce a file that nothing opens.
+pub fn parse_html_path(text: &str) -> Result<PathBuf, String> {
+    let lowercase = text.to_ascii_lowercase();
+    if lowercase.ends_with(".html") || lowercase.ends_with(".htm") {
+        return Ok(PathBuf::from(text));
+    }
+    Err("the name must end in .html; for a PDF, print that page from a browser".to_owned())
+}
+
+pub fn write(path: &Path, page: &str) -> Result<(), CliError> {
+    std::fs::write(path, page)
+        .map_err(|error| CliError::with_cause(Exit::FAILED, format!("cannot write {}", path.display()), &error))
 }
 
 #[cfg(test)]

@@ -26,7 +26,7 @@ use crate::cli::spawn::{self, Lifetime, NodeProcess};
 use crate::cli::target::Target;
 
 /// The demo's configuration, except for its ports and paths.
-const CONFIG_TEMPLATE: &str = include_str!("../../../../configs/one_host.json");
+const CONFIG_TEMPLATE: &str = include_str!("../../configs/one_host.json");
 const DATASET: &str = "demo";
 pub const CONFIG_FILE: &str = "overlay.json";
 /// The first date of the second team in the shipped configuration.
