@@ -24,6 +24,8 @@ const SOURCES: [&str; 9] = [
 ];
 
 const REQUIRE_VARIABLE: &str = "OVERLAY_REQUIRE_CONSOLE";
+/// The oldest Node.js that Vite supports, as major and minor version.
+const NODE_VERSION_MIN: [u32; 2] = [20, 19];
 
 type Result<T> = std::result::Result<T, Box<dyn Error>>;
 
@@ -38,7 +40,8 @@ fn main() -> Result<()> {
         println!("cargo::rerun-if-env-changed={REQUIRE_VARIABLE}");
         println!("cargo::warning=building without the web console: {error}");
         println!("cargo::warning=install Node.js 20.19 or later with npm, then run `cargo clean -p overlay-console`");
-        Ok(vec![("/".to_owned(), PathBuf::from("missing.html"))])
+        println!("cargo::rustc-env=OVERLAY_CONSOLE_ERROR={error}");
+        Ok(Vec::from(["/", "/public"].map(|path| (path.to_owned(), PathBuf::from("missing.html")))))
     })?;
     let mut table = String::new();
     for (index, (url_path, file)) in files.iter().enumerate() {
@@ -52,6 +55,7 @@ fn main() -> Result<()> {
 
 /// Builds a copy of the sources in `directory`, and returns the URL path and the location of each resulting file.
 fn bundle(directory: &Path) -> Result<Vec<(String, PathBuf)>> {
+    check_node()?;
     if directory.exists() {
         fs::remove_dir_all(directory)?;
     }
@@ -73,6 +77,18 @@ fn bundle(directory: &Path) -> Result<Vec<(String, PathBuf)>> {
     }
     files.sort();
     Ok(files)
+}
+
+/// Checks the version of Node.js, because an old one fails with a syntax error in a dependency.
+fn check_node() -> Result<()> {
+    let output = Command::new("node").arg("--version").output().map_err(|_| "Node.js was not found")?;
+    let text = String::from_utf8_lossy(&output.stdout);
+    let version = text.trim().trim_start_matches('v');
+    let numbers: Vec<u32> = version.split('.').map_while(|number| number.parse().ok()).collect();
+    if numbers.as_slice() < NODE_VERSION_MIN.as_slice() {
+        return Err(format!("Node.js {version} is too old").into());
+    }
+    Ok(())
 }
 
 fn npm(directory: &Path, arguments: &[&str]) -> Result<()> {

@@ -41,12 +41,15 @@ type Operator = Arc<dyn operator::OperatorService>;
 pub type Imports = Arc<dyn upload::ImportService>;
 pub type Devices = Arc<dyn devices::DeviceService>;
 pub type Lines = Arc<dyn lines::LineService>;
+/// The URL path and the gzip-compressed content of each file of the web console.
+pub type ConsoleFiles = &'static [(&'static str, &'static [u8])];
 
 /// The services that only HTTP offers.
 pub struct HttpServices {
     pub operator: Operator,
     pub objects: Arc<dyn objects::ObjectForwarder>,
     pub public: Arc<dyn objects::PublicPages>,
+    pub console: ConsoleFiles,
 }
 
 /// Returns the HTTP routes, except for [`device_routes`].

@@ -40,6 +40,8 @@ pub struct Environment {
     pub disk: Disk,
     /// Whether nodes with the same state directory may share Unix sockets and memory. False in a simulation.
     pub shares_host_resources: bool,
+    /// The URL path and the gzip-compressed content of each file of the web console.
+    pub console: &'static [(&'static str, &'static [u8])],
 }
 
 /// The threads on which a node computes.
@@ -53,7 +55,7 @@ pub enum Threads {
 }
 
 impl Environment {
-    /// Returns the real environment of this process.
+    /// Returns the real environment of this process, without a console.
     pub fn system() -> Environment {
         Environment {
             connector: Arc::new(Tcp),
@@ -64,6 +66,7 @@ impl Environment {
             threads: Threads::Dedicated,
             disk: Disk::default(),
             shares_host_resources: true,
+            console: &[],
         }
     }
 

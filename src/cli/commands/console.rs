@@ -33,6 +33,7 @@ pub fn run(global: &GlobalArgs) -> Result<Exit, CliError> {
         let hint = "remove \"http_port\": \"off\" from the configuration";
         CliError::new(Exit::FAILED, "no reachable node serves HTTP").hint(hint)
     })?;
+    warn_if_not_built("there is no console");
     let Credential::Key(key) = credential else {
         println!("{url}");
         eprintln!("sign in with your access token");
@@ -45,6 +46,17 @@ pub fn run(global: &GlobalArgs) -> Result<Exit, CliError> {
          revokes it"
     );
     Ok(Exit::OK)
+}
+
+/// Says how to get the console, if this build lacks it. `consequence` states what that means for the command.
+pub fn warn_if_not_built(consequence: &str) {
+    let Some(cause) = overlay_console::BUILD_ERROR else { return };
+    let profile = if cfg!(debug_assertions) { "" } else { " --release" };
+    eprintln!("warning: {consequence}, because this program was built without its web pages: {cause}");
+    eprintln!(
+        "  install Node.js 20.19 or later with npm from nodejs.org, then run `cargo clean{profile} -p overlay-console` \
+         and `cargo build{profile}` in the clone"
+    );
 }
 
 /// Returns the URL of the console, which ends with a slash. Prefers a name whose certificate browsers trust.

@@ -187,6 +187,7 @@ fn print_next_steps(public_url: Option<&str>, address: &str, device_address: &st
         println!("\nTo let systemd run the node, also after a reboot:");
         println!("  overlay down && sudo cp {UNIT_FILE} /etc/systemd/system/ && sudo systemctl enable --now overlay");
     }
+    super::console::warn_if_not_built("there is no console");
 }
 
 /// Returns the packaged unit, adapted to this user, program and directory.

@@ -91,7 +91,8 @@ fn start(
 ) -> Result<(Node, Target, NodeId), CliError> {
     let mut choices_left = if is_unconfigured(global_args, arguments) { PORT_CHOICES_MAX - 1 } else { 0 };
     loop {
-        match runtime.block_on(Node::start(Arc::clone(&target.config), &id, Environment::system())) {
+        let environment = Environment { console: overlay_console::FILES, ..Environment::system() };
+        match runtime.block_on(Node::start(Arc::clone(&target.config), &id, environment)) {
             Ok(node) => return Ok((node, target, id)),
             Err(error) if choices_left > 0 && unconfigured::has_lost_port(arguments, &target.config, &error) => {
                 choices_left -= 1;

@@ -106,6 +106,9 @@ pub fn run(global: &GlobalArgs, args: PublishArgs) -> Result<Exit, CliError> {
     pages.retain(|page| table.as_ref().is_none_or(|table| page.table == *table));
     let target = Target::read(global, &OverrideArgs::default()).ok().filter(|_| global.leader.is_empty());
     let root = console::url(target.as_ref(), &status, uses_tls).unwrap_or_else(|| "/".to_owned());
+    if !pages.is_empty() {
+        console::warn_if_not_built("visitors see no map");
+    }
     let has_own_map = target.as_ref().is_some_and(|target| target.config.map.is_some());
     for Publication { table, title, text, map, grid_m, shows_names, index, embedders, .. } in pages {
         println!("{root}public/{table}");

@@ -9,6 +9,7 @@ use flate2::read::GzDecoder;
 use maud::{DOCTYPE, Markup, PreEscaped, html};
 use overlay_air_quality::unit_symbol;
 
+use super::commands::console::warn_if_not_built;
 use super::error::{CliError, Exit};
 
 /// The maximum number of rows in a table: about three printed pages.
@@ -50,7 +51,8 @@ pub fn document(title: &str, subtitle: &str, content: &Markup) -> String {
 
 fn chart_script() -> Option<String> {
     let mut code = String::new();
-    GzDecoder::new(overlay_console::file("/report.js")?.gzip).read_to_string(&mut code).ok()?;
+    let (_, gzip) = overlay_console::FILES.iter().find(|(path, _)| *path == "/report.js")?;
+    GzDecoder::new(*gzip).read_to_string(&mut code).ok()?;
     Some(code)
 }
 
@@ -114,7 +116,9 @@ pub fn parse_html_path(text: &str) -> Result<PathBuf, String> {
     Err("the name must end in .html; for a PDF, print that page from a browser".to_owned())
 }
 
+/// Writes a page, and warns if it lacks its charts.
 pub fn write(path: &Path, page: &str) -> Result<(), CliError> {
+    warn_if_not_built("the page has no charts");
     std::fs::write(path, page)
         .map_err(|error| CliError::with_cause(Exit::FAILED, format!("cannot write {}", path.display()), &error))
 }

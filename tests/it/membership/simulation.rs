@@ -438,6 +438,7 @@ pub fn environment(seed: u64) -> Environment {
         threads: Threads::Shared,
         disk: Disk::default(),
         shares_host_resources: false,
+        console: &[],
     }
 }
 

@@ -381,7 +381,10 @@ async fn spawn_node(id: &NodeId, config: Arc<Config>) -> Result<RunningNode, Nod
     let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build().expect("the runtime starts");
     let id = id.clone();
     let result = runtime
-        .spawn(async move { Node::start(config, &id, Environment::system()).await })
+        .spawn(async move {
+            let environment = Environment { console: overlay_console::FILES, ..Environment::system() };
+            Node::start(config, &id, environment).await
+        })
         .await
         .expect("the task does not panic");
     match result {

@@ -65,7 +65,7 @@ use tokio::sync::Semaphore;
 
 use super::objects::{ObjectForwarder, PublicPages};
 use super::result_rows::{FrontendBatch, ResultRowReader, conversion_failure, prefetch_one};
-use super::{HttpServices, Imports, Operator, Service, with_idempotency_key};
+use super::{ConsoleFiles, HttpServices, Imports, Operator, Service, with_idempotency_key};
 use byte_ranges::{ByteSelection, RangeReaders, ReaderKey, has_if_match, range_failure};
 use compression::BodyCoding;
 use formats::RowEncoder;
@@ -95,6 +95,7 @@ struct HttpFrontend {
     operator: Operator,
     objects: Arc<dyn ObjectForwarder>,
     public: Arc<dyn PublicPages>,
+    console: ConsoleFiles,
     uses_tls: bool,
     event_streams: Arc<Semaphore>,
     retained: RetainedResults,
@@ -104,13 +105,14 @@ struct HttpFrontend {
 
 /// Builds the router.
 pub fn routes(service: Service, imports: Imports, services: HttpServices, uses_tls: bool) -> Router {
-    let HttpServices { operator, objects, public } = services;
+    let HttpServices { operator, objects, public, console } = services;
     let frontend = Arc::new(HttpFrontend {
         service,
         imports,
         operator,
         objects,
         public,
+        console,
         uses_tls,
         event_streams: Arc::new(Semaphore::new(EVENT_STREAMS_MAX)),
         retained: RetainedResults::default(),
@@ -142,8 +144,8 @@ pub(super) fn rejection(path: &str, failure: &Failure) -> Option<Response> {
 fn handlers() -> impl Iterator<Item = (String, MethodRouter<Arc<HttpFrontend>>)> {
     let fixed_routes = [
         (QUERY_PATH, get(query).post(query)),
-        ("/", get(console::file)),
-        ("/assets/{name}", get(console::file)),
+        ("/", get(console::serve)),
+        ("/assets/{name}", get(console::serve)),
         ("/api/v1/tables", get(tables::list)),
         (tables::PATH, post(tables::upload)),
         ("/api/v1/history", get(history::list)),

@@ -76,7 +76,7 @@ async fn page(State(frontend): Frontend, mut request: Request) -> Response {
         return (StatusCode::NOT_FOUND, not_published().message + "\n").into_response();
     };
     *request.uri_mut() = Uri::from_static("/public");
-    let mut response = console::file(request).await;
+    let mut response = console::file(frontend.console, &request);
     if !publication.embedders.is_empty() {
         response.extensions_mut().insert(FrameAncestors(publication.embedders.join(" ")));
     }

@@ -142,7 +142,12 @@ impl Services {
             HttpPort::Off => Router::new(),
             HttpPort::Default | HttpPort::Fixed(_) => {
                 let public = Arc::new(PublicCache::new(Arc::clone(node), Arc::clone(&clients.any_node)));
-                let others = HttpServices { operator: Arc::clone(&operator) as _, objects, public };
+                let others = HttpServices {
+                    operator: Arc::clone(&operator) as _,
+                    objects,
+                    public,
+                    console: environment.console,
+                };
                 let routes = overlay_frontend::http_routes(&clients.any_node, &importer, others, tls.is_some());
                 overlay_frontend::http::basemap::add_to(routes.merge(device_routes.clone()), config.map.clone())
             }

@@ -97,6 +97,7 @@ async fn run_steps(arguments: &DemoArgs, invocation: &Invocation, sandbox: &mut 
     if arguments.keep {
         out.step("Try it yourself", "The cluster is still running. Stop it when you have finished.").await?;
         out.field("console", &format!("http://{}/", sandbox.leader_address()?))?;
+        super::console::warn_if_not_built("there is no console");
         out.blank()?;
         for (note, command) in
             invocation.suggestions(sandbox.directory(), &query, summary::longest_route(&final_result))
