@@ -5,8 +5,8 @@
     cargo build --release
     python3 benches/fairness.py
 
-Each strategy gets new nodes on the same generated data. A scenario is a workload for `overlay cluster bench`, in multiples of the
-peak throughput of those nodes, and `overlay cluster bench shares` computes its fairness. docs/design/fairness.md explains the metrics.
+Each strategy gets new nodes on the same generated data. A scenario is a workload for `overlay bench`, in multiples of the
+peak throughput of those nodes, and `overlay bench shares` computes its fairness. docs/design/fairness.md explains the metrics.
 
 Prints each metric and its target. Exits with 1 if a result is wrong, or if the metrics do not tell `fair_queue` from `fifo`.
 Other missed targets are only marked, because they need a quiet machine and a release build. Requires Linux.
@@ -348,7 +348,7 @@ def main():
     parser.add_argument("--six", action="store_true", help="also measure the six nodes of configs/one_host.json")
     parser.add_argument("--sites", type=int, default=1200, help="sites of the generated data (default: %(default)s, a million rows)")
     parser.add_argument("--seed", type=int, default=1, help="the seed of the arrivals and cancellations")
-    parser.add_argument("--json", type=Path, metavar="FILE", help="also write the metrics, for `overlay cluster bench compare`")
+    parser.add_argument("--json", type=Path, metavar="FILE", help="also write the metrics, for `overlay bench compare`")
     arguments = parser.parse_args()
     runs = {arguments.strategy: ("embedded.json", arguments.strategy)}
     if not arguments.alone:

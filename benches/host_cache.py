@@ -5,7 +5,7 @@
     python3 benches/host_cache.py datasets/2020-fire
 
 Three clusters run side by side and are queried in turn, over HTTP for Arrow. Each round queries a new range, and all results
-must have the same rows and sum. Finally, 20 clients of `overlay cluster bench` request more data than the cache can hold.
+must have the same rows and sum. Finally, 20 clients of `overlay bench` request more data than the cache can hold.
 """
 
 import argparse

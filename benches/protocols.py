@@ -14,7 +14,7 @@ Overlay runs first as the six nodes of configs/one_host.json, then as the single
 queries every server once; round 0 is a warm-up.
 
 Point queries read one row into pyarrow through Python's gRPC, 1,000 times per protocol, alternating. The native protocol needs
-one call and Flight SQL needs two. `overlay cluster bench` runs the same queries without the overhead of Python.
+one call and Flight SQL needs two. `overlay bench` runs the same queries without the overhead of Python.
 
 Prints the median in milliseconds, the spread, and the ratio of the peer's median to Overlay's.
 """
@@ -115,7 +115,7 @@ def clients(cluster, databases, flight, clickhouse_url):
 
 
 def points(cluster, duck):
-    """Returns median point-query latencies: `overlay cluster bench`, then Python with the native protocol and with Flight SQL."""
+    """Returns median point-query latencies: `overlay bench`, then Python with the native protocol and with Flight SQL."""
     import grpc
     import pyarrow as pa
     from overlay_client.protobuf import command, field, first, flag
@@ -172,7 +172,7 @@ def main():
                 measure(arguments.rounds, rows, shipped, cluster, flight, clickhouse_url)
                 program, own, flight_sql = points(cluster, duck)
                 print(f"  one row: {own:.2f} ms by the native protocol, {flight_sql:.2f} ms by Flight SQL, {flight_sql / own:.2f} times; "
-                      f"{program:.2f} ms by `overlay cluster bench`, {flight_sql / program:.2f} times")
+                      f"{program:.2f} ms by `overlay bench`, {flight_sql / program:.2f} times")
 
 
 def measure(rounds, rows, shipped, cluster, flight, clickhouse_url):

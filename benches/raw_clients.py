@@ -1,4 +1,4 @@
-"""Clients that `overlay cluster bench` does not imitate: other protocols, cancellation and misbehaviour. None decodes its results."""
+"""Clients that `overlay bench` does not imitate: other protocols, cancellation and misbehaviour. None decodes its results."""
 
 import contextlib
 import os

@@ -1,4 +1,4 @@
-//! Overlay is a small distributed SQL engine for time-series and air-quality data.
+//! Overlay is a columnar analytics engine behind an overlay network.
 //!
 //! This crate is the command line ([`cli`]), which also starts the server, [`overlay_node`].
 //! `ARCHITECTURE.md` describes the crates and follows a query through them. Programs that only send queries should

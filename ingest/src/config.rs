@@ -1,7 +1,7 @@
 //! Reads the parts of a cluster's configuration file that ingest needs: the teams' date ranges, and each dataset's name
 //! and cache directory.
 //!
-//! All other settings are ignored. `overlay config check` validates the file.
+//! All other settings are ignored. `overlay cluster config check` validates the file.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

@@ -6,11 +6,13 @@ use overlay_output::table::wrap;
 use super::commands::Arguments;
 
 /// The commands that the help lists. Any other is also a subcommand of one of these.
-const COMMAND_GROUPS: [(&str, &[&str]); 4] = [
+const COMMAND_GROUPS: [(&str, &[&str]); 6] = [
     ("Start", &["demo", "init", "up", "down", "node", "generate"]),
-    ("Query", &["query", "sql", "shell"]),
-    ("Data", &["import", "table", "alert", "backup", "restore"]),
-    ("Operate", &["status", "console", "doctor", "inspect", "cluster", "fault"]),
+    ("Query", &["query", "get", "sql", "shell"]),
+    ("Data", &["import", "table", "backup", "restore"]),
+    ("Sensors", &["device", "site", "flag", "calibrate", "alert", "publish", "report"]),
+    ("Operate", &["status", "console", "doctor", "inspect", "cluster"]),
+    ("Experiment", &["bench", "fault"]),
 ];
 
 /// Options that `-h` omits in every command.
@@ -63,12 +65,18 @@ pub fn command() -> Command {
     command.help_template(template)
 }
 
-/// Returns the command line parser, in which the short spellings of grouped commands are hidden.
+/// Returns the command line parser, in which only one spelling of each command is visible.
 pub fn command_tree() -> Command {
     Arguments::command().mut_subcommands(|command| {
-        let is_listed = COMMAND_GROUPS.iter().any(|(_, names)| names.contains(&command.get_name()));
-        command.hide(!is_listed)
+        if !is_listed(&command) {
+            return command.hide(true);
+        }
+        command.mut_subcommands(|member| if is_listed(&member) { member.hide(true) } else { member })
     })
+}
+
+fn is_listed(command: &Command) -> bool {
+    COMMAND_GROUPS.iter().any(|(_, names)| names.contains(&command.get_name()))
 }
 
 fn hide_rare_options(command: Command) -> Command {
@@ -81,16 +89,44 @@ fn hide_rare_options(command: Command) -> Command {
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+    use std::path::Path;
+
     use super::*;
 
     #[test]
-    fn twenty_listed_commands_lead_to_all_others() {
+    fn listed_commands_lead_to_all_others() {
         let root = command_tree();
         let (hidden, listed): (Vec<_>, Vec<_>) = root.get_subcommands().partition(|command| command.is_hide_set());
-        assert_eq!(listed.len(), 20);
         for name in hidden.into_iter().map(Command::get_name) {
             assert!(listed.iter().any(|group| group.find_subcommand(name).is_some()), "{name}");
         }
+    }
+
+    fn read_pages(path: &Path) -> String {
+        if path.is_dir() {
+            return fs::read_dir(path).unwrap().map(|entry| read_pages(&entry.unwrap().path())).collect();
+        }
+        // Images are not UTF-8.
+        fs::read_to_string(path).unwrap_or_default()
+    }
+
+    #[test]
+    fn documentation_uses_only_the_spellings_that_the_help_lists() {
+        let root = command_tree();
+        let text = read_pages(Path::new("docs")) + &read_pages(Path::new("README.md"));
+        let mut count = 0;
+        for mention in text.split("overlay ").skip(1) {
+            let line = mention.split(['`', '\n']).next().unwrap_or_default();
+            let mut command = &root;
+            for word in line.split(' ') {
+                let Some(subcommand) = command.find_subcommand(word) else { break };
+                assert!(!subcommand.is_hide_set() && subcommand.get_name() == word, "overlay {line}");
+                command = subcommand;
+                count += 1;
+            }
+        }
+        assert!(count > 500, "found only {count} commands");
     }
 
     #[test]

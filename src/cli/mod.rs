@@ -86,21 +86,15 @@ pub fn run() -> ExitCode {
         Command::Down(down) => commands::up::down(common, &down),
         Command::Status(status) => commands::status::run(common, &status),
         Command::Query(query) => commands::query::run_range(common, query),
-        Command::Get(get) | Command::Table(TableCommand::Get(get)) => commands::get::run(common, get),
-        Command::Publish(page) | Command::Table(TableCommand::Publish(page)) => commands::publish::run(common, page),
-        Command::Device(command) | Command::Table(TableCommand::Device(command)) => {
-            commands::device::run(common, command)
+        Command::Network(command) | Command::Table(TableCommand::Network(command)) => {
+            commands::run_network(common, command)
         }
         Command::Alert(command) => commands::alert::run(common, command),
         Command::Sql(sql) => commands::query::run_sql(common, sql),
         Command::Shell(shell) => commands::shell::run(common, &shell),
         Command::Import(import) => commands::import::run(common, *import),
-        Command::Calibrate(args) => commands::table::run(common, TableCommand::Calibrate(args)),
         Command::Console => commands::console::run(common),
         Command::Table(command) => commands::table::run(common, command),
-        Command::Flag(args) => commands::table::run(common, TableCommand::Flag(args)),
-        Command::Report(args) => commands::table::run(common, TableCommand::Report(args)),
-        Command::Site(args) => commands::table::run(common, TableCommand::Site(args)),
         Command::Backup(backup) => commands::backup::run(common, &backup),
         Command::Restore(restore) => commands::backup::restore::run(common, &restore),
         Command::Doctor(doctor) => commands::doctor::run(common, &doctor),

@@ -8,7 +8,7 @@
 //! - [`shares`] computes how fairly the teams were served.
 //!
 //! This crate depends on no other Overlay crate, and never sends requests, sleeps or reads a clock.
-//! `overlay cluster bench` does that, so every statistic can be recomputed from a file of records.
+//! `overlay bench` does that, so every statistic can be recomputed from a file of records.
 //!
 //! # Example
 //!

@@ -14,7 +14,7 @@ pub trait OperatorService: Send + Sync + 'static {
     /// Injects or removes a fault, and describes the effect. Fails unless the configuration enables `faults`.
     async fn inject(&self, fault: Fault) -> Result<String, Failure>;
 
-    /// Runs a load to its end, and returns the JSON report of `overlay cluster bench`. Dropping the future stops the
+    /// Runs a load to its end, and returns the JSON report of `overlay bench`. Dropping the future stops the
     /// load.
     async fn generate_load(&self, load: Load) -> Result<String, Failure>;
 }

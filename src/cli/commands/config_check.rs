@@ -1,4 +1,4 @@
-//! `overlay config check`: validates a configuration file and reports all of its errors in one run.
+//! `overlay cluster config check`: validates a configuration file and reports all of its errors in one run.
 
 use std::path::PathBuf;
 use std::time::Duration;

@@ -92,7 +92,7 @@ pub fn run(global_args: &GlobalArgs, arguments: InitArgs) -> Result<Exit, CliErr
     let address = join_host_port(&host, port);
     let device_address = SocketAddr::new(ip, device_port);
     let config = format!(
-        r#"// `overlay config check` validates this file. Changes apply after a restart of the node.
+        r#"// `overlay cluster config check` validates this file. Changes apply after a restart of the node.
 {{
   "tls": true,{public_names}
   "processes": {{

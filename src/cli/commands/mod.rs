@@ -54,7 +54,7 @@ use super::arguments::{
 };
 use super::commands::bench::BenchArgs;
 use super::commands::system_test::TestArgs;
-use super::error::CliError;
+use super::error::{CliError, Exit};
 use super::target;
 
 const SQL_EXAMPLES: &str = r#"Examples:
@@ -97,13 +97,14 @@ const GET_EXAMPLES: &str = "Examples:
   overlay get --key 840060670010 840410390060
   overlay get --prefix 84006 -o california.parquet";
 
-/// A small distributed SQL engine for time-series and air-quality data
+/// A columnar analytics engine behind an overlay network, for air-quality sensors and any other table
 ///
 /// Exit codes: 0 success, 1 failure, 2 usage or configuration error, 3 partial result, 4 no node reachable, 5 rejected
 /// by admission control, 124 timeout, 130 interrupted.
 #[derive(Debug, Parser)]
 #[command(after_help = r#"Examples:
   overlay demo                    # a tour with generated data
+  overlay bench strategies        # compare the strategies on six nodes
   overlay up --detach             # start a node in this directory
   overlay import sensors.csv      # load CSV, JSON, Excel, Parquet or Arrow files
   overlay sql "SELECT * FROM sensors LIMIT 5"
@@ -197,7 +198,7 @@ pub enum Command {
     /// End a statement with a semicolon. Tab completes names, Ctrl-R searches the history, Ctrl-C cancels a statement,
     /// and Ctrl-D exits. Statements from a pipe are run in order until one fails.
     Shell(shell::ShellArgs),
-    /// Connect devices; list, declare, flag, publish and report tables
+    /// List, declare, export and remove tables, or undo a change
     #[command(after_help = r#"Examples:
   overlay table list
   overlay table show sensors
@@ -244,28 +245,9 @@ pub enum Command {
     /// Kill, pause or cut off nodes, to see how the cluster reacts
     #[command(subcommand)]
     Fault(FaultCommand),
-    // The commands of a group also work without its name. The help does not list them.
-    /// Connect a sensor, or list or remove devices; also `overlay table device`
-    #[command(subcommand)]
-    Device(device::DeviceCommand),
-    /// Short for `overlay table flag`
-    #[command(after_help = FLAG_EXAMPLES)]
-    Flag(table::flag::FlagArgs),
-    /// Short for `overlay table publish`
-    #[command(after_help = PUBLISH_EXAMPLES)]
-    Publish(publish::PublishArgs),
-    /// Short for `overlay table site`
-    #[command(after_help = SITE_EXAMPLES)]
-    Site(table::site::SiteArgs),
-    /// Short for `overlay table calibrate`
-    #[command(after_help = CALIBRATE_EXAMPLES)]
-    Calibrate(Box<table::calibrate::CalibrateArgs>),
-    /// Write a month's air quality as a page that prints well; also `overlay table report`
-    #[command(after_help = REPORT_EXAMPLES)]
-    Report(table::report::ReportArgs),
-    /// Short for `overlay table get`
-    #[command(after_help = GET_EXAMPLES)]
-    Get(GetArgs),
+    #[command(flatten)]
+    Network(NetworkCommand),
+    // A command works with and without the name of its group. `cli::help` chooses the spelling that is shown.
     #[command(flatten)]
     UngroupedCluster(ClusterCommand),
     #[command(flatten)]
@@ -274,6 +256,45 @@ pub enum Command {
     UngroupedGenerate(GenerateCommand),
     #[command(flatten)]
     UngroupedFault(FaultCommand),
+}
+
+#[derive(Debug, Subcommand)]
+pub enum NetworkCommand {
+    /// Connect a sensor, or list or remove devices
+    #[command(subcommand)]
+    Device(device::DeviceCommand),
+    /// Exclude readings from the checked values, or list such rules
+    ///
+    /// A rule is a row of the table TABLE_flags. It changes no stored value, and also covers readings that arrive later.
+    #[command(after_help = FLAG_EXAMPLES)]
+    Flag(table::flag::FlagArgs),
+    /// Serve a public map of a table's current air quality
+    ///
+    /// Visitors need no token, and see only the pollutants of this table. It needs the role admin.
+    #[command(after_help = PUBLISH_EXAMPLES)]
+    Publish(publish::PublishArgs),
+    /// List sites, or edit the name, position or status of one
+    ///
+    /// An edit is a row of the table TABLE_site_edits. It takes precedence over the readings and a declared table of sites.
+    #[command(after_help = SITE_EXAMPLES)]
+    Site(table::site::SiteArgs),
+    /// Compare a sensor with a reference monitor, and correct it
+    ///
+    /// Fits a line to the first part of the period, tests it on the rest, and prints EPA's metrics. A calibration is a
+    /// row of the table TABLE_calibrations, and changes no stored value.
+    ///
+    /// Exit codes: 0 success, 1 --apply was refused, 2 the data allow no fit.
+    #[command(after_help = CALIBRATE_EXAMPLES)]
+    Calibrate(Box<table::calibrate::CalibrateArgs>),
+    /// Write a month's air quality as a page that prints well
+    ///
+    /// The page is one HTML file with a summary, a calendar, the days above limits, a ranking, patterns, completeness and
+    /// the excluded readings. It uses checked values of outdoor sites, and shows no positions.
+    #[command(after_help = REPORT_EXAMPLES)]
+    Report(table::report::ReportArgs),
+    /// Fetch observations by site id or prefix, or fetch all of them
+    #[command(after_help = GET_EXAMPLES)]
+    Get(GetArgs),
 }
 
 #[derive(Debug, Subcommand)]
@@ -325,13 +346,14 @@ pub enum ClusterCommand {
         #[arg(long)]
         json: bool,
     },
-    /// Generate load on the Leader and measure latency, throughput and rejections
+    /// Measure a cluster under load, or compare all strategies
     ///
     /// Examples:
-    ///   overlay cluster bench --requests 400 --concurrency 20 --query "PM2.5 5 35 --limit 2000"
-    ///   overlay cluster bench --rate 50 --duration 30 --as green=10 --as pink=100 --retry
-    ///   overlay cluster bench --sql "SELECT parameter, count(*) FROM observations GROUP BY parameter" --raw requests.csv
-    ///   overlay cluster bench compare logs/bench-1.json logs/bench-2.json
+    ///   overlay bench strategies -o strategies.html
+    ///   overlay bench --requests 400 --concurrency 20 --query "PM2.5 5 35 --limit 2000"
+    ///   overlay bench --rate 50 --duration 30 --as green=10 --as pink=100 --retry
+    ///   overlay bench --sql "SELECT parameter, count(*) FROM observations GROUP BY parameter" --raw requests.csv
+    ///   overlay bench compare logs/bench-1.json logs/bench-2.json
     ///
     /// Every result is read completely and its rows are counted. Exits with 1 if a query failed or returned a
     /// wrong result; rejections are counted separately. Ctrl-C stops the run and reports the requests so far.
@@ -490,41 +512,8 @@ pub enum TableCommand {
   overlay table declare air --site sensor --value '0.8 * raw + 1.5=PM2.5' --interval 2m
   overlay table declare long --site station --value value --parameter pollutant --unit unit --sites stations")]
     Declare(Box<table::declare::DeclareArgs>),
-    /// Connect a sensor with one command, or list or remove devices
-    #[command(subcommand)]
-    Device(device::DeviceCommand),
-    /// Exclude readings from the air-quality views, or list or remove such rules
-    ///
-    /// A rule is a row of the table TABLE_flags. It changes no stored value, and also covers readings that arrive later.
-    #[command(after_help = FLAG_EXAMPLES)]
-    Flag(table::flag::FlagArgs),
-    /// Serve a map of a table's current air quality to visitors without a token
-    ///
-    /// Visitors see only the pollutants of this table. Publishing it again replaces all settings. It needs the role admin.
-    #[command(after_help = PUBLISH_EXAMPLES)]
-    Publish(publish::PublishArgs),
-    /// List the sites of a table, or edit the name, position or status of one
-    ///
-    /// An edit is a row of the table TABLE_site_edits. It takes precedence over the readings and a declared table of sites.
-    #[command(after_help = SITE_EXAMPLES)]
-    Site(table::site::SiteArgs),
-    /// Compare a sensor with a reference monitor and correct it, or list the calibrations
-    ///
-    /// Fits a line to the first part of the period, tests it on the rest, and prints EPA's metrics. A calibration is a
-    /// row of the table TABLE_calibrations, and changes no stored value.
-    ///
-    /// Exit codes: 0 success, 1 --apply was refused, 2 the data allow no fit.
-    #[command(after_help = CALIBRATE_EXAMPLES)]
-    Calibrate(Box<table::calibrate::CalibrateArgs>),
-    /// Write a month's air quality as a page that prints well
-    ///
-    /// The page is one HTML file with a summary, a calendar, the days above limits, a ranking, patterns, completeness and
-    /// the excluded readings. It uses checked values of outdoor sites, and shows no positions.
-    #[command(after_help = REPORT_EXAMPLES)]
-    Report(table::report::ReportArgs),
-    /// Fetch observations by site id or prefix, or fetch all of them
-    #[command(after_help = GET_EXAMPLES)]
-    Get(GetArgs),
+    #[command(flatten)]
+    Network(NetworkCommand),
     /// Write a table as Parquet files, CSV or a Delta table
     Export {
         name: String,
@@ -618,9 +607,29 @@ pub enum ConfigCommand {
     },
 }
 
+/// Runs a command on the sites and readings of a table.
+pub fn run_network(common: &GlobalArgs, command: NetworkCommand) -> Result<Exit, CliError> {
+    match command {
+        NetworkCommand::Device(command) => device::run(common, command),
+        NetworkCommand::Publish(args) => publish::run(common, args),
+        NetworkCommand::Get(args) => get::run(common, args),
+        NetworkCommand::Flag(args) => with_leader(common, async |client| table::flag::run(client, args).await),
+        NetworkCommand::Site(args) => with_leader(common, async |client| table::site::run(client, args).await),
+        NetworkCommand::Report(args) => with_leader(common, async |client| table::report::run(client, args).await),
+        NetworkCommand::Calibrate(args) => {
+            with_leader(common, async |client| table::calibrate::run(client, *args).await)
+        }
+    }
+}
+
 /// Makes a call with a client for the current Leader, and waits for the response.
 fn call_leader<T>(common: &GlobalArgs, call: impl AsyncFnOnce(&Client) -> Result<T, Failure>) -> Result<T, CliError> {
+    with_leader(common, async |client| call(client).await.map_err(table::to_cli_error(client)))
+}
+
+/// Runs a command with a client for the current Leader.
+fn with_leader<T>(common: &GlobalArgs, run: impl AsyncFnOnce(&Client) -> Result<T, CliError>) -> Result<T, CliError> {
     let runtime = target::io_runtime()?;
     let client = target::leader_client(common, &runtime)?;
-    runtime.block_on(call(&client)).map_err(|failure| CliError::from_failure(&failure, client.address()))
+    runtime.block_on(run(&client))
 }

@@ -43,7 +43,7 @@ pub fn run(global_args: &GlobalArgs, arguments: &UpArgs) -> Result<Exit, CliErro
     let ids = select_nodes(&target, &arguments.only)?;
     if ids.is_empty() {
         return Err(CliError::new(Exit::USAGE, "no node in the configuration has an address of this host")
-            .hint("check the hosts with `overlay config check`"));
+            .hint("check the hosts with `overlay cluster config check`"));
     }
     if ids.len() > 1 && arguments.overrides.postgres_port.is_some_and(|port| port != 0) {
         return Err(CliError::new(Exit::USAGE, format!("{} nodes cannot share one --postgres-port", ids.len()))

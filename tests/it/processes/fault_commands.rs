@@ -17,7 +17,7 @@ fn state(sandbox: &TestSandbox, id: &str) -> String {
     member["state"].as_str().expect("the member has a state").to_owned()
 }
 
-/// Returns the round-trip time of the link from the Leader to a node, or `None` if `overlay trace` does not cross it.
+/// Returns the round-trip time of the link from the Leader to a node, or `None` if `overlay inspect trace` does not cross it.
 fn round_trip(sandbox: &TestSandbox, id: &str) -> Option<Duration> {
     let output = sandbox.run(&["trace", "--format", "json", "--timeout", "10"]);
     let trace: Value = serde_json::from_str(&output.stdout_text()).ok()?;

@@ -1,4 +1,4 @@
-//! Tests `overlay cluster bench`, `overlay cluster self-test`, and the CLI's retries of rejected queries.
+//! Tests `overlay bench`, `overlay cluster self-test`, and the CLI's retries of rejected queries.
 
 use rustix::process::Signal;
 use serde_json::{Value, json};

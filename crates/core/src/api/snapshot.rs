@@ -1,4 +1,4 @@
-//! The live view of a cluster that the console, `overlay status --watch` and `overlay cluster bench` display.
+//! The live view of a cluster that the console, `overlay status --watch` and `overlay bench` display.
 //!
 //! The JSON form of these types is part of the HTTP API; see `docs/reference/snapshot.md`. The size of a snapshot
 //! depends on the numbers of nodes, teams and tables, but not on the load or the number of partitions.

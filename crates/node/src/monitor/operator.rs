@@ -29,7 +29,7 @@ const LOG_TIMEOUT: Duration = Duration::from_secs(3);
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
 /// The maximum number of concurrent fault commands.
 const FAULT_COMMANDS_MAX: usize = 4;
-/// The options of `overlay cluster bench` that bound the time and the number of a load's outstanding requests.
+/// The options of `overlay bench` that bound the time and the number of a load's outstanding requests.
 const LOAD_OPTIONS: [&str; 4] = ["--warm-up=0", "--timeout=10", "--outstanding=500", "--json"];
 
 /// The program and the global options with which a command addresses this node's cluster.

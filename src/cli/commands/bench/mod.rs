@@ -1,4 +1,4 @@
-//! `overlay cluster bench`: generates load on a running Leader ([`load`]), compares the reports of two runs, and
+//! `overlay bench`: generates load on a running Leader ([`load`]), compares the reports of two runs, and
 //! measures how fairly a run was served ([`shares`]).
 
 mod load;

@@ -1,4 +1,4 @@
-//! `overlay cluster bench shares FILE`: prints the [share metrics](overlay_bench::shares) of recorded requests.
+//! `overlay bench shares FILE`: prints the [share metrics](overlay_bench::shares) of recorded requests.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;

@@ -78,14 +78,8 @@ pub fn run(global: &GlobalArgs, command: TableCommand) -> Result<Exit, CliError>
                     None => show(name.clone(), find_table(&entries, &name)?, format),
                 }
             }
-            TableCommand::Calibrate(args) => calibrate::run(&client, *args).await,
             TableCommand::Declare(args) => declare::run(&client, *args).await,
-            TableCommand::Get(_) | TableCommand::Publish(_) | TableCommand::Device(_) => {
-                unreachable!("these commands make their own clients")
-            }
-            TableCommand::Flag(args) => flag::run(&client, args).await,
-            TableCommand::Report(args) => report::run(&client, args).await,
-            TableCommand::Site(args) => site::run(&client, args).await,
+            TableCommand::Network(_) => unreachable!("these commands make their own clients"),
             TableCommand::Remove { name } => edit(&client, &name, TableEdit::Remove, "removed").await,
             TableCommand::History { name, format } => {
                 history::list(&client, &name, format.unwrap_or(ListFormat::Table)).await

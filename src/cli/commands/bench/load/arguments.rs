@@ -1,4 +1,4 @@
-//! The arguments of `overlay cluster bench` without a subcommand.
+//! The arguments of `overlay bench` without a subcommand.
 
 use std::path::PathBuf;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! `overlay cluster bench compare A.json B.json`: prints the metrics of two reports side by side, with the change from
+//! `overlay bench compare A.json B.json`: prints the metrics of two reports side by side, with the change from
 //! the first to the second. It does not judge whether a change is an improvement.
 
 use std::collections::BTreeMap;
@@ -17,7 +17,7 @@ const REPORT_BYTES_MAX: u64 = 16 << 20;
 
 #[derive(Debug, Args)]
 pub struct CompareArgs {
-    /// Baseline report, from `overlay cluster bench` or `benches/fairness.py --json`
+    /// Baseline report, from `overlay bench` or `benches/fairness.py --json`
     pub before: PathBuf,
     /// Report of the same kind to compare with the baseline
     pub after: PathBuf,
@@ -44,7 +44,7 @@ pub fn run(arguments: &CompareArgs) -> Result<Exit, CliError> {
 fn read_report(path: &Path) -> Result<Value, CliError> {
     let read_error = |error: &dyn std::error::Error| {
         CliError::with_cause(Exit::USAGE, format!("cannot read {} as a benchmark report", path.display()), error)
-            .hint("reports are written by `overlay cluster bench --output-dir` and `benches/fairness.py --json`")
+            .hint("reports are written by `overlay bench --output-dir` and `benches/fairness.py --json`")
     };
     let length = std::fs::metadata(path).map_err(|error| read_error(&error))?.len();
     if length > REPORT_BYTES_MAX {

@@ -54,7 +54,7 @@ pub use compare::run as compare;
 
 const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Runs `overlay cluster bench` without a subcommand.
+/// Runs `overlay bench` without a subcommand.
 pub fn run(global: &GlobalArgs, arguments: &LoadArgs) -> Result<Exit, CliError> {
     let run = plan::load_run(arguments)?;
     // Use one thread, so that the generator takes as little of the machine as possible.
