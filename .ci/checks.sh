@@ -1,0 +1,377 @@
+# The steps of CI in their order, followed by their commands. `.ci/run` reads this file, and defines the kinds of steps.
+#
+# shellcheck shell=bash disable=SC2030,SC2031,SC2154
+
+run_steps() {
+    required tools install_tools
+    step format cargo fmt --all --check
+    step documentation check_links
+    step book build_book
+    step other-systems noting_skips .ci/other-systems
+    # These mostly download and unpack, so they run beside the build.
+    background lock-file check_lock_file
+    background workflows check_workflows
+    background web-types check_web
+    background test-tools install_test_tools
+    background python-packages need_python_packages
+    # Clippy compiles the workspace's crates, because a separate `cargo clippy` would check all dependencies again. A crate with a
+    # warning fails to build, so it is never cached.
+    RUSTC_WORKSPACE_WRAPPER=$(rustc --print sysroot)/bin/clippy-driver
+    export RUSTC_WORKSPACE_WRAPPER CLIPPY_ARGS="-Dwarnings"
+    required build cargo test --locked --workspace --no-run
+    finish
+    step demo readme_command cargo run -- demo
+    step readme isolated python3 .ci/docs.py clone README.md "$target"
+
+    # The Rust tests run beside the following steps, so that one side uses the cores while the other waits.
+    background tests readme_command cargo test --workspace
+    # Without a namespace, the Rust tests could take the default port.
+    has_network_namespaces || finish
+
+    # The steps in the foreground may use the default port. The three in the background do not, and mostly wait for timeouts.
+    background two-hosts with_namespaces tests/two_hosts.sh "$target/debug"
+    step quickstart python3 .ci/docs.py run docs/quickstart.md "$target/debug"
+    step sensors python3 .ci/docs.py run docs/analyse/sensors.md "$target/debug"
+    step corrections python3 .ci/docs.py run docs/analyse/corrections.md "$target/debug"
+    step delta-export pytest tests/test_delta_export.py
+    step xlsx pytest tests/test_xlsx.py
+    step alerts alerts
+    step health pytest tests/test_health.py
+    finish two-hosts
+
+    background retention pytest tests/test_backup.py -k retention
+    step operations pytest tests/operations
+    step acme acme
+    step declared pytest tests/air_quality/test_declared.py tests/air_quality/test_current.py
+    finish retention
+
+    background backup pytest tests/test_backup.py -k 'not retention'
+    step samples with_real_data pytest tests/air_quality/test_import.py
+    step air-quality with_real_data pytest tests/air_quality --ignore tests/air_quality/test_import.py --ignore tests/air_quality/test_declared.py --ignore tests/air_quality/test_current.py --ignore tests/air_quality/test_report.py
+    finish backup
+
+    step labs python3 .ci/docs.py run docs/teach/{labs,lab_routing,lab_chunking,lab_fairness,lab_failure,lab_split}.md "$target/debug"
+    step network-guide network_guide
+    step postgresql-port with_any_data with OVERLAY_CLIENTS='psql psycopg2 psycopg3' pytest tests/postgres
+
+    # These use free ports, so a second one takes the place of the Rust tests when those end. The longest comes first.
+    queued web-tests web_tests
+    queued python with_any_data python_package
+    queued history pytest tests/test_history.py
+    queued collectors collectors
+    queued mqtt mqtt
+    queued sql-oracles with_oracles OVERLAY_STATEMENTS=0..300 ignored_tests 2 results_match_postgresql_and_duckdb
+    queued write-model pytest tests/test_corrections.py
+    queued jdbc flight_jdbc
+    queued calibrate pytest tests/test_calibrate.py tests/air_quality/test_report.py
+    finish
+
+    # These tests measure delays, so they run alone.
+    step real-data with_real_data ignored_tests 11 real --skip real_data::combinations
+
+    slow strategy-pairs with_real_data ignored_tests 1 real_data::combinations
+    slow postgresql-tools postgres_tools
+    slow keywords ignored_tests 1 no_keyword_overflows
+    slow sql-fuzzer with_oracles sql_fuzzer
+    slow sql-time-series with_oracles long_tests 1 time_series_match_postgresql
+    slow sql-equivalences with_oracles long_tests 3 ten_thousand
+    slow fast-paths with OVERLAY_SEEDS=0..500 long_tests 1 fast_paths_match
+    slow datafusion-corpus with_oracles datafusion_corpus
+    slow other-suites other_suites
+    slow tpch with_release tpch
+    slow query-simulation with OVERLAY_SEEDS=0..500 long_tests 1 faults_never_cause
+    slow reproducibility with OVERLAY_SEEDS=0..20 long_tests 1 same_seed_gives_same_history
+    slow write-simulation with OVERLAY_SEEDS=0..500 long_tests 6 no_fault_
+    slow long-write-model with_release with OVERLAY_STEPS=5000 OVERLAY_KILLS=50 pytest tests/test_corrections.py
+    slow health-networks with_release with NETWORKS=20 INTERVAL=120 pytest -s tests/test_health.py -k simulated
+    slow long-history with_release with OVERLAY_SECONDS=1800 OVERLAY_RESUME_S_MAX=6 pytest -s tests/test_history.py
+    slow consensus-model cargo_tests 1 --release -p overlay-cluster three_leaders -- --ignored --nocapture
+    slow failure-detector with OVERLAY_MEMBERS=1000 cargo_tests 1 --release -p overlay-cluster traffic_per_member -- --nocapture
+    slow host-cache-model cargo_tests 1 -p overlay-host --features loom model -- --nocapture
+    slow append-cost with OVERLAY_PARTITIONS=1100 long_tests 1 append_to_a_large
+    slow kills with OVERLAY_KILLS=25 long_tests 1 killed_one
+    slow leader-kills with OVERLAY_KILLS=55 OVERLAY_KILLED=A OVERLAY_CLIENTS=20 long_tests 1 killed_one
+    slow append-kills with OVERLAY_KILLS=200 long_tests 1 across_leader_kills
+    slow joins with OVERLAY_JOINING=20 long_tests 1 many_join
+    slow import-under-load long_tests 1 adding_a_season
+    slow partition-limit long_tests 2 partition_limit
+    # Only the debug build checks for arithmetic overflow.
+    slow malformed with OVERLAY_MALFORMED=10000 cargo_tests 1 --workspace --test it frontends_reject_malformed
+    slow malformed-tls with REQUESTS=10000 pytest tests/operations -k malformed
+    slow six-hosts with_namespaces tests/six_hosts.sh "$target/debug"
+    slow postgresql-clients with_any_data postgres_clients
+    slow spark with_any_data spark
+    slow monitors monitors
+    slow fairness with_release fairness
+    slow live-writes with_release live_writes
+    slow small-machine with_release small_machine
+    slow mqtt-load with_release mqtt_load
+    slow isolation with_release python3 -B benches/isolation.py --overlay "$target/release/overlay" --seconds-max 1
+    slow readers with_release tests/readers/run "$target/release"
+    slow containers with_namespaces with_release containers
+    slow packages with_namespaces packages
+    slow arm arm
+}
+
+# Checks the rules of deny.toml.
+check_lock_file() {
+    need_conda cargo-deny cargo-deny=0.19
+    cargo-deny --locked --workspace check bans licenses sources
+}
+
+check_links() {
+    GIT_DIR=$(git -C "$OVERLAY_CI_CLONE" rev-parse --absolute-git-dir) python3 .ci/docs.py links
+}
+
+build_book() {
+    need_conda mdbook mdbook=0.5
+    mdbook build docs
+}
+
+check_workflows() {
+    need_conda actionlint actionlint=1.7 shellcheck
+    actionlint .github/workflows/*.yml
+}
+
+check_web() {
+    need_web_packages
+    npm --prefix web run check
+}
+
+has_network_namespaces() {
+    [ "$(id -u)" = 0 ] && command -v ip >/dev/null && ip netns add "overlay-probe-$BASHPID" && ip netns del "overlay-probe-$BASHPID"
+}
+
+# Runs a program in a network namespace of its own, if possible. Its nodes then cannot take a port from those of another step.
+isolated() {
+    if has_network_namespaces; then
+        unshare --net sh -c 'ip link set lo up && exec "$@"' - "$@"
+    else
+        "$@"
+    fi
+}
+
+with_namespaces() {
+    has_network_namespaces || skip "requires root and network namespaces"
+    "$@"
+}
+
+# Runs a command of the README, and fails if the README does not contain it or if it does not reuse the build.
+readme_command() {
+    local log=$scratch/$current.output
+    grep -qxF -- "$*" README.md
+    isolated "$@" 2>&1 | tee "$log"
+    if grep -E '^ +Compiling ' "$log"; then
+        echo "\`$*\` does not share the build of the tests"
+        return 1
+    fi
+}
+
+# Runs `cargo test` with the remaining arguments, and fails if fewer than the given number of tests ran.
+cargo_tests() {
+    local minimum=$1 log=$scratch/$current.output count
+    shift
+    cargo test --locked "$@" 2>&1 | tee "$log"
+    count=$(awk '/^test result: ok\./ { n += $4 } END { print n + 0 }' "$log")
+    echo "$count tests ran"
+    test "$count" -ge "$minimum"
+}
+
+# Runs the ignored integration tests that match a filter, one at a time: ignored_tests MINIMUM FILTER [TEST_OPTION...].
+ignored_tests() {
+    cargo_tests "$1" --workspace --test it -- --ignored --test-threads=1 "${@:2}"
+}
+
+# Runs all integration tests that match a filter, optimised, and prints their measurements: long_tests MINIMUM FILTER.
+long_tests() {
+    cargo_tests "$1" --workspace --test it --release -- --include-ignored --test-threads=1 --nocapture "$2"
+}
+
+pytest() {
+    need_python_packages
+    BIN_DIR=${programs:-$target/debug} noting_skips "$venv/bin/python" -m pytest "$@"
+}
+
+# Runs a command whose tests ask PostgreSQL and DuckDB.
+with_oracles() {
+    need_python_packages
+    with OVERLAY_PYTHON="$venv/bin/python" "$@"
+}
+
+unpack_real_data() (
+    flock 6
+    [ -d datasets/2020-fire ] || tar -xJf "$OVERLAY_SHARED/datasets/2020-fire.tar.xz"
+    test "$(find datasets/2020-fire/data -name '*.csv' | wc -l)" -eq 516
+) 6>"$scratch/data.lock"
+
+# Runs a command whose tests need the real data.
+with_real_data() {
+    [ -d "$OVERLAY_SHARED" ] || skip "$OVERLAY_SHARED does not exist"
+    unpack_real_data
+    DATASETS=$OVERLAY_SHARED/datasets SAMPLES=$OVERLAY_SHARED/datasets/samples FIRE=$PWD/datasets/2020-fire ORACLE=$OVERLAY_SHARED/oracle "$@"
+}
+
+# Runs a command whose tests generate data if there is no real data.
+with_any_data() {
+    if [ -d "$OVERLAY_SHARED" ]; then with_real_data "$@"; else "$@"; fi
+}
+
+web_tests() {
+    need_web_packages
+    OVERLAY_BIN_DIR=$target/debug npm --prefix web test
+}
+
+flight_jdbc() {
+    [ -f "${OVERLAY_JDBC_JAR:-}" ] || skip "requires the jar of Flight SQL's driver in OVERLAY_JDBC_JAR"
+    need_java
+    ignored_tests 1 jdbc_
+}
+
+# JDBC and R are large installations, so they are a slow check.
+postgres_clients() {
+    need_java
+    [ -f /usr/share/java/postgresql.jar ] || apt_install libpostgresql-jdbc-java
+    Rscript -e 'library(RPostgreSQL); library(dbplyr)' 2>/dev/null || apt_install --no-install-recommends r-cran-rpostgresql r-cran-dbplyr
+    command -v ogr2ogr >/dev/null || apt_install --no-install-recommends gdal-bin
+    [ -d /usr/lib/python3/dist-packages/qgis ] || apt_install --no-install-recommends python3-qgis qgis-providers
+    pytest tests/postgres/test_clients.py
+}
+
+# Compares what pandas, SQLAlchemy and other tools show for Overlay and for PostgreSQL.
+postgres_tools() {
+    install_tool postgres-tools from_pypi -r tests/postgres/requirements.txt
+    install_tool node-postgres from_npm tests/postgres/package.json
+    install_tool dbt from_pypi -r tests/postgres/dbt_requirements.txt
+    cd tests
+    DBT_PYTHON=$tools/dbt/bin/python NODE_PATH=$tools/node-postgres/node_modules BIN_DIR=$target/debug "$tools/postgres-tools/bin/python" -B -m postgres.tools
+}
+
+# Installs the Python package, checks its types and tests it.
+python_package() {
+    local copy=$scratch/$current-source environment=$scratch/$current-environment packages
+    need_python_packages
+    # The package must not stay in the cache, so it gets an environment that only reads the shared one.
+    python3 -m venv --without-pip "$environment"
+    packages=$(cd "$environment" && echo lib/python*/site-packages)
+    echo "$venv/$packages" >"$environment/$packages/shared.pth"
+    # Build from a copy, because the build writes into the source directory.
+    cp -r python "$copy"
+    pip_install "$environment" "${copy}[dask,pandas,polars${OVERLAY_TEST_SPARK:+,spark}]"
+    (cd "$copy" && "$environment/bin/python" -m mypy --no-error-summary src)
+    venv=$environment pytest -W error::ResourceWarning tests/client
+}
+
+spark() {
+    need_java
+    OVERLAY_TEST_SPARK=1 python_package
+}
+
+network_guide() {
+    packaging/make --quick --out "$scratch/wheel" "$target/debug"
+    python3 .ci/docs.py run docs/network.md tests/network_guide.py "$scratch"/wheel/*.whl
+}
+
+alerts() {
+    need_promtool
+    pytest tests/test_alerts.py
+}
+
+collectors() {
+    need_collectors
+    NODE_PATH=$tools/collectors/node_modules pytest tests/collectors
+}
+
+mqtt() {
+    need_mosquitto
+    pytest tests/mqtt "$@"
+}
+
+mqtt_load() {
+    with MQTT_MESSAGES=100000 MQTT_PUBLISHERS=2000 MQTT_TOKENS=2000 MQTT_SECONDS=60 MQTT_LATE_S_MAX=3 MQTT_MALFORMED=10000 MQTT_STRANGERS=5000 \
+        mqtt -s -k 'killed or test_limits'
+}
+
+acme() {
+    need_debian pebble pebble
+    pytest tests/test_acme.py
+}
+
+monitors() {
+    need_promtool
+    need_debian prometheus prometheus
+    if command -v micromamba >/dev/null; then need_conda grpcurl grpcurl=1.9; fi
+    noting_skips tests/monitors.sh "$target/debug"
+}
+
+sql_fuzzer() {
+    local seed
+    for seed in ${OVERLAY_SEED:-1 2 3}; do
+        OVERLAY_SEED=$seed long_tests 2 results_match_postgresql_and_duckdb
+    done
+}
+
+datafusion_corpus() {
+    local version=55.2.0
+    # This downloads and unpacks the crate.
+    (cd / && cargo info "datafusion-sqllogictest@$version")
+    "$OVERLAY_PYTHON" -B tests/datafusion_corpus.py "${CARGO_HOME:-$HOME/.cargo}"/registry/src/*/"datafusion-sqllogictest-$version" "$target/debug/overlay"
+}
+
+other_suites() {
+    [ -d "${OVERLAY_SUITES:-}" ] || skip "requires the test suites of other systems in OVERLAY_SUITES"
+    need_python_packages
+    cargo build --locked --release
+    cd tests
+    BIN_DIR=$target/release "$venv/bin/python" -B -m postgres.suites "$OVERLAY_SUITES" --details "$PWD/suites.txt"
+}
+
+# Runs a command after building the optimised programs.
+with_release() {
+    cargo build --locked --release
+    programs=$target/release
+    "$@"
+}
+
+# The text of the queries comes from an old version of DuckDB, so this has an environment of its own.
+tpch() {
+    install_tool tpch from_pypi tpchgen-cli pyarrow duckdb==1.1.3
+    "$tools/tpch/bin/python" -B tests/tpch.py "$target/release/overlay"
+}
+
+fairness() {
+    need_python_packages
+    PYTHONPATH=python/src "$venv/bin/python" -B benches/fairness.py --overlay "$target/release/overlay" --quick --only equal_10x
+}
+
+small_machine() {
+    need_python_packages
+    "$venv/bin/python" -B benches/small_machine.py --overlay "$target/release/overlay"
+}
+
+live_writes() {
+    need_debian influxd influxdb
+    need_debian victoria-metrics victoria-metrics
+    python3 -B benches/live.py --overlay "$target/release/overlay" --rounds 3 --seconds 1 --rows 6000000 --peer-rows 600000
+}
+
+containers() {
+    docker compose version || need_conda docker-compose docker-compose
+    packaging/image "$target/release"
+    tests/containers.sh
+}
+
+packages() {
+    command -v debootstrap >/dev/null || apt_install debootstrap
+    packaging/make ${PROGRAM_DIR:+"$PROGRAM_DIR"}
+    # The budgets of size and time apply only to the build that is released.
+    packaging/try ${PROGRAM_DIR:+--no-budget}
+}
+
+# ARM_PROFILE=release tests the optimised programs, which take longer to build.
+arm() {
+    local triple=aarch64-unknown-linux-gnu profile=${ARM_PROFILE:-dev}
+    [ -d "$(rustc --print target-libdir --target "$triple")" ] || skip "requires \`rustup target add $triple\`"
+    apt_install gcc-aarch64-linux-gnu libc6-dev-arm64-cross qemu-user
+    CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_LINKER=aarch64-linux-gnu-gcc cargo build --locked --profile "$profile" --target "$triple"
+    tests/arm.sh "$target/$triple/${profile/#dev/debug}"
+}
