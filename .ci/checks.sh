@@ -33,37 +33,36 @@ run_steps() {
     step quickstart python3 .ci/docs.py run docs/quickstart.md "$target/debug"
     step sensors python3 .ci/docs.py run docs/analyse/sensors.md "$target/debug"
     step corrections python3 .ci/docs.py run docs/analyse/corrections.md "$target/debug"
-    step delta-export pytest tests/test_delta_export.py
-    step xlsx pytest tests/test_xlsx.py
+    step delta-export marked_tests delta-export
     step alerts alerts
-    step health pytest tests/test_health.py
+    step unmarked with_any_data unmarked_tests
     finish two-hosts
 
-    background retention pytest tests/test_backup.py -k retention
-    step operations pytest tests/operations
+    background retention marked_tests backup -k retention
+    step operations marked_tests operations
     step acme acme
-    step declared pytest tests/air_quality/test_declared.py tests/air_quality/test_current.py
+    step declared marked_tests declared
     finish retention
 
-    background backup pytest tests/test_backup.py -k 'not retention'
-    step samples with_real_data pytest tests/air_quality/test_import.py
-    step air-quality with_real_data pytest tests/air_quality --ignore tests/air_quality/test_import.py --ignore tests/air_quality/test_declared.py --ignore tests/air_quality/test_current.py --ignore tests/air_quality/test_report.py
+    background backup marked_tests backup -k 'not retention'
+    step samples with_real_data marked_tests samples
+    step air-quality with_real_data marked_tests air-quality
     finish backup
 
     step labs python3 .ci/docs.py run docs/teach/{labs,lab_routing,lab_chunking,lab_fairness,lab_failure,lab_split}.md "$target/debug"
     step network-guide network_guide
-    step postgresql-port with_any_data with OVERLAY_CLIENTS='psql psycopg2 psycopg3' pytest tests/postgres
+    step postgresql-port with_any_data with OVERLAY_CLIENTS='psql psycopg2 psycopg3' marked_tests postgresql-port
 
     # These use free ports, so a second one takes the place of the Rust tests when those end. The longest comes first.
     queued web-tests web_tests
     queued python with_any_data python_package
-    queued history pytest tests/test_history.py
+    queued history marked_tests history
     queued collectors collectors
     queued mqtt mqtt
     queued sql-oracles with_oracles OVERLAY_STATEMENTS=0..300 ignored_tests 2 results_match_postgresql_and_duckdb
-    queued write-model pytest tests/test_corrections.py
+    queued write-model marked_tests write-model
     queued jdbc flight_jdbc
-    queued calibrate pytest tests/test_calibrate.py tests/air_quality/test_report.py
+    queued calibrate marked_tests calibrate
     finish
 
     # These tests measure delays, so they run alone.
@@ -192,6 +191,28 @@ pytest() {
     BIN_DIR=${programs:-$target/debug} noting_skips "$venv/bin/python" -m pytest "$@"
 }
 
+# Prints the Python test files whose marker matches a pattern (-l), or the others (-L). `pytest -m` would import every file in
+# every step, also those whose packages only one step installs.
+test_files() {
+    grep -rxE "$1" --include='test_*.py' "pytestmark = pytest.mark.step\(\"($2)\"\)" tests | LC_ALL=C sort
+}
+
+# Runs the Python test files that name a step: marked_tests NAME [OPTION...].
+marked_tests() {
+    local files
+    mapfile -t files < <(test_files -l "$1")
+    test "${#files[@]}" -gt 0
+    pytest "${files[@]}" "${@:2}"
+}
+
+# Runs the files that no step selects, so that neither a new file nor a misspelt marker is omitted.
+unmarked_tests() {
+    local files
+    mapfile -t files < <(test_files -L "$(sed -nE 's/.* marked_tests ([a-z-]+).*/\1/p' .ci/checks.sh | paste -sd '|')")
+    test "${#files[@]}" -gt 0
+    pytest "${files[@]}"
+}
+
 # Runs a command whose tests ask PostgreSQL and DuckDB.
 with_oracles() {
     need_python_packages
@@ -258,7 +279,7 @@ python_package() {
     cp -r python "$copy"
     pip_install "$environment" "${copy}[dask,pandas,polars${OVERLAY_TEST_SPARK:+,spark}]"
     (cd "$copy" && "$environment/bin/python" -m mypy --no-error-summary src)
-    venv=$environment pytest -W error::ResourceWarning tests/client
+    venv=$environment marked_tests python -W error::ResourceWarning
 }
 
 spark() {
@@ -273,17 +294,17 @@ network_guide() {
 
 alerts() {
     need_promtool
-    pytest tests/test_alerts.py
+    marked_tests alerts
 }
 
 collectors() {
     need_collectors
-    NODE_PATH=$tools/collectors/node_modules pytest tests/collectors
+    NODE_PATH=$tools/collectors/node_modules marked_tests collectors
 }
 
 mqtt() {
     need_mosquitto
-    pytest tests/mqtt "$@"
+    marked_tests mqtt "$@"
 }
 
 mqtt_load() {
@@ -293,7 +314,7 @@ mqtt_load() {
 
 acme() {
     need_debian pebble pebble
-    pytest tests/test_acme.py
+    marked_tests acme
 }
 
 monitors() {

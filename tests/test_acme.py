@@ -13,6 +13,8 @@ import pytest
 from influx import post, serving
 from launcher import Cluster, wait_until
 
+pytestmark = pytest.mark.step("acme")
+
 # Only Pebble can resolve this name, as if it led to a router.
 NAME = "air.test"
 

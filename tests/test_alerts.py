@@ -15,6 +15,9 @@ from http.client import HTTPConnection
 from urllib.parse import urlencode
 
 import launcher
+import pytest
+
+pytestmark = pytest.mark.step("alerts")
 
 PACKAGING = launcher.PROJECT / "packaging"
 RULES = PACKAGING / "prometheus/alerts.yml"

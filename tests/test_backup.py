@@ -21,6 +21,8 @@ from pathlib import Path
 import launcher
 import pytest
 
+pytestmark = pytest.mark.step("backup")
+
 TIMEOUT_S = 180
 NOON = datetime.now(timezone.utc).replace(hour=12, minute=0, second=0, microsecond=0)
 

@@ -10,6 +10,8 @@ from datetime import UTC, datetime, timedelta
 import pytest
 from launcher import Cluster
 
+pytestmark = pytest.mark.step("calibrate")
+
 START = datetime(2024, 6, 1, tzinfo=UTC)
 HOURS = 240
 MIDDLE = "2024-06-06"

@@ -22,7 +22,10 @@ from concurrent.futures import ThreadPoolExecutor
 
 import launcher
 import pyarrow.ipc
+import pytest
 from ask_oracle import temporary_postgresql
+
+pytestmark = pytest.mark.step("write-model")
 
 STEPS = int(os.environ.get("OVERLAY_STEPS", 60))
 KILLS = int(os.environ.get("OVERLAY_KILLS", 1))

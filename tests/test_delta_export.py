@@ -19,7 +19,10 @@ import polars
 import pyarrow as pa
 import pyarrow.compute
 import pyarrow.parquet
+import pytest
 from deltalake import DeltaTable
+
+pytestmark = pytest.mark.step("delta-export")
 
 # Not a whole millisecond, which is the precision of a file's bounds.
 START = datetime(2024, 1, 1, 0, 0, 0, 500, timezone.utc)

@@ -30,6 +30,8 @@ import launcher
 import pytest
 from influx import post
 
+pytestmark = pytest.mark.step("history")
+
 SECONDS = float(os.environ.get("OVERLAY_SECONDS", 40))
 SEED = int(os.environ.get("OVERLAY_SEED", random.randrange(1 << 32)))
 RESUME_S_MAX = float(os.environ.get("OVERLAY_RESUME_S_MAX", math.inf))

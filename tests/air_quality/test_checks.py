@@ -12,6 +12,8 @@ import pytest
 from .checks import HOUR, check_series, clock_hours, mean
 from .support import Node, comparable
 
+pytestmark = pytest.mark.step("air-quality")
+
 SEED = int(os.environ.get("SEED", random.randrange(2**32)))
 START = int(datetime(2024, 6, 1, tzinfo=UTC).timestamp())
 SITES = ["smoke", "failing", "stuck", "flagged", "slowing"]

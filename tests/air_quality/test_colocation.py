@@ -15,6 +15,8 @@ from launcher import PROJECT, Cluster
 
 from . import required_directory
 
+pytestmark = pytest.mark.step("air-quality")
+
 ARCHIVE = required_directory("DATASETS") / "epa-colocation-2019.tar.xz"
 ORACLE = required_directory("ORACLE") / "colocation"
 SENSORS = ["RT01", "RT02", "RT03"]

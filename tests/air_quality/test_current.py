@@ -9,7 +9,10 @@ import unittest
 import urllib.request
 from datetime import UTC, datetime
 
+import pytest
 from launcher import Cluster, wait_until
+
+pytestmark = pytest.mark.step("declared")
 
 COLUMNS = ["pm25", "pm10_a", "pm10_b", "o3_ugm3", "o3_ppb", "no2_ppb", "co", "humidity"]
 VALUES = "pm25 pm10_a pm10_b o3_ugm3=OZONE:UG/M3 o3_ppb=OZONE:PPB no2_ppb=NO2:PPB co=CO:VOLTS humidity".split()

@@ -15,10 +15,13 @@ from datetime import UTC, datetime, timedelta
 from typing import NamedTuple
 from zoneinfo import ZoneInfo
 
+import pytest
 from launcher import Cluster, generate_dataset, linked_config
 
 from .checks import check_series, clock_hours
 from .support import DAILY_COLUMNS, DAILY_SQL, Node, comparable
+
+pytestmark = pytest.mark.step("declared")
 
 SEED = int(os.environ.get("SEED", random.randrange(2**32)))
 START = datetime(2024, 11, 1, tzinfo=UTC)

@@ -3,7 +3,11 @@
 import shlex
 import unittest
 
+import pytest
+
 from .support import Node
+
+pytestmark = pytest.mark.step("air-quality")
 
 # The second reading of s1 has an impossible humidity, and the third no concentration.
 ROWS = """time,sensor,name,kind,pm25_a,pm25_b,raw pm,humidity,temperature

@@ -8,8 +8,12 @@ from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
+import pytest
+
 from . import required_directory
 from .support import TIMEOUT_S, Node
+
+pytestmark = pytest.mark.step("air-quality")
 
 SAMPLES = required_directory("SAMPLES")
 HOUR = datetime(2024, 4, 10, 18)

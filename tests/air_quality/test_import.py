@@ -17,7 +17,11 @@ from pathlib import Path
 
 import duckdb
 
+import pytest
+
 from . import required_directory
+
+pytestmark = pytest.mark.step("samples")
 
 SAMPLES = required_directory("SAMPLES")
 NULL_MARKERS = "('', '-', '--', '---', 'm', 'mm', 'n.a.', 'nodata', 'no data', 'na', 'n/a', '#n/a', 'null', 'nan', 'nat', 'none', '\\n')"

@@ -6,9 +6,12 @@ import subprocess
 import sys
 import unittest
 
+import pytest
 from launcher import PROGRAM, PROJECT
 
 from . import required_directory
+
+pytestmark = pytest.mark.step("air-quality")
 
 FIRE = required_directory("FIRE")
 PAGE = PROJECT / "docs/analyse/recipes.md"

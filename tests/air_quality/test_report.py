@@ -14,6 +14,8 @@ from launcher import Cluster, linked_config
 
 from .checks import check_series, clock_hours
 
+pytestmark = pytest.mark.step("calibrate")
+
 SEED = 1
 OFFSET = pd.Timedelta(hours=12)
 JUNE = pd.date_range("2024-06-01", "2024-06-30")

@@ -8,9 +8,13 @@ from collections import defaultdict
 from datetime import datetime, timedelta
 from zoneinfo import ZoneInfo
 
+import pytest
+
 from . import required_directory
 from .checks import check_series, clock_hours
 from .support import DAILY_COLUMNS, DAILY_SQL, Node, comparable
+
+pytestmark = pytest.mark.step("air-quality")
 
 SAMPLES = required_directory("SAMPLES")
 FIRE = required_directory("FIRE")

@@ -10,7 +10,11 @@ import urllib.error
 import urllib.request
 from datetime import UTC, datetime, timedelta
 
+import pytest
+
 from .support import Node
+
+pytestmark = pytest.mark.step("air-quality")
 
 SEED = int(os.environ.get("SEED", random.randrange(2**32)))
 START = datetime(2024, 6, 1, tzinfo=UTC)

@@ -38,6 +38,9 @@ import pyarrow.parquet
 
 import overlay_client
 import overlay_client.upload
+import pytest
+
+pytestmark = pytest.mark.step("python")
 
 ORACLE = os.environ.get("ORACLE") and Path(os.environ["ORACLE"]).resolve()
 DOCS = Path(__file__).resolve().parents[2] / "docs"

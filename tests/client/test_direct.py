@@ -16,7 +16,11 @@ import pyarrow as pa
 
 import overlay_client
 
+import pytest
+
 from .test_client import node
+
+pytestmark = pytest.mark.step("python")
 
 SEPTEMBER = datetime.datetime(2020, 9, 1, tzinfo=datetime.timezone.utc)
 TOTALS = "SELECT parameter, count(aqi), sum(aqi) FROM observations WHERE {} GROUP BY 1"

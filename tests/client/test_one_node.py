@@ -7,6 +7,8 @@ from launcher import Cluster, linked_config
 
 import overlay_client
 
+pytestmark = pytest.mark.step("python")
+
 OPENAQ = "location_id,sensors_id,location,datetime,lat,lon,parameter,units,value\n" + "".join(
     f"{site},{site}0,Park,2024-01-10T0{hour}:00:00+00:00,51.5,-0.1,pm25,µg/m³,{site * hour}\n" for site in (7, 8) for hour in (1, 2)
 )

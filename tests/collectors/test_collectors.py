@@ -29,6 +29,8 @@ from influx import DATABASE, InfluxDB, post
 from influxdb_client.client.write_api import SYNCHRONOUS
 from launcher import Cluster, linked_config, wait_until
 
+pytestmark = pytest.mark.step("collectors")
+
 TIME_NS = 1_700_000_000_123_456_789
 UNITS_NS = {"s": 10**9, "ms": 10**6, "us": 10**3, "ns": 1}
 V1_PRECISIONS = {"s": "s", "ms": "ms", "us": "u", "ns": "n", "nanosecond": "n", "microsecond": "u", "millisecond": "ms", "second": "s"}

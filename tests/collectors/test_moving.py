@@ -17,6 +17,8 @@ import pytest
 from influx import DATABASE, InfluxDB, post
 from launcher import PROJECT, Cluster
 
+pytestmark = pytest.mark.step("collectors")
+
 QUERIES = re.findall(r"^\| `(.+)` \| `(.+)` \|$", (PROJECT / "docs/analyse/from_influxdb.md").read_text(), re.M)
 TIME_NS = 1_700_000_000_000_000_000
 

@@ -15,6 +15,8 @@ from launcher import wait_until
 
 from .harness import add_device, count, mosquitto_pub, refusals, running, select, size
 
+pytestmark = pytest.mark.step("mqtt")
+
 ACCEPTED = b"\x20\x02\x00\x00"
 ACKNOWLEDGED = b"\x40\x02\x00\x01"
 TOPIC = "airgradient/readings/one"

@@ -14,6 +14,8 @@ from launcher import PROJECT, wait_until
 
 from .harness import Mosquitto, add_device, count, mosquitto_pub, paho_client, publish_all, refusals, running, select, size
 
+pytestmark = pytest.mark.step("mqtt")
+
 FILES = {path.stem: tomllib.loads(path.read_text())["messages"] for path in (PROJECT / "tests/devices/requests").glob("*.toml")}
 KINDS = ["airgradient", "chirpstack", "esphome", "tasmota", "things-stack", "zigbee2mqtt"]
 TOPIC = "tele/shed/SENSOR"

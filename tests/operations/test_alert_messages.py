@@ -5,9 +5,12 @@ import time
 import unittest
 
 import launcher
+import pytest
 from launcher import wait_until
 
 from .test_objects import Receiver, alerts
+
+pytestmark = pytest.mark.step("operations")
 
 #: The last name tries to mention a whole channel.
 NAMES = [f"School {number}" for number in range(17)] + ["<!channel> @here"]

@@ -11,12 +11,16 @@ import unittest
 from datetime import datetime, timedelta, timezone
 from pathlib import Path
 
+import pytest
+
 from .support import Cluster
 from .test_security import POLICY
 
 import grpc
 import launcher
 import psycopg
+
+pytestmark = pytest.mark.step("operations")
 
 REQUESTS = launcher.PROJECT / "tests/devices/requests"
 #: The parameter and the unit of the columns that the requests fill, as in docs/reference/mappings.md.

@@ -9,6 +9,8 @@ import pytest
 from influx import post
 from launcher import Cluster
 
+pytestmark = pytest.mark.step("operations")
+
 FREE_PORTS = ["--port", "0", "--device-port", "0"]
 
 

@@ -6,7 +6,10 @@ import io
 import urllib.request
 
 import duckdb
+import pytest
 from launcher import Cluster, linked_config
+
+pytestmark = pytest.mark.step("operations")
 
 ALONE = {"processes": {"A": {"host": "127.0.0.1", "port": 0}}}
 READINGS = """

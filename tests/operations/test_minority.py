@@ -5,6 +5,7 @@ import os
 import signal
 from concurrent.futures import ThreadPoolExecutor
 
+import pytest
 from launcher import wait_until
 
 from .clients import ClientTest, call_options, statement
@@ -13,6 +14,8 @@ from .support import TOTAL, TOTAL_SQL
 import grpc
 import overlay_client
 import psycopg
+
+pytestmark = pytest.mark.step("operations")
 
 REASON = "C reaches 1 of 3 members"
 

@@ -8,10 +8,13 @@ import time
 import unittest
 
 import launcher
+import pytest
 from launcher import wait_until
 
 from .support import NODES, Cluster
 from .test_security import POLICY
+
+pytestmark = pytest.mark.step("operations")
 
 #: The position of each sensor. Two are neighbours.
 HOMES = {"elm_street_12": (48.781234, 9.181234), "elm_street_14": (48.781301, 9.181302), "hill": (48.812345, 9.212345)}

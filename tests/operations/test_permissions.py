@@ -3,6 +3,8 @@
 import datetime
 import json
 
+import pytest
+
 from .clients import ClientTest, call_options, statement
 from .support import TOTAL, TOTAL_SQL
 
@@ -12,6 +14,8 @@ import psycopg
 import pyarrow as pa
 from overlay_client.protobuf import command, field, first, integer
 from pyarrow import flight
+
+pytestmark = pytest.mark.step("operations")
 
 
 def reading(hour, value):

@@ -9,8 +9,12 @@ import time
 import unittest
 from datetime import datetime
 
+import pytest
+
 from .support import Cluster
 from .test_security import POLICY
+
+pytestmark = pytest.mark.step("operations")
 
 HOUR_S = 3600
 #: The PM2.5 of the outdoor sites, which are near Stuttgart. It was higher by `EARLIER` until three hours ago.

@@ -11,11 +11,14 @@ import signal
 import threading
 import unittest
 
+import pytest
 from launcher import PROGRAM, wait_until
 
 from .support import LARGE_SQL, NODES, ROWS, TOTAL, TOTAL_SQL, Cluster
 
 import overlay_client
+
+pytestmark = pytest.mark.step("operations")
 
 
 class Rolling(unittest.TestCase):

@@ -15,6 +15,7 @@ import subprocess
 import tempfile
 import unittest
 
+import pytest
 from launcher import PROJECT, wait_until
 
 from .support import LARGE_SQL, NODES, ROWS, TOTAL, TOTAL_SQL, Cluster
@@ -28,6 +29,8 @@ import psycopg
 import pyarrow as pa
 from overlay_client.protobuf import command, field, first
 from pyarrow import flight
+
+pytestmark = pytest.mark.step("operations")
 
 POLICY = re.findall(r'\("(/[^"]*)", (\w+)\)', (PROJECT / "crates/transport/src/access_policy.rs").read_text())
 ROLES = ["read", "append", "write", "admin"]

@@ -8,6 +8,8 @@ import random
 import unittest
 from urllib.parse import quote
 
+import pytest
+
 from .clients import ClientTest, call_options, statement
 from .support import TOTAL
 
@@ -20,6 +22,8 @@ import psycopg
 import pyarrow as pa
 from overlay_client.protobuf import field
 from pyarrow import flight
+
+pytestmark = pytest.mark.step("operations")
 
 
 class Protocols(ClientTest):

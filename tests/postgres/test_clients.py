@@ -16,8 +16,12 @@ from pathlib import Path
 import psycopg
 import psycopg2
 
+import pytest
+
 from . import tools
 from .support import FAILS_LATE, SLOW, cluster, run
+
+pytestmark = pytest.mark.step("postgresql-port")
 
 HERE = Path(__file__).parent
 ORACLE = os.environ.get("ORACLE")

@@ -11,6 +11,8 @@ import pytest
 from . import tools
 from .support import FAILS_LATE, Cluster, run
 
+pytestmark = pytest.mark.step("postgresql-port")
+
 FORMATS = ["", "WITH BINARY", "(FORMAT csv, HEADER)", "CSV NULL 'none' DELIMITER ';'", "(DELIMITER '|', NULL '')"]
 
 

@@ -10,6 +10,8 @@ import pytest
 
 from .support import cluster
 
+pytestmark = pytest.mark.step("postgresql-port")
+
 TOPICS = ["any_all", "asof_join", "datetime_functions", "distinct_on", "gap_fill", "generate_series", "pivot", "time_bucket", "time_series"]
 
 

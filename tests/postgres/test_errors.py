@@ -10,6 +10,8 @@ import pytest
 
 from . import tools
 
+pytestmark = pytest.mark.step("postgresql-port")
+
 SETUP = """
     CREATE TABLE odd (at timestamptz NOT NULL, "Temp(C)" double precision, a__b bigint, "does not exist" text,
         "Plan" smallint, "syntax error" boolean, "Subquery" bigint, "pm2.5" numeric(4, 1));

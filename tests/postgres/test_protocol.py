@@ -9,7 +9,11 @@ import struct
 import time
 import unittest
 
+import pytest
+
 from .support import FAILS_LATE, SLOW, cluster
+
+pytestmark = pytest.mark.step("postgresql-port")
 
 TIMEOUT_S = 30
 

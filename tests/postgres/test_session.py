@@ -9,7 +9,11 @@ from decimal import Decimal
 
 import psycopg
 
+import pytest
+
 from .support import SLOW, Cluster, cluster
+
+pytestmark = pytest.mark.step("postgresql-port")
 
 
 class Session(unittest.TestCase):

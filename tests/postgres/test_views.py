@@ -17,6 +17,8 @@ from .support import Cluster, run
 sys.path.insert(0, str(launcher.PROJECT / "python/src"))
 import overlay_client
 
+pytestmark = pytest.mark.step("postgresql-port")
+
 READINGS = "at,site,pm\n" + "".join(
     f"2024-03-0{day}T{hour:02}:00:00Z,s{site},{(day * 37 + hour * 11 + site * 101) % 503}.5\n"
     for day in (1, 2, 3)

@@ -9,6 +9,8 @@ import pytest
 
 from .support import Cluster
 
+pytestmark = pytest.mark.step("postgresql-port")
+
 
 @pytest.fixture(scope="module")
 def cluster():
