@@ -193,7 +193,7 @@ class Scenarios:
             while (start := now_us()) < seconds * 1e6:
                 getattr(client, f"scan_{protocol}")()
                 end = now_us()
-                times = {"due_us": start, "start_us": start, "end_us": end, "run_us": end - start}
+                times = {"due_us": start, "start_us": start, "first_chunk_us": end, "end_us": end, "run_us": end - start}
                 records.append({"run": "load", "team": client.team, "kind": protocol, **times, "rows": 0, "bytes": 0, "tries": 1, "status": "ok"})
             return records
 

@@ -37,6 +37,7 @@ use clap::parser::ValueSource;
 pub use error::{CliError, Exit};
 
 use arguments::{GlobalArgs, NodeArgs};
+use commands::bench::BenchCommand;
 use commands::{
     Arguments, ClusterCommand, Command, ConfigCommand, GenerateCommand, InspectCommand, KeyCommand, TableCommand,
 };
@@ -66,12 +67,7 @@ pub fn run() -> ExitCode {
             return error.exit.into();
         }
     }
-    // The demo, a new service and a joining node keep their state in their own directory, whatever its parents contain.
-    let is_self_contained = matches!(
-        arguments.command,
-        Command::Demo(_) | Command::Init(_) | Command::Node(NodeArgs { join: Some(_), .. })
-    );
-    if !is_self_contained
+    if !is_self_contained(&arguments.command)
         && is_config_default
         && let Some(file) = local_state::discover()
     {
@@ -110,6 +106,17 @@ pub fn run() -> ExitCode {
             commands::faults::note_faults_after(&error, common);
             error.exit.into()
         }
+    }
+}
+
+/// Returns whether a command keeps its state in its own directory, whatever the parent directories contain.
+fn is_self_contained(command: &Command) -> bool {
+    match command {
+        Command::Demo(_) | Command::Init(_) | Command::Node(NodeArgs { join: Some(_), .. }) => true,
+        Command::Cluster(ClusterCommand::Bench(bench)) | Command::UngroupedCluster(ClusterCommand::Bench(bench)) => {
+            matches!(bench.command, Some(BenchCommand::Strategies(_)))
+        }
+        _ => false,
     }
 }
 

@@ -1,4 +1,4 @@
-//! Manages the demo's node processes and the temporary directory with their data, configuration, state and logs.
+//! A temporary six-node cluster: its processes, and the directory with their data, configuration, state and logs.
 //!
 //! Dropping a [`Sandbox`] kills the processes and removes the directory, unless [`Sandbox::keep`] was called.
 
@@ -25,9 +25,10 @@ use crate::cli::error::{CliError, Exit};
 use crate::cli::spawn::{self, Lifetime, NodeProcess};
 use crate::cli::target::Target;
 
-/// The demo's configuration, except for its ports and paths.
+/// The configuration, except for its ports and paths.
 const CONFIG_TEMPLATE: &str = include_str!("../../configs/one_host.json");
 const DATASET: &str = "demo";
+const CACHE_DIR: &str = "cache";
 pub const CONFIG_FILE: &str = "overlay.json";
 /// The first date of the second team in the shipped configuration.
 const SECOND_TEAM_START: (u16, u8, u8) = (2020, 8, 21);
@@ -38,85 +39,105 @@ const READY_TIMEOUT: Duration = Duration::from_secs(60);
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// The demo's directory and node processes.
+/// A temporary directory and its node processes.
 pub struct Sandbox {
-    /// Whether the nodes may outlive the demo.
+    /// Whether the nodes may outlive this process.
     lifetime: Lifetime,
-    processes: DemoProcesses,
+    processes: NodeProcesses,
     /// The nodes that stored partitions at the start.
     data_nodes: Vec<NodeId>,
     /// The configuration, once it is written.
     cluster: Option<(GlobalArgs, Target)>,
+    dataset_root: PathBuf,
+    /// The absolute path of `directory`.
+    path: PathBuf,
     directory: Option<TempDir>,
     /// The working directory at startup.
     original_directory: Option<PathBuf>,
 }
 
-/// The nodes that the demo has started and not killed. Dropping this kills them.
+/// The nodes that were started and not killed. Dropping this kills them.
 #[derive(Default)]
-struct DemoProcesses(Vec<NodeProcess>);
+struct NodeProcesses(Vec<NodeProcess>);
 
-impl Drop for DemoProcesses {
+impl Drop for NodeProcesses {
     fn drop(&mut self) {
         spawn::kill_all(&mut self.0);
     }
 }
 
-/// Statistics of the generated and ingested dataset.
-pub struct DemoData {
-    pub generated: GeneratedSize,
+/// Statistics of the ingested dataset.
+pub struct IngestedData {
+    pub rows: u64,
+    /// The days that have rows, in ascending order.
     pub dates: Vec<Date>,
     pub parquet_bytes: u64,
     pub rows_rejected: u64,
 }
 
 impl Sandbox {
-    /// Returns an empty sandbox whose nodes will have the given lifetime.
-    pub fn new(lifetime: Lifetime) -> Sandbox {
-        Sandbox {
+    /// Creates the directory and makes it the working directory, in which the nodes write their logs.
+    pub fn new(lifetime: Lifetime) -> Result<Sandbox, CliError> {
+        let io_error = |error: io::Error| {
+            CliError::with_cause(Exit::FAILED, "cannot create a temporary directory; check TMPDIR", &error)
+        };
+        let directory = tempfile::Builder::new().prefix("overlay-demo-").tempdir().map_err(io_error)?;
+        let path = fs::canonicalize(directory.path()).map_err(io_error)?;
+        let original_directory = env::current_dir().ok();
+        env::set_current_dir(&path).map_err(io_error)?;
+        Ok(Sandbox {
             lifetime,
             data_nodes: Vec::new(),
-            processes: DemoProcesses::default(),
+            processes: NodeProcesses::default(),
             cluster: None,
-            directory: None,
-            original_directory: None,
-        }
+            dataset_root: path.join(DATASET),
+            path,
+            directory: Some(directory),
+            original_directory,
+        })
     }
 
-    /// Creates the directory, the configuration, the dataset and its Parquet cache.
-    pub async fn create(&mut self, days: u32, seed: u64) -> Result<DemoData, CliError> {
-        let io_error =
-            |message: &'static str| move |error: io::Error| CliError::with_cause(Exit::FAILED, message, &error);
-        let directory = tempfile::Builder::new().prefix("overlay-demo-").tempdir();
-        let directory =
-            directory.map_err(io_error("cannot create a temporary directory for the demo; check TMPDIR"))?;
-        let path = fs::canonicalize(directory.path())
-            .map_err(io_error("cannot find the absolute path of the demo's temporary directory"))?;
-        self.directory = Some(directory);
-        // Nodes inherit the working directory and write their logs there.
-        self.original_directory = env::current_dir().ok();
-        env::set_current_dir(&path).map_err(io_error("cannot change to the demo's temporary directory"))?;
-        let config = path.join(CONFIG_FILE);
-        fs::write(&config, config_text(&path)).map_err(io_error("cannot write the demo's configuration file"))?;
-        let global = GlobalArgs { config, leader: Vec::new() };
+    /// Generates AirNow files for 6 to 46 days, of which both teams of the shipped configuration get some.
+    pub async fn generate(&self, days: u32, seed: u64) -> Result<GeneratedSize, CliError> {
+        let root = self.path.join(DATASET);
+        let options = GenerateOptions { days, sites: SITES, seed, from: first_day(days), ..GenerateOptions::default() };
+        run_blocking(move || generate(&root, &options)).await
+    }
+
+    /// Uses the AirNow files in `root`, an absolute path, instead of generated ones. Nothing is written there.
+    pub fn use_dataset(&mut self, root: PathBuf) {
+        self.dataset_root = root;
+    }
+
+    /// Converts the dataset to Parquet.
+    pub async fn ingest(&self) -> Result<IngestedData, CliError> {
+        let root = self.dataset_root.clone();
+        let cache = self.path.join(CACHE_DIR);
+        run_blocking(move || ingest(&root, cache)).await
+    }
+
+    /// Writes the shipped configuration with free ports and the sandbox's paths, after applying `change` to it.
+    pub fn configure(&mut self, change: impl FnOnce(&mut Value)) -> Result<(), CliError> {
+        let mut config = base_config(&self.path, &self.dataset_root);
+        change(&mut config);
+        let global = GlobalArgs { config: self.config(), leader: Vec::new() };
+        fs::write(&global.config, format!("{config:#}\n")).map_err(|error| {
+            CliError::with_cause(Exit::FAILED, format!("cannot write {}", global.config.display()), &error)
+        })?;
         let target = Target::read(&global, &OverrideArgs::default())?;
         self.cluster = Some((global, target));
-        let data = tokio::task::spawn_blocking(move || generate_and_ingest(&path, days, seed)).await;
-        data.map_err(|error| {
-            CliError::with_cause(Exit::FAILED, "the task that generates the demo data stopped unexpectedly", &error)
-        })?
-        .map_err(|error| CliError::from_error(Exit::FAILED, &error))
+        Ok(())
     }
 
     fn cluster(&self) -> Result<&(GlobalArgs, Target), CliError> {
         self.cluster
             .as_ref()
-            .ok_or_else(|| CliError::new(Exit::FAILED, "internal error: the demo configuration has not been created"))
+            .ok_or_else(|| CliError::new(Exit::FAILED, "internal error: the cluster has not been configured"))
     }
 
-    /// Returns the directory, or an empty path before [`Sandbox::create`].
+    /// Returns the directory.
     pub fn directory(&self) -> &Path {
-        self.cluster.as_ref().and_then(|(global, _)| global.config.parent()).unwrap_or(Path::new(""))
+        &self.path
     }
 
     /// Returns the path of the configuration file.
@@ -327,16 +348,21 @@ impl Drop for Sandbox {
     }
 }
 
-fn generate_and_ingest(directory: &Path, days: u32, seed: u64) -> Result<DemoData, overlay_storage::Error> {
-    let root = directory.join(DATASET);
-    let options = GenerateOptions { days, sites: SITES, seed, from: first_day(days), ..GenerateOptions::default() };
-    let generated = generate(&root, &options)?;
-    let dataset = Dataset::open(&root)?;
-    let cache = directory.join("cache");
+async fn run_blocking<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T, overlay_storage::Error> + Send + 'static,
+) -> Result<T, CliError> {
+    match tokio::task::spawn_blocking(work).await {
+        Ok(result) => result.map_err(|error| CliError::from_error(Exit::FAILED, &error)),
+        Err(error) => Err(CliError::with_cause(Exit::FAILED, "cannot prepare the data", &error)),
+    }
+}
+
+fn ingest(root: &Path, cache: PathBuf) -> Result<IngestedData, overlay_storage::Error> {
+    let dataset = Dataset::open(root)?.with_name(DATASET);
     let options = RunOptions { cache, range: DateRange::ALL, layout: Layout::default(), force: false };
     let manifest = run(&dataset, &options, &NoProgress)?.manifest;
-    Ok(DemoData {
-        generated,
+    Ok(IngestedData {
+        rows: manifest.partitions.iter().map(|entry| entry.rows).sum(),
         dates: manifest.partitions.iter().map(|entry| entry.id.date).collect(),
         parquet_bytes: manifest.partitions.iter().map(|entry| entry.file_bytes).sum(),
         rows_rejected: manifest.partitions.iter().filter_map(|entry| entry.rejects).map(|span| span.rows).sum(),
@@ -353,20 +379,17 @@ fn first_day(days: u32) -> Date {
         .expect("the date is in 2020")
 }
 
-fn config_text(directory: &Path) -> String {
+fn base_config(directory: &Path, dataset_root: &Path) -> Value {
     let mut config: Value = serde_json::from_str(CONFIG_TEMPLATE).expect("the shipped configuration is valid JSON");
     let path = |name: &str| json!(directory.join(name).display().to_string());
     config["dataset"]["name"] = json!(DATASET);
-    config["dataset"]["root"] = path(DATASET);
-    config["dataset"]["cache"] = path("cache");
+    config["dataset"]["root"] = json!(dataset_root.display().to_string());
+    config["dataset"]["cache"] = path(CACHE_DIR);
     config["state_dir"] = path("state");
-    // Long enough to show the missing partitions before repair restores them.
-    config["repair_after_s"] = json!(2);
-    config["faults"] = json!(true);
     for process in config["processes"].as_object_mut().into_iter().flat_map(|processes| processes.values_mut()) {
         process["port"] = json!(0);
     }
-    format!("{config:#}\n")
+    config
 }
 
 #[cfg(test)]
@@ -379,7 +402,7 @@ mod tests {
     fn configuration_uses_own_directory_and_covers_all_dates() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join(CONFIG_FILE);
-        fs::write(&path, config_text(directory.path())).unwrap();
+        fs::write(&path, base_config(directory.path(), &directory.path().join(DATASET)).to_string()).unwrap();
         let config = Config::load(&path).unwrap();
         let teams: Vec<DateRange> = config.teams.values().filter_map(|team| team.range).collect();
         assert!(config.processes.values().all(|process| process.port == 0));

@@ -6,6 +6,7 @@
 //! - [`live_stats`] tracks statistics during a run.
 //! - [`latency`] and [`summary`] compute percentiles and throughput; [`breakdown`] groups them by team and query.
 //! - [`shares`] computes how fairly the teams were served.
+//! - [`rounds`] combines the repeated runs of a comparison into medians with their spread.
 //!
 //! This crate depends on no other Overlay crate, and never sends requests, sleeps or reads a clock.
 //! `overlay bench` does that, so every statistic can be recomputed from a file of records.
@@ -25,6 +26,7 @@ pub mod breakdown;
 pub mod latency;
 pub mod live_stats;
 pub mod record;
+pub mod rounds;
 pub mod schedule;
 pub mod shares;
 pub mod summary;

@@ -71,6 +71,8 @@ pub struct Record {
     pub due_us: i64,
     /// When the request was first sent.
     pub start_us: i64,
+    /// When the first chunk arrived, or `end_us` if none did.
+    pub first_chunk_us: i64,
     /// When the last byte or the rejection arrived.
     pub end_us: i64,
     /// Execution time on the Leader according to the footer, excluding queueing. 0 if the request did not succeed.
@@ -83,7 +85,7 @@ pub struct Record {
 }
 
 /// The CSV header.
-pub const HEADER: &str = "run,team,kind,due_us,start_us,end_us,run_us,rows,bytes,tries,status";
+pub const HEADER: &str = "run,team,kind,due_us,start_us,first_chunk_us,end_us,run_us,rows,bytes,tries,status";
 
 impl Record {
     /// Returns the time from when the request was due until it finished, in milliseconds.
@@ -98,13 +100,16 @@ impl Record {
 
     fn parse(line: &str) -> Option<Record> {
         let fields: Vec<&str> = line.split(',').collect();
-        let [run, team, kind, due, start, end, run_time, rows, bytes, tries, status] = fields[..] else { return None };
+        let [run, team, kind, due, start, first_chunk, end, run_time, rows, bytes, tries, status] = fields[..] else {
+            return None;
+        };
         Some(Record {
             run: run.into(),
             team: team.into(),
             kind: kind.into(),
             due_us: due.parse().ok()?,
             start_us: start.parse().ok()?,
+            first_chunk_us: first_chunk.parse().ok()?,
             end_us: end.parse().ok()?,
             run_us: run_time.parse().ok()?,
             rows: rows.parse().ok()?,
@@ -119,9 +124,12 @@ impl Record {
 pub fn write(records: &[Record], out: impl Write) -> io::Result<()> {
     let mut out = io::BufWriter::new(out);
     writeln!(out, "{HEADER}")?;
-    for Record { run, team, kind, due_us, start_us, end_us, run_us, rows, bytes, attempts, status } in records {
+    for Record { run, team, kind, due_us, start_us, first_chunk_us, end_us, run_us, rows, bytes, attempts, status } in
+        records
+    {
         let status = status.name();
-        writeln!(out, "{run},{team},{kind},{due_us},{start_us},{end_us},{run_us},{rows},{bytes},{attempts},{status}")?;
+        write!(out, "{run},{team},{kind},{due_us},{start_us},{first_chunk_us},{end_us},")?;
+        writeln!(out, "{run_us},{rows},{bytes},{attempts},{status}")?;
     }
     out.flush()
 }
@@ -149,6 +157,7 @@ pub(crate) mod tests {
             kind: kind.into(),
             due_us: due_ms * 1000,
             start_us: due_ms * 1000,
+            first_chunk_us: (due_ms + end_ms) * 500,
             end_us: end_ms * 1000,
             run_us: ((end_ms - due_ms) * 1000) as u64,
             rows: 10,
@@ -174,7 +183,7 @@ pub(crate) mod tests {
     #[test]
     fn error_reports_the_invalid_line() {
         assert!(read("").unwrap_err().contains("line 1"));
-        let text = format!("{HEADER}\nrun,t,k,1,2,3,4,5,6,1,ok\nrun,t,k,1,2,3,4,5,6,1,good\n");
+        let text = format!("{HEADER}\nrun,t,k,1,2,3,3,4,5,6,1,ok\nrun,t,k,1,2,3,3,4,5,6,1,good\n");
         assert!(read(&text).unwrap_err().starts_with("line 3"));
     }
 }

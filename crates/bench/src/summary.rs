@@ -32,6 +32,8 @@ pub struct RunSummary {
     pub p95_ms: f64,
     pub p99_ms: f64,
     pub max_ms: f64,
+    /// Median time from when a request was due until its first chunk arrived.
+    pub first_chunk_p50_ms: f64,
     /// Time from when the first request was due until the last one finished.
     pub seconds: f64,
     /// Successful requests per second.
@@ -54,6 +56,8 @@ pub fn summarize<'a>(records: impl Iterator<Item = &'a Record>) -> RunSummary {
     let count = |status| records.iter().filter(|record| record.status == status).count() as u64;
     let successes: Vec<&Record> = records.iter().copied().filter(|record| record.status == Status::Ok).collect();
     let latencies: Latencies = successes.iter().map(|record| record.latency_ms()).collect();
+    let first_chunks: Latencies =
+        successes.iter().map(|record| (record.first_chunk_us - record.due_us) as f64 / 1e3).collect();
     let sent = records.iter().filter(|record| record.status != Status::Unissued);
     let send_delays: Latencies = sent.map(|record| (record.start_us - record.due_us) as f64 / 1e3).collect();
     let first_due_us = records.iter().map(|record| record.due_us).min().unwrap_or(0);
@@ -78,6 +82,7 @@ pub fn summarize<'a>(records: impl Iterator<Item = &'a Record>) -> RunSummary {
         p95_ms: latencies.percentile(95.0),
         p99_ms: latencies.percentile(99.0),
         max_ms: latencies.max(),
+        first_chunk_p50_ms: first_chunks.percentile(50.0),
         seconds,
         throughput: per_second(successes.len() as u64),
         rows,

@@ -185,7 +185,7 @@ impl PendingRows {
 }
 
 /// Returns a digest of each row. Digests do not depend on the dictionary encoding of strings.
-fn row_digests(batch: &RecordBatch) -> Result<Vec<u128>, ArrowError> {
+pub fn row_digests(batch: &RecordBatch) -> Result<Vec<u128>, ArrowError> {
     if batch.num_columns() == 0 {
         return Ok(vec![0; batch.num_rows()]);
     }

@@ -60,6 +60,7 @@ use overlay_transport::node_connection::NodeConnection;
 use tokio::time::Instant;
 
 use delivered_rows::DeliveredRows;
+pub use delivered_rows::row_digests;
 use leader_search::{Candidates, LeaderSearch};
 use result_reader::OriginalQuery;
 pub use result_reader::{MessageCounts, ResultReader};

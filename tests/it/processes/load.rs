@@ -1,5 +1,8 @@
 //! Tests `overlay bench`, `overlay cluster self-test`, and the CLI's retries of rejected queries.
 
+use overlay_cluster::routing::forwarding;
+use overlay_columnar::encoding::ENCODINGS;
+use overlay_scheduler::{chunking, fairness};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
@@ -35,6 +38,7 @@ fn bench_counts_and_verifies_every_request() {
     assert_eq!((&stats["total"], &stats["ok"], &stats["records"]), (&json!(20), &json!(20), &json!(20 * rows)));
     assert_eq!(closed_loop_report["settings"]["queries and their rows"]["PM2.5 5 35"], rows);
     assert_eq!(closed_loop_report["nodes"]["A"]["fairness_strategy"], "fair_queue");
+    assert_eq!(closed_loop_report["settings"]["fairness"], "fair_queue");
     let raw_csv = std::fs::read_to_string(sandbox.path("requests.csv")).unwrap();
     assert_eq!(raw_csv.lines().filter(|line| line.ends_with(",ok")).count(), 20, "{raw_csv}");
 
@@ -184,4 +188,42 @@ fn rejected_query_retries_until_timeout() {
     let output = retrying.wait();
     output.assert_exit(0, &["1 row in"]);
     assert_eq!(output.stdout_text().lines().count(), 2, "{output}");
+}
+
+#[test]
+fn comparison_measures_every_strategy_and_leaves_only_its_page() {
+    let sandbox = embedded_sandbox();
+    let csv = sandbox.run_expecting(&["query", "PM2.5", "5", "35", "--local", "--format", "csv"], 0, &[]);
+    let temporary = tempfile::tempdir().unwrap();
+    let mut command = sandbox.command(&["bench", "strategies", "--rounds", "1", "--duration", "0.01", "--json"]);
+    command.args(["-o", "page.html", "--data"]).arg(sandbox.dataset_dir()).env("TMPDIR", temporary.path());
+    let output = Process::start(&mut command, "bench strategies".to_owned()).wait();
+    output.assert_exit(0, &["round 1 of 1: capacity, adaptive, fair_queue, packed"]);
+
+    let report: Value = serde_json::from_str(&output.stdout_text()).unwrap();
+    assert_eq!(report["queries"][0]["rows"], csv.lines().count() - 1);
+    let mut names: Vec<&str> = forwarding::STRATEGIES.iter().map(|strategy| strategy.name).collect();
+    names.extend(chunking::STRATEGIES.iter().map(|strategy| strategy.name));
+    names.extend(fairness::STRATEGIES.iter().map(|strategy| strategy.name));
+    names.extend(ENCODINGS.iter().map(|encoding| encoding.name));
+    let rows = report["rows"].as_array().unwrap();
+    assert_eq!(rows.len(), names.len());
+    let page = std::fs::read_to_string(sandbox.path("page.html")).unwrap();
+    for (row, name) in rows.iter().zip(names) {
+        assert_eq!(row["strategy"], name);
+        let median = |figure: &str| row[figure]["median"].as_f64().unwrap();
+        assert!(0.0 < median("first_chunk_ms") && median("first_chunk_ms") <= median("latency_ms"), "{row}");
+        assert!(median("queries_per_s") > 0.0, "{row}");
+        assert!(page.contains(&format!("<td>{name}")), "{name}");
+    }
+    assert_eq!(page.matches("<div data-chart=").count(), 8);
+    assert_eq!(std::fs::read_dir(temporary.path()).unwrap().count(), 0);
+}
+
+#[test]
+fn comparison_fails_if_the_values_of_a_result_differ() {
+    let sandbox = TestSandbox::new("embedded.json");
+    let arguments = ["bench", "strategies", "encoding", "--sql", "SELECT random()"];
+    assert_eq!(sandbox.run_expecting(&arguments, 1, &["differs under"]), "");
+    sandbox.run_expecting(&["bench", "strategies", "--data", "absent"], 2, &["absent"]);
 }

@@ -54,7 +54,7 @@ pub fn run(arguments: &DemoArgs) -> Result<Exit, CliError> {
     // Without `--keep`, the nodes exit with the demo even if it is killed.
     let lifetime = if arguments.keep { Lifetime::Detached } else { Lifetime::TiedToParent };
     // Declared before the runtime, so that no task uses the directory when it is removed.
-    let mut sandbox = Sandbox::new(lifetime);
+    let mut sandbox = Sandbox::new(lifetime)?;
     let runtime = target::io_runtime()?;
     let result = runtime.block_on(async {
         tokio::select! {

@@ -14,7 +14,7 @@ use super::queries::{QueryResult, RunningQuery, run_command};
 use super::{DemoError, diagram, summary};
 use crate::cli::arguments::DemoArgs;
 use crate::cli::error::{CliError, Exit};
-use crate::cli::sandbox::{DemoData, Sandbox};
+use crate::cli::sandbox::{IngestedData, Sandbox};
 
 /// The range query selects good to moderate PM2.5 concentrations, in µg/m³.
 const PARAMETER: &str = "PM2.5";
@@ -35,14 +35,19 @@ pub async fn generate_data(
     out: &mut Printer,
     sandbox: &mut Sandbox,
     arguments: &DemoArgs,
-) -> Result<DemoData, DemoError> {
+) -> Result<IngestedData, DemoError> {
     let explanation = "The demo generates hourly air-quality readings as CSV files. Ingest converts each day into one \
                 Parquet partition.";
     out.step("Generate and ingest data", explanation).await?;
-    let data = sandbox.create(arguments.days, arguments.seed).await?;
+    let csv = sandbox.generate(arguments.days, arguments.seed).await?;
+    let data = sandbox.ingest().await?;
+    sandbox.configure(|config| {
+        // Long enough to show the missing partitions before repair restores them.
+        config["repair_after_s"] = 2.into();
+        config["faults"] = true.into();
+    })?;
     let dates = format!("{} to {}", data.dates[0], data.dates[data.dates.len() - 1]);
-    let csv = &data.generated;
-    let files = plural(format_count(data.generated.files), "CSV file");
+    let files = plural(format_count(csv.files), "CSV file");
     out.field(
         "generated",
         &format!("{} in {files}, {}, {dates}", summary::format_rows(csv.rows), format_bytes(csv.bytes)),
@@ -91,7 +96,7 @@ impl<'a> Demo<'a> {
         out: &'a mut Printer,
         sandbox: &'a mut Sandbox,
         status: NodeStatus,
-        data: &DemoData,
+        data: &IngestedData,
     ) -> Result<Demo<'a>, CliError> {
         let from = data.dates[DAYS_SKIPPED.min(data.dates.len() - 1)];
         let filter = RangeFilter {

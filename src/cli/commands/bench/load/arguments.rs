@@ -93,33 +93,32 @@ impl LoadArgs {
 
     /// Returns the queries, each named after its text.
     pub fn queries(&self) -> Result<Vec<MixQuery>, CliError> {
-        self.parse_queries(&self.query, &self.sql, self.expect)
+        parse_queries(&self.query, &self.sql, self.time_zone, self.expect)
     }
+}
 
-    /// Parses the given values of `--query`, `--sql` and `--expect`.
-    pub fn parse_queries(
-        &self,
-        ranges: &[String],
-        statements: &[String],
-        expected_rows: Option<u64>,
-    ) -> Result<Vec<MixQuery>, CliError> {
-        let default_queries = [DEFAULT_QUERY.to_owned()];
-        let use_default = ranges.is_empty() && statements.is_empty();
-        let texts = if use_default { &default_queries[..] } else { ranges };
-        let mut queries = texts.iter().map(|text| parse_range_query(text)).collect::<Result<Vec<_>, _>>()?;
-        for sql in statements {
-            // Apply the argument validation of `overlay sql`, with the same error messages.
-            parse::<SqlArgs>("sql", &[sql])?;
-            let name = query_name(sql);
-            let kind = QueryKind::Sql(sql.clone());
-            let time_zone = self.time_zone;
-            queries.push(MixQuery { name, kind, time_zone, limit: None, allow_partial: false, expected_rows: None });
-        }
-        for query in &mut queries {
-            query.expected_rows = expected_rows;
-        }
-        Ok(queries)
+/// Parses the given values of `--query`, `--sql`, `--tz` and `--expect`.
+pub fn parse_queries(
+    ranges: &[String],
+    statements: &[String],
+    time_zone: TimeZone,
+    expected_rows: Option<u64>,
+) -> Result<Vec<MixQuery>, CliError> {
+    let default_queries = [DEFAULT_QUERY.to_owned()];
+    let use_default = ranges.is_empty() && statements.is_empty();
+    let texts = if use_default { &default_queries[..] } else { ranges };
+    let mut queries = texts.iter().map(|text| parse_range_query(text)).collect::<Result<Vec<_>, _>>()?;
+    for sql in statements {
+        // Apply the argument validation of `overlay sql`, with the same error messages.
+        parse::<SqlArgs>("sql", &[sql])?;
+        let name = query_name(sql);
+        let kind = QueryKind::Sql(sql.clone());
+        queries.push(MixQuery { name, kind, time_zone, limit: None, allow_partial: false, expected_rows: None });
     }
+    for query in &mut queries {
+        query.expected_rows = expected_rows;
+    }
+    Ok(queries)
 }
 
 fn parse_range_query(text: &str) -> Result<MixQuery, CliError> {

@@ -56,9 +56,15 @@ fn read_report(path: &Path) -> Result<Value, CliError> {
 }
 
 fn render(before: &Value, after: &Value) -> String {
+    let mut table = TextTable::new(&["", ">before", ">after", ">change"]);
+    for kind in ["forwarding", "chunking", "fairness", "encoding"] {
+        if let (Some(old), Some(new)) = (before["settings"][kind].as_str(), after["settings"][kind].as_str()) {
+            let change = if old == new { "=" } else { "differs" };
+            table.add_row([kind, old, new, change].map(str::to_owned).into());
+        }
+    }
     let before = flatten_metrics(before);
     let after = flatten_metrics(after);
-    let mut table = TextTable::new(&["", ">before", ">after", ">change"]);
     let mut rows = 0;
     for (name, old) in &before {
         let Some(new) = after.get(name) else { continue };
@@ -122,6 +128,14 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn names_the_strategies_first() {
+        let report = |name| json!({ "settings": { "forwarding": name }, "figures": { "ok": 7 } });
+        let text = render(&report("round_robin"), &report("capacity"));
+        let first_row: Vec<&str> = text.lines().nth(1).unwrap().split_whitespace().collect();
+        assert_eq!(first_row, ["forwarding", "round_robin", "capacity", "differs"]);
+    }
 
     #[test]
     fn compares_metrics_by_path() {

@@ -327,6 +327,7 @@ impl Sender {
             && let Some(request) = state.in_flight.remove(&id)
         {
             let mut record = self.record(&request, outcome.end, outcome.status);
+            record.first_chunk_us = self.clock.micros(outcome.first_chunk.unwrap_or(outcome.end));
             record.run_us = outcome.execution_time.as_micros() as u64;
             (record.rows, record.bytes, record.attempts) = (outcome.rows, outcome.bytes, outcome.attempts);
             self.stats.add(&record, outcome.error.as_deref());
@@ -384,6 +385,7 @@ impl Sender {
             kind: Arc::clone(&request.kind),
             due_us: clock.micros(clock.origin + request.due),
             start_us: clock.micros(request.start),
+            first_chunk_us: clock.micros(end),
             end_us: clock.micros(end),
             run_us: 0,
             rows: 0,

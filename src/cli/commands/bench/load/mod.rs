@@ -14,12 +14,12 @@
 
 mod arguments;
 mod compare;
-mod generator;
+pub mod generator;
 mod live;
-mod machine;
+pub mod machine;
 mod plan;
 mod report;
-mod request;
+pub mod request;
 
 use std::fs;
 use std::path::Path;
@@ -35,6 +35,7 @@ use overlay_bench::record::{self, Record, Status};
 use overlay_bench::schedule::WeightedChoice;
 use overlay_client::Client;
 use overlay_core::Team;
+use overlay_core::api::snapshot::ClusterSnapshot;
 use overlay_host::os;
 use overlay_output::table::terminal_width;
 use plan::{DEFAULT_CONCURRENCY, DEFAULT_DURATION_S, DEFAULT_REQUESTS};
@@ -48,7 +49,7 @@ use crate::cli::error::{CliError, Exit};
 use crate::cli::interrupt::{Interrupt, interrupted_error};
 use crate::cli::target;
 
-pub use arguments::{LoadArgs, parse_positive, parse_team};
+pub use arguments::{LoadArgs, parse_positive, parse_queries, parse_team};
 pub use compare::CompareArgs;
 pub use compare::run as compare;
 
@@ -92,7 +93,13 @@ async fn measure(
             Arc::make_mut(query).expected_rows = Some(row_count);
         }
     }
-    let settings = settings(arguments, client.address(), &run);
+    let mut settings = settings(arguments, client.address(), &run);
+    // A restricted token may run queries, but not read the snapshot.
+    if let Ok(ClusterSnapshot { strategies, .. }) = client.snapshot(STATUS_TIMEOUT).await {
+        settings.insert("forwarding".to_owned(), json!(strategies.forwarding));
+        settings.insert("chunking".to_owned(), json!(strategies.chunking));
+        settings.insert("fairness".to_owned(), json!(strategies.fairness));
+    }
 
     let stats = Arc::new(LiveStats::default());
     let meter = machine::CpuMeter::start();

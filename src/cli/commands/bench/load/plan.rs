@@ -9,9 +9,9 @@ use overlay_bench::workload::{REQUESTS_MAX, Workload};
 use overlay_core::Team;
 use overlay_output::table::format_count;
 
-use super::LoadArgs;
 use super::generator::{LoadRun, RequestSource};
 use super::request::{MixQuery, SendOptions};
+use super::{LoadArgs, parse_queries};
 use crate::cli::error::{CliError, Exit};
 
 pub const DEFAULT_REQUESTS: u64 = 100;
@@ -71,7 +71,7 @@ fn from_workload(arguments: &LoadArgs, path: &Path) -> Result<LoadRun, CliError>
     let workload = Workload::parse(&text).map_err(invalid)?;
     let mut sources = Vec::new();
     for (index, entry) in workload.sources.iter().enumerate() {
-        let mut queries = arguments.parse_queries(&entry.query, &entry.sql, entry.expect)?;
+        let mut queries = parse_queries(&entry.query, &entry.sql, arguments.time_zone, entry.expect)?;
         if let Some(kind) = &entry.kind {
             queries.iter_mut().for_each(|query| query.name = kind.as_str().into());
         }

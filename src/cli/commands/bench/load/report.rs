@@ -17,7 +17,7 @@ pub struct LoadReport {
     pub settings: Map<String, Value>,
     /// The metrics that the nodes reported after the run, by node id.
     pub nodes: Map<String, Value>,
-    /// The configuration file, or null if the Leader was specified by address.
+    /// The configuration file, or null if the Leader was specified by address. `settings` has the strategies in effect.
     pub config: Value,
     #[serde(rename = "figures")]
     pub statistics: Breakdown,
@@ -102,8 +102,9 @@ mod tests {
 
     /// Builds the metrics of requests that each take 10 ms and return 10 rows, given their team, query and status.
     fn breakdown_of(requests: &[(&str, &str, &str)]) -> Breakdown {
-        let line =
-            |(team, kind, status): &(&str, &str, &str)| format!("run,{team},{kind},0,0,10000,9000,10,100,1,{status}");
+        let line = |(team, kind, status): &(&str, &str, &str)| {
+            format!("run,{team},{kind},0,0,5000,10000,9000,10,100,1,{status}")
+        };
         let lines: Vec<String> = requests.iter().map(line).collect();
         Breakdown::from_records(
             &record::read(&format!("{HEADER}\n{}", lines.join("\n"))).expect("the records are valid"),

@@ -46,6 +46,7 @@ pub struct SendOptions {
 /// The outcome of a request.
 #[derive(Debug, Clone)]
 pub struct RequestOutcome {
+    pub first_chunk: Option<Instant>,
     pub end: Instant,
     /// The Leader's execution time according to the footer, excluding time in the queue.
     pub execution_time: Duration,
@@ -76,6 +77,7 @@ impl MixQuery {
 /// Sends a request and reads its result. Then releases the result on the Leader, outside the measured time.
 pub async fn send(client: &Client, query: &MixQuery, team: Option<Team>, options: SendOptions) -> RequestOutcome {
     let mut outcome = RequestOutcome {
+        first_chunk: None,
         end: Instant::now(),
         execution_time: Duration::ZERO,
         rows: 0,
@@ -122,6 +124,7 @@ pub async fn send(client: &Client, query: &MixQuery, team: Option<Team>, options
 async fn read_result(reader: &mut ResultReader, outcome: &mut RequestOutcome) -> Result<QueryState, Failure> {
     while let Some(chunk) = reader.count_next().await {
         let chunk = chunk?;
+        outcome.first_chunk.get_or_insert_with(Instant::now);
         outcome.rows += chunk.rows;
         outcome.bytes += chunk.bytes;
     }
