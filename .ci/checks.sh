@@ -20,6 +20,7 @@ run_steps() {
     export RUSTC_WORKSPACE_WRAPPER CLIPPY_ARGS="-Dwarnings"
     required build cargo test --locked --workspace --no-run
     finish
+    step single-crates single_crates
     step demo readme_command cargo run -- demo
     step readme isolated python3 .ci/docs.py clone README.md "$target"
 
@@ -68,6 +69,7 @@ run_steps() {
     # These tests measure delays, so they run alone.
     step real-data with_real_data ignored_tests 11 real --skip real_data::combinations
 
+    slow first-hour first_hour
     slow strategy-pairs with_real_data ignored_tests 1 real_data::combinations
     slow postgresql-tools postgres_tools
     slow keywords ignored_tests 1 no_keyword_overflows
@@ -164,6 +166,29 @@ readme_command() {
         echo "\`$*\` does not share the build of the tests"
         return 1
     fi
+}
+
+# Runs the README's commands as a newcomer does: outside the cache, which has other settings, and without a usable Node.js.
+first_hour() {
+    mkdir -p "$scratch"/first-hour/bin
+    ln -s /bin/false "$scratch/first-hour/bin/node"
+    cp -r . "$scratch/first-hour/clone"
+    cd "$scratch/first-hour/clone"
+    unset CARGO_TARGET_DIR CARGO_INCREMENTAL CARGO_PROFILE_DEV_CODEGEN_UNITS RUSTC_WORKSPACE_WRAPPER "${!OVERLAY_@}"
+    PATH=$scratch/first-hour/bin:$PATH
+    time cargo run -- demo
+    time cargo test --workspace
+}
+
+# Fails if the tests of a crate that uses DataFusion do not reuse the build of the workspace; see crates/features.
+single_crates() {
+    local packages package
+    packages=$(cargo tree --locked --workspace --invert datafusion --edges normal --prefix none | grep -oE '^overlay[a-z-]*' | sort -u)
+    for package in $packages; do
+        [ "$package" != overlay-features ] || continue
+        echo "$package"
+        cargo test --locked --package "$package" --no-run 2>&1 | awk '{ print } /^ +Compiling / { exit 1 }'
+    done
 }
 
 # Runs `cargo test` with the remaining arguments, and fails if fewer than the given number of tests ran.
