@@ -5,6 +5,7 @@
 //!
 //! - `json`, `section`, `value` and `read` parse the file.
 //! - `validate` checks the settings against each other, and `error` reports the problems.
+//! - `earlier_form` proposes the keys that a file of the earlier systems lacks.
 //! - `environment` and `overrides` apply environment variables and command-line flags.
 //! - `memory` derives the omitted memory limits, once a node knows its machine.
 //! - [`fingerprint`] and `shared` cover the settings that all members must share.
@@ -23,6 +24,7 @@
 
 #![cfg_attr(test, allow(clippy::disallowed_methods))]
 
+mod earlier_form;
 mod environment;
 mod error;
 pub mod fingerprint;

@@ -8,6 +8,7 @@ use std::path::Path;
 
 use overlay_core::DateRange;
 
+use super::earlier_form::{directed_processes, missing_teams};
 use super::error::{ConfigFault, Problems};
 use super::json::ConfigValue;
 use super::memory::{DATA_BYTES_DEFAULT, RESULT_BYTES_DEFAULT};
@@ -121,6 +122,10 @@ impl Draft {
 
 pub(super) fn read(document: &ConfigValue, problems: &Problems) -> Option<Draft> {
     let root = ConfigSection::root(document, problems)?;
+    if let Some(fault) = directed_processes(document) {
+        problems.add("processes", fault);
+        return None;
+    }
     let limits = root.section_or_empty("limits").and_then(read_limits);
     let chunk_rows_max = limits.as_ref().map_or(DEFAULT_CHUNK_ROWS_MAX, |limits| limits.chunk_rows_max);
     let state_dir = root.optional("state_dir", PathBuf::from(".overlay"), path);
@@ -134,9 +139,14 @@ pub(super) fn read(document: &ConfigValue, problems: &Problems) -> Option<Draft>
     let default_team = || [(DEFAULT_TEAM.into(), Some(TeamConfig { range: Some(DateRange::ALL), weight: 1 }))].into();
     let draft = Draft {
         datasets: read_datasets(&root, state_dir.as_deref(), problems),
-        teams: is_alone
-            .then(default_team)
-            .or_else(|| root.section("teams").map(|section| read_teams(section, problems))),
+        teams: if is_alone {
+            Some(default_team())
+        } else if root.has("teams") {
+            root.section("teams").map(|section| read_teams(section, problems))
+        } else {
+            problems.add("teams", missing_teams(document));
+            None
+        },
         strategies: root.section_or_empty("strategies").and_then(|section| read_strategies(section, chunk_rows_max)),
         limits,
         replicas: root.optional("replicas", Replicas::Count(1), replicas),

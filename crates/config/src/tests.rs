@@ -543,3 +543,40 @@ fn accepts_lessons_as_the_earlier_name_of_faults() {
     let text = ONE_HOST.replace(r#""adopt_links": true"#, r#""adopt_links": true, "lessons": true"#);
     assert!(Config::parse(&text, "x").expect("the key is known").faults);
 }
+
+/// Returns the text that the only problem of a file tells the user to paste.
+fn proposed_text(file: &str) -> String {
+    let error = Config::parse(file, "f").unwrap_err();
+    assert_eq!(error.problems().len(), 1, "{error}");
+    let message = error.to_string();
+    message[message.find(r#""teams":"#).expect("the error proposes teams")..].to_owned()
+}
+
+#[test]
+fn earlier_form_works_with_the_proposed_teams() {
+    let paste = |file: &str| {
+        let completed = file.replace(r#""processes""#, &format!(r#"{} "processes""#, proposed_text(file)));
+        Config::parse(completed, "f").unwrap_or_else(|error| panic!("{error}"))
+    };
+    let shipped: serde_json::Value = serde_json::from_str(ONE_HOST).unwrap();
+    let with_strategies = serde_json::json!({ "strategies": shipped["strategies"], "processes": shipped["processes"] });
+    let mut only_processes = serde_json::json!({ "processes": shipped["processes"] });
+    for file in [&with_strategies, &only_processes] {
+        assert_eq!(paste(&file.to_string()).team_ranges(), load("one_host.json").team_ranges());
+    }
+    only_processes["processes"]["F"]["team"] = serde_json::json!("blue");
+    assert_eq!(paste(&only_processes.to_string()).team_ranges().len(), 3);
+}
+
+#[test]
+fn earlier_form_works_with_the_proposed_processes() {
+    let file = r#"{ "processes": {
+        "B": { "host": "127.0.0.1", "port": 50052, "connections": ["C", "D"], "data_subset": "1" },
+        "A": { "host": "127.0.0.1", "port": 50051, "connections": ["B"] },
+        "C": { "host": "127.0.0.1", "port": 50053, "connections": ["E"], "data_subset": "2" },
+        "D": { "host": "127.0.0.1", "port": 50054, "connections": ["E"], "data_subset": "3" },
+        "E": { "host": "127.0.0.1", "port": 50055, "connections": [], "data_subset": "4" } } }"#;
+    let config = Config::parse(format!("{{ {} }}", proposed_text(file)), "f").unwrap_or_else(|error| panic!("{error}"));
+    assert_eq!(links(&config), "A-B B-C B-D C-E D-E");
+    assert_eq!(processes(&config)[0], "A leader all 127.0.0.1:50051");
+}
