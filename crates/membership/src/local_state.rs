@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use overlay_cluster::routing::Placement;
-use overlay_cluster::routing::announcements::{Announcement, Load, NodeState, SyncReport};
+use overlay_cluster::routing::announcements::{Announcement, LeaderStrategies, Load, NodeState, SyncReport};
 use overlay_cluster::routing::inventory::{KnownPartition, UNLISTED, partition_list_digest};
 use overlay_core::moment::Moment;
 use overlay_core::stats::PartitionStats;
@@ -54,6 +54,7 @@ impl LocalState {
             load: Load { capacity: process.cores, ..Load::default() },
             disk_bytes_free: 0,
             is_disk_full: false,
+            strategies: None,
             pinned_partitions: Arc::default(),
             placement: None,
             sync: SyncReport::default(),
@@ -192,6 +193,7 @@ impl Membership {
             pinned_partitions,
             shared_digest: state.shared_digest(),
             placement: state.placer.current().filter(|placement| self.is_leader() && is_own(placement)).cloned(),
+            strategies: if self.is_leader() { state.own.draft.strategies.clone() } else { None },
             sync: self.sync_report(state),
             ..state.own.announcement()
         };
@@ -249,6 +251,11 @@ impl Membership {
     /// Records the partitions whose replicas are quarantined as corrupt. They are announced within a second.
     pub fn set_quarantined(&self, partitions: Vec<PartitionId>) {
         self.lock().own.draft.quarantined = Arc::new(partitions);
+    }
+
+    /// Records the strategies that this node announces while it leads.
+    pub fn set_strategies(&self, strategies: LeaderStrategies) {
+        self.lock().own.draft.strategies = Some(Arc::new(strategies));
     }
 
     /// Records the disk space that is free for replicas.

@@ -141,7 +141,18 @@ pub struct Announcement {
     pub pinned_partitions: Arc<Vec<PartitionId>>,
     /// The placement of partitions. Only the Leader publishes one.
     pub placement: Option<Arc<Placement>>,
+    /// The strategies in effect. Only the Leader publishes them. For display only.
+    pub strategies: Option<Arc<LeaderStrategies>>,
     pub sync: SyncReport,
+}
+
+/// The Leader's strategies, which apply to the whole cluster: a scan request carries the decisions for every hop.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct LeaderStrategies {
+    pub forwarding: String,
+    pub async_forwarding: bool,
+    pub chunking: String,
+    pub fairness: String,
 }
 
 /// The part of an announcement from which a Leader learns whether the members agree with it.

@@ -123,6 +123,7 @@ mod tests {
             shared_digest: 0,
             disk_bytes_free: 0,
             is_disk_full: false,
+            strategies: None,
             pinned_partitions: Arc::default(),
             nonce: 0,
             socket_links: Vec::new(),

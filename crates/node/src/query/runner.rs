@@ -22,6 +22,7 @@ use std::time::Duration;
 
 use overlay_client::cached_result::CachedResult;
 use overlay_cluster::routing::Load;
+use overlay_cluster::routing::announcements::LeaderStrategies;
 use overlay_columnar::encoding::row_block;
 use overlay_config::Exchange;
 use overlay_core::Link;
@@ -392,11 +393,31 @@ impl QueryRunner {
         self.start_queued();
     }
 
-    /// Returns the names of the strategies in effect.
-    pub fn strategies(&self) -> Strategies {
+    /// Returns the Leader's strategies, or this node's if the Leader has announced none.
+    pub fn leader_strategies(&self) -> LeaderStrategies {
+        let membership = &self.node.membership;
+        let leader = membership.leader().id;
+        if leader == *self.node.me() {
+            return self.own_strategies();
+        }
+        let announced = membership
+            .with_announcements(|announcements| announcements.get(&leader).and_then(|peer| peer.strategies.clone()));
+        announced.map_or_else(|| self.own_strategies(), Arc::unwrap_or_clone)
+    }
+
+    /// Returns the strategies that apply while this node leads.
+    pub fn own_strategies(&self) -> LeaderStrategies {
         let fairness = self.registry().fairness_name().to_owned();
         let forwarding = self.planner.forwarding.lock().name().to_owned();
-        Strategies { forwarding, chunking: self.results.chunking.lock().name().to_owned(), fairness }
+        let chunking = self.results.chunking.lock().name().to_owned();
+        let async_forwarding = self.node.membership.config().strategies.async_forwarding;
+        LeaderStrategies { forwarding, async_forwarding, chunking, fairness }
+    }
+
+    /// Returns the names of the strategies in effect.
+    pub fn strategies(&self) -> Strategies {
+        let LeaderStrategies { forwarding, chunking, fairness, .. } = self.leader_strategies();
+        Strategies { forwarding, chunking, fairness }
     }
 
     /// Returns whether no query is queued or running.

@@ -330,6 +330,8 @@ impl QueryService {
         if *change != StrategyChange::default() {
             let Strategies { forwarding, chunking, fairness } = &strategies;
             tracing::info!(forwarding, chunking, fairness, "switched strategies");
+            runner.node.membership.set_strategies(runner.own_strategies());
+            runner.node.membership.announce_self();
         }
         Ok(strategies)
     }

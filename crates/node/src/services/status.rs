@@ -203,7 +203,7 @@ impl StatusView {
         };
         let membership = &node.membership;
         let config = membership.config();
-        let strategies = runner.strategies();
+        let strategies = runner.leader_strategies();
         let own_member = membership.own_role();
         let (state, _) = membership.node_state();
         let partitions = self.runner.relay.store.ids();
@@ -250,7 +250,7 @@ impl StatusView {
             data_files_loaded: self.data.as_ref().map_or(0, |data| data.csv_file_count(&partitions)),
             data_source: self.data_source(),
             forwarding_strategy: strategies.forwarding,
-            async_forwarding: config.strategies.async_forwarding,
+            async_forwarding: strategies.async_forwarding,
             chunking_strategy: strategies.chunking,
             fairness_strategy: strategies.fairness,
             rows_held,

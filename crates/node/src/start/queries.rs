@@ -101,7 +101,7 @@ pub fn runner(
         planner,
         forwarding.into(),
     );
-    Ok(QueryRunner {
+    let runner = QueryRunner {
         node: Arc::clone(node),
         planner,
         // The mesh reads the real clock and draws its own random numbers, so a simulation could not repeat it.
@@ -118,7 +118,9 @@ pub fn runner(
         billing,
         cache,
         tables: Default::default(),
-    })
+    };
+    node.membership.set_strategies(runner.own_strategies());
+    Ok(runner)
 }
 
 fn query_registry(config: &Config, disk: Arc<SpillBudget>) -> Result<QueryRegistry, NodeError> {

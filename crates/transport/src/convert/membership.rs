@@ -6,7 +6,9 @@ use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use overlay_cluster::routing::ScanOrder;
-use overlay_cluster::routing::announcements::{Announcement, Load, NodeState, Poll, SyncReport, incarnation_max};
+use overlay_cluster::routing::announcements::{
+    Announcement, LeaderStrategies, Load, NodeState, Poll, SyncReport, incarnation_max,
+};
 use overlay_cluster::routing::inventory::{KnownPartition, TableId};
 use overlay_cluster::routing::placement::Placement;
 use overlay_core::api::failure::Failure;
@@ -40,6 +42,7 @@ message! {
         leader, incarnation, version, replica_nodes: partitions, unplaceable_partitions, added, basis,
     }
 }
+message! { LeaderStrategies as wire::LeaderStrategies { forwarding, async_forwarding, chunking, fairness } }
 message! { ScanOrder as wire::ScanOrder { path, partitions } }
 message! { JoinAcceptance as wire::JoinReply { id, team, neighbors, shared_config, key } }
 message! { LeaveOutcome as wire::LeaveReply { partitions, abandoned } }
@@ -133,6 +136,7 @@ fn announcement_to_wire(announcement: Announcement) -> wire::Announcement {
         pinned: list_to_wire(&announcement.pinned_partitions),
         load: Some(announcement.load.into_wire()),
         placement: announcement.placement.map(Arc::unwrap_or_clone).into_wire(),
+        strategies: announcement.strategies.map(Arc::unwrap_or_clone).into_wire(),
         term: announcement.sync.term,
         leader_term: announcement.sync.leader_term,
         lists_digest: announcement.sync.lists_digest,
@@ -203,6 +207,7 @@ fn announcement_from_wire(announcement: wire::Announcement) -> Result<Announceme
         pinned_partitions: Arc::new(sorted_partition_ids(announcement.pinned)?),
         load,
         placement: announcement.placement.map(Placement::from_wire).transpose()?.map(Arc::new),
+        strategies: announcement.strategies.map(LeaderStrategies::from_wire).transpose()?.map(Arc::new),
         sync: SyncReport {
             term: announcement.term,
             leader_term: announcement.leader_term,
