@@ -13,7 +13,9 @@ use overlay_core::api::query_id::QueryId;
 use overlay_core::api::reason::Reason;
 use overlay_core::moment::Moment;
 use overlay_runtime::environment::Entropy;
+use overlay_runtime::log_budget::LogBudget;
 use overlay_runtime::traffic::Traffic;
+use overlay_scheduler::admission::RecentDurations;
 use overlay_scheduler::executor::Clock;
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -37,6 +39,12 @@ pub struct NodeContext {
     pub fingerprint: Fingerprint,
     /// The number of scans for neighbours, mesh sessions and direct reads.
     pub running_scans: AtomicUsize,
+    /// The durations of those that have ended.
+    pub scan_times: Mutex<RecentDurations>,
+    /// Limits the log lines about them.
+    pub scan_log_budget: Mutex<LogBudget>,
+    /// Limits the queries that this node, as the Leader, marks for logging.
+    pub query_log_budget: Mutex<LogBudget>,
     /// Cloned by each call that relays a result from the Leader, so that draining can wait for them.
     pub forwarded_calls: Arc<()>,
     /// The rate of outgoing rows and bytes.
@@ -136,6 +144,19 @@ impl NodeContext {
         Ok(QueryId(u128::from_be_bytes(bytes)))
     }
 
+    /// Logs how many queries and scans were not logged, if that is due or the node is stopping.
+    pub fn report_omitted_lines(&self, is_stopping: bool) {
+        for (kind, budget) in [("queries", &self.query_log_budget), ("scans", &self.scan_log_budget)] {
+            if !is_stopping && !budget.lock().is_report_due(self.now()) {
+                continue;
+            }
+            let omitted = budget.lock().take_omitted();
+            if omitted > 0 {
+                tracing::info!(omitted, "too many {kind} to log them all");
+            }
+        }
+    }
+
     /// Returns a node's address, or `unknown`. With port 0, only the addresses of local nodes are known.
     pub fn address_of(&self, id: &NodeId) -> String {
         self.membership.dial_address(id).unwrap_or_else(|| "unknown".to_owned())
@@ -143,23 +164,42 @@ impl NodeContext {
 }
 
 /// Counts work in [`NodeContext::running_scans`] until it is dropped. A draining node waits for that work.
-pub struct ScanGuard(Arc<NodeContext>);
+///
+/// Dropping it also records the duration, and logs the work if the query [is logged](QueryId::is_logged).
+pub struct ScanGuard {
+    node: Arc<NodeContext>,
+    query: QueryId,
+    started_at: Moment,
+    /// `None` if the work is not logged.
+    description: Option<String>,
+}
 
 impl ScanGuard {
-    /// Fails with `SCANS` if the node is at its limit.
-    pub fn begin(node: &Arc<NodeContext>) -> Result<ScanGuard, Failure> {
-        match node.running_scans.fetch_update(Ordering::AcqRel, Ordering::Acquire, |n| (n < SCANS_MAX).then_some(n + 1))
-        {
-            Ok(_) => Ok(ScanGuard(Arc::clone(node))),
-            Err(_) => {
-                Err(node.fail(Reason::TooManyScans, format!("the limit of {SCANS_MAX} concurrent scans is reached")))
-            }
+    /// Begins work for `query`, which `describe` names for the log. Fails with `SCANS` if the node is at its limit.
+    pub fn begin(
+        node: &Arc<NodeContext>,
+        query: QueryId,
+        describe: impl FnOnce() -> String,
+    ) -> Result<ScanGuard, Failure> {
+        let increment = |count: usize| (count < SCANS_MAX).then_some(count + 1);
+        if node.running_scans.fetch_update(Ordering::AcqRel, Ordering::Acquire, increment).is_err() {
+            return Err(
+                node.fail(Reason::TooManyScans, format!("the limit of {SCANS_MAX} concurrent scans is reached"))
+            );
         }
+        let started_at = node.now();
+        let is_logged = query.is_logged() && node.scan_log_budget.lock().admit(started_at);
+        Ok(ScanGuard { node: Arc::clone(node), query, started_at, description: is_logged.then(describe) })
     }
 }
 
 impl Drop for ScanGuard {
     fn drop(&mut self) {
-        self.0.running_scans.fetch_sub(1, Ordering::AcqRel);
+        let elapsed = self.node.now().since(self.started_at);
+        self.node.scan_times.lock().add(elapsed);
+        if let Some(description) = &self.description {
+            tracing::info!(query = %self.query, "{description} ended after {elapsed:.1?}");
+        }
+        self.node.running_scans.fetch_sub(1, Ordering::AcqRel);
     }
 }

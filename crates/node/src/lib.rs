@@ -213,6 +213,7 @@ impl Node {
             tracing::warn!("the drain timeout expired with queries still running");
         }
         self.runner.end_all(&format!("{} was shut down", self.context.membership.me()));
+        self.context.report_omitted_lines(true);
         // The socket is named after the port, so it must be removed while this node still owns the port.
         if let Ok(dir) = HostDirectory::open(&self.context.membership.config().state_dir) {
             dir.remove_socket(self.address());

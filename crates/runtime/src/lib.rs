@@ -9,6 +9,7 @@
 //! - [`key_file`]: stores the cluster key.
 //! - [`version`]: the protocol version and the fingerprint of a build.
 //! - [`log`], [`log_stream`]: reading the log file and streaming it to clients.
+//! - [`log_budget`]: limits the rate of log lines about queries.
 //! - [`traffic`]: the rate of outgoing rows and bytes.
 //! - [`injected_faults`]: simulated network faults.
 //!
@@ -32,6 +33,7 @@ pub mod injected_faults;
 pub mod journal;
 pub mod key_file;
 pub mod log;
+pub mod log_budget;
 pub mod log_stream;
 pub mod memory_account;
 pub mod sql_threads;

@@ -1,9 +1,14 @@
-//! Tests `overlay inspect logs` for nodes that are running, have stopped or do not exist.
+//! Tests `overlay inspect logs` for nodes that are running, have stopped or do not exist, and the lines about queries.
 
+use std::collections::BTreeSet;
 use std::fs;
+use std::time::Instant;
 
+use overlay_client::Client;
 use rustix::process::Signal;
+use serde_json::json;
 
+use crate::support::client::{collect_result, sql};
 use crate::support::program::{TestSandbox, eventually};
 
 #[test]
@@ -62,4 +67,65 @@ fn log_on_stderr_cannot_be_fetched() {
     sandbox.wait_until_ready();
     sandbox.run_expecting(&["logs", "A"], 1, &["A has no log file because it logs to stderr"]);
     node.terminate().assert_exit(0, &["ready"]);
+}
+
+const SIX_NODES: [&str; 6] = ["A", "B", "C", "D", "E", "F"];
+const SCAN: &str = "SELECT sum(aqi) FROM observations WHERE site_name <> 'confidential'";
+
+fn read_log(sandbox: &TestSandbox, node: &str) -> String {
+    fs::read_to_string(sandbox.path(&format!("logs/{node}.log"))).unwrap()
+}
+
+/// Returns the word after each occurrence of `label`.
+fn values_after(text: &str, label: &str) -> Vec<String> {
+    text.split(label).skip(1).filter_map(|rest| rest.split_whitespace().next()).map(str::to_owned).collect()
+}
+
+#[test]
+fn query_id_in_the_footer_is_in_every_log() {
+    let join = "SELECT count(*) FROM observations a JOIN observations b ON a.utc = b.utc AND a.latitude = b.latitude";
+    for (exchange, statement) in [("auto", SCAN), ("mesh", join)] {
+        let sandbox = TestSandbox::with_data("one_host.json");
+        sandbox.edit_config(|config| config["strategies"]["exchange"] = json!(exchange));
+        let _up = sandbox.up(&[]);
+        let output = sandbox.run(&["sql", statement]);
+        output.assert_exit(0, &["; query "]);
+        let id = values_after(&output.stderr, "; query ").remove(0);
+        for node in SIX_NODES {
+            eventually(&format!("{node} logs the query"), || read_log(&sandbox, node).contains(&id).then_some(()));
+            assert!(!read_log(&sandbox, node).contains("confidential"), "{node}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn query_above_the_rate_limit_is_counted_and_in_no_log() {
+    const BURST: usize = 100;
+    let sandbox = TestSandbox::with_data("one_host.json");
+    let up = sandbox.up(&[]);
+    for name in ["alerts", "public", "console"] {
+        collect_result(&Client::new(&sandbox.address("A")).named(name), sql(SCAN)).await.unwrap();
+    }
+    let client = Client::new(&sandbox.address("A"));
+    let start = Instant::now();
+    let lines_max = || BURST + start.elapsed().as_secs() as usize;
+    let mut ids = Vec::new();
+    while ids.len() < lines_max() + 10 {
+        assert!(ids.len() < 5 * BURST, "the queries are too slow to reach the limit");
+        ids.push(collect_result(&client, sql(SCAN)).await.unwrap().footer.id.to_string());
+    }
+    drop(client);
+    up.terminate().assert_exit(0, &[]);
+
+    let logged_on = |node: &str| BTreeSet::from_iter(values_after(&read_log(&sandbox, node), "query="));
+    let logged = logged_on("A");
+    assert!(ids[..BURST].iter().all(|id| logged.contains(id)), "{logged:?}");
+    assert!(logged.iter().all(|id| ids.contains(id)), "a background query was logged");
+    let reports = values_after(&read_log(&sandbox, "A"), "omitted=");
+    let omitted: usize = reports.iter().map(|count| count.parse::<usize>().unwrap()).sum();
+    assert!(omitted >= 10, "{omitted}");
+    assert_eq!(logged.len() + omitted, ids.len());
+    for node in SIX_NODES {
+        assert_eq!(logged_on(node), logged, "{node}");
+    }
 }

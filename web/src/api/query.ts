@@ -13,6 +13,8 @@ const ID_LENGTH = 12;
 export interface QueryOptions {
   timeZone: string;
   limit?: number;
+  /** The client id. The nodes do not log the queries of the default one, because most pages poll. */
+  client?: string;
   signal?: AbortSignal;
   /** Receives the number of bytes that have arrived. */
   onProgress?: (bytes: number) => void;
@@ -42,8 +44,9 @@ export async function runQuery(sql: string, options: QueryOptions): Promise<Resu
 }
 
 /** Returns the encoded result in the pieces in which it arrived. */
-export async function fetchResult(sql: string, format: string, { timeZone, limit, signal, onProgress }: QueryOptions) {
-  const params = { format, tz: timeZone, limit, client: "console" };
+export async function fetchResult(sql: string, format: string, options: QueryOptions) {
+  const { timeZone, limit, signal, onProgress, client = "console" } = options;
+  const params = { format, tz: timeZone, limit, client };
   const response = await request("POST", "query", { params, body: sql, signal });
   const id = response.headers.get("overlay-query-id")?.slice(0, ID_LENGTH) ?? "";
   const reader = response.body!.getReader();

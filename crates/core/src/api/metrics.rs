@@ -69,7 +69,7 @@ macro_rules! node_metrics {
             max_capacity: u32 = Gauge One;
             /// Number of queued queries.
             queue_size: u32 = Gauge One;
-            /// Mean duration of the last 200 queries.
+            /// Mean duration of the last 200 queries on the Leader, or of the last 200 scans on another node.
             avg_processing_time_ms: f64 = Gauge Millis;
             /// Number of CSV files from which this node's partitions were built.
             data_files_loaded: u64 = Gauge One;

@@ -5,12 +5,26 @@ use std::str::FromStr;
 
 /// Identifies a query and its result.
 ///
-/// The id consists of 128 random bits, supplied by the caller, so that a client cannot guess the id of another client's
-/// query. It is formatted as 32 lower-case hexadecimal digits.
+/// The id consists of one flag and 127 random bits, supplied by the caller, so that a client cannot guess the id of
+/// another client's query. It is formatted as 32 lower-case hexadecimal digits.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct QueryId(pub u128);
 
+/// The flag of [`QueryId::is_logged`]. It is outside the prefix, and above the 32 bits that bind an id to its owner.
+const LOGGED_FLAG: u128 = 1 << 32;
+
 impl QueryId {
+    /// Returns whether nodes log their work on the query. The Leader decides once, and the decision travels with the id,
+    /// like the `sampled` flag of W3C Trace Context.
+    pub fn is_logged(self) -> bool {
+        self.0 & LOGGED_FLAG != 0
+    }
+
+    /// Sets or clears the flag of [`QueryId::is_logged`].
+    pub fn with_logging(self, is_logged: bool) -> QueryId {
+        QueryId(if is_logged { self.0 | LOGGED_FLAG } else { self.0 & !LOGGED_FLAG })
+    }
+
     /// Returns the first 12 digits. They identify a recent query, and can be published: the other 80 bits stay secret.
     pub fn prefix(self) -> String {
         format!("{:012x}", self.0 >> 80)

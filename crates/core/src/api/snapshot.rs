@@ -73,7 +73,7 @@ pub struct NodeMetrics {
     /// The number of running queries and scans.
     pub active: u32,
     pub queued: u32,
-    /// The mean duration of the last 200 queries that the node led.
+    /// The mean duration of the last 200 queries on the Leader, or of the last 200 scans on another node.
     pub average_ms: f64,
     /// The CPU time since the process started.
     pub cpu_ms: Option<u64>,

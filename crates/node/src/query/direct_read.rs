@@ -82,9 +82,10 @@ impl DirectReadService for DirectReads {
         let slots = Arc::clone(
             self.slots.lock().entry(ticket.team.clone()).or_insert_with(|| Semaphore::new(READS_MAX).into()),
         );
-        let guards = (slots.try_acquire_owned().map_err(busy)?, ScanGuard::begin(node)?);
+        let slot = slots.try_acquire_owned().map_err(busy)?;
         let encoder = new_encoder(ticket.stale.clone());
         let read = Read::new(&self.runner, ticket)?;
+        let guards = (slot, ScanGuard::begin(node, read.share.query, || "direct read".to_owned())?);
         let dialer = self.dialer.clone();
         let (sender, receiver) = mpsc::channel(2);
         // The outcome must not wait for the client.

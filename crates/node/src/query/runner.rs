@@ -140,10 +140,20 @@ impl QueryRunner {
             tracing::info!(query = %id, code = failure.kind.name(), "query failed: {message}");
         }
         self.registry().end(id, outcome, self.node.now());
+        if id.is_logged() {
+            self.log_result(id);
+        }
         // Skip while unwinding; the next scheduler tick (100 ms) starts waiting queries.
         if !std::thread::panicking() {
             self.start_queued();
         }
+    }
+
+    /// Logs a query that has produced a result. The statement is left out, because its literals may be confidential.
+    fn log_result(&self, id: QueryId) {
+        let footer = self.registry().footer(id);
+        let Some(Footer { state, rows, elapsed, is_cached, .. }) = footer else { return };
+        tracing::info!(query = %id, %state, rows, cached = is_cached, "query finished after {elapsed:.1?}");
     }
 
     async fn run(self: &Arc<Self>, id: QueryId) -> Result<Footer, Failure> {

@@ -52,6 +52,10 @@ const PARTS_WAIT: Duration = Duration::from_millis(50);
 const NAME_BYTES_MAX: usize = 256;
 /// The maximum length of a client id.
 const CLIENT_BYTES_MAX: usize = 64;
+/// The client id of the statements that evaluate alerts.
+pub(crate) const ALERTS_CLIENT: &str = "alerts";
+/// The clients that repeat their statements all day. Logging those would wear out the memory card of a small node.
+const BACKGROUND_CLIENTS: [&str; 3] = [ALERTS_CLIENT, PUBLIC_TEAM, "console"];
 
 /// The query API for clients. Cheap to clone.
 #[derive(Clone)]
@@ -79,11 +83,12 @@ impl QueryService {
         let now = node.now();
         let time_left = spec.time_left.unwrap_or(Duration::from_secs(node.membership.config().limits.deadline_s));
         let time_left = time_left.min(TIME_LEFT_MAX);
+        let is_background = spec.parameters_only || BACKGROUND_CLIENTS.contains(&client);
+        let is_logged = !is_background && node.query_log_budget.lock().admit(now);
+        let id = node.new_query_id()?.with_logging(is_logged);
         let id = match &spec.team {
-            Some(team) if node.membership.config().uses_tls() => {
-                bind_to_owner(node.new_query_id()?, team, &spec.tables)
-            }
-            _ => node.new_query_id()?,
+            Some(team) if node.membership.config().uses_tls() => bind_to_owner(id, team, &spec.tables),
+            _ => id,
         };
         if let Err(failure) = runner.memory.check_memory(&spec) {
             runner.registry().log.reject(id, &spec.kind, Flow(spec.team.clone()), &failure, now);

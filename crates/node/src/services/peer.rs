@@ -109,7 +109,8 @@ impl PeerService for PeerApi {
             let message = format!("routing loop: {me} is already on the route ({route})");
             return Err(Failure::new(Reason::Loop, message).with_node(me));
         }
-        let scan_guard = ScanGuard::begin(&self.node)?;
+        let describe = || format!("scan {} → {me}", overlay_core::ids::join_ids(&request.hops, " → "));
+        let scan_guard = ScanGuard::begin(&self.node, request.query, describe)?;
         let cancel = CancelToken::default();
         let stop = cancel.clone();
         let time_left = request.time_left;

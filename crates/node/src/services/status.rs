@@ -237,6 +237,10 @@ impl StatusView {
         let has_leader = is_leader_serving && membership.is_synchronized();
         let spill = runner.operator_spill.budget();
         let tail = self.live.metrics();
+        let processing_time = match membership.is_leader() {
+            true => admission.mean_service_time,
+            false => node.scan_times.lock().average(),
+        };
         Metrics {
             process_id: membership.me().to_string(),
             role: own_member.role.to_string(),
@@ -246,7 +250,7 @@ impl StatusView {
             active_requests: to_u32(admission.active + node.running_scans.load(Ordering::Relaxed)),
             max_capacity: config.limits.concurrent_max as u32,
             queue_size: to_u32(admission.queued),
-            avg_processing_time_ms: admission.mean_service_time.map_or(0.0, |average| average.as_secs_f64() * 1e3),
+            avg_processing_time_ms: processing_time.map_or(0.0, |average| average.as_secs_f64() * 1e3),
             data_files_loaded: self.data.as_ref().map_or(0, |data| data.csv_file_count(&partitions)),
             data_source: self.data_source(),
             forwarding_strategy: strategies.forwarding,

@@ -11,6 +11,7 @@ use overlay_membership::probing::{BindError, GossipPort};
 use overlay_membership::{Membership, ProcessProperties, has_stored_list};
 use overlay_runtime::environment::Environment;
 use overlay_runtime::key_file;
+use overlay_runtime::log_budget::LogBudget;
 use overlay_runtime::state_dir::StateDir;
 use overlay_runtime::threads::{BackgroundRuntime, thread_budget};
 use overlay_transport::cluster_key::ClusterKey;
@@ -122,6 +123,9 @@ impl Foundation {
             fingerprint,
             forwarded_calls: Arc::default(),
             running_scans: AtomicUsize::new(0),
+            scan_times: Mutex::default(),
+            scan_log_budget: Mutex::new(LogBudget::for_scans()),
+            query_log_budget: Mutex::new(LogBudget::for_queries()),
             traffic: Mutex::default(),
             shutdown,
         });

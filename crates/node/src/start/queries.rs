@@ -154,6 +154,7 @@ pub fn spawn_tasks(tasks: &mut Tasks, runner: &Arc<QueryRunner>, limiter: Arc<Co
             limiter.close_stalled(maintainer.node.now());
             maintainer.expire();
             maintainer.maintain_cache();
+            maintainer.node.report_omitted_lines(false);
         }
     });
     let starter = Arc::clone(runner);

@@ -47,7 +47,7 @@ use arrival::Decision;
 pub use counters::{AdmissionCounters, FlowCounters, WaitStats};
 use flow::FlowState;
 use queue::QueuedQuery;
-use recent_durations::RecentDurations;
+pub use recent_durations::RecentDurations;
 pub use rejection::AdmissionRejection;
 use rejection::RetryHints;
 

@@ -11,15 +11,16 @@ use super::counters::WaitStats;
 /// The window size. Overlay's predecessors averaged over the same number of samples, so the metrics are comparable.
 const SAMPLES_MAX: usize = 200;
 
-/// A ring buffer of the last [`SAMPLES_MAX`] durations.
+/// A ring buffer of the last 200 durations.
 #[derive(Debug, Default)]
-pub(super) struct RecentDurations {
+pub struct RecentDurations {
     samples: VecDeque<Duration>,
     /// The running sum of the samples, because every rejection needs the mean.
     sum: Duration,
 }
 
 impl RecentDurations {
+    /// Adds a sample, and drops the oldest if the buffer is full.
     pub fn add(&mut self, sample: Duration) {
         if self.samples.len() == SAMPLES_MAX
             && let Some(oldest) = self.samples.pop_front()

@@ -62,6 +62,7 @@ export async function execute() {
     const all = await runQuery(text, {
       timeZone: queryTimeZone,
       limit: ROWS_MAX + 1,
+      client: "console-sql",
       signal: controller.signal,
       onProgress,
     });

@@ -146,7 +146,7 @@ impl Session {
             memory,
             runtime: mesh.runtimes.for_plans(true),
             running: Mutex::new(Some(Running::default())),
-            _load: ScanGuard::begin(node)?,
+            _load: ScanGuard::begin(node, spec.share.query, || "mesh session".to_owned())?,
             spec,
         });
         session.report.lock().progress.bytes_received = vec![0; session.spec.workers.len()];

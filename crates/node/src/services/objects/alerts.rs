@@ -35,6 +35,7 @@ use tokio::time::{Instant, sleep};
 
 use super::webhook::Webhook;
 use super::{invalid, web_origin};
+use crate::query::service::ALERTS_CLIENT;
 use crate::write::entry::objects::update_object;
 use crate::write::writer::TableWriter;
 
@@ -50,8 +51,6 @@ const RETRY_PAUSE_MAX: Duration = Duration::from_secs(60);
 /// How long the silent sites are reused while the recent readings confirm them: this many intervals, and an hour at most.
 const REUSE_INTERVALS_MAX: u32 = 60;
 const REUSE_TIME_MAX: Duration = Duration::from_secs(3600);
-/// The name under which the statements are listed and scheduled.
-const CLIENT: &str = "alerts";
 
 /// Runs the alerts.
 pub struct Alerts {
@@ -374,7 +373,7 @@ impl Alerts {
             limit: Some(INSTANCES_MAX as u64 + 1),
             ..QuerySpec::new(QueryKind::Sql(sql))
         };
-        json_rows::select(&self.queries, spec, CLIENT).await
+        json_rows::select(&self.queries, spec, ALERTS_CLIENT).await
     }
 
     /// Posts the committed notifications in their order, and then removes them.
