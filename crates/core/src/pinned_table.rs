@@ -70,6 +70,11 @@ impl PinnedTable {
         }
     }
 
+    /// Returns the total rows of the partitions that have statistics.
+    pub fn rows(&self) -> u64 {
+        self.partitions.iter().filter_map(PinnedPartition::rows).sum()
+    }
+
     /// Returns whether this is a placeholder without a name, which queries can neither list nor read.
     pub fn is_hidden(&self) -> bool {
         self.name.is_empty()

@@ -11,6 +11,7 @@ use overlay_cluster::routing::inventory::KnownPartition;
 use overlay_cluster::routing::{Announcement, TableId};
 use overlay_cluster::tables::{TableCatalog, TableLog, TablePartition, TableVersion};
 use overlay_core::api::response::UnassignedDays;
+use overlay_core::api::status::HISTORY_SUFFIX;
 use overlay_core::pinned_table::{PinnedPartition, PinnedTable};
 use overlay_core::{Date, NodeId, PartitionId, observations};
 use xxhash_rust::xxh3::Xxh3;
@@ -114,7 +115,7 @@ impl CatalogSnapshot {
         let current: BTreeSet<PartitionId> = named.flat_map(|(_, table)| table.partitions.keys().copied()).collect();
         for (name, version) in earlier_partitions(catalog, &current) {
             let table_id = TableId(u32::try_from(names.len()).unwrap_or(u32::MAX));
-            names.push(format!("{name}@history"));
+            names.push(format!("{name}{HISTORY_SUFFIX}"));
             let listed = TablePartitions::for_imported_table(expected, table_id, &names, &version, &replica_nodes);
             partitions_by_table.push(listed);
             // A view has no partitions, and its schema would make the placeholder look like one.
@@ -134,6 +135,12 @@ impl CatalogSnapshot {
     pub fn historic_partitions(&self) -> BTreeSet<PartitionId> {
         let histories = &self.partitions_by_table[self.histories_start..];
         histories.iter().flat_map(|history| history.partitions.keys().copied()).collect()
+    }
+
+    /// Returns whether the current version of any table has the partition.
+    pub fn is_current(&self, id: &PartitionId) -> bool {
+        let mut tables = self.names.iter().zip(&self.partitions_by_table[..self.histories_start]);
+        tables.any(|(name, table)| !name.is_empty() && table.entry(id).is_some())
     }
 
     /// Returns the open logs. The rows in them are not among the partitions.

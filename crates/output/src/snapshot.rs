@@ -57,7 +57,7 @@ pub fn render_nodes(snapshot: &ClusterSnapshot) -> String {
         let percent = 100.0 * rows as f64 / total_rows.max(1) as f64;
         let partitions = plural(partitions, "partition");
         let rows = plural(format_count(rows), "row");
-        text += &format!("data on {host}: {partitions}, {rows}, {percent:.0} %\n");
+        text += &format!("replicas on {host}: {partitions}, {rows}, {percent:.0} %\n");
     }
     text
 }
@@ -172,7 +172,7 @@ mod tests {
         assert!(line("C").ends_with("→ processing") && line("C").contains("1.2"), "{text}");
         assert!(line("D").ends_with("✓ ready"), "{text}");
         assert!(line("E").ends_with("✗ not responding"), "{text}");
-        assert!(text.contains("data on 10.0.0.1: 6 partitions, 300 rows, 30 %"), "{text}");
-        assert!(text.contains("data on 10.0.0.2: 3 partitions, 700 rows, 70 %"), "{text}");
+        assert!(text.contains("replicas on 10.0.0.1: 6 partitions, 300 rows, 30 %"), "{text}");
+        assert!(text.contains("replicas on 10.0.0.2: 3 partitions, 700 rows, 70 %"), "{text}");
     }
 }

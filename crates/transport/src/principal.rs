@@ -141,6 +141,7 @@ impl Principal {
     /// Removes the tables that the principal may not read from a status.
     pub fn restrict_status(&self, mut status: NodeStatus) -> NodeStatus {
         status.partitions.retain(|partition| self.may_read() && self.may_use(&partition.table));
+        status.table_rows.retain(|table, _| self.may_read() && self.may_use(table));
         NodeStatus { unassigned_days: self.restrict_days(status.unassigned_days), ..status }
     }
 

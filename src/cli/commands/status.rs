@@ -144,20 +144,18 @@ pub fn render(status: &NodeStatus, target: Option<&Target>) -> String {
     }
     table.omit_cluster_columns(status.is_single_node());
     let mut text = table.render();
-    // Count each partition once, regardless of how many replicas, tables or versions contain it.
-    let available = status.partitions.iter().filter(|partition| !partition.replica_nodes.is_empty());
-    let rows_by_partition: BTreeMap<&str, u64> =
-        available.map(|partition| (partition.partition.as_str(), partition.rows.unwrap_or(0))).collect();
-    let all_partitions: BTreeSet<&str> =
-        status.partitions.iter().map(|partition| partition.partition.as_str()).collect();
-    let rows = plural(format_count(rows_by_partition.values().sum()), "row");
-    text.push_str(&format!("{rows} in {}", plural(all_partitions.len(), "partition")));
+    let current = status.partitions.iter().filter(|partition| !partition.is_history() && !partition.is_log_gap());
+    // The sides of a conflict have no total, and an older release reports none at all.
+    let without_total = current.clone().filter(|partition| !status.table_rows.contains_key(&partition.table));
+    let rows = status.table_rows.values().copied().chain(without_total.filter_map(|partition| partition.rows));
+    text.push_str(&format_size(rows.sum(), current.count()));
     match not_ready_reason(status) {
         None if status.unassigned_days.is_empty() => text.push_str("; complete\n"),
         None if status.partitions.is_empty() => text.push_str("; no data is assigned\n"),
         None => text.push_str("; all are available\n"),
         Some(reason) => text.push_str(&format!("; incomplete: {reason}\n")),
     }
+    text.push_str(&render_history(status));
     for (_, line) in unassigned_days::summary_lines(&status.unassigned_days) {
         text.push_str(&format!("{line}; queries do not include them\n"));
     }
@@ -178,6 +176,20 @@ pub fn render(status: &NodeStatus, target: Option<&Target>) -> String {
         text.push_str(&format!("{}\n", describe_gap(&gap.table, &gap.last_replica_nodes)));
     }
     text
+}
+
+fn format_size(rows: u64, partitions: usize) -> String {
+    format!("{} in {}", plural(format_count(rows), "row"), plural(partitions, "partition"))
+}
+
+/// Renders a line about the partitions that no current table has, if there are any.
+fn render_history(status: &NodeStatus) -> String {
+    let history = Vec::from_iter(status.partitions.iter().filter(|partition| partition.is_history()));
+    if history.is_empty() {
+        return String::new();
+    }
+    let size = format_size(history.iter().filter_map(|partition| partition.rows).sum(), history.len());
+    format!("history: {size} of earlier versions and removed tables\n")
 }
 
 /// Describes a missing majority and its consequences.
@@ -224,7 +236,7 @@ fn render_missing_partitions(status: &NodeStatus) -> String {
 fn render_on_disk_partitions(status: &NodeStatus) -> String {
     let mut counts_by_node: BTreeMap<&NodeId, usize> = BTreeMap::new();
     // Earlier versions are never loaded.
-    let current = status.partitions.iter().filter(|partition| !partition.table.ends_with("@history"));
+    let current = status.partitions.iter().filter(|partition| !partition.is_history());
     for node in current.flat_map(|partition| &partition.on_disk) {
         *counts_by_node.entry(node).or_default() += 1;
     }

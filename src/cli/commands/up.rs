@@ -305,7 +305,10 @@ async fn leader_status(target: &Target) -> Option<NodeStatus> {
 /// Returns whether the node is ready, and the Leader lists it as ready with all of its rows.
 fn is_ready_in_leader_status(leader: &NodeStatus, node: &NodeStatus) -> bool {
     let member = leader.members.iter().find(|member| member.process_id == node.process_id);
-    node.state == "ready" && member.is_some_and(|member| member.state == "ready" && member.rows == node.rows)
+    // The Leader's own rows change with every live write.
+    let is_leader = node.process_id == leader.process_id;
+    node.state == "ready"
+        && member.is_some_and(|member| member.state == "ready" && (is_leader || member.rows == node.rows))
 }
 
 /// Describes a node's state, including anything that it is waiting for.

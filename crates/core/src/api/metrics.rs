@@ -83,9 +83,9 @@ macro_rules! node_metrics {
             chunking_strategy: String = Label One;
             /// The strategy that chooses which queued query starts next.
             fairness_strategy: String = Label One;
-            /// Number of rows stored on this node.
+            /// Number of rows of current tables on this node, without history.
             rows_held: u64 = Gauge One;
-            /// Number of partitions stored on this node.
+            /// Number of partitions of current tables on this node, without history.
             partitions_held: u64 = Gauge One;
             /// Number of retained query results.
             results: u32 = Gauge One;
@@ -255,6 +255,8 @@ macro_rules! table_metrics {
             newest_timestamp_ms: Option<f64> = Gauge Millis;
             /// Number of partitions that are waiting to be compacted.
             compaction_debt: u64 = Gauge One;
+            /// Number of rows in the table. Only the Leader includes those that are not yet in a partition.
+            rows: u64 = Gauge One;
         }
     };
 }

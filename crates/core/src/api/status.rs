@@ -13,6 +13,9 @@ use crate::{Link, NodeId, Role, Team};
 /// The date under which the rows of a log are listed as a missing partition.
 pub const LOG_GAP_DATE: &str = "latest";
 
+/// Follows the name of a table in the listing of a partition that only earlier versions have.
+pub const HISTORY_SUFFIX: &str = "@history";
+
 /// A node's view of itself and of the cluster.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct NodeStatus {
@@ -27,8 +30,10 @@ pub struct NodeStatus {
     /// Whether a neighbor rejects the node because their configurations differ. `waiting_for` then names the keys.
     #[serde(skip)]
     pub is_configuration_rejected: bool,
-    /// The number of rows stored on the node.
+    /// The number of rows of current tables on the node. The Leader also has those that are not yet in a partition.
     pub rows: u64,
+    /// The number of rows in each current table. Only the Leader includes those that are not yet in a partition.
+    pub table_rows: BTreeMap<String, u64>,
     pub pid: u32,
     pub incarnation: u64,
     /// A digest of the settings that must be equal on all nodes.
@@ -100,7 +105,9 @@ pub struct MemberStatus {
     /// The announced state, or `unreachable` if no path of live links leads to the member, or `dead` if it also fails
     /// probes.
     pub state: String,
+    /// See [`NodeStatus::rows`].
     pub rows: u64,
+    /// The number of partitions of current tables on the member.
     pub partitions: u64,
     /// The peers to which the member currently has a link.
     pub links: Vec<NodeId>,
@@ -205,6 +212,11 @@ pub struct PartitionStatus {
 }
 
 impl PartitionStatus {
+    /// Returns whether only earlier versions or removed tables have the partition.
+    pub fn is_history(&self) -> bool {
+        self.table.ends_with(HISTORY_SUFFIX)
+    }
+
     /// Returns whether this stands for the rows of a log that has no intact copy.
     pub fn is_log_gap(&self) -> bool {
         self.date == LOG_GAP_DATE

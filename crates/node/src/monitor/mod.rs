@@ -257,8 +257,7 @@ impl Monitor {
         let pairs = snapshot.catalog.tables().iter().zip(snapshot.tables.iter());
         for (pinned, with_tail) in pairs.filter(|(table, _)| table.is_current_table()) {
             // The tail has rows, but no replicas.
-            let stats = with_tail.partitions.iter().filter_map(|partition| partition.stats.as_ref());
-            let rows = stats.map(|stats| stats.rows).sum();
+            let rows = with_tail.rows();
             let mut table = TableSnapshot { name: pinned.name.to_string(), rows, ..TableSnapshot::default() };
             for partition in pinned.partitions.iter() {
                 let mut replica_nodes = membership.placement().replica_nodes(&partition.id);

@@ -8,10 +8,11 @@ use std::time::Duration;
 use overlay_cluster::liveness::{Liveness, MemberState};
 use overlay_cluster::routing::announcements::NodeState;
 use overlay_cluster::routing::{KnownPartition, MemberRole, TableId, Topology};
-use overlay_core::NodeId;
 use overlay_core::api::metrics::{FlowMetrics, Metrics, PeerMetrics};
 use overlay_core::api::status::{LOG_GAP_DATE, MemberStatus, NodeStatus, PartitionStatus};
 use overlay_core::lengths::to_u32;
+use overlay_core::{NodeId, PartitionId};
+use overlay_engine::storage::store::Store;
 use overlay_host::os;
 use overlay_membership::catalog_snapshot::CatalogSnapshot;
 use overlay_scheduler::admission::FlowCounters;
@@ -23,7 +24,7 @@ use super::table_health::TableHealth;
 use crate::configured::local_datasets::HostData;
 use crate::query::runner::QueryRunner;
 use crate::write::live::LiveTables;
-use crate::write::live::tail::log_partition;
+use crate::write::live::tail::{QuerySnapshot, log_partition};
 
 /// The sources of a node's status and metrics.
 #[derive(Clone)]
@@ -42,7 +43,8 @@ impl StatusView {
         let node = &self.runner.node;
         let membership = &node.membership;
         let me = membership.me().clone();
-        let catalog = membership.catalog().snapshot();
+        let snapshot = self.runner.planner.tails.snapshot(true);
+        let catalog = &snapshot.catalog;
         let (state, waiting_for) = membership.node_state();
         let own_member = membership.own_role();
 
@@ -55,7 +57,8 @@ impl StatusView {
             state: state.name().to_owned(),
             waiting_for,
             is_configuration_rejected: membership.is_configuration_rejected(),
-            rows: self.runner.relay.store.rows(),
+            rows: CurrentData::count(&self.runner.relay.store, catalog).rows + snapshot.unflushed_rows(),
+            table_rows: snapshot.table_rows(),
             pid: std::process::id(),
             incarnation: membership.instance().incarnation,
             fingerprint: node.fingerprint.to_string(),
@@ -80,8 +83,8 @@ impl StatusView {
     pub fn members(&self) -> Vec<MemberStatus> {
         let membership = &self.runner.node.membership;
         let topology = membership.topology();
-        let catalog = membership.catalog().snapshot();
-        topology.members.iter().map(|(id, member)| self.member_status(id, member, &topology, &catalog)).collect()
+        let snapshot = self.runner.planner.tails.snapshot(true);
+        topology.members.iter().map(|(id, member)| self.member_status(id, member, &topology, &snapshot)).collect()
     }
 
     /// Returns the status of every partition. A gap in a log is listed as one that has no replica.
@@ -148,7 +151,7 @@ impl StatusView {
         id: &NodeId,
         member: &MemberRole,
         topology: &Topology,
-        catalog: &CatalogSnapshot,
+        snapshot: &QuerySnapshot,
     ) -> MemberStatus {
         let node = &self.runner.node;
         let membership = &self.runner.node.membership;
@@ -164,6 +167,9 @@ impl StatusView {
             _ => "unreachable",
         };
         let stored_partitions = current.map_or(&[][..], |current| &current.loaded_partitions);
+        let partitions: Vec<PartitionId> =
+            stored_partitions.iter().copied().filter(|partition| snapshot.catalog.is_current(partition)).collect();
+        let unflushed_rows = if id == node.me() { snapshot.unflushed_rows() } else { 0 };
         MemberStatus {
             process_id: id.clone(),
             role: member.role,
@@ -171,8 +177,8 @@ impl StatusView {
             address: if id == node.me() { node.address.clone() } else { node.address_of(id) },
             announced_address: current.map(|current| current.address.to_string()).unwrap_or_default(),
             state: state.to_owned(),
-            rows: catalog.total_rows(stored_partitions),
-            partitions: stored_partitions.len() as u64,
+            rows: snapshot.catalog.total_rows(&partitions) + unflushed_rows,
+            partitions: partitions.len() as u64,
             links: current.map(|current| current.links.clone()).unwrap_or_default(),
             socket_links: current.map(|current| current.socket_links.clone()).unwrap_or_default(),
             neighbors: topology.links.neighbors(id).cloned().collect(),
@@ -210,7 +216,6 @@ impl StatusView {
         let (cpu_slots_busy, cpu_jobs_waiting) = runner.pool().load();
         let (rows_per_s, bytes_per_s) = node.traffic.lock().per_second(node.now());
         let pid = std::process::id();
-        let rows_held = self.runner.relay.store.rows();
         let plan_cache = runner.planner.inner().plan_cache_metrics();
         let footer_cache = self.runner.relay.store.footers().metrics();
         let peer_metrics = |(peer, round_trip): (NodeId, Duration)| PeerMetrics {
@@ -220,7 +225,14 @@ impl StatusView {
         let (host_cache_hits, host_cache_misses) =
             runner.cache.as_ref().map_or((0, 0), |cache| cache.hits_and_misses());
         let topology = membership.topology();
-        let catalog = membership.catalog().snapshot();
+        let snapshot = runner.planner.tails.snapshot(true);
+        let catalog = &snapshot.catalog;
+        let held = CurrentData::count(&runner.relay.store, catalog);
+        let table_rows = snapshot.table_rows();
+        let mut table_metrics = self.tables.metrics(membership, catalog);
+        for metrics in &mut table_metrics {
+            metrics.rows = table_rows.get(&metrics.table).copied().unwrap_or(0);
+        }
         let leader = membership.leader().id;
         let (members_dead, is_leader_serving) = membership.with_announcements(|announcements| {
             let dead = topology.members.keys().filter(|member| !announcements.is_reachable(member)).count();
@@ -257,8 +269,8 @@ impl StatusView {
             async_forwarding: strategies.async_forwarding,
             chunking_strategy: strategies.chunking,
             fairness_strategy: strategies.fairness,
-            rows_held,
-            partitions_held: partitions.len() as u64,
+            rows_held: held.rows + snapshot.unflushed_rows(),
+            partitions_held: held.partitions,
             results: to_u32(results.results),
             result_bytes: results.bytes,
             result_bytes_peak: results.bytes_peak,
@@ -319,7 +331,7 @@ impl StatusView {
             lines_rejected: self.lines_rejected.load(Ordering::Relaxed),
             writes_refused: self.refusals.counts().total,
             writes_unauthenticated: self.refusals.counts().unauthenticated,
-            tables: self.tables.metrics(membership, &catalog),
+            tables: table_metrics,
             outcomes: totals.outcomes(),
             query_duration: totals.duration,
             query_wait: totals.queue_wait,
@@ -330,6 +342,21 @@ impl StatusView {
 
     fn data_source(&self) -> String {
         self.data.as_ref().map(|data| data.describe_sources()).unwrap_or_default()
+    }
+}
+
+/// The part of a node's store that belongs to current tables. The rest is history, or is about to be deleted.
+pub(super) struct CurrentData {
+    pub partitions: u64,
+    pub rows: u64,
+}
+
+impl CurrentData {
+    pub fn count(store: &Store, catalog: &CatalogSnapshot) -> CurrentData {
+        let mut ids = store.ids();
+        ids.retain(|id| catalog.is_current(id));
+        let rows = ids.iter().filter_map(|id| store.find(id)).map(|partition| partition.rows()).sum();
+        CurrentData { partitions: ids.len() as u64, rows }
     }
 }
 

@@ -21,6 +21,8 @@ use overlay_membership::context::NodeContext;
 use overlay_rpc::peer_link::PeerLinks;
 use overlay_transport::grpc_status::micros;
 
+use super::status::CurrentData;
+
 /// The time that each hop reserves for itself, so that it can report a stalled branch before its caller times out.
 const HOP_MARGIN: Duration = Duration::from_millis(100);
 
@@ -74,13 +76,14 @@ impl Tracer {
         let branches = split(me, request.paths).branches.into_iter();
         let branches = join_all(branches.map(|branch| self.branch(branch, hops.clone(), time_left))).await;
         let member = self.node.membership.own_role();
+        let held = CurrentData::count(&self.store, &self.node.membership.catalog().snapshot());
         TraceHop {
             node: me.clone(),
             role: member.role,
             team: member.team,
             state: self.node.membership.node_state().0.name().to_owned(),
-            partitions: self.store.ids().len() as u64,
-            rows: self.store.rows(),
+            partitions: held.partitions,
+            rows: held.rows,
             elapsed_us: micros(self.node.now().since(arrived_at)),
             branches,
         }

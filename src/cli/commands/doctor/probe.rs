@@ -217,6 +217,7 @@ pub(super) mod tests {
             waiting_for: String::new(),
             is_configuration_rejected: false,
             rows: 0,
+            table_rows: Default::default(),
             pid: 1,
             incarnation: 1,
             fingerprint: String::new(),

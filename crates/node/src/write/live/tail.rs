@@ -475,6 +475,17 @@ impl QuerySnapshot {
         Ok(())
     }
 
+    /// Returns the number of rows in each current table, with its tail.
+    pub fn table_rows(&self) -> BTreeMap<String, u64> {
+        let current = self.tables.iter().filter(|table| table.is_current_table());
+        current.map(|table| (table.name.to_string(), table.rows())).collect()
+    }
+
+    /// Returns the number of rows whose keys are not yet in a partition.
+    pub fn unflushed_rows(&self) -> u64 {
+        self.tails.iter().flat_map(|(_, tail)| tail.runs.values()).map(|run| run.stats.rows).sum()
+    }
+
     /// Returns whether one of `partitions` is a patch.
     pub fn has_patches(&self, partitions: &[PartitionId]) -> bool {
         !self.patches.is_empty() && partitions.iter().any(|id| self.patches.contains_key(id))
