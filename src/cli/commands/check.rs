@@ -41,7 +41,7 @@ fn render(metrics: &Metrics) -> String {
         metrics.queue_size,
         metrics.queue_capacity,
         metrics.queue_peak,
-        metrics.active_requests,
+        super::metrics_table::running_queries(metrics),
         metrics.max_capacity,
         metrics.active_peak,
         metrics.avg_processing_time_ms,

@@ -15,11 +15,12 @@ const LINE_WIDTH_MAX: usize = 80;
 
 /// Renders all tables.
 pub(crate) fn render(snapshots: &[Metrics]) -> String {
-    let mut sections = vec![render_nodes(snapshots), render_load(snapshots), render_caches(snapshots)];
+    let mut sections =
+        vec![render_nodes(snapshots), render_data(snapshots), render_load(snapshots), render_caches(snapshots)];
     if snapshots.iter().any(|metrics| metrics.host_cache_misses + metrics.host_cache_hits > 0) {
         sections.push(render_host_cache(snapshots));
     }
-    sections.extend(snapshots.iter().filter(|metrics| metrics.role == "leader").map(render_leader_summary));
+    sections.extend(snapshots.iter().filter(|metrics| metrics.is_leader).map(render_leader_summary));
     let round_trip_section = render_round_trips(snapshots);
     if !round_trip_section.is_empty() {
         sections.push(round_trip_section);
@@ -29,20 +30,29 @@ pub(crate) fn render(snapshots: &[Metrics]) -> String {
 
 /// Renders each node's role, state and resource usage.
 fn render_nodes(snapshots: &[Metrics]) -> String {
-    let columns: [Column<Metrics>; 9] = [
+    let columns: [Column<Metrics>; 6] = [
         ("id", |metrics| metrics.process_id.clone()),
         ("role", |metrics| metrics.role.clone()),
         ("state", |metrics| metrics.state.clone()),
         (">up", |metrics| format_duration(Duration::from_millis(metrics.uptime_ms))),
         (">cpu", |metrics| metrics.cpu_ms.map_or(UNKNOWN.into(), |ms| format_duration(Duration::from_millis(ms)))),
         (">memory", |metrics| metrics.memory_bytes.map_or(UNKNOWN.into(), format_bytes)),
-        (">days", |metrics| metrics.partitions_held.to_string()),
-        (">rows", |metrics| format_count(metrics.rows_held)),
-        (">data", |metrics| format_bytes(metrics.data_bytes_held)),
     ];
     let mut table = tabulate(snapshots, &columns);
     table.omit_cluster_columns(snapshots.iter().all(|metrics| metrics.members == 1));
     table.render()
+}
+
+/// Renders each node's data and mean processing time.
+fn render_data(snapshots: &[Metrics]) -> String {
+    let columns: [Column<Metrics>; 5] = [
+        ("id", |metrics| metrics.process_id.clone()),
+        (">partitions", |metrics| metrics.partitions_held.to_string()),
+        (">rows", |metrics| format_count(metrics.rows_held)),
+        (">data", |metrics| format_bytes(metrics.data_bytes_held)),
+        (">average ms", |metrics| format!("{:.1}", metrics.avg_processing_time_ms)),
+    ];
+    tabulate(snapshots, &columns).render()
 }
 
 /// Renders each node's current load and recent output rate. A "turn" in a metric's name is a CPU time slice.
@@ -60,7 +70,8 @@ fn render_load(snapshots: &[Metrics]) -> String {
     tabulate(snapshots, &columns).render()
 }
 
-fn running_queries(metrics: &Metrics) -> u64 {
+/// Returns the number of running queries, without the scans.
+pub(super) fn running_queries(metrics: &Metrics) -> u64 {
     u64::from(metrics.active_requests).saturating_sub(metrics.scans_running)
 }
 
@@ -93,6 +104,9 @@ fn render_host_cache(snapshots: &[Metrics]) -> String {
 /// Renders the Leader's result storage, admission counts and active strategies.
 fn render_leader_summary(metrics: &Metrics) -> String {
     let mode = if metrics.async_forwarding { "async" } else { "blocking" };
+    // A query that was evicted from the queue is in both counters.
+    let displaced: u64 = metrics.flows.iter().map(|flow| flow.displaced).sum();
+    let admitted = metrics.queries_admitted.saturating_sub(displaced);
     format!(
         "{}: {} of {} in memory, {} of {} on disk\n{}: {} admitted, {} rejected, {:.1} ms on average\n{} \
              strategies: {} ({mode}), {}, {}\n",
@@ -101,8 +115,8 @@ fn render_leader_summary(metrics: &Metrics) -> String {
         format_bytes(metrics.result_bytes_max),
         format_bytes(metrics.result_disk_bytes),
         format_bytes(metrics.result_disk_bytes_max),
-        plural(metrics.queries_admitted + metrics.queries_refused, "query"),
-        metrics.queries_admitted,
+        plural(admitted + metrics.queries_refused, "query"),
+        admitted,
         metrics.queries_refused,
         metrics.avg_processing_time_ms,
         metrics.process_id,
@@ -152,6 +166,8 @@ mod tests {
         Metrics {
             process_id: id.into(),
             role: role.into(),
+            is_leader: role == "leader",
+            avg_processing_time_ms: 1234.5,
             state: "loading".into(),
             uptime_ms: 7_384_000,
             cpu_ms: Some(123_450),
@@ -204,8 +220,9 @@ mod tests {
             let line = text.lines().skip_while(|line| !line.contains(heading)).nth(1).unwrap_or_default();
             line.split_whitespace().map(str::to_owned).collect()
         };
-        let nodes = "A leader loading 2h 03m 2m 03s 3.0 GiB 366 123,456,789 999.0 MiB";
+        let nodes = "A leader loading 2h 03m 2m 03s 3.0 GiB";
         assert_eq!(row("role").join(" "), nodes, "{text}");
+        assert_eq!(row("partitions").join(" "), "A 366 123,456,789 999.0 MiB 1234.5", "{text}");
         assert_eq!(row("running").join(" "), "A 100 7 3 16 12345 12,345,679 1.1 GiB", "{text}");
         assert_eq!(
             row("plans").join(" "),

@@ -133,9 +133,9 @@ macro_rules! node_metrics {
             cpu_ms: Option<u64> = Counter Millis;
             /// Resident memory of the process; absent if the operating system does not report it.
             memory_bytes: Option<u64> = Gauge Bytes;
-            /// Rows sent per second to clients and other nodes, over the last few seconds.
+            /// Rows sent per second to clients and other nodes, except on the mesh, over the last few seconds.
             rows_per_s: f64 = Gauge PerSecond;
-            /// Bytes sent per second to clients and other nodes, over the last few seconds.
+            /// Bytes sent per second to clients and other nodes, except on the mesh, over the last few seconds.
             bytes_per_s: f64 = Gauge PerSecond;
             /// Memory used by the partitions stored on this node.
             data_bytes_held: u64 = Gauge Bytes;

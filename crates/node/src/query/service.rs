@@ -91,7 +91,7 @@ impl QueryService {
             _ => id,
         };
         if let Err(failure) = runner.memory.check_memory(&spec) {
-            runner.registry().log.reject(id, &spec.kind, Flow(spec.team.clone()), &failure, now);
+            runner.registry().reject(id, &spec, Flow(spec.team.clone()), &failure, now);
             return Err(failure);
         }
         let QuerySpec { wait_for_totals, allow_partial: partial_allowed, cancel_on_disconnect, .. } = spec;

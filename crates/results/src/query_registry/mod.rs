@@ -143,9 +143,8 @@ impl QueryRegistry {
                 self.end(displaced.id, Err(rejection_failure(&displaced.rejection)), now);
             }
             Err(error) => {
-                self.rejected_count += 1;
                 let failure = rejection_failure(&error);
-                self.log.reject(id, &spec.kind, share.flow, &failure, now);
+                self.reject(id, &spec, share.flow, &failure, now);
                 return Err(failure);
             }
         }
@@ -171,6 +170,12 @@ impl QueryRegistry {
         };
         self.queries.insert(id, query);
         Ok(())
+    }
+
+    /// Counts and logs a query that is rejected before it is queued.
+    pub fn reject(&mut self, id: QueryId, spec: &QuerySpec, flow: Flow, failure: &Failure, now: Moment) {
+        self.rejected_count += 1;
+        self.log.reject(id, &spec.kind, flow, failure, now);
     }
 
     /// Starts the next eligible query in queue order. It holds a permit until it ends.
