@@ -108,7 +108,7 @@ fn up_lists_its_nodes_and_stops_them_gracefully() {
     assert!(table.lines().all(|line| line.chars().count() <= 80), "{table}");
     for id in ["A", "B", "C", "D", "E", "F"] {
         let lines = table.lines().filter(|line| line.starts_with(&format!("{id}  "))).count();
-        assert_eq!(lines, 3, "{id} should appear in three tables: {table}");
+        assert_eq!(lines, 4, "{id} should appear in four tables: {table}");
     }
     for text in ["rows/s", "on disk", "round trips", "A → B", "E → F"] {
         assert!(table.contains(text), "{text}: {table}");

@@ -8,6 +8,7 @@ mod demo;
 mod doctor;
 mod fault_commands;
 mod faults;
+mod figures;
 mod first_run;
 mod frontends;
 #[cfg(target_os = "linux")]
