@@ -128,9 +128,9 @@ fn headline(rule: &AlertRule, notification: &Notification, purpose: Purpose) -> 
         counts.push(format!("{ended} ended"));
     }
     match notification.firing {
-        Some(0) if !has_problem => counts.push("none firing".to_owned()),
-        Some(0) | None => {}
-        Some(firing) => counts.push(match notification.sites {
+        0 if !has_problem => counts.push("none firing".to_owned()),
+        0 => {}
+        firing => counts.push(match notification.sites {
             Some(sites) if sites < firing => format!("{firing} firing ({})", plural(sites, "site")),
             _ => format!("{firing} firing"),
         }),
@@ -370,7 +370,7 @@ mod tests {
 
     fn notification(instances: Vec<Instance>, firing: usize) -> Notification {
         let link = Some(Link::Public(PUBLIC.to_owned()));
-        Notification { at: NOW_MS, instances, firing: Some(firing), sites: None, link }
+        Notification { at: NOW_MS, instances, firing, sites: None, link }
     }
 
     #[test]

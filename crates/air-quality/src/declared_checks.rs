@@ -105,8 +105,7 @@ pub fn twin_notes(table: &str, values: &[DeclaredValue]) -> Vec<String> {
     notes
 }
 
-/// Returns the `A,B` of each two values that are named like channels, but are not declared as such. Declarations of
-/// earlier versions have no channels.
+/// Returns the `A,B` of each two values that are named like channels, but are not declared as such.
 pub fn unpaired_channels(values: &[DeclaredValue]) -> Vec<String> {
     let mut pairs = Vec::new();
     for [first, second] in recognize_channels(values) {

@@ -148,32 +148,12 @@ GROUP BY site_id, site_name, time_zone, monitor_id, parameter, unit, variant",
 /// Returns `rule` with the present statements of its template. The labels are the same in every release, so the
 /// instances that fire continue.
 pub fn upgrade(rule: &AlertRule) -> AlertRule {
-    let (true, Some(table)) = (rule.is_template, rule.table.as_deref()) else { return rule.clone() };
-    let Some(template) = rule.template.or_else(|| earlier_template(&rule.sql)) else { return rule.clone() };
+    let Some(table) = rule.table.as_deref() else { return rule.clone() };
+    let Some(template) = rule.template else { return rule.clone() };
     match alert_statements(table, template, rule.stale_after_s) {
-        Ok((sql, check)) => AlertRule { sql, check, template: Some(template), ..rule.clone() },
+        Ok((sql, check)) => AlertRule { sql, check, ..rule.clone() },
         Err(_) => rule.clone(),
     }
-}
-
-/// Reads the options of a template from its statement, which is all that earlier releases stored.
-fn earlier_template(sql: &str) -> Option<Template> {
-    if sql.starts_with("SELECT site_id, max(last_seen) AS last_seen FROM ") {
-        return Some(Template::Silent { seconds: number_after(sql, "now() - INTERVAL '")? });
-    }
-    if sql.starts_with("SELECT site_id, problem, ") {
-        return Some(Template::Health);
-    }
-    if let Some(hours) = number_after(sql, " AND 2 * count(*) > ") {
-        return Some(Template::Stuck { seconds: hours.saturating_mul(3600) });
-    }
-    let index = AirIndex::ALL.into_iter().find(|index| sql.contains(&format!("index => '{}'", index.scale().name)));
-    Some(Template::Aqi { index: index.unwrap_or_default(), lowest: number_after(sql, "WHERE aqi >= ")? })
-}
-
-fn number_after(text: &str, prefix: &str) -> Option<u32> {
-    let (_, rest) = text.split_once(prefix)?;
-    rest.split(|character: char| !character.is_ascii_digit()).next()?.parse().ok()
 }
 
 /// Selects each outdoor site that has a position and a pollutant in the last week, with the worst of its fresh
@@ -285,48 +265,24 @@ fn view(table: &str, suffix: &str) -> String {
 mod tests {
     use super::*;
 
-    fn template(sql: &str) -> AlertRule {
-        AlertRule {
+    #[test]
+    fn only_templates_get_the_present_statements() {
+        let template = Template::Silent { seconds: 1800 };
+        let stored = AlertRule {
             name: "test".to_owned(),
-            sql: sql.to_owned(),
+            sql: "SELECT 1".to_owned(),
             interval_s: 60,
             table: Some("air".to_owned()),
             stale_after_s: 3600,
             is_template: true,
-            template: None,
+            template: Some(template),
             check: None,
             webhook: None,
             team: None,
-        }
-    }
-
-    /// The statements are those of earlier releases, without their middle.
-    #[test]
-    fn stored_templates_are_upgraded_with_their_options() {
-        let silent = "SELECT site_id, max(last_seen) AS last_seen FROM \"air_sites\" GROUP BY site_id
-HAVING max(coalesce(last_seen, first_utc)) < now() - INTERVAL '1800 seconds'
-  OR max(last_seen) > now() + INTERVAL '1 day'";
-        let stuck = "SELECT site_id, monitor_id, parameter, unit, variant, min(value) AS value FROM (…
-HAVING max(utc) >= min(utc) + INTERVAL '6 hours' AND 2 * count(*) > 6
-) AS sources GROUP BY site_id, monitor_id, parameter, unit, variant";
-        let high = "SELECT site_id, parameter, unit, value, aqi FROM (…) AS air WHERE aqi >= 151";
-        let european = "SELECT site_id, parameter, unit, value, aqi FROM \"air_current\"(hours => 24, index => 'eu', …)
-WHERE aqi >= 4 AND site_status IN ('outdoor', 'private') AND …";
-        let health =
-            "SELECT site_id, problem, concat(site_name || ': ', reason) AS reason, since_utc FROM \"air_health\"";
-        for (stored, expected) in [
-            (silent, Template::Silent { seconds: 1800 }),
-            (stuck, Template::Stuck { seconds: 6 * 3600 }),
-            (high, Template::Aqi { index: AirIndex::Us, lowest: 151 }),
-            (european, Template::Aqi { index: AirIndex::Eu, lowest: 4 }),
-            (health, Template::Health),
-        ] {
-            let (sql, check) = alert_statements("air", expected, 3600).unwrap();
-            let upgraded = upgrade(&template(stored));
-            assert_eq!(upgraded, AlertRule { template: Some(expected), check, ..template(&sql) });
-            assert_eq!(upgrade(&upgraded), upgraded);
-        }
-        let own = AlertRule { is_template: false, ..template(high) };
+        };
+        let (sql, check) = alert_statements("air", template, 3600).unwrap();
+        assert_eq!(upgrade(&stored), AlertRule { sql, check, ..stored.clone() });
+        let own = AlertRule { is_template: false, template: None, ..stored };
         assert_eq!(upgrade(&own), own);
     }
 }

@@ -91,13 +91,6 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_publication_of_an_earlier_release_loads() {
-        let stored = r#"{"table":"air","title":"Air","grid_m":500,"shows_names":false,"embedders":[],"salt":"1"}"#;
-        let publication: Publication = serde_json::from_str(stored).unwrap();
-        assert_eq!((publication.text, publication.map, publication.index), (None, None, AirIndex::Us));
-    }
-
-    #[test]
     fn cells_have_the_stated_size_at_every_latitude() {
         let publication = Publication::current_or_default(Vec::new(), "air");
         for (north, east) in [(0.0, 0.0), (48.78, 9.18), (-77.85, 166.67), (64.0, -180.0)] {

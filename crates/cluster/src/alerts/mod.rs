@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use overlay_core::Team;
 use overlay_core::air_index::AirIndex;
 use overlay_core::site_edits::SITE_NAME;
-use serde::{Deserialize, Deserializer, Serialize};
+use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -50,8 +50,7 @@ pub struct AlertRule {
     pub stale_after_s: u32,
     /// Whether `sql` is a template. It then sees only `table`, so that no other table can take the place of a view.
     pub is_template: bool,
-    /// The options of the template. An earlier release stored only its statement.
-    #[serde(default)]
+    /// The options of the template.
     pub template: Option<Template>,
     /// A SELECT that returns a row with the text `problem` if the data is useless for `sql`.
     pub check: Option<String>,
@@ -78,7 +77,6 @@ pub struct Alert {
     /// The firing instances, oldest first, with their rows as of the last change. At most one is not a row.
     pub instances: Vec<Instance>,
     /// The undelivered notifications, oldest first.
-    #[serde(deserialize_with = "read_outbox")]
     pub outbox: VecDeque<Notification>,
     /// The number of notifications that were given up.
     pub dropped: u64,
@@ -95,8 +93,8 @@ pub struct Notification {
     pub at: u64,
     /// The instances that started, and those that ended, which have `ended_at`.
     pub instances: Vec<Instance>,
-    /// The number of rows that fire afterwards. An earlier release did not store it.
-    pub firing: Option<usize>,
+    /// The number of rows that fire afterwards.
+    pub firing: usize,
     /// The number of sites of those rows, if each row has one.
     pub sites: Option<usize>,
     /// The page to which the message leads. It is stored so that another Leader repeats the same message.
@@ -252,7 +250,7 @@ impl Alert {
         };
         let rows = self.instances.iter().filter(|instance| instance.is_row());
         let sites: Option<BTreeSet<&String>> = rows.clone().map(|instance| instance.row.labels.get(SITE_ID)).collect();
-        Notification { at: now_ms, instances, firing: Some(rows.count()), sites: sites.map(|ids| ids.len()), link }
+        Notification { at: now_ms, instances, firing: rows.count(), sites: sites.map(|ids| ids.len()), link }
     }
 
     fn instances_after(&self, evaluation: &Evaluation, sightings: &Sightings, now_ms: u64) -> Vec<Instance> {
@@ -386,10 +384,9 @@ impl Row {
         (self.site_name.as_deref(), self.time_zone.as_deref(), self.is_private)
     }
 
-    /// Finds the row with the same labels. An earlier release stored the descriptions of a site among them.
+    /// Finds the row with the same labels.
     fn find_in<'a>(&self, rows: &'a [Row]) -> Option<&'a Row> {
-        let labels = Row::new(self.labels.clone(), Map::new()).labels;
-        rows.iter().find(|row| row.labels == labels)
+        rows.iter().find(|row| row.labels == self.labels)
     }
 }
 
@@ -415,40 +412,6 @@ fn is_within_limits(instances: &[Instance]) -> bool {
 
 fn json_bytes<T: Serialize>(value: &T) -> usize {
     serde_json::json!(value).to_string().len() + 1
-}
-
-/// Reads an outbox. An earlier release stored single instances, which are grouped by their evaluation.
-fn read_outbox<'de, D: Deserializer<'de>>(deserializer: D) -> Result<VecDeque<Notification>, D::Error> {
-    #[derive(Deserialize)]
-    #[serde(untagged)]
-    enum Stored {
-        Whole(Notification),
-        Single(Instance),
-    }
-
-    let mut outbox: VecDeque<Notification> = VecDeque::new();
-    for stored in Vec::<Stored>::deserialize(deserializer)? {
-        match stored {
-            Stored::Whole(notification) => outbox.push_back(notification),
-            Stored::Single(instance) => {
-                let at = instance.ended_at.unwrap_or(instance.started_at);
-                if let Some(last) = outbox.back_mut()
-                    && last.at == at
-                {
-                    last.instances.push(instance);
-                } else {
-                    outbox.push_back(Notification {
-                        at,
-                        instances: vec![instance],
-                        firing: None,
-                        sites: None,
-                        link: None,
-                    });
-                }
-            }
-        }
-    }
-    Ok(outbox)
 }
 
 #[cfg(test)]

@@ -50,7 +50,7 @@ impl Leader {
                 let subject = instance.row.labels.get(SITE_ID).map_or(instance.message(), String::as_str);
                 words.push(format!("{sign}{subject}"));
             }
-            words.extend(notification.firing.map(|firing| format!("={firing}")));
+            words.push(format!("={}", notification.firing));
             described.push(words.join(" "));
         }
         described
@@ -195,19 +195,4 @@ fn a_new_webhook_hears_of_undelivered_ends_and_of_all_that_fires() {
     let rule = AlertRule { webhook: Some("http://127.0.0.2/".to_owned()), ..leader.alert.rule.clone() };
     leader.alert.redefine(rule, &Pages::default(), 3);
     assert_eq!(leader.deliver(), ["-a =2", "+b +c =2"]);
-}
-
-#[test]
-fn the_state_of_the_earlier_release_continues() {
-    let a = json!({"id": "1", "kind": "row", "labels": {"site_id": "a", "site_name": "Park"}, "values": {}, "started_at": 5});
-    let b = json!({"id": "2", "kind": "row", "labels": {"site_id": "b"}, "values": {"value": 1.5}, "started_at": 5});
-    let mut b_ended = b.clone();
-    b_ended["ended_at"] = json!(6);
-    let rule = json!({"name": "own", "sql": "", "interval_s": 60, "table": null, "stale_after_s": 0, "is_template": false,
-        "check": null, "webhook": "http://127.0.0.1/", "team": null});
-    let stored = json!({"rule": rule, "instances": [a], "outbox": [a, b, b_ended], "dropped": 0});
-    let mut leader = Leader::of(serde_json::from_value(stored).unwrap());
-    leader.evaluate(&named("Library", 151), 7);
-    assert_eq!(serde_json::from_value::<Alert>(json!(leader.alert)).unwrap(), leader.alert);
-    assert_eq!(leader.deliver(), ["+a +b", "-b"]);
 }

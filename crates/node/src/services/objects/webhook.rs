@@ -69,7 +69,7 @@ fn compose(rule: &AlertRule, notification: &Notification, purpose: Purpose) -> V
     json!({
         "alert": rule.name,
         "id": notification.id(),
-        "status": status_name(purpose, has_started || notification.firing.is_some_and(|firing| firing > 0)),
+        "status": status_name(purpose, has_started || notification.firing > 0),
         "at": notification.at,
         "firing": notification.firing,
         "text": alert_text::message(rule, notification, purpose),
