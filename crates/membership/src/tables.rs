@@ -12,7 +12,6 @@ use overlay_runtime::journal::Journal;
 use overlay_runtime::state_dir::{CATALOG_FILE, StateDir, StateError};
 use overlay_transport::services::SharedStateUpdate;
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
 
 use super::Membership;
 
@@ -52,27 +51,17 @@ impl Record {
     fn new(catalog: &TableCatalog, earlier: &TableCatalog, ledger: &Ledger) -> Record {
         Record { entries: catalog.patches_since(earlier), proposal: catalog.proposal_patches(), ledger: ledger.clone() }
     }
-
-    /// Parses a line. Earlier releases stored a list of patches, and before that a map from names to entries.
-    fn parse(line: Value) -> Result<Record, serde_json::Error> {
-        let entries = match line {
-            Value::Array(_) => serde_json::from_value(line)?,
-            _ if line["ledger"].is_object() => return serde_json::from_value(line),
-            _ => TableCatalog::from_legacy(line)?.patches_since(&TableCatalog::default()),
-        };
-        Ok(Record { entries, ..Record::default() })
-    }
 }
 
 impl CatalogReplica {
     /// Reads the catalog, the proposal and the ledger.
     pub(crate) fn open(state_dir: &StateDir, writer_number: u64) -> Result<CatalogReplica, StateError> {
         let path = state_dir.path().join(CATALOG_FILE);
-        let (journal, replay) = Journal::open::<Value, Value>(path, state_dir.disk())?;
+        let (journal, replay) = Journal::open::<Record, Record>(path, state_dir.disk())?;
         let mut catalog = TableCatalog::default();
         let mut record = Record::default();
         for line in replay.into_iter().flat_map(|(snapshot, changes)| std::iter::once(snapshot).chain(changes)) {
-            record = Record::parse(line).map_err(|error| journal.corruption_error(error.to_string()))?;
+            record = line;
             if let Some(patch) = record.entries.iter().find(|patch| !catalog.merge_patch(patch)) {
                 let message = format!("a change of table {:?} does not follow the previous one", patch.name);
                 return Err(journal.corruption_error(message));

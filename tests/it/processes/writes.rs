@@ -1,12 +1,12 @@
-//! Tests `overlay import` on real processes: merging by key, watching a directory, a Leader that is paused or has
-//! lost its state, and upgrades.
+//! Tests `overlay import` on real processes: merging by key, watching a directory, and a Leader that is paused or has
+//! lost its state.
 
 use std::fs;
 use std::io::{Read, Write};
 use std::net::TcpStream;
 
 use rustix::process::Signal;
-use serde_json::{Value, json};
+use serde_json::json;
 
 use crate::support::program::{TestSandbox, eventually};
 
@@ -94,36 +94,4 @@ fn paused_or_wiped_leader_serves_the_current_data() {
     write_hour(&sandbox, "later", 3, &[(1, 30)]);
     check_add(&sandbox, &["later"], 0, "1 inserted, 0 updated, 0 unchanged");
     assert_eq!([aqi_values(&sandbox, "live"), aqi_values(&sandbox, "observations")], ["10 20 30", &observations]);
-}
-
-#[test]
-fn reads_the_catalog_of_release_0_1_0() {
-    let sandbox = new_sandbox("one_host.json");
-    sandbox.run_expecting(&["up", "--detach"], 0, &[]);
-    write_hour(&sandbox, "in", 1, &[(1, 10)]);
-    check_add(&sandbox, &["in"], 0, "1 inserted, 0 updated, 0 unchanged");
-    sandbox.run_expecting(&["down"], 0, &[]);
-    for node in fs::read_dir(sandbox.path("state/nodes")).unwrap() {
-        let path = node.unwrap().path().join("datasets.json");
-        let journal = fs::read_to_string(&path).unwrap();
-        let (_, known) = journal.split_once("\"known\":").unwrap();
-        let known: Value = serde_json::Deserializer::from_str(known).into_iter().next().unwrap().unwrap();
-        fs::remove_file(path.with_extension("json.copy")).unwrap();
-        let partitions = json!([{ "known": known }]);
-        let legacy = json!({ "live": [{ "clock": { "A": 1_766_000_000_000_u64 }, "changed_by": "A",
-            "changed_at": 1_766_000_000_000_u64, "tags": ["old"],
-            "versions": [{ "number": 7, "made_at": 1_766_000_000_000_u64, "partitions": partitions }] }] });
-        fs::write(path, legacy.to_string()).unwrap();
-    }
-    sandbox.run_expecting(&["up", "--detach"], 0, &[]);
-    write_hour(&sandbox, "in", 2, &[(1, 20)]);
-    check_add(&sandbox, &["in"], 0, "1 inserted, 0 updated, 1 unchanged");
-    sandbox.run_expecting(&["down"], 0, &[]);
-    sandbox.run_expecting(&["up", "--detach"], 0, &[]);
-    assert_eq!([aqi_values(&sandbox, "live"), aqi_values(&sandbox, "live@7")], ["10 20", "10"]);
-    assert!(sandbox.run_expecting(&["table", "list", "--tag", "old"], 0, &[]).contains("live"));
-    for format in ["table", "csv", "json"] {
-        let listing = sandbox.run_expecting(&["table", "list", "--tag", "old", "--format", format], 0, &[]);
-        assert!(listing.contains("imported"), "{listing}");
-    }
 }

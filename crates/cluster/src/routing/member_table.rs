@@ -43,7 +43,7 @@ pub enum JoinState {
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct JoinedNode {
     /// When the node was admitted, in Unix milliseconds. Distinguishes nodes that were given the same id. 0 for
-    /// configured nodes and for nodes admitted by version 0.1.0.
+    /// configured nodes.
     #[serde(default)]
     pub admitted_ms: u64,
     /// The version of the entry: Unix milliseconds, or one more than the previous version.

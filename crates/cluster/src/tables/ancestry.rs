@@ -29,7 +29,7 @@ pub struct SupersededPartition {
     pub stamp: Option<Stamp>,
 }
 
-/// The last change of each kind that an entry includes. `None` in catalogs of earlier releases.
+/// The last change of each kind that an entry includes, if there was one.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LastChanges {
     pub tags: Option<Stamp>,

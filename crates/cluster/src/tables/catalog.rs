@@ -8,14 +8,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use overlay_core::{NodeId, PartitionId};
-use serde::Deserialize;
 use xxhash_rust::xxh3::Xxh3;
 
 use super::entry::{ChangeId, Origin, Receipt, TableEntry, TableVersion};
-use super::history::History;
 use super::objects::is_object_name;
 use super::patch::EntryPatch;
-use super::version_vector::{Stamp, VersionVector, WriterId};
+use super::version_vector::Stamp;
 
 /// The maximum number of tombstones. Beyond it, the oldest is dropped, and a node that has been offline since that
 /// removal would restore the table.
@@ -368,54 +366,6 @@ impl TableCatalog {
         let entries: Option<Vec<_>> =
             patches.iter().map(|patch| Some((patch.name.clone(), self.decode(patch)?))).collect();
         entries.filter(|entries| !entries.is_empty()).map(Proposal)
-    }
-
-    /// Reads the catalog format of release 0.1.0, in which each node was one writer.
-    pub fn from_legacy(json: serde_json::Value) -> Result<TableCatalog, serde_json::Error> {
-        #[derive(Deserialize)]
-        struct LegacyEntry {
-            clock: VersionVector,
-            changed_by: NodeId,
-            changed_at: u64,
-            tags: BTreeSet<String>,
-            versions: Vec<TableVersion>,
-        }
-        let mut catalog = TableCatalog::default();
-        for (name, entries) in serde_json::from_value::<BTreeMap<String, Vec<LegacyEntry>>>(json)? {
-            let clocks: Vec<VersionVector> = entries.iter().map(|entry| entry.clock.clone()).collect();
-            for LegacyEntry { mut clock, changed_by, changed_at, tags, mut versions } in entries {
-                let stamp = clock.stamps().find(|stamp| stamp.writer.as_str() == changed_by.as_str());
-                let mut stamp =
-                    stamp.ok_or_else(|| serde::de::Error::custom(format!("{name} has an invalid clock")))?;
-                // Release 0.1.0 used wall-clock times as counters, so a concurrent entry from the same node can appear
-                // to include this one. Assign this entry its own writer to keep the two concurrent.
-                if clocks.iter().filter(|clock| clock.includes(&stamp)).count() > 1 {
-                    stamp.writer = WriterId::new(&changed_by, changed_at);
-                    clock.extend([stamp.clone()]);
-                }
-                let entry = TableEntry {
-                    stamp,
-                    clock,
-                    changed_by,
-                    changed_at,
-                    tags,
-                    origin: Origin::Imported,
-                    retention: None,
-                    sources: BTreeSet::new(),
-                    uploads: BTreeSet::new(),
-                    superseded: BTreeSet::new(),
-                    expiry: Default::default(),
-                    last_changes: Default::default(),
-                    log: None,
-                    closed_logs: Vec::new(),
-                    history: History::from_versions(&versions),
-                    version: versions.pop(),
-                    receipts: Vec::new(),
-                };
-                catalog.merge(&name, Arc::new(entry));
-            }
-        }
-        Ok(catalog)
     }
 }
 

@@ -96,8 +96,7 @@ pub struct TablePartition {
     /// The team that stores the partition, if one was specified. Otherwise the date determines the team.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub team: Option<Team>,
-    /// The change that wrote the partition. `None` before it is written, if it comes from a configured table, and in
-    /// catalogs of earlier releases.
+    /// The change that wrote the partition. `None` before it is written, and if it comes from a configured table.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stamp: Option<Stamp>,
     /// Whether compaction wrote the partition, so that it is already cut by series.

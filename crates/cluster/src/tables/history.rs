@@ -103,8 +103,6 @@ pub struct Change {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ChangeKind {
-    /// A change by an earlier release, which recorded no details.
-    Unknown,
     Create,
     Import,
     Replace,
@@ -318,29 +316,6 @@ impl TableEntry {
 }
 
 impl History {
-    /// Converts the complete versions that earlier releases stored, oldest first.
-    pub(super) fn from_versions(versions: &[TableVersion]) -> History {
-        let change = |(before, after): (&TableVersion, &TableVersion)| Change {
-            version: after.number,
-            id: ChangeId(0),
-            kind: ChangeKind::Unknown,
-            user: String::new(),
-            undoes: None,
-            // The change may have been a flush.
-            started_at: before.created_at.saturating_add(1).min(after.created_at),
-            ended_at: after.created_at,
-            inserted: after.rows().saturating_sub(before.rows()),
-            updated: 0,
-            deleted: before.rows().saturating_sub(after.rows()),
-            rows: Some(after.rows()),
-            before: Some(VersionDelta::new(before, Some(after), false)),
-            added_sources: BTreeSet::new(),
-            removed_sources: BTreeSet::new(),
-        };
-        let changes = versions.iter().zip(versions.iter().skip(1)).map(change).map(Arc::new).collect();
-        History { changes, truncation: None }
-    }
-
     /// Returns the partitions that the changes have removed. Some may be in the current version again.
     pub fn partitions(&self) -> impl Iterator<Item = &TablePartition> {
         self.changes.iter().flat_map(|change| change.removed_partitions())

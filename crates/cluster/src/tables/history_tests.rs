@@ -209,28 +209,6 @@ fn renaming_keeps_the_history_of_a_removed_table() {
 }
 
 #[test]
-fn reads_the_versions_in_the_journal_of_an_earlier_release() {
-    let patch = |counter: u64, versions: serde_json::Value| {
-        let base = (counter > 1).then(|| serde_json::json!({ "counter": counter - 1, "writer": "A" }));
-        serde_json::from_value(serde_json::json!({ "name": "t", "base": base, "clock": [], "changed_by": "A",
-            "stamp": { "counter": counter, "writer": "A" }, "changed_at": 7, "tags": [], "versions": versions,
-            "receipts": [] }))
-        .unwrap()
-    };
-    let version = |number: u32, from: Option<u32>, written: &[TablePartition]| serde_json::json!({ "number": number, "made_at": number, "from": from, "written": written, "removed": [] });
-    let mut catalog = TableCatalog::default();
-    let first = [version(1, None, &[day(1, 1)]), version(2, Some(1), &[day(1, 2)]), version(3, Some(2), &[day(2, 3)])];
-    assert!(catalog.merge_patch(&patch(1, first.to_vec().into())));
-    let second = [version(2, Some(2), &[]), version(3, Some(3), &[]), version(4, Some(3), &[day(1, 4)])];
-    assert!(catalog.merge_patch(&patch(2, second.to_vec().into())));
-    let entry = catalog.get_existing("t").unwrap();
-    let versions = [1, 2, 3, 4].map(|number| entry.version_numbered(number));
-    assert!(versions.iter().flatten().all(|version| version.schema == observations::table()));
-    let versions = versions.map(|version| version.map_or(String::new(), |it| format_partitions(&it.partitions)));
-    assert_eq!(versions, ["", "1:2", "1:2 2:3", "1:4 2:3"]);
-}
-
-#[test]
 fn full_disks_displace_only_history_that_frees_space() {
     fn replace(replica: &mut Replica, name: &str, digests: &[u128]) {
         for digest in digests {

@@ -45,7 +45,7 @@ impl TableCatalog {
     /// Proposes to store an object, or to remove it if `object` is `None`.
     ///
     /// # Errors
-    /// Fails if the object or the catalog would be too large, or if a table of an earlier release has the entry's name.
+    /// Fails if the object or the catalog would be too large, or if a table has the entry's name.
     pub fn put_object<T: Object>(
         &self,
         name: &str,

@@ -36,7 +36,7 @@ pub struct EntryPatch {
     pub origin: Origin,
     #[serde(default, rename = "retention_hours", skip_serializing_if = "Option::is_none")]
     pub retention: Option<Retention>,
-    /// `None` if the table never had a retention period, and in catalogs of earlier releases.
+    /// `None` if the table never had a retention period.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expiry: Option<Expiry>,
     /// `None` if they are those of the base.
@@ -53,9 +53,9 @@ pub struct EntryPatch {
     pub toggled_uploads: BTreeSet<KeyedUpload>,
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub toggled_superseded: BTreeSet<SupersededPartition>,
-    /// The current version, unless the entry is a tombstone. Earlier releases listed the older versions before it.
+    /// The current version, unless the entry is a tombstone. A patch with several is malformed.
     pub versions: Vec<VersionPatch>,
-    /// `None` in catalogs of earlier releases.
+    /// A patch without it is malformed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub history: Option<HistoryPatch>,
     /// The receipts that the base does not have.
@@ -84,8 +84,7 @@ pub struct VersionPatch {
     /// The creation time, in Unix milliseconds.
     #[serde(rename = "made_at")]
     pub created_at: u64,
-    /// The number of the version to start from: the preceding version in this patch, or else a version of the base.
-    /// `None` starts from an empty version.
+    /// The number of the base's version to start from. `None` starts from an empty version.
     pub from: Option<u32>,
     /// The schema, if it differs from that of `from` or, without `from`, from [`observations`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -132,6 +131,14 @@ impl EntryPatch {
         if self.base.as_ref() != base.map(|base| &base.stamp) {
             return None;
         }
+        let version = match self.versions.as_slice() {
+            [] => None,
+            [patch] => Some(match patch.from {
+                None => patch.apply(None),
+                Some(number) => patch.apply(Some(&base?.version_numbered(number)?)),
+            }),
+            _ => return None,
+        };
         let mut entry = TableEntry {
             stamp: self.stamp.clone(),
             clock: base.map(|base| base.clock.clone()).unwrap_or_default(),
@@ -140,9 +147,7 @@ impl EntryPatch {
             tags: self.tags.clone(),
             origin: self.origin,
             retention: self.retention,
-            expiry: self
-                .expiry
-                .unwrap_or(Expiry { unix_ms: self.retention.map_or(0, |_| self.changed_at), is_paused: false }),
+            expiry: self.expiry.unwrap_or_default(),
             last_changes: self
                 .last_changes
                 .as_ref()
@@ -154,32 +159,15 @@ impl EntryPatch {
             sources: toggle(&self.toggled_sources, base.map(|base| &base.sources)),
             uploads: toggle(&self.toggled_uploads, base.map(|base| &base.uploads)),
             superseded: toggle(&self.toggled_superseded, base.map(|base| &base.superseded)),
-            version: None,
-            history: History::default(),
+            version,
+            history: self.history.as_ref()?.apply(base)?,
             receipts: base.map(|base| base.receipts.clone()).unwrap_or_default(),
         };
         entry.clock.extend(self.clock.iter().chain([&self.stamp]).cloned());
         entry.add_receipts(self.receipts.iter().cloned());
-        let mut partition_count = 0;
-        let mut versions: Vec<TableVersion> = Vec::new();
-        for patch in &self.versions {
-            let version = match (patch.from, versions.last()) {
-                (None, _) => patch.apply(None),
-                (Some(number), Some(last)) if last.number == number => patch.apply(Some(last)),
-                (Some(number), _) => patch.apply(Some(&base?.version_numbered(number)?)),
-            };
-            // Limit the decoded size, because a short patch can repeat a large version many times. The limit has
-            // headroom because resolving a conflict can exceed the write limit.
-            partition_count += version.partitions.len();
-            if partition_count > 4 * RETAINED_PARTITIONS_MAX {
-                return None;
-            }
-            versions.push(version);
-        }
-        entry.history =
-            self.history.as_ref().map_or_else(|| Some(History::from_versions(&versions)), |it| it.apply(base))?;
-        let is_valid = versions.is_sorted_by(|a, b| a.number < b.number) && entry.history.changes.len() <= CHANGES_MAX;
-        entry.version = versions.pop();
+        // The limit has headroom because resolving a conflict can exceed the write limit.
+        let is_valid = entry.current_partitions().len() <= 4 * RETAINED_PARTITIONS_MAX
+            && entry.history.changes.len() <= CHANGES_MAX;
         is_valid.then_some(entry)
     }
 

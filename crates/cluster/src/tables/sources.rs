@@ -25,24 +25,17 @@ pub struct Source {
 }
 
 #[derive(Serialize, Deserialize)]
-#[serde(untagged)]
-enum StoredSource {
-    Current(u64, u64, Option<i64>),
-    Legacy(u64),
-}
+struct StoredSource(u64, u64, Option<i64>);
 
 impl From<StoredSource> for Source {
-    fn from(stored: StoredSource) -> Source {
-        match stored {
-            StoredSource::Current(digest, counter, newest_unix_s) => Source { digest, counter, newest_unix_s },
-            StoredSource::Legacy(digest) => Source { digest, counter: 0, newest_unix_s: None },
-        }
+    fn from(StoredSource(digest, counter, newest_unix_s): StoredSource) -> Source {
+        Source { digest, counter, newest_unix_s }
     }
 }
 
 impl From<Source> for StoredSource {
     fn from(source: Source) -> StoredSource {
-        StoredSource::Current(source.digest, source.counter, source.newest_unix_s)
+        StoredSource(source.digest, source.counter, source.newest_unix_s)
     }
 }
 

@@ -202,15 +202,6 @@ fn remembers_superseded_partitions_up_to_the_limit() {
 }
 
 #[test]
-fn reads_sources_and_retention_of_earlier_releases() {
-    let json = serde_json::json!({ "name": "fire", "base": null, "stamp": { "counter": 1, "writer": "A" }, "clock": [],
-        "changed_by": "A", "changed_at": 7, "tags": [], "retention_hours": 1, "toggled_sources": [u64::MAX],
-        "versions": [], "receipts": [] });
-    let entry = serde_json::from_value::<EntryPatch>(json).unwrap().apply(None).unwrap();
-    assert_eq!((entry.source_digests(), entry.expiry.unix_ms), ([u64::MAX].into(), 7));
-}
-
-#[test]
 fn concurrent_changes_with_equal_results_do_not_conflict() {
     let (mut a, mut d) = replica_pair();
     for replica in [&mut a, &mut d] {
@@ -359,41 +350,28 @@ fn accepts_appends_at_the_partition_limit_and_rejects_growth() {
     assert_eq!(a.restarted("A", 1).tables(), a.tables());
 }
 
-/// Builds a catalog in the format of release 0.1.0 with `count` entries that have these versions.
-fn legacy_replica(count: usize, versions: serde_json::Value) -> Replica {
-    let entry = |n: usize| {
-        let entry = serde_json::json!([{ "clock": { "A": 1_700_000_000_000 + n, "B": 1_800_000_000_000_u64 },
-            "changed_by": "A", "changed_at": 7, "tags": [], "versions": versions }]);
-        (format!("d{n}"), entry)
-    };
-    let catalog = TableCatalog::from_legacy(serde_json::Value::Object((0..count).map(entry).collect())).unwrap();
-    Replica { catalog, ..Replica::new("C") }
+/// Builds a catalog with `count` entries that have these versions.
+fn replica_with_entries(count: usize, versions: serde_json::Value) -> Replica {
+    let mut replica = Replica::new("C");
+    for n in 0..count {
+        let patch = serde_json::json!({ "name": format!("d{n}"), "stamp": { "counter": n + 1, "writer": "A" },
+            "changed_by": "A", "changed_at": 7, "versions": versions, "history": { "changes": [] }, "receipts": [] });
+        assert!(replica.catalog.merge_patch(&serde_json::from_value(patch).unwrap()));
+    }
+    replica
 }
 
 #[test]
 fn limits_tables_and_drops_the_oldest_tombstone() {
     let mut full =
-        legacy_replica(TABLES_MAX, serde_json::json!([{ "number": 1, "made_at": 7, "partitions": [day(1, 1)] }]));
+        replica_with_entries(TABLES_MAX, serde_json::json!([{ "number": 1, "made_at": 7, "written": [day(1, 1)] }]));
     assert!(matches!(full.add("fire", vec![day(1, 1)]), Err(TableError::LimitExceeded(_))));
     assert_eq!(full.add("d0", vec![day(2, 1)]).unwrap().version, 2);
 
-    let mut removed = legacy_replica(TOMBSTONES_MAX, serde_json::json!([]));
+    let mut removed = replica_with_entries(TOMBSTONES_MAX, serde_json::json!([]));
     removed.add("fire", vec![day(1, 1)]).unwrap();
     removed.commit(|catalog, author| catalog.remove("fire", author)).unwrap();
     assert_eq!(["d0", "d1", "fire"].map(|name| removed.catalog.entries(name).len()), [0, 1, 1]);
-}
-
-#[test]
-fn upgrade_retains_both_sides_of_a_conflict_by_one_node() {
-    let entry = |clock, digest| {
-        serde_json::json!({ "clock": clock, "changed_by": "A", "changed_at": digest, "tags": [],
-            "versions": [{ "number": 1, "made_at": 7, "partitions": [day(1, digest)] }] })
-    };
-    let before_wipe = serde_json::json!({ "A": 100, "B": 50 });
-    let after_wipe = serde_json::json!({ "A": 300 });
-    let json = serde_json::json!({ "fire": [entry(before_wipe, 1), entry(after_wipe, 2)] });
-    let upgraded = Replica { catalog: TableCatalog::from_legacy(json).unwrap(), ..Replica::new("A") };
-    assert_eq!(upgraded.tables(), "fire@A [1:1] fire@A.2 [1:2]");
 }
 
 #[test]

@@ -61,10 +61,6 @@ impl<'a> History<'a> {
         self.add((!added.is_empty()).then_some(with_columns));
         // The files of two sensors differ even if their content is equal.
         let content = added.iter().fold(content, |digest, (_, value)| tagged(digest, value));
-        // Earlier builds recorded only this digest, so the options of such a file are unknown.
-        if self.has(content) {
-            return Ok(false);
-        }
         let content = tagged(content, "content");
         let given = &self.options.spec;
         let with_options = tagged(
