@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 
 use overlay_core::{Date, DateRange};
 use overlay_storage::locked_dir::{LockedDir, encode_partition};
-use overlay_storage::manifest::{FORMAT_VERSION, RejectsSpan, manifest_path, read_dataset_name};
+use overlay_storage::manifest::{RejectsSpan, manifest_path, read_dataset_name};
 use overlay_storage::sources::{FileRejection, SourceEntry};
 use overlay_storage::{Disk, Error, LAYOUT_VERSION, Layout, Manifest, PartitionEntry};
 use rayon::prelude::*;
@@ -162,16 +162,11 @@ fn check_owner(dataset: &Dataset, cache: &Path) -> Result<(), Error> {
 
 fn read_old_cache(dataset: &Dataset, options: &RunOptions) -> Result<OldCache, Error> {
     let manifest = Manifest::read(&options.cache)?;
-    let describe = |dataset: &str, layout: u32, format: u32, zone_rows: usize| {
-        [
-            format!("dataset {dataset:?}"),
-            format!("layout version {layout}"),
-            format!("format version {format}"),
-            format!("zones of {zone_rows} rows"),
-        ]
+    let describe = |dataset: &str, layout: u32, zone_rows: usize| {
+        [format!("dataset {dataset:?}"), format!("layout version {layout}"), format!("zones of {zone_rows} rows")]
     };
-    let found = describe(&manifest.dataset, manifest.layout_version, manifest.format_version, manifest.zone_rows);
-    let required = describe(&dataset.name, LAYOUT_VERSION, FORMAT_VERSION, options.layout.zone_rows);
+    let found = describe(&manifest.dataset, manifest.layout_version, manifest.zone_rows);
+    let required = describe(&dataset.name, LAYOUT_VERSION, options.layout.zone_rows);
     let differing: Vec<usize> = (0..found.len()).filter(|&index| found[index] != required[index]).collect();
     if !differing.is_empty() {
         let list = |descriptions: &[String]| {

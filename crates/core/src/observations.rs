@@ -79,8 +79,3 @@ pub fn table() -> TableSchema {
 pub fn is_table(schema: &TableSchema) -> bool {
     *schema == table()
 }
-
-/// Returns the index of the column whose statistics release 0.1.0 stored under `key`.
-pub(crate) fn column_of_stats_key(key: &str) -> Option<usize> {
-    table().arrow().index_of(if key == "parameters" { "parameter" } else { key }).ok()
-}

@@ -2,7 +2,6 @@
 //!
 //! An unknown statistic is `None` and never causes pruning.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use arrow_schema::{DataType, TimeUnit};
@@ -35,7 +34,6 @@ pub enum ColumnStats {
 
 /// The row count and column statistics of a partition.
 #[derive(Default, Debug, Clone, PartialEq, Serialize, Deserialize)]
-#[serde(from = "StoredStats")]
 pub struct PartitionStats {
     pub rows: u64,
     /// Column statistics by schema index; empty if none are known. Shared because every query clones the statistics of
@@ -121,52 +119,9 @@ pub fn unix_seconds(value: i64, data_type: &DataType) -> i64 {
     }
 }
 
-/// The stored statistics. Earlier releases stored those of [`observations`] by column name and without their kind.
-#[derive(Deserialize)]
-struct StoredStats {
-    rows: u64,
-    columns: Option<Vec<Option<ColumnStats>>>,
-    #[serde(flatten)]
-    by_name: BTreeMap<String, Option<serde_json::Value>>,
-}
-
-impl From<StoredStats> for PartitionStats {
-    fn from(stored: StoredStats) -> PartitionStats {
-        if let Some(columns) = stored.columns {
-            return PartitionStats::new(stored.rows, columns);
-        }
-        // A value of another kind is dropped, because it would prune partitions that have matching rows.
-        let parse = |(key, value): (String, Option<serde_json::Value>)| {
-            let column = observations::column_of_stats_key(&key)?;
-            let stats = match observations::table().columns[column].data_type {
-                DataType::Dictionary(..) => serde_json::from_value(value?).map(ColumnStats::Texts),
-                DataType::Float64 => serde_json::from_value(value?).map(ColumnStats::Floats),
-                _ => serde_json::from_value(value?).map(ColumnStats::Integers),
-            };
-            Some((column, stats.ok()?))
-        };
-        PartitionStats::from_columns(stored.rows, stored.by_name.into_iter().filter_map(parse))
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn reads_statistics_that_are_stored_by_column_name() {
-        let json = r#"{"rows": 7, "parameters": ["CO"], "latitude": {"min": 5, "max": 6.5}, "longitude": null,
-                       "aqi": {"min": 0.5, "max": 2}, "category": {"min": 1, "max": 3}, "unknown": 1}"#;
-        let expected = PartitionStats::from_columns(
-            7,
-            [
-                (3, ColumnStats::Texts(["CO".to_owned()].into())),
-                (0, ColumnStats::Floats(Bounds { min: 5.0, max: 6.5 })),
-                (8, ColumnStats::Integers(Bounds { min: 1, max: 3 })),
-            ],
-        );
-        assert_eq!(serde_json::from_str::<PartitionStats>(json).unwrap(), expected);
-    }
 
     #[test]
     fn integral_floats_are_read_back_as_floats() {

@@ -16,14 +16,12 @@ use overlay_core::PartitionId;
 
 use crate::disk::{Disk, FileChange};
 use crate::error::Error;
-use crate::manifest::{FILE_NAME, Manifest, PartitionEntry, RejectsFile, has_legacy_manifest};
+use crate::manifest::{FILE_NAME, Manifest, PartitionEntry, RejectsFile};
 use crate::parquet_file::encode;
 use crate::partition::Partition;
 use crate::sources::SourceEntry;
 
 const LOCK_NAME: &str = "_lock";
-/// The names of the metadata files in older caches, which had no underscore prefix.
-const LEGACY_FILE_NAMES: [&str; 2] = ["manifest.json", "lock"];
 const TEMPORARY_SUFFIX: &str = ".tmp";
 
 /// Exclusive write access to a cache, across all processes. Dropping it releases the lock.
@@ -93,15 +91,11 @@ impl LockedDir {
     /// because the directory may also contain the user's files.
     pub fn sweep(&self, manifest: &Manifest) -> Result<(), Error> {
         let list_error = || Error::io("list", &self.dir);
-        let has_legacy = has_legacy_manifest(&self.dir);
         let listed_files = manifest.file_names();
         for entry in fs::read_dir(&self.dir).map_err(list_error())? {
             let entry = entry.map_err(list_error())?;
             let name = entry.file_name();
-            let is_obsolete = |name: &str| {
-                is_generated_name(name) && !listed_files.contains(name)
-                    || has_legacy && LEGACY_FILE_NAMES.contains(&name)
-            };
+            let is_obsolete = |name: &str| is_generated_name(name) && !listed_files.contains(name);
             if name.to_str().is_some_and(is_obsolete) {
                 let path = entry.path();
                 let result = self.disk.check_allowed(FileChange::Remove, &path).and_then(|()| fs::remove_file(&path));
@@ -154,14 +148,10 @@ fn is_generated_name(name: &str) -> bool {
     let name = name.strip_suffix(TEMPORARY_SUFFIX).unwrap_or(name);
     let is_digest = |text: &str| text.len() == 16 && text.bytes().all(|b| b.is_ascii_hexdigit());
     let partition = name.strip_suffix(".parquet").and_then(|name| name.split_once('.'));
-    let unprefixed = name.strip_prefix('_').unwrap_or(name);
-    let rejects = unprefixed.strip_prefix("rejects-").and_then(|name| name.strip_suffix(".jsonl"));
-    // Earlier releases wrote an index of counts.
-    let counts = unprefixed.strip_prefix("counts-").and_then(|name| name.strip_suffix(".bin"));
+    let rejects = name.strip_prefix("_rejects-").and_then(|name| name.strip_suffix(".jsonl"));
     is_temporary_manifest
         || partition.is_some_and(|(id, digest)| id.parse::<PartitionId>().is_ok() && is_digest(digest))
         || rejects.is_some_and(is_digest)
-        || counts.is_some_and(is_digest)
 }
 
 /// Creates a directory and its parents. Succeeds if it already exists.
@@ -186,8 +176,6 @@ mod tests {
             format!("{id}.0123456789abcdef.parquet"),
             format!("{id}.0123456789abcdef.parquet.tmp"),
             "_rejects-0123456789abcdef.jsonl".into(),
-            "_counts-0123456789abcdef.bin".into(),
-            "counts-0123456789abcdef.bin".into(),
             "._manifest.json.Ab3dEf".into(),
         ];
         let other_names = [

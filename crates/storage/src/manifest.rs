@@ -26,15 +26,8 @@ use crate::sources::SourceEntry;
 /// The version of the cache's on-disk format.
 pub const FORMAT_VERSION: u32 = 2;
 
-/// The previous format version, which had other file names and stored timestamps in seconds. It is still read but no
-/// longer written.
-const LEGACY_FORMAT_VERSION: u32 = 1;
-
 /// The manifest's file name in a cache directory.
 pub const FILE_NAME: &str = "_manifest.json";
-
-/// The manifest's file name in a cache of [`LEGACY_FORMAT_VERSION`].
-const LEGACY_FILE_NAME: &str = "manifest.json";
 
 /// The placeholder for the manifest's digest, used in memory and until the digest is computed.
 const DIGEST_PLACEHOLDER: &str = "0000000000000000";
@@ -43,8 +36,7 @@ const DIGEST_PLACEHOLDER: &str = "0000000000000000";
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Manifest {
     /// On disk, the XXH3 hash of the rest of the file, in hexadecimal. Query results are checked against the manifest's
-    /// row counts and statistics, so any corruption must be detected. Absent in older caches.
-    #[serde(default, skip_serializing_if = "String::is_empty")]
+    /// row counts and statistics, so any corruption must be detected.
     digest: String,
     pub format_version: u32,
     /// The dataset's name, from the configuration or else from its directory.
@@ -117,22 +109,13 @@ struct ManifestHeader {
 
 /// Returns the dataset name from a cache's manifest, whatever its version.
 pub fn read_dataset_name(dir: &Path) -> Option<String> {
-    let text = [FILE_NAME, LEGACY_FILE_NAME].iter().find_map(|name| fs::read(dir.join(name)).ok())?;
+    let text = fs::read(manifest_path(dir)).ok()?;
     serde_json::from_slice::<ManifestHeader>(&text).ok()?.dataset
 }
 
-/// Returns whether the directory has a manifest under the older name. The content is checked, because an unrelated file
-/// may have that name.
-pub(crate) fn has_legacy_manifest(dir: &Path) -> bool {
-    let parse_header = |text: Vec<u8>| serde_json::from_slice::<ManifestHeader>(&text).ok();
-    let header = fs::read(dir.join(LEGACY_FILE_NAME)).ok().and_then(parse_header);
-    header.is_some_and(|header| header.format_version == LEGACY_FORMAT_VERSION && header.dataset.is_some())
-}
-
-/// Returns the path of a cache's manifest, under its current or older name.
+/// Returns the path of a cache's manifest.
 pub fn manifest_path(dir: &Path) -> PathBuf {
-    let current_path = dir.join(FILE_NAME);
-    if current_path.exists() || !has_legacy_manifest(dir) { current_path } else { dir.join(LEGACY_FILE_NAME) }
+    dir.join(FILE_NAME)
 }
 
 /// Hashes a serialized manifest, excluding the first occurrence of `stored_digest`. Returns the hash and the excluded
@@ -186,28 +169,27 @@ impl Manifest {
 
     /// Reads a cache's manifest. Fails with [`Error::NoCache`] if there is none.
     pub fn read(cache: &Path) -> Result<Manifest, Error> {
-        for name in [FILE_NAME, LEGACY_FILE_NAME] {
-            let path = cache.join(name);
-            match fs::read(&path) {
-                Ok(text) => return Manifest::parse(&text, path),
-                Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {}
-                Err(source) => return Err(Error::Io { action: "read", path, source }),
+        let path = manifest_path(cache);
+        match fs::read(&path) {
+            Ok(text) => Manifest::parse(&text, path),
+            Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {
+                Err(Error::NoCache(cache.to_owned()))
             }
+            Err(source) => Err(Error::Io { action: "read", path, source }),
         }
-        Err(Error::NoCache(cache.to_owned()))
     }
 
     /// Parses and validates a manifest. `path` is used only in error messages.
     pub(crate) fn parse(text: &[u8], path: PathBuf) -> Result<Manifest, Error> {
         let invalid_manifest = |reason: String| Error::BadManifest { path: path.clone(), reason };
         let mut manifest = match serde_json::from_slice::<Manifest>(text) {
-            Ok(manifest) if (LEGACY_FORMAT_VERSION..=FORMAT_VERSION).contains(&manifest.format_version) => manifest,
+            Ok(manifest) if manifest.format_version == FORMAT_VERSION => manifest,
             // Another version may have a different structure, so report a version mismatch in preference to the parse
             // error.
             other => {
                 let version: ManifestHeader =
                     serde_json::from_slice(text).map_err(|error| invalid_manifest(error.to_string()))?;
-                if !(LEGACY_FORMAT_VERSION..=FORMAT_VERSION).contains(&version.format_version) {
+                if version.format_version != FORMAT_VERSION {
                     let found = version.format_version;
                     return Err(invalid_manifest(format!(
                         "it has format version {found}, but this program supports version {FORMAT_VERSION}"
@@ -220,8 +202,9 @@ impl Manifest {
             }
         };
         // Other layout versions are rejected by their number and may compute the digest differently.
-        let has_digest = manifest.layout_version == LAYOUT_VERSION && !manifest.digest.is_empty();
-        if has_digest && compute_digest(text, &manifest.digest).is_none_or(|(digest, _)| digest != manifest.digest) {
+        if manifest.layout_version == LAYOUT_VERSION
+            && compute_digest(text, &manifest.digest).is_none_or(|(digest, _)| digest != manifest.digest)
+        {
             return Err(invalid_manifest("it is corrupt: its content does not match its digest".into()));
         }
         manifest.digest = DIGEST_PLACEHOLDER.to_owned();

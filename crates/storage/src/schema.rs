@@ -48,8 +48,8 @@ pub(crate) fn parquet_schema(table: &Schema) -> SchemaRef {
     Arc::new(Schema::new(table.fields().iter().map(field).collect::<Vec<_>>()))
 }
 
-/// Checks that a file has the columns of `table`. Older files have timestamps in seconds.
+/// Checks that a file has the columns of `table`.
 pub(crate) fn check_file_schema(file: &Schema, table: &Schema) -> Result<(), String> {
-    let matches = file.fields() == parquet_schema(table).fields() || file.fields() == table.fields();
+    let matches = file.fields() == parquet_schema(table).fields();
     matches.then_some(()).ok_or_else(|| "its columns do not match the schema in the manifest".to_owned())
 }

@@ -8,43 +8,14 @@ use overlay_core::DateRange;
 use overlay_ingest::progress::NoProgress;
 use overlay_ingest::run::{RunOptions, run};
 use overlay_ingest::{identify_date, parse_date};
-use overlay_storage::manifest::PartitionEntry;
 use overlay_storage::{Error, LAYOUT_VERSION, Layout, PartitionDir};
-use parquet::arrow::ArrowWriter;
 use parquet::arrow::arrow_reader::{ArrowReaderOptions, ParquetRecordBatchReaderBuilder};
-use parquet::file::properties::WriterProperties;
 
 use crate::tree::{LAYOUT, Tree, date, range, row};
 
 fn touch(path: &std::path::Path, seconds: u64) {
     let time = SystemTime::UNIX_EPOCH + Duration::from_secs(seconds);
     File::options().write(true).open(path).unwrap().set_modified(time).unwrap();
-}
-
-#[test]
-fn loads_cache_with_obsolete_count_index_and_removes_the_index() {
-    const INDEX: &str = "_counts-0123456789abcdef.bin";
-    let tree = Tree::generated(2, 10);
-    let manifest = tree.run().manifest;
-    let names = tree.cache_files();
-
-    // Add the entry that earlier releases wrote, and a digest that covers it: xxh3 of all other bytes.
-    let path = tree.cache().join("_manifest.json");
-    let mut json: serde_json::Value = serde_json::from_slice(&fs::read(&path).unwrap()).unwrap();
-    json["counts"] = serde_json::json!({ "file": INDEX, "bytes": 8, "digest": blake3::hash(b"ovcount1").to_string() });
-    json["digest"] = "".into();
-    json["digest"] = format!("{:016x}", xxhash_rust::xxh3::xxh3_64(json.to_string().as_bytes())).into();
-    fs::write(&path, json.to_string()).unwrap();
-    fs::write(tree.cache().join(INDEX), "ovcount1").unwrap();
-
-    let cache = PartitionDir::open(tree.cache()).unwrap();
-    assert_eq!(*cache.manifest(), manifest);
-    for entry in &manifest.partitions {
-        cache.load(entry).unwrap();
-    }
-    let outcome = tree.run();
-    assert_eq!((outcome.rebuilt_dates, outcome.manifest), (Vec::new(), manifest));
-    assert_eq!(tree.cache_files(), names);
 }
 
 #[test]
@@ -215,11 +186,10 @@ fn invalid_manifest_fails_until_forced() {
     tree.write("20200810/20200810-02.csv", "bad\n");
     let original = tree.run().manifest;
     let path = tree.cache().join("_manifest.json");
-    // Remove the digest, as in older caches. The content must still be validated.
-    let is_digest = |line: &&str| line.trim_start().starts_with("\"digest\": \"") && line.contains(",");
+    // Each edit gets a correct digest, which covers all other bytes. The content must still be validated.
     let text = fs::read_to_string(&path).unwrap();
-    let digest = text.lines().find(is_digest).unwrap();
-    let text = text.replacen(digest, "", 1);
+    let json: serde_json::Value = serde_json::from_str(&text).unwrap();
+    let digest = json["digest"].as_str().unwrap();
     let rejects = &original.rejects.as_ref().unwrap().file;
     for (from, to) in [
         ("{", ""),
@@ -230,7 +200,9 @@ fn invalid_manifest_fails_until_forced() {
         (rejects.as_str(), "_rejects-0000000000000000.jsonl"),
     ] {
         assert!(text.contains(from), "{from}");
-        fs::write(&path, text.replacen(from, to, 1)).unwrap();
+        let edited = text.replacen(from, to, 1);
+        let hash = xxhash_rust::xxh3::xxh3_64(edited.replacen(digest, "", 1).as_bytes());
+        fs::write(&path, edited.replacen(digest, &format!("{hash:016x}"), 1)).unwrap();
         let error = tree.try_run(&tree.options()).unwrap_err();
         assert!(matches!(error, Error::BadManifest { .. }), "{from}: {error}");
         assert!(error.hint().unwrap().contains("--force"));
@@ -241,23 +213,16 @@ fn invalid_manifest_fails_until_forced() {
 #[test]
 fn detects_bit_flips_in_manifest() {
     let tree = Tree::generated(2, 5);
-    let original = tree.run().manifest;
+    tree.run();
     let path = tree.cache().join("_manifest.json");
     let bytes = fs::read(&path).unwrap();
     let mut random = fastrand::Rng::with_seed(12);
-    let mut rejected = 0;
-    for _ in 0..2000 {
+    for round in 0..2000 {
         let mut corrupt = bytes.clone();
         corrupt[random.usize(0..bytes.len())] ^= 1 << random.u8(0..8);
         fs::write(&path, corrupt).unwrap();
-        match PartitionDir::open(tree.cache()) {
-            // A flip in the name of the digest field goes undetected, because the digest is optional. The content must
-            // then be intact.
-            Ok(cache) => assert_eq!(*cache.manifest(), original),
-            Err(_) => rejected += 1,
-        }
+        assert!(PartitionDir::open(tree.cache()).is_err(), "round {round}");
     }
-    assert!(rejected > 1980, "{rejected} of 2000");
 }
 
 #[test]
@@ -286,63 +251,6 @@ fn rebuilds_older_layout_without_force() {
         assert!(outcome.rebuild_reason.unwrap().contains("layout version 2"));
         assert_eq!(tree.run().rebuild_reason, None);
     }
-}
-
-/// Converts the cache to format version 1, with names without underscores and timestamps in seconds.
-fn downgrade_cache(tree: &Tree) {
-    let cache = PartitionDir::open(tree.cache()).unwrap();
-    let mut manifest = cache.manifest().clone();
-    let path = |name: &str| tree.cache().join(name);
-    for entry in &mut manifest.partitions {
-        let batch = cache.load(entry).unwrap().batch;
-        let properties = WriterProperties::builder()
-            .set_data_page_row_count_limit(LAYOUT.zone_rows)
-            .set_write_batch_size(LAYOUT.zone_rows)
-            .build();
-        let mut writer = ArrowWriter::try_new(Vec::new(), batch.schema(), Some(properties)).unwrap();
-        writer.write(&batch).unwrap();
-        let file = writer.into_inner().unwrap();
-        fs::remove_file(path(&entry.file)).unwrap();
-        entry.file_digest = blake3::hash(&file).to_hex().to_string();
-        entry.file = format!("{}.{}.parquet", entry.id, &entry.file_digest[..16]);
-        entry.file_bytes = file.len() as u64;
-        fs::write(path(&entry.file), file).unwrap();
-    }
-    let strip_underscore = |name: &mut String| {
-        let before = std::mem::replace(name, name.trim_start_matches('_').to_owned());
-        fs::rename(path(&before), path(name)).unwrap();
-    };
-    strip_underscore(&mut manifest.rejects.as_mut().unwrap().file);
-    strip_underscore(&mut "_lock".to_owned());
-    manifest.format_version = 1;
-    let text = serde_json::to_string_pretty(&manifest).unwrap().replace("\"digest\": \"0000000000000000\",", "");
-    fs::write(path("manifest.json"), text).unwrap();
-    fs::remove_file(path("_manifest.json")).unwrap();
-}
-
-#[test]
-fn reads_and_rebuilds_previous_format() {
-    let tree = Tree::generated(2, 400);
-    tree.write("20200811/20200811-22.csv", "bad\n");
-    let original = tree.run().manifest;
-    let names = tree.cache_files();
-    let rows = |entry: &PartitionEntry| PartitionDir::open(tree.cache()).unwrap().load(entry).unwrap().batch;
-    let expected: Vec<_> = original.partitions.iter().map(rows).collect();
-    downgrade_cache(&tree);
-    let older = PartitionDir::open(tree.cache()).unwrap();
-    let actual: Vec<_> = older.manifest().partitions.iter().map(rows).collect();
-    assert_eq!((actual, older.manifest().format_version), (expected, 1));
-    let partial_run = RunOptions { range: range("20200810", "20200810"), ..tree.options() };
-    assert!(matches!(tree.try_run(&partial_run), Err(Error::LayoutMismatch { .. })), "the other days would be lost");
-    let outcome = tree.run();
-    assert_eq!((outcome.rebuilt_dates.len(), outcome.manifest == original), (2, true));
-    assert!(outcome.rebuild_reason.unwrap().contains("format version 1"));
-    assert_eq!(tree.cache_files(), names, "no files of the older cache remain");
-    // An unrelated file with that name must not be removed.
-    fs::write(tree.cache().join("manifest.json"), "{\"name\": \"a page\"}").unwrap();
-    fs::remove_file(tree.root().join("data/20200811/20200811-22.csv")).unwrap();
-    tree.run();
-    assert!(tree.cache_files().contains(&"manifest.json".to_owned()));
 }
 
 /// Reads the files as a Parquet reader that ignores the embedded Arrow schema would.

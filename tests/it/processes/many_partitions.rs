@@ -98,13 +98,11 @@ fn up_fails_if_a_node_dies_while_loading() {
     let partition = files.find(|path| path.extension().is_some_and(|extension| extension == "parquet")).unwrap();
     std::fs::remove_file(&partition).unwrap();
     assert!(Command::new("mkfifo").arg(&partition).status().unwrap().success());
-    // The loader checks the file size first, so record the pipe's size of 0. An empty digest marks the manifest as
-    // edited by hand.
+    // The loader checks the file size first, so record the pipe's size of 0.
     let path = sandbox.path("cache").join(overlay_storage::manifest::FILE_NAME);
-    let mut manifest: Value = serde_json::from_slice(&std::fs::read(&path).unwrap()).unwrap();
-    manifest["digest"] = json!("");
-    manifest["partitions"][0]["file_bytes"] = json!(0);
-    std::fs::write(&path, manifest.to_string()).unwrap();
+    let mut manifest = overlay_storage::Manifest::read(&sandbox.path("cache")).unwrap();
+    manifest.partitions[0].file_bytes = 0;
+    std::fs::write(&path, manifest.to_bytes()).unwrap();
     let up = sandbox.start(&["up", "--detach"]);
     eventually("up reports the delay", || {
         (up.stderr_text().contains("still loading") || up.has_exited()).then_some(())

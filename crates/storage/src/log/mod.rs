@@ -393,7 +393,7 @@ impl LogCopy {
         match fs::read(&path) {
             Err(error) if error.kind() != ErrorKind::NotFound => Err(Error::io("read", &path)(error)),
             Err(_) if self.description.is_empty() => Ok(Vec::new()),
-            // Earlier releases did not write the file.
+            // The loss of this file alone does not invalidate the records, which have their own checksums.
             Err(_) => Ok(SyncedLengths::default().encode()),
             Ok(bytes) => Ok(bytes),
         }
