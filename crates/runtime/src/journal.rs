@@ -150,8 +150,6 @@ struct JournalFile {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Condition {
     Intact,
-    /// The file is valid in the earlier format, which had no checksums.
-    Legacy,
     /// The last change is incomplete, as after a crash.
     Incomplete,
     Damaged,
@@ -172,7 +170,7 @@ impl JournalFiles {
 
     /// Returns whether either file is intact.
     pub fn is_recoverable(&self) -> bool {
-        self.0.iter().any(|file| matches!(file.condition, Condition::Intact | Condition::Legacy))
+        self.0.iter().any(|file| file.condition == Condition::Intact)
     }
 
     /// Returns the value that [`Journal::store`] stored, if there is one.
@@ -206,21 +204,19 @@ impl JournalFiles {
         Ok(())
     }
 
-    /// Returns whether an upgrade or an interrupted write explains the state of `file`.
+    /// Returns whether an interrupted write explains the state of `file`.
     fn is_explained_without_damage(&self, file: &JournalFile) -> bool {
         let is_copy = file.path == self.0[1].path;
         let is_recent = file.number + u64::from(is_copy) >= self.newest().number;
-        self.newest().condition == Condition::Legacy || (file.condition != Condition::Damaged && is_recent)
+        file.condition != Condition::Damaged && is_recent
     }
 
     fn newest(&self) -> &JournalFile {
         let [first, copy] = &self.0;
-        // A file in the earlier format has no real numbers, and counts only against a copy without a value.
-        let first_number = if first.condition == Condition::Legacy { 0 } else { first.number };
-        if copy.number > first_number { copy } else { first }
+        if copy.number > first.number { copy } else { first }
     }
 
-    fn replay<S: DeserializeOwned, C: DeserializeOwned>(&self) -> Result<Replay<S, C>, StateError> {
+    pub(crate) fn replay<S: DeserializeOwned, C: DeserializeOwned>(&self) -> Result<Replay<S, C>, StateError> {
         let file = self.newest();
         if file.values.first().is_none_or(Vec::is_empty) {
             return Ok(None);
@@ -234,8 +230,8 @@ impl JournalFile {
     fn read(path: PathBuf) -> Result<JournalFile, StateError> {
         let mut file = JournalFile { path, condition: Condition::Missing, values: Vec::new(), number: 0 };
         file.condition = match std::fs::read(&file.path) {
-            Ok(content) if content.starts_with(b"#") => file.decode(&content),
-            Ok(content) => file.decode_legacy(&content),
+            Ok(content) if content.is_empty() => Condition::Damaged,
+            Ok(content) => file.decode(&content),
             Err(error) if error.kind() == ErrorKind::NotFound => Condition::Missing,
             Err(source) => return Err(StateError::Io { path: file.path, source }),
         };
@@ -254,25 +250,6 @@ impl JournalFile {
             }
         }
         Condition::Intact
-    }
-
-    /// Reads a sequence of JSON values.
-    fn decode_legacy(&mut self, content: &[u8]) -> Condition {
-        let mut values = serde_json::Deserializer::from_slice(content).into_iter::<IgnoredAny>();
-        let mut start = 0;
-        while let Some(Ok(_)) = values.next() {
-            let (json, rest) = content[start..].split_at(values.byte_offset() - start);
-            // A checksum whose `#` is damaged can look like a number.
-            if rest.first().is_some_and(|byte| *byte != b'\n') {
-                break;
-            }
-            self.values.push(json.iter().copied().filter(|byte| *byte != b'\n').collect());
-            self.number += 1;
-            start += json.len();
-        }
-        // A last change without a line break was interrupted by a crash before it was acknowledged.
-        let has_invalid_line = content[start..].trim_ascii_start().contains(&b'\n');
-        if self.values.is_empty() || has_invalid_line { Condition::Damaged } else { Condition::Legacy }
     }
 
     fn encode(&self) -> Vec<u8> {
@@ -382,25 +359,6 @@ mod tests {
             push(&mut journal, &mut recovered, "next").unwrap();
             assert_eq!(open(&path, &disk).unwrap().1, recovered, "{length} bytes");
             assert!(disk.recoveries().is_empty(), "a crash is not reported as damage");
-        }
-    }
-
-    #[test]
-    fn converts_files_without_checksums() {
-        for (text, is_intact) in [
-            ("[\n  \"one\",\n  \"two\"\n]", true),
-            ("[\"one\"]\n\"two\"\n", true),
-            ("[\"one\"]\n\"two\"\n\"thr", true),
-            ("[\"one\"]\n\"two\"\nthree\"\n", false),
-        ] {
-            let directory = tempfile::tempdir().unwrap();
-            let path = directory.path().join("list.json");
-            fs::write(&path, text).unwrap();
-            assert_eq!(JournalFiles::read(&path).unwrap().is_recoverable(), is_intact, "{text}");
-            for _ in 0..2 {
-                assert_eq!(open(&path, &Arc::default()).unwrap().1, ["one", "two"], "{text}");
-                fs::remove_file(&path).unwrap();
-            }
         }
     }
 

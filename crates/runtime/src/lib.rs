@@ -6,6 +6,7 @@
 //! - [`change_signal`]: wakes waiting tasks in a repeatable order.
 //! - [`memory_account`]: the process's memory budget.
 //! - [`state_dir`], [`state_disk`], [`journal`]: state that persists across restarts.
+//! - [`state_format`]: rejects state that is too old or too new.
 //! - [`key_file`]: stores the cluster key.
 //! - [`version`]: the protocol version and the fingerprint of a build.
 //! - [`log`], [`log_stream`]: reading the log file and streaming it to clients.
@@ -39,6 +40,7 @@ pub mod memory_account;
 pub mod sql_threads;
 pub mod state_dir;
 pub mod state_disk;
+pub mod state_format;
 pub mod threads;
 pub mod traffic;
 pub mod version;

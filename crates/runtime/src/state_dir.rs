@@ -29,9 +29,10 @@ use serde::de::DeserializeOwned;
 
 use super::journal::{Journal, JournalFiles, file_paths};
 use super::state_disk::StateDisk;
-use super::version::data_fingerprint;
+use super::state_format::{self, FORMAT_FILE, FoundFormat};
+use super::version::{STATE_FORMAT, data_fingerprint};
 
-const INCARNATION_FILE: &str = "incarnation";
+pub(crate) const INCARNATION_FILE: &str = "incarnation";
 const ADDRESS_FILE: &str = "address";
 /// The address of the HTTP-only port, if there is one.
 const HTTP_ADDRESS_FILE: &str = "http_address";
@@ -50,12 +51,12 @@ pub const CATALOG_FILE: &str = "datasets.json";
 pub const TOKENS_FILE: &str = "tokens.json";
 /// Lists the files that had no intact copy, until the node has recovered their content.
 const LOST_FILE: &str = "lost";
-const REPLICAS_DIR: &str = "copies";
+pub(crate) const REPLICAS_DIR: &str = "copies";
 const UPLOADS_DIR: &str = "uploads";
 const WAL_DIR: &str = "wal";
 const IMPORTS_DIR: &str = "imports";
 /// The parent of the nodes' directories.
-const NODES_DIR: &str = "nodes";
+pub(crate) const NODES_DIR: &str = "nodes";
 
 /// The maximum number of bytes read from a file. All of these files are small.
 const FILE_BYTES_MAX: u64 = 64 << 20;
@@ -67,6 +68,8 @@ pub enum StateError {
     Io { path: PathBuf, source: io::Error },
     #[error("{path} cannot be used: {what}; run the release that wrote it, or see docs/operate/disks.md")]
     Corrupt { path: PathBuf, what: String },
+    #[error("{path} {found}")]
+    Unsupported { path: PathBuf, found: FoundFormat },
     #[error(
         "{dir} has no intact copy of {files}, and no other member is known; all data files are kept. Restore the state \
          (see docs/operate/disks.md), or remove {dir}/{LOST_FILE} to start with its intact part, which may lack \
@@ -97,7 +100,7 @@ pub struct StateDir {
     orphans: Mutex<Vec<PathBuf>>,
 }
 
-fn node_dir(config: &Config, id: &NodeId) -> PathBuf {
+pub(crate) fn node_dir(config: &Config, id: &NodeId) -> PathBuf {
     let nodes = config.state_dir.join(NODES_DIR);
     let default_dir = nodes.join(match config.process(id).map_or(0, |process| process.bind_address().1) {
         0 => id.to_string(),
@@ -124,9 +127,10 @@ impl Drop for StateDir {
 }
 
 impl StateDir {
-    /// Creates the node's directory if necessary, locks it, and migrates the state of earlier versions.
+    /// Creates the node's directory if necessary, and locks it. A directory of an unsupported format is left unchanged.
     /// `fingerprint` must be that of `config`.
     pub fn open(config: &Config, fingerprint: Fingerprint, id: &NodeId, disk: &Disk) -> Result<StateDir, StateError> {
+        state_format::check_node(config, id)?;
         let dir = node_dir(config, id);
         let data_dir = dir.join(data_fingerprint(config).to_string());
         let create_result =
@@ -149,10 +153,10 @@ impl StateDir {
             has_lost_state: AtomicBool::new(false),
             orphans: Mutex::default(),
         };
-        let [incarnation, incarnation_copy] = file_paths(&state.dir.join(INCARNATION_FILE));
+        let [_, incarnation_copy] = file_paths(&state.dir.join(INCARNATION_FILE));
         state.repair_replicated_state(incarnation_copy.exists())?;
-        if !incarnation.exists() && !incarnation_copy.exists() {
-            state.migrate_legacy_state(&config.state_dir, id)?;
+        if state.load_value::<u32>(FORMAT_FILE)? != Some(STATE_FORMAT) {
+            state.store_value(FORMAT_FILE, &STATE_FORMAT)?;
         }
         state.disk.check();
         Ok(state)
@@ -222,32 +226,6 @@ impl StateDir {
                 .push(format!("{count} that the catalog does not know {verb} kept, starting with {}", first.display()));
         }
         warnings
-    }
-
-    /// Migrates from versions before 0.1.0, which stored a node's state in `STATE_DIR/FINGERPRINT/ID`. Continues from
-    /// the highest incarnation, with the inventories and placement of this configuration. The directories of other
-    /// fingerprints may belong to another cluster, and are left in place.
-    fn migrate_legacy_state(&self, state_dir: &Path, id: &NodeId) -> Result<(), StateError> {
-        let legacy_dir = state_dir.join(self.fingerprint.to_string()).join(id.as_str());
-        // A process of the earlier version may still be running.
-        let legacy_lock = legacy_dir.is_dir().then(|| lock(&legacy_dir, id)).transpose()?;
-        let read_incarnation = |dir: PathBuf| {
-            let text = read_bounded(&dir.join(INCARNATION_FILE)).ok().flatten()?;
-            text.trim().parse::<u64>().ok()
-        };
-        let Some(incarnation) = legacy_dirs(state_dir, id).filter_map(read_incarnation).max() else { return Ok(()) };
-        for file in fs::read_dir(&legacy_dir).into_iter().flatten().flatten() {
-            if Path::new(&file.file_name()).extension().is_some_and(|extension| extension == "json") {
-                // A file that cannot be moved is rebuilt.
-                let _ = fs::rename(file.path(), self.data_dir.join(file.file_name()));
-            }
-        }
-        self.set_incarnation(incarnation)?;
-        drop(legacy_lock);
-        // Leftover files only waste disk space.
-        let _ = fs::remove_dir_all(legacy_dir);
-        tracing::info!(incarnation, "migrated the state of an earlier version");
-        Ok(())
     }
 
     /// Records that replicated state could not be read, so that the node does not vote until it has recovered.
@@ -411,15 +389,6 @@ fn lock(dir: &Path, id: &NodeId) -> Result<File, StateError> {
     }
 }
 
-/// Returns the directories in which versions before 0.1.0 stored a node's state, one per fingerprint.
-fn legacy_dirs(state_dir: &Path, id: &NodeId) -> impl Iterator<Item = PathBuf> {
-    let is_fingerprint = |name: &str| name.len() == 16 && name.bytes().all(|byte| byte.is_ascii_hexdigit());
-    let entries = fs::read_dir(state_dir).into_iter().flatten().flatten();
-    let fingerprint_dirs = entries.filter(move |entry| entry.file_name().to_str().is_some_and(is_fingerprint));
-    let node_dirs = fingerprint_dirs.map(move |entry| entry.path().join(id.as_str()));
-    node_dirs.filter(|dir| dir.join(INCARNATION_FILE).is_file())
-}
-
 /// Removes the temporary files of a killed process, whose names begin with a dot. Errors are ignored, because such
 /// files only waste disk space.
 fn remove_temporary_files(dir: &Path) {
@@ -540,6 +509,22 @@ mod tests {
     }
 
     #[test]
+    fn records_its_format_and_rejects_a_newer_or_unknown_one() {
+        let root = tempfile::tempdir().unwrap();
+        let reopen = || open(&config(&root), &NodeId::from("A"), &Disk::default());
+        let state = reopen().unwrap();
+        assert_eq!(state.load_value::<u32>(FORMAT_FILE).unwrap(), Some(STATE_FORMAT));
+        state.store_value(FORMAT_FILE, &999).unwrap();
+        let paths = file_paths(&state.path().join(FORMAT_FILE));
+        drop(state);
+        for path in paths {
+            assert!(matches!(reopen(), Err(StateError::Unsupported { found: FoundFormat::Newer(999), .. })));
+            fs::write(path, "").unwrap();
+        }
+        assert!(matches!(reopen(), Err(StateError::Corrupt { .. })));
+    }
+
+    #[test]
     fn counts_starts_and_rejects_second_process() {
         let root = tempfile::tempdir().unwrap();
         let config = config(&root);
@@ -606,30 +591,6 @@ mod tests {
             config.processes.retain(|other, _| *other == id);
         };
         assert_eq!(start(&other_cluster), (1, None), "a node of another cluster on the same host");
-    }
-
-    #[test]
-    fn migrates_state_of_earlier_version() {
-        let root = tempfile::tempdir().unwrap();
-        let config = config(&root);
-        let id = NodeId::from("A");
-        let fingerprint = fingerprint(&config).to_string();
-        let own_dir = root.path().join(fingerprint).join("A");
-        let other_dir = root.path().join("0123456789abcdef/A");
-        for (dir, incarnation, manifest) in [(&own_dir, "5", "1"), (&other_dir, "9\n", "2")] {
-            fs::create_dir_all(dir.join("spool")).unwrap();
-            fs::write(dir.join("incarnation"), incarnation).unwrap();
-            fs::write(dir.join("manifest.json"), manifest).unwrap();
-        }
-        let legacy_lock = lock(&own_dir, &id).unwrap();
-        assert!(matches!(open(&config, &id, &Disk::default()), Err(StateError::Locked { .. })));
-        drop(legacy_lock);
-        let state = open(&config, &id, &Disk::default()).unwrap();
-        assert_eq!((state.next_incarnation().unwrap(), state.load::<u32>("manifest.json").unwrap()), (10, Some(1)));
-        assert!(
-            !own_dir.exists() && other_dir.join("manifest.json").exists(),
-            "the other directory may belong to another cluster"
-        );
     }
 
     #[test]

@@ -14,6 +14,7 @@ use overlay_node::monitor::operator::CommandLine;
 use overlay_node::{DRAIN_MAX, Node};
 use overlay_runtime::environment::Environment;
 use overlay_runtime::log::{self, LOG_BYTES_MAX, ROTATED_FILES_MAX};
+use overlay_runtime::state_format;
 use overlay_runtime::threads::{init_io_thread, io_threads};
 use tokio::runtime::Runtime;
 use tracing_subscriber::EnvFilter;
@@ -43,6 +44,7 @@ pub fn run(global_args: &GlobalArgs, arguments: &NodeArgs) -> Result<Exit, CliEr
     os::raise_descriptor_limit();
     limit_panic_messages();
     let (mut target, id) = resolve_identity(global_args, arguments)?;
+    state_format::check_node(&target.config, &id).map_err(|error| CliError::from_error(Exit::FAILED, &error))?;
     let memory = MachineMemory::read()?;
     memory.fit_process(target.config.nodes_on_host_of(&id));
     let limits = memory.fit_limits(&mut target, &id);

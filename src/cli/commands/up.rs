@@ -12,6 +12,7 @@ use overlay_output::table::{TextTable, format_count};
 use overlay_output::unassigned_days;
 use overlay_runtime::key_file::{self, KeyError};
 use overlay_runtime::state_dir;
+use overlay_runtime::state_format;
 
 use super::tls;
 use super::{faults, status};
@@ -61,6 +62,7 @@ pub fn run(global_args: &GlobalArgs, arguments: &UpArgs) -> Result<Exit, CliErro
             return Err(CliError::new(Exit::FAILED, format!("{id} is already running{detail}"))
                 .hint("stop it with `overlay down`"));
         }
+        state_format::check_node(&target.config, id).map_err(|error| CliError::from_error(Exit::FAILED, &error))?;
     }
     ensure_key(&target)?;
     tls::local_hosts(&target).iter().try_for_each(|host| tls::prepare_host(&target, host))?;

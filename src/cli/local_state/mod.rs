@@ -123,7 +123,7 @@ pub fn rename_node_dir(id: &NodeId, old_port: u16, new_port: u16) -> Result<(), 
     let entries = fs::read_dir(&nodes_dir).into_iter().flatten().flatten();
     let node_entries = entries.filter(|entry| entry.file_name().to_string_lossy().starts_with(&prefix));
     let node_dirs: Vec<PathBuf> = node_entries.map(|entry| entry.path()).collect();
-    // Version 0.1.0 never renamed the directory, so its name may contain an even older port.
+    // The name may contain an even older port, because editing the configuration does not rename the directory.
     let current = match node_dirs.as_slice() {
         _ if node_dirs.contains(&target) => return Ok(()),
         [only_dir] => only_dir,

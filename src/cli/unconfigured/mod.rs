@@ -11,6 +11,7 @@ use std::io::ErrorKind;
 use overlay_config::{Config, is_name, join_host_port};
 use overlay_core::NodeId;
 use overlay_node::NodeError;
+use overlay_runtime::state_format;
 
 use super::arguments::NodeArgs;
 use super::error::{CliError, Exit};
@@ -19,6 +20,7 @@ use super::target::{self, Target};
 
 /// Creates the configuration of a single node for `overlay up`, or reuses the one from an earlier start.
 pub fn ensure_config() -> Result<(), CliError> {
+    state_format::check_all_nodes(&state_path()).map_err(|error| CliError::from_error(Exit::FAILED, &error))?;
     if local_state::generated_config_path().exists() {
         return bootstrap::move_if_port_taken();
     }
@@ -49,6 +51,7 @@ pub fn resolve_node(arguments: &NodeArgs) -> Result<(Target, NodeId), CliError> 
         );
         return Err(CliError::new(Exit::USAGE, "--plaintext is given, but this node has a TLS certificate").hint(hint));
     }
+    state_format::check_all_nodes(&state_path()).map_err(|error| CliError::from_error(Exit::FAILED, &error))?;
     local_state::save_key_from_env(&state_path())?;
     let (mut config, id) = match &arguments.join {
         Some(invitation) => join::join(arguments, Some(invitation))?,
