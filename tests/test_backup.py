@@ -315,21 +315,6 @@ def test_merge_changes_no_value_and_replaces_no_other_row(root):
         assert sorted(map(int, new.rows("same", "v"))) == [*range(1, 40), 99]
 
 
-def test_snapshot_of_an_earlier_release_is_not_merged_after_a_deletion(root):
-    backup = root / "backup"
-    (backup / "snapshots").mkdir(parents=True)
-    (backup / "snapshots/00000001.json").write_text(
-        '{"format":1,"checksum":"9624d44a0b14471346348c9e15003a6e","snapshot":{"tables":[{"name":"t","schema":{"columns'
-        '":[{"name":"id","type":"Int64","nullable":false,"role":"field"}],"series_key":[0],"has_unique_key":true,"granu'
-        'larity":null,"count_index":null},"tags":[],"retention_hours":null,"sources":[],"partitions":[]}],"omissions":['
-        ']}}'
-    )
-    with Cluster(root / "single", "A") as cluster:
-        for statement in "CREATE TABLE t (id BIGINT PRIMARY KEY)", "INSERT INTO t VALUES (1), (2)", "DELETE FROM t WHERE id = 1":
-            cluster.run("sql", statement)
-        cluster.run("restore", backup, message="kept t, which has changed since the backup")
-
-
 def test_repairs_a_corrupt_file(root):
     cluster, backup = Cluster(root / "single", "A"), root / "backup"
 

@@ -69,7 +69,7 @@ impl CliError {
     }
 
     /// Converts the error of a backup or a Delta table.
-    pub fn from_export(ExportError { message, causes, hint, is_usage }: ExportError) -> CliError {
+    pub fn from_export(ExportError { message, causes, hint, is_usage, .. }: ExportError) -> CliError {
         let exit = if is_usage { Exit::USAGE } else { Exit::FAILED };
         CliError { causes, hint: hint.map(str::to_owned), ..CliError::new(exit, message) }
     }

@@ -29,7 +29,7 @@ use xxhash_rust::xxh3::xxh3_128;
 use crate::ExportError;
 use crate::store::{access_error, open_store};
 
-/// The version of the snapshot format.
+/// The version of the snapshot format; see `docs/reference/disk_formats.md#changing-a-format`.
 const FORMAT: u32 = 1;
 
 /// The current version of every table in one state of the catalog.
@@ -48,7 +48,7 @@ pub struct Snapshot {
 pub enum Omission {
     /// All or a part of one table.
     Table { table: String, description: String },
-    /// Data that may belong to any table. Snapshots of earlier releases have only this kind.
+    /// Data that may belong to any table.
     General(String),
 }
 
@@ -68,9 +68,8 @@ pub struct Table {
     #[serde(rename = "retention_hours")]
     pub retention: Option<Retention>,
     pub sources: BTreeSet<u64>,
-    /// The latest change of the table and the number of its version. Older snapshots lack them.
-    #[serde(default)]
-    pub last_change: Option<(Stamp, u32)>,
+    /// The latest change of the table and the number of its version.
+    pub last_change: (Stamp, u32),
     /// Sorted by id.
     pub partitions: Vec<Partition>,
 }
@@ -92,6 +91,12 @@ struct SnapshotFile {
     /// Covers the text of `snapshot`.
     checksum: String,
     snapshot: Box<RawValue>,
+}
+
+/// The part of a [`SnapshotFile`] that every format has.
+#[derive(Deserialize)]
+struct SnapshotHeader {
+    format: u32,
 }
 
 /// What [`Archive::prune`] has deleted.
@@ -141,7 +146,7 @@ impl Table {
             tags: entry.tags.clone(),
             retention: entry.retention,
             sources: entry.source_digests(),
-            last_change: Some((entry.stamp.clone(), version.number)),
+            last_change: (entry.stamp.clone(), version.number),
             partitions: version.partitions.iter().map(partition).collect(),
         })
     }
@@ -241,15 +246,31 @@ impl Archive {
         }
         let name = snapshot_name(number);
         let malformed = |error: serde_json::Error| self.corrupt(&name, error);
-        let file: SnapshotFile = serde_json::from_slice(&self.read(&name).await?).map_err(malformed)?;
-        if file.format != FORMAT {
-            let message = format!("{} has format {}; expected {FORMAT}", self.path(&name), file.format);
-            return Err(ExportError::new(message).hint("restore it with the release that wrote it"));
+        let content = self.read(&name).await?;
+        let header: SnapshotHeader = serde_json::from_slice(&content).map_err(malformed)?;
+        if header.format != FORMAT {
+            return Err(self.unsupported(&name, &format!("backup format {}", header.format)));
         }
+        let file: SnapshotFile = serde_json::from_slice(&content).map_err(malformed)?;
         if file.checksum != checksum(&file.snapshot) {
             return Err(self.corrupt(&name, "its checksum does not match"));
         }
-        Ok((number, serde_json::from_str(file.snapshot.get()).map_err(malformed)?))
+        // The checksum rules out damage. Builds before 0.2.0 wrote other fields under the same number.
+        match serde_json::from_str::<Snapshot>(file.snapshot.get()) {
+            Ok(snapshot) => Ok((number, snapshot)),
+            Err(error) => Err(self.unsupported(&name, &format!("a format from before release 0.2.0 ({error})"))),
+        }
+    }
+
+    /// Fails if the location is inaccessible, or if its latest snapshot has an unsupported format. The partitions of
+    /// such a backup could be mistaken for damaged ones, and be replaced or pruned.
+    pub async fn check_format(&self) -> Result<(), ExportError> {
+        let Some(latest) = self.snapshot_numbers().await?.pop_last() else { return Ok(()) };
+        match self.read_snapshot(Some(latest)).await {
+            Err(error) if error.is_unsupported => Err(error),
+            // A corrupt snapshot must not prevent the next backup.
+            _ => Ok(()),
+        }
     }
 
     /// Returns whether a partition has a valid manifest and a file of the right size. The file is not read.
@@ -318,6 +339,13 @@ impl Archive {
         format!("{}/{name}", self.location.trim_end_matches('/'))
     }
 
+    fn unsupported(&self, name: &str, found: &str) -> ExportError {
+        let path = self.path(name);
+        let message = format!("{path} has {found}, but this program reads format {FORMAT} of release 0.2.0");
+        let error = ExportError { is_unsupported: true, ..ExportError::new(message) };
+        error.hint("restore it with the release that wrote it, and write new backups to another location")
+    }
+
     fn corrupt(&self, name: &str, cause: impl Display) -> ExportError {
         ExportError::new(format!("the backup is corrupt: {}: {cause}", self.path(name))).hint(
             "replace the file from another copy, run `overlay backup --verify` on the original cluster, or restore an \
@@ -369,16 +397,17 @@ mod tests {
     fn selected_table_keeps_only_the_omissions_that_may_concern_it() {
         let column = json!({ "name": "id", "type": "Int64", "nullable": false, "role": "field" });
         let schema = json!({ "columns": [column], "series_key": [0], "has_unique_key": true });
-        let table = json!({ "name": "t", "schema": schema, "tags": [], "sources": [], "partitions": [] });
+        let table = json!({ "name": "t", "schema": schema, "tags": [], "sources": [], "partitions": [],
+            "last_change": [{ "counter": 1, "writer": "A" }, 1] });
         let omissions = json!([
             { "table": "t", "description": "table t" },
             { "table": "t: u", "description": "a part of table t: u" },
-            "table of an earlier release",
+            "any recent writes",
         ]);
         let text = json!({ "tables": [table], "omissions": omissions }).to_string();
         let mut snapshot: Snapshot = serde_json::from_str(&text).unwrap();
         snapshot.select("t", "copy").unwrap();
         let kept = Vec::from_iter(snapshot.omissions.iter().map(Omission::to_string));
-        assert_eq!(kept, ["table t", "table of an earlier release"]);
+        assert_eq!(kept, ["table t", "any recent writes"]);
     }
 }

@@ -34,11 +34,13 @@ pub struct ExportError {
     pub hint: Option<&'static str>,
     /// Whether an argument is invalid, as opposed to the data or the store.
     pub is_usage: bool,
+    /// Whether a backup has a format that is too old or too new, as opposed to being damaged.
+    pub is_unsupported: bool,
 }
 
 impl ExportError {
     fn new(message: String) -> ExportError {
-        ExportError { message, causes: Vec::new(), hint: None, is_usage: false }
+        ExportError { message, causes: Vec::new(), hint: None, is_usage: false, is_unsupported: false }
     }
 
     fn usage(message: String) -> ExportError {

@@ -33,18 +33,13 @@ pub fn relation(table: &Table, entry: &TableEntry) -> Relation {
     // A deletion makes a table forget its sources, but the history keeps them.
     let deletions =
         changes.iter().filter(|change| change.version > removal_version && change.kind == ChangeKind::Delete);
-    let has_deletions = deletions.clone().next().is_some();
     let mut sources = entry.sources.iter().chain(deletions.flat_map(|change| &change.removed_sources));
     let digest = source_digest(table);
     if sources.any(|source| source.digest == digest) || is_restored(table, entry) {
         return Relation::Restored;
     }
-    match &table.last_change {
-        Some((stamp, version)) if entry.clock.includes(stamp) && removal_version < *version => Relation::Later,
-        // An older snapshot does not identify its table, so the deleted rows may be its own.
-        None if has_deletions => Relation::Later,
-        _ => Relation::Separate,
-    }
+    let (stamp, version) = &table.last_change;
+    if entry.clock.includes(stamp) && removal_version < *version { Relation::Later } else { Relation::Separate }
 }
 
 /// Returns whether `entry` has exactly the partitions of `table`, apart from any rows that have expired. If it has been

@@ -58,8 +58,8 @@ pub fn run(global: &GlobalArgs, arguments: &BackupArgs) -> Result<Exit, CliError
     runtime.block_on(async {
         let archive = Archive::create(&arguments.location).map_err(CliError::from_export)?;
         let backup = Backup { client: &client, archive, verify: arguments.verify };
-        // Report an inaccessible location before anything is downloaded.
-        backup.archive.snapshot_numbers().await.map_err(CliError::from_export)?;
+        // Report an inaccessible or unsupported location before anything is downloaded.
+        backup.archive.check_format().await.map_err(CliError::from_export)?;
         let mut progress = Progress::default();
         let snapshot = backup.take_snapshot(&mut progress).await?;
         let number = backup.archive.write_snapshot(&snapshot).await.map_err(CliError::from_export)?;

@@ -64,6 +64,7 @@ pub fn run(global: &GlobalArgs, arguments: &RestoreArgs) -> Result<Exit, CliErro
         if arguments.repair
             && let Some(client) = &client
         {
+            archive.check_format().await.map_err(CliError::from_export)?;
             return repair::run(client, &archive, arguments.table.as_deref()).await;
         }
         let (number, mut snapshot) = archive.read_snapshot(arguments.snapshot).await.map_err(CliError::from_export)?;
