@@ -1,13 +1,12 @@
 //! The interface through which HTTP and MQTT write the messages of devices.
 
-use async_trait::async_trait;
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use overlay_core::api::failure::Failure;
 use overlay_transport::principal::Principal;
 use overlay_transport::refusals::WriteDetails;
 
 /// Converts the messages of devices to readings, and writes them.
-#[async_trait]
 pub trait DeviceService: Send + Sync + 'static {
     /// Converts the messages with the mapping of the caller's token, and writes them as one request. Returns after the
     /// commit, with the index and the reason of each message that was refused for good. `details` describes the first.
@@ -15,12 +14,12 @@ pub trait DeviceService: Send + Sync + 'static {
     ///
     /// # Errors
     /// Fails like [`crate::lines::LineService::write`], or if the caller has no token with a mapping.
-    async fn write(
-        &self,
-        messages: &[DeviceMessage],
-        caller: &Principal,
-        details: &mut WriteDetails,
-    ) -> Result<Vec<(usize, Failure)>, Failure>;
+    fn write<'a>(
+        &'a self,
+        messages: &'a [DeviceMessage],
+        caller: &'a Principal,
+        details: &'a mut WriteDetails,
+    ) -> BoxFuture<'a, Result<Vec<(usize, Failure)>, Failure>>;
 }
 
 /// A completely received message.

@@ -1,7 +1,7 @@
 //! The interface through which the HTTP frontend writes InfluxDB line protocol.
 
-use async_trait::async_trait;
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use overlay_columnar::line_protocol::{Precision, RejectedLines, Source};
 use overlay_core::api::failure::Failure;
 use overlay_transport::principal::Principal;
@@ -15,19 +15,18 @@ pub const TEXT_BYTES_MAX: usize = 32 << 20;
 const CLOCK_STEP_NS_MAX: i64 = 60_000_000_000;
 
 /// Writes lines to the tables of their measurements.
-#[async_trait]
 pub trait LineService: Send + Sync + 'static {
     /// Stores the valid lines, and returns the others. Fills in `details`, also after an error.
     ///
     /// # Errors
     /// After `REQUEST_BYTES` or `MALFORMED`, nothing was stored. After any other error, some lines may have been. The
     /// kind of a temporary error is `Unavailable`.
-    async fn write(
-        &self,
+    fn write<'a>(
+        &'a self,
         request: LineRequest,
-        caller: &Principal,
-        details: &mut WriteDetails,
-    ) -> Result<RejectedLines, Failure>;
+        caller: &'a Principal,
+        details: &'a mut WriteDetails,
+    ) -> BoxFuture<'a, Result<RejectedLines, Failure>>;
 }
 
 /// A completely received write request.

@@ -2,10 +2,10 @@
 
 use std::io::{self, BufWriter, Write};
 
-use async_trait::async_trait;
 use bytes::Bytes;
 use flate2::Compression;
 use flate2::write::GzEncoder;
+use futures::future::BoxFuture;
 use overlay_cluster::publications::Publication;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
@@ -17,23 +17,21 @@ use xxhash_rust::xxh3::xxh3_64;
 const GZIP_LEVEL: u32 = 3;
 
 /// Passes requests about alerts to the Leader.
-#[async_trait]
 pub trait ObjectForwarder: Send + Sync + 'static {
     /// Sends a request with the caller's access token, or else with the cluster key.
-    async fn forward(&self, request: ObjectRequest, token: Option<Credential>) -> Result<Objects, Failure>;
+    fn forward(&self, request: ObjectRequest, token: Option<Credential>) -> BoxFuture<'_, Result<Objects, Failure>>;
 }
 
 /// Provides the data of published tables. Everything that it returns, including failures, is fit for any visitor.
-#[async_trait]
 pub trait PublicPages: Send + Sync + 'static {
     /// Returns the settings of a table's page, if it is published.
     fn publication(&self, table: &str) -> Option<Publication>;
 
     /// Returns the current state of all sites, or the history of the site with the given public ID.
-    async fn data(&self, table: &str, site: Option<&str>) -> Result<CachedBody, Failure>;
+    fn data<'a>(&'a self, table: &'a str, site: Option<&'a str>) -> BoxFuture<'a, Result<CachedBody, Failure>>;
 
     /// Returns the hourly values of all sites in the last seven days, as CSV. Fails if any may be missing.
-    async fn hourly_csv(&self, table: &str) -> Result<CachedBody, Failure>;
+    fn hourly_csv<'a>(&'a self, table: &'a str) -> BoxFuture<'a, Result<CachedBody, Failure>>;
 }
 
 /// A response body that is encoded once and sent often. Cheap to clone.

@@ -1,22 +1,21 @@
 //! The interface through which a frontend reads logs, injects faults and generates load. Callers must have the admin
 //! permission.
 
-use async_trait::async_trait;
+use futures::future::BoxFuture;
 use overlay_core::api::failure::Failure;
 use overlay_core::{NodeId, Team};
 
 /// Performs an operator's requests.
-#[async_trait]
 pub trait OperatorService: Send + Sync + 'static {
     /// Returns the last lines of a member's log.
-    async fn log(&self, node: &NodeId) -> Result<Vec<String>, Failure>;
+    fn log<'a>(&'a self, node: &'a NodeId) -> BoxFuture<'a, Result<Vec<String>, Failure>>;
 
     /// Injects or removes a fault, and describes the effect. Fails unless the configuration enables `faults`.
-    async fn inject(&self, fault: Fault) -> Result<String, Failure>;
+    fn inject(&self, fault: Fault) -> BoxFuture<'_, Result<String, Failure>>;
 
     /// Runs a load to its end, and returns the JSON report of `overlay bench`. Dropping the future stops the
     /// load.
-    async fn generate_load(&self, load: Load) -> Result<String, Failure>;
+    fn generate_load(&self, load: Load) -> BoxFuture<'_, Result<String, Failure>>;
 }
 
 /// The equivalent of the command of the same name.

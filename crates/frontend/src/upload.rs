@@ -6,8 +6,8 @@
 use std::fmt::Display;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use overlay_cluster::tables::History;
 use overlay_core::Team;
@@ -54,31 +54,40 @@ pub const OPTION_NAMES: [&str; 23] = [
 pub type UploadBody = BoxStream<'static, Result<Bytes, Failure>>;
 
 /// Writes uploads to tables, reverts changes, and declares tables.
-#[async_trait]
 pub trait ImportService: Send + Sync + 'static {
     /// Writes the rows of `body` as one change. Dropping the future cancels the write, unless it is being committed.
     /// The write has the permissions of `token`, or without one those of the cluster key.
     ///
     /// # Errors
     /// After any error except `OUTCOME_UNKNOWN`, nothing was changed.
-    async fn import(
+    fn import(
         &self,
         upload: Upload,
         body: UploadBody,
         token: Option<Credential>,
-    ) -> Result<ImportOutcome, Failure>;
+    ) -> BoxFuture<'_, Result<ImportOutcome, Failure>>;
 
     /// Returns the histories in this node's catalog by table name, including those of removed tables.
     fn histories(&self) -> Vec<(String, History)>;
 
     /// Reverts the change that created `version` of a table, with the same permissions and errors as an import.
-    async fn undo(&self, table: &str, version: u32, token: Option<Credential>) -> Result<(), Failure>;
+    fn undo<'a>(
+        &'a self,
+        table: &'a str,
+        version: u32,
+        token: Option<Credential>,
+    ) -> BoxFuture<'a, Result<(), Failure>>;
 
     /// Declares a table as the names of its columns suggest, unless `is_dry_run`. Returns the equivalent command.
     ///
     /// # Errors
     /// Fails if the names suggest no complete declaration, or as an import does.
-    async fn declare(&self, table: &str, is_dry_run: bool, token: Option<Credential>) -> Result<String, Failure>;
+    fn declare<'a>(
+        &'a self,
+        table: &'a str,
+        is_dry_run: bool,
+        token: Option<Credential>,
+    ) -> BoxFuture<'a, Result<String, Failure>>;
 }
 
 /// The destination and the options of an upload.

@@ -1,6 +1,5 @@
 //! The service that a node offers to its neighbours.
 
-use async_trait::async_trait;
 use futures::future::BoxFuture;
 use overlay_cluster::routing::trace::{TraceHop, TraceRequest};
 use overlay_core::PartitionId;
@@ -15,10 +14,9 @@ use overlay_transport::services::{
 };
 
 /// Handles calls from neighbours.
-#[async_trait]
 pub trait PeerService: Send + Sync + 'static {
     /// Accepts or rejects a neighbour's link handshake.
-    async fn hello(&self, hello: Hello) -> Result<HelloResponse, Failure>;
+    fn hello(&self, hello: Hello) -> BoxFuture<'_, Result<HelloResponse, Failure>>;
 
     /// Applies a neighbour's announcements. Must return quickly and not block.
     fn announce(&self, batch: AnnouncementBatch) -> Result<AnnounceResponse, Failure>;
@@ -27,19 +25,19 @@ pub trait PeerService: Send + Sync + 'static {
     fn scan(&self, request: ScanRequest) -> Result<ScanStream, Failure>;
 
     /// Traces the routes to the nodes behind this one.
-    async fn trace(&self, request: TraceRequest) -> Result<TraceHop, Failure>;
+    fn trace(&self, request: TraceRequest) -> BoxFuture<'_, Result<TraceHop, Failure>>;
 
     /// Streams a replica from this node or a node behind it.
-    async fn fetch(&self, request: FetchRequest) -> Result<ReplicaStream, Failure>;
+    fn fetch(&self, request: FetchRequest) -> BoxFuture<'_, Result<ReplicaStream, Failure>>;
 
     /// Lists the replicas in this node's directory, in ascending order.
     fn list_replicas(&self) -> Vec<PartitionId>;
 
     /// Ensures that this node has an intact replica. Returns whether one had to be created.
-    async fn replicate(&self, partition: PartitionId) -> Result<bool, Failure>;
+    fn replicate(&self, partition: PartitionId) -> BoxFuture<'_, Result<bool, Failure>>;
 
     /// Deletes a replica, unless it may be the last one. Returns whether it existed.
-    async fn delete_replica(&self, partition: PartitionId) -> Result<bool, Failure>;
+    fn delete_replica(&self, partition: PartitionId) -> BoxFuture<'_, Result<bool, Failure>>;
 
     /// Merges the neighbour's replicated state and returns the state that the neighbour lacks.
     fn reconcile(&self, update: SharedStateUpdate) -> SharedStateUpdate;

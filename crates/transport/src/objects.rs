@@ -1,6 +1,6 @@
 //! The requests that manage alerts and publications. gRPC and HTTP carry the same JSON.
 
-use async_trait::async_trait;
+use futures::future::BoxFuture;
 use overlay_cluster::alerts::{AlertRule, Instance};
 use overlay_cluster::publications::Publication;
 use overlay_cluster::tables::ChangeId;
@@ -13,10 +13,14 @@ use crate::devices::{DeviceReply, DeviceRequest};
 use crate::principal::Principal;
 
 /// Manages alerts and publications on the Leader.
-#[async_trait]
 pub trait ObjectService: Send + Sync + 'static {
     /// Applies a request once for each `change`, and lists the objects afterwards.
-    async fn manage(&self, request: ObjectRequest, change: ChangeId, caller: &Principal) -> Result<Objects, Failure>;
+    fn manage<'a>(
+        &'a self,
+        request: ObjectRequest,
+        change: ChangeId,
+        caller: &'a Principal,
+    ) -> BoxFuture<'a, Result<Objects, Failure>>;
 }
 
 /// A request about alerts or publications. Adding an object replaces the one of the same name.

@@ -434,34 +434,43 @@ pub trait MemberService: Send + Sync + 'static {
 }
 
 /// Lists, uploads, changes and downloads tables. Only the Leader accepts changes.
-#[async_trait]
 pub trait TableService: Send + Sync + 'static {
     /// Fails unless this node is the Leader and its catalog includes every write acknowledged before the call.
     /// The logs of the caller's tables are flushed for that; if one cannot be, the failure is `NOT_HELD`.
-    async fn confirm_current(&self, caller: &Principal) -> Result<(), Failure>;
+    fn confirm_current<'a>(&'a self, caller: &'a Principal) -> BoxFuture<'a, Result<(), Failure>>;
 
     /// Returns the configured and imported tables with their names, including removed ones that have a history.
-    async fn list(&self) -> Result<Vec<(String, TableEntry)>, Failure>;
+    fn list(&self) -> BoxFuture<'_, Result<Vec<(String, TableEntry)>, Failure>>;
 
     /// Returns the partitions that must be uploaded, each with the number of bytes already received.
-    async fn offer(
-        &self,
+    fn offer<'a>(
+        &'a self,
         partitions: Vec<PartitionId>,
-        caller: &Principal,
-    ) -> Result<BTreeMap<PartitionId, u64>, Failure>;
+        caller: &'a Principal,
+    ) -> BoxFuture<'a, Result<BTreeMap<PartitionId, u64>, Failure>>;
 
     /// Stores a fragment. Returns the number of bytes received so far, or `u64::MAX` if the partition need not be
     /// uploaded.
-    async fn upload(&self, fragment: UploadFragment, caller: &Principal) -> Result<u64, Failure>;
+    fn upload<'a>(&'a self, fragment: UploadFragment, caller: &'a Principal) -> BoxFuture<'a, Result<u64, Failure>>;
 
     /// Creates or extends a table from uploaded partitions, once all their replica nodes store them.
-    async fn write(&self, write: TableWrite, caller: &Principal) -> Result<WriteOutcome, Failure>;
+    fn write<'a>(&'a self, write: TableWrite, caller: &'a Principal) -> BoxFuture<'a, Result<WriteOutcome, Failure>>;
 
     /// Applies an edit and returns the number of nodes that have stored the change.
-    async fn edit(&self, name: &str, edit: TableEdit, change: ChangeId, caller: &Principal) -> Result<u32, Failure>;
+    fn edit<'a>(
+        &'a self,
+        name: &'a str,
+        edit: TableEdit,
+        change: ChangeId,
+        caller: &'a Principal,
+    ) -> BoxFuture<'a, Result<u32, Failure>>;
 
     /// Streams a partition's file from any node that stores it.
-    async fn download(&self, partition: PartitionId, caller: &Principal) -> Result<ReplicaStream, Failure>;
+    fn download<'a>(
+        &'a self,
+        partition: PartitionId,
+        caller: &'a Principal,
+    ) -> BoxFuture<'a, Result<ReplicaStream, Failure>>;
 }
 
 /// A request for part of a node's log.

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use futures::future::BoxFuture;
 use futures::{StreamExt, stream};
 use overlay_cluster::devices::DeviceGrant;
 use overlay_cluster::tokens::{AccessRole, AccessToken, TokenTable};
@@ -37,24 +38,25 @@ struct FakeNode {
     batches: Mutex<Vec<Vec<DeviceMessage>>>,
 }
 
-#[async_trait]
 impl DeviceService for FakeNode {
-    async fn write(
-        &self,
-        messages: &[DeviceMessage],
-        _: &Principal,
-        _: &mut WriteDetails,
-    ) -> Result<Vec<(usize, Failure)>, Failure> {
-        sleep(COMMIT_TIME).await;
-        for (topic, reason) in
-            [("denied", Reason::Forbidden), ("down", Reason::NoMajority), ("revoked", Reason::AccessToken)]
-        {
-            if messages.iter().any(|message| message.topic == topic) {
-                return Err(Failure::new(reason, topic));
+    fn write<'a>(
+        &'a self,
+        messages: &'a [DeviceMessage],
+        _: &'a Principal,
+        _: &'a mut WriteDetails,
+    ) -> BoxFuture<'a, Result<Vec<(usize, Failure)>, Failure>> {
+        Box::pin(async move {
+            sleep(COMMIT_TIME).await;
+            for (topic, reason) in
+                [("denied", Reason::Forbidden), ("down", Reason::NoMajority), ("revoked", Reason::AccessToken)]
+            {
+                if messages.iter().any(|message| message.topic == topic) {
+                    return Err(Failure::new(reason, topic));
+                }
             }
-        }
-        self.batches.lock().push(messages.to_vec());
-        Ok(Vec::new())
+            self.batches.lock().push(messages.to_vec());
+            Ok(Vec::new())
+        })
     }
 }
 

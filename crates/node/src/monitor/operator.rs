@@ -9,8 +9,8 @@ use std::process::Stdio;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use async_trait::async_trait;
 use futures::TryStreamExt;
+use futures::future::BoxFuture;
 use overlay_core::NodeId;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
@@ -80,58 +80,66 @@ impl Operator {
     }
 }
 
-#[async_trait]
 impl OperatorService for Operator {
-    async fn log(&self, id: &NodeId) -> Result<Vec<String>, Failure> {
-        let node = self.monitor.node();
-        let request = LogRequest { node: id.clone(), lines: LOG_LINES, follow: false };
-        let read = async {
-            let lines = match self.monitor.connection(id) {
-                Some(connection) => connection.logs(request, LOG_TIMEOUT).await?,
-                None => self.log.open(node.me(), &request)?,
+    fn log<'a>(&'a self, id: &'a NodeId) -> BoxFuture<'a, Result<Vec<String>, Failure>> {
+        Box::pin(async move {
+            let node = self.monitor.node();
+            let request = LogRequest { node: id.clone(), lines: LOG_LINES, follow: false };
+            let read = async {
+                let lines = match self.monitor.connection(id) {
+                    Some(connection) => connection.logs(request, LOG_TIMEOUT).await?,
+                    None => self.log.open(node.me(), &request)?,
+                };
+                lines.try_concat().await
             };
-            lines.try_concat().await
-        };
-        let lines = tokio::time::timeout(LOG_TIMEOUT, read).await;
-        lines.map_err(|_| node.fail(Reason::Timeout, format!("{id} did not send its log in {LOG_TIMEOUT:?}")))?
+            let lines = tokio::time::timeout(LOG_TIMEOUT, read).await;
+            lines.map_err(|_| node.fail(Reason::Timeout, format!("{id} did not send its log in {LOG_TIMEOUT:?}")))?
+        })
     }
 
-    async fn inject(&self, fault: Fault) -> Result<String, Failure> {
-        let _slot =
-            self.fault_slots.try_acquire().map_err(|_| self.fail("too many faults are being injected; retry"))?;
-        let (command, operands) = match fault {
-            Fault::Kill(id) | Fault::Pause(id) | Fault::Restart(id) if id == *self.monitor.node().me() => {
-                return Err(self.fail(format!("{id} serves this request; use the console of another node")));
-            }
-            Fault::Kill(id) => ("kill", vec![id.to_string()]),
-            Fault::Pause(id) => ("pause", vec![id.to_string()]),
-            Fault::Resume(id) => ("resume", vec![id.to_string()]),
-            Fault::Restart(id) => ("restart", vec![id.to_string()]),
-            Fault::Slow { node, delay_ms } => ("slow", vec![node.to_string(), format!("{delay_ms}ms")]),
-            Fault::Cut(link) => ("cut", vec![link]),
-            Fault::Heal => ("heal", vec![]),
-        };
-        // After `--`, an operand cannot be taken for an option.
-        let arguments = [vec![command.to_owned(), "--".to_owned()], operands].concat();
-        // An interrupted restart would leave the node stopped.
-        let output = self.run(&arguments, COMMAND_TIMEOUT, false).await?;
-        // The other lines suggest commands.
-        Ok(output.lines().next().unwrap_or_default().to_owned())
+    fn inject(&self, fault: Fault) -> BoxFuture<'_, Result<String, Failure>> {
+        Box::pin(async move {
+            let _slot =
+                self.fault_slots.try_acquire().map_err(|_| self.fail("too many faults are being injected; retry"))?;
+            let (command, operands) = match fault {
+                Fault::Kill(id) | Fault::Pause(id) | Fault::Restart(id) if id == *self.monitor.node().me() => {
+                    return Err(self.fail(format!("{id} serves this request; use the console of another node")));
+                }
+                Fault::Kill(id) => ("kill", vec![id.to_string()]),
+                Fault::Pause(id) => ("pause", vec![id.to_string()]),
+                Fault::Resume(id) => ("resume", vec![id.to_string()]),
+                Fault::Restart(id) => ("restart", vec![id.to_string()]),
+                Fault::Slow { node, delay_ms } => ("slow", vec![node.to_string(), format!("{delay_ms}ms")]),
+                Fault::Cut(link) => ("cut", vec![link]),
+                Fault::Heal => ("heal", vec![]),
+            };
+            // After `--`, an operand cannot be taken for an option.
+            let arguments = [vec![command.to_owned(), "--".to_owned()], operands].concat();
+            // An interrupted restart would leave the node stopped.
+            let output = self.run(&arguments, COMMAND_TIMEOUT, false).await?;
+            // The other lines suggest commands.
+            Ok(output.lines().next().unwrap_or_default().to_owned())
+        })
     }
 
-    async fn generate_load(&self, Load { sql, rates, duration_s }: Load) -> Result<String, Failure> {
-        let _slot =
-            self.load_slot.try_acquire().map_err(|_| self.fail("a load is already running; wait for it or stop it"))?;
-        let reports = tempfile::tempdir().map_err(|error| self.fail(format!("cannot create a directory: {error}")))?;
-        let mut arguments = vec![
-            "bench".to_owned(),
-            format!("--sql={sql}"),
-            format!("--rate={}", rates.iter().map(|(_, rate)| rate).sum::<f64>()),
-            format!("--duration={duration_s}"),
-            format!("--output-dir={}", reports.path().display()),
-        ];
-        arguments.extend(rates.iter().map(|(team, rate)| format!("--as={team}={rate}")));
-        arguments.extend(LOAD_OPTIONS.map(str::to_owned));
-        self.run(&arguments, COMMAND_TIMEOUT + Duration::from_secs(duration_s), true).await
+    fn generate_load(&self, Load { sql, rates, duration_s }: Load) -> BoxFuture<'_, Result<String, Failure>> {
+        Box::pin(async move {
+            let _slot = self
+                .load_slot
+                .try_acquire()
+                .map_err(|_| self.fail("a load is already running; wait for it or stop it"))?;
+            let reports =
+                tempfile::tempdir().map_err(|error| self.fail(format!("cannot create a directory: {error}")))?;
+            let mut arguments = vec![
+                "bench".to_owned(),
+                format!("--sql={sql}"),
+                format!("--rate={}", rates.iter().map(|(_, rate)| rate).sum::<f64>()),
+                format!("--duration={duration_s}"),
+                format!("--output-dir={}", reports.path().display()),
+            ];
+            arguments.extend(rates.iter().map(|(team, rate)| format!("--as={team}={rate}")));
+            arguments.extend(LOAD_OPTIONS.map(str::to_owned));
+            self.run(&arguments, COMMAND_TIMEOUT + Duration::from_secs(duration_s), true).await
+        })
     }
 }

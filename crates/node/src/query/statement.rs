@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use arrow::array::RecordBatch;
 use arrow::datatypes::{Schema, SchemaRef};
-use async_trait::async_trait;
+use futures::future::BoxFuture;
 use overlay_columnar::RowSlice;
 use overlay_core::PartitionId;
 use overlay_core::api::failure::Failure;
@@ -108,37 +108,44 @@ async fn plan(
     }
 }
 
-#[async_trait]
 impl Queries for RunningStatement<'_> {
-    async fn describe(&self, sql: &str) -> Result<SchemaRef, Failure> {
-        let RunningStatement { id, deadline, .. } = *self;
-        let runner = Arc::clone(self.runner);
-        let spec = self.query_spec(sql);
-        let cancel = self.cancel.clone();
-        let describe = async move { Ok(plan(&runner, id, &spec, &cancel, deadline).await?.plan.schema()) };
-        self.runner.run_on(&self.runner.runtimes.for_plans(true), describe).await
+    fn describe<'a>(&'a self, sql: &'a str) -> BoxFuture<'a, Result<SchemaRef, Failure>> {
+        Box::pin(async move {
+            let RunningStatement { id, deadline, .. } = *self;
+            let runner = Arc::clone(self.runner);
+            let spec = self.query_spec(sql);
+            let cancel = self.cancel.clone();
+            let describe = async move { Ok(plan(&runner, id, &spec, &cancel, deadline).await?.plan.schema()) };
+            self.runner.run_on(&self.runner.runtimes.for_plans(true), describe).await
+        })
     }
 
-    async fn select(&self, sql: &str, rows: mpsc::Sender<RowSlice>) -> Result<BTreeSet<PartitionId>, Failure> {
-        let RunningStatement { id, deadline, .. } = *self;
-        let runner = Arc::clone(self.runner);
-        let spec = self.query_spec(sql);
-        let cancel = self.cancel.clone();
-        let abort_token = CancelToken::default();
-        let _cancel_on_drop = abort_token.cancel_on_drop();
-        let select = async move {
-            let ready_plan = plan(&runner, id, &spec, &cancel, deadline).await?;
-            let table_ids = ready_plan.context.coverage.table_ids();
-            let total_rows = ready_plan.snapshot.total_rows(&ready_plan.plan.partitions, &table_ids);
-            runner.registry().record_plan(id, total_rows, Arc::clone(&ready_plan.context.meter), None);
-            let Executed { context, coverage, .. } =
-                execute(&runner, &spec, ready_plan, Destination::Write(rows), None, abort_token).await?;
-            match coverage.is_complete() {
-                true => Ok(context.coverage.partitions_without_rows()),
-                false => Err(runner.node.fail(Reason::MissingPartitions, "some partitions could not be read")),
-            }
-        };
-        self.runner.run_on(&self.runner.runtimes.for_plans(true), select).await
+    fn select<'a>(
+        &'a self,
+        sql: &'a str,
+        rows: mpsc::Sender<RowSlice>,
+    ) -> BoxFuture<'a, Result<BTreeSet<PartitionId>, Failure>> {
+        Box::pin(async move {
+            let RunningStatement { id, deadline, .. } = *self;
+            let runner = Arc::clone(self.runner);
+            let spec = self.query_spec(sql);
+            let cancel = self.cancel.clone();
+            let abort_token = CancelToken::default();
+            let _cancel_on_drop = abort_token.cancel_on_drop();
+            let select = async move {
+                let ready_plan = plan(&runner, id, &spec, &cancel, deadline).await?;
+                let table_ids = ready_plan.context.coverage.table_ids();
+                let total_rows = ready_plan.snapshot.total_rows(&ready_plan.plan.partitions, &table_ids);
+                runner.registry().record_plan(id, total_rows, Arc::clone(&ready_plan.context.meter), None);
+                let Executed { context, coverage, .. } =
+                    execute(&runner, &spec, ready_plan, Destination::Write(rows), None, abort_token).await?;
+                match coverage.is_complete() {
+                    true => Ok(context.coverage.partitions_without_rows()),
+                    false => Err(runner.node.fail(Reason::MissingPartitions, "some partitions could not be read")),
+                }
+            };
+            self.runner.run_on(&self.runner.runtimes.for_plans(true), select).await
+        })
     }
 
     fn begin_commit(&self) -> Result<(), Failure> {

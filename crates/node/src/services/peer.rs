@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use overlay_cluster::routing::Load;
@@ -55,40 +54,41 @@ pub struct PeerApi {
     pub load: Arc<dyn Fn() -> Load + Send + Sync>,
 }
 
-#[async_trait]
 impl PeerService for PeerApi {
-    async fn hello(&self, hello: Hello) -> Result<HelloResponse, Failure> {
-        let me = self.node.membership.me();
-        let reject = |reason, message: String| Err(Failure::new(reason, message).with_node(me));
-        let peer_fingerprint = Fingerprint::from_keys(hello.fingerprint.clone());
-        let differences = self.node.fingerprint.differences(&peer_fingerprint);
-        if !differences.is_empty() {
-            let keys = differences.join(", ");
-            let message = format!("the configurations of {me} and {} differ in {keys}", hello.process_id);
-            return reject(Reason::Fingerprint, message);
-        }
-        if hello.process_id == *me && hello.nonce != self.node.membership.nonce() {
-            return reject(Reason::IdInUse, format!("another node is already running as {me}"));
-        }
-        if let Err((reason, message)) = self.check_link(&hello) {
-            return reject(reason, message);
-        }
-        if let Some(known_nonce) = self.node.membership.live_process_nonce(&hello.process_id)
-            && known_nonce != hello.nonce
-            && self.is_still_running(&hello.process_id, hello.kind, known_nonce).await
-        {
-            let message = format!("another node is already running as {}", hello.process_id);
-            return Err(Failure::new(Reason::IdInUse, message).with_node(me));
-        }
-        if hello.kind == LinkKind::Adopted {
-            self.adopted_links.open(&hello.process_id, LinkKind::AdoptedBack);
-        }
-        Ok(HelloResponse {
-            process_id: me.clone(),
-            incarnation: self.node.membership.instance().incarnation,
-            newest_incarnation: self.node.membership.newest_incarnation(&hello.process_id),
-            nonce: self.node.membership.nonce(),
-            is_over_unix_socket: false,
+    fn hello(&self, hello: Hello) -> BoxFuture<'_, Result<HelloResponse, Failure>> {
+        Box::pin(async move {
+            let me = self.node.membership.me();
+            let reject = |reason, message: String| Err(Failure::new(reason, message).with_node(me));
+            let peer_fingerprint = Fingerprint::from_keys(hello.fingerprint.clone());
+            let differences = self.node.fingerprint.differences(&peer_fingerprint);
+            if !differences.is_empty() {
+                let keys = differences.join(", ");
+                let message = format!("the configurations of {me} and {} differ in {keys}", hello.process_id);
+                return reject(Reason::Fingerprint, message);
+            }
+            if hello.process_id == *me && hello.nonce != self.node.membership.nonce() {
+                return reject(Reason::IdInUse, format!("another node is already running as {me}"));
+            }
+            if let Err((reason, message)) = self.check_link(&hello) {
+                return reject(reason, message);
+            }
+            if let Some(known_nonce) = self.node.membership.live_process_nonce(&hello.process_id)
+                && known_nonce != hello.nonce
+                && self.is_still_running(&hello.process_id, hello.kind, known_nonce).await
+            {
+                let message = format!("another node is already running as {}", hello.process_id);
+                return Err(Failure::new(Reason::IdInUse, message).with_node(me));
+            }
+            if hello.kind == LinkKind::Adopted {
+                self.adopted_links.open(&hello.process_id, LinkKind::AdoptedBack);
+            }
+            Ok(HelloResponse {
+                process_id: me.clone(),
+                incarnation: self.node.membership.instance().incarnation,
+                newest_incarnation: self.node.membership.newest_incarnation(&hello.process_id),
+                nonce: self.node.membership.nonce(),
+                is_over_unix_socket: false,
+            })
         })
     }
 
@@ -150,24 +150,24 @@ impl PeerService for PeerApi {
             .boxed())
     }
 
-    async fn trace(&self, request: TraceRequest) -> Result<TraceHop, Failure> {
-        self.tracer.relay_trace(request).await
+    fn trace(&self, request: TraceRequest) -> BoxFuture<'_, Result<TraceHop, Failure>> {
+        Box::pin(async move { self.tracer.relay_trace(request).await })
     }
 
-    async fn fetch(&self, request: FetchRequest) -> Result<ReplicaStream, Failure> {
-        self.transfers.serve_fetch(request).await
+    fn fetch(&self, request: FetchRequest) -> BoxFuture<'_, Result<ReplicaStream, Failure>> {
+        Box::pin(async move { self.transfers.serve_fetch(request).await })
     }
 
     fn list_replicas(&self) -> Vec<PartitionId> {
         self.transfers.data.as_ref().map(|data| data.replicas().ids()).unwrap_or_default()
     }
 
-    async fn replicate(&self, partition: PartitionId) -> Result<bool, Failure> {
-        self.transfers.replicate(partition).await
+    fn replicate(&self, partition: PartitionId) -> BoxFuture<'_, Result<bool, Failure>> {
+        Box::pin(async move { self.transfers.replicate(partition).await })
     }
 
-    async fn delete_replica(&self, partition: PartitionId) -> Result<bool, Failure> {
-        self.transfers.delete(partition).await
+    fn delete_replica(&self, partition: PartitionId) -> BoxFuture<'_, Result<bool, Failure>> {
+        Box::pin(async move { self.transfers.delete(partition).await })
     }
 
     fn reconcile(&self, update: SharedStateUpdate) -> SharedStateUpdate {

@@ -18,7 +18,7 @@ mod webhook;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
-use async_trait::async_trait;
+use futures::future::BoxFuture;
 use overlay_air_quality::{health, monitoring};
 use overlay_cluster::alerts::{Alert, AlertRule, InstanceKind, Template};
 use overlay_cluster::publications::{Publication, StreetMap};
@@ -67,47 +67,60 @@ pub struct ObjectManager {
     pub key: ClusterKey,
 }
 
-#[async_trait]
 impl ObjectForwarder for ObjectManager {
-    async fn forward(&self, mut request: ObjectRequest, token: Option<Credential>) -> Result<Objects, Failure> {
-        if let ObjectRequest::Devices(DeviceRequest::Add { random_digits, .. }) = &mut request {
-            *random_digits = key_file::generate()
-                .map_err(|error| Failure::new(Reason::Random, format!("cannot generate a token: {error}")))?;
-        }
-        let credential = token.unwrap_or_else(|| self.key.clone().into());
-        leader_client(&self.writer.node, &self.connector, credential).manage_objects(&request).await
+    fn forward(
+        &self,
+        mut request: ObjectRequest,
+        token: Option<Credential>,
+    ) -> BoxFuture<'_, Result<Objects, Failure>> {
+        Box::pin(async move {
+            if let ObjectRequest::Devices(DeviceRequest::Add { random_digits, .. }) = &mut request {
+                *random_digits = key_file::generate()
+                    .map_err(|error| Failure::new(Reason::Random, format!("cannot generate a token: {error}")))?;
+            }
+            let credential = token.unwrap_or_else(|| self.key.clone().into());
+            leader_client(&self.writer.node, &self.connector, credential).manage_objects(&request).await
+        })
     }
 }
 
-#[async_trait]
 impl ObjectService for ObjectManager {
-    async fn manage(&self, request: ObjectRequest, change: ChangeId, caller: &Principal) -> Result<Objects, Failure> {
-        let node = &self.writer.node;
-        let fence = Fence::Arrival(node.now());
-        node.ensure_synchronized_leader("alerts, public pages and devices are managed").await?;
-        let mut stale = None;
-        let mut devices = DeviceReply::default();
-        let mut test = None;
-        match request {
-            ObjectRequest::List => stale = node.membership.confirm_current(CONFIRMATION_TIMEOUT).await.err(),
-            ObjectRequest::Devices(request) => {
-                devices = fence.around(Box::pin(self.devices.manage(request, caller))).await?
+    fn manage<'a>(
+        &'a self,
+        request: ObjectRequest,
+        change: ChangeId,
+        caller: &'a Principal,
+    ) -> BoxFuture<'a, Result<Objects, Failure>> {
+        Box::pin(async move {
+            let node = &self.writer.node;
+            let fence = Fence::Arrival(node.now());
+            node.ensure_synchronized_leader("alerts, public pages and devices are managed").await?;
+            let mut stale = None;
+            let mut devices = DeviceReply::default();
+            let mut test = None;
+            match request {
+                ObjectRequest::List => stale = node.membership.confirm_current(CONFIRMATION_TIMEOUT).await.err(),
+                ObjectRequest::Devices(request) => {
+                    devices = fence.around(Box::pin(self.devices.manage(request, caller))).await?
+                }
+                ObjectRequest::AddAlert { name, alert } => {
+                    fence.around(self.change_alert(&name, Some(alert), change, caller)).await?
+                }
+                ObjectRequest::RemoveAlert { name } => {
+                    fence.around(self.change_alert(&name, None, change, caller)).await?
+                }
+                ObjectRequest::TestAlert { name } => test = Some(Box::pin(self.test_alert(&name, caller)).await?),
+                ObjectRequest::Publish(page) => {
+                    fence.around(self.publish(&page.table.clone(), Some(page), change, caller)).await?
+                }
+                ObjectRequest::Unpublish { table } => fence.around(self.publish(&table, None, change, caller)).await?,
             }
-            ObjectRequest::AddAlert { name, alert } => {
-                fence.around(self.change_alert(&name, Some(alert), change, caller)).await?
-            }
-            ObjectRequest::RemoveAlert { name } => fence.around(self.change_alert(&name, None, change, caller)).await?,
-            ObjectRequest::TestAlert { name } => test = Some(Box::pin(self.test_alert(&name, caller)).await?),
-            ObjectRequest::Publish(page) => {
-                fence.around(self.publish(&page.table.clone(), Some(page), change, caller)).await?
-            }
-            ObjectRequest::Unpublish { table } => fence.around(self.publish(&table, None, change, caller)).await?,
-        }
-        let catalog = node.membership.catalog().current();
-        let alerts = catalog.objects().into_iter().map(|alert| self.alerts.status(alert, stale.as_ref()));
-        let publications = catalog.objects().into_iter().map(|page| Publication { salt: String::new(), ..page });
-        let objects = Objects { alerts: alerts.collect(), publications: publications.collect(), devices, test };
-        Ok(objects.restricted_for(caller))
+            let catalog = node.membership.catalog().current();
+            let alerts = catalog.objects().into_iter().map(|alert| self.alerts.status(alert, stale.as_ref()));
+            let publications = catalog.objects().into_iter().map(|page| Publication { salt: String::new(), ..page });
+            let objects = Objects { alerts: alerts.collect(), publications: publications.collect(), devices, test };
+            Ok(objects.restricted_for(caller))
+        })
     }
 }
 

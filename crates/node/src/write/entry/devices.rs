@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
+use futures::future::BoxFuture;
 use overlay_cluster::devices::{DeviceGrant, HOME_ASSISTANT, LINE_PROTOCOL, StoredMapping};
 use overlay_cluster::tables::TableCatalog;
 use overlay_columnar::line_protocol::{Precision, RejectedLines, Source};
@@ -48,74 +48,77 @@ pub(crate) struct DeviceWriter {
     pub examined: Arc<Mutex<Examined>>,
 }
 
-#[async_trait]
 impl LineService for DeviceWriter {
-    async fn write(
-        &self,
+    fn write<'a>(
+        &'a self,
         request: LineRequest,
-        caller: &Principal,
-        details: &mut WriteDetails,
-    ) -> Result<RejectedLines, Failure> {
-        let outcome = self.lines.write(request, caller, details).await;
-        if let Some(grant) = caller.device() {
-            self.declare(grant).await;
-        }
-        outcome
+        caller: &'a Principal,
+        details: &'a mut WriteDetails,
+    ) -> BoxFuture<'a, Result<RejectedLines, Failure>> {
+        Box::pin(async move {
+            let outcome = self.lines.write(request, caller, details).await;
+            if let Some(grant) = caller.device() {
+                self.declare(grant).await;
+            }
+            outcome
+        })
     }
 }
 
-#[async_trait]
 impl DeviceService for DeviceWriter {
-    async fn write(
-        &self,
-        messages: &[DeviceMessage],
-        caller: &Principal,
-        details: &mut WriteDetails,
-    ) -> Result<Vec<(usize, Failure)>, Failure> {
-        let Some(grant) = caller.device().filter(|grant| ![LINE_PROTOCOL, HOME_ASSISTANT].contains(&grant.kind()))
-        else {
-            let message =
-                "the token has no mapping; use one from `overlay device add`, or post line protocol to /write";
-            return Err(Failure::new(Reason::Forbidden, message));
-        };
-        details.table.clone_from(&grant.table);
-        let stored = self.stored_mapping(grant.kind());
-        let Some(mapping) = stored.as_deref().or(Mapping::shipped(grant.kind())) else {
-            // A restore may bring it back.
-            let message = format!("the mapping {} is missing or invalid; add the device again", grant.kind());
-            return Err(self.node.fail(Reason::NotSynchronized, message));
-        };
+    fn write<'a>(
+        &'a self,
+        messages: &'a [DeviceMessage],
+        caller: &'a Principal,
+        details: &'a mut WriteDetails,
+    ) -> BoxFuture<'a, Result<Vec<(usize, Failure)>, Failure>> {
+        Box::pin(async move {
+            let Some(grant) = caller.device().filter(|grant| ![LINE_PROTOCOL, HOME_ASSISTANT].contains(&grant.kind()))
+            else {
+                let message =
+                    "the token has no mapping; use one from `overlay device add`, or post line protocol to /write";
+                return Err(Failure::new(Reason::Forbidden, message));
+            };
+            details.table.clone_from(&grant.table);
+            let stored = self.stored_mapping(grant.kind());
+            let Some(mapping) = stored.as_deref().or(Mapping::shipped(grant.kind())) else {
+                // A restore may bring it back.
+                let message = format!("the mapping {} is missing or invalid; add the device again", grant.kind());
+                return Err(self.node.fail(Reason::NotSynchronized, message));
+            };
 
-        let mut text = String::new();
-        let mut refused = BTreeMap::new();
-        let mut message_of_line = Vec::new();
-        for (index, DeviceMessage { topic, body, received_ns }) in messages.iter().enumerate() {
-            let received_ns = received_ns.unwrap_or_else(|| self.lines.arrival_ns());
-            let message = Message { topic, body, received_ns };
-            match mapping.convert(&message, &grant.table, grant.site.as_deref()) {
-                Ok(None) => {}
-                Ok(Some(line)) => {
-                    text.push_str(&line);
-                    message_of_line.push(index);
+            let mut text = String::new();
+            let mut refused = BTreeMap::new();
+            let mut message_of_line = Vec::new();
+            for (index, DeviceMessage { topic, body, received_ns }) in messages.iter().enumerate() {
+                let received_ns = received_ns.unwrap_or_else(|| self.lines.arrival_ns());
+                let message = Message { topic, body, received_ns };
+                match mapping.convert(&message, &grant.table, grant.site.as_deref()) {
+                    Ok(None) => {}
+                    Ok(Some(line)) => {
+                        text.push_str(&line);
+                        message_of_line.push(index);
+                    }
+                    Err(error) => drop(refused.insert(index, Failure::new(Reason::InvalidRows, error.to_string()))),
                 }
-                Err(error) => drop(refused.insert(index, Failure::new(Reason::InvalidRows, error.to_string()))),
             }
-        }
-        if !text.is_empty() {
-            let source = Source::default();
-            let request = LineRequest { body: text.into(), is_gzip: false, precision: Precision::NANOSECOND, source };
-            let rejected = LineService::write(self, request, caller, details).await?;
-            details.has_stored_rows |= rejected.count < message_of_line.len() as u64;
-            for (line, reason) in rejected.listed {
-                let Some(index) = message_of_line.get(line as usize - 1) else { continue };
-                refused.entry(*index).or_insert_with(|| Failure::new(Reason::InvalidRows, reason));
+            if !text.is_empty() {
+                let source = Source::default();
+                let request =
+                    LineRequest { body: text.into(), is_gzip: false, precision: Precision::NANOSECOND, source };
+                let rejected = LineService::write(self, request, caller, details).await?;
+                details.has_stored_rows |= rejected.count < message_of_line.len() as u64;
+                for (line, reason) in rejected.listed {
+                    let Some(index) = message_of_line.get(line as usize - 1) else { continue };
+                    refused.entry(*index).or_insert_with(|| Failure::new(Reason::InvalidRows, reason));
+                }
             }
-        }
-        if let Some(first) = refused.keys().next() {
-            let body = &messages[*first].body;
-            details.line = String::from_utf8_lossy(&body[..body.len().min(EXCERPT_BYTES_MAX)]).into_owned();
-        }
-        Ok(refused.into_iter().collect())
+            if let Some(first) = refused.keys().next() {
+                let body = &messages[*first].body;
+                details.line = String::from_utf8_lossy(&body[..body.len().min(EXCERPT_BYTES_MAX)]).into_owned();
+            }
+            Ok(refused.into_iter().collect())
+        })
     }
 }
 

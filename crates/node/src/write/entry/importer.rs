@@ -17,7 +17,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use async_trait::async_trait;
+use futures::future::BoxFuture;
 use futures::{StreamExt, TryStreamExt, stream};
 use overlay_air_quality::{EnginePlanner, declare, site_command};
 use overlay_client::Client;
@@ -92,43 +92,44 @@ impl Drop for CancelGuard {
     }
 }
 
-#[async_trait]
 impl ImportService for Importer {
-    async fn import(
+    fn import(
         &self,
         mut upload: Upload,
         body: UploadBody,
         token: Option<Credential>,
-    ) -> Result<ImportOutcome, Failure> {
-        let node = &self.writer.node;
-        upload.arrived_at = node.membership.unix_time();
-        self.writer.check_name(&upload.table)?;
-        if node.is_shutting_down() {
-            return Err(node.fail(Reason::Draining, "this node is shutting down; send the upload to another node"));
-        }
-        let too_many = |limit: usize, kind: &str| Failure {
-            retry_after: Some(RETRY_AFTER),
-            ..node.fail(Reason::TooManyUploads, format!("this node is already receiving {limit} {kind}"))
-        };
-        let _request_slot = self.request_slots.try_acquire().map_err(|_| too_many(REQUESTS_MAX, "uploads"))?;
-        let (is_small, body) = buffer_start(body).await?;
-        let _slot = match is_small {
-            true => self.small_upload_slots.acquire().await.ok(),
-            false => Some(self.upload_slots.try_acquire().map_err(|_| too_many(UPLOADS_MAX, "large uploads"))?),
-        };
-        let (file, body_digest) = receive(body, &self.spool_dir(), UPLOAD_BYTES_MAX).await?;
-        // A body can appear to end normally when its HTTP/2 stream is reset. The server then drops this future as soon
-        // as it yields.
-        tokio::task::yield_now().await;
-        let mut is_uncertain = false;
-        if is_small
-            && let Some((write, outcome)) = self.to_row_write(&upload, &file, token.as_ref()).await
-            && !self.live.write(write, &self.live.arrival(), &mut is_uncertain).await?.is_declined
-        {
-            return Ok(outcome);
-        }
-        let outcome = self.write(self.client(token), &upload, &file, idempotency_key(&upload, body_digest)).await;
-        outcome.map_err(|failure| if is_uncertain { uncertain(failure) } else { failure })
+    ) -> BoxFuture<'_, Result<ImportOutcome, Failure>> {
+        Box::pin(async move {
+            let node = &self.writer.node;
+            upload.arrived_at = node.membership.unix_time();
+            self.writer.check_name(&upload.table)?;
+            if node.is_shutting_down() {
+                return Err(node.fail(Reason::Draining, "this node is shutting down; send the upload to another node"));
+            }
+            let too_many = |limit: usize, kind: &str| Failure {
+                retry_after: Some(RETRY_AFTER),
+                ..node.fail(Reason::TooManyUploads, format!("this node is already receiving {limit} {kind}"))
+            };
+            let _request_slot = self.request_slots.try_acquire().map_err(|_| too_many(REQUESTS_MAX, "uploads"))?;
+            let (is_small, body) = buffer_start(body).await?;
+            let _slot = match is_small {
+                true => self.small_upload_slots.acquire().await.ok(),
+                false => Some(self.upload_slots.try_acquire().map_err(|_| too_many(UPLOADS_MAX, "large uploads"))?),
+            };
+            let (file, body_digest) = receive(body, &self.spool_dir(), UPLOAD_BYTES_MAX).await?;
+            // A body can appear to end normally when its HTTP/2 stream is reset. The server then drops this future as soon
+            // as it yields.
+            tokio::task::yield_now().await;
+            let mut is_uncertain = false;
+            if is_small
+                && let Some((write, outcome)) = self.to_row_write(&upload, &file, token.as_ref()).await
+                && !self.live.write(write, &self.live.arrival(), &mut is_uncertain).await?.is_declined
+            {
+                return Ok(outcome);
+            }
+            let outcome = self.write(self.client(token), &upload, &file, idempotency_key(&upload, body_digest)).await;
+            outcome.map_err(|failure| if is_uncertain { uncertain(failure) } else { failure })
+        })
     }
 
     fn histories(&self) -> Vec<(String, History)> {
@@ -136,24 +137,38 @@ impl ImportService for Importer {
         catalog.iter().filter_map(|(name, _)| Some((name.to_owned(), catalog.latest(name)?.history.clone()))).collect()
     }
 
-    async fn undo(&self, table: &str, version: u32, token: Option<Credential>) -> Result<(), Failure> {
-        let change = self.writer.new_change_id()?;
-        self.client(token).edit_table(table, &TableEdit::Undo(Some(version)), change).await.map(drop)
+    fn undo<'a>(
+        &'a self,
+        table: &'a str,
+        version: u32,
+        token: Option<Credential>,
+    ) -> BoxFuture<'a, Result<(), Failure>> {
+        Box::pin(async move {
+            let change = self.writer.new_change_id()?;
+            self.client(token).edit_table(table, &TableEdit::Undo(Some(version)), change).await.map(drop)
+        })
     }
 
-    async fn declare(&self, table: &str, is_dry_run: bool, token: Option<Credential>) -> Result<String, Failure> {
-        let suggested = match self.writer.node.membership.catalog().current().current_version(table) {
-            Some(version) => declare::accept_suggestion(table, &version.schema),
-            None => Err(format!("table \"{table:.64}\" does not exist")),
-        };
-        let declaration = suggested.map_err(|message| Failure::new(Reason::InvalidTableRequest, message))?;
-        let command = format!("overlay {}", declare::command(table, &declaration));
-        if !is_dry_run {
-            let change = self.writer.new_change_id()?;
-            let edit = TableEdit::Declare(Some(Box::new(declaration)));
-            self.client(token).edit_table(table, &edit, change).await?;
-        }
-        Ok(command)
+    fn declare<'a>(
+        &'a self,
+        table: &'a str,
+        is_dry_run: bool,
+        token: Option<Credential>,
+    ) -> BoxFuture<'a, Result<String, Failure>> {
+        Box::pin(async move {
+            let suggested = match self.writer.node.membership.catalog().current().current_version(table) {
+                Some(version) => declare::accept_suggestion(table, &version.schema),
+                None => Err(format!("table \"{table:.64}\" does not exist")),
+            };
+            let declaration = suggested.map_err(|message| Failure::new(Reason::InvalidTableRequest, message))?;
+            let command = format!("overlay {}", declare::command(table, &declaration));
+            if !is_dry_run {
+                let change = self.writer.new_change_id()?;
+                let edit = TableEdit::Declare(Some(Box::new(declaration)));
+                self.client(token).edit_table(table, &edit, change).await?;
+            }
+            Ok(command)
+        })
     }
 }
 

@@ -11,9 +11,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use async_trait::async_trait;
 use bytes::Bytes;
 use flate2::bufread::MultiGzDecoder;
+use futures::future::BoxFuture;
 use futures::{StreamExt, stream};
 use overlay_cluster::devices::HOME_ASSISTANT;
 use overlay_columnar::line_protocol::{Confinement, LineParser, PART_BYTES_MAX, Part, RejectedLines, TableRows};
@@ -80,26 +80,27 @@ struct Parsed {
     _memory: OwnedSemaphorePermit,
 }
 
-#[async_trait]
 impl LineService for LineWriter {
-    async fn write(
-        &self,
+    fn write<'a>(
+        &'a self,
         request: LineRequest,
-        caller: &Principal,
-        details: &mut WriteDetails,
-    ) -> Result<RejectedLines, Failure> {
-        let arrival_ns = self.arrival_ns();
-        let request = decompress_if_small(request);
-        let arrival = is_small(&request).then(|| self.live.arrival());
-        let (progress, turn) = match &arrival {
-            Some(arrival) => self.join_round(&request, arrival_ns, arrival, caller).await,
-            None => (Progress::default(), None),
-        };
-        if progress.is_complete {
-            return Ok(RejectedLines::default());
-        }
-        let write = self.write_alone(request, arrival_ns, arrival.as_ref(), &progress, caller, details);
-        during_turn(turn, Box::pin(write)).await
+        caller: &'a Principal,
+        details: &'a mut WriteDetails,
+    ) -> BoxFuture<'a, Result<RejectedLines, Failure>> {
+        Box::pin(async move {
+            let arrival_ns = self.arrival_ns();
+            let request = decompress_if_small(request);
+            let arrival = is_small(&request).then(|| self.live.arrival());
+            let (progress, turn) = match &arrival {
+                Some(arrival) => self.join_round(&request, arrival_ns, arrival, caller).await,
+                None => (Progress::default(), None),
+            };
+            if progress.is_complete {
+                return Ok(RejectedLines::default());
+            }
+            let write = self.write_alone(request, arrival_ns, arrival.as_ref(), &progress, caller, details);
+            during_turn(turn, Box::pin(write)).await
+        })
     }
 }
 

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
+use futures::future::BoxFuture;
 use futures::future::join_all;
 use overlay_cluster::tables::objects::is_object_name;
 use overlay_cluster::tables::{ChangeId, ChangeKind, Origin, TableCatalog, TableEntry};
@@ -44,126 +44,150 @@ pub struct TableApi {
     proofs: UploadProofs,
 }
 
-#[async_trait]
 impl TableService for TableApi {
-    async fn confirm_current(&self, caller: &Principal) -> Result<(), Failure> {
-        let node = &self.writer.node;
-        node.ensure_synchronized_leader("the catalog is confirmed").await?;
-        let is_current = node.membership.confirm_current(CONFIRMATION_TIMEOUT).await;
-        // In the write mode `available`, a side can flush without being current.
-        if node.membership.check_majority().is_err() {
-            is_current
-        } else {
-            is_current.and(self.flush_logs(caller).await)
-        }
+    fn confirm_current<'a>(&'a self, caller: &'a Principal) -> BoxFuture<'a, Result<(), Failure>> {
+        Box::pin(async move {
+            let node = &self.writer.node;
+            node.ensure_synchronized_leader("the catalog is confirmed").await?;
+            let is_current = node.membership.confirm_current(CONFIRMATION_TIMEOUT).await;
+            // In the write mode `available`, a side can flush without being current.
+            if node.membership.check_majority().is_err() {
+                is_current
+            } else {
+                is_current.and(self.flush_logs(caller).await)
+            }
+        })
     }
 
-    async fn list(&self) -> Result<Vec<(String, TableEntry)>, Failure> {
-        let node = &self.writer.node;
-        let membership = &node.membership;
-        membership.wait_until_synchronized(AGREEMENT_TIMEOUT).await?;
-        let tables = membership.catalog().current();
-        let snapshot = membership.catalog().snapshot();
-        let author = configuration_author(node);
-        let mut listing = Vec::new();
-        for DatasetConfig { table, .. } in &membership.config().datasets {
-            if let Some(table_id) = configured_table(node, &tables, &snapshot, table)
-                && tables.is_absent(table)
-            {
-                let version = snapshot.configured_version(table_id, 0);
-                listing.push((table.clone(), tables.initial_entry(table, version, Origin::Configured, &author)));
+    fn list(&self) -> BoxFuture<'_, Result<Vec<(String, TableEntry)>, Failure>> {
+        Box::pin(async move {
+            let node = &self.writer.node;
+            let membership = &node.membership;
+            membership.wait_until_synchronized(AGREEMENT_TIMEOUT).await?;
+            let tables = membership.catalog().current();
+            let snapshot = membership.catalog().snapshot();
+            let author = configuration_author(node);
+            let mut listing = Vec::new();
+            for DatasetConfig { table, .. } in &membership.config().datasets {
+                if let Some(table_id) = configured_table(node, &tables, &snapshot, table)
+                    && tables.is_absent(table)
+                {
+                    let version = snapshot.configured_version(table_id, 0);
+                    listing.push((table.clone(), tables.initial_entry(table, version, Origin::Configured, &author)));
+                }
             }
-        }
-        for (name, entry) in tables.existing_tables() {
-            let is_hidden = configured_table(node, &tables, &snapshot, name).is_some();
-            let origin = if is_hidden { Origin::Hidden } else { entry.origin };
-            listing.push((name.to_owned(), TableEntry { origin, ..entry.clone() }));
-        }
-        for (name, _) in tables.iter().filter(|(name, _)| tables.is_absent(name)) {
-            if let Some(removed) = tables.latest(name)
-                && !removed.history.changes.is_empty()
-                && configured_table(node, &tables, &snapshot, name).is_none()
-            {
-                listing.push((name.to_owned(), removed.clone()));
+            for (name, entry) in tables.existing_tables() {
+                let is_hidden = configured_table(node, &tables, &snapshot, name).is_some();
+                let origin = if is_hidden { Origin::Hidden } else { entry.origin };
+                listing.push((name.to_owned(), TableEntry { origin, ..entry.clone() }));
             }
-        }
-        Ok(listing)
+            for (name, _) in tables.iter().filter(|(name, _)| tables.is_absent(name)) {
+                if let Some(removed) = tables.latest(name)
+                    && !removed.history.changes.is_empty()
+                    && configured_table(node, &tables, &snapshot, name).is_none()
+                {
+                    listing.push((name.to_owned(), removed.clone()));
+                }
+            }
+            Ok(listing)
+        })
     }
 
-    async fn offer(
-        &self,
+    fn offer<'a>(
+        &'a self,
         partitions: Vec<PartitionId>,
-        caller: &Principal,
-    ) -> Result<BTreeMap<PartitionId, u64>, Failure> {
-        let writer = &self.writer;
-        writer.node.ensure_synchronized_leader(WRITE_OPERATION).await?;
-        // Reject the write before its upload. Waiting in every case would queue it behind other writes.
-        if writer.node.membership.check_majority().is_err() {
-            writer.node.ensure_writable(WRITE_OPERATION).await?;
-        }
-        // Every write begins here, and its client may list the tables next.
-        self.reconciler.reconcile_all().await;
-        let is_missing = |id: &PartitionId| self.proofs.is_missing(caller, *id) || !writer.has_intact_partition(id);
-        let missing = partitions.into_iter().filter(is_missing);
-        Ok(missing.map(|id| (id, writer.transfers.uploads.received_bytes(&id))).collect())
+        caller: &'a Principal,
+    ) -> BoxFuture<'a, Result<BTreeMap<PartitionId, u64>, Failure>> {
+        Box::pin(async move {
+            let writer = &self.writer;
+            writer.node.ensure_synchronized_leader(WRITE_OPERATION).await?;
+            // Reject the write before its upload. Waiting in every case would queue it behind other writes.
+            if writer.node.membership.check_majority().is_err() {
+                writer.node.ensure_writable(WRITE_OPERATION).await?;
+            }
+            // Every write begins here, and its client may list the tables next.
+            self.reconciler.reconcile_all().await;
+            let is_missing = |id: &PartitionId| self.proofs.is_missing(caller, *id) || !writer.has_intact_partition(id);
+            let missing = partitions.into_iter().filter(is_missing);
+            Ok(missing.map(|id| (id, writer.transfers.uploads.received_bytes(&id))).collect())
+        })
     }
 
-    async fn upload(&self, fragment: UploadFragment, caller: &Principal) -> Result<u64, Failure> {
-        let writer = &self.writer;
-        let uploads = &writer.transfers.uploads;
-        writer.node.ensure_leader(WRITE_OPERATION)?;
-        if let Some(proof) = required_proof(caller, fragment.partition) {
-            let received = self.proofs.receive(writer, fragment, proof, caller).await;
-            return received.map_err(|failure| writer.redirect_if_full(failure));
-        }
-        if uploads.entry(&fragment.partition).is_none() && writer.has_intact_partition(&fragment.partition) {
-            // The cluster already has this partition. The maximum offset makes the client skip the rest of the upload.
-            return Ok(u64::MAX);
-        }
-        let received = uploads.receive(fragment, writer.transfers.threads, &writer.billing).await;
-        received.map_err(|failure| writer.redirect_if_full(failure).with_node(writer.node.me()))
+    fn upload<'a>(&'a self, fragment: UploadFragment, caller: &'a Principal) -> BoxFuture<'a, Result<u64, Failure>> {
+        Box::pin(async move {
+            let writer = &self.writer;
+            let uploads = &writer.transfers.uploads;
+            writer.node.ensure_leader(WRITE_OPERATION)?;
+            if let Some(proof) = required_proof(caller, fragment.partition) {
+                let received = self.proofs.receive(writer, fragment, proof, caller).await;
+                return received.map_err(|failure| writer.redirect_if_full(failure));
+            }
+            if uploads.entry(&fragment.partition).is_none() && writer.has_intact_partition(&fragment.partition) {
+                // The cluster already has this partition. The maximum offset makes the client skip the rest of the upload.
+                return Ok(u64::MAX);
+            }
+            let received = uploads.receive(fragment, writer.transfers.threads, &writer.billing).await;
+            received.map_err(|failure| writer.redirect_if_full(failure).with_node(writer.node.me()))
+        })
     }
 
-    async fn write(&self, request: TableWrite, caller: &Principal) -> Result<WriteOutcome, Failure> {
-        let writer = &self.writer;
-        writer.node.ensure_leader(WRITE_OPERATION)?;
-        self.check_request(&request)?;
-        let received = Workspace::new(writer);
-        request.partitions.iter().for_each(|id| received.hold(*id));
-        let fence = Fence::Arrival(writer.node.now());
-        let Committed { summary, nodes, catalog } = fence.around(self.write_partitions(&request, caller)).await?;
-        received.mark_temporary();
+    fn write<'a>(&'a self, request: TableWrite, caller: &'a Principal) -> BoxFuture<'a, Result<WriteOutcome, Failure>> {
+        Box::pin(async move {
+            let writer = &self.writer;
+            writer.node.ensure_leader(WRITE_OPERATION)?;
+            self.check_request(&request)?;
+            let received = Workspace::new(writer);
+            request.partitions.iter().for_each(|id| received.hold(*id));
+            let fence = Fence::Arrival(writer.node.now());
+            let Committed { summary, nodes, catalog } = fence.around(self.write_partitions(&request, caller)).await?;
+            received.mark_temporary();
 
-        let dates: BTreeSet<Date> = request.partitions.iter().map(|id| id.date).collect();
-        let written_partitions = catalog.current_version(&request.name).into_iter().flat_map(|version| {
-            version.partitions.iter().filter(|partition| {
-                let DateRange { from, to } = partition.dates(&version.schema);
-                dates.range(from..=to).next().is_some()
-            })
-        });
-        let membership = &writer.node.membership;
-        let replicas = written_partitions.map(|partition| count_placed_replicas(membership, &partition.metadata.id));
-        let replicas = to_u32(replicas.min().unwrap_or(0));
-        tracing::info!(
-            table = request.name,
-            version = summary.version,
-            rows = summary.rows,
-            "added partitions to the table"
-        );
-        Ok(WriteOutcome { summary, replicas, nodes_notified: nodes })
+            let dates: BTreeSet<Date> = request.partitions.iter().map(|id| id.date).collect();
+            let written_partitions = catalog.current_version(&request.name).into_iter().flat_map(|version| {
+                version.partitions.iter().filter(|partition| {
+                    let DateRange { from, to } = partition.dates(&version.schema);
+                    dates.range(from..=to).next().is_some()
+                })
+            });
+            let membership = &writer.node.membership;
+            let replicas =
+                written_partitions.map(|partition| count_placed_replicas(membership, &partition.metadata.id));
+            let replicas = to_u32(replicas.min().unwrap_or(0));
+            tracing::info!(
+                table = request.name,
+                version = summary.version,
+                rows = summary.rows,
+                "added partitions to the table"
+            );
+            Ok(WriteOutcome { summary, replicas, nodes_notified: nodes })
+        })
     }
 
-    async fn edit(&self, name: &str, edit: TableEdit, change: ChangeId, caller: &Principal) -> Result<u32, Failure> {
-        let fence = Fence::Arrival(self.writer.node.now());
-        Ok(fence.around(self.edit_table(name, &edit, change, caller)).await?.nodes)
+    fn edit<'a>(
+        &'a self,
+        name: &'a str,
+        edit: TableEdit,
+        change: ChangeId,
+        caller: &'a Principal,
+    ) -> BoxFuture<'a, Result<u32, Failure>> {
+        Box::pin(async move {
+            let fence = Fence::Arrival(self.writer.node.now());
+            Ok(fence.around(self.edit_table(name, &edit, change, caller)).await?.nodes)
+        })
     }
 
-    async fn download(&self, partition: PartitionId, caller: &Principal) -> Result<ReplicaStream, Failure> {
-        let membership = &self.writer.node.membership;
-        check_download(membership, caller, &partition)?;
-        // A backup or an export goes on to download the other partitions of this version.
-        membership.catalog().hold_snapshot(membership.catalog().snapshot());
-        self.writer.transfers.download(partition).await
+    fn download<'a>(
+        &'a self,
+        partition: PartitionId,
+        caller: &'a Principal,
+    ) -> BoxFuture<'a, Result<ReplicaStream, Failure>> {
+        Box::pin(async move {
+            let membership = &self.writer.node.membership;
+            check_download(membership, caller, &partition)?;
+            // A backup or an export goes on to download the other partitions of this version.
+            membership.catalog().hold_snapshot(membership.catalog().snapshot());
+            self.writer.transfers.download(partition).await
+        })
     }
 }
 

@@ -17,8 +17,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use futures::FutureExt;
+use futures::future::BoxFuture;
 use overlay_air_quality::monitoring;
 use overlay_cluster::publications::{PUBLIC_TEAM, Publication};
 use overlay_core::api::failure::Failure;
@@ -74,39 +74,42 @@ struct Page {
     csv: Arc<Slot<CachedBody>>,
 }
 
-#[async_trait]
 impl PublicPages for PublicCache {
     fn publication(&self, table: &str) -> Option<Publication> {
         self.node.membership.catalog().current().object(table)
     }
 
-    async fn data(&self, table: &str, site: Option<&str>) -> Result<CachedBody, Failure> {
-        let page = self.page(table)?;
-        let list = page.list().await?;
-        let Some(site) = site else { return Ok(list.body.clone()) };
-        let id = list.find(site).ok_or_else(not_published)?.site_id.clone();
-        let hours = page.hours().await?;
-        let body = &hours.of(&id).body;
-        if let Some(encoded) = body.get() {
-            return Ok(encoded.clone());
-        }
-        let source = Arc::clone(&hours);
-        let encoded = on_blocking_thread(move || source.history(&id)).await?;
-        // Another visitor may have stored the same bytes meanwhile.
-        let _ = body.set(encoded.clone());
-        Ok(encoded)
+    fn data<'a>(&'a self, table: &'a str, site: Option<&'a str>) -> BoxFuture<'a, Result<CachedBody, Failure>> {
+        Box::pin(async move {
+            let page = self.page(table)?;
+            let list = page.list().await?;
+            let Some(site) = site else { return Ok(list.body.clone()) };
+            let id = list.find(site).ok_or_else(not_published)?.site_id.clone();
+            let hours = page.hours().await?;
+            let body = &hours.of(&id).body;
+            if let Some(encoded) = body.get() {
+                return Ok(encoded.clone());
+            }
+            let source = Arc::clone(&hours);
+            let encoded = on_blocking_thread(move || source.history(&id)).await?;
+            // Another visitor may have stored the same bytes meanwhile.
+            let _ = body.set(encoded.clone());
+            Ok(encoded)
+        })
     }
 
-    async fn hourly_csv(&self, table: &str) -> Result<CachedBody, Failure> {
-        let page = self.page(table)?;
-        let (list, hours) = page.complete_data().await?;
-        let mut hasher = blake3::Hasher::new();
-        hasher.update(page.version().as_bytes());
-        hasher.update(list.digest.as_bytes());
-        hasher.update(&hours.generated_at.to_le_bytes());
-        let source = Arc::clone(&page);
-        let body = page.csv.get(hasher.finalize(), move || source.compute_csv().boxed()).await?;
-        Ok(CachedBody::clone(&body))
+    fn hourly_csv<'a>(&'a self, table: &'a str) -> BoxFuture<'a, Result<CachedBody, Failure>> {
+        Box::pin(async move {
+            let page = self.page(table)?;
+            let (list, hours) = page.complete_data().await?;
+            let mut hasher = blake3::Hasher::new();
+            hasher.update(page.version().as_bytes());
+            hasher.update(list.digest.as_bytes());
+            hasher.update(&hours.generated_at.to_le_bytes());
+            let source = Arc::clone(&page);
+            let body = page.csv.get(hasher.finalize(), move || source.compute_csv().boxed()).await?;
+            Ok(CachedBody::clone(&body))
+        })
     }
 }
 

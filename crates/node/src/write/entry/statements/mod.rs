@@ -15,7 +15,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use arrow::datatypes::SchemaRef;
-use async_trait::async_trait;
+use futures::future::BoxFuture;
 use overlay_cluster::tables::{
     ChangeId, ChangeKind, TableCatalog, TableEntry, TableError, TablePartition, TableVersion,
 };
@@ -54,13 +54,16 @@ const TARGET: Target = Target::Visible { keeps_rows: true };
 const QUEUED_BATCHES_MAX: usize = 8;
 
 /// Runs the queries of one statement, with its tables, time zone and deadline.
-#[async_trait]
 pub trait Queries: Sync {
     /// Returns the columns of a query without running it.
-    async fn describe(&self, sql: &str) -> Result<SchemaRef, Failure>;
+    fn describe<'a>(&'a self, sql: &'a str) -> BoxFuture<'a, Result<SchemaRef, Failure>>;
 
     /// Sends all rows of a query, or fails. Returns partitions that are known to have contributed none.
-    async fn select(&self, sql: &str, rows: mpsc::Sender<RowSlice>) -> Result<BTreeSet<PartitionId>, Failure>;
+    fn select<'a>(
+        &'a self,
+        sql: &'a str,
+        rows: mpsc::Sender<RowSlice>,
+    ) -> BoxFuture<'a, Result<BTreeSet<PartitionId>, Failure>>;
 
     /// Announces that the statement may take effect from now on. Fails if it was cancelled.
     fn begin_commit(&self) -> Result<(), Failure>;
