@@ -44,7 +44,7 @@ async fn expect_rows(sandbox: &TestSandbox, rows: u64, held: u64) -> String {
     status
 }
 
-/// Imports 100 rows of one day of the green team.
+/// Imports 100 rows into one partition.
 fn import(sandbox: &TestSandbox, table: &str) {
     let rows = Vec::from_iter((1..=100).map(|number| format!("2020-08-11T00:00:00Z,s{number},{number}\n")));
     fs::write(sandbox.path("air.csv"), format!("time,sensor,pm25\n{}", rows.concat())).unwrap();
@@ -103,6 +103,9 @@ async fn rows_on_one_node_include_live_writes_and_shared_partitions() {
     // The first line replaces a row.
     write_lines(&sandbox, "live,sensor=b pm25=3 1597104000\nlive,sensor=c pm25=4 1597104000").await;
     expect_rows(&sandbox, 93, 93).await;
+    let metrics = all_metrics(&sandbox);
+    let live = metrics[0]["tables"].as_array().unwrap().iter().find(|table| table["table"] == "live").unwrap();
+    assert_eq!(live["newest_timestamp_ms"].as_f64(), Some(1_597_104_000_000.0), "{live}");
 }
 
 #[test]

@@ -232,6 +232,8 @@ impl StatusView {
         let mut table_metrics = self.tables.metrics(membership, catalog);
         for metrics in &mut table_metrics {
             metrics.rows = table_rows.get(&metrics.table).copied().unwrap_or(0);
+            let newest = [metrics.newest_timestamp_ms, snapshot.newest_unflushed_ms(&metrics.table)];
+            metrics.newest_timestamp_ms = newest.into_iter().flatten().reduce(f64::max);
         }
         let leader = membership.leader().id;
         let (members_dead, is_leader_serving) = membership.with_announcements(|announcements| {

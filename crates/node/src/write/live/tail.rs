@@ -486,6 +486,14 @@ impl QuerySnapshot {
         self.tails.iter().flat_map(|(_, tail)| tail.runs.values()).map(|run| run.stats.rows).sum()
     }
 
+    /// Returns the Unix time in milliseconds of the newest row in a table's tail, if it has one.
+    pub fn newest_unflushed_ms(&self, table: &str) -> Option<f64> {
+        let (table_id, tail) = self.tails.iter().find(|(table_id, _)| self.catalog.table_name(*table_id) == table)?;
+        let schema = &self.tables[table_id.0 as usize].schema;
+        let bounds = tail.runs.values().filter_map(|run| run.stats.time_bounds(schema));
+        bounds.map(|bounds| bounds.max).max().map(|seconds| seconds as f64 * 1e3)
+    }
+
     /// Returns whether one of `partitions` is a patch.
     pub fn has_patches(&self, partitions: &[PartitionId]) -> bool {
         !self.patches.is_empty() && partitions.iter().any(|id| self.patches.contains_key(id))
