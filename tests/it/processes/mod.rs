@@ -27,6 +27,7 @@ mod one_host;
 mod output;
 mod presets;
 mod rejections;
+mod releases;
 mod resource_limits;
 mod shell;
 mod unassigned_days;
