@@ -33,7 +33,6 @@ pub const CONFIG_FILE: &str = "overlay.json";
 /// The first date of the second team in the shipped configuration.
 const SECOND_TEAM_START: (u16, u8, u8) = (2020, 8, 21);
 const FIRST_TEAM_DAYS_MAX: u32 = 11;
-const SITES: u32 = 60;
 /// Longest wait for the cluster to start or repair itself. Starting takes about a second.
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
@@ -98,9 +97,9 @@ impl Sandbox {
     }
 
     /// Generates AirNow files for 6 to 46 days, of which both teams of the shipped configuration get some.
-    pub async fn generate(&self, days: u32, seed: u64) -> Result<GeneratedSize, CliError> {
+    pub async fn generate(&self, days: u32, sites: u32, seed: u64) -> Result<GeneratedSize, CliError> {
         let root = self.path.join(DATASET);
-        let options = GenerateOptions { days, sites: SITES, seed, from: first_day(days), ..GenerateOptions::default() };
+        let options = GenerateOptions { days, sites, seed, from: first_day(days), ..GenerateOptions::default() };
         run_blocking(move || generate(&root, &options)).await
     }
 

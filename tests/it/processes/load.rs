@@ -193,7 +193,7 @@ fn rejected_query_retries_until_timeout() {
 #[test]
 fn comparison_measures_every_strategy_and_leaves_only_its_page() {
     let sandbox = embedded_sandbox();
-    let csv = sandbox.run_expecting(&["query", "PM2.5", "5", "35", "--local", "--format", "csv"], 0, &[]);
+    let csv = sandbox.run_expecting(&["query", "PM2.5", "25", "35", "--local", "--format", "csv"], 0, &[]);
     let temporary = tempfile::tempdir().unwrap();
     let mut command = sandbox.command(&["bench", "strategies", "--rounds", "1", "--duration", "0.01", "--json"]);
     command.args(["-o", "page.html", "--data"]).arg(sandbox.dataset_dir()).env("TMPDIR", temporary.path());

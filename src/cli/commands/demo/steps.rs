@@ -16,6 +16,8 @@ use crate::cli::arguments::DemoArgs;
 use crate::cli::error::{CliError, Exit};
 use crate::cli::sandbox::{IngestedData, Sandbox};
 
+/// The number of generated sites.
+const SITES: u32 = 60;
 /// The range query selects good to moderate PM2.5 concentrations, in µg/m³.
 const PARAMETER: &str = "PM2.5";
 const CONCENTRATION_MIN: f64 = 5.0;
@@ -39,7 +41,7 @@ pub async fn generate_data(
     let explanation = "The demo generates hourly air-quality readings as CSV files. Ingest converts each day into one \
                 Parquet partition.";
     out.step("Generate and ingest data", explanation).await?;
-    let csv = sandbox.generate(arguments.days, arguments.seed).await?;
+    let csv = sandbox.generate(arguments.days, SITES, arguments.seed).await?;
     let data = sandbox.ingest().await?;
     sandbox.configure(|config| {
         // Long enough to show the missing partitions before repair restores them.

@@ -35,7 +35,11 @@ use crate::cli::sandbox::Sandbox;
 use crate::cli::spawn::Lifetime;
 use crate::cli::{page, target};
 
+/// Reads every partition. Of the 2020 fire season it returns 13,102 rows, which a debug build delivers several times per
+/// second even as JSON.
+const DEFAULT_QUERY: &str = "PM2.5 25 35";
 const GENERATED_DAYS: u32 = 24;
+const GENERATED_SITES: u32 = 300;
 /// The longest period of load. All requests of a period are kept in memory.
 const PERIOD_S_MAX: f64 = 60.0;
 
@@ -47,7 +51,7 @@ pub struct StrategiesArgs {
     /// A directory of AirNow files, as for overlay-ingest; it is only read [default: 24 generated days]
     #[arg(long, value_name = "DIR")]
     data: Option<PathBuf>,
-    /// Arguments for `overlay query`; may be repeated [default: "PM2.5 5 35"]
+    /// Arguments for `overlay query`; may be repeated [default: "PM2.5 25 35"]
     #[arg(long, value_name = "TEXT", allow_hyphen_values = true)]
     query: Vec<String>,
     /// SQL query on the table `observations`; may be repeated
@@ -56,9 +60,9 @@ pub struct StrategiesArgs {
     /// How often each strategy is measured
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=100))]
     rounds: u32,
-    /// Duration of the load on each strategy in each round, at most 60
-    #[arg(long, value_name = "SECONDS", default_value = "1", value_parser = parse_period)]
-    duration: Duration,
+    /// Duration of the load on each strategy in each round, at most 60 [default: 1 to 5, by its latency]
+    #[arg(long, value_name = "SECONDS", value_parser = parse_period)]
+    duration: Option<Duration>,
     /// Also write an HTML page with charts
     #[arg(short, long, value_name = "FILE", value_parser = page::parse_html_path)]
     output: Option<PathBuf>,
@@ -76,7 +80,11 @@ pub fn run(global: &GlobalArgs, arguments: &StrategiesArgs) -> Result<Exit, CliE
         return Err(CliError::new(Exit::USAGE, "--leader does not apply, because the comparison starts its own nodes")
             .hint("to measure a running cluster, use `overlay bench` without `strategies`"));
     }
-    let queries = parse_queries(&arguments.query, &arguments.sql, TimeZone::default(), None)?;
+    let mut ranges = arguments.query.clone();
+    if ranges.is_empty() && arguments.sql.is_empty() {
+        ranges.push(DEFAULT_QUERY.to_owned());
+    }
+    let queries = parse_queries(&ranges, &arguments.sql, TimeZone::default(), None)?;
     let dataset_root = arguments.data.as_deref().map(find_dataset).transpose()?;
     let mut sandbox = Sandbox::new(Lifetime::TiedToParent)?;
     let outcome = target::io_runtime()?.block_on(async {
@@ -112,7 +120,7 @@ async fn compare(
     eprintln!("preparing the data and starting six nodes");
     match dataset_root {
         Some(root) => sandbox.use_dataset(root),
-        None => drop(sandbox.generate(GENERATED_DAYS, arguments.seed).await?),
+        None => drop(sandbox.generate(GENERATED_DAYS, GENERATED_SITES, arguments.seed).await?),
     }
     let data = sandbox.ingest().await?;
     let teams = team_dates(&data.dates)?;

@@ -163,7 +163,7 @@ fn chart(title: &str, unit: &str, rows: &[Row], series: Vec<Series>) -> Chart {
     Chart {
         title: title.to_owned(),
         x_axis: Axis::Categories(rows.iter().map(|row| row.strategy.to_owned()).collect()),
-        x_label: rows[0].kind.name().to_owned(),
+        x_label: "Strategy".to_owned(),
         y_label: unit.to_owned(),
         series,
         limits: Vec::new(),

@@ -14,6 +14,7 @@ use overlay_bench::breakdown::failure_counts;
 use overlay_bench::record::{Record, Status};
 use overlay_bench::rounds::Round;
 use overlay_bench::schedule::{Pace, Timing, WeightedChoice};
+use overlay_bench::summary::summarize;
 use overlay_client::{Client, row_digests};
 use overlay_core::Team;
 use serde::Serialize;
@@ -32,6 +33,9 @@ pub const CONCURRENT_MAX: usize = 4;
 pub const TEAM_CONCURRENT_MAX: usize = 3;
 
 const DEADLINE: Duration = Duration::from_secs(60);
+const QUERIES_PER_PERIOD: u32 = 25;
+const DEFAULT_PERIOD_MIN: Duration = Duration::from_secs(1);
+const DEFAULT_PERIOD_MAX: Duration = Duration::from_secs(5);
 
 /// The queries, each with its result under the baseline.
 pub struct Workload {
@@ -85,15 +89,19 @@ impl Workload {
         Ok(())
     }
 
-    /// Runs one client for a third of `period`, and then all [`TEAMS`] for `period`.
+    /// Runs one client for a third of `period`, and then all [`TEAMS`] for `period`. By default, a slow variant gets a
+    /// longer period of load, so that enough queries finish to state shares.
     pub async fn measure(
         &self,
         client: &Client,
         variant: &Variant,
-        period: Duration,
+        period: Option<Duration>,
         seed: u64,
     ) -> Result<Round, CliError> {
-        let alone = self.run(client, variant, &[(TEAMS[0].0, 1)], period / 3, seed).await?;
+        let alone =
+            self.run(client, variant, &[(TEAMS[0].0, 1)], period.unwrap_or(DEFAULT_PERIOD_MIN) / 3, seed).await?;
+        let latency = Duration::from_secs_f64(summarize(alone.iter()).p50_ms / 1e3);
+        let period = period.unwrap_or((latency * QUERIES_PER_PERIOD).clamp(DEFAULT_PERIOD_MIN, DEFAULT_PERIOD_MAX));
         let loaded = self.run(client, variant, &TEAMS, period, seed).await?;
         Ok(Round::new(&alone, &loaded, period))
     }
