@@ -117,7 +117,9 @@ fn has_older_catalog(files: &JournalFiles) -> bool {
     }
     // An unreadable alert would be ignored without an error.
     let stored_count = alerts.iter().filter_map(|(name, _)| alerts.latest(name)?.view()).count();
-    alerts.objects::<Alert>().len() < stored_count
+    let readable = alerts.objects::<Alert>();
+    readable.len() < stored_count
+        || readable.iter().any(|alert| alert.rule.is_template && alert.rule.template.is_none())
 }
 
 /// Returns whether a file begins like JSON, instead of with a checksum, and has no second copy.

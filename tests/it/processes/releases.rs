@@ -98,7 +98,7 @@ fn rejects_state_without_checksums_without_changing_it() {
 #[test]
 fn rejects_an_older_catalog_without_changing_it() {
     // These edits give the lines, the tables and the alert another structure, under valid checksums.
-    for field in ["\"entries\"", "\"history\"", "\"outbox\""] {
+    for field in ["\"entries\"", "\"history\"", "\"outbox\"", "\"template\""] {
         let sandbox = copy_of(OLDEST_RELEASE);
         let paths = file_paths(&sandbox.path("state/nodes/A/datasets.json"));
         let text = fs::read_to_string(&paths[0]).unwrap();

@@ -61,6 +61,11 @@ impl<'a> History<'a> {
         self.add((!added.is_empty()).then_some(with_columns));
         // The files of two sensors differ even if their content is equal.
         let content = added.iter().fold(content, |digest, (_, value)| tagged(digest, value));
+        // Builds before 0.2.0 recorded only this digest. It looks like any other, so such a table cannot be rejected,
+        // and must not get the rows twice.
+        if self.has(content) {
+            return Ok(false);
+        }
         let content = tagged(content, "content");
         let given = &self.options.spec;
         let with_options = tagged(
