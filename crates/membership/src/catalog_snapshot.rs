@@ -28,6 +28,8 @@ pub struct CatalogSnapshot {
     names: Vec<String>,
     /// The index of the first history.
     histories_start: usize,
+    /// The partitions of the current versions.
+    current: BTreeSet<PartitionId>,
     logs: Vec<(TableId, TableLog)>,
     gaps: Vec<(TableId, TableLog)>,
     imported: TableCatalog,
@@ -123,7 +125,16 @@ impl CatalogSnapshot {
             tables.push(PinnedTable::new("", schema, Vec::new(), []));
         }
         let tables = Arc::new(tables);
-        CatalogSnapshot { partitions_by_table, tables, names, histories_start, logs, gaps, imported: catalog.clone() }
+        CatalogSnapshot {
+            partitions_by_table,
+            tables,
+            names,
+            histories_start,
+            current,
+            logs,
+            gaps,
+            imported: catalog.clone(),
+        }
     }
 
     /// Returns the catalog from which the snapshot was built. The snapshot keeps its earlier versions readable.
@@ -139,8 +150,7 @@ impl CatalogSnapshot {
 
     /// Returns whether the current version of any table has the partition.
     pub fn is_current(&self, id: &PartitionId) -> bool {
-        let mut tables = self.names.iter().zip(&self.partitions_by_table[..self.histories_start]);
-        tables.any(|(name, table)| !name.is_empty() && table.entry(id).is_some())
+        self.current.contains(id)
     }
 
     /// Returns the open logs. The rows in them are not among the partitions.

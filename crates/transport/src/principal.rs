@@ -142,6 +142,11 @@ impl Principal {
     pub fn restrict_status(&self, mut status: NodeStatus) -> NodeStatus {
         status.partitions.retain(|partition| self.may_read() && self.may_use(&partition.table));
         status.table_rows.retain(|table, _| self.may_read() && self.may_use(table));
+        // The totals would reveal each write to another table.
+        if self.is_restricted() || !self.may_read() {
+            status.rows = 0;
+            status.members.iter_mut().for_each(|member| member.rows = 0);
+        }
         NodeStatus { unassigned_days: self.restrict_days(status.unassigned_days), ..status }
     }
 

@@ -73,7 +73,7 @@ impl StatusView {
             no_majority: node.no_majority(),
             unannounced_nodes: catalog.unreported_nodes().to_vec(),
             unassigned_days: catalog.unassigned_days(|_, _| true),
-            members: self.members(),
+            members: self.members_in(&snapshot),
             partitions: self.partitions(),
             process_id: me,
         }
@@ -81,10 +81,12 @@ impl StatusView {
 
     /// Returns the status of every member.
     pub fn members(&self) -> Vec<MemberStatus> {
-        let membership = &self.runner.node.membership;
-        let topology = membership.topology();
-        let snapshot = self.runner.planner.tails.snapshot(true);
-        topology.members.iter().map(|(id, member)| self.member_status(id, member, &topology, &snapshot)).collect()
+        self.members_in(&self.runner.planner.tails.snapshot(true))
+    }
+
+    fn members_in(&self, snapshot: &QuerySnapshot) -> Vec<MemberStatus> {
+        let topology = self.runner.node.membership.topology();
+        topology.members.iter().map(|(id, member)| self.member_status(id, member, &topology, snapshot)).collect()
     }
 
     /// Returns the status of every partition. A gap in a log is listed as one that has no replica.
