@@ -48,6 +48,15 @@ impl LogBudget {
         false
     }
 
+    /// Reverts a call of [`LogBudget::admit`] that returned `was_admitted`, because there is no line to write.
+    pub fn cancel(&mut self, was_admitted: bool) {
+        if was_admitted {
+            self.full_at = Moment::after(self.full_at.since_start().saturating_sub(self.interval));
+        } else {
+            self.omitted = self.omitted.saturating_sub(1);
+        }
+    }
+
     /// Returns whether there are omissions that should be reported now.
     pub fn is_report_due(&self, now: Moment) -> bool {
         self.omitted > 0 && now >= self.report_at
@@ -76,6 +85,16 @@ mod tests {
             assert_eq!(admitted(&mut budget, burst, 1000), per_second);
             assert_eq!(admitted(&mut budget, burst + 1, 86_400_000), burst);
         }
+    }
+
+    #[test]
+    fn cancelled_lines_do_not_count() {
+        let mut budget = LogBudget::for_queries();
+        assert_eq!(admitted(&mut budget, 101, 0), 100);
+        budget.cancel(true);
+        budget.cancel(false);
+        assert_eq!(budget.take_omitted(), 0);
+        assert_eq!(admitted(&mut budget, 2, 0), 1);
     }
 
     #[test]

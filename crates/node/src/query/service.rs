@@ -103,6 +103,10 @@ impl QueryService {
             registry.offer(id, spec, share.clone(), now + time_left, now)
         };
         if let Err(failure) = admission {
+            // Under overload, rejections would use up the lines of the admitted queries.
+            if !is_background {
+                node.query_log_budget.lock().cancel(is_logged);
+            }
             runner.billing.bill_rejection(&share);
             return Err(failure.with_node(node.me()));
         }
