@@ -82,6 +82,9 @@ fn bundle(directory: &Path) -> Result<Vec<(String, PathBuf)>> {
 /// Checks the version of Node.js, because an old one fails with a syntax error in a dependency.
 fn check_node() -> Result<()> {
     let output = Command::new("node").arg("--version").output().map_err(|_| "Node.js was not found")?;
+    if !output.status.success() {
+        return Err("`node --version` failed".into());
+    }
     let text = String::from_utf8_lossy(&output.stdout);
     let version = text.trim().trim_start_matches('v');
     let numbers: Vec<u32> = version.split('.').map_while(|number| number.parse().ok()).collect();

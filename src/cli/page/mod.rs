@@ -107,8 +107,15 @@ pub fn minute(time: &str) -> String {
     time.get(..16).unwrap_or(time).replace('T', " ")
 }
 
-/// Accepts only the name of an HTML file, so that `-o report.pdf` does not produce a file that nothing opens.
+/// Accepts only the name of an HTML file, so that `-o report.pdf` does not produce a file that nothing opens. The
+/// directory is checked now, because computing a page can take minutes.
 pub fn parse_html_path(text: &str) -> Result<PathBuf, String> {
+    let directory = Path::new(text).parent().filter(|directory| !directory.as_os_str().is_empty());
+    if let Some(directory) = directory
+        && !directory.is_dir()
+    {
+        return Err(format!("the directory {} does not exist", directory.display()));
+    }
     let lowercase = text.to_ascii_lowercase();
     if lowercase.ends_with(".html") || lowercase.ends_with(".htm") {
         return Ok(PathBuf::from(text));
