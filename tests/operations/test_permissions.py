@@ -200,6 +200,11 @@ class Permissions(ClientTest):
             self.assertRaises(flight.FlightUnauthorizedError, read, "readings", self.writer)
             self.assertEqual(read("mine", self.restricted).num_rows, 2)
 
+    def test_status_hides_the_rows_of_other_tables(self):
+        for token, sees_rows in (self.writer, True), (self.restricted, False):
+            status = json.loads(self.http("status", token)[1])
+            self.assertEqual(any(node["rows"] for node in [status, *status["members"]]), sees_rows)
+
     def test_partition_id_does_not_grant_its_rows(self):
         cluster = self.cluster
         cluster.run("import", "readings.csv", "--table", "keyed", "--key", "time,value")

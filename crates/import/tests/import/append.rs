@@ -217,6 +217,12 @@ fn stored_options_never_skip_rows() {
 }
 
 #[test]
-fn recognizes_half_written_files() {
+fn recognizes_half_written_files_and_those_of_earlier_builds() {
     assert!(failure("n\n1\n2\n35\n4\n", &appending(&import("n\n1\n2\n3", ""), "")).is_usage());
+    let existing = Some(ExistingTable {
+        schema: import(FIRST, "").schema,
+        sources: [xxhash_rust::xxh3::xxh3_64(FIRST.as_bytes())].into(),
+    });
+    let again = prepare(vec![file("data", FIRST)], &Options { existing, ..options("time_zone = 'Asia/Tokyo'") });
+    assert_eq!(again.unwrap().report.skipped_files, ["data"]);
 }
