@@ -379,7 +379,6 @@ fn next_steps(global_args: &GlobalArgs, target: &Target, leader: Option<&NodeSta
                 ),
             });
             if let Some(url) = super::console::url(Some(target), leader, target.config.uses_tls()) {
-                super::console::warn_if_not_built("there is no console");
                 text.push_str(&format!("watch: {url}   # the console; to operate it: overlay{config_flag} console\n"));
             }
         }

@@ -108,7 +108,10 @@ fn demo_output_matches_data_and_suggested_commands_work() {
     let [dir] = &dirs.leftovers()[..] else { panic!("expected one kept directory: {stdout}") };
     // From here on, a test failure also stops the six nodes.
     let kept_demo = KeptDemo { dir };
-    assert_eq!(output.stderr, "", "{stdout}");
+    match overlay_console::BUILD_ERROR {
+        None => assert_eq!(output.stderr, "", "{stdout}"),
+        Some(cause) => output.assert_exit(0, &["there is no console", cause, "install Node.js"]),
+    }
     assert!(!stdout.contains('\x1b'), "no colour in a pipe");
     let long_lines = stdout.lines().filter(|line| line.chars().count() > 80).collect::<Vec<_>>();
     // Only lines with this test's temporary paths may be longer.
