@@ -175,9 +175,9 @@ for host in $first $second; do
     check $host 0 "overlay query PM2.5 --format csv -o rows.csv"
     assert_equal $(($(wc -l <"$work_dir/$host/rows.csv") - 1)) "$pm25_rows" "rows of PM2.5 queried from $host"
     check $host 0 "overlay query PM2.5 5 35 --limit 5" "5 rows"
-    check $host 0 "overlay inspect logs C" "ready"
+    check $host 0 "overlay inspect logs C --lines 1000" "ready"
     check $host 0 "overlay inspect logs A --lines 3"
-    check $host 130 "timeout --preserve-status -s INT 2 overlay inspect logs A --follow" "serving"
+    check $host 130 "timeout --preserve-status -s INT 2 overlay inspect logs A --follow --lines 1000" "serving"
 done
 
 # A host of the cluster needs a token too. Nothing so far has crossed the link in clear text.
@@ -272,7 +272,7 @@ assert_equal "$(ids)" "$before" "partitions"
 check $first 0 "overlay query --format csv -o rows.csv"
 assert_equal $(($(wc -l <"$work_dir/$first/rows.csv") - 1)) "$all" "rows with a cache on one host and CSV files on the other"
 check $first 0 "overlay doctor" "using only the cache datasets/2020-fire/.overlay," "rows from CSV" "rows from cache without CSV"
-check $second 0 "overlay inspect logs C" "no cache in datasets/2020-fire/.overlay: parsing the CSV files"
+check $second 0 "overlay inspect logs C --lines 1000" "no cache in datasets/2020-fire/.overlay: parsing the CSV files"
 
 # A client at an unknown address is rejected, and the error names the address. A node that calls from that address has
 # the key, so it can forward its own clients' queries.
