@@ -24,44 +24,14 @@
 
 #![cfg_attr(test, allow(clippy::disallowed_methods))]
 
-pub mod alert_text;
-mod averaging;
-pub mod calibration;
-mod calibration_rules;
-mod checked_days;
-mod checked_hours;
-mod checked_layout;
-mod checks;
-mod current;
-mod daily_rules;
-pub mod declare;
-mod declared_checks;
-mod declared_value;
-pub mod flag_command;
 mod functions;
-pub mod health;
 mod import_select;
-mod index_mean;
-mod indices;
-mod instruments;
-mod lookups;
+pub mod model;
 pub mod monitoring;
-mod names;
-mod nowcast;
-mod nowcast_arguments;
-pub mod public_hours;
+pub mod operations;
 mod range_query;
-pub mod report;
 pub mod reserved_names;
-mod scalar;
-mod series_layout;
-mod site_columns;
-pub mod site_command;
-mod site_readings;
-mod site_tables;
-mod sql_layout;
-mod time_zones;
-mod units;
+mod sql_text;
 mod views;
 mod wide;
 
@@ -72,17 +42,16 @@ use overlay_planner::extension::Extension;
 use overlay_planner::session::{PlanError, Query};
 use overlay_sql::extension::SqlExtension;
 
-pub use daily_rules::Rules;
 pub use import_select::EnginePlanner;
-pub use names::unit_symbol;
+pub use views::health;
 pub use wide::WideTable;
 
 /// Returns the air-quality functions and views, for [`Planner::new`](overlay_planner::session::Planner::new).
 pub fn extension() -> Extension {
     let sql = SqlExtension {
         scalar_functions: functions::functions(),
-        window_functions: vec![nowcast::function(), index_mean::function()],
-        rewrites: &[nowcast_arguments::rewrite],
+        window_functions: vec![functions::nowcast::function(), functions::index_mean::function()],
+        rewrites: &[functions::nowcast_arguments::rewrite],
         explain_missing_view: Some(views::explain_missing_view),
     };
     Extension { sql, views: &views::VIEWS }

@@ -4,8 +4,8 @@ use arrow::datatypes::{DataType, TimeUnit};
 use overlay_core::table::DATABASE_OPTION;
 use overlay_core::{TableSchema, supporting};
 
-use super::views::VIEWS;
-pub use super::views::has_views;
+pub use crate::model::layout::has_views;
+use crate::views::VIEWS;
 
 /// Returns the table whose view or supporting table would have this name, such as `air` for `air_hourly` and `air_flags`.
 pub fn owner(name: &str) -> Option<&str> {

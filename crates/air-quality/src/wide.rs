@@ -11,9 +11,8 @@ use arrow::array::{
 };
 use arrow::compute::cast;
 use arrow::datatypes::{DataType, Float64Type, Schema, TimeUnit, TimestampSecondType};
+use overlay_air_rules::daily::Rules;
 use overlay_core::plural::plural;
-
-use crate::Rules;
 
 /// The maximum number of readings, and of cells in the output. Each takes up to 32 bytes.
 const VALUES_MAX: usize = if cfg!(test) { 8 } else { 50_000_000 };

@@ -1,7 +1,7 @@
 //! `overlay alert`: adds, lists, tests and removes alerts.
 
 use clap::{ArgGroup, Args, Subcommand};
-use overlay_air_quality::declare::parse_duration;
+use overlay_air_quality::operations::declare::parse_duration;
 use overlay_core::air_index::AirIndex;
 use overlay_core::plural::plural;
 use overlay_output::table::TextTable;

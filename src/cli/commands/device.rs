@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use clap::{Args, Subcommand};
-use overlay_air_quality::site_command::STATUSES;
+use overlay_air_quality::operations::site::STATUSES;
 use overlay_core::ids::join_ids;
 use overlay_output::table::TextTable;
 use overlay_runtime::key_file;

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use flate2::read::GzDecoder;
 use maud::{DOCTYPE, Markup, PreEscaped, html};
-use overlay_air_quality::unit_symbol;
+use overlay_air_rules::names::unit_symbol;
 
 use super::commands::console::warn_if_not_built;
 use super::error::{CliError, Exit};

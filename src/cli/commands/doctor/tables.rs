@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use overlay_air_quality::declare;
+use overlay_air_quality::operations::declare;
 use overlay_client::Client;
 use overlay_cluster::tables::TableEntry;
 

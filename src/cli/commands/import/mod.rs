@@ -23,7 +23,7 @@ mod write;
 use std::sync::Arc;
 use std::time::Duration;
 
-use overlay_air_quality::site_command;
+use overlay_air_quality::operations::site;
 use overlay_client::Client;
 use overlay_cluster::tables::TableEntry;
 use overlay_core::TableSchema;
@@ -156,7 +156,7 @@ impl Import<'_> {
         let entries = self.interrupt.guard(self.client.list_for_write()).await?.map_err(to_cli_error(self.client))?;
         self.entry = find_entry(&entries, &self.table)?.cloned();
         let tables = Vec::from_iter(entries.iter().map(|(name, entry)| (name.as_str(), entry)));
-        self.append_refusal = site_command::check_append(&self.table, &tables).err();
+        self.append_refusal = site::check_append(&self.table, &tables).err();
         match self.entry.as_ref().and_then(TableEntry::view) {
             Some(_) => Err(CliError::new(Exit::USAGE, not_a_table_message(&self.table))),
             None => Ok(()),

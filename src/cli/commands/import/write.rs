@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use overlay_air_quality::declare;
+use overlay_air_quality::operations::declare;
 use overlay_client::tables::{UploadCount, new_change_id};
 use overlay_cluster::tables::Origin;
 use overlay_core::plural::{agree, plural};

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use clap::{Args, ValueEnum};
-use overlay_air_quality::calibration::{
+use overlay_air_quality::operations::calibration::{
     self, COLUMNS, Evaluation, Fit, Interval, Period, Precision, Report, Request, SiteReport, Targets, Values,
 };
 use overlay_client::Client;

@@ -1,9 +1,9 @@
 //! `overlay table declare`: shows, sets or removes the declaration of a table's air-quality columns.
 
 use clap::Args;
-use overlay_air_quality::declare::{self, CheckOptions, Options};
+use overlay_air_quality::operations::declare::{self, CheckOptions, Options};
+use overlay_air_quality::operations::site::Edit;
 use overlay_air_quality::reserved_names::{is_measurement, owner};
-use overlay_air_quality::site_command::Edit;
 use overlay_client::Client;
 use overlay_cluster::tables::TableEntry;
 use overlay_core::time_zone::TimeZone;

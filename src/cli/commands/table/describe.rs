@@ -199,7 +199,7 @@ pub fn show(name: String, entry: TableEntry, format: ListFormat) -> Result<Exit,
     println!("key: {}", if schema.has_unique_key { key_names(schema).join(", ") } else { "none".to_owned() });
     println!("partitioned by: {}", schema.granularity.map_or("size".to_owned(), |unit| unit.to_string()));
     if let Some(declaration) = &schema.declaration {
-        println!("declared by: overlay {}", overlay_air_quality::declare::command(&name, declaration));
+        println!("declared by: overlay {}", overlay_air_quality::operations::declare::command(&name, declaration));
     }
     Ok(Exit::OK)
 }

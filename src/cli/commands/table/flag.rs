@@ -1,7 +1,8 @@
 //! `overlay flag`: lists, adds and removes the rules that exclude readings from the air-quality views.
 
 use clap::Args;
-use overlay_air_quality::flag_command::{COLUMNS, Cluster, Rule};
+use overlay_air_quality::operations::cluster::Cluster;
+use overlay_air_quality::operations::flag::{COLUMNS, Rule};
 use overlay_client::Client;
 use overlay_client::tables::new_change_id;
 use overlay_core::TableSchema;

@@ -2,8 +2,8 @@
 
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
+use overlay_air_quality::operations::site::{self, COLUMNS, Edit, Problem, STATUSES};
 use overlay_air_quality::reserved_names::has_views;
-use overlay_air_quality::site_command::{self, COLUMNS, Edit, Problem, STATUSES};
 use overlay_client::Client;
 use overlay_cluster::tables::TableEntry;
 use overlay_core::plural::plural;
@@ -27,7 +27,7 @@ pub struct SiteArgs {
     #[arg(long, value_parser = NonEmptyStringValueParser::new())]
     name: Option<String>,
     /// The new position, in degrees north and east
-    #[arg(long, value_name = "LAT,LON", allow_hyphen_values = true, value_parser = site_command::parse_position)]
+    #[arg(long, value_name = "LAT,LON", allow_hyphen_values = true, value_parser = site::parse_position)]
     position: Option<[f64; 2]>,
     /// The new status; only outdoor sites are published
     #[arg(long, value_parser = STATUSES)]
@@ -51,19 +51,19 @@ pub async fn run(client: &Client, args: SiteArgs) -> Result<Exit, CliError> {
     let edit = Edit { name, position, status, from };
     let cluster = Session { client, time_zone, entries: fetch_entries(client).await? };
     let site = match site {
-        Some(site) if !add => Some(site_command::resolve(&cluster, &table, &site).await?),
+        Some(site) if !add => Some(site::resolve(&cluster, &table, &site).await?),
         site => site,
     };
     if let Some(site) = &site {
         if reset {
-            let count = site_command::reset(&cluster, &table, site, edit.from.as_deref()).await?;
+            let count = site::reset(&cluster, &table, site, edit.from.as_deref()).await?;
             eprintln!("removed {} of site {site}", plural(count, "edit"));
         } else if !edit.is_empty() {
             edit.store(&cluster, &table, site).await?;
             eprintln!("edited site {site}");
         }
     }
-    let sites = site_command::list(&cluster, &table, site.as_deref()).await?;
+    let sites = site::list(&cluster, &table, site.as_deref()).await?;
     let count = sites.len();
     if count > 0 {
         print!("{}", TextTable::new(&COLUMNS).with_rows(sites).render());
@@ -72,7 +72,7 @@ pub async fn run(client: &Client, args: SiteArgs) -> Result<Exit, CliError> {
         eprintln!("{}", plural(count, "site"));
     }
     // A restricted token may read the views but not the tables behind them.
-    for Problem { text, remedy } in site_command::problems(&cluster, &table).await.unwrap_or_default() {
+    for Problem { text, remedy } in site::problems(&cluster, &table).await.unwrap_or_default() {
         eprintln!("warning: {text}; {remedy}");
     }
     Ok(Exit::OK)
@@ -84,7 +84,7 @@ pub async fn problems(client: &Client, entries: &[(String, TableEntry)]) -> Vec<
     let mut problems = Vec::new();
     for (table, entry) in entries {
         if entry.current().is_some_and(|version| has_views(&version.schema)) {
-            problems.extend(site_command::problems(&cluster, table).await.unwrap_or_default());
+            problems.extend(site::problems(&cluster, table).await.unwrap_or_default());
         }
     }
     problems

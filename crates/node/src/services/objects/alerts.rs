@@ -8,8 +8,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arrow::datatypes::{DataType, Field};
-use overlay_air_quality::alert_text::{self, Purpose};
 use overlay_air_quality::health::REASON_COLUMN;
+use overlay_air_quality::monitoring::alert_text::{self, Purpose};
 use overlay_air_quality::monitoring::{is_table_or_view, silence_digest, upgrade};
 use overlay_cluster::alerts::{
     Alert, AlertRule, Evaluation, INSTANCES_MAX, Instance, InstanceKind, Notification, Pages, Row, Sightings, Template,

@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use overlay_air_quality::operations::site::{STATUSES, parse_position};
 use overlay_air_quality::reserved_names::owner;
-use overlay_air_quality::site_command::{STATUSES, parse_position};
 use overlay_cluster::devices::{DeviceGrant, HOME_ASSISTANT, LINE_PROTOCOL, StoredMapping, Subscription};
 use overlay_cluster::tables::objects::Object;
 use overlay_cluster::tokens::{AccessRole, AccessToken};

@@ -3,7 +3,7 @@
 use std::error::Error;
 use std::time::Duration;
 
-use overlay_air_quality::alert_text::{self, Purpose};
+use overlay_air_quality::monitoring::alert_text::{self, Purpose};
 use overlay_cluster::alerts::{AlertRule, Link, Notification};
 use reqwest::redirect::Policy;
 use reqwest::{Client, StatusCode};

@@ -19,7 +19,8 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use futures::{StreamExt, TryStreamExt, stream};
-use overlay_air_quality::{EnginePlanner, declare, site_command};
+use overlay_air_quality::EnginePlanner;
+use overlay_air_quality::operations::{declare, site};
 use overlay_client::Client;
 use overlay_client::tables::UploadCount;
 use overlay_cluster::tables::{History, IdempotencyKey, TableVersion};
@@ -268,7 +269,7 @@ impl Importer {
             }
             if upload.if_exists == IfExists::Append {
                 let catalog = self.writer.node.membership.catalog().current();
-                let checked = site_command::check_append(&upload.table, &catalog.existing_tables());
+                let checked = site::check_append(&upload.table, &catalog.existing_tables());
                 checked.map_err(|message| Failure::new(Reason::InvalidTableRequest, message))?;
             }
             let write = TableWrite {

@@ -1,7 +1,7 @@
 //! The page of a calibration, with the same figures as the text of `overlay calibrate`.
 
 use maud::{Markup, html};
-use overlay_air_quality::calibration::{Interval, Metrics, Pair, Period, Report, SiteReport, Values};
+use overlay_air_quality::operations::calibration::{Interval, Metrics, Pair, Period, Report, SiteReport, Values};
 use overlay_output::Column;
 
 use crate::cli::commands::table::calibrate::{

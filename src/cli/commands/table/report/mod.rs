@@ -8,7 +8,7 @@ mod monthly;
 use std::path::PathBuf;
 
 use clap::Args;
-use overlay_air_quality::report::{Limit, Month, Request};
+use overlay_air_quality::operations::report::{Limit, Month, Request};
 use overlay_client::Client;
 use overlay_core::api::request::Circle;
 use overlay_core::plural::plural;

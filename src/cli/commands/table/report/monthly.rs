@@ -1,7 +1,7 @@
 //! The page of a month.
 
 use maud::{Markup, html};
-use overlay_air_quality::report::{Day, Exceedance, Limit, Report, weekday};
+use overlay_air_quality::operations::report::{Day, Exceedance, Limit, Report, weekday};
 use overlay_core::air_index::{AirIndex, Category};
 use overlay_core::plural::{agree, plural};
 

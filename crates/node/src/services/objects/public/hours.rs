@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::OnceLock;
 
 use arrow::array::RecordBatch;
-use overlay_air_quality::public_hours::{self, PublicHour};
+use overlay_air_quality::monitoring::public_hours::{self, PublicHour};
 use overlay_cluster::publications::Publication;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;

@@ -1,0 +1,430 @@
+//! Translates between a [`Declaration`] and the options of `overlay table declare`, and suggests one for a table.
+
+use overlay_air_rules::names::{fold, is_known_parameter, is_known_unit, parameter_name, unit_name};
+use overlay_columnar::line_protocol::{FIELD_SUFFIX, TAG_SUFFIX};
+use overlay_core::aqi::Parameter;
+use overlay_core::declaration::{Checks, Declaration, DeclaredValue, SitesTable, Term};
+use overlay_core::suggestion::shell_quote;
+use overlay_core::table::ColumnDef;
+use overlay_core::{TableSchema, value_expression};
+use overlay_import::ImportSpec;
+use overlay_sql::syntax::guards::guard_expression;
+
+use super::declared_checks;
+pub use super::declared_checks::{CheckOptions, twin_notes, unpaired_channels};
+use super::site::parse_position;
+use crate::model::declared_value::check_expression;
+pub use crate::model::declared_value::{value_expr, value_sql};
+use crate::model::layout::{default_time_zone, has_views, is_key};
+
+/// The usual names of columns, without case and punctuation, from the best to the worst.
+const SITE_NAMES: &str = "siteid site stationid station sensorid sensor sensorindex deviceid device locationid location \
+    monitorid monitor nodeid node serial serialno serialnumber id sitename stationname name";
+const SITE_NAME_NAMES: &str = "sitename stationname sensorname locationname name";
+const SITE_STATUS_NAMES: &str = "sitestatus";
+const LATITUDE_NAMES: &str = "latitude lat";
+const LONGITUDE_NAMES: &str = "longitude lon lng long";
+const PARAMETER_NAMES: &str = "parameter parametername pollutant species variable param parametercode";
+const VALUE_NAMES: &str = "value concentration measurement samplemeasurement reading parametervalue";
+const UNIT_NAMES: &str = "unit units unitsofmeasure unitcode";
+
+/// The options of `overlay table declare`. Unless stated otherwise, they name columns, ignoring case.
+#[derive(Debug, Default)]
+pub struct Options {
+    pub site: Option<String>,
+    /// Each is `COLUMN[=PARAMETER[:UNIT]]` or `EXPRESSION [AS NAME]=PARAMETER[:UNIT]`.
+    pub values: Vec<String>,
+    pub parameter: Option<String>,
+    pub unit: Option<String>,
+    pub monitor: Option<String>,
+    pub site_name: Option<String>,
+    pub site_status: Option<String>,
+    pub latitude: Option<String>,
+    pub longitude: Option<String>,
+    /// `TABLE[.COLUMN]`.
+    pub sites: Option<String>,
+    /// An IANA name or an offset.
+    pub time_zone: Option<String>,
+    pub duration_s: Option<u32>,
+    pub is_end_stamped: bool,
+    pub interval_s: Option<u32>,
+    pub is_checked: bool,
+    pub checks: CheckOptions,
+}
+
+impl Options {
+    /// Returns the name of the table of sites, if there is one.
+    pub fn sites_table(&self) -> Option<&str> {
+        self.sites.as_deref().map(|sites| sites.split_once('.').map_or(sites, |(table, _)| table))
+    }
+
+    /// Removes the coordinates if they are numbers instead of columns, and returns them in degrees north and east. They
+    /// are the position of the only site of the table `name`.
+    ///
+    /// # Errors
+    /// Returns a message if the numbers are not a position, or if the table has a column of sites.
+    pub fn take_position(&mut self, name: &str, schema: &TableSchema) -> Result<Option<[f64; 2]>, String> {
+        let (Some(north), Some(east)) = (&self.latitude, &self.longitude) else { return Ok(None) };
+        let is_number =
+            |text: &str| text.trim().parse::<f64>().is_ok() && schema.columns.iter().all(|column| column.name != text);
+        if !is_number(north) && !is_number(east) {
+            return Ok(None);
+        }
+        let text = format!("{north},{east}");
+        let position = parse_position(&text).map_err(|reason| format!("invalid position {text}: {reason}"))?;
+        if self.site.is_some() {
+            return Err(format!(
+                "one position cannot describe the sites of --site; omit the coordinates, and then place each site with \
+                 `overlay site {name} SITE --position {text}`"
+            ));
+        }
+        self.latitude = None;
+        self.longitude = None;
+        Ok(Some(position))
+    }
+
+    /// Returns the declaration of the table `name`. `sites` is the schema of [`Options::sites_table`]. The Leader checks
+    /// that the columns exist.
+    ///
+    /// # Errors
+    /// Returns a message if an option is malformed, or if one that cannot be inferred is missing.
+    pub fn declare(self, name: &str, schema: &TableSchema, sites: Option<&TableSchema>) -> Result<Declaration, String> {
+        if self.is_end_stamped && self.duration_s.is_none() {
+            return Err("--stamp end needs the --duration of a reading".to_owned());
+        }
+        let mut declaration = Declaration {
+            values: self.values.iter().map(|value| self.value(value, schema)).collect::<Result<_, _>>()?,
+            sites: sites.map(|sites| self.sites_of(sites)).transpose()?,
+            site: self.site.map_or(Term::Constant(name.to_owned()), Term::Column),
+            monitor: self.monitor,
+            site_name: self.site_name.or_else(|| find(sites?, SITE_NAME_NAMES)),
+            latitude: self.latitude.or_else(|| find(sites?, LATITUDE_NAMES)),
+            longitude: self.longitude.or_else(|| find(sites?, LONGITUDE_NAMES)),
+            time_zone: self.time_zone.or_else(|| imported_time_zone(schema)),
+            duration_s: self.duration_s,
+            is_end_stamped: self.is_end_stamped,
+            interval_s: self.interval_s,
+            is_checked: self.is_checked,
+            site_status: self.site_status.or_else(|| find(sites?, SITE_STATUS_NAMES)),
+            removed: Default::default(),
+        };
+        if declaration.site.column().is_none()
+            && let Some(site) = find(schema, SITE_NAMES).filter(|site| is_key(schema, site))
+        {
+            return Err(format!(
+                "the table seems to have several sites; name their column, as in --site {}",
+                shell_quote(&site)
+            ));
+        }
+        if sites.is_some() && declaration.latitude.is_none() && declaration.site_name.is_none() {
+            return Err("name the coordinates in the table of sites with --latitude and --longitude".to_owned());
+        }
+        for (table, of_sites) in [(Some(schema), false), (sites, true)] {
+            let names = || table.iter().flat_map(|table| &table.columns).map(|column| &column.name);
+            for (given, _) in declaration.columns_mut(of_sites) {
+                let exact = names().find(|name| *name == given);
+                if let Some(name) = exact.or_else(|| names().find(|name| name.eq_ignore_ascii_case(given))) {
+                    given.clone_from(name);
+                }
+            }
+        }
+        let values = &declaration.values;
+        if let Some(repeated) = values.iter().find(|a| values.iter().filter(|b| a.column == b.column).count() > 1) {
+            return Err(format!("--value names the column {:?} twice", repeated.column));
+        }
+        if let Some(before) = &schema.declaration {
+            let names = before.values.iter().map(|value| &value.column).chain(&before.removed);
+            declaration.removed =
+                names.filter(|name| values.iter().all(|value| value.column != **name)).cloned().collect();
+        }
+        self.checks.apply(&mut declaration.values, declaration.is_checked)?;
+        declaration.values.iter().try_for_each(|value| check_expression(value, schema))?;
+        default_time_zone(&declaration)?;
+        Ok(declaration)
+    }
+
+    fn value(&self, text: &str, schema: &TableSchema) -> Result<DeclaredValue, String> {
+        let (column, meaning) = text.rsplit_once('=').unwrap_or((text, ""));
+        let (name, expression) = name_and_expression(column, schema)
+            .map_err(|reason| format!("{column} in --value is neither a column nor a valid expression: {reason}"))?;
+        let (parameter, unit) = meaning.split_once(':').unwrap_or((meaning, ""));
+        // The text of an expression such as `pm10 - pm25` does not state its parameter.
+        let named = if expression.is_none() || is_word(&name) { meaning_of(&name) } else { None };
+        let (named_parameter, named_unit) = named.unzip();
+        let parameter = match (parameter.trim(), &self.parameter) {
+            ("", Some(column)) => Term::Column(column.clone()),
+            ("", None) => Term::Constant(named_parameter.ok_or_else(|| {
+                format!(
+                    "--value {text} names no known parameter; write {column}=PARAMETER:UNIT, or add --parameter COLUMN"
+                )
+            })?),
+            (name, _) => Term::Constant(parameter_name(name)),
+        };
+        let unit = match (unit.trim(), &self.unit, &parameter) {
+            ("", Some(column), _) => Some(Term::Column(column.clone())),
+            ("", None, Term::Column(_)) => {
+                return Err(format!("--parameter needs --unit COLUMN, or one unit as in --value {column}=:UG/M3"));
+            }
+            ("", None, Term::Constant(name)) => match named_unit.flatten().or(implied_unit(name)) {
+                // Without a unit there would be no AQI, and with a guess it might be wrong by a factor of 1,000.
+                None if is_pollutant(name) => {
+                    return Err(format!("--value {text} needs a unit, as in {column}={name}:PPB, PPM or UG/M3"));
+                }
+                unit => unit.map(Term::Constant),
+            },
+            (name, ..) => Some(Term::Constant(unit_name(name))),
+        };
+        Ok(DeclaredValue { column: name, parameter, unit, expression, checks: Checks::default() })
+    }
+
+    fn sites_of(&self, schema: &TableSchema) -> Result<SitesTable, String> {
+        let table = self.sites_table().unwrap_or_default().to_owned();
+        let stated = self.sites.as_deref().and_then(|sites| Some(sites.split_once('.')?.1.to_owned()));
+        let site = stated.or_else(|| find(schema, &fold(self.site.as_ref()?))).or_else(|| find(schema, SITE_NAMES));
+        let site =
+            site.ok_or_else(|| format!("name the column of site IDs in {table}, as in --sites {table}.COLUMN"))?;
+        Ok(SitesTable { table, site })
+    }
+}
+
+/// Interprets `COLUMN` or `EXPRESSION [AS NAME]`. By default, an expression is named by its text without quotes.
+fn name_and_expression(text: &str, schema: &TableSchema) -> Result<(String, Option<String>), String> {
+    let columns: Vec<&str> = schema.columns.iter().map(|column| column.name.as_str()).collect();
+    if is_word(text) || columns.iter().any(|name| name.eq_ignore_ascii_case(text)) {
+        return Ok((text.to_owned(), None));
+    }
+    let text = text.trim();
+    let (sql, name) = match text.to_ascii_lowercase().rfind(" as ") {
+        Some(start) if is_word(&text[start + 4..]) => (&text[..start], Some(&text[start + 4..])),
+        _ => (text, None),
+    };
+    let sql = value_expression::quote_columns(sql, &columns)?;
+    // The guards are stored, because the views, `overlay flag` and the console each evaluate the text.
+    let sql = guard_expression(&sql).unwrap_or(sql);
+    Ok((name.map_or_else(|| value_expression::default_name(&sql), str::to_owned), Some(sql)))
+}
+
+fn is_word(text: &str) -> bool {
+    text.chars().all(|character| character.is_alphanumeric() || character == '_' || character == '.')
+}
+
+/// Returns the argument of `--value` that declares `value`.
+fn value_argument(value: &DeclaredValue) -> String {
+    let constant = |term: Option<&Term>| match term {
+        Some(Term::Constant(text)) => text.clone(),
+        _ => String::new(),
+    };
+    let source = match &value.expression {
+        Some(sql) if value.column == value_expression::default_name(sql) => sql.clone(),
+        Some(sql) => format!("{sql} AS {}", value.column),
+        None => value.column.clone(),
+    };
+    let meaning = format!("{}:{}", constant(Some(&value.parameter)), constant(value.unit.as_ref()));
+    match meaning.trim_end_matches(':') {
+        "" if !source.contains('=') => source,
+        meaning => format!("{source}={meaning}"),
+    }
+}
+
+/// Returns the arguments of `overlay` that make this declaration, quoted for a shell.
+pub fn command(table: &str, declaration: &Declaration) -> String {
+    let Declaration { site, monitor, values, sites, site_name, latitude, longitude, time_zone, .. } = declaration;
+    let mut options = vec![("site", site.column().map(str::to_owned)), ("monitor", monitor.clone())];
+    options.extend(values.iter().map(|value| ("value", Some(value_argument(value)))));
+    options.extend(declared_checks::options(values).into_iter().map(|(name, argument)| (name, Some(argument))));
+    options.extend([
+        ("parameter", values.iter().find_map(|value| value.parameter.column()).map(str::to_owned)),
+        ("unit", values.iter().find_map(|value| value.unit.as_ref()?.column()).map(str::to_owned)),
+        ("sites", sites.as_ref().map(|sites| format!("{}.{}", sites.table, sites.site))),
+        ("site-name", site_name.clone()),
+        ("site-status", declaration.site_status.clone()),
+        ("latitude", latitude.clone()),
+        ("longitude", longitude.clone()),
+        ("time-zone", time_zone.clone()),
+        ("duration", declaration.duration_s.map(|seconds| format!("{seconds}s"))),
+        ("interval", declaration.interval_s.map(|seconds| format!("{seconds}s"))),
+        ("stamp", declaration.is_end_stamped.then(|| "end".to_owned())),
+    ]);
+    let options = options.into_iter().filter_map(|(name, value)| Some(format!(" --{name} {}", shell_quote(&value?))));
+    let checked = if declaration.is_checked { " --checked" } else { "" };
+    format!("table declare {table}{}{checked}", options.collect::<String>())
+}
+
+/// Returns the [`command`] that the names of a table's columns suggest, unless it has views or seems to hold other data.
+/// A unit that the names do not tell is the word `UNIT`.
+pub fn suggest(table: &str, schema: &TableSchema) -> Option<String> {
+    suggested_declaration(table, schema).map(|declaration| command(table, &declaration))
+}
+
+/// Returns the declaration that the command of [`suggest`] makes.
+///
+/// # Errors
+/// Returns a message with the remedy if there is no suggestion, or if it lacks a unit.
+pub fn accept_suggestion(table: &str, schema: &TableSchema) -> Result<Declaration, String> {
+    let Some(declaration) = suggested_declaration(table, schema) else {
+        return Err(format!("no declaration is suggested for {table}; {}", advice(table, schema)));
+    };
+    if declaration.values.iter().any(|value| value.unit == Some(unknown_unit())) {
+        let command = command(table, &declaration);
+        return Err(format!("the names of the columns do not state every unit; replace UNIT in: overlay {command}"));
+    }
+    Ok(Declaration { time_zone: imported_time_zone(schema), ..declaration })
+}
+
+fn unknown_unit() -> Term {
+    Term::Constant("UNIT".to_owned())
+}
+
+fn imported_time_zone(schema: &TableSchema) -> Option<String> {
+    ImportSpec::from_toml(schema.reader_options.get("")?).ok()?.time_zone
+}
+
+fn suggested_declaration(table: &str, schema: &TableSchema) -> Option<Declaration> {
+    if has_views(schema) {
+        return None;
+    }
+    let mut candidates = Vec::new();
+    let mut has_pollutant = false;
+    for ColumnDef { name, .. } in schema.columns.iter().filter(|column| column.data_type.is_numeric()) {
+        let Some((parameter, unit)) = meaning_of(name) else { continue };
+        let unit = unit.or(implied_unit(&parameter)).map(Term::Constant);
+        let unit = unit.or_else(|| is_pollutant(&parameter).then(unknown_unit));
+        has_pollutant |= is_pollutant(&parameter);
+        let parameter = Term::Constant(parameter);
+        candidates.push(DeclaredValue {
+            column: name.clone(),
+            parameter,
+            unit,
+            expression: None,
+            checks: Checks::default(),
+        });
+    }
+    // In a copy of AirNow observations, `concentration` is the NowCast, and the names of sites are not unique.
+    let is_airnow = !has_pollutant && ["fullaqsid", "rawconcentration"].iter().all(|name| find(schema, name).is_some());
+    let (site_names, value_names) =
+        if is_airnow { ("fullaqsid", "rawconcentration") } else { (SITE_NAMES, VALUE_NAMES) };
+    let mut values = declared_checks::main_values(&candidates);
+    if !has_pollutant {
+        let unit = Some(find(schema, UNIT_NAMES).map_or_else(unknown_unit, Term::Column));
+        let parameter = Term::Column(find(schema, PARAMETER_NAMES)?);
+        values = vec![DeclaredValue {
+            column: find(schema, value_names)?,
+            parameter,
+            unit,
+            expression: None,
+            checks: Checks::default(),
+        }];
+    }
+    let first_key = schema.series_key.iter().map(|key| &schema.columns[*key].name).find(|_| has_pollutant);
+    let site = find(schema, site_names).or(first_key.filter(|_| schema.has_unique_key).cloned());
+    let (latitude, longitude) = find(schema, LATITUDE_NAMES).zip(find(schema, LONGITUDE_NAMES)).unzip();
+    let declaration = Declaration {
+        site_name: find(schema, SITE_NAME_NAMES).filter(|name| Some(name) != site.as_ref()),
+        site: site.map_or(Term::Constant(table.to_owned()), Term::Column),
+        monitor: None,
+        values,
+        sites: None,
+        latitude,
+        longitude,
+        time_zone: None,
+        duration_s: is_airnow.then_some(3600),
+        is_end_stamped: false,
+        interval_s: None,
+        is_checked: is_airnow,
+        site_status: find(schema, SITE_STATUS_NAMES),
+        removed: Default::default(),
+    };
+    declaration.check(schema).is_ok().then_some(declaration)
+}
+
+/// Returns what to do about a table that has no declaration.
+pub fn advice(table: &str, schema: &TableSchema) -> String {
+    match suggest(table, schema) {
+        Some(command) => format!("its columns suggest: overlay {command}"),
+        None if has_views(schema) => "it has the air-quality views without one".to_owned(),
+        None => format!("make one as in: overlay table declare {table} --site COLUMN --value COLUMN=PM2.5:UG/M3"),
+    }
+}
+
+/// Parses a duration such as `15m` into seconds.
+pub fn parse_duration(text: &str) -> Result<u32, String> {
+    let (number, unit) = text.split_at(text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len()));
+    let units = [("s", 1), ("m", 60), ("min", 60), ("h", 3600), ("d", 86_400)];
+    let unit_s = units.into_iter().find_map(|(name, seconds)| (name == unit).then_some(seconds));
+    let seconds = number.parse::<u32>().ok().zip(unit_s).and_then(|(number, unit_s)| number.checked_mul(unit_s));
+    seconds.ok_or_else(|| "expected a whole number followed by s, m, h or d".to_owned())
+}
+
+/// Describes how the views interpret the times of a declared table. `is_placed` says that an edit gives its site a
+/// position.
+pub fn assumptions(declaration: &Declaration, schema: &TableSchema, is_placed: bool) -> String {
+    let time_zone = declaration.time_zone.as_deref().unwrap_or("UTC");
+    let days = if is_placed || declaration.latitude.is_some() {
+        format!("Days are in the standard time at a site's coordinates, or else in that of {time_zone}.")
+    } else {
+        format!("Days are in the standard time of {time_zone}; --time-zone or coordinates change that.")
+    };
+    let time = schema.time_column().map(|time| &schema.columns[time]);
+    match time.filter(|time| matches!(time.data_type, arrow::datatypes::DataType::Timestamp(_, None))) {
+        Some(ColumnDef { name, .. }) => {
+            format!("{days} The column {name} is read as UTC; import local times with --time-zone.")
+        }
+        None => days,
+    }
+}
+
+/// Returns a warning for each column in which readings escape the views of the table `name`. Line protocol adds one when
+/// the site, a value or its parameter arrives as a tag after it was a field, or the reverse.
+pub fn unread_columns(name: &str, schema: &TableSchema) -> Vec<String> {
+    let Some(declaration) = schema.declaration.as_deref() else { return Vec::new() };
+    let mut declared = Vec::from_iter(declaration.site.column());
+    let expressions = declaration.values.iter().filter_map(|value| value.expression.as_deref());
+    let operands: Vec<String> =
+        expressions.flat_map(|sql| value_expression::columns(sql).unwrap_or_default()).collect();
+    declared.extend(operands.iter().map(String::as_str));
+    for value in &declaration.values {
+        declared.extend(value.expression.is_none().then_some(value.column.as_str()));
+        declared.extend(value.parameter.column());
+    }
+    let mut warnings = Vec::new();
+    for column in &schema.columns {
+        let unread = column.name.as_str();
+        if declared.contains(&unread) {
+            continue;
+        }
+        if let Some(read) = declared.iter().find(|read| name_in_line(read) == name_in_line(unread)) {
+            warnings.push(format!("the views of {name} omit readings that have {unread:?} instead of {read:?}"));
+        }
+    }
+    warnings
+}
+
+fn name_in_line(column: &str) -> &str {
+    column.strip_suffix(TAG_SUFFIX).or(column.strip_suffix(FIELD_SUFFIX)).unwrap_or(column)
+}
+
+/// Returns the parameter, and possibly the unit, that a name such as `pm2_5` or `O3 (ppb)` states.
+fn meaning_of(column: &str) -> Option<(String, Option<String>)> {
+    let ends = column.match_indices(|c: char| !c.is_alphanumeric()).map(|(end, _)| end).chain([column.len()]);
+    // `pm1_0` is not PM10.
+    let is_fraction = |start: &str| ["_0", ".0"].iter().any(|zero| start.contains(zero));
+    let (parameter, rest) =
+        ends.map(|end| column.split_at(end)).rfind(|(start, _)| is_known_parameter(start) && !is_fraction(start))?;
+    let is_derived = ["aqi", "index", "flag", "count", "status", "id"].iter().any(|word| fold(rest).contains(word));
+    let unit = rest.trim_matches(['_', ' ', '(', ')', '[', ']']);
+    (!is_derived).then(|| (parameter_name(parameter), is_known_unit(unit).then(|| unit_name(unit))))
+}
+
+fn is_pollutant(parameter: &str) -> bool {
+    matches!(Parameter::from_name(parameter), Some(Parameter::Pollutant(_)))
+}
+
+fn implied_unit(parameter: &str) -> Option<String> {
+    parameter.starts_with("PM").then(|| "UG/M3".to_owned())
+}
+
+/// Returns the column that has the first of `names`.
+fn find(schema: &TableSchema, names: &str) -> Option<String> {
+    let found = names.split(' ').find_map(|name| schema.columns.iter().find(|column| fold(&column.name) == name));
+    found.map(|column| column.name.clone())
+}

@@ -1,0 +1,611 @@
+//! Computes the figures of a report from the month's days and hours.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use overlay_air_rules::daily::Rules;
+use overlay_air_rules::limits::Limit;
+use overlay_air_rules::month::{Month, weekday};
+use overlay_air_rules::units::Unit;
+use overlay_core::Date;
+use overlay_core::air_index::AirIndex;
+use overlay_core::aqi::Standard;
+
+use super::Request;
+use super::area::is_wide;
+use super::rows::{Adjustments, DayRow, HourGroup, Origin};
+use crate::operations::calibration::format_utc;
+
+/// The share of the rated days that a site must complete to be ranked, as for a quarter in 40 CFR 50, appendix N.
+const RANKED_PERCENT_MIN: usize = 75;
+
+/// The figures of one parameter in one month. Values are in `unit`, and dates and hours in local standard time.
+///
+/// It holds no position, and of a site that is omitted nothing but its count in `omitted_sites`.
+#[derive(Debug)]
+pub struct Report {
+    pub parameter: String,
+    /// The unit of most daily values; empty if it is unknown.
+    pub unit: String,
+    /// The meaning of a daily value, as in the column `statistic` of `TABLE_daily`.
+    pub statistic: &'static str,
+    pub month: Month,
+    /// Whether the month has ended at all sites.
+    pub is_over: bool,
+    /// The time of the report, in RFC 3339.
+    pub created_utc: String,
+    pub time_zones: BTreeSet<String>,
+    /// Whether the sites are too far apart for their median to describe them.
+    pub is_wide: bool,
+    /// The days of the month that have begun.
+    pub days: Vec<Day>,
+    pub limits: Vec<Exceedance>,
+    /// The ranked sites and then the others, each from the highest mean.
+    pub sites: Vec<Site>,
+    /// The mean of the usable hours of all sites, by their start.
+    pub by_hour: [Option<f64>; 24],
+    /// The mean of the area's daily values, from Monday.
+    pub by_weekday: [Option<f64>; 7],
+    /// The number of hours with each status of `TABLE_checked`.
+    pub statuses: BTreeMap<String, usize>,
+    /// The use of each `calibration` of `TABLE_checked`.
+    pub calibrated: BTreeMap<String, Calibrated>,
+    /// The number of omitted sites by reason: `indoor`, `private`, `retired` or `another unit`.
+    pub omitted_sites: BTreeMap<&'static str, usize>,
+    /// The number of daily values of the reported sites that have another unit or statistic.
+    pub omitted_days: usize,
+    /// The flags that touch the month, as the site's label, channel, start, end and reason. Times are in UTC.
+    pub flags: Vec<[String; 5]>,
+    /// The stored calibrations that touch the month, as the site's label, start, end, model and reference.
+    pub calibrations: Vec<[String; 5]>,
+    /// Whether the declaration computes the parameter by an expression.
+    pub is_computed: bool,
+}
+
+/// One day of the whole area.
+#[derive(Debug)]
+pub struct Day {
+    pub date: Date,
+    /// The median of the sites whose day is complete; the upper one of an even number.
+    pub value: Option<f64>,
+    /// The highest value of those sites.
+    pub highest: Option<f64>,
+    /// The categories of `value` and `highest` in the US AQI, from 1.
+    pub category: Option<i8>,
+    pub highest_category: Option<i8>,
+    pub complete_sites: usize,
+    /// The sites that have a value from too few hours.
+    pub incomplete_sites: usize,
+}
+
+/// The days above a limit.
+#[derive(Debug)]
+pub struct Exceedance {
+    pub limit: Limit,
+    /// The days on which the area's value is above it.
+    pub area_days: usize,
+    /// The days on which a site's complete value is above it.
+    pub any_site_days: usize,
+    /// The incomplete days of single sites that are above it, which count nowhere else.
+    pub incomplete_site_days: usize,
+}
+
+/// The month at one site.
+#[derive(Debug, Default)]
+pub struct Site {
+    /// The names in the month, the ID, or a number in an anonymous report.
+    pub label: String,
+    /// Whether enough days are complete for a comparison with other sites.
+    pub is_ranked: bool,
+    pub is_agency: bool,
+    /// The mean and the maximum of the complete days.
+    pub mean: Option<f64>,
+    pub highest: Option<f64>,
+    /// The complete days above each of the report's limits.
+    pub days_above: Vec<usize>,
+    /// The days of the month before the site's first reading in it.
+    pub days_before: usize,
+    pub complete_days: usize,
+    pub incomplete_days: usize,
+    pub usable_hours: usize,
+    /// The hours that have readings, but no value.
+    pub excluded_hours: usize,
+    /// The usable hours that have a calibration or a correction.
+    pub calibrated_hours: usize,
+    id: String,
+}
+
+/// The sites and the usable hours to which a calibration applied.
+#[derive(Debug, Default)]
+pub struct Calibrated {
+    pub sites: usize,
+    pub hours: usize,
+}
+
+/// The value of one site on one day.
+struct SiteDay {
+    date: Date,
+    value: f64,
+    is_complete: bool,
+}
+
+impl Report {
+    pub(super) fn new(
+        request: &Request,
+        month: Month,
+        mut days: Vec<DayRow>,
+        mut hours: Vec<HourGroup>,
+        adjustments: &Adjustments,
+        now_s: i64,
+    ) -> Report {
+        days.sort_by_key(|row| row.date);
+        let mut omitted = BTreeMap::new();
+        if !request.has_all_sites {
+            omitted = omit_by_status(&mut days, &mut hours, adjustments);
+        }
+        let unit = commonest_unit(&days);
+        let rules = Rules::new(&request.parameter, &unit);
+        let statistic = rules.statistic.name();
+        scale_to(&unit, &mut days, &mut hours);
+        hours.retain(|group| group.origin.unit == unit);
+
+        let names = site_names(&days, &unit);
+        for row in days.iter().filter(|row| !names.contains_key(&row.origin.site_id)) {
+            omitted.insert(row.origin.site_id.clone(), "another unit");
+        }
+        days.retain(|row| names.contains_key(&row.origin.site_id));
+        hours.retain(|group| names.contains_key(&group.origin.site_id));
+        let time_zones = days.iter().map(|row| row.origin.time_zone.clone()).filter(|zone| !zone.is_empty()).collect();
+        let mut first_days = BTreeMap::new();
+        for row in &days {
+            first_days.entry(row.origin.site_id.clone()).or_insert(row.date);
+        }
+        days.retain(|row| row.value.is_some());
+        let count = days.len();
+        days.retain(|row| row.origin.unit == unit && row.statistic == statistic);
+
+        let west_s = hours.iter().map(|group| group.offset_s).min().unwrap_or(0);
+        let east_s = hours.iter().map(|group| group.offset_s).max().unwrap_or(0);
+        let begun_s = days.last().map_or(now_s + east_s, |row| row.date.unix_seconds().max(now_s + east_s));
+        let by_site = site_days(&days);
+        let mut area = Vec::new();
+        for date in month.days().filter(|date| date.unix_seconds() <= begun_s) {
+            area.push(Day::new(date, &by_site, &rules));
+        }
+        let mut limits = request.limits.clone();
+        if limits.is_empty() {
+            limits = Limit::defaults(&request.parameter, &unit);
+        }
+        let mut report = Report {
+            parameter: request.parameter.clone(),
+            unit,
+            statistic,
+            month,
+            is_over: now_s + west_s >= month.end().unix_seconds(),
+            created_utc: format_utc(now_s - now_s.rem_euclid(60)),
+            time_zones,
+            is_wide: is_wide(&days),
+            limits: limits.into_iter().map(|limit| Exceedance::new(limit, &area, &by_site)).collect(),
+            sites: Vec::new(),
+            by_hour: std::array::from_fn(|hour| mean_at(&hours, hour)),
+            by_weekday: std::array::from_fn(|index| {
+                mean(area.iter().filter(|day| weekday(day.date) == index).filter_map(|day| day.value))
+            }),
+            days: area,
+            statuses: BTreeMap::new(),
+            calibrated: BTreeMap::new(),
+            omitted_sites: BTreeMap::new(),
+            omitted_days: count - days.len(),
+            flags: Vec::new(),
+            calibrations: Vec::new(),
+            is_computed: false,
+        };
+        for reason in omitted.into_values() {
+            *report.omitted_sites.entry(reason).or_default() += 1;
+        }
+        report.add_sites(&names, &by_site, request.is_anonymous);
+        for site in &mut report.sites {
+            let Some(first) = first_days.get(&site.id) else { continue };
+            site.days_before = month.days().take_while(|date| date < first).count();
+        }
+        report.count_hours(&hours);
+        let start = format_utc(month.first().unix_seconds() - east_s);
+        let end = format_utc(month.end().unix_seconds() - west_s);
+        report.add_adjustments(adjustments, &start, &end, request.is_anonymous);
+        report
+    }
+
+    /// Returns the mean of the area's daily values.
+    pub fn mean(&self) -> Option<f64> {
+        mean(self.days.iter().filter_map(|day| day.value))
+    }
+
+    /// Returns the number of days on which the area has a value.
+    pub fn rated_days(&self) -> usize {
+        self.days.iter().filter(|day| day.value.is_some()).count()
+    }
+
+    /// Returns whether hours were flagged or calibrated by rules that are not listed. A token for a single table reads
+    /// its views, but not the tables of its rules.
+    pub fn has_unlisted_rules(&self) -> bool {
+        let is_flagged = self.statuses.contains_key("flagged");
+        let is_calibrated = self.calibrated.keys().any(|name| name.starts_with("linear"));
+        (is_flagged && self.flags.is_empty()) || (is_calibrated && self.calibrations.is_empty())
+    }
+
+    fn add_sites(&mut self, names: &BTreeMap<String, String>, by_site: &SiteDays, is_anonymous: bool) {
+        let mut uses = BTreeMap::<&str, usize>::new();
+        for name in names.values() {
+            *uses.entry(name.as_str()).or_default() += 1;
+        }
+        let rated_days = self.rated_days();
+        for (id, name) in names {
+            let days = by_site.get(id).map(Vec::as_slice).unwrap_or_default();
+            let values: Vec<f64> = days.iter().filter(|day| day.is_complete).map(|day| day.value).collect();
+            let label = match uses.get(name.as_str()) {
+                _ if name.is_empty() => id.clone(),
+                Some(1) => name.clone(),
+                _ => format!("{name} ({id})"),
+            };
+            let mut days_above = Vec::new();
+            for Exceedance { limit, .. } in &self.limits {
+                days_above.push(values.iter().filter(|value| limit.is_exceeded_by(**value)).count());
+            }
+            self.sites.push(Site {
+                id: id.clone(),
+                label,
+                is_ranked: !values.is_empty() && values.len() * 100 >= rated_days * RANKED_PERCENT_MIN,
+                mean: mean(values.iter().copied()),
+                highest: values.iter().copied().reduce(f64::max),
+                days_above,
+                complete_days: values.len(),
+                incomplete_days: days.len() - values.len(),
+                ..Site::default()
+            });
+        }
+        self.sites.sort_by(|a, b| {
+            let by_mean = b.mean.unwrap_or(f64::MIN).total_cmp(&a.mean.unwrap_or(f64::MIN));
+            b.is_ranked.cmp(&a.is_ranked).then(by_mean)
+        });
+        if is_anonymous {
+            for (index, site) in self.sites.iter_mut().enumerate() {
+                site.label = format!("Site {}", index + 1);
+            }
+        }
+    }
+
+    fn count_hours(&mut self, hours: &[HourGroup]) {
+        let mut sites: BTreeMap<String, &mut Site> =
+            self.sites.iter_mut().map(|site| (site.id.clone(), site)).collect();
+        let mut calibrated_sites = BTreeSet::new();
+        for group in hours {
+            let Some(site) = sites.get_mut(&group.origin.site_id) else { continue };
+            site.is_agency |= group.is_agency;
+            site.usable_hours += group.usable;
+            site.excluded_hours += group.hours.saturating_sub(group.usable);
+            *self.statuses.entry(group.status.clone()).or_default() += group.hours;
+            if group.usable > 0 && !group.calibration.is_empty() {
+                site.calibrated_hours += group.usable;
+                let calibrated = self.calibrated.entry(group.calibration.clone()).or_default();
+                calibrated.hours += group.usable;
+                calibrated.sites += usize::from(calibrated_sites.insert((&group.calibration, &group.origin.site_id)));
+            }
+        }
+    }
+
+    /// Adds the flags and calibrations of the reported sites that apply between two times in RFC 3339.
+    fn add_adjustments(&mut self, adjustments: &Adjustments, start: &str, end: &str, is_anonymous: bool) {
+        let mut labels: BTreeMap<&str, &str> =
+            self.sites.iter().map(|site| (site.id.as_str(), site.label.as_str())).collect();
+        // Times in UTC sort as their text does, and an empty one is no limit.
+        let touches_month = |from: &str, to: &str| from < end && (to.is_empty() || to > start);
+        for row in &adjustments.flags {
+            if let [site_id, _, from, to, reason, channel] = row.as_slice()
+                && let Some(label) = labels.get(site_id.as_str())
+                && touches_month(from, to)
+            {
+                // A channel may be the ID of a monitor.
+                let [channel, reason] =
+                    if is_anonymous { ["", "withheld"] } else { [channel.as_str(), reason.as_str()] };
+                self.flags.push([*label, channel, from.as_str(), to.as_str(), reason].map(str::to_owned));
+            }
+        }
+        labels.insert("", "All sites");
+        for row in &adjustments.calibrations {
+            if let [site_id, _, from, to, model, intercept, slope, humidity, _, _, table, site, ..] = row.as_slice()
+                && let Some(label) = labels.get(site_id.as_str())
+                && touches_month(from, to)
+            {
+                let model = if model == "linear" { equation(intercept, slope, humidity) } else { model.clone() };
+                let reference = if is_anonymous || site.is_empty() { table.clone() } else { format!("{table}:{site}") };
+                self.calibrations.push([(*label).to_owned(), from.clone(), to.clone(), model, reference]);
+            }
+        }
+    }
+}
+
+/// The days of each site, by its ID.
+type SiteDays = BTreeMap<String, Vec<SiteDay>>;
+
+impl Day {
+    fn new(date: Date, by_site: &SiteDays, rules: &Rules) -> Day {
+        let sites: Vec<&SiteDay> = by_site.values().flatten().filter(|day| day.date == date).collect();
+        let mut values: Vec<f64> = sites.iter().filter(|day| day.is_complete).map(|day| day.value).collect();
+        values.sort_by(f64::total_cmp);
+        let value = values.get(values.len() / 2).copied();
+        let highest = values.last().copied();
+        Day {
+            date,
+            value,
+            highest,
+            category: category(value, date, rules),
+            highest_category: category(highest, date, rules),
+            complete_sites: values.len(),
+            incomplete_sites: sites.len() - values.len(),
+        }
+    }
+}
+
+/// Returns the category of a daily value under the breakpoints of its date.
+fn category(value: Option<f64>, date: Date, rules: &Rules) -> Option<i8> {
+    let standard = Standard::in_effect_on(date, rules.pollutant?)?;
+    AirIndex::Us.scale().category_number(i64::from(rules.aqi(value?, standard)?))
+}
+
+impl Exceedance {
+    fn new(limit: Limit, area: &[Day], by_site: &SiteDays) -> Exceedance {
+        let is_above = |value: &f64| limit.is_exceeded_by(*value);
+        let area_days = area.iter().filter_map(|day| day.value).filter(is_above).count();
+        let any_site_days = area.iter().filter_map(|day| day.highest).filter(is_above).count();
+        let incomplete = by_site.values().flatten().filter(|day| !day.is_complete);
+        let incomplete_site_days = incomplete.map(|day| day.value).filter(is_above).count();
+        Exceedance { limit, area_days, any_site_days, incomplete_site_days }
+    }
+}
+
+/// Removes the rows that may not be shown, and returns the status of each site that has none left.
+///
+/// A day has the status of its first reading, so it may include later private hours. A site that is indoor or private
+/// in any part of the month, or now, is therefore removed entirely. Retirement hides the day in which it happens,
+/// but not the days before.
+fn omit_by_status(
+    days: &mut Vec<DayRow>,
+    hours: &mut Vec<HourGroup>,
+    adjustments: &Adjustments,
+) -> BTreeMap<String, &'static str> {
+    let mut hidden = BTreeMap::new();
+    let mut hide = |site_id: &str, status: &str| {
+        if !matches!(status, "outdoor" | "retired") {
+            hidden.insert(site_id.to_owned(), if status == "indoor" { "indoor" } else { "private" });
+        }
+    };
+    for origin in hours.iter().map(|group| &group.origin).chain(days.iter().map(|row| &row.origin)) {
+        hide(&origin.site_id, &origin.site_status);
+    }
+    for row in &adjustments.hidden_sites {
+        if let [site_id, status] = row.as_slice() {
+            hide(site_id, status);
+        }
+    }
+    let mut omitted = BTreeMap::new();
+    for DayRow { origin, .. } in days.iter() {
+        omitted.insert(origin.site_id.clone(), hidden.get(&origin.site_id).copied().unwrap_or("retired"));
+    }
+    let is_shown = |origin: &Origin| origin.site_status == "outdoor" && !hidden.contains_key(&origin.site_id);
+    let mut retired_days = BTreeSet::new();
+    for group in hours.iter().filter(|group| group.origin.site_status == "retired") {
+        retired_days.insert((group.origin.site_id.clone(), group.first_day));
+    }
+    days.retain(|row| is_shown(&row.origin) && !retired_days.contains(&(row.origin.site_id.clone(), Some(row.date))));
+    hours.retain(|group| is_shown(&group.origin));
+    for row in days.iter() {
+        omitted.remove(&row.origin.site_id);
+    }
+    omitted
+}
+
+fn commonest_unit(days: &[DayRow]) -> String {
+    let mut counts = BTreeMap::<&str, usize>::new();
+    for row in days {
+        *counts.entry(row.origin.unit.as_str()).or_default() += 1;
+    }
+    counts.into_iter().max_by_key(|(_, count)| *count).map(|(unit, _)| unit.to_owned()).unwrap_or_default()
+}
+
+/// Converts the rows whose unit is a multiple of `unit`, such as ppm for ppb.
+fn scale_to(unit: &str, days: &mut [DayRow], hours: &mut [HourGroup]) {
+    let Ok(target) = unit.parse::<Unit>() else { return };
+    let day_values = days.iter_mut().map(|row| (&mut row.origin, row.value.as_mut()));
+    let hour_totals = hours.iter_mut().map(|group| (&mut group.origin, Some(&mut group.total)));
+    for (origin, value) in day_values.chain(hour_totals) {
+        if origin.unit != unit
+            && let Ok(source) = origin.unit.parse::<Unit>()
+            && let Some(factor) = source.scale(1.0, target)
+        {
+            unit.clone_into(&mut origin.unit);
+            if let Some(value) = value {
+                *value *= factor;
+            }
+        }
+    }
+}
+
+/// Returns the name of each site that has days in `unit`, by its ID. A site that was moved and renamed has all its
+/// names, in the order of `days`, because its figures describe all those places.
+fn site_names(days: &[DayRow], unit: &str) -> BTreeMap<String, String> {
+    let mut by_site = BTreeMap::<&str, Vec<&str>>::new();
+    for DayRow { origin, .. } in days.iter().filter(|row| row.origin.unit == unit) {
+        let names = by_site.entry(origin.site_id.as_str()).or_default();
+        if !origin.site_name.is_empty() && !names.contains(&origin.site_name.as_str()) {
+            names.push(origin.site_name.as_str());
+        }
+    }
+    by_site.into_iter().map(|(site_id, names)| (site_id.to_owned(), names.join(" / "))).collect()
+}
+
+/// Averages the instruments of each site and day: the complete ones if there are any, or else the others.
+fn site_days(days: &[DayRow]) -> SiteDays {
+    let mut instruments = BTreeMap::<(&str, Date), Vec<&DayRow>>::new();
+    for row in days {
+        instruments.entry((row.origin.site_id.as_str(), row.date)).or_default().push(row);
+    }
+    let mut by_site = SiteDays::new();
+    for ((site_id, date), rows) in instruments {
+        let is_complete = rows.iter().any(|row| row.is_complete);
+        if let Some(value) = mean(rows.iter().filter(|row| row.is_complete == is_complete).filter_map(|row| row.value))
+        {
+            by_site.entry(site_id.to_owned()).or_default().push(SiteDay { date, value, is_complete });
+        }
+    }
+    by_site
+}
+
+fn mean_at(hours: &[HourGroup], hour_of_day: usize) -> Option<f64> {
+    let mut usable = 0;
+    let mut total = 0.0;
+    for group in hours.iter().filter(|group| group.hour_of_day == hour_of_day) {
+        usable += group.usable;
+        total += group.total;
+    }
+    (usable > 0).then(|| total / usable as f64)
+}
+
+fn mean(values: impl Iterator<Item = f64>) -> Option<f64> {
+    let values: Vec<f64> = values.collect();
+    (!values.is_empty()).then(|| values.iter().sum::<f64>() / values.len() as f64)
+}
+
+/// Formats a linear model from the cells of its coefficients, which are empty for NULL.
+fn equation(intercept: &str, slope: &str, humidity_slope: &str) -> String {
+    let mut text = format!("{:.4}", intercept.parse::<f64>().unwrap_or(0.0));
+    for (cell, input) in [(slope, "raw"), (humidity_slope, "humidity")] {
+        if let Ok(factor) = cell.parse::<f64>() {
+            text += &format!(" {} {:.4} × {input}", if factor < 0.0 { '-' } else { '+' }, factor.abs());
+        }
+    }
+    text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use overlay_air_rules::HOUR_S;
+
+    fn day(site_id: &str, site_status: &str, day: u8, value: f64) -> DayRow {
+        let origin = Origin {
+            site_id: site_id.to_owned(),
+            site_status: site_status.to_owned(),
+            unit: "UG/M3".to_owned(),
+            ..Origin::default()
+        };
+        let date = Date::new(2024, 6, day).unwrap();
+        let statistic = "mean".to_owned();
+        DayRow { origin, date, is_complete: true, value: Some(value), statistic, position: None, distance_km: None }
+    }
+
+    fn june(days: Vec<DayRow>, hours: Vec<HourGroup>, adjustments: &Adjustments, now_s: i64) -> Report {
+        let request = Request { parameter: "PM2.5".to_owned(), ..Request::default() };
+        Report::new(&request, "2024-06".parse().unwrap(), days, hours, adjustments, now_s)
+    }
+
+    fn july_s() -> i64 {
+        Date::new(2024, 7, 1).unwrap().unix_seconds()
+    }
+
+    #[test]
+    fn omits_a_site_that_is_private_at_any_time_but_keeps_the_past_of_a_retired_one() {
+        let days = vec![
+            day("retires", "outdoor", 1, 10.0),
+            day("retires", "retired", 2, 900.0),
+            day("retired", "retired", 1, 900.0),
+            day("private at noon", "outdoor", 1, 900.0),
+            day("indoor now", "outdoor", 1, 900.0),
+        ];
+        let noon = HourGroup { origin: day("private at noon", "private", 1, 0.0).origin, ..HourGroup::default() };
+        let hidden_sites = vec![vec!["indoor now".to_owned(), "indoor".to_owned()]];
+        let report = june(days, vec![noon], &Adjustments { hidden_sites, ..Adjustments::default() }, july_s());
+        assert_eq!(report.omitted_sites, BTreeMap::from([("indoor", 1), ("private", 1), ("retired", 1)]));
+        assert_eq!((report.sites.len(), report.mean(), report.limits[0].any_site_days), (1, Some(10.0), 0));
+    }
+
+    #[test]
+    fn averages_complete_instruments_and_counts_what_it_cannot_compare() {
+        let mut other_unit = day("b", "outdoor", 1, 0.5);
+        other_unit.origin.unit = "PPB".to_owned();
+        let days = vec![
+            day("a", "outdoor", 1, 10.0),
+            day("a", "outdoor", 1, 20.0),
+            DayRow { is_complete: false, ..day("a", "outdoor", 1, 900.0) },
+            DayRow { statistic: String::new(), ..day("a", "outdoor", 2, 900.0) },
+            other_unit,
+        ];
+        let report = june(days, Vec::new(), &Adjustments::default(), july_s());
+        assert_eq!((report.mean(), report.limits[0].area_days, report.omitted_days), (Some(15.0), 0, 1));
+        assert_eq!(report.omitted_sites, BTreeMap::from([("another unit", 1)]));
+    }
+
+    #[test]
+    fn omits_the_day_in_which_a_site_retires() {
+        let days = vec![day("a", "outdoor", 1, 10.0), day("a", "outdoor", 2, 900.0)];
+        let retired = day("a", "retired", 2, 0.0);
+        let evening = HourGroup { origin: retired.origin, first_day: Some(retired.date), ..HourGroup::default() };
+        assert_eq!(june(days, vec![evening], &Adjustments::default(), july_s()).mean(), Some(10.0));
+    }
+
+    #[test]
+    fn converts_multiples_of_the_commonest_unit() {
+        let mut milligrams = day("b", "outdoor", 1, 0.5);
+        milligrams.origin.unit = "MG/M3".to_owned();
+        let hour = HourGroup { origin: milligrams.origin.clone(), usable: 2, total: 0.25, ..HourGroup::default() };
+        let days = vec![day("a", "outdoor", 1, 10.0), day("a", "outdoor", 2, 10.0), milligrams];
+        let report = june(days, vec![hour], &Adjustments::default(), july_s());
+        assert_eq!((report.days[0].highest, report.by_hour[0]), (Some(500.0), Some(125.0)));
+        assert!(report.omitted_sites.is_empty());
+    }
+
+    #[test]
+    fn a_renamed_site_has_all_its_names() {
+        let mut days = Vec::new();
+        for (date, name) in [(4, "Freeway"), (1, ""), (2, "Park"), (3, "Park")] {
+            let mut row = day("a", "outdoor", date, 10.0);
+            row.origin.site_name = name.to_owned();
+            days.push(row);
+        }
+        assert_eq!(june(days, Vec::new(), &Adjustments::default(), july_s()).sites[0].label, "Park / Freeway");
+    }
+
+    #[test]
+    fn notices_rules_that_it_cannot_list() {
+        for (status, calibration, expected) in [("ok", "epa", false), ("flagged", "", true), ("ok", "linear", true)] {
+            let row = day("a", "outdoor", 1, 10.0);
+            let hour = HourGroup {
+                origin: row.origin.clone(),
+                status: status.to_owned(),
+                calibration: calibration.to_owned(),
+                usable: 1,
+                ..HourGroup::default()
+            };
+            let report = june(vec![row], vec![hour], &Adjustments::default(), july_s());
+            assert_eq!(report.has_unlisted_rules(), expected, "{status} {calibration}");
+        }
+    }
+
+    #[test]
+    fn a_month_ends_in_the_time_of_its_sites() {
+        for (offset_h, now_h, is_over, begun_days) in [(-8, 7, false, 30), (12, -12, true, 30), (12, -37, false, 29)] {
+            let row = day("a", "outdoor", 1, 10.0);
+            let hour = HourGroup { origin: row.origin.clone(), offset_s: offset_h * HOUR_S, ..HourGroup::default() };
+            let report = june(vec![row], vec![hour], &Adjustments::default(), july_s() + now_h * HOUR_S);
+            assert_eq!((report.is_over, report.days.len()), (is_over, begun_days), "{offset_h} {now_h}");
+        }
+    }
+
+    #[test]
+    fn ranks_a_site_with_three_quarters_of_the_rated_days() {
+        let mut days: Vec<DayRow> = (6..=20).map(|date| day("low", "outdoor", date, 5.0)).collect();
+        days.extend((1..=14).map(|date| day("high", "outdoor", date, 50.0)));
+        let report = june(days, Vec::new(), &Adjustments::default(), july_s());
+        let ranking: Vec<_> = report.sites.iter().map(|site| (site.label.as_str(), site.is_ranked)).collect();
+        assert_eq!(ranking, [("low", true), ("high", false)]);
+        assert_eq!([report.sites[0].days_before, report.sites[1].days_before], [5, 0]);
+    }
+}

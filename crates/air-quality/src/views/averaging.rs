@@ -1,0 +1,394 @@
+//! Reduces the readings of a series to hours and days of local standard time, without checks. `checked_days` passes
+//! checked hours to the same [`Daily`].
+
+use std::cmp::Reverse;
+use std::ops::Range;
+use std::sync::Arc;
+
+use arrow::array::{
+    Array, ArrayRef, AsArray, BooleanArray, Date32Array, DictionaryArray, Float64Array, Int8Array, Int32Array,
+    Int64Array, TimestampSecondArray,
+};
+use arrow::compute::nullif;
+use arrow::datatypes::{Int32Type, Int64Type, TimestampSecondType};
+use datafusion::common::{Result, internal_err};
+use overlay_air_rules::daily::{HOURS_MIN_DEFAULT, Hours, MARGIN_HOURS, Rules, Statistic};
+use overlay_air_rules::{DAY_S, HOUR_S};
+use overlay_core::Date;
+use overlay_core::aqi::{Standard, category};
+use overlay_core::lengths::to_u32;
+use overlay_engine::series::reduction::{Reduced, Reducer};
+
+use super::site_readings::DailyKind;
+use crate::functions::scalar::finite;
+use crate::functions::time_zones::StandardTime;
+
+/// The columns of [`overlay_core::readings`] that both reducers take as arguments, in order, and whether a rule covers the reading.
+pub const ARGUMENTS: [&str; 9] =
+    ["utc", "duration", "value", "time_zone", "parameter", "unit", "statistic", "flag", "is_flagged"];
+
+/// The shortest duration of a daily reading. A local day has 23 hours when daylight saving time begins.
+pub const DAILY_DURATION_MIN_S: i64 = 23 * HOUR_S;
+
+/// The flag of a daily reading that its publisher computed from too few hours.
+pub const INCOMPLETE_FLAG: &str = "incomplete";
+
+/// Computes `TABLE_hourly`.
+#[derive(Debug)]
+pub struct Hourly;
+
+/// Computes `TABLE_daily` for readings that need neither checks nor calibration.
+#[derive(Debug, Clone, Copy)]
+pub struct Daily {
+    /// The hours of a complete day, from 1 to 24, or `None` to derive them from the times of the readings.
+    pub hours_min: Option<usize>,
+    /// `None` for the standard in force on each day.
+    pub standard: Option<Standard>,
+}
+
+pub struct Hour {
+    /// The first reading.
+    pub row: usize,
+    /// The start in seconds since 1970, in UTC and in local standard time.
+    pub utc: i64,
+    pub local: i64,
+    pub readings: usize,
+    pub flagged: usize,
+    pub value: Option<f64>,
+}
+
+#[derive(Clone, Copy)]
+pub struct Day<'a> {
+    /// The first reading.
+    row: usize,
+    /// Days since 1970.
+    pub day: i64,
+    duration: i64,
+    /// `None` for a daily reading.
+    pub hours: Option<usize>,
+    is_complete: bool,
+    statistic: &'a str,
+    value: Option<f64>,
+    mean: Option<f64>,
+    aqi: Option<i32>,
+    pub flagged: usize,
+}
+
+impl Day<'_> {
+    /// Returns a day that has no usable hour.
+    pub fn without_value(row: usize, day: i64, rules: &Rules) -> Day<'static> {
+        Day {
+            row,
+            day,
+            duration: DAY_S,
+            hours: Some(0),
+            is_complete: false,
+            statistic: rules.statistic.name(),
+            value: None,
+            mean: None,
+            aqi: None,
+            flagged: 0,
+        }
+    }
+
+    /// Returns how well this row represents its day, compared with others of the same series and day.
+    fn rank(&self, rules: &Rules) -> [bool; 5] {
+        let is_published = self.hours.is_none();
+        [
+            self.value.is_some(),
+            self.duration <= DAY_S + HOUR_S,
+            self.is_complete,
+            self.statistic == rules.statistic.name(),
+            is_published,
+        ]
+    }
+}
+
+impl Reducer for Hourly {
+    fn reduce(&self, arguments: &[ArrayRef], series: &[Range<usize>]) -> Result<Reduced> {
+        let mut readings = Readings::new(arguments)?;
+        let mut hours = Vec::new();
+        for rows in series {
+            hours.extend(readings.hours(rows.clone(), &readings.rules(rows.start))?);
+        }
+        let utc = TimestampSecondArray::from_iter_values(hours.iter().map(|hour| hour.utc)).with_timezone("UTC");
+        let columns = vec![
+            ("utc", Arc::new(utc) as ArrayRef),
+            ("local_time", column::<TimestampSecondArray, _, _>(&hours, |hour| Some(hour.local))),
+            ("value", column::<Float64Array, _, _>(&hours, |hour| hour.value)),
+            ("readings", column::<Int64Array, _, _>(&hours, |hour| Some(hour.readings as i64))),
+            ("flagged", column::<Int64Array, _, _>(&hours, |hour| Some(hour.flagged as i64))),
+        ];
+        Ok(Reduced { rows: hours.iter().map(|hour| to_u32(hour.row)).collect(), columns })
+    }
+}
+
+impl Reducer for Daily {
+    fn reduce(&self, arguments: &[ArrayRef], series: &[Range<usize>]) -> Result<Reduced> {
+        let mut readings = Readings::new(arguments)?;
+        let mut days = Vec::new();
+        for rows in series {
+            let rules = readings.rules(rows.start);
+            let mut published = Vec::new();
+            for row in rows.clone().filter(|row| readings.duration[*row] >= DAILY_DURATION_MIN_S) {
+                published.push(self.pass_through(&mut readings, row, &rules)?);
+            }
+            self.add_days(readings.hours(rows.clone(), &rules)?, published, &rules, &mut days);
+        }
+        Ok(reduced_days(&days))
+    }
+}
+
+/// Returns the columns of `TABLE_daily` that are computed for every kind of table.
+pub fn reduced_days(days: &[Day<'_>]) -> Reduced {
+    let columns = vec![
+        ("day", column::<Date32Array, _, _>(days, |day| i32::try_from(day.day).ok())),
+        ("duration", column::<Int64Array, _, _>(days, |day| Some(day.duration))),
+        ("hours", column::<Int32Array, _, _>(days, |day| day.hours.map(|hours| hours as i32))),
+        ("complete", column::<BooleanArray, _, _>(days, |day| Some(day.is_complete))),
+        ("statistic", column::<DictionaryArray<Int32Type>, _, _>(days, |day| Some(day.statistic))),
+        ("value", column::<Float64Array, _, _>(days, |day| day.value)),
+        ("mean", column::<Float64Array, _, _>(days, |day| day.mean)),
+        ("aqi", column::<Int32Array, _, _>(days, |day| day.aqi)),
+        ("category", column::<Int8Array, _, _>(days, |day| category(day.aqi?.into()))),
+        ("flagged", column::<Int64Array, _, _>(days, |day| Some(day.flagged as i64))),
+    ];
+    Reduced { rows: days.iter().map(|day| to_u32(day.row)).collect(), columns }
+}
+
+/// Returns the date of a daily reading in days since 1970, given its start in local standard time. A publisher's day
+/// can begin at 23:00 standard time, so the date is that of its middle.
+pub fn day_of_daily_reading(local: i64) -> i64 {
+    (local + DAY_S / 2 - 1).div_euclid(DAY_S)
+}
+
+/// Returns the hours of a complete day for a series with a reading every `interval_s`: 75% of those that it can have.
+pub fn hours_min_for(interval_s: i64) -> usize {
+    let step_hours = (interval_s / HOUR_S).max(1) as usize;
+    HOURS_MIN_DEFAULT.div_ceil(step_hours)
+}
+
+/// Returns the hours that `day` needs to be complete. A series is taken to be sampled every second or third hour only
+/// if it has no row between those, from the day before to the end of the last 8-hour mean. `hours` are in local order.
+fn required_hours(hours: &[Hour], day: i64) -> usize {
+    let end = (day + 1) * DAY_S + MARGIN_HOURS as i64 * HOUR_S;
+    let from_day_before = &hours[hours.partition_point(|hour| hour.local < (day - 1) * DAY_S)..];
+    let nearby = from_day_before.iter().take_while(|hour| hour.local < end);
+    let is_sampled_every =
+        |interval_s: i64| nearby.clone().all(|hour| (hour.utc - from_day_before[0].utc) % interval_s == 0);
+    if is_sampled_every(2 * HOUR_S) {
+        return hours_min_for(2 * HOUR_S);
+    }
+    // Two readings that happen to be three hours apart must not make an 8-hour mean.
+    let required = hours_min_for(3 * HOUR_S);
+    if is_sampled_every(3 * HOUR_S) && nearby.clone().count() >= required { required } else { HOURS_MIN_DEFAULT }
+}
+
+impl Daily {
+    /// Appends one row for each date on which a series has `hours` or `published` values.
+    pub fn add_days<'a>(&self, hours: Vec<Hour>, published: Vec<Day<'a>>, rules: &Rules, days: &mut Vec<Day<'a>>) {
+        if published.is_empty() {
+            return self.summarize(hours, rules, days);
+        }
+        let mut candidates = published;
+        self.summarize(hours, rules, &mut candidates);
+        candidates.sort_by_key(|day| (day.day, Reverse(day.rank(rules)), day.duration));
+        for same_day in candidates.chunk_by(|a, b| a.day == b.day) {
+            let mut best = same_day[0];
+            let kind = (best.rank(rules), best.duration, best.statistic);
+            let equals = same_day.iter().filter(|day| (day.rank(rules), day.duration, day.statistic) == kind);
+            let (count, mean) = rules.average(equals.filter_map(|day| day.value));
+            if count > 1 {
+                let Day { row, day, duration, statistic, is_complete, .. } = best;
+                let kind = DailyKind { duration_s: duration, statistic: Some(statistic), is_incomplete: !is_complete };
+                best = self.published(row, day, kind, mean, rules);
+            }
+            best.flagged = same_day.iter().map(|day| day.flagged).sum();
+            days.push(best);
+        }
+    }
+
+    /// Appends a day for each date that has one of `hours`.
+    fn summarize(&self, mut hours: Vec<Hour>, rules: &Rules, days: &mut Vec<Day<'_>>) {
+        // Local time can go back if a site moves or its time zone changes.
+        hours.sort_by_key(|hour| hour.local);
+        for same_day in hours.chunk_by(|a, b| a.local.div_euclid(DAY_S) == b.local.div_euclid(DAY_S)) {
+            let day = same_day[0].local.div_euclid(DAY_S);
+            let start = day * DAY_S - MARGIN_HOURS as i64 * HOUR_S;
+            let mut values: Hours = [None; _];
+            for hour in &hours[hours.partition_point(|hour| hour.local < start)..] {
+                let Some(value) = values.get_mut(((hour.local - start) / HOUR_S) as usize) else { break };
+                *value = value.or(hour.value);
+            }
+            let summary = rules.summarize(&values, self.hours_min.unwrap_or_else(|| required_hours(&hours, day)));
+            days.push(Day {
+                row: same_day[0].row,
+                day,
+                duration: DAY_S,
+                hours: Some(summary.hours),
+                is_complete: summary.is_complete,
+                statistic: rules.statistic.name(),
+                value: summary.value,
+                mean: summary.mean,
+                aqi: self.aqi(rules, day, summary.value),
+                flagged: same_day.iter().map(|hour| hour.flagged).sum(),
+            });
+        }
+    }
+
+    /// Converts a reading of a day or longer.
+    fn pass_through<'a>(&self, readings: &mut Readings<'a>, row: usize, rules: &Rules) -> Result<Day<'a>> {
+        let day = day_of_daily_reading(readings.local(row)?);
+        let kind = DailyKind {
+            duration_s: readings.duration[row],
+            statistic: text(readings.statistic, row),
+            is_incomplete: text(readings.flag, row) == Some(INCOMPLETE_FLAG),
+        };
+        let published = self.published(row, day, kind, finite(&readings.value, row), rules);
+        Ok(Day { flagged: readings.count_flagged(row..row + 1), ..published })
+    }
+
+    /// Returns the row for a value of a day or longer.
+    pub fn published<'a>(
+        &self,
+        row: usize,
+        day: i64,
+        kind: DailyKind<'a>,
+        value: Option<f64>,
+        rules: &Rules,
+    ) -> Day<'a> {
+        let statistic = kind.statistic.unwrap_or(Statistic::Mean.name());
+        let has_index = statistic == rules.statistic.name() && kind.duration_s <= DAY_S + HOUR_S;
+        Day {
+            row,
+            day,
+            duration: kind.duration_s,
+            hours: None,
+            is_complete: value.is_some() && !kind.is_incomplete,
+            statistic,
+            value,
+            mean: value.filter(|_| statistic == Statistic::Mean.name()),
+            aqi: self.aqi(rules, day, value.filter(|_| has_index)),
+            flagged: 0,
+        }
+    }
+
+    fn aqi(&self, rules: &Rules, day: i64, value: Option<f64>) -> Option<i32> {
+        let in_force = || Standard::in_effect_on(Date::from_unix_seconds(day * DAY_S)?, rules.pollutant?);
+        rules.aqi(value?, self.standard.or_else(in_force)?)
+    }
+}
+
+/// The [`ARGUMENTS`].
+struct Readings<'a> {
+    utc: &'a [i64],
+    duration: &'a [i64],
+    /// Null where a reading is flagged.
+    value: Float64Array,
+    /// The values including the flagged ones, if there are any.
+    raw_value: Option<&'a Float64Array>,
+    time_zone: StandardTime,
+    parameter: &'a ArrayRef,
+    unit: &'a ArrayRef,
+    statistic: &'a ArrayRef,
+    flag: &'a ArrayRef,
+}
+
+impl<'a> Readings<'a> {
+    fn new(arguments: &'a [ArrayRef]) -> Result<Readings<'a>> {
+        let [utc, duration, value, time_zone, parameter, unit, statistic, flag, is_flagged] = arguments else {
+            return internal_err!("expected the arguments {ARGUMENTS:?}");
+        };
+        let utc = utc.as_primitive::<TimestampSecondType>().values();
+        let duration = duration.as_primitive::<Int64Type>().values();
+        let is_flagged = Some(is_flagged.as_boolean()).filter(|is_flagged| is_flagged.true_count() > 0);
+        let raw_value = is_flagged.map(|_| value.as_primitive());
+        let value = is_flagged.map_or(Ok(Arc::clone(value)), |is_flagged| nullif(value, is_flagged))?;
+        Ok(Readings {
+            utc,
+            duration,
+            value: value.as_primitive().clone(),
+            raw_value,
+            time_zone: StandardTime::new(time_zone)?,
+            parameter,
+            unit,
+            statistic,
+            flag,
+        })
+    }
+
+    fn rules(&self, row: usize) -> Rules {
+        Rules::new(text(self.parameter, row).unwrap_or_default(), text(self.unit, row).unwrap_or_default())
+    }
+
+    /// Counts the rows that have a value only without the rules.
+    #[inline]
+    fn count_flagged(&self, rows: impl Iterator<Item = usize>) -> usize {
+        let is_flagged = |raw, row: usize| self.value.is_null(row) && finite(raw, row).is_some();
+        self.raw_value.map_or(0, |raw| rows.filter(|row| is_flagged(raw, *row)).count())
+    }
+
+    #[inline(always)]
+    fn local(&mut self, row: usize) -> Result<i64> {
+        Ok(self.time_zone.local(row, self.utc[row])?.unwrap_or(self.utc[row]))
+    }
+
+    /// Averages the readings of one series that are shorter than a day, by the local hour in which they start.
+    fn hours(&mut self, rows: Range<usize>, rules: &Rules) -> Result<Vec<Hour>> {
+        let Readings { utc, duration, .. } = *self;
+        let is_short = |row: &usize| duration[*row] < DAILY_DURATION_MIN_S;
+        let mut hours = Vec::with_capacity(rows.len());
+        let mut next = rows.start;
+        while let Some(row) = (next..rows.end).find(is_short) {
+            let local = self.local(row)?;
+            let past_hour = local.rem_euclid(HOUR_S);
+            next = (row + 1..rows.end).find(|later| utc[*later] >= utc[row] - past_hour + HOUR_S).unwrap_or(rows.end);
+            let rows = (row..next).filter(is_short);
+            let (readings, value) = rules.average(rows.clone().filter_map(|row| finite(&self.value, row)));
+            let flagged = self.count_flagged(rows);
+            // An hourly reading keeps its time, even where that is not a full local hour.
+            let shift = if duration[row] >= HOUR_S && next == row + 1 { 0 } else { past_hour };
+            hours.push(Hour { row, utc: utc[row] - shift, local: local - shift, readings, flagged, value });
+        }
+        Ok(hours)
+    }
+}
+
+pub fn text(column: &ArrayRef, row: usize) -> Option<&str> {
+    let dictionary = column.as_dictionary_opt::<Int32Type>()?;
+    let key = dictionary.key(row)?;
+    let values = dictionary.values().as_string_opt::<i32>()?;
+    values.is_valid(key).then(|| values.value(key))
+}
+
+pub fn column<A: Array + FromIterator<Option<T>> + 'static, R, T>(
+    rows: &[R],
+    value: impl Fn(&R) -> Option<T>,
+) -> ArrayRef {
+    Arc::new(rows.iter().map(value).collect::<A>())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn required_on_second_day(hours: impl Iterator<Item = i64>) -> usize {
+        let times = hours.map(|hour| hour * HOUR_S);
+        let hours = times.map(|utc| Hour { row: 0, utc, local: utc, readings: 1, flagged: 0, value: None });
+        required_hours(&Vec::from_iter(hours), 1)
+    }
+
+    #[test]
+    fn a_complete_day_has_three_quarters_of_the_sampled_hours() {
+        assert_eq!(required_on_second_day(0..72), 18);
+        assert_eq!(required_on_second_day((1..72).step_by(2)), 9);
+        assert_eq!(required_on_second_day((0..72).step_by(3)), 6);
+        assert_eq!([60, HOUR_S, 4 * HOUR_S, DAY_S].map(hours_min_for), [18, 18, 5, 1]);
+    }
+
+    #[test]
+    fn gaps_do_not_lower_the_requirement() {
+        assert_eq!(required_on_second_day((0..24).chain((24..48).step_by(2))), 18);
+        assert_eq!(required_on_second_day([30, 33].into_iter()), 18);
+    }
+}

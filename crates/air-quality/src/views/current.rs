@@ -1,0 +1,134 @@
+//! Defines `TABLE_current`: the present index of each site and pollutant, from the checked hours of `TABLE_recent`.
+//!
+//! The console, the public page and the alerts all read this view, so they agree. `index_mean` averages the hours, and
+//! `hourly_index` rates the mean.
+
+use overlay_core::air_index::AirIndex;
+use overlay_planner::extension::ViewArguments;
+
+use crate::functions::index_mean::Averaging;
+use crate::sql_text::{identifier, literal};
+
+/// The greatest age of a reading that the view can be asked for. The console needs a little over three days.
+pub const HOURS_MAX: u32 = 7 * 24;
+/// The hours after which an agency's reading is stale, and the default of `hours`. An hour is dated by its start, is
+/// published up to two hours after its end, and is replaced an hour later.
+const AGENCY_HOURS: u32 = 4;
+/// The hours after which a reading is stale if its sensor reports at most hourly. It can miss one report.
+const HOURLY_SENSOR_HOURS: u32 = 3;
+/// The hours after which a reading is stale if its sensor reports more often.
+const SENSOR_HOURS: u32 = 2;
+
+/// The names of the arguments.
+pub const PARAMETERS: &[&str] = &["hours", "index", "at", "bridge_gaps"];
+
+/// Returns the parameters that the view and a public page show. Others, such as an indoor temperature, could reveal
+/// whether a home is occupied.
+pub fn pollutants(index: AirIndex) -> &'static [&'static str] {
+    match index {
+        AirIndex::India => &["PM1", "PM2.5", "PM10", "OZONE", "NO2", "SO2", "CO", "NH3"],
+        _ => &["PM1", "PM2.5", "PM10", "OZONE", "NO2", "SO2", "CO"],
+    }
+}
+
+/// Returns the condition that `parameter` is one of the [`pollutants`].
+pub fn is_pollutant(index: AirIndex) -> String {
+    format!("parameter IN ('{}')", pollutants(index).join("', '"))
+}
+
+/// Returns the query of the view of `table`.
+///
+/// # Errors
+/// Returns a message about an invalid argument. `TABLE_recent` validates `at`.
+pub fn query(table: &str, arguments: &ViewArguments) -> Result<String, String> {
+    let hours = match arguments.get("hours") {
+        Some(text) => parse_hours(text)?,
+        None => AGENCY_HOURS,
+    };
+    let index = match arguments.get("index") {
+        Some(name) => name.parse()?,
+        None => AirIndex::default(),
+    };
+    let lag_max = match arguments.get("bridge_gaps").map(String::as_str) {
+        None | Some("false") => 0,
+        Some("true") => hours,
+        Some(other) => return Err(format!("bridge_gaps must be true or false, not {other}")),
+    };
+    let means = means(table, index, hours, lag_max, arguments.get("at").map(String::as_str));
+    let name = literal(index.scale().name);
+    let rated = match index {
+        AirIndex::Canada => rated_together(&means),
+        _ => format!(
+            "SELECT *, mean AS rated, hourly_index({name}, parameter, mean, unit) AS aqi FROM ({means}) AS means"
+        ),
+    };
+    Ok(format!(
+        "SELECT site_id, parameter, unit, last_utc, round(raw, 3) AS raw, round(rated, 3) AS value,
+            CASE WHEN status NOT IN ('ok', 'extrapolated', 'incomplete') THEN status
+                WHEN rated IS NULL THEN 'too few hours' WHEN aqi IS NULL THEN 'no index'
+                WHEN status = 'incomplete' THEN 'ok' ELSE status END AS status,
+            calibration, aqi, index_category({name}, aqi) AS category, index_category_name({name}, aqi) AS category_name,
+            site_name, latitude, longitude, site_status, is_stale
+        FROM ({rated}) AS rated_means"
+    ))
+}
+
+fn parse_hours(text: &str) -> Result<u32, String> {
+    let hours = text.parse().ok().filter(|hours| (1..=HOURS_MAX).contains(hours));
+    hours.ok_or_else(|| format!("hours must be a whole number from 1 to {HOURS_MAX}, not {text}"))
+}
+
+/// Selects the newest hour of each site and pollutant, with the `mean` that the index rates.
+///
+/// A mean has only hours with the site's newest status, so that indoor air is not published after a sensor is put outside.
+/// An incomplete hour has no calibration, so it takes that of the hours before it.
+fn means(table: &str, index: AirIndex, hours: u32, lag_max: u32, at: Option<&str>) -> String {
+    let periods = pollutants(index).iter().map(|parameter| Averaging::of(index, parameter).period_hours());
+    let hours_read = hours as usize + periods.max().unwrap_or(0);
+    let (now, at) = match at.map(literal) {
+        Some(time) => (format!("{time}::timestamptz"), format!(", at => {time}")),
+        None => ("now()".to_owned(), String::new()),
+    };
+    format!(
+        "SELECT site_id, parameter, unit, last_utc, raw, value, status, mean, site_name, latitude, longitude, site_status,
+            CASE WHEN status = 'incomplete' THEN earlier_calibration ELSE calibration END AS calibration,
+            to_unixtime({now}) - to_unixtime(last_utc) > 3600 * CASE WHEN is_agency THEN {AGENCY_HOURS}
+                WHEN expected > 1 THEN {SENSOR_HOURS} ELSE {HOURLY_SENSOR_HOURS} END AS is_stale
+        FROM (
+            SELECT site_id, parameter, unit, last_utc, hours_ago, raw, value, status::text AS status, is_agency, expected,
+                calibration::text AS calibration, site_name, latitude, longitude, site_status,
+                index_mean({name}, {lag_max}, parameter, unit, hours_ago, value, status, is_agency, expected)
+                    OVER series AS mean,
+                max(CASE WHEN hours_ago < 3 THEN calibration::text END) OVER series AS earlier_calibration
+            FROM {recent}(hours => {hours_read}{at}) WHERE {is_pollutant}
+            WINDOW series AS (PARTITION BY site_id, parameter, unit, site_status)
+        ) AS recent_hours
+        WHERE hours_ago = 0 AND last_utc >= {now} - INTERVAL '{hours} hours'",
+        name = literal(index.scale().name),
+        recent = identifier(&format!("{table}_recent")),
+        is_pollutant = is_pollutant(index),
+    )
+}
+
+/// Adds `rated` and `aqi` to `means` for Canada. The AQHI combines three pollutants, so each of them has it. PM2.5 has
+/// the AQHI-Plus of its newest hour instead if that is greater, or if a gas is missing.
+fn rated_together(means: &str) -> String {
+    let of_site = |parameter: &str, units: &str, unit: &str| {
+        let mean = format!("CASE WHEN parameter = '{parameter}' AND unit IN ({units}) THEN mean END");
+        format!("max(convert_unit(parameter, {mean}, unit, '{unit}', 25)) OVER (PARTITION BY site_id, is_stale)")
+    };
+    let by_mass = "'NG/M3', 'UG/M3', 'MG/M3'";
+    let any_unit = format!("{by_mass}, 'PPB', 'PPM'");
+    format!(
+        "SELECT *, CASE WHEN plus > coalesce(combined, 0) THEN coalesce(value, mean) ELSE mean END AS rated,
+            CASE WHEN parameter IN ('PM2.5', 'OZONE', 'NO2') THEN greatest(combined, plus) END AS aqi
+        FROM (
+            SELECT *, aqhi({}, {}, {}) AS combined,
+                CASE WHEN mean IS NOT NULL THEN hourly_index('canada', parameter, coalesce(value, mean), unit) END AS plus
+            FROM ({means}) AS means
+        ) AS both_indices",
+        of_site("OZONE", &any_unit, "PPB"),
+        of_site("NO2", &any_unit, "PPB"),
+        of_site("PM2.5", by_mass, "UG/M3"),
+    )
+}

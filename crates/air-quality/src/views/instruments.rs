@@ -1,0 +1,286 @@
+//! Computes the value of an instrument for each hour: checks its series, chooses one of them or a pair of channels, and
+//! calibrates the result. All checked views get their values here.
+
+use std::ops::Range;
+
+use arrow::array::ArrayRef;
+use datafusion::common::Result;
+use overlay_air_rules::checks::{HUMIDITY, HUMIDITY_RANGE, Period, Reading, Status, Window};
+use overlay_air_rules::{DAY_S, HOUR_S};
+
+use super::averaging::day_of_daily_reading;
+use super::site_readings::{CF_1, Channel, Layout, Series};
+use crate::functions::time_zones::StandardTime;
+use crate::model::calibrations::{Calibration, Model};
+
+/// The way in which readings are divided into hours.
+#[derive(Debug, Clone, Copy)]
+pub enum Grid {
+    /// The hours of local standard time.
+    Clock,
+    /// Hours of which one ends with a reading at this Unix time, and includes it.
+    EndingAt(i64),
+}
+
+/// Checks the instruments of one site.
+pub struct Site<'a> {
+    layout: &'a Layout,
+    id: &'a str,
+    series: &'a [Series<'a>],
+}
+
+/// A period of one series.
+#[derive(Clone, Copy)]
+pub struct SeriesPeriod<'a> {
+    pub series: &'a Series<'a>,
+    pub period: Period,
+}
+
+/// The result for an instrument in an hour, or in a day for which it has daily readings.
+#[derive(Clone, Copy)]
+pub struct Outcome<'a> {
+    /// The chosen series, or the first of two channels.
+    pub series: &'a Series<'a>,
+    /// Whether the mean is that of two channels.
+    pub is_pair: bool,
+    pub window: Window,
+    pub status: Status,
+    pub raw: Option<f64>,
+    pub uncalibrated: Option<f64>,
+    pub value: Option<f64>,
+    pub calibration: Option<&'a str>,
+    /// Set only where the calibration needs it.
+    pub humidity: Option<f64>,
+    pub readings: usize,
+    pub expected: Option<usize>,
+    pub flagged: usize,
+    pub channels: [Option<f64>; 2],
+}
+
+impl<'a> Site<'a> {
+    /// Describes the site that has `row`. `series` are all of its series.
+    pub fn new(layout: &'a Layout, arguments: &'a [ArrayRef], row: usize, series: &'a [Series<'a>]) -> Site<'a> {
+        Site { layout, id: layout.site.get(arguments, row).unwrap_or_default(), series }
+    }
+
+    /// Returns the series of each parameter that the view shows.
+    pub fn parameters(&self) -> impl Iterator<Item = &'a [Series<'a>]> + use<'a> {
+        let parameters = self.series.chunk_by(|a, b| a.labels.parameter == b.labels.parameter);
+        parameters.filter(|series| !series[0].is_auxiliary)
+    }
+
+    /// Returns one outcome for each window of `periods`, which are the result of [`check_series`].
+    ///
+    /// # Errors
+    /// Fails if the calibrations have not been loaded.
+    pub fn outcomes(&self, periods: &[SeriesPeriod<'a>]) -> Result<Vec<Outcome<'a>>> {
+        let Some(SeriesPeriod { series, .. }) = periods.first() else { return Ok(Vec::new()) };
+        let calibrations = match &self.layout.calibrations {
+            Some(all) => all.of(self.id, series.labels.parameter, series.limits.is_agency)?,
+            None => Vec::new(),
+        };
+        let mut outcomes = Vec::with_capacity(periods.len());
+        for same_window in periods.chunk_by(|a, b| a.period.window.start == b.period.window.start) {
+            let alternatives = same_window.chunk_by(|a, b| a.series.alternative == b.series.alternative);
+            if let Some(mut outcome) = alternatives.map(combine).min_by_key(Outcome::absence) {
+                self.calibrate(&mut outcome, &calibrations);
+                outcomes.push(outcome);
+            }
+        }
+        Ok(outcomes)
+    }
+
+    fn calibrate(&self, outcome: &mut Outcome<'a>, calibrations: &[&'a Calibration]) {
+        let Some(mean) = outcome.uncalibrated else { return };
+        let mut model: &'a Model =
+            match calibrations.iter().copied().find(|row| row.times.contains(&outcome.window.utc)) {
+                Some(row) => &row.model,
+                None if outcome.series.is_corrected => &EPA,
+                None => return,
+            };
+        if matches!(model, Model::Epa) && outcome.series.labels.variant == Some(CF_1) {
+            model = &EPA_CF_1;
+        }
+        if model.needs_humidity() {
+            outcome.humidity = self.humidity(outcome.series, outcome.window);
+        }
+        outcome.calibration = model.name();
+        (outcome.status, outcome.value) = model.apply(mean, outcome.humidity);
+        if outcome.calibration.is_some() && outcome.series.limits.micrograms.is_some() {
+            outcome.value = outcome.value.map(|value| value.max(0.0));
+        }
+    }
+
+    /// Returns the mean of the possible humidities in a window of `measured`, over the site's instruments of the same
+    /// source. Each contributes its first alternative that has one.
+    fn humidity(&self, measured: &Series<'a>, window: Window) -> Option<f64> {
+        let mut count = 0_u32;
+        let mut sum = 0.0;
+        let mut last_used = None;
+        for series in self.series {
+            let labels = &series.labels;
+            let is_too_long = labels.daily.is_some() && measured.labels.daily.is_none();
+            if labels.parameter != HUMIDITY || labels.source != measured.labels.source || is_too_long {
+                continue;
+            }
+            if last_used == Some(series.instrument) {
+                continue;
+            }
+            let first = series.readings.partition_point(|reading| reading.utc < window.start);
+            for reading in series.readings[first..].iter().take_while(|reading| reading.utc < window.end) {
+                if series.limits.accepts(reading) && HUMIDITY_RANGE.contains(&reading.value) {
+                    count += 1;
+                    sum += reading.value;
+                    last_used = Some(series.instrument);
+                }
+            }
+        }
+        (count > 0).then(|| sum / f64::from(count))
+    }
+}
+
+static EPA: Model = Model::Epa;
+static EPA_CF_1: Model = Model::EpaCf1;
+
+impl<'a> Outcome<'a> {
+    /// Orders outcomes so that those with a reading come first, and then those with a flagged one.
+    pub fn absence(&self) -> (bool, bool) {
+        (self.readings == 0, self.readings + self.flagged == 0)
+    }
+
+    fn alone(only: &SeriesPeriod<'a>) -> Outcome<'a> {
+        let Period { window, status, raw, mean, readings, expected, flagged, .. } = only.period;
+        let value = if status == Status::Ok { mean } else { None };
+        let mut channels = [None; 2];
+        if let Some(channel) = only.series.channel {
+            channels[channel as usize] = raw;
+        }
+        Outcome {
+            series: only.series,
+            is_pair: false,
+            window,
+            status,
+            raw,
+            uncalibrated: value,
+            value,
+            calibration: None,
+            humidity: None,
+            readings,
+            expected,
+            flagged,
+            channels,
+        }
+    }
+
+    fn of_channels(first: &SeriesPeriod<'a>, second: &SeriesPeriod<'a>) -> Outcome<'a> {
+        let [a, b] = [&first.period, &second.period];
+        let channels = [a.raw, b.raw];
+        let flagged = a.flagged + b.flagged;
+        if a.status == Status::Flagged || b.status == Status::Flagged {
+            let other = if b.status == Status::Flagged { first } else { second };
+            let has_reading = other.period.readings > 0;
+            let status = if has_reading { other.period.status } else { Status::Flagged };
+            return Outcome { status, channels, flagged, ..Outcome::alone(other) };
+        }
+        let limits = &first.series.limits;
+        let status = limits.check_channels(a, b);
+        let mean = limits.rules.average([a.mean, b.mean].into_iter().flatten()).1;
+        let value = if status == Status::Ok { mean } else { None };
+        Outcome {
+            is_pair: true,
+            status,
+            raw: limits.rules.average(channels.into_iter().flatten()).1,
+            uncalibrated: value,
+            value,
+            readings: a.readings.max(b.readings),
+            expected: a.expected.max(b.expected),
+            flagged,
+            channels,
+            ..Outcome::alone(first)
+        }
+    }
+}
+
+/// Combines the series of one alternative in one window. There is at least one.
+fn combine<'a>(periods: &[SeriesPeriod<'a>]) -> Outcome<'a> {
+    let [plain, a, b] = [None, Some(Channel::A), Some(Channel::B)]
+        .map(|channel| periods.iter().find(|period| period.series.channel == channel));
+    // PurpleAir's downloads may have the mean of the channels beside them. Its SD cards omit the suffix of channel A.
+    let pair = a.or(plain).zip(b).map(|(a, b)| Outcome::of_channels(a, b));
+    match pair {
+        Some(pair) if pair.readings + pair.flagged > 0 => pair,
+        _ => Outcome::alone(plain.unwrap_or(&periods[0])),
+    }
+}
+
+/// Checks the series of an instrument, which must all be hourly or all of one kind of daily readings. The result is
+/// sorted by time, and then in the order of `instrument`. It omits the hours that end by the Unix time `from`.
+///
+/// # Errors
+/// Fails if a time zone is unknown.
+pub fn check_series<'a>(
+    instrument: &'a [Series<'a>],
+    grid: Grid,
+    from: i64,
+    time_zone: &mut StandardTime,
+) -> Result<Vec<SeriesPeriod<'a>>> {
+    let mut all = Vec::new();
+    for series in instrument {
+        let Series { readings, limits, .. } = series;
+        let periods = match series.labels.daily {
+            None => limits.check_hours(readings, &hours(readings, grid, time_zone)?, from),
+            Some(_) => {
+                let days = days(readings, time_zone)?;
+                days.into_iter().map(|(window, part)| limits.check(window, &readings[part], None)).collect()
+            }
+        };
+        all.extend(periods.into_iter().map(|period| SeriesPeriod { series, period }));
+    }
+    all.sort_by_key(|it| it.period.window.start);
+    Ok(all)
+}
+
+fn offset_s(reading: &Reading, time_zone: &mut StandardTime) -> Result<i64> {
+    Ok(time_zone.local(reading.row as usize, reading.utc)?.map_or(0, |local| local - reading.utc))
+}
+
+/// Divides readings by the hour in which they start.
+fn hours(readings: &[Reading], grid: Grid, time_zone: &mut StandardTime) -> Result<Vec<(Window, Range<usize>)>> {
+    let mut windows = Vec::new();
+    let mut next = 0;
+    while let Some(first) = readings.get(next) {
+        let offset_s = offset_s(first, time_zone)?;
+        let start = match grid {
+            Grid::Clock => first.utc - (first.utc + offset_s).rem_euclid(HOUR_S),
+            Grid::EndingAt(last) => first.utc - (first.utc - last - 1).rem_euclid(HOUR_S),
+        };
+        let end = start + HOUR_S;
+        let count = readings[next..].iter().take_while(|reading| reading.utc < end).count();
+        let (utc, row) = match grid {
+            // As in `TABLE_hourly`, an hourly reading keeps its time, even where that is not a full local hour.
+            Grid::Clock if count == 1 && i64::from(first.duration_s) >= HOUR_S => (first.utc, first.row),
+            Grid::Clock => (start, first.row),
+            Grid::EndingAt(_) => (start - 1, readings[next + count - 1].row),
+        };
+        windows.push((Window { start, end, utc, local: utc + offset_s, row }, next..next + count));
+        next += count;
+    }
+    Ok(windows)
+}
+
+/// Divides daily readings by their date.
+fn days(readings: &[Reading], time_zone: &mut StandardTime) -> Result<Vec<(Window, Range<usize>)>> {
+    let mut windows = Vec::<(Window, Range<usize>)>::new();
+    for (index, reading) in readings.iter().enumerate() {
+        let local = day_of_daily_reading(reading.utc + offset_s(reading, time_zone)?) * DAY_S;
+        match windows.last_mut() {
+            Some((window, part)) if window.local == local => part.end = index + 1,
+            _ => {
+                let Reading { utc, row, duration_s, .. } = *reading;
+                let end = utc + i64::from(duration_s).min(DAY_S);
+                windows.push((Window { start: utc, end, utc, local, row }, index..index + 1));
+            }
+        }
+    }
+    Ok(windows)
+}

@@ -1,0 +1,301 @@
+//! The views `TABLE_sites`, `TABLE_hourly`, `TABLE_checked` and `TABLE_daily`, for tables of readings, of AirNow
+//! observations and with a declaration. They exclude the readings that `TABLE_flags` covers.
+//!
+//! The console also reads views that are not listed, so that it has no rules of its own.
+
+mod averaging;
+mod checked_days;
+mod checked_hours;
+mod checked_layout;
+pub mod current;
+pub mod health;
+mod instruments;
+mod series_layout;
+mod site_readings;
+
+use std::sync::{Arc, LazyLock};
+
+use arrow::datatypes::DataType;
+use overlay_air_rules::checks::LOOK_BACK_S;
+use overlay_air_rules::{DAY_S, HOUR_S};
+use overlay_core::api::sql_state::SqlError;
+use overlay_core::table::{ColumnDef, ColumnRole, Granularity, TableDefinition, dictionary_type};
+use overlay_core::{TableSchema, readings};
+use overlay_engine::series::reduction::Reducer;
+use overlay_functions::datetime::calendar::SECOND;
+use overlay_functions::datetime::text::parse_timestamp;
+use overlay_functions::datetime::time_zone_rules::TimeZoneRules;
+use overlay_planner::extension::{STATEMENT_TIME, View, ViewArguments, ViewDefinition};
+use overlay_planner::tables::query_tables::{QueryTable, QueryTables};
+
+use self::averaging::{Daily, Hourly, hours_min_for};
+use self::checked_days::CheckedDays;
+use self::checked_hours::CheckedHours;
+use self::checked_layout::{is_from_agencies, site_views, starts_between};
+use self::series_layout::series_views;
+use crate::functions::parse_standard;
+use crate::functions::scalar::{WALL_CLOCK_TYPE, instant_type};
+use crate::model::layout::{has_views, missing_views_message};
+use crate::model::lookups::SupportingTables;
+use crate::model::site_tables::{self, SiteTable};
+use crate::model::sql_layout::SqlLayout;
+
+pub static VIEWS: [View; 8] = [
+    health::VIEW,
+    View {
+        suffix: "_sites",
+        applies_to: has_views,
+        listed_schema: Some(|| SITES.clone()),
+        parameters: &["hours"],
+        define: sites,
+    },
+    View { suffix: "_site_details", applies_to: has_views, listed_schema: None, parameters: &[], define: site_details },
+    View {
+        suffix: "_hourly",
+        applies_to: has_views,
+        listed_schema: Some(|| HOURLY.clone()),
+        parameters: &[],
+        define: hourly,
+    },
+    View {
+        suffix: "_checked",
+        applies_to: has_views,
+        listed_schema: Some(|| CHECKED.clone()),
+        parameters: &[],
+        define: checked,
+    },
+    View {
+        suffix: "_recent",
+        applies_to: has_views,
+        listed_schema: None,
+        parameters: &["hours", "at"],
+        define: recent,
+    },
+    View {
+        suffix: "_daily",
+        applies_to: has_views,
+        listed_schema: Some(|| DAILY.clone()),
+        parameters: &["hours_min", "standard"],
+        define: daily,
+    },
+    View {
+        suffix: "_current",
+        applies_to: has_views,
+        listed_schema: Some(current_schema),
+        parameters: current::PARAMETERS,
+        define: |table, _, arguments| Ok(ViewDefinition::OfViews(current::query(&table.name, arguments)?)),
+    },
+];
+
+/// The columns that identify a series. Values in different units are never averaged.
+pub const SERIES: [&str; 6] = ["source", "site_id", "monitor_id", "parameter", "unit", "variant"];
+/// The columns that describe a site.
+pub const SITE: [&str; 5] = ["site_name", "latitude", "longitude", "time_zone", "site_status"];
+/// The `source` of observations.
+pub const AIRNOW: &str = "airnow";
+
+/// The default and the greatest number of hours of `TABLE_recent`.
+const RECENT_HOURS_DEFAULT: i64 = 24;
+const RECENT_HOURS_MAX: i64 = 366 * 24;
+/// The time by which a sensor's clock may be ahead before `TABLE_recent` ignores its readings.
+pub const CLOCK_LEAD_MAX_S: i64 = 600;
+
+static SITES: LazyLock<TableSchema> = LazyLock::new(|| {
+    let computed = vec![
+        field("parameters", dictionary_type(), "parameters that have a valid reading, separated by commas"),
+        field("first_utc", instant_type(), "start of the first reading, valid or not"),
+        field("last_utc", instant_type(), "start of the last reading, valid or not"),
+        field("readings", DataType::Int64, "number of valid readings"),
+        flagged(),
+        field("last_seen", instant_type(), "start of the last reading that has a value, even a flagged one"),
+        field("state_code", dictionary_type(), "two-digit FIPS code of the state, if site_id is an AQS ID"),
+        field("county_code", dictionary_type(), "three-digit FIPS code of the county, if site_id is an AQS ID"),
+    ];
+    schema([copied(&SERIES[..2]), copied(&SITE), computed].concat())
+});
+
+static HOURLY: LazyLock<TableSchema> = LazyLock::new(|| {
+    series_schema(vec![
+        ColumnDef::new("utc", instant_type(), ColumnRole::Time).described("start of the hour"),
+        field("local_time", WALL_CLOCK_TYPE, "start of the hour in local standard time"),
+        field("readings", DataType::Int64, "number of valid readings"),
+        field("value", DataType::Float64, "mean of the valid readings"),
+    ])
+});
+
+static CHECKED: LazyLock<TableSchema> = LazyLock::new(|| schema(checked_columns(ColumnRole::Time)));
+
+/// Has no time column, because its hours depend on the last reading. A condition on `utc` must not limit the scan.
+static RECENT: LazyLock<TableSchema> = LazyLock::new(|| {
+    let mut columns = checked_columns(ColumnRole::Field);
+    columns.push(field("hours_ago", DataType::Int64, "0 for the newest hour of the site and parameter"));
+    columns.push(field("last_utc", instant_type(), "start of the last reading of the site and parameter"));
+    schema(columns)
+});
+
+static DAILY: LazyLock<TableSchema> = LazyLock::new(|| {
+    series_schema(vec![
+        ColumnDef::new("day", DataType::Date32, ColumnRole::Time).described("date in local standard time"),
+        field("hours", DataType::Int32, "hours with a value; null for a reading that was published as daily"),
+        field("complete", DataType::Boolean, "whether the day has 75% of its sampled hours, or hours_min"),
+        field("value", DataType::Float64, "the statistic, truncated as in 40 CFR 50"),
+        field("aqi", DataType::Int32, "US AQI of value, by the breakpoints of that day or the argument standard"),
+        field("category", DataType::Int8, "category of aqi, from 1 (Good) to 6 (Hazardous)"),
+        field("statistic", dictionary_type(), "mean, max 1-hour mean or max 8-hour mean"),
+        field("mean", DataType::Float64, "mean of the hours, not truncated"),
+        field("duration", DataType::Int64, "86400 seconds, unless a published reading has another length"),
+    ])
+});
+
+/// Explains that `name` does not exist if it would be a view of one of `tables`.
+pub fn explain_missing_view(name: &str, tables: &[String]) -> Option<String> {
+    let table = VIEWS.iter().find_map(|view| name.strip_suffix(view.suffix))?;
+    let message = || format!("table \"{name}\" does not exist; {}", missing_views_message(table));
+    tables.iter().any(|stored| stored == table).then(message)
+}
+
+fn sites(table: &QueryTable, tables: &QueryTables, arguments: &ViewArguments) -> Result<ViewDefinition, SqlError> {
+    let hours = hours_argument(arguments)?;
+    let SupportingTables { rules, sites, .. } = SupportingTables::of(table, tables)?;
+    let layout = SqlLayout::new(&table.name, table.schema(), &described_by(table, &sites)?)?;
+    Ok(ViewDefinition::Sql(layout.sites(rules.map(|rules| (&*rules.name, rules.schema())), hours)))
+}
+
+fn hours_argument(arguments: &ViewArguments) -> Result<Option<i64>, String> {
+    let Some(text) = arguments.get("hours") else { return Ok(None) };
+    match text.parse::<i64>() {
+        Ok(hours) if (1..=RECENT_HOURS_MAX).contains(&hours) => Ok(Some(hours)),
+        _ => Err(format!("hours must be a whole number from 1 to {RECENT_HOURS_MAX}, not {text}")),
+    }
+}
+
+fn site_details(table: &QueryTable, tables: &QueryTables, _: &ViewArguments) -> Result<ViewDefinition, SqlError> {
+    let sites = SupportingTables::of(table, tables)?.sites;
+    Ok(ViewDefinition::Sql(site_tables::present(&described_by(table, &sites)?)))
+}
+
+fn described_by(table: &QueryTable, sites: &[&QueryTable]) -> Result<Vec<SiteTable>, String> {
+    sites.iter().map(|sites| SiteTable::new(&sites.name, sites.schema(), table.schema())).collect()
+}
+
+fn hourly(table: &QueryTable, tables: &QueryTables, _: &ViewArguments) -> Result<ViewDefinition, SqlError> {
+    let parts = series_views(table, tables, Arc::new(Hourly), 2 * HOUR_S)?;
+    Ok(ViewDefinition::Series { parts, schema: HOURLY.clone() })
+}
+
+fn checked(table: &QueryTable, tables: &QueryTables, _: &ViewArguments) -> Result<ViewDefinition, SqlError> {
+    let reducer = |layout| Arc::new(CheckedHours { layout, recent_from: None }) as Arc<dyn Reducer>;
+    let parts = site_views(table, tables, &reducer, 2 * HOUR_S, LOOK_BACK_S)?;
+    Ok(ViewDefinition::Series { parts, schema: CHECKED.clone() })
+}
+
+fn recent(table: &QueryTable, tables: &QueryTables, arguments: &ViewArguments) -> Result<ViewDefinition, SqlError> {
+    let hours = hours_argument(arguments)?.unwrap_or(RECENT_HOURS_DEFAULT);
+    let given = arguments.get("at");
+    let invalid =
+        || format!("at must be a time such as '2024-06-01 12:00Z', not {}", given.map_or("missing", String::as_str));
+    let at: Option<i64> = match given {
+        Some(text) => parse_timestamp(text, Some(TimeZoneRules::Fixed(0))).ok().map(|time| time.div_euclid(SECOND)),
+        None => arguments.get(STATEMENT_TIME).and_then(|now| now.parse().ok()),
+    };
+    let at = at.ok_or_else(invalid)?;
+    let from = at - hours * HOUR_S;
+    // The oldest hour can start an hour before its reading.
+    let is_read =
+        starts_between(table.schema(), from - HOUR_S - LOOK_BACK_S, at + CLOCK_LEAD_MAX_S).ok_or_else(invalid)?;
+    let reducer = |layout| Arc::new(CheckedHours { layout, recent_from: Some(from) }) as Arc<dyn Reducer>;
+    let mut parts = site_views(table, tables, &reducer, 0, 0)?;
+    for part in &mut parts {
+        part.conditions.push(is_read.clone());
+    }
+    Ok(ViewDefinition::Series { parts, schema: RECENT.clone() })
+}
+
+fn daily(table: &QueryTable, tables: &QueryTables, arguments: &ViewArguments) -> Result<ViewDefinition, SqlError> {
+    let hours_min = arguments.get("hours_min").map(|text| {
+        let hours = text.parse::<usize>().ok().filter(|hours| (1..=24).contains(hours));
+        hours.ok_or_else(|| format!("hours_min must be a whole number from 1 to 24, not {text}"))
+    });
+    let interval_s = table.schema().declaration.as_ref().and_then(|declaration| declaration.interval_s);
+    let hours_min = hours_min.transpose()?.or(interval_s.map(|seconds| hours_min_for(seconds.into())));
+    let standard = arguments
+        .get("standard")
+        .map(|name| parse_standard(name).map_err(|_| format!("standard must be '2012' or '2024', not {name}")));
+    let daily = Daily { hours_min, standard: standard.transpose()? };
+    // The last 8-hour mean ends 31 hours after midnight, and a time zone is less than a day from UTC. The first one
+    // starts 7 hours before midnight, so this also covers the look-back of its checks.
+    let margin_s = 31 * HOUR_S + DAY_S;
+    // Without checks and calibrations, each series can be read and computed by itself, which is faster.
+    let parts = if is_from_agencies(table) && SupportingTables::of(table, tables)?.calibrations.is_none() {
+        series_views(table, tables, Arc::new(daily), margin_s)?
+    } else {
+        let reducer = |layout| Arc::new(CheckedDays { layout, daily }) as Arc<dyn Reducer>;
+        site_views(table, tables, &reducer, margin_s, 0)?
+    };
+    Ok(ViewDefinition::Series { parts, schema: DAILY.clone() })
+}
+
+fn current_schema() -> TableSchema {
+    let computed = vec![
+        field("last_utc", instant_type(), "start of the pollutant's last reading"),
+        field("raw", DataType::Float64, "mean of the newest hour, before checks and calibration"),
+        field("value", DataType::Float64, "checked concentration, averaged as the index requires; null if unusable"),
+        field("status", dictionary_type(), "ok, extrapolated, or the reason why there is no index"),
+        field("calibration", dictionary_type(), "calibration of the newest hour"),
+        field("aqi", DataType::Int32, "US AQI of value, or the index that the argument index names"),
+        field("category", DataType::Int8, "category of aqi, from 1"),
+        field("category_name", dictionary_type(), "name of the category"),
+    ];
+    let states = vec![
+        field("site_status", dictionary_type(), "outdoor, indoor, private or retired"),
+        field("is_stale", DataType::Boolean, "whether the last reading is too old to describe the present"),
+    ];
+    let series = copied(&["site_id", "parameter", "unit"]);
+    schema([series, computed, copied(&["site_name", "latitude", "longitude"]), states].concat())
+}
+
+fn checked_columns(utc_role: ColumnRole) -> Vec<ColumnDef> {
+    let computed = vec![
+        ColumnDef::new("utc", instant_type(), utc_role).described("start of the hour"),
+        field("local_time", WALL_CLOCK_TYPE, "start of the hour in local standard time"),
+        field("raw", DataType::Float64, "mean of the readings that are not flagged"),
+        field("value", DataType::Float64, "checked and calibrated mean; null unless status is ok or extrapolated"),
+        field("status", dictionary_type(), "ok, extrapolated, or the first check that failed"),
+        field("calibration", dictionary_type(), "the calibration of value, if any"),
+        field("uncalibrated", DataType::Float64, "checked mean before the calibration"),
+        field("readings", DataType::Int64, "number of readings that are not flagged"),
+        field("expected", DataType::Int64, "number of readings in a full hour; null if the interval is unknown"),
+        flagged(),
+        field("channel_a", DataType::Float64, "raw mean of the first channel"),
+        field("channel_b", DataType::Float64, "raw mean of the second channel"),
+        field("humidity", DataType::Float64, "mean relative humidity, if the calibration needs it"),
+        field("is_agency", DataType::Boolean, "whether an agency has checked the readings, so that only flags apply"),
+    ];
+    [copied(&["source", "site_id", "parameter", "unit"]), computed, copied(&SITE)].concat()
+}
+
+fn flagged() -> ColumnDef {
+    field("flagged", DataType::Int64, "number of readings that would be valid without the rules in TABLE_flags")
+}
+
+fn field(name: &str, data_type: DataType, description: &str) -> ColumnDef {
+    ColumnDef::new(name, data_type, ColumnRole::Field).described(description)
+}
+
+/// Returns columns of a reading and of its site.
+fn copied(names: &[&str]) -> Vec<ColumnDef> {
+    let status = ColumnDef::new("site_status", dictionary_type(), ColumnRole::Tag)
+        .described("outdoor, indoor, private or retired");
+    let columns = readings::columns().iter().chain([&status]).filter(|column| names.contains(&column.name.as_str()));
+    columns.map(|column| ColumnDef { nullable: true, ..column.clone() }).collect()
+}
+
+fn series_schema(computed: Vec<ColumnDef>) -> TableSchema {
+    schema([copied(&SERIES[..4]), computed, copied(&SERIES[4..]), copied(&SITE), vec![flagged()]].concat())
+}
+
+fn schema(columns: Vec<ColumnDef>) -> TableSchema {
+    let definition = TableDefinition { columns, ..TableDefinition::default() };
+    let granularity = definition.time_column().map(|_| Granularity::Day);
+    TableSchema::new(TableDefinition { granularity, ..definition }).expect("the definition is valid")
+}
