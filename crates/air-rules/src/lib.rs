@@ -7,6 +7,7 @@ pub mod indices;
 pub mod limits;
 pub mod month;
 pub mod names;
+pub mod site_status;
 pub mod units;
 
 /// The seconds of an hour.

@@ -11,11 +11,14 @@ use crate::table::{SchemaError, TableDefinition};
 use crate::value_expression;
 
 /// The maximum number of value columns. The views scan the table once for each.
-pub const VALUES_MAX: usize = 20;
+pub const VALUES_MAX: usize = 64;
 /// The maximum number of error values of a value. Every reading is compared with each.
 pub const ERROR_VALUES_MAX: usize = 16;
 /// The column in which devices report the status of their site. It need not be declared.
 pub const STATUS_COLUMN: &str = "site_status";
+/// The column that marks the readings of an instrument that reports on change. It has the greatest number of seconds
+/// between two reports, for which a reading stays in force. It need not be declared.
+pub const HOLD_COLUMN: &str = "hold_s";
 
 /// The meaning of a table's columns. The time of a reading is in the time column.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -81,7 +84,7 @@ pub struct Checks {
     pub range: Option<[Number; 2]>,
     /// The readings by which the instrument reports an error.
     pub error_values: Vec<Number>,
-    /// Whether the value is one of the two channels of an instrument. A parameter and unit has none or two.
+    /// Whether the value is one of the two channels of an instrument. See [`Declaration::first_channel`].
     pub is_channel: bool,
     /// The correction of the hours that no calibration covers.
     pub correction: Option<Correction>,
@@ -200,11 +203,12 @@ impl DeclaredValue {
         if error_values.len() > ERROR_VALUES_MAX {
             return Err(format!("it has {} error values, and the limit is {ERROR_VALUES_MAX}", error_values.len()));
         }
-        let channels = values.iter().filter(|other| other.checks.is_channel && other.is_twin_of(self));
-        if *is_channel && channels.clone().count() != 2 {
-            return Err("exactly two values of a parameter and unit must be channels".to_owned());
+        let mut channels = Vec::from_iter(values.iter().filter(|other| other.is_twin_of(self)));
+        channels.retain(|other| other.checks.is_channel);
+        if *is_channel && channels.len() % 2 != 0 {
+            return Err("the channels of a parameter and unit must form pairs".to_owned());
         }
-        if *is_channel && channels.clone().any(|other| other.checks.correction != *correction) {
+        if *is_channel && channels.chunks(2).any(|pair| pair[0].checks.correction != pair[1].checks.correction) {
             return Err("both channels must have the same correction; name their parameter instead of one".to_owned());
         }
         if correction.is_some() {
@@ -220,6 +224,18 @@ impl DeclaredValue {
 }
 
 impl Declaration {
+    /// Returns the index of channel A of the pair that has the value at `index`, if that is a channel. The channels of a
+    /// parameter and unit form pairs in the order of the values.
+    pub fn first_channel(&self, index: usize) -> Option<usize> {
+        let value = &self.values[index];
+        if !value.checks.is_channel {
+            return None;
+        }
+        let mut earlier = Vec::from_iter(0..index);
+        earlier.retain(|other| self.values[*other].checks.is_channel && self.values[*other].is_twin_of(value));
+        if earlier.len() % 2 == 0 { Some(index) } else { earlier.pop() }
+    }
+
     /// Returns the `variant` of the readings of one of the values: its name, if it has a twin.
     pub fn variant<'a>(&self, value: &'a DeclaredValue) -> Option<&'a str> {
         let has_twin = self.values.iter().filter(|other| other.is_twin_of(value)).count() > 1;

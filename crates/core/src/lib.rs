@@ -43,6 +43,7 @@ pub mod ids;
 pub mod lengths;
 pub mod memory;
 pub mod moment;
+pub mod network;
 pub mod observations;
 pub mod partition_id;
 pub mod pinned_table;

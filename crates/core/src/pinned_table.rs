@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use crate::network::Network;
 use crate::stats::PartitionStats;
 use crate::{Date, PartitionId, TableSchema};
 
@@ -35,6 +36,8 @@ pub struct PinnedTable {
     /// The built-in views of a hidden table that queries may read nevertheless.
     pub granted_views: Vec<String>,
     pub schema: TableSchema,
+    /// The network of several tables to which the table belongs, if any.
+    pub network: Option<Arc<Network>>,
     /// Whether a range query that names no table reads this one.
     pub is_default: bool,
     /// The version number, if the table was imported.
@@ -63,6 +66,7 @@ impl PinnedTable {
             supporting_name: None,
             granted_views: Vec::new(),
             schema,
+            network: None,
             is_default: false,
             version: None,
             partitions: Arc::new(partitions),

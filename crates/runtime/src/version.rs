@@ -9,7 +9,7 @@ use overlay_storage::LAYOUT_VERSION;
 ///
 /// Add a row for a wire change that nodes of the last release cannot handle. Also add one if a function changes its
 /// meaning, because plans refer to functions by name. A row needs a new release number in `Cargo.toml`.
-const PROTOCOLS: &[(u32, &str)] = &[(20, "0.2.0")];
+const PROTOCOLS: &[(u32, &str)] = &[(20, "0.2.0"), (21, "0.3.0")];
 
 /// The protocol version of this build.
 pub const PROTOCOL_VERSION: u32 = PROTOCOLS[PROTOCOLS.len() - 1].0;
