@@ -102,11 +102,9 @@ pub fn authorize_upload(extensions: &Extensions, table: &str) -> Result<Option<C
 /// Passes the request on if the policy allows it, and responds with the rejection otherwise.
 pub async fn enforce(State(access): State<Arc<AccessControl>>, request: Request, next: Next) -> Response {
     let (mut head, body) = request.into_parts();
-    let is_misdirected = head.method != Method::POST && access_policy::is_device_route(head.uri.path());
-    let is_served = !access.is_for_devices || (access_policy::is_line_protocol(head.uri.path()) && !is_misdirected);
+    let is_served = !access.is_for_devices || access_policy::is_served_to_devices(&head.method, &head.uri);
     let Some((kind, permission)) = access_policy::lookup(head.uri.path()).filter(|_| is_served) else {
-        let is_write = access.is_for_devices && (head.method == Method::POST || is_misdirected);
-        let attempt = is_write.then(|| Attempt::new(&access, &head));
+        let attempt = access.is_for_devices.then(|| Attempt::new(&access, &head));
         let response = not_found(Request::from_parts(head, body)).await;
         if let Some(attempt) = attempt {
             let message = "the path is unknown, or the method is not POST; use /device, or /write for line protocol";

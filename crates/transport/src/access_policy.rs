@@ -127,6 +127,14 @@ pub const HTTP_ROUTES: &[(&str, Permission)] = &[
     ("/api/v1/history", Read),
     ("/api/v1/undo/{name}", Write),
     ("/api/v1/declare/{name}", Write),
+    ("/api/v1/parameters/{name}", Read),
+    ("/api/v1/flags/{name}", Read),
+    ("/api/v1/add-flag/{name}", Write),
+    ("/api/v1/remove-flag/{name}", Write),
+    ("/api/v1/sites/{name}", Read),
+    ("/api/v1/edit-site/{name}", Write),
+    ("/api/v1/calibrations/{name}", Read),
+    ("/api/v1/comparison/{name}", Read),
     ("/api/v1/publish/{name}", Admin),
     ("/api/v1/session", Append),
     ("/api/v1/alerts", Read),
@@ -146,6 +154,7 @@ pub const HTTP_ROUTES: &[(&str, Permission)] = &[
     ("/api/v1/public/{name}", Public),
     ("/api/v1/public/{name}/hourly.csv", Public),
     ("/api/v1/strategies", Public),
+    ("/api/v1/air-rules", Public),
     ("/api/v1/map", Public),
     ("/api/v1/map.pmtiles", Public),
     ("/api/v1/openapi.json", Public),
@@ -205,6 +214,14 @@ const TABLE_SCOPED_PATHS: &[&str] = &[
     "/api/v1/tables/{name}",
     "/api/v1/history",
     "/api/v1/undo/{name}",
+    "/api/v1/parameters/{name}",
+    "/api/v1/flags/{name}",
+    "/api/v1/add-flag/{name}",
+    "/api/v1/remove-flag/{name}",
+    "/api/v1/sites/{name}",
+    "/api/v1/edit-site/{name}",
+    "/api/v1/calibrations/{name}",
+    "/api/v1/comparison/{name}",
     "/api/v1/session",
     "/api/v1/status",
 ];
@@ -259,7 +276,21 @@ pub fn is_write(method: &Method, uri: &Uri) -> bool {
     let is_dry_run = || uri.query().unwrap_or_default().split('&').any(|pair| pair == "dry_run=true");
     let is_upload = || matches("/api/v1/tables/{name}", uri.path()) && !is_dry_run();
     let has_lines = ["/write", "/api/v2/write", "/api/v3/write_lp"].contains(&uri.path());
-    method == Method::POST && (has_lines || is_device_route(uri.path()) || is_upload())
+    match *method {
+        Method::POST => has_lines || is_device_route(uri.path()) || is_upload(),
+        Method::GET => is_device_route(uri.path()),
+        _ => false,
+    }
+}
+
+/// Returns whether the listener for devices serves a request.
+pub fn is_served_to_devices(method: &Method, uri: &Uri) -> bool {
+    match uri.path() {
+        path if method == Method::OPTIONS => LINE_PROTOCOL_PATHS.contains(&path),
+        "/query" => method == Method::GET || method == Method::POST,
+        "/ping" | "/health" => method == Method::GET || method == Method::HEAD,
+        path => is_line_protocol(path) && is_write(method, uri),
+    }
 }
 
 fn matches(pattern: &str, path: &str) -> bool {

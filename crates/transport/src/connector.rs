@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use socket2::TcpKeepalive;
@@ -58,8 +59,23 @@ pub struct Connection {
     on_read: Option<Box<dyn Fn() + Send>>,
     /// The end of an incoming stream or its error, while it is withheld from the reader.
     end: Option<io::Result<()>>,
-    /// The byte that [`Connection::peek`] has taken from the stream.
-    peeked: Option<u8>,
+    /// The bytes that are read before the rest of the stream.
+    unread: Bytes,
+    _no_request: Option<NoRequestGuard>,
+}
+
+/// Runs a callback when it is dropped, unless a request has begun on its connection.
+struct NoRequestGuard {
+    lease: ConnectionLease,
+    callback: Box<dyn Fn() + Send>,
+}
+
+impl Drop for NoRequestGuard {
+    fn drop(&mut self) {
+        if !self.lease.writes().has_had_request() {
+            (self.callback)();
+        }
+    }
 }
 
 /// The remote end of an incoming connection, as far as it is known.
@@ -86,13 +102,20 @@ impl Connection {
             write_has_yielded: false,
             on_read: None,
             end: None,
-            peeked: None,
+            unread: Bytes::new(),
+            _no_request: None,
         }
     }
 
     /// Sets a callback that runs whenever data arrives.
     pub fn with_read_callback(self, on_read: impl Fn() + Send + 'static) -> Connection {
         Connection { on_read: Some(Box::new(on_read)), ..self }
+    }
+
+    /// Sets a callback that runs if an incoming connection ends without a request that the HTTP server could parse.
+    pub fn with_no_request_callback(self, callback: impl Fn() + Send + 'static) -> Connection {
+        let guard = self.caller.lease.clone().map(|lease| NoRequestGuard { lease, callback: Box::new(callback) });
+        Connection { _no_request: guard, ..self }
     }
 
     /// Records the caller's address and the connection's lease.
@@ -110,8 +133,13 @@ impl Connection {
     /// Waits for the next byte, and leaves it to be read.
     pub async fn peek(&mut self) -> io::Result<u8> {
         let byte = self.read_u8().await?;
-        self.peeked = Some(byte);
+        self.unread(&[byte]);
         Ok(byte)
+    }
+
+    /// Puts bytes before those that are yet to be read.
+    pub fn unread(&mut self, bytes: &[u8]) {
+        self.unread = [bytes, &self.unread[..]].concat().into();
     }
 
     /// Marks the connection as having arrived over a Unix socket.
@@ -183,8 +211,9 @@ impl AsyncRead for Connection {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         ready!(self.poll_yield(cx));
         self.check_evicted(cx)?;
-        if let Some(byte) = self.peeked.take_if(|_| buf.remaining() > 0) {
-            buf.put_slice(&[byte]);
+        if !self.unread.is_empty() {
+            let count = self.unread.len().min(buf.remaining());
+            buf.put_slice(&self.unread.split_to(count));
             return Poll::Ready(Ok(()));
         }
         if self.end.is_some() {

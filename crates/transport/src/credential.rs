@@ -91,7 +91,7 @@ pub(super) fn line_protocol_secret(head: &Parts) -> Option<String> {
 }
 
 /// Returns the first token in the credentials, the path, the query or any header. A device may offer only one of them.
-fn token_anywhere(head: &Parts) -> Option<String> {
+pub(super) fn token_anywhere(head: &Parts) -> Option<String> {
     let presented = presented_token(&head.headers).unwrap_or_default();
     let headers = head.headers.values().filter_map(|value| value.to_str().ok());
     let places = [presented.as_str(), head.uri.path(), head.uri.query().unwrap_or_default()].into_iter().chain(headers);

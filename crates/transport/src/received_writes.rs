@@ -67,6 +67,7 @@ impl ReceivedWrites {
 /// Tracks the writes in progress on one connection.
 #[derive(Debug, Default)]
 pub(crate) struct ConnectionWrites {
+    has_had_request: AtomicBool,
     is_latest_request: AtomicBool,
     /// The number of writes that were received and have no response yet.
     unanswered: AtomicUsize,
@@ -76,6 +77,12 @@ pub(crate) struct ConnectionWrites {
 impl ConnectionWrites {
     pub(crate) fn begin_request(&self, is_write: bool) {
         self.is_latest_request.store(is_write, Ordering::Relaxed);
+        self.has_had_request.store(true, Ordering::Relaxed);
+    }
+
+    /// Returns whether any request has begun.
+    pub(crate) fn has_had_request(&self) -> bool {
+        self.has_had_request.load(Ordering::Relaxed)
     }
 
     /// Returns whether the latest request is a write.

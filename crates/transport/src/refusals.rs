@@ -19,7 +19,7 @@ use parking_lot::Mutex;
 
 use crate::access_control::AccessControl;
 use crate::connector::Caller;
-use crate::credential::{line_protocol_secret, token_hash};
+use crate::credential::{line_protocol_secret, token_anywhere, token_hash};
 use crate::principal::Principal;
 
 /// The maximum number of warnings in a minute. Each sender gets at most one.
@@ -184,7 +184,7 @@ impl<'a> Attempt<'a> {
     pub(super) fn new(access: &'a AccessControl, head: &Parts) -> Attempt<'a> {
         let token = match Principal::of(&head.extensions) {
             // The table also has revoked and expired tokens.
-            Principal::Anonymous => line_protocol_secret(head).and_then(|secret| {
+            Principal::Anonymous => line_protocol_secret(head).or_else(|| token_anywhere(head)).and_then(|secret| {
                 access.line_authenticator.tokens.read().get(&token_hash(&secret)).map(|token| token.name.clone())
             }),
             principal => Some(principal.name().to_owned()),

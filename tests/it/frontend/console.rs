@@ -195,6 +195,12 @@ async fn changes_need_a_valid_session_and_a_post_from_the_same_origin() {
                 .await
                 .assert_rejected(403, "CROSS_SITE_REQUEST");
         }
+        if path.starts_with("/device") {
+            // A GET can write here, but only with the token of a device.
+            let response = send_request(address, &with_headers(&get(&format!("{path}?pm25=1")), &operator)).await;
+            assert!(response.status >= 400 && response.text().contains("token"), "{path}: {}", response.text());
+            continue;
+        }
         let status = send_request(address, &with_headers(&get(&path), &operator)).await.status;
         assert_eq!(
             status == 405,

@@ -1,6 +1,7 @@
-//! Serves the route to which devices post JSON or forms, and the routes that add, list and remove devices.
+//! Serves the route to which devices post JSON or forms, and the routes that manage devices.
 //!
-//! Success is 200, the only status that all devices accept. `Content-Type` and unknown parameters are ignored.
+//! Success is 200, the only status that all devices accept. `Content-Type` and unknown parameters are ignored. A GET has
+//! its form in the URL.
 
 use std::sync::Arc;
 
@@ -11,6 +12,7 @@ use axum::http::{Method, Uri};
 use axum::middleware;
 use axum::response::{IntoResponse, Response};
 use axum::routing::{MethodRouter, get, post};
+use bytes::Bytes;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
 use overlay_transport::access_policy::DEVICE_PATH;
@@ -32,12 +34,12 @@ const MESSAGE_BYTES_MAX: usize = 256 << 10;
 
 /// Builds a router that has only the route for messages.
 pub fn routes(devices: Devices) -> Router {
-    let router = PATHS.into_iter().fold(Router::new(), |router, path| router.route(path, post(write)));
+    let router = PATHS.into_iter().fold(Router::new(), |router, path| router.route(path, post(write).get(write)));
     router.layer(middleware::map_response(with_security_headers)).with_state(devices)
 }
 
 pub(super) fn management_routes() -> [(&'static str, MethodRouter<Arc<HttpFrontend>>); 2] {
-    [("/api/v1/devices", get(list)), ("/api/v1/devices/{name}", post(change).delete(change))]
+    [("/api/v1/devices", get(list)), ("/api/v1/devices/{name}", post(change).patch(assign).delete(change))]
 }
 
 async fn write(State(devices): State<Devices>, request: Request) -> Response {
@@ -45,11 +47,9 @@ async fn write(State(devices): State<Devices>, request: Request) -> Response {
     // The body counts towards the node's request buffers until this stream is dropped.
     let mut fragments = body.into_data_stream();
     let mut details = WriteDetails::default();
-    let outcome = match read_body_up_to(&mut fragments, MESSAGE_BYTES_MAX).await {
-        Ok(body) => {
-            let messages = [DeviceMessage { topic: topic(&head.uri), body: body.into(), received_ns: None }];
-            devices.write(&messages, Principal::of(&head.extensions), &mut details).await
-        }
+    let body = read_body_up_to(&mut fragments, MESSAGE_BYTES_MAX).await;
+    let outcome = match body.and_then(|body| message(&head, body.into())) {
+        Ok(message) => devices.write(&[message], Principal::of(&head.extensions), &mut details).await,
         Err(failure) => Err(failure),
     };
     let failure = match outcome {
@@ -65,13 +65,36 @@ async fn write(State(devices): State<Devices>, request: Request) -> Response {
     response
 }
 
+fn message(head: &Parts, mut body: Bytes) -> Result<DeviceMessage, Failure> {
+    if head.method != Method::POST && body.is_empty() {
+        body = parameters(&head.uri).into();
+        if body.is_empty() || head.method != Method::GET {
+            return Err(Failure::new(
+                Reason::Malformed,
+                "the request has no readings; use POST, or GET with a form in the URL",
+            ));
+        }
+    }
+    Ok(DeviceMessage { topic: topic(&head.uri), body, received_ns: None })
+}
+
 /// Returns the path after the route and the query, without the parts that hold a token.
 fn topic(uri: &Uri) -> String {
-    let is_kept = |part: &&str| !part.is_empty() && !part.contains(TOKEN_PREFIX);
-    let levels: Vec<&str> = uri.path().split('/').skip(2).filter(is_kept).collect();
-    // ChirpStack appends `?event=up` even to a URL that has a query.
-    let parameters: Vec<&str> = uri.query().unwrap_or_default().split(['&', '?']).filter(is_kept).collect();
-    if parameters.is_empty() { levels.join("/") } else { format!("{}?{}", levels.join("/"), parameters.join("&")) }
+    let path = uri.path().split('&').next().unwrap_or_default();
+    let levels = join_without_tokens(path.split('/').skip(2), "/");
+    let parameters = parameters(uri);
+    if parameters.is_empty() { levels } else { format!("{levels}?{parameters}") }
+}
+
+/// Returns the parameters that hold no token. Ambient Weather appends `&PASSKEY=…` even to a URL that has no query, and
+/// ChirpStack `?event=up` even to one that has.
+fn parameters(uri: &Uri) -> String {
+    let target = uri.path_and_query().map_or("", |target| target.as_str());
+    join_without_tokens(target.split(['&', '?']).skip(1), "&")
+}
+
+fn join_without_tokens<'a>(parts: impl Iterator<Item = &'a str>, separator: &str) -> String {
+    Vec::from_iter(parts.filter(|part| !part.is_empty() && !part.contains(TOKEN_PREFIX))).join(separator)
 }
 
 async fn list(State(frontend): Frontend, request: Request) -> Outcome {
@@ -87,6 +110,14 @@ async fn change(State(frontend): Frontend, request: Request) -> Outcome {
     let device = serde_json::from_slice(&read_body(body).await?)
         .map_err(|error| Failure::new(Reason::InvalidQuery, format!("the body is not a valid device: {error}")))?;
     forward(&frontend, head, DeviceRequest::Add { name, device, random_digits: String::new() }).await
+}
+
+async fn assign(State(frontend): Frontend, request: Request) -> Outcome {
+    let (head, body) = request.into_parts();
+    let name = last_segment(&head.uri).to_owned();
+    let assignment = serde_json::from_slice(&read_body(body).await?)
+        .map_err(|error| Failure::new(Reason::InvalidQuery, format!("the body is not a valid assignment: {error}")))?;
+    forward(&frontend, head, DeviceRequest::Assign { name, assignment }).await
 }
 
 async fn forward(frontend: &HttpFrontend, head: Parts, request: DeviceRequest) -> Outcome {
@@ -105,6 +136,7 @@ mod tests {
             ("/device/ovl_1a/", ""),
             ("/device/ovl_1a/data/report/?x=1", "data/report?x=1"),
             ("/device?token=ovl_1a?event=up", "?event=up"),
+            ("/device/ovl_1a&PASSKEY=A&tempf=50", "?PASSKEY=A&tempf=50"),
             ("/device/roof?p=ovl_1a&event=join", "roof?event=join"),
         ] {
             assert_eq!(topic(&Uri::from_static(target)), expected);

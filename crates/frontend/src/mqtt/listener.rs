@@ -26,6 +26,7 @@ use tokio::time::timeout;
 use super::link::{Link, length_bytes, malformed};
 use super::session::{self, Peer};
 use super::source::{Intake, Source};
+use crate::http::request_repair;
 
 /// The protocol's name and level in CONNECT. The two versions differ in nothing else that matters here.
 const VERSION_3_1_1: &[u8] = b"\x00\x04MQTT\x04";
@@ -75,7 +76,16 @@ async fn dispatch(mut connection: Connection, intake: Intake, slots: Arc<Semapho
             let message = "the port for devices has no TLS; use mqtt:// or http://";
             source.refuse(Failure::new(Reason::Malformed, message), String::new());
         }
-        Ok(_) => drop(http.send(connection)),
+        Ok(_) => {
+            let mut connection = connection.with_no_request_callback(move || {
+                let message = "the connection had no valid HTTP request; check the device's protocol, and that its path \
+                               starts with /device or /write";
+                source.refuse(Failure::new(Reason::Malformed, message), String::new());
+            });
+            if request_repair::repair(&mut connection).await.is_ok() {
+                drop(http.send(connection));
+            }
+        }
         Err(_) => {}
     }
 }
