@@ -4,13 +4,16 @@
 //! An empty result shows only that no row meets all conditions together, so this module runs one query per condition.
 //! These queries are cheap: they stop at the first row, and partition pruning usually resolves them without a scan.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use arrow::array::RecordBatch;
 use arrow::datatypes::SchemaRef;
+use overlay_air_quality::operations::declare::Measure;
 use overlay_client::Client;
 use overlay_core::DateRange;
 use overlay_core::api::request::{BoundingBox, QueryKind, QuerySpec, RangeFilter, default_table};
+use overlay_core::declaration::Declaration;
 use overlay_core::suggestion::suggestion;
 use overlay_core::time_zone::TimeZone;
 use overlay_engine::message::ScanPath;
@@ -27,6 +30,9 @@ const DIAGNOSIS_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Maximum number of parameter names fetched for suggestions.
 const PARAMETERS_MAX: u64 = 40;
+
+/// Maximum number of pairs of a parameter and a unit that are checked for each declared value.
+const MEASURES_MAX: u64 = 200;
 
 /// Maximum number of table names fetched: enough for the sides of a conflict and a second table.
 const TABLES_MAX: u64 = 128;
@@ -60,16 +66,33 @@ pub async fn check_parameter_names(executor: QueryExecutor<'_>, sql: &str) -> Op
     Some(unknown_parameter_note(unknown, &existing_names))
 }
 
-/// Returns a warning if a column of `table` has numbers that the SQL function `normalizer` does not know as AQS codes.
-pub async fn check_codes(executor: QueryExecutor<'_>, table: &str, column: &str, normalizer: &str) -> Option<String> {
+/// Returns a warning if a column of `table` has numbers that are not known as AQS codes of parameters.
+pub async fn check_codes(executor: QueryExecutor<'_>, table: &str, column: &str) -> Option<String> {
     let quoted = column.replace('"', "\"\"");
     let sql = format!(
         r#"SELECT code FROM (SELECT DISTINCT "{quoted}" AS code FROM "{table}") AS codes
-        WHERE {normalizer}(code) ~ '^[0-9]+$' ORDER BY code"#
+        WHERE parameter_name(code) ~ '^[0-9]+$' ORDER BY code"#
     );
     let lookup = executor.query_rows(QueryKind::Sql(sql), PARAMETERS_MAX);
     let codes = tokio::time::timeout(DIAGNOSIS_TIMEOUT, lookup).await.ok().flatten()?.concat().join(", ");
     (!codes.is_empty()).then(|| format!("Warning: {column} has unknown AQS codes, whose readings get no AQI: {codes}."))
+}
+
+/// Returns the parameters and units of a declared table. Those in columns are omitted if they cannot be read in time.
+pub async fn measures(executor: QueryExecutor<'_>, table: &str, declaration: &Declaration) -> BTreeSet<Measure> {
+    let mut measures = BTreeSet::new();
+    for value in &declaration.values {
+        let Some(sql) = Measure::statement(table, value) else {
+            measures.insert(Measure::of(value));
+            continue;
+        };
+        let lookup = executor.query_rows(QueryKind::Sql(sql), MEASURES_MAX);
+        let Ok(Some(rows)) = tokio::time::timeout(DIAGNOSIS_TIMEOUT, lookup).await else { continue };
+        for [parameter, unit] in rows.into_iter().flat_map(<[String; 2]>::try_from) {
+            measures.insert(Measure { parameter, unit });
+        }
+    }
+    measures
 }
 
 /// Returns a note if a statement asks for the complete days of a daily view, and leaves their definition at its default.

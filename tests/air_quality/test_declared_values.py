@@ -122,6 +122,23 @@ class DeclaredValues(unittest.TestCase):
             self.assertIn(message, self.overlay(f"table declare refused {CHANNELS} {options}", code=2), options)
         self.overlay(f"table declare refused {CHANNELS} " + " ".join(f"--error-value {number}" for number in range(16)))
 
+    def test_a_unit_is_known_or_named_as_unknown(self):
+        rows = [f"2024-06-01T{hour:02}:00:00Z,{150 + hour},pbb,{hour},40\n" for hour in range(24)]
+        (self.node.dir / "gas.csv").write_text("time,no2,scale,rain_total,radon\n" + "".join(rows))
+        remark, suggested = self.overlay("import gas.csv").split("overlay table declare")
+        self.assertIn("replace each UNIT", remark)
+        declare = "table declare" + suggested.splitlines()[0]
+        self.assertIn("placeholder", self.overlay(declare, code=2))
+        self.assertIn("not a unit of NO2", self.overlay(declare.replace("UNIT", "pbb"), code=2))
+        self.assertIn("PRECIP_TOTAL is a running total", self.overlay(declare.replace("UNIT", "ppb")))
+
+        notes = self.overlay("table declare gas --value no2 --unit scale --value radon=RADON:Bq/m3")
+        for output in notes, self.node.call("doctor").stdout:
+            self.assertIn('"PBB" of NO2 is unknown', output)
+            self.assertIn('"BQ/M3" of RADON is unknown', output)
+        self.overlay("report gas --parameter NO2 --month 2024-06 --output gas.html")
+        self.assertIn("“PBB” of NO2 is unknown", (self.node.dir / "gas.html").read_text())
+
     def test_checks_are_suggested_explained_and_printed(self):
         suggested = self.load("paired")
         for option in "--channels pm25_a,pm25_b", "--value humidity=RHUM", "--value temperature=TEMP":

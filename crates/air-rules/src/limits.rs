@@ -33,7 +33,9 @@ const TOLERANCE: f64 = 1e-9;
 /// A limit for daily values, in the unit of the report. It is parsed from `NUMBER` or `NAME=NUMBER`.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Limit {
+    /// The name in the report, such as `US standard`.
     pub name: String,
+    /// The level as it is published.
     pub value: f64,
     /// The lowest value that is above the limit, if the limit's rule rounds values.
     pub exceeded_from: Option<f64>,
@@ -71,16 +73,21 @@ fn three_digits(value: f64) -> f64 {
     format!("{value:.2e}").parse().unwrap_or(value)
 }
 
-impl FromStr for Limit {
-    type Err = String;
+/// A string that is not a [`Limit`].
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{0:?} is not a limit; use a number without its unit, such as 25 or 'EU limit=25'")]
+pub struct ParseLimitError(String);
 
-    fn from_str(text: &str) -> Result<Limit, String> {
+impl FromStr for Limit {
+    type Err = ParseLimitError;
+
+    fn from_str(text: &str) -> Result<Limit, ParseLimitError> {
         let (name, number) = text.rsplit_once('=').unwrap_or(("limit", text));
         match number.trim().parse::<f64>() {
             Ok(value) if value.is_finite() && !name.trim().is_empty() => {
                 Ok(Limit { name: name.trim().to_owned(), value, exceeded_from: None })
             }
-            _ => Err(format!("{text:?} is not a limit; use a number without its unit, such as 25 or 'EU limit=25'")),
+            _ => Err(ParseLimitError(text.to_owned())),
         }
     }
 }
@@ -122,6 +129,7 @@ mod tests {
     fn a_limit_is_a_finite_number_with_an_optional_name() {
         assert_eq!("EU = 25".parse::<Limit>(), Ok(Limit { name: "EU".to_owned(), value: 25.0, exceeded_from: None }));
         assert!(!"25".parse::<Limit>().unwrap().is_exceeded_by(25.0));
+        assert!("25".parse::<Limit>().unwrap().is_exceeded_by(25.001));
         for text in ["NaN", "inf", "=25", "25 ppb", ""] {
             assert!(text.parse::<Limit>().is_err(), "{text}");
         }

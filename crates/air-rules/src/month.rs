@@ -69,13 +69,18 @@ impl fmt::Display for Month {
     }
 }
 
-impl FromStr for Month {
-    type Err = String;
+/// A string that is not a month from 1900 to 9998.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{0:?} is not a month; use YYYY-MM, for example 2024-06")]
+pub struct ParseMonthError(String);
 
-    fn from_str(text: &str) -> Result<Month, String> {
+impl FromStr for Month {
+    type Err = ParseMonthError;
+
+    fn from_str(text: &str) -> Result<Month, ParseMonthError> {
         match format!("{text}-01").parse::<Date>() {
             Ok(first) if (1900..9999).contains(&first.ymd().0) => Ok(Month { first }),
-            _ => Err(format!("{text:?} is not a month; use YYYY-MM, for example 2024-06")),
+            _ => Err(ParseMonthError(text.to_owned())),
         }
     }
 }
@@ -111,6 +116,7 @@ mod tests {
         assert_eq!(month("2024-02").days().count(), 29);
         assert_eq!(month("2026-12").end().to_string(), "2027-01-01");
         assert_eq!(month("2027-01").previous(), month("2026-12"));
+        assert_eq!([month("2024-01").name(), month("2024-12").name()], ["January", "December"]);
         assert_eq!(weekday(month("2024-06").first()), 5);
     }
 

@@ -1,4 +1,7 @@
 //! Normalises the names of parameters and units to AirNow's, which `observations` uses.
+//!
+//! Presets store these names, so a new alias would split the series of existing tables. Further spellings of a unit
+//! belong in [`crate::units`].
 
 /// Each name with its aliases, which are in the form that [`fold`] returns. Numbers are codes of EPA's Air Quality
 /// System (AQS), from its code tables of parameters and units.
@@ -27,6 +30,9 @@ const PARAMETERS: Aliases = &[
     ("RWD", "winddirectionresultant 61104"),
     ("SRAD", "sr solarradiation 63301"),
     ("PRECIP", "rf rainfall 65102"),
+    ("PRECIP_TOTAL", ""),
+    ("CO2", ""),
+    ("NOISE", ""),
 ];
 
 const UNITS: Aliases = &[
@@ -58,17 +64,8 @@ pub fn unit_name(name: &str) -> String {
 
 /// Returns whether `name` is a spelling of a listed parameter.
 pub fn is_known_parameter(name: &str) -> bool {
-    is_known(name, PARAMETERS)
-}
-
-/// Returns whether `name` is a spelling of a listed unit. A code is not, because `no2_1` states no unit.
-pub fn is_known_unit(name: &str) -> bool {
-    name.parse::<u32>().is_err() && is_known(name, UNITS)
-}
-
-fn is_known(name: &str, known: Aliases) -> bool {
-    let normalized = normalize(name, known);
-    known.iter().any(|(usual, _)| *usual == normalized)
+    let normalized = parameter_name(name);
+    PARAMETERS.iter().any(|(usual, _)| *usual == normalized)
 }
 
 fn normalize(name: &str, known: Aliases) -> String {
@@ -78,7 +75,7 @@ fn normalize(name: &str, known: Aliases) -> String {
         Err(_) if fold(name).parse::<u32>().is_ok() => return name.trim().to_ascii_uppercase(),
         Err(_) => fold(name),
     };
-    let found = known.iter().find(|(_, aliases)| aliases.split(' ').any(|alias| alias == folded));
+    let found = known.iter().find(|(_, aliases)| aliases.split_whitespace().any(|alias| alias == folded));
     found.map_or_else(|| name.trim().to_ascii_uppercase(), |(usual, _)| (*usual).to_owned())
 }
 
@@ -104,6 +101,52 @@ pub fn unit_symbol(unit: &str) -> &str {
         "PERCENT" => "%",
         "C" => "°C",
         "F" => "°F",
+        "MM" => "mm",
+        "MM/H" => "mm/h",
+        "DB" => "dB",
+        "DBA" => "dB(A)",
         other => other,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::units::{KnownUnit, units_of};
+
+    #[test]
+    fn normalises_aliases_and_codes() {
+        assert_eq!(
+            ["o3", "PM 2.5", "88101", " radon ", ""].map(parameter_name),
+            ["OZONE", "PM2.5", "PM2.5", "RADON", ""]
+        );
+        assert_eq!(
+            ["µg/m³", "W/m²", "%", "007", "1.05"].map(unit_name),
+            ["UG/M3", "WATTS/M2", "PERCENT", "PPM", "1.05"]
+        );
+        assert_eq!(["o3", "noise", "radon"].map(is_known_parameter), [true, true, false]);
+    }
+
+    #[test]
+    fn keeps_the_names_that_tables_have_stored() {
+        assert_eq!(["noise_LAeq", "Carbon dioxide"].map(parameter_name), ["NOISE_LAEQ", "CARBON DIOXIDE"]);
+        assert_eq!(["mph", "Inches (rainfall)"].map(unit_name), ["MPH", "INCHES (RAINFALL)"]);
+    }
+
+    #[test]
+    fn every_parameter_has_units_and_every_unit_is_known() {
+        for (parameter, _) in PARAMETERS {
+            assert!(!units_of(parameter).is_empty(), "{parameter}");
+        }
+        for (unit, _) in UNITS {
+            assert_eq!(KnownUnit::find(unit).unwrap().name, *unit);
+            assert_eq!(KnownUnit::find(unit_symbol(unit)).unwrap().name, *unit);
+        }
+    }
+
+    #[test]
+    fn symbols_are_the_usual_ones() {
+        let units = ["NG/M3", "UG/M3", "MG/M3", "PPB", "PPM", "PERCENT", "C", "F", "MM", "MM/H", "DB", "DBA", "K"];
+        assert_eq!(units.map(unit_symbol).join(" "), "ng/m³ µg/m³ mg/m³ ppb ppm % °C °F mm mm/h dB dB(A) K");
     }
 }

@@ -1,8 +1,7 @@
 //! Translates between a [`Declaration`] and the options of `overlay table declare`, and suggests one for a table.
 
-use overlay_air_rules::names::{fold, is_known_parameter, is_known_unit, parameter_name, unit_name};
+use overlay_air_rules::names::{fold, is_known_parameter, parameter_name};
 use overlay_columnar::line_protocol::{FIELD_SUFFIX, TAG_SUFFIX};
-use overlay_core::aqi::Parameter;
 use overlay_core::declaration::{Checks, Declaration, DeclaredValue, SitesTable, Term};
 use overlay_core::suggestion::shell_quote;
 use overlay_core::table::ColumnDef;
@@ -10,8 +9,11 @@ use overlay_core::{TableSchema, value_expression};
 use overlay_import::ImportSpec;
 use overlay_sql::syntax::guards::guard_expression;
 
+pub use super::declare_error::DeclareError;
 use super::declared_checks;
 pub use super::declared_checks::{CheckOptions, twin_notes, unpaired_channels};
+pub use super::declared_units::Measure;
+use super::declared_units::{PLACEHOLDER, constant, default_unit, is_pollutant, meaning_of, validate_unit};
 use super::site::parse_position;
 use crate::model::declared_value::check_expression;
 pub use crate::model::declared_value::{value_expr, value_sql};
@@ -62,8 +64,8 @@ impl Options {
     /// are the position of the only site of the table `name`.
     ///
     /// # Errors
-    /// Returns a message if the numbers are not a position, or if the table has a column of sites.
-    pub fn take_position(&mut self, name: &str, schema: &TableSchema) -> Result<Option<[f64; 2]>, String> {
+    /// Fails if the numbers are not a position, or if the table has a column of sites.
+    pub fn take_position(&mut self, name: &str, schema: &TableSchema) -> Result<Option<[f64; 2]>, DeclareError> {
         let (Some(north), Some(east)) = (&self.latitude, &self.longitude) else { return Ok(None) };
         let is_number =
             |text: &str| text.trim().parse::<f64>().is_ok() && schema.columns.iter().all(|column| column.name != text);
@@ -71,12 +73,10 @@ impl Options {
             return Ok(None);
         }
         let text = format!("{north},{east}");
-        let position = parse_position(&text).map_err(|reason| format!("invalid position {text}: {reason}"))?;
+        let position =
+            parse_position(&text).map_err(|reason| DeclareError::InvalidPosition { position: text.clone(), reason })?;
         if self.site.is_some() {
-            return Err(format!(
-                "one position cannot describe the sites of --site; omit the coordinates, and then place each site with \
-                 `overlay site {name} SITE --position {text}`"
-            ));
+            return Err(DeclareError::SharedPosition { table: name.to_owned(), position: text });
         }
         self.latitude = None;
         self.longitude = None;
@@ -87,10 +87,15 @@ impl Options {
     /// that the columns exist.
     ///
     /// # Errors
-    /// Returns a message if an option is malformed, or if one that cannot be inferred is missing.
-    pub fn declare(self, name: &str, schema: &TableSchema, sites: Option<&TableSchema>) -> Result<Declaration, String> {
+    /// Fails if an option is malformed, or if one that cannot be inferred is missing.
+    pub fn declare(
+        self,
+        name: &str,
+        schema: &TableSchema,
+        sites: Option<&TableSchema>,
+    ) -> Result<Declaration, DeclareError> {
         if self.is_end_stamped && self.duration_s.is_none() {
-            return Err("--stamp end needs the --duration of a reading".to_owned());
+            return Err(DeclareError::MissingDuration);
         }
         let mut declaration = Declaration {
             values: self.values.iter().map(|value| self.value(value, schema)).collect::<Result<_, _>>()?,
@@ -111,13 +116,10 @@ impl Options {
         if declaration.site.column().is_none()
             && let Some(site) = find(schema, SITE_NAMES).filter(|site| is_key(schema, site))
         {
-            return Err(format!(
-                "the table seems to have several sites; name their column, as in --site {}",
-                shell_quote(&site)
-            ));
+            return Err(DeclareError::MissingSite(shell_quote(&site)));
         }
         if sites.is_some() && declaration.latitude.is_none() && declaration.site_name.is_none() {
-            return Err("name the coordinates in the table of sites with --latitude and --longitude".to_owned());
+            return Err(DeclareError::MissingCoordinates);
         }
         for (table, of_sites) in [(Some(schema), false), (sites, true)] {
             let names = || table.iter().flat_map(|table| &table.columns).map(|column| &column.name);
@@ -130,65 +132,66 @@ impl Options {
         }
         let values = &declaration.values;
         if let Some(repeated) = values.iter().find(|a| values.iter().filter(|b| a.column == b.column).count() > 1) {
-            return Err(format!("--value names the column {:?} twice", repeated.column));
+            return Err(DeclareError::RepeatedValue(repeated.column.clone()));
         }
         if let Some(before) = &schema.declaration {
             let names = before.values.iter().map(|value| &value.column).chain(&before.removed);
             declaration.removed =
                 names.filter(|name| values.iter().all(|value| value.column != **name)).cloned().collect();
+            if declaration.latitude.is_none() {
+                declaration.removed.extend(before.latitude.clone());
+            }
         }
         self.checks.apply(&mut declaration.values, declaration.is_checked)?;
-        declaration.values.iter().try_for_each(|value| check_expression(value, schema))?;
+        for value in &declaration.values {
+            check_expression(value, schema)?;
+        }
         default_time_zone(&declaration)?;
         Ok(declaration)
     }
 
-    fn value(&self, text: &str, schema: &TableSchema) -> Result<DeclaredValue, String> {
+    fn value(&self, text: &str, schema: &TableSchema) -> Result<DeclaredValue, DeclareError> {
         let (column, meaning) = text.rsplit_once('=').unwrap_or((text, ""));
-        let (name, expression) = name_and_expression(column, schema)
-            .map_err(|reason| format!("{column} in --value is neither a column nor a valid expression: {reason}"))?;
+        let (name, expression) = name_and_expression(column, schema)?;
         let (parameter, unit) = meaning.split_once(':').unwrap_or((meaning, ""));
         // The text of an expression such as `pm10 - pm25` does not state its parameter.
         let named = if expression.is_none() || is_word(&name) { meaning_of(&name) } else { None };
         let (named_parameter, named_unit) = named.unzip();
         let parameter = match (parameter.trim(), &self.parameter) {
             ("", Some(column)) => Term::Column(column.clone()),
-            ("", None) => Term::Constant(named_parameter.ok_or_else(|| {
-                format!(
-                    "--value {text} names no known parameter; write {column}=PARAMETER:UNIT, or add --parameter COLUMN"
-                )
-            })?),
+            ("", None) => {
+                Term::Constant(named_parameter.ok_or_else(|| DeclareError::MissingParameter(column.to_owned()))?)
+            }
             (name, _) => Term::Constant(parameter_name(name)),
         };
+        let stated = constant(Some(&parameter));
         let unit = match (unit.trim(), &self.unit, &parameter) {
             ("", Some(column), _) => Some(Term::Column(column.clone())),
-            ("", None, Term::Column(_)) => {
-                return Err(format!("--parameter needs --unit COLUMN, or one unit as in --value {column}=:UG/M3"));
-            }
-            ("", None, Term::Constant(name)) => match named_unit.flatten().or(implied_unit(name)) {
-                // Without a unit there would be no AQI, and with a guess it might be wrong by a factor of 1,000.
-                None if is_pollutant(name) => {
-                    return Err(format!("--value {text} needs a unit, as in {column}={name}:PPB, PPM or UG/M3"));
+            ("", None, Term::Column(_)) => return Err(DeclareError::MissingUnitColumn(column.to_owned())),
+            ("", None, Term::Constant(_)) => match named_unit.flatten().or(default_unit(stated)) {
+                Some(PLACEHOLDER) if !is_known_parameter(stated) => None,
+                Some(PLACEHOLDER) => {
+                    return Err(DeclareError::MissingUnit { column: column.to_owned(), parameter: stated.to_owned() });
                 }
-                unit => unit.map(Term::Constant),
+                Some(unit) => Some(Term::Constant(validate_unit(column, stated, unit)?)),
+                None => None,
             },
-            (name, ..) => Some(Term::Constant(unit_name(name))),
+            (unit, ..) => Some(Term::Constant(validate_unit(column, stated, unit)?)),
         };
         Ok(DeclaredValue { column: name, parameter, unit, expression, checks: Checks::default() })
     }
 
-    fn sites_of(&self, schema: &TableSchema) -> Result<SitesTable, String> {
+    fn sites_of(&self, schema: &TableSchema) -> Result<SitesTable, DeclareError> {
         let table = self.sites_table().unwrap_or_default().to_owned();
         let stated = self.sites.as_deref().and_then(|sites| Some(sites.split_once('.')?.1.to_owned()));
         let site = stated.or_else(|| find(schema, &fold(self.site.as_ref()?))).or_else(|| find(schema, SITE_NAMES));
-        let site =
-            site.ok_or_else(|| format!("name the column of site IDs in {table}, as in --sites {table}.COLUMN"))?;
+        let site = site.ok_or_else(|| DeclareError::MissingSiteIds(table.clone()))?;
         Ok(SitesTable { table, site })
     }
 }
 
 /// Interprets `COLUMN` or `EXPRESSION [AS NAME]`. By default, an expression is named by its text without quotes.
-fn name_and_expression(text: &str, schema: &TableSchema) -> Result<(String, Option<String>), String> {
+fn name_and_expression(text: &str, schema: &TableSchema) -> Result<(String, Option<String>), DeclareError> {
     let columns: Vec<&str> = schema.columns.iter().map(|column| column.name.as_str()).collect();
     if is_word(text) || columns.iter().any(|name| name.eq_ignore_ascii_case(text)) {
         return Ok((text.to_owned(), None));
@@ -198,7 +201,8 @@ fn name_and_expression(text: &str, schema: &TableSchema) -> Result<(String, Opti
         Some(start) if is_word(&text[start + 4..]) => (&text[..start], Some(&text[start + 4..])),
         _ => (text, None),
     };
-    let sql = value_expression::quote_columns(sql, &columns)?;
+    let sql = value_expression::quote_columns(sql, &columns)
+        .map_err(|reason| DeclareError::MalformedExpression { text: text.to_owned(), reason })?;
     // The guards are stored, because the views, `overlay flag` and the console each evaluate the text.
     let sql = guard_expression(&sql).unwrap_or(sql);
     Ok((name.map_or_else(|| value_expression::default_name(&sql), str::to_owned), Some(sql)))
@@ -210,10 +214,6 @@ fn is_word(text: &str) -> bool {
 
 /// Returns the argument of `--value` that declares `value`.
 fn value_argument(value: &DeclaredValue) -> String {
-    let constant = |term: Option<&Term>| match term {
-        Some(Term::Constant(text)) => text.clone(),
-        _ => String::new(),
-    };
     let source = match &value.expression {
         Some(sql) if value.column == value_expression::default_name(sql) => sql.clone(),
         Some(sql) => format!("{sql} AS {}", value.column),
@@ -251,28 +251,41 @@ pub fn command(table: &str, declaration: &Declaration) -> String {
 }
 
 /// Returns the [`command`] that the names of a table's columns suggest, unless it has views or seems to hold other data.
-/// A unit that the names do not tell is the word `UNIT`.
-pub fn suggest(table: &str, schema: &TableSchema) -> Option<String> {
-    suggested_declaration(table, schema).map(|declaration| command(table, &declaration))
+pub fn suggest(table: &str, schema: &TableSchema) -> Option<Suggestion> {
+    let declaration = suggested_declaration(table, schema)?;
+    let mut instruction = "";
+    if has_placeholder(&declaration) {
+        instruction = " (replace each UNIT with the column's unit, such as PPB, UG/M3 or MM/H)";
+    }
+    Some(Suggestion { command: command(table, &declaration), instruction })
+}
+
+/// A suggested command.
+#[derive(Debug)]
+pub struct Suggestion {
+    /// The arguments of `overlay`. A unit that the names do not tell is the word `UNIT`.
+    pub command: String,
+    /// A space and a remark in parentheses if the command must be edited, and otherwise empty.
+    pub instruction: &'static str,
 }
 
 /// Returns the declaration that the command of [`suggest`] makes.
 ///
 /// # Errors
-/// Returns a message with the remedy if there is no suggestion, or if it lacks a unit.
-pub fn accept_suggestion(table: &str, schema: &TableSchema) -> Result<Declaration, String> {
+/// Fails if there is no suggestion, or if it lacks a unit.
+pub fn accept_suggestion(table: &str, schema: &TableSchema) -> Result<Declaration, DeclareError> {
     let Some(declaration) = suggested_declaration(table, schema) else {
-        return Err(format!("no declaration is suggested for {table}; {}", advice(table, schema)));
+        return Err(DeclareError::NoSuggestion { table: table.to_owned(), advice: advice(table, schema) });
     };
-    if declaration.values.iter().any(|value| value.unit == Some(unknown_unit())) {
+    if has_placeholder(&declaration) {
         let command = command(table, &declaration);
-        return Err(format!("the names of the columns do not state every unit; replace UNIT in: overlay {command}"));
+        return Err(DeclareError::IncompleteSuggestion { command });
     }
     Ok(Declaration { time_zone: imported_time_zone(schema), ..declaration })
 }
 
-fn unknown_unit() -> Term {
-    Term::Constant("UNIT".to_owned())
+fn has_placeholder(declaration: &Declaration) -> bool {
+    declaration.values.iter().any(|value| constant(value.unit.as_ref()) == PLACEHOLDER)
 }
 
 fn imported_time_zone(schema: &TableSchema) -> Option<String> {
@@ -287,8 +300,7 @@ fn suggested_declaration(table: &str, schema: &TableSchema) -> Option<Declaratio
     let mut has_pollutant = false;
     for ColumnDef { name, .. } in schema.columns.iter().filter(|column| column.data_type.is_numeric()) {
         let Some((parameter, unit)) = meaning_of(name) else { continue };
-        let unit = unit.or(implied_unit(&parameter)).map(Term::Constant);
-        let unit = unit.or_else(|| is_pollutant(&parameter).then(unknown_unit));
+        let unit = unit.or(default_unit(&parameter)).map(|unit| Term::Constant(unit.to_owned()));
         has_pollutant |= is_pollutant(&parameter);
         let parameter = Term::Constant(parameter);
         candidates.push(DeclaredValue {
@@ -305,7 +317,7 @@ fn suggested_declaration(table: &str, schema: &TableSchema) -> Option<Declaratio
         if is_airnow { ("fullaqsid", "rawconcentration") } else { (SITE_NAMES, VALUE_NAMES) };
     let mut values = declared_checks::main_values(&candidates);
     if !has_pollutant {
-        let unit = Some(find(schema, UNIT_NAMES).map_or_else(unknown_unit, Term::Column));
+        let unit = Some(find(schema, UNIT_NAMES).map_or(Term::Constant(PLACEHOLDER.to_owned()), Term::Column));
         let parameter = Term::Column(find(schema, PARAMETER_NAMES)?);
         values = vec![DeclaredValue {
             column: find(schema, value_names)?,
@@ -340,19 +352,19 @@ fn suggested_declaration(table: &str, schema: &TableSchema) -> Option<Declaratio
 /// Returns what to do about a table that has no declaration.
 pub fn advice(table: &str, schema: &TableSchema) -> String {
     match suggest(table, schema) {
-        Some(command) => format!("its columns suggest: overlay {command}"),
+        Some(Suggestion { command, instruction }) => format!("its columns suggest{instruction}: overlay {command}"),
         None if has_views(schema) => "it has the air-quality views without one".to_owned(),
         None => format!("make one as in: overlay table declare {table} --site COLUMN --value COLUMN=PM2.5:UG/M3"),
     }
 }
 
 /// Parses a duration such as `15m` into seconds.
-pub fn parse_duration(text: &str) -> Result<u32, String> {
+pub fn parse_duration(text: &str) -> Result<u32, DeclareError> {
     let (number, unit) = text.split_at(text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len()));
     let units = [("s", 1), ("m", 60), ("min", 60), ("h", 3600), ("d", 86_400)];
     let unit_s = units.into_iter().find_map(|(name, seconds)| (name == unit).then_some(seconds));
     let seconds = number.parse::<u32>().ok().zip(unit_s).and_then(|(number, unit_s)| number.checked_mul(unit_s));
-    seconds.ok_or_else(|| "expected a whole number followed by s, m, h or d".to_owned())
+    seconds.ok_or(DeclareError::InvalidDuration)
 }
 
 /// Describes how the views interpret the times of a declared table. `is_placed` says that an edit gives its site a
@@ -401,26 +413,6 @@ pub fn unread_columns(name: &str, schema: &TableSchema) -> Vec<String> {
 
 fn name_in_line(column: &str) -> &str {
     column.strip_suffix(TAG_SUFFIX).or(column.strip_suffix(FIELD_SUFFIX)).unwrap_or(column)
-}
-
-/// Returns the parameter, and possibly the unit, that a name such as `pm2_5` or `O3 (ppb)` states.
-fn meaning_of(column: &str) -> Option<(String, Option<String>)> {
-    let ends = column.match_indices(|c: char| !c.is_alphanumeric()).map(|(end, _)| end).chain([column.len()]);
-    // `pm1_0` is not PM10.
-    let is_fraction = |start: &str| ["_0", ".0"].iter().any(|zero| start.contains(zero));
-    let (parameter, rest) =
-        ends.map(|end| column.split_at(end)).rfind(|(start, _)| is_known_parameter(start) && !is_fraction(start))?;
-    let is_derived = ["aqi", "index", "flag", "count", "status", "id"].iter().any(|word| fold(rest).contains(word));
-    let unit = rest.trim_matches(['_', ' ', '(', ')', '[', ']']);
-    (!is_derived).then(|| (parameter_name(parameter), is_known_unit(unit).then(|| unit_name(unit))))
-}
-
-fn is_pollutant(parameter: &str) -> bool {
-    matches!(Parameter::from_name(parameter), Some(Parameter::Pollutant(_)))
-}
-
-fn implied_unit(parameter: &str) -> Option<String> {
-    parameter.starts_with("PM").then(|| "UG/M3".to_owned())
 }
 
 /// Returns the column that has the first of `names`.

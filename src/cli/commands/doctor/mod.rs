@@ -100,12 +100,13 @@ fn run_checks(global_args: &GlobalArgs, report: &mut DoctorReport) -> Result<(),
     report.add("links", fault_warning.into_iter().chain(links::check_links(&target.config, &probes)).collect());
     report.add("this host", host_sharing::check_host_sharing(&target.config, &local_ids, &probes));
     let mut entries = Vec::new();
-    let mut site_findings = Vec::new();
+    let mut table_findings = Vec::new();
     if probe::leader_status(&probes, &target.config.leader().id).is_some()
         && let Ok(client) = target::leader_client(global_args, &runtime)
     {
         entries = runtime.block_on(tables::list(&client));
-        site_findings = runtime.block_on(tables::check_sites(&client, &entries));
+        table_findings = runtime.block_on(tables::check_sites(&client, &entries));
+        table_findings.extend(runtime.block_on(tables::check_units(&client, &entries)));
     }
     let mut clock_findings = clocks::check_clocks(&probes);
     clock_findings.extend(tables::check_retention(&entries, &flag));
@@ -115,7 +116,7 @@ fn run_checks(global_args: &GlobalArgs, report: &mut DoctorReport) -> Result<(),
         Err(error) => vec![Finding::problem(format!("cannot check the data: {error}"), "try again")],
     };
     data.extend(tables::check_declarations(&entries));
-    data.extend(site_findings);
+    data.extend(table_findings);
     report.add("data", data);
     report.add("overlay", missing_partitions::check(&target.config, &probes, &flag));
     let mut disk_findings = local_host::check_disks(&target.config);

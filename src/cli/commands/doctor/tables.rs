@@ -1,14 +1,16 @@
-//! Checks for tables whose retention is paused, for readings that a declaration misses, and for mistakes about sites.
+//! Checks for tables whose retention is paused, for readings that a declaration misses, and for mistakes about units and sites.
 
 use std::time::Duration;
 
 use overlay_air_quality::operations::declare;
 use overlay_client::Client;
 use overlay_cluster::tables::TableEntry;
+use overlay_core::time_zone::TimeZone;
 
 use super::finding::Finding;
 use super::probe::PROBE_TIMEOUT;
 use crate::cli::commands::table::{PAUSE_CAUSE, site};
+use crate::cli::empty_result::{QueryExecutor, measures};
 
 /// How long to wait for the statements that read all tables of sites.
 const SITES_TIMEOUT: Duration = Duration::from_secs(10);
@@ -51,6 +53,25 @@ pub fn check_declarations(entries: &[(String, TableEntry)]) -> Vec<Finding> {
                  with --channels {pair} instead of --channels none"
             );
             findings.push(Finding::warning(warning, remedy));
+        }
+    }
+    findings
+}
+
+/// Returns a finding for each unknown unit of a declared table. It is a warning if the parameter is a known one.
+pub async fn check_units(client: &Client, entries: &[(String, TableEntry)]) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    for (name, entry) in entries {
+        let Some(declaration) = entry.current().and_then(|version| version.schema.declaration.as_deref()) else {
+            continue;
+        };
+        for measure in measures(QueryExecutor::Leader(client, TimeZone::default()), name, declaration).await {
+            let Some(problem) = measure.unknown_unit() else { continue };
+            let text = format!("in {name}, {problem}");
+            findings.push(match measure.remedy(name) {
+                Some(remedy) => Finding::warning(text, remedy),
+                None => Finding::ok(text),
+            });
         }
     }
     findings

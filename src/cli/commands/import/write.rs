@@ -171,8 +171,12 @@ impl Import<'_> {
         let previous = self.entry.as_ref().and_then(|entry| entry.current()).map(|version| &version.schema);
         match previous.and_then(|previous| previous.declaration.as_ref()).map(|kept| kept.check(schema)) {
             Some(Err(reason)) => eprintln!("warning: {name} has lost its declaration and its views: {reason}"),
-            None if summary.rows_before == 0 => declare::suggest(name, schema).iter().for_each(|command| {
-                eprintln!("for hourly and daily values with the AQI: overlay{} {command}", self.config_flag);
+            None if summary.rows_before == 0 => declare::suggest(name, schema).iter().for_each(|suggestion| {
+                let declare::Suggestion { command, instruction } = suggestion;
+                eprintln!(
+                    "for hourly and daily values with the AQI{instruction}: overlay{} {command}",
+                    self.config_flag
+                );
             }),
             _ => {}
         }

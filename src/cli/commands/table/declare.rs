@@ -10,9 +10,9 @@ use overlay_core::time_zone::TimeZone;
 use overlay_import::Stamp;
 use overlay_transport::services::TableEdit;
 
-use super::flag::Session;
+use super::session::Session;
 use super::{edit, fetch_entries, find_schema};
-use crate::cli::empty_result::{QueryExecutor, check_codes};
+use crate::cli::empty_result::{QueryExecutor, check_codes, measures};
 use crate::cli::error::{CliError, Exit};
 
 #[derive(Debug, Args)]
@@ -121,15 +121,23 @@ pub async fn run(client: &Client, args: DeclareArgs) -> Result<Exit, CliError> {
         },
     };
     let sites = options.sites_table().map(|sites| find_schema(&entries, sites)).transpose()?;
-    let position = options.take_position(&name, schema).map_err(|message| CliError::new(Exit::USAGE, message))?;
-    let declaration = options.declare(&name, schema, sites).map_err(|message| CliError::new(Exit::USAGE, message))?;
+    let position =
+        options.take_position(&name, schema).map_err(|error| CliError::new(Exit::USAGE, error.to_string()))?;
+    let declaration =
+        options.declare(&name, schema, sites).map_err(|error| CliError::new(Exit::USAGE, error.to_string()))?;
     let assumptions = declare::assumptions(&declaration, schema, position.is_some());
     let mut notes = declare::twin_notes(&name, &declaration.values);
-    let parameter = declaration.values.iter().find_map(|value| value.parameter.column());
-    let unit = declaration.values.iter().find_map(|value| value.unit.as_ref()?.column());
-    for (column, normalizer) in [(parameter, "parameter_name"), (unit, "unit_name")] {
-        let Some(column) = column else { continue };
-        notes.extend(check_codes(QueryExecutor::Leader(client, TimeZone::default()), &name, column, normalizer).await);
+    let executor = QueryExecutor::Leader(client, TimeZone::default());
+    if let Some(column) = declaration.values.iter().find_map(|value| value.parameter.column()) {
+        notes.extend(check_codes(executor, &name, column).await);
+    }
+    for measure in measures(executor, &name, &declaration).await {
+        notes.extend(measure.averaging());
+        let Some(problem) = measure.unknown_unit() else { continue };
+        notes.push(match measure.remedy(&name) {
+            Some(remedy) => format!("Warning: {problem}; {remedy}."),
+            None => format!("Note: {problem}."),
+        });
     }
     let outcome = format!("has the views {name}_sites, {name}_hourly, {name}_checked and {name}_daily");
     let sites_table = declaration.sites.as_ref().map(|sites| sites.table.clone());
@@ -137,7 +145,7 @@ pub async fn run(client: &Client, args: DeclareArgs) -> Result<Exit, CliError> {
     rename_measurements(client, &name, sites_table.as_deref()).await?;
     if position.is_some() {
         let cluster = Session { client, time_zone: TimeZone::default(), entries: fetch_entries(client).await? };
-        Edit { position, ..Edit::default() }.store(&cluster, &name, &name).await?;
+        cluster.run(Edit { site_id: name.clone(), position, ..Edit::default() }.store(&cluster, &name)).await?;
         eprintln!("The position is stored as an edit of the site; see `overlay site {name}`.");
     }
     eprintln!("{assumptions}");

@@ -29,6 +29,7 @@ use overlay_core::api::reason::Reason;
 use overlay_core::api::sql_state::SqlState;
 use overlay_core::plural::{agree, plural};
 use overlay_core::row_counts::RowCounts;
+use overlay_core::supporting::is_supporting;
 use overlay_core::view::not_a_table_message;
 use overlay_frontend::upload::{
     IfExists, ImportOutcome, ImportService, UPLOAD_BYTES_MAX, Upload, UploadBody, too_large,
@@ -47,6 +48,7 @@ use tokio::io::{AsyncWriteExt, BufWriter};
 use tokio::sync::Semaphore;
 use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
+use super::companion::Companion;
 use crate::write::live::{CELLS_MAX, LiveTables, uncertain};
 use crate::write::queues::RowWrite;
 use crate::write::writer::TableWriter;
@@ -135,7 +137,14 @@ impl ImportService for Importer {
 
     fn histories(&self) -> Vec<(String, History)> {
         let catalog = self.writer.node.membership.catalog().current();
-        catalog.iter().filter_map(|(name, _)| Some((name.to_owned(), catalog.latest(name)?.history.clone()))).collect()
+        let mut histories = Vec::new();
+        for (name, _) in catalog.iter() {
+            let Some(entry) = catalog.latest(name) else { continue };
+            if !entry.schemas().next().is_some_and(|schema| is_supporting(name, schema)) {
+                histories.push((name.to_owned(), entry.history.clone()));
+            }
+        }
+        histories
     }
 
     fn undo<'a>(
@@ -158,7 +167,7 @@ impl ImportService for Importer {
     ) -> BoxFuture<'a, Result<String, Failure>> {
         Box::pin(async move {
             let suggested = match self.writer.node.membership.catalog().current().current_version(table) {
-                Some(version) => declare::accept_suggestion(table, &version.schema),
+                Some(version) => declare::accept_suggestion(table, &version.schema).map_err(|error| error.to_string()),
                 None => Err(format!("table \"{table:.64}\" does not exist")),
             };
             let declaration = suggested.map_err(|message| Failure::new(Reason::InvalidTableRequest, message))?;
@@ -217,7 +226,7 @@ impl Importer {
         if !is_plain_append || !schema.has_unique_key || schema.granularity.is_none() {
             return None;
         }
-        let prepared = self.convert(upload, file, Some(version)).await.ok()?;
+        let prepared = self.convert(upload, file, Some(version), None).await.ok()?;
         check_rejects(&prepared.report, upload).ok()?;
         let cells = prepared.report.rows_accepted.saturating_mul(schema.columns.len() as u64);
         let infers_key = schema.series_key.iter().any(|column| prepared.unstated_columns.ignores_key(schema, *column));
@@ -241,7 +250,7 @@ impl Importer {
             billed_team: upload.billed_team.clone(),
             last_change: None,
         };
-        Some((write, ImportOutcome { version: Some(version.number), written, report }))
+        Some((write, ImportOutcome { table: upload.table.clone(), version: Some(version.number), written, report }))
     }
 
     async fn write(
@@ -252,28 +261,38 @@ impl Importer {
         idempotency_key: Option<IdempotencyKey>,
     ) -> Result<ImportOutcome, Failure> {
         let change = self.writer.new_change_id()?;
-        let mut base = base_version(&client, upload).await?;
+        let mut base = find_base(&client, upload).await?;
         let mut attempts = 1;
         loop {
-            let prepared = self.convert(upload, file, base.as_ref()).await?;
+            let prepared = self.convert(upload, file, base.version.as_ref(), base.companion.as_ref()).await?;
             let mut report = prepared.report.clone();
+            let companion = if prepared.is_for_companion { base.companion.as_ref() } else { None };
+            let table = companion.map_or(&upload.table, |companion| &companion.table).clone();
+            report.notes.extend(companion.map(|companion| Note::new(companion.note())));
             if upload.is_dry_run {
-                return Ok(ImportOutcome { version: None, written: Default::default(), report });
+                return Ok(ImportOutcome { table, version: None, written: Default::default(), report });
             }
             check_rejects(&report, upload)?;
             if report.rows_accepted == 0 {
                 // A write needs at least one partition.
                 let no_rows = || Failure::new(Reason::InvalidRows, "nothing was changed: the upload has no rows");
-                let version = base.filter(|_| upload.if_exists == IfExists::Append).ok_or_else(no_rows)?.number;
-                return Ok(ImportOutcome { version: Some(version), written: Default::default(), report });
+                let version = base
+                    .version_for(&prepared)
+                    .filter(|_| upload.if_exists == IfExists::Append)
+                    .ok_or_else(no_rows)?
+                    .number;
+                return Ok(ImportOutcome { table, version: Some(version), written: Default::default(), report });
             }
             if upload.if_exists == IfExists::Append {
                 let catalog = self.writer.node.membership.catalog().current();
-                let checked = site::check_append(&upload.table, &catalog.existing_tables());
-                checked.map_err(|message| Failure::new(Reason::InvalidTableRequest, message))?;
+                let checked = site::check_append(&table, &catalog.existing_tables());
+                checked.map_err(|error| Failure::new(Reason::InvalidTableRequest, error.to_string()))?;
+            }
+            if let Some(companion) = companion {
+                companion.join(&client, &prepared.schema).await?;
             }
             let write = TableWrite {
-                name: upload.table.clone(),
+                name: table.clone(),
                 schema: prepared.schema.clone(),
                 partitions: prepared.partition_dir.manifest().partitions.iter().map(|entry| entry.id).collect(),
                 sources: BTreeSet::new(),
@@ -288,6 +307,9 @@ impl Importer {
             };
             let failure = match client.write_table(&prepared.partition_dir, write, &UploadCount::default()).await {
                 Ok(added) => {
+                    if let Some(companion) = companion {
+                        report.notes.extend(companion.adopt_time_zones(&client, &prepared).await);
+                    }
                     let expired = added.summary.rows_expired;
                     if expired > 0 {
                         report.rows_accepted = report.rows_accepted.saturating_sub(expired);
@@ -297,6 +319,7 @@ impl Importer {
                         report.notes.push(Note::new(text));
                     }
                     return Ok(ImportOutcome {
+                        table,
                         version: Some(added.summary.version),
                         written: added.summary.written,
                         report,
@@ -305,8 +328,10 @@ impl Importer {
                 Err(failure) if failure.reason == Some(Reason::InvalidTableRequest) => failure,
                 Err(failure) => return Err(failure),
             };
-            let current = base_version(&client, upload).await?;
-            if current.as_ref().map(|version| &version.schema) == base.as_ref().map(|version| &version.schema) {
+            let current = find_base(&client, upload).await?;
+            if current.version_for(&prepared).map(|version| &version.schema)
+                == base.version_for(&prepared).map(|version| &version.schema)
+            {
                 return Err(failure);
             }
             if attempts == ATTEMPTS_MAX {
@@ -337,8 +362,14 @@ impl Importer {
         leader_client(&self.writer.node, &self.connector, token.unwrap_or_else(|| self.key.clone().into()))
     }
 
-    /// Converts the file to partitions that can be appended to `base`, or replace it.
-    async fn convert(&self, upload: &Upload, file: &File, base: Option<&TableVersion>) -> Result<Prepared, Failure> {
+    /// Converts the file to partitions that can be appended to `base` or its `companion`, or replace it.
+    async fn convert(
+        &self,
+        upload: &Upload,
+        file: &File,
+        base: Option<&TableVersion>,
+        companion: Option<&Companion>,
+    ) -> Result<Prepared, Failure> {
         let job = self.writer.node.new_query_id()?;
         let cancel = CancelGuard::default();
         let replaces = upload.if_exists == IfExists::Replace;
@@ -352,6 +383,7 @@ impl Importer {
             existing: base
                 .filter(|_| !replaces)
                 .map(|version| ExistingTable { schema: version.schema.clone(), sources: BTreeSet::new() }),
+            companion: companion.map(Companion::state),
             identity: Identity::Unique(job.0),
             arrival_time: upload.arrival_time(),
             cancel: Arc::clone(&cancel.0),
@@ -433,8 +465,24 @@ async fn receive(mut body: UploadBody, dir: &Path, bytes_max: u64) -> Result<(Fi
     Ok((writer.into_inner().into_std().await, hash.digest()))
 }
 
-/// Returns the version that the upload appends to or replaces, or `None` if it creates the table.
-async fn base_version(client: &Client, upload: &Upload) -> Result<Option<TableVersion>, Failure> {
+/// The state of the tables to which an upload may go.
+struct Base {
+    /// The version that the upload appends to or replaces, or `None` if it creates the table.
+    version: Option<TableVersion>,
+    companion: Option<Companion>,
+}
+
+impl Base {
+    fn version_for(&self, prepared: &Prepared) -> Option<&TableVersion> {
+        if prepared.is_for_companion {
+            self.companion.as_ref()?.entry.as_ref()?.current()
+        } else {
+            self.version.as_ref()
+        }
+    }
+}
+
+async fn find_base(client: &Client, upload: &Upload) -> Result<Base, Failure> {
     let tables = client.call_leader(|node| node.tables().list()).await?;
     let current = tables.iter().find(|(name, _)| *name == upload.table).and_then(|(_, entry)| entry.current());
     let refuse = |state| Failure::new(Reason::InvalidTableRequest, format!("table {:?} {state}", upload.table));
@@ -449,7 +497,8 @@ async fn base_version(client: &Client, upload: &Upload) -> Result<Option<TableVe
                 .with_state(SqlState::WrongObjectType))
         }
         (Some(_), IfExists::Fail) => Err(refuse("already exists").with_state(SqlState::DuplicateTable)),
-        _ => Ok(current.cloned()),
+        (_, IfExists::Replace) => Ok(Base { version: current.cloned(), companion: None }),
+        _ => Ok(Base { version: current.cloned(), companion: Companion::for_readings(&tables, &upload.table) }),
     }
 }
 

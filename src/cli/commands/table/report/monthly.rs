@@ -2,6 +2,7 @@
 
 use maud::{Markup, html};
 use overlay_air_quality::operations::report::{Day, Exceedance, Limit, Report, weekday};
+use overlay_air_rules::units::unit_for;
 use overlay_core::air_index::{AirIndex, Category};
 use overlay_core::plural::{agree, plural};
 
@@ -109,6 +110,7 @@ fn summary(report: &Report) -> Vec<String> {
     } else {
         sentences.push("No site has a complete day, so the month cannot be rated.".to_owned());
     }
+    sentences.extend(unknown_unit(report));
     let ranked: Vec<_> = report.sites.iter().filter(|site| site.is_ranked).collect();
     if let [first, .., last] = ranked.as_slice()
         && let Some((high, low)) = first.mean.zip(last.mean)
@@ -240,9 +242,22 @@ fn advice(report: &Report) -> Markup {
     table("Categories of the US AQI", &["Category", ">Days", heading.as_str()], &rows)
 }
 
+/// Returns a sentence that says what an unknown unit keeps out of the report.
+fn unknown_unit(report: &Report) -> Option<String> {
+    let Report { parameter, unit, .. } = report;
+    if unit_for(parameter, unit).is_some() {
+        return None;
+    }
+    let subject = if unit.is_empty() { "The unit".to_owned() } else { format!("The unit “{unit}”") };
+    Some(format!(
+        "{subject} of {parameter} is unknown, so no day was rated by an index or compared with the usual limits."
+    ))
+}
+
 fn limits(report: &Report) -> Markup {
     if report.limits.is_empty() {
-        return html! { p { "No limit was chosen for this parameter." } };
+        let reason = unknown_unit(report);
+        return html! { p { (reason.as_deref().unwrap_or("No limit was chosen for this parameter.")) } };
     }
     let mut rows = Vec::new();
     for row in &report.limits {
