@@ -76,6 +76,7 @@ run_steps() {
     slow sql-fuzzer with_oracles sql_fuzzer
     slow sql-time-series with_oracles long_tests 1 time_series_match_postgresql
     slow sql-equivalences with_oracles long_tests 3 ten_thousand
+    slow mixed-makes with OVERLAY_SEEDS=0..200 long_tests 1 instruments_have_the_hours
     slow fast-paths with OVERLAY_SEEDS=0..500 long_tests 1 fast_paths_match
     slow datafusion-corpus with_oracles datafusion_corpus
     slow other-suites other_suites
@@ -85,10 +86,12 @@ run_steps() {
     slow write-simulation with OVERLAY_SEEDS=0..500 long_tests 6 no_fault_
     slow long-write-model with_release with OVERLAY_STEPS=5000 OVERLAY_KILLS=50 pytest tests/test_corrections.py
     slow health-networks with_release with NETWORKS=20 INTERVAL=120 pytest -s tests/test_health.py -k simulated
+    slow privacy with SEQUENCES=200 pytest tests/operations/test_privacy.py -k sequence
     slow long-history with_release with OVERLAY_SECONDS=1800 OVERLAY_RESUME_S_MAX=6 pytest -s tests/test_history.py
     slow consensus-model cargo_tests 1 --release -p overlay-cluster three_leaders -- --ignored --nocapture
     slow failure-detector with OVERLAY_MEMBERS=1000 cargo_tests 1 --release -p overlay-cluster traffic_per_member -- --nocapture
     slow host-cache-model cargo_tests 1 -p overlay-host --features loom model -- --nocapture
+    slow mutants mutants
     slow append-cost with OVERLAY_PARTITIONS=1100 long_tests 1 append_to_a_large
     slow kills with OVERLAY_KILLS=25 long_tests 1 killed_one
     slow leader-kills with OVERLAY_KILLS=55 OVERLAY_KILLED=A OVERLAY_CLIENTS=20 long_tests 1 killed_one
@@ -347,6 +350,20 @@ monitors() {
     need_debian prometheus prometheus
     if command -v micromamba >/dev/null; then need_conda grpcurl grpcurl=1.9; fi
     noting_skips tests/monitors.sh "$target/debug"
+}
+
+# Fails if the unit tests of the rules catch less than 90% of the mutants that compile. A timeout counts as not caught.
+mutants() {
+    local results=$scratch/mutants.out caught total
+    # Clippy would reject most mutants, and the shared build must not get any.
+    unset RUSTC_WORKSPACE_WRAPPER CARGO_TARGET_DIR CARGO_INCREMENTAL
+    install_tool cargo-mutants from_crates cargo-mutants@27.1.0
+    # The codes 2 and 3 report mutants that survived or timed out.
+    "$tools/cargo-mutants/bin/cargo-mutants" mutants --package overlay-air-rules --cargo-arg=--lib --output "$scratch" || [[ $? == [23] ]]
+    caught=$(wc -l <"$results/caught.txt")
+    total=$(cat "$results"/{caught,missed,timeout}.txt | wc -l)
+    echo "$caught of $total mutants were caught"
+    ((total > 0 && caught * 100 >= total * 90))
 }
 
 sql_fuzzer() {

@@ -46,6 +46,10 @@ from_pypi() {
     pip_install "$dir" "$@"
 }
 
+from_crates() {
+    cargo install --locked --root "$dir" "$@"
+}
+
 # Takes package.json and, if there is one, its lock file.
 from_npm() {
     local command=install

@@ -34,15 +34,19 @@ fn micrograms(parameter: &str, value: f64, unit: Unit, celsius: f64) -> Option<f
     convert(parameter, value, unit, Unit::MICROGRAMS, Some(celsius)).ok().filter(|value| *value >= MICROGRAMS_MIN)
 }
 
-/// Returns the US AQI by the breakpoints of 2024 (EPA-454/B-24-002).
-fn us_index(parameter: &str, value: f64, unit: Unit) -> Option<i32> {
-    let Parameter::Pollutant(pollutant) = Parameter::from_name(parameter)? else { return None };
-    let regulated_unit = match pollutant {
+/// Returns the unit of a pollutant's US breakpoints.
+pub fn regulated_unit(pollutant: Pollutant) -> Unit {
+    match pollutant {
         Pollutant::Pm25 | Pollutant::Pm10 => Unit::MICROGRAMS,
         Pollutant::Ozone | Pollutant::No2 | Pollutant::So2 => Unit::PPB,
         Pollutant::Co => Unit::PPM,
-    };
-    let value = convert(parameter, value, unit, regulated_unit, Some(STANDARD_CELSIUS)).ok()?;
+    }
+}
+
+/// Returns the US AQI by the breakpoints of 2024 (EPA-454/B-24-002).
+fn us_index(parameter: &str, value: f64, unit: Unit) -> Option<i32> {
+    let Parameter::Pollutant(pollutant) = Parameter::from_name(parameter)? else { return None };
+    let value = convert(parameter, value, unit, regulated_unit(pollutant), Some(STANDARD_CELSIUS)).ok()?;
     match pollutant {
         Pollutant::Ozone => us_ozone_index(value),
         // Only a 24-hour mean can rate SO2 above 200, the index of 304 ppb.
@@ -188,5 +192,58 @@ mod tests {
     fn aqhi_is_right_before_rounding() {
         let means = [[30.0, 15.0, 14.0], [40.0, 30.0, 35.0], [25.0, 10.0, 150.0]];
         assert_eq!(means.map(|means| format!("{:.3}", unrounded_aqhi(means))), ["3.484", "6.286", "9.428"]);
+    }
+
+    #[test]
+    fn aqhi_is_rounded_and_at_least_one() {
+        assert_eq!([[0.0; 3], [40.0, 30.0, 35.0]].map(aqhi), [1, 6]);
+        assert_eq!([0.0, 30.0, 30.1].map(aqhi_plus), [1, 3, 4]);
+    }
+
+    #[test]
+    fn rates_an_hour_at_the_ends_of_the_published_bands() {
+        use AirIndex::{Canada, Eu, India, Uk, Us};
+        for (index, parameter, value, unit, expected) in [
+            (Us, "PM2.5", 35.5, "UG/M3", Some(101)),
+            (Us, "PM2.5", 35.5, "PPB", None),
+            (Us, "CO", 9400.0, "PPB", Some(100)),
+            (Us, "SO2", 900.0, "PPB", Some(200)),
+            // The predicted 8-hour mean is 70.8 ppb.
+            (Us, "OZONE", 78.0, "PPB", Some(100)),
+            (Us, "OZONE", 404.0, "PPB", Some(300)),
+            (Us, "OZONE", 0.405, "PPM", Some(301)),
+            (Us, "OZONE", 604.0, "PPB", Some(500)),
+            (Canada, "PM2.5", 61.0, "UG/M3", Some(7)),
+            (Canada, "PM10", 61.0, "UG/M3", None),
+            (Eu, "PM2.5", 15.4, "UG/M3", Some(2)),
+            (Eu, "PM2.5", 15.5, "UG/M3", Some(3)),
+            (Eu, "PM2.5", -10.0, "UG/M3", Some(1)),
+            (Eu, "PM2.5", -10.1, "UG/M3", None),
+            (Eu, "CO", 1.0, "PPM", None),
+            // This is 200.8 µg/m³ at 20 °C, but 197.4 at 25 °C.
+            (Uk, "NO2", 105.0, "PPB", Some(4)),
+            (Uk, "PM10", 101.0, "UG/M3", Some(10)),
+            (India, "PM2.5", 15.0, "UG/M3", Some(25)),
+            (India, "PM2.5", 75.0, "UG/M3", Some(150)),
+            (India, "PM2.5", 380.0, "UG/M3", Some(500)),
+        ] {
+            assert_eq!(
+                hourly_index(index, parameter, value, unit.parse().unwrap()),
+                expected,
+                "{parameter} at {value} {unit}"
+            );
+        }
+    }
+
+    #[test]
+    fn corrects_purpleair_in_each_piece_of_the_formulas() {
+        // At a humidity of 50%, the constant of the linear pieces is 1.44.
+        for (raw, expected) in [(10.0, 6.68), (35.0, 22.0725), (100.0, 80.04), (220.0, 178.998_32), (300.0, 289.526)] {
+            assert!((purpleair_pm25([raw, 50.0]) - expected).abs() < 1e-6, "{raw}");
+        }
+        for (raw, expected) in [(100.0, 53.84), (600.0, 370.8664), (1000.0, 816.44)] {
+            assert!((purpleair_cf_1(raw, 50.0) - expected).abs() < 1e-6, "{raw}");
+        }
+        assert_eq!([purpleair_pm25([0.0, 100.0]), purpleair_cf_1(0.0, 100.0)], [0.0; 2]);
     }
 }

@@ -1,13 +1,40 @@
 //! The rules of air quality, as functions of plain values. They know nothing about tables or SQL.
+//!
+//! | Subject | Modules |
+//! |---|---|
+//! | The meaning of a reading | [`names`], [`units`], [`kind`], [`source`], [`site_status`] |
+//! | From readings to hours and days | `cadence`, [`checks`], [`daily`] |
+//! | Rating the air | [`indices`], [`limits`], [`public_air`], [`area`], [`month`] |
+//! | Judging sensors | [`calibration`], [`health`], [`stuck`], [`silence`] |
+//!
+//! # Examples
+//!
+//! ```
+//! use overlay_air_rules::{indices, names, units};
+//! use overlay_core::air_index::AirIndex;
+//!
+//! let parameter = names::parameter_name("pm2_5");
+//! assert_eq!(indices::hourly_index(AirIndex::Us, &parameter, 35.5, "µg/m³".parse()?), Some(101));
+//! assert_eq!(units::convert_unit(212.0, "°F", "C"), Some(100.0));
+//! # Ok::<(), units::UnitError>(())
+//! ```
 
+pub mod area;
 pub mod calibration;
 pub mod checks;
 pub mod daily;
+pub mod health;
 pub mod indices;
 pub mod limits;
 pub mod month;
 pub mod names;
+pub mod public_air;
+pub mod silence;
 pub mod site_status;
+pub mod kind;
+pub mod source;
+mod cadence;
+pub mod stuck;
 pub mod units;
 
 /// The seconds of an hour.

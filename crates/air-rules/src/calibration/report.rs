@@ -2,7 +2,7 @@
 
 use overlay_core::Date;
 use overlay_core::plural::plural;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use super::statistics::{ClockShift, Fit, FitError, Metrics, Pair, Series, Spread, daily_means, range};
 use super::targets::{Interval, Targets};
@@ -56,7 +56,7 @@ pub struct SiteReport {
 }
 
 /// The site that a sensor is compared with.
-#[derive(Debug, Clone, Default, Serialize)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct Reference {
     pub table: String,
     pub site_id: String,
@@ -138,11 +138,13 @@ pub enum CompareError {
 }
 
 impl Sensor {
-    fn corrected(&self, fit: &Fit) -> Series {
+    /// Returns the raw hours as a fit corrects them.
+    pub fn corrected(&self, fit: &Fit) -> Series {
         self.raw.iter().map(|(start, raw)| (*start, fit.apply(*raw, self.humidity.get(start).copied()))).collect()
     }
 
-    fn pairs(&self, reference: &Series) -> Vec<Pair> {
+    /// Returns the hours that the reference has too.
+    pub fn pairs(&self, reference: &Series) -> Vec<Pair> {
         let mut pairs = Vec::new();
         for (&utc_s, &sensor) in &self.raw {
             if let Some(&reference) = reference.get(&utc_s) {
@@ -344,6 +346,7 @@ mod tests {
         let report = compare(&sensor(|hour| 2.0 * air(hour) + 6.0), None).unwrap();
         assert_eq!((report.tested_fit.pairs, report.final_fit.pairs), (360, 720));
         assert_eq!([&report.test_from_utc, &report.to_utc], ["1970-01-16T00:00:00Z", "1970-01-31T00:00:00Z"]);
+        assert_eq!(report.evaluations[0].interval, Interval::Hour);
         assert_near(report.tested_fit.slope, 0.5);
         assert_near(report.tested_fit.intercept, -3.0);
         let raw = report.evaluation(Period::Test, Values::Raw, Interval::Day).unwrap();
@@ -375,6 +378,7 @@ mod tests {
     #[test]
     fn each_part_needs_six_pairs() {
         assert!(compare(&sensor(air), Some(6)).is_ok());
+        assert!(compare(&sensor(air), Some(714)).is_ok());
         assert_eq!(compare(&sensor(air), Some(5)).unwrap_err(), CompareError::TooFewPairs { fit: 5, test: 715 });
         assert_eq!(compare(&sensor(air), Some(715)).unwrap_err(), CompareError::TooFewPairs { fit: 715, test: 5 });
         assert_eq!(compare(&Sensor::default(), None).unwrap_err(), CompareError::NoOverlap);
@@ -403,5 +407,28 @@ mod tests {
         assert!(precision(&sensors[..1], &reports).is_empty());
         sensors[1].unit = "MG/M3".to_owned();
         assert!(precision(&sensors, &reports).is_empty());
+    }
+
+    #[test]
+    fn names_the_direction_of_a_clock_shift() {
+        for (shift, expected) in [(2, "2 hours later"), (-1, "1 hour earlier")] {
+            let warnings = compare(&sensor(|hour| air(hour + shift)), None).unwrap().warnings;
+            assert!(warnings[0].contains(expected), "{warnings:?}");
+        }
+    }
+
+    #[test]
+    fn warns_only_below_540_pairs_or_a_range_of_20() {
+        for (count, span, warnings) in [(540, 20.0, 0), (539, 20.0, 1), (540, 19.5, 1)] {
+            let sensor = sensor(|hour| 30.0 + span * noise(hour).round());
+            let reference = hours(sensor.raw.values().copied().take(count));
+            let report = SiteReport::new("PM2.5", &sensor, Reference::default(), &reference, None).unwrap();
+            assert_eq!(report.warnings.len(), warnings, "{:?}", report.warnings);
+        }
+    }
+
+    #[test]
+    fn formats_times() {
+        assert_eq!([1_000_000_000, -1].map(format_utc), ["2001-09-09T01:46:40Z", "1969-12-31T23:59:59Z"]);
     }
 }

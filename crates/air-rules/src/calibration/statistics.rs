@@ -343,6 +343,7 @@ pub(super) mod tests {
     fn rejects_pairs_that_determine_no_model() {
         let rising = [1.0, 2.0, 3.0, 4.0];
         assert_eq!(fit([0.3, 0.1 + 0.2, 0.3, 0.3], rising, None), Err(FitError::ConstantSensor));
+        assert_eq!(fit([1e3, 1e3 + 1e-8, 1e3, 1e3], rising, None), Err(FitError::ConstantSensor));
         assert_eq!(fit(rising, [0.0; 4], None), Err(FitError::ConstantReference));
         assert_eq!(fit(rising, rising, Some([99.9; 4])), Err(FitError::CollinearHumidity));
         assert_eq!(fit(rising, rising, Some([80.0, 70.0, 60.0, 50.0])), Err(FitError::CollinearHumidity));
@@ -406,5 +407,35 @@ pub(super) mod tests {
                 assert_eq!(ClockShift::find(&sensor, &reference), None, "{start}, {weight}");
             }
         }
+    }
+
+    #[test]
+    fn a_clock_shift_needs_a_day_of_pairs_or_four_if_its_correlation_is_moderate() {
+        let reference = hours((0..240).map(noise));
+        // Noise as strong as the signal leaves a correlation of about 0.7.
+        for (count, weight, expected) in [(23, 0.0, None), (24, 0.0, Some(3)), (95, 1.0, None), (96, 1.0, Some(3))] {
+            let sensor = hours((0..count).map(|hour| noise(hour + 3) + weight * noise(hour + 1000)));
+            assert_eq!(ClockShift::find(&sensor, &reference).map(|found| found.hours), expected, "{count}");
+        }
+    }
+
+    #[test]
+    fn of_equally_good_clock_shifts_the_smallest_wins() {
+        let reference = hours((0..240).map(|hour| noise(hour % 12)));
+        let sensor = hours((0..240).map(|hour| noise((hour + 2) % 12)));
+        assert_eq!(ClockShift::find(&sensor, &reference).unwrap().hours, 2);
+    }
+
+    #[test]
+    fn the_median_gap_sets_the_hours_that_a_day_needs() {
+        let sampled = Series::from([0, 1, 2, 4, 6, 8, 10, 12, 14].map(|hour| (hour * HOUR_S, 3.0)));
+        assert_eq!(daily_means(&sampled, 0), Series::from([(0, 3.0)]));
+        assert_eq!(daily_means(&sampled, -HOUR_S), Series::new());
+    }
+
+    #[test]
+    fn the_spread_of_three_sensors_is_their_standard_deviation() {
+        let spread = Spread::new(&[hours([8.0]), hours([10.0]), hours([12.0])]);
+        assert_eq!(spread, Some(Spread { intervals: 1, sd: 2.0, cv: Some(20.0) }));
     }
 }

@@ -128,4 +128,20 @@ mod tests {
         assert_eq!(Targets::of("TEMP", "C"), None);
         assert_eq!(Targets::of("PM2.5", ""), None);
     }
+
+    #[test]
+    fn each_pollutant_has_its_own_targets() {
+        for (parameter, unit, interval, expected) in [
+            ("PM2.5", "UG/M3", Interval::Day, [0.65, 1.35, 5.0, 0.7, 7.0, 5.0, 20.0]),
+            ("PM10", "UG/M3", Interval::Day, [0.65, 1.35, 10.0, 0.7, 14.0, 5.0, 40.0]),
+            ("NO2", "PPB", Interval::Hour, [0.65, 1.35, 5.0, 0.7, 15.0, 5.0, 20.0]),
+            ("OZONE", "PPB", Interval::Hour, [0.8, 1.2, 5.0, 0.8, 5.0, 5.0, 40.0]),
+            ("CO", "PPB", Interval::Hour, [0.8, 1.2, 50.0, 0.8, 150.0, 20.0, 500.0]),
+        ] {
+            let targets = Targets::of(parameter, unit).unwrap();
+            let Targets { slope_min, slope_max, intercept_max, r2_min, rmse_max, sd_max, span_min, .. } = targets;
+            assert_eq!([slope_min, slope_max, intercept_max, r2_min, rmse_max, sd_max, span_min], expected);
+            assert_eq!(targets.interval, interval, "{parameter}");
+        }
+    }
 }
