@@ -9,7 +9,7 @@
 //! Invariant: each file is durable before the file that refers to it is written, and is deleted after it.
 //! Snapshots are never overwritten.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::{self, Display};
 use std::fs::File;
 use std::num::NonZeroUsize;
@@ -18,9 +18,11 @@ use std::path::Path;
 use bytes::Bytes;
 use futures::TryStreamExt;
 use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt, PutMode};
+use overlay_cluster::tables::objects::Object;
 use overlay_cluster::tables::{Retention, Stamp, TableEntry, TablePartition};
 use overlay_cluster::tokens::AccessToken;
-use overlay_core::{PartitionId, TableSchema, Team};
+use overlay_core::network::Network;
+use overlay_core::{PartitionId, TableSchema, Team, supporting};
 use overlay_storage::{Disk, Error, PartitionReplica, ReplicaManifest};
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
@@ -29,8 +31,8 @@ use xxhash_rust::xxh3::xxh3_128;
 use crate::ExportError;
 use crate::store::{access_error, open_store};
 
-/// The version of the snapshot format; see `docs/reference/disk_formats.md#changing-a-format`.
-const FORMAT: u32 = 1;
+/// The version of the snapshots that this build writes; see `docs/reference/disk_formats.md#changing-a-format`.
+const FORMAT: u32 = 2;
 
 /// The current version of every table in one state of the catalog.
 #[derive(Default, Serialize, Deserialize)]
@@ -108,19 +110,60 @@ pub struct Pruned {
 }
 
 impl Snapshot {
-    /// Reduces the snapshot to the table `name`, which becomes `new_name`. Fails if it has no such table.
-    pub fn select(&mut self, name: &str, new_name: &str) -> Result<(), ExportError> {
-        let Some(index) = self.tables.iter().position(|table| table.name == name) else {
+    /// Reduces the snapshot to the table `name`, which becomes `new_name`, its table of sites, and the supporting tables
+    /// of its network, which become those of `new_network`. Fails if it has no such table.
+    pub fn select(&mut self, name: &str, new_name: &str, new_network: &str) -> Result<(), ExportError> {
+        let Some(selected) = self.tables.iter().find(|table| table.name == name) else {
             let names = Vec::from_iter(self.tables.iter().map(|table| table.name.as_str())).join(", ");
             let error = ExportError::usage(format!("the snapshot has no table {name:?}; its tables are: {names}"));
             return Err(error.hint("an earlier --snapshot may have it"));
         };
-        self.tables = vec![Table { name: new_name.to_owned(), ..self.tables.swap_remove(index) }];
-        self.omissions.retain(|omission| match omission {
-            Omission::Table { table, .. } => table == name,
-            Omission::General(_) => true,
+        let network = self.network_name(name);
+        let mut new_names = BTreeMap::new();
+        for kind in supporting::KINDS {
+            let old = kind.table_name(&network);
+            if self.tables.iter().all(|table| table.name != old || table.is_supporting()) {
+                new_names.insert(old, kind.table_name(new_network));
+            }
+        }
+        new_names.extend(selected.schema.sites_table().map(|sites| (sites.to_owned(), sites.to_owned())));
+        new_names.insert(name.to_owned(), new_name.to_owned());
+
+        self.tables.retain(|table| new_names.contains_key(&table.name));
+        for table in &mut self.tables {
+            let renamed = &new_names[&table.name];
+            if table.is_supporting() && table.name != *renamed {
+                // No table of another network is a later version of this one.
+                table.last_change.1 = 0;
+            }
+            table.name.clone_from(renamed);
+        }
+        self.omissions.retain_mut(|omission| {
+            let Omission::Table { table, .. } = omission else { return true };
+            let Some(renamed) = new_names.get(table) else { return false };
+            table.clone_from(renamed);
+            true
         });
         Ok(())
+    }
+
+    /// Returns the name under which `table` has its supporting tables.
+    pub fn network_name(&self, table: &str) -> String {
+        let mut networks = self.tables.iter().filter_map(Table::object::<Network>);
+        networks.find(|network| network.contains(table)).map_or_else(|| table.to_owned(), |network| network.name)
+    }
+
+    /// Returns the names of the other tables that may make a site of the table `name` private.
+    pub fn status_tables(&self, name: &str) -> Vec<String> {
+        let mut names = vec![supporting::SITE_EDITS.table_name(&self.network_name(name))];
+        let table = self.tables.iter().find(|table| table.name == name);
+        names.extend(table.and_then(|table| table.schema.sites_table()).map(str::to_owned));
+        names
+    }
+
+    /// Returns whether the snapshot lacks all or a part of the table `name`.
+    pub fn omits(&self, name: &str) -> bool {
+        self.omissions.iter().any(|omission| matches!(omission, Omission::Table { table, .. } if table == name))
     }
 
     /// Returns the partitions of all tables.
@@ -130,6 +173,17 @@ impl Snapshot {
 }
 
 impl Table {
+    /// Returns the object that this entry stores, if it is of the kind `T`.
+    pub fn object<T: Object>(&self) -> Option<T> {
+        self.name.strip_prefix(T::PREFIX)?;
+        T::deserialize(self.schema.view.as_ref()?.document.as_ref()?).ok()
+    }
+
+    /// Returns whether this has the flags, calibrations or site edits of a network.
+    pub fn is_supporting(&self) -> bool {
+        supporting::is_supporting(&self.name, &self.schema)
+    }
+
     /// Describes the current version of a table. Returns `None` if it was removed.
     pub fn new(name: &str, entry: &TableEntry) -> Option<Table> {
         let version = entry.current()?;
@@ -248,7 +302,7 @@ impl Archive {
         let malformed = |error: serde_json::Error| self.corrupt(&name, error);
         let content = self.read(&name).await?;
         let header: SnapshotHeader = serde_json::from_slice(&content).map_err(malformed)?;
-        if header.format != FORMAT {
+        if !(1..=FORMAT).contains(&header.format) {
             return Err(self.unsupported(&name, &format!("backup format {}", header.format)));
         }
         let file: SnapshotFile = serde_json::from_slice(&content).map_err(malformed)?;
@@ -341,7 +395,7 @@ impl Archive {
 
     fn unsupported(&self, name: &str, found: &str) -> ExportError {
         let path = self.path(name);
-        let message = format!("{path} has {found}, but this program reads format {FORMAT} of release 0.2.0");
+        let message = format!("{path} has {found}, but this program reads formats 1 (release 0.2.0) to {FORMAT}");
         let error = ExportError { is_unsupported: true, ..ExportError::new(message) };
         error.hint("restore it with the release that wrote it, and write new backups to another location")
     }
@@ -406,7 +460,7 @@ mod tests {
         ]);
         let text = json!({ "tables": [table], "omissions": omissions }).to_string();
         let mut snapshot: Snapshot = serde_json::from_str(&text).unwrap();
-        snapshot.select("t", "copy").unwrap();
+        snapshot.select("t", "copy", "copy").unwrap();
         let kept = Vec::from_iter(snapshot.omissions.iter().map(Omission::to_string));
         assert_eq!(kept, ["table t", "any recent writes"]);
     }
