@@ -10,7 +10,7 @@ const COMMAND_GROUPS: [(&str, &[&str]); 6] = [
     ("Start", &["demo", "init", "up", "down", "node", "generate"]),
     ("Query", &["query", "get", "sql", "shell"]),
     ("Data", &["import", "table", "backup", "restore"]),
-    ("Sensors", &["device", "site", "flag", "calibrate", "alert", "publish", "report"]),
+    ("Sensors", &["device", "network", "site", "flag", "calibrate", "alert", "publish", "report"]),
     ("Operate", &["status", "console", "doctor", "inspect", "cluster"]),
     ("Experiment", &["bench", "fault"]),
 ];

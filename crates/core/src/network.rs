@@ -19,4 +19,10 @@ impl Network {
     pub fn tables(&self) -> impl Iterator<Item = &str> {
         std::iter::once(&self.name).chain(&self.added).map(String::as_str)
     }
+
+    /// Returns whether `table` is one of the tables. Versions and sides of a conflict, `NAME@…`, count as `NAME`.
+    pub fn contains(&self, table: &str) -> bool {
+        let name = table.split_once('@').map_or(table, |(name, _)| name);
+        self.tables().any(|own| own == name)
+    }
 }

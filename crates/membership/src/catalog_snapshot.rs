@@ -12,6 +12,7 @@ use overlay_cluster::routing::{Announcement, TableId};
 use overlay_cluster::tables::{TableCatalog, TableLog, TablePartition, TableVersion};
 use overlay_core::api::response::UnassignedDays;
 use overlay_core::api::status::HISTORY_SUFFIX;
+use overlay_core::network::Network;
 use overlay_core::pinned_table::{PinnedPartition, PinnedTable};
 use overlay_core::{Date, NodeId, PartitionId, observations};
 use xxhash_rust::xxh3::Xxh3;
@@ -99,6 +100,7 @@ impl CatalogSnapshot {
                 &replica_nodes,
             ));
         }
+        let networks: Vec<Arc<Network>> = catalog.objects().into_iter().map(Arc::new).collect();
         let pin_partition =
             |entry: &ListedPartition| PinnedPartition { id: entry.partition.id, stats: entry.partition.stats.clone() };
         let table = |((name, table_partitions), version): ((&String, &TablePartitions), Option<&TableVersion>)| {
@@ -106,6 +108,7 @@ impl CatalogSnapshot {
             let partitions = table_partitions.partitions.values().map(pin_partition).collect();
             PinnedTable {
                 version: version.map(|version| version.number),
+                network: networks.iter().find(|network| network.contains(name)).cloned(),
                 is_default: Some(name) == default_name,
                 ..PinnedTable::new(name, schema, partitions, table_partitions.unassigned_days.dates())
             }
@@ -221,6 +224,10 @@ impl CatalogSnapshot {
             // The views of a table depend on its declaration too.
             let declaration = table_id.get_in(&self.tables).and_then(|table| table.schema.declaration.as_ref());
             declaration.iter().for_each(|declaration| hash.update(declaration.to_json().as_bytes()));
+        }
+        // A network decides which tables the views read, and in which order.
+        for network in table_ids.iter().filter_map(|table_id| table_id.get_in(&self.tables)?.network.as_deref()) {
+            hash.update(serde_json::json!(network).to_string().as_bytes());
         }
         for view in self.tables.iter().filter(|table| table.schema.is_view()) {
             hash.update(view.name.as_bytes());

@@ -23,7 +23,7 @@ pub trait ObjectService: Send + Sync + 'static {
     ) -> BoxFuture<'a, Result<Objects, Failure>>;
 }
 
-/// A request about alerts or publications. Adding an object replaces the one of the same name.
+/// A request about alerts, publications, networks or devices. Adding an object replaces the one of the same name.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ObjectRequest {
@@ -33,6 +33,8 @@ pub enum ObjectRequest {
     TestAlert { name: String },
     Publish(Publication),
     Unpublish { table: String },
+    AddToNetwork { network: String, table: String },
+    RemoveFromNetwork { network: String, table: String },
     Devices(DeviceRequest),
 }
 

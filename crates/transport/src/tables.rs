@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use futures::{StreamExt, TryStreamExt, stream};
+use overlay_cluster::tables::networks::stored_network;
 use overlay_cluster::tables::{ChangeId, History, TableEntry};
 use overlay_core::PartitionId;
 use overlay_core::api::failure::Failure;
@@ -39,6 +40,14 @@ pub fn server(tables: Arc<dyn TableService>, objects: Arc<dyn ObjectService>) ->
         .max_encoding_message_size(MESSAGE_BYTES_MAX)
 }
 
+/// Returns whether the caller may see an entry. A network, which holds only names, is listed with each of its tables.
+fn may_list(caller: &Principal, name: &str, entry: &TableEntry) -> bool {
+    match stored_network(name, entry) {
+        Some(network) => network.tables().any(|table| caller.may_use(table)),
+        None => caller.may_back_up(name),
+    }
+}
+
 /// Removes what describes the rows of a table, such as the values in its statistics. An upload needs only the rest.
 fn remove_contents(entry: &mut TableEntry) {
     entry.superseded.clear();
@@ -67,7 +76,7 @@ impl Tables for TableAdapter {
             self.0.confirm_current(Principal::of(request.extensions())).await.map_err(to_status)?;
         }
         let mut entries = self.0.list().await.map_err(to_status)?;
-        entries.retain(|(name, _)| Principal::of(request.extensions()).may_use(name));
+        entries.retain(|(name, entry)| may_list(Principal::of(request.extensions()), name, entry));
         if !request.get_ref().with_history {
             // The sides of a conflict are listed together, even if one has removed the table.
             let existing: BTreeSet<String> =
@@ -76,7 +85,7 @@ impl Tables for TableAdapter {
             entries.iter_mut().for_each(|(_, entry)| entry.history = History::default());
         }
         if !Principal::of(request.extensions()).may_read() {
-            entries.retain(|(_, entry)| entry.view().is_none());
+            entries.retain(|(name, entry)| entry.view().is_none() || stored_network(name, entry).is_some());
             entries.iter_mut().for_each(|(_, entry)| remove_contents(entry));
         }
         let entries = entries.into_iter().map(|entry| Ok(entry_to_wire(entry)));

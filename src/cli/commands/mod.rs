@@ -74,6 +74,11 @@ const SITE_EXAMPLES: &str = "Examples:
   overlay site air Library --status indoor
   overlay site air s7 --name Freeway --position 42.3,-122.7 --from 2024-06-15";
 
+const NETWORK_EXAMPLES: &str = "Examples:
+  overlay network air --add monitors
+  overlay network air --remove monitors
+  overlay network                        # list the networks";
+
 const PUBLISH_EXAMPLES: &str = "Examples:
   overlay publish air --title 'Air in Springfield' --embed https://example.org
   overlay publish air --street-map --text 'Run by the Springfield Library.'
@@ -263,6 +268,11 @@ pub enum NetworkCommand {
     /// Connect a sensor, or list or remove devices
     #[command(subcommand)]
     Device(device::DeviceCommand),
+    /// Show the readings of several tables in one map and report
+    ///
+    /// The tables then share their sites, flags and calibrations. Adding to a published table needs the role admin.
+    #[command(after_help = NETWORK_EXAMPLES)]
+    Network(table::network::NetworkArgs),
     /// Exclude readings from the checked values, or list such rules
     ///
     /// A rule is a row of the table TABLE_flags. It changes no stored value, and also covers readings that arrive later.
@@ -614,6 +624,7 @@ pub fn run_network(common: &GlobalArgs, command: NetworkCommand) -> Result<Exit,
         NetworkCommand::Publish(args) => publish::run(common, args),
         NetworkCommand::Get(args) => get::run(common, args),
         NetworkCommand::Flag(args) => with_leader(common, async |client| table::flag::run(client, args).await),
+        NetworkCommand::Network(args) => with_leader(common, async |client| table::network::run(client, args).await),
         NetworkCommand::Site(args) => with_leader(common, async |client| table::site::run(client, args).await),
         NetworkCommand::Report(args) => with_leader(common, async |client| table::report::run(client, args).await),
         NetworkCommand::Calibrate(args) => {

@@ -12,6 +12,7 @@
 //! - [`limits`]: bounds the catalog, and drops the oldest history.
 //! - `declarations`: keeps a table consistent with the tables of its sites, flags and calibrations.
 //! - [`objects`]: stores alerts and publications as entries.
+//! - [`networks`]: records which tables share their sites and views.
 //! - [`log`]: records where the rows are that are not in a partition yet.
 //! - [`closed_log`]: records the copies of earlier logs that are unread, and the gaps that they leave.
 //! - [`retention`]: decides when rows expire.
@@ -31,6 +32,7 @@ pub mod entry;
 pub mod history;
 pub mod limits;
 pub mod log;
+pub mod networks;
 pub mod objects;
 pub mod patch;
 pub mod retention;

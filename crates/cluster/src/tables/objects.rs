@@ -1,7 +1,8 @@
-//! Stores alerts, publications and the settings of devices in the catalog, which is replicated and backed up.
+//! Stores alerts, publications, networks and the settings of devices in the catalog, which is replicated and backed up.
 //!
 //! An object is an entry with a reserved name and a JSON document, and has no partitions or history. Queries do not see
-//! it. Only an administrator may list or edit it as an entry, because a webhook's address is a secret.
+//! it. Only an administrator may list or edit it as an entry, because a webhook's address is a secret. A network is
+//! listed with its tables.
 
 use overlay_core::TableSchema;
 use serde::Serialize;
@@ -14,8 +15,11 @@ use super::writes::{Author, TableError};
 
 pub(crate) const ALERT_PREFIX: &str = "overlay_alert_";
 pub(crate) const PUBLICATION_PREFIX: &str = "overlay_public_";
+pub(crate) const NETWORK_PREFIX: &str = "overlay_network_";
 pub(crate) const SUBSCRIPTION_PREFIX: &str = "overlay_broker_";
 pub(crate) const MAPPING_PREFIX: &str = "overlay_mapping_";
+/// Starts the name of the object that has the instruments of a table's devices.
+pub const INSTRUMENTS_PREFIX: &str = "overlay_instruments_";
 
 /// A kind of object in the catalog.
 pub trait Object: Serialize + DeserializeOwned {
@@ -25,7 +29,7 @@ pub trait Object: Serialize + DeserializeOwned {
 
 /// Returns whether the name of an entry is reserved for an object.
 pub fn is_object_name(name: &str) -> bool {
-    [ALERT_PREFIX, PUBLICATION_PREFIX, SUBSCRIPTION_PREFIX, MAPPING_PREFIX]
+    [ALERT_PREFIX, PUBLICATION_PREFIX, NETWORK_PREFIX, SUBSCRIPTION_PREFIX, MAPPING_PREFIX, INSTRUMENTS_PREFIX]
         .iter()
         .any(|prefix| name.starts_with(prefix))
 }

@@ -7,6 +7,7 @@ use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
 use overlay_core::api::sql_state::SqlState;
 use overlay_core::row_counts::RowCounts;
+use overlay_core::supporting::MOVING_KINDS;
 use overlay_core::view::not_a_table_message;
 use overlay_core::{DateRange, NodeId, PartitionId, TableSchema};
 
@@ -15,6 +16,7 @@ use super::catalog::{Proposal, TableCatalog, effective_entry, is_removed, side_n
 use super::compaction::CompactionJob;
 use super::entry::{ChangeId, ChangeSummary, Origin, Receipt, TableEntry, TablePartition, TableVersion};
 use super::history::{ChangeKind, History, TruncationReason};
+use super::networks::NetworkError;
 use super::retention::{Expiry, Retention};
 use super::sources::{IdempotencyKey, KeyedUpload, Source};
 use super::version_vector::{Stamp, WriterId};
@@ -51,6 +53,10 @@ pub enum TableError {
          change that first with `overlay table declare {declared}`"
     )]
     DescribesSites { name: String, declared: String },
+    #[error("table {name:?} is a part of {network}; change its rows with DELETE or UPDATE instead")]
+    IsSupporting { name: String, network: String },
+    #[error(transparent)]
+    Network(#[from] NetworkError),
     #[error("{0}")]
     LimitExceeded(String),
 }
@@ -67,7 +73,9 @@ impl From<TableError> for Failure {
             TableError::NoConflict(_)
             | TableError::UnknownSide { .. }
             | TableError::NoTimeColumn(_)
+            | TableError::Network(_)
             | TableError::UnknownChange { .. }
+            | TableError::IsSupporting { .. }
             | TableError::InvalidDeclaration { .. }
             | TableError::DescribesSites { .. } => (Reason::InvalidTableRequest, None),
         };
@@ -312,6 +320,9 @@ impl TableCatalog {
             if previous.schema != version.schema && previous_version.is_some() {
                 self.check_dependents(name, Some(&version.schema))?;
             }
+            if previous.schema.declaration.is_some() && version.schema.declaration.is_none() {
+                self.check_not_in_network(name)?;
+            }
             entry.version = Some(version);
             self.check_limits(name, &entry)?;
             let kind = match previous_version {
@@ -343,12 +354,25 @@ impl TableCatalog {
         Ok(self.build_proposal([(name, entry)], author, ChangeSummary { version: number, ..ChangeSummary::default() }))
     }
 
-    /// Proposes to remove a table. Its history remains.
+    /// Proposes to remove a table with its flags and calibrations. Their histories remain.
     pub fn remove(&self, name: &str, author: &Author) -> Result<Proposal, TableError> {
+        self.check_not_in_network(name)?;
+        self.check_not_supporting(name)?;
         self.get_existing(name)?;
+        let mut proposal = self.remove_one(name, author);
+        // A gap in the readings is none in these tables.
+        let author = author.clone().doing(ChangeKind::Drop);
+        for kind in self.existing_kinds(name, &MOVING_KINDS)? {
+            let removal = self.with_committed(&proposal).remove_one(&kind.table_name(name), &author);
+            proposal.0.extend(removal.0);
+        }
+        Ok(proposal)
+    }
+
+    pub(super) fn remove_one(&self, name: &str, author: &Author) -> Proposal {
         let mut entry = self.tombstone(name, author);
         self.record(name, &mut entry, ChangeKind::Drop, RowCounts::default(), author);
-        Ok(self.build_proposal([(name, entry)], author, ChangeSummary::default()))
+        self.build_proposal([(name, entry)], author, ChangeSummary::default())
     }
 
     /// Proposes to add and remove tags.
@@ -475,8 +499,9 @@ impl TableCatalog {
     /// Proposes to rename a table, and its tables of flags and calibrations, to names that are not in use. The history
     /// moves with a table, unless that would replace the history of a removed one.
     pub fn rename(&self, name: &str, new_name: &str, author: &Author) -> Result<Proposal, TableError> {
+        self.check_not_supporting(name)?;
         let mut proposal = self.rename_one(name, new_name, author)?;
-        for kind in self.supporting_kinds(name)? {
+        for kind in self.existing_kinds(name, &MOVING_KINDS)? {
             let renamed = self.with_committed(&proposal).rename_one(
                 &kind.table_name(name),
                 &kind.table_name(new_name),
@@ -484,7 +509,7 @@ impl TableCatalog {
             )?;
             proposal.0.extend(renamed.0);
         }
-        Ok(proposal)
+        self.rename_in_network(proposal, name, new_name, author)
     }
 
     fn rename_one(&self, name: &str, new_name: &str, author: &Author) -> Result<Proposal, TableError> {

@@ -427,7 +427,7 @@ pub(crate) fn scan_context(
 }
 
 /// Replaces the tables outside `scope` by empty, hidden ones. No plan can then read them, however it refers to them.
-/// Only views still read them: those that `scope` names, and those of its tables, which need their supporting tables.
+/// Only views still read them: those that `scope` names, and those of its tables, which need [`inputs_of_views`].
 fn restrict_tables(tables: Arc<Vec<PinnedTable>>, scope: &TableScope) -> Arc<Vec<PinnedTable>> {
     if scope.is_unrestricted() {
         return tables;
@@ -435,8 +435,7 @@ fn restrict_tables(tables: Arc<Vec<PinnedTable>>, scope: &TableScope) -> Arc<Vec
     let hidden = PinnedTable::new("", observations::table(), Vec::new(), []);
     let mut supporting = BTreeSet::new();
     for table in tables.iter().filter(|table| scope.includes(&table.name)) {
-        supporting.extend(supporting::KINDS.map(|kind| kind.table_name(&table.name)));
-        supporting.extend(table.schema.sites_table().map(str::to_owned));
+        supporting.extend(inputs_of_views(table, &tables));
     }
     let names = scope.names();
     let granted_views = |table: &PinnedTable| -> Vec<String> {
@@ -457,6 +456,19 @@ fn restrict_tables(tables: Arc<Vec<PinnedTable>>, scope: &TableScope) -> Arc<Vec
         _ => hidden.clone(),
     };
     Arc::new(tables.iter().map(restrict).collect())
+}
+
+/// Returns the names of the tables that the built-in views of `table` need: its network's, and their supporting tables.
+fn inputs_of_views(table: &PinnedTable, tables: &[PinnedTable]) -> Vec<String> {
+    let network_name = table.network.as_ref().map_or(&*table.name, |network| &network.name);
+    let mut names = Vec::from(supporting::KINDS.map(|kind| kind.table_name(network_name)));
+    names.extend(table.schema.sites_table().map(str::to_owned));
+    if let Some(network) = &table.network {
+        names.extend(network.tables().map(str::to_owned));
+        let members = tables.iter().filter(|other| network.contains(&other.name));
+        names.extend(members.filter_map(|member| member.schema.sites_table()).map(str::to_owned));
+    }
+    names
 }
 
 fn row_selection(spec: &QuerySpec) -> RowSelection {

@@ -88,7 +88,8 @@ pub(super) fn add_named_versions(snapshot: &mut QuerySnapshot, spec: &QuerySpec,
             )
             .into());
         }
-        Arc::make_mut(&mut snapshot.tables).push(pinned);
+        let network = snapshot.catalog.imported().network_of(table).map(Arc::new);
+        Arc::make_mut(&mut snapshot.tables).push(PinnedTable { network, ..pinned });
     }
     Ok(())
 }

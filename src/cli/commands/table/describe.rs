@@ -4,10 +4,12 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use arrow::array::{ArrayRef, RecordBatch, StringArray};
+use overlay_cluster::tables::networks::listed_network;
 use overlay_cluster::tables::{Origin, TableEntry, TableVersion, side_names};
 use overlay_columnar::row_writer::{RowFormat, RowWriter};
 use overlay_columnar::sql_type::sql_type;
 use overlay_core::TableSchema;
+use overlay_core::network::Network;
 use overlay_output::table::{TextTable, format_bytes, format_count};
 use overlay_planner::views::stored::with_built_in;
 use overlay_sql::NamedSchema;
@@ -62,7 +64,7 @@ fn origin_name(origin: Origin) -> &'static str {
 }
 
 /// Converts a catalog entry for `--format json`.
-fn table_json((name, entry): &(String, TableEntry)) -> Value {
+fn table_json((name, entry): &(String, TableEntry), network: Option<Network>) -> Value {
     let version = |version: &TableVersion| {
         let partition = |partition: &overlay_cluster::tables::TablePartition| {
             let info = &partition.metadata;
@@ -76,7 +78,7 @@ fn table_json((name, entry): &(String, TableEntry)) -> Value {
             "key": key_names(&version.schema), "granularity": version.schema.granularity,
             "partitions": version.partitions.iter().map(partition).collect::<Vec<_>>() })
     };
-    json!({ "name": name, "origin": origin_name(entry.origin), "tags": entry.tags,
+    json!({ "name": name, "origin": origin_name(entry.origin), "tags": entry.tags, "network": network,
         "changed_by": entry.changed_by.to_string(), "retention_hours": entry.retention,
         "retention_paused": entry.paused_retention().is_some(),
         "type": if entry.view().is_some() { "view" } else { "table" }, "definition": entry.view().and_then(|view| view.view_sql()),
@@ -88,12 +90,17 @@ pub fn print_json(value: &Value) -> Result<Exit, CliError> {
     Ok(Exit::OK)
 }
 
-/// Prints the entries. In table format, prints `empty_message` instead if there are none.
-pub fn list(entries: &NamedEntries, format: ListFormat, empty_message: &str) -> Result<Exit, CliError> {
+/// Prints some `entries` of a `listing`. In table format, prints `empty_message` instead if there are none.
+pub fn list(
+    entries: &NamedEntries,
+    listing: &NamedEntries,
+    format: ListFormat,
+    empty_message: &str,
+) -> Result<Exit, CliError> {
     let views = views(entries);
     if format == ListFormat::Json {
         let with_views = |entry: &(String, TableEntry)| {
-            let mut table = table_json(entry);
+            let mut table = table_json(entry, listed_network(listing, &entry.0));
             table["views"] = json!(built_in_names(&views, &entry.0));
             table
         };
@@ -142,7 +149,10 @@ pub fn list(entries: &NamedEntries, format: ListFormat, empty_message: &str) -> 
             format_count(version.rows()),
             format_bytes(version.csv_bytes()),
             version.number.to_string(),
-            origin.to_owned(),
+            match listed_network(listing, name) {
+                Some(network) => format!("{origin}, in network {}", network.name),
+                None => origin.to_owned(),
+            },
             format_tags(&entry.tags),
         ]);
         for view in built_in_names(&views, name) {
@@ -158,9 +168,9 @@ pub fn list(entries: &NamedEntries, format: ListFormat, empty_message: &str) -> 
 }
 
 /// Prints a table's current version, columns and layout. CSV has only the columns.
-pub fn show(name: String, entry: TableEntry, format: ListFormat) -> Result<Exit, CliError> {
+pub fn show(name: String, entry: TableEntry, network: Option<Network>, format: ListFormat) -> Result<Exit, CliError> {
     if format == ListFormat::Json {
-        return print_json(&table_json(&(name, entry)));
+        return print_json(&table_json(&(name, entry), network));
     }
     let columns = entry.current().map(|version| describe_columns(&version.schema)).unwrap_or_default();
     if format == ListFormat::Csv {
@@ -183,6 +193,9 @@ pub fn show(name: String, entry: TableEntry, format: ListFormat) -> Result<Exit,
     print!("{}", table.render());
     if !entry.tags.is_empty() {
         println!("tags: {}", format_tags(&entry.tags));
+    }
+    if let Some(network) = network {
+        println!("network: {}, with the tables {}", network.name, Vec::from_iter(network.tables()).join(", "));
     }
     if let Some(retention) = entry.retention {
         println!("retention: {retention}");

@@ -3,6 +3,7 @@
 //! - [`declare`], [`flag`] and [`calibrate`] control the air-quality views.
 //! - [`describe`] prints catalog entries.
 //! - [`history`] lists, reverts and erases changes.
+//! - [`network`] combines tables.
 //! - [`report`] writes the pages of a month and of a calibration.
 //! - [`site`] lists and edits sites.
 //! - [`export`] downloads a table and writes it to files.
@@ -13,17 +14,21 @@ pub(super) mod describe;
 pub(super) mod export;
 pub(super) mod flag;
 mod history;
+pub(super) mod network;
 pub(super) mod report;
+mod session;
 pub(super) mod site;
 
 use std::collections::BTreeSet;
 
 use overlay_client::Client;
 use overlay_client::tables::new_change_id;
+use overlay_cluster::tables::networks::{listed_network, stored_network};
 use overlay_cluster::tables::objects::is_object_name;
 use overlay_cluster::tables::{Origin, Retention, TableEntry, TableVersion};
 use overlay_core::TableSchema;
 use overlay_core::api::failure::Failure;
+use overlay_core::pinned_table::is_listed;
 use overlay_core::plural::{agree, plural};
 use overlay_core::view::not_a_table_message;
 use overlay_transport::services::TableEdit;
@@ -55,32 +60,40 @@ pub fn run(global: &GlobalArgs, command: TableCommand) -> Result<Exit, CliError>
                 export::run(&client, &name, &output, if csv { ExportFormat::Csv } else { format }).await
             }
             TableCommand::List { tags, format } => {
-                let entries = fetch_entries(&client).await?;
+                let mut entries = fetch_entries(&client).await?;
+                entries.retain(|(name, entry)| entry.current().is_none_or(|version| is_listed(name, &version.schema)));
                 let has_all_tags = |entry: &TableEntry| tags.iter().all(|tag| entry.tags.contains(tag));
-                let matching = entries.into_iter().filter(|(_, entry)| has_all_tags(entry)).collect();
+                let matching = entries
+                    .iter()
+                    .filter(|(name, entry)| !is_object_name(name) && has_all_tags(entry))
+                    .cloned()
+                    .collect();
                 let empty_message = match tags.is_empty() {
                     true => "no tables; create one with `overlay import FILE`",
                     false => "no table has all of these tags",
                 };
-                list(&matching, format.unwrap_or(ListFormat::Table), empty_message)
+                list(&matching, &entries, format.unwrap_or(ListFormat::Table), empty_message)
             }
             TableCommand::Conflicts { format } => {
                 let all_entries = fetch_entries(&client).await?;
                 let has_conflict = |name: &String| all_entries.iter().filter(|(other, _)| other == name).count() > 1;
                 let conflicts = all_entries.iter().filter(|(name, _)| has_conflict(name)).cloned().collect();
-                list(&conflicts, format.unwrap_or(ListFormat::Table), "no conflicts")
+                list(&conflicts, &all_entries, format.unwrap_or(ListFormat::Table), "no conflicts")
             }
             TableCommand::Show { name, format } => {
                 let entries = fetch_entries(&client).await?;
                 let format = format.unwrap_or(ListFormat::Table);
                 match find_view(&entries, &name) {
                     Some(view) => show_view(&name, &view, format),
-                    None => show(name.clone(), find_table(&entries, &name)?, format),
+                    None => show(name.clone(), find_table(&entries, &name)?, listed_network(&entries, &name), format),
                 }
             }
             TableCommand::Declare(args) => declare::run(&client, *args).await,
             TableCommand::Network(_) => unreachable!("these commands make their own clients"),
-            TableCommand::Remove { name } => edit(&client, &name, TableEdit::Remove, "removed").await,
+            TableCommand::Remove { name } => {
+                network::leave(&client, &name).await?;
+                edit(&client, &name, TableEdit::Remove, "removed").await
+            }
             TableCommand::History { name, format } => {
                 history::list(&client, &name, format.unwrap_or(ListFormat::Table)).await
             }
@@ -120,10 +133,10 @@ async fn fetch_entries(client: &Client) -> Result<NamedEntries, CliError> {
     Ok(fetch_listing(client).await?.0)
 }
 
-/// Returns the entries, and the reason why they are possibly stale, which it also prints.
+/// Returns the entries of tables and networks, and the reason why they are possibly stale, which it also prints.
 async fn fetch_listing(client: &Client) -> Result<(NamedEntries, Option<String>), CliError> {
     let (mut entries, stale) = client.list_tables().await.map_err(to_cli_error(client))?;
-    entries.retain(|(name, _)| !is_object_name(name));
+    entries.retain(|(name, entry)| !is_object_name(name) || stored_network(name, entry).is_some());
     warn_if_stale(stale.as_deref());
     Ok((entries, stale))
 }
@@ -206,7 +219,7 @@ fn find_schema<'a>(entries: &'a NamedEntries, name: &str) -> Result<&'a TableSch
 }
 
 fn not_found(entries: &NamedEntries, name: &str) -> CliError {
-    let names: Vec<&str> = entries.iter().map(|(name, _)| name.as_str()).collect();
+    let names: Vec<&str> = entries.iter().map(|(name, _)| name.as_str()).filter(|name| !is_object_name(name)).collect();
     let available =
         if names.is_empty() { "there are none".to_owned() } else { format!("tables: {}", names.join(", ")) };
     CliError::new(Exit::USAGE, format!("table {name:?} not found; {available}"))

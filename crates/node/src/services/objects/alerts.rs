@@ -21,6 +21,7 @@ use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::{FailureKind, Reason};
 use overlay_core::api::request::{QueryKind, QuerySpec};
 use overlay_core::api::table_scope::TableScope;
+use overlay_core::network::Network;
 use overlay_frontend::json_rows::{self, JsonRows};
 use overlay_runtime::periodic;
 use overlay_sql::views::names_read;
@@ -55,7 +56,7 @@ const REUSE_TIME_MAX: Duration = Duration::from_secs(3600);
 /// Runs the alerts.
 pub struct Alerts {
     writer: Arc<TableWriter>,
-    queries: Arc<dyn ClientService>,
+    pub(super) queries: Arc<dyn ClientService>,
     /// The URL of the console, unless this node knows none.
     web_root: Option<String>,
     /// The alerts that this node runs, by name.
@@ -269,21 +270,13 @@ impl Alerts {
     async fn try_evaluate(&self, rule: &AlertRule, known: &mut Option<KnownSilence>) -> Result<Evaluation, Failure> {
         let no_data = |message| Some((InstanceKind::NoData, message));
         let mut problem = None;
-        for table in &self.watched_tables(rule)? {
-            let schema = self.schema(table);
-            let Some(time) = schema.as_ref().and_then(|schema| Some(&schema.columns[schema.time_column()?].name))
-            else {
-                return Ok(Evaluation { rows: Vec::new(), problem: no_data(format!("table {table} does not exist")) });
-            };
-            // A device whose clock is years ahead must not keep the table fresh.
-            let seconds = rule.stale_after_s;
-            let sql = format!(
-                "SELECT 1 FROM \"{table}\" WHERE \"{}\"
-                BETWEEN now() - INTERVAL '{seconds} seconds' AND now() + INTERVAL '{seconds} seconds' LIMIT 1",
-                time.replace('"', "\"\"")
-            );
-            if self.select(rule, sql).await?.rows.is_empty() {
-                problem = no_data(format!("table {table} has no row from the last {seconds} s"));
+        for tables in &self.watched_tables(rule)? {
+            let name = &tables[0];
+            if self.schema(name).is_none_or(|schema| schema.time_column().is_none()) {
+                return Ok(Evaluation { rows: Vec::new(), problem: no_data(format!("table {name} does not exist")) });
+            }
+            if !self.is_any_fresh(rule, tables).await? {
+                problem = no_data(format!("table {name} has no row from the last {} s", rule.stale_after_s));
             }
         }
         if let Some(check) = rule.check.clone().filter(|_| problem.is_none()) {
@@ -350,23 +343,62 @@ impl Alerts {
         }
     }
 
-    /// Returns the tables that must be fresh. They change when a view is redefined.
-    fn watched_tables(&self, rule: &AlertRule) -> Result<Vec<String>, Failure> {
-        if rule.stale_after_s == 0 || rule.table.is_some() {
-            return Ok(rule.table.iter().filter(|_| rule.stale_after_s > 0).cloned().collect());
+    /// Returns whether one of `tables` has a row that is recent enough for the rule.
+    async fn is_any_fresh(&self, rule: &AlertRule, tables: &[String]) -> Result<bool, Failure> {
+        for table in tables {
+            let Some(schema) = self.schema(table) else { continue };
+            let Some(time) = schema.time_column() else { continue };
+            // A device whose clock is years ahead must not keep the table fresh.
+            let seconds = rule.stale_after_s;
+            let sql = format!(
+                "SELECT 1 FROM \"{table}\" WHERE \"{}\"
+                BETWEEN now() - INTERVAL '{seconds} seconds' AND now() + INTERVAL '{seconds} seconds' LIMIT 1",
+                schema.columns[time].name.replace('"', "\"\"")
+            );
+            if !self.select(rule, sql).await?.rows.is_empty() {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    /// Returns the groups of tables that must each have a fresh one. They change when a view is redefined.
+    fn watched_tables(&self, rule: &AlertRule) -> Result<Vec<Vec<String>>, Failure> {
+        if rule.stale_after_s == 0 {
+            return Ok(Vec::new());
+        }
+        if let Some(table) = &rule.table {
+            return Ok(vec![self.tables_of_views(table)]);
         }
         let catalog = self.writer.node.membership.catalog().snapshot();
         let names = names_read(&rule.sql, catalog.tables());
         let names = names.map_err(|rejection| invalid(format!("an alert needs a valid SELECT: {rejection}")))?;
-        let timed = catalog.tables().iter().filter(|it| it.is_current_table() && it.schema.time_column().is_some());
-        let read = timed.filter(|table| names.iter().any(|name| is_table_or_view(name, &table.name)));
-        Ok(read.map(|table| table.name.to_string()).collect())
+        let mut groups = Vec::new();
+        for table in catalog.tables().iter().filter(|it| it.is_current_table() && it.schema.time_column().is_some()) {
+            if names.iter().any(|name| **name == *table.name) {
+                groups.push(vec![table.name.to_string()]);
+            } else if names.iter().any(|name| is_table_or_view(name, &table.name)) {
+                groups.push(self.tables_of_views(&table.name));
+            }
+        }
+        Ok(groups)
+    }
+
+    /// Returns the tables whose readings the views of `table` show, beginning with that.
+    fn tables_of_views(&self, table: &str) -> Vec<String> {
+        match self.writer.node.membership.catalog().current().object::<Network>(table) {
+            Some(network) => network.tables().map(str::to_owned).collect(),
+            None => vec![table.to_owned()],
+        }
     }
 
     async fn select(&self, rule: &AlertRule, sql: String) -> Result<JsonRows, Failure> {
+        let tables = match &rule.table {
+            Some(table) if rule.is_template => self.tables_of_views(table),
+            _ => Vec::new(),
+        };
         let spec = QuerySpec {
-            tables: TableScope::new(rule.table.iter().filter(|_| rule.is_template).cloned().collect())
-                .map_err(invalid)?,
+            tables: TableScope::new(tables).map_err(invalid)?,
             team: rule.team.clone(),
             time_left: Some(QUERY_TIMEOUT),
             require_current: true,

@@ -5,12 +5,16 @@
 //! - [`alerts`]: evaluates alerts on the Leader.
 //! - [`webhook`]: delivers their notifications.
 //! - [`devices`]: adds, lists and removes devices, and `device_settings` finds their addresses.
+//! - `instruments`: stores, lists and assigns the keys of devices.
+//! - `networks`: adds tables to networks, and removes them.
 //! - [`public`]: computes and caches the data of public pages, on every node.
 //! - [`subscriptions`]: subscribes to MQTT brokers on the Leader.
 
 pub(crate) mod alerts;
 mod device_settings;
 pub(crate) mod devices;
+mod instruments;
+mod networks;
 pub(crate) mod public;
 pub(crate) mod subscriptions;
 mod webhook;
@@ -54,8 +58,8 @@ const SQL_BYTES_MAX: usize = 8 << 10;
 /// The maximum length of a webhook's URL, of each text of a page, and of its origins together.
 const TEXT_BYTES_MAX: usize = 2000;
 const INTERVAL_S: RangeInclusive<u32> = 1..=86_400;
-const INTERVAL_S_DEFAULT: u32 = 60;
-const STALE_AFTER_S_DEFAULT: u32 = 3600;
+pub(super) const INTERVAL_S_DEFAULT: u32 = 60;
+pub(super) const STALE_AFTER_S_DEFAULT: u32 = 3600;
 const ONE_CONDITION: &str = "an alert needs exactly one of sql, silent_s, aqi, stuck_s and health";
 
 /// The implementation of [`ObjectService`] and [`ObjectForwarder`].
@@ -112,6 +116,12 @@ impl ObjectService for ObjectManager {
                 ObjectRequest::TestAlert { name } => test = Some(Box::pin(self.test_alert(&name, caller)).await?),
                 ObjectRequest::Publish(page) => {
                     fence.around(self.publish(&page.table.clone(), Some(page), change, caller)).await?
+                }
+                ObjectRequest::AddToNetwork { network, table } => {
+                    fence.around(Box::pin(self.add_to_network(&network, &table, change, caller))).await?
+                }
+                ObjectRequest::RemoveFromNetwork { network, table } => {
+                    fence.around(Box::pin(self.remove_from_network(&network, &table, change, caller))).await?
                 }
                 ObjectRequest::Unpublish { table } => fence.around(self.publish(&table, None, change, caller)).await?,
             }
@@ -194,9 +204,7 @@ impl ObjectManager {
         };
         let stale_after_s = new.stale_after_s.unwrap_or(STALE_AFTER_S_DEFAULT);
         let (sql, check) = match template {
-            Some(template) => {
-                monitoring::alert_statements(self.with_views(table)?, template, stale_after_s).map_err(invalid)?
-            }
+            Some(template) => monitoring::alert_statements(self.with_views(table)?, template, stale_after_s)?,
             None => (new.sql.unwrap_or_default(), None),
         };
         check_length("the statement", &sql, SQL_BYTES_MAX)?;
@@ -249,7 +257,10 @@ impl ObjectManager {
             new.embedders = new.embedders.iter().map(|origin| embedder(origin)).collect::<Result<_, _>>()?;
             new.salt = self.writer.node.new_query_id()?.to_string();
         }
-        let update = update_object(&self.writer, table, change, caller, |existing: Option<Publication>, _| {
+        let update = update_object(&self.writer, table, change, caller, |existing: Option<Publication>, catalog| {
+            if new.is_some() {
+                catalog.check_not_added(table)?;
+            }
             match (existing, new.clone()) {
                 (None, None) => Err(invalid(format!("table {table} is not published; see `overlay publish`"))),
                 // Links to a site stay valid.
@@ -263,7 +274,8 @@ impl ObjectManager {
     /// Returns `table` if it has the air-quality views.
     fn with_views<'a>(&self, table: Option<&'a str>) -> Result<&'a str, Failure> {
         let table = table.ok_or_else(|| invalid("a template needs a table"))?;
-        monitoring::check_views(table, &self.schema(table)?).map_err(invalid).map(|()| table)
+        monitoring::check_views(table, &self.schema(table)?)?;
+        Ok(table)
     }
 
     fn schema(&self, table: &str) -> Result<TableSchema, Failure> {

@@ -3,13 +3,17 @@
 //! - `tables` serves the table calls of clients, and `proofs` confines the uploads and downloads of their tokens.
 //! - `statements` executes SQL that writes.
 //! - [`importer`] imports the files that arrive over HTTP and Flight SQL, and `lines` writes line protocol.
-//! - `devices` converts the messages of devices for `lines`, and declares their tables.
+//! - `devices` converts the messages of devices for `lines`, and `instruments` keeps the bindings of their keys.
 //! - `rounds` collects the small requests that `lines` writes together.
-//! - `objects` changes alerts and publications.
+//! - `objects` changes alerts and publications, and `networks` adds tables to networks.
+//! - [`companion`] finds the table of a network that takes imported files.
 
+pub mod companion;
 pub(crate) mod devices;
 pub mod importer;
+pub(crate) mod instruments;
 pub(crate) mod lines;
+pub(crate) mod networks;
 pub(crate) mod objects;
 mod proofs;
 mod rounds;

@@ -1,0 +1,238 @@
+//! Records which tables form a network. `docs/design/networks.md` explains the model.
+//!
+//! Invariants: a table is in at most one network, and an added table has no public page, flags or calibrations.
+
+use overlay_core::network::{ADDED_TABLES_MAX, Network};
+use overlay_core::supporting::MOVING_KINDS;
+use serde::Deserialize;
+
+use super::catalog::{Proposal, TableCatalog};
+use super::entry::TableEntry;
+use super::objects::{NETWORK_PREFIX, Object, PUBLICATION_PREFIX};
+use super::writes::{Author, TableError};
+
+/// The maximum length of a network's name, which is 63 with the prefix of its entry.
+const NAME_BYTES_MAX: usize = 63 - NETWORK_PREFIX.len();
+
+/// The reason why a change would break a network.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum NetworkError {
+    #[error("table {0:?} cannot be added to itself")]
+    SameTable(String),
+    #[error("table {table:?} is in the network {network}; first run `overlay network {network} --remove {added}`")]
+    InNetwork { table: String, network: String, added: String },
+    #[error("table {table:?} is in the network {network}; use the name {network} instead")]
+    IsAdded { table: String, network: String },
+    #[error("table {table:?} was not added to {network}; see `overlay network`")]
+    NotAdded { table: String, network: String },
+    #[error("table {0:?} has a public page; first run `overlay publish {0} --remove`")]
+    Published(String),
+    #[error("the network {0} has {ADDED_TABLES_MAX} added tables, which is the limit; remove one first")]
+    Full(String),
+    #[error("the name {0:?} is too long for a network; choose one of up to {NAME_BYTES_MAX} characters")]
+    LongName(String),
+}
+
+impl Object for Network {
+    const PREFIX: &'static str = NETWORK_PREFIX;
+}
+
+/// Returns the network that the entry `name` stores, if it stores one.
+pub fn stored_network(name: &str, entry: &TableEntry) -> Option<Network> {
+    if !name.starts_with(NETWORK_PREFIX) {
+        return None;
+    }
+    Network::deserialize(entry.view()?.view.as_ref()?.document.as_ref()?).ok()
+}
+
+/// Returns the network of `table` according to a client's listing, or `None` if the table is alone.
+pub fn listed_network(entries: &[(String, TableEntry)], table: &str) -> Option<Network> {
+    entries.iter().filter_map(|(name, entry)| stored_network(name, entry)).find(|network| network.contains(table))
+}
+
+impl TableCatalog {
+    /// Returns the network of which `table` is the first or an added table, or `None` if it is alone.
+    pub fn network_of(&self, table: &str) -> Option<Network> {
+        self.objects::<Network>().into_iter().find(|network| network.contains(table))
+    }
+
+    /// Returns the name under which `table` has its flags, calibrations and site edits.
+    pub fn network_name(&self, table: &str) -> String {
+        self.network_of(table).map_or_else(|| table.to_owned(), |network| network.name)
+    }
+
+    /// Returns whether `table` has been added to the network `name`.
+    pub fn is_added(&self, name: &str, table: &str) -> bool {
+        name != table && self.object::<Network>(name).is_some_and(|network| network.contains(table))
+    }
+
+    /// Returns the network `name` as it would be with `table`.
+    ///
+    /// # Errors
+    /// Fails if that would break an invariant or a limit.
+    pub fn network_with(&self, name: &str, table: &str) -> Result<Network, TableError> {
+        if name == table {
+            return Err(NetworkError::SameTable(table.to_owned()).into());
+        }
+        check_name(name)?;
+        self.check_not_added(name)?;
+        self.check_not_in_network(table)?;
+        self.check_not_published(table)?;
+        let mut network = self.object(name).unwrap_or_else(|| Network { name: name.to_owned(), added: Vec::new() });
+        if network.added.len() >= ADDED_TABLES_MAX {
+            return Err(NetworkError::Full(network.name).into());
+        }
+        network.added.push(table.to_owned());
+        Ok(network)
+    }
+
+    /// Proposes to add `table` to the network `name`, and to remove its [`MOVING_KINDS`], which the caller has copied.
+    pub fn add_to_network(&self, name: &str, table: &str, author: &Author) -> Result<Proposal, TableError> {
+        let mut proposal = self.put_object(name, Some(&self.network_with(name, table)?), author)?;
+        for supporting in MOVING_KINDS.map(|kind| kind.table_name(table)) {
+            if self.is_absent(&supporting) {
+                continue;
+            }
+            let removal = self.with_committed(&proposal).remove_one(&supporting, author);
+            proposal.0.extend(removal.0);
+        }
+        Ok(proposal)
+    }
+
+    /// Returns the network `name` as it would be without the added `table`, or `None` if no other would remain.
+    ///
+    /// # Errors
+    /// Fails unless `table` has been added.
+    pub fn network_without(&self, name: &str, table: &str) -> Result<Option<Network>, TableError> {
+        match self.object::<Network>(name) {
+            Some(mut network) if self.is_added(name, table) => {
+                network.added.retain(|added| added != table);
+                Ok(if network.added.is_empty() { None } else { Some(network) })
+            }
+            _ => Err(NetworkError::NotAdded { table: table.to_owned(), network: name.to_owned() }.into()),
+        }
+    }
+
+    /// Fails if `table` has been added to a network.
+    pub fn check_not_added(&self, table: &str) -> Result<(), TableError> {
+        let network = self.network_name(table);
+        if network != table {
+            return Err(NetworkError::IsAdded { table: table.to_owned(), network }.into());
+        }
+        Ok(())
+    }
+
+    /// Fails if `table` is in a network of several tables. Its readings may be all that keeps a site of another private.
+    pub(super) fn check_not_in_network(&self, table: &str) -> Result<(), TableError> {
+        let Some(network) = self.network_of(table) else { return Ok(()) };
+        let added = if network.name == table { network.added.join(",") } else { table.to_owned() };
+        Err(NetworkError::InNetwork { table: table.to_owned(), network: network.name, added }.into())
+    }
+
+    /// Extends the `proposal` that renames a table to its network, if it has one.
+    pub(super) fn rename_in_network(
+        &self,
+        mut proposal: Proposal,
+        name: &str,
+        new_name: &str,
+        author: &Author,
+    ) -> Result<Proposal, TableError> {
+        let Some(mut network) = self.network_of(name) else { return Ok(proposal) };
+        self.check_not_in_network(new_name)?;
+        if let Some(added) = network.added.iter_mut().find(|added| *added == name) {
+            self.check_not_published(new_name)?;
+            new_name.clone_into(added);
+        } else {
+            check_name(new_name)?;
+            new_name.clone_into(&mut network.name);
+            let removal = self.with_committed(&proposal).put_object::<Network>(name, None, author)?;
+            proposal.0.extend(removal.0);
+        }
+        let update = self.with_committed(&proposal).put_object(&network.name, Some(&network), author)?;
+        proposal.0.extend(update.0);
+        Ok(proposal)
+    }
+
+    fn check_not_published(&self, table: &str) -> Result<(), NetworkError> {
+        if self.is_absent(&format!("{PUBLICATION_PREFIX}{table}")) {
+            return Ok(());
+        }
+        Err(NetworkError::Published(table.to_owned()))
+    }
+}
+
+fn check_name(name: &str) -> Result<(), NetworkError> {
+    if name.len() > NAME_BYTES_MAX { Err(NetworkError::LongName(name.to_owned())) } else { Ok(()) }
+}
+
+#[cfg(test)]
+mod tests {
+    use overlay_core::flags;
+
+    use super::super::tests::{Replica, day};
+    use super::*;
+    use crate::publications::Publication;
+
+    fn join(replica: &mut Replica, name: &str, table: &str) -> Result<(), NetworkError> {
+        match replica.commit(|catalog, author| catalog.add_to_network(name, table, author)) {
+            Ok(_) => Ok(()),
+            Err(TableError::Network(error)) => Err(error),
+            Err(error) => panic!("{error}"),
+        }
+    }
+
+    /// Returns a replica in which `old`, which had flags, is added to `air`.
+    fn joined() -> Replica {
+        let mut replica = Replica::new("A");
+        replica.add("air", vec![day(1, 1)]).unwrap();
+        replica.add("old", vec![day(1, 2)]).unwrap();
+        replica.commit(|catalog, author| catalog.create("old_flags", flags::table(), author)).unwrap();
+        join(&mut replica, "air", "old").unwrap();
+        replica
+    }
+
+    #[test]
+    fn networks_neither_overlap_nor_nest() {
+        let mut replica = joined();
+        assert!(matches!(join(&mut replica, "air", "air"), Err(NetworkError::SameTable(_))));
+        assert!(matches!(join(&mut replica, "other", "old"), Err(NetworkError::InNetwork { .. })));
+        assert!(matches!(join(&mut replica, "other", "air"), Err(NetworkError::InNetwork { .. })));
+        assert!(matches!(join(&mut replica, "old", "other"), Err(NetworkError::IsAdded { .. })));
+        assert_eq!(["air", "old@2", "other"].map(|table| replica.catalog.network_name(table)), ["air", "air", "other"]);
+    }
+
+    #[test]
+    fn added_table_has_no_page_and_no_flags() {
+        let mut replica = joined();
+        assert!(replica.catalog.is_absent("old_flags"));
+        let page = Publication::current_or_default(Vec::new(), "town");
+        replica.commit(|catalog, author| catalog.put_object("town", Some(&page), author)).unwrap();
+        assert!(matches!(join(&mut replica, "air", "town"), Err(NetworkError::Published(_))));
+        assert!(replica.commit(|catalog, author| catalog.rename("old", "town", author)).is_err());
+    }
+
+    #[test]
+    fn tables_and_name_are_bounded() {
+        let mut replica = Replica::new("A");
+        let name = "n".repeat(NAME_BYTES_MAX);
+        for index in 0..ADDED_TABLES_MAX {
+            join(&mut replica, &name, &format!("t{index}")).unwrap();
+        }
+        assert!(matches!(join(&mut replica, &name, "last"), Err(NetworkError::Full(_))));
+        assert!(matches!(join(&mut replica, &format!("{name}n"), "last"), Err(NetworkError::LongName(_))));
+    }
+
+    #[test]
+    fn network_follows_renames_and_prevents_removals() {
+        let mut replica = joined();
+        for (name, new_name) in [("air", "town"), ("old", "past")] {
+            replica.commit(|catalog, author| catalog.rename(name, new_name, author)).unwrap();
+            let removal = replica.commit(|catalog, author| catalog.remove(new_name, author));
+            assert!(matches!(removal, Err(TableError::Network(_))));
+        }
+        let catalog = replica.restarted("A", 1).catalog;
+        assert_eq!(catalog.objects::<Network>(), [Network { name: "town".into(), added: vec!["past".into()] }]);
+        assert_eq!(catalog.network_without("town", "past"), Ok(None));
+        assert!(catalog.network_without("town", "town").is_err());
+    }
+}

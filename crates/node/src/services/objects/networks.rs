@@ -1,0 +1,126 @@
+//! Serves the requests that change a network. Flags and calibrations are copied first, so they are in force throughout,
+//! and an interrupted request can be repeated. The commit itself carries the site edits.
+
+use overlay_air_quality::operations::joining::MissingRows;
+use overlay_cluster::tables::{ChangeId, TableCatalog};
+use overlay_cluster::tokens::AccessRole;
+use overlay_core::api::failure::Failure;
+use overlay_core::api::request::{QueryKind, QuerySpec};
+use overlay_core::network::Network;
+use overlay_core::supporting::MOVING_KINDS;
+use overlay_frontend::json_rows;
+use overlay_transport::principal::Principal;
+use overlay_transport::services::TableEdit;
+use serde::Deserialize;
+use serde_json::Value;
+
+use super::{ObjectManager, invalid, require};
+use crate::write::entry::importer::leader_client;
+use crate::write::entry::networks::Addition;
+use crate::write::entry::objects::update_object;
+
+/// The client under which the queries are logged.
+const CLIENT: &str = "networks";
+
+/// The result of [`MissingRows::count`].
+#[derive(Deserialize)]
+struct Counts {
+    total: u64,
+    general: u64,
+}
+
+impl ObjectManager {
+    /// Adds a table to a network, unless it has been added.
+    pub(super) async fn add_to_network(
+        &self,
+        network: &str,
+        table: &str,
+        change: ChangeId,
+        caller: &Principal,
+    ) -> Result<(), Failure> {
+        self.authorize(network, table, caller).await?;
+        let addition = Addition { writer: &self.writer, network, table, caller };
+        let catalog = self.writer.node.membership.catalog().current();
+        if !catalog.is_added(network, table) {
+            addition.check(&catalog)?;
+            self.copy_rules(&catalog, table, network, caller).await?;
+        }
+        addition.commit(change, &catalog).await
+    }
+
+    /// Removes an added table from a network.
+    pub(super) async fn remove_from_network(
+        &self,
+        network: &str,
+        table: &str,
+        change: ChangeId,
+        caller: &Principal,
+    ) -> Result<(), Failure> {
+        self.authorize(network, table, caller).await?;
+        let catalog = self.writer.node.membership.catalog().current();
+        if catalog.is_added(network, table) {
+            self.copy_rules(&catalog, network, table, caller).await?;
+        }
+        let update = update_object(&self.writer, network, change, caller, |_: Option<Network>, catalog| {
+            catalog.network_without(network, table).map_err(Failure::from)
+        });
+        update.await
+    }
+
+    async fn authorize(&self, network: &str, table: &str, caller: &Principal) -> Result<(), Failure> {
+        self.writer.check_name(network)?;
+        self.writer.check_name(table)?;
+        require(caller, AccessRole::Write, &format!("change the table {table} of the network {network}"))?;
+        self.writer.node.ensure_writable("networks are changed").await
+    }
+
+    /// Gives the table `to` the flags and calibrations of the table `from`.
+    async fn copy_rules(
+        &self,
+        catalog: &TableCatalog,
+        from: &str,
+        to: &str,
+        caller: &Principal,
+    ) -> Result<(), Failure> {
+        let client = leader_client(&self.writer.node, &self.connector, self.key.clone().into());
+        let is_joining = !catalog.is_added(from, to);
+        let mut inserts = Vec::new();
+        for kind in MOVING_KINDS {
+            let source = kind.table_name(from);
+            let target = kind.table_name(to);
+            let Some(version) = catalog.get(&source)?.and_then(|entry| entry.current()) else { continue };
+            (kind.check)(&version.schema).map_err(|reason| invalid(format!("correct or rename {source}: {reason}")))?;
+            if catalog.is_absent(&target) {
+                let create = TableEdit::Create(version.schema.clone());
+                client.edit_table(&target, &create, self.writer.new_change_id()?).await?;
+            }
+            let missing = MissingRows::new(&source, &version.schema, &target);
+            let Counts { total, general } = self.count(&missing, caller).await?;
+            if total > kind.rows_max {
+                let limit = kind.rows_max;
+                return Err(invalid(format!(
+                    "{target} would have {total} rows, and the limit is {limit}; delete some"
+                )));
+            }
+            if is_joining && general > 0 {
+                return Err(invalid(format!(
+                    "{source} has rows for all sites, which would also cover those of {to}; give each a site_id"
+                )));
+            }
+            inserts.push(missing.insert());
+        }
+        for sql in inserts {
+            client.execute(caller.permit_write(statement(sql, caller))?).await?;
+        }
+        Ok(())
+    }
+
+    async fn count(&self, missing: &MissingRows, caller: &Principal) -> Result<Counts, Failure> {
+        let mut rows = json_rows::select(&self.alerts.queries, statement(missing.count(), caller), CLIENT).await?.rows;
+        Counts::deserialize(Value::Object(rows.pop().unwrap_or_default())).map_err(|error| invalid(error.to_string()))
+    }
+}
+
+fn statement(sql: String, caller: &Principal) -> QuerySpec {
+    caller.restrict_query(QuerySpec::new(QueryKind::Sql(sql)))
+}
