@@ -92,6 +92,15 @@ class Feed(unittest.TestCase):
         self.assertIn("0 inserted, 1 updated, 2,588 unchanged", self.download())
         self.assertEqual(self.ozone(), [(None, "withdrawn", "America/Los_Angeles")])
 
+    def test_joins_the_network_of_a_table_with_other_columns(self):
+        (self.node.dir / "own.csv").write_text("time,sensor,pm25\n2024-04-10T18:00:00Z,roof,5\n")
+        self.node.run("import", "own.csv", "--table", "airnow")
+        self.node.run("table", "declare", "airnow", "--site", "sensor", "--value", "pm25")
+        self.publish("HourlyAQObs", HOUR)
+        self.download()
+        sites = self.node.query("SELECT site_id FROM airnow_sites WHERE site_id IN ('roof', '060830011')").fetchall()
+        self.assertEqual(len(sites), 2)
+
     def test_lists_the_hours_that_it_could_not_import(self):
         self.assertIn("nothing was added", self.download(code=1))
         self.publish("HourlyAQObs", HOUR)

@@ -97,7 +97,9 @@ class Samples(unittest.TestCase):
     def test_figures_and_days(self):
         for path, preset, offset, (readings, _, sites, first, last, missing, total) in samples():
             with self.subTest(path.name):
-                self.assertIn(f"(preset {preset})", self.node.run("import", path, "--table", "t", "--replace"))
+                # These files of OpenAQ are those of monitors, but do not say so.
+                source = ["--constant", f"source={preset}"] if "openaq" in preset else []
+                self.assertIn(f"(preset {preset})", self.node.run("import", path, "--table", "t", "--replace", *source))
                 # The README gives local dates for daily files, OpenAQ's own stamps, and AQS's monitors.
                 shift = timedelta(hours=offset if len(first) == 10 else int("openaq" in preset))
                 site = "monitor_id" if "aqs" in preset else "site_id"
@@ -125,7 +127,8 @@ class Samples(unittest.TestCase):
         self.assertGreater(checked[0][0], 0)
 
     def test_openaq_equals_airnow_at_the_same_instant(self):
-        self.node.run("import", SAMPLES / "openaq-archive/location-2178-2020.csv", "--table", "openaq", "--stamp", "start")
+        options = ["--stamp", "start", "--constant", "source=openaq-archive"]
+        self.node.run("import", SAMPLES / "openaq-archive/location-2178-2020.csv", "--table", "openaq", *options)
         rows = self.node.query("""SELECT count(*), max(abs(convert_unit(parameter, value, o.unit, f.unit) - raw_concentration))
             FROM openaq o JOIN fire f USING (utc, parameter)
             WHERE full_aqs_id = '840350010023' AND parameter IN ('PM2.5', 'OZONE') GROUP BY parameter""").fetchall()

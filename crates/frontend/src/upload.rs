@@ -67,7 +67,7 @@ pub trait ImportService: Send + Sync + 'static {
         token: Option<Credential>,
     ) -> BoxFuture<'_, Result<ImportOutcome, Failure>>;
 
-    /// Returns the histories in this node's catalog by table name, including those of removed tables.
+    /// Returns the histories in this node's catalog by table name, including removed tables but no supporting ones.
     fn histories(&self) -> Vec<(String, History)>;
 
     /// Reverts the change that created `version` of a table, with the same permissions and errors as an import.
@@ -130,6 +130,8 @@ pub enum IfExists {
 /// The result of a successful upload.
 #[derive(Debug)]
 pub struct ImportOutcome {
+    /// The table that has taken the rows, which may be another of the named table's network.
+    pub table: String,
     /// The version of the table after the write; `None` for a dry run.
     pub version: Option<u32>,
     pub written: RowCounts,

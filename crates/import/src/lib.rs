@@ -84,7 +84,8 @@ use crate::spool::Spool;
 
 pub use error::{Error, ErrorKind};
 pub use options::{
-    ArrivalTime, ExistingTable, Identity, Input, Options, Phase, PresetChoice, Progress, Select, SelectPlanner, UNNAMED,
+    ArrivalTime, CompanionTable, ExistingTable, Identity, Input, Options, Phase, PresetChoice, Progress, Select,
+    SelectPlanner, UNNAMED,
 };
 pub use plan::existing::has_fixed_type;
 pub use preset::{PRESETS, preset_text};
@@ -109,6 +110,8 @@ pub struct Prepared {
     /// The given spec, completed with what was inferred. Importing the same input with it gives the same table.
     pub spec: ImportSpec,
     pub report: Report,
+    /// Whether the rows must be written to [`Options::companion`].
+    pub is_for_companion: bool,
     _dir: tempfile::TempDir,
 }
 
@@ -139,7 +142,13 @@ fn prepare_with(
     let spool = Spool::new(options);
     let dir = tempfile::Builder::new().prefix("overlay-import-").tempdir_in(options.temp_dir());
     let dir = dir.map_err(Error::storage)?;
-    let (mut staged, inputs) = read::read(inputs, recognizer, options, settings, &spool)?;
+    let companion = options.for_companion();
+    let (mut staged, inputs) = read::read(inputs, recognizer, options, companion.as_ref(), settings, &spool)?;
+    let is_for_companion = inputs.is_for_companion;
+    let options = match &companion {
+        Some(companion) if is_for_companion => companion,
+        _ => options,
+    };
     check_rejects_path(&inputs, options)?;
     if options.spec.stamp.is_some() && settings.spec.readings.is_none() {
         return Err(Error::usage("--stamp needs a preset, and none applies")
@@ -181,7 +190,16 @@ fn prepare_with(
     // What was inferred from these files need not hold for others of the layout.
     let spec = if spec.preset.is_some() { settings.spec.clone() } else { spec };
     debug_assert_eq!(report.rows_read, report.rows_accepted + report.rows_rejected + report.rows_filtered);
-    Ok(Prepared { schema, unstated_columns, partition_dir, sources: inputs.digests, spec, report, _dir: dir })
+    Ok(Prepared {
+        schema,
+        unstated_columns,
+        partition_dir,
+        sources: inputs.digests,
+        spec,
+        report,
+        is_for_companion,
+        _dir: dir,
+    })
 }
 
 /// The state that the steps after reading share.

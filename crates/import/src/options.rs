@@ -40,6 +40,8 @@ pub struct Options {
     pub allows_rejects: bool,
     /// The table that the rows are appended to, if it exists and is not being replaced.
     pub existing: Option<ExistingTable>,
+    /// The table that takes the place of `existing` for the readings of a preset, if those do not fit it.
+    pub companion: Option<CompanionTable>,
     /// The table that the rows replace. Its key and time zone stay unless the spec has others.
     pub replaced: Option<TableSchema>,
     pub identity: Identity,
@@ -93,6 +95,13 @@ pub struct ExistingTable {
     pub schema: TableSchema,
     /// The [`crate::Prepared::sources`] of all earlier imports.
     pub sources: BTreeSet<u64>,
+}
+
+/// The state of [`Options::companion`].
+#[derive(Debug, Clone)]
+pub enum CompanionTable {
+    New,
+    Existing(ExistingTable),
 }
 
 /// Determines when two imports into a table are the same.
@@ -152,6 +161,7 @@ impl Default for Options {
             is_verbatim: false,
             allows_rejects: false,
             existing: None,
+            companion: None,
             identity: Identity::Digest,
             arrival_time: None,
             planner: None,
@@ -168,6 +178,15 @@ impl Default for Options {
 }
 
 impl Options {
+    /// Returns the options for importing into the companion table, if there is one.
+    pub(crate) fn for_companion(&self) -> Option<Options> {
+        let existing = match self.companion.as_ref()? {
+            CompanionTable::New => None,
+            CompanionTable::Existing(table) => Some(table.clone()),
+        };
+        Some(Options { existing, companion: None, ..self.clone() })
+    }
+
     pub(crate) fn check_cancelled(&self) -> Result<(), Error> {
         match self.cancel.load(Ordering::Relaxed) {
             true => Err(Error::new(ErrorKind::Cancelled, "the import was cancelled")),

@@ -133,6 +133,9 @@ pub struct Readings {
     /// written. [`ImportSpec::time_zone`] then applies only to sites.
     #[serde(default)]
     pub keeps_file_times: bool,
+    /// Whether the select's `source` is an inference. It then does not identify a reading, and a stored one keeps its own.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub infers_source: bool,
 }
 
 /// The end of an interval that its time denotes.

@@ -123,7 +123,7 @@ pub struct SpecArgs {
     /// Add a column with the file's name, or with a group of it, as in 'sensor=unit(\d+)'; may be repeated
     #[arg(long = "file-column", value_name = "COLUMN[=REGEX]")]
     file_columns: Vec<String>,
-    /// Add a column with one value, such as sensor=roof; may be repeated
+    /// Add a column with one value, such as sensor=roof, or set the site_id of a preset; may be repeated
     #[arg(long = "constant", value_name = "COLUMN=VALUE", value_parser = parse_constant)]
     constants: Vec<(String, String)>,
     /// Type of a column, such as zip=VARCHAR or 'price=DECIMAL(15,2)'; may be repeated

@@ -109,7 +109,12 @@ fn presets_can_be_forced_edited_and_turned_off() {
 
     let spec = run(&sandbox, "import --preset openaq-archive --dry-run", 0, &[]);
     write(&sandbox, "my.toml", &spec.replace("SELECT ", "SELECT 'roof' AS place, "));
-    import(&sandbox, "a.csv --spec my.toml --stamp start --time-zone -02:00", 0, [2, 0, 0]);
+    import(
+        &sandbox,
+        "a.csv --spec my.toml --stamp start --time-zone -02:00 --constant source=openaq-archive",
+        0,
+        [2, 0, 0],
+    );
     assert_eq!(rows(&sandbox, "SELECT hour(utc), value, flag, place FROM a ORDER BY 1"), "1,,-999,roof 2,0.035,,roof");
     assert_eq!(rows(&sandbox, "SELECT day, hours FROM a_daily ORDER BY 1"), "2024-05-31,0 2024-06-01,1");
 
@@ -136,7 +141,7 @@ fn views_and_wide_output_on_a_cluster() {
             )
         });
     write(&sandbox, "t.csv", &(text + &quarters.concat()));
-    import(&sandbox, "t.csv --stamp start", 0, [19, 0, 0]);
+    import(&sandbox, "t.csv --stamp start --constant source=openaq-archive", 0, [19, 0, 0]);
     assert_eq!(rows(&sandbox, "SELECT DISTINCT site_id, duration FROM t ORDER BY 1"), "1,3600 2,900");
     for file in ["copy.csv", "copy.parquet"] {
         sandbox.run_expecting(&["sql", "SELECT * FROM t", "-o", file], 0, &[]);

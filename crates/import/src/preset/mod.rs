@@ -17,7 +17,7 @@ use regex::{Regex, RegexBuilder};
 
 use self::columns::Patterns;
 use crate::rejects::shorten;
-use crate::{Error, ImportSpec, Note, Options, Preset, PresetChoice};
+use crate::{Error, ImportSpec, Note, Options, Preset, PresetChoice, names, stored_options};
 
 macro_rules! presets {
     ($($name:literal),* $(,)?) => {
@@ -117,6 +117,24 @@ impl Layout {
     }
 }
 
+/// Splits text at line ends and at all usual delimiters.
+fn fields(text: &str) -> impl Iterator<Item = &str> + Clone {
+    text.split([',', ';', '|', '\t', '"', '\n']).map(str::trim)
+}
+
+/// Returns [`Recognizer::own_labels`], or `None` if there is no companion or no header can tell the files apart.
+fn own_time_labels(options: &Options) -> Result<Option<Vec<String>>, Error> {
+    let (Some(table), Some(_)) = (&options.existing, &options.companion) else { return Ok(None) };
+    let Some(time) = table.schema.time_column() else { return Ok(None) };
+    let spec = options.spec.clone().over(stored_options::load(&options.spec, options)?.unwrap_or_default());
+    let time = spec.time.as_ref().unwrap_or(&table.schema.columns[time].name);
+    let lacks_header = !spec.names.is_empty() || time.starts_with("column");
+    if lacks_header || stored_options::has_steps(&options.spec) {
+        return Ok(None);
+    }
+    Ok(Some(time.split(',').map(str::to_owned).collect()))
+}
+
 /// Finds the layout of each file.
 pub struct Recognizer {
     candidates: &'static [Layout],
@@ -124,6 +142,8 @@ pub struct Recognizer {
     chosen: Option<Layout>,
     is_stated: bool,
     is_decided: bool,
+    /// The labels from which a table with a companion takes its time. A file that has them is one of the table's own.
+    own_labels: Option<Vec<String>>,
 }
 
 impl Recognizer {
@@ -140,12 +160,14 @@ impl Recognizer {
             PresetChoice::Named(name) => BUILT_IN.iter().find(|layout| layout.preset.name == name).cloned(),
             _ => Layout::new(spec)?,
         };
-        let is_off = options.preset == PresetChoice::Off || names_columns || has_own_columns;
+        let own_labels = own_time_labels(options)?;
+        let is_off = options.preset == PresetChoice::Off || names_columns || (has_own_columns && own_labels.is_none());
         Ok(Recognizer {
             candidates: if is_off { &[] } else { &BUILT_IN },
             is_stated: chosen.is_some(),
             is_decided: chosen.is_some(),
             chosen,
+            own_labels,
         })
     }
 
@@ -161,7 +183,11 @@ impl Recognizer {
     pub fn examine(&mut self, name: &str, start: &str) -> Result<Option<Note>, Error> {
         let start = start.trim_start();
         let line = start.lines().next().unwrap_or_default();
-        let labels: Vec<String> = line.split([',', ';', '|', '\t', '"']).map(|label| label.trim().to_owned()).collect();
+        let labels: Vec<String> = fields(line).map(str::to_owned).collect();
+        let own_labels = self.own_labels.take();
+        if own_labels.is_some_and(|own| own.iter().all(|label| names::find(fields(start), label).is_some())) {
+            self.candidates = &[];
+        }
         let found = self.chosen.iter().chain(self.candidates).find(|layout| layout.matches(start, &labels));
         if !self.is_decided {
             self.chosen = found.cloned();

@@ -21,6 +21,9 @@ const BAD_POSITION: &str = "has_impossible_coordinate";
 /// The columns that a select must return, besides one of the times.
 const REQUIRED: [&str; 4] = ["site_id", "parameter", "value", "unit"];
 
+/// The columns that a constant of the spec replaces.
+pub const REPLACEABLE: [&str; 2] = ["source", "site_id"];
+
 /// The other columns, with their values if a select omits them.
 const DEFAULTS: [(&str, &str); 13] = [
     ("monitor_id", "site_id"),
@@ -80,7 +83,7 @@ pub fn complete(select: &str, output: &Schema, spec: &ImportSpec, rules: Reading
     if let Some(name) = REQUIRED.into_iter().chain((!has(LOCAL_TIME)).then_some("utc")).find(|name| !has(name)) {
         return Err(Error::usage(format!("the select of a spec with [readings] must return the column {name}")));
     }
-    let source = format!("'{}'", spec.preset.as_ref().map_or("import", |preset| &preset.name).replace('\'', "''"));
+    let source = literal(spec.preset.as_ref().map_or("import", |preset| &preset.name));
     let omitted = DEFAULTS.into_iter().chain([("source", source.as_str())]).filter(|(name, _)| !has(name));
     let defaults: String = omitted.map(|(name, value)| format!(", {value} AS {name}")).collect();
     let is_known = |name: &str| {
@@ -103,10 +106,13 @@ pub fn complete(select: &str, output: &Schema, spec: &ImportSpec, rules: Reading
     // The time zone at the coordinates has the better name, so it replaces a stated offset with which it agrees.
     let agrees = "(time_zone LIKE 'Etc/%' OR time_zone LIKE '<%') \
         AND from_standard_time(near_time, time_zone) = from_standard_time(near_time, found_zone)";
-    let agrees = if has("time_zone") && !has("source") { agrees } else { "false" };
+    let agrees = if has("time_zone") && (rules.infers_source || !has("source")) { agrees } else { "false" };
+    let [source, site_id] =
+        REPLACEABLE.map(|name| spec.constants.get(name).map_or(name.to_owned(), |text| literal(text)));
     // Publishers put a site without coordinates at 0, 0.
     Ok(format!(
-        "SELECT source, site_id::text AS site_id, monitor_id::text AS monitor_id, parameter_name(parameter) AS parameter,
+        "SELECT {source} AS source, {site_id}::text AS site_id, monitor_id::text AS monitor_id,
+            parameter_name(parameter) AS parameter,
             to_timestamp_seconds(
                 to_unixtime(coalesce({utc}, from_standard_time({local_time}, site_zone))) - {shift}
             ) AS utc,
@@ -132,6 +138,10 @@ pub fn complete(select: &str, output: &Schema, spec: &ImportSpec, rules: Reading
     ))
 }
 
+fn literal(text: &str) -> String {
+    format!("'{}'", text.replace('\'', "''"))
+}
+
 /// The facts about an import that the statement of [`complete`] returns in extra columns.
 #[derive(Default)]
 pub struct Findings {
@@ -151,6 +161,7 @@ impl Findings {
         let is_unstated = |name: &str| match name {
             // A start that was computed from another duration is that of another reading.
             "duration" => inferred > 0 && rules.stamp == Stamp::Start,
+            "source" => rules.infers_source,
             _ if rules.keeps_invalid_values => false,
             "site_name" | "latitude" | "longitude" => is_absent(name),
             "time_zone" => {

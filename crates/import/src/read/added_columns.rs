@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use crate::preset::readings::REPLACEABLE;
 use crate::read::SourceFile;
 use crate::read::profile::Profile;
 use crate::settings::Settings;
@@ -14,6 +15,10 @@ use crate::{Error, UNNAMED, names};
 pub fn values(file: &SourceFile, profiles: &[Profile], settings: &Settings) -> Result<Vec<(String, String)>, Error> {
     let is_in_file = |name: &str| names::find(profiles.iter().map(|profile| profile.name.as_str()), name).is_some();
     let mut added = Vec::from_iter(settings.spec.constants.clone());
+    // A built-in preset has these columns already. They are replaced after its select.
+    if settings.spec.readings.is_some() && settings.chosen.select.is_none() {
+        added.retain(|(name, _)| !REPLACEABLE.contains(&name.as_str()));
+    }
     for (name, pattern) in &settings.file_patterns {
         // An export of the table has the column that the first import added.
         let is_exported = settings.inherited.file_columns.contains_key(name) && is_in_file(name);

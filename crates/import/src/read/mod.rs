@@ -72,6 +72,8 @@ pub struct Inputs {
     pub digests: BTreeSet<u64>,
     /// The size of all inputs before decompression.
     pub bytes: u64,
+    /// Whether the files were read with the options for the companion table.
+    pub is_for_companion: bool,
 }
 
 /// The detected format and layout of one file.
@@ -119,17 +121,20 @@ impl SourceFile {
     }
 }
 
-/// Reads all inputs. Replaces `settings` with those that suit the first file.
+/// Reads all inputs. Replaces `settings` with those that suit the first file. If that yields readings, the options for
+/// the `companion` table apply.
 pub fn read(
     inputs: Vec<Input>,
     recognizer: Recognizer,
     options: &Options,
+    companion: Option<&Options>,
     settings: &mut Arc<Settings>,
     spool: &Spool,
 ) -> Result<(Staged, Inputs), Error> {
     let meter = Meter::default();
     let mut reader = Reader {
         options,
+        companion,
         settings,
         spool,
         recognizer,
@@ -155,6 +160,7 @@ pub fn read(
 
 struct Reader<'a> {
     options: &'a Options,
+    companion: Option<&'a Options>,
     settings: &'a mut Arc<Settings>,
     recognizer: Recognizer,
     is_first_file: bool,
@@ -270,6 +276,13 @@ impl Reader<'_> {
         }
         file.notes.extend(self.recognizer.examine(&file.name, start)?);
         if std::mem::take(&mut self.is_first_file) {
+            if let Some(companion) = self.companion
+                && self.recognizer.preset().unwrap_or(&self.options.spec).readings.is_some()
+            {
+                self.options = companion;
+                self.history = History::new(companion);
+                self.inputs.is_for_companion = true;
+            }
             *self.settings =
                 Arc::new(Settings::new(self.recognizer.preset(), is_delimited.then_some(start), self.options)?);
         }

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use overlay_core::plural::plural;
-use overlay_core::{DateRange, PartitionId};
+use overlay_core::{DateRange, PartitionId, observations};
 use overlay_ingest::Dataset;
 use overlay_ingest::progress::TerminalProgress;
 use overlay_ingest::run::{RunOptions, run as ingest};
@@ -88,7 +88,16 @@ fn enclosing_airnow_directory(location: &str) -> Option<PathBuf> {
 impl Import<'_> {
     pub(super) async fn add_airnow(&mut self, dataset: Dataset) -> Result<Exit, CliError> {
         let source = ParsedDirectory::parse(dataset, self.interrupt).await?;
+        self.redirect_airnow().await?;
         self.add_directory(&source).await
+    }
+
+    /// Continues with the companion table, if AirNow's files need one.
+    pub(super) async fn redirect_airnow(&mut self) -> Result<(), CliError> {
+        if let Some(companion) = &self.observations_companion {
+            *self = self.redirect(companion, &observations::table()).await?;
+        }
+        Ok(())
     }
 
     pub(super) async fn add_export(&mut self, root: &str, partition_dir: PartitionDir) -> Result<Exit, CliError> {

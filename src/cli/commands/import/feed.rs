@@ -77,9 +77,13 @@ pub(super) async fn run(import: &Import<'_>, mut from: i64, arguments: &FeedArgs
     if import.options.spec.stamp.is_some() {
         return Err(CliError::new(Exit::USAGE, "--stamp does not apply: AirNow's times are the start of the hour"));
     }
+    let new_table = readings::table(import.given.spec.granularity.unwrap_or(Granularity::Day));
+    let import = match &import.readings_companion {
+        Some(companion) => &import.redirect(companion, &new_table).await?,
+        None => import,
+    };
     let existing = import.appended_schema(false);
-    let new_table = || readings::table(import.given.spec.granularity.unwrap_or(Granularity::Day));
-    let schema = existing.cloned().unwrap_or_else(new_table);
+    let schema = existing.cloned().unwrap_or(new_table);
     if !readings::is_table(&schema) {
         let message = format!("table {} exists, and does not have the columns of readings", import.table);
         return Err(CliError::new(Exit::USAGE, message).hint("choose another --table"));

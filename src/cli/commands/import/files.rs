@@ -12,6 +12,7 @@ use overlay_cluster::tables::TableEntry;
 use overlay_core::TableSchema;
 use overlay_core::stats::{ColumnStats, PartitionStats};
 use overlay_import::{ExistingTable, Input, Options, Prepared, Report};
+use overlay_node::write::entry::companion::Companion;
 use overlay_transport::services::TableEdit;
 use tempfile::TempDir;
 
@@ -95,15 +96,20 @@ pub(super) async fn dry_run(
     locations: &[String],
     given: &Options,
     entry: Option<&TableEntry>,
+    companion: Option<&Companion>,
     replace: bool,
     interrupt: &Interrupt,
 ) -> Result<Exit, CliError> {
-    let mut options = Options { dry_run: true, ..options_for(given, entry, replace) };
+    let mut options =
+        Options { dry_run: true, companion: companion.map(Companion::state), ..options_for(given, entry, replace) };
     // A file that was imported before must still be read to describe it.
     options.existing.iter_mut().for_each(|table| table.sources.clear());
-    let Prepared { spec, report, .. } =
+    let Prepared { spec, report, is_for_companion, .. } =
         stage(locations, options, interrupt).await?.map_err(CliError::from_import)?.prepared;
     eprintln!("{report}");
+    if is_for_companion && let Some(companion) = companion {
+        eprintln!("{}", companion.note());
+    }
     print!("{}", spec.to_toml());
     exit_for(&report)
 }
@@ -196,14 +202,23 @@ impl Import<'_> {
             return Err(CliError::new(Exit::USAGE, refusal.clone()));
         }
         let partitions = prepared.partition_dir.manifest().partitions.iter().map(|entry| entry.id).collect();
-        self.write(Rows {
+        let rows = Rows {
             partition_dir: &prepared.partition_dir,
             partitions,
             sources: &prepared.sources | &more_sources,
             replace,
             unstated_columns: prepared.unstated_columns.clone(),
-        })
-        .await
+        };
+        if prepared.is_for_companion
+            && let Some(companion) = &self.readings_companion
+        {
+            let has_expired_rows = self.redirect(companion, &prepared.schema).await?.write(rows).await?;
+            if let Some(note) = self.interrupt.guard(companion.adopt_time_zones(self.client, prepared)).await? {
+                eprintln!("{note}");
+            }
+            return Ok(has_expired_rows);
+        }
+        self.write(rows).await
     }
 
     pub(super) fn rejects_path(&self) -> PathBuf {

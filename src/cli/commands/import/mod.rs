@@ -31,6 +31,7 @@ use overlay_core::view::not_a_table_message;
 use overlay_host::os;
 use overlay_import::{Options, Points, is_url, preset_text};
 use overlay_node::write::check_table_name;
+use overlay_node::write::entry::companion::Companion;
 use parking_lot::Mutex;
 use tokio::task::JoinHandle;
 
@@ -50,6 +51,7 @@ const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 const PARSE_NICENESS: i32 = 10;
 
 /// One run of the command.
+#[derive(Clone)]
 struct Import<'a> {
     client: &'a Client,
     interrupt: &'a Interrupt,
@@ -63,6 +65,10 @@ struct Import<'a> {
     entry: Option<TableEntry>,
     /// The reason why files could not be added to the table at that time, unless they replace its rows.
     append_refusal: Option<String>,
+    /// The table that takes the readings of presets instead, if they do not fit this one.
+    readings_companion: Option<Companion>,
+    /// The same for a directory of AirNow files.
+    observations_companion: Option<Companion>,
 }
 
 /// Runs `overlay import`.
@@ -107,13 +113,12 @@ pub fn run(global: &GlobalArgs, ImportArgs { paths, table, options, feed }: Impo
             return files::stage(&paths, given, &interrupt).await?.map(|_| Exit::OK).map_err(CliError::from_import);
         }
         if options.dry_run {
-            let entry = async {
-                let client = client.ok()?;
-                let entries = client.call_leader(|node| node.tables().list()).await.ok()?;
-                find_entry(&entries, &table).ok()?.cloned()
-            };
-            let entry = interrupt.guard(tokio::time::timeout(LOOKUP_TIMEOUT, entry)).await?.ok().flatten();
-            return files::dry_run(&paths, &given, entry.as_ref(), options.replace, &interrupt).await;
+            let listing = async { client.ok()?.call_leader(|node| node.tables().list()).await.ok() };
+            let entries = interrupt.guard(tokio::time::timeout(LOOKUP_TIMEOUT, listing)).await?;
+            let entries = entries.ok().flatten().unwrap_or_default();
+            let entry = find_entry(&entries, &table).ok().flatten();
+            let companion = if options.replace { None } else { Companion::for_readings(&entries, &table) };
+            return files::dry_run(&paths, &given, entry, companion.as_ref(), options.replace, &interrupt).await;
         }
         let client = &client?;
         let config_flag = target::config_flag(global);
@@ -126,6 +131,8 @@ pub fn run(global: &GlobalArgs, ImportArgs { paths, table, options, feed }: Impo
             config_flag,
             entry: None,
             append_refusal: None,
+            readings_companion: None,
+            observations_companion: None,
         };
         import.fetch_entry().await?;
         if let Some(from) = feed.from {
@@ -156,11 +163,25 @@ impl Import<'_> {
         let entries = self.interrupt.guard(self.client.list_for_write()).await?.map_err(to_cli_error(self.client))?;
         self.entry = find_entry(&entries, &self.table)?.cloned();
         let tables = Vec::from_iter(entries.iter().map(|(name, entry)| (name.as_str(), entry)));
-        self.append_refusal = site::check_append(&self.table, &tables).err();
+        self.append_refusal = site::check_append(&self.table, &tables).err().map(|error| error.to_string());
+        if !self.options.replace {
+            self.readings_companion = Companion::for_readings(&entries, &self.table);
+            self.observations_companion = Companion::for_observations(&entries, &self.table);
+            self.given.companion = self.readings_companion.as_ref().map(Companion::state);
+        }
         match self.entry.as_ref().and_then(TableEntry::view) {
             Some(_) => Err(CliError::new(Exit::USAGE, not_a_table_message(&self.table))),
             None => Ok(()),
         }
+    }
+
+    /// Returns the same import into `companion`, which is created with `schema` and joins the network if it is new.
+    async fn redirect(&self, companion: &Companion, schema: &TableSchema) -> Result<Self, CliError> {
+        self.interrupt.guard(companion.join(self.client, schema)).await?.map_err(to_cli_error(self.client))?;
+        eprintln!("{}", companion.note());
+        let mut import = Import { table: companion.table.clone(), ..self.clone() };
+        import.fetch_entry().await?;
+        Ok(import)
     }
 
     /// Returns the schema that imported rows must fit, or `None` if the table is new or is being replaced.

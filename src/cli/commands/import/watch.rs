@@ -107,6 +107,7 @@ impl Watcher<'_, '_> {
         if partitions.is_empty() {
             source.report_problems();
         } else {
+            self.import.redirect_airnow().await?;
             self.import.write_directory(&source, partitions, replace).await?;
         }
         self.written = stable;
