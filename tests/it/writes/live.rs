@@ -473,3 +473,18 @@ fn columns_are_added_up_to_the_limit_and_types_are_kept() {
     }
     assert_eq!(cluster.query("a", ROWS).unwrap(), "x|1 x|2 x|null");
 }
+
+#[test]
+fn rejected_lines_neither_create_a_table_nor_change_its_columns() {
+    let mut cluster = LiveCluster::start(&["a"], 0);
+    assert_eq!(cluster.post("a", &[("t,s=x v=1i,v=true", 0)]).0, 400);
+    assert!(cluster.query("a", ROWS).is_err());
+    cluster.write("a", &[("t,s=x v=1i,open=true", 0)]);
+    assert_eq!(cluster.post("a", &[("t,s=x,new_tag=y v=1.5,open=1", 1)]).0, 400);
+    let (_, body) = cluster.post("a", &[("t,s=x refused=1,open=1", 2), ("t,s=x v=2i,accepted=3i", 3)]);
+    assert!(body.contains("line 1: field type conflict") && !body.contains("line 2"), "{body}");
+    assert_eq!(cluster.query("a", "SELECT v, accepted FROM t ORDER BY 1").unwrap(), "1|null 2|3");
+    for column in ["new_tag", "refused"] {
+        assert!(cluster.query("a", &format!("SELECT {column} FROM t")).is_err(), "{column}");
+    }
+}

@@ -11,7 +11,7 @@ use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
 use overlay_core::lengths::to_u32;
 use overlay_core::{TableSchema, Team};
-use overlay_transport::services::RowOutcome;
+use overlay_transport::services::{RejectedRows, RowOutcome};
 use parking_lot::Mutex;
 use tokio::sync::mpsc::{self, UnboundedReceiver, UnboundedSender};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
@@ -70,8 +70,17 @@ pub enum Request {
 pub struct QueuedWrite {
     pub write: RowWrite,
     pub attempt: Attempt,
+    /// Set if `write` has only some rows of the request.
+    pub screening: Option<Box<Screening>>,
     reply: oneshot::Sender<Result<RowOutcome, Failure>>,
     room: [OwnedSemaphorePermit; 2],
+}
+
+/// The rows that were removed from a request before its table was changed.
+pub struct Screening {
+    /// The position in the request of each remaining row.
+    pub positions: Vec<u32>,
+    pub rejected: Vec<RejectedRows>,
 }
 
 /// While [`Pause::check`] succeeds, a table's log is empty and stays so. Its holder may add keys to the table's partitions.
@@ -106,7 +115,7 @@ impl Queues {
             return Err(Failure { retry_after, ..Failure::new(Reason::TooManyUploads, message) });
         };
         let (reply, outcome) = oneshot::channel();
-        self.send(&table, Some(Request::Write(QueuedWrite { write, attempt, reply, room })));
+        self.send(&table, Some(Request::Write(QueuedWrite { write, attempt, screening: None, reply, room })));
         outcome.await.map_err(|_| Failure::new(Reason::OutcomeUnknown, "the node stopped during the write"))?
     }
 
@@ -171,7 +180,15 @@ impl QueuedWrite {
         self.room[0].num_permits()
     }
 
-    pub fn reply(self, outcome: Result<RowOutcome, Failure>) {
+    pub fn reply(self, mut outcome: Result<RowOutcome, Failure>) {
+        if let Some(screening) = self.screening
+            && let Ok(RowOutcome { is_declined: false, rejected }) = &mut outcome
+        {
+            for row in rejected.iter_mut().flat_map(|group| &mut group.rows) {
+                *row = screening.positions[*row as usize];
+            }
+            rejected.extend(screening.rejected);
+        }
         // The client may have disconnected.
         let _ = self.reply.send(outcome);
     }

@@ -16,7 +16,7 @@ use overlay_core::upsert::UnstatedColumns;
 use overlay_core::{Date, DateRange, TableSchema, Team};
 use overlay_storage::points::ConflictRule;
 use overlay_storage::rows::{sort_partial_rows, time_ranges};
-use overlay_transport::services::RowOutcome;
+use overlay_transport::services::{RejectedRows, RowOutcome};
 use rustc_hash::FxHashSet;
 
 use super::CELLS_MAX;
@@ -78,22 +78,13 @@ impl Classifier {
             let rows = FittedRows::all(RecordBatch::new_empty(Arc::clone(schema.arrow())));
             Ok(Decision { outcome, failure, access, rows, is_late: BooleanBuffer::new_unset(0) })
         };
-        let mut rows = match &write.upload_schema {
+        let rows = match &write.upload_schema {
             Some(upload_schema) if upload_schema != schema => return without_rows(RowOutcome::DECLINED, None),
             Some(_) => FittedRows::all(write.rows),
             None => fit(schema, write.rows, &mut outcome.rejected)?,
         };
         let mut keys = key_index::keys(schema, &rows.rows);
-        if let Some((limit_s, time)) = self.expired_before_s.zip(schema.time_column()) {
-            let last_second = |value| schema.last_second_of(unix_seconds(value, &schema.columns[time].data_type));
-            let is_expired: BooleanBuffer = keys.iter().map(|(_, time)| last_second(*time) < limit_s).collect();
-            let begin = Date::from_unix_seconds(limit_s).unwrap_or(Date::NONE);
-            outcome.rejected.extend(rows.rejection(&is_expired, || {
-                format!("points beyond retention policy: the table keeps the rows from {begin} on")
-            }));
-            keys.retain(|(_, time)| last_second(*time) >= limit_s);
-            rows = rows.select(&!&is_expired)?;
-        }
+        let mut rows = reject_expired(schema, rows, &mut keys, self.expired_before_s, &mut outcome.rejected)?;
 
         let mut ranges: BTreeSet<i64> = time_ranges(schema, &rows.rows)?.into_keys().collect();
         let mut failure = check_teams(&self.teams_down, ranges.iter()).err();
@@ -188,6 +179,25 @@ impl Decision {
         self.is_late = is_kept.set_indices().map(|row| self.is_late.value(row)).collect();
         Ok(())
     }
+}
+
+/// Moves the rows before the Unix time `limit_s` to `rejected`, and removes their `keys`. Returns the others.
+pub fn reject_expired(
+    schema: &TableSchema,
+    rows: FittedRows,
+    keys: &mut Vec<key_index::Key>,
+    limit_s: Option<i64>,
+    rejected: &mut Vec<RejectedRows>,
+) -> Result<FittedRows, ArrowError> {
+    let Some((limit_s, time)) = limit_s.zip(schema.time_column()) else { return Ok(rows) };
+    let last_second = |value| schema.last_second_of(unix_seconds(value, &schema.columns[time].data_type));
+    let is_expired: BooleanBuffer = keys.iter().map(|(_, time)| last_second(*time) < limit_s).collect();
+    let begin = Date::from_unix_seconds(limit_s).unwrap_or(Date::NONE);
+    rejected.extend(rows.rejection(&is_expired, || {
+        format!("points beyond retention policy: the table keeps the rows from {begin} on")
+    }));
+    keys.retain(|(_, time)| last_second(*time) >= limit_s);
+    rows.select(&!&is_expired)
 }
 
 /// Returns whether the points of several requests have the same effect if they are written as one request.

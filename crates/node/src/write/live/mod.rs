@@ -5,6 +5,7 @@
 //!
 //! - `table_task` serves one queue: its modules commit groups, change columns, and flush and recover the log.
 //! - `points` fits rows without a schema to a table, and `classify` decides which of them are accepted.
+//! - `screening` keeps rejected rows from changing the columns.
 //! - `precision` rounds the times of points to microseconds.
 //! - `targets` finds the column of each tag and field, and `widening` the types that their values need.
 //! - `key_index` recognises the keys that a table does not have yet, and `lookup` finds the rows with the others.
@@ -24,6 +25,7 @@ mod patches;
 mod points;
 mod precision;
 mod returned_rows;
+mod screening;
 mod table_task;
 pub(crate) mod tail;
 mod targets;

@@ -2,6 +2,7 @@
 //!
 //! Either change closes the log, so all records of a log have one schema.
 
+use arrow::array::RecordBatch;
 use overlay_cluster::tokens::AccessRole;
 use overlay_core::TableSchema;
 use overlay_core::api::failure::Failure;
@@ -13,6 +14,7 @@ use super::{Authorized, TableTask};
 use crate::write::live::CELLS_MAX;
 use crate::write::live::commits;
 use crate::write::live::points::{extended_schema, is_keyed_by_time};
+use crate::write::live::screening::{needs_widening, screen};
 use crate::write::live::widening::{WiderColumns, add_wider_columns};
 use crate::write::permissions::{authorize, check_views_unaffected};
 use crate::write::queues::{QueuedWrite, RowWrite, changed_meanwhile};
@@ -24,7 +26,7 @@ impl TableTask {
         let base = catalog.current_version(&self.queue.table).map(|version| &version.schema);
         let mut schema = base.cloned();
         let mut authorized = Vec::new();
-        for queued in group {
+        for mut queued in group {
             let RowWrite { rows, upload_schema, .. } = &queued.write;
             let caller = match authorize(&self.writer.node, queued.write.token_hash.as_deref(), &queued.write.table) {
                 Ok(caller) => caller,
@@ -46,10 +48,9 @@ impl TableTask {
                 continue;
             }
             if upload_schema.is_none() {
-                match extended_schema(schema.as_ref(), rows) {
+                match self.schema_for(&mut queued, schema.as_ref()).await {
                     Ok(extended) => schema = Some(extended),
-                    Err(reason) => {
-                        let rejected = vec![RejectedRows { rows: (0..to_u32(rows.num_rows())).collect(), reason }];
+                    Err(rejected) => {
                         queued.reply(Ok(RowOutcome { is_declined: false, rejected }));
                         continue;
                     }
@@ -72,6 +73,29 @@ impl TableTask {
             authorized.drain(..).for_each(|(queued, _)| queued.reply(Err(failure.clone())));
         }
         authorized
+    }
+
+    /// Returns the schema that the acceptable points of a request need, or the rejections if there are none.
+    async fn schema_for(
+        &self,
+        queued: &mut QueuedWrite,
+        current: Option<&TableSchema>,
+    ) -> Result<TableSchema, Vec<RejectedRows>> {
+        let extended = extend_or_reject(current, &queued.write.rows)?;
+        if current == Some(&extended) && !needs_widening(&extended, &queued.write.rows) {
+            return Ok(extended);
+        }
+        let table = &self.queue.table;
+        let expired_before_s = self.writer.incoming_limit_s(table, self.catalog().latest(table)).await;
+        let Some((rows, screening)) = screen(&extended, &queued.write.rows, expired_before_s) else {
+            return Ok(extended);
+        };
+        if screening.positions.is_empty() {
+            return Err(screening.rejected);
+        }
+        queued.write.rows = rows;
+        queued.screening = Some(Box::new(screening));
+        extend_or_reject(current, &queued.write.rows)
     }
 
     /// Commits `schema` if it differs from the table's, which is `base`. Closes a log that has another one.
@@ -138,4 +162,9 @@ impl TableTask {
         }
         Ok(())
     }
+}
+
+fn extend_or_reject(table: Option<&TableSchema>, points: &RecordBatch) -> Result<TableSchema, Vec<RejectedRows>> {
+    extended_schema(table, points)
+        .map_err(|reason| vec![RejectedRows { rows: (0..to_u32(points.num_rows())).collect(), reason }])
 }
