@@ -136,7 +136,7 @@ class Devices(unittest.TestCase):
 
         self.assertEqual(self.post(f"/device/{token}", f"token={token}")[0], 400)
         self.assertIn("JSON", self.device("roof")["last_refusal"]["message"])
-        self.assertEqual(self.post(f"/device/{token}?dust=2", None, method="GET")[0], 404)
+        self.assertEqual(self.post(f"/device/{token}?dust=2", None, method="PUT")[0], 404)
         self.assertIn("not POST", self.device("roof")["last_refusal"]["message"])
         reader = cluster.token("reader")
         self.assertEqual(self.post(f"/device/{reader}", "{}")[0], 403)
@@ -149,6 +149,28 @@ class Devices(unittest.TestCase):
         report = cluster.run("inspect", "writes", message="the path is unknown")
         for secret in token, reader:
             self.assertNotIn(secret[4:], report + "".join(map(cluster.log, "ABC")))
+
+    def test_requests_of_weather_stations_are_stored_or_recorded(self):
+        token = self.add("ecowitt", "pole", "--table", "stations")
+        connection = http.client.HTTPConnection(self.cluster.state("C", "device_address"), timeout=60)
+        self.addCleanup(connection.close)
+        for method, path, body in [
+            ("POST", f"device/{token}", "PASSKEY=A&pm25_ch1=1"),
+            ("POST", f"device/{token}", "PASSKEY=A&pm25_ch1=2"),
+            ("GET", f"/device?token={token}&PASSKEY=A&pm25_ch1=4", None),
+            ("GET", f"/device/{token}&PASSKEY=A&pm25_ch1=8", None),
+        ]:
+            connection.request(method, path, body, {"Connection": "keep-alive"})
+            self.assertEqual(connection.getresponse().read(), b"ok\n", path)
+        self.assertEqual(self.rows("SELECT sum(pm25) AS total FROM stations"), [{"total": "15.0"}])
+
+        for path, status, message in [(f"data/{token}", 404, "path is unknown"), (f"/device/{token}", 400, "no readings"), (f"/write?p={token}", 404, "not POST")]:
+            self.assertEqual(self.post(path, None, method="GET")[0], status, path)
+            self.assertIn(message, self.device("pole")["last_refusal"]["message"])
+        self.assertEqual(self.post(f"/device/{token}", None, {"Content-Length": "some"})[0], 400)
+        launcher.wait_until(lambda: "no valid HTTP request" in self.cluster.run("inspect", "writes"))
+        recorded = self.cluster.run("inspect", "writes") + self.cluster.log("C") + str(self.rows("SELECT * FROM stations"))
+        self.assertNotIn(token[4:], recorded)
 
     def test_token_writes_only_its_site_and_table_on_every_route(self):
         cluster = self.cluster
@@ -231,6 +253,52 @@ class Devices(unittest.TestCase):
         launcher.wait_until(lambda: "co2" in cluster.call("table", "declare", "farm").stdout)
         self.assertNotIn("temperature", cluster.run("table", "declare", "farm"))
 
+    def test_keys_are_listed_and_assigned_also_in_stored_readings(self):
+        cluster = self.cluster
+        path = "/device/" + self.add("chirpstack", "lora", "--gateway", "--table", "keyed")
+
+        def send(site, hour, **values):
+            message = {"deviceInfo": {"devEui": site}, "time": f"2024-06-01T0{hour}:00:00Z", "object": values}
+            return self.post(path, json.dumps(message))[0]
+
+        def hours(parameter):
+            return [float(row["raw"]) for row in self.rows(f"SELECT raw FROM keyed_checked WHERE parameter = '{parameter}' ORDER BY site_id, utc")]
+
+        self.assertEqual([send("a", 1, pm25=1, temperature=50), send("a", 2, pm25=2, dust=20, o3=0.11), send("b's", 2, pm25=3, o3=0.05)], [200] * 3)
+        # This message would change a stored value, so its key is not bound.
+        self.assertEqual(send("b's", 2, pm25=4, temperature=9), 400)
+        expected = {"sites": ["b's"], "used": {"object/pm25": "PM2.5:UG/M3 in pm25"}, "unused": ["object/o3"]}
+        launcher.wait_until(lambda: expected in self.device("lora")["instruments"])
+        self.assertIn("unused: object/dust, object/o3", cluster.run("device", "list"))
+        cluster.run("device", "assign", "lora", "o3=OZONE", code=2, message="needs one of the units")
+        for assignment in "o3=OZONE:PPM", "dust=PM2.5:UG/M3", "temperature=TEMP:F", "temperature=TEMP:F":
+            cluster.run("device", "assign", "lora", assignment)
+        self.assertEqual(send("a", 3, pm25=5, dust=50, o3=0.02, temperature=68), 200)
+        self.assertEqual([hours("OZONE"), hours("PM2.5"), hours("TEMP")], [[110, 20, 50], [1, 20, 50, 3], [10, 20]])
+        cluster.run("device", "assign", "lora", "pm25=PM2.5:UG/M3", "--site", "a")
+        self.assertEqual(hours("PM2.5"), [1, 2, 5, 3])
+
+        self.assertEqual(self.post("/write?p=" + self.add("line-protocol", "cellar", "--table", "keyed"), "keyed radon=40")[0], 204)
+        launcher.wait_until(lambda: [it["unused"] for it in self.device("cellar")["instruments"]] == [["radon"]])
+        self.assertIn("(unknown unit)", cluster.run("device", "assign", "cellar", "radon=RADON:Bq/m3"))
+        self.assertEqual(hours("RADON"), [40])
+
+    def test_mappings_cannot_disagree_about_a_column(self):
+        for unit, code in ("ppb", 0), ("ppm", 2):
+            (self.cluster.dir / "gas.toml").write_text(f'name = "in-{unit}"\nusual = ".*"\ncolumns.gas = {{ parameter = "NO2", unit = "{unit}" }}')
+            self.cluster.run("device", "add", "gas.toml", unit, "--table", "gases", code=code, message="another meaning" if code else "added")
+
+    def test_device_joins_the_network_of_a_presets_table(self):
+        cluster = self.cluster
+        header = "time_stamp,sensor_index,latitude,longitude,humidity,pm2.5_atm_a,pm2.5_atm_b"
+        (cluster.dir / "download.csv").write_text(f"{header}\n2024-06-01T00:00:00Z,1234,45.1,7.2,50,20,21\n")
+        cluster.run("import", "download.csv", "--table", "past")
+        token = self.add("purpleair", "home", "--table", "past", "--status", "private")
+        self.assertEqual(self.device("home")["table"], "past_devices")
+        self.assertEqual(self.post(f"/device/{token}", '{"pm2_5_atm": 4}')[0], 200)
+        sql = "SELECT site_id, site_status FROM past_checked WHERE parameter = 'PM2.5' ORDER BY 1"
+        launcher.wait_until(lambda: [list(row.values()) for row in self.rows(sql)] == [["1234", "outdoor"], ["home", "private"]])
+
     def test_home_assistant_has_one_table(self):
         token = self.add("home-assistant", "house")
         attributes = ",".join(f"a{number}=1" for number in range(1000))
@@ -284,10 +352,14 @@ class Devices(unittest.TestCase):
 
     def test_grant_survives_a_backup(self):
         token = self.add("line-protocol", "saved", "--table", "kept")
+        self.assertEqual(self.post(f"/write?p={token}", "kept methane=1")[0], 204)
+        launcher.wait_until(lambda: self.device("saved")["instruments"])
         backup = str(self.cluster.dir / "backup")
         self.cluster.run("backup", backup)
         with launcher.Cluster() as fresh:
+            fresh.run("device", "add", "ecowitt", "newer", "--table", "kept", "--status", "outdoor")
             fresh.run("restore", backup)
+            self.assertIn("unused: methane", fresh.run("device", "list"))
             connection = http.client.HTTPConnection(fresh.state(), timeout=60)
             self.addCleanup(connection.close)
             connection.request("POST", f"/write?p={token}", "kept,sensor=other pm25=1")

@@ -25,6 +25,14 @@ test("an operator connects a device", ({ page }) =>
     expect(await write("air pm25=12.5")).toBe(204);
     await expect(settings).toContainText(/Received a reading:.*sensor porch, pm25 12\.5/);
 
+    expect(await write("air o3=0.05")).toBe(204);
+    await page.getByRole("button", { name: "1 used, 1 unused" }).click();
+    await expect(dialog).toContainText(/PM2\.5:UG\/M3 in pm25.*o3.*Unused/s);
+    await dialog.getByLabel("Key to assign").fill("o3");
+    await dialog.getByLabel("Its parameter and unit").fill("OZONE:PPM");
+    await dialog.getByRole("button", { name: "Assign" }).click();
+    await expect(page.getByRole("button", { name: "2 used, 0 unused" })).toBeVisible();
+
     await page.getByRole("button", { name: "Remove porch" }).click();
     await dialog.getByRole("button", { name: "Remove", exact: true }).click();
     await expect(page.getByRole("button", { name: "Remove porch" })).toHaveCount(0);

@@ -1,159 +1,172 @@
-//! Finds the site, the time and the values among the entries of a message, and writes them as a line.
+//! Writes the readings of a message as lines, by the bindings of their instrument.
 
 use std::collections::BTreeMap;
 
-use chrono::{DateTime, NaiveDateTime};
+use overlay_core::declaration::HOLD_COLUMN;
 
-use crate::mapping::{Mapping, Rule, STANDARD};
-use crate::message::{Entries, Message, MessageError};
-use crate::{CHANNEL_SUFFIXES, OTHER_COLUMN, POSITION_COLUMNS, SENDER_COLUMN, SITE_TAG, STATUS_COLUMN};
+use crate::instrument::{Binding, Instrument};
+use crate::mapping::{Mapping, Rule};
+use crate::message::{self, Entries, Message, MessageError};
+use crate::{OTHER_COLUMN, POSITION_COLUMNS, SENDER_COLUMN, SITE_TAG, STATUS_COLUMN, UNCORRECTED_COLUMN};
 
-/// The start of 2010. A clock that was never set counts from 1970 or 2000.
-const TIME_MIN_US: i64 = 1_262_304_000_000_000;
-/// The greatest lead of a device's clock that is believed: one day.
-const LEAD_MAX_US: i64 = 86_400_000_000;
-const SITE_BYTES_MAX: usize = 256;
+/// The maximum length of the ID of a site.
+pub const SITE_BYTES_MAX: usize = 256;
 /// The size of the keys in [`OTHER_COLUMN`] above which further ones are dropped.
 const OTHER_KEY_BYTES_MAX: usize = 4096;
 const LISTED_KEYS_MAX: usize = 40;
 
-/// The keys that have a number, with that number. It is not finite if the device reports a missing value.
-type Numbers<'a> = Vec<(&'a str, f64)>;
-
-/// The values that the rules have found so far.
-#[derive(Default)]
-struct Row<'a> {
-    /// The entries that the next rule may use.
-    candidates: Numbers<'a>,
-    /// One value for each column, or two for its channels.
-    columns: BTreeMap<&'a str, Numbers<'a>>,
-    /// Whether the key of a measurement was found, even without a value.
-    is_recognised: bool,
+/// The readings of one message.
+pub struct Readings<'a> {
+    mapping: &'a Mapping,
+    /// The ID of the site, which has not been checked.
+    pub site: String,
+    sender: Option<String>,
+    /// The entries of the message itself, followed by the readings in its lists.
+    entries: Vec<Entries>,
 }
 
 impl Mapping {
-    /// Returns a line with a time in nanoseconds for `table`, or `None` if the message is not a reading or all its values
-    /// are missing. `site` replaces the site that the message names. `table` must be a valid name.
+    /// Reads a message, unless its topic is ignored. `site` replaces the site that the message names.
     ///
     /// # Errors
-    /// Fails if the message is too large or malformed, or has no site or no known value.
-    pub fn convert(&self, message: &Message, table: &str, site: Option<&str>) -> Result<Option<String>, MessageError> {
+    /// Fails if the message is too large or malformed.
+    pub fn read(&self, message: &Message, site: Option<&str>) -> Result<Option<Readings<'_>>, MessageError> {
         if self.ignore_topics.matches(message.topic) {
             return Ok(None);
         }
-        let entries = Entries::read(message, self)?;
-        let numbers: Numbers = entries.0.iter().filter_map(|(key, text)| Some((key.as_str(), number(text)?))).collect();
-        let is_outdoor = entries.has(&self.outdoor);
-        let is_indoor = !is_outdoor && entries.has(&self.indoor);
-        let row = self.row(&entries, &numbers, is_indoor)?;
-        if row.columns.keys().all(|column| POSITION_COLUMNS.contains(column)) {
-            if row.is_recognised || entries.has(&self.ignore) {
-                return Ok(None);
-            }
-            let mut keys: Vec<String> = entries.0.keys().cloned().collect();
-            keys.sort_by_key(|key| !self.keep.matches(key));
-            keys.truncate(LISTED_KEYS_MAX);
-            return Err(MessageError::Unrecognised(keys));
-        }
-
-        let mut fields = Vec::<String>::new();
-        for (column, values) in &row.columns {
-            let suffixes = if values.len() == 2 { CHANNEL_SUFFIXES } else { [""; 2] };
-            fields.extend(values.iter().zip(suffixes).map(|((_, value), end)| format!("{column}{end}={value:?}")));
-        }
-        if is_indoor || is_outdoor {
-            fields.push(text_field(STATUS_COLUMN, if is_indoor { "indoor" } else { "outdoor" }));
-        }
-        fields.extend(self.other_field(&numbers, &row));
-        let own_site = entries.text(&self.site).or_else(|| self.topic.group(message.topic, "site"));
-        if self.is_gateway && site.is_some() {
-            fields.extend(own_site.map(|sender| text_field(SENDER_COLUMN, sender)));
-        }
-        let site = escape(site.or(own_site).unwrap_or_default())?;
-        let time_ns = self.time_ns(&entries, message.received_ns).unwrap_or(message.received_ns);
-        Ok(Some(format!("{table},{SITE_TAG}={site} {} {time_ns}\n", fields.join(","))))
-    }
-
-    /// Applies the mapping's own rules, and then the usual spellings.
-    fn row<'a>(&'a self, entries: &Entries, numbers: &Numbers<'a>, is_indoor: bool) -> Result<Row<'a>, MessageError> {
-        let mut row = Row { candidates: numbers.clone(), ..Row::default() };
-        row.candidates.retain(|(key, _)| !self.skip.matches(key));
-        // Of several keys that match, `temperature` is a better choice than `outdoor_temperature`.
-        row.candidates.sort_by_key(|(key, _)| key.len());
-        for rule in self.values.iter().filter(|rule| is_indoor || !rule.is_indoor) {
-            self.apply(rule, entries, &mut row)?;
-        }
-        row.candidates.retain(|(key, _)| self.usual.matches(key) && !STANDARD.skip.matches(key));
-        for rule in &STANDARD.values {
-            self.apply(rule, entries, &mut row)?;
-        }
-        Ok(row)
-    }
-
-    /// Fills the column of `rule`, unless an earlier rule has. A key fills at most one column.
-    fn apply<'a>(&self, rule: &'a Rule, entries: &Entries, row: &mut Row<'a>) -> Result<(), MessageError> {
-        let column = rule.column.as_str();
-        if row.columns.contains_key(column) {
-            return Ok(());
-        }
-        for pattern in [&rule.key, &rule.key_b] {
-            while let Some(index) = row.candidates.iter().position(|(key, _)| pattern.matches(key)) {
-                let (key, raw) = row.candidates.remove(index);
-                row.is_recognised |= !POSITION_COLUMNS.contains(&column);
-                let mut value = raw * rule.scale.unwrap_or(1.0);
-                if let Some(unit) = entries.text(&rule.unit_key).or(rule.unit.as_deref()) {
-                    let converted = self.column(column).and_then(|target| target.convert(value, unit));
-                    value = converted.ok_or_else(|| MessageError::UnknownUnit(unit.to_owned(), key.to_owned()))?;
-                }
-                if value.is_finite() && !rule.error_values.contains(&raw) {
-                    row.columns.entry(column).or_default().push((key, value));
-                    break;
-                }
-            }
-        }
-        Ok(())
-    }
-
-    /// Returns the field of the numbers that are kept without a column, if there are any.
-    fn other_field(&self, numbers: &Numbers, row: &Row) -> Option<String> {
-        let mut kept = BTreeMap::new();
-        let mut key_bytes = 0;
-        for &(key, value) in numbers.iter().filter(|(key, value)| value.is_finite() && self.keep.matches(key)) {
-            let is_stored = row.columns.values().flatten().any(|(stored, _)| *stored == key);
-            if !is_stored && key_bytes + key.len() <= OTHER_KEY_BYTES_MAX {
-                key_bytes += key.len();
-                kept.insert(key, value);
-            }
-        }
-        if kept.is_empty() {
-            return None;
-        }
-        Some(text_field(OTHER_COLUMN, &serde_json::to_string(&kept).ok()?))
-    }
-
-    /// Returns the message's own time, if it has one that is plausible and not local.
-    fn time_ns(&self, entries: &Entries, received_ns: i64) -> Option<i64> {
-        let text = entries.text(&self.time)?;
-        let time_us = if let Some(format) = &self.time_format {
-            NaiveDateTime::parse_from_str(text, format).ok()?.and_utc().timestamp_micros()
-        } else if let Ok(count) = text.parse::<f64>() {
-            // 10^11 seconds are in the year 5138, and as many milliseconds are in 1973.
-            (count * if count < 1e11 { 1e6 } else { 1e3 }) as i64
-        } else {
-            DateTime::parse_from_rfc3339(text).ok()?.timestamp_micros()
-        };
-        if (TIME_MIN_US..=received_ns / 1000 + LEAD_MAX_US).contains(&time_us) {
-            time_us.checked_mul(1000)
-        } else {
-            None
-        }
+        let entries = message::read(message, self)?;
+        let own_site = entries[0].text(&self.site).or_else(|| self.topic.group(message.topic, "site"));
+        let sender = if self.is_gateway && site.is_some() { own_site.map(str::to_owned) } else { None };
+        let site = site.or(own_site).unwrap_or_default().to_owned();
+        Ok(Some(Readings { mapping: self, site, sender, entries }))
     }
 }
 
-/// Parses a number, or returns NaN for a mark of a missing one.
-fn number(text: &str) -> Option<f64> {
-    let is_missing = ["", "none", "null"].iter().any(|mark| mark.eq_ignore_ascii_case(text));
-    if is_missing { Some(f64::NAN) } else { text.parse().ok() }
+impl Readings<'_> {
+    /// Binds new keys, and returns a line for each reading that has something to store. Times are in nanoseconds, and
+    /// `table` must be a valid name. Keep the changes of `instrument` only if a line is stored.
+    ///
+    /// # Errors
+    /// Fails if the site is invalid, or if nothing is recognised.
+    pub fn to_lines(&self, instrument: &mut Instrument, table: &str) -> Result<Vec<String>, MessageError> {
+        for entries in &self.entries {
+            instrument.learn(entries, self.mapping);
+        }
+        let mut lines = Vec::new();
+        for entries in &self.entries {
+            if let Some(fields) = self.fields(entries, instrument) {
+                lines.push(format!("{table},{SITE_TAG}={} {fields} {}\n", escape(&self.site)?, entries.time_ns));
+            }
+        }
+        if !lines.is_empty() || self.entries.iter().any(|entries| self.is_expected(entries, instrument)) {
+            return Ok(lines);
+        }
+        let mut keys = Vec::from_iter(self.entries.iter().flat_map(|entries| entries.texts.keys().cloned()));
+        keys.sort_by_cached_key(|key| (!self.mapping.keeps(key), key.clone()));
+        keys.dedup();
+        keys.truncate(LISTED_KEYS_MAX);
+        Err(MessageError::Unrecognised(keys))
+    }
+
+    /// Returns the fields of a reading, unless it has nothing to store.
+    fn fields(&self, entries: &Entries, instrument: &Instrument) -> Option<String> {
+        let mapping = self.mapping;
+        let is_corrected = instrument.is_corrected(entries, mapping);
+        let mut values = BTreeMap::new();
+        let mut others = BTreeMap::new();
+        let mut other_key_bytes = 0;
+        for (key, number) in entries.numbers(mapping).into_iter().filter(|(_, number)| number.is_finite()) {
+            let binding = instrument.bindings.get(key);
+            let is_assigned = binding.is_some_and(|binding| binding.assigned.is_some());
+            let mut has_column = false;
+            if let Some(binding) = binding
+                && !(is_corrected && binding.column == UNCORRECTED_COLUMN)
+            {
+                let rule = instrument.rule_of(key, binding, mapping);
+                if let Some(value) = self.value(key, binding, rule, entries) {
+                    has_column = true;
+                    values.insert(instrument.column_of(binding), value);
+                    if let Some(other) = rule.and_then(|rule| channel_over_limit(number, rule, entries, instrument)) {
+                        values.insert(instrument.column_of(other), value);
+                    }
+                }
+            }
+            if is_assigned || (!has_column && other_key_bytes + key.len() <= OTHER_KEY_BYTES_MAX && mapping.keeps(key))
+            {
+                other_key_bytes += key.len();
+                others.insert(key, number);
+            }
+        }
+        if values.keys().all(|column| POSITION_COLUMNS.contains(&column.as_str())) {
+            // A sender of which nothing is recognised is probably of another kind.
+            let is_known =
+                mapping.keeps_unknown || instrument.measures() || others.keys().any(|key| self.is_quantity(key));
+            if others.is_empty() || !is_known || entries.key_of_entry(&mapping.ignore).is_some() {
+                return None;
+            }
+        }
+
+        let mut fields = Vec::from_iter(values.iter().map(|(column, value)| format!("{column}={value:?}")));
+        fields.extend(mapping.hold_s.map(|seconds| format!("{HOLD_COLUMN}={seconds}")));
+        fields.extend(instrument.reported_placement().map(|placement| text_field(STATUS_COLUMN, placement.status())));
+        if !others.is_empty() {
+            fields.push(text_field(OTHER_COLUMN, &serde_json::to_string(&others).ok()?));
+        }
+        fields.extend(self.sender.as_ref().map(|sender| text_field(SENDER_COLUMN, sender)));
+        Some(fields.join(","))
+    }
+
+    /// Converts the number of a key for its column, unless it is an error. An assigned key has no `rule`.
+    fn value(&self, key: &str, binding: &Binding, rule: Option<&Rule>, entries: &Entries) -> Option<f64> {
+        let mapping = self.mapping;
+        let mut number = entries.number(key)?;
+        if rule.or_else(|| mapping.first_rule(key)).is_some_and(|rule| entries.is_error(number, rule)) {
+            return None;
+        }
+        let mut unit = binding.unit.as_deref();
+        if let Some(rule) = rule {
+            number *= rule.scale.unwrap_or(1.0);
+            // Only a unit that messages state can be omitted. Any other follows the mapping, which may have changed.
+            let remembered = if rule.is_usual || rule.unit_key.is_set() { unit } else { None };
+            unit = entries.unit(&mapping.key(key)?, rule).or(remembered);
+        }
+        binding.meaning(mapping).convert(number, unit).filter(|value| value.is_finite())
+    }
+
+    /// Returns whether entries without anything to store are normal: they are no reading, or report a missing value.
+    fn is_expected(&self, entries: &Entries, instrument: &Instrument) -> bool {
+        let mapping = self.mapping;
+        if entries.key_of_entry(&mapping.ignore).is_some() {
+            return true;
+        }
+        let mut keys = entries.numbers(mapping).into_iter().map(|(key, _)| key);
+        keys.any(|key| {
+            mapping.keeps_unknown
+                || self.is_quantity(key)
+                || instrument.bindings.get(key).is_some_and(|binding| binding.assigned.is_some())
+        })
+    }
+
+    /// Returns whether a rule knows a key as that of a measurement.
+    fn is_quantity(&self, key: &str) -> bool {
+        self.mapping.first_rule(key).is_some_and(|rule| !POSITION_COLUMNS.contains(&rule.column.as_str()))
+    }
+}
+
+/// Returns the channel that the device has probably omitted for exceeding its limit, given the `number` of the other.
+/// It then gets that number too, or the views would discard the thickest smoke. From half of the limit, a channel would
+/// pass their comparison with one at the limit.
+fn channel_over_limit<'a>(
+    number: f64,
+    rule: &Rule,
+    entries: &Entries,
+    instrument: &'a Instrument,
+) -> Option<&'a Binding> {
+    if number < rule.omitted_above? / 2.0 {
+        return None;
+    }
+    let mut channels = instrument.bindings.iter().filter(|(_, binding)| binding.column == rule.column);
+    channels.find(|(key, _)| !entries.texts.contains_key(*key)).map(|(_, binding)| binding)
 }
 
 /// Formats a field of text, on one line.

@@ -1,91 +1,215 @@
-//! Extends the declaration of a table as devices add columns to it.
+//! Extends the declaration of a table to the columns that its instruments write.
+//!
+//! Invariant: the meaning of a column, and its rank among alternatives, depend neither on other columns nor on the order
+//! in which they appear.
 
+use arrow_schema::DataType;
+use overlay_air_rules::units::KnownUnit;
 use overlay_core::declaration::{Checks, ColumnKind, Correction, Declaration, DeclaredValue, Term, VALUES_MAX};
-use overlay_core::table::{ColumnDef, TableDefinition};
+use overlay_core::table::{ColumnDef, ColumnRole, TableDefinition};
+use overlay_core::{TableSchema, observations, readings, value_expression};
 
-use crate::mapping::{Column, Mapping, STANDARD};
-use crate::{CHANNEL_SUFFIXES, POSITION_COLUMNS, SITE_TAG, UNCORRECTED_COLUMN};
+use crate::mapping::{Column, Columns, STANDARD};
+use crate::{CHANNEL_SUFFIXES, POSITION_COLUMNS, SITE_TAG, UNCORRECTED_COLUMN, base_name};
 
 /// A declaration with nothing but the site.
 const EMPTY: &str = r#"{"site": {"column": "sensor"}, "values": [], "is_end_stamped": false}"#;
+const HUMIDITY_COLUMN: &str = "humidity";
 
-/// Returns the declaration that `table` should have now, or `None` if `current` should stay.
+/// A change of a table.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Extension {
+    /// The numeric columns to add first: the other channel of a pair, and the humidity for a correction.
+    pub missing_columns: Vec<String>,
+    pub declaration: Declaration,
+}
+
+/// Returns whether devices can write a table, and whether its views would take their sites from [`SITE_TAG`].
+pub fn takes_devices(table: &TableSchema) -> bool {
+    let has_fixed_layout = readings::is_table(table) || table.starts_with(&observations::table().columns);
+    let has_own_sites = table.declaration.as_ref().is_none_or(|it| it.site.column() == Some(SITE_TAG));
+    !has_fixed_layout && has_own_sites && table.has_unique_key && table.granularity.is_some()
+}
+
+/// Returns the change that declares the `written` columns of a table, if it needs one.
 ///
-/// It only adds to `current`, and only columns that follow the last declared value. A table gets new columns at its
-/// end, so earlier ones were left out on purpose. A table with another site column, or with an agency's data, is left alone.
-pub fn declaration(
-    current: Option<&Declaration>,
-    mapping: Option<&Mapping>,
-    table: &TableDefinition,
-) -> Option<Declaration> {
+/// Declared values stay as they are. One that the operator has removed returns only if it is the `assigned` column. The
+/// first declaration includes all standard columns of the table. An agency's data is left alone.
+pub fn extension(table: &TableSchema, written: &Columns, assigned: Option<&str>) -> Option<Extension> {
+    let current = table.declaration.as_deref();
     let mut next = current.cloned().or_else(|| Declaration::from_json(EMPTY).ok())?;
-    if next.site.column() != Some(SITE_TAG) || next.is_checked {
+    if !takes_devices(table) || next.is_checked || written.is_empty() {
         return None;
     }
-    let position = |name: &str| table.columns.iter().position(|column| column.name == name);
-    let last = next.values.iter().filter_map(|value| position(&value.column)).max();
-    // EPA's correction needs a humidity, even one that was left out before the first device that needs it came.
-    let is_later = |column: &ColumnDef| column.name.starts_with(UNCORRECTED_COLUMN) && position(&column.name) > last;
-    let needs_humidity = table.columns.iter().any(is_later) && !next.values.iter().any(is_humidity);
-    let is_new = |name: &str| {
-        let is_wanted = position(name) > last || (needs_humidity && name == "humidity");
-        is_wanted && !next.removed.contains(name) && ColumnKind::Number.check(table, name).is_ok()
-    };
-
-    let own_columns = mapping.iter().flat_map(|mapping| &mapping.columns);
-    for (name, column) in STANDARD.columns.iter().chain(own_columns) {
+    let mut wanted = if current.is_none() { STANDARD.columns.clone() } else { Columns::new() };
+    wanted.extend(written.clone());
+    next.removed.retain(|name| Some(name.as_str()) != assigned);
+    pair_alternatives(&mut next);
+    // If room is short, the standard columns have priority.
+    let (standard, own): (Vec<_>, Vec<_>) = wanted.iter().partition(|(name, _)| STANDARD.columns.contains_key(*name));
+    for (name, column) in standard.into_iter().chain(own) {
         let channels = CHANNEL_SUFFIXES.map(|suffix| format!("{name}{suffix}"));
-        // The views prefer the first alternative, and two channels are better checked than one.
-        if channels.iter().all(|channel| is_new(channel)) {
-            let index = next.values.iter().position(|value| value.column == *name).unwrap_or(next.values.len());
-            insert(&mut next.values, index, &channels, column);
-        }
-        if is_new(name) {
-            let index = next.values.len();
-            insert(&mut next.values, index, std::slice::from_ref(name), column);
+        for names in [channels.as_slice(), std::slice::from_ref(name)] {
+            if names.iter().any(|name| has_column(table, name)) {
+                insert(&mut next, names, column, table, &wanted);
+            }
         }
     }
-    add_corrections(&mut next.values, current.map_or(&[][..], |current| &current.values[..]));
+    add_corrections(&mut next, table, &wanted);
 
+    let has_position = POSITION_COLUMNS.into_iter().all(|name| {
+        wanted.contains_key(name) && !next.removed.contains(name) && ColumnKind::Number.check(table, name).is_ok()
+    });
     // With a table of sites, these fields name its columns.
-    if next.sites.is_none() && next.latitude.is_none() && POSITION_COLUMNS.into_iter().all(is_new) {
+    if has_position && next.sites.is_none() && next.latitude.is_none() {
         [next.latitude, next.longitude] = POSITION_COLUMNS.map(|name| Some(name.to_owned()));
     }
-    (current != Some(&next) && next.check(table).is_ok()).then_some(next)
+    if current == Some(&next) {
+        return None;
+    }
+    let missing = next.values.iter().filter(|value| value.expression.is_none() && !has_column(table, &value.column));
+    let missing_columns = missing.map(|value| value.column.clone()).collect();
+    let extension = Extension { missing_columns, declaration: next };
+    extension.declaration.check(&extension.apply(table)).is_ok().then_some(extension)
 }
 
-/// Declares one column or two channels at `index`, if they have a parameter and there is room.
-fn insert(values: &mut Vec<DeclaredValue>, index: usize, names: &[String], column: &Column) {
-    let Some(parameter) = &column.parameter else { return };
-    if values.len() + names.len() > VALUES_MAX {
+impl Extension {
+    /// Returns the table as it is after the change.
+    pub fn apply(&self, table: &TableDefinition) -> TableDefinition {
+        let mut table = table.clone();
+        for name in &self.missing_columns {
+            table.columns.push(ColumnDef::new(name, DataType::Float64, ColumnRole::Field));
+        }
+        table.declaration = Some(Box::new(self.declaration.clone()));
+        table
+    }
+}
+
+/// Returns one of `columns` that a table declares with another parameter or unit.
+pub fn conflicting_column<'a>(table: &'a TableDefinition, columns: &Columns) -> Option<&'a str> {
+    for value in table.declaration.iter().flat_map(|declaration| &declaration.values) {
+        let Some(column) = columns.get(&value.column).or(columns.get(base_name(&value.column))) else { continue };
+        let Some(own) = declared_value(&value.column, column) else { continue };
+        let has_other_unit = value.unit.is_some() && value.unit != own.unit;
+        if value.expression.is_none() && (value.parameter != own.parameter || has_other_unit) {
+            return Some(&value.column);
+        }
+    }
+    None
+}
+
+/// Describes what the views make of a column, as in `PM2.5:UG/M3 in pm25`. Returns `None` if they do not read it.
+pub fn describe_column(declaration: &Declaration, column: &str) -> Option<String> {
+    let position = [&declaration.latitude, &declaration.longitude];
+    if declaration.sites.is_none() && position.into_iter().flatten().any(|name| name == column) {
+        return Some(format!("the position in {column}"));
+    }
+    let value = declaration.values.iter().find(|value| reads_column(value, column))?;
+    let (Term::Constant(parameter) | Term::Column(parameter)) = &value.parameter;
+    let unit = match &value.unit {
+        Some(Term::Constant(unit)) if KnownUnit::find(unit).is_none() => format!(":{unit} (unknown unit)"),
+        Some(Term::Constant(unit) | Term::Column(unit)) => format!(":{unit}"),
+        None => String::new(),
+    };
+    Some(format!("{parameter}{unit} in {column}"))
+}
+
+/// Declares one column or two channels, unless the operator has decided on them or there is no room.
+fn insert(next: &mut Declaration, names: &[String], column: &Column, table: &TableDefinition, wanted: &Columns) {
+    let mut added = Vec::new();
+    for name in names {
+        let is_declared = next.values.iter().any(|value| value.column == *name || reads_column(value, name));
+        if is_declared || next.removed.contains(name) || ColumnKind::Number.check_if_present(table, name).is_err() {
+            return;
+        }
+        let Some(mut value) = declared_value(name, column) else { return };
+        value.checks.is_channel = names.len() == 2;
+        added.push(value);
+    }
+    if next.values.len() + added.len() > VALUES_MAX {
         return;
     }
-    let mut value = DeclaredValue {
-        column: String::new(),
-        parameter: Term::Constant(parameter.clone()),
-        unit: column.unit.clone().map(Term::Constant),
-        expression: None,
-        checks: Checks { range: column.range, ..Checks::default() },
-    };
-    // A parameter can have one pair of channels. A second pair becomes two alternatives.
-    let has_pair = values.iter().any(|other| other.checks.is_channel && other.is_twin_of(&value));
-    value.checks.is_channel = names.len() == 2 && !has_pair;
-    for name in names.iter().rev() {
-        values.insert(index, DeclaredValue { column: name.clone(), ..value.clone() });
+    // The operator's own columns keep their precedence.
+    let successor = next.values.iter().position(|other| {
+        let base = base_name(&other.column);
+        let is_of_devices = wanted.contains_key(base) || STANDARD.columns.contains_key(base);
+        is_of_devices && other.parameter == added[0].parameter && rank(other) > rank(&added[0])
+    });
+    let mut index = successor.unwrap_or(next.values.len());
+    // A pair must not come between the channels of another.
+    for later in (0..next.values.len()).rev() {
+        if later >= index {
+            index = index.min(next.first_channel(later).unwrap_or(later));
+        }
+    }
+    next.values.splice(index..index, added);
+}
+
+/// Orders alternatives. The views prefer the first, and two channels are better checked than one.
+fn rank(value: &DeclaredValue) -> (bool, &str) {
+    (!value.checks.is_channel, base_name(&value.column))
+}
+
+/// Restores the channels that release 0.2.0 declared as alternatives, because their parameter had a pair already.
+fn pair_alternatives(next: &mut Declaration) {
+    for index in 1..next.values.len() {
+        let [a, b] = [&next.values[index - 1], &next.values[index]];
+        let names = CHANNEL_SUFFIXES.map(|suffix| format!("{}{suffix}", base_name(&a.column)));
+        let is_pair = names == [a.column.as_str(), &b.column] && a.is_twin_of(b) && a.checks == b.checks;
+        let [before, after] = [&next.values[..index - 1], &next.values[index + 1..]]
+            .map(|values| values.iter().filter(|other| other.checks.is_channel && other.is_twin_of(a)).count());
+        if is_pair && before + after > 0 && before % 2 == 0 {
+            next.values[index - 1].checks.is_channel = true;
+            next.values[index].checks.is_channel = true;
+        }
     }
 }
 
-/// Corrects the values that are new, or that could not be corrected `before` for lack of a humidity.
-fn add_corrections(values: &mut [DeclaredValue], before: &[DeclaredValue]) {
-    if !values.iter().any(is_humidity) {
+/// Corrects the new uncorrected values, and those that were declared before the table had a humidity.
+fn add_corrections(next: &mut Declaration, table: &TableDefinition, wanted: &Columns) {
+    let before = table.declaration.as_ref().map_or(&[][..], |declaration| &declaration.values);
+    let has_new_value = next.values.iter().any(|value| is_uncorrected(value) && is_new(value, before));
+    if has_new_value && !next.values.iter().any(is_humidity) {
+        insert(next, &[HUMIDITY_COLUMN.to_owned()], &STANDARD.columns[HUMIDITY_COLUMN], table, wanted);
+    }
+    if !next.values.iter().any(is_humidity) {
         return;
     }
     let had_humidity = before.iter().any(is_humidity);
-    for value in values.iter_mut().filter(|value| value.column.starts_with(UNCORRECTED_COLUMN)) {
-        if !had_humidity || before.iter().all(|old| old.column != value.column) {
+    for value in &mut next.values {
+        if is_uncorrected(value) && (!had_humidity || is_new(value, before)) {
             value.checks.correction = Some(Correction::Epa);
         }
     }
+}
+
+fn declared_value(name: &str, column: &Column) -> Option<DeclaredValue> {
+    Some(DeclaredValue {
+        column: name.to_owned(),
+        parameter: Term::Constant(column.parameter.clone()?),
+        unit: column.unit.clone().map(Term::Constant),
+        expression: None,
+        checks: Checks { range: column.range, ..Checks::default() },
+    })
+}
+
+fn reads_column(value: &DeclaredValue, name: &str) -> bool {
+    match &value.expression {
+        Some(sql) => value_expression::columns(sql).is_ok_and(|columns| columns.iter().any(|column| column == name)),
+        None => value.column == name,
+    }
+}
+
+fn has_column(table: &TableDefinition, name: &str) -> bool {
+    table.columns.iter().any(|column| column.name == name)
+}
+
+fn is_new(value: &DeclaredValue, before: &[DeclaredValue]) -> bool {
+    before.iter().all(|old| old.column != value.column)
+}
+
+fn is_uncorrected(value: &DeclaredValue) -> bool {
+    base_name(&value.column) == UNCORRECTED_COLUMN
 }
 
 fn is_humidity(value: &DeclaredValue) -> bool {

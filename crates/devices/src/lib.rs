@@ -1,26 +1,34 @@
 //! Converts the messages of air sensors to line protocol. `docs/reference/mappings.md` specifies the format.
 //!
 //! - `mapping` parses the files, of which `mappings/` has the shipped ones.
-//! - `message` flattens a body to keys and values, and `convert` makes a line of them.
-//! - `declare` gives the columns their parameters and checks.
+//! - `message` flattens a body to keys and values.
+//! - [`instrument`] binds each key of a sender to a column, and [`assign`] lets an operator do so.
+//! - [`registry`] holds the instruments of a table.
+//! - `convert` writes the bound values as lines.
+//! - [`declare`] gives the columns their parameters and checks.
 //!
-//! Invariant: a message yields at most one line, and chooses neither its table nor the names of its columns.
+//! Invariant: a message has one site, and chooses neither its table nor the names of its columns.
 //!
 //! ```
+//! use overlay_devices::instrument::Instrument;
 //! use overlay_devices::{Mapping, Message};
 //!
 //! let message = Message { topic: "porch/sensor/pm2_5/state", body: b"7.5", received_ns: 1000 };
-//! let line = Mapping::shipped("esphome").unwrap().convert(&message, "air", None).unwrap();
-//! assert_eq!(line.unwrap(), "air,sensor=porch pm25=7.5 1000\n");
+//! let readings = Mapping::shipped("esphome").unwrap().read(&message, None).unwrap().unwrap();
+//! let lines = readings.to_lines(&mut Instrument::default(), "air").unwrap();
+//! assert_eq!(lines, ["air,sensor=porch pm25=7.5 1000\n"]);
 //! ```
 
+pub mod assign;
 mod convert;
-mod declare;
+pub mod declare;
+pub mod instrument;
 mod mapping;
 mod message;
+pub mod registry;
 
-pub use declare::declaration;
-pub use mapping::{Mapping, MappingError, NUMBER_COLUMNS};
+pub use convert::{Readings, SITE_BYTES_MAX};
+pub use mapping::{Column, Columns, Mapping, MappingError, NUMBER_COLUMNS, Placement};
 pub use message::{BODY_BYTES_MAX, Message, MessageError};
 pub use overlay_core::declaration::STATUS_COLUMN;
 
@@ -38,3 +46,8 @@ const SENDER_COLUMN: &str = "sender";
 const UNCORRECTED_COLUMN: &str = "pm25_atm";
 /// The endings of the columns of two channels.
 const CHANNEL_SUFFIXES: [&str; 2] = ["_a", "_b"];
+
+/// Removes the suffix of a channel from the name of a column.
+fn base_name(column: &str) -> &str {
+    CHANNEL_SUFFIXES.iter().find_map(|suffix| column.strip_suffix(suffix)).unwrap_or(column)
+}

@@ -1,5 +1,7 @@
 //! The requests that manage devices. They travel as an [`crate::objects::ObjectRequest`], and need the role `admin`.
 
+use std::collections::BTreeMap;
+
 use overlay_core::NodeId;
 use overlay_core::api::write_report::{LastWrite, Refusal};
 use serde::{Deserialize, Serialize};
@@ -18,11 +20,28 @@ pub enum DeviceRequest {
     Remove {
         name: String,
     },
-    /// Extends the declaration of a table to the columns that a device of this kind has written.
-    Declare {
-        table: String,
-        kind: String,
+    Assign {
+        name: String,
+        assignment: KeyAssignment,
     },
+    /// Stores what a node has learned from the readings of a table, and extends the table's declaration.
+    Record {
+        table: String,
+        /// The new instruments and the columns in use, as JSON. Only nodes read it.
+        findings: String,
+    },
+}
+
+/// The meaning that an operator gives to a key. `overlay device assign --help` explains the fields.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct KeyAssignment {
+    pub key: String,
+    /// `PARAMETER[:UNIT]`.
+    pub meaning: String,
+    /// If empty, all sites of the device that have the key.
+    #[serde(default)]
+    pub sites: Vec<String>,
 }
 
 /// A device as a user describes it. `overlay device add --help` explains the fields.
@@ -52,7 +71,7 @@ pub struct DeviceReply {
     pub unreachable: Vec<NodeId>,
     /// The settings to enter in a new device, including its secret.
     pub settings: String,
-    /// Warnings and next steps for a new device.
+    /// Warnings and next steps after a change.
     pub notes: Vec<String>,
 }
 
@@ -68,4 +87,15 @@ pub struct DeviceStatus {
     pub subscription: Option<String>,
     pub last_write: Option<LastWrite>,
     pub last_refusal: Option<Refusal>,
+    pub instruments: Vec<InstrumentStatus>,
+}
+
+/// The keys of those instruments of a device that are alike.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct InstrumentStatus {
+    pub sites: Vec<String>,
+    /// The keys that reach the views, each with its meaning, such as `PM2.5:UG/M3 in pm25`.
+    pub used: BTreeMap<String, String>,
+    /// The keys whose numbers are only stored.
+    pub unused: Vec<String>,
 }

@@ -1,6 +1,6 @@
-//! `overlay device`: adds, lists and removes devices. The Leader does the work, as it does for the console.
+//! `overlay device`: manages devices and their keys. The Leader does the work, as it does for the console.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use clap::{Args, Subcommand};
@@ -8,7 +8,7 @@ use overlay_air_quality::operations::site::STATUSES;
 use overlay_core::ids::join_ids;
 use overlay_output::table::TextTable;
 use overlay_runtime::key_file;
-use overlay_transport::devices::{DeviceReply, DeviceRequest, DeviceStatus, NewDevice};
+use overlay_transport::devices::{DeviceReply, DeviceRequest, DeviceStatus, KeyAssignment, NewDevice};
 use overlay_transport::objects::ObjectRequest;
 
 use super::call_leader;
@@ -32,8 +32,25 @@ pub enum DeviceCommand {
   overlay device add zigbee2mqtt home --broker mqtt://overlay:PASSWORD@192.0.2.9
   overlay device add my-sensor.toml roof")]
     Add(AddArgs),
-    /// List the devices, each with its last reading and refusal since the nodes started
+    /// List the devices, each with its last reading and refusal since the nodes started, and its used and unused keys
     List(ListArgs),
+    /// Give a key of a device its parameter and unit, also in the stored readings
+    ///
+    /// It replaces the key that had this parameter, from the hour of its own first number. A field of line protocol
+    /// gets the meaning for all devices of its table.
+    #[command(after_help = "Examples:
+  overlay device assign mast o3=OZONE:PPM
+  overlay device assign porch temperature=TEMP:F
+  overlay device assign town dust=PM2.5:UG/M3 --site park")]
+    Assign {
+        name: String,
+        /// The key or its last levels, and the unit in which the device sends it
+        #[arg(value_name = "KEY=PARAMETER[:UNIT]")]
+        assignment: String,
+        /// A site of a gateway; repeatable [default: all that have the key]
+        #[arg(long = "site", value_name = "ID")]
+        sites: Vec<String>,
+    },
     /// Revoke a device's token and end its subscription; its readings stay
     Remove { name: String },
 }
@@ -74,6 +91,13 @@ pub fn run(global: &GlobalArgs, command: DeviceCommand) -> Result<Exit, CliError
     match command {
         DeviceCommand::Add(args) => add(global, args)?,
         DeviceCommand::List(ListArgs { format }) => return list(global, format.unwrap_or(ListFormat::Table)),
+        DeviceCommand::Assign { name, assignment, sites } => {
+            let Some((key, meaning)) = assignment.rsplit_once('=') else {
+                return Err(CliError::new(Exit::USAGE, format!("{assignment:?} is not KEY=PARAMETER[:UNIT]")));
+            };
+            let assignment = KeyAssignment { key: key.to_owned(), meaning: meaning.to_owned(), sites };
+            println!("{}", send(global, DeviceRequest::Assign { name, assignment })?.notes.join("\n"));
+        }
         DeviceCommand::Remove { name } => {
             send(global, DeviceRequest::Remove { name: name.clone() })?;
             println!("removed {name} and revoked its token; its readings stay");
@@ -126,7 +150,10 @@ fn list(global: &GlobalArgs, format: ListFormat) -> Result<Exit, CliError> {
     let rows: Vec<_> = devices.iter().map(cells).collect();
     match format {
         ListFormat::Table if devices.is_empty() => eprintln!("there are no devices; see `overlay device add --help`"),
-        ListFormat::Table => print!("{}", TextTable::new(&COLUMNS).with_rows(rows).render()),
+        ListFormat::Table => {
+            print!("{}", TextTable::new(&COLUMNS).with_rows(rows).render());
+            print_keys(&devices);
+        }
         ListFormat::Csv => print_csv(COLUMNS, &rows)?,
         ListFormat::Json => println!("{}", to_json(&devices)?),
     }
@@ -135,6 +162,31 @@ fn list(global: &GlobalArgs, format: ListFormat) -> Result<Exit, CliError> {
     }
     eprintln!("warning: no response from {}, whose readings and refusals are missing", join_ids(&unreachable, ", "));
     Ok(Exit::PARTIAL)
+}
+
+/// Prints the used and the unused keys, once for all instruments that are alike.
+fn print_keys(devices: &[DeviceStatus]) {
+    let mut senders = BTreeMap::<_, Vec<String>>::new();
+    for device in devices {
+        for instrument in device.instruments.iter().filter(|it| !it.used.is_empty() || !it.unused.is_empty()) {
+            let sites =
+                if device.site.is_some() { String::new() } else { format!(" ({})", instrument.sites.join(", ")) };
+            let sender = format!("{}{}", device.name, sites.replace(char::is_control, " "));
+            senders.entry((&instrument.used, &instrument.unused)).or_default().push(sender);
+        }
+    }
+    for ((used, unused), names) in &senders {
+        println!("\nkeys of {}", names.join(", "));
+        for (key, meaning) in *used {
+            println!("  {key}: {meaning}");
+        }
+        if !unused.is_empty() {
+            println!("  unused: {}", unused.join(", "));
+        }
+    }
+    if senders.keys().any(|(_, unused)| !unused.is_empty()) {
+        eprintln!("\nthe numbers of unused keys are stored; to use one, see `overlay device assign --help`");
+    }
 }
 
 fn cells(device: &DeviceStatus) -> [String; 7] {

@@ -2,6 +2,7 @@
 //!
 //! - `slt`, `distributed`: results of general SQL.
 //! - `air_quality`, `local_time`: air-quality functions and time zones.
+//! - `mixed_makes`: instruments that share a table do not affect each other.
 //! - `planning`: the use of statistics by the planner.
 //! - `pruning`: skipping partitions and zones does not change a result.
 //! - `rejected`, `expensive`, `long_running`: statements that are invalid or too costly.
@@ -11,6 +12,7 @@ pub mod distributed;
 pub mod expensive;
 pub mod local_time;
 pub mod long_running;
+pub mod mixed_makes;
 #[cfg(unix)]
 pub mod planning;
 pub mod pruning;

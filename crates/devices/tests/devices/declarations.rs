@@ -1,12 +1,15 @@
 //! Tests how a declaration follows the columns of a table.
 
 use arrow::datatypes::{DataType, TimeUnit};
-use overlay_core::declaration::{Declaration, Number, SitesTable, Term};
-use overlay_core::table::{ColumnDef, ColumnRole, TableDefinition, dictionary_type};
-use overlay_devices::{Mapping, declaration};
+use overlay_core::TableSchema;
+use overlay_core::declaration::{Declaration, Number, SitesTable, Term, VALUES_MAX};
+use overlay_core::table::{ColumnDef, ColumnRole, Granularity, TableDefinition, dictionary_type};
+use overlay_devices::declare::extension;
+use overlay_devices::instrument::Instrument;
+use overlay_devices::{Columns, Mapping};
 
 /// Returns a table with a time, the site, and these fields.
-fn table(fields: &str) -> TableDefinition {
+fn table(current: Option<&Declaration>, fields: &str) -> TableSchema {
     let time = DataType::Timestamp(TimeUnit::Microsecond, Some("UTC".into()));
     let mut columns = vec![
         ColumnDef::new("time", time, ColumnRole::Time),
@@ -16,11 +19,26 @@ fn table(fields: &str) -> TableDefinition {
         let data_type = if name == "site_status" { DataType::Utf8 } else { DataType::Float64 };
         columns.push(ColumnDef::new(name, data_type, ColumnRole::Field));
     }
-    TableDefinition { columns, ..TableDefinition::default() }
+    let definition = TableDefinition {
+        columns,
+        series_key: vec![1],
+        has_unique_key: true,
+        granularity: Some(Granularity::Month),
+        declaration: current.cloned().map(Box::new),
+        ..TableDefinition::default()
+    };
+    TableSchema::new(definition).unwrap()
 }
 
+fn written(fields: &str) -> Columns {
+    let mut instrument = Instrument::default();
+    fields.split(' ').for_each(|field| instrument.note_key(field));
+    instrument.columns(None)
+}
+
+/// Returns the next declaration of a table whose fields are all written by devices.
 fn next(current: Option<&Declaration>, fields: &str) -> Option<Declaration> {
-    declaration(current, None, &table(fields))
+    Some(extension(&table(current, fields), &written(fields), None)?.declaration)
 }
 
 /// Lists the values, with `|` after a channel and `*` after a corrected value.
@@ -40,17 +58,29 @@ fn mixed_devices_share_a_declaration() {
     assert_eq!(summary(&first), "humidity pm25_atm*");
     let fields = "humidity pm25_atm latitude longitude pm25_atm_a pm25_atm_b site_status pm25 unknown";
     let second = next(Some(&first), fields).unwrap();
-    assert_eq!(summary(&second), "humidity pm25_atm_a|* pm25_atm_b|* pm25_atm* pm25");
+    assert_eq!(summary(&second), "humidity pm25_atm_a|* pm25_atm_b|* pm25 pm25_atm*");
     assert_eq!(second.longitude.as_deref(), Some("longitude"));
     assert_eq!(next(Some(&second), fields), None);
 }
 
 #[test]
-fn correction_waits_for_a_humidity() {
-    let first = next(None, "pm25_atm_a pm25_atm_b").unwrap();
-    assert_eq!(summary(&first), "pm25_atm_a| pm25_atm_b|");
-    let second = next(Some(&first), "pm25_atm_a pm25_atm_b humidity pm25_a pm25_b").unwrap();
-    assert_eq!(summary(&second), "pm25_atm_a|* pm25_atm_b|* humidity pm25_a pm25_b");
+fn correction_and_channels_do_not_wait_for_other_devices() {
+    let first = extension(&table(None, "pm25_atm_a"), &written("pm25_atm_a"), None).unwrap();
+    assert_eq!(summary(&first.declaration), "pm25_atm_a|* pm25_atm_b|* humidity");
+    assert_eq!(first.missing_columns, ["pm25_atm_b", "humidity"]);
+}
+
+#[test]
+fn every_pair_is_checked_in_any_order_of_arrival() {
+    let all = "humidity pm25_a pm25_b pm25_atm_a pm25_atm_b";
+    let expected = next(None, all).unwrap();
+    assert_eq!(summary(&expected), "humidity pm25_a| pm25_b| pm25_atm_a|* pm25_atm_b|*");
+    for first in ["humidity pm25_a pm25_b", "humidity pm25_atm_a pm25_atm_b"] {
+        assert_eq!(next(next(None, first).as_ref(), all).unwrap(), expected);
+    }
+    let mut of_earlier_release = expected.clone();
+    of_earlier_release.values[3..].iter_mut().for_each(|value| value.checks.is_channel = false);
+    assert_eq!(next(Some(&of_earlier_release), all).unwrap(), expected);
 }
 
 #[test]
@@ -60,6 +90,7 @@ fn changes_of_a_user_are_kept() {
     changed.values.retain(|value| value.column != "temperature");
     changed.values[0].checks.range = Some([Number(5.0), Number(95.0)]);
     changed.values[1].checks.correction = None;
+    changed.removed.extend(["temperature", "latitude"].map(str::to_owned));
     changed.latitude = None;
     changed.longitude = None;
     changed.interval_s = Some(120);
@@ -82,8 +113,9 @@ fn removed_last_value_does_not_return() {
 fn first_uncorrected_column_brings_in_an_undeclared_humidity() {
     let mut own = next(None, "humidity pm25").unwrap();
     own.values.retain(|value| value.column == "pm25");
-    assert_eq!(next(Some(&own), "humidity pm25"), None);
-    assert_eq!(summary(&next(Some(&own), "humidity pm25 pm25_atm").unwrap()), "pm25 humidity pm25_atm*");
+    let table = table(Some(&own), "humidity pm25 pm25_atm");
+    assert_eq!(extension(&table, &written("pm25"), None), None);
+    assert_eq!(summary(&extension(&table, &written("pm25_atm"), None).unwrap().declaration), "pm25 pm25_atm* humidity");
 }
 
 #[test]
@@ -102,13 +134,14 @@ fn other_declarations_are_left_alone() {
 fn columns_of_a_mapping_are_declared_up_to_the_limit() {
     let mut text = "name = 'many'\nusual = '.*'\n".to_owned();
     let mut fields = "pm25".to_owned();
-    for index in 10..35 {
+    for index in 10..80 {
         text.push_str(&format!("columns.gas{index} = {{ parameter = 'GAS{index}', unit = 'PPB' }}\n"));
         fields.push_str(&format!(" gas{index}"));
     }
     let mapping = Mapping::parse(&text).unwrap();
-    let full = declaration(None, Some(&mapping), &table(&fields)).unwrap();
-    assert_eq!(full.values.len(), 20);
-    assert_eq!(full.values[19].parameter, Term::Constant("GAS28".to_owned()));
-    assert_eq!(declaration(Some(&full), Some(&mapping), &table(&fields)), None);
+    let full = extension(&table(None, &fields), &mapping.columns, None).unwrap().declaration;
+    assert_eq!(full.values.len(), VALUES_MAX);
+    assert_eq!(summary(&full).split(' ').next(), Some("pm25"));
+    assert_eq!(full.values[63].parameter, Term::Constant("GAS72".to_owned()));
+    assert_eq!(extension(&table(Some(&full), &fields), &mapping.columns, None), None);
 }

@@ -33,6 +33,7 @@ fn invalid_mappings_are_explained() {
         ("values = [{ column = 'pm2', key = 'a' }]", "[columns.pm2]"),
         ("values = [{ column = 'pm25' }]", "no key"),
         ("values = [{ column = 'pm25', key = 'a', unit = 'F' }]", "cannot convert"),
+        ("usual = '.*'\ncolumns.no2 = { parameter = 'NO2', unit = 'UNIT' }", "not a unit of NO2"),
         ("usual = '.*'\ncolumns.sensor = {}", "choose a name"),
         ("usual = '.*'\ncolumns.pm25 = {}", "choose a name"),
         ("usual = '.*'\ncolumns.'a=1,b' = {}", "choose a name"),

@@ -2,6 +2,7 @@
 
 mod declarations;
 mod format;
+mod instruments;
 mod requests;
 
 use std::collections::BTreeMap;
@@ -10,6 +11,7 @@ use arrow::array::AsArray;
 use arrow::compute::cast;
 use arrow::datatypes::{DataType, Float64Type, Int64Type};
 use overlay_columnar::line_protocol::{LineParser, PART_BYTES_MAX, Precision};
+use overlay_devices::instrument::Instrument;
 use overlay_devices::{Mapping, Message, MessageError, SITE_TAG};
 
 /// 2024-06-02T00:00:00Z.
@@ -23,10 +25,27 @@ struct Row {
     texts: BTreeMap<String, String>,
 }
 
-/// Converts a message. Panics unless it yields nothing, or one valid row of the table `air` with only the tag of the site.
+/// Converts the first message of an instrument, which must yield at most one row.
 fn convert(mapping: &Mapping, topic: &str, body: &[u8], site: Option<&str>) -> Result<Option<Row>, MessageError> {
+    let mut rows = convert_with(&mut Instrument::default(), mapping, topic, body, site)?;
+    assert!(rows.len() <= 1, "{rows:?}");
+    Ok(rows.pop())
+}
+
+fn convert_with(
+    instrument: &mut Instrument,
+    mapping: &Mapping,
+    topic: &str,
+    body: &[u8],
+    site: Option<&str>,
+) -> Result<Vec<Row>, MessageError> {
     let message = Message { topic, body, received_ns: ARRIVAL_NS };
-    let Some(lines) = mapping.convert(&message, "air", site)? else { return Ok(None) };
+    let Some(readings) = mapping.read(&message, site)? else { return Ok(Vec::new()) };
+    Ok(readings.to_lines(instrument, "air")?.into_iter().map(parse).collect())
+}
+
+/// Panics unless the text is one valid row of the table `air` with only the tag of the site.
+fn parse(lines: String) -> Row {
     assert_eq!(lines.find('\n'), Some(lines.len() - 1), "{lines}");
     let mut parser = LineParser::new(lines.clone().into(), Precision::NANOSECOND, 0, |_| true);
     let part = parser.next_part(PART_BYTES_MAX);
@@ -52,6 +71,6 @@ fn convert(mapping: &Mapping, topic: &str, body: &[u8], site: Option<&str>) -> R
             }
         }
     }
-    assert!(!row.site.is_empty() && !row.values.is_empty(), "{lines}");
-    Ok(Some(row))
+    assert!(!row.site.is_empty() && (!row.values.is_empty() || row.texts.contains_key("other_values")), "{lines}");
+    row
 }

@@ -1,8 +1,9 @@
-// Adds, lists and removes devices, and shows the settings and the first reading of a new one.
+// Adds, lists and removes devices, assigns their keys, and shows the settings and the first reading of a new one.
 
 import { Plus, Trash2 } from "lucide-preact";
 import { useState } from "preact/hooks";
 import { getJson, isOperator, postJson, request } from "../../api/http";
+import { rules } from "../../api/rules";
 import { runQuery } from "../../api/query";
 import { localTime } from "../../api/timeZone";
 import { useRequest } from "../../lib/hooks";
@@ -31,6 +32,7 @@ interface Device {
   site: string | null;
   last_write: { time_ms: number } | null;
   last_refusal: { time_ms: number; message: string } | null;
+  instruments: { sites: string[]; used: Record<string, string>; unused: string[] }[];
 }
 
 export function Devices() {
@@ -39,6 +41,7 @@ export function Devices() {
   const [kinds, setKinds] = useState<Reply["kinds"]>();
   const [added, setAdded] = useState<Added>();
   const [removing, setRemoving] = useState("");
+  const [assigning, setAssigning] = useState<Device>();
   if (!isOperator.value) return <OperatorHint action="manage devices" />;
 
   async function remove() {
@@ -59,9 +62,9 @@ export function Devices() {
         {!list.data && <Pending request={list} what="the devices" />}
         <ScrollTable
           label="List of devices"
-          names={["Name", "Kind", "Table", "Site", "Last reading", "Last refusal", "Remove"]}
+          names={["Name", "Kind", "Table", "Site", "Last reading", "Last refusal", "Keys", "Remove"]}
         >
-          {list.data?.devices.map(({ name, kind, table, site, last_write, last_refusal }) => (
+          {list.data?.devices.map(({ name, kind, table, site, last_write, last_refusal, instruments }, index, all) => (
             <tr key={name}>
               <td>{name}</td>
               <td>{kind}</td>
@@ -70,6 +73,12 @@ export function Devices() {
               <td>{last_write ? localTime(last_write.time_ms) : "None"}</td>
               <td>{last_refusal && `${localTime(last_refusal.time_ms)} ${last_refusal.message}`}</td>
               <td>
+                <Button kind="quiet" onClick={() => setAssigning(all[index])}>
+                  {new Set(instruments.flatMap(({ used }) => Object.keys(used))).size} used,{" "}
+                  {new Set(instruments.flatMap(({ unused }) => unused)).size} unused
+                </Button>
+              </td>
+              <td>
                 <Button icon={Trash2} label={`Remove ${name}`} kind="quiet" onClick={() => setRemoving(name)} />
               </td>
             </tr>
@@ -77,6 +86,7 @@ export function Devices() {
         </ScrollTable>
       </Card>
       {kinds && <AddDialog kinds={kinds} onAdd={setAdded} onClose={() => setKinds(undefined)} />}
+      {assigning && <KeysDialog device={assigning} onClose={() => setAssigning(undefined)} />}
       {removing && (
         <ActionDialog kind="danger" {...dialog}>
           Its token is revoked, and its readings stay.
@@ -98,7 +108,10 @@ function AddDialog({ kinds, onAdd, onClose }: AddProps) {
     onAdd({ ...(await postJson<Reply>(`devices/${encodeURIComponent(name)}`, { body })), name });
     return `Added ${name}.`;
   }
-  const statuses = [["", "Default"] as const, "outdoor", "indoor", "private"];
+  const statuses = [
+    ["", "Default"] as const,
+    ...rules.statuses.filter((it) => it.is_in_service).map(({ name }) => name),
+  ];
   return (
     <ActionDialog title="Add a device" action="Add" kind="primary" onSubmit={add} onClose={onClose}>
       <div class="fields">
@@ -112,6 +125,43 @@ function AddDialog({ kinds, onAdd, onClose }: AddProps) {
         </label>
       ))}
       <Checkbox label="A gateway, whose messages name many sites" checked={gateway} onChange={setGateway} />
+    </ActionDialog>
+  );
+}
+
+function KeysDialog({ device, onClose }: { device: Device; onClose: () => void }) {
+  const [key, setKey] = useState("");
+  const [meaning, setMeaning] = useState("");
+  const [site, setSite] = useState("");
+  const keys = device.instruments
+    .filter(({ sites }) => !site || sites.includes(site))
+    .flatMap(({ used, unused }) => [...Object.entries(used), ...unused.map((name) => [name, "Unused"] as const)]);
+  const rows = new Map(keys.map((row) => [row.join(), row]));
+  const sites = [["", "All that have the key"] as const, ...new Set(device.instruments.flatMap((it) => it.sites))];
+  async function assign() {
+    const body = JSON.stringify({ key, meaning, sites: site ? [site] : [] });
+    const reply: Reply = await (await request("PATCH", `devices/${device.name}`, { body })).json();
+    return `${reply.notes.join("; ")}.`;
+  }
+  return (
+    <ActionDialog title={`Keys of ${device.name}`} action="Assign" kind="primary" onSubmit={assign} onClose={onClose}>
+      {!device.site && <Select label="Site" value={site} options={sites} onChange={setSite} />}
+      <ScrollTable label="List of keys" names={["Key", "Meaning"]}>
+        {[...rows].map(([id, [name, text]]) => (
+          <tr key={id}>
+            <td>{name}</td>
+            <td>{text}</td>
+          </tr>
+        ))}
+      </ScrollTable>
+      <label class="field">
+        <span>Key to assign, also in its stored readings</span>
+        <input required onInput={(event) => setKey(event.currentTarget.value.trim())} />
+      </label>
+      <label class="field">
+        <span>Its parameter and unit, as in OZONE:PPM</span>
+        <input required onInput={(event) => setMeaning(event.currentTarget.value.trim())} />
+      </label>
     </ActionDialog>
   );
 }

@@ -7,29 +7,31 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use overlay_air_quality::operations::site::{STATUSES, parse_position};
+use overlay_air_quality::operations::error::OperationError;
+use overlay_air_quality::operations::site::{Edit, parse_position};
 use overlay_air_quality::reserved_names::owner;
 use overlay_cluster::devices::{DeviceGrant, HOME_ASSISTANT, LINE_PROTOCOL, StoredMapping, Subscription};
 use overlay_cluster::tables::objects::Object;
 use overlay_cluster::tokens::{AccessRole, AccessToken};
 use overlay_config::is_name;
+use overlay_core::Team;
 use overlay_core::api::failure::Failure;
-use overlay_core::api::request::{QueryKind, QuerySpec};
 use overlay_core::api::table_scope::TableScope;
-use overlay_core::{Team, site_edits};
-use overlay_devices::{Mapping, SITE_TAG};
+use overlay_devices::Mapping;
 use overlay_host::os;
 use overlay_transport::credential::{Credential, DEVICE_TOKEN_DIGITS, TOKEN_PREFIX, token_hash};
-use overlay_transport::devices::{DeviceReply, DeviceRequest, DeviceStatus, NewDevice};
+use overlay_transport::devices::{DeviceReply, DeviceRequest, DeviceStatus, KeyAssignment, NewDevice};
 use overlay_transport::principal::Principal;
-use overlay_transport::services::{ClientService, TableEdit, TableService};
+use overlay_transport::services::{ClientService, TableService};
 use url::Url;
 
 use super::device_settings::{endpoints, public_name_note, settings};
+use super::instruments::TableInstruments;
 use super::{TEXT_BYTES_MAX, check_length, invalid, require};
 use crate::members::token_requests;
+use crate::services::operations::{Leader, NodeCluster};
 use crate::write::check_table_name;
-use crate::write::entry::devices::DeviceWriter;
+use crate::write::entry::instruments::{InstrumentCache, device_id};
 use crate::write::entry::objects::update_object;
 use crate::write::permissions::check_token;
 use crate::write::writer::TableWriter;
@@ -42,7 +44,7 @@ const KINDS_WITHOUT_MAPPING: [(&str, &str); 2] =
 /// Applies the requests about devices.
 pub(crate) struct DeviceManager {
     pub writer: Arc<TableWriter>,
-    pub messages: Arc<DeviceWriter>,
+    pub instruments: Arc<InstrumentCache>,
     pub tables: Arc<dyn TableService>,
     pub queries: Arc<dyn ClientService>,
     /// The configured address of this node's listener for devices.
@@ -56,13 +58,14 @@ impl DeviceManager {
     pub async fn manage(&self, request: DeviceRequest, caller: &Principal) -> Result<DeviceReply, Failure> {
         // The console polls the list, which would fill the log with audit lines.
         if request == DeviceRequest::List && caller.role() == AccessRole::Admin {
-            return Ok(self.list().await);
+            return Ok(self.list(caller).await);
         }
         let action = match &request {
             DeviceRequest::List => "list devices".to_owned(),
             DeviceRequest::Add { name, .. } => format!("add the device {}", checked_name(name)?),
             DeviceRequest::Remove { name } => format!("remove the device {}", checked_name(name)?),
-            DeviceRequest::Declare { table, .. } => format!("declare {table} for a device"),
+            DeviceRequest::Assign { name, .. } => format!("assign a key of the device {}", checked_name(name)?),
+            DeviceRequest::Record { table, .. } => format!("record the instruments of {table}"),
         };
         require(caller, AccessRole::Admin, &action)?;
         let _turn = self.turn.lock().await;
@@ -74,24 +77,23 @@ impl DeviceManager {
                 return self.add(&name, &device, &random_digits, caller).await;
             }
             DeviceRequest::Remove { name } => self.remove(&name, caller).await?,
-            DeviceRequest::Declare { table, kind } => {
-                let catalog = self.writer.node.membership.catalog().current();
-                if let Some(declaration) = self.messages.next_declaration(&catalog, &table, &kind) {
-                    let edit = TableEdit::Declare(Some(Box::new(declaration)));
-                    self.tables.edit(&table, edit, self.writer.new_change_id()?, caller).await?;
-                }
-            }
+            DeviceRequest::Assign { name, assignment } => return self.assign(&name, &assignment, caller).await,
+            DeviceRequest::Record { table, findings } => self.instruments_of(&table, caller).record(&findings).await?,
         }
         Ok(DeviceReply::default())
     }
 
-    async fn list(&self) -> DeviceReply {
+    async fn list(&self, caller: &Principal) -> DeviceReply {
         let report = self.queries.write_report(false).await;
         let last_writes = BTreeMap::from_iter(report.tokens.iter().map(|token| (&token.name, token.last_write)));
         let subscriptions: Vec<Subscription> = self.writer.node.membership.catalog().current().objects();
         let mut devices = Vec::new();
+        let mut statuses = BTreeMap::new();
         for token in self.valid_tokens() {
-            let Some(grant) = token.device else { continue };
+            let Some(grant) = token.device.clone() else { continue };
+            let of_table = statuses
+                .entry(grant.table.clone())
+                .or_insert_with(|| self.instruments_of(&grant.table, caller).statuses());
             // An earlier device may have had the same name.
             let since_ms = token.created_s * 1000;
             let refusal = report.refusals.iter().find(|refusal| refusal.token.as_ref() == Some(&token.name));
@@ -102,6 +104,7 @@ impl DeviceManager {
                 subscription: subscriptions.iter().find(|other| other.token_name == token.name).map(describe),
                 last_write: last_writes.get(&token.name).copied().flatten().filter(|write| write.time_ms >= since_ms),
                 last_refusal: refusal.filter(|refusal| refusal.time_ms >= since_ms).cloned(),
+                instruments: of_table.remove(&device_id(&token)).unwrap_or_default(),
                 name: token.name,
             });
         }
@@ -117,11 +120,12 @@ impl DeviceManager {
             let names = Vec::from_iter(kinds().into_iter().map(|(name, _)| name)).join(", ");
             return Err(invalid(format!("unknown kind \"{kind:.64}\"; use a mapping file, or one of {names}")));
         }
-        let mapping = own_mapping.as_ref().or(Mapping::shipped(&kind));
+        let mapping = own_mapping.as_ref().or(Mapping::shipped(&kind).map(Arc::as_ref));
         let subscription = subscription(name, new, mapping)?;
         let has_wildcard = subscription.as_ref().is_some_and(|subscription| subscription.topic.contains(['+', '#']));
-        let grant = grant(name, new, kind, has_wildcard)?;
-        self.check_table(&grant)?;
+        let requested = grant(name, new, kind, has_wildcard)?;
+        let grant = DeviceGrant { table: self.destination(&requested, mapping, caller)?, ..requested.clone() };
+        let network = node.membership.catalog().current().network_name(&requested.table);
         let secret = format!("{TOKEN_PREFIX}{digits:.DEVICE_TOKEN_DIGITS$}");
         Credential::token(&secret).ok_or_else(|| invalid("the request has no random digits for the token"))?;
         let token = AccessToken {
@@ -153,7 +157,12 @@ impl DeviceManager {
         }
 
         if let Some(site) = &grant.site {
-            self.add_site(&grant.table, site, new, caller).await?;
+            self.add_site(&network, site, new, caller).await?;
+        }
+        let instruments = self.instruments_of(&grant.table, caller);
+        instruments.place(&token, new.status.as_deref()).await?;
+        if grant.table != requested.table {
+            instruments.make_companion().await?;
         }
         if stored.is_some() {
             self.store(grant.kind(), stored, caller).await?;
@@ -162,6 +171,10 @@ impl DeviceManager {
         token_requests::create(node, token).await?;
 
         let mut notes = vec![site_note(name, &grant, new, mapping)];
+        if grant.table != requested.table {
+            let [asked, chosen] = [&requested.table, &grant.table];
+            notes.push(format!("{asked} has other columns, so the views of {network} read {chosen} too"));
+        }
         if grant.site.is_some() && mapping.is_some_and(|mapping| mapping.is_gateway) {
             notes.push(format!("warning: all its devices become the one site {name}; for several, use --gateway"));
         }
@@ -177,24 +190,48 @@ impl DeviceManager {
         Ok(DeviceReply { settings, notes, ..DeviceReply::default() })
     }
 
-    /// Fails if the views of the table would not take their sites from the tag that the grant confines.
-    fn check_table(&self, grant: &DeviceGrant) -> Result<(), Failure> {
+    /// Returns the table for a new device. Fails if there is none, or if its mapping would redefine a column there.
+    fn destination(
+        &self,
+        grant: &DeviceGrant,
+        mapping: Option<&Mapping>,
+        caller: &Principal,
+    ) -> Result<String, Failure> {
         let table = &grant.table;
         check_table_name(table).map_err(invalid)?;
         if owner(table).is_some() {
             return Err(invalid(format!("the suffix of {table} is reserved for views; choose another table")));
         }
-        let catalog = self.writer.node.membership.catalog().current();
-        let Some(version) = catalog.current_version(table) else { return Ok(()) };
-        let schema = &version.schema;
-        let has_other_site = schema.declaration.as_ref().is_some_and(|it| it.site.column() != Some(SITE_TAG));
-        if has_other_site || !schema.has_unique_key || schema.granularity.is_none() {
-            return Err(invalid(format!(
-                "devices need a table whose key has a time and whose site is {SITE_TAG}, and {table} is not one; choose \
-                 another table"
-            )));
+        let destination = self.instruments_of(table, caller).destination(grant.kind(), mapping)?;
+        if let Some(mapping) = mapping {
+            let mut others = Vec::from_iter(self.valid_tokens().into_iter().filter_map(|token| token.device));
+            others.retain(|other| other.mapping != grant.mapping);
+            self.instruments_of(&destination, caller).check_columns(&mapping.columns, &others)?;
         }
-        Ok(())
+        Ok(destination)
+    }
+
+    async fn assign(&self, name: &str, assignment: &KeyAssignment, caller: &Principal) -> Result<DeviceReply, Failure> {
+        let token = self.valid_tokens().into_iter().find(|token| token.name == name).ok_or_else(|| no_device(name))?;
+        let grant = token.device.as_ref().ok_or_else(|| no_device(name))?;
+        if grant.kind() == HOME_ASSISTANT {
+            return Err(invalid(format!("Home Assistant has no keys; use `overlay table declare {}`", grant.table)));
+        }
+        check_length("the key", &assignment.key, TEXT_BYTES_MAX)?;
+        let notes = self.instruments_of(&grant.table, caller).assign(&device_id(&token), grant, assignment).await?;
+        Ok(DeviceReply { notes, ..DeviceReply::default() })
+    }
+
+    fn instruments_of<'a>(&'a self, table: &'a str, caller: &'a Principal) -> TableInstruments<'a> {
+        let DeviceManager { writer, instruments, tables, queries, .. } = self;
+        TableInstruments {
+            writer,
+            cache: instruments,
+            tables: tables.as_ref(),
+            queries: queries.as_ref(),
+            table,
+            caller,
+        }
     }
 
     fn team(&self, requested: Option<&str>) -> Result<Team, Failure> {
@@ -205,30 +242,10 @@ impl DeviceManager {
 
     /// Adds an edit as `overlay site --add` does, but also if the table of readings does not exist yet.
     async fn add_site(&self, table: &str, site: &str, new: &NewDevice, caller: &Principal) -> Result<(), Failure> {
-        // The statement escapes nothing, because all its values are checked names and numbers.
-        let [north, east] = match new.position.as_deref().map(parse_position) {
-            None => ["NULL"; 2].map(str::to_owned),
-            Some(Ok(position)) => position.map(|degrees| format!("'{degrees}'")),
-            Some(Err(reason)) => return Err(invalid(format!("invalid position: {reason}"))),
-        };
-        let status = match new.status.as_deref() {
-            None => "NULL".to_owned(),
-            Some(status) if STATUSES.contains(&status) => format!("'{status}'"),
-            Some(_) => return Err(invalid(format!("the status must be one of {}", STATUSES.join(", ")))),
-        };
-        let edits = site_edits::table_name(table);
-        if self.writer.node.membership.catalog().current().current_version(&edits).is_none() {
-            self.tables
-                .edit(&edits, TableEdit::Create(site_edits::table()), self.writer.new_change_id()?, caller)
-                .await?;
-        }
-        let sql = format!(
-            "INSERT INTO {edits} (site_id, from_utc, latitude, longitude, site_status, edited_utc)
-            SELECT '{site}', max(from_utc), {north}::float8, {east}::float8, {status}::text, now()
-            FROM {edits} WHERE site_id = '{site}' AND from_utc <= now()"
-        );
-        let spec = caller.permit_write(caller.restrict_query(QuerySpec::new(QueryKind::Sql(sql))))?;
-        self.queries.execute(spec, "devices").await.map(drop)
+        let position = new.position.as_deref().map(parse_position).transpose().map_err(OperationError::from)?;
+        let edit = Edit { site_id: site.to_owned(), position, status: new.status.clone(), ..Edit::default() };
+        let cluster = NodeCluster::new(&self.writer, &self.queries, caller, Leader::Local(self.tables.as_ref()));
+        Ok(edit.store_in_advance(&cluster, table).await?)
     }
 
     /// Revokes a device's token, and removes the objects that only it uses. Its site and its readings stay.
@@ -242,13 +259,14 @@ impl DeviceManager {
         if named.iter().any(|token| token.device.is_some()) && !named.iter().any(is_other) {
             token_requests::revoke(node, name).await?;
         } else if !is_subscribed {
-            return Err(invalid(format!("no device is named {name}; see `overlay device list`")));
+            return Err(no_device(name));
         }
         if is_subscribed {
             self.store::<Subscription>(&object_name(name), None, caller).await?;
         }
         let remaining = self.valid_tokens();
         for grant in named.into_iter().filter_map(|token| token.device) {
+            self.instruments_of(&grant.table, caller).retain(&remaining).await?;
             let is_stored = node.membership.catalog().current().object::<StoredMapping>(grant.kind()).is_some();
             if is_stored && remaining.iter().flat_map(|token| &token.device).all(|other| other.mapping != grant.mapping)
             {
@@ -277,6 +295,10 @@ impl DeviceManager {
 fn kinds() -> Vec<(String, String)> {
     let shipped = Mapping::all_shipped().iter().map(|mapping| (mapping.name.clone(), mapping.title.clone()));
     shipped.chain(KINDS_WITHOUT_MAPPING.map(|(name, title)| (name.to_owned(), title.to_owned()))).collect()
+}
+
+fn no_device(name: &str) -> Failure {
+    invalid(format!("no device is named {name}; see `overlay device list`"))
 }
 
 /// Omits an invalid name from the error, because it may be a secret that was passed by mistake.

@@ -1,51 +1,60 @@
-//! Converts the messages of devices to line protocol, and declares the tables that devices write.
+//! Converts the messages of devices to line protocol. An instrument keeps only what it has learned from stored lines.
 //!
 //! Each device has its own token, which the Leader checks for every write, so devices share no round. The task of their
 //! table commits them in groups.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::time::Duration;
 
+use arrow::array::{Array, AsArray, RecordBatch};
+use arrow::compute::cast;
+use arrow::datatypes::DataType;
 use futures::future::BoxFuture;
-use overlay_cluster::devices::{DeviceGrant, HOME_ASSISTANT, LINE_PROTOCOL, StoredMapping};
-use overlay_cluster::tables::TableCatalog;
+use overlay_cluster::devices::{DeviceGrant, HOME_ASSISTANT, LINE_PROTOCOL};
 use overlay_columnar::line_protocol::{Precision, RejectedLines, Source};
 use overlay_core::api::failure::Failure;
-use overlay_core::api::reason::{FailureKind, Reason};
-use overlay_core::declaration::Declaration;
-use overlay_devices::{Mapping, Message};
+use overlay_core::api::reason::Reason;
+use overlay_devices::instrument::Instrument;
+use overlay_devices::registry::InstrumentId;
+use overlay_devices::{Mapping, Message, MessageError, SITE_BYTES_MAX, SITE_TAG};
 use overlay_frontend::devices::{DeviceMessage, DeviceService};
 use overlay_frontend::lines::{LineRequest, LineService};
 use overlay_membership::context::NodeContext;
-use overlay_transport::cluster_key::ClusterKey;
-use overlay_transport::connector::SharedConnector;
-use overlay_transport::devices::DeviceRequest;
-use overlay_transport::objects::ObjectRequest;
 use overlay_transport::principal::Principal;
 use overlay_transport::refusals::WriteDetails;
+use overlay_transport::services::RejectedRows;
 use parking_lot::Mutex;
 
-use super::importer::leader_client;
+use super::instruments::{InstrumentCache, UNSTORED_MAX, device_id};
 use super::lines::LineWriter;
 
-/// How long a response waits for the declaration that its write has caused. Devices give up after about 5 s.
-const DECLARATION_WAIT: Duration = Duration::from_secs(2);
 /// The length of the start of a refused message that is passed on to the record of refusals.
 const EXCERPT_BYTES_MAX: usize = 512;
-
-/// The number and the time of the last examined version, by table and kind. A table that is created again repeats numbers.
-type Examined = BTreeMap<(String, String), (u32, u64)>;
 
 /// Serves the routes of devices and of line protocol.
 pub(crate) struct DeviceWriter {
     pub node: Arc<NodeContext>,
     pub lines: LineWriter,
-    pub connector: SharedConnector,
-    pub key: ClusterKey,
-    /// The users' mappings by name, each with the text from which it was parsed.
-    pub parsed: Mutex<BTreeMap<String, (StoredMapping, Arc<Mapping>)>>,
-    pub examined: Arc<Mutex<Examined>>,
+    pub instruments: Arc<InstrumentCache>,
+}
+
+/// The instruments of one request.
+struct Senders<'a> {
+    cache: &'a InstrumentCache,
+    grant: &'a DeviceGrant,
+    device: String,
+    make: &'a str,
+    /// Those that the request has changed, by site.
+    changed: BTreeMap<String, Instrument>,
+}
+
+/// The lines of some messages.
+#[derive(Default)]
+struct Converted {
+    text: String,
+    /// The index of the message of each line.
+    origins: Vec<usize>,
+    refused: BTreeMap<usize, Failure>,
 }
 
 impl LineService for DeviceWriter {
@@ -55,10 +64,15 @@ impl LineService for DeviceWriter {
         caller: &'a Principal,
         details: &'a mut WriteDetails,
     ) -> BoxFuture<'a, Result<RejectedLines, Failure>> {
+        let Some(grant) = caller.device().filter(|grant| grant.kind() != HOME_ASSISTANT) else {
+            return self.lines.write(request, caller, details);
+        };
         Box::pin(async move {
-            let outcome = self.lines.write(request, caller, details).await;
-            if let Some(grant) = caller.device() {
-                self.declare(grant).await;
+            let senders = Mutex::new(Senders::new(&self.instruments, caller, grant, LINE_PROTOCOL));
+            let observer = |rows: &RecordBatch, rejected: &[RejectedRows]| senders.lock().note_fields(rows, rejected);
+            let outcome = self.lines.write_observed(request, caller, details, &observer).await;
+            if details.has_stored_rows {
+                self.instruments.record(&grant.table, senders.into_inner().into_changed()).await;
             }
             outcome
         })
@@ -80,36 +94,30 @@ impl DeviceService for DeviceWriter {
                 return Err(Failure::new(Reason::Forbidden, message));
             };
             details.table.clone_from(&grant.table);
-            let stored = self.stored_mapping(grant.kind());
-            let Some(mapping) = stored.as_deref().or(Mapping::shipped(grant.kind())) else {
+            let Some(mapping) = self.instruments.mapping(grant.kind()) else {
                 // A restore may bring it back.
                 let message = format!("the mapping {} is missing or invalid; add the device again", grant.kind());
                 return Err(self.node.fail(Reason::NotSynchronized, message));
             };
 
-            let mut text = String::new();
-            let mut refused = BTreeMap::new();
-            let mut message_of_line = Vec::new();
-            for (index, DeviceMessage { topic, body, received_ns }) in messages.iter().enumerate() {
-                let received_ns = received_ns.unwrap_or_else(|| self.lines.arrival_ns());
-                let message = Message { topic, body, received_ns };
-                match mapping.convert(&message, &grant.table, grant.site.as_deref()) {
-                    Ok(None) => {}
-                    Ok(Some(line)) => {
-                        text.push_str(&line);
-                        message_of_line.push(index);
-                    }
-                    Err(error) => drop(refused.insert(index, Failure::new(Reason::InvalidRows, error.to_string()))),
-                }
-            }
+            let mut senders = Senders::new(&self.instruments, caller, grant, grant.kind());
+            let Converted { text, origins, mut refused } = self.convert(messages.iter(), &mapping, &mut senders);
             if !text.is_empty() {
                 let source = Source::default();
                 let request =
                     LineRequest { body: text.into(), is_gzip: false, precision: Precision::NANOSECOND, source };
-                let rejected = LineService::write(self, request, caller, details).await?;
-                details.has_stored_rows |= rejected.count < message_of_line.len() as u64;
+                let rejected = self.lines.write(request, caller, details).await?;
+                if rejected.count > 0 {
+                    senders.changed.clear();
+                    let stored = stored_messages(&origins, &rejected).into_iter().map(|index| &messages[index]);
+                    self.convert(stored, &mapping, &mut senders);
+                }
+                if rejected.count < origins.len() as u64 {
+                    details.has_stored_rows = true;
+                    self.instruments.record(&grant.table, senders.into_changed()).await;
+                }
                 for (line, reason) in rejected.listed {
-                    let Some(index) = message_of_line.get(line as usize - 1) else { continue };
+                    let Some(index) = origins.get(line as usize - 1) else { continue };
                     refused.entry(*index).or_insert_with(|| Failure::new(Reason::InvalidRows, reason));
                 }
             }
@@ -123,52 +131,86 @@ impl DeviceService for DeviceWriter {
 }
 
 impl DeviceWriter {
-    /// Returns the declaration that a table should get for a device of this kind, unless it has it.
-    pub fn next_declaration(&self, catalog: &TableCatalog, table: &str, kind: &str) -> Option<Declaration> {
-        if kind == HOME_ASSISTANT {
-            return None;
-        }
-        let schema = &catalog.current_version(table)?.schema;
-        let stored = self.stored_mapping(kind);
-        let mapping = stored.as_deref().or(Mapping::shipped(kind));
-        overlay_devices::declaration(schema.declaration.as_deref(), mapping, schema)
-    }
-
-    fn stored_mapping(&self, name: &str) -> Option<Arc<Mapping>> {
-        let catalog = self.node.membership.catalog().current();
-        let stored: StoredMapping = catalog.object(name)?;
-        let mut parsed = self.parsed.lock();
-        if let Some((_, mapping)) = parsed.get(name).filter(|(source, _)| *source == stored) {
-            return Some(Arc::clone(mapping));
-        }
-        let mapping = Arc::new(Mapping::parse(&stored.toml).ok()?);
-        parsed.retain(|name, _| catalog.object::<StoredMapping>(name).is_some());
-        parsed.insert(name.to_owned(), (stored, Arc::clone(&mapping)));
-        Some(mapping)
-    }
-
-    /// Asks the Leader to extend the declaration of a device's table, if necessary. Each version of the table is
-    /// examined once for each kind. After a temporary failure, the next write tries again.
-    async fn declare(&self, grant: &DeviceGrant) {
-        let catalog = self.node.membership.catalog().current();
-        let Some(version) = catalog.current_version(&grant.table).map(|it| (it.number, it.created_at)) else { return };
-        let key = (grant.table.clone(), grant.kind().to_owned());
-        let previous = self.examined.lock().insert(key.clone(), version);
-        if previous == Some(version) || self.next_declaration(&catalog, &grant.table, grant.kind()).is_none() {
-            return;
-        }
-        let client = leader_client(&self.node, &self.connector, self.key.clone().into());
-        let examined = Arc::clone(&self.examined);
-        // The task outlives a cancelled request.
-        let task = tokio::spawn(async move {
-            let (table, kind) = key.clone();
-            let request = ObjectRequest::Devices(DeviceRequest::Declare { table, kind });
-            let Err(failure) = client.manage_objects(&request).await else { return };
-            tracing::warn!(table = key.0.as_str(), error = %failure, "cannot declare the table of a device");
-            if failure.kind != FailureKind::InvalidArgument {
-                examined.lock().remove(&key);
+    fn convert<'a>(
+        &self,
+        messages: impl Iterator<Item = &'a DeviceMessage>,
+        mapping: &Mapping,
+        senders: &mut Senders,
+    ) -> Converted {
+        let mut converted = Converted::default();
+        for (index, DeviceMessage { topic, body, received_ns }) in messages.enumerate() {
+            let received_ns = received_ns.unwrap_or_else(|| self.lines.arrival_ns());
+            match senders.convert(&Message { topic, body, received_ns }, mapping) {
+                Ok(lines) => {
+                    converted.origins.extend(std::iter::repeat_n(index, lines.len()));
+                    converted.text.extend(lines);
+                }
+                Err(error) => {
+                    drop(converted.refused.insert(index, Failure::new(Reason::InvalidRows, error.to_string())))
+                }
             }
-        });
-        let _ = tokio::time::timeout(DECLARATION_WAIT, task).await;
+        }
+        converted
     }
+}
+
+impl<'a> Senders<'a> {
+    fn new(cache: &'a InstrumentCache, caller: &Principal, grant: &'a DeviceGrant, make: &'a str) -> Senders<'a> {
+        let device = caller.token().map(device_id).unwrap_or_default();
+        Senders { cache, grant, device, make, changed: BTreeMap::new() }
+    }
+
+    fn convert(&mut self, message: &Message, mapping: &Mapping) -> Result<Vec<String>, MessageError> {
+        let Some(readings) = mapping.read(message, self.grant.site.as_deref())? else { return Ok(Vec::new()) };
+        let before = self.get(&readings.site);
+        let mut instrument = before.clone();
+        let lines = readings.to_lines(&mut instrument, &self.grant.table)?;
+        if !lines.is_empty() && instrument != before {
+            self.changed.insert(readings.site, instrument);
+        }
+        Ok(lines)
+    }
+
+    /// Notes the numeric fields that each site has in the stored rows of line protocol.
+    fn note_fields(&mut self, rows: &RecordBatch, rejected: &[RejectedRows]) {
+        let sites = rows.column_by_name(SITE_TAG).and_then(|sites| cast(sites, &DataType::Utf8).ok());
+        let Some(sites) = sites else { return };
+        let rejected = BTreeSet::from_iter(rejected.iter().flat_map(|group| &group.rows).map(|row| *row as usize));
+        let mut rows_of_site = BTreeMap::<&str, Vec<usize>>::new();
+        for (row, site) in sites.as_string::<i32>().iter().enumerate().filter(|(row, _)| !rejected.contains(row)) {
+            rows_of_site.entry(site.unwrap_or_default()).or_default().push(row);
+        }
+        for (site, own_rows) in rows_of_site {
+            let before = self.get(site);
+            let mut instrument = before.clone();
+            for (field, values) in rows.schema_ref().fields().iter().zip(rows.columns()) {
+                if field.data_type().is_numeric() && own_rows.iter().any(|row| values.is_valid(*row)) {
+                    instrument.note_key(field.name());
+                }
+            }
+            if instrument != before && site.len() <= SITE_BYTES_MAX && self.changed.len() < UNSTORED_MAX {
+                self.changed.insert(site.to_owned(), instrument);
+            }
+        }
+    }
+
+    fn get(&self, site: &str) -> Instrument {
+        self.changed.get(site).cloned().unwrap_or_else(|| self.cache.get(&self.grant.table, &self.id(site)))
+    }
+
+    fn id(&self, site: &str) -> InstrumentId {
+        InstrumentId { device: self.device.clone(), site: site.to_owned(), make: self.make.to_owned() }
+    }
+
+    fn into_changed(mut self) -> Vec<(InstrumentId, Instrument)> {
+        std::mem::take(&mut self.changed).into_iter().map(|(site, instrument)| (self.id(&site), instrument)).collect()
+    }
+}
+
+/// Returns the indexes of the messages of which a line is known to be stored.
+fn stored_messages(origins: &[usize], rejected: &RejectedLines) -> BTreeSet<usize> {
+    let is_complete = rejected.count == rejected.listed.len() as u64;
+    let last_known = if is_complete { u32::MAX } else { rejected.listed.keys().max().copied().unwrap_or(0) };
+    let lines = (1..=last_known).zip(origins);
+    lines.filter(|(line, _)| !rejected.listed.contains_key(line)).map(|(_, index)| *index).collect()
 }

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use arrow::array::RecordBatch;
 use bytes::Bytes;
 use flate2::bufread::MultiGzDecoder;
 use futures::future::BoxFuture;
@@ -26,7 +27,7 @@ use overlay_devices::{NUMBER_COLUMNS, SITE_TAG, TEXT_COLUMNS};
 use overlay_frontend::lines::{LineRequest, LineService, TEXT_BYTES_MAX, next_arrival_ns};
 use overlay_transport::principal::Principal;
 use overlay_transport::refusals::WriteDetails;
-use overlay_transport::services::RowOutcome;
+use overlay_transport::services::{RejectedRows, RowOutcome};
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
@@ -72,6 +73,18 @@ struct SmallRequest {
     arrival: Arrival,
 }
 
+/// Sees the rows that were passed to a table, and those of them that it has rejected.
+type Observer<'a> = &'a (dyn Fn(&RecordBatch, &[RejectedRows]) + Sync);
+
+/// The circumstances of a request that is written by itself.
+#[derive(Clone, Copy)]
+struct Context<'a> {
+    /// Only a small request has one.
+    arrival: Option<&'a Arrival>,
+    progress: &'a Progress,
+    observer: Option<Observer<'a>>,
+}
+
 /// A request with the rows that are to be written next.
 struct Parsed {
     parser: LineParser,
@@ -98,7 +111,8 @@ impl LineService for LineWriter {
             if progress.is_complete {
                 return Ok(RejectedLines::default());
             }
-            let write = self.write_alone(request, arrival_ns, arrival.as_ref(), &progress, caller, details);
+            let context = Context { arrival: arrival.as_ref(), progress: &progress, observer: None };
+            let write = self.write_alone(request, arrival_ns, context, caller, details);
             during_turn(turn, Box::pin(write)).await
         })
     }
@@ -115,6 +129,21 @@ impl LineWriter {
             last_arrival_ns: Mutex::new(0),
             last_warning: Mutex::new(None),
         }
+    }
+
+    /// Writes a request outside any round, and shows its rows to `observer`.
+    pub(super) async fn write_observed(
+        &self,
+        request: LineRequest,
+        caller: &Principal,
+        details: &mut WriteDetails,
+        observer: Observer<'_>,
+    ) -> Result<RejectedLines, Failure> {
+        let request = decompress_if_small(request);
+        let arrival = is_small(&request).then(|| self.live.arrival());
+        let progress = Progress::default();
+        let context = Context { arrival: arrival.as_ref(), progress: &progress, observer: Some(observer) };
+        self.write_alone(request, self.arrival_ns(), context, caller, details).await
     }
 
     /// Writes a small request together with the others of its lane. Returns the turn instead if there are none.
@@ -205,13 +234,12 @@ impl LineWriter {
         progress
     }
 
-    /// Writes what a round has left of a request. Only a small request has an `arrival`.
+    /// Writes what a round has left of a request.
     async fn write_alone(
         &self,
         request: LineRequest,
         arrival_ns: i64,
-        arrival: Option<&Arrival>,
-        progress: &Progress,
+        context: Context<'_>,
         caller: &Principal,
         details: &mut WriteDetails,
     ) -> Result<RejectedLines, Failure> {
@@ -221,7 +249,7 @@ impl LineWriter {
         };
         let mut denial = None;
         loop {
-            match self.write_part(&mut parsed, arrival, progress, caller, details).await {
+            match self.write_part(&mut parsed, context, caller, details).await {
                 // The caller may be allowed to write the tables of later lines.
                 Err(failure) if failure.reason == Some(Reason::Forbidden) => denial = Some(failure),
                 outcome => outcome?,
@@ -318,8 +346,7 @@ impl LineWriter {
     async fn write_part(
         &self,
         parsed: &mut Parsed,
-        arrival: Option<&Arrival>,
-        progress: &Progress,
+        Context { arrival, progress, observer }: Context<'_>,
         caller: &Principal,
         details: &mut WriteDetails,
     ) -> Result<(), Failure> {
@@ -328,7 +355,11 @@ impl LineWriter {
             if let Some(rejected) = progress.written.get(&table) {
                 return (Ok(rejected.clone()), lines);
             }
-            (self.live.write_points(&table, rows, caller, arrival, progress.is_uncertain).await, lines)
+            let outcome = self.live.write_points(&table, rows.clone(), caller, arrival, progress.is_uncertain).await;
+            if let (Some(observer), Ok(rejected)) = (observer, &outcome) {
+                observer(&rows, rejected);
+            }
+            (outcome, lines)
         };
         let writes: Vec<_> = parsed.part.tables.drain(..).map(write).collect();
         let mut outcomes = stream::iter(writes).buffer_unordered(CONCURRENT_TABLES_MAX);
