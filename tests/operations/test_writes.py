@@ -144,6 +144,10 @@ class Protocols(ClientTest):
         self.assertEqual(self.postgres(token).execute("SELECT raw, value FROM air_checked").fetchall(), [(5, 11)])
         self.cluster.run("sql", "SELECT * FROM air_calibrations", code=2, OVERLAY_TOKEN=token)
 
+        self.cluster.run("site", "air", "a", "--status", "private")
+        self.cluster.run("backup", "limited", OVERLAY_TOKEN=token)
+        self.assertIn("air_site_edits", (self.cluster.dir / "limited/snapshots/00000001.json").read_text())
+
 
 class Effects(unittest.TestCase):
     """One node without TLS, where writes need the cluster key."""

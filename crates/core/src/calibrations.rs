@@ -1,4 +1,4 @@
-//! The schema of `TABLE_calibrations`, an ordinary table of dated corrections that the air-quality views of `TABLE`
+//! The schema of `TABLE_calibrations`, a supporting table of dated corrections that the air-quality views of `TABLE`
 //! apply to hourly means.
 
 use arrow_schema::{DataType, TimeUnit};

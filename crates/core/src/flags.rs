@@ -1,4 +1,4 @@
-//! The schema of `TABLE_flags`, an ordinary table of rules that exclude readings from the air-quality views of `TABLE`.
+//! The schema of `TABLE_flags`, a supporting table of rules that exclude readings from the air-quality views of `TABLE`.
 
 use arrow_schema::{DataType, TimeUnit};
 

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use crate::network::Network;
 use crate::stats::PartitionStats;
+use crate::supporting::is_supporting;
 use crate::{Date, PartitionId, TableSchema};
 
 /// A partition of the manifest that a query is pinned to.
@@ -96,7 +97,9 @@ impl PinnedTable {
     }
 }
 
-/// Returns whether `name` has the form `NAME@2`. Such a table can be read and described, but is not listed.
-pub fn is_numbered_version(name: &str) -> bool {
-    name.split_once('@').is_some_and(|(_, version)| version.parse::<u32>().is_ok())
+/// Returns whether lists of tables show this one. They omit versions such as `NAME@2` and supporting tables, which can
+/// still be read and described.
+pub fn is_listed(name: &str, schema: &TableSchema) -> bool {
+    let is_version = name.split_once('@').is_some_and(|(_, version)| version.parse::<u32>().is_ok());
+    !is_version && !is_supporting(name, schema)
 }

@@ -1,4 +1,4 @@
-//! The schema of `TABLE_site_edits`, an ordinary table whose rows change the names, positions and statuses that the
+//! The schema of `TABLE_site_edits`, a supporting table whose rows change the names, positions and statuses that the
 //! air-quality views of `TABLE` give to its sites.
 
 use arrow_schema::{DataType, TimeUnit};

@@ -3,7 +3,9 @@
 use std::collections::BTreeSet;
 
 use overlay_cluster::tables::compaction::RESTORING_PREFIX;
+use overlay_cluster::tables::objects::{INSTRUMENTS_PREFIX, is_object_name};
 use overlay_cluster::tables::{Change, ChangeKind, TableEntry};
+use overlay_core::network::Network;
 use overlay_core::{Date, DateRange, PartitionId, Team};
 use xxhash_rust::xxh3::Xxh3;
 
@@ -11,6 +13,39 @@ use crate::archive::{Partition, Table};
 
 /// The size of the rows as CSV at which a write is ended. The Leader holds at most 16 GiB of uploads, for an hour.
 const BATCH_CSV_BYTES: u64 = 4 << 30;
+
+/// The steps of a restore, in order. No reading is visible before the statuses of its site, whenever it is interrupted.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Step {
+    SupportingTables,
+    /// A device that wrote before this step would bind its keys anew.
+    Instruments,
+    /// These include the tables of sites.
+    OtherTables,
+    TablesWithSites,
+    Networks,
+    /// An alert runs as soon as it exists, and would report its table as missing.
+    OtherObjects,
+}
+
+impl Step {
+    /// Returns the step that restores `table`.
+    pub fn of(table: &Table) -> Step {
+        if table.is_supporting() {
+            Step::SupportingTables
+        } else if table.name.starts_with(INSTRUMENTS_PREFIX) {
+            Step::Instruments
+        } else if table.object::<Network>().is_some() {
+            Step::Networks
+        } else if is_object_name(&table.name) {
+            Step::OtherObjects
+        } else if table.schema.sites_table().is_some() {
+            Step::TablesWithSites
+        } else {
+            Step::OtherTables
+        }
+    }
+}
 
 /// The relation of an existing table to the table of the same name in a snapshot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

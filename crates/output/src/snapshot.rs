@@ -102,7 +102,7 @@ pub fn render_teams(snapshot: &ClusterSnapshot) -> String {
 /// Renders the health of each table, and the newest queries.
 pub fn render_tables_and_queries(snapshot: &ClusterSnapshot) -> String {
     let mut tables = TextTable::new(&["table", ">rows", ">partitions", ">missing", ">repairing"]);
-    for table in &snapshot.tables {
+    for table in snapshot.tables.iter().filter(|table| !table.is_supporting || table.missing > 0) {
         let counts = [table.rows, table.partitions, table.missing, table.repairing].map(format_count);
         tables.add_row([table.name.clone()].into_iter().chain(counts).collect());
     }

@@ -13,7 +13,7 @@ use datafusion::sql::sqlparser::ast::{
 use overlay_columnar::sql_type::type_name;
 use overlay_core::TableSchema;
 use overlay_core::api::request::{CATALOG, SCHEMA};
-use overlay_core::pinned_table::is_numbered_version;
+use overlay_core::pinned_table::is_listed;
 
 use crate::NamedSchema;
 use crate::postgres::catalog::{self, Catalog};
@@ -26,7 +26,7 @@ pub const DESCRIPTIONS_SCHEMA: &str = "descriptions";
 
 /// Returns the names and providers of the metadata schemas. `tables` include the views.
 pub fn schemas(tables: &[NamedSchema]) -> Result<[(&'static str, Arc<dyn SchemaProvider>); 3]> {
-    let listed: Vec<_> = tables.iter().filter(|(name, _)| !is_numbered_version(name)).cloned().collect();
+    let listed: Vec<_> = tables.iter().filter(|(name, schema)| is_listed(name, schema)).cloned().collect();
     let information = MemorySchemaProvider::new();
     let descriptions = MemorySchemaProvider::new();
     for (name, rows) in

@@ -16,6 +16,7 @@ use overlay_core::api::snapshot::ClusterSnapshot;
 use overlay_core::api::status::NodeStatus;
 use overlay_core::api::table_scope::TableScope;
 use overlay_core::api::write::write_verb;
+use overlay_core::site_edits;
 
 use crate::refusals::hide_parameters;
 
@@ -91,6 +92,12 @@ impl Principal {
             true => self.role() == AccessRole::Admin,
             false => self.token().is_none_or(|token| token.tables.includes(table)),
         }
+    }
+
+    /// Like [`Self::may_use`], but includes the site edits of such a table, so that no backup lacks its statuses.
+    pub fn may_back_up(&self, table: &str) -> bool {
+        let network = table.strip_suffix(site_edits::SUFFIX).filter(|_| !is_object_name(table));
+        self.may_use(table) || network.is_some_and(|network| self.may_use(network))
     }
 
     /// Fails with `FORBIDDEN`, and logs that, unless the principal may use `table`.

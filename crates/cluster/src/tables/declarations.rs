@@ -31,14 +31,33 @@ impl TableCatalog {
     /// # Errors
     /// Returns [`TableError::Conflict`] if one of them has a conflict.
     pub fn supporting_kinds(&self, name: &str) -> Result<Vec<SupportingKind>, TableError> {
+        self.existing_kinds(name, &supporting::KINDS)
+    }
+
+    /// Like [`Self::supporting_kinds`], but considers only the `candidates`.
+    pub(super) fn existing_kinds(
+        &self,
+        name: &str,
+        candidates: &[SupportingKind],
+    ) -> Result<Vec<SupportingKind>, TableError> {
         let mut kinds = Vec::new();
-        for kind in supporting::KINDS {
+        for &kind in candidates {
             let version = self.get(&kind.table_name(name))?.and_then(TableEntry::current);
             if version.is_some_and(|version| (kind.check)(&version.schema).is_ok()) {
                 kinds.push(kind);
             }
         }
         Ok(kinds)
+    }
+
+    /// Fails if `name` is a supporting table of a table that exists.
+    pub(super) fn check_not_supporting(&self, name: &str) -> Result<(), TableError> {
+        match self.current_version(name).and_then(|version| SupportingKind::of(name, &version.schema)) {
+            Some((_, network)) if !self.is_absent(network) => {
+                Err(TableError::IsSupporting { name: name.to_owned(), network: network.to_owned() })
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Fails if a declaration takes its sites from the table `name`, and would not find them once that has `schema`.

@@ -215,6 +215,12 @@ impl TableCatalog {
 }
 
 impl TableEntry {
+    /// Returns the schemas that the retained versions have, newest first.
+    pub fn schemas(&self) -> impl Iterator<Item = &TableSchema> {
+        let earlier = self.history.changes.iter().rev().filter_map(|change| change.before.as_ref()?.schema.as_ref());
+        self.current().map(|version| &version.schema).into_iter().chain(earlier)
+    }
+
     /// Returns the version with this number, if it is retained.
     pub fn version_numbered(&self, number: u32) -> Option<TableVersion> {
         let follows = |change: &Arc<Change>| change.before.as_ref().is_some_and(|before| before.number == number);

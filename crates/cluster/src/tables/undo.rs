@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use overlay_core::TableSchema;
 use overlay_core::row_counts::RowCounts;
+use overlay_core::supporting::MOVING_KINDS;
 use overlay_core::table::TableDefinition;
 
 use super::catalog::{Proposal, TableCatalog};
@@ -88,8 +89,31 @@ impl TableCatalog {
         Ok(undo)
     }
 
-    /// Proposes to make `result` the next version, or to remove the table if it is `None`.
+    /// Proposes to make `result` the next version, or to remove the table if it is `None`. This also reverts what the
+    /// change did to the table's flags and calibrations, unless they have changed since.
     pub fn undo(
+        &self,
+        undo: &Undo<'_>,
+        result: Option<(TableSchema, Vec<TablePartition>)>,
+        written: RowCounts,
+        author: &Author,
+    ) -> Result<Proposal, TableError> {
+        let mut proposal = self.undo_one(undo, result, written, author)?;
+        for kind in MOVING_KINDS {
+            let name = kind.table_name(undo.name);
+            if let Ok(part) = self.find_undo(&name, None)
+                && part.change.id == undo.change.id
+                && part.is_latest()
+            {
+                let result = part.before.clone().map(|before| (before.schema, before.partitions));
+                let reverted = self.with_committed(&proposal).undo_one(&part, result, RowCounts::default(), author)?;
+                proposal.0.extend(reverted.0);
+            }
+        }
+        Ok(proposal)
+    }
+
+    fn undo_one(
         &self,
         undo: &Undo<'_>,
         result: Option<(TableSchema, Vec<TablePartition>)>,

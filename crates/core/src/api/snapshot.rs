@@ -135,6 +135,9 @@ pub struct TeamSnapshot {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TableSnapshot {
     pub name: String,
+    /// Whether it has the flags, calibrations or site edits of a network. Lists of tables omit it.
+    #[serde(default)]
+    pub is_supporting: bool,
     pub rows: u64,
     pub partitions: u64,
     /// The total number of live replicas.

@@ -26,6 +26,7 @@ use overlay_core::api::snapshot::{
 use overlay_core::api::status::{LinkStatus, MemberStatus};
 use overlay_core::api::write_report::WriteReport;
 use overlay_core::moment::Moment;
+use overlay_core::supporting::is_supporting;
 use overlay_host::os;
 use overlay_membership::context::NodeContext;
 use overlay_results::query_log::{Now, Record};
@@ -258,7 +259,12 @@ impl Monitor {
         for (pinned, with_tail) in pairs.filter(|(table, _)| table.is_current_table()) {
             // The tail has rows, but no replicas.
             let rows = with_tail.rows();
-            let mut table = TableSnapshot { name: pinned.name.to_string(), rows, ..TableSnapshot::default() };
+            let mut table = TableSnapshot {
+                name: pinned.name.to_string(),
+                is_supporting: is_supporting(&pinned.name, &pinned.schema),
+                rows,
+                ..TableSnapshot::default()
+            };
             for partition in pinned.partitions.iter() {
                 let mut replica_nodes = membership.placement().replica_nodes(&partition.id);
                 replica_nodes.retain(|node| reachable.contains(node));

@@ -22,7 +22,7 @@ use overlay_core::api::reason::Reason;
 use overlay_core::api::request::{QueryKind, QuerySpec, TIME_LEFT_MAX};
 use overlay_core::api::response::{QueryHandle, QueryState, QueryStatus, ResultHeader};
 use overlay_core::api::snapshot::{Strategies, StrategyChange};
-use overlay_core::pinned_table::is_numbered_version;
+use overlay_core::pinned_table::is_listed;
 use overlay_core::{TableSchema, Team};
 use overlay_delivery::SpillReadCache;
 use overlay_membership::context::NodeContext;
@@ -283,10 +283,11 @@ impl QueryService {
         self.runner.registry().status(id)
     }
 
-    /// Returns the tables and views that `principal` can query, without earlier versions.
+    /// Returns the tables and views that `principal` can query, without earlier versions and supporting tables.
     pub fn tables(&self, principal: &Principal) -> Vec<(String, TableSchema)> {
         let catalog = self.runner.node.membership.catalog().snapshot();
-        let tables = catalog.tables().iter().filter(|table| !table.is_hidden() && !is_numbered_version(&table.name));
+        let tables =
+            catalog.tables().iter().filter(|table| !table.is_hidden() && is_listed(&table.name, &table.schema));
         let tables = tables.map(|table| (Arc::clone(&table.name), table.schema.clone()));
         let (usable, others): (Vec<_>, Vec<_>) = tables.partition(|(name, _)| principal.may_use(name));
         let extension = overlay_air_quality::extension();

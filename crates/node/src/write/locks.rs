@@ -1,7 +1,8 @@
 //! The locks that order writes. Only a transaction takes them.
 //!
 //! A write that needs several takes them in this order: the pause of its table's queue, the lock of its table, and the
-//! lock of the catalog. All are fair, so no write starves.
+//! lock of the catalog. All are fair, so no write starves. While it holds its table, a write may begin another on the
+//! site edits of a network, which waits for no further table.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};

@@ -6,6 +6,7 @@
 //! 2. `writer`: holds that state, and runs and bills the work of writes.
 //! 3. `permissions` and `adoption`: what a token may do, and how a write treats a configured table.
 //! 4. `workspace`: the partitions that one write has received or computed.
+//!    `supporting` adds rows to the tables of a network, and `privacy` finds those that keep its sites private.
 //! 5. `transaction`: begins and commits a change.
 //! 6. `plan`: computes the partitions that result from a change.
 //! 7. `maintenance`: the changes that the Leader makes by itself.
@@ -22,7 +23,9 @@ mod locks;
 pub(crate) mod maintenance;
 pub(crate) mod permissions;
 mod plan;
+pub(crate) mod privacy;
 pub(crate) mod queues;
+mod supporting;
 mod transaction;
 mod workspace;
 pub(crate) mod writer;

@@ -3,7 +3,8 @@
 //! 1. [`Transaction::begin`] locks the table, and waits until a quorum of members agrees on the catalog. If that has a
 //!    receipt for the change, this is a retry, and there is nothing left to do.
 //! 2. The caller computes partitions from that catalog, and describes the change as a [`Plan`].
-//! 3. [`Transaction::commit`] places the new partitions, and waits until their replica nodes have stored them.
+//! 3. [`Transaction::commit`] stores any site edits that keep sites private; see [`Review`]. It then places the new
+//!    partitions, and waits until their replica nodes have stored them.
 //! 4. It locks the catalog, validates the plan against its latest state, and proposes the change, which is committed once
 //!    a quorum has stored the proposal.
 //! 5. It acknowledges the change once a quorum has stored the commit, and all reachable members have it.
@@ -14,16 +15,18 @@
 //! The changes that small writes need come in bursts, so those that wait for step 4 together share a proposal; see
 //! [`Batch`].
 //!
-//! A failure before the proposal changes nothing. A later one is reported as `OUTCOME_UNKNOWN`, and the client retries.
+//! A failure before the proposal changes nothing else. A later one is reported as `OUTCOME_UNKNOWN`, and the client retries.
 
 use std::cell::LazyCell;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::join_all;
+use arrow::array::RecordBatch;
+use futures::future::{BoxFuture, join_all};
 use overlay_cluster::tables::{
-    Author, ChangeId, ChangeKind, ChangeSummary, Proposal, TableCatalog, TableLog, TableVersion, describe_gap,
+    Author, ChangeId, ChangeKind, ChangeSummary, PartitionWrite, Proposal, TableCatalog, TableLog, TableVersion,
+    describe_gap,
 };
 use overlay_core::PartitionId;
 use overlay_core::api::failure::Failure;
@@ -31,6 +34,7 @@ use overlay_core::api::reason::Reason;
 use overlay_core::api::status::LOG_GAP_DATE;
 use overlay_core::lengths::to_u32;
 use overlay_core::plural::{agree, plural};
+use overlay_core::supporting::SITE_EDITS;
 use overlay_membership::Membership;
 use overlay_transport::principal::Principal;
 use tokio::sync::OwnedMutexGuard;
@@ -40,7 +44,9 @@ use super::adoption::Target;
 use super::batch::Batch;
 use super::fence::check_fence;
 use super::permissions::check_token;
+use super::privacy::{Purpose, Review};
 use super::queues::{Pause, changed_meanwhile};
+use super::supporting::add_rows;
 use super::workspace::Workspace;
 use super::writer::{TableWriter, WRITE_OPERATION};
 use crate::replicas::uploads::announce_available;
@@ -82,6 +88,7 @@ pub struct Plan<'a> {
     propose: Box<Propose<'a>>,
     partitions: BTreeSet<PartitionId>,
     deletion_reason: Option<String>,
+    purpose: Purpose<'a>,
 }
 
 type Propose<'a> = dyn Fn(&TableCatalog, &Author) -> Result<Proposal, Failure> + Send + Sync + 'a;
@@ -152,12 +159,26 @@ impl<'a> Plan<'a> {
             propose: Box::new(move |catalog, author| propose(catalog, author).map_err(Into::into)),
             partitions: BTreeSet::new(),
             deletion_reason: None,
+            purpose: Purpose::Other,
         }
     }
 
     /// Like [`Plan::new`], for a change that the catalog never rejects.
     pub fn infallible(propose: impl Fn(&TableCatalog, &Author) -> Proposal + Send + Sync + 'a) -> Plan<'a> {
         Plan::new(move |catalog, author| Ok::<_, Failure>(propose(catalog, author)))
+    }
+
+    /// Creates a plan that commits the result of [`add_rows`].
+    pub fn adding_rows(table: &'a str, write: PartitionWrite) -> Plan<'a> {
+        let partitions = write.partitions.iter().map(|partition| partition.metadata.id).collect();
+        let plan = Plan::new(move |catalog, author| catalog.write(table, write.clone(), author));
+        // The log is empty, but flushing it would restore its schema.
+        plan.replicating(partitions).leaving_log(None).with_purpose(Purpose::KeepStatuses)
+    }
+
+    /// States what the change may do to the statuses of sites.
+    pub fn with_purpose(self, purpose: Purpose<'a>) -> Plan<'a> {
+        Plan { purpose, ..self }
     }
 
     /// Sets the partitions that must be replicated before the change is proposed.
@@ -177,13 +198,13 @@ impl<'a> Plan<'a> {
 
     /// Has `amend` change the proposal, given the catalog that it is made for.
     pub fn amended(self, amend: impl Fn(&mut Proposal, &TableCatalog) + Send + Sync + 'a) -> Plan<'a> {
-        let Plan { propose, partitions, deletion_reason } = self;
+        let Plan { propose, partitions, deletion_reason, purpose } = self;
         let propose = move |catalog: &TableCatalog, author: &Author| {
             let mut proposal = propose(catalog, author)?;
             amend(&mut proposal, catalog);
             Ok(proposal)
         };
-        Plan { propose: Box::new(propose), partitions, deletion_reason }
+        Plan { propose: Box::new(propose), partitions, deletion_reason, purpose }
     }
 }
 
@@ -247,6 +268,10 @@ impl<'a> Transaction<'a> {
         let propose = |catalog: &TableCatalog, author: &Author| {
             (plan.propose)(catalog, author).map_err(|failure| failure.with_node(writer.node.me()))
         };
+        // The statuses in a log were recorded when they arrived.
+        if change.kind != Some(ChangeKind::Live) && plan.purpose != Purpose::KeepStatuses {
+            self.keep_sites_private(&propose(&self.catalog, &self.author)?, plan.purpose).await?;
+        }
         let mut _staged = None;
         if !plan.partitions.is_empty() {
             let draft = propose(&self.catalog, &self.author)?;
@@ -284,6 +309,22 @@ impl<'a> Transaction<'a> {
         drop(catalog_lock);
         remove_dropped_uploads(writer, &proposal, &catalog, &committed.catalog);
         Ok(committed)
+    }
+
+    /// Stores the site edits without which `draft` could make a private site public.
+    fn keep_sites_private<'b>(&'b self, draft: &Proposal, purpose: Purpose<'b>) -> BoxFuture<'b, Result<(), Failure>> {
+        let after = self.catalog.with_committed(draft);
+        Box::pin(async move {
+            let review =
+                Review { writer: self.writer, table: self.table(), purpose, before: &self.catalog, after: &after };
+            for (network, rows) in review.required_edits().await? {
+                // This transaction holds the lock of its table.
+                if SITE_EDITS.table_name(&network) != self.table() {
+                    add_site_edits(self.writer, &network, rows).await?;
+                }
+            }
+            Ok(())
+        })
     }
 
     /// Commits a plan together with the others that wait for the catalog. Returns `None` if it has had no effect, and must
@@ -327,6 +368,25 @@ impl<'a> Transaction<'a> {
         }
         check_retained(self.writer, &plan.partitions)
     }
+}
+
+/// Adds those `rows` that it lacks to the site edits of a network, in a transaction of their own.
+pub async fn add_site_edits(writer: &TableWriter, network: &str, rows: RecordBatch) -> Result<(), Failure> {
+    let name = SITE_EDITS.table_name(network);
+    writer.check_name(&name)?;
+    let pause = writer.queues.pause(&name).await?;
+    let change = Change {
+        kind: Some(ChangeKind::Insert),
+        pause: Some(&pause),
+        ..Change::automatic(writer, &name, Target::NotConfigured)?
+    };
+    let Some(transaction) = Transaction::begin(writer, change).await? else { return Ok(()) };
+    transaction.catalog().check_not_view(&name)?;
+    if let Some(write) = add_rows(&transaction.workspace, SITE_EDITS, &name, transaction.version()?, vec![rows]).await?
+    {
+        transaction.commit(Plan::adding_rows(&name, write)).await?;
+    }
+    Ok(())
 }
 
 /// Proposes a batch if it is still valid, and tells its members. The caller holds the lock of the catalog.

@@ -13,12 +13,13 @@ use std::time::Duration;
 
 use futures::{StreamExt, stream};
 use overlay_client::Client;
+use overlay_cluster::tables::networks::stored_network;
 use overlay_cluster::tables::objects::is_object_name;
 use overlay_cluster::tables::{Origin, TableEntry, describe_gap};
-use overlay_core::PartitionId;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
 use overlay_core::plural::plural;
+use overlay_core::{PartitionId, site_edits};
 use overlay_export::archive::{Archive, Omission, Snapshot, Table};
 
 pub use self::restore::RestoreArgs;
@@ -182,6 +183,12 @@ impl Backup<'_> {
                 let description = format!("table {name}, which has a conflict; see `overlay table conflicts`");
                 snapshot.omissions.push(Omission::Table { table: name.clone(), description });
                 continue;
+            }
+            if let Some(network) = stored_network(name, entry)
+                && entries.iter().all(|(listed, _)| *listed != network.name)
+            {
+                let description = format!("the statuses of the sites, which need access to table {}", network.name);
+                snapshot.omissions.push(Omission::Table { table: site_edits::table_name(&network.name), description });
             }
             match self.add_table(name, entry, &mut snapshot, progress).await {
                 Err(AttemptError::Transient(error)) => {

@@ -2,23 +2,29 @@
 //!
 //! Each table is built under a staging name, and then renamed or merged into the table that has its name. Either is one
 //! change, so devices can write throughout. Every step can be repeated, which is how an interrupted restore continues.
-//! A table that cannot be merged keeps its staging name, so that later backups have its rows, and the others proceed.
+//! A table that cannot be merged keeps its staging name, so that later backups have its rows, and the others proceed,
+//! unless they need its statuses.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures::{StreamExt, TryStreamExt, stream};
 use overlay_client::Client;
 use overlay_client::tables::new_change_id;
-use overlay_cluster::tables::objects::is_object_name;
+use overlay_cluster::publications::Publication;
+use overlay_cluster::tables::networks::stored_network;
+use overlay_cluster::tables::objects::{INSTRUMENTS_PREFIX, Object, is_object_name};
 use overlay_cluster::tables::{Origin, TableEntry, TableVersion};
-use overlay_core::PartitionId;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
 use overlay_core::api::sql_state::SqlState;
+use overlay_core::network::Network;
 use overlay_core::plural::plural;
+use overlay_core::{PartitionId, site_edits};
 use overlay_export::archive::{Archive, Snapshot, Table};
-use overlay_export::restore::{Batch, Relation, batches, relation, source_digest, staging_name};
+use overlay_export::restore::{Batch, Relation, Step, batches, relation, source_digest, staging_name};
 use overlay_node::write::check_table_name;
+use overlay_transport::devices::DeviceRequest;
+use overlay_transport::objects::ObjectRequest;
 use overlay_transport::services::{TableEdit, TableWrite};
 
 use super::{CONCURRENT_COPIES, repair, report_omissions, summarize, tokens};
@@ -34,7 +40,7 @@ pub struct RestoreArgs {
     /// The snapshot to restore [default: the latest]
     #[arg(long, value_name = "NUMBER")]
     snapshot: Option<u32>,
-    /// Restore only this table, and no tokens
+    /// Restore only this table with its sites, flags and calibrations, and no tokens
     #[arg(long, value_name = "NAME")]
     table: Option<String>,
     /// Give that table another name
@@ -68,70 +74,52 @@ pub fn run(global: &GlobalArgs, arguments: &RestoreArgs) -> Result<Exit, CliErro
             return repair::run(client, &archive, arguments.table.as_deref()).await;
         }
         let (number, mut snapshot) = archive.read_snapshot(arguments.snapshot).await.map_err(CliError::from_export)?;
+        let restore = match &client {
+            Some(client) => Some(Restore::new(client, &archive).await?),
+            None => None,
+        };
         if let Some(name) = &arguments.table {
             let new_name = arguments.new_name.as_ref().unwrap_or(name);
             if is_object_name(name) && new_name != name {
                 return Err(CliError::new(Exit::USAGE, format!("{name} is an alert or a public page; omit --as")));
             }
-            for kind in overlay_core::supporting::KINDS {
-                let [old, new] = [name, new_name].map(|table| kind.table_name(table));
-                if snapshot.tables.iter().any(|table| table.name == old) {
-                    let contents = kind.contents();
-                    eprintln!("note: the {contents} of {name} are a table of their own; restore them with --table {old} --as {new}");
-                }
-            }
-            snapshot.select(name, new_name).map_err(CliError::from_export)?;
+            let network = restore.as_ref().map_or_else(|| new_name.clone(), |restore| restore.network_name(new_name));
+            snapshot.select(name, new_name, &network).map_err(CliError::from_export)?;
         }
         if arguments.no_retention {
             snapshot.tables.iter_mut().for_each(|table| table.retention = None);
         }
-        let Some(client) = &client else {
+        let Some(restore) = restore else {
             verify(&archive, &snapshot).await?;
             println!("snapshot {number} is intact: {}", summarize(&snapshot));
             return Ok(report_omissions(&snapshot));
         };
-        let restore = Restore::new(client, archive).await?;
-        for table in &snapshot.tables {
-            let entry = restore.existing.get(&table.name);
-            if arguments.table.is_some() && entry.is_some_and(|entry| relation(table, entry) == Relation::Later) {
+        let client = restore.client;
+        let selected = arguments.new_name.as_ref().or(arguments.table.as_ref());
+        for table in snapshot.tables.iter().filter(|table| Some(&table.name) == selected) {
+            if restore.existing.get(&table.name).is_some_and(|entry| relation(table, entry) == Relation::Later) {
                 let message = format!("table {:?} already exists, and has changed since the backup", table.name);
                 let hint = "choose another name with --as NEW_NAME, or replace its corrupt files with --repair";
                 return Err(CliError::new(Exit::FAILED, message).hint(hint));
             }
         }
-        verify(&restore.archive, &snapshot).await?;
-        // The tokens come first, because a device does not repeat a reading that was rejected.
-        let mut is_complete = true;
+        verify(&archive, &snapshot).await?;
+        let saved_tokens = snapshot.tokens.take();
+        snapshot.tables.sort_by_key(Step::of);
+        let before_tokens = snapshot.tables.partition_point(|table| Step::of(table) <= Step::Instruments);
+        let (supporting, others) = snapshot.tables.split_at(before_tokens);
+        let mut outcome = Outcome { is_complete: true, left_out: BTreeSet::new(), problems: BTreeMap::new() };
+        restore.restore_tables(&snapshot, supporting, &mut outcome).await?;
+        if let Some((name, new_name)) = arguments.table.as_ref().zip(arguments.new_name.as_ref()) {
+            // A site may have become private since the backup.
+            restore.share_edits(&restore.network_name(name), new_name).await.map_err(to_cli_error(client))?;
+        }
+        // The tokens precede the readings, because a device does not repeat one that was rejected.
         if arguments.table.is_none() {
-            is_complete = tokens::restore(client, &restore.archive, number, snapshot.tokens.take()).await?;
+            outcome.is_complete &= tokens::restore(client, &archive, number, saved_tokens).await?;
         }
-        // An alert runs as soon as it exists, and would report its table as missing.
-        snapshot.tables.sort_by_key(|table| is_object_name(&table.name));
-        let mut left_out = BTreeSet::new();
-        let mut problems = Vec::new();
-        for table in &snapshot.tables {
-            if let Some(obstacle) = restore.obstacle(table) {
-                problems.push((table.name.clone(), obstacle.to_owned()));
-                continue;
-            }
-            if let Some(entry) = restore.existing.get(&table.name) {
-                let outcome = repair::repair_table(client, &restore.archive, &table.name, entry).await?;
-                is_complete &= outcome.lost == 0;
-                if relation(table, entry) == Relation::Later {
-                    is_complete &= report_later(table, entry);
-                    left_out.insert(table.name.clone());
-                    continue;
-                }
-            }
-            let Err(failure) = restore.restore_table(table).await else { continue };
-            let error = to_cli_error(client)(failure);
-            // If the cluster accepts no writes, each further table would only wait for its own timeout.
-            let Ok(entries) = client.list_for_write().await else {
-                eprintln!("{} was not restored; run the same command again to continue", table.name);
-                return Err(error);
-            };
-            problems.push((table.name.clone(), format!("{}\n{}", error.to_single_line(), remedy(table, &entries))));
-        }
+        restore.restore_tables(&snapshot, others, &mut outcome).await?;
+        let Outcome { is_complete, mut left_out, problems } = outcome;
         for (name, problem) in &problems {
             eprintln!("{name} was not restored: {problem}");
             left_out.insert(name.clone());
@@ -142,7 +130,7 @@ pub fn run(global: &GlobalArgs, arguments: &RestoreArgs) -> Result<Exit, CliErro
         let entries = client.list_for_write().await.map_err(to_cli_error(client))?;
         let has_expired_rows = report_expired(&entries, &snapshot);
         if !problems.is_empty() {
-            let names: Vec<&str> = problems.iter().map(|(name, _)| name.as_str()).collect();
+            let names: Vec<&str> = problems.keys().map(String::as_str).collect();
             let message = format!("could not restore {}: {}", plural(names.len(), "table"), names.join(", "));
             return Err(CliError::new(Exit::FAILED, message).hint("keep this snapshot until all tables are restored"));
         }
@@ -209,15 +197,24 @@ async fn verify(archive: &Archive, snapshot: &Snapshot) -> Result<(), CliError> 
 
 struct Restore<'a> {
     client: &'a Client,
-    archive: Archive,
+    archive: &'a Archive,
     /// The tables of the cluster before this run.
     existing: BTreeMap<String, TableEntry>,
     /// Those of them that have a conflict.
     conflicts: BTreeSet<String>,
 }
 
+/// The result of the tables so far.
+struct Outcome {
+    is_complete: bool,
+    /// The tables of which the cluster keeps a later version.
+    left_out: BTreeSet<String>,
+    /// The cause and the remedy for each table that has failed.
+    problems: BTreeMap<String, String>,
+}
+
 impl<'a> Restore<'a> {
-    async fn new(client: &'a Client, archive: Archive) -> Result<Restore<'a>, CliError> {
+    async fn new(client: &'a Client, archive: &'a Archive) -> Result<Restore<'a>, CliError> {
         client.list_for_write().await.map_err(to_cli_error(client))?;
         // This listing also moves the latest readings into partitions, where they can be checked.
         let (entries, _) = client.list_histories().await.map_err(to_cli_error(client))?;
@@ -225,6 +222,85 @@ impl<'a> Restore<'a> {
             entries.windows(2).filter(|pair| pair[0].0 == pair[1].0).map(|pair| pair[0].0.clone()).collect();
         let existing = entries.into_iter().filter(|(_, entry)| entry.current().is_some()).collect();
         Ok(Restore { client, archive, existing, conflicts })
+    }
+
+    /// Restores some `tables` of `snapshot`. Fails only if the others would fail too.
+    async fn restore_tables(
+        &self,
+        snapshot: &Snapshot,
+        tables: &[Table],
+        outcome: &mut Outcome,
+    ) -> Result<(), CliError> {
+        let client = self.client;
+        for table in tables {
+            let obstacle = self.obstacle(table).map(str::to_owned);
+            if let Some(obstacle) = obstacle.or_else(|| self.missing_statuses(snapshot, table, outcome)) {
+                outcome.problems.insert(table.name.clone(), obstacle);
+                continue;
+            }
+            if let Some(entry) = self.existing.get(&table.name) {
+                outcome.is_complete &= repair::repair_table(client, self.archive, &table.name, entry).await?.lost == 0;
+                if relation(table, entry) == Relation::Later {
+                    outcome.is_complete &= report_later(table, entry);
+                    outcome.left_out.insert(table.name.clone());
+                    continue;
+                }
+            }
+            let Err(failure) = self.restore_table(snapshot, table).await else { continue };
+            let error = to_cli_error(client)(failure);
+            // If the cluster accepts no writes, each further table would only wait for its own timeout.
+            let Ok(entries) = client.list_for_write().await else {
+                eprintln!("{} was not restored; run the same command again to continue", table.name);
+                return Err(error);
+            };
+            let problem = format!("{}\n{}", error.to_single_line(), remedy(table, &entries));
+            outcome.problems.insert(table.name.clone(), problem);
+        }
+        Ok(())
+    }
+
+    /// Returns the reason and the remedy if restoring `table`, which may be a public page, could publish a private site.
+    fn missing_statuses(&self, snapshot: &Snapshot, table: &Table, outcome: &Outcome) -> Option<String> {
+        let page = table.object::<Publication>();
+        let readings = page.as_ref().map_or(&table.name, |page| &page.table);
+        let mut needed = snapshot.status_tables(readings);
+        if page.is_some() {
+            needed.push(readings.clone());
+        }
+        if let Some(failed) = needed.iter().find(|name| outcome.problems.contains_key(*name)) {
+            return Some(format!("it needs {failed}, which may make sites private; restore that first"));
+        }
+        let omitted = needed.iter().find(|name| snapshot.omits(name))?;
+        let cause = format!("the snapshot lacks rows of {omitted}, which may make sites private");
+        let network = self.network_name(readings);
+        match (page.is_some(), self.existing.contains_key(&format!("{}{network}", Publication::PREFIX))) {
+            (true, false) => Some(format!("{cause}; check `overlay site {network}`, and publish it again")),
+            (false, true) => Some(format!("{cause}; first run `overlay publish {network} --remove`")),
+            _ => None,
+        }
+    }
+
+    /// Returns the name of the network that `table` had in the cluster before this run.
+    fn network_name(&self, table: &str) -> String {
+        let mut networks = self.existing.iter().filter_map(|(name, entry)| stored_network(name, entry));
+        networks.find(|network| network.contains(table)).map_or_else(|| table.to_owned(), |network| network.name)
+    }
+
+    /// Makes the cluster's site edits of `network` apply to `table` too.
+    async fn share_edits(&self, network: &str, table: &str) -> Result<(), Failure> {
+        let source = site_edits::table_name(network);
+        let target = site_edits::table_name(&self.network_name(table));
+        if source == target {
+            return Ok(());
+        }
+        let entries = self.client.list_for_write().await?;
+        if rows_of(&entries, &source).is_none() {
+            return Ok(());
+        }
+        if rows_of(&entries, &target).is_none() {
+            self.edit(&target, TableEdit::Create(site_edits::table())).await?;
+        }
+        self.edit(&target, TableEdit::MergeEarlier(source)).await
     }
 
     /// Returns whether the rows of `table` have yet to be added to the cluster.
@@ -253,8 +329,26 @@ impl<'a> Restore<'a> {
         None
     }
 
-    async fn restore_table(&self, table: &Table) -> Result<(), Failure> {
+    async fn restore_table(&self, snapshot: &Snapshot, table: &Table) -> Result<(), Failure> {
+        if let Some(Network { name, added }) = table.object() {
+            // Unlike the stored entry, these requests respect the networks that the cluster has.
+            for table in added {
+                self.client.manage_objects(&ObjectRequest::AddToNetwork { network: name.clone(), table }).await?;
+            }
+            eprintln!("restored the network {name}");
+            return Ok(());
+        }
         let name = &table.name;
+        if let Some(owner) = name.strip_prefix(INSTRUMENTS_PREFIX)
+            && self.existing.contains_key(name)
+        {
+            // The Leader adds the backup's instruments to those of the devices that were added since.
+            let document = table.schema.view.as_ref().map(|view| &view.document);
+            let findings = serde_json::json!({ "backup": document }).to_string();
+            let request = DeviceRequest::Record { table: owner.to_owned(), findings };
+            return self.client.manage_objects(&ObjectRequest::Devices(request)).await.map(drop);
+        }
+        self.share_edits(&snapshot.network_name(name), name).await?;
         let staging = staging_name(table);
         let is_staged = self.existing.contains_key(&staging);
         if !self.needs_rows(table) {

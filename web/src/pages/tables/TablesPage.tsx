@@ -38,7 +38,9 @@ export function TablesPage() {
   // Until it has a table, a node lists an empty `observations` as the default of queries.
   const isPlaceholder = ({ name, partitions }: TableSnapshot) =>
     name === "observations" && partitions === 0 && !latestChange(name);
-  const existing = tables.filter((table) => !isPlaceholder(table) && !removed.includes(table.name));
+  const existing = tables.filter(
+    (table) => !table.is_supporting && !isPlaceholder(table) && !removed.includes(table.name),
+  );
   const views = all.filter(({ name, definition }) => definition && !removed.includes(name)).map(({ name }) => name);
   const names = [
     ...existing.flatMap((table) => [table, ...builtInViews(all, table.name)]).map(({ name }) => name),

@@ -91,12 +91,14 @@ fn is_known(writer: &TableWriter, id: &PartitionId) -> bool {
         })
 }
 
-/// Fails unless the partition belongs to a table that the caller may use.
+/// Fails unless the partition belongs to a table that the caller may use, or to its site edits.
 pub fn check_download(membership: &Membership, caller: &Principal, id: &PartitionId) -> Result<(), Failure> {
-    let Some(token) = caller.token().filter(|token| !token.tables.is_unrestricted()) else { return Ok(()) };
+    if !caller.is_restricted() {
+        return Ok(());
+    }
     let catalog = membership.catalog().snapshot();
     let mut entries = catalog.partitions_by_table().iter().filter_map(|partitions| partitions.entry(id));
-    match entries.any(|entry| token.tables.includes(catalog.table_name(entry.partition.table_id))) {
+    match entries.any(|entry| caller.may_back_up(catalog.table_name(entry.partition.table_id))) {
         true => Ok(()),
         false => Err(caller.deny(&format!("download partition {id}, which is in none of its tables"))),
     }

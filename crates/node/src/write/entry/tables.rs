@@ -28,6 +28,7 @@ use crate::write::maintenance::reconciler::Reconciler;
 use crate::write::permissions::check_undo;
 use crate::write::plan::upsert::Keys;
 use crate::write::plan::{expiry, merge, sides, undo, upsert};
+use crate::write::privacy::Purpose;
 use crate::write::transaction::{Change, Committed, Plan, Transaction, count_placed_replicas, outcome_of};
 use crate::write::workspace::Workspace;
 use crate::write::writer::{TableWriter, WRITE_OPERATION};
@@ -271,7 +272,7 @@ impl TableApi {
         if let Some(earlier) = earlier_upload(&transaction, request)? {
             return outcome_of(writer, earlier).await;
         }
-        let plan = upsert::plan(&transaction, request, caller, Keys::MayExist).await?;
+        let plan = upsert::plan(&transaction, request, caller, Keys::MayExist).await?.with_purpose(Purpose::WriteRows);
         transaction.commit(if request.replace { plan.deleting("replace") } else { plan }).await
     }
 
@@ -345,7 +346,8 @@ impl TableApi {
             TableEdit::Rename(to) => Plan::new(move |catalog, author| {
                 self.check_rename(catalog, name, to, caller)?;
                 catalog.rename(name, to, author).map_err(Failure::from)
-            }),
+            })
+            .with_purpose(Purpose::Move { from: name, to }),
             TableEdit::MergeEarlier(source) => merge::plan(transaction, source, caller).await?,
             TableEdit::Retain(retention) => expiry::plan_retention(transaction, *retention).await?,
             TableEdit::Create(schema) => {
@@ -369,7 +371,9 @@ impl TableApi {
             TableEdit::Tag { added, removed } => {
                 Plan::new(move |catalog, author| catalog.tag(name, added, removed, author))
             }
-            TableEdit::Resolve { keep: None, .. } => sides::plan_resolution(transaction, None, false).await?,
+            TableEdit::Resolve { keep: None, .. } => {
+                sides::plan_resolution(transaction, None, false).await?.with_purpose(Purpose::CorrectRows)
+            }
             TableEdit::Resolve { keep: Some(keep), replace } => {
                 sides::plan_resolution(transaction, Some(keep), *replace).await?.deleting(edit.to_string())
             }
@@ -396,7 +400,7 @@ impl TableApi {
             caller.check_table(&renamed)?;
             if catalog.entries(&supporting).iter().any(|entry| entry.log.is_some()) {
                 return Err(
-                    writer.invalid_request(format!("table {supporting:?} is being written to; rename it first"))
+                    writer.invalid_request(format!("table {supporting:?} is being written to; retry in ten minutes"))
                 );
             }
         }

@@ -18,6 +18,7 @@ use tokio::time::Instant;
 
 use crate::write::adoption::Target;
 use crate::write::plan::rewriter::{Rewriter, count_rows, ids};
+use crate::write::privacy::Purpose;
 use crate::write::queues::changed_meanwhile;
 use crate::write::transaction::{Change, Plan, Transaction};
 use crate::write::workspace::Workspace;
@@ -112,7 +113,7 @@ async fn compact(writer: &TableWriter, job: &CompactionJob) -> Result<(), Failur
     let plan = Plan::new(|catalog, author| {
         catalog.compact(job, &outputs, author)?.ok_or_else(|| changed_meanwhile(&job.table))
     });
-    transaction.commit(plan.replicating(ids(&outputs))).await?;
+    transaction.commit(plan.replicating(ids(&outputs)).with_purpose(Purpose::KeepStatuses)).await?;
     let rows = count_rows(&outputs);
     tracing::info!(table = job.table, inputs = job.inputs.len(), outputs = outputs.len(), rows, "compacted");
     Ok(())

@@ -15,6 +15,7 @@ use tokio::time::Instant;
 
 use crate::write::adoption::Target;
 use crate::write::plan::sides::plan_resolution;
+use crate::write::privacy::Purpose;
 use crate::write::transaction::{Change, Plan, Transaction};
 use crate::write::writer::TableWriter;
 
@@ -113,7 +114,8 @@ impl Reconciler {
             let message = format!("table {name:?} was removed or renamed on one side, and changed on another");
             return Err(writer.node.fail(Reason::TableConflict, message));
         } else {
-            plan_resolution(&transaction, None, false).await?
+            // Each side has reviewed its own changes.
+            plan_resolution(&transaction, None, false).await?.with_purpose(Purpose::CorrectRows)
         };
         transaction.commit(plan).await?;
         tracing::info!(table = name, sides = side_count, "reconciled the sides of a network split");

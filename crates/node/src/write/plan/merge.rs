@@ -3,6 +3,8 @@
 //! The result is what the table would be if it had never been lost: the later rows are converted to the earlier columns,
 //! and written to the earlier partitions. The table's writes wait meanwhile, but the other partitions are not read
 //! unless a type has to be widened.
+//!
+//! Flags, calibrations and site edits have no key, so their result is the union of the rows.
 
 use std::collections::BTreeSet;
 
@@ -10,17 +12,20 @@ use overlay_cluster::tables::{PartitionWrite, TablePartition};
 use overlay_core::DateRange;
 use overlay_core::api::failure::Failure;
 use overlay_core::row_counts::RowCounts;
+use overlay_core::supporting::{SITE_EDITS, SupportingKind};
 use overlay_import::has_fixed_type;
 use overlay_storage::merging::{Merge, SAME_KEY};
 use overlay_transport::principal::Principal;
 
 use super::rewriter::{Rewriter, count_rows, ids};
+use crate::write::privacy::{Purpose, Review};
+use crate::write::supporting::{add_rows, read_rows};
 use crate::write::transaction::{Plan, Transaction};
 
 const OTHER_TAGS: &str = "a row has the key and the time of one in the backup, but differs in a tag outside that key";
 
 /// Plans adding the rows of the table `source` to the transaction's table, whose log must be empty.
-pub async fn plan<'a>(transaction: &Transaction<'a>, source: &str, caller: &Principal) -> Result<Plan<'a>, Failure> {
+pub async fn plan<'a>(transaction: &Transaction<'a>, source: &'a str, caller: &Principal) -> Result<Plan<'a>, Failure> {
     let writer = transaction.writer;
     let name = transaction.table();
     let refusal = |reason: String| writer.invalid_request(format!("cannot merge {source:?} into {name:?}: {reason}"));
@@ -28,6 +33,18 @@ pub async fn plan<'a>(transaction: &Transaction<'a>, source: &str, caller: &Prin
     let Some((earlier, current)) = entry.current().zip(transaction.version()?) else {
         return Err(refusal("the table was removed".to_owned()));
     };
+    if let Some((kind, network)) = SupportingKind::of(name, &earlier.schema) {
+        let catalog = transaction.catalog();
+        catalog.check_not_view(name)?;
+        let mut rows = vec![read_rows(writer, kind, source, earlier).await?];
+        if kind.suffix == SITE_EDITS.suffix {
+            let review = Review { writer, table: name, purpose: Purpose::Other, before: catalog, after: catalog };
+            rows.push(review.edits_for_merge(network, earlier).await?);
+        }
+        let write = add_rows(&transaction.workspace, kind, name, Some(current), rows).await?;
+        let write = write.unwrap_or_else(|| PartitionWrite::new(current.schema.clone()));
+        return Ok(Plan::adding_rows(name, PartitionWrite { sources: entry.source_digests(), ..write }));
+    }
 
     let team = caller.billed_team(None);
     let reader = Rewriter::by_key(&transaction.workspace, &current.schema, team.as_ref());
@@ -94,6 +111,7 @@ pub async fn plan<'a>(transaction: &Transaction<'a>, source: &str, caller: &Prin
 
     let to_replicate = ids(&write.partitions);
     let plan = Plan::new(move |catalog, author| catalog.write(name, write.clone(), author)).replicating(to_replicate);
+    let plan = plan.with_purpose(Purpose::Move { from: source, to: name });
     // The log is empty, but flushing it would restore its schema.
     Ok(if schema == current.schema { plan } else { plan.leaving_log(None) })
 }

@@ -19,29 +19,32 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use overlay_air_quality::monitoring;
+use overlay_air_quality::monitoring::{self, public_sites};
 use overlay_cluster::publications::{PUBLIC_TEAM, Publication};
+use overlay_cluster::tables::TableCatalog;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
 use overlay_core::api::request::{QueryKind, QuerySpec};
 use overlay_core::api::response::Footer;
 use overlay_core::api::table_scope::TableScope;
-use overlay_core::{calibrations, flags, site_edits};
-use overlay_frontend::json_rows::{self, JsonRows};
+use overlay_core::network::Network;
+use overlay_core::{TableSchema, supporting};
+use overlay_frontend::json_rows;
 use overlay_frontend::objects::{CachedBody, PublicPages, not_published};
 use overlay_membership::context::NodeContext;
 use overlay_transport::services::ClientService;
 use parking_lot::Mutex;
-use serde_json::{Value, json};
+use serde_json::json;
 use tokio::time::Instant;
 
 use self::hours::Hours;
-use self::sites::{Site, SiteList};
+use self::sites::SiteList;
 use self::slot::{LIFETIME_FACTOR, Slot, Version, unavailable};
+use crate::write::privacy::statuses::StatusColumns;
 
 /// The maximum number of sites on a page. With more, the page says that it is incomplete.
 const SITES_MAX: usize = 10_000;
-/// The maximum number of hourly values of a page, which take 32 bytes each: a week of 11,900 series.
+/// The maximum number of hourly values of a page, which take 40 bytes each: a week of 11,900 series.
 const HOURS_MAX: usize = 2_000_000;
 /// The number of sites from which a page has the longest lifetimes. Its statements cost in proportion to the sites, so
 /// up to this number they take a constant share of the time.
@@ -76,7 +79,11 @@ struct Page {
 
 impl PublicPages for PublicCache {
     fn publication(&self, table: &str) -> Option<Publication> {
-        self.node.membership.catalog().current().object(table)
+        let catalog = self.node.membership.catalog().current();
+        let publication = catalog.object(table)?;
+        // A restore or a split can give a page to an added table, whose views lack the statuses in the other tables.
+        catalog.check_not_added(table).ok()?;
+        Some(publication)
     }
 
     fn data<'a>(&'a self, table: &'a str, site: Option<&'a str>) -> BoxFuture<'a, Result<CachedBody, Failure>> {
@@ -163,18 +170,30 @@ impl Page {
         if list.is_complete && hours.is_complete { Ok((list, hours)) } else { Err(unavailable()) }
     }
 
-    /// Returns a digest of the table's declaration, and of the versions of its sites, flags and calibrations. Rows in a
-    /// write-ahead log change it only once they are flushed.
+    /// Returns the names of the network's tables, each with its schema if it exists.
+    fn tables(&self, catalog: &TableCatalog) -> Vec<(String, Option<TableSchema>)> {
+        let table = &self.settings.table;
+        let network = catalog.network_of(table).unwrap_or_else(|| Network { name: table.clone(), added: Vec::new() });
+        let mut tables = Vec::new();
+        for name in network.tables() {
+            tables.push((name.to_owned(), catalog.current_version(name).map(|version| version.schema.clone())));
+        }
+        tables
+    }
+
+    /// Returns a digest of the network's tables and declarations, and of the versions of its sites, flags and
+    /// calibrations. Rows in a write-ahead log change it only once they are flushed.
     fn version(&self) -> Version {
         let catalog = self.node.membership.catalog().current();
-        let table = self.settings.table.as_str();
+        let network = catalog.network_name(&self.settings.table);
         let mut hasher = blake3::Hasher::new();
-        let mut names = vec![site_edits::table_name(table), flags::table_name(table), calibrations::table_name(table)];
-        if let Some(readings) = catalog.entry(table).and_then(|entry| entry.current()) {
-            if let Some(declaration) = &readings.schema.declaration {
-                hasher.update(declaration.to_json().as_bytes());
+        let mut names = Vec::from(supporting::KINDS.map(|kind| kind.table_name(&network)));
+        for (name, schema) in self.tables(&catalog) {
+            hasher.update(name.as_bytes());
+            if let Some(schema) = schema {
+                hasher.update(json!(schema.declaration).to_string().as_bytes());
+                names.extend(schema.sites_table().map(str::to_owned));
             }
-            names.extend(readings.schema.sites_table().map(str::to_owned));
         }
         for name in &names {
             for entry in catalog.entries(name) {
@@ -189,19 +208,16 @@ impl Page {
         let hours = self.hours().await.ok();
         let started = Instant::now();
         let sql = monitoring::public_sites(&self.settings.table, self.settings.index);
-        let spec = self.query(sql, SITES_MAX + 1)?;
-        let JsonRows { rows, footer, .. } = json_rows::select(&self.queries, spec, PUBLIC_TEAM).await?;
-        let is_complete = self.check_coverage(&footer).await? && rows.len() <= SITES_MAX;
+        let spec = self.query(sql, SITES_MAX * monitoring::pollutants(self.settings.index).len() + 1)?;
+        let folded = json_rows::fold(&self.queries, spec, PUBLIC_TEAM, Vec::new(), |sites, rows| {
+            public_sites::read(rows, sites).map_err(|error| Failure::new(Reason::Encoding, error.to_string()))
+        });
+        let (mut sites, _, footer) = folded.await?;
+        let is_complete = self.check_coverage(&footer).await? && sites.len() <= SITES_MAX;
+        sites.truncate(SITES_MAX);
         let now_ms = self.node.membership.unix_ms();
-        let encode = move || -> Result<SiteList, Failure> {
-            let mut sites: Vec<Site> = Vec::new();
-            for row in rows.into_iter().take(SITES_MAX) {
-                let site = serde_json::from_value::<Site>(Value::Object(row));
-                sites.push(site.map_err(|error| Failure::new(Reason::Encoding, error.to_string()))?);
-            }
-            Ok(SiteList::new(&self.settings, sites, is_complete, hours.as_deref(), now_ms))
-        };
-        let list = on_blocking_thread(encode).await??;
+        let encode = move || SiteList::new(&self.settings, sites, is_complete, hours.as_deref(), now_ms);
+        let list = on_blocking_thread(encode).await?;
         let lifetime = lifetime(LIST_LIFETIMES, list.sites.len(), started.elapsed());
         Ok((list, lifetime))
     }
@@ -230,20 +246,28 @@ impl Page {
         Ok((on_blocking_thread(encode).await?, CSV_LIFETIME))
     }
 
-    /// Returns whether a result is complete and current.
+    /// Returns whether a result has all readings.
     ///
-    /// Readings may be missing. Rows about the sites may not, because one of them could make a site private.
+    /// # Errors
+    /// Fails if it may lack a row that makes a site private.
     async fn check_coverage(&self, footer: &Footer) -> Result<bool, Failure> {
-        if !footer.coverage.gaps.is_empty() {
+        if footer.stale.is_some() || (!footer.coverage.gaps.is_empty() && self.may_lack_statuses().await?) {
             let table = &self.settings.table;
-            let spec = self.query(monitoring::site_statuses(table), 1)?;
-            let statuses = json_rows::select(&self.queries, spec, PUBLIC_TEAM).await?;
-            if !statuses.footer.coverage.gaps.is_empty() {
-                let message = format!("some rows about the sites of {table} are unavailable; run `overlay status`");
-                return Err(Failure::new(Reason::MissingPartitions, message));
-            }
+            let message = format!("some statuses of the sites of {table} may be unavailable; run `overlay status`");
+            return Err(Failure::new(Reason::MissingPartitions, message));
         }
-        Ok(footer.coverage.is_complete() && footer.stale.is_none())
+        Ok(footer.coverage.is_complete())
+    }
+
+    /// Returns whether the partitions that a result lacks may have a status.
+    async fn may_lack_statuses(&self) -> Result<bool, Failure> {
+        let tables = self.tables(&self.node.membership.catalog().current());
+        if tables.iter().flat_map(|(_, schema)| schema).any(|schema| StatusColumns::of_readings(schema).is_some()) {
+            return Ok(true);
+        }
+        let spec = self.query(monitoring::site_statuses(&self.settings.table), 1)?;
+        let statuses = json_rows::select(&self.queries, spec, PUBLIC_TEAM).await?;
+        Ok(!statuses.footer.coverage.gaps.is_empty())
     }
 
     /// Describes a statement that may read only the page's table, and returns up to `limit` rows.

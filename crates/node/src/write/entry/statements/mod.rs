@@ -43,6 +43,7 @@ use crate::write::adoption::{Target, configuration_author, is_configured};
 use crate::write::permissions::authorize;
 use crate::write::plan::rewriter::{Rewriter, count_rows, ids};
 use crate::write::plan::row_changes::{RowChange, change_rows};
+use crate::write::privacy::Purpose;
 use crate::write::queues::changed_meanwhile;
 use crate::write::transaction::{Change, Committed, Plan, Transaction, outcome_of};
 use crate::write::workspace::Workspace;
@@ -354,6 +355,11 @@ async fn plan<'a>(
         // The log is empty, but flushing it would restore its schema.
         plan = plan.leaving_log(None);
     }
+    plan = plan.with_purpose(match effect {
+        Effect::Update | Effect::Delete | Effect::InsertOrUpdate => Purpose::CorrectRows,
+        Effect::Insert => Purpose::WriteRows,
+        _ => Purpose::Other,
+    });
     Ok(if is_deletion { plan.deleting("DELETE") } else { plan })
 }
 

@@ -30,6 +30,7 @@ use crate::write::live::tail::{Segment, Tails};
 use crate::write::live::widening::WiderColumns;
 use crate::write::live::{CHECK_INTERVAL, LiveTables, propagate_panic};
 use crate::write::maintenance::reconciler::Reconciler;
+use crate::write::privacy::statuses::StatusRow;
 use crate::write::queues::{Queue, QueuedWrite, Request, check_no_other_log};
 use crate::write::writer::TableWriter;
 
@@ -71,6 +72,8 @@ pub struct TableTask {
     billed_team: Option<Team>,
     /// The last type that each column could not get. Trying again would read the table, so that waits for a pause.
     refused_types: WiderColumns,
+    /// The private statuses in the readings that this task has stored as site edits, whose limit bounds them.
+    recorded_statuses: BTreeSet<StatusRow>,
 }
 
 /// A log whose unflushed rows are all in the tail.
@@ -128,6 +131,7 @@ impl TableTask {
             expiry: None,
             billed_team: None,
             refused_types: WiderColumns::new(),
+            recorded_statuses: BTreeSet::new(),
         }
     }
 
