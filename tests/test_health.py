@@ -1,4 +1,4 @@
-"""Tests TABLE_health against networks whose faults are known.
+"""Tests TABLE_health against networks whose faults are known. The unit tests of `air-rules::health` cover its decisions.
 
 The simulated network is the same in every run, unless NETWORKS asks for that many on fresh seeds. SEED repeats them, and
 INTERVAL sets the seconds between readings.
@@ -9,6 +9,7 @@ import json
 import math
 import os
 import random
+import re
 import subprocess
 import time
 from datetime import UTC, datetime
@@ -105,11 +106,6 @@ def room(age):
     return 3 + age % 5 / 10, 21 + math.cos(age * math.tau / 24), 40
 
 
-def high_before_fog(age):
-    """Returns a reading that is too high until one ordinary day, after which fog prevents a comparison."""
-    return fog(age) if age <= 48 else scaled(age, 1 if age <= 72 else 3)
-
-
 def plume(position):
     """Returns a sensor in five days of smoke that doubles from each position to the next."""
     return lambda age: scaled(age, 1, 10 * 2**position if age < 120 else 0)
@@ -147,9 +143,7 @@ TOWNS = [
     dict(list(ORDINARY.items())[:5])
     | {f"high{index}": (lambda age: scaled(age, 2.5), "unlike neighbours") for index in range(3)}
     | {"low_among_high": (lambda age: scaled(age, 0.25), "unlike neighbours")},
-    dict(list(ORDINARY.items())[:3]) | {"high_before_fog": (high_before_fog, "unlike neighbours")},
     {f"plume{position}": (plume(position), None) for position in range(6)},
-    {f"clean{gain}": (lambda age, gain=gain: scaled(age, gain / 100), None) for gain in (1, 10, 11, 12, 13, 30)},
     {f"trio{index}": (lambda age, gain=gain: scaled(age, gain), None) for index, gain in enumerate((1, 1, 4))},
 ]
 EXPECTED = {f"{town}_{name}": problem for town, sensors in enumerate(TOWNS) for name, (_, problem) in sensors.items() if problem}
@@ -197,26 +191,61 @@ def test_agency_monitors_can_only_be_silent(towns):
     towns.run("import", "air.csv", "--table", "agency")
     towns.run(*DECLARE.replace(" air ", " agency ").split(), "--value", "pm25", "--checked")
     # The view of this name is an input of the health view, which the table must not replace.
-    towns.run("sql", "CREATE TABLE agency_sites AS SELECT 1 AS x")
+    towns.run("sql", "CREATE TABLE agency_site_states AS SELECT 1 AS x")
     rows = select(towns, "SELECT site_id, problem FROM agency_health ORDER BY site_id")
     assert rows == [{"site_id": site, "problem": "silent"} for site in ["1_gone_retired", "2_gone"]]
 
 
-def test_dead_channel_in_clean_air_is_named_until_the_table_is_an_archive(towns):
+def sensor(km=None, days=4, gain=1, humidity=None, swing=18, channels=lambda age, air: (air, air)):
+    """Returns the hourly rows of a sensor that is `km` north of the equator. `swing` is its daily range in °F."""
+    position = (None, None) if km is None else (km / 111.195, 10)
+    ages = range(1, 24 * days + 1)
+    return [(iso(END_S - age * HOUR_S), *position, 50 + swing * (age % 24 < 12), humidity, *channels(age, gain * outdoors(age)[0])) for age in ages]
+
+
+def without_b(days):
+    return sensor(days=days + 1, channels=lambda age, air: (air, air if age > 24 * days else None))
+
+
+def failing(*ages):
+    return sensor(channels=lambda age, air: (-1, -1) if age in ages else (air, air))
+
+
+#: Sensors on both sides of each threshold that the statement applies, with a pattern of their problem.
+BORDERLINE = {
+    **{f"village{index}": (sensor(0), None) for index in range(3)},
+    "near": (sensor(14.9, gain=3), "unlike neighbours false .* from 3 neighbours"),
+    "far": (sensor(-15.1, gain=3), None),
+    **{f"town{index}": (sensor(100 + index / 10, days=15), None) for index in range(10)},
+    "always_high": (sensor(100, days=15, gain=3), "unlike neighbours false .* from 8 neighbours for 14 days"),
+    "damp": (sensor(103, gain=3, humidity=94), "unlike neighbours"),
+    "foggy": (sensor(97, gain=3, humidity=95), None),
+    "room": (sensor(108, swing=1.8), "probably indoors false .* by 1 °C a day, and by 10 °C"),
+    "three_in_a_row": (failing(1, 2, 3), "out of range true"),
+    "two_in_a_row": (failing(1, 2, 4), None),
+    "stuck_far_from_b": (sensor(channels=lambda age, air: (1.5, 5.6 + age % 2 / 10)), "channels disagree true"),
+    "stuck_near_b": (sensor(channels=lambda age, air: (1.5, 5.4 + age % 2 / 10)), "stuck true"),
     # Every hour passes EPA's rule, because the channels differ by less than 5 µg/m³.
-    rows = [(site, iso(END_S - age * HOUR_S), 4 + age % 5 / 5, gain * (4 + age % 3 / 5)) for site, gain in [("dead", 0), ("sound", 1)] for age in range(48)]
-    with open(towns.dir / "clean.csv", "w", newline="") as file:
-        csv.writer(file).writerows([("sensor", "time", "pm25_a", "pm25_b"), *rows])
-    towns.run("import", "clean.csv")
-    towns.run(*"table declare clean --site sensor --value pm25_a --value pm25_b".split())
+    "dead_in_clean_air": (sensor(channels=lambda age, air: (4 + age % 5 / 5, 0)), "channels disagree false"),
+    "lost_b_today": (without_b(1), "channels disagree true"),
+    "lost_b": (without_b(20), "channels disagree false .* A counts alone"),
+    "lost_b_long_ago": (without_b(21), None),
+    "flagged_b": (without_b(3), None),
+    "one_laser": (sensor(channels=lambda age, air: (air, None)), None),
+}
 
-    def problems(days_later):
-        rows = select(towns, f"SELECT site_id, problem FROM clean_health(at => '{iso(END_S + days_later * DAY_S)}') ORDER BY 1")
-        return [(row["site_id"], row["problem"]) for row in rows]
 
-    assert problems(0) == [("dead", "channels disagree")]
-    assert problems(20) == [("dead", "silent"), ("sound", "silent")]
-    assert problems(22) == []
+def test_thresholds_of_the_statement_separate_similar_sensors(towns):
+    with open(towns.dir / "edge.csv", "w", newline="") as file:
+        header = "sensor time latitude longitude temperature humidity pm25_a pm25_b".split()
+        csv.writer(file).writerows([header, *((site, *row) for site, (rows, _) in BORDERLINE.items() for row in rows)])
+    towns.run("import", "edge.csv")
+    towns.run(*DECLARE.replace(" air ", " edge ").replace(":C", ":F").split(), "--value", "pm25_a", "--value", "pm25_b")
+    towns.run(*f"flag edge --site flagged_b --channel pm25_b --from {iso(END_S - 3 * DAY_S)} --reason dead".split())
+    rows = select(towns, f"SELECT site_id, problem, removes_values, reason FROM edge_health(at => '{iso(END_S)}')")
+    assert sorted(row["site_id"] for row in rows) == sorted(site for site, (_, pattern) in BORDERLINE.items() if pattern)
+    for site, *problem in map(dict.values, rows):
+        assert re.match(BORDERLINE[site][1], " ".join(problem)), site
 
 
 def test_invalid_time_is_rejected(towns):

@@ -1,4 +1,4 @@
-//! The scalar air-quality functions. They apply the rules of the other modules to columns.
+//! The air-quality functions. They apply the rules of [`overlay_air_rules`] to columns.
 //!
 //! Input that a rule cannot interpret, such as an unknown parameter or an unsuitable unit, is an error. The result is
 //! NULL if an argument is NULL, or if the rule defines no result for valid input.
@@ -6,7 +6,9 @@
 pub mod index_mean;
 pub mod nowcast;
 pub mod nowcast_arguments;
+pub mod records;
 pub mod scalar;
+pub mod site_problems;
 pub mod time_zones;
 
 use std::sync::{Arc, LazyLock};
@@ -19,15 +21,27 @@ use datafusion::common::{DataFusionError, Result};
 use datafusion::logical_expr::{Expr, ScalarUDF};
 use overlay_air_rules::indices::{self, Index};
 use overlay_air_rules::names::{parameter_name, unit_name};
-use overlay_air_rules::units::{self, Unit};
+use overlay_air_rules::stuck;
+use overlay_air_rules::units::{self, KnownUnit, Unit};
 use overlay_core::Date;
 use overlay_core::air_index::AirIndex;
 use overlay_core::aqi::{Parameter, Pollutant, Standard, category, category_color, category_name, is_mobile};
 use overlay_functions::{sql_err, sql_error};
+use overlay_sql::extension::SqlExtension;
 
 use self::scalar::Argument::{self, Instant, Name, Number, Text, WallClock};
 use self::scalar::{Strings, WALL_CLOCK_TYPE, each_row, finite, function, instant_type};
-use self::time_zones::{self, StandardTime};
+use self::time_zones::StandardTime;
+
+/// Returns all functions, and the rewrite that they need.
+pub fn sql_extension() -> SqlExtension {
+    SqlExtension {
+        scalar_functions: functions(),
+        window_functions: vec![nowcast::function(), index_mean::function(), site_problems::function()],
+        rewrites: &[nowcast_arguments::rewrite],
+        explain_missing_view: None,
+    }
+}
 
 /// Returns a call of one of the [`functions`].
 pub fn call(name: &str, args: Vec<Expr>) -> Expr {
@@ -96,12 +110,11 @@ pub fn functions() -> Vec<Arc<ScalarUDF>> {
             Float64,
             convert_unit,
         ),
+        function("can_be_stuck(parameter, value, unit)", READING, Boolean, can_be_stuck),
         function("parameter_name(text)", &[Name], Utf8, |args| {
             map_strings::<StringArray, _>(args, shared_parameter_name)
         }),
-        function("unit_name(text)", &[Name], Utf8, |args| {
-            map_strings::<StringArray, Arc<str>>(args, |name| Ok(unit_name(name).into()))
-        }),
+        function("unit_name(text)", &[Name], Utf8, |args| map_strings::<StringArray, _>(args, shared_unit_name)),
         function("is_mobile(full_aqs_id)", &[Text], Boolean, |args| {
             map_strings::<BooleanArray, _>(args, |id| Ok(is_mobile(id)))
         }),
@@ -148,6 +161,14 @@ fn map_strings<A: Array + FromIterator<Option<T>> + 'static, T: Clone>(
 
 fn shared_parameter_name(name: &str) -> Result<Arc<str>, String> {
     Ok(parameter_name(name).into())
+}
+
+fn shared_unit_name(name: &str) -> Result<Arc<str>, String> {
+    Ok(unit_name(name).into())
+}
+
+fn parse_unit(name: &str) -> Result<Unit, String> {
+    name.parse::<Unit>().map_err(|error| error.to_string())
 }
 
 /// Parses the name of an AQI standard.
@@ -201,7 +222,7 @@ fn categories(args: &[ArrayRef]) -> impl Iterator<Item = Option<i8>> {
 /// Computes `default`, or the version of the European index that a fourth argument names.
 fn index(args: &[ArrayRef], default: &'static Index) -> Result<ArrayRef> {
     let mut parameters = Strings::new(&args[0], shared_parameter_name)?;
-    let mut units = Strings::new(&args[2], str::parse)?;
+    let mut units = Strings::new(&args[2], parse_unit)?;
     let version = |name: &str| match name {
         "revised" => Ok(&indices::EUROPE),
         "original" => Ok(&indices::EUROPE_ORIGINAL),
@@ -244,16 +265,31 @@ fn hourly_index(args: &[ArrayRef]) -> Result<ArrayRef> {
 
 fn convert_unit(args: &[ArrayRef]) -> Result<ArrayRef> {
     let mut parameters = Strings::new(&args[0], shared_parameter_name)?;
-    let mut old_units = Strings::new(&args[2], str::parse)?;
-    let mut new_units = Strings::new(&args[3], str::parse)?;
+    let mut known_old = Strings::new(&args[2], |name| Ok(KnownUnit::find(name)))?;
+    let mut known_new = Strings::new(&args[3], |name| Ok(KnownUnit::find(name)))?;
+    let mut old_units = Strings::new(&args[2], parse_unit)?;
+    let mut new_units = Strings::new(&args[3], parse_unit)?;
     each_row::<Float64Array, _>(args, |row| {
         let celsius = args.get(4).map(|column| number(column, row));
         let Some(value) = number(&args[1], row).filter(|_| celsius != Some(None)) else { return Ok(None) };
-        let (Some(parameter), Some(from), Some(to)) = (parameters.get(row)?, old_units.get(row)?, new_units.get(row)?)
-        else {
-            return Ok(None);
-        };
-        units::convert(&parameter, value, from, to, celsius.flatten()).map(Some).map_err(DataFusionError::Execution)
+        let Some(parameter) = parameters.get(row)? else { return Ok(None) };
+        if let Some((from, to)) = known_old.get(row)?.flatten().zip(known_new.get(row)?.flatten())
+            && let Some(converted) = from.convert(value, to)
+        {
+            return Ok(Some(converted));
+        }
+        let Some((from, to)) = old_units.get(row)?.zip(new_units.get(row)?) else { return Ok(None) };
+        let converted = units::convert(&parameter, value, from, to, celsius.flatten());
+        converted.map(Some).map_err(|error| DataFusionError::Execution(error.to_string()))
+    })
+}
+
+fn can_be_stuck(args: &[ArrayRef]) -> Result<ArrayRef> {
+    let mut parameters = Strings::new(&args[0], shared_parameter_name)?;
+    let mut units = Strings::new(&args[2], shared_unit_name)?;
+    each_row::<BooleanArray, _>(args, |row| {
+        let Some((parameter, unit)) = parameters.get(row)?.zip(units.get(row)?) else { return Ok(None) };
+        Ok(number(&args[1], row).map(|value| stuck::can_be_stuck(&parameter, value, &unit)))
     })
 }
 

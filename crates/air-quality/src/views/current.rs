@@ -3,6 +3,7 @@
 //! The console, the public page and the alerts all read this view, so they agree. `index_mean` averages the hours, and
 //! `hourly_index` rates the mean.
 
+use overlay_air_rules::silence::{AGENCY_STALE_HOURS, HOURLY_SENSOR_STALE_HOURS, SENSOR_STALE_HOURS};
 use overlay_core::air_index::AirIndex;
 use overlay_planner::extension::ViewArguments;
 
@@ -11,13 +12,6 @@ use crate::sql_text::{identifier, literal};
 
 /// The greatest age of a reading that the view can be asked for. The console needs a little over three days.
 pub const HOURS_MAX: u32 = 7 * 24;
-/// The hours after which an agency's reading is stale, and the default of `hours`. An hour is dated by its start, is
-/// published up to two hours after its end, and is replaced an hour later.
-const AGENCY_HOURS: u32 = 4;
-/// The hours after which a reading is stale if its sensor reports at most hourly. It can miss one report.
-const HOURLY_SENSOR_HOURS: u32 = 3;
-/// The hours after which a reading is stale if its sensor reports more often.
-const SENSOR_HOURS: u32 = 2;
 
 /// The names of the arguments.
 pub const PARAMETERS: &[&str] = &["hours", "index", "at", "bridge_gaps"];
@@ -43,7 +37,7 @@ pub fn is_pollutant(index: AirIndex) -> String {
 pub fn query(table: &str, arguments: &ViewArguments) -> Result<String, String> {
     let hours = match arguments.get("hours") {
         Some(text) => parse_hours(text)?,
-        None => AGENCY_HOURS,
+        None => AGENCY_STALE_HOURS,
     };
     let index = match arguments.get("index") {
         Some(name) => name.parse()?,
@@ -92,8 +86,8 @@ fn means(table: &str, index: AirIndex, hours: u32, lag_max: u32, at: Option<&str
     format!(
         "SELECT site_id, parameter, unit, last_utc, raw, value, status, mean, site_name, latitude, longitude, site_status,
             CASE WHEN status = 'incomplete' THEN earlier_calibration ELSE calibration END AS calibration,
-            to_unixtime({now}) - to_unixtime(last_utc) > 3600 * CASE WHEN is_agency THEN {AGENCY_HOURS}
-                WHEN expected > 1 THEN {SENSOR_HOURS} ELSE {HOURLY_SENSOR_HOURS} END AS is_stale
+            to_unixtime({now}) - to_unixtime(last_utc) > 3600 * CASE WHEN is_agency THEN {AGENCY_STALE_HOURS}
+                WHEN expected > 1 THEN {SENSOR_STALE_HOURS} ELSE {HOURLY_SENSOR_STALE_HOURS} END AS is_stale
         FROM (
             SELECT site_id, parameter, unit, last_utc, hours_ago, raw, value, status::text AS status, is_agency, expected,
                 calibration::text AS calibration, site_name, latitude, longitude, site_status,

@@ -7,7 +7,7 @@ places AS (
   FROM {checked}
   WHERE utc > {at} - INTERVAL '24 hours' AND utc <= {at} AND parameter IN ('PM2.5', 'TEMP')
     AND uncalibrated IS NOT NULL AND latitude IS NOT NULL AND longitude IS NOT NULL
-    AND NOT is_agency AND site_status NOT IN ('indoor', 'retired')
+    AND NOT is_agency AND {is_ambient}
   GROUP BY 1
 ),
 -- A degree of latitude has 111 km. A degree of longitude has half of that at 60°, so cells are twice as wide in degrees.
