@@ -15,7 +15,7 @@ from launcher import Cluster, wait_until
 pytestmark = pytest.mark.step("declared")
 
 COLUMNS = ["pm25", "pm10_a", "pm10_b", "o3_ugm3", "o3_ppb", "no2_ppb", "co", "humidity"]
-VALUES = "pm25 pm10_a pm10_b o3_ugm3=OZONE:UG/M3 o3_ppb=OZONE:PPB no2_ppb=NO2:PPB co=CO:VOLTS humidity".split()
+VALUES = "pm25=:UG/M3 pm10_a=:UG/M3 pm10_b=:UG/M3 o3_ugm3=OZONE:UG/M3 o3_ppb=OZONE:PPB no2_ppb=NO2:PPB co humidity=:%".split()
 STATUSES = ["indoor", "private", "retired"]
 DAY = range(0, 1560, 10)
 HOURS = range(0, 240, 10)
@@ -56,17 +56,17 @@ class Current(unittest.TestCase):
     def setUpClass(cls):
         cls.node = cls.enterClassContext(Cluster())
         cls.now = int(time.time())
-        lines = [",".join(["time", "sensor", "lat", "lon", "state", *COLUMNS])]
+        lines = [",".join(["time", "sensor", "lat", "lon", "state", "co_unit", *COLUMNS])]
         for site, parts in NETWORK.items():
             for ages, values in parts:
                 for age in ages:
                     noise = age % 70 / 1000 if site in VARYING else 0
                     state = site if site in STATUSES else "indoor" if site == "moved" and age >= 480 else "outdoor"
                     cells = [str(values[column] + noise) if column in values else "" for column in COLUMNS]
-                    lines.append(",".join([timestamp(cls.now - 60 * age), site, "48.1", "11.1", state, *cells]))
+                    lines.append(",".join([timestamp(cls.now - 60 * age), site, "48.1", "11.1", state, "VOLTS", *cells]))
         (cls.node.dir / "air.csv").write_text("\n".join(lines) + "\n")
         cls.node.run("import", "air.csv")
-        declare = "table declare air --site sensor --latitude lat --longitude lon --site-status state".split()
+        declare = "table declare air --site sensor --latitude lat --longitude lon --site-status state --unit co_unit".split()
         cls.node.run(*declare, *(f"--value={value}" for value in VALUES))
         # The view of this name is an input of the present state, which the table must not replace.
         cls.node.run("sql", "CREATE TABLE air_recent AS SELECT 1 AS x")
@@ -74,9 +74,21 @@ class Current(unittest.TestCase):
     def rows(self, sql):
         return self.node.run("sql", sql, "--format", "csv").splitlines()[1:]
 
-    def public(self, query=""):
-        with urllib.request.urlopen(f"http://{self.node.state()}/api/v1/public/air{query}") as response:
+    def public(self, query="", table="air"):
+        with urllib.request.urlopen(f"http://{self.node.state()}/api/v1/public/{table}{query}") as response:
             return json.load(response)
+
+    def firing(self, table, templates):
+        """Adds an alert for each template, and returns the sites for which each fires."""
+        for number, template in enumerate(templates):
+            self.node.run("alert", "add", f"n{number}", "--table", table, *template.split())
+            self.addCleanup(self.node.run, "alert", "remove", f"n{number}")
+
+        def alerts():
+            return json.loads(self.node.run("alert", "list", "--json"))
+
+        wait_until(lambda: all(alert["state"] != "pending" for alert in alerts()))
+        return [" ".join(sorted(instance["labels"]["site_id"] for instance in alert["instances"])) for alert in alerts()]
 
     def test_the_page_has_an_index_or_a_reason_for_each_outdoor_site(self):
         self.node.run("publish", "air", "--names")
@@ -138,12 +150,30 @@ class Current(unittest.TestCase):
         self.assertEqual(self.rows(f"SELECT aqi, is_stale FROM air_current(at => '{at}') WHERE site_id = 'rising'"), ["35,false"])
 
     def test_an_agency_with_every_second_hour_has_an_index(self):
-        rows = [f"{timestamp((self.now // 3600 - hours) * 3600)},80,60" for hours in range(2, 30, 2)]
-        (self.node.dir / "agency.csv").write_text("\n".join(["time,pm25,pm10", *rows]) + "\n")
+        rows = [f"{timestamp((self.now // 3600 - hours) * 3600)},80,60,48,11" for hours in range(2, 30, 2)]
+        (self.node.dir / "agency.csv").write_text("\n".join(["time,pm25,pm10,lat,lon", *rows]) + "\n")
         self.node.run("import", "agency.csv")
-        self.node.run(*"table declare agency --value pm25 --value pm10 --duration 1h --checked".split())
+        self.node.run(*"table declare agency --latitude lat --longitude lon --value pm25 --value pm10 --duration 1h --checked".split())
         self.assertEqual(self.rows("SELECT aqi, is_stale FROM agency_current ORDER BY parameter"), ["53,false", "168,false"])
         self.assertEqual(self.rows("SELECT aqi FROM agency_current(index => 'uk') ORDER BY parameter"), ["5", "10"])
+        self.node.run("publish", "agency")
+        with urllib.request.urlopen(f"http://{self.node.state()}/api/v1/public/agency/hourly.csv") as response:
+            self.assertRegex(response.read().decode(), r",instrument,correction\n(.*,reference,none\n)+$")
+
+    def test_page_and_alert_agree_about_sensors_that_changed_their_database(self):
+        for database, ages, statuses in [
+            ("bench", range(480, 720, 10), {"porch": ',site_status="indoor"', "home": ',site_status="private"'}),
+            ("town", range(0, 480, 10), {"porch": ',site_status="outdoor"', "home": ""}),
+        ]:
+            lines = [f"moved,sensor={site} pm25={150 + age % 7},lat=48,lon=11{status} {self.now - 60 * age}" for site, status in statuses.items() for age in ages]
+            key = (self.node.dir / ".overlay/cluster.key").read_text().strip()
+            url = f"http://{self.node.state()}/write?precision=s&db={database}"
+            urllib.request.urlopen(urllib.request.Request(url, "\n".join(lines).encode(), {"Authorization": f"Bearer {key}"})).close()
+        self.node.run(*"table declare moved --site sensor --latitude lat --longitude lon --value pm25".split())
+        self.node.run("publish", "moved", "--names")
+        with self.subTest("page"):
+            self.assertEqual([(site["name"], site["category"]) for site in self.public(table="moved")["sites"]], [("porch", 5)])
+        self.assertEqual(self.firing("moved", ["--aqi 101"]), ["home porch"])
 
     def test_an_expression_is_published(self):
         rows = [f"{timestamp(self.now - 60 * age)},40,80" for age in HOURS]
@@ -160,13 +190,4 @@ class Current(unittest.TestCase):
             "--silent 30m": "gone",
             "--stuck 12h": "stuck",
         }
-        for number, template in enumerate(expected):
-            self.node.run("alert", "add", f"n{number}", "--table", "air", *template.split())
-            self.addCleanup(self.node.run, "alert", "remove", f"n{number}")
-
-        def alerts():
-            return json.loads(self.node.run("alert", "list", "--json"))
-
-        wait_until(lambda: all(alert["state"] != "pending" for alert in alerts()))
-        firing = [" ".join(sorted(instance["labels"]["site_id"] for instance in alert["instances"])) for alert in alerts()]
-        self.assertEqual(dict(zip(expected, firing)), expected)
+        self.assertEqual(dict(zip(expected, self.firing("air", expected))), expected)

@@ -110,6 +110,7 @@ class Public(unittest.TestCase):
         park, school, harbour = NAMES.values()
         page, rows = self.check({park: {10, 50}, school: {20, 60}, harbour: {30, 70}}, ids)
         self.assertEqual((page["summary"]["calibrated"], all(row["latitude"] for row in rows)), (0, True))
+        self.assertEqual({(row["instrument"], row["correction"]) for row in rows}, {("sensor", "none")})
         plain = self.get(CSV)[1]
         response, compressed = self.get(CSV, {"accept-encoding": "gzip"})
         self.assertEqual(gzip.decompress(compressed), plain)
@@ -129,7 +130,8 @@ class Public(unittest.TestCase):
 
         cluster.run("sql", """CREATE TABLE town_calibrations AS SELECT 'serial_a' AS site_id, 'PM2.5' AS parameter,
             NULL::timestamptz AS from_utc, NULL::timestamptz AS to_utc, 'linear' AS model, 1::float8 AS intercept, 2::float8 AS slope""")
-        page, _ = self.check({park: {21, 101}}, ids)
+        page, rows = self.check({park: {21, 101}}, ids)
+        self.assertEqual({row["correction"] for row in rows}, {"calibration"})
         self.assertEqual((page["summary"]["calibrated"], page["summary"]["corrected"]), (1, 0))
 
         cluster.run("publish", "town", "--no-names")

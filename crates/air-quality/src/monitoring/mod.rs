@@ -2,34 +2,58 @@
 
 pub mod alert_text;
 pub mod public_hours;
+pub mod public_sites;
 
 use overlay_air_rules::HOUR_S;
+use overlay_air_rules::silence::WRONG_CLOCK_S;
+use overlay_air_rules::site_status::SiteStatus;
+use overlay_air_rules::stuck::SPREAD_MAX;
 use overlay_cluster::alerts::{AlertRule, Template};
 use overlay_core::TableSchema;
 use overlay_core::air_index::AirIndex;
+use overlay_core::api::failure::Failure;
+use overlay_core::api::reason::Reason;
 
 use crate::model::layout::has_views;
+use crate::model::site_tables::has_status;
 use crate::operations::declare::advice;
 use crate::sql_text::{identifier, literal};
 use crate::views::VIEWS;
-use crate::views::current::{self, is_pollutant, pollutants};
+pub use crate::views::current::pollutants;
+use crate::views::current::{self, is_pollutant};
+use crate::views::health::REASON_COLUMN;
 
 /// How long the last hour of a silent site counts for an alert, so that an outage does not end the alert at once.
 const ALERT_HOURS: u32 = 24;
 /// The length of a site's public history, and the time for which a silent site stays on the page.
 const HISTORY_HOURS: u32 = 7 * 24;
 
+/// The reason why a table cannot have an alert or a page.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum MonitoringError {
+    #[error("table {table:?} has no air-quality views without a declaration; {advice}")]
+    NoViews { table: String, advice: String },
+    #[error("the {label} never reaches {lowest}; choose at most {highest}")]
+    UnreachableIndex { label: &'static str, lowest: u32, highest: u32 },
+    #[error("a stuck value is detected in whole hours, at least 2, but the period is {seconds} s")]
+    StuckPeriod { seconds: u32 },
+}
+
+impl From<MonitoringError> for Failure {
+    fn from(error: MonitoringError) -> Failure {
+        Failure::new(Reason::InvalidQuery, error.to_string())
+    }
+}
+
 /// Checks that a table has the views that these statements read.
 ///
 /// # Errors
-/// Returns a message with a declaration for the table.
-pub fn check_views(table: &str, schema: &TableSchema) -> Result<(), String> {
-    match has_views(schema) {
-        true => Ok(()),
-        false => {
-            Err(format!("table {table:?} has no air-quality views without a declaration; {}", advice(table, schema)))
-        }
+/// [`MonitoringError::NoViews`], which suggests a declaration.
+pub fn check_views(table: &str, schema: &TableSchema) -> Result<(), MonitoringError> {
+    if has_views(schema) {
+        return Ok(());
     }
+    Err(MonitoringError::NoViews { table: table.to_owned(), advice: advice(table, schema) })
 }
 
 /// Returns whether `name` is `table` or one of its views.
@@ -40,19 +64,19 @@ pub fn is_table_or_view(name: &str, table: &str) -> bool {
 /// Returns the statement of a template, and the one that checks whether the data is of use for it.
 ///
 /// # Errors
-/// Returns a message about an invalid option.
+/// Fails if an option of the template is out of range.
 pub fn alert_statements(
     table: &str,
     template: Template,
     stale_after_s: u32,
-) -> Result<(String, Option<String>), String> {
+) -> Result<(String, Option<String>), MonitoringError> {
     Ok(match template {
         Template::Silent { seconds } => (silent_sites(table, seconds), None),
         Template::Aqi { index, lowest } => {
             (high_aqi(table, index, lowest)?, Some(missing_aqi(table, index, stale_after_s)))
         }
         Template::Stuck { seconds } => (stuck_values(table, seconds)?, None),
-        Template::Health => (crate::views::health::alert(table, &join_sites(table, 7 * 24)), None),
+        Template::Health => (sensor_problems(table), None),
     })
 }
 
@@ -60,12 +84,17 @@ pub fn alert_statements(
 /// Retired sites are omitted. It reads the whole table, because a silence can be of any length; see [`silence_digest`].
 fn silent_sites(table: &str, seconds: u32) -> String {
     format!(
-        "SELECT site_id, last_value(site_name::text ORDER BY last_utc) AS site_name,
-  last_value(time_zone::text ORDER BY last_utc) AS time_zone, max(last_seen) AS last_seen
-FROM {} GROUP BY site_id
-HAVING (max(coalesce(last_seen, first_utc)) < now() - INTERVAL '{seconds} seconds'
-  OR max(last_seen) > now() + INTERVAL '1 day') AND NOT bool_or(site_status = 'retired')",
-        view(table, "sites")
+        "SELECT site_id, site_name, time_zone, last_seen FROM {}\nWHERE {}",
+        view(table, "site_states"),
+        is_silent(seconds)
+    )
+}
+
+/// Returns the condition of [`silent_sites`]. It is not true for a site that has never reported.
+fn is_silent(seconds: u32) -> String {
+    format!(
+        "is_in_service AND (coalesce(last_seen, first_utc) < now() - INTERVAL '{seconds} seconds'
+  OR last_seen > now() + INTERVAL '{WRONG_CLOCK_S} seconds')"
     )
 }
 
@@ -74,13 +103,13 @@ HAVING (max(coalesce(last_seen, first_utc)) < now() - INTERVAL '{seconds} second
 pub fn silence_digest(table: &str, seconds: u32) -> String {
     format!(
         "SELECT string_agg(state, ',' ORDER BY state) AS digest FROM (
-  SELECT concat(site_id::text, ' ', site_name::text, ' ', site_status::text, last_seen > now() + INTERVAL '1 day',
-    coalesce(last_seen, first_utc) < now() - INTERVAL '{seconds} seconds') AS state FROM {}(hours => {})
-  UNION ALL SELECT concat(site_id, ' ', site_name, ' ', site_status, latitude, longitude) FROM {}
+  SELECT concat_ws(' ', site_id::text, site_name, time_zone::text, is_in_service, {}) AS state FROM {}(hours => {})
+  UNION ALL SELECT concat_ws(' ', site_id, site_name, site_status, latitude, longitude) FROM {}
 ) AS states",
-        view(table, "sites"),
+        is_silent(seconds),
+        view(table, "site_states"),
         seconds.div_ceil(3600) + ALERT_HOURS,
-        view(table, "site_details")
+        view(table, "site_details"),
     )
 }
 
@@ -88,21 +117,23 @@ pub fn silence_digest(table: &str, seconds: u32) -> String {
 /// NULL unless the value is stale.
 ///
 /// # Errors
-/// Returns a message if the index never reaches `lowest`.
-fn high_aqi(table: &str, index: AirIndex, lowest: u32) -> Result<String, String> {
+/// Fails if the index never reaches `lowest`.
+fn high_aqi(table: &str, index: AirIndex, lowest: u32) -> Result<String, MonitoringError> {
     if let Some(highest) = index.highest()
         && lowest > highest
     {
-        return Err(format!("the {} never reaches {lowest}; choose at most {highest}", index.scale().label));
+        return Err(MonitoringError::UnreachableIndex { label: index.scale().label, lowest, highest });
     }
     // The status in `TABLE_current` is that of the last reading, which can precede the site's retirement.
     Ok(format!(
-        "SELECT site_id, site.site_name, time_zone, is_private OR site_status = 'private' AS is_private,
+        "SELECT site_id, site.site_name, time_zone, (is_public AND {is_public_hour}) IS NOT TRUE AS is_private,
   parameter, unit, value, aqi, CASE WHEN is_stale THEN last_utc END AS last_seen
 FROM {} AS air {}
-WHERE aqi >= {lowest} AND site_status IN ('outdoor', 'private') AND (is_indoor OR is_retired) IS NOT TRUE",
+WHERE aqi >= {lowest} AND {is_ambient_hour} AND is_ambient IS NOT FALSE",
         bridged(table, index, ALERT_HOURS),
-        join_sites(table, i64::from(ALERT_HOURS))
+        join_sites(table, i64::from(ALERT_HOURS)),
+        is_public_hour = has_status("site_status", SiteStatus::is_public),
+        is_ambient_hour = has_status("site_status", SiteStatus::is_ambient),
     ))
 }
 
@@ -120,33 +151,41 @@ HAVING count(aqi) FILTER (WHERE last_utc >= now() - INTERVAL '{hours} hours') = 
 }
 
 /// Selects the sites and parameters whose hourly means have been equal for `seconds`, unless the site is retired or
-/// the value is at an end of its physical range.
+/// healthy sensors repeat the value; see [`overlay_air_rules::stuck`].
 ///
 /// # Errors
-/// Returns a message unless that is a whole number of hours, and at least two.
-fn stuck_values(table: &str, seconds: u32) -> Result<String, String> {
+/// Fails unless that is a whole number of hours, and at least two.
+fn stuck_values(table: &str, seconds: u32) -> Result<String, MonitoringError> {
     let hours = i64::from(seconds) / HOUR_S;
     if hours < 2 || hours * HOUR_S != i64::from(seconds) {
-        return Err(format!("a stuck value is detected in whole hours, at least 2, but the period is {seconds} s"));
+        return Err(MonitoringError::StuckPeriod { seconds });
     }
-    // The means of a constant differ by rounding. Up to half of the hours may be missing, so that a gap does not end the
-    // alert. Healthy sensors report no ozone all night, saturated air in fog, and north in a calm.
+    // Up to half of the hours may be missing, so that a gap does not end the alert.
     Ok(format!(
         "SELECT site_id, site_name, time_zone, monitor_id, parameter, unit, variant, min(value) AS value FROM (
 SELECT site_id, monitor_id, parameter, unit, variant, round(avg(value), 6) AS value FROM (
   SELECT *, max(value) OVER later - min(value) OVER later AS spread FROM {}
-  WHERE utc BETWEEN now() - INTERVAL '{} hours' AND now() AND value IS NOT NULL AND parameter NOT IN ('PRECIP', 'SRAD')
+  WHERE utc BETWEEN now() - INTERVAL '{} hours' AND now() AND value IS NOT NULL
   WINDOW later AS (PARTITION BY source, site_id, monitor_id, parameter, unit, variant ORDER BY utc DESC)) AS hours
-WHERE spread < 1e-9 GROUP BY source, site_id, monitor_id, parameter, unit, variant
+WHERE spread < {SPREAD_MAX:e} GROUP BY source, site_id, monitor_id, parameter, unit, variant
 HAVING max(utc) >= min(utc) + INTERVAL '{hours} hours' AND 2 * count(*) > {hours}
 ) AS sources {}
-WHERE value <> 0 AND NOT (parameter = 'RHUM' AND value BETWEEN 99 AND 100)
-  AND NOT (parameter IN ('WD', 'RWD') AND value = 360) AND is_retired IS NOT TRUE
+WHERE can_be_stuck(parameter, value, coalesce(unit::text, '')) AND is_in_service IS NOT FALSE
 GROUP BY site_id, site_name, time_zone, monitor_id, parameter, unit, variant",
         view(table, "hourly"),
         hours + i64::from(ALERT_HOURS),
         join_sites(table, i64::from(ALERT_HOURS) + hours)
     ))
+}
+
+/// Selects the rows of `TABLE_health`. `site_id` and `problem` identify a row; see [`REASON_COLUMN`].
+fn sensor_problems(table: &str) -> String {
+    format!(
+        "SELECT site_id, health.site_name, time_zone, problem, {REASON_COLUMN}, since_utc, removes_values
+FROM {} AS health {}",
+        view(table, "health"),
+        join_sites(table, HISTORY_HOURS.into())
+    )
 }
 
 /// Returns `rule` with the present statements of its template. The labels are the same in every release, so the
@@ -160,56 +199,21 @@ pub fn upgrade(rule: &AlertRule) -> AlertRule {
     }
 }
 
-/// Selects each outdoor site that has a position and a pollutant in the last week, with the worst of its fresh
-/// pollutants.
+/// Selects the public sites that have a position and a pollutant in the last week, in order, for [`public_sites::read`].
 ///
-/// The columns are `site_id`, `name`, `latitude`, `longitude`, `time_zone`, `last_seen` in Unix milliseconds, `status`,
-/// `parameter`, `unit`, `value`, `aqi`, `category`, `is_calibrated`, `is_corrected` if the calibration is a general one,
-/// and `unrated`, which has the pollutants that the index should include but does not, separated by commas.
-/// A site is not put in the best category while a pollutant has an unknown unit, and has no value until its newest hour
-/// was outdoors throughout.
+/// A site has a row for each of its present [`pollutants`], or one without a `parameter`.
 pub fn public_sites(table: &str, index: AirIndex) -> String {
-    let worst = ["parameter", "unit", "last_utc", "value", "status", "calibration", "aqi", "category"];
-    let worst = worst.map(|column| format!("max(CASE WHEN severity = 1 THEN {column} END) AS {column}")).join(", ");
     format!(
-        "SELECT site.site_id, site.site_name AS name, site.latitude, site.longitude, site.time_zone,
-            least(to_unixtime(coalesce(last_utc, last_seen)), to_unixtime(now())) * 1000 AS last_seen,
-            CASE WHEN coalesce(is_stale, true) THEN 'silent' WHEN is_shown OR aqi IS NULL THEN status
-                ELSE 'no index' END AS status,
-            parameter, unit, CASE WHEN is_shown THEN value END AS value, CASE WHEN is_shown THEN aqi END AS aqi,
-            CASE WHEN is_shown THEN category END AS category,
-            coalesce(is_shown AND calibration IS NOT NULL, false) AS is_calibrated,
-            coalesce(is_shown AND calibration = 'epa', false) AS is_corrected, coalesce(unrated, '') AS unrated
-        FROM (
-            SELECT site_id, site_name, latitude, longitude, time_zone, site_status, last_seen,
-                row_number() OVER (PARTITION BY site_id ORDER BY last_seen DESC, source) AS recency
-            FROM {sites}(hours => {HISTORY_HOURS})
-            WHERE latitude BETWEEN -90 AND 90 AND longitude BETWEEN -180 AND 180 AND last_seen IS NOT NULL
-                AND parameters::text ~ '(^|, ?)({pollutants})(,|$)'
-        ) AS site LEFT JOIN (
-            SELECT *, NOT is_stale AND aqi IS NOT NULL AND (category > 1 OR NOT has_unknown_unit) AS is_shown FROM (
-                SELECT site_id, {worst},
-                    string_agg(CASE WHEN is_covered AND (is_stale OR aqi IS NULL) THEN parameter END, ',') AS unrated,
-                    bool_or(is_covered AND NOT is_stale AND hourly_index({name}, parameter, 0, unit) IS NULL)
-                        AS has_unknown_unit,
-                    bool_and(is_stale) AS is_stale
-                FROM (
-                    SELECT site_id::text AS site_id, parameter::text AS parameter, unit::text AS unit, last_utc, value,
-                        status, calibration::text AS calibration, aqi, category, is_stale,
-                        hourly_index({name}, parameter, 0, 'UG/M3') IS NOT NULL AS is_covered,
-                        row_number() OVER (PARTITION BY site_id
-                            ORDER BY is_stale, aqi DESC NULLS LAST, status = 'no index', parameter DESC) AS severity
-                    FROM (
-                        SELECT site_id, parameter, unit, last_utc, value, calibration, category, is_stale,
-                            CASE WHEN site_status = 'outdoor' THEN aqi END AS aqi,
-                            CASE WHEN site_status = 'outdoor' THEN status ELSE 'too few hours' END AS status
-                        FROM {current}(index => {name})
-                    ) AS outdoors
-                ) AS ranked GROUP BY site_id
-            ) AS worst
-        ) AS air ON air.site_id = site.site_id::text
-        WHERE recency = 1 AND site.site_status = 'outdoor' ORDER BY 1",
-        sites = view(table, "sites"),
+        "SELECT site.site_id, site.site_name, site.latitude, site.longitude, time_zone,
+            to_unixtime(last_seen) * 1000 AS last_seen_ms, parameter, unit, to_unixtime(air.last_utc) * 1000 AS last_ms,
+            value, status, calibration, aqi, category, is_stale, ({is_public_hour}) IS TRUE AS is_public_hour
+        FROM {sites}(hours => {HISTORY_HOURS}) AS site
+            LEFT JOIN {current}(index => {name}) AS air ON air.site_id::text = site.site_id::text
+        WHERE is_public AND abs(site.latitude) <= 90 AND abs(site.longitude) <= 180 AND last_seen IS NOT NULL
+            AND parameters::text ~ '(^|,)({pollutants})(,|$)'
+        ORDER BY 1",
+        is_public_hour = has_status("air.site_status", SiteStatus::is_public),
+        sites = view(table, "site_states"),
         current = view(table, "current"),
         pollutants = pollutants(index).join("|"),
         name = literal(index.scale().name),
@@ -219,15 +223,16 @@ pub fn public_sites(table: &str, index: AirIndex) -> String {
 /// Selects the usable hours of the last week in which a site was outdoors, in no order. The site may be private now.
 ///
 /// The columns are `site_id`, `parameter`, `unit`, `time` in Unix milliseconds, `value`, its `aqi` by `index` and its
-/// `us_aqi`, and the exact `latitude` and `longitude`.
+/// `us_aqi`, `calibration`, `is_agency`, and the exact `latitude` and `longitude`.
 pub fn public_hours(table: &str, index: AirIndex) -> String {
     format!(
         "SELECT site_id, parameter, unit, to_unixtime(utc) * 1000 AS time, round(value, 3) AS value,
             hourly_index({name}, parameter, value, unit) AS aqi, hourly_index('us', parameter, value, unit) AS us_aqi,
-            latitude, longitude
+            calibration, is_agency, latitude, longitude
         FROM {checked}
         WHERE {is_pollutant} AND utc BETWEEN now() - INTERVAL '{HISTORY_HOURS} hours' AND now()
-            AND value IS NOT NULL AND site_status = 'outdoor'",
+            AND value IS NOT NULL AND {is_public_hour}",
+        is_public_hour = has_status("site_status", SiteStatus::is_public),
         name = literal(index.scale().name),
         checked = view(table, "checked"),
         is_pollutant = is_pollutant(index),
@@ -245,17 +250,14 @@ fn bridged(table: &str, index: AirIndex, hours: u32) -> String {
     format!("{}(hours => {hours}, index => {name}, bridge_gaps => true)", view(table, "current"))
 }
 
-/// Returns the join that adds the present `site_name`, `time_zone`, `is_private`, `is_indoor` and `is_retired` to a
+/// Returns the join that adds the present `site_name`, `time_zone`, `is_public`, `is_ambient` and `is_in_service` to a
 /// `site_id` that has reported in the last `hours`, or in the last year if that is shorter.
 fn join_sites(table: &str, hours: i64) -> String {
     format!(
         "LEFT JOIN (
-  SELECT site_id::text AS id, last_value(site_name::text ORDER BY last_utc) AS site_name,
-    last_value(time_zone::text ORDER BY last_utc) AS time_zone, bool_or(site_status = 'private') AS is_private,
-    bool_or(site_status = 'indoor') AS is_indoor, bool_or(site_status = 'retired') AS is_retired
-  FROM {}(hours => {}) GROUP BY 1
+  SELECT site_id::text AS id, site_name, time_zone, is_public, is_ambient, is_in_service FROM {}(hours => {})
 ) AS site ON site.id = site_id::text",
-        view(table, "sites"),
+        view(table, "site_states"),
         // An hour is dated by its start.
         (hours + 1).min(365 * 24)
     )

@@ -1,9 +1,10 @@
-//! Reads the result of [`super::monitoring::public_hours`].
+//! Reads the result of [`super::public_hours()`].
 
 use arrow::array::{Array, ArrayRef, AsArray, RecordBatch};
 use arrow::compute::cast;
 use arrow::datatypes::{DataType, Float64Type, Int32Type, Int64Type};
 use arrow::error::ArrowError;
+use overlay_air_rules::public_air::Correction;
 
 /// A checked hour of one site and pollutant.
 pub struct PublicHour<'a> {
@@ -17,6 +18,9 @@ pub struct PublicHour<'a> {
     /// The value on the page's index.
     pub aqi: Option<i32>,
     pub us_aqi: Option<i32>,
+    pub correction: Correction,
+    /// Whether the value is that of an agency's monitor.
+    pub is_reference: bool,
     /// The exact latitude and longitude.
     pub position: Option<(f64, f64)>,
 }
@@ -33,6 +37,8 @@ pub fn read(rows: &RecordBatch, mut visit: impl FnMut(PublicHour<'_>)) -> Result
     let values = column(rows, "value", &DataType::Float64)?;
     let indices = column(rows, "aqi", &DataType::Int32)?;
     let us_indices = column(rows, "us_aqi", &DataType::Int32)?;
+    let calibrations = column(rows, "calibration", &DataType::Utf8)?;
+    let references = column(rows, "is_agency", &DataType::Boolean)?;
     let latitudes = column(rows, "latitude", &DataType::Float64)?;
     let longitudes = column(rows, "longitude", &DataType::Float64)?;
     for row in 0..rows.num_rows() {
@@ -44,6 +50,8 @@ pub fn read(rows: &RecordBatch, mut visit: impl FnMut(PublicHour<'_>)) -> Result
             value: values.as_primitive::<Float64Type>().value(row),
             aqi: integer(&indices, row),
             us_aqi: integer(&us_indices, row),
+            correction: Correction::of(calibrations.is_valid(row).then(|| text(&calibrations, row))),
+            is_reference: references.as_boolean().value(row),
             position: float(&latitudes, row).zip(float(&longitudes, row)),
         });
     }

@@ -11,7 +11,7 @@ use super::sites::Site;
 ///
 /// The hours before a move have no position, because the present one would be wrong and the earlier one is not published.
 pub(super) fn write(output: &mut dyn Write, sites: &[Site], hours: &Hours) -> io::Result<()> {
-    writeln!(output, "site_id,name,latitude,longitude,parameter,unit,utc,value,aqi")?;
+    writeln!(output, "site_id,name,latitude,longitude,parameter,unit,utc,value,aqi,instrument,correction")?;
     for site in sites {
         let own = hours.of(&site.site_id);
         let moved_after = own.last_time_outside((site.latitude, site.longitude)).unwrap_or(i64::MIN);
@@ -23,10 +23,12 @@ pub(super) fn write(output: &mut dyn Write, sites: &[Site], hours: &Hours) -> io
                 let position = if point.time > moved_after { position.as_str() } else { "," };
                 write!(output, "{},{name},{position},{quantity},", site.id)?;
                 write_time(output, point.time.div_euclid(1000))?;
-                match point.aqi {
-                    Some(aqi) => writeln!(output, ",{},{aqi}", point.value)?,
-                    None => writeln!(output, ",{},", point.value)?,
+                write!(output, ",{},", point.value)?;
+                if let Some(aqi) = point.aqi {
+                    write!(output, "{aqi}")?;
                 }
+                let instrument = if point.is_reference { "reference" } else { "sensor" };
+                writeln!(output, ",{instrument},{}", point.correction.name())?;
             }
         }
     }

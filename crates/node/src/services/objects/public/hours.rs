@@ -7,6 +7,7 @@ use std::sync::OnceLock;
 
 use arrow::array::RecordBatch;
 use overlay_air_quality::monitoring::public_hours::{self, PublicHour};
+use overlay_air_rules::public_air::Correction;
 use overlay_cluster::publications::Publication;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::reason::Reason;
@@ -45,7 +46,7 @@ pub(super) struct Series {
     pub points: Vec<Point>,
 }
 
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Default)]
 pub(super) struct Point {
     /// The start of the hour, in Unix milliseconds.
     pub time: i64,
@@ -54,6 +55,8 @@ pub(super) struct Point {
     pub aqi: Option<i32>,
     /// The value on the US AQI. Trends use it on every page, because other indices have as few as six steps.
     pub us_aqi: Option<i32>,
+    pub correction: Correction,
+    pub is_reference: bool,
 }
 
 /// A series as visitors receive it.
@@ -68,7 +71,8 @@ impl Hours {
     /// Adds rows, in any order. [`Self::sort`] must follow the last.
     pub(super) fn add(&mut self, rows: &RecordBatch, page: &Publication) -> Result<(), Failure> {
         let visit = |hour: PublicHour<'_>| {
-            let point = Point { time: hour.time, value: hour.value, aqi: hour.aqi, us_aqi: hour.us_aqi };
+            let PublicHour { time, value, aqi, us_aqi, correction, is_reference, .. } = hour;
+            let point = Point { time, value, aqi, us_aqi, correction, is_reference };
             let site = self.sites.entry(hour.site_id.to_owned()).or_default();
             site.add(hour.parameter, hour.unit, point);
             if let Some((north, east)) = hour.position {

@@ -2,16 +2,20 @@
 
 use std::collections::BTreeMap;
 
+use overlay_air_quality::monitoring::public_sites::PublicSite;
+use overlay_air_rules::area::is_wide;
+use overlay_air_rules::public_air::{Correction, PublicAir};
+use overlay_air_rules::silence::AGENCY_STALE_HOURS;
 use overlay_cluster::publications::Publication;
 use overlay_frontend::objects::CachedBody;
-use serde::{Deserialize, Deserializer, Serialize};
+use serde::Serialize;
 use serde_json::json;
 
 use super::hours::{Hours, Point};
 
 const HOUR_MS: i64 = 3_600_000;
-/// The greatest age of the start of the newer hour of a trend. An agency's reading is stale after that.
-const TREND_AGE_MS_MAX: i64 = 4 * HOUR_MS;
+/// The age after which every reading is stale. It also limits the age of the newer hour of a trend.
+const FRESH_MS_MAX: i64 = AGENCY_STALE_HOURS as i64 * HOUR_MS;
 /// The time between the two hours of a trend. It is an hour longer if the earlier one is missing.
 const TREND_SPAN_MS: i64 = 3 * HOUR_MS;
 /// The least change of the US AQI that is a trend: a fifth of one of its lower categories.
@@ -27,34 +31,21 @@ pub(super) struct SiteList {
     pub digest: blake3::Hash,
 }
 
-/// A row of [`overlay_air_quality::monitoring::public_sites`], and a site as visitors see it.
-#[derive(Default, Serialize, Deserialize)]
+/// A site as visitors see it.
+#[derive(Default, Serialize)]
 pub(super) struct Site {
     /// The ID in the table. It can be an address, or the serial number under which another map shows the position.
     #[serde(skip_serializing)]
     pub site_id: String,
     /// The public ID.
-    #[serde(skip_deserializing)]
     pub id: String,
     pub name: Option<String>,
     pub latitude: f64,
     pub longitude: f64,
     #[serde(skip_serializing)]
     time_zone: Option<String>,
-    last_seen: i64,
-    status: String,
-    aqi: Option<i32>,
-    category: Option<i8>,
-    parameter: Option<String>,
-    value: Option<f64>,
-    unit: Option<String>,
-    /// Whether the value has a calibration or a general correction.
-    is_calibrated: bool,
-    /// Whether that is a general correction.
-    #[serde(skip_serializing)]
-    is_corrected: bool,
-    #[serde(deserialize_with = "sorted_names")]
-    unrated: Vec<String>,
+    #[serde(flatten)]
+    air: PublicAir,
 }
 
 /// The air of the whole area, from the sites that have an index.
@@ -69,30 +60,27 @@ struct Summary {
     corrected: usize,
     worst_category: Option<i8>,
     worst_sensors: usize,
+    /// Whether the sites are too far apart to share their air.
+    is_wide: bool,
 }
 
 impl SiteList {
     /// Hides what the settings of `page` do not publish, and encodes the rest. Without `hours`, there is no trend.
     pub(super) fn new(
         page: &Publication,
-        mut sites: Vec<Site>,
+        sites: Vec<PublicSite>,
         is_complete: bool,
         hours: Option<&Hours>,
         now_ms: u64,
     ) -> SiteList {
-        for site in &mut sites {
-            let hash = blake3::Hasher::new().update(page.salt.as_bytes()).update(site.site_id.as_bytes()).finalize();
-            site.id = hash.to_hex()[..12].to_owned();
-            let name = site.name.take().unwrap_or_else(|| site.site_id.clone());
-            site.name = page.shows_names.then_some(name);
-            (site.latitude, site.longitude) = page.coarsen(site.latitude, site.longitude);
-        }
+        let mut sites: Vec<Site> = sites.into_iter().map(|site| Site::new(page, site, now_ms as i64)).collect();
         sites.sort_by(|a, b| a.id.cmp(&b.id));
         let body = CachedBody::json(&json!({
             "title": page.title,
             "text": page.text,
             "map": page.map,
             "generated_at": now_ms,
+            "fresh_max_ms": FRESH_MS_MAX,
             "grid_m": page.grid_m,
             "index": page.index,
             "scale": page.index.scale(),
@@ -112,6 +100,26 @@ impl SiteList {
     }
 }
 
+impl Site {
+    fn new(page: &Publication, site: PublicSite, now_ms: i64) -> Site {
+        let hash = blake3::Hasher::new().update(page.salt.as_bytes()).update(site.site_id.as_bytes()).finalize();
+        let name = site.site_name.unwrap_or_else(|| site.site_id.clone());
+        let (latitude, longitude) = page.coarsen(site.latitude, site.longitude);
+        let mut air = PublicAir::of(page.index, site.pollutants, site.last_seen_ms);
+        // A sensor's clock can be ahead.
+        air.last_seen = air.last_seen.min(now_ms);
+        Site {
+            site_id: site.site_id,
+            id: hash.to_hex()[..12].to_owned(),
+            name: page.shows_names.then_some(name),
+            latitude,
+            longitude,
+            time_zone: site.time_zone,
+            air,
+        }
+    }
+}
+
 fn commonest_time_zone(sites: &[Site]) -> Option<&str> {
     let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
     for zone in sites.iter().filter_map(|site| site.time_zone.as_deref()) {
@@ -121,27 +129,28 @@ fn commonest_time_zone(sites: &[Site]) -> Option<&str> {
 }
 
 fn summarize(sites: &[Site], hours: Option<&Hours>, now_ms: i64) -> Summary {
-    let mut rated: Vec<&Site> = sites.iter().filter(|site| site.aqi.is_some()).collect();
-    rated.sort_by_key(|site| site.aqi);
+    let mut rated: Vec<&Site> = sites.iter().filter(|site| site.air.aqi.is_some()).collect();
+    rated.sort_by_key(|site| site.air.aqi);
     let median = rated.get(rated.len() / 2);
-    let worst_category = rated.last().and_then(|site| site.category);
+    let worst_category = rated.last().and_then(|site| site.air.category);
     let changes: Vec<i64> = rated.iter().filter_map(|site| change(points_of(site, hours?)?, now_ms)).collect();
     Summary {
-        aqi: median.and_then(|site| site.aqi),
-        category: median.and_then(|site| site.category),
+        aqi: median.and_then(|site| site.air.aqi),
+        category: median.and_then(|site| site.air.category),
         trend: trend(changes, rated.len()),
         sensors: rated.len(),
-        calibrated: rated.iter().filter(|site| site.is_calibrated && !site.is_corrected).count(),
-        corrected: rated.iter().filter(|site| site.is_corrected).count(),
+        calibrated: rated.iter().filter(|site| site.air.correction == Correction::Calibration).count(),
+        corrected: rated.iter().filter(|site| site.air.correction == Correction::Epa).count(),
         worst_category,
-        worst_sensors: rated.iter().filter(|site| site.category == worst_category).count(),
+        worst_sensors: rated.iter().filter(|site| site.air.category == worst_category).count(),
+        is_wide: is_wide(&Vec::from_iter(rated.iter().map(|site| (site.latitude, site.longitude)))),
     }
 }
 
 /// Returns the hours of the pollutant that determines the index of a site.
 fn points_of<'a>(site: &Site, hours: &'a Hours) -> Option<&'a [Point]> {
-    let parameter = site.parameter.as_deref()?;
-    let unit = site.unit.as_deref().unwrap_or_default();
+    let parameter = site.air.parameter.as_deref()?;
+    let unit = site.air.unit.as_deref().unwrap_or_default();
     let series = hours.of(&site.site_id).series.iter().find(|it| it.parameter == parameter && it.unit == unit)?;
     Some(series.points.as_slice())
 }
@@ -152,7 +161,7 @@ fn points_of<'a>(site: &Site, hours: &'a Hours) -> Option<&'a [Point]> {
 fn change(points: &[Point], now_ms: i64) -> Option<i64> {
     let newest = points.last()?;
     let earlier = points.iter().rfind(|point| point.time <= newest.time - TREND_SPAN_MS)?;
-    if now_ms - newest.time > TREND_AGE_MS_MAX || newest.time - earlier.time > TREND_SPAN_MS + HOUR_MS {
+    if now_ms - newest.time > FRESH_MS_MAX || newest.time - earlier.time > TREND_SPAN_MS + HOUR_MS {
         return None;
     }
     let previous = points.iter().rfind(|point| point.time < newest.time)?;
@@ -180,37 +189,26 @@ fn trend(mut changes: Vec<i64>, rated: usize) -> Option<&'static str> {
     })
 }
 
-/// Reads names that are separated by commas.
-fn sorted_names<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<String>, D::Error> {
-    let text = String::deserialize(deserializer)?;
-    let mut names: Vec<String> = text.split_terminator(',').map(str::to_owned).collect();
-    names.sort();
-    Ok(names)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
     fn the_summary_has_the_upper_median_of_the_rated_sites() {
-        let site = |aqi, category, is_calibrated, is_corrected| Site {
-            aqi: Some(aqi),
-            category: Some(category),
-            is_calibrated,
-            is_corrected,
+        let site = |aqi, category, correction| Site {
+            air: PublicAir { aqi: Some(aqi), category: Some(category), correction, ..PublicAir::default() },
             ..Site::default()
         };
         let sites = [
-            site(160, 4, true, true),
-            site(20, 1, true, false),
+            site(160, 4, Correction::Epa),
+            site(20, 1, Correction::Calibration),
             Site::default(),
-            site(155, 4, false, false),
-            site(60, 2, true, false),
+            site(155, 4, Correction::None),
+            site(60, 2, Correction::Calibration),
         ];
         let expected = json!({
             "aqi": 155, "category": 4, "trend": null, "sensors": 4, "calibrated": 2, "corrected": 1,
-            "worst_category": 4, "worst_sensors": 2,
+            "worst_category": 4, "worst_sensors": 2, "is_wide": false,
         });
         assert_eq!(json!(summarize(&sites, None, 0)), expected);
         let unrated = summarize(&[Site::default()], None, 0);
@@ -222,7 +220,7 @@ mod tests {
         let change_at_noon = |hours: &[(i64, i32)]| {
             let points: Vec<Point> = hours
                 .iter()
-                .map(|&(hour, aqi)| Point { time: hour * HOUR_MS, value: 0.0, aqi: None, us_aqi: Some(aqi) })
+                .map(|&(hour, aqi)| Point { time: hour * HOUR_MS, us_aqi: Some(aqi), ..Point::default() })
                 .collect();
             change(&points, 12 * HOUR_MS)
         };
