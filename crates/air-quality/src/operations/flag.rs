@@ -1,36 +1,51 @@
 //! Lists, adds and removes the rules of `overlay flag`, with the same SQL that a user could write.
+//!
+//! The rules belong to a network. Any of its tables stands for it.
+
+use std::collections::BTreeSet;
 
 use overlay_air_rules::names::parameter_name;
-use overlay_core::declaration::Term;
+use overlay_core::Date;
 use overlay_core::flags::{self, RULES_MAX};
 use overlay_core::plural::plural;
-use overlay_core::suggestion::suggestion;
-use overlay_core::{Date, TableSchema};
+use overlay_core::supporting::FLAGS;
+use serde::{Deserialize, Serialize};
 
-use super::cluster::{Cluster, schema_with_views};
+use super::cluster::Cluster;
+use super::error::{OperationError, Result};
 use super::site;
-use crate::model::layout::has_views;
-use crate::model::sql_layout::{SqlLayout, is_in_range};
+use super::tables::{SupportingTable, Tables};
+use crate::model::sql_layout::is_in_range;
 use crate::sql_text::{identifier, literal};
 
-/// A rule to add, or the values that rules must have to be listed or removed.
-#[derive(Debug, Default)]
+/// A rule, or the values that rules must have to be listed or removed.
+#[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub struct Rule {
-    pub table: String,
-    /// The ID. [`Rule::resolve`] also accepts a name.
-    pub site: Option<String>,
+    /// [`Rule::resolve`] also accepts a name.
+    pub site_id: Option<String>,
     /// [`Rule::resolve`] also accepts the name of a declared value.
     pub parameter: Option<String>,
+    /// A date or a time, in the session time zone unless it states one.
+    pub from_utc: Option<String>,
+    /// A date, which is included, or a time, which is not.
+    pub to_utc: Option<String>,
+    pub reason: Option<String>,
     /// A `variant` or a `monitor_id`.
     pub channel: Option<String>,
-    /// A date or a time, in the session time zone unless it states one.
-    pub from: Option<String>,
-    /// A date, which is included, or a time, which is not.
-    pub to: Option<String>,
-    pub reason: Option<String>,
+}
+
+/// The way in which a [`Rule`] selects stored rules.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Matching {
+    /// An absent value matches any.
+    GivenValues,
+    /// An absent value matches only NULL.
+    AllValues,
 }
 
 /// The outcome of adding a rule.
+#[derive(Serialize)]
 pub struct Added {
     pub message: String,
     /// Explain why the rule may not cover the intended readings.
@@ -38,252 +53,285 @@ pub struct Added {
 }
 
 /// The columns of a rule, in the order of [`Rule::values`].
-pub const COLUMNS: [&str; 6] = ["site_id", "parameter", "from_utc", "to_utc", "reason", flags::CHANNEL];
+const COLUMNS: [&str; 6] = ["site_id", "parameter", "from_utc", "to_utc", "reason", flags::CHANNEL];
+
+/// The readings of a site that have one parameter and channel.
+#[derive(Deserialize)]
+struct Series {
+    parameter: String,
+    variant: Option<String>,
+    monitor_id: Option<String>,
+    /// The number of valid readings in the range of the rule.
+    covered: u64,
+    /// The times of the first and the last reading of the whole site.
+    first_utc: String,
+    last_utc: String,
+}
+
+impl Series {
+    fn channels(&self) -> impl Iterator<Item = &String> {
+        self.variant.iter().chain(&self.monitor_id)
+    }
+}
 
 impl Rule {
     /// Replaces the name of a site by its ID, and that of a declared value by its parameter and channel. Other text is
-    /// kept, because rules outlast their readings and their table.
+    /// kept, because rules outlast their readings.
     ///
     /// # Errors
     /// Fails if several sites have the name.
-    pub async fn resolve<C: Cluster>(mut self, cluster: &C) -> Result<Rule, C::Error> {
-        let Some(schema) = cluster.schema(&self.table)?.filter(|schema| has_views(schema)) else { return Ok(self) };
-        self.resolve_value(schema);
-        let Some(site) = &self.site else { return Ok(self) };
+    pub async fn resolve(mut self, cluster: &dyn Cluster, table: &str) -> Result<Rule> {
+        let tables = match Tables::find(cluster, table) {
+            Err(OperationError::UnknownTable(_) | OperationError::NoViews(_)) => return Ok(self),
+            found => found?,
+        };
+        if let Some((parameter, variant)) = self.parameter.as_deref().and_then(|name| tables.named_value(name)) {
+            self.parameter = Some(parameter);
+            self.channel = self.channel.or(variant);
+        }
+        let Some(site) = &self.site_id else { return Ok(self) };
         // Looking for an ID reads one site, and looking for a name reads all.
-        if !cluster.run(format!("SELECT 1 FROM ({}) AS reading LIMIT 1", self.readings(cluster)?)).await?.is_empty() {
-            return Ok(self);
-        }
-        let mut sites = Vec::new();
-        for row in cluster.run(site::resolve_sql(&self.table, site)).await? {
-            let [id, name] = first_row::<2>(vec![row]);
-            sites.push((id, (!name.is_empty()).then_some(name)));
-        }
-        if !sites.is_empty() {
-            self.site = Some(site::choose(&self.table, site, sites).map_err(C::invalid)?);
+        let sql = format!("SELECT true FROM ({}) AS reading LIMIT 1", tables.readings_of(cluster, site)?);
+        if cluster.value::<bool>(sql).await?.is_none() {
+            match site::resolve(cluster, table, site).await {
+                Err(OperationError::UnknownSite { .. }) => {}
+                found => self.site_id = Some(found?),
+            }
         }
         Ok(self)
     }
 
-    fn resolve_value(&mut self, schema: &TableSchema) {
-        let Some(declaration) = schema.declaration.as_deref() else { return };
-        let Some(name) = self.parameter.as_deref() else { return };
-        // `pm25` means all channels, even if one of them has that name.
-        if declaration.values.iter().any(|value| value.parameter == Term::Constant(parameter_name(name))) {
-            return;
+    /// Returns the matching rules.
+    pub async fn list(&self, cluster: &dyn Cluster, table: &str, matching: Matching) -> Result<Vec<Rule>> {
+        let rules = SupportingTable::find(cluster, table, FLAGS)?;
+        if !rules.exists() {
+            return Tables::find(cluster, table).map(|_| Vec::new());
         }
-        let Some(value) = declaration.values.iter().find(|value| value.column.eq_ignore_ascii_case(name)) else {
-            return;
-        };
-        if let Term::Constant(parameter) = &value.parameter {
-            self.parameter = Some(parameter.clone());
-            self.channel = self.channel.take().or_else(|| declaration.variant(value).map(str::to_owned));
-        }
-    }
-
-    /// Returns the [`COLUMNS`] of the matching rules.
-    pub async fn list<C: Cluster>(&self, cluster: &C) -> Result<Vec<Vec<String>>, C::Error> {
-        let rules = flags::table_name(&self.table);
-        let Some(schema) = cluster.schema(&rules)? else {
-            return schema_with_views(cluster, &self.table).map(|_| Vec::new());
-        };
-        let has_channel = has_channel(schema);
-        let columns = format!("{}, {} AS channel", COLUMNS[..5].join(", "), channel_sql(has_channel));
-        let condition = self.condition(has_channel);
-        let order = "site_id, from_utc NULLS FIRST, to_utc, parameter NULLS FIRST, reason, channel NULLS FIRST";
-        cluster.run(format!("SELECT {columns} FROM {} WHERE {condition} ORDER BY {order}", identifier(&rules))).await
+        let sql = format!(
+            "SELECT * FROM (SELECT {} FROM {} WHERE {}) AS rules
+            ORDER BY site_id, from_utc NULLS FIRST, to_utc, parameter NULLS FIRST, reason, channel NULLS FIRST",
+            COLUMNS.map(|name| format!("{} AS {name}", stored_value(&rules, name))).join(", "),
+            identifier(&rules.name),
+            self.condition(&rules, matching),
+        );
+        cluster.rows(sql).await
     }
 
     /// Removes the matching rules, and returns them.
     ///
     /// # Errors
     /// Fails if there are none.
-    pub async fn remove<C: Cluster>(&self, cluster: &C) -> Result<Vec<Vec<String>>, C::Error> {
-        let matching = self.list(cluster).await?;
-        if matching.is_empty() {
-            return Err(C::invalid(format!(
-                "no rule has these values; list the rules with `overlay flag {}`",
-                self.table
-            )));
+    pub async fn remove(&self, cluster: &dyn Cluster, table: &str, matching: Matching) -> Result<Vec<Rule>> {
+        let removed = self.list(cluster, table, matching).await?;
+        if removed.is_empty() {
+            return Err(OperationError::NoSuchRule(table.to_owned()));
         }
-        let rules = flags::table_name(&self.table);
-        let condition = self.condition(cluster.schema(&rules)?.is_some_and(has_channel));
-        cluster.run(format!("DELETE FROM {} WHERE {condition}", identifier(&rules))).await?;
-        Ok(matching)
+        let rules = SupportingTable::find(cluster, table, FLAGS)?;
+        let condition = self.condition(&rules, matching);
+        cluster.execute(format!("DELETE FROM {} WHERE {condition}", identifier(&rules.name))).await?;
+        Ok(removed)
     }
 
     /// Stores the rule, unless an equal one exists.
     ///
     /// # Errors
-    /// Fails if the table has no views, lacks the site, its parameter or its channel, or has [`RULES_MAX`] rules.
-    pub async fn add<C: Cluster>(&self, cluster: &C) -> Result<Added, C::Error> {
-        let [_, _, from, to, ..] = self.values().map(|value| value.unwrap_or_else(|| "NULL::timestamptz".to_owned()));
-        let range = match first_row::<3>(cluster.run(format!("SELECT {from}, {to}, {from} >= {to}")).await?) {
-            [from, to, is_empty] if is_empty == "true" => {
-                return Err(C::invalid(format!(
-                    "--to must be later than --from, but the range is from {from} to {to}"
-                )));
-            }
-            [from, to, _] => [("from", from), ("until just before", to)]
-                .into_iter()
-                .filter(|(_, time)| !time.is_empty())
-                .map(|(word, time)| format!(" {word} {time}"))
-                .collect::<String>(),
-        };
-        let (readings, warning) = self.count(cluster, &from, &to).await?;
+    /// Fails if the network has no views, lacks the site, its parameter or its channel, or has [`RULES_MAX`] rules.
+    pub async fn add(&self, cluster: &dyn Cluster, table: &str) -> Result<Added> {
+        let range = self.describe_range(cluster).await?;
+        let tables = Tables::find(cluster, table)?;
+        let series = self.series(cluster, &tables).await?;
+        let rules = SupportingTable::find(cluster, table, FLAGS)?;
+        let is_new = self.list(cluster, table, Matching::AllValues).await?.is_empty();
+        if is_new {
+            self.insert(cluster, &rules).await?;
+        }
 
-        let name = flags::table_name(&self.table);
-        let rules = identifier(&name);
-        match cluster.schema(&name)? {
-            Some(schema) => flags::check(schema).map_err(|reason| {
-                C::invalid(format!("correct or rename table \"{name}\", which must hold the flags: {reason}"))
-            })?,
-            None => cluster.create(&name, flags::table()).await?,
+        let site = self.site();
+        let readings: u64 = series.iter().map(|series| series.covered).sum();
+        let mut warnings = Vec::new();
+        if readings == 0
+            && let Some(Series { first_utc, last_utc, .. }) = series.first()
+        {
+            warnings.push(format!(
+                "the range has no valid readings yet; those of site {site} are from {first_utc} to {last_utc}"
+            ));
         }
-        let mut has_channel = cluster.schema(&name)?.is_none_or(has_channel);
-        if !has_channel && self.channel.is_some() {
-            cluster.run(format!("ALTER TABLE {rules} ADD COLUMN IF NOT EXISTS {} TEXT", flags::CHANNEL)).await?;
-            has_channel = true;
-        }
-        let columns = if has_channel { &COLUMNS[..] } else { &COLUMNS[..5] };
-        let absent = columns.iter().zip(self.values()).filter(|(_, value)| value.is_none());
-        let is_equal = absent
-            .fold(self.condition(has_channel), |condition, (column, _)| format!("{condition} AND {column} IS NULL"));
-        let sql = format!("SELECT count(*) >= {RULES_MAX}, count(*) FILTER (WHERE {is_equal}) > 0 FROM {rules}");
-        let [is_full, exists] = first_row::<2>(cluster.run(sql).await?).map(|value| value == "true");
-        if !exists && is_full {
-            return Err(C::invalid(format!("{name} has {RULES_MAX} rules, which is the limit; remove or join some")));
-        }
-        if !exists {
-            let values = self.values().map(|value| value.unwrap_or_else(|| "NULL".to_owned()));
-            let values = values[..columns.len()].join(", ");
-            cluster.run(format!("INSERT INTO {rules} ({}) VALUES ({values})", columns.join(", "))).await?;
-        }
-        let state = if exists { "was already in" } else { "is stored in" };
-        let site = self.site.as_deref().unwrap_or_default();
+        warnings.extend(self.other_midnight(cluster, &tables).await);
+        let state = if is_new { "is stored in" } else { "was already in" };
         let channel = self.channel.as_ref().map(|channel| format!(" in channel {channel}")).unwrap_or_default();
-        let message =
-            format!("flagged {} of site {site}{channel}{range}; the rule {state} {name}", plural(readings, "reading"));
-        Ok(Added { message, warnings: warning.into_iter().chain(self.other_midnight(cluster).await).collect() })
+        let readings = plural(readings, "reading");
+        let message = format!("flagged {readings} of site {site}{channel}{range}; the rule {state} {}", rules.name);
+        Ok(Added { message, warnings })
+    }
+
+    async fn insert(&self, cluster: &dyn Cluster, rules: &SupportingTable<'_>) -> Result<()> {
+        let table = identifier(&rules.name);
+        rules.create_if_missing(cluster, flags::table()).await?;
+        if cluster.count(&table).await? >= RULES_MAX {
+            return Err(OperationError::TooManyRules(rules.name.clone()));
+        }
+        let mut columns = Vec::new();
+        let mut values = Vec::new();
+        for (column, value) in COLUMNS.into_iter().zip(self.values()) {
+            let Some(value) = value else { continue };
+            if rules.lacks(column) {
+                cluster.execute(format!("ALTER TABLE {table} ADD COLUMN IF NOT EXISTS {column} TEXT")).await?;
+            }
+            columns.push(column);
+            values.push(value);
+        }
+        let sql = format!("INSERT INTO {table} ({}) VALUES ({})", columns.join(", "), values.join(", "));
+        Ok(cluster.execute(sql).await?)
+    }
+
+    /// Returns the range in words, or fails if it is malformed or empty.
+    async fn describe_range(&self, cluster: &dyn Cluster) -> Result<String> {
+        #[derive(Default, Deserialize)]
+        struct Range {
+            from: Option<String>,
+            to: Option<String>,
+            is_empty: Option<bool>,
+        }
+        let [from, to] = self.range();
+        let sql = format!(r#"SELECT {from} AS "from", {to} AS "to", {from} >= {to} AS is_empty"#);
+        let range: Range = cluster.rows(sql).await?.pop().unwrap_or_default();
+        match (range.from, range.to) {
+            (Some(from), Some(to)) if range.is_empty == Some(true) => Err(OperationError::EmptyRange { from, to }),
+            (Some(from), Some(to)) => Ok(format!(" from {from} until just before {to}")),
+            (Some(from), None) => Ok(format!(" from {from}")),
+            (None, Some(to)) => Ok(format!(" until just before {to}")),
+            (None, None) => Ok(String::new()),
+        }
     }
 
     /// Returns a warning if the rule has a date that starts at another time than that day of the site in the views.
-    async fn other_midnight<C: Cluster>(&self, cluster: &C) -> Option<String> {
-        let date = [&self.from, &self.to].into_iter().flatten().find_map(|text| text.parse::<Date>().ok())?;
+    async fn other_midnight(&self, cluster: &dyn Cluster, tables: &Tables<'_>) -> Option<String> {
+        #[derive(Deserialize)]
+        struct Offsets {
+            site_min: i32,
+            session_min: i32,
+            time_zone: String,
+        }
+        let date = self.from_utc.iter().chain(&self.to_utc).find_map(|text| text.parse::<Date>().ok())?;
         let sql = format!(
-            "SELECT (extract(epoch FROM local_time) - extract(epoch FROM utc))::int / 60,
-                (extract(epoch FROM '{date}'::timestamp) - extract(epoch FROM '{date}'::timestamptz))::int / 60, time_zone
+            "SELECT time_zone, (extract(epoch FROM local_time) - extract(epoch FROM utc))::int / 60 AS site_min,
+                (extract(epoch FROM '{date}'::timestamp) - extract(epoch FROM '{date}'::timestamptz))::int / 60 AS session_min
             FROM {} WHERE site_id = {} AND utc BETWEEN '{date}'::date - 1 AND '{date}'::date + 2 LIMIT 1",
-            identifier(&format!("{}_hourly", self.table)),
-            literal(self.site.as_deref().unwrap_or_default())
+            tables.view("hourly"),
+            literal(self.site())
         );
         // The rule is stored, so a stored table that hides the view must not fail the command.
-        let [site_min, session_min, zone] = first_row::<3>(cluster.run(sql).await.unwrap_or_default());
-        let minutes: i32 = site_min.parse().ok().filter(|_| site_min != session_min)?;
+        let Offsets { site_min, session_min, time_zone } = cluster.rows(sql).await.ok()?.pop()?;
+        if site_min == session_min {
+            return None;
+        }
         // The days ignore daylight saving time, as these zones do. Their sign is that of POSIX.
-        let zone = if minutes % 60 == 0 { format!("Etc/GMT{:+}", -minutes / 60) } else { zone };
+        let zone = if site_min % 60 == 0 { format!("Etc/GMT{:+}", -site_min / 60) } else { time_zone };
         Some(format!(
             "the site's days start at another time; to flag those, remove the rule and add it with --tz {zone}"
         ))
     }
 
-    /// Returns the number of valid readings that the rule covers, and a warning if that is 0.
-    async fn count<C: Cluster>(&self, cluster: &C, from: &str, to: &str) -> Result<(u64, Option<String>), C::Error> {
-        let table = &self.table;
-        let site = self.site.as_deref().unwrap_or_default();
-        let readings = self.readings(cluster)?;
-        let mut is_covered = is_in_range("start_s", &format!("to_unixtime({from})"), &format!("to_unixtime({to})"));
-        if let Some(channel) = self.channel.as_deref().map(literal) {
-            is_covered = format!("{is_covered} AND (monitor_id = {channel} OR variant = {channel})");
-        }
+    /// Returns the series that have the rule's site, parameter and channel, or fails if there are none.
+    async fn series(&self, cluster: &dyn Cluster, tables: &Tables<'_>) -> Result<Vec<Series>> {
+        let site = self.site().to_owned();
+        let [from_s, to_s] = self.range().map(|time| format!("to_unixtime({time})"));
         let sql = format!(
-            "SELECT parameter_name(parameter), count(*) FILTER (WHERE is_valid AND {is_covered}),
-                to_timestamp_seconds(min(min(start_s)) OVER ()), to_timestamp_seconds(max(max(start_s)) OVER ())
-            FROM ({readings}) AS reading WHERE parameter IS NOT NULL GROUP BY 1 ORDER BY 1"
+            "SELECT parameter_name(parameter) AS parameter, variant, monitor_id,
+                count(*) FILTER (WHERE is_valid AND {}) AS covered,
+                to_timestamp_seconds(min(min(start_s)) OVER ()) AS first_utc,
+                to_timestamp_seconds(max(max(start_s)) OVER ()) AS last_utc
+            FROM ({}) AS reading WHERE parameter IS NOT NULL GROUP BY 1, 2, 3",
+            is_in_range("start_s", &from_s, &to_s),
+            tables.readings_of(cluster, &site)?,
         );
-        let mut rows = cluster.run(sql).await?;
-        let [_, _, first, last] = first_row::<4>(rows.clone());
-        if rows.is_empty() {
-            let listing = format!("overlay sql \"SELECT * FROM {table}_sites\"");
-            return Err(C::invalid(format!("table {table} has no site {site:?}; list its sites with `{listing}`")));
+        let mut found: Vec<Series> = cluster.rows(sql).await?;
+        if found.is_empty() {
+            return Err(OperationError::UnknownSite { table: tables.name.clone(), site });
         }
         if let Some(parameter) = self.parameter.as_deref().map(parameter_name) {
-            let names: Vec<&str> = rows.iter().filter_map(|row| row.first()).map(String::as_str).collect();
-            if !names.contains(&parameter.as_str()) {
-                return Err(C::invalid(format!(
-                    "site {site:?} has no {parameter}; {}",
-                    suggestion(&parameter, &names)
-                )));
+            let known = BTreeSet::from_iter(found.iter().map(|series| series.parameter.clone()));
+            if !known.contains(&parameter) {
+                return Err(OperationError::UnknownParameter { site, parameter, known: Vec::from_iter(known) });
             }
-            rows.retain(|row| row.first() == Some(&parameter));
+            found.retain(|series| series.parameter == parameter);
         }
-        self.check_channel(cluster, &readings).await?;
-        let count = rows.iter().filter_map(|row| row.get(1)?.parse::<u64>().ok()).sum();
-        let warning = format!("the range has no valid readings yet; those of site {site} are from {first} to {last}");
-        Ok((count, (count == 0).then_some(warning)))
+        if let Some(channel) = self.channel.clone() {
+            let known = BTreeSet::from_iter(found.iter().flat_map(Series::channels).cloned());
+            if !known.contains(&channel) {
+                return Err(OperationError::UnknownChannel { site, channel, known: Vec::from_iter(known) });
+            }
+            found.retain(|series| series.channels().any(|name| *name == channel));
+        }
+        Ok(found)
     }
 
-    /// Fails if the rule has a channel that none of the site's `readings` of its parameter has.
-    async fn check_channel<C: Cluster>(&self, cluster: &C, readings: &str) -> Result<(), C::Error> {
-        let Some(channel) = self.channel.as_deref() else { return Ok(()) };
-        let mut sql = format!("SELECT DISTINCT variant, monitor_id FROM ({readings}) AS reading");
-        if let Some(parameter) = &self.parameter {
-            sql = format!("{sql} WHERE parameter_name(parameter) = {}", literal(&parameter_name(parameter)));
-        }
-        let rows = cluster.run(sql).await?;
-        let mut names: Vec<&str> = rows.iter().flatten().map(String::as_str).filter(|name| !name.is_empty()).collect();
-        if names.contains(&channel) {
-            return Ok(());
-        }
-        names.sort_unstable();
-        names.dedup();
-        let site = self.site.as_deref().unwrap_or_default();
-        Err(C::invalid(format!("site {site:?} has no channel {channel:?}; its channels are {}", names.join(", "))))
+    fn site(&self) -> &str {
+        self.site_id.as_deref().unwrap_or_default()
     }
 
-    /// Returns the query of the readings of the rule's site.
-    fn readings<C: Cluster>(&self, cluster: &C) -> Result<String, C::Error> {
-        let schema = schema_with_views(cluster, &self.table)?;
-        let sites = site::site_tables(cluster, &self.table)?;
-        let layout = SqlLayout::new(&self.table, schema, &sites).map_err(C::invalid)?;
-        Ok(layout.readings_of(self.site.as_deref().unwrap_or_default()))
+    /// Returns the start and the end as SQL.
+    fn range(&self) -> [String; 2] {
+        let [_, _, from, to, ..] = self.values();
+        [from, to].map(|time| time.unwrap_or_else(|| "NULL::timestamptz".to_owned()))
     }
 
     /// Returns the given ones of the [`COLUMNS`] as SQL.
     fn values(&self) -> [Option<String>; 6] {
-        let time = |text: &str| format!("{}::timestamptz", literal(text));
-        let end = |text: &str| match text.parse::<Date>() {
-            Ok(date) => format!("('{date}'::date + 1)::timestamptz"),
-            Err(_) => time(text),
-        };
         [
-            self.site.as_deref().map(literal),
+            self.site_id.as_deref().map(literal),
             self.parameter.as_deref().map(|name| literal(&parameter_name(name))),
-            self.from.as_deref().map(time),
-            self.to.as_deref().map(end),
+            self.from_utc.as_deref().map(start_sql),
+            self.to_utc.as_deref().map(end_sql),
             self.reason.as_deref().map(literal),
             self.channel.as_deref().map(literal),
         ]
     }
 
-    fn condition(&self, has_channel: bool) -> String {
-        let columns =
-            ["site_id::text", "parameter_name(parameter)", "from_utc", "to_utc", "reason", channel_sql(has_channel)];
-        let given = columns.into_iter().zip(self.values()).filter_map(|(column, value)| Some((column, value?)));
-        given.fold("true".to_owned(), |condition, (column, value)| format!("{condition} AND {column} = {value}"))
+    fn condition(&self, rules: &SupportingTable, matching: Matching) -> String {
+        let mut condition = "true".to_owned();
+        for (column, value) in COLUMNS.into_iter().zip(self.values()) {
+            let stored = stored_value(rules, column);
+            match value {
+                Some(value) => condition += &format!(" AND {stored} = {value}"),
+                None if matching == Matching::AllValues => condition += &format!(" AND {stored} IS NULL"),
+                None => {}
+            }
+        }
+        condition
     }
 }
 
-/// Returns whether a table of rules has the optional column for a channel.
-fn has_channel(rules: &TableSchema) -> bool {
-    rules.columns.iter().any(|column| column.name == flags::CHANNEL)
+/// Returns the rules that apply to a parameter and a site, or to any. They include the rules for all parameters.
+pub async fn covering(
+    cluster: &dyn Cluster,
+    table: &str,
+    parameter: Option<&str>,
+    site_id: Option<String>,
+) -> Result<Vec<Rule>> {
+    let mut rules = Rule { site_id, ..Rule::default() }.list(cluster, table, Matching::GivenValues).await?;
+    if let Some(parameter) = parameter.map(parameter_name) {
+        rules.retain(|rule| rule.parameter.as_ref().is_none_or(|name| *name == parameter));
+    }
+    Ok(rules)
 }
 
-fn channel_sql(has_channel: bool) -> &'static str {
-    if has_channel { "channel::text" } else { "NULL::text" }
+/// Returns the SQL that reads one of the [`COLUMNS`] as the views do.
+fn stored_value(rules: &SupportingTable, column: &str) -> String {
+    match column {
+        "parameter" => "parameter_name(parameter::text)".to_owned(),
+        "from_utc" | "to_utc" => rules.instant(column),
+        _ => rules.cast(column, "text"),
+    }
 }
 
-fn first_row<const N: usize>(rows: Vec<Vec<String>>) -> [String; N] {
-    let mut cells = rows.into_iter().take(1).flatten();
-    std::array::from_fn(|_| cells.next().unwrap_or_default())
+fn start_sql(text: &str) -> String {
+    format!("{}::timestamptz", literal(text))
+}
+
+fn end_sql(text: &str) -> String {
+    match text.parse::<Date>() {
+        Ok(date) => format!("('{date}'::date + 1)::timestamptz"),
+        Err(_) => start_sql(text),
+    }
 }

@@ -1,25 +1,50 @@
 //! Finds, lists and edits sites for `overlay site` and other commands, with the same SQL that a user could write.
+//!
+//! The sites belong to a network. Any of its tables stands for it.
 
+use overlay_air_rules::site_status::SiteStatus;
 use overlay_cluster::tables::{TableEntry, TableVersion};
 use overlay_core::site_edits::{self, ROWS_MAX};
+use overlay_core::supporting::SITE_EDITS;
+use serde::{Deserialize, Deserializer, Serialize};
 
-use super::cluster::{Cluster, schema_with_views};
+use super::cluster::Cluster;
+use super::error::{OperationError, PositionError, Result, enumerate};
+use super::tables::{SupportingTable, Tables};
 pub use crate::model::site_tables::STATUSES;
-use crate::model::site_tables::{OUTDOOR, SiteTable};
 use crate::sql_text::{identifier, literal};
 
-/// The columns of [`list`].
-pub const COLUMNS: [&str; 7] =
-    ["site_id", "site_name", "latitude", "longitude", "site_status", "since_utc", "last_seen"];
+/// The present state of a site. Times are in RFC 3339.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Site {
+    pub site_id: String,
+    pub site_name: Option<String>,
+    /// Degrees north and east.
+    pub latitude: Option<f64>,
+    pub longitude: Option<f64>,
+    pub site_status: String,
+    pub is_public: bool,
+    /// The parameters that have valid readings.
+    #[serde(default, deserialize_with = "split_at_commas")]
+    pub parameters: Vec<String>,
+    /// The time of the last dated change.
+    pub since_utc: Option<String>,
+    pub first_utc: Option<String>,
+    pub last_seen: Option<String>,
+}
 
-/// The maximum number of sites or words that a message names.
-const NAMED_MAX: usize = 10;
+fn split_at_commas<'de, D: Deserializer<'de>>(text: D) -> Result<Vec<String>, D::Error> {
+    Ok(String::deserialize(text)?.split_terminator(',').map(str::to_owned).collect())
+}
 
 /// A change of a site. A property that is `None` stays as it is.
-#[derive(Debug, Default)]
+#[derive(Debug, Default, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub struct Edit {
+    /// The site need not have readings.
+    pub site_id: String,
     pub name: Option<String>,
-    /// Degrees north and east, as [`parse_position`] returns them.
+    /// Degrees north and east.
     pub position: Option<[f64; 2]>,
     /// One of the [`STATUSES`].
     pub status: Option<String>,
@@ -33,142 +58,140 @@ impl Edit {
         self.name.is_none() && self.position.is_none() && self.status.is_none()
     }
 
-    /// Stores the edit of the site with the ID `site`, which need not have readings.
+    /// Stores the edit.
     ///
     /// # Errors
-    /// Fails if the table has no views, or already has [`ROWS_MAX`] edits.
-    pub async fn store<C: Cluster>(&self, cluster: &C, table: &str, site: &str) -> Result<(), C::Error> {
-        schema_with_views(cluster, table)?;
-        let site = literal(site);
-        let from = match &self.from {
-            Some(from) => format!("SELECT {}::timestamptz", literal(from)),
-            None => format!("SELECT max(since_utc) FROM {} WHERE site_id = {site}", view(table, "site_details")),
+    /// Fails if the edit is invalid, or if the network has no views or already has [`ROWS_MAX`] edits.
+    pub async fn store(&self, cluster: &dyn Cluster, table: &str) -> Result<()> {
+        Tables::find(cluster, table)?;
+        self.store_in_advance(cluster, table).await
+    }
+
+    /// Acts as [`Edit::store`], but also if a device has yet to create or declare the table.
+    pub async fn store_in_advance(&self, cluster: &dyn Cluster, table: &str) -> Result<()> {
+        self.check()?;
+        let edits = SupportingTable::find(cluster, table, SITE_EDITS)?;
+        let name = identifier(&edits.name);
+        let site = literal(&self.site_id);
+        let start = match (&self.from, Tables::find(cluster, table)) {
+            (Some(from), _) => format!("SELECT {}::timestamptz", literal(from)),
+            (None, Ok(tables)) => {
+                format!("SELECT max(since_utc) FROM {} WHERE site_id = {site}", tables.view("site_details"))
+            }
+            (None, Err(_)) if edits.exists() => {
+                format!("SELECT max(from_utc) FROM {name} WHERE site_id::text = {site} AND from_utc <= now()")
+            }
+            (None, Err(_)) => "SELECT NULL::timestamptz".to_owned(),
         };
         // This reports a malformed time before anything is created.
-        let from = first_column(cluster.run(from).await?).pop().filter(|time| !time.is_empty());
+        let from: Option<String> = cluster.value(start).await?;
 
-        let name = site_edits::table_name(table);
-        let edits = identifier(&name);
-        match cluster.schema(&name)? {
-            Some(schema) => site_edits::check(schema).map_err(|reason| {
-                C::invalid(format!("correct or rename table \"{name}\", which must hold the edits of sites: {reason}"))
-            })?,
-            None => cluster.create(&name, site_edits::table()).await?,
-        }
-        if first_column(cluster.run(format!("SELECT count(*) >= {ROWS_MAX} FROM {edits}")).await?) == ["true"] {
-            return Err(C::invalid(format!("{name} has {ROWS_MAX} rows, which is the limit; delete some")));
+        edits.create_if_missing(cluster, site_edits::table()).await?;
+        if cluster.count(&name).await? >= ROWS_MAX {
+            return Err(OperationError::TooManyEdits(edits.name));
         }
         let [north, east] = [0, 1].map(|axis| self.position.map(|position| position[axis].to_string()));
         let values = [from, self.name.clone(), north, east, self.status.clone()];
         let values = values.map(|value| value.as_deref().map_or("NULL".to_owned(), literal)).join(", ");
         let columns = "site_id, from_utc, site_name, latitude, longitude, site_status, edited_utc";
-        cluster.run(format!("INSERT INTO {edits} ({columns}) VALUES ({site}, {values}, now())")).await?;
-        Ok(())
+        Ok(cluster.execute(format!("INSERT INTO {name} ({columns}) VALUES ({site}, {values}, now())")).await?)
+    }
+
+    fn check(&self) -> Result<()> {
+        if let Some(position) = self.position {
+            check_position(position)?;
+        }
+        match self.status.clone() {
+            Some(status) if !STATUSES.contains(&status.as_str()) => {
+                Err(OperationError::UnknownStatus { status, known: &STATUSES })
+            }
+            _ => Ok(()),
+        }
     }
 }
 
 /// Removes the edits of the site with the ID `site`, or only those that start at `from`. Returns their number.
+/// A private site keeps the statuses in them.
 ///
 /// # Errors
 /// Fails if there are none.
-pub async fn reset<C: Cluster>(cluster: &C, table: &str, site: &str, from: Option<&str>) -> Result<usize, C::Error> {
-    let name = site_edits::table_name(table);
-    let mut edits = format!("{} WHERE site_id::text = {}", identifier(&name), literal(site));
+pub async fn reset(cluster: &dyn Cluster, table: &str, site: &str, from: Option<&str>) -> Result<u64> {
+    let edits = SupportingTable::find(cluster, table, SITE_EDITS)?;
+    let name = identifier(&edits.name);
+    let mut condition = format!("site_id::text = {}", literal(site));
     if let Some(from) = from {
-        edits = format!("{edits} AND from_utc = {}::timestamptz", literal(from));
+        condition = format!("{condition} AND from_utc = {}::timestamptz", literal(from));
     }
-    let count = match cluster.schema(&name)? {
-        Some(_) => cluster.run(format!("SELECT site_id FROM {edits}")).await?.len(),
-        None => 0,
-    };
+    let count = if edits.exists() { cluster.count(&format!("{name} WHERE {condition}")).await? } else { 0 };
     if count == 0 {
-        return Err(C::invalid(format!("site {site:?} has no such edit in {name}")));
+        return Err(OperationError::NoSuchEdit { table: edits.name, site: site.to_owned() });
     }
-    cluster.run(format!("DELETE FROM {edits}")).await?;
+    if list(cluster, table, Some(site)).await?.iter().any(|site| site.site_status == SiteStatus::Private.name()) {
+        let properties = "site_name = NULL, latitude = NULL, longitude = NULL";
+        cluster.execute(format!("UPDATE {name} SET {properties} WHERE {condition}")).await?;
+        condition = format!("{condition} AND site_status IS NULL");
+    }
+    cluster.execute(format!("DELETE FROM {name} WHERE {condition}")).await?;
     Ok(count)
 }
 
-/// Returns the [`COLUMNS`] that all sites have now, or the one with the ID `site`. It includes sites without readings.
+/// Returns all sites, or the one with the ID `site`. It includes sites without readings.
 ///
 /// # Errors
-/// Fails if the table has no views.
-pub async fn list<C: Cluster>(cluster: &C, table: &str, site: Option<&str>) -> Result<Vec<Vec<String>>, C::Error> {
-    schema_with_views(cluster, table)?;
-    let condition = site.map_or("true".to_owned(), |site| format!("site_id = {}", literal(site)));
-    let properties = "site_id::text AS site_id, site_name::text AS site_name, latitude, longitude, site_status";
-    let [name, north, east, status] = ["site_name", "latitude", "longitude", "site_status"]
-        .map(|column| format!("coalesce(described.{column}, measured.{column})"));
+/// Fails if the network has no views.
+pub async fn list(cluster: &dyn Cluster, table: &str, site: Option<&str>) -> Result<Vec<Site>> {
     let sql = format!(
-        "SELECT coalesce(described.site_id, measured.site_id) AS id, {name} AS name, {north} AS north, {east} AS east,
-            coalesce({status}, '{OUTDOOR}') AS status, since_utc, last_seen
-        FROM (
-            SELECT DISTINCT ON (site_id) * FROM (SELECT {properties}, last_seen FROM {} WHERE {condition}) AS sources
-            ORDER BY site_id, last_seen DESC NULLS LAST
-        ) AS measured
-        FULL JOIN (SELECT {properties}, since_utc FROM {} WHERE {condition}) AS described
-            ON described.site_id = measured.site_id
-        ORDER BY id",
-        view(table, "sites"),
-        view(table, "site_details"),
+        "SELECT site_id, site_name, latitude, longitude, site_status, is_public, since_utc, first_utc, last_seen,
+            parameters
+        FROM {} WHERE {} ORDER BY site_id",
+        Tables::find(cluster, table)?.view("site_states"),
+        site.map_or("true".to_owned(), |site| format!("site_id = {}", literal(site))),
     );
-    cluster.run(sql).await
+    cluster.rows(sql).await
 }
 
-/// Returns the ID of the site that a user has named.
+/// Returns the ID of the site that has this ID, or else this name now, ignoring case. It need not have readings.
 ///
 /// # Errors
-/// Fails if the table has no views, or as [`choose`] does.
-pub async fn resolve<C: Cluster>(cluster: &C, table: &str, name_or_id: &str) -> Result<String, C::Error> {
-    schema_with_views(cluster, table)?;
-    let ids = first_column(cluster.run(resolve_sql(table, name_or_id)).await?);
-    choose(table, name_or_id, ids.into_iter().map(|id| (id, None)).collect()).map_err(C::invalid)
-}
-
-/// Selects `site_id` and `site_name` of the site with this ID, or else of the sites that have this name now, ignoring
-/// case. A site need not have readings.
-pub fn resolve_sql(table: &str, name_or_id: &str) -> String {
+/// Fails if the network has no views, or unless exactly one site matches.
+pub async fn resolve(cluster: &dyn Cluster, table: &str, name_or_id: &str) -> Result<String> {
     let given = literal(name_or_id);
-    let [measured, described] = ["sites", "site_details"].map(|suffix| {
-        format!("SELECT site_id::text AS site_id, site_name::text AS site_name FROM {}", view(table, suffix))
-    });
-    format!(
-        "SELECT site_id, site_name FROM (
-            SELECT site_id, max(site_name) AS site_name, rank() OVER (ORDER BY site_id <> {given}) AS preference
-            FROM ({measured} UNION ALL {described}) AS known
-            WHERE site_id = {given} OR lower(trim(site_name)) = lower(trim({given})) GROUP BY site_id
-        ) AS matching WHERE preference = 1 ORDER BY site_id"
-    )
+    let sql = format!(
+        "SELECT site_id FROM {} WHERE site_id = {given} OR lower(trim(site_name)) = lower(trim({given})) ORDER BY 1",
+        Tables::find(cluster, table)?.view("site_states")
+    );
+    choose(table, name_or_id.to_owned(), cluster.values(sql).await?)
 }
 
-/// Returns the ID in the one row of [`resolve_sql`].
-///
-/// # Errors
-/// Returns a message if there is no row, or if there are several.
-pub fn choose(table: &str, name_or_id: &str, rows: Vec<(String, Option<String>)>) -> Result<String, String> {
-    let mut ids: Vec<String> = rows.into_iter().map(|(id, _)| id).collect();
-    if ids.len() > 1 {
-        return Err(format!("{} sites are named {name_or_id:?}; use one of the IDs {}", ids.len(), enumerate(&ids)));
+fn choose(table: &str, given: String, mut ids: Vec<String>) -> Result<String> {
+    if ids.contains(&given) {
+        return Ok(given);
     }
-    ids.pop()
-        .ok_or_else(|| format!("table {table} has no site {name_or_id:?}; list its sites with `overlay site {table}`"))
+    if ids.len() > 1 {
+        return Err(OperationError::AmbiguousSite { name: given, ids });
+    }
+    ids.pop().ok_or_else(|| OperationError::UnknownSite { table: table.to_owned(), site: given })
 }
 
 /// Parses `LATITUDE,LONGITUDE` in degrees.
 ///
 /// # Errors
-/// Returns a message if that is not a position, or is 0, 0, which the views take for none.
-pub fn parse_position(text: &str) -> Result<[f64; 2], String> {
+/// Fails if that is not a position, or is 0, 0, which the views take for none.
+pub fn parse_position(text: &str) -> Result<[f64; 2], PositionError> {
     let numbers: Vec<_> = text.split(',').map(|number| number.trim().parse::<f64>()).collect();
-    let [Ok(north), Ok(east)] = numbers[..] else {
-        return Err("expected degrees north and east, as in 42.19,-122.71".to_owned());
-    };
+    let [Ok(north), Ok(east)] = numbers[..] else { return Err(PositionError::Malformed) };
+    check_position([north, east])?;
+    Ok([north, east])
+}
+
+fn check_position([north, east]: [f64; 2]) -> Result<(), PositionError> {
     if !(-90.0..=90.0).contains(&north) || !(-180.0..=180.0).contains(&east) {
-        return Err("the latitude comes first and must be within ±90 degrees, and the longitude within ±180".to_owned());
+        return Err(PositionError::OutOfRange);
     }
     if north == 0.0 && east == 0.0 {
-        return Err("0,0 stands for an unknown position".to_owned());
+        return Err(PositionError::Origin);
     }
-    Ok([north, east])
+    Ok(())
 }
 
 /// A mistake in a table that describes sites.
@@ -179,12 +202,12 @@ pub struct Problem {
 
 /// Finds contradictory rows and ignored statuses in the declared table of sites of `table`, and unknown statuses there
 /// and in its edits.
-pub async fn problems<C: Cluster>(cluster: &C, table: &str) -> Result<Vec<Problem>, C::Error> {
+pub async fn problems(cluster: &dyn Cluster, table: &str) -> Result<Vec<Problem>> {
     let mut problems = Vec::new();
-    for sites in site_tables(cluster, table)? {
+    for sites in Tables::find(cluster, table)?.site_tables(cluster)? {
         let name = &sites.name;
         if sites.edited.is_none() {
-            let ids = first_column(cluster.run(sites.contradictions()).await?);
+            let ids: Vec<String> = cluster.values(sites.contradictions()).await?;
             if !ids.is_empty() {
                 problems.push(Problem {
                     text: format!("{name} has contradictory rows for these sites of {table}: {}", enumerate(&ids)),
@@ -205,7 +228,7 @@ pub async fn problems<C: Cluster>(cluster: &C, table: &str) -> Result<Vec<Proble
             });
         }
         if sites.properties.status.is_some() {
-            let words = first_column(cluster.run(sites.unknown_statuses()).await?);
+            let words: Vec<String> = cluster.values(sites.unknown_statuses()).await?;
             if !words.is_empty() {
                 problems.push(Problem {
                     text: format!("these statuses in {name} are unknown, and count as private: {}", enumerate(&words)),
@@ -217,25 +240,12 @@ pub async fn problems<C: Cluster>(cluster: &C, table: &str) -> Result<Vec<Proble
     Ok(problems)
 }
 
-/// Returns the tables that describe the sites of `table`, of those that exist.
-pub(crate) fn site_tables<C: Cluster>(cluster: &C, table: &str) -> Result<Vec<SiteTable>, C::Error> {
-    let readings = schema_with_views(cluster, table)?;
-    let edits = site_edits::table_name(table);
-    let mut tables = Vec::new();
-    for name in readings.sites_table().into_iter().chain([edits.as_str()]) {
-        if let Some(schema) = cluster.schema(name)? {
-            tables.push(SiteTable::new(name, schema, readings).map_err(C::invalid)?);
-        }
-    }
-    Ok(tables)
-}
-
 /// Checks that a file can be added to the table `name`, one of `tables`, without repeating sites.
 ///
 /// # Errors
-/// Returns a message if that is a declared table of sites that has rows and no key. Its rows have no order, so the views
+/// Fails if that is a declared table of sites that has rows and no key. Its rows have no order, so the views
 /// could not tell an edited row from the one that it replaces.
-pub fn check_append(name: &str, tables: &[(&str, &TableEntry)]) -> Result<(), String> {
+pub fn check_append(name: &str, tables: &[(&str, &TableEntry)]) -> Result<()> {
     let is_keyless = |version: &TableVersion| !version.schema.has_unique_key && !version.partitions.is_empty();
     if !tables.iter().any(|(table, entry)| *table == name && entry.current().is_some_and(is_keyless)) {
         return Ok(());
@@ -244,30 +254,10 @@ pub fn check_append(name: &str, tables: &[(&str, &TableEntry)]) -> Result<(), St
         let declaration = entry.current().and_then(|version| version.schema.declaration.as_ref());
         let Some(sites) = declaration.and_then(|declaration| declaration.sites.as_ref()) else { continue };
         if sites.table == name && *table != name {
-            return Err(format!(
-                "nothing was added: table {name:?} describes sites and has no key, so an edited row would not replace \
-                 the old one; import the list of all sites with --replace --key {}, after which imports update it",
-                sites.site
-            ));
+            return Err(OperationError::KeylessSites { table: name.to_owned(), key: sites.site.clone() });
         }
     }
     Ok(())
-}
-
-fn view(table: &str, suffix: &str) -> String {
-    identifier(&format!("{table}_{suffix}"))
-}
-
-fn first_column(rows: Vec<Vec<String>>) -> Vec<String> {
-    rows.into_iter().filter_map(|row| row.into_iter().next()).collect()
-}
-
-fn enumerate(words: &[String]) -> String {
-    if words.len() > NAMED_MAX {
-        format!("{} and {} more", words[..NAMED_MAX].join(", "), words.len() - NAMED_MAX)
-    } else {
-        words.join(", ")
-    }
 }
 
 #[cfg(test)]
@@ -284,11 +274,11 @@ mod tests {
     }
 
     #[test]
-    fn ambiguous_name_lists_at_most_ten_ids() {
-        let rows = |count: usize| Vec::from_iter((1..=count).map(|number| (format!("s{number}"), None)));
-        assert_eq!(choose("air", "Park", rows(1)), Ok("s1".to_owned()));
-        assert!(choose("air", "Park", rows(0)).is_err());
-        assert!(choose("air", "Park", rows(10)).unwrap_err().ends_with("s9, s10"));
-        assert!(choose("air", "Park", rows(11)).unwrap_err().ends_with("s9, s10 and 1 more"));
+    fn an_id_takes_precedence_and_a_name_must_be_unique() {
+        let ids = ["s1", "s2"].map(str::to_owned);
+        assert_eq!(choose("air", "s2".into(), ids.to_vec()).unwrap(), "s2");
+        assert_eq!(choose("air", "Park".into(), ids[..1].to_vec()).unwrap(), "s1");
+        assert!(matches!(choose("air", "Park".into(), ids.to_vec()), Err(OperationError::AmbiguousSite { .. })));
+        assert!(matches!(choose("air", "Park".into(), Vec::new()), Err(OperationError::UnknownSite { .. })));
     }
 }

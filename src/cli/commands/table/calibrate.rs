@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::{Args, ValueEnum};
 use overlay_air_quality::operations::calibration::{
-    self, COLUMNS, Evaluation, Fit, Interval, Period, Precision, Report, Request, SiteReport, Targets, Values,
+    self, Calibration, Evaluation, Fit, Interval, Period, Precision, Report, Request, SiteReport, Targets, Values,
 };
 use overlay_client::Client;
 use overlay_core::calibrations;
@@ -12,17 +12,31 @@ use overlay_core::plural::plural;
 use overlay_core::time_zone::TimeZone;
 use overlay_output::table::TextTable;
 use overlay_output::{Column, escape_markdown, tabulate};
-use serde_json::{Map, Value};
 
 use super::fetch_entries;
-use super::flag::Session;
 use super::report as pages;
+use super::session::{Session, number, text};
 use crate::cli::error::{CliError, Exit};
 use crate::cli::json::to_json;
 use crate::cli::page;
 
-/// The columns of a stored calibration that hold numbers.
-const NUMBER_COLUMNS: [&str; 5] = ["intercept", "slope", "humidity_slope", "raw_min", "raw_max"];
+/// The table of the stored calibrations.
+const STORED_COLUMNS: [Column<Calibration>; 14] = [
+    ("site_id", |row| text(&row.site_id)),
+    ("parameter", |row| text(&row.parameter)),
+    ("from_utc", |row| text(&row.from_utc)),
+    ("to_utc", |row| text(&row.to_utc)),
+    ("model", |row| text(&row.model)),
+    (">intercept", |row| number(row.intercept)),
+    (">slope", |row| number(row.slope)),
+    (">humidity_slope", |row| number(row.humidity_slope)),
+    (">raw_min", |row| number(row.raw_min)),
+    (">raw_max", |row| number(row.raw_max)),
+    ("reference_table", |row| text(&row.reference_table)),
+    ("reference_site", |row| text(&row.reference_site)),
+    ("note", |row| text(&row.note)),
+    ("created_utc", |row| text(&row.created_utc)),
+];
 
 /// The table of a sensor's metrics.
 pub(super) const EVALUATION_COLUMNS: [Column<Evaluation>; 11] = [
@@ -115,7 +129,6 @@ pub async fn run(client: &Client, args: CalibrateArgs) -> Result<Exit, CliError>
         sites: args.sites,
         parameter: args.parameter,
         reference: args.reference,
-        tables: entries.iter().map(|(name, _)| name.clone()).collect(),
         from: args.from,
         to: args.to,
         test_from: args.test_from,
@@ -126,15 +139,14 @@ pub async fn run(client: &Client, args: CalibrateArgs) -> Result<Exit, CliError>
     let cluster = Session { client, time_zone: args.time_zone, entries };
     if !is_comparison {
         let table = &request.table;
-        let rows = calibration::list(&cluster, table, request.parameter.as_deref()).await?;
-        let is_empty = rows.is_empty();
-        print_stored(rows, args.format)?;
-        if is_empty {
+        let rows = cluster.run(calibration::list(&cluster, table, request.parameter.as_deref(), None)).await?;
+        print_stored(&rows, args.format)?;
+        if rows.is_empty() {
             eprintln!("to compare a sensor with a monitor, add --site SITE; `overlay site {table}` lists the sites");
         }
         return Ok(Exit::OK);
     }
-    let report = request.run(&cluster).await?;
+    let report = cluster.run(request.run(&cluster)).await?;
     match args.format {
         Format::Json => println!("{}", to_json(&report)?),
         format => print!("{}", render(&report, format)),
@@ -152,7 +164,7 @@ pub async fn run(client: &Client, args: CalibrateArgs) -> Result<Exit, CliError>
             refusals.push(format!("the calibration of site {} is not stored: {reason}", site.site_id));
         }
     }
-    if request.is_applied && !refusals.is_empty() {
+    if args.apply && !refusals.is_empty() {
         let hint =
             format!("try another period or reference; `overlay calibrate {}` lists those in force", report.table);
         return Err(CliError::new(Exit::FAILED, refusals.join("; ")).hint(hint));
@@ -160,32 +172,19 @@ pub async fn run(client: &Client, args: CalibrateArgs) -> Result<Exit, CliError>
     Ok(Exit::OK)
 }
 
-fn print_stored(rows: Vec<Vec<String>>, format: Format) -> Result<(), CliError> {
-    let summary = plural(rows.len(), "calibration");
+fn print_stored(rows: &[Calibration], format: Format) -> Result<(), CliError> {
     if format == Format::Json {
-        let objects: Vec<Map<String, Value>> = rows.iter().map(|row| stored_object(row)).collect();
-        println!("{}", to_json(&objects)?);
+        println!("{}", to_json(&rows)?);
     } else if !rows.is_empty() {
-        let columns = COLUMNS.into_iter().map(|name| (name.to_owned(), NUMBER_COLUMNS.contains(&name)));
+        let columns = STORED_COLUMNS.iter().map(|(name, _)| (name.replace('>', ""), name.starts_with('>')));
         let mut table = TextTable::from_columns(columns, "use --format json to see everything");
-        rows.into_iter().for_each(|row| table.add_row(row));
+        for row in rows {
+            table.add_row(STORED_COLUMNS.iter().map(|(_, cell)| cell(row)).collect());
+        }
         print!("{}", format.table(table));
     }
-    eprintln!("{summary}");
+    eprintln!("{}", plural(rows.len(), "calibration"));
     Ok(())
-}
-
-fn stored_object(row: &[String]) -> Map<String, Value> {
-    let mut object = Map::new();
-    for (name, cell) in COLUMNS.into_iter().zip(row) {
-        let value = match cell.parse::<f64>() {
-            Ok(number) if NUMBER_COLUMNS.contains(&name) => Value::from(number),
-            _ if cell.is_empty() => Value::Null,
-            _ => Value::from(cell.as_str()),
-        };
-        object.insert(name.to_owned(), value);
-    }
-    object
 }
 
 impl Format {

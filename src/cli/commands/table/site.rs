@@ -2,17 +2,28 @@
 
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
-use overlay_air_quality::operations::site::{self, COLUMNS, Edit, Problem, STATUSES};
+use overlay_air_quality::operations::site::{self, Edit, Problem, STATUSES, Site};
+use overlay_air_quality::operations::tables::network_name;
 use overlay_air_quality::reserved_names::has_views;
 use overlay_client::Client;
 use overlay_cluster::tables::TableEntry;
 use overlay_core::plural::plural;
 use overlay_core::time_zone::TimeZone;
-use overlay_output::table::TextTable;
+use overlay_output::{Column, tabulate};
 
 use super::fetch_entries;
-use super::flag::Session;
+use super::session::{Session, number, text};
 use crate::cli::error::{CliError, Exit};
+
+const COLUMNS: [Column<Site>; 7] = [
+    ("site_id", |row| row.site_id.clone()),
+    ("site_name", |row| text(&row.site_name)),
+    ("latitude", |row| number(row.latitude)),
+    ("longitude", |row| number(row.longitude)),
+    ("site_status", |row| row.site_status.clone()),
+    ("since_utc", |row| text(&row.since_utc)),
+    ("last_seen", |row| text(&row.last_seen)),
+];
 
 #[derive(Debug, Args)]
 #[group(skip)]
@@ -38,7 +49,7 @@ pub struct SiteArgs {
     /// Take SITE as an ID, even if it has no readings yet
     #[arg(long, requires = "edit")]
     add: bool,
-    /// Remove the edits of the site, or with --from those of that time
+    /// Remove the edits of the site, or with --from those of that time; a private site stays private
     #[arg(long, requires = "site", conflicts_with_all = ["edit", "add"])]
     reset: bool,
     /// The time zone of dates and times that state none
@@ -48,25 +59,25 @@ pub struct SiteArgs {
 
 pub async fn run(client: &Client, args: SiteArgs) -> Result<Exit, CliError> {
     let SiteArgs { table, site, name, position, status, from, add, reset, time_zone } = args;
-    let edit = Edit { name, position, status, from };
     let cluster = Session { client, time_zone, entries: fetch_entries(client).await? };
     let site = match site {
-        Some(site) if !add => Some(site::resolve(&cluster, &table, &site).await?),
+        Some(site) if !add => Some(cluster.run(site::resolve(&cluster, &table, &site)).await?),
         site => site,
     };
     if let Some(site) = &site {
+        let edit = Edit { site_id: site.clone(), name, position, status, from };
         if reset {
-            let count = site::reset(&cluster, &table, site, edit.from.as_deref()).await?;
+            let count = cluster.run(site::reset(&cluster, &table, site, edit.from.as_deref())).await?;
             eprintln!("removed {} of site {site}", plural(count, "edit"));
         } else if !edit.is_empty() {
-            edit.store(&cluster, &table, site).await?;
+            cluster.run(edit.store(&cluster, &table)).await?;
             eprintln!("edited site {site}");
         }
     }
-    let sites = site::list(&cluster, &table, site.as_deref()).await?;
+    let sites = cluster.run(site::list(&cluster, &table, site.as_deref())).await?;
     let count = sites.len();
     if count > 0 {
-        print!("{}", TextTable::new(&COLUMNS).with_rows(sites).render());
+        print!("{}", tabulate(&sites, &COLUMNS).render());
     }
     if site.is_none() {
         eprintln!("{}", plural(count, "site"));
@@ -83,7 +94,8 @@ pub async fn problems(client: &Client, entries: &[(String, TableEntry)]) -> Vec<
     let cluster = Session { client, time_zone: TimeZone::default(), entries: entries.to_vec() };
     let mut problems = Vec::new();
     for (table, entry) in entries {
-        if entry.current().is_some_and(|version| has_views(&version.schema)) {
+        if entry.current().is_some_and(|version| has_views(&version.schema)) && network_name(&cluster, table) == *table
+        {
             problems.extend(site::problems(&cluster, table).await.unwrap_or_default());
         }
     }

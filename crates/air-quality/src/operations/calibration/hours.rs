@@ -2,12 +2,17 @@
 
 use std::fmt;
 
-use overlay_air_rules::calibration::report::format_utc;
+use overlay_air_rules::calibration::report::{Sensor, format_utc};
 use overlay_air_rules::calibration::statistics::Series;
 use overlay_air_rules::calibration::targets::US_CELSIUS;
-use overlay_air_rules::units::convert;
+use overlay_air_rules::units::{UnitError, convert, convert_unit};
+use overlay_core::Date;
+use serde::Deserialize;
 
-use crate::sql_text::{identifier, literal};
+use crate::operations::cluster::Cluster;
+use crate::operations::error::{OperationError, Result};
+use crate::operations::tables::view;
+use crate::sql_text::literal;
 
 /// The maximum number of hours that are read for one site: two years.
 pub const HOURS_MAX: usize = 731 * 24;
@@ -20,7 +25,8 @@ pub struct Window {
 }
 
 /// A row of `TABLE_checked` that has passed the checks.
-#[derive(Debug, Default)]
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
 pub struct Hour {
     pub utc_s: i64,
     /// The seconds by which local standard time is ahead of UTC.
@@ -28,14 +34,31 @@ pub struct Hour {
     pub uncalibrated: Option<f64>,
     pub value: Option<f64>,
     pub is_calibrated: bool,
-    /// Latitude and longitude in degrees.
-    pub position: Option<(f64, f64)>,
+    /// Degrees north and east.
+    pub latitude: Option<f64>,
+    pub longitude: Option<f64>,
     /// Empty if it is unknown.
     pub unit: String,
     pub source: String,
 }
 
 impl Window {
+    /// Parses two times as [`parse_time`] does, except that `to` includes a date.
+    ///
+    /// # Errors
+    /// Fails if a time is malformed, or the period is empty.
+    pub async fn parse(cluster: &dyn Cluster, from: Option<&str>, to: Option<&str>) -> Result<Window> {
+        let next_day = to.and_then(|text| text.parse::<Date>().ok()).map(|date| date.next().to_string());
+        let from_s = parse_time(cluster, from).await?;
+        let to_s = parse_time(cluster, next_day.as_deref().or(to)).await?;
+        if let Some((from_s, to_s)) = from_s.zip(to_s)
+            && from_s >= to_s
+        {
+            return Err(OperationError::EmptyRange { from: format_utc(from_s), to: format_utc(to_s) });
+        }
+        Ok(Window { from_s, to_s })
+    }
+
     /// Returns the SQL condition on the column `utc`.
     pub fn condition(&self) -> String {
         let mut condition = "true".to_owned();
@@ -64,65 +87,99 @@ impl fmt::Display for Window {
     }
 }
 
-/// Returns the name of a table's checked view, for SQL.
-pub fn checked_view(table: &str) -> String {
-    identifier(&format!("{table}_checked"))
+/// Converts a date, a time or `now` to seconds since 1970. It is in the session time zone unless it states one.
+pub async fn parse_time(cluster: &dyn Cluster, text: Option<&str>) -> Result<Option<i64>> {
+    let instant = match text {
+        None => return Ok(None),
+        Some("now") => "now()".to_owned(),
+        Some(text) => format!("{}::timestamptz", literal(text)),
+    };
+    cluster.value(format!("SELECT to_unixtime({instant})")).await
 }
 
-/// Returns the statement that selects the input of [`parse`].
-pub fn statement(table: &str, site_id: &str, parameter: &str, window: Window) -> String {
-    format!(
+/// Reads the hours of a site in order of time.
+///
+/// # Errors
+/// Fails if there are more than [`HOURS_MAX`].
+pub async fn read(
+    cluster: &dyn Cluster,
+    table: &str,
+    site_id: &str,
+    parameter: &str,
+    window: Window,
+) -> Result<Vec<Hour>> {
+    let hours = read_latest(cluster, table, site_id, parameter, window).await?;
+    check_count(site_id, hours.len())?;
+    Ok(hours)
+}
+
+/// Acts as [`read`], but of too many hours returns the latest [`HOURS_MAX`] and one more.
+pub async fn read_latest(
+    cluster: &dyn Cluster,
+    table: &str,
+    site_id: &str,
+    parameter: &str,
+    window: Window,
+) -> Result<Vec<Hour>> {
+    let sql = format!(
         "SELECT to_unixtime(utc) AS utc_s, to_unixtime(local_time) - to_unixtime(utc) AS offset_s, uncalibrated, value,
-            calibration, latitude, longitude, unit, source
+            calibration IS NOT NULL AS is_calibrated, latitude, longitude, unit, source
         FROM {} WHERE site_id = {} AND parameter = {} AND {} AND uncalibrated IS NOT NULL
-        ORDER BY utc_s, source, unit LIMIT {}",
-        checked_view(table),
+        ORDER BY utc_s DESC, source DESC, unit DESC LIMIT {}",
+        view(table, "checked"),
         literal(site_id),
         literal(parameter),
         window.condition(),
         HOURS_MAX + 1
-    )
+    );
+    let mut hours = cluster.rows(sql).await?;
+    hours.reverse();
+    Ok(hours)
 }
 
-/// Converts the rows of a [`statement`]. Returns `None` if there are more than [`HOURS_MAX`].
-pub fn parse(rows: &[Vec<String>]) -> Option<Vec<Hour>> {
-    (rows.len() <= HOURS_MAX).then(|| rows.iter().filter_map(|row| parse_row(row)).collect())
+fn check_count(site_id: &str, hours: usize) -> Result<()> {
+    if hours > HOURS_MAX {
+        return Err(OperationError::TooManyHours { site: site_id.to_owned(), max: HOURS_MAX });
+    }
+    Ok(())
 }
 
-fn parse_row(row: &[String]) -> Option<Hour> {
-    let [utc_s, offset_s, uncalibrated, value, calibration, latitude, longitude, unit, source] = row else {
-        return None;
-    };
-    Some(Hour {
-        utc_s: utc_s.parse().ok()?,
-        offset_s: offset_s.parse().unwrap_or(0),
-        uncalibrated: number(uncalibrated),
-        value: number(value),
-        is_calibrated: !calibration.is_empty(),
-        position: number(latitude).zip(number(longitude)),
-        unit: unit.clone(),
-        source: source.clone(),
-    })
+/// Returns the latest position in degrees north and east.
+pub fn position(hours: &[Hour]) -> Option<(f64, f64)> {
+    hours.iter().rev().find_map(|hour| hour.latitude.zip(hour.longitude))
 }
 
-/// Parses a cell. NULL, NaN and infinity are missing values.
-pub fn number(cell: &str) -> Option<f64> {
-    cell.parse::<f64>().ok().filter(|value| value.is_finite())
+/// Converts the hours of a site to the unit of the latest one.
+pub fn sensor(site_id: &str, parameter: &str, hours: &[Hour]) -> Result<Sensor, UnitError> {
+    let unit = hours.last().map(|hour| hour.unit.clone()).unwrap_or_default();
+    let raw = series(hours, |hour| hour.uncalibrated, parameter, &unit)?;
+    let mut in_force = Series::new();
+    if hours.iter().any(|hour| hour.is_calibrated) {
+        in_force = series(hours, |hour| hour.value, parameter, &unit)?;
+    }
+    let offset_s = hours.last().map_or(0, |hour| hour.offset_s);
+    Ok(Sensor { site_id: site_id.to_owned(), unit, offset_s, raw, in_force, ..Sensor::default() })
 }
 
 /// Returns one column of the hours in `unit`. Of several sources for an hour, the first with a value is used.
 ///
 /// # Errors
 /// Fails if a unit cannot be converted. An unknown unit is assumed to be the other one.
-pub fn series(hours: &[Hour], column: fn(&Hour) -> Option<f64>, parameter: &str, unit: &str) -> Result<Series, String> {
+pub fn series(
+    hours: &[Hour],
+    column: fn(&Hour) -> Option<f64>,
+    parameter: &str,
+    unit: &str,
+) -> Result<Series, UnitError> {
     let mut series = Series::new();
     for hour in hours {
         let Some(value) = column(hour) else { continue };
-        let converted = match (hour.unit.as_str(), unit) {
-            (from, to) if from == to || from.is_empty() || to.is_empty() => value,
-            ("C", "F") => value * 1.8 + 32.0,
-            ("F", "C") => (value - 32.0) / 1.8,
-            (from, to) => convert(parameter, value, from.parse()?, to.parse()?, Some(celsius(&hour.source)))?,
+        let converted = if hour.unit == unit || hour.unit.is_empty() || unit.is_empty() {
+            value
+        } else if let Some(scaled) = convert_unit(value, &hour.unit, unit) {
+            scaled
+        } else {
+            convert(parameter, value, hour.unit.parse()?, unit.parse()?, Some(celsius(&hour.source)))?
         };
         series.entry(hour.utc_s).or_insert(converted);
     }
@@ -138,23 +195,17 @@ fn celsius(source: &str) -> f64 {
 mod tests {
     use super::*;
 
-    fn row(text: &str) -> Vec<String> {
-        text.split(',').map(str::to_owned).collect()
-    }
-
     #[test]
     fn reads_two_years_and_no_more() {
-        let mut rows = vec![row("0,0,1.0,1.0,,,,PPB,import"); HOURS_MAX];
-        assert_eq!(parse(&rows).unwrap().len(), HOURS_MAX);
-        rows.push(rows[0].clone());
-        assert!(parse(&rows).is_none());
+        assert!(check_count("s1", HOURS_MAX).is_ok());
+        assert!(check_count("s1", HOURS_MAX + 1).is_err());
     }
 
     #[test]
-    fn omits_values_that_are_not_finite_and_repeated_hours() {
-        let rows = ["0,0,1,NaN,,,,,a", "0,0,1,2.5,,,,,b", "0,0,1,3,,,,,c", "3600,0,1,inf,,,,,a", "7200,,1,,,,,,a"];
-        let hours = parse(&rows.map(row)).unwrap();
-        assert_eq!(series(&hours, |hour| hour.value, "PM2.5", "UG/M3"), Ok(Series::from([(0, 2.5)])));
+    fn omits_missing_values_and_repeated_hours() {
+        let rows = [(0, None), (0, Some(2.5)), (0, Some(3.0)), (3600, None)];
+        let hours = rows.map(|(utc_s, value)| Hour { utc_s, value, ..Hour::default() });
+        assert_eq!(series(&hours, |hour| hour.value, "PM2.5", "UG/M3").unwrap(), Series::from([(0, 2.5)]));
     }
 
     #[test]

@@ -1,13 +1,12 @@
 //! Finds the reference for a sensor: the named site, or the nearest agency monitor that has data in the period.
 
 use overlay_air_rules::calibration::report::{PAIRS_MIN, Reference};
-use overlay_core::TableSchema;
 
-use super::hours::{Window, checked_view, number};
-use super::{Request, non_empty};
-use crate::model::layout::has_views;
-use crate::operations::cluster::{Cluster, schema_with_views};
+use super::hours::Window;
+use crate::operations::cluster::Cluster;
+use crate::operations::error::{OperationError, Result};
 use crate::operations::site;
+use crate::operations::tables::{Tables, network_name, view};
 use crate::sql_text::literal;
 
 /// The distance beyond which a reference causes a warning. It is the largest extent of the neighbourhood scale, on which
@@ -16,7 +15,10 @@ const FAR_KM: f64 = 4.0;
 
 /// The search for the reference of one sensor.
 pub struct Search<'a> {
-    pub request: &'a Request,
+    /// The sensor's network.
+    pub network: &'a str,
+    /// `TABLE` or `TABLE:SITE`, if the user has named the reference.
+    pub named: Option<&'a str>,
     pub parameter: &'a str,
     /// The IDs of the sites that are being calibrated, which are never a reference.
     pub own_sites: &'a [String],
@@ -31,31 +33,23 @@ impl Search<'_> {
     ///
     /// # Errors
     /// Fails if no site qualifies, or if several do and their distances are unknown.
-    pub async fn run<C: Cluster>(&self, cluster: &C, warnings: &mut Vec<String>) -> Result<Reference, C::Error> {
-        let candidates = match &self.request.reference {
+    pub async fn run(&self, cluster: &dyn Cluster, warnings: &mut Vec<String>) -> Result<Reference> {
+        let candidates = match self.named {
             Some(name) => self.named(cluster, name).await?,
             None => self.agencies(cluster, warnings).await,
         };
         if candidates.is_empty() {
-            let subject = match &self.request.reference {
-                Some(name) => format!("the reference {name} has no other site with"),
-                None => "no agency monitor has".to_owned(),
-            };
-            return Err(C::invalid(format!(
-                "{subject} at least {} usable hours of {} in the sensor's period, {}; import a monitor's data for that \
-                 period, or name a reference with --reference TABLE:SITE",
-                2 * PAIRS_MIN,
-                self.parameter,
-                self.window
-            )));
+            return Err(OperationError::NoReference {
+                named: self.named.map(str::to_owned),
+                parameter: self.parameter.to_owned(),
+                period: self.window.to_string(),
+            });
         }
-        let reference = nearest(candidates).map_err(|mut message| {
-            if self.position.is_none() {
-                let table = &self.request.table;
-                message += &format!(", or place the sensor with `overlay site {table} SITE --position LAT,LON`");
-            }
-            C::invalid(message)
-        })?;
+        let reference = match nearest(candidates) {
+            Some(reference) => reference,
+            None if self.position.is_some() => return Err(OperationError::UnplacedReferences),
+            None => return Err(OperationError::UnplacedSensor { table: self.network.to_owned() }),
+        };
         match reference.distance_km {
             Some(km) if km > FAR_KM => {
                 warnings.push(format!("the reference is {km:.1} km away, so it may measure other air"));
@@ -70,22 +64,22 @@ impl Search<'_> {
     }
 
     /// Returns the candidates for `TABLE` or `TABLE:SITE`.
-    async fn named<C: Cluster>(&self, cluster: &C, name: &str) -> Result<Vec<Reference>, C::Error> {
+    async fn named(&self, cluster: &dyn Cluster, name: &str) -> Result<Vec<Reference>> {
         let (table, site) = name.split_once(':').map_or((name, None), |(table, site)| (table, Some(site)));
-        schema_with_views(cluster, table)?;
+        Tables::find(cluster, table)?;
         let Some(site) = site else { return self.candidates(cluster, table, "true").await };
         let site_id = site::resolve(cluster, table, site).await?;
-        if table == self.request.table && self.own_sites.contains(&site_id) {
-            return Err(C::invalid(format!("site {site_id} cannot be its own reference; name another one")));
+        if network_name(cluster, table) == self.network && self.own_sites.contains(&site_id) {
+            return Err(OperationError::OwnReference(site_id));
         }
         self.candidates(cluster, table, &format!("site_id = {}", literal(&site_id))).await
     }
 
-    /// Returns the candidates of all tables. A table that fails must not prevent the use of the others.
-    async fn agencies<C: Cluster>(&self, cluster: &C, warnings: &mut Vec<String>) -> Vec<Reference> {
+    /// Returns the candidates of all networks. One that fails must not prevent the use of the others.
+    async fn agencies(&self, cluster: &dyn Cluster, warnings: &mut Vec<String>) -> Vec<Reference> {
         let mut candidates = Vec::new();
-        for table in &self.request.tables {
-            if !matches!(cluster.schema(table), Ok(Some(schema)) if may_have_agency_data(schema)) {
+        for table in cluster.table_names() {
+            if !Tables::find(cluster, table).is_ok_and(|tables| tables.name == table && tables.may_have_monitors()) {
                 continue;
             }
             match self.candidates(cluster, table, "is_agency").await {
@@ -97,56 +91,37 @@ impl Search<'_> {
     }
 
     /// Returns the best two sites of a table that satisfy a SQL condition. The second shows that there is a choice.
-    async fn candidates<C: Cluster>(
-        &self,
-        cluster: &C,
-        table: &str,
-        condition: &str,
-    ) -> Result<Vec<Reference>, C::Error> {
-        let distance = match self.position {
-            Some((latitude, longitude)) => {
-                format!("distance_km(latitude, longitude, '{latitude}'::float8, '{longitude}'::float8)")
-            }
-            None => "NULL::float8".to_owned(),
-        };
+    async fn candidates(&self, cluster: &dyn Cluster, table: &str, condition: &str) -> Result<Vec<Reference>> {
+        let distance = distance_sql(self.position);
         let mut condition = format!("{condition} AND {}", self.window.condition());
-        if table == self.request.table {
+        if network_name(cluster, table) == self.network {
             let own_sites: Vec<String> = self.own_sites.iter().map(|site| literal(site)).collect();
             condition += &format!(" AND site_id NOT IN ({})", own_sites.join(", "));
         }
         let sql = format!(
-            "SELECT site_id, max(site_name::text) AS name, min({distance}) AS km, bool_or(is_agency) AS of_agency
+            r#"SELECT {} AS "table", site_id, max(site_name::text) AS site_name, min({distance}) AS distance_km,
+                bool_or(is_agency) AS is_agency
             FROM {} WHERE parameter = {} AND {condition} AND value IS NOT NULL
-            GROUP BY site_id HAVING count(*) >= {} ORDER BY of_agency DESC, km NULLS LAST, site_id LIMIT 2",
-            checked_view(table),
+            GROUP BY site_id HAVING count(*) >= {} ORDER BY 5 DESC, distance_km NULLS LAST, site_id LIMIT 2"#,
+            literal(table),
+            view(table, "checked"),
             literal(self.parameter),
             2 * PAIRS_MIN
         );
-        let mut candidates = Vec::new();
-        for row in cluster.run(sql).await? {
-            if let [site_id, name, km, is_agency] = row.as_slice() {
-                candidates.push(Reference {
-                    table: table.to_owned(),
-                    site_id: site_id.clone(),
-                    site_name: non_empty(name),
-                    distance_km: number(km),
-                    is_agency: is_agency == "true",
-                });
-            }
-        }
-        Ok(candidates)
+        cluster.rows(sql).await
     }
 }
 
-fn may_have_agency_data(schema: &TableSchema) -> bool {
-    match &schema.declaration {
-        Some(declaration) => declaration.is_checked,
-        None => has_views(schema),
+/// Returns the SQL for the kilometres between a row of a view and a position, which is NULL if either is unknown.
+pub fn distance_sql(position: Option<(f64, f64)>) -> String {
+    match position {
+        Some((north, east)) => format!("distance_km(latitude, longitude, '{north}'::float8, '{east}'::float8)"),
+        None => "NULL::float8".to_owned(),
     }
 }
 
 /// Returns the only candidate or the nearest one. If any is an agency's, the others are ignored.
-fn nearest(mut candidates: Vec<Reference>) -> Result<Reference, String> {
+fn nearest(mut candidates: Vec<Reference>) -> Option<Reference> {
     if candidates.iter().any(|candidate| candidate.is_agency) {
         candidates.retain(|candidate| candidate.is_agency);
     }
@@ -154,10 +129,7 @@ fn nearest(mut candidates: Vec<Reference>) -> Result<Reference, String> {
         candidates.retain(|candidate| candidate.distance_km.is_some());
     }
     candidates.sort_by(|left, right| left.distance_km.unwrap_or(0.0).total_cmp(&right.distance_km.unwrap_or(0.0)));
-    candidates.into_iter().next().ok_or_else(|| {
-        "the nearest reference is unknown, because the sites lack coordinates; name one with --reference TABLE:SITE"
-            .to_owned()
-    })
+    candidates.into_iter().next()
 }
 
 #[cfg(test)]
@@ -171,7 +143,7 @@ mod tests {
             is_agency,
             ..Reference::default()
         });
-        nearest(candidates.collect()).ok().map(|reference| reference.site_id)
+        nearest(candidates.collect()).map(|reference| reference.site_id)
     }
 
     #[test]

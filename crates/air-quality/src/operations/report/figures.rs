@@ -10,10 +10,10 @@ use overlay_core::Date;
 use overlay_core::air_index::AirIndex;
 use overlay_core::aqi::Standard;
 
-use super::Request;
 use super::area::is_wide;
-use super::rows::{Adjustments, DayRow, HourGroup, Origin};
-use crate::operations::calibration::format_utc;
+use super::request::Request;
+use super::rows::{Adjustments, DayRow, HiddenSite, HourGroup, Origin};
+use crate::operations::calibration::{Calibration, format_utc};
 
 /// The share of the rated days that a site must complete to be ranked, as for a quarter in 40 CFR 50, appendix N.
 const RANKED_PERCENT_MIN: usize = 75;
@@ -299,25 +299,25 @@ impl Report {
         // Times in UTC sort as their text does, and an empty one is no limit.
         let touches_month = |from: &str, to: &str| from < end && (to.is_empty() || to > start);
         for row in &adjustments.flags {
-            if let [site_id, _, from, to, reason, channel] = row.as_slice()
-                && let Some(label) = labels.get(site_id.as_str())
+            let [site_id, from, to, reason, channel] =
+                [&row.site_id, &row.from_utc, &row.to_utc, &row.reason, &row.channel].map(or_empty);
+            if let Some(label) = labels.get(site_id)
                 && touches_month(from, to)
             {
                 // A channel may be the ID of a monitor.
-                let [channel, reason] =
-                    if is_anonymous { ["", "withheld"] } else { [channel.as_str(), reason.as_str()] };
-                self.flags.push([*label, channel, from.as_str(), to.as_str(), reason].map(str::to_owned));
+                let [channel, reason] = if is_anonymous { ["", "withheld"] } else { [channel, reason] };
+                self.flags.push([*label, channel, from, to, reason].map(str::to_owned));
             }
         }
         labels.insert("", "All sites");
         for row in &adjustments.calibrations {
-            if let [site_id, _, from, to, model, intercept, slope, humidity, _, _, table, site, ..] = row.as_slice()
-                && let Some(label) = labels.get(site_id.as_str())
+            let [site_id, from, to, table, site] =
+                [&row.site_id, &row.from_utc, &row.to_utc, &row.reference_table, &row.reference_site].map(or_empty);
+            if let Some(label) = labels.get(site_id)
                 && touches_month(from, to)
             {
-                let model = if model == "linear" { equation(intercept, slope, humidity) } else { model.clone() };
-                let reference = if is_anonymous || site.is_empty() { table.clone() } else { format!("{table}:{site}") };
-                self.calibrations.push([(*label).to_owned(), from.clone(), to.clone(), model, reference]);
+                let reference = if is_anonymous || site.is_empty() { table } else { &format!("{table}:{site}") };
+                self.calibrations.push([*label, from, to, &describe_model(row), reference].map(str::to_owned));
             }
         }
     }
@@ -381,10 +381,8 @@ fn omit_by_status(
     for origin in hours.iter().map(|group| &group.origin).chain(days.iter().map(|row| &row.origin)) {
         hide(&origin.site_id, &origin.site_status);
     }
-    for row in &adjustments.hidden_sites {
-        if let [site_id, status] = row.as_slice() {
-            hide(site_id, status);
-        }
+    for HiddenSite { site_id, site_status } in &adjustments.hidden_sites {
+        hide(site_id, site_status);
     }
     let mut omitted = BTreeMap::new();
     for DayRow { origin, .. } in days.iter() {
@@ -474,11 +472,19 @@ fn mean(values: impl Iterator<Item = f64>) -> Option<f64> {
     (!values.is_empty()).then(|| values.iter().sum::<f64>() / values.len() as f64)
 }
 
-/// Formats a linear model from the cells of its coefficients, which are empty for NULL.
-fn equation(intercept: &str, slope: &str, humidity_slope: &str) -> String {
-    let mut text = format!("{:.4}", intercept.parse::<f64>().unwrap_or(0.0));
-    for (cell, input) in [(slope, "raw"), (humidity_slope, "humidity")] {
-        if let Ok(factor) = cell.parse::<f64>() {
+fn or_empty(text: &Option<String>) -> &str {
+    text.as_deref().unwrap_or_default()
+}
+
+/// Returns the equation of a linear model, or the name of another.
+fn describe_model(calibration: &Calibration) -> String {
+    let model = or_empty(&calibration.model);
+    if model != "linear" {
+        return model.to_owned();
+    }
+    let mut text = format!("{:.4}", calibration.intercept.unwrap_or(0.0));
+    for (factor, input) in [(calibration.slope, "raw"), (calibration.humidity_slope, "humidity")] {
+        if let Some(factor) = factor {
             text += &format!(" {} {:.4} × {input}", if factor < 0.0 { '-' } else { '+' }, factor.abs());
         }
     }
@@ -499,7 +505,16 @@ mod tests {
         };
         let date = Date::new(2024, 6, day).unwrap();
         let statistic = "mean".to_owned();
-        DayRow { origin, date, is_complete: true, value: Some(value), statistic, position: None, distance_km: None }
+        DayRow {
+            origin,
+            date,
+            is_complete: true,
+            value: Some(value),
+            statistic,
+            latitude: None,
+            longitude: None,
+            distance_km: None,
+        }
     }
 
     fn june(days: Vec<DayRow>, hours: Vec<HourGroup>, adjustments: &Adjustments, now_s: i64) -> Report {
@@ -521,7 +536,7 @@ mod tests {
             day("indoor now", "outdoor", 1, 900.0),
         ];
         let noon = HourGroup { origin: day("private at noon", "private", 1, 0.0).origin, ..HourGroup::default() };
-        let hidden_sites = vec![vec!["indoor now".to_owned(), "indoor".to_owned()]];
+        let hidden_sites = vec![HiddenSite { site_id: "indoor now".to_owned(), site_status: "indoor".to_owned() }];
         let report = june(days, vec![noon], &Adjustments { hidden_sites, ..Adjustments::default() }, july_s());
         assert_eq!(report.omitted_sites, BTreeMap::from([("indoor", 1), ("private", 1), ("retired", 1)]));
         assert_eq!((report.sites.len(), report.mean(), report.limits[0].any_site_days), (1, Some(10.0), 0));

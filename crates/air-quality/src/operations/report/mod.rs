@@ -1,25 +1,25 @@
 //! The logic of `overlay report`, which summarizes one parameter of a table in one month.
 //!
-//! `rows` reads the checked views, and `figures` computes the [`Report`] from them without I/O. `limits` has the
-//! usual limits, `month` the calendar, and `area` the rules about positions.
+//! `rows` reads the checked views, and `figures` computes the [`Report`] from them without I/O. `area` has the
+//! rules about positions.
 
 mod area;
 mod figures;
+mod request;
 mod rows;
 
-use overlay_air_rules::daily::Rules;
+use overlay_air_rules::HOUR_S;
+use overlay_air_rules::kind::Kind;
 use overlay_air_rules::names::parameter_name;
-use overlay_air_rules::{HOUR_S, month};
 use overlay_core::Date;
-use overlay_core::api::request::Circle;
-use overlay_core::declaration::Term;
-use overlay_core::plural::plural;
-use overlay_core::suggestion::suggestion;
 
 pub use self::figures::{Calibrated, Day, Exceedance, Report, Site};
+pub use self::request::Request;
 use self::rows::Adjustments;
-use super::cluster::{Cluster, schema_with_views};
+use super::cluster::Cluster;
+use super::error::{OperationError, Result};
 use super::site;
+use super::tables::Tables;
 pub use overlay_air_rules::limits::Limit;
 pub use overlay_air_rules::month::{Month, weekday};
 
@@ -28,50 +28,31 @@ const OFFSET_S_MAX: i64 = 14 * HOUR_S;
 /// The number of months with rows in which the default month is sought.
 const CANDIDATES_MAX: usize = 3;
 
-/// The subject of a report.
-#[derive(Debug, Default)]
-pub struct Request {
-    pub table: String,
-    pub parameter: String,
-    /// The names or IDs of the only sites that count; by default all.
-    pub sites: Vec<String>,
-    /// The circle in which a site must also be.
-    pub near: Option<Circle>,
-    /// By default the last month that is over and has readings, or else the present one.
-    pub month: Option<Month>,
-    /// By default those of WHO and the US.
-    pub limits: Vec<Limit>,
-    /// Whether indoor, private and retired sites count too.
-    pub has_all_sites: bool,
-    /// Whether sites are numbered instead of named, and the reasons of flags are withheld.
-    pub is_anonymous: bool,
-}
-
 impl Request {
     /// Reads the month and computes its figures.
     ///
     /// # Errors
     /// Fails if a site is unknown, if the month has no readings of a site that may be shown, if any statement fails
     /// or would be partial, or if flags, calibrations or statuses change meanwhile.
-    pub async fn run<C: Cluster>(mut self, cluster: &C) -> Result<Report, C::Error> {
-        let schema = schema_with_views(cluster, &self.table)?;
+    pub async fn run(mut self, cluster: &dyn Cluster) -> Result<Report> {
+        let tables = Tables::find(cluster, &self.table)?;
+        self.table.clone_from(&tables.name);
         self.parameter = parameter_name(&self.parameter);
-        if Rules::new(&self.parameter, "").is_direction {
-            return Err(C::invalid(format!("{} is a direction, which has no median or limit", self.parameter)));
+        if Kind::of(&self.parameter, "") == Kind::Direction {
+            return Err(OperationError::Direction(self.parameter));
         }
         for site in &mut self.sites {
             *site = site::resolve(cluster, &self.table, site).await?;
         }
-        let clock = cluster.run("SELECT to_unixtime(now())".to_owned()).await?;
-        let now_s = clock.iter().flatten().find_map(|cell| cell.parse::<i64>().ok()).unwrap_or(0);
-        let adjustments = rows::adjustments(cluster, &self.table, &self.parameter).await?;
+        let now_s: i64 = cluster.value("SELECT to_unixtime(now())".to_owned()).await?.unwrap_or(0);
+        let adjustments = rows::adjustments(cluster, &tables, &self.parameter).await?;
         let newest = Month::of(Date::from_unix_seconds(now_s + OFFSET_S_MAX).unwrap_or(Date::NONE));
 
         let wanted = self.month.unwrap_or(newest.previous());
         let mut found = self.read(cluster, wanted, &adjustments, now_s).await?;
         let mut stored = Vec::new();
         if found.as_ref().is_none_or(|report| self.month.is_none() && !report.is_over) {
-            stored = rows::months(cluster, &self.table).await?;
+            stored = rows::months(cluster, &tables).await?;
             if self.month.is_none() {
                 for month in fallbacks(&stored, newest) {
                     if month == newest && found.is_some() {
@@ -86,37 +67,35 @@ impl Request {
         }
         let Some(mut report) = found else {
             let month = self.month.or(stored.last().copied()).unwrap_or(wanted);
-            return Err(C::invalid(self.explain_absence(cluster, month, stored).await?));
+            let parameters = rows::parameters(cluster, &self.table, month).await?;
+            stored.retain(|other| *other != month);
+            let Request { table, parameter, .. } = self;
+            return Err(OperationError::EmptyMonth { table, parameter, month, parameters, months: stored });
         };
         if report.sites.is_empty() {
-            return Err(C::invalid(format!(
-                "{} has {} with {} in {}{}, but none is outdoor; pass --all-sites to include them",
-                self.table,
-                plural(report.omitted_sites.values().sum::<usize>(), "site"),
-                self.parameter,
-                report.month,
-                if self.sites.is_empty() && self.near.is_none() { "" } else { " among those chosen" }
-            )));
+            return Err(OperationError::NoOutdoorSites {
+                table: self.table,
+                parameter: self.parameter,
+                month: report.month,
+                count: report.omitted_sites.values().sum(),
+                is_chosen: !self.sites.is_empty() || self.near.is_some(),
+            });
         }
-        if rows::adjustments(cluster, &self.table, &self.parameter).await? != adjustments {
-            return Err(C::invalid("flags, calibrations or sites changed during the report; run it again".to_owned()));
+        if rows::adjustments(cluster, &tables, &self.parameter).await? != adjustments {
+            return Err(OperationError::ConcurrentChange);
         }
-        if let Some(declaration) = schema.declaration.as_deref() {
-            let parameter = Term::Constant(self.parameter);
-            report.is_computed =
-                declaration.values.iter().any(|value| value.parameter == parameter && value.expression.is_some());
-        }
+        report.is_computed = tables.computes(&self.parameter);
         Ok(report)
     }
 
     /// Returns the report of a month, unless it has no readings.
-    async fn read<C: Cluster>(
+    async fn read(
         &self,
-        cluster: &C,
+        cluster: &dyn Cluster,
         month: Month,
         adjustments: &Adjustments,
         now_s: i64,
-    ) -> Result<Option<Report>, C::Error> {
+    ) -> Result<Option<Report>> {
         let mut days = rows::days(cluster, self, month).await?;
         if let Some(circle) = self.near {
             area::keep_within(&mut days, circle.radius_km);
@@ -126,28 +105,6 @@ impl Request {
         }
         let hours = rows::hours(cluster, self, month).await?;
         Ok(Some(Report::new(self, month, days, hours, adjustments, now_s)))
-    }
-
-    /// Returns the message for a month without readings, which names the other parameters or months.
-    async fn explain_absence<C: Cluster>(
-        &self,
-        cluster: &C,
-        month: Month,
-        mut stored: Vec<Month>,
-    ) -> Result<String, C::Error> {
-        let mut message = format!("{} has no readings of {} in {month}", self.table, self.parameter);
-        let parameters = rows::parameters(cluster, &self.table, month).await?;
-        if parameters.contains(&self.parameter) {
-            message += &format!(" at the chosen sites; `overlay site {}` lists the sites and positions", self.table);
-        } else if !parameters.is_empty() {
-            let names: Vec<&str> = parameters.iter().map(String::as_str).collect();
-            message += &format!("; choose a --parameter: {}", suggestion(&self.parameter, &names));
-        }
-        stored.retain(|other| *other != month);
-        if !stored.is_empty() {
-            message += &format!("; choose a --month with rows: {}", month::enumerate(&stored));
-        }
-        Ok(message)
     }
 }
 

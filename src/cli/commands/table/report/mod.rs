@@ -15,7 +15,7 @@ use overlay_core::plural::plural;
 use overlay_core::time_zone::TimeZone;
 
 use super::fetch_listing;
-use super::flag::Session;
+use super::session::Session;
 use crate::cli::error::{CliError, Exit};
 use crate::cli::page::{parse_html_path, write};
 
@@ -72,7 +72,7 @@ pub async fn run(client: &Client, args: ReportArgs) -> Result<Exit, CliError> {
         has_all_sites: args.all_sites,
         is_anonymous: args.anonymous,
     };
-    let report = request.run(&cluster).await?;
+    let report = cluster.run(request.run(&cluster)).await?;
     let mut notices: Vec<&str> = scope.as_deref().into_iter().collect();
     if report.is_wide {
         notices.push(

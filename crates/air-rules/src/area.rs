@@ -1,0 +1,56 @@
+//! Decides whether one median can describe the air of several sites.
+
+/// An area is wide if more than a tenth of its sites are further than this from its centre.
+const RADIUS_KM_MAX: f64 = 50.0;
+/// The length of a degree of latitude on a sphere with the Earth's mean radius.
+const DEGREE_KM: f64 = 111.195;
+
+/// Returns whether sites at these degrees north and east are too far apart to share their air.
+pub fn is_wide(positions: &[(f64, f64)]) -> bool {
+    if positions.is_empty() {
+        return false;
+    }
+    let latitude = median(positions.iter().map(|position| position.0).collect());
+    let longitude = median(positions.iter().map(|position| position.1).collect());
+    let mut remote = 0;
+    for &(north, east) in positions {
+        // The Earth is flat enough at the distance that decides.
+        let east_degrees = (east - longitude + 180.0).rem_euclid(360.0) - 180.0;
+        let km = DEGREE_KM * (north - latitude).hypot(east_degrees * latitude.to_radians().cos());
+        remote += usize::from(km > RADIUS_KM_MAX);
+    }
+    remote * 10 > positions.len()
+}
+
+/// Returns the median of at least one value.
+fn median(mut values: Vec<f64>) -> f64 {
+    values.sort_by(f64::total_cmp);
+    f64::midpoint(values[(values.len() - 1) / 2], values[values.len() / 2])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_area_is_wide_if_more_than_a_tenth_of_its_sites_are_remote() {
+        // At 60° north, a degree of longitude is 55.6 km.
+        for (central, other, expected) in [
+            (8, (60.0, 178.5), true),
+            (9, (60.0, 178.5), false),
+            (8, (60.0, -179.7), false),
+            (8, (60.46, 179.5), true),
+            (8, (60.44, 179.5), false),
+        ] {
+            let mut positions = vec![(60.0, 179.5); central];
+            positions.push(other);
+            assert_eq!(is_wide(&positions), expected, "{central} {other:?}");
+        }
+        assert!(!is_wide(&[]));
+    }
+
+    #[test]
+    fn the_median_of_an_even_number_is_between_the_middle_values() {
+        assert_eq!(median(vec![9.0, 1.0, 4.0, 2.0, 0.0, 20.0]), 3.0);
+    }
+}
