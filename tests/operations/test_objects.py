@@ -130,13 +130,13 @@ class Objects(unittest.TestCase):
     def test_templates_cope_with_gaps_wrong_clocks_units_and_a_table_named_like_a_view(self):
         cluster = self.cluster
         now = int(time.time())
-        lines = [f"odd,sensor=gap{gap} no2=2000,lat=1,lon=1 {now - hour * HOUR_S}" for gap in range(1, 7) for hour in range(12) if hour != gap]
-        lines += [f"odd,sensor=varying no2={hour % 3},lat=1,lon=1 {now - hour * HOUR_S}" for hour in range(12)]
+        lines = [f"odd,sensor=gap{gap},unit=% no2=2000,lat=1,lon=1 {now - hour * HOUR_S}" for gap in range(1, 7) for hour in range(12) if hour != gap]
+        lines += [f"odd,sensor=varying,unit=% no2={hour % 3},lat=1,lon=1 {now - hour * HOUR_S}" for hour in range(12)]
         lines += [f"odd,sensor=ahead o3=1 {now + 400 * 24 * HOUR_S}"]
         lines += [f"odd,sensor=indoor temp=20,o3=0.3,lat=1,lon=1 {now - hour * HOUR_S}" for hour in range(2)]
         lines += ["odd_sites,site_id=x last_seen=1"]
         self.assertEqual(cluster.http(self.address, "/write?precision=s", cluster.admin, "\n".join(lines))[0], 204)
-        declare = "table declare odd --site sensor --latitude lat --longitude lon --value no2=NO2:PERCENT --value temp=TEMP:C".split()
+        declare = "table declare odd --site sensor --latitude lat --longitude lon --value no2 --unit unit --value temp=TEMP:C".split()
         cluster.run(*declare)
         self.add("gas", "--table", "odd", "--aqi", "300")
         self.add("gaps", "--table", "odd", "--stuck", "5h")
@@ -221,7 +221,7 @@ class Objects(unittest.TestCase):
                         open_paths.add(path.replace("{name}", name))
                     if "openapi" not in path:
                         self.assertNotRegex(text, r"elm_street|hill|48\.7812|9\.1812|TEMP|SELECT|(?<!/assets/)readings\b(?! are)", path)
-        static = {"/", "/api/v1/strategies", "/api/v1/openapi.json", "/api/v1/map", "/healthz", "/readyz", "/api/v1/health", "/ping", "/health"}
+        static = {"/", "/api/v1/strategies", "/api/v1/air-rules", "/api/v1/openapi.json", "/api/v1/map", "/healthz", "/readyz", "/api/v1/health", "/ping", "/health"}
         self.assertEqual(open_paths - static, {"/public/air", "/api/v1/public/air", "/api/v1/public/air/hourly.csv"})
 
         self.publish("--grid", "0", "--names")

@@ -29,6 +29,7 @@ pub mod http;
 pub mod json_rows;
 pub mod lines;
 pub mod mqtt;
+pub mod networks;
 pub mod objects;
 pub mod operator;
 pub mod postgres;
@@ -49,6 +50,7 @@ pub struct HttpServices {
     pub operator: Operator,
     pub objects: Arc<dyn objects::ObjectForwarder>,
     pub public: Arc<dyn objects::PublicPages>,
+    pub networks: Arc<dyn networks::NetworkService>,
     pub console: ConsoleFiles,
 }
 

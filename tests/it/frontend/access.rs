@@ -204,15 +204,17 @@ async fn foreign_hosts_without_the_key_reach_only_public_paths() {
             let reply = send_request(address, &get(&format!("{path}?sql=SELECT+1"))).await;
             let is_rejected = reply.status == 403 && reply.text().contains("FOREIGN_HOST");
             let name = path.strip_prefix("/api/v1/").unwrap_or_default();
-            let reads =
-                name.starts_with("quer") || ["snapshot", "events", "tables", "history", "alerts"].contains(&name);
+            let operation = name.strip_suffix("/{name}").unwrap_or_default();
+            let reads = name.starts_with("quer")
+                || ["snapshot", "events", "tables", "history", "alerts"].contains(&name)
+                || ["parameters", "flags", "sites", "calibrations", "comparison"].contains(&operation);
             let needs_key =
                 "tables/{name} undo/{name} declare/{name} publish/{name} alerts/{name} session logs/{name} writes \
                  cancel/{name} control faults load"
                     .split(' ')
                     .any(|route| route == name)
                     || ["/write", "/api/v2/write", "/api/v3/write_lp", "/query"].contains(path)
-                    || name == "test-alert/{name}"
+                    || ["test-alert", "add-flag", "remove-flag", "edit-site"].contains(&operation)
                     || path.contains("/device");
             assert_eq!((is_rejected, reply.status == 401), (reads, needs_key), "{path}: {}", reply.status);
         }

@@ -201,6 +201,11 @@ impl QueryString {
             .ok_or_else(|| Failure::new(Reason::InvalidQuery, format!("the parameter {name} is missing")))
     }
 
+    /// Returns the remaining parameters as an object of strings.
+    pub(super) fn into_json(self) -> serde_json::Value {
+        json!(self.0)
+    }
+
     /// Fails if a parameter was not used.
     pub(super) fn finish(mut self) -> Result<(), Failure> {
         self.0.pop_first().map_or(Ok(()), |(name, value)| Err(invalid_option(&name, &value, &"unexpected parameter")))

@@ -9,8 +9,9 @@
 //! - `byte_ranges` and `retained_results` serve HEAD and Range requests.
 //! - `objects` serves alerts and public pages.
 //! - `tables` lists tables and serves uploads, and `history` lists and reverts their changes.
-//! - `setup` declares and publishes them.
+//! - `setup` declares and publishes them, and `networks` serves their flags, sites and calibrations.
 //! - `line_protocol` serves the clients of InfluxDB, and `devices` those that send JSON or forms.
+//! - `request_repair` corrects the paths that devices send.
 //! - [`basemap`] serves the background of maps.
 //! - `health` checks that all data is available.
 //! - `console` serves the files of the web console, and `cluster` the routes that observe and operate the cluster.
@@ -25,8 +26,10 @@ mod formats;
 mod health;
 mod history;
 pub(crate) mod line_protocol;
+mod networks;
 mod objects;
 mod parameters;
+pub(crate) mod request_repair;
 mod retained_results;
 mod setup;
 mod tables;
@@ -63,6 +66,7 @@ use overlay_transport::statement_outcome::StatementOutcome;
 use serde_json::json;
 use tokio::sync::Semaphore;
 
+use super::networks::NetworkService;
 use super::objects::{ObjectForwarder, PublicPages};
 use super::result_rows::{FrontendBatch, ResultRowReader, conversion_failure, prefetch_one};
 use super::{ConsoleFiles, HttpServices, Imports, Operator, Service, with_idempotency_key};
@@ -95,6 +99,7 @@ struct HttpFrontend {
     operator: Operator,
     objects: Arc<dyn ObjectForwarder>,
     public: Arc<dyn PublicPages>,
+    networks: Arc<dyn NetworkService>,
     console: ConsoleFiles,
     uses_tls: bool,
     event_streams: Arc<Semaphore>,
@@ -105,13 +110,14 @@ struct HttpFrontend {
 
 /// Builds the router.
 pub fn routes(service: Service, imports: Imports, services: HttpServices, uses_tls: bool) -> Router {
-    let HttpServices { operator, objects, public, console } = services;
+    let HttpServices { operator, objects, public, networks, console } = services;
     let frontend = Arc::new(HttpFrontend {
         service,
         imports,
         operator,
         objects,
         public,
+        networks,
         console,
         uses_tls,
         event_streams: Arc::new(Semaphore::new(EVENT_STREAMS_MAX)),
@@ -165,6 +171,7 @@ fn handlers() -> impl Iterator<Item = (String, MethodRouter<Arc<HttpFrontend>>)>
     fixed_routes
         .into_iter()
         .chain(cluster::routes())
+        .chain(networks::routes())
         .chain(objects::routes())
         .chain(devices::management_routes())
         .map(|(path, handler)| (path.to_owned(), handler))

@@ -31,6 +31,8 @@ const IDEMPOTENCY_KEY_HEADER: &str = "idempotency-key";
 
 /// Describes the current version of every table and view that the caller may use.
 pub(super) async fn list(State(frontend): State<Arc<HttpFrontend>>, request: Request) -> Response {
+    let principal = Principal::of(request.extensions());
+    let networks = frontend.networks.describe(principal);
     let describe = |(name, schema): (String, TableSchema)| {
         let column_name = |index: usize| &schema.columns[index].name;
         let columns = schema.columns.iter();
@@ -46,11 +48,11 @@ pub(super) async fn list(State(frontend): State<Arc<HttpFrontend>>, request: Req
             "granularity": schema.granularity,
             "is_declared": schema.declaration.is_some(),
             "declaration": schema.declaration.as_deref(),
+            "network": networks.get(&name),
             "public_index": frontend.public.publication(&name).map(|page| page.index),
             "columns": columns.collect::<Vec<_>>(),
         })
     };
-    let principal = Principal::of(request.extensions());
     let tables = frontend.service.tables(principal).into_iter().filter(|(name, _)| !name.contains('@'));
     json_response(&tables.map(describe).collect::<Vec<_>>())
 }
@@ -78,9 +80,8 @@ async fn serve_upload(frontend: &HttpFrontend, head: &Parts, body: Body) -> Resu
     if body.size_hint().lower() > UPLOAD_BYTES_MAX {
         return Err(too_large());
     }
-    let table = upload.table.clone();
     let body = body.into_data_stream().map_err(|error| body_failure(&error)).boxed();
-    let ImportOutcome { version, written, report } = frontend.imports.import(upload, body, token).await?;
+    let ImportOutcome { table, version, written, report } = frontend.imports.import(upload, body, token).await?;
     let notes: Vec<String> = report.notes.iter().map(ToString::to_string).collect();
     Ok(json_response(&json!({
         "table": table,

@@ -2,6 +2,7 @@
 //!
 //! - [`client`]: queries, status, logs and shutdown, for clients.
 //! - [`objects`]: alerts and public pages.
+//! - [`operations`]: the flags, sites and calibrations of networks, for the console.
 //! - [`peer`]: handshakes, announcements, scans and replica transfers, for neighbours.
 //! - [`status`]: builds the node's status and metrics.
 //! - [`table_health`]: counts missing and under-replicated partitions.
@@ -9,6 +10,7 @@
 
 pub(crate) mod client;
 pub(crate) mod objects;
+pub(crate) mod operations;
 pub(crate) mod peer;
 pub(crate) mod status;
 pub(crate) mod table_health;

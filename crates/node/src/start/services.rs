@@ -29,11 +29,13 @@ use crate::services::objects::ObjectManager;
 use crate::services::objects::alerts::Alerts;
 use crate::services::objects::devices::DeviceManager;
 use crate::services::objects::public::PublicCache;
+use crate::services::operations::NetworkApi;
 use crate::services::peer::PeerApi;
 use crate::services::status::StatusView;
 use crate::services::trace::Tracer;
 use crate::write::entry::devices::DeviceWriter;
 use crate::write::entry::importer::Importer;
+use crate::write::entry::instruments::InstrumentCache;
 use crate::write::entry::lines::LineWriter;
 
 /// A node's handlers, and those of their parts that have a task or that the running node keeps.
@@ -100,13 +102,11 @@ impl Services {
         let departures = Arc::clone(&members.departures);
         let importer: Imports =
             Arc::new(Importer::new(Arc::clone(writer), Arc::clone(live), Arc::clone(connector), key.clone()));
+        let instruments = Arc::new(InstrumentCache::new(Arc::clone(node), Arc::clone(connector), key.clone()));
         let messages = Arc::new(DeviceWriter {
             node: Arc::clone(node),
             lines: LineWriter::new(Arc::clone(writer), Arc::clone(live), Arc::clone(&status_view.lines_rejected)),
-            connector: Arc::clone(connector),
-            key: key.clone(),
-            parsed: Default::default(),
-            examined: Arc::default(),
+            instruments: Arc::clone(&instruments),
         });
         let devices: Devices = Arc::clone(&messages) as _;
         let device_routes = overlay_frontend::device_routes(Arc::clone(&messages) as _, Arc::clone(&devices));
@@ -121,7 +121,7 @@ impl Services {
             alerts: Arc::clone(&alerts),
             devices: DeviceManager {
                 writer: Arc::clone(writer),
-                messages,
+                instruments,
                 tables: Arc::clone(&tables.api) as _,
                 queries: Arc::clone(&any_node) as _,
                 listener: process.device_address,
@@ -146,6 +146,12 @@ impl Services {
                     operator: Arc::clone(&operator) as _,
                     objects,
                     public,
+                    networks: Arc::new(NetworkApi {
+                        writer: Arc::clone(writer),
+                        queries: Arc::clone(&clients.any_node),
+                        connector: Arc::clone(connector),
+                        key: key.clone(),
+                    }),
                     console: environment.console,
                 };
                 let routes = overlay_frontend::http_routes(&clients.any_node, &importer, others, tls.is_some());

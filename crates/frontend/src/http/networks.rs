@@ -1,0 +1,66 @@
+//! Serves the parameters, flags, sites and calibrations of a network.
+
+use std::sync::Arc;
+
+use axum::extract::{Request, State};
+use axum::http::Method;
+use axum::response::Response;
+use axum::routing::{MethodFilter, MethodRouter, get, on};
+use overlay_core::api::failure::Failure;
+use overlay_core::api::reason::Reason;
+use overlay_core::time_zone::TimeZone;
+use overlay_transport::principal::Principal;
+
+use super::cluster::{Frontend, Outcome, QueryString};
+use super::parameters::parse_value;
+use super::{HttpFrontend, json_response, last_segment, read_body};
+use crate::networks::{Call, Operation};
+
+/// Returns the routes. Changes have paths of their own, because the access policy ignores the method.
+pub(super) fn routes() -> [(&'static str, MethodRouter<Arc<HttpFrontend>>); 9] {
+    [
+        ("/api/v1/air-rules", get(rules)),
+        ("/api/v1/parameters/{name}", route(MethodFilter::GET, Operation::ListParameters)),
+        ("/api/v1/flags/{name}", route(MethodFilter::GET, Operation::ListFlags)),
+        ("/api/v1/add-flag/{name}", route(MethodFilter::POST, Operation::AddFlag)),
+        ("/api/v1/remove-flag/{name}", route(MethodFilter::POST, Operation::RemoveFlag)),
+        ("/api/v1/sites/{name}", route(MethodFilter::GET, Operation::ListSites)),
+        ("/api/v1/edit-site/{name}", route(MethodFilter::POST, Operation::EditSite)),
+        ("/api/v1/calibrations/{name}", route(MethodFilter::GET, Operation::ListCalibrations)),
+        ("/api/v1/comparison/{name}", route(MethodFilter::GET, Operation::Compare)),
+    ]
+}
+
+fn route(method: MethodFilter, operation: Operation) -> MethodRouter<Arc<HttpFrontend>> {
+    on(method, move |frontend: Frontend, request: Request| run(frontend, request, operation))
+}
+
+async fn rules(State(frontend): Frontend) -> Response {
+    json_response(&frontend.networks.rules())
+}
+
+/// Runs an operation with the arguments in the body of a POST, or else in the query string.
+async fn run(State(frontend): Frontend, request: Request, operation: Operation) -> Outcome {
+    let (head, body) = request.into_parts();
+    let mut query = QueryString::parse(&head.uri)?;
+    let time_zone = match query.take("tz") {
+        Ok(name) => parse_value("tz", &name)?,
+        Err(_) => TimeZone::default(),
+    };
+    let arguments = if head.method == Method::POST {
+        query.finish()?;
+        serde_json::from_slice(&read_body(body).await?)
+            .map_err(|error| Failure::new(Reason::InvalidQuery, format!("the body is not valid JSON: {error}")))?
+    } else {
+        query.into_json()
+    };
+    let call = Call {
+        operation,
+        table: last_segment(&head.uri).to_owned(),
+        arguments,
+        time_zone,
+        caller: Principal::of(&head.extensions).clone(),
+        token: head.extensions.get().cloned(),
+    };
+    Ok(json_response(&frontend.networks.run(call).await?))
+}

@@ -1,0 +1,230 @@
+//! Runs the operations of `overlay flag`, `site` and `calibrate` on a node, with the permissions of their caller.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use arrow::array::RecordBatch;
+use futures::future::BoxFuture;
+use overlay_air_quality::operations::calibration::comparison::Choice;
+use overlay_air_quality::operations::cluster::Cluster;
+use overlay_air_quality::operations::error::OperationError;
+use overlay_air_quality::operations::flag::{self, Matching, Rule};
+use overlay_air_quality::operations::site::{self, Edit};
+use overlay_air_quality::operations::{calibration, description, parameters};
+use overlay_client::Client;
+use overlay_cluster::tokens::AccessRole;
+use overlay_core::TableSchema;
+use overlay_core::api::failure::Failure;
+use overlay_core::api::reason::Reason;
+use overlay_core::api::request::{QueryKind, QuerySpec};
+use overlay_core::network::Network;
+use overlay_core::pinned_table::PinnedTable;
+use overlay_core::time_zone::TimeZone;
+use overlay_frontend::json_rows;
+use overlay_frontend::networks::{Call, NetworkService, Operation};
+use overlay_transport::cluster_key::ClusterKey;
+use overlay_transport::connector::SharedConnector;
+use overlay_transport::principal::Principal;
+use overlay_transport::services::{ClientService, TableEdit, TableService};
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
+
+use super::objects::{INTERVAL_S_DEFAULT, STALE_AFTER_S_DEFAULT};
+use crate::write::entry::importer::leader_client;
+use crate::write::writer::TableWriter;
+
+/// The maximum number of rows of a statement, which are held in memory. It is twice the limit of a table of sites.
+const ROWS_MAX: usize = 200_000;
+/// The client to which the statements are billed.
+const CLIENT: &str = "console";
+
+/// The implementation of [`NetworkService`].
+pub(crate) struct NetworkApi {
+    pub writer: Arc<TableWriter>,
+    pub queries: Arc<dyn ClientService>,
+    pub connector: SharedConnector,
+    pub key: ClusterKey,
+}
+
+impl NetworkService for NetworkApi {
+    fn rules(&self) -> Value {
+        let mut rules = description::rules();
+        rules["alert_interval_s"] = json!(INTERVAL_S_DEFAULT);
+        rules["stale_after_s"] = json!(STALE_AFTER_S_DEFAULT);
+        rules
+    }
+
+    fn describe(&self, caller: &Principal) -> BTreeMap<String, Value> {
+        let cluster = NodeCluster::new(&self.writer, &self.queries, caller, Leader::Unused);
+        let mut networks = BTreeMap::new();
+        for table in cluster.table_names() {
+            if let Ok(network) = description::describe(&cluster, table) {
+                networks.insert(table.to_owned(), json!(network));
+            }
+        }
+        networks
+    }
+
+    fn run(&self, call: Call) -> BoxFuture<'_, Result<Value, Failure>> {
+        Box::pin(async move {
+            let Call { operation, table, arguments, time_zone, caller, token } = call;
+            caller.check_table(&table)?;
+            let credential = token.unwrap_or_else(|| self.key.clone().into());
+            let client = leader_client(&self.writer.node, &self.connector, credential);
+            let mut cluster = NodeCluster::new(&self.writer, &self.queries, &caller, Leader::Remote(&client));
+            cluster.time_zone = time_zone;
+            dispatch(&cluster, operation, &table, arguments).await
+        })
+    }
+}
+
+/// The arguments of a listing.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Filter {
+    parameter: Option<String>,
+    site_id: Option<String>,
+}
+
+async fn dispatch(
+    cluster: &dyn Cluster,
+    operation: Operation,
+    table: &str,
+    arguments: Value,
+) -> Result<Value, Failure> {
+    Ok(match operation {
+        Operation::ListParameters => json!(parameters::list(cluster, table).await?),
+        Operation::ListFlags => {
+            let Filter { parameter, site_id } = parse(arguments)?;
+            json!(flag::covering(cluster, table, parameter.as_deref(), site_id).await?)
+        }
+        Operation::AddFlag => json!(parse::<Rule>(arguments)?.add(cluster, table).await?),
+        Operation::RemoveFlag => json!(parse::<Rule>(arguments)?.remove(cluster, table, Matching::AllValues).await?),
+        Operation::ListSites => {
+            json!(site::list(cluster, table, parse::<Filter>(arguments)?.site_id.as_deref()).await?)
+        }
+        Operation::EditSite => {
+            parse::<Edit>(arguments)?.store(cluster, table).await?;
+            Value::Null
+        }
+        Operation::ListCalibrations => {
+            let Filter { parameter, site_id } = parse(arguments)?;
+            json!(calibration::list(cluster, table, parameter.as_deref(), site_id.as_deref()).await?)
+        }
+        Operation::Compare => json!(parse::<Choice>(arguments)?.compare(cluster, table).await?),
+    })
+}
+
+fn parse<T: DeserializeOwned>(arguments: Value) -> Result<T, Failure> {
+    serde_json::from_value(arguments)
+        .map_err(|error| Failure::new(Reason::InvalidQuery, format!("invalid arguments: {error}")))
+}
+
+/// The [`Cluster`] of one request.
+pub(crate) struct NodeCluster<'a> {
+    writer: &'a TableWriter,
+    queries: &'a Arc<dyn ClientService>,
+    caller: &'a Principal,
+    leader: Leader<'a>,
+    time_zone: TimeZone,
+    tables: Arc<Vec<PinnedTable>>,
+}
+
+/// The way in which a [`NodeCluster`] reaches the Leader to create a table.
+pub(crate) enum Leader<'a> {
+    /// This node is the Leader.
+    Local(&'a dyn TableService),
+    /// The client has the caller's credential.
+    Remote(&'a Client),
+    /// The request only reads.
+    Unused,
+}
+
+impl<'a> NodeCluster<'a> {
+    /// Pins the tables that this node knows. The session time zone is UTC.
+    pub fn new(
+        writer: &'a TableWriter,
+        queries: &'a Arc<dyn ClientService>,
+        caller: &'a Principal,
+        leader: Leader<'a>,
+    ) -> NodeCluster<'a> {
+        let tables = Arc::clone(writer.node.membership.catalog().snapshot().tables());
+        NodeCluster { writer, queries, caller, leader, time_zone: TimeZone::default(), tables }
+    }
+
+    fn is_usable(&self, table: &PinnedTable) -> bool {
+        table.is_current_table() && self.caller.may_use(&table.name)
+    }
+
+    fn table(&self, name: &str) -> Option<&PinnedTable> {
+        self.tables.iter().find(|table| *table.name == *name && self.is_usable(table))
+    }
+
+    fn spec(&self, sql: String) -> QuerySpec {
+        self.caller.restrict_query(QuerySpec { time_zone: self.time_zone, ..QuerySpec::new(QueryKind::Sql(sql)) })
+    }
+}
+
+impl Cluster for NodeCluster<'_> {
+    fn table_names(&self) -> Vec<&str> {
+        self.tables.iter().filter(|table| self.is_usable(table)).map(|table| &*table.name).collect()
+    }
+
+    fn schema(&self, table: &str) -> Result<Option<&TableSchema>, OperationError> {
+        Ok(self.table(table).map(|table| &table.schema))
+    }
+
+    fn network(&self, table: &str) -> Option<Network> {
+        self.table(table)?.network.as_deref().cloned()
+    }
+
+    fn query(&self, sql: String) -> BoxFuture<'_, Result<Vec<RecordBatch>, Failure>> {
+        Box::pin(async move {
+            let (batches, ..) = json_rows::fold(self.queries, self.spec(sql), CLIENT, Vec::new(), add_batch).await?;
+            Ok(batches)
+        })
+    }
+
+    fn execute(&self, sql: String) -> BoxFuture<'_, Result<(), Failure>> {
+        Box::pin(async move { self.queries.execute(self.caller.permit_write(self.spec(sql))?, CLIENT).await.map(drop) })
+    }
+
+    fn create(&self, table: String, schema: TableSchema) -> BoxFuture<'_, Result<(), Failure>> {
+        Box::pin(async move {
+            let edit = TableEdit::Create(schema);
+            let change = self.writer.new_change_id()?;
+            let may_write = self.caller.role() >= AccessRole::Write;
+            match self.leader {
+                Leader::Local(tables) if may_write => tables.edit(&table, edit, change, self.caller).await.map(drop),
+                Leader::Remote(client) if may_write => client.edit_table(&table, &edit, change).await.map(drop),
+                _ => Err(self.caller.deny(&format!("create the table {table}"))),
+            }
+        })
+    }
+}
+
+fn add_batch(batches: &mut Vec<RecordBatch>, batch: &RecordBatch) -> Result<(), Failure> {
+    batches.push(batch.clone());
+    if batches.iter().map(RecordBatch::num_rows).sum::<usize>() > ROWS_MAX {
+        let message = format!("the result has more than {ROWS_MAX} rows; use the command line or SQL");
+        return Err(Failure::new(Reason::InvalidQuery, message));
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use arrow::array::NullArray;
+
+    use super::*;
+
+    #[test]
+    fn limits_the_rows_of_a_statement() {
+        let batch =
+            RecordBatch::try_from_iter_with_nullable([("n", Arc::new(NullArray::new(ROWS_MAX)) as _, true)]).unwrap();
+        let mut batches = Vec::new();
+        assert!(add_batch(&mut batches, &batch).is_ok());
+        assert!(add_batch(&mut batches, &batch.slice(0, 1)).is_err());
+    }
+}
