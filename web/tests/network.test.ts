@@ -92,6 +92,44 @@ test("a table with recent rows opens at the present and follows it", async ({ pa
   await expect(region(page, "Map")).toContainText("Not updating");
 });
 
+test("a network of several tables is one map, and a site has one history", async ({ page, open, cluster }) => {
+  // Sensor 1 has a file until 06:00 on its second day, and then writes. Sensor 2 is only in the file.
+  const start_ms = Date.UTC(2024, 5, 1);
+  const hours = Array.from({ length: 48 }, (_, hour) => ({ ms: start_ms + hour * HOUR_MS, pm25: 4 + 2 * (hour % 2) }));
+  await cluster.importCsv("archive", [
+    "time,station,lat,lon,fine",
+    ...hours
+      .slice(0, 30)
+      .flatMap(({ ms, pm25 }) =>
+        [1, 2].map((id) => `${new Date(ms).toISOString()},${id},64.1${id},-21.9,${id * pm25}`),
+      ),
+  ]);
+  await cluster.writeLines(
+    hours
+      .slice(30)
+      .map(({ ms, pm25 }, hour) => `valley,sensor=1,lat=64.11,lon=-21.9 pm25=${pm25},wd=${hour % 2 ? 350 : 30} ${ms}`),
+  );
+  await run(cluster, "table declare archive --site station --value fine=PM2.5 --latitude lat --longitude lon");
+  await run(
+    cluster,
+    "table declare valley --site sensor --value pm25 --value wd=WD:DEGREES --latitude lat --longitude lon",
+  );
+  await run(cluster, "network valley --add archive");
+
+  await open("air?table=archive&time=2024-06-01T02:00Z");
+  await expect(select(page, "Table")).toHaveValue("valley");
+  await expect(select(page, "Table").getByRole("option", { name: "archive" })).toHaveCount(0);
+  await expect(items(page, "Sites")).toHaveText([/^28 µg/, /^14 µg/]);
+  await items(page, "Sites").last().click();
+  // Neither day is marked as incomplete.
+  await expect(page.getByRole("table", { name: "Daily means" }).locator("td:not(:empty)")).toHaveText(["28", "28"]);
+  await page.getByRole("slider").press("End");
+  await expect(page.locator(".current")).toContainText("6 µg/m³");
+
+  await page.goto(`${cluster.url}/#/air?table=valley&show=WD&step=month&site=1`);
+  await expect(page.locator(".current")).toContainText(/^\s*10 DEGREES/);
+});
+
 test("flags readings by dragging or by keyboard, and removes the flags", async ({ page, open, cluster }) => {
   // The two hours from 04:00 are bad.
   const hours = Array.from(

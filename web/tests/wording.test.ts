@@ -5,7 +5,7 @@ import type { Summary } from "../src/public/api";
 import { describeAir, describeBasis, describeTime } from "../src/public/wording";
 
 const TOWN: Summary = {
-  ...{ aqi: 20, category: 1, trend: null, worst_category: 1, worst_sensors: 30 },
+  ...{ aqi: 20, category: 1, trend: null, worst_category: 1, worst_sensors: 30, is_wide: false },
   ...{ sensors: 30, calibrated: 0, corrected: 0 },
 };
 const CATEGORIES = {

@@ -50,7 +50,7 @@ export async function postJson<T>(path: string, options: RequestOptions): Promis
 
 /** Requests `/api/v1/PATH`. Throws an `ApiError` unless the status is 2xx or the caller aborts. */
 export async function request(
-  method: "GET" | "POST" | "DELETE",
+  method: "GET" | "POST" | "PATCH" | "DELETE",
   path: string,
   options: RequestOptions = {},
 ): Promise<Response> {

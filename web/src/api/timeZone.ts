@@ -10,7 +10,7 @@ import { stored } from "../lib/stored";
 import { isTimeZone, wallClock, zoneAbbreviation } from "../lib/time";
 import { snapshot } from "./cluster";
 import { getJson, postJson } from "./http";
-import { builtInViews } from "./tables";
+import { networksOf, rowsOf, versionOf } from "./networks";
 import type { TableDescription } from "./types";
 
 /** The period, in hours, whose reporting sites determine the zone. If it has no readings, all sites are used. */
@@ -75,17 +75,14 @@ export async function statementTimeZone(): Promise<string> {
 async function findTimeZone(wanted: string): Promise<string> {
   const tables = await getJson<TableDescription[]>("tables");
   const state = (table?: string) => snapshot.peek()?.tables.find(({ name }) => name === table);
-  const [table] = tables
-    // The rows that sensors have just written are not counted yet.
-    .filter(({ name, declaration }) => declaration || state(name)?.rows)
-    .filter(({ name }) => (!wanted || name === wanted) && builtInViews(tables, name)[0]?.name === `${name}_sites`)
-    .sort((a, b) => (state(b.name)?.rows ?? 0) - (state(a.name)?.rows ?? 0));
-  if (!table) return "";
+  const [network] = networksOf(tables)
+    .filter((network) => network.has_sensors || rowsOf(network) > 0)
+    .filter(({ name }) => !wanted || name === wanted)
+    .sort((a, b) => rowsOf(b) - rowsOf(a));
+  if (!network) return "";
 
-  // A new declaration or a newly described site can change the answer.
-  const { name, declaration } = table;
-  const described = [`${name}_site_edits`, declaration?.sites?.table].map((sites) => state(sites)?.rows);
-  const version = JSON.stringify([declaration, described]);
+  const { name } = network;
+  const version = versionOf(network);
   const known = remembered.value.find((entry) => entry.table === name);
   if (known?.version === version && Date.now() - known.time_ms < REMEMBERED_MS) return known.timeZone;
   // The query would fail, and would appear among those that are being diagnosed.
@@ -100,7 +97,7 @@ async function findTimeZone(wanted: string): Promise<string> {
 async function lookUp(table: string, version: string): Promise<string> {
   lookupCount.value++;
   try {
-    const sites = identifier(`${table}_sites`);
+    const sites = identifier(`${table}_site_states`);
     // Without a period, the view reads the whole table.
     let zones = await countSites(`${sites}(hours => ${RECENT_HOURS})`);
     if (zones.length === 0) zones = await countSites(sites);

@@ -83,6 +83,7 @@ export interface TableSnapshot {
   /** Numbers of partitions. */
   missing: number;
   repairing: number;
+  is_supporting: boolean;
 }
 
 export interface QuerySummary {
@@ -155,36 +156,29 @@ export interface TableDescription {
   granularity: string | null;
   /** Whether `overlay table declare` has named its air-quality columns. */
   is_declared?: boolean;
-  declaration?: Declaration | null;
+  /** Every table with air-quality views belongs to a network. */
+  network?: Network | null;
   /** The name of the index on the table's public page, if it has one. */
   public_index?: string | null;
   columns: Column[];
 }
 
-/** A string that each row has in a column, or that all rows share. */
-export type Term = { column: string } | { constant: string };
-
-/** The meaning of a table's columns, as `overlay table declare` states it. */
-export interface Declaration {
-  site: Term;
-  values: DeclaredValue[];
-  /** The table that has the coordinates, unless the declared one does. */
-  sites: { table: string } | null;
-  latitude: string | null;
-  duration_s: number | null;
-  is_end_stamped: boolean;
-  /** Whether the readings are an agency's, to which only flags apply. */
-  is_checked?: boolean;
-}
-
-export interface DeclaredValue {
-  /** With an expression, this is only its name. */
-  column: string;
-  parameter: Term;
-  unit: Term | null;
-  /** SQL over a row. */
-  expression?: string | null;
-  checks?: { is_channel?: boolean };
+export interface Network {
+  /** The name of its first table. */
+  name: string;
+  added: string[];
+  /** The tables with its flags, calibrations and sites. They need not exist. */
+  supporting_tables: string[];
+  /** Changes when the meaning of a column does. */
+  layout_version: string;
+  /** Whether some table is known not to be an agency's, and whether some may be. */
+  has_sensors: boolean;
+  may_have_monitors: boolean;
+  may_have_positions: boolean;
+  /** The view with the names, positions and statuses that take precedence over those of a scan, as SQL. */
+  sites_view: string;
+  /** A query that returns a row if any site has a position. */
+  position_query: string;
 }
 
 export interface TableChange {

@@ -37,9 +37,6 @@ export const SILENT = -2;
 /** Takes the place of a class for a site whose readings have failed a check. */
 export const UNUSABLE = -3;
 
-/** No reading of `TABLE_current` is fresh for longer. A page that cannot be updated shows no older value. */
-export const FRESH_MAX_MS = 4 * 3_600_000;
-
 /** The statuses of the views whose own words would not tell a visitor enough. */
 const STATUS_WORDS = new Map([
   ["out of range", "Impossible readings"],
@@ -54,23 +51,7 @@ export function describeStatus(status: string): string {
   return STATUS_WORDS.get(status) ?? capitalize(status);
 }
 
-/** The categories and colours of EPA-454/B-24-002, as `aqi_category_name` and `aqi_color` return them. */
-export const AQI_SCALE: Scale = {
-  title: "US AQI",
-  label: "AQI",
-  classes: [
-    { label: "Good", range: "AQI 0–50", color: "#00e400", ink: "#000" },
-    { label: "Moderate", range: "AQI 51–100", color: "#ffff00", ink: "#000" },
-    { label: "Unhealthy for Sensitive Groups", range: "AQI 101–150", color: "#ff7e00", ink: "#000", hasHalo: true },
-    { label: "Unhealthy", range: "AQI 151–200", color: "#ff0000", ink: "#000", hasHalo: true },
-    { label: "Very Unhealthy", range: "AQI 201–300", color: "#8f3f97", ink: "#fff", hasHalo: true },
-    { label: "Hazardous", range: "AQI 301+", color: "#7e0023", ink: "#fff", hasHalo: true },
-  ],
-  measure: (reading) => Math.round(reading.aqi),
-  classify: classifier([51, 101, 151, 201, 301]),
-};
-
-/** An index, as the data of a public page describes it. */
+/** An index, as the node describes it. */
 export interface IndexScale {
   name: string;
   label: string;
@@ -96,7 +77,7 @@ export function scaleOf({ name, label, categories }: IndexScale): Scale {
     };
   });
   const classify = classifier(categories.slice(1).map(({ from }) => from));
-  return { title: label, label: word, classes, measure: AQI_SCALE.measure, classify };
+  return { title: label, label: word, classes, measure: ({ aqi }) => Math.round(aqi), classify };
 }
 
 /** Returns black or white, whichever has more contrast with a `#rrggbb` colour, by the luminance of WCAG 2. */

@@ -16,7 +16,8 @@ const RED_FIGURE = { "--fill": "#e00000", "--ink": "#fff" };
 
 export function Headline({ network, sensors }: { network: Network; sensors: Sensors }) {
   const { summary, scale: index, generated_at } = network;
-  const { sites, classes, scale, isWide } = sensors;
+  const { sites, classes, scale } = sensors;
+  const isWide = summary.is_wide;
   if (summary.category === null || !classes.some((category) => category >= 0)) {
     return (
       <section class="card headline" aria-label="Summary">

@@ -34,6 +34,8 @@ export interface Summary {
   corrected: number;
   worst_category: number | null;
   worst_sensors: number;
+  /** Whether the sites are too far apart to share their air. */
+  is_wide: boolean;
 }
 
 export interface Network {
@@ -44,6 +46,8 @@ export interface Network {
   summary: Summary;
   map: StreetMap | null;
   generated_at: number;
+  /** No reading is fresh for longer. A page that cannot be updated shows no older value. */
+  fresh_max_ms: number;
   /** The size of the grid to which positions are rounded, in metres. */
   grid_m: number | null;
   /** False if data may be missing or stale. */

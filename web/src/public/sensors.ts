@@ -1,7 +1,7 @@
 // Prepares the sites of a response for the map, the list and the search for the nearest one.
 
 import { useMemo } from "preact/hooks";
-import { describeStatus, FRESH_MAX_MS, scaleOf, SILENT, span, UNUSABLE, type Scale } from "../map/readings";
+import { describeStatus, scaleOf, SILENT, span, UNUSABLE, type Scale } from "../map/readings";
 import type { MapSite } from "../map/view";
 import { now, type Network, type PublicSite } from "./api";
 
@@ -9,8 +9,6 @@ import { now, type Network, type PublicSite } from "./api";
 const EARTH_KM = 6371;
 const RADIANS = Math.PI / 180;
 const DIRECTIONS = ["N", "NE", "E", "SE", "S", "SW", "W", "NW"];
-/** An area is wide if more than a tenth of its sensors are further than this from its centre. */
-const AREA_RADIUS_KM_MAX = 50;
 /** The statuses whose words in the console assume knowledge of sensors or of Overlay. */
 const VISITOR_WORDS = new Map([
   ["channels disagree", "Inconsistent readings"],
@@ -32,12 +30,10 @@ export interface Sensors {
   /** The category from 0, `SILENT` or `UNUSABLE`. */
   classes: Int8Array;
   scale: Scale;
-  /** Whether the rated sites are too far apart to share their air. */
-  isWide: boolean;
 }
 
 /** Keeps each part of the result until its content changes, so that a response without news draws nothing. */
-export function useSensors({ sites, scale: index }: Network): Sensors {
+export function useSensors({ sites, scale: index, fresh_max_ms }: Network): Sensors {
   const scale = useMemo(() => scaleOf(index), [index.name]);
   const placesKey = useMemo(
     () => sites.map((site) => `${site.latitude} ${site.longitude} ${site.name}`).join(),
@@ -46,7 +42,7 @@ export function useSensors({ sites, scale: index }: Network): Sensors {
   const places = useMemo(() => toPlaces(sites), [placesKey]);
 
   // Readings also expire while the server does not answer.
-  const fresh_ms = now() - FRESH_MAX_MS;
+  const fresh_ms = now() - fresh_max_ms;
   const states = sites.map((site) =>
     site.status === "silent" || site.last_seen < fresh_ms ? SILENT : (site.aqi ?? UNUSABLE),
   );
@@ -57,8 +53,7 @@ export function useSensors({ sites, scale: index }: Network): Sensors {
     }),
     [states.join(), scale],
   );
-  const isWide = useMemo(() => isWideArea(places.filter((_, site) => classes[site]! >= 0)), [places, classes]);
-  return { sites, places, measures, classes, scale, isWide };
+  return { sites, places, measures, classes, scale };
 }
 
 /** Returns text such as `AQI 28 · Good`, or the reason why a site has no index. */
@@ -98,12 +93,6 @@ function describePosition(point: Point, centre: Point): string {
   const east = (point.longitude - centre.longitude) * Math.cos(centre.latitude * RADIANS);
   const direction = DIRECTIONS.at(Math.round((Math.atan2(east, point.latitude - centre.latitude) / Math.PI) * 4));
   return `${km.toFixed(km < 100 ? 1 : 0)} km ${direction} of centre`;
-}
-
-function isWideArea(points: Point[]): boolean {
-  const centre = centreOf(points);
-  const remote = points.filter((point) => distance_km(centre, point) > AREA_RADIUS_KM_MAX);
-  return remote.length > points.length / 10;
 }
 
 /** Returns the median of each coordinate, which one misplaced sensor does not move. */

@@ -22,6 +22,7 @@ import {
 import { useEffect, useErrorBoundary } from "preact/hooks";
 import { hasSnapshot, isSingleNode, snapshot, streamError } from "../api/cluster";
 import { hasAccessToken, isForbidden, isOperator, isRestricted, isUnauthenticated, mayWrite } from "../api/http";
+import { loadRules } from "../api/rules";
 import { consoleUrl } from "../api/session";
 import { useSitesTimeZone } from "../api/timeZone";
 import { useRequest } from "../lib/hooks";
@@ -111,7 +112,10 @@ export function App() {
 }
 
 function Page({ page }: { page: (typeof PAGES)[number] }) {
-  const { data: Content, error: loadError } = useRequest(page.name, page.load);
+  const { data: Content, error: loadError } = useRequest(
+    page.name,
+    async () => (await Promise.all([page.load(), loadRules()]))[0],
+  );
   const [renderError] = useErrorBoundary((error) => console.error(error));
   useSitesTimeZone(hasSnapshot.value && PAGES_WITH_DEFAULT_SITES.includes(page.name) ? "" : null);
   const error = loadError ?? renderError;

@@ -3,23 +3,25 @@
 import { MapPinOff, SlidersHorizontal } from "lucide-preact";
 import type { ComponentChildren } from "preact";
 import { useEffect, useMemo, useRef, useState } from "preact/hooks";
-import { snapshot, tablesVersion } from "../../api/cluster";
-import { builtInViews, useTables } from "../../api/tables";
+import { tablesVersion } from "../../api/cluster";
+import { rowsOf, versionOf } from "../../api/networks";
+import { indexScales } from "../../api/rules";
+import { useTables } from "../../api/tables";
 import { timeZone, useSitesTimeZone } from "../../api/timeZone";
 import type { Column, TableDescription } from "../../api/types";
-import { useRequest } from "../../lib/hooks";
 import { useRefreshed, useThrottled, useTicks } from "../../lib/refresh";
 import { href, replaceHash, route, setParams } from "../../lib/router";
-import { AQI_SCALE, span } from "../../map/readings";
+import { span } from "../../map/readings";
 import { Empty, Failure, Pending } from "../../ui/content";
 import { Segmented, Select } from "../../ui/controls";
 import { TimeZoneSelect } from "../../ui/TimeZoneSelect";
 import "./air.css";
-import { loadOverview, loadParameters } from "./data";
+import { loadOverview } from "./data";
 import { Explorer } from "./Explorer";
-import { flagsTable, loadFlags } from "./flags";
+import { loadFlags } from "./flags";
+import { loadParameters } from "./parameters";
 import { defaultSilence, isRecent, now, SILENCES } from "./present";
-import { loadPublicScale, valueScale } from "./scale";
+import { valueScale } from "./scale";
 import {
   asDaily,
   coordinateColumns,
@@ -44,23 +46,18 @@ export function AirPage() {
   const last = useRef(request.data);
   const tables = (last.current = request.data ?? last.current);
   if (!tables) return <Pending request={request} what="the tables" />;
-  // The rows that sensors have just written are not counted yet, so only a table of files can be known to be empty.
-  const isEmpty = ({ name, declaration }: TableDescription) =>
-    rowsOf(name) === 0 && !declaration && builtInViews(tables, name).length > 0;
-  const bySize = tables
-    .filter((table) => (table.type === "view" ? table.definition : !isEmpty(table)))
-    .sort((a, b) => rowsOf(b.name) - rowsOf(a.name));
+  const bySize = tables.filter(isOffered).sort((a, b) => rowsOf(b.network ?? b) - rowsOf(a.network ?? a));
   const isSuitable = (source: Source) => isMappable(source) && source.time !== "";
-  const suitable = bySize.filter((table) => isSuitable(findSource(table, tables)));
+  const suitable = bySize.filter((table) => isSuitable(findSource(table)));
   // Loading the sites of every table to choose the first would be slow.
-  const hasPositions = ({ name, declaration }: TableDescription) =>
-    declaration?.latitude !== null || rowsOf(`${name}_site_edits`) > 0;
+  const hasPositions = ({ network }: TableDescription) => network?.may_have_positions ?? true;
+  const wanted = tables.find(({ name }) => name === route.value.params.table);
   const table =
-    bySize.find(({ name }) => name === route.value.params.table) ??
+    bySize.find(({ name }) => name === (wanted?.network ?? wanted)?.name) ??
     suitable.find(hasPositions) ??
     suitable[0] ??
     bySize[0];
-  if (table) return <TableView key={table.name} {...{ table, tables }} names={bySize.map(({ name }) => name)} />;
+  if (table) return <TableView key={table.name} table={table} names={bySize.map(({ name }) => name)} />;
   return (
     <Placeholder title="No table to map">
       <p>
@@ -71,63 +68,57 @@ export function AirPage() {
   );
 }
 
-function rowsOf(name: string | undefined): number {
-  return snapshot.peek()!.tables.find((table) => table.name === name)?.rows ?? 0;
+/** Omits built-in views, the tables that were added to a network, and networks that are known to be empty. */
+function isOffered({ name, type, definition, network }: TableDescription): boolean {
+  if (type === "view") return definition !== null;
+  return !network || (network.name === name && (network.has_sensors || rowsOf(network) > 0));
 }
 
-function TableView({ table, tables, names }: { table: TableDescription; tables: TableDescription[]; names: string[] }) {
+function TableView({ table, names }: { table: TableDescription; names: string[] }) {
   const { params } = route.value;
-  const columns = findSource(table, tables, params);
+  const columns = findSource(table, params);
   const [isEditing, setEditing] = useState(!isMappable(columns));
 
-  const parametersKey = JSON.stringify([columns.table, columns.values]);
-  const parameters = useRequest(isMappable(columns) ? parametersKey : null, (signal) =>
-    loadParameters(columns, signal),
+  const { network } = columns;
+  const version = network ? versionOf(network) : "";
+  // Which tables a stored view reads is unknown here.
+  const rows = useThrottled(table.definition ? tablesVersion.value! : rowsOf(network ?? table), OVERVIEW_REFRESH_MS);
+  const [newSites, setNewSites] = useState("");
+  const parameters = useRefreshed(
+    isMappable(columns) ? JSON.stringify(network?.layout_version ?? { ...columns, step: null }) : null,
+    (signal) => loadParameters(columns, signal),
+    `${version} ${rows} ${newSites}`,
   );
   const choices = parameters.data ?? [];
   const parameter =
     choices.find(({ label }) => label === params.show) ??
     choices.find(({ name }) => /^pm.?2/i.test(name)) ??
     choices[0];
-  const source = parameter?.isDaily ? asDaily(columns) : columns;
+  const source = parameter?.is_daily ? asDaily(columns) : columns;
 
   // Days have only the US index.
-  const publicIndex = source.views && source.step === "hour" && table.public_index !== "us" && table.public_index;
-  const publicScale = useRequest(publicIndex || null, (signal) => loadPublicScale(table.name, signal));
-  const index = publicIndex && !publicScale.error && params.index !== "us" ? publicIndex : "us";
-  const indexScale = index === "us" ? AQI_SCALE : publicScale.data;
+  const publicIndex = network && source.step === "hour" && table.public_index !== "us" && table.public_index;
+  const index = publicIndex && params.index !== "us" ? publicIndex : "us";
+  const indexScale = indexScales[index]!;
 
-  const rulesTable = source.views && tables.find(({ name }) => name === flagsTable(table.name));
   const flags = useRefreshed(
-    parameter ? `${parameter.name} ${source.views?.siteId}` : null,
-    (signal) => loadFlags(rulesTable, parameter!.name, signal),
-    `${rulesTable?.name} ${rulesTable?.columns.length} ${rowsOf(rulesTable?.name)}`,
+    parameter ? `${parameter.name} ${network?.name}` : null,
+    async (signal) => (network ? loadFlags(network.name, parameter!.name, signal) : []),
+    version,
   );
-  const calibrations = rowsOf(`${table.name}_calibrations`);
-  const hasCalibrations = calibrations > 0;
   const hasTimeZone = useSitesTimeZone(table.name);
   const selection =
     parameter && hasTimeZone && flags.data
-      ? { source, parameter, timeZone: timeZone.value, flags: flags.data, index, hasCalibrations }
+      ? { source, parameter, timeZone: timeZone.value, flags: flags.data, index }
       : undefined;
-  const key = selection ? JSON.stringify({ ...selection, flags: null }) : null;
+  const key = selection ? JSON.stringify({ ...selection, source: { ...source, network: null }, flags: null }) : null;
 
-  // Which tables a stored view reads is unknown here.
-  const rows = table.definition ? tablesVersion.value! : rowsOf(table.name);
   const [isLive, setLive] = useState(false);
-  const [newSites, setNewSites] = useState("");
-  const rulesVersion = JSON.stringify([flags.data?.rules, calibrations]);
+  const rulesVersion = JSON.stringify([flags.data, version]);
   const overview = useRefreshed(
     key,
     (signal) => loadOverview(selection!, now(), signal),
-    JSON.stringify([
-      useThrottled(rows, OVERVIEW_REFRESH_MS),
-      useTicks(isLive ? OVERVIEW_REFRESH_MS : null),
-      newSites,
-      rowsOf(source.declaration?.sites?.table),
-      rowsOf(`${table.name}_site_edits`),
-      rulesVersion,
-    ]),
+    JSON.stringify([rows, useTicks(isLive ? OVERVIEW_REFRESH_MS : null), newSites, rulesVersion]),
   );
   useEffect(
     () => overview.data && setLive(isRecent(overview.data) || overview.data.sites.length === 0),
@@ -146,7 +137,7 @@ function TableView({ table, tables, names }: { table: TableDescription; tables: 
   if (!isMappable(source) || (overview.data?.sites.length === 0 && overview.data.unplaced.length > 0)) {
     content = (
       <Placeholder title="This table cannot be mapped yet">
-        {source.views ? (
+        {network ? (
           <p>
             Its sites have no coordinates. Set them with <code>overlay site</code>, or name their columns or their table
             with <code>overlay table declare</code>.
@@ -161,14 +152,14 @@ function TableView({ table, tables, names }: { table: TableDescription; tables: 
     );
   } else if (parameters.data?.length === 0 || overview.data?.steps.length === 0) {
     content = <Placeholder title="No readings">No row has a time, valid coordinates and a value.</Placeholder>;
-  } else if (selection && overview.data && scale && indexScale && silence_ms) {
+  } else if (selection && overview.data && scale && silence_ms) {
     const following = {
       silence_ms,
       isSilenceChosen: silentMinutes !== undefined,
       rulesVersion,
       onNewSites: setNewSites,
     };
-    const error = flags.error ?? overview.error ?? publicScale.error;
+    const error = flags.error ?? overview.error ?? parameters.error;
     content = (
       <Explorer key={key} {...{ selection, scale, following }} overview={overview.data} indexLabel={indexScale.label!}>
         {error && <Failure title="Cannot load the changes" error={error} />}
@@ -191,7 +182,7 @@ function TableView({ table, tables, names }: { table: TableDescription; tables: 
             options={names}
             onChange={(table) => replaceHash("air", href("air", { table }))}
           />
-          {(source.parameter || source.declaration || choices.length > 1) && parameter && (
+          {(source.parameter || network || choices.length > 1) && parameter && (
             <Select
               label="Parameter"
               value={parameter.label}
@@ -203,7 +194,7 @@ function TableView({ table, tables, names }: { table: TableDescription; tables: 
             <Select
               label="Step"
               value={source.step}
-              options={source.views && source.isDaily ? STEPS.slice(2) : STEPS}
+              options={network && source.isDaily ? STEPS.slice(2) : STEPS}
               onChange={(step) => setParams({ step })}
             />
           )}
@@ -219,12 +210,12 @@ function TableView({ table, tables, names }: { table: TableDescription; tables: 
               onChange={(silent) => setParams({ silent: silent || undefined })}
             />
           )}
-          {publicIndex && publicScale.data && (
+          {publicIndex && (
             <Select
               label="Index"
               value={index}
               options={[
-                [publicIndex, publicScale.data.title],
+                [publicIndex, indexScales[publicIndex]!.title],
                 ["us", "US AQI"],
               ]}
               onChange={(index) => setParams({ index })}
@@ -239,7 +230,7 @@ function TableView({ table, tables, names }: { table: TableDescription; tables: 
                 onChange={(color) => setParams({ color })}
               />
             )}
-            {!source.declaration && (
+            {!table.is_declared && (
               <button class="button" aria-expanded={isEditing} onClick={() => setEditing(!isEditing)}>
                 <SlidersHorizontal />
                 Columns
@@ -247,7 +238,7 @@ function TableView({ table, tables, names }: { table: TableDescription; tables: 
             )}
           </div>
         </div>
-        {isEditing && !source.declaration && <ColumnFields table={table} source={source} />}
+        {isEditing && !table.is_declared && <ColumnFields table={table} source={source} />}
       </section>
       {content}
     </>

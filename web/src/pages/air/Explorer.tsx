@@ -36,7 +36,7 @@ interface ExplorerProps {
 export function Explorer({ selection, overview, scale, indexLabel, following, children }: ExplorerProps) {
   const { sites, unplaced, steps } = overview;
   const { parameter, source, timeZone } = selection;
-  const table = source.views?.table ?? source.table;
+  const { table } = source;
   const [chosen, setTime] = useTime(table);
   const usual = useMemo(() => (isRecent(overview) ? "now" : steps[worstStep(overview)]!.key), [overview]);
   const time = (source.time ? chosen : undefined) ?? usual;
@@ -108,7 +108,7 @@ export function Explorer({ selection, overview, scale, indexLabel, following, ch
             ) : live.isCurrent ? (
               <Badge
                 tone="good"
-                label={source.views && !showsRaw(source) ? "Now: checked values" : "Now: latest readings"}
+                label={source.network && !showsRaw(source) ? "Now: checked values" : "Now: latest readings"}
               />
             ) : (
               <Badge tone="bad" label="Not updating" />

@@ -10,10 +10,8 @@ import { Failure } from "../../ui/content";
 import { Button, Checkbox, OperatorHint, Select } from "../../ui/controls";
 import { report } from "../../ui/toast";
 import type { Selection, Site } from "./data";
-import { addRule, removeRule, type Rule } from "./flags";
+import { addRule, removeRule, type Range, type Rule } from "./flags";
 import { loadChannels } from "./views";
-
-export type Range = Pick<Rule, "from_ms" | "to_ms">;
 
 interface FlagEditorProps {
   selection: Selection;
@@ -26,11 +24,11 @@ interface FlagEditorProps {
 }
 
 export function FlagEditor({ selection, site, rules, draft, onDraft, onStart }: FlagEditorProps) {
-  const { flags, timeZone } = selection;
+  const { source, timeZone } = selection;
   const hint = useRef<HTMLDivElement>(null);
   // The control that had the keyboard focus disappears.
   const restoreFocus = () => requestAnimationFrame(() => hint.current?.querySelector("button")?.focus());
-  if (!selection.source.views) {
+  if (!source.network) {
     return (
       <p class="hint">
         Only a table with air-quality views has flags. See <code>overlay table declare</code>.
@@ -39,7 +37,7 @@ export function FlagEditor({ selection, site, rules, draft, onDraft, onStart }: 
   }
   const remove = (rule: Rule) =>
     report(async () => {
-      await removeRule(flags.table!, rule);
+      await removeRule(source.table, rule);
       restoreFocus();
       return `Removed the flag ${describeRange(rule, timeZone)}.`;
     });
@@ -98,7 +96,7 @@ export function FlagEditor({ selection, site, rules, draft, onDraft, onStart }: 
 type FlagFormProps = Pick<FlagEditorProps, "selection" | "site" | "onDraft"> & { draft: Range; onClose: () => void };
 
 function FlagForm({ selection, site, draft, onDraft, onClose }: FlagFormProps) {
-  const { source, parameter, flags, timeZone } = selection;
+  const { source, parameter, timeZone } = selection;
   const [reason, setReason] = useState("");
   const [isForAll, setForAll] = useState(false);
   const [channel, setChannel] = useState("");
@@ -113,13 +111,13 @@ function FlagForm({ selection, site, draft, onDraft, onClose }: FlagFormProps) {
     if (draft.from_ms >= draft.to_ms) return setError(new Error("“Until” must be later than “From”."));
     const rule = {
       ...draft,
-      siteId: site.key,
-      parameter: isForAll ? "" : parameter.name,
-      channel,
-      reason: reason.trim(),
+      site_id: site.key,
+      parameter: isForAll ? null : parameter.name,
+      channel: channel || null,
+      reason: reason.trim() || null,
     };
     setSaving(true);
-    await addRule(source.views!.table, flags, rule).then(onClose, setError);
+    await addRule(source.table, rule).then(onClose, setError);
     setSaving(false);
   }
   const timeField = (label: string, name: keyof Range, unlimited: number) => (

@@ -4,11 +4,12 @@ import type { EChartsOption } from "echarts";
 import { X } from "lucide-preact";
 import type { ComponentChildren } from "preact";
 import { useMemo } from "preact/hooks";
+import { indexScales } from "../../api/rules";
 import { count, number } from "../../lib/format";
 import { useRequest } from "../../lib/hooks";
 import { theme, themeValue } from "../../lib/theme";
 import { DAY_MS, dateTime, standardTime, wallClock } from "../../lib/time";
-import { AQI_SCALE, describe, type Scale } from "../../map/readings";
+import { describe, type Scale } from "../../map/readings";
 import { Card, Pending, Scroll } from "../../ui/content";
 import { Button } from "../../ui/controls";
 import { loadSite, type Point, type Selection, type Site, type SiteDetails } from "./data";
@@ -37,7 +38,7 @@ export function SitePanel({ selection, scale, site, time_ms, isPresent, onClose,
   const stretch = stretchAt(selection, site, time_ms);
   const load = async (signal: AbortSignal) => {
     const [details, { Chart }] = await Promise.all([
-      source.views ? loadCheckedSite(selection, site, stretch, signal) : loadSite(selection, site, signal),
+      source.network ? loadCheckedSite(selection, site, stretch, signal) : loadSite(selection, site, signal),
       import("../../ui/Chart"),
     ]);
     return { ...details, Chart };
@@ -52,7 +53,7 @@ export function SitePanel({ selection, scale, site, time_ms, isPresent, onClose,
     data?.official && isInstant ? standardTime(time_ms, data.official.timeZone) : wallClock(time_ms, timeZone);
   const today = Math.floor(local / DAY_MS) * DAY_MS;
   // The days of the views have only the US index.
-  const dayScale = scale.label ? AQI_SCALE : scale;
+  const dayScale = scale.label ? indexScales.us! : scale;
   const dateOf = (ms: number) => dateTime(wallClock(ms, timeZone)).slice(0, 10);
   const calendar = useMemo(
     () => data && <Calendar days={data.days} today={today} scale={dayScale} selection={selection} />,

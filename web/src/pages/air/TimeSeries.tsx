@@ -13,7 +13,8 @@ import { Pending } from "../../ui/content";
 import { Segmented } from "../../ui/controls";
 import { axisStart, lineThrough, type Point } from "../../ui/plot";
 import { loadSeries, showsPublishedMean, STEPS_MAX, type Selection, type SeriesPoint, type Site } from "./data";
-import { FlagEditor, type Range } from "./FlagEditor";
+import { FlagEditor } from "./FlagEditor";
+import type { Range } from "./flags";
 import { quantity } from "./scale";
 import { loadHours, type Hour, type Stretch } from "./views";
 
@@ -68,7 +69,7 @@ export function TimeSeries({ selection, site, stretch, time_ms, isPresent, Chart
   const request = useRequest(
     period,
     async (signal): Promise<Lines> => {
-      const hasHours = source.views && !source.isDaily;
+      const hasHours = source.network && !source.isDaily;
       const needsReadings = !hasHours || step === "minute" || showsPublishedMean(selection);
       const [raw, hours] = await Promise.all([
         needsReadings ? loadSeries(selection, site, [from_ms, to_ms], step, signal) : undefined,
@@ -92,8 +93,8 @@ export function TimeSeries({ selection, site, stretch, time_ms, isPresent, Chart
   const option = useMemo(() => drawn && seriesOption(drawn, [min, max], selection), [drawn, theme.value]);
   const removed = useMemo(() => removedRuns(lines?.hours ?? []), [lines]);
 
-  const rules = flags.rules.filter(({ siteId }) => siteId === site.key);
-  const isFlaggable = source.views !== undefined && mayWrite.value;
+  const rules = flags.filter(({ site_id }) => site_id === site.key);
+  const isFlaggable = source.network !== undefined && mayWrite.value;
   // These return the position of an instant or a pointer across the plot, from 0 to 1.
   const clamp = (fraction: number) => Math.max(0, Math.min(1, fraction));
   const ofTime = (ms: number) => clamp(isFinite(ms) ? (wallClock(ms, timeZone) - min) / (max - min) : ms);
@@ -166,7 +167,8 @@ export function TimeSeries({ selection, site, stretch, time_ms, isPresent, Chart
       {lines && drawn && lines.hours.length > 0 && <Key lines={drawn} hours={lines.hours} />}
       {lines && series!.length > 0 && (
         <p class="hint">
-          Means by {lines.raw === lines.hours ? "hour" : step}, in {timeZone}.
+          {parameter.is_additive && lines.raw === lines.hours ? "Totals" : "Means"} by{" "}
+          {lines.raw === lines.hours ? "hour" : step}, in {timeZone}.
           {Math.max(lines.raw.length, lines.hours.length) === STEPS_MAX &&
             ` A line has only its latest ${count(STEPS_MAX, "point")}.`}
         </p>
@@ -185,6 +187,7 @@ export function TimeSeries({ selection, site, stretch, time_ms, isPresent, Chart
 /** Names the lines, the calibrations, and the reasons for which hours were removed. */
 function Key({ lines, hours }: { lines: Line[]; hours: Hour[] }) {
   const calibrations = new Set(hours.map(({ calibration }) => calibration).filter(Boolean));
+  const removed = new Set(removedRuns(hours).map(({ status }) => status));
   const marked = new Map<string, number>();
   for (const { status } of hours) if (status !== "ok") marked.set(status, (marked.get(status) ?? 0) + 1);
   return (
@@ -197,7 +200,7 @@ function Key({ lines, hours }: { lines: Line[]; hours: Hour[] }) {
       ))}
       {[...marked].map(([status, hours]) => (
         <li key={status}>
-          {status !== "extrapolated" && <span class="removed" />}
+          {removed.has(status) && <span class="removed" />}
           {describeStatus(status)}: {count(hours, "hour")}
         </li>
       ))}

@@ -16,7 +16,7 @@ const CHECKED_STEPS_MAX = { minute: BLOCK_STEPS_MAX, hour: BLOCK_STEPS_MAX, day:
 export function useFrame(selection: Selection, overview: Overview, step: number | undefined): Loaded<Frame> {
   const blocks = useMemo(() => new Map<number, Loaded<Frame[]> & { controller: AbortController }>(), [overview]);
   const [, setLoads] = useState(0);
-  const stepsMax = readsTable(selection, overview) ? BLOCK_STEPS_MAX : CHECKED_STEPS_MAX[selection.source.step];
+  const stepsMax = readsTable(selection) ? BLOCK_STEPS_MAX : CHECKED_STEPS_MAX[selection.source.step];
   const length = Math.min(stepsMax, Math.ceil(BLOCK_READINGS_MAX / overview.sites.length));
   const current = Math.floor((step ?? -1) / length);
 
@@ -48,11 +48,11 @@ export function useFrame(selection: Selection, overview: Overview, step: number 
 }
 
 /** Returns whether frames are means of the table, which is much faster than the views. */
-function readsTable(selection: Selection, { isAgency }: Overview): boolean {
-  const { views, step } = selection.source;
-  if (!views || step === "minute") return true;
+function readsTable(selection: Selection): boolean {
+  const { network, step } = selection.source;
+  if (!network || step === "minute") return true;
   // The checked hours of an agency are the stored ones, but the statistic of a day is not always their mean.
-  return isAgency && (step === "hour" || hasStoredIndex(selection));
+  return selection.parameter.is_final && (step === "hour" || hasStoredIndex(selection));
 }
 
 /** Loads the frames of at most `length` steps from `start` on. */
@@ -64,12 +64,12 @@ async function loadFrames(
   signal: AbortSignal,
 ) {
   const frames = overview.steps.slice(start, start + length).map(() => emptyFrame(overview.sites));
-  if (!readsTable(selection, overview)) {
+  if (!readsTable(selection)) {
     await loadChecked(selection, overview, [start, frames], undefined, signal);
     return frames;
   }
   await loadMeans(selection, overview, start, frames, signal);
-  const flaggedSites = new Set(selection.flags.rules.map(({ siteId }) => siteId));
+  const flaggedSites = new Set(selection.flags.map(({ site_id }) => site_id));
   if (flaggedSites.size > 0 && selection.source.step !== "minute") {
     await loadChecked(selection, overview, [start, frames], [...flaggedSites], signal);
   }

@@ -2,9 +2,9 @@
 
 import { useEffect, useMemo } from "preact/hooks";
 import { snapshot, streamError } from "../../api/cluster";
+import { rules } from "../../api/rules";
 import { useRefreshed, useTicks } from "../../lib/refresh";
 import { DAY_MS } from "../../lib/time";
-import { FRESH_MAX_MS } from "../../map/readings";
 import { emptyFrame, loadLatest, SITES_MAX, type Frame, type Overview, type Selection } from "./data";
 import { showsRaw, type Source } from "./source";
 import { loadCurrent } from "./views";
@@ -68,7 +68,7 @@ export function usePresent(selection: Selection, overview: Overview, following: 
     (signal) => loadLatest(selection, [now() - silence_ms, now()], signal),
     ticks,
   );
-  const isChecked = selection.source.views !== undefined && !showsRaw(selection.source);
+  const isChecked = selection.source.network !== undefined && !showsRaw(selection.source);
   // A site that starts to report does not wait for the next interval, and neither does a new flag or calibration.
   const checked = useRefreshed(
     isWanted && isChecked && latest.data ? String(silence_ms) : null,
@@ -89,7 +89,7 @@ export function usePresent(selection: Selection, overview: Overview, following: 
       const age_ms = now() - lastSeen_ms[site]!;
       const isStale = checked.data?.get(key)?.isStale;
       if (isSilenceChosen || isStale === undefined) return !(age_ms <= silence_ms);
-      return isStale || age_ms > FRESH_MAX_MS;
+      return isStale || age_ms > rules.fresh_max_ms;
     });
     const frame = emptyFrame(sites);
     sites.forEach(({ key }, site) => {

@@ -1,8 +1,9 @@
-// Divides readings into six classes by their value, or into the categories of a public page's index.
+// Divides readings into six classes by their value.
 
 import { roundStep } from "../../lib/format";
-import { classifier, scaleOf, type Scale } from "../../map/readings";
-import type { Parameter, Site } from "./data";
+import { classifier, type Scale } from "../../map/readings";
+import type { Site } from "./data";
+import type { Parameter } from "./parameters";
 
 /** Six steps of viridis, which is ordered by lightness. */
 const VALUE_COLORS = ["#fde725", "#7ad151", "#22a884", "#2a6f8e", "#414487", "#440154"];
@@ -21,13 +22,6 @@ export function valueScale(sites: Site[], parameter: Parameter): Scale {
     return { label, range: parameter.unit || parameter.name, color, ink: index < 3 ? "#000" : "#fff" };
   });
   return { title: quantity(parameter), classes, measure: (reading) => reading.value, classify: classifier(limits) };
-}
-
-/** Loads the scale of the index on the public page of a table. */
-export async function loadPublicScale(table: string, signal: AbortSignal): Promise<Scale> {
-  const response = await fetch(`/api/v1/public/${encodeURIComponent(table)}`, { signal });
-  if (!response.ok) throw new Error(`The public page of ${table} answered with HTTP status ${response.status}.`);
-  return scaleOf((await response.json()).scale);
 }
 
 /** Returns a label such as `PM2.5 (µg/m³)`. */

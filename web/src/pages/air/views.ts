@@ -2,22 +2,22 @@
 //
 // The Leader computes these views, so each query is limited to one site or to a short range of time.
 
+import { rules } from "../../api/rules";
 import { select, type Row } from "../../api/select";
 import { viewDays } from "../../api/viewDays";
 import { identifier, literal } from "../../lib/sql";
 import { DAY_MS, fromWallClock, wallClock } from "../../lib/time";
-import { FRESH_MAX_MS, type Reading } from "../../map/readings";
+import { type Reading } from "../../map/readings";
 import { hourlyIndex, indexById, point, STEPS_MAX, within } from "./data";
 import type { Frame, Overview, Selection, SeriesPoint, Site, SiteDetails } from "./data";
+import { meanSql } from "./parameters";
 
 const HOUR_MS = 3_600_000;
 /** The value, the index and the status of a row of `TABLE_daily`. An incomplete day is not rated on the map. */
 const DAY_READING = `CASE WHEN complete THEN value END AS amount, CASE WHEN complete THEN aqi END AS rating,
   CASE WHEN value IS NULL AND flagged > 0 THEN 'flagged' ELSE 'too few hours' END AS reason`;
-/** Puts a site's default retention policy first, as `TABLE_current` does. */
-const SOURCE_ORDER = "source::text LIKE '%/%', source";
 /** Puts first the row that stands for a site's day, if it has several sources, monitors or variants. */
-const DAY_ORDER = `complete DESC NULLS LAST, value IS NULL, ${SOURCE_ORDER}, variant NULLS FIRST, monitor_id`;
+const DAY_ORDER = `complete DESC NULLS LAST, value IS NULL, source, variant NULLS FIRST, monitor_id`;
 
 /** A reading of the views. If it has no value, `reason` is its status. */
 export interface Checked extends Reading {
@@ -40,20 +40,19 @@ export async function loadChecked(
   const { source, parameter, timeZone } = selection;
   const isHourly = source.step === "hour";
   const [from_ms, to_ms] = [steps[start]!.key, steps[start + frames.length]?.key ?? Infinity];
-  const condition = `${parameter.viewCondition} ${flaggedSites ? `AND site_id IN (${flaggedSites.map(literal)})` : ""}`;
+  const condition = `${parameter.view_condition} ${flaggedSites ? `AND site_id IN (${flaggedSites.map(literal)})` : ""}`;
   const columns = "site_id, latitude, longitude, flagged";
   let sql;
   if (isHourly) {
     sql = `SELECT extract(epoch FROM date_trunc('hour', utc)), value, ${hourlyIndex(selection, "value")}, status, ${columns}
-      FROM ${view(selection, "checked")} WHERE ${condition} ${within("utc", from_ms, to_ms)}
-      ORDER BY ${SOURCE_ORDER}`;
+      FROM ${view(selection, "checked")} WHERE ${condition} ${within("utc", from_ms, to_ms)}`;
   } else {
     const end = isFinite(to_ms) ? `AND day < ${date(to_ms, timeZone)}` : "";
     sql = `SELECT DISTINCT ON (site_id, day) day, ${DAY_READING}, ${columns} FROM ${view(selection, "daily")}
       WHERE ${condition} AND day >= ${date(from_ms, timeZone)} ${end} ORDER BY site_id, day, ${DAY_ORDER}`;
   }
   if (source.step === "month") {
-    sql = `SELECT date_trunc('month', day::timestamp)::date AS month, avg(amount), NULL::float8, max(reason), site_id,
+    sql = `SELECT date_trunc('month', day::timestamp)::date AS month, ${parameter.is_additive ? "sum(amount)" : meanSql(parameter, "amount")}, NULL::float8, max(reason), site_id,
         last_value(latitude ORDER BY day), last_value(longitude ORDER BY day), sum(flagged)
       FROM (${sql}) AS days GROUP BY 1, 5`;
   }
@@ -93,18 +92,18 @@ export async function loadCurrent(selection: Selection, [age_ms, now_ms]: [numbe
   const load = async (sql: string) => new Map(await select(sql, "UTC", signal, entry));
   if (source.isDaily) {
     return load(`SELECT DISTINCT ON (site_id) site_id, ${DAY_READING}, NULL::boolean FROM ${view(selection, "daily")}
-      WHERE ${parameter.viewCondition} AND day BETWEEN ${date(now_ms - age_ms - DAY_MS, "UTC")} AND ${date(now_ms + DAY_MS, "UTC")}
+      WHERE ${parameter.view_condition} AND day BETWEEN ${date(now_ms - age_ms - DAY_MS, "UTC")} AND ${date(now_ms + DAY_MS, "UTC")}
       ORDER BY site_id, day DESC, ${DAY_ORDER}`);
   }
   // An hour is dated by its start.
-  const hours = Math.max(Math.ceil(age_ms / HOUR_MS) + 1, FRESH_MAX_MS / HOUR_MS);
+  const hours = Math.max(Math.ceil(age_ms / HOUR_MS) + 1, rules.fresh_max_ms / HOUR_MS);
   const current = await load(`SELECT site_id, value, aqi, status, is_stale
-    FROM ${view(selection, "current")}(hours => ${hours}, index => ${literal(index)}) WHERE ${parameter.viewCondition}`);
+    FROM ${view(selection, "current")}(hours => ${hours}, index => ${literal(index)}) WHERE ${parameter.view_condition}`);
   if (current.size > 0) return current;
   // Only pollutants are in `TABLE_current`.
   return load(`SELECT site_id, value, NULL::float8, status, NULL::boolean
     FROM ${view(selection, "recent")}(hours => ${hours})
-    WHERE ${parameter.viewCondition} AND hours_ago = 0`);
+    WHERE ${parameter.view_condition} AND hours_ago = 0`);
 }
 
 /** The whole days of a site that are read at once. The end is excluded. All numbers are infinite if every day fits. */
@@ -117,7 +116,7 @@ export interface Stretch {
 /** Returns the stretch that contains an instant. They are counted back from the last reading, so playback seldom changes it. */
 export function stretchAt({ source, timeZone }: Selection, site: Site, time_ms: number): Stretch {
   const last_ms = site.lastSeen_ms || site.first_ms;
-  const days = source.views ? viewDays(site.rows, last_ms - site.first_ms) : Infinity;
+  const days = source.network ? viewDays(site.rows, last_ms - site.first_ms) : Infinity;
   if (!isFinite(days)) return { days, from_ms: -Infinity, to_ms: Infinity };
   const length_ms = days * DAY_MS;
   const lastDay = midnight(last_ms, timeZone);
@@ -142,9 +141,9 @@ export async function loadHours(
   [from_ms, to_ms]: [number, number],
   signal: AbortSignal,
 ): Promise<Hour[]> {
-  const sql = `SELECT DISTINCT ON (utc) to_unixtime(utc), raw, value, status, calibration, channel_a, channel_b
+  const sql = `SELECT to_unixtime(utc), raw, value, status, calibration, channel_a, channel_b
     FROM ${view(selection, "checked")} WHERE ${ofSite(selection, site)} ${within("utc", from_ms, to_ms)}
-    ORDER BY utc DESC, value IS NULL, ${SOURCE_ORDER} LIMIT ${STEPS_MAX}`;
+    ORDER BY utc DESC LIMIT ${STEPS_MAX}`;
   const hours = await select(sql, "UTC", signal, (row) => {
     const key = row.number(0) * 1000;
     return {
@@ -167,7 +166,7 @@ export async function loadCheckedSite(
   const dates = isFinite(from_ms) ? `AND day >= ${date(from_ms, timeZone)} AND day < ${date(to_ms, timeZone)}` : "";
   const [hours, days] = await Promise.all([
     select(
-      `SELECT hour(local_time), avg(value), NULL::float8 FROM ${view(selection, "checked")}
+      `SELECT hour(local_time), ${meanSql(selection.parameter, "value")}, NULL::float8 FROM ${view(selection, "checked")}
       WHERE ${condition} ${within("utc", from_ms, to_ms)} GROUP BY 1`,
       "UTC",
       signal,
@@ -198,11 +197,11 @@ export async function loadChannels(selection: Selection, site: Site, time_ms: nu
 }
 
 function view({ source }: Selection, suffix: string): string {
-  return identifier(`${source.views!.table}_${suffix}`);
+  return identifier(`${source.table}_${suffix}`);
 }
 
 function ofSite({ parameter }: Selection, site: Site): string {
-  return `site_id = ${literal(site.key)} AND ${parameter.viewCondition}`;
+  return `site_id = ${literal(site.key)} AND ${parameter.view_condition}`;
 }
 
 /** Returns the wall-clock time at which the day of an instant starts. */

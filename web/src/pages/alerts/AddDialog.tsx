@@ -2,7 +2,9 @@
 
 import { useState } from "preact/hooks";
 import { isOperator, request } from "../../api/http";
-import { builtInViews, useTables } from "../../api/tables";
+import { networksOf } from "../../api/networks";
+import { rules } from "../../api/rules";
+import { useTables } from "../../api/tables";
 import { route } from "../../lib/router";
 import { ActionDialog } from "../../ui/ActionDialog";
 import { Select } from "../../ui/controls";
@@ -20,40 +22,37 @@ const CONDITIONS = [
   ["sql", "A statement returns rows"] as const,
 ];
 
-/** `initial` is the start of the category that corresponds best to the US "Unhealthy". */
-const INDICES = {
-  us: { title: "US AQI", initial: 151 },
-  eu: { title: "European AQI", initial: 4 },
-  uk: { title: "UK DAQI", initial: 7 },
-  india: { title: "India AQI", initial: 201 },
-  canada: { title: "Canadian AQHI", initial: 7 },
-};
-type Index = keyof typeof INDICES;
-const INDEX_OPTIONS = Object.entries(INDICES).map(([index, { title }]) => [index as Index, title] as const);
+/** Suggests the start of the upper half of an index's categories, such as the US "Unhealthy". */
+function suggestedLimit(index: string): string {
+  const { categories } = rules.indices.find(({ name }) => name === index)!;
+  return String(categories[categories.length >> 1]!.from);
+}
 
 /** The parameters `add` and `table` of the page choose the initial condition and table. */
 export function AddDialog(props: { names: string[]; onAdd: () => void; onClose: () => void }) {
   const { params } = route.value;
   const all = useTables().data ?? [];
-  const tables = all.filter(({ name }) => builtInViews(all, name).length > 0).map(({ name }) => name);
+  const tables = networksOf(all).map(({ name }) => name);
   const [condition, setCondition] = useState(CONDITIONS.find(([name]) => name === params.add)?.[0] ?? "silent_s");
   const [typed, setTexts] = useState<Record<string, string>>({
     silent_s: "30",
     stuck_s: "6",
-    stale_min: "60",
+    stale_min: String(rules.stale_after_s / 60),
   });
-  const [chosenIndex, setIndex] = useState<Index>();
+  const [chosenIndex, setIndex] = useState<string>();
   // The health view reads days of readings, so the node evaluates it less often by default.
-  const interval_s = typed.interval_s ?? (condition === "health" ? "900" : "60");
+  const interval_s =
+    typed.interval_s ?? String(condition === "health" ? rules.health_interval_s : rules.alert_interval_s);
   const table = typed.table ?? tables.find((name) => name === params.table) ?? tables[0] ?? "";
   const published = all.find(({ name }) => name === table)?.public_index;
-  const index = chosenIndex ?? INDEX_OPTIONS.find(([name]) => name === published)?.[0] ?? "us";
-  const texts: Record<string, string> = { aqi: String(INDICES[index].initial), ...typed };
+  const index = chosenIndex ?? published ?? "us";
+  const indices = rules.indices.map(({ name, label }) => [name, label] as const);
+  const texts: Record<string, string> = { aqi: suggestedLimit(index), ...typed };
   const set = (field: string, text: string) => setTexts((texts) => ({ ...texts, [field]: text }));
 
-  function chooseIndex(index: Index) {
+  function chooseIndex(index: string) {
     setIndex(index);
-    set("aqi", String(INDICES[index].initial));
+    set("aqi", suggestedLimit(index));
   }
   function conditionFields() {
     if (condition === "sql") return { sql: texts.sql };
@@ -111,7 +110,7 @@ export function AddDialog(props: { names: string[]; onAdd: () => void; onClose: 
       ) : (
         <div class="fields">
           <Select label="Table" value={table} options={tables} onChange={(table) => set("table", table)} />
-          {condition === "aqi" && <Select label="Index" value={index} options={INDEX_OPTIONS} onChange={chooseIndex} />}
+          {condition === "aqi" && <Select label="Index" value={index} options={indices} onChange={chooseIndex} />}
           {condition !== "health" && input(condition, TEMPLATES[condition].label, { ...number, step: "any" })}
         </div>
       )}

@@ -1,76 +1,86 @@
 // Chooses a sensor, a reference and a period to compare.
 
 import { ChartScatter } from "lucide-preact";
-import { snapshot } from "../../api/cluster";
+import { read, versionOf } from "../../api/networks";
+import { select } from "../../api/select";
 import { timeZone } from "../../api/timeZone";
-import type { TableDescription } from "../../api/types";
+import type { Network } from "../../api/types";
 import { viewDays } from "../../api/viewDays";
 import { count } from "../../lib/format";
 import { useRequest } from "../../lib/hooks";
 import { route, setParams } from "../../lib/router";
+import { identifier, literal } from "../../lib/sql";
 import { DAY_MS, dateTime, wallClock } from "../../lib/time";
 import { Empty, Pending, Scroll } from "../../ui/content";
 import { Select } from "../../ui/controls";
 import { Comparison, StoredCalibrations } from "./Comparison";
-import { loadCalibrations, loadReferences, loadSensor, type Reference } from "./pairs";
+import type { Candidate, Choice, Pairs, Stored } from "./pairs";
 import { loadSites, siteLabel, type Site } from "./sites";
 
 interface CalibrationProps {
-  table: string;
-  tables: TableDescription[];
-  withViews: TableDescription[];
+  network: Network;
+  networks: Network[];
 }
 
 export function Calibration(props: CalibrationProps) {
-  const request = useRequest(props.table, (signal) => loadSites(props.table, signal));
+  const request = useRequest(props.network.name, (signal) => loadSites(props.network.name, signal));
   if (!request.data) return <Pending request={request} what="the sites" />;
   const sites = request.data.filter(({ parameters }) => parameters.length > 0);
   if (sites.length === 0) return <Empty icon={ChartScatter} title="The table has no readings yet" />;
   return <Chooser {...props} sites={sites} />;
 }
 
-function Chooser({ table, tables, withViews, sites }: CalibrationProps & { sites: Site[] }) {
+function Chooser({ network, networks, sites }: CalibrationProps & { sites: Site[] }) {
   const { params } = route.value;
-  const site = sites.find(({ id }) => id === params.site) ?? sites[0]!;
+  const table = network.name;
+  const site = sites.find(({ site_id }) => site_id === params.site) ?? sites[0]!;
   const parameter =
     [params.parameter, "PM2.5"].find((name) => site.parameters.includes(name ?? "")) ?? site.parameters[0]!;
   const to = validDay(params.to);
-  const daysMax = viewDays(site.readings / site.parameters.length, site.lastSeen_ms - site.first_ms);
+  const { site_id } = site;
+  const readings = useRequest(site_id, (signal) => countReadings(table, site_id, signal));
+  const lastSeen_ms = Date.parse(site.last_seen ?? "");
+  const daysMax = viewDays(
+    (readings.data ?? 0) / site.parameters.length,
+    lastSeen_ms - Date.parse(site.first_utc ?? ""),
+  );
   const lastDay = Math.min(
     to ? Date.parse(to) : Infinity,
-    wallClock(Math.min(site.lastSeen_ms, Date.now()), timeZone.value),
+    wallClock(Math.min(lastSeen_ms, Date.now()), timeZone.value),
   );
   const usualFrom = isFinite(daysMax) ? dateTime(lastDay - (daysMax - 1) * DAY_MS).slice(0, 10) : "";
-  const period = { from: validDay(params.from) || usualFrom, to, timeZone: timeZone.value };
-  const choice = { table, id: site.id, parameter, ...period };
-  const key = JSON.stringify(choice);
-  const sensor = useRequest(key, (signal) => loadSensor(choice, signal));
 
-  const storedTable = tables.find(({ name }) => name === `${table}_calibrations`);
-  const version = `${storedTable?.name} ${snapshot.value!.tables.find(({ name }) => name === storedTable?.name)?.rows}`;
-  const stored = useRequest(key, (signal) => loadCalibrations(storedTable, site.id, parameter, signal), version);
-
-  const names = withViews.map(({ name }) => name);
-  const chosen = { table: params.reference_table ?? "", id: params.reference ?? "" };
-  const known = [chosen, ...(stored.data ?? []).map((row) => row.reference)].find((it) => names.includes(it.table));
-  const monitors = withViews.find(
-    ({ name, declaration }) => name !== table && (!declaration || declaration.is_checked),
+  const version = versionOf(network);
+  const stored = useRequest(
+    `${site_id} ${parameter}`,
+    async (signal) => (await read<Stored[]>("calibrations", table, { site_id, parameter }, signal)).reverse(),
+    version,
   );
-  const referenceTable = known?.table ?? monitors?.name ?? table;
-  const others = useRequest(sensor.data && stored.data ? `${key} ${referenceTable}` : null, (signal) =>
-    loadReferences(sensor.data!, referenceTable, signal),
-  );
-  const candidates = others.data ?? [];
-  // The nearest site of the sensor's own table is probably another sensor, so it is not suggested.
-  const nearest = referenceTable === table ? undefined : candidates[0];
-  const reference = known?.id ? candidates.find(({ id }) => id === known.id) : nearest;
+  const names = networks.flatMap(({ name, added }) => [name, ...added]);
+  const chosen = { reference_table: params.reference_table, reference_site: params.reference };
+  const known = [chosen, ...(stored.data ?? [])].find(({ reference_table }) => names.includes(reference_table ?? ""));
+  const monitors = networks.find(({ name, may_have_monitors }) => name !== table && may_have_monitors);
+  const referenceTable = known?.reference_table ?? monitors?.name ?? table;
+  const choice: Choice = {
+    site_id,
+    parameter,
+    from: validDay(params.from) || usualFrom,
+    to,
+    tz: timeZone.value,
+    reference_table: referenceTable,
+    reference_site: known?.reference_site ?? undefined,
+  };
+  const key = stored.data && readings.data !== undefined ? JSON.stringify(choice) : null;
+  const pairs = useRequest(key, (signal) => read<Pairs>("comparison", table, choice, signal), version);
+  const candidates = pairs.data?.candidates ?? [];
+  const reference = pairs.data?.reference_site;
 
   let content;
-  const requests = sensor.data ? [sensor, stored, others] : [sensor, stored];
+  const requests = [readings, stored, pairs];
   const pending = requests.find(({ error }) => error) ?? requests.find(({ data }) => data === undefined);
   if (pending) {
     content = <Pending request={pending} what="the sensor and its reference" />;
-  } else if (!sensor.data) {
+  } else if (!pairs.data?.hours.length) {
     content = (
       <Empty icon={ChartScatter} title="The site has no usable hour">
         Choose another period, or see the column <code>status</code> of <code>{table}_checked</code>.
@@ -83,14 +93,7 @@ function Chooser({ table, tables, withViews, sites }: CalibrationProps & { sites
       </Empty>
     );
   } else {
-    content = (
-      <Comparison
-        sensor={sensor.data}
-        reference={{ table: referenceTable, id: reference.id }}
-        stored={stored.data![0]}
-        version={version}
-      />
-    );
+    content = <Comparison {...{ table, choice }} pairs={pairs.data} stored={stored.data![0]} />;
   }
   const noReference = { reference_table: undefined, reference: undefined };
   const day = (label: string, name: string, value: string) => (
@@ -110,8 +113,8 @@ function Chooser({ table, tables, withViews, sites }: CalibrationProps & { sites
         <div class="fields">
           <Select
             label="Site"
-            value={site.id}
-            options={sites.map((site) => [site.id, siteLabel(site)] as const)}
+            value={site.site_id}
+            options={sites.map((site) => [site.site_id, siteLabel(site)] as const)}
             onChange={(site) => setParams({ site, ...noReference })}
           />
           <Select
@@ -128,7 +131,7 @@ function Chooser({ table, tables, withViews, sites }: CalibrationProps & { sites
           />
           <Select
             label="Reference"
-            value={reference?.id ?? ""}
+            value={reference ?? ""}
             options={[...(reference ? [] : [["", "None"] as const]), ...candidates.map(referenceOption)]}
             onChange={(id) => setParams({ reference_table: referenceTable, reference: id })}
           />
@@ -147,9 +150,15 @@ function Chooser({ table, tables, withViews, sites }: CalibrationProps & { sites
   );
 }
 
-function referenceOption(site: Reference) {
-  const distance = Number.isNaN(site.distance_km) ? "" : `, ${site.distance_km.toFixed(1)} km`;
-  return [site.id, siteLabel(site) + distance] as const;
+/** Counts the readings of a site, of all parameters and including the flagged ones. */
+async function countReadings(table: string, site: string, signal: AbortSignal): Promise<number> {
+  const sql = `SELECT sum(readings + flagged) FROM ${identifier(`${table}_sites`)} WHERE site_id = ${literal(site)}`;
+  return (await select(sql, "UTC", signal, (row) => row.number(0)))[0]!;
+}
+
+function referenceOption(site: Candidate) {
+  const distance = site.distance_km === null ? "" : `, ${site.distance_km.toFixed(1)} km`;
+  return [site.site_id, siteLabel(site) + distance] as const;
 }
 
 /** Returns a day such as `2024-06-01`, or an empty string. A year that is still being typed starts with 0. */

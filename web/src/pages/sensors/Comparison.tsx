@@ -4,44 +4,38 @@ import { ChartScatter, Copy } from "lucide-preact";
 import { useMemo } from "preact/hooks";
 import { localTime, timeZone } from "../../api/timeZone";
 import { count, number } from "../../lib/format";
-import { useRequest } from "../../lib/hooks";
 import { theme } from "../../lib/theme";
 import { unitSymbol } from "../../map/readings";
 import { Chart } from "../../ui/Chart";
-import { Card, Empty, Pending, ScrollTable } from "../../ui/content";
+import { Card, Empty, ScrollTable } from "../../ui/content";
 import { Button } from "../../ui/controls";
 import { report } from "../../ui/toast";
 import { scatterOption, timeOption } from "./charts";
-import { HOURS_MAX, loadPairs, type Pairs, type Place, type Sensor, type Stored } from "./pairs";
+import type { Choice, Line, Pairs, Stored } from "./pairs";
 
 interface ComparisonProps {
-  sensor: Sensor;
-  reference: Place;
+  table: string;
+  choice: Choice;
+  pairs: Pairs;
   /** The calibration that takes precedence. */
   stored: Stored | undefined;
-  /** Changes when a calibration is added or removed. */
-  version: string;
 }
 
-export function Comparison({ sensor, reference, stored, version }: ComparisonProps) {
-  const key = JSON.stringify([sensor, reference]);
-  const request = useRequest(key, (signal) => loadPairs(sensor, reference, signal), version);
-  const pairs = request.data;
-  const unit = unitSymbol(sensor.unit);
+export function Comparison({ table, choice, pairs, stored }: ComparisonProps) {
+  const unit = unitSymbol(pairs.unit);
   const options = useMemo(
-    () => pairs && { scatter: scatterOption(pairs, stored, unit), time: timeOption(pairs.hours, unit, timeZone.value) },
+    () => ({ scatter: scatterOption(pairs, stored, unit), time: timeOption(pairs.hours, unit, timeZone.value) }),
     [pairs, stored, theme.value, timeZone.value],
   );
-  if (!pairs || !options) return <Pending request={request} what="the hours" />;
-  if (pairs.raw.hours === 0) {
+  if (!pairs.raw) {
     return (
       <Empty icon={ChartScatter} title="No hour has a usable value at both sites">
         Choose another reference or period.
       </Empty>
     );
   }
-  const command = calibrateCommand(sensor, reference);
-  const limit = pairs.hours.length === HOURS_MAX && `latest ${count(HOURS_MAX, "hour")}`;
+  const command = calibrateCommand(table, { ...choice, reference_site: pairs.reference_site! });
+  const limit = pairs.is_truncated && `latest ${count(pairs.hours.length, "hour")}`;
   return (
     <div class="calibration-charts">
       <Card title="Hourly pairs" note={limit}>
@@ -65,7 +59,7 @@ export function Comparison({ sensor, reference, stored, version }: ComparisonPro
         actions={<Button icon={Copy} label="Copy the command" kind="quiet" onClick={() => copy(command)} />}
       >
         <div class="body">
-          {!Number.isNaN(pairs.fit.slope) && <p>Least squares: reference = {formula(pairs.fit)}</p>}
+          {pairs.fit && <p>Least squares: reference = {formula(pairs.fit)}</p>}
           <pre>{command}</pre>
           <p class="hint">
             The line's figures here come from the hours to which it was fitted. The command tests it on other hours, and
@@ -78,15 +72,15 @@ export function Comparison({ sensor, reference, stored, version }: ComparisonPro
 }
 
 function Agreements({ pairs, unit }: { pairs: Pairs; unit: string }) {
-  const rows = Object.entries({ Raw: pairs.raw, Corrected: pairs.corrected, "Least squares": pairs.fit });
+  const rows = Object.entries({ Raw: pairs.raw, Corrected: pairs.corrected, "Least squares": pairs.fitted });
   return (
     <ScrollTable label="Figures" names={["Values"]} numeric={["Hours", "R²", unit ? `RMSE, ${unit}` : "RMSE"]}>
-      {rows.map(([label, { hours, r2, rmse }]) => (
+      {rows.map(([label, figures]) => (
         <tr key={label}>
           <th scope="row">{label}</th>
-          <td class="numeric">{number(hours)}</td>
-          <td class="numeric">{number(round(r2))}</td>
-          <td class="numeric">{number(round(rmse))}</td>
+          <td class="numeric">{number(figures?.pairs ?? 0)}</td>
+          <td class="numeric">{number(round(figures?.r2 ?? NaN))}</td>
+          <td class="numeric">{number(round(figures?.rmse ?? NaN))}</td>
         </tr>
       ))}
     </ScrollTable>
@@ -104,12 +98,12 @@ export function StoredCalibrations({ rows }: { rows: Stored[] }) {
         >
           {rows.map((row, index) => (
             <tr key={index}>
-              <td>{localTime(row.from_ms, "No limit")}</td>
-              <td>{localTime(row.to_ms, "No limit")}</td>
-              <td>{row.isShared ? "All" : "This site"}</td>
+              <td>{localTime(Date.parse(row.from_utc ?? ""), "No limit")}</td>
+              <td>{localTime(Date.parse(row.to_utc ?? ""), "No limit")}</td>
+              <td>{row.site_id === null ? "All" : "This site"}</td>
               <td>{row.model === "linear" ? formula(row) : (models[row.model] ?? row.model)}</td>
-              <td>{Number.isNaN(row.rawMax) ? "–" : `${number(row.rawMin)} to ${number(row.rawMax)}`}</td>
-              <td>{row.reference.id && `${row.reference.table}:${row.reference.id}`}</td>
+              <td>{row.raw_max === null ? "–" : `${number(row.raw_min ?? NaN)} to ${number(row.raw_max)}`}</td>
+              <td>{row.reference_site && `${row.reference_table}:${row.reference_site}`}</td>
               <td>{row.note}</td>
             </tr>
           ))}
@@ -124,15 +118,16 @@ function round(value: number): number {
   return Math.round(value * 1e5) / 1e5 + 0;
 }
 
-function formula(model: { intercept: number; slope: number; humiditySlope?: number }): string {
+function formula(model: Line): string {
   const term = (factor: number, name: string) => ` ${factor < 0 ? "−" : "+"} ${number(Math.abs(factor))} × ${name}`;
-  const humidity = model.humiditySlope ? term(model.humiditySlope, "humidity") : "";
+  const humidity = model.humidity_slope ? term(model.humidity_slope, "humidity") : "";
   return number(round(model.intercept)) + term(model.slope, "raw") + humidity;
 }
 
-function calibrateCommand({ table, id, parameter, from, to, timeZone }: Sensor, reference: Place): string {
-  const tz = from || to ? timeZone : "";
-  const options = { site: id, parameter, reference: `${reference.table}:${reference.id}`, from, to, tz };
+function calibrateCommand(table: string, choice: Choice): string {
+  const { site_id, parameter, from, to, reference_table, reference_site } = choice;
+  const tz = from || to ? choice.tz : "";
+  const options = { site: site_id, parameter, reference: `${reference_table}:${reference_site}`, from, to, tz };
   const words = Object.entries(options)
     .filter(([, value]) => value !== "")
     // A value that starts with a hyphen would be read as an option.

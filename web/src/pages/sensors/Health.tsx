@@ -18,7 +18,7 @@ const REFRESH_MS = 300_000;
 export function Health({ table }: { table: string }) {
   const request = useRefreshed(table, (signal) => loadProblems(table, signal), useTicks(REFRESH_MS));
   const problems = request.data;
-  const sensors = count(new Set(problems?.map(({ id }) => id)).size, "sensor");
+  const sensors = count(new Set(problems?.map(({ site_id }) => site_id)).size, "sensor");
   const addAlert = mayWrite.value && (
     <a class="button" href={href("alerts", { add: "health", table })}>
       <BellPlus />
@@ -46,7 +46,7 @@ export function Health({ table }: { table: string }) {
           <ul class="list problems">
             {problems.map((problem, index) => (
               <li key={index}>
-                <a href={mapLink(table, problem.id, problem.parameter)} title="Show on the map">
+                <a href={mapLink(table, problem.site_id, problem.parameter)} title="Show on the map">
                   <span class="row">
                     <strong>{siteLabel(problem)}</strong>
                     <Badge tone={problem.removesValues ? "bad" : "warn"} label={capitalize(problem.problem)} />
@@ -76,8 +76,8 @@ function loadProblems(table: string, signal: AbortSignal) {
     FROM ${identifier(`${table}_health`)}
     ORDER BY removes_values DESC, since_utc DESC NULLS LAST, site_id, problem, parameter LIMIT ${PROBLEMS_MAX}`;
   return select(sql, "UTC", signal, (row) => ({
-    id: row.text(0),
-    name: row.text(1),
+    site_id: row.text(0),
+    site_name: row.text(1),
     parameter: row.text(2),
     problem: row.text(3),
     reason: row.text(4),

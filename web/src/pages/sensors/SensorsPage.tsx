@@ -1,8 +1,9 @@
-// The Sensors page: chooses a table with air-quality views, and shows its health, sites or calibration; or the devices.
+// The Sensors page: chooses a network, and shows its health, sites or calibration; or the devices.
 
 import { RadioTower } from "lucide-preact";
 import { useRef } from "preact/hooks";
-import { builtInViews, useTables } from "../../api/tables";
+import { networksOf } from "../../api/networks";
+import { useTables } from "../../api/tables";
 import { useSitesTimeZone } from "../../api/timeZone";
 import type { TableDescription } from "../../api/types";
 import { href, replaceHash, route, setParams } from "../../lib/router";
@@ -32,13 +33,13 @@ export function SensorsPage() {
 
 function Tabs({ tables }: { tables: TableDescription[] }) {
   const { params } = route.value;
-  const withViews = tables.filter(({ name }) => builtInViews(tables, name).length > 0);
-  const table =
-    withViews.find(({ name }) => name === params.table) ??
-    withViews.find(({ declaration }) => declaration && !declaration.is_checked) ??
-    withViews[0];
+  const networks = networksOf(tables);
+  const network =
+    tables.find(({ name }) => name === params.table)?.network ??
+    networks.find(({ has_sensors }) => has_sensors) ??
+    networks[0];
   const tab = TABS.find(([name]) => name === params.tab)?.[0] ?? "health";
-  const hasTimeZone = useSitesTimeZone(table?.name ?? "");
+  const hasTimeZone = useSitesTimeZone(network?.name ?? "");
   return (
     <>
       <section class="card sensors-settings" aria-label="Settings">
@@ -47,13 +48,13 @@ function Tabs({ tables }: { tables: TableDescription[] }) {
             label="Tab"
             value={tab}
             options={TABS}
-            onChange={(tab) => setParams({ table: table?.name, tab })}
+            onChange={(tab) => setParams({ table: network?.name, tab })}
           />
-          {table && tab !== "devices" && (
+          {network && tab !== "devices" && (
             <Select
               label="Table"
-              value={table.name}
-              options={withViews.map(({ name }) => name)}
+              value={network.name}
+              options={networks.map(({ name }) => name)}
               onChange={(table) => replaceHash("sensors", href("sensors", { table, tab }))}
             />
           )}
@@ -61,7 +62,7 @@ function Tabs({ tables }: { tables: TableDescription[] }) {
         </div>
       </section>
       {tab === "devices" && <Devices />}
-      {tab !== "devices" && !table && (
+      {tab !== "devices" && !network && (
         <div class="card grow">
           <Empty icon={RadioTower} title="No table has air-quality views">
             <p>
@@ -71,11 +72,9 @@ function Tabs({ tables }: { tables: TableDescription[] }) {
           </Empty>
         </div>
       )}
-      {table && hasTimeZone && tab === "health" && <Health key={table.name} table={table.name} />}
-      {table && hasTimeZone && tab === "sites" && <SiteTable key={table.name} table={table.name} />}
-      {table && hasTimeZone && tab === "calibration" && (
-        <Calibration key={table.name} table={table.name} {...{ tables, withViews }} />
-      )}
+      {network && hasTimeZone && tab === "health" && <Health key={network.name} table={network.name} />}
+      {network && hasTimeZone && tab === "sites" && <SiteTable key={network.name} table={network.name} />}
+      {network && hasTimeZone && tab === "calibration" && <Calibration key={network.name} {...{ network, networks }} />}
     </>
   );
 }

@@ -1,18 +1,23 @@
 // Corrects the name, position or status of a site, or changes them from a given time.
 
 import { useState } from "preact/hooks";
+import { change } from "../../api/networks";
+import { rules, type SiteStatus } from "../../api/rules";
 import { timeZone } from "../../api/timeZone";
+import { capitalize } from "../../lib/format";
 import { fromWallClock } from "../../lib/time";
 import { ActionDialog } from "../../ui/ActionDialog";
 import { Segmented, Select } from "../../ui/controls";
-import { editSite, siteLabel, type Edit, type Site } from "./sites";
+import { siteLabel, type Site } from "./sites";
 
-const STATUSES = [
-  ["outdoor", "Outdoor: published"],
-  ["indoor", "Indoor: not published, no AQI alerts"],
-  ["private", "Private: not published"],
-  ["retired", "Retired: not published, no alerts"],
-] as const;
+/** An absent field keeps its value. */
+interface Edit {
+  name?: string;
+  position?: [latitude: number, longitude: number];
+  status?: string;
+  /** The start of a move. A correction has none. */
+  from?: string;
+}
 
 const KINDS = [
   ["correction", "Correction"],
@@ -25,20 +30,22 @@ export function SiteEditor(props: { table: string; site: Site; onSave: () => voi
   const { table, site } = props;
   const [kind, setKind] = useState<"correction" | "move">("correction");
   const [texts, setTexts] = useState<Texts>({
-    name: site.name,
-    latitude: Number.isNaN(site.latitude) ? "" : String(site.latitude),
-    longitude: Number.isNaN(site.longitude) ? "" : String(site.longitude),
-    status: site.status,
+    name: site.site_name ?? "",
+    latitude: String(site.latitude ?? ""),
+    longitude: String(site.longitude ?? ""),
+    status: site.site_status,
     from: "",
   });
   const set = (field: keyof Texts, text: string) => setTexts((texts) => ({ ...texts, [field]: text }));
 
   async function save() {
     const edit = changes(site, texts);
-    if (kind === "move") edit.from_ms = fromWallClock(Date.parse(`${texts.from}Z`), timeZone.value);
-    await editSite(table, site.id, edit);
+    if (kind === "move") {
+      edit.from = new Date(fromWallClock(Date.parse(`${texts.from}Z`), timeZone.value)).toISOString();
+    }
+    await change("edit-site", table, { site_id: site.site_id, ...edit });
     props.onSave();
-    return `Saved ${siteLabel({ id: site.id, name: edit.name ?? site.name })}.`;
+    return `Saved ${siteLabel({ ...site, site_name: edit.name ?? site.site_name })}.`;
   }
   const input = (field: keyof Texts, label: string, attributes: object) => (
     <label class="field">
@@ -47,7 +54,7 @@ export function SiteEditor(props: { table: string; site: Site; onSave: () => voi
     </label>
   );
   // An edit can replace a name or a position, but cannot remove it.
-  const needsPosition = !Number.isNaN(site.latitude) || texts.latitude !== "" || texts.longitude !== "";
+  const needsPosition = site.latitude !== null || texts.latitude !== "" || texts.longitude !== "";
   const degrees = (max: number) => ({ type: "number", step: "any", min: -max, max, required: needsPosition });
   return (
     <ActionDialog
@@ -57,12 +64,17 @@ export function SiteEditor(props: { table: string; site: Site; onSave: () => voi
       onSubmit={save}
       onClose={props.onClose}
     >
-      {input("name", "Name", { required: site.name !== "" })}
+      {input("name", "Name", { required: Boolean(site.site_name) })}
       <div class="fields">
         {input("latitude", "Latitude, ° north", degrees(90))}
         {input("longitude", "Longitude, ° east", degrees(180))}
       </div>
-      <Select label="Status" value={texts.status} options={STATUSES} onChange={(status) => set("status", status)} />
+      <Select
+        label="Status"
+        value={texts.status}
+        options={rules.statuses.map(statusOption)}
+        onChange={(status) => set("status", status)}
+      />
       <div>
         <Segmented label="Kind of edit" value={kind} options={KINDS} onChange={setKind} />
       </div>
@@ -81,16 +93,21 @@ export function SiteEditor(props: { table: string; site: Site; onSave: () => voi
   );
 }
 
+function statusOption({ name, is_public, is_ambient, is_in_service }: SiteStatus) {
+  const effects = [is_public ? "published" : "not published"];
+  if (!is_ambient) effects.push(is_in_service ? "no AQI alerts" : "no alerts");
+  return [name, `${capitalize(name)}: ${effects.join(", ")}`] as const;
+}
+
 /** Returns only the fields that differ, so that the others still follow the readings or the table of sites. */
 function changes(site: Site, texts: Texts): Edit {
   const edit: Edit = {};
   const name = texts.name.trim();
-  if (name !== "" && name !== site.name.trim()) edit.name = name;
-  if (texts.status !== site.status) edit.status = texts.status;
+  if (name !== "" && name !== site.site_name?.trim()) edit.name = name;
+  if (texts.status !== site.site_status) edit.status = texts.status;
   const latitude = Number(texts.latitude);
   const longitude = Number(texts.longitude);
   if (texts.latitude !== "" && (latitude !== site.latitude || longitude !== site.longitude)) {
-    if (latitude === 0 && longitude === 0) throw new Error("0, 0 counts as no position. Enter the site's coordinates.");
     edit.position = [latitude, longitude];
   }
   if (Object.keys(edit).length === 0) throw new Error("Nothing has changed. Edit the name, position or status.");

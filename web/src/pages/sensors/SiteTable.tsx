@@ -22,7 +22,9 @@ export function SiteTable({ table }: { table: string }) {
   const [editing, setEditing] = useState<Site>();
 
   const wanted = search.trim().toLowerCase();
-  const matches = request.data?.filter((site) => `${siteLabel(site)} ${site.status}`.toLowerCase().includes(wanted));
+  const matches = request.data?.filter((site) =>
+    `${siteLabel(site)} ${site.site_status}`.toLowerCase().includes(wanted),
+  );
   const shown = matches && matches.length > LISTED_MAX ? `first ${LISTED_MAX} of ` : "";
   const input = (
     <input
@@ -42,7 +44,7 @@ export function SiteTable({ table }: { table: string }) {
       ) : (
         <ScrollTable label="List of sites" names={mayWrite.value ? ["Edit", ...HEADINGS] : HEADINGS}>
           {matches.slice(0, LISTED_MAX).map((site) => (
-            <tr key={site.id}>
+            <tr key={site.site_id}>
               {mayWrite.value && (
                 <td class="edit">
                   <Button
@@ -54,14 +56,14 @@ export function SiteTable({ table }: { table: string }) {
                 </td>
               )}
               <th scope="row">
-                <a href={mapLink(table, site.id)}>{siteLabel(site)}</a>
+                <a href={mapLink(table, site.site_id)}>{siteLabel(site)}</a>
               </th>
               <td>
-                <Badge tone={site.status === "outdoor" ? "good" : "idle"} label={capitalize(site.status)} />
+                <Badge tone={site.is_public ? "good" : "idle"} label={capitalize(site.site_status)} />
               </td>
-              <td>{Number.isNaN(site.latitude) ? "None" : `${site.latitude}°, ${site.longitude}°`}</td>
+              <td>{site.latitude === null ? "None" : `${site.latitude}°, ${site.longitude}°`}</td>
               <td>{site.parameters.join(", ")}</td>
-              <td>{localTime(site.lastSeen_ms)}</td>
+              <td>{localTime(Date.parse(site.last_seen ?? ""))}</td>
             </tr>
           ))}
         </ScrollTable>

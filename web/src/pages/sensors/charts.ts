@@ -14,8 +14,8 @@ const SQUARE_GRID = { left: 60, right: 28, top: 46, bottom: 42, outerBoundsMode:
 
 /** Plots the reference against the raw values. `stored` is the calibration that takes precedence. */
 export function scatterOption({ hours, fit }: Pairs, stored: Stored | undefined, unit: string): EChartsOption {
-  const paired = hours.filter(({ reference }) => !Number.isNaN(reference));
-  const { min, max } = axisRange([0, ...paired.flatMap(({ raw, reference }) => [raw, reference])]);
+  const paired = hours.filter(({ reference }) => reference !== null);
+  const { min, max } = axisRange([0, ...paired.flatMap(({ raw, reference }) => [raw, reference!])]);
   const axis = (name: string, nameGap: number) =>
     ({ type: "value", min, max, name: unit ? `${name}, ${unit}` : name, nameLocation: "middle", nameGap }) as const;
   const points = (name: string, color: string, symbol: string, data: number[][]): SeriesOption => ({
@@ -28,13 +28,13 @@ export function scatterOption({ hours, fit }: Pairs, stored: Stored | undefined,
       "Hours",
       "blue",
       "circle",
-      paired.map(({ raw, reference }) => [raw, reference]),
+      paired.map(({ raw, reference }) => [raw, reference!]),
     ),
     straightLine("1:1", "grey", "dotted", ONE_TO_ONE, [min, max]),
   ];
-  if (!Number.isNaN(fit.slope)) series.push(straightLine("Least squares", "purple", "solid", fit, [min, max]));
-  const corrected = paired.filter(({ corrected }) => !Number.isNaN(corrected));
-  if (stored?.model === "linear" && stored.humiditySlope === 0) {
+  if (fit) series.push(straightLine("Least squares", "purple", "solid", fit, [min, max]));
+  const corrected = paired.filter(({ corrected }) => corrected !== null);
+  if (stored?.model === "linear" && !stored.humidity_slope) {
     series.push(straightLine("Stored", "orange", "dashed", stored, [min, max]));
   } else if (corrected.length > 0) {
     // A calibration that depends on the humidity is not one line, so its results are drawn.
@@ -43,7 +43,7 @@ export function scatterOption({ hours, fit }: Pairs, stored: Stored | undefined,
         "Corrected",
         "orange",
         "triangle",
-        corrected.map(({ raw, corrected }) => [raw, corrected]),
+        corrected.map(({ raw, corrected }) => [raw, corrected!]),
       ),
     );
   }
@@ -60,13 +60,13 @@ export function timeOption(hours: Hour[], unit: string, timeZone: string): EChar
   const line = (name: string, field: keyof Hour, color: string, type: "solid" | "dashed" | "dotted"): SeriesOption => ({
     // Some sources have only every second hour, so only a longer interval is drawn as a gap.
     ...lineThrough(
-      hours.map((hour) => [wallClock(hour.ms, timeZone), hour[field]]),
+      hours.map((hour) => [wallClock(hour.utc_s * 1000, timeZone), hour[field] ?? NaN]),
       { stepMax: 2 * HOUR_MS },
     ),
     ...{ name, color: themeValue(color), lineStyle: { type, width: 1.4 } },
   });
   const series = [line("Raw", "raw", "blue", "dotted"), line("Reference", "reference", "text", "solid")];
-  if (hours.some(({ corrected }) => !Number.isNaN(corrected)))
+  if (hours.some(({ corrected }) => corrected !== null))
     series.push(line("Corrected", "corrected", "orange", "dashed"));
   return {
     grid: { top: 30, left: 4, right: 12 },

@@ -3,14 +3,12 @@
 import { Globe, Wind } from "lucide-preact";
 import { useState } from "preact/hooks";
 import { isOperator, mayWrite, postJson, request } from "../../api/http";
+import { rules } from "../../api/rules";
 import type { TableDescription } from "../../api/types";
 import { useRequest } from "../../lib/hooks";
 import { ActionDialog } from "../../ui/ActionDialog";
 import { Failure, Loading } from "../../ui/content";
 import { Button, Checkbox } from "../../ui/controls";
-
-/** The default of `overlay publish`. */
-const GRID_M = 500;
 
 interface StepProps {
   table: TableDescription;
@@ -99,7 +97,7 @@ function PublishDialog({ table, onChange, onClose }: DialogProps) {
       <Checkbox label="Show the names of the sites" checked={showsNames} onChange={setShowsNames} />
       <p class="hint">
         Anyone who can reach this node will see the pollutants and the US AQI of the outdoor sites, at positions on a{" "}
-        {GRID_M} m grid. <code>overlay publish</code> has more options.
+        {rules.grid_m} m grid. <code>overlay publish</code> has more options.
       </p>
     </ActionDialog>
   );

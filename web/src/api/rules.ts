@@ -1,0 +1,39 @@
+// The indices, statuses and limits of the node, so that the console does not repeat them.
+
+import { scaleOf, type IndexScale, type Scale } from "../map/readings";
+import { getJson } from "./http";
+
+export interface SiteStatus {
+  name: string;
+  is_public: boolean;
+  /** Whether a high index alerts. */
+  is_ambient: boolean;
+  /** Whether silence and faults alert. */
+  is_in_service: boolean;
+}
+
+interface Rules {
+  indices: IndexScale[];
+  /** The pollutants that `aqi()` rates, and the units in which it takes them. */
+  aqi_units: [string, string][];
+  /** The first is the default. */
+  statuses: SiteStatus[];
+  /** No reading of `TABLE_current` is fresh for longer. */
+  fresh_max_ms: number;
+  /** A reading that is further in the future comes from a wrong clock. */
+  clock_lead_max_ms: number;
+  /** The defaults of a public page and of an alert. */
+  grid_m: number;
+  alert_interval_s: number;
+  health_interval_s: number;
+  stale_after_s: number;
+}
+
+/** Pages can rely on these, because the shell loads them first. */
+export let rules: Rules;
+export let indexScales: Record<string, Scale>;
+
+export async function loadRules() {
+  rules ??= await getJson<Rules>("air-rules");
+  indexScales ??= Object.fromEntries(rules.indices.map((index) => [index.name, scaleOf(index)]));
+}
