@@ -4,16 +4,17 @@ use std::fmt;
 use std::ops::Range;
 use std::sync::Arc;
 
-use arrow::array::{ArrayRef, RecordBatch, RecordBatchOptions, UInt32Array};
-use arrow::compute::take_record_batch;
+use arrow::array::{ArrayRef, BooleanArray, RecordBatch, RecordBatchOptions, UInt32Array};
+use arrow::compute::{concat_batches, filter, take_record_batch};
 use arrow::datatypes::SchemaRef;
 use datafusion::common::{Result, internal_err};
 use datafusion::execution::memory_pool::MemoryReservation;
 use datafusion::physical_expr::PhysicalExpr;
 use datafusion::physical_plan::ExecutionPlan;
 use overlay_columnar::ordered;
+use overlay_core::lengths::to_u32;
 
-use super::buffer::{Pass, SeriesInput, SeriesRows};
+use super::buffer::{Pass, SeriesInput, SeriesRows, pack};
 use super::window::sort_by_keys;
 use super::{Batches, SeriesExec, SeriesOperation, flatten};
 use crate::batches::{BATCH_ROWS, split_into_batches};
@@ -26,14 +27,23 @@ const AT_ONCE_ROWS_MAX: usize = 4 * BATCH_ROWS;
 
 /// Computes a few output rows per input row at most.
 pub trait Reducer: fmt::Debug + Send + Sync {
-    /// Reduces consecutive series. Each range is the rows of one series in `arguments`, in time order, and is not empty.
-    fn reduce(&self, arguments: &[ArrayRef], series: &[Range<usize>]) -> Result<Reduced>;
+    /// Reduces consecutive series. Each input has the same series, and there is at least one input.
+    fn reduce(&self, inputs: &[Arguments]) -> Result<Reduced>;
 
     /// Estimates the bytes that [`Self::reduce`] needs beyond the 160 that are reserved for each input row. It is only
     /// asked about a series that is longer than a batch.
-    fn extra_bytes(&self, _arguments: &[ArrayRef], _series: &[Range<usize>]) -> usize {
+    fn extra_bytes(&self, _inputs: &[Arguments]) -> usize {
         0
     }
+}
+
+/// The rows that one input has of some series.
+pub struct Arguments {
+    pub columns: Vec<ArrayRef>,
+    /// The rows of each series, in time order. A range is empty only if another input has rows of its series.
+    pub series: Vec<Range<usize>>,
+    /// The number of rows in the earlier inputs.
+    pub first_row: usize,
 }
 
 /// Maps the spellings of a string to one of them.
@@ -47,62 +57,119 @@ pub trait LookupTarget: fmt::Debug + Send + Sync {
 
 /// The output of a [`Reducer`].
 pub struct Reduced {
-    /// For each output row, the input row from which its other columns are copied.
+    /// For each output row, the input row from which its other columns are copied, counted across all inputs.
     pub rows: UInt32Array,
     /// The computed columns by name.
     pub columns: Vec<(&'static str, ArrayRef)>,
 }
 
-/// A [`Reducer`] with its arguments and its output.
+/// A [`Reducer`] with its inputs and its output.
 #[derive(Debug)]
 pub struct SeriesReduction {
     pub reducer: Arc<dyn Reducer>,
-    /// The index of the input's time column.
-    pub time: usize,
-    pub arguments: Vec<Arc<dyn PhysicalExpr>>,
-    /// For each output column, its expression over an input row, or `None` if the reducer computes it.
-    pub copied: Vec<Option<Arc<dyn PhysicalExpr>>>,
+    pub inputs: Vec<ReductionInput>,
     pub schema: SchemaRef,
     pub lookups: Vec<Arc<dyn LookupTarget>>,
 }
 
+/// The use that a reduction makes of the rows of one plan.
+#[derive(Debug)]
+pub struct ReductionInput {
+    /// The columns that identify a series. They have the same types in all inputs.
+    pub keys: Vec<(usize, Option<Normalizer>)>,
+    /// The index of the time column.
+    pub time: usize,
+    pub arguments: Vec<Arc<dyn PhysicalExpr>>,
+    /// For each output column, its expression over an input row, or `None` if the reducer computes it.
+    pub copied: Vec<Option<Arc<dyn PhysicalExpr>>>,
+}
+
+impl ReductionInput {
+    fn describe(&self, schema: SchemaRef) -> SeriesInput {
+        let mut description = SeriesInput::unchanged(schema);
+        for (index, (column, normalizer)) in self.keys.iter().enumerate() {
+            description.keys.push((*column, *column));
+            description.normalizers.extend(normalizer.map(|normalizer| (index, normalizer)));
+        }
+        description.is_read.fill(true);
+        description
+    }
+
+    fn sort(&self, rows: &SeriesRows) -> Result<RecordBatch> {
+        let Some(times) = ordered::keys(rows.batch.column(self.time)) else { return internal_err!("invalid time") };
+        match sort_by_keys(rows, times.values()) {
+            Some(indices) => Ok(take_record_batch(&rows.batch, &UInt32Array::from(indices))?),
+            None => Ok(rows.batch.clone()),
+        }
+    }
+}
+
+impl Reduced {
+    /// Returns the output that is copied from the input rows in `range`, which it numbers from 0.
+    fn copied_from(&self, range: Range<u32>) -> Result<Reduced> {
+        let is_selected = BooleanArray::from_unary(&self.rows, |row| range.contains(&row));
+        let selected = self.rows.values().iter().filter(|row| range.contains(row));
+        let mut columns = Vec::with_capacity(self.columns.len());
+        for (name, column) in &self.columns {
+            columns.push((*name, filter(column, &is_selected)?));
+        }
+        Ok(Reduced { rows: selected.map(|row| row - range.start).collect(), columns })
+    }
+}
+
 impl SeriesReduction {
-    /// Returns the operator that reduces the series of `input`, which are identified by the columns `keys`. `lookups`
-    /// has the plan for each of [`Self::lookups`].
+    /// Returns the operator, given a plan for each of [`Self::inputs`] and [`Self::lookups`].
     pub fn into_plan(
         self,
-        input: Arc<dyn ExecutionPlan>,
-        keys: &[(usize, Option<Normalizer>)],
+        inputs: Vec<Arc<dyn ExecutionPlan>>,
         lookups: Vec<Arc<dyn ExecutionPlan>>,
         threads: usize,
     ) -> Arc<dyn ExecutionPlan> {
-        let mut description = SeriesInput::unchanged(input.schema());
-        description.keys = keys.iter().map(|(key, _)| (*key, *key)).collect();
-        description.normalizers = keys.iter().enumerate().filter_map(|(index, key)| Some((index, key.1?))).collect();
-        description.is_read.fill(true);
+        let mut sources = Vec::new();
+        for (plan, input) in inputs.into_iter().zip(&self.inputs) {
+            let description = input.describe(plan.schema());
+            sources.push((plan, description));
+        }
         let schema = Arc::clone(&self.schema);
-        let mut plan = SeriesExec::new(vec![(input, description)], Arc::new(self), schema, threads);
+        let mut plan = SeriesExec::new(sources, Arc::new(self), schema, threads);
         plan.children.extend(lookups);
         Arc::new(plan)
     }
 
-    fn evaluate(&self, unit: &SeriesRows, memory: &MemoryReservation) -> Result<RecordBatch> {
-        let Some(times) = ordered::keys(unit.batch.column(self.time)) else { return internal_err!("invalid time") };
-        let sorted = match sort_by_keys(unit, times.values()) {
-            Some(indices) => take_record_batch(&unit.batch, &UInt32Array::from(indices))?,
-            None => unit.batch.clone(),
-        };
-        let evaluate =
-            |expr: &Arc<dyn PhysicalExpr>, rows: &RecordBatch| expr.evaluate(rows)?.into_array(rows.num_rows());
-        let arguments = self.arguments.iter().map(|expr| evaluate(expr, &sorted)).collect::<Result<Vec<_>>>()?;
-        let series: Vec<_> = unit.ranges().filter(|rows| !rows.is_empty()).collect();
-        let extra_memory = memory.new_empty();
-        if sorted.num_rows() > BATCH_ROWS {
-            extra_memory.try_grow(self.reducer.extra_bytes(&arguments, &series))?;
+    /// Reduces the series of `unit`, which has their rows in each input.
+    fn evaluate(&self, unit: &[SeriesRows], memory: &MemoryReservation) -> Result<RecordBatch> {
+        let lengths = series_lengths(unit);
+        let mut batches = Vec::new();
+        let mut arguments = Vec::new();
+        let mut row_count = 0;
+        for (input, rows) in self.inputs.iter().zip(unit) {
+            let sorted = input.sort(rows)?;
+            let columns = input.arguments.iter().map(|expr| evaluate(expr, &sorted)).collect::<Result<_>>()?;
+            let series = rows.ranges().zip(&lengths).filter(|(_, length)| **length > 0).map(|(rows, _)| rows);
+            arguments.push(Arguments { columns, series: series.collect(), first_row: row_count });
+            row_count += sorted.num_rows();
+            batches.push(sorted);
         }
-        let reduced = self.reducer.reduce(&arguments, &series)?;
-        let rows = take_record_batch(&sorted, &reduced.rows)?;
-        let columns = self.copied.iter().zip(self.schema.fields()).map(|(copied, field)| {
+        let extra_memory = memory.new_empty();
+        if row_count > BATCH_ROWS {
+            extra_memory.try_grow(self.reducer.extra_bytes(&arguments))?;
+        }
+        let reduced = self.reducer.reduce(&arguments)?;
+        if let [only] = &self.inputs[..] {
+            return self.output(only, &batches[0], &reduced);
+        }
+        let mut outputs = Vec::new();
+        for ((input, batch), Arguments { first_row, .. }) in self.inputs.iter().zip(&batches).zip(arguments) {
+            let of_input = reduced.copied_from(to_u32(first_row)..to_u32(first_row + batch.num_rows()))?;
+            outputs.push(self.output(input, batch, &of_input)?);
+        }
+        Ok(concat_batches(&self.schema, &outputs)?)
+    }
+
+    /// Completes `reduced` with the columns that are copied from the `sorted` rows of `input`.
+    fn output(&self, input: &ReductionInput, sorted: &RecordBatch, reduced: &Reduced) -> Result<RecordBatch> {
+        let rows = take_record_batch(sorted, &reduced.rows)?;
+        let columns = input.copied.iter().zip(self.schema.fields()).map(|(copied, field)| {
             match (copied, reduced.columns.iter().find(|(name, _)| name == field.name())) {
                 (Some(expr), _) => evaluate(expr, &rows),
                 (None, Some((_, column))) => Ok(Arc::clone(column)),
@@ -112,6 +179,19 @@ impl SeriesReduction {
         let options = RecordBatchOptions::new().with_row_count(Some(rows.num_rows()));
         Ok(RecordBatch::try_new_with_options(Arc::clone(&self.schema), columns.collect::<Result<_>>()?, &options)?)
     }
+}
+
+fn evaluate(expr: &Arc<dyn PhysicalExpr>, rows: &RecordBatch) -> Result<ArrayRef> {
+    expr.evaluate(rows)?.into_array(rows.num_rows())
+}
+
+/// Returns the number of rows that each series has in all `inputs` together.
+fn series_lengths(inputs: &[SeriesRows]) -> Vec<usize> {
+    let mut lengths = vec![0; inputs[0].ranges().len()];
+    for input in inputs {
+        lengths.iter_mut().zip(input.ranges()).for_each(|(length, rows)| *length += rows.len());
+    }
+    lengths
 }
 
 impl fmt::Display for SeriesReduction {
@@ -130,14 +210,21 @@ impl SeriesOperation for SeriesReduction {
     }
 
     fn compute(self: Arc<Self>, pass: Pass, memory: MemoryReservation) -> Result<Batches> {
-        let rows = pass.decode(0, &memory)?;
-        memory.try_grow(rows.ranges().map(|rows| rows.len()).max().unwrap_or(0) * ROW_BYTES)?;
-        if pass.series.len() > 1 && rows.batch.num_rows() > AT_ONCE_ROWS_MAX {
-            let results = rows.into_units().map(move |unit| self.evaluate(&unit, &memory).map(split_into_batches));
+        let inputs = (0..self.inputs.len()).map(|input| pass.decode(input, &memory)).collect::<Result<Vec<_>>>()?;
+        let lengths = series_lengths(&inputs);
+        memory.try_grow(lengths.iter().max().unwrap_or(&0) * ROW_BYTES)?;
+        let mut units = Vec::new();
+        for series in pack(lengths.iter().copied(), BATCH_ROWS) {
+            if lengths[series.clone()].iter().any(|length| *length > 0) {
+                units.push(Vec::from_iter(inputs.iter().map(|input| input.slice(series.clone()))));
+            }
+        }
+        if pass.series.len() > 1 && lengths.iter().sum::<usize>() > AT_ONCE_ROWS_MAX {
+            let results = units.into_iter().map(move |unit| self.evaluate(&unit, &memory).map(split_into_batches));
             return Ok(flatten(results));
         }
         // A statement may have dozens of passes that wait for their consumers, and these then hold only their results.
-        let results = rows.into_units().map(|unit| self.evaluate(&unit, &memory)).collect::<Result<Vec<_>>>()?;
+        let results = units.into_iter().map(|unit| self.evaluate(&unit, &memory)).collect::<Result<Vec<_>>>()?;
         let result_bytes: usize = results.iter().map(RecordBatch::get_array_memory_size).sum();
         memory.resize(result_bytes.min(memory.size()));
         Ok(Box::new(results.into_iter().flat_map(move |result| {

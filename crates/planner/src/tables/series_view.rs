@@ -1,4 +1,4 @@
-//! Plans a view that reduces each series of a table, such as hours to days.
+//! Plans a view that reduces each series of some tables, such as hours to days.
 //!
 //! Conditions on the view are translated to the table, so that only the series and the time range in question are read.
 //! The translation may be weaker than the condition, which is therefore applied to the view's rows too.
@@ -28,37 +28,41 @@ use overlay_columnar::ordered;
 use overlay_core::TableSchema;
 use overlay_core::stats::unix_seconds;
 use overlay_core::table::ColumnDef;
-use overlay_engine::series::reduction::{LookupTarget, Normalizer, Reducer, SeriesReduction};
+use overlay_engine::series::reduction::{LookupTarget, Normalizer, Reducer, ReductionInput, SeriesReduction};
 use overlay_sql::time_ranges::{IN_LIST_LEN_MAX, to_time_ranges};
 use overlay_sql::walk::{Walk, any_node};
 
 use crate::tables::provider::OverlayTable;
 use crate::tables::string_in_list::matching_strings;
 
-/// The name of the key of a table that has only one series.
-const CONSTANT_KEY: &str = "only series";
-
-/// The definition of such a view, or of a part of its rows. The view and the table must have a time column. Expressions
-/// are not coerced.
+/// The definition of such a view, or of a part of its rows.
 #[derive(Debug)]
 pub struct SeriesView {
-    /// The columns of the table that identify a series. `copied` and `arguments` see them normalized, but a condition on
-    /// the table does not, so an expression in `copied` must normalize them too.
-    pub keys: Vec<(String, Option<Normalizer>)>,
-    /// The column by which `reducer` divides a series further, if any.
+    /// The inputs of `reducer`. Rows with equal keys are one series, whichever scan reads them.
+    pub scans: Vec<SeriesScan>,
+    pub reducer: Arc<dyn Reducer>,
+    /// The other tables that the expressions use. The functions that do so must be volatile.
+    pub lookups: Vec<Lookup>,
+}
+
+/// The rows that a view reads from one table, which must have a time column. Expressions are not coerced.
+#[derive(Debug)]
+pub struct SeriesScan {
+    pub table: Arc<OverlayTable>,
+    /// The values that identify a series: at least one column, cast that keeps values apart, or constant. `copied` and
+    /// `arguments` see them normalized, but a condition on the table does not, so `copied` must normalize them too.
+    pub keys: Vec<(Expr, Option<Normalizer>)>,
+    /// The column by which the reducer divides a series further, if any.
     pub inner_key: Option<InnerKey>,
     /// The conditions on the rows of the table that the view reads.
     pub conditions: Vec<Expr>,
-    /// The columns of the view that `reducer` does not compute, as expressions over a row of the table.
+    /// The columns of the view that the reducer does not compute, as expressions over a row of the table.
     pub copied: Vec<(&'static str, Expr)>,
     pub arguments: Vec<Expr>,
-    pub reducer: Arc<dyn Reducer>,
     /// The greatest distance between the time of a row of the view and that of a row it depends on, in seconds.
     pub margin_s: i64,
     /// The seconds by which a row that it depends on may be earlier still.
     pub look_back_s: i64,
-    /// The other tables that the expressions use. The functions that do so must be volatile.
-    pub lookups: Vec<Lookup>,
 }
 
 /// A copied column of a view that is not a key, but whose conditions still limit the rows that are read.
@@ -79,15 +83,33 @@ pub struct Lookup {
     pub target: Arc<dyn LookupTarget>,
 }
 
-/// A view of one query's table.
+/// A view of one query's tables.
 #[derive(Debug)]
 pub(crate) struct SeriesViewProvider {
     pub parts: Vec<SeriesView>,
     pub schema: TableSchema,
-    pub table: Arc<OverlayTable>,
 }
 
 impl SeriesView {
+    /// Returns whether a condition on `column` would remove the same series from all scans. Removing the rows of only one
+    /// scan would change the result for the others.
+    fn is_uniform(&self, column: &str) -> bool {
+        let [first, _, ..] = &self.scans[..] else { return true };
+        if let Some(constant @ Expr::Literal(..)) = first.copied(column)
+            && self.scans.iter().all(|scan| scan.copied(column) == Some(constant))
+        {
+            return true;
+        }
+        self.scans.iter().all(|scan| scan.is_key(column))
+    }
+}
+
+impl SeriesScan {
+    fn is_key(&self, column: &str) -> bool {
+        self.inner_key.as_ref().is_some_and(|key| key.column == column)
+            || self.keys.iter().any(|(key, _)| self.copied(column) == Some(key))
+    }
+
     fn copied(&self, column: &str) -> Option<&Expr> {
         self.copied.iter().find_map(|(name, expr)| (*name == column).then_some(expr))
     }
@@ -135,32 +157,66 @@ async fn plan_lookup(lookup: &Lookup, state: &dyn Session) -> Result<Arc<dyn Exe
     Ok(Arc::new(ProjectionExec::try_new(columns, leaf)?))
 }
 
-/// Appends the column [`CONSTANT_KEY`], which makes all rows one series.
-fn with_constant_key(input: Arc<dyn ExecutionPlan>) -> Result<Arc<dyn ExecutionPlan>> {
-    let schema = input.schema();
-    let columns =
-        schema.fields().iter().map(|field| Ok((expressions::col(field.name(), &schema)?, field.name().clone())));
-    let columns = columns.chain([Ok((expressions::lit(0), CONSTANT_KEY.to_owned()))]).collect::<Result<Vec<_>>>()?;
-    Ok(Arc::new(ProjectionExec::try_new(columns, input)?))
+/// Returns the index of the column that has `key`, and appends that column to `plan` if it is computed.
+fn key_column(plan: &mut Arc<dyn ExecutionPlan>, key: &Expr, state: &dyn Session) -> Result<usize> {
+    let schema = plan.schema();
+    if let Some(column) = key.try_as_col() {
+        return Ok(schema.index_of(column.name())?);
+    }
+    let mut columns = Vec::new();
+    for field in schema.fields() {
+        columns.push((expressions::col(field.name(), &schema)?, field.name().clone()));
+    }
+    let index = columns.len();
+    let physical = create_physical_expr(key, &schema.to_dfschema()?, state.execution_props(), &Default::default())?;
+    columns.push((physical, format!("series key {index}")));
+    *plan = Arc::new(ProjectionExec::try_new(columns, Arc::clone(plan))?);
+    Ok(index)
 }
 
-impl SeriesViewProvider {
-    /// Estimates the number of rows that all parts read from the table. Returns `None` if statistics are missing.
-    pub fn estimate_scanned_rows(&self, filters: &[Expr]) -> Result<Option<f64>> {
-        let estimate = |part| match self.table_filters(part, filters)? {
-            Some(filters) => self.table.estimate_scan_rows(&filters, None),
-            None => Ok(Some(0.0)),
-        };
-        self.parts.iter().map(estimate).sum()
+/// Plans one input of a reduction whose output has `schema`.
+async fn plan_scan(
+    scan: &SeriesScan,
+    schema: &SchemaRef,
+    filters: &[Expr],
+    state: &dyn Session,
+) -> Result<(Arc<dyn ExecutionPlan>, ReductionInput)> {
+    let table = &scan.table.pinned().schema;
+    let time = time_column(table).ok_or_else(|| internal_datafusion_err!("the table has no time column"))?;
+    let copied: Vec<_> = schema.fields().iter().map(|field| scan.copied(field.name())).collect();
+    let sorted_by: Vec<Expr> = scan.keys.iter().map(|(key, _)| key.clone()).chain([ident(&time.name)]).collect();
+    let used = scan.arguments.iter().chain(copied.iter().flatten().copied()).chain(&sorted_by).collect();
+    let mut plan = scan_columns(&scan.table, used, filters, state).await?;
+    let mut keys = Vec::new();
+    for (key, normalizer) in &scan.keys {
+        keys.push((key_column(&mut plan, key, state)?, *normalizer));
     }
+    let columns = plan.schema().to_dfschema()?;
+    let physical = |expr| create_physical_expr(expr, &columns, state.execution_props(), &Default::default());
+    let input = ReductionInput {
+        keys,
+        time: columns.inner().index_of(&time.name)?,
+        arguments: scan.arguments.iter().map(physical).collect::<Result<_>>()?,
+        copied: copied.into_iter().map(|expr| expr.map(physical).transpose()).collect::<Result<_>>()?,
+    };
+    Ok((plan, input))
+}
 
-    /// Returns conditions that keep all rows of the table on which the matching rows of `part` depend, or `None` if it
+/// Translates conditions on a view to the table of one scan.
+struct Translator<'a> {
+    schema: &'a TableSchema,
+    part: &'a SeriesView,
+    scan: &'a SeriesScan,
+}
+
+impl Translator<'_> {
+    /// Returns conditions that keep all rows of the table on which the matching rows of the part depend, or `None` if it
     /// has no such rows.
-    fn table_filters(&self, part: &SeriesView, filters: &[Expr]) -> Result<Option<Vec<Expr>>> {
-        let columns = self.schema().to_dfschema()?;
-        let mut translated = part.conditions.clone();
+    fn table_filters(&self, filters: &[Expr]) -> Result<Option<Vec<Expr>>> {
+        let columns = Arc::clone(self.schema.arrow()).to_dfschema()?;
+        let mut translated = self.scan.conditions.clone();
         for filter in filters {
-            match self.translate(part, &to_time_ranges(unnormalize_col(filter.clone()), &columns)?) {
+            match self.translate(&to_time_ranges(unnormalize_col(filter.clone()), &columns)?) {
                 Some(Expr::Literal(ScalarValue::Boolean(Some(true)), _)) => {}
                 Some(Expr::Literal(..)) => return Ok(None),
                 condition => translated.extend(condition),
@@ -169,17 +225,17 @@ impl SeriesViewProvider {
         Ok(Some(translated))
     }
 
-    fn translate(&self, part: &SeriesView, filter: &Expr) -> Option<Expr> {
-        self.series_condition(part, filter).or_else(|| match filter {
+    fn translate(&self, filter: &Expr) -> Option<Expr> {
+        self.series_condition(filter).or_else(|| match filter {
             Expr::BinaryExpr(BinaryExpr { left, op: Operator::And, right }) => {
-                self.translate(part, left).into_iter().chain(self.translate(part, right)).reduce(Expr::and)
+                self.translate(left).into_iter().chain(self.translate(right)).reduce(Expr::and)
             }
             Expr::BinaryExpr(BinaryExpr { left, op: Operator::Or, right }) => {
-                Some(self.translate(part, left)?.or(self.translate(part, right)?))
+                Some(self.translate(left)?.or(self.translate(right)?))
             }
-            Expr::BinaryExpr(BinaryExpr { left, op, right }) => self.time_condition(part, left, *op, right),
+            Expr::BinaryExpr(BinaryExpr { left, op, right }) => self.time_condition(left, *op, right),
             Expr::InList(list) if !list.negated && list.list.len() <= IN_LIST_LEN_MAX => {
-                let ranges = list.list.iter().map(|time| self.time_condition(part, &list.expr, Operator::Eq, time));
+                let ranges = list.list.iter().map(|time| self.time_condition(&list.expr, Operator::Eq, time));
                 disjunction(ranges.collect::<Option<Vec<_>>>()?)
             }
             _ => None,
@@ -187,27 +243,35 @@ impl SeriesViewProvider {
     }
 
     /// Translates a condition that keeps or removes whole series, or their parts with one value of the inner key.
-    fn series_condition(&self, part: &SeriesView, filter: &Expr) -> Option<Expr> {
-        let inner_key =
-            part.inner_key.as_ref().filter(|key| filter.column_refs().iter().all(|column| column.name == key.column));
+    fn series_condition(&self, filter: &Expr) -> Option<Expr> {
+        if !filter.column_refs().iter().all(|column| self.part.is_uniform(&column.name)) {
+            return None;
+        }
+        let inner_key = self
+            .scan
+            .inner_key
+            .as_ref()
+            .filter(|key| filter.column_refs().iter().all(|column| column.name == key.column));
         let widened = inner_key.and_then(|key| Some(filter.clone().or(key.companion.clone()?)));
         let filter = widened.as_ref().unwrap_or(filter);
-        let is_key = |column: &&Column| inner_key.is_some() || part.keys.iter().any(|(key, _)| *key == column.name);
-        let of_series = |name: &str| part.copied(name).filter(|expr| expr.column_refs().iter().all(is_key));
+        let is_key = |column: &&Column| {
+            inner_key.is_some() || self.scan.keys.iter().any(|(key, _)| key.column_refs().contains(column))
+        };
+        let of_series = |name: &str| self.scan.copied(name).filter(|expr| expr.column_refs().iter().all(is_key));
         let sources = filter.column_refs().iter().map(|column| of_series(&column.name)).collect::<Option<Vec<_>>>()?;
         let substituted = filter.clone().transform_up(|expr| {
             let source = expr.try_as_col().and_then(|column| of_series(&column.name)).cloned();
             Ok(source.map_or(Transformed::no(expr), Transformed::yes))
         });
-        let condition = substituted.data().ok().filter(|condition| self.table.is_pushable(condition))?;
+        let condition = substituted.data().ok().filter(|condition| self.scan.table.is_pushable(condition))?;
         if sources.iter().all(|source| source.try_as_col().is_some()) {
             return Some(condition);
         }
         // Constants and casts would keep the condition from pruning.
-        let context = SimplifyContext::builder().with_schema(self.table.schema().to_dfschema_ref().ok()?).build();
+        let context = SimplifyContext::builder().with_schema(self.scan.table.schema().to_dfschema_ref().ok()?).build();
         let condition = ExprSimplifier::new(context).simplify(condition).ok()?;
         Some(self.as_list(filter, &condition).unwrap_or(condition))
-            .filter(|condition| self.table.is_pushable(condition))
+            .filter(|condition| self.scan.table.is_pushable(condition))
     }
 
     /// Converts `condition` to a list of the stored spellings that meet it, if statistics have them. `filter`, from which
@@ -220,16 +284,16 @@ impl SeriesViewProvider {
         if filter.exists(is_costly).ok()? {
             return None;
         }
-        let table = self.table.pinned();
-        let physical = self.table.to_physical(condition).ok()?;
+        let table = self.scan.table.pinned();
+        let physical = self.scan.table.to_physical(condition).ok()?;
         let (column, strings) = matching_strings(&physical, &table.partitions, table.schema.arrow())?;
         Some(ident(&table.schema.columns[column].name).in_list(strings.into_iter().map(lit).collect(), false))
     }
 
     /// Translates a comparison of the view's time with a constant.
-    fn time_condition(&self, part: &SeriesView, column: &Expr, op: Operator, constant: &Expr) -> Option<Expr> {
-        let view_time = time_column(&self.schema)?;
-        let table_time = time_column(&self.table.pinned().schema)?;
+    fn time_condition(&self, column: &Expr, op: Operator, constant: &Expr) -> Option<Expr> {
+        let view_time = time_column(self.schema)?;
+        let table_time = time_column(&self.scan.table.pinned().schema)?;
         column.try_as_col().filter(|column| column.name == view_time.name)?;
         let constant = constant.as_literal()?.to_array().ok()?;
         let seconds = unix_seconds(ordered::keys(&constant)?.iter().next()??, constant.data_type());
@@ -237,8 +301,8 @@ impl SeriesViewProvider {
             let time = ScalarValue::TimestampSecond(Some(seconds.checked_add(offset)?), Some("UTC".into()));
             time.cast_to(&table_time.data_type).ok().map(lit)
         };
-        let from = ident(&table_time.name).gt_eq(shifted(-part.margin_s - part.look_back_s)?);
-        let to = ident(&table_time.name).lt_eq(shifted(part.margin_s)?);
+        let from = ident(&table_time.name).gt_eq(shifted(-self.scan.margin_s - self.scan.look_back_s)?);
+        let to = ident(&table_time.name).lt_eq(shifted(self.scan.margin_s)?);
         match op {
             Operator::Eq => Some(from.and(to)),
             Operator::Gt | Operator::GtEq => Some(from),
@@ -246,45 +310,53 @@ impl SeriesViewProvider {
             _ => None,
         }
     }
+}
 
+impl SeriesViewProvider {
+    /// Estimates the number of rows that all parts read from their tables. Returns `None` if statistics are missing.
+    pub fn estimate_scanned_rows(&self, filters: &[Expr]) -> Result<Option<f64>> {
+        let mut total = 0.0;
+        for part in &self.parts {
+            for (scan, filters) in part.scans.iter().zip(self.scan_filters(part, filters)?) {
+                let Some(filters) = filters else { continue };
+                let Some(rows) = scan.table.estimate_scan_rows(&filters, None)? else { return Ok(None) };
+                total += rows;
+            }
+        }
+        Ok(Some(total))
+    }
+
+    /// Returns the result of [`Translator::table_filters`] for each scan of `part`.
+    fn scan_filters(&self, part: &SeriesView, filters: &[Expr]) -> Result<Vec<Option<Vec<Expr>>>> {
+        part.scans.iter().map(|scan| Translator { schema: &self.schema, part, scan }.table_filters(filters)).collect()
+    }
+
+    /// Returns `None` if no row of `part` can meet `filters`.
     async fn plan_part(
         &self,
         part: &SeriesView,
         schema: SchemaRef,
         filters: &[Expr],
         state: &dyn Session,
-    ) -> Result<Arc<dyn ExecutionPlan>> {
-        let SeriesView { keys, arguments, reducer, lookups, .. } = part;
-        let table = &self.table.pinned().schema;
-        let time = time_column(table).ok_or_else(|| internal_datafusion_err!("the table has no time column"))?;
-        let copied: Vec<_> = schema.fields().iter().map(|field| part.copied(field.name())).collect();
-
-        let sorted_by: Vec<Expr> = keys.iter().map(|(key, _)| key).chain([&time.name]).map(ident).collect();
-        let used = arguments.iter().chain(copied.iter().flatten().copied()).chain(&sorted_by).collect();
-        let mut leaf = scan_columns(&self.table, used, filters, state).await?;
-        let mut keys = keys.clone();
-        if keys.is_empty() {
-            leaf = with_constant_key(leaf)?;
-            keys.push((CONSTANT_KEY.to_owned(), None));
+    ) -> Result<Option<Arc<dyn ExecutionPlan>>> {
+        let scan_filters = self.scan_filters(part, filters)?;
+        if scan_filters.iter().all(Option::is_none) {
+            return Ok(None);
+        }
+        let mut plans = Vec::new();
+        let mut inputs = Vec::new();
+        for (scan, filters) in part.scans.iter().zip(scan_filters) {
+            let (plan, input) = plan_scan(scan, &schema, &filters.unwrap_or_else(|| vec![lit(false)]), state).await?;
+            plans.push(plan);
+            inputs.push(input);
         }
         let mut lookup_plans = Vec::new();
-        for lookup in lookups {
+        for lookup in &part.lookups {
             lookup_plans.push(plan_lookup(lookup, state).await?);
         }
-
-        let input = leaf.schema().to_dfschema()?;
-        let physical = |expr| create_physical_expr(expr, &input, state.execution_props(), &Default::default());
-        let reduction = SeriesReduction {
-            reducer: Arc::clone(reducer),
-            time: input.inner().index_of(&time.name)?,
-            arguments: arguments.iter().map(physical).collect::<Result<_>>()?,
-            copied: copied.into_iter().map(|expr| expr.map(physical).transpose()).collect::<Result<_>>()?,
-            schema,
-            lookups: lookups.iter().map(|lookup| Arc::clone(&lookup.target)).collect(),
-        };
-        let keys = keys.iter().map(|(key, normalizer)| Ok((input.inner().index_of(key)?, *normalizer)));
-        let keys = keys.collect::<Result<Vec<_>>>()?;
-        Ok(reduction.into_plan(leaf, &keys, lookup_plans, state.config().target_partitions()))
+        let lookups = part.lookups.iter().map(|lookup| Arc::clone(&lookup.target)).collect();
+        let reduction = SeriesReduction { reducer: Arc::clone(&part.reducer), inputs, schema, lookups };
+        Ok(Some(reduction.into_plan(plans, lookup_plans, state.config().target_partitions())))
     }
 }
 
@@ -312,9 +384,7 @@ impl TableProvider for SeriesViewProvider {
         let schema = datafusion::common::project_schema(self.schema.arrow(), projection)?;
         let mut plans = Vec::new();
         for part in &self.parts {
-            if let Some(filters) = self.table_filters(part, filters)? {
-                plans.push(self.plan_part(part, Arc::clone(&schema), &filters, state).await?);
-            }
+            plans.extend(self.plan_part(part, Arc::clone(&schema), filters, state).await?);
         }
         if plans.is_empty() { Ok(Arc::new(EmptyExec::new(schema))) } else { UnionExec::try_new(plans) }
     }

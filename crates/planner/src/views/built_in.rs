@@ -72,9 +72,7 @@ pub(crate) async fn create(
         let provider: Arc<dyn TableProvider> = match (view.define)(table, tables, &arguments)
             .map_err(PlanError::Invalid)?
         {
-            ViewDefinition::Series { parts, schema } => {
-                Arc::new(SeriesViewProvider { parts, schema, table: Arc::clone(&table.table) })
-            }
+            ViewDefinition::Series { parts, schema } => Arc::new(SeriesViewProvider { parts, schema }),
             ViewDefinition::Sql(sql) => {
                 let mut hidden = Vec::new();
                 for QueryTable { name, table, .. } in tables.hidden() {
