@@ -4,6 +4,8 @@
 -- rounded to 9 digits before truncation, so that they are exact. {hours_min} is the threshold.
 WITH located AS MATERIALIZED (
     SELECT site_id, monitor_id, parameter, unit, variant, duration, statistic, flag, value,
+        parameter IN ('WD', 'RWD') AND value IS NOT NULL
+            AND (site_id, utc) IN (SELECT (site_id, utc) FROM {readings} WHERE parameter IN ('WS', 'RWS') AND value = 0) AS is_calm,
         make_timestamp(epoch_us(utc) + offset_s * 1000000::BIGINT) AS local_time,
         -- The factor from the unit to that of the regulation.
         CASE WHEN parameter IN ('PM2.5', 'PM10') AND unit = 'UG/M3' OR parameter = 'CO' AND unit = 'PPM' THEN 1
@@ -11,8 +13,9 @@ WITH located AS MATERIALIZED (
     FROM {readings}
 ), hours AS MATERIALIZED (
     SELECT site_id, monitor_id, parameter, unit, variant, factor, date_trunc('hour', local_time) AS hour,
-        CASE WHEN parameter IN ('WD', 'RWD') AND count(value) > 1 THEN direction(value) ELSE avg(value) END AS value
-    FROM located WHERE duration < 86400 GROUP BY 1, 2, 3, 4, 5, 6, 7
+        CASE WHEN parameter IN ('WD', 'RWD') AND count(value) > 1 THEN direction(value) WHEN parameter = 'PRECIP' THEN sum(value) ELSE avg(value) END AS value,
+        count(value) = 0 AND bool_or(is_calm) AS is_calm
+    FROM (SELECT * REPLACE (if(is_calm, NULL, value) AS value) FROM located) WHERE duration < 86400 GROUP BY 1, 2, 3, 4, 5, 6, 7
 ), windows AS (
     -- An ozone window is named after its first hour, and a CO window after its last.
     SELECT site_id, monitor_id, parameter, unit, variant, factor, hour + to_hours(if(parameter = 'CO', step, -step)) AS label,
@@ -26,14 +29,15 @@ WITH located AS MATERIALIZED (
     GROUP BY ALL
 ), means AS (
     SELECT site_id, monitor_id, parameter, unit, variant, factor, hour::DATE AS day, count(value) AS hours, max(value) AS max_1,
+        sum(value) AS total, count(*) FILTER (WHERE is_calm) AS calms,
         CASE WHEN parameter IN ('WD', 'RWD') AND count(value) > 1 THEN direction(value) ELSE avg(value) END AS mean
     FROM hours GROUP BY 1, 2, 3, 4, 5, 6, 7
 ), days AS (
     SELECT m.site_id, m.monitor_id, m.parameter, m.variant, m.day, hours, factor,
-        if(m.parameter = 'OZONE', coalesce(windows * 24 >= 17 * {hours_min} OR round(max_8 * factor, 9) >= 71, false), hours >= {hours_min}) AS complete,
+        if(m.parameter = 'OZONE', coalesce(windows * 24 >= 17 * {hours_min} OR round(max_8 * factor, 9) >= 71, false), hours > 0 AND hours + calms >= {hours_min}) AS complete,
         CASE m.parameter WHEN 'PM2.5' THEN cut(mean, factor * 10) WHEN 'PM10' THEN cut(mean, factor) WHEN 'OZONE' THEN cut(max_8, factor)
             WHEN 'NO2' THEN cut(max_1, factor * 10) WHEN 'SO2' THEN cut(max_1, factor * 10)
-            WHEN 'CO' THEN if(factor = 1, round(round(max_8 * 10, 9)) / 10, max_8) ELSE mean END AS value
+            WHEN 'CO' THEN if(factor = 1, round(round(max_8 * 10, 9)) / 10, max_8) WHEN 'PRECIP' THEN total ELSE mean END AS value
     FROM means m LEFT JOIN maxima x ON m.site_id = x.site_id AND m.monitor_id = x.monitor_id AND m.parameter = x.parameter
         AND m.unit = x.unit AND m.variant IS NOT DISTINCT FROM x.variant AND m.day = x.day
     UNION ALL

@@ -7,44 +7,31 @@ use std::ops::{Range, RangeInclusive};
 use overlay_core::declaration::Checks;
 
 use crate::HOUR_S;
+use crate::cadence::{GAP_MAX_S, Gaps, estimate_interval_s, find_gaps, readings_per_hour};
 use crate::daily::Rules;
-use crate::units::Unit;
+use crate::kind::{Counter, Kind};
+use crate::stuck::EqualReadings;
+use crate::units::{KnownUnit, Unit};
 
 /// The time before an hour whose readings its checks use.
 pub const LOOK_BACK_S: i64 = 24 * HOUR_S;
 
-/// The parameter of relative humidity, and its possible values in percent.
+/// The parameter of relative humidity.
 pub const HUMIDITY: &str = "RHUM";
+/// The possible values of relative humidity, in percent.
 pub const HUMIDITY_RANGE: RangeInclusive<f64> = 0.0..=100.0;
 
 /// The highest valid concentration of a particle sensor in µg/m³, as in the R package AirSensor.
 const PARTICLES_MAX: f64 = 2000.0;
 /// The values that a failed SDS011 sends for PM2.5 and PM10.
-const PARTICLE_ERROR_VALUES: [f32; 2] = [999.9, 1999.9];
-
-/// The longest gap between readings that can be a sampling interval. A longer one is an outage.
-const GAP_MAX_S: i64 = 6 * HOUR_S;
-/// Shorter gaps belong to a burst of readings, unless they add up to [`BURSTS_MAX_S`] in an hour.
-const BURST_GAP_S: i64 = 10;
-const BURSTS_MAX_S: i64 = HOUR_S / 4;
-/// The number of hours with even gaps after which a new interval applies.
-const STEADY_HOURS: usize = 3;
-
-/// The concentration in µg/m³ up to which a value is never stuck. Sensors send whole numbers, so clean air can be a
-/// constant 0 or 1 for days.
-const STUCK_FLOOR: f64 = 1.0;
-/// The number of hours for which a value must be equal to be stuck. Half of them need a reading.
-const STUCK_HOURS: i64 = 24;
-/// Above this concentration in µg/m³, [`HIGH_STUCK_HOURS`] suffice if they average [`HIGH_STUCK_READINGS`] that are a
-/// minute apart. Hourly whole numbers can repeat in real smoke.
-const HIGH_STUCK_FLOOR: f64 = 100.0;
-const HIGH_STUCK_HOURS: i64 = 3;
-const HIGH_STUCK_READINGS: usize = 4;
+const PARTICLE_ERROR_VALUES: [f64; 2] = [999.9, 1999.9];
 
 /// Two channels disagree if they differ by more than both of these: µg/m³, and a fraction of their mean (Barkjohn et
 /// al., 2022, as in EPA's tool ASNAT).
 const CHANNEL_DIFFERENCE_MAX: f64 = 5.0;
 const CHANNEL_RATIO_MAX: f64 = 0.7;
+/// The time by which a speed and a direction may differ and still be one observation. Some devices send each by itself.
+const WIND_SKEW_MAX_S: i64 = 10;
 /// Keeps floating-point error from failing a difference that is exactly at a limit.
 const EPSILON: f64 = 1e-9;
 
@@ -58,6 +45,8 @@ pub enum Status {
     ChannelMissing,
     ChannelsDisagree,
     NoHumidity,
+    /// There was no wind, so it had no direction.
+    Calm,
     Extrapolated,
     Ok,
 }
@@ -73,6 +62,7 @@ impl Status {
             Status::ChannelMissing => "channel missing",
             Status::ChannelsDisagree => "channels disagree",
             Status::NoHumidity => "no humidity",
+            Status::Calm => "calm",
             Status::Extrapolated => "extrapolated",
             Status::Ok => "ok",
         }
@@ -90,10 +80,15 @@ pub struct Reading {
     pub row: u32,
     /// 0 for an instant.
     pub duration_s: u32,
+    /// For an instrument that reports on change, the longest time for which the value stays in force. Otherwise 0.
+    pub hold_s: u16,
     pub is_flagged: bool,
+    /// Whether it is a direction at a time without wind.
+    pub is_calm: bool,
 }
 
 impl Reading {
+    /// Returns whether the value is a number.
     pub fn has_value(&self) -> bool {
         !self.value.is_nan()
     }
@@ -125,6 +120,8 @@ pub struct Period {
     /// The mean of the values that are not flagged, and of those that are also in range.
     pub raw: Option<f64>,
     pub mean: Option<f64>,
+    /// Whether it is a direction and there was no wind, so that its day omits it.
+    pub is_calm: bool,
     /// For particles, the value if all that are in range are equal, and how many of them are a minute apart.
     constant: Option<(f64, usize)>,
 }
@@ -138,17 +135,9 @@ pub struct Limits {
     /// The size of the unit in µg/m³, if the series is of particles by mass.
     pub micrograms: Option<f64>,
     range: RangeInclusive<f64>,
-    /// In single precision, so that they match in a column of either precision.
-    error_values: Vec<f32>,
+    /// Compared in single precision, so that they match in a column of either precision.
+    error_values: Vec<f64>,
     interval_s: Option<u32>,
-}
-
-/// The gaps between some readings, in seconds.
-#[derive(Debug, Clone, Copy)]
-struct Gaps {
-    typical: f64,
-    min: i64,
-    max: i64,
 }
 
 /// Counts the ascending times that are at least `spacing_s` after the last counted one.
@@ -173,7 +162,7 @@ impl Limits {
         if parameter == HUMIDITY {
             range = range.start().max(*HUMIDITY_RANGE.start())..=range.end().min(*HUMIDITY_RANGE.end());
         }
-        let mut error_values: Vec<f32> = checks.error_values.iter().map(|value| value.0 as f32).collect();
+        let mut error_values: Vec<f64> = checks.error_values.iter().map(|value| value.0).collect();
         if micrograms == Some(1.0) {
             error_values.extend(PARTICLE_ERROR_VALUES);
         }
@@ -184,11 +173,21 @@ impl Limits {
         Limits { rules: Rules::new(parameter, unit), is_agency, micrograms, range, error_values, interval_s }
     }
 
+    /// Returns the same checks for readings of `parameter` that are converted to another unit, if they can be.
+    pub fn converted(&self, parameter: &str, from: KnownUnit, to: KnownUnit) -> Option<Limits> {
+        let mut limits = Limits::new(parameter, to.name, &Checks::default(), self.interval_s, self.is_agency);
+        limits.range = from.convert(*self.range.start(), to)?..=from.convert(*self.range.end(), to)?;
+        limits.error_values = self.error_values.iter().filter_map(|error| from.convert(*error, to)).collect();
+        Some(limits)
+    }
+
     /// Returns whether a reading has a value that is neither flagged nor out of range.
     #[inline]
     pub fn accepts(&self, reading: &Reading) -> bool {
         let single = reading.value as f32;
-        !reading.is_flagged && self.range.contains(&reading.value) && !self.error_values.contains(&single)
+        !reading.is_flagged
+            && self.range.contains(&reading.value)
+            && self.error_values.iter().all(|error| *error as f32 != single)
     }
 
     /// Checks the hours of a series that end after the Unix time `from`. `readings` are in time order, and each window
@@ -204,10 +203,12 @@ impl Limits {
         let mut previous = None;
         let mut scratch = Vec::new();
         for (index, (window, part)) in windows.iter().enumerate() {
+            let earlier = &readings[..part.start];
             let readings = &readings[part.clone()];
             let stated_s = self.stated_interval_s(readings);
             if stated_s.is_none() {
-                history.extend(find_gaps(readings, &mut previous, &mut scratch).map(|gaps| (window.start, gaps)));
+                history
+                    .extend(find_gaps(times(readings), &mut previous, &mut scratch).map(|gaps| (window.start, gaps)));
             }
             if index < first_checked {
                 continue;
@@ -215,7 +216,7 @@ impl Limits {
             let oldest = window.start - (LOOK_BACK_S - GAP_MAX_S);
             let recent = &history[history.partition_point(|(start, _)| *start < oldest)..];
             let interval_s = stated_s.or_else(|| estimate_interval_s(recent));
-            let mut hour = self.check(*window, readings, interval_s.map(readings_per_hour));
+            let mut hour = self.check(*window, earlier, readings, interval_s.map(readings_per_hour));
             if hour.status == Status::Ok && self.is_stuck(&hour, &hours) {
                 hour.status = Status::Stuck;
             }
@@ -230,12 +231,80 @@ impl Limits {
         let Some(last) = readings.last() else { return false };
         let recent = &readings[readings.partition_point(|reading| reading.utc < last.utc - GAP_MAX_S)..];
         let stated_s = self.stated_interval_s(&[*last]);
-        let interval_s = stated_s.or_else(|| Some(find_gaps(recent, &mut None, &mut Vec::new())?.typical));
+        let interval_s = stated_s.or_else(|| Some(find_gaps(times(recent), &mut None, &mut Vec::new())?.typical));
         interval_s.is_some_and(|interval_s| readings_per_hour(interval_s) > 1)
     }
 
     /// Applies the flags and the range to the readings of one window, and requires 75% of those that are `expected`.
-    pub fn check(&self, window: Window, readings: &[Reading], expected: Option<usize>) -> Period {
+    /// `earlier` are the readings of the series before the window.
+    pub fn check(&self, window: Window, earlier: &[Reading], readings: &[Reading], expected: Option<usize>) -> Period {
+        let hold_s = readings.iter().rfind(|reading| reading.has_value()).map_or(0, |reading| reading.hold_s);
+        let expected = if hold_s > 0 { Some(readings_per_hour(hold_s.into())) } else { expected };
+        let mut period = self.check_samples(window, readings, expected);
+        period.is_calm = period.status == Status::Ok && period.mean.is_none();
+        match self.rules.kind {
+            Kind::Counter => {
+                period.mean = self.counted(earlier, readings);
+                period.raw = period.mean;
+                // A total includes what the missing readings would have shown.
+                if period.mean.is_some() {
+                    period.status = Status::Ok;
+                }
+            }
+            // An hour that an agency has published stays as it is.
+            Kind::Direction if period.is_calm && self.is_agency && i64::from(readings[0].duration_s) >= HOUR_S => {
+                period.mean = readings.iter().find(|reading| self.accepts(reading)).map(|reading| reading.value);
+                period.raw = period.mean;
+            }
+            Kind::Concentration if hold_s > 0 => period.mean = self.held_mean(window, earlier, readings),
+            _ => {}
+        }
+        if period.status == Status::Ok && period.mean.is_none() {
+            period.status = if period.is_calm { Status::Calm } else { Status::Incomplete };
+        }
+        period
+    }
+
+    /// Returns the increase of a counter since its last `earlier` reading. After an outage, the time of that increase is
+    /// unknown, so it starts from the first of `readings`.
+    fn counted(&self, earlier: &[Reading], readings: &[Reading]) -> Option<f64> {
+        let earlier = since_outage(earlier, readings.first()?);
+        let mut counter = Counter::default();
+        let mut sum = None;
+        for (index, reading) in earlier.iter().chain(readings).enumerate() {
+            if reading.is_flagged {
+                // The later totals include what was counted by mistake.
+                counter = Counter::default();
+            } else if self.accepts(reading)
+                && let Some(increase) = counter.advance(reading.value)
+                && index >= earlier.len()
+            {
+                sum = Some(sum.unwrap_or(0.0) + increase);
+            }
+        }
+        sum
+    }
+
+    /// Returns the mean of readings that were sent on change, each weighted by the time for which it was in force, or
+    /// `None` if accepted ones cover less than 75% of the window. After an outage, that starts with the first reading.
+    fn held_mean(&self, window: Window, earlier: &[Reading], readings: &[Reading]) -> Option<f64> {
+        let previous = since_outage(earlier, readings.first()?).iter().rfind(|reading| reading.has_value());
+        let mut end = window.end;
+        let mut covered_s = 0;
+        let mut sum = 0.0;
+        for reading in previous.into_iter().chain(readings).rev().filter(|reading| reading.has_value()) {
+            let start = reading.utc.max(window.start);
+            if self.accepts(reading) {
+                let seconds = (end.min(reading.utc + i64::from(reading.hold_s)) - start).max(0);
+                covered_s += seconds;
+                sum += reading.value * seconds as f64;
+            }
+            end = start;
+        }
+        (4 * covered_s >= 3 * (window.end - end).max(1)).then(|| sum / covered_s as f64)
+    }
+
+    fn check_samples(&self, window: Window, readings: &[Reading], expected: Option<usize>) -> Period {
         let full = if self.is_agency { 1 } else { expected.unwrap_or(1) };
         let required = (3 * full).div_ceil(4);
         // Duplicates and the readings of a burst count once.
@@ -256,15 +325,15 @@ impl Limits {
         }
         let unflagged = passed + rejected;
         let accepted = readings.iter().filter(|reading| self.accepts(reading));
-        let mean = if self.rules.is_direction {
-            self.rules.average(accepted.clone().map(|reading| reading.value)).1
-        } else {
+        let mean = if self.rules.kind == Kind::Concentration {
             (passed > 0).then(|| sum / passed as f64)
+        } else {
+            self.over_time(accepted.clone())
         };
         let mut raw = mean;
         if rejected > 0 {
             let all = readings.iter().filter(|reading| reading.has_value() && !reading.is_flagged);
-            raw = self.rules.average(all.map(|reading| reading.value)).1;
+            raw = self.over_time(all);
         }
 
         let status = if samples.count >= required {
@@ -285,7 +354,11 @@ impl Limits {
             accepted.clone().for_each(|reading| minutes.add(reading.utc));
             constant = accepted.clone().next().map(|first| (first.value, minutes.count));
         }
-        Period { window, status, readings: unflagged, flagged, expected, raw, mean, constant }
+        Period { window, status, readings: unflagged, flagged, expected, raw, mean, is_calm: false, constant }
+    }
+
+    fn over_time<'a>(&self, readings: impl Iterator<Item = &'a Reading> + Clone) -> Option<f64> {
+        self.rules.kind.over_time(readings.filter(|reading| !reading.is_calm).map(|reading| reading.value)).1
     }
 
     /// Returns the status of an instrument, given those of its two channels, neither of which is flagged.
@@ -316,27 +389,59 @@ impl Limits {
     }
 
     fn is_stuck(&self, hour: &Period, earlier: &[Period]) -> bool {
-        let (Some((value, mut readings)), Some(size)) = (hour.constant, self.micrograms) else { return false };
-        if self.is_agency || value * size <= STUCK_FLOOR {
+        let (Some((value, readings)), Some(size)) = (hour.constant, self.micrograms) else { return false };
+        if self.is_agency {
             return false;
         }
-        let mut equal_hours = 1;
+        let mut equal = EqualReadings { micrograms: value * size, span_hours: 1, hours: 1, readings };
         for other in earlier.iter().rev().filter(|other| other.mean.is_some()) {
             let age_s = hour.window.start - other.window.start;
             let Some((other_value, other_readings)) = other.constant else { return false };
             if other_value != value || age_s > LOOK_BACK_S {
                 return false;
             }
-            equal_hours += 1;
-            readings += other_readings;
-            let span_hours = age_s / HOUR_S + 1;
-            let is_long = span_hours >= STUCK_HOURS && 2 * equal_hours >= STUCK_HOURS;
-            let is_high = value * size > HIGH_STUCK_FLOOR && equal_hours >= HIGH_STUCK_HOURS;
-            if is_long || (is_high && readings >= HIGH_STUCK_READINGS * equal_hours as usize) {
+            equal.span_hours = age_s / HOUR_S + 1;
+            equal.hours += 1;
+            equal.readings += other_readings;
+            if equal.is_stuck() {
                 return true;
             }
         }
         false
+    }
+}
+
+/// Returns the times of those of `readings` that have a value.
+fn times(readings: &[Reading]) -> impl Iterator<Item = i64> {
+    readings.iter().filter(|reading| reading.has_value()).map(|reading| reading.utc)
+}
+
+/// Returns those of the `earlier` readings that no outage separates from `next`.
+fn since_outage<'a>(earlier: &'a [Reading], next: &Reading) -> &'a [Reading] {
+    let oldest = next.utc - i64::from(next.duration_s) - GAP_MAX_S;
+    &earlier[earlier.partition_point(|reading| reading.utc < oldest)..]
+}
+
+/// Removes the `periods` of a second channel in which the instrument counts as having only one: those without a value
+/// among `readings`, either in them or in the [`LOOK_BACK_S`] before them.
+pub fn remove_absent_channel(periods: &mut Vec<Period>, readings: &[Reading]) {
+    let mut times = times(readings).peekable();
+    let mut last = i64::MIN;
+    periods.retain(|Period { window, .. }| {
+        while let Some(time) = times.next_if(|time| *time < window.end) {
+            last = time;
+        }
+        last >= window.start - LOOK_BACK_S
+    });
+}
+
+/// Marks the `directions` whose nearest reading of `speeds` is 0. Both are in time order.
+pub fn mark_calm_directions(directions: &mut [Reading], speeds: &[Reading]) {
+    for direction in directions {
+        let first = speeds.partition_point(|speed| speed.utc < direction.utc - WIND_SKEW_MAX_S);
+        let near = speeds[first..].iter().take_while(|speed| speed.utc <= direction.utc + WIND_SKEW_MAX_S);
+        let nearest = near.filter(|speed| speed.has_value()).min_by_key(|speed| speed.utc.abs_diff(direction.utc));
+        direction.is_calm |= nearest.is_some_and(|speed| speed.value == 0.0 && !speed.is_flagged);
     }
 }
 
@@ -359,57 +464,6 @@ impl SpacedCount {
     }
 }
 
-/// Returns the readings that every full hour has, and at least 1. A slightly slow clock does not lose one.
-fn readings_per_hour(interval_s: f64) -> usize {
-    ((HOUR_S as f64 / interval_s + 0.25) as usize).max(1)
-}
-
-/// Returns whether gaps differ by no more than a jittering clock explains.
-fn is_even(min_s: i64, max_s: i64) -> bool {
-    4 * max_s <= 5 * min_s
-}
-
-/// Summarizes the gaps before those of `readings` that have a value. `previous` is the time of the one before them, and
-/// is advanced. `gaps` is working memory.
-fn find_gaps(readings: &[Reading], previous: &mut Option<i64>, gaps: &mut Vec<i64>) -> Option<Gaps> {
-    gaps.clear();
-    gaps.reserve(readings.len());
-    let mut bursts_s = 0;
-    for reading in readings.iter().filter(|reading| reading.has_value()) {
-        let gap = previous.replace(reading.utc).map_or(0, |before| reading.utc - before);
-        if (1..=GAP_MAX_S).contains(&gap) {
-            gaps.push(gap);
-            bursts_s += if gap < BURST_GAP_S { gap } else { 0 };
-        }
-    }
-    if (1..BURSTS_MAX_S).contains(&bursts_s) {
-        gaps.retain(|gap| *gap >= BURST_GAP_S);
-    }
-    let min = *gaps.iter().min()?;
-    let max = *gaps.iter().max()?;
-    // The median of jittering gaps is a little off, and the mean of those near it is not. Even gaps are all near it.
-    if !is_even(min, max) {
-        let middle = gaps.len() / 2;
-        let median = *gaps.select_nth_unstable(middle).1;
-        gaps.retain(|gap| 2 * (*gap - median).abs() < median);
-    }
-    Some(Gaps { typical: gaps.iter().sum::<i64>() as f64 / gaps.len() as f64, min, max })
-}
-
-/// Returns the median of the typical gaps of some hours, or that of the last one if the latest hours are even.
-fn estimate_interval_s(hours: &[(i64, Gaps)]) -> Option<f64> {
-    let (_, last) = hours.last()?;
-    if let Some(latest) = hours.last_chunk::<STEADY_HOURS>() {
-        let min = latest.iter().map(|(_, gaps)| gaps.min).min()?;
-        let max = latest.iter().map(|(_, gaps)| gaps.max).max()?;
-        if is_even(min, max) {
-            return Some(last.typical);
-        }
-    }
-    let mut typical: Vec<f64> = hours.iter().map(|(_, gaps)| gaps.typical).collect();
-    Some(*typical.select_nth_unstable_by((hours.len() - 1) / 2, f64::total_cmp).1)
-}
-
 #[cfg(test)]
 mod tests {
     use overlay_core::declaration::Number;
@@ -421,7 +475,7 @@ mod tests {
     }
 
     fn reading(utc: i64, value: f64) -> Reading {
-        Reading { utc, value, row: 0, duration_s: 0, is_flagged: false }
+        Reading { utc, value, row: 0, duration_s: 0, hold_s: 0, is_flagged: false, is_calm: false }
     }
 
     /// Returns readings of `value` for a range of hours.
@@ -457,6 +511,88 @@ mod tests {
             let hour = check(&limits("NO2"), &readings)[2];
             assert_eq!((hour.status, hour.expected), (status, Some(60)));
         }
+    }
+
+    #[test]
+    fn times_in_whole_minutes_keep_their_interval() {
+        for (interval_s, expected) in [(72, 50), (80, 45), (90, 40), (100, 36), (144, 25), (200, 18)] {
+            let times = (0..9 * expected / 2).filter(|index| index % expected != 11).map(|index| index * interval_s);
+            let readings = Vec::from_iter(times.map(|utc| reading(utc / 60 * 60, 5.0)));
+            let hours = check(&limits("NO2"), &readings);
+            assert_eq!((hours[3].status, hours[4].status), (Status::Ok, Status::Incomplete), "{interval_s} s");
+            assert!(hours[3].expected.unwrap().abs_diff(expected as usize) <= 1, "{interval_s} s: {:?}", hours[3]);
+        }
+    }
+
+    #[test]
+    fn a_reading_on_change_counts_until_the_next() {
+        let held = |minute: i64, value| Reading { hold_s: 3600, ..reading(60 * minute, value) };
+        for (readings, status, mean) in [
+            (vec![held(50, 4.0)], Status::Ok, Some(4.0)),
+            (vec![held(50, 4.0), held(105, 40.0), held(106, 40.0)], Status::Ok, Some(13.0)),
+            (vec![held(30, 4.0), held(105, 40.0)], Status::Ok, Some(16.0)),
+            (vec![held(30, 4.0), held(106, 40.0)], Status::Incomplete, None),
+            (vec![held(60, 4.0), held(90, -1.0)], Status::Incomplete, None),
+            (vec![held(30, 4.0), held(390, 8.0)], Status::Incomplete, None),
+            (vec![held(30, 4.0), held(391, 8.0)], Status::Ok, Some(8.0)),
+        ] {
+            let hour = check(&limits("PM2.5"), &readings).pop().unwrap();
+            assert_eq!((hour.status, hour.mean, hour.expected), (status, mean, Some(1)), "{readings:?}");
+        }
+    }
+
+    #[test]
+    fn a_counter_ignores_flagged_totals_and_outages() {
+        let totals = [(0, 10.0), (1, 12.0), (2, 900.0), (3, 15.0), (4, 1.0), (12, 30.0)];
+        let mut readings = totals.map(|(hour, total)| Reading { duration_s: 3600, ..reading(hour * HOUR_S, total) });
+        readings[2].is_flagged = true;
+        let hours = check(&limits("PRECIP_TOTAL"), &readings);
+        assert_eq!(Vec::from_iter(hours.iter().map(|hour| hour.raw)), [None, Some(2.0), None, None, Some(1.0), None]);
+        assert_eq!(
+            [hours[0].status, hours[1].status, hours[2].status],
+            [Status::Incomplete, Status::Ok, Status::Flagged]
+        );
+        readings[5].utc -= HOUR_S;
+        assert_eq!(check(&limits("PRECIP_TOTAL"), &readings)[5].mean, Some(29.0));
+        let with_gap = [constant(0..3, 300, 100.0), vec![reading(5 * HOUR_S, 110.0), reading(5 * HOUR_S + 300, 120.0)]];
+        let hour = check(&limits("PRECIP_TOTAL"), &with_gap.concat())[3];
+        assert_eq!((hour.status, hour.mean), (Status::Ok, Some(20.0)));
+    }
+
+    #[test]
+    fn calms_are_present_but_have_no_direction() {
+        let speeds =
+            [reading(50, 0.0), reading(100, 0.0), reading(101, 0.1), Reading { is_flagged: true, ..reading(200, 0.0) }];
+        let mut directions = [39, 40, 60, 61, 100, 101, 200].map(|utc| reading(utc, 0.0));
+        mark_calm_directions(&mut directions, &speeds);
+        assert_eq!(directions.map(|direction| direction.is_calm), [false, true, true, false, true, false, false]);
+        let mut readings = constant(0..2, 600, 0.0);
+        readings[0].value = 170.0;
+        readings[1..].iter_mut().for_each(|reading| reading.is_calm = true);
+        let hours = Vec::from_iter(check(&limits("WD"), &readings).iter().map(|hour| (hour.status, hour.mean)));
+        assert_eq!(hours, [(Status::Ok, Some(170.0)), (Status::Calm, None)]);
+        let agency = Limits::new("WD", "", &Checks::default(), None, true);
+        let published = [Reading { duration_s: 3600, is_calm: true, ..reading(0, 44.0) }];
+        let hour = check(&agency, &published)[0];
+        assert_eq!((hour.status, hour.mean, hour.is_calm), (Status::Ok, Some(44.0), true));
+        assert_eq!([last_status(&limits("WD"), &published), last_status(&agency, &readings)], [Status::Calm; 2]);
+    }
+
+    #[test]
+    fn a_second_channel_is_missed_for_a_day() {
+        let mut readings = constant(0..30, 3600, f64::NAN);
+        readings[2].value = 5.0;
+        let mut hours = check(&limits("PM2.5"), &readings);
+        remove_absent_channel(&mut hours, &readings);
+        assert_eq!(Vec::from_iter(hours.iter().map(|hour| hour.window.start / HOUR_S)), Vec::from_iter(2..=26));
+    }
+
+    #[test]
+    fn limits_follow_their_readings_to_another_unit() {
+        let [micrograms, milligrams, celsius] = ["UG/M3", "MG/M3", "C"].map(|name| KnownUnit::find(name).unwrap());
+        let converted = limits("PM10").converted("PM10", micrograms, milligrams).unwrap();
+        assert_eq!([2.0, 2.1, 0.9999].map(|value| converted.accepts(&reading(0, value))), [true, false, false]);
+        assert!(limits("PM10").converted("PM10", micrograms, celsius).is_none());
     }
 
     #[test]
@@ -567,5 +703,61 @@ mod tests {
             let periods = [a, b].map(|value| check(&limits, &[reading(0, value)])[0]);
             assert_eq!(limits.check_channels(&periods[0], &periods[1]), status, "{a} {b}");
         }
+    }
+
+    #[test]
+    fn a_series_is_frequent_if_its_last_six_hours_were() {
+        for (minutes, expected) in
+            [(&[0, 30, 60][..], true), (&[0, 60, 120], false), (&[0, 1, 2, 360], true), (&[0, 1, 2, 361], false)]
+        {
+            let readings = Vec::from_iter(minutes.iter().map(|minute| reading(60 * minute, 5.0)));
+            assert_eq!(limits("NO2").is_frequent(&readings), expected, "{minutes:?}");
+        }
+    }
+
+    #[test]
+    fn an_interval_is_remembered_for_18_hours() {
+        for (hour, expected) in [(20, Some(6)), (21, None)] {
+            let mut readings = constant(2..3, 600, 5.0);
+            readings.push(reading(hour * HOUR_S, 5.0));
+            assert_eq!(check(&limits("NO2"), &readings)[1].expected, expected);
+        }
+    }
+
+    #[test]
+    fn an_hour_names_the_cause_of_its_lack_of_readings() {
+        // Three of four readings are required. Those of 99 are flagged.
+        let limits = Limits::new("PM2.5", "UG/M3", &Checks::default(), Some(900), false);
+        for (values, status, raw, mean) in [
+            (&[-2.0][..], "out of range", -2.0, None),
+            (&[4.0, -2.0], "incomplete", 1.0, Some(4.0)),
+            (&[4.0, 7.0, 99.0], "flagged", 5.5, Some(5.5)),
+            (&[4.0, 7.0, -2.0, 99.0], "out of range", 3.0, Some(5.5)),
+        ] {
+            let mut readings = Vec::new();
+            for (quarter, &value) in (0..).zip(values) {
+                readings.push(Reading { is_flagged: value == 99.0, ..reading(900 * quarter, value) });
+            }
+            let hour = check(&limits, &readings)[0];
+            assert_eq!((hour.status.name(), hour.raw, hour.mean), (status, Some(raw), mean), "{values:?}");
+        }
+    }
+
+    #[test]
+    fn another_value_or_a_gap_of_over_a_day_ends_a_run_of_equal_readings() {
+        for (hour, value, status) in [(24, 500.0, Status::Stuck), (25, 500.0, Status::Ok), (2, 501.0, Status::Ok)] {
+            let mut readings = [constant(0..1, 600, 500.0), constant(hour - 1..hour + 1, 600, value)].concat();
+            assert_eq!(last_status(&limits("PM2.5"), &readings), status, "{hour}");
+            readings[1].value = 499.0;
+            assert_eq!(last_status(&limits("PM2.5"), &readings), Status::Ok, "{hour}");
+        }
+    }
+
+    #[test]
+    fn thresholds_apply_in_micrograms() {
+        let limits = Limits::new("PM2.5", "MG/M3", &Checks::default(), None, false);
+        assert_eq!(last_status(&limits, &constant(0..3, 600, 0.5)), Status::Stuck);
+        let [a, b] = [0.001, 0.007].map(|value| check(&limits, &constant(0..1, 600, value))[0]);
+        assert_eq!(limits.check_channels(&a, &b), Status::ChannelsDisagree);
     }
 }

@@ -20,20 +20,20 @@
 //! ```
 
 pub mod area;
+mod cadence;
 pub mod calibration;
 pub mod checks;
 pub mod daily;
 pub mod health;
 pub mod indices;
+pub mod kind;
 pub mod limits;
 pub mod month;
 pub mod names;
 pub mod public_air;
 pub mod silence;
 pub mod site_status;
-pub mod kind;
 pub mod source;
-mod cadence;
 pub mod stuck;
 pub mod units;
 
