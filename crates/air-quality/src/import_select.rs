@@ -15,7 +15,7 @@ struct PlannedSelect(RowSelect);
 impl SelectPlanner for EnginePlanner {
     fn plan(&self, sql: &str, input: SchemaRef) -> Result<Box<dyn Select>, String> {
         // Expressions are evaluated outside a plan, so they use neither the planner's memory pool nor its threads.
-        let planner = Planner::new(0, 1, crate::extension()).map_err(|error| error.to_string())?;
+        let planner = Planner::new(0, 1, crate::views::extension()).map_err(|error| error.to_string())?;
         Ok(Box::new(PlannedSelect(RowSelect::plan(&planner, sql, &input).map_err(|error| error.to_string())?)))
     }
 }

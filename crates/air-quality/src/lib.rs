@@ -1,25 +1,16 @@
 //! Air quality as a module on top of the engine, which knows nothing about pollutants or sites.
 //!
-//! - `functions` lists the scalar SQL functions, which `scalar` defines. Their rules are in `indices`, `units`, `names`
-//!   and `time_zones`.
-//! - `nowcast` is a window function, to which `nowcast_arguments` passes the window's keys.
-//! - `views` defines the sites, hours and days of a table. `averaging` computes the latter two by the `daily_rules`.
-//!   `series_layout` and `sql_layout` present each kind of table as readings, and `lookups` adds its flags and sites.
-//! - `checked_hours` and `checked_days` compute the checked views, which `checked_layout` plans. `site_readings` divides
-//!   the rows of a site into series, and `instruments` applies the `checks` and the `calibration_rules` to them.
-//! - [`declare`] and [`flag_command`] are the logic of `overlay table declare` and `overlay flag`. `declared_checks` has
-//!   the options for checks, and `declared_value` computes a value that is an expression.
-//! - `current` defines the present index of each site, from the means of the window function `index_mean`.
-//! - [`monitoring`] has the statements of the alert templates and of the public page, whose hours
-//!   [`public_hours`] reads.
-//! - [`alert_text`] words the instances and the notifications of alerts.
-//! - [`health`] lists the sensors to distrust, as a view and an alert template.
-//! - [`reserved_names`] recognizes the names of a table's views and flags, which devices may not take.
-//! - `site_tables` defines the name, position and status of a site over time, and `site_columns` gives them to readings.
-//!   [`site_command`] is the logic of `overlay site`, and finds a site by its name.
-//! - [`calibration`] is the logic of `overlay calibrate`, and [`report`] that of `overlay report`.
+//! The rules themselves are in [`overlay_air_rules`]. Each module imports only earlier ones:
+//!
+//! - `sql_text` quotes names and strings.
+//! - `functions` has the SQL functions.
+//! - [`model`] interprets tables as the sites and readings of a network.
+//! - `views` computes its sites, hours, days, present index and health.
+//! - [`reserved_names`] recognizes the names of views and supporting tables, which devices may not take.
+//! - [`operations`] declares, flags, edits sites, calibrates and reports, for the commands and the console alike.
+//! - [`monitoring`] has the statements and the wording of alerts and public pages.
 //! - `import_select` evaluates the statements of presets for the importer.
-//! - `range_query` translates the filters of `overlay query` into a query on a table.
+//! - `range_query` translates the filters of a range query into a query on a table.
 //! - `wide` turns the parameters of a result into columns.
 
 #![cfg_attr(test, allow(clippy::disallowed_methods))]
@@ -38,24 +29,11 @@ mod wide;
 use overlay_core::api::request::QueryKind;
 use overlay_core::pinned_table::PinnedTable;
 use overlay_core::time_zone::TimeZone;
-use overlay_planner::extension::Extension;
 use overlay_planner::session::{PlanError, Query};
-use overlay_sql::extension::SqlExtension;
 
 pub use import_select::EnginePlanner;
-pub use views::health;
+pub use views::{extension, health};
 pub use wide::WideTable;
-
-/// Returns the air-quality functions and views, for [`Planner::new`](overlay_planner::session::Planner::new).
-pub fn extension() -> Extension {
-    let sql = SqlExtension {
-        scalar_functions: functions::functions(),
-        window_functions: vec![functions::nowcast::function(), functions::index_mean::function()],
-        rewrites: &[functions::nowcast_arguments::rewrite],
-        explain_missing_view: Some(views::explain_missing_view),
-    };
-    Extension { sql, views: &views::VIEWS }
-}
 
 /// Converts a client's query for the planner. The dates and the hour of a range query are in `time_zone`.
 ///

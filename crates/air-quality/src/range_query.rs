@@ -68,7 +68,7 @@ fn resolve_table<'a>(filter: &RangeFilter, tables: &'a [PinnedTable]) -> Result<
         Some(name) => find(name).ok_or_else(|| {
             let schemas = tables.iter().filter(|table| !table.is_hidden());
             let schemas = schemas.map(|table| (table.name.clone(), table.schema.clone())).collect();
-            let is_view = with_built_in(schemas, &crate::extension()).iter().any(|(view, _)| **view == **name);
+            let is_view = with_built_in(schemas, &crate::views::extension()).iter().any(|(view, _)| **view == **name);
             PlanError::Invalid(if is_view {
                 SqlError::new(SqlState::WrongObjectType, not_a_table_message(name))
             } else {

@@ -123,7 +123,7 @@ impl WideTable {
             let rules = Rules::new(&key[0], &key[1]);
             let means = rows.iter().map(|row| {
                 let readings = row.iter().filter(|reading| reading.column == *column && !reading.value.is_nan());
-                let (count, mean) = rules.average(readings.map(|reading| reading.value));
+                let (count, mean) = rules.kind.average(readings.map(|reading| reading.value));
                 averaged += usize::from(count > 1);
                 mean
             });

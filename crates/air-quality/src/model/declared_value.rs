@@ -1,4 +1,4 @@
-//! Computes a declared value, which is a column or an expression, for `series_layout` and `sql_layout`.
+//! Computes a declared value, which is a column or an expression, for `expr_layout` and `sql_layout`.
 
 use std::sync::{Arc, LazyLock};
 
@@ -9,15 +9,19 @@ use datafusion::logical_expr::{Expr, cast, ident};
 use overlay_core::api::sql_state::SqlError;
 use overlay_core::declaration::{ColumnKind, DeclaredValue};
 use overlay_core::{TableSchema, value_expression};
+use overlay_planner::extension::Extension;
 use overlay_planner::row_select::RowSelect;
 use overlay_planner::session::Planner;
 
+use super::layout::LayoutError;
 use super::lookups::local_function;
 use crate::sql_text::identifier;
 
 /// Plans expressions. They are evaluated outside a plan, so they use neither its memory pool nor its threads.
-static PLANNER: LazyLock<Result<Planner, String>> =
-    LazyLock::new(|| Planner::new(0, 1, crate::extension()).map_err(|error| error.to_string()));
+static PLANNER: LazyLock<Result<Planner, String>> = LazyLock::new(|| {
+    let extension = Extension { sql: crate::functions::sql_extension(), views: &[] };
+    Planner::new(0, 1, extension).map_err(|error| error.to_string())
+});
 
 /// Returns a value as a `Float64` expression over a row of the table, which needs no coercion. If the value is computed,
 /// the expression cannot be sent to another node.
@@ -45,13 +49,13 @@ pub fn value_sql(value: &DeclaredValue) -> String {
 }
 
 /// Checks that the expression of a value, if it has one, computes a number from nothing but one row of the table.
-pub fn check_expression(value: &DeclaredValue, schema: &TableSchema) -> Result<(), String> {
+pub fn check_expression(value: &DeclaredValue, schema: &TableSchema) -> Result<(), LayoutError> {
     value.expression.as_ref().map_or(Ok(()), |sql| plan(sql, schema).map(drop))
 }
 
 /// Returns the plan of an expression, and the columns that it reads.
-fn plan(sql: &str, schema: &TableSchema) -> Result<(RowSelect, SchemaRef), String> {
-    let invalid = |reason: String| format!("the declared expression {sql} is invalid: {reason}");
+fn plan(sql: &str, schema: &TableSchema) -> Result<(RowSelect, SchemaRef), LayoutError> {
+    let invalid = |reason: String| LayoutError::Expression { sql: sql.to_owned(), reason };
     let mut fields = Vec::new();
     for name in value_expression::columns(sql).map_err(invalid)? {
         ColumnKind::Operand.check(schema, &name).map_err(invalid)?;
@@ -59,7 +63,7 @@ fn plan(sql: &str, schema: &TableSchema) -> Result<(RowSelect, SchemaRef), Strin
         fields.push(field.clone().with_nullable(true));
     }
     let input = Arc::new(Schema::new(fields));
-    let planner = PLANNER.as_ref().map_err(String::clone)?;
+    let planner = PLANNER.as_ref().map_err(|reason| invalid(reason.clone()))?;
     let select = RowSelect::plan_expression(planner, sql, &input).map_err(|error| invalid(error.to_string()))?;
     let output = select.schema();
     if output.fields().len() != 1 || !output.field(0).data_type().is_numeric() {

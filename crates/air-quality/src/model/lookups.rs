@@ -1,4 +1,4 @@
-//! Makes the flags and the sites of a table available to the expressions of its views.
+//! Makes the flags of a network available to the expressions of its views.
 
 use std::collections::HashMap;
 use std::ops::Range;
@@ -8,74 +8,15 @@ use arrow::array::{ArrayRef, AsArray, BooleanArray, RecordBatch};
 use arrow::buffer::BooleanBuffer;
 use arrow::datatypes::{DataType, TimestampSecondType};
 use datafusion::common::{Result, ScalarValue, internal_datafusion_err};
-use datafusion::logical_expr::{ColumnarValue, ScalarUDF, Volatility, cast, create_udf, ident, lit};
+use datafusion::logical_expr::{ColumnarValue, Expr, ScalarUDF, Volatility, cast, create_udf, ident, lit};
 use overlay_air_rules::names::parameter_name;
-use overlay_core::api::sql_state::SqlError;
 use overlay_core::flags;
-use overlay_core::site_edits;
-use overlay_core::supporting::{self, SupportingKind};
 use overlay_core::table::dictionary_type;
 use overlay_engine::series::reduction::LookupTarget;
-use overlay_planner::tables::query_tables::{QueryTable, QueryTables};
+use overlay_planner::tables::query_tables::QueryTable;
 use overlay_planner::tables::series_view::Lookup;
 
 use crate::functions::scalar::{Strings, column_or_scalar, instant_type};
-
-/// The tables that the views of a table read besides that one.
-pub struct SupportingTables<'a> {
-    /// `None` if there is no rule.
-    pub rules: Option<&'a QueryTable>,
-    /// `None` if there is no calibration.
-    pub calibrations: Option<&'a QueryTable>,
-    /// The declared table of sites and the table of edits, of those that exist.
-    pub sites: Vec<&'a QueryTable>,
-}
-
-impl<'a> SupportingTables<'a> {
-    /// Finds and checks the tables. A view must fail instead of ignoring one that it cannot use.
-    pub fn of(table: &QueryTable, tables: &'a QueryTables) -> Result<SupportingTables<'a>, SqlError> {
-        let name = &table.name;
-        let rules = find_supporting(supporting::FLAGS, name, tables)?;
-        let calibrations = find_supporting(supporting::CALIBRATIONS, name, tables)?;
-        let schema = table.schema();
-        let mut sites = Vec::new();
-        if let Some((declaration, sites_name)) = schema.declaration.as_ref().zip(schema.sites_table()) {
-            let invalid = |reason: String| {
-                format!(
-                    "correct table \"{sites_name}\", which must describe the sites of \"{name}\", or run \
-                     `overlay table declare` again: {reason}"
-                )
-            };
-            let found = tables.supporting(sites_name)?.ok_or_else(|| invalid("it does not exist".to_owned()))?;
-            declaration.check_sites(found.schema()).map_err(invalid)?;
-            check_rows(found, site_edits::ROWS_MAX).map_err(invalid)?;
-            sites.push(found);
-        }
-        sites.extend(find_supporting(supporting::SITE_EDITS, name, tables)?);
-        Ok(SupportingTables { rules, calibrations, sites })
-    }
-}
-
-/// Returns the supporting table of the table `name`, if it exists and has rows.
-fn find_supporting<'a>(
-    kind: SupportingKind,
-    name: &str,
-    tables: &'a QueryTables,
-) -> Result<Option<&'a QueryTable>, SqlError> {
-    let Some(found) = tables.supporting(&kind.table_name(name))? else { return Ok(None) };
-    if let Err(reason) = (kind.check)(found.schema()).and_then(|()| check_rows(found, kind.rows_max)) {
-        let purpose = format!("which must hold the {} of \"{name}\"", kind.contents());
-        return Err(format!("correct or rename table \"{}\", {purpose}: {reason}", found.name).into());
-    }
-    Ok((!found.table.pinned().partitions.is_empty()).then_some(found))
-}
-
-fn check_rows(table: &QueryTable, rows_max: u64) -> Result<(), String> {
-    match table.table.pinned().partitions.iter().filter_map(|partition| partition.rows()).sum::<u64>() {
-        rows if rows > rows_max => Err(format!("it has {rows} rows, and the limit is {rows_max}")),
-        _ => Ok(()),
-    }
-}
 
 /// Creates a function that is not registered, and therefore is never sent to another node.
 pub fn local_function(
@@ -86,6 +27,11 @@ pub fn local_function(
 ) -> ScalarUDF {
     let invoke = move |args: &[ColumnarValue]| column_or_scalar(kernel(&ColumnarValue::values_to_arrays(args)?)?, args);
     create_udf(name, arguments, returns, Volatility::Volatile, Arc::new(invoke))
+}
+
+/// Returns a constant of the type that the views use for strings.
+pub fn text(text: Option<&str>) -> Expr {
+    lit(ScalarValue::Dictionary(Box::new(DataType::Int32), Box::new(text.into())))
 }
 
 /// Returns the content of a lookup, which the operator loads before it evaluates any expression.

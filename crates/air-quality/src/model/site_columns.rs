@@ -10,112 +10,93 @@ use arrow::array::{Array, ArrayRef, AsArray, DictionaryArray, Float64Builder, In
 use arrow::datatypes::{DataType, Float64Type, Int32Type, TimeUnit, TimestampMicrosecondType, TimestampSecondType};
 use datafusion::common::{DataFusionError, Result, ScalarValue};
 use datafusion::logical_expr::{Case, Expr, ScalarUDF, cast, ident, lit, try_cast};
+use overlay_air_rules::site_status::SiteStatus;
 use overlay_core::table::dictionary_type;
-use overlay_core::{TableSchema, readings};
 use overlay_engine::series::reduction::LookupTarget;
 use overlay_planner::tables::query_tables::QueryTable;
 use overlay_planner::tables::series_view::Lookup;
 
-use super::layout::default_time_zone;
-use super::lookups::{loaded, local_function};
-use super::site_tables::{OUTDOOR, Properties, STATUSES, SiteTable, status_index};
+use super::layout::{Layout, LayoutError, Properties, SiteTimeZone, default_time_zone};
+use super::lookups::{loaded, local_function, text};
+use super::site_tables::{OUTDOOR, STATUSES, SiteTable};
 use crate::functions::call;
 use crate::functions::scalar::{Strings, WALL_CLOCK_TYPE, finite, instant_type, values_or_nan};
 use crate::functions::time_zones;
-use crate::views::series_layout;
 
-/// The columns of [`SITE`](super::views::SITE) as expressions over a row of a table that has views.
-pub struct SiteColumns {
-    /// The tables that the expressions read.
-    pub lookups: Vec<Lookup>,
-    /// The values that a reading has by itself, in the order of `SITE`.
-    own: [Expr; 5],
-    /// The functions from a site's ID, a time and the reading's own value to each column, if there are lookups.
-    functions: Option<[ScalarUDF; 5]>,
-    is_time_a_date: bool,
+/// The properties of a site, as expressions over a row of a table or as the functions that look them up.
+#[derive(Clone)]
+pub struct SiteColumns<T = Expr> {
+    pub name: T,
+    pub latitude: T,
+    pub longitude: T,
+    pub time_zone: T,
+    pub status: T,
 }
 
-impl SiteColumns {
-    /// Describes the sites of a table with `schema`. `tables` are its declared table of sites and its edits, if any.
-    ///
-    /// # Errors
-    /// Fails if the declared time zone is unknown.
-    pub fn new(schema: &TableSchema, tables: &[&QueryTable]) -> Result<SiteColumns, String> {
+impl SiteColumns<ScalarUDF> {
+    /// Returns the lookups of the `tables` that describe sites, and the functions that use them. A function takes a site's
+    /// ID, a time and the reading's own value. A NULL time stands for the last row of the site.
+    pub fn lookups(tables: &[(&QueryTable, SiteTable)]) -> (Vec<Lookup>, SiteColumns<ScalarUDF>) {
         let mut lookups = Vec::new();
         let mut sites = Sites::default();
-        for table in tables {
-            let described = SiteTable::new(&table.name, table.schema(), schema)?;
+        for (table, described) in tables {
             let rows = Arc::new(SiteRows { are_edits: described.edited.is_some(), rows: OnceLock::new() });
             sites.tables.push(Arc::clone(&rows));
-            lookups.push(Lookup { table: Arc::clone(&table.table), columns: row_columns(&described), target: rows });
+            lookups.push(Lookup { table: Arc::clone(&table.table), columns: row_columns(described), target: rows });
         }
-        let functions = if tables.is_empty() { None } else { Some(functions(&Arc::new(sites))) };
-        Ok(SiteColumns { lookups, own: own_columns(schema)?, functions, is_time_a_date: schema.is_time_a_date() })
+        (lookups, functions(&Arc::new(sites)))
     }
 
-    /// Returns a column of a reading. `other` provides the columns that do not describe its site.
-    pub fn column(&self, name: &str, other: &dyn Fn(&str) -> Expr) -> Expr {
-        let index = match name {
-            "site_name" => 0,
-            "latitude" => 1,
-            "longitude" => 2,
-            "time_zone" if self.is_time_a_date => return self.time_zone_of_dates(other("site_id")),
-            "time_zone" => 3,
-            "site_status" => 4,
-            _ => return other(name),
-        };
-        self.at(index, other("site_id"), other("utc"))
-    }
-
-    /// Returns the time zone in which the dates of a site start. It is that of its last position, because the position
-    /// of a reading depends on its start.
-    pub fn time_zone_of_dates(&self, site_id: Expr) -> Expr {
-        self.at(3, site_id, lit(ScalarValue::TimestampSecond(None, Some("UTC".into()))))
-    }
-
-    fn at(&self, index: usize, site_id: Expr, time: Expr) -> Expr {
-        let own = self.own[index].clone();
-        match &self.functions {
-            Some(functions) => functions[index].call(vec![site_id, time, own]),
-            None => own,
+    /// Returns the properties that a site had at `time`, or else the reading's `own`.
+    pub fn at(&self, site_id: &Expr, time: &Expr, own: SiteColumns) -> SiteColumns {
+        let look_up = |function: &ScalarUDF, own| function.call(vec![site_id.clone(), time.clone(), own]);
+        SiteColumns {
+            name: look_up(&self.name, own.name),
+            latitude: look_up(&self.latitude, own.latitude),
+            longitude: look_up(&self.longitude, own.longitude),
+            time_zone: look_up(&self.time_zone, own.time_zone),
+            status: look_up(&self.status, own.status),
         }
     }
 }
 
 /// Returns the columns that describe the site of a reading without any other table.
-fn own_columns(schema: &TableSchema) -> Result<[Expr; 5], String> {
-    let Some(declaration) = schema.declaration.as_deref() else {
-        let time_zone = match readings::is_table(schema) {
-            true => ident("time_zone"),
-            false => cast(call("time_zone_at", vec![ident("latitude"), ident("longitude")]), dictionary_type()),
-        };
-        return Ok([
-            ident("site_name"),
-            ident("latitude"),
-            ident("longitude"),
-            time_zone,
-            series_layout::text(Some(OUTDOOR)),
-        ]);
+///
+/// # Errors
+/// Fails if the declared time zone is unknown.
+pub fn own_columns(layout: &Layout<'_>) -> Result<SiteColumns, LayoutError> {
+    let properties = &layout.properties;
+    let name = match &properties.name {
+        Some(name) if layout.is_normalized => ident(name),
+        name => cast(text_column(name), dictionary_type()),
     };
-    let properties = Properties::of_readings(declaration, schema);
-    let [latitude, longitude] = coordinates(&properties);
-    let default = default_time_zone(declaration)?;
-    let time_zone = match &properties.position {
-        Some((north, east)) => time_zone_or(default).call(vec![stored_degrees(north), stored_degrees(east)]),
-        None => series_layout::text(Some(&default)),
+    let [latitude, longitude] = match &properties.position {
+        Some((north, east)) if layout.is_normalized => [ident(north), ident(east)],
+        _ => coordinates(properties),
+    };
+    let time_zone = match (layout.time_zone, &properties.position) {
+        (SiteTimeZone::Column(name), _) => ident(name),
+        (SiteTimeZone::AtPosition, _) => {
+            cast(call("time_zone_at", vec![latitude.clone(), longitude.clone()]), dictionary_type())
+        }
+        (SiteTimeZone::Declared(declaration), Some((north, east))) => {
+            time_zone_or(default_time_zone(declaration)?).call(vec![stored_degrees(north), stored_degrees(east)])
+        }
+        (SiteTimeZone::Declared(declaration), None) => text(Some(&default_time_zone(declaration)?)),
     };
     let status = match properties.status {
         Some(_) => {
             let function = local_function("own_status", vec![DataType::Utf8], dictionary_type(), own_status);
             function.call(vec![text_column(&properties.status)])
         }
-        None => series_layout::text(Some(OUTDOOR)),
+        None => text(Some(OUTDOOR)),
     };
-    Ok([cast(text_column(&properties.name), dictionary_type()), latitude, longitude, time_zone, status])
+    Ok(SiteColumns { name, latitude, longitude, time_zone, status })
 }
 
 fn own_status(args: &[ArrayRef]) -> Result<ArrayRef> {
-    let keys = args[0].as_string::<i32>().iter().map(|text| text.and_then(status_index).unwrap_or(0) as i32);
+    let keys =
+        args[0].as_string::<i32>().iter().map(|text| text.and_then(SiteStatus::from_stored).unwrap_or_default() as i32);
     let values = Arc::new(StringArray::from(STATUSES.to_vec()));
     Ok(Arc::new(DictionaryArray::try_new(Int32Array::from_iter_values(keys), values)?))
 }
@@ -193,8 +174,7 @@ fn text_column(name: &Option<String>) -> Expr {
     cast(name.as_ref().map_or(lit(ScalarValue::Utf8(None)), ident), DataType::Utf8)
 }
 
-/// Returns the functions of [`SiteColumns::functions`]. A NULL time stands for the last row of a site.
-fn functions(sites: &Arc<Sites>) -> [ScalarUDF; 5] {
+fn functions(sites: &Arc<Sites>) -> SiteColumns<ScalarUDF> {
     let text = |name: &str, property: TextProperty| {
         let sites = Arc::clone(sites);
         let arguments = vec![dictionary_type(), instant_type(), dictionary_type()];
@@ -205,13 +185,13 @@ fn functions(sites: &Arc<Sites>) -> [ScalarUDF; 5] {
         let arguments = vec![dictionary_type(), instant_type(), DataType::Float64];
         local_function(name, arguments, DataType::Float64, move |args| sites.degrees(args, axis))
     };
-    [
-        text("name_of_site", Row::name),
-        degrees("latitude_of_site", 0),
-        degrees("longitude_of_site", 1),
-        text("time_zone_of_site", Row::time_zone),
-        text("status_of_site", Row::status),
-    ]
+    SiteColumns {
+        name: text("name_of_site", Row::name),
+        latitude: degrees("latitude_of_site", 0),
+        longitude: degrees("longitude_of_site", 1),
+        time_zone: text("time_zone_of_site", Row::time_zone),
+        status: text("status_of_site", Row::status),
+    }
 }
 
 /// A row of a table of sites or of edits. The fields are in the order by which the rows of a site are sorted.
@@ -221,8 +201,7 @@ struct Row {
     start_s: i64,
     is_edit: bool,
     edited_us: Option<i64>,
-    /// An index in [`STATUSES`].
-    status: Option<usize>,
+    status: Option<SiteStatus>,
     /// The latitude and the longitude, both in range.
     position: Option<[f64; 2]>,
     name: Option<Arc<str>>,
@@ -240,7 +219,7 @@ impl Row {
     }
 
     fn status(&self) -> Option<&str> {
-        self.status.map(|index| STATUSES[index])
+        self.status.map(SiteStatus::name)
     }
 }
 
@@ -265,7 +244,7 @@ impl LookupTarget for SiteRows {
                     start_s: if starts.is_valid(row) { starts.value(row) } else { i64::MIN },
                     is_edit: self.are_edits,
                     edited_us: edited.is_valid(row).then(|| edited.value(row)),
-                    status: status.and_then(status_index),
+                    status: status.and_then(SiteStatus::from_stored),
                     position: finite(north, row).zip(finite(east, row)).map(<[f64; 2]>::from),
                     name: name.filter(|name| !name.is_empty()).map(Arc::from),
                 });

@@ -12,29 +12,22 @@
 //! Where no row has a property, a reading keeps its own.
 
 use arrow::datatypes::DataType;
+use overlay_air_rules::site_status::SiteStatus;
 use overlay_core::TableSchema;
-use overlay_core::declaration::{ColumnKind, Declaration, STATUS_COLUMN};
 use overlay_core::table::ColumnDef;
 
-use super::layout::default_time_zone;
+use super::layout::{LayoutError, Properties, default_time_zone};
 use crate::sql_text::{identifier, literal, unix_seconds};
 
 /// The status of a site that has none.
-pub const OUTDOOR: &str = "outdoor";
+pub const OUTDOOR: &str = SiteStatus::Outdoor.name();
+/// The status that only an edit can end.
+pub const PRIVATE: &str = SiteStatus::Private.name();
 /// The statuses, in the order in which they prevail among contradictory rows. Any other word counts as the last.
-pub const STATUSES: [&str; 4] = [OUTDOOR, "indoor", "retired", "private"];
-
-/// The columns of a table that describe a site.
-#[derive(Debug, Clone, Default)]
-pub struct Properties {
-    pub name: Option<String>,
-    /// The latitude and the longitude.
-    pub position: Option<(String, String)>,
-    pub status: Option<String>,
-}
+pub const STATUSES: [&str; 4] = [OUTDOOR, SiteStatus::Indoor.name(), SiteStatus::Retired.name(), PRIVATE];
 
 /// The declared table of sites, or the table of edits.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct SiteTable {
     pub name: String,
     /// The column of site IDs.
@@ -48,25 +41,6 @@ pub struct SiteTable {
 }
 
 impl Properties {
-    /// Returns the columns that describe a site in the readings themselves. The status that devices report counts in
-    /// any declaration, because omitting it would publish indoor air.
-    pub fn of_readings(declaration: &Declaration, schema: &TableSchema) -> Properties {
-        let mut own =
-            if declaration.sites.is_some() { Properties::default() } else { Properties::declared(declaration) };
-        if own.status.is_none() && ColumnKind::Text.check(schema, STATUS_COLUMN).is_ok() {
-            own.status = Some(STATUS_COLUMN.to_owned());
-        }
-        own
-    }
-
-    fn declared(declaration: &Declaration) -> Properties {
-        Properties {
-            name: declaration.site_name.clone(),
-            position: declaration.latitude.clone().zip(declaration.longitude.clone()),
-            status: declaration.site_status.clone(),
-        }
-    }
-
     /// Returns the name, latitude, longitude and status as SQL. As in an import, an impossible coordinate is NULL, and so
     /// is the position 0, 0, which a sensor reports before it has a fix.
     pub fn sql(&self) -> [String; 4] {
@@ -77,7 +51,9 @@ impl Properties {
         };
         let word = self.status_word();
         let status = match self.status {
-            Some(_) => format!("CASE WHEN {word} IN ({}) THEN {word} WHEN {word} <> '' THEN 'private' END", statuses()),
+            Some(_) => {
+                format!("CASE WHEN {word} IN ({}) THEN {word} WHEN {word} <> '' THEN '{PRIVATE}' END", statuses())
+            }
             None => "NULL::text".to_owned(),
         };
         [format!("{}::text", column_or_null(&self.name)), within(&north, 90), within(&east, 180), status]
@@ -93,7 +69,7 @@ impl SiteTable {
     ///
     /// # Errors
     /// Fails if the declared time zone is unknown.
-    pub fn new(name: &str, schema: &TableSchema, readings: &TableSchema) -> Result<SiteTable, String> {
+    pub fn new(name: &str, schema: &TableSchema, readings: &TableSchema) -> Result<SiteTable, LayoutError> {
         let declaration = readings.declaration.as_deref();
         let time_zone = declaration.map_or(Ok("UTC".to_owned()), default_time_zone)?;
         if let Some(declaration) = declaration
@@ -112,11 +88,7 @@ impl SiteTable {
             name: name.to_owned(),
             id: "site_id".to_owned(),
             start: schema.columns.iter().find(|column| column.name == "from_utc").cloned(),
-            properties: Properties {
-                name: Some("site_name".to_owned()),
-                position: Some(("latitude".to_owned(), "longitude".to_owned())),
-                status: Some("site_status".to_owned()),
-            },
+            properties: Properties { status: Some("site_status".to_owned()), ..Properties::standard() },
             edited: Some("edited_utc".to_owned()),
             time_zone,
         })
@@ -175,7 +147,7 @@ impl SiteTable {
 }
 
 /// Returns the query of `TABLE_site_details`: the properties that `tables` give to each site now, and the time of its last
-/// dated change.
+/// dated change. If the last edit of a status says private, it prevails even over one with a later start.
 pub fn present(tables: &[SiteTable]) -> String {
     if tables.is_empty() {
         return "SELECT NULL::text AS site_id, NULL::text AS site_name, NULL::float8 AS latitude,
@@ -193,7 +165,9 @@ pub fn present(tables: &[SiteTable]) -> String {
         false => "true",
     };
     format!(
-        "SELECT id AS site_id, {name} AS site_name, {north} AS latitude, {east} AS longitude, {status} AS site_status,
+        "SELECT id AS site_id, {name} AS site_name, {north} AS latitude, {east} AS longitude,
+            CASE WHEN max(edited) FILTER (WHERE status = '{PRIVATE}') = max(edited) FILTER (WHERE status IS NOT NULL)
+                THEN '{PRIVATE}' ELSE {status} END AS site_status,
             to_timestamp_seconds(max(start_s)) AS since_utc
         FROM ({}) AS stated WHERE {has_started} GROUP BY id",
         Vec::from_iter(tables.iter().map(SiteTable::rows)).join(" UNION ALL ")
@@ -205,13 +179,10 @@ pub fn status_rank(status: &str) -> String {
     format!("strpos('{}', {status})", STATUSES.join(" "))
 }
 
-/// Returns the index in [`STATUSES`] of a status as it is written, or `None` if it is blank.
-pub fn status_index(text: &str) -> Option<usize> {
-    let word = text.trim_matches(' ');
-    if word.is_empty() {
-        return None;
-    }
-    Some(STATUSES.iter().position(|status| status.eq_ignore_ascii_case(word)).unwrap_or(STATUSES.len() - 1))
+/// Returns the condition that the SQL `status` is one of those for which `predicate` holds.
+pub fn has_status(status: &str, predicate: fn(SiteStatus) -> bool) -> String {
+    let matching = SiteStatus::ALL.into_iter().filter(|status| predicate(*status));
+    format!("{status} IN ({})", Vec::from_iter(matching.map(|status| literal(status.name()))).join(", "))
 }
 
 /// Returns the column that dates the rows of a declared table: its time column, or else its only column of times, which
@@ -232,17 +203,4 @@ fn statuses() -> String {
 
 fn column_or_null(name: &Option<String>) -> String {
     name.as_deref().map_or("NULL".to_owned(), identifier)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn unknown_status_is_private_and_blank_is_none() {
-        let status = |text| status_index(text).map(|index| STATUSES[index]);
-        assert_eq!([" Outdoor ", "INDOOR", "retired"].map(status), ["outdoor", "indoor", "retired"].map(Some));
-        assert_eq!(["private", "privat", "out door", "0"].map(status), [Some("private"); 4]);
-        assert_eq!(["", "  "].map(status), [None; 2]);
-    }
 }

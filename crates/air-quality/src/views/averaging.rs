@@ -13,18 +13,18 @@ use arrow::compute::nullif;
 use arrow::datatypes::{Int32Type, Int64Type, TimestampSecondType};
 use datafusion::common::{Result, internal_err};
 use overlay_air_rules::daily::{HOURS_MIN_DEFAULT, Hours, MARGIN_HOURS, Rules, Statistic};
+use overlay_air_rules::kind::DEPENDENT_PARAMETERS;
 use overlay_air_rules::{DAY_S, HOUR_S};
 use overlay_core::Date;
 use overlay_core::aqi::{Standard, category};
 use overlay_core::lengths::to_u32;
-use overlay_engine::series::reduction::{Reduced, Reducer};
+use overlay_engine::series::reduction::{Arguments, Reduced, Reducer};
 
-use super::site_readings::DailyKind;
 use crate::functions::scalar::finite;
 use crate::functions::time_zones::StandardTime;
 
 /// The columns of [`overlay_core::readings`] that both reducers take as arguments, in order, and whether a rule covers the reading.
-pub const ARGUMENTS: [&str; 9] =
+const ARGUMENTS: [&str; 9] =
     ["utc", "duration", "value", "time_zone", "parameter", "unit", "statistic", "flag", "is_flagged"];
 
 /// The shortest duration of a daily reading. A local day has 23 hours when daylight saving time begins.
@@ -46,6 +46,14 @@ pub struct Daily {
     pub standard: Option<Standard>,
 }
 
+/// The properties that daily readings must share to be averaged.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct DailyKind<'a> {
+    pub duration_s: i64,
+    pub statistic: Option<&'a str>,
+    pub is_incomplete: bool,
+}
+
 pub struct Hour {
     /// The first reading.
     pub row: usize,
@@ -55,6 +63,8 @@ pub struct Hour {
     pub readings: usize,
     pub flagged: usize,
     pub value: Option<f64>,
+    /// Whether the hour was observed, but had no wind to give it a direction.
+    pub is_calm: bool,
 }
 
 #[derive(Clone, Copy)]
@@ -105,29 +115,34 @@ impl Day<'_> {
 }
 
 impl Reducer for Hourly {
-    fn reduce(&self, arguments: &[ArrayRef], series: &[Range<usize>]) -> Result<Reduced> {
-        let mut readings = Readings::new(arguments)?;
+    fn reduce(&self, inputs: &[Arguments]) -> Result<Reduced> {
+        let mut readings = Readings::new(&inputs[0].columns)?;
         let mut hours = Vec::new();
-        for rows in series {
+        for rows in readings.independent(&inputs[0].series) {
             hours.extend(readings.hours(rows.clone(), &readings.rules(rows.start))?);
         }
-        let utc = TimestampSecondArray::from_iter_values(hours.iter().map(|hour| hour.utc)).with_timezone("UTC");
-        let columns = vec![
-            ("utc", Arc::new(utc) as ArrayRef),
-            ("local_time", column::<TimestampSecondArray, _, _>(&hours, |hour| Some(hour.local))),
-            ("value", column::<Float64Array, _, _>(&hours, |hour| hour.value)),
-            ("readings", column::<Int64Array, _, _>(&hours, |hour| Some(hour.readings as i64))),
-            ("flagged", column::<Int64Array, _, _>(&hours, |hour| Some(hour.flagged as i64))),
-        ];
-        Ok(Reduced { rows: hours.iter().map(|hour| to_u32(hour.row)).collect(), columns })
+        Ok(reduced_hours(&hours))
     }
 }
 
+/// Returns the computed columns of `TABLE_hourly`.
+pub fn reduced_hours(hours: &[Hour]) -> Reduced {
+    let utc = TimestampSecondArray::from_iter_values(hours.iter().map(|hour| hour.utc)).with_timezone("UTC");
+    let columns = vec![
+        ("utc", Arc::new(utc) as ArrayRef),
+        ("local_time", column::<TimestampSecondArray, _, _>(hours, |hour| Some(hour.local))),
+        ("value", column::<Float64Array, _, _>(hours, |hour| hour.value)),
+        ("readings", column::<Int64Array, _, _>(hours, |hour| Some(hour.readings as i64))),
+        ("flagged", column::<Int64Array, _, _>(hours, |hour| Some(hour.flagged as i64))),
+    ];
+    Reduced { rows: hours.iter().map(|hour| to_u32(hour.row)).collect(), columns }
+}
+
 impl Reducer for Daily {
-    fn reduce(&self, arguments: &[ArrayRef], series: &[Range<usize>]) -> Result<Reduced> {
-        let mut readings = Readings::new(arguments)?;
+    fn reduce(&self, inputs: &[Arguments]) -> Result<Reduced> {
+        let mut readings = Readings::new(&inputs[0].columns)?;
         let mut days = Vec::new();
-        for rows in series {
+        for rows in readings.independent(&inputs[0].series) {
             let rules = readings.rules(rows.start);
             let mut published = Vec::new();
             for row in rows.clone().filter(|row| readings.duration[*row] >= DAILY_DURATION_MIN_S) {
@@ -163,7 +178,7 @@ pub fn day_of_daily_reading(local: i64) -> i64 {
 }
 
 /// Returns the hours of a complete day for a series with a reading every `interval_s`: 75% of those that it can have.
-pub fn hours_min_for(interval_s: i64) -> usize {
+fn hours_min_for(interval_s: i64) -> usize {
     let step_hours = (interval_s / HOUR_S).max(1) as usize;
     HOURS_MIN_DEFAULT.div_ceil(step_hours)
 }
@@ -185,6 +200,11 @@ fn required_hours(hours: &[Hour], day: i64) -> usize {
 }
 
 impl Daily {
+    /// Returns the rules for a table whose declared interval is `interval_s`.
+    pub fn with_interval(self, interval_s: Option<u32>) -> Daily {
+        Daily { hours_min: self.hours_min.or(interval_s.map(|seconds| hours_min_for(seconds.into()))), ..self }
+    }
+
     /// Appends one row for each date on which a series has `hours` or `published` values.
     pub fn add_days<'a>(&self, hours: Vec<Hour>, published: Vec<Day<'a>>, rules: &Rules, days: &mut Vec<Day<'a>>) {
         if published.is_empty() {
@@ -197,7 +217,7 @@ impl Daily {
             let mut best = same_day[0];
             let kind = (best.rank(rules), best.duration, best.statistic);
             let equals = same_day.iter().filter(|day| (day.rank(rules), day.duration, day.statistic) == kind);
-            let (count, mean) = rules.average(equals.filter_map(|day| day.value));
+            let (count, mean) = rules.kind.average(equals.filter_map(|day| day.value));
             if count > 1 {
                 let Day { row, day, duration, statistic, is_complete, .. } = best;
                 let kind = DailyKind { duration_s: duration, statistic: Some(statistic), is_incomplete: !is_complete };
@@ -220,7 +240,9 @@ impl Daily {
                 let Some(value) = values.get_mut(((hour.local - start) / HOUR_S) as usize) else { break };
                 *value = value.or(hour.value);
             }
-            let summary = rules.summarize(&values, self.hours_min.unwrap_or_else(|| required_hours(&hours, day)));
+            let calms = same_day.iter().filter(|hour| hour.is_calm).count();
+            let hours_min = self.hours_min.unwrap_or_else(|| required_hours(&hours, day));
+            let summary = rules.summarize(&values, hours_min.saturating_sub(calms).max(1));
             days.push(Day {
                 row: same_day[0].row,
                 day,
@@ -257,7 +279,8 @@ impl Daily {
         value: Option<f64>,
         rules: &Rules,
     ) -> Day<'a> {
-        let statistic = kind.statistic.unwrap_or(Statistic::Mean.name());
+        let default = if rules.kind.is_additive() { Statistic::Sum } else { Statistic::Mean };
+        let statistic = kind.statistic.unwrap_or(default.name());
         let has_index = statistic == rules.statistic.name() && kind.duration_s <= DAY_S + HOUR_S;
         Day {
             row,
@@ -317,6 +340,13 @@ impl<'a> Readings<'a> {
         })
     }
 
+    /// Returns those of `series` that can be computed alone. Other parts of the view compute the rest.
+    fn independent(&self, series: &[Range<usize>]) -> Vec<Range<usize>> {
+        let mut series = series.to_vec();
+        series.retain(|rows| !DEPENDENT_PARAMETERS.contains(&text(self.parameter, rows.start).unwrap_or_default()));
+        series
+    }
+
     fn rules(&self, row: usize) -> Rules {
         Rules::new(text(self.parameter, row).unwrap_or_default(), text(self.unit, row).unwrap_or_default())
     }
@@ -344,11 +374,19 @@ impl<'a> Readings<'a> {
             let past_hour = local.rem_euclid(HOUR_S);
             next = (row + 1..rows.end).find(|later| utc[*later] >= utc[row] - past_hour + HOUR_S).unwrap_or(rows.end);
             let rows = (row..next).filter(is_short);
-            let (readings, value) = rules.average(rows.clone().filter_map(|row| finite(&self.value, row)));
+            let (readings, value) = rules.kind.over_time(rows.clone().filter_map(|row| finite(&self.value, row)));
             let flagged = self.count_flagged(rows);
             // An hourly reading keeps its time, even where that is not a full local hour.
             let shift = if duration[row] >= HOUR_S && next == row + 1 { 0 } else { past_hour };
-            hours.push(Hour { row, utc: utc[row] - shift, local: local - shift, readings, flagged, value });
+            hours.push(Hour {
+                row,
+                utc: utc[row] - shift,
+                local: local - shift,
+                readings,
+                flagged,
+                value,
+                is_calm: false,
+            });
         }
         Ok(hours)
     }
@@ -374,7 +412,8 @@ mod tests {
 
     fn required_on_second_day(hours: impl Iterator<Item = i64>) -> usize {
         let times = hours.map(|hour| hour * HOUR_S);
-        let hours = times.map(|utc| Hour { row: 0, utc, local: utc, readings: 1, flagged: 0, value: None });
+        let hours =
+            times.map(|utc| Hour { row: 0, utc, local: utc, readings: 1, flagged: 0, value: None, is_calm: false });
         required_hours(&Vec::from_iter(hours), 1)
     }
 

@@ -1,18 +1,17 @@
 //! Computes `TABLE_daily` from checked and calibrated hours.
 
-use std::collections::{BTreeMap, HashMap};
-use std::ops::Range;
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use arrow::array::{ArrayRef, DictionaryArray};
 use arrow::datatypes::Int32Type;
 use datafusion::common::Result;
-use overlay_air_rules::DAY_S;
-use overlay_air_rules::checks::Window;
-use overlay_engine::series::reduction::{Reduced, Reducer};
+use overlay_air_rules::daily::{MARGIN_HOURS, Statistic};
+use overlay_air_rules::{DAY_S, HOUR_S};
+use overlay_engine::series::reduction::{Arguments, Reduced, Reducer};
 
-use super::averaging::{Daily, Day, Hour, column, reduced_days};
-use super::instruments::{Grid, Outcome, SeriesPeriod, Site, check_series};
-use super::site_readings::{Layout, Series};
+use super::averaging::{Daily, DailyKind, Day, column, reduced_days};
+use super::instruments::{Grid, HOUR_BYTES, Outcome, SeriesPeriod, Site, check_series, of_site};
+use super::site_readings::{Labels, Series, SiteReader};
 use crate::functions::time_zones::StandardTime;
 
 type Texts = DictionaryArray<Int32Type>;
@@ -20,13 +19,14 @@ type Texts = DictionaryArray<Int32Type>;
 /// Reduces the rows of each site to the days of its instruments.
 #[derive(Debug)]
 pub struct CheckedDays {
-    pub layout: Layout,
+    pub reader: SiteReader,
     pub daily: Daily,
 }
 
-/// The columns that tell the rows of a site, source and day apart.
+/// The columns that tell the rows of a site and day apart.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
-struct Name<'a> {
+pub struct Name<'a> {
+    source: &'a str,
     parameter: &'a str,
     unit: Option<&'a str>,
     monitor: Option<&'a str>,
@@ -41,78 +41,152 @@ struct Rows<'a> {
 }
 
 impl Reducer for CheckedDays {
-    fn reduce(&self, arguments: &[ArrayRef], sites: &[Range<usize>]) -> Result<Reduced> {
-        let mut time_zone = StandardTime::new(&arguments[self.layout.time_zone])?;
-        let series_by_site = Vec::from_iter(sites.iter().map(|site| self.layout.series(arguments, site.clone())));
+    fn reduce(&self, inputs: &[Arguments]) -> Result<Reduced> {
+        let mut time_zone = self.reader.time_zones(inputs)?;
+        let series_by_site = self.reader.sites(inputs);
         let mut rows = Rows::default();
-        for (site, series) in sites.iter().zip(&series_by_site) {
-            let site = Site::new(&self.layout, arguments, site.start, series);
+        for series in &series_by_site {
+            let site = Site::new(&self.reader, inputs, series);
             for parameter in site.parameters() {
-                let instruments = parameter
-                    .chunk_by(|a, b| a.has_same_instrument(b) && a.agency_alternative() == b.agency_alternative());
-                for instrument in instruments {
-                    self.add_instrument(&site, instrument, &mut time_zone, &mut rows)?;
-                }
+                self.add_parameter(&site, parameter, &mut time_zone, &mut rows)?;
             }
         }
         let mut reduced = reduced_days(&rows.days);
-        reduced.columns.extend([
-            ("parameter", column::<Texts, _, _>(&rows.names, |name| Some(name.parameter))),
-            ("unit", column::<Texts, _, _>(&rows.names, |name| name.unit)),
-            ("monitor_id", column::<Texts, _, _>(&rows.names, |name| name.monitor)),
-            ("variant", column::<Texts, _, _>(&rows.names, |name| name.variant)),
-        ]);
+        reduced.columns.extend(name_columns(&rows.names));
         Ok(reduced)
     }
 
-    fn extra_bytes(&self, arguments: &[ArrayRef], sites: &[Range<usize>]) -> usize {
-        self.layout.hours_bytes(arguments, sites)
+    fn extra_bytes(&self, inputs: &[Arguments]) -> usize {
+        self.reader.estimate_hours(inputs) * HOUR_BYTES
     }
 }
 
 impl CheckedDays {
+    /// Appends the days of each instrument. A day that several tables have is instead made from the hours of the site, so
+    /// that it counts once, and is complete if they are so together.
+    fn add_parameter<'a>(
+        &self,
+        site: &Site<'a>,
+        parameter: &'a [Series<'a>],
+        time_zone: &mut StandardTime,
+        rows: &mut Rows<'a>,
+    ) -> Result<()> {
+        let first = rows.days.len();
+        let has_one_table = parameter.iter().all(|series| series.table == parameter[0].table);
+        let mut all = Vec::new();
+        let instruments =
+            parameter.chunk_by(|a, b| a.has_same_instrument(b) && a.agency_alternative() == b.agency_alternative());
+        for instrument in instruments {
+            let outcomes = self.add_instrument(site, instrument, time_zone, rows)?;
+            if !has_one_table {
+                all.extend(outcomes);
+            }
+        }
+        let shared = shared_days(&all);
+        if !shared.is_empty() {
+            rows.retain_from(first, |day| !shared.contains(&day));
+            let first_shared = rows.days.len();
+            self.add_site_days(all, rows);
+            rows.retain_from(first_shared, |day| shared.contains(&day));
+        }
+        Ok(())
+    }
+
+    /// Appends the days of one instrument, and returns the outcomes from which they are made.
     fn add_instrument<'a>(
         &self,
         site: &Site<'a>,
         instrument: &'a [Series<'a>],
         time_zone: &mut StandardTime,
         rows: &mut Rows<'a>,
-    ) -> Result<()> {
-        let mut by_unit = BTreeMap::<Option<&str>, Vec<Outcome<'a>>>::new();
+    ) -> Result<Vec<Outcome<'a>>> {
+        let mut outcomes = Vec::new();
         let mut flagged = Vec::new();
         for same_kind in instrument.chunk_by(|a, b| a.labels.daily == b.labels.daily) {
             let periods = check_series(same_kind, Grid::Clock, i64::MIN, time_zone)?;
-            for outcome in site.outcomes(&periods)? {
-                if outcome.readings + outcome.flagged > 0 || outcome.series.limits.is_agency {
-                    by_unit.entry(outcome.series.labels.unit).or_default().push(outcome);
-                }
-            }
+            outcomes.extend(site.outcomes(&periods)?);
             flagged.extend(periods.into_iter().filter(|it| it.period.flagged > 0));
         }
+        outcomes.retain(|outcome| outcome.readings + outcome.flagged > 0 || outcome.series.limits.is_agency);
         let first = rows.days.len();
-        for outcomes in by_unit.values() {
-            self.add_days(outcomes, rows);
-        }
+        rows.add_units(self.daily.with_interval(self.reader.tables[instrument[0].table].interval_s), &mut outcomes);
         rows.count_flagged(first, &flagged);
-        Ok(())
+        Ok(outcomes)
     }
 
-    /// Appends a row for each day of `outcomes`, which are of one instrument and unit. There is at least one.
-    fn add_days<'a>(&self, outcomes: &[Outcome<'a>], rows: &mut Rows<'a>) {
-        let Series { limits, instrument, .. } = outcomes[0].series;
-        let rules = &limits.rules;
+    /// Appends the days of a site, given the outcomes of its instruments in order of precedence.
+    fn add_site_days<'a>(&self, mut all: Vec<Outcome<'a>>, rows: &mut Rows<'a>) {
+        all.sort_by_key(period_of);
+        let mut outcomes = Vec::from_iter(all.chunk_by(|a, b| period_of(a) == period_of(b)).map(of_site));
+        let mut flagged = BTreeMap::<i64, usize>::new();
+        for outcome in &outcomes {
+            *flagged.entry(day_of(outcome)).or_default() += outcome.flagged;
+        }
+        let first = rows.days.len();
+        rows.add_units(self.daily, &mut outcomes);
+        for day in &mut rows.days[first..] {
+            day.flagged = flagged.remove(&day.day).unwrap_or(0);
+        }
+    }
+}
+
+/// Returns the columns of a view that have `names`.
+pub fn name_columns(names: &[Name<'_>]) -> [(&'static str, ArrayRef); 5] {
+    [
+        ("source", column::<Texts, _, _>(names, |name| Some(name.source))),
+        ("parameter", column::<Texts, _, _>(names, |name| Some(name.parameter))),
+        ("unit", column::<Texts, _, _>(names, |name| name.unit)),
+        ("monitor_id", column::<Texts, _, _>(names, |name| name.monitor)),
+        ("variant", column::<Texts, _, _>(names, |name| name.variant)),
+    ]
+}
+
+fn day_of(outcome: &Outcome<'_>) -> i64 {
+    outcome.window.local.div_euclid(DAY_S)
+}
+
+fn period_of<'a>(outcome: &Outcome<'a>) -> (Option<DailyKind<'a>>, i64) {
+    (outcome.series.labels.daily, outcome.window.start)
+}
+
+/// Returns the days whose statistic may use `outcomes` of more than one table.
+fn shared_days(outcomes: &[Outcome<'_>]) -> BTreeSet<i64> {
+    let mut first_tables = BTreeMap::new();
+    let mut shared = BTreeSet::new();
+    for outcome in outcomes {
+        let table = outcome.series.table;
+        let has_margin = outcome.series.limits.rules.statistic == Statistic::Max8Hour;
+        let margin_s = if has_margin { MARGIN_HOURS as i64 * HOUR_S } else { 0 };
+        for day in [-margin_s, margin_s].map(|offset_s| (outcome.window.local + offset_s).div_euclid(DAY_S)) {
+            if *first_tables.entry(day).or_insert(table) != table {
+                shared.insert(day);
+            }
+        }
+    }
+    shared
+}
+
+impl<'a> Rows<'a> {
+    fn add_units(&mut self, daily: Daily, outcomes: &mut [Outcome<'a>]) {
+        outcomes.sort_by_key(|outcome| outcome.series.labels.unit);
+        for same_unit in outcomes.chunk_by(|a, b| a.series.labels.unit == b.series.labels.unit) {
+            self.add_days(daily, same_unit);
+        }
+    }
+
+    /// Appends a row for each day of `outcomes`, which have one unit. There is at least one.
+    fn add_days(&mut self, daily: Daily, outcomes: &[Outcome<'a>]) {
+        let rules = &outcomes[0].series.limits.rules;
         let mut hours = Vec::new();
         let mut published = Vec::new();
         // By day and by whether it is published: the common name of the outcomes with a value, or else of all.
         let mut names = HashMap::<(i64, bool), (bool, Name<'a>)>::new();
         for outcome in outcomes {
-            let Outcome { series, value, readings, window, .. } = *outcome;
-            let Window { utc, local, .. } = window;
-            let row = window.row as usize;
-            let day = local.div_euclid(DAY_S);
+            let Outcome { series, value, window, .. } = *outcome;
+            let day = day_of(outcome);
             match series.labels.daily {
-                None => hours.push(Hour { row, utc, local, readings, flagged: 0, value }),
-                Some(kind) => published.push(self.daily.published(row, day, kind, value, rules)),
+                None => hours.push(outcome.hour()),
+                Some(kind) => published.push(daily.published(window.row as usize, day, kind, value, rules)),
             }
             let name = Name::of_outcome(outcome);
             let (has_value, common) = names.entry((day, series.labels.daily.is_some())).or_insert((false, name));
@@ -120,17 +194,25 @@ impl CheckedDays {
                 *has_value = true;
                 *common = name;
             } else if value.is_some() == *has_value {
-                *common = common.shared_with(name, *instrument);
+                *common = common.shared_with(name, series.instrument);
             }
         }
-        let first = rows.days.len();
-        self.daily.add_days(hours, published, rules, &mut rows.days);
+        let first = self.days.len();
+        daily.add_days(hours, published, rules, &mut self.days);
         // Every day is made from outcomes, so it has a name.
-        rows.names.extend(rows.days[first..].iter().map(|day| names[&(day.day, day.hours.is_none())].1));
+        self.names.extend(self.days[first..].iter().map(|day| names[&(day.day, day.hours.is_none())].1));
     }
-}
 
-impl<'a> Rows<'a> {
+    /// Removes the rows from `first` whose day does not meet `condition`.
+    fn retain_from(&mut self, first: usize, condition: impl Fn(i64) -> bool) {
+        for (day, name) in self.days.split_off(first).into_iter().zip(self.names.split_off(first)) {
+            if condition(day.day) {
+                self.days.push(day);
+                self.names.push(name);
+            }
+        }
+    }
+
     /// Adds flagged readings to the row of their series among those from `first`, or to a new one without a value.
     fn count_flagged(&mut self, first: usize, periods: &[SeriesPeriod<'a>]) {
         if periods.is_empty() {
@@ -152,9 +234,9 @@ impl<'a> Rows<'a> {
 }
 
 impl<'a> Name<'a> {
-    fn of(series: &Series<'a>) -> Name<'a> {
-        let labels = series.labels;
-        Name { parameter: labels.parameter, unit: labels.unit, monitor: labels.monitor, variant: labels.variant }
+    pub fn of(series: &Series<'a>) -> Name<'a> {
+        let Labels { source, parameter, unit, monitor, variant, .. } = series.labels;
+        Name { source, parameter, unit, monitor, variant }
     }
 
     fn of_outcome(outcome: &Outcome<'a>) -> Name<'a> {

@@ -3,15 +3,18 @@
 
 use std::ops::Range;
 
-use arrow::array::ArrayRef;
 use datafusion::common::Result;
-use overlay_air_rules::checks::{HUMIDITY, HUMIDITY_RANGE, Period, Reading, Status, Window};
+use overlay_air_rules::checks::{HUMIDITY, HUMIDITY_RANGE, Period, Reading, Status, Window, remove_absent_channel};
 use overlay_air_rules::{DAY_S, HOUR_S};
+use overlay_engine::series::reduction::Arguments;
 
-use super::averaging::day_of_daily_reading;
-use super::site_readings::{CF_1, Channel, Layout, Series};
+use super::averaging::{Hour, day_of_daily_reading};
+use super::site_readings::{CF_1, Channel, Series, SiteReader};
 use crate::functions::time_zones::StandardTime;
 use crate::model::calibrations::{Calibration, Model};
+
+/// The memory for one hour of one series: its period, and its outcome for the instrument, the parameter and the view.
+pub const HOUR_BYTES: usize = size_of::<SeriesPeriod<'static>>() + 3 * size_of::<Outcome<'static>>();
 
 /// The way in which readings are divided into hours.
 #[derive(Debug, Clone, Copy)]
@@ -24,8 +27,8 @@ pub enum Grid {
 
 /// Checks the instruments of one site.
 pub struct Site<'a> {
-    layout: &'a Layout,
-    id: &'a str,
+    reader: &'a SiteReader,
+    pub inputs: &'a [Arguments],
     series: &'a [Series<'a>],
 }
 
@@ -43,6 +46,8 @@ pub struct Outcome<'a> {
     pub series: &'a Series<'a>,
     /// Whether the mean is that of two channels.
     pub is_pair: bool,
+    /// See [`Period::is_calm`].
+    pub is_calm: bool,
     pub window: Window,
     pub status: Status,
     pub raw: Option<f64>,
@@ -58,15 +63,23 @@ pub struct Outcome<'a> {
 }
 
 impl<'a> Site<'a> {
-    /// Describes the site that has `row`. `series` are all of its series.
-    pub fn new(layout: &'a Layout, arguments: &'a [ArrayRef], row: usize, series: &'a [Series<'a>]) -> Site<'a> {
-        Site { layout, id: layout.site.get(arguments, row).unwrap_or_default(), series }
+    /// Describes the site that has `series`, which `reader` has found in `inputs`.
+    pub fn new(reader: &'a SiteReader, inputs: &'a [Arguments], series: &'a [Series<'a>]) -> Site<'a> {
+        Site { reader, inputs, series }
+    }
+
+    /// Returns the ID of the site, given one of its series. It is read only if there are calibrations.
+    fn id(&self, series: &Series<'_>) -> &'a str {
+        let input = &self.inputs[series.table];
+        let row = series.readings[0].row as usize - input.first_row;
+        self.reader.tables[series.table].site.get(&input.columns, row).unwrap_or_default()
     }
 
     /// Returns the series of each parameter that the view shows.
     pub fn parameters(&self) -> impl Iterator<Item = &'a [Series<'a>]> + use<'a> {
         let parameters = self.series.chunk_by(|a, b| a.labels.parameter == b.labels.parameter);
-        parameters.filter(|series| !series[0].is_auxiliary)
+        let shown = &self.reader.parameters;
+        parameters.filter(|series| shown.contains(series[0].labels.parameter))
     }
 
     /// Returns one outcome for each window of `periods`, which are the result of [`check_series`].
@@ -75,8 +88,8 @@ impl<'a> Site<'a> {
     /// Fails if the calibrations have not been loaded.
     pub fn outcomes(&self, periods: &[SeriesPeriod<'a>]) -> Result<Vec<Outcome<'a>>> {
         let Some(SeriesPeriod { series, .. }) = periods.first() else { return Ok(Vec::new()) };
-        let calibrations = match &self.layout.calibrations {
-            Some(all) => all.of(self.id, series.labels.parameter, series.limits.is_agency)?,
+        let calibrations = match &self.reader.calibrations {
+            Some(all) => all.of(self.id(series), series.labels.parameter, series.limits.is_agency)?,
             None => Vec::new(),
         };
         let mut outcomes = Vec::with_capacity(periods.len());
@@ -120,7 +133,7 @@ impl<'a> Site<'a> {
         for series in self.series {
             let labels = &series.labels;
             let is_too_long = labels.daily.is_some() && measured.labels.daily.is_none();
-            if labels.parameter != HUMIDITY || labels.source != measured.labels.source || is_too_long {
+            if labels.parameter != HUMIDITY || !series.has_same_source(measured) || is_too_long {
                 continue;
             }
             if last_used == Some(series.instrument) {
@@ -148,6 +161,13 @@ impl<'a> Outcome<'a> {
         (self.readings == 0, self.readings + self.flagged == 0)
     }
 
+    /// Returns the hour as the daily rules take it. Flagged readings are counted by series instead.
+    pub fn hour(&self) -> Hour {
+        let Outcome { window: Window { row, utc, local, .. }, readings, value, is_calm, .. } = *self;
+        let value = if is_calm { None } else { value };
+        Hour { row: row as usize, utc, local, readings, flagged: 0, value, is_calm }
+    }
+
     fn alone(only: &SeriesPeriod<'a>) -> Outcome<'a> {
         let Period { window, status, raw, mean, readings, expected, flagged, .. } = only.period;
         let value = if status == Status::Ok { mean } else { None };
@@ -158,6 +178,7 @@ impl<'a> Outcome<'a> {
         Outcome {
             series: only.series,
             is_pair: false,
+            is_calm: only.period.is_calm,
             window,
             status,
             raw,
@@ -184,12 +205,12 @@ impl<'a> Outcome<'a> {
         }
         let limits = &first.series.limits;
         let status = limits.check_channels(a, b);
-        let mean = limits.rules.average([a.mean, b.mean].into_iter().flatten()).1;
+        let mean = limits.rules.kind.average([a.mean, b.mean].into_iter().flatten()).1;
         let value = if status == Status::Ok { mean } else { None };
         Outcome {
             is_pair: true,
             status,
-            raw: limits.rules.average(channels.into_iter().flatten()).1,
+            raw: limits.rules.kind.average(channels.into_iter().flatten()).1,
             uncalibrated: value,
             value,
             readings: a.readings.max(b.readings),
@@ -209,8 +230,52 @@ fn combine<'a>(periods: &[SeriesPeriod<'a>]) -> Outcome<'a> {
     let pair = a.or(plain).zip(b).map(|(a, b)| Outcome::of_channels(a, b));
     match pair {
         Some(pair) if pair.readings + pair.flagged > 0 => pair,
-        _ => Outcome::alone(plain.unwrap_or(&periods[0])),
+        _ => {
+            let single = [plain, a].into_iter().flatten().map(Outcome::alone).min_by_key(Outcome::absence);
+            single.unwrap_or_else(|| Outcome::alone(&periods[0]))
+        }
     }
+}
+
+/// Combines the instruments of a site in one hour. There is at least one, and they are in order of precedence.
+///
+/// Only the [`leading`] source counts, because another may hold the same readings or their means. Its usable
+/// instruments are averaged if they have the unit of the first.
+pub fn of_site<'a>(instruments: &[Outcome<'a>]) -> Outcome<'a> {
+    if let [only] = instruments {
+        return *only;
+    }
+    let first = leading(instruments);
+    let of_source = instruments.iter().filter(|outcome| outcome.series.has_same_source(first.series));
+    let flagged = of_source.clone().map(|outcome| outcome.flagged).sum();
+    let Some(lead) = of_source.clone().find(|outcome| outcome.value.is_some()) else {
+        return Outcome { flagged, ..*first };
+    };
+    let used = of_source.filter(|it| it.value.is_some() && it.series.labels.unit == lead.series.labels.unit);
+    let rules = &lead.series.limits.rules;
+    Outcome {
+        status: used.clone().map(|outcome| outcome.status).min().unwrap_or(Status::Ok),
+        raw: rules.kind.average(used.clone().filter_map(|outcome| outcome.raw)).1,
+        uncalibrated: rules.kind.average(used.clone().filter_map(|outcome| outcome.uncalibrated)).1,
+        value: rules.kind.average(used.clone().filter_map(|outcome| outcome.value)).1,
+        readings: used.clone().map(|outcome| outcome.readings).sum(),
+        expected: used.map(|outcome| outcome.expected).sum(),
+        flagged,
+        ..*lead
+    }
+}
+
+/// Returns an instrument of the first source that has a reading. If its table lacks some of the hour's readings, a later
+/// table may have them. It does not replace an hour that has failed another check, because it may only hide the fault.
+fn leading<'a, 'b>(instruments: &'b [Outcome<'a>]) -> &'b Outcome<'a> {
+    let first = instruments.iter().min_by_key(|outcome| outcome.absence()).unwrap_or(&instruments[0]);
+    if matches!(first.status, Status::Incomplete | Status::NoHumidity)
+        && let Some(usable) = instruments.iter().find(|outcome| outcome.value.is_some())
+        && usable.series.table != first.series.table
+    {
+        return usable;
+    }
+    first
 }
 
 /// Checks the series of an instrument, which must all be hourly or all of one kind of daily readings. The result is
@@ -227,13 +292,18 @@ pub fn check_series<'a>(
     let mut all = Vec::new();
     for series in instrument {
         let Series { readings, limits, .. } = series;
-        let periods = match series.labels.daily {
+        let mut periods = match series.labels.daily {
             None => limits.check_hours(readings, &hours(readings, grid, time_zone)?, from),
             Some(_) => {
                 let days = days(readings, time_zone)?;
-                days.into_iter().map(|(window, part)| limits.check(window, &readings[part], None)).collect()
+                days.into_iter()
+                    .map(|(window, part)| limits.check(window, &readings[..part.start], &readings[part], None))
+                    .collect()
             }
         };
+        if series.channel == Some(Channel::B) {
+            remove_absent_channel(&mut periods, readings);
+        }
         all.extend(periods.into_iter().map(|period| SeriesPeriod { series, period }));
     }
     all.sort_by_key(|it| it.period.window.start);

@@ -1,17 +1,22 @@
-//! The views `TABLE_sites`, `TABLE_hourly`, `TABLE_checked` and `TABLE_daily`, for tables of readings, of AirNow
-//! observations and with a declaration. They exclude the readings that `TABLE_flags` covers.
+//! The views of a network, such as `NAME_sites`, `NAME_hourly`, `NAME_checked` and `NAME_daily`.
+//!
+//! - `sites`, `current` and [`health`] are defined in SQL. `plans` has the scans of the others.
+//! - `averaging` reduces a series to hours and days without checks, apart from the `dependent_hours`.
+//! - `site_readings` divides the rows of a site into series, and `instruments` checks and calibrates them, for
+//!   `checked_hours` and `checked_days`.
 //!
 //! The console also reads views that are not listed, so that it has no rules of its own.
 
 mod averaging;
 mod checked_days;
 mod checked_hours;
-mod checked_layout;
 pub mod current;
+mod dependent_hours;
 pub mod health;
 mod instruments;
-mod series_layout;
-mod site_readings;
+mod plans;
+pub(crate) mod site_readings;
+pub(crate) mod sites;
 
 use std::sync::{Arc, LazyLock};
 
@@ -25,22 +30,28 @@ use overlay_engine::series::reduction::Reducer;
 use overlay_functions::datetime::calendar::SECOND;
 use overlay_functions::datetime::text::parse_timestamp;
 use overlay_functions::datetime::time_zone_rules::TimeZoneRules;
-use overlay_planner::extension::{STATEMENT_TIME, View, ViewArguments, ViewDefinition};
+use overlay_planner::extension::{Extension, STATEMENT_TIME, View, ViewArguments, ViewDefinition};
 use overlay_planner::tables::query_tables::{QueryTable, QueryTables};
+use overlay_sql::extension::SqlExtension;
 
-use self::averaging::{Daily, Hourly, hours_min_for};
+use self::averaging::{Daily, Hourly};
 use self::checked_days::CheckedDays;
 use self::checked_hours::CheckedHours;
-use self::checked_layout::{is_from_agencies, site_views, starts_between};
-use self::series_layout::series_views;
-use crate::functions::parse_standard;
+use self::dependent_hours::DependentHours;
+use self::plans::Plans;
+use self::sites::{CLOCK_LEAD_MAX_S, Sites};
 use crate::functions::scalar::{WALL_CLOCK_TYPE, instant_type};
+use crate::functions::{parse_standard, sql_extension};
 use crate::model::layout::{has_views, missing_views_message};
-use crate::model::lookups::SupportingTables;
-use crate::model::site_tables::{self, SiteTable};
-use crate::model::sql_layout::SqlLayout;
+use crate::model::network::PinnedNetwork;
 
-pub static VIEWS: [View; 8] = [
+/// Returns the air-quality functions and views, for [`Planner::new`](overlay_planner::session::Planner::new).
+pub fn extension() -> Extension {
+    let sql = SqlExtension { explain_missing_view: Some(explain_missing_view), ..sql_extension() };
+    Extension { sql, views: &VIEWS }
+}
+
+pub static VIEWS: [View; 9] = [
     health::VIEW,
     View {
         suffix: "_sites",
@@ -48,6 +59,13 @@ pub static VIEWS: [View; 8] = [
         listed_schema: Some(|| SITES.clone()),
         parameters: &["hours"],
         define: sites,
+    },
+    View {
+        suffix: "_site_states",
+        applies_to: has_views,
+        listed_schema: None,
+        parameters: &["hours"],
+        define: site_states,
     },
     View { suffix: "_site_details", applies_to: has_views, listed_schema: None, parameters: &[], define: site_details },
     View {
@@ -88,17 +106,13 @@ pub static VIEWS: [View; 8] = [
 ];
 
 /// The columns that identify a series. Values in different units are never averaged.
-pub const SERIES: [&str; 6] = ["source", "site_id", "monitor_id", "parameter", "unit", "variant"];
+const SERIES: [&str; 6] = ["source", "site_id", "monitor_id", "parameter", "unit", "variant"];
 /// The columns that describe a site.
-pub const SITE: [&str; 5] = ["site_name", "latitude", "longitude", "time_zone", "site_status"];
-/// The `source` of observations.
-pub const AIRNOW: &str = "airnow";
+const SITE: [&str; 5] = ["site_name", "latitude", "longitude", "time_zone", "site_status"];
 
 /// The default and the greatest number of hours of `TABLE_recent`.
 const RECENT_HOURS_DEFAULT: i64 = 24;
 const RECENT_HOURS_MAX: i64 = 366 * 24;
-/// The time by which a sensor's clock may be ahead before `TABLE_recent` ignores its readings.
-pub const CLOCK_LEAD_MAX_S: i64 = 600;
 
 static SITES: LazyLock<TableSchema> = LazyLock::new(|| {
     let computed = vec![
@@ -119,7 +133,7 @@ static HOURLY: LazyLock<TableSchema> = LazyLock::new(|| {
         ColumnDef::new("utc", instant_type(), ColumnRole::Time).described("start of the hour"),
         field("local_time", WALL_CLOCK_TYPE, "start of the hour in local standard time"),
         field("readings", DataType::Int64, "number of valid readings"),
-        field("value", DataType::Float64, "mean of the valid readings"),
+        field("value", DataType::Float64, "mean of the valid readings; for rain, their sum"),
     ])
 });
 
@@ -141,24 +155,29 @@ static DAILY: LazyLock<TableSchema> = LazyLock::new(|| {
         field("value", DataType::Float64, "the statistic, truncated as in 40 CFR 50"),
         field("aqi", DataType::Int32, "US AQI of value, by the breakpoints of that day or the argument standard"),
         field("category", DataType::Int8, "category of aqi, from 1 (Good) to 6 (Hazardous)"),
-        field("statistic", dictionary_type(), "mean, max 1-hour mean or max 8-hour mean"),
+        field("statistic", dictionary_type(), "mean, sum, max 1-hour mean or max 8-hour mean"),
         field("mean", DataType::Float64, "mean of the hours, not truncated"),
         field("duration", DataType::Int64, "86400 seconds, unless a published reading has another length"),
     ])
 });
 
 /// Explains that `name` does not exist if it would be a view of one of `tables`.
-pub fn explain_missing_view(name: &str, tables: &[String]) -> Option<String> {
+fn explain_missing_view(name: &str, tables: &[String]) -> Option<String> {
     let table = VIEWS.iter().find_map(|view| name.strip_suffix(view.suffix))?;
     let message = || format!("table \"{name}\" does not exist; {}", missing_views_message(table));
     tables.iter().any(|stored| stored == table).then(message)
 }
 
 fn sites(table: &QueryTable, tables: &QueryTables, arguments: &ViewArguments) -> Result<ViewDefinition, SqlError> {
-    let hours = hours_argument(arguments)?;
-    let SupportingTables { rules, sites, .. } = SupportingTables::of(table, tables)?;
-    let layout = SqlLayout::new(&table.name, table.schema(), &described_by(table, &sites)?)?;
-    Ok(ViewDefinition::Sql(layout.sites(rules.map(|rules| (&*rules.name, rules.schema())), hours)))
+    Ok(ViewDefinition::Sql(Sites::new(PinnedNetwork::of(table, tables)?, hours_argument(arguments)?)?.by_source()))
+}
+
+fn site_states(
+    table: &QueryTable,
+    tables: &QueryTables,
+    arguments: &ViewArguments,
+) -> Result<ViewDefinition, SqlError> {
+    Ok(ViewDefinition::Sql(Sites::new(PinnedNetwork::of(table, tables)?, hours_argument(arguments)?)?.states()))
 }
 
 fn hours_argument(arguments: &ViewArguments) -> Result<Option<i64>, String> {
@@ -170,22 +189,20 @@ fn hours_argument(arguments: &ViewArguments) -> Result<Option<i64>, String> {
 }
 
 fn site_details(table: &QueryTable, tables: &QueryTables, _: &ViewArguments) -> Result<ViewDefinition, SqlError> {
-    let sites = SupportingTables::of(table, tables)?.sites;
-    Ok(ViewDefinition::Sql(site_tables::present(&described_by(table, &sites)?)))
-}
-
-fn described_by(table: &QueryTable, sites: &[&QueryTable]) -> Result<Vec<SiteTable>, String> {
-    sites.iter().map(|sites| SiteTable::new(&sites.name, sites.schema(), table.schema())).collect()
+    Ok(ViewDefinition::Sql(Sites::new(PinnedNetwork::of(table, tables)?, None)?.details()))
 }
 
 fn hourly(table: &QueryTable, tables: &QueryTables, _: &ViewArguments) -> Result<ViewDefinition, SqlError> {
-    let parts = series_views(table, tables, Arc::new(Hourly), 2 * HOUR_S)?;
+    let network = PinnedNetwork::of(table, tables)?;
+    let dependent = |reader| Arc::new(DependentHours::new(reader)) as Arc<dyn Reducer>;
+    let parts = Plans::new(&network, 2 * HOUR_S)?.by_series(Arc::new(Hourly), &dependent, LOOK_BACK_S);
     Ok(ViewDefinition::Series { parts, schema: HOURLY.clone() })
 }
 
 fn checked(table: &QueryTable, tables: &QueryTables, _: &ViewArguments) -> Result<ViewDefinition, SqlError> {
-    let reducer = |layout| Arc::new(CheckedHours { layout, recent_from: None }) as Arc<dyn Reducer>;
-    let parts = site_views(table, tables, &reducer, 2 * HOUR_S, LOOK_BACK_S)?;
+    let reducer = |reader| Arc::new(CheckedHours { reader, recent_from: None }) as Arc<dyn Reducer>;
+    let network = PinnedNetwork::of(table, tables)?;
+    let parts = Plans::new(&network, 2 * HOUR_S)?.by_site(&reducer, LOOK_BACK_S);
     Ok(ViewDefinition::Series { parts, schema: CHECKED.clone() })
 }
 
@@ -200,14 +217,11 @@ fn recent(table: &QueryTable, tables: &QueryTables, arguments: &ViewArguments) -
     };
     let at = at.ok_or_else(invalid)?;
     let from = at - hours * HOUR_S;
+    let network = PinnedNetwork::of(table, tables)?;
     // The oldest hour can start an hour before its reading.
-    let is_read =
-        starts_between(table.schema(), from - HOUR_S - LOOK_BACK_S, at + CLOCK_LEAD_MAX_S).ok_or_else(invalid)?;
-    let reducer = |layout| Arc::new(CheckedHours { layout, recent_from: Some(from) }) as Arc<dyn Reducer>;
-    let mut parts = site_views(table, tables, &reducer, 0, 0)?;
-    for part in &mut parts {
-        part.conditions.push(is_read.clone());
-    }
+    let plans = Plans::new(&network, 0)?.between(from - HOUR_S - LOOK_BACK_S, at + CLOCK_LEAD_MAX_S);
+    let reducer = |reader| Arc::new(CheckedHours { reader, recent_from: Some(from) }) as Arc<dyn Reducer>;
+    let parts = plans.ok_or_else(invalid)?.by_site(&reducer, 0);
     Ok(ViewDefinition::Series { parts, schema: RECENT.clone() })
 }
 
@@ -216,21 +230,22 @@ fn daily(table: &QueryTable, tables: &QueryTables, arguments: &ViewArguments) ->
         let hours = text.parse::<usize>().ok().filter(|hours| (1..=24).contains(hours));
         hours.ok_or_else(|| format!("hours_min must be a whole number from 1 to 24, not {text}"))
     });
-    let interval_s = table.schema().declaration.as_ref().and_then(|declaration| declaration.interval_s);
-    let hours_min = hours_min.transpose()?.or(interval_s.map(|seconds| hours_min_for(seconds.into())));
     let standard = arguments
         .get("standard")
         .map(|name| parse_standard(name).map_err(|_| format!("standard must be '2012' or '2024', not {name}")));
-    let daily = Daily { hours_min, standard: standard.transpose()? };
+    let daily = Daily { hours_min: hours_min.transpose()?, standard: standard.transpose()? };
     // The last 8-hour mean ends 31 hours after midnight, and a time zone is less than a day from UTC. The first one
     // starts 7 hours before midnight, so this also covers the look-back of its checks.
     let margin_s = 31 * HOUR_S + DAY_S;
-    // Without checks and calibrations, each series can be read and computed by itself, which is faster.
-    let parts = if is_from_agencies(table) && SupportingTables::of(table, tables)?.calibrations.is_none() {
-        series_views(table, tables, Arc::new(daily), margin_s)?
-    } else {
-        let reducer = |layout| Arc::new(CheckedDays { layout, daily }) as Arc<dyn Reducer>;
-        site_views(table, tables, &reducer, margin_s, 0)?
+    let network = PinnedNetwork::of(table, tables)?;
+    let plans = Plans::new(&network, margin_s)?;
+    let reducer = |reader| Arc::new(CheckedDays { reader, daily }) as Arc<dyn Reducer>;
+    let parts = match &network.members[..] {
+        // Without checks, calibrations and overlaps, each series can be read and computed by itself, which is faster.
+        [only] if only.has_only_references() && network.calibrations.is_none() => {
+            plans.by_series(Arc::new(daily.with_interval(only.layout.interval_s)), &reducer, 0)
+        }
+        _ => plans.by_site(&reducer, 0),
     };
     Ok(ViewDefinition::Series { parts, schema: DAILY.clone() })
 }

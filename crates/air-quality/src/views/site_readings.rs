@@ -1,37 +1,55 @@
 //! Divides the rows of a site into series, and decides which of them are instruments, alternatives and channels.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::ops::Range;
 use std::sync::Arc;
 
-use arrow::array::{ArrayRef, AsArray, DictionaryArray};
-use arrow::datatypes::{Float64Type, Int32Type, Int64Type, TimestampSecondType};
-use datafusion::common::HashMap;
+use arrow::array::{Array, ArrayRef, AsArray, DictionaryArray};
+use arrow::compute::concat;
+use arrow::datatypes::{Float64Type, Int32Type, Int64Type, TimestampSecondType, UInt16Type};
+use datafusion::common::{HashMap, Result};
 use overlay_air_rules::HOUR_S;
-use overlay_air_rules::checks::{Limits, Reading, is_particles};
+use overlay_air_rules::checks::{Limits, Reading, is_particles, mark_calm_directions};
+use overlay_air_rules::kind::{Kind, WIND_SPEEDS};
+use overlay_air_rules::source::is_agency;
+use overlay_air_rules::units::KnownUnit;
 use overlay_core::declaration::Checks;
 use overlay_core::lengths::to_u32;
+use overlay_engine::series::reduction::Arguments;
 
-use super::averaging::{DAILY_DURATION_MIN_S, INCOMPLETE_FLAG, text};
-use super::instruments::{Outcome, SeriesPeriod};
+use super::averaging::{DAILY_DURATION_MIN_S, DailyKind, INCOMPLETE_FLAG, text};
 use crate::functions::scalar::finite;
+use crate::functions::time_zones::StandardTime;
 use crate::model::calibrations::Calibrations;
-
-/// The memory for one hour of one series: its period, and its outcome for the instrument, the parameter and the view.
-const HOUR_BYTES: usize = size_of::<SeriesPeriod<'static>>() + 3 * size_of::<Outcome<'static>>();
 
 /// The `source` of PurpleAir's files, and the variants to which EPA's correction applies, from the preferred one.
 const PURPLEAIR: &str = "purpleair";
-const CORRECTED_VARIANTS: [&str; 2] = ["atm", CF_1];
+pub const CORRECTED_VARIANTS: [&str; 2] = ["atm", CF_1];
 pub const CF_1: &str = "cf_1";
 
-/// The first words of the presets whose publishers check their data, or pass on that of agencies.
-const AGENCIES: [&str; 6] = ["airnow", "aqs", "cpcb", "eea", "openaq", "uk-air"];
+/// Reads the arguments of a reducer that gets all rows of a site.
+pub struct SiteReader {
+    /// One for each input of the reducer, in order of precedence.
+    pub tables: Vec<TableReader>,
+    /// The parameters to compute. Others are read only to correct them.
+    pub parameters: Parameters,
+    /// The unit to which they are converted, where that is possible.
+    pub unit: Option<KnownUnit>,
+    pub calibrations: Option<Arc<Calibrations>>,
+}
 
-/// Describes the arguments of a reducer that gets all rows of a site. Numbers are the indices of arguments.
-pub struct Layout {
+/// A set of parameters by their usual names.
+pub enum Parameters {
+    Only(String),
+    Except(BTreeSet<String>),
+}
+
+/// Describes the arguments from one table. Numbers are the indices of arguments.
+pub struct TableReader {
     pub utc: usize,
     pub duration: usize,
+    pub hold: Option<usize>,
     pub time_zone: usize,
     pub source: Label,
     pub site: Label,
@@ -43,22 +61,23 @@ pub struct Layout {
     pub inputs: Vec<Input>,
     pub interval_s: Option<u32>,
     /// Whether all rows are an agency's, whatever their source.
-    pub is_checked: bool,
-    pub calibrations: Option<Arc<Calibrations>>,
+    pub is_reference: bool,
+    /// Whether the source of a row is a preset, which implies the properties of its instruments.
+    pub has_presets: bool,
 }
 
 /// A column of values.
 pub struct Input {
+    /// The position among the values of the table.
+    pub index: usize,
     pub value: usize,
     pub is_flagged: usize,
     pub parameter: Label,
     pub unit: Label,
     pub variant: Label,
     pub checks: Checks,
-    /// For a channel, the index of the first input of its pair.
-    pub pair: Option<usize>,
-    /// Whether it only supplies the humidity for calibrating the others.
-    pub is_auxiliary: bool,
+    /// For a channel, the `index` of channel A of its pair.
+    pub first_channel: Option<usize>,
 }
 
 /// A string that all rows share, or the index of an argument that is a dictionary.
@@ -69,6 +88,8 @@ pub enum Label {
 
 /// The readings of one input that have equal labels.
 pub struct Series<'a> {
+    /// The index in [`SiteReader::tables`].
+    pub table: usize,
     pub labels: Labels<'a>,
     /// The monitor, which the two channels of a PurpleAir sensor share.
     pub instrument: Option<&'a str>,
@@ -78,7 +99,6 @@ pub struct Series<'a> {
     pub limits: Limits,
     /// Whether EPA's correction applies where no calibration does.
     pub is_corrected: bool,
-    pub is_auxiliary: bool,
     /// In time order.
     pub readings: Vec<Reading>,
 }
@@ -94,24 +114,10 @@ pub struct Labels<'a> {
     pub daily: Option<DailyKind<'a>>,
 }
 
-/// The properties that daily readings must share to be averaged.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct DailyKind<'a> {
-    pub duration_s: i64,
-    pub statistic: Option<&'a str>,
-    pub is_incomplete: bool,
-}
-
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Channel {
     A,
     B,
-}
-
-/// Returns whether the readings of a `source` have been checked by an agency.
-pub fn is_agency(source: &str) -> bool {
-    let mut rests = AGENCIES.iter().filter_map(|agency| source.strip_prefix(agency));
-    rests.any(|rest| rest.is_empty() || rest.starts_with('-'))
 }
 
 /// Estimates the hours of all series in ascending `times`. Rows with equal times are taken to be of different series.
@@ -133,47 +139,98 @@ impl Label {
     }
 }
 
-impl fmt::Debug for Layout {
+impl fmt::Debug for SiteReader {
     /// Keeps the plans of `EXPLAIN` short.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Layout").field("inputs", &self.inputs.len()).finish_non_exhaustive()
+        f.debug_struct("SiteReader").field("tables", &self.tables.len()).finish_non_exhaustive()
     }
 }
 
-impl Layout {
-    /// Returns the series in the `rows` of a site, which are in time order. They are sorted by parameter, by the
-    /// precedence of their source, by instrument and by alternative.
-    pub fn series<'a>(&'a self, arguments: &'a [ArrayRef], rows: Range<usize>) -> Vec<Series<'a>> {
+impl Parameters {
+    pub fn contains(&self, parameter: &str) -> bool {
+        match self {
+            Parameters::Only(name) => name == parameter,
+            Parameters::Except(names) => !names.contains(parameter),
+        }
+    }
+}
+
+impl SiteReader {
+    /// Returns the series of each site. They are sorted by parameter, by the precedence of their source, by instrument and
+    /// by alternative.
+    pub fn sites<'a>(&'a self, inputs: &'a [Arguments]) -> Vec<Vec<Series<'a>>> {
+        (0..inputs[0].series.len()).map(|site| self.series(inputs, site)).collect()
+    }
+
+    fn series<'a>(&'a self, inputs: &'a [Arguments], site: usize) -> Vec<Series<'a>> {
         let mut series = Vec::new();
-        for position in 0..self.inputs.len() {
-            self.read_input(position, arguments, rows.clone(), &mut series);
+        for (table, (reader, arguments)) in self.tables.iter().zip(inputs).enumerate() {
+            for input in &reader.inputs {
+                reader.read_input(table, input, arguments, arguments.series[site].clone(), &mut series);
+            }
         }
         series.retain(|series| !series.readings.is_empty());
         series.sort_by_key(|series| {
             let Labels { source, parameter, monitor, daily, .. } = series.labels;
             // A retention policy other than the default may hold means of the same readings. The table's own database
             // has the shortest name.
-            let precedence = (!series.limits.is_agency, source.contains('/'), source);
+            let precedence = (!series.limits.is_agency, series.table, source.contains('/'), source);
             (parameter, precedence, series.instrument, series.agency_alternative(), daily, series.alternative, monitor)
         });
+        mark_calms(&mut series);
+        if let Some(unit) = self.unit {
+            for series in series.iter_mut().filter(|series| self.parameters.contains(series.labels.parameter)) {
+                series.convert(unit);
+            }
+        }
         series
     }
 
-    /// Estimates the bytes that the checked hours of `sites` need while they are computed.
-    pub fn hours_bytes(&self, arguments: &[ArrayRef], sites: &[Range<usize>]) -> usize {
-        let times = arguments[self.utc].as_primitive::<TimestampSecondType>().values();
-        let hours: usize = sites.iter().map(|site| count_series_hours(&times[site.clone()])).sum();
-        hours * self.inputs.len() * HOUR_BYTES
+    /// Returns the time zones of the rows of all `inputs`.
+    pub fn time_zones(&self, inputs: &[Arguments]) -> Result<StandardTime> {
+        let columns = self.tables.iter().zip(inputs).map(|(table, input)| input.columns[table.time_zone].as_ref());
+        StandardTime::new(&concat(&Vec::from_iter(columns))?)
     }
 
+    /// Estimates the number of hours in all series of `inputs`.
+    pub fn estimate_hours(&self, inputs: &[Arguments]) -> usize {
+        let mut hours = 0;
+        for (table, input) in self.tables.iter().zip(inputs) {
+            let times = input.columns[table.utc].as_primitive::<TimestampSecondType>().values();
+            for site in &input.series {
+                hours += count_series_hours(&times[site.clone()]) * table.inputs.len();
+            }
+        }
+        hours
+    }
+}
+
+/// Marks the directions at whose time a speed of the same source is 0.
+fn mark_calms(series: &mut [Series<'_>]) {
+    for index in 0..series.len() {
+        if series[index].limits.rules.kind != Kind::Direction {
+            continue;
+        }
+        let mut directions = std::mem::take(&mut series[index].readings);
+        for other in series.iter().filter(|other| WIND_SPEEDS.contains(&other.labels.parameter)) {
+            if other.has_same_source(&series[index]) {
+                mark_calm_directions(&mut directions, &other.readings);
+            }
+        }
+        series[index].readings = directions;
+    }
+}
+
+impl TableReader {
     fn read_input<'a>(
         &'a self,
-        position: usize,
-        arguments: &'a [ArrayRef],
+        table: usize,
+        input: &'a Input,
+        Arguments { columns: arguments, first_row, .. }: &'a Arguments,
         rows: Range<usize>,
         all: &mut Vec<Series<'a>>,
     ) {
-        let input = &self.inputs[position];
+        let holds = self.hold.map(|hold| arguments[hold].as_primitive::<UInt16Type>());
         let times = arguments[self.utc].as_primitive::<TimestampSecondType>().values();
         let durations = arguments[self.duration].as_primitive::<Int64Type>().values();
         let values = arguments[input.value].as_primitive::<Float64Type>();
@@ -210,7 +267,7 @@ impl Layout {
                     let Some(labels) = self.labels(input, arguments, first, duration_s) else { continue };
                     let index = *by_labels.entry(labels).or_insert(all.len());
                     if index == all.len() {
-                        all.push(self.new_series(position, labels));
+                        all.push(self.new_series(table, input, labels));
                     }
                     if !is_daily {
                         by_keys.insert(keys, index);
@@ -223,9 +280,11 @@ impl Layout {
             let run = (first..next).map(|row| Reading {
                 utc: times[row],
                 value: finite(values, row).unwrap_or(f64::NAN),
-                row: to_u32(row),
+                row: to_u32(first_row + row),
                 duration_s,
+                hold_s: holds.map_or(0, |holds| if holds.is_valid(row) { holds.value(row) } else { 0 }),
                 is_flagged: flags.value(row),
+                is_calm: false,
             });
             if series.keeps_missing_values() {
                 series.readings.extend(run);
@@ -259,29 +318,28 @@ impl Layout {
         })
     }
 
-    fn new_series<'a>(&self, position: usize, labels: Labels<'a>) -> Series<'a> {
-        let input = &self.inputs[position];
+    fn new_series<'a>(&self, table: usize, input: &Input, labels: Labels<'a>) -> Series<'a> {
         let Labels { source, monitor, parameter, unit, variant, .. } = labels;
-        let is_checked = self.is_checked || is_agency(source);
+        let is_checked = self.is_reference || (self.has_presets && is_agency(source));
         let mut series = Series {
+            table,
             labels,
             instrument: monitor,
-            alternative: (position, unit, variant),
+            alternative: (input.index, unit, variant),
             channel: None,
             limits: Limits::new(parameter, unit.unwrap_or_default(), &input.checks, self.interval_s, is_checked),
             is_corrected: false,
-            is_auxiliary: input.is_auxiliary,
             readings: Vec::new(),
         };
         if is_checked {
             return series;
         }
         series.is_corrected = input.checks.correction.is_some() && parameter == "PM2.5";
-        if let Some(first) = input.pair {
+        if let Some(first) = input.first_channel {
             series.alternative = (first, unit, None);
-            series.channel = Some(if first == position { Channel::A } else { Channel::B });
+            series.channel = Some(if first == input.index { Channel::A } else { Channel::B });
         }
-        if source == PURPLEAIR {
+        if self.has_presets && source == PURPLEAIR {
             series.describe_purpleair();
         }
         series
@@ -301,7 +359,22 @@ impl<'a> Series<'a> {
     }
 
     pub fn has_same_instrument(&self, other: &Series<'a>) -> bool {
-        self.labels.source == other.labels.source && self.instrument == other.instrument
+        self.has_same_source(other) && self.instrument == other.instrument
+    }
+
+    pub fn has_same_source(&self, other: &Series<'_>) -> bool {
+        self.table == other.table && self.labels.source == other.labels.source
+    }
+
+    /// Converts the readings and their limits to the unit `to`, unless theirs is unknown or measures something else.
+    fn convert(&mut self, to: KnownUnit) {
+        let Some(from) = self.labels.unit.and_then(KnownUnit::find) else { return };
+        let Some(limits) = self.limits.converted(self.labels.parameter, from, to) else { return };
+        self.limits = limits;
+        self.labels.unit = Some(to.name);
+        for reading in &mut self.readings {
+            reading.value = from.convert(reading.value, to).unwrap_or(f64::NAN);
+        }
     }
 
     /// Returns whether a row without a value matters. It shows that a channel is missing, or that an agency has a day.
@@ -335,15 +408,5 @@ mod tests {
         let minutes = Vec::from_iter((0..3 * HOUR_S).step_by(60));
         assert_eq!(count_series_hours(&minutes), 3);
         assert_eq!(count_series_hours(&[0, 0, 60, 60, HOUR_S, HOUR_S, i64::MAX]), 5);
-    }
-
-    #[test]
-    fn only_the_presets_of_agencies_are_checked_already() {
-        for source in ["airnow", "airnow-hourlydata", "aqs-daily", "cpcb", "eea", "openaq-archive", "uk-air-daily"] {
-            assert!(is_agency(source), "{source}");
-        }
-        for source in ["purpleair", "sensor-community", "import", "import:aqs", "aqsensor"] {
-            assert!(!is_agency(source), "{source}");
-        }
     }
 }
