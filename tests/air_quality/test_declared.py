@@ -356,17 +356,17 @@ class Declared(unittest.TestCase):
         self.assertIn("lost its declaration", self.overlay("import places.csv --table t --replace --time none --key sensor"))
 
     def test_dates_end_stamps_and_the_most_values(self):
-        names = [f"pm25_{number}" for number in range(21)]
-        write_csv(self.node, "days.csv", f"date {' '.join(names)}", [("2024-07-01", *[12.5] * 21), ("2024-07-02", *[40.5] * 21)])
+        names = [f"pm25_{number}" for number in range(65)]
+        write_csv(self.node, "days.csv", f"date {' '.join(names)}", [("2024-07-01", *[12.5] * 65), ("2024-07-02", *[40.5] * 65)])
         self.overlay("import days.csv")
         values = [f"--value {name}" for name in names]
-        self.assertIn("1 to 20", self.overlay(f"table declare days {' '.join(values)}", code=2))
-        self.overlay(f"table declare days {' '.join(values[:20])} --time-zone -05:00")
-        self.assertIn("flagged 20 readings", self.overlay("flag days --site days --to 2024-07-01 --reason x"))
+        self.assertIn("1 to 64", self.overlay(f"table declare days {' '.join(values)}", code=2))
+        self.overlay(f"table declare days {' '.join(values[:64])} --time-zone -05:00")
+        self.assertIn("flagged 64 readings", self.overlay("flag days --site days --to 2024-07-01 --reason x"))
         sql = "SELECT day::text, aqi, flagged FROM days_daily WHERE variant = 'pm25_0' ORDER BY 1"
         self.assertEqual(self.rows_of(sql), [("2024-07-01", None, 1), ("2024-07-02", 113, 0)])
-        self.assertEqual(self.rows_of("SELECT count(value), sum(flagged) FROM days_daily"), [(1, 20)])
-        self.assertEqual(self.rows_of("SELECT hour(first_utc), readings, flagged FROM days_sites"), [(5, 20, 20)])
+        self.assertEqual(self.rows_of("SELECT count(value), sum(flagged) FROM days_daily"), [(1, 64)])
+        self.assertEqual(self.rows_of("SELECT hour(first_utc), readings, flagged FROM days_sites"), [(5, 64, 64)])
 
         ids = ["840060670010", "06-067-0010", "060670010", "000050308", "840MMFS10101"]
         write_csv(self.node, "ends.csv", "site time pm10", [(id, "2024-07-02T00:00Z", 7) for id in ids])

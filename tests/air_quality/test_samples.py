@@ -87,7 +87,7 @@ class Samples(unittest.TestCase):
         for site, parameter, time, value, time_zone in readings.project("* REPLACE (utc::TIMESTAMP AS utc)").fetchall():
             local = time + timedelta(seconds=standard_offset_s(time_zone, time))
             hours[site, parameter, local.replace(minute=0, second=0)].append(value)
-        checked = self.node.query(f"SELECT site_id, parameter, local_time, value FROM {table}_checked WHERE status IN ('ok', 'calm')").fetchall()
+        checked = self.node.query(f"SELECT site_id, parameter, local_time, value FROM {table}_checked WHERE status = 'ok'").fetchall()
         actual = {(site, parameter, local.replace(minute=0)): value for site, parameter, local, value in checked}
         self.assertEqual(actual.keys() ^ hours.keys(), set())
         # Directions are averaged as vectors.

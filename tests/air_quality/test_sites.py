@@ -75,6 +75,7 @@ class Sites(unittest.TestCase):
         histories = {site: [] for site in range(1, 31)}
         lines = ["sensor,time,name,lat,lon,state", f"0,{at(0)},Depot,1.5,1.5,indoor"]
         edits = []
+        last_edited_status = {}
         for site, history in histories.items():
             for index, hour in enumerate(sorted(generator.sample(hours, generator.randrange(4)))):
                 stated = properties()
@@ -83,6 +84,8 @@ class Sites(unittest.TestCase):
             for hour in generator.choices([-1, *hours], k=generator.randrange(4)):
                 stated = properties()
                 history.append((hour, *stated))
+                if stated[2] and hour <= 12:
+                    last_edited_status[site] = STATUSES[stated[2]]
                 row = [site, at(hour) if hour >= 0 else None, *cells(*stated), at(len(edits))]
                 edits.append("(" + ", ".join("NULL" if cell is None else f"'{cell}'" for cell in row) + ")")
         self.load("places", lines, "--time time")
@@ -96,6 +99,8 @@ class Sites(unittest.TestCase):
         for view in "town_hourly", "town_checked":
             self.assertEqual(self.rows_of(f"SELECT site_id::text::int, {SITE} FROM {view} ORDER BY 1, utc"), expected, view)
         expected = [(site, *replay(history, 12)) for site, history in histories.items()]
+        # A site is also private now if its last edit says so, whatever the start of that edit.
+        expected = [(*row[:-1], "private") if last_edited_status.get(row[0]) == "private" else row for row in expected]
         self.assertEqual(self.rows_of(f"SELECT site_id::text::int, {SITE} FROM town_sites ORDER BY 1"), expected)
 
     def test_dated_row_starts_with_the_local_day(self):

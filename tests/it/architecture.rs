@@ -19,7 +19,7 @@ fn sources() -> BTreeMap<String, String> {
             fs::read_dir(path).unwrap().for_each(|entry| visit(&entry.unwrap().path(), sources));
         } else if name.ends_with(".rs") {
             let text = fs::read_to_string(path).unwrap();
-            let code = text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
+            let code = text.split("mod tests {").next().unwrap_or_default();
             let lines: Vec<&str> = code.lines().filter(|line| !line.trim_start().starts_with("//")).collect();
             sources.insert(name, lines.join("\n"));
         }
@@ -85,6 +85,7 @@ fn heavy_dependencies_stay_in_their_layers() {
         ("overlay-results", &["overlay-planner"]),
         ("overlay-rpc", &["overlay-planner"]),
         ("overlay-air-quality", &["tonic"]),
+        ("overlay-air-rules", &["datafusion-common", "arrow-array", "tokio"]),
         ("overlay-config", &["datafusion-common", "arrow-array", "tonic"]),
         ("overlay-delivery", &["datafusion-common", "tonic"]),
         ("overlay-devices", &["datafusion-common", "tonic"]),
@@ -120,7 +121,7 @@ fn only_programs_and_configured_directories_use_the_airnow_parser() {
 /// The modules of the node, from the lowest to the highest.
 const NODE_LAYERS: &str = "partitions configured replicas write::queues write::batch write::locks write::expiry_clock \
     write::fence write::writer write::check_table_name write::permissions write::adoption write::workspace \
-    write::transaction write::plan write::maintenance write::live write::entry write error \
+    write::supporting write::privacy write::transaction write::plan write::maintenance write::live write::entry write error \
     members query services acme ports start";
 
 /// Returns the position of a module or an item of the node in [`NODE_LAYERS`].
@@ -136,31 +137,60 @@ fn node_layer(path: &str) -> Option<usize> {
     NODE_LAYERS.split_whitespace().position(|layer| format!("{path}::").starts_with(&format!("{layer}::")))
 }
 
-/// Asserts that each module below `root` imports only its own layer and lower ones. `layer_of` takes a path in the crate.
-#[track_caller]
-fn assert_layered(root: &str, layer_of: impl Fn(&str) -> Option<usize>) {
-    let mut violations = Vec::new();
+/// Returns the paths within the crate that each module below `root` imports. It omits the crate's root.
+fn imports(root: &str) -> BTreeMap<String, Vec<String>> {
+    let mut imports = BTreeMap::new();
     for (path, mut code) in sources() {
         let Some(file) = path.strip_prefix(root).filter(|file| *file != "lib.rs") else { continue };
         let modules: Vec<&str> = file.trim_end_matches(".rs").trim_end_matches("/mod").split('/').collect();
-        let own_layer = layer_of(&modules.join("::")).unwrap_or_else(|| panic!("{path} is in no layer"));
         for depth in 0..modules.len() {
             let ancestor: String = modules[..depth].iter().map(|module| format!("{module}::")).collect();
             code = code.replace(&"super::".repeat(modules.len() - depth), &format!("crate::{ancestor}"));
         }
+        let mut names = Vec::new();
         for import in code.split("crate::").skip(1) {
             let end = import.find(|c: char| !c.is_alphanumeric() && c != '_' && c != ':').unwrap_or(import.len());
             let (prefix, rest) = import.split_at(end);
             let list = rest.strip_prefix('{').and_then(|list| list.split('}').next()).unwrap_or_default();
-            for item in list.split(',') {
-                let name = format!("{prefix}{}", item.trim());
-                if !name.is_empty() && layer_of(&name).is_none_or(|layer| layer > own_layer) {
-                    violations.push(format!("{path} imports {name}"));
-                }
-            }
+            names.extend(list.split(',').map(|item| format!("{prefix}{}", item.trim())));
         }
+        names.retain(|name| !name.is_empty());
+        imports.insert(modules.join("::"), names);
     }
-    assert!(violations.is_empty(), "{violations:#?}");
+    imports
+}
+
+/// Asserts that each module below `root` imports only its own layer and lower ones. `layer_of` takes a path in the crate.
+#[track_caller]
+fn assert_layered(root: &str, layer_of: impl Fn(&str) -> Option<usize>) {
+    let mut violations = Vec::new();
+    for (module, mut names) in imports(root) {
+        let own_layer = layer_of(&module).unwrap_or_else(|| panic!("{module} of {root} is in no layer"));
+        names.retain(|name| layer_of(name).is_none_or(|layer| layer > own_layer));
+        violations.extend(names.iter().map(|name| format!("{module} imports {name}")));
+    }
+    assert!(violations.is_empty(), "in {root}: {violations:#?}");
+}
+
+/// A module counts as importing its submodules, so these may not import its items.
+#[test]
+fn the_air_quality_layer_has_no_import_cycle() {
+    for root in ["crates/air-quality/src/", "crates/air-rules/src/", "crates/devices/src/"] {
+        let imports = imports(root);
+        let is_within = |path: &str, module: &str| format!("{path}::").starts_with(&format!("{module}::"));
+        let mut graph = BTreeMap::new();
+        for (module, names) in &imports {
+            let mut used = BTreeSet::from_iter(imports.keys().filter(|other| is_within(other, module)));
+            used.extend(names.iter().filter_map(|name| imports.keys().rfind(|other| is_within(name, other))));
+            used.remove(module);
+            graph.insert(module, used);
+        }
+        while let Some((&leaf, _)) = graph.iter().find(|(_, used)| used.is_empty()) {
+            graph.remove(leaf);
+            graph.values_mut().for_each(|used| used.retain(|other| *other != leaf));
+        }
+        assert!(graph.is_empty(), "these modules of {root} are in a cycle, or import one: {graph:#?}");
+    }
 }
 
 #[test]
@@ -170,8 +200,8 @@ fn imports_in_the_node_point_one_way() {
 
 /// The list in each `lib.rs` gives the order. What it does not list is an item of the root, which every module may use.
 #[test]
-fn imports_in_the_engine_and_the_planner_point_one_way() {
-    for root in ["crates/engine/src/", "crates/planner/src/"] {
+fn imports_in_the_engine_the_planner_and_air_quality_point_one_way() {
+    for root in ["crates/engine/src/", "crates/planner/src/", "crates/air-quality/src/"] {
         let lib = fs::read_to_string(project_dir().join(root).join("lib.rs")).unwrap();
         let items = lib.lines().filter(|line| line.starts_with("//! - "));
         let listed: Vec<&str> = items.flat_map(|item| item.split('`').skip(1).step_by(2)).collect();
@@ -247,6 +277,7 @@ fn only_air_quality_code_names_columns() {
         "src/cli/",
         "crates/frontend/src/http/parameters.rs",
         "crates/air-quality/src/",
+        "crates/air-rules/src/",
         "crates/core/src/observations.rs",
         "crates/core/src/readings.rs",
         "crates/core/src/site_edits.rs",

@@ -8,11 +8,13 @@ use arrow::array::RecordBatch;
 use arrow::util::display::{ArrayFormatter, FormatOptions};
 use async_trait::async_trait;
 use datafusion::prelude::SessionContext;
+use overlay_air_quality::operations::declare::{self, Options};
 use overlay_client::Client;
 use overlay_client::tables::new_change_id;
 use overlay_core::api::failure::Failure;
 use overlay_core::api::request::{QueryKind, QuerySpec};
 use overlay_engine::message::ScanPath;
+use overlay_transport::objects::ObjectRequest;
 use overlay_transport::services::TableEdit;
 use sqllogictest::{AsyncDB, Condition, DBOutput, DefaultColumnType, Record, Runner};
 
@@ -68,6 +70,34 @@ struct NodeSession {
     options: QuerySpec,
 }
 
+impl NodeSession {
+    /// Declares a table, given the arguments of `overlay table declare`, none of which may have a space.
+    async fn declare(&self, arguments: &str) -> Result<(), QueryError> {
+        let mut parts = arguments.split(" --");
+        let table = parts.next().expect("a table follows DECLARE");
+        let mut options = Options::default();
+        for part in parts {
+            let (name, value) = part.split_once(' ').unwrap_or((part, ""));
+            match name {
+                "site" => options.site = Some(value.to_owned()),
+                "value" => options.values.push(value.to_owned()),
+                "parameter" => options.parameter = Some(value.to_owned()),
+                "unit" => options.unit = Some(value.to_owned()),
+                "duration" => options.duration_s = Some(declare::parse_duration(value).unwrap()),
+                "correction" => options.checks.corrections.push(value.to_owned()),
+                "checked" => options.is_checked = true,
+                _ => panic!("DECLARE does not support --{name}"),
+            }
+        }
+        let tables = self.client.list_for_write().await?;
+        let (_, entry) = tables.iter().find(|(name, _)| name == table).expect("the table exists");
+        let schema = &entry.current().expect("the table exists").schema;
+        let declaration = options.declare(table, schema, None).map_err(|error| QueryError(error.to_string()))?;
+        self.client.edit_table(table, &TableEdit::Declare(Some(Box::new(declaration))), new_change_id()?).await?;
+        Ok(())
+    }
+}
+
 #[async_trait]
 impl AsyncDB for NodeSession {
     type Error = QueryError;
@@ -83,6 +113,15 @@ impl AsyncDB for NodeSession {
             let table = words.next().expect("a table follows UNDO");
             let version = words.next().map(|word| word.parse().expect("the version is a number"));
             self.client.edit_table(table, &TableEdit::Undo(version), new_change_id()?).await?;
+            return Ok(DBOutput::StatementComplete(0));
+        }
+        if let Some(arguments) = sql.strip_prefix("DECLARE ") {
+            self.declare(arguments).await?;
+            return Ok(DBOutput::StatementComplete(0));
+        }
+        if let Some((table, network)) = sql.strip_prefix("ADD ").and_then(|rest| rest.split_once(" TO NETWORK ")) {
+            let request = ObjectRequest::AddToNetwork { network: network.to_owned(), table: table.to_owned() };
+            self.client.manage_objects(&request).await?;
             return Ok(DBOutput::StatementComplete(0));
         }
         let spec = QuerySpec { kind: QueryKind::Sql(sql.to_owned()), ..self.options.clone() };
