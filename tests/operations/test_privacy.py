@@ -83,7 +83,7 @@ OPERATIONS = [
     "table remove {t}; restore backups --table {t}",
     "restore backups --table {t} --as {u}",
     "replace-machine; device add line-protocol test; restore backups",
-    "backup backups; replace-machine; restore backups --table {t}",
+    "backup backups; replace-machine; restore backups --table {t}; publish {t} --names; restore backups",
 ]
 
 
