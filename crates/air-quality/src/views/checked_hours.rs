@@ -47,7 +47,12 @@ impl Reducer for CheckedHours {
                 self.add_hours(&site, parameter, &mut time_zone, &mut rows)?;
             }
         }
-        Ok(Reduced { rows: rows.iter().map(|row| row.outcome.window.row).collect(), columns: columns(&rows) })
+        let mut columns = columns(&rows);
+        // The source of a single table is copied, which is faster.
+        if inputs.len() > 1 {
+            columns.push(("source", column::<Texts, _, _>(&rows, |row| Some(row.outcome.series.labels.source))));
+        }
+        Ok(Reduced { rows: rows.iter().map(|row| row.outcome.window.row).collect(), columns })
     }
 
     fn extra_bytes(&self, inputs: &[Arguments]) -> usize {
@@ -137,7 +142,6 @@ fn columns(rows: &[Row<'_>]) -> Vec<(&'static str, ArrayRef)> {
     let utc = TimestampSecondArray::from_iter_values(rows.iter().map(|row| row.outcome.window.utc));
     let last_utc = TimestampSecondArray::from_iter_values(rows.iter().map(|row| row.last_utc));
     vec![
-        ("source", column::<Texts, _, _>(rows, |row| Some(row.outcome.series.labels.source))),
         ("parameter", column::<Texts, _, _>(rows, |row| Some(row.outcome.series.labels.parameter))),
         ("unit", column::<Texts, _, _>(rows, |row| row.outcome.series.labels.unit)),
         ("utc", Arc::new(utc.with_timezone("UTC")) as ArrayRef),

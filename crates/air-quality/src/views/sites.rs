@@ -116,7 +116,7 @@ impl<'a> Sites<'a> {
         }
         let latest = "latitude IS NOT NULL, last_utc NULLS FIRST, latitude, longitude, site_name";
         format!(
-            "SELECT {keys}site_id AS id, last_value(site_name ORDER BY site_name IS NOT NULL, {latest}) AS name,
+            "SELECT {keys}site_id AS id, last_value(site_name ORDER BY {latest}) FILTER (WHERE site_name IS NOT NULL) AS name,
                 last_value(latitude ORDER BY {latest}) AS north, last_value(longitude ORDER BY {latest}) AS east,
                 last_value(time_zone ORDER BY {latest}) AS time_zone, max(status) AS status,
                 string_agg(DISTINCT measured, ',' ORDER BY measured) AS parameters,
