@@ -79,7 +79,7 @@ class Messages(unittest.TestCase):
         digests = statements("AS digest")
         wait_until(lambda: statements("AS digest") >= digests + 3)
         # One statement checked the new rule, and one was its first evaluation.
-        self.assertEqual(statements("AS last_seen"), 2)
+        self.assertEqual(statements("time_zone, last_seen"), 2)
 
         self.node.run("sql", "DELETE FROM air WHERE sensor = 's1' AND time > now() - INTERVAL '2 hours'")
         wait_until(lambda: self.receiver.accepted)
