@@ -3,7 +3,7 @@
 //! | Reader | A site is silent after | Reason |
 //! |---|---|---|
 //! | The present index and the public page | 2 to 4 hours, when its reading is *stale* | Old air must not pass for the present. |
-//! | Health | [`is_overdue`] | Somebody will visit the sensor. |
+//! | Health | [`is_overdue`] | A false report causes a needless site visit. |
 //! | The alert `--silent` | the operator's period; see also [`WRONG_CLOCK_S`] | The operator knows the network. |
 
 use crate::{DAY_S, HOUR_S};

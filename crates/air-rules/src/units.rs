@@ -56,7 +56,7 @@ const MOLAR_MASSES: [(&str, f64); 8] = [
     ("BENZENE", 78.114),
 ];
 
-/// What a unit measures.
+/// The physical quantity of a unit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Quantity {
     /// Mass per volume of air, based on ng/m³.
@@ -88,7 +88,7 @@ pub enum Quantity {
 pub struct KnownUnit {
     /// The usual name, such as `MILES/HOUR`.
     pub name: &'static str,
-    /// What it measures.
+    /// The measured quantity.
     pub quantity: Quantity,
     /// The size in the base unit of the quantity.
     size: f64,

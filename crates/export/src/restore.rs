@@ -18,7 +18,7 @@ const BATCH_CSV_BYTES: u64 = 4 << 30;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Step {
     SupportingTables,
-    /// A device that wrote before this step would bind its keys anew.
+    /// A write before this step would create new bindings for the device's keys.
     Instruments,
     /// These include the tables of sites.
     OtherTables,

@@ -184,7 +184,7 @@ impl Rule {
         Ok(cluster.execute(sql).await?)
     }
 
-    /// Returns the range in words, or fails if it is malformed or empty.
+    /// Returns a description of the range, or fails if it is malformed or empty.
     async fn describe_range(&self, cluster: &dyn Cluster) -> Result<String> {
         #[derive(Default, Deserialize)]
         struct Range {

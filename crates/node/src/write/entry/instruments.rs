@@ -31,7 +31,7 @@ use super::importer::leader_client;
 const REPORT_WAIT: Duration = Duration::from_secs(2);
 /// The size of the instruments at which a report is complete.
 const REPORT_BYTES: usize = 256 << 10;
-/// The maximum number of a table's instruments that only this node knows. Further ones bind anew with each message.
+/// The maximum number of a table's instruments that only this node knows. Bindings beyond it are not cached.
 pub const UNSTORED_MAX: usize = 2000;
 /// The number of characters that the name of an entry, which has at most 63, leaves for that of a table.
 const TABLE_CHARACTERS: usize = 63 - INSTRUMENTS_PREFIX.len();

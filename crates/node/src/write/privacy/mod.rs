@@ -30,7 +30,7 @@ use self::statuses::{SiteId, StatusColumns, StatusRow, Statuses, private_edits};
 use super::supporting::read_rows;
 use super::writer::{JobSize, TableWriter};
 
-/// What a change is meant to do, as far as the catalog cannot show it.
+/// The purpose of a change, which a comparison of catalogs does not reveal.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Purpose<'a> {
     /// Writes rows that a user has supplied, which may give another status to a row of a table of sites.
