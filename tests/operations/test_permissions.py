@@ -53,6 +53,29 @@ class Permissions(ClientTest):
             copy.write(reading(4, 1))
         self.assertEqual(self.http("query", self.writer, "SELECT sum(value) AS n FROM log"), (200, "n\n4\n"))
 
+    def test_conflicting_lines_change_no_column(self):
+        device = self.cluster.token("gauge", "append")
+
+        def write(*lines):
+            return self.cluster.http(self.cluster.state("C"), "/write?precision=s", device, "\n".join(lines))
+
+        self.assertEqual(write("levels,s=a v=1i 1596240000")[0], 204)
+        for place in "tail", "partition":
+            if place == "partition":
+                self.cluster.run("table", "list")
+            for fields in "v=2i,refused=1", "v=1.5":
+                status, text = write(f"levels,s=a {fields} 1596240000")
+                self.assertEqual(status, 400, place)
+                self.assertIn("cannot change a stored value", text)
+        # A new tag makes another series, and a new field changes no value.
+        lines = ["s=a v=true,invalid=1", "s=a,depth=x v=3i", "s=a v=2i,refused=1", "s=a v=1i,added=4i"]
+        _, text = write(*(f"levels,{line} 1596240000" for line in lines))
+        self.assertEqual([number for number in range(1, 5) if f"line {number}:" in text], [1, 3], text)
+        result = self.postgres(self.writer).execute("SELECT * FROM levels")
+        self.assertCountEqual([column.name for column in result.description], ["time", "s", "v", "depth", "added"])
+        sql = "SELECT v, arrow_typeof(v) AS type, added FROM levels ORDER BY v"
+        self.assertEqual(self.http("query", self.writer, sql), (200, "v,type,added\n1,Int64,4\n3,Int64,\n"))
+
     def test_append_token_reads_nothing(self):
         device = self.cluster.token("device", "append")
         self.assertEqual(self.http("tables/homes?key=time,owner", self.writer, "time,owner\n2020-08-01T00:00:00Z,alice\n")[0], 200)

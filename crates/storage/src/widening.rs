@@ -68,7 +68,8 @@ fn try_convert_exactly(values: &ArrayRef, to: &DataType) -> Result<ArrayRef, Arr
     nullif(&converted, &is_changed)
 }
 
-fn widen_column(values: &ArrayRef, old: &ColumnDef, to: &DataType) -> Result<ArrayRef, ArrowError> {
+/// Converts stored values of the column `old` to its wider type, without checking that they stay the same.
+pub fn widen_column(values: &ArrayRef, old: &ColumnDef, to: &DataType) -> Result<ArrayRef, ArrowError> {
     if old.is_untyped && values.data_type() != to && *to != DataType::Utf8 {
         return Ok(new_null_array(to, values.len()));
     }

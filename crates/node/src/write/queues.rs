@@ -71,7 +71,7 @@ pub struct QueuedWrite {
     pub write: RowWrite,
     pub attempt: Attempt,
     /// Set if `write` has only some rows of the request.
-    pub screening: Option<Box<Screening>>,
+    screening: Option<Box<Screening>>,
     reply: oneshot::Sender<Result<RowOutcome, Failure>>,
     room: [OwnedSemaphorePermit; 2],
 }
@@ -180,17 +180,36 @@ impl QueuedWrite {
         self.room[0].num_permits()
     }
 
+    /// Replaces the rows with those that a screening of them has kept.
+    pub fn keep(&mut self, rows: RecordBatch, mut screening: Screening) {
+        if let Some(earlier) = self.screening.take() {
+            for row in &mut screening.positions {
+                *row = earlier.positions[*row as usize];
+            }
+            earlier.complete(&mut screening.rejected);
+        }
+        self.write.rows = rows;
+        self.screening = Some(Box::new(screening));
+    }
+
     pub fn reply(self, mut outcome: Result<RowOutcome, Failure>) {
         if let Some(screening) = self.screening
             && let Ok(RowOutcome { is_declined: false, rejected }) = &mut outcome
         {
-            for row in rejected.iter_mut().flat_map(|group| &mut group.rows) {
-                *row = screening.positions[*row as usize];
-            }
-            rejected.extend(screening.rejected);
+            screening.complete(rejected);
         }
         // The client may have disconnected.
         let _ = self.reply.send(outcome);
+    }
+}
+
+impl Screening {
+    /// Converts the rejections among the remaining rows to those of the whole request.
+    fn complete(self, rejected: &mut Vec<RejectedRows>) {
+        for row in rejected.iter_mut().flat_map(|group| &mut group.rows) {
+            *row = self.positions[*row as usize];
+        }
+        rejected.extend(self.rejected);
     }
 }
 

@@ -24,6 +24,7 @@ pub const ALL_TIMES: Bounds<i64> = Bounds { min: i64::MIN, max: i64::MAX };
 /// The hash of a row's series, and its time in the unit of the time column.
 pub type Key = (u64, i64);
 
+#[derive(Clone)]
 pub struct KeyIndex {
     /// The times of the partitions when the index was created, ascending and disjoint.
     stored_times: Vec<Bounds<i64>>,

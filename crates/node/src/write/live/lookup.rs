@@ -10,15 +10,18 @@ use arrow::error::ArrowError;
 use overlay_core::api::failure::Failure;
 use overlay_core::memory;
 use overlay_core::stats::Bounds;
+use overlay_core::table::{ColumnRole, TableDefinition};
 use overlay_core::{PartitionId, TableSchema, Team};
 use overlay_engine::storage::store::{MemoryPartition, PartitionStorage, Store};
 use overlay_storage::points::KeySearch;
 use overlay_storage::rows::{concat_rows, sort_rows};
+use overlay_storage::widening::convert_exactly;
 use overlay_storage::{Partition, ZONE_ROWS};
 use parking_lot::Mutex;
 use rustc_hash::FxHashSet;
 use tokio::time::Instant;
 
+use super::convert;
 use super::key_index::{self, Key, contains};
 use crate::write::queues::changed_meanwhile;
 use crate::write::writer::{JobSize, TableWriter};
@@ -57,6 +60,28 @@ impl WantedKeys {
     pub fn new(schema: &TableSchema, points: &[RecordBatch]) -> Result<WantedKeys, ArrowError> {
         let rows = sort_rows(schema, points)?;
         Ok(WantedKeys { schema: schema.clone(), keys: key_index::keys(schema, &rows), rows })
+    }
+
+    /// Like [`WantedKeys::new`], for points with more or wider columns than are `stored`. A key that the table cannot
+    /// hold yet becomes another one, which at worst finds a needless row.
+    pub fn narrowed(stored: &TableSchema, points: &[RecordBatch]) -> Result<WantedKeys, ArrowError> {
+        let mut definition = TableDefinition::clone(stored);
+        for column in &mut definition.columns {
+            column.nullable |= column.role != ColumnRole::Time;
+        }
+        let schema = TableSchema::new(definition).map_err(|error| ArrowError::SchemaError(error.to_string()))?;
+        let mut narrowed = Vec::new();
+        for rows in points {
+            let mut columns = Vec::new();
+            for (column, values) in schema.columns.iter().zip(rows.columns()) {
+                columns.push(match column.role {
+                    ColumnRole::Time => convert(values, &column.data_type)?,
+                    _ => convert_exactly(values, &column.data_type),
+                });
+            }
+            narrowed.push(RecordBatch::try_new(Arc::clone(schema.arrow()), columns)?);
+        }
+        WantedKeys::new(&schema, &narrowed)
     }
 
     /// Returns the positions of the keys within `times`.

@@ -4,11 +4,12 @@ use std::collections::BTreeMap;
 
 use arrow::array::{Array, ArrayRef, RecordBatch};
 use arrow::datatypes::{DataType, TimeUnit};
+use arrow::error::ArrowError;
 use overlay_core::TableSchema;
 use overlay_core::table::{ColumnDef, dictionary_type};
 use overlay_core::widening::is_widening;
 use overlay_import::{common_type, has_fixed_type};
-use overlay_storage::widening::convert_exactly;
+use overlay_storage::widening::{convert_exactly, widen_column};
 
 use super::targets::{Targets, are_columns_of, stored_fields};
 
@@ -33,6 +34,15 @@ pub fn add_wider_columns(table: &TableSchema, points: &RecordBatch, wider: &mut 
             wider.insert(index, column);
         }
     }
+}
+
+/// Converts rows of the schema `stored` to the types that their columns have in `wider`.
+pub fn widen_rows(rows: &RecordBatch, stored: &TableSchema, wider: &TableSchema) -> Result<RecordBatch, ArrowError> {
+    let mut columns = Vec::new();
+    for ((values, old), new) in rows.columns().iter().zip(&stored.columns).zip(&wider.columns) {
+        columns.push((&new.name, widen_column(values, old, &new.data_type)?));
+    }
+    RecordBatch::try_from_iter(columns)
 }
 
 /// Returns the type that `column` needs for `values`, unless that is its own.

@@ -6,7 +6,7 @@ use arrow::array::RecordBatch;
 use overlay_cluster::tokens::AccessRole;
 use overlay_core::TableSchema;
 use overlay_core::api::failure::Failure;
-use overlay_core::api::reason::FailureKind;
+use overlay_core::api::reason::{FailureKind, Reason};
 use overlay_core::lengths::to_u32;
 use overlay_transport::services::{RejectedRows, RowOutcome};
 
@@ -26,6 +26,7 @@ impl TableTask {
         let base = catalog.current_version(&self.queue.table).map(|version| &version.schema);
         let mut schema = base.cloned();
         let mut authorized = Vec::new();
+        let mut needs_trial = false;
         for mut queued in group {
             let RowWrite { rows, upload_schema, .. } = &queued.write;
             let caller = match authorize(&self.writer.node, queued.write.token_hash.as_deref(), &queued.write.table) {
@@ -49,7 +50,10 @@ impl TableTask {
             }
             if upload_schema.is_none() {
                 match self.schema_for(&mut queued, schema.as_ref()).await {
-                    Ok(extended) => schema = Some(extended),
+                    Ok((extended, may_change_table)) => {
+                        schema = Some(extended);
+                        needs_trial |= may_change_table;
+                    }
                     Err(rejected) => {
                         queued.reply(Ok(RowOutcome { is_declined: false, rejected }));
                         continue;
@@ -69,33 +73,58 @@ impl TableTask {
             cells > CELLS_MAX
         };
         authorized.extract_if(.., is_excess).for_each(|(queued, _)| queued.reply(Ok(RowOutcome::DECLINED)));
-        if let Err(failure) = self.change_schema(base, schema).await {
+        let changed = match schema {
+            // This future is large and rarely needed.
+            Some(extended) if needs_trial => Box::pin(self.extend_after_trial(base, &extended, &mut authorized)).await,
+            schema => self.change_schema(base, schema).await,
+        };
+        if let Err(failure) = changed {
             authorized.drain(..).for_each(|(queued, _)| queued.reply(Err(failure.clone())));
         }
         authorized
     }
 
-    /// Returns the schema that the acceptable points of a request need, or the rejections if there are none.
+    /// Removes the rows of a group that would be rejected, and commits those columns of `extended` that the others need.
+    async fn extend_after_trial(
+        &mut self,
+        base: Option<&TableSchema>,
+        extended: &TableSchema,
+        group: &mut Vec<Authorized>,
+    ) -> Result<(), Failure> {
+        // The trial reads the tail, which must have the table's schema.
+        self.change_schema(base, base.cloned()).await?;
+        self.run_trial(base, extended, group).await?;
+        let mut schema = base.cloned();
+        for (queued, _) in group.iter().filter(|(queued, _)| queued.write.upload_schema.is_none()) {
+            let needed = extended_schema(schema.as_ref(), &queued.write.rows);
+            schema = Some(needed.map_err(|reason| Failure::new(Reason::InvalidRows, reason))?);
+        }
+        self.change_schema(base, schema).await
+    }
+
+    /// Returns the schema that the valid points of a request need, and whether they may extend or widen `current`.
+    ///
+    /// # Errors
+    /// Returns the rejections if no point is valid.
     async fn schema_for(
         &self,
         queued: &mut QueuedWrite,
         current: Option<&TableSchema>,
-    ) -> Result<TableSchema, Vec<RejectedRows>> {
+    ) -> Result<(TableSchema, bool), Vec<RejectedRows>> {
         let extended = extend_or_reject(current, &queued.write.rows)?;
         if current == Some(&extended) && !needs_widening(&extended, &queued.write.rows) {
-            return Ok(extended);
+            return Ok((extended, false));
         }
         let table = &self.queue.table;
         let expired_before_s = self.writer.incoming_limit_s(table, self.catalog().latest(table)).await;
         let Some((rows, screening)) = screen(&extended, &queued.write.rows, expired_before_s) else {
-            return Ok(extended);
+            return Ok((extended, true));
         };
         if screening.positions.is_empty() {
             return Err(screening.rejected);
         }
-        queued.write.rows = rows;
-        queued.screening = Some(Box::new(screening));
-        extend_or_reject(current, &queued.write.rows)
+        queued.keep(rows, screening);
+        Ok((extend_or_reject(current, &queued.write.rows)?, true))
     }
 
     /// Commits `schema` if it differs from the table's, which is `base`. Closes a log that has another one.
@@ -120,23 +149,23 @@ impl TableTask {
         else {
             return;
         };
-        let wider_columns = |requests: &[Authorized]| {
-            let mut columns = WiderColumns::new();
-            for (queued, _) in requests.iter().filter(|(queued, _)| queued.write.upload_schema.is_none()) {
-                add_wider_columns(&schema, &queued.write.rows, &mut columns);
-            }
-            columns
-        };
-        let mut columns = wider_columns(group.as_slice());
-        columns.retain(|index, column| self.refused_types.get(index) != Some(&*column));
+        let columns = self.columns_to_widen(&schema, group);
         if columns.is_empty() {
             return;
         }
         // This future is large and rarely needed.
         if let Err(failure) = Box::pin(self.widen(schema.clone(), columns)).await {
-            let affected = group.extract_if(.., |request| !wider_columns(std::slice::from_ref(request)).is_empty());
+            let affected =
+                group.extract_if(.., |request| !wider_columns(&schema, std::slice::from_ref(request)).is_empty());
             affected.for_each(|(queued, _)| queued.reply(Err(failure.clone())));
         }
+    }
+
+    /// Returns the wider columns that a group needs, without the types that the table has refused.
+    pub(super) fn columns_to_widen(&self, schema: &TableSchema, group: &[Authorized]) -> WiderColumns {
+        let mut columns = wider_columns(schema, group);
+        columns.retain(|index, column| self.refused_types.get(index) != Some(&*column));
+        columns
     }
 
     /// Closes the log, and commits those of `columns` that change no stored value.
@@ -162,6 +191,14 @@ impl TableTask {
         }
         Ok(())
     }
+}
+
+fn wider_columns(schema: &TableSchema, requests: &[Authorized]) -> WiderColumns {
+    let mut columns = WiderColumns::new();
+    for (queued, _) in requests.iter().filter(|(queued, _)| queued.write.upload_schema.is_none()) {
+        add_wider_columns(schema, &queued.write.rows, &mut columns);
+    }
+    columns
 }
 
 fn extend_or_reject(table: Option<&TableSchema>, points: &RecordBatch) -> Result<TableSchema, Vec<RejectedRows>> {

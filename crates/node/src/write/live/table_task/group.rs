@@ -24,6 +24,7 @@ use crate::write::live::key_index::{KeyIndex, time_bounds};
 use crate::write::live::lookup::WantedKeys;
 use crate::write::live::points::is_keyed_by_time;
 use crate::write::live::tail::{Segment, sorted_rows};
+use crate::write::live::widening::widen_rows;
 use crate::write::live::{CELLS_MAX, cell_count, check_last_change, invalid_rows};
 use crate::write::privacy::statuses::{StatusColumns, Statuses, private_edits};
 use crate::write::queues::{QueuedWrite, Request, RowWrite, changed_meanwhile};
@@ -45,7 +46,7 @@ const SERIES_PERIOD: Duration = Duration::from_secs(3600);
 const EXPIRY_LIFETIME: Duration = Duration::from_secs(60);
 
 /// The changes of a group and their record, or `None` if it changes nothing.
-type Record = Option<(Changes, Vec<u8>)>;
+pub(super) type Record = Option<(Changes, Vec<u8>)>;
 
 fn to_record(schema: &TableSchema, changes: Changes) -> Result<Record, overlay_storage::Error> {
     if changes.is_empty() {
@@ -55,7 +56,12 @@ fn to_record(schema: &TableSchema, changes: Changes) -> Result<Record, overlay_s
     Ok(Some((changes, bytes)))
 }
 
-fn access((queued, may_overwrite): &Authorized) -> Access {
+/// Returns the cost of classifying some requests, as a number of values.
+pub(super) fn cost_cells(writes: &[(RowWrite, Access)]) -> usize {
+    writes.iter().map(|(write, _)| REQUEST_COST_CELLS + cell_count(&write.rows)).sum()
+}
+
+pub(super) fn access((queued, may_overwrite): &Authorized) -> Access {
     match &queued.write {
         RowWrite { upload_schema: Some(_), .. } => Access::Upload,
         _ if !may_overwrite => Access::Append,
@@ -207,7 +213,7 @@ impl TableTask {
             catalog: Arc::clone(&catalog),
         };
         let (mut index, created_at) = self.index.take().unwrap_or_else(|| (KeyIndex::new(version), Instant::now()));
-        let cells = writes.iter().map(|(write, _)| REQUEST_COST_CELLS + cell_count(&write.rows)).sum();
+        let cells = cost_cells(&writes);
         let decide = move || {
             let decisions = writes.into_iter().map(|(write, access)| classifier.decide(&mut index, write, access));
             let decisions = decisions.collect::<Result<Vec<_>, _>>()?;
@@ -224,7 +230,9 @@ impl TableTask {
         let (decisions, record) = match record {
             Some(record) => (decisions, record),
             // This future is large, and most groups do not need it.
-            None => Box::pin(self.apply_to_stored(version, &entry.closed_logs, decisions, cells)).await?,
+            None => {
+                Box::pin(self.apply_to_stored(schema.clone(), version, &entry.closed_logs, decisions, cells)).await?
+            }
         };
         let Some((changes, record)) = record else { return Ok(decisions) };
         self.record_private_sites(&schema, &changes).await?;
@@ -286,8 +294,11 @@ impl TableTask {
     }
 
     /// Looks up the keys of a group's late rows, and applies the group to the rows that have them.
-    async fn apply_to_stored(
+    ///
+    /// `schema` is that of the group's rows. In a trial, it has more or wider columns than `version`.
+    pub(super) async fn apply_to_stored(
         &self,
+        schema: TableSchema,
         version: &TableVersion,
         closed_logs: &[ClosedLog],
         mut decisions: Vec<Decision>,
@@ -295,7 +306,8 @@ impl TableTask {
     ) -> Result<(Vec<Decision>, Record), Failure> {
         let writer = &self.writer;
         let team = self.billed_team.as_ref();
-        let schema = version.schema.clone();
+        let stored_schema = version.schema.clone();
+        let needs_conversion = schema != stored_schema;
         for times in closed_logs.iter().filter_map(|closed| closed.deferred_s) {
             let message = format!("table {:?} has updates that wait for an unavailable partition", self.queue.table);
             let failure = writer.node.fail(Reason::ReplicaUnavailable, message);
@@ -308,16 +320,17 @@ impl TableTask {
             late.push(decision.rows.select(&decision.is_late).map_err(invalid_rows)?.rows);
         }
         let size = JobSize::Cells(late.iter().map(cell_count).sum());
-        let table = schema.clone();
-        let wanted = Arc::new(writer.run_job(team, size, move || Ok(WantedKeys::new(&table, &late)?)).await?);
+        let table = stored_schema.clone();
+        let keys_of = if needs_conversion { WantedKeys::narrowed } else { WantedKeys::new };
+        let wanted = Arc::new(writer.run_job(team, size, move || Ok(keys_of(&table, &late)?)).await?);
 
         let mut stored = Vec::new();
         for partition in &version.partitions {
-            let positions = wanted.within(time_bounds(&schema, partition.metadata.stats.as_ref()));
+            let positions = wanted.within(time_bounds(&stored_schema, partition.metadata.stats.as_ref()));
             if positions.is_empty() {
                 continue;
             }
-            match self.loader.load(partition.metadata.id, &schema, team).await {
+            match self.loader.load(partition.metadata.id, &stored_schema, team).await {
                 Ok(partition) => {
                     let size = JobSize::Cells(positions.len() * REQUEST_COST_CELLS);
                     let wanted = Arc::clone(&wanted);
@@ -325,7 +338,7 @@ impl TableTask {
                     stored.extend(writer.run_job(team, size, find).await?);
                 }
                 Err(failure) => {
-                    let times = partition_times(&schema, partition);
+                    let times = partition_times(&stored_schema, partition);
                     for decision in &mut decisions {
                         decision.fail_within(&schema, times, &failure).map_err(invalid_rows)?;
                     }
@@ -338,6 +351,11 @@ impl TableTask {
         let apply = move || {
             for run in &runs {
                 stored.extend(wanted.find_in_run(run)?);
+            }
+            if needs_conversion {
+                for rows in &mut stored {
+                    *rows = widen_rows(rows, &stored_schema, &schema)?;
+                }
             }
             let to_points = |it: &Decision| Points { rows: it.rows.rows.clone(), rule: it.conflict_rule() };
             let (changes, conflicts) =

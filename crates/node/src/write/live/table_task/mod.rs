@@ -1,7 +1,7 @@
 //! Serves the queue of one table on the Leader, and owns its log.
 //!
 //! - `group` commits the waiting requests together.
-//! - `columns` adds and widens the columns that a group needs.
+//! - `columns` adds and widens the columns that a group needs, after `trial` has removed its rejected rows.
 //! - `flushing` moves the logged rows into partitions.
 //! - `recovery` reads the logs of earlier Leaders, and the further copies of closed logs.
 //!
@@ -11,6 +11,7 @@ mod columns;
 mod flushing;
 mod group;
 mod recovery;
+mod trial;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
