@@ -18,7 +18,7 @@ use super::bounded_rules::{Guard, LogicalRule, UNGUARDED, bounded};
 use crate::extension::SqlExtension;
 use crate::semantics::windows;
 use crate::syntax::gap_fill::GapFill;
-use crate::upstream::{correlation, filter_pushdown, in_lists, join_keys, unique_keys};
+use crate::upstream::{aggregate_order, correlation, filter_pushdown, in_lists, join_keys, unique_keys};
 
 /// A physical optimizer rule.
 pub type PhysicalRule = Arc<dyn PhysicalOptimizerRule + Send + Sync>;
@@ -47,7 +47,7 @@ const WINDOWS: &str = "cume_dist dense_rank lag lead ntile percent_rank rank row
 const LOGICAL_RULES: [(&str, Guard); 21] = [
     ("rewrite_set_comparison", UNGUARDED),
     ("optimize_unions", UNGUARDED),
-    ("simplify_expressions", in_lists::guard),
+    ("simplify_expressions", |plan, rule| in_lists::guard(plan, rule)?.transform_data(aggregate_order::deduplicate)),
     ("replace_distinct_aggregate", unique_keys::guard_duplicates),
     ("eliminate_join", unique_keys::guard_joins),
     ("decorrelate_predicate_subquery", correlation::guard_predicates),

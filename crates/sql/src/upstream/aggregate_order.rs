@@ -3,6 +3,7 @@
 //! DataFusion 55 has these bugs:
 //! - It passes sort keys as additional arguments, which makes `avg(x ORDER BY y)` fail with `GROUP BY`. This module
 //!   removes the clause where the order cannot affect the result.
+//! - Grouped `first_value` and `last_value` require distinct sort keys. See [`deduplicate`].
 //! - `any_value` ignores the clause, so it is replaced with `first_value`.
 //! - With `DISTINCT`, the key must equal the argument, but only the argument is coerced.
 //! - It sorts the input once for all aggregates. Two `string_agg` calls with different orders fail, and a `DISTINCT`
@@ -19,11 +20,14 @@ use datafusion::logical_expr::expr::NullTreatment;
 use datafusion::logical_expr::function::{AccumulatorArgs, StateFieldsArgs};
 use datafusion::logical_expr::utils::AggregateOrderSensitivity;
 use datafusion::logical_expr::{
-    Accumulator, AggregateUDF, AggregateUDFImpl, Expr, ExprSchemable, GroupsAccumulator, Signature,
+    Accumulator, AggregateUDF, AggregateUDFImpl, Expr, ExprSchemable, GroupsAccumulator, LogicalPlan, Signature,
 };
 use overlay_columnar::decode_dictionaries::is_string_dictionary;
 use overlay_functions::delegate;
 use overlay_functions::sql_err;
+
+use crate::analysis::map_named_expressions;
+use crate::walk::{Walk, any_expr};
 
 /// Aggregates that return all their values in order.
 pub const COLLECTING_AGGREGATES: [&str; 2] = ["array_agg", "string_agg"];
@@ -52,9 +56,27 @@ pub fn rewrite(expr: Expr, _: &DFSchema) -> Result<Transformed<Expr>> {
     } else if !uses_order {
         call.params.order_by.clear();
     }
+    Ok(Transformed::yes(remove_repeated_keys(Expr::AggregateFunction(call)).data))
+}
+
+/// Removes the repeated sort keys in the calls of a node. Runs after each simplification, which can make keys equal.
+pub fn deduplicate(plan: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
+    if !matches!(plan, LogicalPlan::Aggregate(_)) || !any_expr(&plan, has_several_keys)? {
+        return Ok(Transformed::no(plan));
+    }
+    map_named_expressions(plan, |expr| expr.transform_up(|part| Ok(remove_repeated_keys(part))))
+}
+
+fn has_several_keys(expr: &Expr) -> bool {
+    matches!(expr, Expr::AggregateFunction(call) if call.params.order_by.len() > 1)
+}
+
+fn remove_repeated_keys(expr: Expr) -> Transformed<Expr> {
+    let Expr::AggregateFunction(mut call) = expr else { return Transformed::no(expr) };
+    let key_count = call.params.order_by.len();
     let mut seen = HashSet::new();
     call.params.order_by.retain(|key| seen.insert(key.expr.clone()));
-    Ok(Transformed::yes(Expr::AggregateFunction(call)))
+    Transformed::new_transformed(Expr::AggregateFunction(call), seen.len() < key_count)
 }
 
 /// Applies the casts of a `DISTINCT` call's argument to its sort key. Runs after type coercion.
@@ -118,5 +140,25 @@ impl AggregateUDFImpl for SelfSorting {
 
     fn with_beneficial_ordering(self: Arc<Self>, _: bool) -> Result<Option<Arc<dyn AggregateUDFImpl>>> {
         Ok(Some(self))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use datafusion::functions_aggregate::count::count;
+    use datafusion::logical_expr::{ExprFunctionExt, LogicalPlanBuilder, col, lit};
+
+    use super::*;
+
+    #[test]
+    fn keeps_the_first_of_equal_sort_keys_and_the_name_of_the_call() {
+        let keys = [("column1", true), ("column2", true), ("column1", false)];
+        let keys = keys.map(|(name, is_ascending)| col(name).sort(is_ascending, false));
+        let call = count(lit(1)).order_by(keys.to_vec()).build().unwrap();
+        let expected = count(lit(1)).order_by(keys[..2].to_vec()).build().unwrap();
+        let name = call.schema_name().to_string();
+        let input = LogicalPlanBuilder::values(vec![vec![lit(1), lit(2)]]).unwrap();
+        let plan = input.aggregate(Vec::<Expr>::new(), [call]).unwrap().build().unwrap();
+        assert_eq!(deduplicate(plan).unwrap().data.expressions(), [expected.alias(name)]);
     }
 }
