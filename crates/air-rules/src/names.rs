@@ -52,6 +52,22 @@ const UNITS: Aliases = &[
     ("WATTS/M2", "wm2 wmt2 79"),
 ];
 
+/// The names of units, each with its usual symbol.
+pub const UNIT_SYMBOLS: [(&str, &str); 12] = [
+    ("NG/M3", "ng/m³"),
+    ("UG/M3", "µg/m³"),
+    ("MG/M3", "mg/m³"),
+    ("PPB", "ppb"),
+    ("PPM", "ppm"),
+    ("PERCENT", "%"),
+    ("C", "°C"),
+    ("F", "°F"),
+    ("MM", "mm"),
+    ("MM/H", "mm/h"),
+    ("DB", "dB"),
+    ("DBA", "dB(A)"),
+];
+
 /// Returns the usual name of a parameter, or else the given one in upper case.
 pub fn parameter_name(name: &str) -> String {
     normalize(name, PARAMETERS)
@@ -92,21 +108,7 @@ pub fn fold(name: &str) -> String {
 
 /// Returns the usual symbol of a unit of the views, such as `µg/m³` for `UG/M3`, or else its name.
 pub fn unit_symbol(unit: &str) -> &str {
-    match unit {
-        "NG/M3" => "ng/m³",
-        "UG/M3" => "µg/m³",
-        "MG/M3" => "mg/m³",
-        "PPB" => "ppb",
-        "PPM" => "ppm",
-        "PERCENT" => "%",
-        "C" => "°C",
-        "F" => "°F",
-        "MM" => "mm",
-        "MM/H" => "mm/h",
-        "DB" => "dB",
-        "DBA" => "dB(A)",
-        other => other,
-    }
+    UNIT_SYMBOLS.iter().find(|(name, _)| *name == unit).map_or(unit, |(_, symbol)| *symbol)
 }
 
 #[cfg(test)]

@@ -1,6 +1,6 @@
 // The indices, statuses and limits of the node, so that the console does not repeat them.
 
-import { scaleOf, type IndexScale, type Scale } from "../map/readings";
+import { scaleOf, type IndexScale, type Scale, type UnitSymbols } from "../map/readings";
 import { getJson } from "./http";
 
 export interface SiteStatus {
@@ -16,6 +16,12 @@ interface Rules {
   indices: IndexScale[];
   /** The pollutants that `aqi()` rates, and the units in which it takes them. */
   aqi_units: [string, string][];
+  unit_symbols: UnitSymbols;
+  /** The SQL that puts first the row of `TABLE_daily` that stands for a site's day. */
+  day_order: string;
+  /** The ages at which values that `TABLE_current` does not cover are stale. */
+  unrated_stale_ms: { reading: number; hour: number; day: number };
+  upload_bytes_max: number;
   /** The first is the default. */
   statuses: SiteStatus[];
   /** No reading of `TABLE_current` is fresh for longer. */

@@ -98,11 +98,13 @@ export function describe({ value, aqi }: Reading, parameter: { name: string; uni
   return Number.isNaN(aqi) ? amount : `${amount} · ${label} ${number(Math.round(aqi))}`;
 }
 
-/** Returns the usual spelling of a unit of concentration, or else the unit as it is. */
-export function unitSymbol(unit: string): string {
-  if (/^([uµμ]g.?m[3³]|micrograms.cubic meter)/i.test(unit)) return "µg/m³";
-  if (/^(ppb|parts per billion)$/i.test(unit)) return "ppb";
-  return /^(ppm|parts per million)$/i.test(unit) ? "ppm" : unit;
+/** The names of units and their symbols, as the node lists them. */
+export type UnitSymbols = [name: string, symbol: string][];
+
+/** Returns the symbol of a unit, or else the unit as it is. */
+export function unitSymbol(unit: string, symbols: UnitSymbols): string {
+  const wanted = unit.toUpperCase();
+  return symbols.find(([name]) => name === wanted)?.[1] ?? unit;
 }
 
 /** Formats a time span in one unit, rounded down, as in `5 min` or `9 days`. */

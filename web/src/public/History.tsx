@@ -5,7 +5,7 @@ import { number, roundStep, sum } from "../lib/format";
 import { useRefreshed, useTicks } from "../lib/refresh";
 import { DAY_MS, fromWallClock, wallClock } from "../lib/time";
 import { describe, unitSymbol, type Scale } from "../map/readings";
-import { loadHistory, now, type Series } from "./api";
+import { loadHistory, now, timeZoneOf, type Network, type Series } from "./api";
 import { describeTime } from "./wording";
 
 const POLL_MS = 60_000;
@@ -16,7 +16,7 @@ const DAYS = 7;
 const weekday = new Intl.DateTimeFormat("en-US", { timeZone: "UTC", weekday: "short" });
 const date = new Intl.DateTimeFormat("en-US", { timeZone: "UTC", weekday: "short", month: "short", day: "numeric" });
 
-export function History({ id, scale, timeZone }: { id: string; scale: Scale; timeZone: string }) {
+export function History({ id, scale, network }: { id: string; scale: Scale; network: Network }) {
   const { data, error } = useRefreshed(id, (signal) => loadHistory(id, signal), useTicks(POLL_MS));
   if (!data) return <p class="hint">{error ? "The history cannot be loaded." : "Loading…"}</p>;
   const hasAqi = ({ points }: Series) => Number(points.some(([, , aqi]) => aqi !== null));
@@ -29,7 +29,7 @@ export function History({ id, scale, timeZone }: { id: string; scale: Scale; tim
       {(error || !data.is_complete) && <p class="hint">Some hours may be missing or out of date.</p>}
       {series.length === 0 && <p class="hint">There are no usable readings in the last {DAYS} days.</p>}
       {series.map((series) => (
-        <Week key={`${series.parameter} ${series.unit}`} {...series} scale={scale} timeZone={timeZone} />
+        <Week key={`${series.parameter} ${series.unit}`} {...series} scale={scale} network={network} />
       ))}
       {series.length > 0 && (
         <p class="hint">A gap means that an hour has no usable value, not that the air was clean.</p>
@@ -40,9 +40,10 @@ export function History({ id, scale, timeZone }: { id: string; scale: Scale; tim
 
 type Hour = [start_ms: number, value: number, aqi: number | null];
 
-function Week({ parameter, unit: storedUnit, points, scale, timeZone }: Series & { scale: Scale; timeZone: string }) {
+function Week({ parameter, unit: storedUnit, points, scale, network }: Series & { scale: Scale; network: Network }) {
   const [pointed, setPointed] = useState<Hour>();
-  const unit = unitSymbol(storedUnit);
+  const unit = unitSymbol(storedUnit, network.unit_symbols);
+  const timeZone = timeZoneOf(network);
   // The last midnight is the coming one.
   const today = Math.floor(wallClock(now(), timeZone) / DAY_MS);
   const dates = Array.from({ length: DAYS + 1 }, (_, day) => (today + day - DAYS + 1) * DAY_MS);

@@ -4,7 +4,7 @@ import { X } from "lucide-preact";
 import { number } from "../lib/format";
 import { Swatch } from "../map/Legend";
 import { SILENT, unitSymbol } from "../map/readings";
-import { timeZoneOf, type Network } from "./api";
+import type { Network } from "./api";
 import { History } from "./History";
 import { describeAge, describeSensor, type Sensors } from "./sensors";
 
@@ -42,13 +42,13 @@ export function SensorDetails({ network, sensors, site, onClose }: DetailsProps)
           <p class="note">
             {value !== null &&
               category !== SILENT &&
-              `${parameter} ${number(value)} ${unitSymbol(unit ?? "")}${calibration ? `, ${calibration}` : ""} · `}
+              `${parameter} ${number(value)} ${unitSymbol(unit ?? "", network.unit_symbols)}${calibration ? `, ${calibration}` : ""} · `}
             last seen {describeAge(sensors, site)}
           </p>
           {category >= 0 && unrated.length > 0 && <p class="note">No usable value of {unrated.join(", ")}.</p>}
         </div>
         {category >= 0 && <p>{network.scale.categories[category]!.advice}</p>}
-        <History key={id} id={id} scale={sensors.scale} timeZone={timeZoneOf(network)} />
+        <History key={id} id={id} scale={sensors.scale} network={network} />
       </div>
     </section>
   );

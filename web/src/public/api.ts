@@ -1,7 +1,7 @@
 // Requests the data of the table whose page this is. The requests carry no token.
 
 import { isTimeZone } from "../lib/time";
-import type { IndexScale } from "../map/readings";
+import type { IndexScale, UnitSymbols } from "../map/readings";
 import type { StreetMap } from "../map/tiles";
 
 export interface PublicSite {
@@ -53,6 +53,7 @@ export interface Network {
   /** False if data may be missing or stale. */
   is_complete: boolean;
   scale: IndexScale;
+  unit_symbols: UnitSymbols;
   sites: PublicSite[];
 }
 

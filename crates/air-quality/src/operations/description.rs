@@ -4,7 +4,10 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 
 use overlay_air_rules::HOUR_S;
 use overlay_air_rules::indices::regulated_unit;
-use overlay_air_rules::silence::AGENCY_STALE_HOURS;
+use overlay_air_rules::names::UNIT_SYMBOLS;
+use overlay_air_rules::silence::{
+    AGENCY_STALE_HOURS, UNRATED_DAY_STALE_S, UNRATED_HOUR_STALE_S, UNRATED_READING_STALE_S,
+};
 use overlay_air_rules::site_status::SiteStatus;
 use overlay_air_rules::units::{Unit, units_of};
 use overlay_cluster::publications::Publication;
@@ -19,6 +22,9 @@ use super::error::Result;
 use super::tables::{Member, Tables};
 use crate::views::health::ALERT_INTERVAL_S;
 use crate::views::sites::CLOCK_LEAD_MAX_S;
+
+/// Sorts the rows that `TABLE_daily` has for one site and day. The map shows the first, with its own index.
+const DAY_ORDER: &str = "complete DESC NULLS LAST, value IS NULL, source, variant NULLS FIRST, monitor_id";
 
 /// The facts about a network that need no query.
 #[derive(Debug, Serialize)]
@@ -92,7 +98,14 @@ pub fn rules() -> Value {
     json!({
         "indices": AirIndex::ALL.map(AirIndex::scale),
         "aqi_units": Vec::from_iter(Parameter::names().filter_map(|name| Some([name, aqi_unit(name)?]))),
+        "unit_symbols": UNIT_SYMBOLS,
         "statuses": statuses,
+        "day_order": DAY_ORDER,
+        "unrated_stale_ms": {
+            "reading": UNRATED_READING_STALE_S * 1000,
+            "hour": UNRATED_HOUR_STALE_S * 1000,
+            "day": UNRATED_DAY_STALE_S * 1000,
+        },
         "fresh_max_ms": i64::from(AGENCY_STALE_HOURS) * HOUR_S * 1000,
         "clock_lead_max_ms": CLOCK_LEAD_MAX_S * 1000,
         "grid_m": Publication::current_or_default(Vec::new(), "").grid_m,

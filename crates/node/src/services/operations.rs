@@ -22,6 +22,7 @@ use overlay_core::pinned_table::PinnedTable;
 use overlay_core::time_zone::TimeZone;
 use overlay_frontend::json_rows;
 use overlay_frontend::networks::{Call, NetworkService, Operation};
+use overlay_frontend::upload::UPLOAD_BYTES_MAX;
 use overlay_transport::cluster_key::ClusterKey;
 use overlay_transport::connector::SharedConnector;
 use overlay_transport::principal::Principal;
@@ -52,6 +53,7 @@ impl NetworkService for NetworkApi {
         let mut rules = description::rules();
         rules["alert_interval_s"] = json!(INTERVAL_S_DEFAULT);
         rules["stale_after_s"] = json!(STALE_AFTER_S_DEFAULT);
+        rules["upload_bytes_max"] = json!(UPLOAD_BYTES_MAX);
         rules
     }
 

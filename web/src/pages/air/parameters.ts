@@ -2,6 +2,7 @@
 // network. Any other table has the columns of its `Source`.
 
 import { read } from "../../api/networks";
+import { rules } from "../../api/rules";
 import { select } from "../../api/select";
 import { identifier, literal } from "../../lib/sql";
 import { unitSymbol } from "../../map/readings";
@@ -62,7 +63,7 @@ export async function loadParameters(source: Source, signal: AbortSignal): Promi
     const { name, unit } = parameter;
     const hasOtherUnits = all.some((other) => other.name === name && other !== parameter);
     const label = hasOtherUnits ? `${name} (${unit || "no unit"})` : name;
-    return { ...parameter, label, storedUnit: unit, unit: unitSymbol(unit) };
+    return { ...parameter, label, storedUnit: unit, unit: unitSymbol(unit, rules.unit_symbols) };
   });
 }
 

@@ -34,12 +34,12 @@ export function isRecent({ sites }: Overview): boolean {
 
 /**
  * Returns the age at which a site counts as silent, unless the user or `TABLE_current` decides. Hourly means are stamped
- * with their start and published late, so they get longer. In some countries, they start at half past.
+ * with their start, which is at half past in some countries.
  */
 export function defaultSilence(source: Source, { sites }: Overview): number {
-  if (source.isDaily) return 3 * DAY_MS;
+  if (source.isDaily) return rules.unrated_stale_ms.day;
   const hourly = sites.filter(({ lastSeen_ms }) => lastSeen_ms % HALF_HOUR_MS === 0);
-  return hourly.length > sites.length / 2 ? 6 * HALF_HOUR_MS : HALF_HOUR_MS;
+  return hourly.length > sites.length / 2 ? rules.unrated_stale_ms.hour : rules.unrated_stale_ms.reading;
 }
 
 /** The present values of the sites. Silent sites have none. */

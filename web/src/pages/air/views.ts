@@ -16,8 +16,6 @@ const HOUR_MS = 3_600_000;
 /** The value, the index and the status of a row of `TABLE_daily`. An incomplete day is not rated on the map. */
 const DAY_READING = `CASE WHEN complete THEN value END AS amount, CASE WHEN complete THEN aqi END AS rating,
   CASE WHEN value IS NULL AND flagged > 0 THEN 'flagged' ELSE 'too few hours' END AS reason`;
-/** Puts first the row that stands for a site's day, if it has several sources, monitors or variants. */
-const DAY_ORDER = `complete DESC NULLS LAST, value IS NULL, source, variant NULLS FIRST, monitor_id`;
 
 /** A reading of the views. If it has no value, `reason` is its status. */
 export interface Checked extends Reading {
@@ -49,7 +47,7 @@ export async function loadChecked(
   } else {
     const end = isFinite(to_ms) ? `AND day < ${date(to_ms, timeZone)}` : "";
     sql = `SELECT DISTINCT ON (site_id, day) day, ${DAY_READING}, ${columns} FROM ${view(selection, "daily")}
-      WHERE ${condition} AND day >= ${date(from_ms, timeZone)} ${end} ORDER BY site_id, day, ${DAY_ORDER}`;
+      WHERE ${condition} AND day >= ${date(from_ms, timeZone)} ${end} ORDER BY site_id, day, ${rules.day_order}`;
   }
   if (source.step === "month") {
     sql = `SELECT date_trunc('month', day::timestamp)::date AS month, ${parameter.is_additive ? "sum(amount)" : meanSql(parameter, "amount")}, NULL::float8, max(reason), site_id,
@@ -93,7 +91,7 @@ export async function loadCurrent(selection: Selection, [age_ms, now_ms]: [numbe
   if (source.isDaily) {
     return load(`SELECT DISTINCT ON (site_id) site_id, ${DAY_READING}, NULL::boolean FROM ${view(selection, "daily")}
       WHERE ${parameter.view_condition} AND day BETWEEN ${date(now_ms - age_ms - DAY_MS, "UTC")} AND ${date(now_ms + DAY_MS, "UTC")}
-      ORDER BY site_id, day DESC, ${DAY_ORDER}`);
+      ORDER BY site_id, day DESC, ${rules.day_order}`);
   }
   // An hour is dated by its start.
   const hours = Math.max(Math.ceil(age_ms / HOUR_MS) + 1, rules.fresh_max_ms / HOUR_MS);
@@ -174,7 +172,7 @@ export async function loadCheckedSite(
     ),
     select(
       `SELECT DISTINCT ON (day) day, value, aqi, complete::int, statistic, time_zone FROM ${view(selection, "daily")}
-      WHERE ${condition} ${dates} ORDER BY day DESC, ${DAY_ORDER} LIMIT ${STEPS_MAX}`,
+      WHERE ${condition} ${dates} ORDER BY day DESC, ${rules.day_order} LIMIT ${STEPS_MAX}`,
       "UTC",
       signal,
       (row) => ({ ...point(row, 1), isIncomplete: !row.number(3), statistic: row.text(4), timeZone: row.text(5) }),

@@ -2,6 +2,7 @@
 
 import { ChartScatter, Copy } from "lucide-preact";
 import { useMemo } from "preact/hooks";
+import { rules } from "../../api/rules";
 import { localTime, timeZone } from "../../api/timeZone";
 import { count, number } from "../../lib/format";
 import { theme } from "../../lib/theme";
@@ -22,7 +23,7 @@ interface ComparisonProps {
 }
 
 export function Comparison({ table, choice, pairs, stored }: ComparisonProps) {
-  const unit = unitSymbol(pairs.unit);
+  const unit = unitSymbol(pairs.unit, rules.unit_symbols);
   const options = useMemo(
     () => ({ scatter: scatterOption(pairs, stored, unit), time: timeOption(pairs.hours, unit, timeZone.value) }),
     [pairs, stored, theme.value, timeZone.value],

@@ -3,6 +3,7 @@
 // Invariant: each value of the chosen columns is a point of its own, or a note says why it is not.
 
 import type { Result } from "../../api/query";
+import { rules } from "../../api/rules";
 import type { ResultColumn } from "../../lib/columns";
 import { capitalize, count, number, sum } from "../../lib/format";
 import { unitSymbol } from "../../map/readings";
@@ -84,7 +85,7 @@ export function chartData(result: Result, isCut: boolean, settings: ChartSetting
   const scattered = type === "scatter" ? series.flatMap(({ points }) => points) : [];
   const covered = scattered.length - new Set(scattered.map(String)).size;
   const empty = series.filter(({ points }) => points.every(([, y]) => Number.isNaN(y))).map(({ name }) => name);
-  const units = textsOf(result, UNIT_COLUMN, rows).map(unitSymbol);
+  const units = textsOf(result, UNIT_COLUMN, rows).map((unit) => unitSymbol(unit, rules.unit_symbols));
   const total = `${isCut ? "more than " : ""}${count(result.rows, "row")}`;
   const mark = type === "bar" ? "bar" : "point";
   const notes = [

@@ -4,6 +4,7 @@ import { SlidersHorizontal, Upload } from "lucide-preact";
 import { useEffect, useRef, useState } from "preact/hooks";
 import { snapshot } from "../../api/cluster";
 import { ApiError, postJson } from "../../api/http";
+import { rules } from "../../api/rules";
 import type { UploadNote, UploadReport } from "../../api/types";
 import { bytes, capitalize, count } from "../../lib/format";
 import { useRequest } from "../../lib/hooks";
@@ -12,8 +13,6 @@ import { Badge, Card, Failure, Loading, Notice, Scroll } from "../../ui/content"
 import { Button, Checkbox, Select } from "../../ui/controls";
 import { report } from "../../ui/toast";
 
-/** The node's limit. */
-const FILE_BYTES_MAX = 2 ** 30;
 const REJECTS_SHOWN_MAX = 5;
 const TYPES = ["BOOLEAN", "BIGINT", "DOUBLE", "VARCHAR", "DATE", "TIMESTAMP"];
 
@@ -305,9 +304,9 @@ function advisedChanges({ options: [name], value }: UploadNote, options: Options
 }
 
 async function upload(file: File, { table, types, ...options }: Options, dry_run: boolean, signal?: AbortSignal) {
-  if (file.size > FILE_BYTES_MAX) {
+  if (file.size > rules.upload_bytes_max) {
     throw new ApiError(
-      `The file has ${bytes(file.size)}, but the limit is ${bytes(FILE_BYTES_MAX)}. Use overlay import.`,
+      `The file has ${bytes(file.size)}, but the limit is ${bytes(rules.upload_bytes_max)}. Use overlay import.`,
     );
   }
   if (!table) throw new ApiError("Enter the name of a table.");

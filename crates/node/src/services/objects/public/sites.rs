@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use overlay_air_quality::monitoring::public_sites::PublicSite;
 use overlay_air_rules::area::is_wide;
+use overlay_air_rules::names::UNIT_SYMBOLS;
 use overlay_air_rules::public_air::{Correction, PublicAir};
 use overlay_air_rules::silence::AGENCY_STALE_HOURS;
 use overlay_cluster::publications::Publication;
@@ -81,6 +82,7 @@ impl SiteList {
             "map": page.map,
             "generated_at": now_ms,
             "fresh_max_ms": FRESH_MS_MAX,
+            "unit_symbols": UNIT_SYMBOLS,
             "grid_m": page.grid_m,
             "index": page.index,
             "scale": page.index.scale(),
