@@ -5,6 +5,7 @@
 //!
 //! Invariant: decoding returns exactly the encoded batch, including its types and dictionaries.
 
+use std::collections::BTreeSet;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
@@ -13,14 +14,17 @@ use arrow::compute::{CastOptions, cast_with_options, concat_batches};
 use arrow::datatypes::{DataType, SchemaRef, TimeUnit};
 use arrow::error::ArrowError;
 use bytes::Bytes;
+use overlay_columnar::ordered;
 use overlay_core::TableSchema;
 use parquet::arrow::ArrowWriter;
 use parquet::arrow::arrow_reader::ParquetRecordBatchReaderBuilder;
 use parquet::arrow::arrow_writer::compute_leaves;
-use parquet::basic::{Compression, ZstdLevel};
+use parquet::basic::{Compression, Encoding, ZstdLevel};
 use parquet::errors::ParquetError;
 use parquet::file::metadata::SortingColumn;
 use parquet::file::properties::WriterProperties;
+use parquet::schema::types::ColumnPath;
+use xxhash_rust::xxh3::xxh3_64;
 
 use crate::rows::concat_rows;
 use crate::schema::{check_file_schema, parquet_schema};
@@ -28,12 +32,16 @@ use crate::string_pages;
 
 /// The number of values passed to a column writer at a time, if the zone size is a multiple of it.
 const WRITE_BATCH_VALUES: usize = 1024;
+/// The most distinct times that get a dictionary. A scan cannot use a larger one, because its indices have 16 bits.
+const DICTIONARY_TIMES_MAX: usize = 1 << 16;
+/// One in this many distinct times is counted, which gives a standard error of 3% at [`DICTIONARY_TIMES_MAX`].
+const SAMPLING_DIVISOR: usize = 64;
 
 /// Encodes a batch as one zstd-compressed row group whose pages end at zone boundaries. The file includes statistics,
 /// the sort order and the Arrow schema, so that dictionary columns are restored as dictionaries.
 pub(crate) fn encode(schema: &TableSchema, batch: &RecordBatch, zone_rows: usize) -> Result<Vec<u8>, ParquetError> {
     let batch = with_types_of(batch, &parquet_schema(schema.arrow()))?;
-    let writer = ArrowWriter::try_new(Vec::new(), batch.schema(), Some(properties(schema, zone_rows)))?;
+    let writer = ArrowWriter::try_new(Vec::new(), batch.schema(), Some(properties(schema, &batch, zone_rows)))?;
     let (mut file, factory) = writer.into_serialized_writer()?;
     if batch.num_rows() == 0 {
         return file.into_inner();
@@ -58,15 +66,36 @@ pub(crate) fn encode(schema: &TableSchema, batch: &RecordBatch, zone_rows: usize
     file.into_inner()
 }
 
-fn properties(schema: &TableSchema, zone_rows: usize) -> WriterProperties {
+fn properties(schema: &TableSchema, batch: &RecordBatch, zone_rows: usize) -> WriterProperties {
     // A page can end only at the end of a write batch.
     let write_batch_size = if zone_rows.is_multiple_of(WRITE_BATCH_VALUES) { WRITE_BATCH_VALUES } else { zone_rows };
-    WriterProperties::builder()
+    let mut builder = WriterProperties::builder()
         .set_compression(Compression::ZSTD(ZstdLevel::default()))
         .set_data_page_row_count_limit(zone_rows)
         .set_write_batch_size(write_batch_size)
-        .set_sorting_columns(sorting_columns(schema))
-        .build()
+        .set_sorting_columns(sorting_columns(schema));
+    if let Some(time) = schema.time_column()
+        && has_many_times(batch.column(time))
+    {
+        // The times of a series ascend in similar steps, so their differences compress far better than they do.
+        let path = ColumnPath::from(schema.columns[time].name.as_str());
+        builder = builder
+            .set_column_dictionary_enabled(path.clone(), false)
+            .set_column_encoding(path, Encoding::DELTA_BINARY_PACKED);
+    }
+    builder.build()
+}
+
+/// Estimates whether a column has more than [`DICTIONARY_TIMES_MAX`] distinct times. It samples them by their hash, so
+/// equal rows always give equal files.
+fn has_many_times(column: &ArrayRef) -> bool {
+    if column.len() <= DICTIONARY_TIMES_MAX {
+        return false;
+    }
+    let Some(times) = ordered::keys(column.as_ref()) else { return false };
+    let hashes = times.values().iter().map(|time| xxh3_64(&time.to_le_bytes()));
+    let sample: BTreeSet<u64> = hashes.filter(|hash| hash.is_multiple_of(SAMPLING_DIVISOR as u64)).collect();
+    sample.len() * SAMPLING_DIVISOR > DICTIONARY_TIMES_MAX
 }
 
 /// Returns the sort order. Parquet refers to leaf columns, which are the table's columns only if none is nested.
@@ -117,9 +146,9 @@ fn decode_batches(file: Bytes) -> Result<RecordBatch, ParquetError> {
 
 #[cfg(test)]
 mod tests {
-    use arrow::array::{DictionaryArray, Int32Array, ListArray, StringArray};
+    use arrow::array::{DictionaryArray, Int32Array, ListArray, StringArray, TimestampMicrosecondArray};
     use arrow::datatypes::Int32Type;
-    use overlay_core::table::{ColumnDef, ColumnRole, TableDefinition};
+    use overlay_core::table::{ColumnDef, ColumnRole, Granularity, TableDefinition};
     use parquet::schema::types::ColumnDescPtr;
 
     use super::*;
@@ -150,12 +179,41 @@ mod tests {
         let schema = TableSchema::new(definition).unwrap();
         let batch = RecordBatch::try_new(Arc::clone(schema.arrow()), columns).unwrap();
         let mut expected = Vec::new();
-        let properties = properties(&schema, zone_rows);
+        let properties = properties(&schema, &batch, zone_rows);
         let mut writer = ArrowWriter::try_new(&mut expected, batch.schema(), Some(properties)).unwrap();
         writer.write(&batch).unwrap();
         let metadata = writer.close().unwrap();
         assert!(encode(&schema, &batch, zone_rows).unwrap() == expected, "{case}");
         metadata.file_metadata().schema_descr().columns().last().unwrap().clone()
+    }
+
+    /// Returns `rows` times that are about two minutes apart, and that repeat after `distinct` rows.
+    fn irregular_times(distinct: usize, rows: usize) -> ArrayRef {
+        let seconds = (0..distinct as u64).map(|step| step * 120 + xxh3_64(&step.to_le_bytes()) % 20);
+        let times: Vec<i64> = seconds.cycle().take(rows).map(|second| second.cast_signed() * 1_000_000).collect();
+        Arc::new(TimestampMicrosecondArray::from(times))
+    }
+
+    #[test]
+    fn times_keep_their_dictionary_up_to_about_the_limit() {
+        let rows = 2 * DICTIONARY_TIMES_MAX;
+        assert!(!has_many_times(&irregular_times(DICTIONARY_TIMES_MAX * 7 / 8, rows)));
+        assert!(has_many_times(&irregular_times(DICTIONARY_TIMES_MAX * 9 / 8, rows)));
+    }
+
+    #[test]
+    fn irregular_times_take_less_than_three_bytes_each() {
+        let rows = 2 * DICTIONARY_TIMES_MAX;
+        let times = irregular_times(rows, rows);
+        let column = ColumnDef::new("time", times.data_type().clone(), ColumnRole::Time);
+        let columns = vec![ColumnDef { nullable: false, ..column }];
+        let definition =
+            TableDefinition { columns, granularity: Some(Granularity::Year), ..TableDefinition::default() };
+        let schema = TableSchema::new(definition).unwrap();
+        let batch = RecordBatch::try_new(Arc::clone(schema.arrow()), vec![times]).unwrap();
+        let file = encode(&schema, &batch, 8192).unwrap();
+        assert!(file.len() < 3 * rows, "{} bytes", file.len());
+        assert_eq!(decode(&schema, file).unwrap(), batch);
     }
 
     #[test]
