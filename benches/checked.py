@@ -1,125 +1,405 @@
 #!/usr/bin/env python3
-"""Compares the checked views with the unchecked ones of an earlier program, on a network of two-channel sensors.
+"""Measures years of checked values and plain aggregates on a network of two-channel sensors.
 
     python3 -m pip install -r benches/requirements.txt
     cargo build --release
-    python3 benches/checked.py --previous PATH
+    python3 benches/checked.py --directory DIR
+    python3 benches/checked.py --directory DIR --sections views small --only ranking
+
+Sections:
+- views: `air_checked` and `air_daily` against the faster of two forms in which DuckDB computes them from the readings.
+  The `exact` form has the same result. The `basic` form checks only completeness and the channels, and is not compared.
+- plain: aggregates of the readings against the faster of DuckDB and ClickHouse, without rollups.
+- small: both kinds with 512 MiB against ample memory, in a cgroup if one can be created. The node is restarted for each
+  statement. The page cache is not dropped.
+- history: the present state, the sites and their health, with five years of readings against one month.
+- cost: the disk space of summaries and, with --previous, the speed of imports and writes.
 
 Method:
-- Each sensor has two channels of PM2.5 and humidity, every 2 minutes until now: 43 million rows at the default size.
-- Each program is one node, which imports the same Parquet file. With --live-hours, the last hours arrive as line protocol
-  instead, in one request for each time. The programs take turns, and round 0 is a warm-up.
-- The previous program reads TABLE_current_aqi and TABLE_hourly, and the current one TABLE_current and TABLE_checked.
-  The present state has all columns of its view. Each round takes another site, so no result comes from the cache.
-- The page is published again before each request, so that its list is computed and not taken from the cache.
-- The node's CPU time is printed beside the elapsed time, because it varies less on a busy machine.
+- `checked_workload.py` has the readings and the statements: 50 million rows at the default size.
+- Overlay is one node without a result cache, queried over HTTP for Arrow while the sensors keep writing. The peers run in
+  process with two threads, on their own tables, sorted by sensor and time. Their statements end before the live rows.
+- The systems take turns, and each round has other dates and sites. Round 0 is a warm-up, whose results are compared.
+- Times are medians in milliseconds, with the minimum and maximum. A speedup is the other time divided by the first.
+- DIR keeps the readings, the peers' tables, the nodes' state and the options of the network. Delete a part to rebuild it.
+- The exit code is 1 if a statement fails or a result differs. Requires Linux.
 """
 
 import argparse
+import bisect
+import contextlib
+import http.client
 import json
-import random
+import os
+import re
+import shutil
 import statistics
+import sys
 import tempfile
+import threading
 import time
-from contextlib import ExitStack
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import duckdb
-from nodes import Cluster, body, spread, timed
+import pyarrow.ipc
+
+from analyst import THREADS, are_equal
+from checked_workload import DAY_S, DECLARE, PLAIN, PRESENT, VIEWS, Network
+from nodes import Cluster, spread, timed
 
 # Importing `nodes` has added `tests/` to the path.
 import influx
+from launcher import wait_until
 
-INTERVAL_S = 120
-ROWS = """
-    SELECT to_timestamp({first_s} + i // {sensors} * {interval_s}) AS time, printf('s%04d', i % {sensors}) AS sensor,
-        45 + i % {sensors} // 50 / 100 AS latitude, -122 + i % {sensors} % 50 / 100 AS longitude,
-        round(12 + 8 * sin(i // {sensors} / 200) + hash(i) % 30 / 10, 1) AS pm25_a,
-        round(pm25_a + hash(i, 1) % 20 / 10, 1) AS pm25_b, round(40 + hash(i, 2) % 300 / 10, 1) AS humidity
-    FROM range({first}, {end}) AS t(i)"""
-LINE = """format('air,sensor={},latitude={},longitude={} pm25_a={},pm25_b={},humidity={} {}',
-    sensor, latitude, longitude, pm25_a, pm25_b, humidity, epoch_ns(time))"""
-DECLARE = "table declare air --site sensor --value pm25_a --value pm25_b --value humidity --latitude latitude --longitude longitude"
-#: The views of the present and of the hours.
-VIEWS = {"previous": ("air_current_aqi", "air_hourly"), "current": ("air_current", "air_checked")}
+SECTIONS = ["views", "plain", "small", "history", "cost"]
+SMALL_MIB = 512
+MONTH_DAYS = 30
+REQUEST_LINES = 5000
+#: Background work begins a few seconds after a change, so a node has settled only if it is idle for this long.
+IDLE_S = 6
+#: `Cluster.query` exits if a statement is rejected. The other errors mean that it was aborted, or that the node died.
+FAILURES = (SystemExit, OSError, http.client.HTTPException)
 
 
-def write_readings(file, arguments):
-    """Writes the rows to import, and returns the requests that have the later ones."""
-    sensors = arguments.sensors
-    steps = arguments.days * 86400 // INTERVAL_S
-    imported = steps - arguments.live_hours * 3600 // INTERVAL_S
-    first_s = int(time.time()) - (steps - 1) * INTERVAL_S
+class Node(Cluster):
+    """One node with the table `air`. `cgroup` is the directory of the cgroup in which it runs."""
 
-    def rows(first, end):
-        return ROWS.format(first_s=first_s, sensors=sensors, interval_s=INTERVAL_S, first=first * sensors, end=end * sensors)
+    def __init__(self, program, directory=None, cgroup=None, **variables):
+        super().__init__(None, program, directory, timeout=None, **variables)
+        self.cgroup = cgroup
 
-    db = duckdb.connect()
-    db.execute(f"SET enable_progress_bar = false; COPY ({rows(0, imported)}) TO '{file}'")
-    requests = db.sql(f"SELECT string_agg({LINE}, chr(10)) FROM ({rows(imported, steps)}) GROUP BY time ORDER BY time")
-    print(f"{steps * sensors:,} rows; seed {arguments.seed}", flush=True)
-    return [lines.encode() for (lines,) in requests.fetchall()]
+    def start(self, *words, **options):
+        if self.cgroup and words[0] == "up":
+            options["preexec_fn"] = lambda: (self.cgroup / "cgroup.procs").write_text(str(os.getpid()))
+        return super().start(*words, **options)
+
+    def import_readings(self, file):
+        self.run("import", file, "--table", "air", "--key", "sensor,time")
+        self.run(*DECLARE.split())
+
+    def write(self, lines):
+        headers = {"Authorization": f"Token {(self.dir / '.overlay/cluster.key').read_text().strip()}"}
+        url = f"http://{self.address}/write?db={influx.DATABASE}&precision=s"
+        for first in range(0, len(lines), REQUEST_LINES):
+            status, response = influx.post(url, "\n".join(lines[first : first + REQUEST_LINES]).encode(), headers)
+            if status != 204:
+                sys.exit(f"a write failed: {status} {response}")
+
+    def wait_until_settled(self):
+        """Waits until compaction has ended and the node uses less than 5% of a core."""
+        while True:
+            self.wait_until_compacted()
+            before = self.cpu_s()
+            time.sleep(IDLE_S)
+            if self.cpu_s() - before < 0.05 * IDLE_S:
+                return
+
+    @contextlib.contextmanager
+    def live(self, network, settle=True):
+        """Runs the node, writes the readings that it has missed, and then writes each reading when it is due."""
+        marker = self.dir / "written_until"
+        times, lines = network.lines(int(marker.read_text()), int(time.time()) + DAY_S // 4)
+        stop = threading.Event()
+
+        def write_due():
+            now_s = int(time.time())
+            due = bisect.bisect_left(times, now_s)
+            self.write(lines[:due])
+            del times[:due], lines[:due]
+            marker.write_text(str(now_s))
+
+        def keep_writing():
+            while not stop.wait(1):
+                write_due()
+
+        with self, ThreadPoolExecutor() as pool:
+            write_due()
+            if settle:
+                self.wait_until_settled()
+            writer = pool.submit(keep_writing)
+            try:
+                yield self
+            finally:
+                stop.set()
+            writer.result()
 
 
-def measure(node, views, site, title, arguments):
-    """Returns the seconds of each task by each clock, and checks that its result is complete."""
-    present, hours = views
-    seconds = {}
+class Data:
+    """The files of a network. Each is built when it is first needed."""
 
-    def run(task, call):
-        before = node.cpu_s()
-        seconds[task, "elapsed"], result = timed(call)
-        seconds[task, "CPU"] = node.cpu_s() - before
-        return result
+    def __init__(self, directory, arguments):
+        self.directory = directory
+        self.program = arguments.overlay
+        file = directory / "network.json"
+        if not file.exists():
+            options = {name: getattr(arguments, name) for name in ("sensors", "days", "india")}
+            file.write_text(json.dumps(options | {"end_s": int(time.time())}))
+        self.network = Network(**json.loads(file.read_text()))
 
-    rows = run("the present state", lambda: node.table(f"SELECT * FROM {present}"))
-    assert len(rows["aqi"].drop_null()) == arguments.sensors, f"{present} lacks sensors"
-    node.run("publish", "air", "--title", title)
-    page = run("the public list", lambda: body(f"http://{node.address}/api/v1/public/air"))
-    assert sum(site["aqi"] is not None for site in json.loads(page)["sites"]) == arguments.sensors, "the page lacks sensors"
-    rows = run("one site's hours", lambda: node.table(f"SELECT * FROM {hours} WHERE site_id = '{site}' AND parameter = 'PM2.5'"))
-    assert len(rows["value"].drop_null()) >= 24 * arguments.days - 1, f"{hours} lacks hours"
-    return seconds
+    def keep(self, name, build):
+        """Returns the subdirectory `name`, which `build` fills unless an earlier run has completed it."""
+        path = self.directory / name
+        if not (path / "complete").exists():
+            shutil.rmtree(path, ignore_errors=True)
+            path.mkdir()
+            seconds, _ = timed(lambda: build(path))
+            (path / "complete").touch()
+            print(f"Built {name} in {seconds:.0f} s", flush=True)
+        return path
+
+    def parquet(self, days):
+        return self.keep_parquet(f"parquet-{days}", self.network.history(days))
+
+    def keep_parquet(self, name, rows):
+        def build(path):
+            duckdb.sql(f"COPY (SELECT * REPLACE (to_timestamp(time) AS time) FROM ({rows})) TO '{path}/air.parquet'")
+
+        return self.keep(name, build) / "air.parquet"
+
+    def node(self, days, **options):
+        def build(path):
+            with Node(self.program, path) as node:
+                node.import_readings(self.parquet(days))
+                for sql in self.network.rules("TIMESTAMPTZ"):
+                    node.run("sql", sql)
+                node.wait_until_settled()
+            (path / "written_until").write_text(str(self.network.end_s))
+
+        return Node(self.program, self.keep(f"node-{days}", build), **options)
+
+    def open_duckdb(self, stack):
+        """Stores times without a zone, for which DuckDB's date functions are faster."""
+
+        def build(path):
+            with duckdb.connect(path / "peer.duckdb") as database:
+                for sensor in range(self.network.sensors):
+                    rows = self.network.history(self.network.days, sensor)
+                    command = "INSERT INTO air" if sensor else "CREATE TABLE air AS"
+                    database.execute(f"{command} SELECT * REPLACE (epoch_ms(time * 1000) AS time) FROM ({rows})")
+                database.execute(";".join(self.network.rules("TIMESTAMP")))
+
+        database = stack.enter_context(duckdb.connect(self.keep("duckdb", build) / "peer.duckdb", read_only=True))
+        database.execute(f"SET threads = {THREADS}; SET enable_progress_bar = false")
+        return lambda sql: database.sql(sql).to_arrow_table()
+
+    def open_clickhouse(self, stack):
+        from chdb.session import Session
+
+        def build(path):
+            with Session(str(path)) as session:
+                columns = "time DateTime('UTC'), sensor LowCardinality(String), pm25_a Float64, pm25_b Float64, humidity Float64"
+                session.query(f"CREATE TABLE air ({columns}) ENGINE = MergeTree ORDER BY (sensor, time)")
+                session.query(f"INSERT INTO air SELECT time, sensor, pm25_a, pm25_b, humidity FROM file('{self.parquet(self.network.days)}')")
+                # Otherwise, background merges would compete with the queries.
+                session.query("OPTIMIZE TABLE air FINAL")
+
+        session = stack.enter_context(Session(str(self.keep("clickhouse", build))))
+        session.query(f"SET max_threads = {THREADS}, output_format_arrow_compression_method = 'none'")
+        return lambda sql: pyarrow.ipc.open_stream(session.query(sql, "ArrowStream").bytes()).read_all()
+
+
+class Benchmark:
+    """Runs the sections, and records their failures."""
+
+    def __init__(self, data, arguments):
+        self.data = data
+        self.network = data.network
+        self.arguments = arguments
+        self.failures = []
+        #: Overlay's times and first result with ample memory, by statement.
+        self.ample = {}
+
+    def select(self, statements):
+        return [name for name in statements if re.search(self.arguments.only, name)]
+
+    def measure(self, name, systems):
+        """Returns each system's milliseconds in all rounds, and its result in round 0."""
+        times = {system: [] for system in systems}
+        results = {}
+        for number in range(self.arguments.rounds + 1):
+            for system, run in systems.items():
+                sql = self.network.statement(name, system, number, self.arguments.seed)
+                if self.arguments.verbose and number == 0:
+                    print(f"-- {system}\n{sql}")
+                seconds, result = timed(lambda: run(sql))
+                times[system].append(seconds * 1e3)
+                results.setdefault(system, result)
+        return times, results
+
+    def check(self, name, result, expected):
+        if not result.num_rows or not are_equal(result, expected):
+            self.failures.append(f"{name}: the results are empty or differ ({result.num_rows} and {expected.num_rows} rows)")
+
+    def compare(self, title, statements, systems):
+        """Prints the speedups of the first system over the fastest of the others."""
+        print_header(title, systems)
+        speedups = {}
+        for name in self.select(statements):
+            times, results = self.measure(name, systems)
+            speedups[name] = print_times(name, [values[1:] for values in times.values()])
+            if "Overlay" in systems:
+                result = results.pop("Overlay")
+                self.ample[name] = times["Overlay"], result
+                results.pop("DuckDB, basic", None)
+                for peer, expected in results.items():
+                    self.check(f"{name}, {peer}", result, expected)
+        print_summary("Speedup", speedups)
+
+    def run_ample(self, sections):
+        """Runs the sections `views` and `plain`, and measures the baseline of `small`."""
+        with contextlib.ExitStack() as stack:
+            peers = {}
+            if sections & {"views", "plain"}:
+                peers["DuckDB"] = self.data.open_duckdb(stack)
+            if "plain" in sections:
+                peers["ClickHouse"] = self.data.open_clickhouse(stack)
+            node = stack.enter_context(self.data.node(self.network.days).live(self.network))
+            overlay = {"Overlay": node.table}
+            if "views" in sections:
+                self.compare("Views", VIEWS, overlay | {f"DuckDB, {form}": peers["DuckDB"] for form in self.arguments.duckdb})
+            if "plain" in sections:
+                self.compare("Plain aggregates", PLAIN, overlay | peers)
+            for name in self.select(VIEWS | PLAIN):
+                if "small" in sections and name not in self.ample:
+                    times, results = self.measure(name, overlay)
+                    self.ample[name] = times["Overlay"], results["Overlay"]
+
+    def run_small(self):
+        first = {}
+        later = {}
+        with memory_cgroup(SMALL_MIB << 20) as cgroup:
+            node = self.data.node(self.network.days, cgroup=cgroup, OVERLAY_MEMORY=f"{SMALL_MIB}MiB")
+            print_header(f"{SMALL_MIB} MiB, {'in' if cgroup else 'without'} a cgroup", ["later runs", "ample memory"])
+            for name, (ample, expected) in self.ample.items():
+                try:
+                    with node.live(self.network, settle=False):
+                        times, results = self.measure(name, {"Overlay": node.table})
+                        peak_mib = node.resident("VmHWM") >> 20
+                except FAILURES as error:
+                    self.failures.append(f"{name}, {SMALL_MIB} MiB: {error}")
+                    print_row(name, ["failed"])
+                    continue
+                self.check(f"{name}, {SMALL_MIB} MiB", results["Overlay"], expected)
+                first_ms, *later_ms = times["Overlay"]
+                first[name] = statistics.median(ample[1:]) / first_ms
+                note = f"  first run {first_ms:.0f} ms, {first[name]:.2f}x; peak {peak_mib} MiB"
+                later[name] = print_times(name, [later_ms, ample[1:]], note)
+        print_summary("First runs", first)
+        print_summary("Later runs", later)
+
+    def run_history(self):
+        nodes = {f"{days} days": self.data.node(days) for days in (self.arguments.history_days, MONTH_DAYS)}
+        with contextlib.ExitStack() as stack:
+            self.compare("History", PRESENT, {name: stack.enter_context(node.live(self.network)).table for name, node in nodes.items()})
+
+    def run_cost(self):
+        with self.data.node(self.network.days) as node:
+            node.wait_until_settled()
+        summaries = [file.stat().st_size for file in node.dir.rglob("*.summary")]
+        partitions = [file.stat().st_size for file in node.dir.rglob("*.parquet")]
+        print(f"\n{len(partitions)} Parquet files, including replaced ones that await deletion: {sum(partitions) / 1e6:.1f} MB")
+        print(f"{len(summaries)} summaries: {sum(summaries) / 1e6:.1f} MB, {sum(summaries) / sum(partitions):.1%} more")
+        if not self.arguments.previous:
+            return
+        week_start_s = self.network.start_s(7)
+        file = self.data.keep_parquet("parquet-cost", self.network.readings(week_start_s - MONTH_DAYS * DAY_S, week_start_s))
+        _, lines = self.network.lines(week_start_s, self.network.start_s(0))
+        times = {task: ([], []) for task in ("importing a month", "writing a week", "the node's CPU time until idle")}
+        for _ in range(self.arguments.rounds):
+            for index, program in enumerate([self.arguments.overlay, self.arguments.previous]):
+                with Node(program) as node:
+                    import_s, _ = timed(lambda: node.import_readings(file))
+                    write_s, _ = timed(lambda: node.write(lines))
+                    node.wait_until_settled()
+                    for task, seconds in zip(times, [import_s, write_s, node.cpu_s()]):
+                        times[task][index].append(seconds * 1e3)
+        print_header("Cost", ["Overlay", "the previous build"])
+        for task, values in times.items():
+            print_times(task, values)
+
+
+@contextlib.contextmanager
+def memory_cgroup(bytes_max):
+    """Yields the directory of a new cgroup of version 1 or 2, or `None` if this user cannot create one."""
+    for root, limit in [("/sys/fs/cgroup/memory", "memory.limit_in_bytes"), ("/sys/fs/cgroup", "memory.max")]:
+        if not os.access(f"{root}/cgroup.procs", os.W_OK):
+            continue
+        group = Path(root, f"overlay-bench-{os.getpid()}")
+        group.mkdir()
+        try:
+            if (group / limit).exists():
+                (group / limit).write_text(str(bytes_max))
+                yield group
+                return
+        finally:
+            wait_until(lambda: not (group / "cgroup.procs").read_text())
+            group.rmdir()
+    yield None
+
+
+def print_header(title, systems):
+    print()
+    print_row(title, systems)
+
+
+def print_row(name, cells, note=""):
+    print(f"{name:36}{''.join(f'{cell:>32}' for cell in cells)}{note}", flush=True)
+
+
+def print_times(name, times, note=""):
+    """Prints a list of times for each system, and returns the speedup of the first over the fastest of the others."""
+    first, *others = map(statistics.median, times)
+    speedup = min(others) / first
+    print_row(name, map(spread, times), f"{speedup:8.2f}x{note}")
+    return speedup
+
+
+def print_summary(title, speedups):
+    if speedups:
+        worst = min(speedups, key=speedups.get)
+        print(f"{title}: geometric mean {statistics.geometric_mean(speedups.values()):.2f}x, worst {speedups[worst]:.2f}x ({worst})")
 
 
 def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--overlay", default="target/release/overlay", help="the current program; empty to omit it")
-    parser.add_argument("--previous", metavar="PATH", help="a program that has TABLE_current_aqi")
-    parser.add_argument("--sensors", type=int, default=2000)
-    parser.add_argument("--days", type=int, default=30)
-    parser.add_argument("--live-hours", type=int, default=0)
-    parser.add_argument("--correction", action="store_true", help="let the current program apply EPA's correction")
-    parser.add_argument("--rounds", type=int, default=9)
-    parser.add_argument("--seed", type=int, default=1)
+    parser.add_argument("--overlay", default="target/release/overlay")
+    parser.add_argument("--previous", metavar="PATH", help="another build, for the section `cost`")
+    parser.add_argument("--directory", type=Path, help="keeps all data for later runs [default: a temporary one]")
+    parser.add_argument("--sections", nargs="+", choices=SECTIONS, default=SECTIONS)
+    parser.add_argument("--duckdb", nargs="+", choices=["exact", "basic"], default=["exact", "basic"], help="its forms of the views")
+    parser.add_argument("--only", default="", metavar="REGEX", help="run only the statements whose names match")
+    parser.add_argument("--rounds", type=int, default=5)
+    parser.add_argument("--seed", type=int, default=1, help="selects the sites of the statements")
+    parser.add_argument("--verbose", action="store_true", help="print the statements")
+    parser.add_argument("--history-days", type=int, default=1826)
+    network = parser.add_argument_group("the network, unless the directory has one")
+    network.add_argument("--sensors", type=int, default=100)
+    network.add_argument("--days", type=int, default=730)
+    network.add_argument("--india", action="store_true", help="use a time zone with half hours instead of Oregon's")
     arguments = parser.parse_args()
-    programs = {"previous": arguments.previous, "current": arguments.overlay}
-    generator = random.Random(arguments.seed)
-    milliseconds = {}
-    with ExitStack() as stack:
-        file = Path(stack.enter_context(tempfile.TemporaryDirectory()), "air.parquet")
-        requests = write_readings(file, arguments)
-        nodes = {name: stack.enter_context(Cluster(program=program)) for name, program in programs.items() if program}
-        for name, node in nodes.items():
-            node.run("import", file, *(["--key", "sensor,time"] if requests else []))
-            node.run(*DECLARE.split(), *(["--correction", "epa"] if arguments.correction and name == "current" else []))
-            headers = {"Authorization": f"Token {(node.dir / '.overlay/cluster.key').read_text().strip()}"}
-            for lines in requests:
-                status, response = influx.post(f"http://{node.address}/write?db={influx.DATABASE}", lines, headers)
-                assert status == 204, response
-            node.wait_until_compacted()
-        for node in nodes.values():
-            node.wait_until_loaded()
-        for number, sensor in enumerate(generator.sample(range(arguments.sensors), arguments.rounds + 1)):
-            site = f"s{sensor:04}"
-            for name, node in nodes.items():
-                for task, seconds in measure(node, VIEWS[name], site, f"Round {number}", arguments).items():
-                    milliseconds.setdefault(task, {}).setdefault(name, []).append(seconds * 1e3)
-    for (task, clock), times in milliseconds.items():
-        medians = [statistics.median(values[1:]) for values in times.values()]
-        for (name, values), median in zip(times.items(), medians):
-            print(f"{task:20}{clock:9}{name:10}{spread(values[1:]):>32} ms {median / medians[0]:5.2f}x")
+    sections = set(arguments.sections)
+    # `are_equal` reads DuckDB's times as local ones.
+    os.environ["TZ"] = "UTC"
+    time.tzset()
+    duckdb.sql("SET enable_progress_bar = false")
+    with tempfile.TemporaryDirectory() as temporary:
+        directory = Path(arguments.directory or temporary).resolve()
+        directory.mkdir(parents=True, exist_ok=True)
+        benchmark = Benchmark(Data(directory, arguments), arguments)
+        print(f"{benchmark.network}; seed {arguments.seed}", flush=True)
+        if sections & {"views", "plain", "small"}:
+            benchmark.run_ample(sections)
+        if "small" in sections:
+            benchmark.run_small()
+        if "history" in sections:
+            benchmark.run_history()
+        if "cost" in sections:
+            benchmark.run_cost()
+    for failure in benchmark.failures:
+        print(f"FAILED {failure}")
+    return 1 if benchmark.failures else 0
 
 
 if __name__ == "__main__":
-    main()
+    sys.exit(main())
