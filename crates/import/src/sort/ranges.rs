@@ -2,7 +2,8 @@
 //!
 //! A *bucket* is the unit of the external sort. Neighbouring small ranges share one, so the number of buckets depends on
 //! the size of the input and not on the number of partitions. A range that exceeds the limits of a partition has
-//! several buckets if the table has a key; otherwise its one bucket is cut when it is written.
+//! several buckets if the table has a key; otherwise its one bucket is cut when it is written. Several buckets
+//! take consecutive hours if those are small, so that the rows of a series and hour stay together.
 
 use std::collections::BTreeMap;
 use std::ops::{AddAssign, Range};
@@ -10,7 +11,7 @@ use std::sync::Arc;
 
 use arrow::array::{Array, ArrayRef};
 use arrow::datatypes::DataType;
-use arrow::row::{RowConverter, SortField};
+use arrow::row::{RowConverter, Rows, SortField};
 use overlay_core::memory::scaled_partition;
 use overlay_core::table::Granularity;
 use overlay_storage::{PARTITION_BYTES_MAX, PARTITION_ROWS_MAX};
@@ -33,6 +34,9 @@ const RANGES_MAX: usize = 100_000;
 
 /// The number of buckets that small ranges are spread over, unless they would become too small or too large.
 const SHARED_BUCKETS: f64 = 64.0;
+
+/// The most [load](Size::load) of an hour with which its range is divided by time. Otherwise keys are hashed.
+const HOUR_LOAD_MAX: f64 = 0.1;
 
 /// An amount of rows.
 #[derive(Debug, Clone, Copy, Default)]
@@ -75,6 +79,8 @@ pub struct Ranges {
     /// The start of each range in Unix seconds, ascending.
     starts: Vec<i64>,
     buckets: Vec<Range<u32>>,
+    /// For each range that is divided by time, the starts of its buckets after the first, in Unix seconds.
+    cuts: Vec<Option<Vec<i64>>>,
     /// The range with the most rows.
     largest: usize,
 }
@@ -102,10 +108,15 @@ impl Ranges {
         let mut choices: Vec<_> = Granularity::ALL.into_iter().filter(|choice| *choice >= finest).collect();
         choices.truncate(if stated.is_some() { 1 } else { choices.len() });
         let mut histogram = Histogram::new();
+        let mut by_hour = Some(Histogram::new());
         let job_plan = Arc::clone(plan);
         let settings = Arc::clone(settings);
         let job = move |slice: Slice| hours(&slice.load()?, &job_plan, &settings);
-        map_in_order(options, staged.slices(1), job, |hours| {
+        map_in_order(options, staged.slices(1), job, |hours: Vec<(i64, Size)>| {
+            if let Some(by_hour) = &mut by_hour {
+                add_to(by_hour, hours.iter().copied(), Granularity::Hour);
+            }
+            by_hour.take_if(|hours| hours.len() > RANGES_MAX);
             add_to(&mut histogram, hours, choices[0]);
             while histogram.len() > RANGES_MAX {
                 let too_fine = choices.remove(0);
@@ -118,7 +129,14 @@ impl Ranges {
             Ok(())
         })?;
         let granularity = best_granularity(&histogram, &choices);
-        Ok(Ranges::new(&coarsened(&histogram, granularity), plan.time.map(|_| granularity), plan))
+        let mut ranges = Ranges::new(&coarsened(&histogram, granularity), plan.time.map(|_| granularity), plan);
+        if let Some(by_hour) = &by_hour {
+            for (range, start) in ranges.starts.iter().enumerate() {
+                let end = ranges.starts.get(range + 1).copied().unwrap_or(i64::MAX);
+                ranges.cuts[range] = cuts(by_hour, *start..end, ranges.buckets[range].len());
+            }
+        }
+        Ok(ranges)
     }
 
     fn new(histogram: &Histogram, granularity: Option<Granularity>, plan: &Plan) -> Ranges {
@@ -150,6 +168,7 @@ impl Ranges {
                 .collect(),
             starts: histogram.keys().copied().collect(),
             buckets,
+            cuts: vec![None; histogram.len()],
             largest: histogram.values().enumerate().max_by_key(|(_, size)| size.rows).map_or(0, |(range, _)| range),
         }
     }
@@ -181,14 +200,47 @@ impl Ranges {
         if choices().all(|buckets| buckets.len() == 1) {
             return Ok(choices().map(|buckets| buckets.start).collect());
         }
+        let times = self.time.map_or_else(|| vec![0; ranges.len()], |time| seconds(&columns[time]));
+        let mut keys = None;
+        let mut chosen = Vec::with_capacity(ranges.len());
+        for (row, (range, buckets)) in ranges.iter().zip(choices()).enumerate() {
+            let offset = match &self.cuts[*range as usize] {
+                Some(cuts) => cuts.partition_point(|cut| *cut <= times[row]) as u64,
+                None => {
+                    let keys = match &keys {
+                        Some(keys) => keys,
+                        None => keys.insert(self.keys(columns)?),
+                    };
+                    xxh3_64(Rows::row(keys, row).data()) % buckets.len() as u64
+                }
+            };
+            chosen.push(buckets.start + offset as u32);
+        }
+        Ok(chosen)
+    }
+
+    fn keys(&self, columns: &[ArrayRef]) -> Result<Rows, Error> {
         let keys: Vec<ArrayRef> = self.hashed.iter().map(|column| Arc::clone(&columns[*column])).collect();
         let converter = RowConverter::new(keys.iter().map(|key| SortField::new(key.data_type().clone())).collect())?;
-        let keys = converter.convert_columns(&keys)?;
-        let buckets = choices()
-            .zip(&keys)
-            .map(|(buckets, key)| buckets.start + (xxh3_64(key.data()) % buckets.len() as u64) as u32);
-        Ok(buckets.collect())
+        Ok(converter.convert_columns(&keys)?)
     }
+}
+
+/// Returns the hours at which `times` are cut into `parts` of about equal load, or `None` if an hour is too large.
+fn cuts(by_hour: &Histogram, times: Range<i64>, parts: usize) -> Option<Vec<i64>> {
+    let total: f64 = by_hour.range(times.clone()).map(|(_, size)| size.load()).sum();
+    let mut cuts = Vec::new();
+    let mut load = 0.0;
+    for (hour, size) in by_hour.range(times) {
+        if size.load() > HOUR_LOAD_MAX {
+            return None;
+        }
+        if cuts.len() + 1 < parts && load * parts as f64 >= total * (cuts.len() + 1) as f64 {
+            cuts.push(*hour);
+        }
+        load += size.load();
+    }
+    Some(cuts)
 }
 
 /// Returns the sizes of a block's rows by the start of their hour.
@@ -246,4 +298,18 @@ fn best_granularity(histogram: &Histogram, choices: &[Granularity]) -> Granulari
     };
     // Of equal choices the finest wins: if one day fills a partition, so will the next.
     choices.iter().copied().min_by(|a, b| distance(a).total_cmp(&distance(b))).unwrap_or(choices[0])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_range_is_cut_by_time_unless_an_hour_is_too_large() {
+        let mut by_hour = Histogram::from_iter((0..40).map(|hour| (hour, Size { rows: 100_000, bytes: 0 })));
+        assert_eq!(cuts(&by_hour, 5..36, 3), Some(vec![16, 26]));
+        by_hour.insert(35, Size { rows: 100_001, bytes: 0 });
+        assert_eq!(cuts(&by_hour, 5..36, 3), None);
+        assert_eq!(cuts(&by_hour, 5..35, 1), Some(Vec::new()));
+    }
 }
