@@ -15,6 +15,7 @@
 //! - [`air_index`]: the indices that an operator can choose, with their categories.
 //! - [`stats`], [`row_counts`]: partition statistics and the row counts of writes.
 //! - [`date_summary`], [`plural`], [`suggestion`]: helpers for formatting messages.
+//! - [`second_set`]: the times of the readings in a summary.
 //! - [`lengths`]: checked integer narrowing.
 //! - [`memory`]: scales buffers to the memory of the process. It is the only state in this crate.
 //!
@@ -50,6 +51,7 @@ pub mod pinned_table;
 pub mod plural;
 pub mod readings;
 pub mod row_counts;
+pub mod second_set;
 pub mod site_edits;
 pub mod stats;
 pub mod suggestion;

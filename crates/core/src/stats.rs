@@ -109,6 +109,7 @@ impl PartitionStats {
 }
 
 /// Converts the value of a timestamp or date column to Unix seconds, rounding down.
+#[inline]
 pub fn unix_seconds(value: i64, data_type: &DataType) -> i64 {
     match data_type {
         DataType::Date32 => value.saturating_mul(86_400),

@@ -10,8 +10,10 @@
 //! - A [`lookup`] lets a predicate or an aggregate read a small table.
 //! - [`wire_predicate`] serializes arbitrary predicates.
 //! - [`aggregation`] defines and merges the partial aggregates that scanning nodes return instead of rows.
+//! - [`segment`] defines the statistics of series and hours that they can return instead.
 //! - [`message`] defines the scan requests and responses that nodes exchange.
 //! - [`storage`] stores partitions in memory or on disk, divided into zones, with zone maps and an index.
+//! - [`summary`] keeps those statistics for each partition.
 //! - [`scan`] evaluates scans on local zones as many small jobs on a caller-supplied executor.
 //! - [`exchange`] transfers rows from other nodes: the leaf reader, the relay on each hop, and zone deduplication.
 //! - [`execution`] has the leaf operator, through which all plans read tables. It runs plans in fair time slices and
@@ -51,6 +53,8 @@ pub mod lookup;
 pub mod message;
 pub mod range_predicate;
 pub mod scan;
+pub mod segment;
 pub mod series;
 pub mod storage;
+pub mod summary;
 pub mod wire_predicate;

@@ -18,6 +18,7 @@ use overlay_core::{NodeId, NodeInstance, PartitionId, TableSchema, Team};
 use overlay_scheduler::share::{Flow, Share};
 
 use crate::aggregation::PartialAggregate;
+use crate::segment::SegmentStage;
 use crate::wire_predicate::WirePredicate;
 
 /// The access methods that a scan may use. All of them return the same rows.
@@ -26,7 +27,7 @@ pub enum ScanPath {
     /// Use the fastest method: zone maps, the count index, direct comparisons or DataFusion.
     #[default]
     Any,
-    /// Do not use the count index. Every zone that its zone map cannot decide is read.
+    /// Do not aggregate from indexes or summaries. Every zone that its zone map cannot decide is read.
     NoIndex,
     /// Use only DataFusion's evaluation and pruning. The other methods are tested against this one.
     Reference,
@@ -112,6 +113,8 @@ pub enum PartialStage {
     Aggregate(PartialAggregate),
     /// Returns only the first rows in a sort order.
     Top(TopRows),
+    /// Returns one row per segment.
+    Segments(Box<SegmentStage>),
 }
 
 /// A top-k stage: the first `count` rows of each zone in sort order. Ties are broken arbitrarily.
@@ -170,7 +173,7 @@ pub struct ZoneResult {
     pub partition: PartitionId,
     pub zone: u32,
     /// The number of zones after `zone` that this result also stands for. None of them has a matching row, unless the
-    /// payload has their states. `rows_scanned` includes their rows. It is 0 in results for other nodes.
+    /// payload has their output. `rows_scanned` includes their rows. It is 0 in results for other nodes.
     pub following_zones: u32,
     /// The number of zones in the partition, at least 1.
     pub zone_count: u32,

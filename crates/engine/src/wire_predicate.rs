@@ -39,6 +39,8 @@ pub struct WirePredicate {
     sent: Option<Arc<Representations>>,
     /// Further conditions that only save work, and are not serialized.
     local: Vec<Arc<dyn PhysicalExpr>>,
+    /// If present, this node may skip the zones in which no row matches one of these. They are not serialized either.
+    pub(crate) needed_ranges: Option<Arc<[RangePredicate]>>,
 }
 
 /// The planned and encoded representations of a predicate. At least one is present.
@@ -57,7 +59,7 @@ impl WirePredicate {
             Some(_) => Representations { planned: Some(Arc::clone(predicate)), encoded: OnceLock::new() },
             None => Representations { planned: None, encoded: encode(predicate)?.into() },
         };
-        Ok(WirePredicate { sent: Some(Arc::new(representations)), local: Vec::new() })
+        Ok(WirePredicate { sent: Some(Arc::new(representations)), ..WirePredicate::default() })
     }
 
     /// Adds conditions that only this node evaluates. The reader must be indifferent to the rows that they exclude.
@@ -65,15 +67,15 @@ impl WirePredicate {
         WirePredicate { local, ..self }
     }
 
-    /// Returns whether there are conditions that [`Self::encoded`] omits.
-    pub fn has_local_conditions(&self) -> bool {
-        !self.local.is_empty()
+    /// States that the reader is indifferent to the rows that match none of `needed_ranges`.
+    pub(crate) fn with_needed_ranges(self, needed_ranges: Option<Arc<[RangePredicate]>>) -> WirePredicate {
+        WirePredicate { needed_ranges, ..self }
     }
 
     /// Wraps a received predicate. Empty `bytes` mean that there is no predicate.
     pub fn from_bytes(bytes: Vec<u8>) -> WirePredicate {
         let sent = (!bytes.is_empty()).then(|| Arc::new(Representations { planned: None, encoded: bytes.into() }));
-        WirePredicate { sent, local: Vec::new() }
+        WirePredicate { sent, ..WirePredicate::default() }
     }
 
     /// Returns the protobuf encoding, computing it on first use.

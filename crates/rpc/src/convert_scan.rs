@@ -18,6 +18,9 @@ use overlay_engine::message::{
     BranchFailure, ColumnOrder, PartialStage, ScanMessage, ScanPath, ScanRequest, TopRows, ZoneAccess, ZonePayload,
     ZoneResult, ZoneScan,
 };
+use overlay_engine::segment::{
+    Boundaries, HOUR_S, Measure, Resolution, SegmentStage, SeriesBoundaries, Statistic, ValueBoundaries,
+};
 use overlay_engine::wire_predicate::WirePredicate;
 use overlay_scheduler::meter::Usage;
 use overlay_scheduler::share::{Flow, Share};
@@ -67,6 +70,7 @@ pub fn zone_scan_to_wire(scan: &ZoneScan) -> datafusion::error::Result<wire::Sca
 fn stage_to_wire(stage: &PartialStage) -> Stage {
     match stage {
         PartialStage::Aggregate(aggregate) => Stage::Aggregate(aggregate_to_wire(aggregate)),
+        PartialStage::Segments(stage) => Stage::Segments(segments_to_wire(stage)),
         PartialStage::Top(TopRows { count, order }) => {
             let order = order.iter().map(|ColumnOrder { column, descending, nulls_first }| wire::ColumnOrder {
                 column: to_u32(*column),
@@ -81,6 +85,7 @@ fn stage_to_wire(stage: &PartialStage) -> Stage {
 fn stage_from_wire(stage: Stage) -> Result<PartialStage, Failure> {
     Ok(match stage {
         Stage::Aggregate(aggregate) => PartialStage::Aggregate(aggregate_from_wire(aggregate)?),
+        Stage::Segments(stage) => PartialStage::Segments(Box::new(segments_from_wire(stage)?)),
         Stage::Top(wire::TopRows { count, order }) => {
             let order = order.into_iter().map(|wire::ColumnOrder { column, descending, nulls_first }| ColumnOrder {
                 column: column as usize,
@@ -113,6 +118,77 @@ fn aggregate_from_wire(aggregate: wire::PartialAggregate) -> Result<PartialAggre
         keys: aggregate.keys.into_iter().map(WireExpression).collect(),
         extra_keys: aggregate.further_keys as usize,
         states: aggregate.states.into_iter().map(state).collect::<Result<_, Failure>>()?,
+    })
+}
+
+fn segments_to_wire(SegmentStage { resolution, statistics, boundaries }: &SegmentStage) -> wire::SegmentStage {
+    let Boundaries { constants, values, single_rows, common, tag, by_tag, are_recurring } = boundaries;
+    let statistics = statistics.iter().map(|Statistic { column, measure }| wire::Statistic {
+        column: to_u32(*column),
+        measure: wire_code(&MEASURES, measure),
+    });
+    let values = values.iter().map(|(column, ValueBoundaries { thresholds, separates_nulls })| {
+        let thresholds = thresholds.iter().copied().collect();
+        (to_u32(*column), wire::ValueBoundaries { thresholds, separates_nulls: *separates_nulls })
+    });
+    wire::SegmentStage {
+        resolution: wire_code(&RESOLUTIONS, resolution),
+        statistics: statistics.collect(),
+        constants: constants.iter().copied().map(to_u32).collect(),
+        values: values.collect(),
+        single_rows: single_rows.map(to_u32),
+        common: Some(series_to_wire(common)),
+        tag: tag.map(to_u32),
+        by_tag: by_tag.iter().map(|(value, series)| (value.clone(), series_to_wire(series))).collect(),
+        are_recurring: *are_recurring,
+    }
+}
+
+/// Reads a segment stage. [`SegmentStage::schema`] checks its columns when the scan starts.
+fn segments_from_wire(stage: wire::SegmentStage) -> Result<SegmentStage, Failure> {
+    check_column_count(stage.constants.len())?;
+    check_column_count(stage.values.len())?;
+    check_column_count(stage.statistics.len().div_ceil(MEASURES.len()))?;
+    let values = stage.values.into_iter().map(|(column, wire::ValueBoundaries { thresholds, separates_nulls })| {
+        (column as usize, ValueBoundaries { thresholds: thresholds.into_iter().collect(), separates_nulls })
+    });
+    let by_tag = stage.by_tag.into_iter().map(|(value, series)| Ok((value, series_from_wire(series)?)));
+    Ok(SegmentStage {
+        resolution: *RESOLUTIONS.get(stage.resolution as usize).ok_or_else(|| malformed("unknown resolution"))?,
+        statistics: stage.statistics.into_iter().map(statistic_from_wire).collect::<Result<_, _>>()?,
+        boundaries: Boundaries {
+            constants: stage.constants.into_iter().map(|column| column as usize).collect(),
+            values: values.collect(),
+            single_rows: stage.single_rows.map(|column| column as usize),
+            common: series_from_wire(stage.common.unwrap_or_default())?,
+            tag: stage.tag.map(|column| column as usize),
+            by_tag: by_tag.collect::<Result<_, Failure>>()?,
+            are_recurring: stage.are_recurring,
+        },
+    })
+}
+
+fn statistic_from_wire(wire::Statistic { column, measure }: wire::Statistic) -> Result<Statistic, Failure> {
+    let measure = MEASURES.get(measure as usize).ok_or_else(|| malformed(format!("unknown measure {measure}")))?;
+    Ok(measure.of(column as usize))
+}
+
+fn series_to_wire(series: &SeriesBoundaries) -> wire::SeriesBoundaries {
+    wire::SeriesBoundaries {
+        instants: series.instants.iter().copied().collect(),
+        phases: series.phases.iter().copied().map(u32::from).collect(),
+        has_constant_values: series.has_constant_values,
+    }
+}
+
+fn series_from_wire(series: wire::SeriesBoundaries) -> Result<SeriesBoundaries, Failure> {
+    if let Some(phase) = series.phases.iter().find(|phase| i64::from(**phase) >= HOUR_S) {
+        return Err(malformed(format!("a segment starts {phase} s past the hour; expected less than {HOUR_S}")));
+    }
+    Ok(SeriesBoundaries {
+        instants: series.instants.into_iter().collect(),
+        phases: series.phases.into_iter().map(|phase| phase as u16).collect(),
+        has_constant_values: series.has_constant_values,
     })
 }
 
@@ -190,6 +266,23 @@ const SCAN_PATHS: [ScanPath; 3] = [ScanPath::Any, ScanPath::NoIndex, ScanPath::R
 
 const STATE_KINDS: [StateKind; 5] =
     [StateKind::Count, StateKind::Sum, StateKind::Min, StateKind::Max, StateKind::Moments];
+
+const RESOLUTIONS: [Resolution; 2] = [Resolution::Hour, Resolution::Zone];
+
+const MEASURES: [Measure; 12] = [
+    Measure::First,
+    Measure::Varies,
+    Measure::Count,
+    Measure::Min,
+    Measure::Max,
+    Measure::SumHigh,
+    Measure::SumLow,
+    Measure::SumInexact,
+    Measure::LastTime,
+    Measure::Seconds,
+    Measure::Mean,
+    Measure::HasSpread,
+];
 
 const ZONE_ACCESSES: [ZoneAccess; 4] = [ZoneAccess::Scanned, ZoneAccess::Index, ZoneAccess::ZoneMap, ZoneAccess::Cache];
 

@@ -49,6 +49,8 @@ pub enum Error {
     /// A file differs from the committed one. It is never decoded or used for queries.
     #[error("the partition file {} is corrupt: {reason}", path.display())]
     CorruptPartition { path: PathBuf, reason: String },
+    #[error("the summary {} is damaged or of another version; it will be computed again", .0.display())]
+    InvalidSummary(PathBuf),
     /// A day's files changed after they were listed or first read.
     #[error("the CSV files of {date} changed while they were being read")]
     FilesChanged { date: Date },
@@ -114,6 +116,7 @@ impl Error {
             Error::Arrow(_)
             | Error::DayTooLarge { .. }
             | Error::InvalidRows(_)
+            | Error::InvalidSummary(_)
             | Error::Io { .. }
             | Error::Encode { .. }
             | Error::CannotWiden(_)

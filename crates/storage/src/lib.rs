@@ -8,6 +8,7 @@
 //!   [`sources`] is the manifest's record of the files that a partition was built from.
 //! - [`partition_dir`] loads committed partitions, and [`partition_file`] reads parts of them.
 //! - [`upsert`] and [`widening`] rewrite partitions for writes to a running cluster, and [`compaction`] combines them.
+//! - [`summary_file`] stores columns that are derived from a replica.
 //! - [`reverting`] gives rows the columns of an earlier version.
 //! - [`log`] stores the rows of small writes until they become partitions, and [`points`] computes their effect.
 //!
@@ -59,6 +60,7 @@ pub mod rows;
 mod schema;
 pub mod sources;
 mod string_pages;
+pub mod summary_file;
 pub mod upsert;
 pub mod widening;
 
@@ -69,5 +71,5 @@ pub use manifest::{Manifest, PartitionEntry};
 pub use partition::Partition;
 pub use partition_dir::PartitionDir;
 pub use partition_file::PartitionFile;
-pub use replicas::{PartitionDirWriter, PartitionReplica, ReplicaManifest, ReplicaStore};
+pub use replicas::{Mark, PartitionDirWriter, PartitionReplica, ReplicaManifest, ReplicaStore};
 pub use schema::{LAYOUT_VERSION, Layout, PARTITION_BYTES_MAX, PARTITION_ROWS_MAX, ZONE_ROWS};

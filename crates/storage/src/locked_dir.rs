@@ -118,9 +118,14 @@ pub struct UnsyncedFile {
 impl UnsyncedFile {
     /// Syncs the file and renames it to its final name.
     pub fn finish(self) -> Result<(), Error> {
+        let synced = self.disk.check_allowed(FileChange::Sync, &self.path).and_then(|()| self.file.sync_all());
+        synced.map_err(|error| discard_failed_write(&self.temporary, &self.path, error))?;
+        self.finish_without_sync()
+    }
+
+    /// Renames the file to its final name. After a power loss, it may have any content.
+    pub(crate) fn finish_without_sync(self) -> Result<(), Error> {
         let finish = || {
-            self.disk.check_allowed(FileChange::Sync, &self.path)?;
-            self.file.sync_all()?;
             self.disk.check_allowed(FileChange::Rename, &self.path)?;
             fs::rename(&self.temporary, &self.path)
         };

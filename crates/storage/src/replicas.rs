@@ -33,6 +33,7 @@ use crate::partition_dir::{PartitionDir, check_file};
 use crate::rows::{concat_rows, text_bytes};
 use crate::schema::{LAYOUT_VERSION, Layout};
 use crate::sources::SourceEntry;
+use crate::summary_file::SummaryFile;
 
 /// The directory suffix of a quarantined replica.
 const CORRUPT_SUFFIX: &str = ".damaged";
@@ -41,8 +42,10 @@ const CORRUPT_SUFFIX: &str = ".damaged";
 const REMOVED_SUFFIX: &str = ".removed";
 /// A second copy of the manifest, for a replica that no source files could rebuild.
 const MANIFEST_COPY: &str = "_manifest.copy";
-/// The empty file behind [`ReplicaStore::is_marked_unreferenced`].
+/// The file that stores a [`Mark`].
 const UNREFERENCED_MARK: &str = "_unreferenced";
+/// The suffix of a [`SummaryFile`].
+const SUMMARY_SUFFIX: &str = ".summary";
 /// The number of locks that the replicas of a store share. With this many, unrelated changes rarely wait for each other.
 const DIRECTORY_LOCKS: usize = 64;
 
@@ -288,12 +291,36 @@ pub struct ReplicaStore {
     /// The quarantined replicas. They are tracked in memory because nodes check every missing replica once a second,
     /// which must not touch the disk.
     quarantined: RwLock<BTreeSet<PartitionId>>,
-    unreferenced: RwLock<BTreeSet<PartitionId>>,
+    unreferenced: RwLock<BTreeMap<PartitionId, Mark>>,
     /// Held while a replica's directory is written, renamed or deleted. IDs derive from content, so a write can store a
     /// partition again just as a background task removes it.
     directory_locks: [Mutex<()>; DIRECTORY_LOCKS],
     recoveries: Vec<String>,
     log_deletion: DeletionLog,
+}
+
+/// The reason why a replica belongs to no table.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Mark {
+    /// Its write is not known to be committed. Every new replica of an imported table has this mark.
+    Uncommitted,
+    /// A committed change has removed it from the catalog.
+    Dropped,
+}
+
+impl Mark {
+    /// Reads the mark in a replica's directory. A damaged one counts as `Uncommitted`, which keeps the replica longer.
+    fn read(dir: &Path) -> Option<Mark> {
+        let content = fs::read(dir.join(UNREFERENCED_MARK)).ok()?;
+        Some(if content == Mark::Dropped.content() { Mark::Dropped } else { Mark::Uncommitted })
+    }
+
+    fn content(self) -> &'static [u8] {
+        match self {
+            Mark::Uncommitted => b"",
+            Mark::Dropped => b"dropped",
+        }
+    }
 }
 
 /// Receives the directory of every replica that is deleted, and the reason.
@@ -336,7 +363,7 @@ impl ReplicaStore {
             match PartitionDir::open(&path).or_else(|error| store.recover_manifest(&path).ok_or(error)) {
                 Ok(cache) if cache.manifest().entry(&id).is_some() => {
                     store.copy_manifest(&path, cache.manifest());
-                    store.unreferenced.get_mut().extend(path.join(UNREFERENCED_MARK).exists().then_some(id));
+                    store.unreferenced.get_mut().extend(Mark::read(&path).map(|mark| (id, mark)));
                     store.healthy.get_mut().insert(id, Arc::new(cache));
                 }
                 // An interrupted write looks like a lost manifest, and the file may be the only copy of its rows.
@@ -381,19 +408,26 @@ impl ReplicaStore {
         &self.recoveries
     }
 
-    /// Returns whether a replica is marked as belonging to no table. A new replica of an imported table has this mark.
-    pub fn is_marked_unreferenced(&self, id: &PartitionId) -> bool {
-        self.unreferenced.read().contains(id)
+    /// Returns the reason why a replica belongs to no table, if it is marked with one.
+    pub fn mark(&self, id: &PartitionId) -> Option<Mark> {
+        self.unreferenced.read().get(id).copied()
     }
 
-    /// Sets or clears a replica's mark, which survives a restart if the disk can be written.
-    pub fn mark_unreferenced(&self, id: &PartitionId, is_unreferenced: bool) {
-        let path = || self.replica_dir(id).join(UNREFERENCED_MARK);
-        let mut marked = self.unreferenced.write();
-        if is_unreferenced && marked.insert(*id) {
-            let _ = self.disk.check_allowed(FileChange::Write, &path()).and_then(|()| fs::write(path(), []));
-        } else if !is_unreferenced && marked.remove(id) {
-            let _ = self.disk.check_allowed(FileChange::Remove, &path()).and_then(|()| fs::remove_file(path()));
+    /// Sets a replica's mark, which survives a restart if the disk can be written.
+    pub fn set_mark(&self, id: &PartitionId, mark: Mark) {
+        let mut marks = self.unreferenced.write();
+        if marks.insert(*id, mark) != Some(mark) {
+            let path = self.replica_dir(id).join(UNREFERENCED_MARK);
+            let _ = self.disk.check_allowed(FileChange::Write, &path).and_then(|()| fs::write(&path, mark.content()));
+        }
+    }
+
+    /// Removes a replica's mark, if it has one.
+    pub fn clear_mark(&self, id: &PartitionId) {
+        let mut marks = self.unreferenced.write();
+        if marks.remove(id).is_some() {
+            let path = self.replica_dir(id).join(UNREFERENCED_MARK);
+            let _ = self.disk.check_allowed(FileChange::Remove, &path).and_then(|()| fs::remove_file(&path));
         }
     }
 
@@ -431,7 +465,7 @@ impl ReplicaStore {
         let writer = LockedDir::open(&dir, &self.disk)?;
         let is_new = !dir.join(&entry.file).exists() && !dir.join(FILE_NAME).exists();
         if is_new && replica.manifest.dataset == IMPORTED_DATASET_NAME {
-            self.mark_unreferenced(&entry.id, true);
+            self.set_mark(&entry.id, Mark::Uncommitted);
         }
         let written = writer.write(&entry.file, &replica.file).and_then(|file| file.finish());
         if let Err(error) = written.and_then(|()| writer.commit(&replica.manifest)) {
@@ -449,6 +483,32 @@ impl ReplicaStore {
         self.healthy.write().insert(entry.id, Arc::new(cache));
         self.quarantined.write().remove(&entry.id);
         self.delete(&self.quarantine_dir(&entry.id), "it is damaged, and an intact replica has replaced it")
+    }
+
+    /// Opens a summary of a replica.
+    ///
+    /// # Errors
+    /// Fails if the file is missing, has a damaged index, or was written for another version, partition or stem.
+    pub fn read_summary(&self, id: &PartitionId, stem: &str) -> Result<SummaryFile, Error> {
+        SummaryFile::open(self.replica_dir(id).join(format!("{stem}{SUMMARY_SUFFIX}")), id, stem)
+    }
+
+    /// Returns whether a summary exists and is intact. It reads the whole file.
+    pub fn has_summary(&self, id: &PartitionId, stem: &str) -> bool {
+        self.read_summary(id, stem).is_ok_and(|file| file.is_intact())
+    }
+
+    /// Creates or replaces a summary, without syncing it. Does nothing unless the replica is listed.
+    ///
+    /// # Errors
+    /// Fails if the disk cannot be written. An earlier file then remains.
+    pub fn write_summary(&self, id: &PartitionId, stem: &str, content: &[u8]) -> Result<(), Error> {
+        let _guard = self.lock_directory(id);
+        if self.get(id).is_none() {
+            return Ok(());
+        }
+        let writer = LockedDir::open(&self.replica_dir(id), &self.disk)?;
+        writer.write(&format!("{stem}{SUMMARY_SUFFIX}"), content)?.finish_without_sync()
     }
 
     /// Verifies a replica's file against its manifest. Returns its size in bytes, or 0 if the replica does not exist.

@@ -109,7 +109,7 @@ async fn scanning_node_rejects_disallowed_plans() {
         (grouped_count_scan(&["named_struct('a', unit) IS NULL"], 0), "named_struct"),
         (grouped_count_scan(&["upper(unit)"], 0), "is not supported as a group key"),
         (grouped_count_scan(&["aqi"], 2), "2 extra keys but has only 1"),
-        (grouped_count_scan(&["aqi"; 64], 0), "more than 64 keys and states"),
+        (grouped_count_scan(&["aqi"; 160], 0), "more than 160 keys and states"),
         (
             grouped_count_scan(&[&padded_expression(WIRE_BYTES_MAX / 2), &padded_expression(WIRE_BYTES_MAX / 2)], 0),
             "exceeds the limit of 4194304",

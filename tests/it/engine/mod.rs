@@ -5,6 +5,7 @@
 //! - `random_schemas`: the fast paths cover every type, and are correct for any schema.
 //! - `rewrites`: conditions, early groupings and join keys match DataFusion.
 //! - `scan_paths`: all scan paths return the same rows.
+//! - `segment_stage`: the wire form of scans of summaries.
 //! - `stages`: pushed-down aggregates and top-k match DataFusion.
 
 pub mod exactly_once;
@@ -12,5 +13,6 @@ pub mod holder_policy;
 pub mod random_schemas;
 pub mod rewrites;
 pub mod scan_paths;
+pub mod segment_stage;
 pub mod series;
 pub mod stages;

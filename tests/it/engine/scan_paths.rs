@@ -60,6 +60,7 @@ pub(crate) fn relay(
     Arc::new(ScanRelay {
         node_id,
         store,
+        summaries: Arc::default(),
         remote,
         pool: Arc::new(InlinePool),
         clock: Arc::new(|| Moment::START),

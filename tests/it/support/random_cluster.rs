@@ -198,6 +198,7 @@ pub fn generate_cluster(seed: u64, planner: &Planner, fault_mode: FaultMode) -> 
         Arc::new(ScanRelay {
             node_id: id.clone(),
             store: Arc::new(Store::default()),
+            summaries: Arc::default(),
             remote: Arc::new(links),
             pool: Arc::new(InlinePool),
             clock: Arc::new(|| Moment::START),

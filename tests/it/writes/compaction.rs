@@ -139,6 +139,19 @@ fn old_months_are_merged_in_all_versions_without_displacing_any() {
 }
 
 #[test]
+fn replaced_files_are_deleted_soon_after_a_restart() {
+    let mut cluster = ScriptedCluster::start(&["a"], "majority");
+    let model = Model::create(&mut cluster, true);
+    cluster.advance(COMPACTION_S);
+    let needed = current(&mut cluster).partitions.len();
+    cluster.restart("a");
+    assert!(cluster.replica_count("a") > needed, "the grace period has not passed");
+    cluster.advance(75);
+    assert_eq!(cluster.replica_count("a"), needed);
+    model.check(&mut cluster, "t");
+}
+
+#[test]
 fn a_version_with_fewer_columns_shares_the_compacted_partitions() {
     let mut cluster = ScriptedCluster::start(&["a"], "majority");
     let model = Model::create(&mut cluster, true);

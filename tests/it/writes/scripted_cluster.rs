@@ -115,6 +115,12 @@ impl ScriptedCluster {
         self.is_disk_full[host].store(is_full, Ordering::Relaxed);
     }
 
+    /// Counts the replicas on the disk of `host`.
+    pub fn replica_count(&self, host: &str) -> usize {
+        let dir = self.config.state_dir.join(format!("nodes/{}@{PORT}/copies", host.to_uppercase()));
+        std::fs::read_dir(dir).unwrap().count()
+    }
+
     pub fn restart(&mut self, host: &str) {
         self.sim.crash(host);
         self.sim.bounce(host);

@@ -12,7 +12,7 @@ const UNIT_BITS: u32 = 64;
 
 /// Values of this magnitude or more are added as floats, so that the accumulator can hold 2^29 of the largest exact
 /// values.
-const EXACT_UPPER_BOUND: f64 = (1_u64 << 30) as f64;
+pub(crate) const EXACT_UPPER_BOUND: f64 = (1_u64 << 30) as f64;
 
 /// Values below this magnitude are added as floats, because they may have bits finer than one unit. Zero is exact.
 const EXACT_LOWER_BOUND: f64 = 1.0 / (1_u64 << 11) as f64;

@@ -34,9 +34,9 @@ use overlay_sql::walk::Walk;
 use crate::lookup::{Lookup, STRING_BYTES_MAX};
 use crate::wire_predicate::{WIRE_BYTES_MAX, decode, encode};
 
-/// The maximum number of keys and states combined. Hand-written statements have only a few. Above the limit, the
+/// The maximum number of keys and states combined. It allows two for each of 64 declared values. Above the limit, the
 /// planner transfers rows instead.
-const KEYS_AND_STATES_MAX: usize = 64;
+const KEYS_AND_STATES_MAX: usize = 160;
 
 /// The maximum number of nodes in one expression, which is evaluated on a whole zone without yielding. Above the limit,
 /// the planner transfers rows instead.
@@ -100,7 +100,7 @@ pub struct BoundAggregate {
 }
 
 /// A [`PartialState`] that has been decoded, validated and typed.
-#[derive(Debug, PartialEq)]
+#[derive(Debug, Clone, PartialEq)]
 pub struct BoundState {
     pub kind: StateKind,
     pub arguments: Vec<Arc<dyn PhysicalExpr>>,

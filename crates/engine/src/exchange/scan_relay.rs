@@ -26,8 +26,9 @@ use crate::message::{BranchFailure, ScanMessage, ScanRequest, ZoneAccess, ZoneSc
 use crate::scan::evaluation::RowCost;
 use crate::scan::predicate::ZoneFilter;
 use crate::scan::zone_stage::ZoneStage;
-use crate::scan::{CopyBudget, FileAggregates, Output, PART_BYTES_MAX, RowBudget, ScanJobs, ZoneOutcome};
+use crate::scan::{CopyBudget, Output, PART_BYTES_MAX, RowBudget, ScanJobs, SummaryScan, ZoneOutcome};
 use crate::storage::store::Store;
+use crate::summary::Summaries;
 
 /// The time that each hop subtracts from the deadline, so that its report arrives before the caller times out.
 pub const HOP_MARGIN: Duration = Duration::from_millis(100);
@@ -66,6 +67,7 @@ pub trait RemoteScan: Send + Sync {
 pub struct ScanRelay {
     pub node_id: NodeId,
     pub store: Arc<Store>,
+    pub summaries: Arc<Summaries>,
     pub remote: Arc<dyn RemoteScan>,
     pub pool: Arc<dyn ScanPool>,
     pub clock: Clock,
@@ -187,7 +189,7 @@ impl ScanRun {
         if self.request.scan.projection.is_empty() || self.request.limit.is_some() {
             return plan_err!("a scan with a partial stage must project at least one column and must not have a limit");
         }
-        ZoneStage::new(stage, &self.relay.functions, &self.request.scan.table, filter).map(Some)
+        ZoneStage::new(stage, &self.relay.functions, &self.request.scan.table, filter)
     }
 
     /// Returns the settings for merging the partial aggregates that pass through this node, or `None` if merging cannot
@@ -243,7 +245,7 @@ impl ScanRun {
         };
         let mut stored = Vec::with_capacity(partitions.len());
         let mut missing = Vec::new();
-        for id in partitions {
+        for &id in &partitions {
             match self.relay.store.find(&id).and_then(|partition| partition.in_table(&self.request.scan.table)) {
                 Some(partition) => stored.push((id, partition, self.request.zones.get(&id).cloned())),
                 None => missing.push(id),
@@ -253,9 +255,13 @@ impl ScanRun {
             let message = format!("node {} does not store this version of the partition", self.relay.node_id);
             self.failure(FailureKind::FailedPrecondition, message, missing, None)
         });
-        let storages = stored.iter().map(|(_, storage, _)| storage);
-        let file_aggregates =
-            FileAggregates::new(self.relay.store.aggregates(), &self.request.scan, &filter, self.output, storages);
+        let requested = self.request.scan.stage.as_deref();
+        let summary_scan = match SummaryScan::new(&self.relay.summaries, requested, stage.as_ref(), &filter, &stored) {
+            Ok(scan) => scan.map(Arc::new),
+            Err(error) => {
+                return single_message(self.failure(FailureKind::Internal, error.to_string(), partitions, None));
+            }
+        };
         let jobs = ScanJobs {
             node: self.relay.node_id.clone(),
             pool: Arc::clone(&self.relay.pool),
@@ -263,8 +269,9 @@ impl ScanRun {
             work_clock: Arc::clone(&self.relay.work_clock),
             filter,
             stage,
-            file_aggregates,
+            summary_scan,
             needs_only_latest: self.request.scan.needs_only_latest,
+            needed_ranges: self.request.scan.predicate.needed_ranges.clone(),
             row_budget: Arc::clone(&self.row_budget),
             copy_budget: CopyBudget::new(self.relay.functions.memory_pool().memory_limit()),
             row_cost: RowCost::default(),

@@ -18,7 +18,6 @@ use datafusion::physical_expr::{PhysicalExpr, conjunction, split_conjunction};
 use overlay_columnar::float_order::float_from_key;
 use overlay_columnar::ordered;
 use overlay_core::TableSchema;
-use overlay_core::declaration::STATUS_COLUMN;
 use overlay_core::pinned_table::PinnedPartition;
 use overlay_core::stats::{Bounds, ColumnStats, PartitionStats, unix_seconds};
 use overlay_core::table::{ColumnRole, dictionary_type};
@@ -29,7 +28,9 @@ use crate::aggregation::{BoundAggregate, encode_as_integers};
 use crate::lookup::Lookup;
 use crate::range_predicate::{RangePredicate, Term, key_bounds};
 use crate::scan::predicate::project_expr;
+use crate::segment::describes_site;
 use crate::storage::store::MemoryPartition;
+use crate::summary::{ROWS_MIN, may_have_frequent_rows};
 
 /// The selectivity of an unrecognized condition. This is DataFusion's default.
 const DEFAULT_SELECTIVITY: f64 = 0.2;
@@ -54,6 +55,9 @@ const DENSE_ROWS_PER_VALUE_MIN: u64 = 4;
 
 /// The interval between the rows of a series, unless it is known to be shorter.
 const HOUR_S: i64 = 3600;
+
+/// The assumed interval between frequent rows, if none are in memory.
+const FREQUENT_INTERVAL_S: i64 = 300;
 
 /// The number of frequent rows that count as one. Groups of fewer rows are computed faster one series at a time.
 const SAMPLE_ROWS: f64 = 8.0;
@@ -133,7 +137,10 @@ pub fn groups_per_row(
     if aggregate.keys.iter().any(|key| is_mostly_distinct(key, stats, table)) {
         return 1.0;
     }
-    let interval_s = sample.and_then(sample_interval_s).unwrap_or(HOUR_S);
+    let mut all_stats = partitions.iter().filter_map(|partition| partition.stats.as_ref());
+    let is_frequent = all_stats.any(|stats| stats.rows >= ROWS_MIN && may_have_frequent_rows(stats, table));
+    let assumed_s = if is_frequent { FREQUENT_INTERVAL_S * SAMPLE_ROWS as i64 } else { HOUR_S };
+    let interval_s = sample.and_then(sample_interval_s).unwrap_or(assumed_s);
     let samples = 24 * partitions.len().min(PARTITIONS_PER_NODE);
     let cardinalities: Vec<_> =
         aggregate.keys.iter().map(|key| KeyCardinality::estimate(key, stats, samples, interval_s, table)).collect();
@@ -184,15 +191,6 @@ fn is_mostly_distinct(key: &Arc<dyn PhysicalExpr>, stats: &PartitionStats, table
         }
         (data_type, _) => *data_type == DataType::Utf8,
     }
-}
-
-/// Returns whether a column is declared as the name, the position or the status of a site. These seldom change, even if
-/// sensors send them as fields.
-fn describes_site(table: &TableSchema, column: usize) -> bool {
-    let Some(declaration) = table.declaration.as_deref() else { return false };
-    let name = table.columns[column].name.as_str();
-    let declared = [&declaration.site_name, &declaration.latitude, &declaration.longitude, &declaration.site_status];
-    name == STATUS_COLUMN || declared.iter().any(|declared| declared.as_deref() == Some(name))
 }
 
 /// Returns whether a column is declared to have about one value per series, or leads the series key.

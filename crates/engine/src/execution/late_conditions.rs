@@ -4,6 +4,7 @@
 //! - A hash join reads its build side first, so the leaf of the other side can omit rows that have none of its keys.
 //!   This is known as sideways information passing. A short list of keys is sent to all nodes, which skip whole series
 //!   by it. Integers of a field, or many of them, form a bitmap that only the Leader's own scan uses.
+//! - If the join also limits the time to a period for each key, the Leader's own scan skips the zones outside all periods.
 //!
 //! A leaf completes its predicate when it is first polled. Keys that are not known by then are ignored, so no leaf waits.
 
@@ -13,7 +14,7 @@ use std::sync::{Arc, OnceLock};
 
 use arrow::array::{RecordBatch, RecordBatchOptions};
 use arrow::buffer::Buffer;
-use arrow::datatypes::Schema;
+use arrow::datatypes::{DataType, Schema};
 use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNodeRecursion};
 use datafusion::common::{Result, ScalarValue, Statistics};
 use datafusion::execution::{SendableRecordBatchStream, TaskContext};
@@ -25,12 +26,15 @@ use datafusion::physical_plan::statistics::{ChildStats, StatisticsArgs};
 use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
 use datafusion::physical_plan::{DisplayAs, DisplayFormatType, ExecutionPlan, PlanProperties};
 use futures::{StreamExt, TryStreamExt, stream};
+use overlay_core::stats::{Bounds, unix_seconds};
 use overlay_sql::walk::Walk;
 use parking_lot::Mutex;
 
 use super::unary_operator::unary_operator;
 use crate::aggregation::encode_as_integers;
+use crate::range_predicate::RangePredicate;
 use crate::scan::key_filter::{KEY_BITS, key_filter, set_keys};
+use crate::summary::ticks_of;
 
 /// The most rows and bytes of a build side whose keys are listed. Each key costs about a microsecond per node.
 const KEY_ROWS_MAX: usize = 4096;
@@ -50,11 +54,61 @@ pub enum LateCondition {
 /// The keys of a build side.
 #[derive(Debug)]
 pub enum Keys {
-    List(Vec<ScalarValue>),
+    List(Vec<ScalarValue>, Option<KeyPeriods>),
     Bitmap(Buffer),
 }
 
+/// The period of time that each row of a build side can match.
+#[derive(Debug)]
+pub struct KeyPeriods {
+    /// The column of the leaf's table that is compared with the periods. It is a timestamp.
+    time: usize,
+    /// The columns of the build side that have the first and the last time, as timestamps.
+    columns: [usize; 2],
+    /// The key and the Unix seconds of each row. A NULL time matches nothing, so its seconds are arbitrary.
+    rows: Vec<(ScalarValue, Bounds<i64>)>,
+}
+
+impl KeyPeriods {
+    /// Prepares for a join that requires the table column `time` to be between two `columns` of the build side.
+    pub fn new(time: usize, columns: [usize; 2]) -> KeyPeriods {
+        KeyPeriods { time, columns, rows: Vec::new() }
+    }
+
+    fn add(&mut self, key: &ScalarValue, rows: &RecordBatch, row: usize) -> Result<()> {
+        let [min, max] = self.columns.map(|column| {
+            let times = rows.column(column);
+            encode_as_integers(times).map(|keys| unix_seconds(keys.value(row), times.data_type()))
+        });
+        self.rows.push((key.clone(), Bounds { min: min?, max: max? }));
+        Ok(())
+    }
+}
+
 impl LateCondition {
+    /// Returns conditions of which every row that the join keeps meets one, if its keys have periods.
+    pub(super) fn needed_ranges(&self, table: &Schema) -> Option<Arc<[RangePredicate]>> {
+        let LateCondition::JoinKeys(column, keys) = self else { return None };
+        let Keys::List(_, Some(KeyPeriods { time, rows, .. })) = keys.get()? else { return None };
+        let ticks = ticks_of(table.field(*time).data_type());
+        let mut ranges = Vec::new();
+        for (key, seconds) in rows.iter().filter(|(key, _)| !key.is_null()) {
+            let mut range = RangePredicate::default();
+            // The join may have rounded the time to another unit.
+            let [low, high] = [seconds.min.saturating_sub(1), seconds.max.saturating_add(1)];
+            range.insert_number(*time, low.saturating_mul(ticks), high.saturating_mul(ticks));
+            if let Some(Some(text)) = key.try_as_str() {
+                range.insert_text(column.index(), vec![text.to_owned()]);
+            } else if key.data_type().is_signed_integer()
+                && let Ok(ScalarValue::Int64(Some(number))) = key.cast_to(&DataType::Int64)
+            {
+                range.insert_number(column.index(), number, number);
+            }
+            ranges.push(range);
+        }
+        Some(ranges.into())
+    }
+
     /// Returns the condition with the values that are known now, or `None` if it is only an optimization and has none.
     pub(super) fn resolve(&self, table: &Schema) -> Result<Option<Arc<dyn PhysicalExpr>>> {
         match self {
@@ -62,7 +116,7 @@ impl LateCondition {
             LateCondition::JoinKeys(column, keys) => {
                 let column = Arc::new(column.clone());
                 let condition = |keys: &Keys| match keys {
-                    Keys::List(keys) => in_keys(Arc::clone(&column), keys, table),
+                    Keys::List(keys, _) => in_keys(Arc::clone(&column), keys, table),
                     Keys::Bitmap(bits) => key_filter(Arc::clone(&column), bits.clone(), table),
                 };
                 keys.get().map(condition).transpose()
@@ -91,7 +145,7 @@ impl fmt::Display for LateCondition {
         match self {
             LateCondition::Filter(condition) => write!(f, "{condition}"),
             LateCondition::JoinKeys(column, keys) => match keys.get() {
-                Some(Keys::List(keys)) => write!(f, "{column} IN ({} join keys)", keys.len()),
+                Some(Keys::List(keys, _)) => write!(f, "{column} IN ({} join keys)", keys.len()),
                 Some(Keys::Bitmap(_)) => write!(f, "{column} IN (bitmap of join keys)"),
                 None => write!(f, "{column} IN (join keys, if they are few)"),
             },
@@ -134,6 +188,8 @@ struct Progress {
     /// `None` if a list is not wanted or would be too long.
     list: Option<HashSet<ScalarValue>>,
     list_bytes: usize,
+    /// They grow only while there is a list.
+    periods: Option<KeyPeriods>,
     /// Empty until the first integer.
     bitmap: Vec<u8>,
     rows: usize,
@@ -157,6 +213,9 @@ impl KeyCollector {
             let Some(list) = &mut progress.list else { break };
             let key = ScalarValue::try_from_array(&values, row)?;
             progress.list_bytes += key.size();
+            if let Some(periods) = &mut progress.periods {
+                periods.add(&key, rows, row)?;
+            }
             list.extend((!key.is_null()).then_some(key));
             progress.list.take_if(|_| progress.list_bytes > KEY_BYTES_MAX);
         }
@@ -179,7 +238,7 @@ impl KeyCollector {
             Some(mut keys) => {
                 // The same keys must give the same request, which the host cache may have answered before.
                 keys.sort_by(|a, b| a.partial_cmp(b).unwrap_or(std::cmp::Ordering::Equal));
-                Keys::List(keys)
+                Keys::List(keys, progress.periods.take())
             }
             None if self.has_bitmap(&progress) && !bitmap.is_empty() => Keys::Bitmap(Buffer::from_vec(bitmap)),
             None => return,
@@ -207,10 +266,11 @@ impl KeysExec {
         input: Plan,
         key: Arc<dyn PhysicalExpr>,
         is_tag: bool,
+        periods: Option<KeyPeriods>,
         published: Arc<OnceLock<Keys>>,
     ) -> Result<KeysExec> {
         let is_integer = key.data_type(&input.schema())?.is_integer();
-        let progress = Progress { list: (is_tag || !is_integer).then(HashSet::new), ..Progress::default() };
+        let progress = Progress { list: (is_tag || !is_integer).then(HashSet::new), periods, ..Progress::default() };
         Ok(KeysExec::new(input, Arc::new(KeyCollector { key, is_integer, published, progress: Mutex::new(progress) })))
     }
 

@@ -12,7 +12,8 @@ use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::error::{DataFusionError, Result};
 use datafusion::execution::{SendableRecordBatchStream, TaskContext};
 use datafusion::physical_expr::expressions::Column;
-use datafusion::physical_expr::{PhysicalExpr, conjunction};
+use datafusion::physical_expr::utils::collect_columns;
+use datafusion::physical_expr::{PhysicalExpr, conjunction, conjunction_opt, split_conjunction};
 use datafusion::physical_plan::coop::CooperativeExec;
 use datafusion::physical_plan::execution_plan::EmissionType;
 use datafusion::physical_plan::metrics::{BaselineMetrics, ExecutionPlanMetricsSet, MetricsSet};
@@ -28,6 +29,7 @@ use overlay_core::api::response::NodeWork;
 use overlay_core::pinned_table::PinnedPartition;
 use overlay_core::plural::plural;
 use overlay_core::{NodeId, PartitionId, TableSchema};
+use overlay_storage::ZONE_ROWS;
 
 use super::estimate::{LeafFilter, groups_per_row, leaf_statistics};
 use super::late_conditions::LateCondition;
@@ -37,6 +39,9 @@ use crate::exchange::leaf_reader::{LeafReader, LeafRows, LeafSpec, QueryContext}
 use crate::message::{PartialStage, ScanPath, ZoneScan};
 use crate::range_predicate::RangePredicate;
 use crate::scan::key_filter::is_key_filter;
+use crate::scan::zone_groups::ZoneGroups;
+use crate::scan::zone_groups::segments::SegmentAggregate;
+use crate::segment::{BoundarySource, Resolution};
 use crate::storage::store::MemoryPartition;
 use crate::wire_predicate::{self, WIRE_BYTES_MAX, WirePredicate};
 
@@ -47,6 +52,8 @@ pub struct OverlayScanExec {
     spec: LeafSpec,
     predicate: Option<Arc<dyn PhysicalExpr>>,
     late_conditions: Vec<LateCondition>,
+    /// Replaces the boundaries of a segment stage when the scan starts.
+    late_boundaries: Option<Arc<dyn BoundarySource>>,
     /// The partitions that statistics have excluded.
     pruned: Vec<PartitionId>,
     properties: Arc<PlanProperties>,
@@ -74,6 +81,7 @@ impl OverlayScanExec {
             spec,
             predicate,
             late_conditions: Vec::new(),
+            late_boundaries: None,
             pruned,
             properties,
             statistics,
@@ -85,7 +93,11 @@ impl OverlayScanExec {
     /// Returns a leaf with the same conditions that reads `spec`.
     pub fn with_spec(&self, spec: LeafSpec) -> OverlayScanExec {
         let leaf = OverlayScanExec::new(Arc::clone(&self.context), spec, self.predicate.clone(), self.pruned.clone());
-        OverlayScanExec { late_conditions: self.late_conditions.clone(), ..leaf }
+        OverlayScanExec {
+            late_conditions: self.late_conditions.clone(),
+            late_boundaries: self.late_boundaries.clone(),
+            ..leaf
+        }
     }
 
     /// Returns a copy of the leaf with a further condition. The leaf must have no limit.
@@ -117,7 +129,7 @@ impl OverlayScanExec {
             Some(PartialStage::Aggregate(aggregate)) => {
                 Some(self.bind_aggregate(aggregate).ok()?.keys.get(output)?.downcast_ref::<Column>()?.index())
             }
-            Some(PartialStage::Top(_)) => None,
+            Some(PartialStage::Top(_) | PartialStage::Segments(_)) => None,
         }
     }
 
@@ -127,7 +139,12 @@ impl OverlayScanExec {
         let predicate = self.predicate.clone();
         let planned = self.spec.scan.predicate.clone();
         let table = Arc::clone(self.table_schema());
+        let late_boundaries = self.late_boundaries.clone();
         let start = async move {
+            let reader = match late_boundaries {
+                Some(source) => reader.with_boundaries(source.boundaries()?),
+                None => reader,
+            };
             let late = late_conditions.iter().filter_map(|condition| condition.resolve(&table).transpose());
             let (local, sent): (Vec<_>, Vec<_>) =
                 late.collect::<Result<Vec<_>>>()?.into_iter().partition(is_key_filter);
@@ -135,9 +152,10 @@ impl OverlayScanExec {
                 true => planned,
                 false => WirePredicate::from_expression(Some(&conjunction(predicate.into_iter().chain(sent))), &table)?,
             };
+            let ranges = late_conditions.iter().find_map(|condition| condition.needed_ranges(&table));
             let reader = match late_conditions.is_empty() {
                 true => reader,
-                false => reader.with_predicate(predicate.with_local_conditions(local)),
+                false => reader.with_predicate(predicate.with_local_conditions(local).with_needed_ranges(ranges)),
             };
             Ok::<_, DataFusionError>(stream::unfold(reader, |mut reader| async move {
                 let rows = reader.next().await?;
@@ -157,7 +175,7 @@ impl OverlayScanExec {
     /// Returns the rows, leaving those that this node stores in place if the leaf has no stage or limit.
     pub fn stored_rows(&self) -> BoxStream<'static, Result<LeafRows>> {
         let reader = LeafReader::new(Arc::clone(&self.context), self.spec.clone());
-        let reader = if self.accepts_stage() { reader.with_stored_rows() } else { reader };
+        let reader = if self.accepts_stage() || self.returns_segments() { reader.with_stored_rows() } else { reader };
         let metrics = BaselineMetrics::new(&self.metrics, 0);
         let record = move |rows: &LeafRows| match rows {
             LeafRows::Slice(rows) => metrics.record_output(rows.rows()),
@@ -179,9 +197,34 @@ impl OverlayScanExec {
         let schema = match &stage {
             PartialStage::Aggregate(aggregate) => self.bind_aggregate(aggregate)?.schema,
             PartialStage::Top(_) => Arc::clone(&self.spec.schema),
+            PartialStage::Segments(segments) => segments.schema(self.table())?,
         };
         let scan = ZoneScan { stage: Some(Arc::new(stage)), ..self.spec.scan.as_ref().clone() };
         Ok(self.with_spec(LeafSpec { schema, scan: Arc::new(scan), ..self.spec.clone() }))
+    }
+
+    /// Returns the leaf with the boundaries of its segments taken from `source`.
+    pub fn with_late_boundaries(self, source: Arc<dyn BoundarySource>) -> OverlayScanExec {
+        OverlayScanExec { late_boundaries: Some(source), ..self }
+    }
+
+    /// Returns whether the rows are statistics of segments.
+    pub fn returns_segments(&self) -> bool {
+        matches!(self.spec.scan.stage.as_deref(), Some(PartialStage::Segments(_)))
+    }
+
+    /// Returns a leaf that reads the same partitions, whatever the time of their rows.
+    ///
+    /// # Errors
+    /// Fails if the other conditions cannot be serialized.
+    pub fn without_time_conditions(mut self) -> Result<OverlayScanExec> {
+        let time = self.table().time_column();
+        let mut conditions = Vec::from_iter(self.predicate.iter().flat_map(split_conjunction).cloned());
+        conditions.retain(|condition| collect_columns(condition).iter().all(|column| Some(column.index()) != time));
+        self.predicate = conjunction_opt(conditions);
+        let predicate = WirePredicate::from_expression(self.predicate.as_ref(), self.table_schema())?;
+        Arc::make_mut(&mut self.spec.scan).predicate = predicate;
+        Ok(self)
     }
 
     /// Returns a copy of the leaf that may omit all but the latest matching row of each series.
@@ -286,8 +329,15 @@ impl OverlayScanExec {
             None => {
                 self.no_pushdown_reason.get().map_or(Ok(()), |reason| write!(f, ", sends rows because {reason}"))?
             }
+            Some(PartialStage::Aggregate(aggregate)) if self.reads_summaries(aggregate) => {
+                f.write_str(", stage=partial aggregate of summaries")?
+            }
             Some(PartialStage::Aggregate(_)) => f.write_str(", stage=partial aggregate")?,
             Some(PartialStage::Top(top)) => write!(f, ", stage=top {}", top.count)?,
+            Some(PartialStage::Segments(segments)) => match segments.resolution {
+                Resolution::Hour => f.write_str(", stage=summaries of hours")?,
+                Resolution::Zone => f.write_str(", stage=summaries of zones")?,
+            },
         }
         if self.spec.scan.needs_only_latest {
             f.write_str(", needs only the latest rows")?;
@@ -297,6 +347,15 @@ impl OverlayScanExec {
         }
         self.predicate.iter().try_for_each(|predicate| write!(f, ", predicate={predicate}"))?;
         self.late_conditions.iter().try_for_each(|condition| write!(f, ", late_predicate={condition}"))
+    }
+
+    /// Returns whether the scanning nodes look for the summaries of some partition to compute `aggregate`.
+    pub fn reads_summaries(&self, aggregate: &PartialAggregate) -> bool {
+        let Ok(bound) = self.bind_aggregate(aggregate) else { return false };
+        let Ok(groups) = ZoneGroups::new(bound, self.table()) else { return false };
+        let Some(aggregate) = SegmentAggregate::new(&groups, self.predicate.as_ref()) else { return false };
+        let mut all_stats = self.spec.partitions.iter().filter_map(|partition| partition.stats.as_ref());
+        self.spec.scan.scan_path == ScanPath::Any && all_stats.any(|stats| aggregate.applies_to(stats))
     }
 
     /// Returns the evaluation method that EXPLAIN shows for `predicate`. It applies to the zones that zone maps alone
@@ -382,7 +441,8 @@ impl OverlayScanExec {
                 Some(PartialStage::Aggregate(aggregate)) => {
                     self.bind_aggregate(aggregate).map_or(1.0, |bound| self.groups_per_row(&bound))
                 }
-                Some(PartialStage::Top(_)) => 1.0,
+                Some(PartialStage::Segments(stage)) if stage.resolution == Resolution::Zone => 1.0 / ZONE_ROWS as f64,
+                Some(PartialStage::Top(_) | PartialStage::Segments(_)) => 1.0,
             };
             let num_rows = row_statistics.num_rows.with_estimated_selectivity(share);
             Arc::new(Statistics { num_rows, ..Statistics::new_unknown(&self.spec.schema) })

@@ -182,7 +182,7 @@ impl Combination {
 
 /// Attaches the batch to as few results as possible. A zone must not report more rows than it has, and the batch has no
 /// more than match.
-fn attach(results: &mut [ZoneResult], mut batch: RecordBatch) {
+pub(super) fn attach(results: &mut [ZoneResult], mut batch: RecordBatch) {
     for result in results {
         let rows = batch.num_rows().min(result.rows_scanned as usize);
         if rows > 0 {

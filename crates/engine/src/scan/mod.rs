@@ -4,9 +4,10 @@
 //! their results are consumed in the order of the jobs. A job that is dropped or panics produces an error, never a truncated
 //! stream. Cancellation is checked between zones. A zone that is decided by its bounds or its index needs no job.
 //!
-//! - `job` groups zones into jobs, and `parquet_scan` reads zones from disk, unless `file_aggregates` has their states.
+//! - `job` groups zones into jobs, and `parquet_scan` reads zones from disk. `summary_scan` reads summaries instead.
 //! - `plan_slice` lets a small scan run on the thread of the plan that reads it.
 //! - [`predicate`] filters zones, using `conditions` and `short_circuit`. `key_filter` tests the keys of a join.
+//! - `needed_zones` skips the zones outside the periods of those keys.
 //! - [`evaluation`] splits slow predicates into time slices.
 //! - [`zone_stage`] applies top-k or partial aggregation ([`zone_groups`]), and `latest_rows` omits earlier rows.
 //! - `block_builder`, `combined_zones` and [`group_merge`] combine the output of several zones.
@@ -16,17 +17,18 @@ mod block_builder;
 mod combined_zones;
 mod conditions;
 pub mod evaluation;
-mod file_aggregates;
 pub mod group_merge;
 mod job;
 pub(crate) mod key_filter;
 mod latest_rows;
 mod memo;
 mod monotonic;
+mod needed_zones;
 mod parquet_scan;
 pub(crate) mod plan_slice;
 pub mod predicate;
 mod short_circuit;
+mod summary_scan;
 pub mod zone_groups;
 pub mod zone_stage;
 
@@ -38,6 +40,7 @@ use std::time::Duration;
 
 use arrow::array::RecordBatch;
 use futures::future::Either;
+use futures::stream::BoxStream;
 use futures::{Stream, StreamExt, stream};
 use overlay_columnar::encoding::row_block::RowBlock;
 use overlay_columnar::encoding::row_block::message::PackedEncoding;
@@ -54,6 +57,7 @@ use overlay_scheduler::share::Share;
 use tokio::sync::oneshot;
 
 use crate::message::{ZoneAccess, ZonePayload, ZoneResult};
+use crate::range_predicate::RangePredicate;
 use crate::storage::pre_aggregates::PreAggregates;
 use crate::storage::store::PartitionStorage;
 use crate::storage::zone::Zone;
@@ -61,9 +65,9 @@ use crate::storage::zone_index::ZoneIndex;
 use combined_zones::CombinedZones;
 pub use combined_zones::CopyBudget;
 use evaluation::{Evaluation, RowCost};
-pub use file_aggregates::FileAggregates;
 use job::{FilterMethod, JobZones, PendingZone, Task, Tasks};
 use predicate::{EvaluationError, Matches, ZoneFilter};
+pub use summary_scan::SummaryScan;
 use zone_stage::{TopK, ZoneStage};
 
 /// The approximate maximum size of one part of a zone's rows. It keeps messages far below a connection's size limit and
@@ -79,6 +83,9 @@ const JOBS_PER_THREAD: usize = 8;
 
 /// The reason a zone could not be scanned, for reporting in a message.
 type Error = Box<dyn std::error::Error + Send + Sync>;
+
+/// The requested ID of a partition, the partition, and the zones to scan or `None` for all.
+pub type ScanTarget = (PartitionId, PartitionStorage, Option<Vec<u32>>);
 
 /// The number of rows that a LIMIT still allows. A node shares one budget among its local scan and the requests that it
 /// forwards.
@@ -141,10 +148,12 @@ pub struct ScanJobs {
     pub filter: Arc<ZoneFilter>,
     /// The operation applied to the matching rows before they are emitted.
     pub stage: Option<ZoneStage>,
-    /// `None` unless the states of whole files are cached.
-    pub file_aggregates: Option<FileAggregates>,
+    /// `None` unless summaries may answer the scan.
+    pub summary_scan: Option<Arc<SummaryScan>>,
     /// See [`ZoneScan::needs_only_latest`](crate::message::ZoneScan::needs_only_latest).
     pub needs_only_latest: bool,
+    /// If present, the reader needs only the rows that match one of these.
+    pub needed_ranges: Option<Arc<[RangePredicate]>>,
     pub row_budget: Arc<RowBudget>,
     pub copy_budget: CopyBudget,
     pub row_cost: RowCost,
@@ -193,22 +202,40 @@ impl ScanJob {
 }
 
 impl ScanJobs {
-    /// Scans the requested zones of `partitions`. A zone list of `None` selects all zones of that partition.
-    pub fn run(
-        self,
-        partitions: Vec<(PartitionId, PartitionStorage, Option<Vec<u32>>)>,
-    ) -> impl Stream<Item = ZoneOutcome> + Send {
-        let in_flight = self.pool.threads() * memory::scaled(JOBS_PER_THREAD);
+    /// Scans the requested zones of `partitions`.
+    pub fn run(self, partitions: Vec<ScanTarget>) -> impl Stream<Item = ZoneOutcome> + Send {
         let jobs = Arc::new(self);
         let merge_args = (jobs.is_aggregating() && jobs.output == Output::ForPeer).then(|| {
-            let zone_count = |(id, storage, zone_ids): &(PartitionId, PartitionStorage, Option<Vec<u32>>)| {
+            let zone_count = |(id, storage, zone_ids): &ScanTarget| {
                 (*id, zone_ids.as_ref().map_or_else(|| storage.zone_count(), Vec::len))
             };
             (Arc::clone(&jobs), partitions.iter().map(zone_count).collect())
         });
+        let outcomes = match jobs.summary_scan.clone() {
+            Some(scan) => scan.run(jobs, partitions),
+            None => Self::scan_rows(jobs, partitions),
+        };
+        match merge_args {
+            Some((jobs, requested)) => {
+                Either::Left(group_merge::merge_states(jobs, requested, outcomes.fuse().boxed()))
+            }
+            None => Either::Right(outcomes),
+        }
+    }
+
+    fn scan_rows(jobs: Arc<ScanJobs>, partitions: Vec<ScanTarget>) -> BoxStream<'static, ZoneOutcome> {
         let mut tasks = Tasks::new(&jobs, partitions);
         let runs_in_plan = plan_slice::is_active() && tasks.join_if_small();
-        let outcomes = stream::iter(tasks)
+        Self::run_tasks(jobs, tasks, runs_in_plan)
+    }
+
+    fn run_tasks(
+        jobs: Arc<ScanJobs>,
+        tasks: impl Iterator<Item = Task> + Send + 'static,
+        runs_in_plan: bool,
+    ) -> BoxStream<'static, ZoneOutcome> {
+        let in_flight = jobs.pool.threads() * memory::scaled(JOBS_PER_THREAD);
+        stream::iter(tasks)
             .map(move |task| {
                 let requested = task.partitions();
                 if requested.is_empty() {
@@ -239,13 +266,8 @@ impl ScanJobs {
                 })
             })
             .buffered(in_flight)
-            .flat_map(stream::iter);
-        match merge_args {
-            Some((jobs, requested)) => {
-                Either::Left(group_merge::merge_states(jobs, requested, outcomes.fuse().boxed()))
-            }
-            None => Either::Right(outcomes),
-        }
+            .flat_map(stream::iter)
+            .boxed()
     }
 
     /// Returns whether the scan was cancelled or has reached its limit.
@@ -253,11 +275,12 @@ impl ScanJobs {
         self.cancel_token.reason().is_some() || self.row_budget.is_exhausted()
     }
 
-    /// Evaluates the DataFusion predicate, if any, for one time slice. Returns whether the task is ready to execute.
+    /// Evaluates a DataFusion predicate or reads summaries for one time slice. Returns whether the task is ready to execute.
     fn prepare(&self, task: &mut Task) -> bool {
         match task {
             Task::Zones(zones) => self.evaluate(zones.pending.iter_mut().filter_map(PendingZone::evaluation)),
             Task::Read(file) => self.evaluate(self.file_evaluations(file)),
+            Task::Summaries(blocks) => blocks.advance(self),
         }
     }
 
@@ -281,6 +304,7 @@ impl ScanJobs {
                 outcomes
             }
             Task::Read(file) => self.scan_file(file),
+            Task::Summaries(blocks) => blocks.finish(),
         };
         if self.is_aggregating() || !self.output.is_packed() { Self::coalesce(outcomes) } else { outcomes }
     }

@@ -12,6 +12,7 @@ use overlay_columnar::zone_rows::ZoneRows;
 use overlay_columnar::zone_rows::file_column::FileColumn;
 use overlay_columnar::zone_rows::gather::SelectedRows;
 use overlay_core::lengths::to_u32;
+use overlay_core::stats::PartitionStats;
 use overlay_core::{PartitionId, TableSchema};
 
 use super::evaluation::Evaluation;
@@ -99,7 +100,6 @@ impl ScanJobs {
                 return vec![self.failure_outcome(file.requested, format_args!("{first} and later zones"), &error)];
             }
         };
-        self.record_aggregate(&file.on_disk, &outcomes);
         let read_cpu = earlier_cpu + (self.work_clock)().since(start);
         charge(&mut outcomes, read_cpu);
         outcomes
@@ -117,7 +117,7 @@ impl ScanJobs {
         let unknown = |zone| format!("zone {zone} does not exist; the partition has {zone_count} zones");
         let mut outcomes: Vec<_> =
             unknown_zones.iter().map(|zone| ZoneOutcome::Failed(requested, unknown(zone))).collect();
-        let (may_match, terms) = self.check_bounds(&partition, &zones);
+        let (may_match, terms) = self.check_bounds(&partition, &on_disk.entry().stats, &zones);
         let matches_all = terms.as_ref().map_or(self.filter.matches_all(), |terms| terms.terms.is_empty());
         let mut resolved = Vec::new();
         let mut zones_to_read = Vec::new();
@@ -151,7 +151,12 @@ impl ScanJobs {
 
     /// Returns whether each zone may contribute a row, according to the bounds in the file. If the predicate can be
     /// compared directly, also returns the terms that some of those zones' rows may not satisfy.
-    fn check_bounds(&self, partition: &OpenPartition, zones: &[usize]) -> (Vec<bool>, Option<RangePredicate>) {
+    fn check_bounds(
+        &self,
+        partition: &OpenPartition,
+        stats: &PartitionStats,
+        zones: &[usize],
+    ) -> (Vec<bool>, Option<RangePredicate>) {
         let top_bounds = self.top_k().and_then(|top| Some((top, partition.key_bounds(top.first_column())?)));
         let is_excluded = |zone: &usize| {
             top_bounds
@@ -159,6 +164,12 @@ impl ScanJobs {
                 .is_some_and(|(top, bounds)| bounds.get(*zone).is_some_and(|zone| top.excludes_bounds(zone)))
         };
         let mut may_match: Vec<bool> = zones.iter().map(|zone| !is_excluded(zone)).collect();
+        if let Some(needed) = self.needed_file_zones(partition, stats, zones) {
+            may_match.iter_mut().zip(needed).for_each(|(may, is_needed)| *may &= is_needed);
+        }
+        if !may_match.contains(&true) {
+            return (may_match, None);
+        }
         let is_comparable = |term: &Term| {
             let column = partition.file.schema().columns.get(term.column());
             column

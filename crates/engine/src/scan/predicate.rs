@@ -13,7 +13,6 @@ use arrow::compute::prep_null_mask_filter;
 use arrow::datatypes::{DataType, SchemaRef};
 use datafusion::common::pruning::PruningStatistics;
 use datafusion::error::{DataFusionError, Result};
-use datafusion::physical_expr::expressions::IsNotNullExpr;
 use datafusion::physical_expr::utils::{collect_columns, reassign_expr_columns};
 use datafusion::physical_expr::{PhysicalExpr, conjunction, conjunction_opt, split_conjunction};
 use datafusion::physical_optimizer::pruning::{PruningPredicate, PruningPredicateBuilder};
@@ -202,16 +201,9 @@ impl ZoneFilter {
         self.conjunction.iter().flat_map(|conjunction| &conjunction.terms).any(|term| term.column() == column)
     }
 
-    /// Returns whether the predicate asks more of the table's time than that it is not null.
-    pub fn limits_time(&self) -> bool {
-        let Some(time) = self.table.time_column() else { return false };
-        for condition in self.predicate.iter().flat_map(split_conjunction) {
-            let reads_time = collect_columns(condition).iter().any(|column| column.index() == time);
-            if reads_time && !condition.is::<IsNotNullExpr>() {
-                return true;
-            }
-        }
-        false
+    /// Returns the predicate over the table's columns.
+    pub fn predicate(&self) -> Option<&Arc<dyn PhysicalExpr>> {
+        self.predicate.as_ref()
     }
 
     /// Returns whether the scan needs only the number of rows.
@@ -219,7 +211,7 @@ impl ZoneFilter {
         self.projection.is_empty()
     }
 
-    /// Returns whether the scan path allows results from count indexes and pre-aggregates.
+    /// Returns whether the scan path allows results from count indexes, pre-aggregates and summaries.
     pub fn may_use_index(&self) -> bool {
         self.path == ScanPath::Any
     }

@@ -33,7 +33,8 @@ pub enum ZoneStage {
 }
 
 impl ZoneStage {
-    /// Prepares a stage for the rows that `filter` selects from zones with the schema `table`.
+    /// Prepares a stage for the rows that `filter` selects from zones with the schema `table`. Returns `None` for
+    /// segments, which a [`SummaryScan`](super::SummaryScan) computes.
     ///
     /// # Errors
     /// Fails if the stage is invalid. Our planner never produces such a stage, but requests from other nodes are not
@@ -43,10 +44,10 @@ impl ZoneStage {
         functions: &TaskContext,
         table: &TableSchema,
         filter: &ZoneFilter,
-    ) -> Result<ZoneStage> {
+    ) -> Result<Option<ZoneStage>> {
         match stage {
             PartialStage::Aggregate(aggregate) => {
-                Ok(ZoneStage::Groups(ZoneGroups::new(aggregate.bind(functions, table.arrow())?, table)?))
+                Ok(Some(ZoneStage::Groups(ZoneGroups::new(aggregate.bind(functions, table.arrow())?, table)?)))
             }
             PartialStage::Top(top) => {
                 let columns = table.columns.len();
@@ -61,8 +62,9 @@ impl ZoneStage {
                     may_have_nulls: !filter.rejects_nulls(order.column),
                 };
                 let keys = top.order.iter().take(RANKED_KEYS).map(key).collect();
-                Ok(ZoneStage::Top(TopK { top: top.clone(), keys, best: Mutex::default() }))
+                Ok(Some(ZoneStage::Top(TopK { top: top.clone(), keys, best: Mutex::default() })))
             }
+            PartialStage::Segments(_) => Ok(None),
         }
     }
 }

@@ -14,7 +14,7 @@ use arrow::array::{Array, AsArray};
 use overlay_columnar::ordered;
 use overlay_core::{PartitionId, TableSchema, memory};
 use overlay_storage::partition_file::ZoneBounds;
-use overlay_storage::{Error, PartitionDir, PartitionFile};
+use overlay_storage::{Error, PartitionDir, PartitionEntry, PartitionFile};
 
 use super::cache_metrics::{CacheMetrics, LookupCounters};
 
@@ -175,6 +175,10 @@ impl PartitionOnDisk {
         &self.cache.manifest().schema
     }
 
+    pub(crate) fn entry(&self) -> &PartitionEntry {
+        self.cache.manifest().entry(&self.id).expect("the constructor found the partition in the manifest")
+    }
+
     /// Returns the total number of rows.
     pub fn rows(&self) -> u64 {
         self.rows
@@ -209,8 +213,7 @@ impl PartitionOnDisk {
             return Ok(Arc::clone(cached));
         }
         self.footers.lookups.record_miss();
-        let entry = self.cache.manifest().entry(&self.id).expect("the constructor found the partition in the manifest");
-        let opened = Arc::new(OpenPartition { file: self.cache.open_partition(entry)? });
+        let opened = Arc::new(OpenPartition { file: self.cache.open_partition(self.entry())? });
         let bytes = opened.memory_bytes();
         // Two jobs may open the file concurrently. The second job's copy is dropped after use.
         if self.footers.try_reserve(bytes) && self.cached_file.set(Arc::clone(&opened)).is_err() {

@@ -5,10 +5,9 @@
 //! - `patching` finds and replaces rows by their keys.
 //! - [`statistics`] exposes zone and partition bounds for pruning.
 //! - [`zone_index`] and [`count_index`] evaluate range predicates.
-//! - [`pre_aggregates`] caches per-zone totals, and [`aggregate_cache`] the aggregates of whole files.
+//! - [`pre_aggregates`] caches per-zone totals.
 //! - [`cache_metrics`] counts cache hits and misses.
 
-pub mod aggregate_cache;
 pub mod cache_metrics;
 pub mod count_index;
 pub mod disk_partition;

@@ -5,6 +5,7 @@
 //! and its file deleted, the scan fails with an error that names it.
 
 use std::collections::{BTreeMap, HashSet};
+use std::ops::Range;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 
@@ -16,7 +17,6 @@ use overlay_core::{PartitionId, TableSchema};
 use overlay_storage::Partition;
 use parking_lot::RwLock;
 
-use super::aggregate_cache::AggregateCache;
 use super::disk_partition::{FooterBudget, PartitionOnDisk};
 use super::statistics::ZoneMap;
 use super::zone::Zone;
@@ -121,6 +121,48 @@ impl PartitionStorage {
         }
     }
 
+    /// Returns the partition's own ID.
+    pub fn id(&self) -> PartitionId {
+        match self {
+            PartitionStorage::InMemory(partition) => partition.id,
+            PartitionStorage::OnDisk(on_disk) => on_disk.id(),
+        }
+    }
+
+    /// Returns the columns that the rows have.
+    pub fn schema(&self) -> &TableSchema {
+        match self {
+            PartitionStorage::InMemory(partition) => &partition.schema,
+            PartitionStorage::OnDisk(on_disk) => on_disk.schema(),
+        }
+    }
+
+    /// Returns the row count and the bounds of the columns.
+    pub fn stats(&self) -> &PartitionStats {
+        match self {
+            PartitionStorage::InMemory(partition) => &partition.stats,
+            PartitionStorage::OnDisk(on_disk) => &on_disk.entry().stats,
+        }
+    }
+
+    /// Returns the number of rows in each zone but the last. It is at least 1.
+    pub fn zone_rows(&self) -> usize {
+        self.rows_in_zone(0).max(1)
+    }
+
+    /// Returns the positions of the rows of a zone, which are none if it does not exist.
+    pub fn rows_of_zone(&self, zone: usize) -> Range<usize> {
+        let start = zone * self.zone_rows();
+        start..start + self.rows_in_zone(zone)
+    }
+
+    fn rows_in_zone(&self, zone: usize) -> usize {
+        match self {
+            PartitionStorage::InMemory(partition) => partition.zones.get(zone).map_or(0, |zone| zone.rows.len()),
+            PartitionStorage::OnDisk(on_disk) => on_disk.rows_in_zone(to_u32(zone)),
+        }
+    }
+
     /// Returns the number of zones.
     pub fn zone_count(&self) -> usize {
         match self {
@@ -147,7 +189,6 @@ pub struct Store {
     /// The size of `lent` from which the entries of dropped partitions are removed.
     lent_sweep_at: AtomicUsize,
     footers: Arc<FooterBudget>,
-    aggregates: Arc<AggregateCache>,
 }
 
 impl Store {
@@ -212,14 +253,8 @@ impl Store {
         &self.footers
     }
 
-    /// Returns the cached aggregates of the partitions on disk.
-    pub fn aggregates(&self) -> &Arc<AggregateCache> {
-        &self.aggregates
-    }
-
     /// Removes a partition. Running scans keep it alive until they finish.
     pub fn remove(&self, id: &PartitionId) -> Option<PartitionStorage> {
-        self.aggregates.remove(id);
         self.partitions.write().remove(id)
     }
 

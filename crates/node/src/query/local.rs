@@ -100,6 +100,7 @@ impl LocalQueryEngine {
         let relay = Arc::new(ScanRelay {
             node_id: NodeId::from("local"),
             store,
+            summaries: Arc::default(),
             remote: Arc::new(NoLinks),
             pool: Arc::new(CpuPool::new(threads, Arc::clone(&clock)).map_err(|error| engine_error(&error))?),
             work_clock: overlay_runtime::threads::work_clock(Arc::clone(&clock)),

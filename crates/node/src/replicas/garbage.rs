@@ -3,7 +3,7 @@
 //! That the catalog does not refer to a file proves nothing, because the catalog may have been lost or replaced by an
 //! older one. A file is deleted only if all of these hold:
 //!
-//! 1. It is *marked* ([`ReplicaStore::is_marked_unreferenced`]): this node saw a committed change drop it, or received
+//! 1. It is *marked* ([`Mark`]): this node saw a committed change drop it, or received
 //!    it for a write that was not committed. Any other unreferenced file is an *orphan*, which is kept and reported.
 //! 2. No member can bring back a catalog that refers to it.
 //! 3. Its grace period has passed. If dropped files exceed their budget, the oldest that no query reads go earlier.
@@ -22,7 +22,7 @@ use overlay_membership::Membership;
 use overlay_runtime::environment::Threads;
 use overlay_runtime::memory_account::release_freed_memory;
 use overlay_runtime::periodic;
-use overlay_storage::ReplicaStore;
+use overlay_storage::{Mark, ReplicaStore};
 use tokio::time::Instant;
 
 use super::placement_follower::wait_for_changes;
@@ -33,7 +33,7 @@ use crate::partitions::served_partitions;
 const PASS_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a partition is still served after the catalog has dropped it, for reads that began earlier.
 const DROPPED_GRACE: Duration = Duration::from_secs(60);
-/// How long a file is kept if this process never saw it in the catalog, so that an interrupted import can resume.
+/// How long a file is kept if this node never saw it in the catalog, so that an interrupted import can resume.
 const UNCOMMITTED_GRACE: Duration = Duration::from_secs(3600);
 /// Replaces [`UNCOMMITTED_GRACE`] on a full disk, which the interrupted import may have filled.
 const FULL_DISK_GRACE: Duration = Duration::from_secs(10);
@@ -77,6 +77,8 @@ enum FileKind {
 struct Unreferenced {
     /// When the file was last needed.
     since: Instant,
+    mark: Mark,
+    /// Whether this process saw the file in the catalog. A mark from before a restart permits no early deletion.
     was_committed: bool,
     /// Whether a history was purged since the file was last needed. The file may have some of the erased rows.
     is_purged: bool,
@@ -96,7 +98,7 @@ impl GarbageCollector {
             shared.extend(files.ids());
             if is_catalog_lost {
                 // A crash may have left the mark on a file whose write was committed.
-                files.ids().iter().for_each(|id| files.mark_unreferenced(id, false));
+                files.ids().iter().for_each(|id| files.clear_mark(id));
             }
         }
         let committed = committed_partitions(&catalog);
@@ -175,7 +177,7 @@ impl GarbageCollector {
         let mut is_clean = stored_files.iter().all(|(_, _, is_marked)| !is_marked);
         for (kind, files, id) in self.catalog_files(&catalog) {
             if committed.contains(&id) {
-                files.mark_unreferenced(&id, false);
+                files.clear_mark(&id);
                 continue;
             }
             is_clean = false;
@@ -183,15 +185,16 @@ impl GarbageCollector {
             let is_adopted = self.data.as_ref().is_some_and(|data| data.table_of_replica(&id).is_some());
             let was_committed = self.committed.contains(&id) || (kind == FileKind::Replica && is_adopted);
             if was_committed {
-                files.mark_unreferenced(&id, true);
+                files.set_mark(&id, Mark::Dropped);
             }
             let is_held = kind == FileKind::Upload && self.uploads.is_held(&id);
             let is_needed = is_held || referenced.contains(&id) || is_placed(placement.as_deref(), &id);
-            if !files.is_marked_unreferenced(&id) {
+            let Some(mark) = files.mark(&id) else {
                 orphans.extend((!is_needed).then(|| files.replica_dir(&id)));
                 continue;
-            }
-            let new = Unreferenced { since: now, was_committed, is_purged: false, is_settled: false, expired_at: None };
+            };
+            let new =
+                Unreferenced { since: now, mark, was_committed, is_purged: false, is_settled: false, expired_at: None };
             let mut file = previous.remove(&(kind, id)).unwrap_or(new);
             file.is_purged |= is_purge;
             if is_needed {
@@ -223,7 +226,7 @@ impl GarbageCollector {
         let replicas = self.data.iter().map(|data| (FileKind::Replica, &**data.replicas()));
         let mut stored = Vec::new();
         for (kind, files) in replicas.chain([(FileKind::Upload, self.uploads.files())]) {
-            stored.extend(files.ids().into_iter().map(|id| (kind, id, files.is_marked_unreferenced(&id))));
+            stored.extend(files.ids().into_iter().map(|id| (kind, id, files.mark(&id).is_some())));
         }
         stored
     }
@@ -252,10 +255,10 @@ impl GarbageCollector {
         let mut has_evicted = false;
         for (&(kind, id), file) in &mut self.unreferenced {
             let is_early = kind == FileKind::Replica && over_budget.contains(&id);
-            let (grace, reason) = match file.was_committed {
-                true => (DROPPED_GRACE, "a committed change removed, replaced or expired it"),
-                false if is_full => (FULL_DISK_GRACE, "no table uses it, and the disk is full"),
-                false => (UNCOMMITTED_GRACE, "no table has used it for an hour"),
+            let (grace, reason) = match file.mark {
+                Mark::Dropped => (DROPPED_GRACE, "a committed change removed, replaced or expired it"),
+                Mark::Uncommitted if is_full => (FULL_DISK_GRACE, "no table uses it, and the disk is full"),
+                Mark::Uncommitted => (UNCOMMITTED_GRACE, "no table has used it for an hour"),
             };
             if !is_early && file.since.elapsed() < grace {
                 continue;

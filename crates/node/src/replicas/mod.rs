@@ -6,6 +6,7 @@
 //! - [`maintenance`] creates missing replicas, replaces corrupt ones and deletes those that have moved.
 //! - [`scrubber`] schedules the periodic verification of replicas.
 //! - [`placement_follower`] loads and drops partitions as the placement changes.
+//! - [`summaries`] writes the files that are derived from replicas.
 //! - [`garbage`] deletes the files that no table needs.
 //! - [`logs`] writes and reads the copies of write-ahead logs, and [`shared_appends`] lets them share a sync.
 //!
@@ -17,6 +18,7 @@ mod maintenance;
 pub(crate) mod placement_follower;
 mod scrubber;
 mod shared_appends;
+pub(crate) mod summaries;
 mod transfer;
 pub(crate) mod uploads;
 

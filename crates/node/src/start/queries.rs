@@ -61,6 +61,7 @@ pub fn runner(
     let relay = Arc::new(ScanRelay {
         node_id: node.me().clone(),
         store: Arc::new(Store::default()),
+        summaries: Arc::default(),
         remote: Arc::clone(&links.peers) as Arc<_>,
         pool: Arc::new(pool.clone()),
         clock: Arc::clone(clock),
@@ -68,6 +69,9 @@ pub fn runner(
         functions: planner.functions(),
         cache: cache.clone().map(|cache| cache as Arc<_>),
     });
+    if let Some(data) = &foundation.data {
+        relay.summaries.read_files_of(data.replicas());
+    }
     let open_spill_dir = |name: &str, bytes_max: u64| {
         let dir = node.membership.state_dir().path().join(name);
         SpillDirectory::open(dir, bytes_max, plan_runtime.handle().clone(), &environment.disk)

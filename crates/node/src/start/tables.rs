@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use futures::FutureExt;
-use overlay_engine::storage::store::Store;
+use overlay_engine::exchange::scan_relay::ScanRelay;
 use overlay_storage::log::LogStore;
 use tokio::sync::mpsc::UnboundedReceiver;
 
@@ -15,6 +15,7 @@ use crate::query::runner::QueryRunner;
 use crate::replicas::garbage::GarbageCollector;
 use crate::replicas::logs::LogReplicas;
 use crate::replicas::placement_follower;
+use crate::replicas::summaries::Summarizer;
 use crate::replicas::{ReplicaTransfers, expire_uploads, maintain_replicas, transfer_slots};
 use crate::write::entry::tables::TableApi;
 use crate::write::live::LiveTables;
@@ -80,15 +81,25 @@ impl Tables {
         tasks.spawn(compact_tables(Arc::clone(&self.writer)).map(|never| match never {}));
     }
 
-    /// Spawns the tasks that commit small writes, delete unused files, and load and repair the replicas of `store`.
+    /// Spawns the tasks that commit small writes, delete unused files, and load, repair and summarize replicas.
     pub fn spawn_storage_tasks(
         self,
         tasks: &mut Tasks,
-        store: &Arc<Store>,
+        relay: &ScanRelay,
         new_queues: UnboundedReceiver<Queue>,
         garbage: GarbageCollector,
     ) {
-        let Tables { transfers, live, .. } = self;
+        let Tables { transfers, live, writer, .. } = self;
+        let store = &relay.store;
+        let summarizer = Summarizer {
+            membership: Arc::clone(&transfers.node.membership),
+            store: Arc::clone(store),
+            summaries: Arc::clone(&relay.summaries),
+            billing: Arc::clone(&writer.billing),
+            threads: transfers.threads,
+        };
+        let replicas = transfers.data.as_ref().map(|data| Arc::clone(data.replicas()));
+        tasks.spawn(summarizer.run(replicas).map(|never| match never {}));
         tasks.spawn(live.run(new_queues).map(|never| match never {}));
         tasks.spawn(garbage.run(Arc::clone(store), transfers.threads).map(|never| match never {}));
         tasks.spawn(expire_uploads(Arc::clone(&transfers)).map(|never| match never {}));

@@ -126,7 +126,7 @@ pub(crate) fn push_down(
     let Ok(bound_aggregate) = leaf.bind_aggregate(&aggregate) else {
         return Ok(decline_pushdown(leaf, "the aggregate is too large to push down".to_owned()));
     };
-    if let Some(reason) = too_many_groups_reason(&bound_aggregate, leaf) {
+    if let Some(reason) = too_many_groups_reason(&aggregate, &bound_aggregate, leaf) {
         return Ok(decline_pushdown(leaf, reason));
     }
     let mut states = leaf.with_stage(PartialStage::Aggregate(aggregate))?;
@@ -140,9 +140,17 @@ pub(crate) fn push_down(
 }
 
 /// Returns the reason to transfer rows if they would be smaller than the states.
-fn too_many_groups_reason(aggregate: &BoundAggregate, leaf: &OverlayScanExec) -> Option<String> {
+fn too_many_groups_reason(
+    encoded: &PartialAggregate,
+    aggregate: &BoundAggregate,
+    leaf: &OverlayScanExec,
+) -> Option<String> {
     let ratio = leaf.groups_per_row(aggregate);
     if ratio < GROUPS_PER_ROW_MAX || has_dense_key(aggregate, leaf.pinned_partitions()) {
+        return None;
+    }
+    // Summaries repay smaller groups, because no row is read.
+    if ratio < 1.0 && leaf.reads_summaries(encoded) {
         return None;
     }
     let groups = ratio * *leaf.estimated_statistics().num_rows.get_value()? as f64;

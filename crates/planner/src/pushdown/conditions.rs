@@ -5,10 +5,11 @@ use std::sync::{Arc, OnceLock};
 use arrow::datatypes::{DataType, Schema};
 use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNodeRecursion};
 use datafusion::common::{JoinSide, JoinType, NullEquality, Result, ScalarValue};
-use datafusion::physical_expr::PhysicalExpr;
-use datafusion::physical_expr::expressions::{CastExpr, Column, lit};
+use datafusion::logical_expr::Operator;
+use datafusion::physical_expr::expressions::{BinaryExpr, CastExpr, Column, lit};
 use datafusion::physical_expr::scalar_subquery::ScalarSubqueryExpr;
 use datafusion::physical_expr::utils::reassign_expr_columns;
+use datafusion::physical_expr::{PhysicalExpr, ScalarFunctionExpr, split_conjunction};
 use datafusion::physical_expr_common::physical_expr::is_volatile;
 use datafusion::physical_plan::ExecutionPlan;
 use datafusion::physical_plan::aggregates::AggregateExec;
@@ -19,7 +20,7 @@ use datafusion::physical_plan::projection::ProjectionExec;
 use datafusion::physical_plan::scalar_subquery::ScalarSubqueryExec;
 use overlay_core::stats::ColumnStats;
 use overlay_core::table::dictionary_type;
-use overlay_engine::execution::late_conditions::{Keys, KeysExec, LateCondition, has_subquery};
+use overlay_engine::execution::late_conditions::{KeyPeriods, Keys, KeysExec, LateCondition, has_subquery};
 use overlay_engine::execution::leaf::OverlayScanExec;
 use overlay_engine::series::SeriesExec;
 use overlay_engine::series::sorted_gap_fill::GapFillExec;
@@ -99,13 +100,68 @@ fn with_join_keys(plan: &Plan) -> Option<Plan> {
         listed_rows = Some(stored_rows(join.left()).filter(|rows| *rows <= LISTED_ROWS_MAX)?);
     }
     let keys = Arc::default();
-    let (key, (probe, is_tag)) =
+    let (key, index, (probe, is_tag)) =
         join.on().iter().filter(|(key, _)| !is_volatile(key)).find_map(|(key, probe_key)| {
             let index = key_column(probe_key, &join.right().schema())?;
-            Some((Arc::clone(key), with_keys(join.right(), index, &keys, listed_rows)?))
+            Some((Arc::clone(key), index, with_keys(join.right(), index, &keys, listed_rows)?))
         })?;
-    let build = Arc::new(KeysExec::publishing(Arc::clone(join.left()), key, is_tag, keys).ok()?);
+    let periods = key_periods(join, index);
+    let build = Arc::new(KeysExec::publishing(Arc::clone(join.left()), key, is_tag, periods, keys).ok()?);
     replace_children_if_necessary(Arc::clone(plan), vec![build, probe]).ok()
+}
+
+/// Recognizes a join that requires the time of a leaf to be between two columns of the build side. The column `key` of
+/// the other side must come from that leaf.
+fn key_periods(join: &HashJoinExec, key: usize) -> Option<KeyPeriods> {
+    let filter = join.filter()?;
+    let (leaf, _) = leaf_column(join.right(), key)?;
+    let time = leaf.table().time_column()?;
+    let mut first = None;
+    let mut last = None;
+    for comparison in
+        split_conjunction(filter.expression()).into_iter().filter_map(|it| it.downcast_ref::<BinaryExpr>())
+    {
+        let operands = match comparison.op() {
+            Operator::Lt | Operator::LtEq => [comparison.left(), comparison.right()],
+            Operator::Gt | Operator::GtEq => [comparison.right(), comparison.left()],
+            _ => continue,
+        };
+        let [Some(earlier), Some(later)] = operands.map(|it| timestamp_column(it, filter.schema())) else { continue };
+        let [earlier, later] = [earlier, later].map(|column| &filter.column_indices()[column]);
+        let (bound, of_build, of_probe) = match (earlier.side, later.side) {
+            (JoinSide::Left, JoinSide::Right) => (&mut first, earlier.index, later.index),
+            (JoinSide::Right, JoinSide::Left) => (&mut last, later.index, earlier.index),
+            _ => continue,
+        };
+        if leaf_column(join.right(), of_probe)
+            .is_some_and(|(other, column)| std::ptr::eq(leaf, other) && column == time)
+        {
+            *bound = Some(of_build);
+        }
+    }
+    Some(KeyPeriods::new(time, [first?, last?]))
+}
+
+/// Returns the column of timestamps that `operand` is, apart from its unit.
+fn timestamp_column(operand: &Arc<dyn PhysicalExpr>, input: &Schema) -> Option<usize> {
+    let DataType::Timestamp(_, time_zone) = operand.data_type(input).ok()? else { return None };
+    if !matches!(time_zone.as_deref(), None | Some("UTC")) {
+        return None;
+    }
+    let call = operand.downcast_ref::<ScalarFunctionExpr>();
+    if operand.is::<CastExpr>() || call.is_some_and(|call| call.name() == "in_microseconds") {
+        return timestamp_column(operand.children().first()?, input);
+    }
+    operand.downcast_ref::<Column>().map(Column::index)
+}
+
+/// Returns the leaf and the column of its table from which the output column `index` is copied.
+fn leaf_column(plan: &Plan, index: usize) -> Option<(&OverlayScanExec, usize)> {
+    if let Some(leaf) = plan.downcast_ref::<OverlayScanExec>() {
+        return Some((leaf, leaf.source_column(index)?));
+    }
+    let (child, index) = input_column(plan, index)?;
+    leaf_column(plan.children()[child], index)
 }
 
 /// Returns whether an operator has a condition or a limit, or returns rows that the statement lists.

@@ -506,7 +506,7 @@ pub fn sum_overflow_error() -> ArrowError {
 }
 
 /// Reassembles a sum from its upper and lower 64 bits.
-fn from_halves(high: i64, low: i64) -> i128 {
+pub(crate) fn from_halves(high: i64, low: i64) -> i128 {
     i128::from(high) << 64 | i128::from(low as u64)
 }
 

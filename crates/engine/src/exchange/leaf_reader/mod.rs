@@ -35,6 +35,7 @@ use super::scan_relay::ScanStream;
 use super::zone_deduplication::{ZoneDisposition, ZoneTracker};
 use crate::message::{BranchFailure, PartialStage, ScanMessage, ScanRequest, ZoneAccess, ZonePayload, ZoneResult};
 use crate::scan::Output;
+use crate::segment::Boundaries;
 use crate::wire_predicate::WirePredicate;
 
 use progress::Progress;
@@ -122,6 +123,16 @@ impl LeafReader {
     /// Replaces the predicate by one that selects some of its rows.
     pub fn with_predicate(mut self, predicate: WirePredicate) -> LeafReader {
         Arc::make_mut(&mut self.spec.scan).predicate = predicate;
+        self
+    }
+
+    /// Replaces the boundaries, if the scan returns segments.
+    pub fn with_boundaries(mut self, boundaries: Boundaries) -> LeafReader {
+        if let Some(PartialStage::Segments(stage)) =
+            Arc::make_mut(&mut self.spec.scan).stage.as_mut().map(Arc::make_mut)
+        {
+            stage.boundaries = boundaries;
+        }
         self
     }
 

@@ -14,8 +14,9 @@ use overlay_core::lengths::to_u32;
 
 use super::evaluation::Evaluation;
 use super::parquet_scan::FileScan;
+use super::summary_scan::SummaryTask;
 use super::zone_stage::{Rank, ZoneStage};
-use super::{Output, ScanJobs, ZoneOutcome};
+use super::{Output, ScanJobs, ScanTarget, ZoneOutcome};
 use crate::message::{ZoneAccess, ZoneResult};
 use crate::storage::disk_partition::PartitionOnDisk;
 use crate::storage::store::{MemoryPartition, PartitionStorage};
@@ -62,6 +63,8 @@ pub(super) enum Task {
     Zones(JobZones),
     /// Zones that must first be read from a partition's file.
     Read(FileScan),
+    /// Blocks of summaries.
+    Summaries(SummaryTask),
 }
 
 /// The in-memory zones of one job.
@@ -93,6 +96,7 @@ impl Task {
                 partitions
             }
             Task::Read(file) => vec![file.requested],
+            Task::Summaries(blocks) => blocks.partitions.clone(),
         }
     }
 
@@ -104,6 +108,7 @@ impl Task {
                 pending.len() <= INLINE_ZONES_MAX && pending.iter().all(is_compared)
             }
             Task::Read(_) => false,
+            Task::Summaries(blocks) => blocks.runs_inline,
         }
     }
 }
@@ -190,7 +195,7 @@ impl FilterMethod {
 /// A lazy iterator over the tasks of a scan. After cancellation, the remaining partitions are not examined.
 pub(super) struct Tasks {
     jobs: Arc<ScanJobs>,
-    partitions: std::vec::IntoIter<(PartitionId, PartitionStorage, Option<Vec<u32>>)>,
+    partitions: std::vec::IntoIter<ScanTarget>,
     /// The zones for the next job, including those that did not fit in the previous one.
     zones: JobZones,
     /// The remaining zones of a partition on disk. They follow the zones in memory.
@@ -208,7 +213,7 @@ struct PendingFile {
 
 impl Tasks {
     /// Creates the tasks for `partitions`. Each entry lists the requested zones, or `None` for all of them.
-    pub fn new(jobs: &Arc<ScanJobs>, mut partitions: Vec<(PartitionId, PartitionStorage, Option<Vec<u32>>)>) -> Tasks {
+    pub fn new(jobs: &Arc<ScanJobs>, mut partitions: Vec<ScanTarget>) -> Tasks {
         // The sooner the best rows are found, the more zones their bounds exclude.
         if let Some(top) = jobs.top_k() {
             partitions.sort_by_cached_key(|(_, storage, _)| match storage {
@@ -263,12 +268,6 @@ impl Iterator for Tasks {
                     self.zones.resolved.push(self.jobs.count_from_manifest(requested, &on_disk));
                 }
                 PartitionStorage::OnDisk(on_disk) => {
-                    if zone_ids.is_none()
-                        && let Some(outcome) = self.jobs.cached_aggregate(requested, &on_disk)
-                    {
-                        self.zones.resolved.push(outcome);
-                        continue;
-                    }
                     let zones = zone_ids.unwrap_or_else(|| (0..on_disk.zone_count()).collect());
                     self.file = Some(PendingFile { requested, on_disk, zones }).filter(|file| !file.zones.is_empty());
                 }
@@ -357,6 +356,7 @@ impl ScanJobs {
         }
         let zone_ids = zone_ids.unwrap_or_else(|| (0..to_u32(partition.zones.len())).collect());
         let may_match = if terms.is_none() { self.filter.zones_may_match(partition) } else { Vec::new() };
+        let needed = self.needed_zones(partition).unwrap_or_default();
         let mut resolved: Vec<ZoneResult> = Vec::new();
         for zone in zone_ids {
             let Some(stored_zone) = partition.zones.get(zone as usize) else {
@@ -382,7 +382,7 @@ impl ScanJobs {
             };
             let mut chosen_rows = None;
             let filter_method = match &terms {
-                _ if self.cannot_improve(&partition.index, zone) => {
+                _ if needed.get(zone as usize) == Some(&false) || self.cannot_improve(&partition.index, zone) => {
                     resolve(ZoneAccess::ZoneMap, 0);
                     continue;
                 }

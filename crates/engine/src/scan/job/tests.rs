@@ -25,7 +25,7 @@ use crate::message::ScanPath;
 use crate::scan::evaluation::RowCost;
 use crate::scan::predicate::ZoneFilter;
 
-type ScanTargets = Vec<(PartitionId, PartitionStorage, Option<Vec<u32>>)>;
+type ScanTargets = Vec<ScanTarget>;
 
 /// Returns five partitions of a few zones each.
 fn small_partitions() -> Vec<Arc<MemoryPartition>> {
@@ -66,8 +66,9 @@ fn scan_jobs(projection: Vec<usize>, cancel: CancelToken) -> Arc<ScanJobs> {
         work_clock: Arc::new(|| Moment::START),
         filter: Arc::new(ZoneFilter::new(None, projection, &schema, ScanPath::Any).unwrap()),
         stage: None,
-        file_aggregates: None,
+        summary_scan: None,
         needs_only_latest: false,
+        needed_ranges: None,
         row_budget: Arc::new(RowBudget::new(None)),
         copy_budget: Default::default(),
         row_cost: RowCost::default(),
@@ -90,7 +91,7 @@ fn summarize(tasks: Tasks) -> Vec<(Vec<(PartitionId, u32)>, usize)> {
         Task::Zones(zones) => {
             (zones.pending.iter().map(|pending| (pending.requested, pending.zone)).collect(), zones.resolved.len())
         }
-        Task::Read(_) => panic!("all partitions are in memory"),
+        Task::Read(_) | Task::Summaries(_) => panic!("all partitions are in memory"),
     };
     tasks.map(summary).collect()
 }

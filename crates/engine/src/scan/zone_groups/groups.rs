@@ -358,7 +358,7 @@ fn included_spans<'a>(
 }
 
 /// Appends the columns of a sum's state.
-fn push_sums(
+pub(super) fn push_sums(
     columns: &mut Vec<ArrayRef>,
     state: &BoundState,
     counts: Vec<i64>,

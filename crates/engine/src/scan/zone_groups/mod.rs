@@ -6,12 +6,16 @@
 //! - `operand` evaluates keys and arguments, with `branches`.
 //! - `groups` assigns rows to groups, and computes the states from `inputs`.
 //! - `extremes` skips the zones that cannot change a minimum or maximum.
+//! - `segments` aggregates the segments of summaries instead of rows, with `periods` and `segment_states`.
 
 mod branches;
 mod extremes;
 mod groups;
 mod inputs;
 mod operand;
+pub(super) mod periods;
+mod segment_states;
+pub(crate) mod segments;
 
 use std::cell::OnceCell;
 use std::sync::atomic::{AtomicBool, Ordering};
