@@ -65,7 +65,8 @@ def test_view_keeps_its_input_on_disk():
     checked = "SELECT site_id, utc, raw, value, status, readings, latitude, longitude FROM air_checked"
     with cluster:
         cluster.run("import", file)
-        cluster.run(*DECLARATION.split())
+        # The summaries would fit, but an expression needs the rows.
+        cluster.run(*["pm25 + 0 AS computed=PM2.5" if word == "pm25" else word for word in DECLARATION.split()])
         rows = select(cluster, sql)
         spilled = select(cluster, checked)
     assert len(rows) == len(expected)
@@ -80,7 +81,7 @@ def test_view_keeps_its_input_on_disk():
         assert sorted(select(large, checked)) == sorted(spilled)
 
 
-def test_sites_read_each_file_once():
+def test_sites_read_only_summaries_and_flagged_rows():
     cluster = Cluster(ALONE | {"limits": {"data_bytes_max": 1}})
     file = cluster.dir / "air.parquet"
     database = duckdb.connect()
@@ -93,7 +94,7 @@ def test_sites_read_each_file_once():
 
     def check_sites(name):
         """Compares the view with DuckDB, and returns the number of rows that it has scanned."""
-        sites = select(cluster, f"SELECT site_id AS {name}, readings, to_unixtime(last_seen), latitude FROM air_sites ORDER BY 1")
+        sites = select(cluster, f"SELECT site_id AS {name}, readings + flagged, to_unixtime(last_seen), latitude FROM air_sites ORDER BY 1")
         expected = database.sql("""SELECT sensor, count(pm25), epoch(max(time) FILTER (pm25 IS NOT NULL)), arg_max(latitude, time)
             FROM air GROUP BY 1 ORDER BY 1""")
         assert [(site, *map(float, numbers)) for site, *numbers in sites] == expected.fetchall()
@@ -106,13 +107,18 @@ def test_sites_read_each_file_once():
         cluster.run("sql", f"CREATE TABLE air ({columns}, PRIMARY KEY (sensor, time))")
         cluster.run("import", file)
         cluster.run(*DECLARATION.split())
-        assert check_sites("cold") > 100_000
+        check_sites("cold")
         assert check_sites("warm") == 0
-        # An equal aggregate with another condition has its own states.
-        for limit in (20, 50, 20):
+        # A condition on the values needs the rows.
+        for limit in (20, 50):
             sql = f"SELECT sensor, count(*) FROM air WHERE pm25 > {limit} GROUP BY 1 ORDER BY 1"
             assert [(sensor, int(count)) for sensor, count in select(cluster, sql)] == database.sql(sql).fetchall()
         change = "DELETE FROM air WHERE sensor = 's007' AND time > '2024-06-01 03:00:00+00'"
         cluster.run("sql", change)
         database.sql(change)
         check_sites("changed")
+        for site, day in [("s003", "2024-06-01"), ("s050", "2023-06-01"), ("s090", "2025-06-01")]:
+            cluster.run("flag", "air", "--site", site, "--from", f"{day}T01:00Z", "--to", f"{day}T02:00Z", "--reason", "test")
+        # Only one zone has flagged rows.
+        assert check_sites("with_flags") < 2 * 8192
+        assert select(cluster, "SELECT site_id, flagged FROM air_sites WHERE flagged > 0") == [["s003", "30"]]

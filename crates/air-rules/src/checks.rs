@@ -2,14 +2,16 @@
 //!
 //! Invariant: the result for an hour depends only on its readings and on those of the [`LOOK_BACK_S`] before it.
 
+use std::num::NonZeroUsize;
 use std::ops::{Range, RangeInclusive};
 
 use overlay_core::declaration::Checks;
 
 use crate::HOUR_S;
-use crate::cadence::{GAP_MAX_S, Gaps, estimate_interval_s, find_gaps, readings_per_hour};
+use crate::cadence::{Cadence, GAP_MAX_S, Spacing, find_gaps, readings_per_hour};
 use crate::daily::Rules;
-use crate::kind::{Counter, Kind};
+use crate::kind::{Counter, Kind, WeightedMean};
+use crate::reading::{Reading, times};
 use crate::stuck::EqualReadings;
 use crate::units::{KnownUnit, Unit};
 
@@ -69,31 +71,6 @@ impl Status {
     }
 }
 
-/// A reading of a series.
-#[derive(Debug, Clone, Copy)]
-pub struct Reading {
-    /// The start in Unix seconds.
-    pub utc: i64,
-    /// Finite, or NaN if the value is missing.
-    pub value: f64,
-    /// The row of the input.
-    pub row: u32,
-    /// 0 for an instant.
-    pub duration_s: u32,
-    /// For an instrument that reports on change, the longest time for which the value stays in force. Otherwise 0.
-    pub hold_s: u16,
-    pub is_flagged: bool,
-    /// Whether it is a direction at a time without wind.
-    pub is_calm: bool,
-}
-
-impl Reading {
-    /// Returns whether the value is a number.
-    pub fn has_value(&self) -> bool {
-        !self.value.is_nan()
-    }
-}
-
 /// The time of an hour or a day, in seconds since 1970.
 #[derive(Debug, Clone, Copy)]
 pub struct Window {
@@ -105,6 +82,16 @@ pub struct Window {
     pub local: i64,
     /// The row of the input that describes its site.
     pub row: u32,
+}
+
+/// The hours of a series with their numbers of readings, which depend on its times and not on its values.
+pub struct Hours(Vec<Hour>);
+
+struct Hour {
+    window: Window,
+    readings: Range<usize>,
+    expected: Option<usize>,
+    spacing: Option<Spacing>,
 }
 
 /// The checked readings of one series in one window.
@@ -123,7 +110,7 @@ pub struct Period {
     /// Whether it is a direction and there was no wind, so that its day omits it.
     pub is_calm: bool,
     /// For particles, the value if all that are in range are equal, and how many of them are a minute apart.
-    constant: Option<(f64, usize)>,
+    constant: Option<(f64, NonZeroUsize)>,
 }
 
 /// The checks that apply to one series.
@@ -138,13 +125,6 @@ pub struct Limits {
     /// Compared in single precision, so that they match in a column of either precision.
     error_values: Vec<f64>,
     interval_s: Option<u32>,
-}
-
-/// Counts the ascending times that are at least `spacing_s` after the last counted one.
-struct SpacedCount {
-    spacing_s: i64,
-    next: i64,
-    count: usize,
 }
 
 impl Limits {
@@ -181,66 +161,93 @@ impl Limits {
         Some(limits)
     }
 
+    /// Returns ranges of values such that the checks accept or reject two values alike, if each range has both or neither.
+    pub fn decisive_ranges(&self) -> Vec<RangeInclusive<f64>> {
+        let mut ranges = vec![self.range.clone()];
+        for error in self.error_values.iter().map(|error| *error as f32).filter(|error| error.is_finite()) {
+            // A value halfway to the next number of single precision may be rounded either way.
+            let [low, high] = [error.next_down(), error.next_up()].map(|next| f64::from(error).midpoint(next.into()));
+            ranges.extend([low..=high, low.next_up()..=high.next_down()]);
+        }
+        ranges
+    }
+
     /// Returns whether a reading has a value that is neither flagged nor out of range.
     #[inline]
-    pub fn accepts(&self, reading: &Reading) -> bool {
+    pub fn accepts(&self, reading: &Reading<'_>) -> bool {
         let single = reading.value as f32;
         !reading.is_flagged
             && self.range.contains(&reading.value)
             && self.error_values.iter().all(|error| *error as f32 != single)
     }
 
-    /// Checks the hours of a series that end after the Unix time `from`. `readings` are in time order, and each window
-    /// comes with its part of them.
-    pub fn check_hours(&self, readings: &[Reading], windows: &[(Window, Range<usize>)], from: i64) -> Vec<Period> {
-        let first_shown = windows.partition_point(|(window, _)| window.end <= from);
+    /// Finds the interval in each hour of a series. `readings` are in time order, and each window comes with its part of them.
+    pub fn hours(&self, readings: &[Reading<'_>], windows: Vec<(Window, Range<usize>)>) -> Hours {
+        let mut cadence = Cadence::default();
+        let mut hours = Vec::with_capacity(windows.len());
+        for (window, part) in windows {
+            let readings = &readings[part.clone()];
+            let mut expected = self.stated_interval_s(readings).map(readings_per_hour);
+            let mut spacing = None;
+            if expected.is_none() {
+                spacing = cadence.add_hour(window.start, readings);
+                expected = cadence.expected(window.start - (LOOK_BACK_S - GAP_MAX_S));
+            }
+            hours.push(Hour { window, readings: part, expected, spacing });
+        }
+        Hours(hours)
+    }
+
+    /// Checks those of the `hours` of `readings` that end after the Unix time `from`.
+    pub fn check_hours(&self, readings: &[Reading<'_>], Hours(hours): &Hours, from: i64) -> Vec<Period> {
+        let first_shown = hours.partition_point(|hour| hour.window.end <= from);
         // Earlier hours matter to the stuck test only since the values last varied.
-        let varying = windows[..first_shown].iter().rposition(|(_, part)| self.varies(&readings[part.clone()]));
+        let varying = hours[..first_shown].iter().rposition(|hour| self.varies(&readings[hour.readings.clone()]));
         let first_checked = varying.map_or(0, |index| index + 1);
 
-        let mut hours = Vec::<Period>::with_capacity(windows.len() - first_checked);
-        let mut history = Vec::<(i64, Gaps)>::with_capacity(windows.len());
-        let mut previous = None;
-        let mut scratch = Vec::new();
-        for (index, (window, part)) in windows.iter().enumerate() {
-            let earlier = &readings[..part.start];
-            let readings = &readings[part.clone()];
-            let stated_s = self.stated_interval_s(readings);
-            if stated_s.is_none() {
-                history
-                    .extend(find_gaps(times(readings), &mut previous, &mut scratch).map(|gaps| (window.start, gaps)));
-            }
-            if index < first_checked {
+        let mut periods = Vec::<Period>::with_capacity(hours.len() - first_checked);
+        for &Hour { window, readings: Range { start, end }, expected, spacing } in &hours[first_checked..] {
+            // Most hours are one summary, for which the compiler removes the loops.
+            if let [only @ Reading { varies: true, hold_s: 0, .. }] = &readings[start..end]
+                && self.rules.kind == Kind::Concentration
+                && self.accepts(only)
+            {
+                periods.push(self.check_samples(window, std::slice::from_ref(only), expected, spacing, |_| true));
                 continue;
             }
-            let oldest = window.start - (LOOK_BACK_S - GAP_MAX_S);
-            let recent = &history[history.partition_point(|(start, _)| *start < oldest)..];
-            let interval_s = stated_s.or_else(|| estimate_interval_s(recent));
-            let mut hour = self.check(*window, earlier, readings, interval_s.map(readings_per_hour));
-            if hour.status == Status::Ok && self.is_stuck(&hour, &hours) {
-                hour.status = Status::Stuck;
+            let mut period = self.check(window, &readings[..start], &readings[start..end], expected);
+            if period.status == Status::Ok && self.is_stuck(&period, &periods) {
+                period.status = Status::Stuck;
             }
-            hours.push(hour);
+            periods.push(period);
         }
-        hours.drain(..first_shown - first_checked);
-        hours
+        periods.drain(..first_shown - first_checked);
+        periods
     }
 
     /// Returns whether the series that ends with `readings` is sampled more often than hourly.
-    pub fn is_frequent(&self, readings: &[Reading]) -> bool {
+    pub fn is_frequent(&self, readings: &[Reading<'_>]) -> bool {
         let Some(last) = readings.last() else { return false };
-        let recent = &readings[readings.partition_point(|reading| reading.utc < last.utc - GAP_MAX_S)..];
+        let mut recent = times(&readings[readings.partition_point(|it| it.utc < last.utc - GAP_MAX_S - HOUR_S)..]);
+        let from = recent.last().map_or(last.utc, |time| last.utc.max(*time)) - GAP_MAX_S;
+        recent.retain(|time| *time >= from);
         let stated_s = self.stated_interval_s(&[*last]);
-        let interval_s = stated_s.or_else(|| Some(find_gaps(times(recent), &mut None, &mut Vec::new())?.typical));
+        let interval_s = stated_s.or_else(|| Some(find_gaps(&recent, &mut None, &mut Vec::new())?.typical));
         interval_s.is_some_and(|interval_s| readings_per_hour(interval_s) > 1)
     }
 
     /// Applies the flags and the range to the readings of one window, and requires 75% of those that are `expected`.
     /// `earlier` are the readings of the series before the window.
-    pub fn check(&self, window: Window, earlier: &[Reading], readings: &[Reading], expected: Option<usize>) -> Period {
+    pub fn check(
+        &self,
+        window: Window,
+        earlier: &[Reading<'_>],
+        readings: &[Reading<'_>],
+        expected: Option<usize>,
+    ) -> Period {
         let hold_s = readings.iter().rfind(|reading| reading.has_value()).map_or(0, |reading| reading.hold_s);
         let expected = if hold_s > 0 { Some(readings_per_hour(hold_s.into())) } else { expected };
-        let mut period = self.check_samples(window, readings, expected);
+        let mut period = self.check_samples(window, readings, expected, None, |reading| self.accepts(reading));
         period.is_calm = period.status == Status::Ok && period.mean.is_none();
         match self.rules.kind {
             Kind::Counter => {
@@ -267,7 +274,7 @@ impl Limits {
 
     /// Returns the increase of a counter since its last `earlier` reading. After an outage, the time of that increase is
     /// unknown, so it starts from the first of `readings`.
-    fn counted(&self, earlier: &[Reading], readings: &[Reading]) -> Option<f64> {
+    fn counted(&self, earlier: &[Reading<'_>], readings: &[Reading<'_>]) -> Option<f64> {
         let earlier = since_outage(earlier, readings.first()?);
         let mut counter = Counter::default();
         let mut sum = None;
@@ -287,7 +294,7 @@ impl Limits {
 
     /// Returns the mean of readings that were sent on change, each weighted by the time for which it was in force, or
     /// `None` if accepted ones cover less than 75% of the window. After an outage, that starts with the first reading.
-    fn held_mean(&self, window: Window, earlier: &[Reading], readings: &[Reading]) -> Option<f64> {
+    fn held_mean(&self, window: Window, earlier: &[Reading<'_>], readings: &[Reading<'_>]) -> Option<f64> {
         let previous = since_outage(earlier, readings.first()?).iter().rfind(|reading| reading.has_value());
         let mut end = window.end;
         let mut covered_s = 0;
@@ -304,39 +311,47 @@ impl Limits {
         (4 * covered_s >= 3 * (window.end - end).max(1)).then(|| sum / covered_s as f64)
     }
 
-    fn check_samples(&self, window: Window, readings: &[Reading], expected: Option<usize>) -> Period {
+    #[inline(always)]
+    fn check_samples(
+        &self,
+        window: Window,
+        readings: &[Reading<'_>],
+        expected: Option<usize>,
+        spacing: Option<Spacing>,
+        accepts: impl Fn(&Reading<'_>) -> bool,
+    ) -> Period {
         let full = if self.is_agency { 1 } else { expected.unwrap_or(1) };
         let required = (3 * full).div_ceil(4);
-        // Duplicates and the readings of a burst count once.
-        let mut samples = SpacedCount::new((HOUR_S / 4 / full as i64).max(1));
-        let mut passed = 0_usize;
-        let mut rejected = 0_usize;
+        let mut passed = 0;
+        let mut rejected = 0;
         let mut flagged = 0;
-        let mut sum = 0.0;
-        for reading in readings {
-            if self.accepts(reading) {
-                passed += 1;
-                sum += reading.value;
-                samples.add(reading.utc);
-            } else if reading.has_value() {
-                flagged += usize::from(reading.is_flagged);
-                rejected += usize::from(!reading.is_flagged);
+        let mut sum = WeightedMean::default();
+        for reading in readings.iter().filter(|reading| reading.has_value()) {
+            if accepts(reading) {
+                passed += reading.count as usize;
+                sum.add(reading.value, reading.count);
+            } else if reading.is_flagged {
+                flagged += reading.count as usize;
+            } else {
+                rejected += reading.count as usize;
             }
         }
         let unflagged = passed + rejected;
-        let accepted = readings.iter().filter(|reading| self.accepts(reading));
-        let mean = if self.rules.kind == Kind::Concentration {
-            (passed > 0).then(|| sum / passed as f64)
-        } else {
-            self.over_time(accepted.clone())
+        let accepted = readings.iter().filter(|reading| accepts(reading));
+        // Duplicates and the readings of a burst count once.
+        let samples = match spacing {
+            _ if passed < required || required == 1 => passed,
+            Some(spacing) if i64::from(spacing.gap_min_s) * full as i64 >= HOUR_S / 4 => spacing.times as usize,
+            _ => count_spaced(&times(accepted.clone()), (HOUR_S / 4 / full as i64).max(1)),
         };
+        let mean = if self.rules.kind == Kind::Concentration { sum.mean() } else { self.over_time(accepted.clone()) };
         let mut raw = mean;
         if rejected > 0 {
             let all = readings.iter().filter(|reading| reading.has_value() && !reading.is_flagged);
             raw = self.over_time(all);
         }
 
-        let status = if samples.count >= required {
+        let status = if samples >= required {
             Status::Ok
         } else if passed > 0 && unflagged + flagged < required {
             Status::Incomplete
@@ -349,19 +364,19 @@ impl Limits {
         };
 
         let mut constant = None;
-        if self.micrograms.is_some() && !self.varies(readings) {
-            let mut minutes = SpacedCount::new(60);
-            accepted.clone().for_each(|reading| minutes.add(reading.utc));
-            constant = accepted.clone().next().map(|first| (first.value, minutes.count));
+        if self.micrograms.is_some() && !accepted.clone().any(|reading| reading.varies) && !self.varies(readings) {
+            let minutes = if passed > 1 { count_spaced(&times(accepted.clone()), 60) } else { passed };
+            constant = accepted.clone().next().map(|first| first.value).zip(NonZeroUsize::new(minutes));
         }
         Period { window, status, readings: unflagged, flagged, expected, raw, mean, is_calm: false, constant }
     }
 
-    fn over_time<'a>(&self, readings: impl Iterator<Item = &'a Reading> + Clone) -> Option<f64> {
-        self.rules.kind.over_time(readings.filter(|reading| !reading.is_calm).map(|reading| reading.value)).1
+    fn over_time<'a>(&self, readings: impl Iterator<Item = &'a Reading<'a>> + Clone) -> Option<f64> {
+        self.rules.kind.of_means(readings.filter(|reading| !reading.is_calm).map(|it| (it.value, it.count))).1
     }
 
     /// Returns the status of an instrument, given those of its two channels, neither of which is flagged.
+    #[inline]
     pub fn check_channels(&self, a: &Period, b: &Period) -> Status {
         let status = |channel: &Period| if channel.readings == 0 { Status::ChannelMissing } else { channel.status };
         let first_failure = status(a).min(status(b));
@@ -376,16 +391,16 @@ impl Limits {
     }
 
     /// Returns the declared interval, or else the longest duration of `readings`, unless they are instants.
-    fn stated_interval_s(&self, readings: &[Reading]) -> Option<f64> {
+    fn stated_interval_s(&self, readings: &[Reading<'_>]) -> Option<f64> {
         let seconds = self.interval_s.or_else(|| readings.iter().map(|reading| reading.duration_s).max())?;
         (seconds > 0).then_some(f64::from(seconds))
     }
 
     /// Returns whether the accepted ones of `readings` have different values.
-    fn varies(&self, readings: &[Reading]) -> bool {
+    fn varies(&self, readings: &[Reading<'_>]) -> bool {
         let mut accepted = readings.iter().filter(|reading| self.accepts(reading));
         let Some(first) = accepted.next() else { return false };
-        accepted.any(|reading| reading.value != first.value)
+        first.varies || accepted.any(|reading| reading.varies || reading.value != first.value)
     }
 
     fn is_stuck(&self, hour: &Period, earlier: &[Period]) -> bool {
@@ -393,7 +408,7 @@ impl Limits {
         if self.is_agency {
             return false;
         }
-        let mut equal = EqualReadings { micrograms: value * size, span_hours: 1, hours: 1, readings };
+        let mut equal = EqualReadings { micrograms: value * size, span_hours: 1, hours: 1, readings: readings.get() };
         for other in earlier.iter().rev().filter(|other| other.mean.is_some()) {
             let age_s = hour.window.start - other.window.start;
             let Some((other_value, other_readings)) = other.constant else { return false };
@@ -402,7 +417,7 @@ impl Limits {
             }
             equal.span_hours = age_s / HOUR_S + 1;
             equal.hours += 1;
-            equal.readings += other_readings;
+            equal.readings += other_readings.get();
             if equal.is_stuck() {
                 return true;
             }
@@ -411,21 +426,16 @@ impl Limits {
     }
 }
 
-/// Returns the times of those of `readings` that have a value.
-fn times(readings: &[Reading]) -> impl Iterator<Item = i64> {
-    readings.iter().filter(|reading| reading.has_value()).map(|reading| reading.utc)
-}
-
 /// Returns those of the `earlier` readings that no outage separates from `next`.
-fn since_outage<'a>(earlier: &'a [Reading], next: &Reading) -> &'a [Reading] {
+fn since_outage<'a>(earlier: &'a [Reading<'a>], next: &Reading<'_>) -> &'a [Reading<'a>] {
     let oldest = next.utc - i64::from(next.duration_s) - GAP_MAX_S;
     &earlier[earlier.partition_point(|reading| reading.utc < oldest)..]
 }
 
 /// Removes the `periods` of a second channel in which the instrument counts as having only one: those without a value
 /// among `readings`, either in them or in the [`LOOK_BACK_S`] before them.
-pub fn remove_absent_channel(periods: &mut Vec<Period>, readings: &[Reading]) {
-    let mut times = times(readings).peekable();
+pub fn remove_absent_channel(periods: &mut Vec<Period>, readings: &[Reading<'_>]) {
+    let mut times = readings.iter().filter(|reading| reading.has_value()).map(|reading| reading.utc).peekable();
     let mut last = i64::MIN;
     periods.retain(|Period { window, .. }| {
         while let Some(time) = times.next_if(|time| *time < window.end) {
@@ -436,7 +446,7 @@ pub fn remove_absent_channel(periods: &mut Vec<Period>, readings: &[Reading]) {
 }
 
 /// Marks the `directions` whose nearest reading of `speeds` is 0. Both are in time order.
-pub fn mark_calm_directions(directions: &mut [Reading], speeds: &[Reading]) {
+pub fn mark_calm_directions(directions: &mut [Reading<'_>], speeds: &[Reading<'_>]) {
     for direction in directions {
         let first = speeds.partition_point(|speed| speed.utc < direction.utc - WIND_SKEW_MAX_S);
         let near = speeds[first..].iter().take_while(|speed| speed.utc <= direction.utc + WIND_SKEW_MAX_S);
@@ -450,18 +460,17 @@ pub fn is_particles(parameter: &str) -> bool {
     parameter.starts_with("PM")
 }
 
-impl SpacedCount {
-    fn new(spacing_s: i64) -> SpacedCount {
-        SpacedCount { spacing_s, next: i64::MIN, count: 0 }
-    }
-
-    #[inline]
-    fn add(&mut self, utc: i64) {
-        if utc >= self.next {
-            self.count += 1;
-            self.next = utc.saturating_add(self.spacing_s);
+/// Counts the ascending `times` that are at least `spacing_s` after the last counted one.
+fn count_spaced(times: &[i64], spacing_s: i64) -> usize {
+    let mut next = i64::MIN;
+    let mut count = 0;
+    for &time in times {
+        if time >= next {
+            count += 1;
+            next = time.saturating_add(spacing_s);
         }
     }
+    count
 }
 
 #[cfg(test)]
@@ -474,20 +483,20 @@ mod tests {
         Limits::new(parameter, "UG/M3", &Checks::default(), None, false)
     }
 
-    fn reading(utc: i64, value: f64) -> Reading {
-        Reading { utc, value, row: 0, duration_s: 0, hold_s: 0, is_flagged: false, is_calm: false }
+    fn reading(utc: i64, value: f64) -> Reading<'static> {
+        Reading::new(utc, value)
     }
 
     /// Returns readings of `value` for a range of hours.
-    fn constant(hours: Range<i64>, interval_s: usize, value: f64) -> Vec<Reading> {
+    fn constant(hours: Range<i64>, interval_s: usize, value: f64) -> Vec<Reading<'static>> {
         (hours.start * HOUR_S..hours.end * HOUR_S).step_by(interval_s).map(|utc| reading(utc, value)).collect()
     }
 
-    fn check(limits: &Limits, readings: &[Reading]) -> Vec<Period> {
+    fn check(limits: &Limits, readings: &[Reading<'_>]) -> Vec<Period> {
         check_from(limits, readings, i64::MIN)
     }
 
-    fn check_from(limits: &Limits, readings: &[Reading], from: i64) -> Vec<Period> {
+    fn check_from(limits: &Limits, readings: &[Reading<'_>], from: i64) -> Vec<Period> {
         let mut windows = Vec::new();
         let mut first = 0;
         for hour in readings.chunk_by(|a, b| a.utc / HOUR_S == b.utc / HOUR_S) {
@@ -496,10 +505,10 @@ mod tests {
             windows.push((window, first..first + hour.len()));
             first += hour.len();
         }
-        limits.check_hours(readings, &windows, from)
+        limits.check_hours(readings, &limits.hours(readings, windows), from)
     }
 
-    fn last_status(limits: &Limits, readings: &[Reading]) -> Status {
+    fn last_status(limits: &Limits, readings: &[Reading<'_>]) -> Status {
         check(limits, readings).last().unwrap().status
     }
 
@@ -593,6 +602,44 @@ mod tests {
         let converted = limits("PM10").converted("PM10", micrograms, milligrams).unwrap();
         assert_eq!([2.0, 2.1, 0.9999].map(|value| converted.accepts(&reading(0, value))), [true, false, false]);
         assert!(limits("PM10").converted("PM10", micrograms, celsius).is_none());
+    }
+
+    #[test]
+    fn summaries_that_interleave_are_checked_like_their_readings() {
+        let limits = limits("PM2.5");
+        let kept = (0..300).filter(|step| step % 30 >= step / 30 && step % 41 != 0);
+        let single = Vec::from_iter(kept.map(|step| reading(120 * step + step * step % 17, (step % 4) as f64)));
+        for ways in [1, 2] {
+            let mut parts = Vec::new();
+            for hour in single.chunk_by(|a, b| a.utc / HOUR_S == b.utc / HOUR_S) {
+                for first in 0..ways {
+                    let part = hour[first..].iter().step_by(ways);
+                    let mut seconds = Vec::new();
+                    overlay_core::second_set::encode(hour[first].utc, &times(part.clone()), &mut seconds);
+                    let value = part.clone().map(|it| it.value).sum::<f64>() / part.len() as f64;
+                    parts.push((Reading { value, count: part.len() as u32, varies: true, ..hour[first] }, seconds));
+                }
+            }
+            let summaries = Vec::from_iter(parts.iter().map(|(part, seconds)| Reading { seconds, ..*part }));
+            assert_eq!(last_status(&limits, &summaries), Status::Incomplete);
+            for (a, b) in check(&limits, &summaries).iter().zip(check(&limits, &single)) {
+                assert_eq!((a.status, a.readings, a.expected), (b.status, b.readings, b.expected));
+                assert!((a.mean.unwrap() - b.mean.unwrap()).abs() < EPSILON);
+            }
+        }
+    }
+
+    #[test]
+    fn decisive_ranges_separate_accepted_values_from_rejected_ones() {
+        let limits = limits("PM2.5");
+        let ranges = limits.decisive_ranges();
+        let ends = ranges.iter().flat_map(|range| [*range.start(), *range.end()]).chain([0.0, 999.9, 1999.9, 2000.0]);
+        let mut by_class = std::collections::BTreeMap::new();
+        for value in ends.flat_map(|end| [end.next_down(), end, end.next_up()]) {
+            let class = Vec::from_iter(ranges.iter().map(|range| range.contains(&value)));
+            let is_accepted = limits.accepts(&reading(0, value));
+            assert_eq!(*by_class.entry(class).or_insert(is_accepted), is_accepted, "{value}");
+        }
     }
 
     #[test]

@@ -167,6 +167,9 @@ pub fn aqhi_plus(pm25: f64) -> i32 {
 /// correction (Barkjohn et al., 2021) as extended to smoke for the Fire and Smoke Map. The result is never negative.
 pub fn purpleair_pm25([raw, humidity]: [f64; 2]) -> f64 {
     let blend = |low: f64, high: f64, start: f64, end: f64| {
+        if raw <= start {
+            return low;
+        }
         let weight = ((raw - start) / (end - start)).clamp(0.0, 1.0);
         low * (1.0 - weight) + high * weight
     };

@@ -67,6 +67,15 @@ impl Kind {
         (count, Some(mean))
     }
 
+    /// Returns the [average](Kind::average) of those of two values that exist.
+    #[inline(always)]
+    pub fn average_of_pair(self, values: [Option<f64>; 2]) -> Option<f64> {
+        match (self, values) {
+            (Kind::Concentration, [Some(a), Some(b)]) => Some((a + b) / 2.0),
+            _ => self.average(values.into_iter().flatten()).1,
+        }
+    }
+
     /// Returns the number of consecutive `values`, and the value of their whole period. Those of a counter must be
     /// increases.
     #[inline]
@@ -75,6 +84,43 @@ impl Kind {
             return (values.clone().count(), values.reduce(|sum, value| sum + value));
         }
         self.average(values)
+    }
+
+    /// Returns the same as [`Kind::over_time`], given the means of parts of the values and the number in each. Unless
+    /// this is a concentration, the values of a part must be equal.
+    #[inline]
+    pub fn of_means(self, parts: impl Iterator<Item = (f64, u32)> + Clone) -> (usize, Option<f64>) {
+        if self != Kind::Concentration {
+            return self.over_time(parts.flat_map(|(value, count)| std::iter::repeat_n(value, count as usize)));
+        }
+        let mut total = WeightedMean::default();
+        parts.for_each(|(mean, count)| total.add(mean, count));
+        (total.count, total.mean())
+    }
+}
+
+/// Combines the means of parts of some values.
+#[derive(Default)]
+pub struct WeightedMean {
+    count: usize,
+    sum: f64,
+    /// The mean of the only part, which multiplying and dividing would round.
+    only: Option<f64>,
+}
+
+impl WeightedMean {
+    /// Adds the `mean` of `count` values, which must be at least 1.
+    #[inline]
+    pub fn add(&mut self, mean: f64, count: u32) {
+        self.only = (self.count == 0).then_some(mean + 0.0);
+        self.count += count as usize;
+        self.sum += mean * f64::from(count);
+    }
+
+    /// Returns the mean of all values, if there are any.
+    #[inline]
+    pub fn mean(&self) -> Option<f64> {
+        if self.count == 0 || self.only.is_some() { self.only } else { Some(self.sum / self.count as f64) }
     }
 }
 

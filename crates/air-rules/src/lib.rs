@@ -3,7 +3,7 @@
 //! | Subject | Modules |
 //! |---|---|
 //! | The meaning of a reading | [`names`], [`units`], [`kind`], [`source`], [`site_status`] |
-//! | From readings to hours and days | `cadence`, [`checks`], [`daily`] |
+//! | From readings to hours and days | [`reading`], `gap_tally`, `cadence`, [`checks`], [`daily`] |
 //! | Rating the air | [`indices`], [`limits`], [`public_air`], [`area`], [`month`] |
 //! | Judging sensors | [`calibration`], [`health`], [`stuck`], [`silence`] |
 //!
@@ -24,6 +24,7 @@ mod cadence;
 pub mod calibration;
 pub mod checks;
 pub mod daily;
+mod gap_tally;
 pub mod health;
 pub mod indices;
 pub mod kind;
@@ -31,6 +32,7 @@ pub mod limits;
 pub mod month;
 pub mod names;
 pub mod public_air;
+pub mod reading;
 pub mod silence;
 pub mod site_status;
 pub mod source;

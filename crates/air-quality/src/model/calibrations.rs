@@ -13,7 +13,7 @@ use overlay_air_rules::checks::Status;
 use overlay_air_rules::indices::{purpleair_cf_1, purpleair_pm25};
 use overlay_air_rules::names::parameter_name;
 use overlay_core::Date;
-use overlay_engine::series::reduction::LookupTarget;
+use overlay_engine::series::LookupTarget;
 use overlay_functions::datetime::calendar::SECOND;
 use overlay_functions::sql_err;
 use overlay_planner::tables::query_tables::QueryTable;

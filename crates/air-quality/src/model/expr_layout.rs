@@ -2,14 +2,15 @@
 
 use std::sync::Arc;
 
-use arrow::array::{ArrayRef, AsArray, StringArray};
-use arrow::datatypes::DataType;
+use arrow::array::{ArrayRef, AsArray, StringArray, TimestampSecondArray};
+use arrow::datatypes::{DataType, TimeUnit};
 use datafusion::common::{Result, ScalarValue};
 use datafusion::logical_expr::{Case, Expr, ScalarUDF, cast, ident, lit, try_cast};
 use overlay_core::TableSchema;
 use overlay_core::api::sql_state::SqlError;
 use overlay_core::declaration::Term;
 use overlay_core::table::dictionary_type;
+use overlay_engine::aggregation::encode_as_integers;
 
 use super::declared_value::value_expr;
 use super::layout::{Duration, Layout, Source, Value};
@@ -32,6 +33,8 @@ pub struct ExprLayout {
     pub statistic: Expr,
     pub flag: Expr,
     pub site: SiteColumns,
+    /// The time zone of a row if no other table describes its site.
+    pub own_time_zone: Expr,
     /// One for each of [`Layout::values`].
     pub values: Vec<ValueExprs>,
 }
@@ -56,7 +59,8 @@ impl ExprLayout {
         is_flagged: Option<&ScalarUDF>,
     ) -> Result<ExprLayout, SqlError> {
         let site_id = term(layout.schema, &layout.site);
-        let (utc, site) = start_and_site(layout, &site_id, sites)?;
+        let own = own_columns(layout)?;
+        let (utc, site) = start_and_site(layout, &site_id, &own, sites);
         let mut exprs = ExprLayout {
             source: source(&layout.source),
             monitor_id: match layout.monitor {
@@ -73,6 +77,7 @@ impl ExprLayout {
             statistic: layout.statistic.map_or(text(None), ident),
             flag: layout.flag.map_or(text(None), ident),
             site,
+            own_time_zone: own.time_zone,
             values: Vec::new(),
         };
         for value in &layout.values {
@@ -125,19 +130,35 @@ pub fn starts_between(layout: &Layout<'_>, first: i64, last: i64) -> Option<Expr
 fn start_and_site(
     layout: &Layout<'_>,
     site_id: &Expr,
+    own: &SiteColumns,
     sites: Option<&SiteColumns<ScalarUDF>>,
-) -> Result<(Expr, SiteColumns), SqlError> {
-    let own = own_columns(layout)?;
+) -> (Expr, SiteColumns) {
     let site_at = |time: &Expr| sites.map_or_else(|| own.clone(), |sites| sites.at(site_id, time, own.clone()));
     let time = ident(&layout.time.name);
     if !layout.schema.is_time_a_date() {
-        let start = earlier_by(cast(time, instant_type()), layout.shift_s);
-        return Ok((start.clone(), site_at(&start)));
+        let start = earlier_by(whole_seconds(time, &layout.time.data_type), layout.shift_s);
+        return (start.clone(), site_at(&start));
     }
     let time_zone = site_at(&lit(ScalarValue::TimestampSecond(None, Some("UTC".into())))).time_zone;
     let midnight = call("from_standard_time", vec![cast(time, WALL_CLOCK_TYPE), time_zone.clone()]);
     let start = earlier_by(midnight, layout.shift_s);
-    Ok((start.clone(), SiteColumns { time_zone, ..site_at(&start) }))
+    (start.clone(), SiteColumns { time_zone, ..site_at(&start) })
+}
+
+/// Casts a timestamp to seconds. Arrow divides by a variable, which takes ten times as long as dividing by a constant.
+fn whole_seconds(time: Expr, data_type: &DataType) -> Expr {
+    let kernel = match data_type {
+        DataType::Timestamp(TimeUnit::Millisecond, _) => divide::<1_000>,
+        DataType::Timestamp(TimeUnit::Microsecond, _) => divide::<1_000_000>,
+        DataType::Timestamp(TimeUnit::Nanosecond, _) => divide::<1_000_000_000>,
+        _ => return cast(time, instant_type()),
+    };
+    local_function("whole_seconds", vec![data_type.clone()], instant_type(), kernel).call(vec![time])
+}
+
+fn divide<const TICKS: i64>(args: &[ArrayRef]) -> Result<ArrayRef> {
+    let seconds: TimestampSecondArray = encode_as_integers(&args[0])?.unary(|time| time / TICKS);
+    Ok(Arc::new(seconds.with_timezone("UTC")))
 }
 
 fn earlier_by(instant: Expr, seconds: i64) -> Expr {

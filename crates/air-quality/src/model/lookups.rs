@@ -4,15 +4,14 @@ use std::collections::HashMap;
 use std::ops::Range;
 use std::sync::{Arc, OnceLock};
 
-use arrow::array::{ArrayRef, AsArray, BooleanArray, RecordBatch};
-use arrow::buffer::BooleanBuffer;
-use arrow::datatypes::{DataType, TimestampSecondType};
+use arrow::array::{Array, ArrayRef, AsArray, BooleanArray, BooleanBufferBuilder, Int32Array, RecordBatch};
+use arrow::datatypes::{DataType, Int32Type, TimestampSecondType};
 use datafusion::common::{Result, ScalarValue, internal_datafusion_err};
 use datafusion::logical_expr::{ColumnarValue, Expr, ScalarUDF, Volatility, cast, create_udf, ident, lit};
 use overlay_air_rules::names::parameter_name;
 use overlay_core::flags;
 use overlay_core::table::dictionary_type;
-use overlay_engine::series::reduction::LookupTarget;
+use overlay_engine::series::LookupTarget;
 use overlay_planner::tables::query_tables::QueryTable;
 use overlay_planner::tables::series_view::Lookup;
 
@@ -63,8 +62,9 @@ impl Scope {
 }
 
 impl FlagRules {
-    /// Returns the lookup of `table`, and the function `is_flagged(site_id, parameter, utc, monitor_id, variant)`.
-    pub fn lookup(table: &QueryTable) -> (Lookup, ScalarUDF) {
+    /// Returns the lookup of `table`, its rules, and the function
+    /// `is_flagged(site_id, parameter, utc, monitor_id, variant)`.
+    pub fn lookup(table: &QueryTable) -> (Lookup, Arc<FlagRules>, ScalarUDF) {
         let rules = Arc::new(FlagRules::default());
         let texts = ["site_id", "parameter"].map(|name| cast(ident(name), DataType::Utf8));
         let times = ["from_utc", "to_utc"].map(|name| cast(ident(name), instant_type()));
@@ -76,42 +76,93 @@ impl FlagRules {
         let lookup = Lookup { table: Arc::clone(&table.table), columns, target };
         let arguments =
             vec![dictionary_type(), dictionary_type(), instant_type(), dictionary_type(), dictionary_type()];
-        (lookup, local_function("is_flagged", arguments, DataType::Boolean, move |args| rules.cover(args)))
+        (
+            lookup,
+            Arc::clone(&rules),
+            create_udf(
+                "is_flagged",
+                arguments,
+                DataType::Boolean,
+                Volatility::Volatile,
+                Arc::new(move |args| rules.cover(args)),
+            ),
+        )
     }
 
-    fn cover(&self, args: &[ArrayRef]) -> Result<ArrayRef> {
+    fn cover(&self, args: &[ColumnarValue]) -> Result<ColumnarValue> {
+        // A constant label keeps one value.
+        let args = args.iter().map(|argument| argument.to_array(1)).collect::<Result<Vec<_>>>()?;
         let rules = loaded(&self.0)?;
         let mut sites = Strings::<Arc<str>>::new(&args[0], |site| Ok(site.into()))?;
         let mut parameters = Strings::<Arc<str>>::new(&args[1], |name| Ok(parameter_name(name).into()))?;
         let mut monitors = Strings::<Arc<str>>::new(&args[3], |monitor| Ok(monitor.into()))?;
         let mut variants = Strings::<Arc<str>>::new(&args[4], |variant| Ok(variant.into()))?;
         let times = args[2].as_primitive::<TimestampSecondType>().values();
-        let mut is_flagged = Vec::with_capacity(times.len());
-        let mut series = None;
+        let mut is_flagged = BooleanBufferBuilder::new(times.len());
         let mut of_series = Vec::<&Times>::new();
-        for (row, time) in times.iter().enumerate() {
-            // The series of a site may alternate from row to row, so a change must not cost a step for each rule.
-            if series.replace((sites.key(row), parameters.key(row), monitors.key(row), variants.key(row))) != series {
-                of_series.clear();
-                let parameter = parameters.get(row)?;
-                let monitor = monitors.get(row)?;
-                let variant = variants.get(row)?;
-                for (scope, ranges) in sites.get(row)?.and_then(|site| rules.get(&*site)).into_iter().flatten() {
-                    if scope.applies_to(parameter.as_deref(), [monitor.as_deref(), variant.as_deref()]) {
-                        of_series.push(ranges);
-                    }
+        let labels = [0, 1, 3, 4].map(|index| args[index].as_dictionary::<Int32Type>().keys());
+        let mut run_ends = [0; 4];
+        let mut start = 0;
+        // The series of a site may alternate from row to row, so a change must not cost a step for each rule.
+        while start < times.len() {
+            for (end, keys) in run_ends.iter_mut().zip(labels).filter(|(end, _)| **end == start) {
+                *end = next_change(keys, start).unwrap_or(times.len());
+            }
+            let rows = start..run_ends.into_iter().fold(times.len(), usize::min);
+            let [site, parameter, monitor, variant] = labels.map(|keys| start.min(keys.len() - 1));
+            start = rows.end;
+            of_series.clear();
+            let parameter = parameters.get(parameter)?;
+            let monitor = monitors.get(monitor)?;
+            let variant = variants.get(variant)?;
+            for (scope, ranges) in sites.get(site)?.and_then(|site| rules.get(&*site)).into_iter().flatten() {
+                if scope.applies_to(parameter.as_deref(), [monitor.as_deref(), variant.as_deref()]) {
+                    of_series.push(ranges);
                 }
             }
-            is_flagged.push(of_series.iter().any(|ranges| contains(ranges, *time)));
+            let mut rest = &times[rows];
+            while let Some((&first, later)) = rest.split_first() {
+                let (is_covered, end) = coverage_from(&of_series, first);
+                let count = 1 + later.iter().take_while(|time| (first..end).contains(time)).count();
+                is_flagged.append_n(count, is_covered);
+                rest = &rest[count..];
+            }
         }
-        Ok(Arc::new(BooleanArray::new(BooleanBuffer::from(is_flagged), None)))
+        Ok(ColumnarValue::Array(Arc::new(BooleanArray::new(is_flagged.finish(), None))))
+    }
+
+    /// Returns the sites and the Unix times at which a rule starts or ends.
+    ///
+    /// # Errors
+    /// Fails if the lookup has not been loaded.
+    pub fn changes(&self) -> Result<Vec<(&str, i64)>> {
+        let mut changes = Vec::new();
+        for (site, scopes) in loaded(&self.0)? {
+            changes.extend(scopes.values().flatten().flat_map(|it| [(&**site, it.start), (&**site, it.end)]));
+        }
+        Ok(changes)
     }
 }
 
-/// Returns whether one of the ascending, disjoint `ranges` has `time`.
-fn contains(ranges: &[Range<i64>], time: i64) -> bool {
-    let next = ranges.get(ranges.partition_point(|range| range.end <= time));
-    next.is_some_and(|range| range.start <= time)
+/// Returns the first row after `start` that may have another key.
+fn next_change(keys: &Int32Array, start: usize) -> Option<usize> {
+    let values = keys.values();
+    if keys.null_count() == 0 {
+        return Some(start + values[start..].iter().position(|key| *key != values[start])?);
+    }
+    (start..keys.len()).find(|row| values[*row] != values[start] || keys.is_valid(*row) != keys.is_valid(start))
+}
+
+/// Returns whether one of `rules` covers `time`, and a later time until which that does not change.
+fn coverage_from(rules: &[&Times], time: i64) -> (bool, i64) {
+    let mut end = i64::MAX;
+    for next in rules.iter().filter_map(|ranges| ranges.get(ranges.partition_point(|range| range.end <= time))) {
+        if next.start <= time {
+            return (true, next.end);
+        }
+        end = end.min(next.start);
+    }
+    (false, end)
 }
 
 /// Sorts ranges, and merges those that overlap.

@@ -12,7 +12,7 @@ use datafusion::common::{DataFusionError, Result, ScalarValue};
 use datafusion::logical_expr::{Case, Expr, ScalarUDF, cast, ident, lit, try_cast};
 use overlay_air_rules::site_status::SiteStatus;
 use overlay_core::table::dictionary_type;
-use overlay_engine::series::reduction::LookupTarget;
+use overlay_engine::series::LookupTarget;
 use overlay_planner::tables::query_tables::QueryTable;
 use overlay_planner::tables::series_view::Lookup;
 
@@ -34,9 +34,9 @@ pub struct SiteColumns<T = Expr> {
 }
 
 impl SiteColumns<ScalarUDF> {
-    /// Returns the lookups of the `tables` that describe sites, and the functions that use them. A function takes a site's
-    /// ID, a time and the reading's own value. A NULL time stands for the last row of the site.
-    pub fn lookups(tables: &[(&QueryTable, SiteTable)]) -> (Vec<Lookup>, SiteColumns<ScalarUDF>) {
+    /// Returns the lookups of the `tables` that describe sites, their content, and the functions that use it. A function
+    /// takes a site's ID, a time and the reading's own value. A NULL time stands for the last row of the site.
+    pub fn lookups(tables: &[(&QueryTable, SiteTable)]) -> (Vec<Lookup>, Arc<Sites>, SiteColumns<ScalarUDF>) {
         let mut lookups = Vec::new();
         let mut sites = Sites::default();
         for (table, described) in tables {
@@ -44,7 +44,8 @@ impl SiteColumns<ScalarUDF> {
             sites.tables.push(Arc::clone(&rows));
             lookups.push(Lookup { table: Arc::clone(&table.table), columns: row_columns(described), target: rows });
         }
-        (lookups, functions(&Arc::new(sites)))
+        let sites = Arc::new(sites);
+        (lookups, Arc::clone(&sites), functions(&sites))
     }
 
     /// Returns the properties that a site had at `time`, or else the reading's `own`.
@@ -267,7 +268,7 @@ fn cover_earlier_readings(rows: &mut [Row]) {
 
 /// The history of each site.
 #[derive(Debug, Default)]
-struct Sites {
+pub struct Sites {
     tables: Vec<Arc<SiteRows>>,
     /// The sorted rows of all tables, each completed from the earlier ones.
     histories: OnceLock<HashMap<String, Vec<Row>>>,
@@ -277,6 +278,20 @@ struct Sites {
 type Run<'a> = (Range<usize>, Option<&'a Row>);
 
 impl Sites {
+    /// Returns the sites and the Unix times at which their properties change. Fails if the lookups have not been loaded.
+    pub fn changes(&self) -> Result<Vec<(&str, i64)>> {
+        Ok(self.rows()?.map(|(site, row)| (site, row.start_s)).collect())
+    }
+
+    /// Returns the sites and each time zone that they have had. Fails if the lookups have not been loaded.
+    pub fn time_zones(&self) -> Result<Vec<(&str, &str)>> {
+        Ok(self.rows()?.filter_map(|(site, row)| Some((site, row.time_zone()?))).collect())
+    }
+
+    fn rows(&self) -> Result<impl Iterator<Item = (&str, &Row)>> {
+        Ok(self.histories()?.iter().flat_map(|(site, rows)| rows.iter().map(move |row| (site.as_str(), row))))
+    }
+
     fn histories(&self) -> Result<&HashMap<String, Vec<Row>>> {
         let tables = self.tables.iter().map(|table| loaded(&table.rows)).collect::<Result<Vec<_>>>()?;
         Ok(self.histories.get_or_init(|| {

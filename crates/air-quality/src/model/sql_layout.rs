@@ -1,6 +1,7 @@
 //! Renders a [`Layout`] as SQL, for the views of sites, for `overlay flag` and for the console. SQL lets the nodes aggregate
 //! their own rows, so these statements work on a table of any size.
 
+use arrow::datatypes::DataType;
 use overlay_core::declaration::Term;
 use overlay_core::{TableSchema, flags};
 
@@ -96,17 +97,17 @@ impl<'a> SqlLayout<'a> {
 
     /// Returns the query of the [readings](Self::readings) of one site.
     pub fn readings_of(&self, site: &str) -> String {
-        self.readings(&format!("{} = {}", self.site_id, literal(site)))
+        self.readings(&self.table, &format!("{} = {}", self.site_id, literal(site)))
     }
 
-    /// Returns the query of the readings of the `selected` rows: `source`, `site_id`, `start_s` in Unix seconds,
+    /// Returns the query of the readings of the `selected` rows of `table`: `source`, `site_id`, `start_s` in Unix seconds,
     /// `parameter`, `is_valid`, `monitor_id` and `variant`.
-    pub fn readings(&self, selected: &str) -> String {
-        let SqlLayout { layout, table, time, condition, source, site_id, join, .. } = self;
+    pub fn readings(&self, table: &str, selected: &str) -> String {
+        let SqlLayout { layout, time, condition, source, site_id, join, .. } = self;
         format!(
             "SELECT {source} AS source, {site_id} AS site_id, to_unixtime({start}) AS start_s, {parameter} AS parameter,
                 {is_valid} AND {has_value} AS is_valid, {monitor_id}::text AS monitor_id, {variant} AS variant
-            FROM {table} {join} {positions} WHERE {condition} AND {selected}",
+            FROM {positions} {table} {join} WHERE {condition} AND {selected}",
             start = self.start(time),
             parameter = self.for_each_value(|_, value| value.parameter.clone()),
             is_valid = self.is_valid(),
@@ -117,16 +118,47 @@ impl<'a> SqlLayout<'a> {
         )
     }
 
+    /// Returns a subquery with at least the rows that a rule in the table `rules` covers. It compares stored columns, so
+    /// that the scan skips the other sites and times.
+    pub(crate) fn rows_within_flags(&self, rules: &str, schema: &TableSchema) -> String {
+        let SqlLayout { layout, table, time, .. } = self;
+        let site_field = layout.site.column().and_then(|name| layout.schema.arrow().field_with_name(name).ok());
+        let (rule_site, site) = match site_field {
+            Some(field) if field.data_type().is_signed_integer() => {
+                ("TRY_CAST(site_id::text AS bigint)", identifier(field.name()))
+            }
+            _ => ("site_id::text", self.site_id.clone()),
+        };
+        let mut columns = format!(r#"{rule_site} AS "rule site""#);
+        let mut condition = format!(r#""rule site" = {site}"#);
+        if let DataType::Timestamp(_, time_zone) = &layout.time.data_type {
+            let clock = if time_zone.is_some() { "" } else { " AT TIME ZONE 'UTC'" };
+            for (name, alias, unlimited_s) in [("from_utc", "rule from", "-1e12"), ("to_utc", "rule to", "1e12")] {
+                let seconds = format!("{} + {}", rule_bound(schema, name), layout.shift_s);
+                columns += &format!(r#", to_timestamp(coalesce({seconds}, {unlimited_s})){clock} AS "{alias}""#);
+            }
+            // The planner passes on the keys of many rules only if these have a condition of their own.
+            condition += &format!(r#" AND "rule from" < "rule to" AND "rule from" <= {time} AND {time} < "rule to""#);
+        }
+        format!(
+            r#"(SELECT * FROM {table} WHERE EXISTS (
+                SELECT 1 FROM (SELECT {columns} FROM {}) AS "all rules" WHERE {condition}
+            )) AS {table}"#,
+            identifier(rules)
+        )
+    }
+
     /// Returns the condition that the values of a row may be used.
     pub fn is_valid(&self) -> String {
         self.layout.validity.map_or("true".to_owned(), identifier)
     }
 
-    /// Returns the join that repeats a row for each of its values.
+    /// Returns the start of a join that repeats a row for each of its values. The rows must be on the right, because the
+    /// join holds its left side in memory and emits a batch for each row of it.
     pub fn positions(&self) -> String {
         match self.values.len() {
             1 => String::new(),
-            count => format!(r#"CROSS JOIN generate_series(1, {count}) AS "all values"("value position")"#),
+            count => format!(r#"generate_series(1, {count}) AS "all values"("value position") CROSS JOIN"#),
         }
     }
 
@@ -229,7 +261,6 @@ fn usual_name(layout: &Layout<'_>, function: &str, name: &Term) -> String {
 
 /// Returns the condition that a rule in the table `rules` covers a row of [`SqlLayout::readings`] that is named `reading`.
 pub(crate) fn is_flagged(rules: &str, schema: &TableSchema) -> String {
-    let bound = |name| schema.columns.iter().find(|column| column.name == name).map_or(String::new(), unix_seconds);
     let mut channel = String::new();
     let mut is_channel = "";
     if schema.columns.iter().any(|column| column.name == flags::CHANNEL) {
@@ -247,11 +278,16 @@ pub(crate) fn is_flagged(rules: &str, schema: &TableSchema) -> String {
             WHERE "flag site" = reading.site_id::text {is_channel}
                 AND ("flag parameter" IS NULL OR "flag parameter" = parameter_name(reading.parameter)) AND {}
         )"#,
-        bound("from_utc"),
-        bound("to_utc"),
+        rule_bound(schema, "from_utc"),
+        rule_bound(schema, "to_utc"),
         identifier(rules),
         is_in_range("reading.start_s", r#""flag from""#, r#""flag to""#),
     )
+}
+
+/// Returns the column `name` of a table of rules in Unix seconds.
+fn rule_bound(schema: &TableSchema, name: &str) -> String {
+    schema.columns.iter().find(|column| column.name == name).map_or(String::new(), unix_seconds)
 }
 
 /// Returns the condition that a reading starts in the range of a rule. The arguments are SQL for Unix seconds.

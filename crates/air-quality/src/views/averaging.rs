@@ -6,11 +6,11 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use arrow::array::{
-    Array, ArrayRef, AsArray, BooleanArray, Date32Array, DictionaryArray, Float64Array, Int8Array, Int32Array,
-    Int64Array, TimestampSecondArray,
+    Array, ArrayRef, AsArray, BooleanArray, Date32Array, Float64Array, Int8Array, Int32Array, Int64Array,
+    StringDictionaryBuilder, TimestampSecondArray,
 };
 use arrow::compute::nullif;
-use arrow::datatypes::{Int32Type, Int64Type, TimestampSecondType};
+use arrow::datatypes::{Int32Type, Int64Type, Schema, TimestampSecondType};
 use datafusion::common::{Result, internal_err};
 use overlay_air_rules::daily::{HOURS_MIN_DEFAULT, Hours, MARGIN_HOURS, Rules, Statistic};
 use overlay_air_rules::kind::DEPENDENT_PARAMETERS;
@@ -24,6 +24,7 @@ use crate::functions::scalar::finite;
 use crate::functions::time_zones::StandardTime;
 
 /// The columns of [`overlay_core::readings`] that both reducers take as arguments, in order, and whether a rule covers the reading.
+/// If the rows are segments, the number of their values follows.
 const ARGUMENTS: [&str; 9] =
     ["utc", "duration", "value", "time_zone", "parameter", "unit", "statistic", "flag", "is_flagged"];
 
@@ -115,7 +116,7 @@ impl Day<'_> {
 }
 
 impl Reducer for Hourly {
-    fn reduce(&self, inputs: &[Arguments]) -> Result<Reduced> {
+    fn reduce(&self, inputs: &[Arguments], _: &Schema) -> Result<Reduced> {
         let mut readings = Readings::new(&inputs[0].columns)?;
         let mut hours = Vec::new();
         for rows in readings.independent(&inputs[0].series) {
@@ -139,7 +140,7 @@ pub fn reduced_hours(hours: &[Hour]) -> Reduced {
 }
 
 impl Reducer for Daily {
-    fn reduce(&self, inputs: &[Arguments]) -> Result<Reduced> {
+    fn reduce(&self, inputs: &[Arguments], _: &Schema) -> Result<Reduced> {
         let mut readings = Readings::new(&inputs[0].columns)?;
         let mut days = Vec::new();
         for rows in readings.independent(&inputs[0].series) {
@@ -161,7 +162,7 @@ pub fn reduced_days(days: &[Day<'_>]) -> Reduced {
         ("duration", column::<Int64Array, _, _>(days, |day| Some(day.duration))),
         ("hours", column::<Int32Array, _, _>(days, |day| day.hours.map(|hours| hours as i32))),
         ("complete", column::<BooleanArray, _, _>(days, |day| Some(day.is_complete))),
-        ("statistic", column::<DictionaryArray<Int32Type>, _, _>(days, |day| Some(day.statistic))),
+        ("statistic", text_column(days, |day| Some(day.statistic))),
         ("value", column::<Float64Array, _, _>(days, |day| day.value)),
         ("mean", column::<Float64Array, _, _>(days, |day| day.mean)),
         ("aqi", column::<Int32Array, _, _>(days, |day| day.aqi)),
@@ -310,6 +311,7 @@ struct Readings<'a> {
     value: Float64Array,
     /// The values including the flagged ones, if there are any.
     raw_value: Option<&'a Float64Array>,
+    counts: Option<&'a [i32]>,
     time_zone: StandardTime,
     parameter: &'a ArrayRef,
     unit: &'a ArrayRef,
@@ -319,7 +321,8 @@ struct Readings<'a> {
 
 impl<'a> Readings<'a> {
     fn new(arguments: &'a [ArrayRef]) -> Result<Readings<'a>> {
-        let [utc, duration, value, time_zone, parameter, unit, statistic, flag, is_flagged] = arguments else {
+        let [utc, duration, value, time_zone, parameter, unit, statistic, flag, is_flagged, counts @ ..] = arguments
+        else {
             return internal_err!("expected the arguments {ARGUMENTS:?}");
         };
         let utc = utc.as_primitive::<TimestampSecondType>().values();
@@ -332,6 +335,7 @@ impl<'a> Readings<'a> {
             duration,
             value: value.as_primitive().clone(),
             raw_value,
+            counts: counts.first().map(|counts| &counts.as_primitive::<Int32Type>().values()[..]),
             time_zone: StandardTime::new(time_zone)?,
             parameter,
             unit,
@@ -355,7 +359,13 @@ impl<'a> Readings<'a> {
     #[inline]
     fn count_flagged(&self, rows: impl Iterator<Item = usize>) -> usize {
         let is_flagged = |raw, row: usize| self.value.is_null(row) && finite(raw, row).is_some();
-        self.raw_value.map_or(0, |raw| rows.filter(|row| is_flagged(raw, *row)).count())
+        self.raw_value
+            .map_or(0, |raw| rows.filter(|row| is_flagged(raw, *row)).map(|row| self.count(row) as usize).sum())
+    }
+
+    #[inline]
+    fn count(&self, row: usize) -> u32 {
+        self.counts.map_or(1, |counts| counts[row].unsigned_abs())
     }
 
     #[inline(always)]
@@ -374,10 +384,11 @@ impl<'a> Readings<'a> {
             let past_hour = local.rem_euclid(HOUR_S);
             next = (row + 1..rows.end).find(|later| utc[*later] >= utc[row] - past_hour + HOUR_S).unwrap_or(rows.end);
             let rows = (row..next).filter(is_short);
-            let (readings, value) = rules.kind.over_time(rows.clone().filter_map(|row| finite(&self.value, row)));
+            let means = rows.clone().filter_map(|row| Some((finite(&self.value, row)?, self.count(row))));
+            let (readings, value) = rules.kind.of_means(means);
             let flagged = self.count_flagged(rows);
             // An hourly reading keeps its time, even where that is not a full local hour.
-            let shift = if duration[row] >= HOUR_S && next == row + 1 { 0 } else { past_hour };
+            let shift = if duration[row] >= HOUR_S && next == row + 1 && self.count(row) <= 1 { 0 } else { past_hour };
             hours.push(Hour {
                 row,
                 utc: utc[row] - shift,
@@ -397,6 +408,15 @@ pub fn text(column: &ArrayRef, row: usize) -> Option<&str> {
     let key = dictionary.key(row)?;
     let values = dictionary.values().as_string_opt::<i32>()?;
     values.is_valid(key).then(|| values.value(key))
+}
+
+/// Builds a dictionary of strings. Adjacent rows usually borrow the same one, which is then looked up once.
+pub fn text_column<'a, R>(rows: &[R], value: impl Fn(&R) -> Option<&'a str>) -> ArrayRef {
+    let mut builder = StringDictionaryBuilder::<Int32Type>::with_capacity(rows.len(), 0, 0);
+    for run in rows.chunk_by(|a, b| value(a).map(std::ptr::from_ref) == value(b).map(std::ptr::from_ref)) {
+        builder.append_options(value(&run[0]), run.len());
+    }
+    Arc::new(builder.finish())
 }
 
 pub fn column<A: Array + FromIterator<Option<T>> + 'static, R, T>(

@@ -2,19 +2,19 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
-use arrow::array::{ArrayRef, DictionaryArray};
-use arrow::datatypes::Int32Type;
+use arrow::array::ArrayRef;
+use arrow::datatypes::Schema;
 use datafusion::common::Result;
 use overlay_air_rules::daily::{MARGIN_HOURS, Statistic};
 use overlay_air_rules::{DAY_S, HOUR_S};
 use overlay_engine::series::reduction::{Arguments, Reduced, Reducer};
 
-use super::averaging::{Daily, DailyKind, Day, column, reduced_days};
-use super::instruments::{Grid, HOUR_BYTES, Outcome, SeriesPeriod, Site, check_series, of_site};
+use super::averaging::{Daily, DailyKind, Day, reduced_days, text_column};
+use super::instruments::{
+    CheckedSeries, Grid, HOUR_BYTES, Outcome, SeriesPeriod, Site, append, by_time, check_series, of_site,
+};
 use super::site_readings::{Labels, Series, SiteReader};
 use crate::functions::time_zones::StandardTime;
-
-type Texts = DictionaryArray<Int32Type>;
 
 /// Reduces the rows of each site to the days of its instruments.
 #[derive(Debug)]
@@ -41,7 +41,7 @@ struct Rows<'a> {
 }
 
 impl Reducer for CheckedDays {
-    fn reduce(&self, inputs: &[Arguments]) -> Result<Reduced> {
+    fn reduce(&self, inputs: &[Arguments], _: &Schema) -> Result<Reduced> {
         let mut time_zone = self.reader.time_zones(inputs)?;
         let series_by_site = self.reader.sites(inputs);
         let mut rows = Rows::default();
@@ -103,9 +103,10 @@ impl CheckedDays {
         let mut outcomes = Vec::new();
         let mut flagged = Vec::new();
         for same_kind in instrument.chunk_by(|a, b| a.labels.daily == b.labels.daily) {
-            let periods = check_series(same_kind, Grid::Clock, i64::MIN, time_zone)?;
-            outcomes.extend(site.outcomes(&periods)?);
-            flagged.extend(periods.into_iter().filter(|it| it.period.flagged > 0));
+            let mut checked = check_series(same_kind, Grid::Clock, i64::MIN, time_zone)?;
+            append(&mut outcomes, site.outcomes(&checked)?);
+            checked.iter_mut().for_each(|(_, periods)| periods.retain(|period| period.flagged > 0));
+            flagged.extend(checked);
         }
         outcomes.retain(|outcome| outcome.readings + outcome.flagged > 0 || outcome.series.limits.is_agency);
         let first = rows.days.len();
@@ -133,12 +134,16 @@ impl CheckedDays {
 /// Returns the columns of a view that have `names`.
 pub fn name_columns(names: &[Name<'_>]) -> [(&'static str, ArrayRef); 5] {
     [
-        ("source", column::<Texts, _, _>(names, |name| Some(name.source))),
-        ("parameter", column::<Texts, _, _>(names, |name| Some(name.parameter))),
-        ("unit", column::<Texts, _, _>(names, |name| name.unit)),
-        ("monitor_id", column::<Texts, _, _>(names, |name| name.monitor)),
-        ("variant", column::<Texts, _, _>(names, |name| name.variant)),
+        ("source", text_column(names, |name| Some(name.source))),
+        ("parameter", text_column(names, |name| Some(name.parameter))),
+        ("unit", text_column(names, |name| name.unit)),
+        ("monitor_id", text_column(names, |name| name.monitor)),
+        ("variant", text_column(names, |name| name.variant)),
     ]
+}
+
+fn has_same_unit<'a>(a: &Outcome<'a>, b: &Outcome<'a>) -> bool {
+    std::ptr::eq(a.series, b.series) || a.series.labels.unit == b.series.labels.unit
 }
 
 fn day_of(outcome: &Outcome<'_>) -> i64 {
@@ -168,8 +173,10 @@ fn shared_days(outcomes: &[Outcome<'_>]) -> BTreeSet<i64> {
 
 impl<'a> Rows<'a> {
     fn add_units(&mut self, daily: Daily, outcomes: &mut [Outcome<'a>]) {
-        outcomes.sort_by_key(|outcome| outcome.series.labels.unit);
-        for same_unit in outcomes.chunk_by(|a, b| a.series.labels.unit == b.series.labels.unit) {
+        if outcomes.chunk_by(has_same_unit).nth(1).is_some() {
+            outcomes.sort_by_key(|outcome| outcome.series.labels.unit);
+        }
+        for same_unit in outcomes.chunk_by(has_same_unit) {
             self.add_days(daily, same_unit);
         }
     }
@@ -177,16 +184,21 @@ impl<'a> Rows<'a> {
     /// Appends a row for each day of `outcomes`, which have one unit. There is at least one.
     fn add_days(&mut self, daily: Daily, outcomes: &[Outcome<'a>]) {
         let rules = &outcomes[0].series.limits.rules;
-        let mut hours = Vec::new();
+        let mut hours = Vec::with_capacity(outcomes.len());
         let mut published = Vec::new();
         // By day and by whether it is published: the common name of the outcomes with a value, or else of all.
         let mut names = HashMap::<(i64, bool), (bool, Name<'a>)>::new();
+        let mut previous = None;
         for outcome in outcomes {
             let Outcome { series, value, window, .. } = *outcome;
             let day = day_of(outcome);
             match series.labels.daily {
                 None => hours.push(outcome.hour()),
                 Some(kind) => published.push(daily.published(window.row as usize, day, kind, value, rules)),
+            }
+            // Most hours of a day would only confirm its name.
+            if previous.replace((day, std::ptr::from_ref(series), outcome.is_pair, value.is_some())) == previous {
+                continue;
             }
             let name = Name::of_outcome(outcome);
             let (has_value, common) = names.entry((day, series.labels.daily.is_some())).or_insert((false, name));
@@ -214,7 +226,8 @@ impl<'a> Rows<'a> {
     }
 
     /// Adds flagged readings to the row of their series among those from `first`, or to a new one without a value.
-    fn count_flagged(&mut self, first: usize, periods: &[SeriesPeriod<'a>]) {
+    fn count_flagged(&mut self, first: usize, checked: &[CheckedSeries<'a>]) {
+        let periods = by_time(checked);
         if periods.is_empty() {
             return;
         }

@@ -3,16 +3,19 @@
 use std::cmp::Reverse;
 use std::sync::Arc;
 
-use arrow::array::{ArrayRef, AsArray, BooleanArray, DictionaryArray, Float64Array, Int64Array, TimestampSecondArray};
-use arrow::datatypes::Int32Type;
+use arrow::array::{
+    ArrayRef, AsArray, BooleanArray, DictionaryArray, Float64Array, Int64Array, TimestampSecondArray, UInt32Array,
+};
+use arrow::datatypes::{Int32Type, Schema};
 use datafusion::common::Result;
 use overlay_air_rules::HOUR_S;
-use overlay_air_rules::checks::Reading;
+use overlay_air_rules::reading::Reading;
 use overlay_engine::series::reduction::{Arguments, Reduced, Reducer};
 
-use super::averaging::column;
-use super::instruments::{Grid, HOUR_BYTES, Outcome, Site, check_series, of_site};
-use super::site_readings::{Label, Series, SiteReader};
+use super::arguments::Label;
+use super::averaging::{column, text_column};
+use super::instruments::{Grid, HOUR_BYTES, Outcome, Site, append, check_series, of_site};
+use super::site_readings::{Series, SiteReader};
 use crate::functions::time_zones::StandardTime;
 use crate::model::site_tables::OUTDOOR;
 
@@ -26,33 +29,35 @@ pub struct CheckedHours {
     pub recent_from: Option<i64>,
 }
 
-struct Row<'a> {
-    outcome: Outcome<'a>,
-    /// The start of the last reading of the site and parameter, and the number of hours since this one.
-    last_utc: i64,
-    hours_ago: i64,
+/// The rows of the view.
+#[derive(Default)]
+struct Rows<'a> {
+    outcomes: Vec<Outcome<'a>>,
+    /// For each, the start of the last reading of its site and parameter.
+    last_utc: Vec<i64>,
 }
 
 impl Reducer for CheckedHours {
-    fn reduce(&self, inputs: &[Arguments]) -> Result<Reduced> {
+    fn reduce(&self, inputs: &[Arguments], output: &Schema) -> Result<Reduced> {
         let mut time_zone = self.reader.time_zones(inputs)?;
         let mut series_by_site = self.reader.sites(inputs);
         for series in &mut series_by_site {
             series.retain(|series| series.labels.daily.is_none());
         }
-        let mut rows = Vec::new();
+        let mut rows = Rows::default();
         for series in &series_by_site {
             let site = Site::new(&self.reader, inputs, series);
             for parameter in site.parameters() {
                 self.add_hours(&site, parameter, &mut time_zone, &mut rows)?;
             }
         }
-        let mut columns = columns(&rows);
-        // The source of a single table is copied, which is faster.
-        if inputs.len() > 1 {
-            columns.push(("source", column::<Texts, _, _>(&rows, |row| Some(row.outcome.series.labels.source))));
+        let mut columns = Vec::new();
+        for (name, build) in COLUMNS {
+            if output.fields().find(name).is_some() {
+                columns.push((name, build(&rows.outcomes, &rows.last_utc)));
+            }
         }
-        Ok(Reduced { rows: rows.iter().map(|row| row.outcome.window.row).collect(), columns })
+        Ok(Reduced { rows: UInt32Array::from_iter_values(rows.outcomes.iter().map(|row| row.window.row)), columns })
     }
 
     fn extra_bytes(&self, inputs: &[Arguments]) -> usize {
@@ -67,7 +72,7 @@ impl CheckedHours {
         site: &Site<'a>,
         parameter: &'a [Series<'a>],
         time_zone: &mut StandardTime,
-        rows: &mut Vec<Row<'a>>,
+        rows: &mut Rows<'a>,
     ) -> Result<()> {
         let Some((last_utc, latest)) = last_reading(parameter) else { return Ok(()) };
         let from = self.recent_from.unwrap_or(i64::MIN);
@@ -81,16 +86,28 @@ impl CheckedHours {
         let mut outcomes = Vec::new();
         for instrument in parameter.chunk_by(Series::has_same_instrument) {
             let periods = check_series(instrument, grid, oldest, time_zone)?;
-            outcomes.extend(site.outcomes(&periods)?);
+            append(&mut outcomes, site.outcomes(&periods)?);
         }
         outcomes.retain(|outcome| outcome.readings + outcome.flagged > 0);
-        outcomes.sort_by_key(|outcome| outcome.window.start);
-        for same_hour in outcomes.chunk_by(|a, b| a.window.start == b.window.start) {
-            let mut outcome = of_site(same_hour);
-            outcome.window.row = self.describing_row(&outcome, parameter, site.inputs);
-            rows.push(Row { outcome, last_utc, hours_ago: (last_utc - outcome.window.start).div_euclid(HOUR_S) });
+        if !outcomes.is_sorted_by(|a, b| a.window.start < b.window.start) {
+            outcomes.sort_by_key(|outcome| outcome.window.start);
+            outcomes = outcomes.chunk_by(|a, b| a.window.start == b.window.start).map(of_site).collect();
         }
+        if parameter.iter().any(|series| self.may_be_elsewhere(series.table, site.inputs)) {
+            for outcome in &mut outcomes {
+                outcome.window.row = self.describing_row(outcome, parameter, site.inputs);
+            }
+        }
+        append(&mut rows.outcomes, outcomes);
+        rows.last_utc.resize(rows.outcomes.len(), last_utc);
         Ok(())
+    }
+
+    /// Returns `false` if all rows of a table are known to be from outdoors.
+    fn may_be_elsewhere(&self, table: usize, inputs: &[Arguments]) -> bool {
+        let Label::Argument(column) = self.reader.tables[table].site_status else { return false };
+        let statuses: &Texts = inputs[table].columns[column].as_dictionary();
+        statuses.values().as_string::<i32>().iter().any(|status| status != Some(OUTDOOR))
     }
 
     /// Returns the row whose name, position and status an hour takes. If any table says that a reading was not taken
@@ -121,8 +138,12 @@ impl CheckedHours {
 
 /// Returns the time of the last reading that has a value, and the first series that has one then.
 fn last_reading<'a>(parameter: &'a [Series<'a>]) -> Option<(i64, &'a Series<'a>)> {
-    let last_times =
-        parameter.iter().filter_map(|series| Some((series.readings.iter().rfind(|it| it.has_value())?.utc, series)));
+    let last_times = parameter.iter().filter_map(|series| {
+        let newest_first = series.readings.iter().rev().filter(|reading| reading.has_value());
+        // An earlier segment of the same hour may end later.
+        let from = newest_first.clone().next()?.utc - HOUR_S;
+        Some((newest_first.take_while(|reading| reading.utc > from).map(Reading::last_utc).max()?, series))
+    });
     last_times.min_by_key(|(utc, _)| Reverse(*utc))
 }
 
@@ -138,27 +159,36 @@ fn first_time_from(parameter: &[Series<'_>], from: i64) -> i64 {
     first
 }
 
-fn columns(rows: &[Row<'_>]) -> Vec<(&'static str, ArrayRef)> {
-    let utc = TimestampSecondArray::from_iter_values(rows.iter().map(|row| row.outcome.window.utc));
-    let last_utc = TimestampSecondArray::from_iter_values(rows.iter().map(|row| row.last_utc));
-    vec![
-        ("parameter", column::<Texts, _, _>(rows, |row| Some(row.outcome.series.labels.parameter))),
-        ("unit", column::<Texts, _, _>(rows, |row| row.outcome.series.labels.unit)),
-        ("utc", Arc::new(utc.with_timezone("UTC")) as ArrayRef),
-        ("local_time", column::<TimestampSecondArray, _, _>(rows, |row| Some(row.outcome.window.local))),
-        ("raw", column::<Float64Array, _, _>(rows, |row| row.outcome.raw)),
-        ("value", column::<Float64Array, _, _>(rows, |row| row.outcome.value)),
-        ("status", column::<Texts, _, _>(rows, |row| Some(row.outcome.status.name()))),
-        ("calibration", column::<Texts, _, _>(rows, |row| row.outcome.calibration)),
-        ("uncalibrated", column::<Float64Array, _, _>(rows, |row| row.outcome.uncalibrated)),
-        ("readings", column::<Int64Array, _, _>(rows, |row| Some(row.outcome.readings as i64))),
-        ("expected", column::<Int64Array, _, _>(rows, |row| row.outcome.expected.map(|count| count as i64))),
-        ("flagged", column::<Int64Array, _, _>(rows, |row| Some(row.outcome.flagged as i64))),
-        ("channel_a", column::<Float64Array, _, _>(rows, |row| row.outcome.channels[0])),
-        ("channel_b", column::<Float64Array, _, _>(rows, |row| row.outcome.channels[1])),
-        ("humidity", column::<Float64Array, _, _>(rows, |row| row.outcome.humidity)),
-        ("is_agency", column::<BooleanArray, _, _>(rows, |row| Some(row.outcome.series.limits.is_agency))),
-        ("hours_ago", column::<Int64Array, _, _>(rows, |row| Some(row.hours_ago))),
-        ("last_utc", Arc::new(last_utc.with_timezone("UTC")) as ArrayRef),
-    ]
+/// Builds a column from the fields of [`Rows`].
+type BuildColumn = fn(&[Outcome<'_>], &[i64]) -> ArrayRef;
+
+const COLUMNS: [(&str, BuildColumn); 19] = [
+    ("source", |rows, _| text_column(rows, |row| Some(row.series.labels.source))),
+    ("utc", |rows, _| instants(rows.iter().map(|row| row.window.utc).collect())),
+    ("parameter", |rows, _| text_column(rows, |row| Some(row.series.labels.parameter))),
+    ("unit", |rows, _| text_column(rows, |row| row.series.labels.unit)),
+    ("local_time", |rows, _| column::<TimestampSecondArray, _, _>(rows, |row| Some(row.window.local))),
+    ("raw", |rows, _| column::<Float64Array, _, _>(rows, |row| row.raw)),
+    ("value", |rows, _| column::<Float64Array, _, _>(rows, |row| row.value)),
+    ("status", |rows, _| text_column(rows, |row| Some(row.status.name()))),
+    ("calibration", |rows, _| text_column(rows, |row| row.calibration)),
+    ("uncalibrated", |rows, _| column::<Float64Array, _, _>(rows, |row| row.uncalibrated)),
+    ("readings", |rows, _| column::<Int64Array, _, _>(rows, |row| Some(row.readings as i64))),
+    ("expected", |rows, _| column::<Int64Array, _, _>(rows, |row| row.expected.map(|count| count as i64))),
+    ("flagged", |rows, _| column::<Int64Array, _, _>(rows, |row| Some(row.flagged as i64))),
+    ("channel_a", |rows, _| column::<Float64Array, _, _>(rows, |row| row.channels[0])),
+    ("channel_b", |rows, _| column::<Float64Array, _, _>(rows, |row| row.channels[1])),
+    ("humidity", |rows, _| column::<Float64Array, _, _>(rows, |row| row.humidity)),
+    ("is_agency", |rows, _| column::<BooleanArray, _, _>(rows, |row| Some(row.series.limits.is_agency))),
+    ("hours_ago", hours_ago),
+    ("last_utc", |_, last_utc| instants(last_utc.to_vec())),
+];
+
+fn hours_ago(rows: &[Outcome<'_>], last_utc: &[i64]) -> ArrayRef {
+    let hours = rows.iter().zip(last_utc).map(|(row, last)| (last - row.window.start).div_euclid(HOUR_S));
+    Arc::new(Int64Array::from_iter_values(hours))
+}
+
+fn instants(seconds: Vec<i64>) -> ArrayRef {
+    Arc::new(TimestampSecondArray::from(seconds).with_timezone("UTC"))
 }

@@ -1,5 +1,6 @@
 //! Computes the rows of `NAME_hourly` that depend on other readings: a direction on the speed, and a counter on its last total.
 
+use arrow::datatypes::Schema;
 use datafusion::common::Result;
 use overlay_air_rules::checks::{Period, Window};
 use overlay_engine::series::reduction::{Arguments, Reduced, Reducer};
@@ -22,7 +23,7 @@ impl DependentHours {
 }
 
 impl Reducer for DependentHours {
-    fn reduce(&self, inputs: &[Arguments]) -> Result<Reduced> {
+    fn reduce(&self, inputs: &[Arguments], _: &Schema) -> Result<Reduced> {
         let mut time_zone = self.0.time_zones(inputs)?;
         let mut hours = Vec::new();
         let mut names = Vec::new();
@@ -30,8 +31,9 @@ impl Reducer for DependentHours {
             if series.labels.daily.is_some() || !self.0.parameters.contains(series.labels.parameter) {
                 continue;
             }
-            for hour in check_series(std::slice::from_ref(series), Grid::Clock, i64::MIN, &mut time_zone)? {
-                let Period { window: Window { row, utc, local, .. }, readings, flagged, raw, .. } = hour.period;
+            let checked = check_series(std::slice::from_ref(series), Grid::Clock, i64::MIN, &mut time_zone)?;
+            for hour in checked.into_iter().flat_map(|(_, periods)| periods) {
+                let Period { window: Window { row, utc, local, .. }, readings, flagged, raw, .. } = hour;
                 hours.push(Hour { row: row as usize, utc, local, readings, flagged, value: raw, is_calm: false });
                 names.push(Name::of(series));
             }

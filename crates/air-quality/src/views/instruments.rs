@@ -4,7 +4,9 @@
 use std::ops::Range;
 
 use datafusion::common::Result;
-use overlay_air_rules::checks::{HUMIDITY, HUMIDITY_RANGE, Period, Reading, Status, Window, remove_absent_channel};
+use overlay_air_rules::checks::{HUMIDITY, HUMIDITY_RANGE, Hours, Period, Status, Window, remove_absent_channel};
+use overlay_air_rules::kind::WeightedMean;
+use overlay_air_rules::reading::Reading;
 use overlay_air_rules::{DAY_S, HOUR_S};
 use overlay_engine::series::reduction::Arguments;
 
@@ -14,7 +16,7 @@ use crate::functions::time_zones::StandardTime;
 use crate::model::calibrations::{Calibration, Model};
 
 /// The memory for one hour of one series: its period, and its outcome for the instrument, the parameter and the view.
-pub const HOUR_BYTES: usize = size_of::<SeriesPeriod<'static>>() + 3 * size_of::<Outcome<'static>>();
+pub const HOUR_BYTES: usize = size_of::<Period>() + 3 * size_of::<Outcome<'static>>();
 
 /// The way in which readings are divided into hours.
 #[derive(Debug, Clone, Copy)]
@@ -34,10 +36,13 @@ pub struct Site<'a> {
 
 /// A period of one series.
 #[derive(Clone, Copy)]
-pub struct SeriesPeriod<'a> {
+pub struct SeriesPeriod<'a, 'b> {
     pub series: &'a Series<'a>,
-    pub period: Period,
+    pub period: &'b Period,
 }
+
+/// A series and its periods.
+pub type CheckedSeries<'a> = (&'a Series<'a>, Vec<Period>);
 
 /// The result for an instrument in an hour, or in a day for which it has daily readings.
 #[derive(Clone, Copy)]
@@ -82,28 +87,25 @@ impl<'a> Site<'a> {
         parameters.filter(|series| shown.contains(series[0].labels.parameter))
     }
 
-    /// Returns one outcome for each window of `periods`, which are the result of [`check_series`].
+    /// Returns one outcome for each window of `checked`, which is the result of [`check_series`].
     ///
     /// # Errors
     /// Fails if the calibrations have not been loaded.
-    pub fn outcomes(&self, periods: &[SeriesPeriod<'a>]) -> Result<Vec<Outcome<'a>>> {
-        let Some(SeriesPeriod { series, .. }) = periods.first() else { return Ok(Vec::new()) };
+    pub fn outcomes(&self, checked: &[CheckedSeries<'a>]) -> Result<Vec<Outcome<'a>>> {
+        let Some((series, _)) = checked.iter().find(|(_, periods)| !periods.is_empty()) else { return Ok(Vec::new()) };
         let calibrations = match &self.reader.calibrations {
             Some(all) => all.of(self.id(series), series.labels.parameter, series.limits.is_agency)?,
             None => Vec::new(),
         };
-        let mut outcomes = Vec::with_capacity(periods.len());
-        for same_window in periods.chunk_by(|a, b| a.period.window.start == b.period.window.start) {
-            let alternatives = same_window.chunk_by(|a, b| a.series.alternative == b.series.alternative);
-            if let Some(mut outcome) = alternatives.map(combine).min_by_key(Outcome::absence) {
-                self.calibrate(&mut outcome, &calibrations);
-                outcomes.push(outcome);
-            }
+        let mut hygrometers = self.hygrometers(series);
+        let mut outcomes = choose(checked);
+        for outcome in &mut outcomes {
+            Self::calibrate(outcome, &calibrations, &mut hygrometers);
         }
         Ok(outcomes)
     }
 
-    fn calibrate(&self, outcome: &mut Outcome<'a>, calibrations: &[&'a Calibration]) {
+    fn calibrate(outcome: &mut Outcome<'a>, calibrations: &[&'a Calibration], hygrometers: &mut [Hygrometer<'a>]) {
         let Some(mean) = outcome.uncalibrated else { return };
         let mut model: &'a Model =
             match calibrations.iter().copied().find(|row| row.times.contains(&outcome.window.utc)) {
@@ -115,7 +117,7 @@ impl<'a> Site<'a> {
             model = &EPA_CF_1;
         }
         if model.needs_humidity() {
-            outcome.humidity = self.humidity(outcome.series, outcome.window);
+            outcome.humidity = humidity(hygrometers, outcome.window);
         }
         outcome.calibration = model.name();
         (outcome.status, outcome.value) = model.apply(mean, outcome.humidity);
@@ -124,32 +126,43 @@ impl<'a> Site<'a> {
         }
     }
 
-    /// Returns the mean of the possible humidities in a window of `measured`, over the site's instruments of the same
-    /// source. Each contributes its first alternative that has one.
-    fn humidity(&self, measured: &Series<'a>, window: Window) -> Option<f64> {
-        let mut count = 0_u32;
-        let mut sum = 0.0;
-        let mut last_used = None;
+    /// Returns the series of humidity that can correct `measured`.
+    fn hygrometers(&self, measured: &Series<'a>) -> Vec<Hygrometer<'a>> {
+        let mut hygrometers = Vec::new();
         for series in self.series {
-            let labels = &series.labels;
-            let is_too_long = labels.daily.is_some() && measured.labels.daily.is_none();
-            if labels.parameter != HUMIDITY || !series.has_same_source(measured) || is_too_long {
-                continue;
-            }
-            if last_used == Some(series.instrument) {
-                continue;
-            }
-            let first = series.readings.partition_point(|reading| reading.utc < window.start);
-            for reading in series.readings[first..].iter().take_while(|reading| reading.utc < window.end) {
-                if series.limits.accepts(reading) && HUMIDITY_RANGE.contains(&reading.value) {
-                    count += 1;
-                    sum += reading.value;
-                    last_used = Some(series.instrument);
-                }
+            let is_too_long = series.labels.daily.is_some() && measured.labels.daily.is_none();
+            if series.labels.parameter == HUMIDITY && series.has_same_source(measured) && !is_too_long {
+                hygrometers.push(Hygrometer { series, remaining: &series.readings });
             }
         }
-        (count > 0).then(|| sum / f64::from(count))
+        hygrometers
     }
+}
+
+/// A series of humidity, and its readings from the last window that was asked for.
+struct Hygrometer<'a> {
+    series: &'a Series<'a>,
+    remaining: &'a [Reading<'a>],
+}
+
+/// Returns the mean of the possible humidities in a window, which must not start before that of the last call. Each
+/// instrument contributes its first alternative that has one.
+fn humidity(hygrometers: &mut [Hygrometer<'_>], window: Window) -> Option<f64> {
+    let mut total = WeightedMean::default();
+    let mut last_used = None;
+    for Hygrometer { series, remaining } in hygrometers {
+        if last_used == Some(series.instrument) {
+            continue;
+        }
+        *remaining = &remaining[remaining.iter().take_while(|reading| reading.utc < window.start).count()..];
+        for reading in remaining.iter().take_while(|reading| reading.utc < window.end) {
+            if series.limits.accepts(reading) && HUMIDITY_RANGE.contains(&reading.value) {
+                total.add(reading.value, reading.count);
+                last_used = Some(series.instrument);
+            }
+        }
+    }
+    total.mean()
 }
 
 static EPA: Model = Model::Epa;
@@ -168,8 +181,9 @@ impl<'a> Outcome<'a> {
         Hour { row: row as usize, utc, local, readings, flagged: 0, value, is_calm }
     }
 
-    fn alone(only: &SeriesPeriod<'a>) -> Outcome<'a> {
-        let Period { window, status, raw, mean, readings, expected, flagged, .. } = only.period;
+    #[inline(always)]
+    fn alone(only: &SeriesPeriod<'a, '_>) -> Outcome<'a> {
+        let Period { window, status, raw, mean, readings, expected, flagged, .. } = *only.period;
         let value = if status == Status::Ok { mean } else { None };
         let mut channels = [None; 2];
         if let Some(channel) = only.series.channel {
@@ -193,8 +207,9 @@ impl<'a> Outcome<'a> {
         }
     }
 
-    fn of_channels(first: &SeriesPeriod<'a>, second: &SeriesPeriod<'a>) -> Outcome<'a> {
-        let [a, b] = [&first.period, &second.period];
+    #[inline(always)]
+    fn of_channels(first: &SeriesPeriod<'a, '_>, second: &SeriesPeriod<'a, '_>) -> Outcome<'a> {
+        let [a, b] = [first.period, second.period];
         let channels = [a.raw, b.raw];
         let flagged = a.flagged + b.flagged;
         if a.status == Status::Flagged || b.status == Status::Flagged {
@@ -205,12 +220,12 @@ impl<'a> Outcome<'a> {
         }
         let limits = &first.series.limits;
         let status = limits.check_channels(a, b);
-        let mean = limits.rules.kind.average([a.mean, b.mean].into_iter().flatten()).1;
+        let mean = limits.rules.kind.average_of_pair([a.mean, b.mean]);
         let value = if status == Status::Ok { mean } else { None };
         Outcome {
             is_pair: true,
             status,
-            raw: limits.rules.kind.average(channels.into_iter().flatten()).1,
+            raw: limits.rules.kind.average_of_pair(channels),
             uncalibrated: value,
             value,
             readings: a.readings.max(b.readings),
@@ -222,8 +237,34 @@ impl<'a> Outcome<'a> {
     }
 }
 
+/// Returns the outcome of the preferred alternative in each window.
+fn choose<'a>(checked: &[CheckedSeries<'a>]) -> Vec<Outcome<'a>> {
+    match checked {
+        [(series, periods)] => periods.iter().map(|period| Outcome::alone(&SeriesPeriod { series, period })).collect(),
+        // Two channels usually have the same hours, which then need no sorting.
+        [(a, of_a), (b, of_b)]
+            if (a.channel, b.channel, a.alternative) == (Some(Channel::A), Some(Channel::B), b.alternative)
+                && of_a.iter().map(|it| it.window.start).eq(of_b.iter().map(|it| it.window.start)) =>
+        {
+            let first = of_a.iter().map(|period| SeriesPeriod { series: a, period });
+            first
+                .zip(of_b)
+                .map(|(first, period)| Outcome::of_channels(&first, &SeriesPeriod { series: b, period }))
+                .collect()
+        }
+        _ => {
+            let mut outcomes = Vec::new();
+            for same_window in by_time(checked).chunk_by(|a, b| a.period.window.start == b.period.window.start) {
+                let alternatives = same_window.chunk_by(|a, b| a.series.alternative == b.series.alternative);
+                outcomes.extend(alternatives.map(combine).min_by_key(Outcome::absence));
+            }
+            outcomes
+        }
+    }
+}
+
 /// Combines the series of one alternative in one window. There is at least one.
-fn combine<'a>(periods: &[SeriesPeriod<'a>]) -> Outcome<'a> {
+fn combine<'a>(periods: &[SeriesPeriod<'a, '_>]) -> Outcome<'a> {
     let [plain, a, b] = [None, Some(Channel::A), Some(Channel::B)]
         .map(|channel| periods.iter().find(|period| period.series.channel == channel));
     // PurpleAir's downloads may have the mean of the channels beside them. Its SD cards omit the suffix of channel A.
@@ -278,8 +319,8 @@ fn leading<'a, 'b>(instruments: &'b [Outcome<'a>]) -> &'b Outcome<'a> {
     first
 }
 
-/// Checks the series of an instrument, which must all be hourly or all of one kind of daily readings. The result is
-/// sorted by time, and then in the order of `instrument`. It omits the hours that end by the Unix time `from`.
+/// Checks the series of an instrument, which must all be hourly or all of one kind of daily readings. The result
+/// omits the hours that end by the Unix time `from`.
 ///
 /// # Errors
 /// Fails if a time zone is unknown.
@@ -288,12 +329,21 @@ pub fn check_series<'a>(
     grid: Grid,
     from: i64,
     time_zone: &mut StandardTime,
-) -> Result<Vec<SeriesPeriod<'a>>> {
+) -> Result<Vec<CheckedSeries<'a>>> {
     let mut all = Vec::new();
+    let mut previous = None::<(&Series<'_>, Hours)>;
     for series in instrument {
         let Series { readings, limits, .. } = series;
         let mut periods = match series.labels.daily {
-            None => limits.check_hours(readings, &hours(readings, grid, time_zone)?, from),
+            None => {
+                let hours = match previous.take() {
+                    Some((other, hours)) if series.has_same_times(other) => hours,
+                    _ => limits.hours(readings, hours(readings, grid, time_zone)?),
+                };
+                let periods = limits.check_hours(readings, &hours, from);
+                previous = Some((series, hours));
+                periods
+            }
             Some(_) => {
                 let days = days(readings, time_zone)?;
                 days.into_iter()
@@ -304,19 +354,34 @@ pub fn check_series<'a>(
         if series.channel == Some(Channel::B) {
             remove_absent_channel(&mut periods, readings);
         }
-        all.extend(periods.into_iter().map(|period| SeriesPeriod { series, period }));
+        all.push((series, periods));
     }
-    all.sort_by_key(|it| it.period.window.start);
     Ok(all)
 }
 
-fn offset_s(reading: &Reading, time_zone: &mut StandardTime) -> Result<i64> {
+/// Returns the periods of all series, sorted by time and then in the order of the series.
+pub fn by_time<'a, 'b>(checked: &'b [CheckedSeries<'a>]) -> Vec<SeriesPeriod<'a, 'b>> {
+    let mut all = Vec::with_capacity(checked.iter().map(|(_, periods)| periods.len()).sum());
+    for (series, periods) in checked {
+        all.extend(periods.iter().map(|period| SeriesPeriod { series, period }));
+    }
+    all.sort_by_key(|it| it.period.window.start);
+    all
+}
+
+/// Appends `more`, without copying it if it is all.
+pub fn append<T>(all: &mut Vec<T>, more: Vec<T>) {
+    if all.is_empty() { *all = more } else { all.extend(more) }
+}
+
+fn offset_s(reading: &Reading<'_>, time_zone: &mut StandardTime) -> Result<i64> {
     Ok(time_zone.local(reading.row as usize, reading.utc)?.map_or(0, |local| local - reading.utc))
 }
 
 /// Divides readings by the hour in which they start.
-fn hours(readings: &[Reading], grid: Grid, time_zone: &mut StandardTime) -> Result<Vec<(Window, Range<usize>)>> {
-    let mut windows = Vec::new();
+fn hours(readings: &[Reading<'_>], grid: Grid, time_zone: &mut StandardTime) -> Result<Vec<(Window, Range<usize>)>> {
+    let span_s = readings.last().map_or(0, |last| last.utc - readings[0].utc);
+    let mut windows = Vec::with_capacity(readings.len().min((span_s / HOUR_S) as usize + 2));
     let mut next = 0;
     while let Some(first) = readings.get(next) {
         let offset_s = offset_s(first, time_zone)?;
@@ -328,9 +393,14 @@ fn hours(readings: &[Reading], grid: Grid, time_zone: &mut StandardTime) -> Resu
         let count = readings[next..].iter().take_while(|reading| reading.utc < end).count();
         let (utc, row) = match grid {
             // As in `TABLE_hourly`, an hourly reading keeps its time, even where that is not a full local hour.
-            Grid::Clock if count == 1 && i64::from(first.duration_s) >= HOUR_S => (first.utc, first.row),
+            Grid::Clock if count == 1 && first.count <= 1 && i64::from(first.duration_s) >= HOUR_S => {
+                (first.utc, first.row)
+            }
             Grid::Clock => (start, first.row),
-            Grid::EndingAt(_) => (start - 1, readings[next + count - 1].row),
+            Grid::EndingAt(_) => {
+                let last = readings[next..next + count].iter().max_by_key(|reading| reading.last_utc());
+                (start - 1, last.unwrap_or(first).row)
+            }
         };
         windows.push((Window { start, end, utc, local: utc + offset_s, row }, next..next + count));
         next += count;
@@ -339,7 +409,7 @@ fn hours(readings: &[Reading], grid: Grid, time_zone: &mut StandardTime) -> Resu
 }
 
 /// Divides daily readings by their date.
-fn days(readings: &[Reading], time_zone: &mut StandardTime) -> Result<Vec<(Window, Range<usize>)>> {
+fn days(readings: &[Reading<'_>], time_zone: &mut StandardTime) -> Result<Vec<(Window, Range<usize>)>> {
     let mut windows = Vec::<(Window, Range<usize>)>::new();
     for (index, reading) in readings.iter().enumerate() {
         let local = day_of_daily_reading(reading.utc + offset_s(reading, time_zone)?) * DAY_S;

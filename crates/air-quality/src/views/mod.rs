@@ -1,13 +1,16 @@
 //! The views of a network, such as `NAME_sites`, `NAME_hourly`, `NAME_checked` and `NAME_daily`.
 //!
-//! - `sites`, `current` and [`health`] are defined in SQL. `plans` has the scans of the others.
+//! - `sites`, `current` and [`health`] are defined in SQL. `plans` has the scans of the others, and their `arguments`.
+//! - `summaries` makes those scans read segments of hours, which end at the `boundaries` that the view needs.
 //! - `averaging` reduces a series to hours and days without checks, apart from the `dependent_hours`.
 //! - `site_readings` divides the rows of a site into series, and `instruments` checks and calibrates them, for
 //!   `checked_hours` and `checked_days`.
 //!
 //! The console also reads views that are not listed, so that it has no rules of its own.
 
+mod arguments;
 mod averaging;
+mod boundaries;
 mod checked_days;
 mod checked_hours;
 pub mod current;
@@ -17,6 +20,7 @@ mod instruments;
 mod plans;
 pub(crate) mod site_readings;
 pub(crate) mod sites;
+mod summaries;
 
 use std::sync::{Arc, LazyLock};
 
@@ -218,8 +222,7 @@ fn recent(table: &QueryTable, tables: &QueryTables, arguments: &ViewArguments) -
     let at = at.ok_or_else(invalid)?;
     let from = at - hours * HOUR_S;
     let network = PinnedNetwork::of(table, tables)?;
-    // The oldest hour can start an hour before its reading.
-    let plans = Plans::new(&network, 0)?.between(from - HOUR_S - LOOK_BACK_S, at + CLOCK_LEAD_MAX_S);
+    let plans = Plans::new(&network, 0)?.recent(from, at + CLOCK_LEAD_MAX_S);
     let reducer = |reader| Arc::new(CheckedHours { reader, recent_from: Some(from) }) as Arc<dyn Reducer>;
     let parts = plans.ok_or_else(invalid)?.by_site(&reducer, 0);
     Ok(ViewDefinition::Series { parts, schema: RECENT.clone() })

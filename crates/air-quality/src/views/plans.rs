@@ -6,9 +6,9 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use datafusion::common::ScalarValue;
 use datafusion::logical_expr::{Expr, ident, lit};
-use overlay_air_rules::checks::HUMIDITY;
+use overlay_air_rules::HOUR_S;
+use overlay_air_rules::checks::{HUMIDITY, LOOK_BACK_S};
 use overlay_air_rules::kind::{DEPENDENT_PARAMETERS, Kind, WIND_SPEEDS};
 use overlay_air_rules::names::{parameter_name, unit_name};
 use overlay_core::api::sql_state::SqlError;
@@ -16,7 +16,9 @@ use overlay_core::declaration::Term;
 use overlay_engine::series::reduction::{Normalizer, Reducer};
 use overlay_planner::tables::series_view::{InnerKey, Lookup, SeriesScan, SeriesView};
 
-use super::site_readings::{Input, Label, Parameters, SiteReader, TableReader};
+use super::arguments::{ArgumentList, Label};
+use super::site_readings::{Input, Parameters, SiteReader, TableReader};
+use super::summaries::{Summarized, ViewBoundaries};
 use crate::model::calibrations::Calibrations;
 use crate::model::expr_layout::{ExprLayout, ValueExprs, starts_between};
 use crate::model::layout::{Layout, Source, Value, common_unit};
@@ -33,6 +35,7 @@ pub struct Plans<'a> {
     /// The flags and the sites.
     lookups: Vec<Lookup>,
     calibrations: Option<(Lookup, Arc<Calibrations>)>,
+    boundaries: ViewBoundaries,
 }
 
 struct Table<'a> {
@@ -46,9 +49,15 @@ struct Table<'a> {
 impl<'a> Plans<'a> {
     /// Prepares a view with the given [`SeriesScan::margin_s`].
     pub fn new(network: &'a PinnedNetwork<'a>, margin_s: i64) -> Result<Plans<'a>, SqlError> {
-        let (flags, is_flagged) = network.flags.map(FlagRules::lookup).unzip();
-        let (site_lookups, sites) = SiteColumns::lookups(&network.sites);
-        let sites = if site_lookups.is_empty() { None } else { Some(&sites) };
+        let (mut lookups, sites, functions) = SiteColumns::lookups(&network.sites);
+        let mut boundaries = ViewBoundaries { flags: None, sites, period: i64::MIN..=i64::MAX, recent_from: None };
+        let sites = if lookups.is_empty() { None } else { Some(&functions) };
+        let mut is_flagged = None;
+        if let Some((lookup, rules, function)) = network.flags.map(FlagRules::lookup) {
+            lookups.insert(0, lookup);
+            boundaries.flags = Some(rules);
+            is_flagged = Some(function);
+        }
         let mut tables = Vec::new();
         for member in &network.members {
             let layout = &member.layout;
@@ -59,12 +68,16 @@ impl<'a> Plans<'a> {
                 margin_s: margin_s + layout.time_margin_s(),
             });
         }
-        let lookups = flags.into_iter().chain(site_lookups).collect();
-        Ok(Plans { tables, lookups, calibrations: network.calibrations.map(Calibrations::lookup) })
+        Ok(Plans { tables, lookups, calibrations: network.calibrations.map(Calibrations::lookup), boundaries })
     }
 
-    /// Reads only the readings from `first` to `last`, in Unix seconds. Returns `None` if a table cannot hold those times.
-    pub fn between(mut self, first: i64, last: i64) -> Option<Plans<'a>> {
+    /// Prepares `NAME_recent` for the readings from `from` to `last`, in Unix seconds. Returns `None` if a table cannot
+    /// hold those times.
+    pub fn recent(mut self, from: i64, last: i64) -> Option<Plans<'a>> {
+        // The oldest hour can start an hour before its reading.
+        let first = from - HOUR_S - LOOK_BACK_S;
+        self.boundaries.period = first..=last;
+        self.boundaries.recent_from = Some(from);
         for table in &mut self.tables {
             table.conditions.push(starts_between(&table.member.layout, first, last)?);
         }
@@ -82,9 +95,9 @@ impl<'a> Plans<'a> {
         self.calibrations = None;
         let mut parts = Vec::new();
         for table in &self.tables {
-            for (value, exprs) in table.member.layout.values.iter().zip(&table.exprs.values) {
+            for (index, value) in table.member.layout.values.iter().enumerate() {
                 if value.parameter().is_none_or(|name| !DEPENDENT_PARAMETERS.contains(&name)) {
-                    let scans = vec![table.series_scan(value, exprs)];
+                    let scans = vec![table.series_scan(index, &self.boundaries)];
                     parts.push(SeriesView { scans, reducer: Arc::clone(&reducer), lookups: self.lookups.clone() });
                 }
             }
@@ -118,8 +131,12 @@ impl<'a> Plans<'a> {
         let (lookup, calibrations) = self.calibrations.clone().unzip();
         let mut scans = Vec::new();
         let mut readers = Vec::new();
-        for table in &tables {
-            let (mut scan, reader) = table.site_scan(&parameters, calibrations.is_some());
+        let last_readings = Arc::default();
+        for (table, summarized) in tables.iter().zip(self.summarized(&tables, &parameters)) {
+            let (mut scan, reader) = table.site_scan(&parameters, calibrations.is_some(), summarized.as_ref());
+            if let Some(summarized) = summarized {
+                summarized.convert(&mut scan, &self.boundaries, &|name| parameters.contains(name), &last_readings);
+            }
             scan.look_back_s = look_back_s;
             if tables.len() > 1 {
                 // The stored IDs may have different types.
@@ -137,6 +154,27 @@ impl<'a> Plans<'a> {
         let reducer = reducer(SiteReader { tables: readers, parameters, unit, calibrations });
         Some(SeriesView { scans, reducer, lookups: self.lookups.iter().cloned().chain(lookup).collect() })
     }
+
+    /// Returns the summaries that the part for `parameters` reads of each of `tables`.
+    fn summarized<'b>(&self, tables: &[&'b Table<'b>], parameters: &Parameters) -> Vec<Option<Summarized<'b>>> {
+        let mut all = Vec::new();
+        for table in tables {
+            let read = table.values_for(parameters, self.calibrations.is_some());
+            all.push(Summarized::new(table.member, &table.exprs, &read));
+        }
+        let is_dependent = DEPENDENT_PARAMETERS.iter().any(|name| parameters.contains(name));
+        let suits_all =
+            all.iter().all(Option::is_some) && all.iter().flatten().any(|it| it.is_faster(&self.boundaries));
+        for summarized in &mut all {
+            summarized.take_if(|summarized| match self.boundaries.recent_from {
+                _ if is_dependent => true,
+                // The hours of one table may end with a reading of another, which only a survey finds.
+                Some(_) => !suits_all,
+                None => !summarized.is_faster(&self.boundaries),
+            });
+        }
+        all
+    }
 }
 
 impl Table<'_> {
@@ -151,13 +189,15 @@ impl Table<'_> {
             arguments: Vec::new(),
             margin_s: self.margin_s,
             look_back_s: 0,
+            summaries: None,
         }
     }
 
-    fn series_scan(&self, of: &Value, exprs: &ValueExprs) -> SeriesScan {
+    fn series_scan(&self, index: usize, view: &ViewBoundaries) -> SeriesScan {
         let layout = &self.member.layout;
+        let of = &layout.values[index];
         let ExprLayout { monitor_id, utc, duration_s, statistic, flag, site, .. } = &self.exprs;
-        let ValueExprs { value, parameter, unit, variant, is_flagged } = exprs;
+        let ValueExprs { value, parameter, unit, variant, is_flagged } = &self.exprs.values[index];
         let mut scan = self.scan();
         let mut keys = vec![
             (layout.monitor, None),
@@ -175,19 +215,38 @@ impl Table<'_> {
         scan.conditions.extend(is_stated(layout, &of.definition.parameter));
         let labels = [("monitor_id", monitor_id), ("parameter", parameter), ("unit", unit), ("variant", variant)];
         scan.copied.extend(labels.map(|(name, expr)| (name, expr.clone())));
+        let summarized = Summarized::new(self.member, &self.exprs, &[index]).filter(|it| it.is_faster(view));
+        let value = &summarized.as_ref().map_or(value.clone(), |summarized| summarized.mean(0));
         let arguments = [utc, duration_s, value, &site.time_zone, parameter, unit, statistic, flag, is_flagged];
         scan.arguments = arguments.map(Expr::clone).into();
+        if let Some(summarized) = summarized {
+            scan.arguments.push(summarized.count(0));
+            summarized.convert(&mut scan, view, &|_| true, &Arc::default());
+        }
         scan
     }
 
-    fn site_scan(&self, parameters: &Parameters, has_calibrations: bool) -> (SeriesScan, TableReader) {
+    /// Returns the indices of the values that are read to compute `parameters`.
+    fn values_for(&self, parameters: &Parameters, has_calibrations: bool) -> Vec<usize> {
+        let values = &self.member.layout.values;
+        let companions = self.companions(parameters, has_calibrations);
+        let mut read = Vec::from_iter(0..values.len());
+        read.retain(|index| {
+            values[*index].parameter().is_none_or(|name| parameters.contains(name) || companions.contains(&name))
+        });
+        read
+    }
+
+    fn site_scan(
+        &self,
+        parameters: &Parameters,
+        has_calibrations: bool,
+        summarized: Option<&Summarized<'_>>,
+    ) -> (SeriesScan, TableReader) {
         let layout = &self.member.layout;
         let companions = self.companions(parameters, has_calibrations);
-        let mut read = Vec::from_iter(0..layout.values.len());
-        read.retain(|index| {
-            layout.values[*index].parameter().is_none_or(|name| parameters.contains(name) || companions.contains(&name))
-        });
-        let (arguments, reader) = self.reader(&read, has_calibrations);
+        let read = self.values_for(parameters, has_calibrations);
+        let (arguments, reader) = self.reader(parameters, has_calibrations, summarized);
         let mut scan = SeriesScan { arguments, ..self.scan() };
         // The reducer names the instruments of presets, whose monitors may be channels.
         if matches!(layout.source, Source::Named { .. }) {
@@ -239,22 +298,30 @@ impl Table<'_> {
         companions
     }
 
-    /// Returns the arguments for the values with the indices `read`, and their description.
-    fn reader(&self, read: &[usize], has_calibrations: bool) -> (Vec<Expr>, TableReader) {
+    /// Returns the arguments that `parameters` need, and their description.
+    fn reader(
+        &self,
+        parameters: &Parameters,
+        has_calibrations: bool,
+        summarized: Option<&Summarized<'_>>,
+    ) -> (Vec<Expr>, TableReader) {
         let layout = &self.member.layout;
         let exprs = &self.exprs;
-        let mut arguments = Arguments::default();
+        let mut arguments = ArgumentList::default();
         let mut inputs = Vec::new();
-        for &index in read {
+        for (position, index) in self.values_for(parameters, has_calibrations).into_iter().enumerate() {
+            let is_shown = layout.values[index].parameter().is_none_or(|name| parameters.contains(name));
             let ValueExprs { value, parameter, unit, variant, is_flagged } = &exprs.values[index];
             inputs.push(Input {
                 index,
-                value: arguments.add(value),
+                value: arguments.add(&summarized.map_or(value.clone(), |summarized| summarized.mean(position))),
+                segments: summarized.map(|summarized| summarized.arguments(position, is_shown, &mut arguments)),
                 is_flagged: arguments.add(is_flagged),
                 parameter: arguments.label(parameter),
                 unit: arguments.label(unit),
                 variant: arguments.label(variant),
                 checks: layout.values[index].definition.checks.clone(),
+                limits: Default::default(),
                 first_channel: layout.values[index].first_channel,
             });
         }
@@ -285,25 +352,4 @@ fn is_stated(layout: &Layout<'_>, term: &Term) -> Option<Expr> {
 
 fn is_one_of(parameter: &Expr, names: &[&str]) -> Option<Expr> {
     names.iter().map(|name| parameter.clone().eq(text(Some(name)))).reduce(Expr::or)
-}
-
-/// The arguments of a reducer. Each is evaluated for every row, so equal ones are shared and constant strings omitted.
-#[derive(Default)]
-struct Arguments(Vec<Expr>);
-
-impl Arguments {
-    fn add(&mut self, expr: &Expr) -> usize {
-        if let Some(index) = self.0.iter().position(|other| other == expr) {
-            return index;
-        }
-        self.0.push(expr.clone());
-        self.0.len() - 1
-    }
-
-    fn label(&mut self, expr: &Expr) -> Label {
-        if let Some(constant) = expr.as_literal().and_then(ScalarValue::try_as_str) {
-            return Label::Constant(constant.map(str::to_owned));
-        }
-        Label::Argument(self.add(expr))
-    }
 }

@@ -3,23 +3,25 @@
 use std::collections::BTreeSet;
 use std::fmt;
 use std::ops::Range;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use arrow::array::{Array, ArrayRef, AsArray, DictionaryArray};
 use arrow::compute::concat;
 use arrow::datatypes::{Float64Type, Int32Type, Int64Type, TimestampSecondType, UInt16Type};
 use datafusion::common::{HashMap, Result};
 use overlay_air_rules::HOUR_S;
-use overlay_air_rules::checks::{Limits, Reading, is_particles, mark_calm_directions};
+use overlay_air_rules::checks::{Limits, is_particles, mark_calm_directions};
 use overlay_air_rules::kind::{Kind, WIND_SPEEDS};
+use overlay_air_rules::reading::Reading;
 use overlay_air_rules::source::is_agency;
 use overlay_air_rules::units::KnownUnit;
 use overlay_core::declaration::Checks;
 use overlay_core::lengths::to_u32;
 use overlay_engine::series::reduction::Arguments;
 
-use super::averaging::{DAILY_DURATION_MIN_S, DailyKind, INCOMPLETE_FLAG, text};
-use crate::functions::scalar::finite;
+use super::arguments::{Label, SegmentArguments};
+use super::averaging::{DAILY_DURATION_MIN_S, DailyKind, INCOMPLETE_FLAG};
+use crate::functions::scalar::values_or_nan;
 use crate::functions::time_zones::StandardTime;
 use crate::model::calibrations::Calibrations;
 
@@ -71,19 +73,17 @@ pub struct Input {
     /// The position among the values of the table.
     pub index: usize,
     pub value: usize,
+    /// `None` if each row is one reading.
+    pub segments: Option<SegmentArguments>,
     pub is_flagged: usize,
     pub parameter: Label,
     pub unit: Label,
     pub variant: Label,
     pub checks: Checks,
+    /// The limits, if all series have the same. Finding them takes as long as checking a day.
+    pub limits: OnceLock<Limits>,
     /// For a channel, the `index` of channel A of its pair.
     pub first_channel: Option<usize>,
-}
-
-/// A string that all rows share, or the index of an argument that is a dictionary.
-pub enum Label {
-    Constant(Option<String>),
-    Argument(usize),
 }
 
 /// The readings of one input that have equal labels.
@@ -100,7 +100,7 @@ pub struct Series<'a> {
     /// Whether EPA's correction applies where no calibration does.
     pub is_corrected: bool,
     /// In time order.
-    pub readings: Vec<Reading>,
+    pub readings: Vec<Reading<'a>>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -128,15 +128,6 @@ fn count_series_hours(mut times: &[i64]) -> usize {
         times = &times[times.partition_point(|time| time.abs_diff(first) < HOUR_S.unsigned_abs())..];
     }
     count
-}
-
-impl Label {
-    pub fn get<'a>(&'a self, arguments: &'a [ArrayRef], row: usize) -> Option<&'a str> {
-        match self {
-            Label::Constant(constant) => constant.as_deref(),
-            Label::Argument(index) => text(&arguments[*index], row),
-        }
-    }
 }
 
 impl fmt::Debug for SiteReader {
@@ -233,8 +224,12 @@ impl TableReader {
         let holds = self.hold.map(|hold| arguments[hold].as_primitive::<UInt16Type>());
         let times = arguments[self.utc].as_primitive::<TimestampSecondType>().values();
         let durations = arguments[self.duration].as_primitive::<Int64Type>().values();
-        let values = arguments[input.value].as_primitive::<Float64Type>();
+        let values = arguments[input.value].as_primitive::<Float64Type>().slice(rows.start, rows.len());
+        let values = values_or_nan(&values);
         let flags = arguments[input.is_flagged].as_boolean().values();
+        let has_flags = flags.slice(rows.start, rows.len()).count_set_bits() > 0;
+        let is_complete = values.iter().fold(true, |all, value| all & value.is_finite());
+        let segments = input.segments.as_ref().map(|segments| segments.bind(arguments));
         let mut dictionaries = Vec::new();
         for label in [&self.source, &self.monitor, &input.parameter, &input.unit, &input.variant] {
             if let Label::Argument(index) = label {
@@ -277,16 +272,21 @@ impl TableReader {
             };
             let series = &mut all[index];
             let duration_s = u32::try_from(duration_s).unwrap_or(0);
-            let run = (first..next).map(|row| Reading {
-                utc: times[row],
-                value: finite(values, row).unwrap_or(f64::NAN),
-                row: to_u32(first_row + row),
-                duration_s,
-                hold_s: holds.map_or(0, |holds| if holds.is_valid(row) { holds.value(row) } else { 0 }),
-                is_flagged: flags.value(row),
-                is_calm: false,
-            });
-            if series.keeps_missing_values() {
+            let run =
+                (first..next).zip(&times[first..]).zip(&values[first - rows.start..]).map(|((row, utc), value)| {
+                    let reading = Reading {
+                        row: (first_row + row) as u32,
+                        duration_s,
+                        hold_s: holds.map_or(0, |holds| if holds.is_valid(row) { holds.value(row) } else { 0 }),
+                        is_flagged: has_flags && flags.value(row),
+                        ..Reading::new(*utc, if value.is_finite() { *value } else { f64::NAN })
+                    };
+                    match &segments {
+                        Some(segments) => segments.complete(reading, row),
+                        None => reading,
+                    }
+                });
+            if is_complete || series.keeps_missing_values() {
                 series.readings.extend(run);
             } else {
                 series.readings.reserve(next - first);
@@ -321,13 +321,20 @@ impl TableReader {
     fn new_series<'a>(&self, table: usize, input: &Input, labels: Labels<'a>) -> Series<'a> {
         let Labels { source, monitor, parameter, unit, variant, .. } = labels;
         let is_checked = self.is_reference || (self.has_presets && is_agency(source));
+        let limits = match input.limits.get() {
+            Some(limits) => limits.clone(),
+            None => Limits::new(parameter, unit.unwrap_or_default(), &input.checks, self.interval_s, is_checked),
+        };
+        if !self.has_presets && matches!((&input.parameter, &input.unit), (Label::Constant(_), Label::Constant(_))) {
+            input.limits.get_or_init(|| limits.clone());
+        }
         let mut series = Series {
             table,
             labels,
             instrument: monitor,
             alternative: (input.index, unit, variant),
             channel: None,
-            limits: Limits::new(parameter, unit.unwrap_or_default(), &input.checks, self.interval_s, is_checked),
+            limits,
             is_corrected: false,
             readings: Vec::new(),
         };
@@ -362,12 +369,21 @@ impl<'a> Series<'a> {
         self.has_same_source(other) && self.instrument == other.instrument
     }
 
+    /// Returns `true` if both are known to have their values at the same times.
+    pub fn has_same_times(&self, other: &Series<'_>) -> bool {
+        self.readings.len() == other.readings.len()
+            && self.readings.iter().zip(&other.readings).all(|(a, b)| a.has_same_times(b))
+    }
+
     pub fn has_same_source(&self, other: &Series<'_>) -> bool {
         self.table == other.table && self.labels.source == other.labels.source
     }
 
     /// Converts the readings and their limits to the unit `to`, unless theirs is unknown or measures something else.
     fn convert(&mut self, to: KnownUnit) {
+        if self.labels.unit == Some(to.name) {
+            return;
+        }
         let Some(from) = self.labels.unit.and_then(KnownUnit::find) else { return };
         let Some(limits) = self.limits.converted(self.labels.parameter, from, to) else { return };
         self.limits = limits;

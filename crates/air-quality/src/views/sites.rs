@@ -157,8 +157,8 @@ impl<'a> Sites<'a> {
         self.hours.map_or("true".to_owned(), |hours| format!("{} >= now() - INTERVAL '{hours} hours'", table.time))
     }
 
-    /// Summarizes the rows of each site, position and parameter. The inner grouping has only stored columns, so that the
-    /// nodes compute it.
+    /// Summarizes the rows of each site, position and parameter. The inner grouping has only stored columns, and each
+    /// aggregate tests only one, so that the nodes compute it from summaries.
     fn series(&self, of: &SqlLayout<'_>) -> String {
         let SqlLayout { table, time, condition, source, site_id, join, .. } = of;
         let SiteColumns { name, latitude, longitude, time_zone, status } = &of.site;
@@ -167,6 +167,7 @@ impl<'a> Sites<'a> {
             let filter = is_finite.as_ref().map(|is_finite| format!(" FILTER (WHERE {is_finite})")).unwrap_or_default();
             columns += &format!(r#"count({value}){filter} AS "count {index}", "#);
         }
+        let last_times = of.values.iter().map(|value| format!("max({time}) FILTER (WHERE {})", value.has_value()));
         let [first, last, seen] = [r#""first time""#, r#""last time""#, r#""last seen""#].map(|time| of.start(time));
         format!(
             r#"SELECT {source} AS source, {site_id} AS site_id, {parameter} AS parameter,
@@ -174,16 +175,16 @@ impl<'a> Sites<'a> {
                 {name} AS site_name, {latitude} AS latitude, {longitude} AS longitude,
                 {time_zone}::text AS time_zone, {status}::text AS site_status,
                 {first} AS first_utc, {last} AS last_utc, {seen} AS last_seen
-            FROM (
+            FROM {positions} (
                 SELECT {columns}min({time}) AS "first time", max({time}) AS "last time",
-                    max({time}) FILTER (WHERE {has_value}) AS "last seen"
+                    greatest({last_times}) AS "last seen"
                 FROM {table} WHERE {condition} AND {period} GROUP BY ALL
-            ) AS grouped {join} {positions}
+            ) AS grouped {join}
             WHERE "last time" IS NOT NULL"#,
             parameter = of.for_each_value(|_, value| value.parameter.clone()),
             is_valid = of.is_valid(),
             count = of.for_each_value(|index, _| format!(r#""count {index}""#)),
-            has_value = Vec::from_iter(of.values.iter().map(ValueSql::has_value)).join(" OR "),
+            last_times = Vec::from_iter(last_times).join(", "),
             period = self.period(of),
             positions = of.positions(),
         )
@@ -225,15 +226,10 @@ impl<'a> Sites<'a> {
 
     /// Returns rows like those of [`Self::series`] that subtract the flagged readings.
     fn flagged(&self, of: &SqlLayout<'_>, flags: &QueryTable) -> String {
-        let mut selected = self.period(of);
-        // Only the rows of flagged sites are worth turning into several readings.
-        if of.values.len() > 1 {
-            selected += &format!(" AND {} IN (SELECT site_id::text FROM {})", of.site_id, identifier(&flags.name));
-        }
         format!(
             "SELECT source, site_id, parameter, 0 - count(*), count(*), NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL
             FROM ({}) AS reading WHERE is_valid AND {} GROUP BY source, site_id, parameter",
-            of.readings(&selected),
+            of.readings(&of.rows_within_flags(&flags.name, flags.schema()), &self.period(of)),
             is_flagged(&flags.name, flags.schema()),
         )
     }

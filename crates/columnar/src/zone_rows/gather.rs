@@ -3,6 +3,7 @@
 //! A series has a short range of rows in every partition. Gathering those ranges turns storage that is ordered by time
 //! into columns that are ordered by series, without sorting or decoding any other row.
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -223,6 +224,9 @@ pub fn gather(
     match data_type {
         _ if rows == 0 => Ok(arrow::array::new_empty_array(data_type)),
         _ if *data_type == dictionary_type() => gather.strings(),
+        _ if let Some(slices) = gather.long_slices(data_type) => {
+            arrow::compute::concat(&Vec::from_iter(slices.values().map(AsRef::as_ref)))
+        }
         // Arrays of these types do not store the numbers that represent them.
         DataType::Boolean | DataType::Decimal128(..) => gather.any_type(),
         _ => with_number_type!(data_type, N => gather.numbers::<N>(data_type), _ => gather.any_type()),
@@ -436,6 +440,24 @@ impl Gather<'_> {
         appended?;
         let keys = Int32Array::new(output.into(), validity.finish());
         Ok(Arc::new(DictionaryArray::try_new(keys, Arc::clone(dictionary.finish().values()))?))
+    }
+
+    /// Returns the values of each span by its position in the output, if the spans are long and need no decoding.
+    fn long_slices(&self, data_type: &DataType) -> Option<BTreeMap<usize, ArrayRef>> {
+        if self.rows < self.spans.len() * LONG_RUN_ROWS {
+            return None;
+        }
+        let mut slices = BTreeMap::new();
+        for &(span, at) in self.spans.iter().filter(|(span, _)| span.len > 0) {
+            let source = &self.sources[span.source as usize];
+            match source.stored(self.column)? {
+                StoredColumn::ByRow(values) if !source.is_stored && values.data_type() == data_type => {
+                    slices.insert(at, values.slice(source.partition_rows(span).start, span.len as usize));
+                }
+                _ => return None,
+            }
+        }
+        Some(slices)
     }
 
     fn any_type(&self) -> Result<ArrayRef, ArrowError> {

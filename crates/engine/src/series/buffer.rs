@@ -107,6 +107,8 @@ struct BufferedInput {
     sources: Vec<SelectedRows>,
     /// The rows of the `sources` that are on disk, or `None` if the input may not spill.
     spilled: Option<SpilledSources>,
+    /// Whether compressing a batch can pay. The statistics of segments seldom repeat.
+    is_compressible: bool,
     /// The spans of each series, in order of arrival.
     series: Vec<Vec<Span>>,
     /// The number of rows in the spans of each series.
@@ -206,7 +208,8 @@ impl BufferedInput {
             input,
             child_schema,
             sources: Default::default(),
-            spilled: if may_spill { SpilledSources::new(context) } else { None },
+            spilled: if may_spill { SpilledSources::new(context, !reads_segments(child)) } else { None },
+            is_compressible: !reads_segments(child),
             series: Default::default(),
             series_rows: Default::default(),
             keys: Default::default(),
@@ -293,8 +296,8 @@ impl BufferedInput {
             (Span::of_batch(source, end - equal.len()..end), equal[0])
         });
         let rows = match &mut self.spilled {
-            Some(spilled) if spilled.is_memory_short() => spilled.write(source, &batch)?,
-            _ => SelectedRows::from_batch(&batch, memory.size() > UNCOMPRESSED_BYTES_MAX),
+            Some(spilled) if spilled.is_memory_short() => spilled.write(source, &batch, &numbers)?,
+            _ => SelectedRows::from_batch(&batch, self.is_compressible && memory.size() > UNCOMPRESSED_BYTES_MAX),
         };
         self.add(rows, spans, memory)
     }
@@ -420,6 +423,10 @@ impl BufferedInput {
         counts.iter().for_each(|count| offsets.push(offsets[offsets.len() - 1] + count));
         Ok(SeriesRows { batch, first, offsets })
     }
+}
+
+fn reads_segments(plan: &Arc<dyn ExecutionPlan>) -> bool {
+    as_leaf(plan).map_or_else(|| plan.children().into_iter().any(reads_segments), |leaf| leaf.returns_segments())
 }
 
 /// Sorts numbers below `count` by counting them, and returns their former positions. The sort is stable.

@@ -61,9 +61,9 @@ trait SeriesOperation: fmt::Debug + fmt::Display + Send + Sync {
     /// Returns the result for the series of one pass. `memory` is empty, and must cover the pass's working memory.
     fn compute(self: Arc<Self>, pass: Pass, memory: MemoryReservation) -> Result<Batches>;
 
-    /// Receives all rows of the lookup with this index, before any series is computed.
-    fn load(&self, _lookup: usize, _rows: &RecordBatch) -> Result<()> {
-        Ok(())
+    /// Returns the receivers of the children that follow the inputs. They are loaded before any input is read.
+    fn lookups(&self) -> &[Arc<dyn LookupTarget>] {
+        &[]
     }
 
     /// Returns whether the input may be kept on disk. Other operations are replaced if they run out of memory.
@@ -77,12 +77,23 @@ trait SeriesOperation: fmt::Debug + fmt::Display + Send + Sync {
     }
 }
 
+/// Holds the rows of a small table for the expressions of a reduction.
+pub trait LookupTarget: fmt::Debug + Send + Sync {
+    /// Receives all rows before any expression is evaluated. It is called again if a statement scans the view again.
+    fn load(&self, rows: &RecordBatch) -> Result<()>;
+
+    /// Returns whether the rows are instead passed in any number of batches, so that they need not fit in memory.
+    fn is_incremental(&self) -> bool {
+        false
+    }
+}
+
 type SharedBuffer = Shared<BoxFuture<'static, Result<Arc<SeriesBuffer>, Arc<DataFusionError>>>>;
 
 /// Applies a computation to each series of its inputs. It reads all input first, and declares no output order.
 #[derive(Debug)]
 pub struct SeriesExec {
-    /// One per input, followed by the lookups; see [`SeriesOperation::load`].
+    /// One per input, followed by the lookups; see [`SeriesOperation::lookups`].
     children: Vec<Arc<dyn ExecutionPlan>>,
     inputs: Arc<[SeriesInput]>,
     operation: Arc<dyn SeriesOperation>,
@@ -124,9 +135,8 @@ impl SeriesExec {
             let operation = Arc::clone(&self.operation);
             let context = Arc::clone(context);
             let read = async move {
-                for (index, lookup) in lookups.iter().enumerate() {
-                    let batches: Vec<RecordBatch> = lookup.execute(0, Arc::clone(&context))?.try_collect().await?;
-                    operation.load(index, &concat_batches(&lookup.schema(), &batches)?)?;
+                for (lookup, target) in lookups.iter().zip(operation.lookups()) {
+                    load(lookup.execute(0, Arc::clone(&context))?, target.as_ref()).await?;
                 }
                 SeriesBuffer::read(children, inputs, context, threads, operation.may_spill()).await
             };
@@ -214,6 +224,17 @@ impl ExecutionPlan for SeriesExec {
         let num_rows = inputs.first().map_or(Precision::Absent, |input| input.num_rows.to_inexact());
         Ok(Arc::new(Statistics { num_rows, ..Statistics::new_unknown(&self.schema()) }))
     }
+}
+
+async fn load(mut rows: SendableRecordBatchStream, target: &dyn LookupTarget) -> Result<()> {
+    if target.is_incremental() {
+        while let Some(batch) = rows.try_next().await? {
+            target.load(&batch)?;
+        }
+        return Ok(());
+    }
+    let schema = rows.schema();
+    target.load(&concat_batches(&schema, &rows.try_collect::<Vec<_>>().await?)?)
 }
 
 /// Concatenates batches until they have [`BATCH_ROWS`] rows. Scheduling and delivering a batch of one row would take as

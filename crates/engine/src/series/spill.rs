@@ -1,7 +1,7 @@
 //! Keeps the input of a view on disk while memory is short.
 //!
 //! A view holds all of its input before it computes a series, and has no other plan that could spill. Each batch
-//! becomes one block of a file. Partitions are sorted by series, so a pass reads few blocks.
+//! becomes a few blocks of a file. Partitions are sorted by series, so a pass reads little more than its own rows.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -19,6 +19,9 @@ use datafusion::execution::memory_pool::{MemoryLimit, MemoryPool};
 use overlay_columnar::zone_rows::gather::{PlacedSpan, SelectedRows, Span};
 use overlay_core::lengths::to_u32;
 
+/// The rows from which a block ends with its series. A smaller one would consist mostly of its header.
+const BLOCK_ROWS_MIN: usize = 512;
+
 /// A temporary file of numbered blocks. Its calls block the thread.
 pub trait BlockFile: Send + Sync {
     /// Appends a block and returns its number.
@@ -35,17 +38,24 @@ pub struct BlockFiles(pub Box<dyn Fn() -> Box<dyn BlockFile> + Send + Sync>);
 pub(super) struct SpilledSources {
     files: Arc<BlockFiles>,
     pool: Arc<dyn MemoryPool>,
+    compression: Option<CompressionType>,
     /// The file, and the empty rows that take the place of its sources. Both are created for the first block.
     opened: Option<(Box<dyn BlockFile>, SelectedRows)>,
-    /// The block of each source.
-    blocks: BTreeMap<u32, usize>,
+    /// The blocks by their source and their first row in it.
+    blocks: BTreeMap<(u32, u32), usize>,
 }
 
 impl SpilledSources {
     /// Returns `None` if the statement may not spill.
-    pub fn new(context: &TaskContext) -> Option<SpilledSources> {
+    pub fn new(context: &TaskContext, is_compressible: bool) -> Option<SpilledSources> {
         let files = context.session_config().get_extension::<BlockFiles>()?;
-        Some(SpilledSources { files, pool: Arc::clone(context.memory_pool()), opened: None, blocks: BTreeMap::new() })
+        Some(SpilledSources {
+            files,
+            pool: Arc::clone(context.memory_pool()),
+            compression: is_compressible.then_some(CompressionType::LZ4_FRAME),
+            opened: None,
+            blocks: BTreeMap::new(),
+        })
     }
 
     /// Returns whether further rows belong on disk. Half of the limit is left for computing the series.
@@ -60,32 +70,39 @@ impl SpilledSources {
         self.blocks.is_empty()
     }
 
-    /// Writes the rows of `source`, and returns the empty rows that take its place.
-    pub fn write(&mut self, source: u32, batch: &RecordBatch) -> Result<SelectedRows> {
-        let options = IpcWriteOptions::default().try_with_compression(Some(CompressionType::LZ4_FRAME))?;
-        let mut writer = StreamWriter::try_new_with_options(Vec::new(), batch.schema_ref(), options)?;
-        writer.write(batch)?;
-        let content = writer.into_inner()?;
-
+    /// Writes the rows of `source`, given the number of the series of each. Returns the empty rows that take its place.
+    pub fn write(&mut self, source: u32, batch: &RecordBatch, series: &[u32]) -> Result<SelectedRows> {
         let create_file = &self.files.0;
         let (file, placeholder) = self.opened.get_or_insert_with(|| {
             (create_file(), SelectedRows::from_batch(&RecordBatch::new_empty(batch.schema()), false))
         });
-        self.blocks.insert(source, file.append_block(&content)?);
+        let mut start = 0;
+        let mut end = 0;
+        for run in series.chunk_by(u32::eq) {
+            end += run.len();
+            if end - start >= BLOCK_ROWS_MIN || end == series.len() {
+                let options = IpcWriteOptions::default().try_with_compression(self.compression)?;
+                let mut writer = StreamWriter::try_new_with_options(Vec::new(), batch.schema_ref(), options)?;
+                writer.write(&batch.slice(start, end - start))?;
+                self.blocks.insert((source, to_u32(start)), file.append_block(&writer.into_inner()?)?);
+                start = end;
+            }
+        }
         Ok(placeholder.clone())
     }
 
     /// Returns sources and spans that select the same rows as the arguments, and are all in memory.
     pub fn load(&self, sources: &[SelectedRows], spans: &[PlacedSpan]) -> Result<(Vec<SelectedRows>, Vec<PlacedSpan>)> {
-        let mut by_source = BTreeMap::<u32, Vec<PlacedSpan>>::new();
+        let mut by_source = BTreeMap::<(u32, u32), Vec<PlacedSpan>>::new();
         for (span, at) in spans {
-            by_source.entry(span.source).or_default().push((*span, *at));
+            let block = self.blocks.range((span.source, 0)..=(span.source, span.start)).next_back();
+            by_source.entry(block.map_or((span.source, 0), |(key, _)| *key)).or_default().push((*span, *at));
         }
         let mut loaded = Vec::with_capacity(by_source.len());
         let mut placed = Vec::with_capacity(spans.len());
-        for (source, spans) in by_source {
+        for ((source, first_row), spans) in by_source {
             let number = to_u32(loaded.len());
-            let Some(block) = self.blocks.get(&source) else {
+            let Some(block) = self.blocks.get(&(source, first_row)) else {
                 loaded.push(sources[source as usize].clone());
                 for (mut span, at) in spans {
                     span.source = number;
@@ -97,9 +114,12 @@ impl SpilledSources {
             let mut rows = Vec::<u32>::new();
             for (span, at) in spans {
                 placed.push((Span::of_batch(number, rows.len()..rows.len() + span.len as usize), at));
-                rows.extend(span.start..span.start + span.len);
+                rows.extend(span.start - first_row..span.start - first_row + span.len);
             }
-            let batch = take_record_batch(&self.read(*block)?, &UInt32Array::from(rows))?;
+            let mut batch = self.read(*block)?;
+            if !rows.iter().copied().eq(0..to_u32(batch.num_rows())) {
+                batch = take_record_batch(&batch, &UInt32Array::from(rows))?;
+            }
             loaded.push(SelectedRows::from_batch(&batch, false));
         }
         Ok((loaded, placed))

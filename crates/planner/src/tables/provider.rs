@@ -24,6 +24,7 @@ use overlay_engine::message::{ScanPath, ZoneScan};
 use overlay_engine::range_predicate::RangePredicate;
 use overlay_engine::scan::predicate;
 use overlay_engine::storage::statistics::PartitionBounds;
+use overlay_engine::summary::may_have_frequent_rows;
 use overlay_engine::wire_predicate::{self, WirePredicate};
 use overlay_sql::time_ranges::to_time_ranges;
 use overlay_sql::walk::Walk;
@@ -107,6 +108,60 @@ impl OverlayTable {
         Ok(rows.map(|rows| fetch.map_or(rows, |fetch| rows.min(fetch as f64))))
     }
 
+    /// Returns whether the query may use data that is derived from the rows, such as summaries.
+    pub fn may_use_summaries(&self) -> bool {
+        self.context.scan_path == ScanPath::Any
+    }
+
+    /// Returns the number of rows in a partition, or 0 if they are known to be too far apart for summaries of hours.
+    pub fn frequent_rows(&self, partition: &PinnedPartition) -> u64 {
+        let Some(stats) = &partition.stats else { return 0 };
+        let is_frequent = may_have_frequent_rows(stats, &self.pinned.schema)
+            && !self.context.relay.summaries.is_sparse(partition.id, stats.rows);
+        if is_frequent { stats.rows } else { 0 }
+    }
+
+    /// Creates the leaf of [`TableProvider::scan`].
+    pub(crate) fn leaf(
+        &self,
+        state: &dyn Session,
+        projection: Option<&Vec<usize>>,
+        filters: &[Expr],
+        limit: Option<usize>,
+    ) -> Result<OverlayScanExec> {
+        let filters = filters
+            .iter()
+            .map(|filter| state.create_physical_expr(self.with_time_ranges(filter.clone())?, &self.df_schema))
+            .collect::<Result<Vec<_>>>()?;
+        let predicate = conjunction_opt(filters.iter().map(|filter| {
+            let list = to_in_list(filter, &self.pinned.partitions, &self.schema);
+            list.filter(|_| self.context.scan_path != ScanPath::Reference).unwrap_or_else(|| Arc::clone(filter))
+        }));
+        let projection = projection.cloned().unwrap_or_else(|| (0..self.schema.fields().len()).collect());
+        let (partitions, pruned) = self.prune(&self.pinned.partitions, predicate.as_ref());
+        let schema = Arc::new(self.schema.project(&projection)?);
+        let scan = ZoneScan {
+            table: self.pinned.schema.clone(),
+            leaf: self.next_leaf_id.fetch_add(1, Ordering::Relaxed),
+            projection,
+            predicate: WirePredicate::from_expression(predicate.as_ref(), &self.schema)?,
+            stage: None,
+            scan_path: self.context.scan_path,
+            needs_only_latest: false,
+        };
+        let leaf = scan.leaf;
+        let limit = limit.map(|limit| limit as u64);
+        let spec = LeafSpec { scan: Arc::new(scan), table_id: self.table_id, partitions, schema, limit };
+        if !self.pinned.unassigned_days.is_empty() {
+            let (unassigned, _) = self.prune(&self.pinned.unassigned_days, conjunction_opt(filters).as_ref());
+            self.context
+                .coverage
+                .record_unassigned_days(leaf, unassigned.iter().map(|partition| partition.id.date).collect());
+        }
+        let pruned = pruned.into_iter().map(|partition| partition.id).collect();
+        Ok(OverlayScanExec::new(Arc::clone(&self.context), spec, predicate, pruned))
+    }
+
     /// Splits partitions into those that may match and those that cannot.
     fn prune(
         &self,
@@ -152,36 +207,6 @@ impl TableProvider for OverlayTable {
         filters: &[Expr],
         limit: Option<usize>,
     ) -> Result<Arc<dyn ExecutionPlan>> {
-        let filters = filters
-            .iter()
-            .map(|filter| state.create_physical_expr(self.with_time_ranges(filter.clone())?, &self.df_schema))
-            .collect::<Result<Vec<_>>>()?;
-        let predicate = conjunction_opt(filters.iter().map(|filter| {
-            let list = to_in_list(filter, &self.pinned.partitions, &self.schema);
-            list.filter(|_| self.context.scan_path != ScanPath::Reference).unwrap_or_else(|| Arc::clone(filter))
-        }));
-        let projection = projection.cloned().unwrap_or_else(|| (0..self.schema.fields().len()).collect());
-        let (partitions, pruned) = self.prune(&self.pinned.partitions, predicate.as_ref());
-        let schema = Arc::new(self.schema.project(&projection)?);
-        let scan = ZoneScan {
-            table: self.pinned.schema.clone(),
-            leaf: self.next_leaf_id.fetch_add(1, Ordering::Relaxed),
-            projection,
-            predicate: WirePredicate::from_expression(predicate.as_ref(), &self.schema)?,
-            stage: None,
-            scan_path: self.context.scan_path,
-            needs_only_latest: false,
-        };
-        let leaf = scan.leaf;
-        let limit = limit.map(|limit| limit as u64);
-        let spec = LeafSpec { scan: Arc::new(scan), table_id: self.table_id, partitions, schema, limit };
-        if !self.pinned.unassigned_days.is_empty() {
-            let (unassigned, _) = self.prune(&self.pinned.unassigned_days, conjunction_opt(filters).as_ref());
-            self.context
-                .coverage
-                .record_unassigned_days(leaf, unassigned.iter().map(|partition| partition.id.date).collect());
-        }
-        let pruned = pruned.into_iter().map(|partition| partition.id).collect();
-        Ok(Arc::new(OverlayScanExec::new(Arc::clone(&self.context), spec, predicate, pruned)))
+        Ok(Arc::new(self.leaf(state, projection, filters, limit)?))
     }
 }

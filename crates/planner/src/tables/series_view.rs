@@ -16,7 +16,7 @@ use datafusion::logical_expr::expr_rewriter::unnormalize_col;
 use datafusion::logical_expr::simplify::SimplifyContext;
 use datafusion::logical_expr::utils::disjunction;
 use datafusion::logical_expr::{
-    BinaryExpr, Expr, LogicalPlan, Operator, TableProviderFilterPushDown, TableScan, TableType, ident, lit,
+    BinaryExpr, Expr, LogicalPlan, Operator, TableProviderFilterPushDown, TableScan, TableType, binary_expr, ident, lit,
 };
 use datafusion::optimizer::simplify_expressions::ExprSimplifier;
 use datafusion::physical_expr::{create_physical_expr, expressions};
@@ -28,7 +28,11 @@ use overlay_columnar::ordered;
 use overlay_core::TableSchema;
 use overlay_core::stats::unix_seconds;
 use overlay_core::table::ColumnDef;
-use overlay_engine::series::reduction::{LookupTarget, Normalizer, Reducer, ReductionInput, SeriesReduction};
+use overlay_engine::execution::leaf::OverlayScanExec;
+use overlay_engine::message::PartialStage;
+use overlay_engine::segment::{BoundarySource, HOUR_S, Measure, Resolution, SegmentStage, Statistic};
+use overlay_engine::series::LookupTarget;
+use overlay_engine::series::reduction::{Margins, Normalizer, Reducer, ReductionInput, SeriesReduction};
 use overlay_sql::time_ranges::{IN_LIST_LEN_MAX, to_time_ranges};
 use overlay_sql::walk::{Walk, any_node};
 
@@ -59,10 +63,33 @@ pub struct SeriesScan {
     /// The columns of the view that the reducer does not compute, as expressions over a row of the table.
     pub copied: Vec<(&'static str, Expr)>,
     pub arguments: Vec<Expr>,
-    /// The greatest distance between the time of a row of the view and that of a row it depends on, in seconds.
+    /// The greatest distance between the time of a row of the view and that of a row it depends on, in seconds. It
+    /// also bounds their distance from the row that it copies.
     pub margin_s: i64,
     /// The seconds by which a row that it depends on may be earlier still.
     pub look_back_s: i64,
+    /// `None` if the reducer gets single rows.
+    pub summaries: Option<SummaryScan>,
+}
+
+/// Makes a scan return [segments](overlay_engine::segment) of hours. In its expressions, a column of the table then has
+/// the value of a segment's first row.
+#[derive(Debug)]
+pub struct SummaryScan {
+    /// The other statistics that the expressions use, by their names.
+    pub statistics: BTreeSet<Statistic>,
+    /// It is asked after the lookups and surveys of the view have been loaded.
+    pub boundaries: Arc<dyn BoundarySource>,
+    pub survey: Option<Survey>,
+}
+
+/// An earlier scan of at least the same rows, which finds the properties on which the boundaries depend.
+#[derive(Debug)]
+pub struct Survey {
+    /// The first values that `columns` use are added to its statistics.
+    pub stage: SegmentStage,
+    pub columns: Vec<Expr>,
+    pub target: Arc<dyn LookupTarget>,
 }
 
 /// A copied column of a view that is not a key, but whose conditions still limit the rows that are read.
@@ -134,27 +161,44 @@ fn time_column(schema: &TableSchema) -> Option<&ColumnDef> {
     Some(&schema.columns[schema.time_column()?])
 }
 
-/// Scans the columns of `table` that `exprs` use.
-async fn scan_columns(
+/// Scans the columns of `table` that `exprs` use, and returns the segments of `stage` if there is one.
+fn scan_columns(
     table: &OverlayTable,
     exprs: Vec<&Expr>,
     filters: &[Expr],
+    stage: Option<SegmentStage>,
     state: &dyn Session,
-) -> Result<Arc<dyn ExecutionPlan>> {
-    let used = exprs.into_iter().flat_map(Expr::column_refs).map(|column| table.schema().index_of(column.name()));
-    let used = Vec::from_iter(used.collect::<Result<BTreeSet<_>, _>>()?);
-    table.scan(state, Some(&used), filters, None).await
+) -> Result<OverlayScanExec> {
+    let names = exprs.into_iter().flat_map(Expr::column_refs).map(Column::name);
+    let mut used = BTreeSet::from_iter(names.filter_map(|name| Some(table.schema().fields().find(name)?.0)));
+    let Some(mut stage) = stage else { return table.leaf(state, Some(&Vec::from_iter(used)), filters, None) };
+    stage.statistics.extend(used.iter().map(|column| Measure::First.of(*column)));
+    used.extend(stage.statistics.iter().map(|statistic| statistic.column));
+    table.leaf(state, Some(&Vec::from_iter(used)), filters, None)?.with_stage(PartialStage::Segments(Box::new(stage)))
 }
 
-async fn plan_lookup(lookup: &Lookup, state: &dyn Session) -> Result<Arc<dyn ExecutionPlan>> {
-    let leaf = scan_columns(&lookup.table, lookup.columns.iter().collect(), &[], state).await?;
+fn plan_survey(
+    table: &OverlayTable,
+    survey: &Survey,
+    filters: &[Expr],
+    state: &dyn Session,
+) -> Result<Arc<dyn ExecutionPlan>> {
+    let mut leaf = scan_columns(table, survey.columns.iter().collect(), filters, Some(survey.stage.clone()), state)?;
+    // A limit on the time would split the segments of zones, for which their rows are read.
+    if survey.stage.resolution == Resolution::Zone {
+        leaf = leaf.without_time_conditions()?;
+    }
+    project(leaf, &survey.columns, state)
+}
+
+fn project(leaf: OverlayScanExec, exprs: &[Expr], state: &dyn Session) -> Result<Arc<dyn ExecutionPlan>> {
     let input = leaf.schema().to_dfschema()?;
     let mut columns = Vec::new();
-    for (index, expr) in lookup.columns.iter().enumerate() {
+    for (index, expr) in exprs.iter().enumerate() {
         let physical = create_physical_expr(expr, &input, state.execution_props(), &Default::default())?;
         columns.push((physical, format!("lookup{index}")));
     }
-    Ok(Arc::new(ProjectionExec::try_new(columns, leaf)?))
+    Ok(Arc::new(ProjectionExec::try_new(columns, Arc::new(leaf))?))
 }
 
 /// Returns the index of the column that has `key`, and appends that column to `plan` if it is computed.
@@ -175,7 +219,7 @@ fn key_column(plan: &mut Arc<dyn ExecutionPlan>, key: &Expr, state: &dyn Session
 }
 
 /// Plans one input of a reduction whose output has `schema`.
-async fn plan_scan(
+fn plan_scan(
     scan: &SeriesScan,
     schema: &SchemaRef,
     filters: &[Expr],
@@ -186,7 +230,14 @@ async fn plan_scan(
     let copied: Vec<_> = schema.fields().iter().map(|field| scan.copied(field.name())).collect();
     let sorted_by: Vec<Expr> = scan.keys.iter().map(|(key, _)| key.clone()).chain([ident(&time.name)]).collect();
     let used = scan.arguments.iter().chain(copied.iter().flatten().copied()).chain(&sorted_by).collect();
-    let mut plan = scan_columns(&scan.table, used, filters, state).await?;
+    let mut plan: Arc<dyn ExecutionPlan> = Arc::new(match &scan.summaries {
+        None => scan_columns(&scan.table, used, filters, None, state)?,
+        Some(SummaryScan { statistics, boundaries, .. }) => {
+            let statistics = statistics.clone();
+            let stage = SegmentStage { resolution: Resolution::Hour, statistics, boundaries: Default::default() };
+            scan_columns(&scan.table, used, filters, Some(stage), state)?.with_late_boundaries(Arc::clone(boundaries))
+        }
+    });
     let mut keys = Vec::new();
     for (key, normalizer) in &scan.keys {
         keys.push((key_column(&mut plan, key, state)?, *normalizer));
@@ -297,12 +348,20 @@ impl Translator<'_> {
         column.try_as_col().filter(|column| column.name == view_time.name)?;
         let constant = constant.as_literal()?.to_array().ok()?;
         let seconds = unix_seconds(ordered::keys(&constant)?.iter().next()??, constant.data_type());
-        let shifted = |offset: i64| {
-            let time = ScalarValue::TimestampSecond(Some(seconds.checked_add(offset)?), Some("UTC".into()));
-            time.cast_to(&table_time.data_type).ok().map(lit)
-        };
-        let from = ident(&table_time.name).gt_eq(shifted(-self.scan.margin_s - self.scan.look_back_s)?);
-        let to = ident(&table_time.name).lt_eq(shifted(self.scan.margin_s)?);
+        let mut first = seconds.checked_sub(self.scan.margin_s + self.scan.look_back_s)?;
+        let mut last = seconds.checked_add(self.scan.margin_s)?;
+        let mut until = Operator::LtEq;
+        // Whole hours need no rows to be read.
+        if self.scan.summaries.is_some() {
+            first = first.checked_sub(first.rem_euclid(HOUR_S))?;
+            last = last.checked_add(HOUR_S - last.rem_euclid(HOUR_S))?;
+            until = Operator::Lt;
+        }
+        let [first, last] = [first, last].map(|seconds| {
+            ScalarValue::TimestampSecond(Some(seconds), Some("UTC".into())).cast_to(&table_time.data_type).ok()
+        });
+        let from = ident(&table_time.name).gt_eq(lit(first?));
+        let to = binary_expr(ident(&table_time.name), until, lit(last?));
         match op {
             Operator::Eq => Some(from.and(to)),
             Operator::Gt | Operator::GtEq => Some(from),
@@ -332,7 +391,7 @@ impl SeriesViewProvider {
     }
 
     /// Returns `None` if no row of `part` can meet `filters`.
-    async fn plan_part(
+    fn plan_part(
         &self,
         part: &SeriesView,
         schema: SchemaRef,
@@ -345,17 +404,32 @@ impl SeriesViewProvider {
         }
         let mut plans = Vec::new();
         let mut inputs = Vec::new();
+        let mut lookups = Vec::new();
+        let mut lookup_plans = Vec::new();
+        let mut margins = Margins { before_s: 0, after_s: 0 };
         for (scan, filters) in part.scans.iter().zip(scan_filters) {
-            let (plan, input) = plan_scan(scan, &schema, &filters.unwrap_or_else(|| vec![lit(false)]), state).await?;
+            let filters = filters.unwrap_or_else(|| vec![lit(false)]);
+            let (plan, input) = plan_scan(scan, &schema, &filters, state)?;
             plans.push(plan);
             inputs.push(input);
+            if let Some(SummaryScan { survey: Some(survey), .. }) = &scan.summaries {
+                lookup_plans.push(plan_survey(&scan.table, survey, &filters, state)?);
+                lookups.push(Arc::clone(&survey.target));
+            }
+            // The stored times of two tables may be shifted in opposite directions, so their margins add up.
+            margins.before_s += scan.margin_s + scan.look_back_s;
+            margins.after_s += scan.margin_s;
         }
-        let mut lookup_plans = Vec::new();
-        for lookup in &part.lookups {
-            lookup_plans.push(plan_lookup(lookup, state).await?);
+        for Lookup { table, columns, target } in &part.lookups {
+            lookup_plans.push(project(
+                scan_columns(table, columns.iter().collect(), &[], None, state)?,
+                columns,
+                state,
+            )?);
+            lookups.push(Arc::clone(target));
         }
-        let lookups = part.lookups.iter().map(|lookup| Arc::clone(&lookup.target)).collect();
-        let reduction = SeriesReduction { reducer: Arc::clone(&part.reducer), inputs, schema, lookups };
+        let margins = self.schema.time_column().and(Some(margins));
+        let reduction = SeriesReduction { reducer: Arc::clone(&part.reducer), inputs, schema, lookups, margins };
         Ok(Some(reduction.into_plan(plans, lookup_plans, state.config().target_partitions())))
     }
 }
@@ -384,7 +458,7 @@ impl TableProvider for SeriesViewProvider {
         let schema = datafusion::common::project_schema(self.schema.arrow(), projection)?;
         let mut plans = Vec::new();
         for part in &self.parts {
-            plans.extend(self.plan_part(part, Arc::clone(&schema), filters, state).await?);
+            plans.extend(self.plan_part(part, Arc::clone(&schema), filters, state)?);
         }
         if plans.is_empty() { Ok(Arc::new(EmptyExec::new(schema))) } else { UnionExec::try_new(plans) }
     }
