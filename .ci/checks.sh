@@ -57,6 +57,7 @@ run_steps() {
     # These use free ports, so a second one takes the place of the Rust tests when those end. The longest comes first.
     queued web-tests web_tests
     queued python with_any_data python_package
+    queued summaries marked_tests summaries
     queued history marked_tests history
     queued collectors collectors
     queued mqtt mqtt
@@ -85,6 +86,7 @@ run_steps() {
     slow reproducibility with OVERLAY_SEEDS=0..20 long_tests 1 same_seed_gives_same_history
     slow write-simulation with OVERLAY_SEEDS=0..500 long_tests 6 no_fault_
     slow long-write-model with_release with OVERLAY_STEPS=5000 OVERLAY_KILLS=50 pytest tests/test_corrections.py
+    slow long-summaries with_release with OVERLAY_STATEMENT_COUNT=5000 pytest tests/test_summaries.py -k generated
     slow health-networks with_release with NETWORKS=20 INTERVAL=120 pytest -s tests/test_health.py -k simulated
     slow privacy with SEQUENCES=200 pytest tests/operations/test_privacy.py -k sequence
     slow long-history with_release with OVERLAY_SECONDS=1800 OVERLAY_RESUME_S_MAX=6 pytest -s tests/test_history.py
@@ -408,6 +410,7 @@ fairness() {
 
 small_machine() {
     need_python_packages
+    need_web_packages
     "$venv/bin/python" -B benches/small_machine.py --overlay "$target/release/overlay"
 }
 

@@ -9,7 +9,7 @@ from datetime import UTC, date, datetime, timedelta
 
 import pytest
 
-from .checks import HOUR, check_series, clock_hours, mean
+from .checks import HOUR, check_series, clock_hours, compare_channels, mean
 from .support import Node, comparable
 
 pytestmark = pytest.mark.step("air-quality")
@@ -99,19 +99,6 @@ def calibrate(site, utc, raw, humidity):
     if humidity is None:
         return "no humidity", None, "linear"
     return "extrapolated" if raw > 500 else "ok", 1 + 0.5 * raw + 0.01 * humidity, "linear"
-
-
-def compare_channels(a, b):
-    """Returns the status of a pair of channels, and the channels that it uses."""
-    if "flagged" in (a.status, b.status):
-        other = a if b.status == "flagged" else b
-        return other.status if other.readings else "flagged", [other]
-    statuses = [channel.status if channel.readings else "channel missing" for channel in (a, b)]
-    for status in "out of range", "incomplete", "stuck", "channel missing":
-        if status in statuses:
-            return status, [a, b]
-    difference = abs(a.mean - b.mean)
-    return "channels disagree" if difference > 5 and difference > 0.35 * (a.mean + b.mean) else "ok", [a, b]
 
 
 def checked(site, rows, hour_of):
