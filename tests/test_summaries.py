@@ -394,7 +394,8 @@ class Statements:
         width_s = rng.choice([900, HOUR, HOUR, 5400, 6 * HOUR, DAY])
         origin = START - 10 * DAY + rng.choice([0, 0, 1800, HOUR])
         spellings = {
-            f"date_trunc('{unit}', time)": None,
+            # DuckDB merges the two hours that have the same name when daylight saving time ends. PostgreSQL does not.
+            f"date_trunc('{unit}', time)": "to_timestamp(epoch(time) - 60 * minute(time))" if unit == "hour" else None,
             f"date_trunc('{unit}', time AT TIME ZONE '{zone}')": None,
             f"date_trunc('day', time, '{zone}')": f"date_trunc('day', time AT TIME ZONE '{zone}') AT TIME ZONE '{zone}'",
             f"date_bin('{width_s} seconds', time, '{text(origin)}')": f"to_timestamp(epoch(time) - (epoch(time) - {origin}) % {width_s})",
