@@ -310,7 +310,7 @@ async fn top_k_per_zone_matches_the_reference() {
 #[tokio::test]
 async fn oversized_aggregates_fall_back_to_sending_rows() {
     let node = SingleNodeFixture::new(26);
-    let counts: Vec<String> = (0..70).map(|aqi| format!("count(*) FILTER (WHERE aqi > {aqi})")).collect();
+    let counts: Vec<String> = (0..161).map(|aqi| format!("count(*) FILTER (WHERE aqi > {aqi})")).collect();
     let terms: Vec<String> = (0..60).map(|term| format!("- latitude * {term}.5 + longitude")).collect();
     for columns in [counts.join(", "), format!("max(concentration {})", terms.join(" "))] {
         let sql = format!("SELECT {columns} FROM observations");

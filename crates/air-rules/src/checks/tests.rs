@@ -1,4 +1,3 @@
-
 use overlay_core::declaration::Number;
 
 use super::*;
