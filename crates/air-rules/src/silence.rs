@@ -18,9 +18,9 @@ pub const SENSOR_STALE_HOURS: u32 = 2;
 
 /// The age at which the console takes a reading for stale if the present index does not cover it, such as a raw one.
 pub const UNRATED_READING_STALE_S: i64 = HOUR_S / 2;
-/// The same age for an hourly mean, which is dated by its start and published late.
+/// The age in seconds at which an hourly mean without an index is stale. It is dated by its start and published late.
 pub const UNRATED_HOUR_STALE_S: i64 = HOURLY_SENSOR_STALE_HOURS as i64 * HOUR_S;
-/// The same age for a daily value.
+/// The age in seconds at which a daily value without an index is stale.
 pub const UNRATED_DAY_STALE_S: i64 = 3 * DAY_S;
 
 /// The alert also fires for a reading that is further in the future than this, because it would hide any silence.

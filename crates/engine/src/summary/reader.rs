@@ -24,7 +24,8 @@ use crate::storage::zone_index::Verdict;
 /// fewer takes about as long as reading the block.
 const REFINED_SEGMENTS_MIN: usize = 2;
 
-/// The same for a scan of few zones in memory, which summarizing the whole block would make many times slower.
+/// The number of crossing segments from which a scan of a few zones in memory refines their block. It is higher,
+/// because refining reads all rows of the block.
 const NARROW_REFINED_SEGMENTS_MIN: usize = 64;
 
 /// The most segments per zone that a block at [`Resolution::Zone`] may adopt. Every list of the series reads them all.
