@@ -125,6 +125,16 @@ fn column_that_cannot_be_widened_rejects_only_the_lines_that_need_it() {
 }
 
 #[test]
+fn line_whose_column_cannot_be_widened_changes_no_other_column() {
+    let mut cluster = LiveCluster::start(&["a"], 0);
+    cluster.write("a", &[("t,s=x v=9007199254740993i,w=1i", 0)]);
+    let (status, body) = cluster.post("a", &[("t,s=y v=0.5,w=0.5,refused=1", 1), ("t,s=z added=2i", 1)]);
+    assert!(status == 400 && body.contains("rejected 1 line"), "{body}");
+    assert_eq!(cluster.query("a", "SELECT arrow_typeof(w), added FROM t WHERE s = 'z'").unwrap(), "Int64|2");
+    assert!(cluster.query("a", "SELECT refused FROM t").is_err());
+}
+
+#[test]
 fn tag_and_field_may_share_a_name() {
     let mut cluster = LiveCluster::start(&["a"], 0);
     cluster.write("a", &[("t,s=x v=1i", 0)]);

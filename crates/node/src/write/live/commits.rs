@@ -93,6 +93,34 @@ pub async fn widen_columns(
     columns: &WiderColumns,
     billed_team: Option<Team>,
 ) -> Result<TableSchema, Failure> {
+    let (transaction, schema) = begin_widening(writer, name, base, columns).await?;
+    let request = row_request(&transaction, &schema, &[], billed_team);
+    let plan = upsert::plan(&transaction, &request, &Principal::Operator, Keys::MayExist).await?;
+    transaction.commit(plan).await?;
+    Ok(schema)
+}
+
+/// Fails if [`widen_columns`] would change a stored value. Commits nothing.
+pub async fn check_widening(
+    writer: &TableWriter,
+    name: &str,
+    base: &TableSchema,
+    columns: &WiderColumns,
+    billed_team: Option<Team>,
+) -> Result<(), Failure> {
+    let (transaction, schema) = begin_widening(writer, name, base, columns).await?;
+    let request = row_request(&transaction, &schema, &[], billed_team);
+    upsert::plan(&transaction, &request, &Principal::Operator, Keys::MayExist).await?;
+    Ok(())
+}
+
+/// Locks a table whose schema is still `base`, and returns its schema with `columns`.
+async fn begin_widening<'a>(
+    writer: &'a TableWriter,
+    name: &'a str,
+    base: &TableSchema,
+    columns: &WiderColumns,
+) -> Result<(Transaction<'a>, TableSchema), Failure> {
     let mut definition = TableDefinition::clone(base);
     for (index, column) in columns {
         definition.columns[*index] = column.clone();
@@ -103,10 +131,7 @@ pub async fn widen_columns(
     if transaction.catalog().current_version(name).is_none_or(|version| version.schema != *base) {
         return Err(changed_meanwhile(name));
     }
-    let request = row_request(&transaction, &schema, &[], billed_team);
-    let plan = upsert::plan(&transaction, &request, &Principal::Operator, Keys::MayExist).await?;
-    transaction.commit(plan).await?;
-    Ok(schema)
+    Ok((transaction, schema))
 }
 
 /// Opens the log `id` for a table whose last change is still `base`.

@@ -19,6 +19,15 @@ use crate::write::live::widening::{WiderColumns, add_wider_columns};
 use crate::write::permissions::{authorize, check_views_unaffected};
 use crate::write::queues::{QueuedWrite, RowWrite, changed_meanwhile};
 
+/// The outcome of an attempt to widen columns.
+enum Widening {
+    /// No remaining request needs a wider column that the table may accept.
+    Needless,
+    Committed(TableSchema),
+    /// Nothing has changed, and `refused_types` has at least one of the types.
+    Refused,
+}
+
 impl TableTask {
     /// Creates or extends the table for a group. Replies to the requests that cannot be written, and returns the others.
     pub(super) async fn extend_schema(&mut self, group: Vec<QueuedWrite>) -> Vec<Authorized> {
@@ -94,12 +103,20 @@ impl TableTask {
         // The trial reads the tail, which must have the table's schema.
         self.change_schema(base, base.cloned()).await?;
         self.run_trial(base, extended, group).await?;
-        let mut schema = base.cloned();
+        // Only the rewrite shows whether a column can be widened, so it precedes all other changes.
+        let base = loop {
+            match self.try_widening(group).await {
+                Widening::Needless => break base.cloned(),
+                Widening::Committed(widened) => break Some(widened),
+                Widening::Refused => self.run_trial(base, extended, group).await?,
+            }
+        };
+        let mut schema = base.clone();
         for (queued, _) in group.iter().filter(|(queued, _)| queued.write.upload_schema.is_none()) {
             let needed = extended_schema(schema.as_ref(), &queued.write.rows);
             schema = Some(needed.map_err(|reason| Failure::new(Reason::InvalidRows, reason))?);
         }
-        self.change_schema(base, schema).await
+        self.change_schema(base.as_ref(), schema).await
     }
 
     /// Returns the schema that the valid points of a request need, and whether they may extend or widen `current`.
@@ -143,21 +160,30 @@ impl TableTask {
         }
     }
 
-    /// Widens the columns that are too narrow for a group. If that fails for now, so do the requests that need it.
+    /// Widens the columns that are still too narrow for a group, such as those that it has just added.
     pub(super) async fn widen_for(&mut self, group: &mut Vec<Authorized>) {
+        while let Widening::Refused = self.try_widening(group).await {}
+    }
+
+    /// Widens all columns that a group needs, or none. If that fails for now, so do the requests that need it.
+    async fn try_widening(&mut self, group: &mut Vec<Authorized>) -> Widening {
         let Some(schema) = self.catalog().current_version(&self.queue.table).map(|version| version.schema.clone())
         else {
-            return;
+            return Widening::Needless;
         };
         let columns = self.columns_to_widen(&schema, group);
         if columns.is_empty() {
-            return;
+            return Widening::Needless;
         }
         // This future is large and rarely needed.
-        if let Err(failure) = Box::pin(self.widen(schema.clone(), columns)).await {
-            let affected =
-                group.extract_if(.., |request| !wider_columns(&schema, std::slice::from_ref(request)).is_empty());
-            affected.for_each(|(queued, _)| queued.reply(Err(failure.clone())));
+        match Box::pin(self.widen(&schema, columns)).await {
+            Ok(outcome) => outcome,
+            Err(failure) => {
+                let affected =
+                    group.extract_if(.., |request| !wider_columns(&schema, std::slice::from_ref(request)).is_empty());
+                affected.for_each(|(queued, _)| queued.reply(Err(failure.clone())));
+                Widening::Needless
+            }
         }
     }
 
@@ -168,28 +194,41 @@ impl TableTask {
         columns
     }
 
-    /// Closes the log, and commits those of `columns` that change no stored value.
-    async fn widen(&mut self, mut schema: TableSchema, columns: WiderColumns) -> Result<(), Failure> {
+    /// Closes the log, and commits `columns` unless one of them would change a stored value.
+    async fn widen(&mut self, schema: &TableSchema, columns: WiderColumns) -> Result<Widening, Failure> {
         self.stop_appending();
         self.flush_all().await?;
         // Its times are in the unit of the time column.
         self.index = None;
         let table = &self.queue.table;
-        let mut attempts = vec![columns];
-        while let Some(columns) = attempts.pop() {
-            match commits::widen_columns(&self.writer, table, &schema, &columns, self.billed_team.clone()).await {
-                Ok(widened) => schema = widened,
-                Err(failure) if failure.kind != FailureKind::InvalidArgument => return Err(failure),
-                Err(_) if columns.len() > 1 => {
-                    attempts.extend(columns.into_iter().map(|one| WiderColumns::from([one])))
-                }
-                Err(failure) => {
-                    tracing::warn!(table, error = %failure, "cannot widen a column; rejecting the lines that need it");
-                    self.refused_types.extend(columns);
-                }
+        match commits::widen_columns(&self.writer, table, schema, &columns, self.billed_team.clone()).await {
+            Ok(widened) => Ok(Widening::Committed(widened)),
+            Err(failure) if failure.kind != FailureKind::InvalidArgument => Err(failure),
+            Err(failure) => {
+                tracing::warn!(table, error = %failure, "cannot widen a column; rejecting the lines that need it");
+                let refused = self.refused_columns(schema, columns).await?;
+                self.refused_types.extend(refused);
+                Ok(Widening::Refused)
             }
         }
-        Ok(())
+    }
+
+    /// Returns those of `columns` that prevent widening them together, which is at least one.
+    async fn refused_columns(&self, schema: &TableSchema, columns: WiderColumns) -> Result<WiderColumns, Failure> {
+        if columns.len() == 1 {
+            return Ok(columns);
+        }
+        let mut refused = WiderColumns::new();
+        for column in columns.clone() {
+            let alone = WiderColumns::from([column]);
+            let team = self.billed_team.clone();
+            match commits::check_widening(&self.writer, &self.queue.table, schema, &alone, team).await {
+                Ok(()) => {}
+                Err(failure) if failure.kind == FailureKind::InvalidArgument => refused.extend(alone),
+                Err(failure) => return Err(failure),
+            }
+        }
+        Ok(if refused.is_empty() { columns } else { refused })
     }
 }
 
