@@ -130,6 +130,27 @@ test("a network of several tables is one map, and a site has one history", async
   await expect(page.locator(".current")).toContainText(/^\s*10 DEGREES/);
 });
 
+test("the sites and steps of a network come from summaries", async ({ page, open, cluster }) => {
+  // A smaller partition has no summary.
+  const times = Array.from({ length: 32_768 }, (_, row) => new Date(Date.UTC(2024, 5, 1) + row * 2000).toISOString());
+  await cluster.importCsv("dense", [
+    "time,sensor,lat,lon,pm25_a,pm25_b",
+    ...times.map((time) => `${time},roof,64.14,-21.9,5,7`),
+  ]);
+  await run(cluster, "table declare dense --site sensor --value pm25_a --value pm25_b --latitude lat --longitude lon");
+
+  const requests = [/AS sites ORDER BY/, /AS hours GROUP BY/].map((pattern) =>
+    page.waitForRequest((request) => /"dense"/.test(request.postData() ?? "") && pattern.test(request.postData()!)),
+  );
+  await open("air?table=dense");
+  for (const request of await Promise.all(requests)) {
+    const plan = await cluster.overlay("sql", `EXPLAIN ${request.postData()}`);
+    const scans = plan.match(/OverlayScanExec.*partitions=[1-9].*/g) ?? [];
+    expect(scans, plan).not.toEqual([]);
+    for (const scan of scans) expect(scan).toContain("summaries");
+  }
+});
+
 test("flags readings by dragging or by keyboard, and removes the flags", async ({ page, open, cluster }) => {
   // The two hours from 04:00 are bad.
   const hours = Array.from(

@@ -1,6 +1,6 @@
 //! Lists the parameters of a network, with the SQL by which the console aggregates their stored readings.
 //!
-//! The nodes compute such aggregates in parallel, so they can cover all time. Checked values come from the views.
+//! The nodes compute such aggregates in parallel, and a [`History`] from summaries. Checked values come from the views.
 
 use std::collections::BTreeSet;
 
@@ -18,6 +18,7 @@ use crate::model::layout::{Duration, Layout, Source, common_unit};
 use crate::model::sql_layout::{SqlLayout, ValueSql};
 use crate::sql_text::{as_instant, identifier, literal};
 use crate::views::site_readings::CORRECTED_VARIANTS;
+use crate::views::sites::CLOCK_LEAD_MAX_S;
 
 /// The maximum number of [`Labels`] that are read of one value.
 const LABELS_MAX: usize = 2000;
@@ -62,6 +63,19 @@ pub struct Scan {
     pub index: Option<String>,
     /// The conditions for alternative readings, the preferred ones first. They must not be averaged.
     pub variants: Vec<String>,
+    /// Only a declared table with timestamps has one.
+    pub history: Option<History>,
+}
+
+/// The queries over all time that summaries answer. Their values are a rough guide: each channel counts as a reading of
+/// its own, and all means are arithmetic.
+#[derive(Debug, Clone, Serialize)]
+pub struct History {
+    /// Has `site_id`, `low`, `high`, `row_count`, `first_start` and `last_start`, which ignores readings in the future.
+    pub sites: String,
+    /// Has `start`, `mean` and `weight`. An hour of UTC may span two local hours, so half of its readings count at the
+    /// start of its first row, and half at that of its last.
+    pub hours: String,
 }
 
 /// The properties that some readings of a value share. NULL is an empty string.
@@ -142,8 +156,16 @@ impl Parameter {
             return;
         };
         if self.unit != unit.name {
+            let convert = format!("* '{}'::float8 + '{zero}'::float8", one - zero);
             for scan in &mut self.scans {
-                scan.value = format!("({} * '{}'::float8 + '{zero}'::float8)", scan.value, one - zero);
+                scan.value = format!("({} {convert})", scan.value);
+                if let Some(History { sites, hours }) = &mut scan.history {
+                    *sites = format!(
+                        "SELECT site_id, low {convert} AS low, high {convert} AS high, row_count, first_start, last_start
+                        FROM ({sites}) AS stored"
+                    );
+                    *hours = format!("SELECT start, mean {convert} AS mean, weight FROM ({hours}) AS stored");
+                }
             }
             unit.name.clone_into(&mut self.unit);
         }
@@ -223,10 +245,17 @@ async fn read_labels(cluster: &dyn Cluster, sql: &SqlLayout<'_>, value: usize) -
         Duration::Fixed(seconds) => seconds.to_string(),
     };
     let source = if matches!(layout.source, Source::Column(_)) { &sql.source } else { "''" };
+    let mut rows = table.clone();
+    if !layout.is_normalized {
+        // The nodes group by stored columns, but not by their usual names.
+        let terms = definition.unit.iter().chain([&definition.parameter]);
+        let columns = BTreeSet::from_iter(terms.filter_map(|term| term.column()).map(identifier));
+        rows = format!("(SELECT DISTINCT {} FROM {table}) AS stored", Vec::from_iter(columns).join(", "));
+    }
     let query = format!(
         "SELECT DISTINCT {parameter} AS name, {unit} AS unit, {variant} AS variant, {source} AS source,
             {duration} AS duration_s, {value} AS value
-        FROM {table} WHERE {parameter} IS NOT NULL ORDER BY 1, 2 LIMIT {LABELS_MAX}"
+        FROM {rows} WHERE {parameter} IS NOT NULL ORDER BY 1, 2 LIMIT {LABELS_MAX}"
     );
     cluster.rows(query).await
 }
@@ -237,7 +266,7 @@ fn describe(sql: &SqlLayout<'_>, group: &[Labels]) -> Parameter {
     let labels = &group[0];
     let first = &sql.values[labels.value];
     let (value, has_value) = raw_value(sql, group);
-    let start = start(layout);
+    let start = start(layout, &sql.time);
     let scan = Scan {
         table: sql.table.clone(),
         condition: format!("{} AND {} AND ({has_value})", sql.condition, sql.is_valid()),
@@ -248,6 +277,7 @@ fn describe(sql: &SqlLayout<'_>, group: &[Labels]) -> Parameter {
         value,
         index: None,
         variants: variants(sql, group),
+        history: (!layout.is_normalized).then(|| history(sql, group)),
     };
     let published = layout.published.map(|(mean, index)| Scan {
         condition: format!("{} AND {mean} IS NOT NULL", has_labels(&first.parameter, &first.unit, labels)),
@@ -263,9 +293,56 @@ fn describe(sql: &SqlLayout<'_>, group: &[Labels]) -> Parameter {
     }
 }
 
-/// Returns the start of a reading, in a form by which partitions can be pruned.
-fn start(layout: &Layout<'_>) -> String {
-    let time = as_instant(&identifier(&layout.time.name), &layout.time.data_type);
+/// Returns [`Scan::history`].
+fn history(sql: &SqlLayout<'_>, group: &[Labels]) -> History {
+    let SqlLayout { layout, time, site_id, .. } = sql;
+    let end = format!("(now() + INTERVAL '{} seconds')", CLOCK_LEAD_MAX_S + layout.shift_s);
+    // Summaries need the bare column, and this conversion is its own inverse.
+    let end = as_instant(&end, &layout.time.data_type);
+    let past = totals(sql, group, site_id, &format!("{time} < {end}"));
+    let future = totals(sql, group, site_id, &format!("{time} >= {end}"));
+    let hourly = totals(sql, group, &format!("floor(extract(epoch FROM {time}) / 3600)"), "true");
+    let first = start(layout, "first_time");
+    let last = start(layout, "last_time");
+    let seen = start(layout, "last_seen");
+    History {
+        sites: format!(
+            r#"SELECT "group key" AS site_id, min(low) AS low, max(high) AS high, max(row_count) AS row_count,
+                min({first}) AS first_start, max({seen}) FILTER (WHERE is_past) AS last_start
+            FROM (
+                SELECT *, true AS is_past FROM ({past}) AS past UNION ALL SELECT *, false FROM ({future}) AS future
+            ) AS totals WHERE readings > 0 GROUP BY 1"#
+        ),
+        hours: format!(
+            "SELECT CASE half WHEN 1 THEN {first} ELSE {last} END AS start, mean, readings::float8 / 2 AS weight
+            FROM generate_series(1, 2) AS halves(half) CROSS JOIN ({hourly}) AS totals WHERE readings > 0"
+        ),
+    }
+}
+
+/// Returns the query that groups each value of `group` by `key`, within a `period`. Each aggregate tests only one column,
+/// and the WHERE clause tests no measurement, so that the nodes compute it from summaries.
+fn totals(sql: &SqlLayout<'_>, group: &[Labels], key: &str, period: &str) -> String {
+    let SqlLayout { table, time, condition, .. } = sql;
+    let mut parts = Vec::new();
+    for position in BTreeSet::from_iter(group.iter().map(|labels| labels.value)) {
+        let ValueSql { value, parameter, unit, .. } = &sql.values[position];
+        let filter = format!("FILTER (WHERE {})", sql.values[position].has_value());
+        let is_selected = has_labels(parameter, unit, &group[0]);
+        parts.push(format!(
+            r#"SELECT {key} AS "group key", count(*) AS row_count, count({value}) {filter} AS readings,
+                (min({value}) {filter})::float8 AS low, (max({value}) {filter})::float8 AS high,
+                (avg({value}) {filter})::float8 AS mean, min({time}) AS first_time, max({time}) AS last_time,
+                max({time}) {filter} AS last_seen
+            FROM {table} WHERE {condition} AND {is_selected} AND {period} GROUP BY 1"#
+        ));
+    }
+    parts.join(" UNION ALL ")
+}
+
+/// Converts a value of the time column to the start of its reading, in a form by which partitions can be pruned.
+fn start(layout: &Layout<'_>, time: &str) -> String {
+    let time = as_instant(time, &layout.time.data_type);
     match layout.shift_s {
         0 => format!("({time})"),
         seconds => format!("(({time}) - INTERVAL '{seconds} seconds')"),

@@ -47,7 +47,7 @@ export interface Overview {
   sites: Site[];
   /** The IDs of the sites that have readings but no coordinates. */
   unplaced: string[];
-  /** The steps that have data, in order, with the means of their raw readings in the table that has most. */
+  /** The steps that have data, in order, with rough means of their raw readings in the table that has most. */
   steps: (Point & { rows: number })[];
 }
 
@@ -71,39 +71,51 @@ async function scanAll<T>(selection: Selection, load: (clauses: Clauses) => Prom
   return (await Promise.all(scansOf(selection).map((scan) => load(clauses(selection, scan))))).flat();
 }
 
-/** Loads a summary of the rows of each site and position. */
+/** Loads the totals of each site and position. */
 async function loadStoredSites(
-  { time, value, all, place, site_id }: Clauses,
+  { time, value, all, place, site_id, history }: Clauses,
   timeZone: string,
   now_ms: number,
   signal: AbortSignal,
 ) {
   const name = place ? `min(${place[0]})::text` : "''";
-  const keys = [...(place?.slice(1) ?? ["NULL::float8", "NULL::float8 AS east"]), ...(site_id ? [site_id] : [])];
+  const position = place?.slice(1) ?? ["NULL::float8", "NULL::float8 AS east"];
+  const keys = site_id ? [...position, site_id] : position;
   const grouping = place ? groups(keys, 5) : "7";
-  const load = (last: string, condition: string) =>
-    select(
-      `SELECT ${name}, min(${value}), max(${value}), ${epoch(last)}, ${keys}, count(*), ${epoch(`min(${time})`)}
-      ${all} ${condition}
-      GROUP BY ${grouping} ORDER BY ${grouping} LIMIT ${SITES_MAX}`,
-      timeZone,
-      signal,
-      (row) => ({
-        ...{ least: row.number(1), most: row.number(2), lastSeen_ms: row.number(3) * 1000 },
-        ...{ name: row.text(0), latitude: row.number(4), longitude: row.number(5) },
-        key: site_id ? row.text(6) : `${row.text(4)},${row.text(5)}`,
-        ...{ rows: row.number(4 + keys.length), first_ms: row.number(5 + keys.length) * 1000 },
-      }),
-    );
-  // The node caches the aggregates of a statement that stays the same, so this one does not mention the present.
-  const sites = await load(`max(${time})`, "");
+  const load = (sql: string) =>
+    select(`${sql} ORDER BY ${grouping} LIMIT ${SITES_MAX}`, timeZone, signal, (row) => ({
+      ...{ least: row.number(1), most: row.number(2), lastSeen_ms: row.number(3) * 1000 },
+      ...{ name: row.text(0), latitude: row.number(4), longitude: row.number(5) },
+      key: site_id ? row.text(6) : `${row.text(4)},${row.text(5)}`,
+      ...{ rows: row.number(4 + keys.length), first_ms: row.number(5 + keys.length) * 1000 },
+    }));
+  if (history) {
+    return load(`SELECT '', low, high, ${epoch("last_start")}, ${position}, site_id, row_count, ${epoch("first_start")}
+      FROM (${history.sites}) AS sites`);
+  }
+  const loadRows = (last: string) =>
+    load(`SELECT ${name}, min(${value}), max(${value}), ${epoch(last)}, ${keys}, count(*), ${epoch(`min(${time})`)}
+      ${all} GROUP BY ${grouping}`);
+  // A result that does not depend on the clock can be cached.
+  const sites = await loadRows(`max(${time})`);
   const end_ms = now_ms + rules.clock_lead_max_ms;
-  const ahead = new Set(sites.filter(({ lastSeen_ms }) => lastSeen_ms >= end_ms).map(({ key }) => key));
-  if (ahead.size === 0) return sites;
-  const lastUntilNow = `max(${time}) FILTER (WHERE ${time} < ${timestamp(end_ms)})`;
-  if (!site_id) return load(lastUntilNow, "");
-  const corrected = await load(lastUntilNow, `AND ${site_id}::text IN (${[...ahead].map(literal)})`);
-  return [...sites.filter(({ key }) => !ahead.has(key)), ...corrected].slice(0, SITES_MAX);
+  const isAhead = sites.some(({ lastSeen_ms }) => lastSeen_ms >= end_ms);
+  return isAhead ? loadRows(`max(${time}) FILTER (WHERE ${time} < ${timestamp(end_ms)})`) : sites;
+}
+
+/** Loads the latest steps that have readings. Summaries have no minutes. */
+function loadSteps(
+  { step, reading, readingBy, all, history }: Clauses,
+  { source, timeZone }: Selection,
+  signal: AbortSignal,
+) {
+  const sql =
+    history && source.step !== "minute"
+      ? `SELECT ${step(source.step, "start")}, ${readingBy(() => "sum(mean * weight) / sum(weight)")}, sum(weight)
+        FROM (${history.hours}) AS hours`
+      : `SELECT ${step(source.step)}, ${reading}, count(*) ${all}`;
+  const convert = (row: Row) => ({ ...point(row, 1000), rows: row.number(3) });
+  return select(`${sql} GROUP BY 1 ORDER BY 1 DESC LIMIT ${STEPS_MAX}`, timeZone, signal, convert);
 }
 
 export async function loadOverview(selection: Selection, now_ms: number, signal: AbortSignal): Promise<Overview> {
@@ -112,14 +124,7 @@ export async function loadOverview(selection: Selection, now_ms: number, signal:
   const [found, described, parts] = await Promise.all([
     scanAll(selection, (clauses) => loadStoredSites(clauses, timeZone, now_ms, signal)),
     network && loadDescriptions(network, signal),
-    scanAll(selection, ({ step, reading, all }) =>
-      select(
-        `SELECT ${step(source.step)}, ${reading}, count(*) ${all} GROUP BY 1 ORDER BY 1 DESC LIMIT ${STEPS_MAX}`,
-        timeZone,
-        signal,
-        (row) => ({ ...point(row, 1000), rows: row.number(3) }),
-      ),
-    ),
+    scanAll(selection, (clauses) => loadSteps(clauses, selection, signal)),
   ]);
   // A site whose readings have several positions is where it was last.
   const byKey = new Map<string, (typeof found)[number]>();
@@ -330,7 +335,7 @@ function clauses(selection: Selection, scan: Scan) {
     /** The FROM and WHERE clauses of the readings. */
     all: `FROM ${scan.table} WHERE ${scan.condition} AND ${time} IS NOT NULL`,
     reading: readingBy(mean),
-    step: (step: Step) => `extract(epoch FROM date_trunc('${step}', ${time}::timestamptz))`,
+    step: (step: Step, of = time) => `extract(epoch FROM date_trunc('${step}', ${of}::timestamptz))`,
     ofSite: ({ key, latitude, longitude }: Site) =>
       site_id ? `${site_id}::text = ${literal(key)}` : `${site[0]} = ${latitude} AND ${site[1]} = ${longitude}`,
     /** Returns the key of the site whose columns start at `column`. */

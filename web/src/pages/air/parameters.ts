@@ -26,6 +26,8 @@ export interface Scan {
   index: string | null;
   /** The conditions for alternative readings, the preferred ones first. They are never averaged. */
   variants: string[];
+  /** The queries over all time that summaries answer. The node's `History` describes their columns. */
+  history: { sites: string; hours: string } | null;
 }
 
 /** A quantity in one unit. Readings in different units are never combined. */
@@ -88,7 +90,7 @@ async function describeColumns(source: Source, signal: AbortSignal): Promise<Des
     AND ${value} IS NOT NULL ${source.valid && `AND ${identifier(source.valid)} IS NOT FALSE`}`;
   return found.map(({ name, unit }) => {
     const scan: Scan = {
-      ...{ table, time, value, start: time, site_id: null, variants: [] },
+      ...{ table, time, value, start: time, site_id: null, variants: [], history: null },
       condition: `${isReading} AND ${nameSql} = ${literal(name)} AND ${unitSql} = ${literal(unit)}`,
       place: [source.name ? identifier(source.name) : "''", float(source.latitude), float(source.longitude)],
       index: source.aqi ? float(source.aqi) : null,

@@ -127,7 +127,7 @@ pub async fn hours(cluster: &dyn Cluster, request: &Request, month: Month) -> Re
     cluster.rows(sql).await
 }
 
-/// Returns the months, in UTC, in which a network has rows. It scans the whole time column of each table.
+/// Returns the months, in UTC, in which a network has rows.
 pub async fn months(cluster: &dyn Cluster, tables: &Tables<'_>) -> Result<Vec<Month>> {
     let mut first_days = BTreeSet::new();
     for table in &tables.members {
